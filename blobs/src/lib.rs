@@ -20,15 +20,13 @@ mod store;
 mod stored;
 #[cfg(test)]
 mod tests;
-mod upload;
 
 pub use error::BlobError;
 pub use eviction::{CachedBlob, abandoned, cached, surplus, touch};
 pub use folder::{BlobFolder, create_private};
 pub use outboard::{CHUNK_BYTES, Outboard, OutboardError, OutboardHasher};
-pub use store::{BlobStore, Presence};
+pub use store::{BlobStore, Presence, Upload};
 pub use stored::{Chunks, StoredBlob, StoredError};
-pub use upload::Upload;
 
 /// Maximum size of a chunk of an upload.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::{BlobHash, ByteSize, Input, InputRole, JobId};
+use crate::{BlobHash, ByteSize, JobId};
 
 /// File name inside an artifact: one to four components joined by `/`. It cannot point outside the
 /// folder it is written to.
@@ -128,6 +128,28 @@ impl Artifact {
         let base = made_from.iter().filter(|it| is_adapter && it.role == InputRole::Model).cloned();
         base.chain(self.files.into_iter().map(|file| Input { role, file })).collect()
     }
+}
+
+/// Role of an input file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum InputRole {
+    /// File of the base model's folder, or its GGUF file.
+    Model,
+    /// Data file.
+    Data,
+    /// File of the PEFT folder to start from or to merge.
+    Adapter,
+}
+
+/// Input file of a job. Its blob is uploaded before the job is submitted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Input {
+    /// Role of the file.
+    pub role: InputRole,
+    /// Name, hash and size.
+    #[serde(flatten)]
+    pub file: ArtifactFile,
 }
 
 #[cfg(test)]

@@ -6,30 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::recipe::Duration;
 use crate::{
-    ArtifactFile, BlobHash, ByteSize, Device, Estimate, JobId, ModelSpec, Recipe, Requirements,
+    BlobHash, ByteSize, Device, Estimate, Input, InputRole, JobId, ModelSpec, Recipe, Requirements,
 };
-
-/// Role of an input file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum InputRole {
-    /// File of the base model's folder, or its GGUF file.
-    Model,
-    /// Data file.
-    Data,
-    /// File of the PEFT folder to start from or to merge.
-    Adapter,
-}
-
-/// Input file of a job. Its blob is uploaded before the job is submitted.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Input {
-    /// Role of the file.
-    pub role: InputRole,
-    /// Name, hash and size.
-    #[serde(flatten)]
-    pub file: ArtifactFile,
-}
 
 /// Merge of an adapter into its base model. The adapter is uploaded or comes from a finished job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

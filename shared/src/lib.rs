@@ -44,7 +44,9 @@ mod telemetry;
 pub mod view;
 
 pub use access::{Role, UserName};
-pub use artifact::{Artifact, ArtifactFile, ArtifactKind, FileName, FileNameError, Lineage};
+pub use artifact::{
+    Artifact, ArtifactFile, ArtifactKind, FileName, FileNameError, Input, InputRole, Lineage,
+};
 pub use availability::{Availability, OwnerSign, in_words};
 pub use batch_change::BatchChange;
 pub use bytes::{ByteSize, ByteSizeError};
@@ -61,7 +63,7 @@ pub use history::{
     Accuracy, AttemptEnd, AttemptRecord, MeasuredBatch, Peak, PeakSource, Tally, quantile,
 };
 pub use id::{AgentName, Attempt, BlobHash, IdError, JobId, RequestId};
-pub use job::{EvalSpec, Input, InputRole, JobSpec, MergeSpec, Work};
+pub use job::{EvalSpec, JobSpec, MergeSpec, Work};
 pub use memory_plan::{MemoryPlan, SavedActivations, head_rows, piece_tokens};
 pub use model_merge::{
     MergeDtype, MergedModel, ModelMerge, ModelMergeError, ModelMergeMethod, Setting,

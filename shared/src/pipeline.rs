@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{InputRole, JobId, JobSpec, SweepSpec};
+use crate::{ArtifactFile, InputRole, JobId, JobSpec, SweepSpec};
 
 /// Jobs and sweeps that use the results of each other.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -24,6 +24,19 @@ pub struct StageSpec {
     pub needs: Vec<StageNeed>,
     /// Work to do.
     pub work: StageWork,
+}
+
+impl StageSpec {
+    /// Returns the uploaded files of the stage.
+    #[must_use]
+    pub fn files(&self) -> Vec<&ArtifactFile> {
+        match &self.work {
+            StageWork::Job { spec } => spec.inputs.iter().map(|input| &input.file).collect(),
+            StageWork::Sweep { spec } => {
+                spec.inputs.iter().flat_map(|it| &it.files).map(|input| &input.file).collect()
+            }
+        }
+    }
 }
 
 /// Earlier stage that a stage needs.

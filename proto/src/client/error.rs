@@ -5,7 +5,7 @@ use std::path::Path;
 use thiserror::Error;
 use tonic::{Code, Status};
 
-use super::unreachable::{is_tls_failure, why_unreachable};
+use super::unreachable::{is_tls_failure, is_transport, why_unreachable};
 use crate::ConvertError;
 
 /// Category of an error, for scripts.
@@ -117,12 +117,6 @@ impl From<ConvertError> for ClientError {
         Self::new(ErrorCode::Internal, format!("the coordinator's answer: {error}"))
             .with_hint("is the coordinator of the same version?")
     }
-}
-
-/// Returns whether the connection failed. `false` if the coordinator refused the request.
-pub(super) fn is_transport(status: &Status) -> bool {
-    std::error::Error::source(status).is_some()
-        || (status.code() == Code::Unknown && status.message().contains("transport error"))
 }
 
 /// Returns whether a retry of the request may succeed.

@@ -5,8 +5,6 @@ use std::io;
 
 use tonic::{Code, Status};
 
-use super::error::is_transport;
-
 /// Returns why no coordinator answers, from the status of a failed request. `None` if a coordinator
 /// did answer.
 #[must_use]
@@ -77,6 +75,12 @@ fn tls_failure(text: &str) -> Option<&'static str> {
 }
 
 const NO_ANSWER: &str = "no answer; is the address right, and is a firewall in between?";
+
+/// Returns whether the connection failed. `false` if the coordinator refused the request.
+pub(super) fn is_transport(status: &Status) -> bool {
+    std::error::Error::source(status).is_some()
+        || (status.code() == Code::Unknown && status.message().contains("transport error"))
+}
 
 #[cfg(test)]
 mod tests {

@@ -12,7 +12,7 @@ mod estimate;
 mod gpu;
 mod history;
 mod job;
-mod list;
+mod job_list;
 mod metrics;
 mod oom_retry;
 mod overview;

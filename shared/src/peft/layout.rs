@@ -1,19 +1,8 @@
 //! Layout of an adapter on a model: adapted modules, their sizes, and fully trained modules.
 
-use super::{AdapterConfig, AdapterTargets, TargetError};
+use super::{AdapterConfig, AdapterShape, AdapterTargets, ModuleKind, TargetError};
 use crate::ModelSpec;
 use crate::recipe::{LoraBias, LoraInit, PeftType, TargetModules};
-
-/// Kind of a module.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ModuleKind {
-    /// Linear layer of a block.
-    Linear,
-    /// Linear layer that computes the logits.
-    Head,
-    /// Token embedding.
-    Embedding,
-}
 
 /// Module with an adapter.
 #[derive(Clone, Debug, PartialEq)]
@@ -28,23 +17,6 @@ pub struct AdaptedModule {
     pub in_features: usize,
     /// Shape of the adapter.
     pub shape: AdapterShape,
-}
-
-/// Shape of the adapter of one module.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum AdapterShape {
-    /// A `[r, in]`, B `[out, r]` and, with DoRA, magnitudes `[out]`.
-    Lora {
-        /// Rank.
-        r: usize,
-        /// Factor applied to B·A.
-        scaling: f64,
-    },
-    /// IA³: a scale for each input or output.
-    Scale {
-        /// `true` if the input is scaled instead of the output.
-        feedforward: bool,
-    },
 }
 
 /// Layout of an adapter on one model.

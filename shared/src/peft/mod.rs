@@ -12,8 +12,8 @@ mod recipe;
 mod targets;
 
 pub use config::AdapterConfig;
-pub use layout::{AdaptedModule, AdapterLayout, AdapterShape, ModuleKind};
+pub use layout::{AdaptedModule, AdapterLayout};
 pub use lint::{Lint, Reader};
-pub use targets::{AdapterTargets, Pattern};
+pub use targets::{AdapterShape, AdapterTargets, ModuleKind, Pattern};
 
 pub use crate::expression::{Expression, TargetError};

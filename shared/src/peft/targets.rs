@@ -3,7 +3,7 @@
 
 use indexmap::IndexMap;
 
-use super::{AdapterConfig, AdapterShape, ModuleKind};
+use super::AdapterConfig;
 use crate::expression::{Expression, TargetError};
 use crate::recipe::{PeftType, TargetModules};
 
@@ -230,6 +230,34 @@ fn by_pattern<T: Copy>(patterns: &Patterns<T>, module: &str) -> Result<Option<T>
         }
     }
     Ok(None)
+}
+
+/// Kind of a module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ModuleKind {
+    /// Linear layer of a block.
+    Linear,
+    /// Linear layer that computes the logits.
+    Head,
+    /// Token embedding.
+    Embedding,
+}
+
+/// Shape of the adapter of one module.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum AdapterShape {
+    /// A `[r, in]`, B `[out, r]` and, with DoRA, magnitudes `[out]`.
+    Lora {
+        /// Rank.
+        r: usize,
+        /// Factor applied to B·A.
+        scaling: f64,
+    },
+    /// IA³: a scale for each input or output.
+    Scale {
+        /// `true` if the input is scaled instead of the output.
+        feedforward: bool,
+    },
 }
 
 #[cfg(test)]

@@ -5,13 +5,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::DataFormat;
 use super::sweep::SweepFile;
 use super::words::{
-    CheckpointingChoice, Dtype, EvalStrategy, FDivergence, FinetuningTask, FourBitType, LoraBias,
-    OneOrMany, OneOrManyLayers, OptimName, OverLength, PackingStrategy, PeftType, Sampling,
-    ScheduleArgs, ScheduleName, StoppingStrategy, SwitchOrWord, TargetModules, TruncationMode,
-    eval_strategy,
+    CheckpointingChoice, DataFormat, Dtype, EvalStrategy, FDivergence, FinetuningTask, FourBitType,
+    LoraBias, OneOrMany, OneOrManyLayers, OptimName, OverLength, PackingStrategy, PeftType,
+    Sampling, ScheduleArgs, ScheduleName, StoppingStrategy, SwitchOrWord, TargetModules,
+    TruncationMode, eval_strategy,
 };
 
 /// Recipe file with one field per key. Unknown keys are refused.

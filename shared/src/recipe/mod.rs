@@ -22,10 +22,10 @@ mod words;
 pub use file::RecipeFile;
 pub use read::{RecipeError, nearest_key, read_values, schema, synonym};
 pub use settings::{
-    AdamW, Batching, BestModel, Checkpointing, Clip, Cpo, CpoLoss, DataFormat, DataNames,
-    DataSettings, Dpo, DpoLoss, Duration, EarlyStopping, Evaluation, FourBit, Freeze, HeldOut, Ia3,
-    Kto, KtoLoss, Lora, LoraInit, Method, Mixing, MomentDtype, Objective, Optim, Packing,
-    Quantization, Recipe, RewardModelling, Schedule, SupervisedFineTuning, Targets, Warmup,
+    AdamW, Batching, BestModel, Checkpointing, Clip, Cpo, CpoLoss, DataNames, DataSettings, Dpo,
+    DpoLoss, Duration, EarlyStopping, Evaluation, FourBit, Freeze, HeldOut, Ia3, Kto, KtoLoss,
+    Lora, LoraInit, Method, Mixing, MomentDtype, Objective, Optim, Packing, Quantization, Recipe,
+    RewardModelling, Schedule, SupervisedFineTuning, Targets, Warmup,
 };
 pub use sweep::{
     SweepBudget, SweepDistribution, SweepFile, SweepGoal, SweepOptions, SweepRange, SweepSampler,
@@ -33,8 +33,8 @@ pub use sweep::{
 };
 pub(crate) use validate::refuse;
 pub use words::{
-    CheckpointingChoice, CheckpointingLevel, Dtype, EvalStrategy, FDivergence, FinetuningTask,
-    FourBitType, LoraBias, OneOrMany, OneOrManyLayers, OptimName, OverLength, PackingStrategy,
-    PeftType, RampType, Sampling, ScheduleArgs, ScheduleName, StoppingStrategy, SwitchOrWord,
-    TargetModules, TruncationMode,
+    CheckpointingChoice, CheckpointingLevel, DataFormat, Dtype, EvalStrategy, FDivergence,
+    FinetuningTask, FourBitType, LoraBias, OneOrMany, OneOrManyLayers, OptimName, OverLength,
+    PackingStrategy, PeftType, RampType, Sampling, ScheduleArgs, ScheduleName, StoppingStrategy,
+    SwitchOrWord, TargetModules, TruncationMode,
 };

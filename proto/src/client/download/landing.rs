@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 
 use super::missing::Missing;
 use crate::client::blocking::blocking;
-use crate::client::error::is_transport;
+use crate::client::unreachable::is_transport;
 use crate::client::{AuthorizedChannel, ClientError, ErrorCode};
 use crate::v1;
 use crate::v1::blobs_client::BlobsClient;

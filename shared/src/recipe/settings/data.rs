@@ -1,38 +1,11 @@
 //! Settings of the training and evaluation data.
 
 use indexmap::IndexMap;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::super::words::{
-    OverLength, PackingStrategy, Sampling, StoppingStrategy, TruncationMode,
+    DataFormat, OverLength, PackingStrategy, Sampling, StoppingStrategy, TruncationMode,
 };
-
-/// Format of data rows.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum DataFormat {
-    /// Detected from the columns of the first row.
-    #[default]
-    Auto,
-    /// `instruction`, `input`, `output`.
-    Alpaca,
-    /// `messages`: a list of `role` and `content`.
-    Messages,
-    /// `conversations`: a list of `from` and `value`.
-    Sharegpt,
-    /// `prompt` and `completion`, texts or message lists.
-    PromptCompletion,
-    /// One column of plain text, named by `dataset_text_field`.
-    Text,
-    /// `prompt`, `chosen` and `rejected`, texts or message lists; `prompt` is optional.
-    Preference,
-    /// `prompt`, `completion` and `label`, or `messages` and `label`.
-    Kto,
-    /// `input_ids` and `labels`, used without changes; −100 marks a token without a label.
-    Tokenized,
-}
 
 /// Settings of the training and evaluation data.
 #[derive(Clone, Debug, PartialEq)]

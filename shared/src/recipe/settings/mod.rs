@@ -7,7 +7,7 @@ mod method;
 mod objective;
 mod training;
 
-pub use data::{DataFormat, DataNames, DataSettings, HeldOut, Mixing, Packing};
+pub use data::{DataNames, DataSettings, HeldOut, Mixing, Packing};
 pub use method::{FourBit, Freeze, Ia3, Lora, LoraInit, Method, Quantization, Targets};
 pub use objective::{
     Cpo, CpoLoss, Dpo, DpoLoss, Kto, KtoLoss, Objective, RewardModelling, SupervisedFineTuning,
@@ -17,8 +17,8 @@ pub use training::{
     MomentDtype, Optim, Schedule, Warmup,
 };
 
+use super::RecipeFile;
 use super::words::CheckpointingLevel;
-use super::{RecipeError, RecipeFile};
 use crate::{NotifyTarget, Requirements};
 
 /// Validated recipe. It can only be created from a [`RecipeFile`], so its values are always
@@ -88,12 +88,5 @@ impl Recipe {
 impl From<Recipe> for RecipeFile {
     fn from(recipe: Recipe) -> Self {
         recipe.file
-    }
-}
-
-impl TryFrom<RecipeFile> for Recipe {
-    type Error = RecipeError;
-    fn try_from(file: RecipeFile) -> Result<Self, RecipeError> {
-        super::validate::validate(file)
     }
 }

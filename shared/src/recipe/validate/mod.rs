@@ -14,7 +14,7 @@ use super::words::{CheckpointingChoice, CheckpointingLevel};
 use super::{Recipe, RecipeError, RecipeFile};
 use crate::NotifyTarget;
 
-pub(super) fn validate(file: RecipeFile) -> Result<Recipe, RecipeError> {
+fn validate(file: RecipeFile) -> Result<Recipe, RecipeError> {
     let model = path("model_name_or_path", file.model_name_or_path.as_ref())?.ok_or(
         RecipeError::Missing {
             key: "model_name_or_path",
@@ -84,6 +84,13 @@ fn name(file: &RecipeFile) -> Result<String, RecipeError> {
         return refuse("name", format!("{name:?}"), "1 to 100 printable characters");
     }
     Ok(name)
+}
+
+impl TryFrom<RecipeFile> for Recipe {
+    type Error = RecipeError;
+    fn try_from(file: RecipeFile) -> Result<Self, RecipeError> {
+        validate(file)
+    }
 }
 
 #[cfg(test)]

@@ -12,6 +12,8 @@
 //!   set-aside/<cluster>/<hash>   blobs of a lost database, never removed, linked back on request
 //! ```
 
+mod upload;
+
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -23,12 +25,12 @@ use std::time::{Duration, Instant, SystemTime};
 use fleetune_shared::BlobHash;
 use parking_lot::{Mutex, MutexGuard};
 
+pub use self::upload::Upload;
 use crate::error::io_error;
 use crate::folder::{hash_of, list};
 use crate::retention::Retention;
 use crate::{
     BlobError, BlobFolder, Outboard, OutboardHasher, StoredBlob, StoredError, UPLOAD_ID_BYTES_MAX,
-    Upload,
 };
 
 /// Time after which an interrupted upload is removed.

@@ -5,9 +5,9 @@ use std::io::{Read, Write};
 
 use fleetune_shared::BlobHash;
 
+use super::{BlobStore, UploadGuard};
 use crate::error::io_error;
-use crate::store::UploadGuard;
-use crate::{BlobError, BlobStore, CHUNK_BYTES_MAX, OutboardHasher};
+use crate::{BlobError, CHUNK_BYTES_MAX, OutboardHasher};
 
 /// Upload of a blob by one request. If it is dropped early, the received bytes are kept, so that a
 /// later request can continue.
