@@ -9,7 +9,7 @@ use fleetune_scheduler::state::{Command, Job, Phase, Reply, State, Submitted};
 use fleetune_scheduler::{list, view};
 use fleetune_shared::view::{AgentView, JobFilter, JobPage, JobPhase, JobSummary, JobView};
 use fleetune_shared::{
-    AgentName, ArtifactFile, BlobHash, ByteSize, JobId, JobSelection, PipelinePhase,
+    AgentName, ArtifactFile, BlobHash, ByteSize, JobId, JobSelection, PipelinePhase, StageSpec,
 };
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
@@ -17,7 +17,6 @@ use tokio_util::sync::CancellationToken;
 use crate::clock::Clock;
 use crate::error::Error;
 use crate::fleet_state::{self, FleetState};
-use crate::grpc::pipelines::files_of;
 use crate::journal::Journal;
 use crate::raft::storage::{Disk, DiskSpace};
 use crate::raft::{Node, Proposal};
@@ -239,7 +238,7 @@ impl Coordinator {
             let sweeps = state.sweeps().filter(|sweep| !sweep.phase.is_final());
             let inputs = sweeps.flat_map(|sweep| &sweep.spec.inputs).flat_map(|it| &it.files);
             let pipelines = state.pipelines().filter(|it| it.phase == PipelinePhase::Running);
-            let stages = pipelines.flat_map(|it| &it.spec.stages).flat_map(files_of);
+            let stages = pipelines.flat_map(|it| &it.spec.stages).flat_map(StageSpec::files);
             let files = jobs.flat_map(Job::files).chain(inputs.map(|input| &input.file));
             let files = files.chain(stages);
             files.map(|file| file.blob).collect()

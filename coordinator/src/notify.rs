@@ -21,7 +21,7 @@ use serde::Serialize;
 use ureq::tls::{RootCerts, TlsConfig};
 
 use crate::coordinator::Coordinator;
-use crate::grpc::sweeps;
+use crate::requests::sweeps;
 
 /// Time after the end of a job in which a notification is still of use.
 const USEFUL_MS: u64 = 3_600_000;

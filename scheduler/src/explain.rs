@@ -4,59 +4,31 @@
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeSet, HashMap};
 
-use fleetune_estimate::{Change, Sizer, changed, changes_to_fit};
 use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
-use fleetune_shared::{
-    Availability, ByteSize, Device, Estimate, GpuFamily, JobId, JobSpec, Recipe, RequestId, Work,
-    in_words,
-};
+use fleetune_shared::{Availability, ByteSize, Estimate, JobId, JobSpec, RequestId, in_words};
 
 use crate::Liveness;
-use crate::learning::EstimateKey;
 use crate::placement::{Forecast, Start};
+use crate::state::admission::{self, AgentStatus};
 use crate::state::{
-    Agent, Command, Failure, Job, Lease, Phase, Reply, ResourceRequest, State, Submitted,
-    anti_affinity, level,
+    Agent, Command, Failure, Job, Lease, Phase, Reply, ResourceRequest, State, Submitted, level,
 };
 
 /// Snapshot of the fleet for explanations. Queue, ranks and forecast are computed once.
 pub struct ExplainContext<'a> {
     state: &'a State,
-    /// `None` if sessions are ignored.
-    liveness: Option<&'a Liveness>,
+    liveness: &'a Liveness,
     now_ms: OnceCell<u64>,
     /// Waiting jobs in scheduling order.
     queue: OnceCell<Vec<JobId>>,
     /// Number of jobs ahead of each waiting job.
     ranks: OnceCell<HashMap<JobId, usize>>,
-    /// Simulation of the fleet; `None` if sessions are ignored.
-    forecast: OnceCell<Option<RefCell<Forecast<'a>>>>,
+    /// Simulation of the fleet.
+    forecast: OnceCell<RefCell<Forecast<'a>>>,
 }
 
 /// Number of waiting jobs with a full reason in lists.
 const FAR: usize = 256;
-
-/// Checks a job that is about to be submitted against all GPUs. Sessions are ignored: agents
-/// reconnect, but their GPUs do not grow.
-#[must_use]
-pub fn submission(state: &State, spec: &JobSpec) -> Explanation {
-    let picture = ExplainContext::new(state, None);
-    let gpus = picture.verdicts(spec, &ResourceRequest::of(spec), None);
-    let never = !gpus.is_empty() && gpus.iter().all(is_hopeless);
-    let summary = if never { refusal(spec, &gpus) } else { "fits".into() };
-    let hint = if never { picture.hint(spec, &gpus) } else { None };
-    let estimate = spec.estimates.get(&picture.likely_device()).copied().unwrap_or_default();
-    Explanation {
-        summary,
-        estimate,
-        ahead: Vec::new(),
-        gpus,
-        hint,
-        expected_start_ms: None,
-        start_note: None,
-        oom_retry: None,
-    }
-}
 
 /// Returns the result of submitting a job now: a refusal, or its place in the queue.
 #[must_use]
@@ -74,23 +46,20 @@ pub fn plan(state: &State, liveness: &Liveness, spec: JobSpec, now_ms: u64) -> E
         },
         _ => None,
     };
-    accepted.map_or_else(|| submission(state, &spec), |accepted| job(&then, liveness, accepted))
+    accepted
+        .map_or_else(|| admission::check(state, &spec), |accepted| job(&then, liveness, accepted))
 }
 
 /// Explains the current phase of a job.
 #[must_use]
 pub fn job(state: &State, liveness: &Liveness, job: &Job) -> Explanation {
-    ExplainContext::of(state, liveness).explain(job)
+    ExplainContext::new(state, liveness).explain(job)
 }
 
 impl<'a> ExplainContext<'a> {
     /// Creates a snapshot of the fleet.
     #[must_use]
-    pub fn of(state: &'a State, liveness: &'a Liveness) -> Self {
-        Self::new(state, Some(liveness))
-    }
-
-    fn new(state: &'a State, liveness: Option<&'a Liveness>) -> Self {
+    pub fn new(state: &'a State, liveness: &'a Liveness) -> Self {
         Self {
             state,
             liveness,
@@ -105,7 +74,7 @@ impl<'a> ExplainContext<'a> {
     /// whichever is later. The last command may be hours old.
     pub(crate) fn now_ms(&self) -> u64 {
         *self.now_ms.get_or_init(|| {
-            let heard_ms = self.liveness.and_then(|liveness| liveness.heard_ms.values().max());
+            let heard_ms = self.liveness.heard_ms.values().max();
             self.state.clock_ms().max(heard_ms.copied().unwrap_or(0))
         })
     }
@@ -123,16 +92,17 @@ impl<'a> ExplainContext<'a> {
         ranks.get(&id).copied().unwrap_or_default()
     }
 
-    fn forecast(&self) -> Option<&RefCell<Forecast<'a>>> {
-        let (state, liveness) = (self.state, self.liveness);
-        let forecast = || Some(RefCell::new(Forecast::new(state, liveness?, self.now_ms())));
-        self.forecast.get_or_init(forecast).as_ref()
+    fn forecast(&self) -> &RefCell<Forecast<'a>> {
+        self.forecast
+            .get_or_init(|| RefCell::new(Forecast::new(self.state, self.liveness, self.now_ms())))
     }
 
     /// Returns the expected start of a waiting job, if known.
     pub(crate) fn expected_start_ms(&self, job: &Job) -> Option<u64> {
-        let forecast = self.forecast().filter(|_| job.phase == Phase::Queued)?;
-        forecast.borrow_mut().expected_ms(job.id)
+        if job.phase != Phase::Queued {
+            return None;
+        }
+        self.forecast().borrow_mut().expected_ms(job.id)
     }
 
     /// Returns the underlying state.
@@ -155,7 +125,9 @@ impl<'a> ExplainContext<'a> {
         let (gpus, ahead) = (self.verdicts_of(job), self.ahead(job));
         let summary = self.summary(job, &gpus, ahead);
         let hint = match job.phase {
-            Phase::Queued => self.hint(&job.spec, &gpus).or_else(|| self.sooner(&gpus)),
+            Phase::Queued => {
+                admission::hint(self.state, &job.spec, &gpus).or_else(|| self.sooner(&gpus))
+            }
             _ => None,
         };
         let (expected_start_ms, start_note) = self.expected(job);
@@ -201,10 +173,10 @@ impl<'a> ExplainContext<'a> {
 
     /// Returns the expected start of a job and a note: why it is unknown, or what it ignores.
     fn expected(&self, job: &Job) -> (Option<u64>, Option<String>) {
-        let Some(forecast) = self.forecast().filter(|_| job.phase == Phase::Queued) else {
+        if job.phase != Phase::Queued {
             return (None, None);
-        };
-        match forecast.borrow_mut().start_of(job) {
+        }
+        match self.forecast().borrow_mut().start_of(job) {
             Start::Expected { ms, endless: 0 } => (Some(ms), None),
             Start::Expected { ms, .. } if ms <= self.now_ms() => (Some(ms), None),
             Start::Expected { ms, endless } => {
@@ -259,10 +231,7 @@ impl<'a> ExplainContext<'a> {
             );
         }
         if some(Verdict::Fits).next().is_some() {
-            let goes = || {
-                let now_ms = self.now_ms();
-                self.forecast().is_some_and(|f| f.borrow().goes_now(job.id, now_ms))
-            };
+            let goes = || self.forecast().borrow().goes_now(job.id, self.now_ms());
             return match ahead {
                 [first, ..] if !goes() => self.held_back(job, *first),
                 _ => "about to be placed".into(),
@@ -312,7 +281,7 @@ impl<'a> ExplainContext<'a> {
             let why = gpu.lacks.as_deref().unwrap_or_default();
             return format!("`{}` would hold it but {why}", gpu.agent);
         }
-        refusal(&job.spec, gpus)
+        admission::refusal(&job.spec, gpus)
     }
 
     /// Returns why an agent accepts no jobs now; `None` if it accepts them.
@@ -344,7 +313,6 @@ impl<'a> ExplainContext<'a> {
     /// other jobs have ended.
     fn is_held_elsewhere(&self, shape: &ResourceRequest) -> bool {
         let now_ms = self.now_ms();
-        let connected = |agent: &Agent| self.liveness.is_some_and(|l| l.is_connected(&agent.name));
         !shape.avoids.is_empty()
             && self.state.agents().any(|agent| {
                 let need = self.state.need(shape, agent.family);
@@ -352,7 +320,7 @@ impl<'a> ExplainContext<'a> {
                     && shape.suits(agent)
                     && shape.avoids_until(&agent.name, now_ms).is_none()
                     && agent.takes_jobs(now_ms)
-                    && connected(agent)
+                    && self.liveness.is_connected(&agent.name)
             })
     }
 
@@ -392,40 +360,7 @@ impl<'a> ExplainContext<'a> {
 
     /// Returns the job's estimate for the most likely device.
     pub(crate) fn estimate_of(&self, job: &Job) -> Estimate {
-        job.estimate(self.likely_device()).copied().unwrap_or_default()
-    }
-
-    fn likely_device(&self) -> Device {
-        let first = self.state.agents().next();
-        first.map(|agent| agent.offer.gpu.device).unwrap_or_default()
-    }
-
-    /// Suggests recipe changes that make the job fit the closest GPU. Uses the same search as
-    /// `fleetune estimate`, with the corrections of the fleet.
-    fn hint(&self, spec: &JobSpec, gpus: &[GpuVerdict]) -> Option<String> {
-        let Work::Train { recipe } = &spec.work else { return None };
-        let near = closest(gpus).filter(|c| c.verdict == Verdict::TooSmall)?;
-        let (gpu, family) = (&near.gpu.name, GpuFamily::of(&near.gpu));
-        let model = Box::new(spec.model.clone());
-        let sizer = Sizer::Fleetune { model, device: family.device };
-        let need = |recipe: &Recipe| {
-            let traits = EstimateKey::of_training(recipe, &spec.model);
-            self.state.corrections().of(family, traits).times(sizer.size(recipe).total())
-        };
-        let changes = changes_to_fit(&sizer, recipe, near.gpu.usable(), &need);
-        let found = changes.and_then(|changes| {
-            let needed = need(&changed(&sizer, recipe, &changes)?);
-            let keys: Vec<_> = changes.into_iter().map(Change::keys).collect();
-            Some((keys.join(", "), needed))
-        });
-        Some(match found {
-            Some((keys, needed)) => {
-                format!("set {keys}: it would need {needed} and fit {gpu} on `{}`", near.agent)
-            }
-            None => format!(
-                "no change of its recipe makes it fit {gpu}: choose a smaller model or add a larger GPU"
-            ),
-        })
+        job.estimate(admission::likely_device(self.state)).copied().unwrap_or_default()
     }
 
     /// Suggests an action that lets the job start sooner on a GPU of the fleet.
@@ -483,118 +418,20 @@ impl<'a> ExplainContext<'a> {
 
     /// Returns the verdict of each GPU for an existing job.
     fn verdicts_of(&self, job: &Job) -> Vec<GpuVerdict> {
-        self.verdicts(&job.spec, &ResourceRequest::of_job(job), job.lease())
-    }
-
-    /// Returns the verdict of each GPU for a job. The job's own reservation counts as available.
-    fn verdicts(
-        &self,
-        spec: &JobSpec,
-        shape: &ResourceRequest,
-        own: Option<&Lease>,
-    ) -> Vec<GpuVerdict> {
-        let elsewhere = self.is_held_elsewhere(shape);
-        let verdict = |agent| self.verdict(agent, spec, shape, own, elsewhere);
+        let (request, lease) = (ResourceRequest::of_job(job), job.lease());
+        let elsewhere = self.is_held_elsewhere(&request);
+        let verdict = |agent: &Agent| {
+            let runs_here = lease.is_some_and(|lease| lease.agent == agent.name);
+            let other_jobs = agent.load.jobs() - u32::from(runs_here);
+            let status = if agent.present && self.liveness.is_connected(&agent.name) {
+                self.closed(agent)
+                    .or_else(|| self.refuses(agent, &request, other_jobs, elsewhere))
+                    .map_or(AgentStatus::Accepting, AgentStatus::Closed)
+            } else {
+                AgentStatus::Disconnected
+            };
+            admission::verdict(self.state, agent, &job.spec, &request, lease, status)
+        };
         self.state.agents().map(verdict).collect()
     }
-
-    fn verdict(
-        &self,
-        agent: &Agent,
-        spec: &JobSpec,
-        shape: &ResourceRequest,
-        own: Option<&Lease>,
-        elsewhere: bool,
-    ) -> GpuVerdict {
-        let own = own.filter(|lease| lease.agent == agent.name);
-        let jobs = agent.load.jobs() - u32::from(own.is_some());
-        let own = own.map_or(0, |lease| lease.vram_bytes.0);
-        let open = ByteSize(agent.vram_bytes_open().0 + own);
-        let gpu = &agent.offer.gpu;
-        let needed = self.state.need(shape, agent.family).unwrap_or(ByteSize(u64::MAX));
-        let here = |l: &Liveness| agent.present && l.is_connected(&agent.name);
-        let lacks = spec.requirements().and_then(|ask| ask.unmet(&agent.offer));
-        let lacks = lacks.or_else(|| shape.is_unreadable_for(agent).then(|| too_old(agent)));
-        let unsuitable = lacks.is_some();
-        let closed = self.closed(agent).or_else(|| self.refuses(agent, shape, jobs, elsewhere));
-        let closed = closed.filter(|_| self.liveness.is_some());
-        let company = anti_affinity(spec).filter(|word| own == 0 && agent.load.has_word(word));
-        let verdict = if unsuitable {
-            Verdict::Unsuitable
-        } else if needed > gpu.usable() {
-            Verdict::TooSmall
-        } else if !self.liveness.is_none_or(here) {
-            Verdict::Disconnected
-        } else if agent.draining {
-            Verdict::Draining
-        } else if closed.is_some() {
-            Verdict::Closed
-        } else if needed > open {
-            Verdict::Busy
-        } else if jobs >= agent.offer.jobs_max() || company.is_some() {
-            Verdict::Full
-        } else {
-            Verdict::Fits
-        };
-        GpuVerdict {
-            agent: agent.name.clone(),
-            gpu: gpu.clone(),
-            vram_bytes_needed: needed,
-            vram_bytes_reserved: ByteSize(agent.load.vram_bytes - own),
-            vram_bytes_foreign: agent.offer.vram_bytes_foreign,
-            vram_bytes_margin: gpu.margin(),
-            vram_bytes_open: open,
-            jobs,
-            jobs_max: agent.offer.jobs_max(),
-            verdict,
-            lacks: lacks
-                .or_else(|| closed.filter(|_| verdict == Verdict::Closed))
-                .or_else(|| company.map(|word| format!("holds another job of `{word}`"))),
-        }
-    }
-}
-
-/// Describes an agent whose version cannot read a job.
-fn too_old(agent: &Agent) -> String {
-    let version = if agent.version.is_empty() { "an old version" } else { &agent.version };
-    format!(
-        "runs Fleetune {version}, which cannot read this job; upgrade it to {}",
-        env!("CARGO_PKG_VERSION")
-    )
-}
-
-/// Returns whether a GPU can never run the job.
-fn is_hopeless(gpu: &GpuVerdict) -> bool {
-    matches!(gpu.verdict, Verdict::TooSmall | Verdict::Unsuitable)
-}
-
-/// Returns the suitable GPU that comes closest to the needed memory.
-fn closest(gpus: &[GpuVerdict]) -> Option<&GpuVerdict> {
-    let suitable = gpus.iter().filter(|c| c.verdict != Verdict::Unsuitable);
-    suitable.min_by_key(|c| c.vram_bytes_needed.0.saturating_sub(c.gpu.usable().0))
-}
-
-fn refusal(spec: &JobSpec, gpus: &[GpuVerdict]) -> String {
-    let Some(near) = closest(gpus) else {
-        let lacks = gpus.iter().find_map(|c| Some((&c.agent, c.lacks.as_deref()?)));
-        return match lacks {
-            Some((agent, lacks)) => {
-                format!("no GPU of the fleet is what `{}` asks for: `{agent}` {lacks}", spec.name)
-            }
-            None => "there are no GPUs".into(),
-        };
-    };
-    let usable = near.gpu.usable();
-    format!(
-        "`{}` fits no GPU of the fleet: it needs {}, and the GPU that comes closest, {} on `{}`, can give {} \
-         ({} less a margin of {}): {} too little",
-        spec.name,
-        near.vram_bytes_needed,
-        near.gpu.name,
-        near.agent,
-        usable,
-        near.gpu.vram_bytes_total,
-        near.vram_bytes_margin,
-        ByteSize(near.vram_bytes_needed.0.saturating_sub(usable.0)),
-    )
 }

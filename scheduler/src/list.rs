@@ -24,7 +24,7 @@ pub fn page(state: &State, liveness: &Liveness, filter: &JobFilter) -> JobPage {
     let limit = filter.limit.map_or(PAGE_JOBS_MAX, |limit| PAGE_JOBS_MAX.min(limit as usize));
     // One extra job shows whether there is another page.
     let (ids, total) = newest(state, filter, limit + 1);
-    let picture = ExplainContext::of(state, liveness);
+    let picture = ExplainContext::new(state, liveness);
     let (mut jobs, mut bytes) = (Vec::new(), 0);
     for job in ids.iter().take(limit).filter_map(|id| state.job(*id)) {
         let mut line = listed(&picture, job);
@@ -44,7 +44,7 @@ pub fn page(state: &State, liveness: &Liveness, filter: &JobFilter) -> JobPage {
 /// Returns the first waiting jobs, in scheduling order.
 #[must_use]
 pub fn queue(state: &State, liveness: &Liveness, limit: u32) -> JobPage {
-    let picture = ExplainContext::of(state, liveness);
+    let picture = ExplainContext::new(state, liveness);
     let limit = PAGE_JOBS_MAX.min(limit as usize);
     let first = picture.queue().iter().take(limit).filter_map(|id| state.job(*id));
     let jobs = first.map(|job| listed(&picture, job)).collect();
@@ -54,7 +54,7 @@ pub fn queue(state: &State, liveness: &Liveness, limit: u32) -> JobPage {
 /// Returns the named jobs without the reason they wait. Unknown jobs are omitted.
 #[must_use]
 pub fn named(state: &State, liveness: &Liveness, ids: &BTreeSet<JobId>) -> Vec<JobSummary> {
-    let picture = ExplainContext::of(state, liveness);
+    let picture = ExplainContext::new(state, liveness);
     let jobs = ids.iter().filter_map(|id| state.job(*id));
     jobs.map(|job| summary(&picture, job)).collect()
 }

@@ -13,7 +13,7 @@ use crate::state::{Agent, Failure, Job, Phase, State};
 /// Returns views of all agents.
 #[must_use]
 pub fn agents(state: &State, liveness: &Liveness) -> Vec<AgentView> {
-    let now_ms = ExplainContext::of(state, liveness).now_ms();
+    let now_ms = ExplainContext::new(state, liveness).now_ms();
     state.agents().map(|agent| agent_at(state, liveness, agent, now_ms)).collect()
 }
 
@@ -52,7 +52,7 @@ fn correction(kind: Kind) -> CalibrationView {
 /// Returns the view of an agent. GPU telemetry is not replicated: the caller adds it.
 #[must_use]
 pub fn agent(state: &State, liveness: &Liveness, agent: &Agent) -> AgentView {
-    agent_at(state, liveness, agent, ExplainContext::of(state, liveness).now_ms())
+    agent_at(state, liveness, agent, ExplainContext::new(state, liveness).now_ms())
 }
 
 fn agent_at(state: &State, liveness: &Liveness, agent: &Agent, now_ms: u64) -> AgentView {
@@ -74,7 +74,7 @@ fn agent_at(state: &State, liveness: &Liveness, agent: &Agent, now_ms: u64) -> A
 /// Returns the view of a job. Its latest metrics are not replicated: the caller adds them.
 #[must_use]
 pub fn job(state: &State, liveness: &Liveness, job: &Job) -> JobView {
-    let picture = &ExplainContext::of(state, liveness);
+    let picture = &ExplainContext::new(state, liveness);
     let summary = match &job.phase {
         Phase::Succeeded { summary, .. }
         | Phase::Paused { summary, .. }

@@ -10,9 +10,9 @@ use fleetune_scheduler::state::{AccessChange, Command};
 use fleetune_shared::{AgentName, Role, UserName};
 use tonic::{Request, Response, Status};
 
-use super::caller::Caller;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::requests::Caller;
 use crate::security::Security;
 
 /// Longest time for which a join token can be valid.

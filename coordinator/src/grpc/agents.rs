@@ -17,11 +17,11 @@ use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Stream;
-use super::caller::Caller;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::journal::LogLine;
 use crate::raft::ProposeError;
+use crate::requests::Caller;
 use crate::sessions::Session;
 
 const HELLO_WITHIN: Duration = Duration::from_secs(10);

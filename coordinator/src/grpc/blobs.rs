@@ -11,9 +11,9 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::caller::Caller;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::requests::Caller;
 use crate::uploads::pending;
 use fleetune_blobs::Presence;
 

@@ -4,11 +4,8 @@
 mod access;
 mod agents;
 mod blobs;
-mod caller;
 mod fleet;
-pub(crate) mod pipelines;
 mod removal;
-pub(crate) mod sweeps;
 mod watch;
 
 use std::sync::Arc;
@@ -26,9 +23,6 @@ use tonic::transport::{Server, ServerTlsConfig};
 
 use crate::coordinator::Coordinator;
 use fleetune_blobs::CHUNK_BYTES_MAX;
-
-pub(crate) use caller::Caller;
-pub(crate) use fleet::{check, input_files};
 
 const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 const REQUESTS_PER_CONNECTION_MAX: usize = 256;

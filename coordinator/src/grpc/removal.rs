@@ -9,10 +9,10 @@ use fleetune_scheduler::state::{Command, Refusal, State};
 use fleetune_shared::{AgentName, JobId, JobSelection, Removal};
 use tokio::task::spawn_blocking;
 
-use super::caller::Caller;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::raft::ProposeError;
+use crate::requests::Caller;
 
 /// Time that a removal waits for space in the log after files were deleted from a full disk.
 const SPACE_WITHIN: Duration = Duration::from_secs(5);

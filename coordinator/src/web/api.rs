@@ -28,8 +28,9 @@ use super::visitor::Visitor;
 use super::{Web, WebError};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::grpc::{Caller, check, input_files};
 use crate::journal::LogLine;
+use crate::requests::submission::{check, input_files};
+use crate::requests::{Caller, sweeps};
 
 type Reply200 = Result<Json<Value>, WebError>;
 
@@ -398,7 +399,7 @@ fn with_best(sweep: &SweepView) -> Value {
 
 pub(super) async fn sweeps(State(web): State<Web>, Visitor(caller): Visitor) -> Reply200 {
     caller.require(Role::Viewer, "list sweeps")?;
-    let sweeps = web.coordinator.look(crate::grpc::sweeps::all).await?;
+    let sweeps = web.coordinator.look(sweeps::all).await?;
     let sweeps: Vec<Value> = sweeps.iter().map(with_best).collect();
     Ok(Json(json!({"sweeps": sweeps, "visitor": visitor(&caller)})))
 }
@@ -410,7 +411,7 @@ pub(super) async fn sweep(
 ) -> Reply200 {
     caller.require(Role::Viewer, "see sweeps")?;
     let mut found = web.coordinator.look(move |coordinator| -> Result<Value, Error> {
-        let sweep = crate::grpc::sweeps::one(coordinator, &name)?;
+        let sweep = sweeps::one(coordinator, &name)?;
         let filter = JobFilter { sweep: Some(name), ..JobFilter::default() };
         let jobs = coordinator.job_page(&filter).jobs;
         let curve = |job: &JobSummary| {
@@ -434,7 +435,7 @@ pub(super) async fn change_sweep(
     Path(name): Path<String>,
     Json(change): Json<SweepChange>,
 ) -> Reply200 {
-    let changed = crate::grpc::sweeps::apply(&web.coordinator, &caller, name.clone(), change).await;
+    let changed = sweeps::apply(&web.coordinator, &caller, name.clone(), change).await;
     web.coordinator.audit(&caller.to_string(), "change sweep", &name, changed.as_ref().err());
     Ok(Json(json!(changed?)))
 }

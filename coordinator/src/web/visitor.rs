@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::{Web, WebError};
 use crate::error::Error;
-use crate::grpc::Caller;
+use crate::requests::Caller;
 
 /// Name of the cookie with the secret of the user's token.
 const COOKIE: &str = "fleetune";

@@ -5,6 +5,8 @@ use fleetune_shared::{
     Offer, RequestId, UserName,
 };
 
+use super::admission;
+use super::effect::{Outcome, done};
 use super::record::{Measured, end_of};
 use super::sweep::TrialUpdate;
 use super::usage::had;
@@ -13,19 +15,12 @@ use super::{
     Refusal, Reply, Report, ReservationBasis, ResourceRequest, State, StopReason, Submitted,
     TrialOf, anti_affinity,
 };
-use crate::explain;
 use crate::oom_retry::{self, OomAttempt, RetryDecision};
 
 /// Maximum number of stored replies to submissions.
 const REQUESTS_MAX: usize = 1_000;
 /// Maximum number of jobs in these replies. One reply can have a thousand.
 const ANSWERED_JOBS_MAX: usize = 10_000;
-
-pub(super) type Outcome = Result<(Reply, Vec<Effect>), Refusal>;
-
-pub(super) fn done(effects: Vec<Effect>) -> Outcome {
-    Ok((Reply::Done, effects))
-}
 
 impl State {
     /// Applies a command. A refused command changes nothing.
@@ -111,7 +106,7 @@ impl State {
             .into_iter()
             .map(|spec| {
                 if !self.could_hold(&spec) && !self.agents.is_empty() {
-                    return Submitted::Refused(Box::new(explain::submission(self, &spec)));
+                    return Submitted::Refused(Box::new(admission::check(self, &spec)));
                 }
                 let id = self.accept(spec, None, now_ms);
                 effects.push(Effect::JobChanged(id));

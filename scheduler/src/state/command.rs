@@ -9,8 +9,7 @@ use fleetune_shared::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{AccessChange, Job, StageStart, TrialCopy, TrialRung, TrialStart};
-use crate::sweep::Values;
+use super::{AccessChange, Job, StageStart, TrialCopy, TrialRung, TrialStart, Values};
 
 /// Change of the replicated state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

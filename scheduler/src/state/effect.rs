@@ -193,3 +193,9 @@ pub enum StopReason {
     /// It is not the current attempt of the job.
     Fenced,
 }
+
+pub(super) type Outcome = Result<(Reply, Vec<Effect>), Refusal>;
+
+pub(super) fn done(effects: Vec<Effect>) -> Outcome {
+    Ok((Reply::Done, effects))
+}

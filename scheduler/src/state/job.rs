@@ -20,7 +20,7 @@ use fleetune_shared::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Avoid, TrialOf};
+use super::Avoid;
 use crate::oom_retry::OomRetry;
 
 /// Job with its phase and its ended attempts.
@@ -305,4 +305,22 @@ impl Job {
     pub fn is_final(&self) -> bool {
         self.phase.kind().is_final()
     }
+}
+
+/// Rung that a trial runs to.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TrialRung {
+    /// Index of the rung.
+    pub rung: u32,
+    /// Part of the run after which the trial pauses; `None` for its end.
+    pub pause_at: Option<f64>,
+}
+
+/// Place of a job in its sweep.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TrialOf {
+    /// Number of the trial, from 0.
+    pub number: u64,
+    /// Rung that it runs to.
+    pub until: TrialRung,
 }

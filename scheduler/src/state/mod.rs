@@ -7,6 +7,7 @@
 //! write. Long reads therefore use a clone.
 
 mod access;
+pub(crate) mod admission;
 mod agent;
 mod apply;
 mod clock;
@@ -40,11 +41,11 @@ pub use command::{Command, Held, Report};
 pub use effect::{Applied, Effect, Refusal, Reply, StopReason, Submitted};
 pub use faults::{Avoid, Health};
 pub(crate) use index::ResourceRequest;
-pub use job::{Failure, Job, Lease, Phase, Progress, ReservationBasis};
+pub use job::{Failure, Job, Lease, Phase, Progress, ReservationBasis, TrialOf, TrialRung};
 pub(crate) use load::anti_affinity;
 pub use load::{Allocations, Reservation};
 pub use pipeline::{Pipeline, Stage, StageStart};
-pub use sweep::{Exclusion, Sweep, SweepTrial, TrialCopy, TrialOf, TrialRung, TrialStart};
+pub use sweep::{Exclusion, Sweep, SweepTrial, TrialCopy, TrialStart, Values};
 pub(crate) use turns::FairShareQueue;
 pub use turns::level;
 pub(crate) use usage::FairShareUsage;

@@ -6,9 +6,9 @@
 use fleetune_shared::{JobId, JobSpec, PipelinePhase, PipelineSpec, RequestId, SweepSpec};
 use serde::{Deserialize, Serialize};
 
-use super::apply::{Outcome, done};
+use super::admission;
+use super::effect::{Outcome, done};
 use super::{Effect, Refusal, Reply, State};
-use crate::explain;
 
 /// Pipeline with the state of its stages.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -132,7 +132,7 @@ impl State {
             StageStart::Reuse { stage } => stage,
             StageStart::Skip { message } => Stage::Skipped { message },
             StageStart::Job { spec } if !self.could_hold(&spec) && !self.agents.is_empty() => {
-                Stage::Skipped { message: explain::submission(self, &spec).summary }
+                Stage::Skipped { message: admission::check(self, &spec).summary }
             }
             StageStart::Job { spec } => {
                 let job = self.accept(*spec, None, now_ms);

@@ -6,7 +6,7 @@ use fleetune_shared::{
     AgentName, BlobHash, ByteSize, JobId, JobSelection, MergeSpec, Offer, Removal, Work,
 };
 
-use super::apply::{Outcome, done};
+use super::effect::{Outcome, done};
 use super::{Effect, Job, Phase, Refusal, State};
 
 fn meets(job: &Job, selection: &JobSelection) -> bool {

@@ -3,16 +3,21 @@
 //! The leader decides which trials begin and continue (`crate::sweep::decide`). The state only
 //! stores the decisions, so that a replay of the log never computes them again.
 
+use std::collections::BTreeMap;
+
 use fleetune_shared::{
     FailureKind, JobId, JobSpec, RequestId, RungResult, SweepChange, SweepPhase, SweepSpec,
 };
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
-use super::apply::{Outcome, done};
+use super::admission;
+use super::effect::{Outcome, done};
 use super::pipeline::free_name;
-use super::{Effect, Job, Phase, Refusal, Reply, State};
-use crate::explain;
-use crate::sweep::Values;
+use super::{Effect, Job, Phase, Refusal, Reply, State, TrialOf, TrialRung};
+
+/// Values of recipe keys.
+pub type Values = BTreeMap<String, Value>;
 
 /// Sweep with its trials.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -90,24 +95,6 @@ pub struct TrialCopy {
     pub values: Values,
     /// Job with these values.
     pub spec: JobSpec,
-}
-
-/// Rung that a trial runs to.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct TrialRung {
-    /// Index of the rung.
-    pub rung: u32,
-    /// Part of the run after which the trial pauses; `None` for its end.
-    pub pause_at: Option<f64>,
-}
-
-/// Place of a job in its sweep.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct TrialOf {
-    /// Number of the trial, from 0.
-    pub number: u64,
-    /// Rung that it runs to.
-    pub until: TrialRung,
 }
 
 /// Change of a trial that follows from a change of its job.
@@ -225,7 +212,7 @@ impl State {
             TrialStart::Job { spec, until }
                 if !self.could_hold(&spec) && !self.agents.is_empty() =>
             {
-                let why = explain::submission(self, &spec).summary;
+                let why = admission::check(self, &spec).summary;
                 (None, until.rung, too_large(why))
             }
             TrialStart::Job { spec, until } => {

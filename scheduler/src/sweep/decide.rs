@@ -2,14 +2,14 @@
 
 use fleetune_shared::recipe::{SweepBudget, SweepStrategy};
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{FailureKind, JobSpec, SweepPhase, Work};
+use fleetune_shared::{FailureKind, SweepPhase};
 
 use super::halving::{Next, Rung, SuccessiveHalving};
 use super::population::next_generation;
-use super::search::{Search, Values};
+use super::search::Search;
 use super::tpe::Outcome;
-use super::{recipe, texts};
-use crate::state::{Command, Job, State, Sweep, SweepTrial, TrialRung, TrialStart};
+use super::trial_job::{spec, until};
+use crate::state::{Command, Job, State, Sweep, SweepTrial, TrialRung, TrialStart, Values};
 
 /// Number of first trials that end a sweep if all of them are invalid.
 const INVALID_MIN: usize = 3;
@@ -117,33 +117,6 @@ fn start(sweep: &Sweep, number: u64, values: &Values, until: TrialRung) -> Trial
         Ok(spec) => TrialStart::Job { spec: Box::new(spec), until },
         Err(message) => TrialStart::Invalid { message },
     }
-}
-
-pub(super) fn spec(sweep: &Sweep, number: u64, values: &Values) -> Result<JobSpec, String> {
-    let inputs = sweep.spec.inputs_of(values).ok_or("no input files were uploaded for it")?;
-    // The template is uploaded with the model.
-    let file = fleetune_shared::recipe::RecipeFile {
-        chat_template_path: None,
-        ..sweep.spec.recipe.clone()
-    };
-    let mut keys = values.clone();
-    keys.remove("chat_template_path");
-    let recipe = recipe(&file, number, &keys).map_err(|error| error.to_string())?;
-    recipe.check_received().map_err(|error| error.to_string())?;
-    let recipe = recipe.fit_model(&inputs.model).map_err(|error| error.to_string())?;
-    let (name, priority) = (recipe.name.clone(), recipe.priority);
-    let work = Work::Train { recipe: Box::new(recipe) };
-    Ok(JobSpec {
-        name,
-        priority,
-        user: sweep.spec.user.clone(),
-        sweep: Some(sweep.spec.name.clone()),
-        sweep_keys: texts(values),
-        estimates: fleetune_estimate::of_work(&work, &inputs.model),
-        work,
-        inputs: inputs.files.clone(),
-        model: inputs.model.clone(),
-    })
 }
 
 /// Next trials of a sweep, while commands are collected.
@@ -298,12 +271,6 @@ impl<'a> Plan<'a> {
         let begun = begun.map(|(number, it)| (number as u64, it.clone(), Outcome::Running));
         self.sweep.trials.iter().enumerate().filter_map(of).chain(begun).collect()
     }
-}
-
-/// Returns where a trial that runs to a rung pauses.
-pub(super) fn until(search: &Search, rung: usize) -> TrialRung {
-    let pause_at = search.rungs.get(rung).copied().filter(|part| *part < 1.0);
-    TrialRung { rung: rung as u32, pause_at }
 }
 
 /// Returns a message if the budget of a sweep is spent.

@@ -20,6 +20,7 @@ pub mod space;
 #[cfg(test)]
 mod tests;
 pub mod tpe;
+mod trial_job;
 pub mod view;
 
 use std::collections::BTreeMap;
@@ -32,7 +33,9 @@ use serde_json::Value;
 use thiserror::Error;
 
 pub use decide::decide;
-pub use search::{Search, Values};
+pub use search::Search;
+
+pub use crate::state::Values;
 
 /// Maximum number of trials.
 pub const TRIALS_MAX: usize = 1_000;

@@ -4,8 +4,8 @@
 //! checkpoints of the best quarter with changed values. The decisions depend only on results and the
 //! seed, so they are the same in any order of events.
 
-use super::decide::{spec, until};
 use super::search::Search;
+use super::trial_job::{spec, until};
 use crate::state::{Command, State, Sweep, SweepTrial, TrialCopy};
 
 /// Part of the population that is replaced after each generation.

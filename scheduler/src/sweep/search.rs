@@ -1,6 +1,6 @@
 //! Search space of a recipe's sweep, and the values of its trials.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use fleetune_shared::recipe::{
     RecipeFile, SweepBudget, SweepFile, SweepGoal, SweepSampler, SweepStrategy, SweepValues,
@@ -12,6 +12,7 @@ use super::random::Draws;
 use super::space::{Domain, Point};
 use super::tpe::{self, Observation};
 use super::{SweepError, TRIALS_MAX};
+use crate::state::Values;
 
 /// Number of trials unless the recipe sets it.
 const TRIALS: u64 = 24;
@@ -34,9 +35,6 @@ const LIVE_KEYS: [&str; 10] = [
     "warmup_steps",
     "weight_decay",
 ];
-
-/// Values of recipe keys.
-pub type Values = BTreeMap<String, Value>;
 
 /// Validated `sweep` section of a recipe, with its defaults.
 #[derive(Clone, Debug, PartialEq)]

@@ -8,7 +8,7 @@ use fleetune_scheduler::sweep::{Search, view};
 use fleetune_shared::{Role, SweepChange, SweepSpec, SweepView};
 
 use super::caller::Caller;
-use super::fleet::{owner_of, request_id_of};
+use super::submission::{owner_of, request_id_of};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -16,7 +16,7 @@ use crate::error::Error;
 const INPUTS_MAX: usize = 10_000;
 
 /// Submits a sweep and returns its name.
-pub(super) async fn start(
+pub(crate) async fn start(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     request: v1::StartSweepRequest,
@@ -62,7 +62,7 @@ pub(crate) fn one(coordinator: &Coordinator, name: &str) -> Result<SweepView, Er
 }
 
 /// Changes a sweep and returns its new view.
-pub(super) async fn change(
+pub(crate) async fn change(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     request: v1::ChangeSweepRequest,

@@ -5,12 +5,10 @@ use std::sync::Arc;
 use fleetune_proto::v1;
 use fleetune_scheduler::pipeline::view;
 use fleetune_scheduler::state::{Command, Refusal, Reply};
-use fleetune_shared::{
-    ArtifactFile, PipelinePhase, PipelineSpec, PipelineView, Role, StageSpec, StageWork,
-};
+use fleetune_shared::{PipelinePhase, PipelineSpec, PipelineView, Role, StageSpec, StageWork};
 
 use super::caller::Caller;
-use super::fleet::{check, owner_of, request_id_of};
+use super::submission::{check, owner_of, request_id_of};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -18,7 +16,7 @@ use crate::error::Error;
 const STAGES_MAX: usize = 100;
 
 /// Submits a pipeline and returns its name.
-pub(super) async fn start(
+pub(crate) async fn start(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     request: v1::StartPipelineRequest,
@@ -42,7 +40,7 @@ pub(super) async fn start(
     };
     let stages = stages.into_iter().map(checked).collect::<Result<Vec<_>, Error>>()?;
     let spec = PipelineSpec { name, user, stages };
-    let files = spec.stages.iter().flat_map(files_of).cloned().collect();
+    let files = spec.stages.iter().flat_map(StageSpec::files).cloned().collect();
     let now_ms = coordinator.clock.now_ms();
     let command = Command::StartPipeline { request, spec: Box::new(spec), now_ms };
     let Reply::Pipeline(pipeline) = coordinator.submit(files, &command).await? else {
@@ -51,18 +49,8 @@ pub(super) async fn start(
     Ok(v1::PipelineRequest { pipeline })
 }
 
-/// Returns the uploaded files of a stage.
-pub(crate) fn files_of(stage: &StageSpec) -> Vec<&ArtifactFile> {
-    match &stage.work {
-        StageWork::Job { spec } => spec.inputs.iter().map(|input| &input.file).collect(),
-        StageWork::Sweep { spec } => {
-            spec.inputs.iter().flat_map(|it| &it.files).map(|input| &input.file).collect()
-        }
-    }
-}
-
 /// Returns the views of all pipelines, newest first.
-pub(super) fn all(coordinator: &Coordinator) -> Vec<PipelineView> {
+pub(crate) fn all(coordinator: &Coordinator) -> Vec<PipelineView> {
     let now_ms = coordinator.clock.now_ms();
     let mut pipelines: Vec<PipelineView> =
         coordinator.state(|state| state.pipelines().map(|it| view(state, it, now_ms)).collect());
@@ -71,14 +59,14 @@ pub(super) fn all(coordinator: &Coordinator) -> Vec<PipelineView> {
 }
 
 /// Returns the view of a pipeline.
-pub(super) fn one(coordinator: &Coordinator, name: &str) -> Result<PipelineView, Error> {
+pub(crate) fn one(coordinator: &Coordinator, name: &str) -> Result<PipelineView, Error> {
     let now_ms = coordinator.clock.now_ms();
     let view = coordinator.state(|state| Some(view(state, state.pipeline(name)?, now_ms)));
     view.ok_or_else(|| Error::Refused(Refusal::UnknownPipeline(name.to_owned())))
 }
 
 /// Cancels a pipeline and returns its new view.
-pub(super) async fn cancel(
+pub(crate) async fn cancel(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     name: String,

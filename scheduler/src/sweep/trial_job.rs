@@ -1,0 +1,41 @@
+//! The job of a trial, for all strategies.
+
+use fleetune_shared::{JobSpec, Work};
+
+use super::search::Search;
+use super::{recipe, texts};
+use crate::state::{Sweep, TrialRung, Values};
+
+/// Returns the job of trial `number` with these values, or why its recipe is invalid.
+pub(super) fn spec(sweep: &Sweep, number: u64, values: &Values) -> Result<JobSpec, String> {
+    let inputs = sweep.spec.inputs_of(values).ok_or("no input files were uploaded for it")?;
+    // The template is uploaded with the model.
+    let file = fleetune_shared::recipe::RecipeFile {
+        chat_template_path: None,
+        ..sweep.spec.recipe.clone()
+    };
+    let mut keys = values.clone();
+    keys.remove("chat_template_path");
+    let recipe = recipe(&file, number, &keys).map_err(|error| error.to_string())?;
+    recipe.check_received().map_err(|error| error.to_string())?;
+    let recipe = recipe.fit_model(&inputs.model).map_err(|error| error.to_string())?;
+    let (name, priority) = (recipe.name.clone(), recipe.priority);
+    let work = Work::Train { recipe: Box::new(recipe) };
+    Ok(JobSpec {
+        name,
+        priority,
+        user: sweep.spec.user.clone(),
+        sweep: Some(sweep.spec.name.clone()),
+        sweep_keys: texts(values),
+        estimates: fleetune_estimate::of_work(&work, &inputs.model),
+        work,
+        inputs: inputs.files.clone(),
+        model: inputs.model.clone(),
+    })
+}
+
+/// Returns where a trial that runs to a rung pauses.
+pub(super) fn until(search: &Search, rung: usize) -> TrialRung {
+    let pause_at = search.rungs.get(rung).copied().filter(|part| *part < 1.0);
+    TrialRung { rung: rung as u32, pause_at }
+}
