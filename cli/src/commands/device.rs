@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 use fleetune_agent::DeviceChoice;
-use fleetune_compute::ops::GpuInfo;
+use fleetune_compute::GpuInfo;
 use fleetune_shared::Device;
 
 use crate::output::Output;

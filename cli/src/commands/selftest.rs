@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use fleetune_compute::ops;
+use fleetune_compute::open_backend;
 use fleetune_compute::selftest;
 use fleetune_compute::selftest::{Report, Size};
 use fleetune_shared::Device;
@@ -50,7 +50,8 @@ impl Selftest {
             Activations::Float32 => Dtype::Float32,
             Activations::Bfloat16 => Dtype::Bfloat16,
         };
-        let open = |device| ops::open(device, self.gpu, activations).map(|opened| (device, opened));
+        let open =
+            |device| open_backend(device, self.gpu, activations).map(|opened| (device, opened));
         let (device, backend) = match self.device {
             DeviceArg::Cpu => open(Device::Cpu)?,
             DeviceArg::Cuda => open(Device::Cuda)?,

@@ -5,8 +5,6 @@ use std::path::Path;
 use fleetune_shared::{BasicError, ByteSize, FailureKind};
 use thiserror::Error;
 
-use crate::gpu::DriverError;
-
 /// The result type of the engine.
 pub type Result<T, E = EngineError> = std::result::Result<T, E>;
 
@@ -105,6 +103,21 @@ impl EngineError {
             Self::Stopped { .. } | Self::Gpu(_) | Self::Tensor(_) => FailureKind::Machine,
         }
     }
+}
+
+/// An error of NVIDIA's driver.
+#[derive(Debug, Error)]
+pub enum DriverError {
+    /// There is no driver, or it lacks a function.
+    #[error("no NVIDIA driver: {0}")]
+    Missing(String),
+    /// A function of the driver failed.
+    #[error("{call}: {name} ({text})")]
+    Failed { call: &'static str, name: String, text: String },
+    #[error("GPU {ordinal}: the driver has {count}, counted from 0")]
+    NoSuchGpu { ordinal: usize, count: usize },
+    #[error("{name} has compute capability {major}.{minor}, expected at least 8.0")]
+    TooOld { name: String, major: i32, minor: i32 },
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@
 //! our own, because candle's autograd computes gradients for frozen weights and keeps every
 //! intermediate result (`docs/adr/`).
 
+mod device;
 mod error;
 pub mod gpu;
 pub mod linalg;
@@ -21,4 +22,5 @@ pub mod selftest;
 pub mod tensor;
 pub mod threads;
 
+pub use device::{GpuInfo, open_backend};
 pub use error::{EngineError, Result};

@@ -10,6 +10,7 @@ use fleetune_convert::merge::{
 };
 use fleetune_model::adapter;
 use fleetune_model::generate::Answerer;
+use fleetune_model::save_adapter;
 use fleetune_model::{Model, ModelFingerprint};
 use fleetune_shared::{MergeOnto, MergeOrder, TrainSummary, TrainerEvent};
 use fleetune_train::Observer;
@@ -210,7 +211,7 @@ fn marked(base: &Path, out: &Path) {
     let config = adapter.config().clone();
     model.attach(adapter).unwrap();
     std::fs::create_dir(out).unwrap();
-    adapter::save(out, &model, &config).unwrap();
+    save_adapter(out, &model, &config).unwrap();
 }
 
 #[test]

@@ -46,6 +46,8 @@ const LEARN_KEYS: [&str; 3] = ["weight", "train", "training"];
 /// Keys under which templates look for the assistant's reasoning. A row's reasoning is stored under
 /// all of them.
 const REASONING_KEYS: [&str; 2] = ["reasoning_content", "thinking"];
+/// Marks around reasoning inside `content`.
+pub(crate) const THINK: [&str; 2] = ["<think>", "</think>"];
 /// Keys that every chat template reads, or that only link a call with its answer.
 const KNOWN_KEYS: [&str; 4] = ["role", "content", "tool_calls", "tool_call_id"];
 /// `type` of content parts that contain text, in OpenAI's APIs.

@@ -6,6 +6,7 @@
 //! ```
 
 mod batch;
+mod builtin_templates;
 mod cache;
 mod conversation;
 mod dataset;

@@ -7,7 +7,7 @@ use fleetune_compute::tensor::Tensor;
 use fleetune_data::MicroBatch;
 use fleetune_shared::{MemoryPlan, ModelSpec, SavedActivations};
 
-use super::head::Labelled;
+use super::labelled::Labelled;
 use super::noise::DropoutState;
 use crate::context::ForwardContext;
 use crate::layers::block::{Block, Saved};

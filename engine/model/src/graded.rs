@@ -4,7 +4,7 @@ use fleetune_compute::tensor::Tensor;
 use fleetune_data::MicroBatch;
 
 use super::Model;
-use super::head::Labelled;
+use super::labelled::Labelled;
 use crate::Result;
 use crate::context::ForwardContext;
 

@@ -6,37 +6,14 @@
 
 use std::ops::Range;
 
-use fleetune_compute::ops::{Backend, Output};
-use fleetune_compute::tensor::{DType, Tensor};
-use fleetune_data::{IGNORED, MicroBatch};
-use fleetune_shared::head_rows;
-use fleetune_shared::progress;
+use fleetune_compute::ops::Output;
+use fleetune_compute::tensor::Tensor;
 
 use super::Model;
 use crate::Result;
 use crate::adapter::base::LinearSaved;
 use crate::context::ForwardContext;
-
-/// Labelled positions and their target tokens.
-pub(super) struct Labelled {
-    rows: Vec<u32>,
-    targets: Vec<u32>,
-}
-
-impl Labelled {
-    pub(super) fn of(batch: &MicroBatch) -> Self {
-        let labelled = batch.targets.iter().enumerate().filter(|(_, target)| **target != IGNORED);
-        let (rows, targets) = labelled.map(|(row, target)| (row as u32, *target as u32)).unzip();
-        Self { rows, targets }
-    }
-
-    fn chunks(&self, ops: &dyn Backend) -> impl Iterator<Item = (&[u32], &[u32])> {
-        let rows = head_rows(ops.activations() == DType::BF16);
-        let chunks = self.rows.chunks(rows).zip(self.targets.chunks(rows));
-        // The iterator advances when the previous chunk is finished.
-        chunks.inspect(|_| progress::advance())
-    }
-}
+use crate::labelled::Labelled;
 
 impl Model {
     /// Returns the sum of the negative log-likelihood in nats.

@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use fleetune_compute::ops::{self, Backend, Frequencies};
+use fleetune_compute::open_backend;
+use fleetune_compute::ops::{Backend, Frequencies};
 use fleetune_compute::quant::{GgufBlocks, QuantizedMatrix, Weight};
 use fleetune_shared::progress;
 use fleetune_shared::recipe::Quantization;
@@ -44,7 +45,7 @@ impl Model {
     /// As [`Self::load`].
     pub fn load_for_generation(path: &Path) -> Result<Self> {
         let files = WeightFiles::open(path)?;
-        let ops = ops::open(Device::Cpu, 0, Quantization::Float32.activations())?;
+        let ops = open_backend(Device::Cpu, 0, Quantization::Float32.activations())?;
         let sizes = files.tensors().into_iter().map(|(_, shape)| shape.iter().product::<usize>());
         let is_small = sizes.sum::<usize>() * size_of::<f32>() <= DEQUANTISED_BYTES_MAX;
         let how = if is_small { Quantization::Float32 } else { Quantization::AsStored };
@@ -79,7 +80,7 @@ impl Model {
     /// # Errors
     /// As [`Self::load`].
     pub fn load_as(path: &Path, how: Quantization) -> Result<Self> {
-        load(path, ops::open(Device::Cpu, 0, how.activations())?, how)
+        load(path, open_backend(Device::Cpu, 0, how.activations())?, how)
     }
 }
 

@@ -5,7 +5,8 @@ use std::f64::consts::TAU;
 use std::path::Path;
 use std::sync::Arc;
 
-use fleetune_compute::ops::{self, Backend};
+use fleetune_compute::open_backend;
+use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::{Device, Tensor};
 use fleetune_shared::recipe::Quantization;
 use rand_chacha::ChaCha12Rng;
@@ -35,7 +36,7 @@ impl Model {
     /// # Errors
     /// As [`Self::random`].
     pub fn random_as(path: &Path, seed: u64, how: Quantization) -> Result<Self> {
-        random(path, ops::open(fleetune_shared::Device::Cpu, 0, how.activations())?, seed, how)
+        random(path, open_backend(fleetune_shared::Device::Cpu, 0, how.activations())?, seed, how)
     }
 }
 

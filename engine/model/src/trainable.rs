@@ -196,8 +196,8 @@ impl Parameter {
     /// Returns the rows `ids`, see [`Backend::gather`].
     pub(crate) fn gather(&self, ops: &dyn Backend, ids: &[u32]) -> Result<Tensor> {
         match self.numbers() {
-            Numbers::TrackedBytes(weight) => weight.gather(ops, ids),
-            Numbers::Learning(trainable) => trainable.weight().gather(ops, ids),
+            Numbers::TrackedBytes(weight) => ops.embedding(weight, ids),
+            Numbers::Learning(trainable) => ops.embedding(&trainable.weight(), ids),
         }
     }
 

@@ -4,7 +4,8 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use fleetune_model::Model;
-use fleetune_model::{TOKENIZER_FILES, adapter, copy_companion};
+use fleetune_model::{TOKENIZER_FILES, copy_companion};
+use fleetune_model::{save_adapter, save_plain_adapter};
 use fleetune_shared::AdapterConfig;
 use serde::Serialize;
 
@@ -27,7 +28,7 @@ pub(super) fn save(
     base: &Path,
 ) -> Result<()> {
     match adapter {
-        Some(config) => adapter::save(folder, model, config),
+        Some(config) => save_adapter(folder, model, config),
         None => fleetune_model::save(folder, model, base),
     }
 }
@@ -56,7 +57,7 @@ pub(super) fn save_final(
     base: &Path,
 ) -> Result<()> {
     match adapter {
-        Some(config) => adapter::save_plain(folder, model, config),
+        Some(config) => save_plain_adapter(folder, model, config),
         None => fleetune_model::save(folder, model, base),
     }
 }

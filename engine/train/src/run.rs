@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use fleetune_compute::memory;
 use fleetune_compute::memory::{Bound, RetainBlocks};
-use fleetune_compute::ops;
+use fleetune_compute::open_backend;
 use fleetune_data::{Loader, MicroBatch, Prefetcher, Step};
 use fleetune_model::{DropoutState, Model, Trainable, name_ends};
 use fleetune_shared::recipe::{Method, Objective};
@@ -46,7 +46,7 @@ const REFERENCE_HELD_OUT: &str = "reference_held_out.safetensors";
 pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSummary> {
     let begun = Instant::now();
     std::fs::create_dir_all(&order.out).map_err(|e| EngineError::io(&order.out, e))?;
-    let ops = ops::open(order.device, 0, order.recipe.quantization.activations())?;
+    let ops = open_backend(order.device, 0, order.recipe.quantization.activations())?;
     let device = ops.device_name().to_owned();
     if let Some(limit) = order.memory_bytes_limit {
         ops.reserve(limit.0)?;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use fleetune_agent::{DeviceChoice, GpuSettings};
-use fleetune_compute::ops::GpuInfo;
+use fleetune_compute::GpuInfo;
 use fleetune_coordinator::Settings;
 use fleetune_proto::Client;
 use fleetune_shared::view::AgentView;

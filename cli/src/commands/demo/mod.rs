@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args;
-use fleetune_compute::ops::GpuInfo;
+use fleetune_compute::GpuInfo;
 use fleetune_model::generate::Answerer;
 use fleetune_proto::client::WatchEvent;
 use fleetune_shared::view::{Explanation, JobFilter, JobPhase, JobSummary, JobView};

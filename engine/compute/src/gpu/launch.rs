@@ -1,8 +1,8 @@
 //! Arguments of kernels, and the work that launches amount to.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 
-use crate::tensor::GpuTensor;
 use crate::{EngineError, Result};
 
 /// Threads per block, unless a kernel needs another number, as in `kernels/device.cuh`.
@@ -10,15 +10,25 @@ pub(crate) const THREADS: usize = 256;
 /// Threads per warp.
 pub(crate) const WARP: usize = 32;
 
+/// Array in GPU memory that a kernel can take as an argument.
+pub(crate) trait DeviceArray: Debug {
+    /// Returns the address of the first element.
+    fn address(&self) -> u64;
+    /// Returns the size of all elements in bytes.
+    fn bytes(&self) -> u64;
+    /// Returns the code of the dtype in `kernels/device.cuh`.
+    fn dtype_code(&self) -> u32;
+}
+
 /// An argument of a kernel.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Arg<'a> {
     /// A tensor that is read.
-    In(&'a GpuTensor),
+    In(&'a dyn DeviceArray),
     /// A tensor that is written; no other argument may alias it.
-    Out(&'a GpuTensor),
+    Out(&'a dyn DeviceArray),
     /// A tensor that is read and written.
-    InOut(&'a GpuTensor),
+    InOut(&'a dyn DeviceArray),
     /// An absent tensor.
     Absent,
     U32(u32),
@@ -40,8 +50,8 @@ impl<'a> Arg<'a> {
     }
 
     /// Returns the argument for a tensor that is read, if it exists.
-    pub(crate) fn maybe(tensor: Option<&'a GpuTensor>) -> Self {
-        tensor.map_or(Self::Absent, Self::In)
+    pub(crate) fn maybe(tensor: Option<&'a impl DeviceArray>) -> Self {
+        tensor.map_or(Self::Absent, |tensor| Self::In(tensor))
     }
 
     /// Appends the argument to the fields of a C structure.
@@ -54,10 +64,11 @@ impl<'a> Arg<'a> {
     /// Returns the bytes that the kernel receives, and their number.
     pub(super) fn words(&self) -> ([u64; 4], usize) {
         let small = |word: u32| ([u64::from(word), 0, 0, 0], 4);
-        let array =
-            |tensor: &GpuTensor| ([tensor.address(), u64::from(tensor.dtype_code()), 0, 0], 16);
+        let array = |tensor: &dyn DeviceArray| {
+            ([tensor.address(), u64::from(tensor.dtype_code()), 0, 0], 16)
+        };
         match self {
-            Self::In(tensor) | Self::Out(tensor) | Self::InOut(tensor) => array(tensor),
+            Self::In(tensor) | Self::Out(tensor) | Self::InOut(tensor) => array(*tensor),
             Self::Absent => ([0; 4], 16),
             Self::U32(number) => small(*number),
             Self::F32(number) => small(number.to_bits()),

@@ -40,32 +40,17 @@ use std::sync::Arc;
 
 use fleetune_shared::{Device, runtime_bytes};
 use parking_lot::Mutex;
-use thiserror::Error;
 
 use self::arena::Arena;
 pub(crate) use self::cublas::{Cublas, Destination, Matrix};
 use self::driver::{Driver, Function};
 pub use self::launch::{Account, Work};
-pub(crate) use self::launch::{Arg, Launch};
+pub(crate) use self::launch::{Arg, DeviceArray, Launch};
 #[cfg(any(test, feature = "emulator"))]
 pub use self::stand_in::stand_in;
+pub use crate::error::DriverError;
 use crate::memory::Counter;
 use crate::{EngineError, Result};
-
-/// An error of the driver.
-#[derive(Debug, Error)]
-pub enum DriverError {
-    /// There is no driver, or it lacks a function.
-    #[error("no NVIDIA driver: {0}")]
-    Missing(String),
-    /// A function of the driver failed.
-    #[error("{call}: {name} ({text})")]
-    Failed { call: &'static str, name: String, text: String },
-    #[error("GPU {ordinal}: the driver has {count}, counted from 0")]
-    NoSuchGpu { ordinal: usize, count: usize },
-    #[error("{name} has compute capability {major}.{minor}, expected at least 8.0")]
-    TooOld { name: String, major: i32, minor: i32 },
-}
 
 /// An open GPU.
 #[derive(Debug)]

@@ -8,9 +8,9 @@ use fleetune_shared::{Activation, SLAB_ROWS};
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
-use super::portable::reduce::squares;
 use super::{DropoutMask, RopeDirection, Rotary};
 use crate::memory::Counter;
+use crate::ops::reduce::squares;
 use crate::optim::{Adafactor, Rounding, Step, TensorUpdate};
 use crate::quant::Weight;
 use crate::tensor::slices::{edit, tensor, view};
@@ -316,6 +316,17 @@ pub trait Backend: Debug + Send + Sync {
 
     /// Returns the rows `ids` of `table` (`[V, H]`, f32 or bf16): `[ids, H]`, f32.
     fn gather(&self, table: &Tensor, ids: &[u32]) -> Result<Tensor>;
+
+    /// Returns the rows `ids` of a weight that may be quantised: `[ids, in]`.
+    fn embedding(&self, table: &Weight, ids: &[u32]) -> Result<Tensor> {
+        match table {
+            Weight::F32(table) => self.gather(table, ids),
+            Weight::QuantizedStorage(matrix) => match matrix.numbers().as_tensor() {
+                Some(table) => self.gather(table, ids),
+                None => matrix.gather(ids)?.to_device(&self.place()),
+            },
+        }
+    }
 
     /// Computes the gradient of [`Self::gather`]: `dtable[ids[i], :] += dy[i, :]` in place.
     fn scatter_add(&self, dtable: &Tensor, ids: &[u32], dy: &Tensor) -> Result<()>;

@@ -7,15 +7,14 @@
 
 mod backend;
 mod cuda;
-mod device;
 mod dropout;
 mod mixed;
 mod portable;
+mod reduce;
 mod rotary;
 
 pub use backend::{AttentionShape, Backend, LowRank, Output, Span};
 pub use cuda::Cuda;
-pub use device::{GpuInfo, open};
 pub use dropout::DropoutMask;
 pub use mixed::{Bf16Cpu, has_matrix_registers};
 pub use portable::F32Cpu;

@@ -3,8 +3,7 @@
 
 use fleetune_shared::recipe;
 
-use super::elementwise::Rule;
-use super::step::Step;
+use super::step::{Rule, Step};
 
 /// The constants of a step, in f32 where torch multiplies in f32.
 #[derive(Clone, Copy, Debug)]

@@ -8,18 +8,13 @@ use super::lion::Lion;
 use super::moment::{Moment, Run};
 use super::rounding::Rounding;
 use super::sgd::Sgd;
+use super::step::Rule;
 use super::values::{BLOCK, Values};
 use crate::tensor::Tensor;
 use crate::tensor::wide::wide;
 
 /// Elements that one thread updates together: whole blocks.
 const RUN: usize = 64 * BLOCK;
-
-/// One step of an optimizer with `N` moments, with its constants already computed.
-pub trait Rule<const N: usize>: Copy + Send + Sync {
-    /// Computes the new value and the new moments from a value, its gradient and its moments.
-    fn apply(self, value: f32, grad: f32, moments: [f32; N]) -> (f32, [f32; N]);
-}
 
 /// One tensor of an optimizer step on a GPU.
 #[derive(Clone, Debug)]

@@ -3,8 +3,7 @@
 
 use fleetune_shared::recipe;
 
-use super::elementwise::Rule;
-use super::step::Step;
+use super::step::{Rule, Step};
 
 /// The constants of a step.
 #[derive(Clone, Copy, Debug)]

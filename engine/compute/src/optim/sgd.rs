@@ -2,8 +2,7 @@
 //! weight decay is part of the gradient, the first momentum is the first gradient, and there is no
 //! dampening.
 
-use super::elementwise::Rule;
-use super::step::Step;
+use super::step::{Rule, Step};
 
 /// The constants of a step.
 #[derive(Clone, Copy, Debug)]

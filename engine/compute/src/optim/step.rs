@@ -1,4 +1,4 @@
-//! Parameters of one optimizer step for one tensor.
+//! One optimizer step for one tensor: its parameters and its update rule.
 
 /// Parameters of a step that every optimizer needs.
 #[derive(Clone, Copy, Debug)]
@@ -11,4 +11,10 @@ pub struct Step {
     pub weight_decay: f64,
     /// Factor applied to gradients first (clipping).
     pub grad_factor: f64,
+}
+
+/// One step of an optimizer with `N` moments, with its constants already computed.
+pub trait Rule<const N: usize>: Copy + Send + Sync {
+    /// Computes the new value and the new moments from a value, its gradient and its moments.
+    fn apply(self, value: f32, grad: f32, moments: [f32; N]) -> (f32, [f32; N]);
 }

@@ -8,7 +8,6 @@ use rayon::prelude::*;
 
 use super::{GgufBlocks, QuantizedStorage};
 use crate::Result;
-use crate::ops::Backend;
 use crate::tensor::slices::edit;
 use crate::tensor::{DType, Device, Tensor};
 
@@ -89,6 +88,22 @@ impl QuantizedMatrix {
         unpacked
     }
 
+    /// Dequantises the rows `ids`, on the device that stores the matrix: `[ids, in]`.
+    pub(crate) fn gather(&self, ids: &[u32]) -> Result<Tensor> {
+        let [_, width] = self.dims;
+        if let Some(rows) = self.numbers.rows_on_gpu(ids, width)? {
+            return Ok(rows.into());
+        }
+        let rows = zeros(ids.len(), width)?;
+        let mut unpacked = Ok(());
+        edit(&rows, |rows| {
+            let rows = rows.par_chunks_mut(width).zip(ids);
+            unpacked =
+                rows.try_for_each(|(row, id)| self.numbers.unpack(*id as usize * width, row));
+        })?;
+        unpacked.map(|()| rows)
+    }
+
     /// Calls `each` for every tile, with its first row and its elements in f32. The tensor is
     /// overwritten by the next tile.
     pub fn tiles(&self, mut each: impl FnMut(usize, &Tensor) -> Result<()>) -> Result<()> {
@@ -136,31 +151,6 @@ impl Weight {
         }
     }
 
-    /// Returns the rows `ids`: `[ids, in]`.
-    pub fn gather(&self, ops: &dyn Backend, ids: &[u32]) -> Result<Tensor> {
-        match self {
-            Self::F32(value) => ops.gather(value, ids),
-            Self::QuantizedStorage(matrix) => {
-                if let Some(table) = matrix.numbers.as_tensor() {
-                    return ops.gather(table, ids);
-                }
-                let [_, width] = matrix.dims;
-                if let Some(rows) = matrix.numbers.rows_on_gpu(ids, width)? {
-                    return Ok(rows.into());
-                }
-                let rows = zeros(ids.len(), width)?;
-                let mut unpacked = Ok(());
-                edit(&rows, |rows| {
-                    let rows = rows.par_chunks_mut(width).zip(ids);
-                    unpacked = rows
-                        .try_for_each(|(row, id)| matrix.numbers.unpack(*id as usize * width, row));
-                })?;
-                unpacked?;
-                rows.to_device(&ops.place())
-            }
-        }
-    }
-
     /// Returns the whole tensor in f32; a copy if it is quantised.
     pub fn to_f32(&self) -> Result<Tensor> {
         match self {
@@ -181,7 +171,7 @@ fn zeros(rows: usize, width: usize) -> Result<Tensor> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ops::{F32Cpu, Output};
+    use crate::ops::{Backend, F32Cpu, Output};
     use crate::quant::{Bf16, FourBit, FourBitKind, Int8};
     use crate::tensor::slices::view;
 
@@ -241,7 +231,7 @@ mod tests {
         for weight in matrices(20, 33) {
             let ids = [19, 0, 7, 7];
             let expected = F32Cpu.gather(&weight.to_f32().unwrap(), &ids).unwrap();
-            assert_eq!(apart(&weight.gather(&F32Cpu, &ids).unwrap(), &expected), 0.0);
+            assert_eq!(apart(&F32Cpu.embedding(&weight, &ids).unwrap(), &expected), 0.0);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use candle_core::{DType, Layout, Shape, WithDType};
 
 use super::slices::contiguous_bytes;
-use crate::gpu::{Arg, Gpu, Launch, Memory};
+use crate::gpu::{Arg, DeviceArray, Gpu, Launch, Memory};
 use crate::{EngineError, Result};
 
 /// A view of a block of GPU memory.
@@ -115,16 +115,6 @@ impl GpuTensor {
         self.memory.gpu()
     }
 
-    /// Returns the address of the first element.
-    pub(crate) fn address(&self) -> u64 {
-        self.memory.address() + (self.layout.start_offset() * self.dtype.size_in_bytes()) as u64
-    }
-
-    /// Returns the size of all elements in bytes.
-    pub(crate) fn bytes(&self) -> u64 {
-        (self.layout.shape().elem_count() * self.dtype.size_in_bytes()) as u64
-    }
-
     pub(crate) fn layout(&self) -> &Layout {
         &self.layout
     }
@@ -139,17 +129,6 @@ impl GpuTensor {
 
     pub(crate) fn dtype(&self) -> DType {
         self.dtype
-    }
-
-    /// Returns the code of the dtype in `kernels/device.cuh`.
-    pub(crate) fn dtype_code(&self) -> u32 {
-        match self.dtype {
-            DType::F32 => 0,
-            DType::BF16 => 1,
-            DType::F64 => 2,
-            DType::U32 => 3,
-            _ => 4,
-        }
     }
 
     fn with_layout(&self, layout: Layout) -> Self {
@@ -291,4 +270,24 @@ fn last_three(all: &[usize], fill: usize) -> [usize; 3] {
     let from = 3 - all.len();
     three[from..].copy_from_slice(all);
     three
+}
+
+impl DeviceArray for GpuTensor {
+    fn address(&self) -> u64 {
+        self.memory.address() + (self.layout.start_offset() * self.dtype.size_in_bytes()) as u64
+    }
+
+    fn bytes(&self) -> u64 {
+        (self.layout.shape().elem_count() * self.dtype.size_in_bytes()) as u64
+    }
+
+    fn dtype_code(&self) -> u32 {
+        match self.dtype {
+            DType::F32 => 0,
+            DType::BF16 => 1,
+            DType::F64 => 2,
+            DType::U32 => 3,
+            _ => 4,
+        }
+    }
 }

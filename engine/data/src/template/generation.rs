@@ -5,6 +5,7 @@
 //! position and the whitespace control of the tag, so trimming does not change.
 
 use super::limits;
+use super::tags::{code, name};
 
 /// Context variables that contain the marks.
 pub(super) const OPEN: &str = "__generation_open__";
@@ -56,22 +57,6 @@ pub(super) fn rewrite(source: &str) -> Result<(String, bool), String> {
     Ok((out, found))
 }
 
-/// Iterates over the characters of code outside string literals, with their positions.
-pub(super) fn code(text: &str) -> impl Iterator<Item = (usize, char)> {
-    let (mut quote, mut escaped) = (None, false);
-    text.char_indices().filter(move |(_, c)| {
-        match quote {
-            Some(_) if escaped => escaped = false,
-            Some(_) if *c == '\\' => escaped = true,
-            Some(open) if *c == open => quote = None,
-            Some(_) => {}
-            None if *c == '"' || *c == '\'' => quote = Some(*c),
-            None => return true,
-        }
-        false
-    })
-}
-
 /// Returns the end of a tag. Text in quotes is ignored.
 fn end_of_code(text: &str, close: &str) -> Option<usize> {
     let mut ends = code(text).skip(2).filter(|(at, _)| text[*at..].starts_with(close));
@@ -81,14 +66,6 @@ fn end_of_code(text: &str, close: &str) -> Option<usize> {
 /// Returns the position of `{% endraw %}`.
 fn end_of_raw(text: &str) -> Option<usize> {
     text.match_indices("{%").map(|(at, _)| at).find(|at| name(&text[*at..]) == Some("endraw"))
-}
-
-/// Returns the first word of a block tag.
-pub(super) fn name(tag: &str) -> Option<&str> {
-    let inside = tag.strip_prefix("{%")?;
-    let inside = inside.strip_prefix(['-', '+']).unwrap_or(inside).trim_start();
-    let end = inside.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(inside.len());
-    Some(&inside[..end])
 }
 
 /// Converts `{%- generation -%}` to `{%- if true %}{{ mark }}{% endif -%}`.

@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 use minijinja::value::{ObjectRepr, Value};
 use minijinja::{Error, ErrorKind, State};
 
-use super::generation::{code, name};
+use super::tags::{code, name};
 
 pub(super) const FILTER: &str = "__bounded__";
 

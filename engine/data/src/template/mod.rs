@@ -10,7 +10,6 @@
 //! with both. Some templates change earlier turns once later ones follow (Qwen3's drops their reasoning); such turns
 //! are not learned, and are reported.
 
-mod builtin;
 mod dropped;
 mod generation;
 mod limits;
@@ -20,6 +19,7 @@ mod program;
 mod python;
 mod sandbox;
 mod shielded;
+mod tags;
 
 use std::ops::Range;
 use std::path::Path;
@@ -27,13 +27,10 @@ use std::sync::OnceLock;
 
 use self::program::Program;
 use self::shielded::{Shielded, TemplateTraits};
-use super::conversation::{Conversation, Message, Role};
+use super::conversation::{Conversation, Message, Role, THINK};
 use super::guard::{Guarded, Specials};
 use super::tokenizer::Tokenizer;
 use crate::Result;
-
-pub(super) use self::builtin::named;
-pub(super) use self::shielded::THINK;
 
 /// Texts of the short conversation that finds out a template's traits.
 const QUESTION: &str = "question";

@@ -181,7 +181,7 @@ fn built_in_templates_render_as_their_families_do() {
         ("qwen", "qwen2_5", "qwen2_5"),
     ] {
         let tokenizer = bench.tokenizer(theirs);
-        let source = super::named(ours).unwrap();
+        let source = crate::builtin_templates::named(ours).unwrap();
         let template =
             ChatTemplate::compile(source, Path::new(ours), tokenizer.template_names()).unwrap();
         let cases = bench.chat.cases.iter().filter(|case| case.template == theirs);
@@ -247,7 +247,7 @@ fn built_in_templates_without_a_reference_render_as_documented() {
             ["2</s>\n\n", "Yes.</s>\n\n"],
         ),
     ] {
-        let source = super::named(name).unwrap();
+        let source = crate::builtin_templates::named(name).unwrap();
         let template = ChatTemplate::compile(source, Path::new(name), &names).unwrap();
         let rendered = template.spans(&conversation, tokenizer, 0).unwrap();
         assert_eq!(rendered.guarded.plain(), expected);

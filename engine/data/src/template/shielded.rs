@@ -6,11 +6,8 @@ use minijinja::value::{Serde, Value};
 use serde_json::json;
 
 use super::generation::{CLOSE, OPEN};
-use crate::conversation::{Conversation, Role};
+use crate::conversation::{Conversation, Role, THINK};
 use crate::guard::{Guard, Specials};
-
-/// Marks around reasoning inside `content`.
-pub(crate) const THINK: [&str; 2] = ["<think>", "</think>"];
 
 /// Differences between templates that decide how messages are passed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -19,9 +19,10 @@ use fleetune_shared::recipe::{DataFormat, DataSettings};
 use fleetune_shared::{BlobHash, ModelSpec};
 use tokenizers::{AddedToken, Model as _, OffsetType, PreTokenizer as _};
 
+use super::builtin_templates;
+use super::conversation::THINK;
 use super::file;
 use super::guard::{Guard, Guarded, Specials};
-use super::template;
 use crate::{BasicError, Result};
 
 /// Maximum size of a chat template.
@@ -179,7 +180,7 @@ impl Tokenizer {
         make_special(&mut self.inner, &delimiters).map_err(|e| fault(&self.path, e))?;
         let added = self.inner.get_added_tokens_decoder().into_values();
         // Marks of reasoning are part of a message's text.
-        let specials = added.filter(|t| t.special && !template::THINK.contains(&&*t.content));
+        let specials = added.filter(|t| t.special && !THINK.contains(&&*t.content));
         self.specials = Specials::of(specials.map(|token| token.content));
         Ok(())
     }
@@ -217,7 +218,7 @@ impl Tokenizer {
     /// # Errors
     /// If there is no template of this name.
     pub fn use_builtin_template(&mut self, name: &str) -> Result<()> {
-        let source = template::named(name)?.to_owned();
+        let source = builtin_templates::named(name)?.to_owned();
         self.replace_template(source, Path::new("built-in").join(name))
     }
 

@@ -12,25 +12,13 @@ use super::{Adapter, Layer, LoraLayer, ScaleLayer};
 use crate::weights::save::write_tensors;
 use crate::weights::shards::metadata;
 use crate::{EngineError, Result};
-use crate::{Model, ModelFingerprint, read_all};
+use crate::{ModelFingerprint, read_all};
 
 const CONFIG: &str = "adapter_config.json";
 const TENSORS: &str = "adapter_model.safetensors";
 /// Metadata key of the base's identity, stored as JSON.
 const BASE: &str = "fleetune.base";
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
-
-/// Writes the model's adapter to the existing folder `dir`.
-///
-/// # Errors
-/// If the model has no adapter or a file cannot be written.
-pub fn save(dir: &Path, model: &Model, config: &AdapterConfig) -> Result<()> {
-    if model.adapter_tensors().next().is_none() {
-        return Err(EngineError::internal("the model has no adapter to save"));
-    }
-    write_marked(dir, model.adapter_tensors(), model.identity.as_ref())?;
-    write_config(dir, config)
-}
 
 /// Writes an adapter that is not attached to a model to the existing folder `dir`.
 pub fn write(dir: &Path, adapter: &Adapter) -> Result<()> {
@@ -62,24 +50,8 @@ pub fn write(dir: &Path, adapter: &Adapter) -> Result<()> {
     write_config(dir, adapter.config())
 }
 
-/// Writes the model's adapter to the existing folder `dir`, in a form that applies to the base as
-/// it was loaded. An adapter initialised from the base weight (PiSSA, OLoRA) becomes a plain LoRA
-/// adapter with twice the rank, as with PEFT's `path_initial_model_for_weight_conversion`.
-///
-/// # Errors
-/// As [`save`].
-pub fn save_plain(dir: &Path, model: &Model, config: &AdapterConfig) -> Result<()> {
-    if !config.init_lora_weights.changes_base() {
-        return save(dir, model, config);
-    }
-    let tensors = model.plain_adapter_tensors()?;
-    let named = tensors.iter().map(|(key, value)| (key.as_str(), value));
-    write_marked(dir, named, model.identity.as_ref())?;
-    write_config(dir, &config.doubled())
-}
-
 /// Writes the tensors, with the identity of their base in the file's metadata.
-fn write_marked<'a>(
+pub(crate) fn write_marked<'a>(
     dir: &Path,
     tensors: impl Iterator<Item = (&'a str, &'a Tensor)>,
     base: Option<&ModelFingerprint>,
@@ -90,7 +62,7 @@ fn write_marked<'a>(
     write_tensors(&path, tensors, text.map(|text| (BASE, text)))
 }
 
-fn write_config(dir: &Path, config: &AdapterConfig) -> Result<()> {
+pub(crate) fn write_config(dir: &Path, config: &AdapterConfig) -> Result<()> {
     let path = dir.join(CONFIG);
     let text = format!("{:#}\n", config.to_json());
     std::fs::write(&path, text).map_err(|e| EngineError::io(&path, e))

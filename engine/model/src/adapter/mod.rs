@@ -12,7 +12,7 @@
 #[expect(clippy::module_inception, reason = "the file is named for the type it holds")]
 mod adapter;
 pub(crate) mod base;
-mod disk;
+pub(crate) mod disk;
 mod fresh;
 mod keys;
 pub(crate) mod lora;
@@ -21,5 +21,5 @@ pub(crate) mod scale;
 
 pub(crate) use adapter::AdapterParts;
 pub use adapter::{Adapter, Layer, LoraLayer, ScaleLayer};
-pub use disk::{load, save, save_plain, write};
+pub use disk::{load, write};
 pub(crate) use keys::{Half, key, whole_key};

@@ -1,53 +1,19 @@
-//! Saving a whole model in the format of transformers.
+//! Writing the files of a model in the format of transformers.
 
 use std::path::Path;
 
 use fleetune_data::Tokenizer;
 use fleetune_shared::ModelSpec;
 use safetensors::tensor::Dtype;
-use serde_json::json;
 
-use crate::Model;
 use crate::weights::files::{
-    CONFIG, Layout, SINGLE, companions, copy_companion, edit_json, join_templates, read_json,
+    CONFIG, Layout, companions, copy_companion, join_templates, read_json,
 };
 use crate::weights::stored::Stored;
 use crate::weights::tensor_file::{TensorEntry, TensorFile};
 use crate::{EngineError, Result};
 
-/// Writes `model.safetensors` (f32, or bf16 if the model is stored in it) and `config.json` to the
-/// existing folder `dir`. Copies the other keys of the configuration, the tokenizer and the
-/// template from `base`, the folder the model was loaded from. If `base` is a GGUF file, writes its
-/// tokenizer and template.
-///
-/// # Errors
-/// If a file cannot be written, or if the model has weights with fewer bits than the saved dtype.
-pub fn save(dir: &Path, model: &Model, base: &Path) -> Result<()> {
-    if let Some(name) = model.packed().next() {
-        return Err(EngineError::input(format!(
-            "`{name}` is held in few bits and would be lost by saving; load the model with `dtype: float32`"
-        )));
-    }
-    write_tensors(&dir.join(SINGLE), model.stored(), None)?;
-    let narrow = model.stored().any(|(_, tensor)| tensor.dtype() == Dtype::BF16);
-    save_surroundings(dir, model.spec(), base, if narrow { Dtype::BF16 } else { Dtype::F32 })?;
-    if model.scores_answers() { classify(&dir.join(CONFIG)) } else { Ok(()) }
-}
-
-/// Edits the configuration so that transformers loads a reward model as a sequence classifier with
-/// one label.
-fn classify(path: &Path) -> Result<()> {
-    edit_json(path, |config| {
-        if let Some(name) = config["architectures"][0].as_str() {
-            let name = name.replace("ForCausalLM", "ForSequenceClassification");
-            config["architectures"] = json!([name]);
-        }
-        config["id2label"] = json!({"0": "LABEL_0"});
-        config["label2id"] = json!({"LABEL_0": 0});
-    })
-}
-
-/// Writes all files of [`save`] except the weights, which have the dtype `dtype`.
+/// Writes all files of [`crate::save()`] except the weights, which have the dtype `dtype`.
 ///
 /// # Errors
 /// If a file cannot be read or written.

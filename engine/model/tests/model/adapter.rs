@@ -9,6 +9,7 @@ use candle_core::{Device, Tensor};
 use fleetune_model::Model;
 use fleetune_model::adapter;
 use fleetune_model::adapter::{Adapter, Layer, LoraLayer};
+use fleetune_model::{save_adapter, save_plain_adapter};
 use fleetune_shared::AdapterConfig;
 use fleetune_shared::recipe::{LoraInit, Quantization, TargetModules};
 use serde_json::{Value, json};
@@ -76,7 +77,7 @@ fn what_peft_wrote_comes_back_as_it_was() {
     let mut model = tiny();
     model.attach(adapter).unwrap();
     let folder = tempfile::tempdir().unwrap();
-    adapter::save(folder.path(), &model, &config).unwrap();
+    save_adapter(folder.path(), &model, &config).unwrap();
 
     let saved = folder.path().join("adapter_model.safetensors");
     let found = candle_core::safetensors::load(saved, &Device::Cpu).unwrap();
@@ -107,7 +108,7 @@ fn a_saved_adapter_gives_the_same_logits() {
         t.value = Tensor::full(0.01_f32, t.value.shape(), &Device::Cpu).unwrap().into();
     }
     let folder = tempfile::tempdir().unwrap();
-    adapter::save(folder.path(), &model, &config).unwrap();
+    save_adapter(folder.path(), &model, &config).unwrap();
     let mut again = tiny();
     again.attach(adapter::load(folder.path()).unwrap()).unwrap();
     let ids = [7, 8, 9];
@@ -245,7 +246,7 @@ fn every_kind_is_written_as_peft_wrote_it() {
         let mut model = tiny();
         model.attach(adapter).unwrap();
         let out = tempfile::tempdir().unwrap();
-        adapter::save(out.path(), &model, &config).unwrap();
+        save_adapter(out.path(), &model, &config).unwrap();
         let saved = out.path().join("adapter_model.safetensors");
         let found = candle_core::safetensors::load(saved, &Device::Cpu).unwrap();
         let expected = tensors(&format!("adapters/{name}/adapter_model.safetensors"));
@@ -362,14 +363,14 @@ fn taking_a_part_of_the_base_changes_nothing_at_first() {
         // Both saved forms give the same logits on the original base: the plain adapter of twice
         // the rank, and the unconverted one, which subtracts its part from the base again.
         let folder = tempfile::tempdir().unwrap();
-        for save in [adapter::save_plain, adapter::save] {
+        for save in [save_plain_adapter, save_adapter] {
             save(folder.path(), &model, &config).unwrap();
             let mut again = tiny();
             again.attach(adapter::load(folder.path()).unwrap()).unwrap();
             let error = max_abs(&again.logits(&ids).unwrap(), &moved);
             assert!(error < 1e-4, "{init_lora_weights:?}: {error:e}");
         }
-        adapter::save_plain(folder.path(), &model, &config).unwrap();
+        save_plain_adapter(folder.path(), &model, &config).unwrap();
         let plain = adapter::load(folder.path()).unwrap();
         assert_eq!((plain.config().r, plain.config().lora_alpha), (8, 16.0));
     }

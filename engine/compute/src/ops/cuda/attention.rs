@@ -217,7 +217,7 @@ pub(super) fn backward(
     cuda.gpu.launch(&Launch::new("dot_each_row", rows.div_ceil(THREADS / WARP), &args))?;
 
     let Operation { kernels, examples, .. } = &operation;
-    let inputs = [q, k, v, dout, lse, &delta].map(Arg::In);
+    let inputs = [q, k, v, dout, lse, &delta].map(|tensor| Arg::In(tensor));
     let shared_bytes = kernels.shared_bytes[1];
     let dq = cuda.new_tensor(q.dims(), q.dtype())?;
     let mut args = vec![Arg::Out(&dq)];
@@ -233,7 +233,9 @@ pub(super) fn backward(
     let (dk, dv) = (cuda.new_tensor(k.dims(), k.dtype())?, cuda.new_tensor(k.dims(), k.dtype())?);
     let mut args = vec![Arg::Out(&dk), Arg::Out(&dv)];
     args.extend(inputs);
-    args.extend([&examples.examples, &examples.key_tiles, &examples.readers].map(Arg::In));
+    args.extend(
+        [&examples.examples, &examples.key_tiles, &examples.readers].map(|tensor| Arg::In(tensor)),
+    );
     args.push(Arg::size(examples.keys)?);
     args.extend(operation.settings()?);
     let blocks = (examples.key_tiles.count() - 1) * shape.kv_heads;

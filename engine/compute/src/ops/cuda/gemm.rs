@@ -3,7 +3,7 @@
 
 use super::{Cuda, require};
 use crate::Result;
-use crate::gpu::{Arg, Cublas, Destination, Launch, Matrix};
+use crate::gpu::{Arg, Cublas, Destination, DeviceArray, Launch, Matrix};
 use crate::tensor::{DType, GpuTensor, Tensor};
 
 /// Rows and columns of the result that a block computes, as in `kernels/gemm_bf16.cu`.
@@ -265,7 +265,7 @@ impl Cuda {
             [Some((a, b, depth)), low.map(|((c, m), rank)| (c, m, rank))].iter().flatten()
         {
             let ([a_outer, a_inner], [b_outer, b_inner]) = (left(a), right(b.data));
-            args.extend([Arg::In(a), Arg::size(a_outer)?, Arg::size(a_inner)?]);
+            args.extend([Arg::In(*a), Arg::size(a_outer)?, Arg::size(a_inner)?]);
             args.extend([Arg::In(b.data), Arg::size(b_outer)?, Arg::size(b_inner)?]);
             args.extend([Arg::size(*depth)?, Arg::F32(b.scale)]);
         }

@@ -3,7 +3,7 @@
 use super::{Cuda, FLOATS, ids_within, wants};
 use crate::Result;
 use crate::gpu::launch::{THREADS, WARP};
-use crate::gpu::{Arg, Launch};
+use crate::gpu::{Arg, DeviceArray, Launch};
 use crate::tensor::{DType, GpuTensor, Tensor};
 
 /// Elements summed by one block, as in `kernels/rows.cu` and `kernels/optimizer.cu`.
@@ -20,7 +20,7 @@ pub(super) fn reduce(cuda: &Cuda, kernel: &'static str, matrices: &[&GpuTensor])
     let mut args = Vec::new();
     for matrix in matrices {
         wants(matrix, &[rows, width], &FLOATS)?;
-        args.push(Arg::In(matrix));
+        args.push(Arg::In(*matrix));
     }
     args.extend([Arg::Out(&sums), Arg::size(rows)?, Arg::size(width)?]);
     cuda.gpu.launch(&Launch::new(kernel, width.div_ceil(WARP), &args))?;

@@ -288,7 +288,7 @@ fn blocks_of_ggml_have_the_same_numbers_as_on_the_cpu() {
         let found = matrix.numbers().dequantized_on_gpu(DType::F32).unwrap().unwrap();
         assert_eq!(Tensor::from(found).to_vec1::<f32>().unwrap(), expected, "{kind:?}");
         let ids = [4, 0, 4];
-        let rows = there.gather(&cuda, &ids).unwrap().flatten_all().unwrap();
+        let rows = cuda.embedding(&there, &ids).unwrap().flatten_all().unwrap();
         let expected: Vec<f32> =
             ids.iter().flat_map(|id| &expected[*id as usize * width..][..width]).copied().collect();
         assert_eq!(rows.to_vec1::<f32>().unwrap(), expected, "{kind:?}");

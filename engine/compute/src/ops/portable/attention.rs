@@ -13,10 +13,10 @@ use rayon::prelude::*;
 
 use super::exp::exp;
 use super::product::{Cores, matmul};
-use super::reduce::max;
 use super::rows::plus;
 use super::tanh::{capped, slope};
 use crate::Result;
+use crate::ops::reduce::max;
 use crate::ops::{AttentionShape, Span};
 use crate::tensor::number::Number;
 use crate::tensor::slices::{edit, tensor, view};

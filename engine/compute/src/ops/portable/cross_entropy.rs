@@ -4,8 +4,8 @@ use crate::tensor::Tensor;
 use rayon::prelude::*;
 
 use super::exp::exp;
-use super::reduce::max;
 use crate::Result;
+use crate::ops::reduce::max;
 use crate::tensor::slices::{edit, view};
 use crate::tensor::wide::wide;
 

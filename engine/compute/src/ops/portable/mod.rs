@@ -10,7 +10,6 @@ pub(super) mod exp;
 pub(super) mod gated;
 pub(super) mod norm;
 mod product;
-pub(super) mod reduce;
 pub(super) mod rope;
 pub(super) mod rows;
 pub(super) mod tanh;

@@ -3,9 +3,9 @@
 use crate::tensor::Tensor;
 use rayon::prelude::*;
 
-use super::reduce::{dot, dot3};
 use super::rows;
 use crate::Result;
+use crate::ops::reduce::{dot, dot3};
 use crate::tensor::number::Number;
 use crate::tensor::parallel;
 use crate::tensor::slices::{edit_as, tensor, view, view_as, written};

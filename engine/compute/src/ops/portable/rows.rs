@@ -3,9 +3,9 @@
 use crate::tensor::Tensor;
 use rayon::prelude::*;
 
-use super::reduce::dot;
 use crate::Result;
 use crate::ops::DropoutMask;
+use crate::ops::reduce::dot;
 use crate::quant::QuantizedMatrix;
 use crate::tensor::number::Number;
 use crate::tensor::parallel;

@@ -5,14 +5,14 @@
 use crate::{BasicError, Result};
 
 const TEMPLATES: [(&str, &str); 8] = [
-    ("chatml", include_str!("builtin/chatml.jinja")),
-    ("llama-3", include_str!("builtin/llama-3.jinja")),
-    ("mistral", include_str!("builtin/mistral.jinja")),
-    ("gemma", include_str!("builtin/gemma.jinja")),
-    ("phi-3", include_str!("builtin/phi-3.jinja")),
-    ("qwen", include_str!("builtin/qwen.jinja")),
-    ("zephyr", include_str!("builtin/zephyr.jinja")),
-    ("alpaca", include_str!("builtin/alpaca.jinja")),
+    ("chatml", include_str!("chatml.jinja")),
+    ("llama-3", include_str!("llama-3.jinja")),
+    ("mistral", include_str!("mistral.jinja")),
+    ("gemma", include_str!("gemma.jinja")),
+    ("phi-3", include_str!("phi-3.jinja")),
+    ("qwen", include_str!("qwen.jinja")),
+    ("zephyr", include_str!("zephyr.jinja")),
+    ("alpaca", include_str!("alpaca.jinja")),
 ];
 
 /// Returns the source of the template `name`.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use fleetune_shared::recipe::Dtype;
 use fleetune_shared::{ByteSize, Device};
 
-use super::{Backend, Bf16Cpu, Cuda, F32Cpu};
 use crate::gpu::{DriverError, Gpu};
+use crate::ops::{Backend, Bf16Cpu, Cuda, F32Cpu};
 use crate::tensor::DType;
 use crate::{EngineError, Result, selftest};
 
@@ -15,7 +15,11 @@ use crate::{EngineError, Result, selftest};
 /// # Errors
 /// [`EngineError::Basic`] with the kind `Machine` if there is no such GPU or no driver, or if the GPU
 /// computes wrong results.
-pub fn open(device: Device, ordinal: usize, activations: Dtype) -> Result<Arc<dyn Backend>> {
+pub fn open_backend(
+    device: Device,
+    ordinal: usize,
+    activations: Dtype,
+) -> Result<Arc<dyn Backend>> {
     Ok(match (device, activations) {
         (Device::Cpu, Dtype::Float32) => Arc::new(F32Cpu),
         (Device::Cpu, Dtype::Bfloat16) => Arc::new(Bf16Cpu::default()),
@@ -41,7 +45,7 @@ impl GpuInfo {
     /// Returns the first GPU, or `None` on a machine without a driver or GPU.
     ///
     /// # Errors
-    /// As [`open`] if there is a GPU that cannot be used.
+    /// As [`open_backend`] if there is a GPU that cannot be used.
     pub fn first() -> Result<Option<Self>> {
         let gpu = match Gpu::open(0, None) {
             Err(DriverError::Missing(_) | DriverError::NoSuchGpu { .. }) => return Ok(None),

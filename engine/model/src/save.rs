@@ -1,0 +1,72 @@
+//! Saving a model in the format of transformers, or its adapter in that of PEFT.
+
+use std::path::Path;
+
+use fleetune_shared::AdapterConfig;
+use safetensors::tensor::Dtype;
+use serde_json::json;
+
+use crate::adapter::disk::{write_config, write_marked};
+use crate::weights::files::{CONFIG, SINGLE, edit_json};
+use crate::weights::save::{save_surroundings, write_tensors};
+use crate::{EngineError, Model, Result};
+
+/// Writes `model.safetensors` (f32, or bf16 if the model is stored in it) and `config.json` to the
+/// existing folder `dir`. Copies the other keys of the configuration, the tokenizer and the
+/// template from `base`, the folder the model was loaded from. If `base` is a GGUF file, writes its
+/// tokenizer and template.
+///
+/// # Errors
+/// If a file cannot be written, or if the model has weights with fewer bits than the saved dtype.
+pub fn save(dir: &Path, model: &Model, base: &Path) -> Result<()> {
+    if let Some(name) = model.packed().next() {
+        return Err(EngineError::input(format!(
+            "`{name}` is held in few bits and would be lost by saving; load the model with `dtype: float32`"
+        )));
+    }
+    write_tensors(&dir.join(SINGLE), model.stored(), None)?;
+    let narrow = model.stored().any(|(_, tensor)| tensor.dtype() == Dtype::BF16);
+    save_surroundings(dir, model.spec(), base, if narrow { Dtype::BF16 } else { Dtype::F32 })?;
+    if model.scores_answers() { classify(&dir.join(CONFIG)) } else { Ok(()) }
+}
+
+/// Edits the configuration so that transformers loads a reward model as a sequence classifier with
+/// one label.
+fn classify(path: &Path) -> Result<()> {
+    edit_json(path, |config| {
+        if let Some(name) = config["architectures"][0].as_str() {
+            let name = name.replace("ForCausalLM", "ForSequenceClassification");
+            config["architectures"] = json!([name]);
+        }
+        config["id2label"] = json!({"0": "LABEL_0"});
+        config["label2id"] = json!({"LABEL_0": 0});
+    })
+}
+
+/// Writes the model's adapter to the existing folder `dir`.
+///
+/// # Errors
+/// If the model has no adapter or a file cannot be written.
+pub fn save_adapter(dir: &Path, model: &Model, config: &AdapterConfig) -> Result<()> {
+    if model.adapter_tensors().next().is_none() {
+        return Err(EngineError::internal("the model has no adapter to save"));
+    }
+    write_marked(dir, model.adapter_tensors(), model.identity.as_ref())?;
+    write_config(dir, config)
+}
+
+/// Writes the model's adapter to the existing folder `dir`, in a form that applies to the base as
+/// it was loaded. An adapter initialised from the base weight (PiSSA, OLoRA) becomes a plain LoRA
+/// adapter with twice the rank, as with PEFT's `path_initial_model_for_weight_conversion`.
+///
+/// # Errors
+/// As [`save_adapter`].
+pub fn save_plain_adapter(dir: &Path, model: &Model, config: &AdapterConfig) -> Result<()> {
+    if !config.init_lora_weights.changes_base() {
+        return save_adapter(dir, model, config);
+    }
+    let tensors = model.plain_adapter_tensors()?;
+    let named = tensors.iter().map(|(key, value)| (key.as_str(), value));
+    write_marked(dir, named, model.identity.as_ref())?;
+    write_config(dir, &config.doubled())
+}
