@@ -11,7 +11,8 @@ use fleetune_shared::FailureKind;
 use fleetune_shared::recipe::RecipeError;
 use serde_json::{Value, json};
 
-use crate::hub::UNREACHABLE;
+/// Error code of a hub that does not answer.
+pub(crate) const HUB_UNREACHABLE: &str = "hub_unreachable";
 
 /// Exit status of an agent that the coordinator refused (`EX_CONFIG` in `sysexits.h`).
 pub(crate) const REFUSED: u8 = 78;
@@ -79,7 +80,7 @@ impl Failure {
 
     /// Returns whether a hub did not answer.
     pub(crate) fn is_network(&self) -> bool {
-        matches!(self, Self::Error(report) if report.code == UNREACHABLE)
+        matches!(self, Self::Error(report) if report.code == HUB_UNREACHABLE)
     }
 
     pub(crate) fn io(path: &Path, error: &std::io::Error) -> Self {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::remove::age;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{asked_to_stop, begin_service, data_folder};
+use crate::fleet::{SERVICE_FOLDER, asked_to_stop, begin_service, data_folder};
 use crate::output::{Show, Style, Table};
 
 /// Runs a coordinator until it is stopped. It keeps the queue, places jobs and stores adapters.
@@ -74,7 +74,7 @@ fn retention(text: &str) -> Result<Duration, String> {
 impl Coordinator {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         if let Some(What::Du { data_dir }) = self.what {
-            let service = Path::new("/var/lib/fleetune/coordinator");
+            let service = Path::new(SERVICE_FOLDER);
             let folder = match data_dir {
                 Some(folder) => folder,
                 None => data_folder("coordinator").map(|own| {

@@ -142,15 +142,6 @@ async fn received(kind: SignalKind) {
     }
 }
 
-/// Returns the default folder for a service's files, below `XDG_DATA_HOME` or `~/.local/share`.
-pub(crate) fn data_folder(part: &str) -> Result<PathBuf, Failure> {
-    let set = |key| std::env::var_os(key).filter(|v| !v.is_empty()).map(PathBuf::from);
-    let home = || set("HOME").map(|home| home.join(".local/share"));
-    set("XDG_DATA_HOME").or_else(home).map(|base| base.join("fleetune").join(part)).ok_or_else(
-        || Failure::new("io", "neither XDG_DATA_HOME nor HOME is set").hint("give --data-dir"),
-    )
-}
-
 /// Prepares this process to run a coordinator or an agent: writes the log to stderr, and lets only
 /// this user read new files.
 pub(crate) fn begin_service() {

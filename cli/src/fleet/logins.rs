@@ -1,18 +1,16 @@
 //! Logins of this user: `fleetune login` writes one, and a coordinator on this machine another.
 
 use std::env;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use fleetune_proto::Login;
 use fleetune_proto::tls::Token;
 
-use super::data_folder;
+use super::folders::{SERVICE_FOLDER, config_folder, data_folder};
 use crate::Failure;
 
 /// Environment variable with a user's token, for scripts.
 const TOKEN: &str = "FLEETUNE_TOKEN";
-/// Data folder of a coordinator that runs as a service.
-pub(crate) const SERVICE_FOLDER: &str = "/var/lib/fleetune/coordinator";
 
 /// Known credentials of this user.
 #[derive(Debug, Default)]
@@ -40,14 +38,6 @@ impl Logins {
         }
         Ok(Self { token, logins })
     }
-}
-
-/// Returns the folder for this user's settings, below `XDG_CONFIG_HOME` or `~/.config`.
-pub(crate) fn config_folder() -> Result<PathBuf, Failure> {
-    let set = |key| env::var_os(key).filter(|v| !v.is_empty()).map(PathBuf::from);
-    let home = || set("HOME").map(|home| home.join(".config"));
-    let missing = || Failure::new("io", "neither XDG_CONFIG_HOME nor HOME is set");
-    set("XDG_CONFIG_HOME").or_else(home).map(|base| base.join("fleetune")).ok_or_else(missing)
 }
 
 /// Returns whether two addresses have the same host and port. An address with `http://` is never

@@ -1,6 +1,7 @@
 //! Functions that several commands share: select, submit and follow jobs, download results, and run
 //! a coordinator or agents in this process.
 
+mod folders;
 mod follow;
 mod local;
 mod logins;
@@ -9,11 +10,10 @@ mod selector;
 mod submission;
 mod user;
 
+pub(crate) use folders::{SERVICE_FOLDER, config_folder, data_folder};
 pub(crate) use follow::{Following, MultiJobWatch, evaluated, follow, told};
-pub(crate) use local::{
-    LocalAgent, LocalCoordinator, asked_to_stop, begin_service, data_folder, listen_to_log,
-};
-pub(crate) use logins::{Logins, config_folder, login_of, same_server};
+pub(crate) use local::{LocalAgent, LocalCoordinator, asked_to_stop, begin_service, listen_to_log};
+pub(crate) use logins::{Logins, login_of, same_server};
 pub(crate) use pull::{pull, result_of};
 pub(crate) use selector::Selector;
 pub(crate) use submission::{submit, upload_and_submit, with_uploads, with_user};

@@ -22,11 +22,10 @@ use std::time::Duration;
 use ureq::tls::{RootCerts, TlsConfig};
 
 use crate::Failure;
+use crate::failure::HUB_UNREACHABLE;
 use card::Repository;
 pub(crate) use models::ModelFiles;
 
-/// Error code of a hub that does not answer.
-pub(crate) const UNREACHABLE: &str = "hub_unreachable";
 const ENDPOINT: &str = "https://huggingface.co";
 /// Maximum size of a listing.
 const LISTING_BYTES_MAX: u64 = 64 << 20;
@@ -201,7 +200,7 @@ impl Hub {
 }
 
 fn unreachable_hub(url: &str, error: &ureq::Error) -> Failure {
-    Failure::new(UNREACHABLE, format!("{url}: {error}"))
+    Failure::new(HUB_UNREACHABLE, format!("{url}: {error}"))
         .hint("is there a network? a local folder with the files works without one")
 }
 

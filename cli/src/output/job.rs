@@ -2,8 +2,9 @@
 
 use fleetune_shared::Ratio;
 use fleetune_shared::view::{JobPhase, JobSummary, JobView};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
+use super::time::with_times;
 use super::{
     Colour, Show, Style, history, iso, jobs, oom_retry, plain, plain_line, seconds, sparkline,
 };
@@ -20,21 +21,6 @@ impl<'a> JobCard<'a> {
     pub(crate) fn new(job: &'a JobView, losses: &'a [f64]) -> Self {
         Self { job, losses, chart: Vec::new() }
     }
-}
-
-/// Replaces times in milliseconds with ISO 8601, and adds the duration in seconds.
-pub(super) fn with_times(mut job: Value) -> Value {
-    let Value::Object(map) = &mut job else { return job };
-    let ms = |map: &Map<String, Value>, key: &str| map.get(key).and_then(Value::as_u64);
-    let span = ms(map, "started_ms").zip(ms(map, "ended_ms"));
-    for key in ["submitted", "started", "ended", "expected_start", "files_removed"] {
-        if let Some(ms) = map.shift_remove(&format!("{key}_ms")) {
-            map.insert(key.into(), ms.as_u64().map(iso).into());
-        }
-    }
-    let seconds = span.map(|(from, to)| to.saturating_sub(from) as f64 / 1000.0);
-    map.insert("seconds".into(), seconds.into());
-    job
 }
 
 /// Converts a job to JSON, with its recipe as an object.

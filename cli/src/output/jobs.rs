@@ -4,7 +4,7 @@ use fleetune_shared::view::{JobPhase, JobSummary};
 use serde_json::Value;
 
 use super::table::Field;
-use super::{Colour, Show, Style, Table, job, plain_line, seconds, shortened, since, time};
+use super::{Colour, Show, Style, Table, plain_line, seconds, shortened, since, time};
 
 /// List of jobs.
 pub(crate) struct JobList<'a> {
@@ -63,7 +63,7 @@ fn remark(job: &JobSummary, now_ms: u64) -> String {
 
 /// Converts a job to JSON as in lists.
 pub(super) fn json(job: &JobSummary) -> Value {
-    job::with_times(serde_json::to_value(job).unwrap_or_default())
+    time::with_times(serde_json::to_value(job).unwrap_or_default())
 }
 
 impl Show for JobList<'_> {

@@ -1,6 +1,7 @@
 //! Formatting of times: ISO 8601 in UTC for scripts, durations for people.
 
 use jiff::Timestamp;
+use serde_json::{Map, Value};
 
 /// Formats a time as `2026-03-01T10:20:30.5Z`.
 pub(crate) fn iso(ms: u64) -> String {
@@ -30,6 +31,21 @@ pub(crate) fn seconds(seconds: f64) -> String {
 /// Returns the time since `ms`.
 pub(crate) fn since(ms: u64, now_ms: u64) -> String {
     seconds(now_ms.saturating_sub(ms) as f64 / 1000.0)
+}
+
+/// Replaces times in milliseconds with ISO 8601, and adds the duration in seconds.
+pub(super) fn with_times(mut job: Value) -> Value {
+    let Value::Object(map) = &mut job else { return job };
+    let ms = |map: &Map<String, Value>, key: &str| map.get(key).and_then(Value::as_u64);
+    let span = ms(map, "started_ms").zip(ms(map, "ended_ms"));
+    for key in ["submitted", "started", "ended", "expected_start", "files_removed"] {
+        if let Some(ms) = map.shift_remove(&format!("{key}_ms")) {
+            map.insert(key.into(), ms.as_u64().map(iso).into());
+        }
+    }
+    let seconds = span.map(|(from, to)| to.saturating_sub(from) as f64 / 1000.0);
+    map.insert("seconds".into(), seconds.into());
+    job
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 
 mod draw;
 mod keys;
+mod messages;
 mod source;
 mod top;
 
@@ -22,8 +23,9 @@ use tokio::sync::mpsc;
 use crate::Failure;
 use crate::output::now_ms;
 pub(crate) use draw::curve;
+use messages::Action;
 use source::Source;
-use top::{Action, Top};
+use top::Top;
 
 /// Interval between two frames without news, so that times and a lost connection are shown.
 const FRAME: Duration = Duration::from_millis(500);

@@ -8,42 +8,20 @@ use std::time::Duration;
 
 use fleetune_proto::client::WatchEvent;
 use fleetune_proto::{Client, ClientError};
-use fleetune_shared::view::{Explanation, FleetView, JobFilter, JobSummary, JobView};
-use fleetune_shared::{AgentName, JobId, StepMetrics};
+use fleetune_shared::view::{FleetView, JobFilter};
+use fleetune_shared::{AgentName, JobId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Feed;
-use super::top::{Action, Wants};
+use super::messages::{Action, Update, Wants};
 use crate::Failure;
 use crate::output::{now_ms, plain_line};
 use crate::plot::{self, Chart};
 
 /// Interval between two looks at the fleet.
 const REFRESH: Duration = Duration::from_secs(1);
-
-/// Update of the live view. A recording has one of them on each line, with its time.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Update {
-    /// State of the whole fleet.
-    Fleet(Box<FleetView>),
-    /// A step of a job.
-    Step(JobId, StepMetrics),
-    /// All details of a job.
-    Job(Box<JobView>),
-    /// The log of a job follows from its beginning.
-    LogBegins(JobId),
-    /// A line of a job's log.
-    Log(JobId, String),
-    /// Reason why a job waits.
-    Explained(JobId, Box<Explanation>),
-    /// Jobs of a sweep.
-    Trials(String, Vec<JobSummary>),
-    /// Result of an action, or an error.
-    Note(String),
-}
 
 /// Line of a recording.
 #[derive(Serialize, Deserialize)]

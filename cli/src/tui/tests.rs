@@ -10,8 +10,8 @@ use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::KeyCode;
 
 use super::draw;
-use super::source::Update;
-use super::top::{Action, Item, Page, Top};
+use super::messages::{Action, Update};
+use super::top::{Item, Page, Top};
 use crate::output::tests::views::{self, NOW, agents, summaries};
 
 fn fleet() -> FleetView {

@@ -1,12 +1,12 @@
 //! State of the live view, independent of the terminal.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 
 use fleetune_shared::view::{AgentView, Explanation, FleetView, JobPhase, JobSummary, JobView};
 use fleetune_shared::{AgentName, JobId, StepMetrics, SweepView};
 use ratatui::crossterm::event::KeyCode;
 
-use super::source::Update;
+use super::messages::{Action, Update, Wants};
 
 /// Time without an answer after which the coordinator counts as lost.
 const LOST_MS: u64 = 3_000;
@@ -23,27 +23,6 @@ pub(super) enum Item {
     Gpu(AgentName),
     Job(JobId),
     Sweep(String),
-}
-
-/// Request of the user to the coordinator.
-#[derive(Debug)]
-pub(super) enum Action {
-    None,
-    Quit,
-    Cancel(JobId),
-    /// Starts or ends draining.
-    Drain(AgentName),
-    /// Pauses or resumes.
-    Pause(AgentName),
-    Plot(JobId, Vec<StepMetrics>),
-}
-
-/// Jobs and sweeps whose details are shown.
-#[derive(Debug, Default)]
-pub(super) struct Wants {
-    /// Whether the log is shown, by job.
-    pub(super) jobs: BTreeMap<JobId, bool>,
-    pub(super) sweep: Option<String>,
 }
 
 /// Order of running jobs.

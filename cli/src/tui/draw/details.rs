@@ -8,7 +8,7 @@ use ratatui::style::Stylize;
 use ratatui::text::{Line, Text};
 use ratatui::widgets::{Paragraph, Wrap};
 
-use super::overview::{part, progress};
+use super::job_status::{kind, part, progress};
 use super::{BAD, GOOD, WARNING, at, curve, short_time, thousands};
 use crate::output::{
     AgentList, ExplanationReport, Show, Style as TextStyle, SweepTable, bar, plain_line,
@@ -107,7 +107,7 @@ fn facts(top: &Top, job: &JobSummary) -> Vec<Line<'static>> {
         }
         JobPhase::Failed => {
             let why = job.failure.as_ref().map_or_else(String::new, |it| plain_line(&it.message));
-            let kind = super::overview::kind(job);
+            let kind = kind(job);
             lines.push(Line::from(vec![kind.fg(BAD), format!("  {why}").into()]));
         }
         JobPhase::Queued => {

@@ -2,6 +2,7 @@
 
 pub(crate) mod curve;
 mod details;
+mod job_status;
 mod overview;
 mod table;
 

@@ -1,13 +1,14 @@
 //! Overview: GPUs, running and waiting jobs, sweeps, and the latest results.
 
 use fleetune_shared::view::{AgentView, JobPhase, JobSummary};
-use fleetune_shared::{FailureKind, SweepView, Throttle};
+use fleetune_shared::{SweepView, Throttle};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Stylize};
-use ratatui::text::{Line, Span};
+use ratatui::text::Line;
 use ratatui::widgets::{Paragraph, Wrap};
 
+use super::job_status::{kind, part, progress};
 use super::table::{self, Column, column};
 use super::{ACTIVE, BAD, GOOD, OTHERS, WARNING, at, clock, details, short_time, thousands};
 use crate::output::{closed, plain_line, sparkline};
@@ -258,17 +259,6 @@ fn rises(job: &JobSummary) -> bool {
     job.eval_loss.zip(job.eval_loss_best).is_some_and(|(last, best)| last > best * 1.02)
 }
 
-pub(super) fn progress(part: f64, width: usize) -> Vec<Span<'static>> {
-    let done = (part.clamp(0.0, 1.0) * width as f64).round() as usize;
-    vec!["━".repeat(done).fg(ACTIVE), "─".repeat(width - done).dim()]
-}
-
-/// Returns the completed part of a job.
-pub(super) fn part(job: &JobSummary) -> f64 {
-    let total = job.steps_total.unwrap_or(0).max(1);
-    job.steps.unwrap_or(0) as f64 / total as f64
-}
-
 fn running_job(top: &Top, job: &JobSummary) -> [Line<'static>; 13] {
     let part = part(job);
     let mut bar = progress(part, 8);
@@ -329,18 +319,6 @@ fn sweep(sweep: &SweepView) -> [Line<'static>; 4] {
         format!("{}/{}", sweep.trials.len(), sweep.trials_max).into(),
         text,
     ]
-}
-
-/// Returns the kind of a failure in two or three words.
-pub(super) fn kind(job: &JobSummary) -> &'static str {
-    match job.failure.as_ref().and_then(|failure| failure.kind) {
-        Some(FailureKind::Input) => "bad input",
-        Some(FailureKind::OutOfMemory) => "out of memory",
-        Some(FailureKind::Diverged) => "diverged",
-        Some(FailureKind::Machine) => "machine failed",
-        Some(FailureKind::Hung) => "no progress",
-        None => "lost",
-    }
 }
 
 fn end_time(job: &JobSummary) -> Line<'static> {

@@ -1,0 +1,26 @@
+//! Default folders, after the XDG Base Directory Specification.
+
+use std::path::PathBuf;
+
+use crate::Failure;
+
+/// Data folder of a coordinator that runs as a service.
+pub(crate) const SERVICE_FOLDER: &str = "/var/lib/fleetune/coordinator";
+
+/// Returns the default folder for a service's files, below `XDG_DATA_HOME` or `~/.local/share`.
+pub(crate) fn data_folder(part: &str) -> Result<PathBuf, Failure> {
+    let folder = xdg_folder("XDG_DATA_HOME", ".local/share");
+    Ok(folder.map_err(|failure| failure.hint("give --data-dir"))?.join(part))
+}
+
+/// Returns the folder for this user's settings, below `XDG_CONFIG_HOME` or `~/.config`.
+pub(crate) fn config_folder() -> Result<PathBuf, Failure> {
+    xdg_folder("XDG_CONFIG_HOME", ".config")
+}
+
+fn xdg_folder(variable: &str, below_home: &str) -> Result<PathBuf, Failure> {
+    let path_in = |key| std::env::var_os(key).filter(|v| !v.is_empty()).map(PathBuf::from);
+    let base = path_in(variable).or_else(|| Some(path_in("HOME")?.join(below_home)));
+    let missing = || Failure::new("io", format!("neither {variable} nor HOME is set"));
+    Ok(base.ok_or_else(missing)?.join("fleetune"))
+}

@@ -1,0 +1,50 @@
+//! Messages between the live view and its data source.
+
+use std::collections::BTreeMap;
+
+use fleetune_shared::view::{Explanation, FleetView, JobSummary, JobView};
+use fleetune_shared::{AgentName, JobId, StepMetrics};
+use serde::{Deserialize, Serialize};
+
+/// Update of the live view. A recording has one of them on each line, with its time.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Update {
+    /// State of the whole fleet.
+    Fleet(Box<FleetView>),
+    /// A step of a job.
+    Step(JobId, StepMetrics),
+    /// All details of a job.
+    Job(Box<JobView>),
+    /// The log of a job follows from its beginning.
+    LogBegins(JobId),
+    /// A line of a job's log.
+    Log(JobId, String),
+    /// Reason why a job waits.
+    Explained(JobId, Box<Explanation>),
+    /// Jobs of a sweep.
+    Trials(String, Vec<JobSummary>),
+    /// Result of an action, or an error.
+    Note(String),
+}
+
+/// Request of the user to the coordinator.
+#[derive(Debug)]
+pub(super) enum Action {
+    None,
+    Quit,
+    Cancel(JobId),
+    /// Starts or ends draining.
+    Drain(AgentName),
+    /// Pauses or resumes.
+    Pause(AgentName),
+    Plot(JobId, Vec<StepMetrics>),
+}
+
+/// Jobs and sweeps whose details are shown.
+#[derive(Debug, Default)]
+pub(super) struct Wants {
+    /// Whether the log is shown, by job.
+    pub(super) jobs: BTreeMap<JobId, bool>,
+    pub(super) sweep: Option<String>,
+}
