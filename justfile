@@ -6,6 +6,7 @@ default:
 # The gate: format, lints, tests.
 verify:
     cargo fmt --all --check
+    scripts/check-module-cycles
     cargo clippy --workspace --all-targets -- -D warnings
     cargo test --workspace
 
