@@ -13,7 +13,7 @@ pub(crate) struct AttemptId {
 }
 
 impl AttemptId {
-    pub(crate) fn of_wire(job: u64, attempt: u32) -> Self {
+    pub(crate) fn from_proto(job: u64, attempt: u32) -> Self {
         Self { job: JobId(job), attempt: Attempt(attempt) }
     }
 }
@@ -30,7 +30,7 @@ impl FromStr for AttemptId {
     type Err = ();
     fn from_str(text: &str) -> Result<Self, ()> {
         let (job, attempt) = text.split_once('-').ok_or(())?;
-        let id = Self::of_wire(job.parse().map_err(drop)?, attempt.parse().map_err(drop)?);
+        let id = Self::from_proto(job.parse().map_err(drop)?, attempt.parse().map_err(drop)?);
         // Rejects `+7-02`, which is not the name of any attempt's folder.
         if id.to_string() == text { Ok(id) } else { Err(()) }
     }

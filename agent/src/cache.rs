@@ -2,7 +2,7 @@
 //!
 //! A blob is verified when it arrives and again for every job. A file that was damaged on disk is
 //! downloaded again and never used for training. If the cache is full, the least recently used
-//! blobs are removed ([`fleetune_blobs::surplus`]). Other agents can read the blobs (`crate::share`), but this does
+//! blobs are removed ([`fleetune_blobs::blobs_to_evict`]). Other agents can read the blobs (`crate::share`), but this does
 //! not count as use.
 
 use std::collections::{BTreeSet, HashMap};
@@ -44,7 +44,7 @@ pub(crate) struct Cache {
     /// Maximum size of the cache.
     limit: ByteSize,
     /// Total size of the running downloads.
-    coming: Mutex<u64>,
+    pending_bytes: Mutex<u64>,
     /// Large blobs, which are reported to the coordinator. It prefers this agent for jobs that read
     /// them.
     large: Mutex<BTreeSet<BlobHash>>,
@@ -73,7 +73,7 @@ impl Cache {
             client,
             known: Mutex::default(),
             limit,
-            coming: Mutex::new(0),
+            pending_bytes: Mutex::new(0),
             large: Mutex::new(large),
         }
     }
@@ -84,14 +84,14 @@ impl Cache {
     }
 
     /// Returns the large blobs to report to the coordinator.
-    pub(crate) fn large(&self) -> BTreeSet<BlobHash> {
+    pub(crate) fn large_blobs(&self) -> BTreeSet<BlobHash> {
         self.large.lock().clone()
     }
 
     /// Links a file into `folder` under its name. A missing file is downloaded first. `supply`
     /// contains the agents to download from, and afterwards also the source of the data. `done`
     /// counts the verified or downloaded bytes.
-    pub(crate) async fn place(
+    pub(crate) async fn link_cached(
         &self,
         file: &ArtifactFile,
         folder: &Path,
@@ -112,18 +112,18 @@ impl Cache {
         linked.map_err(|source| CacheError::Io { path, source })
     }
 
-    /// Links a file as [`Cache::place`], but does not keep it in the cache.
-    pub(crate) async fn pass(
+    /// Links a file as [`Cache::link_cached`], but does not keep it in the cache.
+    pub(crate) async fn link_uncached(
         &self,
         file: &ArtifactFile,
         folder: &Path,
         supply: &mut BlobSources,
         done: &Arc<AtomicU64>,
     ) -> Result<(), CacheError> {
-        let placed = self.place(file, folder, supply, done).await;
+        let placed = self.link_cached(file, folder, supply, done).await;
         let entry = self.entry(file.blob);
         let _held = entry.lock().await;
-        self.forget(file.blob).await;
+        self.remove_blob(file.blob).await;
         placed
     }
 
@@ -143,18 +143,18 @@ impl Cache {
         let entry = self.entry(blob);
         // A job that uses the blob at this moment verifies it itself.
         if let Ok(_held) = entry.try_lock() {
-            let _ = StoredBlob::remove(&self.unlisted(blob));
+            let _ = StoredBlob::remove(&self.unlist(blob));
         }
     }
 
-    async fn forget(&self, blob: BlobHash) {
-        let path = self.unlisted(blob);
+    async fn remove_blob(&self, blob: BlobHash) {
+        let path = self.unlist(blob);
         // The file system may need a second to free the space of a large file.
         let _ = blocking(move || StoredBlob::remove(&path)).await;
     }
 
     /// Removes a blob from the reported ones and returns its path. The file is not removed.
-    fn unlisted(&self, blob: BlobHash) -> PathBuf {
+    fn unlist(&self, blob: BlobHash) -> PathBuf {
         self.large.lock().remove(&blob);
         self.path(blob)
     }
@@ -162,23 +162,23 @@ impl Cache {
     /// Removes unused blobs until `bytes` more fit into the cache, as far as possible. These bytes
     /// count as a running download until the returned guard is dropped.
     async fn make_space(&self, bytes: u64) -> PendingBytes<'_> {
-        *self.coming.lock() += bytes;
-        let coming = PendingBytes { cache: self, bytes };
-        let wanted = *self.coming.lock();
+        *self.pending_bytes.lock() += bytes;
+        let pending_bytes = PendingBytes { cache: self, bytes };
+        let wanted = *self.pending_bytes.lock();
         let folder = self.folder.clone();
         let look = move || {
             remove_abandoned(&folder);
             Ok(fleetune_blobs::cached(&folder))
         };
         let blobs = blocking(look).await.unwrap_or_default();
-        for blob in fleetune_blobs::surplus(blobs, wanted, self.limit.0) {
+        for blob in fleetune_blobs::blobs_to_evict(blobs, wanted, self.limit.0) {
             let entry = self.entry(blob.hash);
             // A locked blob is about to be used.
             let Ok(_held) = entry.try_lock() else { continue };
             info!("{} removed from the full cache: {}", blob.hash, ByteSize(blob.bytes));
-            self.forget(blob.hash).await;
+            self.remove_blob(blob.hash).await;
         }
-        coming
+        pending_bytes
     }
 
     /// Returns the path of a verified blob, which is downloaded if it is missing. The caller must
@@ -202,7 +202,7 @@ impl Cache {
                 warn!("{}: {error}; fetched again", path.display());
                 let why = format!("this agent's copy was damaged and is fetched again ({error})");
                 supply.failures.push(why);
-                self.forget(file.blob).await;
+                self.remove_blob(file.blob).await;
             }
         }
         let _coming = self.make_space(file.bytes.0).await;
@@ -215,7 +215,7 @@ impl Cache {
         }
         let outboard = downloaded
             .map_err(|source| CacheError::Client { name: file.name.to_string(), source })?;
-        if let Err(error) = StoredBlob::keep_outboard(&outboard, &path) {
+        if let Err(error) = StoredBlob::write_outboard(&outboard, &path) {
             warn!("{}: chunk hashes not saved: {error}", path.display());
         }
         // Trainers open this file itself, so it must not be writable.
@@ -257,7 +257,7 @@ struct PendingBytes<'a> {
 
 impl Drop for PendingBytes<'_> {
     fn drop(&mut self) {
-        *self.cache.coming.lock() -= self.bytes;
+        *self.cache.pending_bytes.lock() -= self.bytes;
     }
 }
 
@@ -303,8 +303,12 @@ mod tests {
 
     use super::*;
 
-    async fn place(cache: &Cache, file: &ArtifactFile, folder: &Path) -> Result<(), CacheError> {
-        cache.place(file, folder, &mut BlobSources::default(), &Arc::default()).await
+    async fn link_cached(
+        cache: &Cache,
+        file: &ArtifactFile,
+        folder: &Path,
+    ) -> Result<(), CacheError> {
+        cache.link_cached(file, folder, &mut BlobSources::default(), &Arc::default()).await
     }
 
     /// Returns a cache whose blobs are written by the test.
@@ -343,13 +347,13 @@ mod tests {
         assert!(!cut.exists(), "an old interrupted download is removed");
         // A job uses the oldest blob. It is now the newest one, and stays while the job has a link
         // to it.
-        place(&cache, &oldest, &job).await.unwrap();
-        let coming = cache.make_space(15).await;
+        link_cached(&cache, &oldest, &job).await.unwrap();
+        let pending_bytes = cache.make_space(15).await;
         assert_eq!(here(), [true, false, true]);
         // Running downloads count.
         drop(cache.make_space(10).await);
         assert_eq!(here(), [true, false, false]);
-        drop(coming);
+        drop(pending_bytes);
         drop(cache.make_space(100).await);
         assert_eq!(here(), [true, false, false]);
         fs::remove_dir_all(&job).unwrap();
@@ -358,7 +362,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_others_read_makes_space_like_anything_else_and_is_read_to_its_end() {
+    async fn shared_blob_can_be_evicted_while_it_is_read() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path().join("blobs");
         let text = "abc".repeat(1 << 20);

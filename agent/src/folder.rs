@@ -111,7 +111,7 @@ impl DataFolder {
         for entry in fs::read_dir(&attempts).map_err(AgentError::io(&attempts))? {
             let path = entry.map_err(AgentError::io(&attempts))?.path();
             let workspace = Workspace::at(path.clone());
-            workspace.end_leftover_trainer();
+            workspace.kill_leftover_trainer();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             match name.parse::<AttemptId>() {
                 Ok(id) if workspace.read_result().is_some() => {
@@ -170,7 +170,7 @@ mod tests {
         for name in ["7-1", "8-2", "junk", "../x", "7-01"] {
             fs::create_dir_all(data.attempts().join(name)).unwrap();
         }
-        let id = AttemptId::of_wire(8, 2);
+        let id = AttemptId::from_proto(8, 2);
         let result = crate::runner::WorkResult {
             checkpoint: None,
             kind: fleetune_shared::ArtifactKind::Adapter,

@@ -10,42 +10,42 @@
 //!   other agents ◀── share ◀── cache
 //! ```
 //!
-//! [`run`] runs the agent, [`run_child`] a trainer, and [`train_alone`] a trainer without an agent.
+//! [`run`] runs the agent, [`run_child`] a trainer, and [`train_locally`] a trainer without an agent.
 //! The command line calls all three from one binary. [`confine`] applies a trainer's resource
 //! limits to any other command.
 
-mod alone;
 mod attempt;
 mod blocking;
-mod bounds;
 mod cache;
-mod confined;
 mod error;
 mod folder;
 mod gpu_choice;
 mod isolation;
 mod link;
+mod local;
 mod membership;
 mod oom_kills;
 mod order;
 mod outbox;
 pub mod owner;
 pub mod probe;
+mod rlimits;
 mod runner;
 mod session;
 mod settings;
 mod share;
+mod supervisor;
 mod trainer;
 
-pub use alone::train_alone;
-pub use bounds::create_private_files;
-pub use confined::{ChildExit, Confined, confine, outlives_terminal};
 pub use error::AgentError;
 pub use fleetune_blobs::create_private;
 pub use gpu_choice::{GpuChoice, GpuChoiceError};
+pub use local::train_locally;
 pub use owner::OwnerPolicy;
 pub use probe::{DeviceChoice, GpuSettings};
+pub use rlimits::create_private_files;
 pub use runner::TrainerOutcome;
 pub use session::run;
 pub use settings::{Settings, ShareSettings};
+pub use supervisor::{ChildExit, Confined, confine, outlives_terminal};
 pub use trainer::run_child;

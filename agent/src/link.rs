@@ -33,32 +33,32 @@ pub(crate) enum LinkEvent {
 /// Maximum size of a message. A job specification with its inputs can exceed tonic's default.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
-const ANSWER: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Reason for a missing connection if nothing comes back.
-pub(crate) const SILENT: &str = "it accepts connections but does not answer";
+pub(crate) const NO_REPLY: &str = "it accepts connections but does not answer";
 /// Time without an answer after which the user is told.
-const SILENCE: Duration = Duration::from_millis(2500);
+const WARN_AFTER: Duration = Duration::from_millis(2500);
 /// Pauses between connections. They are random, so that the agents of a fleet do not reconnect at
 /// the same time.
-const PAUSES: ExponentialBuilder = ExponentialBuilder::new()
+const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
     .with_min_delay(Duration::from_millis(100))
     .with_max_delay(Duration::from_secs(2))
     .without_max_times()
     .with_jitter();
 
 /// Keeps a connection open until the receiver of `events` is dropped.
-pub(crate) async fn keep(client: Client, events: mpsc::Sender<LinkEvent>) {
-    let mut pauses = PAUSES.build();
+pub(crate) async fn maintain(client: Client, events: mpsc::Sender<LinkEvent>) {
+    let mut pauses = BACKOFF.build();
     loop {
         let mut welcomed = false;
-        let Err(status) = talk(&client, &events, &mut welcomed).await else { return };
+        let Err(status) = run_connection(&client, &events, &mut welcomed).await else { return };
         if welcomed {
-            pauses = PAUSES.build();
+            pauses = BACKOFF.build();
         }
         let event = if !welcomed && is_final(&status) {
             LinkEvent::Refused(status.message().to_owned())
         } else {
-            LinkEvent::Lost(in_words(&status))
+            LinkEvent::Lost(describe(&status))
         };
         if events.send(event).await.is_err() {
             return;
@@ -68,7 +68,7 @@ pub(crate) async fn keep(client: Client, events: mpsc::Sender<LinkEvent>) {
 }
 
 /// Runs one connection until it ends. Returns `Ok` if the receiver of `events` was dropped.
-async fn talk(
+async fn run_connection(
     client: &Client,
     events: &mpsc::Sender<LinkEvent>,
     welcomed: &mut bool,
@@ -103,12 +103,12 @@ async fn answered<T>(
     answer: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
     let mut answer = pin!(answer);
-    if let Ok(answer) = timeout(SILENCE, &mut answer).await {
+    if let Ok(answer) = timeout(WARN_AFTER, &mut answer).await {
         return answer;
     }
     let _ = events.send(LinkEvent::Silent).await;
-    let late = |_| Status::deadline_exceeded(SILENT);
-    timeout(ANSWER, answer).await.map_err(late)?
+    let late = |_| Status::deadline_exceeded(NO_REPLY);
+    timeout(REPLY_TIMEOUT, answer).await.map_err(late)?
 }
 
 /// Returns whether the status comes from the coordinator and not from the transport.
@@ -116,7 +116,7 @@ fn is_answer(status: &Status) -> bool {
     std::error::Error::source(status).is_none()
 }
 
-fn in_words(status: &Status) -> String {
+fn describe(status: &Status) -> String {
     why_unreachable(status).unwrap_or_else(|| status.message().to_owned())
 }
 

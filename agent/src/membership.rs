@@ -29,7 +29,7 @@ const RENEWAL_WITHIN: Duration = Duration::from_secs(3);
 
 /// Certificate of the agent as stored in `fleet.json`.
 #[derive(Clone, Serialize, Deserialize)]
-struct Stored {
+struct StoredCertificate {
     authority: Fingerprint,
     /// Hash of the join token that was used.
     token_hash: [u8; 32],
@@ -39,7 +39,7 @@ struct Stored {
     renew_ms: u64,
 }
 
-impl Stored {
+impl StoredCertificate {
     fn new(certificate: &AgentCertificate, authority: Fingerprint, token_hash: [u8; 32]) -> Self {
         let AgentCertificate { chain, key, valid } = certificate.clone();
         let renew_ms = now_ms() + valid.as_millis() as u64 / 3;
@@ -58,7 +58,7 @@ pub(crate) struct Membership {
     address: String,
     agent: AgentName,
     agent_key: String,
-    stored: Stored,
+    stored: StoredCertificate,
     credentials: watch::Sender<Credentials>,
 }
 
@@ -75,7 +75,7 @@ impl Membership {
     ) -> Result<Option<Self>, AgentError> {
         let path = folder.join("fleet.json");
         let stored = match fs::read(&path) {
-            Ok(text) => serde_json::from_slice::<Stored>(&text).ok(),
+            Ok(text) => serde_json::from_slice::<StoredCertificate>(&text).ok(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(AgentError::io(&path)(error)),
         };
@@ -83,7 +83,7 @@ impl Membership {
             return Ok(None);
         }
         // A token that was used before is ignored, so that a service can keep it in its command.
-        let is_used = |stored: &Stored| {
+        let is_used = |stored: &StoredCertificate| {
             let token = settings.token.as_ref();
             token.is_none_or(|token| hash_secret(&token.secret) == stored.token_hash)
         };
@@ -129,7 +129,8 @@ impl Membership {
         let anonymous = Credentials { authority: self.stored.authority, proof: Proof::None };
         let client = Client::connect_with(&self.address, anonymous)?;
         let certificate = client.enroll(&self.agent, &self.agent_key, None).await?;
-        self.stored = Stored::new(&certificate, self.stored.authority, self.stored.token_hash);
+        self.stored =
+            StoredCertificate::new(&certificate, self.stored.authority, self.stored.token_hash);
         self.credentials.send_replace(self.stored.credentials());
         if let Err(error) = save(&self.path, &self.stored) {
             warn!("{}: {error}", self.path.display());
@@ -138,8 +139,8 @@ impl Membership {
     }
 
     /// Renews the certificate before it expires, and gives it to `clients`. Never ends.
-    pub(crate) async fn keep_valid(mut self, clients: [Client; 2]) {
-        let mut told = false;
+    pub(crate) async fn renew_periodically(mut self, clients: [Client; 2]) {
+        let mut logged = false;
         loop {
             let left_ms = self.stored.renew_ms.saturating_sub(now_ms());
             if left_ms > 0 {
@@ -149,7 +150,7 @@ impl Membership {
             }
             match self.renew().await {
                 Ok(()) => {
-                    told = false;
+                    logged = false;
                     for client in &clients {
                         if let Err(error) = client.renew(self.stored.credentials()) {
                             warn!("the renewed certificate cannot be used: {error}");
@@ -157,9 +158,9 @@ impl Membership {
                     }
                 }
                 Err(error) => {
-                    if !told && error.code != ErrorCode::Unavailable {
+                    if !logged && error.code != ErrorCode::Unavailable {
                         warn!("the certificate cannot be renewed: {error}");
-                        told = true;
+                        logged = true;
                     }
                     sleep(PAUSE).await;
                 }
@@ -169,20 +170,24 @@ impl Membership {
 }
 
 /// Joins the fleet with a token. Waits for a coordinator that cannot be reached.
-async fn join(settings: &Settings, agent_key: &str, token: &Token) -> Result<Stored, AgentError> {
+async fn join(
+    settings: &Settings,
+    agent_key: &str,
+    token: &Token,
+) -> Result<StoredCertificate, AgentError> {
     let anonymous = Credentials { authority: token.authority, proof: Proof::None };
     let client = Client::connect_with(&settings.join, anonymous)?;
-    let mut told = String::new();
+    let mut logged = String::new();
     loop {
         match client.enroll(&settings.name, agent_key, Some(&token.secret)).await {
             Ok(certificate) => {
                 let token_hash = hash_secret(&token.secret);
-                return Ok(Stored::new(&certificate, token.authority, token_hash));
+                return Ok(StoredCertificate::new(&certificate, token.authority, token_hash));
             }
             Err(error) if error.code == ErrorCode::Unavailable => {
-                if error.message != told {
+                if error.message != logged {
                     warn!("{error}; trying again");
-                    told = error.message;
+                    logged = error.message;
                 }
                 sleep(PAUSE).await;
             }
@@ -194,7 +199,7 @@ async fn join(settings: &Settings, agent_key: &str, token: &Token) -> Result<Sto
     }
 }
 
-fn save(path: &Path, stored: &Stored) -> io::Result<()> {
+fn save(path: &Path, stored: &StoredCertificate) -> io::Result<()> {
     let new = path.with_extension("json.new");
     let mut options = OpenOptions::new();
     let mut file = options.create(true).truncate(true).write(true).mode(0o600).open(&new)?;

@@ -17,19 +17,19 @@ impl OomKills {
 
     /// Returns a value that is at most a few seconds old. The kernel sums all its event counters
     /// for every read, so the last value is reused.
-    pub(crate) fn lately() -> Self {
-        const OLD: Duration = Duration::from_secs(5);
+    pub(crate) fn cached() -> Self {
+        const MAX_AGE: Duration = Duration::from_secs(5);
         static LAST: Mutex<Option<(Instant, OomKills)>> = Mutex::new(None);
         let mut last = LAST.lock();
         let (_, kills) = match *last {
-            Some(look) if look.0.elapsed() < OLD => look,
+            Some(look) if look.0.elapsed() < MAX_AGE => look,
             _ => *last.insert((Instant::now(), Self::now())),
         };
         kills
     }
 
     /// Returns whether the counter has increased since this value.
-    pub(crate) fn more_by_now(self) -> bool {
+    pub(crate) fn has_increased(self) -> bool {
         self.0.zip(Self::now().0).is_some_and(|(before, now)| now > before)
     }
 }

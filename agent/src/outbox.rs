@@ -16,13 +16,13 @@ use crate::attempt::AttemptId;
 use crate::runner::Answer;
 
 /// Maximum number of queued metrics and log lines.
-const CHATTER_MAX: usize = 20_000;
+const TELEMETRY_MAX: usize = 20_000;
 
 /// Maximum age of sent metrics that may be lost when the connection breaks.
-const SWALLOWED_MAX: Duration = Duration::from_secs(3);
+const RESEND_AGE_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
-struct Unanswered {
+struct PendingReport {
     id: AttemptId,
     what: What,
     answer: oneshot::Sender<Answer>,
@@ -32,16 +32,16 @@ struct Unanswered {
 enum Item {
     /// Sequence number of a report.
     Report(u64),
-    Chatter(AttemptId, Box<Message>),
+    Telemetry(AttemptId, Box<Message>),
 }
 
 /// Outgoing messages of an agent.
 #[derive(Debug)]
 pub(crate) struct Outbox {
-    reports: BTreeMap<u64, Unanswered>,
+    reports: BTreeMap<u64, PendingReport>,
     queue: VecDeque<Item>,
-    chatter: usize,
-    /// Metrics sent within the last [`SWALLOWED_MAX`].
+    telemetry_count: usize,
+    /// Metrics sent within the last [`RESEND_AGE_MAX`].
     recent: VecDeque<(Instant, AttemptId, Box<Message>)>,
     sequence: u64,
 }
@@ -53,7 +53,7 @@ impl Outbox {
         Self {
             reports: BTreeMap::new(),
             queue: VecDeque::new(),
-            chatter: 0,
+            telemetry_count: 0,
             recent: VecDeque::new(),
             sequence,
         }
@@ -61,19 +61,19 @@ impl Outbox {
 
     pub(crate) fn report(&mut self, id: AttemptId, what: What, answer: oneshot::Sender<Answer>) {
         self.sequence += 1;
-        self.reports.insert(self.sequence, Unanswered { id, what, answer });
+        self.reports.insert(self.sequence, PendingReport { id, what, answer });
         self.queue.push_back(Item::Report(self.sequence));
     }
 
-    pub(crate) fn chatter(&mut self, id: AttemptId, message: Message) {
-        if self.chatter == CHATTER_MAX
-            && let Some(oldest) = self.queue.iter().position(|i| matches!(i, Item::Chatter(..)))
+    pub(crate) fn push_telemetry(&mut self, id: AttemptId, message: Message) {
+        if self.telemetry_count == TELEMETRY_MAX
+            && let Some(oldest) = self.queue.iter().position(|i| matches!(i, Item::Telemetry(..)))
         {
             self.queue.remove(oldest);
-            self.chatter -= 1;
+            self.telemetry_count -= 1;
         }
-        self.chatter += 1;
-        self.queue.push_back(Item::Chatter(id, Box::new(message)));
+        self.telemetry_count += 1;
+        self.queue.push_back(Item::Telemetry(id, Box::new(message)));
     }
 
     /// Returns whether no message is queued.
@@ -85,8 +85,8 @@ impl Outbox {
     pub(crate) fn next(&mut self, now: Instant) -> Option<Message> {
         loop {
             match self.queue.pop_front()? {
-                Item::Chatter(id, message) => {
-                    self.chatter -= 1;
+                Item::Telemetry(id, message) => {
+                    self.telemetry_count -= 1;
                     self.keep_recent(now);
                     if matches!(*message, Message::Metrics(_)) {
                         self.recent.push_back((now, id, message.clone()));
@@ -108,18 +108,18 @@ impl Outbox {
     }
 
     fn keep_recent(&mut self, now: Instant) {
-        let old = |sent: &Instant| now.duration_since(*sent) > SWALLOWED_MAX;
+        let old = |sent: &Instant| now.duration_since(*sent) > RESEND_AGE_MAX;
         while self.recent.front().is_some_and(|(sent, ..)| old(sent)) {
             self.recent.pop_front();
         }
     }
 
     /// Queues recently sent metrics again after the connection broke.
-    pub(crate) fn lost(&mut self, now: Instant) {
+    pub(crate) fn on_disconnected(&mut self, now: Instant) {
         self.keep_recent(now);
         for (_, id, message) in self.recent.drain(..).rev() {
-            self.queue.push_front(Item::Chatter(id, message));
-            self.chatter += 1;
+            self.queue.push_front(Item::Telemetry(id, message));
+            self.telemetry_count += 1;
         }
     }
 
@@ -131,7 +131,7 @@ impl Outbox {
             .iter()
             .filter_map(|item| match item {
                 Item::Report(sequence) => Some(*sequence),
-                Item::Chatter(..) => None,
+                Item::Telemetry(..) => None,
             })
             .collect();
         for sequence in self.reports.keys().rev().filter(|sequence| !unsent.contains(sequence)) {
@@ -141,7 +141,7 @@ impl Outbox {
 
     /// Removes a report and passes on its answer. Returns the attempt, or `None` if the report is
     /// unknown.
-    pub(crate) fn answer(&mut self, sequence: u64, answer: Answer) -> Option<AttemptId> {
+    pub(crate) fn acknowledge(&mut self, sequence: u64, answer: Answer) -> Option<AttemptId> {
         let report = self.reports.remove(&sequence)?;
         // Some callers do not wait for the answer.
         let _ = report.answer.send(answer);
@@ -154,11 +154,12 @@ impl Outbox {
     }
 
     /// Removes all messages of an attempt.
-    pub(crate) fn forget(&mut self, id: AttemptId) {
+    pub(crate) fn remove_attempt(&mut self, id: AttemptId) {
         self.reports.retain(|_, report| report.id != id);
-        self.queue.retain(|item| !matches!(item, Item::Chatter(of, _) if *of == id));
+        self.queue.retain(|item| !matches!(item, Item::Telemetry(of, _) if *of == id));
         self.recent.retain(|(_, of, _)| *of != id);
-        self.chatter = self.queue.iter().filter(|i| matches!(i, Item::Chatter(..))).count();
+        self.telemetry_count =
+            self.queue.iter().filter(|i| matches!(i, Item::Telemetry(..))).count();
     }
 }
 
@@ -167,7 +168,7 @@ mod tests {
     use super::*;
 
     fn id(job: u64) -> AttemptId {
-        AttemptId::of_wire(job, 1)
+        AttemptId::from_proto(job, 1)
     }
 
     fn started(step: u64) -> What {
@@ -200,30 +201,30 @@ mod tests {
         let mut outbox = Outbox::new(10);
         let (answer, mut answered) = oneshot::channel();
         outbox.report(id(1), started(0), answer);
-        outbox.chatter(id(1), line("hello"));
+        outbox.push_telemetry(id(1), line("hello"));
         outbox.report(id(2), started(0), oneshot::channel().0);
         assert_eq!(drain(&mut outbox), ["11:1", "hello", "12:2"]);
         assert!(outbox.is_empty());
-        outbox.chatter(id(1), line("still here"));
+        outbox.push_telemetry(id(1), line("still here"));
         outbox.report(id(1), started(9), oneshot::channel().0);
         outbox.resend();
         assert_eq!(drain(&mut outbox), ["11:1", "12:2", "still here", "13:1"]);
-        assert_eq!(outbox.answer(13, Ok(())), Some(id(1)));
-        assert_eq!(outbox.answer(11, Ok(())), Some(id(1)));
-        assert_eq!(outbox.answer(11, Ok(())), None);
+        assert_eq!(outbox.acknowledge(13, Ok(())), Some(id(1)));
+        assert_eq!(outbox.acknowledge(11, Ok(())), Some(id(1)));
+        assert_eq!(outbox.acknowledge(11, Ok(())), None);
         assert_eq!(answered.try_recv(), Ok(Ok(())));
         outbox.resend();
         assert_eq!(drain(&mut outbox), ["12:2"]);
     }
 
     #[test]
-    fn a_fenced_attempt_says_nothing_more() {
+    fn fenced_attempt_sends_no_more_messages() {
         let mut outbox = Outbox::new(0);
         let (answer, mut answered) = oneshot::channel();
         outbox.report(id(1), started(0), answer);
-        outbox.chatter(id(1), line("late"));
-        outbox.chatter(id(2), line("mine"));
-        outbox.forget(id(1));
+        outbox.push_telemetry(id(1), line("late"));
+        outbox.push_telemetry(id(2), line("mine"));
+        outbox.remove_attempt(id(1));
         assert!(answered.try_recv().is_err());
         assert_eq!(drain(&mut outbox), ["mine"]);
         outbox.resend();
@@ -231,20 +232,20 @@ mod tests {
     }
 
     #[test]
-    fn steps_told_just_before_a_connection_broke_are_told_again() {
+    fn recent_metrics_are_resent_after_a_disconnect() {
         let step = |step| {
             let metrics = Some(v1::StepMetrics { step, ..v1::StepMetrics::default() });
             Message::Metrics(v1::Metrics { metrics, ..v1::Metrics::default() })
         };
         let start = Instant::now();
         let mut outbox = Outbox::new(0);
-        outbox.chatter(id(1), step(1));
+        outbox.push_telemetry(id(1), step(1));
         drain_at(&mut outbox, start);
-        outbox.chatter(id(1), step(2));
-        outbox.chatter(id(1), line("told once"));
-        drain_at(&mut outbox, start + SWALLOWED_MAX);
-        outbox.chatter(id(1), step(3));
-        outbox.lost(start + SWALLOWED_MAX + Duration::from_secs(1));
+        outbox.push_telemetry(id(1), step(2));
+        outbox.push_telemetry(id(1), line("told once"));
+        drain_at(&mut outbox, start + RESEND_AGE_MAX);
+        outbox.push_telemetry(id(1), step(3));
+        outbox.on_disconnected(start + RESEND_AGE_MAX + Duration::from_secs(1));
         outbox.resend();
         assert_eq!(drain(&mut outbox), ["step 2", "step 3"]);
     }
@@ -253,11 +254,11 @@ mod tests {
     fn a_long_absence_keeps_the_newest_lines_and_every_report() {
         let mut outbox = Outbox::new(0);
         outbox.report(id(1), started(0), oneshot::channel().0);
-        for i in 0..CHATTER_MAX + 5 {
-            outbox.chatter(id(1), line(&i.to_string()));
+        for i in 0..TELEMETRY_MAX + 5 {
+            outbox.push_telemetry(id(1), line(&i.to_string()));
         }
         let said = drain(&mut outbox);
-        assert_eq!(said.len(), CHATTER_MAX + 1);
+        assert_eq!(said.len(), TELEMETRY_MAX + 1);
         assert_eq!(said[..2], ["1:1", "5"]);
     }
 }

@@ -73,7 +73,7 @@ pub async fn run(
     let (client, transfers) = (connect()?, connect()?);
     let _renewal = membership.map(|membership| {
         let clients = [client.clone(), transfers.clone()];
-        AbortOnDropHandle::new(tokio::spawn(membership.keep_valid(clients)))
+        AbortOnDropHandle::new(tokio::spawn(membership.renew_periodically(clients)))
     });
     let instance = folder.instance()?;
     let leftovers = folder.sweep()?;
@@ -85,7 +85,7 @@ pub async fn run(
         }
         None => None,
     };
-    let shop = Arc::new(RunnerContext {
+    let context = Arc::new(RunnerContext {
         program: settings.program,
         silence_max: settings.silence_max,
         cache,
@@ -97,21 +97,21 @@ pub async fn run(
     let yield_within = settings.owner.yield_within;
     let (gpu, _watch) = owner::watch(probe, settings.owner, zone, pids).await;
     let availability = gpu.borrow().offer.availability.clone();
-    let (upward, inbox) = mpsc::channel(1024);
+    let (to_session, inbox) = mpsc::channel(1024);
     let mut session = Session {
         name: settings.name.to_string(),
         key,
         instance,
         folder,
-        shop,
+        context,
         share,
         stop_grace: settings.stop_grace,
         yield_within,
         gpu,
         availability,
-        upward,
+        to_session,
         outbox: Outbox::new(runner::now_ms() * 1000),
-        held: BTreeMap::new(),
+        attempts: BTreeMap::new(),
         tasks: JoinSet::new(),
         ids: HashMap::new(),
         link: None,
@@ -120,13 +120,13 @@ pub async fn run(
         closing: None,
     };
     for id in leftovers {
-        session.begin(id, StartMode::Result);
+        session.spawn_attempt(id, StartMode::Result);
     }
     let (events, link_events) = mpsc::channel(64);
     let address = client.address().to_owned();
     info!("agent {} joins {address}", session.name);
-    let _link = AbortOnDropHandle::new(tokio::spawn(link::keep(client, events)));
-    Box::pin(session.attend(inbox, link_events, shutdown))
+    let _link = AbortOnDropHandle::new(tokio::spawn(link::maintain(client, events)));
+    Box::pin(session.event_loop(inbox, link_events, shutdown))
         .await
         .map_err(|why| AgentError::Refused { address, why })
 }
@@ -143,7 +143,7 @@ struct Session {
     key: String,
     instance: u64,
     folder: DataFolder,
-    shop: Arc<RunnerContext>,
+    context: Arc<RunnerContext>,
     share: Option<Share>,
     /// Time limits for a trainer to stop: on request, and when the owner needs the GPU.
     stop_grace: Duration,
@@ -152,11 +152,11 @@ struct Session {
     gpu: watch::Receiver<GpuStatus>,
     /// Last availability that was handled.
     availability: Availability,
-    upward: mpsc::Sender<AttemptMessage>,
+    to_session: mpsc::Sender<AttemptMessage>,
     outbox: Outbox,
     /// Running attempts with their control channels. A channel is closed after its attempt has
     /// ended.
-    held: BTreeMap<AttemptId, Arc<watch::Sender<Control>>>,
+    attempts: BTreeMap<AttemptId, Arc<watch::Sender<Control>>>,
     tasks: JoinSet<()>,
     ids: HashMap<task::Id, AttemptId>,
     link: Option<Link>,
@@ -168,7 +168,7 @@ struct Session {
 }
 
 impl Session {
-    async fn attend(
+    async fn event_loop(
         mut self,
         mut inbox: mpsc::Receiver<AttemptMessage>,
         mut link_events: mpsc::Receiver<LinkEvent>,
@@ -178,21 +178,21 @@ impl Session {
         while !self.is_done() {
             tokio::select! {
                 Some(event) = link_events.recv() => match event {
-                    LinkEvent::Opened(sender) => self.greet(sender),
-                    LinkEvent::Received(message) => self.hear(*message),
-                    LinkEvent::Silent => self.tell_unreachable(link::SILENT),
-                    LinkEvent::Lost(why) => self.lose(&why),
+                    LinkEvent::Opened(sender) => self.on_connected(sender),
+                    LinkEvent::Received(message) => self.on_message(*message),
+                    LinkEvent::Silent => self.warn_unreachable(link::NO_REPLY),
+                    LinkEvent::Lost(why) => self.on_disconnected(&why),
                     LinkEvent::Refused(why) => return Err(why),
                 },
-                Some(message) = inbox.recv() => self.say(message),
-                Some(ended) = self.tasks.join_next_with_id() => self.bury(ended),
-                true = space(self.link.as_ref()), if !self.outbox.is_empty() => self.send_next(),
+                Some(message) = inbox.recv() => self.forward(message),
+                Some(ended) = self.tasks.join_next_with_id() => self.on_attempt_exited(ended),
+                true = wait_for_capacity(self.link.as_ref()), if !self.outbox.is_empty() => self.send_next(),
                 () = sleep_until(next_beat) => {
                     next_beat = Instant::now() + self.heartbeat;
-                    self.beat();
+                    self.send_heartbeat();
                 }
-                Ok(()) = self.gpu.changed() => self.heed(),
-                () = &mut shutdown, if self.closing.is_none() => self.close(),
+                Ok(()) = self.gpu.changed() => self.on_availability_changed(),
+                () = &mut shutdown, if self.closing.is_none() => self.shut_down(),
                 () = sleep_until(self.closing.unwrap_or_else(Instant::now)), if self.closing.is_some() => break,
             }
         }
@@ -202,13 +202,13 @@ impl Session {
     fn is_done(&self) -> bool {
         // Without a connection, jobs cannot be returned. Finished results stay on disk.
         let reachable = self.link.as_ref().is_some_and(|link| link.welcomed);
-        let working = !self.shop.pids.now().is_empty();
-        self.closing.is_some() && (self.held.is_empty() || (!reachable && !working))
+        let working = !self.context.pids.pids().is_empty();
+        self.closing.is_some() && (self.attempts.is_empty() || (!reachable && !working))
     }
 
     fn offer(&self) -> Offer {
         let mut offer = self.gpu.borrow().offer.clone();
-        offer.blobs_cached = self.shop.cache.large();
+        offer.blobs_cached = self.context.cache.large_blobs();
         offer.share = self.share.as_ref().map(|share| share.address().to_owned());
         if self.closing.is_some() {
             offer.vram_bytes_foreign = offer.gpu.vram_bytes_total;
@@ -218,8 +218,8 @@ impl Session {
 
     // ── the connection ──
 
-    fn greet(&mut self, sender: mpsc::Sender<AgentMessage>) {
-        let held = self.held.iter().filter(|(_, wish)| *wish.borrow() != Control::Die);
+    fn on_connected(&mut self, sender: mpsc::Sender<AgentMessage>) {
+        let held = self.attempts.iter().filter(|(_, control)| *control.borrow() != Control::Kill);
         let hello = v1::Hello {
             name: self.name.clone(),
             key: self.key.clone(),
@@ -234,18 +234,18 @@ impl Session {
         self.link = Some(Link { sender, welcomed: false });
     }
 
-    fn lose(&mut self, why: &str) {
+    fn on_disconnected(&mut self, why: &str) {
         match self.link.take() {
             Some(link) if link.welcomed => {
-                self.outbox.lost(StdInstant::now());
+                self.outbox.on_disconnected(StdInstant::now());
                 warn!("connection lost: {why}; trainers continue");
             }
-            _ => self.tell_unreachable(why),
+            _ => self.warn_unreachable(why),
         }
     }
 
     /// Tells the user why there is no connection, once for each reason.
-    fn tell_unreachable(&mut self, why: &str) {
+    fn warn_unreachable(&mut self, why: &str) {
         if self.link.as_ref().is_some_and(|link| link.welcomed)
             || self.unreachable.as_deref() == Some(why)
         {
@@ -253,12 +253,12 @@ impl Session {
         }
         warn!(
             "cannot reach the coordinator at {}: {why}; trying again",
-            self.shop.client.address()
+            self.context.client.address()
         );
         self.unreachable = Some(why.to_owned());
     }
 
-    fn beat(&mut self) {
+    fn send_heartbeat(&mut self) {
         let telemetry = self.gpu.borrow().telemetry.clone().map(Into::into);
         let (offer, now_ms) = (Some(self.offer().into()), runner::now_ms());
         let heartbeat = v1::Heartbeat { offer, telemetry, now_ms };
@@ -277,7 +277,7 @@ impl Session {
         }
     }
 
-    fn hear(&mut self, message: Down) {
+    fn on_message(&mut self, message: Down) {
         match message {
             Down::Welcome(welcome) => {
                 self.unreachable = None;
@@ -287,11 +287,11 @@ impl Session {
                 if let Some(link) = &mut self.link {
                     link.welcomed = true;
                 }
-                self.beat();
+                self.send_heartbeat();
             }
             Down::Start(start) => self.start(start),
             Down::Stop(stop) => {
-                let id = AttemptId::of_wire(stop.job, stop.attempt);
+                let id = AttemptId::from_proto(stop.job, stop.attempt);
                 match stop.reason() {
                     StopReason::Yield if stop.for_owner => {
                         self.release(id, "its agent was paused", self.yield_within);
@@ -302,13 +302,13 @@ impl Session {
                     }
                 }
             }
-            Down::Ack(ack) => self.hear_answer(ack),
+            Down::Ack(ack) => self.on_ack(ack),
         }
     }
 
     /// Passes an answer to its attempt, which handles a refusal. Ends an attempt that is no longer
     /// the live one.
-    fn hear_answer(&mut self, ack: v1::Ack) {
+    fn on_ack(&mut self, ack: v1::Ack) {
         let refusal = ack.refusal();
         if refusal == AckRefusal::Stale {
             if let Some(id) = self.outbox.attempt_of(ack.sequence) {
@@ -322,7 +322,7 @@ impl Session {
             let lacks_files = refusal == AckRefusal::NotUploaded;
             Err(Refused { lacks_files, reason: ack.reason.clone() })
         };
-        if let Some(id) = self.outbox.answer(ack.sequence, answer).filter(|_| !ack.accepted) {
+        if let Some(id) = self.outbox.acknowledge(ack.sequence, answer).filter(|_| !ack.accepted) {
             warn!("attempt {id}: a report was refused: {}", ack.reason);
         }
     }
@@ -330,18 +330,18 @@ impl Session {
     // ── attempts ──
 
     fn start(&mut self, start: v1::Start) {
-        let id = AttemptId::of_wire(start.job, start.attempt);
-        if self.held.contains_key(&id) {
+        let id = AttemptId::from_proto(start.job, start.attempt);
+        if self.attempts.contains_key(&id) {
             return;
         }
         if self.closing.is_some() {
             return self.report(id, released("the agent is shutting down"));
         }
-        if let Some(why) = self.closed() {
+        if let Some(why) = self.yield_reason() {
             return self.report(id, released(&why));
         }
         match read_start(start) {
-            Ok(start) => self.begin(id, StartMode::Start(Box::new(start))),
+            Ok(start) => self.spawn_attempt(id, StartMode::Start(Box::new(start))),
             Err(error) if error.forbidden => {
                 let kind = v1::FailureKind::from(FailureKind::Input).into();
                 let message = format!("agent {} refuses the job: {error}", self.name);
@@ -356,33 +356,33 @@ impl Session {
         }
     }
 
-    fn begin(&mut self, id: AttemptId, beginning: StartMode) {
+    fn spawn_attempt(&mut self, id: AttemptId, beginning: StartMode) {
         // A newer attempt replaces all older ones of the job.
-        let older: Vec<_> = self.held.keys().copied().filter(|old| old.job == id.job).collect();
-        let predecessors = older.iter().filter_map(|old| self.held.get(old).cloned()).collect();
+        let older: Vec<_> = self.attempts.keys().copied().filter(|old| old.job == id.job).collect();
+        let predecessors = older.iter().filter_map(|old| self.attempts.get(old).cloned()).collect();
         for old in older {
             self.kill(old, "a newer attempt starts");
         }
-        let (wish, wishes) = watch::channel(Control::Go);
-        let (workspace, shop) = (self.folder.workspace(id), Arc::clone(&self.shop));
-        let attempt = runner::Attempt::new(id, workspace, shop, self.upward.clone(), wishes);
-        let task = self.tasks.spawn(attempt.live(beginning, predecessors));
+        let (control, wishes) = watch::channel(Control::Run);
+        let (workspace, context) = (self.folder.workspace(id), Arc::clone(&self.context));
+        let attempt = runner::Attempt::new(id, workspace, context, self.to_session.clone(), wishes);
+        let task = self.tasks.spawn(attempt.run(beginning, predecessors));
         self.ids.insert(task.id(), id);
-        self.held.insert(id, Arc::new(wish));
+        self.attempts.insert(id, Arc::new(control));
     }
 
     fn release(&mut self, id: AttemptId, why: &str, within: Duration) {
-        match self.held.get(&id) {
-            Some(wish) => {
+        match self.attempts.get(&id) {
+            Some(control) => {
                 let wanted = Release { why: why.to_owned(), deadline: StdInstant::now() + within };
-                wish.send_if_modified(|wish| {
-                    let fresh = match wish {
-                        Control::Go => true,
+                control.send_if_modified(|control| {
+                    let fresh = match control {
+                        Control::Run => true,
                         Control::Release(before) => wanted.deadline < before.deadline,
-                        Control::Die => false,
+                        Control::Kill => false,
                     };
                     if fresh {
-                        *wish = Control::Release(wanted);
+                        *control = Control::Release(wanted);
                     }
                     fresh
                 });
@@ -392,20 +392,21 @@ impl Session {
     }
 
     fn kill(&mut self, id: AttemptId, why: &str) {
-        self.outbox.forget(id);
-        if let Some(wish) = self.held.get(&id) {
+        self.outbox.remove_attempt(id);
+        if let Some(control) = self.attempts.get(&id) {
             info!("attempt {id}: killed: {why}");
-            wish.send_replace(Control::Die);
+            control.send_replace(Control::Kill);
         }
     }
 
-    fn bury(&mut self, ended: Result<(task::Id, ()), JoinError>) {
+    fn on_attempt_exited(&mut self, ended: Result<(task::Id, ()), JoinError>) {
         let task = match &ended {
             Ok((task, ())) => *task,
             Err(error) => error.id(),
         };
         let Some(id) = self.ids.remove(&task) else { return };
-        let dying = self.held.remove(&id).is_some_and(|wish| *wish.borrow() == Control::Die);
+        let dying =
+            self.attempts.remove(&id).is_some_and(|control| *control.borrow() == Control::Kill);
         if let Err(error) = ended
             && !dying
         {
@@ -424,12 +425,12 @@ impl Session {
     }
 
     /// Queues a message of an attempt. Messages of an attempt that is being killed are dropped.
-    fn say(&mut self, message: AttemptMessage) {
+    fn forward(&mut self, message: AttemptMessage) {
         let (AttemptMessage::Report { id, .. }
         | AttemptMessage::Metrics { id, .. }
         | AttemptMessage::Log { id, .. }) = &message;
         let id = *id;
-        if self.held.get(&id).is_none_or(|wish| *wish.borrow() == Control::Die) {
+        if self.attempts.get(&id).is_none_or(|control| *control.borrow() == Control::Kill) {
             return;
         }
         let (job, attempt) = (id.job.0, id.attempt.0);
@@ -437,22 +438,22 @@ impl Session {
             AttemptMessage::Report { what, answer, .. } => self.outbox.report(id, *what, answer),
             AttemptMessage::Metrics { metrics, .. } => {
                 let metrics = Some(metrics.into());
-                self.outbox.chatter(id, Up::Metrics(v1::Metrics { job, attempt, metrics }));
+                self.outbox.push_telemetry(id, Up::Metrics(v1::Metrics { job, attempt, metrics }));
             }
             AttemptMessage::Log { at_ms, text, .. } => {
-                self.outbox.chatter(id, Up::Log(v1::Log { job, attempt, at_ms, text }));
+                self.outbox.push_telemetry(id, Up::Log(v1::Log { job, attempt, at_ms, text }));
             }
         }
     }
 
     // ── shutdown ──
 
-    fn close(&mut self) {
+    fn shut_down(&mut self) {
         info!("agent {} shuts down", self.name);
         self.closing = Some(Instant::now() + self.stop_grace);
         // Withdraws the offer first, so that the returned jobs are not placed here again.
-        self.beat();
-        let held: Vec<_> = self.held.keys().copied().collect();
+        self.send_heartbeat();
+        let held: Vec<_> = self.attempts.keys().copied().collect();
         for id in held {
             self.release(id, "the agent shuts down", self.stop_grace);
         }
@@ -461,22 +462,22 @@ impl Session {
     // ── availability ──
 
     /// Returns why running jobs must leave the GPU, or `None` if they may stay.
-    fn closed(&self) -> Option<String> {
+    fn yield_reason(&self) -> Option<String> {
         let now_ms = runner::now_ms();
-        self.availability.yields().then(|| self.availability.reason(now_ms)).flatten()
+        self.availability.evicts_jobs().then(|| self.availability.reason(now_ms)).flatten()
     }
 
     /// Handles a change of availability. The new offer is sent before any message of the jobs, so
     /// that the coordinator does not place them here again.
-    fn heed(&mut self) {
+    fn on_availability_changed(&mut self) {
         let availability = self.gpu.borrow_and_update().offer.availability.clone();
         if availability == self.availability {
             return;
         }
         self.availability = availability;
-        self.beat();
-        if let Some(why) = self.closed() {
-            let held: Vec<_> = self.held.keys().copied().collect();
+        self.send_heartbeat();
+        if let Some(why) = self.yield_reason() {
+            let held: Vec<_> = self.attempts.keys().copied().collect();
             for id in held {
                 self.release(id, &why, self.yield_within);
             }
@@ -486,7 +487,7 @@ impl Session {
 
 /// Resolves when the connection accepts another message, or with `false` if it is closed. Never
 /// resolves without a connection.
-async fn space(link: Option<&Link>) -> bool {
+async fn wait_for_capacity(link: Option<&Link>) -> bool {
     match link {
         Some(link) if link.welcomed => link.sender.reserve().await.is_ok(),
         _ => pending().await,

@@ -16,7 +16,7 @@ pub struct ShareSettings {
     /// Address to listen on. Port 0 selects a free port.
     pub listen: SocketAddr,
     /// Address for other agents, as `HOST:PORT`, if it differs from `listen`.
-    pub dialled: Option<String>,
+    pub advertised: Option<String>,
 }
 
 #[derive(Clone, Debug)]

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fleetune_blobs::{StoredBlob, StoredError};
-use fleetune_proto::blob::{ChunkStream, give, read_hash};
+use fleetune_proto::blob::{ChunkStream, read_hash, stream_blob};
 use fleetune_proto::tls::{Credentials, Proof, agent_server_config};
 use fleetune_proto::v1;
 use fleetune_proto::v1::blobs_server::{Blobs, BlobsServer};
@@ -57,16 +57,16 @@ impl Share {
         let fail = |source| AgentError::Share { address, source };
         let listener = TcpListener::bind(address).await.map_err(fail)?;
         let bound = listener.local_addr().map_err(fail)?;
-        let address = match &settings.dialled {
+        let address = match &settings.advertised {
             Some(address) => address.clone(),
-            None => dialled(bound, coordinator).await.map_err(AgentError::ShareAs)?,
+            None => advertised(bound, coordinator).await.map_err(AgentError::ShareAs)?,
         };
         if !bound.ip().is_loopback() && credentials.is_none() {
             warn!("any client of {bound} that knows a blob's hash can fetch it from the cache");
         }
         info!("models and data are shared at {address}");
         let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(now, _)| now);
-        let limits = ConnectionLimits::of_files(files);
+        let limits = ConnectionLimits::for_file_limit(files);
         let service = BlobServer { cache, transfers: Arc::new(Semaphore::new(TRANSFERS_MAX)) };
         let listener = listener.into_std().map_err(fail)?;
         let server = tokio::spawn(async move {
@@ -122,7 +122,7 @@ async fn serve(
 
 /// Returns the address for other agents. This is the bound address or, if that is unspecified
 /// (`0.0.0.0` or `::`), the local address used to reach the coordinator.
-async fn dialled(bound: SocketAddr, coordinator: &str) -> std::io::Result<String> {
+async fn advertised(bound: SocketAddr, coordinator: &str) -> std::io::Result<String> {
     if !bound.ip().is_unspecified() {
         return Ok(bound.to_string());
     }
@@ -160,7 +160,7 @@ fn hash(bytes: &[u8]) -> Result<BlobHash, Status> {
 }
 
 /// Converts a storage error to a status for the client. Removes a damaged blob from the cache.
-fn refused(cache: &Cache, blob: BlobHash, error: &StoredError) -> Status {
+fn to_status(cache: &Cache, blob: BlobHash, error: &StoredError) -> Status {
     let message = format!("blob {}: {error}", blob.short());
     match error {
         StoredError::Missing => Status::not_found(message),
@@ -179,7 +179,7 @@ fn refused(cache: &Cache, blob: BlobHash, error: &StoredError) -> Status {
 impl BlobServer {
     async fn open(&self, blob: BlobHash) -> Result<StoredBlob, Status> {
         let cache = Arc::clone(&self.cache);
-        let open = move || cache.open(blob).map_err(|error| refused(&cache, blob, &error));
+        let open = move || cache.open(blob).map_err(|error| to_status(&cache, blob, &error));
         spawn_blocking(open).await.map_err(|error| Status::internal(error.to_string()))?
     }
 }
@@ -239,8 +239,10 @@ impl Blobs for BlobServer {
         let transfer = Arc::clone(&self.transfers).try_acquire_owned().map_err(busy)?;
         let opened = self.open(blob).await?.chunks(offset, length);
         let cache = Arc::clone(&self.cache);
-        let chunks = opened.map_err(|error| refused(&cache, blob, &error))?;
-        Ok(Response::new(give(chunks, transfer, move |error| refused(&cache, blob, &error))))
+        let chunks = opened.map_err(|error| to_status(&cache, blob, &error))?;
+        Ok(Response::new(stream_blob(chunks, transfer, move |error| {
+            to_status(&cache, blob, &error)
+        })))
     }
 }
 
@@ -249,9 +251,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn others_are_told_an_address_that_they_can_dial() {
+    async fn advertised_address_is_reachable() {
         let told = async |bound: &str, coordinator: &str| {
-            dialled(bound.parse().unwrap(), coordinator).await
+            advertised(bound.parse().unwrap(), coordinator).await
         };
         let own = told("192.168.1.5:7071", "http://10.0.0.1:7070").await.unwrap();
         assert_eq!(own, "192.168.1.5:7071");

@@ -20,9 +20,9 @@ use fleetune_train::tasks::evaluate;
 use fleetune_train::{Observer, train};
 use nix::sys::signal::{SigSet, Signal};
 
-use crate::bounds::{bound, end_with};
 use crate::isolation::isolate;
 use crate::order::{Order, OrderedWork, STOP, STOPPED};
+use crate::rlimits::{exit_with_parent, set_limits};
 
 /// Interval between two [`TrainerEvent::Progress`] events.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
@@ -34,39 +34,39 @@ pub fn run_child(order_file: &Path) -> ExitCode {
     let _ = SigSet::from(Signal::SIGTERM).thread_block();
     memory::pool_large_blocks();
     let stop = Arc::new(AtomicBool::new(false));
-    let mut voice = StdoutObserver { stop: Arc::clone(&stop), ended: false };
+    let mut observer = StdoutObserver { stop: Arc::clone(&stop), ended: false };
     let order = match read(order_file) {
         Ok(order) => order,
-        Err(message) => return voice.fail(FailureKind::Machine, message),
+        Err(message) => return observer.fail(FailureKind::Machine, message),
     };
-    if let Err(message) = end_with(order.agent_pid) {
-        return voice.fail(FailureKind::Machine, message);
+    if let Err(message) = exit_with_parent(order.agent_pid) {
+        return observer.fail(FailureKind::Machine, message);
     }
-    if let Err(message) = bound(order.memory_bytes_limit) {
-        return voice.fail(FailureKind::Machine, message);
+    if let Err(message) = set_limits(order.memory_bytes_limit) {
+        return observer.fail(FailureKind::Machine, message);
     }
     // If memory runs out, the kernel should kill the trainer and not its agent.
     let _ = fs::write("/proc/self/oom_score_adj", "500");
     match order.folders.as_deref().map(isolate) {
         None | Some(Ok(true)) => {}
         Some(Ok(false)) => {
-            voice.log("this kernel has no Landlock: the trainer can read other files");
+            observer.log("this kernel has no Landlock: the trainer can read other files");
         }
-        Some(Err(message)) => return voice.fail(FailureKind::Machine, message),
+        Some(Err(message)) => return observer.fail(FailureKind::Machine, message),
     }
-    thread::spawn(move || listen(&stop));
-    thread::spawn(tell_progress);
-    threads::lead();
+    thread::spawn(move || listen_for_stop(&stop));
+    thread::spawn(report_progress);
+    threads::join_pool();
     // The panic hook writes to stderr, which the agent adds to the job's log.
-    match panic::catch_unwind(AssertUnwindSafe(|| execute(&order, &mut voice))) {
-        Ok(Ok(summary)) => voice.finish(summary),
+    match panic::catch_unwind(AssertUnwindSafe(|| execute(&order, &mut observer))) {
+        Ok(Ok(summary)) => observer.finish(summary),
         Ok(Err(EngineError::Stopped { .. })) => {
-            voice.tell_peak();
+            observer.report_peak();
             ExitCode::from(STOPPED)
         }
         Ok(Err(error)) => {
-            voice.tell_peak();
-            voice.fail(error.kind(), error.to_string())
+            observer.report_peak();
+            observer.fail(error.kind(), error.to_string())
         }
         Err(panic) => {
             let text = panic
@@ -74,7 +74,7 @@ pub fn run_child(order_file: &Path) -> ExitCode {
                 .map(String::as_str)
                 .or_else(|| panic.downcast_ref::<&str>().copied())
                 .unwrap_or("no message");
-            voice.fail(FailureKind::Machine, format!("a defect in the trainer: {text}"))
+            observer.fail(FailureKind::Machine, format!("a defect in the trainer: {text}"))
         }
     }
 }
@@ -86,7 +86,7 @@ fn read(order_file: &Path) -> Result<Order, String> {
 }
 
 /// Sets `stop` after a stop request or the end of the agent.
-fn listen(stop: &AtomicBool) {
+fn listen_for_stop(stop: &AtomicBool) {
     let asked = io::stdin().lock().lines().map_while(Result::ok).any(|line| line.trim() == STOP);
     if !asked {
         tracing::warn!("the agent has ended, stopping");
@@ -96,7 +96,7 @@ fn listen(stop: &AtomicBool) {
 
 /// Sends the engine's progress counter until stdout is closed. This needs a separate thread,
 /// because one call into the engine can take hours.
-fn tell_progress() {
+fn report_progress() {
     loop {
         thread::sleep(PROGRESS_EVERY);
         if write_event(&TrainerEvent::Progress { units: progress::units() }).is_err() {
@@ -113,18 +113,18 @@ fn write_event(event: &TrainerEvent) -> io::Result<()> {
     stdout.flush()
 }
 
-fn execute(order: &Order, voice: &mut StdoutObserver) -> fleetune_compute::Result<TrainSummary> {
+fn execute(order: &Order, observer: &mut StdoutObserver) -> fleetune_compute::Result<TrainSummary> {
     match &order.work {
-        OrderedWork::Train(order) => train(order, voice),
+        OrderedWork::Train(order) => train(order, observer),
         OrderedWork::Eval(eval_order) => {
-            memory::limit(Some(order.memory_bytes_limit));
-            evaluate(eval_order, voice)
+            memory::set_limit(Some(order.memory_bytes_limit));
+            evaluate(eval_order, observer)
         }
         OrderedWork::Merge(merge_order) => {
-            memory::limit(Some(order.memory_bytes_limit));
+            memory::set_limit(Some(order.memory_bytes_limit));
             // A merge counts as one step.
-            voice.event(TrainerEvent::Started { step: 0, steps_total: 1 });
-            merge::merge(merge_order, voice)
+            observer.event(TrainerEvent::Started { step: 0, steps_total: 1 });
+            merge::merge(merge_order, observer)
         }
     }
 }
@@ -149,7 +149,7 @@ impl StdoutObserver {
     }
 
     /// Reports the peak memory use of a run that ends without a summary.
-    fn tell_peak(&mut self) {
+    fn report_peak(&mut self) {
         let memory_bytes = memory::peak();
         if memory_bytes.0 > 0 {
             self.event(TrainerEvent::Peak { memory_bytes });

@@ -27,7 +27,7 @@ fn changed(change: impl Fn(&mut Vec<GpuAnswer>)) -> GpuAnswer {
 }
 
 fn look(probe: &mut Probe) -> GpuReading {
-    probe.look(&BTreeSet::new())
+    probe.measure(&BTreeSet::new())
 }
 
 /// One test for all cases, because the stub's state is global in the process.
@@ -99,12 +99,13 @@ fn an_instance_of_a_divided_gpu_is_a_gpu_of_its_own() {
     stub.answer(&machine(changed(busy))).unwrap();
     let (on_large, on_small) = (look(&mut large), look(&mut small));
     assert_eq!(on_large.offer.vram_bytes_foreign, ByteSize(6 * GIB + RESERVED));
-    let sight = on_large.sight.unwrap();
-    let names: Vec<_> = sight.strangers.iter().map(|s| (s.name.as_deref(), s.vram_bytes)).collect();
+    let snapshot = on_large.snapshot.unwrap();
+    let names: Vec<_> =
+        snapshot.foreign_processes.iter().map(|s| (s.name.as_deref(), s.vram_bytes)).collect();
     assert_eq!(names, [(Some("python"), Some(ByteSize(6 * GIB)))]);
     assert_eq!(on_small.offer.vram_bytes_foreign, ByteSize(RESERVED));
-    let sight = on_small.sight.unwrap();
-    assert!(sight.strangers.is_empty() && sight.tells_strangers);
+    let snapshot = on_small.snapshot.unwrap();
+    assert!(snapshot.foreign_processes.is_empty() && snapshot.lists_processes);
 
     // Temperature, power and errors are the GPU's. No driver reports the load of an instance.
     let hot = GpuAnswer {
@@ -121,21 +122,21 @@ fn an_instance_of_a_divided_gpu_is_a_gpu_of_its_own() {
         throttled: vec![Throttle::Heat],
     };
     for probe in [&mut large, &mut small] {
-        let sight = look(probe).sight.unwrap();
-        assert_eq!(sight.telemetry.as_ref(), Some(&telemetry));
-        assert_eq!((sight.celsius_slowdown, sight.load_percent), (Some(98), None));
+        let snapshot = look(probe).snapshot.unwrap();
+        assert_eq!(snapshot.telemetry.as_ref(), Some(&telemetry));
+        assert_eq!((snapshot.celsius_slowdown, snapshot.load_percent), (Some(98), None));
     }
     stub.answer(&machine(GpuAnswer { xid: Some(48), ..hot })).unwrap();
     let told = (0..200).any(|_| {
         thread::sleep(Duration::from_millis(10));
-        [&mut large, &mut small].map(|probe| look(probe).sight.unwrap().xid) == [Some(48); 2]
+        [&mut large, &mut small].map(|probe| look(probe).snapshot.unwrap().xid) == [Some(48); 2]
     });
     assert!(told);
 
     // A removed instance is lost only for its own agent, and is found again by its UUID.
     stub.answer(&machine(changed(|instances| drop(instances.remove(0))))).unwrap();
-    assert!(look(&mut large).sight.is_err());
+    assert!(look(&mut large).snapshot.is_err());
     assert_eq!(look(&mut small).offer.vram_bytes_foreign, ByteSize(RESERVED));
     stub.answer(&machine(GpuAnswer::a100_divided())).unwrap();
-    assert!(look(&mut large).sight.is_ok());
+    assert!(look(&mut large).snapshot.is_ok());
 }

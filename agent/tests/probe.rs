@@ -41,7 +41,7 @@ fn a_gpu_is_read_watched_and_lost() {
     let second = GpuSettings { gpu: GpuChoice::Index(1), ..gpu(DeviceChoice::Auto) };
     let mut probe = open(&second).unwrap();
     let trainers = BTreeSet::from([4711]);
-    let offer = probe.look(&trainers).offer;
+    let offer = probe.measure(&trainers).offer;
     assert_eq!(
         offer.gpu,
         Gpu {
@@ -54,7 +54,7 @@ fn a_gpu_is_read_watched_and_lost() {
 
     // Memory reserved by the driver is not available.
     let mut probe = open(&second).unwrap();
-    assert_eq!(probe.look(&BTreeSet::new()).offer.vram_bytes_foreign, ByteSize(1 << 28));
+    assert_eq!(probe.measure(&BTreeSet::new()).offer.vram_bytes_foreign, ByteSize(1 << 28));
 
     // A foreign process starts.
     stub.answer(&machine(GpuAnswer {
@@ -63,18 +63,18 @@ fn a_gpu_is_read_watched_and_lost() {
         ..rtx_3080()
     }))
     .unwrap();
-    let stranger = ByteSize(3 * GIB + (1 << 28));
-    assert_eq!(probe.look(&BTreeSet::new()).offer.vram_bytes_foreign, stranger);
+    let foreign = ByteSize(3 * GIB + (1 << 28));
+    assert_eq!(probe.measure(&BTreeSet::new()).offer.vram_bytes_foreign, foreign);
 
     // The other GPU is lost, and the index of ours changes. The probe still measures ours.
     stub.answer(&Answers { gpus: vec![rtx_3080()], ..Answers::default() }).unwrap();
-    assert_eq!(probe.look(&BTreeSet::new()).offer.vram_bytes_foreign, ByteSize(1 << 28));
+    assert_eq!(probe.measure(&BTreeSet::new()).offer.vram_bytes_foreign, ByteSize(1 << 28));
 
     // Our GPU is lost, and no memory is available. Then the GPU comes back.
     stub.answer(&machine(GpuAnswer { error: 15, ..rtx_3080() })).unwrap();
-    assert_eq!(probe.look(&BTreeSet::new()).offer.vram_bytes_foreign, ByteSize(10 * GIB));
+    assert_eq!(probe.measure(&BTreeSet::new()).offer.vram_bytes_foreign, ByteSize(10 * GIB));
     stub.answer(&machine(rtx_3080())).unwrap();
-    assert_eq!(probe.look(&BTreeSet::new()).offer.vram_bytes_foreign, ByteSize(1 << 28));
+    assert_eq!(probe.measure(&BTreeSet::new()).offer.vram_bytes_foreign, ByteSize(1 << 28));
 
     // A GPU that computes wrong results is not lent.
     let wrong = |uuid: Option<&str>| Err(format!("{} computes wrong results", uuid.unwrap()));
@@ -102,7 +102,7 @@ fn a_declared_gpu_needs_no_driver() {
     };
     let nowhere = Some(OsStr::new("/nowhere/libnvidia-ml.so"));
     let mut probe = Probe::open_with(&settings, nowhere, |_| Ok(())).unwrap();
-    let offer = probe.look(&BTreeSet::new()).offer;
+    let offer = probe.measure(&BTreeSet::new()).offer;
     assert_eq!(offer.gpu.name, "RTX 3080");
     assert_eq!(offer.gpu.vram_bytes_total, ByteSize(10 * GIB));
     assert_eq!(offer.gpu.device, Device::Cpu);
@@ -111,7 +111,7 @@ fn a_declared_gpu_needs_no_driver() {
 }
 
 #[test]
-fn a_machine_without_a_driver_is_told_what_to_do() {
+fn missing_driver_error_has_a_hint() {
     let nowhere = Some(OsStr::new("/nowhere/libnvidia-ml.so"));
     let error =
         Probe::open_with(&gpu(DeviceChoice::Auto), nowhere, |_| Ok(())).unwrap_err().to_string();

@@ -80,7 +80,7 @@ async fn a_job_is_fetched_trained_and_delivered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_goes_on_from_its_checkpoint_and_its_inputs_are_not_fetched_twice() {
+async fn job_resumes_from_its_checkpoint_with_cached_inputs() {
     let (mut fleet, folder) = (Fleet::start(), folder());
     let trainer = "grep -q '\"resume_from\": \".*/checkpoint\"' $2 || finished
         grep -q 'state 4' checkpoint/state || failed input 'no checkpoint'
@@ -99,7 +99,7 @@ async fn a_job_goes_on_from_its_checkpoint_and_its_inputs_are_not_fetched_twice(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_blob_damaged_at_rest_is_fetched_anew_and_one_damaged_on_its_way_is_refused() {
+async fn corrupt_cached_blob_is_refetched_and_corrupt_download_is_refused() {
     let (mut fleet, folder) = (Fleet::start(), folder());
     let trainer = "grep -q llama model/config.json && finished";
     let agent = Agent::join(&fleet, folder.path(), trainer);
@@ -144,14 +144,14 @@ fn kept(agent: &Agent, blob: BlobHash) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_hands_out_what_it_keeps_and_nothing_else() {
+async fn agent_serves_only_cached_blobs() {
     let (mut there, mut here, folder) = (Fleet::start(), Fleet::start(), folder());
     for name in ["1", "2", "3"] {
         fs::create_dir(folder.path().join(name)).unwrap();
     }
-    let keeper = Agent::join_with(&there, &folder.path().join("2"), "finished", |settings| {
+    let monitor = Agent::join_with(&there, &folder.path().join("2"), "finished", |settings| {
         let listen = "127.0.0.1:0".parse().unwrap();
-        settings.share = Some(ShareSettings { listen, dialled: None });
+        settings.share = Some(ShareSettings { listen, advertised: None });
     });
     let address = there.hello().await.offer.unwrap().share.unwrap();
     let input = weights(&there);
@@ -181,7 +181,7 @@ async fn an_agent_hands_out_what_it_keeps_and_nothing_else() {
     reader.shut_down().await.unwrap();
 
     // A damaged blob is not sent any more. The rest comes from the coordinator.
-    let path = kept(&keeper, blob);
+    let path = kept(&monitor, blob);
     let mut bytes = fs::read(&path).unwrap();
     bytes[9 << 20] ^= 1;
     fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
@@ -203,11 +203,11 @@ async fn an_agent_hands_out_what_it_keeps_and_nothing_else() {
     fs::write(&nothing, "an upload").unwrap();
     let error = client.upload_file(&nothing, |_, _| {}).await.unwrap_err();
     assert!(error.message.contains("takes no uploads"), "{error}");
-    keeper.shut_down().await.unwrap();
+    monitor.shut_down().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn training_goes_on_while_the_coordinator_is_away() {
+async fn training_continues_without_the_coordinator() {
     let (mut fleet, folder) = (Fleet::start(), folder());
     let agent = Agent::join(
         &fleet,
@@ -307,7 +307,7 @@ async fn a_result_outlives_the_agent_and_nothing_else_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cancelled_attempt_ends_at_once_and_says_nothing_more() {
+async fn cancelled_attempt_ends_at_once_without_more_reports() {
     let (mut fleet, folder) = (Fleet::start(), folder());
     let agent = Agent::join(&fleet, folder.path(), "echo $$ > ../pid; started; exec sleep 60");
     fleet.hello().await;
@@ -376,7 +376,7 @@ async fn an_upload_is_finished_before_that_of_a_newer_checkpoint_begins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_coordinator_has_lost_is_uploaded_again_while_training_goes_on() {
+async fn lost_uploads_are_repeated_during_training() {
     let (mut fleet, folder) = (Fleet::start(), folder());
     let trainer = "started; checkpoint 1
         while [ ! -e out/.go ]; do sleep 0.01; done
@@ -398,7 +398,7 @@ async fn what_the_coordinator_has_lost_is_uploaded_again_while_training_goes_on(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_attempt_that_is_not_the_live_one_ends_without_a_word() {
+async fn stale_attempt_ends_without_a_report() {
     let (mut fleet, folder) = (Fleet::start(), folder());
     let trainer = "started; checkpoint 1; exec sleep 60";
     let agent = Agent::join(&fleet, folder.path(), trainer);
@@ -455,7 +455,7 @@ async fn a_job_that_this_version_cannot_read_is_no_bad_input() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failure_is_passed_on_in_the_trainers_words() {
+async fn failure_keeps_the_trainers_message() {
     let (mut fleet, folder) = (Fleet::start(), folder());
     let agent = Agent::join(&fleet, folder.path(), "failed input 'a.jsonl: row 1: no column'");
     fleet.hello().await;
@@ -516,7 +516,7 @@ async fn an_agent_that_shuts_down_gives_its_jobs_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_without_a_coordinator_still_ends_when_asked() {
+async fn agent_shuts_down_without_a_coordinator() {
     let (mut fleet, folder) = (Fleet::start(), folder());
     let agent = Agent::join(&fleet, folder.path(), "started; read word; checkpoint 2; exit 3");
     fleet.hello().await;

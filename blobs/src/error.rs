@@ -28,7 +28,7 @@ pub enum BlobError {
     Length { hash: BlobHash, sent: u64, declared: u64 },
     /// The upload was interrupted. The received bytes are kept.
     #[error("blob {}: the upload ended at {present} of {declared} bytes; continue at {present}", .hash.short())]
-    Cut { hash: BlobHash, present: u64, declared: u64 },
+    Truncated { hash: BlobHash, present: u64, declared: u64 },
     /// A chunk is larger than [`CHUNK_BYTES_MAX`].
     #[error("a chunk of {0} bytes, expected at most {CHUNK_BYTES_MAX}")]
     Chunk(usize),

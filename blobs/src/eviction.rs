@@ -68,11 +68,11 @@ pub fn abandoned(folder: &BlobFolder) -> Vec<PathBuf> {
     files(folder).filter(|(path, meta)| partial(path) && old(meta)).map(|(path, _)| path).collect()
 }
 
-/// Returns the blobs to remove so that `coming` more bytes fit within `limit`. These are the least
+/// Returns the blobs to remove so that `incoming` more bytes fit within `limit`. These are the least
 /// recently used ones without a running job, and not more than necessary.
-pub fn surplus(mut blobs: Vec<CachedBlob>, coming: u64, limit: u64) -> Vec<CachedBlob> {
+pub fn blobs_to_evict(mut blobs: Vec<CachedBlob>, incoming: u64, limit: u64) -> Vec<CachedBlob> {
     let total: u64 = blobs.iter().map(|blob| blob.bytes).sum();
-    let mut over = total.saturating_add(coming).saturating_sub(limit);
+    let mut over = total.saturating_add(incoming).saturating_sub(limit);
     blobs.retain(|blob| !blob.in_use);
     blobs.sort_by(|a, b| a.used.cmp(&b.used).then_with(|| a.hash.0.cmp(&b.hash.0)));
     let goes = |blob: &&CachedBlob| {
@@ -101,12 +101,12 @@ mod tests {
         CachedBlob { hash: BlobHash([name; 32]), path: PathBuf::new(), bytes, used, in_use }
     }
 
-    fn gone(blobs: &[CachedBlob], coming: u64, limit: u64) -> Vec<u8> {
-        surplus(blobs.to_vec(), coming, limit).iter().map(|blob| blob.hash.0[0]).collect()
+    fn gone(blobs: &[CachedBlob], incoming: u64, limit: u64) -> Vec<u8> {
+        blobs_to_evict(blobs.to_vec(), incoming, limit).iter().map(|blob| blob.hash.0[0]).collect()
     }
 
     #[test]
-    fn what_was_used_longest_ago_goes_and_no_more_than_it_takes() {
+    fn eviction_is_lru_and_minimal() {
         let blobs = [blob(1, 40, 3, false), blob(2, 30, 1, false), blob(3, 20, 2, true)];
         assert_eq!(gone(&blobs, 10, 100), [0u8; 0]);
         assert_eq!(gone(&blobs, 11, 100), [2]);
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_tells_what_is_used() {
+    fn listing_marks_blobs_in_use() {
         let folder = tempfile::tempdir().unwrap();
         let name = "ab".repeat(32);
         let path = folder.path().join("ab").join(&name);

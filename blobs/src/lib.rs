@@ -7,7 +7,7 @@
 //!
 //! [`Outboard`] computes and verifies the hashes of chunks, [`StoredBlob`] is a blob's file with its
 //! outboard, and [`BlobFolder`] the folder of many. The coordinator keeps uploads in a [`BlobStore`]
-//! until a job refers to them. Agents remove the least recently used blobs ([`surplus`]).
+//! until a job refers to them. Agents remove the least recently used blobs ([`blobs_to_evict`]).
 //!
 //! File names are hashes, so a client never chooses a path.
 
@@ -22,7 +22,7 @@ mod stored;
 mod tests;
 
 pub use error::BlobError;
-pub use eviction::{CachedBlob, abandoned, cached, surplus, touch};
+pub use eviction::{CachedBlob, abandoned, blobs_to_evict, cached, touch};
 pub use folder::{BlobFolder, create_private};
 pub use outboard::{CHUNK_BYTES, Outboard, OutboardError, OutboardHasher};
 pub use store::{BlobStore, Presence, Upload};

@@ -106,15 +106,15 @@ impl Outboard {
 
     /// Returns the byte range of the given chunks.
     #[must_use]
-    pub fn place(&self, chunks: Range<u64>) -> Range<u64> {
+    pub fn byte_range(&self, chunks: Range<u64>) -> Range<u64> {
         let at = |chunk: u64| (chunk * CHUNK_BYTES).min(self.bytes);
         at(chunks.start)..at(chunks.end)
     }
 
     /// Returns whether `bytes` are the given chunk of the blob.
     #[must_use]
-    pub fn has(&self, chunk: u64, bytes: &[u8]) -> bool {
-        let place = self.place(chunk..chunk + 1);
+    pub fn verify_chunk(&self, chunk: u64, bytes: &[u8]) -> bool {
+        let place = self.byte_range(chunk..chunk + 1);
         if chunk >= self.chunks() || bytes.len() as u64 != place.end - place.start {
             return false;
         }
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outboard_comes_to_the_blobs_name_whatever_its_size() {
+    fn outboard_root_equals_blob_hash_for_all_sizes() {
         let sizes = [0, 1, 1023, MIB - 1, MIB, MIB + 1, 2 * MIB, 2 * MIB + 1, 3 * MIB];
         let more = [4 * MIB, 5 * MIB + 77, 7 * MIB, 8 * MIB + 1, 11 * MIB - 5];
         for size in sizes.into_iter().chain(more) {
@@ -222,12 +222,15 @@ mod tests {
             let read = Outboard::read(name, size as u64, &travelled).unwrap();
             assert_eq!(read, made);
             for chunk in 0..read.chunks() {
-                let place = read.place(chunk..chunk + 1);
+                let place = read.byte_range(chunk..chunk + 1);
                 let chunk_bytes = &bytes[place.start as usize..place.end as usize];
-                assert!(read.has(chunk, chunk_bytes), "{size}: chunk {chunk}");
-                assert!(chunk == 0 || !read.has(chunk - 1, chunk_bytes), "{size}: chunk {chunk}");
+                assert!(read.verify_chunk(chunk, chunk_bytes), "{size}: chunk {chunk}");
+                assert!(
+                    chunk == 0 || !read.verify_chunk(chunk - 1, chunk_bytes),
+                    "{size}: chunk {chunk}"
+                );
             }
-            assert_eq!(read.place(0..read.chunks()), 0..size as u64);
+            assert_eq!(read.byte_range(0..read.chunks()), 0..size as u64);
         }
     }
 
@@ -237,12 +240,16 @@ mod tests {
         let whole = outboard(&bytes, MIB);
         bytes[2 * MIB + 5] ^= 1;
         let sound: Vec<bool> =
-            (0..4).zip(bytes.chunks(MIB)).map(|(i, b)| whole.has(i, b)).collect();
+            (0..4).zip(bytes.chunks(MIB)).map(|(i, b)| whole.verify_chunk(i, b)).collect();
         assert_eq!(sound, [true, true, false, true]);
-        assert!(!whole.has(3, &bytes[3 * MIB..3 * MIB + 8]), "too short");
-        assert!(!whole.has(4, &[]), "behind the end");
+        assert!(!whole.verify_chunk(3, &bytes[3 * MIB..3 * MIB + 8]), "too short");
+        assert!(!whole.verify_chunk(4, &[]), "behind the end");
         let small = outboard(b"small", 5);
-        assert!(small.has(0, b"small") && !small.has(0, b"smell") && !small.has(0, b""));
+        assert!(
+            small.verify_chunk(0, b"small")
+                && !small.verify_chunk(0, b"smell")
+                && !small.verify_chunk(0, b"")
+        );
     }
 
     #[test]
@@ -260,6 +267,6 @@ mod tests {
         // The number of values is the same, but the last chunk has another length, so no bytes can
         // match.
         let longer = Outboard::read(name, outboard.bytes() + 1, &values).unwrap();
-        assert!(!longer.has(5, &bytes(5 * MIB + 2)[5 * MIB..]));
+        assert!(!longer.verify_chunk(5, &bytes(5 * MIB + 2)[5 * MIB..]));
     }
 }

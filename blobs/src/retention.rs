@@ -67,7 +67,7 @@ impl Retention {
 
     /// Returns whether a blob is kept that no job referred to at `now`: until `keep_for` after the
     /// last request for it or for another blob of its upload.
-    pub(crate) fn holds(&self, blob: BlobHash, keep_for: Duration, now: Instant) -> bool {
+    pub(crate) fn retains(&self, blob: BlobHash, keep_for: Duration, now: Instant) -> bool {
         let requested = match self.blobs.get(&blob) {
             // A job may refer to it since `now`.
             Some(Request { at, names_it: true }) => *at >= now,
@@ -80,7 +80,12 @@ impl Retention {
     }
 
     /// Ends a sweep that found references to these blobs. Removes expired records.
-    pub(crate) fn swept(&mut self, named: HashSet<BlobHash>, keep_for: Duration, now: Instant) {
+    pub(crate) fn finish_sweep(
+        &mut self,
+        named: HashSet<BlobHash>,
+        keep_for: Duration,
+        now: Instant,
+    ) {
         self.named = named;
         self.blobs.retain(|_, request| within(request.at, keep_for, now));
         self.uploads.retain(|_, upload| within(upload.last_request, keep_for, now));
@@ -106,9 +111,9 @@ mod tests {
         for _ in 0..60 {
             now += MINUTE;
             retention.renew("a", second, now);
-            retention.swept(HashSet::new(), KEEP_FOR, now);
+            retention.finish_sweep(HashSet::new(), KEEP_FOR, now);
         }
-        let held = |now| [first, second, other].map(|blob| retention.holds(blob, KEEP_FOR, now));
+        let held = |now| [first, second, other].map(|blob| retention.retains(blob, KEEP_FOR, now));
         assert_eq!(held(now), [true, true, false]);
         assert_eq!(held(now + 9 * MINUTE), [true, true, false]);
         assert_eq!(held(now + KEEP_FOR), [false; 3]);
@@ -119,8 +124,8 @@ mod tests {
         let start = Instant::now();
         let mut retention = Retention::new(start);
         let [blob, of_job] = [1, 2].map(|seed| BlobHash([seed; 32]));
-        retention.swept(HashSet::from([of_job]), KEEP_FOR, start);
-        let held = |now| [blob, of_job].map(|blob| retention.holds(blob, KEEP_FOR, now));
+        retention.finish_sweep(HashSet::from([of_job]), KEEP_FOR, start);
+        let held = |now| [blob, of_job].map(|blob| retention.retains(blob, KEEP_FOR, now));
         assert_eq!(held(start + 9 * MINUTE), [true, false]);
         assert_eq!(held(start + KEEP_FOR), [false, false]);
     }
@@ -137,7 +142,7 @@ mod tests {
         retention.renew("a", data, now);
         let before = now + MINUTE;
         retention.complete(&HashSet::from([data, model]), before + MINUTE);
-        let held = |now| [data, model].map(|blob| retention.holds(blob, KEEP_FOR, now));
+        let held = |now| [data, model].map(|blob| retention.retains(blob, KEEP_FOR, now));
         // A sweep that started earlier does not know the job.
         assert_eq!(held(before), [true, true]);
         // A later sweep runs after the job was removed. The other upload continues.

@@ -63,7 +63,7 @@ impl StoredBlob {
     pub fn open(blob: BlobHash, path: &Path) -> Result<Self, StoredError> {
         let file = File::open(path).map_err(StoredError::io(path))?;
         let bytes = file.metadata().map_err(StoredError::io(path))?.len();
-        let kept = fs::read(beside(path)).unwrap_or_default();
+        let kept = fs::read(outboard_path(path)).unwrap_or_default();
         let outboard = match Outboard::read(blob, bytes, &kept) {
             Ok(outboard) => outboard,
             Err(_) => outboard_of(&file, bytes).map_err(StoredError::io(path))?,
@@ -73,7 +73,7 @@ impl StoredBlob {
         }
         if outboard.to_bytes() != kept {
             // If this fails, the next call computes the outboard again.
-            let _ = Self::keep_outboard(&outboard, path);
+            let _ = Self::write_outboard(&outboard, path);
         }
         Ok(Self { path: path.to_owned(), file, outboard })
     }
@@ -82,10 +82,10 @@ impl StoredBlob {
     ///
     /// # Errors
     /// I/O errors.
-    pub fn keep_outboard(outboard: &Outboard, path: &Path) -> io::Result<()> {
+    pub fn write_outboard(outboard: &Outboard, path: &Path) -> io::Result<()> {
         let values = outboard.to_bytes();
         // Concurrent writers write the same bytes. A partial outboard is invalid and created again.
-        if values.is_empty() { Ok(()) } else { fs::write(beside(path), values) }
+        if values.is_empty() { Ok(()) } else { fs::write(outboard_path(path), values) }
     }
 
     /// Removes a blob and its outboard.
@@ -93,7 +93,7 @@ impl StoredBlob {
     /// # Errors
     /// I/O errors for the blob's file.
     pub fn remove(path: &Path) -> io::Result<()> {
-        let _ = fs::remove_file(beside(path));
+        let _ = fs::remove_file(outboard_path(path));
         fs::remove_file(path)
     }
 
@@ -132,14 +132,14 @@ impl StoredBlob {
 
     /// Reads and verifies one chunk into `bytes`.
     fn read_chunk(&self, chunk: u64, bytes: &mut Vec<u8>) -> Result<(), StoredError> {
-        let place = self.outboard.place(chunk..chunk + 1);
+        let place = self.outboard.byte_range(chunk..chunk + 1);
         bytes.resize((place.end - place.start) as usize, 0);
         self.file.read_exact_at(bytes, place.start).map_err(|error| match error.kind() {
             // The file was truncated.
             ErrorKind::UnexpectedEof => StoredError::Damaged,
             _ => StoredError::io(&self.path)(error),
         })?;
-        if self.outboard.has(chunk, bytes) { Ok(()) } else { Err(StoredError::Damaged) }
+        if self.outboard.verify_chunk(chunk, bytes) { Ok(()) } else { Err(StoredError::Damaged) }
     }
 
     /// Moves a blob and its outboard within a file system.
@@ -148,7 +148,7 @@ impl StoredBlob {
     /// I/O errors for the blob's file.
     pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
         // A missing outboard is created again.
-        let _ = fs::rename(beside(from), beside(to));
+        let _ = fs::rename(outboard_path(from), outboard_path(to));
         fs::rename(from, to)
     }
 
@@ -201,7 +201,7 @@ impl Chunks {
     }
 }
 
-fn beside(path: &Path) -> PathBuf {
+fn outboard_path(path: &Path) -> PathBuf {
     let mut name = OsString::from(path);
     name.push(".outline");
     name.into()
@@ -248,9 +248,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         for length in [0, 1, MIB, MIB + 1, 3 * MIB + 7] {
             let (blob, path, bytes) = put(folder.path(), length);
-            let _ = fs::remove_file(beside(&path));
+            let _ = fs::remove_file(outboard_path(&path));
             assert_eq!(all(blob, &path, 0, 0).unwrap(), bytes);
-            assert_eq!(beside(&path).exists(), length > MIB, "{length}");
+            assert_eq!(outboard_path(&path).exists(), length > MIB, "{length}");
             let part = all(blob, &path, length as u64 / 2, 5).unwrap();
             assert_eq!(part, bytes[length / 2..(length / 2 + 5).min(length)]);
             assert_eq!(all(blob, &path, length as u64, 0).unwrap(), [0; 0]);
@@ -273,7 +273,7 @@ mod tests {
         assert!(matches!(chunks.next_chunk(), Err(StoredError::Damaged)));
         assert_eq!(all(blob, &path, 2 * MIB as u64, 0).unwrap(), bytes[2 * MIB..]);
         // Without an outboard, the whole blob is read first.
-        fs::remove_file(beside(&path)).unwrap();
+        fs::remove_file(outboard_path(&path)).unwrap();
         assert!(matches!(all(blob, &path, 0, 0), Err(StoredError::Damaged)));
         // The file was truncated after it was opened.
         let (blob, path, bytes) = put(folder.path(), 3 * MIB);
@@ -307,12 +307,12 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_outboard_is_made_anew_and_a_blob_removed_while_it_is_read_is_read_to_its_end() {
+    fn bad_outboard_is_rebuilt_and_removal_does_not_interrupt_readers() {
         let folder = tempfile::tempdir().unwrap();
         let (blob, path, bytes) = put(folder.path(), 2 * MIB + 1);
-        fs::write(beside(&path), [7; 96]).unwrap();
+        fs::write(outboard_path(&path), [7; 96]).unwrap();
         let stored = StoredBlob::open(blob, &path).unwrap();
-        assert_eq!(fs::read(beside(&path)).unwrap(), stored.outboard().to_bytes());
+        assert_eq!(fs::read(outboard_path(&path)).unwrap(), stored.outboard().to_bytes());
         let mut chunks = stored.chunks(0, 0).unwrap();
         let mut read = chunks.next_chunk().unwrap().unwrap();
         StoredBlob::remove(&path).unwrap();

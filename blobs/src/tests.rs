@@ -28,8 +28,8 @@ fn put(store: &BlobStore, bytes: &[u8], hash: BlobHash) -> Result<(), BlobError>
 }
 
 fn get(store: &BlobStore, hash: BlobHash, offset: u64) -> Result<Vec<u8>, BlobError> {
-    let unreadable = |error| store.unreadable(hash, error);
-    let mut chunks = store.open_whole(hash)?.chunks(offset, 0).map_err(unreadable)?;
+    let unreadable = |error| store.read_error(hash, error);
+    let mut chunks = store.open_complete(hash)?.chunks(offset, 0).map_err(unreadable)?;
     let mut bytes = Vec::new();
     while let Some(chunk) = chunks.next_chunk().map_err(unreadable)? {
         bytes.extend(chunk);
@@ -38,12 +38,12 @@ fn get(store: &BlobStore, hash: BlobHash, offset: u64) -> Result<Vec<u8>, BlobEr
 }
 
 #[test]
-fn a_blob_comes_out_as_it_went_in() {
+fn blob_round_trips() {
     let (_folder, store) = store();
     for length in [0, 1, CHUNK_BYTES_MAX, CHUNK_BYTES_MAX * 2 + 17] {
         let (bytes, hash) = blob(length);
         put(&store, &bytes, hash).unwrap();
-        assert_eq!(store.stat(hash).unwrap(), Presence::Whole { bytes: length as u64 });
+        assert_eq!(store.stat(hash).unwrap(), Presence::Complete { bytes: length as u64 });
         assert_eq!(get(&store, hash, 0).unwrap(), bytes);
         assert_eq!(get(&store, hash, length as u64 / 2).unwrap(), bytes[length / 2..]);
         // Storing it again changes nothing.
@@ -58,7 +58,7 @@ fn a_cut_upload_is_continued_and_never_visible_early() {
     let mut upload = store.upload(hash, 100_000, 0).unwrap().unwrap();
     upload.append(&bytes[..60_000]).unwrap();
     assert!(matches!(store.upload(hash, 100_000, 60_000), Err(BlobError::Contended(_))));
-    assert!(matches!(upload.finish(), Err(BlobError::Cut { present: 60_000, .. })));
+    assert!(matches!(upload.finish(), Err(BlobError::Truncated { present: 60_000, .. })));
 
     // As after a restart.
     let store = BlobStore::open(folder.path()).unwrap();
@@ -76,7 +76,7 @@ fn a_cut_upload_is_continued_and_never_visible_early() {
 }
 
 #[test]
-fn a_small_blob_comes_whole_and_over_what_a_cut_upload_left() {
+fn small_blob_replaces_a_partial_upload() {
     let (folder, store) = store();
     let (bytes, hash) = blob(5_000);
     let mut upload = store.upload(hash, 5_000, 0).unwrap().unwrap();
@@ -94,7 +94,7 @@ fn a_small_blob_comes_whole_and_over_what_a_cut_upload_left() {
 }
 
 #[test]
-fn what_is_not_what_it_says_is_thrown_away() {
+fn upload_with_wrong_content_is_discarded() {
     let (_folder, store) = store();
     let (bytes, hash) = blob(5_000);
     let mut other = bytes.clone();
@@ -118,7 +118,7 @@ fn a_blob_damaged_at_rest_is_not_served_and_can_be_replaced() {
     put(&store, &bytes, hash).unwrap();
     let mut damaged = bytes.clone();
     damaged[7] ^= 1;
-    fs::write(store.whole_path(hash), &damaged).unwrap();
+    fs::write(store.complete_path(hash), &damaged).unwrap();
 
     // Undamaged chunks can still be read.
     let after = CHUNK_BYTES_MAX as u64;
@@ -133,7 +133,7 @@ fn a_blob_damaged_at_rest_is_not_served_and_can_be_replaced() {
 const KEEP_FOR: Duration = Duration::from_secs(600);
 
 #[test]
-fn a_sweep_keeps_what_is_named_and_what_was_asked_for() {
+fn sweep_keeps_referenced_and_requested_blobs() {
     let (_folder, store) = store();
     let hashes: Vec<_> = (1..=3)
         .map(|length| {
@@ -145,13 +145,13 @@ fn a_sweep_keeps_what_is_named_and_what_was_asked_for() {
     let kept = HashSet::from([hashes[0]]);
     assert_eq!(store.sweep(kept.clone(), KEEP_FOR, Instant::now()).unwrap(), 0);
     assert_eq!(store.sweep(kept.clone(), KEEP_FOR, Instant::now() + KEEP_FOR).unwrap(), 2);
-    let here: Vec<_> = hashes.iter().map(|h| store.whole_path(*h).exists()).collect();
+    let here: Vec<_> = hashes.iter().map(|h| store.complete_path(*h).exists()).collect();
     assert_eq!(here, [true, false, false]);
 
     // The outboard of a large blob is removed as well.
     let (bytes, hash) = blob(CHUNK_BYTES_MAX + 1);
     put(&store, &bytes, hash).unwrap();
-    let shard = store.whole_path(hash).parent().unwrap().to_owned();
+    let shard = store.complete_path(hash).parent().unwrap().to_owned();
     assert_eq!(fs::read_dir(&shard).unwrap().count(), 2);
     assert_eq!(store.sweep(kept, KEEP_FOR, Instant::now() + KEEP_FOR).unwrap(), 1);
     assert_eq!(fs::read_dir(&shard).unwrap().count(), 0);
@@ -165,7 +165,7 @@ fn the_clock_of_the_machine_removes_nothing() {
     put(&store, &bytes, whole).unwrap();
     let (bytes, partial) = blob(20);
     store.upload(partial, 20, 0).unwrap().unwrap().append(&bytes[..5]).unwrap();
-    let paths = [store.whole_path(whole), store.partial_path(partial)];
+    let paths = [store.complete_path(whole), store.partial_path(partial)];
     for path in &paths {
         let file = fs::File::options().append(true).open(path).unwrap();
         file.set_modified(SystemTime::now() - Duration::from_secs(48 * 3600)).unwrap();
@@ -177,7 +177,7 @@ fn the_clock_of_the_machine_removes_nothing() {
 }
 
 #[test]
-fn blobs_that_were_set_aside_outlive_sweeps_and_can_still_be_asked_for() {
+fn archived_blobs_survive_sweeps_and_stay_readable() {
     let (_folder, store) = store();
     let [own, other] = [3, CHUNK_BYTES_MAX + 1].map(|length| {
         let (bytes, hash) = blob(length);
@@ -185,15 +185,15 @@ fn blobs_that_were_set_aside_outlive_sweeps_and_can_still_be_asked_for() {
         hash
     });
     let kept = HashSet::from([own]);
-    let (aside, moved) = store.set_aside(&kept, "lab").unwrap();
+    let (aside, moved) = store.archive_orphans(&kept, "lab").unwrap();
     assert_eq!(moved, 1);
-    assert!(!store.whole_path(other).exists());
+    assert!(!store.complete_path(other).exists());
     let (bytes, _) = blob(CHUNK_BYTES_MAX + 1);
     for _ in 0..2 {
         assert_eq!(get(&store, other, 0).unwrap(), bytes);
         assert_eq!(store.sweep(kept.clone(), KEEP_FOR, Instant::now() + KEEP_FOR).unwrap(), 1);
     }
-    assert_eq!(store.stat(other).unwrap(), Presence::Whole { bytes: bytes.len() as u64 });
+    assert_eq!(store.stat(other).unwrap(), Presence::Complete { bytes: bytes.len() as u64 });
 
     // A damaged blob is not linked back.
     fs::write(aside.join(other.to_string()), [0; CHUNK_BYTES_MAX + 1]).unwrap();

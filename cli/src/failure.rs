@@ -94,7 +94,7 @@ impl Failure {
 
 impl Failure {
     /// Converts the failure of a trainer.
-    pub(crate) fn of_trainer(kind: FailureKind, message: String) -> Self {
+    pub(crate) fn from_trainer(kind: FailureKind, message: String) -> Self {
         let code = match kind {
             FailureKind::Input => "input",
             FailureKind::OutOfMemory => "out_of_memory",
@@ -107,8 +107,8 @@ impl Failure {
 
     /// Converts the end of a child process that ran this command. A child that exits has printed
     /// its own error.
-    pub(crate) fn of_child(fate: ChildExit) -> Self {
-        match fate {
+    pub(crate) fn from_child(exit: ChildExit) -> Self {
+        match exit {
             ChildExit::Exited(status) => Self::Status(ExitCode::from(status)),
             ChildExit::Ended(signal) if signal.as_str() == "SIGINT" => Self::Interrupted(None),
             ChildExit::Ended(signal) => {

@@ -64,7 +64,7 @@ fn confined(command: &Command) -> Result<(), Failure> {
             memory::pool_large_blocks();
             Ok(())
         }
-        Confined::Parent(fate) => Err(Failure::of_child(fate)),
+        Confined::Parent(exit) => Err(Failure::from_child(exit)),
     }
 }
 

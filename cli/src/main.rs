@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 /// Counts heap memory. On the CPU, it represents a GPU's memory.
 #[global_allocator]
-static METER: fleetune_compute::memory::TrackingAllocator =
+static ALLOCATOR: fleetune_compute::memory::TrackingAllocator =
     fleetune_compute::memory::TrackingAllocator;
 
 fn main() -> ExitCode {

@@ -1,5 +1,5 @@
 //! Wall-clock time that does not jump. It advances with the monotonic clock, and is compared with
-//! the wall clock only in [`Clock::follow`]. If the wall clock was set, the caller of `follow`
+//! the wall clock only in [`Clock::sync_to_wall_clock`]. If the wall clock was set, the caller of `sync_to_wall_clock`
 //! moves its stored times by the same step, so that no lease expires.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +11,7 @@ const STEP_MS_MIN: u64 = 1_000;
 #[derive(Debug)]
 pub(crate) struct Clock {
     started: Instant,
-    /// Wall-clock time at `started`, corrected by the last `follow`.
+    /// Wall-clock time at `started`, corrected by the last `sync_to_wall_clock`.
     started_ms: AtomicU64,
 }
 
@@ -26,7 +26,7 @@ impl Clock {
     }
 
     /// Adopts the time of the wall clock. Returns the change in milliseconds if there is one.
-    pub(crate) fn follow(&self) -> Option<i64> {
+    pub(crate) fn sync_to_wall_clock(&self) -> Option<i64> {
         self.set(wall_ms())
     }
 

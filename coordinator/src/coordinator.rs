@@ -85,7 +85,7 @@ impl Coordinator {
         // A refused job may be submitted again in another form.
         let is_refused = |outcome: &Submitted| matches!(outcome, Submitted::Refused(_));
         if !matches!(&reply, Reply::Submitted(outcomes) if outcomes.iter().any(is_refused)) {
-            self.blobs.complete(&blobs);
+            self.blobs.mark_referenced(&blobs);
         }
         Ok(reply)
     }
@@ -111,11 +111,11 @@ impl Coordinator {
 
     /// Reads the fleet's state, including all earlier acknowledged changes. Runs on a blocking
     /// thread, so that a slow read blocks no other request.
-    pub(crate) async fn look<T: Send + 'static>(
+    pub(crate) async fn read_consistent<T: Send + 'static>(
         self: &Arc<Self>,
         look: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        self.node.catch_up().await?;
+        self.node.read_barrier().await?;
         let coordinator = Arc::clone(self);
         Ok(spawn_blocking(move || look(&coordinator)).await?)
     }
@@ -195,8 +195,8 @@ impl Coordinator {
         for file in files {
             let (name, blob) = (&file.name, file.blob);
             match self.blobs.stat(blob)? {
-                Presence::Whole { bytes } if bytes == file.bytes.0 => {}
-                Presence::Whole { bytes } => {
+                Presence::Complete { bytes } if bytes == file.bytes.0 => {}
+                Presence::Complete { bytes } => {
                     return Err(Error::Invalid(format!(
                         "`{name}` is said to have {} bytes, but its blob {} has {bytes}",
                         file.bytes.0,
@@ -254,12 +254,12 @@ impl Coordinator {
 
     /// Writes missing result files: those of results from older versions, or from just before a
     /// power failure.
-    pub(crate) fn keep_missing_results(&self) {
+    pub(crate) fn write_missing_results(&self) {
         let kept = self.journal.jobs_with_result();
         let jobs: Vec<_> = self.state(|state| state.jobs().map(|job| job.id).collect());
         for job in jobs.into_iter().filter(|job| !kept.contains(job)) {
             if let Some(record) = self.result_record(job) {
-                self.journal.keep_result(job, &record);
+                self.journal.write_result(job, &record);
             }
         }
     }
@@ -310,7 +310,7 @@ fn encode(command: &Command) -> Result<Proposal<Command>, Error> {
     let bytes = proposal.entry.len();
     if bytes > COMMAND_BYTES_MAX {
         let (found, limit) = (ByteSize(bytes as u64), ByteSize(COMMAND_BYTES_MAX as u64));
-        return Err(Error::TooMuch(format!(
+        return Err(Error::LimitExceeded(format!(
             "the request takes {found} in the log, expected at most {limit}; send it in parts"
         )));
     }

@@ -25,7 +25,7 @@ pub(crate) enum Error {
     Invalid(String),
     /// The request exceeds a limit.
     #[error("{0}")]
-    TooMuch(String),
+    LimitExceeded(String),
     /// The request is valid, but data that it needs is missing.
     #[error("{0}")]
     Unready(String),
@@ -56,12 +56,12 @@ pub(crate) enum Error {
     #[error("the coordinator is stopping")]
     Stopping,
     #[error("a defect in the coordinator: {0}")]
-    Defect(String),
+    Internal(String),
 }
 
 impl From<tokio::task::JoinError> for Error {
     fn from(error: tokio::task::JoinError) -> Self {
-        Self::Defect(error.to_string())
+        Self::Internal(error.to_string())
     }
 }
 
@@ -75,12 +75,15 @@ impl Error {
     }
 
     /// Returns whether the same request can succeed later.
-    pub(crate) fn is_passing(&self) -> bool {
+    pub(crate) fn is_retryable(&self) -> bool {
         match self {
             Self::Propose(_) | Self::Busy | Self::DiskFull(_) | Self::Stopping => true,
-            Self::TooSlow(_) | Self::Defect(_) | Self::Blob(BlobError::Io { .. }) => true,
+            Self::TooSlow(_) | Self::Internal(_) | Self::Blob(BlobError::Io { .. }) => true,
             Self::Refused(_) | Self::Blob(_) | Self::Convert(_) | Self::Invalid(_) => false,
-            Self::TooMuch(_) | Self::Unready(_) | Self::Superseded(_) | Self::NameInUse(_) => false,
+            Self::LimitExceeded(_)
+            | Self::Unready(_)
+            | Self::Superseded(_)
+            | Self::NameInUse(_) => false,
             Self::Unauthenticated(_) | Self::Denied(_) => false,
         }
     }
@@ -99,7 +102,7 @@ impl Error {
             Self::Propose(_) | Self::Busy | Self::Stopping => Code::Unavailable,
             Self::Blob(error) => match error {
                 BlobError::Missing(_) => Code::NotFound,
-                BlobError::Offset { .. } | BlobError::End { .. } | BlobError::Cut { .. } => {
+                BlobError::Offset { .. } | BlobError::End { .. } | BlobError::Truncated { .. } => {
                     Code::OutOfRange
                 }
                 BlobError::Contended(_) => Code::Aborted,
@@ -110,7 +113,7 @@ impl Error {
                 BlobError::Io { .. } => Code::Internal,
             },
             Self::Convert(_) | Self::Invalid(_) => Code::InvalidArgument,
-            Self::TooMuch(_) | Self::DiskFull(_) => Code::ResourceExhausted,
+            Self::LimitExceeded(_) | Self::DiskFull(_) => Code::ResourceExhausted,
             Self::NameInUse(_) => Code::AlreadyExists,
             Self::Unauthenticated(_) => Code::Unauthenticated,
             Self::Denied(_) => Code::PermissionDenied,
@@ -118,7 +121,7 @@ impl Error {
             Self::Unready(_) => Code::NotFound,
             Self::Superseded(_) => Code::Aborted,
             Self::TooSlow(_) => Code::DeadlineExceeded,
-            Self::Defect(_) => Code::Internal,
+            Self::Internal(_) => Code::Internal,
         }
     }
 }

@@ -24,11 +24,11 @@ use crate::coordinator::Coordinator;
 use crate::requests::sweeps;
 
 /// Time after the end of a job in which a notification is still of use.
-const USEFUL_MS: u64 = 3_600_000;
+const AGE_MS_MAX: u64 = 3_600_000;
 /// Maximum time for a request or a program.
 const TIME_MAX: Duration = Duration::from_secs(20);
 /// Pauses before further attempts.
-const PAUSES: [Duration; 3] =
+const RETRY_DELAYS: [Duration; 3] =
     [Duration::from_secs(2), Duration::from_secs(15), Duration::from_secs(60)];
 
 /// Body of a notification, as JSON.
@@ -48,7 +48,7 @@ struct Message {
 }
 
 /// Message that waits for its delivery.
-struct Order {
+struct Delivery {
     targets: Vec<NotifyTarget>,
     message: Message,
 }
@@ -59,7 +59,7 @@ pub(crate) struct Notifier {
     targets: Vec<NotifyTarget>,
     /// Jobs and sweeps that need no notification any more.
     done: HashSet<String>,
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<Delivery>,
 }
 
 impl Notifier {
@@ -74,7 +74,7 @@ impl Notifier {
 
     /// Notifies about jobs that ended just before the coordinator did.
     pub(crate) fn catch_up(&mut self, coordinator: &Coordinator) {
-        let since_ms = coordinator.clock.now_ms().saturating_sub(USEFUL_MS);
+        let since_ms = coordinator.clock.now_ms().saturating_sub(AGE_MS_MAX);
         let is_recent = |job: &&Job| job.ended_ms.is_some_and(|ended| ended >= since_ms);
         let recent: Vec<JobId> =
             coordinator.state(|state| state.jobs().filter(is_recent).map(|job| job.id).collect());
@@ -98,7 +98,7 @@ impl Notifier {
 
     /// Notifies about sweeps that have ended.
     pub(crate) fn check_sweeps(&mut self, coordinator: &Coordinator) {
-        let since_ms = coordinator.clock.now_ms().saturating_sub(USEFUL_MS);
+        let since_ms = coordinator.clock.now_ms().saturating_sub(AGE_MS_MAX);
         let ended: Vec<(String, Option<NotifyTarget>)> = coordinator.state(|state| {
             let ended = state.sweeps().filter(|it| it.ended_ms.is_some_and(|at| at >= since_ms));
             let target = |text: &String| text.parse().ok();
@@ -108,7 +108,7 @@ impl Notifier {
         });
         for (name, own) in ended {
             self.notify(own, &format!("sweep {name}"), || {
-                Some(about_sweep(&sweeps::one(coordinator, &name).ok()?))
+                Some(about_sweep(&sweeps::get(coordinator, &name).ok()?))
             });
         }
     }
@@ -126,7 +126,7 @@ impl Notifier {
         self.done.insert(key.to_owned());
         if let Some(message) = message() {
             // The thread runs as long as this value exists.
-            let _ = self.orders.send(Order { targets, message });
+            let _ = self.orders.send(Delivery { targets, message });
         }
     }
 }
@@ -175,13 +175,13 @@ fn about_sweep(sweep: &SweepView) -> Message {
 }
 
 /// Delivers messages until the notifier is dropped.
-fn deliver_all(queue: &mpsc::Receiver<Order>, path: &PathBuf) {
+fn deliver_all(queue: &mpsc::Receiver<Delivery>, path: &PathBuf) {
     let tls = TlsConfig::builder().root_certs(RootCerts::PlatformVerifier).build();
     let config = ureq::Agent::config_builder().timeout_global(Some(TIME_MAX)).tls_config(tls);
     let agent = config.build().new_agent();
-    while let Ok(Order { targets, message }) = queue.recv() {
+    while let Ok(Delivery { targets, message }) = queue.recv() {
         for target in &targets {
-            let mut pauses = PAUSES.iter();
+            let mut pauses = RETRY_DELAYS.iter();
             while let Err(error) = deliver(&agent, target, &message) {
                 let Some(pause) = pauses.next() else {
                     tracing::warn!(error, id = message.id, "a notification was not delivered");

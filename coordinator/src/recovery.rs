@@ -102,11 +102,12 @@ pub(crate) async fn take_over(coordinator: &Coordinator, mark: &Mark) -> Result<
             outcome?;
         }
     }
-    let (aside, moved) =
-        coordinator.blobs.set_aside(&coordinator.blobs_needed(&BTreeSet::new()), &mark.cluster)?;
+    let (aside, moved) = coordinator
+        .blobs
+        .archive_orphans(&coordinator.blobs_needed(&BTreeSet::new()), &mark.cluster)?;
     let is_known = |job| coordinator.state(|state| state.job(job).is_some());
     let logs = aside.join("logs");
-    coordinator.journal.set_aside(is_known, &logs).map_err(|source| BlobError::Io {
+    coordinator.journal.archive_orphans(is_known, &logs).map_err(|source| BlobError::Io {
         action: "set aside logs in",
         path: logs,
         source,

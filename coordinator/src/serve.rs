@@ -20,7 +20,7 @@ use crate::coordinator::Coordinator;
 use crate::dispatch::Dispatcher;
 use crate::fleet_state::FleetState;
 use crate::journal::{Journal, Limits};
-use crate::local_admin::{admit_local_admin, forget_local_admin};
+use crate::local_admin::{create_local_admin, remove_local_admin};
 use crate::notify::Notifier;
 use crate::raft::storage::{Database, Disk, Identity, Log};
 use crate::raft::{Machine as _, Node, NodeSettings, SingleNode};
@@ -97,7 +97,7 @@ async fn run(
     if heartbeat.is_zero() || lease < heartbeat * 3 {
         return Err(Fault::Lease { lease, heartbeat });
     }
-    let connections = ConnectionLimits::of_files(allow_files());
+    let connections = ConnectionLimits::for_file_limit(allow_files());
     let folder = &settings.data_dir;
     let _lock = lock(folder)?;
     let address = settings.listen;
@@ -106,7 +106,7 @@ async fn run(
     let address = listener.local_addr().map_err(listen)?;
 
     let security = if address.ip().is_loopback() {
-        forget_local_admin(folder);
+        remove_local_admin(folder);
         None
     } else {
         let path = folder.join("audit.jsonl");
@@ -141,7 +141,7 @@ async fn run(
         stopping: stopping.clone(),
     });
     // The state contains all acknowledged changes before the first request is answered.
-    if let Err(error) = coordinator.node.catch_up().await {
+    if let Err(error) = coordinator.node.read_barrier().await {
         // If the node has already ended, its own error explains why.
         coordinator.node.stop();
         ended.wait().await?;
@@ -151,12 +151,12 @@ async fn run(
         recovery::take_over(&coordinator, &mark).await?;
     }
     if let Some(security) = &coordinator.security {
-        admit_local_admin(&coordinator, security, address).await?;
+        create_local_admin(&coordinator, security, address).await?;
     }
     let tls = coordinator.security.as_ref().map(|security| security.authority.server_config());
     let tls = tls.transpose()?;
     let records = Arc::clone(&coordinator);
-    tokio::task::spawn_blocking(move || records.keep_missing_results());
+    tokio::task::spawn_blocking(move || records.write_missing_results());
     let notifier = Notifier::new(settings.notify, folder);
     let mut dispatcher =
         tokio::spawn(Dispatcher::new(Arc::clone(&coordinator), events, notifier).run());
@@ -238,7 +238,7 @@ fn open_log(folder: &Path) -> Result<Log<Database>, Fault> {
             let node = fresh.as_u64_pair().0.max(1);
             let identity = Identity { cluster: fresh.to_string(), node };
             let state = FleetState::default().snapshot()?;
-            Ok(Log::found(empty, identity, &[node], &state)?)
+            Ok(Log::bootstrap(empty, identity, &[node], &state)?)
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::clock::Clock;
 const MESSAGES_WAITING_MAX: usize = 256;
 
 /// Minimum change of the machine's clock that is logged.
-const CLOCK_STEP_MS_TOLD: u64 = 10_000;
+const LOGGED_CLOCK_STEP_MS: u64 = 10_000;
 
 pub(crate) type Outgoing = Result<v1::CoordinatorMessage, Status>;
 
@@ -75,26 +75,26 @@ impl Sessions {
         }
         let liveness = Arc::make_mut(&mut open.liveness);
         liveness.connected.insert(agent.clone());
-        liveness.heard_ms.insert(agent.clone(), clock.now_ms());
+        liveness.last_contact_ms.insert(agent.clone(), clock.now_ms());
         (Session { agent: agent.clone(), number, sender, ended }, receiver)
     }
 
     /// Records that a message arrived from the agent. Returns `false` if the session is not the
     /// open one.
-    pub(crate) fn heard(&self, session: &Session, clock: &Clock) -> bool {
+    pub(crate) fn record_contact(&self, session: &Session, clock: &Clock) -> bool {
         let mut open = self.lock();
         let current =
             open.sessions.get(&session.agent).is_some_and(|line| line.number == session.number);
         if current {
             Arc::make_mut(&mut open.liveness)
-                .heard_ms
+                .last_contact_ms
                 .insert(session.agent.clone(), clock.now_ms());
         }
         current
     }
 
     /// Stores the telemetry of an agent's GPU.
-    pub(crate) fn measured(&self, session: &Session, telemetry: Telemetry) {
+    pub(crate) fn record_telemetry(&self, session: &Session, telemetry: Telemetry) {
         if let Some(line) = self.lock().sessions.get_mut(&session.agent) {
             line.telemetry = Some(telemetry);
         }
@@ -135,11 +135,11 @@ impl Sessions {
 
     /// Adjusts the clock to the machine's clock, and moves the times of the last messages by the
     /// same step. The lock prevents new messages from being recorded meanwhile.
-    pub(crate) fn follow(&self, clock: &Clock) {
+    pub(crate) fn sync_clock(&self, clock: &Clock) {
         let mut open = self.lock();
-        let Some(step_ms) = clock.follow() else { return };
+        let Some(step_ms) = clock.sync_to_wall_clock() else { return };
         Arc::make_mut(&mut open.liveness).move_times(step_ms);
-        if step_ms.unsigned_abs() > CLOCK_STEP_MS_TOLD {
+        if step_ms.unsigned_abs() > LOGGED_CLOCK_STEP_MS {
             tracing::warn!(seconds = step_ms / 1000, "this machine's clock was set");
         }
     }
@@ -166,7 +166,7 @@ impl Sessions {
     }
 
     /// Ignores the silence of agents until now, because this process caused it.
-    pub(crate) fn forgive(&self, clock: &Clock) {
+    pub(crate) fn reset_liveness(&self, clock: &Clock) {
         let mut open = self.lock();
         let liveness = Arc::make_mut(&mut open.liveness);
         liveness.leader_since_ms = liveness.leader_since_ms.max(clock.now_ms());
@@ -186,7 +186,7 @@ impl Sessions {
     }
 
     /// Calls `look` with the current liveness of all agents. No lock is held meanwhile.
-    pub(crate) fn look<T>(&self, look: impl FnOnce(&Liveness) -> T) -> T {
+    pub(crate) fn with_liveness<T>(&self, look: impl FnOnce(&Liveness) -> T) -> T {
         look(&self.liveness())
     }
 }

@@ -43,7 +43,7 @@ impl PendingUploads {
         }
         pending.remove(&blob);
         let (found, limit) = (ByteSize(found), ByteSize(limit));
-        Err(Error::TooMuch(format!(
+        Err(Error::LimitExceeded(format!(
             "`{user}` would have uploaded {found} that no job needs, expected at most {limit}; submit \
              the jobs, or wait until the coordinator has removed the files"
         )))

@@ -38,7 +38,7 @@ impl Watchers {
     }
 
     /// Wakes all subscriptions to the job.
-    pub(crate) fn changed(&self, job: JobId) {
+    pub(crate) fn notify(&self, job: JobId) {
         for inbox in self.0.lock().get(&job).into_iter().flatten() {
             inbox.changed.lock().insert(job);
             inbox.filled.notify_one();
@@ -53,7 +53,7 @@ impl Subscription {
     }
 
     /// Waits until a job has changed. Cancel-safe.
-    pub(crate) async fn filled(&self) {
+    pub(crate) async fn wait_for_change(&self) {
         while self.inbox.changed.lock().is_empty() {
             self.inbox.filled.notified().await;
         }
@@ -86,13 +86,13 @@ mod tests {
         let watchers = Arc::new(Watchers::default());
         let [first, second] = [1, 2].map(|id| watchers.subscribe([JobId(id)].into()));
         let both = watchers.subscribe([JobId(1), JobId(2)].into());
-        watchers.changed(JobId(2));
-        watchers.changed(JobId(2));
-        second.filled().await;
+        watchers.notify(JobId(2));
+        watchers.notify(JobId(2));
+        second.wait_for_change().await;
         assert_eq!(second.take(), [JobId(2)].into());
         assert_eq!(both.take(), [JobId(2)].into());
         assert_eq!(first.take(), BTreeSet::new());
-        let quiet = tokio::time::timeout(Duration::from_millis(10), second.filled()).await;
+        let quiet = tokio::time::timeout(Duration::from_millis(10), second.wait_for_change()).await;
         assert!(quiet.is_err(), "what was taken wakes nobody again");
         drop((first, second, both));
         assert!(watchers.0.lock().is_empty());

@@ -51,7 +51,7 @@ impl Change {
         }
     }
 
-    fn on(self, mut file: RecipeFile) -> RecipeFile {
+    fn apply_to(self, mut file: RecipeFile) -> RecipeFile {
         match self {
             Self::GradientCheckpointing => {
                 file.gradient_checkpointing = Some(CheckpointingChoice::Switch(true));
@@ -81,7 +81,10 @@ impl Change {
 /// Returns the prepared recipe with all changes applied, or `None` if the result is not valid.
 #[must_use]
 pub fn changed(sizer: &Sizer, recipe: &Recipe, changes: &[Change]) -> Option<Recipe> {
-    prepared(sizer, changes.iter().fold(recipe.file().clone(), |file, change| change.on(file)))
+    prepared(
+        sizer,
+        changes.iter().fold(recipe.file().clone(), |file, change| change.apply_to(file)),
+    )
 }
 
 fn prepared(sizer: &Sizer, file: RecipeFile) -> Option<Recipe> {
@@ -120,7 +123,7 @@ const LENGTH_STEP: u64 = 64;
 pub fn longest_length(sizer: &Sizer, recipe: &Recipe, space: ByteSize) -> Option<u64> {
     let most = sizer.length_max().unwrap_or(LENGTH_MAX).min(LENGTH_MAX);
     let fits = |length| {
-        let file = Change::Length(length).on(recipe.file().clone());
+        let file = Change::Length(length).apply_to(recipe.file().clone());
         need(sizer, file).is_some_and(|need| need <= space)
     };
     if fits(most) {
@@ -158,8 +161,8 @@ pub fn changes_to_fit(
     let file = recipe.file();
     let oom_retry = oom_retry(sizer, recipe);
     for change in &oom_retry {
-        let change = search.mildest(*change, file);
-        if let Some(change) = change.filter(|change| search.fits(change.on(file.clone()))) {
+        let change = search.smallest_change(*change, file);
+        if let Some(change) = change.filter(|change| search.fits(change.apply_to(file.clone()))) {
             return Some(vec![change]);
         }
     }
@@ -167,8 +170,8 @@ pub fn changes_to_fit(
     let mut made: Vec<Change> = Vec::new();
     let (mut changed, mut before) = (file.clone(), search.need(file.clone()));
     for change in oom_retry {
-        let Some(change) = search.mildest(change, &changed) else { continue };
-        let file_after = change.on(changed.clone());
+        let Some(change) = search.smallest_change(change, &changed) else { continue };
+        let file_after = change.apply_to(changed.clone());
         let after = search.need(file_after.clone());
         // Skip changes that do not save memory.
         if after < before {
@@ -204,10 +207,10 @@ impl Search<'_> {
 
     /// For a change of the length, returns the greatest length that fits, if any. Returns other
     /// changes as they are, whether they fit or not.
-    fn mildest(&self, change: Change, file: &RecipeFile) -> Option<Change> {
+    fn smallest_change(&self, change: Change, file: &RecipeFile) -> Option<Change> {
         let Change::Length(_) = change else { return Some(change) };
         let length = |steps| Change::Length(steps * LENGTH_STEP);
-        let fits = |steps| self.fits(length(steps).on(file.clone()));
+        let fits = |steps| self.fits(length(steps).apply_to(file.clone()));
         largest(self.length / LENGTH_STEP, fits).map(length)
     }
 
@@ -215,7 +218,7 @@ impl Search<'_> {
     fn only_needed(&self, mut made: Vec<Change>, file: &RecipeFile) -> Vec<Change> {
         for at in (0..made.len()).rev() {
             let others = made.iter().enumerate().filter(|(other, _)| *other != at);
-            if self.fits(others.fold(file.clone(), |file, (_, change)| change.on(file))) {
+            if self.fits(others.fold(file.clone(), |file, (_, change)| change.apply_to(file))) {
                 made.remove(at);
             }
         }

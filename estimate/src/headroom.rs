@@ -38,7 +38,7 @@ impl Headroom {
 
     /// Returns the name shown to users.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Comfortable => "comfortable",
             Self::Tight => "tight",

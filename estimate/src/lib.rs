@@ -12,9 +12,9 @@
 //! ```
 
 mod advice;
-mod bounded;
 mod fit;
 mod headroom;
+mod interval;
 mod model_shape;
 mod plan;
 mod sizer;
@@ -33,9 +33,9 @@ use fleetune_shared::{
 use self::training::Training;
 
 pub use advice::{Change, changed, changes_to_fit, longest_length, most_rows};
-pub use bounded::EstimateInterval;
 pub use fit::Fit;
 pub use headroom::Headroom;
+pub use interval::EstimateInterval;
 pub use model_shape::{SizingSpec, known_config, known_models};
 pub use plan::plan_within;
 pub use sizer::Sizer;
@@ -47,13 +47,18 @@ const F32: u64 = 4;
 /// micro-batch that the recipe allows. For `gradient_checkpointing: auto`, this is the minimum that
 /// the run needs.
 #[must_use]
-pub fn of_training(model: &ModelSpec, recipe: &Recipe, device: Device) -> Estimate {
-    of_plan(model, recipe, device, &MemoryPlan::uniform(recipe.gradient_checkpointing))
+pub fn estimate_training(model: &ModelSpec, recipe: &Recipe, device: Device) -> Estimate {
+    estimate_with_plan(model, recipe, device, &MemoryPlan::uniform(recipe.gradient_checkpointing))
 }
 
-/// Estimates a training run as [`of_training`], with the activations that `plan` keeps.
+/// Estimates a training run as [`estimate_training`], with the activations that `plan` keeps.
 #[must_use]
-pub fn of_plan(model: &ModelSpec, recipe: &Recipe, device: Device, plan: &MemoryPlan) -> Estimate {
+pub fn estimate_with_plan(
+    model: &ModelSpec,
+    recipe: &Recipe,
+    device: Device,
+    plan: &MemoryPlan,
+) -> Estimate {
     Training::new(model, recipe, plan, device).peak(runtime_bytes(device))
 }
 
@@ -61,7 +66,7 @@ pub fn of_plan(model: &ModelSpec, recipe: &Recipe, device: Device, plan: &Memory
 /// their logits. Writing the merged weights needs less memory, because it handles one tensor at a
 /// time.
 #[must_use]
-pub fn of_merge(model: &ModelSpec, device: Device) -> Estimate {
+pub fn estimate_merge(model: &ModelSpec, device: Device) -> Estimate {
     let logits = 2 * MERGE_PROMPT_TOKENS * model.vocab_size;
     Estimate {
         weights: ByteSize(model.parameters() * F32),
@@ -75,11 +80,11 @@ pub fn of_merge(model: &ModelSpec, device: Device) -> Estimate {
 
 /// Estimates `work` on `model` for every device.
 #[must_use]
-pub fn of_work(work: &Work, model: &ModelSpec) -> BTreeMap<Device, Estimate> {
+pub fn estimate_work(work: &Work, model: &ModelSpec) -> BTreeMap<Device, Estimate> {
     let of = |device| match work {
-        Work::Train { recipe } => of_training(model, recipe, device),
+        Work::Train { recipe } => estimate_training(model, recipe, device),
         // An evaluation holds one model at a time too.
-        Work::Merge(_) | Work::Eval(_) => of_merge(model, device),
+        Work::Merge(_) | Work::Eval(_) => estimate_merge(model, device),
     };
     [Device::Cpu, Device::Cuda].map(|device| (device, of(device))).into()
 }
@@ -87,11 +92,11 @@ pub fn of_work(work: &Work, model: &ModelSpec) -> BTreeMap<Device, Estimate> {
 /// Returns the largest amount of memory that a job can use on `device`. It exceeds the minimum if
 /// `gradient_checkpointing` is `auto`.
 #[must_use]
-pub fn useful(spec: &JobSpec, device: Device) -> Option<ByteSize> {
+pub fn useful_bytes(spec: &JobSpec, device: Device) -> Option<ByteSize> {
     let needed = spec.vram_bytes_needed(device)?;
     match &spec.work {
         Work::Train { recipe } if recipe.gradient_checkpointing == CheckpointingLevel::Auto => {
-            let most = of_plan(&spec.model, recipe, device, &MemoryPlan::default());
+            let most = estimate_with_plan(&spec.model, recipe, device, &MemoryPlan::default());
             Some(most.total().max(needed))
         }
         Work::Train { .. } | Work::Merge(_) | Work::Eval(_) => Some(needed),
@@ -109,11 +114,11 @@ mod tests {
         let model = ModelSpec::from_hf_config(config).unwrap();
         let text = format!("model_name_or_path: m\ndataset_name: d\nmax_length: 512\n{keys}");
         let recipe = Recipe::read(&text).unwrap();
-        of_training(&model, &recipe, Device::Cpu)
+        estimate_training(&model, &recipe, Device::Cpu)
     }
 
     #[test]
-    fn optimizers_hold_what_their_numbers_take() {
+    fn optimizer_memory_follows_state_dtypes() {
         let full = |keys: &str| sized(&format!("use_peft: false\n{keys}"));
         let (weights, held) = (full("").weights.0, |keys: &str| full(keys).optimizer.0);
         assert_eq!(held(""), 2 * weights);

@@ -7,7 +7,7 @@
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::{ByteSize, Device, MemoryPlan, ModelSpec, Recipe};
 
-use crate::of_plan;
+use crate::estimate_with_plan;
 
 /// Returns the plan for `recipe`. With `auto`, this is the plan that keeps most activations
 /// while its estimate stays within `budget`, or the plan with the least memory if none fits.
@@ -29,7 +29,8 @@ pub fn plan_within(
         .rev()
         .map(|everything| MemoryPlan { everything, all_but_gates: blocks - everything });
     let rest = (1..=blocks).rev().map(|all_but_gates| MemoryPlan { everything: 0, all_but_gates });
-    let fits = |plan: &MemoryPlan| of_plan(model, recipe, device, plan).total() <= budget;
+    let fits =
+        |plan: &MemoryPlan| estimate_with_plan(model, recipe, device, plan).total() <= budget;
     let least = MemoryPlan::uniform(CheckpointingLevel::Block);
     gates.chain(rest).find(fits).unwrap_or(least)
 }
@@ -47,7 +48,7 @@ mod tests {
     }
 
     fn total(model: &ModelSpec, recipe: &Recipe, plan: &MemoryPlan) -> ByteSize {
-        of_plan(model, recipe, Device::Cpu, plan).total()
+        estimate_with_plan(model, recipe, Device::Cpu, plan).total()
     }
 
     #[test]
@@ -74,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn gates_go_before_anything_else() {
+    fn gate_activations_are_dropped_first() {
         let (model, recipe) = sized("");
         let selective = MemoryPlan::uniform(CheckpointingLevel::Selective);
         let between = |a: MemoryPlan, b: MemoryPlan| {
@@ -89,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn only_auto_looks_at_the_budget() {
+    fn only_auto_depends_on_the_budget() {
         let (model, auto) = sized("");
         assert_eq!(auto.gradient_checkpointing, CheckpointingLevel::Auto);
         let plan = |recipe, budget| plan_within(&model, recipe, Device::Cpu, budget);

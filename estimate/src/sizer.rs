@@ -43,10 +43,11 @@ impl Sizer {
     #[must_use]
     pub fn size(&self, recipe: &Recipe) -> EstimateInterval {
         match self {
-            Self::Fleetune { model, device } => {
-                EstimateInterval::of_ours(crate::of_training(model, recipe, *device), *device)
-            }
-            Self::Torch { shape, setting } => TorchRun::new(shape, recipe, setting).bounded(),
+            Self::Fleetune { model, device } => EstimateInterval::for_fleetune(
+                crate::estimate_training(model, recipe, *device),
+                *device,
+            ),
+            Self::Torch { shape, setting } => TorchRun::new(shape, recipe, setting).interval(),
         }
     }
 
@@ -57,7 +58,7 @@ impl Sizer {
         match self {
             Self::Fleetune { model, device } => {
                 let plan = crate::plan_within(model, recipe, *device, None);
-                crate::of_plan(model, recipe, *device, &plan).total()
+                crate::estimate_with_plan(model, recipe, *device, &plan).total()
             }
             Self::Torch { .. } => self.size(recipe).total(),
         }
@@ -101,6 +102,6 @@ fn fit_shape(mut recipe: Recipe, shape: &SizingSpec) -> Result<Recipe, RecipeErr
         recipe.data.max_length = recipe.data.max_length.min(limit);
     }
     let width = shape.hidden_size + shape.query_width() + shape.intermediate_size;
-    recipe.some_machine_holds(shape.num_hidden_layers, width)?;
+    recipe.check_activation_size(shape.num_hidden_layers, width)?;
     Ok(recipe)
 }

@@ -1,6 +1,6 @@
 //! Memory size of a base model in each storage form.
 //!
-//! The sizes match the engine's storage to the byte: its `hold` decides which tensors are
+//! The sizes match the engine's storage to the byte: its `quantize` decides which tensors are
 //! quantised, and its `quant` defines the block sizes. Used by [`Estimate`](fleetune_shared::Estimate).
 
 use fleetune_shared::recipe::Quantization;
@@ -35,19 +35,21 @@ pub(crate) fn weights(model: &ModelSpec, how: Quantization) -> u64 {
         (
             Quantization::AsStored | Quantization::FourBit(_) | Quantization::EightBit,
             Some(StoredWeights::FourBit { double }),
-        ) => plain(four_bit(double), rest(how)),
+        ) => plain(four_bit(double), unquantized_element_bytes(how)),
         (
             Quantization::AsStored | Quantization::FourBit(_) | Quantization::EightBit,
             Some(StoredWeights::EightBit),
-        ) => plain(eight_bit, rest(how)),
-        (Quantization::FourBit(four), _) => plain(four_bit(four.double), rest(how)),
+        ) => plain(eight_bit, unquantized_element_bytes(how)),
+        (Quantization::FourBit(four), _) => {
+            plain(four_bit(four.double), unquantized_element_bytes(how))
+        }
         (Quantization::EightBit, _) => plain(eight_bit, F32),
         (Quantization::Float32 | Quantization::AsStored, _) => F32 * model.parameters(),
     }
 }
 
 /// Returns the bytes per element of weights that are not quantised.
-fn rest(how: Quantization) -> u64 {
+fn unquantized_element_bytes(how: Quantization) -> u64 {
     match how {
         Quantization::FourBit(four) if four.bfloat16 => BF16,
         _ => F32,
@@ -63,7 +65,7 @@ fn four_bits(numbers: u64, double: bool) -> u64 {
 }
 
 /// Returns whether matrix multiplications dequantise weights tile by tile.
-pub(crate) fn unpacks(model: &ModelSpec, how: Quantization) -> bool {
+pub(crate) fn dequantizes(model: &ModelSpec, how: Quantization) -> bool {
     match how {
         Quantization::Float32 => false,
         Quantization::AsStored => model.stored.is_some(),

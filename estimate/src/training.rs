@@ -15,8 +15,9 @@ use std::ops::Range;
 use fleetune_shared::peft::{AdapterLayout, ModuleKind};
 use fleetune_shared::recipe::{Freeze, Method, Objective, OptimName, Quantization};
 use fleetune_shared::{
-    AdapterConfig, ByteSize, CHUNK_NUMBERS, Device, Estimate, MemoryPlan, ModelSpec, NormPlacement,
-    PAGED_NUMBERS, Recipe, SLAB_ROWS, SavedActivations, TILE_NUMBERS, head_rows, piece_tokens,
+    AdapterConfig, ByteSize, CHUNK_ELEMENTS, Device, Estimate, MemoryPlan, ModelSpec,
+    NormPlacement, PAGED_ELEMENTS, Recipe, SLAB_ROWS, SavedActivations, TILE_ELEMENTS,
+    logits_chunk_rows, sub_batch_tokens,
 };
 
 use super::F32;
@@ -24,7 +25,7 @@ use crate::stored;
 
 const BF16: u64 = 2;
 /// Bytes read from a file at a time.
-const PIECE: u64 = 1 << 20;
+const READ_BYTES: u64 = 1 << 20;
 /// Bytes of tokenizer memory per vocabulary token.
 const TOKENIZER: u64 = 512;
 
@@ -39,7 +40,7 @@ pub(super) struct Training<'a> {
     tokens: u64,
     rows: u64,
     /// Micro-batches or sub-batches whose gradients are accumulated in a step.
-    portions: u64,
+    accumulated_batches: u64,
     /// Bytes per activation element.
     number: u64,
     device: Device,
@@ -52,9 +53,9 @@ impl<'a> Training<'a> {
         plan: &'a MemoryPlan,
         device: Device,
     ) -> Self {
-        let (answers, length) = (recipe.objective.answers(), recipe.data.max_length);
+        let (answers, length) = (recipe.objective.completions_per_row(), recipe.data.max_length);
         let micro_batch = recipe.batching.micro_batch;
-        let most = piece_tokens(recipe, device).unwrap_or(usize::MAX);
+        let most = sub_batch_tokens(recipe, device).unwrap_or(usize::MAX);
         // Rows shorter than `max_length` can fill a sub-batch completely.
         let tokens = (micro_batch * answers * length).min(most.max(answers * length));
         let rows = tokens.div_ceil(length);
@@ -69,8 +70,8 @@ impl<'a> Training<'a> {
             config,
             tokens: tokens as u64,
             rows: rows as u64,
-            portions: (recipe.batching.accumulation * (micro_batch * answers).div_ceil(rows))
-                as u64,
+            accumulated_batches: (recipe.batching.accumulation
+                * (micro_batch * answers).div_ceil(rows)) as u64,
             number: if recipe.quantization.computes_in_bf16() { BF16 } else { F32 },
             device,
         }
@@ -110,7 +111,7 @@ impl<'a> Training<'a> {
         Estimate {
             adapter: ByteSize(0),
             optimizer: ByteSize(0),
-            workspace: ByteSize(reading + PIECE + TOKENIZER * self.model.vocab_size as u64),
+            workspace: ByteSize(reading + READ_BYTES + TOKENIZER * self.model.vocab_size as u64),
             ..always
         }
     }
@@ -124,7 +125,7 @@ impl<'a> Training<'a> {
             Objective::Reward(_) => 0,
             _ => self.tokens.saturating_sub(self.rows),
         };
-        let rows = labelled.min(head_rows(self.number == BF16) as u64);
+        let rows = labelled.min(logits_chunk_rows(self.number == BF16) as u64);
         // Soft capping needs the capped logits beside their gradient. GEMMs in bf16 use a rounded
         // copy of the gradient.
         let capped = if self.model.final_logit_softcapping.is_some() { F32 } else { 0 };
@@ -143,7 +144,9 @@ impl<'a> Training<'a> {
         // Output of the last block and its gradient.
         let stream = 2 * self.boundary();
         Estimate {
-            activations: ByteSize(self.kept(self.lowest()..self.model.num_hidden_layers) + stream),
+            activations: ByteSize(
+                self.saved_activations(self.lowest()..self.model.num_hidden_layers) + stream,
+            ),
             logits: ByteSize(logits + learning),
             gradients: ByteSize(if self.accumulates() {
                 self.gradients()
@@ -162,7 +165,7 @@ impl<'a> Training<'a> {
         let learning = (blocks - self.lowest()) as u64;
         let of_block = (self.trained() - self.head_parameters()) * F32 / learning.max(1);
         (self.lowest()..blocks).map(move |index| {
-            let here = match self.plan.of_block(index, blocks) {
+            let here = match self.plan.for_block(index, blocks) {
                 SavedActivations::Everything => 0,
                 SavedActivations::AllButGates => self.gates(),
                 SavedActivations::Input => self.saved() - self.boundary(),
@@ -176,9 +179,9 @@ impl<'a> Training<'a> {
                 self.gradients().min(self.head_gradient() + above * of_block)
             };
             Estimate {
-                activations: ByteSize(self.kept(self.lowest()..index + 1) + here),
+                activations: ByteSize(self.saved_activations(self.lowest()..index + 1) + here),
                 gradients: ByteSize(gradients),
-                workspace: ByteSize(self.moment() + self.buffers()),
+                workspace: ByteSize(self.block_workspace() + self.buffers()),
                 ..always
             }
         })
@@ -258,10 +261,10 @@ impl<'a> Training<'a> {
     }
 
     /// Returns the bytes of activations that the given blocks keep.
-    fn kept(&self, blocks: Range<usize>) -> u64 {
+    fn saved_activations(&self, blocks: Range<usize>) -> u64 {
         let all = self.model.num_hidden_layers;
         let (saved, gates) = (self.saved(), self.gates());
-        let of = |index| match self.plan.of_block(index, all) {
+        let of = |index| match self.plan.for_block(index, all) {
             SavedActivations::Everything => saved,
             SavedActivations::AllButGates => saved - gates,
             SavedActivations::Input => self.boundary(),
@@ -271,7 +274,7 @@ impl<'a> Training<'a> {
 
     /// Returns the peak of temporary memory in a block's backward pass in bytes, without the
     /// activations that the block kept.
-    fn moment(&self) -> u64 {
+    fn block_workspace(&self) -> u64 {
         let model = self.model;
         let (h, f) = (model.hidden_size as u64, model.intermediate_size as u64);
         let (q, kv) = (model.query_width() as u64, model.key_value_width() as u64);
@@ -307,9 +310,9 @@ impl<'a> Training<'a> {
         let angles = self.tokens * self.model.head_dim as u64 * F32 * tables;
         let how = self.recipe.quantization;
         let largest = self.largest();
-        let panels = BF16 * CHUNK_NUMBERS as u64;
-        let tile = F32 * TILE_NUMBERS as u64;
-        let unpacks = stored::unpacks(self.model, how);
+        let panels = BF16 * CHUNK_ELEMENTS as u64;
+        let tile = F32 * TILE_ELEMENTS as u64;
+        let unpacks = stored::dequantizes(self.model, how);
         let space = match (self.device, how) {
             (Device::Cpu, Quantization::Bfloat16) => panels,
             (Device::Cpu, how) if how.computes_in_bf16() => panels + BF16 * largest,
@@ -351,7 +354,7 @@ impl<'a> Training<'a> {
     fn trained(&self) -> u64 {
         match &self.recipe.method {
             Method::Full => self.model.parameters(),
-            Method::Freeze(freeze) => frozen_but(self.model, freeze),
+            Method::Freeze(freeze) => unfrozen_parameters(self.model, freeze),
             Method::Lora(_) | Method::Ia3(_) => self.adapter_parameters(),
         }
     }
@@ -375,7 +378,7 @@ impl<'a> Training<'a> {
 
     /// Returns whether gradients are accumulated over several micro-batches or sub-batches.
     fn accumulates(&self) -> bool {
-        self.portions > 1
+        self.accumulated_batches > 1
     }
 
     /// Returns the bytes of all gradients.
@@ -389,7 +392,7 @@ impl<'a> Training<'a> {
         // One code per parameter and one f32 per block of 256 parameters.
         let eight_bits = |moments: u64| moments * (count + count / 256 * F32);
         // Paged states are loaded in parts, which exist both as bytes and as floats.
-        let visiting = |bytes: u64| bytes.min(2 * PAGED_NUMBERS * (bytes / count.max(1) + 1));
+        let visiting = |bytes: u64| bytes.min(2 * PAGED_ELEMENTS * (bytes / count.max(1) + 1));
         match recipe.optim.name {
             _ if self.device == Device::Cuda && recipe.optim.is_paged() => 0,
             OptimName::AdamwTorch => 2 * F32 * count,
@@ -418,7 +421,7 @@ impl<'a> Training<'a> {
 
 /// Returns the number of trainable parameters of a partly frozen model. If name patterns select
 /// them, all parameters are counted as an upper bound.
-fn frozen_but(model: &ModelSpec, freeze: &Freeze) -> u64 {
+fn unfrozen_parameters(model: &ModelSpec, freeze: &Freeze) -> u64 {
     if !freeze.patterns.is_empty() {
         return model.parameters();
     }

@@ -126,13 +126,13 @@ fn table() -> Vec<(String, &'static str, String, Headroom, Headroom)> {
 }
 
 #[test]
-fn the_table_comes_out() {
+fn headroom_matches_the_table() {
     let gpus = [gpu("RTX 3080", 10), gpu("RTX 4000 Ada", 20)];
     let mut wrong = Vec::new();
     for (what, model, keys, ten, twenty) in table() {
         let (_, need) = prepared(&ours(model), model, &keys);
         let found = gpus.each_ref().map(|gpu| Headroom::of(&need, gpu));
-        let words = found.map(Headroom::word);
+        let words = found.map(Headroom::as_str);
         eprintln!(
             "| {what} | {} | {} to {} | {} | {} |",
             need.total(),
@@ -230,7 +230,7 @@ fn the_cheapest_change_that_helps_is_found() {
 }
 
 #[test]
-fn monstrous_runs_are_refused_and_monstrous_sizes_saturate() {
+fn huge_runs_are_refused_and_huge_sizes_saturate() {
     let sizer = torch("llama-2-70b");
     let monstrous = recipe("llama-2-70b", "per_device_train_batch_size=65536 max_length=65536");
     let refused = sizer.prepare(monstrous).unwrap_err().to_string();

@@ -21,7 +21,7 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// Streams `chunks` to a client. `held` is dropped after the last chunk. `refused` converts an
 /// error to a status.
-pub fn give(
+pub fn stream_blob(
     mut chunks: Chunks,
     held: impl Send + 'static,
     refused: impl FnOnce(StoredError) -> Status + Send + 'static,

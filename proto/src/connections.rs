@@ -42,7 +42,7 @@ pub struct ConnectionLimits {
 impl ConnectionLimits {
     /// Returns the limits for a process that may open `files` files.
     #[must_use]
-    pub fn of_files(files: u64) -> Self {
+    pub fn for_file_limit(files: u64) -> Self {
         let files = usize::try_from(files).unwrap_or(usize::MAX);
         let total = files - OTHER_FILES.min(files / 2);
         Self {
@@ -102,14 +102,14 @@ impl Stream for Incoming {
             }
             let (stream, address) = match ready!(this.listener.poll_accept(cx)) {
                 Ok(accepted) => accepted,
-                Err(error) if is_of_peer(&error) => continue,
+                Err(error) if is_peer_error(&error) => continue,
                 Err(error) => {
                     this.warn(&format!("cannot accept connections, trying again: {error}"));
                     this.pause = Some(Box::pin(sleep(ACCEPT_PAUSE)));
                     continue;
                 }
             };
-            match Slot::take(&this.open, peer_of(address.ip()), &this.limits) {
+            match Slot::acquire(&this.open, peer_of(address.ip()), &this.limits) {
                 Some((slot, evicted)) => {
                     // Only increases latency if it fails.
                     let _ = stream.set_nodelay(true);
@@ -132,7 +132,7 @@ impl Stream for Incoming {
 }
 
 /// Returns whether an accept failed because the peer had already disconnected.
-fn is_of_peer(error: &io::Error) -> bool {
+fn is_peer_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset | ErrorKind::ConnectionRefused
@@ -161,7 +161,7 @@ struct Slot {
 impl Slot {
     /// Adds a connection. If the limit is reached, it replaces one without a completed handshake.
     /// The receiver resolves when this connection is replaced itself.
-    fn take(
+    fn acquire(
         open: &Arc<Mutex<Open>>,
         peer: IpAddr,
         limits: &ConnectionLimits,
@@ -183,7 +183,7 @@ impl Slot {
     }
 
     /// Marks the handshake as complete. The connection is no longer replaced by others.
-    fn begin(&self) {
+    fn mark_established(&self) {
         self.open.lock().idle.remove(&self.number);
     }
 }
@@ -324,7 +324,7 @@ impl AsyncRead for Connection {
             this.active = Instant::now();
             this.preface_left = this.preface_left.saturating_sub(read);
             if this.preface_left == 0 && this.evicted.take().is_some() {
-                this.slot.begin();
+                this.slot.mark_established();
             }
         }
         polled
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_that_does_not_begin_or_says_nothing_more_is_dropped() {
+    async fn peer_without_handshake_or_traffic_is_dropped() {
         let (mut incoming, address) = incoming(limits(SOON, LATE)).await;
         let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(b"PRI * HTTP").await.unwrap();
@@ -466,16 +466,16 @@ mod tests {
     fn connections_leave_files_for_everything_else() {
         for (files, total, per_peer) in [(256, 128, 64), (1024, 512, 256), (65_536, 64_512, 32_256)]
         {
-            let limits = ConnectionLimits::of_files(files);
+            let limits = ConnectionLimits::for_file_limit(files);
             assert_eq!((limits.total, limits.per_peer), (total, per_peer));
         }
     }
 
     #[test]
     fn only_a_fault_of_the_peer_is_passed_over_at_once() {
-        assert!(is_of_peer(&io::Error::from(ErrorKind::ConnectionAborted)));
+        assert!(is_peer_error(&io::Error::from(ErrorKind::ConnectionAborted)));
         // EMFILE: an immediate retry would fail again.
-        assert!(!is_of_peer(&io::Error::from_raw_os_error(24)));
+        assert!(!is_peer_error(&io::Error::from_raw_os_error(24)));
     }
 
     #[test]

@@ -22,7 +22,7 @@ pub struct Login {
 impl Login {
     /// Returns the login for a server on this machine.
     #[must_use]
-    pub fn of_server(mut address: SocketAddr, token: Token) -> Self {
+    pub fn for_server(mut address: SocketAddr, token: Token) -> Self {
         if address.ip().is_unspecified() {
             address.set_ip(Ipv4Addr::LOCALHOST.into());
         }
@@ -31,7 +31,7 @@ impl Login {
 
     /// Returns the path of the login file in a folder.
     #[must_use]
-    pub fn in_folder(folder: &Path) -> PathBuf {
+    pub fn path_in(folder: &Path) -> PathBuf {
         folder.join("login.json")
     }
 

@@ -5,13 +5,16 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeSet, HashMap};
 
 use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
-use fleetune_shared::{Availability, ByteSize, Estimate, JobId, JobSpec, RequestId, in_words};
+use fleetune_shared::{
+    Availability, ByteSize, Estimate, JobId, JobSpec, RequestId, format_duration,
+};
 
 use crate::Liveness;
 use crate::placement::{Forecast, Start};
 use crate::state::admission::{self, AgentStatus};
 use crate::state::{
-    Agent, Command, Failure, Job, Lease, Phase, Reply, ResourceRequest, State, Submitted, level,
+    Agent, Command, Failure, Job, Lease, Phase, Reply, ResourceRequest, State, Submitted,
+    effective_priority,
 };
 
 /// Snapshot of the fleet for explanations. Queue, ranks and forecast are computed once.
@@ -28,7 +31,7 @@ pub struct ExplainContext<'a> {
 }
 
 /// Number of waiting jobs with a full reason in lists.
-const FAR: usize = 256;
+const EXPLAINED_RANK_MAX: usize = 256;
 
 /// Returns the result of submitting a job now: a refusal, or its place in the queue.
 #[must_use]
@@ -74,8 +77,8 @@ impl<'a> ExplainContext<'a> {
     /// whichever is later. The last command may be hours old.
     pub(crate) fn now_ms(&self) -> u64 {
         *self.now_ms.get_or_init(|| {
-            let heard_ms = self.liveness.heard_ms.values().max();
-            self.state.clock_ms().max(heard_ms.copied().unwrap_or(0))
+            let last_contact_ms = self.liveness.last_contact_ms.values().max();
+            self.state.clock_ms().max(last_contact_ms.copied().unwrap_or(0))
         })
     }
 
@@ -112,9 +115,9 @@ impl<'a> ExplainContext<'a> {
 
     /// Returns why a job waits, in one line. For jobs far back in the queue this is only the number
     /// of jobs ahead: checking a long queue against every GPU of a large fleet would take minutes.
-    pub(crate) fn in_short(&self, job: &Job) -> String {
+    pub(crate) fn short_reason(&self, job: &Job) -> String {
         match self.rank(job.id) {
-            ..FAR => self.summary(job, &self.verdicts_of(job), self.ahead(job)),
+            ..EXPLAINED_RANK_MAX => self.summary(job, &self.verdicts_of(job), self.ahead(job)),
             rank => format!("{rank} jobs go first"),
         }
     }
@@ -125,12 +128,11 @@ impl<'a> ExplainContext<'a> {
         let (gpus, ahead) = (self.verdicts_of(job), self.ahead(job));
         let summary = self.summary(job, &gpus, ahead);
         let hint = match job.phase {
-            Phase::Queued => {
-                admission::hint(self.state, &job.spec, &gpus).or_else(|| self.sooner(&gpus))
-            }
+            Phase::Queued => admission::hint(self.state, &job.spec, &gpus)
+                .or_else(|| self.start_sooner_hint(&gpus)),
             _ => None,
         };
-        let (expected_start_ms, start_note) = self.expected(job);
+        let (expected_start_ms, start_note) = self.expected_start(job);
         Explanation {
             summary,
             estimate: self.estimate_of(job),
@@ -154,11 +156,11 @@ impl<'a> ExplainContext<'a> {
     /// Summarizes the current phase of a job in one line.
     fn summary(&self, job: &Job, gpus: &[GpuVerdict], ahead: &[JobId]) -> String {
         match &job.phase {
-            Phase::Queued => self.waiting(job, gpus, ahead),
+            Phase::Queued => self.waiting_reason(job, gpus, ahead),
             Phase::Assigned(lease) => {
                 format!("assigned to `{}`, its trainer is starting", lease.agent)
             }
-            Phase::Running(lease) => self.running(lease),
+            Phase::Running(lease) => self.running_summary(lease),
             Phase::Succeeded { agent, .. } => format!("succeeded on `{agent}`"),
             Phase::Failed => {
                 format!("failed: {}", job.failure.as_ref().map_or("", |f| f.message.as_str()))
@@ -172,7 +174,7 @@ impl<'a> ExplainContext<'a> {
     }
 
     /// Returns the expected start of a job and a note: why it is unknown, or what it ignores.
-    fn expected(&self, job: &Job) -> (Option<u64>, Option<String>) {
+    fn expected_start(&self, job: &Job) -> (Option<u64>, Option<String>) {
         if job.phase != Phase::Queued {
             return (None, None);
         }
@@ -207,14 +209,15 @@ impl<'a> ExplainContext<'a> {
     }
 
     /// Returns why a job waits, for the GPU on which it would start first.
-    fn waiting(&self, job: &Job, gpus: &[GpuVerdict], ahead: &[JobId]) -> String {
+    fn waiting_reason(&self, job: &Job, gpus: &[GpuVerdict], ahead: &[JobId]) -> String {
         let some = |verdict| gpus.iter().filter(move |c| c.verdict == verdict);
         if gpus.is_empty() {
             return "no agent has joined yet".into();
         }
-        if self.state.is_awaited(job.id) {
-            let reservations = self.state.agents().flat_map(|agent| &agent.load.reservations);
-            let asked = reservations.filter(|reservation| reservation.yielding_to == Some(job.id));
+        if self.state.has_pending_preemption(job.id) {
+            let reservations =
+                self.state.agents().flat_map(|agent| &agent.allocations.reservations);
+            let asked = reservations.filter(|reservation| reservation.preempted_by == Some(job.id));
             let asked: BTreeSet<JobId> = asked.map(|reservation| reservation.job).collect();
             let asked: Vec<_> = asked.iter().map(|other| format!("job {other}")).collect();
             return format!(
@@ -224,16 +227,16 @@ impl<'a> ExplainContext<'a> {
         }
         if let Some(failure) = job.failure.as_ref().filter(|_| self.now_ms() < job.retry_ms) {
             let Failure { message, attempt, agent, .. } = failure;
-            let wait = in_words(job.retry_ms - self.now_ms());
+            let wait = format_duration(job.retry_ms - self.now_ms());
             let error = message.lines().next().unwrap_or_default();
             return format!(
                 "attempt {attempt} failed on `{agent}`, tried again in {wait}: {error}"
             );
         }
         if some(Verdict::Fits).next().is_some() {
-            let goes = || self.forecast().borrow().goes_now(job.id, self.now_ms());
+            let goes = || self.forecast().borrow().starts_now(job.id, self.now_ms());
             return match ahead {
-                [first, ..] if !goes() => self.held_back(job, *first),
+                [first, ..] if !goes() => self.backfill_reason(job, *first),
                 _ => "about to be placed".into(),
             };
         }
@@ -271,10 +274,10 @@ impl<'a> ExplainContext<'a> {
         if let Some(gpu) = some(Verdict::Disconnected).next() {
             return format!("`{}` would hold it but is not connected", gpu.agent);
         }
-        let shape = ResourceRequest::of_job(job);
+        let request = ResourceRequest::for_job(job);
         let old = |gpu: &&GpuVerdict| {
             let agent = self.state.agent(&gpu.agent);
-            let unreadable = agent.is_some_and(|agent| shape.is_unreadable_for(agent));
+            let unreadable = agent.is_some_and(|agent| request.is_unreadable_for(agent));
             unreadable && gpu.vram_bytes_needed <= gpu.gpu.usable()
         };
         if let Some(gpu) = some(Verdict::Unsuitable).find(old) {
@@ -285,16 +288,16 @@ impl<'a> ExplainContext<'a> {
     }
 
     /// Returns why an agent accepts no jobs now; `None` if it accepts them.
-    fn closed(&self, agent: &Agent) -> Option<String> {
+    fn unavailable_reason(&self, agent: &Agent) -> Option<String> {
         agent.availability(self.now_ms()).reason(self.now_ms())
     }
 
     /// Returns why an available agent does not accept this job for now. `elsewhere` is `true` if
     /// another agent could run it.
-    fn refuses(
+    fn deferral_reason(
         &self,
         agent: &Agent,
-        shape: &ResourceRequest,
+        request: &ResourceRequest,
         jobs: u32,
         elsewhere: bool,
     ) -> Option<String> {
@@ -304,34 +307,35 @@ impl<'a> ExplainContext<'a> {
                 "after machine faults it gets one job at a time until one makes progress".into(),
             );
         }
-        let until_ms = shape.avoids_until(&agent.name, now_ms).filter(|_| elsewhere)?;
-        let more = in_words(until_ms - now_ms);
+        let until_ms = request.avoids_until(&agent.name, now_ms).filter(|_| elsewhere)?;
+        let more = format_duration(until_ms - now_ms);
         Some(format!("an attempt at this job failed there: other agents are preferred for {more}"))
     }
 
     /// Returns whether an agent without a failed attempt of this job could run it, now or after
     /// other jobs have ended.
-    fn is_held_elsewhere(&self, shape: &ResourceRequest) -> bool {
+    fn fits_elsewhere(&self, request: &ResourceRequest) -> bool {
         let now_ms = self.now_ms();
-        !shape.avoids.is_empty()
+        !request.avoids.is_empty()
             && self.state.agents().any(|agent| {
-                let need = self.state.need(shape, agent.family);
+                let need = self.state.need(request, agent.family);
                 need.is_some_and(|need| need <= agent.offer.usable())
-                    && shape.suits(agent)
-                    && shape.avoids_until(&agent.name, now_ms).is_none()
-                    && agent.takes_jobs(now_ms)
+                    && request.suits(agent)
+                    && request.avoids_until(&agent.name, now_ms).is_none()
+                    && agent.accepts_jobs(now_ms)
                     && self.liveness.is_connected(&agent.name)
             })
     }
 
     /// Describes a running job: whether it has to stop, and why.
-    fn running(&self, lease: &Lease) -> String {
-        let Lease { agent: name, vram_bytes, yielding_to, .. } = lease;
-        let leaves = self.state.agent(name).filter(|agent| agent.owner_availability().yields());
-        if let Some(why) = leaves.and_then(|agent| self.closed(agent)) {
+    fn running_summary(&self, lease: &Lease) -> String {
+        let Lease { agent: name, vram_bytes, preempted_by, .. } = lease;
+        let leaves =
+            self.state.agent(name).filter(|agent| agent.owner_availability().evicts_jobs());
+        if let Some(why) = leaves.and_then(|agent| self.unavailable_reason(agent)) {
             return format!("writes a checkpoint on `{name}` and leaves ({why})");
         }
-        match yielding_to {
+        match preempted_by {
             Some(urgent) => format!(
                 "writes a checkpoint on `{name}` to make room for job {urgent}, which is more urgent"
             ),
@@ -340,9 +344,9 @@ impl<'a> ExplainContext<'a> {
     }
 
     /// Explains why a job waits although it fits a GPU: another job is ahead of it.
-    fn held_back(&self, job: &Job, first: JobId) -> String {
+    fn backfill_reason(&self, job: &Job, first: JobId) -> String {
         let now_ms = self.now_ms();
-        let urgency = |job: &Job| level(job.spec.priority, job.submitted_ms, now_ms);
+        let urgency = |job: &Job| effective_priority(job.spec.priority, job.submitted_ms, now_ms);
         match self.state.job(first) {
             Some(other)
                 if urgency(other) == urgency(job)
@@ -364,7 +368,7 @@ impl<'a> ExplainContext<'a> {
     }
 
     /// Suggests an action that lets the job start sooner on a GPU of the fleet.
-    fn sooner(&self, gpus: &[GpuVerdict]) -> Option<String> {
+    fn start_sooner_hint(&self, gpus: &[GpuVerdict]) -> Option<String> {
         let enough = |c: &&GpuVerdict| c.vram_bytes_needed <= c.vram_bytes_open;
         let some = |verdict| gpus.iter().filter(move |c| c.verdict == verdict).find(enough);
         if some(Verdict::Fits).is_some() {
@@ -418,14 +422,14 @@ impl<'a> ExplainContext<'a> {
 
     /// Returns the verdict of each GPU for an existing job.
     fn verdicts_of(&self, job: &Job) -> Vec<GpuVerdict> {
-        let (request, lease) = (ResourceRequest::of_job(job), job.lease());
-        let elsewhere = self.is_held_elsewhere(&request);
+        let (request, lease) = (ResourceRequest::for_job(job), job.lease());
+        let elsewhere = self.fits_elsewhere(&request);
         let verdict = |agent: &Agent| {
             let runs_here = lease.is_some_and(|lease| lease.agent == agent.name);
-            let other_jobs = agent.load.jobs() - u32::from(runs_here);
+            let other_jobs = agent.allocations.jobs() - u32::from(runs_here);
             let status = if agent.present && self.liveness.is_connected(&agent.name) {
-                self.closed(agent)
-                    .or_else(|| self.refuses(agent, &request, other_jobs, elsewhere))
+                self.unavailable_reason(agent)
+                    .or_else(|| self.deferral_reason(agent, &request, other_jobs, elsewhere))
                     .map_or(AgentStatus::Accepting, AgentStatus::Closed)
             } else {
                 AgentStatus::Disconnected

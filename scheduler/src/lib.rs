@@ -12,8 +12,8 @@
 //! `coordinator` proposes commands, applies committed ones and executes their effects.
 #![warn(missing_docs)]
 
+pub mod calibration;
 pub mod explain;
-pub mod learning;
 pub mod list;
 mod liveness;
 pub mod oom_retry;

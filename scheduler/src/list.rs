@@ -24,10 +24,10 @@ pub fn page(state: &State, liveness: &Liveness, filter: &JobFilter) -> JobPage {
     let limit = filter.limit.map_or(PAGE_JOBS_MAX, |limit| PAGE_JOBS_MAX.min(limit as usize));
     // One extra job shows whether there is another page.
     let (ids, total) = newest(state, filter, limit + 1);
-    let picture = ExplainContext::new(state, liveness);
+    let context = ExplainContext::new(state, liveness);
     let (mut jobs, mut bytes) = (Vec::new(), 0);
     for job in ids.iter().take(limit).filter_map(|id| state.job(*id)) {
-        let mut line = listed(&picture, job);
+        let mut line = listed(&context, job);
         if filter.results {
             (line.artifact, line.lineage) = result(job);
         }
@@ -44,19 +44,19 @@ pub fn page(state: &State, liveness: &Liveness, filter: &JobFilter) -> JobPage {
 /// Returns the first waiting jobs, in scheduling order.
 #[must_use]
 pub fn queue(state: &State, liveness: &Liveness, limit: u32) -> JobPage {
-    let picture = ExplainContext::new(state, liveness);
+    let context = ExplainContext::new(state, liveness);
     let limit = PAGE_JOBS_MAX.min(limit as usize);
-    let first = picture.queue().iter().take(limit).filter_map(|id| state.job(*id));
-    let jobs = first.map(|job| listed(&picture, job)).collect();
+    let first = context.queue().iter().take(limit).filter_map(|id| state.job(*id));
+    let jobs = first.map(|job| listed(&context, job)).collect();
     JobPage { jobs, total: state.in_phase(JobPhase::Queued).len() as u64, next: None }
 }
 
 /// Returns the named jobs without the reason they wait. Unknown jobs are omitted.
 #[must_use]
 pub fn named(state: &State, liveness: &Liveness, ids: &BTreeSet<JobId>) -> Vec<JobSummary> {
-    let picture = ExplainContext::new(state, liveness);
+    let context = ExplainContext::new(state, liveness);
     let jobs = ids.iter().filter_map(|id| state.job(*id));
-    jobs.map(|job| summary(&picture, job)).collect()
+    jobs.map(|job| summary(&context, job)).collect()
 }
 
 /// Returns the newest jobs of a page, and the number of jobs that pass the filter on all pages.

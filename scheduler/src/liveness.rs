@@ -15,7 +15,7 @@ pub struct Liveness {
     /// Agents with an open session.
     pub connected: BTreeSet<AgentName>,
     /// Time of the last contact with each agent under this leader.
-    pub heard_ms: BTreeMap<AgentName, u64>,
+    pub last_contact_ms: BTreeMap<AgentName, u64>,
 }
 
 impl Liveness {
@@ -28,8 +28,8 @@ impl Liveness {
     /// Returns the time of the last contact with the agent: the current time if its session is
     /// open, 0 if there was none.
     #[must_use]
-    pub fn heard_ms(&self, agent: &AgentName) -> u64 {
-        self.heard_ms.get(agent).copied().unwrap_or(0)
+    pub fn last_contact_ms(&self, agent: &AgentName) -> u64 {
+        self.last_contact_ms.get(agent).copied().unwrap_or(0)
     }
 
     /// Returns whether a process may use the agent's name. A process with another data folder or
@@ -43,7 +43,7 @@ impl Liveness {
 
     /// Shifts all times by `step_ms`, after the clock was set.
     pub fn move_times(&mut self, step_ms: i64) {
-        let heard = self.heard_ms.values_mut();
+        let heard = self.last_contact_ms.values_mut();
         for ms in heard.chain([&mut self.leader_since_ms]) {
             *ms = ms.saturating_add_signed(step_ms);
         }
@@ -52,6 +52,6 @@ impl Liveness {
     /// Returns how long the agent has been silent.
     #[must_use]
     pub fn silence_ms(&self, agent: &AgentName, now_ms: u64) -> u64 {
-        now_ms.saturating_sub(self.heard_ms(agent).max(self.leader_since_ms))
+        now_ms.saturating_sub(self.last_contact_ms(agent).max(self.leader_since_ms))
     }
 }

@@ -20,7 +20,7 @@ use fleetune_shared::{
 use serde::{Deserialize, Serialize};
 
 /// Divisor of the increase for a larger GPU: the new reservation is 1/8 larger.
-const RAISE: u64 = 8;
+const INCREASE_DIVISOR: u64 = 8;
 
 /// Retry stage of a job, with the changes it needs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -103,7 +103,7 @@ pub struct OomAttempt {
 
 /// GPU with the most usable memory among those that meet the job's requirements.
 #[derive(Clone, Copy, Debug)]
-pub struct Largest<'a> {
+pub struct LargestGpu<'a> {
     /// Agent of the GPU.
     pub agent: &'a AgentName,
     /// Properties of the GPU.
@@ -125,13 +125,15 @@ pub fn next(
     spec: &JobSpec,
     oom_retry: &OomRetry,
     tried: OomAttempt,
-    largest: Option<Largest<'_>>,
+    largest: Option<LargestGpu<'_>>,
 ) -> RetryDecision {
     let smaller = match &spec.work {
-        Work::Train { recipe } => SmallerRuns { model: &spec.model, recipe }.than(oom_retry, tried),
+        Work::Train { recipe } => {
+            SmallerRuns { model: &spec.model, recipe }.smaller_than(oom_retry, tried)
+        }
         Work::Merge(_) | Work::Eval(_) => None,
     };
-    smaller.map_or_else(|| bigger(spec, oom_retry, tried, largest), RetryDecision::Try)
+    smaller.map_or_else(|| request_larger_gpu(spec, oom_retry, tried, largest), RetryDecision::Try)
 }
 
 /// Search for settings that need less memory.
@@ -141,13 +143,13 @@ struct SmallerRuns<'a> {
 }
 
 impl SmallerRuns<'_> {
-    fn than(&self, oom_retry: &OomRetry, tried: OomAttempt) -> Option<OomRetry> {
+    fn smaller_than(&self, oom_retry: &OomRetry, tried: OomAttempt) -> Option<OomRetry> {
         let now = current(self.recipe, oom_retry);
         // The run exceeded its reservation by at least this much.
         let lacking = tried.peak.map_or(0, |peak| peak.0.saturating_sub(tried.reserved.0)).max(1);
         self.changes(now).find_map(|change| {
             let changed = change.of(self.recipe).ok()?;
-            let needs = |device| fleetune_estimate::of_training(self.model, &changed, device);
+            let needs = |device| fleetune_estimate::estimate_training(self.model, &changed, device);
             let saved = tried.estimated.0.saturating_sub(needs(tried.device).total().0);
             let adapted = AdjustedRun {
                 change: Some(change),
@@ -206,20 +208,20 @@ fn pinned(now: BatchChange) -> BatchChange {
 }
 
 /// Requests more memory than the last attempt had, if a GPU has it.
-fn bigger(
+fn request_larger_gpu(
     spec: &JobSpec,
     oom_retry: &OomRetry,
     tried: OomAttempt,
-    largest: Option<Largest<'_>>,
+    largest: Option<LargestGpu<'_>>,
 ) -> RetryDecision {
     let took = tried.peak.unwrap_or(tried.reserved).max(tried.reserved);
-    let raised = ByteSize(took.0.saturating_add(took.0 / RAISE));
+    let raised = ByteSize(took.0.saturating_add(took.0 / INCREASE_DIVISOR));
     let (change, estimates) = match &spec.work {
         Work::Train { recipe } => {
             let change = pinned(current(recipe, oom_retry));
             let changed = change.of(recipe).unwrap_or_else(|_| (**recipe).clone());
             let work = Work::Train { recipe: Box::new(changed) };
-            (Some(change), fleetune_estimate::of_work(&work, &spec.model))
+            (Some(change), fleetune_estimate::estimate_work(&work, &spec.model))
         }
         Work::Merge(_) | Work::Eval(_) => (None, spec.estimates.clone()),
     };
@@ -230,7 +232,7 @@ fn bigger(
     }
     let how = change.map_or_else(String::new, |change| format!(" with {change}"));
     let gpus = match largest {
-        Some(Largest { agent, gpu }) => format!(
+        Some(LargestGpu { agent, gpu }) => format!(
             "the largest suitable GPU, {} on `{agent}`, can give {}: {} too little",
             gpu.name,
             gpu.usable(),

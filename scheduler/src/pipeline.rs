@@ -144,7 +144,7 @@ fn result_of(job: &Job) -> impl Iterator<Item = &ArtifactFile> {
 }
 
 /// Returns a recipe without the keys that do not change its result.
-fn plain(recipe: &RecipeFile) -> RecipeFile {
+fn normalized(recipe: &RecipeFile) -> RecipeFile {
     RecipeFile { name: None, priority: None, ..recipe.clone() }
 }
 
@@ -155,7 +155,7 @@ fn known_job(state: &State, spec: &JobSpec) -> Option<JobId> {
             && job.spec.inputs == spec.inputs
             && match (&job.spec.work, &spec.work) {
                 (Work::Train { recipe: a }, Work::Train { recipe: b }) => {
-                    plain(a.file()) == plain(b.file())
+                    normalized(a.file()) == normalized(b.file())
                 }
                 (a, b) => a == b,
             }
@@ -170,7 +170,7 @@ fn known_sweep(state: &State, spec: &SweepSpec) -> Option<String> {
         known.phase == SweepPhase::Ended
             && known.spec.user == spec.user
             && known.spec.inputs == spec.inputs
-            && plain(&known.spec.recipe) == plain(&spec.recipe)
+            && normalized(&known.spec.recipe) == normalized(&spec.recipe)
     };
     state.sweeps().find(is_same).map(|sweep| sweep.spec.name.clone())
 }

@@ -3,11 +3,13 @@
 use fleetune_shared::view::{
     AgentHistory, AgentView, CalibrationView, FailureView, HistoryView, JobSummary, JobView,
 };
-use fleetune_shared::{AgentName, Artifact, ByteSize, Estimate, Lineage, Offer, Tally, Work};
+use fleetune_shared::{
+    AgentName, Artifact, AttemptStats, ByteSize, Estimate, Lineage, Offer, Work,
+};
 
 use crate::Liveness;
+use crate::calibration::Kind;
 use crate::explain::ExplainContext;
-use crate::learning::Kind;
 use crate::state::{Agent, Failure, Job, Phase, State};
 
 /// Returns views of all agents.
@@ -20,9 +22,9 @@ pub fn agents(state: &State, liveness: &Liveness) -> Vec<AgentView> {
 /// Returns the accuracy of estimates and their corrections.
 #[must_use]
 pub fn history(state: &State) -> HistoryView {
-    let mut fleet = Tally::default();
+    let mut fleet = AttemptStats::default();
     state.tallies().for_each(|(_, tally)| fleet.merge(tally));
-    let of_agent = |(agent, tally): (&AgentName, &Tally)| AgentHistory {
+    let of_agent = |(agent, tally): (&AgentName, &AttemptStats)| AgentHistory {
         agent: agent.clone(),
         accuracy: tally.accuracy(),
     };
@@ -34,13 +36,13 @@ pub fn history(state: &State) -> HistoryView {
 }
 
 fn correction(kind: Kind) -> CalibrationView {
-    let Kind { family, traits, source, samples, median, most, correction } = kind;
+    let Kind { family, estimate_key, source, samples, median, most, correction } = kind;
     CalibrationView {
         family,
-        method: traits.method.word().into(),
-        dtype: traits.dtype.word().into(),
-        attention: traits.attention.word().into(),
-        tokens_max: traits.length.most(),
+        method: estimate_key.method.as_str().into(),
+        dtype: estimate_key.dtype.as_str().into(),
+        attention: estimate_key.attention.as_str().into(),
+        tokens_max: estimate_key.length.upper_bound(),
         peak_source: source,
         samples: samples as u64,
         ratio_median: median,
@@ -66,7 +68,7 @@ fn agent_at(state: &State, liveness: &Liveness, agent: &Agent, now_ms: u64) -> A
         telemetry: None,
         vram_bytes_reserved: ByteSize(state.vram_bytes_reserved(&agent.name)),
         vram_bytes_open: agent.vram_bytes_open(),
-        jobs: state.held_by(&agent.name).map(|j| j.id).collect(),
+        jobs: state.jobs_on(&agent.name).map(|j| j.id).collect(),
         accuracy: state.accuracy(&agent.name),
     }
 }
@@ -74,7 +76,7 @@ fn agent_at(state: &State, liveness: &Liveness, agent: &Agent, now_ms: u64) -> A
 /// Returns the view of a job. Its latest metrics are not replicated: the caller adds them.
 #[must_use]
 pub fn job(state: &State, liveness: &Liveness, job: &Job) -> JobView {
-    let picture = &ExplainContext::new(state, liveness);
+    let context = &ExplainContext::new(state, liveness);
     let summary = match &job.phase {
         Phase::Succeeded { summary, .. }
         | Phase::Paused { summary, .. }
@@ -93,7 +95,7 @@ pub fn job(state: &State, liveness: &Liveness, job: &Job) -> JobView {
         sweep_keys: job.spec.sweep_keys.clone(),
         phase: job.phase.kind(),
         attempt: job.attempt,
-        estimate: estimate(picture, job, agent.as_ref()),
+        estimate: estimate(context, job, agent.as_ref()),
         agent,
         submitted_ms: job.submitted_ms,
         started_ms: job.started_ms,
@@ -109,7 +111,7 @@ pub fn job(state: &State, liveness: &Liveness, job: &Job) -> JobView {
         attempts: job.attempts.clone(),
         oom_retry: job.oom_retry.view(),
         expected_start_ms: None,
-        waiting: waiting(picture, job),
+        waiting: waiting(context, job),
         recipe_json: match &job.spec.work {
             Work::Train { recipe } => recipe.canonical_json(),
             Work::Merge(_) | Work::Eval(_) => String::new(),
@@ -120,16 +122,16 @@ pub fn job(state: &State, liveness: &Liveness, job: &Job) -> JobView {
 }
 
 /// Returns a job summary with the reason it waits and its expected start.
-pub(crate) fn listed(picture: &ExplainContext<'_>, job: &Job) -> JobSummary {
+pub(crate) fn listed(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
     JobSummary {
-        expected_start_ms: picture.expected_start_ms(job),
-        waiting: waiting(picture, job),
-        ..summary(picture, job)
+        expected_start_ms: context.expected_start_ms(job),
+        waiting: waiting(context, job),
+        ..summary(context, job)
     }
 }
 
 /// Returns a job summary without the reason it waits.
-pub(crate) fn summary(picture: &ExplainContext<'_>, job: &Job) -> JobSummary {
+pub(crate) fn summary(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
     let agent = placed_on(job).cloned();
     let mut summary = JobSummary {
         id: job.id,
@@ -141,7 +143,7 @@ pub(crate) fn summary(picture: &ExplainContext<'_>, job: &Job) -> JobSummary {
         sweep_keys: job.spec.sweep_keys.clone(),
         phase: job.phase.kind(),
         attempt: job.attempt,
-        vram_bytes_needed: estimate(picture, job, agent.as_ref()).total(),
+        vram_bytes_needed: estimate(context, job, agent.as_ref()).total(),
         agent,
         vram_bytes_peak: None,
         submitted_ms: job.submitted_ms,
@@ -193,8 +195,8 @@ pub(crate) fn result(job: &Job) -> (Option<Artifact>, Option<Lineage>) {
 }
 
 /// Returns why a job waits; `None` if it does not.
-fn waiting(picture: &ExplainContext<'_>, job: &Job) -> Option<String> {
-    (job.phase == Phase::Queued).then(|| picture.in_short(job))
+fn waiting(context: &ExplainContext<'_>, job: &Job) -> Option<String> {
+    (job.phase == Phase::Queued).then(|| context.short_reason(job))
 }
 
 /// Returns the agent of the current or last attempt.
@@ -211,10 +213,10 @@ fn placed_on(job: &Job) -> Option<&AgentName> {
 }
 
 /// Returns the job's estimate for its current or most likely device.
-fn estimate(picture: &ExplainContext<'_>, job: &Job, agent: Option<&AgentName>) -> Estimate {
-    match agent.and_then(|name| picture.state().agent(name)) {
+fn estimate(context: &ExplainContext<'_>, job: &Job, agent: Option<&AgentName>) -> Estimate {
+    match agent.and_then(|name| context.state().agent(name)) {
         Some(agent) => job.estimate(agent.offer.gpu.device).copied().unwrap_or_default(),
-        None => picture.estimate_of(job),
+        None => context.estimate_of(job),
     }
 }
 

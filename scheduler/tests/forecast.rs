@@ -1,6 +1,6 @@
 //! Start forecasts of waiting jobs, compared with calculated times and with simulations.
 
-mod story;
+mod scenario;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use fleetune_scheduler::placement::{Forecast, Start};
 use fleetune_scheduler::state::{Command, Report, Submitted};
 use fleetune_shared::{Availability, JobId, JobSpec, Offer};
 use proptest::prelude::*;
-use story::{Fleet, asks, finished, name, needs, of, offer};
+use scenario::{Fleet, asks, finished, name, needs, of, offer};
 
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
@@ -63,7 +63,7 @@ fn note(fleet: &Fleet, job: JobId) -> String {
 // ── calculated times ──
 
 #[test]
-fn the_last_of_a_long_queue_is_told_when_it_starts() {
+fn last_job_of_a_long_queue_has_a_start_time() {
     let mut fleet = fleet(&[("one", slots(10.0, 1))]);
     let jobs: Vec<_> = (0..40).map(|_| fleet.submit(lasting(4.0, 30))).collect();
     fleet.settle();
@@ -128,7 +128,7 @@ fn a_checkpoint_is_not_done_twice() {
 }
 
 #[test]
-fn the_steps_of_a_recipe_that_counts_epochs_are_known_once_its_trainer_has_said_them() {
+fn epoch_based_duration_is_known_after_the_trainer_reports_steps() {
     let mut fleet = fleet(&[("one", slots(10.0, 1))]);
     let running = fleet.submit(asks(4.0, "num_train_epochs: 2"));
     let waiting = fleet.submit(lasting(4.0, 1));
@@ -210,7 +210,7 @@ fn a_more_urgent_job_starts_when_those_it_preempts_have_left() {
 }
 
 #[test]
-fn a_queue_without_end_is_looked_at_only_so_far() {
+fn forecast_of_a_huge_queue_is_bounded() {
     let mut fleet = fleet(&[("one", slots(10.0, 1))]);
     let spec = lasting(4.0, 60);
     let jobs: Vec<_> = (0..1_200).map(|_| fleet.submit(spec.clone())).collect();

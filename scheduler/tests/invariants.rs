@@ -1,13 +1,13 @@
 //! Invariants that hold after any sequence of random events.
 
-mod story;
+mod scenario;
 
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_scheduler::{list, view};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{ArtifactKind, Attempt, FailureKind, JobId};
 use proptest::prelude::*;
-use story::{Fleet, LEASE_MS, artifact, finished, name, needs};
+use scenario::{Fleet, LEASE_MS, artifact, finished, name, needs};
 
 #[derive(Clone, Debug)]
 enum Event {

@@ -1,6 +1,6 @@
 //! Lifecycle of jobs while agents join, disconnect and reconnect.
 
-mod story;
+mod scenario;
 
 use fleetune_scheduler::list;
 use fleetune_scheduler::state::{Command, Effect, Refusal, Reply, Report, StopReason, Submitted};
@@ -10,7 +10,9 @@ use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, Attempt, BlobHash, ByteSize, FailureKind, FileName,
     Input, InputRole, JobId, JobSelection, JobSpec, MergeSpec, RequestId, Work,
 };
-use story::{Fleet, LEASE_MS, artifact, finished, is_queued, is_stale, name, needs, phase, urgent};
+use scenario::{
+    Fleet, LEASE_MS, artifact, finished, is_queued, is_stale, name, needs, phase, urgent,
+};
 
 #[test]
 fn a_job_runs_from_queue_to_result() {
@@ -45,7 +47,7 @@ fn a_refusal_is_not_stored() {
 }
 
 #[test]
-fn a_silent_agent_loses_its_jobs_and_its_late_words_change_nothing() {
+fn silent_agent_loses_its_jobs_and_late_reports_are_ignored() {
     let mut fleet = Fleet::with(&[("one", 10.0), ("two", 10.0)]);
     let job = fleet.submit(needs(6.0));
     fleet.settle();
@@ -113,7 +115,7 @@ fn an_agent_restarted_without_its_trainer_gives_the_job_back() {
 }
 
 #[test]
-fn a_reservation_the_agent_never_heard_of_is_told_again() {
+fn unknown_reservation_is_resent() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     let job = fleet.submit(needs(6.0));
     fleet.settle();
@@ -129,7 +131,7 @@ fn a_name_belongs_to_the_key_that_took_it() {
         agent: name("one"),
         key_hash: [9; 32],
         instance: 1,
-        offer: story::offer(80.0),
+        offer: scenario::offer(80.0),
         held: Vec::new(),
         version: String::new(),
         now_ms: 0,
@@ -140,17 +142,17 @@ fn a_name_belongs_to_the_key_that_took_it() {
 #[test]
 fn a_copy_of_an_agent_is_admitted_only_after_a_lease_of_silence() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
-    let heard_ms = fleet.liveness.heard_ms(&name("one"));
+    let last_contact_ms = fleet.liveness.last_contact_ms(&name("one"));
     let admits = |fleet: &Fleet, instance, later_ms| {
         let agent = fleet.state.agent(&name("one")).unwrap();
-        fleet.liveness.admits(agent, instance, 10_000, heard_ms + later_ms)
+        fleet.liveness.admits(agent, instance, 10_000, last_contact_ms + later_ms)
     };
     // The restarted agent itself, and an agent of an older version.
     assert!(admits(&fleet, 1, 0) && admits(&fleet, 0, 0));
     assert!(!admits(&fleet, 2, 10_000));
     assert!(admits(&fleet, 2, 10_001));
     // A new leader has not received a message from any agent yet.
-    fleet.liveness.leader_since_ms = heard_ms + 20_000;
+    fleet.liveness.leader_since_ms = last_contact_ms + 20_000;
     assert!(!admits(&fleet, 2, 25_000));
 }
 
@@ -262,7 +264,7 @@ fn one_bad_machine_uses_up_no_job_while_another_is_busy() {
 }
 
 #[test]
-fn a_resting_agent_and_a_job_that_failed_say_how_long_and_why() {
+fn cooldown_and_retry_show_duration_and_reason() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     let jobs = [fleet.submit(needs(4.0)), fleet.submit(needs(4.0))];
     fleet.settle();
@@ -293,7 +295,7 @@ fn a_resting_agent_and_a_job_that_failed_say_how_long_and_why() {
 }
 
 #[test]
-fn an_agent_that_was_mended_is_resumed_by_hand() {
+fn repaired_agent_is_resumed_manually() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     for _ in 0..2 {
         let job = fleet.submit(needs(9.0));
@@ -322,7 +324,7 @@ fn jobs_that_fail_everywhere_leave_their_agents_alone() {
         fleet.wait(10 * SECOND);
     }
     for agent in fleet.state.agents() {
-        assert!(agent.takes_jobs(fleet.now_ms) && !agent.health.is_on_trial(), "{agent:?}");
+        assert!(agent.accepts_jobs(fleet.now_ms) && !agent.health.is_on_probation(), "{agent:?}");
     }
 }
 
@@ -393,7 +395,7 @@ fn selection(jobs: &[JobId]) -> JobSelection {
 }
 
 #[test]
-fn a_job_is_removed_without_what_another_needs() {
+fn removal_keeps_files_of_other_jobs() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     let (model, data) = (reads(InputRole::Model, 1), reads(InputRole::Data, 2));
     let trained = fleet.submit(JobSpec { inputs: vec![model.clone(), data.clone()], ..needs(1.0) });
@@ -417,7 +419,7 @@ fn a_job_is_removed_without_what_another_needs() {
 }
 
 #[test]
-fn only_what_has_ended_is_removed_all_of_it_or_nothing() {
+fn removal_is_atomic_and_requires_ended_jobs() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     let jobs = [1.0, 2.0, 3.0, 4.0].map(|gib| {
         let sweep = Some("tone".to_owned());
@@ -474,7 +476,7 @@ fn a_forgotten_agent_gives_back_its_jobs_and_its_name() {
     fleet.apply(Command::Forget { agent: name("one"), now_ms: 5 });
     assert!(is_queued(fleet.job(job)) && fleet.state.agent(&name("one")).is_none());
     let key_hash = [9; 32];
-    let (agent, offer, held) = (name("one"), story::offer(80.0), Vec::new());
+    let (agent, offer, held) = (name("one"), scenario::offer(80.0), Vec::new());
     let (instance, version, now_ms) = (2, String::new(), 6);
     let joined = Command::Join { agent, key_hash, instance, offer, held, version, now_ms };
     let joined = fleet.apply(joined);

@@ -1,6 +1,6 @@
 //! Out-of-memory retries.
 
-mod story;
+mod scenario;
 
 use fleetune_scheduler::oom_retry::OomRetry;
 use fleetune_scheduler::state::{Effect, Report, State};
@@ -11,12 +11,12 @@ use fleetune_shared::{
     AttemptEnd, ByteSize, Device, FailureKind, JobId, JobSpec, MergeSpec, Peak, PeakSource, Work,
 };
 use proptest::prelude::*;
-use story::{Fleet, GIB, is_queued, model, needs, phase, recipe};
+use scenario::{Fleet, GIB, is_queued, model, needs, phase, recipe};
 
 /// Returns a job whose memory is estimated from its recipe.
 fn trains(keys: &str) -> JobSpec {
     let work = Work::Train { recipe: Box::new(recipe(&format!("max_length: 256\n{keys}"))) };
-    let estimates = fleetune_estimate::of_work(&work, &model());
+    let estimates = fleetune_estimate::estimate_work(&work, &model());
     JobSpec { work, estimates, ..needs(0.0) }
 }
 
@@ -39,7 +39,7 @@ fn runs_out(fleet: &mut Fleet, job: JobId, above: u64) -> Vec<Effect> {
 
 /// Returns the settings of the current attempt: micro-batch, accumulation, gradient checkpointing.
 fn tried(fleet: &Fleet, job: JobId) -> (usize, usize, CheckpointingLevel) {
-    let Work::Train { recipe } = fleet.job(job).ordered().work else { panic!("a merge") };
+    let Work::Train { recipe } = fleet.job(job).attempt_spec().work else { panic!("a merge") };
     (recipe.batching.micro_batch, recipe.batching.accumulation, recipe.gradient_checkpointing)
 }
 
@@ -48,7 +48,7 @@ fn kind(fleet: &Fleet, job: JobId) -> Option<OomRetryKind> {
 }
 
 #[test]
-fn half_the_micro_batch_comes_first_from_the_last_checkpoint() {
+fn first_retry_halves_the_micro_batch_from_the_last_checkpoint() {
     let mut fleet = Fleet::with(&[("one", 40.0)]);
     let asked = trains("per_device_train_batch_size: 4\ngradient_checkpointing: none");
     let job = fleet.submit(asked.clone());
@@ -109,7 +109,7 @@ fn every_oom_retry_in_turn_and_then_a_refusal_with_the_numbers() {
 }
 
 #[test]
-fn what_cannot_save_enough_is_passed_over() {
+fn insufficient_retry_stages_are_skipped() {
     let keys = "per_device_train_batch_size: 4\ngradient_checkpointing: none";
     let of = |keys: &str| trains(keys).vram_bytes_needed(Device::Cpu).unwrap().0;
     let half = of(
@@ -123,7 +123,7 @@ fn what_cannot_save_enough_is_passed_over() {
 }
 
 #[test]
-fn a_job_that_keeps_what_it_has_capacity_for_keeps_little_from_then_on() {
+fn auto_checkpointing_is_pinned_after_oom() {
     let mut fleet = Fleet::with(&[("one", 60.0)]);
     let job = fleet.submit(trains("per_device_train_batch_size: 2"));
     fleet.settle();
@@ -157,7 +157,7 @@ fn a_micro_batch_that_cannot_be_divided_is_left_whole() {
 #[test]
 fn a_merge_only_gets_more_memory() {
     let work = Work::Merge(MergeSpec { adapter_of: None });
-    let estimates = fleetune_estimate::of_work(&work, &model());
+    let estimates = fleetune_estimate::estimate_work(&work, &model());
     let mut fleet = Fleet::with(&[("one", 60.0)]);
     let job = fleet.submit(JobSpec { work, estimates, ..needs(0.0) });
     fleet.settle();
@@ -179,7 +179,7 @@ fn in_logs_from_before_the_oom_retry_the_job_ends() {
 }
 
 #[test]
-fn where_a_job_stands_is_shown() {
+fn retry_stage_is_shown() {
     let mut fleet = Fleet::with(&[("one", 60.0)]);
     let job = fleet.submit(trains("per_device_train_batch_size: 4\ngradient_checkpointing: none"));
     fleet.settle();
@@ -231,10 +231,10 @@ proptest! {
             before = now;
             let (rows, steps, _) = tried(&fleet, job);
             prop_assert_eq!((rows * steps) as u64, micro_batch * accumulation);
-            let ordered = fleet.job(job).ordered();
+            let ordered = fleet.job(job).attempt_spec();
             let Work::Train { recipe } = &ordered.work else { panic!() };
             if fleet.job(job).oom_retry != OomRetry::Original {
-                let estimate = fleetune_estimate::of_training(&ordered.model, recipe, Device::Cpu);
+                let estimate = fleetune_estimate::estimate_training(&ordered.model, recipe, Device::Cpu);
                 prop_assert_eq!(ordered.estimates[&Device::Cpu], estimate);
             }
             runs_out(&mut fleet, job, above);

@@ -1,18 +1,18 @@
 //! Comparison of the planner with a simple implementation of the same rules without indexes, on
 //! random fleets.
 
-mod story;
+mod scenario;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_scheduler::placement::{Policy, plan};
-use fleetune_scheduler::state::{Agent, Avoid, Command, Job, Phase, State, level};
+use fleetune_scheduler::state::{Agent, Avoid, Command, Job, Phase, State, effective_priority};
 use fleetune_shared::{
     ArtifactKind, Availability, ByteSize, Device, JobId, JobSpec, MeasuredBatch, Offer,
 };
 use proptest::prelude::*;
-use story::{Fleet, LEASE_MS, artifact, asks, gpu, name, of, offer};
+use scenario::{Fleet, LEASE_MS, artifact, asks, gpu, name, of, offer};
 
 /// GPU in the simple planner.
 struct GpuCapacity<'a> {
@@ -67,10 +67,10 @@ fn start_ms(
         return None;
     }
     let mut ends: Vec<(u64, u64)> = state
-        .held_by(&capacity.agent.name)
+        .jobs_on(&capacity.agent.name)
         .filter_map(|other| {
             let lease = other.lease()?;
-            let yields = lease.yielding_to == Some(job.id);
+            let yields = lease.preempted_by == Some(job.id);
             let end = if yields { now_ms } else { other.ends_ms()?.max(now_ms) };
             Some((end, lease.vram_bytes.0))
         })
@@ -92,7 +92,7 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
     let mut capacities: Vec<_> = state
         .agents()
         .filter(|a| a.present && !a.draining && !a.paused && a.offer.availability.is_open())
-        .filter(|a| a.health.rest(now_ms).is_none())
+        .filter(|a| a.health.cooldown(now_ms).is_none())
         .filter(|a| fleet.liveness.is_connected(&a.name))
         .map(|agent| {
             let held: Vec<_> =
@@ -100,7 +100,7 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
             let taken: u64 = held.iter().filter_map(|j| j.lease()).map(|l| l.vram_bytes.0).sum();
             let usable = agent.offer.gpu.usable().0;
             let later = usable.saturating_sub(agent.offer.vram_bytes_foreign.0);
-            let slots = if agent.health.is_on_trial() { 1 } else { agent.offer.jobs_max() };
+            let slots = if agent.health.is_on_probation() { 1 } else { agent.offer.jobs_max() };
             GpuCapacity {
                 agent,
                 now: later.saturating_sub(taken),
@@ -124,8 +124,8 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
     while !waiting.is_empty() {
         let order = |job: &&Job| {
             let user = job.spec.user.as_str();
-            let standing = state.standing(user, now_ms) + given.get(user).unwrap_or(&0);
-            let level = level(job.spec.priority, job.submitted_ms, now_ms);
+            let standing = state.fair_share_usage(user, now_ms) + given.get(user).unwrap_or(&0);
+            let level = effective_priority(job.spec.priority, job.submitted_ms, now_ms);
             (Reverse(level), standing, job.id)
         };
         let at = (0..waiting.len()).min_by_key(|i| order(&waiting[*i])).unwrap();
@@ -170,7 +170,7 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
             commands.push(Command::Assign { job, agent, vram_bytes, now_ms });
             continue;
         }
-        if holds == Policy::HOLDS_MAX {
+        if holds == Policy::BACKFILL_RESERVATIONS_MAX {
             continue;
         }
         let start = |i: usize| {
@@ -220,13 +220,13 @@ fn preemptions(
     searches: &mut usize,
 ) -> Vec<Command> {
     let leases = || state.jobs().filter_map(|other| Some((other, other.lease()?)));
-    let awaited = leases().any(|(_, lease)| lease.yielding_to == Some(job.id));
+    let awaited = leases().any(|(_, lease)| lease.preempted_by == Some(job.id));
     let in_the_way = leases().any(|(other, _)| other.spec.priority < job.spec.priority);
     if awaited || !in_the_way || *searches == 1 {
         return Vec::new();
     }
     *searches += 1;
-    let urgency = |job: &Job| level(job.spec.priority, job.submitted_ms, now_ms);
+    let urgency = |job: &Job| effective_priority(job.spec.priority, job.submitted_ms, now_ms);
     let avoided = avoided(state, capacities, job, now_ms);
     let mut best: Option<(Cost, Vec<JobId>)> = None;
     for (at, capacity) in capacities.iter().enumerate() {
@@ -237,7 +237,7 @@ fn preemptions(
         if asked.contains(&at)
             || avoided.contains(&at)
             || bytes > usable
-            || here.iter().any(|(_, l)| l.yielding_to.is_some())
+            || here.iter().any(|(_, l)| l.preempted_by.is_some())
         {
             continue;
         }
@@ -355,7 +355,7 @@ fn play(fleet: &mut Fleet, event: &Event) {
                 0 => {
                     let (agent, attempt) =
                         (fleet.place(id).unwrap().to_owned(), fleet.job(id).attempt.0);
-                    let mut report = story::finished();
+                    let mut report = scenario::finished();
                     if let fleetune_scheduler::state::Report::Finished { summary, .. } = &mut report
                     {
                         summary.tokens_per_second = 100.0 * id.0 as f64;
@@ -383,7 +383,7 @@ fn play(fleet: &mut Fleet, event: &Event) {
         Event::Offer { agent, offer } => {
             let agent = AGENTS[usize::from(agent)];
             let held: Vec<_> =
-                fleet.state.held_by(&name(agent)).map(|j| (j.id, j.attempt)).collect();
+                fleet.state.jobs_on(&name(agent)).map(|j| (j.id, j.attempt)).collect();
             fleet.join_with(agent, offered(offer), &held);
         }
         Event::Vanish(agent) => fleet.disconnect(AGENTS[usize::from(agent)]),
@@ -394,7 +394,7 @@ fn play(fleet: &mut Fleet, event: &Event) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
     #[test]
-    fn the_planner_says_what_a_plain_one_would(events in prop::collection::vec(event(), 1..120)) {
+    fn planner_matches_a_naive_implementation(events in prop::collection::vec(event(), 1..120)) {
         let mut fleet = Fleet::new();
         for (number, agent) in AGENTS.iter().enumerate().take(3) {
             fleet.join_with(agent, offered(number as u8), &[]);

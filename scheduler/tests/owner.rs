@@ -1,11 +1,11 @@
 //! Priority of the GPU's owner: preempted jobs, placement and explanations.
 
-mod story;
+mod scenario;
 
 use fleetune_scheduler::state::{Command, Effect, State, StopReason};
 use fleetune_shared::view::Verdict;
 use fleetune_shared::{Attempt, Availability, ByteSize, JobId, Offer, OwnerSign};
-use story::{Fleet, is_queued, name, needs, offer};
+use scenario::{Fleet, is_queued, name, needs, offer};
 
 fn blender() -> Availability {
     let sign = OwnerSign::Programs {
@@ -44,7 +44,7 @@ fn busy() -> (Fleet, JobId) {
 }
 
 #[test]
-fn nothing_goes_to_a_gpu_whose_owner_is_there() {
+fn no_placement_while_the_owner_is_active() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     offers(&mut fleet, "one", blender());
     let job = fleet.submit(needs(4.0));
@@ -65,7 +65,7 @@ fn nothing_goes_to_a_gpu_whose_owner_is_there() {
 }
 
 #[test]
-fn opening_hours_are_told_from_when_the_agent_was_heard() {
+fn opening_time_is_relative_to_the_last_contact() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     let opens_ms = Some(fleet.now_ms + 12_600_000);
     let hours = "Mon-Fri 19:00-08:00".to_owned();
@@ -79,7 +79,7 @@ fn opening_hours_are_told_from_when_the_agent_was_heard() {
 }
 
 #[test]
-fn a_job_that_leaves_goes_elsewhere_and_it_is_no_fault_of_anybody() {
+fn evicted_job_moves_without_counting_as_a_failure() {
     let (mut fleet, job) = busy();
     fleet.checkpoint(job, 4);
     fleet.join("two", 10.0, &[]);
@@ -103,7 +103,7 @@ fn a_job_that_leaves_goes_elsewhere_and_it_is_no_fault_of_anybody() {
 }
 
 #[test]
-fn a_paused_agent_is_asked_for_its_jobs_and_gets_none_until_it_resumes() {
+fn paused_agent_releases_jobs_and_gets_none_until_resumed() {
     let (mut fleet, job) = busy();
     assert_eq!(asked(&pause(&mut fleet, true)), [job]);
     fleet.release(job);
@@ -123,7 +123,7 @@ fn a_paused_agent_is_asked_for_its_jobs_and_gets_none_until_it_resumes() {
 }
 
 #[test]
-fn an_agent_that_was_away_when_it_was_paused_is_asked_when_it_returns() {
+fn pause_is_resent_on_reconnect() {
     let (mut fleet, job) = busy();
     let reserved = fleet.submit(needs(4.0));
     fleet.settle();
@@ -138,7 +138,7 @@ fn an_agent_that_was_away_when_it_was_paused_is_asked_when_it_returns() {
 }
 
 #[test]
-fn a_driver_error_lets_what_runs_come_to_its_end() {
+fn driver_error_lets_running_jobs_finish() {
     let (mut fleet, job) = busy();
     offers(&mut fleet, "one", Availability::DriverError { xid: 48 });
     let next = fleet.submit(needs(1.0));

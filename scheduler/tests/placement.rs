@@ -1,16 +1,16 @@
 //! Placement of jobs on GPUs.
 
-mod story;
+mod scenario;
 
 use fleetune_estimate::{Fit, Sizer, changed};
 use fleetune_scheduler::state::{Command, Effect, Submitted};
 use fleetune_scheduler::{explain, list};
 use fleetune_shared::view::Verdict;
 use fleetune_shared::{ByteSize, Device, JobSpec, Work};
-use story::{Fleet, GIB, model, name, needs, recipe, urgent};
+use scenario::{Fleet, GIB, model, name, needs, recipe, urgent};
 
 #[test]
-fn a_job_goes_where_it_fits_with_the_least_left_over() {
+fn placement_is_best_fit() {
     let mut fleet = Fleet::with(&[("large", 20.0), ("small", 10.0)]);
     let first = fleet.submit(needs(6.0));
     let second = fleet.submit(needs(6.0));
@@ -35,7 +35,7 @@ fn several_jobs_share_a_gpu_by_reservation_not_by_use() {
 #[test]
 fn foreign_use_is_respected_and_given_back() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
-    let mut offer = story::offer(10.0);
+    let mut offer = scenario::offer(10.0);
     offer.vram_bytes_foreign = ByteSize(5 * GIB);
     fleet.apply(Command::Offer { agent: name("one"), offer: offer.clone() });
     let job = fleet.submit(needs(6.0));
@@ -102,7 +102,7 @@ fn a_job_too_big_for_every_gpu_is_refused_with_numbers_and_a_way_out() {
     let asked =
         recipe("per_device_train_batch_size: 2\nmax_length: 8192\ngradient_checkpointing: none");
     let work = Work::Train { recipe: Box::new(asked.clone()) };
-    let estimates = fleetune_estimate::of_work(&work, &model());
+    let estimates = fleetune_estimate::estimate_work(&work, &model());
     let spec = JobSpec { work, estimates, ..needs(0.0) };
     let Submitted::Refused(why) = fleet.try_submit(spec) else { panic!("accepted") };
     assert!(why.summary.contains("`bench-2`"), "{}", why.summary);
@@ -111,7 +111,7 @@ fn a_job_too_big_for_every_gpu_is_refused_with_numbers_and_a_way_out() {
     let hint = why.hint.expect("a change that would make it fit");
     // The hint is the same as in `fleetune estimate` for this GPU.
     let sizer = Sizer::Fleetune { model: Box::new(model()), device: Device::Cpu };
-    let (need, near) = (sizer.size(&asked), story::offer(10.0).gpu);
+    let (need, near) = (sizer.size(&asked), scenario::offer(10.0).gpu);
     let changes = Fit::of(&sizer, &asked, &need, near).changes.unwrap();
     let keys: Vec<_> = changes.iter().map(|change| change.keys()).collect();
     assert!(hint.starts_with(&format!("set {}: it would need ", keys.join(", "))), "{hint}");
@@ -119,19 +119,19 @@ fn a_job_too_big_for_every_gpu_is_refused_with_numbers_and_a_way_out() {
 
     // The job fits with this change.
     let work = Work::Train { recipe: Box::new(changed(&sizer, &asked, &changes).unwrap()) };
-    let estimates = fleetune_estimate::of_work(&work, &model());
-    assert!(estimates[&Device::Cpu].total() <= story::offer(10.0).gpu.usable());
+    let estimates = fleetune_estimate::estimate_work(&work, &model());
+    assert!(estimates[&Device::Cpu].total() <= scenario::offer(10.0).gpu.usable());
     fleet.submit(JobSpec { work, estimates, ..needs(0.0) });
 }
 
 /// Returns a job that uses more memory if it is available, with its minimum and maximum in GiB.
 fn adaptable() -> (JobSpec, f64, f64) {
     let work = Work::Train { recipe: Box::new(recipe("max_length: 2048")) };
-    let estimates = fleetune_estimate::of_work(&work, &model());
+    let estimates = fleetune_estimate::estimate_work(&work, &model());
     let spec = JobSpec { work, estimates, ..needs(0.0) };
     let gib = |bytes: Option<ByteSize>| bytes.unwrap().0 as f64 / GIB as f64;
     let needed = gib(spec.vram_bytes_needed(Device::Cpu));
-    let useful = gib(fleetune_estimate::useful(&spec, Device::Cpu));
+    let useful = gib(fleetune_estimate::useful_bytes(&spec, Device::Cpu));
     assert!(useful > needed + 2.0, "{needed} {useful}");
     (spec, needed, useful)
 }
@@ -152,7 +152,7 @@ fn an_adaptive_job_reserves_memory_that_no_other_job_needs() {
     close(reserved(&fleet, alone), useful);
 
     // With two such jobs, both get their minimum. The first one also gets the remaining memory.
-    let usable = story::offer(2.0 * needed + 1.5).gpu.usable().0 as f64 / GIB as f64;
+    let usable = scenario::offer(2.0 * needed + 1.5).gpu.usable().0 as f64 / GIB as f64;
     let mut fleet = Fleet::with(&[("one", 2.0 * needed + 1.5)]);
     let (first, second) = (fleet.submit(spec.clone()), fleet.submit(spec.clone()));
     fleet.settle();
@@ -163,7 +163,7 @@ fn an_adaptive_job_reserves_memory_that_no_other_job_needs() {
     let mut fleet = Fleet::with(&[("one", 40.0)]);
     let running = fleet.submit(needs(25.0));
     fleet.settle();
-    let usable = story::offer(40.0).gpu.usable().0 as f64 / GIB as f64;
+    let usable = scenario::offer(40.0).gpu.usable().0 as f64 / GIB as f64;
     let wide = fleet.submit(needs(usable - needed));
     let slim = fleet.submit(spec);
     fleet.settle();
@@ -195,7 +195,7 @@ fn a_draining_agent_gets_nothing_new() {
 }
 
 #[test]
-fn what_a_job_was_reserved_is_not_held_against_it() {
+fn own_reservation_counts_as_available() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     let job = fleet.submit(needs(6.0));
     fleet.settle();
@@ -204,7 +204,7 @@ fn what_a_job_was_reserved_is_not_held_against_it() {
 }
 
 #[test]
-fn a_plan_says_what_a_submission_would_find_and_changes_nothing() {
+fn dry_run_predicts_a_submission_and_changes_nothing() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     let running = fleet.submit(needs(9.0));
     fleet.settle();
@@ -228,7 +228,7 @@ fn a_plan_says_what_a_submission_would_find_and_changes_nothing() {
 }
 
 #[test]
-fn a_list_of_a_long_queue_says_of_the_last_how_far_they_are() {
+fn distant_jobs_are_listed_with_their_rank() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     let jobs: Vec<_> = (0..300).map(|_| fleet.submit(needs(9.0))).collect();
     let queue = list::queue(&fleet.state, &fleet.liveness, 300);

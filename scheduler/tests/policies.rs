@@ -1,13 +1,13 @@
 //! Order of jobs, anti-affinity and preemption.
 
-mod story;
+mod scenario;
 
 use fleetune_scheduler::state::{Command, Effect, Refusal, State, StopReason, Submitted};
 use fleetune_shared::view::Verdict;
 use fleetune_shared::{
     ArtifactFile, Attempt, BlobHash, ByteSize, Input, InputRole, JobSpec, Offer, TrainSummary,
 };
-use story::{Fleet, asks, finished, gpu, is_queued, name, needs, of, offer, urgent};
+use scenario::{Fleet, asks, finished, gpu, is_queued, name, needs, of, offer, urgent};
 
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
@@ -24,7 +24,7 @@ fn fleet(offers: &[(&str, Offer)]) -> Fleet {
 // ── several jobs on a GPU ──
 
 #[test]
-fn a_gpu_takes_one_job_unless_its_owner_says_otherwise() {
+fn gpu_runs_one_job_by_default() {
     let mut fleet = fleet(&[("one", gpu(24.0))]);
     let first = fleet.submit(needs(4.0));
     let second = fleet.submit(needs(4.0));
@@ -95,20 +95,20 @@ fn when_several_gpus_are_free_at_once_they_are_shared_too() {
 }
 
 #[test]
-fn what_a_user_had_is_forgotten_by_and_by() {
+fn past_usage_decays() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     let long = fleet.submit(of("ann", needs(9.0)));
     fleet.settle();
     fleet.wait(10 * HOUR);
     fleet.finish(long);
-    let had = fleet.state.standing("ann", fleet.now_ms);
+    let had = fleet.state.fair_share_usage("ann", fleet.now_ms);
     assert_eq!(had, 9 * 1024 * 36_000);
-    assert_eq!(fleet.state.standing("ann", fleet.now_ms + DAY), had / 2);
-    assert_eq!(fleet.state.standing("bob", fleet.now_ms), 0);
+    assert_eq!(fleet.state.fair_share_usage("ann", fleet.now_ms + DAY), had / 2);
+    assert_eq!(fleet.state.fair_share_usage("bob", fleet.now_ms), 0);
 }
 
 #[test]
-fn behind_whom_a_share_keeps_a_job_is_said() {
+fn fair_share_explanation_names_the_user_ahead() {
     let mut fleet = Fleet::with(&[("one", 20.0)]);
     let running = fleet.submit(of("ann", needs(10.0)));
     fleet.settle();
@@ -177,7 +177,7 @@ fn pressed(ran_ms: u64) -> (Fleet, fleetune_shared::JobId, fleetune_shared::JobI
 }
 
 #[test]
-fn a_more_urgent_job_preempts_and_the_other_goes_on_from_its_checkpoint() {
+fn preempted_job_resumes_from_its_checkpoint() {
     let (mut fleet, humble, pressing) = pressed(11 * MINUTE);
     let effects = fleet.settle();
     let asked = Effect::Stop {
@@ -211,10 +211,10 @@ fn a_more_urgent_job_preempts_and_the_other_goes_on_from_its_checkpoint() {
 fn a_job_that_has_just_begun_is_left_alone() {
     let (mut fleet, humble, pressing) = pressed(9 * MINUTE);
     fleet.settle();
-    assert!(!fleet.state.is_awaited(pressing));
+    assert!(!fleet.state.has_pending_preemption(pressing));
     fleet.wait(2 * MINUTE);
     fleet.settle();
-    assert!(fleet.state.is_awaited(pressing));
+    assert!(fleet.state.has_pending_preemption(pressing));
     assert_eq!(fleet.place(humble), Some("one"));
 }
 
@@ -227,7 +227,7 @@ fn an_equally_urgent_job_waits() {
     fleet.wait(HOUR);
     let second = fleet.submit(urgent(9.0, 1));
     fleet.settle();
-    assert!(!fleet.state.is_awaited(second));
+    assert!(!fleet.state.has_pending_preemption(second));
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn only_as_many_are_preempted_as_must_and_those_that_began_last() {
 }
 
 #[test]
-fn an_agent_that_missed_the_word_is_asked_again() {
+fn missed_preemption_is_resent() {
     let (mut fleet, humble, _) = pressed(HOUR);
     fleet.settle();
     let applied = fleet.join("one", 10.0, &[(humble, Attempt(1))]);
@@ -269,7 +269,7 @@ fn an_agent_that_missed_the_word_is_asked_again() {
 // ── requirements ──
 
 #[test]
-fn a_job_goes_only_where_the_gpu_is_what_it_asks_for() {
+fn placement_respects_requirements() {
     let ada = |gib| {
         let mut offer = gpu(gib);
         offer.gpu.name = "NVIDIA RTX 4000 Ada".into();
@@ -290,7 +290,7 @@ fn a_job_goes_only_where_the_gpu_is_what_it_asks_for() {
 }
 
 #[test]
-fn what_no_gpu_is_is_refused_in_words() {
+fn unsatisfiable_requirements_are_refused_with_a_reason() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     let Submitted::Refused(why) = fleet.try_submit(asks(1.0, "labels: [night]")) else { panic!() };
     let expected = "no GPU of the fleet is what `needs-1` asks for: `one` lacks the label night";
@@ -298,7 +298,7 @@ fn what_no_gpu_is_is_refused_in_words() {
 }
 
 #[test]
-fn jobs_with_the_same_word_keep_apart() {
+fn anti_affinity_separates_jobs() {
     let mut fleet = Fleet::with(&[("a", 20.0), ("b", 20.0)]);
     let apart: Vec<_> = (0..3).map(|_| fleet.submit(asks(4.0, "anti_affinity: noisy"))).collect();
     let other = fleet.submit(needs(4.0));
@@ -373,7 +373,7 @@ fn paced() -> (Fleet, fleetune_shared::JobId) {
 }
 
 #[test]
-fn when_a_waiting_job_starts_is_told_from_the_pace_of_what_is_in_its_way() {
+fn start_time_follows_the_speed_of_running_jobs() {
     let (mut fleet, wide) = paced();
     fleet.settle();
     // Five of ten steps took ten minutes.
@@ -381,7 +381,7 @@ fn when_a_waiting_job_starts_is_told_from_the_pace_of_what_is_in_its_way() {
 }
 
 #[test]
-fn a_job_that_is_sure_to_be_gone_in_time_goes_before_one_that_waits() {
+fn short_job_is_backfilled() {
     let (mut fleet, wide) = paced();
     // 100 steps of 1024 tokens take two minutes, 1000 steps take twenty.
     let brief = "max_steps: 100\nper_device_train_batch_size: 1";
@@ -402,16 +402,16 @@ const YEAR: u64 = 365 * DAY;
 
 /// Checks that fair share and preemption work, whatever happened before.
 fn is_fair_and_urgent(fleet: &mut Fleet) {
-    let before = fleet.state.standing("eve", fleet.now_ms);
+    let before = fleet.state.fair_share_usage("eve", fleet.now_ms);
     let humble = fleet.submit(of("eve", needs(9.0)));
     fleet.settle();
     fleet.start(humble);
     fleet.wait(HOUR);
-    let had = fleet.state.standing("eve", fleet.now_ms) - before;
+    let had = fleet.state.fair_share_usage("eve", fleet.now_ms) - before;
     assert_eq!(had, 9 * 1024 * 2 * 3600, "an hour, and one in advance");
     let pressing = fleet.submit(urgent(9.0, 1));
     fleet.settle();
-    assert!(fleet.state.is_awaited(pressing));
+    assert!(fleet.state.has_pending_preemption(pressing));
     fleet.release(humble);
     fleet.settle();
     assert_eq!(fleet.place(pressing), Some("one"));
@@ -439,7 +439,7 @@ fn a_clock_that_was_years_off_spoils_nothing_for_good() {
         fleet.now_ms = right_ms + MINUTE;
         fleet.wait(0);
         fleet.settle();
-        let ann = fleet.state.standing("ann", fleet.now_ms);
+        let ann = fleet.state.fair_share_usage("ann", fleet.now_ms);
         assert!(ann <= 9 * 1024 * 2 * 3600, "charged for {ann} MiB·s");
         for job in [running, newer, waiting] {
             assert_eq!(fleet.place(job), Some("one"), "job {job} at {wrong_ms}");
@@ -499,7 +499,7 @@ fn logs_and_snapshots_of_before_are_read() {
     }
     let read: State = serde_json::from_value(value).unwrap();
     assert_eq!(read.vram_bytes_reserved(&name("one")), 6 << 30);
-    assert_eq!(read.held_by(&name("one")).count(), 1);
+    assert_eq!(read.jobs_on(&name("one")).count(), 1);
 
     let assign = r#"{"command":"assign","job":1,"agent":"one","vram_bytes":5}"#;
     assert!(serde_json::from_str::<Command>(assign).is_ok());

@@ -1,6 +1,6 @@
 //! Agents from which a job's agent can download the job's inputs.
 
-mod story;
+mod scenario;
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use fleetune_scheduler::state::Command;
 use fleetune_shared::{
     AgentName, ArtifactFile, BlobHash, ByteSize, Input, InputRole, JobId, JobSpec, Offer,
 };
-use story::{Fleet, name, needs, offer};
+use scenario::{Fleet, name, needs, offer};
 
 fn blob(n: u8) -> BlobHash {
     BlobHash([n; 32])
@@ -42,7 +42,7 @@ fn told(fleet: &Fleet, job: JobId, reader: &str) -> Vec<(String, Vec<u8>)> {
 }
 
 #[test]
-fn those_who_keep_it_hand_it_out_and_can_be_heard_are_named() {
+fn sources_are_connected_sharing_agents_with_the_blob() {
     let mut fleet = Fleet::with(&[("reader", 10.0)]);
     fleet.join_with("both", sharing("both", &[1, 2, 9]), &[]);
     fleet.join_with("half", sharing("half", &[2]), &[]);

@@ -1,6 +1,6 @@
 //! Sweeps: expansion into trials, and whole sweeps on a simulated fleet.
 
-mod story;
+mod scenario;
 
 use fleetune_scheduler::state::{Command, Refusal, Reply, Report, State, SweepTrial};
 use fleetune_scheduler::sweep::{SweepError, expand, prepare, view};
@@ -10,7 +10,7 @@ use fleetune_shared::{
     ArtifactKind, FailureKind, JobId, RequestId, SweepChange, SweepInputs, SweepPhase, SweepSpec,
     SweepView, TrainSummary,
 };
-use story::{Fleet, artifact, model, name};
+use scenario::{Fleet, artifact, model, name};
 
 fn file(sweep: &str) -> RecipeFile {
     let text = format!("name: s\nmodel_name_or_path: m\ndataset_name: d\nsweep: {sweep}");
@@ -192,7 +192,7 @@ fn plain_winner(trials: &[SweepTrial]) -> String {
 }
 
 #[test]
-fn halving_has_the_same_winner_whatever_fails() {
+fn halving_has_the_same_winner_despite_failures() {
     for seed in 0..30 {
         let mut simulation = Simulation::new(seed);
         let name = simulation.begin(&format!("{{max_trials: 24, parameters: {{{RATES}}}}}"));
@@ -237,7 +237,7 @@ fn no_gpu_is_idle_while_a_trial_could_run() {
     for _ in 0..10 {
         simulation.fleet.settle();
         let state = &simulation.fleet.state;
-        let busy = state.agents().filter(|agent| agent.load.jobs() > 0).count();
+        let busy = state.agents().filter(|agent| agent.allocations.jobs() > 0).count();
         assert_eq!(busy, GPUS.len());
         let id = simulation.placed()[0];
         simulation.complete(id);
@@ -316,7 +316,7 @@ fn a_diverged_trial_is_worse_than_all_others() {
 }
 
 #[test]
-fn a_population_learns_its_rate_whatever_fails() {
+fn population_finds_its_learning_rate_despite_failures() {
     let recipe = format!("{{strategy: pbt, max_trials: 8, parameters: {{{RATES}}}}}");
     let mut undisturbed = Simulation::new(0);
     let name = undisturbed.begin(&recipe);
@@ -339,7 +339,7 @@ fn a_population_learns_its_rate_whatever_fails() {
 }
 
 #[test]
-fn a_population_changes_only_what_a_checkpoint_survives() {
+fn population_changes_only_resumable_keys() {
     let error = expand(&file("{strategy: pbt, parameters: {r: [4, 8]}}")).unwrap_err();
     assert!(error.to_string().contains("`r` cannot change during a run"), "{error}");
 }

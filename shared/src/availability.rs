@@ -90,7 +90,7 @@ impl Availability {
 
     /// Whether jobs that are there have to leave. After an error they may go on: those it hit have ended.
     #[must_use]
-    pub fn yields(&self) -> bool {
+    pub fn evicts_jobs(&self) -> bool {
         !matches!(self, Self::Open | Self::DriverError { .. } | Self::Resting { .. })
     }
 
@@ -116,7 +116,7 @@ impl Availability {
 
     /// The word for it in tables.
     #[must_use]
-    pub fn word(&self) -> &'static str {
+    pub fn as_str(&self) -> &'static str {
         match self {
             Self::Open => "open",
             Self::Owner { .. } => "in use",
@@ -133,7 +133,7 @@ impl Availability {
     /// Remaining times are relative to `now_ms`.
     #[must_use]
     pub fn reason(&self, now_ms: u64) -> Option<String> {
-        let opens_in = |ms: u64| in_words(ms.saturating_sub(now_ms));
+        let opens_in = |ms: u64| format_duration(ms.saturating_sub(now_ms));
         Some(match self {
             Self::Open => return None,
             Self::Owner { sign, opens_ms: None } => format!("its owner uses it: {}", sign.reason()),
@@ -180,7 +180,7 @@ impl OwnerSign {
 
 /// A span of time for people: its two largest units, the smaller rounded up.
 #[must_use]
-pub fn in_words(ms: u64) -> String {
+pub fn format_duration(ms: u64) -> String {
     let seconds = ms.div_ceil(1000);
     let minutes = seconds.div_ceil(60);
     let hours = minutes.div_ceil(60);
@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_span_has_two_units_at_most() {
-        let said = |seconds: u64| in_words(seconds * 1000);
+        let said = |seconds: u64| format_duration(seconds * 1000);
         assert_eq!(said(0), "0 s");
         assert_eq!(said(59), "59 s");
         assert_eq!(said(61), "2 min");
@@ -244,8 +244,8 @@ mod tests {
     #[test]
     fn only_an_open_gpu_takes_jobs_and_a_driver_error_lets_them_end() {
         let error = Availability::DriverError { xid: 48 };
-        assert!(!error.is_open() && !error.yields());
-        assert!(!Availability::Paused.is_open() && Availability::Paused.yields());
-        assert!(Availability::Open.is_open() && !Availability::Open.yields());
+        assert!(!error.is_open() && !error.evicts_jobs());
+        assert!(!Availability::Paused.is_open() && Availability::Paused.evicts_jobs());
+        assert!(Availability::Open.is_open() && !Availability::Open.evicts_jobs());
     }
 }

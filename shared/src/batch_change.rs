@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_changes_is_written() {
+    fn only_changed_keys_are_written() {
         let recipe = |keys: &str| {
             Recipe::read(&format!("model_name_or_path: m\ndataset_name: d\n{keys}")).unwrap()
         };

@@ -65,7 +65,7 @@ impl Expression {
 
     /// Compiles `written` like [`Self::new`], but it matches only whole names, like Python's
     /// `re.fullmatch`.
-    pub(super) fn whole(key: &'static str, written: &str) -> Result<Self, TargetError> {
+    pub(super) fn full_match(key: &'static str, written: &str) -> Result<Self, TargetError> {
         Self::within(key, written, &format!("^(?:{written})$"))
     }
 
@@ -174,13 +174,13 @@ mod tests {
     const Q0: &str = "model.layers.0.self_attn.q_proj";
     const UP: &str = "model.layers.1.mlp.up_proj";
 
-    fn whole(text: &str) -> Expression {
-        Expression::whole("target_modules", text).unwrap()
+    fn full_match(text: &str) -> Expression {
+        Expression::full_match("target_modules", text).unwrap()
     }
 
     #[test]
     fn look_around_and_back_references_match_as_in_python() {
-        let matches = |text: &str| [Q0, UP].map(|name| whole(text).is_match(name).unwrap());
+        let matches = |text: &str| [Q0, UP].map(|name| full_match(text).is_match(name).unwrap());
         assert_eq!(matches(r"(?!.*mlp).*_proj"), [true, false]);
         assert_eq!(matches(r"(?=.*mlp).*"), [false, true]);
         assert_eq!(matches(r".*(?<!up)_proj"), [true, false]);
@@ -199,7 +199,7 @@ mod tests {
         let message = refused("(q");
         assert!(message.contains("`(q`") && message.contains("parenthesis"), "{message}");
         assert!(refused("a)|(b").contains("`a)|(b`"));
-        let slow = whole(r"(?=m)(?:(?:[a-z]+)+\.?)+\d(?!x)!").is_match(&"model".repeat(10));
+        let slow = full_match(r"(?=m)(?:(?:[a-z]+)+\.?)+\d(?!x)!").is_match(&"model".repeat(10));
         let message = slow.unwrap_err().to_string();
         assert!(message.contains("backtracking steps") && message.contains("list of names"));
     }

@@ -5,7 +5,7 @@ use crate::peft::{AdapterConfig, TargetError};
 use crate::recipe::{Method, Recipe, RecipeError, refuse};
 
 /// Maximum number of activation elements of a micro-batch in all blocks.
-const NUMBERS_MAX: u128 = 1 << 52;
+const ELEMENTS_MAX: u128 = 1 << 52;
 
 impl Recipe {
     /// Checks the recipe against its model, and limits the default `max_length` to that of the
@@ -36,16 +36,16 @@ impl Recipe {
             self.data.max_length = limit;
         }
         let width = model.hidden_size + model.query_width() + model.intermediate_size;
-        self.some_machine_holds(model.num_hidden_layers as u64, width as u64)?;
+        self.check_activation_size(model.num_hidden_layers as u64, width as u64)?;
         Ok(self)
     }
 
     /// Refuses a micro-batch whose activations, in `blocks` blocks of width `width`, exceed the
     /// memory of any machine. Estimates of accepted recipes cannot overflow.
-    pub fn some_machine_holds(&self, blocks: u64, width: u64) -> Result<(), RecipeError> {
-        let rows = self.batching.micro_batch as u128 * self.objective.answers() as u128;
+    pub fn check_activation_size(&self, blocks: u64, width: u64) -> Result<(), RecipeError> {
+        let rows = self.batching.micro_batch as u128 * self.objective.completions_per_row() as u128;
         let tokens = rows * self.data.max_length as u128;
-        if tokens * u128::from(blocks) * u128::from(width) > NUMBERS_MAX {
+        if tokens * u128::from(blocks) * u128::from(width) > ELEMENTS_MAX {
             let found = format!("{tokens} tokens at a time with `max_length`");
             return refuse("per_device_train_batch_size", found, "one that fits into memory");
         }

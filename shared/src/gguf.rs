@@ -98,7 +98,7 @@ pub enum GgufType {
 }
 
 impl GgufType {
-    fn of_code(code: u32) -> Option<Self> {
+    fn from_code(code: u32) -> Option<Self> {
         Some(match code {
             0 => Self::F32,
             1 => Self::F16,
@@ -247,7 +247,7 @@ impl<'a> Reader<'a> {
         shape.reverse();
         let code = self.u32()?;
         let kind =
-            GgufType::of_code(code).ok_or_else(|| bad(format!("has unsupported type {code}")))?;
+            GgufType::from_code(code).ok_or_else(|| bad(format!("has unsupported type {code}")))?;
         let (per_block, block_bytes) = kind.block();
         let row = shape.last().copied().unwrap_or(0);
         if !row.is_multiple_of(per_block) {
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_refused_in_words() {
+    fn corrupt_header_is_refused_with_a_reason() {
         let parse =
             |bytes: &[u8], length| GgufHeader::parse(bytes, length).unwrap_err().to_string();
         assert!(parse(&file(0, 32), 4096).contains("alignment"));

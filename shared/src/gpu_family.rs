@@ -35,7 +35,7 @@ const VENDOR: [&str; 13] = [
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
-#[serde(from = "Written", into = "Written")]
+#[serde(from = "SerializedFamily", into = "SerializedFamily")]
 pub struct GpuFamily {
     /// Device that computes. A declared GPU is never in the same family as the real GPU of that
     /// name.
@@ -45,7 +45,7 @@ pub struct GpuFamily {
 
 /// Serialised form of [`GpuFamily`].
 #[derive(Serialize, Deserialize)]
-struct Written {
+struct SerializedFamily {
     device: Device,
     name: String,
 }
@@ -88,13 +88,13 @@ impl fmt::Display for GpuFamily {
     }
 }
 
-impl From<Written> for GpuFamily {
-    fn from(written: Written) -> Self {
+impl From<SerializedFamily> for GpuFamily {
+    fn from(written: SerializedFamily) -> Self {
         Self::new(written.device, written.name.bytes())
     }
 }
 
-impl From<GpuFamily> for Written {
+impl From<GpuFamily> for SerializedFamily {
     fn from(family: GpuFamily) -> Self {
         Self { device: family.device, name: family.name().to_owned() }
     }

@@ -44,7 +44,7 @@ pub enum PeakSource {
 impl PeakSource {
     /// Returns the name shown to users.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Trainer => "trainer",
             Self::Driver => "driver",
@@ -189,7 +189,7 @@ impl Accuracy {
 
 /// Counts ended attempts one by one, so that their accuracy is known without going through all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct AttemptStats {
     records: u64,
     attempts: u64,
     out_of_memory: u64,
@@ -198,7 +198,7 @@ pub struct Tally {
     errors: BTreeMap<Ratio, u64>,
 }
 
-impl Tally {
+impl AttemptStats {
     /// Counts an attempt.
     pub fn add(&mut self, record: &AttemptRecord) {
         let (attempts, out_of_memory) = Self::decided(record);
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn accuracy_counts_only_what_was_decided() {
+    fn accuracy_counts_only_conclusive_attempts() {
         let records = [
             record(AttemptEnd::Finished, Some(4 * GIB), Some(4 * GIB)),
             record(AttemptEnd::Finished, Some(3 * GIB), Some(4 * GIB)),
@@ -330,7 +330,7 @@ mod tests {
             record(AttemptEnd::Released, None, None),
             record(AttemptEnd::Failed, None, None),
         ];
-        let mut tally = Tally::default();
+        let mut tally = AttemptStats::default();
         records.iter().for_each(|record| tally.add(record));
         let accuracy = tally.accuracy();
         assert_eq!((accuracy.attempts, accuracy.out_of_memory, accuracy.compared), (4, 1, 2));
@@ -342,13 +342,13 @@ mod tests {
         twice.merge(&tally);
         assert_eq!(twice.accuracy().compared, 4);
         records.iter().for_each(|record| tally.remove(record));
-        assert_eq!(tally, Tally::default());
+        assert_eq!(tally, AttemptStats::default());
         assert_eq!(tally.accuracy().out_of_memory_rate(), None);
     }
 
     #[test]
     fn counted_errors_have_the_quantiles_of_a_list() {
-        let mut tally = Tally::default();
+        let mut tally = AttemptStats::default();
         let mut errors = Vec::new();
         for taken in (1..=40).chain(5..20) {
             let record = record(AttemptEnd::Finished, Some(8 * GIB), Some(taken * GIB / 4));
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trainers_peak_reads_as_it_was_written_before_drivers_were_asked() {
+    fn old_format_of_peaks_is_readable() {
         let peak = |source| Peak { bytes: ByteSize(7), source };
         let [own, told] = [PeakSource::Trainer, PeakSource::Driver].map(peak);
         assert_eq!(serde_json::to_string(&own).unwrap(), "7");

@@ -47,24 +47,24 @@ pub use access::{Role, UserName};
 pub use artifact::{
     Artifact, ArtifactFile, ArtifactKind, FileName, FileNameError, Input, InputRole, Lineage,
 };
-pub use availability::{Availability, OwnerSign, in_words};
+pub use availability::{Availability, OwnerSign, format_duration};
 pub use batch_change::BatchChange;
 pub use bytes::{ByteSize, ByteSizeError};
 pub use error::BasicError;
 pub use estimate::{
-    CHUNK_NUMBERS, Estimate, EstimatePart, MERGE_PROMPT_TOKENS, PAGED_NUMBERS, SLAB_ROWS,
-    TILE_NUMBERS, runtime_bytes,
+    CHUNK_ELEMENTS, Estimate, EstimatePart, MERGE_PROMPT_TOKENS, PAGED_ELEMENTS, SLAB_ROWS,
+    TILE_ELEMENTS, runtime_bytes,
 };
 pub use event::{BestEvaluation, FailureKind, StepMetrics, TrainSummary, TrainerEvent};
 pub use gguf::{GgufError, GgufHeader, GgufTensor, GgufType, GgufValue};
 pub use gpu::{Device, Gpu, Offer};
 pub use gpu_family::GpuFamily;
 pub use history::{
-    Accuracy, AttemptEnd, AttemptRecord, MeasuredBatch, Peak, PeakSource, Tally, quantile,
+    Accuracy, AttemptEnd, AttemptRecord, AttemptStats, MeasuredBatch, Peak, PeakSource, quantile,
 };
 pub use id::{AgentName, Attempt, BlobHash, IdError, JobId, RequestId};
 pub use job::{EvalSpec, JobSpec, MergeSpec, Work};
-pub use memory_plan::{MemoryPlan, SavedActivations, head_rows, piece_tokens};
+pub use memory_plan::{MemoryPlan, SavedActivations, logits_chunk_rows, sub_batch_tokens};
 pub use model_merge::{
     MergeDtype, MergedModel, ModelMerge, ModelMergeError, ModelMergeMethod, Setting,
 };

@@ -59,7 +59,7 @@ impl MemoryPlan {
 
     /// Returns what block `index` of `blocks` keeps.
     #[must_use]
-    pub fn of_block(&self, index: usize, blocks: usize) -> SavedActivations {
+    pub fn for_block(&self, index: usize, blocks: usize) -> SavedActivations {
         let from_top = blocks - 1 - index;
         if from_top < self.everything {
             SavedActivations::Everything
@@ -72,18 +72,18 @@ impl MemoryPlan {
 
     /// Describes the plan for a model of `blocks` blocks.
     #[must_use]
-    pub fn words(&self, blocks: usize) -> impl Display {
-        Words { everything: self.everything.min(blocks), plan: *self, blocks }
+    pub fn describe(&self, blocks: usize) -> impl Display {
+        Description { everything: self.everything.min(blocks), plan: *self, blocks }
     }
 }
 
-struct Words {
+struct Description {
     plan: MemoryPlan,
     everything: usize,
     blocks: usize,
 }
 
-impl Display for Words {
+impl Display for Description {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { plan, everything, blocks } = *self;
         let all_but_gates = plan.all_but_gates.min(blocks - everything);
@@ -105,12 +105,12 @@ impl Display for Words {
 /// The size depends on the recipe only, never on the budget. Sums over positions are split at chunk
 /// boundaries, so a run resumed on another machine needs the same boundaries.
 #[must_use]
-pub const fn head_rows(bf16: bool) -> usize {
+pub const fn logits_chunk_rows(bf16: bool) -> usize {
     if bf16 { 256 } else { 128 }
 }
 
 /// Tokens of a sub-batch: enough rows for a GEMM to be worth packing a weight.
-const PIECE_TOKENS: usize = 1024;
+const SUB_BATCH_TOKENS: usize = 1024;
 
 /// Returns the maximum tokens of a sub-batch; a single longer sequence still forms one.
 /// Micro-batches are processed in sub-batches whose gradients are accumulated, so blocks keep
@@ -118,12 +118,12 @@ const PIECE_TOKENS: usize = 1024;
 ///
 /// `None` if micro-batches are not split: on a GPU, which is faster with more rows; if the loss
 /// compares rows of a micro-batch; or if the optimizer uses each gradient during the backward pass.
-/// Like [`head_rows`], the size depends on the recipe only, because sums are split at these
+/// Like [`logits_chunk_rows`], the size depends on the recipe only, because sums are split at these
 /// boundaries.
 #[must_use]
-pub fn piece_tokens(recipe: &Recipe, device: Device) -> Option<usize> {
+pub fn sub_batch_tokens(recipe: &Recipe, device: Device) -> Option<usize> {
     let whole = recipe.objective.couples_rows() || recipe.optim.in_backward;
-    (device == Device::Cpu && !whole).then_some(PIECE_TOKENS)
+    (device == Device::Cpu && !whole).then_some(SUB_BATCH_TOKENS)
 }
 
 #[cfg(test)]
@@ -133,10 +133,10 @@ mod tests {
     #[test]
     fn a_plan_is_counted_from_the_top() {
         let plan = MemoryPlan { everything: 1, all_but_gates: 2 };
-        let kept: Vec<_> = (0..5).map(|index| plan.of_block(index, 5)).collect();
+        let kept: Vec<_> = (0..5).map(|index| plan.for_block(index, 5)).collect();
         use SavedActivations::{AllButGates, Everything, Input};
         assert_eq!(kept, [Input, Input, AllButGates, AllButGates, Everything]);
-        let words = |plan: MemoryPlan| plan.words(5).to_string();
+        let words = |plan: MemoryPlan| plan.describe(5).to_string();
         assert_eq!(words(MemoryPlan::default()), "none");
         assert_eq!(words(MemoryPlan::uniform(CheckpointingLevel::Selective)), "selective");
         assert_eq!(words(MemoryPlan::uniform(CheckpointingLevel::Block)), "block");

@@ -49,7 +49,7 @@ pub struct DataFiles {
 }
 
 impl DataFiles {
-    /// Returns the name of a data file among a job's inputs. [`Self::place`] finds the data set by
+    /// Returns the name of a data file among a job's inputs. [`Self::insert`] finds the data set by
     /// this name.
     #[must_use]
     pub fn name_of(set: Option<usize>, index: usize, file: &str) -> String {
@@ -60,7 +60,7 @@ impl DataFiles {
     }
 
     /// Adds the file at `path` to the data set encoded in its input name.
-    pub fn place(&mut self, name: &str, path: PathBuf) {
+    pub fn insert(&mut self, name: &str, path: PathBuf) {
         // Jobs with a single data set use names without a set number.
         let set = name.split_once('/').map_or("0", |(set, _)| set);
         if set == "eval" {
@@ -145,7 +145,7 @@ pub enum MergeOnto {
 impl MergeOnto {
     /// Returns the storage form in which the base model is loaded.
     #[must_use]
-    pub fn held(self) -> Quantization {
+    pub fn quantization(self) -> Quantization {
         let Self::Dequantized4bit { fp4, double } = self else { return Quantization::Float32 };
         let kind = if fp4 { FourBitType::Fp4 } else { FourBitType::Nf4 };
         Quantization::FourBit(FourBit { kind, double, bfloat16: false })
@@ -166,7 +166,7 @@ mod tests {
             DataFiles::name_of(None, 0, "held.jsonl"),
         ];
         for name in &names {
-            files.place(name, PathBuf::from(name));
+            files.insert(name, PathBuf::from(name));
         }
         let path = PathBuf::from;
         assert_eq!(
@@ -181,7 +181,7 @@ mod tests {
     fn a_name_without_a_set_is_in_the_only_one() {
         for name in ["rows.jsonl", "7", "eval", "x/rows.jsonl", "99999999999999999999/rows.jsonl"] {
             let mut files = DataFiles::default();
-            files.place(name, PathBuf::from(name));
+            files.insert(name, PathBuf::from(name));
             assert_eq!(files.sets[0], [PathBuf::from(name)], "{name}");
         }
     }

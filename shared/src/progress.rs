@@ -20,12 +20,12 @@ pub fn units() -> u64 {
 }
 
 /// Counts each read that brought bytes: for files that are hashed as a whole.
-pub struct Reading<R>(
+pub struct ProgressReader<R>(
     /// The reader.
     pub R,
 );
 
-impl<R: Read> Read for Reading<R> {
+impl<R: Read> Read for ProgressReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let bytes = self.0.read(buffer)?;
         if bytes > 0 {

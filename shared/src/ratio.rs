@@ -43,7 +43,7 @@ impl Ratio {
     /// Returns `bytes` divided by the ratio, rounded down. Multiplied by the ratio, the result is
     /// at most `bytes`.
     #[must_use]
-    pub fn undone(self, bytes: ByteSize) -> ByteSize {
+    pub fn divide(self, bytes: ByteSize) -> ByteSize {
         let scaled = u128::from(bytes.0) * u128::from(Self::ONE.0);
         ByteSize(u64::try_from(scaled / u128::from(self.0.max(1))).unwrap_or(u64::MAX))
     }
@@ -70,7 +70,7 @@ mod tests {
         let (part, whole) = (ByteSize(1_000_000_007), ByteSize(999_999_937));
         let ratio = Ratio::of(part, whole).unwrap();
         assert!(ratio.times(whole) >= part);
-        assert!(ratio.times(ratio.undone(part)) <= part);
+        assert!(ratio.times(ratio.divide(part)) <= part);
         assert_eq!(Ratio::ONE.times(part), part);
         assert_eq!(Ratio::of(part, ByteSize(0)), None);
         assert_eq!(Ratio::of(ByteSize(u64::MAX), ByteSize(1)), Some(Ratio(u32::MAX)));

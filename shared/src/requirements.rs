@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_gpu_lacks_is_said_in_words() {
+    fn unmet_requirement_is_described() {
         let ask = Requirements::default();
         assert_eq!(ask.unmet(&offer()), None);
         let newer = Requirements { min_compute_capability: Some((9, 0)), ..ask.clone() };
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gpu_that_tells_no_capability_has_none() {
+    fn unknown_capability_meets_no_minimum() {
         let mut silent = offer();
         silent.gpu.compute_capability = None;
         let ask = Requirements { min_compute_capability: Some((7, 0)), ..Default::default() };

@@ -233,7 +233,7 @@ fn stretch(path: &Path, part: &str, axis: usize) -> u64 {
 }
 
 #[test]
-fn a_file_that_asks_for_absurd_memory_ends_its_command_in_words() {
+fn file_that_needs_absurd_memory_gives_a_clear_error() {
     let folder = tempfile::tempdir().expect("a folder");
     let at = |name: &str| folder.path().join(name);
     copy(&demo_asset("model"), &at("model"));

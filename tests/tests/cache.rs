@@ -65,12 +65,12 @@ fn largest(folder: &Path, suffix: &str) -> Option<PathBuf> {
 
 /// Fleet of the agent `one`, which has run a job on a model. A second job on the same model waits
 /// for another agent.
-struct Story {
+struct Scenario {
     sandbox: Sandbox,
     job: u64,
 }
 
-impl Story {
+impl Scenario {
     /// Starts the fleet. `dialled` converts the address at which `one` shares blobs to the address
     /// that other agents use.
     fn begin(dialled: impl FnOnce(&str) -> String) -> Self {
@@ -152,45 +152,45 @@ fn mib(line: &str, whence: &str) -> f64 {
 
 #[test]
 fn a_base_model_comes_from_the_agent_that_has_it() {
-    let mut story = Story::begin(str::to_owned);
+    let mut scenario = Scenario::begin(str::to_owned);
     // The coordinator has no copy, so only the other agent can send the model.
-    let blob = story.coordinators_blob();
+    let blob = scenario.coordinators_blob();
     fs::rename(&blob, blob.with_extension("hidden")).unwrap();
-    start(&mut story.sandbox, "two", &[]);
-    succeeds(&story.sandbox, story.job, "two");
-    let line = told(&story.sandbox, story.job);
+    start(&mut scenario.sandbox, "two", &[]);
+    succeeds(&scenario.sandbox, scenario.job, "two");
+    let line = told(&scenario.sandbox, scenario.job);
     assert!(line.ends_with("MiB from agent one") && !line.contains(','), "{line}");
 }
 
 #[test]
-fn a_transfer_goes_on_after_the_agent_was_killed() {
-    let mut story = Story::begin(|share| slow_line(share, SLOW));
-    start(&mut story.sandbox, "two", &[]);
-    story.two_is_fetching();
-    story.sandbox.kill_agent("two");
-    start(&mut story.sandbox, "two", &[]);
-    succeeds(&story.sandbox, story.job, "two");
-    let line = told(&story.sandbox, story.job);
+fn transfer_resumes_after_the_agent_is_killed() {
+    let mut scenario = Scenario::begin(|share| slow_line(share, SLOW));
+    start(&mut scenario.sandbox, "two", &[]);
+    scenario.two_is_fetching();
+    scenario.sandbox.kill_agent("two");
+    start(&mut scenario.sandbox, "two", &[]);
+    succeeds(&scenario.sandbox, scenario.job, "two");
+    let line = told(&scenario.sandbox, scenario.job);
     let (sent, kept) = (mib(&line, "from agent one"), mib(&line, "were here"));
     assert!(kept >= 4.0 && sent >= 1.0 && (sent + kept - 21.3).abs() < 0.3, "{line}");
 }
 
 #[test]
 fn an_agent_that_vanishes_leaves_the_rest_to_the_coordinator() {
-    let mut story = Story::begin(|share| slow_line(share, SLOW));
-    start(&mut story.sandbox, "two", &[]);
-    story.two_is_fetching();
-    story.sandbox.kill_agent("one");
-    succeeds(&story.sandbox, story.job, "two");
-    let line = told(&story.sandbox, story.job);
+    let mut scenario = Scenario::begin(|share| slow_line(share, SLOW));
+    start(&mut scenario.sandbox, "two", &[]);
+    scenario.two_is_fetching();
+    scenario.sandbox.kill_agent("one");
+    succeeds(&scenario.sandbox, scenario.job, "two");
+    let line = told(&scenario.sandbox, scenario.job);
     assert!(mib(&line, "from agent one") >= 4.0, "{line}");
     assert!(mib(&line, "from the coordinator") >= 1.0, "{line}");
-    let logs = logs(&story.sandbox, story.job);
+    let logs = logs(&scenario.sandbox, scenario.job);
     assert!(logs.contains("model.safetensors: agent one at 127.0.0.1:"), "{logs}");
 }
 
 #[test]
-fn what_was_used_longest_ago_makes_space_and_what_rots_is_fetched_anew() {
+fn cache_evicts_lru_blobs_and_refetches_corrupt_ones() {
     let mut sandbox = Sandbox::new(PROGRAM);
     let size = ["--cache-size", "30MiB"];
     start(&mut sandbox, "one", &size);

@@ -142,7 +142,7 @@ fn a_killed_coordinator_costs_nothing_but_time() {
 }
 
 #[test]
-fn what_was_acknowledged_survives_and_what_was_retried_exists_once() {
+fn acknowledged_jobs_survive_and_retries_are_idempotent() {
     const USERS: usize = 2;
     const SUBMISSIONS: usize = 12;
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);

@@ -122,7 +122,7 @@ fn adapters_are_made_for_peft_to_open() {
 
 /// Tests adapters in folders written by `tests/interop/make_in_peft.py`.
 #[test]
-fn adapters_peft_made_answer_and_go_on_here() {
+fn peft_adapters_generate_and_continue_training() {
     let Some(all) = std::env::var_os("FLEETUNE_INTEROP_IN").map(PathBuf::from) else {
         eprintln!("skipped: FLEETUNE_INTEROP_IN is not set, see tests/interop/run");
         return;

@@ -104,7 +104,7 @@ fn a_job_too_large_for_its_gpu_ends_well_in_smaller_micro_batches() {
 }
 
 #[test]
-fn a_job_no_gpu_can_hold_is_refused_with_the_numbers() {
+fn oversized_job_is_refused_with_the_numbers() {
     let mut sandbox = Sandbox::new(PROGRAM);
     let recipe = recipe(sandbox.folder(), 2, 1, 4);
     sandbox.start_agent_with("one", &["--vram", "40MiB"], &[(GPU_BYTES, "1000000")]);

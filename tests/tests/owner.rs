@@ -21,7 +21,7 @@ const STEPS: u32 = 150;
 const ENDLESS: u32 = 1_000_000;
 
 /// Fleet of one workstation, on which a job runs.
-struct Story {
+struct Scenario {
     sandbox: Sandbox,
     desk: Stub,
     job: u64,
@@ -31,7 +31,7 @@ fn machine(gpu: GpuAnswer) -> Answers {
     Answers { gpus: vec![gpu], ..Answers::default() }
 }
 
-impl Story {
+impl Scenario {
     fn begin(options: &[&str], steps: u32) -> Self {
         let mut sandbox = Sandbox::new(PROGRAM);
         let desk = Stub::write(sandbox.folder(), &machine(GpuAnswer::rtx_3080())).unwrap();
@@ -40,9 +40,9 @@ impl Story {
         let driver = [("FLEETUNE_NVML", &library[..]), (ANSWERS, &answers), ("TZ", "UTC")];
         sandbox.start_agent_with("desk", options, &driver);
         let job = sandbox.submit(&recipe(&sandbox, steps));
-        let story = Self { sandbox, desk, job };
-        story.wait("a checkpoint", |job| job["checkpoint_step"].as_u64());
-        story
+        let scenario = Self { sandbox, desk, job };
+        scenario.wait("a checkpoint", |job| job["checkpoint_step"].as_u64());
+        scenario
     }
 
     fn see(&self, gpu: GpuAnswer) {
@@ -124,35 +124,35 @@ fn blender() -> GpuAnswer {
 }
 
 #[test]
-fn an_owner_who_returns_has_the_gpu_and_the_job_goes_on_elsewhere() {
-    let mut story = Story::begin(&["--idle-after", "1s", "--yield-within", "20s"], STEPS);
-    story.see(blender());
-    let took = story.given_back();
+fn returning_owner_gets_the_gpu_and_the_job_migrates() {
+    let mut scenario = Scenario::begin(&["--idle-after", "1s", "--yield-within", "20s"], STEPS);
+    scenario.see(blender());
+    let took = scenario.given_back();
     eprintln!("the GPU was given back after {took:?}");
     assert!(took < Duration::from_secs(20), "{took:?}");
-    assert_eq!(story.why(), "its owner uses it: blender, 6.00 GiB");
-    story.desk_is("owner");
+    assert_eq!(scenario.why(), "its owner uses it: blender, 6.00 GiB");
+    scenario.desk_is("owner");
     assert_eq!(
-        story.explain(),
+        scenario.explain(),
         "`desk` would hold it but is closed (its owner uses it: blender, 6.00 GiB)"
     );
-    story.rack();
-    story.succeeds("rack", 2);
+    scenario.rack();
+    scenario.succeeds("rack", 2);
     // The desk becomes available again once its owner has been inactive for long enough.
-    story.see(GpuAnswer::rtx_3080());
-    story.desk_is("open");
+    scenario.see(GpuAnswer::rtx_3080());
+    scenario.desk_is("open");
 }
 
 #[test]
 fn the_gpu_is_given_back_while_the_coordinator_is_away() {
-    let mut story = Story::begin(&["--yield-within", "20s"], ENDLESS);
-    story.sandbox.kill_coordinator();
-    story.see(blender());
-    let took = story.given_back();
+    let mut scenario = Scenario::begin(&["--yield-within", "20s"], ENDLESS);
+    scenario.sandbox.kill_coordinator();
+    scenario.see(blender());
+    let took = scenario.given_back();
     assert!(took < Duration::from_secs(20), "{took:?}");
-    story.sandbox.start_coordinator();
-    story.rack();
-    story.goes_on("rack", 2);
+    scenario.sandbox.start_coordinator();
+    scenario.rack();
+    scenario.goes_on("rack", 2);
 }
 
 #[test]
@@ -162,32 +162,34 @@ fn a_window_closes() {
     let time =
         |second: i64| Timestamp::from_second(second).unwrap().strftime("%H:%M:%S").to_string();
     let hours = format!("{}-{}", time(closes - 3600), time(closes));
-    let mut story = Story::begin(&["--available", &hours], ENDLESS);
-    story.desk_is("off_hours");
-    story.given_back();
-    let why = story.explain();
+    let mut scenario = Scenario::begin(&["--available", &hours], ENDLESS);
+    scenario.desk_is("off_hours");
+    scenario.given_back();
+    let why = scenario.explain();
     assert!(why.contains(&format!("available {hours}; opens in 2")), "{why}");
-    story.rack();
-    story.goes_on("rack", 2);
+    scenario.rack();
+    scenario.goes_on("rack", 2);
 }
 
 #[test]
 fn a_trainer_that_does_not_leave_in_time_is_ended_and_its_last_checkpoint_counts() {
-    let mut story = Story::begin(&["--max-temperature", "85", "--yield-within", "0s"], ENDLESS);
-    story.see(GpuAnswer { celsius: Some(87), ..GpuAnswer::rtx_3080() });
-    story.given_back();
-    assert_eq!(story.why(), "too hot: 87 °C, limit 85 °C; its checkpoint was not ready in time");
-    story.rack();
-    story.goes_on("rack", 2);
+    let mut scenario =
+        Scenario::begin(&["--max-temperature", "85", "--yield-within", "0s"], ENDLESS);
+    scenario.see(GpuAnswer { celsius: Some(87), ..GpuAnswer::rtx_3080() });
+    scenario.given_back();
+    assert_eq!(scenario.why(), "too hot: 87 °C, limit 85 °C; its checkpoint was not ready in time");
+    scenario.rack();
+    scenario.goes_on("rack", 2);
 }
 
 #[test]
 fn a_driver_error_drains_the_gpu() {
-    let story = Story::begin(&[], STEPS);
-    story.see(GpuAnswer { xid: Some(48), ..GpuAnswer::rtx_3080() });
-    story.desk_is("driver_error");
-    story.succeeds("desk", 1);
-    let next = Story { job: story.sandbox.submit(&recipe(&story.sandbox, STEPS)), ..story };
+    let scenario = Scenario::begin(&[], STEPS);
+    scenario.see(GpuAnswer { xid: Some(48), ..GpuAnswer::rtx_3080() });
+    scenario.desk_is("driver_error");
+    scenario.succeeds("desk", 1);
+    let next =
+        Scenario { job: scenario.sandbox.submit(&recipe(&scenario.sandbox, STEPS)), ..scenario };
     assert_eq!(
         next.explain(),
         "`desk` would hold it but is closed (its driver reported error Xid 48; look at the GPU, then restart the \
@@ -197,56 +199,57 @@ fn a_driver_error_drains_the_gpu() {
 
 #[test]
 fn a_gpu_that_disappears_loses_its_job_and_has_it_again_when_it_returns() {
-    let story = Story::begin(&[], ENDLESS);
+    let scenario = Scenario::begin(&[], ENDLESS);
     let lost = GpuAnswer { error: 15, ..GpuAnswer::rtx_3080() };
     let scene = |after_ms, gpu| Scene { after_ms, answers: machine(gpu) };
     let scenes = vec![scene(0, lost), scene(4_000, GpuAnswer::rtx_3080())];
-    story.desk.play(&Script::Scenes(scenes)).unwrap();
-    story.desk_is("gone");
-    story.given_back();
-    assert!(story.why().starts_with("its driver does not answer: device fell off the bus"));
-    story.desk_is("open");
-    story.goes_on("desk", 2);
+    scenario.desk.play(&Script::Scenes(scenes)).unwrap();
+    scenario.desk_is("gone");
+    scenario.given_back();
+    assert!(scenario.why().starts_with("its driver does not answer: device fell off the bus"));
+    scenario.desk_is("open");
+    scenario.goes_on("desk", 2);
 }
 
 #[test]
 fn an_agent_is_paused_and_resumed_by_hand() {
-    let story = Story::begin(&[], ENDLESS);
+    let scenario = Scenario::begin(&[], ENDLESS);
     let agent = |verb: &str| {
-        let output = story.sandbox.cli(&["agent", verb, "desk"]);
+        let output = scenario.sandbox.cli(&["agent", verb, "desk"]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     let table = agent("pause");
     assert!(table.contains("paused") && table.contains("desk: paused by hand"), "{table}");
-    story.given_back();
-    assert_eq!(story.why(), "its agent was paused");
-    assert_eq!(story.explain(), "`desk` would hold it but is closed (paused by hand)");
+    scenario.given_back();
+    assert_eq!(scenario.why(), "its agent was paused");
+    assert_eq!(scenario.explain(), "`desk` would hold it but is closed (paused by hand)");
     agent("resume");
-    story.goes_on("desk", 2);
+    scenario.goes_on("desk", 2);
 }
 
 #[test]
-fn an_attempts_peak_is_what_the_driver_said_its_trainer_held() {
+fn attempt_peak_is_measured_by_the_driver() {
     let trainers = |gib: u64| GpuAnswer::rtx_3080().with_trainers(gib * GIB);
     // After the first job the stub still reports memory in use, so the GPU may close for a moment.
-    let story = Story::begin(&["--idle-after", "1s"], STEPS);
+    let scenario = Scenario::begin(&["--idle-after", "1s"], STEPS);
     let scene = |after_ms, gpu| Scene { after_ms, answers: machine(gpu) };
     let scenes = vec![scene(0, trainers(2)), scene(700, trainers(3)), scene(2_200, trainers(1))];
-    story.desk.play(&Script::Scenes(scenes)).unwrap();
-    story.succeeds("desk", 1);
-    let job = story.wait("its record", |job| Some(job.clone()));
+    scenario.desk.play(&Script::Scenes(scenes)).unwrap();
+    scenario.succeeds("desk", 1);
+    let job = scenario.wait("its record", |job| Some(job.clone()));
     let record = &job["attempts"][0];
     assert_eq!(record["vram_bytes_peak"], 3 * GIB, "{record:#}");
     assert_eq!(record["peak_source"], "driver");
     assert_eq!(job["summary"]["memory_bytes_peak"], 3 * GIB);
-    let history = story.sandbox.json(&["estimate", "--history"]).unwrap();
+    let history = scenario.sandbox.json(&["estimate", "--history"]).unwrap();
     assert_eq!(history["corrections"][0]["peak_source"], "driver", "{history:#}");
 
     // If the driver does not report the memory of each process, the trainer's own measurement is
     // used and calibrated separately.
-    story.see(GpuAnswer { processes_error: 4, ..GpuAnswer::rtx_3080() });
-    let next = Story { job: story.sandbox.submit(&recipe(&story.sandbox, STEPS)), ..story };
+    scenario.see(GpuAnswer { processes_error: 4, ..GpuAnswer::rtx_3080() });
+    let next =
+        Scenario { job: scenario.sandbox.submit(&recipe(&scenario.sandbox, STEPS)), ..scenario };
     next.succeeds("desk", 1);
     let job = next.wait("its record", |job| Some(job.clone()));
     let record = &job["attempts"][0];

@@ -14,7 +14,7 @@ fn answer(sandbox: &Sandbox, model: &str) -> String {
 }
 
 #[test]
-fn a_real_model_learns_and_its_adapter_is_pulled_merged_and_asked() {
+fn real_model_is_trained_pulled_merged_and_sampled() {
     let Some(model) = smollm2() else { return };
     let mut sandbox = Sandbox::new(env!("CARGO_BIN_EXE_fleetune-under-test"));
     sandbox.start_agent("bench", "10GiB");

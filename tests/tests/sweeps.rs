@@ -52,7 +52,7 @@ fn winner(sweep: &Value) -> Value {
 }
 
 #[test]
-fn a_sweep_has_the_same_winner_whatever_is_killed() {
+fn sweep_has_the_same_winner_despite_kills() {
     let mut sandbox = Sandbox::new(PROGRAM);
     for (name, vram) in GPUS {
         sandbox.start_agent(name, vram);

@@ -32,7 +32,7 @@ fn warned(address: &str) -> (String, Duration) {
 }
 
 #[test]
-fn an_agent_says_why_it_has_no_coordinator() {
+fn agent_reports_why_the_coordinator_is_unreachable() {
     // The system accepts connections for a listener that never looks at them.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = silent.local_addr().unwrap().to_string();

@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn clocks_that_go_forward_and_back() {
+    fn daylight_saving_changes_are_handled() {
         let table = [
             // On 29 March 2026, 02:00 to 03:00 is skipped in Berlin: 02:30 becomes 03:30.
             ("Sun 02:30-05:00", "2026-03-29T01:59", "Sun 29 03:30+02:00"),
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_window_says_which_part() {
+    fn invalid_window_error_names_the_part() {
         let error = |text: &str| text.parse::<Hours>().unwrap_err().to_string();
         let hint = "; write them as \"Mon-Fri 19:00-08:00, Sat-Sun\"";
         let table = [

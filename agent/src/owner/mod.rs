@@ -2,15 +2,15 @@
 //!
 //! ```text
 //!   probe ── processes, load and temperature ─────┐
-//!   presence ── time of the last input ───────────┼─▶ keeper ─▶ Availability, within the offer
+//!   presence ── time of the last input ───────────┼─▶ availability ─▶ Availability, within the offer
 //!   policy, clocks ───────────────────────────────┘
 //! ```
 //!
-//! [`watch`] measures, and [`keeper`] decides. The session (`crate::session`) makes jobs leave when
+//! [`watch`] measures, and [`availability`] decides. The session (`crate::session`) makes jobs leave when
 //! the GPU becomes unavailable, even without a connection to the coordinator.
 
+mod availability;
 mod hours;
-mod keeper;
 mod policy;
 mod presence;
 mod watch;

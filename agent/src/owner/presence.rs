@@ -19,7 +19,7 @@ const HID_CLASS: &str = "03";
 
 /// Monitor of a machine's input.
 #[derive(Debug)]
-pub(super) struct Presence {
+pub(super) struct InputMonitor {
     root: PathBuf,
     /// Last value of each counter.
     counts: BTreeMap<PathBuf, u64>,
@@ -27,7 +27,7 @@ pub(super) struct Presence {
     moved_ms: Option<u64>,
 }
 
-impl Presence {
+impl InputMonitor {
     /// Creates a monitor for the machine whose files are under `root`. This is `/`, except in
     /// tests.
     pub(super) fn of(root: impl Into<PathBuf>) -> Self {
@@ -35,7 +35,7 @@ impl Presence {
     }
 
     /// Returns whether any input can be monitored.
-    pub(super) fn can_tell(&self) -> bool {
+    pub(super) fn is_supported(&self) -> bool {
         !self.terminals().is_empty() || !self.counters().is_empty()
     }
 
@@ -135,15 +135,15 @@ mod tests {
     #[test]
     fn a_terminal_was_used_when_it_was_read_last() {
         let folder = tempfile::tempdir().unwrap();
-        let mut presence = Presence::of(folder.path());
-        assert!(!presence.can_tell());
+        let mut presence = InputMonitor::of(folder.path());
+        assert!(!presence.is_supported());
         assert_eq!(presence.idle_ms(100, 9_000), None);
         accessed(&write(folder.path(), "dev/pts/3", ""), 5_000);
         accessed(&write(folder.path(), "dev/tty1", ""), 4_000);
         // These two are not terminals of a user.
         accessed(&write(folder.path(), "dev/pts/ptmx", ""), 6_000);
         accessed(&write(folder.path(), "dev/ttyS0", ""), 6_000);
-        assert!(presence.can_tell());
+        assert!(presence.is_supported());
         assert_eq!(presence.idle_ms(100, 9_000), Some(4_000));
         assert_eq!(presence.idle_ms(100, 3_000), None, "the clock was set back");
     }
@@ -155,7 +155,7 @@ mod tests {
         write(folder.path(), &format!("{usb}/1-2/1-2:1.0/bInterfaceClass"), "03\n");
         write(folder.path(), &format!("{usb}/1-2/urbnum"), "70\n");
         write(folder.path(), &format!("{usb}/1-3/1-3:1.0/bInterfaceClass"), "08\n");
-        let mut presence = Presence::of(folder.path());
+        let mut presence = InputMonitor::of(folder.path());
         assert_eq!(presence.idle_ms(1_000, 0), None, "the first look only counts");
         write(folder.path(), &format!("{usb}/1-3/urbnum"), "99\n");
         assert_eq!(presence.idle_ms(2_000, 0), None, "a disk is no keyboard");

@@ -14,14 +14,14 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use super::keeper::{AvailabilityPolicy, Moment, Observation};
+use super::availability::{AvailabilityPolicy, ClockReading, Observation};
 use super::policy::OwnerPolicy;
-use super::presence::Presence;
+use super::presence::InputMonitor;
 use crate::probe::{GpuSnapshot, Probe};
 use crate::runner::{TrainerPids, now_ms};
 
 /// Interval between measurements.
-const EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Start value of the monotonic clock, so that times before the start of the agent are not
 /// negative.
@@ -36,8 +36,8 @@ pub(crate) struct GpuStatus {
 
 struct GpuWatcher {
     probe: Probe,
-    presence: Option<Presence>,
-    keeper: AvailabilityPolicy,
+    presence: Option<InputMonitor>,
+    monitor: AvailabilityPolicy,
     pids: TrainerPids,
     /// Trainers at the last measurement. The driver may still report one that has just ended.
     before: BTreeSet<u32>,
@@ -48,45 +48,47 @@ struct GpuWatcher {
 }
 
 impl GpuWatcher {
-    fn look(&mut self) -> GpuStatus {
-        let trainers = self.pids.now();
-        let mut look = self.probe.look(&trainers);
-        let after = self.pids.now();
-        if let Ok(sight) = &mut look.sight {
-            leave_out(sight, &self.before, &trainers, &after);
-            sight.trainers.iter().for_each(|(pid, bytes)| self.pids.saw(*pid, *bytes));
+    fn poll(&mut self) -> GpuStatus {
+        let trainers = self.pids.pids();
+        let mut look = self.probe.measure(&trainers);
+        let after = self.pids.pids();
+        if let Ok(snapshot) = &mut look.snapshot {
+            exclude_trainers(snapshot, &self.before, &trainers, &after);
+            snapshot.trainers.iter().for_each(|(pid, bytes)| self.pids.record_usage(*pid, *bytes));
         }
         self.before = after;
         let now = self.now();
-        let idle = |presence: &mut Presence| presence.idle_ms(now.uptime_ms, now_ms());
+        let idle = |presence: &mut InputMonitor| presence.idle_ms(now.uptime_ms, now_ms());
         let input_ago_ms = self.presence.as_mut().and_then(idle);
-        let telemetry = look.sight.as_ref().ok().and_then(|sight| sight.telemetry.clone());
-        let seen = Observation { gpu: look.sight, input_ago_ms };
-        let availability = self.keeper.decide(&seen, &now);
+        let telemetry = look.snapshot.as_ref().ok().and_then(|snapshot| snapshot.telemetry.clone());
+        let seen = Observation { gpu: look.snapshot, input_ago_ms };
+        let availability = self.monitor.decide(&seen, &now);
         GpuStatus { offer: Offer { availability, ..look.offer }, telemetry }
     }
 
-    fn now(&mut self) -> Moment {
+    fn now(&mut self) -> ClockReading {
         if let Ok(zone) = TimeZone::try_system() {
             self.zone = zone;
         }
         let wall = Timestamp::now().to_zoned_datetime(self.zone.clone());
-        Moment { wall, uptime_ms: BEFORE_MS + self.started.elapsed().as_millis() as u64 }
+        ClockReading { wall, uptime_ms: BEFORE_MS + self.started.elapsed().as_millis() as u64 }
     }
 }
 
 /// Removes our trainers from the foreign processes if they ran shortly before or after the
 /// measurement. If a trainer started during the measurement, the total memory used by others is
 /// unknown.
-fn leave_out(
-    sight: &mut GpuSnapshot,
+fn exclude_trainers(
+    snapshot: &mut GpuSnapshot,
     before: &BTreeSet<u32>,
     during: &BTreeSet<u32>,
     after: &BTreeSet<u32>,
 ) {
-    sight.strangers.retain(|other| !before.contains(&other.pid) && !after.contains(&other.pid));
+    snapshot
+        .foreign_processes
+        .retain(|other| !before.contains(&other.pid) && !after.contains(&other.pid));
     if !after.is_subset(during) {
-        sight.vram_bytes_foreign = None;
+        snapshot.vram_bytes_foreign = None;
     }
 }
 
@@ -127,30 +129,30 @@ pub(crate) async fn watch(
     zone: TimeZone,
     pids: TrainerPids,
 ) -> (Receiver<GpuStatus>, AbortOnDropHandle<()>) {
-    let presence = policy.signs.input.then(|| Presence::of("/"));
-    if presence.as_ref().is_some_and(|presence| !presence.can_tell()) {
+    let presence = policy.signs.input.then(|| InputMonitor::of("/"));
+    if presence.as_ref().is_some_and(|presence| !presence.is_supported()) {
         warn!(
             "no keyboard, mouse or terminal can be monitored: only programs and load are detected"
         );
     }
-    let (keeper, before) = (AvailabilityPolicy::new(policy), BTreeSet::new());
+    let (monitor, before) = (AvailabilityPolicy::new(policy), BTreeSet::new());
     let started = Instant::now();
-    let mut lookout = GpuWatcher { probe, presence, keeper, pids, before, started, zone };
-    let first = lookout.look();
-    tell(&first.offer);
+    let mut lookout = GpuWatcher { probe, presence, monitor, pids, before, started, zone };
+    let first = lookout.poll();
+    log_change(&first.offer);
     let (sender, lent) = watch::channel(first);
     let watching = async move {
-        let mut tick = interval(EVERY);
+        let mut tick = interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tick.tick().await;
-            let look = task::spawn_blocking(move || (lookout.look(), lookout));
+            let look = task::spawn_blocking(move || (lookout.poll(), lookout));
             let Ok((now, back)) = look.await else { return };
             lookout = back;
             sender.send_if_modified(|lent| {
                 let changed = lent.offer.availability != now.offer.availability;
                 if changed {
-                    tell(&now.offer);
+                    log_change(&now.offer);
                 }
                 *lent = now;
                 changed
@@ -160,7 +162,7 @@ pub(crate) async fn watch(
     (lent, AbortOnDropHandle::new(tokio::spawn(watching)))
 }
 
-fn tell(offer: &Offer) {
+fn log_change(offer: &Offer) {
     let name = &offer.gpu.name;
     match offer.availability.reason(now_ms()) {
         None => info!("GPU {name} is available"),
@@ -176,20 +178,22 @@ mod tests {
     use crate::probe::ForeignProcess;
 
     #[test]
-    fn a_trainer_that_comes_or_goes_while_one_looks_is_no_owner() {
-        let stranger =
-            |pid| ForeignProcess { pid, name: None, vram_bytes: Some(ByteSize(1 << 30)) };
+    fn trainer_that_starts_or_exits_during_a_poll_is_not_the_owner() {
+        let foreign = |pid| ForeignProcess { pid, name: None, vram_bytes: Some(ByteSize(1 << 30)) };
         let seen = GpuSnapshot {
             vram_bytes_foreign: Some(ByteSize(3 << 30)),
-            strangers: [1, 2, 3].map(stranger).into(),
+            foreign_processes: [1, 2, 3].map(foreign).into(),
             ..GpuSnapshot::default()
         };
         let none = BTreeSet::new();
-        let mut sight = seen.clone();
-        leave_out(&mut sight, &[1].into(), &none, &[2].into());
-        assert_eq!((&sight.strangers[..], sight.vram_bytes_foreign), (&[stranger(3)][..], None));
-        let mut sight = seen.clone();
-        leave_out(&mut sight, &none, &[4].into(), &none);
-        assert_eq!(sight, seen);
+        let mut snapshot = seen.clone();
+        exclude_trainers(&mut snapshot, &[1].into(), &none, &[2].into());
+        assert_eq!(
+            (&snapshot.foreign_processes[..], snapshot.vram_bytes_foreign),
+            (&[foreign(3)][..], None)
+        );
+        let mut snapshot = seen.clone();
+        exclude_trainers(&mut snapshot, &none, &[4].into(), &none);
+        assert_eq!(snapshot, seen);
     }
 }

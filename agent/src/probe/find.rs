@@ -17,16 +17,18 @@ pub(super) struct GpuHandle {
 
 pub(super) fn find(nvml: &Nvml, choice: &GpuChoice) -> Result<GpuHandle, ProbeError> {
     match choice {
-        GpuChoice::Index(index) => whole(&by_index(nvml, *index)?, *index),
-        GpuChoice::Instance { gpu, instance } => part(&by_index(nvml, *gpu)?, *gpu, *instance),
+        GpuChoice::Index(index) => physical_gpu(&by_index(nvml, *index)?, *index),
+        GpuChoice::Instance { gpu, instance } => {
+            mig_instance(&by_index(nvml, *gpu)?, *gpu, *instance)
+        }
         GpuChoice::Uuid(uuid) => match nvml.device_by_uuid(uuid.as_str()) {
             Ok(device) if device.mig_is_mig_device_handle().unwrap_or(false) => {
                 let whole_uuid = device.mig_parent_device()?.uuid()?;
                 Ok(GpuHandle { uuid: device.uuid()?, whole_uuid })
             }
-            Ok(device) => whole(&device, device.index()?),
+            Ok(device) => physical_gpu(&device, device.index()?),
             Err(NvmlError::NotFound | NvmlError::InvalidArg) => {
-                let (uuid, there) = (uuid.clone(), everything(nvml)?);
+                let (uuid, there) = (uuid.clone(), format_devices(nvml)?);
                 Err(ProbeError::NoSuchUuid { uuid, there })
             }
             Err(error) => Err(error.into()),
@@ -42,18 +44,18 @@ fn by_index(nvml: &Nvml, index: u32) -> Result<Device<'_>, ProbeError> {
     Ok(nvml.device_by_index(index)?)
 }
 
-fn whole(device: &Device<'_>, index: u32) -> Result<GpuHandle, ProbeError> {
+fn physical_gpu(device: &Device<'_>, index: u32) -> Result<GpuHandle, ProbeError> {
     match instances(device)? {
         None => {
             let uuid = device.uuid()?;
             Ok(GpuHandle { whole_uuid: uuid.clone(), uuid })
         }
         Some(parts) if parts.is_empty() => Err(ProbeError::NotYetDivided { index }),
-        Some(parts) => Err(ProbeError::Divided { index, parts: described(index, &parts)? }),
+        Some(parts) => Err(ProbeError::Divided { index, parts: format_instances(index, &parts)? }),
     }
 }
 
-fn part(device: &Device<'_>, index: u32, instance: u32) -> Result<GpuHandle, ProbeError> {
+fn mig_instance(device: &Device<'_>, index: u32, instance: u32) -> Result<GpuHandle, ProbeError> {
     let Some(parts) = instances(device)? else {
         return Err(ProbeError::Undivided { index, instance });
     };
@@ -61,7 +63,7 @@ fn part(device: &Device<'_>, index: u32, instance: u32) -> Result<GpuHandle, Pro
         Some((_, part)) => Ok(GpuHandle { uuid: part.uuid()?, whole_uuid: device.uuid()? }),
         None if parts.is_empty() => Err(ProbeError::NotYetDivided { index }),
         None => {
-            let parts = described(index, &parts)?;
+            let parts = format_instances(index, &parts)?;
             Err(ProbeError::NoSuchInstance { index, instance, parts })
         }
     }
@@ -88,7 +90,7 @@ fn instances<'nvml>(
 }
 
 /// Formats instances as `--gpu` accepts them, with their names and memory sizes.
-fn described(index: u32, parts: &[(u32, Device<'_>)]) -> Result<String, NvmlError> {
+fn format_instances(index: u32, parts: &[(u32, Device<'_>)]) -> Result<String, NvmlError> {
     let describe = |(number, part): &(u32, Device<'_>)| {
         let size = ByteSize(part.memory_info()?.total);
         Ok(format!("{index}:{number} ({}, {size})", part.name()?))
@@ -98,7 +100,7 @@ fn described(index: u32, parts: &[(u32, Device<'_>)]) -> Result<String, NvmlErro
 
 /// Formats all devices that can be lent, as `--gpu` accepts them. Devices that do not respond are
 /// omitted.
-fn everything(nvml: &Nvml) -> Result<String, NvmlError> {
+fn format_devices(nvml: &Nvml) -> Result<String, NvmlError> {
     let mut there = Vec::new();
     for index in 0..nvml.device_count()? {
         let Ok(device) = nvml.device_by_index(index) else { continue };

@@ -13,7 +13,7 @@
 mod find;
 mod nvml;
 mod settings;
-mod sight;
+mod snapshot;
 mod xid;
 
 use std::collections::BTreeSet;
@@ -28,8 +28,8 @@ use tracing::{info, warn};
 
 use nvml::NvmlDevice;
 pub use settings::{DeviceChoice, GpuSettings};
-use sight::plain;
-pub use sight::{ForeignProcess, GpuSnapshot};
+use snapshot::sanitize;
+pub use snapshot::{ForeignProcess, GpuSnapshot};
 
 /// Environment variable with the path of the management library, if the default does not apply.
 pub const LIBRARY: &str = "FLEETUNE_NVML";
@@ -109,7 +109,7 @@ pub struct GpuReading {
     /// decides about that. If the driver does not respond, all memory counts as used.
     pub offer: Offer,
     /// Measured values, or the error message of the driver.
-    pub sight: Result<GpuSnapshot, String>,
+    pub snapshot: Result<GpuSnapshot, String>,
 }
 
 /// Source of all measurements of the GPU.
@@ -121,7 +121,7 @@ pub struct Probe {
     driver: Option<NvmlDevice>,
     /// Memory used by others when none of our trainers ran. It is reported if the driver does not
     /// provide the memory of each process.
-    quiet: ByteSize,
+    foreign_bytes_fallback: ByteSize,
     /// `true` while the driver does not respond, so that this is logged only once.
     lost: bool,
 }
@@ -154,7 +154,7 @@ impl Probe {
         };
         let probe = match settings.vram {
             Some(vram) => Self::declared(settings, vram, device),
-            None => Self::driven(settings, device, library)?,
+            None => Self::from_driver(settings, device, library)?,
         };
         if device == Device::Cuda {
             let name = probe.gpu.name.clone();
@@ -173,7 +173,7 @@ impl Probe {
         Self::of(settings, gpu, None)
     }
 
-    fn driven(
+    fn from_driver(
         settings: &GpuSettings,
         device: Device,
         library: Option<&OsStr>,
@@ -197,7 +197,7 @@ impl Probe {
 
     fn of(settings: &GpuSettings, gpu: Gpu, driver: Option<NvmlDevice>) -> Self {
         let GpuSettings { max_jobs, labels, .. } = settings.clone();
-        Self { gpu, max_jobs, labels, driver, quiet: ByteSize(0), lost: false }
+        Self { gpu, max_jobs, labels, driver, foreign_bytes_fallback: ByteSize(0), lost: false }
     }
 
     /// Returns the device for computation.
@@ -212,17 +212,17 @@ impl Probe {
     }
 
     /// Measures the GPU. `trainers` contains the process IDs of our trainers.
-    pub fn look(&mut self, trainers: &BTreeSet<u32>) -> GpuReading {
-        let sight = self.sight(trainers);
-        if let (Err(error), false) = (&sight, self.lost) {
+    pub fn measure(&mut self, trainers: &BTreeSet<u32>) -> GpuReading {
+        let snapshot = self.snapshot(trainers);
+        if let (Err(error), false) = (&snapshot, self.lost) {
             warn!("GPU {} does not respond: {error}; it is not lent", self.gpu.name);
         }
-        if self.lost && sight.is_ok() {
+        if self.lost && snapshot.is_ok() {
             info!("GPU {} responds again", self.gpu.name);
         }
-        self.lost = sight.is_err();
-        let foreign = match &sight {
-            Ok(sight) => sight.vram_bytes_foreign.unwrap_or(self.quiet),
+        self.lost = snapshot.is_err();
+        let foreign = match &snapshot {
+            Ok(snapshot) => snapshot.vram_bytes_foreign.unwrap_or(self.foreign_bytes_fallback),
             Err(_) => self.gpu.vram_bytes_total,
         };
         let offer = Offer {
@@ -231,23 +231,24 @@ impl Probe {
             labels: self.labels.clone(),
             ..Offer::of(self.gpu.clone())
         };
-        GpuReading { offer, sight }
+        GpuReading { offer, snapshot }
     }
 
-    fn sight(&mut self, trainers: &BTreeSet<u32>) -> Result<GpuSnapshot, String> {
+    fn snapshot(&mut self, trainers: &BTreeSet<u32>) -> Result<GpuSnapshot, String> {
         let Some(driver) = &mut self.driver else { return Ok(GpuSnapshot::default()) };
         let all = trainers;
         // Trainers on the CPU use no GPU memory.
         let none = BTreeSet::new();
         let trainers = if self.gpu.device == Device::Cuda { trainers } else { &none };
         let usage = driver.usage(trainers, all).map_err(|error| {
-            plain(&error.to_string()).unwrap_or_else(|| "an error without a message".into())
+            sanitize(&error.to_string()).unwrap_or_else(|| "an error without a message".into())
         })?;
-        let foreign = usage.ours.map(|ours| ByteSize(usage.held.0.saturating_sub(ours.0)));
+        let foreign =
+            usage.trainer_bytes.map(|ours| ByteSize(usage.used_bytes.0.saturating_sub(ours.0)));
         if trainers.is_empty() {
-            self.quiet = foreign.unwrap_or_default();
+            self.foreign_bytes_fallback = foreign.unwrap_or_default();
         }
-        Ok(GpuSnapshot { vram_bytes_foreign: foreign, ..usage.sight })
+        Ok(GpuSnapshot { vram_bytes_foreign: foreign, ..usage.snapshot })
     }
 }
 
@@ -272,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trainer_is_no_stranger() {
+    fn trainer_is_not_a_foreign_process() {
         let gpu = |used, processes| {
             let uuid = "GPU-0".to_owned();
             let gpu = GpuAnswer { uuid, total: 1000, used, processes, ..GpuAnswer::default() };
@@ -283,9 +284,10 @@ mod tests {
         let stub = Stub::install(folder.path(), &gpu(100, vec![process(1, Some(100))])).unwrap();
         let library = fleetune_stub_nvml::library().unwrap();
         let settings = GpuSettings::default();
-        let mut probe = Probe::driven(&settings, Device::Cuda, Some(library.as_os_str())).unwrap();
+        let mut probe =
+            Probe::from_driver(&settings, Device::Cuda, Some(library.as_os_str())).unwrap();
         let mut foreign = |trainers: &[u32]| {
-            probe.look(&trainers.iter().copied().collect()).offer.vram_bytes_foreign.0
+            probe.measure(&trainers.iter().copied().collect()).offer.vram_bytes_foreign.0
         };
         assert_eq!(foreign(&[]), 100);
 
@@ -308,18 +310,19 @@ mod tests {
         let (here, nowhere) = (std::process::id(), 4_190_000);
         let busy = |pid, utilization| ProcessAnswer { utilization, ..process(pid, Some(100)) };
         stub.answer(&gpu(300, vec![busy(7, 60), busy(here, 30), busy(nowhere, 9)])).unwrap();
-        let sight = probe.look(&[7].into()).sight.unwrap();
-        let pids: Vec<u32> = sight.strangers.iter().map(|stranger| stranger.pid).collect();
-        assert_eq!((pids, sight.load_percent), (vec![here], Some(30)));
-        let sight = probe.look(&BTreeSet::new()).sight.unwrap();
-        assert_eq!((sight.strangers.len(), sight.load_percent), (3, Some(0)));
+        let snapshot = probe.measure(&[7].into()).snapshot.unwrap();
+        let pids: Vec<u32> =
+            snapshot.foreign_processes.iter().map(|stranger| stranger.pid).collect();
+        assert_eq!((pids, snapshot.load_percent), (vec![here], Some(30)));
+        let snapshot = probe.measure(&BTreeSet::new()).snapshot.unwrap();
+        assert_eq!((snapshot.foreign_processes.len(), snapshot.load_percent), (3, Some(0)));
         assert_eq!(probe.gpu_uuid(), Some("GPU-0"));
 
         // On a MIG instance, the trainer may see only this instance.
         let divided = Answers { gpus: vec![GpuAnswer::a100_divided()], ..Answers::default() };
         stub.answer(&divided).unwrap();
         let settings = GpuSettings { gpu: "0:1".parse().unwrap(), ..settings };
-        let probe = Probe::driven(&settings, Device::Cuda, Some(library.as_os_str())).unwrap();
+        let probe = Probe::from_driver(&settings, Device::Cuda, Some(library.as_os_str())).unwrap();
         assert_eq!(probe.gpu_uuid(), Some("MIG-1"));
     }
 }

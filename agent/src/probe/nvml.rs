@@ -20,8 +20,8 @@ use tracing::info;
 
 use super::ProbeError;
 use super::find::{GpuHandle, find};
-use super::sight::{ForeignProcess, GpuSnapshot, plain};
-use super::xid::Xids;
+use super::snapshot::{ForeignProcess, GpuSnapshot, sanitize};
+use super::xid::XidMonitor;
 use crate::gpu_choice::GpuChoice;
 
 /// Default name of the library.
@@ -37,7 +37,7 @@ pub(super) struct NvmlDevice {
     uuid: String,
     /// UUID of the GPU that contains it; the same UUID for a whole GPU.
     whole_uuid: String,
-    xids: Xids,
+    xids: XidMonitor,
     /// Time of the last utilisation sample of a process, in µs on the driver's clock.
     sampled_us: u64,
     /// `true` after it was logged that the driver does not report processes.
@@ -54,11 +54,11 @@ pub(super) struct Identity {
 /// Measurements at one time.
 pub(super) struct Usage {
     /// Memory that is not free, including the driver's own.
-    pub(super) held: ByteSize,
+    pub(super) used_bytes: ByteSize,
     /// Memory of our trainers, or `None` if the driver does not report it for one of them.
-    pub(super) ours: Option<ByteSize>,
+    pub(super) trainer_bytes: Option<ByteSize>,
     /// All other values. The memory used by others is not set.
-    pub(super) sight: GpuSnapshot,
+    pub(super) snapshot: GpuSnapshot,
 }
 
 impl NvmlDevice {
@@ -75,7 +75,7 @@ impl NvmlDevice {
         })?;
         let GpuHandle { uuid, whole_uuid } = find(&nvml, choice)?;
         let nvml = Arc::new(nvml);
-        let xids = Xids::listen(&nvml, &whole_uuid);
+        let xids = XidMonitor::listen(&nvml, &whole_uuid);
         Ok(Self { nvml, uuid, whole_uuid, xids, sampled_us: 0, silent: false })
     }
 
@@ -108,34 +108,34 @@ impl NvmlDevice {
         let device = nvml.device_by_uuid(self.uuid.as_str())?;
         let whole = nvml.device_by_uuid(self.whole_uuid.as_str())?;
         let memory = device.memory_info()?;
-        let held = ByteSize(memory.total.saturating_sub(memory.free));
-        let processes = self.told(processes(&device))?;
+        let used_bytes = ByteSize(memory.total.saturating_sub(memory.free));
+        let processes = self.if_supported(processes(&device))?;
         let bytes = |pid: &u32| processes.as_ref()?.get(pid)?.map(|bytes| bytes.0);
-        let ours = trainers.iter().map(bytes).sum::<Option<u64>>().map(ByteSize);
-        let strange = |pid: u32| is_strange(pid, trainers);
-        let strangers = processes.iter().flatten().filter(|(pid, _)| strange(**pid));
-        let strangers = strangers.map(|(pid, vram_bytes)| ForeignProcess {
+        let trainer_bytes = trainers.iter().map(bytes).sum::<Option<u64>>().map(ByteSize);
+        let strange = |pid: u32| is_foreign(pid, trainers);
+        let foreign_processes = processes.iter().flatten().filter(|(pid, _)| strange(**pid));
+        let foreign_processes = foreign_processes.map(|(pid, vram_bytes)| ForeignProcess {
             pid: *pid,
             name: self.name(*pid),
             vram_bytes: *vram_bytes,
         });
-        let strangers: Vec<ForeignProcess> = strangers.collect();
-        let sight = GpuSnapshot {
+        let foreign_processes: Vec<ForeignProcess> = foreign_processes.collect();
+        let snapshot = GpuSnapshot {
             vram_bytes_foreign: None,
-            trainers: held_by(all, processes.iter().flatten()),
-            tells_strangers: processes.is_some()
-                && strangers.iter().all(|stranger| stranger.vram_bytes.is_some()),
-            strangers,
+            trainers: bytes_by_trainer(all, processes.iter().flatten()),
+            lists_processes: processes.is_some()
+                && foreign_processes.iter().all(|foreign| foreign.vram_bytes.is_some()),
+            foreign_processes,
             load_percent: self.load(&device, trainers),
             telemetry: Some(telemetry(&device, &whole)),
             celsius_slowdown: whole.temperature_threshold(TemperatureThreshold::Slowdown).ok(),
             xid: self.xids.last(),
         };
-        Ok(Usage { held, ours, sight })
+        Ok(Usage { used_bytes, trainer_bytes, snapshot })
     }
 
     /// Returns `None` for a value that the driver does not provide. This is logged only once.
-    fn told<T>(&mut self, answer: Result<T, NvmlError>) -> Result<Option<T>, NvmlError> {
+    fn if_supported<T>(&mut self, answer: Result<T, NvmlError>) -> Result<Option<T>, NvmlError> {
         match answer {
             Ok(told) => Ok(Some(told)),
             Err(
@@ -161,7 +161,7 @@ impl NvmlDevice {
             let path = self.nvml.sys_process_name(pid, NAME_BYTES_MAX).ok()?;
             Some(Path::new(&path).file_name()?.to_string_lossy().into_owned())
         };
-        plain(&kernels.or_else(drivers)?)
+        sanitize(&kernels.or_else(drivers)?)
     }
 
     /// Returns the GPU utilisation by others in percent, or `None` if it is unknown. Drivers do not
@@ -177,10 +177,10 @@ impl NvmlDevice {
             Err(_) => return None,
         };
         self.sampled_us = samples.iter().map(|s| s.timestamp).max().unwrap_or(self.sampled_us);
-        let strangers = samples.iter().filter(|sample| is_strange(sample.pid, trainers));
+        let foreign_processes = samples.iter().filter(|sample| is_foreign(sample.pid, trainers));
         // A process may have several samples.
         let mut newest: BTreeMap<u32, (u64, u32)> = BTreeMap::new();
-        for sample in strangers {
+        for sample in foreign_processes {
             let known = newest.entry(sample.pid).or_default();
             *known = (*known).max((sample.timestamp, sample.sm_util));
         }
@@ -233,7 +233,7 @@ fn processes(device: &Device<'_>) -> Result<BTreeMap<u32, Option<ByteSize>>, Nvm
 
 /// Returns the memory of each trainer, including its child processes, which are in its process
 /// group.
-fn held_by<'a>(
+fn bytes_by_trainer<'a>(
     trainers: &BTreeSet<u32>,
     processes: impl Iterator<Item = (&'a u32, &'a Option<ByteSize>)>,
 ) -> BTreeMap<u32, ByteSize> {
@@ -256,7 +256,7 @@ fn group_of(pid: u32) -> Option<u32> {
 
 /// Returns whether a process is foreign. While our trainers use the GPU, an unknown process ID may
 /// belong to one of them in another PID namespace, such as a container's.
-fn is_strange(pid: u32, trainers: &BTreeSet<u32>) -> bool {
+fn is_foreign(pid: u32, trainers: &BTreeSet<u32>) -> bool {
     let exists = || Path::new(&format!("/proc/{pid}")).exists();
     !trainers.contains(&pid) && (trainers.is_empty() || exists())
 }

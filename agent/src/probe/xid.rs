@@ -16,16 +16,16 @@ const WAIT_MS: u32 = 500;
 
 /// Errors that are caused by a program and not by the GPU: an exception in its kernels, an invalid
 /// address, or a channel that was closed with it. <https://docs.nvidia.com/deploy/xid-errors/>
-const OF_PROGRAMS: [u64; 6] = [13, 31, 43, 45, 68, 109];
+const APPLICATION_ERRORS: [u64; 6] = [13, 31, 43, 45, 68, 109];
 
 /// Number that the driver uses for an unknown error.
 const UNKNOWN: u64 = 999;
 
 /// Last error of a GPU, updated by a separate thread.
 #[derive(Debug)]
-pub(super) struct Xids(Arc<AtomicU64>);
+pub(super) struct XidMonitor(Arc<AtomicU64>);
 
-impl Xids {
+impl XidMonitor {
     /// Starts to wait for errors. If the driver does not report them, there is never one.
     pub(super) fn listen(nvml: &Arc<Nvml>, uuid: &str) -> Self {
         let last = Arc::new(AtomicU64::new(0));
@@ -53,7 +53,7 @@ impl Xids {
     }
 }
 
-/// Records errors until [`Xids`] is dropped or the driver fails.
+/// Records errors until [`XidMonitor`] is dropped or the driver fails.
 fn wait(nvml: &Nvml, uuid: &str, heard: &Weak<AtomicU64>) -> Result<(), NvmlError> {
     let device = nvml.device_by_uuid(uuid)?;
     let set = nvml.create_event_set()?;
@@ -69,7 +69,7 @@ fn wait(nvml: &Nvml, uuid: &str, heard: &Weak<AtomicU64>) -> Result<(), NvmlErro
             Err(NvmlError::Timeout) => continue,
             Err(error) => return Err(error),
         };
-        if OF_PROGRAMS.contains(&xid) {
+        if APPLICATION_ERRORS.contains(&xid) {
             debug!("Xid {xid}: caused by a program");
         } else {
             warn!("the driver reported error Xid {xid}");

@@ -34,7 +34,7 @@ pub(crate) struct Start {
 }
 
 /// Minimum size of files whose download is logged.
-const TOLD_BYTES_MIN: u64 = 1 << 20;
+const LOGGED_BYTES_MIN: u64 = 1 << 20;
 
 /// Interval between two progress messages for a file.
 const PROGRESS_EVERY: Duration = Duration::from_secs(30);
@@ -50,7 +50,7 @@ impl Start {
     }
 
     /// Returns the other agents that have a blob.
-    fn supply(&self, blob: BlobHash) -> BlobSources {
+    fn blob_sources(&self, blob: BlobHash) -> BlobSources {
         let having = self.sources.iter().filter(|source| source.blobs.contains(&blob));
         let peer = |source: &Source| Peer {
             name: source.agent.to_string(),
@@ -65,7 +65,7 @@ pub(super) async fn fetch(
     start: &Start,
     workspace: &Workspace,
     cache: &Cache,
-    desk: &AttemptReporter,
+    reporter: &AttemptReporter,
     device: Device,
 ) -> Result<PathBuf, String> {
     let io = |error: std::io::Error| format!("{}: {error}", workspace.root().display());
@@ -74,16 +74,16 @@ pub(super) async fn fetch(
     create_private(&cache.tokens()).map_err(io)?;
     for input in &start.spec.inputs {
         let folder = workspace.path(folder_of(input.role));
-        let supply = start.supply(input.file.blob);
-        place(&input.file, &folder, cache, desk, Keep::Yes(supply)).await?;
+        let supply = start.blob_sources(input.file.blob);
+        link_files(&input.file, &folder, cache, reporter, CachePolicy::Yes(supply)).await?;
     }
     for file in start.checkpoint.iter().flat_map(|checkpoint| &checkpoint.files) {
-        place(file, &workspace.path("checkpoint"), cache, desk, Keep::No).await?;
+        link_files(file, &workspace.path("checkpoint"), cache, reporter, CachePolicy::No).await?;
     }
     let inputs = start.spec.inputs.len();
     let bytes: u64 = start.spec.inputs.iter().map(|input| input.file.bytes.0).sum();
-    if bytes >= TOLD_BYTES_MIN {
-        desk.log(format!("{inputs} input files in place, {}", ByteSize(bytes))).await;
+    if bytes >= LOGGED_BYTES_MIN {
+        reporter.log(format!("{inputs} input files in place, {}", ByteSize(bytes))).await;
     }
 
     let order = Order {
@@ -99,42 +99,42 @@ pub(super) async fn fetch(
 }
 
 /// Use of the cache for a file. Only files that stay in the cache can come from other agents.
-enum Keep {
+enum CachePolicy {
     Yes(BlobSources),
     No,
 }
 
-async fn place(
+async fn link_files(
     file: &ArtifactFile,
     folder: &Path,
     cache: &Cache,
-    desk: &AttemptReporter,
-    keep: Keep,
+    reporter: &AttemptReporter,
+    keep: CachePolicy,
 ) -> Result<(), String> {
     let (kept, mut supply) = match keep {
-        Keep::Yes(supply) => (true, supply),
-        Keep::No => (false, BlobSources::default()),
+        CachePolicy::Yes(supply) => (true, supply),
+        CachePolicy::No => (false, BlobSources::default()),
     };
     let done = Arc::default();
     let placing = async {
         loop {
             let placed = if kept {
-                cache.place(file, folder, &mut supply, &done).await
+                cache.link_cached(file, folder, &mut supply, &done).await
             } else {
-                cache.pass(file, folder, &mut supply, &done).await
+                cache.link_uncached(file, folder, &mut supply, &done).await
             };
             match placed {
-                Err(CacheError::Client { source, .. }) if desk.again_after(&source).await => {}
+                Err(CacheError::Client { source, .. }) if reporter.should_retry(&source).await => {}
                 placed => break placed.map_err(|error| error.to_string()),
             }
         }
     };
-    let placed = with_progress(placing, file, &done, desk).await;
+    let placed = with_progress(placing, file, &done, reporter).await;
     for failure in &supply.failures {
-        desk.log(format!("{}: {failure}", file.name)).await;
+        reporter.log(format!("{}: {failure}", file.name)).await;
     }
-    if file.bytes.0 >= TOLD_BYTES_MIN && !supply.is_empty() {
-        desk.log(format!("{}: {supply}", file.name)).await;
+    if file.bytes.0 >= LOGGED_BYTES_MIN && !supply.is_empty() {
+        reporter.log(format!("{}: {supply}", file.name)).await;
     }
     placed
 }
@@ -144,7 +144,7 @@ async fn with_progress<T>(
     work: impl Future<Output = T>,
     file: &ArtifactFile,
     done: &AtomicU64,
-    desk: &AttemptReporter,
+    reporter: &AttemptReporter,
 ) -> T {
     let mut work = pin!(work);
     loop {
@@ -152,7 +152,7 @@ async fn with_progress<T>(
             return ended;
         }
         let done = ByteSize(done.load(Ordering::Relaxed));
-        desk.log(format!("{}: {done} of {} verified", file.name, file.bytes)).await;
+        reporter.log(format!("{}: {done} of {} verified", file.name, file.bytes)).await;
     }
 }
 
@@ -180,7 +180,7 @@ fn work(start: &Start, workspace: &Workspace, cache: &Cache, device: Device) -> 
     let adapter = workspace.path(folder_of(InputRole::Adapter));
     let mut data = DataFiles { cache: Some(cache.tokens()), ..DataFiles::default() };
     for name in names(InputRole::Data) {
-        data.place(name, workspace.path(folder_of(InputRole::Data)).join(name));
+        data.insert(name, workspace.path(folder_of(InputRole::Data)).join(name));
     }
     match &start.spec.work {
         Work::Eval(eval) => OrderedWork::Eval(EvalOrder {

@@ -48,7 +48,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
 pub(super) struct Throttle {
     tokens: f64,
     since: Instant,
-    held_back: u64,
+    omitted: u64,
 }
 
 impl Throttle {
@@ -56,7 +56,7 @@ impl Throttle {
     const PER_SECOND: f64 = 50.0;
 
     pub(super) fn new(now: Instant) -> Self {
-        Self { tokens: Self::BURST, since: now, held_back: 0 }
+        Self { tokens: Self::BURST, since: now, omitted: 0 }
     }
 
     /// Returns the line if the rate allows it, after a message about lines omitted before it.
@@ -65,7 +65,7 @@ impl Throttle {
         self.since = now;
         self.tokens = (self.tokens + elapsed.as_secs_f64() * Self::PER_SECOND).min(Self::BURST);
         if self.tokens < 1.0 {
-            self.held_back += 1;
+            self.omitted += 1;
             return Vec::new();
         }
         self.tokens -= 1.0;
@@ -74,7 +74,7 @@ impl Throttle {
 
     /// Returns a message about omitted lines, if there are any.
     pub(super) fn flush(&mut self) -> Option<String> {
-        let lines = std::mem::take(&mut self.held_back);
+        let lines = std::mem::take(&mut self.omitted);
         (lines > 0)
             .then(|| format!("({lines} lines left out: more than {} per second)", Self::PER_SECOND))
     }
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_is_held_back_and_counted() {
+    fn excess_lines_are_dropped_and_counted() {
         let start = Instant::now();
         let mut throttle = Throttle::new(start);
         let passed: usize = (0..10_000).map(|i| throttle.admit(i.to_string(), start).len()).sum();

@@ -11,12 +11,12 @@
 //! The session (`crate::session`) starts and stops attempts and sends their messages. [`process`]
 //! manages the trainer's process.
 
-mod courier;
-mod desk;
-mod ending;
 mod fetch;
 mod lines;
+mod outcome;
 mod process;
+mod reporter;
+mod uploader;
 mod workspace;
 
 use std::path::PathBuf;
@@ -34,16 +34,16 @@ use tracing::{info, warn};
 use crate::attempt::AttemptId;
 use crate::blocking::blocking;
 use crate::cache::Cache;
-use courier::{CheckpointUploader, PendingCheckpoint};
-use desk::{AttemptReporter, Undelivered};
 use lines::Throttle;
+use reporter::{AttemptReporter, DeliveryError};
+use uploader::{CheckpointUploader, PendingCheckpoint};
 
-pub(crate) use desk::{Answer, AttemptMessage, Refused};
-pub use ending::TrainerOutcome;
-pub(crate) use ending::{ExitContext, classify};
 pub(crate) use fetch::Start;
 pub(crate) use lines::now_ms;
+pub use outcome::TrainerOutcome;
+pub(crate) use outcome::{ExitContext, classify};
 pub(crate) use process::{Launch, Process, TrainerOutput, TrainerPids};
+pub(crate) use reporter::{Answer, AttemptMessage, Refused};
 pub(crate) use workspace::{WorkResult, Workspace};
 
 /// Resources shared by all attempts of an agent.
@@ -62,11 +62,11 @@ pub(crate) struct RunnerContext {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Control {
     /// Continue.
-    Go,
+    Run,
     /// Write a checkpoint, upload it and end.
     Release(Release),
     /// End at once without a report.
-    Die,
+    Kill,
 }
 
 /// Details of a request to release a job.
@@ -98,10 +98,10 @@ enum Stage {
 }
 
 pub(crate) struct Attempt {
-    shop: Arc<RunnerContext>,
-    desk: Arc<AttemptReporter>,
+    context: Arc<RunnerContext>,
+    reporter: Arc<AttemptReporter>,
     workspace: Workspace,
-    wish: watch::Receiver<Control>,
+    control: watch::Receiver<Control>,
     /// Stored outside of the future that uses it, so that a kill can wait for its end.
     process: Option<Process>,
     /// Peak memory use of the trainer, for an end without a summary.
@@ -112,27 +112,27 @@ impl Attempt {
     pub(crate) fn new(
         id: AttemptId,
         workspace: Workspace,
-        shop: Arc<RunnerContext>,
-        upward: mpsc::Sender<AttemptMessage>,
-        wish: watch::Receiver<Control>,
+        context: Arc<RunnerContext>,
+        to_session: mpsc::Sender<AttemptMessage>,
+        control: watch::Receiver<Control>,
     ) -> Self {
-        let desk = AttemptReporter::new(id, shop.client.clone(), upward);
-        Self { shop, desk, workspace, wish, process: None, peak: None }
+        let reporter = AttemptReporter::new(id, context.client.clone(), to_session);
+        Self { context, reporter, workspace, control, process: None, peak: None }
     }
 
     /// Runs the attempt until its end is acknowledged or it is killed. `predecessors` are attempts
     /// of the same job that have not ended yet. The attempt waits for them, so that a job never has
     /// two trainers.
-    pub(crate) async fn live(
+    pub(crate) async fn run(
         mut self,
         beginning: StartMode,
         predecessors: Vec<Arc<watch::Sender<Control>>>,
     ) {
-        let mut wish = self.wish.clone();
+        let mut control = self.control.clone();
         tokio::select! {
             biased;
-            Ok(_) = wish.wait_for(|wish| *wish == Control::Die) => info!("attempt {}: ended", self.desk.id),
-            () = self.go_through(beginning, predecessors) => {}
+            Ok(_) = control.wait_for(|control| *control == Control::Kill) => info!("attempt {}: ended", self.reporter.id),
+            () = self.run_stages(beginning, predecessors) => {}
         }
         if let Some(mut process) = self.process.take() {
             process.kill().await;
@@ -143,7 +143,7 @@ impl Attempt {
         }
     }
 
-    async fn go_through(
+    async fn run_stages(
         &mut self,
         beginning: StartMode,
         predecessors: Vec<Arc<watch::Sender<Control>>>,
@@ -164,18 +164,18 @@ impl Attempt {
                 Stage::Training { start, order } => self.train(&start, order).await,
                 Stage::Delivering(result) => self.deliver(*result).await,
                 Stage::Releasing(message) => {
-                    info!("attempt {}: released: {message}", self.desk.id);
+                    info!("attempt {}: released: {message}", self.reporter.id);
                     let (memory_bytes_peak, peak_source) = self.peak();
                     let released = v1::Released { message, memory_bytes_peak, peak_source };
-                    self.desk.report_end(What::Released(released)).await;
+                    self.reporter.report_end(What::Released(released)).await;
                     Stage::Ended
                 }
                 Stage::Failing(kind, message) => {
-                    warn!("attempt {}: {message}", self.desk.id);
+                    warn!("attempt {}: {message}", self.reporter.id);
                     let kind = v1::FailureKind::from(kind).into();
                     let (memory_bytes_peak, peak_source) = self.peak();
                     let failed = v1::Failed { kind, message, memory_bytes_peak, peak_source };
-                    self.desk.report_end(What::Failed(failed)).await;
+                    self.reporter.report_end(What::Failed(failed)).await;
                     Stage::Ended
                 }
                 Stage::Ended => break,
@@ -190,12 +190,13 @@ impl Attempt {
     }
 
     async fn fetch(&mut self, start: Box<Start>) -> Stage {
-        info!("attempt {}: fetching inputs of {}", self.desk.id, start.spec.name);
-        let mut wish = self.wish.clone();
-        let shop = Arc::clone(&self.shop);
-        let fetching = fetch::fetch(&start, &self.workspace, &shop.cache, &self.desk, shop.device);
+        info!("attempt {}: fetching inputs of {}", self.reporter.id, start.spec.name);
+        let mut control = self.control.clone();
+        let context = Arc::clone(&self.context);
+        let fetching =
+            fetch::fetch(&start, &self.workspace, &context.cache, &self.reporter, context.device);
         tokio::select! {
-            release = asked_to_release(&mut wish) => Stage::Releasing(release.why),
+            release = release_requested(&mut control) => Stage::Releasing(release.why),
             fetched = fetching => match fetched {
                 Ok(order) => Stage::Training { start, order },
                 Err(message) => Stage::Failing(FailureKind::Machine, message),
@@ -205,32 +206,32 @@ impl Attempt {
 
     async fn train(&mut self, start: &Start, order: PathBuf) -> Stage {
         let launch = Launch {
-            program: &self.shop.program,
+            program: &self.context.program,
             order: &order,
             folder: self.workspace.root(),
-            gpu_uuid: self.shop.gpu_uuid.as_deref(),
+            gpu_uuid: self.context.gpu_uuid.as_deref(),
         };
-        let process = match Process::start(&launch, &self.shop.pids).await {
+        let process = match Process::start(&launch, &self.context.pids).await {
             Ok(process) => self.process.insert(process),
             Err(error) => {
-                let message = format!("starting {}: {error}", self.shop.program.display());
+                let message = format!("starting {}: {error}", self.context.program.display());
                 return Stage::Failing(FailureKind::Machine, message);
             }
         };
-        if let Err(error) = self.workspace.note_trainer(process.pid()) {
+        if let Err(error) = self.workspace.record_trainer_pid(process.pid()) {
             let message = format!("{}: {error}", self.workspace.root().display());
             return Stage::Failing(FailureKind::Machine, message);
         }
-        info!("attempt {}: training, process {}", self.desk.id, process.pid());
-        let courier = CheckpointUploader::new(Arc::clone(&self.desk));
+        info!("attempt {}: training, process {}", self.reporter.id, process.pid());
+        let uploader = CheckpointUploader::new(Arc::clone(&self.reporter));
         let mut listener = TrainerListener {
-            desk: &self.desk,
+            reporter: &self.reporter,
             workspace: &self.workspace,
-            courier: &courier,
+            uploader: &uploader,
             throttle: Throttle::new(Instant::now()),
-            words: ExitContext::default(),
+            exit_context: ExitContext::default(),
         };
-        let silence_max = self.shop.silence_max;
+        let silence_max = self.context.silence_max;
         let mut silence = Box::pin(tokio::time::sleep(silence_max));
         let mut units = None;
         let mut grace = Box::pin(tokio::time::sleep(Duration::MAX));
@@ -239,9 +240,9 @@ impl Attempt {
         let status = loop {
             tokio::select! {
                 next = process.next() => match next {
-                    Ok(news) => {
-                        let advanced = advances(&news, &mut units);
-                        listener.hear(news).await;
+                    Ok(output) => {
+                        let advanced = shows_progress(&output, &mut units);
+                        listener.on_output(output).await;
                         // Reset after the event was handled, because it can take long to set a
                         // checkpoint aside.
                         if advanced {
@@ -255,12 +256,12 @@ impl Attempt {
                     let seconds = silence_max.as_secs();
                     let message =
                         format!("the trainer made no progress for {seconds} s and was ended");
-                    listener.words.failed = Some((FailureKind::Hung, message));
+                    listener.exit_context.failed = Some((FailureKind::Hung, message));
                 }
-                release = asked_anew(&mut self.wish, released.as_ref()) => {
+                release = release_changed(&mut self.control, released.as_ref()) => {
                     grace.as_mut().reset(release.deadline.into());
                     if released.replace(release).is_none() {
-                        process.ask_to_stop().await;
+                        process.request_stop().await;
                     }
                 }
                 () = &mut grace, if released.is_some() && !late => {
@@ -272,23 +273,23 @@ impl Attempt {
         };
         // A child process of the trainer may keep the pipes open, so there is a time limit.
         let rest = async {
-            while let Some(news) = process.news().await {
-                listener.hear(news).await;
+            while let Some(output) = process.output().await {
+                listener.on_output(output).await;
             }
         };
         let _ = tokio::time::timeout(Duration::from_secs(2), rest).await;
         let mut throttle = listener.throttle;
-        let words = listener.words;
+        let exit_context = listener.exit_context;
         if let Some(line) = throttle.flush() {
-            self.desk.log(line).await;
+            self.reporter.log(line).await;
         }
         // The driver's measurement has priority over the trainer's own.
         let driven = process.vram_bytes_peak();
         let driven = driven.map(|bytes| Peak { bytes, source: PeakSource::Driver });
         let own = |bytes| Peak { bytes, source: PeakSource::Trainer };
-        self.peak = driven.or_else(|| words.memory_bytes_peak.map(own));
+        self.peak = driven.or_else(|| exit_context.memory_bytes_peak.map(own));
         let ending = match status {
-            Ok(status) => classify(status, words, || process.memory_ran_out()),
+            Ok(status) => classify(status, exit_context, || process.was_oom_killed()),
             Err(error) => {
                 let message = format!("waiting for the trainer: {error}");
                 TrainerOutcome::Failed { kind: FailureKind::Machine, message }
@@ -303,7 +304,7 @@ impl Attempt {
                 self.has_result(ArtifactKind::Checkpoint, *summary, Some(folder), driven).await
             }
             TrainerOutcome::Stopped => {
-                courier.settle().await;
+                uploader.flush().await;
                 let why = released.map(|release| release.why);
                 Stage::Releasing(why.unwrap_or_else(|| "the trainer was asked to stop".into()))
             }
@@ -312,14 +313,14 @@ impl Attempt {
                 // has not failed.
                 let excused = released.filter(|_| late || kind == FailureKind::Machine);
                 if let Some(Release { why, .. }) = excused {
-                    courier.settle().await;
+                    uploader.flush().await;
                     let rest = if late { "; its checkpoint was not ready in time" } else { "" };
                     return Stage::Releasing(format!("{why}{rest}"));
                 }
                 // After these failures, another attempt resumes from the uploaded checkpoint.
                 let again = [FailureKind::Machine, FailureKind::Hung, FailureKind::OutOfMemory];
                 if again.contains(&kind) {
-                    courier.settle().await;
+                    uploader.flush().await;
                 }
                 Stage::Failing(kind, message)
             }
@@ -358,39 +359,41 @@ impl Attempt {
         };
         let published = match found {
             Ok((folder, names)) if names.is_empty() => {
-                Err(Undelivered(format!("{}: the trainer left no result", folder.display())))
+                Err(DeliveryError(format!("{}: the trainer left no result", folder.display())))
             }
-            Ok((folder, names)) => self.desk.publish(&folder, &names, finished).await,
-            Err(error) => Err(Undelivered(format!("{}: {error}", self.workspace.out().display()))),
+            Ok((folder, names)) => self.reporter.publish(&folder, &names, finished).await,
+            Err(error) => {
+                Err(DeliveryError(format!("{}: {error}", self.workspace.out().display())))
+            }
         };
         match published {
             Ok(()) => {
-                info!("attempt {}: finished", self.desk.id);
+                info!("attempt {}: finished", self.reporter.id);
                 Stage::Ended
             }
-            Err(Undelivered(message)) => Stage::Failing(FailureKind::Machine, message),
+            Err(DeliveryError(message)) => Stage::Failing(FailureKind::Machine, message),
         }
     }
 }
 
 /// Handler of a trainer's output, which forwards events and log lines to the coordinator.
 struct TrainerListener<'a> {
-    desk: &'a AttemptReporter,
+    reporter: &'a AttemptReporter,
     workspace: &'a Workspace,
-    courier: &'a CheckpointUploader,
+    uploader: &'a CheckpointUploader,
     throttle: Throttle,
-    words: ExitContext,
+    exit_context: ExitContext,
 }
 
 impl TrainerListener<'_> {
-    async fn hear(&mut self, news: TrainerOutput) {
-        match news {
+    async fn on_output(&mut self, output: TrainerOutput) {
+        match output {
             TrainerOutput::Line(line) => {
-                self.words.line(&line);
+                self.exit_context.line(&line);
                 self.log(line).await;
             }
             TrainerOutput::Event(event) => {
-                if let Some(event) = self.words.event(*event) {
+                if let Some(event) = self.exit_context.event(*event) {
                     self.event(event).await;
                 }
             }
@@ -401,13 +404,13 @@ impl TrainerListener<'_> {
         match event {
             TrainerEvent::Log { message } => self.log(message).await,
             TrainerEvent::Started { step, steps_total } => {
-                self.desk.tell(What::Started(v1::Started { step, steps_total })).await;
+                self.reporter.notify(What::Started(v1::Started { step, steps_total })).await;
             }
-            TrainerEvent::Step(metrics) => self.desk.metrics(metrics).await,
+            TrainerEvent::Step(metrics) => self.reporter.metrics(metrics).await,
             TrainerEvent::Checkpoint { step, folder } => {
                 let workspace = self.workspace.clone();
-                match blocking(move || workspace.set_aside(&folder)).await {
-                    Ok(folder) => self.courier.hand_over(PendingCheckpoint { step, folder }).await,
+                match blocking(move || workspace.stage_checkpoint(&folder)).await {
+                    Ok(folder) => self.uploader.enqueue(PendingCheckpoint { step, folder }).await,
                     Err(error) => self.log(format!("checkpoint {step}: {error}")).await,
                 }
             }
@@ -421,15 +424,15 @@ impl TrainerListener<'_> {
 
     async fn log(&mut self, line: String) {
         for line in self.throttle.admit(line, Instant::now()) {
-            self.desk.log(line).await;
+            self.reporter.log(line).await;
         }
     }
 }
 
-/// Returns whether `news` shows progress of the trainer. `units` contains the last value of the
+/// Returns whether `output` shows progress of the trainer. `units` contains the last value of the
 /// progress counter.
-fn advances(news: &TrainerOutput, units: &mut Option<u64>) -> bool {
-    match news {
+fn shows_progress(output: &TrainerOutput, units: &mut Option<u64>) -> bool {
+    match output {
         TrainerOutput::Event(event) => match **event {
             TrainerEvent::Progress { units: now } => units.replace(now) != Some(now),
             _ => true,
@@ -440,15 +443,18 @@ fn advances(news: &TrainerOutput, units: &mut Option<u64>) -> bool {
 }
 
 /// Waits for a request to release the job.
-async fn asked_to_release(wish: &mut watch::Receiver<Control>) -> Release {
-    asked_anew(wish, None).await
+async fn release_requested(control: &mut watch::Receiver<Control>) -> Release {
+    release_changed(control, None).await
 }
 
 /// Waits for a request to release the job that differs from `before`.
-async fn asked_anew(wish: &mut watch::Receiver<Control>, before: Option<&Release>) -> Release {
+async fn release_changed(
+    control: &mut watch::Receiver<Control>,
+    before: Option<&Release>,
+) -> Release {
     let fresh =
-        |wish: &Control| matches!(wish, Control::Release(release) if Some(release) != before);
-    let wished = wish.wait_for(fresh).await.map(|wish| wish.clone());
+        |control: &Control| matches!(control, Control::Release(release) if Some(release) != before);
+    let wished = control.wait_for(fresh).await.map(|control| control.clone());
     match wished {
         Ok(Control::Release(release)) => release,
         // The session has ended, and this attempt ends with it.
@@ -463,7 +469,7 @@ mod tests {
     #[test]
     fn only_work_that_was_done_resets_the_watchdog() {
         let mut units = None;
-        let mut advances = |news: TrainerOutput| super::advances(&news, &mut units);
+        let mut advances = |output: TrainerOutput| super::shows_progress(&output, &mut units);
         let progress = |units| TrainerOutput::Event(Box::new(TrainerEvent::Progress { units }));
         assert!(advances(progress(0)));
         assert!(!advances(progress(0)));

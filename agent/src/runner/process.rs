@@ -28,30 +28,30 @@ const THREADS: &str = "RAYON_NUM_THREADS";
 pub(crate) struct TrainerPids(Arc<Mutex<BTreeMap<u32, Option<ByteSize>>>>);
 
 impl TrainerPids {
-    pub(crate) fn now(&self) -> BTreeSet<u32> {
-        self.all().keys().copied().collect()
+    pub(crate) fn pids(&self) -> BTreeSet<u32> {
+        self.lock().keys().copied().collect()
     }
 
     /// Records the current GPU memory of a trainer.
-    pub(crate) fn saw(&self, pid: u32, bytes: ByteSize) {
-        if let Some(peak) = self.all().get_mut(&pid) {
+    pub(crate) fn record_usage(&self, pid: u32, bytes: ByteSize) {
+        if let Some(peak) = self.lock().get_mut(&pid) {
             *peak = (*peak).max(Some(bytes));
         }
     }
 
     fn peak(&self, pid: u32) -> Option<ByteSize> {
-        self.all().get(&pid).copied().flatten()
+        self.lock().get(&pid).copied().flatten()
     }
 
     fn insert(&self, pid: u32) {
-        self.all().insert(pid, None);
+        self.lock().insert(pid, None);
     }
 
     fn remove(&self, pid: u32) {
-        self.all().remove(&pid);
+        self.lock().remove(&pid);
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<u32, Option<ByteSize>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Option<ByteSize>>> {
         self.0.lock()
     }
 }
@@ -80,7 +80,7 @@ pub(crate) struct Process {
     child: Child,
     pid: u32,
     stdin: Option<ChildStdin>,
-    news: mpsc::Receiver<TrainerOutput>,
+    output: mpsc::Receiver<TrainerOutput>,
     pids: TrainerPids,
     /// Number of processes killed for lack of memory before the start.
     oom_kills_before: OomKills,
@@ -109,11 +109,11 @@ impl Process {
         if let Some(uuid) = launch.gpu_uuid {
             command.env("CUDA_VISIBLE_DEVICES", uuid);
         }
-        let oom_kills_before = OomKills::lately();
+        let oom_kills_before = OomKills::cached();
         let mut child = spawn(command).await?;
         let pid = child.id().ok_or_else(|| io::Error::other("ended during its start"))?;
         pids.insert(pid);
-        let (sender, news) = mpsc::channel(256);
+        let (sender, output) = mpsc::channel(256);
         if let Some(stdout) = child.stdout.take() {
             let sender = sender.clone();
             tokio::spawn(async move {
@@ -138,7 +138,7 @@ impl Process {
             });
         }
         let stdin = child.stdin.take();
-        Ok(Self { child, pid, stdin, news, pids: pids.clone(), oom_kills_before })
+        Ok(Self { child, pid, stdin, output, pids: pids.clone(), oom_kills_before })
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -151,21 +151,21 @@ impl Process {
     }
 
     /// Returns the next output, or `None` after both pipes are closed.
-    pub(crate) async fn news(&mut self) -> Option<TrainerOutput> {
-        self.news.recv().await
+    pub(crate) async fn output(&mut self) -> Option<TrainerOutput> {
+        self.output.recv().await
     }
 
     /// Returns the next output as `Ok`, or the exit status as `Err`, whichever comes first.
     pub(crate) async fn next(&mut self) -> Result<TrainerOutput, io::Result<ExitStatus>> {
         tokio::select! {
             biased;
-            Some(news) = self.news.recv() => Ok(news),
+            Some(output) = self.output.recv() => Ok(output),
             status = self.child.wait() => Err(status),
         }
     }
 
     /// Asks the trainer to write a checkpoint and exit.
-    pub(crate) async fn ask_to_stop(&mut self) {
+    pub(crate) async fn request_stop(&mut self) {
         if let Some(mut stdin) = self.stdin.take() {
             // The trainer may have ended already.
             let _ = stdin.write_all(format!("{STOP}\n").as_bytes()).await;
@@ -188,8 +188,8 @@ impl Process {
     }
 
     /// Returns whether the kernel has killed processes for lack of memory since the start.
-    pub(crate) fn memory_ran_out(&self) -> bool {
-        self.oom_kills_before.more_by_now()
+    pub(crate) fn was_oom_killed(&self) -> bool {
+        self.oom_kills_before.has_increased()
     }
 }
 

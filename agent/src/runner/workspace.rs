@@ -81,7 +81,7 @@ impl Workspace {
 
     /// Links a checkpoint from `out` into `outgoing`, so that the trainer can delete its own files.
     /// Returns the new folder.
-    pub(crate) fn set_aside(&self, checkpoint: &str) -> io::Result<PathBuf> {
+    pub(crate) fn stage_checkpoint(&self, checkpoint: &str) -> io::Result<PathBuf> {
         let from = self.checkpoint(checkpoint)?;
         let to = self.path("outgoing").join(checkpoint);
         let _ = fs::remove_dir_all(&to);
@@ -129,14 +129,14 @@ impl Workspace {
 
     /// Writes the process ID and start time of the trainer. The start time distinguishes it from a
     /// later process with the same ID.
-    pub(crate) fn note_trainer(&self, pid: u32) -> io::Result<()> {
+    pub(crate) fn record_trainer_pid(&self, pid: u32) -> io::Result<()> {
         let started = start_time(pid).unwrap_or_default();
         fs::write(self.path("trainer.pid"), format!("{pid} {started}"))
     }
 
     /// Kills a trainer that still runs after the end of its agent. Normally the kernel has already
     /// ended it, but a job must never have two trainers.
-    pub(crate) fn end_leftover_trainer(&self) {
+    pub(crate) fn kill_leftover_trainer(&self) {
         let Ok(note) = fs::read_to_string(self.path("trainer.pid")) else { return };
         let mut words = note.split(' ');
         let pid = words.next().and_then(|word| word.parse::<u32>().ok());
@@ -215,8 +215,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let workspace = Workspace::at(folder.path().to_owned());
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
-        workspace.note_trainer(child.id()).unwrap();
-        workspace.end_leftover_trainer();
+        workspace.record_trainer_pid(child.id()).unwrap();
+        workspace.kill_leftover_trainer();
         assert!(!child.wait().unwrap().success());
     }
 
@@ -226,14 +226,14 @@ mod tests {
         let workspace = Workspace::at(folder.path().to_owned());
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
         fs::write(workspace.path("trainer.pid"), format!("{} 1", child.id())).unwrap();
-        workspace.end_leftover_trainer();
+        workspace.kill_leftover_trainer();
         assert_eq!(child.try_wait().unwrap(), None);
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
     #[test]
-    fn a_checkpoint_set_aside_outlives_rotation_and_holds_no_links() {
+    fn staged_checkpoint_survives_rotation_and_has_no_symlinks() {
         let folder = tempfile::tempdir().unwrap();
         let workspace = Workspace::at(folder.path().join("7-1"));
         workspace.create().unwrap();
@@ -243,12 +243,12 @@ mod tests {
         fs::write(checkpoint.join("adapter/a.safetensors"), "a").unwrap();
         fs::write(checkpoint.join("half.tmp"), "").unwrap();
         std::os::unix::fs::symlink("/etc/passwd", checkpoint.join("secrets")).unwrap();
-        let aside = workspace.set_aside("checkpoint-5").unwrap();
+        let aside = workspace.stage_checkpoint("checkpoint-5").unwrap();
         fs::remove_dir_all(&checkpoint).unwrap();
         let names: Vec<String> =
             files_of(&aside, FolderDepth::All).unwrap().into_iter().map(String::from).collect();
         assert_eq!(names, ["adapter/a.safetensors", "state.json"]);
-        assert!(workspace.set_aside("../../x").is_err());
-        assert!(workspace.set_aside("..").is_err());
+        assert!(workspace.stage_checkpoint("../../x").is_err());
+        assert!(workspace.stage_checkpoint("..").is_err());
     }
 }

@@ -37,12 +37,12 @@ use crate::{
 const PARTIAL_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Contains one folder for each cluster whose blobs this one does not know.
-const SET_ASIDE: &str = "set-aside";
+const ORPHANS: &str = "set-aside";
 
 /// Stored part of a blob.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
-    Whole { bytes: u64 },
+    Complete { bytes: u64 },
     Partial { bytes: u64 },
     Absent,
 }
@@ -112,15 +112,15 @@ impl BlobStore {
     pub fn stat(&self, hash: BlobHash) -> Result<Presence, BlobError> {
         // Locked until the end, so that a blob is not removed after it was found.
         let mut retention = self.retention();
-        let path = self.whole_path(hash);
+        let path = self.complete_path(hash);
         let presence = match fs::metadata(&path) {
-            Ok(metadata) => Presence::Whole { bytes: metadata.len() },
+            Ok(metadata) => Presence::Complete { bytes: metadata.len() },
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 return Err(io_error("look at", &path)(error));
             }
-            Err(_) if self.link_back(hash)? => {
+            Err(_) if self.restore_orphan(hash)? => {
                 let metadata = fs::metadata(&path).map_err(io_error("look at", &path))?;
-                Presence::Whole { bytes: metadata.len() }
+                Presence::Complete { bytes: metadata.len() }
             }
             Err(_) => match fs::metadata(self.partial_path(hash)) {
                 Ok(metadata) => Presence::Partial { bytes: metadata.len() },
@@ -139,10 +139,10 @@ impl BlobStore {
         bytes: u64,
         offset: u64,
     ) -> Result<Option<Upload>, BlobError> {
-        if self.is_here(hash, bytes)? {
+        if self.contains(hash, bytes)? {
             return Ok(None);
         }
-        let right = self.right(hash)?;
+        let right = self.lock_upload(hash)?;
         Upload::begin(self.clone(), right, hash, bytes, offset).map(Some)
     }
 
@@ -154,10 +154,10 @@ impl BlobStore {
         if outboard.blob() != hash {
             return Err(BlobError::Mismatch { named: hash, found: outboard.blob() });
         }
-        if self.is_here(hash, bytes.len() as u64)? {
+        if self.contains(hash, bytes.len() as u64)? {
             return Ok(());
         }
-        let _right = self.right(hash)?;
+        let _guard = self.lock_upload(hash)?;
         let path = self.partial_path(hash);
         let write = || {
             let mut file = File::create(&path)?;
@@ -169,17 +169,17 @@ impl BlobStore {
     }
 
     /// Returns whether a complete blob with this size is stored.
-    fn is_here(&self, hash: BlobHash, bytes: u64) -> Result<bool, BlobError> {
+    fn contains(&self, hash: BlobHash, bytes: u64) -> Result<bool, BlobError> {
         match self.stat(hash)? {
-            Presence::Whole { bytes: stored } if stored == bytes => Ok(true),
-            Presence::Whole { bytes: stored } => {
+            Presence::Complete { bytes: stored } if stored == bytes => Ok(true),
+            Presence::Complete { bytes: stored } => {
                 Err(BlobError::Length { hash, sent: stored, declared: bytes })
             }
             Presence::Partial { .. } | Presence::Absent => Ok(false),
         }
     }
 
-    fn right(&self, hash: BlobHash) -> Result<UploadGuard, BlobError> {
+    fn lock_upload(&self, hash: BlobHash) -> Result<UploadGuard, BlobError> {
         let mut uploading = self.uploading.lock();
         if !uploading.insert(hash) {
             return Err(BlobError::Contended(hash));
@@ -188,17 +188,17 @@ impl BlobStore {
     }
 
     /// Opens a complete blob.
-    pub fn open_whole(&self, hash: BlobHash) -> Result<StoredBlob, BlobError> {
-        let open = || StoredBlob::open(hash, &self.whole_path(hash));
+    pub fn open_complete(&self, hash: BlobHash) -> Result<StoredBlob, BlobError> {
+        let open = || StoredBlob::open(hash, &self.complete_path(hash));
         let opened = match open() {
-            Err(StoredError::Missing) if self.link_back(hash)? => open(),
+            Err(StoredError::Missing) if self.restore_orphan(hash)? => open(),
             opened => opened,
         };
-        opened.map_err(|error| self.unreadable(hash, error))
+        opened.map_err(|error| self.read_error(hash, error))
     }
 
     /// Converts an error from reading a blob. Moves a damaged blob to the quarantine.
-    pub fn unreadable(&self, hash: BlobHash, error: StoredError) -> BlobError {
+    pub fn read_error(&self, hash: BlobHash, error: StoredError) -> BlobError {
         match error {
             StoredError::Missing => BlobError::Missing(hash),
             StoredError::Offset(bytes) => BlobError::End { hash, bytes },
@@ -211,7 +211,7 @@ impl BlobStore {
     }
 
     /// Records that a job or a result refers to these blobs, so that no upload needs them any more.
-    pub fn complete(&self, blobs: &HashSet<BlobHash>) {
+    pub fn mark_referenced(&self, blobs: &HashSet<BlobHash>) {
         self.retention().complete(blobs, Instant::now());
     }
 
@@ -225,13 +225,13 @@ impl BlobStore {
         now: Instant,
     ) -> Result<usize, BlobError> {
         let mut removed = 0;
-        for (hash, path) in self.whole()? {
+        for (hash, path) in self.complete_blobs()? {
             if kept.contains(&hash) {
                 continue;
             }
             // Locked until the blob is removed, see `stat`.
             let retention = self.retention();
-            if !retention.holds(hash, keep_for, now) {
+            if !retention.retains(hash, keep_for, now) {
                 StoredBlob::remove(&path).map_err(io_error("remove", &path))?;
                 removed += 1;
             }
@@ -244,27 +244,29 @@ impl BlobStore {
         let partial = self.folder.join("partial");
         for path in list(&partial).map_err(io_error("list", &partial))? {
             let retention = self.retention();
-            let held = hash_of(&path).is_some_and(|hash| retention.holds(hash, keep_for, now));
+            let held = hash_of(&path).is_some_and(|hash| retention.retains(hash, keep_for, now));
             // The system clock may have changed, so the file's age alone is not enough.
             if !held && is_given_up(&path) {
                 fs::remove_file(&path).map_err(io_error("remove", &path))?;
             }
         }
-        self.retention().swept(kept, keep_for, now);
+        self.retention().finish_sweep(kept, keep_for, now);
         Ok(removed)
     }
 
     /// Moves blobs that are not in `kept` to the folder of their cluster, which sweeps ignore.
     /// Returns the folder and the number of moved blobs.
-    pub fn set_aside(
+    pub fn archive_orphans(
         &self,
         kept: &HashSet<BlobHash>,
         cluster: &str,
     ) -> Result<(PathBuf, usize), BlobError> {
-        let aside = self.folder.join(SET_ASIDE).join(cluster);
+        let aside = self.folder.join(ORPHANS).join(cluster);
         fs::create_dir_all(&aside).map_err(io_error("create", &aside))?;
         let mut moved = 0;
-        for (hash, path) in self.whole()?.into_iter().filter(|(hash, _)| !kept.contains(hash)) {
+        for (hash, path) in
+            self.complete_blobs()?.into_iter().filter(|(hash, _)| !kept.contains(hash))
+        {
             StoredBlob::rename(&path, &aside.join(hash.to_string()))
                 .map_err(io_error("set aside", &path))?;
             moved += 1;
@@ -275,9 +277,9 @@ impl BlobStore {
 
     /// Makes a blob available again that was set aside. Returns `false` if there is none. The file
     /// in the cluster's folder remains.
-    fn link_back(&self, hash: BlobHash) -> Result<bool, BlobError> {
-        let Some(from) = self.aside_paths(hash).next() else { return Ok(false) };
-        let whole = self.whole_path(hash);
+    fn restore_orphan(&self, hash: BlobHash) -> Result<bool, BlobError> {
+        let Some(from) = self.orphan_paths(hash).next() else { return Ok(false) };
+        let whole = self.complete_path(hash);
         let shard = self.shard_of(&whole)?;
         match fs::hard_link(&from, &whole) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => {
@@ -289,17 +291,17 @@ impl BlobStore {
     }
 
     /// Returns the paths of a blob that was set aside.
-    fn aside_paths(&self, hash: BlobHash) -> impl Iterator<Item = PathBuf> {
-        let clusters = fs::read_dir(self.folder.join(SET_ASIDE)).into_iter().flatten().flatten();
+    fn orphan_paths(&self, hash: BlobHash) -> impl Iterator<Item = PathBuf> {
+        let clusters = fs::read_dir(self.folder.join(ORPHANS)).into_iter().flatten().flatten();
         clusters.map(move |c| c.path().join(hash.to_string())).filter(|path| path.exists())
     }
 
     /// Returns all complete blobs and their files.
-    fn whole(&self) -> Result<Vec<(BlobHash, PathBuf)>, BlobError> {
+    fn complete_blobs(&self) -> Result<Vec<(BlobHash, PathBuf)>, BlobError> {
         self.whole.blobs().map_err(io_error("list", self.whole.root()))
     }
 
-    pub(crate) fn whole_path(&self, hash: BlobHash) -> PathBuf {
+    pub(crate) fn complete_path(&self, hash: BlobHash) -> PathBuf {
         self.whole.path(hash)
     }
 
@@ -310,11 +312,11 @@ impl BlobStore {
     /// Moves a verified and synced partial file to the complete blobs.
     pub(crate) fn publish(&self, outboard: &Outboard) -> Result<(), BlobError> {
         let hash = outboard.blob();
-        let (partial, whole) = (self.partial_path(hash), self.whole_path(hash));
+        let (partial, whole) = (self.partial_path(hash), self.complete_path(hash));
         let shard = self.shard_of(&whole)?;
         self.renew(hash);
         // A missing outboard is computed again when it is needed.
-        let _ = StoredBlob::keep_outboard(outboard, &whole);
+        let _ = StoredBlob::write_outboard(outboard, &whole);
         fs::rename(&partial, &whole).map_err(io_error("rename", &partial))?;
         sync_folder(shard)
     }
@@ -331,13 +333,13 @@ impl BlobStore {
 
     /// Moves a damaged blob to the quarantine.
     fn quarantine(&self, hash: BlobHash) -> Result<(), BlobError> {
-        let whole = self.whole_path(hash);
+        let whole = self.complete_path(hash);
         let aside = self.folder.join("quarantine").join(hash.to_string());
         tracing::error!(blob = %hash, "damaged on disk, moved to {}", aside.display());
         // Other hard links to the same file would make it available again.
         let inode = |path: &Path| fs::metadata(path).map(|metadata| metadata.ino()).ok();
         let damaged = inode(&whole);
-        for path in self.aside_paths(hash).filter(|path| inode(path) == damaged) {
+        for path in self.orphan_paths(hash).filter(|path| inode(path) == damaged) {
             fs::remove_file(&path).map_err(io_error("remove", &path))?;
         }
         fs::rename(&whole, &aside).map_err(io_error("quarantine", &whole))

@@ -19,7 +19,7 @@ pub struct Upload {
     hash: BlobHash,
     declared: u64,
     present: u64,
-    _right: UploadGuard,
+    _guard: UploadGuard,
 }
 
 impl Upload {
@@ -53,7 +53,7 @@ impl Upload {
             hasher.update(now);
             left -= now.len();
         }
-        Ok(Self { store, file, hasher, hash, declared, present, _right: right })
+        Ok(Self { store, file, hasher, hash, declared, present, _guard: right })
     }
 
     /// Appends a chunk.
@@ -75,9 +75,9 @@ impl Upload {
 
     /// Verifies, syncs and publishes the blob. Afterwards, it is complete and durable.
     pub fn finish(self) -> Result<(), BlobError> {
-        let Self { store, file, hasher, hash, declared, present, _right } = self;
+        let Self { store, file, hasher, hash, declared, present, _guard } = self;
         if present < declared {
-            return Err(BlobError::Cut { hash, present, declared });
+            return Err(BlobError::Truncated { hash, present, declared });
         }
         let path = store.partial_path(hash);
         let outboard = hasher.finish();

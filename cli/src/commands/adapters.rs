@@ -15,17 +15,17 @@ use super::remove::Remove;
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::{Selector, pull, result_of};
-use crate::output::{AdapterCard, AdapterList, Show, Style, plain_line};
+use crate::output::{AdapterCard, AdapterList, Show, Style, sanitize_line};
 
 /// Lists, downloads, inspects and combines adapters and models.
 #[derive(Debug, Args)]
 pub(crate) struct Adapters {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<Action>,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Action {
     /// List the results of jobs that succeeded, newest first
     List(Length),
     /// Download a job's adapter or merged model, verify every file by its hash, and add the metrics
@@ -56,8 +56,8 @@ const CONFIG: &str = "adapter_config.json";
 
 impl Adapters {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        match self.what.unwrap_or(What::List(Length::default())) {
-            What::List(length) => {
+        match self.what.unwrap_or(Action::List(Length::default())) {
+            Action::List(length) => {
                 let stored = JobFilter {
                     limit: length.limit(context.output.mode),
                     results: true,
@@ -72,22 +72,22 @@ impl Adapters {
                 }
                 Ok(())
             }
-            What::Pull { job, out } => {
+            Action::Pull { job, out } => {
                 let client = context.client()?;
                 let id = job.resolve_one(&client).await?;
                 let (job, artifact) = result_of(&client, id).await?;
                 pull(&client, &artifact, &out, &context.output).await?;
                 write_history(&client, &job, &out).await?;
                 context.output.show(&Pulled {
-                    title: format!("job {id} {}", plain_line(&job.name)),
+                    title: format!("job {id} {}", sanitize_line(&job.name)),
                     out,
                     files: artifact.files.len(),
                     bytes: artifact.bytes(),
                 })
             }
-            What::Combine(combine) => combine.run(context),
-            What::Remove(remove) => remove.files(context).await,
-            What::Show { what } => {
+            Action::Combine(combine) => combine.run(context),
+            Action::Remove(remove) => remove.files(context).await,
+            Action::Show { what } => {
                 let folder = Path::new(&what);
                 let gpu = match what.parse::<Selector>() {
                     Ok(selector) if !folder.is_dir() => {
@@ -163,7 +163,7 @@ async fn from_fleet(client: &Client, selector: Selector) -> Result<AdapterCard, 
     let text = std::fs::read_to_string(&path).map_err(|error| Failure::io(&path, &error))?;
     let config = parse(&format!("job {id}"), &text)?;
     Ok(AdapterCard {
-        title: format!("job {id} {}", plain_line(&job.name)),
+        title: format!("job {id} {}", sanitize_line(&job.name)),
         lints: config.lints(),
         config,
         bytes: artifact.bytes(),

@@ -14,7 +14,7 @@ use super::owner::OwnerArgs;
 use crate::Failure;
 use crate::context::{Context, block_on, block_on_one_thread};
 use crate::failure::REFUSED;
-use crate::fleet::{asked_to_stop, begin_service, data_folder};
+use crate::fleet::{data_folder, init_service, shutdown_signal};
 use crate::output::{AgentList, Show, Style};
 
 /// Offers a GPU to a fleet until it is stopped: this machine's own, or a declared one, for which
@@ -23,7 +23,7 @@ use crate::output::{AgentList, Show, Style};
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Agent {
     #[command(subcommand)]
-    other: Option<Other>,
+    other: Option<Action>,
     /// Address of the coordinator [default: --coordinator]
     #[arg(long, value_name = "ADDRESS")]
     join: Option<String>,
@@ -42,7 +42,7 @@ pub(crate) struct Agent {
 }
 
 #[derive(Debug, Subcommand)]
-enum Other {
+enum Action {
     /// Have an agent's jobs write checkpoints and stop at once; it gets no jobs until it is resumed
     Pause {
         /// The agent's name
@@ -187,10 +187,10 @@ impl Agent {
             Some(other) => block_on(async {
                 let client = context.client()?;
                 let agent = match other {
-                    Other::Drain { name, undo } => client.drain(&name, !undo).await?,
-                    Other::Pause { name } => client.pause(&name, true).await?,
-                    Other::Resume { name } => client.pause(&name, false).await?,
-                    Other::Forget { name } => {
+                    Action::Drain { name, undo } => client.drain(&name, !undo).await?,
+                    Action::Pause { name } => client.pause(&name, true).await?,
+                    Action::Resume { name } => client.pause(&name, false).await?,
+                    Action::Forget { name } => {
                         client.forget_agent(&name).await?;
                         return context.output.show(&Forgotten(name));
                     }
@@ -202,14 +202,16 @@ impl Agent {
                     return Err(Failure::usage("this token is for a user, not for an agent")
                         .hint("`fleetune token create --agent` prints one for an agent"));
                 }
-                begin_service();
+                init_service();
                 let join = self.join.as_deref().unwrap_or(&context.coordinator);
                 let mut settings = self.gpu.settings(join)?;
                 settings.token = self.token;
                 settings.share =
-                    self.share.map(|listen| ShareSettings { listen, dialled: self.share_as });
+                    self.share.map(|listen| ShareSettings { listen, advertised: self.share_as });
                 block_on_one_thread(async {
-                    Box::pin(fleetune_agent::run(settings, asked_to_stop())).await.map_err(failed)
+                    Box::pin(fleetune_agent::run(settings, shutdown_signal()))
+                        .await
+                        .map_err(to_failure)
                 })
             }
         }
@@ -234,7 +236,7 @@ impl Show for Forgotten {
 }
 
 /// Converts an agent's error for display.
-pub(super) fn failed(error: AgentError) -> Failure {
+pub(super) fn to_failure(error: AgentError) -> Failure {
     let failure = Failure::new("agent", error.to_string());
     match error {
         AgentError::Refused { .. } | AgentError::NoToken(_) => failure.status(REFUSED),

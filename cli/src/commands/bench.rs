@@ -14,7 +14,7 @@ use super::device::DeviceArg;
 use super::method::Method;
 use crate::Failure;
 use crate::context::Context;
-use crate::output::{BenchResult, Progress, plain};
+use crate::output::{BenchResult, Progress, sanitize};
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe, local_path};
 
 /// Measures the speed and memory of whole training steps on this machine.
@@ -67,7 +67,7 @@ impl Bench {
             Some(data) => data.clone(),
             None => synthetic.to_string_lossy().into_owned(),
         };
-        let disk = RecipeOnDisk::here(self.recipe(&data)?);
+        let disk = RecipeOnDisk::in_memory(self.recipe(&data)?);
         let recipe = disk.recipe()?;
         if self.data.is_none() {
             // Every step trains on the same rows.
@@ -77,12 +77,12 @@ impl Bench {
         }
         let planned = ResolvedRecipe::new(&disk, recipe)?;
         let mut order =
-            planned.order(work.path().join("out"), self.device.here(&context.output))?;
+            planned.order(work.path().join("out"), self.device.resolve(&context.output))?;
         // A token cache from an earlier run would hide the time for tokenising.
         order.data.cache = None;
         let name = order.recipe.name.clone();
         let mut watcher = Watcher { progress: Progress::steps(&context.output, &name), total: 0 };
-        threads::lead();
+        threads::join_pool();
         let found = bench(&order, self.warm, context.begun, &mut watcher)?;
         watcher.progress.clear();
         context.output.show(&BenchResult { recipe: order.recipe.file(), found: &found })
@@ -133,7 +133,7 @@ struct Watcher {
 impl Observer for Watcher {
     fn event(&mut self, event: TrainerEvent) {
         match event {
-            TrainerEvent::Log { message } => self.progress.note(&plain(&message)),
+            TrainerEvent::Log { message } => self.progress.note(&sanitize(&message)),
             TrainerEvent::Started { steps_total, .. } => self.total = steps_total,
             TrainerEvent::Step(metrics) => {
                 let speed = format!("{:.0} tokens/s", metrics.tokens_per_second);

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use clap::Args;
 use fleetune_data::{Conversation, Message, Role};
-use fleetune_model::generate::{Answerer, Memory, Settings};
+use fleetune_model::generate::{ConversationCache, Generator, Settings};
 
 use crate::Failure;
 use crate::context::Context;
-use crate::output::{Colour, Output, plain};
+use crate::output::{Colour, Output, sanitize};
 use crate::recipe::local_path;
 
 /// Chats with a model. Each line is a message; the model sees the whole conversation.
@@ -43,25 +43,30 @@ pub(crate) struct Chat {
 }
 
 /// Model with one adapter, and its conversation.
-struct Speaker {
+struct ChatSession {
     name: String,
-    answerer: Answerer,
+    generator: Generator,
     messages: Vec<Message>,
-    memory: Memory,
+    memory: ConversationCache,
 }
 
-impl Speaker {
+impl ChatSession {
     fn load(context: &Context, model: &std::path::Path, adapter: &str) -> Result<Self, Failure> {
         let path = match adapter {
             "" | "base" => None,
             name => Some(local_path(context, name.as_ref())?),
         };
-        let answerer = Answerer::load(model, path.as_deref())?;
-        if let Some(warning) = answerer.warning() {
-            context.output.note(&format!("warning: {}", plain(warning)));
+        let generator = Generator::load(model, path.as_deref())?;
+        if let Some(warning) = generator.warning() {
+            context.output.note(&format!("warning: {}", sanitize(warning)));
         }
         let name = if adapter.is_empty() { "base" } else { adapter };
-        Ok(Self { name: name.into(), answerer, messages: Vec::new(), memory: Memory::default() })
+        Ok(Self {
+            name: name.into(),
+            generator,
+            messages: Vec::new(),
+            memory: ConversationCache::default(),
+        })
     }
 
     fn begin(&mut self, system: Option<&str>) {
@@ -75,9 +80,9 @@ impl Speaker {
             .map_err(|error| Failure::new("input", error))?;
         let mut printed = Ok(());
         let answer =
-            self.answerer.answer_next(&conversation, settings, &mut self.memory, |piece| {
+            self.generator.answer_next(&conversation, settings, &mut self.memory, |piece| {
                 if printed.is_ok() {
-                    printed = output.raw(&plain(piece));
+                    printed = output.raw(&sanitize(piece));
                 }
             })?;
         printed?;
@@ -94,7 +99,7 @@ impl Chat {
             [] => vec![self.adapter.map(|name| name.display().to_string()).unwrap_or_default()],
             several => several.to_vec(),
         };
-        let load = |name: &String| Speaker::load(context, &model, name);
+        let load = |name: &String| ChatSession::load(context, &model, name);
         let mut speakers = adapters.iter().map(load).collect::<Result<Vec<_>, _>>()?;
         let mut system = self.system;
         speakers.iter_mut().for_each(|speaker| speaker.begin(system.as_deref()));
@@ -118,7 +123,7 @@ impl Chat {
                     system = Some(rest.to_owned()).filter(|text| !text.is_empty());
                     speakers.iter_mut().for_each(|one| one.begin(system.as_deref()));
                 }
-                "/adapter" => match Speaker::load(context, &model, rest) {
+                "/adapter" => match ChatSession::load(context, &model, rest) {
                     Ok(mut speaker) => {
                         // The conversation continues with the other adapter.
                         speaker.messages = std::mem::take(&mut speakers[0].messages);

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_go_together_is_refused() {
+    fn conflicting_options_are_refused() {
         for line in [
             "train r.yaml",
             "merge --base base",

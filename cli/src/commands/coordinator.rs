@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::remove::age;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{SERVICE_FOLDER, asked_to_stop, begin_service, data_folder};
+use crate::fleet::{SERVICE_FOLDER, data_folder, init_service, shutdown_signal};
 use crate::output::{Show, Style, Table};
 
 /// Runs a coordinator until it is stopped. It keeps the queue, places jobs and stores adapters.
@@ -23,7 +23,7 @@ use crate::output::{Show, Style, Table};
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Coordinator {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<Action>,
     #[command(flatten)]
     args: CoordinatorArgs,
     /// Folder for jobs, adapters and the log
@@ -32,7 +32,7 @@ pub(crate) struct Coordinator {
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Action {
     /// Show how much disk space the coordinator on this machine uses, and for what
     Du {
         /// Folder of the coordinator
@@ -73,7 +73,7 @@ fn retention(text: &str) -> Result<Duration, String> {
 
 impl Coordinator {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
-        if let Some(What::Du { data_dir }) = self.what {
+        if let Some(Action::Du { data_dir }) = self.what {
             let service = Path::new(SERVICE_FOLDER);
             let folder = match data_dir {
                 Some(folder) => folder,
@@ -84,14 +84,14 @@ impl Coordinator {
             };
             return context.output.show(&DiskUse::of(&folder)?);
         }
-        if let Some(What::Gc) = self.what {
+        if let Some(Action::Gc) = self.what {
             let removed = block_on_to_the_end(async {
                 Ok::<_, Failure>(context.client()?.collect_garbage().await?)
             })?;
             let text = format!("removed {removed} files that no job refers to");
             return context.output.event(&text, &json!({"removed": removed}));
         }
-        begin_service();
+        init_service();
         let folder = match self.data_dir {
             Some(folder) => folder,
             None => data_folder("coordinator")?,
@@ -111,7 +111,7 @@ impl Coordinator {
             }
         };
         block_on_to_the_end(async {
-            Box::pin(serve(settings, ready, asked_to_stop())).await.map_err(failed)
+            Box::pin(serve(settings, ready, shutdown_signal())).await.map_err(to_failure)
         })
     }
 }
@@ -124,7 +124,7 @@ fn listen_address(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// Converts a coordinator's error for display.
-pub(super) fn failed(error: ServeError) -> Failure {
+pub(super) fn to_failure(error: ServeError) -> Failure {
     Failure::new("coordinator", error.to_string())
 }
 

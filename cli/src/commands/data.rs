@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use fleetune_data::{DataCheck, DataStats, check_data, holds_rows};
+use fleetune_data::{DataCheck, DataStats, check_data, is_data_file};
 use fleetune_shared::Device;
 use fleetune_shared::recipe::{OneOrMany, RecipeFile};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use super::preview::Shown;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
-use crate::output::{Colour, Mode, Output, Show, Style, plain, plain_line, shortened};
+use crate::output::{Colour, Mode, Output, Show, Style, sanitize, sanitize_line, shortened};
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
 
 /// Checks training data.
@@ -46,13 +46,13 @@ impl Check {
     fn run(self, context: &Context) -> Result<(), Failure> {
         let path = self.file.to_string_lossy().into_owned();
         let mut disk = match self.model {
-            Some(model) => RecipeOnDisk::here(RecipeFile {
+            Some(model) => RecipeOnDisk::in_memory(RecipeFile {
                 model_name_or_path: Some(model),
                 dataset_name: Some(OneOrMany::One(path)),
                 ..RecipeFile::default()
             }),
             // A recipe can be JSON too.
-            None if holds_rows(&path) && !path.ends_with(".json") => {
+            None if is_data_file(&path) && !path.ends_with(".json") => {
                 return Err(Failure::usage("a data file needs --model, whose tokenizer is used")
                     .hint("or name a recipe, which contains both"));
             }
@@ -82,7 +82,7 @@ fn unusable(problems: &[String]) -> Result<(), Failure> {
     if problems.is_empty() {
         return Ok(());
     }
-    let rows: Vec<String> = problems.iter().map(|problem| plain_line(problem)).collect();
+    let rows: Vec<String> = problems.iter().map(|problem| sanitize_line(problem)).collect();
     let count = match rows.len() {
         1 => "1 row cannot be used".into(),
         count => format!("{count} rows cannot be used"),
@@ -91,7 +91,7 @@ fn unusable(problems: &[String]) -> Result<(), Failure> {
 }
 
 /// Data of up to this size is checked completely before a recipe is submitted.
-const WHOLE_BYTES_MAX: u64 = 16 << 20;
+const FULL_CHECK_BYTES_MAX: u64 = 16 << 20;
 /// Number of rows of larger data that are checked.
 const FIRST_ROWS: u64 = 1_000;
 /// Number of rows that are shown, and characters of each.
@@ -105,7 +105,7 @@ pub(super) fn check_before_submit(
 ) -> Result<(), Failure> {
     let size = |path: &PathBuf| std::fs::metadata(path).map_or(0, |meta| meta.len());
     let bytes: u64 = planned.data.iter().map(size).sum();
-    let rows_max = (bytes > WHOLE_BYTES_MAX).then_some(FIRST_ROWS);
+    let rows_max = (bytes > FULL_CHECK_BYTES_MAX).then_some(FIRST_ROWS);
     let checked = check(planned, rows_max, ROWS_SHOWN)?;
     unusable(&checked.problems)?;
     if output.mode == Mode::Table {
@@ -113,7 +113,7 @@ pub(super) fn check_before_submit(
         for (i, _, row) in Shown(checked.preview).rows() {
             let text: String = row.segments.iter().map(|segment| segment.text.as_str()).collect();
             let title = format!("row {i}, {} tokens:", row.tokens);
-            let text = shortened(&plain_line(&text), CHARS_SHOWN);
+            let text = shortened(&sanitize_line(&text), CHARS_SHOWN);
             output.note(&format!("{title} {}", style.paint(Colour::Quiet, &text)));
         }
     }
@@ -169,7 +169,7 @@ impl Show for Report {
             "tokens_95_percent": self.quantile(0.95),
             "tokens_longest": self.quantile(1.0),
             "max_length": self.max_length,
-            "notes": self.rows.0.notes.iter().map(|note| plain(note)).collect::<Vec<_>>(),
+            "notes": self.rows.0.notes.iter().map(|note| sanitize(note)).collect::<Vec<_>>(),
             "problems": self.problems,
             "rows": self.rows.json(),
         })

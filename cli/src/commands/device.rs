@@ -29,7 +29,7 @@ impl From<DeviceArg> for DeviceChoice {
 
 impl DeviceArg {
     /// Returns the device for a run in this process.
-    pub(crate) fn here(self, output: &Output) -> Device {
+    pub(crate) fn resolve(self, output: &Output) -> Device {
         match self {
             Self::Cpu => Device::Cpu,
             Self::Cuda => Device::Cuda,

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use fleetune_model::generate::{Answerer, Settings};
+use fleetune_model::generate::{Generator, Settings};
 use fleetune_shared::{EvalSpec, InputRole, JobSpec, Work};
 use fleetune_train::tasks::{Scores, Task};
 use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{Following, Selector, follow, result_of, upload_and_submit};
-use crate::output::{Progress, Show, Style, Table, plain};
+use crate::fleet::{FollowMode, Selector, follow, result_of, upload_and_submit};
+use crate::output::{Progress, Show, Style, Table, sanitize};
 use crate::recipe::{InputFile, local_path, upload};
 
 /// Measures a model, with and without adapters, on rows of a JSONL file. The columns of a row select
@@ -49,7 +49,7 @@ pub(crate) struct Eval {
 impl Eval {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let Some(model) = &self.model else {
-            return block_on_to_the_end(self.in_fleet(context));
+            return block_on_to_the_end(self.run_in_fleet(context));
         };
         let tasks = Task::read_file(&self.data, self.limit.unwrap_or(usize::MAX))?;
         if tasks.iter().any(|task| matches!(task, Task::Open { .. })) {
@@ -64,14 +64,14 @@ impl Eval {
                 "base" => None,
                 name => Some(local_path(context, Path::new(name))?),
             };
-            let mut answerer = Answerer::load(&model, adapter.as_deref())?;
-            if let Some(warning) = answerer.warning() {
-                context.output.note(&format!("warning: {}", plain(warning)));
+            let mut generator = Generator::load(&model, adapter.as_deref())?;
+            if let Some(warning) = generator.warning() {
+                context.output.note(&format!("warning: {}", sanitize(warning)));
             }
             let mut progress = Progress::steps(&context.output, name);
             let mut scores = Scores::default();
             for (i, task) in tasks.iter().enumerate() {
-                scores.add(&mut answerer, task, &settings)?;
+                scores.add(&mut generator, task, &settings)?;
                 progress.at(i as u64 + 1, tasks.len() as u64, "");
             }
             progress.clear();
@@ -84,7 +84,7 @@ impl Eval {
 
 impl Eval {
     /// Submits the evaluation of a job's result.
-    async fn in_fleet(&self, context: &Context) -> Result<(), Failure> {
+    async fn run_in_fleet(&self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
         Task::read_file(&self.data, usize::MAX)?;
         let selector = self.job.ok_or_else(|| Failure::usage("give --model or --job"))?;
@@ -102,7 +102,7 @@ impl Eval {
                 user: String::new(),
                 sweep: None,
                 sweep_keys: BTreeMap::new(),
-                estimates: fleetune_estimate::of_work(&work, &job.model),
+                estimates: fleetune_estimate::estimate_work(&work, &job.model),
                 work: work.clone(),
                 inputs: inputs.iter().cloned().chain(rows).collect(),
                 model: job.model.clone(),
@@ -114,8 +114,8 @@ impl Eval {
             return output.show(&submitted);
         }
         let evaluation = submitted.ids()[0];
-        let (job, _) = follow(&client, evaluation, Following::Progress, output).await?;
-        super::submit::ended_well(&job)?;
+        let (job, _) = follow(&client, evaluation, FollowMode::Progress, output).await?;
+        super::submit::require_success(&job)?;
         let summary = job.summary.unwrap_or_default();
         let results = vec![(format!("job:{id}"), summary.results.into_iter().collect())];
         output.show(&Evaluated { rows: summary.rows as usize, results })

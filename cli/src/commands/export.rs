@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use fleetune_convert::export::{ExportSummary, NumberType, export_adapter, export_model};
+use fleetune_convert::export::{ExportSummary, FileType, export_adapter, export_model};
 use serde_json::{Value, json};
 
 use crate::Failure;
@@ -22,15 +22,15 @@ pub(crate) struct Export {
     gguf: PathBuf,
     /// Data type of matrices: f32, f16, bf16, q8_0, q6_k, q5_k_m, q4_k_m, q4_0 or q4_1
     #[arg(long = "type", value_name = "TYPE", default_value = "f16", value_parser = number_type)]
-    kind: NumberType,
+    kind: FileType,
     /// Base model of the adapter
     #[arg(long, value_name = "PATH")]
     base: Option<PathBuf>,
 }
 
-fn number_type(name: &str) -> Result<NumberType, String> {
-    let names = NumberType::ALL.map(NumberType::name).join(", ");
-    NumberType::named(name).ok_or_else(|| format!("expected one of {names}"))
+fn number_type(name: &str) -> Result<FileType, String> {
+    let names = FileType::ALL.map(FileType::name).join(", ");
+    FileType::named(name).ok_or_else(|| format!("expected one of {names}"))
 }
 
 impl Export {

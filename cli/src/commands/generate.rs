@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use clap::Args;
 use fleetune_data::{Conversation, Message, Role};
-use fleetune_model::generate::{Answerer, Settings};
+use fleetune_model::generate::{Generator, Settings};
 use serde_json::json;
 
 use crate::Failure;
 use crate::context::Context;
-use crate::output::{Mode, plain};
+use crate::output::{Mode, sanitize};
 use crate::recipe::local_path;
 
 /// Generates an answer to a prompt, with or without an adapter. Decoding is greedy unless a
@@ -52,9 +52,9 @@ impl Generate {
         let settings = self.settings()?;
         let model = local_path(context, &self.model)?;
         let adapter = self.adapter.as_deref().map(|name| local_path(context, name)).transpose()?;
-        let answerer = Answerer::load(&model, adapter.as_deref())?;
-        if let Some(warning) = answerer.warning() {
-            output.note(&format!("warning: {}", plain(warning)));
+        let generator = Generator::load(&model, adapter.as_deref())?;
+        if let Some(warning) = generator.warning() {
+            output.note(&format!("warning: {}", sanitize(warning)));
         }
         let prompt = self.prompt.join(" ");
         let conversation = match &self.system {
@@ -68,9 +68,9 @@ impl Generate {
         // Generation continues after the pipe is closed, because answers are short.
         let mut printed = Ok(());
         let streams = output.mode != Mode::Json;
-        let answer = answerer.answer(&conversation, &settings, |piece| {
+        let answer = generator.answer(&conversation, &settings, |piece| {
             if streams && printed.is_ok() {
-                printed = output.raw(&plain(piece));
+                printed = output.raw(&sanitize(piece));
             }
         })?;
         printed?;
@@ -114,10 +114,10 @@ impl Generate {
 
 /// Generates an answer with greedy decoding.
 pub(super) fn greedy(
-    answerer: &Answerer,
+    generator: &Generator,
     prompt: &str,
     max_new_tokens: usize,
 ) -> Result<String, Failure> {
     let settings = Settings { max_new_tokens, ..Settings::default() };
-    Ok(answerer.answer(&Conversation::question(prompt), &settings, |_| {})?.text)
+    Ok(generator.answer(&Conversation::question(prompt), &settings, |_| {})?.text)
 }

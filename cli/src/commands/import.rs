@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::context::Context;
-use crate::import::{Imported, import, plain};
+use crate::import::{Imported, import, normalize_number};
 use crate::output::{Show, Style};
 
 /// Translates a config of Axolotl, LLaMA-Factory or TRL to a recipe, and says what has no
@@ -35,7 +35,7 @@ impl Import {
                 format!("{}: has no key of Axolotl, LLaMA-Factory or TRL", self.config.display());
             Failure::new("recipe", message).hint("is it a recipe of Fleetune already?")
         })?;
-        imported.tell(&context.output);
+        imported.print_warnings(&context.output);
         if self.allow_differences {
             for key in &imported.refused {
                 context.output.note(&format!("warning: left out: {key}"));
@@ -60,7 +60,8 @@ impl Show for Translated<'_> {
         let Ok(Value::Object(recipe)) = serde_json::to_value(&self.0.recipe) else {
             return String::new();
         };
-        let lines = recipe.into_iter().map(|(key, value)| format!("{key}: {}", plain(value)));
+        let lines =
+            recipe.into_iter().map(|(key, value)| format!("{key}: {}", normalize_number(value)));
         lines.collect::<Vec<_>>().join("\n")
     }
 

@@ -13,7 +13,7 @@ use super::remove::Remove;
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::Selector;
-use crate::output::{ExplanationReport, JobCard, JobList, iso, now_ms, plain, plain_line};
+use crate::output::{ExplanationReport, JobCard, JobList, iso, now_ms, sanitize, sanitize_line};
 use crate::plot::{self, Chart};
 use crate::{metrics, tui};
 
@@ -137,7 +137,7 @@ impl Job {
                         let job = client.job(id).await?;
                         let metrics = client.metrics(id).await?;
                         curves.extend(plot::losses(id, &metrics, names.len()));
-                        names.push(plain_line(&format!("{id} {}", job.name)));
+                        names.push(sanitize_line(&format!("{id} {}", job.name)));
                     }
                 }
                 plot::write(&Chart { title: names.join(", "), curves }, &plot.out)?;
@@ -153,7 +153,7 @@ impl Job {
                         "job": id, "attempt": line.attempt, "at": iso(line.at_ms),
                         "text": line.text,
                     });
-                    context.output.event(&plain(line.text.trim_end()), &json)?;
+                    context.output.event(&sanitize(line.text.trim_end()), &json)?;
                 }
                 Ok(())
             }

@@ -87,7 +87,7 @@ impl Jobs {
         context: &Context,
     ) -> Result<(Vec<JobSummary>, Option<String>), Failure> {
         let (mut listed, mut left_out) = (BTreeMap::new(), Vec::new());
-        for (what, filter) in self.parts(self.length.limit(context.output.mode)) {
+        for (what, filter) in self.groups(self.length.limit(context.output.mode)) {
             let page = client.jobs(filter).await?;
             left_out.push((page.total.saturating_sub(page.jobs.len() as u64), what));
             // A job whose phase changes between two requests is listed once, with its latest state.
@@ -95,14 +95,14 @@ impl Jobs {
         }
         let mut jobs: Vec<JobSummary> = listed.into_values().rev().collect();
         if left_out.len() > 1 {
-            jobs.sort_by_key(|job| place(job.phase));
+            jobs.sort_by_key(|job| phase_order(job.phase));
         }
         Ok((jobs, note(&left_out)))
     }
 
     /// Returns a label and a filter for each group of jobs. Groups follow the order of a job's
     /// phases, so that a job whose phase changes between two requests is not missed.
-    fn parts(&self, limit: Option<u32>) -> Vec<(&'static str, JobFilter)> {
+    fn groups(&self, limit: Option<u32>) -> Vec<(&'static str, JobFilter)> {
         let part = |phases: &[JobPhase], limit| JobFilter {
             phases: phases.to_vec(),
             limit,
@@ -123,7 +123,7 @@ impl Jobs {
 }
 
 /// Returns the position of a phase in the list.
-fn place(phase: JobPhase) -> u8 {
+fn phase_order(phase: JobPhase) -> u8 {
     match phase {
         JobPhase::Assigned | JobPhase::Running => 0,
         JobPhase::Queued => 1,
@@ -145,21 +145,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_out_is_said() {
+    fn omitted_jobs_are_counted() {
         assert_eq!(note(&[(0, " running"), (0, " ended")]), None);
         let text = note(&[(0, " running"), (950, " waiting"), (51_990, " ended")]).unwrap();
         assert!(text.starts_with("950 more waiting, 51990 more ended; `--limit"), "{text}");
     }
 
     #[test]
-    fn unfinished_jobs_come_first_unless_something_else_is_asked_for() {
+    fn unfinished_jobs_are_listed_first_by_default() {
         let jobs = |phase: &[Phase], all, limit| Jobs {
             watch: false,
             length: Length { all, limit },
             phase: phase.to_vec(),
         };
         let limits = |jobs: Jobs, limit| -> Vec<_> {
-            jobs.parts(limit).into_iter().map(|(_, f)| (f.phases.len(), f.limit)).collect()
+            jobs.groups(limit).into_iter().map(|(_, f)| (f.phases.len(), f.limit)).collect()
         };
         let usual = limits(jobs(&[], false, None), Some(50));
         assert_eq!(usual, [(1, Some(50)), (2, Some(50)), (1, Some(10)), (4, Some(10))]);

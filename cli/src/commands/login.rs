@@ -38,7 +38,7 @@ impl Login {
         let (name, role) = client.who_am_i().await?;
         let login = StoredLogin { address: client.address().to_owned(), token: self.token };
         let folder = config_folder()?;
-        let path = StoredLogin::in_folder(&folder);
+        let path = StoredLogin::path_in(&folder);
         let written = create_private(&folder).and_then(|()| login.write(&path));
         written.map_err(|error| Failure::io(&path, &error))?;
         context.output.show(&LoggedIn { address: login.address, name, role })
@@ -47,7 +47,7 @@ impl Login {
 
 impl Logout {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
-        let path = StoredLogin::in_folder(&config_folder()?);
+        let path = StoredLogin::path_in(&config_folder()?);
         match fs::remove_file(&path) {
             Ok(()) => context.output.note("logged out"),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {

@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{Following, Selector, follow, result_of, submit};
-use crate::output::{JobCard, Output, Show, Style, plain, seconds};
+use crate::fleet::{FollowMode, Selector, follow, result_of, submit};
+use crate::output::{JobCard, Output, Show, Style, sanitize, seconds};
 use crate::recipe::local_path;
 
 /// Merges an adapter into its base model and compares the merged model's logits with those of the
@@ -94,31 +94,31 @@ impl Merge {
                 let model = local_path(context, &model)?;
                 let adapter = local_path(context, &adapter)?;
                 let other_base = self.allow_other_base;
-                here(context, MergeOrder { model, adapter, out, onto, other_base })
+                run_locally(context, MergeOrder { model, adapter, out, onto, other_base })
             }
-            (.., Some(job)) => block_on_to_the_end(in_fleet(context, job, self.wait)),
+            (.., Some(job)) => block_on_to_the_end(run_in_fleet(context, job, self.wait)),
             _ => Err(Failure::usage("give --base, --adapter and --out, or --job")),
         }
     }
 }
 
-fn here(context: &Context, order: MergeOrder) -> Result<(), Failure> {
-    let summary = merge(&order, &mut Listener(&context.output))?;
+fn run_locally(context: &Context, order: MergeOrder) -> Result<(), Failure> {
+    let summary = merge(&order, &mut LogObserver(&context.output))?;
     context.output.show(&Merged { out: &order.out, summary: &summary })
 }
 
 /// Observer that prints the engine's log messages.
-pub(super) struct Listener<'a>(pub(super) &'a Output);
+pub(super) struct LogObserver<'a>(pub(super) &'a Output);
 
-impl Observer for Listener<'_> {
+impl Observer for LogObserver<'_> {
     fn event(&mut self, event: TrainerEvent) {
         if let TrainerEvent::Log { message } = event {
-            self.0.note(&plain(&message));
+            self.0.note(&sanitize(&message));
         }
     }
 }
 
-async fn in_fleet(context: &Context, job: Selector, wait: bool) -> Result<(), Failure> {
+async fn run_in_fleet(context: &Context, job: Selector, wait: bool) -> Result<(), Failure> {
     let client = context.client()?;
     let spec = merge_of(&client, job.resolve_one(&client).await?).await?;
     let submitted = submit(&client, &[spec]).await?;
@@ -127,9 +127,9 @@ async fn in_fleet(context: &Context, job: Selector, wait: bool) -> Result<(), Fa
         return context.output.show(&submitted);
     }
     let id = submitted.ids()[0];
-    let (job, _) = follow(&client, id, Following::Progress, &context.output).await?;
+    let (job, _) = follow(&client, id, FollowMode::Progress, &context.output).await?;
     context.output.show(&JobCard::new(&job, &[]))?;
-    super::submit::ended_well(&job)
+    super::submit::require_success(&job)
 }
 
 /// Builds the job that merges another job's adapter. Its inputs are that job's model and adapter.
@@ -149,7 +149,7 @@ pub(super) async fn merge_of(client: &Client, id: JobId) -> Result<JobSpec, Fail
         user: String::new(),
         sweep: None,
         sweep_keys: BTreeMap::new(),
-        estimates: fleetune_estimate::of_work(&work, &job.model),
+        estimates: fleetune_estimate::estimate_work(&work, &job.model),
         work,
         inputs: model.chain(adapter).collect(),
         model: job.model,

@@ -7,7 +7,7 @@ use fleetune_convert::merge::{ModelMergeOrder, ModelMergeSummary, merge_models};
 use fleetune_shared::ModelMerge;
 use serde_json::{Value, json};
 
-use super::merge::Listener;
+use super::merge::LogObserver;
 use crate::Failure;
 use crate::context::Context;
 use crate::output::{Show, Style, seconds};
@@ -46,7 +46,7 @@ impl MergeModels {
         }
         let order =
             ModelMergeOrder { merge, seed: self.seed, out: self.out, compare: !self.no_compare };
-        let summary = merge_models(&order, &mut Listener(&context.output))?;
+        let summary = merge_models(&order, &mut LogObserver(&context.output))?;
         context.output.show(&Merged { order: &order, summary: &summary })
     }
 }

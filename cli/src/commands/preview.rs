@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::context::Context;
-use crate::output::{Colour, Mode, Show, Style, plain, plain_line};
+use crate::output::{Colour, Mode, Show, Style, sanitize, sanitize_line};
 use crate::recipe::ResolvedRecipe;
 
 /// Shows the first rows and marks the text that is trained on.
@@ -22,7 +22,7 @@ pub(super) fn preview(
     let preview = preview_rows(&order, &spec_of(&order.model)?, rows as u64)?;
     if context.output.mode == Mode::Json {
         // The result on stdout is a list of rows, so notes go to stderr.
-        preview.notes.iter().for_each(|note| context.output.note(&plain_line(note)));
+        preview.notes.iter().for_each(|note| context.output.note(&sanitize_line(note)));
     }
     context.output.show(&Shown(preview))
 }
@@ -51,16 +51,17 @@ impl Show for Shown {
             let title =
                 format!("row {i}{place}: {} tokens, {} learned", row.tokens, row.supervised);
             let segment = |s: &Segment| match (s.supervised, style.colour) {
-                (true, true) => style.paint(Colour::Good, &plain(&s.text)),
-                (true, false) => format!("⟦{}⟧", plain(&s.text)),
-                (false, _) => style.paint(Colour::Quiet, &plain(&s.text)),
+                (true, true) => style.paint(Colour::Good, &sanitize(&s.text)),
+                (true, false) => format!("⟦{}⟧", sanitize(&s.text)),
+                (false, _) => style.paint(Colour::Quiet, &sanitize(&s.text)),
             };
             let text: String = row.segments.iter().map(segment).collect();
             format!("{}\n{}", style.paint(Colour::Strong, &title), text.trim_end())
         };
         let rows: Vec<String> = self.rows().map(row).collect();
         let legend = if style.colour { "learned text is green" } else { "⟦learned text⟧" };
-        let notes: String = self.0.notes.iter().map(|note| format!("\n{}", plain(note))).collect();
+        let notes: String =
+            self.0.notes.iter().map(|note| format!("\n{}", sanitize(note))).collect();
         format!("{}\n\n{}{notes}", rows.join("\n\n"), style.paint(Colour::Quiet, legend))
     }
 

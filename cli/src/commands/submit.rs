@@ -14,10 +14,11 @@ use tokio::time::timeout;
 
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::{Following, follow, upload_and_submit, with_user};
+use crate::fleet::{FollowMode, follow, upload_and_submit, with_user};
 use crate::hub::ModelFiles;
 use crate::output::{
-    Colour, EstimateReport, ExplanationReport, JobCard, Mode, Show, Style, Table, plain, plain_line,
+    Colour, EstimateReport, ExplanationReport, JobCard, Mode, Show, Style, Table, sanitize,
+    sanitize_line,
 };
 use crate::recipe::{InputFile, RecipeOnDisk, ResolvedRecipe, upload};
 
@@ -76,7 +77,7 @@ impl Submit {
         if self.dry_run {
             let mut spec = planned.job(Vec::new())?;
             spec.user = self.user.unwrap_or(spec.user);
-            let fleet = asked(context, &spec).await?;
+            let fleet = request_plan(context, &spec).await?;
             return output.show(&Plan { planned: &planned, files: &files, fleet });
         }
         if had_sweep {
@@ -96,7 +97,7 @@ impl Submit {
         if !self.wait && !self.follow {
             return output.show(&submitted);
         }
-        let how = if self.follow { Following::Everything } else { Following::Progress };
+        let how = if self.follow { FollowMode::Everything } else { FollowMode::Progress };
         let (job, losses) = follow(&client, id, how, output).await?;
         match (output.mode, self.follow) {
             (Mode::Json, true) => {
@@ -105,19 +106,19 @@ impl Submit {
             }
             _ => output.show(&JobCard::new(&job, &losses))?,
         }
-        ended_well(&job)
+        require_success(&job)
     }
 }
 
 /// Returns an error unless the job succeeded.
-pub(super) fn ended_well(job: &JobView) -> Result<(), Failure> {
+pub(super) fn require_success(job: &JobView) -> Result<(), Failure> {
     let id = job.id;
     match job.phase {
         JobPhase::Succeeded => Ok(()),
         JobPhase::Cancelled => Err(Failure::new("cancelled", format!("job {id} was cancelled"))),
         _ => {
             let why = job.failure.as_ref().map_or("it did not succeed", |f| f.message.as_str());
-            Err(Failure::new("job_failed", format!("job {id} failed: {}", plain(why)))
+            Err(Failure::new("job_failed", format!("job {id} failed: {}", sanitize(why)))
                 .hint(format!("`fleetune job logs {id}` prints its log")))
         }
     }
@@ -125,13 +126,13 @@ pub(super) fn ended_well(job: &JobView) -> Result<(), Failure> {
 
 /// Time that a dry run waits for the coordinator. Without an answer, the plan is less
 /// detailed.
-const PATIENCE: Duration = Duration::from_secs(2);
+const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks the coordinator to explain where it would place the job now. Returns `None` if no
 /// coordinator answers.
-async fn asked(context: &Context, spec: &JobSpec) -> Result<Option<Explanation>, Failure> {
+async fn request_plan(context: &Context, spec: &JobSpec) -> Result<Option<Explanation>, Failure> {
     let client = context.client()?;
-    match timeout(PATIENCE, client.plan(&with_user(&client, spec))).await {
+    match timeout(DRY_RUN_TIMEOUT, client.plan(&with_user(&client, spec))).await {
         Ok(Ok(explanation)) => Ok(Some(explanation)),
         Ok(Err(error)) if error.code != ErrorCode::Unavailable => Err(error.into()),
         _ => {
@@ -180,7 +181,7 @@ impl Show for Plan<'_> {
         let sizing = match &self.fleet {
             Some(fleet) => format!(
                 "{}: {}",
-                style.paint(Colour::Strong, &plain_line(&recipe.name)),
+                style.paint(Colour::Strong, &sanitize_line(&recipe.name)),
                 ExplanationReport::new(fleet, None).table(style)
             ),
             None => {
@@ -189,7 +190,7 @@ impl Show for Plan<'_> {
                 let gpus = super::estimate::known_gpus().into_iter();
                 let sizing = EstimateReport {
                     name: recipe.name.clone(),
-                    about: super::estimate::about(&sizer, recipe),
+                    about: super::estimate::describe(&sizer, recipe),
                     need,
                     useful: self.useful(),
                     fits: gpus.map(|gpu| Fit::of(&sizer, recipe, &need, gpu)).collect(),

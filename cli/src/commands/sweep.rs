@@ -20,7 +20,7 @@ use crate::context::Context;
 use crate::fleet::{own_user, submit, with_uploads};
 use crate::hub::ModelFiles;
 use crate::import::read_sweep;
-use crate::output::{Output, Progress, Show, Style, SweepList, SweepTable, Table, plain_line};
+use crate::output::{Output, Progress, Show, Style, SweepList, SweepTable, Table, sanitize_line};
 use crate::plot::{self, TrialCurve};
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe, upload};
 
@@ -263,7 +263,7 @@ pub(super) async fn table(client: &Client, name: &str) -> Result<SweepTable, Fai
 }
 
 /// Interval between two looks at a sweep.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Waits until a sweep has ended, and shows its trials. Returns an error if none is complete.
 async fn wait_for(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
@@ -273,7 +273,7 @@ async fn wait_for(client: &Client, name: &str, output: &Output) -> Result<(), Fa
         let found = table(client, name).await?;
         for job in found.jobs() {
             if phases.insert(job.id, job.phase) != Some(job.phase) {
-                progress.suspend(|| output.note(&told(job)));
+                progress.suspend(|| output.note(&format_progress(job)));
             }
         }
         let SweepView { trials, trials_max, phase, .. } = &found.sweep;
@@ -283,7 +283,7 @@ async fn wait_for(client: &Client, name: &str, output: &Output) -> Result<(), Fa
         let ended = trials.iter().filter(|it| !it.results.is_empty() || it.excluded.is_some());
         progress.at(ended.count() as u64, *trials_max, "trials with results");
         tokio::select! {
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             _ = tokio::signal::ctrl_c() => {
                 progress.clear();
                 let text = format!("the sweep continues, see `fleetune sweep show {name}`");
@@ -300,8 +300,8 @@ async fn wait_for(client: &Client, name: &str, output: &Output) -> Result<(), Fa
     }
 }
 
-fn told(job: &JobSummary) -> String {
-    let keys = job.sweep_keys.iter().map(|(k, v)| plain_line(&format!("{k}={v}")));
+fn format_progress(job: &JobSummary) -> String {
+    let keys = job.sweep_keys.iter().map(|(k, v)| sanitize_line(&format!("{k}={v}")));
     let keys: Vec<String> = keys.collect();
     let agent = job.agent.as_ref().map_or_else(String::new, |agent| format!(" on {agent}"));
     format!("job {} ({}) {}{agent}", job.id, keys.join(" "), job.phase.as_str())
@@ -348,7 +348,7 @@ async fn best(client: &Client, name: &str, send: bool, output: &Output) -> Resul
         user: String::new(),
         sweep: None,
         sweep_keys: BTreeMap::new(),
-        estimates: fleetune_estimate::of_work(&work, &job.model),
+        estimates: fleetune_estimate::estimate_work(&work, &job.model),
         work,
         inputs: job.inputs,
         model: job.model,
@@ -386,7 +386,7 @@ struct BestRecipe {
 impl Show for BestRecipe {
     fn table(&self, _style: Style) -> String {
         let keys = self.recipe.as_object().into_iter().flatten();
-        let lines = keys.map(|(key, value)| plain_line(&format!("{key}: {value}")));
+        let lines = keys.map(|(key, value)| sanitize_line(&format!("{key}: {value}")));
         let lines: Vec<String> = lines.collect();
         format!("# job {}\n{}", self.job, lines.join("\n"))
     }
@@ -405,7 +405,7 @@ struct Started<'a>(&'a str);
 
 impl Show for Started<'_> {
     fn table(&self, _style: Style) -> String {
-        format!("sweep {} has started", plain_line(self.0))
+        format!("sweep {} has started", sanitize_line(self.0))
     }
 
     fn json(&self) -> Value {
@@ -413,7 +413,7 @@ impl Show for Started<'_> {
     }
 
     fn quiet(&self) -> String {
-        plain_line(self.0)
+        sanitize_line(self.0)
     }
 }
 
@@ -426,9 +426,9 @@ impl Show for Plans<'_> {
         for (trial, planned) in self.0 {
             let keys: Vec<String> = trial.keys.iter().map(|(k, v)| format!("{k}={v}")).collect();
             table.row([
-                plain_line(&planned.recipe.name).into(),
+                sanitize_line(&planned.recipe.name).into(),
                 planned.estimate(Device::Cuda).total().to_string().into(),
-                plain_line(&keys.join(" ")).into(),
+                sanitize_line(&keys.join(" ")).into(),
             ]);
         }
         format!("{}\n\n{} trials; nothing was sent", table.text("no trials"), self.0.len())

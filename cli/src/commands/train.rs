@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
-use fleetune_agent::{TrainerOutcome, train_alone};
+use fleetune_agent::{TrainerOutcome, train_locally};
 use fleetune_shared::{TrainOrder, TrainSummary, TrainerEvent};
 use serde_json::{Value, json};
 
 use super::device::DeviceArg;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{asked_to_stop, evaluated, told};
+use crate::fleet::{format_evaluation, format_metrics, shutdown_signal};
 use crate::hub::ModelFiles;
-use crate::output::{Output, Progress, Show, Style, plain, seconds};
+use crate::output::{Output, Progress, Show, Style, sanitize, seconds};
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
 
 /// Trains a recipe on this machine, without a fleet. Ctrl-C writes a checkpoint and stops.
@@ -47,7 +47,7 @@ impl Train {
             return super::preview::preview(&planned, rows, context);
         }
         let Some(out) = self.out else { return Err(Failure::usage("--out is missing")) };
-        let mut order = planned.order(out.clone(), self.device.here(&context.output))?;
+        let mut order = planned.order(out.clone(), self.device.resolve(&context.output))?;
         order.resume_from = self.resume.map(|from| match from.as_str() {
             "latest" => out.clone(),
             _ => PathBuf::from(from),
@@ -79,7 +79,7 @@ impl Watcher {
         let interrupted = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&interrupted);
         let stop = async move {
-            asked_to_stop().await;
+            shutdown_signal().await;
             flag.store(true, Ordering::Relaxed);
         };
         let ending = block_on_to_the_end(async {
@@ -89,7 +89,7 @@ impl Watcher {
                     self.progress.note("stopping after a checkpoint; Ctrl-C again ends at once");
                 }
             };
-            let training = train_alone(&program, order, stop, &mut hear);
+            let training = train_locally(&program, order, stop, &mut hear);
             tokio::select! {
                 ending = training => ending.map_err(start),
                 () = twice_interrupted() => Err(Failure::Interrupted(None)),
@@ -103,22 +103,22 @@ impl Watcher {
             TrainerOutcome::Stopped => Err(Failure::Interrupted(Some(
                 "stopped after a checkpoint; --resume latest continues".into(),
             ))),
-            TrainerOutcome::Failed { kind, message } => Err(Failure::of_trainer(kind, message)),
+            TrainerOutcome::Failed { kind, message } => Err(Failure::from_trainer(kind, message)),
         }
     }
 
     fn event(&mut self, event: TrainerEvent) {
         match event {
-            TrainerEvent::Log { message } => self.progress.note(&plain(&message)),
+            TrainerEvent::Log { message } => self.progress.note(&sanitize(&message)),
             TrainerEvent::Started { step, steps_total } => {
                 self.total = steps_total;
                 self.progress.at(step, steps_total, "");
             }
             TrainerEvent::Step(metrics) => {
-                if let Some(text) = evaluated(&metrics) {
+                if let Some(text) = format_evaluation(&metrics) {
                     self.progress.note(&format!("step {}: {text}", metrics.step));
                 }
-                self.progress.at(metrics.step, self.total, &told(&metrics));
+                self.progress.at(metrics.step, self.total, &format_metrics(&metrics));
             }
             TrainerEvent::Checkpoint { step, folder } => {
                 if self.output.is_watched() {

@@ -8,7 +8,7 @@ use super::agent::GpuArgs;
 use super::coordinator::CoordinatorArgs;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{LocalAgent, LocalCoordinator, asked_to_stop, begin_service, data_folder};
+use crate::fleet::{LocalAgent, LocalCoordinator, data_folder, init_service, shutdown_signal};
 
 /// Runs a coordinator and an agent in one process, for a single workstation.
 #[derive(Debug, Args)]
@@ -21,7 +21,7 @@ pub(crate) struct Up {
 
 impl Up {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
-        begin_service();
+        init_service();
         // Both folders are in the same --data-dir.
         let (folder, mut gpu) = (self.gpu.data_dir.clone(), self.gpu);
         let of = |part: &str| match &folder {
@@ -42,7 +42,7 @@ impl Up {
             settings.token = coordinator.join_token().await?;
             let mut agent = LocalAgent::start(settings);
             let ended = tokio::select! {
-                () = asked_to_stop() => Ok(()),
+                () = shutdown_signal() => Ok(()),
                 ended = coordinator.ended() => ended,
                 ended = agent.ended() => ended,
             };

@@ -9,11 +9,11 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::Failure;
-use crate::output::{Output, Progress, iso, plain, plain_line};
+use crate::output::{Output, Progress, iso, sanitize, sanitize_line};
 
 /// Output while a job runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Following {
+pub(crate) enum FollowMode {
     /// A progress bar.
     Progress,
     /// Every step and every log line, on stdout.
@@ -24,10 +24,10 @@ pub(crate) enum Following {
 pub(crate) async fn follow(
     client: &Client,
     id: JobId,
-    how: Following,
+    how: FollowMode,
     output: &Output,
 ) -> Result<(JobView, Vec<f64>), Failure> {
-    let mut watch = client.watch(id, how == Following::Everything);
+    let mut watch = client.watch(id, how == FollowMode::Everything);
     let mut progress = Progress::steps(output, &format!("job {id}"));
     let mut losses = Vec::new();
     let mut job: Option<JobView> = None;
@@ -43,28 +43,32 @@ pub(crate) async fn follow(
         match next {
             None => break,
             Some(WatchEvent::Job(now)) => {
-                if let Some(text) = news(job.as_ref(), &now) {
+                if let Some(text) = describe_change(job.as_ref(), &now) {
                     progress.note(&text);
                 }
                 if let Some(total) = now.steps_total {
                     let done = now.latest.as_ref().map_or(0, |m| m.step);
-                    progress.at(done, total, &now.latest.as_ref().map_or_else(String::new, told));
+                    progress.at(
+                        done,
+                        total,
+                        &now.latest.as_ref().map_or_else(String::new, format_metrics),
+                    );
                 }
                 job = Some(*now);
             }
             Some(WatchEvent::Metrics(metrics)) => {
                 losses.push(metrics.loss);
-                if how == Following::Everything {
+                if how == FollowMode::Everything {
                     let total = job.as_ref().and_then(|j| j.steps_total);
                     let of = total.map_or_else(String::new, |total| format!("/{total}"));
-                    let line = format!("step {}{of}  {}", metrics.step, told(&metrics));
+                    let line = format!("step {}{of}  {}", metrics.step, format_metrics(&metrics));
                     let json = json!({"event": "step", "job": id, "metrics": metrics});
                     progress.suspend(|| output.event(&line, &json))?;
-                } else if let Some(text) = evaluated(&metrics) {
+                } else if let Some(text) = format_evaluation(&metrics) {
                     progress.note(&format!("job {id} after step {}: {text}", metrics.step));
                 }
                 if let Some(total) = job.as_ref().and_then(|j| j.steps_total) {
-                    progress.at(metrics.step, total, &told(&metrics));
+                    progress.at(metrics.step, total, &format_metrics(&metrics));
                 }
             }
             Some(WatchEvent::Log(line)) => {
@@ -72,7 +76,7 @@ pub(crate) async fn follow(
                     "event": "log", "job": id, "attempt": line.attempt, "at": iso(line.at_ms),
                     "text": line.text,
                 });
-                progress.suspend(|| output.event(&plain(&line.text), &json))?;
+                progress.suspend(|| output.event(&sanitize(&line.text), &json))?;
             }
         }
     }
@@ -84,20 +88,20 @@ pub(crate) async fn follow(
 }
 
 /// Formats the metrics of a step.
-pub(crate) fn told(metrics: &StepMetrics) -> String {
-    let evaluated = evaluated(metrics).map_or_else(String::new, |text| format!("  {text}"));
+pub(crate) fn format_metrics(metrics: &StepMetrics) -> String {
+    let evaluated = format_evaluation(metrics).map_or_else(String::new, |text| format!("  {text}"));
     format!("loss {:.4}  {:.0} tok/s{evaluated}", metrics.loss, metrics.tokens_per_second)
 }
 
 /// Formats the evaluation metrics of a step, if there are any.
-pub(crate) fn evaluated(metrics: &StepMetrics) -> Option<String> {
+pub(crate) fn format_evaluation(metrics: &StepMetrics) -> Option<String> {
     let values = metrics.more.iter().filter(|(name, _)| name.starts_with("eval_"));
     let told: Vec<String> = values.map(|(name, value)| format!("{name} {value:.4}")).collect();
     (!told.is_empty()).then(|| told.join("  "))
 }
 
 /// Describes a change of a job. Returns `None` if the change needs no message.
-fn news(before: Option<&JobView>, now: &JobView) -> Option<String> {
+fn describe_change(before: Option<&JobView>, now: &JobView) -> Option<String> {
     let id = now.id;
     let moved = before.is_none_or(|b| b.phase != now.phase || b.attempt != now.attempt);
     match now.phase {
@@ -105,10 +109,10 @@ fn news(before: Option<&JobView>, now: &JobView) -> Option<String> {
             let waiting = now.waiting.as_deref().unwrap_or("waits");
             let failed = now.failure.as_ref().filter(|_| moved && before.is_some());
             let again = failed.map_or_else(String::new, |f| {
-                format!("attempt {} ended ({}); ", f.attempt, plain_line(&f.message))
+                format!("attempt {} ended ({}); ", f.attempt, sanitize_line(&f.message))
             });
             let same = before.is_some_and(|b| !moved && b.waiting == now.waiting);
-            (!same).then(|| format!("job {id} {again}{}", plain_line(waiting)))
+            (!same).then(|| format!("job {id} {again}{}", sanitize_line(waiting)))
         }
         JobPhase::Assigned if moved => {
             let agent = now.agent.as_ref().map_or("an agent", |a| a.as_str());

@@ -46,7 +46,7 @@ impl<E: std::fmt::Display> Running<E> {
 }
 
 /// Waits until the sender is used or dropped.
-async fn told(receiver: oneshot::Receiver<()>) {
+async fn signalled(receiver: oneshot::Receiver<()>) {
     let _ = receiver.await;
 }
 
@@ -66,7 +66,7 @@ impl LocalCoordinator {
         let ready_sender = move |address| {
             let _ = up.send(address);
         };
-        let task = tokio::spawn(Box::pin(serve(settings, ready_sender, told(stopped))));
+        let task = tokio::spawn(Box::pin(serve(settings, ready_sender, signalled(stopped))));
         let mut running = Running { what: "coordinator", stop: Some(stop), task, ended: false };
         match ready.await {
             Ok(address) => Ok(Self { address, folder, running }),
@@ -112,7 +112,7 @@ pub(crate) struct LocalAgent(Running<AgentError>);
 impl LocalAgent {
     pub(crate) fn start(settings: fleetune_agent::Settings) -> Self {
         let (stop, stopped) = oneshot::channel();
-        let task = tokio::spawn(Box::pin(fleetune_agent::run(settings, told(stopped))));
+        let task = tokio::spawn(Box::pin(fleetune_agent::run(settings, signalled(stopped))));
         Self(Running { what: "agent", stop: Some(stop), task, ended: false })
     }
 
@@ -127,7 +127,7 @@ impl LocalAgent {
 
 /// Waits until this process is asked to stop: by Ctrl-C, by SIGTERM, or by SIGHUP when its terminal
 /// closes.
-pub(crate) async fn asked_to_stop() {
+pub(crate) async fn shutdown_signal() {
     tokio::select! {
         () = received(SignalKind::interrupt()) => {}
         () = received(SignalKind::terminate()) => {}
@@ -144,13 +144,13 @@ async fn received(kind: SignalKind) {
 
 /// Prepares this process to run a coordinator or an agent: writes the log to stderr, and lets only
 /// this user read new files.
-pub(crate) fn begin_service() {
+pub(crate) fn init_service() {
     create_private_files();
-    listen_to_log("info");
+    init_logging("info");
 }
 
 /// Writes the log to stderr. `FLEETUNE_LOG` overrides the level.
-pub(crate) fn listen_to_log(level: &str) {
+pub(crate) fn init_logging(level: &str) {
     use tracing_subscriber::EnvFilter;
     let filter = std::env::var("FLEETUNE_LOG")
         .ok()

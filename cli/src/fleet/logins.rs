@@ -33,7 +33,7 @@ impl Logins {
             [config_folder().ok(), data_folder("coordinator").ok(), Some(SERVICE_FOLDER.into())];
         let mut logins = Vec::new();
         for folder in folders.into_iter().flatten() {
-            let path = Login::in_folder(&folder);
+            let path = Login::path_in(&folder);
             logins.extend(Login::read(&path).map_err(|error| Failure::io(&path, &error))?);
         }
         Ok(Self { token, logins })
@@ -50,7 +50,7 @@ pub(crate) fn same_server(login: &str, address: &str) -> bool {
 
 /// Returns the login that a coordinator wrote to its data folder.
 pub(crate) fn login_of(folder: &Path) -> Result<Login, Failure> {
-    let path = Login::in_folder(folder);
+    let path = Login::path_in(folder);
     let login = Login::read(&path).map_err(|error| Failure::io(&path, &error))?;
     login.ok_or_else(|| Failure::new("io", format!("{}: cannot be read", path.display())))
 }

@@ -11,8 +11,8 @@ mod submission;
 mod user;
 
 pub(crate) use folders::{SERVICE_FOLDER, config_folder, data_folder};
-pub(crate) use follow::{Following, MultiJobWatch, evaluated, follow, told};
-pub(crate) use local::{LocalAgent, LocalCoordinator, asked_to_stop, begin_service, listen_to_log};
+pub(crate) use follow::{FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics};
+pub(crate) use local::{LocalAgent, LocalCoordinator, init_logging, init_service, shutdown_signal};
 pub(crate) use logins::{Logins, login_of, same_server};
 pub(crate) use pull::{pull, result_of};
 pub(crate) use selector::Selector;

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_refused_with_what_would_do() {
+    fn invalid_selector_error_lists_valid_forms() {
         for bad in ["", "x", "-3", "3-", "0", "+7", "1-2-3", "99999999999999999999", "1-99999"] {
             assert!(bad.parse::<Selector>().is_err(), "{bad}");
         }

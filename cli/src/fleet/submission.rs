@@ -7,7 +7,7 @@ use fleetune_shared::{JobId, JobSpec, RequestId};
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::output::{Refusals, Show, Style, plain_line};
+use crate::output::{Refusals, Show, Style, sanitize_line};
 
 use super::user::own_user;
 
@@ -85,7 +85,7 @@ impl Submitted {
     pub(crate) fn refusal(&self, style: Style) -> Result<(), Failure> {
         let message = match self.refused.as_slice() {
             [] => return Ok(()),
-            [(_, why)] => plain_line(&why.summary),
+            [(_, why)] => sanitize_line(&why.summary),
             several => format!("{} jobs were refused", several.len()),
         };
         let refusals = Refusals(&self.refused);
@@ -104,7 +104,7 @@ impl Submitted {
 impl Show for Submitted {
     fn table(&self, _style: Style) -> String {
         let line =
-            |(id, name): &(JobId, String)| format!("job {id} {} is queued", plain_line(name));
+            |(id, name): &(JobId, String)| format!("job {id} {} is queued", sanitize_line(name));
         self.accepted.iter().map(line).collect::<Vec<_>>().join("\n")
     }
 

@@ -1,7 +1,7 @@
 //! Description of a data set on the hub: its commit, its files, and the splits that its dataset
 //! card declares.
 
-use fleetune_data::{holds_rows, of_split};
+use fleetune_data::{files_of_split, is_data_file};
 use serde_json::Value;
 
 /// A data set at one commit.
@@ -56,7 +56,7 @@ impl Repository {
             None if config.is_none() && names.len() > 1 => {
                 return Err(format!("it has several configurations: {}", names.join(", ")));
             }
-            _ => of_split(&self.files, config, split),
+            _ => files_of_split(&self.files, config, split),
         };
         if found.is_empty() {
             let config = config.map(|config| format!(" of `{config}`")).unwrap_or_default();
@@ -68,7 +68,7 @@ impl Repository {
     fn matching(&self, patterns: &[String]) -> Vec<String> {
         let patterns: Vec<_> = patterns.iter().filter_map(|p| glob::Pattern::new(p).ok()).collect();
         let matches = |name: &&String| {
-            holds_rows(name) && patterns.iter().any(|pattern| pattern.matches(name))
+            is_data_file(name) && patterns.iter().any(|pattern| pattern.matches(name))
         };
         let mut found: Vec<String> = self.files.iter().filter(matches).cloned().collect();
         found.sort();
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_card_says_which_files_are_whose() {
+    fn dataset_card_assigns_files_to_splits() {
         let card = json!({"configs": [
             {"config_name": "a", "data_files": [
                 {"split": "train", "path": "a/train*"}, {"split": "test", "path": ["a/held.jsonl"]},
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_card_names_say_it_and_none_leads_elsewhere() {
+    fn file_names_select_splits_without_a_card_and_cannot_escape() {
         let repository = repository(Value::Null);
         assert_eq!(repository.files_of(None, "train").unwrap(), ["a/train.jsonl", "b/train.jsonl"]);
         assert_eq!(repository.files_of(Some("b"), "train").unwrap(), ["b/train.jsonl"]);

@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_download_that_breaks_off_goes_on_where_it_was() {
+    fn interrupted_download_resumes() {
         let server = Server::start(|path, range, _| match (path, range) {
             ("/api/datasets/org/set/revision/main", _) => (200, String::new(), listing()),
             (_, "") => (200, "content-length: 10\r\n".into(), b"0123".to_vec()),
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_hub_refuses_is_told() {
+    fn hub_errors_are_reported() {
         let server = Server::start(|path, _, token| match (path, token) {
             ("/api/datasets/org/mine/revision/main", "Bearer secret") => {
                 (200, String::new(), listing())

@@ -46,7 +46,7 @@ pub(crate) fn is_id(name: &str) -> bool {
             && part.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
     };
     name.split_once('/').is_some_and(|(org, name)| plain(org) && plain(name))
-        && !fleetune_data::holds_rows(name)
+        && !fleetune_data::is_data_file(name)
 }
 
 /// Kind of a repository.

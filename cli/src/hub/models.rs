@@ -16,7 +16,7 @@ use crate::Failure;
 use crate::output::{Output, Progress};
 
 /// Minimum size of files whose download is shown.
-const TOLD_BYTES_MIN: u64 = 8 << 20;
+const SHOWN_BYTES_MIN: u64 = 8 << 20;
 /// Revision that is used unless another one is named as `ORG/NAME@REVISION`.
 const MAIN: &str = "main";
 
@@ -125,7 +125,7 @@ impl Hub {
             let mut progress = Progress::bytes(output, &format!("{id}: {name}"));
             let (sha, path) = (&repository.sha, snapshot.join(name));
             self.file(Kind::Model, id, sha, name, &path, &mut |done, total| {
-                if total >= TOLD_BYTES_MIN {
+                if total >= SHOWN_BYTES_MIN {
                     progress.at(done, total, "");
                 }
             })?;

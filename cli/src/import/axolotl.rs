@@ -316,7 +316,7 @@ fn schedule(t: &mut Translation<'_>, paths: &[String], is_packed: bool) {
     let steps = t.take_number("max_steps").filter(|steps| *steps > 0.0).or(counted);
     match steps {
         Some(steps) => t.set("max_steps", steps as u64),
-        None => t.set("num_train_epochs", super::plain(json!(epochs))),
+        None => t.set("num_train_epochs", super::normalize_number(json!(epochs))),
     }
 
     let ratio = t.take_number("warmup_ratio");

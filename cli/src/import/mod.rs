@@ -118,7 +118,7 @@ pub(crate) fn import(text: &str, folder: &Path) -> Result<Option<Imported>, Fail
 
 impl Imported {
     /// Prints the warnings and the number of ignored keys.
-    pub(crate) fn tell(&self, output: &Output) {
+    pub(crate) fn print_warnings(&self, output: &Output) {
         let tool = self.tool.name();
         let ignored = match self.ignored.len() {
             0 => String::new(),
@@ -192,12 +192,12 @@ impl Translation<'_> {
     /// Moves a value to a key of the recipe. Uses `default` if the config has none.
     fn move_or(&mut self, from: &str, to: &str, default: impl Into<Value>) {
         let value = self.take(from).unwrap_or_else(|| default.into());
-        self.set(to, plain(value));
+        self.set(to, normalize_number(value));
     }
 
     fn move_if_any(&mut self, from: &str, to: &str) {
         if let Some(value) = self.take(from) {
-            self.set(to, plain(value));
+            self.set(to, normalize_number(value));
         }
     }
 
@@ -240,7 +240,7 @@ impl Translation<'_> {
             match self.tool.rule(&key) {
                 Some(("translate", target)) if !target.is_empty() && !target.contains('.') => {
                     if !value.is_null() && !self.recipe.contains_key(target) {
-                        self.set(target, plain(value));
+                        self.set(target, normalize_number(value));
                     }
                 }
                 Some(("ignore", _)) => self.ignored.push(key),
@@ -318,7 +318,7 @@ impl Translation<'_> {
 }
 
 /// Converts a text that contains a number, such as `"2e-4"`, and whole floats.
-pub(crate) fn plain(value: Value) -> Value {
+pub(crate) fn normalize_number(value: Value) -> Value {
     match &value {
         Value::String(text) if text.starts_with(|c: char| c.is_ascii_digit()) => {
             text.parse::<f64>().map_or(value, |number| json!(number))
@@ -373,8 +373,8 @@ mod tests {
             "bnb_4bit_use_double_quant": false, "optim": "adamw_torch", "use_peft": true,
             "task": "sft", "packing": false, "beta": 0.1, "dataset_split": "train",
         });
-        values.retain(|key, value| plain(value.clone()) != defaults[key]);
-        values.into_iter().map(|(key, value)| (key, plain(value))).collect()
+        values.retain(|key, value| normalize_number(value.clone()) != defaults[key]);
+        values.into_iter().map(|(key, value)| (key, normalize_number(value))).collect()
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use fleetune_shared::recipe::{RecipeFile, SweepFile, read_values, synonym};
 use serde_json::{Map, Value, json};
 
-use super::plain;
+use super::normalize_number;
 use crate::Failure;
 
 /// Keys without an effect on the search.
@@ -132,17 +132,17 @@ fn translate_parameter(name: &str, parameter: Value) -> Result<(String, Value), 
     };
     let distribution = parameter.shift_remove("distribution");
     let distribution = distribution.as_ref().and_then(Value::as_str).unwrap_or_default().to_owned();
-    let step = parameter.shift_remove("q").map(plain);
+    let step = parameter.shift_remove("q").map(normalize_number);
     let [value, values, min, max] =
         ["value", "values", "min", "max"].map(|key| parameter.shift_remove(key));
     if let Some(other) = parameter.keys().next() {
         return Err(bad(&format!("has `{other}`, which has no counterpart")));
     }
     if let Some(value) = value {
-        return Ok((key, json!([plain(value)])));
+        return Ok((key, json!([normalize_number(value)])));
     }
     if let Some(Value::Array(values)) = values {
-        return Ok((key, values.into_iter().map(plain).collect()));
+        return Ok((key, values.into_iter().map(normalize_number).collect()));
     }
     let whole = |value: &Option<Value>| value.as_ref().is_some_and(|value| value.is_i64());
     let (distribution, min, max, step) = match distribution.as_str() {

@@ -6,7 +6,7 @@ use fleetune_shared::view::JobSummary;
 use fleetune_shared::{AdapterConfig, ArtifactKind, ByteSize, Lineage};
 use serde_json::{Value, json};
 
-use super::{Colour, Show, Style, Table, iso, jobs, plain_line, shortened};
+use super::{Colour, Show, Style, Table, iso, jobs, sanitize_line, shortened};
 
 /// Results of succeeded jobs.
 pub(crate) struct AdapterList<'a>(pub(crate) &'a [JobSummary]);
@@ -34,7 +34,7 @@ impl Show for AdapterList<'_> {
             };
             table.row([
                 job.id.to_string().into(),
-                shortened(&plain_line(&job.name), 28).into(),
+                shortened(&sanitize_line(&job.name), 28).into(),
                 kind(artifact.kind).into(),
                 artifact.step.to_string().into(),
                 jobs::number(job.loss, 4).into(),
@@ -98,13 +98,16 @@ impl Show for AdapterCard {
             TargetModules::Names(names) => names.join(", "),
             TargetModules::Word(word) => word.clone(),
         };
-        let mut lines = vec![style.paint(Colour::Strong, &plain_line(&self.title))];
+        let mut lines = vec![style.paint(Colour::Strong, &sanitize_line(&self.title))];
         let mut line = |name: &str, text: String| {
             lines.push(format!("  {} {text}", style.paint(Colour::Quiet, &format!("{name:<12}"))));
         };
         line("kind", kind_of(config));
-        line("modules", plain_line(&modules));
-        line("base", plain_line(config.base_model_name_or_path.as_deref().unwrap_or("not named")));
+        line("modules", sanitize_line(&modules));
+        line(
+            "base",
+            sanitize_line(config.base_model_name_or_path.as_deref().unwrap_or("not named")),
+        );
         line("size", self.bytes.to_string());
         if let Some(lineage) = &self.lineage {
             let list = |hashes: &[fleetune_shared::BlobHash]| {
@@ -125,7 +128,7 @@ impl Show for AdapterCard {
                 line(reader.name(), "takes it as it is".into());
             }
             for lint in said {
-                line(reader.name(), plain_line(&lint.message));
+                line(reader.name(), sanitize_line(&lint.message));
             }
         }
         lines.join("\n")

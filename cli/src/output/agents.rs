@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::bar::bar;
 use super::table::Field;
-use super::{Colour, Show, Style, Table, history, plain_line, shortened, time};
+use super::{Colour, Show, Style, Table, history, sanitize_line, shortened, time};
 
 /// List of agents.
 pub(crate) struct AgentList<'a> {
@@ -27,12 +27,12 @@ fn state(agent: &AgentView) -> (&'static str, Colour) {
     match availability {
         _ if !agent.connected => ("away", Colour::Bad),
         Availability::DriverError { .. } | Availability::Gone { .. } => {
-            (availability.word(), Colour::Bad)
+            (availability.as_str(), Colour::Bad)
         }
         Availability::Open if agent.draining => ("draining", Colour::Waiting),
         Availability::Open if agent.jobs.is_empty() => ("idle", Colour::Good),
         Availability::Open => ("busy", Colour::Active),
-        _ => (availability.word(), Colour::Waiting),
+        _ => (availability.as_str(), Colour::Waiting),
     }
 }
 
@@ -47,7 +47,7 @@ fn used(agent: &AgentView) -> f64 {
 }
 
 /// Returns the telemetry that the driver reports: `97 %, 61 °C, 220 W, slowed by heat`.
-fn doing(agent: &AgentView) -> String {
+fn format_telemetry(agent: &AgentView) -> String {
     let Some(now) = agent.telemetry.as_ref().filter(|_| agent.connected) else {
         return "–".into();
     };
@@ -61,17 +61,17 @@ fn doing(agent: &AgentView) -> String {
 }
 
 /// Returns the reason why the GPU of a connected agent is unavailable.
-pub(crate) fn closed(agent: &AgentView, now_ms: u64) -> Option<String> {
+pub(crate) fn unavailable_reason(agent: &AgentView, now_ms: u64) -> Option<String> {
     let why = agent.offer.availability.reason(now_ms).filter(|_| agent.connected)?;
-    Some(plain_line(&why))
+    Some(sanitize_line(&why))
 }
 
 /// Returns the name of an agent's GPU, and whether the CPU computes in its place.
 fn gpu(agent: &AgentView, width: usize) -> String {
     let Gpu { name, device, .. } = &agent.offer.gpu;
     match device {
-        Device::Cuda => shortened(&plain_line(name), width),
-        Device::Cpu => format!("{} (on CPU)", shortened(&plain_line(name), width)),
+        Device::Cuda => shortened(&sanitize_line(name), width),
+        Device::Cpu => format!("{} (on CPU)", shortened(&sanitize_line(name), width)),
     }
 }
 
@@ -110,13 +110,14 @@ impl Show for AgentList<'_> {
                 open(agent).into(),
                 Field::new(bar(used(agent), 12), Colour::Active),
                 history::percent(agent.accuracy.error_median).into(),
-                doing(agent).into(),
+                format_telemetry(agent).into(),
                 if jobs.is_empty() { "–".into() } else { jobs.join(" ").into() },
             ]);
         }
         let text = table.text("no agents; `fleetune agent --join ADDRESS` adds one");
-        let closed =
-            |agent: &AgentView| Some(format!("{}: {}", agent.name, closed(agent, self.now_ms)?));
+        let closed = |agent: &AgentView| {
+            Some(format!("{}: {}", agent.name, unavailable_reason(agent, self.now_ms)?))
+        };
         let closed: Vec<String> = self.agents.iter().filter_map(closed).collect();
         if closed.is_empty() { text } else { format!("{text}\n\n{}", closed.join("\n")) }
     }

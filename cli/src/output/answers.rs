@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Colour, Show, Style, plain};
+use super::{Colour, Show, Style, sanitize};
 
 /// One prompt and its two answers.
 pub(crate) struct Answer {
@@ -33,9 +33,9 @@ impl Show for Answers {
         side_by_side("BEFORE", "AFTER", (Colour::Quiet, Colour::Quiet));
         for answer in &self.0 {
             side_by_side("", "", (Colour::Quiet, Colour::Quiet));
-            let prompt = format!("▸ {}", plain(&answer.prompt));
+            let prompt = format!("▸ {}", sanitize(&answer.prompt));
             side_by_side(&prompt, &prompt, (Colour::Strong, Colour::Strong));
-            let (before, after) = (plain(&answer.before), plain(&answer.after));
+            let (before, after) = (sanitize(&answer.before), sanitize(&answer.after));
             side_by_side(before.trim(), after.trim(), (Colour::Waiting, Colour::Good));
         }
         lines.join("\n")
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_stand_side_by_side_and_wrap() {
+    fn answers_are_shown_in_wrapped_columns() {
         assert_eq!(wrapped("one two three", 7), ["one two", "three"]);
         assert_eq!(wrapped("abcdefgh", 3), ["abc", "def", "gh"]);
         let answers = Answers(vec![Answer {

@@ -31,8 +31,8 @@ pub(crate) struct Progress {
     bar: Option<ProgressBar>,
     output: Output,
     name: String,
-    told: std::time::Instant,
-    told_done: Option<u64>,
+    last_printed: std::time::Instant,
+    last_printed_done: Option<u64>,
     unit: Unit,
 }
 
@@ -64,8 +64,15 @@ impl Progress {
             bar.set_prefix(name.to_owned());
             bar
         });
-        let told = std::time::Instant::now();
-        Self { bar, output: *output, name: name.to_owned(), told, told_done: None, unit }
+        let last_printed = std::time::Instant::now();
+        Self {
+            bar,
+            output: *output,
+            name: name.to_owned(),
+            last_printed,
+            last_printed_done: None,
+            unit,
+        }
     }
 
     /// Updates the progress.
@@ -77,11 +84,11 @@ impl Progress {
                 bar.set_message(message.to_owned());
             }
             None if self.output.mode == Mode::Table
-                && self.told_done != Some(done)
-                && (self.told.elapsed() >= PAUSE || done == total) =>
+                && self.last_printed_done != Some(done)
+                && (self.last_printed.elapsed() >= PAUSE || done == total) =>
             {
-                self.told = std::time::Instant::now();
-                self.told_done = Some(done);
+                self.last_printed = std::time::Instant::now();
+                self.last_printed_done = Some(done);
                 let line = match self.unit {
                     Unit::Steps => format!("{} {done}/{total} {message}", self.name),
                     Unit::Bytes => {
@@ -184,7 +191,7 @@ mod tests {
     use super::bar;
 
     #[test]
-    fn a_bar_is_always_as_wide_as_told() {
+    fn bar_has_the_requested_width() {
         assert_eq!(bar(0.0, 4), "░░░░");
         assert_eq!(bar(0.5, 4), "██░░");
         assert_eq!(bar(0.4375, 4), "█▊░░");

@@ -5,7 +5,7 @@ use fleetune_shared::recipe::RecipeFile;
 use fleetune_train::bench::Bench;
 use serde_json::{Value, json};
 
-use super::{Colour, Show, Style, plain_line};
+use super::{Colour, Show, Style, sanitize_line};
 
 /// Benchmark result with its recipe.
 pub(crate) struct BenchResult<'a> {
@@ -29,7 +29,7 @@ impl Show for BenchResult<'_> {
             found.rss_bytes_peak.map_or_else(String::new, |bytes| format!(", {bytes} resident"));
         let model = self.recipe.model_name_or_path.as_deref().unwrap_or_default();
         [
-            style.paint(Colour::Strong, &plain_line(model)),
+            style.paint(Colour::Strong, &sanitize_line(model)),
             line(
                 "speed",
                 format!(
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bench_is_told_in_every_mode() {
+    fn bench_result_prints_in_every_mode() {
         let recipe =
             RecipeFile { model_name_or_path: Some("model.gguf".into()), ..RecipeFile::default() };
         let found = found();

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::bar::bar;
 use super::table::Field;
-use super::{Colour, Show, Style, Table, plain_line};
+use super::{Colour, Show, Style, Table, sanitize_line};
 
 /// Estimate, and its comparison with GPUs.
 pub(crate) struct EstimateReport {
@@ -83,11 +83,11 @@ impl Show for EstimateReport {
                 Headroom::No => Colour::Bad,
             };
             let mut fields = vec![
-                plain_line(&fit.gpu.name).into(),
+                sanitize_line(&fit.gpu.name).into(),
                 fit.gpu.vram_bytes_total.to_string().into(),
                 fit.gpu.usable().to_string().into(),
                 left(fit, needed).into(),
-                Field::new(fit.headroom.word(), colour),
+                Field::new(fit.headroom.as_str(), colour),
                 most(fit.length).into(),
                 most(fit.rows).into(),
             ];
@@ -107,8 +107,8 @@ impl Show for EstimateReport {
         let caption = "longest: tokens of a row; rows: of a micro-batch; each with all other settings unchanged";
         format!(
             "{}\n{}\n\n{memory}\n\n{}\n\n{}",
-            style.paint(Colour::Strong, &plain_line(&self.name)),
-            style.paint(Colour::Quiet, &plain_line(&self.about)),
+            style.paint(Colour::Strong, &sanitize_line(&self.name)),
+            style.paint(Colour::Quiet, &sanitize_line(&self.about)),
             gpus.text("no GPUs"),
             style.paint(Colour::Quiet, caption)
         )

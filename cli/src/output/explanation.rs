@@ -5,7 +5,7 @@ use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
 use serde_json::{Value, json};
 
 use super::table::Field;
-use super::{Colour, Show, Style, Table, estimate, iso, oom_retry, plain_line, shortened};
+use super::{Colour, Show, Style, Table, estimate, iso, oom_retry, sanitize_line, shortened};
 
 /// Explanation of one job by the scheduler.
 pub(crate) struct ExplanationReport<'a> {
@@ -20,7 +20,7 @@ impl<'a> ExplanationReport<'a> {
     }
 }
 
-fn word(verdict: Verdict) -> (&'static str, Colour) {
+fn label(verdict: Verdict) -> (&'static str, Colour) {
     match verdict {
         Verdict::Fits => ("fits", Colour::Good),
         Verdict::Busy => ("busy", Colour::Waiting),
@@ -49,11 +49,11 @@ fn gpus(explained: &ExplanationReport<'_>, style: Style) -> String {
     for gpu in &explained.explanation.gpus {
         let (word, colour) = match explained.placed_on {
             Some(agent) if *agent == gpu.agent => ("has it", Colour::Good),
-            _ => word(gpu.verdict),
+            _ => label(gpu.verdict),
         };
         table.row([
             gpu.agent.as_str().into(),
-            shortened(&plain_line(&gpu.gpu.name), 28).into(),
+            shortened(&sanitize_line(&gpu.gpu.name), 28).into(),
             gpu.gpu.vram_bytes_total.to_string().into(),
             gpu.vram_bytes_reserved.to_string().into(),
             gpu.vram_bytes_foreign.to_string().into(),
@@ -67,7 +67,7 @@ fn gpus(explained: &ExplanationReport<'_>, style: Style) -> String {
     let told = |c: &&GpuVerdict| matches!(c.verdict, Verdict::Closed | Verdict::Unsuitable);
     let closed = explained.explanation.gpus.iter().filter(told);
     let closed = closed.filter(|c| explained.placed_on != Some(&c.agent));
-    let why = |c: &GpuVerdict| Some(format!("\n{}: {}", c.agent, plain_line(c.lacks.as_ref()?)));
+    let why = |c: &GpuVerdict| Some(format!("\n{}: {}", c.agent, sanitize_line(c.lacks.as_ref()?)));
     let closed: String = closed.filter_map(why).collect();
     if closed.is_empty() { text } else { format!("{text}\n{closed}") }
 }
@@ -90,7 +90,7 @@ impl ExplanationReport<'_> {
 
 impl Show for ExplanationReport<'_> {
     fn table(&self, style: Style) -> String {
-        let mut text = format!("{}\n\n", plain_line(&self.explanation.summary));
+        let mut text = format!("{}\n\n", sanitize_line(&self.explanation.summary));
         if let Some(tried) = &self.explanation.oom_retry {
             text += &format!("retry {}\n\n", oom_retry::oom_retry(tried));
         }
@@ -103,15 +103,16 @@ impl Show for ExplanationReport<'_> {
             text += &format!("expected to start by {}\n\n", iso(ms));
         }
         match (&self.explanation.start_note, self.explanation.expected_start_ms) {
-            (Some(note), Some(_)) => text += &format!("({})\n\n", plain_line(note)),
+            (Some(note), Some(_)) => text += &format!("({})\n\n", sanitize_line(note)),
             (Some(note), None) => {
-                text += &format!("expected start unknown: {}\n\n", plain_line(note));
+                text += &format!("expected start unknown: {}\n\n", sanitize_line(note));
             }
             (None, _) => {}
         }
         text += &self.numbers(style);
         if let Some(hint) = &self.explanation.hint {
-            text += &format!("\n\n{} {}", style.paint(Colour::Active, "hint:"), plain_line(hint));
+            text +=
+                &format!("\n\n{} {}", style.paint(Colour::Active, "hint:"), sanitize_line(hint));
         }
         text
     }
@@ -124,7 +125,7 @@ impl Show for ExplanationReport<'_> {
     }
 
     fn quiet(&self) -> String {
-        plain_line(&self.explanation.summary)
+        sanitize_line(&self.explanation.summary)
     }
 }
 
@@ -139,8 +140,8 @@ impl Refusals<'_> {
             } else {
                 format!(
                     "{}: {}\n{}",
-                    plain_line(name),
-                    plain_line(&why.summary),
+                    sanitize_line(name),
+                    sanitize_line(&why.summary),
                     ExplanationReport::new(why, None).numbers(style)
                 )
             }

@@ -111,7 +111,7 @@ impl Show for CalibrationReport<'_> {
                 one.dtype.as_str().into(),
                 one.attention.as_str().into(),
                 format!("≤ {}", one.tokens_max).into(),
-                one.peak_source.word().into(),
+                one.peak_source.as_str().into(),
                 one.samples.to_string().into(),
                 one.ratio_median.to_string().into(),
                 one.ratio_most.to_string().into(),

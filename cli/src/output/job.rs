@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::time::with_times;
 use super::{
-    Colour, Show, Style, history, iso, jobs, oom_retry, plain, plain_line, seconds, sparkline,
+    Colour, Show, Style, history, iso, jobs, oom_retry, sanitize, sanitize_line, seconds, sparkline,
 };
 
 /// Job with its loss curve.
@@ -51,7 +51,7 @@ impl Show for JobCard<'_> {
         lines.push(format!(
             "{} {}  {phase}",
             style.paint(Colour::Strong, &format!("job {}", job.id)),
-            plain_line(&job.name)
+            sanitize_line(&job.name)
         ));
         let mut line = |name: &str, text: String| {
             if !text.is_empty() {
@@ -62,19 +62,19 @@ impl Show for JobCard<'_> {
             }
         };
         if job.phase == JobPhase::Queued {
-            line("waits", job.waiting.as_deref().map(plain_line).unwrap_or_default());
+            line("waits", job.waiting.as_deref().map(sanitize_line).unwrap_or_default());
         }
         if let Some(failure) = &job.failure {
-            line("failure", format!("attempt {}: {}", failure.attempt, plain(&failure.message)));
+            line("failure", format!("attempt {}: {}", failure.attempt, sanitize(&failure.message)));
         }
         if let Some(agent) = &job.agent {
             line("agent", format!("{agent}, attempt {}", job.attempt));
         }
-        line("user", plain_line(&job.user));
+        line("user", sanitize_line(&job.user));
         if let Some(sweep) = &job.sweep {
             let keys: Vec<String> =
                 job.sweep_keys.iter().map(|(k, v)| format!("{k}={v}")).collect();
-            line("sweep", plain_line(&format!("{sweep}: {}", keys.join(" "))));
+            line("sweep", sanitize_line(&format!("{sweep}: {}", keys.join(" "))));
         }
         if job.priority != 0 {
             line("priority", job.priority.to_string());
@@ -93,7 +93,7 @@ impl Show for JobCard<'_> {
         let needed = job.estimate.total();
         match &job.summary {
             Some(summary) => {
-                line("computed on", plain_line(&summary.device));
+                line("computed on", sanitize_line(&summary.device));
                 let as_run = summary.as_run.map_or_else(String::new, |ran| {
                     format!(", {} for the rows that ran", ran.estimate.total())
                 });
@@ -119,7 +119,7 @@ impl Show for JobCard<'_> {
                     line("trained", counted(summary.trainable_parameters, "parameter"));
                 }
                 for (name, value) in &summary.results {
-                    line(&plain_line(name), format!("{value:.4}"));
+                    line(&sanitize_line(name), format!("{value:.4}"));
                 }
                 if let Some(difference) = summary.merge_logit_difference {
                     line("verified", format!("logits differ by at most {difference:.1e}"));

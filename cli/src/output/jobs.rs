@@ -4,7 +4,7 @@ use fleetune_shared::view::{JobPhase, JobSummary};
 use serde_json::Value;
 
 use super::table::Field;
-use super::{Colour, Show, Style, Table, plain_line, seconds, shortened, since, time};
+use super::{Colour, Show, Style, Table, sanitize_line, seconds, shortened, since, time};
 
 /// List of jobs.
 pub(crate) struct JobList<'a> {
@@ -88,7 +88,7 @@ impl Show for JobList<'_> {
             };
             let mut row: Vec<Field> = vec![
                 job.id.to_string().into(),
-                shortened(&plain_line(&job.name), 28).into(),
+                shortened(&sanitize_line(&job.name), 28).into(),
                 Field::new(job.phase.as_str(), colour(job.phase)),
                 job.agent.as_ref().map_or("–", |a| a.as_str()).into(),
                 steps(job).into(),
@@ -96,10 +96,13 @@ impl Show for JobList<'_> {
                 number(speed, 0).into(),
                 job.vram_bytes_needed.to_string().into(),
                 time.into(),
-                Field::new(shortened(&plain_line(&remark(job, self.now_ms)), 100), Colour::Quiet),
+                Field::new(
+                    shortened(&sanitize_line(&remark(job, self.now_ms)), 100),
+                    Colour::Quiet,
+                ),
             ];
             if several_users {
-                row.insert(1, shortened(&plain_line(&job.user), 20).into());
+                row.insert(1, shortened(&sanitize_line(&job.user), 20).into());
             }
             table.row_of(row);
         }

@@ -34,7 +34,7 @@ use crate::failure::Failure;
 
 pub(crate) use adapter::AdapterCard;
 pub(crate) use adapter::AdapterList;
-pub(crate) use agents::{AgentList, closed};
+pub(crate) use agents::{AgentList, unavailable_reason};
 pub(crate) use answers::{Answer, Answers};
 pub(crate) use bar::{Bars, Progress, bar};
 pub(crate) use bench::BenchResult;
@@ -49,7 +49,7 @@ pub(crate) use sparkline::sparkline;
 pub(crate) use style::{Colour, Style};
 pub(crate) use sweep::{SweepList, SweepTable};
 pub(crate) use table::{Field, Table};
-pub(crate) use text::{plain, plain_line, shortened};
+pub(crate) use text::{sanitize, sanitize_line, shortened};
 pub(crate) use time::{iso, now_ms, seconds, since};
 
 /// Output format of results.
@@ -188,7 +188,7 @@ impl Output {
             Failure::Status(status) => *status,
             Failure::Interrupted(what) => {
                 if let Some(what) = what {
-                    self.note(&plain_line(what));
+                    self.note(&sanitize_line(what));
                 }
                 ExitCode::from(130)
             }

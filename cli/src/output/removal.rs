@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_removal_says_what_goes_what_stays_and_what_it_frees() {
+    fn removal_lists_removed_kept_and_freed() {
         let removal =
             Removal { jobs: [3, 4, 5, 8].map(JobId).into(), bytes_freed: ByteSize(3 << 30) };
         let told = |dry_run, jobs_stay| {

@@ -5,7 +5,7 @@ use fleetune_shared::Device;
 use serde_json::{Value, json};
 
 use super::table::Field;
-use super::{Colour, Show, Style, Table, plain_line};
+use super::{Colour, Show, Style, Table, sanitize_line};
 
 /// Results of a self-test on one device.
 pub(crate) struct SelftestReport<'a> {
@@ -41,7 +41,9 @@ impl Show for SelftestReport<'_> {
                         false => Field::new("differs", Colour::Bad),
                     },
                 ),
-                Err(error) => ("–".into(), "–".into(), Field::new(plain_line(error), Colour::Bad)),
+                Err(error) => {
+                    ("–".into(), "–".into(), Field::new(sanitize_line(error), Colour::Bad))
+                }
             };
             table.row([
                 report.op.into(),
@@ -92,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_agrees_what_differs_and_what_broke() {
+    fn report_shows_passes_differences_and_errors() {
         let report = |op, unit, outcome| Report { op, tolerance: 1e-5, unit, outcome };
         let reports = [
             report("project", Unit::Flops, Ok(Measured { difference: 3e-7, per_second: 5.43e10 })),

@@ -8,7 +8,7 @@ use fleetune_shared::{JobId, SweepPhase, SweepView, TrialView};
 use serde_json::{Value, json};
 
 use super::table::Field;
-use super::{Colour, Show, Style, Table, jobs, plain_line, seconds};
+use super::{Colour, Show, Style, Table, jobs, sanitize_line, seconds};
 
 /// Sweep with the jobs of its trials.
 pub(crate) struct SweepTable {
@@ -46,7 +46,7 @@ impl SweepTable {
         let failure = failure.filter(|_| job.is_some_and(|job| job.phase == JobPhase::Failed));
         let why = trial.excluded.as_ref().or(failure.map(|failure| &failure.message));
         let or_dash = |text: Option<String>| Field::from(text.unwrap_or_else(|| "–".into()));
-        let why = why.map_or_else(String::new, |why| plain_line(why));
+        let why = why.map_or_else(String::new, |why| sanitize_line(why));
         vec![
             jobs::number(job.and_then(|job| job.loss), 4).into(),
             phase,
@@ -66,29 +66,31 @@ impl SweepTable {
             SweepGoal::Minimize => "lower",
             SweepGoal::Maximize => "higher",
         };
-        let by = if user.is_empty() { String::new() } else { format!(" by {}", plain_line(user)) };
+        let by =
+            if user.is_empty() { String::new() } else { format!(" by {}", sanitize_line(user)) };
         let hours = self.sweep.gpu_ms as f64 / 3.6e6;
         let mut lines = vec![format!(
             "{}{by}: {}, {count} of {trials_max} trials have results, {hours:.2} GPU-hours",
-            plain_line(name),
+            sanitize_line(name),
             phase.as_str()
         )];
         if let Some(note) = &self.sweep.note {
-            lines.push(format!("ended early: {}", plain_line(note)));
+            lines.push(format!("ended early: {}", sanitize_line(note)));
         }
-        let mut ranking = format!("ranked by {}, {better} is better", plain_line(metric));
+        let mut ranking = format!("ranked by {}, {better} is better", sanitize_line(metric));
         if self.sweep.rungs.len() > 1 {
             ranking += "; trials that saw more of the run come first";
         }
         lines.push(ranking);
         if !self.sweep.importance.is_empty() {
-            let one =
-                |(key, part): &(String, f64)| format!("{} {:.0} %", plain_line(key), part * 100.0);
+            let one = |(key, part): &(String, f64)| {
+                format!("{} {:.0} %", sanitize_line(key), part * 100.0)
+            };
             let parts: Vec<String> = self.sweep.importance.iter().map(one).collect();
             lines.push(format!("importance for the best tenth: {}", parts.join(", ")));
         }
         if let Some((best, job)) = self.sweep.best().and_then(|best| Some((best, best.job?))) {
-            let values = best.values.iter().map(|(k, v)| plain_line(&format!("{k} {v}")));
+            let values = best.values.iter().map(|(k, v)| sanitize_line(&format!("{k} {v}")));
             let values: Vec<String> = values.collect();
             lines.push(format!(
                 "best: {}; `fleetune adapters pull {job} --out DIR` downloads it",
@@ -105,11 +107,11 @@ impl Show for SweepTable {
         let keys: BTreeSet<&String> = trials.iter().flat_map(|it| it.values.keys()).collect();
         let has_rungs = self.sweep.rungs.len() > 1;
         let mut columns = vec!["job".to_owned()];
-        columns.extend(keys.iter().map(|key| plain_line(key)));
+        columns.extend(keys.iter().map(|key| sanitize_line(key)));
         if has_rungs {
             columns.push("?>seen".into());
         }
-        columns.push(format!(">{}", plain_line(&self.sweep.metric)));
+        columns.push(format!(">{}", sanitize_line(&self.sweep.metric)));
         columns.extend(["?>loss", "phase", "?>peak", "?>time", "?agent", "?"].map(String::from));
         let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
         let mut table = Table::new(style, &columns);
@@ -118,7 +120,7 @@ impl Show for SweepTable {
             let job = trial.job.map_or_else(|| "–".to_owned(), |job| job.to_string());
             let mut row: Vec<Field> = vec![job.into()];
             row.extend(keys.iter().map(|key| {
-                Field::from(trial.values.get(*key).map_or_else(String::new, |v| plain_line(v)))
+                Field::from(trial.values.get(*key).map_or_else(String::new, |v| sanitize_line(v)))
             }));
             let last = trial.results.last().filter(|_| trial.excluded.is_none());
             if has_rungs {
@@ -183,14 +185,14 @@ impl Show for SweepList {
                 SweepPhase::Cancelled => Colour::Quiet,
             };
             table.row([
-                plain_line(&sweep.name).into(),
-                plain_line(&sweep.user).into(),
+                sanitize_line(&sweep.name).into(),
+                sanitize_line(&sweep.user).into(),
                 Field::new(sweep.phase.as_str(), colour),
                 format!("{:?}", sweep.strategy).to_lowercase().into(),
                 format!("{}/{}", sweep.trials.len(), sweep.trials_max).into(),
                 jobs::number(value, 4).into(),
                 format!("{:.2}", sweep.gpu_ms as f64 / 3.6e6).into(),
-                plain_line(&keys.join(" ")).into(),
+                sanitize_line(&keys.join(" ")).into(),
             ]);
         }
         table.text("no sweeps; `fleetune sweep RECIPE` starts one")
@@ -201,6 +203,6 @@ impl Show for SweepList {
     }
 
     fn quiet(&self) -> String {
-        self.0.iter().map(|sweep| plain_line(&sweep.name)).collect::<Vec<_>>().join("\n")
+        self.0.iter().map(|sweep| sanitize_line(&sweep.name)).collect::<Vec<_>>().join("\n")
     }
 }

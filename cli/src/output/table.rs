@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_line_up_and_numbers_stand_right() {
+    fn columns_align_and_numbers_are_right_aligned() {
         let mut table = Table::new(Style::PLAIN, &["name", ">loss"]);
         table.row(["a".into(), "1.50".into()]);
         table.row(["longer".into(), "12.25".into()]);

@@ -6,25 +6,25 @@ use super::{Colour, Style};
 
 /// Escapes control characters and characters that change the text direction. Keeps newlines, and
 /// replaces tabs with spaces.
-pub(crate) fn plain(text: &str) -> String {
+pub(crate) fn sanitize(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
             '\n' => safe.push('\n'),
             '\t' => safe.push_str("    "),
-            c if c.is_control() || turns_text(c) => safe.extend(c.escape_unicode()),
+            c if c.is_control() || is_bidi_control(c) => safe.extend(c.escape_unicode()),
             c => safe.push(c),
         }
     }
     safe
 }
 
-/// Escapes text like [`plain`], and newlines too.
-pub(crate) fn plain_line(text: &str) -> String {
-    plain(text.trim_end()).replace('\n', "\\n")
+/// Escapes text like [`sanitize`], and newlines too.
+pub(crate) fn sanitize_line(text: &str) -> String {
+    sanitize(text.trim_end()).replace('\n', "\\n")
 }
 
-fn turns_text(c: char) -> bool {
+fn is_bidi_control(c: char) -> bool {
     matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{200e}' | '\u{200f}')
 }
 
@@ -39,14 +39,14 @@ pub(crate) fn shortened(text: &str, most: usize) -> String {
 
 /// Formats an error as `error: …`, its details and `hint: …`.
 pub(super) fn error(report: &Report, style: Style) -> String {
-    let mut text = format!("{} {}", style.paint(Colour::Bad, "error:"), plain(&report.message));
+    let mut text = format!("{} {}", style.paint(Colour::Bad, "error:"), sanitize(&report.message));
     if let Some(detail) = &report.detail {
         text += "\n\n";
         text += &detail.text;
         text += "\n";
     }
     if let Some(hint) = &report.hint {
-        text += &format!("\n{} {}", style.paint(Colour::Active, "hint:"), plain(hint));
+        text += &format!("\n{} {}", style.paint(Colour::Active, "hint:"), sanitize(hint));
     }
     text
 }
@@ -57,9 +57,9 @@ mod tests {
 
     #[test]
     fn a_remote_text_never_reaches_the_terminal_as_a_command() {
-        let cleared = plain("a\u{1b}[2Jb\u{7}\r\u{202e}c\td");
+        let cleared = sanitize("a\u{1b}[2Jb\u{7}\r\u{202e}c\td");
         assert_eq!(cleared, "a\\u{1b}[2Jb\\u{7}\\u{d}\\u{202e}c    d");
-        assert_eq!(plain_line("one\ntwo\n"), "one\\ntwo");
+        assert_eq!(sanitize_line("one\ntwo\n"), "one\\ntwo");
     }
 
     #[test]

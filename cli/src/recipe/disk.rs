@@ -51,7 +51,7 @@ impl RecipeOnDisk {
 
     /// Wraps a recipe that was created in this process. Its paths are relative to the current
     /// folder.
-    pub(crate) fn here(file: RecipeFile) -> Self {
+    pub(crate) fn in_memory(file: RecipeFile) -> Self {
         Self { folder: PathBuf::new(), file, imported: None, fetched: HashMap::new() }
     }
 
@@ -67,7 +67,7 @@ impl RecipeOnDisk {
         files: ModelFiles,
     ) -> Result<(), Failure> {
         if let Some(imported) = &self.imported {
-            imported.tell(&context.output);
+            imported.print_warnings(&context.output);
         }
         let names = [&self.file.model_name_or_path, &self.file.init_adapter];
         for name in names.into_iter().flatten() {
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_told_with_the_files_name() {
+    fn error_names_the_file() {
         let (_folder, path) = written("tone.yaml", &format!("{MINIMAL}max_stepz: 3"));
         let Failure::Error(report) = RecipeOnDisk::read(&path).unwrap_err() else { panic!() };
         let expected =

@@ -9,9 +9,9 @@ mod data;
 mod disk;
 mod inputs;
 mod names;
-mod planned;
+mod resolved;
 
 pub(crate) use disk::RecipeOnDisk;
 pub(crate) use inputs::{InputFile, upload};
 pub(crate) use names::{local_path, path_of};
-pub(crate) use planned::ResolvedRecipe;
+pub(crate) use resolved::ResolvedRecipe;

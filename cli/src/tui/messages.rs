@@ -43,7 +43,7 @@ pub(super) enum Action {
 
 /// Jobs and sweeps whose details are shown.
 #[derive(Debug, Default)]
-pub(super) struct Wants {
+pub(super) struct Subscriptions {
     /// Whether the log is shown, by job.
     pub(super) jobs: BTreeMap<JobId, bool>,
     pub(super) sweep: Option<String>,

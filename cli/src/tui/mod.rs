@@ -59,10 +59,10 @@ pub(crate) async fn run(feed: Feed, user: String) -> Result<(), Failure> {
         let action = tokio::select! {
             key = keys.recv() => key.map_or(Action::Quit, |key| top.key(key)),
             Some(update) = news.recv() => {
-                top.hear(update);
+                top.apply_update(update);
                 // All updates that have arrived belong to one frame.
                 while let Ok(update) = news.try_recv() {
-                    top.hear(update);
+                    top.apply_update(update);
                 }
                 Action::None
             }
@@ -73,7 +73,7 @@ pub(crate) async fn run(feed: Feed, user: String) -> Result<(), Failure> {
             break Ok(());
         }
         source.perform(action);
-        source.follow(top.wants());
+        source.follow(top.subscriptions());
     };
     ratatui::restore();
     result

@@ -15,9 +15,9 @@ use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Feed;
-use super::messages::{Action, Update, Wants};
+use super::messages::{Action, Subscriptions, Update};
 use crate::Failure;
-use crate::output::{now_ms, plain_line};
+use crate::output::{now_ms, sanitize_line};
 use crate::plot::{self, Chart};
 
 /// Interval between two looks at the fleet.
@@ -55,7 +55,7 @@ impl Source {
                     None => None,
                 };
                 let (looking, target) = (client.clone(), sender.clone());
-                (Some(client), tokio::spawn(look(looking, first, target, file)))
+                (Some(client), tokio::spawn(poll_fleet(looking, first, target, file)))
             }
         };
         let feed = AbortOnDropHandle::new(feed);
@@ -63,7 +63,7 @@ impl Source {
     }
 
     /// Follows the jobs and the sweep that are shown, and no others.
-    pub(super) fn follow(&mut self, wants: Wants) {
+    pub(super) fn follow(&mut self, wants: Subscriptions) {
         let Some(client) = &self.client else { return };
         self.jobs.retain(|id, (log, _)| wants.jobs.get(id) == Some(log));
         for (id, log) in wants.jobs {
@@ -105,7 +105,7 @@ impl Source {
                 }
             };
             let note = said.unwrap_or_else(|error| error.message);
-            let _ = sender.send(Update::Note(plain_line(&note))).await;
+            let _ = sender.send(Update::Note(sanitize_line(&note))).await;
         };
         tokio::spawn(done);
     }
@@ -141,7 +141,7 @@ fn create(path: &Path) -> Result<File, Failure> {
     File::create(path).map_err(|error| Failure::io(path, &error))
 }
 
-async fn look(
+async fn poll_fleet(
     client: Client,
     first: FleetView,
     sender: mpsc::Sender<Update>,
@@ -155,7 +155,7 @@ async fn look(
             Some(fleet) => Update::Fleet(Box::new(fleet)),
             None => match client.overview().await {
                 Ok(fleet) => Update::Fleet(Box::new(fleet)),
-                Err(error) => Update::Note(plain_line(&error.message)),
+                Err(error) => Update::Note(sanitize_line(&error.message)),
             },
         };
         if let Some(file) = &mut record {
@@ -199,7 +199,7 @@ async fn follow_job(client: Client, id: JobId, log: bool, sender: mpsc::Sender<U
         let update = match event {
             WatchEvent::Job(job) => Update::Job(job),
             WatchEvent::Metrics(metrics) => Update::Step(id, metrics),
-            WatchEvent::Log(line) => Update::Log(id, plain_line(&line.text)),
+            WatchEvent::Log(line) => Update::Log(id, sanitize_line(&line.text)),
         };
         if sender.send(update).await.is_err() {
             return;

@@ -24,7 +24,7 @@ fn fleet() -> FleetView {
 fn top() -> Top {
     // Times of day depend on the zone of the machine.
     let mut top = Top::new("http://127.0.0.1:7070".into(), "ann".into(), NOW);
-    top.hear(Update::Fleet(Box::new(fleet())));
+    top.apply_update(Update::Fleet(Box::new(fleet())));
     top
 }
 
@@ -44,7 +44,7 @@ fn steps(top: &mut Top, id: JobId, count: u64) {
         if step.is_multiple_of(10) {
             metrics.more.insert("eval_loss".into(), loss * 1.1);
         }
-        top.hear(Update::Step(id, metrics));
+        top.apply_update(Update::Step(id, metrics));
     }
 }
 
@@ -66,7 +66,7 @@ fn the_overview_fits_a_small_terminal() {
 fn a_large_terminal_also_shows_the_selected_job() {
     let mut top = top();
     steps(&mut top, JobId(2), 60);
-    top.hear(Update::Log(JobId(2), "step 60  loss 0.2582".into()));
+    top.apply_update(Update::Log(JobId(2), "step 60  loss 0.2582".into()));
     assert_snapshot!("top_160x50", drawn(&mut top, 160, 50));
 }
 
@@ -77,18 +77,18 @@ fn enter_opens_the_job_with_its_curve() {
     assert_eq!(top.page, Page::Details);
     steps(&mut top, JobId(2), 60);
     assert_snapshot!("top_job", drawn(&mut top, 80, 24));
-    assert_eq!(top.wants().jobs.into_iter().collect::<Vec<_>>(), [(JobId(2), true)]);
+    assert_eq!(top.subscriptions().jobs.into_iter().collect::<Vec<_>>(), [(JobId(2), true)]);
 }
 
 #[test]
-fn a_lost_coordinator_is_told_after_three_seconds() {
+fn lost_coordinator_is_shown_after_three_seconds() {
     let mut top = top();
     top.now_ms += 2_999;
     assert!(!drawn(&mut top, 80, 24).contains("NO ANSWER"));
     top.now_ms += 1;
-    top.hear(Update::Note("connection refused".into()));
+    top.apply_update(Update::Note("connection refused".into()));
     assert!(drawn(&mut top, 80, 24).contains("NO ANSWER for 3 s from http://127.0.0.1:7070"));
-    top.hear(Update::Fleet(Box::new(fleet())));
+    top.apply_update(Update::Fleet(Box::new(fleet())));
     assert!(!drawn(&mut top, 80, 24).contains("NO ANSWER"));
 }
 
@@ -117,7 +117,7 @@ fn the_selection_passes_through_all_tables_and_stays_on_its_row() {
     assert!(matches!(last, Some(Item::Job(_))));
     let mut fleet = fleet();
     fleet.agents.pop();
-    top.hear(Update::Fleet(Box::new(fleet)));
+    top.apply_update(Update::Fleet(Box::new(fleet)));
     assert_eq!(top.item(), last, "rows above have left");
 }
 
@@ -132,7 +132,7 @@ fn a_job_is_cancelled_only_after_a_confirmation() {
 }
 
 #[test]
-fn a_filter_keeps_what_matches() {
+fn filter_keeps_matching_rows() {
     let mut top = top();
     "/user:ben".chars().for_each(|letter| _ = top.key(KeyCode::Char(letter)));
     top.key(KeyCode::Enter);
@@ -158,7 +158,7 @@ fn a_large_fleet_is_drawn_quickly() {
     fleet.jobs =
         (0..10_000).map(|i| JobSummary { id: JobId(i), phase: phase(i), ..job.clone() }).collect();
     let mut top = top();
-    top.hear(Update::Fleet(Box::new(fleet)));
+    top.apply_update(Update::Fleet(Box::new(fleet)));
     let mut terminal = Terminal::new(TestBackend::new(160, 50)).unwrap();
     let begun = Instant::now();
     (0..10).for_each(|_| _ = terminal.draw(|frame| draw::draw(frame, &mut top)).unwrap());

@@ -6,7 +6,7 @@ use fleetune_shared::view::{AgentView, Explanation, FleetView, JobPhase, JobSumm
 use fleetune_shared::{AgentName, JobId, StepMetrics, SweepView};
 use ratatui::crossterm::event::KeyCode;
 
-use super::messages::{Action, Update, Wants};
+use super::messages::{Action, Subscriptions, Update};
 
 /// Time without an answer after which the coordinator counts as lost.
 const LOST_MS: u64 = 3_000;
@@ -36,7 +36,7 @@ pub(super) enum Sort {
 }
 
 impl Sort {
-    pub(super) fn word(self) -> &'static str {
+    pub(super) fn label(self) -> &'static str {
         match self {
             Self::Own => "own jobs first",
             Self::Loss => "by loss",
@@ -100,7 +100,7 @@ pub(super) struct Top {
     pub(super) now_ms: u64,
     pub(super) fleet: FleetView,
     /// Time of the last answer of the coordinator.
-    heard_ms: u64,
+    last_update_ms: u64,
     pub(super) page: Page,
     cursor: Option<Item>,
     pub(super) filter: String,
@@ -129,7 +129,7 @@ impl Top {
             user,
             now_ms,
             fleet: FleetView::default(),
-            heard_ms: now_ms,
+            last_update_ms: now_ms,
             page: Page::Overview,
             cursor: None,
             filter: String::new(),
@@ -151,13 +151,13 @@ impl Top {
 
     /// Returns the seconds without an answer, if the coordinator counts as lost.
     pub(super) fn lost(&self) -> Option<u64> {
-        let silent = self.now_ms.saturating_sub(self.heard_ms);
+        let silent = self.now_ms.saturating_sub(self.last_update_ms);
         (silent >= LOST_MS).then_some(silent / 1000)
     }
 
     /// Returns the time of the shown data.
-    pub(super) fn heard_ms(&self) -> u64 {
-        self.heard_ms
+    pub(super) fn last_update_ms(&self) -> u64 {
+        self.last_update_ms
     }
 
     /// Returns the last note while it is new.
@@ -279,8 +279,8 @@ impl Top {
     }
 
     /// Returns what has to be followed for the current screen.
-    pub(super) fn wants(&self) -> Wants {
-        let mut wants = Wants::default();
+    pub(super) fn subscriptions(&self) -> Subscriptions {
+        let mut wants = Subscriptions::default();
         let item = self.item();
         if self.has_preview && self.page == Page::Overview {
             let running = self.fleet.jobs.iter().filter(|job| job.phase == JobPhase::Running);
@@ -332,7 +332,7 @@ impl Top {
             KeyCode::Char('/') => self.edits_filter = true,
             KeyCode::Char('s') => {
                 self.sort = self.sort.next();
-                let note = format!("running jobs are sorted: {}", self.sort.word());
+                let note = format!("running jobs are sorted: {}", self.sort.label());
                 self.note = Some((note, self.now_ms));
             }
             KeyCode::Char('u') => self.own_only = !self.own_only,
@@ -384,7 +384,7 @@ impl Top {
         }
     }
 
-    pub(super) fn hear(&mut self, update: Update) {
+    pub(super) fn apply_update(&mut self, update: Update) {
         match update {
             Update::Note(note) => {
                 self.note = Some((note, self.now_ms));
@@ -410,6 +410,6 @@ impl Top {
                 steps.push(metrics);
             }
         }
-        self.heard_ms = self.now_ms;
+        self.last_update_ms = self.now_ms;
     }
 }

@@ -32,7 +32,7 @@ pub(super) fn execute(coordinator: &Coordinator, effect: Effect) {
                 v1::Stop { job: job.0, attempt: attempt.0, reason: reason.into(), for_owner };
             coordinator.sessions.send(&agent, Message::Stop(stop));
         }
-        Effect::JobChanged(job) => coordinator.watchers.changed(job),
+        Effect::JobChanged(job) => coordinator.watchers.notify(job),
         // The dispatcher plans and sweeps at its own times.
         Effect::Replan | Effect::BlobsReleased(_) | Effect::Removed(_) => {}
     }
@@ -51,7 +51,7 @@ fn start(
     Some(v1::Start {
         job: id.0,
         attempt: attempt.0,
-        spec: Some(job.ordered().into()),
+        spec: Some(job.attempt_spec().into()),
         checkpoint: job.checkpoint.clone().map(Into::into),
         vram_bytes_limit: lease.vram_bytes.0,
         vram_bytes_budget: Some(lease.vram_bytes_budget().0),

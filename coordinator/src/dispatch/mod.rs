@@ -75,7 +75,7 @@ impl Dispatcher {
             tokio::select! {
                 () = stopping.cancelled() => return self.write_mark(),
                 event = self.events.recv() => match event {
-                    Some(event) => self.hear(event),
+                    Some(event) => self.on_event(event),
                     None => return,
                 },
                 _ = tick.tick() => {
@@ -84,18 +84,18 @@ impl Dispatcher {
                 }
             }
             while let Ok(event) = self.events.try_recv() {
-                self.hear(event);
+                self.on_event(event);
             }
             if self.leads {
                 if std::mem::take(&mut self.replan) {
-                    self.decide().await;
+                    self.reconcile().await;
                 }
                 self.sweep();
             }
         }
     }
 
-    fn hear(&mut self, event: Event<Effect>) {
+    fn on_event(&mut self, event: Event<Effect>) {
         let Coordinator { sessions, clock, .. } = &*self.coordinator;
         match event {
             Event::Leading => {
@@ -122,7 +122,7 @@ impl Dispatcher {
                             }
                             if let Some(record) = self.coordinator.result_record(job) {
                                 let coordinator = Arc::clone(&self.coordinator);
-                                let keep = move || coordinator.journal.keep_result(job, &record);
+                                let keep = move || coordinator.journal.write_result(job, &record);
                                 tokio::task::spawn_blocking(keep);
                             }
                         }
@@ -148,20 +148,20 @@ impl Dispatcher {
     }
 
     /// Runs the scheduler and proposes its commands.
-    async fn decide(&mut self) {
+    async fn reconcile(&mut self) {
         let coordinator = Arc::clone(&self.coordinator);
         let Coordinator { sessions, clock, .. } = &*coordinator;
         let lease_ms = coordinator.lease.as_millis() as u64;
-        sessions.follow(clock);
+        sessions.sync_clock(clock);
         let now_ms = clock.now_ms();
         // After this process was suspended or blocked by its disk, the silence of agents does not
         // count.
         if self.awake_at.elapsed() > coordinator.lease / 2 {
-            sessions.forgive(clock);
+            sessions.reset_liveness(clock);
         }
         // Agents cannot join while the log cannot be written, but their jobs continue.
         if coordinator.node.is_full() {
-            sessions.forgive(clock);
+            sessions.reset_liveness(clock);
             self.awake_at = Instant::now();
             return;
         }

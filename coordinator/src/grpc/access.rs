@@ -54,7 +54,7 @@ impl Access {
         Ok(caller)
     }
 
-    async fn admit(&self, request: v1::EnrollRequest) -> Result<v1::EnrollReply, Error> {
+    async fn enroll_agent(&self, request: v1::EnrollRequest) -> Result<v1::EnrollReply, Error> {
         let security = self.security()?;
         let v1::EnrollRequest { agent, key, token, public_key } = request;
         let agent = AgentName::try_from(agent).map_err(|e| Error::Invalid(e.to_string()))?;
@@ -75,7 +75,7 @@ impl Access {
             self.change(change).await?;
         }
         let chain = security.authority.certify(&agent, &public_key, SystemTime::now());
-        let chain = chain.map_err(|error| Error::Defect(error.to_string()))?;
+        let chain = chain.map_err(|error| Error::Internal(error.to_string()))?;
         Ok(v1::EnrollReply { chain, valid_ms: AGENT_CERTIFICATE.as_millis() as u64 })
     }
 
@@ -90,7 +90,7 @@ impl Access {
         Ok(v1::TokenReply { token: token.to_string(), valid_ms: valid.as_millis() as u64 })
     }
 
-    async fn withdraw(&self, who: Who) -> Result<v1::RevokeReply, Error> {
+    async fn revoke_identity(&self, who: Who) -> Result<v1::RevokeReply, Error> {
         match who {
             Who::User(name) => {
                 self.change(AccessChange::RevokeUser { name: user_name(name)? }).await?;
@@ -131,7 +131,7 @@ impl access_server::Access for Access {
         let request = request.into_inner();
         let action = if request.token.is_empty() { "renew certificate" } else { "join" };
         let agent = request.agent.clone();
-        let outcome = self.admit(request).await;
+        let outcome = self.enroll_agent(request).await;
         if action == "join" || outcome.is_err() {
             let who = format!("agent {agent}");
             self.coordinator.audit(&who, action, &agent, outcome.as_ref().err());
@@ -208,6 +208,6 @@ impl access_server::Access for Access {
             Who::User(name) => format!("user {name}"),
             Who::Agent(name) => format!("agent {name}"),
         };
-        audited(&self.coordinator, &caller, "revoke", &subject, self.withdraw(who)).await
+        audited(&self.coordinator, &caller, "revoke", &subject, self.revoke_identity(who)).await
     }
 }

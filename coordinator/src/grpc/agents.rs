@@ -11,7 +11,7 @@ use fleetune_proto::v1::{
     self, agent_message::Message as Incoming, agents_server, coordinator_message::Message,
     report::What,
 };
-use fleetune_scheduler::state::{Command, Held, Refusal, Report};
+use fleetune_scheduler::state::{Command, HeldAttempt, Refusal, Report};
 use fleetune_shared::{AgentName, Artifact, Attempt, FailureKind, JobId, Offer};
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status, Streaming};
@@ -24,9 +24,9 @@ use crate::raft::ProposeError;
 use crate::requests::Caller;
 use crate::sessions::Session;
 
-const HELLO_WITHIN: Duration = Duration::from_secs(10);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which an agent that reads no replies is unresponsive.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const KEY_BYTES_MAX: usize = 256;
 const HELD_MAX: usize = 1000;
 const MESSAGE_CHARS_MAX: usize = 16 << 10;
@@ -47,7 +47,7 @@ impl Agents {
         caller: &Caller,
         mut stream: Streaming<v1::AgentMessage>,
     ) -> Result<Stream<v1::CoordinatorMessage>, Error> {
-        let first = tokio::time::timeout(HELLO_WITHIN, stream.message()).await;
+        let first = tokio::time::timeout(HELLO_TIMEOUT, stream.message()).await;
         let first = match first {
             Ok(Ok(Some(v1::AgentMessage { message: Some(Incoming::Hello(hello)) }))) => Ok(hello),
             Ok(Ok(_)) => Err(Error::Invalid("a session begins with a hello".into())),
@@ -58,7 +58,7 @@ impl Agents {
         let offset = ClockOffset::default();
         let hello = Hello::read(first?, &offset, coordinator.clock.now_ms())?;
         caller.require_agent(&hello.name)?;
-        coordinator.node.catch_up().await?;
+        coordinator.node.read_barrier().await?;
         let known = coordinator.state(|state| state.agent(&hello.name).map(|a| a.key_hash));
         if known.is_some_and(|key_hash| key_hash != hello.key_hash) {
             return Err(Refusal::NameTaken(hello.name).into());
@@ -108,9 +108,9 @@ impl Agents {
                 return Ok(());
             };
             let now_ms = clock.now_ms();
-            let (admitted, silence_ms) = sessions.look(|liveness| {
+            let (admitted, silence_ms) = sessions.with_liveness(|liveness| {
                 let admitted = liveness.admits(&agent, hello.instance, lease_ms, now_ms);
-                (admitted, now_ms.saturating_sub(liveness.heard_ms(&agent.name)))
+                (admitted, now_ms.saturating_sub(liveness.last_contact_ms(&agent.name)))
             });
             if admitted {
                 return Ok(());
@@ -145,7 +145,7 @@ struct Hello {
     instance: u64,
     version: String,
     offer: Offer,
-    held: Vec<Held>,
+    held: Vec<HeldAttempt>,
 }
 
 impl Hello {
@@ -158,11 +158,11 @@ impl Hello {
             return Err(Error::Invalid(message));
         }
         if held.len() > HELD_MAX {
-            return Err(Error::TooMuch(format!("{} attempts held by one agent", held.len())));
+            return Err(Error::LimitExceeded(format!("{} attempts held by one agent", held.len())));
         }
         let held = held
             .into_iter()
-            .map(|h| Held { job: JobId(h.job), attempt: Attempt(h.attempt) })
+            .map(|h| HeldAttempt { job: JobId(h.job), attempt: Attempt(h.attempt) })
             .collect();
         Ok(Self {
             name: AgentName::try_from(name).map_err(|error| Error::Invalid(error.to_string()))?,
@@ -228,7 +228,7 @@ impl SessionTask {
             };
             match message {
                 Ok(Some(v1::AgentMessage { message: Some(message) })) => {
-                    if let Err(error) = self.hear(message).await {
+                    if let Err(error) = self.on_message(message).await {
                         break Err(error);
                     }
                 }
@@ -248,9 +248,9 @@ impl SessionTask {
         }
     }
 
-    async fn hear(&self, message: Incoming) -> Result<(), Error> {
+    async fn on_message(&self, message: Incoming) -> Result<(), Error> {
         let Coordinator { sessions, clock, journal, .. } = &*self.coordinator;
-        if !sessions.heard(&self.session, clock) {
+        if !sessions.record_contact(&self.session, clock) {
             return Err(Error::Superseded("a newer session of this agent is open".into()));
         }
         match message {
@@ -258,19 +258,19 @@ impl SessionTask {
             Incoming::Heartbeat(v1::Heartbeat { offer, telemetry, now_ms }) => {
                 self.offset.measure(now_ms, clock.now_ms());
                 if let Some(telemetry) = telemetry {
-                    sessions.measured(&self.session, telemetry.try_into()?);
+                    sessions.record_telemetry(&self.session, telemetry.try_into()?);
                 }
                 self.renew_offer(offer).await
             }
             Incoming::Report(report) => {
                 self.report(report).await?;
                 // Writing to the log can take long. That time does not count as silence.
-                sessions.heard(&self.session, clock);
+                sessions.record_contact(&self.session, clock);
                 Ok(())
             }
             Incoming::Metrics(v1::Metrics { job, attempt, metrics }) => {
                 if let Some(metrics) = metrics
-                    && self.may_speak_of(JobId(job), Attempt(attempt))
+                    && self.owns_attempt(JobId(job), Attempt(attempt))
                 {
                     journal.metrics(JobId(job), &metrics.try_into()?);
                 }
@@ -278,7 +278,7 @@ impl SessionTask {
             }
             Incoming::Log(v1::Log { job, attempt, at_ms, text }) => {
                 let (job, attempt) = (JobId(job), Attempt(attempt));
-                if self.may_speak_of(job, attempt) {
+                if self.owns_attempt(job, attempt) {
                     let at_ms = at_ms.saturating_add_signed(self.offset.ahead_ms());
                     journal.log(job, &LogLine { attempt, at_ms, text });
                 }
@@ -288,7 +288,7 @@ impl SessionTask {
     }
 
     /// Returns whether `attempt` is the job's current or last attempt and ran on this agent.
-    fn may_speak_of(&self, job: JobId, attempt: Attempt) -> bool {
+    fn owns_attempt(&self, job: JobId, attempt: Attempt) -> bool {
         self.coordinator.state(|state| {
             state.job(job).is_some_and(|job| {
                 job.attempt == attempt && job.agent() == Some(&self.session.agent)
@@ -321,11 +321,11 @@ impl SessionTask {
     async fn report(&self, report: v1::Report) -> Result<(), Error> {
         let v1::Report { sequence, job, attempt, what } = report;
         let (job, attempt) = (JobId(job), Attempt(attempt));
-        let outcome = self.take(job, attempt, what).await;
+        let outcome = self.apply_report(job, attempt, what).await;
         let (refusal, reason) = match outcome {
             Ok(()) => (v1::AckRefusal::Unspecified, String::new()),
             // The report is valid. The agent sends it again in its next session.
-            Err(error) if error.is_passing() => return Err(error),
+            Err(error) if error.is_retryable() => return Err(error),
             Err(error) => {
                 tracing::warn!(agent = %self.session.agent, %job, %attempt, %error, "report refused");
                 (refusal_of(&error), error.to_string())
@@ -336,7 +336,7 @@ impl SessionTask {
         let message = v1::CoordinatorMessage { message: Some(Message::Ack(ack)) };
         self.session
             .sender
-            .send_timeout(Ok(message), ANSWER_WITHIN)
+            .send_timeout(Ok(message), REPLY_TIMEOUT)
             .await
             .map_err(|_| Error::TooSlow("replies were not read in time".into()))
     }
@@ -350,7 +350,12 @@ impl SessionTask {
         )
     }
 
-    async fn take(&self, job: JobId, attempt: Attempt, what: Option<What>) -> Result<(), Error> {
+    async fn apply_report(
+        &self,
+        job: JobId,
+        attempt: Attempt,
+        what: Option<What>,
+    ) -> Result<(), Error> {
         let report = match read_report(what)? {
             Report::Unreadable { message } => {
                 Report::Unreadable { message: self.too_old(&message) }
@@ -367,7 +372,7 @@ impl SessionTask {
         let now_ms = self.coordinator.clock.now_ms();
         let command = Command::Report { agent, job, attempt, report, now_ms };
         self.coordinator.propose(&command).await?;
-        self.coordinator.blobs.complete(&blobs);
+        self.coordinator.blobs.mark_referenced(&blobs);
         Ok(())
     }
 }

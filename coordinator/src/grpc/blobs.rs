@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_proto::blob::{ChunkStream, give, read_hash};
+use fleetune_proto::blob::{ChunkStream, read_hash, stream_blob};
 use fleetune_proto::v1::{self, blobs_server, put_part::Part};
 use fleetune_shared::BlobHash;
 use tokio::sync::Semaphore;
@@ -70,7 +70,7 @@ impl Blobs {
         spawn_blocking(check).await?
     }
 
-    async fn take(
+    async fn receive(
         &self,
         caller: &Caller,
         mut parts: Streaming<v1::PutPart>,
@@ -101,7 +101,7 @@ impl Blobs {
     }
 
     /// Stores small blobs. The maximum message size limits their total size.
-    async fn take_small(
+    async fn receive_small(
         &self,
         caller: &Caller,
         request: v1::PutSmallRequest,
@@ -147,14 +147,14 @@ impl blobs_server::Blobs for Blobs {
         if hashes.len() > STAT_HASHES_MAX {
             let found = hashes.len();
             let message = format!("{found} hashes asked for, expected at most {STAT_HASHES_MAX}");
-            return Err(Error::TooMuch(message).into());
+            return Err(Error::LimitExceeded(message).into());
         }
         let hashes = hashes.iter().map(|h| hash(h)).collect::<Result<Vec<_>, _>>()?;
         let store = self.coordinator.blobs.for_upload(&upload).map_err(Error::from)?;
         let look = move || hashes.into_iter().map(|h| store.stat(h)).collect::<Result<Vec<_>, _>>();
         let stats = spawn_blocking(look).await.map_err(Error::from)?.map_err(Error::from)?;
         let stats = stats.into_iter().map(|presence| match presence {
-            Presence::Whole { bytes } => v1::BlobStat { complete: true, bytes_present: bytes },
+            Presence::Complete { bytes } => v1::BlobStat { complete: true, bytes_present: bytes },
             Presence::Partial { bytes } => v1::BlobStat { complete: false, bytes_present: bytes },
             Presence::Absent => v1::BlobStat { complete: false, bytes_present: 0 },
         });
@@ -166,7 +166,7 @@ impl blobs_server::Blobs for Blobs {
         request: Request<Streaming<v1::PutPart>>,
     ) -> Result<Response<v1::PutReply>, Status> {
         let caller = self.require_upload(&request)?;
-        Ok(Response::new(self.take(&caller, request.into_inner()).await?))
+        Ok(Response::new(self.receive(&caller, request.into_inner()).await?))
     }
 
     async fn put_small(
@@ -174,7 +174,7 @@ impl blobs_server::Blobs for Blobs {
         request: Request<v1::PutSmallRequest>,
     ) -> Result<Response<v1::PutReply>, Status> {
         let caller = self.require_upload(&request)?;
-        Ok(Response::new(self.take_small(&caller, request.into_inner()).await?))
+        Ok(Response::new(self.receive_small(&caller, request.into_inner()).await?))
     }
 
     async fn outboard(
@@ -185,7 +185,8 @@ impl blobs_server::Blobs for Blobs {
         self.require_blob(&request, name).await?;
         let _transfer = self.transfers.try_acquire().map_err(|_| Error::Busy)?;
         let store = self.coordinator.blobs.clone();
-        let opened = spawn_blocking(move || store.open_whole(name)).await.map_err(Error::from)?;
+        let opened =
+            spawn_blocking(move || store.open_complete(name)).await.map_err(Error::from)?;
         let values = opened.map_err(Error::from)?.outboard().to_bytes();
         Ok(Response::new(v1::OutboardReply { values }))
     }
@@ -201,13 +202,14 @@ impl blobs_server::Blobs for Blobs {
         let v1::GetRequest { offset, length, .. } = request.into_inner();
         let transfer = Arc::clone(&self.transfers).try_acquire_owned().map_err(|_| Error::Busy)?;
         let store = self.coordinator.blobs.clone();
-        let refused = move |error| -> Status { Error::from(store.unreadable(name, error)).into() };
+        let refused = move |error| -> Status { Error::from(store.read_error(name, error)).into() };
         let store = self.coordinator.blobs.clone();
-        let opened = spawn_blocking(move || store.open_whole(name)).await.map_err(Error::from)?;
+        let opened =
+            spawn_blocking(move || store.open_complete(name)).await.map_err(Error::from)?;
         let chunks = match opened.map_err(Error::from)?.chunks(offset, length) {
             Ok(chunks) => chunks,
             Err(error) => return Err(refused(error)),
         };
-        Ok(Response::new(give(chunks, transfer, refused)))
+        Ok(Response::new(stream_blob(chunks, transfer, refused)))
     }
 }

@@ -39,7 +39,7 @@ impl Fleet {
         Ok(caller)
     }
 
-    async fn take(
+    async fn submit_jobs(
         &self,
         caller: &Caller,
         request: v1::SubmitRequest,
@@ -47,7 +47,7 @@ impl Fleet {
         let v1::SubmitRequest { request_id, specs } = request;
         let request = request_id_of(request_id)?;
         if specs.is_empty() || specs.len() > SPECS_PER_SUBMIT_MAX {
-            return Err(Error::TooMuch(format!(
+            return Err(Error::LimitExceeded(format!(
                 "{} jobs in one submit, expected 1 to {SPECS_PER_SUBMIT_MAX}",
                 specs.len()
             )));
@@ -63,7 +63,7 @@ impl Fleet {
         let now_ms = self.coordinator.clock.now_ms();
         let command = Command::Submit { request, specs, now_ms };
         let Reply::Submitted(outcomes) = self.coordinator.submit(files, &command).await? else {
-            return Err(Error::Defect("a submit was answered with something else".into()));
+            return Err(Error::Internal("a submit was answered with something else".into()));
         };
         let outcomes = outcomes.into_iter().map(|outcome| v1::SubmitOutcome {
             outcome: Some(match outcome {
@@ -82,12 +82,13 @@ impl Fleet {
             let (liveness, now_ms) = (coordinator.sessions.liveness(), coordinator.clock.now_ms());
             coordinator.state(|state| explain::plan(state, &liveness, spec, now_ms))
         };
-        Ok(self.coordinator.look(explain).await?.into())
+        Ok(self.coordinator.read_consistent(explain).await?.into())
     }
 
     /// Returns the current view of a job.
     async fn job(&self, id: JobId) -> Result<v1::Job, Error> {
-        let view = self.coordinator.look(move |coordinator| coordinator.job_view(id)).await?;
+        let view =
+            self.coordinator.read_consistent(move |coordinator| coordinator.job_view(id)).await?;
         Ok(view.ok_or(Refusal::UnknownJob(id))?.into())
     }
 
@@ -100,19 +101,28 @@ impl Fleet {
         let own = request.own || (request.results && !caller.is_admin());
         let user = caller.user().filter(|_| own).map(ToString::to_string);
         let filter = JobFilter { user, ..JobFilter::try_from(request)? };
-        Ok(self.coordinator.look(move |coordinator| coordinator.job_page(&filter)).await?.into())
+        Ok(self
+            .coordinator
+            .read_consistent(move |coordinator| coordinator.job_page(&filter))
+            .await?
+            .into())
     }
 
     /// Returns an error unless the job exists and the caller may read and change it.
     async fn require_job(&self, caller: &Caller, id: JobId, action: &str) -> Result<(), Error> {
-        self.coordinator.node.catch_up().await?;
+        self.coordinator.node.read_barrier().await?;
         self.coordinator.state(|state| caller.require_job(state, id, action))
     }
 
     /// Identifies the caller, who must be allowed to read the job.
-    async fn owner<T>(&self, request: &Request<T>, id: JobId, action: &str) -> Result<(), Error> {
+    async fn require_reader<T>(
+        &self,
+        request: &Request<T>,
+        id: JobId,
+        action: &str,
+    ) -> Result<(), Error> {
         let caller = Caller::of(&self.coordinator, request)?;
-        self.coordinator.node.catch_up().await?;
+        self.coordinator.node.read_barrier().await?;
         let allowed = self.coordinator.state(|state| caller.require_read(state, id, action));
         if let Err(error @ Error::Denied(_)) = &allowed {
             self.coordinator.audit(&caller.to_string(), "read job", &id.to_string(), Some(error));
@@ -120,7 +130,7 @@ impl Fleet {
         allowed
     }
 
-    async fn end(&self, id: JobId) -> Result<v1::Job, Error> {
+    async fn cancel_job(&self, id: JobId) -> Result<v1::Job, Error> {
         let now_ms = self.coordinator.clock.now_ms();
         match self.coordinator.propose(&Command::Cancel { job: id, now_ms }).await {
             Ok(_) | Err(Error::Refused(Refusal::Ended { .. })) => self.job(id).await,
@@ -128,26 +138,26 @@ impl Fleet {
         }
     }
 
-    async fn why(&self, id: JobId) -> Result<v1::Explanation, Error> {
+    async fn explain_job(&self, id: JobId) -> Result<v1::Explanation, Error> {
         let explain = move |coordinator: &Coordinator| {
             let liveness = coordinator.sessions.liveness();
             coordinator.state(|state| Some(explain::job(state, &liveness, state.job(id)?)))
         };
-        Ok(self.coordinator.look(explain).await?.ok_or(Refusal::UnknownJob(id))?.into())
+        Ok(self.coordinator.read_consistent(explain).await?.ok_or(Refusal::UnknownJob(id))?.into())
     }
 
-    async fn run_dry(&self, request: v1::DrainRequest) -> Result<v1::Agent, Error> {
+    async fn drain_agent(&self, request: v1::DrainRequest) -> Result<v1::Agent, Error> {
         let draining = request.draining;
-        self.change(request.agent, |agent| Command::Drain { agent, draining }).await
+        self.update_agent(request.agent, |agent| Command::Drain { agent, draining }).await
     }
 
-    async fn hold(&self, request: v1::PauseRequest) -> Result<v1::Agent, Error> {
+    async fn pause_agent(&self, request: v1::PauseRequest) -> Result<v1::Agent, Error> {
         let paused = request.paused;
-        self.change(request.agent, |agent| Command::Pause { agent, paused }).await
+        self.update_agent(request.agent, |agent| Command::Pause { agent, paused }).await
     }
 
     /// Proposes a command for an agent and returns the agent's new view.
-    async fn change(
+    async fn update_agent(
         &self,
         agent: String,
         command: impl FnOnce(AgentName) -> Command,
@@ -159,7 +169,7 @@ impl Fleet {
     }
 
     /// Starts a task that sends a stream. Returns an error if too many streams are open.
-    fn feed<T, F>(
+    fn spawn_stream<T, F>(
         &self,
         task: impl FnOnce(Arc<Coordinator>, mpsc::Sender<Result<T, Status>>) -> F,
     ) -> Result<Response<Stream<T>>, Status>
@@ -190,7 +200,7 @@ impl fleet_server::Fleet for Fleet {
         let names = names.join(", ");
         let submit = async {
             caller.require(Role::Submitter, "submit jobs")?;
-            self.take(&caller, request).await
+            self.submit_jobs(&caller, request).await
         };
         audited(&self.coordinator, &caller, "submit", &names, submit).await
     }
@@ -217,7 +227,8 @@ impl fleet_server::Fleet for Fleet {
     ) -> Result<Response<v1::ListJobsReply>, Status> {
         self.caller(&request, Role::Viewer, "list jobs")?;
         let limit = request.into_inner().limit;
-        let queue = self.coordinator.look(move |coordinator| coordinator.queue(limit)).await?;
+        let queue =
+            self.coordinator.read_consistent(move |coordinator| coordinator.queue(limit)).await?;
         Ok(Response::new(queue.into()))
     }
 
@@ -226,14 +237,14 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::ListAgentsRequest>,
     ) -> Result<Response<v1::ListAgentsReply>, Status> {
         self.caller(&request, Role::Viewer, "list agents")?;
-        let agents = self.coordinator.look(Coordinator::agent_views).await?;
+        let agents = self.coordinator.read_consistent(Coordinator::agent_views).await?;
         let agents = agents.into_iter().map(Into::into).collect();
         Ok(Response::new(v1::ListAgentsReply { agents }))
     }
 
     async fn get_job(&self, request: Request<v1::JobRequest>) -> Result<Response<v1::Job>, Status> {
         let id = JobId(request.get_ref().job);
-        self.owner(&request, id, "see its recipe and results").await?;
+        self.require_reader(&request, id, "see its recipe and results").await?;
         Ok(Response::new(self.job(id).await?))
     }
 
@@ -242,7 +253,7 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::JobRequest>,
     ) -> Result<Response<v1::Explanation>, Status> {
         self.caller(&request, Role::Viewer, "explain jobs")?;
-        Ok(Response::new(self.why(JobId(request.get_ref().job)).await?))
+        Ok(Response::new(self.explain_job(JobId(request.get_ref().job)).await?))
     }
 
     type WatchStream = Stream<v1::WatchEvent>;
@@ -252,8 +263,8 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let v1::WatchRequest { job, logs } = *request.get_ref();
-        self.owner(&request, JobId(job), "watch it").await?;
-        self.feed(|coordinator, sender| watch::job(coordinator, JobId(job), logs, sender))
+        self.require_reader(&request, JobId(job), "watch it").await?;
+        self.spawn_stream(|coordinator, sender| watch::job(coordinator, JobId(job), logs, sender))
     }
 
     type WatchJobsStream = Stream<v1::JobsChanged>;
@@ -266,10 +277,10 @@ impl fleet_server::Fleet for Fleet {
         let ids: BTreeSet<JobId> = request.into_inner().jobs.into_iter().map(JobId).collect();
         if ids.len() > JOBS_PER_WATCH_MAX {
             let message = format!("{} jobs, expected at most {JOBS_PER_WATCH_MAX}", ids.len());
-            return Err(Error::TooMuch(message).into());
+            return Err(Error::LimitExceeded(message).into());
         }
-        self.coordinator.node.catch_up().await.map_err(Error::from)?;
-        self.feed(|coordinator, sender| watch::jobs(coordinator, ids, sender))
+        self.coordinator.node.read_barrier().await.map_err(Error::from)?;
+        self.spawn_stream(|coordinator, sender| watch::jobs(coordinator, ids, sender))
     }
 
     type MetricsStream = Stream<v1::StepMetrics>;
@@ -279,8 +290,8 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::JobRequest>,
     ) -> Result<Response<Self::MetricsStream>, Status> {
         let id = JobId(request.get_ref().job);
-        self.owner(&request, id, "read its metrics").await?;
-        self.feed(|coordinator, sender| watch::metrics(coordinator, id, sender))
+        self.require_reader(&request, id, "read its metrics").await?;
+        self.spawn_stream(|coordinator, sender| watch::metrics(coordinator, id, sender))
     }
 
     type LogsStream = Stream<v1::LogLine>;
@@ -290,8 +301,10 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::LogsRequest>,
     ) -> Result<Response<Self::LogsStream>, Status> {
         let v1::LogsRequest { job, follow } = *request.get_ref();
-        self.owner(&request, JobId(job), "read its log").await?;
-        self.feed(|coordinator, sender| watch::logs(coordinator, JobId(job), follow, sender))
+        self.require_reader(&request, JobId(job), "read its log").await?;
+        self.spawn_stream(|coordinator, sender| {
+            watch::logs(coordinator, JobId(job), follow, sender)
+        })
     }
 
     async fn cancel(&self, request: Request<v1::JobRequest>) -> Result<Response<v1::Job>, Status> {
@@ -300,7 +313,7 @@ impl fleet_server::Fleet for Fleet {
         let cancel = async {
             caller.require(Role::Submitter, "cancel jobs")?;
             self.require_job(&caller, id, "cancel it").await?;
-            self.end(id).await
+            self.cancel_job(id).await
         };
         audited(&self.coordinator, &caller, "cancel", &id.to_string(), cancel).await
     }
@@ -310,8 +323,10 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::CollectGarbageRequest>,
     ) -> Result<Response<v1::CollectGarbageReply>, Status> {
         self.caller(&request, Role::Admin, "remove files")?;
-        let removed =
-            self.coordinator.look(|coordinator| coordinator.sweep_blobs(&BTreeSet::new())).await?;
+        let removed = self
+            .coordinator
+            .read_consistent(|coordinator| coordinator.sweep_blobs(&BTreeSet::new()))
+            .await?;
         Ok(Response::new(v1::CollectGarbageReply { removed: removed as u64 }))
     }
 
@@ -324,7 +339,10 @@ impl fleet_server::Fleet for Fleet {
             let user = super::access::user_name(user)?;
             let command = Command::ShareJob { job: id, user, shared: !undo };
             self.coordinator.propose(&command).await?;
-            let view = self.coordinator.look(move |coordinator| coordinator.job_view(id)).await?;
+            let view = self
+                .coordinator
+                .read_consistent(move |coordinator| coordinator.job_view(id))
+                .await?;
             let view = view.ok_or(Error::Refused(Refusal::UnknownJob(id)))?;
             Ok::<_, Error>(v1::Job::from(view))
         };
@@ -347,8 +365,13 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::ListSweepsRequest>,
     ) -> Result<Response<v1::ListSweepsReply>, Status> {
         self.caller(&request, Role::Viewer, "list sweeps")?;
-        let sweeps =
-            self.coordinator.look(sweeps::all).await?.into_iter().map(Into::into).collect();
+        let sweeps = self
+            .coordinator
+            .read_consistent(sweeps::list)
+            .await?
+            .into_iter()
+            .map(Into::into)
+            .collect();
         Ok(Response::new(v1::ListSweepsReply { sweeps }))
     }
 
@@ -358,8 +381,10 @@ impl fleet_server::Fleet for Fleet {
     ) -> Result<Response<v1::Sweep>, Status> {
         self.caller(&request, Role::Viewer, "see sweeps")?;
         let name = request.into_inner().sweep;
-        let sweep =
-            self.coordinator.look(move |coordinator| sweeps::one(coordinator, &name)).await?;
+        let sweep = self
+            .coordinator
+            .read_consistent(move |coordinator| sweeps::get(coordinator, &name))
+            .await?;
         Ok(Response::new(sweep?.into()))
     }
 
@@ -390,8 +415,13 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::ListPipelinesRequest>,
     ) -> Result<Response<v1::ListPipelinesReply>, Status> {
         self.caller(&request, Role::Viewer, "list pipelines")?;
-        let pipelines =
-            self.coordinator.look(pipelines::all).await?.into_iter().map(Into::into).collect();
+        let pipelines = self
+            .coordinator
+            .read_consistent(pipelines::list)
+            .await?
+            .into_iter()
+            .map(Into::into)
+            .collect();
         Ok(Response::new(v1::ListPipelinesReply { pipelines }))
     }
 
@@ -401,8 +431,10 @@ impl fleet_server::Fleet for Fleet {
     ) -> Result<Response<v1::Pipeline>, Status> {
         self.caller(&request, Role::Viewer, "see pipelines")?;
         let name = request.into_inner().pipeline;
-        let found =
-            self.coordinator.look(move |coordinator| pipelines::one(coordinator, &name)).await?;
+        let found = self
+            .coordinator
+            .read_consistent(move |coordinator| pipelines::get(coordinator, &name))
+            .await?;
         Ok(Response::new(found?.into()))
     }
 
@@ -421,7 +453,10 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::HistoryRequest>,
     ) -> Result<Response<v1::HistoryReply>, Status> {
         self.caller(&request, Role::Viewer, "read the history")?;
-        let history = self.coordinator.look(|coordinator| coordinator.state(view::history)).await?;
+        let history = self
+            .coordinator
+            .read_consistent(|coordinator| coordinator.state(view::history))
+            .await?;
         Ok(Response::new(history.into()))
     }
 
@@ -432,7 +467,7 @@ impl fleet_server::Fleet for Fleet {
         let caller = self.caller(&request, Role::Admin, "drain agents")?;
         let request = request.into_inner();
         let agent = request.agent.clone();
-        audited(&self.coordinator, &caller, "drain agent", &agent, self.run_dry(request)).await
+        audited(&self.coordinator, &caller, "drain agent", &agent, self.drain_agent(request)).await
     }
 
     async fn pause(
@@ -442,7 +477,7 @@ impl fleet_server::Fleet for Fleet {
         let caller = self.caller(&request, Role::Admin, "pause agents")?;
         let request = request.into_inner();
         let agent = request.agent.clone();
-        audited(&self.coordinator, &caller, "pause agent", &agent, self.hold(request)).await
+        audited(&self.coordinator, &caller, "pause agent", &agent, self.pause_agent(request)).await
     }
 
     async fn remove_jobs(

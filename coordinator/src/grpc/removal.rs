@@ -46,7 +46,7 @@ async fn remove(
 ) -> Result<v1::RemoveReply, Error> {
     let dry_run = request.dry_run;
     let mut selection = JobSelection::try_from(request)?;
-    coordinator.node.catch_up().await?;
+    coordinator.node.read_barrier().await?;
     if !caller.is_admin() {
         coordinator.state(|state| {
             let known = selection.jobs.iter().filter(|id| state.job(**id).is_some());
@@ -93,7 +93,7 @@ pub(super) async fn agent(
     request: v1::AgentRequest,
 ) -> Result<v1::ForgetAgentReply, Error> {
     let agent = AgentName::try_from(request.agent).map_err(|e| Error::Invalid(e.to_string()))?;
-    if coordinator.sessions.look(|liveness| liveness.is_connected(&agent)) {
+    if coordinator.sessions.with_liveness(|liveness| liveness.is_connected(&agent)) {
         return Err(Refusal::Connected(agent).into());
     }
     let now_ms = coordinator.clock.now_ms();

@@ -22,9 +22,9 @@ use crate::watchers::Subscription;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// Interval for checking why a job waits. The reason changes with other jobs and with connected
 /// agents.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Time during which changes of several jobs are collected for one message.
-const GATHER_FOR: Duration = Duration::from_millis(200);
+const DEBOUNCE: Duration = Duration::from_millis(200);
 /// Interval for sending the steps of several running jobs.
 const STEPS_EVERY: Duration = Duration::from_secs(1);
 
@@ -33,12 +33,12 @@ type Sender<T> = mpsc::Sender<Result<T, Status>>;
 /// The client is gone, or the stream is complete.
 struct StreamClosed;
 
-async fn say<T>(sender: &Sender<T>, what: Result<T, Status>) -> Result<(), StreamClosed> {
+async fn send<T>(sender: &Sender<T>, what: Result<T, Status>) -> Result<(), StreamClosed> {
     sender.send_timeout(what, IDLE_MAX).await.map_err(|_| StreamClosed)
 }
 
 /// Sends all remaining lines of a tail.
-async fn say_rest<L, T>(
+async fn send_remaining<L, T>(
     mut tail: Tail<L>,
     sender: &Sender<T>,
     message: impl Fn(L) -> T,
@@ -54,7 +54,7 @@ where
             return Ok(tail);
         }
         for line in batch {
-            say(sender, Ok(message(line))).await?;
+            send(sender, Ok(message(line))).await?;
         }
     }
 }
@@ -85,7 +85,7 @@ impl JobChanges {
     async fn wait<T>(&mut self, sender: &Sender<T>, at_most: Duration) -> Result<(), StreamClosed> {
         tokio::select! {
             over = stopped(&self.coordinator, sender) => Err(over),
-            () = self.changes.filled() => Ok(()),
+            () = self.changes.wait_for_change() => Ok(()),
             _ = self.journal.changed() => Ok(()),
             () = tokio::time::sleep(at_most) => Ok(()),
         }
@@ -97,7 +97,7 @@ impl JobChanges {
 async fn stopped<T>(coordinator: &Coordinator, sender: &Sender<T>) -> StreamClosed {
     tokio::select! {
         () = coordinator.stopping.cancelled() => {
-            let _ = say(sender, Err(Error::Stopping.into())).await;
+            let _ = send(sender, Err(Error::Stopping.into())).await;
         }
         () = sender.closed() => {}
     }
@@ -134,10 +134,10 @@ async fn follow_job(
             true => Some(view_of(&coordinator, id).await.ok_or(StreamClosed)?),
             false => None,
         };
-        metrics =
-            say_rest(metrics, sender, |m: StepMetrics| event(Event::Metrics(m.into()))).await?;
+        metrics = send_remaining(metrics, sender, |m: StepMetrics| event(Event::Metrics(m.into())))
+            .await?;
         if with_log {
-            log = say_rest(log, sender, |line| event(Event::Log(wire(line)))).await?;
+            log = send_remaining(log, sender, |line| event(Event::Log(to_proto(line)))).await?;
         }
         if let Some(view) = view {
             phase = view.phase;
@@ -145,13 +145,13 @@ async fn follow_job(
             let unmeasured = JobView { latest: None, ..view.clone() };
             if shown.as_ref() != Some(&unmeasured) {
                 shown = Some(unmeasured);
-                say(sender, Ok(event(Event::Job(view.into())))).await?;
+                send(sender, Ok(event(Event::Job(view.into())))).await?;
             }
         }
         if phase.is_final() {
             return Ok(());
         }
-        let at_most = if phase == JobPhase::Queued { LOOK_EVERY } else { Duration::MAX };
+        let at_most = if phase == JobPhase::Queued { POLL_INTERVAL } else { Duration::MAX };
         news.wait(sender, at_most).await?;
     }
 }
@@ -200,15 +200,15 @@ async fn follow_jobs(
         if !jobs.is_empty() || !removed.is_empty() {
             let jobs = jobs.into_iter().map(Into::into).collect();
             let removed = removed.iter().map(|id| id.0).collect();
-            say(sender, Ok(v1::JobsChanged { jobs, removed })).await?;
+            send(sender, Ok(v1::JobsChanged { jobs, removed })).await?;
         }
         if left.is_empty() {
             return Ok(());
         }
-        tokio::time::sleep(GATHER_FOR).await;
+        tokio::time::sleep(DEBOUNCE).await;
         tokio::select! {
             over = stopped(&coordinator, sender) => return Err(over),
-            () = changes.filled() => changed = changes.take(),
+            () = changes.wait_for_change() => changed = changes.take(),
             _ = steps_due.tick(), if !running.is_empty() => changed = running.clone(),
         }
     }
@@ -222,7 +222,7 @@ pub(super) async fn metrics(
 ) {
     let Ok(steps) = spawn_blocking(move || coordinator.journal.steps(id)).await else { return };
     for step in steps {
-        if say(&sender, Ok(step.into())).await.is_err() {
+        if send(&sender, Ok(step.into())).await.is_err() {
             return;
         }
     }
@@ -249,7 +249,7 @@ async fn follow_log(
     loop {
         news.seen();
         let ended = coordinator.state(|state| state.job(id).is_none_or(|job| job.is_final()));
-        log = say_rest(log, sender, wire).await?;
+        log = send_remaining(log, sender, to_proto).await?;
         if ended || !follow {
             return Ok(());
         }
@@ -257,6 +257,6 @@ async fn follow_log(
     }
 }
 
-fn wire(line: LogLine) -> v1::LogLine {
+fn to_proto(line: LogLine) -> v1::LogLine {
     v1::LogLine { attempt: line.attempt.0, at_ms: line.at_ms, text: line.text }
 }

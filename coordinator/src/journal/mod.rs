@@ -7,7 +7,7 @@
 //! Lines are stored unchanged, including terminal escape sequences. Programs that show them must
 //! escape them.
 
-mod page;
+mod log_file;
 mod tail;
 
 #[cfg(test)]
@@ -26,8 +26,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-pub(crate) use page::Evaluations;
-use page::JobLogFile;
+pub(crate) use log_file::Evaluations;
+use log_file::JobLogFile;
 pub(crate) use tail::Tail;
 
 /// A line of a trainer's log.
@@ -62,18 +62,18 @@ impl Default for Limits {
 
 /// Maximum number of jobs with open files, because a process can open few files. Beyond that, the
 /// files that were opened first are closed. They are opened again for new lines.
-const PAGES_OPEN_MAX: usize = 64;
+const OPEN_FILES_MAX: usize = 64;
 
 /// Maximum number of jobs whose journal is in memory. Beyond that, idle ones are dropped and read
 /// from their files again.
-const PAGES_KNOWN_MAX: usize = 1024;
+const CACHED_FILES_MAX: usize = 1024;
 
 /// Journals of all jobs.
 #[derive(Debug)]
 pub(crate) struct Journal {
     folder: PathBuf,
     limits: Limits,
-    pages: Mutex<HashMap<JobId, Arc<Mutex<JobLogFile>>>>,
+    log_files: Mutex<HashMap<JobId, Arc<Mutex<JobLogFile>>>>,
     /// Jobs whose files are open, in the order in which they were opened.
     open: Mutex<VecDeque<JobId>>,
     /// `true` if the last line could not be written.
@@ -85,7 +85,7 @@ impl Journal {
         Self {
             folder: folder.to_owned(),
             limits,
-            pages: Mutex::default(),
+            log_files: Mutex::default(),
             open: Mutex::default(),
             loses_lines: AtomicBool::new(false),
         }
@@ -104,19 +104,19 @@ impl Journal {
 
     /// Returns the metrics of the latest step.
     pub(crate) fn latest(&self, job: JobId) -> Option<StepMetrics> {
-        self.page(job).lock().latest().cloned()
+        self.log_file(job).lock().latest().cloned()
     }
 
     /// Returns the last and the lowest loss on held-out rows.
     pub(crate) fn evaluations(&self, job: JobId) -> Evaluations {
-        self.page(job).lock().evaluations()
+        self.log_file(job).lock().evaluations()
     }
 
     /// Returns every step once and in order. For a step that was repeated after a resume, returns
     /// the last metrics.
     pub(crate) fn steps(&self, job: JobId) -> Vec<StepMetrics> {
         let mut steps = BTreeMap::new();
-        steps.extend(self.metrics_tail(job).rest().map(|metrics| (metrics.step, metrics)));
+        steps.extend(self.metrics_tail(job).read_new().map(|metrics| (metrics.step, metrics)));
         steps.into_values().collect()
     }
 
@@ -137,7 +137,7 @@ impl Journal {
 
     /// Removes all files of a job.
     pub(crate) fn remove(&self, job: JobId) {
-        self.pages.lock().remove(&job);
+        self.log_files.lock().remove(&job);
         self.open.lock().retain(|open| *open != job);
         for path in [self.path(job, LOG), self.path(job, METRICS), self.result_path(job)] {
             match fs::remove_file(&path) {
@@ -151,7 +151,7 @@ impl Journal {
 
     /// Writes a finished job as JSON. From this file, its result can be found if the database is
     /// lost.
-    pub(crate) fn keep_result(&self, job: JobId, record: &[u8]) {
+    pub(crate) fn write_result(&self, job: JobId, record: &[u8]) {
         let written = fs::create_dir_all(&self.folder)
             .and_then(|()| replace_file(&self.result_path(job), record));
         if let Err(error) = written {
@@ -186,7 +186,11 @@ impl Journal {
     }
 
     /// Moves the files of jobs that are not `known` to `folder`.
-    pub(crate) fn set_aside(&self, known: impl Fn(JobId) -> bool, folder: &Path) -> io::Result<()> {
+    pub(crate) fn archive_orphans(
+        &self,
+        known: impl Fn(JobId) -> bool,
+        folder: &Path,
+    ) -> io::Result<()> {
         let unknown: Vec<_> = self.files().filter(|(job, ..)| !known(*job)).collect();
         fs::create_dir_all(folder)?;
         unknown
@@ -206,11 +210,11 @@ impl Journal {
 
     /// Returns a receiver that is notified of new lines for the job.
     pub(crate) fn changes(&self, job: JobId) -> watch::Receiver<u64> {
-        self.page(job).lock().changes()
+        self.log_file(job).lock().changes()
     }
 
     fn write(&self, job: JobId, write: impl FnOnce(&mut JobLogFile) -> io::Result<()>) {
-        let page = self.page(job);
+        let page = self.log_file(job);
         let (written, opened) = {
             let mut page = page.lock();
             let before = page.is_open();
@@ -229,10 +233,10 @@ impl Journal {
         if opened {
             let mut open = self.open.lock();
             open.push_back(job);
-            let closed = if open.len() > PAGES_OPEN_MAX { open.pop_front() } else { None };
+            let closed = if open.len() > OPEN_FILES_MAX { open.pop_front() } else { None };
             drop(open);
             if let Some(closed) = closed {
-                self.page(closed).lock().close();
+                self.log_file(closed).lock().close();
             }
         }
     }
@@ -245,13 +249,13 @@ impl Journal {
         self.folder.join(format!("{job}{RESULT}"))
     }
 
-    fn page(&self, job: JobId) -> Arc<Mutex<JobLogFile>> {
+    fn log_file(&self, job: JobId) -> Arc<Mutex<JobLogFile>> {
         let page = || {
             let (log, metrics) = (self.path(job, LOG), self.path(job, METRICS));
             Arc::new(Mutex::new(JobLogFile::new(log, metrics, self.limits)))
         };
-        let mut pages = self.pages.lock();
-        if pages.len() >= PAGES_KNOWN_MAX && !pages.contains_key(&job) {
+        let mut pages = self.log_files.lock();
+        if pages.len() >= CACHED_FILES_MAX && !pages.contains_key(&job) {
             pages.retain(|_, page| Arc::strong_count(page) > 1 || !page.lock().is_idle());
         }
         Arc::clone(pages.entry(job).or_insert_with(page))

@@ -52,7 +52,7 @@ impl<T: DeserializeOwned> Tail<T> {
     }
 
     /// Returns all lines since the last call.
-    pub(crate) fn rest(&mut self) -> impl Iterator<Item = T> {
+    pub(crate) fn read_new(&mut self) -> impl Iterator<Item = T> {
         iter::from_fn(|| Some(self.next()).filter(|lines| !lines.is_empty())).flatten()
     }
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use fleetune_shared::{Attempt, JobId, StepMetrics};
 use tempfile::TempDir;
 
-use super::{Journal, Limits, LogLine, PAGES_KNOWN_MAX, PAGES_OPEN_MAX};
+use super::{CACHED_FILES_MAX, Journal, Limits, LogLine, OPEN_FILES_MAX};
 
 const JOB: JobId = JobId(3);
 
@@ -29,7 +29,7 @@ fn step(step: u64, loss: f64) -> StepMetrics {
 }
 
 #[test]
-fn a_step_trained_again_replaces_what_was_said_before() {
+fn repeated_step_replaces_earlier_metrics() {
     let folder = TempDir::new().unwrap();
     let journal = Journal::new(folder.path(), Limits::default());
     for (number, loss) in [(1, 3.0), (2, 2.0), (3, 1.0), (2, 2.5)] {
@@ -71,7 +71,7 @@ fn a_line_torn_by_a_crash_spoils_no_other() {
 }
 
 #[test]
-fn a_flood_ends_in_one_line_that_says_so() {
+fn log_over_the_limit_ends_with_a_notice() {
     let folder = TempDir::new().unwrap();
     let limits = Limits { log_bytes: 2_000, line_bytes: 100, metrics_bytes: 500 };
     let journal = Journal::new(folder.path(), limits);
@@ -91,7 +91,7 @@ fn a_flood_ends_in_one_line_that_says_so() {
 fn jobs_are_many_and_open_files_are_few() {
     let folder = TempDir::new().unwrap();
     let journal = Journal::new(folder.path(), Limits::default());
-    let jobs = || (1..=3 * PAGES_OPEN_MAX as u64).map(JobId);
+    let jobs = || (1..=3 * OPEN_FILES_MAX as u64).map(JobId);
     for job in jobs().chain(jobs()) {
         journal.log(job, &line("said"));
         journal.metrics(job, &step(1, 1.0));
@@ -99,7 +99,7 @@ fn jobs_are_many_and_open_files_are_few() {
     let open = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
     let of_jobs = |file: &PathBuf| file.starts_with(folder.path());
     let open = open.filter_map(|fd| std::fs::read_link(fd.path()).ok()).filter(of_jobs).count();
-    assert_eq!(open, 2 * PAGES_OPEN_MAX);
+    assert_eq!(open, 2 * OPEN_FILES_MAX);
     // All lines of closed files are still there.
     for job in jobs() {
         assert_eq!(journal.log_tail(job).next(), [line("said"), line("said")]);
@@ -125,10 +125,10 @@ fn idle_pages_do_not_pile_up() {
     let journal = Journal::new(folder.path(), Limits::default());
     journal.metrics(JOB, &step(1, 2.0));
     let followed = journal.changes(JobId(4));
-    for job in 5..=2 * PAGES_KNOWN_MAX as u64 {
+    for job in 5..=2 * CACHED_FILES_MAX as u64 {
         assert_eq!(journal.latest(JobId(job)), None);
     }
-    assert!(journal.pages.lock().len() <= PAGES_KNOWN_MAX);
+    assert!(journal.log_files.lock().len() <= CACHED_FILES_MAX);
     assert_eq!(journal.latest(JOB), Some(step(1, 2.0)));
     journal.log(JobId(4), &line("news"));
     assert!(followed.has_changed().unwrap(), "a page that is followed stays");

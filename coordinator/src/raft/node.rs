@@ -56,7 +56,7 @@ pub(crate) struct NodeSettings {
     /// least half the size of the last snapshot.
     pub(crate) snapshot_bytes: usize,
     /// Time that a caller waits until its command is applied.
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl Default for NodeSettings {
@@ -65,7 +65,7 @@ impl Default for NodeSettings {
             tick: Duration::from_millis(100),
             snapshot_entries: 8192,
             snapshot_bytes: 16 << 20,
-            patience: Duration::from_secs(10),
+            timeout: Duration::from_secs(10),
         }
     }
 }
@@ -123,14 +123,14 @@ pub(crate) enum Event<E> {
     Applied(Vec<E>),
 }
 
-type Answer<T> = oneshot::Sender<Result<T, ProposeError>>;
+type ReplySender<T> = oneshot::Sender<Result<T, ProposeError>>;
 
 /// Sender for the reply to a proposal, and the decoded command if there is one.
-type Waiting<M> = (Answer<<M as Machine>::Reply>, Option<<M as Machine>::Command>);
+type PendingProposal<M> = (ReplySender<<M as Machine>::Reply>, Option<<M as Machine>::Command>);
 
 enum Request<M: Machine> {
-    Propose(Proposal<M::Command>, Answer<M::Reply>),
-    Read(Answer<()>),
+    Propose(Proposal<M::Command>, ReplySender<M::Reply>),
+    Read(ReplySender<()>),
     #[cfg_attr(not(test), expect(dead_code, reason = "nobody sends to a cluster of one"))]
     Deliver(Vec<u8>),
     Stop,
@@ -149,7 +149,7 @@ pub(crate) struct Node<M: Machine> {
     applied: Arc<AtomicU64>,
     /// `true` while commands wait for free disk space.
     full: Arc<AtomicBool>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 /// Receives the result of a node when it has ended.
@@ -193,7 +193,7 @@ impl<M: Machine> Node<M> {
         let (requests, inbox) = mpsc::channel();
         let applied = Arc::new(AtomicU64::new(index));
         let full = Arc::new(AtomicBool::new(false));
-        let loop_ = Loop {
+        let loop_ = RaftLoop {
             raw,
             machine: Arc::clone(&machine),
             network,
@@ -219,8 +219,8 @@ impl<M: Machine> Node<M> {
             })
             .map_err(NodeError::Thread)?;
         let permits = Semaphore::new(PROPOSALS_IN_FLIGHT_MAX);
-        let patience = settings.patience;
-        Ok((Self { requests, permits, machine, applied, full, patience }, Ended(wait)))
+        let timeout = settings.timeout;
+        Ok((Self { requests, permits, machine, applied, full, timeout }, Ended(wait)))
     }
 
     /// Proposes a command and returns its reply after it was applied. The command is then durable.
@@ -229,7 +229,7 @@ impl<M: Machine> Node<M> {
         command: impl Into<Proposal<M::Command>>,
     ) -> Result<M::Reply, ProposeError> {
         let _permit = self.permits.try_acquire().map_err(|_| ProposeError::Busy)?;
-        self.ask(|answer| Request::Propose(command.into(), answer)).await
+        self.request(|answer| Request::Propose(command.into(), answer)).await
     }
 
     /// Proposes commands in the given order without waiting in between, so that they share syncs.
@@ -256,20 +256,20 @@ impl<M: Machine> Node<M> {
 
     /// Waits until this node's state contains every command that any node acknowledged before the
     /// call.
-    pub(crate) async fn catch_up(&self) -> Result<(), ProposeError> {
-        self.ask(Request::Read).await
+    pub(crate) async fn read_barrier(&self) -> Result<(), ProposeError> {
+        self.request(Request::Read).await
     }
 
-    async fn ask<T>(
+    async fn request<T>(
         &self,
-        request: impl FnOnce(Answer<T>) -> Request<M>,
+        request: impl FnOnce(ReplySender<T>) -> Request<M>,
     ) -> Result<T, ProposeError> {
         self.wait(self.send(request)?).await
     }
 
     fn send<T>(
         &self,
-        request: impl FnOnce(Answer<T>) -> Request<M>,
+        request: impl FnOnce(ReplySender<T>) -> Request<M>,
     ) -> Result<oneshot::Receiver<Result<T, ProposeError>>, ProposeError> {
         let (answer, wait) = oneshot::channel();
         self.requests.send(request(answer)).map_err(|_| ProposeError::Stopped)?;
@@ -280,7 +280,7 @@ impl<M: Machine> Node<M> {
         &self,
         wait: oneshot::Receiver<Result<T, ProposeError>>,
     ) -> Result<T, ProposeError> {
-        match tokio::time::timeout(self.patience, wait).await {
+        match tokio::time::timeout(self.timeout, wait).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(_)) => Err(ProposeError::Stopped),
             Err(_) => Err(ProposeError::Unknown),
@@ -321,7 +321,7 @@ fn boot_number() -> u64 {
     uuid::Uuid::new_v4().as_u64_pair().0
 }
 
-struct Loop<M: Machine, S: KeyValue, N> {
+struct RaftLoop<M: Machine, S: KeyValue, N> {
     raw: RawNode<Log<S>>,
     machine: Arc<Published<M>>,
     network: N,
@@ -332,30 +332,30 @@ struct Loop<M: Machine, S: KeyValue, N> {
     full: Arc<AtomicBool>,
     boot: u64,
     asked: u64,
-    proposals: HashMap<Vec<u8>, Waiting<M>>,
-    reads: HashMap<Vec<u8>, Answer<()>>,
+    proposals: HashMap<Vec<u8>, PendingProposal<M>>,
+    reads: HashMap<Vec<u8>, ReplySender<()>>,
     /// Reads that are answered when this index is applied.
-    reads_known: Vec<(u64, Answer<()>)>,
+    reads_known: Vec<(u64, ReplySender<()>)>,
     /// Reads from before the first entry of this term was committed.
-    reads_early: Vec<Answer<()>>,
+    reads_early: Vec<ReplySender<()>>,
     leading: bool,
 }
 
-impl<M: Machine, S: KeyValue, N: Network> Loop<M, S, N> {
+impl<M: Machine, S: KeyValue, N: Network> RaftLoop<M, S, N> {
     fn run(mut self) -> Result<(), NodeError> {
-        if self.is_alone() {
+        if self.is_single_node() {
             self.raw.campaign()?;
         }
         let mut tick_at = Instant::now() + self.settings.tick;
         let mut crowded = false;
         loop {
             let round_at = Instant::now();
-            if !self.work()? {
+            if !self.process_ready()? {
                 return Ok(());
             }
             match self.inbox.recv_timeout(tick_at.saturating_duration_since(Instant::now())) {
                 Ok(Request::Stop) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
-                Ok(request) => self.take(request),
+                Ok(request) => self.on_request(request),
                 Err(RecvTimeoutError::Timeout) => {}
             }
             if crowded {
@@ -367,7 +367,7 @@ impl<M: Machine, S: KeyValue, N: Network> Loop<M, S, N> {
                     Ok(Request::Stop) => return Ok(()),
                     Ok(request) => {
                         crowded = true;
-                        self.take(request);
+                        self.on_request(request);
                     }
                     Err(_) => break,
                 }
@@ -381,7 +381,7 @@ impl<M: Machine, S: KeyValue, N: Network> Loop<M, S, N> {
         }
     }
 
-    fn take(&mut self, request: Request<M>) {
+    fn on_request(&mut self, request: Request<M>) {
         match request {
             Request::Propose(Proposal { entry, command }, answer) => {
                 let context = self.number();
@@ -397,7 +397,7 @@ impl<M: Machine, S: KeyValue, N: Network> Loop<M, S, N> {
                     }
                 }
             }
-            Request::Read(answer) => self.ask_index(answer),
+            Request::Read(answer) => self.request_read_index(answer),
             Request::Deliver(bytes) => {
                 let stepped = Message::parse_from_bytes(&bytes)
                     .map_err(raft::Error::from)
@@ -410,7 +410,7 @@ impl<M: Machine, S: KeyValue, N: Network> Loop<M, S, N> {
         }
     }
 
-    fn ask_index(&mut self, answer: Answer<()>) {
+    fn request_read_index(&mut self, answer: ReplySender<()>) {
         if self.raw.raft.state != StateRole::Leader {
             reply(answer, Err(ProposeError::NotLeader));
         } else if self.raw.raft.commit_to_current_term() {
@@ -428,7 +428,7 @@ impl<M: Machine, S: KeyValue, N: Network> Loop<M, S, N> {
     }
 
     /// Returns whether this node is the only voter.
-    fn is_alone(&self) -> bool {
+    fn is_single_node(&self) -> bool {
         self.raw.raft.prs().conf().voters().ids().iter().eq([self.raw.raft.id])
     }
 
@@ -447,7 +447,7 @@ impl<M: Machine, S: KeyValue, N: Network> Loop<M, S, N> {
                     Ok(Request::Propose(_, answer)) => reply(answer, Err(ProposeError::DiskFull)),
                     // All acknowledged commands are applied, and no other node can have
                     // acknowledged more.
-                    Ok(Request::Read(answer)) if self.leading && self.is_alone() => {
+                    Ok(Request::Read(answer)) if self.leading && self.is_single_node() => {
                         reply(answer, Ok(()));
                     }
                     Ok(Request::Read(answer)) => reply(answer, Err(ProposeError::DiskFull)),
@@ -456,7 +456,7 @@ impl<M: Machine, S: KeyValue, N: Network> Loop<M, S, N> {
                     Err(RecvTimeoutError::Timeout) => break,
                 }
             }
-            written = self.raw.mut_store().write_again();
+            written = self.raw.mut_store().retry_write();
         }
         written?;
         if self.full.swap(false, Ordering::Relaxed) {
@@ -466,7 +466,7 @@ impl<M: Machine, S: KeyValue, N: Network> Loop<M, S, N> {
     }
 
     /// Processes everything that raft has ready. Returns `false` if the node is asked to stop.
-    fn work(&mut self) -> Result<bool, NodeError> {
+    fn process_ready(&mut self) -> Result<bool, NodeError> {
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
             self.send(ready.take_messages());
@@ -549,7 +549,7 @@ impl<M: Machine, S: KeyValue, N: Network> Loop<M, S, N> {
                     drop(machine);
                     answers.extend(answer.map(|answer| (answer, said)));
                     if self.leading {
-                        self.tell(Event::Applied(effects));
+                        self.emit(Event::Applied(effects));
                     }
                 }
                 EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
@@ -581,16 +581,16 @@ impl<M: Machine, S: KeyValue, N: Network> Loop<M, S, N> {
             && self.raw.raft.raft_log.applied == self.raw.raft.raft_log.committed;
         if leads && caught_up && !self.leading {
             self.leading = true;
-            self.tell(Event::Leading);
+            self.emit(Event::Leading);
         }
         if leads && caught_up {
             for answer in std::mem::take(&mut self.reads_early) {
-                self.ask_index(answer);
+                self.request_read_index(answer);
             }
         }
         if !leads {
             if std::mem::take(&mut self.leading) {
-                self.tell(Event::Following);
+                self.emit(Event::Following);
             }
             for (_, (answer, _)) in self.proposals.drain() {
                 reply(answer, Err(ProposeError::Unknown));
@@ -624,13 +624,13 @@ impl<M: Machine, S: KeyValue, N: Network> Loop<M, S, N> {
         self.make_durable(written)
     }
 
-    fn tell(&self, event: Event<M::Effect>) {
+    fn emit(&self, event: Event<M::Effect>) {
         // Fails if the receiver was dropped, because the process is stopping.
         let _ = self.events.send(event);
     }
 }
 
-fn reply<T>(answer: Answer<T>, with: Result<T, ProposeError>) {
+fn reply<T>(answer: ReplySender<T>, with: Result<T, ProposeError>) {
     // Fails if the caller has stopped waiting.
     let _ = answer.send(with);
 }

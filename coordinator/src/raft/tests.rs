@@ -59,7 +59,7 @@ fn identity(node: u64) -> Identity {
 fn open_log(folder: &Path) -> Result<Log<Database>, StorageError> {
     match Log::open(Database::open(folder)?)? {
         Ok(log) => Ok(log),
-        Err(empty) => Log::found(empty, identity(1), &[1], b""),
+        Err(empty) => Log::bootstrap(empty, identity(1), &[1], b""),
     }
 }
 
@@ -88,7 +88,7 @@ impl Running {
     }
 
     pub(super) async fn lines(&self) -> Vec<String> {
-        self.node.catch_up().await.unwrap();
+        self.node.read_barrier().await.unwrap();
         self.node.state().0.clone()
     }
 }
@@ -108,7 +108,7 @@ fn a_batch_is_there_again_after_reopening() {
 }
 
 #[test]
-fn entries_of_any_size_come_back_and_replace_what_they_contradict() {
+fn entries_of_any_size_round_trip_and_replace_conflicts() {
     let folder = TempDir::new().unwrap();
     let entry = |index, term, bytes: usize| Entry {
         index,
@@ -225,7 +225,7 @@ fn two_processes_never_share_a_database() {
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_is_there_after_a_restart() {
+async fn acknowledged_commands_survive_a_restart() {
     let folder = TempDir::new().unwrap();
     let mut running = Running::start(folder.path(), &quick());
     assert_eq!(running.node.propose(b"one".to_vec()).await, Ok(1));
@@ -277,7 +277,7 @@ async fn on_a_full_disk_the_state_can_be_read_and_changes_wait_for_space() {
     let database = Database::open(folder.path()).unwrap();
     let store = Shared { database, is_full: Arc::clone(&is_full) };
     let Err(empty) = Log::open(store).unwrap() else { panic!("a new store is empty") };
-    let log = Log::found(empty, identity(1), &[1], b"").unwrap();
+    let log = Log::bootstrap(empty, identity(1), &[1], b"").unwrap();
     let (sender, events) = tokio_mpsc::unbounded_channel();
     let (node, ended) =
         Node::start(log, Notebook::default(), SingleNode, &quick(), sender).unwrap();
@@ -328,10 +328,10 @@ async fn a_snapshot_replaces_the_log_and_gives_the_same_state() {
 }
 
 #[tokio::test]
-async fn commands_that_go_together_are_executed_in_their_order() {
+async fn batched_commands_are_applied_in_order() {
     let folder = TempDir::new().unwrap();
     let running = Running::start(folder.path(), &quick());
-    running.node.catch_up().await.unwrap();
+    running.node.read_barrier().await.unwrap();
     let lines: Vec<String> = (1..=300).map(|number| format!("{number}")).collect();
     let commands: Vec<_> = lines.iter().map(|line| line.clone().into_bytes()).collect();
     let answers: Vec<_> = running.node.propose_all(commands).await;
@@ -344,7 +344,7 @@ async fn commands_that_go_together_are_executed_in_their_order() {
 }
 
 #[tokio::test]
-async fn what_was_read_before_is_not_read_again() {
+async fn decoded_commands_are_not_decoded_again() {
     let folder = TempDir::new().unwrap();
     let mut running = Running::start(folder.path(), &quick());
     let understood = Proposal { entry: b"?".to_vec(), command: Some("!".to_owned()) };
@@ -375,7 +375,7 @@ async fn a_slow_read_of_the_state_delays_no_command() {
 async fn many_commands_share_a_sync() {
     let folder = TempDir::new().unwrap();
     let running = Running::start(folder.path(), &quick());
-    running.node.catch_up().await.unwrap();
+    running.node.read_barrier().await.unwrap();
     let node = Arc::new(running);
     let mut tasks = tokio::task::JoinSet::new();
     for i in 0..500 {
@@ -444,7 +444,7 @@ async fn the_same_loop_runs_three_nodes() {
         let store = Database::open(folders[number as usize - 1].path()).unwrap();
         let log = match Log::open(store).unwrap() {
             Ok(log) => log,
-            Err(empty) => Log::found(empty, identity(number), &[1, 2, 3], b"").unwrap(),
+            Err(empty) => Log::bootstrap(empty, identity(number), &[1, 2, 3], b"").unwrap(),
         };
         let (events, _) = tokio_mpsc::unbounded_channel();
         Node::start(log, Notebook::default(), Wire(sender.clone()), &settings, events).unwrap()

@@ -57,7 +57,7 @@ impl Caller {
             _ => {
                 let header = request.metadata().get("authorization");
                 let secret = header.and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
-                return Self::of_token(coordinator, secret);
+                return Self::from_token(coordinator, secret);
             }
         };
         security.count_request(&caller.to_string(), Instant::now())?;
@@ -65,7 +65,10 @@ impl Caller {
     }
 
     /// Identifies a user by the secret of a token.
-    pub(crate) fn of_token(coordinator: &Coordinator, secret: Option<&str>) -> Result<Self, Error> {
+    pub(crate) fn from_token(
+        coordinator: &Coordinator,
+        secret: Option<&str>,
+    ) -> Result<Self, Error> {
         let Some(security) = &coordinator.security else { return Ok(Self::Local) };
         let secret = secret.ok_or_else(|| {
             Error::Unauthenticated(
@@ -115,7 +118,7 @@ impl Caller {
     }
 
     /// Whether the caller may read a job with its log and files.
-    pub(crate) fn reads(&self, job: &Job) -> bool {
+    pub(crate) fn can_read(&self, job: &Job) -> bool {
         let reads = |name: &UserName| name.as_str() == job.spec.user || job.readers.contains(name);
         self.is_admin() || self.user().is_some_and(reads)
     }
@@ -123,7 +126,7 @@ impl Caller {
     /// Returns an error unless the job exists and the caller may read it.
     pub(crate) fn require_read(&self, state: &State, id: JobId, action: &str) -> Result<(), Error> {
         match state.job(id) {
-            Some(job) if self.reads(job) => Ok(()),
+            Some(job) if self.can_read(job) => Ok(()),
             _ => self.require_job(state, id, action),
         }
     }
@@ -151,8 +154,8 @@ impl Caller {
         let has = |job: &Job| job.files().any(|file| file.blob == blob);
         let allowed = match self {
             _ if self.is_admin() => true,
-            Self::Agent(agent) => state.held_by(agent).any(has),
-            _ => state.jobs().rev().any(|job| self.reads(job) && has(job)),
+            Self::Agent(agent) => state.jobs_on(agent).any(has),
+            _ => state.jobs().rev().any(|job| self.can_read(job) && has(job)),
         };
         if allowed {
             return Ok(());

@@ -28,7 +28,7 @@ pub(crate) async fn start(
     let PipelineSpec { name, user, stages } = spec.try_into()?;
     if stages.is_empty() || stages.len() > STAGES_MAX {
         let found = stages.len();
-        return Err(Error::TooMuch(format!("{found} stages, expected 1 to {STAGES_MAX}")));
+        return Err(Error::LimitExceeded(format!("{found} stages, expected 1 to {STAGES_MAX}")));
     }
     let user = owner_of(caller, user)?;
     let checked = |stage: StageSpec| {
@@ -44,13 +44,13 @@ pub(crate) async fn start(
     let now_ms = coordinator.clock.now_ms();
     let command = Command::StartPipeline { request, spec: Box::new(spec), now_ms };
     let Reply::Pipeline(pipeline) = coordinator.submit(files, &command).await? else {
-        return Err(Error::Defect("a pipeline was answered with something else".into()));
+        return Err(Error::Internal("a pipeline was answered with something else".into()));
     };
     Ok(v1::PipelineRequest { pipeline })
 }
 
 /// Returns the views of all pipelines, newest first.
-pub(crate) fn all(coordinator: &Coordinator) -> Vec<PipelineView> {
+pub(crate) fn list(coordinator: &Coordinator) -> Vec<PipelineView> {
     let now_ms = coordinator.clock.now_ms();
     let mut pipelines: Vec<PipelineView> =
         coordinator.state(|state| state.pipelines().map(|it| view(state, it, now_ms)).collect());
@@ -59,7 +59,7 @@ pub(crate) fn all(coordinator: &Coordinator) -> Vec<PipelineView> {
 }
 
 /// Returns the view of a pipeline.
-pub(crate) fn one(coordinator: &Coordinator, name: &str) -> Result<PipelineView, Error> {
+pub(crate) fn get(coordinator: &Coordinator, name: &str) -> Result<PipelineView, Error> {
     let now_ms = coordinator.clock.now_ms();
     let view = coordinator.state(|state| Some(view(state, state.pipeline(name)?, now_ms)));
     view.ok_or_else(|| Error::Refused(Refusal::UnknownPipeline(name.to_owned())))
@@ -72,11 +72,11 @@ pub(crate) async fn cancel(
     name: String,
 ) -> Result<v1::Pipeline, Error> {
     caller.require(Role::Submitter, "cancel pipelines")?;
-    coordinator.node.catch_up().await?;
-    let user = one(coordinator, &name)?.user;
+    coordinator.node.read_barrier().await?;
+    let user = get(coordinator, &name)?.user;
     caller.require_own(&user, &format!("pipeline `{name}`"), "cancel it")?;
     let (phase, now_ms) = (PipelinePhase::Cancelled, coordinator.clock.now_ms());
     let command = Command::EndPipeline { pipeline: name.clone(), phase, now_ms };
     coordinator.propose(&command).await?;
-    Ok(one(coordinator, &name)?.into())
+    Ok(get(coordinator, &name)?.into())
 }

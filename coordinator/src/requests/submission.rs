@@ -51,7 +51,7 @@ pub(crate) fn check(spec: JobSpec) -> Result<JobSpec, Error> {
         }
         work @ (Work::Merge(_) | Work::Eval(_)) => work,
     };
-    let estimates = fleetune_estimate::of_work(&work, &model);
+    let estimates = fleetune_estimate::estimate_work(&work, &model);
     Ok(JobSpec { work, model, estimates, ..spec })
 }
 
@@ -60,7 +60,7 @@ fn check_inputs(spec: &JobSpec) -> Result<(), Error> {
     if spec.inputs.len() > INPUTS_PER_JOB_MAX {
         let found = spec.inputs.len();
         let message = format!("{found} input files, expected at most {INPUTS_PER_JOB_MAX}");
-        return Err(Error::TooMuch(message));
+        return Err(Error::LimitExceeded(message));
     }
     let mut seen = HashSet::new();
     match spec.inputs.iter().find(|input| !seen.insert((input.role, &input.file.name))) {

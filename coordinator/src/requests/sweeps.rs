@@ -35,18 +35,18 @@ pub(crate) async fn start(
         spec.inputs.iter().flat_map(|it| &it.files).map(|it| it.file.clone()).collect();
     if files.len() > INPUTS_MAX {
         let message = format!("{} input files, expected at most {INPUTS_MAX}", files.len());
-        return Err(Error::TooMuch(message));
+        return Err(Error::LimitExceeded(message));
     }
     let now_ms = coordinator.clock.now_ms();
     let command = Command::StartSweep { request, spec: Box::new(spec), now_ms };
     let Reply::Sweep(sweep) = coordinator.submit(files, &command).await? else {
-        return Err(Error::Defect("a sweep was answered with something else".into()));
+        return Err(Error::Internal("a sweep was answered with something else".into()));
     };
     Ok(v1::SweepRequest { sweep })
 }
 
 /// Returns the views of all sweeps, newest first.
-pub(crate) fn all(coordinator: &Coordinator) -> Vec<SweepView> {
+pub(crate) fn list(coordinator: &Coordinator) -> Vec<SweepView> {
     let now_ms = coordinator.clock.now_ms();
     let mut sweeps: Vec<SweepView> = coordinator
         .state(|state| state.sweeps().map(|sweep| view::sweep(state, sweep, now_ms)).collect());
@@ -55,7 +55,7 @@ pub(crate) fn all(coordinator: &Coordinator) -> Vec<SweepView> {
 }
 
 /// Returns the view of a sweep.
-pub(crate) fn one(coordinator: &Coordinator, name: &str) -> Result<SweepView, Error> {
+pub(crate) fn get(coordinator: &Coordinator, name: &str) -> Result<SweepView, Error> {
     let now_ms = coordinator.clock.now_ms();
     let view = coordinator.state(|state| Some(view::sweep(state, state.sweep(name)?, now_ms)));
     view.ok_or_else(|| Error::Refused(Refusal::UnknownSweep(name.to_owned())))
@@ -80,11 +80,11 @@ pub(crate) async fn apply(
     change: SweepChange,
 ) -> Result<SweepView, Error> {
     caller.require(Role::Submitter, "change sweeps")?;
-    coordinator.node.catch_up().await?;
-    let user = one(coordinator, &name)?.user;
+    coordinator.node.read_barrier().await?;
+    let user = get(coordinator, &name)?.user;
     caller.require_own(&user, &format!("sweep `{name}`"), "change it")?;
     let now_ms = coordinator.clock.now_ms();
     let command = Command::ChangeSweep { sweep: name.clone(), change, now_ms };
     coordinator.propose(&command).await?;
-    one(coordinator, &name)
+    get(coordinator, &name)
 }

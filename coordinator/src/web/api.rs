@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use fleetune_proto::blob::give;
+use fleetune_proto::blob::stream_blob;
 use fleetune_scheduler::explain;
 use fleetune_scheduler::state::{Command, Reply, Submitted};
 use fleetune_shared::recipe::RecipeFile;
@@ -32,7 +32,7 @@ use crate::journal::LogLine;
 use crate::requests::submission::{check, input_files};
 use crate::requests::{Caller, sweeps};
 
-type Reply200 = Result<Json<Value>, WebError>;
+type JsonReply = Result<Json<Value>, WebError>;
 
 /// Maximum number of waiting jobs in the overview.
 const QUEUE_SHOWN: u32 = 200;
@@ -41,7 +41,7 @@ const FAILED_SHOWN: u32 = 10;
 /// Maximum number of points of a curve.
 pub(super) const POINTS_MAX: usize = 400;
 /// Maximum number of results that answer one question.
-const ASKED_MAX: usize = 4;
+const COMPARED_RESULTS_MAX: usize = 4;
 /// Maximum length of an answer.
 const ANSWER_TOKENS_MAX: u32 = 200;
 /// Number of log lines that a page begins with.
@@ -81,9 +81,9 @@ pub(super) fn overview(coordinator: &Coordinator) -> Value {
     })
 }
 
-pub(super) async fn fleet(State(web): State<Web>, Visitor(caller): Visitor) -> Reply200 {
+pub(super) async fn fleet(State(web): State<Web>, Visitor(caller): Visitor) -> JsonReply {
     caller.require(Role::Viewer, "see the fleet")?;
-    let mut fleet = web.coordinator.look(overview).await?;
+    let mut fleet = web.coordinator.read_consistent(overview).await?;
     fleet["visitor"] = visitor(&caller);
     fleet["now_ms"] = web.coordinator.clock.now_ms().into();
     Ok(Json(fleet))
@@ -101,7 +101,7 @@ pub(super) async fn jobs(
     State(web): State<Web>,
     Visitor(caller): Visitor,
     Query(query): Query<JobsQuery>,
-) -> Reply200 {
+) -> JsonReply {
     caller.require(Role::Viewer, "list jobs")?;
     let filter = JobFilter {
         phases: query.phase.into_iter().collect(),
@@ -109,20 +109,21 @@ pub(super) async fn jobs(
         limit: query.limit,
         ..JobFilter::default()
     };
-    let page = web.coordinator.look(move |coordinator| coordinator.job_page(&filter)).await?;
+    let page =
+        web.coordinator.read_consistent(move |coordinator| coordinator.job_page(&filter)).await?;
     Ok(Json(json!({
         "jobs": page.jobs, "total": page.total, "next": page.next, "visitor": visitor(&caller),
     })))
 }
 
 /// Returns the adapters and models of the visitor's jobs, and what their recipes call their inputs.
-pub(super) async fn results(State(web): State<Web>, Visitor(caller): Visitor) -> Reply200 {
+pub(super) async fn results(State(web): State<Web>, Visitor(caller): Visitor) -> JsonReply {
     caller.require(Role::Viewer, "list results")?;
     let user = caller.user().filter(|_| !caller.is_admin()).map(ToString::to_string);
     let filter = JobFilter { results: true, user, ..JobFilter::default() };
     let mut found = web
         .coordinator
-        .look(move |coordinator| {
+        .read_consistent(move |coordinator| {
             let page = coordinator.job_page(&filter);
             let names = |job: &JobSummary| {
                 coordinator.state(|state| match state.job(job.id).map(|job| &job.spec.work) {
@@ -143,7 +144,7 @@ pub(super) async fn results(State(web): State<Web>, Visitor(caller): Visitor) ->
 
 /// Returns at most [`POINTS_MAX`] steps. Evaluations are kept, and losses are the mean of the steps
 /// between two points.
-pub(super) fn thinned(steps: &[StepMetrics]) -> Vec<Value> {
+pub(super) fn downsample(steps: &[StepMetrics]) -> Vec<Value> {
     let size = steps.len().div_ceil(POINTS_MAX).max(1);
     let point = |steps: &[StepMetrics]| {
         let last = &steps[steps.len() - 1];
@@ -181,17 +182,17 @@ pub(super) async fn job(
     State(web): State<Web>,
     Visitor(caller): Visitor,
     Path(id): Path<u64>,
-) -> Reply200 {
+) -> JsonReply {
     let id = JobId(id);
-    web.coordinator.node.catch_up().await?;
+    web.coordinator.node.read_barrier().await?;
     require(&web, &caller, id, "see its recipe and results")?;
     let mut found = web
         .coordinator
-        .look(move |coordinator| {
+        .read_consistent(move |coordinator| {
             let liveness = coordinator.sessions.liveness();
             let why =
                 coordinator.state(|state| Some(explain::job(state, &liveness, state.job(id)?)));
-            let mut log: Vec<LogLine> = coordinator.journal.log_tail(id).rest().collect();
+            let mut log: Vec<LogLine> = coordinator.journal.log_tail(id).read_new().collect();
             let count = log.len();
             let log = log.split_off(count.saturating_sub(LOG_LINES));
             let steps = coordinator.journal.steps(id);
@@ -199,7 +200,7 @@ pub(super) async fn job(
             found["explanation"] = json!(why);
             found["log"] = json!(log);
             found["log_lines"] = json!(count);
-            found["steps"] = json!(thinned(&steps));
+            found["steps"] = json!(downsample(&steps));
             found
         })
         .await?;
@@ -212,10 +213,10 @@ pub(super) async fn cancel(
     State(web): State<Web>,
     Visitor(caller): Visitor,
     Path(id): Path<u64>,
-) -> Reply200 {
+) -> JsonReply {
     let id = JobId(id);
     caller.require(Role::Submitter, "cancel jobs")?;
-    web.coordinator.node.catch_up().await?;
+    web.coordinator.node.read_barrier().await?;
     let allowed = web.coordinator.state(|state| caller.require_job(state, id, "cancel it"));
     web.coordinator.audit(&caller.to_string(), "cancel", &id.to_string(), allowed.as_ref().err());
     allowed?;
@@ -231,21 +232,22 @@ pub(super) async fn file(
     Path((id, name)): Path<(u64, String)>,
 ) -> Result<Response, WebError> {
     let id = JobId(id);
-    web.coordinator.node.catch_up().await?;
+    web.coordinator.node.read_barrier().await?;
     require(&web, &caller, id, "read its files")?;
-    let view = web.coordinator.look(move |coordinator| coordinator.job_view(id)).await?;
+    let view = web.coordinator.read_consistent(move |coordinator| coordinator.job_view(id)).await?;
     let artifact = view.and_then(|view| view.artifact);
     let mut files = artifact.into_iter().flat_map(|artifact| artifact.files);
     let file = files.find(|file| file.name.as_str() == name);
     let file = file.ok_or_else(|| Error::Invalid(format!("job {id} has no file `{name}`")))?;
     let store = web.coordinator.blobs.clone();
     let blob = file.blob;
-    let opened = spawn_blocking(move || store.open_whole(blob)).await??;
+    let opened = spawn_blocking(move || store.open_complete(blob)).await??;
     let store = web.coordinator.blobs.clone();
-    let refused = move |error| -> Status { Error::from(store.unreadable(blob, error)).into() };
-    let chunks = opened.chunks(0, 0).map_err(|_| Error::Defect(format!("`{name}` is damaged")))?;
+    let refused = move |error| -> Status { Error::from(store.read_error(blob, error)).into() };
+    let chunks =
+        opened.chunks(0, 0).map_err(|_| Error::Internal(format!("`{name}` is damaged")))?;
     let transfer = Arc::new(Semaphore::new(1)).try_acquire_owned().map_err(|_| Error::Busy)?;
-    let body = give(chunks, transfer, refused).map(|chunk| chunk.map(|chunk| chunk.bytes));
+    let body = stream_blob(chunks, transfer, refused).map(|chunk| chunk.map(|chunk| chunk.bytes));
     let short = name.rsplit('/').next().unwrap_or_default().replace(['"', '\\'], "_");
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
@@ -300,10 +302,10 @@ pub(super) async fn plan(
     State(web): State<Web>,
     Visitor(caller): Visitor,
     Json(new): Json<NewJob>,
-) -> Reply200 {
+) -> JsonReply {
     caller.require(Role::Viewer, "plan jobs")?;
     let spec = spec(&web, &caller, &new)?;
-    let plan = web.coordinator.look(move |coordinator| {
+    let plan = web.coordinator.read_consistent(move |coordinator| {
         let (liveness, now_ms) = (coordinator.sessions.liveness(), coordinator.clock.now_ms());
         coordinator.state(|state| explain::plan(state, &liveness, spec, now_ms))
     });
@@ -314,7 +316,7 @@ pub(super) async fn submit(
     State(web): State<Web>,
     Visitor(caller): Visitor,
     Json(new): Json<NewJob>,
-) -> Reply200 {
+) -> JsonReply {
     caller.require(Role::Submitter, "submit jobs")?;
     let spec = spec(&web, &caller, &new)?;
     let ids = submit_all(&web, &caller, vec![spec]).await?;
@@ -331,7 +333,7 @@ async fn submit_all(web: &Web, caller: &Caller, specs: Vec<JobSpec>) -> Result<V
     let reply = web.coordinator.submit(files, &command).await;
     web.coordinator.audit(&caller.to_string(), "submit", &names, reply.as_ref().err());
     let Reply::Submitted(outcomes) = reply? else {
-        return Err(Error::Defect("a submission was answered with something else".into()));
+        return Err(Error::Internal("a submission was answered with something else".into()));
     };
     let id = |outcome| match outcome {
         Submitted::Accepted(id) => Ok(id),
@@ -352,16 +354,16 @@ pub(super) async fn ask(
     State(web): State<Web>,
     Visitor(caller): Visitor,
     Json(Question { jobs, question }): Json<Question>,
-) -> Reply200 {
+) -> JsonReply {
     caller.require(Role::Submitter, "submit jobs")?;
-    if !(1..=ASKED_MAX).contains(&jobs.len()) {
-        let message = format!("{} results, expected 1 to {ASKED_MAX}", jobs.len());
+    if !(1..=COMPARED_RESULTS_MAX).contains(&jobs.len()) {
+        let message = format!("{} results, expected 1 to {COMPARED_RESULTS_MAX}", jobs.len());
         return Err(Error::Invalid(message).into());
     }
     let row = format!("{}\n", json!({"question": question}));
     let blob = BlobHash(*blake3::hash(row.as_bytes()).as_bytes());
     let name = FileName::try_from("question.jsonl".to_owned())
-        .map_err(|error| Error::Defect(error.to_string()))?;
+        .map_err(|error| Error::Internal(error.to_string()))?;
     let file = ArtifactFile { name, blob, bytes: ByteSize(row.len() as u64) };
     let blobs = web.coordinator.blobs.clone();
     spawn_blocking(move || blobs.put(blob, row.as_bytes())).await??;
@@ -397,9 +399,9 @@ fn with_best(sweep: &SweepView) -> Value {
     value
 }
 
-pub(super) async fn sweeps(State(web): State<Web>, Visitor(caller): Visitor) -> Reply200 {
+pub(super) async fn sweeps(State(web): State<Web>, Visitor(caller): Visitor) -> JsonReply {
     caller.require(Role::Viewer, "list sweeps")?;
-    let sweeps = web.coordinator.look(sweeps::all).await?;
+    let sweeps = web.coordinator.read_consistent(sweeps::list).await?;
     let sweeps: Vec<Value> = sweeps.iter().map(with_best).collect();
     Ok(Json(json!({"sweeps": sweeps, "visitor": visitor(&caller)})))
 }
@@ -408,10 +410,10 @@ pub(super) async fn sweep(
     State(web): State<Web>,
     Visitor(caller): Visitor,
     Path(name): Path<String>,
-) -> Reply200 {
+) -> JsonReply {
     caller.require(Role::Viewer, "see sweeps")?;
-    let mut found = web.coordinator.look(move |coordinator| -> Result<Value, Error> {
-        let sweep = sweeps::one(coordinator, &name)?;
+    let mut found = web.coordinator.read_consistent(move |coordinator| -> Result<Value, Error> {
+        let sweep = sweeps::get(coordinator, &name)?;
         let filter = JobFilter { sweep: Some(name), ..JobFilter::default() };
         let jobs = coordinator.job_page(&filter).jobs;
         let curve = |job: &JobSummary| {
@@ -434,7 +436,7 @@ pub(super) async fn change_sweep(
     Visitor(caller): Visitor,
     Path(name): Path<String>,
     Json(change): Json<SweepChange>,
-) -> Reply200 {
+) -> JsonReply {
     let changed = sweeps::apply(&web.coordinator, &caller, name.clone(), change).await;
     web.coordinator.audit(&caller.to_string(), "change sweep", &name, changed.as_ref().err());
     Ok(Json(json!(changed?)))

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::api::{self, require, thinned};
+use super::api::{self, downsample, require};
 use super::visitor::Visitor;
 use super::{Web, WebError};
 use crate::coordinator::Coordinator;
@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::journal::LogLine;
 
 /// Interval between two events. A stream that is silent for longer is broken.
-const EVERY: Duration = Duration::from_secs(1);
+const EVENT_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of events that wait for a slow browser.
 const WAITING_MAX: usize = 4;
 
@@ -46,7 +46,7 @@ where
     let (web, (sender, receiver)) = (web.clone(), mpsc::channel(WAITING_MAX));
     tokio::spawn(async move {
         let _permit = permit;
-        let mut ticks = tokio::time::interval(EVERY);
+        let mut ticks = tokio::time::interval(EVENT_INTERVAL);
         loop {
             tokio::select! {
                 () = web.coordinator.stopping.cancelled() => return,
@@ -74,7 +74,7 @@ pub(super) async fn fleet(
 ) -> Result<Events, WebError> {
     caller.require(Role::Viewer, "see the fleet")?;
     stream(&web, Value::Null, |web, before| async move {
-        let now = web.coordinator.look(api::overview).await.ok()?;
+        let now = web.coordinator.read_consistent(api::overview).await.ok()?;
         if now == before {
             return Some((before, Vec::new()));
         }
@@ -100,7 +100,7 @@ pub(super) async fn job(
     Query(after): Query<After>,
 ) -> Result<Events, WebError> {
     let id = JobId(id);
-    web.coordinator.node.catch_up().await?;
+    web.coordinator.node.read_barrier().await?;
     require(&web, &caller, id, "watch it")?;
     let follower = Follower {
         metrics: web.coordinator.journal.metrics_tail(id),
@@ -114,7 +114,7 @@ pub(super) async fn job(
             let mut events = Vec::new();
             let steps = follower.steps();
             if !steps.is_empty() {
-                events.push(event("steps", &json!(thinned(&steps))));
+                events.push(event("steps", &json!(downsample(&steps))));
             }
             let lines = follower.lines();
             if !lines.is_empty() {
@@ -127,7 +127,7 @@ pub(super) async fn job(
             }
             (follower, events)
         };
-        web.coordinator.look(next).await.ok()
+        web.coordinator.read_consistent(next).await.ok()
     })
 }
 
@@ -144,7 +144,7 @@ impl Follower {
     /// Returns the steps that the page lacks.
     fn steps(&mut self) -> Vec<StepMetrics> {
         let mut new = Vec::new();
-        for step in self.metrics.rest() {
+        for step in self.metrics.read_new() {
             if step.step > self.step {
                 self.step = step.step;
                 new.push(step);
@@ -156,7 +156,7 @@ impl Follower {
     /// Returns the log lines that the page lacks.
     fn lines(&mut self) -> Vec<LogLine> {
         let mut new = Vec::new();
-        for line in self.log.rest() {
+        for line in self.log.read_new() {
             match self.skip_lines {
                 0 => new.push(line),
                 _ => self.skip_lines -= 1,

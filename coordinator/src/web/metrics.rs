@@ -17,7 +17,7 @@ pub(super) async fn metrics(
     Visitor(caller): Visitor,
 ) -> Result<impl IntoResponse, WebError> {
     caller.require(Role::Viewer, "read metrics")?;
-    let text = web.coordinator.look(collect).await?;
+    let text = web.coordinator.read_consistent(collect).await?;
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text))
 }
 
@@ -55,12 +55,12 @@ fn collect(coordinator: &Coordinator) -> String {
     gauge(&mut text, "jobs", "Jobs by phase.", JobPhase::ALL.map(count));
     let help = "Time since the submission of the oldest waiting job.";
     gauge(&mut text, "queue_age_seconds", help, [(Vec::new(), waiting)]);
-    of_agents(&mut text, &agents);
-    of_jobs(&mut text, &running.jobs);
+    agent_metrics(&mut text, &agents);
+    job_metrics(&mut text, &running.jobs);
     text
 }
 
-fn of_agents(text: &mut String, agents: &[AgentView]) {
+fn agent_metrics(text: &mut String, agents: &[AgentView]) {
     let labels = |agent: &AgentView| {
         vec![("agent", agent.name.to_string()), ("gpu", agent.offer.gpu.name.clone())]
     };
@@ -84,7 +84,7 @@ fn of_agents(text: &mut String, agents: &[AgentView]) {
     gauge(text, "gpu_power_watts", "Power draw of the GPU.", each(power));
 }
 
-fn of_jobs(text: &mut String, jobs: &[JobSummary]) {
+fn job_metrics(text: &mut String, jobs: &[JobSummary]) {
     let labels = |job: &JobSummary| {
         let agent = job.agent.as_ref().map(ToString::to_string).unwrap_or_default();
         vec![

@@ -58,12 +58,12 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/answers", post(api::ask))
         .route("/events/fleet", get(events::fleet))
         .route("/events/jobs/{id}", get(events::job))
-        .layer(middleware::from_fn(protect))
+        .layer(middleware::from_fn(add_security_headers))
         .with_state(web)
 }
 
 /// Adds headers that keep foreign scripts and frames away.
-async fn protect(request: Request, next: Next) -> Response {
+async fn add_security_headers(request: Request, next: Next) -> Response {
     let mut response = next.run(request).await;
     let headers = response.headers_mut();
     for (name, value) in [

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_is_small_and_asks_nobody_else() {
+    fn page_is_small_and_has_no_external_requests() {
         let bytes: usize = ASSETS.iter().map(|(_, text)| text.len()).sum();
         assert!(bytes < 300_000, "{bytes} bytes");
         for (name, text) in ASSETS {

@@ -35,7 +35,7 @@ impl FromRequestParts<Web> for Visitor {
                 return Err(Error::Denied("the request comes from another page".into()).into());
             }
         }
-        Ok(Self(Caller::of_token(&web.coordinator, secret(&parts.headers))?))
+        Ok(Self(Caller::from_token(&web.coordinator, secret(&parts.headers))?))
     }
 }
 
@@ -79,7 +79,7 @@ pub(super) async fn login(
     let token: Token = login.token.trim().parse().map_err(|_| {
         Error::Unauthenticated("this is no token; it begins with `fleetune-user-`".into())
     })?;
-    Caller::of_token(&web.coordinator, Some(&token.secret))?;
+    Caller::from_token(&web.coordinator, Some(&token.secret))?;
     Ok([(header::SET_COOKIE, cookie(&token.secret, 30 * 24 * 3600))])
 }
 

@@ -37,7 +37,7 @@ async fn put(
 }
 
 #[tokio::test]
-async fn an_upload_cut_in_the_middle_goes_on_after_a_restart() {
+async fn interrupted_upload_resumes_after_a_restart() {
     let rig = Rig::start().await;
     let client = rig.client();
     let (bytes, hash) = bytes_and_hash(3_000_000);
@@ -68,7 +68,7 @@ async fn an_upload_cut_in_the_middle_goes_on_after_a_restart() {
 }
 
 #[tokio::test]
-async fn bytes_that_are_not_what_they_say_are_refused_by_name() {
+async fn mismatching_upload_is_refused_by_name() {
     let rig = Rig::start().await;
     let client = rig.client();
     let (bytes, hash) = bytes_and_hash(1000);
@@ -138,7 +138,7 @@ async fn a_blob_damaged_on_disk_is_not_served() {
 }
 
 #[tokio::test]
-async fn a_part_of_a_blob_can_be_held_against_its_name() {
+async fn blob_range_is_verified_against_its_hash() {
     let rig = Rig::start().await;
     let client = rig.client();
     let (bytes, hash) = bytes_and_hash(2_500_000);
@@ -154,7 +154,7 @@ async fn a_part_of_a_blob_can_be_held_against_its_name() {
     let get = v1::GetRequest { hash: hash.0.to_vec(), offset: 1 << 20, length: 1 << 20 };
     let mut stream = blobs.get(get.clone()).await.unwrap().into_inner();
     let chunk = stream.message().await.unwrap().unwrap().bytes;
-    assert!(whole.has(1, &chunk) && chunk == bytes[1 << 20..2 << 20]);
+    assert!(whole.verify_chunk(1, &chunk) && chunk == bytes[1 << 20..2 << 20]);
     assert_eq!(stream.message().await.unwrap(), None);
     let behind = blobs.get(v1::GetRequest { offset: 2_500_001, ..get }).await.unwrap_err();
     assert_eq!(behind.code(), Code::OutOfRange, "{behind}");

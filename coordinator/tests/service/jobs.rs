@@ -109,7 +109,7 @@ async fn nothing_is_lost_when_the_coordinator_restarts_in_the_middle() {
 }
 
 #[tokio::test]
-async fn a_silent_agents_job_moves_on_and_its_late_words_are_refused() {
+async fn silent_agents_job_is_moved_and_late_reports_are_refused() {
     let rig = Rig::start_with_lease(Duration::from_millis(800)).await;
     let (client, folder) = (rig.client(), rig.folder.path());
     let mut zombie = FakeAgent::join(&rig, "bench-1", GIB).await;
@@ -152,7 +152,7 @@ async fn a_silent_agents_job_moves_on_and_its_late_words_are_refused() {
 }
 
 #[tokio::test]
-async fn a_start_that_never_arrived_is_told_again() {
+async fn lost_start_message_is_resent() {
     let rig = Rig::start().await;
     let client = rig.client();
     let agent = FakeAgent::join(&rig, "bench-1", GIB).await;
@@ -186,7 +186,7 @@ async fn a_cancelled_job_stops_and_stays_cancelled() {
 }
 
 #[tokio::test]
-async fn an_agent_is_told_who_else_has_what_its_job_reads() {
+async fn agent_receives_peers_that_cache_its_inputs() {
     let rig = Rig::start().await;
     let (client, folder) = (rig.client(), rig.folder.path());
     let keeper = FakeAgent::join(&rig, "keeper", GIB).await;
@@ -310,7 +310,7 @@ async fn several_jobs_are_followed_over_one_stream_until_all_have_ended() {
 }
 
 #[tokio::test]
-async fn times_in_offers_are_told_by_the_coordinators_clock() {
+async fn offer_times_use_the_coordinators_clock() {
     const HOUR_MS: u64 = 3_600_000;
     let rig = Rig::start().await;
     let client = rig.client();

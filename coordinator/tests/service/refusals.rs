@@ -29,7 +29,7 @@ async fn a_job_that_fits_nowhere_is_answered_with_the_numbers() {
 }
 
 #[tokio::test]
-async fn a_submit_that_makes_no_sense_says_what_and_where() {
+async fn invalid_submission_error_names_the_field() {
     let rig = Rig::start().await;
     let client = rig.client();
     let good = spec(&client, rig.folder.path(), "good").await;
@@ -84,7 +84,7 @@ async fn a_submit_that_makes_no_sense_says_what_and_where() {
 }
 
 #[tokio::test]
-async fn what_does_not_exist_is_not_found() {
+async fn unknown_ids_are_not_found() {
     let rig = Rig::start().await;
     let client = rig.client();
     let job = JobId(99);
@@ -119,7 +119,7 @@ async fn a_checkpoint_is_not_believed_before_its_blobs_are_here() {
 }
 
 #[tokio::test]
-async fn a_number_that_the_log_cannot_hold_never_reaches_it() {
+async fn unserializable_number_never_reaches_the_log() {
     let rig = Rig::start().await;
     let client = rig.client();
     let mut agent = FakeAgent::join(&rig, "bench-1", GIB).await;
@@ -203,7 +203,7 @@ async fn a_folder_has_one_coordinator_and_a_port_one_listener() {
 }
 
 #[tokio::test]
-async fn watchers_do_not_hold_up_the_end() {
+async fn watchers_do_not_delay_shutdown() {
     let rig = Rig::start().await;
     let client = rig.client();
     let id = submit(&client, "one", spec(&client, rig.folder.path(), "first").await).await.unwrap();

@@ -42,7 +42,7 @@ async fn train(rig: &Rig, agent: &mut FakeAgent, spec: JobSpec, step: u64) -> (J
 }
 
 #[tokio::test]
-async fn a_removed_job_leaves_nothing_but_what_others_need() {
+async fn removing_a_job_keeps_only_shared_blobs() {
     let rig = Rig::start().await;
     let (client, folder) = (rig.client(), rig.folder.path().to_owned());
     let mut agent = FakeAgent::join(&rig, "bench-1", GIB).await;
@@ -76,7 +76,7 @@ async fn a_removed_job_leaves_nothing_but_what_others_need() {
 }
 
 #[tokio::test]
-async fn a_result_goes_and_its_job_stays() {
+async fn removing_a_result_keeps_its_job() {
     let rig = Rig::start().await;
     let (client, folder) = (rig.client(), rig.folder.path().to_owned());
     let mut agent = FakeAgent::join(&rig, "bench-1", GIB).await;
@@ -93,7 +93,7 @@ async fn a_result_goes_and_its_job_stays() {
 }
 
 #[tokio::test]
-async fn what_is_still_needed_is_not_removed_and_the_way_out_is_said() {
+async fn removal_of_needed_data_is_refused_with_a_hint() {
     let rig = Rig::start().await;
     let (client, folder) = (rig.client(), rig.folder.path().to_owned());
     let mut agent = FakeAgent::join(&rig, "bench-1", GIB).await;

@@ -8,7 +8,7 @@ use rayon::{ThreadPoolBuilder, current_num_threads};
 ///
 /// Call it only from a thread that lives as long as the process. It has no effect if the pool
 /// exists already or has one thread.
-pub fn lead() {
+pub fn join_pool() {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let wanted = std::env::var("RAYON_NUM_THREADS").ok().and_then(|count| count.parse().ok());
     if wanted.filter(|count| *count > 0).unwrap_or(cores) > 1 {

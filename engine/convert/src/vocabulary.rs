@@ -8,7 +8,7 @@ use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
 use fleetune_data::Tokenizer;
 use fleetune_model::{
-    EMBEDDING, HEAD, WeightFiles, expected, has_weights, save_surroundings, spec_of,
+    EMBEDDING, HEAD, WeightFiles, expected_tensors, has_weights, save_config_and_tokenizer, spec_of,
 };
 use fleetune_shared::ModelSpec;
 use safetensors::tensor::Dtype;
@@ -34,7 +34,7 @@ pub fn add_tokens(base: &Path, plain: &[String], special: &[String], folder: &Pa
     if has_weights(base)? {
         let files = WeightFiles::open(base)?;
         let spec = larger(files.spec());
-        let tensors = expected(&spec);
+        let tensors = expected_tensors(&spec);
         let names: Vec<String> = tensors.iter().map(|(name, _)| name.clone()).collect();
         let mut file = MergedFile::create(folder, tensors, |name| files.dtype(name))?;
         for name in names {
@@ -43,9 +43,9 @@ pub fn add_tokens(base: &Path, plain: &[String], special: &[String], folder: &Pa
             let is_table = name == EMBEDDING || name == HEAD;
             file.put(&if is_table { with_rows(&tensor, spec.vocab_size)? } else { tensor })?;
         }
-        save_surroundings(folder, &spec, base, file.finish()?)?;
+        save_config_and_tokenizer(folder, &spec, base, file.finish()?)?;
     } else {
-        save_surroundings(folder, &larger(&spec_of(base)?), base, Dtype::F32)?;
+        save_config_and_tokenizer(folder, &larger(&spec_of(base)?), base, Dtype::F32)?;
     }
     let path = folder.join("tokenizer.json");
     fs::write(&path, tokenizer.to_json()?.to_string()).map_err(|e| EngineError::io(&path, e))

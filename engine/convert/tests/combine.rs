@@ -41,12 +41,12 @@ fn delta(adapter: &Adapter, module: &str) -> Tensor {
     (layer.b.matmul(&layer.a).unwrap() * layer.scaling).unwrap().to_cpu().unwrap()
 }
 
-fn apart(a: &Tensor, b: &Tensor) -> f32 {
+fn difference(a: &Tensor, b: &Tensor) -> f32 {
     (a - b).unwrap().abs().unwrap().max_all().unwrap().to_scalar().unwrap()
 }
 
 #[test]
-fn every_method_gives_what_peft_gives() {
+fn every_method_matches_peft() {
     let expected: HashMap<String, Tensor> =
         candle_core::safetensors::load(fixture("merge/combined.safetensors"), &Device::Cpu)
             .unwrap();
@@ -65,7 +65,7 @@ fn every_method_gives_what_peft_gives() {
             how.svd_rank = Some(3);
         }
         let combined = how.of(&adapters).unwrap();
-        let found = apart(&delta(&combined.adapter, module), expected);
+        let found = difference(&delta(&combined.adapter, module), expected);
         assert!(found < 1e-5, "{key}: {found}");
         let r = match (how.method.name(), name.starts_with("same")) {
             ("cat", true) => 24,
@@ -90,13 +90,13 @@ fn dare_drops_and_rescales_by_its_seed() {
             let how = Combination { seed, ..by(method) };
             delta(&how.of(&adapters).unwrap().adapter, module)
         };
-        assert_eq!(apart(&run(1), &run(1)), 0.0, "{method}");
-        assert!(apart(&run(1), &run(2)) > 0.0, "{method}");
+        assert_eq!(difference(&run(1), &run(1)), 0.0, "{method}");
+        assert!(difference(&run(1), &run(2)) > 0.0, "{method}");
     }
     // With density 1, nothing is dropped and the result is the linear one.
     let all = Combination { density: Some(1.0), ..by("dare_linear") };
     let (all, linear) = (all.of(&adapters).unwrap(), by("linear").of(&adapters).unwrap());
-    assert_eq!(apart(&delta(&all.adapter, module), &delta(&linear.adapter, module)), 0.0);
+    assert_eq!(difference(&delta(&all.adapter, module), &delta(&linear.adapter, module)), 0.0);
 }
 
 #[test]
@@ -113,13 +113,13 @@ fn a_combination_is_an_adapter_on_disk() {
     let (written, made) =
         (adapter::load(out.path()).unwrap(), by("cat").of(&load(&family("mixed"))).unwrap());
     for (module, _) in made.adapter.layers() {
-        assert_eq!(apart(&delta(&written, module), &delta(&made.adapter, module)), 0.0);
+        assert_eq!(difference(&delta(&written, module), &delta(&made.adapter, module)), 0.0);
     }
     assert!(out.path().join("origin.json").exists());
 }
 
 #[test]
-fn what_cannot_be_combined_says_why() {
+fn incompatible_adapters_are_refused_with_a_reason() {
     let refused =
         |how: Combination, paths: Vec<PathBuf>| how.of(&load(&paths)).unwrap_err().to_string();
     for (how, paths, part) in [

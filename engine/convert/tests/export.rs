@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_convert::export::{NumberType, export_adapter, export_model};
+use fleetune_convert::export::{FileType, export_adapter, export_model};
 use fleetune_data::Tokenizer;
 use fleetune_model::Model;
 use fleetune_model::adapter::Layer;
@@ -17,7 +17,7 @@ fn logits(path: &Path) -> Vec<f32> {
     Model::load(path).unwrap().logits(&ids).unwrap().flatten_all().unwrap().to_vec1().unwrap()
 }
 
-fn apart(a: &[f32], b: &[f32]) -> f32 {
+fn difference(a: &[f32], b: &[f32]) -> f32 {
     assert_eq!(a.len(), b.len());
     a.iter().zip(b).map(|(a, b)| (a - b).abs()).fold(0.0, f32::max)
 }
@@ -33,20 +33,20 @@ fn a_file_answers_as_the_folder_it_was_made_from() {
         let expected = logits(&path);
         let largest = expected.iter().fold(0f32, |x, y| x.max(y.abs()));
         for (kind, bound) in [
-            (NumberType::F32, 1e-5),
-            (NumberType::F16, 1e-2),
-            (NumberType::Bf16, 5e-2),
-            (NumberType::Q8_0, 5e-2),
-            (NumberType::Q6K, 5e-2),
-            (NumberType::Q5KM, 0.3),
-            (NumberType::Q4KM, 0.3),
-            (NumberType::Q4_1, 0.5),
+            (FileType::F32, 1e-5),
+            (FileType::F16, 1e-2),
+            (FileType::Bf16, 5e-2),
+            (FileType::Q8_0, 5e-2),
+            (FileType::Q6K, 5e-2),
+            (FileType::Q5KM, 0.3),
+            (FileType::Q4KM, 0.3),
+            (FileType::Q4_1, 0.5),
         ] {
             let summary = export_model(&path, &out, kind).unwrap();
-            let found = apart(&logits(&out), &expected) / largest;
+            let found = difference(&logits(&out), &expected) / largest;
             eprintln!("{model} {}: {} bytes, {found:.1e}", kind.name(), summary.bytes.0);
             assert!(found < bound, "{model} {}: {found}", kind.name());
-            assert!(kind == NumberType::F32 || found > 0.0);
+            assert!(kind == FileType::F32 || found > 0.0);
         }
     }
     let left: Vec<_> = std::fs::read_dir(folder.path()).unwrap().collect();
@@ -74,11 +74,11 @@ fn with_tokenizer(folder: &Path, model: &Path) -> PathBuf {
 }
 
 #[test]
-fn the_tokenizer_comes_along() {
+fn tokenizer_is_exported() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("model.gguf");
     let path = fixture("models/tiny-llama");
-    export_model(&path, &out, NumberType::F32).unwrap();
+    export_model(&path, &out, FileType::F32).unwrap();
     let (before, after) = (Tokenizer::load(&path).unwrap(), Tokenizer::load(&out).unwrap());
     for text in
         ["Ahoy, matey! 12345 sails.", "<|im_start|>user\nhéllo\u{2003}wörld<|im_end|>", "  a\n\nb"]
@@ -125,7 +125,7 @@ fn sentence_piece(begins: bool) -> serde_json::Value {
 }
 
 #[test]
-fn a_sentence_piece_tokenizer_comes_along() {
+fn sentence_piece_tokenizer_is_exported() {
     for begins in [true, false] {
         let folder = tempfile::tempdir().unwrap();
         let model = with_tokenizer(folder.path(), &fixture("models/tiny-llama"));
@@ -133,7 +133,7 @@ fn a_sentence_piece_tokenizer_comes_along() {
         let config = r#"{"bos_token": "<s>", "eos_token": "</s>", "unk_token": "<unk>"}"#;
         std::fs::write(model.join("tokenizer_config.json"), config).unwrap();
         let out = folder.path().join("model.gguf");
-        export_model(&model, &out, NumberType::F32).unwrap();
+        export_model(&model, &out, FileType::F32).unwrap();
         let (before, after) = (Tokenizer::load(&model).unwrap(), Tokenizer::load(&out).unwrap());
         let texts = ["abc", "ab c", "cab  abc\n", "é ö 文", "</s>abc", "", "▁a"];
         for text in texts {
@@ -150,12 +150,12 @@ fn a_sentence_piece_tokenizer_comes_along() {
 }
 
 #[test]
-fn what_has_no_place_is_refused_and_leaves_nothing() {
+fn unsupported_export_is_refused_and_leaves_no_file() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("model.gguf");
     let path = fixture("models/tiny-llama");
     let refused =
-        |path: &Path, out: &Path| export_model(path, out, NumberType::F32).unwrap_err().to_string();
+        |path: &Path, out: &Path| export_model(path, out, FileType::F32).unwrap_err().to_string();
     assert!(
         refused(&path, folder.path()).contains("is a folder, expected the name of a .gguf file")
     );
@@ -175,12 +175,12 @@ fn what_has_no_place_is_refused_and_leaves_nothing() {
 /// llama.cpp adds `alpha / r · B·A` to weights in its own row order. The test undoes this order and
 /// compares with the adapter.
 #[test]
-fn an_adapter_comes_back_from_its_file() {
+fn adapter_round_trips() {
     let folder = tempfile::tempdir().unwrap();
     let base = fixture("models/tiny-llama");
     for name in ["merge/lora.adapter", "adapters/rslora", "adapters/lora_patterns"] {
         let out = folder.path().join("adapter.gguf");
-        let summary = export_adapter(&fixture(name), &base, &out, NumberType::F32).unwrap();
+        let summary = export_adapter(&fixture(name), &base, &out, FileType::F32).unwrap();
         let adapter = fleetune_model::adapter::load(&fixture(name)).unwrap();
         assert_eq!(summary.tensors, 2 * adapter.layers().count(), "{name}");
         let mut file = std::fs::File::open(&out).unwrap();
@@ -204,12 +204,12 @@ fn an_adapter_comes_back_from_its_file() {
         for (row, expected) in expected.iter().enumerate() {
             let (head, half, at) = (row / 16, row % 16 / 8, row % 8);
             let there = head * 16 + at * 2 + half;
-            assert!(apart(&found[there], expected) < 1e-5, "{name}: row {row}");
+            assert!(difference(&found[there], expected) < 1e-5, "{name}: row {row}");
         }
     }
     for (name, part) in [("adapters/dora", "is DoRA"), ("adapters/ia3", "is IA³")] {
         let out = folder.path().join("refused.gguf");
-        let refused = export_adapter(&fixture(name), &base, &out, NumberType::F16).unwrap_err();
+        let refused = export_adapter(&fixture(name), &base, &out, FileType::F16).unwrap_err();
         assert!(refused.to_string().contains(part), "{refused}");
         assert!(!out.exists());
     }

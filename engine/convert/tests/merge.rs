@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use candle_core::{D, DType, Device, IndexOp, Tensor};
-use fleetune_convert::export::{NumberType, export_model};
+use fleetune_convert::export::{FileType, export_model};
 use fleetune_convert::merge::{
     Combination, CombineMethod, CombineOrder, MajoritySign, combine_adapters, merge,
 };
 use fleetune_model::adapter;
-use fleetune_model::generate::Answerer;
+use fleetune_model::generate::Generator;
 use fleetune_model::save_adapter;
 use fleetune_model::{Model, ModelFingerprint};
 use fleetune_shared::{MergeOnto, MergeOrder, TrainSummary, TrainerEvent};
@@ -58,8 +58,8 @@ fn weights_and_logits_are_those_of_peft() {
     );
     assert_eq!(found.len(), expected.len());
     for (name, expected) in expected {
-        let apart = max_abs(&found[&name], &expected);
-        assert!(apart < 1e-5, "{name}: {apart}");
+        let difference = max_abs(&found[&name], &expected);
+        assert!(difference < 1e-5, "{name}: {difference}");
     }
 
     let logits = tensors(&fixture("merge/lora.logits.safetensors"));
@@ -71,8 +71,8 @@ fn weights_and_logits_are_those_of_peft() {
         let ids: Vec<u32> = ids.into_iter().map(|id| id as u32).collect();
         for key in ["logits_merged", "logits_adapter"] {
             let expected = logits[key].i((row, ..length)).unwrap();
-            let apart = max_abs(&model.logits(&ids).unwrap().to_cpu().unwrap(), &expected);
-            assert!(apart < 1e-4, "{key} {row}: {apart}");
+            let difference = max_abs(&model.logits(&ids).unwrap().to_cpu().unwrap(), &expected);
+            assert!(difference < 1e-4, "{key} {row}: {difference}");
         }
     }
     for file in ["config.json", "tokenizer.json", "tokenizer_config.json", "report.json"] {
@@ -140,15 +140,15 @@ fn every_kind_is_merged_as_peft_merges_it() {
         let expected = tensors(&fixture(&format!("merge/{kind}.merged.safetensors")));
         assert!(expected.len() >= 7);
         for (name, expected) in expected {
-            let apart = max_abs(&found[&name], &expected);
-            assert!(apart < 1e-5, "{kind} {name}: {apart}");
+            let difference = max_abs(&found[&name], &expected);
+            assert!(difference < 1e-5, "{kind} {name}: {difference}");
         }
         let logits = tensors(&fixture(&format!("merge/{kind}.logits.safetensors")));
         let ids = logits["input_ids"].to_vec1::<i64>().unwrap();
         let ids: Vec<u32> = ids.into_iter().map(|id| id as u32).collect();
         let model = Model::load(out.path()).unwrap();
-        let apart = max_abs(&model.logits(&ids).unwrap().to_cpu().unwrap(), &logits["logits"]);
-        assert!(apart < 1e-4, "{kind}: {apart}");
+        let difference = max_abs(&model.logits(&ids).unwrap().to_cpu().unwrap(), &logits["logits"]);
+        assert!(difference < 1e-4, "{kind}: {difference}");
         let origin = std::fs::read_to_string(out.path().join("origin.json")).unwrap();
         assert!(origin.contains("\"onto\": \"float32\""), "{origin}");
     }
@@ -157,7 +157,7 @@ fn every_kind_is_merged_as_peft_merges_it() {
 /// QLoRA trains on the dequantized base, which differs from the stored base by the quantization
 /// error.
 #[test]
-fn the_base_may_be_what_four_bits_leave_of_it() {
+fn merge_can_use_the_dequantized_4bit_base() {
     let onto = |onto| {
         let out = tempfile::tempdir().unwrap();
         let order = MergeOrder {
@@ -183,7 +183,7 @@ fn the_base_may_be_what_four_bits_leave_of_it() {
 /// Merges an adapter with LoRA on the embedding and a fully trained head, into a base with an
 /// untied or a tied head.
 #[test]
-fn a_table_that_was_shared_goes_its_own_way() {
+fn tied_embedding_is_untied() {
     let init = fixture("train/tiny-llama/embed_lora.init");
     for (base, tied) in [("tiny-llama", false), ("tiny-llama-tied", true)] {
         let out = tempfile::tempdir().unwrap();
@@ -206,7 +206,7 @@ fn a_table_that_was_shared_goes_its_own_way() {
 /// Saves `merge/lora.adapter` to `out` with the fingerprint of `base`, as training does.
 fn marked(base: &Path, out: &Path) {
     let mut model = Model::load(base).unwrap();
-    model.identity = Some(ModelFingerprint::of(base).unwrap());
+    model.fingerprint = Some(ModelFingerprint::of(base).unwrap());
     let adapter = adapter::load(&fixture("merge/lora.adapter")).unwrap();
     let config = adapter.config().clone();
     model.attach(adapter).unwrap();
@@ -225,16 +225,16 @@ fn an_adapter_knows_its_base_in_every_form_and_no_other() {
     marked(&base, &at("adapter"));
     let adapter = adapter::load(&at("adapter")).unwrap();
 
-    for kind in NumberType::ALL {
+    for kind in FileType::ALL {
         let form = at(&format!("{}.gguf", kind.name()));
         export_model(&base, &form, kind).unwrap();
-        assert_eq!(adapter.stranger_to(&form).unwrap(), None, "{}", kind.name());
+        assert_eq!(adapter.base_mismatch_warning(&form).unwrap(), None, "{}", kind.name());
         let other = at(&format!("other-{}.gguf", kind.name()));
         export_model(&stranger, &other, kind).unwrap();
-        assert!(adapter.stranger_to(&other).unwrap().is_some(), "{}", kind.name());
+        assert!(adapter.base_mismatch_warning(&other).unwrap().is_some(), "{}", kind.name());
     }
     let unmarked = adapter::load(&fixture("merge/lora.adapter")).unwrap();
-    assert_eq!(unmarked.stranger_to(&stranger).unwrap(), None);
+    assert_eq!(unmarked.base_mismatch_warning(&stranger).unwrap(), None);
 
     let order = |model: &Path, other_base| MergeOrder {
         model: model.into(),
@@ -256,16 +256,16 @@ fn an_adapter_knows_its_base_in_every_form_and_no_other() {
     let scaled = Model::load(&base).unwrap();
     std::fs::create_dir(&moved).unwrap();
     fleetune_model::save(&moved, &scaled, &base).unwrap();
-    assert_eq!(adapter.stranger_to(&moved).unwrap(), None);
+    assert_eq!(adapter.base_mismatch_warning(&moved).unwrap(), None);
     let file = moved.join("model.safetensors");
     let mut weights = tensors(&file);
     let name = "model.layers.0.mlp.up_proj.weight";
     weights.insert(name.into(), (&weights[name] * 1.0001).unwrap());
     candle_core::safetensors::save(&weights, &file).unwrap();
-    assert!(adapter.stranger_to(&moved).unwrap().is_some());
+    assert!(adapter.base_mismatch_warning(&moved).unwrap().is_some());
 
     let warning = |model: &Path| {
-        let answerer = Answerer::load(model, Some(&at("adapter"))).unwrap();
+        let answerer = Generator::load(model, Some(&at("adapter"))).unwrap();
         answerer.warning().map(str::to_owned)
     };
     assert_eq!(warning(&base), None);
@@ -362,7 +362,7 @@ fn an_adapter_of_a_grown_vocabulary_brings_it_along() {
         let model = Model::load(&out).unwrap();
         let answers = |id| model.logits(&[1, id]).unwrap().to_cpu().unwrap();
         assert_eq!(max_abs(&answers(512), &answers(7)), 0.0, "{name}");
-        assert!(Answerer::load(&base, Some(&adapter)).is_ok());
+        assert!(Generator::load(&base, Some(&adapter)).is_ok());
 
         weights.remove(&format!("base_model.model.{}", tables[0]));
         candle_core::safetensors::save(&weights, &file).unwrap();
@@ -374,7 +374,7 @@ fn an_adapter_of_a_grown_vocabulary_brings_it_along() {
 
 /// `<|im_end|>` (2) ends turns in the template, and the base's configuration names `<|endoftext|>` (0) alone.
 #[test]
-fn what_is_merged_names_the_token_that_ends_its_turns() {
+fn merged_model_lists_its_end_of_turn_token() {
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name);
     let eos = |name: &str| [("eos_token", serde_json::json!(name))];
@@ -394,7 +394,7 @@ fn what_is_merged_names_the_token_that_ends_its_turns() {
     }
     assert_eq!(json(&at("merged/tokenizer_config.json"))["eos_token"], "<|im_end|>");
     let gguf = at("base.gguf");
-    export_model(&at("base"), &gguf, NumberType::F32).unwrap();
+    export_model(&at("base"), &gguf, FileType::F32).unwrap();
     let exported = fleetune_data::Tokenizer::load(&gguf).unwrap();
     assert_eq!(exported.stop_ids(&fleetune_model::spec_of(&gguf).unwrap()), [0, 2]);
 

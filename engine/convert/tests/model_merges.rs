@@ -68,12 +68,12 @@ impl Models {
     }
 }
 
-fn apart(a: &Tensor, b: &Tensor) -> f32 {
+fn difference(a: &Tensor, b: &Tensor) -> f32 {
     (a - b).unwrap().abs().unwrap().max_all().unwrap().to_scalar().unwrap()
 }
 
 #[test]
-fn every_method_gives_what_mergekit_gives() {
+fn every_method_matches_mergekit() {
     let models = Models::new();
     let path = fixture("merge/models.safetensors");
     let expected = tensors(&path);
@@ -87,8 +87,8 @@ fn every_method_gives_what_mergekit_gives() {
         let mut checked = 0;
         for (key, expected) in &expected {
             let Some(tensor) = key.strip_prefix(&format!("{name}/")) else { continue };
-            let apart = apart(&found[tensor], expected);
-            assert!(apart < 1e-5, "{key}: {apart}");
+            let difference = difference(&found[tensor], expected);
+            assert!(difference < 1e-5, "{key}: {difference}");
             checked += 1;
         }
         assert_eq!(checked, 3);
@@ -114,13 +114,13 @@ fn draws_follow_the_seed() {
             models.out().remove("model.layers.0.mlp.up_proj.weight").unwrap()
         };
         let (first, again, other) = (run(1), run(1), run(2));
-        assert_eq!(apart(&first, &again), 0.0);
-        assert!(apart(&first, &other) > 0.0);
+        assert_eq!(difference(&first, &again), 0.0);
+        assert!(difference(&first, &other) > 0.0);
     }
 }
 
 #[test]
-fn the_result_is_stored_as_it_was_asked_for() {
+fn result_has_the_requested_dtype() {
     let models = Models::new();
     let text = "{merge_method: linear, dtype: bfloat16, parameters: {weight: 1},
         models: [{model: lora}, {model: lora}]}";
@@ -185,7 +185,7 @@ fn a_tied_model_merges_with_one_that_has_a_head_of_its_own() {
         );
         models.merge(&text, 0).unwrap();
         let expected = ((&base[head] + &base[embedding]).unwrap() * 0.5).unwrap();
-        assert!(apart(&models.out()[head], &expected) < 1e-6, "{first}");
+        assert!(difference(&models.out()[head], &expected) < 1e-6, "{first}");
         let model = Model::load(&models.path("out")).unwrap();
         assert!(!model.spec().tie_word_embeddings, "{first}");
     }

@@ -25,7 +25,7 @@ impl Row {
     }
 
     /// Truncates the row to `max_length` tokens and keeps one end.
-    pub(super) fn cut(&mut self, max_length: usize, mode: TruncationMode) {
+    pub(super) fn truncate(&mut self, max_length: usize, mode: TruncationMode) {
         let over = self.input_ids.len().saturating_sub(max_length);
         if mode == TruncationMode::KeepEnd {
             self.input_ids.drain(..over);
@@ -36,7 +36,7 @@ impl Row {
     }
 
     /// Returns the number of tokens before the first labelled token.
-    pub(super) fn prompt(&self) -> usize {
+    pub(super) fn prompt_len(&self) -> usize {
         self.labels.iter().take_while(|label| **label == IGNORED).count()
     }
 
@@ -52,8 +52,8 @@ impl Row {
 
     /// Labels all tokens after the prompt: the whole completion, including text that the template
     /// appends.
-    pub(super) fn learn_answer(&mut self) {
-        let prompt = self.prompt();
+    pub(super) fn label_completion(&mut self) {
+        let prompt = self.prompt_len();
         let answer = self.input_ids.iter().skip(prompt).map(|id| i64::from(*id));
         self.labels.truncate(prompt);
         self.labels.extend(answer);
@@ -89,7 +89,7 @@ impl MicroBatch {
     /// once. The last prompt token is stored for both rows, because it predicts a different token
     /// in each.
     #[must_use]
-    pub fn of_pairs(rows: &[&Row]) -> Self {
+    pub fn from_pairs(rows: &[&Row]) -> Self {
         let mut batch = Self::empty();
         for pair in rows.chunks(2) {
             let start = batch.input_ids.len();
@@ -205,7 +205,7 @@ mod tests {
         };
         let (chosen, rejected) = (row(&[1, 2, 3, 7, 8], 3), row(&[1, 2, 3, 7, 9, 4], 3));
         let (other, short) = (row(&[1, 5, 6], 1), row(&[2], 1));
-        let mut batch = MicroBatch::of_pairs(&[&chosen, &rejected, &other, &short]);
+        let mut batch = MicroBatch::from_pairs(&[&chosen, &rejected, &other, &short]);
         assert_eq!(batch.input_ids, [1, 2, 3, 7, 8, 3, 7, 9, 4, 1, 5, 6, 2]);
         let none = IGNORED;
         assert_eq!(batch.targets, [none, none, 7, 8, none, 7, 9, 4, none, 5, 6, none, none]);
@@ -222,12 +222,12 @@ mod tests {
 
         // At least one token remains, even without labels.
         let prompt = row(&[1, 2, 3], 3);
-        let cut = MicroBatch::of_pairs(&[&prompt, &prompt]);
+        let cut = MicroBatch::from_pairs(&[&prompt, &prompt]);
         assert_eq!((cut.cu_seqlens, cut.prefixes), (vec![0, 3, 4], vec![0..0, 0..2]));
     }
 
     #[test]
-    fn pairs_come_apart() {
+    fn pairs_can_be_split() {
         let a = Row { input_ids: vec![1, 2, 3, 4], labels: vec![IGNORED, IGNORED, 3, 4] };
         let b = Row { input_ids: vec![1, 2, 5], labels: vec![IGNORED, IGNORED, 5] };
         let mut batch = MicroBatch::of(&[&a, &b, &b, &a]);

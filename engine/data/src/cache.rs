@@ -8,7 +8,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use fleetune_shared::progress::Reading;
+use fleetune_shared::progress::ProgressReader;
 use fleetune_shared::recipe::DataSettings;
 use fleetune_shared::{BlobHash, ModelSpec};
 
@@ -49,7 +49,7 @@ pub(super) fn key(
             hasher.update(path.file_name().unwrap_or_default().as_encoded_bytes());
             let mut content = blake3::Hasher::new();
             let (file, _) = super::file::open(path)?;
-            content.update_reader(Reading(file)).map_err(|e| BasicError::io(path, e))?;
+            content.update_reader(ProgressReader(file)).map_err(|e| BasicError::io(path, e))?;
             hasher.update(content.finalize().as_bytes());
         }
     }
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_unused_go_first() {
+    fn eviction_is_lru() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
         for (name, age) in [("old", 30), ("used", 40), ("new", 10), ("kept", 50)] {

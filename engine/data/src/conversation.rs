@@ -42,7 +42,7 @@ impl Role {
 
 /// Keys that include or exclude a turn from training: OpenAI's `weight` (0 or 1) and the booleans
 /// of other trainers.
-const LEARN_KEYS: [&str; 3] = ["weight", "train", "training"];
+const TRAIN_FLAG_KEYS: [&str; 3] = ["weight", "train", "training"];
 /// Keys under which templates look for the assistant's reasoning. A row's reasoning is stored under
 /// all of them.
 const REASONING_KEYS: [&str; 2] = ["reasoning_content", "thinking"];
@@ -77,20 +77,20 @@ impl Message {
     /// Parses one object of a `messages` list.
     pub(crate) fn read(value: &Value) -> Result<Self, String> {
         let mut object = value.as_object().cloned().ok_or_else(|| {
-            format!("is {}, expected an object with `role` and `content`", brief(value))
+            format!("is {}, expected an object with `role` and `content`", abbreviate(value))
         })?;
         // Column stores add null keys to messages, but templates test whether a key is defined.
         object.retain(|key, value| !value.is_null() || key == "content");
         if object.get("tool_calls").and_then(Value::as_array).is_some_and(Vec::is_empty) {
             object.shift_remove("tool_calls");
         }
-        let learned = learned(&mut object)?;
+        let learned = take_train_flag(&mut object)?;
         let role = object.get("role").ok_or("has no `role`")?;
         let role = role.as_str().and_then(Role::of).ok_or_else(|| {
             format!(
                 "has role {}, expected system, user, assistant or tool; \
                  `message_roles` translates other names",
-                brief(role)
+                abbreviate(role)
             )
         })?;
         match object.get("content") {
@@ -111,7 +111,7 @@ impl Message {
         let thought = REASONING_KEYS.iter().find_map(|key| object.get(*key)).cloned();
         if let Some(thought) = thought {
             if !thought.is_string() {
-                return Err(format!("has reasoning {}, expected text", brief(&thought)));
+                return Err(format!("has reasoning {}, expected text", abbreviate(&thought)));
             }
             for key in REASONING_KEYS {
                 object.insert(key.into(), thought.clone());
@@ -147,21 +147,24 @@ fn text_of(content: &Value) -> Result<String, String> {
         Value::Array(parts) => parts.iter().map(part).collect::<Option<_>>().ok_or_else(|| {
             "has a part of `content` that is no text; only text is supported".to_owned()
         }),
-        other => Err(format!("has content {}, expected text", brief(other))),
+        other => Err(format!("has content {}, expected text", abbreviate(other))),
     }
 }
 
-/// Removes the [`LEARN_KEYS`], which templates must not see, and returns their value.
-fn learned(object: &mut Map<String, Value>) -> Result<Option<bool>, String> {
+/// Removes the [`TRAIN_FLAG_KEYS`], which templates must not see, and returns their value.
+fn take_train_flag(object: &mut Map<String, Value>) -> Result<Option<bool>, String> {
     let mut learned = None;
-    for key in LEARN_KEYS {
+    for key in TRAIN_FLAG_KEYS {
         learned = match object.shift_remove(key) {
             None => learned,
             Some(Value::Bool(on)) => Some(on),
             Some(Value::Number(n)) if n.as_f64() == Some(0.0) => Some(false),
             Some(Value::Number(n)) if n.as_f64() == Some(1.0) => Some(true),
             Some(other) => {
-                return Err(format!("has `{key}` {}, expected 0, 1, true or false", brief(&other)));
+                return Err(format!(
+                    "has `{key}` {}, expected 0, 1, true or false",
+                    abbreviate(&other)
+                ));
             }
         };
     }
@@ -174,7 +177,9 @@ fn read_arguments(object: &mut Map<String, Value>) -> Result<(), String> {
     let calls = match object.get_mut("tool_calls") {
         None => return Ok(()),
         Some(Value::Array(calls)) => calls,
-        Some(other) => return Err(format!("has `tool_calls` {}, expected a list", brief(other))),
+        Some(other) => {
+            return Err(format!("has `tool_calls` {}, expected a list", abbreviate(other)));
+        }
     };
     for (i, call) in calls.iter_mut().enumerate() {
         let function = match call.get_mut("function") {
@@ -235,7 +240,7 @@ impl Conversation {
 }
 
 /// Formats a JSON value for an error message, shortened to 40 characters.
-pub(crate) fn brief(value: &Value) -> String {
+pub(crate) fn abbreviate(value: &Value) -> String {
     let text = value.to_string();
     match text.char_indices().nth(40) {
         Some((at, _)) => format!("`{}…`", &text[..at]),

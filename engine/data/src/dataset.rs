@@ -9,7 +9,7 @@ use fleetune_shared::{BlobHash, ModelSpec, RopeScaling};
 
 use super::batch::{MicroBatch, Row};
 use super::load::{self, DataStats, Loaded, Note};
-use super::pack::{self, Piece};
+use super::pack::{self, RowSegment};
 use super::sequences::Sequences;
 use super::store::RowStore;
 use super::tokenizer::Tokenizer;
@@ -57,12 +57,12 @@ impl Dataset {
         spec: &ModelSpec,
     ) -> Result<Self> {
         let sets = [paths.to_vec()];
-        Self::of_sets(&sets, settings, tokenizer, spec, None)?.0.pack(settings)
+        Self::load_sets(&sets, settings, tokenizer, spec, None)?.0.pack(settings)
     }
 
     /// Loads several sets like [`Self::load`], one after the other and without packing. Also
     /// returns the number of sequences in each set.
-    pub(super) fn of_sets(
+    pub(super) fn load_sets(
         sets: &[Vec<PathBuf>],
         settings: &DataSettings,
         tokenizer: Option<&Tokenizer>,
@@ -71,7 +71,7 @@ impl Dataset {
     ) -> Result<(Self, Vec<u32>)> {
         let loaded = load::load(sets, settings, tokenizer, spec, cache)?;
         let sets = loaded.note.sets.clone();
-        Ok((Self::over(loaded, settings, spec)?, sets))
+        Ok((Self::with_sequences(loaded, settings, spec)?, sets))
     }
 
     /// Loads several sets without packing. Adds unusable rows to `problems` instead of ending at the
@@ -79,14 +79,18 @@ impl Dataset {
     ///
     /// # Errors
     /// If a file cannot be read, or if no row is usable.
-    pub(super) fn checked(
+    pub(super) fn load_unpacked(
         sets: &[Vec<PathBuf>],
         settings: &DataSettings,
         tokenizer: Option<&Tokenizer>,
         spec: &ModelSpec,
         problems: &mut Vec<String>,
     ) -> Result<Self> {
-        Self::over(load::check(sets, settings, tokenizer, spec, problems)?, settings, spec)
+        Self::with_sequences(
+            load::check(sets, settings, tokenizer, spec, problems)?,
+            settings,
+            spec,
+        )
     }
 
     /// Packs the rows into bins if the settings require it.
@@ -101,9 +105,9 @@ impl Dataset {
     ///
     /// # Errors
     /// If rows cannot be read back.
-    pub(super) fn pick(&self, sequences: &[u32]) -> Result<Self> {
+    pub(super) fn select(&self, sequences: &[u32]) -> Result<Self> {
         let mut picked =
-            Self { sequences: Arc::new(self.sequences.pick(sequences)), ..self.clone() };
+            Self { sequences: Arc::new(self.sequences.select(sequences)), ..self.clone() };
         let DataStats { dropped, truncated, .. } = self.stats;
         picked.stats = DataStats { dropped, truncated, ..DataStats::default() };
         for i in 0..picked.len() {
@@ -119,7 +123,7 @@ impl Dataset {
         let mut stats = DataStats::default();
         rows.iter().for_each(|row| stats.count(std::slice::from_ref(row)));
         let store = RowStore::of(rows);
-        let sequences = Sequences::single(pieces(&store));
+        let sequences = Sequences::single(segments(&store));
         Self {
             store: Arc::new(store),
             sequences: Arc::new(sequences),
@@ -131,7 +135,7 @@ impl Dataset {
         }
     }
 
-    fn over(loaded: Loaded, settings: &DataSettings, spec: &ModelSpec) -> Result<Self> {
+    fn with_sequences(loaded: Loaded, settings: &DataSettings, spec: &ModelSpec) -> Result<Self> {
         let Loaded { store, note: Note { stats, notes, verdicts, .. } } = loaded;
         // Row indices and offsets in a row have 32 bits.
         if u32::try_from(store.len()).is_err() {
@@ -141,11 +145,11 @@ impl Dataset {
                 u32::MAX
             )));
         }
-        let rows = pieces(&store);
+        let rows = segments(&store);
         let sequences = match settings.format {
             DataFormat::Preference => Sequences::pairs(rows),
             DataFormat::Kto => {
-                let cut = |row: Piece| row.kept(settings.max_length, settings.truncation);
+                let cut = |row: RowSegment| row.truncated(settings.max_length, settings.truncation);
                 Sequences::single(rows.into_iter().map(cut).collect())
             }
             _ => Sequences::single(rows),
@@ -185,7 +189,7 @@ impl Dataset {
     /// # Errors
     /// If rows cannot be read back.
     pub fn packed(mut self, strategy: PackingStrategy, max_length: usize) -> Result<Self> {
-        let rows = self.sequences.pieces().to_vec();
+        let rows = self.sequences.segments().to_vec();
         let max_length = u32::try_from(max_length).unwrap_or(u32::MAX);
         let mut bins = match strategy {
             PackingStrategy::Bfd => pack::best_fit(rows, max_length),
@@ -194,7 +198,7 @@ impl Dataset {
         };
         let mut fault = None;
         bins.retain(|bin| {
-            self.teaches(bin).unwrap_or_else(|error| {
+            self.has_label(bin).unwrap_or_else(|error| {
                 fault.get_or_insert(error);
                 false
             })
@@ -207,9 +211,9 @@ impl Dataset {
     }
 
     /// Returns whether a bin has a token to train on. Every whole row has one.
-    fn teaches(&self, bin: &[Piece]) -> Result<bool> {
+    fn has_label(&self, bin: &[RowSegment]) -> Result<bool> {
         let whole =
-            |piece: &Piece| piece.tokens as usize == self.store.tokens_of(piece.row as usize);
+            |piece: &RowSegment| piece.tokens as usize == self.store.tokens_of(piece.row as usize);
         if bin.iter().any(whole) {
             return Ok(true);
         }
@@ -247,13 +251,14 @@ impl Dataset {
         let mut rows: Vec<Row> =
             self.sequences.get(i).iter().map(|piece| self.read(*piece)).collect::<Result<_>>()?;
         if let Some(Mismatch { group, max_length, truncation }) = self.mismatch {
-            let (own, other) = (self.whole(i)?, self.whole(partner(i, group, self.len()))?);
-            let (prompt, answer) = (own.prompt(), other.prompt());
+            let (own, other) =
+                (self.untruncated_row(i)?, self.untruncated_row(partner(i, group, self.len()))?);
+            let (prompt, answer) = (own.prompt_len(), other.prompt_len());
             let mut row = Row {
                 input_ids: [&own.input_ids[..prompt], &other.input_ids[answer..]].concat(),
                 labels: [&own.labels[..prompt], &other.labels[answer..]].concat(),
             };
-            row.cut(max_length, truncation);
+            row.truncate(max_length, truncation);
             rows.push(row);
         }
         Ok(rows)
@@ -270,7 +275,7 @@ impl Dataset {
         }
         let rows: Vec<&Row> = rows.iter().collect();
         let batch =
-            if self.shares_prompts { MicroBatch::of_pairs(&rows) } else { MicroBatch::of(&rows) };
+            if self.shares_prompts { MicroBatch::from_pairs(&rows) } else { MicroBatch::of(&rows) };
         Ok(MicroBatch { sequences: sequences.to_vec(), ..batch })
     }
 
@@ -287,7 +292,7 @@ impl Dataset {
     }
 
     /// Returns the first row of sequence `i` without truncation.
-    fn whole(&self, i: usize) -> Result<Row> {
+    fn untruncated_row(&self, i: usize) -> Result<Row> {
         let row = self.sequences.get(i)[0].row as usize;
         self.store.read(row, 0, self.store.tokens_of(row))
     }
@@ -307,7 +312,7 @@ impl Dataset {
         BlobHash(*hasher.finalize().as_bytes())
     }
 
-    fn read(&self, piece: Piece) -> Result<Row> {
+    fn read(&self, piece: RowSegment) -> Result<Row> {
         self.store.read(piece.row as usize, piece.start as usize, piece.tokens as usize)
     }
 }
@@ -323,8 +328,8 @@ fn partner(i: usize, group: usize, len: usize) -> usize {
     }
 }
 
-fn pieces(store: &RowStore) -> Vec<Piece> {
-    (0..store.len()).map(|row| Piece::whole(row as u32, store.tokens_of(row) as u32)).collect()
+fn segments(store: &RowStore) -> Vec<RowSegment> {
+    (0..store.len()).map(|row| RowSegment::whole(row as u32, store.tokens_of(row) as u32)).collect()
 }
 
 #[cfg(test)]
@@ -371,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bin_with_nothing_to_learn_is_left_out() {
+    fn bin_without_labels_is_dropped() {
         let data = Dataset::of(&[row(10, 9, 2)]);
         let split = data.clone().packed(PackingStrategy::BfdSplit, 4).unwrap();
         // The last token is alone in its sequence, so nothing predicts it. The token before it is

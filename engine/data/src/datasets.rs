@@ -33,7 +33,7 @@ impl Datasets {
         // With mixing, the limit applies to the mixed rows.
         let rows_max = settings.rows_max.filter(|_| settings.mixing.is_none());
         let read = DataSettings { rows_max, ..settings.clone() };
-        let (all, sizes) = Dataset::of_sets(&files.sets, &read, tokenizer, spec, cache)?;
+        let (all, sizes) = Dataset::load_sets(&files.sets, &read, tokenizer, spec, cache)?;
         let mut begin = 0;
         let mut sets: Vec<Vec<u32>> = Vec::with_capacity(sizes.len());
         for size in sizes {
@@ -53,12 +53,12 @@ impl Datasets {
         let held = held.map_err(|why| BasicError::input(format!("recipe: {why}")))?;
         let train = match &settings.mixing {
             None if held.is_empty() => all.clone(),
-            None => all.pick(&sets.concat())?,
+            None => all.select(&sets.concat())?,
             Some(mixing) => {
                 let mut mixed = mixture::interleave(&sets, mixing, seed);
                 let most = settings.rows_max.and_then(|most| usize::try_from(most).ok());
                 mixed.truncate(most.unwrap_or(usize::MAX));
-                all.pick(&mixed)?
+                all.select(&mixed)?
             }
         };
         let held_out = match &settings.held_out {
@@ -66,10 +66,10 @@ impl Datasets {
                 let read =
                     DataSettings { rows_max: None, packing: Packing(None), ..settings.clone() };
                 let sets = std::slice::from_ref(&files.held_out);
-                Some(Dataset::of_sets(sets, &read, tokenizer, spec, cache)?.0)
+                Some(Dataset::load_sets(sets, &read, tokenizer, spec, cache)?.0)
             }
             _ if held.is_empty() => None,
-            _ => Some(all.pick(&held)?),
+            _ => Some(all.select(&held)?),
         };
         let train = train.pack(settings)?;
         Ok(Self { train, held_out })

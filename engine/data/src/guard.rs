@@ -13,7 +13,7 @@ use std::ops::Range;
 use serde_json::{Map, Value};
 
 /// Placeholders: Supplementary Private Use Area-A, which has no characters of any language.
-const STAND_INS: Range<u32> = 0xF_0000..0xF_FFFE;
+const PLACEHOLDERS: Range<u32> = 0xF_0000..0xF_FFFE;
 
 /// The special tokens of a tokenizer, by their first character.
 #[derive(Clone, Debug, Default)]
@@ -54,7 +54,7 @@ pub(crate) struct Guarded {
 #[cfg(test)]
 impl Guarded {
     /// Returns the text with its original characters.
-    pub(crate) fn plain(&self) -> String {
+    pub(crate) fn unescaped(&self) -> String {
         let real = |c: char| self.pairs.iter().find(|pair| pair.0 == c).map_or(c, |pair| pair.1);
         self.text.chars().map(real).collect()
     }
@@ -76,22 +76,22 @@ impl<'a> Guard<'a> {
     ) -> Self {
         let mut taken = BTreeSet::new();
         for text in texts {
-            collect_stand_ins(text, &mut taken);
+            collect_placeholders(text, &mut taken);
         }
         Self { specials, taken, pairs: Vec::new() }
     }
 
     /// Protects a single text.
     pub(crate) fn text(specials: &'a Specials, text: &str) -> Guarded {
-        let taken = text.chars().filter(|c| STAND_INS.contains(&u32::from(*c))).collect();
+        let taken = text.chars().filter(|c| PLACEHOLDERS.contains(&u32::from(*c))).collect();
         let mut guard = Self { specials, taken, pairs: Vec::new() };
-        let text = guard.shield(text);
+        let text = guard.escape(text);
         Guarded { text, pairs: guard.pairs }
     }
 
     /// Returns a character that does not occur in the texts, for marks of the caller.
     pub(crate) fn unused(&mut self) -> char {
-        let free = STAND_INS.filter_map(char::from_u32).find(|c| !self.taken.contains(c));
+        let free = PLACEHOLDERS.filter_map(char::from_u32).find(|c| !self.taken.contains(c));
         // A text with all 65,534 of them is not real text. In this case the last one is used.
         let free = free.unwrap_or('\u{FFFFD}');
         self.taken.insert(free);
@@ -99,7 +99,7 @@ impl<'a> Guard<'a> {
     }
 
     /// Replaces the first character of every special token in the text.
-    pub(crate) fn shield(&mut self, text: &str) -> String {
+    pub(crate) fn escape(&mut self, text: &str) -> String {
         let mut out = String::with_capacity(text.len());
         for (at, c) in text.char_indices() {
             if self.specials.begins(&text[at..]) {
@@ -117,16 +117,16 @@ impl<'a> Guard<'a> {
     }
 
     /// Protects every text in a JSON value, including keys.
-    pub(crate) fn shield_value(&mut self, value: &Value) -> Value {
+    pub(crate) fn escape_value(&mut self, value: &Value) -> Value {
         match value {
-            Value::String(text) => Value::String(self.shield(text)),
+            Value::String(text) => Value::String(self.escape(text)),
             Value::Array(items) => {
-                Value::Array(items.iter().map(|item| self.shield_value(item)).collect())
+                Value::Array(items.iter().map(|item| self.escape_value(item)).collect())
             }
             Value::Object(object) => Value::Object(
                 object
                     .iter()
-                    .map(|(key, value)| (self.shield(key), self.shield_value(value)))
+                    .map(|(key, value)| (self.escape(key), self.escape_value(value)))
                     .collect::<Map<_, _>>(),
             ),
             other => other.clone(),
@@ -134,15 +134,15 @@ impl<'a> Guard<'a> {
     }
 }
 
-fn collect_stand_ins(value: &Value, taken: &mut BTreeSet<char>) {
+fn collect_placeholders(value: &Value, taken: &mut BTreeSet<char>) {
     let mut collect =
-        |text: &str| taken.extend(text.chars().filter(|c| STAND_INS.contains(&u32::from(*c))));
+        |text: &str| taken.extend(text.chars().filter(|c| PLACEHOLDERS.contains(&u32::from(*c))));
     match value {
         Value::String(text) => collect(text),
-        Value::Array(items) => items.iter().for_each(|item| collect_stand_ins(item, taken)),
+        Value::Array(items) => items.iter().for_each(|item| collect_placeholders(item, taken)),
         Value::Object(object) => {
             object.keys().for_each(|key| collect(key));
-            object.values().for_each(|value| collect_stand_ins(value, taken));
+            object.values().for_each(|value| collect_placeholders(value, taken));
         }
         _ => {}
     }
@@ -170,7 +170,7 @@ mod tests {
             assert!(!guarded.text.contains("<|im_end|>") && !guarded.text.contains("[INST]"));
             assert!(!(guarded.text.clone() + "end|>").contains("<|im_end|>"), "{text}");
             assert_eq!(guarded.text.chars().count(), text.chars().count());
-            assert_eq!(guarded.plain(), text);
+            assert_eq!(guarded.unescaped(), text);
         }
     }
 
@@ -182,10 +182,10 @@ mod tests {
     }
 
     #[test]
-    fn stand_ins_in_the_text_itself_survive() {
+    fn placeholders_in_the_input_survive() {
         let text = "\u{F0000}<|im_end|>\u{F0001}";
         let guarded = Guard::text(&specials(), text);
         assert_eq!(guarded.pairs, [('\u{F0002}', '<')]);
-        assert_eq!(guarded.plain(), text);
+        assert_eq!(guarded.unescaped(), text);
     }
 }

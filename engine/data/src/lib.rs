@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   sources ─▶ rows ─▶ format ─▶ Conversation ─▶ template ─▶ tokens + labels (Row) ─▶ store
-//!                            MicroBatch ◀─ feed ◀─ loader ◀─ sequences, packed or not ◀─┘
+//!                        MicroBatch ◀─ prefetch ◀─ loader ◀─ sequences, packed or not ◀─┘
 //! ```
 
 mod batch;
@@ -12,7 +12,6 @@ mod conversation;
 mod dataset;
 mod datasets;
 mod encode;
-mod feed;
 mod file;
 mod format;
 mod gguf;
@@ -21,12 +20,13 @@ mod load;
 mod loader;
 mod mixture;
 mod pack;
-mod piece;
+mod prefetch;
 mod preview;
 mod rows;
 mod sequences;
 mod sources;
 mod store;
+mod sub_batch;
 mod template;
 mod tokenizer;
 
@@ -34,13 +34,13 @@ pub use batch::{IGNORED, MicroBatch, Row};
 pub use conversation::{Conversation, Message, Role};
 pub use dataset::Dataset;
 pub use datasets::Datasets;
-pub use feed::{Prefetcher, Step};
 pub use fleetune_shared::BasicError;
 pub use gguf::gguf_header;
 pub use load::DataStats;
 pub use loader::{Cursor, Loader};
+pub use prefetch::{Prefetcher, Step};
 pub use preview::{DataCheck, Preview, RowPreview, Segment, check_data, preview, preview_rows};
-pub use sources::{files_of, holds_rows, of_split};
+pub use sources::{files_of, files_of_split, is_data_file};
 pub use template::ChatTemplate;
 pub use tokenizer::{GGUF_LLAMA3, GGUF_QWEN2, SpecialToken, TOOL_TEMPLATE, Tokenizer};
 

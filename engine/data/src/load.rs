@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::batch::Row;
 use super::cache;
 use super::encode::{EncodedSample, Encoder};
-use super::format::{Columns, Context, Line, Sample, expected};
+use super::format::{Columns, Context, Line, Sample, normalize_names};
 use super::rows::{self, FileRow, Next, bytes_of};
 use super::store::{RowStore, RowWriter};
 use super::tokenizer::Tokenizer;
@@ -135,12 +135,12 @@ fn tokenise(
     let encoder = encoder.as_ref();
     let has_template = encoder.is_some_and(|e| e.template.is_some());
     let context = Context { settings, has_template, vocab_size: spec.vocab_size };
-    let mut intake = Intake {
+    let mut intake = RowCollector {
         settings,
         encoder,
         writer: RowWriter::new(kept_as.and_then(Path::parent))?,
         stats: DataStats::default(),
-        lost: Lost::default(),
+        lost: RewrittenTurns::default(),
         unread: Unread::default(),
         verdicts: Vec::new(),
         problems,
@@ -154,9 +154,9 @@ fn tokenise(
     for (set, path) in files {
         let before = intake.stats.rows;
         let mut layout = settings.format;
-        let next = rows::each(path, |FileRow { place, columns }| {
+        let next = rows::for_each(path, |FileRow { place, columns }| {
             bytes_waiting += columns.values().map(bytes_of).sum::<usize>();
-            let line = expected(columns, settings).and_then(|columns| {
+            let line = normalize_names(columns, settings).and_then(|columns| {
                 let columns = Columns::new(&columns);
                 if layout == DataFormat::Auto {
                     layout = context.detect(&columns)?;
@@ -176,16 +176,16 @@ fn tokenise(
                 intake.encode(&mut waiting)?;
                 bytes_waiting = 0;
             }
-            Ok(if settings.rows_max == Some(read) { Next::Enough } else { Next::Row })
+            Ok(if settings.rows_max == Some(read) { Next::Stop } else { Next::Row })
         });
         // An error of an earlier row is reported before the error that ended the reading.
         intake.encode(&mut waiting)?;
         rows_of_sets[set] += (intake.stats.rows - before) as u32;
-        if next? == Next::Enough {
+        if next? == Next::Stop {
             break;
         }
     }
-    let Intake { writer, stats, lost, unread, verdicts, .. } = intake;
+    let RowCollector { writer, stats, lost, unread, verdicts, .. } = intake;
     if stats.rows == 0 {
         let names: Vec<_> = sets.iter().flatten().map(|path| path.display().to_string()).collect();
         return Err(BasicError::input(format!(
@@ -200,12 +200,12 @@ fn tokenise(
     Ok(Loaded { store: writer.finish(kept_as, &note)?, note })
 }
 
-struct Intake<'a> {
+struct RowCollector<'a> {
     settings: &'a DataSettings,
     encoder: Option<&'a Encoder<'a>>,
     writer: RowWriter,
     stats: DataStats,
-    lost: Lost,
+    lost: RewrittenTurns,
     unread: Unread,
     verdicts: Vec<bool>,
     /// Unusable rows. `None` ends the reading at the first one.
@@ -228,7 +228,7 @@ fn tokenised(line: Line, encoder: Option<&Encoder<'_>>) -> Result<Tokenised> {
                 "an answer has no token that is learned; inspect it with `fleetune train --preview`",
             ));
         }
-        answer.row.learn_answer();
+        answer.row.label_completion();
         // The last turn is always learned.
         answer.lost.clear();
         Ok(answer)
@@ -239,7 +239,7 @@ fn tokenised(line: Line, encoder: Option<&Encoder<'_>>) -> Result<Tokenised> {
             let [chosen, rejected] = *pair;
             Tokenised { samples: vec![answer(chosen)?, answer(rejected)?], verdict: None }
         }
-        Line::Judged(sample, verdict) => {
+        Line::Labelled(sample, verdict) => {
             Tokenised { samples: vec![answer(sample)?], verdict: Some(verdict) }
         }
     })
@@ -273,13 +273,13 @@ impl Unread {
 
 /// Assistant turns that are not trained on because the template rewrites them.
 #[derive(Debug, Default)]
-struct Lost {
+struct RewrittenTurns {
     turns: u64,
     rows: u64,
     first: Option<String>,
 }
 
-impl Lost {
+impl RewrittenTurns {
     fn count(&mut self, place: &str, messages: &[usize]) {
         let Some(message) = messages.first() else { return };
         self.turns += messages.len() as u64;
@@ -298,7 +298,7 @@ impl Lost {
     }
 }
 
-impl Intake<'_> {
+impl RowCollector<'_> {
     /// Tokenises the waiting lines on all cores and stores them in order.
     fn encode(&mut self, waiting: &mut Vec<(String, Result<Line>)>) -> Result<()> {
         let encoder = self.encoder;
@@ -363,7 +363,7 @@ impl Intake<'_> {
             }
             OverLength::Truncate => {
                 let whole = rows.clone();
-                rows.iter_mut().for_each(|row| row.cut(max_length, self.settings.truncation));
+                rows.iter_mut().for_each(|row| row.truncate(max_length, self.settings.truncation));
                 let same = rows.len() == 2 && rows[0] == rows[1];
                 if same || rows.iter().any(|row| row.supervised() == 0) {
                     self.stats.dropped += 1;

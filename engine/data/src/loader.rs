@@ -2,14 +2,14 @@
 //! `accumulation` micro-batches of `micro_batch` sequences, and the last step of an epoch has the
 //! remaining sequences. Steps never span epochs, so the numbers of epochs, steps and warm-up steps
 //! are those of transformers' `Trainer`. A micro-batch can be split into sub-batches, see
-//! [`fleetune_shared::piece_tokens`].
+//! [`fleetune_shared::sub_batch_tokens`].
 
 use fleetune_shared::recipe::{Batching, Duration, Sampling};
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 
-use super::{Dataset, MicroBatch, piece};
+use super::{Dataset, MicroBatch, sub_batch};
 use crate::{BasicError, Result};
 
 /// Position of a run in its data. A resumed run needs only this and the seed.
@@ -27,7 +27,7 @@ pub struct Loader {
     data: Dataset,
     batching: Batching,
     /// Maximum number of tokens in a sub-batch with more than one sequence.
-    piece: usize,
+    sub_batch_tokens: usize,
     sampling: Sampling,
     seed: u64,
     cursor: Cursor,
@@ -43,14 +43,22 @@ impl Loader {
     pub fn new(dataset: &Dataset, batching: Batching, sampling: Sampling, seed: u64) -> Self {
         let order = epoch_order(dataset.len(), sampling, seed, 0);
         let cursor = Cursor::default();
-        Self { data: dataset.clone(), batching, piece: usize::MAX, sampling, seed, cursor, order }
+        Self {
+            data: dataset.clone(),
+            batching,
+            sub_batch_tokens: usize::MAX,
+            sampling,
+            seed,
+            cursor,
+            order,
+        }
     }
 
     /// Splits micro-batches into sub-batches of at most `tokens` tokens. A longer sequence is a
     /// sub-batch of its own.
     #[must_use]
-    pub fn in_pieces(self, tokens: Option<usize>) -> Self {
-        Self { piece: tokens.unwrap_or(usize::MAX), ..self }
+    pub fn with_sub_batches(self, tokens: Option<usize>) -> Self {
+        Self { sub_batch_tokens: tokens.unwrap_or(usize::MAX), ..self }
     }
 
     /// Returns the position of the next step.
@@ -86,7 +94,7 @@ impl Loader {
     pub fn next_step(&mut self) -> Result<Vec<MicroBatch>> {
         let end = (self.cursor.position + self.step_rows()).min(self.order.len());
         let batches = self
-            .pieces(&self.order[self.cursor.position..end])?
+            .sub_batches(&self.order[self.cursor.position..end])?
             .into_iter()
             .map(|sequences| self.data.micro_batch(sequences))
             .collect::<Result<_>>()?;
@@ -140,7 +148,7 @@ impl Loader {
         let sizes = self.sizes()?;
         let (longest, tokens) = self.longest(&sizes);
         let end = (self.cursor.position + self.step_rows()).min(self.order.len());
-        let next = self.pieces(&self.order[self.cursor.position..end])?;
+        let next = self.sub_batches(&self.order[self.cursor.position..end])?;
         if next.iter().any(|piece| piece.iter().map(|i| sizes[*i]).sum::<usize>() == tokens) {
             return Ok(None);
         }
@@ -148,12 +156,12 @@ impl Loader {
     }
 
     /// Splits a step into micro-batches and these into sub-batches.
-    fn pieces<'s>(&self, step: &'s [usize]) -> Result<Vec<&'s [usize]>> {
+    fn sub_batches<'s>(&self, step: &'s [usize]) -> Result<Vec<&'s [usize]>> {
         let mut pieces = Vec::new();
         for sequences in step.chunks(self.batching.micro_batch) {
             let sizes = sequences.iter().map(|i| self.data.tokens_computed_of(*i));
             let sizes: Vec<usize> = sizes.collect::<Result<_>>()?;
-            let cuts = piece::cut(&sizes, self.piece).into_iter();
+            let cuts = sub_batch::split(&sizes, self.sub_batch_tokens).into_iter();
             pieces.extend(cuts.map(|range| &sequences[range]));
         }
         Ok(pieces)
@@ -166,7 +174,7 @@ impl Loader {
 
     /// Returns the sequences of the largest sub-batch and their number of tokens.
     fn longest(&self, sizes: &[usize]) -> (Vec<usize>, usize) {
-        let sequences = piece::largest(sizes, self.batching.micro_batch, self.piece);
+        let sequences = sub_batch::largest(sizes, self.batching.micro_batch, self.sub_batch_tokens);
         let tokens = sequences.iter().map(|i| sizes[*i]).sum();
         (sequences, tokens)
     }
@@ -230,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_step_of_an_epoch_has_what_is_left() {
+    fn last_step_of_an_epoch_has_the_remainder() {
         let data = dataset(7);
         let mut loader = loader(&data, 2, 2, 1);
         let sizes = |step: &[MicroBatch]| -> Vec<usize> {
@@ -315,7 +323,7 @@ mod tests {
         }
 
         #[test]
-        fn smaller_portions_of_a_step_hold_the_same_rows(rows in 1usize..40, micro_batch in 1usize..4, parts in 1usize..5, accumulation in 1usize..4, steps in 0usize..30, seed: u64) {
+        fn smaller_micro_batches_cover_the_same_rows(rows in 1usize..40, micro_batch in 1usize..4, parts in 1usize..5, accumulation in 1usize..4, steps in 0usize..30, seed: u64) {
             let data = dataset(rows);
             let mut large = loader(&data, micro_batch * parts, accumulation, seed);
             for _ in 0..steps {
@@ -331,7 +339,7 @@ mod tests {
         }
 
         #[test]
-        fn a_resumed_loader_goes_on_as_if_never_stopped(rows in 1usize..40, micro_batch in 1usize..5, accumulation in 1usize..4, steps in 0usize..30, seed: u64) {
+        fn resumed_loader_equals_uninterrupted_loader(rows in 1usize..40, micro_batch in 1usize..5, accumulation in 1usize..4, steps in 0usize..30, seed: u64) {
             let data = dataset(rows);
             let mut whole = loader(&data, micro_batch, accumulation, seed);
             for _ in 0..steps {

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_out_is_not_trained_on() {
+    fn held_out_rows_are_not_trained_on() {
         for (held_out, expected) in
             [(HeldOut::Part(0.25), 3), (HeldOut::Rows(5), 5), (HeldOut::None, 0)]
         {

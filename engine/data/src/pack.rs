@@ -10,7 +10,7 @@ use fleetune_shared::recipe::TruncationMode;
 
 /// A row, or a contiguous part of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Piece {
+pub(super) struct RowSegment {
     /// Index of the row in the store.
     pub(super) row: u32,
     /// Number of tokens before this part.
@@ -19,21 +19,21 @@ pub(super) struct Piece {
     pub(super) tokens: u32,
 }
 
-impl Piece {
+impl RowSegment {
     /// Returns a whole row.
     pub(super) fn whole(row: u32, tokens: u32) -> Self {
         Self { row, start: 0, tokens }
     }
 
     /// Keeps at most `max_length` tokens at one end.
-    pub(super) fn kept(self, max_length: usize, mode: TruncationMode) -> Self {
+    pub(super) fn truncated(self, max_length: usize, mode: TruncationMode) -> Self {
         let tokens = self.tokens.min(u32::try_from(max_length).unwrap_or(u32::MAX));
         let skipped = if mode == TruncationMode::KeepEnd { self.tokens - tokens } else { 0 };
         Self { start: self.start + skipped, tokens, ..self }
     }
 
     /// Splits off at most `tokens` tokens from the start. Returns both parts.
-    fn cut(self, tokens: u32) -> (Self, Self) {
+    fn split_off(self, tokens: u32) -> (Self, Self) {
         let head = self.tokens.min(tokens);
         let rest = Self { start: self.start + head, tokens: self.tokens - head, ..self };
         (Self { tokens: head, ..self }, rest)
@@ -41,12 +41,12 @@ impl Piece {
 }
 
 /// Splits rows longer than `max_length` into parts.
-pub(super) fn split(rows: &[Piece], max_length: u32) -> Vec<Piece> {
+pub(super) fn split(rows: &[RowSegment], max_length: u32) -> Vec<RowSegment> {
     let mut pieces = Vec::with_capacity(rows.len());
     for row in rows {
         let mut rest = *row;
         while rest.tokens > 0 {
-            let (head, tail) = rest.cut(max_length);
+            let (head, tail) = rest.split_off(max_length);
             pieces.push(head);
             rest = tail;
         }
@@ -58,11 +58,11 @@ pub(super) fn split(rows: &[Piece], max_length: u32) -> Vec<Piece> {
 /// the fullest bin with enough space, and among equally full bins into the one that reached this
 /// level first. Parts of equal length keep their order. Parts longer than `max_length` are
 /// truncated.
-pub(super) fn best_fit(pieces: Vec<Piece>, max_length: u32) -> Vec<Vec<Piece>> {
-    let cut = pieces.into_iter().map(|piece| piece.cut(max_length).0);
-    let mut pieces: Vec<Piece> = cut.filter(|piece| piece.tokens > 0).collect();
+pub(super) fn best_fit(pieces: Vec<RowSegment>, max_length: u32) -> Vec<Vec<RowSegment>> {
+    let cut = pieces.into_iter().map(|piece| piece.split_off(max_length).0);
+    let mut pieces: Vec<RowSegment> = cut.filter(|piece| piece.tokens > 0).collect();
     pieces.sort_by_key(|piece| std::cmp::Reverse(piece.tokens));
-    let mut bins: Vec<Vec<Piece>> = Vec::new();
+    let mut bins: Vec<Vec<RowSegment>> = Vec::new();
     let mut by_space: BTreeMap<u32, VecDeque<usize>> = BTreeMap::new();
     for piece in pieces {
         let (space, bin) = match by_space.range_mut(piece.tokens..).next() {
@@ -88,7 +88,7 @@ pub(super) fn best_fit(pieces: Vec<Piece>, max_length: u32) -> Vec<Vec<Piece>> {
 }
 
 /// Packs all rows in order and splits a row where a bin is full.
-pub(super) fn wrap(rows: &[Piece], max_length: u32) -> Vec<Vec<Piece>> {
+pub(super) fn wrap(rows: &[RowSegment], max_length: u32) -> Vec<Vec<RowSegment>> {
     let mut bins = vec![Vec::new()];
     let mut space = max_length;
     for row in rows {
@@ -98,7 +98,7 @@ pub(super) fn wrap(rows: &[Piece], max_length: u32) -> Vec<Vec<Piece>> {
                 bins.push(Vec::new());
                 space = max_length;
             }
-            let (head, tail) = rest.cut(space);
+            let (head, tail) = rest.split_off(space);
             space -= head.tokens;
             bins.last_mut().expect("the list starts with one bin").push(head);
             rest = tail;
@@ -125,11 +125,11 @@ mod tests {
         seq_lengths: Option<Vec<Vec<u32>>>,
     }
 
-    fn rows(lengths: &[u32]) -> Vec<Piece> {
-        lengths.iter().enumerate().map(|(i, n)| Piece::whole(i as u32, *n)).collect()
+    fn rows(lengths: &[u32]) -> Vec<RowSegment> {
+        lengths.iter().enumerate().map(|(i, n)| RowSegment::whole(i as u32, *n)).collect()
     }
 
-    fn packed(strategy: &str, lengths: &[u32], max_length: u32) -> Vec<Vec<Piece>> {
+    fn packed(strategy: &str, lengths: &[u32], max_length: u32) -> Vec<Vec<RowSegment>> {
         let rows = rows(lengths);
         match strategy {
             "bfd" => best_fit(rows, max_length),

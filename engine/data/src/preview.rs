@@ -81,16 +81,17 @@ pub fn check_data(
     let mut sets = order.data.sets.clone();
     sets.extend(Some(order.data.held_out.clone()).filter(|files| !files.is_empty()));
     let mut problems = Vec::new();
-    let dataset = match Dataset::checked(&sets, &settings, Some(&tokenizer), spec, &mut problems) {
-        Ok(dataset) => dataset,
-        Err(error) if problems.is_empty() => return Err(error),
-        Err(error) => {
-            problems.push(error.to_string());
-            let preview = Preview { sequences: Vec::new(), notes: Vec::new() };
-            let stats = DataStats::default();
-            return Ok(DataCheck { stats, lengths: Vec::new(), problems, preview });
-        }
-    };
+    let dataset =
+        match Dataset::load_unpacked(&sets, &settings, Some(&tokenizer), spec, &mut problems) {
+            Ok(dataset) => dataset,
+            Err(error) if problems.is_empty() => return Err(error),
+            Err(error) => {
+                problems.push(error.to_string());
+                let preview = Preview { sequences: Vec::new(), notes: Vec::new() };
+                let stats = DataStats::default();
+                return Ok(DataCheck { stats, lengths: Vec::new(), problems, preview });
+            }
+        };
     if rows_max.is_none() {
         held_out_rows(&settings.held_out, dataset.len()).map_err(BasicError::input)?;
     }

@@ -1,40 +1,40 @@
 //! Composition of a dataset's sequences: one row, a pair of rows, or a packed bin.
 
-use super::pack::Piece;
+use super::pack::RowSegment;
 
 /// Lists of rows or parts of rows, stored flat.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sequences {
-    pieces: Vec<Piece>,
+    segments: Vec<RowSegment>,
     ends: Vec<u32>,
 }
 
 impl Sequences {
     /// Creates one sequence for each row.
-    pub(super) fn single(rows: Vec<Piece>) -> Self {
-        Self { ends: (1..=rows.len() as u32).collect(), pieces: rows }
+    pub(super) fn single(rows: Vec<RowSegment>) -> Self {
+        Self { ends: (1..=rows.len() as u32).collect(), segments: rows }
     }
 
     /// Creates one sequence for each pair of rows.
-    pub(super) fn pairs(rows: Vec<Piece>) -> Self {
-        Self { ends: (1..=rows.len() as u32 / 2).map(|pair| 2 * pair).collect(), pieces: rows }
+    pub(super) fn pairs(rows: Vec<RowSegment>) -> Self {
+        Self { ends: (1..=rows.len() as u32 / 2).map(|pair| 2 * pair).collect(), segments: rows }
     }
 
-    pub(super) fn packed(bins: Vec<Vec<Piece>>) -> Self {
+    pub(super) fn packed(bins: Vec<Vec<RowSegment>>) -> Self {
         let mut sequences = Self::default();
         for bin in bins {
-            sequences.pieces.extend(bin);
-            sequences.ends.push(sequences.pieces.len() as u32);
+            sequences.segments.extend(bin);
+            sequences.ends.push(sequences.segments.len() as u32);
         }
         sequences
     }
 
     /// Returns the sequences with these indices, in this order. Indices can repeat.
-    pub(super) fn pick(&self, sequences: &[u32]) -> Self {
+    pub(super) fn select(&self, sequences: &[u32]) -> Self {
         let mut picked = Self::default();
         for i in sequences {
-            picked.pieces.extend(self.get(*i as usize));
-            picked.ends.push(picked.pieces.len() as u32);
+            picked.segments.extend(self.get(*i as usize));
+            picked.ends.push(picked.segments.len() as u32);
         }
         picked
     }
@@ -43,18 +43,18 @@ impl Sequences {
         self.ends.len()
     }
 
-    pub(super) fn get(&self, i: usize) -> &[Piece] {
+    pub(super) fn get(&self, i: usize) -> &[RowSegment] {
         let start = i.checked_sub(1).map_or(0, |before| self.ends[before]);
-        &self.pieces[start as usize..self.ends[i] as usize]
+        &self.segments[start as usize..self.ends[i] as usize]
     }
 
-    pub(super) fn pieces(&self) -> &[Piece] {
-        &self.pieces
+    pub(super) fn segments(&self) -> &[RowSegment] {
+        &self.segments
     }
 
     /// Adds the composition of the sequences to a hash of the rows.
     pub(super) fn hash_into(&self, hasher: &mut blake3::Hasher) {
-        for piece in &self.pieces {
+        for piece in &self.segments {
             for number in [piece.row, piece.start, piece.tokens] {
                 hasher.update(&number.to_le_bytes());
             }

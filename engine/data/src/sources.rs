@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::{BasicError, Result};
 
 /// Extensions of data files. `.gz` or `.zst` can follow.
-const ENDINGS: [&str; 6] = ["jsonl", "json", "ndjson", "csv", "tsv", "parquet"];
+const EXTENSIONS: [&str; 6] = ["jsonl", "json", "ndjson", "csv", "tsv", "parquet"];
 /// JSON files that accompany datasets and contain no rows.
 const OTHER_JSON: [&str; 5] =
     ["dataset_info.json", "dataset_infos.json", "dataset_dict.json", "state.json", "config.json"];
@@ -19,17 +19,17 @@ const SPLITS: [(&str, &[&str]); 3] = [
 
 /// Returns whether a file with this name contains rows.
 #[must_use]
-pub fn holds_rows(name: &str) -> bool {
+pub fn is_data_file(name: &str) -> bool {
     let name = name.rsplit('/').next().unwrap_or(name).to_ascii_lowercase();
     let stem = name.strip_suffix(".gz").or_else(|| name.strip_suffix(".zst")).unwrap_or(&name);
     let ending = stem.rsplit_once('.').map_or("", |(_, ending)| ending);
-    ENDINGS.contains(&ending) && !OTHER_JSON.contains(&stem) && !name.starts_with('.')
+    EXTENSIONS.contains(&ending) && !OTHER_JSON.contains(&stem) && !name.starts_with('.')
 }
 
 /// Returns the files of a repository that belong to a split. Like Hugging Face's `datasets`, it
 /// looks for words in their paths. If no path names a split, all files belong to `train`.
 #[must_use]
-pub fn of_split(names: &[String], config: Option<&str>, split: &str) -> Vec<String> {
+pub fn files_of_split(names: &[String], config: Option<&str>, split: &str) -> Vec<String> {
     let words = |name: &str| -> Vec<String> {
         let words = name.split(|c: char| !c.is_alphanumeric());
         words.map(str::to_ascii_lowercase).collect()
@@ -41,7 +41,7 @@ pub fn of_split(names: &[String], config: Option<&str>, split: &str) -> Vec<Stri
         })
     };
     let rows: Vec<&String> =
-        names.iter().filter(|name| holds_rows(name)).filter(of_config).collect();
+        names.iter().filter(|name| is_data_file(name)).filter(of_config).collect();
     let named = |split: &str| -> Vec<String> {
         let known =
             SPLITS.iter().find(|(name, synonyms)| *name == split || synonyms.contains(&split));
@@ -74,16 +74,16 @@ pub fn files_of(path: &Path, config: Option<&str>, split: &str) -> Result<Vec<Pa
     if path.is_dir() {
         let mut names = Vec::new();
         walk(path, "", 0, &mut names).map_err(|e| BasicError::io(path, e))?;
-        let found = of_split(&names, config, split);
+        let found = files_of_split(&names, config, split);
         if found.is_empty() {
-            let held = if names.iter().any(|name| holds_rows(name)) {
+            let held = if names.iter().any(|name| is_data_file(name)) {
                 format!(
                     "none of its files belongs to the split `{split}`; name one as `dataset_split`"
                 )
             } else {
                 format!(
                     "a folder without a file of rows; expected names ending in .{}",
-                    ENDINGS.join(", .")
+                    EXTENSIONS.join(", .")
                 )
             };
             return refuse(held);
@@ -134,11 +134,15 @@ mod tests {
     use super::*;
 
     fn chosen(names: &[&str], config: Option<&str>, split: &str) -> Vec<String> {
-        of_split(&names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>(), config, split)
+        files_of_split(
+            &names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>(),
+            config,
+            split,
+        )
     }
 
     #[test]
-    fn splits_are_told_by_words_in_paths() {
+    fn splits_are_detected_from_paths() {
         let hub = [
             "README.md",
             "data/train-00001-of-00002.parquet",

@@ -15,13 +15,13 @@ use std::path::{Path, PathBuf};
 
 use fleetune_shared::BlobHash;
 use fleetune_shared::progress;
-use fleetune_shared::progress::Reading;
+use fleetune_shared::progress::ProgressReader;
 use serde::{Deserialize, Serialize};
 
 use super::batch::{IGNORED, Row};
 use crate::{BasicError, Result};
 
-const LEARNED: u32 = 1 << 31;
+const SUPERVISED: u32 = 1 << 31;
 const TOKEN_BYTES: u64 = 4;
 const MAGIC: &[u8; 8] = b"fltokens";
 const FOOTER_BYTES: u64 = 32 + 8 + 8;
@@ -29,7 +29,7 @@ const FOOTER_BYTES: u64 = 32 + 8 + 8;
 const TAIL_BYTES_MAX: u64 = 256 << 20;
 
 fn encoded(row: &Row) -> impl Iterator<Item = u8> {
-    let token = |(id, label): (&u32, &i64)| if *label == IGNORED { *id } else { *id | LEARNED };
+    let token = |(id, label): (&u32, &i64)| if *label == IGNORED { *id } else { *id | SUPERVISED };
     row.input_ids.iter().zip(&row.labels).map(token).flat_map(u32::to_le_bytes)
 }
 
@@ -59,7 +59,7 @@ impl RowStore {
         }
         let mut hasher = blake3::Hasher::new();
         hasher.update(&bytes);
-        let hash = sealed(hasher, &ends);
+        let hash = checksum(hasher, &ends);
         Self { tokens: Tokens::Memory(bytes), ends, hash }
     }
 
@@ -85,14 +85,14 @@ impl RowStore {
         let tail: Tail<T> = serde_json::from_slice(&tail).ok()?;
         let ends_at = tail_at.checked_sub(tail.rows.checked_mul(8)?)?;
         let mut hasher = blake3::Hasher::new();
-        hasher.update_reader(Reading((&file).take(ends_at))).ok()?;
+        hasher.update_reader(ProgressReader((&file).take(ends_at))).ok()?;
         let mut bytes = vec![0; (tail_at - ends_at) as usize];
         file.read_exact_at(&mut bytes, ends_at).ok()?;
         let ends: Vec<u64> = bytes
             .chunks_exact(8)
             .map(|end| u64::from_le_bytes(end.try_into().unwrap_or_default()))
             .collect();
-        let hash = sealed(hasher, &ends);
+        let hash = checksum(hasher, &ends);
         let sound = hash == tail.hash && ends.last().map_or(0, |end| end * TOKEN_BYTES) == ends_at;
         let tokens = Tokens::File { file, path: path.to_owned() };
         sound.then_some((Self { tokens, ends, hash }, tail.note))
@@ -108,18 +108,18 @@ impl RowStore {
     }
 
     /// Returns the start and end offset of row `row`, in tokens.
-    fn place(&self, row: usize) -> (u64, u64) {
+    fn token_range(&self, row: usize) -> (u64, u64) {
         (row.checked_sub(1).map_or(0, |before| self.ends[before]), self.ends[row])
     }
 
     pub(super) fn tokens_of(&self, row: usize) -> usize {
-        let (start, end) = self.place(row);
+        let (start, end) = self.token_range(row);
         (end - start) as usize
     }
 
     /// Reads `tokens` tokens of a row, beginning with its token `start`.
     pub(super) fn read(&self, row: usize, start: usize, tokens: usize) -> Result<Row> {
-        let from = (self.place(row).0 + start as u64) * TOKEN_BYTES;
+        let from = (self.token_range(row).0 + start as u64) * TOKEN_BYTES;
         let mut bytes = vec![0; tokens * TOKEN_BYTES as usize];
         match &self.tokens {
             Tokens::Memory(all) => {
@@ -135,15 +135,15 @@ impl RowStore {
             Row { input_ids: Vec::with_capacity(tokens), labels: Vec::with_capacity(tokens) };
         for token in bytes.chunks_exact(TOKEN_BYTES as usize) {
             let token = u32::from_le_bytes([token[0], token[1], token[2], token[3]]);
-            let id = token & !LEARNED;
+            let id = token & !SUPERVISED;
             out.input_ids.push(id);
-            out.labels.push(if token & LEARNED == 0 { IGNORED } else { i64::from(id) });
+            out.labels.push(if token & SUPERVISED == 0 { IGNORED } else { i64::from(id) });
         }
         Ok(out)
     }
 }
 
-fn sealed(mut hasher: blake3::Hasher, ends: &[u64]) -> BlobHash {
+fn checksum(mut hasher: blake3::Hasher, ends: &[u64]) -> BlobHash {
     for end in ends {
         hasher.update(&end.to_le_bytes());
     }
@@ -183,7 +183,7 @@ impl RowWriter {
     pub(super) fn push(&mut self, row: &Row) -> Result<()> {
         let bytes: Vec<u8> = encoded(row).collect();
         self.hasher.update(&bytes);
-        self.file.write_all(&bytes).map_err(|e| self.fault(e))?;
+        self.file.write_all(&bytes).map_err(|e| self.to_error(e))?;
         let end = self.ends.last().copied().unwrap_or_default() + row.input_ids.len() as u64;
         self.ends.push(end);
         Ok(())
@@ -192,7 +192,7 @@ impl RowWriter {
     /// Completes the store. With a `name`, the file is kept for [`RowStore::open`], which also
     /// returns `note`. An existing file of this name has the same source and is replaced.
     pub(super) fn finish(mut self, name: Option<&Path>, note: &impl Serialize) -> Result<RowStore> {
-        let hash = sealed(self.hasher.clone(), &self.ends);
+        let hash = checksum(self.hasher.clone(), &self.ends);
         let tail = Tail { rows: self.ends.len() as u64, hash, note };
         let place = self.file.get_ref().path().to_owned();
         let mut write = || -> io::Result<()> {
@@ -218,7 +218,7 @@ impl RowWriter {
         Ok(RowStore { tokens: Tokens::File { file, path }, ends: self.ends, hash })
     }
 
-    fn fault(&self, error: io::Error) -> BasicError {
+    fn to_error(&self, error: io::Error) -> BasicError {
         BasicError::io(self.file.get_ref().path(), error)
     }
 }
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_come_back_from_memory_and_from_a_file() {
+    fn rows_round_trip_in_memory_and_on_disk() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("deeper/tokens");
         let (memory, file) = (RowStore::of(&rows()), written(&path));

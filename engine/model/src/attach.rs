@@ -8,9 +8,9 @@ use fleetune_shared::recipe::{Freeze, LoraBias};
 use fleetune_shared::{AdapterConfig, ModelSpec};
 
 use crate::Model;
+use crate::adapter::ia3::Scale;
 use crate::adapter::lora::Lora;
-use crate::adapter::scale::Scale;
-use crate::adapter::{Adapter, AdapterParts, Half, Layer, ScaleLayer, key, whole_key};
+use crate::adapter::{Adapter, AdapterParts, Layer, ScaleLayer, TensorKind, key, saved_module_key};
 use crate::layers::block::Block;
 use crate::layers::embedding::EmbeddingLora;
 use crate::layers::linear::{AdapterLayer, Linear};
@@ -41,12 +41,12 @@ impl Model {
             return Err(EngineError::internal("the model already has an adapter"));
         }
         let spec = adapter.resize(&self.spec)?;
-        adapter.fits(&spec)?;
-        let AdapterParts { config, mut layers, whole, mut tables } = adapter.into_parts();
-        let touches = |module: &str| layers.contains_key(module) || config.saves_whole(module);
+        adapter.check_compatible(&spec)?;
+        let AdapterParts { config, mut layers, saved_modules, mut tables } = adapter.into_parts();
+        let touches = |module: &str| layers.contains_key(module) || config.saves_module(module);
         let unties_head = self.head.is_none() && TABLES.into_iter().any(touches);
         if unties_head {
-            self.head = Some(Linear::new(self.embed.table.twin(HEAD), None));
+            self.head = Some(Linear::new(self.embed.table.untied_copy(HEAD), None));
         }
         self.spec.vocab_size = spec.vocab_size;
         for parameter in self.parameters_mut() {
@@ -54,8 +54,8 @@ impl Model {
                 parameter.replace(table);
             }
         }
-        let fresh = whole.is_none();
-        self.copy_whole(&config, &layers, whole)?;
+        let fresh = saved_modules.is_none();
+        self.copy_saved_modules(&config, &layers, saved_modules)?;
         let [embedding, _] = TABLES;
         if let Some(Layer::Lora(layer)) = layers.remove(embedding) {
             self.embed.lora = Some(EmbeddingLora::new(embedding, layer));
@@ -68,7 +68,7 @@ impl Model {
             linear.adapter = match layers.remove(&module) {
                 None => None,
                 Some(Layer::Scale(ScaleLayer { scale, feedforward })) => {
-                    let scale = Trainable::of(Role::Scale, key(&module, Half::Scale), scale);
+                    let scale = Trainable::of(Role::Scale, key(&module, TensorKind::Scale), scale);
                     Some(AdapterLayer::Scale(Scale { scale, feedforward }))
                 }
                 Some(Layer::Lora(layer)) => {
@@ -87,7 +87,7 @@ impl Model {
     ///
     /// # Errors
     /// [`EngineError::Input`] if no tensor is selected or a pattern is invalid.
-    pub fn train_some(&mut self, freeze: &Freeze) -> Result<()> {
+    pub fn unfreeze_selected(&mut self, freeze: &Freeze) -> Result<()> {
         let blocks = self.blocks.len();
         let count = (freeze.layers.unsigned_abs() as usize).min(blocks);
         let learning = if freeze.layers < 0 { 0..count } else { blocks - count..blocks };
@@ -102,7 +102,7 @@ impl Model {
                 learns = learns || pattern.is_match(parameter.name()).map_err(refused)?;
             }
             if learns {
-                parameter.thaw_as_held()?;
+                parameter.unfreeze_as_stored()?;
             }
         }
         if self.trainables().next().is_some() {
@@ -117,7 +117,7 @@ impl Model {
     }
 
     /// Replaces modules of `modules_to_save`, and biases if configured, by trainable copies.
-    fn copy_whole(
+    fn copy_saved_modules(
         &mut self,
         config: &AdapterConfig,
         layers: &BTreeMap<String, Layer>,
@@ -129,7 +129,7 @@ impl Model {
             let name = parameter.name().to_owned();
             let Some((module, tensor)) = name.rsplit_once('.') else { continue };
             let adapted = layers.contains_key(module);
-            let saved = config.saves_whole(module);
+            let saved = config.saves_module(module);
             if saved && adapted {
                 return wrong(format!("`{module}` is in both target_modules and modules_to_save"));
             }
@@ -155,7 +155,7 @@ impl Model {
                     ));
                 }
             }
-            parameter.copy(whole_key(&name, adapted), value)?;
+            parameter.copy(saved_module_key(&name, adapted), value)?;
         }
         match whole.iter().flatten().next() {
             None => Ok(()),
@@ -170,7 +170,7 @@ impl Model {
     /// reference of preference tuning. Gradients require the adapter to be on.
     pub fn set_adapters(&mut self, on: bool) {
         self.adapters = on;
-        self.parameters_mut().for_each(|parameter| parameter.switch(on));
+        self.parameters_mut().for_each(|parameter| parameter.select_copy(on));
     }
 
     /// Returns [`Self::adapter_tensors`] in a form that applies to the base as it was loaded. LoRA
@@ -180,7 +180,7 @@ impl Model {
             self.adapter_tensors().map(|(key, value)| (key.to_owned(), value.clone())).collect();
         for linear in self.blocks.iter().flat_map(Block::linears).chain(&self.head) {
             let Some(AdapterLayer::Lora(lora)) = &linear.adapter else { continue };
-            let pair = lora.beside_whole()?.into_iter().flatten();
+            let pair = lora.for_original_base()?.into_iter().flatten();
             tensors.extend(pair.map(|(key, value)| (key.to_owned(), value)));
         }
         Ok(tensors.into_iter().collect())

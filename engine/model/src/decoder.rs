@@ -16,7 +16,7 @@ use crate::layers::embedding::Embedding;
 use crate::layers::linear::Linear;
 use crate::layers::norm::Norm;
 use crate::trainable::{Parameter, Trainable};
-use crate::weights::identity::ModelFingerprint;
+use crate::weights::fingerprint::ModelFingerprint;
 use crate::weights::stored::Stored;
 use crate::{EngineError, Result};
 
@@ -49,11 +49,11 @@ pub struct Model {
     /// Magnitude of the noise on embeddings during training (α of arXiv 2310.05914), if any.
     pub neftune_noise_alpha: Option<f64>,
     /// Identity of the loaded base model, if it was computed; saved with adapters.
-    pub identity: Option<ModelFingerprint>,
+    pub fingerprint: Option<ModelFingerprint>,
 }
 
 /// Activations of a block kept for the backward pass.
-enum Kept {
+enum BlockActivations {
     Input(Tensor),
     All(Box<Saved>),
 }
@@ -65,10 +65,10 @@ impl Model {
         &self.spec
     }
 
-    /// Makes all weights stored as f32 trainable. Other weights, see [`Self::packed`], cannot be
+    /// Makes all weights stored as f32 trainable. Other weights, see [`Self::quantized_names`], cannot be
     /// trained.
     pub fn train_full(&mut self) {
-        self.parameters_mut().for_each(Parameter::thaw);
+        self.parameters_mut().for_each(Parameter::unfreeze);
     }
 
     /// Makes the model trainable as [`Self::train_full`] does, with matrices in bf16, as after
@@ -78,7 +78,7 @@ impl Model {
     /// # Errors
     /// If the device fails.
     pub fn train_full_bf16(&mut self) -> Result<()> {
-        self.parameters_mut().try_for_each(Parameter::thaw_bf16)
+        self.parameters_mut().try_for_each(Parameter::unfreeze_bf16)
     }
 
     /// Iterates over the trainable parameters in a fixed order.
@@ -112,7 +112,7 @@ impl Model {
     }
 
     /// Iterates over [`Self::weights`] and frozen weights in bf16, which is all but
-    /// [`Self::packed`].
+    /// [`Self::quantized_names`].
     pub(super) fn stored(&self) -> impl Iterator<Item = (&str, Stored<'_>)> {
         let score =
             self.score.iter().map(|score| (score.name.as_str(), Stored::from(&score.value)));
@@ -122,7 +122,7 @@ impl Model {
 
     /// Iterates over the names of weights with fewer bits than bf16. These can be neither trained
     /// nor saved.
-    pub fn packed(&self) -> impl Iterator<Item = &str> {
+    pub fn quantized_names(&self) -> impl Iterator<Item = &str> {
         self.parameters().filter(|parameter| parameter.stored().is_none()).map(Parameter::name)
     }
 
@@ -179,13 +179,13 @@ impl Model {
             })?;
             Ok((loss, dx))
         };
-        self.walk(batch, head, each)
+        self.forward_backward_with(batch, head, each)
     }
 
     /// Runs the forward pass through the blocks, calls `head` for a result and the gradient of the
     /// residual stream, and runs the backward pass, which adds to the gradients of trainable
     /// parameters. `each` is called as in [`Self::forward_backward_each`].
-    pub(super) fn walk<T>(
+    pub(super) fn forward_backward_with<T>(
         &mut self,
         batch: &MicroBatch,
         head: impl FnOnce(&mut Self, &ForwardContext<'_>, &Tensor) -> Result<(T, Tensor)>,
@@ -194,7 +194,7 @@ impl Model {
         self.check(batch)?;
         let ops = self.ops.clone();
         let spec = self.spec.clone();
-        let pass = self.pass(ops.as_ref(), &spec, spans(batch));
+        let pass = self.forward_context(ops.as_ref(), &spec, spans(batch));
         let pass = ForwardContext { noise: self.noise.filter(|_| !self.disable_dropout), ..pass };
         let lowest = self.lowest_trained();
 
@@ -209,13 +209,13 @@ impl Model {
             let (y, mut saved) = block.forward(&pass, x, None)?;
             x = y;
             if index >= lowest {
-                kept.push(match self.memory_plan.of_block(index, self.blocks.len()) {
-                    SavedActivations::Everything => Kept::All(Box::new(saved)),
+                kept.push(match self.memory_plan.for_block(index, self.blocks.len()) {
+                    SavedActivations::Everything => BlockActivations::All(Box::new(saved)),
                     SavedActivations::AllButGates => {
-                        saved.shed();
-                        Kept::All(Box::new(saved))
+                        saved.drop_gate_up();
+                        BlockActivations::All(Box::new(saved))
                     }
-                    SavedActivations::Input => Kept::Input(input),
+                    SavedActivations::Input => BlockActivations::Input(input),
                 });
             }
         }
@@ -229,8 +229,8 @@ impl Model {
             fleetune_compute::memory::check()?;
             let saved = match kept.pop() {
                 None => break,
-                Some(Kept::All(saved)) => *saved,
-                Some(Kept::Input(x)) => block.forward(&pass, x, None)?.1,
+                Some(BlockActivations::All(saved)) => *saved,
+                Some(BlockActivations::Input(x)) => block.forward(&pass, x, None)?.1,
             };
             let want_dx = index > lowest || embed_learns;
             let below = block.backward(&pass, dx, saved, want_dx)?;
@@ -304,7 +304,7 @@ impl Model {
     pub fn step(&self, tokens: &[u32], cache: &mut KvCache) -> Result<Tensor> {
         self.check_ids(tokens)?;
         let span = Span { k: 0..cache.len() + tokens.len(), ..Span::causal(0..tokens.len()) };
-        let pass = self.pass(self.ops.as_ref(), &self.spec, vec![span]);
+        let pass = self.forward_context(self.ops.as_ref(), &self.spec, vec![span]);
         let mut x = self.embedded(&pass, tokens)?;
         for (index, block) in self.blocks.iter().enumerate() {
             x = block.forward(&pass, x, Some((index, cache)))?.0;
@@ -321,7 +321,7 @@ impl Model {
 
     /// Returns the residual stream before the final norm, `[tokens, H]`.
     pub(super) fn hidden(&self, batch: &MicroBatch) -> Result<Tensor> {
-        let pass = self.pass(self.ops.as_ref(), &self.spec, spans(batch));
+        let pass = self.forward_context(self.ops.as_ref(), &self.spec, spans(batch));
         let mut x = self.embedded(&pass, &batch.input_ids)?;
         for block in &self.blocks {
             fleetune_compute::memory::check()?;
@@ -331,13 +331,13 @@ impl Model {
     }
 
     /// Returns the parameters of a pass over concatenated examples with these `spans`.
-    pub(super) fn pass<'a>(
+    pub(super) fn forward_context<'a>(
         &self,
         ops: &'a dyn Backend,
         spec: &'a ModelSpec,
         spans: Vec<Span>,
     ) -> ForwardContext<'a> {
-        let positions = spans.iter().map(|span| span.lead()..span.keys());
+        let positions = spans.iter().map(|span| span.key_offset()..span.keys());
         let local = self.local_frequencies.as_ref();
         ForwardContext {
             ops,

@@ -1,6 +1,6 @@
 //! Final norm, head and cross-entropy, for labelled positions only.
 //!
-//! Positions are processed in chunks of [`head_rows`], and the gradient of the logits overwrites
+//! Positions are processed in chunks of [`fleetune_shared::logits_chunk_rows`], and the gradient of the logits overwrites
 //! them. The logits, the largest tensor in training, therefore never exist completely (after Cut
 //! Cross-Entropy, arXiv 2411.09009, and Liger).
 
@@ -28,7 +28,7 @@ impl Model {
 
     /// Computes the logits of rows of the residual stream: `[rows, V]` from `[rows, H]`.
     pub(super) fn head_logits(&self, x: &Tensor) -> Result<Tensor> {
-        self.head_logits_in(&self.pass(self.ops.as_ref(), &self.spec, Vec::new()), x)
+        self.head_logits_in(&self.forward_context(self.ops.as_ref(), &self.spec, Vec::new()), x)
     }
 
     fn head_logits_in(&self, pass: &ForwardContext<'_>, x: &Tensor) -> Result<Tensor> {

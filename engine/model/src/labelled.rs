@@ -3,7 +3,7 @@
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::DType;
 use fleetune_data::{IGNORED, MicroBatch};
-use fleetune_shared::{head_rows, progress};
+use fleetune_shared::{logits_chunk_rows, progress};
 
 /// Labelled positions and their target tokens.
 pub(super) struct Labelled {
@@ -19,7 +19,7 @@ impl Labelled {
     }
 
     pub(super) fn chunks(&self, ops: &dyn Backend) -> impl Iterator<Item = (&[u32], &[u32])> {
-        let rows = head_rows(ops.activations() == DType::BF16);
+        let rows = logits_chunk_rows(ops.activations() == DType::BF16);
         let chunks = self.rows.chunks(rows).zip(self.targets.chunks(rows));
         // The iterator advances when the previous chunk is finished.
         chunks.inspect(|_| progress::advance())

@@ -20,7 +20,7 @@ use crate::layers::mlp::Mlp;
 use crate::layers::norm::{Norm, OutNorm};
 use crate::layers::projections::Projections;
 use crate::trainable::Parameter;
-use crate::weights::hold;
+use crate::weights::quantize;
 use crate::weights::source::{self, WeightFiles};
 
 /// Maximum size in f32 of a quantised model that is dequantised for generation.
@@ -51,22 +51,20 @@ impl Model {
         let how = if is_small { Quantization::Float32 } else { Quantization::AsStored };
         let weight = |name: &str| {
             if let Some(matrix) = files.mapped(name)? {
-                return Ok(Weight::QuantizedStorage(matrix));
+                return Ok(Weight::Quantized(matrix));
             }
             let is_fast = |matrix: &QuantizedMatrix| {
-                matrix.numbers().as_gguf().is_some_and(GgufBlocks::multiplies_fast)
+                matrix.storage().as_gguf().is_some_and(GgufBlocks::multiplies_fast)
             };
             // Small differences between logits decide about a token, so the head is more exact.
             if [source::EMBEDDING, source::HEAD].contains(&name) {
                 let how = if is_small { how } else { Quantization::Bfloat16 };
-                return hold::weight(&files, name, how);
+                return quantize::read_weight(&files, name, how);
             }
-            match files.packed(name)? {
-                Some(matrix) if is_fast(&matrix) => {
-                    Ok(Weight::QuantizedStorage(matrix.rounding_inputs()))
-                }
-                Some(matrix) if !is_small => Ok(Weight::QuantizedStorage(matrix)),
-                _ => hold::weight(&files, name, how),
+            match files.read_quantized(name)? {
+                Some(matrix) if is_fast(&matrix) => Ok(Weight::Quantized(matrix.rounding_inputs())),
+                Some(matrix) if !is_small => Ok(Weight::Quantized(matrix)),
+                _ => quantize::read_weight(&files, name, how),
             }
         };
         assemble(files.spec().clone(), ops, &weight)
@@ -86,7 +84,7 @@ impl Model {
 
 fn load(path: &Path, ops: Arc<dyn Backend>, how: Quantization) -> Result<Model> {
     let files = WeightFiles::open(path)?;
-    assemble(files.spec().clone(), ops, &|name| hold::weight(&files, name, how))
+    assemble(files.spec().clone(), ops, &|name| quantize::read_weight(&files, name, how))
 }
 
 /// Creates a frozen model; `weight` returns a weight by name.
@@ -164,7 +162,7 @@ pub(super) fn assemble(
         disable_dropout: false,
         memory_plan: MemoryPlan::default(),
         neftune_noise_alpha: None,
-        identity: None,
+        fingerprint: None,
         ops,
         spec,
     })

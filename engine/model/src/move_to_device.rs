@@ -72,7 +72,7 @@ mod tests {
 
     /// Attaches an adapter and changes all its tensors, so that none has its initial value.
     fn attach(model: &mut Model, config: AdapterConfig) {
-        model.attach(Adapter::fresh(model.spec(), config, 7).unwrap()).unwrap();
+        model.attach(Adapter::initialize(model.spec(), config, 7).unwrap()).unwrap();
         for (i, trainable) in model.trainables_mut().enumerate() {
             let count = trainable.value.elem_count();
             let wave: Vec<f32> = (0..count).map(|j| ((i + j * j) as f32).sin() * 0.1).collect();
@@ -85,13 +85,13 @@ mod tests {
     fn pass(model: &mut Model) -> (f64, Vec<(String, Vec<f32>)>) {
         model.noise = Some(DropoutState { seed: 1, step: 2, micro_batch: 0 });
         let loss = model.forward_backward(&batch(), 0.25).unwrap();
-        let numbers = |grad: &Tensor| grad.flatten_all().unwrap().to_vec1::<f32>().unwrap();
-        let each = model.trainables().map(|t| (t.name.clone(), numbers(t.grad.as_ref().unwrap())));
+        let elements = |grad: &Tensor| grad.flatten_all().unwrap().to_vec1::<f32>().unwrap();
+        let each = model.trainables().map(|t| (t.name.clone(), elements(t.grad.as_ref().unwrap())));
         (loss, each.collect())
     }
 
     /// Returns the norm of the difference, relative to the norm of `expected`.
-    fn apart(found: &[f32], expected: &[f32]) -> f64 {
+    fn difference(found: &[f32], expected: &[f32]) -> f64 {
         let square = |x: f32| f64::from(x) * f64::from(x);
         let difference: f64 = found.iter().zip(expected).map(|(f, e)| square(f - e)).sum();
         (difference / expected.iter().map(|e| square(*e)).sum::<f64>()).sqrt()
@@ -111,8 +111,8 @@ mod tests {
         assert!((found / expected - 1.0).abs() < off, "{name}: {found}, {expected} on the CPU");
         assert!(!gradients.is_empty() && gradients.len() == on_gpu.len());
         for ((key, expected), (_, found)) in gradients.iter().zip(&on_gpu) {
-            let apart = apart(found, expected);
-            assert!(apart < off, "{name}: the gradient of {key} is off by {apart:e}");
+            let difference = difference(found, expected);
+            assert!(difference < off, "{name}: the gradient of {key} is off by {difference:e}");
         }
         let base = |model: &mut Model| model.token_logps(&batch(), Policy::Base, true).unwrap();
         let (expected, found) = (base(&mut here), base(&mut there));
@@ -124,7 +124,7 @@ mod tests {
     const EXACT: f64 = 2e-5;
 
     #[test]
-    fn adapters_learn_on_a_gpu_as_on_the_cpu() {
+    fn adapter_training_matches_on_gpu_and_cpu() {
         let f32 = Quantization::Float32;
         let dora = AdapterConfig { use_dora: true, lora_dropout: 0.25, ..lora() };
         let pissa = AdapterConfig { init_lora_weights: LoraInit::Pissa { niter: None }, ..lora() };
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_models_learn_on_a_gpu_as_on_the_cpu() {
+    fn full_training_matches_on_gpu_and_cpu() {
         for name in ["tiny-llama", "tiny-gemma3", "tiny-qwen2"] {
             same(name, Quantization::Float32, EXACT, &Model::train_full);
         }
@@ -179,29 +179,30 @@ mod tests {
         });
         std::fs::write(folder.path().join("config.json"), config.to_string()).unwrap();
         let spec = crate::spec_of(folder.path()).unwrap();
-        let shapes: std::collections::BTreeMap<_, _> = crate::expected(&spec).into_iter().collect();
-        let place = cuda.place();
+        let shapes: std::collections::BTreeMap<_, _> =
+            crate::expected_tensors(&spec).into_iter().collect();
+        let place = cuda.device();
         let weight = |name: &str| -> Result<Weight> {
             let &[rows, width] = &shapes[name][..] else {
                 return Ok(Weight::F32(Tensor::zeros(&shapes[name][..], DType::F32, &place)?));
             };
             let count = rows * width;
-            let numbers: Arc<dyn QuantizedStorage> = if name.starts_with("model.layers.") {
+            let elements: Arc<dyn QuantizedStorage> = if name.starts_with("model.layers.") {
                 let absmax = Absmax::Plain(vec![0.0; count / 64]);
                 let codes = vec![0; count / 2];
-                Arc::new(quant::FourBit::of_parts(FourBitKind::Nf4, 64, count, codes, absmax)?)
+                Arc::new(quant::FourBit::from_parts(FourBitKind::Nf4, 64, count, codes, absmax)?)
             } else {
                 let table = Tensor::zeros((rows, width), DType::BF16, &place)?;
-                return Ok(Weight::QuantizedStorage(QuantizedMatrix::new(
+                return Ok(Weight::Quantized(QuantizedMatrix::new(
                     Arc::new(Bf16Tensor(table)),
                     width,
                 )));
             };
-            cuda.on_device(&Weight::QuantizedStorage(QuantizedMatrix::new(numbers, width)))
+            cuda.on_device(&Weight::Quantized(QuantizedMatrix::new(elements, width)))
         };
         let mut model = crate::load::assemble(spec, cuda.clone(), &weight).unwrap();
         let config = AdapterConfig { r: 16, ..lora() };
-        model.attach(Adapter::fresh(model.spec(), config, 7).unwrap()).unwrap();
+        model.attach(Adapter::initialize(model.spec(), config, 7).unwrap()).unwrap();
         model.trainables_mut().try_for_each(|t| t.move_to_device(&*cuda)).unwrap();
         let row = Row { input_ids: vec![1; 2048], labels: vec![1; 2048] };
         let settings = recipe::AdamW { beta1: 0.9, beta2: 0.999, epsilon: 1e-8, weight_decay: 0.0 };

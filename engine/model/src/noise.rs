@@ -74,17 +74,17 @@ mod tests {
     }
 
     #[test]
-    fn an_examples_length_says_how_far_its_embeddings_move() {
+    fn neftune_noise_scales_with_example_length() {
         let noise = added(NOISE);
         let (short, long) = noise.split_at(10 * 64);
-        for (numbers, tokens) in [(short, 10.0_f32), (long, 50.0)] {
+        for (elements, tokens) in [(short, 10.0_f32), (long, 50.0)] {
             let reach = 5.0 / (tokens * 64.0).sqrt();
-            let largest = numbers.iter().fold(0.0, |max: f32, n| max.max(n.abs()));
+            let largest = elements.iter().fold(0.0, |max: f32, n| max.max(n.abs()));
             assert!(largest <= reach && largest > 0.98 * reach, "{largest} of {reach}");
-            let mean = numbers.iter().sum::<f32>() / numbers.len() as f32;
+            let mean = elements.iter().sum::<f32>() / elements.len() as f32;
             assert!(mean.abs() < 0.1 * reach, "{mean}");
             // The standard deviation of a uniform distribution is its half-width over √3.
-            let square = numbers.iter().map(|n| n * n).sum::<f32>() / numbers.len() as f32;
+            let square = elements.iter().map(|n| n * n).sum::<f32>() / elements.len() as f32;
             assert!((square.sqrt() * 3f32.sqrt() / reach - 1.0).abs() < 0.05);
         }
     }

@@ -14,9 +14,9 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::decoder::Model;
 use super::load::assemble;
-use crate::weights::files::{CONFIG, wrong};
-use crate::weights::hold;
-use crate::weights::source::{expected, spec_of};
+use crate::weights::files::{CONFIG, invalid_file};
+use crate::weights::quantize;
+use crate::weights::source::{expected_tensors, spec_of};
 use crate::{EngineError, Result};
 
 impl Model {
@@ -43,7 +43,7 @@ impl Model {
 fn random(path: &Path, ops: Arc<dyn Backend>, seed: u64, how: Quantization) -> Result<Model> {
     let spec = spec_of(path)?;
     let deviation = initializer_range(&path.join(CONFIG))?;
-    let shapes: BTreeMap<String, (u64, Vec<usize>)> = expected(&spec)
+    let shapes: BTreeMap<String, (u64, Vec<usize>)> = expected_tensors(&spec)
         .into_iter()
         .zip(0..)
         .map(|((name, shape), index)| (name, (index, shape)))
@@ -53,7 +53,7 @@ fn random(path: &Path, ops: Arc<dyn Backend>, seed: u64, how: Quantization) -> R
     assemble(spec, ops, &|name| {
         let (index, shape) = &shapes[name];
         let count = shape.iter().product();
-        let numbers = if name.ends_with("bias") {
+        let elements = if name.ends_with("bias") {
             vec![0.0; count]
         } else if shape.len() == 1 {
             vec![neutral; count]
@@ -64,7 +64,7 @@ fn random(path: &Path, ops: Arc<dyn Backend>, seed: u64, how: Quantization) -> R
             rng.set_stream(*index);
             (0..count).map(|_| (normal(&mut rng) * deviation) as f32).collect()
         };
-        hold::hold(name, Tensor::from_vec(numbers, shape.as_slice(), &Device::Cpu)?, how)
+        quantize::convert(name, Tensor::from_vec(elements, shape.as_slice(), &Device::Cpu)?, how)
     })
 }
 
@@ -79,14 +79,14 @@ pub(super) fn normal(rng: &mut ChaCha12Rng) -> f64 {
 fn initializer_range(config: &Path) -> Result<f64> {
     let text = std::fs::read_to_string(config).map_err(|e| EngineError::io(config, e))?;
     let value: serde_json::Value =
-        serde_json::from_str(&text).map_err(|e| wrong(config, &e.to_string()))?;
+        serde_json::from_str(&text).map_err(|e| invalid_file(config, &e.to_string()))?;
     let range = match value.get("initializer_range") {
         None => Some(0.02),
         Some(range) => range.as_f64().filter(|range| *range > 0.0 && *range < 1e3),
     };
     range.ok_or_else(|| {
         let found = &value["initializer_range"];
-        wrong(config, &format!("`initializer_range` is {found}, expected a positive number"))
+        invalid_file(config, &format!("`initializer_range` is {found}, expected a positive number"))
     })
 }
 
@@ -110,12 +110,13 @@ mod tests {
             let (_, embed) = model.weights().next().unwrap();
             embed.flatten_all().unwrap().to_vec1::<f32>().unwrap()
         };
-        let numbers = embed(1);
-        assert_eq!(numbers, embed(1));
-        assert_ne!(numbers, embed(2));
-        let count = numbers.len() as f64;
-        let mean = numbers.iter().map(|x| f64::from(*x)).sum::<f64>() / count;
-        let deviation = (numbers.iter().map(|x| f64::from(*x).powi(2)).sum::<f64>() / count).sqrt();
+        let elements = embed(1);
+        assert_eq!(elements, embed(1));
+        assert_ne!(elements, embed(2));
+        let count = elements.len() as f64;
+        let mean = elements.iter().map(|x| f64::from(*x)).sum::<f64>() / count;
+        let deviation =
+            (elements.iter().map(|x| f64::from(*x).powi(2)).sum::<f64>() / count).sqrt();
         assert!(mean.abs() < 2e-3 && (deviation - 0.1).abs() < 2e-3, "{mean} {deviation}");
     }
 }

@@ -6,9 +6,9 @@ use fleetune_shared::AdapterConfig;
 use safetensors::tensor::Dtype;
 use serde_json::json;
 
-use crate::adapter::disk::{write_config, write_marked};
+use crate::adapter::disk::{write_config, write_with_fingerprint};
 use crate::weights::files::{CONFIG, SINGLE, edit_json};
-use crate::weights::save::{save_surroundings, write_tensors};
+use crate::weights::save::{save_config_and_tokenizer, write_tensors};
 use crate::{EngineError, Model, Result};
 
 /// Writes `model.safetensors` (f32, or bf16 if the model is stored in it) and `config.json` to the
@@ -19,20 +19,25 @@ use crate::{EngineError, Model, Result};
 /// # Errors
 /// If a file cannot be written, or if the model has weights with fewer bits than the saved dtype.
 pub fn save(dir: &Path, model: &Model, base: &Path) -> Result<()> {
-    if let Some(name) = model.packed().next() {
+    if let Some(name) = model.quantized_names().next() {
         return Err(EngineError::input(format!(
             "`{name}` is held in few bits and would be lost by saving; load the model with `dtype: float32`"
         )));
     }
     write_tensors(&dir.join(SINGLE), model.stored(), None)?;
     let narrow = model.stored().any(|(_, tensor)| tensor.dtype() == Dtype::BF16);
-    save_surroundings(dir, model.spec(), base, if narrow { Dtype::BF16 } else { Dtype::F32 })?;
-    if model.scores_answers() { classify(&dir.join(CONFIG)) } else { Ok(()) }
+    save_config_and_tokenizer(
+        dir,
+        model.spec(),
+        base,
+        if narrow { Dtype::BF16 } else { Dtype::F32 },
+    )?;
+    if model.has_score_head() { mark_as_classifier(&dir.join(CONFIG)) } else { Ok(()) }
 }
 
 /// Edits the configuration so that transformers loads a reward model as a sequence classifier with
 /// one label.
-fn classify(path: &Path) -> Result<()> {
+fn mark_as_classifier(path: &Path) -> Result<()> {
     edit_json(path, |config| {
         if let Some(name) = config["architectures"][0].as_str() {
             let name = name.replace("ForCausalLM", "ForSequenceClassification");
@@ -51,7 +56,7 @@ pub fn save_adapter(dir: &Path, model: &Model, config: &AdapterConfig) -> Result
     if model.adapter_tensors().next().is_none() {
         return Err(EngineError::internal("the model has no adapter to save"));
     }
-    write_marked(dir, model.adapter_tensors(), model.identity.as_ref())?;
+    write_with_fingerprint(dir, model.adapter_tensors(), model.fingerprint.as_ref())?;
     write_config(dir, config)
 }
 
@@ -67,6 +72,6 @@ pub fn save_plain_adapter(dir: &Path, model: &Model, config: &AdapterConfig) -> 
     }
     let tensors = model.plain_adapter_tensors()?;
     let named = tensors.iter().map(|(key, value)| (key.as_str(), value));
-    write_marked(dir, named, model.identity.as_ref())?;
-    write_config(dir, &config.doubled())
+    write_with_fingerprint(dir, named, model.fingerprint.as_ref())?;
+    write_config(dir, &config.with_doubled_rank())
 }

@@ -26,7 +26,7 @@ impl Model {
     ///
     /// # Errors
     /// If `weight` has another shape.
-    pub fn score_answers(&mut self, weight: Option<Tensor>, seed: u64) -> Result<()> {
+    pub fn add_score_head(&mut self, weight: Option<Tensor>, seed: u64) -> Result<()> {
         let width = self.spec.hidden_size;
         let weight = match weight {
             Some(weight) if weight.dims() != [1, width] => {
@@ -39,8 +39,8 @@ impl Model {
             None => {
                 let mut rng = ChaCha12Rng::seed_from_u64(seed);
                 rng.set_stream(STREAM);
-                let numbers = (0..width).map(|_| (random::normal(&mut rng) * DEVIATION) as f32);
-                Tensor::from_vec(numbers.collect::<Vec<f32>>(), (1, width), &Device::Cpu)?
+                let elements = (0..width).map(|_| (random::normal(&mut rng) * DEVIATION) as f32);
+                Tensor::from_vec(elements.collect::<Vec<f32>>(), (1, width), &Device::Cpu)?
             }
         };
         let beside = self.trainables().any(|t| t.name.starts_with("base_model."));
@@ -54,7 +54,7 @@ impl Model {
 
     /// Returns whether the model has a score.
     #[must_use]
-    pub fn scores_answers(&self) -> bool {
+    pub fn has_score_head(&self) -> bool {
         self.score.is_some()
     }
 
@@ -99,7 +99,7 @@ impl Model {
             }
             Ok((answer, dx))
         };
-        self.walk(batch, head, &mut |_| Ok(()))
+        self.forward_backward_with(batch, head, &mut |_| Ok(()))
     }
 
     fn scored(&self, normed: &Tensor) -> Result<Vec<f64>> {

@@ -6,7 +6,7 @@ use fleetune_compute::ops::{Backend, LowRank, Output};
 use fleetune_compute::quant::{Bf16Tensor, QuantizedMatrix, Weight};
 use fleetune_compute::tensor::slices;
 use fleetune_compute::tensor::{DType, Tensor};
-use fleetune_shared::{SLAB_ROWS, TILE_NUMBERS};
+use fleetune_shared::{SLAB_ROWS, TILE_ELEMENTS};
 
 use crate::Result;
 use crate::weights::stored::Stored;
@@ -67,7 +67,7 @@ impl Trainable {
     /// Returns the value in the form that GEMMs use.
     pub fn weight(&self) -> Weight {
         match (self.value.dtype(), self.value.dims()) {
-            (DType::BF16, [_, width]) => Weight::QuantizedStorage(QuantizedMatrix::new(
+            (DType::BF16, [_, width]) => Weight::Quantized(QuantizedMatrix::new(
                 Arc::new(Bf16Tensor(self.value.clone())),
                 *width,
             )),
@@ -77,7 +77,7 @@ impl Trainable {
 
     /// Moves the value to the device of `ops`.
     pub(crate) fn move_to_device(&mut self, ops: &dyn Backend) -> Result<()> {
-        self.value = self.value.to_device(&ops.place())?;
+        self.value = self.value.to_device(&ops.device())?;
         Ok(())
     }
 
@@ -142,9 +142,9 @@ pub(crate) struct Copied {
 }
 
 /// Value of a parameter that is currently used.
-enum Numbers<'a> {
-    TrackedBytes(&'a Weight),
-    Learning(&'a Trainable),
+enum ActiveValue<'a> {
+    Frozen(&'a Weight),
+    Trainable(&'a Trainable),
 }
 
 impl Parameter {
@@ -156,12 +156,12 @@ impl Parameter {
         }
     }
 
-    fn numbers(&self) -> Numbers<'_> {
+    fn active_value(&self) -> ActiveValue<'_> {
         match self {
-            Self::Frozen(_, weight) => Numbers::TrackedBytes(weight),
-            Self::Trained(trainable) => Numbers::Learning(trainable),
-            Self::Copied(copied) if copied.on => Numbers::Learning(&copied.copy),
-            Self::Copied(copied) => Numbers::TrackedBytes(&copied.base),
+            Self::Frozen(_, weight) => ActiveValue::Frozen(weight),
+            Self::Trained(trainable) => ActiveValue::Trainable(trainable),
+            Self::Copied(copied) if copied.on => ActiveValue::Trainable(&copied.copy),
+            Self::Copied(copied) => ActiveValue::Frozen(&copied.base),
         }
     }
 
@@ -171,11 +171,11 @@ impl Parameter {
         ops: &dyn Backend,
         x: &Tensor,
         low: Option<LowRank<'_>>,
-        onto: Output,
+        output: Output,
     ) -> Result<Tensor> {
-        match self.numbers() {
-            Numbers::TrackedBytes(weight) => ops.linear(x, weight, low, onto),
-            Numbers::Learning(trainable) => ops.linear(x, &trainable.weight(), low, onto),
+        match self.active_value() {
+            ActiveValue::Frozen(weight) => ops.linear(x, weight, low, output),
+            ActiveValue::Trainable(trainable) => ops.linear(x, &trainable.weight(), low, output),
         }
     }
 
@@ -185,35 +185,37 @@ impl Parameter {
         ops: &dyn Backend,
         dy: &Tensor,
         low: Option<LowRank<'_>>,
-        onto: Output,
+        output: Output,
     ) -> Result<Tensor> {
-        match self.numbers() {
-            Numbers::TrackedBytes(weight) => ops.linear_dx(dy, weight, low, onto),
-            Numbers::Learning(trainable) => ops.linear_dx(dy, &trainable.weight(), low, onto),
+        match self.active_value() {
+            ActiveValue::Frozen(weight) => ops.linear_dx(dy, weight, low, output),
+            ActiveValue::Trainable(trainable) => {
+                ops.linear_dx(dy, &trainable.weight(), low, output)
+            }
         }
     }
 
     /// Returns the rows `ids`, see [`Backend::gather`].
     pub(crate) fn gather(&self, ops: &dyn Backend, ids: &[u32]) -> Result<Tensor> {
-        match self.numbers() {
-            Numbers::TrackedBytes(weight) => ops.embedding(weight, ids),
-            Numbers::Learning(trainable) => ops.embedding(&trainable.weight(), ids),
+        match self.active_value() {
+            ActiveValue::Frozen(weight) => ops.embedding(weight, ids),
+            ActiveValue::Trainable(trainable) => ops.embedding(&trainable.weight(), ids),
         }
     }
 
     /// Returns the shape.
     pub(crate) fn dims(&self) -> &[usize] {
-        match self.numbers() {
-            Numbers::TrackedBytes(weight) => weight.dims(),
-            Numbers::Learning(trainable) => trainable.value.dims(),
+        match self.active_value() {
+            ActiveValue::Frozen(weight) => weight.dims(),
+            ActiveValue::Trainable(trainable) => trainable.value.dims(),
         }
     }
 
     /// Returns the values if they are stored as f32.
-    pub(crate) fn plain(&self) -> Option<&Tensor> {
-        match self.numbers() {
-            Numbers::TrackedBytes(weight) => weight.plain(),
-            Numbers::Learning(trainable) => {
+    pub(crate) fn as_dense(&self) -> Option<&Tensor> {
+        match self.active_value() {
+            ActiveValue::Frozen(weight) => weight.as_dense(),
+            ActiveValue::Trainable(trainable) => {
                 Some(&trainable.value).filter(|value| value.dtype() == DType::F32)
             }
         }
@@ -221,23 +223,23 @@ impl Parameter {
 
     /// Returns the values if they are stored as a tensor: f32, or trainable bf16.
     pub(crate) fn tensor(&self) -> Option<&Tensor> {
-        match self.numbers() {
-            Numbers::TrackedBytes(weight) => weight.plain(),
-            Numbers::Learning(trainable) => Some(&trainable.value),
+        match self.active_value() {
+            ActiveValue::Frozen(weight) => weight.as_dense(),
+            ActiveValue::Trainable(trainable) => Some(&trainable.value),
         }
     }
 
     /// Returns the values if they can be saved without conversion: f32 or bf16.
     pub(crate) fn stored(&self) -> Option<Stored<'_>> {
-        match self.numbers() {
-            Numbers::TrackedBytes(Weight::QuantizedStorage(matrix)) => Stored::matrix(matrix),
+        match self.active_value() {
+            ActiveValue::Frozen(Weight::Quantized(matrix)) => Stored::matrix(matrix),
             _ => self.tensor().map(Stored::from),
         }
     }
 
     /// Returns the values of a norm or a bias. Only matrices are packed.
     pub(crate) fn value(&self) -> &Tensor {
-        self.plain().unwrap_or_else(|| unreachable!("{} is packed", self.name()))
+        self.as_dense().unwrap_or_else(|| unreachable!("{} is packed", self.name()))
     }
 
     pub(crate) fn trained(&self) -> bool {
@@ -261,32 +263,32 @@ impl Parameter {
     }
 
     /// Makes the parameter trainable. A matrix stored in bf16 stays in bf16.
-    pub(crate) fn thaw_as_held(&mut self) -> Result<()> {
+    pub(crate) fn unfreeze_as_stored(&mut self) -> Result<()> {
         match self {
-            Self::Frozen(_, Weight::QuantizedStorage(matrix)) if matrix.as_bf16().is_some() => {
-                self.thaw_bf16()
+            Self::Frozen(_, Weight::Quantized(matrix)) if matrix.as_bf16().is_some() => {
+                self.unfreeze_bf16()
             }
             _ => {
-                self.thaw();
+                self.unfreeze();
                 Ok(())
             }
         }
     }
 
     /// Makes the parameter trainable. A matrix is converted to bf16.
-    pub(crate) fn thaw_bf16(&mut self) -> Result<()> {
+    pub(crate) fn unfreeze_bf16(&mut self) -> Result<()> {
         if let Self::Frozen(name, weight) = self
             && weight.dims().len() == 2
         {
             let value = weight.to_f32()?.to_dtype(DType::BF16)?;
             *self = Self::Trained(Trainable::new(std::mem::take(name), value));
         }
-        self.thaw();
+        self.unfreeze();
         Ok(())
     }
 
     /// Makes the parameter trainable if it is stored as f32.
-    pub(crate) fn thaw(&mut self) {
+    pub(crate) fn unfreeze(&mut self) {
         if let Self::Frozen(name, Weight::F32(value)) = self {
             *self = Self::Trained(Trainable::new(std::mem::take(name), value.clone()));
         }
@@ -308,7 +310,7 @@ impl Parameter {
     }
 
     /// Returns a frozen parameter with the base's weight and another name, to untie a head.
-    pub(crate) fn twin(&self, name: &str) -> Self {
+    pub(crate) fn untied_copy(&self, name: &str) -> Self {
         let weight = match self {
             Self::Frozen(_, weight) => weight.clone(),
             Self::Trained(trainable) => trainable.weight(),
@@ -334,7 +336,7 @@ impl Parameter {
         let value = match (value, &*base) {
             (Some(value), _) => value,
             (None, Weight::F32(value)) => value.copy()?,
-            (None, Weight::QuantizedStorage(_)) => base.to_f32()?,
+            (None, Weight::Quantized(_)) => base.to_f32()?,
         };
         *self = Self::Copied(Box::new(Copied {
             name: std::mem::take(name),
@@ -346,7 +348,7 @@ impl Parameter {
     }
 
     /// Selects the trainable copy or the base weight, if there is a copy.
-    pub(crate) fn switch(&mut self, on: bool) {
+    pub(crate) fn select_copy(&mut self, on: bool) {
         if let Self::Copied(copied) = self {
             copied.on = on;
         }
@@ -355,7 +357,7 @@ impl Parameter {
     /// Returns the squared norms of a matrix' rows, `[out]`. Unpacks a few rows at a time.
     pub(crate) fn row_squares(&self, ops: &dyn Backend) -> Result<Vec<f64>> {
         let &[rows, width] = self.dims() else { return Ok(Vec::new()) };
-        let in_tile = (TILE_NUMBERS / width.max(1)).max(1) as u32;
+        let in_tile = (TILE_ELEMENTS / width.max(1)).max(1) as u32;
         let mut squares = Vec::with_capacity(rows);
         for from in (0..rows as u32).step_by(in_tile as usize) {
             let ids: Vec<u32> = (from..(from + in_tile).min(rows as u32)).collect();

@@ -24,7 +24,7 @@ fn file_of(out: &Path) -> PathBuf {
 }
 
 /// Saves the current trainable parameters as the best model.
-pub(super) fn keep(out: &Path, model: &Model) -> Result<()> {
+pub(super) fn save(out: &Path, model: &Model) -> Result<()> {
     let entries: Vec<TensorEntry> = model
         .trainables()
         .map(|trainable| TensorEntry {
@@ -49,7 +49,7 @@ pub(super) fn copy_into(checkpoint: &Path, out: &Path) -> Result<()> {
 }
 
 /// Copies the best model from the checkpoint that a run resumes from.
-pub(super) fn take_from(checkpoint: &Path, out: &Path) -> Result<()> {
+pub(super) fn copy_from(checkpoint: &Path, out: &Path) -> Result<()> {
     copy(&checkpoint.join(NAME), &file_of(out))
 }
 
@@ -63,7 +63,7 @@ pub(super) fn restore(out: &Path, model: &mut Model) -> Result<()> {
 }
 
 /// Deletes the file at the end of the run.
-pub(super) fn forget(out: &Path) -> Result<()> {
+pub(super) fn remove(out: &Path) -> Result<()> {
     let path = file_of(out);
     match fs::remove_file(&path) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(EngineError::io(&path, e)),

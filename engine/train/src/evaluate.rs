@@ -8,7 +8,7 @@ use fleetune_model::Model;
 use fleetune_shared::recipe::{Batching, EvalStrategy, Evaluation, Objective, Sampling};
 
 use super::Observer;
-use super::learner::ObjectiveRunner;
+use super::objective_runner::ObjectiveRunner;
 use crate::objective::MetricAccumulator;
 use crate::{EngineError, Result};
 
@@ -21,7 +21,7 @@ pub(super) struct Evaluator<'a> {
     steps: u64,
     rows: Loader,
     /// Objective that the evaluation computes.
-    pub(super) learner: ObjectiveRunner<'a>,
+    pub(super) objective_runner: ObjectiveRunner<'a>,
 }
 
 impl<'a> Evaluator<'a> {
@@ -36,8 +36,8 @@ impl<'a> Evaluator<'a> {
         piece: Option<usize>,
     ) -> Result<Self> {
         let metric = name_of(&settings.best.metric);
-        let learner = ObjectiveRunner::new(objective, rows);
-        let measured = learner.metrics().iter().map(|name| name_of(name));
+        let objective_runner = ObjectiveRunner::new(objective, rows);
+        let measured = objective_runner.metrics().iter().map(|name| name_of(name));
         let measured: Vec<String> = std::iter::once(EVAL_LOSS.to_owned()).chain(measured).collect();
         if !measured.contains(&metric) {
             return Err(EngineError::input(format!(
@@ -47,13 +47,13 @@ impl<'a> Evaluator<'a> {
             )));
         }
         let batching = Batching { micro_batch: settings.micro_batch, accumulation: 1 };
-        let rows = Loader::new(rows, batching, Sampling::Sequential, 0).in_pieces(piece);
-        Ok(Self { strategy: settings.strategy, steps: settings.steps, rows, learner })
+        let rows = Loader::new(rows, batching, Sampling::Sequential, 0).with_sub_batches(piece);
+        Ok(Self { strategy: settings.strategy, steps: settings.steps, rows, objective_runner })
     }
 
     /// Returns whether an evaluation is due after `step`. The model after the last step is always
     /// evaluated, unless evaluation is disabled.
-    pub(super) fn due(&self, step: u64, epoch_done: bool, last: bool) -> bool {
+    pub(super) fn is_due(&self, step: u64, epoch_done: bool, last: bool) -> bool {
         match self.strategy {
             EvalStrategy::No => false,
             EvalStrategy::Steps => last || step.is_multiple_of(self.steps),
@@ -72,18 +72,18 @@ impl<'a> Evaluator<'a> {
     /// The loss is summed over all rows and divided once, by the number of supervised tokens or
     /// completions, as in training. transformers instead averages the means of micro-batches. Only
     /// one logits chunk is in memory at a time.
-    pub(super) fn ask(
+    pub(super) fn evaluate(
         &mut self,
         model: &mut Model,
         observer: &dyn Observer,
     ) -> Result<Option<BTreeMap<String, f64>>> {
-        let (mut loss, mut units, mut tally) = (0.0, 0, MetricAccumulator::default());
+        let (mut loss, mut units, mut metrics) = (0.0, 0, MetricAccumulator::default());
         for _ in 0..self.rows.steps_per_epoch() {
             for batch in self.rows.next_step()? {
-                let found = self.learner.assess(model, &batch)?;
+                let found = self.objective_runner.evaluate(model, &batch)?;
                 loss += found.loss;
-                tally.merge(found.tally);
-                units += self.learner.units(&batch);
+                metrics.merge(found.metrics);
+                units += self.objective_runner.units(&batch);
                 memory::check()?;
                 if observer.stop_requested() {
                     return Ok(None);
@@ -95,7 +95,7 @@ impl<'a> Evaluator<'a> {
                 "none of the held-out rows has a supervised token, so there is nothing to evaluate",
             ));
         }
-        let more = tally.means().into_iter().map(|(name, value)| (name_of(&name), value));
+        let more = metrics.means().into_iter().map(|(name, value)| (name_of(&name), value));
         Ok(Some(more.chain([(EVAL_LOSS.into(), loss / units as f64)]).collect()))
     }
 }
@@ -110,22 +110,22 @@ mod tests {
     use super::*;
     use fleetune_data::Row;
 
-    fn due(keys: &str, epoch_ends: &[u64], total: u64) -> Vec<u64> {
+    fn is_due(keys: &str, epoch_ends: &[u64], total: u64) -> Vec<u64> {
         let text = format!("model_name_or_path: m\ndataset_name: d\ntest_split_size: 2\n{keys}");
         let recipe = fleetune_shared::Recipe::read(&text).unwrap();
         let settings = recipe.evaluation;
         let rows = Dataset::of(&[Row { input_ids: vec![1, 2], labels: vec![1, 2] }]);
         let evaluator = Evaluator::new(&settings, &recipe.objective, &rows, None).unwrap();
         let asked = (1..=total)
-            .filter(|step| evaluator.due(*step, epoch_ends.contains(step), *step == total));
+            .filter(|step| evaluator.is_due(*step, epoch_ends.contains(step), *step == total));
         asked.collect()
     }
 
     #[test]
     fn evaluation_follows_its_strategy() {
-        assert_eq!(due("eval_strategy: steps\neval_steps: 3", &[5], 10), [3, 6, 9, 10]);
-        assert_eq!(due("eval_strategy: epoch", &[4, 8], 10), [4, 8, 10]);
-        assert_eq!(due("", &[4], 6), [4, 6], "held-out rows are there to be asked");
-        assert!(due("eval_strategy: no", &[4], 6).is_empty());
+        assert_eq!(is_due("eval_strategy: steps\neval_steps: 3", &[5], 10), [3, 6, 9, 10]);
+        assert_eq!(is_due("eval_strategy: epoch", &[4, 8], 10), [4, 8, 10]);
+        assert_eq!(is_due("", &[4], 6), [4, 6], "held-out rows are there to be asked");
+        assert!(is_due("eval_strategy: no", &[4], 6).is_empty());
     }
 }

@@ -3,7 +3,7 @@
 //! ```text
 //!   TrainOrder ─▶ setup ─▶ run ─────────────────────────────────────────▶ result
 //!                 recipe    load the micro-batches of a step              adapter or model
-//!                 data      learner: forward and backward passes          report.json
+//!                 data      objective: forward and backward passes        report.json
 //!                 model     clip, update, evaluate
 //!                             └─▶ metrics.jsonl, observer, checkpoint
 //!   EvalOrder ─▶ tasks ─▶ results.json
@@ -13,11 +13,10 @@ pub mod bench;
 mod best;
 pub mod checkpoint;
 mod evaluate;
-mod largest;
-mod learner;
+mod largest_batch;
 mod metrics;
-mod not_yet;
 pub mod objective;
+mod objective_runner;
 mod observer;
 pub mod optim;
 mod result;
@@ -25,6 +24,7 @@ mod resume;
 mod run;
 mod setup;
 pub mod tasks;
+mod unsupported;
 
 pub use fleetune_compute::{EngineError, Result};
 pub use observer::Observer;

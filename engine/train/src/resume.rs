@@ -24,7 +24,7 @@ pub(super) fn checkpoint_of(
             ))),
         };
     };
-    if checkpoint::is_one(folder) {
+    if checkpoint::exists(folder) {
         checkpoint::verify(folder)?;
         return Ok(Some(folder.clone()));
     }
@@ -42,7 +42,7 @@ pub(super) fn checkpoint_of(
 
 /// Sets all trainable parameters to the tensors of the same names in the file `path`.
 pub(super) fn restore_weights(model: &mut Model, path: &Path) -> Result<()> {
-    let file = Shards::of_file(path)?;
+    let file = Shards::open_file(path)?;
     for trainable in model.trainables_mut() {
         let value = file.read(&trainable.name)?;
         if value.dims() != trainable.value.dims() {

@@ -3,21 +3,21 @@
 use std::time::Instant;
 
 use fleetune_compute::memory;
-use fleetune_compute::memory::{Bound, RetainBlocks};
+use fleetune_compute::memory::{MemoryLimit, RetainBlocks};
 use fleetune_compute::open_backend;
 use fleetune_data::{Loader, MicroBatch, Prefetcher, Step};
-use fleetune_model::{DropoutState, Model, Trainable, name_ends};
+use fleetune_model::{DropoutState, Model, Trainable, write_stop_tokens};
 use fleetune_shared::recipe::{Method, Objective};
 use fleetune_shared::{
     AdapterConfig, BestEvaluation, PeakSource, Recipe, StepMetrics, TrainOrder, TrainSummary,
-    TrainerEvent, piece_tokens,
+    TrainerEvent, sub_batch_tokens,
 };
 
 use super::Observer;
 use super::evaluate::{EVAL_LOSS, Evaluator, name_of};
-use super::largest::Largest;
-use super::learner::{MicroBatchResult, ObjectiveRunner};
+use super::largest_batch::LargestBatch;
 use super::metrics::MetricsLog;
+use super::objective_runner::{MicroBatchResult, ObjectiveRunner};
 use super::resume::{checkpoint_of, restore_weights};
 use super::setup::Setup;
 use super::{best, result};
@@ -51,8 +51,8 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
     if let Some(limit) = order.memory_bytes_limit {
         ops.reserve(limit.0)?;
     }
-    let _bound = Bound::set(order.memory_bytes_limit, ops.counter());
-    let _steady = RetainBlocks::begin();
+    let _bound = MemoryLimit::set(order.memory_bytes_limit, ops.counter());
+    let _retain_blocks = RetainBlocks::begin();
     let resume = checkpoint_of(order, observer)?;
     let Setup {
         recipe,
@@ -66,17 +66,21 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
         data_hash,
     } = Setup::of(order, observer)?;
     model.move_to_device(ops.clone())?;
-    let estimate =
-        fleetune_estimate::of_plan(model.spec(), &recipe, order.device, &model.memory_plan);
-    let piece = piece_tokens(&recipe, order.device);
-    let mut loader =
-        Loader::new(&dataset, recipe.batching, recipe.data.sampling, recipe.seed).in_pieces(piece);
+    let estimate = fleetune_estimate::estimate_with_plan(
+        model.spec(),
+        &recipe,
+        order.device,
+        &model.memory_plan,
+    );
+    let piece = sub_batch_tokens(&recipe, order.device);
+    let mut loader = Loader::new(&dataset, recipe.batching, recipe.data.sampling, recipe.seed)
+        .with_sub_batches(piece);
     let steps_total = loader.steps_total(recipe.duration);
     let mut state = State::new(recipe.file(), steps_total, model_hash, data_hash);
 
     if let Some(folder) = &resume {
         let earlier = State::read(folder)?;
-        state.continues(&earlier, folder)?;
+        state.check_resumable(&earlier, folder)?;
         state = earlier;
         loader.seek(state.cursor)?;
         restore_weights(&mut model, &folder.join(result::weights_file(adapter.as_ref())))?;
@@ -86,11 +90,11 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
         Optimizer::new(ops, recipe.optim, peak, recipe.seed, &order.out, model.trainables_mut())?;
     if let Some(folder) = &resume {
         optimizer.restore(&folder.join(OPTIMIZER), state.step)?;
-        if let Some(mark) = state.standing.best.filter(|_| recipe.evaluation.best.load_at_end) {
+        if let Some(mark) = state.best_metric.best.filter(|_| recipe.evaluation.best.load_at_end) {
             if mark.step == state.step {
-                best::keep(&order.out, &model)?;
+                best::save(&order.out, &model)?;
             } else {
-                best::take_from(folder, &order.out)?;
+                best::copy_from(folder, &order.out)?;
             }
         }
     }
@@ -99,9 +103,9 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
         .map(|rows| Evaluator::new(&recipe.evaluation, &recipe.objective, rows, piece));
     let evaluator = evaluator.transpose()?;
     // An interrupted run repeats the steps after this checkpoint.
-    checkpoint::forget_after(&order.out, state.step)?;
+    checkpoint::remove_after(&order.out, state.step)?;
     let log = MetricsLog::open(&order.out, state.step)?;
-    let learner = ObjectiveRunner::new(&recipe.objective, &dataset);
+    let objective_runner = ObjectiveRunner::new(&recipe.objective, &dataset);
     // A resumed run has already shown that it fits into memory.
     let trial = if state.step == 0 { loader.trial_step()? } else { None };
     let mut run = Run {
@@ -109,26 +113,32 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
         recipe: &recipe,
         model,
         adapter,
-        feed: Prefetcher::begin(loader),
-        learner,
+        prefetcher: Prefetcher::spawn(loader),
+        objective_runner,
         evaluator,
         optimizer,
         state,
         log,
-        largest: Largest::default(),
+        largest: LargestBatch::default(),
         pause_step: order.pause_at.map(|part| pause_step(part, steps_total)),
     };
     if run.state.step == 0 {
-        run.dry(trial, observer)?;
+        run.probe_memory(trial, observer)?;
     }
     if run.stores_reference() {
-        let Run { model, learner, evaluator, .. } = &mut run;
-        let held_out = evaluator.as_mut().map(|evaluator| &mut evaluator.learner);
-        for (learner, file) in [(Some(learner), REFERENCE), (held_out, REFERENCE_HELD_OUT)] {
-            let Some(learner) = learner else { continue };
+        let Run { model, objective_runner, evaluator, .. } = &mut run;
+        let held_out = evaluator.as_mut().map(|evaluator| &mut evaluator.objective_runner);
+        for (objective_runner, file) in
+            [(Some(objective_runner), REFERENCE), (held_out, REFERENCE_HELD_OUT)]
+        {
+            let Some(objective_runner) = objective_runner else { continue };
             match &resume {
-                Some(folder) => learner.recall_reference(&folder.join(file))?,
-                None => learner.ask_reference(model, recipe.batching.micro_batch, observer)?,
+                Some(folder) => objective_runner.load_reference(&folder.join(file))?,
+                None => objective_runner.compute_reference(
+                    model,
+                    recipe.batching.micro_batch,
+                    observer,
+                )?,
             }
         }
     }
@@ -139,10 +149,10 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
     let (first, tokens_before) = (run.state.step, run.state.totals.tokens);
     let (mut seconds, mut seconds_to_first_step) = (0.0, 0.0);
     observer.event(TrainerEvent::Started { step: first, steps_total });
-    if !run.conclude(steps_total, observer)? {
+    if !run.finish_step(steps_total, observer)? {
         return run.stop(observer);
     }
-    while run.continues(steps_total) {
+    while run.has_next_step(steps_total) {
         let step_begun = Instant::now();
         let Some(mut metrics) = run.step(&schedule, observer)? else {
             return run.stop(observer);
@@ -154,8 +164,8 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
             seconds_to_first_step = begun.elapsed().as_secs_f64();
         }
         run.state.unevaluated = Some(metrics);
-        let concluded = run.conclude(steps_total, observer)?;
-        if !concluded || (run.continues(steps_total) && observer.stop_requested()) {
+        let concluded = run.finish_step(steps_total, observer)?;
+        if !concluded || (run.has_next_step(steps_total) && observer.stop_requested()) {
             return run.stop(observer);
         }
     }
@@ -164,8 +174,8 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
         run.end(steps_total, observer)?;
     }
 
-    let Run { model, adapter, state, feed, largest, .. } = &run;
-    let State { totals, standing, .. } = *state;
+    let Run { model, adapter, state, prefetcher, largest, .. } = &run;
+    let State { totals, best_metric, .. } = *state;
     let summary = TrainSummary {
         device,
         steps: state.step,
@@ -180,17 +190,17 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
         seconds,
         tokens_per_second: (totals.tokens - tokens_before) as f64 / f64::max(seconds, 1e-9),
         seconds_to_first_step,
-        seconds_waited_for_data: feed.waited().as_secs_f64(),
+        seconds_waited_for_data: prefetcher.waited().as_secs_f64(),
         estimate: Some(estimate),
         memory_bytes_peak: memory::peak(),
         peak_source: PeakSource::Trainer,
         as_run: largest.as_run(model.spec(), &recipe, order.device, &model.memory_plan),
-        eval_loss_last: standing.eval_loss_last,
+        eval_loss_last: best_metric.eval_loss_last,
         eval_metric: match recipe.evaluation.best.load_at_end {
-            true => standing.best.map(|best| best.value),
-            false => standing.metric_last,
+            true => best_metric.best.map(|best| best.value),
+            false => best_metric.metric_last,
         },
-        best: standing.best.map(|mark| BestEvaluation {
+        best: best_metric.best.map(|mark| BestEvaluation {
             step: mark.step,
             metric: name_of(&recipe.evaluation.best.metric),
             value: mark.value,
@@ -209,11 +219,11 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
         }
         result::save_template(folder, template.as_deref())?;
         if let (Some(end), None) = (turn_end, adapter) {
-            name_ends(folder, &[end])?;
+            write_stop_tokens(folder, &[end])?;
         }
         Ok(summary)
     })?;
-    best::forget(&order.out)?;
+    best::remove(&order.out)?;
     observer.event(TrainerEvent::Finished { summary: summary.clone() });
     Ok(summary)
 }
@@ -224,14 +234,14 @@ struct Run<'a> {
     recipe: &'a Recipe,
     model: Model,
     adapter: Option<AdapterConfig>,
-    feed: Prefetcher,
-    learner: ObjectiveRunner<'a>,
+    prefetcher: Prefetcher,
+    objective_runner: ObjectiveRunner<'a>,
     evaluator: Option<Evaluator<'a>>,
     optimizer: Optimizer,
     state: State,
     log: MetricsLog,
     /// Largest micro-batch trained in this process.
-    largest: Largest,
+    largest: LargestBatch,
     /// Step at which the run pauses.
     pause_step: Option<u64>,
 }
@@ -243,16 +253,16 @@ fn pause_step(part: f64, steps_total: u64) -> u64 {
 
 impl Run<'_> {
     /// Whether another step follows.
-    fn continues(&self, steps_total: u64) -> bool {
+    fn has_next_step(&self, steps_total: u64) -> bool {
         self.state.step < self.pause_step.unwrap_or(steps_total)
-            && !self.state.standing.gives_up(&self.recipe.evaluation)
+            && !self.state.best_metric.should_stop_early(&self.recipe.evaluation)
     }
 
     /// Whether a run without further steps is to continue later.
     fn pauses(&self, steps_total: u64) -> bool {
         self.pause_step.is_some_and(|pause| pause <= self.state.step)
             && self.state.step < steps_total
-            && !self.state.standing.gives_up(&self.recipe.evaluation)
+            && !self.state.best_metric.should_stop_early(&self.recipe.evaluation)
     }
 
     /// Probes the memory use with the longest micro-batch of the data, and discards the gradients.
@@ -260,8 +270,12 @@ impl Run<'_> {
     /// A run that does not fit into memory thus fails at its start. `longest` is `None` if the
     /// first step has a micro-batch of the same size, as with packed rows; that step then serves as
     /// the probe.
-    fn dry(&mut self, longest: Option<MicroBatch>, observer: &mut dyn Observer) -> Result<()> {
-        let Some(longest) = longest else { return self.dry_evaluation() };
+    fn probe_memory(
+        &mut self,
+        longest: Option<MicroBatch>,
+        observer: &mut dyn Observer,
+    ) -> Result<()> {
+        let Some(longest) = longest else { return self.probe_evaluation_memory() };
         let in_backward = self.recipe.optim.in_backward;
         let mut forget = |trainable: &mut Trainable| {
             if in_backward {
@@ -269,11 +283,11 @@ impl Run<'_> {
             }
             Ok(())
         };
-        self.largest.hear(&longest, 1);
-        self.learner.learn(&mut self.model, &longest, 1.0, &mut forget)?;
+        self.largest.record(&longest, 1);
+        self.objective_runner.forward_backward(&mut self.model, &longest, 1.0, &mut forget)?;
         memory::check()?;
         self.model.clear_gradients();
-        self.dry_evaluation()?;
+        self.probe_evaluation_memory()?;
         let (rows, tokens) = (longest.cu_seqlens.len() - 1, longest.tokens_computed());
         let mut message =
             format!("dry run of the longest micro-batch: {rows} rows, {tokens} tokens");
@@ -284,10 +298,10 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Probes the memory use of an evaluation, as [`Self::dry`] does for training.
-    fn dry_evaluation(&mut self) -> Result<()> {
+    /// Probes the memory use of an evaluation, as [`Self::probe_memory`] does for training.
+    fn probe_evaluation_memory(&mut self) -> Result<()> {
         let Some(evaluator) = &self.evaluator else { return Ok(()) };
-        evaluator.learner.assess(&mut self.model, &evaluator.longest()?)?;
+        evaluator.objective_runner.evaluate(&mut self.model, &evaluator.longest()?)?;
         memory::check()
     }
 
@@ -297,12 +311,12 @@ impl Run<'_> {
             && self.recipe.evaluation.on_start
             && self.state.step == 0
         {
-            let Some(found) = evaluator.ask(&mut self.model, observer)? else {
+            let Some(found) = evaluator.evaluate(&mut self.model, observer)? else {
                 return Err(EngineError::Stopped { step: 0 });
             };
-            let said: Vec<_> =
+            let parts: Vec<_> =
                 found.iter().map(|(name, value)| format!("{name} {value:.4}")).collect();
-            let message = format!("before the first step: {}", said.join(", "));
+            let message = format!("before the first step: {}", parts.join(", "));
             observer.event(TrainerEvent::Log { message });
         }
         Ok(())
@@ -319,7 +333,7 @@ impl Run<'_> {
             _ => false,
         };
         let fresh = match &self.recipe.method {
-            Method::Lora(lora) => lora.begins_as_nothing() && self.order.init_adapter.is_none(),
+            Method::Lora(lora) => lora.starts_as_identity() && self.order.init_adapter.is_none(),
             Method::Ia3(_) => self.order.init_adapter.is_none(),
             Method::Full | Method::Freeze(_) => false,
         };
@@ -340,16 +354,16 @@ impl Run<'_> {
         observer: &mut dyn Observer,
     ) -> Result<Option<StepMetrics>> {
         let step = self.state.step + 1;
-        let Step { batches, cursor, epochs_done } = self.feed.next_step()?;
+        let Step { batches, cursor, epochs_done } = self.prefetcher.next_step()?;
         let supervised: usize = batches.iter().map(|batch| batch.supervised()).sum();
         if supervised == 0 {
             return Err(EngineError::input(format!(
                 "step {step}: none of its rows has a supervised token, so there is nothing to learn"
             )));
         }
-        let units: usize = batches.iter().map(|batch| self.learner.units(batch)).sum();
+        let units: usize = batches.iter().map(|batch| self.objective_runner.units(batch)).sum();
         let scale = 1.0 / units as f64;
-        let (mut sum, mut tally) = (0.0, MetricAccumulator::default());
+        let (mut sum, mut metrics) = (0.0, MetricAccumulator::default());
         let learning_rate = schedule.rate(step - 1);
         let in_backward = self.recipe.optim.in_backward;
         if in_backward {
@@ -363,7 +377,7 @@ impl Run<'_> {
                 return Ok(None);
             }
             let (seed, micro_batch) = (self.recipe.seed, index as u64);
-            self.largest.hear(batch, batches.len());
+            self.largest.record(batch, batches.len());
             self.model.noise = Some(DropoutState { seed, step, micro_batch });
             let (model, optimizer) = (&mut self.model, &mut self.optimizer);
             let mut step_now = |trainable: &mut Trainable| {
@@ -377,10 +391,10 @@ impl Run<'_> {
                 squares += norm * norm;
                 optimizer.update(trainable)
             };
-            let MicroBatchResult { loss, tally: more } =
-                self.learner.learn(model, batch, scale, &mut step_now)?;
+            let MicroBatchResult { loss, metrics: more } =
+                self.objective_runner.forward_backward(model, batch, scale, &mut step_now)?;
             sum += loss;
-            tally.merge(more);
+            metrics.merge(more);
         }
         let loss = sum * scale;
         let diverged = |what, value| Err(EngineError::Diverged { step, what, value });
@@ -419,7 +433,7 @@ impl Run<'_> {
             supervised_tokens: supervised as u64,
             tokens_per_second: tokens as f64,
             epoch: epochs_done,
-            more: tally.means(),
+            more: metrics.means(),
         }))
     }
 
@@ -427,7 +441,7 @@ impl Run<'_> {
     ///
     /// Returns `false` if the observer requested a stop during the evaluation. The resumed run
     /// repeats the evaluation.
-    fn conclude(&mut self, steps_total: u64, observer: &mut dyn Observer) -> Result<bool> {
+    fn finish_step(&mut self, steps_total: u64, observer: &mut dyn Observer) -> Result<bool> {
         let Some(mut metrics) = self.state.unevaluated.take() else { return Ok(true) };
         let Some(kept) = self.evaluate(&mut metrics, steps_total, observer)? else {
             self.state.unevaluated = Some(metrics);
@@ -455,38 +469,38 @@ impl Run<'_> {
         let Some(evaluator) = &mut self.evaluator else { return Ok(Some(false)) };
         let (settings, step) = (&self.recipe.evaluation, self.state.step);
         let last = step == steps_total || self.pause_step == Some(step);
-        if !evaluator.due(step, self.state.cursor.position == 0, last) {
+        if !evaluator.is_due(step, self.state.cursor.position == 0, last) {
             return Ok(Some(false));
         }
-        let Some(found) = evaluator.ask(&mut self.model, observer)? else { return Ok(None) };
+        let Some(found) = evaluator.evaluate(&mut self.model, observer)? else { return Ok(None) };
         if let Some(value) = found.values().find(|value| !value.is_finite()) {
             return Err(EngineError::Diverged { step, what: EVAL_LOSS, value: *value });
         }
-        let standing = &mut self.state.standing;
+        let standing = &mut self.state.best_metric;
         standing.eval_loss_last = found.get(EVAL_LOSS).copied();
         let value = found.get(&name_of(&settings.best.metric)).copied();
         standing.metric_last = value;
-        let better = value.is_some_and(|value| standing.hear(settings, step, value));
+        let better = value.is_some_and(|value| standing.record(settings, step, value));
         metrics.more.extend(found);
         let keep = better && settings.best.load_at_end;
         if keep {
-            best::keep(&self.order.out, &self.model)?;
+            best::save(&self.order.out, &self.model)?;
         }
         Ok(Some(keep))
     }
 
     /// Logs an early stop, and restores the best model if the recipe requests it.
     fn end(&mut self, steps_total: u64, observer: &mut dyn Observer) -> Result<()> {
-        let State { step, standing, .. } = self.state;
+        let State { step, best_metric, .. } = self.state;
         let mut log = |message| observer.event(TrainerEvent::Log { message });
         let settings = &self.recipe.evaluation;
-        let Some(mark) = standing.best else { return Ok(()) };
+        let Some(mark) = best_metric.best else { return Ok(()) };
         let name = name_of(&settings.best.metric);
         if step < steps_total {
             log(format!(
                 "ended early after step {step} of {steps_total}: {} evaluations without a better {name} than {:.4} after \
                  step {}",
-                standing.without_better, mark.value, mark.step
+                best_metric.evaluations_without_improvement, mark.value, mark.step
             ));
         }
         if settings.best.load_at_end && mark.step != step {
@@ -510,7 +524,7 @@ impl Run<'_> {
 
     /// Returns the step of the best model, if the recipe restores it.
     fn best_step(&self) -> Option<u64> {
-        let best = self.state.standing.best.filter(|_| self.recipe.evaluation.best.load_at_end);
+        let best = self.state.best_metric.best.filter(|_| self.recipe.evaluation.best.load_at_end);
         best.map(|mark| mark.step)
     }
 
@@ -522,9 +536,9 @@ impl Run<'_> {
             if best.is_some_and(|best| best != self.state.step) {
                 best::copy_into(folder, &self.order.out)?;
             }
-            self.learner.save_reference(&folder.join(REFERENCE))?;
+            self.objective_runner.save_reference(&folder.join(REFERENCE))?;
             if let Some(evaluator) = &self.evaluator {
-                evaluator.learner.save_reference(&folder.join(REFERENCE_HELD_OUT))?;
+                evaluator.objective_runner.save_reference(&folder.join(REFERENCE_HELD_OUT))?;
             }
             self.optimizer.save(&folder.join(OPTIMIZER))
         })

@@ -17,7 +17,7 @@ use fleetune_shared::{
     AdapterConfig, BlobHash, MemoryPlan, ModelSpec, Recipe, TrainOrder, TrainerEvent,
 };
 
-use super::{Observer, not_yet};
+use super::{Observer, unsupported};
 use crate::{EngineError, Result};
 
 /// transformers' name of the layer that replaces the head in a reward model.
@@ -47,7 +47,7 @@ impl Setup {
         let spec = fleetune_model::spec_of(&order.model)?;
         let recipe = order.recipe.clone().fit_model(&spec);
         let recipe = recipe.map_err(|e| EngineError::input(e.to_string()))?;
-        not_yet::refuse(&recipe)?;
+        unsupported::refuse(&recipe)?;
         let memory_plan = plan_memory(&recipe, &spec, order, observer);
         let weights = read_ahead(order, &recipe)?;
         let tokenizer = Tokenizer::for_rows(&order.model, &recipe.data)?;
@@ -60,7 +60,7 @@ impl Setup {
         }
         let rewards = matches!(recipe.objective, Objective::Reward(_));
         let turn_end = tokenizer.as_ref().and_then(fleetune_model::turn_end);
-        let turn_end = turn_end.filter(|end| !rewards && teaches(&dataset, *end));
+        let turn_end = turn_end.filter(|end| !rewards && has_label(&dataset, *end));
         // In a fleet the recipe's template arrives as the model's own, which the adapter's later base may not have.
         let kept = recipe.data.chat_template.is_some()
             || recipe.data.chat_template_path.is_some()
@@ -98,7 +98,7 @@ impl Setup {
         }
         if let (Some(end), Some(tokenizer), true) =
             (turn_end, &tokenizer, recipe.method.makes_adapter())
-            && !fleetune_model::unnamed_ends(&order.model, &[end])?.is_empty()
+            && !fleetune_model::missing_stop_tokens(&order.model, &[end])?.is_empty()
         {
             observer.event(TrainerEvent::Log {
                 message: format!(
@@ -123,13 +123,13 @@ impl Setup {
                 None
             }
             Method::Freeze(freeze) => {
-                model.train_some(freeze)?;
+                model.unfreeze_selected(freeze)?;
                 None
             }
             Method::Lora(_) | Method::Ia3(_) => {
                 let (adapter, own_score) = adapter(order, &recipe, &spec)?;
                 score = own_score;
-                if let Some(message) = adapter.stranger_to(&order.model)? {
+                if let Some(message) = adapter.base_mismatch_warning(&order.model)? {
                     observer.event(TrainerEvent::Log { message });
                 }
                 let mut config = AdapterConfig {
@@ -150,7 +150,7 @@ impl Setup {
             }
         };
         if rewards {
-            model.score_answers(score, recipe.seed)?;
+            model.add_score_head(score, recipe.seed)?;
         }
         Ok(Self {
             data_hash: dataset.hash(),
@@ -167,7 +167,7 @@ impl Setup {
 }
 
 /// Whether the first rows have a label `token`.
-fn teaches(dataset: &Dataset, token: u32) -> bool {
+fn has_label(dataset: &Dataset, token: u32) -> bool {
     let rows = dataset.iter().take(16).flatten().flatten();
     rows.flat_map(|row| row.labels).any(|label| label == i64::from(token))
 }
@@ -182,8 +182,9 @@ fn plan_memory(
     let limit = order.memory_bytes_budget.or(order.memory_bytes_limit);
     let plan = fleetune_estimate::plan_within(spec, recipe, order.device, limit);
     if recipe.gradient_checkpointing == CheckpointingLevel::Auto {
-        let words = plan.words(spec.num_hidden_layers);
-        let estimate = fleetune_estimate::of_plan(spec, recipe, order.device, &plan).total();
+        let words = plan.describe(spec.num_hidden_layers);
+        let estimate =
+            fleetune_estimate::estimate_with_plan(spec, recipe, order.device, &plan).total();
         let bound = limit.map_or_else(|| "no limit".into(), |limit| format!("a limit of {limit}"));
         observer.event(TrainerEvent::Log {
             message: format!(
@@ -195,13 +196,13 @@ fn plan_memory(
 }
 
 /// Thread that loads the base model.
-type Weights = JoinHandle<Result<Model>>;
+type BaseLoader = JoinHandle<Result<Model>>;
 
 /// Starts to load the weights on a thread, in parallel with tokenisation. Returns `None` for a
 /// model without weights.
 ///
 /// Errors in the rows are thus reported before all weights are loaded.
-fn read_ahead(order: &TrainOrder, recipe: &Recipe) -> Result<Option<Weights>> {
+fn read_ahead(order: &TrainOrder, recipe: &Recipe) -> Result<Option<BaseLoader>> {
     if recipe.method == Method::Full && !fleetune_model::has_weights(&order.model)? {
         return Ok(None);
     }
@@ -211,7 +212,7 @@ fn read_ahead(order: &TrainOrder, recipe: &Recipe) -> Result<Option<Weights>> {
         // Computed before the weights are loaded, so that the memory use of both does not add up.
         let identity = adapts.then(|| ModelFingerprint::of(&path)).transpose()?;
         let mut model = Model::load_as(&path, quantization)?;
-        model.identity = identity;
+        model.fingerprint = identity;
         Ok(model)
     })))
 }
@@ -219,7 +220,7 @@ fn read_ahead(order: &TrainOrder, recipe: &Recipe) -> Result<Option<Weights>> {
 fn base(
     order: &TrainOrder,
     recipe: &Recipe,
-    weights: Option<Weights>,
+    weights: Option<BaseLoader>,
     observer: &mut dyn Observer,
 ) -> Result<Model> {
     if let Some(weights) = weights {
@@ -244,11 +245,11 @@ fn adapter(
     let asked = AdapterConfig::of(&recipe.method, spec, &recipe.model)
         .ok_or_else(|| EngineError::internal("the recipe asks for no adapter"))?;
     let Some(folder) = &order.init_adapter else {
-        return Ok((Adapter::fresh(spec, asked, recipe.seed)?, None));
+        return Ok((Adapter::initialize(spec, asked, recipe.seed)?, None));
     };
     let mut adapter = adapter::load(folder)?;
     // The base has none of these modules. PEFT lists both for a sequence classifier.
-    let mut take = |module: &str| adapter.take_whole(&format!("{module}.weight"), module);
+    let mut take = |module: &str| adapter.take_saved_module(&format!("{module}.weight"), module);
     let score = match &recipe.objective {
         Objective::Reward(_) => take("classifier").or_else(|| take(SCORE)),
         _ => None,

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use fleetune_compute::memory;
 use fleetune_data::Conversation;
-use fleetune_model::generate::{Answerer, Settings};
+use fleetune_model::generate::{Generator, Settings};
 use fleetune_shared::{EvalOrder, PeakSource, TrainSummary, TrainerEvent, progress};
 use regex::Regex;
 use serde_json::{Value, json};
@@ -141,11 +141,11 @@ impl Scores {
     /// Any [`EngineError`] of the model.
     pub fn add(
         &mut self,
-        answerer: &mut Answerer,
+        answerer: &mut Generator,
         task: &Task,
         settings: &Settings,
     ) -> Result<Option<String>> {
-        let generated = |answerer: &Answerer, question: &str| {
+        let generated = |answerer: &Generator, question: &str| {
             let conversation = Conversation::question(question);
             answerer.answer(&conversation, settings, |_| {}).map(|answer| answer.text)
         };
@@ -221,7 +221,7 @@ fn largest(values: &[f64]) -> Option<usize> {
 pub fn evaluate(order: &EvalOrder, observer: &mut dyn Observer) -> Result<TrainSummary> {
     let begun = Instant::now();
     let tasks = Task::read_file(&order.data, usize::MAX)?;
-    let mut answerer = Answerer::load(&order.model, order.adapter.as_deref())?;
+    let mut answerer = Generator::load(&order.model, order.adapter.as_deref())?;
     if let Some(message) = answerer.warning().map(str::to_owned) {
         observer.event(TrainerEvent::Log { message });
     }
@@ -267,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_columns_of_a_row_select_what_is_measured() {
+    fn columns_select_the_metric() {
         let read = |row: Value| Task::read(&row);
         assert!(matches!(read(json!({"text": "a"})), Ok(Task::Text(_))));
         let choices = json!({"question": "q", "choices": ["a", "b"], "answer": "b"});

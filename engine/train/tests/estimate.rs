@@ -136,7 +136,7 @@ fn run(
 
 /// A single test, so that no other test allocates memory during the measurement.
 #[test]
-fn an_estimate_is_what_a_run_holds() {
+fn estimate_matches_measured_peak() {
     let folder = tempfile::tempdir().unwrap();
     let only = std::env::var("FLEETUNE_ESTIMATE_CASE").ok();
     let model = match only {
@@ -158,14 +158,14 @@ fn an_estimate_is_what_a_run_holds() {
         let tensors = total.0 - estimate.runtime.0;
         // The peak on a GPU includes the driver's memory.
         let driver = if device() == Device::Cuda { estimate.runtime.0 } else { 0 };
-        let apart = tensors as f64 / (peak.0 - driver) as f64 - 1.0;
+        let difference = tensors as f64 / (peak.0 - driver) as f64 - 1.0;
         eprintln!(
             "{name}, {}×{}: peak {peak}, estimate {total}, {:+.1} %",
             size.0,
             size.1,
-            100.0 * apart
+            100.0 * difference
         );
-        if peak > total || apart > APART {
+        if peak > total || difference > APART {
             far.push(*name);
             for (part, bytes) in estimate.parts() {
                 eprintln!("    {part} {bytes}");

@@ -10,16 +10,16 @@ use fleetune_shared::ByteSize;
 
 /// Counter with settable values, which also records the peak.
 #[derive(Debug, Default)]
-struct Told(Mutex<(u64, u64)>);
+struct FakeCounter(Mutex<(u64, u64)>);
 
-impl Told {
+impl FakeCounter {
     fn hold(&self, bytes: u64) {
         let mut counts = self.0.lock().unwrap();
         *counts = (bytes, counts.1.max(bytes));
     }
 }
 
-impl Counter for Told {
+impl Counter for FakeCounter {
     fn current(&self) -> u64 {
         self.0.lock().unwrap().0
     }
@@ -28,7 +28,7 @@ impl Counter for Told {
         self.0.lock().unwrap().1
     }
 
-    fn forget_peak(&self) {
+    fn reset_peak(&self) {
         let mut counts = self.0.lock().unwrap();
         counts.1 = counts.0;
     }
@@ -40,11 +40,11 @@ impl Counter for Told {
 
 #[test]
 fn a_gpu_counts_in_the_heaps_place() {
-    let gpu = Arc::new(Told::default());
+    let gpu = Arc::new(FakeCounter::default());
     gpu.hold(900);
     gpu.hold(100);
-    memory::count_by(Some(gpu.clone()));
-    memory::limit(Some(ByteSize(500)));
+    memory::set_counter(Some(gpu.clone()));
+    memory::set_limit(Some(ByteSize(500)));
     let counts = (memory::current(), memory::peak());
     assert_eq!(counts, (ByteSize(100), ByteSize(100)), "the peak restarts with the counter");
     gpu.hold(500);
@@ -54,7 +54,7 @@ fn a_gpu_counts_in_the_heaps_place() {
     let refused = memory::check().unwrap_err();
     assert!(matches!(refused, EngineError::OutOfMemory { needed: ByteSize(501), .. }), "{refused}");
 
-    memory::count_by(None);
-    memory::limit(None);
+    memory::set_counter(None);
+    memory::set_limit(None);
     memory::check().unwrap();
 }

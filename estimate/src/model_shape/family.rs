@@ -16,7 +16,7 @@ pub(super) struct Family {
     pub(super) learned_positions: bool,
     pub(super) head_dim: Option<u64>,
     /// Whether `intermediate_size` is the sum of the widths of gate and up (first Qwen).
-    pub(super) both_ways: bool,
+    pub(super) width_includes_gate: bool,
 }
 
 pub(super) const LLAMA: Family = Family {
@@ -31,7 +31,7 @@ pub(super) const LLAMA: Family = Family {
     tied: false,
     learned_positions: false,
     head_dim: None,
-    both_ways: false,
+    width_includes_gate: false,
 };
 
 const GEMMA: Family = Family { tied: true, head_dim: Some(256), ..LLAMA };
@@ -44,7 +44,7 @@ const PLAIN: Family =
 pub(super) fn family_of(model_type: &str) -> Option<Family> {
     Some(match model_type {
         "llama" | "mistral" | "mixtral" | "olmo" | "internlm2" => LLAMA,
-        "qwen" => Family { qkv_bias: true, fused_qkv: true, both_ways: true, ..LLAMA },
+        "qwen" => Family { qkv_bias: true, fused_qkv: true, width_includes_gate: true, ..LLAMA },
         "qwen2" | "qwen2_moe" => Family { qkv_bias: true, ..LLAMA },
         "qwen3" | "qwen3_moe" => Family { qk_norm: true, head_dim: Some(128), ..LLAMA },
         "olmo2" | "olmo3" => Family { qk_norm: true, ..LLAMA },

@@ -62,7 +62,7 @@ const KNOWN: &[Row] = &[
 /// table.
 #[must_use]
 pub fn known_config(name: &str) -> Option<String> {
-    let wanted = plain(name);
+    let wanted = normalize_name(name);
     let row = KNOWN.iter().find(|row| key(row.0) == wanted)?;
     let (_, model_type, hidden, mlp, layers, heads, kv, head_dim, vocab, tied, positions) = *row;
     let mut config = json!({
@@ -97,7 +97,7 @@ fn key(name: &str) -> String {
 }
 
 /// Removes the owner and words that describe training instead of the architecture.
-fn plain(name: &str) -> String {
+fn normalize_name(name: &str) -> String {
     let name = name.rsplit('/').next().unwrap_or(name).to_ascii_lowercase();
     let told =
         ["hf", "instruct", "chat", "base", "it", "pt", "4k", "bnb", "4bit", "unsloth", "meta"];

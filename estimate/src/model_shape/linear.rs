@@ -40,7 +40,7 @@ pub(crate) struct Linear {
 impl Linear {
     /// Returns the elements of one weight.
     #[must_use]
-    pub(crate) fn numbers(&self) -> u64 {
+    pub(crate) fn elements(&self) -> u64 {
         self.out * self.inp
     }
 }

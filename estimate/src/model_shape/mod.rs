@@ -84,7 +84,7 @@ impl SizingSpec {
     /// Returns the weight elements of one block's linear layers, without biases.
     #[must_use]
     pub fn block_linears(&self) -> u64 {
-        self.linears().iter().map(|linear| linear.count * linear.numbers()).sum()
+        self.linears().iter().map(|linear| linear.count * linear.elements()).sum()
     }
 
     /// Returns the elements of the embedding table.

@@ -80,7 +80,7 @@ impl SizingSpec {
             head_dim,
             intermediate_size: match expert_width {
                 Some(width) if experts > 1 => width,
-                _ if family.both_ways => (width / 2).max(1),
+                _ if family.width_includes_gate => (width / 2).max(1),
                 _ => width,
             },
             vocab_size: sizes.required(VOCAB, ROWS_MAX)?,
@@ -102,10 +102,10 @@ impl SizingSpec {
             },
             model_type,
         };
-        shape.consistent()
+        shape.validate()
     }
 
-    fn consistent(self) -> Result<Self, ModelSpecError> {
+    fn validate(self) -> Result<Self, ModelSpecError> {
         let fail = |why: String| Err(ModelSpecError::Shape { place: CONFIG, why });
         let (heads, kv) = (self.num_attention_heads, self.num_key_value_heads);
         if kv > heads || !heads.is_multiple_of(kv) {
@@ -152,7 +152,7 @@ impl Sizes<'_> {
                 place: CONFIG,
                 why: format!("{name} {size} is beyond any known model, expected at most {most}"),
             }),
-            _ => Err(wrong(name.into(), format!("is {}", abridged(value)))),
+            _ => Err(invalid(name.into(), format!("is {}", abridged(value)))),
         }
     }
 
@@ -161,7 +161,7 @@ impl Sizes<'_> {
     }
 
     fn missing(&self, names: &[&'static str]) -> ModelSpecError {
-        wrong(names.join("` or `"), "is missing".into())
+        invalid(names.join("` or `"), "is missing".into())
     }
 
     /// Returns a flag. Flags outside of `text_config` also count, because `text_config` omits
@@ -176,7 +176,7 @@ impl Sizes<'_> {
     }
 }
 
-fn wrong(key: String, found: String) -> ModelSpecError {
+fn invalid(key: String, found: String) -> ModelSpecError {
     ModelSpecError::Key { place: CONFIG, key, found, expected: "a positive whole number" }
 }
 

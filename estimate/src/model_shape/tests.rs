@@ -8,7 +8,7 @@ fn shape(name: &str) -> SizingSpec {
 
 #[test]
 fn published_models_have_their_published_number_of_parameters() {
-    // Millions of parameters, from each model's model GPU or weights.
+    // Millions of parameters, from each model's card or weights.
     let published = [
         ("SmolLM2-135M", 134.5),
         ("meta-llama/Llama-3.2-1B-Instruct", 1235.8),
@@ -39,7 +39,7 @@ fn published_models_have_their_published_number_of_parameters() {
 }
 
 #[test]
-fn what_the_engine_reads_has_the_same_parameters() {
+fn parameter_counts_match_the_engine() {
     let both = known_models().filter_map(|name| {
         let spec = ModelSpec::from_hf_config(&known_config(name)?).ok()?;
         Some((name, spec.parameters(), shape(name).parameters()))
@@ -73,7 +73,7 @@ fn other_spellings_of_a_size_are_read() {
 }
 
 #[test]
-fn a_missing_or_monstrous_size_is_named() {
+fn missing_or_huge_size_is_named() {
     let refused = |text: &str| SizingSpec::from_hf_config(text).unwrap_err().to_string();
     let config = |key: &str, value: &str| {
         let mut sizes = vec![

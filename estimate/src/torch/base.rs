@@ -16,7 +16,7 @@ impl TorchRun<'_> {
             u128::from(self.shape.block_linears()) * u128::from(self.shape.num_hidden_layers);
         let quantised = |packed: u128, rest: u128| packed + rest * all.saturating_sub(linears);
         if !self.recipe.method.makes_adapter() {
-            return self.learning() * all;
+            return self.trainable_element_bytes() * all;
         }
         match self.recipe.quantization {
             // Half a byte per element; per group a 16-bit scale and half a byte of zero point.
@@ -33,12 +33,12 @@ impl TorchRun<'_> {
             Quantization::EightBit => {
                 quantised(linears + F32 * linears / u128::from(self.shape.hidden_size), F32)
             }
-            _ => self.number() * all,
+            _ => self.element_bytes() * all,
         }
     }
 
     /// Returns whether linear layers are quantised.
-    pub(super) fn packed(&self) -> bool {
+    pub(super) fn is_quantized(&self) -> bool {
         let bits =
             matches!(self.recipe.quantization, Quantization::FourBit(_) | Quantization::EightBit);
         self.recipe.method.makes_adapter() && (bits || self.setting.gptq)
@@ -48,12 +48,12 @@ impl TorchRun<'_> {
     /// time to the compute dtype. The plain path of GPTQ, the only one with gradients, keeps the
     /// dequantised weights of a block for its backward pass. Unpacking its codes needs two int32
     /// and two int16 tensors.
-    pub(super) fn unpacked(&self) -> u128 {
-        if !self.packed() {
+    pub(super) fn dequantized_bytes(&self) -> u128 {
+        if !self.is_quantized() {
             return 0;
         }
         let linears = self.shape.linears();
-        let largest = linears.iter().map(|linear| linear.numbers()).max().unwrap_or(0);
+        let largest = linears.iter().map(|linear| linear.elements()).max().unwrap_or(0);
         if self.setting.gptq {
             return HALF * u128::from(self.shape.block_linears()) + 12 * u128::from(largest);
         }
@@ -63,7 +63,7 @@ impl TorchRun<'_> {
     /// Returns the bytes of 16-bit copies that autocast makes of f32 weights. They exist until the
     /// backward pass of their GEMM.
     pub(super) fn casts(&self) -> u128 {
-        if self.recipe.method.makes_adapter() || self.learning() != F32 {
+        if self.recipe.method.makes_adapter() || self.trainable_element_bytes() != F32 {
             return 0;
         }
         HALF * u128::from(self.shape.parameters())

@@ -15,11 +15,11 @@
 //! Every coefficient is a tensor that PyTorch allocates, named in the code. None is fitted.
 //! `estimate/tests/published.rs` compares the sum with published measurements.
 
+mod activations;
 mod base;
 mod context;
 mod conventions;
-mod kept;
-mod trained;
+mod trainable;
 
 use fleetune_shared::recipe::{CheckpointingLevel, Objective, Quantization};
 use fleetune_shared::{ByteSize, Estimate, Recipe};
@@ -56,13 +56,14 @@ impl<'a> TorchRun<'a> {
         recipe: &'a Recipe,
         setting: &'a TorchSetting,
     ) -> Self {
-        let rows = recipe.batching.micro_batch as u128 * recipe.objective.answers() as u128;
+        let rows =
+            recipe.batching.micro_batch as u128 * recipe.objective.completions_per_row() as u128;
         Self { shape, recipe, setting, rows, tokens: rows * recipe.data.max_length as u128 }
     }
 
     /// Returns the estimate of what `nvidia-smi` reports in the phase with the most memory, with its
     /// range.
-    pub(super) fn bounded(&self) -> EstimateInterval {
+    pub(super) fn interval(&self) -> EstimateInterval {
         let always = Estimate {
             weights: size(self.weights()),
             adapter: size(self.adapter()),
@@ -72,13 +73,13 @@ impl<'a> TorchRun<'a> {
         };
         let accumulated = if self.recipe.batching.accumulation > 1 { self.gradients() } else { 0 };
         let head = Estimate {
-            activations: size(self.kept()),
+            activations: size(self.saved_activations()),
             logits: size(self.logits()),
             gradients: size(accumulated.max(self.head_gradient())),
             workspace: size(self.casts()),
             ..always
         };
-        let block = self.in_block() + self.unpacked();
+        let block = self.block_workspace() + self.dequantized_bytes();
         let backward = Estimate {
             activations: head.activations,
             gradients: head.gradients,
@@ -87,17 +88,17 @@ impl<'a> TorchRun<'a> {
         };
         let step = Estimate {
             gradients: size(self.gradients()),
-            workspace: size(self.in_step()),
+            workspace: size(self.step_workspace()),
             ..always
         };
         // These add up, because neither fits into the blocks that the other freed.
         let passes = Estimate { logits: head.logits, ..backward };
         let largest = if passes.total() > step.total() { passes } else { step };
-        EstimateInterval::of_torch(largest)
+        EstimateInterval::for_torch(largest)
     }
 
     /// Returns the bytes per activation element: two under autocast and if weights are in 16 bits.
-    fn number(&self) -> u128 {
+    fn element_bytes(&self) -> u128 {
         let adapts_f32 =
             self.recipe.quantization == Quantization::Float32 && self.recipe.method.makes_adapter();
         if adapts_f32 { F32 } else { HALF }
@@ -113,9 +114,9 @@ impl<'a> TorchRun<'a> {
     }
 
     /// Returns the bytes of activations kept for the backward pass.
-    fn kept(&self) -> u128 {
+    fn saved_activations(&self) -> u128 {
         let blocks = u128::from(self.shape.num_hidden_layers);
-        let boundary = self.number() * u128::from(self.shape.hidden_size);
+        let boundary = self.element_bytes() * u128::from(self.shape.hidden_size);
         if self.checkpoints() {
             // Activations of the current block are part of the workspace of its backward pass.
             blocks * boundary * self.tokens
@@ -126,10 +127,10 @@ impl<'a> TorchRun<'a> {
 
     /// Returns the bytes that the backward pass of one block adds: its recomputed activations, if
     /// any, and the gradients of the three widest tensors of the MLP.
-    fn in_block(&self) -> u128 {
+    fn block_workspace(&self) -> u128 {
         let again = if self.checkpoints() { self.saved() } else { 0 };
         let wide = u128::from(self.shape.intermediate_size * self.shape.experts_used);
-        again + self.tokens * self.number() * 3 * wide
+        again + self.tokens * self.element_bytes() * 3 * wide
     }
 
     /// Returns the bytes needed by the loss. Logits exist for all tokens at the same time: the
@@ -151,6 +152,6 @@ impl<'a> TorchRun<'a> {
             Objective::Dpo(_) | Objective::Kto(_) => HALF,
             _ => 0,
         };
-        self.tokens * vocab * (self.number() + 3 * loss + reference)
+        self.tokens * vocab * (self.element_bytes() + 3 * loss + reference)
     }
 }

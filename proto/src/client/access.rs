@@ -60,7 +60,8 @@ impl Client {
             token: join_secret.unwrap_or_default().into(),
             public_key: key.public(),
         };
-        let reply = self.ask(|| async { self.access().enroll(message.clone()).await }).await?;
+        let reply =
+            self.call_with_retry(|| async { self.access().enroll(message.clone()).await }).await?;
         let valid = Duration::from_millis(reply.valid_ms);
         Ok(AgentCertificate { chain: reply.chain, key: key.to_pem(), valid })
     }
@@ -71,8 +72,9 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn who_am_i(&self) -> Result<(String, Role), ClientError> {
-        let reply =
-            self.ask(|| async { self.access().who_am_i(v1::WhoAmIRequest {}).await }).await?;
+        let reply = self
+            .call_with_retry(|| async { self.access().who_am_i(v1::WhoAmIRequest {}).await })
+            .await?;
         let role = Role::try_from(reply.role())?;
         Ok((reply.name, role))
     }
@@ -90,7 +92,7 @@ impl Client {
         let valid_ms = valid.map_or(0, |valid| valid.as_millis() as u64);
         let message = v1::CreateJoinTokenRequest { valid_ms, uses };
         let ask = || async { self.access().create_join_token(message).await };
-        let reply = self.ask(ask).await?;
+        let reply = self.call_with_retry(ask).await?;
         Ok((reply.token.parse().map_err(invalid)?, Duration::from_millis(reply.valid_ms)))
     }
 
@@ -100,7 +102,9 @@ impl Client {
     /// Any [`ClientError`].
     pub async fn create_user(&self, name: &UserName, role: Role) -> Result<Token, ClientError> {
         let message = v1::User { name: name.to_string(), role: v1::Role::from(role).into() };
-        let reply = self.ask(|| async { self.access().create_user(message.clone()).await }).await?;
+        let reply = self
+            .call_with_retry(|| async { self.access().create_user(message.clone()).await })
+            .await?;
         reply.token.parse().map_err(invalid)
     }
 
@@ -110,7 +114,7 @@ impl Client {
     /// Any [`ClientError`].
     pub async fn identities(&self) -> Result<Identities, ClientError> {
         let ask = || async { self.access().list_identities(v1::ListIdentitiesRequest {}).await };
-        let reply = self.ask(ask).await?;
+        let reply = self.call_with_retry(ask).await?;
         let user = |user: v1::User| {
             let role = Role::try_from(user.role())?;
             Ok::<_, ClientError>((UserName::try_from(user.name).map_err(invalid)?, role))
@@ -140,7 +144,9 @@ impl Client {
 
     async fn revoke(&self, who: Who) -> Result<(), ClientError> {
         let message = v1::RevokeRequest { who: Some(who) };
-        self.ask(|| async { self.access().revoke(message.clone()).await }).await.map(drop)
+        self.call_with_retry(|| async { self.access().revoke(message.clone()).await })
+            .await
+            .map(drop)
     }
 }
 

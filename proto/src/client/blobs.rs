@@ -12,7 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
 use super::blocking::blocking;
-use super::patience::RetryPolicy;
+use super::retry::RetryPolicy;
 use super::{Client, ClientError, ErrorCode};
 use crate::v1;
 
@@ -21,9 +21,9 @@ const SMALL_BYTES_MAX: usize = 64 << 10;
 /// Bytes per message of an upload. The coordinator closes an upload that sends no message for a
 /// minute, so this limits how slow a connection may be. An interrupted upload resumes after the
 /// last complete message.
-const PIECE_BYTES: usize = 256 << 10;
+const MESSAGE_BYTES: usize = 256 << 10;
 /// Size of the hash and of the message fields around a small file.
-const SMALL_BYTES_AROUND: usize = 64;
+const SMALL_OVERHEAD_BYTES: usize = 64;
 
 /// Callback with the transferred and the total bytes.
 type Progress<'a> = &'a mut (dyn FnMut(u64, u64) + Send);
@@ -46,7 +46,8 @@ impl Client {
             hashes: blobs.iter().map(|h| h.0.to_vec()).collect(),
             upload: self.upload.to_string(),
         };
-        let reply = self.ask(|| async { self.blobs().stat(message.clone()).await }).await?;
+        let reply =
+            self.call_with_retry(|| async { self.blobs().stat(message.clone()).await }).await?;
         if reply.stats.len() != blobs.len() {
             return Err(ClientError::new(ErrorCode::Internal, "the reply is for other blobs"));
         }
@@ -86,7 +87,7 @@ impl Client {
                 _ => status,
             })
         };
-        self.ask(put).await.map(drop)
+        self.call_with_retry(put).await.map(drop)
     }
 
     /// Uploads the missing part of a file and returns its hash and size.
@@ -99,7 +100,7 @@ impl Client {
         mut on_progress: impl FnMut(u64, u64) + Send,
     ) -> Result<(BlobHash, ByteSize), ClientError> {
         let (blob, bytes) = hash_file(path).await?;
-        let mut patience = RetryPolicy::new();
+        let mut retry = RetryPolicy::new();
         let mut done_before = 0;
         loop {
             let Some(offset) = self.stat(&[blob]).await?[0] else {
@@ -107,7 +108,7 @@ impl Client {
                 return Ok((blob, ByteSize(bytes)));
             };
             if offset > done_before {
-                patience.renew();
+                retry.reset();
             }
             done_before = offset;
             match self.put(path, blob, bytes, offset, &mut on_progress).await? {
@@ -119,9 +120,9 @@ impl Client {
                 TransferAttempt::Failed(status)
                     if matches!(status.code(), Code::Aborted | Code::OutOfRange) =>
                 {
-                    patience.another(self, &Status::unavailable(status.message())).await?;
+                    retry.wait_for_retry(self, &Status::unavailable(status.message())).await?;
                 }
-                TransferAttempt::Failed(status) => patience.another(self, &status).await?,
+                TransferAttempt::Failed(status) => retry.wait_for_retry(self, &status).await?,
             }
         }
     }
@@ -147,7 +148,7 @@ impl Client {
             }
             let mut done = offset;
             while done < bytes {
-                let mut chunk = vec![0; PIECE_BYTES.min((bytes - done) as usize)];
+                let mut chunk = vec![0; MESSAGE_BYTES.min((bytes - done) as usize)];
                 let read = file.read(&mut chunk).await.map_err(io)?;
                 if read == 0 {
                     let message = format!("{}: was truncated during the upload", path.display());
@@ -181,10 +182,10 @@ fn read_small(paths: &[PathBuf]) -> Result<Vec<(BlobHash, Vec<u8>)>, ClientError
         file.take(SMALL_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
         io::Result::Ok(bytes)
     };
-    let (mut small, mut space) = (Vec::new(), PIECE_BYTES);
+    let (mut small, mut space) = (Vec::new(), MESSAGE_BYTES);
     for path in paths {
         let bytes = read(path).map_err(|error| ClientError::io(path, &error))?;
-        let takes = bytes.len() + SMALL_BYTES_AROUND;
+        let takes = bytes.len() + SMALL_OVERHEAD_BYTES;
         if bytes.len() > SMALL_BYTES_MAX || takes > space {
             break;
         }

@@ -74,7 +74,7 @@ impl ClientError {
     }
 
     /// Returns the error for an address without a coordinator.
-    fn absent(address: &str, status: &Status) -> Self {
+    fn no_coordinator(address: &str, status: &Status) -> Self {
         let why = why_unreachable(status).unwrap_or_default();
         let message = |what: &str| format!("{what} at {address}: {why}");
         if is_tls_failure(status) {
@@ -90,7 +90,7 @@ impl ClientError {
         error.with_hint("is a coordinator running there? start one with `fleetune up`")
     }
 
-    pub(super) fn of_status(status: &Status, address: &str) -> Self {
+    pub(super) fn from_status(status: &Status, address: &str) -> Self {
         let code = match status.code() {
             Code::Unavailable | Code::DeadlineExceeded => ErrorCode::Unavailable,
             Code::NotFound => ErrorCode::NotFound,
@@ -106,7 +106,7 @@ impl ClientError {
                 .with_hint("is that port a fleetune coordinator of the same version?");
         }
         if is_transport(status) {
-            return Self::absent(address, status);
+            return Self::no_coordinator(address, status);
         }
         Self::new(code, status.message())
     }

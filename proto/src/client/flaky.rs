@@ -145,7 +145,7 @@ fn write(folder: &Path, name: &str, bytes: &[u8]) -> std::path::PathBuf {
 }
 
 #[tokio::test]
-async fn what_was_cut_is_continued_in_both_directions() {
+async fn interrupted_transfers_resume_in_both_directions() {
     let folder = tempfile::tempdir().unwrap();
     let (store, client) = served().await;
     let bytes = bytes();

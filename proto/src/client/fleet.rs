@@ -9,7 +9,7 @@ use fleetune_shared::{
 };
 use tonic::Status;
 
-use super::patience::RetryPolicy;
+use super::retry::RetryPolicy;
 use super::{Client, ClientError, ErrorCode, Logs, Watch, WatchJobs};
 use crate::v1;
 
@@ -42,7 +42,8 @@ impl Client {
             request_id: request.0.clone(),
             specs: specs.iter().cloned().map(Into::into).collect(),
         };
-        let reply = self.ask(|| async { self.fleet().submit(message.clone()).await }).await?;
+        let reply =
+            self.call_with_retry(|| async { self.fleet().submit(message.clone()).await }).await?;
         if reply.outcomes.len() != specs.len() {
             let (sent, got) = (specs.len(), reply.outcomes.len());
             return Err(ClientError::new(
@@ -59,7 +60,8 @@ impl Client {
     /// Any [`ClientError`]. A refusal is returned as an explanation.
     pub async fn plan(&self, spec: &JobSpec) -> Result<Explanation, ClientError> {
         let message = v1::PlanRequest { spec: Some(spec.clone().into()) };
-        let reply = self.ask(|| async { self.fleet().plan(message.clone()).await }).await?;
+        let reply =
+            self.call_with_retry(|| async { self.fleet().plan(message.clone()).await }).await?;
         Ok(reply.try_into()?)
     }
 
@@ -69,7 +71,9 @@ impl Client {
     /// Any [`ClientError`].
     pub async fn job_page(&self, filter: &JobFilter) -> Result<JobPage, ClientError> {
         let message = v1::ListJobsRequest::from(filter.clone());
-        let reply = self.ask(|| async { self.fleet().list_jobs(message.clone()).await }).await?;
+        let reply = self
+            .call_with_retry(|| async { self.fleet().list_jobs(message.clone()).await })
+            .await?;
         Ok(reply.try_into()?)
     }
 
@@ -104,8 +108,9 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn queue(&self, limit: u32) -> Result<JobPage, ClientError> {
-        let reply =
-            self.ask(|| async { self.fleet().queue(v1::QueueRequest { limit }).await }).await?;
+        let reply = self
+            .call_with_retry(|| async { self.fleet().queue(v1::QueueRequest { limit }).await })
+            .await?;
         Ok(reply.try_into()?)
     }
 
@@ -114,8 +119,9 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn agents(&self) -> Result<Vec<AgentView>, ClientError> {
-        let reply =
-            self.ask(|| async { self.fleet().list_agents(v1::ListAgentsRequest {}).await }).await?;
+        let reply = self
+            .call_with_retry(|| async { self.fleet().list_agents(v1::ListAgentsRequest {}).await })
+            .await?;
         Ok(reply.agents.into_iter().map(AgentView::try_from).collect::<Result<_, _>>()?)
     }
 
@@ -168,7 +174,9 @@ impl Client {
     ) -> Result<String, ClientError> {
         let message =
             v1::StartSweepRequest { request_id: request.0.clone(), spec: Some(spec.into()) };
-        let reply = self.ask(|| async { self.fleet().start_sweep(message.clone()).await }).await?;
+        let reply = self
+            .call_with_retry(|| async { self.fleet().start_sweep(message.clone()).await })
+            .await?;
         Ok(reply.sweep)
     }
 
@@ -177,8 +185,9 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn sweeps(&self) -> Result<Vec<SweepView>, ClientError> {
-        let reply =
-            self.ask(|| async { self.fleet().list_sweeps(v1::ListSweepsRequest {}).await }).await?;
+        let reply = self
+            .call_with_retry(|| async { self.fleet().list_sweeps(v1::ListSweepsRequest {}).await })
+            .await?;
         Ok(reply.sweeps.into_iter().map(SweepView::try_from).collect::<Result<_, _>>()?)
     }
 
@@ -188,7 +197,9 @@ impl Client {
     /// [`ErrorCode::NotFound`] and any other [`ClientError`].
     pub async fn sweep(&self, name: &str) -> Result<SweepView, ClientError> {
         let message = v1::SweepRequest { sweep: name.to_owned() };
-        let reply = self.ask(|| async { self.fleet().get_sweep(message.clone()).await }).await?;
+        let reply = self
+            .call_with_retry(|| async { self.fleet().get_sweep(message.clone()).await })
+            .await?;
         Ok(reply.try_into()?)
     }
 
@@ -204,7 +215,9 @@ impl Client {
     ) -> Result<SweepView, ClientError> {
         let message =
             v1::ChangeSweepRequest { sweep: name.to_owned(), change: Some(change.into()) };
-        let reply = self.ask(|| async { self.fleet().change_sweep(message.clone()).await }).await?;
+        let reply = self
+            .call_with_retry(|| async { self.fleet().change_sweep(message.clone()).await })
+            .await?;
         Ok(reply.try_into()?)
     }
 
@@ -221,7 +234,7 @@ impl Client {
         let message =
             v1::StartPipelineRequest { request_id: request.0.clone(), spec: Some(spec.into()) };
         let ask = || async { self.fleet().start_pipeline(message.clone()).await };
-        Ok(self.ask(ask).await?.pipeline)
+        Ok(self.call_with_retry(ask).await?.pipeline)
     }
 
     /// Returns all pipelines, newest first.
@@ -230,7 +243,7 @@ impl Client {
     /// Any [`ClientError`].
     pub async fn pipelines(&self) -> Result<Vec<PipelineView>, ClientError> {
         let ask = || async { self.fleet().list_pipelines(v1::ListPipelinesRequest {}).await };
-        let reply = self.ask(ask).await?;
+        let reply = self.call_with_retry(ask).await?;
         Ok(reply.pipelines.into_iter().map(PipelineView::try_from).collect::<Result<_, _>>()?)
     }
 
@@ -240,7 +253,9 @@ impl Client {
     /// [`ErrorCode::NotFound`] and any other [`ClientError`].
     pub async fn pipeline(&self, name: &str) -> Result<PipelineView, ClientError> {
         let message = v1::PipelineRequest { pipeline: name.to_owned() };
-        let reply = self.ask(|| async { self.fleet().get_pipeline(message.clone()).await }).await?;
+        let reply = self
+            .call_with_retry(|| async { self.fleet().get_pipeline(message.clone()).await })
+            .await?;
         Ok(reply.try_into()?)
     }
 
@@ -252,7 +267,7 @@ impl Client {
     pub async fn cancel_pipeline(&self, name: &str) -> Result<PipelineView, ClientError> {
         let message = v1::PipelineRequest { pipeline: name.to_owned() };
         let ask = || async { self.fleet().cancel_pipeline(message.clone()).await };
-        Ok(self.ask(ask).await?.try_into()?)
+        Ok(self.call_with_retry(ask).await?.try_into()?)
     }
 
     /// Returns a job.
@@ -260,7 +275,8 @@ impl Client {
     /// # Errors
     /// [`ErrorCode::NotFound`] and any other [`ClientError`].
     pub async fn job(&self, id: JobId) -> Result<JobView, ClientError> {
-        let reply = self.ask(|| async { self.fleet().get_job(request(id)).await }).await?;
+        let reply =
+            self.call_with_retry(|| async { self.fleet().get_job(request(id)).await }).await?;
         Ok(reply.try_into()?)
     }
 
@@ -269,7 +285,8 @@ impl Client {
     /// # Errors
     /// [`ErrorCode::NotFound`] and any other [`ClientError`].
     pub async fn explain(&self, id: JobId) -> Result<Explanation, ClientError> {
-        let reply = self.ask(|| async { self.fleet().explain(request(id)).await }).await?;
+        let reply =
+            self.call_with_retry(|| async { self.fleet().explain(request(id)).await }).await?;
         Ok(reply.try_into()?)
     }
 
@@ -292,11 +309,11 @@ impl Client {
     /// # Errors
     /// [`ErrorCode::NotFound`] and any other [`ClientError`].
     pub async fn metrics(&self, id: JobId) -> Result<Vec<StepMetrics>, ClientError> {
-        let mut patience = RetryPolicy::new();
+        let mut retry = RetryPolicy::new();
         loop {
             match self.metrics_once(id).await {
                 Ok(metrics) => return metrics,
-                Err(status) => patience.another(self, &status).await?,
+                Err(status) => retry.wait_for_retry(self, &status).await?,
             }
         }
     }
@@ -327,7 +344,8 @@ impl Client {
     /// # Errors
     /// [`ErrorCode::NotFound`] and any other [`ClientError`].
     pub async fn cancel(&self, id: JobId) -> Result<JobView, ClientError> {
-        let reply = self.ask(|| async { self.fleet().cancel(request(id)).await }).await?;
+        let reply =
+            self.call_with_retry(|| async { self.fleet().cancel(request(id)).await }).await?;
         Ok(reply.try_into()?)
     }
 
@@ -337,7 +355,7 @@ impl Client {
     /// Any [`ClientError`].
     pub async fn collect_garbage(&self) -> Result<u64, ClientError> {
         let ask = || async { self.fleet().collect_garbage(v1::CollectGarbageRequest {}).await };
-        Ok(self.ask(ask).await?.removed)
+        Ok(self.call_with_retry(ask).await?.removed)
     }
 
     /// Lets another user read a job with its log and files, or ends that.
@@ -351,7 +369,8 @@ impl Client {
         undo: bool,
     ) -> Result<JobView, ClientError> {
         let message = v1::ShareRequest { job: id.0, user: user.to_string(), undo };
-        let reply = self.ask(|| async { self.fleet().share(message.clone()).await }).await?;
+        let reply =
+            self.call_with_retry(|| async { self.fleet().share(message.clone()).await }).await?;
         Ok(reply.try_into()?)
     }
 
@@ -367,7 +386,9 @@ impl Client {
         dry_run: bool,
     ) -> Result<Removal, ClientError> {
         let message = v1::RemoveRequest { dry_run, ..selection.clone().into() };
-        let reply = self.ask(|| async { self.fleet().remove_jobs(message.clone()).await }).await?;
+        let reply = self
+            .call_with_retry(|| async { self.fleet().remove_jobs(message.clone()).await })
+            .await?;
         Ok(reply.into())
     }
 
@@ -381,7 +402,9 @@ impl Client {
         dry_run: bool,
     ) -> Result<Removal, ClientError> {
         let message = v1::RemoveRequest { dry_run, ..selection.clone().into() };
-        let reply = self.ask(|| async { self.fleet().remove_files(message.clone()).await }).await?;
+        let reply = self
+            .call_with_retry(|| async { self.fleet().remove_files(message.clone()).await })
+            .await?;
         Ok(reply.into())
     }
 
@@ -392,7 +415,9 @@ impl Client {
     /// [`ClientError`].
     pub async fn forget_agent(&self, agent: &AgentName) -> Result<(), ClientError> {
         let message = v1::AgentRequest { agent: agent.as_str().to_owned() };
-        self.ask(|| async { self.fleet().forget_agent(message.clone()).await }).await.map(drop)
+        self.call_with_retry(|| async { self.fleet().forget_agent(message.clone()).await })
+            .await
+            .map(drop)
     }
 
     /// Returns the accuracy of estimates, and the corrections learned from past attempts.
@@ -400,8 +425,9 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn history(&self) -> Result<HistoryView, ClientError> {
-        let reply =
-            self.ask(|| async { self.fleet().history(v1::HistoryRequest {}).await }).await?;
+        let reply = self
+            .call_with_retry(|| async { self.fleet().history(v1::HistoryRequest {}).await })
+            .await?;
         Ok(reply.try_into()?)
     }
 
@@ -411,7 +437,8 @@ impl Client {
     /// [`ErrorCode::NotFound`] and any other [`ClientError`].
     pub async fn drain(&self, agent: &AgentName, draining: bool) -> Result<AgentView, ClientError> {
         let message = v1::DrainRequest { agent: agent.as_str().to_owned(), draining };
-        let reply = self.ask(|| async { self.fleet().drain(message.clone()).await }).await?;
+        let reply =
+            self.call_with_retry(|| async { self.fleet().drain(message.clone()).await }).await?;
         Ok(reply.try_into()?)
     }
 
@@ -421,7 +448,8 @@ impl Client {
     /// [`ErrorCode::NotFound`] and any other [`ClientError`].
     pub async fn pause(&self, agent: &AgentName, paused: bool) -> Result<AgentView, ClientError> {
         let message = v1::PauseRequest { agent: agent.as_str().to_owned(), paused };
-        let reply = self.ask(|| async { self.fleet().pause(message.clone()).await }).await?;
+        let reply =
+            self.call_with_retry(|| async { self.fleet().pause(message.clone()).await }).await?;
         Ok(reply.try_into()?)
     }
 }

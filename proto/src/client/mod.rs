@@ -12,7 +12,7 @@ mod error;
 #[cfg(test)]
 mod flaky;
 mod fleet;
-mod patience;
+mod retry;
 mod unreachable;
 mod watch;
 mod watch_jobs;

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unknown_host_and_a_closed_port_are_told_apart() {
+    async fn unknown_host_and_closed_port_have_different_errors() {
         let message = |address: String| async move {
             Client::connect(&address).unwrap().agents().await.unwrap_err().message
         };

@@ -4,7 +4,7 @@ use fleetune_shared::view::JobView;
 use fleetune_shared::{Attempt, JobId, StepMetrics};
 use tonic::{Status, Streaming};
 
-use super::patience::RetryPolicy;
+use super::retry::RetryPolicy;
 use super::{Client, ClientError};
 use crate::v1;
 
@@ -42,16 +42,16 @@ struct ReportedState {
     /// Last returned line, by attempt and time.
     line: Option<(Attempt, u64)>,
     /// Whether the stream was reopened, so that its first events can be repetitions.
-    again: bool,
+    reconnected: bool,
 }
 
 impl ReportedState {
     fn line_is_new(&mut self, line: &LogLine) -> bool {
         let key = (line.attempt, line.at_ms);
-        if self.again && self.line.is_some_and(|told| key <= told) {
+        if self.reconnected && self.line.is_some_and(|reported| key <= reported) {
             return false;
         }
-        self.again = false;
+        self.reconnected = false;
         self.line = Some(key);
         true
     }
@@ -63,14 +63,14 @@ pub struct Watch {
     client: Client,
     request: v1::WatchRequest,
     stream: Option<Streaming<v1::WatchEvent>>,
-    told: ReportedState,
+    reported: ReportedState,
     ended: bool,
 }
 
 impl Watch {
     pub(super) fn new(client: Client, id: JobId, logs: bool) -> Self {
         let request = v1::WatchRequest { job: id.0, logs };
-        Self { client, request, stream: None, told: ReportedState::default(), ended: false }
+        Self { client, request, stream: None, reported: ReportedState::default(), ended: false }
     }
 
     /// Returns the next event, or `None` after the job has ended.
@@ -78,11 +78,11 @@ impl Watch {
     /// # Errors
     /// Any [`ClientError`], for example if the coordinator stays unavailable.
     pub async fn next(&mut self) -> Result<Option<WatchEvent>, ClientError> {
-        let mut patience = RetryPolicy::new();
+        let mut retry = RetryPolicy::new();
         loop {
             match self.message().await {
                 Ok(Some(message)) => {
-                    patience.renew();
+                    retry.reset();
                     if let Some(event) = self.event(message)? {
                         return Ok(Some(event));
                     }
@@ -91,22 +91,22 @@ impl Watch {
                 // A coordinator that shuts down closes its streams without an error. The job
                 // continues.
                 Ok(None) => {
-                    self.again();
-                    patience
-                        .another(&self.client, &Status::unavailable("the stream ended"))
+                    self.reconnect();
+                    retry
+                        .wait_for_retry(&self.client, &Status::unavailable("the stream ended"))
                         .await?;
                 }
                 Err(status) => {
-                    self.again();
-                    patience.another(&self.client, &status).await?;
+                    self.reconnect();
+                    retry.wait_for_retry(&self.client, &status).await?;
                 }
             }
         }
     }
 
-    fn again(&mut self) {
+    fn reconnect(&mut self) {
         self.stream = None;
-        self.told.again = true;
+        self.reported.reconnected = true;
     }
 
     async fn message(&mut self) -> Result<Option<v1::WatchEvent>, Status> {
@@ -130,13 +130,13 @@ impl Watch {
             }
             Some(v1::watch_event::Event::Metrics(metrics)) => {
                 let metrics = StepMetrics::try_from(metrics)?;
-                let new = metrics.step > self.told.step;
-                self.told.step = self.told.step.max(metrics.step);
+                let new = metrics.step > self.reported.step;
+                self.reported.step = self.reported.step.max(metrics.step);
                 new.then_some(WatchEvent::Metrics(metrics))
             }
             Some(v1::watch_event::Event::Log(line)) => {
                 let line = LogLine::from(line);
-                self.told.line_is_new(&line).then_some(WatchEvent::Log(line))
+                self.reported.line_is_new(&line).then_some(WatchEvent::Log(line))
             }
             // Event type of a newer coordinator.
             None => None,
@@ -150,13 +150,13 @@ pub struct Logs {
     client: Client,
     request: v1::LogsRequest,
     stream: Option<Streaming<v1::LogLine>>,
-    told: ReportedState,
+    reported: ReportedState,
 }
 
 impl Logs {
     pub(super) fn new(client: Client, id: JobId, follow: bool) -> Self {
         let request = v1::LogsRequest { job: id.0, follow };
-        Self { client, request, stream: None, told: ReportedState::default() }
+        Self { client, request, stream: None, reported: ReportedState::default() }
     }
 
     /// Returns the next line, or `None` after the last.
@@ -164,21 +164,21 @@ impl Logs {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn next(&mut self) -> Result<Option<LogLine>, ClientError> {
-        let mut patience = RetryPolicy::new();
+        let mut retry = RetryPolicy::new();
         loop {
             match self.message().await {
                 Ok(Some(message)) => {
-                    patience.renew();
+                    retry.reset();
                     let line = LogLine::from(message);
-                    if self.told.line_is_new(&line) {
+                    if self.reported.line_is_new(&line) {
                         return Ok(Some(line));
                     }
                 }
                 Ok(None) => return Ok(None),
                 Err(status) => {
                     self.stream = None;
-                    self.told.again = true;
-                    patience.another(&self.client, &status).await?;
+                    self.reported.reconnected = true;
+                    retry.wait_for_retry(&self.client, &status).await?;
                 }
             }
         }

@@ -7,7 +7,7 @@ use fleetune_shared::JobId;
 use fleetune_shared::view::JobSummary;
 use tonic::{Status, Streaming};
 
-use super::patience::RetryPolicy;
+use super::retry::RetryPolicy;
 use super::{Client, ClientError};
 use crate::v1;
 
@@ -31,7 +31,7 @@ impl WatchJobs {
     /// # Errors
     /// Any [`ClientError`], such as a coordinator that cannot be reached in time.
     pub async fn next(&mut self) -> Result<Option<Vec<JobSummary>>, ClientError> {
-        let mut patience = RetryPolicy::new();
+        let mut retry = RetryPolicy::new();
         while !self.left.is_empty() {
             let status = match self.message().await {
                 Ok(Some(v1::JobsChanged { jobs, removed })) => {
@@ -48,7 +48,7 @@ impl WatchJobs {
                 Err(status) => status,
             };
             self.stream = None;
-            patience.another(&self.client, &status).await?;
+            retry.wait_for_retry(&self.client, &status).await?;
         }
         Ok(None)
     }

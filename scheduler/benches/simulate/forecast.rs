@@ -138,8 +138,10 @@ fn cost() {
         real.apply_plan(commands, began_ms);
         let now_ms = began_ms + 1_000;
         let queue: Vec<JobId> = real.state.queue().iter().map(|job| job.id).collect();
-        for turns in [0, 100, 1_000, 4_000, queue.len() - 1] {
-            let Some(job) = queue.get(turns).and_then(|id| real.state.job(*id)) else { continue };
+        for fair_share in [0, 100, 1_000, 4_000, queue.len() - 1] {
+            let Some(job) = queue.get(fair_share).and_then(|id| real.state.job(*id)) else {
+                continue;
+            };
             let least = |look: &dyn Fn()| {
                 let times = (0..3).map(|_| {
                     let began = Instant::now();
@@ -157,7 +159,7 @@ fn cost() {
                 }
                 other => format!("{other:?}"),
             };
-            println!("| {queued} | {turns} | {forecast:.1} | {explained:.1} | {outcome} |");
+            println!("| {queued} | {fair_share} | {forecast:.1} | {explained:.1} | {outcome} |");
         }
     }
 }

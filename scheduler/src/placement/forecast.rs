@@ -13,7 +13,7 @@ use std::collections::HashMap;
 
 use fleetune_shared::{AgentName, JobId};
 
-use super::board::{GpuCapacity, Placement, PlacementState};
+use super::capacity::{GpuCapacity, Placement, PlacementState};
 use super::preemption::Preemptions;
 use super::{Decision, Policy, agents, round};
 use crate::Liveness;
@@ -22,9 +22,9 @@ use crate::state::{
 };
 
 /// Maximum number of simulated times. At each one a job ends or a GPU becomes available.
-const MOMENTS_MAX: usize = 1_024;
+const EVENTS_MAX: usize = 1_024;
 /// Maximum number of jobs considered over all times. Limits the work if many jobs fit nowhere.
-const TURNS_MAX: usize = 50_000;
+const JOB_VISITS_MAX: usize = 50_000;
 
 /// Expected start of a waiting job.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,8 +56,8 @@ pub enum Start {
 pub struct Forecast<'a> {
     state: &'a State,
     now_ms: u64,
-    board: PlacementState<'a>,
-    turns: FairShareQueue<'a>,
+    fleet: PlacementState<'a>,
+    fair_share: FairShareQueue<'a>,
     /// Usage of the users with waiting jobs, in the order of [`FairShareQueue::users`].
     shares: Vec<FairShareUsage>,
     numbers: HashMap<&'a str, usize>,
@@ -71,58 +71,58 @@ impl<'a> Forecast<'a> {
     #[must_use]
     pub fn new(state: &'a State, liveness: &Liveness, now_ms: u64) -> Self {
         let agents = agents(state, liveness);
-        let lent = agents.iter().filter(|(agent, connected)| *connected && agent.is_lent());
+        let lent = agents.iter().filter(|(agent, connected)| *connected && agent.is_schedulable());
         let lent = lent.filter_map(|(agent, _)| match agent.availability(now_ms) {
             open if open.is_open() => Some((*agent, None)),
             closed => Some((*agent, Some(closed.opens_ms()?))),
         });
-        let mut board = PlacementState::new(state, lent, now_ms);
-        let turns = FairShareQueue::new(state, now_ms);
-        board.look_ahead();
+        let mut fleet = PlacementState::new(state, lent, now_ms);
+        let fair_share = FairShareQueue::new(state, now_ms);
+        fleet.track_changes();
         let reservations =
-            || board.capacities().iter().flat_map(|capacity| &capacity.load.reservations);
+            || fleet.capacities().iter().flat_map(|capacity| &capacity.allocations.reservations);
         let endless = reservations().filter(|reservation| reservation.ends_ms.is_none()).count();
         let mut leaving: Vec<JobId> =
-            reservations().filter(|p| p.yielding_to.is_some()).map(|p| p.job).collect();
+            reservations().filter(|p| p.preempted_by.is_some()).map(|p| p.job).collect();
         let mut forecast = Self {
             state,
             now_ms,
-            shares: turns.users().map(|user| state.share(user)).collect(),
-            numbers: turns.users().enumerate().map(|(at, user)| (user, at)).collect(),
-            board,
-            turns,
+            shares: fair_share.users().map(|user| state.share(user)).collect(),
+            numbers: fair_share.users().enumerate().map(|(at, user)| (user, at)).collect(),
+            fleet,
+            fair_share,
             starts: HashMap::new(),
             endless,
             moments: 0,
         };
         // Preempted jobs count as ended. After that, further jobs may be preempted.
-        for _ in 0..=Policy::HOLDS_MAX {
-            leaving.extend(forecast.rounds(|| Preemptions::new(state, now_ms)));
+        for _ in 0..=Policy::BACKFILL_RESERVATIONS_MAX {
+            leaving.extend(forecast.run_rounds(|| Preemptions::new(state, now_ms)));
             if leaving.is_empty() {
                 break;
             }
-            let gone: Vec<_> = leaving.drain(..).filter_map(|job| forecast.leave(job)).collect();
+            let gone: Vec<_> = leaving.drain(..).filter_map(|job| forecast.end_job(job)).collect();
             forecast.endless -=
                 gone.iter().filter(|reservation| reservation.ends_ms.is_none()).count();
-            forecast.pass(now_ms, gone);
+            forecast.advance_to(now_ms, gone);
         }
         forecast
     }
 
     /// Returns whether a job would be placed immediately.
     #[must_use]
-    pub fn goes_now(&self, job: JobId, now_ms: u64) -> bool {
+    pub fn starts_now(&self, job: JobId, now_ms: u64) -> bool {
         self.starts.get(&job).is_some_and(|(ms, _)| *ms <= now_ms)
     }
 
     /// Returns the expected start of a waiting job, if known.
     pub fn expected_ms(&mut self, job: JobId) -> Option<u64> {
-        self.reach(job).map(|(ms, _)| ms)
+        self.simulate_until(job).map(|(ms, _)| ms)
     }
 
     /// Returns the expected start of a waiting job, or why it is unknown.
     pub fn start_of(&mut self, job: &Job) -> Start {
-        match self.reach(job.id) {
+        match self.simulate_until(job.id) {
             Some((ms, endless)) => Start::Expected { ms, endless },
             None if self.change_ms().is_some() => Start::TooFar { ms: self.now_ms },
             None => self.unknown(job),
@@ -130,16 +130,16 @@ impl<'a> Forecast<'a> {
     }
 
     /// Advances until a job has started or a limit is reached.
-    fn reach(&mut self, job: JobId) -> Option<(u64, usize)> {
+    fn simulate_until(&mut self, job: JobId) -> Option<(u64, usize)> {
         let state = self.state;
         while !self.starts.contains_key(&job)
-            && self.moments < MOMENTS_MAX
-            && self.turns.taken < TURNS_MAX
+            && self.moments < EVENTS_MAX
+            && self.fair_share.taken < JOB_VISITS_MAX
         {
             let ms = self.change_ms()?;
             self.moments += 1;
-            self.pass(ms, Vec::new());
-            self.rounds(|| Preemptions::over(state, ms));
+            self.advance_to(ms, Vec::new());
+            self.run_rounds(|| Preemptions::disable(state, ms));
         }
         self.starts.get(&job).copied()
     }
@@ -147,47 +147,47 @@ impl<'a> Forecast<'a> {
     /// Returns the time of the next change: a job ends, a GPU becomes available, or a failed job
     /// may be retried.
     fn change_ms(&self) -> Option<u64> {
-        self.board.change_ms().into_iter().chain(self.turns.change_ms()).min()
+        self.fleet.change_ms().into_iter().chain(self.fair_share.change_ms()).min()
     }
 
     /// Advances to another time. `gone` has further reservations that have ended.
-    fn pass(&mut self, now_ms: u64, gone: Vec<Reservation>) {
+    fn advance_to(&mut self, now_ms: u64, gone: Vec<Reservation>) {
         self.now_ms = now_ms;
-        for reservation in self.board.again(now_ms).into_iter().chain(gone) {
+        for reservation in self.fleet.start_round(now_ms).into_iter().chain(gone) {
             let user = self.state.job(reservation.job).map_or("", |job| &job.spec.user);
             if let Some(number) = self.numbers.get(user) {
                 self.shares[*number].end(reservation.vram_bytes, reservation.since_ms, now_ms);
             }
         }
-        self.turns.again(now_ms, self.shares.iter().map(|share| share.at(now_ms)));
+        self.fair_share.start_round(now_ms, self.shares.iter().map(|share| share.at(now_ms)));
     }
 
     /// Repeats the plan at one time, as the leader does, until no more jobs are placed. Placed jobs
     /// start immediately. Returns the preempted jobs.
-    fn rounds(&mut self, preemptions: impl Fn() -> Preemptions<'a>) -> Vec<JobId> {
+    fn run_rounds(&mut self, preemptions: impl Fn() -> Preemptions<'a>) -> Vec<JobId> {
         loop {
             let mut preemptions = preemptions();
             let (decisions, spots) =
-                round(self.state, &mut self.board, &mut self.turns, &mut preemptions);
+                round(self.state, &mut self.fleet, &mut self.fair_share, &mut preemptions);
             for (at, spot) in &spots {
-                if let Decision::Goes { job, vram_bytes, .. } = &decisions[*at] {
-                    self.begin(*job, spot, vram_bytes.0);
+                if let Decision::Place { job, vram_bytes, .. } = &decisions[*at] {
+                    self.start_job(*job, spot, vram_bytes.0);
                 }
             }
             if spots.is_empty() {
                 let asked = |decision| match decision {
-                    Decision::Waits { asked, .. } => asked,
-                    Decision::Goes { .. } => Vec::new(),
+                    Decision::Wait { asked, .. } => asked,
+                    Decision::Place { .. } => Vec::new(),
                 };
                 return decisions.into_iter().flat_map(asked).collect();
             }
-            self.pass(self.now_ms, Vec::new());
+            self.advance_to(self.now_ms, Vec::new());
         }
     }
 
-    fn begin(&mut self, id: JobId, spot: &Placement, vram_bytes: u64) {
+    fn start_job(&mut self, id: JobId, spot: &Placement, vram_bytes: u64) {
         let Some(job) = self.state.job(id) else { return };
-        let agent = self.board.capacities()[spot.capacity].agent;
+        let agent = self.fleet.capacities()[spot.capacity].agent;
         let ms = self.state.ms_expected(job, agent);
         self.starts.insert(id, (self.now_ms, self.endless));
         self.endless += usize::from(ms.is_none());
@@ -202,20 +202,20 @@ impl<'a> Forecast<'a> {
             since_ms: self.now_ms,
             ends_ms: ms.map(|ms| self.now_ms.saturating_add(ms)),
             running: true,
-            yielding_to: None,
+            preempted_by: None,
             anti_affinity: anti_affinity(&job.spec).map(str::to_owned),
         };
-        self.board.begin(spot, reservation);
+        self.fleet.add_job(spot, reservation);
     }
 
-    fn leave(&mut self, job: JobId) -> Option<Reservation> {
+    fn end_job(&mut self, job: JobId) -> Option<Reservation> {
         let agent = &self.state.job(job)?.lease()?.agent;
-        self.board.leave(job, agent)
+        self.fleet.remove_job(job, agent)
     }
 
     /// Finds a job of unknown end on a GPU that fits the waiting job.
     fn unknown(&self, job: &Job) -> Start {
-        let shape = ResourceRequest::of_job(job);
+        let shape = ResourceRequest::for_job(job);
         let would_do = |capacity: &&GpuCapacity<'_>| {
             let need = self.state.need(&shape, capacity.agent.family);
             let fits = need.is_some_and(|need| need <= capacity.agent.offer.usable());
@@ -223,13 +223,13 @@ impl<'a> Forecast<'a> {
         };
         let behind = |capacity: &GpuCapacity<'_>| {
             let reservation = capacity
-                .load
+                .allocations
                 .reservations
                 .iter()
                 .find(|reservation| reservation.ends_ms.is_none())?;
             Some(Start::Behind { job: reservation.job, agent: capacity.agent.name.clone() })
         };
-        let mut found = self.board.capacities().iter().filter(would_do).filter_map(behind);
+        let mut found = self.fleet.capacities().iter().filter(would_do).filter_map(behind);
         found.next().unwrap_or(Start::Nowhere)
     }
 }

@@ -1,6 +1,6 @@
 //! Placement of jobs on GPUs.
 //!
-//! Jobs are sorted by urgency, fair share and age (`state::turns`). Each job goes to an idle GPU if
+//! Jobs are sorted by urgency, fair share and age (`state::fair_share`). Each job goes to an idle GPU if
 //! one is suitable, and else shares one. Of several it gets the one with the least memory left over
 //! (best fit). Ties go to a GPU whose agent caches the base model, then to the fastest one.
 //!
@@ -13,7 +13,7 @@
 //! A job with `gradient_checkpointing: auto` adapts to its reservation, so it is placed by its
 //! minimum. After all jobs are placed, they get the remaining unreserved memory in the same order.
 
-mod board;
+mod capacity;
 mod forecast;
 mod preemption;
 
@@ -21,7 +21,7 @@ use fleetune_shared::{AgentName, ByteSize, JobId};
 
 use crate::Liveness;
 use crate::state::{Agent, Command, FairShareQueue, State};
-use board::{Placement, PlacementState};
+use capacity::{Placement, PlacementState};
 use preemption::Preemptions;
 
 pub use forecast::{Forecast, Start};
@@ -38,7 +38,7 @@ impl Policy {
     /// coordinator.
     const FREEZE_LEASES: u64 = 6;
     /// Maximum number of backfill reservations. Further jobs only wait.
-    pub const HOLDS_MAX: usize = 16;
+    pub const BACKFILL_RESERVATIONS_MAX: usize = 16;
     /// Minimum run time of a job before it can be preempted.
     pub const RUN_MS_MIN: u64 = 600_000;
 }
@@ -50,7 +50,7 @@ pub fn plan(state: &State, liveness: &Liveness, policy: Policy, now_ms: u64) -> 
         return vec![Command::Clock { now_ms }];
     }
     let agents = agents(state, liveness);
-    let mut commands = departures(&agents, liveness, policy, now_ms);
+    let mut commands = expired_agents(&agents, liveness, policy, now_ms);
     commands.extend(assignments(state, &agents, now_ms));
     commands
 }
@@ -66,7 +66,7 @@ fn agents<'a>(state: &'a State, liveness: &Liveness) -> Vec<(&'a Agent, bool)> {
 }
 
 /// Returns commands for agents that were silent for too long.
-fn departures(
+fn expired_agents(
     agents: &[(&Agent, bool)],
     liveness: &Liveness,
     policy: Policy,
@@ -88,19 +88,19 @@ fn departures(
 }
 
 fn assignments(state: &State, agents: &[(&Agent, bool)], now_ms: u64) -> Vec<Command> {
-    let lent = agents.iter().filter(|(agent, connected)| *connected && agent.takes_jobs(now_ms));
-    let mut board = PlacementState::new(state, lent.map(|(agent, _)| (*agent, None)), now_ms);
+    let lent = agents.iter().filter(|(agent, connected)| *connected && agent.accepts_jobs(now_ms));
+    let mut fleet = PlacementState::new(state, lent.map(|(agent, _)| (*agent, None)), now_ms);
     let mut preemptions = Preemptions::new(state, now_ms);
-    if is_settled(&board, &preemptions) {
+    if is_settled(&fleet, &preemptions) {
         return Vec::new();
     }
-    let mut turns = FairShareQueue::new(state, now_ms);
-    let (decisions, _) = round(state, &mut board, &mut turns, &mut preemptions);
+    let mut fair_share = FairShareQueue::new(state, now_ms);
+    let (decisions, _) = round(state, &mut fleet, &mut fair_share, &mut preemptions);
     let commands = |decision| match decision {
-        Decision::Goes { job, agent, vram_bytes } => {
+        Decision::Place { job, agent, vram_bytes } => {
             vec![Command::Assign { job, agent, vram_bytes, now_ms }]
         }
-        Decision::Waits { job: waiting, asked, .. } => {
+        Decision::Wait { job: waiting, asked, .. } => {
             asked.into_iter().map(|job| Command::Preempt { job, waiting, now_ms }).collect()
         }
     };
@@ -111,9 +111,9 @@ fn assignments(state: &State, agents: &[(&Agent, bool)], now_ms: u64) -> Vec<Com
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Decision {
     /// Place the job.
-    Goes { job: JobId, agent: AgentName, vram_bytes: ByteSize },
+    Place { job: JobId, agent: AgentName, vram_bytes: ByteSize },
     /// Keep the job waiting, with a backfill reservation.
-    Waits {
+    Wait {
         job: JobId,
         /// Less urgent jobs to preempt.
         asked: Vec<JobId>,
@@ -121,47 +121,47 @@ enum Decision {
 }
 
 /// Returns whether the plan can add no more commands.
-fn is_settled(board: &PlacementState<'_>, preemptions: &Preemptions<'_>) -> bool {
-    board.is_full() && preemptions.are_over()
+fn is_settled(fleet: &PlacementState<'_>, preemptions: &Preemptions<'_>) -> bool {
+    fleet.is_full() && preemptions.is_disabled()
 }
 
 /// Decides about jobs in scheduling order until no more commands are possible. Also returns the
 /// placements, with the index of their decision.
 fn round<'a>(
     state: &'a State,
-    board: &mut PlacementState<'a>,
-    turns: &mut FairShareQueue<'a>,
+    fleet: &mut PlacementState<'a>,
+    fair_share: &mut FairShareQueue<'a>,
     preemptions: &mut Preemptions<'a>,
 ) -> (Vec<Decision>, Vec<(usize, Placement)>) {
     let mut decisions = Vec::new();
     let (mut holds, mut spots) = (0, Vec::new());
-    while !is_settled(board, preemptions)
-        && let Some(turn) = turns.next()
+    while !is_settled(fleet, preemptions)
+        && let Some(turn) = fair_share.next()
     {
         let Some(job) = state.job(turn.job) else { continue };
-        let shape = &turn.lane.shape;
-        if let Some(spot) = board.best(shape, job) {
-            let agent = board.take(&spot, shape);
+        let request = &turn.class.shape;
+        if let Some(spot) = fleet.find_best_fit(request, job) {
+            let agent = fleet.place(&spot, request);
             let vram_bytes = ByteSize(spot.vram_bytes);
-            turns.place(&turn, spot.vram_bytes);
+            fair_share.place(&turn, spot.vram_bytes);
             spots.push((decisions.len(), spot));
-            decisions.push(Decision::Goes { job: job.id, agent, vram_bytes });
-        } else if holds == Policy::HOLDS_MAX {
-            if board.is_full() {
+            decisions.push(Decision::Place { job: job.id, agent, vram_bytes });
+        } else if holds == Policy::BACKFILL_RESERVATIONS_MAX {
+            if fleet.is_full() {
                 break;
             }
             // A shape that fits nowhere now fits nowhere later in this plan: its other jobs are
             // skipped.
-        } else if board.hold(shape, job) {
+        } else if fleet.reserve_backfill(request, job) {
             holds += 1;
-            let asked = preemptions.preempt_for(board, shape, job);
-            decisions.push(Decision::Waits { job: job.id, asked });
-            turns.pass_over(&turn);
+            let asked = preemptions.preempt_for(fleet, request, job);
+            decisions.push(Decision::Wait { job: job.id, asked });
+            fair_share.skip(&turn);
         }
     }
     for (at, spot) in &spots {
-        if let Decision::Goes { vram_bytes, .. } = &mut decisions[*at] {
-            *vram_bytes = ByteSize(board.widen(spot));
+        if let Decision::Place { vram_bytes, .. } = &mut decisions[*at] {
+            *vram_bytes = ByteSize(fleet.grow_reservation(spot));
         }
     }
     (decisions, spots)

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use fleetune_shared::{AgentName, JobId};
 
 use super::Policy;
-use super::board::{GpuCapacity, PlacementState};
-use crate::state::{Job, Reservation, ResourceRequest, State, level};
+use super::capacity::{GpuCapacity, PlacementState};
+use crate::state::{Job, Reservation, ResourceRequest, State, effective_priority};
 
 pub(super) struct Preemptions<'a> {
     state: &'a State,
@@ -26,7 +26,7 @@ const SEARCHES_MAX: usize = 1;
 
 impl<'a> Preemptions<'a> {
     pub(super) fn new(state: &'a State, now_ms: u64) -> Self {
-        let most_urgent = state.lanes().map(|lane| lane.priority).max();
+        let most_urgent = state.classes().map(|class| class.priority).max();
         let possible = most_urgent
             .zip(state.least_urgent_reserved())
             .is_some_and(|(waiting, reserved)| waiting > reserved);
@@ -34,12 +34,12 @@ impl<'a> Preemptions<'a> {
     }
 
     /// Disables preemption.
-    pub(super) fn over(state: &'a State, now_ms: u64) -> Self {
+    pub(super) fn disable(state: &'a State, now_ms: u64) -> Self {
         Self { state, now_ms, possible: false, searches: 0, asked: BTreeSet::new() }
     }
 
     /// Returns whether no further job will be preempted.
-    pub(super) fn are_over(&self) -> bool {
+    pub(super) fn is_disabled(&self) -> bool {
         !self.possible || self.searches == 0
     }
 
@@ -47,24 +47,24 @@ impl<'a> Preemptions<'a> {
     /// that would not help.
     pub(super) fn preempt_for(
         &mut self,
-        board: &PlacementState<'a>,
-        shape: &ResourceRequest,
+        fleet: &PlacementState<'a>,
+        request: &ResourceRequest,
         job: &Job,
     ) -> Vec<JobId> {
         let more_urgent = self.state.least_urgent_reserved() < Some(job.spec.priority);
-        if self.are_over() || !more_urgent || self.state.is_awaited(job.id) {
+        if self.is_disabled() || !more_urgent || self.state.has_pending_preemption(job.id) {
             return Vec::new();
         }
         self.searches -= 1;
-        let avoided = board.avoided(shape);
-        let candidates = board
+        let avoided = fleet.avoided(request);
+        let candidates = fleet
             .capacities()
             .iter()
             .enumerate()
             .filter(|(number, _)| !avoided.contains(number))
             .map(|(_, capacity)| capacity)
             .filter(|capacity| !self.asked.contains(&capacity.agent.name))
-            .filter_map(|capacity| Some((capacity, self.victims(capacity, shape, job)?)));
+            .filter_map(|capacity| Some((capacity, self.victims(capacity, request, job)?)));
         let cost = |(capacity, victims): &(&GpuCapacity<'a>, Vec<&Reservation>)| {
             let dearest = victims.iter().map(|v| v.priority).max();
             let bytes: u64 = victims.iter().map(|v| v.vram_bytes).sum();
@@ -81,26 +81,26 @@ impl<'a> Preemptions<'a> {
     fn victims<'r>(
         &self,
         capacity: &'r GpuCapacity<'a>,
-        shape: &ResourceRequest,
+        request: &ResourceRequest,
         job: &Job,
     ) -> Option<Vec<&'r Reservation>> {
         let offer = &capacity.agent.offer;
-        let need = self.state.need(shape, capacity.agent.family)?.0;
+        let need = self.state.need(request, capacity.agent.family)?.0;
         if need > offer.usable().0 {
             return None;
         }
-        let load = &*capacity.load;
-        let urgency = level(job.spec.priority, job.submitted_ms, self.now_ms);
+        let load = &*capacity.allocations;
+        let urgency = effective_priority(job.spec.priority, job.submitted_ms, self.now_ms);
         let may_ask = |p: &&Reservation| {
             p.running
-                && p.yielding_to.is_none()
+                && p.preempted_by.is_none()
                 && p.priority < job.spec.priority
-                && level(p.priority, p.submitted_ms, self.now_ms) < urgency
+                && effective_priority(p.priority, p.submitted_ms, self.now_ms) < urgency
                 && p.since_ms + Policy::RUN_MS_MIN <= self.now_ms
         };
         let mut victims: Vec<_> = load.reservations.iter().filter(may_ask).collect();
-        let busy = load.reservations.iter().any(|p| p.yielding_to.is_some());
-        if victims.is_empty() || busy || !shape.suits(capacity.agent) {
+        let busy = load.reservations.iter().any(|p| p.preempted_by.is_some());
+        if victims.is_empty() || busy || !request.suits(capacity.agent) {
             return None;
         }
         // The least urgent first, then those that started last.
@@ -113,7 +113,7 @@ impl<'a> Preemptions<'a> {
         })?;
         victims.truncate(enough + 1);
         let stays = |p: &&Reservation| !victims.iter().any(|victim| victim.job == p.job);
-        let word = shape.anti_affinity();
+        let word = request.anti_affinity();
         let clash = |p: &Reservation| word.is_some() && p.anti_affinity.as_deref() == word;
         (!load.reservations.iter().filter(stays).any(clash)).then_some(victims)
     }

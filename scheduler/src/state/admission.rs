@@ -5,7 +5,7 @@ use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
 use fleetune_shared::{ByteSize, Device, GpuFamily, JobSpec, Recipe, Work};
 
 use super::{Agent, Lease, ResourceRequest, State, anti_affinity};
-use crate::learning::EstimateKey;
+use crate::calibration::EstimateKey;
 
 /// Status of an agent that depends on its session and the time, which the state does not contain.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub(crate) fn check(state: &State, spec: &JobSpec) -> Explanation {
     let request = ResourceRequest::of(spec);
     let check_gpu = |agent| verdict(state, agent, spec, &request, None, AgentStatus::Accepting);
     let gpus: Vec<_> = state.agents().map(check_gpu).collect();
-    let never = !gpus.is_empty() && gpus.iter().all(is_hopeless);
+    let never = !gpus.is_empty() && gpus.iter().all(never_fits);
     let summary = if never { refusal(spec, &gpus) } else { "fits".into() };
     let hint = if never { hint(state, spec, &gpus) } else { None };
     let estimate = spec.estimates.get(&likely_device(state)).copied().unwrap_or_default();
@@ -44,20 +44,20 @@ pub(crate) fn verdict(
     state: &State,
     agent: &Agent,
     spec: &JobSpec,
-    shape: &ResourceRequest,
+    request: &ResourceRequest,
     own: Option<&Lease>,
     status: AgentStatus,
 ) -> GpuVerdict {
     let own = own.filter(|lease| lease.agent == agent.name);
-    let jobs = agent.load.jobs() - u32::from(own.is_some());
+    let jobs = agent.allocations.jobs() - u32::from(own.is_some());
     let own = own.map_or(0, |lease| lease.vram_bytes.0);
     let open = ByteSize(agent.vram_bytes_open().0 + own);
     let gpu = &agent.offer.gpu;
-    let needed = state.need(shape, agent.family).unwrap_or(ByteSize(u64::MAX));
+    let needed = state.need(request, agent.family).unwrap_or(ByteSize(u64::MAX));
     let lacks = spec.requirements().and_then(|ask| ask.unmet(&agent.offer));
-    let lacks = lacks.or_else(|| shape.is_unreadable_for(agent).then(|| too_old(agent)));
+    let lacks = lacks.or_else(|| request.is_unreadable_for(agent).then(|| too_old(agent)));
     let unsuitable = lacks.is_some();
-    let company = anti_affinity(spec).filter(|word| own == 0 && agent.load.has_word(word));
+    let conflict = anti_affinity(spec).filter(|word| own == 0 && agent.allocations.has_label(word));
     let verdict = if unsuitable {
         Verdict::Unsuitable
     } else if needed > gpu.usable() {
@@ -70,7 +70,7 @@ pub(crate) fn verdict(
         Verdict::Closed
     } else if needed > open {
         Verdict::Busy
-    } else if jobs >= agent.offer.jobs_max() || company.is_some() {
+    } else if jobs >= agent.offer.jobs_max() || conflict.is_some() {
         Verdict::Full
     } else {
         Verdict::Fits
@@ -83,7 +83,7 @@ pub(crate) fn verdict(
         agent: agent.name.clone(),
         gpu: gpu.clone(),
         vram_bytes_needed: needed,
-        vram_bytes_reserved: ByteSize(agent.load.vram_bytes - own),
+        vram_bytes_reserved: ByteSize(agent.allocations.vram_bytes - own),
         vram_bytes_foreign: agent.offer.vram_bytes_foreign,
         vram_bytes_margin: gpu.margin(),
         vram_bytes_open: open,
@@ -92,7 +92,7 @@ pub(crate) fn verdict(
         verdict,
         lacks: lacks
             .or(closed)
-            .or_else(|| company.map(|word| format!("holds another job of `{word}`"))),
+            .or_else(|| conflict.map(|word| format!("holds another job of `{word}`"))),
     }
 }
 
@@ -111,8 +111,8 @@ pub(crate) fn hint(state: &State, spec: &JobSpec, gpus: &[GpuVerdict]) -> Option
     let model = Box::new(spec.model.clone());
     let sizer = Sizer::Fleetune { model, device: family.device };
     let need = |recipe: &Recipe| {
-        let traits = EstimateKey::of_training(recipe, &spec.model);
-        state.corrections().of(family, traits).times(sizer.size(recipe).total())
+        let estimate_key = EstimateKey::for_training(recipe, &spec.model);
+        state.corrections().of(family, estimate_key).times(sizer.size(recipe).total())
     };
     let changes = changes_to_fit(&sizer, recipe, near.gpu.usable(), &need);
     let found = changes.and_then(|changes| {
@@ -140,7 +140,7 @@ fn too_old(agent: &Agent) -> String {
 }
 
 /// Returns whether a GPU can never run the job.
-fn is_hopeless(gpu: &GpuVerdict) -> bool {
+fn never_fits(gpu: &GpuVerdict) -> bool {
     matches!(gpu.verdict, Verdict::TooSmall | Verdict::Unsuitable)
 }
 

@@ -38,7 +38,7 @@ pub struct Agent {
     pub health: Health,
     /// Reservations on its GPU.
     #[serde(skip)]
-    pub load: Allocations,
+    pub allocations: Allocations,
     /// GPU family, cached from the offer because plans read it often.
     #[serde(skip)]
     pub family: GpuFamily,
@@ -55,24 +55,24 @@ impl Agent {
     #[must_use]
     pub fn availability(&self, now_ms: u64) -> &Availability {
         let lent = self.owner_availability();
-        self.health.rest(now_ms).filter(|_| lent.is_open()).unwrap_or(lent)
+        self.health.cooldown(now_ms).filter(|_| lent.is_open()).unwrap_or(lent)
     }
 
     /// Returns whether new jobs can be placed on the GPU now.
     #[must_use]
-    pub fn takes_jobs(&self, now_ms: u64) -> bool {
-        self.is_lent() && self.availability(now_ms).is_open()
+    pub fn accepts_jobs(&self, now_ms: u64) -> bool {
+        self.is_schedulable() && self.availability(now_ms).is_open()
     }
 
     /// Returns the maximum number of concurrent jobs.
     #[must_use]
     pub fn jobs_max(&self) -> u32 {
-        if self.health.is_on_trial() { 1 } else { self.offer.jobs_max() }
+        if self.health.is_on_probation() { 1 } else { self.offer.jobs_max() }
     }
 
     /// Returns whether new jobs can be placed while the GPU is available.
     #[must_use]
-    pub fn is_lent(&self) -> bool {
+    pub fn is_schedulable(&self) -> bool {
         self.present && !self.draining
     }
 
@@ -80,13 +80,13 @@ impl Agent {
     /// reservations.
     #[must_use]
     pub fn vram_bytes_open(&self) -> ByteSize {
-        ByteSize(self.offer.usable().0.saturating_sub(self.load.vram_bytes))
+        ByteSize(self.offer.usable().0.saturating_sub(self.allocations.vram_bytes))
     }
 
     /// Returns whether the GPU accepts another job beside its current ones.
     #[must_use]
     pub fn has_slot(&self) -> bool {
-        self.load.jobs() < self.offer.jobs_max()
+        self.allocations.jobs() < self.offer.jobs_max()
     }
 
     /// Returns the maximum duration of a job on this GPU, if its length and the agent's speed are
@@ -98,13 +98,13 @@ impl Agent {
     }
 
     /// Replaces the offered resources.
-    pub(super) fn lend(&mut self, offer: Offer) {
+    pub(super) fn set_offer(&mut self, offer: Offer) {
         self.family = GpuFamily::of(&offer.gpu);
         self.offer = offer;
     }
 
     /// Updates the agent's speed after a successful job. The new value has a weight of one quarter.
-    pub(super) fn measured(&mut self, spec: &JobSpec, summary: &TrainSummary) {
+    pub(super) fn record_speed(&mut self, spec: &JobSpec, summary: &TrainSummary) {
         let parameters = spec.model.parameters() as f64;
         let now = (summary.tokens_per_second * parameters / 1e6) as u64;
         self.speed = match (self.speed, now) {

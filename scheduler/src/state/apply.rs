@@ -9,11 +9,11 @@ use super::admission;
 use super::effect::{Outcome, done};
 use super::record::{Measured, end_of};
 use super::sweep::TrialUpdate;
-use super::usage::had;
+use super::usage::reservation_usage;
 use super::{
-    Agent, Allocations, Answered, Applied, Avoid, Command, Effect, Health, Held, Job, Lease, Phase,
-    Refusal, Reply, Report, ReservationBasis, ResourceRequest, State, StopReason, Submitted,
-    TrialOf, anti_affinity,
+    Agent, Allocations, Applied, Avoid, CachedReply, Command, Effect, Health, HeldAttempt, Job,
+    Lease, Phase, Refusal, Reply, Report, ReservationBasis, ResourceRequest, State, StopReason,
+    Submitted, TrialOf, anti_affinity,
 };
 use crate::oom_retry::{self, OomAttempt, RetryDecision};
 
@@ -46,7 +46,7 @@ impl State {
             Command::Preempt { job, waiting, .. } => self.preempt(job, waiting),
             Command::RemoveJobs { jobs } => self.remove_jobs(&jobs),
             Command::RemoveFiles { jobs, now_ms } => self.remove_files(&jobs, now_ms),
-            Command::Forget { agent, now_ms } => self.forget(&agent, now_ms),
+            Command::Forget { agent, now_ms } => self.forget_agent(&agent, now_ms),
             Command::Recover { jobs, last_job } => self.recover(jobs, last_job),
             Command::Access { change, now_ms } => {
                 self.access.apply(change, now_ms).and_then(|()| done(Vec::new()))
@@ -105,7 +105,7 @@ impl State {
         let outcomes: Vec<_> = specs
             .into_iter()
             .map(|spec| {
-                if !self.could_hold(&spec) && !self.agents.is_empty() {
+                if !self.fits_any_gpu(&spec) && !self.agents.is_empty() {
                     return Submitted::Refused(Box::new(admission::check(self, &spec)));
                 }
                 let id = self.accept(spec, None, now_ms);
@@ -113,7 +113,7 @@ impl State {
                 Submitted::Accepted(id)
             })
             .collect();
-        self.remember(request, outcomes.clone());
+        self.cache_reply(request, outcomes.clone());
         (Reply::Submitted(outcomes), effects)
     }
 
@@ -127,7 +127,7 @@ impl State {
         id
     }
 
-    fn remember(&mut self, request: RequestId, outcomes: Vec<Submitted>) {
+    fn cache_reply(&mut self, request: RequestId, outcomes: Vec<Submitted>) {
         // Refusals are not stored: a retry is refused again, and they are large (a verdict for
         // every GPU).
         if !outcomes.iter().any(|outcome| matches!(outcome, Submitted::Accepted(_))) {
@@ -143,7 +143,7 @@ impl State {
             jobs -= oldest.outcomes.len();
         }
         self.next_answer += 1;
-        let answered = Answered { order: self.next_answer, outcomes };
+        let answered = CachedReply { order: self.next_answer, outcomes };
         self.requests.insert(request, answered.into());
     }
 
@@ -159,7 +159,7 @@ impl State {
     pub(super) fn cancel(&mut self, id: JobId, now_ms: u64) -> Outcome {
         let job = self.jobs.get(&id).ok_or(Refusal::UnknownJob(id))?;
         if job.is_final() {
-            return Err(Refusal::Ended { job: id, phase: job.phase.word() });
+            return Err(Refusal::Ended { job: id, phase: job.phase.as_str() });
         }
         let mut effects = job.stop(StopReason::Cancelled);
         self.change(id, |job| {
@@ -176,7 +176,7 @@ impl State {
         key_hash: [u8; 32],
         instance: u64,
         offer: Offer,
-        held: &[Held],
+        held: &[HeldAttempt],
         now_ms: u64,
     ) -> Outcome {
         let before = self.agents.get(&name);
@@ -186,7 +186,7 @@ impl State {
         self.index.recache(&name, before.map(|agent| &agent.offer), &offer);
         match self.agents.get_mut(&name) {
             Some(agent) => {
-                agent.lend(offer);
+                agent.set_offer(offer);
                 agent.instance = instance;
                 agent.present = true;
             }
@@ -204,14 +204,14 @@ impl State {
                     version: String::new(),
                     joined_ms: 0,
                     health: Health::default(),
-                    load: Allocations::default(),
+                    allocations: Allocations::default(),
                 };
                 self.agents.insert(name.clone(), agent.into());
             }
         }
         let here = self.agents.get(&name);
         let paused = here.is_some_and(|agent| agent.paused);
-        let closed = here.is_some_and(|agent| agent.owner_availability().yields());
+        let closed = here.is_some_and(|agent| agent.owner_availability().evicts_jobs());
         let mut effects = vec![Effect::Replan];
         // Fences attempts that the agent should not have, and repeats stop requests that still
         // apply.
@@ -221,7 +221,7 @@ impl State {
             let reason = match lease.filter(|_| live) {
                 None => StopReason::Fenced,
                 Some(_) if paused => StopReason::Owner,
-                Some(lease) if lease.yielding_to.is_some() => StopReason::Yield,
+                Some(lease) if lease.preempted_by.is_some() => StopReason::Yield,
                 Some(_) => continue,
             };
             let (job, attempt) = (held.job, held.attempt);
@@ -231,8 +231,8 @@ impl State {
         // if the GPU is available. A job whose trainer is gone, because the agent was restarted,
         // returns to the queue.
         let has = |job: &Job| held.iter().any(|h| h.job == job.id && h.attempt == job.attempt);
-        let missing: Vec<_> = self.held_by(&name).filter(|job| !has(job)).map(|j| j.id).collect();
-        self.note_loss(&name, &missing, "was restarted while a job ran", now_ms);
+        let missing: Vec<_> = self.jobs_on(&name).filter(|job| !has(job)).map(|j| j.id).collect();
+        self.record_agent_loss(&name, &missing, "was restarted while a job ran", now_ms);
         for id in missing {
             let Some(job) = self.jobs.get(&id) else { continue };
             let told = matches!(job.phase, Phase::Assigned(_));
@@ -241,7 +241,7 @@ impl State {
             } else {
                 let how = if told { "closed" } else { "restarted" };
                 let why = format!("agent `{name}` was {how}");
-                self.change(id, |job| job.lose(why, now_ms));
+                self.change(id, |job| job.mark_lost(why, now_ms));
                 effects.push(Effect::JobChanged(id));
             }
         }
@@ -251,30 +251,30 @@ impl State {
     fn offer(&mut self, name: &AgentName, offer: Offer) -> Outcome {
         let agent = self.agents.get_mut(name).ok_or_else(|| Refusal::UnknownAgent(name.clone()))?;
         self.index.recache(name, Some(&agent.offer), &offer);
-        agent.lend(offer);
+        agent.set_offer(offer);
         done(vec![Effect::Replan])
     }
 
     pub(super) fn leave(&mut self, name: &AgentName, now_ms: u64) -> Outcome {
         let agent = self.agents.get_mut(name).ok_or_else(|| Refusal::UnknownAgent(name.clone()))?;
         agent.present = false;
-        let lost: Vec<_> = self.held_by(name).map(|job| job.id).collect();
-        self.note_loss(name, &lost, "fell silent while a job ran", now_ms);
+        let lost: Vec<_> = self.jobs_on(name).map(|job| job.id).collect();
+        self.record_agent_loss(name, &lost, "fell silent while a job ran", now_ms);
         let mut effects = vec![Effect::Replan];
         for id in lost {
-            self.change(id, |job| job.lose(format!("agent `{name}` fell silent"), now_ms));
+            self.change(id, |job| job.mark_lost(format!("agent `{name}` fell silent"), now_ms));
             effects.push(Effect::JobChanged(id));
         }
         done(effects)
     }
 
     /// Records one machine failure for an agent that lost running jobs with its process or machine.
-    fn note_loss(&mut self, name: &AgentName, lost: &[JobId], how: &str, now_ms: u64) {
+    fn record_agent_loss(&mut self, name: &AgentName, lost: &[JobId], how: &str, now_ms: u64) {
         let ran = |id: &&JobId| self.job(**id).is_some_and(Job::is_running);
         if let Some(job) = lost.iter().find(ran)
             && let Some(agent) = self.agents.get_mut(name)
         {
-            agent.health.fault(*job, &format!("agent `{name}` {how}"), now_ms);
+            agent.health.record_failure(*job, &format!("agent `{name}` {how}"), now_ms);
         }
     }
 
@@ -293,7 +293,7 @@ impl State {
         }
         let mut effects = vec![Effect::Replan];
         if paused {
-            for job in self.held_by(name) {
+            for job in self.jobs_on(name) {
                 effects.extend(job.stop(StopReason::Owner));
                 effects.push(Effect::JobChanged(job.id));
             }
@@ -304,7 +304,7 @@ impl State {
     fn assign(&mut self, id: JobId, name: AgentName, vram_bytes: ByteSize) -> Outcome {
         let refuse = |why: String| Refusal::Unplaceable { job: id, agent: name.clone(), why };
         let agent = self.agents.get(&name).ok_or_else(|| Refusal::UnknownAgent(name.clone()))?;
-        if !agent.is_lent() || !agent.owner_availability().is_open() {
+        if !agent.is_schedulable() || !agent.owner_availability().is_open() {
             return Err(refuse("the agent takes no new jobs".into()));
         }
         let open = agent.vram_bytes_open();
@@ -312,19 +312,24 @@ impl State {
             return Err(refuse(format!("{vram_bytes} needed, {open} available")));
         }
         if !agent.has_slot() {
-            return Err(refuse(format!("it has {} jobs and takes no more", agent.load.jobs())));
+            return Err(refuse(format!(
+                "it has {} jobs and takes no more",
+                agent.allocations.jobs()
+            )));
         }
         let job = self.jobs.get(&id).ok_or(Refusal::UnknownJob(id))?;
         if job.phase != Phase::Queued {
-            return Err(refuse(format!("it is {}", job.phase.word())));
+            return Err(refuse(format!("it is {}", job.phase.as_str())));
         }
         if let Some(lacks) = job.spec.requirements().and_then(|ask| ask.unmet(&agent.offer)) {
             return Err(refuse(format!("the GPU {lacks}")));
         }
-        if let Some(word) = anti_affinity(&job.spec).filter(|word| agent.load.has_word(word)) {
+        if let Some(word) =
+            anti_affinity(&job.spec).filter(|word| agent.allocations.has_label(word))
+        {
             return Err(refuse(format!("it holds another job of `{word}`")));
         }
-        let shape = ResourceRequest::of_job(job);
+        let shape = ResourceRequest::for_job(job);
         let family = agent.family;
         let basis = ReservationBasis {
             family,
@@ -332,7 +337,7 @@ impl State {
                 .estimate(family.device)
                 .map(Estimate::total)
                 .unwrap_or_default(),
-            correction: self.correction(shape.traits, family),
+            correction: self.correction(shape.estimate_key, family),
         };
         let attempt = job.attempt.next();
         let since_ms = self.clock_ms;
@@ -341,12 +346,12 @@ impl State {
             vram_bytes,
             since_ms,
             ends_ms: self.ms_expected(job, agent).map(|ms| since_ms.saturating_add(ms)),
-            yielding_to: None,
+            preempted_by: None,
             basis,
         };
         self.change(id, |job| {
             job.attempt = attempt;
-            job.pace = None;
+            job.progress = None;
             job.phase = Phase::Assigned(lease);
         });
         done(vec![Effect::Start { agent: name, job: id, attempt }, Effect::JobChanged(id)])
@@ -357,21 +362,21 @@ impl State {
         let job = self.jobs.get(&id).ok_or(Refusal::UnknownJob(id))?;
         let urgent = self.jobs.get(&waiting).ok_or(Refusal::UnknownJob(waiting))?;
         let Phase::Running(lease) = &job.phase else {
-            return refuse(format!("it is {}", job.phase.word()));
+            return refuse(format!("it is {}", job.phase.as_str()));
         };
         if urgent.phase != Phase::Queued {
-            return refuse(format!("job {waiting} is {}", urgent.phase.word()));
+            return refuse(format!("job {waiting} is {}", urgent.phase.as_str()));
         }
         if urgent.spec.priority <= job.spec.priority {
             return refuse(format!("job {waiting} is no more urgent"));
         }
-        if let Some(other) = lease.yielding_to {
+        if let Some(other) = lease.preempted_by {
             return refuse(format!("it was already preempted for job {other}"));
         }
         let effects = job.stop(StopReason::Yield);
         self.change(id, |job| {
             if let Phase::Running(lease) = &mut job.phase {
-                lease.yielding_to = Some(waiting);
+                lease.preempted_by = Some(waiting);
             }
         });
         done(
@@ -409,7 +414,7 @@ impl State {
         self.index.remove(job);
         let before = job.lease().cloned();
         if let Some(agent) = before.as_ref().and_then(|lease| self.agents.get_mut(&lease.agent)) {
-            agent.load.remove(job);
+            agent.allocations.remove(job);
         }
         change(job);
         self.index.add(job);
@@ -417,7 +422,7 @@ impl State {
         match (job.lease(), before) {
             (Some(lease), _) => {
                 if let Some(agent) = self.agents.get_mut(&lease.agent) {
-                    agent.load.add(job, lease);
+                    agent.allocations.add(job, lease);
                 }
             }
             (None, Some(lease)) => {
@@ -426,14 +431,14 @@ impl State {
                 {
                     sweep.gpu_ms += self.clock_ms.saturating_sub(lease.since_ms);
                 }
-                let had = had(lease.vram_bytes.0, lease.since_ms, self.clock_ms);
+                let had = reservation_usage(lease.vram_bytes.0, lease.since_ms, self.clock_ms);
                 let usage = self.usages.entry(job.spec.user.clone()).or_default();
                 *usage = usage.plus(had, self.clock_ms);
             }
             (None, None) => {}
         }
         if let Some(update) = update {
-            self.hear_trial(update);
+            self.update_trial(update);
         }
     }
 
@@ -462,12 +467,12 @@ impl State {
         if let Some((key, sample)) =
             end_of(&report).and_then(|end| job.sample(end, Measured::of(&report)))
         {
-            self.corrections.learn(key, sample);
+            self.corrections.record(key, sample);
         }
         if let Report::Finished { .. } = &report
-            && let Some((family, traits, speed)) = job.speed(now_ms)
+            && let Some((family, estimate_key, speed)) = job.speed(now_ms)
         {
-            self.speeds.learn(family, traits, speed);
+            self.speeds.record(family, estimate_key, speed);
         }
         let mut effects = vec![Effect::JobChanged(id)];
         let here = self.agents.get_mut(agent);
@@ -483,13 +488,13 @@ impl State {
             Report::Finished { summary, .. } => {
                 if let Some(here) = here {
                     here.health = Health::default();
-                    here.measured(&job.spec, summary);
+                    here.record_speed(&job.spec, summary);
                 }
                 effects.extend([Effect::BlobsReleased(id), Effect::Replan]);
             }
             Report::Failed { kind: FailureKind::Machine | FailureKind::Hung, message, .. } => {
                 if let Some(here) = here {
-                    here.health.fault(id, message, now_ms);
+                    here.health.record_failure(id, message, now_ms);
                 }
                 effects.push(Effect::Replan);
             }
@@ -507,10 +512,10 @@ impl State {
             effects.push(Effect::BlobsReleased(id));
         }
         self.change(id, |job| {
-            job.hear(agent, report, next, now_ms);
+            job.apply_report(agent, report, next, now_ms);
             job.avoids.extend(unreadable.map(|avoid| (agent.clone(), avoid)));
         });
-        self.foresee_end(id, now_ms);
+        self.predict_end(id, now_ms);
         self.clear_agents_of(id);
         done(effects)
     }
@@ -522,13 +527,13 @@ impl State {
         let failed_on = given_up.map(|job| job.avoids.keys()).filter(|agents| agents.len() > 1);
         for name in failed_on.into_iter().flatten() {
             if let Some(agent) = self.agents.get_mut(name) {
-                agent.health.forget(id);
+                agent.health.clear_failures_of(id);
             }
         }
     }
 
     /// Predicts the end of a job once its trainer has reported the number of steps.
-    fn foresee_end(&mut self, id: JobId, now_ms: u64) {
+    fn predict_end(&mut self, id: JobId, now_ms: u64) {
         let foreseen = self.jobs.get(&id).and_then(|job| {
             let Phase::Running(Lease { agent, ends_ms: None, .. }) = &job.phase else {
                 return None;

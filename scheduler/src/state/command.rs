@@ -52,7 +52,7 @@ pub enum Command {
         /// Offered resources.
         offer: Offer,
         /// Attempts with a running trainer or an unreported end.
-        held: Vec<Held>,
+        held: Vec<HeldAttempt>,
         /// Fleetune version of the agent.
         #[serde(default)]
         version: String,
@@ -280,7 +280,7 @@ impl Command {
 
 /// Attempt that an agent has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
+pub struct HeldAttempt {
     /// ID of the job.
     pub job: JobId,
     /// Number of the attempt, used as fencing token.

@@ -4,7 +4,7 @@
 use fleetune_shared::GpuFamily;
 
 use super::{Agent, Job, ReservationBasis, State};
-use crate::learning::{EstimateKey, Speed};
+use crate::calibration::{EstimateKey, Speed};
 
 impl State {
     /// Returns the expected duration of a job on an agent's GPU, from its last checkpoint on.
@@ -14,7 +14,7 @@ impl State {
     pub fn ms_expected(&self, job: &Job, agent: &Agent) -> Option<u64> {
         let work = job.work_left()?;
         match self.speeds.of(agent.family, EstimateKey::of(&job.spec)) {
-            Some(speed) => Some(speed.ms(work)),
+            Some(speed) => Some(speed.duration_ms(work)),
             None => agent.ms_at_most(Some(work)),
         }
     }
@@ -32,7 +32,7 @@ impl Job {
     pub(super) fn speed(&self, now_ms: u64) -> Option<(GpuFamily, EstimateKey, Speed)> {
         // Reservations in old logs have no basis, so their GPU family is unknown.
         let lease = self.lease().filter(|lease| lease.basis != ReservationBasis::default())?;
-        let steps = self.steps_to_run(self.steps_total)?.checked_sub(self.pace?.began.0)?;
+        let steps = self.steps_to_run(self.steps_total)?.checked_sub(self.progress?.began.0)?;
         let work = self.spec.work_of(steps)?;
         let speed = Speed::of(work, now_ms.saturating_sub(lease.since_ms))?;
         Some((lease.basis.family, EstimateKey::of(&self.spec), speed))

@@ -16,8 +16,8 @@ const RETRY_MS: [u64; 4] = [2_000, 10_000, 60_000, 300_000];
 pub(super) const AVOID_MS: u64 = 30 * 60_000;
 
 /// First rest of an agent. Each further one is twice as long.
-const REST_MS_MIN: u64 = 30_000;
-const REST_MS_MAX: u64 = 30 * 60_000;
+const COOLDOWN_MS_MIN: u64 = 30_000;
+const COOLDOWN_MS_MAX: u64 = 30 * 60_000;
 
 /// Maximum number of failed jobs stored per agent.
 const JOBS_MAX: usize = 16;
@@ -70,7 +70,7 @@ pub struct Health {
 impl Health {
     /// Records a machine failure. Failures of a single job may be caused by the job itself, so the
     /// agent rests only from the second job on.
-    pub(super) fn fault(&mut self, job: JobId, error: &str, now_ms: u64) {
+    pub(super) fn record_failure(&mut self, job: JobId, error: &str, now_ms: u64) {
         if self.jobs.len() == JOBS_MAX && !self.jobs.contains(&job) {
             self.jobs.pop_first();
         }
@@ -80,16 +80,18 @@ impl Health {
             return;
         }
         // Jobs placed before the rest may fail during it. That does not extend it.
-        let opens_ms = self.rest(now_ms).and_then(Availability::opens_ms).unwrap_or_else(|| {
-            self.rests = self.rests.saturating_add(1);
-            let doublings = (self.rests - 1).min(16);
-            now_ms.saturating_add((REST_MS_MIN << doublings).min(REST_MS_MAX))
-        });
-        self.rest = Availability::Resting { faults: self.faults, error: in_short(error), opens_ms };
+        let opens_ms =
+            self.cooldown(now_ms).and_then(Availability::opens_ms).unwrap_or_else(|| {
+                self.rests = self.rests.saturating_add(1);
+                let doublings = (self.rests - 1).min(16);
+                now_ms.saturating_add((COOLDOWN_MS_MIN << doublings).min(COOLDOWN_MS_MAX))
+            });
+        self.rest =
+            Availability::Resting { faults: self.faults, error: shorten_error(error), opens_ms };
     }
 
     /// Removes the failures of a job that failed on other machines too.
-    pub(super) fn forget(&mut self, job: JobId) {
+    pub(super) fn clear_failures_of(&mut self, job: JobId) {
         if self.jobs.remove(&job) && self.jobs.len() < 2 {
             let jobs = std::mem::take(&mut self.jobs);
             *self = Self { faults: jobs.len() as u32, jobs, ..Self::default() };
@@ -98,14 +100,14 @@ impl Health {
 
     /// Returns the rest that is active at `now_ms`, if any.
     #[must_use]
-    pub fn rest(&self, now_ms: u64) -> Option<&Availability> {
+    pub fn cooldown(&self, now_ms: u64) -> Option<&Availability> {
         self.rest.opens_ms().is_some_and(|opens_ms| now_ms < opens_ms).then_some(&self.rest)
     }
 
     /// Returns whether the agent has rested and no job has made progress since. It then gets one
     /// job at a time.
     #[must_use]
-    pub fn is_on_trial(&self) -> bool {
+    pub fn is_on_probation(&self) -> bool {
         self.rests > 0
     }
 
@@ -117,7 +119,7 @@ impl Health {
 }
 
 /// Returns the first line of an error, shortened for a table.
-fn in_short(error: &str) -> String {
+fn shorten_error(error: &str) -> String {
     let plain = |line: &str| {
         let line = line.trim().chars().filter(|c| !c.is_control());
         line.take(ERROR_CHARS_MAX).collect::<String>()
@@ -131,36 +133,36 @@ mod tests {
     use super::*;
 
     fn rest_ms(health: &Health, now_ms: u64) -> Option<u64> {
-        Some(health.rest(now_ms)?.opens_ms()? - now_ms)
+        Some(health.cooldown(now_ms)?.opens_ms()? - now_ms)
     }
 
     #[test]
-    fn rests_double_up_to_half_an_hour() {
+    fn cooldown_doubles_up_to_half_an_hour() {
         let (mut health, mut now_ms) = (Health::default(), 1_000);
-        health.fault(JobId(1), "disk full", now_ms);
-        health.fault(JobId(1), "disk full", now_ms);
+        health.record_failure(JobId(1), "disk full", now_ms);
+        health.record_failure(JobId(1), "disk full", now_ms);
         assert_eq!(rest_ms(&health, now_ms), None, "one job may be at fault itself");
         let mut rests = Vec::new();
         for job in 2..10 {
-            health.fault(JobId(job), "disk full\nbacktrace", now_ms);
-            health.fault(JobId(job + 100), "began before the rest", now_ms + 1);
+            health.record_failure(JobId(job), "disk full\nbacktrace", now_ms);
+            health.record_failure(JobId(job + 100), "began before the rest", now_ms + 1);
             rests.push(rest_ms(&health, now_ms).unwrap() / 1000);
-            now_ms = health.rest(now_ms).unwrap().opens_ms().unwrap();
-            assert!(health.rest(now_ms).is_none() && health.is_on_trial());
+            now_ms = health.cooldown(now_ms).unwrap().opens_ms().unwrap();
+            assert!(health.cooldown(now_ms).is_none() && health.is_on_probation());
         }
         assert_eq!(rests, [30, 60, 120, 240, 480, 960, 1800, 1800]);
         assert!(health.jobs.len() <= JOBS_MAX);
     }
 
     #[test]
-    fn a_job_that_fails_everywhere_is_not_held_against_an_agent() {
+    fn job_that_fails_everywhere_does_not_penalize_agents() {
         let mut health = Health::default();
-        health.fault(JobId(1), "", 1_000);
-        health.fault(JobId(2), "", 1_000);
-        assert!(health.rest(1_000).is_some());
-        health.forget(JobId(2));
-        assert!(health.rest(1_000).is_none() && !health.is_on_trial());
-        health.fault(JobId(3), "", 1_000);
-        assert!(health.rest(1_000).is_some(), "job 1 still counts");
+        health.record_failure(JobId(1), "", 1_000);
+        health.record_failure(JobId(2), "", 1_000);
+        assert!(health.cooldown(1_000).is_some());
+        health.clear_failures_of(JobId(2));
+        assert!(health.cooldown(1_000).is_none() && !health.is_on_probation());
+        health.record_failure(JobId(3), "", 1_000);
+        assert!(health.cooldown(1_000).is_some(), "job 1 still counts");
     }
 }

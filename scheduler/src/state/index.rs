@@ -5,24 +5,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
-    AgentName, BlobHash, ByteSize, Device, JobId, JobSpec, Offer, Requirements, Tally,
+    AgentName, AttemptStats, BlobHash, ByteSize, Device, JobId, JobSpec, Offer, Requirements,
 };
 use imbl::{OrdMap, OrdSet};
 
 use super::usage::CurrentUsage;
 use super::{Agent, Avoid, CloneOnWrite, Job, Phase};
-use crate::learning::EstimateKey;
+use crate::calibration::EstimateKey;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Index {
     /// Waiting jobs with their submission time.
-    pub(crate) lanes: OrdMap<JobClass, OrdMap<JobId, u64>>,
+    pub(crate) classes: OrdMap<JobClass, OrdMap<JobId, u64>>,
     /// Current usage by user.
-    pub(crate) holdings: OrdMap<String, CurrentUsage>,
+    pub(crate) current_usage: OrdMap<String, CurrentUsage>,
     /// Number of reservations by job priority.
     pub(crate) reserved: OrdMap<i32, usize>,
     /// Number of jobs preempted for each waiting job.
-    pub(crate) awaited: OrdMap<JobId, usize>,
+    pub(crate) preempted_for: OrdMap<JobId, usize>,
     /// Agents that cache each blob.
     pub(crate) caches: OrdMap<BlobHash, OrdSet<AgentName>>,
     /// Jobs by phase.
@@ -32,7 +32,7 @@ pub(crate) struct Index {
     /// Jobs by sweep.
     pub(crate) sweeps: OrdMap<String, OrdSet<JobId>>,
     /// Statistics of ended attempts, by agent.
-    pub(crate) tallies: OrdMap<AgentName, CloneOnWrite<Tally>>,
+    pub(crate) tallies: OrdMap<AgentName, CloneOnWrite<AttemptStats>>,
 }
 
 /// Group of waiting jobs that differ only in age.
@@ -51,7 +51,7 @@ pub(crate) struct ResourceRequest {
     /// Estimated memory by device, not corrected.
     pub(crate) needs: Vec<(Device, u64)>,
     /// Calibration key; `None` after an out-of-memory retry.
-    pub(crate) traits: Option<EstimateKey>,
+    pub(crate) estimate_key: Option<EstimateKey>,
     /// Maximum work of the job, rounded up to limit the number of distinct shapes.
     pub(crate) work: Option<u64>,
     pub(crate) requirements: Option<Requirements>,
@@ -63,7 +63,7 @@ impl ResourceRequest {
     pub(crate) fn of(spec: &JobSpec) -> Self {
         Self {
             needs: spec.estimates.iter().map(|(device, e)| (*device, e.total().0)).collect(),
-            traits: Some(EstimateKey::of(spec)),
+            estimate_key: Some(EstimateKey::of(spec)),
             work: spec.work_max().and_then(u64::checked_next_power_of_two),
             requirements: spec.requirements().filter(|r| **r != Requirements::default()).cloned(),
             avoids: BTreeMap::new(),
@@ -71,12 +71,12 @@ impl ResourceRequest {
     }
 
     /// Returns the shape of a job at its retry stage.
-    pub(crate) fn of_job(job: &Job) -> Self {
+    pub(crate) fn for_job(job: &Job) -> Self {
         let shape = Self { avoids: job.avoids.clone(), ..Self::of(&job.spec) };
         let Some(adapted) = job.oom_retry.adapted() else { return shape };
         let need = |device: &Device| Some((*device, adapted.vram_bytes_needed(*device)?.0));
         let needs = adapted.estimates.keys().filter_map(need).collect();
-        Self { needs, traits: None, ..shape }
+        Self { needs, estimate_key: None, ..shape }
     }
 
     /// Returns the estimated memory, not corrected.
@@ -112,7 +112,7 @@ impl ResourceRequest {
 impl JobClass {
     fn of(job: &Job) -> Self {
         let JobSpec { priority, user, .. } = &job.spec;
-        let (shape, retry_ms) = (ResourceRequest::of_job(job), job.retry_ms);
+        let (shape, retry_ms) = (ResourceRequest::for_job(job), job.retry_ms);
         Self { priority: *priority, user: user.clone(), shape, retry_ms }
     }
 
@@ -139,23 +139,23 @@ impl Index {
             self.tallies.entry(record.agent.clone()).or_default().add(record);
         }
         if job.phase == Phase::Queued {
-            self.lanes.entry(JobClass::of(job)).or_default().insert(job.id, job.submitted_ms);
+            self.classes.entry(JobClass::of(job)).or_default().insert(job.id, job.submitted_ms);
         }
         if let Some(lease) = job.lease() {
-            let holding = self.holdings.entry(job.spec.user.clone()).or_default();
+            let holding = self.current_usage.entry(job.spec.user.clone()).or_default();
             holding.add(lease.vram_bytes.0, lease.since_ms);
             *self.reserved.entry(job.spec.priority).or_default() += 1;
-            if let Some(awaited) = lease.yielding_to {
-                *self.awaited.entry(awaited).or_default() += 1;
+            if let Some(awaited) = lease.preempted_by {
+                *self.preempted_for.entry(awaited).or_default() += 1;
             }
         }
     }
 
     pub(super) fn remove(&mut self, job: &Job) {
-        take_out(&mut self.phases, &job.phase.kind(), &job.id);
+        remove_from_set(&mut self.phases, &job.phase.kind(), &job.id);
         self.results.remove(&job.id);
         if let Some(sweep) = &job.spec.sweep {
-            take_out(&mut self.sweeps, sweep, &job.id);
+            remove_from_set(&mut self.sweeps, sweep, &job.id);
         }
         for record in &job.attempts {
             let empty = self.tallies.get_mut(&record.agent).is_some_and(|tally| {
@@ -167,25 +167,25 @@ impl Index {
             }
         }
         if job.phase == Phase::Queued {
-            let lane = JobClass::of(job);
-            let empty = self.lanes.get_mut(&lane).is_some_and(|jobs| {
+            let class = JobClass::of(job);
+            let empty = self.classes.get_mut(&class).is_some_and(|jobs| {
                 jobs.remove(&job.id);
                 jobs.is_empty()
             });
             if empty {
-                self.lanes.remove(&lane);
+                self.classes.remove(&class);
             }
         }
         if let Some(lease) = job.lease() {
-            if let Some(holding) = self.holdings.get_mut(&job.spec.user) {
+            if let Some(holding) = self.current_usage.get_mut(&job.spec.user) {
                 holding.remove(lease.vram_bytes.0, lease.since_ms);
                 if holding.is_empty() {
-                    self.holdings.remove(&job.spec.user);
+                    self.current_usage.remove(&job.spec.user);
                 }
             }
-            count_down(&mut self.reserved, job.spec.priority);
-            if let Some(awaited) = lease.yielding_to {
-                count_down(&mut self.awaited, awaited);
+            decrement(&mut self.reserved, job.spec.priority);
+            if let Some(awaited) = lease.preempted_by {
+                decrement(&mut self.preempted_for, awaited);
             }
         }
     }
@@ -194,7 +194,7 @@ impl Index {
         let none = BTreeSet::new();
         let before = before.map_or(&none, |offer| &offer.blobs_cached);
         for blob in before.difference(&now.blobs_cached) {
-            take_out(&mut self.caches, blob, agent);
+            remove_from_set(&mut self.caches, blob, agent);
         }
         for blob in now.blobs_cached.difference(before) {
             self.caches.entry(*blob).or_default().insert(agent.clone());
@@ -203,7 +203,11 @@ impl Index {
 }
 
 /// Removes a value from the set of a key, and the key with its last value.
-fn take_out<K: Ord + Clone, V: Ord + Clone>(sets: &mut OrdMap<K, OrdSet<V>>, key: &K, value: &V) {
+fn remove_from_set<K: Ord + Clone, V: Ord + Clone>(
+    sets: &mut OrdMap<K, OrdSet<V>>,
+    key: &K,
+    value: &V,
+) {
     let empty = sets.get_mut(key).is_some_and(|set| {
         set.remove(value);
         set.is_empty()
@@ -213,7 +217,7 @@ fn take_out<K: Ord + Clone, V: Ord + Clone>(sets: &mut OrdMap<K, OrdSet<V>>, key
     }
 }
 
-fn count_down<K: Ord + Clone>(counts: &mut OrdMap<K, usize>, key: K) {
+fn decrement<K: Ord + Clone>(counts: &mut OrdMap<K, usize>, key: K) {
     if let Some(count) = counts.get_mut(&key) {
         *count -= 1;
         if *count == 0 {

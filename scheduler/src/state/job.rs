@@ -59,7 +59,8 @@ pub struct Job {
     pub failure: Option<Failure>,
     /// Progress of the current attempt, once its trainer has started.
     #[serde(default)]
-    pub pace: Option<Progress>,
+    #[serde(rename = "pace")]
+    pub progress: Option<Progress>,
     /// Retry stage after the job ran out of memory.
     #[serde(default)]
     pub oom_retry: OomRetry,
@@ -143,7 +144,8 @@ pub struct Lease {
     pub ends_ms: Option<u64>,
     /// More urgent job for which this one was preempted.
     #[serde(default)]
-    pub yielding_to: Option<JobId>,
+    #[serde(rename = "yielding_to")]
+    pub preempted_by: Option<JobId>,
     /// Basis of the reserved size.
     #[serde(default)]
     pub basis: ReservationBasis,
@@ -164,7 +166,7 @@ impl Lease {
     /// Returns the limit for the run's own estimate that keeps its memory within the reservation.
     #[must_use]
     pub fn vram_bytes_budget(&self) -> ByteSize {
-        self.basis.correction.undone(self.vram_bytes)
+        self.basis.correction.divide(self.vram_bytes)
     }
 }
 
@@ -221,7 +223,7 @@ impl Job {
 
     /// Returns the specification for its attempts, with the changes of the retry stage.
     #[must_use]
-    pub fn ordered(&self) -> JobSpec {
+    pub fn attempt_spec(&self) -> JobSpec {
         let mut spec = self.spec.clone();
         let Some(adapted) = self.oom_retry.adapted() else { return spec };
         spec.estimates.clone_from(&adapted.estimates);
@@ -246,7 +248,7 @@ impl Job {
     #[must_use]
     pub fn vram_bytes_useful(&self, device: Device) -> Option<ByteSize> {
         match self.oom_retry.adapted() {
-            None => fleetune_estimate::useful(&self.spec, device),
+            None => fleetune_estimate::useful_bytes(&self.spec, device),
             Some(adapted) => adapted.vram_bytes_needed(device),
         }
     }
@@ -261,11 +263,12 @@ impl Job {
     /// the prediction at placement.
     #[must_use]
     pub fn ends_ms(&self) -> Option<u64> {
-        let own = self.pace.zip(self.steps_to_run(self.steps_total)).and_then(|(pace, total)| {
-            let (steps, ms) = (pace.last.0 - pace.began.0, pace.last.1 - pace.began.1);
-            let left = total.saturating_sub(pace.last.0);
-            (steps > 0).then(|| pace.last.1.saturating_add(left.saturating_mul(ms) / steps))
-        });
+        let own =
+            self.progress.zip(self.steps_to_run(self.steps_total)).and_then(|(pace, total)| {
+                let (steps, ms) = (pace.last.0 - pace.began.0, pace.last.1 - pace.began.1);
+                let left = total.saturating_sub(pace.last.0);
+                (steps > 0).then(|| pace.last.1.saturating_add(left.saturating_mul(ms) / steps))
+            });
         own.or_else(|| self.lease().and_then(|lease| lease.ends_ms))
     }
 
@@ -291,7 +294,7 @@ impl Job {
                 *until_ms = moved(*until_ms);
             }
         }
-        if let Some(pace) = &mut self.pace {
+        if let Some(pace) = &mut self.progress {
             (pace.began.1, pace.last.1) = (moved(pace.began.1), moved(pace.last.1));
         }
         if let Phase::Assigned(lease) | Phase::Running(lease) = &mut self.phase {

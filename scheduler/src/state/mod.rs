@@ -9,63 +9,63 @@
 mod access;
 pub(crate) mod admission;
 mod agent;
+mod allocations;
 mod apply;
 mod clock;
 mod clone_on_write;
 mod command;
 mod duration;
 mod effect;
+mod fair_share;
 mod faults;
 mod index;
 mod job;
-mod life;
-mod load;
+mod lifecycle;
 mod pipeline;
 mod record;
 mod removal;
 mod sizing;
 mod sweep;
-mod turns;
 mod usage;
 
 use std::collections::BTreeMap;
 
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{Accuracy, AgentName, BlobHash, GpuFamily, JobId, RequestId, Tally};
+use fleetune_shared::{Accuracy, AgentName, AttemptStats, BlobHash, GpuFamily, JobId, RequestId};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 pub use access::{Access, AccessChange, SecretHash};
 pub use agent::Agent;
-pub use command::{Command, Held, Report};
+pub(crate) use allocations::anti_affinity;
+pub use allocations::{Allocations, Reservation};
+pub use command::{Command, HeldAttempt, Report};
 pub use effect::{Applied, Effect, Refusal, Reply, StopReason, Submitted};
+pub(crate) use fair_share::FairShareQueue;
+pub use fair_share::effective_priority;
 pub use faults::{Avoid, Health};
 pub(crate) use index::ResourceRequest;
 pub use job::{Failure, Job, Lease, Phase, Progress, ReservationBasis, TrialOf, TrialRung};
-pub(crate) use load::anti_affinity;
-pub use load::{Allocations, Reservation};
 pub use pipeline::{Pipeline, Stage, StageStart};
 pub use sweep::{Exclusion, Sweep, SweepTrial, TrialCopy, TrialStart, Values};
-pub(crate) use turns::FairShareQueue;
-pub use turns::level;
 pub(crate) use usage::FairShareUsage;
 pub use usage::Usage;
 
 use clone_on_write::CloneOnWrite;
 use index::{Index, JobClass};
 
-use crate::learning::{EstimateCalibration, ThroughputStats};
+use crate::calibration::{EstimateCalibration, ThroughputStats};
 
 /// Replicated state of the fleet.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(from = "Stored")]
+#[serde(from = "Snapshot")]
 pub struct State {
     /// Jobs by ID. IDs are assigned in order and never reused.
     jobs: OrdMap<JobId, CloneOnWrite<Job>>,
     /// Agents by name. Disconnected agents stay, to explain why jobs wait for their GPU.
     agents: OrdMap<AgentName, CloneOnWrite<Agent>>,
     /// Replies to submissions, repeated for retries. The oldest are removed.
-    requests: OrdMap<RequestId, CloneOnWrite<Answered>>,
+    requests: OrdMap<RequestId, CloneOnWrite<CachedReply>>,
     /// Highest job ID assigned so far.
     next_job: u64,
     /// Number of stored replies so far, used to find the oldest.
@@ -91,10 +91,10 @@ pub struct State {
 
 /// State in a snapshot. Fields missing in older snapshots get default values.
 #[derive(Deserialize)]
-struct Stored {
+struct Snapshot {
     jobs: BTreeMap<JobId, Job>,
     agents: BTreeMap<AgentName, Agent>,
-    requests: BTreeMap<RequestId, Answered>,
+    requests: BTreeMap<RequestId, CachedReply>,
     next_job: u64,
     next_answer: u64,
     #[serde(default)]
@@ -113,9 +113,9 @@ struct Stored {
     pipelines: BTreeMap<String, Pipeline>,
 }
 
-impl From<Stored> for State {
-    fn from(stored: Stored) -> Self {
-        let Stored {
+impl From<Snapshot> for State {
+    fn from(stored: Snapshot) -> Self {
+        let Snapshot {
             jobs,
             mut agents,
             requests,
@@ -135,7 +135,7 @@ impl From<Stored> for State {
             if let Some(lease) = job.lease()
                 && let Some(agent) = agents.get_mut(&lease.agent)
             {
-                agent.load.add(job, lease);
+                agent.allocations.add(job, lease);
             }
         }
         for agent in agents.values_mut() {
@@ -168,7 +168,7 @@ impl From<Stored> for State {
 
 /// Reply to a submission, with its sequence number.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Answered {
+struct CachedReply {
     order: u64,
     outcomes: Vec<Submitted>,
 }
@@ -203,15 +203,16 @@ impl State {
     }
 
     /// Returns the jobs with a reservation on an agent's GPU.
-    pub fn held_by<'a>(&'a self, agent: &AgentName) -> impl Iterator<Item = &'a Job> {
-        let reservations = self.agents.get(agent).map(|agent| agent.load.reservations.iter());
+    pub fn jobs_on<'a>(&'a self, agent: &AgentName) -> impl Iterator<Item = &'a Job> {
+        let reservations =
+            self.agents.get(agent).map(|agent| agent.allocations.reservations.iter());
         reservations.into_iter().flatten().filter_map(|reservation| self.job(reservation.job))
     }
 
     /// Returns the reserved memory of an agent's GPU, in bytes.
     #[must_use]
     pub fn vram_bytes_reserved(&self, agent: &AgentName) -> u64 {
-        self.agents.get(agent).map_or(0, |agent| agent.load.vram_bytes)
+        self.agents.get(agent).map_or(0, |agent| agent.allocations.vram_bytes)
     }
 
     /// Returns the corrections of memory estimates.
@@ -235,7 +236,7 @@ impl State {
     /// Returns the fair-share usage of a user in MiB·s: accrued usage plus current reservations.
     /// Users with less usage go first.
     #[must_use]
-    pub fn standing(&self, user: &str, now_ms: u64) -> u64 {
+    pub fn fair_share_usage(&self, user: &str, now_ms: u64) -> u64 {
         self.share(user).at(now_ms)
     }
 
@@ -244,7 +245,7 @@ impl State {
         let usage = self.usages.get(user).copied().unwrap_or_default();
         FairShareUsage {
             usage,
-            holding: self.index.holdings.get(user).copied().unwrap_or_default(),
+            current: self.index.current_usage.get(user).copied().unwrap_or_default(),
         }
     }
 
@@ -264,7 +265,7 @@ impl State {
     }
 
     /// Returns statistics of ended attempts, by agent.
-    pub(crate) fn tallies(&self) -> impl Iterator<Item = (&AgentName, &Tally)> {
+    pub(crate) fn tallies(&self) -> impl Iterator<Item = (&AgentName, &AttemptStats)> {
         self.index.tallies.iter().map(|(agent, tally)| (agent, &**tally))
     }
 
@@ -274,8 +275,8 @@ impl State {
     }
 
     /// Returns the groups of equivalent waiting jobs.
-    pub(crate) fn lanes(&self) -> impl Iterator<Item = &JobClass> {
-        self.index.lanes.keys()
+    pub(crate) fn classes(&self) -> impl Iterator<Item = &JobClass> {
+        self.index.classes.keys()
     }
 
     /// Returns the agents that cache each blob.
@@ -290,18 +291,18 @@ impl State {
 
     /// Returns whether other jobs were preempted for this one.
     #[must_use]
-    pub fn is_awaited(&self, job: JobId) -> bool {
-        self.index.awaited.contains_key(&job)
+    pub fn has_pending_preemption(&self, job: JobId) -> bool {
+        self.index.preempted_for.contains_key(&job)
     }
 
     /// Returns the waiting jobs in scheduling order, assuming that each one is placed.
     #[must_use]
     pub fn queue(&self) -> Vec<&Job> {
-        let mut turns = FairShareQueue::new(self, self.clock_ms);
+        let mut fair_share = FairShareQueue::new(self, self.clock_ms);
         let mut queue = Vec::new();
-        while let Some(turn) = turns.next() {
+        while let Some(turn) = fair_share.next() {
             queue.extend(self.job(turn.job));
-            turns.place(&turn, turn.lane.shape.needs.first().map_or(0, |(_, bytes)| *bytes));
+            fair_share.place(&turn, turn.class.shape.needs.first().map_or(0, |(_, bytes)| *bytes));
         }
         queue
     }

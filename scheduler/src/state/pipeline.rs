@@ -131,7 +131,7 @@ impl State {
         let stage = match start {
             StageStart::Reuse { stage } => stage,
             StageStart::Skip { message } => Stage::Skipped { message },
-            StageStart::Job { spec } if !self.could_hold(&spec) && !self.agents.is_empty() => {
+            StageStart::Job { spec } if !self.fits_any_gpu(&spec) && !self.agents.is_empty() => {
                 Stage::Skipped { message: admission::check(self, &spec).summary }
             }
             StageStart::Job { spec } => {

@@ -7,7 +7,7 @@ use fleetune_shared::{
 };
 
 use super::{Job, Lease, Report, ReservationBasis};
-use crate::learning::{EstimateKey, Key, Log2Bucket, Sample};
+use crate::calibration::{EstimateKey, Key, Log2Bucket, Sample};
 use crate::oom_retry::OomRetry;
 
 /// Maximum number of records per job. The latest are kept.
@@ -92,26 +92,28 @@ impl Job {
         let lease = self.lease().filter(|lease| lease.basis != ReservationBasis::default())?;
         let Peak { bytes: peak, source } = measured.peak?;
         let family = lease.basis.family;
-        let traits = EstimateKey::of(&self.spec);
+        let estimate_key = EstimateKey::of(&self.spec);
         let whole = match (end, &self.spec.work, measured.as_run) {
             (AttemptEnd::Finished, Work::Merge(_) | Work::Eval(_), _) => {
-                Some((traits, lease.basis.vram_bytes_estimated))
+                Some((estimate_key, lease.basis.vram_bytes_estimated))
             }
             // The ratio applies to runs with rows of the measured length.
             (AttemptEnd::Finished, Work::Train { .. }, Some(ran)) => {
                 let length = Log2Bucket::of(ran.length());
-                Some((EstimateKey { length, ..traits }, ran.estimate.total()))
+                Some((EstimateKey { length, ..estimate_key }, ran.estimate.total()))
             }
             _ => None,
         };
-        let (traits, sample) = match whole {
-            Some((traits, estimate)) => (traits, Sample::Whole(Ratio::of(peak, estimate)?)),
+        let (estimate_key, sample) = match whole {
+            Some((estimate_key, estimate)) => {
+                (estimate_key, Sample::Exact(Ratio::of(peak, estimate)?))
+            }
             None => {
                 let estimate = measured.estimate.unwrap_or_else(|| self.sized_at(lease));
-                (traits, Sample::AtLeast(Ratio::of(peak, estimate)?))
+                (estimate_key, Sample::LowerBound(Ratio::of(peak, estimate)?))
             }
         };
-        Some((Key { family, traits, source }, sample))
+        Some((Key { family, estimate_key, source }, sample))
     }
 
     /// Returns the trainer's own estimate of the current attempt. With automatic checkpointing it

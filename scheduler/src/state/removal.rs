@@ -9,7 +9,7 @@ use fleetune_shared::{
 use super::effect::{Outcome, done};
 use super::{Effect, Job, Phase, Refusal, State};
 
-fn meets(job: &Job, selection: &JobSelection) -> bool {
+fn matches(job: &Job, selection: &JobSelection) -> bool {
     let JobSelection { jobs, sweep, phases, user, ended_before_ms } = selection;
     (jobs.is_empty() || jobs.contains(&job.id))
         && (sweep.is_none() || *sweep == job.spec.sweep)
@@ -25,10 +25,10 @@ impl State {
     /// [`Refusal::UnknownJob`] for an ID that was never assigned, [`Refusal::Unended`] for jobs
     /// that may still need their files.
     pub fn removal(&self, selection: &JobSelection) -> Result<Removal, Refusal> {
-        if let Some(id) = selection.jobs.iter().find(|id| !self.was_given(**id)) {
+        if let Some(id) = selection.jobs.iter().find(|id| !self.was_issued(**id)) {
             return Err(Refusal::UnknownJob(*id));
         }
-        let selected = self.jobs().filter(|job| meets(job, selection));
+        let selected = self.jobs().filter(|job| matches(job, selection));
         let jobs: BTreeSet<_> = selected.map(|job| job.id).collect();
         self.require_ended(&jobs)?;
         Ok(Removal { bytes_freed: self.bytes_stored_only_for(&jobs), jobs })
@@ -58,10 +58,10 @@ impl State {
     /// Returns whether the job existed and was removed. Its ID is never reused.
     #[must_use]
     pub fn was_removed(&self, id: JobId) -> bool {
-        self.was_given(id) && !self.jobs.contains_key(&id)
+        self.was_issued(id) && !self.jobs.contains_key(&id)
     }
 
-    fn was_given(&self, id: JobId) -> bool {
+    fn was_issued(&self, id: JobId) -> bool {
         (1..=self.next_job).contains(&id.0)
     }
 
@@ -86,7 +86,7 @@ impl State {
             }
         }
         for sweep in sweeps {
-            self.forget_sweep(&sweep);
+            self.remove_sweep(&sweep);
         }
         // Keeps the lineage of models that were merged from removed jobs.
         let merged = |job: &Job| match &job.spec.work {
@@ -114,7 +114,7 @@ impl State {
         done(effects)
     }
 
-    pub(super) fn forget(&mut self, name: &AgentName, now_ms: u64) -> Outcome {
+    pub(super) fn forget_agent(&mut self, name: &AgentName, now_ms: u64) -> Outcome {
         let left = self.leave(name, now_ms)?;
         self.access.forget(name);
         if let Some(agent) = self.agents.remove(name) {

@@ -210,7 +210,7 @@ impl State {
         let (job, rung, excluded) = match start {
             TrialStart::Invalid { message } => (None, 0, input(message)),
             TrialStart::Job { spec, until }
-                if !self.could_hold(&spec) && !self.agents.is_empty() =>
+                if !self.fits_any_gpu(&spec) && !self.agents.is_empty() =>
             {
                 let why = admission::check(self, &spec).summary;
                 (None, until.rung, too_large(why))
@@ -336,7 +336,7 @@ impl State {
     }
 
     /// Applies an update to its trial. Only the first result of a rung counts.
-    pub(super) fn hear_trial(&mut self, TrialUpdate { sweep, number, update }: TrialUpdate) {
+    pub(super) fn update_trial(&mut self, TrialUpdate { sweep, number, update }: TrialUpdate) {
         let sweep = self.sweeps.get_mut(&sweep);
         let Some(trial) = sweep.and_then(|sweep| sweep.trials.get_mut(number as usize)) else {
             return;
@@ -352,7 +352,7 @@ impl State {
     }
 
     /// Removes a sweep that has ended and whose jobs were all removed.
-    pub(super) fn forget_sweep(&mut self, name: &str) {
+    pub(super) fn remove_sweep(&mut self, name: &str) {
         let is_over = self.sweep(name).is_some_and(|sweep| sweep.phase.is_final());
         if is_over && self.in_sweep(name).is_empty() {
             self.sweeps.remove(name);

@@ -75,7 +75,7 @@ impl CurrentUsage {
     }
 
     /// Returns the usage that a new reservation adds, in MiB·s.
-    pub(crate) fn of_one(vram_bytes: u64) -> u64 {
+    pub(crate) fn initial_usage(vram_bytes: u64) -> u64 {
         mib(vram_bytes) * Self::AHEAD_S
     }
 }
@@ -84,29 +84,29 @@ impl CurrentUsage {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FairShareUsage {
     pub(super) usage: Usage,
-    pub(super) holding: CurrentUsage,
+    pub(super) current: CurrentUsage,
 }
 
 impl FairShareUsage {
     /// Returns the total usage in MiB·s.
     pub(crate) fn at(self, now_ms: u64) -> u64 {
-        self.usage.at(now_ms).saturating_add(self.holding.at(now_ms))
+        self.usage.at(now_ms).saturating_add(self.current.at(now_ms))
     }
 
     /// Adds a reservation.
     pub(crate) fn begin(&mut self, vram_bytes: u64, now_ms: u64) {
-        self.holding.add(vram_bytes, now_ms);
+        self.current.add(vram_bytes, now_ms);
     }
 
     /// Ends a reservation and adds it to the accrued usage.
     pub(crate) fn end(&mut self, vram_bytes: u64, since_ms: u64, now_ms: u64) {
-        self.holding.remove(vram_bytes, since_ms);
-        self.usage = self.usage.plus(had(vram_bytes, since_ms, now_ms), now_ms);
+        self.current.remove(vram_bytes, since_ms);
+        self.usage = self.usage.plus(reservation_usage(vram_bytes, since_ms, now_ms), now_ms);
     }
 }
 
 /// Returns the usage of one reservation in MiB·s.
-pub(crate) fn had(vram_bytes: u64, since_ms: u64, now_ms: u64) -> u64 {
+pub(crate) fn reservation_usage(vram_bytes: u64, since_ms: u64, now_ms: u64) -> u64 {
     mib(vram_bytes).saturating_mul(now_ms.saturating_sub(since_ms) / 1000)
 }
 
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_is_left_after_a_day_however_often_one_looked() {
+    fn usage_has_a_half_life_of_one_day() {
         let day = 24 * HOUR_MS;
         let once = Usage::default().plus(1_000_000, 0);
         assert_eq!(once.at(day), 500_000);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_grows_with_time() {
+    fn current_usage_grows_with_time() {
         let mut holding = CurrentUsage::default();
         holding.add(1 << 30, 10_000);
         assert_eq!(holding.at(10_000), 1024 * 3600);

@@ -8,7 +8,7 @@ use super::halving::{Next, Rung, SuccessiveHalving};
 use super::population::next_generation;
 use super::search::Search;
 use super::tpe::Outcome;
-use super::trial_job::{spec, until};
+use super::trial_job::{spec, target_rung};
 use crate::state::{Command, Job, State, Sweep, SweepTrial, TrialRung, TrialStart, Values};
 
 /// Number of first trials that end a sweep if all of them are invalid.
@@ -83,28 +83,28 @@ fn invalid(sweep: &Sweep) -> Option<&str> {
 
 /// Returns how many trials may be queued now.
 fn free_slots(state: &State, search: &Search, active: &[&Job]) -> usize {
-    let agents: Vec<_> = state.agents().filter(|agent| agent.is_lent()).collect();
+    let agents: Vec<_> = state.agents().filter(|agent| agent.is_schedulable()).collect();
     let waiting: Vec<&&Job> =
         active.iter().filter(|job| job.phase.kind() == JobPhase::Queued).collect();
-    let ahead = if search.learns() && !waiting.is_empty() {
+    let ahead = if search.is_adaptive() && !waiting.is_empty() {
         let is_starved = |agent: &&&crate::state::Agent| {
             let fits = |job: &&&Job| {
                 state
                     .vram_bytes_needed(job, agent)
                     .is_some_and(|needed| needed <= agent.vram_bytes_open())
             };
-            agent.load.jobs() == 0
+            agent.allocations.jobs() == 0
                 && agent.owner_availability().is_open()
                 && !waiting.iter().any(fits)
         };
         usize::from(agents.iter().any(|agent| is_starved(&agent)))
-    } else if search.learns() {
+    } else if search.is_adaptive() {
         1
     } else {
         agents.len().max(1)
     };
     let concurrent = search.concurrent_max.unwrap_or(u64::MAX) as usize;
-    let ahead = match search.learns() {
+    let ahead = match search.is_adaptive() {
         true => ahead.min(agents.len().max(1).saturating_sub(waiting.len())),
         false => ahead.saturating_sub(waiting.len()),
     };
@@ -225,7 +225,7 @@ impl<'a> Plan<'a> {
             if let Some((number, rung)) = promotion {
                 bracket.rungs[rung - 1].promoted.insert(number);
                 bracket.running.insert(number, rung);
-                let until = until(self.search, *first + rung);
+                let until = target_rung(self.search, *first + rung);
                 return Some((number, until, None));
             }
         }
@@ -243,7 +243,7 @@ impl<'a> Plan<'a> {
         self.bracket(first).running.insert(number, 0);
         self.taken.push(values.clone());
         self.counted += 1;
-        Some((number, until(self.search, first), Some(values)))
+        Some((number, target_rung(self.search, first), Some(values)))
     }
 
     /// Returns what earlier trials tell the sampler.

@@ -131,7 +131,7 @@ impl Rung {
 mod tests {
     use serde_json::Value;
 
-    use super::super::random::Draws;
+    use super::super::random::RandomStream;
     use super::*;
 
     #[test]
@@ -241,7 +241,7 @@ mod tests {
             .collect();
         let (mut good, mut steps) = (0, 0);
         for draw in 0..100 {
-            let mut draws = Draws::new(1, draw, "trials");
+            let mut draws = RandomStream::new(1, draw, "trials");
             let mut left: Vec<_> = curves.iter().collect();
             let mut pick = || left.swap_remove((draws.next() * left.len() as f64) as usize);
             let chosen: Vec<_> = (0..24).map(|_| pick()).collect();

@@ -9,7 +9,7 @@ const BEST: f64 = 0.1;
 /// Maximum number of grid points over a range.
 const GRID_MAX: usize = 50;
 /// Added to densities before a division.
-const TINY: f64 = 1e-12;
+const EPSILON: f64 = 1e-12;
 
 /// Returns the importance of each parameter. They are not normalised. `trials` are points with their
 /// values; smaller values are better.
@@ -33,7 +33,7 @@ pub fn importances(space: &[Domain], trials: &[(Point, f64)]) -> Vec<f64> {
         let difference: f64 = p
             .iter()
             .zip(&q)
-            .map(|(p, q)| (p + TINY, q + TINY))
+            .map(|(p, q)| (p + EPSILON, q + EPSILON))
             .map(|(p, q)| q * (p / q - 1.0).powi(2))
             .sum();
         // Parameters that only some trials have.

@@ -183,7 +183,7 @@ pub fn with_values(file: &RecipeFile, values: &Values) -> Result<Recipe, SweepEr
 
 /// Returns a trial. `number` counts from 0.
 fn trial(file: &RecipeFile, number: u64, values: Values) -> Result<Trial, SweepError> {
-    let keys = texts(&values);
+    let keys = display_values(&values);
     let recipe = recipe(file, number, &values).map_err(|source| SweepError::Trial {
         trial: number + 1,
         keys: keys.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(", "),
@@ -214,7 +214,7 @@ fn recipe(file: &RecipeFile, number: u64, values: &Values) -> Result<Recipe, Rec
 }
 
 /// Returns values as they are shown to users.
-fn texts(values: &Values) -> BTreeMap<String, String> {
+fn display_values(values: &Values) -> BTreeMap<String, String> {
     let plain = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     values.iter().map(|(key, value)| (key.clone(), plain(value))).collect()
 }

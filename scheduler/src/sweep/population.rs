@@ -5,7 +5,7 @@
 //! seed, so they are the same in any order of events.
 
 use super::search::Search;
-use super::trial_job::{spec, until};
+use super::trial_job::{spec, target_rung};
 use crate::state::{Command, State, Sweep, SweepTrial, TrialCopy};
 
 /// Part of the population that is replaced after each generation.
@@ -19,7 +19,7 @@ pub(super) fn next_generation(
     limit: usize,
     now_ms: u64,
 ) -> Vec<Command> {
-    let alive = || sweep.trials.iter().filter(|trial| lives(state, trial));
+    let alive = || sweep.trials.iter().filter(|trial| survives(state, trial));
     let Some(rung) = alive().map(|trial| trial.rung).min() else { return Vec::new() };
     let result = |trial: &SweepTrial| {
         let result = trial.results.iter().find(|result| result.rung == rung)?;
@@ -36,10 +36,10 @@ pub(super) fn next_generation(
     let replaced = ((ranked.len() as f64 * REPLACED).ceil() as usize).min(ranked.len() / 2);
     let waits = |number: &u64| {
         let trial = &sweep.trials[*number as usize];
-        trial.rung == rung && lives(state, trial)
+        trial.rung == rung && survives(state, trial)
     };
     let (kept, worst) = ranked.split_at(ranked.len() - replaced);
-    let next = until(search, rung as usize + 1);
+    let next = target_rung(search, rung as usize + 1);
     let promote = |number: u64, copy| Command::PromoteTrial {
         sweep: sweep.spec.name.clone(),
         number,
@@ -50,7 +50,7 @@ pub(super) fn next_generation(
     let copied = |number: u64| {
         let chance = search.chance(number, &format!("parent {rung}"));
         let from = kept[(chance * replaced as f64) as usize].0;
-        let values = search.explored(number, rung, &sweep.trials[from as usize].values);
+        let values = search.perturb(number, rung, &sweep.trials[from as usize].values);
         // Without a parent, for example because a user cancelled it, the trial goes on as it is.
         let spec = spec(sweep, number, &values).ok().filter(|_| waits(&from));
         promote(number, spec.map(|spec| Box::new(TrialCopy { from, values, spec })))
@@ -62,7 +62,7 @@ pub(super) fn next_generation(
 }
 
 /// Returns whether a trial takes part in the next generation.
-fn lives(state: &State, trial: &SweepTrial) -> bool {
+fn survives(state: &State, trial: &SweepTrial) -> bool {
     let job = trial.job.and_then(|job| state.job(job));
     trial.excluded.is_none() && job.is_some_and(|job| !job.is_final())
 }

@@ -5,7 +5,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
 /// Stream of numbers in `0..1`.
-pub struct Draws(Source);
+pub struct RandomStream(Source);
 
 enum Source {
     Generator(Box<ChaCha8Rng>),
@@ -13,7 +13,7 @@ enum Source {
     Given(std::vec::IntoIter<f64>),
 }
 
-impl Draws {
+impl RandomStream {
     /// Creates the stream for one purpose of one trial.
     #[must_use]
     pub fn new(seed: u64, trial: u64, purpose: &str) -> Self {
@@ -28,7 +28,7 @@ impl Draws {
 
     /// Creates a stream of given numbers.
     #[cfg(test)]
-    pub(super) fn given(numbers: Vec<f64>) -> Self {
+    pub(super) fn from_values(numbers: Vec<f64>) -> Self {
         Self(Source::Given(numbers.into_iter()))
     }
 

@@ -8,7 +8,7 @@ use fleetune_shared::recipe::{
 use serde_json::{Value, json};
 
 use super::halving::fractions;
-use super::random::Draws;
+use super::random::RandomStream;
 use super::space::{Domain, Point};
 use super::tpe::{self, Observation};
 use super::{SweepError, TRIALS_MAX};
@@ -168,7 +168,7 @@ impl Search {
 
     /// Whether the values of new trials depend on earlier results.
     #[must_use]
-    pub fn learns(&self) -> bool {
+    pub fn is_adaptive(&self) -> bool {
         self.sampler == SweepSampler::Tpe
     }
 
@@ -190,7 +190,7 @@ impl Search {
                 return Some(proposed);
             }
         }
-        let draws = self.parameters.iter().map(|it| Draws::new(self.seed, number, &it.key));
+        let draws = self.parameters.iter().map(|it| RandomStream::new(self.seed, number, &it.key));
         let mut draws: Vec<_> = draws.collect();
         let mut draw = || {
             let drawn = self.parameters.iter().zip(&mut draws);
@@ -202,11 +202,11 @@ impl Search {
     /// Returns changed values for a trial that continues from a better one: each is drawn again with
     /// probability 1/4, and otherwise multiplied by 0.8 or 1.2, or moved to the next choice
     /// (Jaderberg et al. 2017).
-    pub(super) fn explored(&self, number: u64, generation: u32, values: &Values) -> Values {
+    pub(super) fn perturb(&self, number: u64, generation: u32, values: &Values) -> Values {
         let explored = |parameter: &Parameter| {
             let x = parameter.coordinate(values)?;
             let purpose = format!("generation {generation} {}", parameter.key);
-            let draws = &mut Draws::new(self.seed, number, &purpose);
+            let draws = &mut RandomStream::new(self.seed, number, &purpose);
             let x = if draws.next() < 0.25 {
                 parameter.domain.sample(draws)
             } else {
@@ -227,7 +227,7 @@ impl Search {
 
     /// Returns a random number in `0..1` for a decision about a trial.
     pub(super) fn chance(&self, number: u64, purpose: &str) -> f64 {
-        Draws::new(self.seed, number, purpose).next()
+        RandomStream::new(self.seed, number, purpose).next()
     }
 
     /// Returns the values with the best expected improvement. Keys under the same condition are
@@ -251,7 +251,7 @@ impl Search {
             };
             let observations: Vec<_> = trials.iter().filter_map(observation).collect();
             let purpose = format!("tpe {}", members[0].1.key);
-            let draws = &mut Draws::new(self.seed, number, &purpose);
+            let draws = &mut RandomStream::new(self.seed, number, &purpose);
             let found = tpe::propose(&space, &observations, draws);
             for ((index, _), value) in members.iter().zip(found) {
                 point[*index] = value.unwrap_or_default();

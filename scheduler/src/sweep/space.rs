@@ -1,6 +1,6 @@
 //! Search space of a sweep: the range of each parameter, and points in it.
 
-use super::random::Draws;
+use super::random::RandomStream;
 
 /// Range of one parameter.
 #[derive(Clone, Debug, PartialEq)]
@@ -29,7 +29,7 @@ pub type Point = Vec<Option<f64>>;
 
 impl Domain {
     /// Returns a random value.
-    pub(super) fn sample(&self, draws: &mut Draws) -> f64 {
+    pub(super) fn sample(&self, draws: &mut RandomStream) -> f64 {
         let u = draws.next();
         match self {
             Self::Choice { count } => (u * *count as f64).floor(),

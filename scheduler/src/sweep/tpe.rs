@@ -7,7 +7,7 @@
 use std::cmp::Ordering;
 
 use super::normal::{log_density, log_mass, quantile};
-use super::random::Draws;
+use super::random::RandomStream;
 use super::space::{Domain, Point};
 
 /// Number of random trials before the first proposal.
@@ -46,7 +46,7 @@ pub enum Outcome {
 /// # Panics
 /// Never for points that belong to `space`.
 #[must_use]
-pub fn propose(space: &[Domain], observations: &[Observation], draws: &mut Draws) -> Point {
+pub fn propose(space: &[Domain], observations: &[Observation], draws: &mut RandomStream) -> Point {
     let ended = observations.iter().filter(|it| it.outcome != Outcome::Running).count();
     if ended < STARTUP_TRIALS {
         return space.iter().map(|domain| Some(domain.sample(draws))).collect();
@@ -159,7 +159,7 @@ impl<'a> Density<'a> {
     }
 
     /// Returns a random point: all values from the same kernel.
-    fn sample(&self, draws: &mut Draws) -> Vec<f64> {
+    fn sample(&self, draws: &mut RandomStream) -> Vec<f64> {
         let kernel = draw_index(&self.weights, draws.next(), |sum, draw| sum > draw);
         let parameters = self.space.iter().zip(&self.kernels);
         parameters.map(|(domain, kernels)| kernels.sample(domain, kernel, draws.next())).collect()
@@ -334,7 +334,7 @@ mod tests {
             }
             let proposal = &case["proposal"];
             let draws = proposal["draws"].as_array().unwrap().iter().flat_map(numbers).collect();
-            let mut draws = Draws::given(draws);
+            let mut draws = RandomStream::from_values(draws);
             let candidates: Vec<Vec<f64>> =
                 (0..CANDIDATES).map(|_| densities[0].sample(&mut draws)).collect();
             for (found, expected) in
@@ -383,13 +383,14 @@ mod tests {
     }
 
     /// Returns the median over twenty seeds of the best value after a hundred trials.
-    fn median(propose: impl Fn(&[Domain], &[Observation], &mut Draws) -> Point) -> f64 {
+    fn median(propose: impl Fn(&[Domain], &[Observation], &mut RandomStream) -> Point) -> f64 {
         let range = |low, high| Domain::Number { low, high, log: false, step: None };
         let space = [range(-5.0, 10.0), range(0.0, 15.0)];
         let best = |seed| {
             let mut observations = Vec::new();
             for number in 0..100 {
-                let point = propose(&space, &observations, &mut Draws::new(seed, number, "values"));
+                let point =
+                    propose(&space, &observations, &mut RandomStream::new(seed, number, "values"));
                 let value = branin(&point.iter().flatten().copied().collect::<Vec<_>>());
                 observations.push(Observation { number, point, outcome: Outcome::Finished(value) });
             }
@@ -406,7 +407,7 @@ mod tests {
 
     #[test]
     fn proposals_beat_random_search_and_are_as_good_as_those_of_optuna() {
-        let random = |space: &[Domain], _: &[Observation], draws: &mut Draws| -> Point {
+        let random = |space: &[Domain], _: &[Observation], draws: &mut RandomStream| -> Point {
             space.iter().map(|domain| Some(domain.sample(draws))).collect()
         };
         let (proposed, random) = (median(propose), median(random));

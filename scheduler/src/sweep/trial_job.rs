@@ -3,7 +3,7 @@
 use fleetune_shared::{JobSpec, Work};
 
 use super::search::Search;
-use super::{recipe, texts};
+use super::{display_values, recipe};
 use crate::state::{Sweep, TrialRung, Values};
 
 /// Returns the job of trial `number` with these values, or why its recipe is invalid.
@@ -26,8 +26,8 @@ pub(super) fn spec(sweep: &Sweep, number: u64, values: &Values) -> Result<JobSpe
         priority,
         user: sweep.spec.user.clone(),
         sweep: Some(sweep.spec.name.clone()),
-        sweep_keys: texts(values),
-        estimates: fleetune_estimate::of_work(&work, &inputs.model),
+        sweep_keys: display_values(values),
+        estimates: fleetune_estimate::estimate_work(&work, &inputs.model),
         work,
         inputs: inputs.files.clone(),
         model: inputs.model.clone(),
@@ -35,7 +35,7 @@ pub(super) fn spec(sweep: &Sweep, number: u64, values: &Values) -> Result<JobSpe
 }
 
 /// Returns where a trial that runs to a rung pauses.
-pub(super) fn until(search: &Search, rung: usize) -> TrialRung {
+pub(super) fn target_rung(search: &Search, rung: usize) -> TrialRung {
     let pause_at = search.rungs.get(rung).copied().filter(|part| *part < 1.0);
     TrialRung { rung: rung as u32, pause_at }
 }

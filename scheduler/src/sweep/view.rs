@@ -3,10 +3,10 @@
 use fleetune_shared::recipe::{SweepGoal, SweepStrategy};
 use fleetune_shared::{SweepView, TrialView};
 
+use super::display_values;
 use super::importance::importances;
 use super::search::Search;
 use super::space::Point;
-use super::texts;
 use crate::state::{State, Sweep, SweepTrial};
 
 /// Minimum number of results for which importances are shown. Fewer mostly show noise.
@@ -19,7 +19,7 @@ pub fn sweep(state: &State, sweep: &Sweep, now_ms: u64) -> SweepView {
     let search = section.and_then(|section| Search::of(section).ok());
     let trial = |trial: &SweepTrial| TrialView {
         job: trial.job,
-        values: texts(&trial.values),
+        values: display_values(&trial.values),
         results: trial.results.clone(),
         excluded: trial.excluded.as_ref().map(|it| it.message.clone()),
     };

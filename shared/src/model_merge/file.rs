@@ -245,7 +245,7 @@ dtype: bfloat16
     }
 
     #[test]
-    fn what_means_nothing_is_refused_by_name() {
+    fn invalid_settings_are_refused_by_name() {
         for (from, to, part) in [
             (
                 "merge_method: ties",

@@ -43,13 +43,13 @@ impl ModelMergeMethod {
 
     /// Returns whether the method elects signs.
     #[must_use]
-    pub fn elects(self) -> bool {
+    pub fn elects_sign(self) -> bool {
         matches!(self, Self::Ties | Self::DareTies)
     }
 
     /// Returns whether the method drops random elements.
     #[must_use]
-    pub fn draws(self) -> bool {
+    pub fn is_random(self) -> bool {
         matches!(self, Self::DareLinear | Self::DareTies)
     }
 }

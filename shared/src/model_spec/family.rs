@@ -174,12 +174,12 @@ const FAMILIES: [Family; 8] = [LLAMA, MISTRAL, QWEN2, QWEN3, PHI3, GEMMA, GEMMA2
 
 impl Family {
     /// Returns the architecture with the given `model_type` of `config.json`.
-    pub(super) fn of_hf(model_type: &str) -> Option<Self> {
+    pub(super) fn from_hf(model_type: &str) -> Option<Self> {
         FAMILIES.into_iter().find(|family| family.model_type == model_type)
     }
 
     /// Returns the architecture with the given `general.architecture` of a GGUF file.
-    pub(super) fn of_gguf(architecture: &str) -> Option<Self> {
+    pub(super) fn from_gguf(architecture: &str) -> Option<Self> {
         let named = |family: &Self| !family.gguf.is_empty() && family.gguf == architecture;
         FAMILIES.into_iter().find(named)
     }

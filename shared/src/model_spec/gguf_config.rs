@@ -76,7 +76,7 @@ impl ModelSpec {
     /// Returns the architecture name used in GGUF files. llama.cpp treats Mistral as `llama`.
     #[must_use]
     pub fn gguf_architecture(&self) -> &'static str {
-        let name = Family::of_hf(&self.model_type).map_or("", |family| family.gguf);
+        let name = Family::from_hf(&self.model_type).map_or("", |family| family.gguf);
         if name.is_empty() { "llama" } else { name }
     }
 
@@ -91,11 +91,12 @@ impl ModelSpec {
     pub fn from_gguf(header: &GgufHeader) -> Result<Self, ModelSpecError> {
         let architecture = header.metadata.get("general.architecture");
         let architecture = architecture.and_then(GgufValue::as_str).unwrap_or_default();
-        let family = Family::of_gguf(architecture).ok_or_else(|| ModelSpecError::Architecture {
-            place: GGUF,
-            found: architecture.escape_debug().to_string(),
-            supported: Family::supported(true),
-        })?;
+        let family =
+            Family::from_gguf(architecture).ok_or_else(|| ModelSpecError::Architecture {
+                place: GGUF,
+                found: architecture.escape_debug().to_string(),
+                supported: Family::supported(true),
+            })?;
         let from = Metadata { header, architecture };
         let hidden_size = from.count("embedding_length")?;
         let num_attention_heads = from.count("attention.head_count")?;
@@ -163,9 +164,9 @@ impl ModelSpec {
             bos_token_id: from.token("bos_token_id"),
             eos_token_ids: from.token("eos_token_id").into_iter().collect(),
             pad_token_id: from.token("padding_token_id"),
-            stored: StoredWeights::of_gguf(header),
+            stored: StoredWeights::from_gguf(header),
         };
-        spec.consistent(GGUF)
+        spec.validate(GGUF)
     }
 }
 

@@ -23,13 +23,13 @@ impl ModelSpec {
 
         let model_type =
             keys.required("model_type", "a string", |v| v.as_str().map(str::to_owned))?;
-        let family = Family::of_hf(&model_type).ok_or_else(|| ModelSpecError::Architecture {
+        let family = Family::from_hf(&model_type).ok_or_else(|| ModelSpecError::Architecture {
             place: CONFIG,
             found: model_type.escape_debug().to_string(),
             supported: Family::supported(false),
         })?;
         if keys.flag("use_bidirectional_attention")? == Some(true) {
-            return Err(keys.wrong("use_bidirectional_attention", "is true".into(), "false"));
+            return Err(keys.invalid("use_bidirectional_attention", "is true".into(), "false"));
         }
         let rope = rope_of(keys, &family)?;
         let hidden_size = keys.count("hidden_size")?;
@@ -90,10 +90,10 @@ impl ModelSpec {
                 .optional("eos_token_id", "a token id or a list of them", tokens)?
                 .unwrap_or_default(),
             pad_token_id: keys.optional("pad_token_id", "a token id", token)?.flatten(),
-            stored: StoredWeights::of_config(keys)?,
+            stored: StoredWeights::from_config(keys)?,
             model_type,
         };
-        spec.consistent(CONFIG)
+        spec.validate(CONFIG)
     }
 
     /// Writes a `config.json` for a model that has none, such as one from a GGUF file. Inverse of
@@ -110,7 +110,7 @@ impl ModelSpec {
             json!(self.layer_types)
         };
         let mut config = json!({
-            "architectures": [Family::of_hf(&self.model_type).map_or("", |family| family.class)],
+            "architectures": [Family::from_hf(&self.model_type).map_or("", |family| family.class)],
             "model_type": self.model_type,
             "hidden_act": act,
             "hidden_activation": act,
@@ -138,7 +138,7 @@ impl ModelSpec {
                 config[key] = value;
             }
         };
-        let family = Family::of_hf(&self.model_type);
+        let family = Family::from_hf(&self.model_type);
         let windows = family.map_or(Windows::Never, |family| family.windows);
         only(
             self.rope_local_base_freq.is_some(),
@@ -200,7 +200,7 @@ fn activation_of(keys: Keys<'_>, family: &Family) -> Result<Activation, ModelSpe
         Some("gelu") if family.gemma => Ok(Activation::GeluTanh),
         Some(other) => {
             let found = format!("is \"{}\"", other.escape_debug());
-            Err(keys.wrong(key, found, "silu or gelu_pytorch_tanh"))
+            Err(keys.invalid(key, found, "silu or gelu_pytorch_tanh"))
         }
     }
 }

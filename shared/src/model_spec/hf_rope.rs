@@ -50,7 +50,7 @@ pub(super) fn rope_of(keys: Keys<'_>, family: &Family) -> Result<Rope, ModelSpec
         let sliding = Keys { object: &object, path: "rope_parameters.sliding_attention." };
         if scaling_of(keys, sliding)?.is_some() {
             let found = format!("is {}", object.get("rope_type").unwrap_or(&Value::Null));
-            return Err(sliding.wrong("rope_type", found, "default"));
+            return Err(sliding.invalid("rope_type", found, "default"));
         }
         local_theta = sliding.optional_number("rope_theta")?.or(local_theta);
     }
@@ -60,7 +60,7 @@ pub(super) fn rope_of(keys: Keys<'_>, family: &Family) -> Result<Rope, ModelSpec
     };
     if partial > 1.0 || (partial < 1.0 && !family.partial_rotary) {
         let expected = if family.partial_rotary { "at most 1" } else { "1 for this architecture" };
-        return Err(full.wrong("partial_rotary_factor", format!("is {partial}"), expected));
+        return Err(full.invalid("partial_rotary_factor", format!("is {partial}"), expected));
     }
     Ok(Rope { theta, scaling: scaling_of(keys, full)?, local_theta, partial })
 }
@@ -82,7 +82,7 @@ fn scaling_of(config: Keys<'_>, rope: Keys<'_>) -> Result<Option<RopeScaling>, M
         // The first Phi-3 release named it `su`.
         "longrope" | "su" => Some(long_rope_of(config, rope)?),
         _ => {
-            return Err(rope.wrong(
+            return Err(rope.invalid(
                 "rope_type",
                 format!("is \"{}\"", kind.escape_debug()),
                 "default, linear, llama3 or longrope",

@@ -35,7 +35,7 @@ impl Keys<'_> {
             None | Some(Value::Null) => Ok(None),
             Some(value) => read(value)
                 .map(Some)
-                .ok_or_else(|| self.wrong(key, format!("is {value}"), expected)),
+                .ok_or_else(|| self.invalid(key, format!("is {value}"), expected)),
         }
     }
 
@@ -46,7 +46,7 @@ impl Keys<'_> {
         read: impl Fn(&Value) -> Option<T>,
     ) -> Result<T, ModelSpecError> {
         self.optional(key, expected, read)?
-            .ok_or_else(|| self.wrong(key, "is missing".into(), expected))
+            .ok_or_else(|| self.invalid(key, "is missing".into(), expected))
     }
 
     /// Returns a value as [`Self::optional`]. A missing key gives `default`, an explicit null gives
@@ -85,7 +85,12 @@ impl Keys<'_> {
         self.optional(key, "a string", |value| value.as_str().map(str::to_owned))
     }
 
-    pub(super) fn wrong(&self, key: &str, found: String, expected: &'static str) -> ModelSpecError {
+    pub(super) fn invalid(
+        &self,
+        key: &str,
+        found: String,
+        expected: &'static str,
+    ) -> ModelSpecError {
         ModelSpecError::Key { place: CONFIG, key: format!("{}{key}", self.path), found, expected }
     }
 }

@@ -41,7 +41,7 @@ pub struct ModelSpec {
     #[serde(default)]
     pub rope_local_base_freq: Option<f64>,
     /// Fraction of each head that RoPE rotates, from its start.
-    #[serde(default = "whole")]
+    #[serde(default = "full_rotary")]
     pub partial_rotary_factor: f64,
     /// Activation function of the gate.
     pub hidden_act: Activation,
@@ -97,7 +97,7 @@ pub struct ModelSpec {
     pub stored: Option<StoredWeights>,
 }
 
-fn whole() -> f64 {
+fn full_rotary() -> f64 {
     1.0
 }
 
@@ -260,7 +260,7 @@ impl ModelSpec {
     }
 
     /// Checks that the values agree with one another.
-    pub(super) fn consistent(self, place: &'static str) -> Result<Self, ModelSpecError> {
+    pub(super) fn validate(self, place: &'static str) -> Result<Self, ModelSpecError> {
         let fail = |why: String| Err(ModelSpecError::Shape { place, why });
         // Size limits come first, so that later products cannot overflow.
         let heads = self.num_attention_heads.saturating_mul(self.head_dim);

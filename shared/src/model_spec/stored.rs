@@ -27,7 +27,7 @@ pub enum StoredWeights {
 
 impl StoredWeights {
     /// Returns the format of a GGUF file, or `None` if all its weights are f32.
-    pub(super) fn of_gguf(header: &GgufHeader) -> Option<Self> {
+    pub(super) fn from_gguf(header: &GgufHeader) -> Option<Self> {
         let weights = &header.tensors;
         let bytes = weights.iter().map(|t| match t.shape.len() {
             2 => t.bytes,
@@ -40,7 +40,7 @@ impl StoredWeights {
     }
 
     /// Reads `quantization_config`, if present.
-    pub(super) fn of_config(keys: Keys<'_>) -> Result<Option<Self>, ModelSpecError> {
+    pub(super) fn from_config(keys: Keys<'_>) -> Result<Option<Self>, ModelSpecError> {
         let object =
             keys.optional("quantization_config", "an object", |v| v.as_object().cloned())?;
         let Some(object) = object else { return Ok(None) };
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn bitsandbytes_is_told_from_other_ways() {
+    fn bitsandbytes_is_distinguished_from_other_formats() {
         let bits = |keys: &str| stored(serde_json::from_str(keys).unwrap());
         assert_eq!(bits("null"), Ok(None));
         let four = bits(r#"{"load_in_4bit":true,"bnb_4bit_use_double_quant":true}"#);

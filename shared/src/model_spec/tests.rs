@@ -44,7 +44,7 @@ fn a_token_can_be_absent_as_minus_one() {
 }
 
 #[test]
-fn windows_lie_where_each_architecture_has_them() {
+fn sliding_window_layers_match_each_architecture() {
     let windows = |changes| {
         let spec = tiny(changes).unwrap();
         (0..4).map(|layer| spec.window(layer).unwrap_or(0)).collect::<Vec<_>>()
@@ -139,7 +139,7 @@ fn bad_values_are_named() {
 }
 
 #[test]
-fn what_is_written_reads_the_same() {
+fn config_round_trips() {
     for changes in [
         json!({"attention_bias": true, "mlp_bias": true}),
         json!({"model_type": "mistral", "sliding_window": null}),

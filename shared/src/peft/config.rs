@@ -136,7 +136,7 @@ impl TryFrom<Value> for LoraInit {
 
 /// Keys that change the result of an adapter in ways that Fleetune does not support, with the
 /// values that have no effect.
-const NOT_SERVED: [(&str, &[Value]); 12] = [
+const UNSUPPORTED: [(&str, &[Value]); 12] = [
     ("alora_invocation_tokens", &[Value::Null]),
     ("arrow_config", &[Value::Null]),
     ("ensure_weight_tying", &[Value::Null, Value::Bool(false)]),
@@ -165,7 +165,7 @@ impl AdapterConfig {
         if !["LORA", "IA3"].iter().any(|known| kind == known) {
             return Err(format!("`peft_type` is {}, expected \"LORA\" or \"IA3\"", shown(kind)));
         }
-        for (key, harmless) in NOT_SERVED {
+        for (key, harmless) in UNSUPPORTED {
             let value = keys.get(key).unwrap_or(&Value::Null);
             // Axolotl writes empty lists and objects where PEFT writes null.
             let is_empty = value.as_array().is_some_and(Vec::is_empty)
@@ -189,7 +189,7 @@ impl AdapterConfig {
         }
         let config: Self =
             serde_json::from_value(Value::Object(keys)).map_err(|e| e.to_string())?;
-        match config.wrong() {
+        match config.first_error() {
             None => Ok(config),
             Some(why) => Err(why),
         }
@@ -198,14 +198,14 @@ impl AdapterConfig {
     /// Returns whether `module` is trained and stored in full. As in PEFT, any suffix of the name
     /// matches, even a part of a word.
     #[must_use]
-    pub fn saves_whole(&self, module: &str) -> bool {
+    pub fn saves_module(&self, module: &str) -> bool {
         self.modules_to_save.iter().flatten().any(|name| module.ends_with(name))
     }
 
     /// Returns the configuration with twice the rank, the same scaling and the default
     /// initialisation.
     #[must_use]
-    pub fn doubled(&self) -> Self {
+    pub fn with_doubled_rank(&self) -> Self {
         let alpha = |alpha: f64| alpha * if self.use_rslora { f64::sqrt(2.0) } else { 2.0 };
         let alphas = self.alpha_pattern.iter().map(|(key, value)| (key.clone(), alpha(*value)));
         Self {
@@ -219,7 +219,7 @@ impl AdapterConfig {
     }
 
     /// Returns the first invalid value or combination, if any.
-    fn wrong(&self) -> Option<String> {
+    fn first_error(&self) -> Option<String> {
         let ranks = self.rank_pattern.values().chain([&self.r]);
         if ranks.into_iter().any(|r| *r == 0 || *r > 1 << 20) {
             return Some("`r` is 0 or too large, expected a positive rank".into());
@@ -275,7 +275,7 @@ impl AdapterConfig {
                 "layers_pattern": self.layers_pattern,
                 "layers_to_transform": self.layers_to_transform,
                 "loftq_config": {},
-                "lora_alpha": whole(self.lora_alpha),
+                "lora_alpha": alpha_to_json(self.lora_alpha),
                 "lora_bias": self.lora_bias,
                 "lora_dropout": self.lora_dropout,
                 "lora_ga_config": null,
@@ -306,13 +306,13 @@ fn object(value: Value) -> Option<serde_json::Map<String, Value>> {
 }
 
 /// Writes an integral alpha as an integer, the type that PEFT uses.
-fn whole(alpha: f64) -> Value {
+fn alpha_to_json(alpha: f64) -> Value {
     let is_whole = alpha.fract() == 0.0 && alpha.abs() < 1e15;
     if is_whole { json!(alpha as i64) } else { json!(alpha) }
 }
 
 fn alphas(pattern: &IndexMap<String, f64>) -> Value {
-    pattern.iter().map(|(key, alpha)| (key.clone(), whole(*alpha))).collect()
+    pattern.iter().map(|(key, alpha)| (key.clone(), alpha_to_json(*alpha))).collect()
 }
 
 #[cfg(test)]
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn config_round_trips() {
         let lora = AdapterConfig {
             target_modules: TargetModules::Word(".*q_proj".into()),
             rank_pattern: [("up_proj".to_owned(), 4), ("k_proj".to_owned(), 2)].into(),
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_compute_something_else_is_refused_by_name() {
+    fn unsupported_options_are_refused_by_name() {
         for (key, value, part) in [
             ("peft_type", json!("LOHA"), "`peft_type` is \"LOHA\", expected \"LORA\" or \"IA3\""),
             ("target_modules", Value::Null, "`target_modules` is missing"),

@@ -60,7 +60,7 @@ impl AdapterConfig {
     pub fn layout(&self, model: &ModelSpec) -> Result<AdapterLayout, TargetError> {
         let all = modules_of(model);
         let targets = AdapterTargets::of(self)?;
-        let saved = self.saved_whole(model, &all)?;
+        let saved = self.saved_module_parameters(model, &all)?;
         let (mut parameters, mut saved_per_token) = (saved, 0);
         let mut modules = Vec::new();
         for module in &all {
@@ -121,7 +121,11 @@ impl AdapterConfig {
     }
 
     /// Returns the number of parameters of fully trained modules.
-    fn saved_whole(&self, model: &ModelSpec, all: &[AdaptedModule]) -> Result<u64, TargetError> {
+    fn saved_module_parameters(
+        &self,
+        model: &ModelSpec,
+        all: &[AdaptedModule],
+    ) -> Result<u64, TargetError> {
         let blocks = model.num_hidden_layers;
         let norms = model.block_norms().into_iter().map(|(name, width)| (name, blocks * width));
         let modules = all.iter().map(|m| (m.name.as_str(), m.out_features * m.in_features));
@@ -136,7 +140,7 @@ impl AdapterConfig {
                 ));
             }
         }
-        let whole = modules.into_iter().filter(|(module, _)| self.saves_whole(module));
+        let whole = modules.into_iter().filter(|(module, _)| self.saves_module(module));
         let sum: usize = whole.map(|(_, numbers)| numbers).sum();
         Ok(sum as u64)
     }
@@ -229,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_that_learns_is_counted() {
+    fn all_trainable_parameters_are_counted() {
         let count = |config: AdapterConfig| {
             let layout = config.layout(&model()).unwrap();
             (layout.parameters, layout.copied, layout.saved_per_token)

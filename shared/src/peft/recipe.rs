@@ -11,8 +11,8 @@ impl AdapterConfig {
     pub fn of(method: &Method, model: &ModelSpec, base: &str) -> Option<Self> {
         let own = match method {
             Method::Full | Method::Freeze(_) => return None,
-            Method::Lora(lora) => Self::of_lora(lora, model),
-            Method::Ia3(ia3) => Self::of_ia3(ia3, model),
+            Method::Lora(lora) => Self::from_lora(lora, model),
+            Method::Ia3(ia3) => Self::from_ia3(ia3, model),
         };
         Some(Self {
             task_type: Some("CAUSAL_LM".into()),
@@ -22,11 +22,11 @@ impl AdapterConfig {
         })
     }
 
-    fn of_lora(lora: &Lora, model: &ModelSpec) -> Self {
+    fn from_lora(lora: &Lora, model: &ModelSpec) -> Self {
         let ranks = lora.rank_pattern.iter().map(|(pattern, r)| (pattern.clone(), *r as usize));
         Self {
-            target_modules: written(&lora.target_modules, model),
-            exclude_modules: lora.exclude_modules.as_ref().map(|targets| written(targets, model)),
+            target_modules: to_peft(&lora.target_modules, model),
+            exclude_modules: lora.exclude_modules.as_ref().map(|targets| to_peft(targets, model)),
             modules_to_save: list(&lora.modules_to_save),
             r: lora.r,
             lora_alpha: lora.lora_alpha,
@@ -43,7 +43,7 @@ impl AdapterConfig {
         }
     }
 
-    fn of_ia3(ia3: &Ia3, model: &ModelSpec) -> Self {
+    fn from_ia3(ia3: &Ia3, model: &ModelSpec) -> Self {
         // Defaults of PEFT, which has none for fused layers.
         let first = match model.model_type.as_str() {
             "llama" | "mistral" => "k_proj",
@@ -60,8 +60,8 @@ impl AdapterConfig {
         let feedforward = ia3.feedforward_modules.clone().unwrap_or(names(&["down_proj"]));
         Self {
             peft_type: PeftType::Ia3,
-            target_modules: written(&targets, model),
-            feedforward_modules: Some(written(&feedforward, model)),
+            target_modules: to_peft(&targets, model),
+            feedforward_modules: Some(to_peft(&feedforward, model)),
             modules_to_save: list(&ia3.modules_to_save),
             ..Self::default()
         }
@@ -70,7 +70,7 @@ impl AdapterConfig {
 
 /// Converts the selection to PEFT's form. `all-linear` is expanded to names, as in PEFT, so that it
 /// can be combined with `layers_to_transform`.
-fn written(targets: &Targets, model: &ModelSpec) -> TargetModules {
+fn to_peft(targets: &Targets, model: &ModelSpec) -> TargetModules {
     match targets {
         Targets::AllLinear => {
             let names = model.linears().into_iter().map(|(name, ..)| name.to_owned());
@@ -102,7 +102,7 @@ mod tests {
             r#"{"model_type":"llama","hidden_size":64,"intermediate_size":160,"num_hidden_layers":2,
             "num_attention_heads":4,"vocab_size":512,"max_position_embeddings":512,"rms_norm_eps":1e-5}"#,
         );
-        let json = AdapterConfig::of_lora(lora, &model.unwrap()).to_json();
+        let json = AdapterConfig::from_lora(lora, &model.unwrap()).to_json();
         assert_eq!(json["rank_pattern"].to_string(), r#"{"z_proj":4,"a_proj":2}"#);
         assert_eq!(json["alpha_pattern"].to_string(), r#"{"y_proj":4,"b_proj":2}"#);
     }

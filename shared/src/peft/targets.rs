@@ -28,7 +28,7 @@ impl Pattern {
             TargetModules::Word(word) if word.eq_ignore_ascii_case("all-linear") => {
                 Ok(Self::AllLinear)
             }
-            TargetModules::Word(word) => Ok(Self::Regex(Expression::whole(key, word)?)),
+            TargetModules::Word(word) => Ok(Self::Regex(Expression::full_match(key, word)?)),
             TargetModules::Names(names) if names.is_empty() => Err(TargetError::new(
                 key,
                 "an empty list",
@@ -269,7 +269,7 @@ mod tests {
     const Q1: &str = "model.layers.1.self_attn.q_proj";
     const UP: &str = "model.layers.1.mlp.up_proj";
 
-    fn word(text: &str) -> TargetModules {
+    fn as_str(text: &str) -> TargetModules {
         TargetModules::Word(text.into())
     }
 
@@ -301,25 +301,25 @@ mod tests {
 
     #[test]
     fn an_expression_matches_the_whole_name() {
-        assert_eq!(named(&config(word(r".*\.(q|up)_proj"))), [Q0, Q1, UP]);
-        assert_eq!(named(&config(word(r"q_proj"))), [""; 0]);
-        assert_eq!(named(&config(word(r"model\.layers\.1\..*"))), [Q1, UP]);
-        assert_eq!(named(&config(word("a|.*up_proj"))), [UP]);
-        assert_eq!(named(&config(word(r"(?!.*\.0\.).*q_proj"))), [Q1]);
+        assert_eq!(named(&config(as_str(r".*\.(q|up)_proj"))), [Q0, Q1, UP]);
+        assert_eq!(named(&config(as_str(r"q_proj"))), [""; 0]);
+        assert_eq!(named(&config(as_str(r"model\.layers\.1\..*"))), [Q1, UP]);
+        assert_eq!(named(&config(as_str("a|.*up_proj"))), [UP]);
+        assert_eq!(named(&config(as_str(r"(?!.*\.0\.).*q_proj"))), [Q1]);
     }
 
     #[test]
     fn all_linear_leaves_head_and_embedding_out() {
-        assert_eq!(named(&config(word("all-linear"))), [Q0, Q1, UP]);
-        assert_eq!(named(&config(word("ALL-linear"))), [Q0, Q1, UP]);
+        assert_eq!(named(&config(as_str("all-linear"))), [Q0, Q1, UP]);
+        assert_eq!(named(&config(as_str("ALL-linear"))), [Q0, Q1, UP]);
     }
 
     #[test]
-    fn what_is_excluded_or_saved_whole_is_not_adapted() {
-        let all = config(word("all-linear"));
+    fn excluded_and_saved_modules_are_not_adapted() {
+        let all = config(as_str("all-linear"));
         let without = |exclude_modules| AdapterConfig { exclude_modules, ..all.clone() };
         assert_eq!(named(&without(Some(names(&["q_proj"])))), [UP]);
-        assert_eq!(named(&without(Some(word(r".*\.0\..*")))), [Q1, UP]);
+        assert_eq!(named(&without(Some(as_str(r".*\.0\..*")))), [Q1, UP]);
         let modules_to_save = Some(vec!["up_proj".to_owned()]);
         assert_eq!(named(&AdapterConfig { modules_to_save, ..all.clone() }), [Q0, Q1]);
     }
@@ -341,12 +341,12 @@ mod tests {
     #[test]
     fn patterns_that_cannot_be_are_named() {
         let refused = |config: AdapterConfig| AdapterTargets::of(&config).unwrap_err().to_string();
-        let message = refused(config(word("(?=q")));
+        let message = refused(config(as_str("(?=q")));
         assert!(message.contains("`(?=q`") && message.contains("Python"), "{message}");
         assert!(refused(config(names(&[]))).contains("an empty list"));
         let both = AdapterConfig {
             layers_to_transform: Some(OneOrManyLayers::One(1)),
-            ..config(word(".*q_proj"))
+            ..config(as_str(".*q_proj"))
         };
         assert!(refused(both).contains("`layers_to_transform` is set"));
     }

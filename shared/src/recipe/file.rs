@@ -5,13 +5,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::sweep::SweepFile;
-use super::words::{
+use super::enums::{
     CheckpointingChoice, DataFormat, Dtype, EvalStrategy, FDivergence, FinetuningTask, FourBitType,
     LoraBias, OneOrMany, OneOrManyLayers, OptimName, OverLength, PackingStrategy, PeftType,
     Sampling, ScheduleArgs, ScheduleName, StoppingStrategy, SwitchOrWord, TargetModules,
     TruncationMode, eval_strategy,
 };
+use super::sweep::SweepFile;
 
 /// Recipe file with one field per key. Unknown keys are refused.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

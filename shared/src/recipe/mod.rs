@@ -11,14 +11,20 @@
 //! `TrainingArguments`, TRL's `SFTConfig` and PEFT's `LoraConfig`. Fields that differ on purpose
 //! say so.
 
+mod enums;
 mod file;
 mod read;
 mod received;
 mod settings;
 mod sweep;
 mod validate;
-mod words;
 
+pub use enums::{
+    CheckpointingChoice, CheckpointingLevel, DataFormat, Dtype, EvalStrategy, FDivergence,
+    FinetuningTask, FourBitType, LoraBias, OneOrMany, OneOrManyLayers, OptimName, OverLength,
+    PackingStrategy, PeftType, RampType, Sampling, ScheduleArgs, ScheduleName, StoppingStrategy,
+    SwitchOrWord, TargetModules, TruncationMode,
+};
 pub use file::RecipeFile;
 pub use read::{RecipeError, nearest_key, read_values, schema, synonym};
 pub use settings::{
@@ -32,9 +38,3 @@ pub use sweep::{
     SweepStrategy, SweepValues,
 };
 pub(crate) use validate::refuse;
-pub use words::{
-    CheckpointingChoice, CheckpointingLevel, DataFormat, Dtype, EvalStrategy, FDivergence,
-    FinetuningTask, FourBitType, LoraBias, OneOrMany, OneOrManyLayers, OptimName, OverLength,
-    PackingStrategy, PeftType, RampType, Sampling, ScheduleArgs, ScheduleName, StoppingStrategy,
-    SwitchOrWord, TargetModules, TruncationMode,
-};

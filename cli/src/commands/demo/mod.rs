@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use clap::Args;
 use fleetune_compute::GpuInfo;
-use fleetune_model::generate::Answerer;
+use fleetune_model::generate::Generator;
 use fleetune_proto::client::WatchEvent;
 use fleetune_shared::view::{Explanation, JobFilter, JobPhase, JobSummary, JobView};
 use fleetune_shared::{ByteSize, JobId};
@@ -26,11 +26,12 @@ use super::{merge, sweep};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{
-    Following, MultiJobWatch, asked_to_stop, follow, listen_to_log, pull, result_of, submit, told,
+    FollowMode, MultiJobWatch, follow, format_metrics, init_logging, pull, result_of,
+    shutdown_signal, submit,
 };
 use crate::output::{
     AdapterList, AgentList, Answer, Answers, Bars, Colour, ExplanationReport, Field, Mode, Output,
-    Show, Style, Table, plain, seconds,
+    Show, Style, Table, sanitize, seconds,
 };
 use crate::recipe::RecipeOnDisk;
 use cluster::LocalCluster;
@@ -47,14 +48,14 @@ pub(crate) struct Demo {
 
 impl Demo {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
-        listen_to_log("error");
+        init_logging("error");
         let folder = tempfile::Builder::new()
             .prefix("fleetune-demo-")
             .tempdir()
             .map_err(|error| Failure::new("io", format!("a temporary folder: {error}")))?;
         // Dropping `folder` removes it, also after an error.
         let path = folder.path().to_owned();
-        let result = block_on_to_the_end(Box::pin(live(context.output, path)));
+        let result = block_on_to_the_end(Box::pin(run_until_interrupted(context.output, path)));
         if self.keep {
             let kept = folder.keep();
             context.output.note(&format!("kept {}", kept.display()));
@@ -64,21 +65,21 @@ impl Demo {
 }
 
 /// Runs the demo until it ends or Ctrl-C is pressed, then stops the fleet.
-async fn live(output: Output, folder: PathBuf) -> Result<(), Failure> {
-    let stop = tokio::spawn(asked_to_stop());
+async fn run_until_interrupted(output: Output, folder: PathBuf) -> Result<(), Failure> {
+    let stop = tokio::spawn(shutdown_signal());
     let gpu = usable_gpu(&output);
     let cluster = LocalCluster::start(&folder, gpu.as_ref()).await?;
     let told = tokio::select! {
-        told = Box::pin(tell(&output, &cluster, &folder, gpu.as_ref())) => told,
+        told = Box::pin(run_steps(&output, &cluster, &folder, gpu.as_ref())) => told,
         _ = stop => Err(Failure::Interrupted(Some("the demo was stopped and cleaned up".into()))),
     };
     told.and(cluster.stop().await)
 }
 
 /// Prints the demo's report in table mode. The other output modes print only results.
-struct Narrator<'a>(&'a Output);
+struct DemoPrinter<'a>(&'a Output);
 
-impl Narrator<'_> {
+impl DemoPrinter<'_> {
     /// Returns the style for text that is indented by two columns.
     fn style(&self) -> Style {
         self.0.style().narrower(2)
@@ -86,10 +87,10 @@ impl Narrator<'_> {
 
     fn heading(&self, text: &str) -> Result<(), Failure> {
         let text = self.0.style().paint(Colour::Strong, text);
-        self.say(&format!("\n{text}"))
+        self.print(&format!("\n{text}"))
     }
 
-    fn say(&self, text: &str) -> Result<(), Failure> {
+    fn print(&self, text: &str) -> Result<(), Failure> {
         match self.0.mode {
             Mode::Table => self.0.line(text),
             Mode::Json | Mode::Quiet => Ok(()),
@@ -98,7 +99,7 @@ impl Narrator<'_> {
 
     fn show(&self, what: &impl Show) -> Result<(), Failure> {
         let table = what.table(self.style());
-        self.say(&indented(&table))
+        self.print(&indented(&table))
     }
 }
 
@@ -109,19 +110,19 @@ fn indented(text: &str) -> String {
         .join("\n")
 }
 
-async fn tell(
+async fn run_steps(
     output: &Output,
     cluster: &LocalCluster,
     folder: &Path,
     gpu: Option<&GpuInfo>,
 ) -> Result<(), Failure> {
     let begun = Instant::now();
-    let narrator = Narrator(output);
+    let narrator = DemoPrinter(output);
     let client = &cluster.client;
     assets::unpack(folder)?;
 
-    narrator.say("A coordinator and two agents run in this process.")?;
-    narrator.say(&match gpu {
+    narrator.print("A coordinator and two agents run in this process.")?;
+    narrator.print(&match gpu {
         None => "Both GPUs are declared: the CPU computes within their memory.".into(),
         Some(gpu) => format!(
             "One offers {}. The other GPU is declared: the CPU computes within its memory.",
@@ -140,19 +141,19 @@ async fn tell(
     narrator.show(&Placement { jobs: &jobs, explanations: &explanations })?;
     let largest = jobs.iter().max_by_key(|job| job.vram_bytes_needed);
     if let Some(job) = largest {
-        narrator.say(&format!("\n  Memory for the largest job, {}:", job.id))?;
+        narrator.print(&format!("\n  Memory for the largest job, {}:", job.id))?;
         let explained = ExplanationReport::new(&explanations[&job.id], job.agent.as_ref());
-        narrator.say(&indented(&explained.numbers(narrator.style())))?;
+        narrator.print(&indented(&explained.numbers(narrator.style())))?;
     }
 
     narrator.heading("3  Training")?;
     let jobs = train(output, cluster, &ids).await?;
     if let Some(job) = jobs.iter().find(|job| job.phase != JobPhase::Succeeded) {
-        super::submit::ended_well(job)?;
+        super::submit::require_success(job)?;
     }
     let jobs: Vec<JobSummary> = jobs.iter().map(JobSummary::from).collect();
     let results = sweep::table(client, &name).await?;
-    narrator.say("")?;
+    narrator.print("")?;
     narrator.show(&results)?;
 
     narrator.heading("4  Adapters, stored by the coordinator under the hashes of their bytes")?;
@@ -165,8 +166,8 @@ async fn tell(
     let merged = submit(client, &[merge::merge_of(client, best).await?]).await?;
     merged.refusal(output.style_notes())?;
     let (merge_job, _) =
-        follow(client, merged.ids()[0], Following::Progress, &output.silent()).await?;
-    super::submit::ended_well(&merge_job)?;
+        follow(client, merged.ids()[0], FollowMode::Progress, &output.silent()).await?;
+    super::submit::require_success(&merge_job)?;
     let difference = merge_job.summary.as_ref().and_then(|s| s.merge_logit_difference);
     let (_, artifact) = result_of(client, merge_job.id).await?;
     let after = folder.join("merged");
@@ -174,18 +175,22 @@ async fn tell(
     let checked = difference.map_or_else(String::new, |difference| {
         format!("; its logits differ from base + adapter by at most {difference:.1e}")
     });
-    narrator.say(&format!("  {} in {} files{checked}", artifact.bytes(), artifact.files.len()))?;
+    narrator.print(&format!(
+        "  {} in {} files{checked}",
+        artifact.bytes(),
+        artifact.files.len()
+    ))?;
 
     narrator.heading("6  The same prompts, answered by the base and by the merged model")?;
     let answers = answers(folder.join("model"), after).await?;
     narrator.show(&answers)?;
     let took = begun.elapsed().as_secs_f64();
-    narrator.say(&format!("\nAll of it took {}.", seconds(took)))?;
+    narrator.print(&format!("\nAll of it took {}.", seconds(took)))?;
     let declared = match gpu {
         Some(_) => "",
         None => " --device cpu --gpu-name \"RTX 3080\"",
     };
-    narrator.say(&format!(
+    narrator.print(&format!(
         "Next: `fleetune up{declared}` here, then `fleetune submit RECIPE` in another terminal."
     ))?;
     match output.mode {
@@ -249,7 +254,7 @@ impl Show for Placement<'_> {
                 names.iter().zip(&keys).map(|(k, v)| format!("{k}={v}")).collect();
             let mut row = vec![
                 job.id.to_string().into(),
-                plain(&sets.join(" ")).into(),
+                sanitize(&sets.join(" ")).into(),
                 job.vram_bytes_needed.to_string().into(),
             ];
             for gpu in gpus {
@@ -262,7 +267,7 @@ impl Show for Placement<'_> {
             }
             row.push(match (&job.agent, &job.waiting) {
                 (Some(agent), _) => agent.to_string().into(),
-                (None, Some(why)) => plain(why).into(),
+                (None, Some(why)) => sanitize(why).into(),
                 (None, None) => "–".into(),
             });
             table.row_of(row);
@@ -302,7 +307,7 @@ async fn train(
             WatchEvent::Job(job) => {
                 let again = jobs.get(&id).is_some_and(|before| before.attempt < job.attempt);
                 if again && let Some(failure) = &job.failure {
-                    bars.note(&format!("  job {id}: {}", plain(&failure.message)));
+                    bars.note(&format!("  job {id}: {}", sanitize(&failure.message)));
                 }
                 jobs.insert(id, *job);
             }
@@ -311,7 +316,7 @@ async fn train(
                 let agent = job.agent.as_ref().map_or("–", |agent| agent.as_str());
                 let name = format!("job {id} on {agent}");
                 let total = job.steps_total.unwrap_or(metrics.step);
-                bars.at(id.0, &name, metrics.step, total, &told(&metrics));
+                bars.at(id.0, &name, metrics.step, total, &format_metrics(&metrics));
                 job.latest = Some(metrics);
             }
             WatchEvent::Log(_) => {}
@@ -327,7 +332,7 @@ const TOKENS_MAX: usize = 40;
 /// Answers the prompts with both models. Greedy decoding leaves training as the only difference.
 async fn answers(before: PathBuf, after: PathBuf) -> Result<Answers, Failure> {
     let asking = tokio::task::spawn_blocking(move || {
-        let (before, after) = (Answerer::load(&before, None)?, Answerer::load(&after, None)?);
+        let (before, after) = (Generator::load(&before, None)?, Generator::load(&after, None)?);
         let answer = |prompt: &&str| {
             Ok(Answer {
                 prompt: (*prompt).to_owned(),

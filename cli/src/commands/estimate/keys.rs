@@ -67,7 +67,7 @@ impl Keys {
     }
 
     /// Applies the flags to a recipe.
-    pub(super) fn on(&self, file: RecipeFile) -> Result<RecipeFile, Failure> {
+    pub(super) fn apply_to(&self, file: RecipeFile) -> Result<RecipeFile, Failure> {
         let mut keys = match serde_json::to_value(file) {
             Ok(Value::Object(keys)) => keys,
             _ => Map::new(),

@@ -96,7 +96,7 @@ impl Estimate {
         let need = sizer.size(&recipe);
         context.output.show(&EstimateReport {
             name: recipe.name.clone(),
-            about: about(&sizer, &recipe),
+            about: describe(&sizer, &recipe),
             need,
             useful: sizer.useful(&recipe),
             fits: gpus.into_iter().map(|gpu| Fit::of(&sizer, &recipe, &need, gpu)).collect(),
@@ -122,12 +122,12 @@ impl Estimate {
         };
         let path = path_of(context, Path::new(""), name, ModelFiles::Configuration);
         let path = block_on_to_the_end(path)?;
-        Ok((RecipeOnDisk::here(file), Model::read(name, &path)?))
+        Ok((RecipeOnDisk::in_memory(file), Model::read(name, &path)?))
     }
 
     /// Applies the flags to the recipe and validates it.
     fn recipe_of(&self, mut disk: RecipeOnDisk, sizer: &Sizer) -> Result<Recipe, Failure> {
-        disk.file = self.keys.on(disk.file)?;
+        disk.file = self.keys.apply_to(disk.file)?;
         let full = disk.file.use_peft == Some(false);
         let ours = matches!(sizer, Sizer::Fleetune { .. });
         if self.model.is_some() && !self.keys.names_dtype() && (ours || !full) {
@@ -150,7 +150,7 @@ impl Estimate {
 }
 
 /// Describes the model's size, the runtime and the micro-batch on one line.
-pub(super) fn about(sizer: &Sizer, recipe: &Recipe) -> String {
+pub(super) fn describe(sizer: &Sizer, recipe: &Recipe) -> String {
     let (parameters, runtime) = match sizer {
         Sizer::Fleetune { model, device } => {
             let device = match device {

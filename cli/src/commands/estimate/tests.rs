@@ -46,7 +46,7 @@ fn flags_are_keys_of_a_recipe() {
 }
 
 #[test]
-fn plain_full_tuning_under_transformers_learns_in_f32() {
+fn full_tuning_in_transformers_defaults_to_f32() {
     let how = |flags| sized(flags).unwrap().1.quantization;
     assert_eq!(how("--model llama-3.2-1b --method full --runtime hf"), Quantization::Float32);
     assert_eq!(how("--model llama-3.2-1b --method full"), Quantization::Bfloat16);

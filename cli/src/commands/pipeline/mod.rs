@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::{own_user, with_uploads};
-use crate::output::{Colour, Field, Output, Show, Style, Table, plain_line};
+use crate::output::{Colour, Field, Output, Show, Style, Table, sanitize_line};
 use file::PipelineFile;
 
 /// Runs stages that use the results of each other: training runs, sweeps, merges and evaluations.
@@ -52,7 +52,7 @@ enum PipelineAction {
 }
 
 /// Interval between two looks at a pipeline.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Pipeline {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
@@ -101,14 +101,14 @@ async fn wait_for(client: &Client, name: &str, output: &Output) -> Result<(), Fa
             if *phase != stage.phase {
                 *phase = stage.phase;
                 let job = stage.job.map_or_else(String::new, |job| format!(" as job {job}"));
-                output.note(&format!("{} {}{job}", plain_line(&stage.name), phase.as_str()));
+                output.note(&format!("{} {}{job}", sanitize_line(&stage.name), phase.as_str()));
             }
         }
         if found.phase != PipelinePhase::Running {
             break found;
         }
         tokio::select! {
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             _ = tokio::signal::ctrl_c() => {
                 let text = format!("the pipeline continues, see `fleetune pipeline show {name}`");
                 return Err(Failure::Interrupted(Some(text)));
@@ -141,20 +141,20 @@ impl Show for PipelineCard {
         let mut table = Table::new(style, &["stage", "phase", "job", "?needs", "?"]);
         for stage in &self.0.stages {
             let job = match (stage.job, &stage.sweep) {
-                (Some(job), Some(sweep)) => format!("{job}, best of {}", plain_line(sweep)),
+                (Some(job), Some(sweep)) => format!("{job}, best of {}", sanitize_line(sweep)),
                 (Some(job), None) => job.to_string(),
-                (None, Some(sweep)) => format!("sweep {}", plain_line(sweep)),
+                (None, Some(sweep)) => format!("sweep {}", sanitize_line(sweep)),
                 (None, None) => "–".into(),
             };
             table.row([
-                plain_line(&stage.name).into(),
+                sanitize_line(&stage.name).into(),
                 Field::new(stage.phase.as_str(), colour(stage.phase)),
                 job.into(),
-                plain_line(&stage.needs.join(", ")).into(),
-                stage.message.as_deref().map(plain_line).unwrap_or_default().into(),
+                sanitize_line(&stage.needs.join(", ")).into(),
+                stage.message.as_deref().map(sanitize_line).unwrap_or_default().into(),
             ]);
         }
-        let (name, phase) = (plain_line(&self.0.name), self.0.phase.as_str());
+        let (name, phase) = (sanitize_line(&self.0.name), self.0.phase.as_str());
         format!("{}\n\npipeline {name}: {phase}", table.text("no stages"))
     }
 
@@ -163,7 +163,7 @@ impl Show for PipelineCard {
     }
 
     fn quiet(&self) -> String {
-        plain_line(&self.0.name)
+        sanitize_line(&self.0.name)
     }
 }
 
@@ -177,10 +177,10 @@ impl Show for PipelineList {
             let done = |phase| matches!(phase, StagePhase::Succeeded | StagePhase::Reused);
             let done = pipeline.stages.iter().filter(|stage| done(stage.phase)).count();
             let running = pipeline.stages.iter().filter(|it| it.phase == StagePhase::Running);
-            let running: Vec<_> = running.map(|stage| plain_line(&stage.name)).collect();
+            let running: Vec<_> = running.map(|stage| sanitize_line(&stage.name)).collect();
             table.row([
-                plain_line(&pipeline.name).into(),
-                plain_line(&pipeline.user).into(),
+                sanitize_line(&pipeline.name).into(),
+                sanitize_line(&pipeline.user).into(),
                 pipeline.phase.as_str().into(),
                 format!("{done}/{}", pipeline.stages.len()).into(),
                 running.join(", ").into(),
@@ -194,6 +194,6 @@ impl Show for PipelineList {
     }
 
     fn quiet(&self) -> String {
-        self.0.iter().map(|pipeline| plain_line(&pipeline.name)).collect::<Vec<_>>().join("\n")
+        self.0.iter().map(|pipeline| sanitize_line(&pipeline.name)).collect::<Vec<_>>().join("\n")
     }
 }

@@ -210,7 +210,7 @@ fn plan_other(
 }
 
 /// Files that were uploaded before, by path.
-type Sent = HashMap<PathBuf, (BlobHash, ByteSize)>;
+type UploadedFiles = HashMap<PathBuf, (BlobHash, ByteSize)>;
 
 /// Uploads all files of a pipeline and returns its specification.
 pub(super) async fn specify(
@@ -220,7 +220,7 @@ pub(super) async fn specify(
     planned: &[PlannedStage],
     output: &Output,
 ) -> Result<PipelineSpec, Failure> {
-    let mut sent = Sent::new();
+    let mut sent = UploadedFiles::new();
     let mut stages = Vec::new();
     for stage in planned {
         let work = stage.specify(client, name, &mut sent, output).await?;
@@ -231,7 +231,7 @@ pub(super) async fn specify(
 
 impl PlannedStage {
     /// Whether another stage provides the files of this role.
-    fn gets(&self, role: InputRole) -> bool {
+    fn is_provided(&self, role: InputRole) -> bool {
         self.needs.iter().any(|need| need.role == Some(role))
     }
 
@@ -239,17 +239,17 @@ impl PlannedStage {
         &self,
         client: &Client,
         pipeline: &str,
-        sent: &mut Sent,
+        sent: &mut UploadedFiles,
         output: &Output,
     ) -> Result<StageWork, Failure> {
         let own = |files: Vec<InputFile>| -> Vec<InputFile> {
-            files.into_iter().filter(|file| !self.gets(file.role)).collect()
+            files.into_iter().filter(|file| !self.is_provided(file.role)).collect()
         };
         let (work, inputs) = match &self.work {
             PlannedWork::Sweep(disk, written) => {
                 let mut spec = sweep::specify(client, disk, sent, output).await?;
                 for inputs in &mut spec.inputs {
-                    inputs.files.retain(|input| !self.gets(input.role));
+                    inputs.files.retain(|input| !self.is_provided(input.role));
                 }
                 spec.name = format!("{pipeline}-{}", self.name);
                 spec.recipe.model_name_or_path.clone_from(&written.model_name_or_path);
@@ -294,7 +294,7 @@ impl PlannedStage {
             user: String::new(),
             sweep: None,
             sweep_keys: BTreeMap::new(),
-            estimates: fleetune_estimate::of_work(&work, &self.base.spec),
+            estimates: fleetune_estimate::estimate_work(&work, &self.base.spec),
             work,
             inputs,
             model: self.base.spec.clone(),

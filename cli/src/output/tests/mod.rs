@@ -53,7 +53,7 @@ fn a_job_whole() {
 }
 
 #[test]
-fn agents_and_what_is_reserved() {
+fn agents_table_shows_reservations() {
     let agents = agents();
     let list = |agents| AgentList { agents, now_ms: views::NOW };
     assert_snapshot!("agents_table", list(&agents).table(Style::PLAIN));
@@ -61,7 +61,7 @@ fn agents_and_what_is_reserved() {
 }
 
 #[test]
-fn agents_whose_owners_come_first() {
+fn agents_table_shows_owner_activity() {
     let agents = closed_agents();
     let list = |agents| AgentList { agents, now_ms: views::NOW };
     assert_snapshot!("agents_closed_table", list(&agents).table(Style::PLAIN));
@@ -86,7 +86,7 @@ fn why_a_job_waits() {
 }
 
 #[test]
-fn a_closed_gpu_says_why_below_the_table() {
+fn unavailable_gpu_has_a_reason_below_the_table() {
     let mut closed = explanation();
     closed.gpus[1].verdict = view::Verdict::Closed;
     closed.gpus[1].lacks = Some("its owner uses it: blender, 6.10 GiB".into());
@@ -95,7 +95,7 @@ fn a_closed_gpu_says_why_below_the_table() {
 }
 
 #[test]
-fn what_a_recipe_needs() {
+fn estimate_report() {
     let fit = |gib, headroom, length, rows, changes| Fit {
         gpu: gpu(gib),
         headroom,
@@ -127,7 +127,7 @@ fn what_a_recipe_needs() {
 }
 
 #[test]
-fn what_the_fleet_learned() {
+fn calibration_report() {
     assert_snapshot!("history_table", CalibrationReport(&history()).table(Style::PLAIN));
     assert_snapshot!("history_json", pretty(&CalibrationReport(&history()).json()));
     assert_snapshot!("history_empty", CalibrationReport(&Default::default()).table(Style::PLAIN));
@@ -149,7 +149,7 @@ fn adapters_in_the_fleet_and_one_in_full() {
 }
 
 #[test]
-fn an_error_says_what_and_what_to_do() {
+fn error_has_a_message_and_a_hint() {
     let refusals = [("tone".to_owned(), explanation())];
     let refusals = Refusals(&refusals);
     let failure = Failure::new("refused", "tone was refused: it fits no GPU")

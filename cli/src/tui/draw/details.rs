@@ -8,10 +8,10 @@ use ratatui::style::Stylize;
 use ratatui::text::{Line, Text};
 use ratatui::widgets::{Paragraph, Wrap};
 
-use super::job_status::{kind, part, progress};
+use super::job_status::{completed_fraction, failure_kind, progress_bar};
 use super::{BAD, GOOD, WARNING, at, curve, short_time, thousands};
 use crate::output::{
-    AgentList, ExplanationReport, Show, Style as TextStyle, SweepTable, bar, plain_line,
+    AgentList, ExplanationReport, Show, Style as TextStyle, SweepTable, bar, sanitize_line,
 };
 use crate::tui::top::{Item, Top};
 
@@ -95,23 +95,29 @@ fn facts(top: &Top, job: &JobSummary) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
     match job.phase {
         JobPhase::Running | JobPhase::Assigned => {
-            let mut line = progress(part(job), 12);
+            let mut line = progress_bar(completed_fraction(job), 12);
             let left = job.expected_end_ms.map_or_else(String::new, |end| {
                 let left = short_time(end.saturating_sub(top.now_ms));
                 format!("  {left} left, ends {}", at(end, top.now_ms))
             });
             let steps = (job.steps.unwrap_or(0), job.steps_total.unwrap_or(0));
-            let text = format!(" {:.0}%{left}  step {}/{}", part(job) * 100.0, steps.0, steps.1);
+            let text = format!(
+                " {:.0}%{left}  step {}/{}",
+                completed_fraction(job) * 100.0,
+                steps.0,
+                steps.1
+            );
             line.push(text.into());
             lines.push(Line::from(line));
         }
         JobPhase::Failed => {
-            let why = job.failure.as_ref().map_or_else(String::new, |it| plain_line(&it.message));
-            let kind = kind(job);
+            let why =
+                job.failure.as_ref().map_or_else(String::new, |it| sanitize_line(&it.message));
+            let kind = failure_kind(job);
             lines.push(Line::from(vec![kind.fg(BAD), format!("  {why}").into()]));
         }
         JobPhase::Queued => {
-            let why = plain_line(job.waiting.as_deref().unwrap_or("waits"));
+            let why = sanitize_line(job.waiting.as_deref().unwrap_or("waits"));
             lines.push(why.fg(WARNING).into());
         }
         phase => lines.push(phase.as_str().fg(GOOD).into()),
@@ -152,7 +158,7 @@ fn numbers(top: &Top, job: &JobSummary) -> Vec<Line<'static>> {
     lines.extend([Line::default(), "RECIPE".bold().into()]);
     let recipe: serde_json::Value = serde_json::from_str(&details.recipe_json).unwrap_or_default();
     for (key, value) in recipe.as_object().into_iter().flatten().take(14) {
-        lines.push(plain_line(&format!("{key}: {value}")).into());
+        lines.push(sanitize_line(&format!("{key}: {value}")).into());
     }
     lines.extend([Line::default(), "ATTEMPTS".bold().into()]);
     for attempt in &details.attempts {

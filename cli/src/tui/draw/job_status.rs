@@ -8,7 +8,7 @@ use ratatui::text::Span;
 use super::ACTIVE;
 
 /// Returns the kind of a failure in two or three words.
-pub(super) fn kind(job: &JobSummary) -> &'static str {
+pub(super) fn failure_kind(job: &JobSummary) -> &'static str {
     match job.failure.as_ref().and_then(|failure| failure.kind) {
         Some(FailureKind::Input) => "bad input",
         Some(FailureKind::OutOfMemory) => "out of memory",
@@ -20,12 +20,12 @@ pub(super) fn kind(job: &JobSummary) -> &'static str {
 }
 
 /// Returns the completed part of a job.
-pub(super) fn part(job: &JobSummary) -> f64 {
+pub(super) fn completed_fraction(job: &JobSummary) -> f64 {
     let total = job.steps_total.unwrap_or(0).max(1);
     job.steps.unwrap_or(0) as f64 / total as f64
 }
 
-pub(super) fn progress(part: f64, width: usize) -> Vec<Span<'static>> {
+pub(super) fn progress_bar(part: f64, width: usize) -> Vec<Span<'static>> {
     let done = (part.clamp(0.0, 1.0) * width as f64).round() as usize;
     vec!["━".repeat(done).fg(ACTIVE), "─".repeat(width - done).dim()]
 }

@@ -15,7 +15,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Clear, Paragraph};
 
 use super::top::{Item, Page, Top};
-use crate::output::plain_line;
+use crate::output::sanitize_line;
 
 /// Colours with a meaning. Each is accompanied by a word or a sign.
 const ACTIVE: Color = Color::Cyan;
@@ -51,10 +51,10 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &mut Top) {
     if let Some(seconds) = lost {
         // The data below is old, so it loses its colours.
         frame.buffer_mut().set_style(head.union(body), Style::reset().dim());
-        let time = clock(top.heard_ms());
+        let time = clock(top.last_update_ms());
         let text = format!(
             " NO ANSWER for {seconds} s from {}. Jobs continue. Below: state of {time}.",
-            plain_line(&top.address)
+            sanitize_line(&top.address)
         );
         frame.render_widget(Paragraph::new(text).style(Style::new().fg(BAD).reversed()), banner);
     }
@@ -132,11 +132,11 @@ fn draw_heading(frame: &mut Frame<'_>, top: &Top, area: Rect) {
         (_, Some(item)) => {
             let (name, about) = match item {
                 Item::Gpu(agent) => (agent.to_string(), "GPU".to_owned()),
-                Item::Sweep(name) => (plain_line(&name), "sweep".to_owned()),
+                Item::Sweep(name) => (sanitize_line(&name), "sweep".to_owned()),
                 Item::Job(id) => {
                     let job = top.summary(id);
-                    let name = job.map_or_else(String::new, |job| plain_line(&job.name));
-                    let user = job.map_or_else(String::new, |job| plain_line(&job.user));
+                    let name = job.map_or_else(String::new, |job| sanitize_line(&job.name));
+                    let user = job.map_or_else(String::new, |job| sanitize_line(&job.user));
                     let phase = job.map_or("", |job| job.phase.as_str());
                     (format!("{id} {name}"), format!("{user}  {phase}"))
                 }
@@ -157,7 +157,7 @@ fn draw_heading(frame: &mut Frame<'_>, top: &Top, area: Rect) {
 
 fn footer(top: &Top) -> Line<'static> {
     if let Some(id) = top.cancels {
-        let name = top.summary(id).map_or_else(String::new, |job| plain_line(&job.name));
+        let name = top.summary(id).map_or_else(String::new, |job| sanitize_line(&job.name));
         let question = format!("Cancel job {id} {name}? ").fg(WARNING).bold();
         return Line::from(vec![
             question,

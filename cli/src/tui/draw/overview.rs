@@ -8,10 +8,10 @@ use ratatui::style::{Color, Stylize};
 use ratatui::text::Line;
 use ratatui::widgets::{Paragraph, Wrap};
 
-use super::job_status::{kind, part, progress};
+use super::job_status::{completed_fraction, failure_kind, progress_bar};
 use super::table::{self, Column, column};
 use super::{ACTIVE, BAD, GOOD, OTHERS, WARNING, at, clock, details, short_time, thousands};
-use crate::output::{closed, plain_line, sparkline};
+use crate::output::{sanitize_line, sparkline, unavailable_reason};
 use crate::tui::top::{Item, Rows, Top, Waiting};
 
 const GPUS: [Column; 9] = [
@@ -213,7 +213,10 @@ fn gpu(top: &Top, agent: &AgentView) -> [Line<'static>; 9] {
     let size = |gib: f64| if gib < 10.0 { format!("{gib:.1}") } else { format!("{gib:.0}") };
     [
         agent.name.to_string().into(),
-        plain_line(&agent.offer.gpu.name).trim_start_matches("NVIDIA GeForce ").to_owned().into(),
+        sanitize_line(&agent.offer.gpu.name)
+            .trim_start_matches("NVIDIA GeForce ")
+            .to_owned()
+            .into(),
         or_dash(load),
         if is_hot { or_dash(heat).fg(WARNING) } else { or_dash(heat) },
         or_dash(power),
@@ -233,12 +236,12 @@ fn what_runs(top: &Top, agent: &AgentView) -> Line<'static> {
         return "away".fg(BAD).into();
     }
     if let Some(first) = agent.jobs.first() {
-        let name = top.summary(*first).map_or_else(String::new, |job| plain_line(&job.name));
+        let name = top.summary(*first).map_or_else(String::new, |job| sanitize_line(&job.name));
         let more = agent.jobs.len() - 1;
         let more = if more > 0 { format!("  and {more} more") } else { String::new() };
         return format!("{first} {name}{more}").into();
     }
-    match closed(agent, top.now_ms) {
+    match unavailable_reason(agent, top.now_ms) {
         Some(why) => why.fg(OTHERS).into(),
         None if agent.draining => "draining".fg(WARNING).into(),
         None => format!("free: {:.1} GiB", gib(agent.vram_bytes_open.0)).fg(GOOD).into(),
@@ -255,23 +258,24 @@ fn number(value: Option<f64>) -> String {
 }
 
 /// Whether the last evaluation was clearly worse than the best one.
-fn rises(job: &JobSummary) -> bool {
+fn eval_loss_rose(job: &JobSummary) -> bool {
     job.eval_loss.zip(job.eval_loss_best).is_some_and(|(last, best)| last > best * 1.02)
 }
 
 fn running_job(top: &Top, job: &JobSummary) -> [Line<'static>; 13] {
-    let part = part(job);
-    let mut bar = progress(part, 8);
+    let part = completed_fraction(job);
+    let mut bar = progress_bar(part, 8);
     bar.push(format!(" {:>3.0}%", part * 100.0).into());
     let left = job.expected_end_ms.map(|end| end.saturating_sub(top.now_ms));
-    let held_out = format!("{}{}", if rises(job) { "↑" } else { "" }, number(job.eval_loss));
+    let held_out =
+        format!("{}{}", if eval_loss_rose(job) { "↑" } else { "" }, number(job.eval_loss));
     let losses: Vec<f64> =
         top.steps.get(&job.id).into_iter().flatten().map(|step| step.loss).collect();
     let steps = (job.steps.unwrap_or(0), job.steps_total.map_or("?".into(), |it| it.to_string()));
     [
         own(top, job, job.id.to_string()),
-        own(top, job, plain_line(&job.name)),
-        own(top, job, plain_line(&job.user)),
+        own(top, job, sanitize_line(&job.name)),
+        own(top, job, sanitize_line(&job.user)),
         job.agent.as_ref().map_or_else(String::new, ToString::to_string).into(),
         match job.phase {
             JobPhase::Assigned => "starts".fg(ACTIVE).into(),
@@ -281,7 +285,7 @@ fn running_job(top: &Top, job: &JobSummary) -> [Line<'static>; 13] {
         own(top, job, left.map_or_else(|| "–".into(), short_time)),
         job.expected_end_ms.map_or_else(|| "–".into(), |end| at(end, top.now_ms)).into(),
         number(job.loss).into(),
-        if rises(job) { held_out.fg(WARNING).into() } else { held_out.into() },
+        if eval_loss_rose(job) { held_out.fg(WARNING).into() } else { held_out.into() },
         number(job.eval_loss_best).into(),
         sparkline(&losses, 24).dim().into(),
         job.tokens_per_second.map_or_else(|| "–".into(), |it| thousands(it as u64)).into(),
@@ -291,17 +295,17 @@ fn running_job(top: &Top, job: &JobSummary) -> [Line<'static>; 13] {
 fn waiting_job(top: &Top, row: &Waiting<'_>) -> [Line<'static>; 6] {
     let job = row.first;
     let name = match (&job.sweep, row.count) {
-        (Some(sweep), 2..) => format!("{} ×{}", plain_line(sweep), row.count),
-        _ => plain_line(&job.name),
+        (Some(sweep), 2..) => format!("{} ×{}", sanitize_line(sweep), row.count),
+        _ => sanitize_line(&job.name),
     };
     let start = job.expected_start_ms.map_or_else(|| "–".into(), |start| at(start, top.now_ms));
     [
         own(top, job, job.id.to_string()),
         own(top, job, name),
-        own(top, job, plain_line(&job.user)),
+        own(top, job, sanitize_line(&job.user)),
         format!("{:.1}", gib(job.vram_bytes_needed.0)).into(),
         start.into(),
-        plain_line(job.waiting.as_deref().unwrap_or("waits")).into(),
+        sanitize_line(job.waiting.as_deref().unwrap_or("waits")).into(),
     ]
 }
 
@@ -309,13 +313,14 @@ fn sweep(sweep: &SweepView) -> [Line<'static>; 4] {
     let best = sweep.ranked().into_iter().next().map(|index| &sweep.trials[index]);
     let best = best.and_then(|best| Some((best, best.results.last()?.value?)));
     let text = best.map_or_else(Line::default, |(best, value)| {
-        let values = best.values.iter().map(|(key, value)| plain_line(&format!("{key} {value}")));
+        let values =
+            best.values.iter().map(|(key, value)| sanitize_line(&format!("{key} {value}")));
         let values = values.collect::<Vec<_>>().join(", ");
         Line::from(vec![format!("{value:.4}").fg(GOOD), format!("  {values}").into()])
     });
     [
-        format!("{}  {}", plain_line(&sweep.name), sweep.phase.as_str()).into(),
-        plain_line(&sweep.user).into(),
+        format!("{}  {}", sanitize_line(&sweep.name), sweep.phase.as_str()).into(),
+        sanitize_line(&sweep.user).into(),
         format!("{}/{}", sweep.trials.len(), sweep.trials_max).into(),
         text,
     ]
@@ -326,13 +331,13 @@ fn end_time(job: &JobSummary) -> Line<'static> {
 }
 
 fn failed_job(top: &Top, job: &JobSummary) -> [Line<'static>; 5] {
-    let why = job.failure.as_ref().map_or_else(String::new, |it| plain_line(&it.message));
+    let why = job.failure.as_ref().map_or_else(String::new, |it| sanitize_line(&it.message));
     [
         own(top, job, job.id.to_string()),
-        own(top, job, plain_line(&job.name)),
-        own(top, job, plain_line(&job.user)),
+        own(top, job, sanitize_line(&job.name)),
+        own(top, job, sanitize_line(&job.user)),
         end_time(job),
-        Line::from(vec![kind(job).fg(BAD), format!("  {why}").into()]),
+        Line::from(vec![failure_kind(job).fg(BAD), format!("  {why}").into()]),
     ]
 }
 
@@ -346,8 +351,8 @@ fn done_job(top: &Top, job: &JobSummary) -> [Line<'static>; 5] {
     );
     [
         own(top, job, job.id.to_string()),
-        own(top, job, plain_line(&job.name)),
-        own(top, job, plain_line(&job.user)),
+        own(top, job, sanitize_line(&job.name)),
+        own(top, job, sanitize_line(&job.user)),
         end_time(job),
         Line::from(vec![number(job.eval_loss).fg(GOOD), rest.into()]),
     ]
@@ -361,7 +366,7 @@ fn describe(top: &Top, rows: &Rows<'_>) -> Line<'static> {
         Some(Item::Gpu(name)) => {
             let agent = rows.gpus.iter().find(|agent| agent.name == *name);
             let Some(agent) = agent else { return Line::default() };
-            let why = closed(agent, top.now_ms);
+            let why = unavailable_reason(agent, top.now_ms);
             let others = gib(agent.offer.vram_bytes_foreign.0);
             let reserved = gib(agent.vram_bytes_reserved.0);
             let state =
@@ -373,11 +378,11 @@ fn describe(top: &Top, rows: &Rows<'_>) -> Line<'static> {
             ])
         }
         Some(Item::Sweep(name)) => {
-            Line::from(vec![plain_line(name).bold(), "  Enter shows its trials".into()])
+            Line::from(vec![sanitize_line(name).bold(), "  Enter shows its trials".into()])
         }
         Some(Item::Job(id)) => {
             let Some(job) = top.summary(*id) else { return Line::default() };
-            let title = format!("{id} {}", plain_line(&job.name));
+            let title = format!("{id} {}", sanitize_line(&job.name));
             let text = match job.phase {
                 JobPhase::Queued => job.waiting.clone().unwrap_or_default(),
                 JobPhase::Failed => {
@@ -385,12 +390,13 @@ fn describe(top: &Top, rows: &Rows<'_>) -> Line<'static> {
                 }
                 _ => {
                     let needs = gib(job.vram_bytes_needed.0);
-                    let rising = rises(job).then_some("held-out loss rises since its best; ");
+                    let rising =
+                        eval_loss_rose(job).then_some("held-out loss rises since its best; ");
                     format!("{}needs {needs:.1} GiB", rising.unwrap_or(""))
                 }
             };
             let colour = if job.phase == JobPhase::Failed { BAD } else { Color::Reset };
-            Line::from(vec![title.bold(), format!("  {}", plain_line(&text)).fg(colour)])
+            Line::from(vec![title.bold(), format!("  {}", sanitize_line(&text)).fg(colour)])
         }
         None => Line::default(),
     }

@@ -99,7 +99,7 @@ impl Database {
 
     fn write_open(&mut self, batch: &[Write]) -> Result<(), StorageError> {
         let Some(Open { sled, file }) = &self.open else {
-            return Err(self.disk.turned_out_full());
+            return Err(self.disk.on_disk_full());
         };
         let next = self.sequence + 1;
         let mut writes = sled::Batch::default();
@@ -113,8 +113,8 @@ impl Database {
             }
         }
         writes.insert(SEQUENCE, &next.to_be_bytes());
-        sled.apply_batch(writes).map_err(|source| self.wrong(source))?;
-        sled.flush().map_err(|source| self.wrong(source))?;
+        sled.apply_batch(writes).map_err(|source| self.storage_error(source))?;
+        sled.flush().map_err(|source| self.storage_error(source))?;
         file.sync_data().map_err(self.io("sync"))?;
         self.watermark.write(next).map_err(self.io("write the watermark of"))?;
         self.sequence = next;
@@ -126,7 +126,7 @@ impl Database {
         move |source| StorageError::Io { action, path, source }
     }
 
-    fn wrong(&self, source: sled::Error) -> StorageError {
+    fn storage_error(&self, source: sled::Error) -> StorageError {
         StorageError::Database { path: self.folder.clone(), source }
     }
 }
@@ -171,14 +171,14 @@ fn try_open_sled(path: &Path, folder: &Path) -> Result<sled::Db, StorageError> {
 
 impl KeyValue for Database {
     fn scan(&self, prefix: &[u8]) -> Result<Vec<Pair>, StorageError> {
-        let Open { sled, .. } = self.open.as_ref().ok_or_else(|| self.disk.turned_out_full())?;
+        let Open { sled, .. } = self.open.as_ref().ok_or_else(|| self.disk.on_disk_full())?;
         let read = || {
             sled.scan_prefix(prefix)
                 .map(|pair| pair.map(|(key, value)| (key.to_vec(), value.to_vec())))
                 .collect::<Result<_, _>>()
         };
         match catch_unwind(AssertUnwindSafe(read)) {
-            Ok(pairs) => pairs.map_err(|source| self.wrong(source)),
+            Ok(pairs) => pairs.map_err(|source| self.storage_error(source)),
             Err(_) => Err(self.damaged("sled cannot read a page".into())),
         }
     }
@@ -193,7 +193,7 @@ impl KeyValue for Database {
             // Other processes used the space after it was checked.
             Err(error) if error.is_full() => {
                 self.open = None;
-                Err(self.disk.turned_out_full())
+                Err(self.disk.on_disk_full())
             }
             written => written,
         }

@@ -118,7 +118,7 @@ impl<S: KeyValue> Log<S> {
 
     /// Creates a cluster of `voters` in an empty store. The log starts with a snapshot of the empty
     /// state, so that nodes that join later also start from a snapshot.
-    pub(crate) fn found(
+    pub(crate) fn bootstrap(
         mut store: S,
         identity: Identity,
         voters: &[u64],
@@ -189,12 +189,12 @@ impl<S: KeyValue> Log<S> {
 
     fn write(&mut self, batch: Vec<Write>) -> Result<(), StorageError> {
         self.unwritten = batch;
-        self.write_again()
+        self.retry_write()
     }
 
     /// Repeats a write that failed with [`StorageError::Full`]. No other write is allowed before it
     /// succeeds.
-    pub(crate) fn write_again(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn retry_write(&mut self) -> Result<(), StorageError> {
         self.store.write(&self.unwritten)?;
         self.unwritten = Vec::new();
         Ok(())

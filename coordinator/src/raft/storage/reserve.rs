@@ -86,7 +86,7 @@ impl Disk {
     }
 
     /// Returns the error for a write that failed because the disk was full.
-    pub(super) fn turned_out_full(&self) -> StorageError {
+    pub(super) fn on_disk_full(&self) -> StorageError {
         self.full(self.bytes_free().unwrap_or(0))
     }
 

@@ -96,7 +96,7 @@ impl Arena {
         self.peak
     }
 
-    pub(super) fn forget_peak(&mut self) {
+    pub(super) fn reset_peak(&mut self) {
         self.peak = self.used;
     }
 
@@ -135,7 +135,7 @@ mod tests {
         arena.free(blocks[3], 1);
         assert_eq!(arena.free.len(), 1, "one block again");
         assert_eq!((arena.used(), arena.peak()), (0, 6912));
-        arena.forget_peak();
+        arena.reset_peak();
         assert_eq!(arena.peak(), 0);
         assert!(arena.allocate(SEGMENT + 1, grow).is_some(), "another segment");
         assert_eq!(arena.segments().len(), 2);

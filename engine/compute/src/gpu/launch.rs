@@ -50,7 +50,7 @@ impl<'a> Arg<'a> {
     }
 
     /// Returns the argument for a tensor that is read, if it exists.
-    pub(crate) fn maybe(tensor: Option<&'a impl DeviceArray>) -> Self {
+    pub(crate) fn optional(tensor: Option<&'a impl DeviceArray>) -> Self {
         tensor.map_or(Self::Absent, |tensor| Self::In(tensor))
     }
 

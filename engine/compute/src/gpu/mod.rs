@@ -292,8 +292,8 @@ impl Counter for Gpu {
         runtime_bytes(Device::Cuda).0 + self.arena.lock().peak()
     }
 
-    fn forget_peak(&self) {
-        self.arena.lock().forget_peak();
+    fn reset_peak(&self) {
+        self.arena.lock().reset_peak();
     }
 
     fn total(&self) -> u64 {

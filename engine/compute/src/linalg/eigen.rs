@@ -16,11 +16,11 @@ const STEPS_MAX: usize = 64;
 const PARALLEL_MIN: usize = 128;
 
 /// An eigenvalue with its unit eigenvector.
-pub(super) type Pair = (f64, Vec<f64>);
+pub(super) type Eigenpair = (f64, Vec<f64>);
 
 /// Returns the `count` largest eigenvalues of the symmetric `n × n` matrix `a` (row-major) with
 /// their eigenvectors, in descending order.
-pub(super) fn largest(mut a: Vec<f64>, n: usize, count: usize) -> Result<Vec<Pair>> {
+pub(super) fn largest(mut a: Vec<f64>, n: usize, count: usize) -> Result<Vec<Eigenpair>> {
     if let Some(bad) = a.iter().find(|x| !x.is_finite()) {
         return Err(EngineError::internal(format!("singular values: the matrix holds {bad}")));
     }
@@ -73,13 +73,13 @@ pub(super) fn dot(a: &[f64], b: &[f64]) -> f64 {
 struct Tridiagonal {
     diagonal: Vec<f64>,
     /// The off-diagonal, one element shorter than the diagonal.
-    beside: Vec<f64>,
+    off_diagonal: Vec<f64>,
     /// Reflection `i` acts on the coordinates after `i`.
     reflectors: Vec<Vec<f64>>,
 }
 
 fn tridiagonal(a: &mut [f64], n: usize) -> Tridiagonal {
-    let mut it = Tridiagonal { diagonal: vec![], beside: vec![], reflectors: vec![] };
+    let mut it = Tridiagonal { diagonal: vec![], off_diagonal: vec![], reflectors: vec![] };
     for k in 0..n {
         progress::advance();
         it.diagonal.push(a[k * n + k]);
@@ -89,7 +89,7 @@ fn tridiagonal(a: &mut [f64], n: usize) -> Tridiagonal {
         let x = &a[k * n + k + 1..(k + 1) * n];
         let norm = dot(x, x).sqrt();
         let turned = if x[0] > 0.0 { -norm } else { norm };
-        it.beside.push(turned);
+        it.off_diagonal.push(turned);
         let mut v = x.to_vec();
         v[0] -= turned;
         let length = dot(&v, &v).sqrt();
@@ -135,13 +135,13 @@ impl Tridiagonal {
     fn diagonalise(&mut self, vectors: &mut [Vec<f64>]) -> Result<()> {
         let n = self.diagonal.len();
         let size = |x: f64, y: &f64| x.max(y.abs());
-        let scale = self.diagonal.iter().chain(&self.beside).fold(0.0, size);
+        let scale = self.diagonal.iter().chain(&self.off_diagonal).fold(0.0, size);
         let negligible = f64::EPSILON * scale;
         for first in 0..n {
             progress::advance();
             for step in 0.. {
                 // The unreduced block ends at the first negligible off-diagonal element.
-                let hangs = self.beside[first.min(self.beside.len())..]
+                let hangs = self.off_diagonal[first.min(self.off_diagonal.len())..]
                     .iter()
                     .take_while(|e| e.abs() > negligible)
                     .count();
@@ -161,7 +161,7 @@ impl Tridiagonal {
 
     /// Runs one implicit QL step on rows `first..=last`.
     fn step(&mut self, first: usize, last: usize, vectors: &mut [Vec<f64>]) {
-        let (d, e) = (&mut self.diagonal, &mut self.beside);
+        let (d, e) = (&mut self.diagonal, &mut self.off_diagonal);
         let half = (d[first + 1] - d[first]) / (2.0 * e[first]);
         let root = half.hypot(1.0).copysign(half);
         // The bulge that is chased upwards, and the correction of the diagonal left by earlier
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn eigenvectors_are_turned_by_nothing_and_stand_upright() {
+    fn eigenvectors_are_invariant_and_orthonormal() {
         check(&[3.0], 1);
         check(&[2.0, -1.0, -1.0, 2.0], 2);
         check(&[0.0; 9], 3);
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_an_error() {
+    fn nan_input_is_an_error() {
         assert!(largest(vec![1.0, f64::NAN, f64::NAN, 1.0], 2, 1).is_err());
     }
 }

@@ -90,20 +90,20 @@ impl Reflector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::linalg::svd::tests::{apart, random};
+    use crate::linalg::svd::tests::{difference, random};
 
     #[test]
     fn the_factors_multiply_to_the_matrix() {
         for (m, n) in [(1, 1), (5, 3), (3, 5), (40, 40), (64, 160)] {
             let matrix = random(m, n, 7);
             let full = qr(&matrix, m.min(n)).unwrap();
-            assert!(apart(&full.q.matmul(&full.r).unwrap(), &matrix) < 1e-5, "{m} {n}");
+            assert!(difference(&full.q.matmul(&full.r).unwrap(), &matrix) < 1e-5, "{m} {n}");
             let gram = full.q.t().unwrap().matmul(&full.q).unwrap();
             let one = Tensor::eye(m.min(n), DType::F32, &Device::Cpu).unwrap();
-            assert!(apart(&gram, &one) < 1e-6);
+            assert!(difference(&gram, &one) < 1e-6);
             let cut = qr(&matrix, 1).unwrap();
             assert_eq!(cut.q.dims(), [m, 1]);
-            assert_eq!(apart(&cut.r, &full.r.narrow(0, 0, 1).unwrap()), 0.0);
+            assert_eq!(difference(&cut.r, &full.r.narrow(0, 0, 1).unwrap()), 0.0);
         }
     }
 
@@ -116,6 +116,6 @@ mod tests {
         let r = it.r.to_vec2::<f32>().unwrap();
         assert!((r[0][0] + 5.0).abs() < 1e-6, "{r:?}");
         let diagonal = Tensor::new(&[[2f32, 0.0], [0.0, -3.0]], &Device::Cpu).unwrap();
-        assert_eq!(apart(&qr(&diagonal, 2).unwrap().r, &diagonal), 0.0);
+        assert_eq!(difference(&qr(&diagonal, 2).unwrap().r, &diagonal), 0.0);
     }
 }

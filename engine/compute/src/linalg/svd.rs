@@ -109,7 +109,7 @@ pub(super) mod tests {
         Tensor::from_vec((0..m * n).map(|_| draw()).collect(), (m, n), &Device::Cpu).unwrap()
     }
 
-    pub(in crate::linalg) fn apart(a: &Tensor, b: &Tensor) -> f32 {
+    pub(in crate::linalg) fn difference(a: &Tensor, b: &Tensor) -> f32 {
         (a - b).unwrap().abs().unwrap().max_all().unwrap().to_scalar().unwrap()
     }
 
@@ -122,10 +122,10 @@ pub(super) mod tests {
         for (m, n) in [(1, 1), (5, 3), (3, 5), (64, 64), (160, 64), (64, 160)] {
             let matrix = random(m, n, 1);
             let it = svd(&matrix, m.min(n)).unwrap();
-            assert!(apart(&product(&it), &matrix) < 1e-5, "{m} × {n}");
+            assert!(difference(&product(&it), &matrix) < 1e-5, "{m} × {n}");
             for gram in [it.u.t().unwrap().matmul(&it.u), it.vt.matmul(&it.vt.t().unwrap())] {
                 let one = Tensor::eye(m.min(n), DType::F32, &Device::Cpu).unwrap();
-                assert!(apart(&gram.unwrap(), &one) < 1e-5, "{m} × {n}");
+                assert!(difference(&gram.unwrap(), &one) < 1e-5, "{m} × {n}");
             }
             let s = it.s.to_vec1::<f32>().unwrap();
             assert!(s.is_sorted_by(|a, b| a >= b) && *s.last().unwrap() > 0.0, "{s:?}");
@@ -155,8 +155,8 @@ pub(super) mod tests {
             for rank in [1, 4, k.min(m)] {
                 let (of_factors, of_product) =
                     (svd_of_product(&b, &a, rank).unwrap(), svd(&whole, rank).unwrap());
-                assert!(apart(&product(&of_factors), &product(&of_product)) < 1e-5);
-                assert!(apart(&of_factors.s, &of_product.s) < 1e-5);
+                assert!(difference(&product(&of_factors), &product(&of_product)) < 1e-5);
+                assert!(difference(&of_factors.s, &of_product.s) < 1e-5);
             }
         }
     }
@@ -166,11 +166,11 @@ pub(super) mod tests {
         let matrix = random(12, 2, 5).matmul(&random(2, 9, 6)).unwrap();
         let it = svd(&matrix, 11).unwrap();
         assert_eq!((it.u.dims(), it.vt.dims()), ([12, 11].as_slice(), [11, 9].as_slice()));
-        assert!(apart(&product(&it), &matrix) < 1e-6);
+        assert!(difference(&product(&it), &matrix) < 1e-6);
         let s = it.s.to_vec1::<f32>().unwrap();
         assert!(s[1] > 0.0 && s[2..].iter().all(|s| *s < 1e-6), "{s:?}");
         let zero = Tensor::zeros((4, 6), DType::F32, &Device::Cpu).unwrap();
-        assert_eq!(apart(&product(&svd(&zero, 2).unwrap()), &zero), 0.0);
+        assert_eq!(difference(&product(&svd(&zero, 2).unwrap()), &zero), 0.0);
     }
 
     /// Has the size of a real projection. The time is printed, because the initialisation of a
@@ -183,6 +183,6 @@ pub(super) mod tests {
         eprintln!("576 × 1536, rank 16: {:.2} s", begun.elapsed().as_secs_f64());
         // A·v = s·u, for every triple.
         let turned = matrix.matmul(&it.vt.t().unwrap()).unwrap();
-        assert!(apart(&turned, &it.us().unwrap()) < 1e-4);
+        assert!(difference(&turned, &it.us().unwrap()) < 1e-4);
     }
 }

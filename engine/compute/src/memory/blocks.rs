@@ -36,39 +36,39 @@ impl Block {
 }
 
 /// The kept blocks by address; adjacent blocks are merged.
-struct Kept {
+struct FreeList {
     blocks: [Block; SLOTS],
     count: usize,
     bytes: usize,
-    keeping: bool,
+    retaining: bool,
 }
 
 /// A mutex of the standard library, because parking_lot's allocates memory while it waits.
-static KEPT: Mutex<Kept> = Mutex::new(Kept {
+static FREE_LIST: Mutex<FreeList> = Mutex::new(FreeList {
     blocks: [Block { address: 0, bytes: 0 }; SLOTS],
     count: 0,
     bytes: 0,
-    keeping: false,
+    retaining: false,
 });
 
 /// Locks the kept blocks. No code panics while it holds the lock.
-fn kept() -> MutexGuard<'static, Kept> {
-    KEPT.lock().unwrap_or_else(PoisonError::into_inner)
+fn free_list() -> MutexGuard<'static, FreeList> {
+    FREE_LIST.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Starts or stops keeping blocks. At the end all blocks are returned to the system.
-pub(super) fn keep(keeping: bool) {
-    hold(keeping);
-    let mut kept = kept();
-    kept.keeping = keeping;
-    if !keeping {
+pub(super) fn set_retaining(retaining: bool) {
+    tune_malloc(retaining);
+    let mut kept = free_list();
+    kept.retaining = retaining;
+    if !retaining {
         kept.shrink(0);
     }
 }
 
 /// Configures the C library to keep smaller allocations as well, instead of returning the end of
 /// its heap whenever it is free.
-fn hold(keeping: bool) {
+fn tune_malloc(retaining: bool) {
     #[cfg(target_env = "gnu")]
     {
         /// The default of glibc.
@@ -76,20 +76,20 @@ fn hold(keeping: bool) {
         #[expect(unsafe_code, reason = "a call without a safe form")]
         // SAFETY: the call only sets a parameter.
         unsafe {
-            libc::mallopt(libc::M_TRIM_THRESHOLD, if keeping { 64 << 20 } else { DEFAULT });
-            libc::mallopt(libc::M_TOP_PAD, if keeping { 1 << 20 } else { DEFAULT });
+            libc::mallopt(libc::M_TRIM_THRESHOLD, if retaining { 64 << 20 } else { DEFAULT });
+            libc::mallopt(libc::M_TOP_PAD, if retaining { 1 << 20 } else { DEFAULT });
         }
     }
     #[cfg(not(target_env = "gnu"))]
-    let _ = keeping;
+    let _ = retaining;
 }
 
 /// Returns a block of at least `bytes`, filled with zeros if `zeroed` is set. Afterwards at most
 /// `spare` bytes are kept. Returns `None` if the system has no more memory.
-pub(super) fn take(bytes: usize, zeroed: bool, spare: usize) -> Option<NonNull<u8>> {
+pub(super) fn allocate(bytes: usize, zeroed: bool, spare: usize) -> Option<NonNull<u8>> {
     let bytes = bytes.checked_next_multiple_of(PAGE)?;
-    let mut kept = kept();
-    let found = kept.take(bytes);
+    let mut kept = free_list();
+    let found = kept.allocate(bytes);
     kept.shrink(spare);
     drop(kept);
     let Some(address) = found else { return map(bytes) };
@@ -104,18 +104,18 @@ pub(super) fn take(bytes: usize, zeroed: bool, spare: usize) -> Option<NonNull<u
     Some(block)
 }
 
-/// Frees a block of `bytes` that [`take`] returned.
-pub(super) fn give(block: NonNull<u8>, bytes: usize) {
+/// Frees a block of `bytes` that [`allocate`] returned.
+pub(super) fn release(block: NonNull<u8>, bytes: usize) {
     let bytes = bytes.next_multiple_of(PAGE);
-    let mut kept = kept();
-    if !kept.keeping {
+    let mut kept = free_list();
+    if !kept.retaining {
         drop(kept);
         return unmap(block.as_ptr().expose_provenance(), bytes);
     }
-    kept.give(Block { address: block.as_ptr().expose_provenance(), bytes });
+    kept.release(Block { address: block.as_ptr().expose_provenance(), bytes });
 }
 
-/// Resizes a block that [`take`] returned, and moves it if necessary.
+/// Resizes a block that [`allocate`] returned, and moves it if necessary.
 pub(super) fn resize(block: NonNull<u8>, bytes: usize, wanted: usize) -> Option<NonNull<u8>> {
     let (bytes, wanted) = (bytes.next_multiple_of(PAGE), wanted.checked_next_multiple_of(PAGE)?);
     if bytes == wanted {
@@ -142,9 +142,9 @@ pub(super) fn resize(block: NonNull<u8>, bytes: usize, wanted: usize) -> Option<
     Some(moved)
 }
 
-impl Kept {
+impl FreeList {
     /// Cuts `bytes` from the smallest block that is large enough.
-    fn take(&mut self, bytes: usize) -> Option<usize> {
+    fn allocate(&mut self, bytes: usize) -> Option<usize> {
         let fitting = self.blocks[..self.count].iter_mut().enumerate();
         let fitting = fitting.filter(|(_, block)| block.bytes >= bytes);
         let (at, block) = fitting.min_by_key(|(_, block)| block.bytes)?;
@@ -159,7 +159,7 @@ impl Kept {
     }
 
     /// Adds a block and merges it with adjacent blocks.
-    fn give(&mut self, block: Block) {
+    fn release(&mut self, block: Block) {
         let at = self.blocks[..self.count].partition_point(|other| other.address < block.address);
         let joins_before = at > 0 && self.blocks[at - 1].end() == block.address;
         let joins_after = at < self.count && block.end() == self.blocks[at].address;
@@ -242,7 +242,7 @@ mod tests {
 
     /// A single test, because the kept blocks are global to the process.
     #[test]
-    fn blocks_come_back_whole_and_only_as_many_as_may_be_kept() {
+    fn freed_blocks_are_merged_and_bounded() {
         const BLOCK: usize = 40 * PAGE;
         let write = |block: NonNull<u8>, byte: u8| {
             #[expect(unsafe_code, reason = "memory without a type")]
@@ -258,35 +258,35 @@ mod tests {
                 block.add(at).read()
             }
         };
-        keep(true);
-        let first = take(BLOCK - 5, true, usize::MAX).unwrap();
+        set_retaining(true);
+        let first = allocate(BLOCK - 5, true, usize::MAX).unwrap();
         assert_eq!(first.as_ptr().addr() % PAGE, 0);
         write(first, 7);
-        give(first, BLOCK - 5);
-        let again = take(BLOCK, false, usize::MAX).unwrap();
+        release(first, BLOCK - 5);
+        let again = allocate(BLOCK, false, usize::MAX).unwrap();
         assert_eq!((again, read(again, BLOCK - 1)), (first, 7));
-        give(again, BLOCK);
-        let zeros = take(BLOCK - PAGE, true, usize::MAX).unwrap();
+        release(again, BLOCK);
+        let zeros = allocate(BLOCK - PAGE, true, usize::MAX).unwrap();
         assert_eq!((zeros, read(zeros, 0)), (first, 0), "cut from what is larger");
-        assert_eq!(kept().bytes, PAGE);
+        assert_eq!(free_list().bytes, PAGE);
         // The rest of the first block follows it.
-        let last = take(PAGE, false, usize::MAX).unwrap();
+        let last = allocate(PAGE, false, usize::MAX).unwrap();
         assert_eq!(last.as_ptr().addr(), first.as_ptr().addr() + BLOCK - PAGE);
-        give(last, PAGE);
+        release(last, PAGE);
         let larger = resize(zeros, BLOCK - PAGE, 10 * BLOCK).unwrap();
         assert_eq!(read(larger, 9 * BLOCK), 0);
-        give(larger, 10 * BLOCK);
-        assert_eq!(kept().bytes, 10 * BLOCK + PAGE);
+        release(larger, 10 * BLOCK);
+        assert_eq!(free_list().bytes, 10 * BLOCK + PAGE);
         // Three adjacent blocks, freed in any order, become one.
-        let three = [0, 1, 2].map(|_| take(BLOCK, true, usize::MAX).unwrap());
+        let three = [0, 1, 2].map(|_| allocate(BLOCK, true, usize::MAX).unwrap());
         for i in [0, 2, 1] {
-            give(three[i], BLOCK);
+            release(three[i], BLOCK);
         }
-        let largest = |kept: &Kept| kept.blocks[..kept.count].iter().map(|b| b.bytes).max();
-        assert_eq!(largest(&kept()), Some(10 * BLOCK));
+        let largest = |kept: &FreeList| kept.blocks[..kept.count].iter().map(|b| b.bytes).max();
+        assert_eq!(largest(&free_list()), Some(10 * BLOCK));
         // A block of several mappings is copied instead of remapped. Here one part has a different
         // fork setting.
-        let seam = take(4 * BLOCK, true, usize::MAX).unwrap();
+        let seam = allocate(4 * BLOCK, true, usize::MAX).unwrap();
         write(seam, 9);
         #[expect(unsafe_code, reason = "a system call without a safe form")]
         // SAFETY: the pages belong to a block of this test.
@@ -294,11 +294,11 @@ mod tests {
         assert_eq!(advised, 0);
         let moved = resize(seam, 4 * BLOCK, 6 * BLOCK).unwrap();
         assert_eq!(read(moved, BLOCK - 1), 9);
-        give(moved, 6 * BLOCK);
-        let other = take(BLOCK, true, 4 * BLOCK).unwrap();
-        assert_eq!(kept().bytes, 4 * BLOCK, "no more than there is to spare");
-        give(other, BLOCK);
-        keep(false);
-        assert_eq!(kept().bytes, 0);
+        release(moved, 6 * BLOCK);
+        let other = allocate(BLOCK, true, 4 * BLOCK).unwrap();
+        assert_eq!(free_list().bytes, 4 * BLOCK, "no more than there is to spare");
+        release(other, BLOCK);
+        set_retaining(false);
+        assert_eq!(free_list().bytes, 0);
     }
 }

@@ -10,11 +10,11 @@ pub trait Counter: Debug + Send + Sync {
     /// Returns the current use.
     fn current(&self) -> u64;
 
-    /// Returns the peak use since the last [`Self::forget_peak`].
+    /// Returns the peak use since the last [`Self::reset_peak`].
     fn peak(&self) -> u64;
 
     /// Resets the peak to the current use.
-    fn forget_peak(&self);
+    fn reset_peak(&self);
 
     /// Returns the total memory of the GPU.
     fn total(&self) -> u64;
@@ -24,7 +24,7 @@ pub trait Counter: Debug + Send + Sync {
 static GPU: RwLock<Option<Arc<dyn Counter>>> = RwLock::new(None);
 
 /// Sets the active counter; `None` selects the heap.
-pub fn count_by(counter: Option<Arc<dyn Counter>>) {
+pub fn set_counter(counter: Option<Arc<dyn Counter>>) {
     *GPU.write() = counter;
 }
 

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use fleetune_shared::ByteSize;
 
-pub use self::gpu::{Counter, count_by};
+pub use self::gpu::{Counter, set_counter};
 use crate::{EngineError, Result};
 
 static CURRENT: AtomicUsize = AtomicUsize::new(0);
@@ -35,32 +35,32 @@ const LARGE: usize = 128 << 10;
 
 /// Allocations of at least this size are aligned to a cache line, so that a load of 64 bytes
 /// touches one line only. This matters most for AMX tiles.
-const LINED: usize = 8 << 10;
-const LINE: usize = 64;
+const ALIGNED_BYTES_MIN: usize = 8 << 10;
+const CACHE_LINE: usize = 64;
 
 /// The system allocator with counters. After [`pool_large_blocks`], large allocations are blocks of
 /// whole pages, which are kept for reuse while a [`RetainBlocks`] exists.
 pub struct TrackingAllocator;
 
 /// Number of large allocations that the system allocator made, or [`POOLED`].
-static OF_SYSTEM: AtomicUsize = AtomicUsize::new(0);
+static SYSTEM_ALLOCATIONS: AtomicUsize = AtomicUsize::new(0);
 const POOLED: usize = usize::MAX;
 
 /// Gives large allocations blocks of their own from now on. Call this at the start of a process that
 /// computes: it has no effect once a large allocation exists. Other processes, such as a
 /// coordinator, leave large allocations to the system allocator.
 pub fn pool_large_blocks() {
-    let _ = OF_SYSTEM.compare_exchange(0, POOLED, Relaxed, Relaxed);
+    let _ = SYSTEM_ALLOCATIONS.compare_exchange(0, POOLED, Relaxed, Relaxed);
 }
 
 /// Returns whether large allocations get blocks of their own. If not, counts `change` more
 /// allocations of the system.
 fn pooled(change: isize) -> bool {
     let count = |now: usize| (now != POOLED).then(|| now.wrapping_add_signed(change));
-    OF_SYSTEM.fetch_update(Relaxed, Relaxed, count).is_err()
+    SYSTEM_ALLOCATIONS.fetch_update(Relaxed, Relaxed, count).is_err()
 }
 
-fn grown(bytes: usize) {
+fn record_allocation(bytes: usize) {
     let now = CURRENT.fetch_add(bytes, Relaxed) + bytes;
     if now > PEAK.load(Relaxed) {
         PEAK.fetch_max(now, Relaxed);
@@ -68,29 +68,29 @@ fn grown(bytes: usize) {
 }
 
 /// Returns whether an allocation gets its own block if blocks are pooled.
-fn large(layout: Layout) -> bool {
+fn is_large(layout: Layout) -> bool {
     layout.size() >= LARGE && layout.align() <= blocks::PAGE
 }
 
 /// Returns the layout that is requested from the system allocator.
-fn lined(layout: Layout) -> Layout {
-    if layout.size() < LINED {
+fn cache_aligned(layout: Layout) -> Layout {
+    if layout.size() < ALIGNED_BYTES_MIN {
         return layout;
     }
-    layout.align_to(LINE).unwrap_or(layout)
+    layout.align_to(CACHE_LINE).unwrap_or(layout)
 }
 
-fn take(bytes: usize, zeroed: bool) -> *mut u8 {
+fn allocate_block(bytes: usize, zeroed: bool) -> *mut u8 {
     let peak = PEAK.load(Relaxed);
     // Slightly more than the peak, so that an allocation at the peak does not free the blocks the
     // next ones need.
     let spare = (peak + peak / 64).saturating_sub(CURRENT.load(Relaxed) + bytes);
-    blocks::take(bytes, zeroed, spare).map_or(ptr::null_mut(), NonNull::as_ptr)
+    blocks::allocate(bytes, zeroed, spare).map_or(ptr::null_mut(), NonNull::as_ptr)
 }
 
 fn counted(pointer: *mut u8, bytes: usize) -> *mut u8 {
     if !pointer.is_null() {
-        grown(bytes);
+        record_allocation(bytes);
     }
     pointer
 }
@@ -102,27 +102,27 @@ fn counted(pointer: *mut u8, bytes: usize) -> *mut u8 {
 unsafe impl GlobalAlloc for TrackingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let bytes = layout.size();
-        if large(layout) && pooled(1) {
-            return counted(take(bytes, false), bytes);
+        if is_large(layout) && pooled(1) {
+            return counted(allocate_block(bytes, false), bytes);
         }
         // SAFETY: the caller guarantees that `layout` is valid.
-        counted(unsafe { System.alloc(lined(layout)) }, bytes)
+        counted(unsafe { System.alloc(cache_aligned(layout)) }, bytes)
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         let bytes = layout.size();
-        if large(layout) && pooled(1) {
-            return counted(take(bytes, true), bytes);
+        if is_large(layout) && pooled(1) {
+            return counted(allocate_block(bytes, true), bytes);
         }
         // SAFETY: as in `alloc`.
-        counted(unsafe { System.alloc_zeroed(lined(layout)) }, bytes)
+        counted(unsafe { System.alloc_zeroed(cache_aligned(layout)) }, bytes)
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         match NonNull::new(pointer) {
-            Some(block) if large(layout) && pooled(-1) => blocks::give(block, layout.size()),
+            Some(block) if is_large(layout) && pooled(-1) => blocks::release(block, layout.size()),
             // SAFETY: `pointer` was allocated by `System` with the same adjusted layout.
-            _ => unsafe { System.dealloc(pointer, lined(layout)) },
+            _ => unsafe { System.dealloc(pointer, cache_aligned(layout)) },
         }
         CURRENT.fetch_sub(layout.size(), Relaxed);
     }
@@ -130,14 +130,14 @@ unsafe impl GlobalAlloc for TrackingAllocator {
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
         // SAFETY: the caller guarantees that the size is valid for this alignment.
         let wanted = unsafe { Layout::from_size_align_unchecked(bytes, layout.align()) };
-        let moved = match (large(layout), large(wanted)) {
+        let moved = match (is_large(layout), is_large(wanted)) {
             (true, true) if pooled(0) => NonNull::new(pointer)
                 .and_then(|block| blocks::resize(block, layout.size(), bytes))
                 .map_or(ptr::null_mut(), NonNull::as_ptr),
             // SAFETY: as in `dealloc`; the caller guarantees that `bytes` is valid.
-            (false, false) | (true, true) if lined(layout).align() == lined(wanted).align() => unsafe {
-                System.realloc(pointer, lined(layout), bytes)
-            },
+            (false, false) | (true, true)
+                if cache_aligned(layout).align() == cache_aligned(wanted).align() =>
+            unsafe { System.realloc(pointer, cache_aligned(layout), bytes) },
             // Moves between `System` and `blocks`. `alloc` and `dealloc` update the counters.
             // SAFETY: both allocations belong to this allocator, do not overlap and are at least as
             // large as the copied range.
@@ -151,7 +151,7 @@ unsafe impl GlobalAlloc for TrackingAllocator {
             },
         };
         if !moved.is_null() {
-            grown(bytes);
+            record_allocation(bytes);
             CURRENT.fetch_sub(layout.size(), Relaxed);
         }
         moved
@@ -164,7 +164,7 @@ pub struct TrackedBytes(usize);
 
 impl TrackedBytes {
     pub fn of(bytes: usize) -> Self {
-        grown(bytes);
+        record_allocation(bytes);
         Self(bytes)
     }
 }
@@ -183,14 +183,14 @@ pub struct RetainBlocks(());
 impl RetainBlocks {
     pub fn begin() -> Self {
         pool_large_blocks();
-        blocks::keep(true);
+        blocks::set_retaining(true);
         Self(())
     }
 }
 
 impl Drop for RetainBlocks {
     fn drop(&mut self) {
-        blocks::keep(false);
+        blocks::set_retaining(false);
     }
 }
 
@@ -220,32 +220,32 @@ pub fn resident_peak() -> Option<ByteSize> {
 pub fn reset_peak() {
     PEAK.store(CURRENT.load(Relaxed), Relaxed);
     if let Some(gpu) = gpu::counter() {
-        gpu.forget_peak();
+        gpu.reset_peak();
     }
 }
 
 /// Sets the memory limit of the process; `None` removes it. Exceeding it has no immediate effect:
 /// the next [`check`] returns the error.
-pub fn limit(bytes: Option<ByteSize>) {
+pub fn set_limit(bytes: Option<ByteSize>) {
     reset_peak();
     LIMIT.store(bytes.map_or(usize::MAX, |b| usize::try_from(b.0).unwrap_or(usize::MAX)), Relaxed);
 }
 
 /// A memory limit of the process while this value exists.
-pub struct Bound;
+pub struct MemoryLimit;
 
-impl Bound {
+impl MemoryLimit {
     /// Sets the limit and resets the peak. `gpu` becomes the active counter, or the heap if it is
     /// `None`. It stays active until the next limit is set, so that the peak of a failed run can
     /// still be read.
     pub fn set(bytes: Option<ByteSize>, gpu: Option<Arc<dyn Counter>>) -> Self {
-        count_by(gpu);
-        limit(bytes);
+        set_counter(gpu);
+        set_limit(bytes);
         Self
     }
 }
 
-impl Drop for Bound {
+impl Drop for MemoryLimit {
     fn drop(&mut self) {
         // The peak is still read after a failed run.
         LIMIT.store(usize::MAX, Relaxed);

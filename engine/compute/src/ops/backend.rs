@@ -10,7 +10,7 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::{DropoutMask, RopeDirection, Rotary};
 use crate::memory::Counter;
-use crate::ops::reduce::squares;
+use crate::ops::reduce::parallel_sum_of_squares;
 use crate::optim::{Adafactor, Rounding, Step, TensorUpdate};
 use crate::quant::Weight;
 use crate::tensor::slices::{edit, tensor, view};
@@ -48,7 +48,7 @@ impl Span {
 
     /// Returns the number of keys before the first query's own key.
     #[must_use]
-    pub fn lead(&self) -> usize {
+    pub fn key_offset(&self) -> usize {
         self.keys() - self.q.len()
     }
 
@@ -111,7 +111,7 @@ pub enum Output {
     /// A new f32 tensor.
     F32,
     /// This f32 tensor: the result is added to it in place, and it is returned.
-    Sum(Tensor),
+    Accumulate(Tensor),
 }
 
 /// The operations a model is built from. `T` is the number of tokens, `H` the hidden size, `F` the
@@ -128,7 +128,7 @@ pub trait Backend: Debug + Send + Sync {
     }
 
     /// Returns the device that stores the tensors.
-    fn place(&self) -> Device {
+    fn device(&self) -> Device {
         Device::Cpu
     }
 
@@ -159,16 +159,16 @@ pub trait Backend: Debug + Send + Sync {
     }
 
     /// Returns a copy of the residual stream that can be modified in place.
-    fn copied(&self, x: &Tensor) -> Result<Tensor> {
+    fn copy_residual(&self, x: &Tensor) -> Result<Tensor> {
         x.copy()
     }
 
-    /// Stores or adds `y`, the result of a GEMM, as `onto` requires.
-    fn deliver(&self, y: Tensor, onto: Output) -> Result<Tensor> {
-        match onto {
+    /// Stores or adds `y`, the result of a GEMM, as `output` requires.
+    fn write_output(&self, y: Tensor, output: Output) -> Result<Tensor> {
+        match output {
             Output::New => self.as_activation(&y),
             Output::F32 => y.to_dtype(DType::F32),
-            Output::Sum(sum) => {
+            Output::Accumulate(sum) => {
                 self.add(&sum, &y)?;
                 Ok(sum)
             }
@@ -181,7 +181,7 @@ pub trait Backend: Debug + Send + Sync {
         x: &Tensor,
         w: &Weight,
         low: Option<LowRank<'_>>,
-        onto: Output,
+        output: Output,
     ) -> Result<Tensor>;
 
     /// Computes the gradient of [`Self::linear`] for its input: `dy · w + low`; `[T, out]` and
@@ -191,7 +191,7 @@ pub trait Backend: Debug + Send + Sync {
         dy: &Tensor,
         w: &Weight,
         low: Option<LowRank<'_>>,
-        onto: Output,
+        output: Output,
     ) -> Result<Tensor>;
 
     /// Computes `x · wᵀ`: `[T, in]` and `[out, in]` give `[T, out]`.
@@ -291,7 +291,7 @@ pub trait Backend: Debug + Send + Sync {
     /// Computes `Σ x²` over all elements of all `tensors`, f32 of any shape. The sum is in f64 and in
     /// a fixed order, so it is reproducible.
     fn sum_of_squares(&self, tensors: &[&Tensor]) -> Result<f64> {
-        tensors.iter().map(|tensor| Ok(squares(&view(tensor)?))).sum()
+        tensors.iter().map(|tensor| Ok(parallel_sum_of_squares(&view(tensor)?))).sum()
     }
 
     /// Sets the elements of `x` (`[T, n]`) that the mask drops to 0 and scales up the others, so
@@ -303,8 +303,8 @@ pub trait Backend: Debug + Send + Sync {
     fn add_noise(&self, x: &Tensor, key: [u8; 32], reach: &[f32]) -> Result<()> {
         let width = x.dim(1)?;
         let mut rng = ChaCha12Rng::from_seed(key);
-        edit(x, |numbers| {
-            for (row, reach) in numbers.chunks_exact_mut(width).zip(reach) {
+        edit(x, |elements| {
+            for (row, reach) in elements.chunks_exact_mut(width).zip(reach) {
                 for number in row {
                     // A number between −1 and 1, a multiple of 2⁻²³.
                     let uniform = (rng.next_u32() >> 8) as f32 / (1 << 23) as f32 - 1.0;
@@ -321,9 +321,9 @@ pub trait Backend: Debug + Send + Sync {
     fn embedding(&self, table: &Weight, ids: &[u32]) -> Result<Tensor> {
         match table {
             Weight::F32(table) => self.gather(table, ids),
-            Weight::QuantizedStorage(matrix) => match matrix.numbers().as_tensor() {
+            Weight::Quantized(matrix) => match matrix.storage().as_tensor() {
                 Some(table) => self.gather(table, ids),
-                None => matrix.gather(ids)?.to_device(&self.place()),
+                None => matrix.gather(ids)?.to_device(&self.device()),
             },
         }
     }
@@ -349,7 +349,7 @@ pub trait Backend: Debug + Send + Sync {
     ) -> Result<Option<Tensor>>;
 
     /// Rotates each head of `x` (`[T, heads · head_dim]`), or its first elements, by the angles of
-    /// its token, in place. [`RopeDirection::Back`] computes the gradient. Pairs are formed as in
+    /// its token, in place. [`RopeDirection::Inverse`] computes the gradient. Pairs are formed as in
     /// `rotate_half` of Hugging Face (arXiv 2104.09864).
     fn rotate(&self, x: &Tensor, rotary: &Rotary, turn: RopeDirection) -> Result<()>;
 

@@ -22,7 +22,7 @@ impl DropoutMask {
     }
 
     /// Returns the factor of elements that are kept: 1/(1 − p).
-    pub(super) fn kept(&self) -> f32 {
+    pub(super) fn keep_scale(&self) -> f32 {
         65_536.0 / (65_536 - self.dropped) as f32
     }
 
@@ -32,7 +32,7 @@ impl DropoutMask {
         rng.set_stream(self.stream);
         // One 32-bit word gives two draws.
         rng.set_word_pos((row * width.div_ceil(2)) as u128);
-        let kept = self.kept();
+        let kept = self.keep_scale();
         for pair in (0..width).step_by(2) {
             let word = rng.next_u32();
             for (column, draw) in [(pair, word & 0xFFFF), (pair + 1, word >> 16)] {

@@ -6,16 +6,16 @@
 //! method specifies otherwise.
 
 mod backend;
+mod cpu_bf16;
+mod cpu_f32;
 mod cuda;
 mod dropout;
-mod mixed;
-mod portable;
 mod reduce;
 mod rotary;
 
 pub use backend::{AttentionShape, Backend, LowRank, Output, Span};
+pub use cpu_bf16::{Bf16Cpu, has_amx};
+pub use cpu_f32::F32Cpu;
 pub use cuda::Cuda;
 pub use dropout::DropoutMask;
-pub use mixed::{Bf16Cpu, has_matrix_registers};
-pub use portable::F32Cpu;
 pub use rotary::{Frequencies, RopeDirection, Rotary};

@@ -13,9 +13,9 @@ use crate::tensor::GpuTensor;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RopeDirection {
     /// The forward pass.
-    Forth,
+    Forward,
     /// The inverse rotation, which is the transpose and therefore the gradient.
-    Back,
+    Inverse,
 }
 
 /// Inverse frequencies of a model's rotary position embeddings. Reference: transformers'
@@ -26,7 +26,7 @@ pub struct Frequencies {
     pub inverse: Vec<f32>,
     /// Frequencies of sequences that are longer than this number of tokens, if they differ
     /// (LongRoPE).
-    beyond: Option<(usize, Vec<f32>)>,
+    long_context: Option<(usize, Vec<f32>)>,
     /// Factor applied to cosines and sines.
     amplitude: f32,
     head_dim: usize,
@@ -36,26 +36,26 @@ impl Frequencies {
     /// Returns the frequencies of layers without a local RoPE.
     #[must_use]
     pub fn of(spec: &ModelSpec) -> Self {
-        let plain = plain(spec, spec.rope_theta);
+        let plain = unscaled(spec, spec.rope_theta);
         let divided = |factors: &[f64]| {
             plain.iter().zip(factors).map(|(inverse, factor)| (inverse / factor) as f32).collect()
         };
-        let (inverse, beyond, amplitude) = match &spec.rope_scaling {
+        let (inverse, long_context, amplitude) = match &spec.rope_scaling {
             Some(RopeScaling::LongRope {
                 short_factor,
                 long_factor,
                 original_max_position_embeddings: original,
                 attention_factor,
             }) => {
-                let beyond = Some((*original, divided(long_factor)));
-                (divided(short_factor), beyond, *attention_factor)
+                let long_context = Some((*original, divided(long_factor)));
+                (divided(short_factor), long_context, *attention_factor)
             }
             scaling => {
-                let inverse = plain.iter().map(|f| stretched(*f, scaling.as_ref()) as f32);
+                let inverse = plain.iter().map(|f| scaled_frequency(*f, scaling.as_ref()) as f32);
                 (inverse.collect(), None, 1.0)
             }
         };
-        Self { inverse, beyond, amplitude: amplitude as f32, head_dim: spec.head_dim }
+        Self { inverse, long_context, amplitude: amplitude as f32, head_dim: spec.head_dim }
     }
 
     /// Returns the frequencies of layers for which [`ModelSpec::has_local_rope`] is `true`, if the
@@ -63,20 +63,20 @@ impl Frequencies {
     #[must_use]
     pub fn local(spec: &ModelSpec) -> Option<Self> {
         let theta = spec.rope_local_base_freq?;
-        let inverse = plain(spec, theta).into_iter().map(|f| f as f32).collect();
-        Some(Self { inverse, beyond: None, amplitude: 1.0, head_dim: spec.head_dim })
+        let inverse = unscaled(spec, theta).into_iter().map(|f| f as f32).collect();
+        Some(Self { inverse, long_context: None, amplitude: 1.0, head_dim: spec.head_dim })
     }
 
     /// Returns the frequencies for a sequence of `tokens` tokens.
-    fn within(&self, tokens: usize) -> &[f32] {
-        match &self.beyond {
+    fn for_length(&self, tokens: usize) -> &[f32] {
+        match &self.long_context {
             Some((original, beyond)) if tokens > *original => beyond,
             _ => &self.inverse,
         }
     }
 }
 
-fn plain(spec: &ModelSpec, theta: f64) -> Vec<f64> {
+fn unscaled(spec: &ModelSpec, theta: f64) -> Vec<f64> {
     let half = spec.rotary_dim() / 2;
     (0..half).map(|i| theta.powf(-(i as f64) / half as f64)).collect()
 }
@@ -124,7 +124,7 @@ impl Rotary {
     pub fn new(frequencies: &Frequencies, examples: impl Iterator<Item = Range<usize>>) -> Self {
         let (mut cos, mut sin) = (Vec::new(), Vec::new());
         for positions in examples {
-            let inverse = frequencies.within(positions.end);
+            let inverse = frequencies.for_length(positions.end);
             for position in positions {
                 for frequency in inverse {
                     let (s, c) = f64::from(position as f32 * frequency).sin_cos();
@@ -137,7 +137,7 @@ impl Rotary {
     }
 }
 
-fn stretched(frequency: f64, scaling: Option<&RopeScaling>) -> f64 {
+fn scaled_frequency(frequency: f64, scaling: Option<&RopeScaling>) -> f64 {
     match scaling {
         None | Some(RopeScaling::LongRope { .. }) => frequency,
         Some(RopeScaling::Linear { factor }) => frequency / factor,
@@ -169,8 +169,8 @@ mod tests {
     #[test]
     fn linear_scaling_slows_every_frequency() {
         let linear = RopeScaling::Linear { factor: 4.0 };
-        assert_eq!(stretched(1.0, Some(&linear)), 0.25);
-        assert_eq!(stretched(1.0, None), 1.0);
+        assert_eq!(scaled_frequency(1.0, Some(&linear)), 0.25);
+        assert_eq!(scaled_frequency(1.0, None), 1.0);
     }
 
     #[test]
@@ -183,7 +183,7 @@ mod tests {
         };
         let of = |wavelength: f64| {
             let frequency = 2.0 * std::f64::consts::PI / wavelength;
-            stretched(frequency, Some(&llama3)) / frequency
+            scaled_frequency(frequency, Some(&llama3)) / frequency
         };
         assert_eq!((of(100.0), of(9000.0)), (1.0, 0.125));
         assert!((of(2048.001) - 1.0).abs() < 1e-5 && (of(8191.99) - 0.125).abs() < 1e-5);

@@ -85,7 +85,7 @@ impl Adafactor {
         let mut update = |values: &mut [f32]| result = self.update_f32(step, values, &grads);
         if values.dtype() == DType::BF16 {
             edit_as(values, |all: &mut [bf16]| {
-                Values::Bf16(all, rounding).change_all(&mut update);
+                Values::Bf16(all, rounding).update_all(&mut update);
             })?;
         } else {
             edit(values, update)?;

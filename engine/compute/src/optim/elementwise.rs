@@ -5,16 +5,16 @@ use rayon::prelude::*;
 
 use super::adamw::AdamW;
 use super::lion::Lion;
-use super::moment::{Moment, Run};
+use super::moment::{Moment, MomentChunk};
 use super::rounding::Rounding;
 use super::sgd::Sgd;
 use super::step::Rule;
 use super::values::{BLOCK, Values};
 use crate::tensor::Tensor;
-use crate::tensor::wide::wide;
+use crate::tensor::simd::simd_dispatch;
 
 /// Elements that one thread updates together: whole blocks.
-const RUN: usize = 64 * BLOCK;
+const CHUNK: usize = 64 * BLOCK;
 
 /// One tensor of an optimizer step on a GPU.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ impl ElementRule {
     }
 }
 
-wide! {
+simd_dispatch! {
     /// Updates one block.
     fn step[const N: usize, R: Rule<N>](
         rule: R,
@@ -80,22 +80,24 @@ pub fn update<const N: usize>(
     let moments: &mut [Moment; N] = moments.try_into().expect("as many moments as the rule has");
     let mut index = 0..;
     let mut runs = moments.each_mut().map(|moment| {
-        let rounding = rounding.of_moment(index.next().unwrap_or_default());
-        moment.runs_mut(RUN, rounding).into_iter()
+        let rounding = rounding.for_moment(index.next().unwrap_or_default());
+        moment.chunks_mut(CHUNK, rounding).into_iter()
     });
-    let runs: Vec<[Run<'_>; N]> = (0..values.len().div_ceil(RUN))
+    let runs: Vec<[MomentChunk<'_>; N]> = (0..values.len().div_ceil(CHUNK))
         .map(|_| runs.each_mut().map(|run| run.next().expect("moments as long as the values")))
         .collect();
-    let parts = values.runs(RUN).into_par_iter().zip(grads.par_chunks(RUN)).zip(runs);
+    let parts = values.chunks(CHUNK).into_par_iter().zip(grads.par_chunks(CHUNK)).zip(runs);
     parts.for_each(|((mut values, grads), mut runs)| {
         for (block, grads) in grads.chunks(BLOCK).enumerate() {
-            let mut numbers = [[0.0; BLOCK]; N];
-            for (numbers, run) in numbers.iter_mut().zip(&runs) {
-                run.load(block, &mut numbers[..grads.len()]);
+            let mut elements = [[0.0; BLOCK]; N];
+            for (elements, run) in elements.iter_mut().zip(&runs) {
+                run.load(block, &mut elements[..grads.len()]);
             }
-            values.change(block, grads.len(), |values| step(rule, values, grads, &mut numbers));
-            for (numbers, run) in numbers.iter().zip(&mut runs) {
-                run.store(block, &numbers[..grads.len()]);
+            values.update_block(block, grads.len(), |values| {
+                step(rule, values, grads, &mut elements)
+            });
+            for (elements, run) in elements.iter().zip(&mut runs) {
+                run.store(block, &elements[..grads.len()]);
             }
         }
     });

@@ -14,7 +14,7 @@ pub(super) fn tensor(name: &str) -> Tensor {
 }
 
 /// Returns the elements of the tensor `name` in f32.
-pub(super) fn numbers(name: &str) -> Vec<f32> {
+pub(super) fn elements(name: &str) -> Vec<f32> {
     let tensor = tensor(name).to_dtype(DType::F32).unwrap();
     tensor.flatten_all().unwrap().to_vec1().unwrap()
 }

@@ -14,7 +14,7 @@ pub struct Lion {
     beta1: f32,
     beta2: f32,
     /// `1 − beta1` and `1 − beta2`.
-    rest: [f32; 2],
+    one_minus_betas: [f32; 2],
     learning_rate: f32,
 }
 
@@ -26,7 +26,7 @@ impl Lion {
             decay: (1.0 - step.learning_rate * step.weight_decay) as f32,
             beta1: beta1 as f32,
             beta2: beta2 as f32,
-            rest: [(1.0 - beta1) as f32, (1.0 - beta2) as f32],
+            one_minus_betas: [(1.0 - beta1) as f32, (1.0 - beta2) as f32],
             learning_rate: step.learning_rate as f32,
         }
     }
@@ -35,8 +35,8 @@ impl Lion {
 impl Lion {
     /// Returns the constants in the order of `kernels/optimizer.cu`.
     pub(super) fn constants(&self) -> [f32; 7] {
-        let Self { grad_factor, decay, beta1, beta2, rest, learning_rate } = *self;
-        [grad_factor, decay, beta1, beta2, rest[0], rest[1], learning_rate]
+        let Self { grad_factor, decay, beta1, beta2, one_minus_betas, learning_rate } = *self;
+        [grad_factor, decay, beta1, beta2, one_minus_betas[0], one_minus_betas[1], learning_rate]
     }
 }
 
@@ -44,10 +44,10 @@ impl Rule<1> for Lion {
     #[inline(always)]
     fn apply(self, value: f32, grad: f32, [m]: [f32; 1]) -> (f32, [f32; 1]) {
         let grad = grad * self.grad_factor;
-        let direction = m * self.beta1 + self.rest[0] * grad;
+        let direction = m * self.beta1 + self.one_minus_betas[0] * grad;
         // Rust's signum of zero is one.
         let sign = if direction == 0.0 { 0.0 } else { direction.signum() };
         let value = value * self.decay - self.learning_rate * sign;
-        (value, [m * self.beta2 + self.rest[1] * grad])
+        (value, [m * self.beta2 + self.one_minus_betas[1] * grad])
     }
 }

@@ -118,30 +118,30 @@ impl Moment {
 
     /// Splits the moment into runs of `length` elements (a multiple of [`BLOCK`]); the last may be
     /// shorter.
-    pub(super) fn runs_mut(&mut self, length: usize, rounding: Rounding) -> Vec<Run<'_>> {
+    pub(super) fn chunks_mut(&mut self, length: usize, rounding: Rounding) -> Vec<MomentChunk<'_>> {
         match self {
-            Self::Full(values) => plain(Values::F32(values), length),
-            Self::Bf16(values) => plain(Values::Bf16(values, rounding), length),
+            Self::Full(values) => dense_chunks(Values::F32(values), length),
+            Self::Bf16(values) => dense_chunks(Values::Bf16(values, rounding), length),
             Self::Blockwise { codes, absmax, map } => {
                 let absmax = absmax.chunks_mut(length / BLOCK);
                 let runs = codes.chunks_mut(length).zip(absmax);
-                runs.map(|(codes, absmax)| Run::Blockwise { codes, absmax, map }).collect()
+                runs.map(|(codes, absmax)| MomentChunk::Blockwise { codes, absmax, map }).collect()
             }
         }
     }
 }
 
-fn plain(values: Values<'_>, length: usize) -> Vec<Run<'_>> {
-    values.runs(length).into_iter().map(Run::Plain).collect()
+fn dense_chunks(values: Values<'_>, length: usize) -> Vec<MomentChunk<'_>> {
+    values.chunks(length).into_iter().map(MomentChunk::Plain).collect()
 }
 
 /// A part of a moment that one thread processes.
-pub(super) enum Run<'a> {
+pub(super) enum MomentChunk<'a> {
     Plain(Values<'a>),
     Blockwise { codes: &'a mut [u8], absmax: &'a mut [f32], map: &'static CodeMap },
 }
 
-impl Run<'_> {
+impl MomentChunk<'_> {
     /// Loads the elements of block `block`, as many as `into` has.
     pub(super) fn load(&self, block: usize, into: &mut [f32]) {
         let from = block * BLOCK;
@@ -154,14 +154,14 @@ impl Run<'_> {
     }
 
     /// Replaces the elements of block `block`.
-    pub(super) fn store(&mut self, block: usize, numbers: &[f32]) {
+    pub(super) fn store(&mut self, block: usize, elements: &[f32]) {
         let from = block * BLOCK;
         match self {
-            Self::Plain(values) => values.store(block, numbers),
+            Self::Plain(values) => values.store(block, elements),
             Self::Blockwise { codes, absmax, map } => {
-                absmax[block] = quant::absmax(numbers);
-                let codes = &mut codes[from..from + numbers.len()];
-                encode(map, absmax[block], numbers, codes);
+                absmax[block] = quant::absmax(elements);
+                let codes = &mut codes[from..from + elements.len()];
+                encode(map, absmax[block], elements, codes);
             }
         }
     }

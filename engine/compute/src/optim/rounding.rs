@@ -6,7 +6,7 @@
 
 use half::bf16;
 
-use crate::tensor::wide::wide;
+use crate::tensor::simd::simd_dispatch;
 
 /// Random source for rounding one tensor in one step, starting at some element.
 #[derive(Clone, Copy, Debug)]
@@ -30,13 +30,13 @@ impl Rounding {
     }
 
     /// Returns the random source for moment `index` of the same tensor in the same step.
-    pub(crate) fn of_moment(self, index: u32) -> Self {
+    pub(crate) fn for_moment(self, index: u32) -> Self {
         let key = [0, 1].map(|word| draw(self.key, !(2 * index + word)));
         Self { key, ..self }
     }
 
     /// Returns the random source for the elements from `count` further on.
-    pub fn past(self, count: usize) -> Self {
+    pub fn offset_by(self, count: usize) -> Self {
         Self { place: self.place + count, ..self }
     }
 
@@ -49,10 +49,10 @@ impl Rounding {
     }
 }
 
-wide! {
+simd_dispatch! {
     fn round_all(key: [u32; 2], place: u32, from: &[f32], to: &mut [bf16]) {
         for (i, (from, to)) in (0u32..).zip(from.iter().zip(to)) {
-            *to = nudged(*from, draw(key, place.wrapping_add(i)) >> 16);
+            *to = round_with_noise(*from, draw(key, place.wrapping_add(i)) >> 16);
         }
     }
 }
@@ -70,7 +70,7 @@ fn draw([one, two]: [u32; 2], place: u32) -> u32 {
 /// Rounds with a draw of 16 bits, as many as bf16 lacks. Has no branch, so that the compiler can
 /// vectorise it.
 #[inline(always)]
-fn nudged(number: f32, draw: u32) -> bf16 {
+fn round_with_noise(number: f32, draw: u32) -> bf16 {
     const EXPONENT: u32 = 0x7f80_0000;
     let bits = number.to_bits();
     // The sum reaches infinity only for numbers beyond the largest finite bf16.
@@ -84,17 +84,17 @@ fn nudged(number: f32, draw: u32) -> bf16 {
 mod tests {
     use super::*;
 
-    fn rounded(numbers: &[f32], seed: u64) -> Vec<f32> {
-        let mut to = vec![bf16::ZERO; numbers.len()];
-        Rounding::new(seed, 1, "w").round(numbers, &mut to);
+    fn rounded(elements: &[f32], seed: u64) -> Vec<f32> {
+        let mut to = vec![bf16::ZERO; elements.len()];
+        Rounding::new(seed, 1, "w").round(elements, &mut to);
         to.into_iter().map(f32::from).collect()
     }
 
     #[test]
-    fn what_is_bf16_already_stays() {
-        let numbers: Vec<f32> =
+    fn bf16_values_are_unchanged() {
+        let elements: Vec<f32> =
             (0..1000).map(|i| bf16::from_f32(i as f32 * 0.37 - 150.0).into()).collect();
-        assert_eq!(rounded(&numbers, 7), numbers);
+        assert_eq!(rounded(&elements, 7), elements);
         let faint = f32::from_bits(0x7f80_0001);
         let special = rounded(&[f32::INFINITY, f32::NEG_INFINITY, 0.0, f32::NAN, faint], 7);
         assert_eq!(special[..3], [f32::INFINITY, f32::NEG_INFINITY, 0.0]);
@@ -121,7 +121,7 @@ mod tests {
         };
         let draws = |seed, step, name, from| of(Rounding::new(seed, step, name), from);
         let first = draws(1, 1, "w", 0);
-        let moments = [0, 1].map(|index| Rounding::new(1, 1, "w").of_moment(index));
+        let moments = [0, 1].map(|index| Rounding::new(1, 1, "w").for_moment(index));
         for (what, second) in [
             ("the next place", draws(1, 1, "w", 1)),
             ("sixteen places on", draws(1, 1, "w", 16)),
@@ -148,12 +148,12 @@ mod tests {
 
     #[test]
     fn the_draw_is_of_seed_and_place_alone() {
-        let numbers: Vec<f32> = (0..3000).map(|i| (i as f32).sin()).collect();
-        let all = rounded(&numbers, 3);
-        assert_eq!(all, rounded(&numbers, 3));
-        assert_ne!(all, rounded(&numbers, 4));
+        let elements: Vec<f32> = (0..3000).map(|i| (i as f32).sin()).collect();
+        let all = rounded(&elements, 3);
+        assert_eq!(all, rounded(&elements, 3));
+        assert_ne!(all, rounded(&elements, 4));
         let mut rest = vec![bf16::ZERO; 2000];
-        Rounding::new(3, 1, "w").past(1000).round(&numbers[1000..], &mut rest);
+        Rounding::new(3, 1, "w").offset_by(1000).round(&elements[1000..], &mut rest);
         assert!(all[1000..].iter().zip(rest).all(|(all, rest)| *all == rest.to_f32()));
     }
 }

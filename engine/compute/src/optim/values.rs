@@ -5,7 +5,7 @@ use std::ops::Range;
 use half::bf16;
 
 use super::rounding::Rounding;
-use crate::tensor::slices::widen;
+use crate::tensor::slices::upcast;
 
 /// Elements that share a scale in 8-bit formats and are updated together.
 pub const BLOCK: usize = 256;
@@ -31,19 +31,20 @@ impl<'a> Values<'a> {
         match self {
             Self::F32(all) => Values::F32(&mut all[range]),
             Self::Bf16(all, rounding) => {
-                let rounding = rounding.past(range.start);
+                let rounding = rounding.offset_by(range.start);
                 Values::Bf16(&mut all[range], rounding)
             }
         }
     }
 
     /// Splits the elements into runs of `length`; the last may be shorter.
-    pub(super) fn runs(self, length: usize) -> Vec<Self> {
+    pub(super) fn chunks(self, length: usize) -> Vec<Self> {
         match self {
             Self::F32(all) => all.chunks_mut(length).map(Values::F32).collect(),
             Self::Bf16(all, rounding) => {
                 let runs = all.chunks_mut(length).enumerate();
-                runs.map(|(run, part)| Values::Bf16(part, rounding.past(run * length))).collect()
+                runs.map(|(run, part)| Values::Bf16(part, rounding.offset_by(run * length)))
+                    .collect()
             }
         }
     }
@@ -53,44 +54,49 @@ impl<'a> Values<'a> {
         let range = block * BLOCK..block * BLOCK + into.len();
         match self {
             Self::F32(all) => into.copy_from_slice(&all[range]),
-            Self::Bf16(all, _) => widen(into, &all[range]),
+            Self::Bf16(all, _) => upcast(into, &all[range]),
         }
     }
 
     /// Replaces the elements of block `block`.
-    pub(super) fn store(&mut self, block: usize, numbers: &[f32]) {
-        let range = block * BLOCK..block * BLOCK + numbers.len();
+    pub(super) fn store(&mut self, block: usize, elements: &[f32]) {
+        let range = block * BLOCK..block * BLOCK + elements.len();
         match self {
-            Self::F32(all) => all[range].copy_from_slice(numbers),
+            Self::F32(all) => all[range].copy_from_slice(elements),
             Self::Bf16(all, rounding) => {
-                rounding.past(range.start).round(numbers, &mut all[range]);
+                rounding.offset_by(range.start).round(elements, &mut all[range]);
             }
         }
     }
 
     /// Calls `change` with the `count` elements of block `block`.
-    pub(super) fn change(&mut self, block: usize, count: usize, change: impl FnOnce(&mut [f32])) {
+    pub(super) fn update_block(
+        &mut self,
+        block: usize,
+        count: usize,
+        change: impl FnOnce(&mut [f32]),
+    ) {
         match self {
             Self::F32(all) => change(&mut all[block * BLOCK..block * BLOCK + count]),
             Self::Bf16(..) => {
-                let mut numbers = [0.0; BLOCK];
-                let numbers = &mut numbers[..count];
-                self.load(block, numbers);
-                change(numbers);
-                self.store(block, numbers);
+                let mut elements = [0.0; BLOCK];
+                let elements = &mut elements[..count];
+                self.load(block, elements);
+                change(elements);
+                self.store(block, elements);
             }
         }
     }
 
     /// Calls `change` with all elements at once.
-    pub fn change_all(self, change: impl FnOnce(&mut [f32])) {
+    pub fn update_all(self, change: impl FnOnce(&mut [f32])) {
         match self {
             Self::F32(all) => change(all),
             Self::Bf16(all, rounding) => {
-                let mut numbers = vec![0.0; all.len()];
-                widen(&mut numbers, all);
-                change(&mut numbers);
-                rounding.round(&numbers, all);
+                let mut elements = vec![0.0; all.len()];
+                upcast(&mut elements, all);
+                change(&mut elements);
+                rounding.round(&elements, all);
             }
         }
     }

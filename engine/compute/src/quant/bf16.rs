@@ -3,13 +3,13 @@
 use half::bf16;
 use rayon::prelude::*;
 
-use super::{QuantizedStorage, stretch};
+use super::{QuantizedStorage, check_range};
 use crate::Result;
 use crate::tensor::Tensor;
-use crate::tensor::slices::{narrow, view_as, widen};
+use crate::tensor::slices::{downcast, upcast, view_as};
 
 /// Elements that one thread rounds at a time. Smaller parts would cost more than they save.
-const PIECE: usize = 1 << 14;
+const CHUNK: usize = 1 << 14;
 
 /// 16 bits per element.
 #[derive(Clone, Debug, PartialEq)]
@@ -19,10 +19,10 @@ impl Bf16 {
     /// Rounds to the nearest value, ties to even. Values that are bf16 already do not change.
     #[must_use]
     pub fn encode(values: &[f32]) -> Self {
-        let mut numbers = vec![bf16::ZERO; values.len()];
-        let pieces = numbers.par_chunks_mut(PIECE).zip(values.par_chunks(PIECE));
-        pieces.for_each(|(numbers, values)| narrow(numbers, values));
-        Self(numbers)
+        let mut elements = vec![bf16::ZERO; values.len()];
+        let pieces = elements.par_chunks_mut(CHUNK).zip(values.par_chunks(CHUNK));
+        pieces.for_each(|(elements, values)| downcast(elements, values));
+        Self(elements)
     }
 }
 
@@ -35,9 +35,9 @@ impl QuantizedStorage for Bf16 {
         2 * self.0.len()
     }
 
-    fn unpack(&self, from: usize, out: &mut [f32]) -> Result<()> {
-        stretch(self.count(), from, out.len())?;
-        widen(out, &self.0[from..][..out.len()]);
+    fn dequantize_into(&self, from: usize, out: &mut [f32]) -> Result<()> {
+        check_range(self.count(), from, out.len())?;
+        upcast(out, &self.0[from..][..out.len()]);
         Ok(())
     }
 
@@ -59,10 +59,10 @@ impl QuantizedStorage for Bf16Tensor {
         2 * self.count()
     }
 
-    fn unpack(&self, from: usize, out: &mut [f32]) -> Result<()> {
-        stretch(self.count(), from, out.len())?;
+    fn dequantize_into(&self, from: usize, out: &mut [f32]) -> Result<()> {
+        check_range(self.count(), from, out.len())?;
         let all = view_as::<bf16>(&self.0)?;
-        widen(out, &all[from..from + out.len()]);
+        upcast(out, &all[from..from + out.len()]);
         Ok(())
     }
 
@@ -74,7 +74,7 @@ impl QuantizedStorage for Bf16Tensor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tensor::number::Number;
+    use crate::tensor::element::Element;
 
     #[test]
     fn rounding_is_that_of_the_half_crate() {
@@ -82,7 +82,7 @@ mod tests {
         for upper in 0..=u16::MAX {
             for lower in [0, 1, 0x7fff, 0x8000, 0x8001, 0xffff] {
                 let value = f32::from_bits(u32::from(upper) << 16 | lower);
-                let (found, expected) = (<bf16 as Number>::narrow(value), bf16::from_f32(value));
+                let (found, expected) = (<bf16 as Element>::downcast(value), bf16::from_f32(value));
                 assert_eq!(found.to_bits(), expected.to_bits(), "{value:?}");
             }
         }

@@ -1,6 +1,6 @@
 //! Blocks of elements, divided by their largest magnitude and encoded with the dynamic map.
 
-use super::{QuantizedStorage, codebook::dynamic8, encode_blocks, stretch};
+use super::{QuantizedStorage, check_range, codebook::dynamic8, encode_blocks};
 use crate::Result;
 
 /// 8 bits per element and an f32 per block (8-bit optimizers, arXiv 2110.02861).
@@ -13,7 +13,7 @@ pub struct Blockwise8 {
 
 /// Rounds `x` to one of 2¹⁶ numbers in [−1, 1]. bitsandbytes does this before it searches for the
 /// nearest code, because its CPU kernel uses a table.
-fn place(x: f32) -> f32 {
+fn round_to_grid(x: f32) -> f32 {
     const HALF: f32 = 32_767.5;
     (x * HALF + HALF + 0.5).floor() / HALF - 1.0
 }
@@ -26,7 +26,7 @@ impl Blockwise8 {
         let mut codes = vec![0; values.len()];
         let encode = |codes: &mut [u8], values: &[f32], scale: f32| {
             for (code, value) in codes.iter_mut().zip(values) {
-                *code = dynamic8().nearest(place(value * scale));
+                *code = dynamic8().nearest(round_to_grid(value * scale));
             }
         };
         let absmax = encode_blocks((&mut codes, block), (values, block), 1.0, encode);
@@ -37,7 +37,7 @@ impl Blockwise8 {
     ///
     /// # Errors
     /// If the number of maxima differs from the number of blocks.
-    pub fn of_parts(codes: Vec<u8>, absmax: Vec<f32>, block: usize) -> Result<Self> {
+    pub fn from_parts(codes: Vec<u8>, absmax: Vec<f32>, block: usize) -> Result<Self> {
         super::blocks_match(codes.len(), block, absmax.len())?;
         Ok(Self { block, codes, absmax })
     }
@@ -70,8 +70,8 @@ impl QuantizedStorage for Blockwise8 {
         self.codes.len() + 4 * self.absmax.len()
     }
 
-    fn unpack(&self, from: usize, out: &mut [f32]) -> Result<()> {
-        stretch(self.count(), from, out.len())?;
+    fn dequantize_into(&self, from: usize, out: &mut [f32]) -> Result<()> {
+        check_range(self.count(), from, out.len())?;
         out.iter_mut().zip(from..).for_each(|(out, index)| *out = self.get(index));
         Ok(())
     }

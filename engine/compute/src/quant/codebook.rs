@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_number_of_a_book_is_nearest_to_itself() {
+    fn codebook_values_encode_to_themselves() {
         for (code, value) in (0..=255).zip(dynamic8().values()) {
             assert_eq!(dynamic8().nearest(*value), code);
         }
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn halfway_goes_to_the_lower() {
+    fn ties_round_to_the_lower_code() {
         let (a, b) = (nf4().values()[14], nf4().values()[15]);
         assert_eq!(nf4().nearest((a + b) / 2.0), 14);
         assert_eq!(nf4().nearest(((a + b) / 2.0).next_up()), 15);

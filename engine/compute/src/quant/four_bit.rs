@@ -6,8 +6,8 @@ use half::bf16;
 
 use super::codebook::{Codebook, fp4, nf4};
 use super::mean::mean;
-use super::{Blockwise8, QuantizedStorage, encode_blocks, nibbles, stretch};
-use crate::tensor::number::Number;
+use super::{Blockwise8, QuantizedStorage, check_range, encode_blocks, nibbles};
+use crate::tensor::element::Element;
 use crate::{EngineError, Result};
 
 /// A 4-bit codebook.
@@ -93,10 +93,10 @@ impl FourBit {
     /// Encodes `values` in blocks of [`Self::BLOCK`]. `double` also quantises the block constants.
     #[must_use]
     pub fn encode(values: &[f32], kind: FourBitKind, double: bool) -> Self {
-        let book = kind.codebook();
+        let codebook = kind.codebook();
         let mut codes = vec![0; values.len().div_ceil(2)];
         let encode = |codes: &mut [u8], values: &[f32], scale: f32| {
-            let code = |x: &f32| book.nearest((x * scale).clamp(-1.0, 1.0));
+            let code = |x: &f32| codebook.nearest((x * scale).clamp(-1.0, 1.0));
             for (byte, pair) in codes.iter_mut().zip(values.chunks(2)) {
                 *byte = (code(&pair[0]) << 4) | pair.get(1).map_or(0, code);
             }
@@ -111,7 +111,7 @@ impl FourBit {
     ///
     /// # Errors
     /// If the lengths do not match.
-    pub fn of_parts(
+    pub fn from_parts(
         kind: FourBitKind,
         block: usize,
         count: usize,
@@ -163,12 +163,12 @@ impl QuantizedStorage for FourBit {
         self.codes.len() + self.absmax.bytes()
     }
 
-    fn unpack(&self, from: usize, out: &mut [f32]) -> Result<()> {
-        self.unpack_as(from, out, nibbles::one_by_one)
+    fn dequantize_into(&self, from: usize, out: &mut [f32]) -> Result<()> {
+        self.dequantize_as(from, out, nibbles::scalar)
     }
 
-    fn unpack_bf16(&self, from: usize, out: &mut [bf16]) -> Result<()> {
-        self.unpack_as(from, out, nibbles::to_bf16)
+    fn dequantize_into_bf16(&self, from: usize, out: &mut [bf16]) -> Result<()> {
+        self.dequantize_as(from, out, nibbles::to_bf16)
     }
 
     fn as_four_bit(&self) -> Option<&FourBit> {
@@ -177,15 +177,15 @@ impl QuantizedStorage for FourBit {
 }
 
 impl FourBit {
-    /// Dequantises block by block; `numbers` converts the elements of one block.
-    fn unpack_as<N: Number>(
+    /// Dequantises block by block; `elements` converts the elements of one block.
+    fn dequantize_as<N: Element>(
         &self,
         from: usize,
         out: &mut [N],
-        numbers: impl Fn(&[f32; 16], f32, &[u8], &mut [N]),
+        elements: impl Fn(&[f32; 16], f32, &[u8], &mut [N]),
     ) -> Result<()> {
-        stretch(self.count, from, out.len())?;
-        let book = self.kind.codebook().values();
+        check_range(self.count, from, out.len())?;
+        let codebook = self.kind.codebook().values();
         let (mut at, mut rest) = (from, out);
         while !rest.is_empty() {
             let in_block = (self.block - at % self.block).min(rest.len());
@@ -194,10 +194,10 @@ impl FourBit {
             let mut codes = &self.codes[at / 2..];
             // A row of odd width may start in the middle of a byte.
             if at % 2 == 1 {
-                here[0] = N::narrow(book[usize::from(codes[0] & 15)] * absmax);
+                here[0] = N::downcast(codebook[usize::from(codes[0] & 15)] * absmax);
                 (codes, here) = (&codes[1..], &mut here[1..]);
             }
-            numbers(book, absmax, codes, here);
+            elements(codebook, absmax, codes, here);
             at += in_block;
             rest = later;
         }

@@ -6,7 +6,7 @@ use std::fmt;
 use candle_core::CpuStorage;
 use candle_core::quantized::{GgmlDType, QuantizedType};
 
-use super::{QuantizedStorage, stretch};
+use super::{QuantizedStorage, check_range};
 use crate::{EngineError, Result};
 
 /// A matrix in a block format of ggml (Q4_0 … Q8_K, F16); no block spans two rows.
@@ -21,7 +21,7 @@ impl GgufBlocks {
     ///
     /// # Errors
     /// If a row is not a whole number of blocks, or if the number of bytes does not match.
-    pub fn of_bytes(kind: GgmlDType, bytes: &[u8], rows: usize, width: usize) -> Result<Self> {
+    pub fn from_bytes(kind: GgmlDType, bytes: &[u8], rows: usize, width: usize) -> Result<Self> {
         let row_bytes = row_bytes(kind, width)?;
         if bytes.len() != rows * row_bytes {
             let found = bytes.len();
@@ -86,8 +86,8 @@ impl QuantizedStorage for GgufBlocks {
         self.blocks.storage_size_in_bytes()
     }
 
-    fn unpack(&self, from: usize, out: &mut [f32]) -> Result<()> {
-        stretch(self.count(), from, out.len())?;
+    fn dequantize_into(&self, from: usize, out: &mut [f32]) -> Result<()> {
+        check_range(self.count(), from, out.len())?;
         if !from.is_multiple_of(self.width) || !out.len().is_multiple_of(self.width) {
             return Err(EngineError::internal("GGUF blocks: cut inside a row"));
         }
@@ -133,10 +133,10 @@ mod tests {
                 candle_core::Tensor::from_vec(wave(rows * width, 0.0), (rows, width), &Device::Cpu);
             let bytes =
                 QTensor::quantize(&values.unwrap(), kind).unwrap().data().unwrap().into_owned();
-            let blocks = GgufBlocks::of_bytes(kind, &bytes, rows, width).unwrap();
+            let blocks = GgufBlocks::from_bytes(kind, &bytes, rows, width).unwrap();
             assert!(blocks.multiplies_fast());
             let (mut w, mut found) = (vec![0.0; rows * width], vec![0.0; tokens * rows]);
-            blocks.unpack(0, &mut w).unwrap();
+            blocks.dequantize_into(0, &mut w).unwrap();
             blocks.multiply_rounded(&x, &mut found).unwrap();
             for (at, found) in found.iter().enumerate() {
                 let (x, w) = (&x[at / rows * width..][..width], &w[at % rows * width..][..width]);

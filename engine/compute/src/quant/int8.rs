@@ -4,7 +4,7 @@
 //! quantised. No outlier columns have to be kept separately, and a GEMM has only the error of the
 //! weights.
 
-use super::{QuantizedStorage, encode_blocks, stretch};
+use super::{QuantizedStorage, check_range, encode_blocks};
 use crate::{EngineError, Result};
 
 /// 8 bits per element and an f32 per row.
@@ -36,7 +36,7 @@ impl Int8 {
     ///
     /// # Errors
     /// If the number of maxima differs from the number of rows.
-    pub fn of_parts(codes: Vec<i8>, absmax: Vec<f32>, width: usize) -> Result<Self> {
+    pub fn from_parts(codes: Vec<i8>, absmax: Vec<f32>, width: usize) -> Result<Self> {
         super::blocks_match(codes.len(), width, absmax.len())?;
         Ok(Self { width, codes, absmax })
     }
@@ -75,8 +75,8 @@ impl QuantizedStorage for Int8 {
         self.codes.len() + 4 * self.absmax.len()
     }
 
-    fn unpack(&self, from: usize, out: &mut [f32]) -> Result<()> {
-        stretch(self.count(), from, out.len())?;
+    fn dequantize_into(&self, from: usize, out: &mut [f32]) -> Result<()> {
+        check_range(self.count(), from, out.len())?;
         if !from.is_multiple_of(self.width) {
             return Err(EngineError::internal("8-bit weights: cut inside a row"));
         }
@@ -94,11 +94,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_comes_back_within_half_a_step() {
+    fn row_round_trips_within_half_a_step() {
         let values: Vec<f32> = (0..96).map(|i| ((i * 37 % 61) as f32 - 30.0) * 0.013).collect();
         let held = Int8::encode(&values, 32);
         let mut found = vec![0.0; 64];
-        held.unpack(32, &mut found).unwrap();
+        held.dequantize_into(32, &mut found).unwrap();
         for (row, found) in values[32..].chunks(32).zip(found.chunks(32)) {
             let step = super::super::absmax(row) / 127.0;
             for (a, b) in row.iter().zip(found) {
@@ -106,15 +106,15 @@ mod tests {
             }
             assert!(row.iter().zip(found).any(|(a, b)| a != b), "nothing was lost?");
         }
-        assert!(held.unpack(16, &mut found).is_err());
-        assert!(held.unpack(64, &mut found).is_err());
+        assert!(held.dequantize_into(16, &mut found).is_err());
+        assert!(held.dequantize_into(64, &mut found).is_err());
         assert_eq!(held.bytes(), 96 + 3 * 4);
     }
 
     #[test]
     fn a_row_of_zeros_stays_zero() {
         let mut found = vec![1.0; 4];
-        Int8::encode(&[0.0; 4], 4).unpack(0, &mut found).unwrap();
+        Int8::encode(&[0.0; 4], 4).dequantize_into(0, &mut found).unwrap();
         assert_eq!(found, [0.0; 4]);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   f32 ── encode ─▶ FourBit (NF4, FP4) │ Blockwise8 │ Int8 │ Bf16 │ GgufBlocks ◀── GGUF file
-//!                         └────────── unpack: f32 elements, tile by tile ──┘
+//!                         └────── dequantise: f32 elements, tile by tile ──┘
 //! ```
 //!
 //! Encoding loses precision; dequantisation always returns the same bits. Neighbours: `ops`
@@ -32,8 +32,8 @@ pub use weight::{QuantizedMatrix, Weight};
 
 use rayon::prelude::*;
 
-use crate::tensor::slices::narrow;
-use crate::tensor::wide::wide;
+use crate::tensor::simd::simd_dispatch;
+use crate::tensor::slices::downcast;
 use crate::tensor::{DType, GpuTensor, Tensor};
 use crate::{EngineError, Result};
 
@@ -50,16 +50,16 @@ pub trait QuantizedStorage: Debug + Send + Sync {
     ///
     /// # Errors
     /// If the range ends beyond [`Self::count`], or at a position where the format cannot be split.
-    fn unpack(&self, from: usize, out: &mut [f32]) -> Result<()>;
+    fn dequantize_into(&self, from: usize, out: &mut [f32]) -> Result<()>;
 
-    /// Dequantises like [`Self::unpack`], but to the nearest bf16.
+    /// Dequantises like [`Self::dequantize_into`], but to the nearest bf16.
     ///
     /// # Errors
-    /// Those of [`Self::unpack`].
-    fn unpack_bf16(&self, from: usize, out: &mut [half::bf16]) -> Result<()> {
-        let mut numbers = vec![0.0; out.len()];
-        self.unpack(from, &mut numbers)?;
-        narrow(out, &numbers);
+    /// Those of [`Self::dequantize_into`].
+    fn dequantize_into_bf16(&self, from: usize, out: &mut [half::bf16]) -> Result<()> {
+        let mut elements = vec![0.0; out.len()];
+        self.dequantize_into(from, &mut elements)?;
+        downcast(out, &elements);
         Ok(())
     }
 
@@ -108,7 +108,7 @@ pub trait QuantizedStorage: Debug + Send + Sync {
 }
 
 /// Returns an error if a range ends beyond `count`.
-pub fn stretch(count: usize, from: usize, wanted: usize) -> Result<()> {
+pub fn check_range(count: usize, from: usize, wanted: usize) -> Result<()> {
     match from.checked_add(wanted) {
         Some(end) if end <= count => Ok(()),
         _ => Err(EngineError::internal(format!("numbers {from} and {wanted} more, of {count}"))),
@@ -144,15 +144,15 @@ fn encode_blocks<C: Send>(
     each.collect()
 }
 
-wide! {
+simd_dispatch! {
     /// Returns the largest magnitude, or 0 for an empty slice. NaN is ignored.
     pub(crate) fn absmax(values: &[f32]) -> f32 {
         // The number of lanes is the same for all registers. The order does not affect a maximum.
         const LANES: usize = 64;
         let mut most = [0.0f32; LANES];
         let (whole, rest) = values.as_chunks::<LANES>();
-        for numbers in whole {
-            for (most, number) in most.iter_mut().zip(numbers) {
+        for elements in whole {
+            for (most, number) in most.iter_mut().zip(elements) {
                 let size = number.abs();
                 *most = if size > *most { size } else { *most };
             }

@@ -2,11 +2,11 @@
 
 use half::bf16;
 
-use crate::tensor::number::Number;
-use crate::tensor::wide::wide;
+use crate::tensor::element::Element;
+use crate::tensor::simd::simd_dispatch;
 
-/// Does the same as [`one_by_one`], with results in bf16.
-pub(super) fn to_bf16(book: &[f32; 16], scale: f32, codes: &[u8], out: &mut [bf16]) {
+/// Does the same as [`scalar`], with results in bf16.
+pub(super) fn to_bf16(codebook: &[f32; 16], scale: f32, codes: &[u8], out: &mut [bf16]) {
     let mut done = 0;
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx512f") && scale.is_finite() {
@@ -14,18 +14,18 @@ pub(super) fn to_bf16(book: &[f32; 16], scale: f32, codes: &[u8], out: &mut [bf1
         #[expect(unsafe_code, reason = "only a machine that has the instructions runs them")]
         // SAFETY: the CPU has AVX-512, as checked above.
         unsafe {
-            by_registers(book, scale, &codes[..16 * whole], &mut out[..32 * whole]);
+            vectorized(codebook, scale, &codes[..16 * whole], &mut out[..32 * whole]);
         }
         done = whole;
     }
-    one_by_one(book, scale, &codes[16 * done..], &mut out[32 * done..]);
+    scalar(codebook, scale, &codes[16 * done..], &mut out[32 * done..]);
 }
 
-wide! {
-    /// Computes the values of `codes` in `book`, times `scale`. A byte has two codes, the first in
+simd_dispatch! {
+    /// Computes the values of `codes` in `codebook`, times `scale`. A byte has two codes, the first in
     /// the upper half.
-    pub(super) fn one_by_one[N: Number](book: &[f32; 16], scale: f32, codes: &[u8], out: &mut [N]) {
-        let number = |code: u8| N::narrow(book[usize::from(code)] * scale);
+    pub(super) fn scalar[N: Element](codebook: &[f32; 16], scale: f32, codes: &[u8], out: &mut [N]) {
+        let number = |code: u8| N::downcast(codebook[usize::from(code)] * scale);
         let (pairs, odd) = out.as_chunks_mut::<2>();
         for (pair, byte) in pairs.iter_mut().zip(codes) {
             *pair = [number(byte >> 4), number(byte & 15)];
@@ -42,7 +42,7 @@ wide! {
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx512f")]
 #[expect(unsafe_code, reason = "loads and stores have no safe form")]
-fn by_registers(book: &[f32; 16], scale: f32, codes: &[u8], out: &mut [bf16]) {
+fn vectorized(codebook: &[f32; 16], scale: f32, codes: &[u8], out: &mut [bf16]) {
     use std::arch::x86_64::{
         __m512i, _mm_loadu_si128, _mm512_add_epi32, _mm512_and_si512, _mm512_castps_si512,
         _mm512_cvtepu8_epi32, _mm512_loadu_ps, _mm512_mul_ps, _mm512_or_si512,
@@ -51,7 +51,7 @@ fn by_registers(book: &[f32; 16], scale: f32, codes: &[u8], out: &mut [bf16]) {
     };
 
     // SAFETY: the codebook has 16 elements.
-    let book = unsafe { _mm512_loadu_ps(book.as_ptr()) };
+    let codebook = unsafe { _mm512_loadu_ps(codebook.as_ptr()) };
     let scale = _mm512_set1_ps(scale);
     // Returns the bits of the nearest bf16 in the upper half of each word.
     #[target_feature(enable = "avx512f")]
@@ -64,9 +64,9 @@ fn by_registers(book: &[f32; 16], scale: f32, codes: &[u8], out: &mut [bf16]) {
         let bytes = unsafe { _mm_loadu_si128(codes.as_ptr().cast()) };
         let bytes = _mm512_cvtepu8_epi32(bytes);
         let first =
-            _mm512_mul_ps(_mm512_permutexvar_ps(_mm512_srli_epi32::<4>(bytes), book), scale);
+            _mm512_mul_ps(_mm512_permutexvar_ps(_mm512_srli_epi32::<4>(bytes), codebook), scale);
         // The instruction uses only the lower four bits of an index.
-        let second = _mm512_mul_ps(_mm512_permutexvar_ps(bytes, book), scale);
+        let second = _mm512_mul_ps(_mm512_permutexvar_ps(bytes, codebook), scale);
         let first = _mm512_srli_epi32::<16>(rounded(_mm512_castps_si512(first)));
         let second = rounded(_mm512_castps_si512(second));
         let second = _mm512_slli_epi32::<16>(_mm512_srli_epi32::<16>(second));
@@ -81,20 +81,20 @@ mod tests {
     use crate::quant::{fp4, nf4};
 
     #[test]
-    fn numbers_are_the_book_s_times_the_scale() {
+    fn elements_equal_codebook_values_times_scale() {
         let codes: Vec<u8> = (0..=255).chain((0..77).map(|i| i * 3)).collect();
-        for book in [nf4().values(), fp4().values()] {
+        for codebook in [nf4().values(), fp4().values()] {
             for scale in [0.0, 1.0, -0.371, 3.3e38, f32::INFINITY, f32::NAN, 1e-40] {
                 for count in [2 * codes.len(), 2 * codes.len() - 1, 33, 1, 0] {
                     let code = |i: usize| usize::from(codes[i / 2] >> (4 - i % 2 * 4) & 15);
                     let mut exact = vec![0.0; count];
-                    one_by_one(book, scale, &codes, &mut exact);
+                    scalar(codebook, scale, &codes, &mut exact);
                     let mut rounded = vec![bf16::ONE; count];
-                    to_bf16(book, scale, &codes, &mut rounded);
+                    to_bf16(codebook, scale, &codes, &mut rounded);
                     for i in 0..count {
-                        let expected = book[code(i)] * scale;
+                        let expected = codebook[code(i)] * scale;
                         assert!(exact[i].to_bits() == expected.to_bits() || expected.is_nan());
-                        let nearest = bf16::narrow(expected);
+                        let nearest = bf16::downcast(expected);
                         assert!(rounded[i].to_bits() == nearest.to_bits() || expected.is_nan());
                         assert_eq!(
                             (exact[i].is_nan(), rounded[i].is_nan()),

@@ -27,7 +27,7 @@ fn u8s(tensor: &Tensor) -> Vec<u8> {
 
 fn all(held: &dyn QuantizedStorage) -> Vec<f32> {
     let mut out = vec![0.0; held.count()];
-    held.unpack(0, &mut out).unwrap();
+    held.dequantize_into(0, &mut out).unwrap();
     out
 }
 
@@ -45,7 +45,7 @@ fn settings(fixtures: &HashMap<String, Tensor>) -> Vec<(String, FourBitKind, DTy
 }
 
 #[test]
-fn the_books_are_bitsandbytes() {
+fn codebooks_match_bitsandbytes() {
     let fixtures = fixtures();
     assert_eq!(f32s(&fixtures["codebook.nf4"]), nf4().values());
     assert_eq!(f32s(&fixtures["codebook.fp4"]), fp4().values());
@@ -115,7 +115,7 @@ fn the_mean_is_near_the_mean() {
 }
 
 #[test]
-fn a_stretch_is_a_part_of_the_whole() {
+fn range_dequantizes_like_the_whole_tensor() {
     let values: Vec<f32> = (0..1001).map(|i| (i as f32 * 0.37).sin() * (i % 13) as f32).collect();
     let four = FourBit::encode(&values, FourBitKind::Nf4, true);
     let packed: [&dyn QuantizedStorage; 3] =
@@ -124,25 +124,25 @@ fn a_stretch_is_a_part_of_the_whole() {
         let whole = all(held);
         for (from, length) in [(0, 0), (0, 63), (1, 64), (63, 65), (7, 994), (1000, 1)] {
             let mut out = vec![0.0; length];
-            held.unpack(from, &mut out).unwrap();
+            held.dequantize_into(from, &mut out).unwrap();
             assert_eq!(out, whole[from..from + length], "{held:?} {from}");
         }
-        assert!(held.unpack(1000, &mut [0.0; 2]).is_err());
-        assert!(held.unpack(usize::MAX, &mut [0.0; 2]).is_err());
+        assert!(held.dequantize_into(1000, &mut [0.0; 2]).is_err());
+        assert!(held.dequantize_into(usize::MAX, &mut [0.0; 2]).is_err());
     }
 }
 
 #[test]
-fn parts_that_do_not_go_together_are_refused() {
+fn inconsistent_parts_are_refused() {
     let plain = |n| Absmax::Plain(vec![1.0; n]);
     let of = |block, bytes, absmax| {
-        FourBit::of_parts(FourBitKind::Nf4, block, 128, vec![0; bytes], absmax)
+        FourBit::from_parts(FourBitKind::Nf4, block, 128, vec![0; bytes], absmax)
     };
     assert!(of(64, 64, plain(2)).is_ok());
     assert!(of(64, 63, plain(2)).is_err());
     assert!(of(64, 64, plain(3)).is_err());
     assert!(of(0, 64, plain(2)).is_err());
     assert!(of(3, 64, plain(43)).is_err());
-    assert!(Blockwise8::of_parts(vec![0; 3], vec![], 256).is_err());
-    assert!(Int8::of_parts(vec![0; 4], vec![1.0; 3], 2).is_err());
+    assert!(Blockwise8::from_parts(vec![0; 3], vec![], 256).is_err());
+    assert!(Int8::from_parts(vec![0; 4], vec![1.0; 3], 2).is_err());
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fleetune_shared::TILE_NUMBERS;
+use fleetune_shared::TILE_ELEMENTS;
 use half::bf16;
 use rayon::prelude::*;
 
@@ -17,13 +17,13 @@ pub enum Weight {
     /// f32 of any shape.
     F32(Tensor),
     /// A matrix in a quantised format.
-    QuantizedStorage(QuantizedMatrix),
+    Quantized(QuantizedMatrix),
 }
 
 /// A matrix in bf16, NF4, FP4, int8 or a block format of ggml.
 #[derive(Clone, Debug)]
 pub struct QuantizedMatrix {
-    numbers: Arc<dyn QuantizedStorage>,
+    storage: Arc<dyn QuantizedStorage>,
     dims: [usize; 2],
     /// Whether inputs may be rounded to 8 bits.
     rounds_inputs: bool,
@@ -33,11 +33,11 @@ pub struct QuantizedMatrix {
 const GRAIN: usize = 1 << 14;
 
 impl QuantizedMatrix {
-    /// Creates a matrix from `numbers`, in rows of `width` elements.
+    /// Creates a matrix from `elements`, in rows of `width` elements.
     #[must_use]
-    pub fn new(numbers: Arc<dyn QuantizedStorage>, width: usize) -> Self {
-        let dims = [numbers.count() / width.max(1), width];
-        Self { numbers, dims, rounds_inputs: false }
+    pub fn new(elements: Arc<dyn QuantizedStorage>, width: usize) -> Self {
+        let dims = [elements.count() / width.max(1), width];
+        Self { storage: elements, dims, rounds_inputs: false }
     }
 
     /// Allows products to round a few rows of inputs to 8 bits, if that is faster. This is for
@@ -50,7 +50,7 @@ impl QuantizedMatrix {
 
     /// Returns the blocks for products with rounded inputs, if they are allowed and faster.
     pub(crate) fn for_rounded_inputs(&self) -> Option<&GgufBlocks> {
-        self.numbers.as_gguf().filter(|blocks| self.rounds_inputs && blocks.multiplies_fast())
+        self.storage.as_gguf().filter(|blocks| self.rounds_inputs && blocks.multiplies_fast())
     }
 
     /// Returns the number of rows and their width.
@@ -58,48 +58,48 @@ impl QuantizedMatrix {
         (self.dims[0], self.dims[1])
     }
 
-    pub fn numbers(&self) -> &dyn QuantizedStorage {
-        self.numbers.as_ref()
+    pub fn storage(&self) -> &dyn QuantizedStorage {
+        self.storage.as_ref()
     }
 
     /// Returns all elements if they are stored as bf16.
     pub fn as_bf16(&self) -> Option<&[bf16]> {
-        self.numbers.as_bf16()
+        self.storage.as_bf16()
     }
 
     /// Returns the size in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.numbers.bytes()
+        self.storage.bytes()
     }
 
     /// Dequantises the rows from `from` on to f32, as many as fit in `out`, in parallel.
-    fn unpack(&self, from: usize, out: &mut [f32]) -> Result<()> {
+    fn dequantize_into(&self, from: usize, out: &mut [f32]) -> Result<()> {
         let [_, width] = self.dims;
         let rows = (GRAIN / width).max(1);
-        out.par_chunks_mut(rows * width)
-            .enumerate()
-            .try_for_each(|(task, out)| self.numbers.unpack((from + task * rows) * width, out))
+        out.par_chunks_mut(rows * width).enumerate().try_for_each(|(task, out)| {
+            self.storage.dequantize_into((from + task * rows) * width, out)
+        })
     }
 
-    fn unpack_into(&self, from: usize, tensor: &Tensor) -> Result<()> {
+    fn dequantize_to_tensor(&self, from: usize, tensor: &Tensor) -> Result<()> {
         let mut unpacked = Ok(());
-        edit(tensor, |out| unpacked = self.unpack(from, out))?;
+        edit(tensor, |out| unpacked = self.dequantize_into(from, out))?;
         unpacked
     }
 
     /// Dequantises the rows `ids`, on the device that stores the matrix: `[ids, in]`.
     pub(crate) fn gather(&self, ids: &[u32]) -> Result<Tensor> {
         let [_, width] = self.dims;
-        if let Some(rows) = self.numbers.rows_on_gpu(ids, width)? {
+        if let Some(rows) = self.storage.rows_on_gpu(ids, width)? {
             return Ok(rows.into());
         }
         let rows = zeros(ids.len(), width)?;
         let mut unpacked = Ok(());
         edit(&rows, |rows| {
             let rows = rows.par_chunks_mut(width).zip(ids);
-            unpacked =
-                rows.try_for_each(|(row, id)| self.numbers.unpack(*id as usize * width, row));
+            unpacked = rows
+                .try_for_each(|(row, id)| self.storage.dequantize_into(*id as usize * width, row));
         })?;
         unpacked.map(|()| rows)
     }
@@ -112,7 +112,7 @@ impl QuantizedMatrix {
         let buffer = zeros(tile_rows(width).min(rows), width)?;
         for (from, count) in self.tile_rows() {
             let tile = buffer.narrow(0, 0, count)?;
-            self.unpack_into(from, &tile)?;
+            self.dequantize_to_tensor(from, &tile)?;
             each(from, &tile)?;
         }
         Ok(())
@@ -128,7 +128,7 @@ impl QuantizedMatrix {
 
 /// Returns the number of rows per tile: whole groups of the GEMM kernel, if the width allows it.
 fn tile_rows(width: usize) -> usize {
-    let rows = TILE_NUMBERS / width.max(1);
+    let rows = TILE_ELEMENTS / width.max(1);
     if rows > 64 { rows / 64 * 64 } else { rows.max(1) }
 }
 
@@ -138,16 +138,16 @@ impl Weight {
     pub fn dims(&self) -> &[usize] {
         match self {
             Self::F32(value) => value.dims(),
-            Self::QuantizedStorage(matrix) => &matrix.dims,
+            Self::Quantized(matrix) => &matrix.dims,
         }
     }
 
     /// Returns the tensor if it is not quantised.
     #[must_use]
-    pub fn plain(&self) -> Option<&Tensor> {
+    pub fn as_dense(&self) -> Option<&Tensor> {
         match self {
             Self::F32(value) => Some(value),
-            Self::QuantizedStorage(_) => None,
+            Self::Quantized(_) => None,
         }
     }
 
@@ -155,9 +155,9 @@ impl Weight {
     pub fn to_f32(&self) -> Result<Tensor> {
         match self {
             Self::F32(value) => Ok(value.clone()),
-            Self::QuantizedStorage(matrix) => {
+            Self::Quantized(matrix) => {
                 let value = zeros(matrix.dims[0], matrix.dims[1])?;
-                matrix.unpack_into(0, &value)?;
+                matrix.dequantize_to_tensor(0, &value)?;
                 Ok(value)
             }
         }
@@ -177,8 +177,8 @@ mod tests {
 
     fn waves(rows: usize, width: usize, phase: f32) -> Tensor {
         let wave = |i: usize| ((i * i) as f32 * 0.01 + i as f32 * 0.7 + phase).sin();
-        let numbers = (0..rows * width).map(wave).collect();
-        Tensor::from_vec(numbers, (rows, width), &Device::Cpu).unwrap()
+        let elements = (0..rows * width).map(wave).collect();
+        Tensor::from_vec(elements, (rows, width), &Device::Cpu).unwrap()
     }
 
     /// Returns a matrix in each format. It is larger than a tile, and some rows start in the middle
@@ -193,13 +193,10 @@ mod tests {
             Arc::new(Int8::encode(&value, width)),
             Arc::new(Bf16::encode(&value)),
         ];
-        packed
-            .into_iter()
-            .map(|p| Weight::QuantizedStorage(QuantizedMatrix::new(p, width)))
-            .collect()
+        packed.into_iter().map(|p| Weight::Quantized(QuantizedMatrix::new(p, width))).collect()
     }
 
-    fn apart(a: &Tensor, b: &Tensor) -> f32 {
+    fn difference(a: &Tensor, b: &Tensor) -> f32 {
         let (a, b) = (view(a).unwrap(), view(b).unwrap());
         assert_eq!(a.len(), b.len());
         a.iter().zip(b.iter()).fold(0.0, |max, (a, b)| f32::max(max, (a - b).abs()))
@@ -207,22 +204,26 @@ mod tests {
 
     #[test]
     fn a_product_by_tiles_is_the_product_with_the_whole_weight() {
-        let (rows, width) = (TILE_NUMBERS / 333 + 301, 333);
+        let (rows, width) = (TILE_ELEMENTS / 333 + 301, 333);
         for weight in matrices(rows, width) {
             let whole = weight.to_f32().unwrap();
             for tokens in [1, 3, 4, 37] {
                 let x = waves(tokens, width, 0.5);
                 let found = F32Cpu.linear(&x, &weight, None, Output::New).unwrap();
                 let expected = F32Cpu.project(&x, &whole).unwrap();
-                assert!(apart(&found, &expected) < 1e-5, "{:?}", apart(&found, &expected));
+                assert!(
+                    difference(&found, &expected) < 1e-5,
+                    "{:?}",
+                    difference(&found, &expected)
+                );
                 if tokens < 4 {
-                    assert_eq!(apart(&found, &expected), 0.0);
+                    assert_eq!(difference(&found, &expected), 0.0);
                 }
             }
             let dy = waves(5, rows, 0.25);
             let found = F32Cpu.linear_dx(&dy, &weight, None, Output::New).unwrap();
             let expected = F32Cpu.project_dx(&dy, &whole).unwrap();
-            assert!(apart(&found, &expected) < 2e-4, "{:?}", apart(&found, &expected));
+            assert!(difference(&found, &expected) < 2e-4, "{:?}", difference(&found, &expected));
         }
     }
 
@@ -231,7 +232,7 @@ mod tests {
         for weight in matrices(20, 33) {
             let ids = [19, 0, 7, 7];
             let expected = F32Cpu.gather(&weight.to_f32().unwrap(), &ids).unwrap();
-            assert_eq!(apart(&F32Cpu.embedding(&weight, &ids).unwrap(), &expected), 0.0);
+            assert_eq!(difference(&F32Cpu.embedding(&weight, &ids).unwrap(), &expected), 0.0);
         }
     }
 }

@@ -57,7 +57,7 @@ impl Case {
     }
 
     /// Sets the inputs that are activations.
-    pub(crate) fn of_activations(self, activations: &'static [usize]) -> Self {
+    pub(crate) fn with_activations(self, activations: &'static [usize]) -> Self {
         Self { activations, ..self }
     }
 }

@@ -11,8 +11,8 @@
 
 mod case;
 pub(crate) mod cases;
-mod numbers;
 mod optimizer;
+mod random;
 mod report;
 mod size;
 
@@ -34,7 +34,7 @@ use crate::{EngineError, Result};
 /// If the reference or a transfer fails. If an operation of `ops` fails, its [`Report`] has the
 /// error.
 pub fn run(ops: &dyn Backend, size: &Size, each: Duration) -> Result<Vec<Report>> {
-    cases::all(size)?.iter().map(|case| examine(case, ops, each)).collect()
+    cases::all(size)?.iter().map(|case| run_case(case, ops, each)).collect()
 }
 
 /// Checks in well under a second that `ops` computes correct results: every operation on small
@@ -59,7 +59,7 @@ pub fn check(ops: &dyn Backend) -> Result<()> {
         }
     }
     // The optimizers of the CPU are the reference.
-    if ops.place().is_cpu() {
+    if ops.device().is_cpu() {
         return Ok(());
     }
     let blockwise = [CodeMap::signed(), CodeMap::unsigned()].map(MomentFormat::Blockwise);
@@ -79,45 +79,45 @@ pub fn check(ops: &dyn Backend) -> Result<()> {
 
 /// Tolerance with bf16 activations: ten roundings to bf16. Most operations need two. The backward
 /// pass of attention multiplies rounded probabilities, their rounded gradients and rounded inputs.
-const HALVED: f64 = 10.0 / 256.0;
+const BF16_TOLERANCE: f64 = 10.0 / 256.0;
 
-pub(crate) fn examine(case: &Case, ops: &dyn Backend, each: Duration) -> Result<Report> {
-    let mut inputs = fresh(case, &Device::Cpu)?;
+pub(crate) fn run_case(case: &Case, ops: &dyn Backend, each: Duration) -> Result<Report> {
+    let mut inputs = copy_inputs(case, &Device::Cpu)?;
     for input in case.activations {
         // The reference gets the same rounded inputs as the backend.
         inputs[*input] = inputs[*input].to_dtype(ops.activations())?.to_dtype(DType::F32)?;
     }
-    let expected = numbers(&(case.run)(&F32Cpu, &inputs)?)?;
+    let expected = to_f64(&(case.run)(&F32Cpu, &inputs)?)?;
     let halved = ops.activations() == DType::BF16;
     let outcome = || -> Result<Measured> {
-        let found = numbers(&(case.run)(ops, &prepared(case, ops)?)?)?;
+        let found = to_f64(&(case.run)(ops, &prepared(case, ops)?)?)?;
         let difference = difference(&found, &expected);
         let seconds = seconds(case, ops, each)?;
         Ok(Measured { difference, per_second: case.work.amount() / seconds })
     };
     Ok(Report {
         op: case.op,
-        tolerance: if halved { case.tolerance.max(HALVED) } else { case.tolerance },
+        tolerance: if halved { case.tolerance.max(BF16_TOLERANCE) } else { case.tolerance },
         unit: case.work.unit(),
         outcome: outcome().map_err(|error| error.to_string()),
     })
 }
 
 /// Copies the inputs to `device`, because operations modify them.
-fn fresh(case: &Case, device: &Device) -> Result<Vec<Tensor>> {
+fn copy_inputs(case: &Case, device: &Device) -> Result<Vec<Tensor>> {
     case.inputs.iter().map(|input| input.copy()?.to_device(device)).collect()
 }
 
 /// Copies the inputs to the device of `ops`, with activations in its dtype.
 fn prepared(case: &Case, ops: &dyn Backend) -> Result<Vec<Tensor>> {
-    let mut inputs = fresh(case, &ops.place())?;
+    let mut inputs = copy_inputs(case, &ops.device())?;
     for input in case.activations {
         inputs[*input] = ops.as_activation(&inputs[*input])?;
     }
     Ok(inputs)
 }
 
-fn numbers(tensors: &[Tensor]) -> Result<Vec<Vec<f64>>> {
+fn to_f64(tensors: &[Tensor]) -> Result<Vec<Vec<f64>>> {
     let one =
         |tensor: &Tensor| Ok(tensor.to_cpu()?.flatten_all()?.to_dtype(DType::F64)?.to_vec1()?);
     tensors.iter().map(one).collect()
@@ -146,7 +146,7 @@ fn difference(found: &[Vec<f64>], expected: &[Vec<f64>]) -> f64 {
 /// Returns the median time of one run. The inputs are copied again before each run, which is not
 /// measured.
 fn seconds(case: &Case, ops: &dyn Backend, each: Duration) -> Result<f64> {
-    let device = ops.place();
+    let device = ops.device();
     let (mut spent, mut times) = (Duration::ZERO, Vec::new());
     while spent < each || times.is_empty() {
         let inputs = prepared(case, ops)?;
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_number_or_not_there_differs_without_bound() {
+    fn nan_or_missing_values_differ_infinitely() {
         let of = |found: &[f64]| difference(&[found.to_vec()], &[vec![1.0, -1.0]]);
         assert_eq!(of(&[1.0, -1.0]), 0.0);
         assert!((of(&[1.0, -1.2]) - 0.1).abs() < 1e-12);

@@ -16,7 +16,7 @@ const COUNT: usize = 300;
 /// the CPU, with moments in `formats`.
 pub(super) fn difference(ops: &dyn Backend, formats: [MomentFormat; 2]) -> Result<f64> {
     let settings = recipe::AdamW { beta1: 0.9, beta2: 0.999, epsilon: 1e-8, weight_decay: 0.01 };
-    let place = ops.place();
+    let place = ops.device();
     let mut expected = wave(0.0);
     let values = Tensor::from_slice(&expected, COUNT, &place)?;
     let mut moments = formats.map(|format| format.zeros(COUNT));
@@ -45,7 +45,7 @@ pub(super) fn adafactor_difference(ops: &dyn Backend) -> Result<f64> {
     let dims = [COUNT / 20, 20];
     let matrix = |phase: f32, device: &Device| Tensor::from_slice(&wave(phase), &dims[..], device);
     let run = |ops: &dyn Backend| -> Result<Tensor> {
-        let place = ops.place();
+        let place = ops.device();
         let (values, moment) = (matrix(0.0, &place)?, Adafactor::zeros(&dims, &place)?);
         for number in 1..=2 {
             let step = Step { number, learning_rate: 1e-2, weight_decay: 0.01, grad_factor: 0.7 };

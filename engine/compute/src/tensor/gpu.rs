@@ -55,28 +55,29 @@ impl GpuTensor {
         Ok(Self { memory: Arc::new(memory), layout, dtype })
     }
 
-    /// Replaces the elements of a contiguous tensor by a copy of `numbers`.
-    pub(super) fn overwrite<N: WithDType>(&self, numbers: &[N]) -> Result<()> {
-        if self.dtype != N::DTYPE || self.count() != numbers.len() || !self.layout.is_contiguous() {
-            let (found, dtype, shape) = (numbers.len(), N::DTYPE, self.layout.shape());
+    /// Replaces the elements of a contiguous tensor by a copy of `elements`.
+    pub(super) fn overwrite<N: WithDType>(&self, elements: &[N]) -> Result<()> {
+        if self.dtype != N::DTYPE || self.count() != elements.len() || !self.layout.is_contiguous()
+        {
+            let (found, dtype, shape) = (elements.len(), N::DTYPE, self.layout.shape());
             let why = format!("{found} numbers of {dtype:?} for {shape:?} of {:?}", self.dtype);
             return Err(EngineError::internal(why));
         }
-        self.gpu().upload(self.address(), contiguous_bytes(numbers))
+        self.gpu().upload(self.address(), contiguous_bytes(elements))
     }
 
-    /// Creates a tensor from a copy of `numbers`.
+    /// Creates a tensor from a copy of `elements`.
     pub(crate) fn upload<N: WithDType>(
         gpu: &Arc<Gpu>,
-        numbers: &[N],
+        elements: &[N],
         shape: impl Into<Shape>,
     ) -> Result<Self> {
         let tensor = Self::uninitialized(gpu, shape, N::DTYPE)?;
-        if tensor.layout.shape().elem_count() != numbers.len() {
-            let (found, shape) = (numbers.len(), tensor.layout.shape());
+        if tensor.layout.shape().elem_count() != elements.len() {
+            let (found, shape) = (elements.len(), tensor.layout.shape());
             return Err(EngineError::internal(format!("{found} numbers for {shape:?}")));
         }
-        gpu.upload(tensor.address(), contiguous_bytes(numbers))?;
+        gpu.upload(tensor.address(), contiguous_bytes(elements))?;
         Ok(tensor)
     }
 

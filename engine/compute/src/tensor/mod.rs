@@ -4,19 +4,19 @@
 //! of this module are kernels there. All others are methods of [`Backend`](crate::ops::Backend).
 
 mod arithmetic;
+pub mod element;
 mod gpu;
-pub mod number;
 pub(crate) mod parallel;
+pub(crate) mod simd;
 pub mod slices;
-pub(crate) mod wide;
 
 use std::sync::Arc;
 
 use candle_core::shape::ShapeWithOneHole;
 pub use candle_core::{DType, Shape, WithDType};
 
+pub use self::element::Element;
 pub use self::gpu::GpuTensor;
-pub use self::number::Number;
 use crate::gpu::Gpu;
 use crate::{EngineError, Result};
 
@@ -88,33 +88,33 @@ macro_rules! either {
 }
 
 impl Tensor {
-    /// Creates a tensor with a copy of `numbers`.
+    /// Creates a tensor with a copy of `elements`.
     pub fn from_slice<N: WithDType>(
-        numbers: &[N],
+        elements: &[N],
         shape: impl Into<Shape>,
         device: &Device,
     ) -> Result<Self> {
         let shape = shape.into();
         Ok(match device {
             Device::Cpu => {
-                candle_core::Tensor::from_slice(numbers, shape, &candle_core::Device::Cpu)?.into()
+                candle_core::Tensor::from_slice(elements, shape, &candle_core::Device::Cpu)?.into()
             }
-            Device::Gpu(gpu) => GpuTensor::upload(gpu, numbers, shape)?.into(),
+            Device::Gpu(gpu) => GpuTensor::upload(gpu, elements, shape)?.into(),
         })
     }
 
-    /// Creates a tensor from `numbers`.
+    /// Creates a tensor from `elements`.
     pub fn from_vec<N: WithDType>(
-        numbers: Vec<N>,
+        elements: Vec<N>,
         shape: impl Into<Shape>,
         device: &Device,
     ) -> Result<Self> {
         match device {
             Device::Cpu => {
                 let (shape, cpu) = (shape.into(), &candle_core::Device::Cpu);
-                Ok(candle_core::Tensor::from_vec(numbers, shape, cpu)?.into())
+                Ok(candle_core::Tensor::from_vec(elements, shape, cpu)?.into())
             }
-            Device::Gpu(_) => Self::from_slice(&numbers, shape, device),
+            Device::Gpu(_) => Self::from_slice(&elements, shape, device),
         }
     }
 
@@ -137,14 +137,14 @@ impl Tensor {
     }
 
     /// Replaces all elements of a contiguous tensor, in place.
-    pub fn overwrite<N: WithDType>(&self, numbers: &[N]) -> Result<()> {
+    pub fn overwrite<N: WithDType>(&self, elements: &[N]) -> Result<()> {
         match &self.0 {
             Data::Cpu(tensor) => {
                 let cpu = &candle_core::Device::Cpu;
-                let new = candle_core::Tensor::from_slice(numbers, tensor.shape(), cpu)?;
+                let new = candle_core::Tensor::from_slice(elements, tensor.shape(), cpu)?;
                 Ok(tensor.slice_set(&new, 0, 0)?)
             }
-            Data::Gpu(tensor) => tensor.overwrite(numbers),
+            Data::Gpu(tensor) => tensor.overwrite(elements),
         }
     }
 

@@ -25,7 +25,7 @@ pub(crate) fn rows<N: Send>(out: &mut [N], width: usize, each: impl Fn(usize, &m
 }
 
 /// Calls `each` with corresponding slices of `out` and `inp`, which have the same length.
-pub(crate) fn pieces<N: Send, M: Sync>(
+pub(crate) fn zip_chunks<N: Send, M: Sync>(
     out: &mut [N],
     inp: &[M],
     each: impl Fn(&mut [N], &[M]) + Sync,

@@ -6,27 +6,27 @@ use std::sync::Mutex;
 
 use candle_core::{CpuStorage, Error, InplaceOp1, Layout, Storage, StorageRef, WithDType};
 
-use super::number::Number;
-use super::parallel::pieces;
-use super::wide::wide;
+use super::element::Element;
+use super::parallel::zip_chunks;
+use super::simd::simd_dispatch;
 use super::{Data, Device, Tensor};
 use crate::Result;
 
 /// Read access to the elements of a tensor.
 pub enum View<'a, N = f32> {
     /// Elements in the storage of a tensor on the CPU.
-    Here(StorageRef<'a>, Range<usize>),
+    Borrowed(StorageRef<'a>, Range<usize>),
     /// A copy of a tensor on a GPU.
-    Carried(Vec<N>),
+    Downloaded(Vec<N>),
 }
 
-impl<N: Number> Deref for View<'_, N> {
+impl<N: Element> Deref for View<'_, N> {
     type Target = [N];
 
     fn deref(&self) -> &[N] {
         match self {
-            Self::Carried(numbers) => numbers,
-            Self::Here(guard, range) => match &**guard {
+            Self::Downloaded(elements) => elements,
+            Self::Borrowed(guard, range) => match &**guard {
                 // `view_as` creates this variant only for a storage of this element type.
                 Storage::Cpu(all) => {
                     N::cpu_storage_as_slice(all).map_or(&[], |all| &all[range.clone()])
@@ -43,19 +43,21 @@ pub fn view(tensor: &Tensor) -> Result<View<'_>> {
 }
 
 /// Returns the elements of `tensor`, which must be contiguous and of element type `N`.
-pub fn view_as<N: Number>(tensor: &Tensor) -> Result<View<'_, N>> {
+pub fn view_as<N: Element>(tensor: &Tensor) -> Result<View<'_, N>> {
     let tensor = match &tensor.0 {
         Data::Cpu(tensor) => tensor,
         Data::Gpu(tensor) => {
             contiguous(tensor.layout())?;
-            return Ok(View::Carried(tensor.download()?.flatten_all()?.to_vec1()?));
+            return Ok(View::Downloaded(tensor.download()?.flatten_all()?.to_vec1()?));
         }
     };
     let (guard, layout) = tensor.storage_and_layout();
     let range = contiguous(layout)?;
     match &*guard {
-        Storage::Cpu(all) if N::cpu_storage_as_slice(all).is_ok() => Ok(View::Here(guard, range)),
-        _ => Err(wrong(N::DTYPE.as_str(), layout).into()),
+        Storage::Cpu(all) if N::cpu_storage_as_slice(all).is_ok() => {
+            Ok(View::Borrowed(guard, range))
+        }
+        _ => Err(layout_error(N::DTYPE.as_str(), layout).into()),
     }
 }
 
@@ -70,31 +72,34 @@ pub(crate) fn view_matrix(tensor: &Tensor) -> Result<(View<'_>, [usize; 2])> {
     let reach = if rows == 0 || columns == 0 { 0 } else { last + 1 };
     let range = layout.start_offset()..layout.start_offset() + reach;
     match &*guard {
-        Storage::Cpu(CpuStorage::F32(_)) => Ok((View::Here(guard, range), strides)),
-        _ => Err(wrong("f32 on the cpu", layout).into()),
+        Storage::Cpu(CpuStorage::F32(_)) => Ok((View::Borrowed(guard, range), strides)),
+        _ => Err(layout_error("f32 on the cpu", layout).into()),
     }
 }
 
 fn contiguous(layout: &Layout) -> candle_core::Result<Range<usize>> {
-    let (from, to) = layout.contiguous_offsets().ok_or_else(|| wrong("contiguous", layout))?;
+    let (from, to) =
+        layout.contiguous_offsets().ok_or_else(|| layout_error("contiguous", layout))?;
     Ok(from..to)
 }
 
-fn wrong(what: &str, layout: &Layout) -> Error {
+fn layout_error(what: &str, layout: &Layout) -> Error {
     Error::Msg(format!("tensor {:?} is not {what}", layout.shape()))
 }
 
 /// An in-place operation that runs `F`: candle gives write access to storage only inside one.
 struct Write<N, F>(Mutex<Option<F>>, PhantomData<fn(N)>);
 
-impl<N: Number, F: FnOnce(&mut [N])> InplaceOp1 for Write<N, F> {
+impl<N: Element, F: FnOnce(&mut [N])> InplaceOp1 for Write<N, F> {
     fn name(&self) -> &'static str {
         "write"
     }
 
     fn cpu_fwd(&self, storage: &mut CpuStorage, layout: &Layout) -> candle_core::Result<()> {
         let range = contiguous(layout)?;
-        let Some(all) = N::of_mut(storage) else { return Err(wrong(N::DTYPE.as_str(), layout)) };
+        let Some(all) = N::slice_mut(storage) else {
+            return Err(layout_error(N::DTYPE.as_str(), layout));
+        };
         if let Some(write) = self.0.lock().ok().and_then(|mut write| write.take()) {
             write(&mut all[range]);
         }
@@ -109,20 +114,21 @@ pub fn edit(tensor: &Tensor, write: impl FnOnce(&mut [f32])) -> Result<()> {
 }
 
 /// Does the same as [`edit`] for a tensor with element type `N`.
-pub fn edit_as<N: Number>(tensor: &Tensor, write: impl FnOnce(&mut [N])) -> Result<()> {
+pub fn edit_as<N: Element>(tensor: &Tensor, write: impl FnOnce(&mut [N])) -> Result<()> {
     Ok(tensor.on_cpu()?.inplace_op1(&Write(Mutex::new(Some(write)), PhantomData))?)
 }
 
-/// Creates a tensor on the CPU from `numbers`.
-pub fn tensor<N: Number>(numbers: Vec<N>, shape: &[usize]) -> Result<Tensor> {
-    Tensor::from_vec(numbers, shape, &Device::Cpu)
+/// Creates a tensor on the CPU from `elements`.
+pub fn tensor<N: Element>(elements: Vec<N>, shape: &[usize]) -> Result<Tensor> {
+    Tensor::from_vec(elements, shape, &Device::Cpu)
 }
 
 /// Returns a copy of `tensor`, which must be contiguous f32 on the CPU. Cores share the work.
-pub(crate) fn copied(tensor: &Tensor) -> Result<Tensor> {
-    let numbers = view(tensor)?;
-    let copy = |to: &mut [f32]| pieces(to, &numbers, |to, from: &[f32]| to.copy_from_slice(from));
-    let (copy, ()) = written(numbers.len(), copy);
+pub(crate) fn parallel_copy(tensor: &Tensor) -> Result<Tensor> {
+    let elements = view(tensor)?;
+    let copy =
+        |to: &mut [f32]| zip_chunks(to, &elements, |to, from: &[f32]| to.copy_from_slice(from));
+    let (copy, ()) = allocate_with(elements.len(), copy);
     self::tensor(copy, tensor.dims())
 }
 
@@ -130,42 +136,42 @@ pub(crate) fn copied(tensor: &Tensor) -> Result<Tensor> {
 /// with the result of `write`.
 ///
 /// Setting them to zero first would take an extra pass over memory, as long as many operations.
-pub(crate) fn written<N: Number, T>(
+pub(crate) fn allocate_with<N: Element, T>(
     count: usize,
     write: impl FnOnce(&mut [N]) -> T,
 ) -> (Vec<N>, T) {
-    let mut numbers = Vec::<N>::with_capacity(count);
+    let mut elements = Vec::<N>::with_capacity(count);
     #[expect(unsafe_code, reason = "skips a pass over memory")]
-    // SAFETY: the capacity is `count`, and all bit patterns are valid for a `Number`. To the
+    // SAFETY: the capacity is `count`, and all bit patterns are valid for an `Element`. To the
     // compiler the assembly may have written every element, so that none is uninitialised; it
     // leaves them as they are.
     unsafe {
-        std::arch::asm!("/* {0} */", in(reg) numbers.as_mut_ptr(), options(nostack, preserves_flags));
-        numbers.set_len(count);
+        std::arch::asm!("/* {0} */", in(reg) elements.as_mut_ptr(), options(nostack, preserves_flags));
+        elements.set_len(count);
     }
-    let answer = write(&mut numbers);
-    (numbers, answer)
+    let answer = write(&mut elements);
+    (elements, answer)
 }
 
-/// Returns the bytes of `numbers` in memory.
-pub(super) fn contiguous_bytes<N: WithDType>(numbers: &[N]) -> &[u8] {
+/// Returns the bytes of `elements` in memory.
+pub(super) fn contiguous_bytes<N: WithDType>(elements: &[N]) -> &[u8] {
     #[expect(unsafe_code, reason = "copies numbers to a GPU as they are")]
     // SAFETY: the element types of tensors are numbers without padding.
     unsafe {
-        std::slice::from_raw_parts(numbers.as_ptr().cast(), size_of_val(numbers))
+        std::slice::from_raw_parts(elements.as_ptr().cast(), size_of_val(elements))
     }
 }
 
-wide! {
+simd_dispatch! {
     /// Converts `from` to f32.
-    pub fn widen[N: Number](to: &mut [f32], from: &[N]) {
-        to.iter_mut().zip(from).for_each(|(to, from)| *to = from.widen());
+    pub fn upcast[N: Element](to: &mut [f32], from: &[N]) {
+        to.iter_mut().zip(from).for_each(|(to, from)| *to = from.upcast());
     }
 }
 
-wide! {
+simd_dispatch! {
     /// Converts `from` to `N`, rounded to the nearest value.
-    pub(crate) fn narrow[N: Number](to: &mut [N], from: &[f32]) {
-        to.iter_mut().zip(from).for_each(|(to, from)| *to = N::narrow(*from));
+    pub(crate) fn downcast[N: Element](to: &mut [N], from: &[f32]) {
+        to.iter_mut().zip(from).for_each(|(to, from)| *to = N::downcast(*from));
     }
 }

@@ -8,12 +8,12 @@ use std::path::Path;
 use fleetune_compute::tensor::Tensor;
 use fleetune_model::adapter;
 use fleetune_model::adapter::{Adapter, Layer};
-use fleetune_model::{in_pairs, spec_of};
+use fleetune_model::{interleave_rope_rows, spec_of};
 use fleetune_shared::ModelSpec;
 
 use super::file::{Entry, GgufWriter, Value};
-use super::model::{heads_in_pairs, named};
-use super::{ExportSummary, NumberType, in_place};
+use super::model::{interleaved_heads, named};
+use super::{ExportSummary, FileType, write_atomically};
 use crate::{EngineError, Result};
 
 /// Exports the PEFT adapter in `folder` to the GGUF file `out`. `base` is the model it was trained
@@ -26,16 +26,16 @@ pub fn export_adapter(
     folder: &Path,
     base: &Path,
     out: &Path,
-    kind: NumberType,
+    kind: FileType,
 ) -> Result<ExportSummary> {
     let mut adapter = adapter::load(folder)?;
     let spec = spec_of(base)?;
     let resized = adapter.resize(&spec)?;
-    adapter.fits(&resized)?;
+    adapter.check_compatible(&resized)?;
     let resized = (resized.vocab_size != spec.vocab_size).then_some(
         "was trained with another vocabulary than the base's; merge it into its base and export that",
     );
-    if let Some(why) = resized.or_else(|| refused(&adapter)) {
+    if let Some(why) = resized.or_else(|| unsupported_reason(&adapter)) {
         return Err(EngineError::input(format!("{}: {why}", folder.display())));
     }
     let alpha = adapter.config().lora_alpha;
@@ -52,11 +52,11 @@ pub fn export_adapter(
     let tensors = tensors(&adapter, &spec)?;
     let entry = |(name, tensor): &(String, Tensor)| {
         let shape = tensor.dims().to_vec();
-        let kind = kind.of_adapter(&shape);
+        let kind = kind.for_adapter(&shape);
         Entry { name: name.clone(), shape, kind }
     };
     let entries: Vec<Entry> = tensors.iter().map(entry).collect();
-    let (count, bytes) = in_place(out, |path| {
+    let (count, bytes) = write_atomically(out, |path| {
         let mut file = GgufWriter::create(path, &keys, entries)?;
         for (_, tensor) in &tensors {
             file.put(tensor)?;
@@ -74,13 +74,13 @@ pub fn export_adapter(
 }
 
 /// Returns the reason why llama.cpp cannot apply the adapter, if there is one.
-fn refused(adapter: &Adapter) -> Option<&'static str> {
+fn unsupported_reason(adapter: &Adapter) -> Option<&'static str> {
     let config = adapter.config();
     if adapter.layers().any(|(_, layer)| matches!(layer, Layer::Scale(_))) {
         Some("is IA³, which llama.cpp does not support; merge it into its base and export that")
     } else if config.use_dora {
         Some("is DoRA, which llama.cpp does not support; merge it into its base and export that")
-    } else if config.lora_bias || adapter.whole().next().is_some() {
+    } else if config.lora_bias || adapter.saved_modules().next().is_some() {
         Some(
             "holds biases or modules trained whole, which llama.cpp does not apply; merge it into its base and export \
              that",
@@ -105,7 +105,8 @@ fn tensors(adapter: &Adapter, spec: &ModelSpec) -> Result<Vec<(String, Tensor)>>
         let r = layer.a.dim(0)? as f64;
         let factor = layer.scaling * r / adapter.config().lora_alpha;
         let b = if factor == 1.0 { layer.b.clone() } else { (&layer.b * factor)? };
-        let b = heads_in_pairs(&weight, spec).map_or(Ok(b.clone()), |h| in_pairs(&b, h))?;
+        let b = interleaved_heads(&weight, spec)
+            .map_or(Ok(b.clone()), |h| interleave_rope_rows(&b, h))?;
         // llama.cpp looks up rows of an embedding's A by token, so A is transposed.
         let a = if layer.embedding { layer.a.t()?.contiguous()? } else { layer.a.clone() };
         all.push((format!("{name}.lora_a"), a));

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_compute::tensor::Tensor;
 
-use super::number::TensorType;
+use super::file_type::TensorType;
 use crate::{EngineError, Result};
 
 /// Alignment of every tensor in bytes.

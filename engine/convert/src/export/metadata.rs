@@ -2,14 +2,14 @@
 
 use fleetune_shared::{ModelSpec, RopeScaling};
 
-use super::NumberType;
+use super::FileType;
 use super::file::Value;
 
 /// Metadata keys in file order.
 pub(super) type Metadata = Vec<(String, Value)>;
 
 /// Returns the metadata keys of a complete model.
-pub(super) fn of_model(spec: &ModelSpec, name: &str, kind: NumberType) -> Metadata {
+pub(super) fn for_model(spec: &ModelSpec, name: &str, kind: FileType) -> Metadata {
     let architecture = spec.gguf_architecture();
     let mut keys = vec![
         ("general.architecture".to_owned(), Value::Text(architecture.into())),

@@ -11,14 +11,14 @@
 
 mod adapter;
 mod file;
+mod file_type;
 mod metadata;
 mod model;
-mod number;
 mod tokenizer;
 
 pub use adapter::export_adapter;
+pub use file_type::FileType;
 pub use model::export_model;
-pub use number::NumberType;
 
 use std::path::{Path, PathBuf};
 
@@ -43,7 +43,10 @@ pub struct ExportSummary {
 }
 
 /// Calls `fill` with a temporary path beside `out`, and renames the complete file to `out`.
-fn in_place(out: &Path, fill: impl FnOnce(&Path) -> Result<usize>) -> Result<(usize, ByteSize)> {
+fn write_atomically(
+    out: &Path,
+    fill: impl FnOnce(&Path) -> Result<usize>,
+) -> Result<(usize, ByteSize)> {
     let io = |e| EngineError::io(out, e);
     if out.is_dir() {
         return Err(EngineError::input(format!(

@@ -6,12 +6,12 @@ use fleetune_compute::memory;
 use fleetune_compute::ops::Frequencies;
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
-use fleetune_model::{WeightFiles, gguf_name, in_pairs, spec_of};
+use fleetune_model::{WeightFiles, gguf_name, interleave_rope_rows, spec_of};
 use fleetune_shared::{ModelSpec, RopeScaling};
 
 use super::file::{Entry, GgufWriter};
-use super::number::{TensorPlace, TensorType};
-use super::{ExportSummary, NumberType, in_place, metadata, tokenizer};
+use super::file_type::{TensorPlace, TensorType};
+use super::{ExportSummary, FileType, metadata, tokenizer, write_atomically};
 use crate::{EngineError, Result};
 
 /// Exports the model at `model`, a folder or GGUF file, with its tokenizer to the file `out`.
@@ -22,12 +22,12 @@ use crate::{EngineError, Result};
 /// # Errors
 /// [`EngineError::Input`] if the model or its tokenizer cannot be read or represented in GGUF. No
 /// file is left in this case.
-pub fn export_model(model: &Path, out: &Path, kind: NumberType) -> Result<ExportSummary> {
+pub fn export_model(model: &Path, out: &Path, kind: FileType) -> Result<ExportSummary> {
     let files = WeightFiles::open(model)?;
     let spec = files.spec();
     let name = model.file_stem().unwrap_or_default().to_string_lossy();
-    let mut keys = metadata::of_model(spec, &name, kind);
-    keys.extend(tokenizer::of_model(model, spec)?);
+    let mut keys = metadata::for_model(spec, &name, kind);
+    keys.extend(tokenizer::for_model(model, spec)?);
     let mut entries = Vec::new();
     let factors = rotary_factors(spec)?;
     for (name, factors) in &factors {
@@ -38,10 +38,10 @@ pub fn export_model(model: &Path, out: &Path, kind: NumberType) -> Result<Export
     for (name, shape) in &tensors {
         let name = named(name, spec)?;
         let (layers, is_tied) = (spec.num_hidden_layers, spec.tie_word_embeddings);
-        let kind = kind.of_tensor(&TensorPlace { name: &name, shape, layers, is_tied });
+        let kind = kind.for_tensor(&TensorPlace { name: &name, shape, layers, is_tied });
         entries.push(Entry { name, shape: shape.clone(), kind });
     }
-    let (count, bytes) = in_place(out, |path| {
+    let (count, bytes) = write_atomically(out, |path| {
         let count = entries.len();
         let mut file = GgufWriter::create(path, &keys, entries)?;
         for (_, factors) in &factors {
@@ -52,7 +52,7 @@ pub fn export_model(model: &Path, out: &Path, kind: NumberType) -> Result<Export
             file.put(&as_stored(name, files.read(name)?, spec)?)?;
         }
         file.finish()?;
-        match said_otherwise(path, spec) {
+        match first_mismatch(path, spec) {
             None => Ok(count),
             Some(what) => Err(EngineError::input(format!(
                 "{}: GGUF has no way to say this model's {what}, so llama.cpp would compute something else",
@@ -72,16 +72,16 @@ pub fn export_model(model: &Path, out: &Path, kind: NumberType) -> Result<Export
 /// Returns the first property of the model that a reader of the file would get wrong.
 ///
 /// llama.cpp derives some properties from the architecture alone.
-fn said_otherwise(path: &Path, spec: &ModelSpec) -> Option<&'static str> {
+fn first_mismatch(path: &Path, spec: &ModelSpec) -> Option<&'static str> {
     // This engine cannot read back some factors of rotary frequencies. llama.cpp can.
     let read = spec_of(path).ok()?;
     let windows =
         |spec: &ModelSpec| (0..spec.num_hidden_layers).map(|l| spec.window(l)).collect::<Vec<_>>();
     let ignored = spec.gguf_architecture() == "llama";
-    let apart = |a: f64, b: f64| (a / b - 1.0).abs() > 1e-5;
+    let difference = |a: f64, b: f64| (a / b - 1.0).abs() > 1e-5;
     if !ignored && windows(&read) != windows(spec) {
         Some("pattern of sliding windows")
-    } else if apart(read.attention_scale(), spec.attention_scale()) {
+    } else if difference(read.attention_scale(), spec.attention_scale()) {
         Some("`query_pre_attn_scalar`")
     } else if read.rope_local_base_freq != spec.rope_local_base_freq {
         Some("local rotary base")
@@ -104,11 +104,12 @@ fn as_stored(name: &str, value: Tensor, spec: &ModelSpec) -> Result<Tensor> {
     if spec.norm_unit_offset && name.ends_with("norm.weight") {
         return value + 1.0;
     }
-    heads_in_pairs(name, spec).map_or(Ok(value.clone()), |heads| in_pairs(&value, heads))
+    interleaved_heads(name, spec)
+        .map_or(Ok(value.clone()), |heads| interleave_rope_rows(&value, heads))
 }
 
 /// Returns the number of heads of a projection whose rows llama.cpp reorders, else `None`.
-pub(super) fn heads_in_pairs(name: &str, spec: &ModelSpec) -> Option<usize> {
+pub(super) fn interleaved_heads(name: &str, spec: &ModelSpec) -> Option<usize> {
     if spec.gguf_architecture() != "llama" {
         return None;
     }

@@ -21,7 +21,7 @@ const UNUSED: i32 = 5;
 const BYTE: i32 = 6;
 
 /// Returns the metadata keys of the tokenizer of the model at `path`.
-pub(super) fn of_model(path: &Path, spec: &ModelSpec) -> Result<Metadata> {
+pub(super) fn for_model(path: &Path, spec: &ModelSpec) -> Result<Metadata> {
     let tokenizer = Tokenizer::load(path)?;
     let json = tokenizer.to_json()?;
     let wrong = |why: String| EngineError::input(format!("{}: {why}", tokenizer.path().display()));
@@ -29,7 +29,7 @@ pub(super) fn of_model(path: &Path, spec: &ModelSpec) -> Result<Metadata> {
     let byte_level = steps(&json["decoder"]).iter().any(|step| step["type"] == "ByteLevel");
     let mut keys = match json["model"]["type"].as_str() {
         Some("BPE") if byte_level => {
-            let Some(pre) = flavour(&json["pre_tokenizer"]) else {
+            let Some(pre) = pre_tokenizer_name(&json["pre_tokenizer"]) else {
                 let why = "cuts words in a way llama.cpp has no name for here";
                 return Err(wrong(format!("{why}; {other}")));
             };
@@ -157,7 +157,7 @@ fn steps(json: &Json) -> Vec<&Json> {
 }
 
 /// Returns llama.cpp's name of the pre-tokenizer.
-fn flavour(pre_tokenizer: &Json) -> Option<&'static str> {
+fn pre_tokenizer_name(pre_tokenizer: &Json) -> Option<&'static str> {
     let steps = steps(pre_tokenizer);
     let kinds: Vec<&str> = steps.iter().filter_map(|step| step["type"].as_str()).collect();
     match kinds[..] {

@@ -54,7 +54,7 @@ pub fn combine_adapters(order: &CombineOrder) -> Result<CombineSummary> {
     let adapters = order.adapters.iter().map(|path| adapter::load(path));
     let adapters = adapters.collect::<Result<Vec<_>>>()?;
     let base = adapters.iter().find_map(Adapter::base);
-    let other = |adapter: &Adapter| adapter.base().zip(base).is_some_and(|(a, b)| !a.is(b));
+    let other = |adapter: &Adapter| adapter.base().zip(base).is_some_and(|(a, b)| !a.matches(b));
     let stranger = adapters.iter().position(other);
     if let Some(at) = stranger.filter(|_| !order.other_base) {
         return Err(EngineError::input(format!(
@@ -90,7 +90,7 @@ fn origin_of(order: &CombineOrder) -> Result<Origin> {
             "density": it.density,
             "majority_sign_method": it.majority_sign.name(),
             "svd_rank": it.svd_rank,
-            "seed": it.method.draws().then_some(it.seed),
+            "seed": it.method.is_random().then_some(it.seed),
         }),
         parents: parents.collect::<Result<_>>()?,
     })

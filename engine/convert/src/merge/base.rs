@@ -11,8 +11,8 @@ use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
 use fleetune_model::adapter::{Adapter, Layer, LoraLayer, ScaleLayer};
 use fleetune_model::{
-    TOKENIZER_FILES, WeightFiles, copy_companion, ends_of, expected, held_weight, join_templates,
-    name_ends, save_surroundings,
+    TOKENIZER_FILES, WeightFiles, copy_companion, expected_tensors, join_templates, read_weight,
+    save_config_and_tokenizer, stop_tokens_of, write_stop_tokens,
 };
 use fleetune_shared::{MergeOnto, MergeOrder, ModelSpec};
 use safetensors::tensor::Dtype;
@@ -41,28 +41,28 @@ pub(super) fn write(
         tie_word_embeddings: spec.tie_word_embeddings && !adapter.changes_tables(),
         ..spec.clone()
     };
-    let tensors = expected(&spec);
+    let tensors = expected_tensors(&spec);
     let names: Vec<String> = tensors.iter().map(|(name, _)| name.clone()).collect();
     let mut file = MergedFile::create(folder, tensors, dtype_of)?;
     for name in names {
         memory::check()?;
         let tensor = match adapter.tables().get(&name) {
             Some(table) => table.copy()?,
-            None => held_weight(base, &name, onto.held())?.to_f32()?,
+            None => read_weight(base, &name, onto.quantization())?.to_f32()?,
         };
         file.put(&merged(&name, tensor, adapter)?)?;
     }
     let dtype = file.finish()?;
-    save_surroundings(folder, &spec, &order.model, dtype)?;
+    save_config_and_tokenizer(folder, &spec, &order.model, dtype)?;
     let resized = spec.vocab_size != base.spec().vocab_size;
-    take_tokenizer(folder, &order.adapter, resized)?;
-    name_ends(folder, &ends_of(folder, &spec))
+    copy_tokenizer(folder, &order.adapter, resized)?;
+    write_stop_tokens(folder, &stop_tokens_of(folder, &spec))
 }
 
 /// Copies the chat template that the adapter was trained with to the merged model's `folder`. Also
 /// copies the tokenizer if the vocabulary was resized, because that of the base lacks the new
 /// tokens.
-fn take_tokenizer(folder: &Path, adapter: &Path, resized: bool) -> Result<()> {
+fn copy_tokenizer(folder: &Path, adapter: &Path, resized: bool) -> Result<()> {
     if !resized || !adapter.join(TOKENIZER_FILES[0]).is_file() {
         return copy_companion(adapter, folder, "chat_template.jinja");
     }
@@ -81,7 +81,7 @@ fn take_tokenizer(folder: &Path, adapter: &Path, resized: bool) -> Result<()> {
 /// Returns the base's tensor `name` after merging the adapter.
 fn merged(name: &str, tensor: Tensor, adapter: &Adapter) -> Result<Tensor> {
     let (module, kind) = name.rsplit_once('.').unwrap_or((name, ""));
-    let tensor = match adapter.whole().find(|(whole, _)| *whole == name) {
+    let tensor = match adapter.saved_modules().find(|(whole, _)| *whole == name) {
         Some((_, whole)) => whole.copy()?,
         None => tensor,
     };
@@ -103,7 +103,7 @@ fn into_weight(layer: &Layer, weight: &Tensor) -> Result<()> {
             // The weight of an embedding is the transpose of B·A.
             let product = if *embedding { product.t()?.contiguous()? } else { product };
             add(weight, &product, *scaling as f32)?;
-            magnitude.as_ref().map_or(Ok(()), |magnitude| stretch(weight, magnitude))
+            magnitude.as_ref().map_or(Ok(()), |magnitude| apply_dora_magnitude(weight, magnitude))
         }
         Layer::Scale(ScaleLayer { scale, feedforward }) => {
             let scale = slices::view(scale)?;
@@ -138,7 +138,7 @@ fn add(sum: &Tensor, x: &Tensor, factor: f32) -> Result<()> {
 }
 
 /// Scales each row to its magnitude (DoRA, arXiv 2402.09353, equation 5).
-fn stretch(weight: &Tensor, magnitude: &Tensor) -> Result<()> {
+fn apply_dora_magnitude(weight: &Tensor, magnitude: &Tensor) -> Result<()> {
     let magnitude = slices::view(magnitude)?;
     let width = weight.dim(1)?;
     slices::edit(weight, |weight| {
@@ -161,7 +161,7 @@ pub(super) fn check_mergeable(adapter: &Adapter, spec: &ModelSpec) -> Result<()>
              convert it to a plain LoRA adapter when saving"
         ));
     }
-    let layout = adapter.fits(spec)?;
+    let layout = adapter.check_compatible(spec)?;
     for name in layout.modules.iter().map(|module| &module.name) {
         let bias =
             matches!(adapter.layer(name), Some(Layer::Lora(LoraLayer { bias: Some(_), .. })));

@@ -89,7 +89,7 @@ impl CombineMethod {
 
     /// Returns whether the method uses random numbers.
     #[must_use]
-    pub fn draws(self) -> bool {
+    pub fn is_random(self) -> bool {
         matches!(self.rule, Rule::DareLinear | Rule::DareTies)
     }
 }
@@ -167,7 +167,7 @@ impl Combination {
         let tables = tables_of(adapters)?;
         let mut modules: BTreeMap<&str, Vec<Part<'_>>> = BTreeMap::new();
         for (index, adapter) in adapters.iter().enumerate() {
-            refuse_what_is_more_than_factors(adapter, index)?;
+            require_plain_lora(adapter, index)?;
             for (module, layer) in adapter.layers() {
                 let Layer::Lora(layer) = layer else { continue };
                 let part = Part { index, layer, weight: self.weights[index] * layer.scaling };
@@ -181,21 +181,21 @@ impl Combination {
             Form::Factors => None,
         };
         let r = r.unwrap_or(largest);
-        let (mut apart, mut length) = (0.0, 0.0);
+        let (mut difference, mut length) = (0.0, 0.0);
         let mut layers = BTreeMap::new();
         for (at, (module, parts)) in modules.iter().enumerate() {
             fleetune_compute::memory::check()?;
             let embedding = same_shape(module, parts)?;
             let streams = at * adapters.len();
             let (a, b) = self.factors(module, parts, streams as u64, r)?;
-            let plain = product(&side_by_side(parts)?)?;
+            let plain = product(&concatenate(parts)?)?;
             let found = b.matmul(&a)?;
-            apart += square(&(&found - &plain)?)?;
-            length += square(&plain)?;
+            difference += squared_norm(&(&found - &plain)?)?;
+            length += squared_norm(&plain)?;
             let layer = LoraLayer { a, b, bias: None, magnitude: None, scaling: 1.0, embedding };
             layers.insert((*module).to_owned(), Layer::Lora(layer));
         }
-        let relative_change = if length > 0.0 { (apart / length).sqrt() } else { 0.0 };
+        let relative_change = if length > 0.0 { (difference / length).sqrt() } else { 0.0 };
         let config = config_of(adapters[0].config(), r, layers.keys().cloned().collect());
         let adapter = Adapter::of(config, layers, None).with_tables(tables);
         Ok(Combined { adapter, relative_change })
@@ -210,7 +210,7 @@ impl Combination {
         r: usize,
     ) -> Result<(Tensor, Tensor)> {
         let (a, b) = match self.method.form {
-            Form::Cat => side_by_side(parts)?,
+            Form::Cat => concatenate(parts)?,
             Form::Factors => {
                 let rank = parts[0].rank();
                 if let Some(other) = parts.iter().find(|part| part.rank() != rank) {
@@ -229,7 +229,7 @@ impl Combination {
                 (a, b)
             }
             Form::Svd if self.method.rule == Rule::Linear => {
-                let (a, b) = side_by_side(parts)?;
+                let (a, b) = concatenate(parts)?;
                 let it = svd_of_product(b.on_cpu()?, a.on_cpu()?, r)?;
                 (it.vt.clone().into(), it.us()?.into())
             }
@@ -305,7 +305,7 @@ impl Part<'_> {
 }
 
 /// Returns `[w·s A₁; w·s A₂ …]` and `[B₁ B₂ …]`. Their product is the weighted sum of the parts.
-fn side_by_side(parts: &[Part<'_>]) -> Result<(Tensor, Tensor)> {
+fn concatenate(parts: &[Part<'_>]) -> Result<(Tensor, Tensor)> {
     let a = parts.iter().map(|part| &part.layer.a * part.weight);
     let a = Tensor::cat(&a.collect::<Result<Vec<_>>>()?, 0)?;
     let b: Vec<&Tensor> = parts.iter().map(|part| &part.layer.b).collect();
@@ -316,11 +316,11 @@ fn product((a, b): &(Tensor, Tensor)) -> Result<Tensor> {
     b.matmul(a)
 }
 
-fn square(tensor: &Tensor) -> Result<f64> {
+fn squared_norm(tensor: &Tensor) -> Result<f64> {
     Ok(slices::view(tensor)?.iter().map(|x| f64::from(*x).powi(2)).sum())
 }
 
-fn refuse_what_is_more_than_factors(adapter: &Adapter, index: usize) -> Result<()> {
+fn require_plain_lora(adapter: &Adapter, index: usize) -> Result<()> {
     let config = adapter.config();
     let why = if config.init_lora_weights.changes_base() {
         "changed its base before training, so its factors do not apply to another"
@@ -330,7 +330,7 @@ fn refuse_what_is_more_than_factors(adapter: &Adapter, index: usize) -> Result<(
         "is DoRA, whose magnitudes belong to one base; merge it into its base instead"
     } else if config.lora_bias {
         "has lora_bias, which cannot be combined; merge it into its base instead"
-    } else if adapter.whole().next().is_some() {
+    } else if adapter.saved_modules().next().is_some() {
         "holds modules or biases trained whole, which cannot be combined; merge it into its base instead"
     } else {
         return Ok(());

@@ -53,8 +53,8 @@ pub fn merge(order: &MergeOrder, observer: &mut dyn Observer) -> Result<TrainSum
     let mut adapter = adapter::load(&order.adapter)?;
     let spec = adapter.resize(base.spec())?;
     base::check_mergeable(&adapter, &spec)?;
-    let estimate = fleetune_estimate::of_merge(&spec, Device::Cpu);
-    let stranger = adapter.stranger_to(&order.model)?;
+    let estimate = fleetune_estimate::estimate_merge(&spec, Device::Cpu);
+    let stranger = adapter.base_mismatch_warning(&order.model)?;
     if let Some(why) = stranger.as_ref().filter(|_| !order.other_base) {
         return Err(EngineError::input(format!(
             "{why}; merge it into its own base, or allow another one (--allow-other-base)"

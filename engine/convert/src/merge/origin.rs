@@ -6,7 +6,7 @@ use std::path::Path;
 
 use fleetune_model::files_of;
 use fleetune_shared::BlobHash;
-use fleetune_shared::progress::Reading;
+use fleetune_shared::progress::ProgressReader;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -55,7 +55,7 @@ impl Parent {
             let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let io = |e| EngineError::io(file, e);
             let mut hasher = blake3::Hasher::new();
-            hasher.update_reader(Reading(File::open(file).map_err(io)?)).map_err(io)?;
+            hasher.update_reader(ProgressReader(File::open(file).map_err(io)?)).map_err(io)?;
             Ok((name, BlobHash(*hasher.finalize().as_bytes())))
         };
         let files = files.map(hash).collect::<Result<_>>()?;

@@ -10,14 +10,14 @@ use rayon::prelude::*;
 
 /// Threshold that separates the largest values of a vector from the rest.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Cut {
+pub(super) struct TrimThreshold {
     /// Absolute value of the smallest value to keep.
     least: f32,
     /// Number of values of exactly that size to keep; the first ones are kept.
     of_least: usize,
 }
 
-impl Cut {
+impl TrimThreshold {
     /// Computes the threshold that keeps `⌊density · n⌋` values. `sizes` has their absolute values
     /// and is reordered.
     pub(super) fn of(density: f64, sizes: &mut [f32]) -> Self {
@@ -52,7 +52,7 @@ impl Cut {
 pub(super) fn trim(values: &mut [f32], density: f64) {
     if density < 1.0 {
         let mut sizes: Vec<f32> = values.iter().map(|x| x.abs()).collect();
-        Cut::of(density, &mut sizes).apply(values);
+        TrimThreshold::of(density, &mut sizes).apply(values);
     }
 }
 

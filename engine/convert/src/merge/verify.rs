@@ -27,14 +27,14 @@ pub(super) fn difference(
     adapter: Adapter,
 ) -> Result<f64> {
     let (prompt, expected) = {
-        let mut model = Model::load_as(&order.model, order.onto.held())?;
+        let mut model = Model::load_as(&order.model, order.onto.quantization())?;
         model.attach(adapter)?;
         let prompt = prompt(model.spec());
         let expected = model.logits(&prompt)?;
         (prompt, expected)
     };
     let found = Model::load(merged)?.logits(&prompt)?;
-    let (difference, largest) = furthest(&found, &expected)?;
+    let (difference, largest) = max_difference(&found, &expected)?;
     let halved = |(name, _): &(String, Vec<usize>)| base.dtype(name) != Dtype::F32;
     let rounded = order.onto == MergeOnto::Bfloat16
         || (order.onto != MergeOnto::Float32 && base.tensors().iter().any(halved));
@@ -50,7 +50,7 @@ pub(super) fn difference(
 
 /// Returns the largest difference of a logit between the model in `merged` and each of `others`.
 /// Loads one model at a time.
-pub(super) fn moved(merged: &Path, others: &[&Path]) -> Result<Vec<f64>> {
+pub(super) fn logit_differences(merged: &Path, others: &[&Path]) -> Result<Vec<f64>> {
     let logits = |path: &Path| {
         let model = Model::load(path)?;
         model.logits(&prompt(model.spec()))
@@ -61,7 +61,7 @@ pub(super) fn moved(merged: &Path, others: &[&Path]) -> Result<Vec<f64>> {
             "merged model: its logits are not finite; the weights of the merge are too large",
         ));
     }
-    others.iter().map(|other| Ok(furthest(&found, &logits(other)?)?.0)).collect()
+    others.iter().map(|other| Ok(max_difference(&found, &logits(other)?)?.0)).collect()
 }
 
 /// Returns the fixed prompt. Its tokens are spread over the vocabulary, because the lowest ids are
@@ -73,7 +73,7 @@ fn prompt(spec: &ModelSpec) -> Vec<u32> {
 
 /// Returns the largest absolute difference, or NaN if any is, and the largest absolute value of
 /// `expected`.
-fn furthest(found: &Tensor, expected: &Tensor) -> Result<(f64, f64)> {
+fn max_difference(found: &Tensor, expected: &Tensor) -> Result<(f64, f64)> {
     let (found, expected) = (slices::view(found)?, slices::view(expected)?);
     let mut difference: f64 = 0.0;
     let mut largest: f64 = 0.0;
@@ -96,7 +96,7 @@ mod tests {
     use fleetune_model::adapter;
 
     #[test]
-    fn a_model_without_the_adapter_is_told_from_the_merged_one() {
+    fn unmerged_model_fails_verification() {
         let fixture = |path: &str| -> PathBuf {
             [env!("CARGO_MANIFEST_DIR"), "../../tests/fixtures", path].iter().collect()
         };

@@ -42,8 +42,8 @@ impl MergedFile {
     pub(crate) fn put(&mut self, tensor: &Tensor) -> Result<()> {
         let numbers = slices::view(tensor)?;
         match self.left.pop().map_or(Dtype::F32, |entry| entry.dtype) {
-            Dtype::F16 => self.file.write_numbers(&numbers, |x| f16::from_f32(x).to_le_bytes()),
-            Dtype::BF16 => self.file.write_numbers(&numbers, |x| bf16::from_f32(x).to_le_bytes()),
+            Dtype::F16 => self.file.write_elements(&numbers, |x| f16::from_f32(x).to_le_bytes()),
+            Dtype::BF16 => self.file.write_elements(&numbers, |x| bf16::from_f32(x).to_le_bytes()),
             _ => self.file.write_f32(&numbers),
         }
     }

@@ -3,9 +3,9 @@
 
 use serde_json::{Map, Value, json};
 
-use super::columns::{Columns, given, list, text, text_if_any};
+use super::columns::{Columns, list, optional, text, text_if_any};
 use super::schema;
-use crate::conversation::{Conversation, Message, Role, brief};
+use crate::conversation::{Conversation, Message, Role, abbreviate};
 
 /// Columns of a system prompt, as named by Axolotl and LLaMA-Factory, and in the OpenOrca data set.
 const SYSTEM: [&str; 2] = ["system", "system_prompt"];
@@ -33,7 +33,7 @@ pub(crate) fn with_system(
         match messages.first().filter(|first| first.role == Role::System) {
             Some(first) => {
                 if columns.peek(name).and_then(Value::as_str) == first.content() {
-                    given(columns, name);
+                    optional(columns, name);
                 }
             }
             None => {
@@ -59,7 +59,7 @@ pub(crate) fn without_prompt(prompt: &[Message], mut answer: Vec<Message>) -> Ve
 
 /// Reads earlier turns beside an instruction: LLaMA-Factory's `history`, a list of `[question, answer]`.
 pub(crate) fn history(columns: &Columns<'_>) -> Result<Vec<Message>, String> {
-    if given(columns, "history").is_none() {
+    if optional(columns, "history").is_none() {
         return Ok(Vec::new());
     }
     let mut messages = Vec::new();
@@ -75,7 +75,7 @@ pub(crate) fn history(columns: &Columns<'_>) -> Result<Vec<Message>, String> {
             _ => {
                 return Err(format!(
                     "`history[{i}]` is {}, expected a list of a question and its answer",
-                    brief(item)
+                    abbreviate(item)
                 ));
             }
         }
@@ -89,7 +89,7 @@ pub(crate) fn conversation(
     columns: &Columns<'_>,
 ) -> Result<Conversation, String> {
     let mut conversation = Conversation::new(messages)?;
-    conversation.tools = given(columns, "tools").map(tools).transpose()?.flatten();
+    conversation.tools = optional(columns, "tools").map(tools).transpose()?.flatten();
     conversation.arguments = arguments(columns)?;
     if let Some(tools) = &conversation.tools {
         for message in &mut conversation.messages {
@@ -107,10 +107,10 @@ fn tools(value: &Value) -> Result<Option<Value>, String> {
         Value::String(text) => {
             serde_json::from_str(text).map_err(|e| format!("column `tools`: {e}"))?
         }
-        other => schema::without_fillers(other),
+        other => schema::without_null_padding(other),
     };
     let Value::Array(items) = items else {
-        return Err(format!("column `tools` is {}, expected a list", brief(&items)));
+        return Err(format!("column `tools` is {}, expected a list", abbreviate(&items)));
     };
     let mut tools = Vec::with_capacity(items.len());
     for (i, item) in items.into_iter().enumerate() {
@@ -124,7 +124,7 @@ fn tools(value: &Value) -> Result<Option<Value>, String> {
             if !item["name"].is_string() {
                 return Err(format!(
                     "`tools[{i}]` is {}, expected an object with `name` or `function`",
-                    brief(&item)
+                    abbreviate(&item)
                 ));
             }
             item = json!({"type": "function", "function": item});
@@ -142,7 +142,7 @@ fn tools(value: &Value) -> Result<Option<Value>, String> {
 
 /// Reads TRL's `chat_template_kwargs`: further variables of the chat template, as an object or its JSON text.
 fn arguments(columns: &Columns<'_>) -> Result<Map<String, Value>, String> {
-    let mut arguments = given(columns, ARGUMENTS).map(object).transpose()?.unwrap_or_default();
+    let mut arguments = optional(columns, ARGUMENTS).map(object).transpose()?.unwrap_or_default();
     arguments.retain(|_, value| !value.is_null());
     match arguments.keys().find(|key| RESERVED.contains(&key.as_str()) || key.starts_with("__")) {
         Some(key) => Err(format!("column `{ARGUMENTS}` sets `{key}`, which the trainer sets")),
@@ -161,7 +161,7 @@ pub(super) fn object(value: &Value) -> Result<Map<String, Value>, String> {
     };
     match read {
         Value::Object(arguments) => Ok(arguments),
-        other => Err(format!("column `{ARGUMENTS}` is {}, expected an object", brief(&other))),
+        other => Err(format!("column `{ARGUMENTS}` is {}, expected an object", abbreviate(&other))),
     }
 }
 
@@ -180,7 +180,7 @@ pub(super) fn turns(items: &[Value], name: &str) -> Result<Vec<Message>, String>
 /// Parses one message with `from` and `value`, or with `role` and `content`.
 pub(super) fn turn(item: &Value) -> Result<Message, String> {
     let object =
-        item.as_object().ok_or_else(|| format!("is {}, expected an object", brief(item)))?;
+        item.as_object().ok_or_else(|| format!("is {}, expected an object", abbreviate(item)))?;
     let keys = Columns::new(object);
     if keys.peek("role").is_some() {
         return Message::read(item);
@@ -222,7 +222,7 @@ fn calls(text: &str) -> Result<Value, String> {
         .into_iter()
         .map(|call| match call.get("name") {
             Some(Value::String(_)) => Ok(json!({"type": "function", "function": call})),
-            _ => Err(format!("is a function call without a `name`: {}", brief(&call))),
+            _ => Err(format!("is a function call without a `name`: {}", abbreviate(&call))),
         })
         .collect()
 }

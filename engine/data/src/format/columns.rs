@@ -5,7 +5,7 @@ use std::cell::RefCell;
 
 use serde_json::{Map, Value};
 
-use crate::conversation::brief;
+use crate::conversation::abbreviate;
 
 /// Columns of a row, or keys of an object inside one, with a record of those that were read.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ impl<'a> Columns<'a> {
     }
 
     /// Counts a column as not read after all, because its value is not used.
-    pub(crate) fn leave(&self, name: &str) {
+    pub(crate) fn mark_unread(&self, name: &str) {
         self.read.borrow_mut().retain(|read| *read != name);
     }
 
@@ -59,12 +59,12 @@ pub(crate) fn names(columns: &Columns<'_>) -> String {
 
 /// Returns a required column.
 pub(crate) fn required<'a>(columns: &Columns<'a>, name: &str) -> Result<&'a Value, String> {
-    given(columns, name)
+    optional(columns, name)
         .ok_or_else(|| format!("column `{name}` is missing; found {}", names(columns)))
 }
 
 /// Returns a column, or `None` if it is missing or null.
-pub(crate) fn given<'a>(columns: &Columns<'a>, name: &str) -> Option<&'a Value> {
+pub(crate) fn optional<'a>(columns: &Columns<'a>, name: &str) -> Option<&'a Value> {
     let (name, value) = columns.values.get_key_value(name)?;
     let mut read = columns.read.borrow_mut();
     if !read.contains(&name.as_str()) {
@@ -76,7 +76,7 @@ pub(crate) fn given<'a>(columns: &Columns<'a>, name: &str) -> Option<&'a Value> 
 /// Returns a required text column.
 pub(crate) fn text<'a>(columns: &Columns<'a>, name: &str) -> Result<&'a str, String> {
     let value = required(columns, name)?;
-    value.as_str().ok_or_else(|| format!("column `{name}` is {}, expected text", brief(value)))
+    value.as_str().ok_or_else(|| format!("column `{name}` is {}, expected text", abbreviate(value)))
 }
 
 /// Returns a text column, or `None` if it is missing, null or empty.
@@ -84,7 +84,7 @@ pub(crate) fn text_if_any<'a>(
     columns: &Columns<'a>,
     name: &str,
 ) -> Result<Option<&'a str>, String> {
-    let found = given(columns, name).map(|_| text(columns, name)).transpose()?;
+    let found = optional(columns, name).map(|_| text(columns, name)).transpose()?;
     Ok(found.filter(|text| !text.is_empty()))
 }
 
@@ -93,6 +93,6 @@ pub(crate) fn list<'a>(columns: &Columns<'a>, name: &str) -> Result<&'a [Value],
     let value = required(columns, name)?;
     let items = value.as_array().map(Vec::as_slice);
     items.ok_or_else(|| {
-        format!("column `{name}` is {}, expected a list or its JSON text", brief(value))
+        format!("column `{name}` is {}, expected a list or its JSON text", abbreviate(value))
     })
 }

@@ -11,7 +11,7 @@ mod tokenized;
 use fleetune_shared::recipe::{DataFormat, DataSettings};
 
 pub(super) use self::columns::Columns;
-pub(super) use self::names::expected;
+pub(super) use self::names::normalize_names;
 use super::batch::Row;
 use super::conversation::Conversation;
 
@@ -37,7 +37,7 @@ pub(super) enum Line {
     /// A chosen and a rejected completion, each with its prompt.
     Pair(Box<[Sample; 2]>),
     /// A completion with its prompt, and whether it is desirable.
-    Judged(Sample, bool),
+    Labelled(Sample, bool),
 }
 
 /// Other information that is needed to parse a row.
@@ -83,7 +83,7 @@ impl Context<'_> {
     pub(super) fn line(&self, format: DataFormat, columns: &Columns<'_>) -> Result<Line, String> {
         match format {
             DataFormat::Preference => preferences::pair(columns, self.vocab_size),
-            DataFormat::Kto => preferences::verdict(columns, self.vocab_size),
+            DataFormat::Kto => preferences::labelled_completion(columns, self.vocab_size),
             other => self.sample(other, columns).map(Line::One),
         }
     }

@@ -16,7 +16,7 @@ const OPTIONAL: [&str; 5] = ["input", "system", "history", "tools", "labels"];
 const ROLE_KEYS: [&str; 2] = ["role", "from"];
 
 /// Renames columns, keys of messages and roles as the recipe says, and parses lists in JSON text.
-pub(crate) fn expected(
+pub(crate) fn normalize_names(
     mut row: Map<String, Value>,
     settings: &DataSettings,
 ) -> Result<Map<String, Value>, String> {
@@ -91,7 +91,7 @@ mod tests {
     fn read(recipe: &str, row: Value) -> Result<Value, String> {
         let recipe = format!("model_name_or_path: m\ndataset_name: d\n{recipe}");
         let Value::Object(row) = row else { panic!() };
-        expected(row, &Recipe::read(&recipe).unwrap().data).map(Value::Object)
+        normalize_names(row, &Recipe::read(&recipe).unwrap().data).map(Value::Object)
     }
 
     #[test]

@@ -5,10 +5,10 @@
 
 use serde_json::Value;
 
-use super::columns::{Columns, given, list, names, required, text, text_if_any};
+use super::columns::{Columns, list, names, optional, required, text, text_if_any};
 use super::{Line, Sample, chats};
 use crate::batch::{IGNORED, Row};
-use crate::conversation::{Message, Role, brief};
+use crate::conversation::{Message, Role, abbreviate};
 
 /// Parses a pair. The columns are `prompt`, `chosen` and `rejected` as texts or messages, or
 /// `prompt_ids`, `chosen_ids` and `rejected_ids`. `prompt` is optional. `conversations`,
@@ -46,7 +46,7 @@ pub(super) fn pair(columns: &Columns<'_>, vocab_size: usize) -> Result<Line, Str
                 if !prompt.iter().any(|message| message.role == Role::User) {
                     prompt.push(Message::new(Role::User, text));
                 } else if !prompt.iter().any(says) {
-                    columns.leave("prompt");
+                    columns.mark_unread("prompt");
                 }
             }
             let prompt = chats::with_system(columns, prompt)?;
@@ -69,9 +69,12 @@ pub(super) fn pair(columns: &Columns<'_>, vocab_size: usize) -> Result<Line, Str
 /// Parses a completion with a label. The columns are `prompt`, `completion` and `label` as texts or
 /// messages, or `prompt_ids`, `completion_ids` and `label`. Instead of a prompt and a completion,
 /// `messages` or `conversations` can end with the completion.
-pub(super) fn verdict(columns: &Columns<'_>, vocab_size: usize) -> Result<Line, String> {
-    let label = if given(columns, "label").is_some() { "label" } else { "kto_tag" };
-    if given(columns, label).is_none() {
+pub(super) fn labelled_completion(
+    columns: &Columns<'_>,
+    vocab_size: usize,
+) -> Result<Line, String> {
+    let label = if optional(columns, "label").is_some() { "label" } else { "kto_tag" };
+    if optional(columns, label).is_none() {
         return Err(format!(
             "column `label` is missing, expected true for a desirable completion or false; found {}",
             names(columns)
@@ -82,7 +85,10 @@ pub(super) fn verdict(columns: &Columns<'_>, vocab_size: usize) -> Result<Line, 
         Value::Number(number) if number.as_u64() == Some(1) => true,
         Value::Number(number) if number.as_u64() == Some(0) => false,
         other => {
-            return Err(format!("column `{label}` is {}, expected true or false", brief(other)));
+            return Err(format!(
+                "column `{label}` is {}, expected true or false",
+                abbreviate(other)
+            ));
         }
     };
     // LLaMA-Factory reads alpaca's `output`.
@@ -108,7 +114,7 @@ pub(super) fn verdict(columns: &Columns<'_>, vocab_size: usize) -> Result<Line, 
         let last = last.ok_or("the last message is not by `assistant`, expected a completion")?;
         chat(columns, messages, vec![last], "the last message")?
     };
-    Ok(Line::Judged(answer, desirable))
+    Ok(Line::Labelled(answer, desirable))
 }
 
 enum Prompt<'a> {
@@ -118,7 +124,7 @@ enum Prompt<'a> {
 }
 
 fn prompt<'a>(columns: &Columns<'a>) -> Result<Prompt<'a>, String> {
-    if let Some(prompt) = given(columns, "prompt") {
+    if let Some(prompt) = optional(columns, "prompt") {
         return match prompt {
             Value::Array(_) => {
                 let prompt = chats::messages(columns, "prompt")?;
@@ -128,13 +134,13 @@ fn prompt<'a>(columns: &Columns<'a>) -> Result<Prompt<'a>, String> {
         };
     }
     for name in ["conversations", "messages"] {
-        if given(columns, name).is_some() {
+        if optional(columns, name).is_some() {
             let messages = chats::turns(list(columns, name)?, name)?;
             return Ok(Prompt::Messages(chats::with_system(columns, messages)?));
         }
     }
     for name in ["instruction", "question"] {
-        if given(columns, name).is_some() {
+        if optional(columns, name).is_some() {
             let mut question = text(columns, name)?.to_owned();
             if let Some(input) = text_if_any(columns, "input")? {
                 question = format!("{question}\n{input}");
@@ -209,7 +215,7 @@ fn tokens(
         let id = |(i, value): (usize, &Value)| {
             let id = value.as_u64().filter(|id| *id < vocab_size as u64);
             id.map(|id| id as u32).ok_or_else(|| {
-                format!("`{name}[{i}]` is {}, expected 0 to {}", brief(value), vocab_size - 1)
+                format!("`{name}[{i}]` is {}, expected 0 to {}", abbreviate(value), vocab_size - 1)
             })
         };
         list(columns, name)?.iter().enumerate().map(id).collect()
@@ -322,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn verdicts_come_with_answers() {
+    fn labelled_completions_are_parsed() {
         let user = json!({"role": "user", "content": "why?"});
         let yes = json!({"role": "assistant", "content": "yes"});
         for (row, expected) in [
@@ -330,7 +336,9 @@ mod tests {
             (json!({"messages": [user, yes], "label": false}), false),
             (json!({"conversations": [user, yes], "kto_tag": 1}), true),
         ] {
-            let Line::Judged(answer, desirable) = read(&row, verdict).unwrap() else { panic!() };
+            let Line::Labelled(answer, desirable) = read(&row, labelled_completion).unwrap() else {
+                panic!()
+            };
             assert_eq!(said(&answer).1, 1);
             assert_eq!(desirable, expected);
         }
@@ -340,7 +348,7 @@ mod tests {
             (json!({"messages": [user], "label": true}), "not by `assistant`"),
             (json!({"completion": "x", "label": true}), "column `prompt` is missing"),
         ] {
-            let refused = read(&row, verdict).unwrap_err();
+            let refused = read(&row, labelled_completion).unwrap_err();
             assert!(refused.contains(part), "{refused}");
         }
     }

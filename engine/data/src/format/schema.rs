@@ -11,17 +11,17 @@ use crate::conversation::Message;
 const NULLABLE: [&str; 2] = ["default", "const"];
 
 /// Removes null keys from a description of tools. A null `default` stays if the schema allows null.
-pub(super) fn without_fillers(value: &Value) -> Value {
+pub(super) fn without_null_padding(value: &Value) -> Value {
     match value {
         Value::Object(object) => {
             let allowed = allows_null(object);
             let meant = |key: &str| allowed && NULLABLE.contains(&key);
             let kept = object.iter().filter(|(key, value)| !value.is_null() || meant(key));
-            kept.map(|(key, value)| (key.clone(), without_fillers(value)))
+            kept.map(|(key, value)| (key.clone(), without_null_padding(value)))
                 .collect::<Map<_, _>>()
                 .into()
         }
-        Value::Array(items) => items.iter().map(without_fillers).collect(),
+        Value::Array(items) => items.iter().map(without_null_padding).collect(),
         other => other.clone(),
     }
 }
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_nulls_without_a_meaning_go() {
+    fn only_padding_nulls_are_removed() {
         let filled = json!([{"name": "f", "strict": null, "parameters": {"properties": {
             "city": {"type": "string", "default": null, "enum": null},
             "unit": {"type": ["string", "null"], "default": null},
@@ -73,7 +73,7 @@ mod tests {
             "unit": {"type": ["string", "null"], "default": null},
             "day": {"anyOf": [{"type": "integer"}, {"type": "null"}], "default": null},
         }}}]);
-        assert_eq!(without_fillers(&filled), meant);
+        assert_eq!(without_null_padding(&filled), meant);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::Sample;
 use super::chats::{conversation, history, messages, with_system, without_prompt};
 use super::columns::{Columns, required, text, text_if_any};
-use crate::conversation::{Message, Role, brief};
+use crate::conversation::{Message, Role, abbreviate};
 
 /// Parses Stanford Alpaca's columns. With a chat template, a row is a question and its answer.
 /// Without one, it is the text that the Alpaca models were trained on (tatsu-lab/stanford_alpaca,
@@ -62,7 +62,7 @@ pub(super) fn prompt_completion(columns: &Columns<'_>) -> Result<Sample, String>
         }
         (Value::Array(_), other) | (other, Value::Array(_)) => Err(format!(
             "one of `prompt` and `completion` is a list of messages, the other {}; make both the same",
-            brief(other)
+            abbreviate(other)
         )),
         _ => Ok(Sample::Text {
             prompt: text(columns, "prompt")?.to_owned(),

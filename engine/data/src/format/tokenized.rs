@@ -3,9 +3,9 @@
 use fleetune_shared::recipe::DataSettings;
 use serde_json::Value;
 
-use super::columns::{Columns, given, list};
+use super::columns::{Columns, list, optional};
 use crate::batch::{IGNORED, Row};
-use crate::conversation::brief;
+use crate::conversation::abbreviate;
 
 /// Parses token ids and labels in TRL's format: `labels`, or masks for `input_ids`. Padding
 /// according to `attention_mask` is removed.
@@ -18,13 +18,15 @@ pub(super) fn tokenized(
         let items = list(columns, name)?.iter().enumerate();
         let number = |(i, value): (usize, &Value)| {
             let number = value.as_i64();
-            number.ok_or_else(|| format!("`{name}[{i}]` is {}, expected a token id", brief(value)))
+            number.ok_or_else(|| {
+                format!("`{name}[{i}]` is {}, expected a token id", abbreviate(value))
+            })
         };
         items.map(number).collect()
     };
     let ids = numbers("input_ids")?;
     let mut labels =
-        if given(columns, "labels").is_some() { numbers("labels")? } else { ids.clone() };
+        if optional(columns, "labels").is_some() { numbers("labels")? } else { ids.clone() };
     if labels.len() != ids.len() {
         return Err(format!(
             "`labels` has {} numbers, expected {}, as many as `input_ids`",
@@ -49,7 +51,7 @@ pub(super) fn tokenized(
         ("completion_mask", settings.completion_only_loss),
         ("assistant_masks", settings.assistant_only_loss),
     ] {
-        if given(columns, name).is_none() || !applies {
+        if optional(columns, name).is_none() || !applies {
             continue;
         }
         let mask = numbers(name)?;
@@ -60,7 +62,7 @@ pub(super) fn tokenized(
         masked.for_each(|(label, _)| *label = IGNORED);
     }
     let mut length = ids.len();
-    if given(columns, "attention_mask").is_some() {
+    if optional(columns, "attention_mask").is_some() {
         let mask = numbers("attention_mask")?;
         length = mask.iter().rposition(|bit| *bit != 0).map_or(0, |last| last + 1);
         if mask.len() != ids.len() || mask[..length].contains(&0) {

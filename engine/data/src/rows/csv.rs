@@ -7,7 +7,7 @@ use std::path::Path;
 use csv::{ErrorKind, ReaderBuilder, StringRecord};
 use serde_json::{Map, Value};
 
-use super::{FileRow, Next, ROW_BYTES_MAX, metered, unreadable};
+use super::{FileRow, Next, ROW_BYTES_MAX, limit_rows, unreadable};
 use crate::{BasicError, Result};
 
 /// Columns with lists in their cells.
@@ -42,9 +42,9 @@ pub(super) fn rows(
     delimiter: u8,
     take: &mut impl FnMut(FileRow) -> Result<Next>,
 ) -> Result<Next> {
-    let (metered, left) = metered(reader);
+    let (metered, left) = limit_rows(reader);
     let mut csv = ReaderBuilder::new().delimiter(delimiter).from_reader(metered);
-    let names = csv.headers().map_err(|e| fault(path, 1, e))?.clone();
+    let names = csv.headers().map_err(|e| to_error(path, 1, e))?.clone();
     for (i, name) in names.iter().enumerate() {
         let twice = names.iter().take(i).any(|earlier| earlier == name);
         if name.trim().is_empty() || twice {
@@ -59,7 +59,7 @@ pub(super) fn rows(
     loop {
         left.set(ROW_BYTES_MAX);
         let begun = csv.position().line();
-        if !csv.read_record(&mut record).map_err(|e| fault(path, begun, e))? {
+        if !csv.read_record(&mut record).map_err(|e| to_error(path, begun, e))? {
             return Ok(Next::Row);
         }
         let line = record.position().map_or(begun, csv::Position::line);
@@ -70,8 +70,8 @@ pub(super) fn rows(
                 .map_err(|why| BasicError::input(format!("{place}: column `{name}`: {why}")))?;
             columns.insert(name.to_owned(), value);
         }
-        if take(FileRow { place, columns })? == Next::Enough {
-            return Ok(Next::Enough);
+        if take(FileRow { place, columns })? == Next::Stop {
+            return Ok(Next::Stop);
         }
     }
 }
@@ -99,7 +99,7 @@ fn cell_value(name: &str, cell: &str) -> Result<Value, String> {
     Ok(cell.into())
 }
 
-fn fault(path: &Path, begun: u64, error: csv::Error) -> BasicError {
+fn to_error(path: &Path, begun: u64, error: csv::Error) -> BasicError {
     let line = error.position().map_or(begun, csv::Position::line);
     let refuse = |why: String| BasicError::input(format!("{}: line {line}: {why}", path.display()));
     match error.into_kind() {

@@ -8,8 +8,8 @@ use std::path::Path;
 use serde::de::{DeserializeSeed, Deserializer, Error as _, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-use super::{FileRow, Next, ROW_BYTES_MAX, metered, unreadable};
-use crate::conversation::brief;
+use super::{FileRow, Next, ROW_BYTES_MAX, limit_rows, unreadable};
+use crate::conversation::abbreviate;
 use crate::{BasicError, Result};
 
 pub(super) fn lines(
@@ -56,8 +56,8 @@ pub(super) fn lines(
             refuse(format!("column {}: {}{hint}", e.column(), reason(&e)))
         })?;
         let columns = object(value).map_err(refuse)?;
-        if take(FileRow { place, columns })? == Next::Enough {
-            return Ok(Next::Enough);
+        if take(FileRow { place, columns })? == Next::Stop {
+            return Ok(Next::Stop);
         }
     }
     Ok(Next::Row)
@@ -66,7 +66,7 @@ pub(super) fn lines(
 fn object(value: Value) -> Result<Map<String, Value>, String> {
     match value {
         Value::Object(columns) => Ok(columns),
-        other => Err(format!("found {}, expected a JSON object", brief(&other))),
+        other => Err(format!("found {}, expected a JSON object", abbreviate(&other))),
     }
 }
 
@@ -81,7 +81,7 @@ pub(super) fn array(
     reader: impl BufRead,
     take: &mut impl FnMut(FileRow) -> Result<Next>,
 ) -> Result<Next> {
-    let (metered, left) = metered(reader);
+    let (metered, left) = limit_rows(reader);
     let mut json = serde_json::Deserializer::from_reader(metered);
     let mut outcome = Outcome { rows: 0, stopped: None };
     let elements = Elements { path, take, left: &left, outcome: &mut outcome };

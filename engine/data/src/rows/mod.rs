@@ -9,9 +9,9 @@
 //! The first bytes of a file determine its format. Only CSV is recognised by its file name.
 
 mod csv;
+mod decompress;
 mod json;
 mod parquet;
-mod unpack;
 
 use std::cell::Cell;
 use std::io::{BufRead, BufReader, Read};
@@ -37,7 +37,7 @@ pub(super) struct FileRow {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
     Row,
-    Enough,
+    Stop,
 }
 
 /// Estimates the memory of a value.
@@ -53,16 +53,16 @@ pub(super) fn bytes_of(value: &Value) -> usize {
         }
 }
 
-/// Passes every row of a file to `take`, until it returns [`Next::Enough`].
-pub(super) fn each(path: &Path, mut take: impl FnMut(FileRow) -> Result<Next>) -> Result<Next> {
+/// Passes every row of a file to `take`, until it returns [`Next::Stop`].
+pub(super) fn for_each(path: &Path, mut take: impl FnMut(FileRow) -> Result<Next>) -> Result<Next> {
     let refuse = |why: &str| Err(BasicError::input(format!("{}: {why}", path.display())));
     let (file, bytes) = file::open(path)?;
     let mut packed = BufReader::with_capacity(1 << 16, file);
-    if head(&mut packed, path)?.starts_with(b"PAR1") {
+    if peek(&mut packed, path)?.starts_with(b"PAR1") {
         return parquet::rows(path, packed.into_inner(), &mut take);
     }
-    let mut reader = BufReader::with_capacity(1 << 16, unpack::reader(packed, path)?);
-    match head(&mut reader, path)? {
+    let mut reader = BufReader::with_capacity(1 << 16, decompress::reader(packed, path)?);
+    match peek(&mut reader, path)? {
         [] if bytes == 0 => {
             return refuse("the file is empty, expected rows of JSON, CSV or Parquet");
         }
@@ -92,7 +92,7 @@ pub(super) fn each(path: &Path, mut take: impl FnMut(FileRow) -> Result<Next>) -
     // Blank lines before the first row are counted, so that later lines keep their numbers.
     let mut line = 1;
     let first = loop {
-        match head(&mut reader, path)?.first().copied() {
+        match peek(&mut reader, path)?.first().copied() {
             Some(c) if c.is_ascii_whitespace() => {
                 line += u64::from(c == b'\n');
                 reader.consume(1);
@@ -113,7 +113,7 @@ pub(super) fn each(path: &Path, mut take: impl FnMut(FileRow) -> Result<Next>) -
 }
 
 /// Returns the next bytes of the file without consuming them.
-fn head<'r>(reader: &'r mut impl BufRead, path: &Path) -> Result<&'r [u8]> {
+fn peek<'r>(reader: &'r mut impl BufRead, path: &Path) -> Result<&'r [u8]> {
     reader.fill_buf().map_err(|e| unreadable(path, e))
 }
 
@@ -135,12 +135,12 @@ fn unreadable(path: &Path, error: std::io::Error) -> BasicError {
 }
 
 /// A reader with a byte limit for each row. The limit is reset at each row.
-struct Metered<R> {
+struct RowLimitReader<R> {
     inner: R,
     left: Rc<Cell<u64>>,
 }
 
-impl<R: Read> Read for Metered<R> {
+impl<R: Read> Read for RowLimitReader<R> {
     fn read(&mut self, into: &mut [u8]) -> std::io::Result<usize> {
         let count = self.inner.read(into)?;
         match self.left.get().checked_sub(count as u64) {
@@ -153,7 +153,7 @@ impl<R: Read> Read for Metered<R> {
 
 /// Returns a reader that fails with `FileTooLarge` if a row is too long, and the counter of its
 /// remaining bytes.
-fn metered<R: Read>(inner: R) -> (BufReader<Metered<R>>, Rc<Cell<u64>>) {
+fn limit_rows<R: Read>(inner: R) -> (BufReader<RowLimitReader<R>>, Rc<Cell<u64>>) {
     let left = Rc::new(Cell::new(ROW_BYTES_MAX));
-    (BufReader::with_capacity(1 << 16, Metered { inner, left: left.clone() }), left)
+    (BufReader::with_capacity(1 << 16, RowLimitReader { inner, left: left.clone() }), left)
 }

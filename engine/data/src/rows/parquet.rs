@@ -26,7 +26,7 @@ pub(super) fn rows(
     let damaged = |e: ParquetError| refuse(format!("no sound Parquet file: {e}"));
     let packed = file.metadata().map_err(|e| BasicError::io(path, e))?.len();
     let mut left = (packed as i64).saturating_mul(RATIO_MAX).max(HARMLESS_BYTES);
-    let reader = guarded(|| SerializedFileReader::new(file)).map_err(damaged)?;
+    let reader = catch_panic(|| SerializedFileReader::new(file)).map_err(damaged)?;
     for group in reader.metadata().row_groups() {
         for column in group.columns() {
             let (packed, unpacked) = (column.compressed_size(), column.uncompressed_size());
@@ -38,10 +38,10 @@ pub(super) fn rows(
             }
         }
     }
-    let mut rows = guarded(|| reader.get_row_iter(None)).map_err(damaged)?;
+    let mut rows = catch_panic(|| reader.get_row_iter(None)).map_err(damaged)?;
     for number in 1.. {
         let place = format!("{}: row {number}", path.display());
-        let row = match guarded(|| rows.next().transpose()) {
+        let row = match catch_panic(|| rows.next().transpose()) {
             Ok(None) => break,
             Ok(Some(row)) => row,
             Err(e) => return Err(BasicError::input(format!("{place}: {e}"))),
@@ -53,8 +53,8 @@ pub(super) fn rows(
                 "it unpacks to more than {RATIO_MAX} times its size; save it as JSONL if it is valid"
             )));
         }
-        if take(FileRow { place, columns })? == Next::Enough {
-            return Ok(Next::Enough);
+        if take(FileRow { place, columns })? == Next::Stop {
+            return Ok(Next::Stop);
         }
     }
     Ok(Next::Row)
@@ -62,7 +62,7 @@ pub(super) fn rows(
 
 /// Converts a panic of the `parquet` crate to an error. The crate does not check all numbers in a
 /// file.
-fn guarded<T>(read: impl FnOnce() -> Result<T, ParquetError>) -> Result<T, ParquetError> {
+fn catch_panic<T>(read: impl FnOnce() -> Result<T, ParquetError>) -> Result<T, ParquetError> {
     catch_unwind(AssertUnwindSafe(read))
         .unwrap_or_else(|_| Err(ParquetError::General("the file is damaged".into())))
 }

@@ -1,20 +1,20 @@
 //! Checks that a template leaves out no part of a conversation. Missing text, tools and calls refuse the row; other
 //! missing parts are reported by name.
 
+use super::escaped::{EscapedConversation, texts};
 use super::python;
-use super::shielded::{Shielded, texts};
 use crate::conversation::{Conversation, Message, Role};
 
 /// Checks that `written` has the text and the calls of each of the assistant's `turns`, in order.
 pub(super) fn check_answers(
-    shielded: &Shielded,
+    escaped: &EscapedConversation,
     turns: &[usize],
     written: &str,
 ) -> Result<(), String> {
     let mut rest = written;
     for i in turns {
-        let said = shielded.contents[*i].as_str();
-        let called = shielded.calls[*i].iter().all(|part| occurs(rest, part));
+        let said = escaped.contents[*i].as_str();
+        let called = escaped.calls[*i].iter().all(|part| occurs(rest, part));
         let Some(at) = rest.find(said).filter(|_| called) else {
             return Err(format!(
                 "drops what the assistant {} in message {}; use a template that renders it",
@@ -30,7 +30,7 @@ pub(super) fn check_answers(
 /// Checks that `text` has the tools, the last message's reasoning and the text of all roles but the assistant.
 pub(super) fn check_rest(
     conversation: &Conversation,
-    shielded: &Shielded,
+    escaped: &EscapedConversation,
     text: &str,
 ) -> Result<(), String> {
     let tools = conversation.tools.iter().filter_map(|tools| tools.as_array()).flatten();
@@ -41,13 +41,13 @@ pub(super) fn check_rest(
              leave that column out"
         ));
     }
-    if shielded.reasoning.last().is_some_and(|thought| !text.contains(thought)) {
+    if escaped.reasoning.last().is_some_and(|thought| !text.contains(thought)) {
         return Err(format!(
             "drops the reasoning of message {}; use a template that renders it, or leave it out",
-            shielded.reasoning.len()
+            escaped.reasoning.len()
         ));
     }
-    match unwritten(conversation, shielded, text) {
+    match first_missing_message(conversation, escaped, text) {
         None => Ok(()),
         Some(i) => Err(format!(
             "drops what the {} says in message {}; use a template that renders it, or leave the message out",
@@ -58,8 +58,12 @@ pub(super) fn check_rest(
 }
 
 /// Returns the first message of a role other than the assistant whose text is missing.
-fn unwritten(conversation: &Conversation, shielded: &Shielded, text: &str) -> Option<usize> {
-    let said = &shielded.contents;
+fn first_missing_message(
+    conversation: &Conversation,
+    escaped: &EscapedConversation,
+    text: &str,
+) -> Option<usize> {
+    let said = &escaped.contents;
     let mut rest = text;
     let in_order = said.iter().all(|said| match rest.find(said) {
         Some(at) => {
@@ -103,7 +107,7 @@ fn occurs_times(text: &str, part: &str, times: usize) -> bool {
 /// that the template's `source` does not mention.
 pub(super) fn unread(
     conversation: &Conversation,
-    shielded: &Shielded,
+    escaped: &EscapedConversation,
     source: &str,
     text: &str,
 ) -> Vec<String> {
@@ -117,7 +121,7 @@ pub(super) fn unread(
             unread.push(format!("`messages[].{key}`"));
         }
     }
-    if shielded.reasoning.iter().any(|thought| !text.contains(thought)) {
+    if escaped.reasoning.iter().any(|thought| !text.contains(thought)) {
         unread.push("reasoning of earlier turns".into());
     }
     unread.sort_unstable();

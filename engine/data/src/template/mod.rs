@@ -1,7 +1,7 @@
 //! Chat templates: turn a conversation into the text that a model was trained on, and find the assistant's spans in it.
 //!
 //! ```text
-//!   source ─▶ generation, limits (rewrite it) ─▶ program ◀─ shielded ◀─ Conversation
+//!   source ─▶ generation, limits (rewrite it) ─▶ program ◀── escaped ◀─ Conversation
 //!                                                   └─▶ text, spans ─▶ dropped (checks)
 //! ```
 //!
@@ -11,6 +11,7 @@
 //! are not learned, and are reported.
 
 mod dropped;
+mod escaped;
 mod generation;
 mod limits;
 #[cfg(test)]
@@ -18,15 +19,14 @@ mod parity;
 mod program;
 mod python;
 mod sandbox;
-mod shielded;
 mod tags;
 
 use std::ops::Range;
 use std::path::Path;
 use std::sync::OnceLock;
 
+use self::escaped::{EscapedConversation, TemplateTraits};
 use self::program::Program;
-use self::shielded::{Shielded, TemplateTraits};
 use super::conversation::{Conversation, Message, Role, THINK};
 use super::guard::{Guarded, Specials};
 use super::tokenizer::Tokenizer;
@@ -109,9 +109,9 @@ impl ChatTemplate {
     /// A conversation that the template refuses, by line.
     pub fn prompt(&self, conversation: &Conversation, tokenizer: &Tokenizer) -> Result<Vec<u32>> {
         let template = self.template_for(conversation);
-        let shielded = Shielded::new(conversation, tokenizer.specials(), template.traits);
-        let (text, _) = template.render(&shielded, shielded.len(), true)?;
-        let guarded = Guarded { text, pairs: shielded.pairs };
+        let escaped = EscapedConversation::new(conversation, tokenizer.specials(), template.traits);
+        let (text, _) = template.render(&escaped, escaped.len(), true)?;
+        let guarded = Guarded { text, pairs: escaped.pairs };
         Ok(tokenizer.encode_guarded(&guarded)?.ids)
     }
 
@@ -139,14 +139,14 @@ impl ChatTemplate {
         tokenizer: &Tokenizer,
     ) -> Result<Rendered> {
         let template = self.template_for(conversation);
-        let shielded = Shielded::new(conversation, tokenizer.specials(), template.traits);
-        let (text, _) = template.render(&shielded, shielded.len(), false)?;
+        let escaped = EscapedConversation::new(conversation, tokenizer.specials(), template.traits);
+        let (text, _) = template.render(&escaped, escaped.len(), false)?;
         let refuse = |why| template.program.refuse(why);
         let turns: Vec<usize> = conversation.assistant_turns().collect();
-        dropped::check_answers(&shielded, &turns, &text).map_err(refuse)?;
-        dropped::check_rest(conversation, &shielded, &text).map_err(refuse)?;
-        let unread = dropped::unread(conversation, &shielded, &template.source, &text);
-        let guarded = Guarded { text, pairs: shielded.pairs };
+        dropped::check_answers(&escaped, &turns, &text).map_err(refuse)?;
+        dropped::check_rest(conversation, &escaped, &text).map_err(refuse)?;
+        let unread = dropped::unread(conversation, &escaped, &template.source, &text);
+        let guarded = Guarded { text, pairs: escaped.pairs };
         Ok(Rendered { guarded, spans: Vec::new(), lost: Vec::new(), unread })
     }
 
@@ -162,19 +162,19 @@ impl ChatTemplate {
         from: usize,
     ) -> Result<Rendered> {
         let template = self.template_for(conversation);
-        let shielded = Shielded::new(conversation, tokenizer.specials(), template.traits);
-        let (text, marked) = template.render(&shielded, shielded.len(), false)?;
+        let escaped = EscapedConversation::new(conversation, tokenizer.specials(), template.traits);
+        let (text, marked) = template.render(&escaped, escaped.len(), false)?;
         let refuse = |why| template.program.refuse(why);
-        dropped::check_rest(conversation, &shielded, &text).map_err(refuse)?;
+        dropped::check_rest(conversation, &escaped, &text).map_err(refuse)?;
         let wanted: Vec<usize> = conversation
             .assistant_turns()
             .filter(|i| *i >= from && conversation.messages[*i].learned)
             .collect();
         let (spans, lost) = if template.program.marks_generation {
             let turns: Vec<usize> = conversation.assistant_turns().collect();
-            template.marked(&shielded, &text, &turns, &wanted, marked)?
+            template.marked(&escaped, &text, &turns, &wanted, marked)?
         } else {
-            template.located(&shielded, &text, &wanted)?
+            template.located(&escaped, &text, &wanted)?
         };
         if let (Some((i, why)), []) = (lost.first(), &*spans) {
             return Err(refuse(format!(
@@ -187,9 +187,9 @@ impl ChatTemplate {
         let lost: Vec<usize> = lost.into_iter().map(|(i, _)| i + 1).collect();
         let found: Vec<usize> = wanted.into_iter().filter(|i| !lost.contains(&(i + 1))).collect();
         let written: String = spans.iter().map(|span| &text[span.clone()]).collect();
-        dropped::check_answers(&shielded, &found, &written).map_err(refuse)?;
-        let unread = dropped::unread(conversation, &shielded, &template.source, &text);
-        let guarded = Guarded { text, pairs: shielded.pairs };
+        dropped::check_answers(&escaped, &found, &written).map_err(refuse)?;
+        let unread = dropped::unread(conversation, &escaped, &template.source, &text);
+        let guarded = Guarded { text, pairs: escaped.pairs };
         Ok(Rendered { guarded, spans, lost, unread })
     }
 
@@ -197,7 +197,7 @@ impl ChatTemplate {
     /// `turns`.
     fn marked(
         &self,
-        shielded: &Shielded,
+        escaped: &EscapedConversation,
         whole: &str,
         turns: &[usize],
         wanted: &[usize],
@@ -223,7 +223,7 @@ impl ChatTemplate {
         }
         let (mut spans, mut lost) = (Vec::new(), Vec::new());
         for (i, span) in turns.iter().zip(marked).filter(|(i, _)| wanted.contains(i)) {
-            if whole[span.clone()].contains(&shielded.reasoning[*i]) {
+            if whole[span.clone()].contains(&escaped.reasoning[*i]) {
                 spans.push(span);
             } else {
                 lost.push((*i, WITHOUT_REASONING));
@@ -233,10 +233,15 @@ impl ChatTemplate {
     }
 
     /// Locates the messages `wanted` by comparing renderings of the conversation's beginnings with the whole.
-    fn located(&self, shielded: &Shielded, whole: &str, wanted: &[usize]) -> Result<Located> {
+    fn located(
+        &self,
+        escaped: &EscapedConversation,
+        whole: &str,
+        wanted: &[usize],
+    ) -> Result<Located> {
         let (mut spans, mut lost) = (Vec::new(), Vec::new());
         for i in wanted {
-            match self.turn(shielded, whole, *i)? {
+            match self.turn(escaped, whole, *i)? {
                 Ok(span) => spans.push(span),
                 Err(why) => lost.push((*i, why)),
             }
@@ -247,24 +252,24 @@ impl ChatTemplate {
     /// Returns the span of message `i` in the whole, or why it cannot be located.
     fn turn(
         &self,
-        shielded: &Shielded,
+        escaped: &EscapedConversation,
         whole: &str,
         i: usize,
     ) -> Result<Result<Range<usize>, &'static str>> {
         let (start, upto) = if i == 0 {
-            let (upto, _) = self.render(shielded, 1, false)?;
-            (self.first_start(shielded, &upto), upto)
+            let (upto, _) = self.render(escaped, 1, false)?;
+            (self.first_start(escaped, &upto), upto)
         } else {
-            let contexts = [shielded.context(i, true), shielded.context(i + 1, false)];
+            let contexts = [escaped.context(i, true), escaped.context(i + 1, false)];
             let [prompt, upto] = self.program.render(contexts)?;
-            let (prompt, _) = shielded.take_marks(&prompt?);
+            let (prompt, _) = escaped.take_marks(&prompt?);
             if !whole.starts_with(&prompt) {
                 return Ok(Err("what stands before it is rendered differently in a prompt"));
             }
-            (prompt.len(), shielded.take_marks(&upto?).0)
+            (prompt.len(), escaped.take_marks(&upto?).0)
         };
         // Some templates end every text with EOS instead of every turn.
-        let upto = if i + 1 < shielded.len() && !whole.starts_with(&upto) {
+        let upto = if i + 1 < escaped.len() && !whole.starts_with(&upto) {
             self.eos_token.as_deref().and_then(|eos| upto.strip_suffix(eos)).unwrap_or(&upto)
         } else {
             &upto
@@ -275,7 +280,7 @@ impl ChatTemplate {
         if upto.len() <= start {
             return Ok(Err("the template drops it"));
         }
-        if !whole[start..upto.len()].contains(&shielded.reasoning[i]) {
+        if !whole[start..upto.len()].contains(&escaped.reasoning[i]) {
             return Ok(Err(WITHOUT_REASONING));
         }
         Ok(Ok(start..upto.len()))
@@ -283,8 +288,8 @@ impl ChatTemplate {
 
     /// Returns where the first message begins in `text`, which ends with that message. No prompt can be rendered before
     /// it, because templates read `messages[0]`.
-    fn first_start(&self, shielded: &Shielded, text: &str) -> usize {
-        let said = text.rfind(&shielded.contents[0]).unwrap_or(text.len());
+    fn first_start(&self, escaped: &EscapedConversation, text: &str) -> usize {
+        let said = text.rfind(&escaped.contents[0]).unwrap_or(text.len());
         let opening = self.opening.get_or_init(|| self.find_opening().unwrap_or_default());
         let after = text[..said].rfind(opening).map(|at| at + opening.len());
         after.filter(|_| !opening.is_empty()).unwrap_or(said)
@@ -293,8 +298,8 @@ impl ChatTemplate {
     /// Returns the text that `add_generation_prompt` adds to a prompt.
     fn find_opening(&self) -> Option<String> {
         let question = Conversation::question(QUESTION);
-        let shielded = Shielded::new(&question, &Specials::default(), self.traits);
-        let contexts = [true, false].map(|opened| shielded.context(1, opened));
+        let escaped = EscapedConversation::new(&question, &Specials::default(), self.traits);
+        let contexts = [true, false].map(|opened| escaped.context(1, opened));
         let [opened, plain] = self.program.render(contexts).ok()?;
         Some(opened.ok()?.strip_prefix(plain.ok()?.as_str())?.to_owned())
     }
@@ -302,12 +307,12 @@ impl ChatTemplate {
     /// Renders the first `count` messages and returns the text and the spans marked in it.
     fn render(
         &self,
-        shielded: &Shielded,
+        escaped: &EscapedConversation,
         count: usize,
         add_generation_prompt: bool,
     ) -> Result<(String, Vec<Range<usize>>)> {
-        let [text] = self.program.render([shielded.context(count, add_generation_prompt)])?;
-        Ok(shielded.take_marks(&text?))
+        let [text] = self.program.render([escaped.context(count, add_generation_prompt)])?;
+        Ok(escaped.take_marks(&text?))
     }
 }
 
@@ -318,8 +323,8 @@ fn traits(program: &Program) -> TemplateTraits {
     let mut conversation = Conversation::question(QUESTION);
     conversation.messages.push(Message::new(Role::Assistant, answer));
     let rendered = |traits| -> Option<String> {
-        let shielded = Shielded::new(&conversation, &Specials::default(), traits);
-        let [text] = program.render([shielded.context(2, false)]).ok()?;
+        let escaped = EscapedConversation::new(&conversation, &Specials::default(), traits);
+        let [text] = program.render([escaped.context(2, false)]).ok()?;
         text.ok()
     };
     let says = |text: &Option<String>, part| text.as_ref().is_some_and(|text| text.contains(part));

@@ -91,8 +91,9 @@ fn text_ids_and_masks_are_those_of_transformers() {
         let tokenizer = bench.tokenizer(&case.template);
         let template = bench.template(&case.template);
         let conversation = bench.conversation(&case.conversation);
-        let shielded = super::Shielded::new(&conversation, tokenizer.specials(), template.traits);
-        let rendered = template.render(&shielded, shielded.len(), case.add_generation_prompt);
+        let escaped =
+            super::EscapedConversation::new(&conversation, tokenizer.specials(), template.traits);
+        let rendered = template.render(&escaped, escaped.len(), case.add_generation_prompt);
         if let Some(error) = &case.error {
             let ours = rendered.unwrap_err().to_string();
             let theirs = error.trim_start_matches("TemplateError('").trim_end_matches("')");
@@ -101,8 +102,8 @@ fn text_ids_and_masks_are_those_of_transformers() {
             continue;
         }
         let (text, spans) = rendered.unwrap_or_else(|e| panic!("{what}: {e}"));
-        let guarded = super::Guarded { text, pairs: shielded.pairs };
-        assert_eq!(&guarded.plain(), case.text.as_ref().unwrap(), "{what}");
+        let guarded = super::Guarded { text, pairs: escaped.pairs };
+        assert_eq!(&guarded.unescaped(), case.text.as_ref().unwrap(), "{what}");
         if case.conversation == "special_in_text" {
             continue; // In transformers, `<|im_end|>` in a message ends the turn.
         }
@@ -192,12 +193,15 @@ fn built_in_templates_render_as_their_families_do() {
                 continue;
             }
             let conversation = bench.conversation(&case.conversation);
-            let shielded =
-                super::Shielded::new(&conversation, tokenizer.specials(), template.traits);
+            let escaped = super::EscapedConversation::new(
+                &conversation,
+                tokenizer.specials(),
+                template.traits,
+            );
             let (text, _) =
-                template.render(&shielded, shielded.len(), case.add_generation_prompt).unwrap();
-            let guarded = super::Guarded { text, pairs: shielded.pairs };
-            assert_eq!(&guarded.plain(), case.text.as_ref().unwrap(), "{ours}");
+                template.render(&escaped, escaped.len(), case.add_generation_prompt).unwrap();
+            let guarded = super::Guarded { text, pairs: escaped.pairs };
+            assert_eq!(&guarded.unescaped(), case.text.as_ref().unwrap(), "{ours}");
             compared += 1;
         }
         for name in ["single", "system", "multi", "unicode", "whitespace", "code"] {
@@ -250,7 +254,7 @@ fn built_in_templates_without_a_reference_render_as_documented() {
         let source = crate::builtin_templates::named(name).unwrap();
         let template = ChatTemplate::compile(source, Path::new(name), &names).unwrap();
         let rendered = template.spans(&conversation, tokenizer, 0).unwrap();
-        assert_eq!(rendered.guarded.plain(), expected);
+        assert_eq!(rendered.guarded.unescaped(), expected);
         let spans: Vec<_> =
             rendered.spans.iter().map(|s| &rendered.guarded.text[s.clone()]).collect();
         assert_eq!(spans, learned, "{name}");

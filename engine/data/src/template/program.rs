@@ -41,7 +41,7 @@ impl Program {
             BasicError::io(place.as_ref(), io::Error::new(io::ErrorKind::OutOfMemory, why))
         })?;
         let env = sandbox.run(move || environment(source, names));
-        let env = env.map_err(|why| refuse(why.to_owned()))?.map_err(|e| fault(&place, &e))?;
+        let env = env.map_err(|why| refuse(why.to_owned()))?.map_err(|e| to_error(&place, &e))?;
         Ok(Self { env: Arc::new(env), place, marks_generation, sandbox })
     }
 
@@ -62,7 +62,7 @@ impl Program {
                     "writes more than {} MiB for one conversation; it repeats itself, use another template",
                     OUTPUT_BYTES_MAX >> 20
                 )),
-                Stop::Fault(error) => fault(&self.place, &error),
+                Stop::Fault(error) => to_error(&self.place, &error),
             })
         }))
     }
@@ -117,7 +117,7 @@ fn render(env: &Environment<'static>, context: Value) -> Result<String, Stop> {
     Ok(String::from_utf8(output.bytes).unwrap_or_else(lossy))
 }
 
-fn fault(place: &str, error: &Error) -> BasicError {
+fn to_error(place: &str, error: &Error) -> BasicError {
     let mut text = place.to_owned();
     if let Some(line) = error.line() {
         // Writing to a `String` cannot fail.

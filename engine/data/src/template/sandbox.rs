@@ -27,10 +27,10 @@ pub(super) struct Sandbox {
 
 impl Sandbox {
     pub(super) fn new() -> Result<Self, String> {
-        Self::with_patience(SLICES)
+        Self::with_time_limit(SLICES)
     }
 
-    fn with_patience(slices: u32) -> Result<Self, String> {
+    fn with_time_limit(slices: u32) -> Result<Self, String> {
         let threads = ThreadPoolBuilder::new()
             .num_threads(rayon::current_num_threads().min(THREADS_MAX))
             .stack_size(STACK_BYTES)
@@ -73,11 +73,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_end_is_given_up_once() {
+    fn endless_template_times_out_once() {
         let sandbox = Sandbox::new().unwrap();
         assert_eq!(sandbox.run(|| 7), Ok(7));
         assert!(sandbox.run(|| panic!("on purpose")).unwrap_err().contains("engine fail"));
-        let sandbox = Sandbox::with_patience(1).unwrap();
+        let sandbox = Sandbox::with_time_limit(1).unwrap();
         let (end, wait) = std::sync::mpsc::channel::<()>();
         let endless = sandbox.run(move || wait.recv().is_ok());
         assert!(endless.unwrap_err().contains("does not end"));

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::{Extras, TEMPLATE_BYTES_MAX, Tokenizer, fault, file};
+use super::{Extras, TEMPLATE_BYTES_MAX, Tokenizer, file, to_error};
 use crate::{BasicError, Result};
 
 /// Template for conversations with tools, where transformers keeps it beside `chat_template.jinja`.
@@ -29,7 +29,7 @@ pub(super) fn load(folder: &Path) -> Result<Tokenizer> {
         )));
     }
     let text = file::text(&path, TOKENIZER_BYTES_MAX)?;
-    let inner = tokenizers::Tokenizer::from_bytes(text).map_err(|e| fault(&path, e))?;
+    let inner = tokenizers::Tokenizer::from_bytes(text).map_err(|e| to_error(&path, e))?;
     Tokenizer::new(inner, &path, extras(folder)?)
 }
 

@@ -23,7 +23,7 @@ use tokenizers::{
     AddedToken, DecoderWrapper, NormalizerWrapper, PreTokenizerWrapper, SplitDelimiterBehavior,
 };
 
-use super::{Extras, Tokenizer, fault};
+use super::{Extras, Tokenizer, to_error};
 use crate::{BasicError, Result, gguf_header};
 
 /// ggml's `LLAMA_TOKEN_TYPE_NORMAL`, `_UNKNOWN`, `_CONTROL` and `_USER_DEFINED`.
@@ -48,8 +48,8 @@ pub(super) fn load(path: &Path) -> Result<Tokenizer> {
         let kinds = kinds.iter().zip(&tokens).filter(|(found, _)| **found == kind);
         kinds.map(|(_, token)| AddedToken::from(*token, special).normalized(false)).collect()
     };
-    inner.add_special_tokens(of_kind(CONTROL, true)).map_err(|e| fault(path, e))?;
-    inner.add_tokens(of_kind(USER_DEFINED, false)).map_err(|e| fault(path, e))?;
+    inner.add_special_tokens(of_kind(CONTROL, true)).map_err(|e| to_error(path, e))?;
+    inner.add_tokens(of_kind(USER_DEFINED, false)).map_err(|e| to_error(path, e))?;
     Tokenizer::new(inner, path, extras(&metadata, &tokens))
 }
 
@@ -70,19 +70,19 @@ fn byte_level(metadata: &Metadata<'_>, tokens: &[&str]) -> Result<tokenizers::To
         })
         .collect::<Result<Vec<_>>>()?;
     let pre = metadata.values.get("tokenizer.ggml.pre").and_then(GgufValue::as_str);
-    let flavour = Flavour::of(pre.unwrap_or("default")).ok_or_else(|| {
-        metadata.unsupported("tokenizer.ggml.pre", pre.unwrap_or_default(), Flavour::KNOWN)
+    let flavour = PreTokenizerKind::of(pre.unwrap_or("default")).ok_or_else(|| {
+        metadata.unsupported("tokenizer.ggml.pre", pre.unwrap_or_default(), PreTokenizerKind::KNOWN)
     })?;
     let model = BPE::builder()
         .vocab_and_merges(ids(tokens), merges)
-        .ignore_merges(matches!(flavour, Flavour::Llama3))
+        .ignore_merges(matches!(flavour, PreTokenizerKind::Llama3))
         .build()
-        .map_err(|e| fault(path, e))?;
+        .map_err(|e| to_error(path, e))?;
     let mut inner = tokenizers::Tokenizer::new(model);
-    inner.with_pre_tokenizer(Some(flavour.pre_tokenizer().map_err(|e| fault(path, e))?));
+    inner.with_pre_tokenizer(Some(flavour.pre_tokenizer().map_err(|e| to_error(path, e))?));
     inner.with_decoder(Some(ByteLevel::default()));
-    if let Flavour::Qwen2 = flavour {
-        inner.with_normalizer(Some(NFC)).map_err(|e| fault(path, e))?;
+    if let PreTokenizerKind::Qwen2 = flavour {
+        inner.with_normalizer(Some(NFC)).map_err(|e| to_error(path, e))?;
     }
     Ok(inner)
 }
@@ -96,7 +96,7 @@ fn sentence_piece(
     kinds: &[u64],
 ) -> Result<tokenizers::Tokenizer> {
     let path = metadata.path;
-    let wrong = |e| fault(path, e);
+    let wrong = |e| to_error(path, e);
     let scores = metadata.scores("tokenizer.ggml.scores")?;
     if scores.len() != tokens.len() {
         let why = format!("has {} numbers, expected {}, one per token", scores.len(), tokens.len());
@@ -159,8 +159,8 @@ fn extras(metadata: &Metadata<'_>, tokens: &[&str]) -> Extras {
         let assumed = assumed.filter(|_| sentence_piece);
         value(&format!("ggml.{key}")).map_or(assumed, GgufValue::as_u64)
     };
-    let flavour = text("ggml.pre").and_then(Flavour::of);
-    let begins = sentence_piece || matches!(flavour, Some(Flavour::Llama3));
+    let flavour = text("ggml.pre").and_then(PreTokenizerKind::of);
+    let begins = sentence_piece || matches!(flavour, Some(PreTokenizerKind::Llama3));
     let mut extras = Extras {
         add_bos: value("ggml.add_bos_token").map_or(begins, |on| *on == GgufValue::Bool(true)),
         ..Extras::default()
@@ -185,14 +185,14 @@ fn extras(metadata: &Metadata<'_>, tokens: &[&str]) -> Extras {
 
 /// Pre-tokenizer, which splits text into words before BPE.
 #[derive(Clone, Copy, Debug)]
-enum Flavour {
+enum PreTokenizerKind {
     Gpt2,
     SmolLm,
     Llama3,
     Qwen2,
 }
 
-impl Flavour {
+impl PreTokenizerKind {
     const KNOWN: &'static str = "gpt-2, smollm, llama-bpe, qwen2";
 
     fn of(name: &str) -> Option<Self> {

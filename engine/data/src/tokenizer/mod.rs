@@ -121,11 +121,11 @@ impl Tokenizer {
     fn new(mut inner: tokenizers::Tokenizer, path: &Path, extras: Extras) -> Result<Self> {
         // Rows are never padded, and the recipe controls truncation.
         inner.with_padding(None);
-        inner.with_truncation(None).map_err(|e| fault(path, e))?;
+        inner.with_truncation(None).map_err(|e| to_error(path, e))?;
         let named = extras.names.iter().map(|(_, text)| text).chain(&extras.specials).cloned();
         let ends = extras.stop_ids.iter().filter_map(|id| inner.id_to_token(*id));
         let special: Vec<String> = named.chain(ends).collect();
-        make_special(&mut inner, &special).map_err(|e| fault(path, e))?;
+        make_special(&mut inner, &special).map_err(|e| to_error(path, e))?;
         let (vocab_size, token_bytes_max) = measure(&inner);
         let named = |name: &str| {
             let text = &extras.names.iter().find(|(key, _)| key == name)?.1;
@@ -136,7 +136,7 @@ impl Tokenizer {
         stop_ids.extend(eos.as_ref().map(|token| token.id));
         stop_ids.sort_unstable();
         stop_ids.dedup();
-        let probe = inner.encode("a", true).map_err(|e| fault(path, e))?;
+        let probe = inner.encode("a", true).map_err(|e| to_error(path, e))?;
         let is_special = probe.get_special_tokens_mask().iter();
         let mut prefix_ids: Vec<u32> = is_special
             .zip(probe.get_ids())
@@ -177,7 +177,7 @@ impl Tokenizer {
         };
         let added = self.inner.get_added_tokens_decoder().into_values().map(|token| token.content);
         let delimiters: Vec<String> = added.filter(|t| delimits(t) && written(t)).collect();
-        make_special(&mut self.inner, &delimiters).map_err(|e| fault(&self.path, e))?;
+        make_special(&mut self.inner, &delimiters).map_err(|e| to_error(&self.path, e))?;
         let added = self.inner.get_added_tokens_decoder().into_values();
         // Marks of reasoning are part of a message's text.
         let specials = added.filter(|t| t.special && !THINK.contains(&&*t.content));
@@ -198,9 +198,9 @@ impl Tokenizer {
             texts.iter().map(|text| AddedToken::from(text.clone(), special)).collect()
         };
         let added = self.inner.add_tokens(tokens(plain, false));
-        added.map_err(|e| fault(&self.path, e))?;
+        added.map_err(|e| to_error(&self.path, e))?;
         let added = self.inner.add_special_tokens(tokens(special, true));
-        added.map_err(|e| fault(&self.path, e))?;
+        added.map_err(|e| to_error(&self.path, e))?;
         (self.vocab_size, self.token_bytes_max) = measure(&self.inner);
         self.find_specials()
     }
@@ -241,7 +241,7 @@ impl Tokenizer {
 
     /// Returns a hash that identifies the tokenizer, its special tokens and its templates.
     pub(crate) fn fingerprint(&self) -> Result<BlobHash> {
-        let text = self.inner.to_string(false).map_err(|e| fault(&self.path, e))?;
+        let text = self.inner.to_string(false).map_err(|e| to_error(&self.path, e))?;
         let rest = format!(
             "{:?} {:?} {:?} {:?} {:?} {:?}",
             self.eos,
@@ -269,8 +269,8 @@ impl Tokenizer {
 
     /// Returns the content of `tokenizer.json`.
     pub fn to_json(&self) -> Result<serde_json::Value> {
-        let text = self.inner.to_string(false).map_err(|e| fault(&self.path, e))?;
-        serde_json::from_str(&text).map_err(|e| fault(&self.path, e))
+        let text = self.inner.to_string(false).map_err(|e| to_error(&self.path, e))?;
+        serde_json::from_str(&text).map_err(|e| to_error(&self.path, e))
     }
 
     pub(crate) fn specials(&self) -> &Specials {
@@ -382,7 +382,7 @@ impl Tokenizer {
             inner.get_model().tokenize_in_pretokenized(&mut split, None)?;
             split.into_encoding(None, 0, OffsetType::Byte)
         };
-        let encoding = encode().map_err(|e| fault(&self.path, e))?;
+        let encoding = encode().map_err(|e| to_error(&self.path, e))?;
         Ok(Encoded {
             ids: encoding.get_ids().to_vec(),
             ranges: encoding.get_offsets().iter().map(|(start, end)| *start..*end).collect(),
@@ -394,15 +394,15 @@ impl Tokenizer {
     /// # Errors
     /// If the decoder fails.
     pub fn decode(&self, ids: &[u32]) -> Result<String> {
-        self.inner.decode(ids, false).map_err(|e| fault(&self.path, e))
+        self.inner.decode(ids, false).map_err(|e| to_error(&self.path, e))
     }
 
     /// Returns the text of token ids without special tokens.
     ///
     /// # Errors
     /// If the decoder fails.
-    pub fn decode_plain(&self, ids: &[u32]) -> Result<String> {
-        self.inner.decode(ids, true).map_err(|e| fault(&self.path, e))
+    pub fn decode_without_specials(&self, ids: &[u32]) -> Result<String> {
+        self.inner.decode(ids, true).map_err(|e| to_error(&self.path, e))
     }
 
     /// Returns whether `id` is a special token.
@@ -428,6 +428,6 @@ fn make_special(inner: &mut tokenizers::Tokenizer, texts: &[String]) -> tokenize
     if special.is_empty() { Ok(()) } else { inner.add_special_tokens(special).map(drop) }
 }
 
-fn fault(path: &Path, error: impl std::fmt::Display) -> BasicError {
+fn to_error(path: &Path, error: impl std::fmt::Display) -> BasicError {
     BasicError::input(format!("{}: tokenizer: {error}", path.display()))
 }

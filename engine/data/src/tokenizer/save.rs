@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::{Map, Value, json};
 use tokenizers::processors::template::TemplateProcessing;
 
-use super::{Tokenizer, fault};
+use super::{Tokenizer, to_error};
 use crate::{BasicError, Result};
 
 impl Tokenizer {
@@ -29,10 +29,10 @@ impl Tokenizer {
                         .build()
                         .map_err(|e| e.to_string())
                 })
-                .map_err(|e| fault(&path, e))?;
+                .map_err(|e| to_error(&path, e))?;
             inner.with_post_processor(Some(template));
         }
-        let text = inner.to_string(false).map_err(|e| fault(&path, e))?;
+        let text = inner.to_string(false).map_err(|e| to_error(&path, e))?;
         write(&path, &text)?;
 
         let mut config = Map::from_iter([

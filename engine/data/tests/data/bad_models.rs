@@ -187,7 +187,7 @@ fn gguf_tokenizers_are_read_or_refused_by_key() {
 
 /// Without the key `add_bos_token`, as in old files, llama.cpp decides by the type of vocabulary.
 #[test]
-fn a_gguf_file_that_does_not_say_begins_texts_as_llama_cpp_does() {
+fn gguf_without_bos_flag_follows_llama_cpp() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("model.gguf");
     let prefix = |model: &str, pre: &str, more: &[(&str, Key<'_>)]| {
@@ -214,7 +214,7 @@ fn a_gguf_file_that_does_not_say_begins_texts_as_llama_cpp_does() {
 
 /// transformers treats tokens named in the configuration as special, whatever the vocabulary says.
 #[test]
-fn a_named_end_is_special_whatever_the_vocabulary_says() {
+fn configured_eos_is_always_special() {
     let folder = tempfile::tempdir().unwrap();
     let config = json!({
         "eos_token": "<|im_end|>",

@@ -159,7 +159,7 @@ fn a_text_far_beyond_its_length_is_not_even_tokenised() {
 }
 
 #[test]
-fn what_is_no_file_is_refused() {
+fn non_regular_file_is_refused() {
     let bench = Bench::new();
     let refused = |path: std::path::PathBuf| bench.load_files(&[path], "").unwrap_err().to_string();
     assert!(refused(bench.folder.path().into()).ends_with("found a folder, expected a file"));

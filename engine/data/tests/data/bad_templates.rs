@@ -75,7 +75,7 @@ fn bad_templates_are_found_out() {
 /// A few steps can build a value that takes forever to print or compare, and too many operators
 /// overflow the stack.
 #[test]
-fn a_template_cannot_build_without_end() {
+fn template_memory_is_bounded() {
     let grown = |step: &str, then: &str| {
         format!(
             "{{% set ns = namespace(l=[1], m=[1]) %}}{{% for i in range(60) %}}{{% set ns.l = {step} %}}\
@@ -105,7 +105,7 @@ fn a_template_cannot_build_without_end() {
 }
 
 #[test]
-fn a_lost_answer_is_found_even_when_everything_is_learned() {
+fn dropped_answer_is_detected_with_full_sequence_loss() {
     let bench = Bench::with_template(
         "{% for m in messages if m.role == 'user' %}{{ m.content + eos_token }}{% endfor %}",
     );
@@ -114,7 +114,7 @@ fn a_lost_answer_is_found_even_when_everything_is_learned() {
 }
 
 #[test]
-fn a_conversation_without_a_template_says_what_to_give() {
+fn missing_template_error_has_a_hint() {
     let folder = tempfile::tempdir().unwrap();
     let source = crate::bench::fixtures().join("smollm2/tokenizer.json");
     std::fs::copy(source, folder.path().join("tokenizer.json")).unwrap();

@@ -29,7 +29,7 @@ fn parquet() -> PathBuf {
 }
 
 #[test]
-fn packed_files_are_read_whatever_their_name() {
+fn compression_is_detected_from_content() {
     let bench = Bench::new();
     let twice = [gz(ROWS), gz(ROWS)].concat();
     for (name, bytes, rows) in [
@@ -116,7 +116,7 @@ fn no_damage_to_a_parquet_file_brings_the_reader_down() {
 
 /// Small files that expand to a huge size must be refused quickly.
 #[test]
-fn bombs_do_not_go_off() {
+fn decompression_bombs_are_refused() {
     let bench = Bench::new();
     for (what, bytes, expected) in [
         ("one line, gzip", gz(vec![b'a'; 300 << 20]), ": line 1 begins with no"),
@@ -147,7 +147,7 @@ fn bombs_do_not_go_off() {
 
 /// Parquet stores a repeated value only once, so a small file can have very many rows.
 #[test]
-fn a_parquet_file_of_one_value_without_end_is_refused() {
+fn parquet_bomb_is_refused() {
     let bench = Bench::new();
     let path = bench.folder.path().join("rows.parquet");
     let schema = "message rows { required binary text (UTF8); required binary more (UTF8); }";
@@ -168,7 +168,7 @@ fn a_parquet_file_of_one_value_without_end_is_refused() {
 }
 
 #[test]
-fn damaged_packing_is_told() {
+fn corrupt_compression_is_reported() {
     let bench = Bench::new();
     let packed = gz(ROWS.repeat(100));
     let mut flipped = packed.clone();

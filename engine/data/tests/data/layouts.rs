@@ -44,7 +44,7 @@ fn tool_rows() -> [Value; 3] {
 }
 
 #[test]
-fn calls_of_tools_are_learned_and_their_answers_are_not() {
+fn tool_calls_are_supervised_and_tool_results_are_not() {
     let mut bench = Bench::new();
     bench.tokenizer.use_builtin_template("qwen").unwrap();
     for value in tool_rows() {
@@ -68,7 +68,7 @@ fn calls_of_tools_are_learned_and_their_answers_are_not() {
 }
 
 #[test]
-fn what_a_template_knows_nothing_of_is_not_lost_silently() {
+fn content_dropped_by_a_template_is_reported() {
     let plain = "{% for m in messages %}{{ '<|im_start|>' + m.role + '\n' + m.content + '<|im_end|>' }}{% endfor %}";
     let bench = Bench::with_template(plain);
     let refused = |value: Value| bench.load(row(value), "").unwrap_err().to_string();
@@ -173,7 +173,7 @@ fn calls_and_tools_that_make_no_sense_are_refused_by_place() {
 }
 
 #[test]
-fn plain_text_is_learned_whole_with_the_end_that_belongs_to_it() {
+fn plain_text_is_supervised_including_eos() {
     let bench = Bench::new();
     let text = |text: &str| row(json!({"text": text}));
     assert_eq!(bench.preview(&text("The capital"), ""), ["The[ capital<|im_end|>]"]);
@@ -188,7 +188,7 @@ fn plain_text_is_learned_whole_with_the_end_that_belongs_to_it() {
 }
 
 #[test]
-fn the_end_of_a_long_row_can_be_what_stays() {
+fn truncation_can_keep_the_end() {
     let bench = Bench::new();
     let text = r#"{"input_ids": [1, 2, 3, 4, 5]}"#;
     let keys = "max_length: 3\nover_length: truncate\ntruncation_mode: keep_end";

@@ -11,7 +11,7 @@ fn chat(turns: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn every_answer_is_learned_and_how_it_ends() {
+fn every_answer_and_its_end_token_are_supervised() {
     let bench = Bench::new();
     let row =
         chat(&[("user", "1+1?"), ("assistant", "2"), ("user", "Sure?"), ("assistant", "Yes.")]);
@@ -27,7 +27,7 @@ fn every_answer_is_learned_and_how_it_ends() {
 }
 
 #[test]
-fn the_end_of_a_turn_is_learned_even_where_the_template_forgets_it() {
+fn end_of_turn_is_supervised_if_the_template_omits_it() {
     let source = "{% for m in messages %}{{ '<|im_start|>' + m.role + '\n' }}{% if m.role == 'assistant' %}\
         {% generation %}{{ m.content }}{% endgeneration %}{% else %}{{ m.content }}{% endif %}{{ '<|im_end|>' }}{% endfor %}";
     let bench = Bench::with_template(source);
@@ -94,7 +94,7 @@ fn every_layout_becomes_the_same_chat() {
 }
 
 #[test]
-fn completions_are_learned_alone_unless_told_otherwise() {
+fn completion_only_loss_is_the_default() {
     let bench = Bench::new();
     let text = r#"{"prompt": "The capital of France is", "completion": " Paris."}"#;
     assert_eq!(bench.preview(text, ""), ["The capital of France is[ Paris.<|im_end|>]"]);

@@ -13,7 +13,7 @@ fn lines(rows: &[Value]) -> String {
 }
 
 #[test]
-fn an_answer_is_learned_to_its_very_end() {
+fn completion_is_supervised_to_its_last_token() {
     let bench = Bench::new();
     let preview = bench.preview(PAIR, "task: dpo");
     assert_eq!(preview.len(), 2);
@@ -34,7 +34,7 @@ fn a_pair_is_one_sequence() {
 }
 
 #[test]
-fn a_prompt_lies_in_a_batch_once_unless_its_positions_depend_on_the_answer() {
+fn prompt_is_shared_unless_positions_depend_on_the_completion() {
     let bench = Bench::new();
     let pair =
         json!({"prompt_ids": ids(10, 9), "chosen_ids": ids(50, 4), "rejected_ids": ids(60, 2)});
@@ -51,10 +51,10 @@ fn a_prompt_lies_in_a_batch_once_unless_its_positions_depend_on_the_answer() {
     let longrope = ModelSpec::from_hf_config(longrope).unwrap();
     let spec = ModelSpec { vocab_size: 49_152, ..longrope };
     let rows = bench.file("rows.jsonl", &text);
-    let apart = Dataset::load(&[rows], &settings, Some(&bench.tokenizer), &spec).unwrap();
-    let batch = apart.micro_batch(&[0]).unwrap();
+    let difference = Dataset::load(&[rows], &settings, Some(&bench.tokenizer), &spec).unwrap();
+    let batch = difference.micro_batch(&[0]).unwrap();
     assert_eq!((batch.tokens(), batch.tokens_computed()), (24, 24));
-    assert_eq!(apart.tokens_computed_of(0).unwrap(), 24);
+    assert_eq!(difference.tokens_computed_of(0).unwrap(), 24);
 }
 
 /// Returns `tokens` consecutive token ids that start at `first`.
@@ -80,7 +80,7 @@ fn learned(row: &Row) -> Vec<i64> {
 }
 
 #[test]
-fn prompts_meet_the_answers_of_others() {
+fn prompts_are_paired_with_mismatched_completions() {
     let dataset = judged(&[(3, 2, true), (2, 3, false), (1, 1, true)], "", 2);
     let [own, other] = <[Row; 2]>::try_from(dataset.sequence(0).unwrap()).unwrap();
     assert_eq!(own.input_ids, [100, 101, 102, 150, 151]);

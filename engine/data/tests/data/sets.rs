@@ -32,7 +32,7 @@ fn firsts(dataset: &Dataset) -> Vec<u32> {
 }
 
 #[test]
-fn sets_lie_end_to_end_unless_they_are_mixed() {
+fn sets_are_concatenated_unless_mixed() {
     let bench = Bench::new();
     let files = sets(&bench, &[3, 2]);
     let plain = load(&bench, &files, "").unwrap();
@@ -52,7 +52,7 @@ fn sets_lie_end_to_end_unless_they_are_mixed() {
 }
 
 #[test]
-fn held_out_rows_are_asked_and_never_learned() {
+fn held_out_rows_are_only_evaluated() {
     let bench = Bench::new();
     let files = sets(&bench, &[6, 6]);
     for (keys, held) in [("test_split_size: 0.25", 3), ("test_split_size: 5", 5)] {

@@ -18,7 +18,7 @@ fn noted(bench: &Bench, row: &Value) -> String {
 }
 
 #[test]
-fn other_columns_mean_what_they_mean_elsewhere() {
+fn extra_columns_behave_as_in_other_tools() {
     let bench = Bench::with_template(CHATML);
     let chat = [turn("user", "Hi"), turn("assistant", "Yes")];
     let expected = "<|im_start|>system\nTerse.<|im_end|>\n<|im_start|>user\nHi<|im_end|>\n<|im_start|>assistant\n\
@@ -72,7 +72,7 @@ fn arguments_of_the_template_reach_it() {
 }
 
 #[test]
-fn what_no_prompt_holds_is_named_once() {
+fn unused_content_is_reported_once() {
     let bench = Bench::with_template(CHATML);
     let row = json!({
         "messages": [{"role": "user", "content": "Hi", "mood": "merry", "name": null}, turn("assistant", "Yes")],
@@ -159,7 +159,7 @@ fn any_order_of_roles_is_the_templates_to_judge() {
 
 /// Tests chat templates like those of the distilled DeepSeek-R1 models.
 #[test]
-fn reasoning_that_a_template_cuts_is_learned_of_the_last_answer() {
+fn stripped_reasoning_is_supervised_in_the_last_answer() {
     let template = |opening: &str| {
         format!(
             "{{% for m in messages %}}{{% set said = m.content %}}{{% if m.role == 'assistant' and '</think>' in said %}}\

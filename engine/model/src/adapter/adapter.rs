@@ -18,7 +18,7 @@ pub struct Adapter {
     layers: BTreeMap<String, Layer>,
     /// Fully trained tensors by the base's names, such as `lm_head.weight`; `None` in a new
     /// adapter, which starts with those of the base.
-    whole: Option<BTreeMap<String, Tensor>>,
+    saved_modules: Option<BTreeMap<String, Tensor>>,
     /// Frozen embedding and head of the base, by the base's names. PEFT saves them if the
     /// vocabulary of the base was resized, because the base's own files lack the new rows.
     tables: BTreeMap<String, Tensor>,
@@ -30,7 +30,7 @@ pub struct Adapter {
 pub(crate) struct AdapterParts {
     pub(crate) config: AdapterConfig,
     pub(crate) layers: BTreeMap<String, Layer>,
-    pub(crate) whole: Option<BTreeMap<String, Tensor>>,
+    pub(crate) saved_modules: Option<BTreeMap<String, Tensor>>,
     pub(crate) tables: BTreeMap<String, Tensor>,
 }
 
@@ -89,9 +89,9 @@ impl Adapter {
     pub fn of(
         config: AdapterConfig,
         layers: BTreeMap<String, Layer>,
-        whole: Option<BTreeMap<String, Tensor>>,
+        saved_modules: Option<BTreeMap<String, Tensor>>,
     ) -> Self {
-        Self { config, layers, whole, tables: BTreeMap::new(), base: None }
+        Self { config, layers, saved_modules, tables: BTreeMap::new(), base: None }
     }
 
     /// Sets the frozen embedding and head of the base.
@@ -120,9 +120,9 @@ impl Adapter {
     ///
     /// # Errors
     /// As [`ModelFingerprint::of`].
-    pub fn stranger_to(&self, model: &Path) -> Result<Option<String>> {
+    pub fn base_mismatch_warning(&self, model: &Path) -> Result<Option<String>> {
         let Some(base) = &self.base else { return Ok(None) };
-        if base.is(&ModelFingerprint::of(model)?) {
+        if base.matches(&ModelFingerprint::of(model)?) {
             return Ok(None);
         }
         let named = self.config.base_model_name_or_path.as_deref();
@@ -159,8 +159,8 @@ impl Adapter {
 
     /// Iterates over tensors that replace those of the base, by its names: fully trained modules
     /// and biases.
-    pub fn whole(&self) -> impl Iterator<Item = (&str, &Tensor)> {
-        self.whole.iter().flatten().map(|(name, tensor)| (name.as_str(), tensor))
+    pub fn saved_modules(&self) -> impl Iterator<Item = (&str, &Tensor)> {
+        self.saved_modules.iter().flatten().map(|(name, tensor)| (name.as_str(), tensor))
     }
 
     /// Returns the frozen embedding and head of the base, by its names.
@@ -174,7 +174,7 @@ impl Adapter {
     /// # Errors
     /// [`EngineError::Input`] if their sizes differ.
     pub fn vocabulary(&self) -> Result<Option<usize>> {
-        let whole = self.whole.iter().flatten().chain(&self.tables);
+        let whole = self.saved_modules.iter().flatten().chain(&self.tables);
         let whole = whole.filter(|(name, _)| [EMBEDDING, HEAD].contains(&name.as_str()));
         let whole = whole.filter_map(|(_, table)| table.dims().first().copied());
         let beside = self.layers.iter().filter_map(|(module, layer)| match layer {
@@ -210,7 +210,7 @@ impl Adapter {
         let tied = base.tie_word_embeddings && !self.changes_tables();
         let needed = if tied { &[EMBEDDING][..] } else { &[EMBEDDING, HEAD] };
         let has = |name: &str| {
-            self.tables.contains_key(name) || self.whole().any(|(whole, _)| whole == name)
+            self.tables.contains_key(name) || self.saved_modules().any(|(whole, _)| whole == name)
         };
         match needed.iter().find(|name| !has(name)) {
             None => Ok(ModelSpec { vocab_size, ..base.clone() }),
@@ -229,21 +229,21 @@ impl Adapter {
             |name: &str| name.strip_suffix(".weight").is_some_and(|m| self.layer(m).is_some());
         [EMBEDDING, HEAD]
             .into_iter()
-            .any(|name| module(name) || self.whole().any(|(whole, _)| whole == name))
+            .any(|name| module(name) || self.saved_modules().any(|(whole, _)| whole == name))
     }
 
     /// Removes and returns the tensor `name` of a module that the base lacks, and removes the
     /// module from the configuration.
-    pub fn take_whole(&mut self, name: &str, module: &str) -> Option<Tensor> {
+    pub fn take_saved_module(&mut self, name: &str, module: &str) -> Option<Tensor> {
         if let Some(modules) = &mut self.config.modules_to_save {
             modules.retain(|other| other != module);
         }
-        self.whole.as_mut()?.remove(name)
+        self.saved_modules.as_mut()?.remove(name)
     }
 
     pub(crate) fn into_parts(self) -> AdapterParts {
-        let Self { config, layers, whole, tables, .. } = self;
-        AdapterParts { config, layers, whole, tables }
+        let Self { config, layers, saved_modules, tables, .. } = self;
+        AdapterParts { config, layers, saved_modules, tables }
     }
 
     /// Checks that a model with this configuration has all adapted modules in the sizes of this
@@ -251,7 +251,7 @@ impl Adapter {
     ///
     /// # Errors
     /// [`EngineError::Input`] naming the module.
-    pub fn fits(&self, spec: &ModelSpec) -> Result<AdapterLayout> {
+    pub fn check_compatible(&self, spec: &ModelSpec) -> Result<AdapterLayout> {
         let wrong = |why: String| Err(EngineError::input(format!("adapter: {why}")));
         let layout = match self.config.layout(spec) {
             Ok(layout) => layout,

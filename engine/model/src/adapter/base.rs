@@ -20,9 +20,9 @@ impl BaseLinear<'_> {
         ops: &dyn Backend,
         x: &Tensor,
         low: Option<LowRank<'_>>,
-        onto: Output,
+        output: Output,
     ) -> Result<Tensor> {
-        let y = self.weight.project(ops, x, low, onto)?;
+        let y = self.weight.project(ops, x, low, output)?;
         if let Some(bias) = self.bias {
             ops.add_bias(&y, bias.value())?;
         }

@@ -7,7 +7,7 @@ use fleetune_compute::tensor::Tensor;
 use fleetune_shared::AdapterConfig;
 use fleetune_shared::peft::{AdapterShape, AdapterTargets, ModuleKind};
 
-use super::keys::{Half, Meaning, key, meaning, whole_key};
+use super::keys::{ParsedKey, TensorKind, key, parse_key, saved_module_key};
 use super::{Adapter, Layer, LoraLayer, ScaleLayer};
 use crate::weights::save::write_tensors;
 use crate::weights::shards::metadata;
@@ -26,32 +26,32 @@ pub fn write(dir: &Path, adapter: &Adapter) -> Result<()> {
     for (module, layer) in adapter.layers() {
         let mut add = |half, tensor: &Tensor| tensors.push((key(module, half), tensor.clone()));
         match layer {
-            Layer::Scale(layer) => add(Half::Scale, &layer.scale),
+            Layer::Scale(layer) => add(TensorKind::Scale, &layer.scale),
             Layer::Lora(layer) => {
                 let embedding = layer.embedding;
-                add(if embedding { Half::EmbeddingA } else { Half::A }, &layer.a);
-                add(if embedding { Half::EmbeddingB } else { Half::B }, &layer.b);
+                add(if embedding { TensorKind::EmbeddingA } else { TensorKind::A }, &layer.a);
+                add(if embedding { TensorKind::EmbeddingB } else { TensorKind::B }, &layer.b);
                 if let Some(bias) = &layer.bias {
-                    add(Half::BBias, bias);
+                    add(TensorKind::BBias, bias);
                 }
                 if let Some(magnitude) = &layer.magnitude {
-                    add(Half::Magnitude, magnitude);
+                    add(TensorKind::Magnitude, magnitude);
                 }
             }
         }
     }
     let tables = adapter.tables().iter().map(|(name, table)| (name.as_str(), table));
-    for (name, tensor) in adapter.whole().chain(tables) {
+    for (name, tensor) in adapter.saved_modules().chain(tables) {
         let module = name.rsplit_once('.').map_or(name, |(module, _)| module);
-        tensors.push((whole_key(name, adapter.layer(module).is_some()), tensor.clone()));
+        tensors.push((saved_module_key(name, adapter.layer(module).is_some()), tensor.clone()));
     }
     let named = tensors.iter().map(|(name, tensor)| (name.as_str(), tensor));
-    write_marked(dir, named, adapter.base())?;
+    write_with_fingerprint(dir, named, adapter.base())?;
     write_config(dir, adapter.config())
 }
 
 /// Writes the tensors, with the identity of their base in the file's metadata.
-pub(crate) fn write_marked<'a>(
+pub(crate) fn write_with_fingerprint<'a>(
     dir: &Path,
     tensors: impl Iterator<Item = (&'a str, &'a Tensor)>,
     base: Option<&ModelFingerprint>,
@@ -82,23 +82,24 @@ pub fn load(dir: &Path) -> Result<Adapter> {
         } else {
             "has no adapter_model.safetensors"
         };
-        return Err(wrong(dir, why));
+        return Err(invalid_file(dir, why));
     }
     let targets =
-        AdapterTargets::of(&config).map_err(|e| wrong(&dir.join(CONFIG), &e.to_string()))?;
+        AdapterTargets::of(&config).map_err(|e| invalid_file(&dir.join(CONFIG), &e.to_string()))?;
     let mut parts: BTreeMap<String, Parts> = BTreeMap::new();
     let (mut whole, mut tables) = (BTreeMap::new(), BTreeMap::new());
     for (key, tensor) in read_all(&path)? {
-        let fail = |why: &str| Err(wrong(&path, &format!("tensor `{}` {why}", key.escape_debug())));
-        match meaning(&key, &config) {
-            Meaning::Of(module, half) => {
+        let fail =
+            |why: &str| Err(invalid_file(&path, &format!("tensor `{}` {why}", key.escape_debug())));
+        match parse_key(&key, &config) {
+            ParsedKey::Adapter(module, half) => {
                 let kind = match half {
-                    Half::EmbeddingA | Half::EmbeddingB => ModuleKind::Embedding,
+                    TensorKind::EmbeddingA | TensorKind::EmbeddingB => ModuleKind::Embedding,
                     _ if module.ends_with("lm_head") => ModuleKind::Head,
                     _ => ModuleKind::Linear,
                 };
                 let shape = targets.shape(module, kind);
-                let shape = shape.map_err(|e| wrong(&dir.join(CONFIG), &e.to_string()))?;
+                let shape = shape.map_err(|e| invalid_file(&dir.join(CONFIG), &e.to_string()))?;
                 let Some(shape) = shape else {
                     return fail("is of a module that target_modules does not name");
                 };
@@ -108,22 +109,22 @@ pub fn load(dir: &Path) -> Result<Adapter> {
                 let parts = parts.entry(module.to_owned()).or_insert_with(|| Parts::of(shape));
                 parts.tensors.push((half, tensor));
             }
-            Meaning::Whole(name) => drop(whole.insert(name, tensor)),
-            Meaning::Copy(name) => drop(tables.insert(name, tensor)),
-            Meaning::Foreign => {
+            ParsedKey::SavedModule(name) => drop(whole.insert(name, tensor)),
+            ParsedKey::Copy(name) => drop(tables.insert(name, tensor)),
+            ParsedKey::Foreign => {
                 return fail("does not begin with `base_model.model.`, is this PEFT's format?");
             }
-            Meaning::Unknown => return fail("is of a kind that is not supported"),
+            ParsedKey::Unknown => return fail("is of a kind that is not supported"),
         }
     }
     if parts.is_empty() && whole.is_empty() {
-        return Err(wrong(&path, "holds no tensors"));
+        return Err(invalid_file(&path, "holds no tensors"));
     }
     let mut layers = BTreeMap::new();
     for (module, parts) in parts {
         let layer = parts.layer(&config);
-        let layer =
-            layer.map_err(|why| wrong(&path, &format!("`{}` {why}", module.escape_debug())))?;
+        let layer = layer
+            .map_err(|why| invalid_file(&path, &format!("`{}` {why}", module.escape_debug())))?;
         layers.insert(module, layer);
     }
     // An identity in the format of another version is ignored.
@@ -134,7 +135,7 @@ pub fn load(dir: &Path) -> Result<Adapter> {
 /// Tensors of one module.
 struct Parts {
     shape: AdapterShape,
-    tensors: Vec<(Half, Tensor)>,
+    tensors: Vec<(TensorKind, Tensor)>,
 }
 
 impl Parts {
@@ -142,7 +143,7 @@ impl Parts {
         Self { shape, tensors: Vec::new() }
     }
 
-    fn take(&mut self, half: Half) -> Option<Tensor> {
+    fn take(&mut self, half: TensorKind) -> Option<Tensor> {
         let at = self.tensors.iter().position(|(other, _)| *other == half)?;
         Some(self.tensors.swap_remove(at).1)
     }
@@ -150,21 +151,22 @@ impl Parts {
     fn layer(mut self, config: &AdapterConfig) -> Result<Layer, String> {
         let layer = match self.shape {
             AdapterShape::Scale { feedforward } => {
-                let scale = self.take(Half::Scale).ok_or("has no ia3_l")?;
+                let scale = self.take(TensorKind::Scale).ok_or("has no ia3_l")?;
                 Layer::Scale(ScaleLayer { scale, feedforward })
             }
             AdapterShape::Lora { scaling, .. } => {
-                let embedding = self.tensors.iter().any(|(half, _)| *half == Half::EmbeddingA);
+                let embedding =
+                    self.tensors.iter().any(|(half, _)| *half == TensorKind::EmbeddingA);
                 let (a, b) = if embedding {
-                    (self.take(Half::EmbeddingA), self.take(Half::EmbeddingB))
+                    (self.take(TensorKind::EmbeddingA), self.take(TensorKind::EmbeddingB))
                 } else {
-                    (self.take(Half::A), self.take(Half::B))
+                    (self.take(TensorKind::A), self.take(TensorKind::B))
                 };
                 let (Some(a), Some(b)) = (a, b) else {
                     return Err("has only one of lora_A and lora_B".into());
                 };
-                let bias = self.take(Half::BBias);
-                let magnitude = self.take(Half::Magnitude);
+                let bias = self.take(TensorKind::BBias);
+                let magnitude = self.take(TensorKind::Magnitude);
                 for (key, asked, tensor, name) in [
                     ("use_dora", config.use_dora, &magnitude, "lora_magnitude_vector"),
                     ("lora_bias", config.lora_bias, &bias, "lora_B.bias"),
@@ -195,10 +197,10 @@ impl Parts {
 }
 
 /// Checks the shape of a tensor.
-fn check(half: Half, tensor: &Tensor, shape: AdapterShape) -> Result<(), String> {
+fn check(half: TensorKind, tensor: &Tensor, shape: AdapterShape) -> Result<(), String> {
     let dims = tensor.dims();
     match (half, shape) {
-        (Half::Scale, AdapterShape::Scale { feedforward }) => {
+        (TensorKind::Scale, AdapterShape::Scale { feedforward }) => {
             let one = dims.get(usize::from(!feedforward));
             let side = if feedforward { "[1, in]" } else { "[out, 1]" };
             if dims.len() == 2 && one == Some(&1) {
@@ -207,9 +209,9 @@ fn check(half: Half, tensor: &Tensor, shape: AdapterShape) -> Result<(), String>
                 Err(format!("is {dims:?}, expected {side}"))
             }
         }
-        (Half::BBias | Half::Magnitude, AdapterShape::Lora { .. }) => Ok(()),
-        (_, AdapterShape::Lora { r, .. }) if half != Half::Scale => {
-            let is_a = matches!(half, Half::A | Half::EmbeddingA);
+        (TensorKind::BBias | TensorKind::Magnitude, AdapterShape::Lora { .. }) => Ok(()),
+        (_, AdapterShape::Lora { r, .. }) if half != TensorKind::Scale => {
+            let is_a = matches!(half, TensorKind::A | TensorKind::EmbeddingA);
             if dims.len() == 2 && dims[usize::from(!is_a)] == r {
                 Ok(())
             } else {
@@ -224,12 +226,12 @@ fn read_config(path: &Path) -> Result<AdapterConfig> {
     let io = |e| EngineError::io(path, e);
     let bytes = std::fs::metadata(path).map_err(io)?.len();
     if bytes > CONFIG_BYTES_MAX {
-        return Err(wrong(path, &format!("has {bytes} bytes, expected at most 1 MiB")));
+        return Err(invalid_file(path, &format!("has {bytes} bytes, expected at most 1 MiB")));
     }
     let text = std::fs::read_to_string(path).map_err(io)?;
-    AdapterConfig::read(&text).map_err(|why| wrong(path, &why))
+    AdapterConfig::read(&text).map_err(|why| invalid_file(path, &why))
 }
 
-fn wrong(path: &Path, why: &str) -> EngineError {
+fn invalid_file(path: &Path, why: &str) -> EngineError {
     EngineError::input(format!("{}: {why}", path.display()))
 }

@@ -8,7 +8,7 @@ const PREFIX: &str = "base_model.model.";
 
 /// Kind of tensor within the adapter of a module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Half {
+pub(crate) enum TensorKind {
     A,
     B,
     BBias,
@@ -18,27 +18,28 @@ pub(crate) enum Half {
     Scale,
 }
 
-const HALVES: [(Half, &str); 8] = [
-    (Half::A, ".lora_A.weight"),
-    (Half::B, ".lora_B.weight"),
-    (Half::BBias, ".lora_B.bias"),
-    (Half::Magnitude, ".lora_magnitude_vector"),
+const TENSOR_KINDS: [(TensorKind, &str); 8] = [
+    (TensorKind::A, ".lora_A.weight"),
+    (TensorKind::B, ".lora_B.weight"),
+    (TensorKind::BBias, ".lora_B.bias"),
+    (TensorKind::Magnitude, ".lora_magnitude_vector"),
     // Name used by PEFT 0.9.
-    (Half::Magnitude, ".lora_magnitude_vector.weight"),
-    (Half::EmbeddingA, ".lora_embedding_A"),
-    (Half::EmbeddingB, ".lora_embedding_B"),
-    (Half::Scale, ".ia3_l"),
+    (TensorKind::Magnitude, ".lora_magnitude_vector.weight"),
+    (TensorKind::EmbeddingA, ".lora_embedding_A"),
+    (TensorKind::EmbeddingB, ".lora_embedding_B"),
+    (TensorKind::Scale, ".ia3_l"),
 ];
 
 /// Returns the key of one tensor of `module`'s adapter.
-pub(crate) fn key(module: &str, half: Half) -> String {
-    let suffix = HALVES.iter().find(|(other, _)| *other == half).map_or("", |(_, suffix)| suffix);
+pub(crate) fn key(module: &str, half: TensorKind) -> String {
+    let suffix =
+        TENSOR_KINDS.iter().find(|(other, _)| *other == half).map_or("", |(_, suffix)| suffix);
     format!("{PREFIX}{module}{suffix}")
 }
 
 /// Returns the key of a tensor of the base. PEFT inserts a segment into the names of adapted
 /// modules.
-pub(crate) fn whole_key(name: &str, adapted: bool) -> String {
+pub(crate) fn saved_module_key(name: &str, adapted: bool) -> String {
     match name.rsplit_once('.').filter(|_| adapted) {
         Some((module, tensor)) => format!("{PREFIX}{module}.base_layer.{tensor}"),
         None => format!("{PREFIX}{name}"),
@@ -47,11 +48,11 @@ pub(crate) fn whole_key(name: &str, adapted: bool) -> String {
 
 /// Meaning of a key in the file.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Meaning<'a> {
+pub(super) enum ParsedKey<'a> {
     /// A tensor of the adapter of a module.
-    Of(&'a str, Half),
+    Adapter(&'a str, TensorKind),
     /// A tensor that replaces one of the base, with the base's name.
-    Whole(String),
+    SavedModule(String),
     /// A frozen copy of the base's embedding or head, with the base's name. PEFT saves both with an
     /// adapted embedding or a resized vocabulary.
     Copy(String),
@@ -61,20 +62,20 @@ pub(super) enum Meaning<'a> {
     Unknown,
 }
 
-pub(super) fn meaning<'a>(key: &'a str, config: &AdapterConfig) -> Meaning<'a> {
-    let Some(rest) = key.strip_prefix(PREFIX) else { return Meaning::Foreign };
-    for (half, suffix) in HALVES {
+pub(super) fn parse_key<'a>(key: &'a str, config: &AdapterConfig) -> ParsedKey<'a> {
+    let Some(rest) = key.strip_prefix(PREFIX) else { return ParsedKey::Foreign };
+    for (half, suffix) in TENSOR_KINDS {
         if let Some(module) = rest.strip_suffix(suffix) {
-            return Meaning::Of(module, half);
+            return ParsedKey::Adapter(module, half);
         }
     }
     let name = rest.replace(".base_layer.", ".");
-    let Some((module, tensor)) = name.rsplit_once('.') else { return Meaning::Unknown };
-    if config.saves_whole(module) || (tensor == "bias" && config.bias != LoraBias::None) {
-        return Meaning::Whole(name);
+    let Some((module, tensor)) = name.rsplit_once('.') else { return ParsedKey::Unknown };
+    if config.saves_module(module) || (tensor == "bias" && config.bias != LoraBias::None) {
+        return ParsedKey::SavedModule(name);
     }
     let table = module.ends_with("embed_tokens") || module.ends_with("lm_head");
-    if table { Meaning::Copy(name) } else { Meaning::Unknown }
+    if table { ParsedKey::Copy(name) } else { ParsedKey::Unknown }
 }
 
 #[cfg(test)]
@@ -89,24 +90,24 @@ mod tests {
             ..AdapterConfig::default()
         };
         let module = "model.layers.0.self_attn.q_proj";
-        for (half, _) in HALVES {
-            assert_eq!(meaning(&key(module, half), &config), Meaning::Of(module, half));
+        for (half, _) in TENSOR_KINDS {
+            assert_eq!(parse_key(&key(module, half), &config), ParsedKey::Adapter(module, half));
         }
         for name in ["lm_head.weight", "model.layers.0.self_attn.q_proj.bias"] {
             for adapted in [false, true] {
-                let key = whole_key(name, adapted);
-                assert_eq!(meaning(&key, &config), Meaning::Whole(name.into()), "{key}");
+                let key = saved_module_key(name, adapted);
+                assert_eq!(parse_key(&key, &config), ParsedKey::SavedModule(name.into()), "{key}");
             }
         }
-        let of = |key| meaning(key, &config);
+        let of = |key| parse_key(key, &config);
         assert_eq!(
             of("base_model.model.model.embed_tokens.base_layer.weight"),
-            Meaning::Copy("model.embed_tokens.weight".into())
+            ParsedKey::Copy("model.embed_tokens.weight".into())
         );
-        assert_eq!(of("model.layers.0.self_attn.q_proj.lora_A.weight"), Meaning::Foreign);
+        assert_eq!(of("model.layers.0.self_attn.q_proj.lora_A.weight"), ParsedKey::Foreign);
         assert_eq!(
             of("base_model.model.model.layers.0.self_attn.q_proj.hada_w1_a"),
-            Meaning::Unknown
+            ParsedKey::Unknown
         );
     }
 }

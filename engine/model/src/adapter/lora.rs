@@ -14,8 +14,8 @@ use fleetune_shared::AdapterConfig;
 
 use crate::Result;
 use crate::adapter::base::{BaseLinear, LinearSaved};
-use crate::adapter::residual::InitialLora;
-use crate::adapter::{Half, LoraLayer, key};
+use crate::adapter::initial_lora::InitialLora;
+use crate::adapter::{LoraLayer, TensorKind, key};
 use crate::context::ForwardContext;
 use crate::trainable::{Parameter, Role, Trainable};
 
@@ -36,7 +36,7 @@ pub(crate) struct Lora {
     /// Number of the layer, which selects the random stream of its dropout.
     stream: u64,
     /// Initial pair, if it was subtracted from the base weight.
-    beginning: Option<InitialLora>,
+    initial: Option<InitialLora>,
 }
 
 /// DoRA's magnitudes and values needed to compute the norms of the rows.
@@ -47,7 +47,7 @@ struct Magnitude {
     /// Squared norms of the rows of the base weight, in f64.
     squares: Tensor,
     /// Computed by the first pass after A, B or the magnitudes may have changed.
-    stretch: OnceLock<DoraScale>,
+    dora_scale: OnceLock<DoraScale>,
 }
 
 #[derive(Debug)]
@@ -60,7 +60,7 @@ struct DoraScale {
 
 impl Lora {
     /// Attaches `layer` to `weight`. Depending on its initialisation, a part of `weight` is
-    /// subtracted from it, see [`InitialLora::take`]. DoRA's magnitudes are initialised with the
+    /// subtracted from it, see [`InitialLora::extract`]. DoRA's magnitudes are initialised with the
     /// norms of the rows unless `layer` has them.
     pub(crate) fn new(
         ops: &dyn Backend,
@@ -71,22 +71,22 @@ impl Lora {
         (stream, fresh): (u64, bool),
     ) -> Result<Self> {
         let init = config.init_lora_weights;
-        let beginning = if init.changes_base() {
-            Some(InitialLora::take(init, weight, &mut layer, fresh)?)
+        let initial = if init.changes_base() {
+            Some(InitialLora::extract(init, weight, &mut layer, fresh)?)
         } else {
             None
         };
         let LoraLayer { a, b, bias, magnitude, scaling, embedding: _ } = layer;
         let of = |role, half, value| Trainable::of(role, key(module, half), value);
         let mut lora = Self {
-            a: of(Role::LoraA, Half::A, a),
-            b: of(Role::LoraB, Half::B, b),
-            bias: bias.map(|bias| of(Role::LoraB, Half::BBias, bias)),
+            a: of(Role::LoraA, TensorKind::A, a),
+            b: of(Role::LoraB, TensorKind::B, b),
+            bias: bias.map(|bias| of(Role::LoraB, TensorKind::BBias, bias)),
             magnitude: None,
             scaling,
             dropout: config.lora_dropout,
             stream,
-            beginning,
+            initial,
         };
         if config.use_dora {
             let squares = weight.row_squares(ops)?;
@@ -98,8 +98,8 @@ impl Lora {
                     norms
                 }
             };
-            let value = of(Role::Magnitude, Half::Magnitude, value);
-            lora.magnitude = Some(Magnitude { value, squares, stretch: OnceLock::new() });
+            let value = of(Role::Magnitude, TensorKind::Magnitude, value);
+            lora.magnitude = Some(Magnitude { value, squares, dora_scale: OnceLock::new() });
         }
         Ok(lora)
     }
@@ -116,21 +116,21 @@ impl Lora {
         linear: BaseLinear<'_>,
         x: &Tensor,
         low: Option<Tensor>,
-        onto: Output,
+        output: Output,
     ) -> Result<(Tensor, LinearSaved)> {
         let ops = pass.ops;
-        let dropped = self.dropped(pass, x)?;
+        let dropped = self.apply_dropout(pass, x)?;
         let input = dropped.as_ref().unwrap_or(x);
         let low = low.map_or_else(|| ops.project(input, &self.a.value), Ok)?;
         let low_rank = Some(LowRank { c: &low, m: &self.b.value, scale: self.scaling });
         let Some(magnitude) = &self.magnitude else {
-            let y = linear.forward(ops, x, low_rank, onto)?;
+            let y = linear.forward(ops, x, low_rank, output)?;
             if let Some(bias) = &self.bias {
                 ops.add_bias(&y, &(&bias.value * self.scaling)?)?;
             }
             return Ok((y, LinearSaved { low: Some(low), unscaled: None }));
         };
-        let stretch = self.stretch(ops, linear.weight, magnitude)?;
+        let dora_scale = self.dora_scale(ops, linear.weight, magnitude)?;
         let unscaled = linear.weight.project(ops, input, low_rank, Output::New)?;
         // Contribution of the elements that dropout removed.
         let rest = dropped
@@ -138,20 +138,20 @@ impl Lora {
             .map(|dropped| linear.weight.project(ops, &(x - dropped)?, None, Output::New));
         let rest = rest.transpose()?;
         let y = unscaled.copy()?;
-        ops.scale(&y, &stretch.factor)?;
+        ops.scale(&y, &dora_scale.factor)?;
         if let Some(rest) = rest {
             ops.add(&y, &rest)?;
         }
         if let Some(bias) = linear.bias {
             ops.add_bias(&y, bias.value())?;
         }
-        Ok((ops.deliver(y, onto)?, LinearSaved { low: Some(low), unscaled: Some(unscaled) }))
+        Ok((ops.write_output(y, output)?, LinearSaved { low: Some(low), unscaled: Some(unscaled) }))
     }
 
     /// Computes, with `g = f ⊙ dy` and `f` DoRA's factor or 1: `dA = s·(g·B)ᵀ·x̃`,
     /// `dB = s·gᵀ·(x̃·Aᵀ)`, `dm = Σ dy ⊙ y/m`, and `dx = dy·W + mask ⊙ ((g − dy)·W + s·(g·B)·A)`.
     /// Returns `dx` and, if the input of A is `x` itself, `s·g·B`. In that case the caller computes
-    /// `dA` from it and calls [`Self::learn_a`].
+    /// `dA` from it and calls [`Self::accumulate_lora_a`].
     pub(crate) fn backward(
         &mut self,
         pass: &ForwardContext<'_>,
@@ -159,11 +159,11 @@ impl Lora {
         dy: &Tensor,
         x: &Tensor,
         saved: &LinearSaved,
-        onto: Option<Output>,
+        output: Option<Output>,
     ) -> Result<(Option<Tensor>, Option<Tensor>)> {
         let ops = pass.ops;
         let Some(low) = &saved.low else {
-            let dx = onto.map(|onto| weight.project_dx(ops, dy, None, onto)).transpose()?;
+            let dx = output.map(|output| weight.project_dx(ops, dy, None, output)).transpose()?;
             return Ok((dx, None));
         };
         let mask = self.mask(pass);
@@ -172,10 +172,10 @@ impl Lora {
 
         let stretched = match (&self.magnitude, &saved.unscaled) {
             (Some(magnitude), Some(unscaled)) => {
-                let stretch = self.stretch(ops, weight, magnitude)?;
-                let dmagnitude = (ops.dot_rows(dy, unscaled)? * &stretch.inverse)?;
+                let dora_scale = self.dora_scale(ops, weight, magnitude)?;
+                let dmagnitude = (ops.dot_rows(dy, unscaled)? * &dora_scale.inverse)?;
                 let g = dy.copy()?;
-                ops.scale(&g, &stretch.factor)?;
+                ops.scale(&g, &dora_scale.factor)?;
                 Some((g, dmagnitude))
             }
             _ => None,
@@ -183,15 +183,15 @@ impl Lora {
         let g = stretched.as_ref().map_or(dy, |(g, _)| g);
         let dlow = ops.project_dx_scaled(g, &self.b.value, self.scaling)?;
         let low_rank = Some(LowRank { c: &dlow, m: &self.a.value, scale: 1.0 });
-        let dx = match (&mask, onto) {
+        let dx = match (&mask, output) {
             (_, None) => None,
-            (None, Some(onto)) => Some(weight.project_dx(ops, g, low_rank, onto)?),
-            (Some(mask), Some(onto)) => {
+            (None, Some(output)) => Some(weight.project_dx(ops, g, low_rank, output)?),
+            (Some(mask), Some(output)) => {
                 let through = match &stretched {
                     None => ops.project_dx(&dlow, &self.a.value)?,
                     Some((g, _)) => weight.project_dx(ops, &(g - dy)?, low_rank, Output::New)?,
                 };
-                let dx = weight.project_dx(ops, dy, None, onto)?;
+                let dx = weight.project_dx(ops, dy, None, output)?;
                 ops.add(&dx, &ops.dropout(&through, mask)?)?;
                 Some(dx)
             }
@@ -206,39 +206,39 @@ impl Lora {
         if mask.is_none() {
             return Ok((dx, Some(dlow)));
         }
-        self.learn_a(ops, ops.project_dw(&dlow, input)?)?;
+        self.accumulate_lora_a(ops, ops.project_dw(&dlow, input)?)?;
         Ok((dx, None))
     }
 
     /// Adds to the gradient of A.
-    pub(crate) fn learn_a(&mut self, ops: &dyn Backend, gradient: Tensor) -> Result<()> {
+    pub(crate) fn accumulate_lora_a(&mut self, ops: &dyn Backend, gradient: Tensor) -> Result<()> {
         self.a.accumulate(ops, gradient)
     }
 
     /// Computes the output of the original base layer, `x·Wᵀ + b`, including the initial pair that
     /// was subtracted from its weight.
-    pub(crate) fn without(
+    pub(crate) fn forward_base(
         &self,
         ops: &dyn Backend,
         linear: BaseLinear<'_>,
         x: &Tensor,
-        onto: Output,
+        output: Output,
     ) -> Result<Tensor> {
-        let Some(InitialLora { a, b }) = &self.beginning else {
-            return linear.forward(ops, x, None, onto);
+        let Some(InitialLora { a, b }) = &self.initial else {
+            return linear.forward(ops, x, None, output);
         };
         let low = LowRank { c: &ops.project(x, a)?, m: b, scale: self.scaling };
-        linear.forward(ops, x, Some(low), onto)
+        linear.forward(ops, x, Some(low), output)
     }
 
     /// Moves frozen tensors to the device of `ops`.
     pub(crate) fn move_to_device(&mut self, ops: &dyn Backend) -> Result<()> {
-        if let Some(InitialLora { a, b }) = &mut self.beginning {
-            *a = a.to_device(&ops.place())?;
-            *b = b.to_device(&ops.place())?;
+        if let Some(InitialLora { a, b }) = &mut self.initial {
+            *a = a.to_device(&ops.device())?;
+            *b = b.to_device(&ops.device())?;
         }
         if let Some(magnitude) = &mut self.magnitude {
-            magnitude.squares = magnitude.squares.to_device(&ops.place())?;
+            magnitude.squares = magnitude.squares.to_device(&ops.device())?;
         }
         Ok(())
     }
@@ -246,8 +246,8 @@ impl Lora {
     /// Returns a pair that has the same effect on the original base as this pair has on the reduced
     /// base: `[A; A₀]` and `[B, −B₀]`, with twice the rank. Returns `None` if the base was not
     /// changed.
-    pub(crate) fn beside_whole(&self) -> Result<Option<[(&str, Tensor); 2]>> {
-        let Some(InitialLora { a, b }) = &self.beginning else { return Ok(None) };
+    pub(crate) fn for_original_base(&self) -> Result<Option<[(&str, Tensor); 2]>> {
+        let Some(InitialLora { a, b }) = &self.initial else { return Ok(None) };
         let a = Tensor::cat(&[&self.a.value, a], 0)?;
         let b = Tensor::cat(&[&self.b.value, &(b * -1.0)?], 1)?;
         Ok(Some([(&self.a.name, a), (&self.b.name, b)]))
@@ -265,7 +265,7 @@ impl Lora {
     /// change the parameters.
     pub(crate) fn trainables_mut(&mut self) -> Vec<&mut Trainable> {
         let magnitude = self.magnitude.as_mut().map(|magnitude| {
-            magnitude.stretch = OnceLock::new();
+            magnitude.dora_scale = OnceLock::new();
             &mut magnitude.value
         });
         let all = [Some(&mut self.a), Some(&mut self.b), self.bias.as_mut(), magnitude];
@@ -277,22 +277,22 @@ impl Lora {
         Some(noise.dropout(self.stream, self.dropout))
     }
 
-    fn dropped(&self, pass: &ForwardContext<'_>, x: &Tensor) -> Result<Option<Tensor>> {
+    fn apply_dropout(&self, pass: &ForwardContext<'_>, x: &Tensor) -> Result<Option<Tensor>> {
         self.mask(pass).map(|mask| pass.ops.dropout(x, &mask)).transpose()
     }
 
-    fn stretch<'a>(
+    fn dora_scale<'a>(
         &self,
         ops: &dyn Backend,
         weight: &Parameter,
         magnitude: &'a Magnitude,
     ) -> Result<&'a DoraScale> {
-        if let Some(stretch) = magnitude.stretch.get() {
-            return Ok(stretch);
+        if let Some(dora_scale) = magnitude.dora_scale.get() {
+            return Ok(dora_scale);
         }
         let [_, inverse] = self.norms(ops, weight, &magnitude.squares)?;
         let factor = (&magnitude.value.value * &inverse)?;
-        Ok(magnitude.stretch.get_or_init(|| DoraScale { factor, inverse }))
+        Ok(magnitude.dora_scale.get_or_init(|| DoraScale { factor, inverse }))
     }
 
     /// Returns `‖W + s·B·A‖` of each row and its inverse. W is multiplied by only `r` rows. The CPU
@@ -303,7 +303,7 @@ impl Lora {
         weight: &Parameter,
         squares: &Tensor,
     ) -> Result<[Tensor; 2]> {
-        let ops = if ops.place().is_cpu() { &F32Cpu } else { ops };
+        let ops = if ops.device().is_cpu() { &F32Cpu } else { ops };
         let (a, b) = (&self.a.value, &self.b.value);
         let project =
             |x: &Tensor, w: &Tensor| ops.linear(x, &Weight::F32(w.clone()), None, Output::F32);

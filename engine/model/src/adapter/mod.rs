@@ -1,7 +1,7 @@
 //! Adapters of a frozen base model, and their files in PEFT's format.
 //!
 //! ```text
-//!   AdapterConfig ─fresh─▶ Adapter ─Model::attach─▶ trainable tensors
+//!   AdapterConfig ─init──▶ Adapter ─Model::attach─▶ trainable tensors
 //!                             ▲                              │ save
 //!                             └───────load─── PEFT folder ◀──┘
 //! ```
@@ -13,13 +13,13 @@
 mod adapter;
 pub(crate) mod base;
 pub(crate) mod disk;
-mod fresh;
+pub(crate) mod ia3;
+mod init;
+pub(crate) mod initial_lora;
 mod keys;
 pub(crate) mod lora;
-pub(crate) mod residual;
-pub(crate) mod scale;
 
 pub(crate) use adapter::AdapterParts;
 pub use adapter::{Adapter, Layer, LoraLayer, ScaleLayer};
 pub use disk::{load, write};
-pub(crate) use keys::{Half, key, whole_key};
+pub(crate) use keys::{TensorKind, key, saved_module_key};

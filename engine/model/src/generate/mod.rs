@@ -6,10 +6,10 @@
 //!                                           └────────────────────────────────┘
 //! ```
 
-mod answerer;
+mod generator;
 mod sample;
 mod stream;
 
-pub use answerer::{Answer, Answerer, Likelihood, Memory};
+pub use generator::{Answer, ConversationCache, Generator, Likelihood};
 pub use sample::{End, Generation, NextLogits, Settings, generate};
 pub use stream::TextStream;

@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn invalid_settings_are_refused() {
         let message = |settings: Settings| run(&settings).unwrap_err().to_string();
         let base = Settings::default;
         assert!(message(Settings { temperature: -1.0, ..base() }).contains("`temperature` is -1"));

@@ -14,14 +14,14 @@ pub struct TextStream<'a> {
     /// because some decoders depend on previous tokens.
     context: usize,
     /// End of the ids whose text was returned.
-    told: usize,
+    emitted: usize,
 }
 
 impl<'a> TextStream<'a> {
     /// Creates a stream at the start of a text. The text does not include special tokens.
     #[must_use]
     pub fn new(tokenizer: &'a Tokenizer) -> Self {
-        Self { tokenizer, ids: Vec::new(), context: 0, told: 0 }
+        Self { tokenizer, ids: Vec::new(), context: 0, emitted: 0 }
     }
 
     /// Adds a token and returns the new complete text, if any.
@@ -30,7 +30,7 @@ impl<'a> TextStream<'a> {
     /// A token that cannot be decoded.
     pub fn push(&mut self, id: u32) -> Result<Option<String>> {
         self.ids.push(id);
-        self.piece(false)
+        self.next_text(false)
     }
 
     /// Returns the remaining text after the last token.
@@ -38,19 +38,20 @@ impl<'a> TextStream<'a> {
     /// # Errors
     /// As [`Self::push`].
     pub fn finish(mut self) -> Result<Option<String>> {
-        self.piece(true)
+        self.next_text(true)
     }
 
-    fn piece(&mut self, last: bool) -> Result<Option<String>> {
-        let before = self.tokenizer.decode_plain(&self.ids[self.context..self.told])?;
-        let now = self.tokenizer.decode_plain(&self.ids[self.context..])?;
+    fn next_text(&mut self, last: bool) -> Result<Option<String>> {
+        let before =
+            self.tokenizer.decode_without_specials(&self.ids[self.context..self.emitted])?;
+        let now = self.tokenizer.decode_without_specials(&self.ids[self.context..])?;
         let unfinished = now.ends_with(char::REPLACEMENT_CHARACTER) && !last;
         let Some(piece) = now.strip_prefix(&before).filter(|p| !p.is_empty() && !unfinished) else {
             return Ok(None);
         };
         let piece = piece.to_owned();
-        self.context = self.told;
-        self.told = self.ids.len();
+        self.context = self.emitted;
+        self.emitted = self.ids.len();
         Ok(Some(piece))
     }
 }
@@ -62,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_are_whole_characters_and_add_up() {
+    fn streamed_text_has_whole_characters_and_is_complete() {
         let folder =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("../data/tests/fixtures/chat/smollm2");
         let tokenizer = Tokenizer::load(&folder).unwrap();

@@ -68,7 +68,7 @@ impl Attention {
         let (normed, rstd) = self.norm.forward(ops, &x)?;
         let ([q, k, v], qkv) = self.qkv.forward(pass, &normed)?;
         drop(normed);
-        let (turned_q, turned_k, head_rstd) = self.turned(pass, &q, &k)?;
+        let (turned_q, turned_k, head_rstd) = self.rotated_qk(pass, &q, &k)?;
         let (out, lse) = match cache {
             None => ops.attention(&turned_q, &turned_k, &v, &self.shape(pass, &pass.spans))?,
             Some((index, cache)) => {
@@ -113,7 +113,7 @@ impl Attention {
             let (q, k) = match &head_rstd {
                 None => (q.clone(), k.clone()),
                 Some(_) => {
-                    let (q, k, _) = self.turned(pass, &q, &k)?;
+                    let (q, k, _) = self.rotated_qk(pass, &q, &k)?;
                     (q, k)
                 }
             };
@@ -122,8 +122,8 @@ impl Attention {
         };
         drop((dout, v, out, lse));
         let rotary = pass.rotary(self.local_rope);
-        ops.rotate(&dq, rotary, RopeDirection::Back)?;
-        ops.rotate(&dk, rotary, RopeDirection::Back)?;
+        ops.rotate(&dq, rotary, RopeDirection::Inverse)?;
+        ops.rotate(&dk, rotary, RopeDirection::Inverse)?;
         let (dq, dk) = match (&mut self.head_norms, head_rstd) {
             (Some([q_norm, k_norm]), Some([q_rstd, k_rstd])) => (
                 q_norm.backward_heads(ops, &dq, &q, &q_rstd)?,
@@ -144,7 +144,7 @@ impl Attention {
 
     /// Returns q and k after the norm of their heads, if the architecture has one, and the
     /// rotation, with `rstd` of the norms. Without norms the rotation is in place.
-    fn turned(
+    fn rotated_qk(
         &self,
         pass: &ForwardContext<'_>,
         q: &Tensor,
@@ -159,8 +159,8 @@ impl Attention {
             }
         };
         let rotary = pass.rotary(self.local_rope);
-        pass.ops.rotate(&q, rotary, RopeDirection::Forth)?;
-        pass.ops.rotate(&k, rotary, RopeDirection::Forth)?;
+        pass.ops.rotate(&q, rotary, RopeDirection::Forward)?;
+        pass.ops.rotate(&k, rotary, RopeDirection::Forward)?;
         Ok((q, k, rstd))
     }
 

@@ -29,8 +29,8 @@ pub(crate) struct Saved {
 
 impl Saved {
     /// Frees gate and up, which the backward pass can recompute.
-    pub(crate) fn shed(&mut self) {
-        self.mlp.shed();
+    pub(crate) fn drop_gate_up(&mut self) {
+        self.mlp.drop_gate_up();
     }
 }
 

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_returns_only_what_the_new_token_sees() {
+    fn window_returns_only_visible_keys() {
         let (mut whole, mut windowed) = (KvCache::new(), KvCache::new());
         for i in 0..300 {
             let (keys, _) = whole.append(0, &token(i), &token(i), None).unwrap();

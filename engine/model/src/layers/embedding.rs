@@ -5,7 +5,7 @@ use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::Tensor;
 
 use crate::Result;
-use crate::adapter::{Half, LoraLayer, key};
+use crate::adapter::{LoraLayer, TensorKind, key};
 use crate::context::ForwardContext;
 use crate::trainable::{Parameter, Role, Trainable};
 
@@ -31,11 +31,11 @@ impl EmbeddingLora {
     pub(crate) fn new(module: &str, layer: LoraLayer) -> Self {
         let of = |half, value| Trainable::of(Role::LoraEmbedding, key(module, half), value);
         let LoraLayer { a, b, scaling, .. } = layer;
-        Self { a: of(Half::EmbeddingA, a), b: of(Half::EmbeddingB, b), scaling }
+        Self { a: of(TensorKind::EmbeddingA, a), b: of(TensorKind::EmbeddingB, b), scaling }
     }
 
     /// Returns `(A[:, ids])ᵀ`, `[T, r]`.
-    fn low(&self, ops: &dyn Backend, ids: &[u32]) -> Result<Tensor> {
+    fn lora_a_forward(&self, ops: &dyn Backend, ids: &[u32]) -> Result<Tensor> {
         ops.gather(&self.a.value.t()?.contiguous()?, ids)
     }
 }
@@ -51,7 +51,7 @@ impl Embedding {
         let y = self.table.gather(pass.ops, ids)?;
         if let Some(lora) = self.lora.as_ref().filter(|_| pass.adapters) {
             let b = (lora.b.value.t()?.contiguous()? * lora.scaling)?;
-            pass.ops.add_low_rank(&y, &lora.low(pass.ops, ids)?, &b)?;
+            pass.ops.add_low_rank(&y, &lora.lora_a_forward(pass.ops, ids)?, &b)?;
         }
         Ok(y)
     }
@@ -67,7 +67,7 @@ impl Embedding {
             ops.scatter_add(&table.gradient()?, ids, dy)?;
         }
         if let Some(lora) = &mut self.lora {
-            let low = (lora.low(ops, ids)? * lora.scaling)?;
+            let low = (lora.lora_a_forward(ops, ids)? * lora.scaling)?;
             let b = Weight::F32(lora.b.value.clone());
             let dlow = (ops.linear_dx(dy, &b, None, Output::F32)? * lora.scaling)?;
             let da = lora.a.value.t()?.contiguous()?.zeros_like()?;

@@ -5,8 +5,8 @@ use fleetune_compute::tensor::Tensor;
 
 use crate::Result;
 use crate::adapter::base::{BaseLinear, LinearSaved};
+use crate::adapter::ia3::Scale;
 use crate::adapter::lora::Lora;
-use crate::adapter::scale::Scale;
 use crate::context::ForwardContext;
 use crate::trainable::{Parameter, Trainable};
 
@@ -43,29 +43,29 @@ impl Linear {
         &self,
         pass: &ForwardContext<'_>,
         x: &Tensor,
-        onto: Output,
+        output: Output,
     ) -> Result<(Tensor, LinearSaved)> {
-        self.forward_with(pass, x, None, onto)
+        self.forward_with(pass, x, None, output)
     }
 
-    /// Computes [`Self::forward`]; `low` is the result of [`lows`] for this layer, if any.
+    /// Computes [`Self::forward`]; `low` is the result of [`lora_a_forward`] for this layer, if any.
     pub(crate) fn forward_with(
         &self,
         pass: &ForwardContext<'_>,
         x: &Tensor,
         low: Option<Tensor>,
-        onto: Output,
+        output: Output,
     ) -> Result<(Tensor, LinearSaved)> {
         let alone = |y| (y, LinearSaved::default());
         match &self.adapter {
             Some(AdapterLayer::Lora(lora)) if !pass.adapters => {
-                lora.without(pass.ops, self.base(), x, onto).map(alone)
+                lora.forward_base(pass.ops, self.base(), x, output).map(alone)
             }
-            Some(AdapterLayer::Lora(lora)) => lora.forward(pass, self.base(), x, low, onto),
+            Some(AdapterLayer::Lora(lora)) => lora.forward(pass, self.base(), x, low, output),
             Some(AdapterLayer::Scale(scale)) if pass.adapters => {
-                scale.forward(pass.ops, self.base(), x, onto)
+                scale.forward(pass.ops, self.base(), x, output)
             }
-            _ => self.base().forward(pass.ops, x, None, onto).map(alone),
+            _ => self.base().forward(pass.ops, x, None, output).map(alone),
         }
     }
 
@@ -79,7 +79,7 @@ impl Linear {
         self.trainables().next().is_some()
     }
 
-    /// Adds to the gradients of trainable parameters. Returns the gradient of the input if `onto`
+    /// Adds to the gradients of trainable parameters. Returns the gradient of the input if `output`
     /// is set.
     pub(crate) fn backward(
         &mut self,
@@ -87,39 +87,39 @@ impl Linear {
         dy: &Tensor,
         x: &Tensor,
         saved: &LinearSaved,
-        onto: Option<Output>,
+        output: Option<Output>,
     ) -> Result<Option<Tensor>> {
-        let (dx, dlow) = self.backward_but_a(pass, dy, x, saved, onto)?;
-        learn_a(pass.ops, [(self, dlow)], x)?;
+        let (dx, dlow) = self.backward_except_lora_a(pass, dy, x, saved, output)?;
+        accumulate_lora_a(pass.ops, [(self, dlow)], x)?;
         Ok(dx)
     }
 
     /// Computes [`Self::backward`] without the gradient of LoRA's A. The second tensor returned is
-    /// the input of [`learn_a`], which computes that gradient.
-    pub(crate) fn backward_but_a(
+    /// the input of [`accumulate_lora_a`], which computes that gradient.
+    pub(crate) fn backward_except_lora_a(
         &mut self,
         pass: &ForwardContext<'_>,
         dy: &Tensor,
         x: &Tensor,
         saved: &LinearSaved,
-        onto: Option<Output>,
+        output: Option<Output>,
     ) -> Result<(Option<Tensor>, Option<Tensor>)> {
         let ops = pass.ops;
         let Self { weight, bias, adapter } = self;
         let adapter = adapter.as_mut().filter(|_| pass.adapters);
         if let Some(AdapterLayer::Scale(scale)) = adapter {
-            return Ok((scale.backward(ops, weight, dy, x, saved, onto)?, None));
+            return Ok((scale.backward(ops, weight, dy, x, saved, output)?, None));
         }
         if let Some(bias) = bias.as_mut().and_then(Parameter::trained_mut) {
             bias.accumulate(ops, ops.sum_rows(dy)?)?;
         }
         if let Some(AdapterLayer::Lora(lora)) = adapter {
-            return lora.backward(pass, weight, dy, x, saved, onto);
+            return lora.backward(pass, weight, dy, x, saved, output);
         }
         if let Some(weight) = weight.trained_mut() {
             weight.accumulate_product(ops, dy, x)?;
         }
-        let dx = onto.map(|onto| weight.project_dx(ops, dy, None, onto)).transpose()?;
+        let dx = output.map(|output| weight.project_dx(ops, dy, None, output)).transpose()?;
         Ok((dx, None))
     }
 
@@ -148,7 +148,7 @@ impl Linear {
 
 /// Computes `x · Aᵀ` for all layers with an active LoRA pair in one GEMM. Layers with dropout are
 /// left out, because their input differs.
-pub(crate) fn lows<'l>(
+pub(crate) fn lora_a_forward<'l>(
     pass: &ForwardContext<'_>,
     linears: &'l [Linear],
     x: &Tensor,
@@ -165,8 +165,8 @@ pub(crate) fn lows<'l>(
 }
 
 /// Adds to the gradient of A for all layers with the input `x`, in one GEMM. Each layer is paired
-/// with the result of [`Linear::backward_but_a`].
-pub(crate) fn learn_a<'l>(
+/// with the result of [`Linear::backward_except_lora_a`].
+pub(crate) fn accumulate_lora_a<'l>(
     ops: &dyn Backend,
     layers: impl IntoIterator<Item = (&'l mut Linear, Option<Tensor>)>,
     x: &Tensor,
@@ -181,7 +181,7 @@ pub(crate) fn learn_a<'l>(
     }
     let gradients = ops.project_dw_each(&dlows.iter().collect::<Vec<_>>(), x)?;
     let mut each = loras.into_iter().zip(gradients);
-    each.try_for_each(|(lora, gradient)| lora.learn_a(ops, gradient))
+    each.try_for_each(|(lora, gradient)| lora.accumulate_lora_a(ops, gradient))
 }
 
 impl AdapterLayer {

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The backward pass recomputes the normalised input and the activation. Results of GEMMs are kept,
-//! except gate and up after [`MlpSaved::shed`].
+//! except gate and up after [`MlpSaved::drop_gate_up`].
 
 use fleetune_compute::ops::Output;
 use fleetune_compute::tensor::Tensor;
@@ -42,7 +42,7 @@ type GateActivations = ([Tensor; 2], Vec<LinearSaved>);
 
 impl MlpSaved {
     /// Frees gate and up.
-    pub(crate) fn shed(&mut self) {
+    pub(crate) fn drop_gate_up(&mut self) {
         self.gates = None;
     }
 }
@@ -93,8 +93,8 @@ impl Mlp {
             None => self.gate_up.forward(pass, &self.norm.forward(ops, &x)?.0)?,
         };
         let activation = ops.gated(act, &gate, &up)?;
-        let onto = want_gate.then_some(Output::New);
-        let dactivation = self.down.backward(pass, &ddown, &activation, &down, onto)?;
+        let output = want_gate.then_some(Output::New);
+        let dactivation = self.down.backward(pass, &ddown, &activation, &down, output)?;
         drop((activation, ddown));
         let Some(dactivation) = dactivation else { return Ok(None) };
         let (dgate, dup) = ops.gated_backward(act, &gate, &up, &dactivation)?;

@@ -98,14 +98,14 @@ impl OutNorm {
         x: &Tensor,
         residual: &Tensor,
     ) -> Result<(Tensor, LinearSaved, OutNormSaved)> {
-        let sum = Output::Sum(pass.ops.copied(residual)?);
+        let sum = Output::Accumulate(pass.ops.copy_residual(residual)?);
         let Some(norm) = &self.0 else {
             let (y, saved) = linear.forward(pass, x, sum)?;
             return Ok((y, saved, OutNormSaved(None)));
         };
         let (out, saved) = linear.forward(pass, x, Output::New)?;
         let (y, rstd) = norm.forward(pass.ops, &out)?;
-        Ok((pass.ops.deliver(y, sum)?, saved, OutNormSaved(Some((out, rstd)))))
+        Ok((pass.ops.write_output(y, sum)?, saved, OutNormSaved(Some((out, rstd)))))
     }
 
     /// Returns the gradient of the sub-layer's output, in the dtype of activations.

@@ -7,7 +7,7 @@ use fleetune_compute::tensor::Tensor;
 use crate::Result;
 use crate::adapter::base::LinearSaved;
 use crate::context::ForwardContext;
-use crate::layers::linear::{Linear, learn_a, lows};
+use crate::layers::linear::{Linear, accumulate_lora_a, lora_a_forward};
 
 /// `N` projections of one input: one linear layer each, or one fused layer whose output is split
 /// (Phi-3's `qkv_proj` and `gate_up_proj`). Weights keep the layout of the files, so that adapters,
@@ -33,7 +33,7 @@ impl<const N: usize> Projections<N> {
         x: &Tensor,
     ) -> Result<([Tensor; N], Vec<LinearSaved>)> {
         let (mut outs, mut saved) = (Vec::new(), Vec::new());
-        let lows = lows(pass, &self.linears, x)?;
+        let lows = lora_a_forward(pass, &self.linears, x)?;
         for (linear, low) in self.linears.iter().zip(lows) {
             let (y, kept) = linear.forward_with(pass, x, low, Output::New)?;
             outs.push(y);
@@ -70,12 +70,12 @@ impl<const N: usize> Projections<N> {
         }
         let (mut sum, mut dlows) = (None, Vec::new());
         for ((linear, dy), saved) in self.linears.iter_mut().zip(dys).zip(saved) {
-            let onto = want_dx.then(|| sum.take().map_or(Output::F32, Output::Sum));
-            let (dx, dlow) = linear.backward_but_a(pass, &dy, x, saved, onto)?;
+            let output = want_dx.then(|| sum.take().map_or(Output::F32, Output::Accumulate));
+            let (dx, dlow) = linear.backward_except_lora_a(pass, &dy, x, saved, output)?;
             sum = dx;
             dlows.push(dlow);
         }
-        learn_a(pass.ops, self.linears.iter_mut().zip(dlows), x)?;
+        accumulate_lora_a(pass.ops, self.linears.iter_mut().zip(dlows), x)?;
         Ok(sum)
     }
 

@@ -125,8 +125,8 @@ impl Checkpoint {
 
     /// Reads the tensor as f32.
     pub(crate) fn read(&self, name: &str) -> Result<Tensor> {
-        match self.packed(name)? {
-            Some(matrix) => Weight::QuantizedStorage(matrix).to_f32(),
+        match self.read_quantized(name)? {
+            Some(matrix) => Weight::Quantized(matrix).to_f32(),
             None => self.shards.read(name),
         }
     }
@@ -137,7 +137,7 @@ impl Checkpoint {
     }
 
     /// Reads the weight without dequantising it; `None` if it is not quantised.
-    pub(crate) fn packed(&self, name: &str) -> Result<Option<QuantizedMatrix>> {
+    pub(crate) fn read_quantized(&self, name: &str) -> Result<Option<QuantizedMatrix>> {
         let Some(stored) = self.quantised.get(name) else { return Ok(None) };
         let matrix = match stored {
             Stored::FourBit(kind, state) => self.four_bit(name, *kind, state),
@@ -153,21 +153,21 @@ impl Checkpoint {
                 "4 bits in shape {shape:?}, expected a matrix"
             )));
         };
-        self.same_book(&format!("{name}.quant_map"), kind.codebook().values())?;
+        self.check_codebook(&format!("{name}.quant_map"), kind.codebook().values())?;
         let absmax = format!("{name}.absmax");
         let absmax = match (state.nested_offset, state.nested_blocksize) {
             (Some(offset), Some(block)) => {
-                self.same_book(&format!("{name}.nested_quant_map"), dynamic8().values())?;
+                self.check_codebook(&format!("{name}.nested_quant_map"), dynamic8().values())?;
                 let codes = self.shards.bytes(&absmax, Dtype::U8)?;
                 let nested = self.floats(&format!("{name}.nested_absmax"))?;
-                let rest = Blockwise8::of_parts(codes, nested, block)?;
+                let rest = Blockwise8::from_parts(codes, nested, block)?;
                 Absmax::Double { rest, offset: offset as f32 }
             }
             _ => Absmax::Plain(self.floats(&absmax)?),
         };
         let codes = self.shards.bytes(name, Dtype::U8)?;
         let count = rows.saturating_mul(width);
-        let held = FourBit::of_parts(kind, state.blocksize, count, codes, absmax)?;
+        let held = FourBit::from_parts(kind, state.blocksize, count, codes, absmax)?;
         Ok(QuantizedMatrix::new(Arc::new(held), width))
     }
 
@@ -179,7 +179,7 @@ impl Checkpoint {
         }
         let width = self.shards.shape(name).and_then(|shape| shape.last()).copied().unwrap_or(0);
         let codes = self.shards.bytes(name, Dtype::I8)?.into_iter().map(u8::cast_signed).collect();
-        let held = Int8::of_parts(codes, self.floats(&format!("{module}.SCB"))?, width)?;
+        let held = Int8::from_parts(codes, self.floats(&format!("{module}.SCB"))?, width)?;
         Ok(QuantizedMatrix::new(Arc::new(held), width))
     }
 
@@ -187,7 +187,7 @@ impl Checkpoint {
         Ok(view(&self.shards.read(name)?)?.to_vec())
     }
 
-    fn same_book(&self, name: &str, expected: &[f32]) -> Result<()> {
+    fn check_codebook(&self, name: &str, expected: &[f32]) -> Result<()> {
         if self.floats(name)? == expected {
             return Ok(());
         }

@@ -78,8 +78,8 @@ pub(crate) fn edit_json(path: &Path, edit: impl FnOnce(&mut Value)) -> Result<()
 pub(crate) fn read_json(path: &Path) -> Result<Value> {
     let text = std::fs::read_to_string(path).map_err(|e| EngineError::io(path, e))?;
     let value: Value =
-        serde_json::from_str(&text).map_err(|e| wrong(path, &format!("is no JSON: {e}")))?;
-    if value.is_object() { Ok(value) } else { Err(wrong(path, "holds no JSON object")) }
+        serde_json::from_str(&text).map_err(|e| invalid_file(path, &format!("is no JSON: {e}")))?;
+    if value.is_object() { Ok(value) } else { Err(invalid_file(path, "holds no JSON object")) }
 }
 
 /// Files with the weights of a model.
@@ -106,10 +106,10 @@ impl Layout {
             if path.extension().is_some_and(|e| e.eq_ignore_ascii_case("gguf")) {
                 return Ok(Self::Gguf(path.to_owned()));
             }
-            return Err(wrong(path, "is a file, expected a model folder or a .gguf file"));
+            return Err(invalid_file(path, "is a file, expected a model folder or a .gguf file"));
         }
         if !meta.is_dir() {
-            return Err(wrong(path, "is neither a folder nor a regular file"));
+            return Err(invalid_file(path, "is neither a folder nor a regular file"));
         }
         let config = path.join(CONFIG);
         if !regular(&config)? {
@@ -118,7 +118,7 @@ impl Layout {
             } else {
                 "has no config.json, expected a Hugging Face model folder"
             };
-            return Err(wrong(path, hint));
+            return Err(invalid_file(path, hint));
         }
         Ok(Self::Folder { config, shards: shards_of(path)? })
     }
@@ -134,7 +134,7 @@ fn shards_of(folder: &Path) -> Result<Vec<Shard>> {
         return shards_of_index(folder, &index);
     }
     if ["bin", "pt", "pth"].iter().any(|e| any_with_extension(folder, e)) {
-        return Err(wrong(
+        return Err(invalid_file(
             folder,
             "holds only pickled weights, which run code when read; \
              convert them with transformers' save_pretrained(safe_serialization=True)",
@@ -162,11 +162,11 @@ fn shards_of_index(folder: &Path, index: &Path) -> Result<Vec<Shard>> {
     }
     let bytes = std::fs::metadata(index).map_err(|e| EngineError::io(index, e))?.len();
     if bytes > INDEX_BYTES_MAX {
-        return Err(wrong(index, &format!("has {bytes} bytes, expected at most 64 MiB")));
+        return Err(invalid_file(index, &format!("has {bytes} bytes, expected at most 64 MiB")));
     }
     let text = std::fs::read_to_string(index).map_err(|e| EngineError::io(index, e))?;
-    let parsed: Index =
-        serde_json::from_str(&text).map_err(|e| wrong(index, &format!("is no index: {e}")))?;
+    let parsed: Index = serde_json::from_str(&text)
+        .map_err(|e| invalid_file(index, &format!("is no index: {e}")))?;
     let mut by_file: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for (tensor, file) in &parsed.weight_map {
         // A path could point outside the folder.
@@ -177,7 +177,7 @@ fn shards_of_index(folder: &Path, index: &Path) -> Result<Vec<Shard>> {
                 tensor.escape_debug(),
                 file.escape_debug()
             );
-            return Err(wrong(index, &why));
+            return Err(invalid_file(index, &why));
         }
         by_file.entry(file).or_default().insert(tensor.clone());
     }
@@ -186,7 +186,7 @@ fn shards_of_index(folder: &Path, index: &Path) -> Result<Vec<Shard>> {
         .map(|(file, reserved)| {
             let path = folder.join(file);
             if !regular(&path)? {
-                return Err(wrong(index, &format!("names \"{file}\", which is missing")));
+                return Err(invalid_file(index, &format!("names \"{file}\", which is missing")));
             }
             Ok(Shard { path, reserved: Some(reserved) })
         })
@@ -223,9 +223,9 @@ pub fn files_of(path: &Path) -> Result<Vec<PathBuf>> {
 fn regular(path: &Path) -> Result<bool> {
     match std::fs::metadata(path) {
         Ok(meta) if meta.is_file() => Ok(true),
-        Ok(_) => Err(wrong(path, "is not a regular file")),
+        Ok(_) => Err(invalid_file(path, "is not a regular file")),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => match path.symlink_metadata() {
-            Ok(_) => Err(wrong(path, "is a link to nothing")),
+            Ok(_) => Err(invalid_file(path, "is a link to nothing")),
             Err(_) => Ok(false),
         },
         Err(e) => Err(EngineError::io(path, e)),
@@ -237,7 +237,7 @@ fn any_with_extension(folder: &Path, extension: &str) -> bool {
     entries.map(|e| e.path()).any(|p| p.extension().is_some_and(|e| e == extension))
 }
 
-pub(crate) fn wrong(path: &Path, why: &str) -> EngineError {
+pub(crate) fn invalid_file(path: &Path, why: &str) -> EngineError {
     EngineError::input(format!("{}: {why}", path.display()))
 }
 

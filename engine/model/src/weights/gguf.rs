@@ -13,7 +13,7 @@ use fleetune_compute::tensor::Tensor;
 use fleetune_data::gguf_header;
 use fleetune_shared::{GgufHeader, GgufTensor, GgufType, GgufValue, ModelSpec, RopeScaling};
 
-use crate::weights::files::wrong;
+use crate::weights::files::invalid_file;
 use crate::weights::gguf_names::hf_name;
 use crate::{EngineError, Result};
 
@@ -23,7 +23,7 @@ pub(crate) struct GgufFile {
     path: PathBuf,
     header: GgufHeader,
     pub(crate) spec: ModelSpec,
-    /// Whether the rows of q and k are interleaved, see [`halves`]. llama.cpp reorders them only
+    /// Whether the rows of q and k are interleaved, see [`deinterleave_rope`]. llama.cpp reorders them only
     /// for its architecture `llama`.
     in_pairs: bool,
 }
@@ -37,11 +37,11 @@ const ROPE_FACTORS: [&str; 2] = ["rope_factors_short.weight", "rope_factors_long
 impl GgufFile {
     pub(crate) fn open(path: &Path) -> Result<Self> {
         let header = gguf_header(path)?;
-        let spec = ModelSpec::from_gguf(&header).map_err(|e| wrong(path, &e.to_string()))?;
+        let spec = ModelSpec::from_gguf(&header).map_err(|e| invalid_file(path, &e.to_string()))?;
         let in_pairs = architecture(&header) == "llama";
         let mut file = Self { path: path.to_owned(), header, spec, in_pairs };
         if let Some(tensor) = file.find(ROPE_FREQS) {
-            file.spec.rope_scaling = Some(file.scaling_of(&file.numbers(tensor)?)?);
+            file.spec.rope_scaling = Some(file.scaling_of(&file.elements(tensor)?)?);
         }
         if let [Some(short), Some(long)] = ROPE_FACTORS.map(|name| file.find(name)) {
             file.spec.rope_scaling = Some(file.long_rope(short, long)?);
@@ -70,31 +70,29 @@ impl GgufFile {
 
     fn named(&self, name: &str) -> Result<&GgufTensor> {
         let mine = |t: &&GgufTensor| hf_name(&t.name, &self.spec).as_deref() == Some(name);
-        self.header
-            .tensors
-            .iter()
-            .find(mine)
-            .ok_or_else(|| wrong(&self.path, &format!("no tensor for `{}`", name.escape_debug())))
+        self.header.tensors.iter().find(mine).ok_or_else(|| {
+            invalid_file(&self.path, &format!("no tensor for `{}`", name.escape_debug()))
+        })
     }
 
     /// Reads the tensor with Hugging Face's name `name` as f32.
     pub(crate) fn read(&self, name: &str) -> Result<Tensor> {
         let tensor = self.named(name)?;
         let value = self.dequantise(tensor)?;
-        self.finite(tensor, &value)?;
+        self.check_finite(tensor, &value)?;
         if self.spec.norm_unit_offset && name.ends_with("norm.weight") {
             // llama.cpp stores the factors of these norms with the offset of 1 included.
             return &value + -1.0;
         }
-        match self.heads_in_pairs(name) {
-            Some(heads) => halves(&value, heads),
+        match self.interleaved_heads(name) {
+            Some(heads) => deinterleave_rope(&value, heads),
             None => Ok(value),
         }
     }
 
     /// Reads the matrix with Hugging Face's name `name` in its quantised blocks; `None` if it is
     /// stored as f32.
-    pub(crate) fn packed(&self, name: &str) -> Result<Option<QuantizedMatrix>> {
+    pub(crate) fn read_quantized(&self, name: &str) -> Result<Option<QuantizedMatrix>> {
         let tensor = self.named(name)?;
         let (&[rows, width], kind) = (&tensor.shape[..], tensor.kind) else { return Ok(None) };
         if kind == GgufType::F32 {
@@ -105,18 +103,18 @@ impl GgufFile {
         file.seek(SeekFrom::Start(self.header.data_offset + tensor.offset)).map_err(io)?;
         let mut bytes = vec![0; tensor.bytes as usize];
         file.read_exact(&mut bytes).map_err(io)?;
-        if let Some(heads) = self.heads_in_pairs(name) {
-            bytes = halves_of_rows(&bytes, rows, heads);
+        if let Some(heads) = self.interleaved_heads(name) {
+            bytes = deinterleave_rope_rows(&bytes, rows, heads);
         }
-        let blocks = GgufBlocks::of_bytes(ggml_type(kind), &bytes, rows, width)?;
+        let blocks = GgufBlocks::from_bytes(ggml_type(kind), &bytes, rows, width)?;
         drop(bytes);
         let matrix = QuantizedMatrix::new(Arc::new(blocks), width);
-        matrix.tiles(|_, tile| self.finite(tensor, tile))?;
+        matrix.tiles(|_, tile| self.check_finite(tensor, tile))?;
         Ok(Some(matrix))
     }
 
     /// Returns the number of heads of a projection whose rows llama.cpp reordered.
-    fn heads_in_pairs(&self, name: &str) -> Option<usize> {
+    fn interleaved_heads(&self, name: &str) -> Option<usize> {
         match name.rsplit('.').nth(1).filter(|_| self.in_pairs) {
             Some("q_proj") => Some(self.spec.num_attention_heads),
             Some("k_proj") => Some(self.spec.num_key_value_heads),
@@ -124,15 +122,15 @@ impl GgufFile {
         }
     }
 
-    fn finite(&self, tensor: &GgufTensor, value: &Tensor) -> Result<()> {
+    fn check_finite(&self, tensor: &GgufTensor, value: &Tensor) -> Result<()> {
         if fleetune_compute::tensor::slices::view(value)?.iter().all(|x| x.is_finite()) {
             return Ok(());
         }
         let why = format!("tensor `{}` holds NaN or infinity", tensor.name.escape_debug());
-        Err(wrong(&self.path, &why))
+        Err(invalid_file(&self.path, &why))
     }
 
-    fn numbers(&self, tensor: &GgufTensor) -> Result<Vec<f32>> {
+    fn elements(&self, tensor: &GgufTensor) -> Result<Vec<f32>> {
         self.dequantise(tensor)?.flatten_all()?.to_vec1()
     }
 
@@ -153,13 +151,13 @@ impl GgufFile {
 
     fn long_rope(&self, short: &GgufTensor, long: &GgufTensor) -> Result<RopeScaling> {
         let factors = |tensor| -> Result<Vec<f64>> {
-            let numbers = self.numbers(tensor)?;
-            if numbers.len() != self.spec.rotary_dim() / 2 || !numbers.iter().all(|n| *n > 0.0) {
+            let elements = self.elements(tensor)?;
+            if elements.len() != self.spec.rotary_dim() / 2 || !elements.iter().all(|n| *n > 0.0) {
                 let half = self.spec.rotary_dim() / 2;
                 let why = format!("tensor `{}` is not {half} positive numbers", tensor.name);
-                return Err(wrong(&self.path, &why));
+                return Err(invalid_file(&self.path, &why));
             }
-            Ok(numbers.into_iter().map(f64::from).collect())
+            Ok(elements.into_iter().map(f64::from).collect())
         };
         let key = |key: &str| {
             let key = format!("{}.rope.scaling.{key}", architecture(&self.header));
@@ -167,7 +165,7 @@ impl GgufFile {
         };
         let original = key("original_context_length").filter(|n| *n >= 2.0).ok_or_else(|| {
             let why = "has LongRoPE factors but no key `rope.scaling.original_context_length`";
-            wrong(&self.path, why)
+            invalid_file(&self.path, why)
         })?;
         let ratio = (self.spec.max_position_embeddings as f64 / original).max(1.0);
         let recommended = (1.0 + ratio.ln() / original.ln()).sqrt();
@@ -199,7 +197,7 @@ impl GgufFile {
             });
         agrees.then_some(scaling).ok_or_else(|| {
             let why = "holds rotary factors other than Llama 3's; use the safetensors folder";
-            wrong(&self.path, &format!("tensor `{ROPE_FREQS}` {why}"))
+            invalid_file(&self.path, &format!("tensor `{ROPE_FREQS}` {why}"))
         })
     }
 }
@@ -210,7 +208,7 @@ fn architecture(header: &GgufHeader) -> &str {
 
 /// Interleaves the rows of q and k as llama.cpp's `llama` requires: two rows of a rotation are half
 /// a head apart before and adjacent afterwards. Also applies to biases and to LoRA's B.
-pub fn in_pairs(value: &Tensor, heads: usize) -> Result<Tensor> {
+pub fn interleave_rope_rows(value: &Tensor, heads: usize) -> Result<Tensor> {
     let rows = value.dim(0)?;
     let rest: usize = value.dims()[1..].iter().product();
     let halves = value.on_cpu()?.reshape((heads, 2, rows / heads / 2, rest))?;
@@ -220,15 +218,15 @@ pub fn in_pairs(value: &Tensor, heads: usize) -> Result<Tensor> {
 /// Reverses the interleaving of the rows of q and k. llama.cpp stores the two rows of a rotation
 /// next to each other, Hugging Face half a head apart. Reference: `LlamaTensorProcessor` in
 /// transformers' `modeling_gguf_pytorch_utils`.
-fn halves(value: &Tensor, heads: usize) -> Result<Tensor> {
+fn deinterleave_rope(value: &Tensor, heads: usize) -> Result<Tensor> {
     let rows = value.dim(0)?;
     let rest: usize = value.dims()[1..].iter().product();
     let pairs = value.on_cpu()?.reshape((heads, rows / heads / 2, 2, rest))?;
     Ok(pairs.transpose(1, 2)?.contiguous()?.reshape(value.shape())?.into())
 }
 
-/// Applies [`halves`] to rows of bytes.
-fn halves_of_rows(bytes: &[u8], rows: usize, heads: usize) -> Vec<u8> {
+/// Applies [`deinterleave_rope`] to rows of bytes.
+fn deinterleave_rope_rows(bytes: &[u8], rows: usize, heads: usize) -> Vec<u8> {
     let (row, half) = (bytes.len() / rows, rows / heads / 2);
     let order = (0..rows).map(|to| {
         let (head, side, place) = (to / (2 * half), to / half % 2, to % half);

@@ -4,11 +4,11 @@
 use fleetune_shared::{ModelSpec, NormPlacement};
 
 /// Names outside the blocks, as `(gguf, hf)`.
-const ENDS: [(&str, &str); 3] =
+const TOP_LEVEL_NAMES: [(&str, &str); 3] =
     [("token_embd", "model.embed_tokens"), ("output_norm", "model.norm"), ("output", "lm_head")];
 
 /// Names inside a block that are the same for all architectures.
-const ALWAYS: [(&str, &str); 11] = [
+const BLOCK_NAMES: [(&str, &str); 11] = [
     ("attn_norm", "input_layernorm"),
     ("attn_q", "self_attn.q_proj"),
     ("attn_k", "self_attn.k_proj"),
@@ -23,7 +23,7 @@ const ALWAYS: [(&str, &str); 11] = [
 ];
 
 /// Returns names inside a block that depend on the architecture.
-fn varying(spec: &ModelSpec) -> [(&'static str, &'static str); 3] {
+fn architecture_names(spec: &ModelSpec) -> [(&'static str, &'static str); 3] {
     let before_mlp = match spec.norm_placement {
         NormPlacement::Pre => "post_attention_layernorm",
         NormPlacement::Sandwich => "pre_feedforward_layernorm",
@@ -35,7 +35,7 @@ fn varying(spec: &ModelSpec) -> [(&'static str, &'static str); 3] {
 /// Converts `blk.3.attn_q.weight` to `model.layers.3.self_attn.q_proj.weight`.
 pub(crate) fn hf_name(gguf: &str, spec: &ModelSpec) -> Option<String> {
     let (module, kind) = gguf.rsplit_once('.')?;
-    if let Some((_, hf)) = ENDS.iter().find(|(name, _)| *name == module) {
+    if let Some((_, hf)) = TOP_LEVEL_NAMES.iter().find(|(name, _)| *name == module) {
         return Some(format!("{hf}.{kind}"));
     }
     let (block, module) = module.strip_prefix("blk.")?.split_once('.')?;
@@ -46,7 +46,7 @@ pub(crate) fn hf_name(gguf: &str, spec: &ModelSpec) -> Option<String> {
 /// Reverses [`hf_name`].
 pub fn gguf_name(hf: &str, spec: &ModelSpec) -> Option<String> {
     let (module, kind) = hf.rsplit_once('.')?;
-    if let Some((gguf, _)) = ENDS.iter().find(|(_, name)| *name == module) {
+    if let Some((gguf, _)) = TOP_LEVEL_NAMES.iter().find(|(_, name)| *name == module) {
         return Some(format!("{gguf}.{kind}"));
     }
     let (block, module) = module.strip_prefix("model.layers.")?.split_once('.')?;
@@ -59,5 +59,5 @@ pub fn gguf_name(hf: &str, spec: &ModelSpec) -> Option<String> {
 }
 
 fn modules(spec: &ModelSpec) -> impl Iterator<Item = (&'static str, &'static str)> {
-    ALWAYS.into_iter().chain(varying(spec))
+    BLOCK_NAMES.into_iter().chain(architecture_names(spec))
 }

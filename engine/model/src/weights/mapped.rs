@@ -8,8 +8,8 @@ use std::fs::File;
 use std::io;
 
 use fleetune_compute::memory::TrackedBytes;
-use fleetune_compute::quant::{QuantizedStorage, stretch};
-use fleetune_compute::tensor::slices::widen;
+use fleetune_compute::quant::{QuantizedStorage, check_range};
+use fleetune_compute::tensor::slices::upcast;
 use half::bf16;
 use memmap2::{Advice, Mmap, MmapOptions};
 use rayon::prelude::*;
@@ -17,7 +17,7 @@ use rayon::prelude::*;
 use crate::Result;
 
 /// Elements checked by one task.
-const PIECE: usize = 1 << 16;
+const CHUNK: usize = 1 << 16;
 
 /// Memory-mapped tensor.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl Mapped {
         Ok(Some(Self { bytes: map, _held: TrackedBytes::of(length) }))
     }
 
-    fn numbers(&self) -> &[bf16] {
+    fn elements(&self) -> &[bf16] {
         let (count, first) = (self.bytes.len() / size_of::<bf16>(), self.bytes.as_ptr());
         #[expect(unsafe_code, reason = "two names for the same bytes")]
         // SAFETY: `open` checked the alignment, the range is within the map, which lives as long as
@@ -64,34 +64,34 @@ impl Mapped {
     }
 
     /// Returns the position and value of the first element that is NaN or infinite.
-    pub(crate) fn strange(&self) -> Option<(usize, bf16)> {
-        let pieces = self.numbers().par_chunks(PIECE).enumerate();
-        pieces.find_map_first(|(index, numbers)| {
+    pub(crate) fn first_non_finite(&self) -> Option<(usize, bf16)> {
+        let pieces = self.elements().par_chunks(CHUNK).enumerate();
+        pieces.find_map_first(|(index, elements)| {
             // Most chunks have none, and a loop without an early exit is faster.
-            let sound = numbers.iter().fold(true, |sound, number| sound & number.is_finite());
-            let at = if sound { None } else { numbers.iter().position(|n| !n.is_finite()) };
-            at.map(|at| (index * PIECE + at, numbers[at]))
+            let sound = elements.iter().fold(true, |sound, number| sound & number.is_finite());
+            let at = if sound { None } else { elements.iter().position(|n| !n.is_finite()) };
+            at.map(|at| (index * CHUNK + at, elements[at]))
         })
     }
 }
 
 impl QuantizedStorage for Mapped {
     fn count(&self) -> usize {
-        self.numbers().len()
+        self.elements().len()
     }
 
     fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    fn unpack(&self, from: usize, out: &mut [f32]) -> Result<()> {
-        stretch(self.count(), from, out.len())?;
-        widen(out, &self.numbers()[from..][..out.len()]);
+    fn dequantize_into(&self, from: usize, out: &mut [f32]) -> Result<()> {
+        check_range(self.count(), from, out.len())?;
+        upcast(out, &self.elements()[from..][..out.len()]);
         Ok(())
     }
 
     fn as_bf16(&self) -> Option<&[bf16]> {
-        Some(self.numbers())
+        Some(self.elements())
     }
 }
 
@@ -108,19 +108,22 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_read_where_they_lie() {
-        let numbers: Vec<bf16> = (0..100_000u32).map(|i| bf16::from_f32(i as f32 - 0.5)).collect();
+    fn elements_are_read_in_place() {
+        let elements: Vec<bf16> = (0..100_000u32).map(|i| bf16::from_f32(i as f32 - 0.5)).collect();
         let mut bytes = vec![7; 10];
-        bytes.extend(numbers.iter().flat_map(|n| n.to_le_bytes()));
+        bytes.extend(elements.iter().flat_map(|n| n.to_le_bytes()));
         let held = fleetune_compute::memory::current();
         let mapped = Mapped::open(&file(&bytes), 10, 200_000).unwrap().unwrap();
-        assert_eq!(mapped.as_bf16(), Some(&numbers[..]));
-        assert_eq!((mapped.count(), mapped.bytes(), mapped.strange()), (100_000, 200_000, None));
+        assert_eq!(mapped.as_bf16(), Some(&elements[..]));
+        assert_eq!(
+            (mapped.count(), mapped.bytes(), mapped.first_non_finite()),
+            (100_000, 200_000, None)
+        );
         assert!(fleetune_compute::memory::current().0 >= held.0 + 200_000);
         let mut three = [0.0; 3];
-        mapped.unpack(5, &mut three).unwrap();
+        mapped.dequantize_into(5, &mut three).unwrap();
         assert_eq!(three.map(f32::to_bits), [4.5f32, 5.5, 6.5].map(f32::to_bits));
-        assert!(mapped.unpack(99_999, &mut three).is_err());
+        assert!(mapped.dequantize_into(99_999, &mut three).is_err());
     }
 
     #[test]
@@ -129,11 +132,11 @@ mod tests {
         bytes[2 * 131_000..][..2].copy_from_slice(&bf16::INFINITY.to_le_bytes());
         bytes[2 * 90_000..][..2].copy_from_slice(&bf16::NEG_INFINITY.to_le_bytes());
         let mapped = Mapped::open(&file(&bytes), 0, 300_000).unwrap().unwrap();
-        assert_eq!(mapped.strange(), Some((90_000, bf16::NEG_INFINITY)));
+        assert_eq!(mapped.first_non_finite(), Some((90_000, bf16::NEG_INFINITY)));
     }
 
     #[test]
-    fn numbers_that_lie_askew_are_left_to_others() {
+    fn misaligned_tensors_are_not_mapped() {
         let file = file(&[0; 64]);
         assert!(Mapped::open(&file, 9, 10).unwrap().is_none());
         assert!(Mapped::open(&file, 8, 0).unwrap().is_none());

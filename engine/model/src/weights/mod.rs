@@ -1,20 +1,20 @@
 //! Weights of a base model: files, formats, identity.
 //!
 //! ```text
-//!   safetensors │ GGUF ─▶ source::WeightFiles ─ hold ─▶ Weight ─▶ layers
-//!                                                        └─ save ─▶ safetensors
+//!   safetensors │ GGUF ─▶ source::WeightFiles ─ quantize ─▶ Weight ─▶ layers
+//!                                                            └─ save ─▶ safetensors
 //! ```
 
 pub(crate) mod bitsandbytes;
-pub(crate) mod ends;
 pub(crate) mod files;
+pub(crate) mod fingerprint;
 pub(crate) mod gguf;
 pub(crate) mod gguf_names;
-pub(crate) mod hold;
-pub(crate) mod identity;
 pub(crate) mod mapped;
+pub(crate) mod quantize;
 pub(crate) mod save;
 pub(crate) mod shards;
 pub(crate) mod source;
+pub(crate) mod stop_tokens;
 pub(crate) mod stored;
 pub mod tensor_file;

@@ -17,7 +17,12 @@ use crate::{EngineError, Result};
 ///
 /// # Errors
 /// If a file cannot be read or written.
-pub fn save_surroundings(dir: &Path, spec: &ModelSpec, base: &Path, dtype: Dtype) -> Result<()> {
+pub fn save_config_and_tokenizer(
+    dir: &Path,
+    spec: &ModelSpec,
+    base: &Path,
+    dtype: Dtype,
+) -> Result<()> {
     let dtype = match dtype {
         Dtype::F16 => "float16",
         Dtype::BF16 => "bfloat16",

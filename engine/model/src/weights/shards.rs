@@ -17,7 +17,7 @@ use safetensors::tensor::Dtype;
 use serde::Deserialize;
 use serde::de::{MapAccess, Visitor};
 
-use crate::weights::files::{Shard, wrong};
+use crate::weights::files::{Shard, invalid_file};
 use crate::weights::mapped::Mapped;
 use crate::{EngineError, Result};
 
@@ -25,7 +25,7 @@ use crate::{EngineError, Result};
 const METADATA: &str = "__metadata__";
 const HEADER_BYTES_MAX: u64 = 100_000_000;
 /// Size of a chunk, a multiple of the size of every dtype.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Tensors of all shards.
 #[derive(Debug)]
@@ -51,14 +51,14 @@ impl Entry {
         Ok(file)
     }
 
-    fn strange(&self, name: &str, at: usize, number: f32) -> EngineError {
-        wrong(&self.path, &format!("tensor `{}` holds {number} at {at}", show(name)))
+    fn non_finite_error(&self, name: &str, at: usize, number: f32) -> EngineError {
+        invalid_file(&self.path, &format!("tensor `{}` holds {number} at {at}", escape_name(name)))
     }
 }
 
 impl Shards {
     /// Opens a file outside a model folder, such as an adapter or an optimizer's state.
-    pub fn of_file(path: &Path) -> Result<Self> {
+    pub fn open_file(path: &Path) -> Result<Self> {
         Self::open(&[Shard { path: path.to_owned(), reserved: None }])
     }
 
@@ -68,14 +68,18 @@ impl Shards {
             let found = header(path)?;
             let absent = reserved.iter().flatten().find(|name| !found.contains_key(*name));
             if let Some(name) = absent {
-                let why = format!("has no tensor `{}`, though the index names it", show(name));
-                return Err(wrong(path, &why));
+                let why =
+                    format!("has no tensor `{}`, though the index names it", escape_name(name));
+                return Err(invalid_file(path, &why));
             }
             for (name, entry) in found {
                 if let Some(other) = entries.insert(name.clone(), entry) {
-                    let why =
-                        format!("tensor `{}` is also in {}", show(&name), other.path.display());
-                    return Err(wrong(path, &why));
+                    let why = format!(
+                        "tensor `{}` is also in {}",
+                        escape_name(&name),
+                        other.path.display()
+                    );
+                    return Err(invalid_file(path, &why));
                 }
             }
         }
@@ -106,10 +110,10 @@ impl Shards {
             return Ok(false);
         }
         let (mut file_a, mut file_b) = (a.open()?, b.open()?);
-        let (mut piece_a, mut piece_b) = (vec![0; PIECE_BYTES], vec![0; PIECE_BYTES]);
+        let (mut piece_a, mut piece_b) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
         let mut left = a.bytes as usize;
         while left > 0 {
-            let size = left.min(PIECE_BYTES);
+            let size = left.min(CHUNK_BYTES);
             let (piece_a, piece_b) = (&mut piece_a[..size], &mut piece_b[..size]);
             file_a.read_exact(piece_a).map_err(|e| EngineError::io(&a.path, e))?;
             file_b.read_exact(piece_b).map_err(|e| EngineError::io(&b.path, e))?;
@@ -123,16 +127,19 @@ impl Shards {
 
     fn entry(&self, name: &str) -> Result<&Entry> {
         let entry = self.entries.get(name);
-        entry.ok_or_else(|| EngineError::input(format!("no tensor `{}`", show(name))))
+        entry.ok_or_else(|| EngineError::input(format!("no tensor `{}`", escape_name(name))))
     }
 
     /// Reads the bytes of the tensor, which must have the dtype `dtype`.
     pub(crate) fn bytes(&self, name: &str, dtype: Dtype) -> Result<Vec<u8>> {
         let entry = self.entry(name)?;
         if entry.dtype != dtype {
-            let why =
-                format!("tensor `{}` has dtype {}, expected {dtype}", show(name), entry.dtype);
-            return Err(wrong(&entry.path, &why));
+            let why = format!(
+                "tensor `{}` has dtype {}, expected {dtype}",
+                escape_name(name),
+                entry.dtype
+            );
+            return Err(invalid_file(&entry.path, &why));
         }
         let mut bytes = vec![0; entry.bytes as usize];
         entry.open()?.read_exact(&mut bytes).map_err(|e| EngineError::io(&entry.path, e))?;
@@ -149,8 +156,8 @@ impl Shards {
             .and_then(|file| Mapped::open(&file, entry.offset, entry.bytes))
             .map_err(|e| EngineError::io(&entry.path, e))?;
         let Some(mapped) = mapped else { return Ok(None) };
-        match mapped.strange() {
-            Some((at, number)) => Err(entry.strange(name, at, number.to_f32())),
+        match mapped.first_non_finite() {
+            Some((at, number)) => Err(entry.non_finite_error(name, at, number.to_f32())),
             None => Ok(Some(QuantizedMatrix::new(Arc::new(mapped), width))),
         }
     }
@@ -161,41 +168,44 @@ impl Shards {
         if matches!(entry.dtype, Dtype::U8 | Dtype::I8) {
             let found = entry.dtype;
             let why = format!("has dtype {found}, expected F32, F16 or BF16");
-            return Err(wrong(&entry.path, &format!("tensor `{}` {why}", show(name))));
+            return Err(invalid_file(
+                &entry.path,
+                &format!("tensor `{}` {why}", escape_name(name)),
+            ));
         }
         let mut file = entry.open()?;
-        let mut numbers = Vec::with_capacity(entry.shape.iter().product());
-        let mut piece = vec![0; PIECE_BYTES];
+        let mut elements = Vec::with_capacity(entry.shape.iter().product());
+        let mut piece = vec![0; CHUNK_BYTES];
         let mut left = entry.bytes as usize;
         while left > 0 {
-            let piece = &mut piece[..left.min(PIECE_BYTES)];
+            let piece = &mut piece[..left.min(CHUNK_BYTES)];
             file.read_exact(piece).map_err(|e| EngineError::io(&entry.path, e))?;
             left -= piece.len();
             match entry.dtype {
                 Dtype::F32 => {
-                    numbers.extend(piece.as_chunks().0.iter().map(|b| f32::from_le_bytes(*b)));
+                    elements.extend(piece.as_chunks().0.iter().map(|b| f32::from_le_bytes(*b)));
                 }
                 Dtype::F16 => {
-                    numbers.extend(
+                    elements.extend(
                         piece.as_chunks().0.iter().map(|b| f16::from_le_bytes(*b).to_f32()),
                     );
                 }
                 _ => {
-                    numbers.extend(
+                    elements.extend(
                         piece.as_chunks().0.iter().map(|b| bf16::from_le_bytes(*b).to_f32()),
                     );
                 }
             }
         }
-        if let Some(at) = numbers.iter().position(|x| !x.is_finite()) {
-            return Err(entry.strange(name, at, numbers[at]));
+        if let Some(at) = elements.iter().position(|x| !x.is_finite()) {
+            return Err(entry.non_finite_error(name, at, elements[at]));
         }
-        Tensor::from_vec(numbers, entry.shape.as_slice(), &Device::Cpu)
+        Tensor::from_vec(elements, entry.shape.as_slice(), &Device::Cpu)
     }
 }
 
 /// Escapes a name, because names come from files and are printed to terminals.
-fn show(name: &str) -> impl std::fmt::Display {
+fn escape_name(name: &str) -> impl std::fmt::Display {
     name.escape_debug()
 }
 
@@ -251,22 +261,28 @@ fn described(path: &Path) -> Result<Described> {
     let mut file = File::open(path).map_err(io)?;
     let file_bytes = file.metadata().map_err(io)?.len();
     if file_bytes < 8 {
-        return Err(wrong(path, &format!("has {file_bytes} bytes, too few for safetensors")));
+        return Err(invalid_file(
+            path,
+            &format!("has {file_bytes} bytes, too few for safetensors"),
+        ));
     }
     let mut length = [0; 8];
     file.read_exact(&mut length).map_err(io)?;
     let length = u64::from_le_bytes(length);
     if length > HEADER_BYTES_MAX {
-        return Err(wrong(path, &format!("header takes {length} bytes, expected at most 100 MB")));
+        return Err(invalid_file(
+            path,
+            &format!("header takes {length} bytes, expected at most 100 MB"),
+        ));
     }
     if length > file_bytes - 8 {
         let why = format!("header takes {length} bytes but the file ends after {file_bytes}");
-        return Err(wrong(path, &format!("{why}: truncated, or not safetensors")));
+        return Err(invalid_file(path, &format!("{why}: truncated, or not safetensors")));
     }
     let mut text = vec![0; length as usize];
     file.read_exact(&mut text).map_err(io)?;
     let Header(entries) = serde_json::from_slice(&text)
-        .map_err(|e| wrong(path, &format!("header is no JSON object of tensors: {e}")))?;
+        .map_err(|e| invalid_file(path, &format!("header is no JSON object of tensors: {e}")))?;
 
     Ok(Described { entries, data: 8 + length, file_bytes })
 }
@@ -275,7 +291,8 @@ fn header(path: &Path) -> Result<BTreeMap<String, Entry>> {
     let Described { entries: described, data, file_bytes } = described(path)?;
     let mut entries = BTreeMap::new();
     for (name, value) in described.into_iter().filter(|(name, _)| name != METADATA) {
-        let fail = |why: String| wrong(path, &format!("tensor `{}` {why}", show(&name)));
+        let fail =
+            |why: String| invalid_file(path, &format!("tensor `{}` {why}", escape_name(&name)));
         let it: Place = serde_json::from_value(value)
             .map_err(|e| fail(format!("is not described by dtype, shape and data_offsets: {e}")))?;
         // U8 and I8 are codes of quantised weights, see `bitsandbytes`.
@@ -322,6 +339,6 @@ fn header(path: &Path) -> Result<BTreeMap<String, Entry>> {
 
 /// Reads all tensors of a file outside a model folder, such as an adapter, as f32.
 pub fn read_all(path: &Path) -> Result<BTreeMap<String, Tensor>> {
-    let shards = Shards::of_file(path)?;
+    let shards = Shards::open_file(path)?;
     shards.entries.keys().map(|name| Ok((name.clone(), shards.read(name)?))).collect()
 }

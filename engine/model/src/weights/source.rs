@@ -10,7 +10,7 @@ use fleetune_shared::ModelSpec;
 use safetensors::tensor::Dtype;
 
 use crate::weights::bitsandbytes::Checkpoint;
-use crate::weights::files::{Layout, wrong};
+use crate::weights::files::{Layout, invalid_file};
 use crate::weights::gguf::GgufFile;
 use crate::{EngineError, Result};
 
@@ -75,11 +75,11 @@ fn read_config(config: &Path) -> Result<ModelSpec> {
     let io = |e| EngineError::io(config, e);
     let bytes = std::fs::metadata(config).map_err(io)?.len();
     if bytes > CONFIG_BYTES_MAX {
-        return Err(wrong(config, &format!("has {bytes} bytes, expected at most 4 MiB")));
+        return Err(invalid_file(config, &format!("has {bytes} bytes, expected at most 4 MiB")));
     }
     let text = std::fs::read_to_string(config).map_err(io)?;
     ModelSpec::from_hf_config(&text)
-        .map_err(|e| wrong(config.parent().unwrap_or(config), &e.to_string()))
+        .map_err(|e| invalid_file(config.parent().unwrap_or(config), &e.to_string()))
 }
 
 /// Tensors of a model by Hugging Face's names, read one at a time, for loading and merging.
@@ -109,7 +109,7 @@ impl WeightFiles {
             }
             Layout::Folder { shards, .. } if shards.is_empty() => {
                 let why = "has no model.safetensors and no model.safetensors.index.json";
-                return Err(wrong(path, why));
+                return Err(invalid_file(path, why));
             }
             Layout::Folder { config, shards } => {
                 let checkpoint = Checkpoint::open(&shards)?;
@@ -130,7 +130,7 @@ impl WeightFiles {
     /// Returns names and shapes of all tensors, in the order of the layers.
     #[must_use]
     pub fn tensors(&self) -> Vec<(String, Vec<usize>)> {
-        expected(&self.spec)
+        expected_tensors(&self.spec)
     }
 
     /// Returns the name of the tensor that stores the values of `name`: the embedding for a tied
@@ -166,11 +166,11 @@ impl WeightFiles {
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub(crate) fn packed(&self, name: &str) -> Result<Option<QuantizedMatrix>> {
+    pub(crate) fn read_quantized(&self, name: &str) -> Result<Option<QuantizedMatrix>> {
         let name = self.source_of(name);
         match &self.kind {
-            Kind::Checkpoint(checkpoint) => checkpoint.packed(name),
-            Kind::Gguf(gguf) => gguf.packed(name),
+            Kind::Checkpoint(checkpoint) => checkpoint.read_quantized(name),
+            Kind::Gguf(gguf) => gguf.read_quantized(name),
         }
     }
 
@@ -202,24 +202,27 @@ impl WeightFiles {
             Kind::Gguf(gguf) => {
                 for (name, shape, file) in gguf.shapes() {
                     if found.insert(name.clone(), (shape.to_vec(), file.to_owned())).is_some() {
-                        return Err(wrong(gguf.path(), &format!("tensor `{name}` comes twice")));
+                        return Err(invalid_file(
+                            gguf.path(),
+                            &format!("tensor `{name}` comes twice"),
+                        ));
                     }
                 }
             }
         }
-        for (name, shape) in expected(&self.spec) {
+        for (name, shape) in expected_tensors(&self.spec) {
             match found.remove(&name) {
                 None => {
                     let mut why = format!("no tensor `{name}` {shape:?}, which the model needs");
                     if name == HEAD {
                         why += "; if its head is the embedding, set `tie_word_embeddings` to true in config.json";
                     }
-                    return Err(wrong(path, &why));
+                    return Err(invalid_file(path, &why));
                 }
                 Some((other, file)) if other != shape => {
                     let why =
                         format!("tensor `{name}` is {other:?}, the configuration says {shape:?}");
-                    return Err(wrong(&file, &why));
+                    return Err(invalid_file(&file, &why));
                 }
                 Some(_) => {}
             }
@@ -229,7 +232,7 @@ impl WeightFiles {
             Some((name, (shape, file))) => {
                 let name = name.escape_debug();
                 let why = format!("tensor `{name}` {shape:?} has no place in this architecture");
-                Err(wrong(&file, &why))
+                Err(invalid_file(&file, &why))
             }
         }
     }
@@ -242,7 +245,7 @@ impl WeightFiles {
 }
 
 /// Returns names and shapes of all tensors of a model with this configuration.
-pub fn expected(spec: &ModelSpec) -> Vec<(String, Vec<usize>)> {
+pub fn expected_tensors(spec: &ModelSpec) -> Vec<(String, Vec<usize>)> {
     let (h, v) = (spec.hidden_size, spec.vocab_size);
     let mut all = vec![(EMBEDDING.to_owned(), vec![v, h])];
     for block in 0..spec.num_hidden_layers {

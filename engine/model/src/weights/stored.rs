@@ -28,7 +28,7 @@ impl<'a> Stored<'a> {
     /// Returns the matrix for saving; `None` if it has fewer bits than bf16.
     pub(crate) fn matrix(matrix: &'a QuantizedMatrix) -> Option<Self> {
         let (rows, width) = matrix.dims2();
-        let tensor = matrix.numbers().as_tensor().map(Self::Tensor);
+        let tensor = matrix.storage().as_tensor().map(Self::Tensor);
         tensor.or_else(|| Some(Self::Bf16(matrix.as_bf16()?, [rows, width])))
     }
 
@@ -53,12 +53,12 @@ impl<'a> Stored<'a> {
                 write_bf16(file, &view_as::<bf16>(tensor)?)
             }
             Self::Tensor(tensor) => file.write_f32(&view(tensor)?),
-            Self::Bf16(numbers, _) => write_bf16(file, numbers),
+            Self::Bf16(elements, _) => write_bf16(file, elements),
         }
     }
 }
 
-fn write_bf16(file: &mut TensorFile, numbers: &[bf16]) -> Result<()> {
-    let bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
+fn write_bf16(file: &mut TensorFile, elements: &[bf16]) -> Result<()> {
+    let bytes: Vec<u8> = elements.iter().flat_map(|number| number.to_le_bytes()).collect();
     file.write(&bytes)
 }

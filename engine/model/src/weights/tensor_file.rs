@@ -29,7 +29,7 @@ impl TensorEntry {
 }
 
 /// Elements converted to bytes at a time.
-const PIECE: usize = 1 << 14;
+const CHUNK: usize = 1 << 14;
 
 /// A safetensors file that is being written.
 pub struct TensorFile {
@@ -94,7 +94,7 @@ impl TensorFile {
     /// # Errors
     /// [`EngineError::Io`].
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        self.left = self.left.checked_sub(bytes.len()).ok_or_else(|| self.wrong("more"))?;
+        self.left = self.left.checked_sub(bytes.len()).ok_or_else(|| self.invalid_file("more"))?;
         self.file.write_all(bytes).map_err(|e| EngineError::io(&self.path, e))?;
         progress::advance();
         Ok(())
@@ -105,20 +105,20 @@ impl TensorFile {
     /// # Errors
     /// [`EngineError::Io`].
     pub fn write_f32(&mut self, values: &[f32]) -> Result<()> {
-        self.write_numbers(values, f32::to_le_bytes)
+        self.write_elements(values, f32::to_le_bytes)
     }
 
     /// Writes the next elements, converted by `bytes`.
     ///
     /// # Errors
     /// [`EngineError::Io`].
-    pub fn write_numbers<const N: usize>(
+    pub fn write_elements<const N: usize>(
         &mut self,
         values: &[f32],
         bytes: impl Fn(f32) -> [u8; N],
     ) -> Result<()> {
-        let mut piece = Vec::with_capacity(values.len().min(PIECE) * N);
-        for values in values.chunks(PIECE) {
+        let mut piece = Vec::with_capacity(values.len().min(CHUNK) * N);
+        for values in values.chunks(CHUNK) {
             piece.clear();
             piece.extend(values.iter().flat_map(|value| bytes(*value)));
             self.write(&piece)?;
@@ -132,13 +132,13 @@ impl TensorFile {
     /// [`EngineError::Io`], also if fewer bytes were written than the header declares.
     pub fn finish(mut self) -> Result<()> {
         if self.left > 0 {
-            return Err(self.wrong("fewer"));
+            return Err(self.invalid_file("fewer"));
         }
         let end = self.file.flush().and_then(|()| self.file.get_ref().sync_all());
         end.map_err(|e| EngineError::io(&self.path, e))
     }
 
-    fn wrong(&self, how: &str) -> EngineError {
+    fn invalid_file(&self, how: &str) -> EngineError {
         let why = format!("{how} tensor bytes than its header declares");
         EngineError::io(&self.path, std::io::Error::other(why))
     }
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_in_pieces_reads_as_one_file() {
+    fn chunked_writes_form_one_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("two.safetensors");
         let entries = [entry("a", Dtype::F32, &[2, 2]), entry("b", Dtype::BF16, &[3])];
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_of_our_own_stands_where_it_stood_before() {
+    fn custom_metadata_has_a_stable_position() {
         let folder = tempfile::tempdir().unwrap();
         let write = |name: &str| {
             let path = folder.path().join(name);

@@ -48,12 +48,12 @@ fn a_fresh_adapter_changes_nothing_and_begins_as_pefts() {
     let ids = [1, 2, 3];
     let mut model = tiny();
     let before = model.logits(&ids).unwrap();
-    model.attach(Adapter::fresh(model.spec(), lora(), 1).unwrap()).unwrap();
+    model.attach(Adapter::initialize(model.spec(), lora(), 1).unwrap()).unwrap();
     assert_eq!(max_abs(&before, &model.logits(&ids).unwrap()), 0.0);
     for trainable in model.trainables_mut().filter(|t| t.name.contains("lora_A")) {
         let bound = 1.0 / (trainable.value.dim(1).unwrap() as f32).sqrt();
-        let numbers = trainable.value.flatten_all().unwrap().to_vec1::<f32>().unwrap();
-        let largest = numbers.iter().fold(0.0_f32, |m, x| m.max(x.abs()));
+        let elements = trainable.value.flatten_all().unwrap().to_vec1::<f32>().unwrap();
+        let largest = elements.iter().fold(0.0_f32, |m, x| m.max(x.abs()));
         assert!(largest <= bound && largest > 0.9 * bound, "{}: {largest}", trainable.name);
     }
 }
@@ -62,7 +62,7 @@ fn a_fresh_adapter_changes_nothing_and_begins_as_pefts() {
 fn the_seed_decides_how_an_adapter_begins() {
     let spec = tiny().spec().clone();
     let drawn = |seed| {
-        let (a, ..) = first(&Adapter::fresh(&spec, lora(), seed).unwrap());
+        let (a, ..) = first(&Adapter::initialize(&spec, lora(), seed).unwrap());
         a.to_vec2::<f32>().unwrap()
     };
     assert_eq!(drawn(3), drawn(3));
@@ -70,7 +70,7 @@ fn the_seed_decides_how_an_adapter_begins() {
 }
 
 #[test]
-fn what_peft_wrote_comes_back_as_it_was() {
+fn peft_adapter_round_trips() {
     let adapter = adapter::load(&fixture(PEFT)).unwrap();
     let config = adapter.config().clone();
     assert_eq!((first(&adapter).2, adapter.layers().count()), (2.0, 14));
@@ -101,7 +101,7 @@ fn what_peft_wrote_comes_back_as_it_was() {
 #[test]
 fn a_saved_adapter_gives_the_same_logits() {
     let mut model = tiny();
-    let adapter = Adapter::fresh(model.spec(), lora(), 1).unwrap();
+    let adapter = Adapter::initialize(model.spec(), lora(), 1).unwrap();
     let config = adapter.config().clone();
     model.attach(adapter).unwrap();
     for t in model.trainables_mut() {
@@ -121,7 +121,7 @@ fn rank_stabilised_scaling_divides_by_the_root() {
     let spec = tiny().spec().clone();
     let scaling = |use_rslora| {
         let config = AdapterConfig { use_rslora, ..lora() };
-        first(&Adapter::fresh(&spec, config, 0).unwrap()).2
+        first(&Adapter::initialize(&spec, config, 0).unwrap()).2
     };
     assert_eq!((scaling(true), scaling(false)), (4.0, 2.0));
 }
@@ -163,12 +163,13 @@ fn an_adapter_of_another_base_is_refused() {
     let mut model = tiny();
     let mut wider = model.spec().clone();
     wider.hidden_size = 128;
-    let message = model.attach(Adapter::fresh(&wider, lora(), 0).unwrap()).unwrap_err().to_string();
+    let message =
+        model.attach(Adapter::initialize(&wider, lora(), 0).unwrap()).unwrap_err().to_string();
     assert!(message.contains("`model.layers.0.self_attn.q_proj` is 128 → 64"), "{message}");
     let mut deeper = model.spec().clone();
     deeper.num_hidden_layers = 3;
     let message =
-        model.attach(Adapter::fresh(&deeper, lora(), 0).unwrap()).unwrap_err().to_string();
+        model.attach(Adapter::initialize(&deeper, lora(), 0).unwrap()).unwrap_err().to_string();
     assert!(message.contains("no module `model.layers.2"), "{message}");
     let asked = with_config("target_modules", json!("all-linear"));
     let mut weights = tensors(&format!("{PEFT}/adapter_model.safetensors"));
@@ -213,7 +214,7 @@ fn unknown_targets_are_named() {
     let spec = tiny().spec().clone();
     let target_modules = TargetModules::Names(vec!["c_attn".into()]);
     let wrong = AdapterConfig { target_modules, ..lora() };
-    let message = Adapter::fresh(&spec, wrong, 0).unwrap_err().to_string();
+    let message = Adapter::initialize(&spec, wrong, 0).unwrap_err().to_string();
     assert!(message.contains("is c_attn") && message.contains("q_proj"), "{message}");
 }
 
@@ -270,7 +271,7 @@ fn how_adapters_begin() {
     let spec = tiny().spec().clone();
     let begin = |init_lora_weights| {
         let config = AdapterConfig { init_lora_weights, r: 8, ..lora() };
-        first(&Adapter::fresh(&spec, config, 3).unwrap())
+        first(&Adapter::initialize(&spec, config, 3).unwrap())
     };
     let deviation = |x: &Tensor| {
         let squares = x.sqr().unwrap().mean_all().unwrap().to_scalar::<f32>().unwrap();
@@ -284,7 +285,7 @@ fn how_adapters_begin() {
     assert!(deviation(&a) > 0.01 && deviation(&b) > 0.01);
     assert!(deviation(&b.matmul(&a).unwrap()) < 1e-6, "B·A begins as zero");
     let odd = AdapterConfig { init_lora_weights: LoraInit::Orthogonal, r: 3, ..lora() };
-    let message = Adapter::fresh(&spec, odd, 3).unwrap_err().to_string();
+    let message = Adapter::initialize(&spec, odd, 3).unwrap_err().to_string();
     assert!(message.contains("`r` is 3, expected an even rank"), "{message}");
 }
 
@@ -294,7 +295,7 @@ fn magnitudes_begin_as_the_lengths_of_rows() {
     let mut model = tiny();
     let before = model.logits(&ids).unwrap();
     let config = AdapterConfig { use_dora: true, ..lora() };
-    model.attach(Adapter::fresh(model.spec(), config, 1).unwrap()).unwrap();
+    model.attach(Adapter::initialize(model.spec(), config, 1).unwrap()).unwrap();
     assert!(max_abs(&before, &model.logits(&ids).unwrap()) < 1e-5);
     let weights = tensors("models/tiny-llama/model.safetensors");
     let key = "base_model.model.model.layers.1.mlp.down_proj.lora_magnitude_vector";
@@ -328,7 +329,7 @@ fn modules_trained_whole_must_be_there() {
 }
 
 #[test]
-fn what_pissa_leaves_of_the_base_is_what_peft_leaves() {
+fn pissa_residual_matches_peft() {
     // PEFT subtracts the same part from the base when it loads such an adapter.
     let folder = fixture("train/tiny-llama/pissa.init");
     let mut model = tiny();
@@ -349,7 +350,7 @@ fn taking_a_part_of_the_base_changes_nothing_at_first() {
     for init_lora_weights in [LoraInit::Pissa { niter: None }, LoraInit::Olora] {
         let config = AdapterConfig { init_lora_weights, ..lora() };
         let mut model = tiny();
-        model.attach(Adapter::fresh(model.spec(), config.clone(), 1).unwrap()).unwrap();
+        model.attach(Adapter::initialize(model.spec(), config.clone(), 1).unwrap()).unwrap();
         assert!(max_abs(&model.logits(&ids).unwrap(), &before) < 1e-4);
         // Each pair has values of the same magnitude as the weight it was computed from.
         let large = |t: &Tensor| t.abs().unwrap().max_all().unwrap().to_scalar::<f32>().unwrap();
@@ -377,12 +378,12 @@ fn taking_a_part_of_the_base_changes_nothing_at_first() {
 }
 
 #[test]
-fn a_part_cannot_be_taken_of_what_is_held_in_few_bits() {
+fn residual_init_refuses_quantized_weights() {
     let how = Quantization::EightBit;
     let mut model = Model::load_as(&fixture("models/tiny-llama"), how).unwrap();
     let init_lora_weights = LoraInit::Pissa { niter: None };
     let config = AdapterConfig { init_lora_weights, ..lora() };
-    let adapter = Adapter::fresh(model.spec(), config, 1).unwrap();
+    let adapter = Adapter::initialize(model.spec(), config, 1).unwrap();
     let message = model.attach(adapter).unwrap_err().to_string();
     assert!(message.contains("q_proj.weight`, which is held in fewer bits"), "{message}");
 }

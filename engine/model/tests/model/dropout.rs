@@ -25,7 +25,7 @@ fn loss_at(model: &mut Model, batch: &MicroBatch, noise: Option<DropoutState>) -
 }
 
 #[test]
-fn what_drops_is_a_matter_of_place() {
+fn dropout_mask_depends_only_on_position() {
     let mut model = dropping(false);
     let batch = examples();
     let here = loss_at(&mut model, &batch, Some(HERE));
@@ -53,15 +53,15 @@ fn the_mean_stays_and_the_share_is_right() {
             let dropped = F32Cpu.dropout(&ones.clone().into(), &mask).unwrap();
             dropped.flatten_all().unwrap().to_vec1::<f32>().unwrap()
         };
-        let numbers = masked(1);
-        let count = numbers.len() as f64;
-        let share = numbers.iter().filter(|x| **x == 0.0).count() as f64 / count;
-        let mean = numbers.iter().map(|x| f64::from(*x)).sum::<f64>() / count;
+        let elements = masked(1);
+        let count = elements.len() as f64;
+        let share = elements.iter().filter(|x| **x == 0.0).count() as f64 / count;
+        let mean = elements.iter().map(|x| f64::from(*x)).sum::<f64>() / count;
         // Five standard deviations of the mean of 200,400 samples.
         let deviation = 5.0 * (p * (1.0 - p) / count).sqrt();
         assert!((share - p).abs() < deviation, "{share} of {p}");
         assert!((mean - 1.0).abs() < deviation / (1.0 - p), "{mean}");
-        assert_ne!(numbers, masked(2));
+        assert_ne!(elements, masked(2));
     }
 }
 
@@ -72,12 +72,12 @@ fn gradients_behind_a_mask_agree_with_finite_differences() {
         model.noise = Some(HERE);
         let batch = examples();
         model.forward_backward(&batch, 1.0).unwrap();
-        let slopes: Vec<(Tensor, Tensor)> = model
+        let derivatives: Vec<(Tensor, Tensor)> = model
             .trainables_mut()
             .map(|t| (t.value.copy().unwrap().host(), t.grad.take().unwrap().host()))
             .collect();
-        for index in [0, 1, slopes.len() / 2, slopes.len() - 2, slopes.len() - 1] {
-            let (value, grad) = &slopes[index];
+        for index in [0, 1, derivatives.len() / 2, derivatives.len() - 2, derivatives.len() - 1] {
+            let (value, grad) = &derivatives[index];
             let step = 4e-3 / norm(grad);
             let mut moved = |by: f64| {
                 let learned = model.trainables_mut().nth(index).unwrap();

@@ -1,27 +1,27 @@
 //! Generation that continues from cached keys and values.
 
 use fleetune_data::{Conversation, Message, Role};
-use fleetune_model::generate::{Answerer, Memory, Settings};
+use fleetune_model::generate::{ConversationCache, Generator, Settings};
 
 use super::fixture;
 
 #[test]
 fn an_answer_is_the_same_with_and_without_the_memory_of_earlier_turns() {
-    let answerer = Answerer::load(&fixture("imports/model"), None).unwrap();
+    let generator = Generator::load(&fixture("imports/model"), None).unwrap();
     let settings = Settings { max_new_tokens: 12, ..Settings::default() };
     let mut messages = vec![Message::new(Role::User, "Name the rules of the library.")];
-    let mut memory = Memory::default();
+    let mut memory = ConversationCache::default();
     for question in ["And the second one?", "Why?", ""] {
         let conversation = Conversation::new(messages.clone()).unwrap();
-        let new = answerer.answer(&conversation, &settings, |_| {}).unwrap();
+        let new = generator.answer(&conversation, &settings, |_| {}).unwrap();
         let continued =
-            answerer.answer_next(&conversation, &settings, &mut memory, |_| {}).unwrap();
+            generator.answer_next(&conversation, &settings, &mut memory, |_| {}).unwrap();
         assert_eq!(continued, new);
         messages.push(Message::new(Role::Assistant, new.text));
         messages.push(Message::new(Role::User, question));
     }
     // Another conversation shares only its beginning.
     let other = Conversation::question("Name the keeper.");
-    let new = answerer.answer(&other, &settings, |_| {}).unwrap();
-    assert_eq!(answerer.answer_next(&other, &settings, &mut memory, |_| {}).unwrap(), new);
+    let new = generator.answer(&other, &settings, |_| {}).unwrap();
+    assert_eq!(generator.answer_next(&other, &settings, &mut memory, |_| {}).unwrap(), new);
 }

@@ -107,7 +107,7 @@ pub(crate) const PACKED_TYPES: [GgmlDType; 12] = [
 ];
 
 #[test]
-fn every_block_type_comes_back_under_its_own_name() {
+fn every_block_type_loads_by_its_name() {
     for dtype in [GgmlDType::F32].into_iter().chain(PACKED_TYPES) {
         let gguf = gguf(dtype, &[], "llama");
         let files = WeightFiles::open(&gguf.path()).unwrap();
@@ -194,7 +194,7 @@ fn rotary_factors_are_recognised_as_llama_3s() {
 }
 
 #[test]
-fn what_cannot_be_served_is_named() {
+fn unsupported_features_are_named() {
     let refusal = |gguf: &Gguf| Model::load(&gguf.path()).unwrap_err().to_string();
     let other = Tensor::full(3.0_f32, H / HEADS / 2, &Device::Cpu).unwrap();
     let strange = refusal(&gguf(GgmlDType::F32, &[("rope_freqs.weight", other)], "llama"));

@@ -26,8 +26,8 @@ fn noise(seed: u64, len: usize) -> Vec<f64> {
 
 pub(crate) fn noise_like(seed: u64, like: &dyn Host, size: f64) -> Tensor {
     let like = like.host();
-    let numbers = noise(seed, like.elem_count()).into_iter().map(|x| (x * size) as f32).collect();
-    Tensor::from_vec::<_, f32>(numbers, like.shape(), &Device::Cpu).unwrap()
+    let elements = noise(seed, like.elem_count()).into_iter().map(|x| (x * size) as f32).collect();
+    Tensor::from_vec::<_, f32>(elements, like.shape(), &Device::Cpu).unwrap()
 }
 
 /// Returns three examples of different lengths, the longest with more than one query tile.
@@ -69,7 +69,7 @@ pub(crate) fn lora(targets: &[&str]) -> AdapterConfig {
 }
 
 pub(crate) fn attach(model: &mut Model, config: &AdapterConfig) {
-    let adapter = Adapter::fresh(model.spec(), config.clone(), 7).unwrap();
+    let adapter = Adapter::initialize(model.spec(), config.clone(), 7).unwrap();
     model.attach(adapter).unwrap();
     for (i, trainable) in model.trainables_mut().enumerate() {
         let noise = noise_like(i as u64 + 1, &trainable.value, 0.2);
@@ -155,7 +155,7 @@ fn adapter_gradients_of_every_block_are_those_of_autograd() {
 }
 
 #[test]
-fn a_fused_layer_learns_alone() {
+fn fused_layer_can_be_trained_alone() {
     for target in ["qkv_proj", "gate_up_proj"] {
         let config = lora(&[target]);
         let mut model = adapted("tiny-phi3", &config);
@@ -166,7 +166,7 @@ fn a_fused_layer_learns_alone() {
 }
 
 #[test]
-fn biases_learn_too() {
+fn biases_get_gradients() {
     let (mut model, _) = biased();
     let oracle = Oracle::of(&model, None);
     assert_eq!(oracle.values.keys().filter(|name| name.ends_with(".bias")).count(), 14);
@@ -174,7 +174,7 @@ fn biases_learn_too() {
 }
 
 #[test]
-fn adapter_gradients_are_those_of_autograd_whatever_is_adapted() {
+fn adapter_gradients_match_autograd_for_all_targets() {
     let targets: [&[&str]; 6] = [
         &[],
         &["q_proj", "v_proj"],
@@ -282,10 +282,10 @@ fn the_base_answers_when_adapters_are_off() {
         let mut model = adapted("tiny-llama", &config);
         let with = model.logits(&ids).unwrap();
         model.set_adapters(false);
-        let apart = max_abs(&model.logits(&ids).unwrap(), &before);
+        let difference = max_abs(&model.logits(&ids).unwrap(), &before);
         // The part that the adapter subtracted from the base is added again, with a rounding error.
         let rounding = if config.init_lora_weights.changes_base() { 1e-5 } else { 0.0 };
-        assert!(apart <= rounding, "{kind}: {apart:e}");
+        assert!(difference <= rounding, "{kind}: {difference:e}");
         model.set_adapters(true);
         assert_eq!(max_abs(&model.logits(&ids).unwrap(), &with), 0.0, "{kind}");
         assert!(max_abs(&with, &before) > 1e-3, "{kind}");
@@ -301,13 +301,13 @@ fn autograd_itself_agrees_with_finite_differences() {
     let (_, gradients) = oracle.gradients(&batch);
     let scalar = |x: Tensor| x.to_scalar::<f64>().unwrap();
     // A single direction across all tensors covers every one of them.
-    let (mut slope, mut size) = (0.0, 0.0);
+    let (mut derivative, mut size) = (0.0, 0.0);
     let mut moves = Vec::new();
     for (i, (name, var)) in oracle.values.iter().enumerate() {
         let direction =
             noise_like(i as u64 + 90, var.as_tensor(), 1.0).to_dtype(DType::F64).unwrap();
         let part = scalar((&gradients[name] * &direction).unwrap().sum_all().unwrap());
-        slope += part;
+        derivative += part;
         size += part.abs();
         moves.push((var, var.as_tensor().copy().unwrap(), direction));
     }
@@ -319,7 +319,10 @@ fn autograd_itself_agrees_with_finite_differences() {
     };
     let step = 1e-5;
     let difference = (at(step) - at(-step)) / (2.0 * step);
-    assert!((difference - slope).abs() < 1e-6 * size, "{difference} by differences, {slope}");
+    assert!(
+        (difference - derivative).abs() < 1e-6 * size,
+        "{difference} by differences, {derivative}"
+    );
 }
 
 #[test]
@@ -340,12 +343,13 @@ fn agrees_with_finite_differences(name: &str) {
         .map(|(i, t)| {
             let direction = noise_like(i as u64 + 40, &t.value, 1.0);
             let grad = t.grad.as_ref().unwrap().host();
-            let slope = (grad * &direction).unwrap().sum_all().unwrap().to_scalar::<f32>().unwrap();
-            (t.value.copy().unwrap().host(), direction, f64::from(slope))
+            let derivative =
+                (grad * &direction).unwrap().sum_all().unwrap().to_scalar::<f32>().unwrap();
+            (t.value.copy().unwrap().host(), direction, f64::from(derivative))
         })
         .collect();
     let names: Vec<String> = model.trainables_mut().map(|t| t.name.clone()).collect();
-    for (i, (start, direction, slope)) in starts.iter().enumerate() {
+    for (i, (start, direction, derivative)) in starts.iter().enumerate() {
         let mut at = |step: f64| {
             let moved = (start + (direction * step).unwrap()).unwrap();
             model.trainables_mut().nth(i).unwrap().value = moved.into();
@@ -355,10 +359,10 @@ fn agrees_with_finite_differences(name: &str) {
         let difference = (at(step) - at(-step)) / (2.0 * step);
         at(0.0);
         // Summation in f32 causes an error of about 1e-4 in each loss.
-        let tolerance = 0.02 * slope.abs() + 0.1;
+        let tolerance = 0.02 * derivative.abs() + 0.1;
         assert!(
-            (difference - slope).abs() < tolerance,
-            "{}: {difference} by differences, {slope} by gradient",
+            (difference - derivative).abs() < tolerance,
+            "{}: {difference} by differences, {derivative} by gradient",
             names[i]
         );
     }

@@ -297,8 +297,8 @@ fn half_precision_is_converted() {
         ("BF16", &|x: f32| half::bf16::from_f32(x).to_le_bytes()),
     ] {
         let folder = Folder::new().weights(|header, data| {
-            let numbers = data.as_chunks().0.iter().map(|b| f32::from_le_bytes(*b));
-            *data = numbers.flat_map(narrow).collect();
+            let elements = data.as_chunks().0.iter().map(|b| f32::from_le_bytes(*b));
+            *data = elements.flat_map(narrow).collect();
             for (name, entry) in header.as_object_mut().unwrap() {
                 if name != "__metadata__" {
                     entry["dtype"] = json!(dtype);

@@ -5,13 +5,13 @@ mod candle;
 mod dropout;
 mod generation;
 mod gguf;
-mod graded;
 mod gradients;
 mod loading;
+mod log_probs;
 mod oracle;
-mod packed;
 mod pairs;
 mod parity;
+mod quantized;
 mod smollm2;
 
 #[path = "../../../test_model.rs"]

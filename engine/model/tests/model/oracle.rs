@@ -244,8 +244,8 @@ impl Oracle {
             t as f64 * theta.powf(-2.0 * j as f64 / d as f64)
         };
         let table = |f: fn(f64) -> f64| {
-            let numbers: Vec<f64> = (0..tokens * half).map(|i| f(angle(i))).collect();
-            Tensor::from_vec(numbers, (tokens, half), &Device::Cpu)
+            let elements: Vec<f64> = (0..tokens * half).map(|i| f(angle(i))).collect();
+            Tensor::from_vec(elements, (tokens, half), &Device::Cpu)
         };
         let (cos, sin) = (table(f64::cos)?, table(f64::sin)?);
         let (low, high) = (x.narrow(1, 0, half)?, x.narrow(1, half, half)?);

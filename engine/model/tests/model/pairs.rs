@@ -47,10 +47,10 @@ fn answers() -> Vec<Row> {
 fn layouts() -> [MicroBatch; 2] {
     let rows = answers();
     let rows: Vec<&Row> = rows.iter().collect();
-    let [apart, once] = [MicroBatch::of(&rows), MicroBatch::of_pairs(&rows)];
-    assert_eq!((once.supervised(), once.tokens()), (apart.supervised(), apart.tokens()));
-    assert_eq!(apart.tokens_computed() - once.tokens_computed(), 209 + 1 + 29);
-    [apart, once]
+    let [difference, once] = [MicroBatch::of(&rows), MicroBatch::from_pairs(&rows)];
+    assert_eq!((once.supervised(), once.tokens()), (difference.supervised(), difference.tokens()));
+    assert_eq!(difference.tokens_computed() - once.tokens_computed(), 209 + 1 + 29);
+    [difference, once]
 }
 
 fn gradients(model: &mut Model) -> Vec<(String, Tensor)> {
@@ -69,9 +69,10 @@ fn assert_the_same(what: &str, model: &mut Model, limits: (f64, f64)) {
             assert!((a - b).abs() < limits.0, "{what}: {a} {b}");
         }
     };
-    let [apart, once] = layouts();
+    let [difference, once] = layouts();
     for policy in [Policy::Learning, Policy::Base] {
-        let [a, b] = [&apart, &once].map(|batch| model.token_logps(batch, policy, true).unwrap());
+        let [a, b] =
+            [&difference, &once].map(|batch| model.token_logps(batch, policy, true).unwrap());
         near(&a.logps, &b.logps);
         near(&a.collisions, &b.collisions);
     }
@@ -81,10 +82,10 @@ fn assert_the_same(what: &str, model: &mut Model, limits: (f64, f64)) {
             let pulls = (0..tokens.logps.len()).map(pull).collect();
             Ok((tokens.logps, pulls))
         };
-        let logps = model.forward_backward_graded(batch, false, told).unwrap();
+        let logps = model.forward_backward_logps(batch, false, told).unwrap();
         (logps, gradients(model))
     };
-    let [(a, expected), (b, found)] = [&apart, &once].map(&mut pulled);
+    let [(a, expected), (b, found)] = [&difference, &once].map(&mut pulled);
     near(&a, &b);
     for ((name, expected), (_, found)) in expected.iter().zip(&found) {
         assert!(norm(expected) > 0.0, "{name}");
@@ -116,7 +117,7 @@ fn and_in_bf16_to_the_precision_of_its_numbers() {
 #[test]
 fn scores_of_answers_that_share_a_prompt_are_their_own() {
     let mut model = adapted("tiny-llama", &lora(&[]));
-    model.score_answers(None, 3).unwrap();
+    model.add_score_head(None, 3).unwrap();
     for (i, trainable) in model.trainables_mut().enumerate() {
         let noise = noise_like(i as u64 + 90, &trainable.value, 0.2);
         trainable.value = (trainable.value.host() + noise).unwrap().into();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_data::Conversation;
 use fleetune_model::Model;
-use fleetune_model::generate::{Answerer, End, Settings};
+use fleetune_model::generate::{End, Generator, Settings};
 use serde::Deserialize;
 
 use crate::fixture;
@@ -46,12 +46,12 @@ fn smollm2_gives_the_logits_of_transformers() {
 #[test]
 fn the_model_answers_as_in_transformers() {
     let Some(path) = smollm2() else { return };
-    let answerer = Answerer::load(&path, None).unwrap();
-    assert_eq!(answerer.stop_ids(), [2]);
+    let generator = Generator::load(&path, None).unwrap();
+    assert_eq!(generator.stop_ids(), [2]);
     let mut told = String::new();
     let question = Conversation::question("What is the capital of France?");
     let settings = Settings { max_new_tokens: 24, ..Settings::default() };
-    let answer = answerer.answer(&question, &settings, |piece| told += piece).unwrap();
+    let answer = generator.answer(&question, &settings, |piece| told += piece).unwrap();
     assert_eq!(answer.text, "The capital of France is Paris.");
     assert_eq!(answer.ids, [504, 3575, 282, 4649, 314, 7042, 30, 2]);
     assert_eq!((told, answer.end), (answer.text, End::Stop));

@@ -63,7 +63,7 @@ fn loops() -> (Loop, Option<Loop>) {
     #[cfg(target_arch = "x86_64")]
     {
         let pairs = is_x86_feature_detected!("avx512bf16").then_some(x86::dpbf16 as Loop);
-        let bf16 = ops::has_matrix_registers().then_some(x86::tdpbf16 as Loop).or(pairs);
+        let bf16 = ops::has_amx().then_some(x86::tdpbf16 as Loop).or(pairs);
         if is_x86_feature_detected!("avx512f") {
             return (x86::fma512, bf16);
         }

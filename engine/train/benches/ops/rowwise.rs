@@ -52,7 +52,7 @@ fn rotate(bencher: Bencher<'_, '_>, backend: &Named) {
     );
     let x = backend.activation(&[TOKENS, HIDDEN]);
     time(bencher, "rotate", backend, residuals(backend, 0, 2), || {
-        backend.ops.rotate(&x, &rotary, RopeDirection::Forth).expect("a rotation");
+        backend.ops.rotate(&x, &rotary, RopeDirection::Forward).expect("a rotation");
     });
 }
 

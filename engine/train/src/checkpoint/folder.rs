@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use super::manifest::{seal, verify};
+use super::manifest::{self, verify};
 use super::state::State;
 use crate::{EngineError, Result};
 
@@ -33,7 +33,7 @@ pub fn write(out: &Path, state: &State, fill: impl FnOnce(&Path) -> Result<()>) 
     fs::create_dir_all(&unfinished).map_err(|e| EngineError::io(&unfinished, e))?;
     fill(&unfinished)?;
     state.write(&unfinished)?;
-    seal(&unfinished, state.step)?;
+    manifest::write(&unfinished, state.step)?;
     let folder = out.join(&name);
     let publish = || {
         // A run resumed from an earlier step writes this step again.
@@ -81,7 +81,7 @@ pub fn latest(out: &Path, torn: &mut dyn FnMut(&EngineError)) -> Result<Option<P
 }
 
 /// Deletes all checkpoints after `step`. A run that resumes from `step` writes them again.
-pub(crate) fn forget_after(out: &Path, step: u64) -> Result<()> {
+pub(crate) fn remove_after(out: &Path, step: u64) -> Result<()> {
     for (_, folder) in list(out)?.into_iter().take_while(|(later, _)| *later > step) {
         fs::remove_dir_all(&folder).map_err(|e| EngineError::io(&folder, e))?;
     }

@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use fleetune_shared::progress::Reading;
+use fleetune_shared::progress::ProgressReader;
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, FileName};
 
 use crate::{EngineError, Result};
@@ -13,7 +13,7 @@ const MANIFEST: &str = "manifest.json";
 
 /// Hashes every file of `folder` and writes `manifest.json`. All files are on disk when this
 /// returns.
-pub(super) fn seal(folder: &Path, step: u64) -> Result<()> {
+pub(super) fn write(folder: &Path, step: u64) -> Result<()> {
     let mut names = Vec::new();
     for entry in fs::read_dir(folder).map_err(|e| EngineError::io(folder, e))? {
         let entry = entry.map_err(|e| EngineError::io(folder, e))?;
@@ -42,7 +42,7 @@ pub(super) fn seal(folder: &Path, step: u64) -> Result<()> {
 
 /// Returns whether `folder` contains a checkpoint, complete or not.
 #[must_use]
-pub fn is_one(folder: &Path) -> bool {
+pub fn exists(folder: &Path) -> bool {
     folder.join(MANIFEST).exists() || folder.join(super::state::STATE).exists()
 }
 
@@ -76,7 +76,7 @@ pub fn verify(folder: &Path) -> Result<Artifact> {
 fn hash(path: &Path) -> Result<(BlobHash, ByteSize)> {
     let mut hasher = blake3::Hasher::new();
     let read = File::open(path).and_then(|file| {
-        hasher.update_reader(Reading(file))?;
+        hasher.update_reader(ProgressReader(file))?;
         Ok(())
     });
     read.map_err(|e| EngineError::io(path, e))?;

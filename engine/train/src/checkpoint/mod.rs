@@ -10,13 +10,13 @@
 //! A checkpoint is written under a temporary name, synced to disk, then renamed. Older checkpoints
 //! are deleted only afterwards. Incomplete checkpoints are refused.
 
+mod best_metric;
 mod folder;
 mod manifest;
-mod standing;
 mod state;
 
-pub(crate) use folder::forget_after;
+pub use best_metric::{BestEval, BestMetric};
+pub(crate) use folder::remove_after;
 pub use folder::{latest, name_of, prune, write};
-pub use manifest::{is_one, verify};
-pub use standing::{BestEval, BestMetric};
+pub use manifest::{exists, verify};
 pub use state::{State, Totals};

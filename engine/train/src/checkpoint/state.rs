@@ -8,7 +8,7 @@ use fleetune_shared::{BlobHash, Recipe, StepMetrics};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::standing::BestMetric;
+use super::best_metric::BestMetric;
 use crate::{EngineError, Result};
 
 pub(super) const STATE: &str = "state.json";
@@ -39,7 +39,7 @@ const FREE_KEYS: [&str; 16] = [
 
 /// Recipe keys that split a step into micro-batches. They may change if the rows per step stay the
 /// same.
-const PORTION_KEYS: [&str; 2] = ["per_device_train_batch_size", "gradient_accumulation_steps"];
+const BATCH_KEYS: [&str; 2] = ["per_device_train_batch_size", "gradient_accumulation_steps"];
 
 /// Content of `state.json`. It has no random number state, because all random numbers depend only
 /// on seed and cursor.
@@ -59,7 +59,8 @@ pub struct State {
     pub totals: Totals,
     /// Best evaluation and early-stopping counter.
     #[serde(default)]
-    pub standing: BestMetric,
+    #[serde(rename = "standing")]
+    pub best_metric: BestMetric,
     /// Metrics of the last step, if the run was interrupted during its evaluation. The resumed run
     /// starts with this evaluation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -96,7 +97,7 @@ impl State {
             steps_total,
             cursor: Cursor::default(),
             totals: Totals::default(),
-            standing: BestMetric::default(),
+            best_metric: BestMetric::default(),
             unevaluated: None,
             recipe: recipe.clone(),
             model,
@@ -132,7 +133,7 @@ impl State {
     ///
     /// # Errors
     /// [`EngineError::Input`] naming the first difference, with both values.
-    pub fn continues(&self, earlier: &Self, folder: &Path) -> Result<()> {
+    pub fn check_resumable(&self, earlier: &Self, folder: &Path) -> Result<()> {
         let differs = |what: &str, then: &str, now: &str| {
             Err(EngineError::input(format!(
                 "checkpoint {} cannot be resumed: {what} was {then}, now it is {now}; resume with what the run \
@@ -148,7 +149,7 @@ impl State {
         let population = sweep.filter(|sweep| sweep.strategy == Some(SweepStrategy::Pbt));
         let free = |key: &str| {
             FREE_KEYS.contains(&key)
-                || (portioned && PORTION_KEYS.contains(&key))
+                || (portioned && BATCH_KEYS.contains(&key))
                 || population.is_some_and(|sweep| sweep.parameters.contains_key(key))
         };
         let all = then.keys().chain(now.keys().filter(|key| !then.contains_key(*key)));
@@ -211,13 +212,13 @@ mod tests {
     }
 
     #[test]
-    fn another_run_is_refused_by_what_differs() {
+    fn resuming_another_run_names_the_difference() {
         let folder = Path::new("checkpoint-3");
         let earlier = test_state(3);
         let refused = |change: fn(&mut State)| {
             let mut now = test_state(0);
             change(&mut now);
-            now.continues(&earlier, folder).err().map(|e| e.to_string()).unwrap_or_default()
+            now.check_resumable(&earlier, folder).err().map(|e| e.to_string()).unwrap_or_default()
         };
         assert_eq!(refused(|now| now.recipe.name = Some("again".into())), "");
         assert_eq!(refused(|now| now.recipe.save_steps = Some(5)), "");
@@ -244,7 +245,7 @@ mod tests {
             state.recipe.rank_pattern = patterns(keys);
             state
         };
-        let reordered = ordered(["a", "b"]).continues(&ordered(["b", "a"]), folder);
+        let reordered = ordered(["a", "b"]).check_resumable(&ordered(["b", "a"]), folder);
         assert!(reordered.unwrap_err().to_string().contains("`rank_pattern` was {\"b\""));
         assert!(refused(|now| now.model = BlobHash([9; 32])).contains("the base model was"));
         assert!(refused(|now| now.data = BlobHash([9; 32])).contains("the data was"));

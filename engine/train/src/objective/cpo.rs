@@ -40,15 +40,15 @@ pub fn cpo(settings: &Cpo, sequences: &[Sequence<'_>]) -> CompletionLoss {
             }
         };
         grades.loss += value;
-        for (sequence, slope) in [(chosen, beta * dz), (rejected, -beta * dz)] {
-            let slope = if per_token { slope / sequence.length() } else { slope };
-            grades.pull(sequence, slope, usize::MAX, 1.0);
+        for (sequence, derivative) in [(chosen, beta * dz), (rejected, -beta * dz)] {
+            let derivative = if per_token { derivative / sequence.length() } else { derivative };
+            grades.push_gradient(sequence, derivative, usize::MAX, 1.0);
         }
         grades.add_pair(beta, c, r);
     }
     if settings.alpha != 0.0 {
         let nll = grades.add_chosen_nll(sequences, settings.alpha * pairs.len() as f64);
-        grades.tally.add("nll_loss", [nll]);
+        grades.metrics.add("nll_loss", [nll]);
     }
     grades
 }

@@ -39,7 +39,7 @@ impl PairValues {
         Self { chosen: f(self.chosen), rejected: f(self.rejected) }
     }
 
-    fn gap(self) -> f64 {
+    fn margin(self) -> f64 {
         self.chosen - self.rejected
     }
 }
@@ -94,7 +94,7 @@ pub fn dpo(settings: &Dpo, sequences: &[Sequence<'_>]) -> CompletionLoss {
     };
 
     let mut grades = CompletionLoss::default();
-    let mut slopes = vec![PairValues::default(); pairs.len()];
+    let mut derivatives = vec![PairValues::default(); pairs.len()];
     let mut likelihood = settings.rpo_alpha.unwrap_or(0.0) * pairs.len() as f64;
     for (loss, share) in &settings.losses {
         if *loss == DpoLoss::Sft {
@@ -102,36 +102,38 @@ pub fn dpo(settings: &Dpo, sequences: &[Sequence<'_>]) -> CompletionLoss {
             continue;
         }
         let losses = match loss {
-            DpoLoss::Aot => compared.sorted(true),
-            DpoLoss::AotUnpaired => compared.sorted(false),
+            DpoLoss::Aot => compared.aot_losses(true),
+            DpoLoss::AotUnpaired => compared.aot_losses(false),
             _ => (0..pairs.len()).map(|pair| compared.pair(*loss, pair)).collect(),
         };
-        for ((value, slope), (sum, weight)) in losses.iter().zip(slopes.iter_mut().zip(&weights)) {
+        for ((value, derivative), (sum, weight)) in
+            losses.iter().zip(derivatives.iter_mut().zip(&weights))
+        {
             let factor = share * weight;
             grades.loss += factor * value;
-            sum.chosen += factor * slope.chosen;
-            sum.rejected += factor * slope.rejected;
+            sum.chosen += factor * derivative.chosen;
+            sum.rejected += factor * derivative.rejected;
         }
     }
-    for (pair, slope) in pairs.iter().zip(&slopes) {
-        grades.pull(&pair[0], slope.chosen, shared(pair), tail);
-        grades.pull(&pair[1], slope.rejected, shared(pair), tail);
+    for (pair, derivative) in pairs.iter().zip(&derivatives) {
+        grades.push_gradient(&pair[0], derivative.chosen, shared(pair), tail);
+        grades.push_gradient(&pair[1], derivative.rejected, shared(pair), tail);
     }
     if likelihood != 0.0 {
         let nll = grades.add_chosen_nll(sequences, likelihood);
-        grades.tally.add("nll_loss", [nll]);
+        grades.metrics.add("nll_loss", [nll]);
     }
 
     let rewards: Vec<PairValues> =
         compared.ratios.iter().map(|ratio| ratio.map(|r| settings.beta * r)).collect();
-    let tally = &mut grades.tally;
-    tally.add("rewards/chosen", rewards.iter().map(|r| r.chosen));
-    tally.add("rewards/rejected", rewards.iter().map(|r| r.rejected));
+    let metrics = &mut grades.metrics;
+    metrics.add("rewards/chosen", rewards.iter().map(|r| r.chosen));
+    metrics.add("rewards/rejected", rewards.iter().map(|r| r.rejected));
     let right = |r: &PairValues| f64::from(u8::from(r.chosen > r.rejected));
-    tally.add("rewards/accuracies", rewards.iter().map(right));
-    tally.add("rewards/margins", rewards.iter().map(|r| r.gap()));
-    tally.add("logps/chosen", policies.iter().map(|p| p.chosen));
-    tally.add("logps/rejected", policies.iter().map(|p| p.rejected));
+    metrics.add("rewards/accuracies", rewards.iter().map(right));
+    metrics.add("rewards/margins", rewards.iter().map(|r| r.margin()));
+    metrics.add("logps/chosen", policies.iter().map(|p| p.chosen));
+    metrics.add("logps/rejected", policies.iter().map(|p| p.rejected));
     grades
 }
 
@@ -142,33 +144,33 @@ impl LogRatios<'_> {
         let (ratio, length) = (self.ratios[pair], self.lengths[pair]);
         let score = ratio.map(|x| self.score(x).0);
         let per_score = ratio.map(|x| self.score(x).1);
-        let z = beta * score.gap();
+        let z = beta * score.margin();
         // For losses that depend only on `z`.
         let of_z = |(value, dz): (f64, f64)| {
-            let slope = PairValues {
+            let derivative = PairValues {
                 chosen: beta * dz * per_score.chosen,
                 rejected: -beta * dz * per_score.rejected,
             };
-            (value, slope)
+            (value, derivative)
         };
         // For losses of the difference of scores per token.
         let per_token = |loss: &dyn Fn(f64) -> (f64, f64)| {
-            let (value, slope) =
+            let (value, derivative) =
                 loss(score.chosen / length.chosen - score.rejected / length.rejected);
-            let slope = PairValues {
-                chosen: slope * per_score.chosen / length.chosen,
-                rejected: -slope * per_score.rejected / length.rejected,
+            let derivative = PairValues {
+                chosen: derivative * per_score.chosen / length.chosen,
+                rejected: -derivative * per_score.rejected / length.rejected,
             };
-            (value, slope)
+            (value, derivative)
         };
         // Converts derivatives with respect to the scores to derivatives with respect to the
         // log-probabilities.
         let of_scores = |value: f64, chosen: f64, rejected: f64| {
-            let slope = PairValues {
+            let derivative = PairValues {
                 chosen: chosen * per_score.chosen,
                 rejected: rejected * per_score.rejected,
             };
-            (value, slope)
+            (value, derivative)
         };
         match loss {
             DpoLoss::Sigmoid => of_z(smoothed_comparison(z, epsilon)),
@@ -183,8 +185,8 @@ impl LogRatios<'_> {
             DpoLoss::Robust => {
                 let right = (1.0 - epsilon, epsilon);
                 let value = -right.0 * log_sigmoid(z) + right.1 * log_sigmoid(-z);
-                let slope = -right.0 * sigmoid(-z) - right.1 * sigmoid(z);
-                of_z((value / (1.0 - 2.0 * epsilon), slope / (1.0 - 2.0 * epsilon)))
+                let derivative = -right.0 * sigmoid(-z) - right.1 * sigmoid(z);
+                of_z((value / (1.0 - 2.0 * epsilon), derivative / (1.0 - 2.0 * epsilon)))
             }
             DpoLoss::ExoPair => {
                 let (win, lose) = (sigmoid(z), sigmoid(-z));
@@ -212,23 +214,24 @@ impl LogRatios<'_> {
             DpoLoss::ApoZero => {
                 let reward = ratio.map(|r| beta * r);
                 let value = sigmoid(-reward.chosen) + sigmoid(reward.rejected);
-                let slope = reward.map(|r| beta * sigmoid(r) * sigmoid(-r));
-                (value, PairValues { chosen: -slope.chosen, rejected: slope.rejected })
+                let derivative = reward.map(|r| beta * sigmoid(r) * sigmoid(-r));
+                (value, PairValues { chosen: -derivative.chosen, rejected: derivative.rejected })
             }
             DpoLoss::ApoDown => {
-                let (chosen, gap) = (beta * ratio.chosen, beta * ratio.gap());
+                let (chosen, gap) = (beta * ratio.chosen, beta * ratio.margin());
                 let steep = |x: f64| beta * sigmoid(x) * sigmoid(-x);
-                let slope = PairValues { chosen: steep(chosen) - steep(gap), rejected: steep(gap) };
-                (sigmoid(chosen) + sigmoid(-gap), slope)
+                let derivative =
+                    PairValues { chosen: steep(chosen) - steep(gap), rejected: steep(gap) };
+                (sigmoid(chosen) + sigmoid(-gap), derivative)
             }
             DpoLoss::Discopop => {
                 let tau = self.settings.discopop_tau;
                 let mixed = sigmoid(z / tau);
                 let (logistic, exponential) = (-log_sigmoid(z), (-z).exp());
                 let turn = mixed * sigmoid(-z / tau) / tau;
-                let slope = -sigmoid(-z) * (1.0 - mixed) - exponential * mixed
+                let derivative = -sigmoid(-z) * (1.0 - mixed) - exponential * mixed
                     + turn * (exponential - logistic);
-                of_z((logistic * (1.0 - mixed) + exponential * mixed, slope))
+                of_z((logistic * (1.0 - mixed) + exponential * mixed, derivative))
             }
             DpoLoss::Sft | DpoLoss::Aot | DpoLoss::AotUnpaired => {
                 unreachable!("these losses need the whole batch")
@@ -259,17 +262,18 @@ impl LogRatios<'_> {
     /// With `paired`, it compares `ln π(chosen)/π(rejected)` under the policy and under the
     /// reference. Otherwise, it compares the log-ratios of the chosen and of the rejected
     /// completions.
-    fn sorted(&self, paired: bool) -> Vec<(f64, PairValues)> {
+    fn aot_losses(&self, paired: bool) -> Vec<(f64, PairValues)> {
         let order = |values: Vec<f64>| {
             let mut order: Vec<usize> = (0..values.len()).collect();
             order.sort_by(|a, b| values[*a].total_cmp(&values[*b]));
             order.into_iter().map(|at| (at, values[at])).collect::<Vec<_>>()
         };
         let (low, high): (Vec<f64>, Vec<f64>) = if paired {
-            let policy =
-                |(ratio, reference): (&PairValues, &PairValues)| ratio.gap() + reference.gap();
+            let policy = |(ratio, reference): (&PairValues, &PairValues)| {
+                ratio.margin() + reference.margin()
+            };
             let policies = self.ratios.iter().zip(&self.references).map(policy);
-            (self.references.iter().map(|r| r.gap()).collect(), policies.collect())
+            (self.references.iter().map(|r| r.margin()).collect(), policies.collect())
         } else {
             let chosen = self.ratios.iter().map(|r| r.chosen);
             (self.ratios.iter().map(|r| r.rejected).collect(), chosen.collect())
@@ -277,12 +281,12 @@ impl LogRatios<'_> {
         let beta = self.settings.beta;
         let mut graded = vec![(0.0, PairValues::default()); self.ratios.len()];
         for ((raised, high), (lowered, low)) in order(high).into_iter().zip(order(low)) {
-            let (value, slope) =
+            let (value, derivative) =
                 smoothed_comparison(beta * (high - low), self.settings.label_smoothing);
             graded[raised].0 += value;
-            graded[raised].1.chosen += beta * slope;
+            graded[raised].1.chosen += beta * derivative;
             let other = if paired { raised } else { lowered };
-            graded[other].1.rejected -= beta * slope;
+            graded[other].1.rejected -= beta * derivative;
         }
         graded
     }

@@ -46,15 +46,20 @@ pub fn kto(
         };
         let z = sign * beta * (ratio - kl);
         grades.loss += weight * sigmoid(-z);
-        grades.pull(sequence, -weight * sign * beta * sigmoid(z) * sigmoid(-z), usize::MAX, 1.0);
+        grades.push_gradient(
+            sequence,
+            -weight * sign * beta * sigmoid(z) * sigmoid(-z),
+            usize::MAX,
+            1.0,
+        );
         let (reward, logps) = if *desirable {
             ("rewards/chosen", "logps/chosen")
         } else {
             ("rewards/rejected", "logps/rejected")
         };
-        grades.tally.add(reward, [beta * ratio]);
-        grades.tally.add(logps, [logp]);
+        grades.metrics.add(reward, [beta * ratio]);
+        grades.metrics.add(logps, [logp]);
     }
-    grades.tally.add("kl", [kl]);
+    grades.metrics.add("kl", [kl]);
     grades
 }

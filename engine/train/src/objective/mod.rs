@@ -15,15 +15,15 @@ mod cpo;
 mod dpo;
 mod kto;
 mod logistic;
+mod metrics;
 mod orpo;
 mod reward;
 mod sequence;
-mod tally;
 
 pub use cpo::cpo;
 pub use dpo::dpo;
 pub use kto::{LabelledCompletion, kto};
+pub use metrics::MetricAccumulator;
 pub use orpo::orpo;
 pub use reward::reward;
 pub use sequence::{CompletionLoss, Sequence};
-pub use tally::MetricAccumulator;

@@ -6,7 +6,7 @@ use super::logistic::{log_sigmoid, sigmoid};
 use super::sequence::{CompletionLoss, Sequence};
 
 /// Lower bound of `1 − p` in the odds, which avoids a division by zero.
-const CERTAIN: f64 = 1e-12;
+const COMPLEMENT_MIN: f64 = 1e-12;
 
 /// Computes the loss of pairs. `sequences` alternates between chosen and rejected completions, and
 /// the prompts of the chosen ones have labels.
@@ -17,21 +17,21 @@ const CERTAIN: f64 = 1e-12;
 #[must_use]
 pub fn orpo(beta: f64, sequences: &[Sequence<'_>]) -> CompletionLoss {
     let (pairs, _) = sequences.as_chunks::<2>();
-    let doubt = |mean_logp: f64| (-mean_logp.exp_m1()).max(CERTAIN);
+    let doubt = |mean_logp: f64| (-mean_logp.exp_m1()).max(COMPLEMENT_MIN);
     let mut grades = CompletionLoss::default();
     for [chosen, rejected] in pairs {
         let (c, r) = (chosen.mean_logp(), rejected.mean_logp());
         let odds = c - r - (doubt(c).ln() - doubt(r).ln());
         grades.loss -= beta * log_sigmoid(odds);
-        let slope = -beta * sigmoid(-odds);
+        let derivative = -beta * sigmoid(-odds);
         // d(odds)/dc = 1 + p/(1 − p) = 1/(1 − p).
-        grades.pull(chosen, slope / doubt(c) / chosen.length(), usize::MAX, 1.0);
-        grades.pull(rejected, -slope / doubt(r) / rejected.length(), usize::MAX, 1.0);
+        grades.push_gradient(chosen, derivative / doubt(c) / chosen.length(), usize::MAX, 1.0);
+        grades.push_gradient(rejected, -derivative / doubt(r) / rejected.length(), usize::MAX, 1.0);
         grades.add_pair(beta, c, r);
-        grades.tally.add("log_odds_ratio", [log_sigmoid(odds)]);
-        grades.tally.add("log_odds_chosen", [odds]);
+        grades.metrics.add("log_odds_ratio", [log_sigmoid(odds)]);
+        grades.metrics.add("log_odds_chosen", [odds]);
     }
     let nll = grades.add_chosen_nll(sequences, pairs.len() as f64);
-    grades.tally.add("nll_loss", [nll]);
+    grades.metrics.add("nll_loss", [nll]);
     grades
 }

@@ -17,16 +17,16 @@ pub fn reward(settings: &RewardModelling, scores: &[f64]) -> CompletionLoss {
     let mut grades = CompletionLoss::default();
     let center = settings.center_rewards_coefficient.unwrap_or(0.0);
     for [chosen, rejected] in pairs {
-        let (value, slope) = smoothed_comparison(chosen - rejected, 0.0);
+        let (value, derivative) = smoothed_comparison(chosen - rejected, 0.0);
         let sum = chosen + rejected;
         grades.loss += value + center * sum * sum;
         let pull = 2.0 * center * sum;
-        grades.gradient.extend([slope + pull, pull - slope]);
-        grades.tally.add("accuracy", [f64::from(u8::from(chosen > rejected))]);
-        grades.tally.add("margin", [chosen - rejected]);
+        grades.gradient.extend([derivative + pull, pull - derivative]);
+        grades.metrics.add("accuracy", [f64::from(u8::from(chosen > rejected))]);
+        grades.metrics.add("margin", [chosen - rejected]);
     }
-    grades.tally.add("mean_reward", scores.iter().copied());
-    grades.tally.add("min_reward", scores.iter().copied().reduce(f64::min));
-    grades.tally.add("max_reward", scores.iter().copied().reduce(f64::max));
+    grades.metrics.add("mean_reward", scores.iter().copied());
+    grades.metrics.add("min_reward", scores.iter().copied().reduce(f64::min));
+    grades.metrics.add("max_reward", scores.iter().copied().reduce(f64::max));
     grades
 }

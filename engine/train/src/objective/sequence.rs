@@ -62,26 +62,33 @@ pub struct CompletionLoss {
     /// d(loss)/d(log-probability) of every labelled token, in sequence order.
     pub gradient: Vec<f64>,
     /// Metrics with TRL's names.
-    pub tally: MetricAccumulator,
+    pub metrics: MetricAccumulator,
 }
 
 impl CompletionLoss {
-    /// Appends the gradient of a sequence: `slope` for the tokens of its completion, and `slope ·
+    /// Appends the gradient of a sequence: `derivative` for the tokens of its completion, and `slope ·
     /// tail` from index `shared` on.
-    pub(super) fn pull(&mut self, sequence: &Sequence<'_>, slope: f64, shared: usize, tail: f64) {
+    pub(super) fn push_gradient(
+        &mut self,
+        sequence: &Sequence<'_>,
+        derivative: f64,
+        shared: usize,
+        tail: f64,
+    ) {
         self.gradient.extend(std::iter::repeat_n(0.0, sequence.prompt));
         let tokens = 0..sequence.completion().len();
-        self.gradient.extend(tokens.map(|at| if at < shared { slope } else { slope * tail }));
+        self.gradient
+            .extend(tokens.map(|at| if at < shared { derivative } else { derivative * tail }));
     }
 
     /// Adds the metrics of a pair whose rewards are `β` times the given log-probabilities.
     pub(super) fn add_pair(&mut self, beta: f64, chosen: f64, rejected: f64) {
-        self.tally.add("rewards/chosen", [beta * chosen]);
-        self.tally.add("rewards/rejected", [beta * rejected]);
-        self.tally.add("rewards/accuracies", [f64::from(u8::from(chosen > rejected))]);
-        self.tally.add("rewards/margins", [beta * (chosen - rejected)]);
-        self.tally.add("logps/chosen", [chosen]);
-        self.tally.add("logps/rejected", [rejected]);
+        self.metrics.add("rewards/chosen", [beta * chosen]);
+        self.metrics.add("rewards/rejected", [beta * rejected]);
+        self.metrics.add("rewards/accuracies", [f64::from(u8::from(chosen > rejected))]);
+        self.metrics.add("rewards/margins", [beta * (chosen - rejected)]);
+        self.metrics.add("logps/chosen", [chosen]);
+        self.metrics.add("logps/rejected", [rejected]);
     }
 
     /// Adds `weight` times the negative log-likelihood per token of the chosen sequences, and

@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn lora_plus_lets_b_learn_faster() {
+    fn lora_plus_raises_the_learning_rate_of_b() {
         let layer = "base_model.model.model.layers.0.self_attn.q_proj";
         let plus = |name: &str, dims: &[usize]| factor("loraplus_lr_ratio: 16", name, dims);
         assert_eq!(plus(&format!("{layer}.lora_A.weight"), &[8, 64]), 1.0);

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use fleetune_compute::optim::{BLOCK, Moment, MomentFormat};
 use fleetune_compute::tensor::{DType, Device, Tensor};
 use fleetune_model::tensor_file::TensorFile;
-use fleetune_shared::PAGED_NUMBERS;
+use fleetune_shared::PAGED_ELEMENTS;
 use half::bf16;
 use safetensors::tensor::Dtype;
 
@@ -23,18 +23,18 @@ use super::state_file::Array;
 use crate::{EngineError, Result};
 
 /// Elements per chunk, which are loaded together: whole blocks.
-const PIECE: usize = PAGED_NUMBERS as usize;
-const _: () = assert!(PIECE.is_multiple_of(BLOCK));
+const CHUNK: usize = PAGED_ELEMENTS as usize;
+const _: () = assert!(CHUNK.is_multiple_of(BLOCK));
 
 /// A file that stores moments.
 #[derive(Clone, Debug)]
-pub(super) struct Pages {
+pub(super) struct PageFile {
     folder: PathBuf,
     file: Arc<File>,
     bytes: u64,
 }
 
-impl Pages {
+impl PageFile {
     /// Creates a file without a name in `folder`.
     pub(super) fn create(folder: &Path) -> Result<Self> {
         let file = tempfile::tempfile_in(folder).map_err(|e| EngineError::io(folder, e))?;
@@ -51,7 +51,7 @@ impl Pages {
 pub(super) struct Moments {
     count: usize,
     forms: Vec<MomentFormat>,
-    home: MomentStorage,
+    storage: MomentStorage,
 }
 
 #[derive(Debug)]
@@ -59,7 +59,7 @@ enum MomentStorage {
     /// The moments of each chunk.
     Memory(Vec<Vec<Moment>>),
     /// The moments from this file offset on, ordered by chunk, moment and array.
-    File(Pages, u64),
+    File(PageFile, u64),
     /// Complete arrays of each moment, for a tensor on a GPU. Paged ones are in page-locked memory of
     /// the CPU, which the GPU accesses during a step.
     Gpu(Vec<Vec<Tensor>>),
@@ -70,11 +70,11 @@ impl Moments {
     pub(super) fn zeros(
         count: usize,
         forms: Vec<MomentFormat>,
-        pages: Option<&mut Pages>,
+        pages: Option<&mut PageFile>,
     ) -> Result<Self> {
-        let home = match pages {
+        let storage = match pages {
             None => MomentStorage::Memory(
-                pieces(count)
+                chunks(count)
                     .map(|piece| forms.iter().map(|form| form.zeros(piece.len())).collect())
                     .collect(),
             ),
@@ -87,7 +87,7 @@ impl Moments {
                 MomentStorage::File(pages.clone(), from)
             }
         };
-        Ok(Self { count, forms, home })
+        Ok(Self { count, forms, storage })
     }
 
     /// Creates zeros for a tensor on the GPU `place`, in its memory unless `paged` is set.
@@ -102,7 +102,7 @@ impl Moments {
     ) -> Result<Self> {
         let arrays = forms.iter().map(|form| form.tensors(count, place, paged));
         let arrays = arrays.collect::<Result<_>>()?;
-        Ok(Self { count, forms, home: MomentStorage::Gpu(arrays) })
+        Ok(Self { count, forms, storage: MomentStorage::Gpu(arrays) })
     }
 
     /// Returns the arrays of each moment of a tensor on a GPU.
@@ -110,7 +110,7 @@ impl Moments {
     /// # Errors
     /// If the moments are those of a tensor on the CPU.
     pub(super) fn gpu_arrays(&self) -> Result<&[Vec<Tensor>]> {
-        match &self.home {
+        match &self.storage {
             MomentStorage::Gpu(arrays) => Ok(arrays),
             _ => Err(EngineError::internal("moments in chunks for a tensor on a GPU")),
         }
@@ -122,11 +122,11 @@ impl Moments {
         &mut self,
         mut change: impl FnMut(Range<usize>, &mut [Moment]) -> Result<()>,
     ) -> Result<()> {
-        for (index, range) in pieces(self.count).enumerate() {
-            match &mut self.home {
+        for (index, range) in chunks(self.count).enumerate() {
+            match &mut self.storage {
                 MomentStorage::Memory(pieces) => change(range, &mut pieces[index])?,
                 MomentStorage::File(pages, from) => {
-                    let from = place(&self.forms, *from, index);
+                    let from = file_offset(&self.forms, *from, index);
                     let mut moments = fetch(pages, &self.forms, from, range.len())?;
                     change(range, &mut moments)?;
                     put(pages, &self.forms, from, &moments)?;
@@ -144,11 +144,11 @@ impl Moments {
 
     /// Writes one array of one moment.
     pub(super) fn write(&self, moment: usize, array: usize, file: &mut TensorFile) -> Result<()> {
-        for (index, range) in pieces(self.count).enumerate() {
-            let piece = match &self.home {
+        for (index, range) in chunks(self.count).enumerate() {
+            let piece = match &self.storage {
                 MomentStorage::Memory(pieces) => Cow::Borrowed(&pieces[index]),
                 MomentStorage::File(pages, from) => {
-                    let from = place(&self.forms, *from, index);
+                    let from = file_offset(&self.forms, *from, index);
                     Cow::Owned(fetch(pages, &self.forms, from, range.len())?)
                 }
                 MomentStorage::Gpu(arrays) => return store(&arrays[moment][array], file),
@@ -160,9 +160,9 @@ impl Moments {
 
     /// Restores arrays that [`Self::write`] wrote: for each moment those of [`Self::arrays`].
     pub(super) fn read(&mut self, stored: &[Vec<Array>]) -> Result<()> {
-        if let MomentStorage::Gpu(arrays) = &self.home {
+        if let MomentStorage::Gpu(arrays) = &self.storage {
             let mut all = arrays.iter().flatten().zip(stored.iter().flatten());
-            return all.try_for_each(|(tensor, array)| refill(tensor, array));
+            return all.try_for_each(|(tensor, array)| restore(tensor, array));
         }
         let forms = self.forms.clone();
         self.visit(|range, moments| {
@@ -185,39 +185,39 @@ pub(super) fn store(array: &Tensor, file: &mut TensorFile) -> Result<()> {
     match array.dtype() {
         DType::U8 => file.write(&array.to_vec1()?),
         DType::BF16 => {
-            let numbers: Vec<bf16> = array.to_vec1()?;
-            file.write(&numbers.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<_>>())
+            let elements: Vec<bf16> = array.to_vec1()?;
+            file.write(&elements.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<_>>())
         }
         _ => file.write_f32(&array.to_vec1()?),
     }
 }
 
 /// Replaces the elements of an array by stored ones.
-pub(super) fn refill(array: &Tensor, stored: &Array) -> Result<()> {
+pub(super) fn restore(array: &Tensor, stored: &Array) -> Result<()> {
     let count = array.elem_count();
     match array.dtype() {
         DType::U8 => array.overwrite(&stored.bytes(0, count)?),
         DType::BF16 => {
             let bytes = stored.bytes(0, 2 * count)?;
-            let numbers = bytes.as_chunks().0.iter().map(|bytes| bf16::from_le_bytes(*bytes));
-            array.overwrite(&numbers.collect::<Vec<_>>())
+            let elements = bytes.as_chunks().0.iter().map(|bytes| bf16::from_le_bytes(*bytes));
+            array.overwrite(&elements.collect::<Vec<_>>())
         }
         _ => array.overwrite(&stored.floats(count)?),
     }
 }
 
-fn pieces(count: usize) -> impl Iterator<Item = Range<usize>> {
-    (0..count).step_by(PIECE).map(move |from| from..count.min(from + PIECE))
+fn chunks(count: usize) -> impl Iterator<Item = Range<usize>> {
+    (0..count).step_by(CHUNK).map(move |from| from..count.min(from + CHUNK))
 }
 
 /// Returns the file offset of chunk `index`.
-fn place(forms: &[MomentFormat], from: u64, index: usize) -> u64 {
-    let piece: usize = forms.iter().map(|form| form.bytes(PIECE)).sum();
+fn file_offset(forms: &[MomentFormat], from: u64, index: usize) -> u64 {
+    let piece: usize = forms.iter().map(|form| form.bytes(CHUNK)).sum();
     from + (index * piece) as u64
 }
 
 fn fetch(
-    pages: &Pages,
+    pages: &PageFile,
     forms: &[MomentFormat],
     mut from: u64,
     count: usize,
@@ -236,7 +236,7 @@ fn fetch(
     Ok(moments)
 }
 
-fn put(pages: &Pages, forms: &[MomentFormat], mut from: u64, moments: &[Moment]) -> Result<()> {
+fn put(pages: &PageFile, forms: &[MomentFormat], mut from: u64, moments: &[Moment]) -> Result<()> {
     for (form, moment) in forms.iter().zip(moments) {
         for array in 0..form.arrays(0).len() {
             let bytes = moment.array_bytes(array);
@@ -256,45 +256,47 @@ mod tests {
     /// Two chunks and an incomplete one, in both formats. Each visit must find the results of the
     /// previous one.
     #[test]
-    fn pages_hold_what_memory_holds() {
-        let count = 2 * PIECE + 300;
+    fn paged_moments_equal_moments_in_memory() {
+        let count = 2 * CHUNK + 300;
         let forms = || vec![MomentFormat::Full, MomentFormat::Blockwise(CodeMap::signed())];
         let folder = tempfile::tempdir().unwrap();
-        let mut pages = Pages::create(folder.path()).unwrap();
+        let mut pages = PageFile::create(folder.path()).unwrap();
         let neighbour = || vec![MomentFormat::Full];
         let mut before = Moments::zeros(700, neighbour(), Some(&mut pages)).unwrap();
         let mut paged = Moments::zeros(count, forms(), Some(&mut pages)).unwrap();
         let mut after = Moments::zeros(700, neighbour(), Some(&mut pages)).unwrap();
         let mut resident = Moments::zeros(count, forms(), None).unwrap();
-        for home in [&mut paged, &mut resident] {
+        for storage in [&mut paged, &mut resident] {
             for round in 1..3u8 {
                 let mut seen = 0;
-                home.visit(|range, moments| {
-                    assert_eq!(range.start, seen);
-                    seen = range.end;
-                    let bytes = moments[0].array_bytes(0);
-                    let numbers = bytes.as_chunks().0.iter().map(|b| f32::from_le_bytes(*b));
-                    let next: Vec<u8> = numbers
-                        .enumerate()
-                        .flat_map(|(i, x)| (x + i as f32).to_le_bytes())
-                        .collect();
-                    moments[0].set_array_bytes(0, &next);
-                    let codes =
-                        moments[1].array_bytes(0).iter().map(|c| c + round).collect::<Vec<_>>();
-                    moments[1].set_array_bytes(0, &codes);
-                    Ok(())
-                })
-                .unwrap();
+                storage
+                    .visit(|range, moments| {
+                        assert_eq!(range.start, seen);
+                        seen = range.end;
+                        let bytes = moments[0].array_bytes(0);
+                        let elements = bytes.as_chunks().0.iter().map(|b| f32::from_le_bytes(*b));
+                        let next: Vec<u8> = elements
+                            .enumerate()
+                            .flat_map(|(i, x)| (x + i as f32).to_le_bytes())
+                            .collect();
+                        moments[0].set_array_bytes(0, &next);
+                        let codes =
+                            moments[1].array_bytes(0).iter().map(|c| c + round).collect::<Vec<_>>();
+                        moments[1].set_array_bytes(0, &codes);
+                        Ok(())
+                    })
+                    .unwrap();
                 assert_eq!(seen, count);
             }
         }
-        let all = |home: &mut Moments| {
+        let all = |storage: &mut Moments| {
             let mut bytes = Vec::new();
-            home.visit(|_, moments| {
-                bytes.extend(moments.iter().flat_map(|m| [m.array_bytes(0), m.array_bytes(1)]));
-                Ok(())
-            })
-            .unwrap();
+            storage
+                .visit(|_, moments| {
+                    bytes.extend(moments.iter().flat_map(|m| [m.array_bytes(0), m.array_bytes(1)]));
+                    Ok(())
+                })
+                .unwrap();
             bytes
         };
         assert!(all(&mut paged) == all(&mut resident));

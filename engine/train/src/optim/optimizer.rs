@@ -18,14 +18,14 @@ use indexmap::IndexMap;
 use safetensors::tensor::Dtype;
 
 use super::group::rate_factor;
-use super::moments::{Moments, Pages, refill, store};
+use super::moments::{Moments, PageFile, restore, store};
 use super::norm::grad_norm;
 use super::state_file::StateFile;
 use crate::Result;
 
 /// Tensors with fewer elements keep 32-bit moments, as in bitsandbytes, because norm weights need
 /// the precision.
-const NARROW_MIN: usize = 4096;
+const LOW_PRECISION_ELEMENTS_MIN: usize = 4096;
 
 /// The optimizer and its state.
 #[derive(Debug)]
@@ -102,12 +102,13 @@ impl Optimizer {
     ) -> Result<Self> {
         let layout = layout(&settings);
         let paged = settings.is_paged();
-        let place = ops.place();
-        let mut pages = (paged && place.is_cpu()).then(|| Pages::create(folder)).transpose()?;
+        let place = ops.device();
+        let mut pages = (paged && place.is_cpu()).then(|| PageFile::create(folder)).transpose()?;
         let mut tensors = IndexMap::new();
         for trainable in trainables {
             let count = trainable.value.elem_count();
-            let form = |form| if count < NARROW_MIN { MomentFormat::Full } else { form };
+            let form =
+                |form| if count < LOW_PRECISION_ELEMENTS_MIN { MomentFormat::Full } else { form };
             let memory = if settings.name == OptimName::Adafactor {
                 Memory::Adafactor(Adafactor::zeros(trainable.value.dims(), &place)?)
             } else {
@@ -180,7 +181,7 @@ impl Optimizer {
             }
             Memory::Moments(moments) => moments,
         };
-        if !self.ops.place().is_cpu() {
+        if !self.ops.device().is_cpu() {
             return Ok(Some(TensorUpdate {
                 rule: rule(&self.settings, &step),
                 rounding,
@@ -282,7 +283,7 @@ impl Optimizer {
                 Memory::Adafactor(adafactor) => {
                     for (key, array) in adafactor.arrays() {
                         let name = format!("{name}.{key}");
-                        refill(array, &file.array(&name, Dtype::F32, array.elem_count())?)?;
+                        restore(array, &file.array(&name, Dtype::F32, array.elem_count())?)?;
                     }
                 }
                 Memory::Moments(moments) => {
@@ -328,7 +329,7 @@ fn apply(
     rounding: Rounding,
 ) -> Result<()> {
     moments.visit(|range, moments| {
-        let rounding = rounding.past(range.start);
+        let rounding = rounding.offset_by(range.start);
         let (values, grads) = (values.part(range.clone()), &grads[range]);
         match rule(settings, step) {
             ElementRule::AdamW(rule) => update(rule, values, grads, moments, rounding),

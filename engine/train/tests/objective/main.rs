@@ -1,7 +1,7 @@
 //! Preference losses, compared with TRL's values and gradients and with finite differences.
 
+mod gradients;
 mod peers;
-mod slopes;
 
 use fleetune_shared::recipe::{Cpo, CpoLoss, Dpo, DpoLoss, FDivergence, Kto, KtoLoss};
 use fleetune_train::objective::Sequence;

@@ -81,7 +81,7 @@ fn assert_same(entry: &Entry, grades: &CompletionLoss, rows: usize, gradient: &[
         let found = found / rows as f64;
         assert!((found - expected).abs() <= TOLERANCE * largest, "{name}: {found} {expected}");
     }
-    let means = grades.tally.means();
+    let means = grades.metrics.means();
     for (key, expected) in &entry.metrics {
         assert!(close(means[key], *expected, TOLERANCE), "{name}: {key} {} {expected}", means[key]);
     }
@@ -92,7 +92,7 @@ fn sums(rows: &[Vec<f64>]) -> Vec<f64> {
 }
 
 #[test]
-fn dpo_and_its_cousins() {
+fn dpo_variants() {
     let (entries, fixture) = fixture();
     let policy = interleaved(&fixture.completions("policy_logps"));
     let reference = interleaved(&fixture.completions("ref_logps"));
@@ -192,7 +192,7 @@ fn cpo_and_simpo() {
         let grades = cpo(&settings, &sequences);
         assert_same(entry, &grades, 6, &whole(&fixture.per_row(&entry.grad_key)));
         let reward = entry.chosen_rewards.iter().sum::<f64>() / 6.0;
-        assert!(close(grades.tally.means()["rewards/chosen"], reward, TOLERANCE));
+        assert!(close(grades.metrics.means()["rewards/chosen"], reward, TOLERANCE));
         seen += 1;
     }
     assert_eq!(seen, 6);
@@ -206,10 +206,10 @@ fn orpo_odds() {
     for entry in entries.iter().filter(|entry| entry.family == "orpo") {
         let mut grades = orpo(entry.args["beta"].as_f64().unwrap(), &sequences);
         // The fixture contains only the odds-ratio loss, so the likelihood loss is subtracted.
-        grades.loss -= 6.0 * grades.tally.means()["nll_loss"];
-        grades.gradient.iter_mut().step_by(2).for_each(|slope| *slope += 1.0);
+        grades.loss -= 6.0 * grades.metrics.means()["nll_loss"];
+        grades.gradient.iter_mut().step_by(2).for_each(|derivative| *derivative += 1.0);
         assert_same(entry, &grades, 6, &whole(&fixture.per_row(&entry.grad_key)));
-        let odds = grades.tally.means()["log_odds_chosen"];
+        let odds = grades.metrics.means()["log_odds_chosen"];
         assert!(close(odds, entry.log_odds.unwrap(), TOLERANCE));
     }
 }

@@ -6,24 +6,24 @@ use fleetune_shared::recipe::RecipeFile;
 use serde_json::{Value, json};
 
 use crate::preference::preferences;
-use crate::{Story, curves, fixture};
+use crate::{Scenario, curves, fixture};
 
 /// Largest difference of a loss at any step, relative to losses above 1. The largest measured is 0.003.
 const TOLERANCE: f64 = 0.01;
 
-/// Asserts that `story` has nearly the same losses in bf16 as in f32 on the CPU.
-fn assert_close(name: &str, story: &Story) {
+/// Asserts that `scenario` has nearly the same losses in bf16 as in f32 on the CPU.
+fn assert_close(name: &str, scenario: &Scenario) {
     let run = |dtype: &str, device: Device| -> Vec<f64> {
-        let mut keys = serde_json::to_value(story.order.recipe.file()).unwrap();
+        let mut keys = serde_json::to_value(scenario.order.recipe.file()).unwrap();
         keys["dtype"] = dtype.into();
         let out = tempfile::tempdir().unwrap();
-        let mut order = story.order.clone();
+        let mut order = scenario.order.clone();
         order.recipe = serde_json::from_value::<RecipeFile>(keys).unwrap().try_into().unwrap();
         order.out = out.path().join("out");
         order.device = device;
-        Story { out, order }.steps().iter().map(|metrics| metrics.loss).collect()
+        Scenario { out, order }.steps().iter().map(|metrics| metrics.loss).collect()
     };
-    let (found, expected) = (run("bfloat16", story.order.device), run("float32", Device::Cpu));
+    let (found, expected) = (run("bfloat16", scenario.order.device), run("float32", Device::Cpu));
     assert_eq!(found.len(), expected.len(), "{name}");
     // Losses of IPO are far above 1.
     let differences = found.iter().zip(&expected).map(|(a, b)| (a - b).abs() / b.abs().max(1.0));
@@ -37,9 +37,9 @@ fn methods_match_f32() {
     let model = fixture("models/tiny-llama");
     for name in ["lora", "lora_noinitB", "rslora", "loraplus", "dora", "ia3", "embed_lora", "full"]
     {
-        let (mut story, _) = curves::reference(&model, "tiny-llama", name);
-        story.shorten(3);
-        assert_close(name, &story);
+        let (mut scenario, _) = curves::reference(&model, "tiny-llama", name);
+        scenario.shorten(3);
+        assert_close(name, &scenario);
     }
     for keys in [
         json!({"load_in_4bit": true}),
@@ -49,7 +49,7 @@ fn methods_match_f32() {
     ] {
         let mut recipe = keys.clone();
         recipe["max_steps"] = 3.into();
-        assert_close(&keys.to_string(), &Story::tiny(recipe));
+        assert_close(&keys.to_string(), &Scenario::tiny(recipe));
     }
 }
 
@@ -89,7 +89,7 @@ fn optimizers_match_f32() {
             let keys = json!({
                 "optim": optim, "max_steps": 4, "learning_rate": 1e-4, "use_peft": !full,
             });
-            assert_close(&keys.to_string(), &Story::tiny(keys.clone()));
+            assert_close(&keys.to_string(), &Scenario::tiny(keys.clone()));
         }
     }
 }

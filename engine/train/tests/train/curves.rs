@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::{Story, fixture};
+use crate::{Scenario, fixture};
 
 /// Reference run of another library.
 #[derive(Deserialize)]
@@ -33,13 +33,13 @@ pub(crate) struct Point {
 }
 
 /// Returns the run `name` of `model` with the reference values of each step.
-pub(crate) fn reference(base: &Path, model: &str, name: &str) -> (Story, Vec<Point>) {
+pub(crate) fn reference(base: &Path, model: &str, name: &str) -> (Scenario, Vec<Point>) {
     let folder = fixture("train").join(model);
     let Reference { rows, recipe, steps } = Reference::read(&folder, name);
-    let mut story = Story::new(base, &folder.join(rows), recipe);
+    let mut scenario = Scenario::new(base, &folder.join(rows), recipe);
     let init = folder.join(format!("{name}.init"));
-    story.order.init_adapter = init.exists().then_some(init);
-    (story, steps)
+    scenario.order.init_adapter = init.exists().then_some(init);
+    (scenario, steps)
 }
 
 /// Returns the largest relative differences in loss and gradient norm.
@@ -52,15 +52,15 @@ fn furthest(found: &[StepMetrics], expected: &[Point]) -> (f64, f64) {
     })
 }
 
-pub(crate) fn assert_follows(name: &str, story: &Story, expected: &[Point]) {
-    let (loss, norm) = furthest(&story.steps(), expected);
+pub(crate) fn assert_follows(name: &str, scenario: &Scenario, expected: &[Point]) {
+    let (loss, norm) = furthest(&scenario.steps(), expected);
     eprintln!("{name}: loss within {loss:.1e}, gradient norm within {norm:.1e}");
     assert!(loss < 1e-4 && norm < 1e-3, "{name}: loss {loss:e}, gradient norm {norm:e}");
 }
 
 fn follows(name: &str) {
-    let (story, expected) = reference(&fixture("models/tiny-llama"), "tiny-llama", name);
-    assert_follows(name, &story, &expected);
+    let (scenario, expected) = reference(&fixture("models/tiny-llama"), "tiny-llama", name);
+    assert_follows(name, &scenario, &expected);
 }
 
 #[test]
@@ -105,12 +105,12 @@ fn packing_follows_trl() {
 
 /// A step over all rows gives the same result with and without packing.
 #[test]
-fn packed_rows_teach_what_they_teach_alone() {
+fn packed_rows_train_like_unpacked_rows() {
     let step = |packing: bool| {
-        let story = Story::tiny(json!({
+        let scenario = Scenario::tiny(json!({
             "max_steps": 1, "max_length": 128, "per_device_train_batch_size": 64, "packing": packing,
         }));
-        let (summary, watch) = story.run();
+        let (summary, watch) = scenario.run();
         let packed = watch.logged(" sequences");
         (summary.unwrap(), watch.steps()[0].clone(), packed)
     };
@@ -152,16 +152,16 @@ fn pissa_follows_peft() {
 
 /// Compares every tensor after one step of the run `name`.
 fn begins_as(name: &str) {
-    let (mut story, _) = reference(&fixture("models/tiny-llama"), "tiny-llama", name);
-    story.shorten(1);
-    story.steps();
+    let (mut scenario, _) = reference(&fixture("models/tiny-llama"), "tiny-llama", name);
+    scenario.shorten(1);
+    scenario.steps();
     let load = |path| candle_core::safetensors::load(path, &candle_core::Device::Cpu).unwrap();
-    let found = load(story.order.out.join("checkpoint-1/adapter_model.safetensors"));
+    let found = load(scenario.order.out.join("checkpoint-1/adapter_model.safetensors"));
     let expected = load(fixture("train/tiny-llama").join(format!("{name}.step1.safetensors")));
     assert_eq!(found.len(), expected.len());
     for (key, expected) in expected {
-        let apart = (&found[&key] - &expected).unwrap().abs().unwrap().flatten_all().unwrap();
-        let apart = apart.max(0).unwrap().to_scalar::<f32>().unwrap();
-        assert!(apart < 1e-5, "{name}: {key} is off by {apart:e} after a step");
+        let difference = (&found[&key] - &expected).unwrap().abs().unwrap().flatten_all().unwrap();
+        let difference = difference.max(0).unwrap().to_scalar::<f32>().unwrap();
+        assert!(difference < 1e-5, "{name}: {key} is off by {difference:e} after a step");
     }
 }

@@ -12,7 +12,7 @@ use fleetune_shared::{StepMetrics, TrainerEvent};
 use fleetune_train::{Observer, train};
 use serde_json::{Value, json};
 
-use crate::{Story, fixture};
+use crate::{Scenario, fixture};
 
 const FILE: &str = "adapter_model.safetensors";
 
@@ -28,7 +28,7 @@ fn held_out() -> Vec<Row> {
 }
 
 /// Returns a run with such a high learning rate that the loss on held-out rows soon increases.
-fn story(more: Value) -> Story {
+fn scenario(more: Value) -> Scenario {
     let mut keys = json!({
         "eval_dataset": "held.jsonl",
         "eval_strategy": "steps",
@@ -41,18 +41,18 @@ fn story(more: Value) -> Story {
         "save_steps": 3,
     });
     keys.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-    let mut story = Story::tiny(keys);
-    let path = story.out.path().join("held.jsonl");
+    let mut scenario = Scenario::tiny(keys);
+    let path = scenario.out.path().join("held.jsonl");
     let line = |row: Row| json!({"input_ids": row.input_ids, "labels": row.labels}).to_string();
     let lines: Vec<String> = held_out().into_iter().map(line).collect();
     fs::write(&path, lines.join("\n")).unwrap();
-    story.order.data.held_out = vec![path];
-    story
+    scenario.order.data.held_out = vec![path];
+    scenario
 }
 
 /// Returns the evaluations in `metrics.jsonl` and the number of lines.
-fn evaluations(story: &Story) -> (Vec<(u64, f64)>, usize) {
-    let text = String::from_utf8(story.bytes("metrics.jsonl")).unwrap();
+fn evaluations(scenario: &Scenario) -> (Vec<(u64, f64)>, usize) {
+    let text = String::from_utf8(scenario.bytes("metrics.jsonl")).unwrap();
     let lines: Vec<StepMetrics> = text.lines().map(|l| serde_json::from_str(l).unwrap()).collect();
     let asked = lines.iter().filter_map(|m| Some((m.step, *m.more.get("eval_loss")?)));
     (asked.collect(), lines.len())
@@ -72,71 +72,71 @@ fn loss_of(folder: &Path) -> f64 {
 }
 
 #[test]
-fn held_out_rows_are_asked_every_few_steps_and_at_the_end() {
-    let story = story(json!({"max_steps": 5}));
-    let summary = story.run().0.unwrap();
-    let (asked, lines) = evaluations(&story);
+fn evaluation_runs_periodically_and_at_the_end() {
+    let scenario = scenario(json!({"max_steps": 5}));
+    let summary = scenario.run().0.unwrap();
+    let (asked, lines) = evaluations(&scenario);
     assert_eq!(lines, 5, "one line for each step, evaluated or not");
     assert_eq!(asked.iter().map(|(step, _)| *step).collect::<Vec<_>>(), [2, 4, 5]);
-    let (found, alone) = (asked[2].1, loss_of(&story.order.out));
+    let (found, alone) = (asked[2].1, loss_of(&scenario.order.out));
     assert!((found - alone).abs() < 1e-5 * alone, "{found} in micro-batches, {alone} in one");
     assert_eq!(summary.eval_loss_last, Some(found));
     // Evaluation does not change the trained adapter.
-    let deaf = self::story(json!({"max_steps": 5, "eval_strategy": "no"}));
+    let deaf = self::scenario(json!({"max_steps": 5, "eval_strategy": "no"}));
     deaf.run().0.unwrap();
-    assert!(deaf.bytes(FILE) == story.bytes(FILE));
+    assert!(deaf.bytes(FILE) == scenario.bytes(FILE));
 }
 
 #[test]
 fn a_run_ends_early_with_its_best_model() {
-    let story = story(json!({
+    let scenario = scenario(json!({
         "load_best_model_at_end": true,
         "early_stopping_patience": 3,
         "save_total_limit": 1,
     }));
-    let (summary, watch) = story.run();
+    let (summary, watch) = scenario.run();
     let summary = summary.unwrap();
-    let (asked, lines) = evaluations(&story);
+    let (asked, lines) = evaluations(&scenario);
     let best = lowest(&asked);
     assert_eq!(lines as u64, best + 6, "three evaluations without an improvement");
     assert!(watch.logged("ended early after step"));
     assert!(watch.logged(&format!("the result is the model after step {best}")));
     let told = summary.best.unwrap();
     assert_eq!((told.step, told.metric.as_str(), summary.steps), (best, "eval_loss", best + 6));
-    assert!((loss_of(&story.order.out) - told.value).abs() < 1e-5 * told.value);
+    assert!((loss_of(&scenario.order.out) - told.value).abs() < 1e-5 * told.value);
     // The checkpoint of the best model is kept, and of the others only the newest.
-    let kept: Vec<u64> = (0..=20).filter(|s| story.has(&format!("checkpoint-{s}"))).collect();
+    let kept: Vec<u64> = (0..=20).filter(|s| scenario.has(&format!("checkpoint-{s}"))).collect();
     assert_eq!(kept, [best, (best + 6) / 3 * 3]);
-    assert!(story.bytes(FILE) == story.bytes(&format!("checkpoint-{best}/{FILE}")));
-    assert!(!story.has(".best.safetensors"));
+    assert!(scenario.bytes(FILE) == scenario.bytes(&format!("checkpoint-{best}/{FILE}")));
+    assert!(!scenario.has(".best.safetensors"));
 }
 
 #[test]
 fn without_asking_for_the_best_the_last_model_is_the_result() {
-    let story = story(json!({"max_steps": 12}));
-    let summary = story.run().0.unwrap();
+    let scenario = scenario(json!({"max_steps": 12}));
+    let summary = scenario.run().0.unwrap();
     let best = summary.best.unwrap();
     assert!(best.step < 12, "the held-out loss increases in the end");
-    assert!(loss_of(&story.order.out) > best.value);
+    assert!(loss_of(&scenario.order.out) > best.value);
 }
 
 #[test]
-fn a_run_that_goes_on_elsewhere_still_ends_with_its_best_model() {
+fn migrated_run_ends_with_its_best_model() {
     let keys = json!({"load_best_model_at_end": true, "early_stopping_patience": 3});
-    let straight = story(keys.clone());
-    straight.run().0.unwrap();
-    let best = lowest(&evaluations(&straight).0);
+    let uninterrupted = scenario(keys.clone());
+    uninterrupted.run().0.unwrap();
+    let best = lowest(&evaluations(&uninterrupted).0);
 
-    let interrupted = story(keys.clone());
+    let interrupted = scenario(keys.clone());
     let _ = interrupted.run_until(Some(best + 3));
     // The other machine has only the last checkpoint.
-    let mut elsewhere = story(keys);
+    let mut elsewhere = scenario(keys);
     elsewhere.order.resume_from =
         Some(interrupted.order.out.join(format!("checkpoint-{}", best + 3)));
     elsewhere.run().0.unwrap();
-    assert!(straight.bytes(FILE) == elsewhere.bytes(FILE));
-    let last = |story: &Story| evaluations(story).0.last().copied();
-    assert_eq!(last(&straight), last(&elsewhere));
+    assert!(uninterrupted.bytes(FILE) == elsewhere.bytes(FILE));
+    let last = |scenario: &Scenario| evaluations(scenario).0.last().copied();
+    assert_eq!(last(&uninterrupted), last(&elsewhere));
 }
 
 /// Observer that requests a stop at the `left`-th query.
@@ -156,20 +156,20 @@ impl Observer for Impatient {
 #[test]
 fn a_run_interrupted_during_an_evaluation_loses_no_step() {
     let keys = json!({"max_steps": 3, "save_steps": 0, "load_best_model_at_end": true});
-    let straight = story(keys.clone());
-    straight.steps();
+    let uninterrupted = scenario(keys.clone());
+    uninterrupted.steps();
     // The stops are after steps 1 and 2, and after each of the three micro-batches of the
     // evaluations of steps 2 and 3.
     let steps_done = (1..=8).map(|left| {
-        let mut story = story(keys.clone());
+        let mut scenario = scenario(keys.clone());
         let mut observer = Impatient { left: Cell::new(left) };
-        let Err(EngineError::Stopped { step }) = train(&story.order, &mut observer) else {
+        let Err(EngineError::Stopped { step }) = train(&scenario.order, &mut observer) else {
             panic!("{left}: not stopped")
         };
-        story.order.resume_from = Some(story.order.out.clone());
-        story.steps();
-        assert!(straight.bytes(FILE) == story.bytes(FILE), "{left}");
-        assert_eq!(evaluations(&straight), evaluations(&story), "{left}");
+        scenario.order.resume_from = Some(scenario.order.out.clone());
+        scenario.steps();
+        assert!(uninterrupted.bytes(FILE) == scenario.bytes(FILE), "{left}");
+        assert_eq!(evaluations(&uninterrupted), evaluations(&scenario), "{left}");
         step
     });
     assert_eq!(steps_done.collect::<Vec<_>>(), [1, 2, 2, 2, 2, 3, 3, 3]);
@@ -177,21 +177,21 @@ fn a_run_interrupted_during_an_evaluation_loses_no_step() {
 
 #[test]
 fn a_part_of_the_rows_can_be_held_out() {
-    let story = Story::tiny(json!({
+    let scenario = Scenario::tiny(json!({
         "test_split_size": 0.2,
         "per_device_train_batch_size": 4,
         "num_train_epochs": 3,
         "learning_rate": 5e-3,
     }));
-    let (summary, watch) = story.run();
+    let (summary, watch) = scenario.run();
     assert_eq!(watch.steps().len(), 12, "sixteen of twenty rows, three times");
-    assert_eq!(evaluations(&story).0.iter().map(|(s, _)| *s).collect::<Vec<_>>(), [4, 8, 12]);
+    assert_eq!(evaluations(&scenario).0.iter().map(|(s, _)| *s).collect::<Vec<_>>(), [4, 8, 12]);
     assert!(summary.unwrap().eval_loss_last.is_some());
 }
 
 #[test]
 fn an_unknown_metric_is_refused() {
-    let refused = story(json!({"metric_for_best_model": "bleu"})).refusal();
+    let refused = scenario(json!({"metric_for_best_model": "bleu"})).refusal();
     assert!(
         refused.contains("`metric_for_best_model` is \"bleu\", expected `eval_loss`"),
         "{refused}"

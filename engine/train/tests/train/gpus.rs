@@ -5,22 +5,22 @@ use fleetune_compute::EngineError;
 use fleetune_shared::{ByteSize, Device, FailureKind, runtime_bytes};
 use serde_json::{Value, json};
 
-use crate::{Story, device};
+use crate::{Scenario, device};
 
 /// Returns a run of tiny Llama on a GPU. Prints a message and returns `None` if the tests run on
 /// the CPU.
-fn story(recipe: Value) -> Option<Story> {
+fn scenario(recipe: Value) -> Option<Scenario> {
     if device() == Device::Cuda {
-        return Some(Story::tiny(recipe));
+        return Some(Scenario::tiny(recipe));
     }
     eprintln!("\nSKIPPED: no GPU; scripts/test-behind-stand-in runs this test without one\n");
     None
 }
 
 #[test]
-fn a_gpu_counts_what_a_run_holds() {
-    let Some(story) = story(json!({"use_peft": false, "max_steps": 2})) else { return };
-    let summary = story.run().0.unwrap();
+fn gpu_tracks_the_memory_of_a_run() {
+    let Some(scenario) = scenario(json!({"use_peft": false, "max_steps": 2})) else { return };
+    let summary = scenario.run().0.unwrap();
     // The run needs at least weights and gradients, and less than ten times as much.
     let weights = 4 * summary.trainable_parameters;
     let held = summary.memory_bytes_peak.0 - runtime_bytes(Device::Cuda).0;
@@ -29,12 +29,13 @@ fn a_gpu_counts_what_a_run_holds() {
 
 #[test]
 fn a_run_keeps_to_its_part_of_a_gpu() {
-    let Some(story) = story(json!({"max_steps": 2, "gradient_checkpointing": false})) else {
+    let Some(scenario) = scenario(json!({"max_steps": 2, "gradient_checkpointing": false})) else {
         return;
     };
-    let held = story.run().0.unwrap().memory_bytes_peak.0;
+    let held = scenario.run().0.unwrap().memory_bytes_peak.0;
     for (limit, fits) in [(held, true), (held - 1, false)] {
-        let mut bound = Story { out: tempfile::tempdir().unwrap(), order: story.order.clone() };
+        let mut bound =
+            Scenario { out: tempfile::tempdir().unwrap(), order: scenario.order.clone() };
         bound.order.out = bound.out.path().join("out");
         bound.order.memory_bytes_limit = Some(ByteSize(limit));
         let result = bound.run().0;

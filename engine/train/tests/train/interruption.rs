@@ -7,7 +7,7 @@ use fleetune_compute::EngineError;
 use fleetune_shared::{FailureKind, StepMetrics, TrainerEvent};
 use serde_json::{Value, json};
 
-use crate::Story;
+use crate::Scenario;
 use crate::preference::preferences;
 
 /// Returns a recipe with random order, accumulation, and epochs that end within a step, to test the
@@ -30,39 +30,39 @@ fn recipe(more: Value) -> Value {
 }
 
 /// Returns the lines of `metrics.jsonl` without measured speeds.
-fn metrics(story: &Story) -> Vec<StepMetrics> {
-    let text = String::from_utf8(story.bytes("metrics.jsonl")).unwrap();
+fn metrics(scenario: &Scenario) -> Vec<StepMetrics> {
+    let text = String::from_utf8(scenario.bytes("metrics.jsonl")).unwrap();
     let line = |l| StepMetrics { tokens_per_second: 0.0, ..serde_json::from_str(l).unwrap() };
     text.lines().map(line).collect()
 }
 
-fn assert_same_end(a: &Story, b: &Story, file: &str) {
+fn assert_same_end(a: &Scenario, b: &Scenario, file: &str) {
     assert!(a.bytes(file) == b.bytes(file), "{file} differs");
     assert_eq!(metrics(a), metrics(b));
 }
 
 fn stopped_and_resumed(more: Value, file: &str) {
-    resumes(|| Story::tiny(recipe(more.clone())), file);
+    resumes(|| Scenario::tiny(recipe(more.clone())), file);
 }
 
 /// Compares nine steps without interruption with the same steps and three stops.
-fn resumes(begin: impl Fn() -> Story, file: &str) {
-    let straight = begin();
-    straight.steps();
+fn resumes(begin: impl Fn() -> Scenario, file: &str) {
+    let uninterrupted = begin();
+    uninterrupted.steps();
 
-    let mut story = begin();
+    let mut scenario = begin();
     for stop in [1, 5, 6] {
-        let (result, _) = story.run_until(Some(stop));
+        let (result, _) = scenario.run_until(Some(stop));
         assert!(matches!(result, Err(EngineError::Stopped { step }) if step == stop));
-        assert!(story.has(&format!("checkpoint-{stop}/{file}")) && !story.has(file));
-        story.order.resume_from = Some(story.order.out.clone());
+        assert!(scenario.has(&format!("checkpoint-{stop}/{file}")) && !scenario.has(file));
+        scenario.order.resume_from = Some(scenario.order.out.clone());
     }
-    let (summary, watch) = story.run();
+    let (summary, watch) = scenario.run();
     assert!(watch.events.contains(&TrainerEvent::Started { step: 6, steps_total: 9 }));
-    assert_same_end(&straight, &story, file);
+    assert_same_end(&uninterrupted, &scenario, file);
     let summary = summary.unwrap();
     assert_eq!(summary.steps, 9);
-    assert_eq!(summary.loss_first, metrics(&straight)[0].loss);
+    assert_eq!(summary.loss_first, metrics(&uninterrupted)[0].loss);
 }
 
 #[test]
@@ -141,78 +141,82 @@ fn every_optimizer_resumes_bit_for_bit() {
 }
 
 #[test]
-fn a_killed_run_goes_on_elsewhere_from_its_last_checkpoint() {
-    let straight = Story::tiny(recipe(json!({})));
-    straight.steps();
+fn killed_run_resumes_elsewhere_from_its_last_checkpoint() {
+    let uninterrupted = Scenario::tiny(recipe(json!({})));
+    uninterrupted.steps();
     // The other machine has only one checkpoint.
-    let mut story = Story::tiny(recipe(json!({"save_steps": 3, "gradient_checkpointing": true})));
-    let elsewhere = story.out.path().join("fetched");
-    copy(&straight.order.out.join("checkpoint-4"), &elsewhere);
-    story.order.resume_from = Some(elsewhere);
-    let (result, watch) = story.run();
+    let mut scenario =
+        Scenario::tiny(recipe(json!({"save_steps": 3, "gradient_checkpointing": true})));
+    let elsewhere = scenario.out.path().join("fetched");
+    copy(&uninterrupted.order.out.join("checkpoint-4"), &elsewhere);
+    scenario.order.resume_from = Some(elsewhere);
+    let (result, watch) = scenario.run();
     result.unwrap();
     assert_eq!(watch.steps().iter().map(|m| m.step).collect::<Vec<_>>(), [5, 6, 7, 8, 9]);
     let file = "adapter_model.safetensors";
-    assert!(straight.bytes(file) == story.bytes(file), "{file} differs");
+    assert!(uninterrupted.bytes(file) == scenario.bytes(file), "{file} differs");
 }
 
 #[test]
 fn a_torn_checkpoint_is_passed_over_or_refused() {
-    let straight = Story::tiny(recipe(json!({})));
-    straight.steps();
-    let mut story = Story::tiny(recipe(json!({})));
-    let _ = story.run_until(Some(4));
-    let torn = story.order.out.join("checkpoint-4");
+    let uninterrupted = Scenario::tiny(recipe(json!({})));
+    uninterrupted.steps();
+    let mut scenario = Scenario::tiny(recipe(json!({})));
+    let _ = scenario.run_until(Some(4));
+    let torn = scenario.order.out.join("checkpoint-4");
     let file = torn.join("optimizer.safetensors");
     let mut bytes = fs::read(&file).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(&file, bytes).unwrap();
 
-    story.order.resume_from = Some(torn);
-    let refused = story.run().0.unwrap_err();
+    scenario.order.resume_from = Some(torn);
+    let refused = scenario.run().0.unwrap_err();
     assert_eq!(refused.kind(), FailureKind::Machine, "another attempt fetches it anew");
     let refused = refused.to_string();
     assert!(refused.contains("optimizer.safetensors does not match its hash"), "{refused}");
 
-    story.order.resume_from = Some(story.order.out.clone());
-    let (result, watch) = story.run();
+    scenario.order.resume_from = Some(scenario.order.out.clone());
+    let (result, watch) = scenario.run();
     result.unwrap();
     assert!(watch.logged("passed over") && watch.logged("checkpoint-4 is not whole"));
     assert!(watch.events.contains(&TrainerEvent::Started { step: 2, steps_total: 9 }));
-    assert_same_end(&straight, &story, "adapter_model.safetensors");
+    assert_same_end(&uninterrupted, &scenario, "adapter_model.safetensors");
 }
 
 #[test]
 fn only_the_newest_checkpoints_are_kept() {
-    let story = Story::tiny(recipe(json!({"save_total_limit": 2})));
-    let (_, watch) = story.run();
+    let scenario = Scenario::tiny(recipe(json!({"save_total_limit": 2})));
+    let (_, watch) = scenario.run();
     let told = watch.events.iter().filter(|e| matches!(e, TrainerEvent::Checkpoint { .. })).count();
     assert_eq!(told, 4);
-    let kept: Vec<u64> = (0..10).filter(|step| story.has(&format!("checkpoint-{step}"))).collect();
+    let kept: Vec<u64> =
+        (0..10).filter(|step| scenario.has(&format!("checkpoint-{step}"))).collect();
     assert_eq!(kept, [6, 8]);
 }
 
 #[test]
 fn another_run_is_not_resumed() {
-    let mut story = Story::tiny(recipe(json!({"r": 4})));
-    let _ = story.run_until(Some(2));
-    assert!(story.refusal().contains("holds an earlier run's checkpoint-2; resume it, or choose"));
+    let mut scenario = Scenario::tiny(recipe(json!({"r": 4})));
+    let _ = scenario.run_until(Some(2));
+    assert!(
+        scenario.refusal().contains("holds an earlier run's checkpoint-2; resume it, or choose")
+    );
 
-    let mut other = Story::tiny(recipe(json!({"r": 8})));
-    other.order.resume_from = Some(story.order.out.clone());
+    let mut other = Scenario::tiny(recipe(json!({"r": 8})));
+    other.order.resume_from = Some(scenario.order.out.clone());
     let refused = other.refusal();
     assert!(refused.contains("`r` was 4, now it is 8"), "{refused}");
 
-    let mut nothing = Story::tiny(recipe(json!({})));
-    nothing.order.resume_from = Some(story.out.path().join("nothing"));
+    let mut nothing = Scenario::tiny(recipe(json!({})));
+    nothing.order.resume_from = Some(scenario.out.path().join("nothing"));
     assert!(nothing.refusal().contains("no whole checkpoint there"));
     nothing.order.resume_from = Some(nothing.order.out.clone());
     nothing.steps();
 
-    let file = story.order.data.sets[0][0].clone();
-    story.order.data.sets[0].push(file);
-    story.order.resume_from = Some(story.order.out.clone());
-    let refused = story.refusal();
+    let file = scenario.order.data.sets[0][0].clone();
+    scenario.order.data.sets[0].push(file);
+    scenario.order.resume_from = Some(scenario.order.out.clone());
+    let refused = scenario.refusal();
     assert!(refused.contains("the data was"), "{refused}");
 }
 
@@ -225,20 +229,20 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_run_goes_on_in_smaller_portions_of_the_same_steps() {
+fn run_resumes_with_smaller_micro_batches() {
     let large = json!({"per_device_train_batch_size": 4, "gradient_accumulation_steps": 1});
     let small = json!({
         "per_device_train_batch_size": 1, "gradient_accumulation_steps": 4, "gradient_checkpointing": "block",
     });
-    let straight = Story::tiny(recipe(large.clone()));
-    straight.steps();
-    let mut story = Story::tiny(recipe(large));
-    let (result, _) = story.run_until(Some(4));
+    let uninterrupted = Scenario::tiny(recipe(large.clone()));
+    uninterrupted.steps();
+    let mut scenario = Scenario::tiny(recipe(large));
+    let (result, _) = scenario.run_until(Some(4));
     assert!(matches!(result, Err(EngineError::Stopped { step: 4 })));
-    story.order.recipe = Story::tiny(recipe(small)).order.recipe;
-    story.order.resume_from = Some(story.order.out.clone());
-    story.run().0.unwrap();
-    for (a, b) in metrics(&straight).iter().zip(&metrics(&story)) {
+    scenario.order.recipe = Scenario::tiny(recipe(small)).order.recipe;
+    scenario.order.resume_from = Some(scenario.order.out.clone());
+    scenario.run().0.unwrap();
+    for (a, b) in metrics(&uninterrupted).iter().zip(&metrics(&scenario)) {
         assert_eq!((a.step, a.supervised_tokens, a.epoch), (b.step, b.supervised_tokens, b.epoch));
         assert!((a.loss - b.loss).abs() < 1e-5 * a.loss, "step {}: {} {}", a.step, a.loss, b.loss);
     }

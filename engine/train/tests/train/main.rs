@@ -6,9 +6,9 @@ mod curves;
 mod evaluation;
 mod gpus;
 mod interruption;
+mod memory_savers;
 mod preference;
 mod run;
-mod savers;
 mod smollm2;
 
 #[path = "../../../test_model.rs"]
@@ -71,12 +71,12 @@ impl Watch {
 }
 
 /// Training run in a temporary folder, on tokenised rows in file order.
-struct Story {
+struct Scenario {
     out: tempfile::TempDir,
     order: TrainOrder,
 }
 
-impl Story {
+impl Scenario {
     fn new(model: &Path, rows: &Path, recipe: Value) -> Self {
         let mut keys = json!({
             "model_name_or_path": "base",

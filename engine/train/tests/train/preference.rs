@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::curves::Reference;
-use crate::{Story, fixture};
+use crate::{Scenario, fixture};
 
 #[derive(Deserialize)]
 pub(crate) struct Point {
@@ -25,15 +25,15 @@ pub(crate) fn reference(
     model: &str,
     name: &str,
     steps_max: usize,
-) -> (Story, Vec<Point>) {
+) -> (Scenario, Vec<Point>) {
     let folder = fixture("train").join(model);
     let Reference { rows, mut recipe, mut steps } = Reference::<Point>::read(&folder, name);
     // The learning rate is constant, so a shorter run equals the start of a longer one.
     steps.truncate(steps_max);
     recipe["max_steps"] = steps.len().into();
-    let mut story = Story::new(base, &folder.join(rows), recipe);
-    story.order.init_adapter = Some(folder.join("preference.init"));
-    (story, steps)
+    let mut scenario = Scenario::new(base, &folder.join(rows), recipe);
+    scenario.order.init_adapter = Some(folder.join("preference.init"));
+    (scenario, steps)
 }
 
 /// Error of the difference of two sequence log-probabilities, which TRL sums in f32.
@@ -43,8 +43,8 @@ const BETA: f64 = 0.1;
 
 /// Compares the steps with a relative tolerance of 1e-4 for losses, 1e-3 for gradient norms and
 /// 1e-4 for metrics. Metrics may also differ by the f32 error.
-pub(crate) fn assert_follows(name: &str, story: &Story, expected: &[Point]) {
-    let steps = story.steps();
+pub(crate) fn assert_follows(name: &str, scenario: &Scenario, expected: &[Point]) {
+    let steps = scenario.steps();
     assert_eq!(steps.len(), expected.len());
     for (found, expected) in steps.iter().zip(expected) {
         let step = found.step;
@@ -69,35 +69,35 @@ pub(crate) fn assert_follows(name: &str, story: &Story, expected: &[Point]) {
     }
 }
 
-fn tiny(name: &str) -> (Story, Vec<Point>) {
+fn tiny(name: &str) -> (Scenario, Vec<Point>) {
     reference(&fixture("models/tiny-llama"), "tiny-llama", name, 10)
 }
 
 #[test]
 fn dpo_follows_trl() {
     for name in ["dpo_sigmoid", "dpo_ipo", "dpo_hinge"] {
-        let (story, expected) = tiny(name);
-        assert_follows(name, &story, &expected);
+        let (scenario, expected) = tiny(name);
+        assert_follows(name, &scenario, &expected);
     }
 }
 
 #[test]
 fn kto_follows_trl() {
-    let (story, expected) = tiny("kto");
-    assert_follows("kto", &story, &expected);
+    let (scenario, expected) = tiny("kto");
+    assert_follows("kto", &scenario, &expected);
 }
 
 /// Returns a run of tiny Llama on preference pairs or, for KTO, on labelled completions.
-pub(crate) fn preferences(mut recipe: Value) -> Story {
+pub(crate) fn preferences(mut recipe: Value) -> Scenario {
     recipe["max_length"] = 96.into();
     recipe["over_length"] = "truncate".into();
     let rows = if recipe["task"] == "kto" { "kto.rows.jsonl" } else { "dpo.rows.jsonl" };
     let rows = fixture("train/tiny-llama").join(rows);
-    Story::new(&fixture("models/tiny-llama"), &rows, recipe)
+    Scenario::new(&fixture("models/tiny-llama"), &rows, recipe)
 }
 
 /// Returns a run with a new adapter and the additional recipe keys `keys`.
-fn fresh(keys: Value) -> Story {
+fn fresh(keys: Value) -> Scenario {
     let mut recipe = json!({
         "task": "dpo",
         "per_device_train_batch_size": 4,
@@ -123,7 +123,7 @@ fn dpo_begins_at_the_logarithm_of_two() {
 }
 
 #[test]
-fn a_reference_asked_before_is_the_one_asked_meanwhile() {
+fn precomputed_reference_equals_online_reference() {
     for task in ["dpo", "kto"] {
         let losses = |precompute: bool| -> Vec<f64> {
             let keys = json!({"task": task, "precompute_ref_log_probs": precompute});
@@ -183,21 +183,21 @@ fn k_micro_batches_of_b_pairs_are_b_of_k() {
 }
 
 #[test]
-fn a_reward_model_is_what_transformers_takes_it_for() {
+fn reward_model_has_the_format_of_transformers() {
     let first = |keys| fresh(keys).steps()[0].clone();
-    let story = fresh(json!({"task": "reward", "save_steps": 3}));
-    let steps = story.steps();
+    let scenario = fresh(json!({"task": "reward", "save_steps": 3}));
+    let steps = scenario.steps();
     assert!((steps[0].loss - std::f64::consts::LN_2).abs() < 0.1, "{}", steps[0].loss);
-    let config: Value = serde_json::from_slice(&story.bytes("adapter_config.json")).unwrap();
+    let config: Value = serde_json::from_slice(&scenario.bytes("adapter_config.json")).unwrap();
     assert_eq!(config["task_type"], "SEQ_CLS");
     assert_eq!(config["modules_to_save"], json!(["score"]));
-    let path = story.order.out.join("adapter_model.safetensors");
+    let path = scenario.order.out.join("adapter_model.safetensors");
     let tensors = candle_core::safetensors::load(path, &candle_core::Device::Cpu).unwrap();
     assert_eq!(tensors["base_model.model.score.weight"].dims(), [1, 64]);
 
     // A run that starts from this adapter also uses its score layer.
     let mut on = fresh(json!({"task": "reward"}));
-    on.order.init_adapter = Some(story.order.out);
+    on.order.init_adapter = Some(scenario.order.out);
     let (gone_on, afresh) = (on.steps()[0].loss, first(json!({"task": "reward"})).loss);
     assert!(gone_on < afresh - 0.05, "{gone_on} {afresh}");
 
@@ -211,7 +211,7 @@ fn a_reward_model_is_what_transformers_takes_it_for() {
 }
 
 #[test]
-fn dropout_stays_off_unless_it_is_asked_for() {
+fn dropout_is_disabled_by_default() {
     let losses = |keys: Value| -> Vec<f64> { fresh(keys).steps().iter().map(|m| m.loss).collect() };
     let plain = losses(json!({}));
     assert_eq!(plain, losses(json!({"lora_dropout": 0.5})));
@@ -221,7 +221,7 @@ fn dropout_stays_off_unless_it_is_asked_for() {
 /// Reference log-probabilities computed before the first step are free of noise. Those computed
 /// during training must be too.
 #[test]
-fn noise_moves_what_learns_and_nothing_it_is_compared_with() {
+fn neftune_affects_the_policy_and_not_the_reference() {
     let losses = |task: &str, keys: Value| -> Vec<f64> {
         let mut recipe = json!({"task": task, "learning_rate": 1e-3});
         recipe.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
@@ -230,9 +230,12 @@ fn noise_moves_what_learns_and_nothing_it_is_compared_with() {
     let noise = json!({"neftune_noise_alpha": 5});
     for task in ["dpo", "kto", "orpo", "cpo", "reward"] {
         let (clean, noisy) = (losses(task, json!({})), losses(task, noise.clone()));
-        let apart = clean.iter().zip(&noisy).map(|(a, b)| (a - b).abs());
-        let apart: Vec<f64> = apart.collect();
-        assert!(apart.iter().all(|apart| (1e-7..0.5).contains(apart)), "{task}: {apart:?}");
+        let difference = clean.iter().zip(&noisy).map(|(a, b)| (a - b).abs());
+        let difference: Vec<f64> = difference.collect();
+        assert!(
+            difference.iter().all(|difference| (1e-7..0.5).contains(difference)),
+            "{task}: {difference:?}"
+        );
         assert_eq!(noisy, losses(task, noise.clone()), "{task}: the seed determines the noise");
     }
     let stored = json!({"neftune_noise_alpha": 5, "precompute_ref_log_probs": true});

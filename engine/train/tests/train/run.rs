@@ -8,13 +8,13 @@ use fleetune_model::{Model, ModelFingerprint};
 use fleetune_shared::{StepMetrics, TrainSummary, TrainerEvent};
 use serde_json::json;
 
-use crate::{Story, device, fixture};
+use crate::{Scenario, device, fixture};
 
 #[test]
 fn k_micro_batches_of_b_are_b_of_k() {
     // The twenty rows differ in length and labels, so a mean of means would give another result.
     let run = |rows: u64, accumulation: u64| {
-        Story::tiny(json!({
+        Scenario::tiny(json!({
             "per_device_train_batch_size": rows,
             "gradient_accumulation_steps": accumulation,
             "learning_rate": 1e-2,
@@ -39,13 +39,13 @@ fn k_micro_batches_of_b_are_b_of_k() {
 }
 
 #[test]
-fn a_micro_batch_that_is_large_passes_in_pieces() {
+fn large_micro_batch_is_split_into_sub_batches() {
     if device() == fleetune_shared::Device::Cuda {
         // GPUs process a micro-batch as a whole.
         return;
     }
     let run = |rows: u64, accumulation: u64| {
-        let story = Story::tiny(json!({
+        let scenario = Scenario::tiny(json!({
             "packing": true,
             "max_length": 512,
             "per_device_train_batch_size": rows,
@@ -53,7 +53,7 @@ fn a_micro_batch_that_is_large_passes_in_pieces() {
             "lora_dropout": 0.1,
             "max_steps": 3,
         }));
-        let (summary, watch) = story.run();
+        let (summary, watch) = scenario.run();
         let summary = summary.unwrap();
         assert!(summary.tokens > 3 * 1024, "more than one sub-batch");
         let numbers = |step: &StepMetrics| (step.loss, step.grad_norm, step.supervised_tokens);
@@ -64,8 +64,8 @@ fn a_micro_batch_that_is_large_passes_in_pieces() {
 }
 
 #[test]
-fn the_longest_micro_batch_is_tried_before_shorter_ones_are_learned() {
-    let run = Story::tiny(json!({"max_steps": 1, "per_device_train_batch_size": 2})).run();
+fn longest_micro_batch_is_probed_before_training() {
+    let run = Scenario::tiny(json!({"max_steps": 1, "per_device_train_batch_size": 2})).run();
     assert!(run.1.logged("dry run of the longest micro-batch: 2 rows"));
 }
 
@@ -75,8 +75,8 @@ fn an_adapter_run_leaves_an_adapter_metrics_and_a_report() {
         "r": 4, "max_steps": 3, "learning_rate": 1e-2, "per_device_train_batch_size": 20, "max_length": 51,
         "over_length": "truncate",
     });
-    let story = Story::tiny(recipe);
-    let (summary, watch) = story.run();
+    let scenario = Scenario::tiny(recipe);
+    let (summary, watch) = scenario.run();
     let summary = summary.unwrap();
     assert_eq!(summary.steps, 3);
     assert!(summary.loss_last < summary.loss_first);
@@ -92,19 +92,19 @@ fn an_adapter_run_leaves_an_adapter_metrics_and_a_report() {
     assert!(matches!(told[3], TrainerEvent::Step(m) if m.step == 3 && m.epoch == 3.0));
     assert_eq!(told[4], &TrainerEvent::Finished { summary: summary.clone() });
 
-    let report: TrainSummary = serde_json::from_slice(&story.bytes("report.json")).unwrap();
+    let report: TrainSummary = serde_json::from_slice(&scenario.bytes("report.json")).unwrap();
     assert_eq!((report.steps, report.tokens), (3, summary.tokens));
     assert_eq!(report.estimate, summary.estimate);
-    let lines = String::from_utf8(story.bytes("metrics.jsonl")).unwrap();
+    let lines = String::from_utf8(scenario.bytes("metrics.jsonl")).unwrap();
     let lines: Vec<StepMetrics> = lines.lines().map(|l| serde_json::from_str(l).unwrap()).collect();
     for (line, told) in lines.iter().zip(watch.steps()) {
         assert_eq!((line.step, line.supervised_tokens), (told.step, told.supervised_tokens));
         assert!((line.loss - told.loss).abs() < 1e-12);
     }
     assert_eq!(lines.len(), 3);
-    let adapter = adapter::load(&story.order.out).unwrap();
+    let adapter = adapter::load(&scenario.order.out).unwrap();
     assert_eq!(adapter.config().base_model_name_or_path.as_deref(), Some("base"));
-    assert_eq!(adapter.base(), Some(&ModelFingerprint::of(&story.order.model).unwrap()));
+    assert_eq!(adapter.base(), Some(&ModelFingerprint::of(&scenario.order.model).unwrap()));
     let Some(Layer::Lora(LoraLayer { b, .. })) = adapter.layer("model.layers.1.mlp.down_proj")
     else {
         panic!("no pair beside down_proj");
@@ -114,14 +114,15 @@ fn an_adapter_run_leaves_an_adapter_metrics_and_a_report() {
 
 #[test]
 fn a_full_run_leaves_a_model() {
-    let story = Story::tiny(json!({"use_peft": false, "max_steps": 2, "learning_rate": 1e-2}));
-    story.steps();
+    let scenario =
+        Scenario::tiny(json!({"use_peft": false, "max_steps": 2, "learning_rate": 1e-2}));
+    scenario.steps();
     for file in ["config.json", "tokenizer.json", "tokenizer_config.json", "report.json"] {
-        assert!(story.has(file), "{file}");
+        assert!(scenario.has(file), "{file}");
     }
     let (before, after) = (
         Model::load(&fixture("models/tiny-llama")).unwrap(),
-        Model::load(&story.order.out).unwrap(),
+        Model::load(&scenario.order.out).unwrap(),
     );
     for ((name, a), (_, b)) in before.weights().zip(after.weights()) {
         assert_ne!(numbers(a), numbers(b), "{name} learned nothing");
@@ -129,14 +130,14 @@ fn a_full_run_leaves_a_model() {
 }
 
 #[test]
-fn only_what_a_recipe_thaws_learns() {
+fn only_unfrozen_parameters_are_trained() {
     let learned = |keys: serde_json::Value| -> Vec<String> {
         let mut recipe = json!({"use_peft": false, "max_steps": 2, "learning_rate": 1e-2});
         recipe.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
-        let story = Story::tiny(recipe);
-        story.steps();
+        let scenario = Scenario::tiny(recipe);
+        scenario.steps();
         let before = Model::load(&fixture("models/tiny-llama")).unwrap();
-        let after = Model::load(&story.order.out).unwrap();
+        let after = Model::load(&scenario.order.out).unwrap();
         let pairs = before.weights().zip(after.weights());
         let moved = pairs.filter(|((_, a), (_, b))| numbers(a) != numbers(b));
         moved.map(|((name, _), _)| name.to_owned()).collect()
@@ -147,28 +148,29 @@ fn only_what_a_recipe_thaws_learns() {
     assert!(first.iter().all(|name| name.contains("layers.0.")), "{first:?}");
     let named = learned(json!({"unfrozen_parameters": ["^lm_head", "0\\.mlp\\.up_proj"]}));
     assert_eq!(named, ["model.layers.0.mlp.up_proj.weight", "lm_head.weight"]);
-    let nothing = Story::tiny(json!({"use_peft": false, "unfrozen_parameters": ["c_attn"]}));
+    let nothing = Scenario::tiny(json!({"use_peft": false, "unfrozen_parameters": ["c_attn"]}));
     assert!(nothing.refusal().contains("`c_attn` is found in no tensor's name"));
 }
 
 #[test]
-fn a_run_leaves_the_kind_of_adapter_its_recipe_asks_for() {
-    let story = Story::tiny(json!({"peft_type": "IA3", "max_steps": 2, "learning_rate": 1e-2}));
-    story.steps();
-    let adapter = adapter::load(&story.order.out).unwrap();
+fn run_saves_the_configured_adapter_type() {
+    let scenario =
+        Scenario::tiny(json!({"peft_type": "IA3", "max_steps": 2, "learning_rate": 1e-2}));
+    scenario.steps();
+    let adapter = adapter::load(&scenario.order.out).unwrap();
     let modules: Vec<&str> = adapter.layers().map(|(module, _)| module).collect();
     let last = |name: &str| modules.iter().filter(|module| module.ends_with(name)).count();
     assert_eq!((modules.len(), last("k_proj"), last("v_proj"), last("down_proj")), (6, 2, 2, 2));
 
     let keys = json!({"init_lora_weights": "pissa", "r": 4, "lora_alpha": 8, "max_steps": 2});
-    let story = Story::tiny(keys);
-    story.steps();
-    let config = adapter::load(&story.order.out).unwrap().config().clone();
+    let scenario = Scenario::tiny(keys);
+    scenario.steps();
+    let config = adapter::load(&scenario.order.out).unwrap().config().clone();
     // A plain adapter of twice the rank, which fits the original base.
     assert_eq!((config.r, config.lora_alpha), (8, 16.0));
     assert!(!config.init_lora_weights.changes_base());
 
-    let untied = Story::new(
+    let untied = Scenario::new(
         &fixture("models/tiny-llama-tied"),
         &fixture("train/tiny-llama/rows.jsonl"),
         json!({"modules_to_save": ["embed_tokens"], "target_modules": ["q_proj"], "max_steps": 1}),
@@ -179,11 +181,11 @@ fn a_run_leaves_the_kind_of_adapter_its_recipe_asks_for() {
 }
 
 #[test]
-fn a_recipe_and_its_initial_adapter_agree_or_say_where_not() {
+fn initial_adapter_mismatch_names_the_key() {
     let begin = |keys: serde_json::Value| {
-        let mut story = Story::tiny(keys);
-        story.order.init_adapter = Some(fixture("train/tiny-llama/dora.init"));
-        story
+        let mut scenario = Scenario::tiny(keys);
+        scenario.order.init_adapter = Some(fixture("train/tiny-llama/dora.init"));
+        scenario
     };
     for (keys, part) in [
         (json!({"use_dora": false}), "its `use_dora` is true, the recipe's is false"),
@@ -195,9 +197,9 @@ fn a_recipe_and_its_initial_adapter_agree_or_say_where_not() {
         assert!(refused.contains(part), "{refused}");
     }
     // Dropout is not a trained value, so the recipe may change it.
-    let story = begin(json!({"lora_dropout": 0.5, "max_steps": 1}));
-    story.steps();
-    assert_eq!(adapter::load(&story.order.out).unwrap().config().lora_dropout, 0.5);
+    let scenario = begin(json!({"lora_dropout": 0.5, "max_steps": 1}));
+    scenario.steps();
+    assert_eq!(adapter::load(&scenario.order.out).unwrap().config().lora_dropout, 0.5);
 }
 
 fn numbers(value: &Tensor) -> Vec<f32> {
@@ -205,7 +207,7 @@ fn numbers(value: &Tensor) -> Vec<f32> {
 }
 
 #[test]
-fn the_padding_token_never_learns_as_an_input() {
+fn padding_embedding_gets_no_gradient() {
     // As in transformers, the embedding row of the padding token gets no gradient. Its row in an
     // untied head does.
     let folder = tempfile::tempdir().unwrap();
@@ -213,9 +215,9 @@ fn the_padding_token_never_learns_as_an_input() {
     let row = json!({"input_ids": [5, 0, 6, 0, 7], "labels": [5, 0, 6, 0, 7]});
     std::fs::write(&rows, row.to_string()).unwrap();
     let recipe = json!({"use_peft": false, "max_steps": 1, "learning_rate": 1e-2});
-    let story = Story::new(&fixture("models/tiny-llama"), &rows, recipe);
-    story.steps();
-    let path = story.order.out.join("model.safetensors");
+    let scenario = Scenario::new(&fixture("models/tiny-llama"), &rows, recipe);
+    scenario.steps();
+    let path = scenario.order.out.join("model.safetensors");
     let after = candle_core::safetensors::load(path, &candle_core::Device::Cpu).unwrap();
     let path = fixture("models/tiny-llama/model.safetensors");
     let before = candle_core::safetensors::load(path, &candle_core::Device::Cpu).unwrap();
@@ -238,16 +240,16 @@ fn a_configuration_alone_is_trained_from_scratch() {
     let rows = fixture("train/tiny-llama/rows.jsonl");
     let recipe = json!({"use_peft": false, "max_steps": 2, "seed": 7});
     let run = || {
-        let story = Story::new(base.path(), &rows, recipe.clone());
-        let (summary, watch) = story.run();
+        let scenario = Scenario::new(base.path(), &rows, recipe.clone());
+        let (summary, watch) = scenario.run();
         summary.unwrap();
         assert!(watch.logged("no weights: they are drawn from seed 7"));
-        assert!(story.has("tokenizer.json"));
-        story.bytes("model.safetensors")
+        assert!(scenario.has("tokenizer.json"));
+        scenario.bytes("model.safetensors")
     };
     assert_eq!(run(), run());
 
-    let refused = Story::new(base.path(), &rows, json!({"max_steps": 2})).refusal();
+    let refused = Scenario::new(base.path(), &rows, json!({"max_steps": 2})).refusal();
     assert!(refused.contains("has no model.safetensors"), "{refused}");
 }
 
@@ -265,10 +267,10 @@ fn a_run_that_diverges_publishes_nothing() {
     candle_core::safetensors::save(&weights, base.path().join("model.safetensors")).unwrap();
 
     let rows = fixture("train/tiny-llama/rows.jsonl");
-    let story = Story::new(base.path(), &rows, json!({"max_steps": 3}));
-    let error = story.run().0.unwrap_err();
+    let scenario = Scenario::new(base.path(), &rows, json!({"max_steps": 3}));
+    let error = scenario.run().0.unwrap_err();
     assert!(matches!(error, EngineError::Diverged { step: 1, what: "loss", .. }), "{error}");
-    assert!(!story.has("adapter_model.safetensors") && !story.has("report.json"));
+    assert!(!scenario.has("adapter_model.safetensors") && !scenario.has("report.json"));
 }
 
 #[test]
@@ -279,9 +281,9 @@ fn a_recipe_that_contradicts_its_initial_adapter_is_refused() {
         (json!({"use_rslora": true}), "its `use_rslora` is false, the recipe's is true"),
         (json!({"target_modules": ["q_proj"]}), "its `target_modules` is for down_proj, gate_proj"),
     ] {
-        let mut story = Story::tiny(recipe);
-        story.order.init_adapter = Some(fixture("train/tiny-llama/lora.init"));
-        let refused = story.refusal();
+        let mut scenario = Scenario::tiny(recipe);
+        scenario.order.init_adapter = Some(fixture("train/tiny-llama/lora.init"));
+        let refused = scenario.refusal();
         assert!(refused.contains(part), "{refused}");
     }
 }
@@ -296,16 +298,16 @@ fn a_template_of_the_recipe_is_saved_with_the_result() {
         let recipe = json!({
             "dataset_format": "auto", "max_steps": 1, "chat_template": "zephyr", "use_peft": use_peft,
         });
-        let story = Story::new(&fixture("models/tiny-llama"), &file, recipe);
-        story.run().0.unwrap();
-        let template = String::from_utf8(story.bytes("chat_template.jinja")).unwrap();
+        let scenario = Scenario::new(&fixture("models/tiny-llama"), &file, recipe);
+        scenario.run().0.unwrap();
+        let template = String::from_utf8(scenario.bytes("chat_template.jinja")).unwrap();
         assert!(template.contains("'<|assistant|>\\n'"), "{template}");
     }
 }
 
 /// A base model's configuration names the end of a text; other programs would never stop after an answer.
 #[test]
-fn a_model_that_learned_chats_names_what_ends_its_turns() {
+fn chat_model_lists_its_end_of_turn_token() {
     let folder = tempfile::tempdir().unwrap();
     let base = folder.path();
     for file in ["model.safetensors", "tokenizer.json", "tokenizer_config.json", "config.json"] {
@@ -318,29 +320,32 @@ fn a_model_that_learned_chats_names_what_ends_its_turns() {
     std::fs::write(&texts, r#"{"input_ids": [5, 6, 0]}"#).unwrap();
     for (rows, format, ends) in [(chats, "auto", json!([2, 0])), (texts, "tokenized", json!(0))] {
         let recipe = json!({"dataset_format": format, "max_steps": 1, "use_peft": false});
-        let story = Story::new(base, &rows, recipe);
-        story.run().0.unwrap();
+        let scenario = Scenario::new(base, &rows, recipe);
+        scenario.run().0.unwrap();
         let config: serde_json::Value =
-            serde_json::from_slice(&story.bytes("generation_config.json")).unwrap();
+            serde_json::from_slice(&scenario.bytes("generation_config.json")).unwrap();
         assert_eq!(config["eos_token_id"], ends, "{format}");
     }
-    let story = Story::new(
+    let scenario = Scenario::new(
         base,
         &base.join("chats.jsonl"),
         json!({"dataset_format": "auto", "max_steps": 1}),
     );
-    assert!(story.run().1.logged("answers will end with `<|im_end|>`"));
-    assert!(story.has("chat_template.jinja"), "the adapter is merged and asked as it was taught");
+    assert!(scenario.run().1.logged("answers will end with `<|im_end|>`"));
+    assert!(
+        scenario.has("chat_template.jinja"),
+        "the adapter is merged and asked as it was taught"
+    );
 }
 
 #[test]
 fn held_out_rows_are_evaluated_and_not_trained_on() {
-    let story = Story::tiny(
+    let scenario = Scenario::tiny(
         json!({"max_steps": 4, "test_split_size": 5, "eval_strategy": "steps", "eval_steps": 2}),
     );
-    let (summary, watch) = story.run();
+    let (summary, watch) = scenario.run();
     let summary = summary.unwrap();
-    let all = Story::tiny(json!({"max_steps": 1})).run().0.unwrap();
+    let all = Scenario::tiny(json!({"max_steps": 1})).run().0.unwrap();
     assert_eq!(summary.rows + 5, all.rows);
     assert!(summary.eval_loss_last.is_some_and(|loss| loss > 0.0));
     let steps = watch.steps();
@@ -354,14 +359,14 @@ fn a_paused_run_continues_as_if_it_had_never_paused() {
         "max_steps": 9, "test_split_size": 4, "r": 4, "eval_strategy": "steps", "eval_steps": 100,
         "lr_scheduler_type": "cosine",
     });
-    let whole = Story::tiny(recipe.clone());
+    let whole = Scenario::tiny(recipe.clone());
     let (summary, watch) = whole.run();
     let (summary, steps) = (summary.unwrap(), watch.steps().into_iter().cloned());
-    let mut story = Story::tiny(recipe);
+    let mut scenario = Scenario::tiny(recipe);
     let mut seen = Vec::new();
     for (part, step) in [(1.0 / 9.0, 1), (1.0 / 3.0, 3), (1.0, 9)] {
-        story.order.pause_at = Some(part);
-        let (found, watch) = story.run();
+        scenario.order.pause_at = Some(part);
+        let (found, watch) = scenario.run();
         let found = found.unwrap();
         seen.extend(watch.steps().into_iter().cloned());
         assert_eq!(found.steps, step);
@@ -369,7 +374,7 @@ fn a_paused_run_continues_as_if_it_had_never_paused() {
         let paused = |event: &_| matches!(event, TrainerEvent::Paused { folder, .. } if *folder == format!("checkpoint-{step}"));
         assert_eq!(watch.events.iter().any(paused), step < 9);
         assert_eq!(found.eval_metric == summary.eval_metric, step == 9);
-        story.order.resume_from = Some(story.order.out.clone());
+        scenario.order.resume_from = Some(scenario.order.out.clone());
     }
     let losses = |steps: &[StepMetrics]| steps.iter().map(|it| it.loss).collect::<Vec<_>>();
     assert_eq!(losses(&seen), losses(&steps.collect::<Vec<_>>()));

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::curves::{Point, assert_follows, reference};
 use crate::test_model::smollm2;
-use crate::{Story, fixture, preference};
+use crate::{Scenario, fixture, preference};
 
 /// Function that returns additional adapter tensors of a module, from its name and weight.
 type More = dyn Fn(&str, &Tensor) -> Vec<(String, Tensor)>;
@@ -20,7 +20,7 @@ type More = dyn Fn(&str, &Tensor) -> Vec<(String, Tensor)>;
 ///
 /// A comes from `stored`, and B is zero. `more` adds tensors to each module, and `keys` changes the
 /// configuration.
-fn beginning(base: &Path, stored: &Path, init: &Path, keys: Value, more: &More) {
+fn initial(base: &Path, stored: &Path, init: &Path, keys: Value, more: &More) {
     let config = std::fs::read_to_string(stored.join("adapter_config.json")).unwrap();
     let mut config: Value = serde_json::from_str(&config).unwrap();
     config.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
@@ -52,24 +52,24 @@ const WHOLE: &str = "FLEETUNE_CURVES_WHOLE";
 
 /// Returns the first `steps` steps of the run `name`. Its learning rate is constant, so they are a
 /// complete run.
-fn beginning_of(base: &Path, name: &str, steps: usize) -> (Story, Vec<Point>) {
-    let (mut story, mut expected) = reference(base, "smollm2", name);
+fn beginning_of(base: &Path, name: &str, steps: usize) -> (Scenario, Vec<Point>) {
+    let (mut scenario, mut expected) = reference(base, "smollm2", name);
     if std::env::var_os(WHOLE).is_none() {
         expected.truncate(steps);
     }
     let max_steps = Some(expected.len() as i64);
-    let file = RecipeFile { max_steps, ..story.order.recipe.file().clone() };
-    story.order.recipe = file.try_into().unwrap();
-    (story, expected)
+    let file = RecipeFile { max_steps, ..scenario.order.recipe.file().clone() };
+    scenario.order.recipe = file.try_into().unwrap();
+    (scenario, expected)
 }
 
 fn follows(name: &str, steps: usize, keys: Value, more: &More) {
     let Some(base) = smollm2() else { return };
-    let (mut story, expected) = beginning_of(&base, name, steps);
-    let init = story.out.path().join("init");
-    beginning(&base, &fixture("train/smollm2/lora.init"), &init, keys, more);
-    story.order.init_adapter = Some(init);
-    assert_follows(&format!("smollm2 {name}"), &story, &expected);
+    let (mut scenario, expected) = beginning_of(&base, name, steps);
+    let init = scenario.out.path().join("init");
+    initial(&base, &fixture("train/smollm2/lora.init"), &init, keys, more);
+    scenario.order.init_adapter = Some(init);
+    assert_follows(&format!("smollm2 {name}"), &scenario, &expected);
 }
 
 #[test]
@@ -93,28 +93,29 @@ fn dora_on_smollm2_follows_peft() {
 #[test]
 fn ia3_on_smollm2_follows_peft() {
     let Some(base) = smollm2() else { return };
-    let (mut story, expected) = beginning_of(&base, "ia3", STEPS);
-    let file = RecipeFile { peft_type: Some(PeftType::Ia3), ..story.order.recipe.file().clone() };
-    story.order.recipe = file.try_into().unwrap();
-    assert_follows("smollm2 ia3", &story, &expected);
+    let (mut scenario, expected) = beginning_of(&base, "ia3", STEPS);
+    let file =
+        RecipeFile { peft_type: Some(PeftType::Ia3), ..scenario.order.recipe.file().clone() };
+    scenario.order.recipe = file.try_into().unwrap();
+    assert_follows("smollm2 ia3", &scenario, &expected);
 }
 
 #[test]
 fn preferences_on_smollm2_follow_trl() {
     let Some(base) = smollm2() else { return };
     for name in ["dpo_sigmoid", "kto"] {
-        let (mut story, expected) = preference::reference(&base, "smollm2", name, 4);
-        let stored = story.order.init_adapter.take().unwrap();
-        let init = story.out.path().join("init");
-        beginning(&base, &stored, &init, json!({}), &|_, _| Vec::new());
-        story.order.init_adapter = Some(init);
-        preference::assert_follows(name, &story, &expected);
+        let (mut scenario, expected) = preference::reference(&base, "smollm2", name, 4);
+        let stored = scenario.order.init_adapter.take().unwrap();
+        let init = scenario.out.path().join("init");
+        initial(&base, &stored, &init, json!({}), &|_, _| Vec::new());
+        scenario.order.init_adapter = Some(init);
+        preference::assert_follows(name, &scenario, &expected);
     }
 }
 
 #[test]
 fn full_fine_tuning_of_smollm2_follows_pytorch() {
     let Some(base) = smollm2() else { return };
-    let (story, expected) = beginning_of(&base, "full", STEPS);
-    assert_follows("smollm2 full", &story, &expected);
+    let (scenario, expected) = beginning_of(&base, "full", STEPS);
+    assert_follows("smollm2 full", &scenario, &expected);
 }

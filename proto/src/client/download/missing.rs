@@ -8,7 +8,7 @@ pub(super) struct Missing(BTreeSet<u64>);
 
 impl Missing {
     /// Reserves the first run of adjacent chunks, at most `at_most`.
-    pub(super) fn take(&mut self, at_most: u64) -> Option<Range<u64>> {
+    pub(super) fn reserve(&mut self, at_most: u64) -> Option<Range<u64>> {
         let start = self.0.pop_first()?;
         let mut end = start + 1;
         while end - start < at_most && self.0.remove(&end) {
@@ -18,7 +18,7 @@ impl Missing {
     }
 
     /// Releases reserved chunks that did not arrive.
-    pub(super) fn give_back(&mut self, chunks: Range<u64>) {
+    pub(super) fn release(&mut self, chunks: Range<u64>) {
         self.0.extend(chunks);
     }
 
@@ -32,15 +32,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn chunks_are_taken_in_runs_and_come_back() {
+    fn chunk_ranges_are_reserved_and_released() {
         let mut missing = Missing::default();
-        missing.give_back(0..3);
-        missing.give_back(5..7);
-        assert_eq!(missing.take(2), Some(0..2));
-        assert_eq!(missing.take(u64::MAX), Some(2..3), "what stands together");
-        missing.give_back(1..2);
-        assert_eq!(missing.take(9), Some(1..2));
-        assert_eq!(missing.take(9), Some(5..7));
-        assert!(missing.is_empty() && missing.take(1).is_none());
+        missing.release(0..3);
+        missing.release(5..7);
+        assert_eq!(missing.reserve(2), Some(0..2));
+        assert_eq!(missing.reserve(u64::MAX), Some(2..3), "what stands together");
+        missing.release(1..2);
+        assert_eq!(missing.reserve(9), Some(1..2));
+        assert_eq!(missing.reserve(9), Some(5..7));
+        assert!(missing.is_empty() && missing.reserve(1).is_none());
     }
 }

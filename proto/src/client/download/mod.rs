@@ -8,9 +8,9 @@
 //! server must be trusted. A peer is not used again after a failure. Requests to the coordinator
 //! are retried.
 
-mod landing;
 mod missing;
-mod supply;
+mod partial_file;
+mod sources;
 
 #[cfg(test)]
 mod tests;
@@ -25,25 +25,25 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
-use super::patience::RetryPolicy;
+use super::retry::RetryPolicy;
 use super::{Client, ClientError, ErrorCode};
 use crate::v1;
 use fleetune_blobs::Outboard;
 
-use landing::{PartialFile, TransferError};
+use partial_file::{PartialFile, TransferError};
 
-pub use supply::{BlobSources, Peer};
+pub use sources::{BlobSources, Peer};
 
 /// Chunks per request to a peer. A small number distributes a blob over several peers, and a failed
 /// peer leaves little work to the others.
 const PEER_CHUNKS_MAX: u64 = 8;
 /// Time limit for one chunk from a peer.
-const PEER_SILENCE_MAX: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 10 });
+const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 10 });
 /// Pause before another request to a busy peer.
 const PEER_PAUSE: Duration = Duration::from_millis(200);
 /// Time limit for one chunk from the coordinator. It is longer, because all agents use the
 /// coordinator.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Client {
     /// Downloads a blob to `path`. The file appears there after it is complete and verified. An
@@ -62,15 +62,15 @@ impl Client {
         self.download_from(&mut BlobSources::default(), blob, bytes, path, on_progress).await
     }
 
-    /// Downloads a blob as [`Client::download`], from the peers in `supply` first. After the call,
-    /// also after an error, `supply` contains the source of all bytes and the failures of peers.
+    /// Downloads a blob as [`Client::download`], from the peers in `blob_sources` first. After the call,
+    /// also after an error, `blob_sources` contains the source of all bytes and the failures of peers.
     /// Failed peers are removed from it.
     ///
     /// # Errors
     /// As [`Client::download`]. A failure of a peer is not an error.
     pub async fn download_from(
         &self,
-        supply: &mut BlobSources,
+        blob_sources: &mut BlobSources,
         blob: BlobHash,
         bytes: ByteSize,
         path: &Path,
@@ -79,25 +79,26 @@ impl Client {
         if let Some(folder) = path.parent() {
             tokio::fs::create_dir_all(folder).await.map_err(|e| ClientError::io(folder, &e))?;
         }
-        let outboard = self.outboard(supply, blob, bytes.0).await?;
-        let landing = Arc::new(PartialFile::open(partial(path, blob), outboard).await?);
-        supply.kept(landing.bytes_here());
-        on_progress(landing.bytes_here(), bytes.0);
-        self.draw_from_peers(supply, &landing).await?;
-        let fetched = self.fetch_rest(supply, &landing, &mut on_progress).await;
+        let outboard = self.outboard(blob_sources, blob, bytes.0).await?;
+        let partial_file = Arc::new(PartialFile::open(partial(path, blob), outboard).await?);
+        blob_sources.record_resumed(partial_file.verified_bytes());
+        on_progress(partial_file.verified_bytes(), bytes.0);
+        self.fetch_from_peers(blob_sources, &partial_file).await?;
+        let fetched =
+            self.fetch_from_coordinator(blob_sources, &partial_file, &mut on_progress).await;
         if let Err(error) = &fetched
             && error.code == ErrorCode::Corrupt
         {
-            landing.discard();
+            partial_file.discard();
         }
         fetched?;
-        landing.finish(path).await
+        partial_file.finish(path).await
     }
 
     /// Fetches the outboard of a blob from the first server that has it.
     async fn outboard(
         &self,
-        supply: &mut BlobSources,
+        blob_sources: &mut BlobSources,
         blob: BlobHash,
         bytes: u64,
     ) -> Result<Outboard, ClientError> {
@@ -106,11 +107,11 @@ impl Client {
         }
         // The coordinator most likely has the outboard, and the request is small. If it does not
         // answer at once, the peers are asked.
-        if !supply.peers.is_empty() {
+        if !blob_sources.peers.is_empty() {
             if let Ok(outboard) = self.outboard_now(blob, bytes).await {
                 return Ok(outboard);
             }
-            while let Some(peer) = supply.peers.first().cloned() {
+            while let Some(peer) = blob_sources.peers.first().cloned() {
                 let asked = match self.connect_peer(&peer.address) {
                     Ok(client) => client.outboard_now(blob, bytes).await,
                     Err(error) => {
@@ -119,7 +120,7 @@ impl Client {
                 };
                 match asked {
                     Ok(outboard) => return Ok(outboard),
-                    Err(cut) => supply.fails(&peer, &cut.to_string()),
+                    Err(cut) => blob_sources.record_failure(&peer, &cut.to_string()),
                 }
             }
         }
@@ -128,42 +129,43 @@ impl Client {
         let ask = || async {
             self.blobs().max_decoding_message_size(limit).outboard(message.clone()).await
         };
-        Ok(read_outboard(blob, bytes, &self.ask(ask).await?.values)?)
+        Ok(read_outboard(blob, bytes, &self.call_with_retry(ask).await?.values)?)
     }
 
     /// Fetches the outboard with a single request.
     async fn outboard_now(&self, blob: BlobHash, bytes: u64) -> Result<Outboard, TransferError> {
         let request = v1::OutboardRequest { hash: blob.0.to_vec() };
         let mut blobs = self.blobs().max_decoding_message_size(outboard_limit(bytes));
-        let reply = timeout(PEER_SILENCE_MAX, blobs.outboard(request))
+        let reply = timeout(PEER_IDLE_TIMEOUT, blobs.outboard(request))
             .await
             .unwrap_or_else(|_| Err(Status::deadline_exceeded("it does not answer")))?;
         read_outboard(blob, bytes, &reply.into_inner().values)
     }
 
     /// Downloads the remaining chunks from the coordinator, with retries.
-    async fn fetch_rest(
+    async fn fetch_from_coordinator(
         &self,
-        supply: &mut BlobSources,
-        landing: &PartialFile,
+        blob_sources: &mut BlobSources,
+        partial_file: &PartialFile,
         on_progress: &mut (dyn FnMut(u64, u64) + Send),
     ) -> Result<(), ClientError> {
-        let mut patience = RetryPolicy::new();
-        while let Some(chunks) = landing.take(u64::MAX) {
+        let mut retry = RetryPolicy::new();
+        while let Some(chunks) = partial_file.reserve(u64::MAX) {
             let mut came = 0;
             let mut on_chunk = |bytes| {
                 came += bytes;
-                on_progress(landing.bytes_here(), landing.outboard().bytes());
+                on_progress(partial_file.verified_bytes(), partial_file.outboard().bytes());
             };
-            let tried = landing.fill(self.blobs(), chunks, SILENCE_MAX, &mut on_chunk).await;
-            supply.came_from_coordinator(came);
+            let tried =
+                partial_file.fetch_chunks(self.blobs(), chunks, IDLE_TIMEOUT, &mut on_chunk).await;
+            blob_sources.record_coordinator_bytes(came);
             if came > 0 {
                 self.answered.store(true, Ordering::Relaxed);
-                patience.renew();
+                retry.reset();
             }
             match tried {
                 Ok(()) => {}
-                Err(TransferError::Status(status)) => patience.another(self, &status).await?,
+                Err(TransferError::Status(status)) => retry.wait_for_retry(self, &status).await?,
                 Err(cut) => return Err(cut.into()),
             }
         }
@@ -171,24 +173,24 @@ impl Client {
     }
 
     /// Downloads from all peers in parallel. Chunks of a failed peer are taken over by the others.
-    async fn draw_from_peers(
+    async fn fetch_from_peers(
         &self,
-        supply: &mut BlobSources,
-        landing: &Arc<PartialFile>,
+        blob_sources: &mut BlobSources,
+        partial_file: &Arc<PartialFile>,
     ) -> Result<(), ClientError> {
-        while !supply.peers.is_empty() && landing.lacks_something() {
+        while !blob_sources.peers.is_empty() && partial_file.is_incomplete() {
             let mut round = JoinSet::new();
-            for peer in &supply.peers {
-                round.spawn(draw(self.clone(), peer.clone(), Arc::clone(landing)));
+            for peer in &blob_sources.peers {
+                round.spawn(fetch_from_peer(self.clone(), peer.clone(), Arc::clone(partial_file)));
             }
             while let Some(drawn) = round.join_next().await {
                 let (peer, came, end) = drawn
                     .map_err(|error| ClientError::new(ErrorCode::Internal, error.to_string()))?;
-                supply.came_from(&peer, came);
+                blob_sources.record_peer_bytes(&peer, came);
                 match end {
                     Ok(()) => {}
                     Err(TransferError::Local(error)) => return Err(error),
-                    Err(cut) => supply.fails(&peer, &cut.to_string()),
+                    Err(cut) => blob_sources.record_failure(&peer, &cut.to_string()),
                 }
             }
         }
@@ -197,10 +199,10 @@ impl Client {
 }
 
 /// Downloads from one peer until no missing chunks are left. Returns the received bytes.
-async fn draw(
+async fn fetch_from_peer(
     client: Client,
     peer: Peer,
-    landing: Arc<PartialFile>,
+    partial_file: Arc<PartialFile>,
 ) -> (Peer, u64, Result<(), TransferError>) {
     let client = match client.connect_peer(&peer.address) {
         Ok(client) => client,
@@ -211,10 +213,12 @@ async fn draw(
     let mut came = 0;
     let mut moved = Instant::now();
     let end = loop {
-        let Some(chunks) = landing.take(PEER_CHUNKS_MAX) else { break Ok(()) };
+        let Some(chunks) = partial_file.reserve(PEER_CHUNKS_MAX) else { break Ok(()) };
         let before = came;
         let mut on_chunk = |bytes| came += bytes;
-        let filled = landing.fill(client.blobs(), chunks, PEER_SILENCE_MAX, &mut on_chunk).await;
+        let filled = partial_file
+            .fetch_chunks(client.blobs(), chunks, PEER_IDLE_TIMEOUT, &mut on_chunk)
+            .await;
         if came > before {
             moved = Instant::now();
         }
@@ -222,7 +226,7 @@ async fn draw(
             Ok(()) => {}
             Err(TransferError::Status(status))
                 if status.code() == Code::ResourceExhausted
-                    && moved.elapsed() < PEER_SILENCE_MAX =>
+                    && moved.elapsed() < PEER_IDLE_TIMEOUT =>
             {
                 sleep(PEER_PAUSE).await;
             }
@@ -239,7 +243,7 @@ fn outboard_limit(bytes: u64) -> usize {
 
 fn read_outboard(blob: BlobHash, bytes: u64, values: &[u8]) -> Result<Outboard, TransferError> {
     Outboard::read(blob, bytes, values)
-        .map_err(|error| TransferError::Wrong(format!("blob {} with {error}", blob.short())))
+        .map_err(|error| TransferError::Invalid(format!("blob {} with {error}", blob.short())))
 }
 
 /// Returns the path of the partial file. It contains the hash, so that a download never resumes

@@ -151,39 +151,39 @@ fn outboard(bytes: &[u8]) -> Outboard {
 }
 
 /// A coordinator and agents that have one blob.
-struct Story {
+struct Scenario {
     folder: tempfile::TempDir,
     blob: Arc<Vec<u8>>,
     coordinator: Holder,
     client: Client,
     holders: Vec<Holder>,
-    supply: BlobSources,
+    blob_sources: BlobSources,
 }
 
-impl Story {
+impl Scenario {
     async fn with(coordinator: PeerBehaviour, peers: &[PeerBehaviour]) -> Self {
         let length = CHUNKS as usize * MIB - 1000;
         let blob: Arc<Vec<u8>> =
             Arc::new((0..length).map(|i| (i % 251) as u8 ^ (i >> 16) as u8).collect());
         let (coordinator, address) = serve(&blob, coordinator).await;
-        let mut story = Self {
+        let mut scenario = Self {
             folder: tempfile::tempdir().unwrap(),
             blob,
             coordinator,
             client: Client::connect(&address).unwrap(),
             holders: Vec::new(),
-            supply: BlobSources::default(),
+            blob_sources: BlobSources::default(),
         };
         for (name, manner) in ["one", "two", "three"].iter().zip(peers) {
-            let (holder, address) = serve(&story.blob, *manner).await;
-            story.holders.push(holder);
-            story.recommend(name, &address);
+            let (holder, address) = serve(&scenario.blob, *manner).await;
+            scenario.holders.push(holder);
+            scenario.recommend(name, &address);
         }
-        story
+        scenario
     }
 
     fn recommend(&mut self, name: &str, address: &str) {
-        self.supply.peers.push(Peer { name: name.into(), address: address.into() });
+        self.blob_sources.peers.push(Peer { name: name.into(), address: address.into() });
     }
 
     fn name(&self) -> BlobHash {
@@ -197,7 +197,7 @@ impl Story {
     async fn try_download(&mut self) -> Result<Outboard, ClientError> {
         let (name, path) = (self.name(), self.path());
         let bytes = ByteSize(self.blob.len() as u64);
-        self.client.download_from(&mut self.supply, name, bytes, &path, |_, _| {}).await
+        self.client.download_from(&mut self.blob_sources, name, bytes, &path, |_, _| {}).await
     }
 
     /// Downloads the blob and checks that no other file is left.
@@ -205,7 +205,7 @@ impl Story {
         assert_eq!(self.try_download().await.unwrap(), outboard(&self.blob));
         assert!(std::fs::read(self.path()).unwrap() == *self.blob);
         assert_eq!(count(self.folder.path()), 1);
-        self.supply.to_string()
+        self.blob_sources.to_string()
     }
 
     /// Returns the failures of peers without their addresses.
@@ -214,7 +214,7 @@ impl Story {
             let (who, why) = text.split_once(" at ").unwrap();
             format!("{who}: {}", why.split_once(": ").unwrap().1)
         };
-        self.supply.failures.iter().map(short).collect()
+        self.blob_sources.failures.iter().map(short).collect()
     }
 }
 
@@ -244,34 +244,35 @@ fn all() -> BTreeSet<u64> {
 
 #[tokio::test]
 async fn peers_share_the_work_and_the_coordinator_has_none() {
-    let mut story =
-        Story::with(PeerBehaviour::Honest, &[PeerBehaviour::Honest, PeerBehaviour::Honest]).await;
-    let whence = story.arrives().await;
+    let mut scenario =
+        Scenario::with(PeerBehaviour::Honest, &[PeerBehaviour::Honest, PeerBehaviour::Honest])
+            .await;
+    let whence = scenario.arrives().await;
     assert!(whence.contains("from agent one") && whence.contains("from agent two"), "{whence}");
     assert!(!whence.contains("coordinator"), "{whence}");
-    let (one, two) = (story.holders[0].asked(), story.holders[1].asked());
+    let (one, two) = (scenario.holders[0].asked(), scenario.holders[1].asked());
     let both: Vec<u64> = [&one[..], &two[..]].concat();
     assert_eq!(both.len() as u64, CHUNKS, "nothing twice");
     assert_eq!(both.into_iter().collect::<BTreeSet<_>>(), all());
-    assert_eq!(story.coordinator.asked(), [0; 0]);
-    assert_eq!(story.failures(), [""; 0]);
+    assert_eq!(scenario.coordinator.asked(), [0; 0]);
+    assert_eq!(scenario.failures(), [""; 0]);
 }
 
 #[tokio::test]
 async fn a_peer_with_wrong_data_costs_one_chunk_and_is_not_asked_again() {
-    let mut story = Story::with(PeerBehaviour::Honest, &[PeerBehaviour::Flips(3)]).await;
-    let whence = story.arrives().await;
+    let mut scenario = Scenario::with(PeerBehaviour::Honest, &[PeerBehaviour::Flips(3)]).await;
+    let whence = scenario.arrives().await;
     assert_eq!(whence, "3.0 MiB from agent one, 18.0 MiB from the coordinator");
-    let short = story.name().short();
+    let short = scenario.name().short();
     let lie = format!("agent one: it sent a damaged chunk, 4 of 21, of blob {short}");
-    assert_eq!(story.failures(), [lie]);
-    assert_eq!(story.holders[0].asked(), (0..8).collect::<Vec<_>>());
-    assert_eq!(story.coordinator.asked(), (3..CHUNKS).collect::<Vec<_>>());
-    assert!(story.supply.peers.is_empty());
+    assert_eq!(scenario.failures(), [lie]);
+    assert_eq!(scenario.holders[0].asked(), (0..8).collect::<Vec<_>>());
+    assert_eq!(scenario.coordinator.asked(), (3..CHUNKS).collect::<Vec<_>>());
+    assert!(scenario.blob_sources.peers.is_empty());
 }
 
 #[tokio::test]
-async fn what_one_peer_leaves_another_brings() {
+async fn second_peer_completes_a_download() {
     let bad = [
         PeerBehaviour::Vanishes(2),
         PeerBehaviour::Stalls(1),
@@ -285,79 +286,82 @@ async fn what_one_peer_leaves_another_brings() {
         "it sent a damaged chunk",
     ];
     for (manner, why) in bad.into_iter().zip(because) {
-        let mut story = Story::with(PeerBehaviour::Honest, &[manner, PeerBehaviour::Honest]).await;
-        let whence = story.arrives().await;
+        let mut scenario =
+            Scenario::with(PeerBehaviour::Honest, &[manner, PeerBehaviour::Honest]).await;
+        let whence = scenario.arrives().await;
         assert!(whence.contains("from agent two"), "{whence}");
-        assert_eq!(story.coordinator.asked(), [0; 0], "{manner:?}");
-        let failures = story.failures();
+        assert_eq!(scenario.coordinator.asked(), [0; 0], "{manner:?}");
+        let failures = scenario.failures();
         assert!(failures[0].starts_with(&format!("agent one: {why}")), "{failures:?}");
-        assert_eq!((failures.len(), story.supply.peers.len()), (1, 1), "{manner:?}");
+        assert_eq!((failures.len(), scenario.blob_sources.peers.len()), (1, 1), "{manner:?}");
     }
 }
 
 #[tokio::test]
 async fn peers_that_cannot_be_reached_leave_all_to_the_coordinator() {
-    let mut story = Story::with(PeerBehaviour::Honest, &[]).await;
-    story.recommend("closed", "127.0.0.1:1");
-    story.recommend("nonsense", "no such place");
-    assert_eq!(story.arrives().await, "21.0 MiB from the coordinator");
-    let failures = story.failures().join("\n");
+    let mut scenario = Scenario::with(PeerBehaviour::Honest, &[]).await;
+    scenario.recommend("closed", "127.0.0.1:1");
+    scenario.recommend("nonsense", "no such place");
+    assert_eq!(scenario.arrives().await, "21.0 MiB from the coordinator");
+    let failures = scenario.failures().join("\n");
     assert!(failures.contains("agent closed: nobody answers"), "{failures}");
     assert!(failures.contains("agent nonsense: `http://no such place` is not"), "{failures}");
 }
 
 #[tokio::test]
 async fn a_busy_peer_is_asked_again() {
-    let mut story = Story::with(PeerBehaviour::Honest, &[PeerBehaviour::Busy(3)]).await;
-    assert_eq!(story.arrives().await, "21.0 MiB from agent one");
-    assert_eq!(story.failures(), [""; 0]);
+    let mut scenario = Scenario::with(PeerBehaviour::Honest, &[PeerBehaviour::Busy(3)]).await;
+    assert_eq!(scenario.arrives().await, "21.0 MiB from agent one");
+    assert_eq!(scenario.failures(), [""; 0]);
 }
 
 #[tokio::test]
 async fn peers_have_outlines_too_and_a_false_one_is_refused() {
-    let mut story =
-        Story::with(PeerBehaviour::Away, &[PeerBehaviour::LiesInOutboard, PeerBehaviour::Honest])
-            .await;
-    assert_eq!(story.arrives().await, "21.0 MiB from agent two");
-    let failures = story.failures();
-    let short = story.name().short();
+    let mut scenario = Scenario::with(
+        PeerBehaviour::Away,
+        &[PeerBehaviour::LiesInOutboard, PeerBehaviour::Honest],
+    )
+    .await;
+    assert_eq!(scenario.arrives().await, "21.0 MiB from agent two");
+    let failures = scenario.failures();
+    let short = scenario.name().short();
     let lie = format!("agent one: it sent blob {short} with an outline that comes to ");
     assert!(failures[0].starts_with(&lie), "{failures:?}");
-    assert_eq!(story.holders[0].asked(), [0; 0]);
+    assert_eq!(scenario.holders[0].asked(), [0; 0]);
 }
 
 #[tokio::test]
 async fn a_false_outboard_of_the_coordinators_is_an_error_and_leaves_nothing() {
-    let mut story = Story::with(PeerBehaviour::LiesInOutboard, &[]).await;
-    let error = story.try_download().await.unwrap_err();
+    let mut scenario = Scenario::with(PeerBehaviour::LiesInOutboard, &[]).await;
+    let error = scenario.try_download().await.unwrap_err();
     assert_eq!(error.code, ErrorCode::Corrupt, "{error}");
-    let mut story = Story::with(PeerBehaviour::Flips(20), &[]).await;
-    let error = story.try_download().await.unwrap_err();
+    let mut scenario = Scenario::with(PeerBehaviour::Flips(20), &[]).await;
+    let error = scenario.try_download().await.unwrap_err();
     assert_eq!(error.code, ErrorCode::Corrupt, "{error}");
     assert!(error.message.contains("a damaged chunk, 21 of 21"), "{error}");
-    assert_eq!(count(story.folder.path()), 0);
+    assert_eq!(count(scenario.folder.path()), 0);
 }
 
 #[tokio::test]
-async fn a_partial_file_is_continued_from_what_is_right_in_it() {
-    let mut story = Story::with(PeerBehaviour::Honest, &[PeerBehaviour::Honest]).await;
-    let partial = partial(&story.path(), story.name());
-    let mut rest = story.blob[..12 * MIB].to_vec();
+async fn partial_file_resumes_from_verified_chunks() {
+    let mut scenario = Scenario::with(PeerBehaviour::Honest, &[PeerBehaviour::Honest]).await;
+    let partial = partial(&scenario.path(), scenario.name());
+    let mut rest = scenario.blob[..12 * MIB].to_vec();
     rest[5 * MIB] ^= 1;
     rest.truncate(11 * MIB + 9);
     std::fs::write(&partial, rest).unwrap();
-    assert_eq!(story.arrives().await, "11.0 MiB from agent one, 10.0 MiB were here");
+    assert_eq!(scenario.arrives().await, "11.0 MiB from agent one, 10.0 MiB were here");
     let lacked: Vec<u64> = [5].into_iter().chain(11..CHUNKS).collect();
-    assert_eq!(story.holders[0].asked(), lacked);
+    assert_eq!(scenario.holders[0].asked(), lacked);
 }
 
 #[tokio::test]
-async fn what_came_before_the_coordinator_went_away_is_kept_for_the_next_try() {
-    let mut story = Story::with(PeerBehaviour::Away, &[PeerBehaviour::Vanishes(6)]).await;
-    let error = story.try_download().await.unwrap_err();
+async fn chunks_survive_a_coordinator_outage() {
+    let mut scenario = Scenario::with(PeerBehaviour::Away, &[PeerBehaviour::Vanishes(6)]).await;
+    let error = scenario.try_download().await.unwrap_err();
     assert_eq!(error.code, ErrorCode::Unavailable, "{error}");
-    *story.coordinator.manner.lock().unwrap() = PeerBehaviour::Honest;
-    assert_eq!(story.arrives().await, "6.0 MiB from agent one, 15.0 MiB from the coordinator");
-    assert_eq!(story.coordinator.asked(), (6..CHUNKS).collect::<Vec<_>>());
-    assert_eq!(story.failures(), ["agent one: gone"], "it is not asked again");
+    *scenario.coordinator.manner.lock().unwrap() = PeerBehaviour::Honest;
+    assert_eq!(scenario.arrives().await, "6.0 MiB from agent one, 15.0 MiB from the coordinator");
+    assert_eq!(scenario.coordinator.asked(), (6..CHUNKS).collect::<Vec<_>>());
+    assert_eq!(scenario.failures(), ["agent one: gone"], "it is not asked again");
 }

@@ -3,7 +3,7 @@
 use indexmap::IndexMap;
 use serde_json::{Map, Value};
 
-use super::super::words::{
+use super::super::enums::{
     DataFormat, OverLength, PackingStrategy, Sampling, StoppingStrategy, TruncationMode,
 };
 

@@ -3,7 +3,7 @@
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 
-use super::super::words::{Dtype, FourBitType, LoraBias};
+use super::super::enums::{Dtype, FourBitType, LoraBias};
 
 /// Training method.
 #[derive(Clone, Debug, PartialEq)]
@@ -94,7 +94,7 @@ impl Default for Lora {
 impl Lora {
     /// Returns whether a new adapter changes neither the base weights nor the model's output.
     #[must_use]
-    pub fn begins_as_nothing(&self) -> bool {
+    pub fn starts_as_identity(&self) -> bool {
         matches!(self.init, LoraInit::Default | LoraInit::Gaussian | LoraInit::Orthogonal)
     }
 }

@@ -18,7 +18,7 @@ pub use training::{
 };
 
 use super::RecipeFile;
-use super::words::CheckpointingLevel;
+use super::enums::CheckpointingLevel;
 use crate::{NotifyTarget, Requirements};
 
 /// Validated recipe. It can only be created from a [`RecipeFile`], so its values are always

@@ -1,6 +1,6 @@
 //! Training objectives.
 
-use super::super::words::FDivergence;
+use super::super::enums::FDivergence;
 
 /// Training objective.
 #[derive(Clone, Debug, PartialEq)]
@@ -54,7 +54,7 @@ impl Objective {
 
     /// Returns the number of completions per data row that are trained together.
     #[must_use]
-    pub fn answers(&self) -> usize {
+    pub fn completions_per_row(&self) -> usize {
         match self {
             Self::Sft(_) | Self::Kto(_) => 1,
             Self::Dpo(_) | Self::Orpo { .. } | Self::Cpo(_) | Self::Reward(_) => 2,

@@ -1,7 +1,7 @@
 //! Settings of the training loop: batches, length, learning rate, optimizer, checkpoints and
 //! evaluation.
 
-use super::super::words::{EvalStrategy, OptimName, ScheduleArgs, ScheduleName};
+use super::super::enums::{EvalStrategy, OptimName, ScheduleArgs, ScheduleName};
 
 /// Rows per micro-batch and micro-batches per optimizer step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

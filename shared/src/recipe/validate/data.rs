@@ -1,6 +1,6 @@
 //! Validation of keys about data.
 
-use super::super::words::{FinetuningTask, OneOrMany};
+use super::super::enums::{FinetuningTask, OneOrMany};
 use super::super::{
     DataFormat, DataNames, DataSettings, HeldOut, Mixing, Packing, RecipeError, RecipeFile,
 };
@@ -151,19 +151,23 @@ fn layout(file: &RecipeFile) -> Result<DataFormat, RecipeError> {
     let needed = match file.task.unwrap_or_default() {
         FinetuningTask::Sft if matches!(named, Kto | Preference) => {
             let expected = "a format with single completions where `task` is sft";
-            return refuse("dataset_format", word(named), expected);
+            return refuse("dataset_format", format_name(named), expected);
         }
         FinetuningTask::Sft => return Ok(named),
         FinetuningTask::Kto => Kto,
         _ => Preference,
     };
     if matches!(named, Kto | Preference) && named != needed {
-        return refuse("dataset_format", word(named), format!("{} for this task", word(needed)));
+        return refuse(
+            "dataset_format",
+            format_name(named),
+            format!("{} for this task", format_name(needed)),
+        );
     }
     Ok(needed)
 }
 
-fn word(format: DataFormat) -> &'static str {
+fn format_name(format: DataFormat) -> &'static str {
     match format {
         DataFormat::Kto => "kto",
         DataFormat::Preference => "preference",

@@ -1,6 +1,6 @@
 //! Validation of keys about the training method and the storage of the base.
 
-use super::super::words::{Dtype, OneOrManyLayers, PeftType, SwitchOrWord, TargetModules};
+use super::super::enums::{Dtype, OneOrManyLayers, PeftType, SwitchOrWord, TargetModules};
 use super::super::{
     FourBit, Freeze, Ia3, Lora, LoraInit, Method, Quantization, RecipeError, RecipeFile, Targets,
 };

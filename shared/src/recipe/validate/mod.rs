@@ -10,7 +10,7 @@ mod training;
 pub(crate) use range::refuse;
 use range::{number, path};
 
-use super::words::{CheckpointingChoice, CheckpointingLevel};
+use super::enums::{CheckpointingChoice, CheckpointingLevel};
 use super::{Recipe, RecipeError, RecipeFile};
 use crate::NotifyTarget;
 
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_have_the_dtypes_asked_for() {
+    fn moments_have_the_configured_dtypes() {
         use super::super::MomentDtype::{Bfloat16, Float32};
         let moments = |keys: &str| read(keys).map(|recipe| recipe.optim.moments);
         let any = |args: &str| format!("optim: adamw_anyprecision\noptim_args: {args}");
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_base_is_held_as_the_recipe_says() {
+    fn quantization_follows_the_recipe() {
         let held = |extra| read(extra).unwrap().quantization;
         assert_eq!(held(""), Quantization::AsStored);
         assert_eq!(held("dtype: float32"), Quantization::Float32);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_model_has_a_say() {
+    fn recipe_is_checked_against_the_model() {
         let config = r#"{"model_type":"llama","hidden_size":64,"intermediate_size":160,"num_hidden_layers":2,
             "num_attention_heads":4,"vocab_size":512,"max_position_embeddings":512,"rms_norm_eps":1e-5}"#;
         let model = ModelSpec::from_hf_config(config).unwrap();

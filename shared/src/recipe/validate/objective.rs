@@ -1,6 +1,6 @@
 //! Validation of keys about the objective.
 
-use super::super::words::{FinetuningTask as Task, OneOrMany};
+use super::super::enums::{FinetuningTask as Task, OneOrMany};
 use super::super::{
     Cpo, CpoLoss, Dpo, DpoLoss, Kto, KtoLoss, Objective, RecipeError, RecipeFile, RewardModelling,
     SupervisedFineTuning,

@@ -4,18 +4,18 @@ use super::super::{RecipeError, RecipeFile};
 use super::range::refuse;
 use crate::Requirements;
 
-const WORD_CHARS_MAX: usize = 63;
+const LABEL_CHARS_MAX: usize = 63;
 
 pub(super) fn requirements(file: &RecipeFile) -> Result<Requirements, RecipeError> {
     let labels = file.labels.iter().flatten();
     Ok(Requirements {
         min_compute_capability: file.min_compute_capability.map(capability).transpose()?,
-        gpu: file.gpu.as_ref().map(|text| word("gpu", text)).transpose()?,
-        labels: labels.map(|text| word("labels", text)).collect::<Result<_, _>>()?,
+        gpu: file.gpu.as_ref().map(|text| label("gpu", text)).transpose()?,
+        labels: labels.map(|text| label("labels", text)).collect::<Result<_, _>>()?,
         anti_affinity: file
             .anti_affinity
             .as_ref()
-            .map(|text| word("anti_affinity", text))
+            .map(|text| label("anti_affinity", text))
             .transpose()?,
     })
 }
@@ -30,14 +30,14 @@ fn capability(value: f64) -> Result<(u32, u32), RecipeError> {
     Ok((tenths / 10, tenths % 10))
 }
 
-fn word(key: &str, text: &str) -> Result<String, RecipeError> {
+fn label(key: &str, text: &str) -> Result<String, RecipeError> {
     let trimmed = text.trim();
     let length = trimmed.chars().count();
-    if !(1..=WORD_CHARS_MAX).contains(&length) || trimmed.chars().any(char::is_control) {
+    if !(1..=LABEL_CHARS_MAX).contains(&length) || trimmed.chars().any(char::is_control) {
         return refuse(
             key,
             format!("{text:?}"),
-            format!("1 to {WORD_CHARS_MAX} printable characters"),
+            format!("1 to {LABEL_CHARS_MAX} printable characters"),
         );
     }
     Ok(trimmed.to_owned())
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_asked_is_refused_by_its_key() {
+    fn invalid_requirement_is_refused_by_key() {
         for (keys, key) in [
             ("min_compute_capability: 8.65", "min_compute_capability"),
             ("min_compute_capability: 0", "min_compute_capability"),

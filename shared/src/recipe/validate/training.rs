@@ -1,6 +1,6 @@
 //! Validation of keys about the training loop.
 
-use super::super::words::{EvalStrategy, FinetuningTask, OptimName, ScheduleArgs, ScheduleName};
+use super::super::enums::{EvalStrategy, FinetuningTask, OptimName, ScheduleArgs, ScheduleName};
 use super::super::{
     AdamW, Batching, BestModel, Checkpointing, Clip, Duration, EarlyStopping, Evaluation, HeldOut,
     Method, MomentDtype, Optim, RecipeError, RecipeFile, Schedule, Warmup,

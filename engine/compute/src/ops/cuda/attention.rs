@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{Cuda, FLOATS, require, wants};
+use super::{Cuda, FLOATS, require, require_tensor};
 use crate::Result;
 use crate::gpu::launch::{THREADS, WARP};
 use crate::gpu::{Arg, Gpu, Launch};
@@ -71,7 +71,7 @@ pub(super) struct Examples {
 
 impl Examples {
     fn new(gpu: &Arc<Gpu>, spans: &[Span], rows: usize, keys: usize) -> Result<Self> {
-        let upload = |numbers: Vec<u32>| GpuTensor::upload(gpu, &numbers, numbers.len());
+        let upload = |elements: Vec<u32>| GpuTensor::upload(gpu, &elements, elements.len());
         let (mut examples, mut query_tiles) = (Vec::new(), Vec::new());
         for (index, Span { q, prefix, k }) in spans.iter().enumerate() {
             let ends = [q.start, q.len(), prefix.start, prefix.len(), k.start];
@@ -117,9 +117,9 @@ impl<'a> Operation<'a> {
     fn new(cuda: &Cuda, [q, k, v]: [&GpuTensor; 3], shape: &'a AttentionShape<'a>) -> Result<Self> {
         let AttentionShape { heads, kv_heads, head_dim, spans, .. } = *shape;
         let (queries, keys) = (q.dims()[0], k.dims()[0]);
-        wants(q, &[queries, heads * head_dim], &FLOATS)?;
+        require_tensor(q, &[queries, heads * head_dim], &FLOATS)?;
         for tensor in [k, v] {
-            wants(tensor, &[keys, kv_heads * head_dim], &[q.dtype()])?;
+            require_tensor(tensor, &[keys, kv_heads * head_dim], &[q.dtype()])?;
         }
         for Span { q, prefix, k } in spans {
             let within = q.end <= queries && prefix.end <= keys && k.end <= keys;
@@ -160,7 +160,7 @@ impl<'a> Operation<'a> {
     fn flops(&self, products: usize) -> u64 {
         let window = self.shape.window.unwrap_or(usize::MAX);
         let pairs = |span: &Span| -> usize {
-            (span.lead() + 1..=span.keys()).map(|keys| keys.min(window)).sum()
+            (span.key_offset() + 1..=span.keys()).map(|keys| keys.min(window)).sum()
         };
         let pairs: usize = self.shape.spans.iter().map(pairs).sum();
         (2 * products * self.shape.heads * self.shape.head_dim * pairs) as u64
@@ -202,9 +202,9 @@ pub(super) fn backward(
 ) -> Result<(Tensor, Tensor, Tensor)> {
     let operation = Operation::new(cuda, qkv, shape)?;
     let [q, k, v] = qkv;
-    wants(dout, q.dims(), &[q.dtype()])?;
-    wants(out, q.dims(), &[q.dtype()])?;
-    wants(lse, &[q.dims()[0], shape.heads], &[DType::F32])?;
+    require_tensor(dout, q.dims(), &[q.dtype()])?;
+    require_tensor(out, q.dims(), &[q.dtype()])?;
+    require_tensor(lse, &[q.dims()[0], shape.heads], &[DType::F32])?;
     let delta = cuda.new_tensor(lse.dims(), DType::F32)?;
     let rows = lse.count();
     let args = [

@@ -2,35 +2,35 @@
 
 use fleetune_shared::Activation;
 
-use super::{Cuda, FLOATS, require, wants};
+use super::{Cuda, FLOATS, require, require_tensor};
 use crate::Result;
 use crate::gpu::{Arg, Launch};
 use crate::ops::{DropoutMask, RopeDirection, Rotary};
 use crate::tensor::{DType, GpuTensor, Tensor};
 
 pub(super) fn add(cuda: &Cuda, sum: &GpuTensor, term: &GpuTensor) -> Result<()> {
-    wants(sum, term.dims(), &FLOATS)?;
-    wants(term, term.dims(), &FLOATS)?;
+    require_tensor(sum, term.dims(), &FLOATS)?;
+    require_tensor(term, term.dims(), &FLOATS)?;
     let count = sum.count();
     let args = [Arg::InOut(sum), Arg::In(term), Arg::U64(count as u64)];
     cuda.gpu.launch(&Launch::each("add", count, &args))
 }
 
-/// Runs `add_bias` or `scale_columns`, which combine each row of `y` with `numbers`.
+/// Runs `add_bias` or `scale_columns`, which combine each row of `y` with `elements`.
 pub(super) fn by_columns(
     cuda: &Cuda,
     kernel: &'static str,
     y: &GpuTensor,
-    numbers: &GpuTensor,
+    elements: &GpuTensor,
 ) -> Result<()> {
     let &[_, width] = y.dims() else { return require(false, || "not a matrix".into()) };
-    wants(y, y.dims(), &FLOATS)?;
-    wants(numbers, numbers.dims(), &FLOATS)?;
-    require(numbers.count() == width, || {
-        format!("{} numbers for {width} columns", numbers.count())
+    require_tensor(y, y.dims(), &FLOATS)?;
+    require_tensor(elements, elements.dims(), &FLOATS)?;
+    require(elements.count() == width, || {
+        format!("{} numbers for {width} columns", elements.count())
     })?;
     let count = y.count();
-    let args = [Arg::InOut(y), Arg::In(numbers), Arg::U64(count as u64), Arg::size(width)?];
+    let args = [Arg::InOut(y), Arg::In(elements), Arg::U64(count as u64), Arg::size(width)?];
     cuda.gpu.launch(&Launch::each(kernel, count, &args))
 }
 
@@ -38,7 +38,7 @@ pub(super) fn dropout(cuda: &Cuda, x: &GpuTensor, mask: &DropoutMask) -> Result<
     let &[tokens, width] = x.dims() else {
         return Err(crate::EngineError::internal("dropout of a tensor that is not a matrix"));
     };
-    wants(x, x.dims(), &FLOATS)?;
+    require_tensor(x, x.dims(), &FLOATS)?;
     let y = cuda.new_tensor(x.dims(), x.dtype())?;
     let pairs = tokens * width.div_ceil(2);
     let args = [
@@ -49,7 +49,7 @@ pub(super) fn dropout(cuda: &Cuda, x: &GpuTensor, mask: &DropoutMask) -> Result<
         Arg::U64(pairs as u64),
         Arg::size(width)?,
         Arg::U32(mask.dropped),
-        Arg::F32(mask.kept()),
+        Arg::F32(mask.keep_scale()),
     ];
     cuda.gpu.launch(&Launch::each("dropout", pairs, &args))?;
     Ok(y.into())
@@ -62,7 +62,7 @@ fn key(bytes: [u8; 32]) -> [u32; 8] {
 
 pub(super) fn add_noise(cuda: &Cuda, x: &GpuTensor, seed: [u8; 32], reach: &[f32]) -> Result<()> {
     let width = x.count() / reach.len().max(1);
-    wants(x, &[reach.len(), width], &FLOATS)?;
+    require_tensor(x, &[reach.len(), width], &FLOATS)?;
     let reach = GpuTensor::upload(&cuda.gpu, reach, reach.len())?;
     let count = x.count();
     let args = [
@@ -89,8 +89,8 @@ pub(super) fn gated(
     gate: &GpuTensor,
     up: &GpuTensor,
 ) -> Result<Tensor> {
-    wants(gate, gate.dims(), &FLOATS)?;
-    wants(up, gate.dims(), &FLOATS)?;
+    require_tensor(gate, gate.dims(), &FLOATS)?;
+    require_tensor(up, gate.dims(), &FLOATS)?;
     let y = cuda.new_tensor(gate.dims(), cuda.activations)?;
     let count = gate.count();
     let args = [Arg::In(gate), Arg::In(up), Arg::Out(&y), Arg::U64(count as u64), code(activation)];
@@ -106,7 +106,7 @@ pub(super) fn gated_backward(
     dy: &GpuTensor,
 ) -> Result<(Tensor, Tensor)> {
     for tensor in [gate, up, dy] {
-        wants(tensor, gate.dims(), &FLOATS)?;
+        require_tensor(tensor, gate.dims(), &FLOATS)?;
     }
     let dgate = cuda.new_tensor(gate.dims(), cuda.activations)?;
     let dup = cuda.new_tensor(gate.dims(), cuda.activations)?;
@@ -125,7 +125,7 @@ pub(super) fn gated_backward(
 }
 
 pub(super) fn soft_cap(cuda: &Cuda, x: &GpuTensor, cap: f32) -> Result<()> {
-    wants(x, x.dims(), &[DType::F32])?;
+    require_tensor(x, x.dims(), &[DType::F32])?;
     let count = x.count();
     let args = [Arg::InOut(x), Arg::U64(count as u64), Arg::F32(cap)];
     cuda.gpu.launch(&Launch::each("soft_cap", count, &args))
@@ -137,8 +137,8 @@ pub(super) fn soft_cap_backward(
     y: &GpuTensor,
     cap: f32,
 ) -> Result<()> {
-    wants(dy, y.dims(), &[DType::F32])?;
-    wants(y, y.dims(), &[DType::F32])?;
+    require_tensor(dy, y.dims(), &[DType::F32])?;
+    require_tensor(y, y.dims(), &[DType::F32])?;
     let count = y.count();
     let args = [Arg::InOut(dy), Arg::In(y), Arg::U64(count as u64), Arg::F32(cap)];
     cuda.gpu.launch(&Launch::each("soft_cap_backward", count, &args))
@@ -152,7 +152,7 @@ pub(super) fn rotate(
     turn: RopeDirection,
 ) -> Result<()> {
     let (half, head_dim) = (rotary.half, rotary.head_dim);
-    wants(x, x.dims(), &FLOATS)?;
+    require_tensor(x, x.dims(), &FLOATS)?;
     let &[tokens, width] = x.dims() else { return require(false, || "not a matrix".into()) };
     require(
         rotary.cos.len() == tokens * half
@@ -165,8 +165,8 @@ pub(super) fn rotate(
     let heads = width / head_dim;
     let pairs = tokens * heads * half;
     let sign = match turn {
-        RopeDirection::Forth => 1.0,
-        RopeDirection::Back => -1.0,
+        RopeDirection::Forward => 1.0,
+        RopeDirection::Inverse => -1.0,
     };
     let args = [
         Arg::InOut(x),

@@ -20,7 +20,7 @@ const CUBLAS_MIN: usize = 1 << 20;
 
 /// Layout of the factors `a` and `b` of a product.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Factors {
+pub(super) enum GemmLayout {
     /// `a · bᵀ`.
     Nt,
     /// `a · b`.
@@ -75,7 +75,7 @@ impl Cuda {
     /// Computes `out = a · b + c · m`, or adds it to `out` if `accumulate` is set.
     pub(super) fn multiply(
         &self,
-        factors: Factors,
+        factors: GemmLayout,
         (a, b): (&GpuTensor, Operand<'_>),
         low: Option<(&GpuTensor, Operand<'_>)>,
         out: &GpuTensor,
@@ -92,7 +92,7 @@ impl Cuda {
                 rank
             }
         };
-        super::wants(out, &[rows, columns], &super::FLOATS)?;
+        super::require_tensor(out, &[rows, columns], &super::FLOATS)?;
         let tensor_cores = self.activations == DType::BF16
             && a.dims()[1].is_multiple_of(ALIGNED)
             && b.data.dims()[1].is_multiple_of(ALIGNED)
@@ -147,18 +147,18 @@ impl Cuda {
     fn differs(&self, cublas: &Cublas) -> Result<Option<String>> {
         let matrix = |rows: usize, columns: usize, phase: f32| -> Result<GpuTensor> {
             let wave = |i: usize| half::bf16::from_f32(((i * i) as f32 * 0.013 + phase).sin());
-            let numbers: Vec<_> = (0..rows * columns).map(wave).collect();
-            GpuTensor::upload(&self.gpu, &numbers, (rows, columns))
+            let elements: Vec<_> = (0..rows * columns).map(wave).collect();
+            GpuTensor::upload(&self.gpu, &elements, (rows, columns))
         };
         let (rows, columns, depth) = (48, 80, 64);
-        for factors in [Factors::Nt, Factors::Nn, Factors::Tn] {
+        for factors in [GemmLayout::Nt, GemmLayout::Nn, GemmLayout::Tn] {
             let a = match factors {
-                Factors::Tn => matrix(depth, rows, 0.0)?,
-                Factors::Nt | Factors::Nn => matrix(rows, depth, 0.0)?,
+                GemmLayout::Tn => matrix(depth, rows, 0.0)?,
+                GemmLayout::Nt | GemmLayout::Nn => matrix(rows, depth, 0.0)?,
             };
             let b = match factors {
-                Factors::Nt => matrix(columns, depth, 1.0)?,
-                Factors::Nn | Factors::Tn => matrix(depth, columns, 1.0)?,
+                GemmLayout::Nt => matrix(columns, depth, 1.0)?,
+                GemmLayout::Nn | GemmLayout::Tn => matrix(depth, columns, 1.0)?,
             };
             let run = |by_cublas: bool| -> Result<Vec<f32>> {
                 let out = GpuTensor::zeros(&self.gpu, (rows, columns), DType::F32)?;
@@ -186,7 +186,7 @@ impl Cuda {
     fn multiply_by_cublas(
         &self,
         cublas: &Cublas,
-        factors: Factors,
+        factors: GemmLayout,
         [a, b]: [&GpuTensor; 2],
         scale: f32,
         out: &GpuTensor,
@@ -198,7 +198,7 @@ impl Cuda {
             stride: strides(matrix)[0],
             transposed,
         };
-        let both = [matrix(a, factors == Factors::Tn), matrix(b, factors == Factors::Nt)];
+        let both = [matrix(a, factors == GemmLayout::Tn), matrix(b, factors == GemmLayout::Nt)];
         let (address, bf16) = (out.address(), out.dtype() == DType::BF16);
         let out = Destination { address, rows, columns, bf16, accumulate };
         self.gpu.multiply(cublas, both, depth, scale, out)
@@ -207,7 +207,7 @@ impl Cuda {
     /// Computes `scale · a · b + c · m` on tensor cores, all bf16 with aligned rows.
     fn multiply_bf16(
         &self,
-        factors: Factors,
+        factors: GemmLayout,
         [a, b]: [&GpuTensor; 2],
         low: Option<&(GpuTensor, GpuTensor)>,
         scale: f32,
@@ -230,9 +230,9 @@ impl Cuda {
         }
         args.push(Arg::size(rank)?);
         let kernel = match factors {
-            Factors::Nt => "gemm_nt",
-            Factors::Nn => "gemm_nn",
-            Factors::Tn => "gemm_tn",
+            GemmLayout::Nt => "gemm_nt",
+            GemmLayout::Nn => "gemm_nn",
+            GemmLayout::Tn => "gemm_tn",
         };
         let blocks = rows.div_ceil(TENSOR_CORE_TILE) * columns.div_ceil(TENSOR_CORE_TILE);
         let launch = Launch::new(kernel, blocks, &args);
@@ -242,7 +242,7 @@ impl Cuda {
 
     fn multiply_f32(
         &self,
-        factors: Factors,
+        factors: GemmLayout,
         (a, b, depth): (&GpuTensor, Operand<'_>, usize),
         low: Option<((&GpuTensor, Operand<'_>), usize)>,
         out: &GpuTensor,
@@ -252,11 +252,11 @@ impl Cuda {
         // dimension.
         let left = |matrix: &GpuTensor| {
             let [row, column] = strides(matrix);
-            if factors == Factors::Tn { [column, row] } else { [row, column] }
+            if factors == GemmLayout::Tn { [column, row] } else { [row, column] }
         };
         let right = |matrix: &GpuTensor| {
             let [row, column] = strides(matrix);
-            if factors == Factors::Nt { [row, column] } else { [column, row] }
+            if factors == GemmLayout::Nt { [row, column] } else { [column, row] }
         };
         let (rows, columns) = (out.dims()[0], out.dims()[1]);
         let mut args = vec![Arg::Out(out)];
@@ -281,14 +281,14 @@ impl Cuda {
 }
 
 /// Returns rows, columns and summed dimension of a product.
-fn shape(factors: Factors, a: &GpuTensor, b: &GpuTensor) -> Result<(usize, usize, usize)> {
+fn shape(factors: GemmLayout, a: &GpuTensor, b: &GpuTensor) -> Result<(usize, usize, usize)> {
     let (&[a0, a1], &[b0, b1]) = (a.dims(), b.dims()) else {
         return Err(crate::EngineError::internal("a product of tensors that are not matrices"));
     };
     let ((rows, depth), (columns, other)) = match factors {
-        Factors::Nt => ((a0, a1), (b0, b1)),
-        Factors::Nn => ((a0, a1), (b1, b0)),
-        Factors::Tn => ((a1, a0), (b1, b0)),
+        GemmLayout::Nt => ((a0, a1), (b0, b1)),
+        GemmLayout::Nn => ((a0, a1), (b1, b0)),
+        GemmLayout::Tn => ((a1, a0), (b1, b0)),
     };
     require(depth == other, || format!("a product {factors:?} of {a0} × {a1} and {b0} × {b1}"))?;
     Ok((rows, columns, depth))

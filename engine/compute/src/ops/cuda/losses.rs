@@ -1,6 +1,6 @@
 //! Cross-entropy and log-probabilities over rows of logits.
 
-use super::{Cuda, ids_within, require, wants};
+use super::{Cuda, ids_within, require, require_tensor};
 use crate::Result;
 use crate::gpu::{Arg, Launch};
 use crate::tensor::{DType, GpuTensor, Tensor};
@@ -80,7 +80,7 @@ struct Rows<'a> {
 impl<'a> Rows<'a> {
     fn new(cuda: &'a Cuda, logits: &GpuTensor, targets: &[u32]) -> Result<Self> {
         let (count, vocab) = logits.layout().shape().dims2()?;
-        wants(logits, &[count, vocab], &[DType::F32])?;
+        require_tensor(logits, &[count, vocab], &[DType::F32])?;
         ids_within(targets, count, vocab)?;
         let targets = GpuTensor::upload(&cuda.gpu, targets, count)?;
         let results = cuda.new_tensor(&[count], DType::F64)?;

@@ -27,7 +27,7 @@ use fleetune_shared::Activation;
 use parking_lot::Mutex;
 
 use self::attention::Examples;
-use self::gemm::{Factors, Operand};
+use self::gemm::{GemmLayout, Operand};
 use self::optimizer::CodeTables;
 use super::{AttentionShape, Backend, DropoutMask, LowRank, Output, RopeDirection, Rotary};
 use crate::gpu::{Cublas, Gpu};
@@ -71,29 +71,29 @@ impl Cuda {
     }
 
     /// Returns the destination of a result and whether the result is added to it.
-    fn destination(&self, dims: &[usize], onto: Output) -> Result<(GpuTensor, bool)> {
-        Ok(match onto {
+    fn destination(&self, dims: &[usize], output: Output) -> Result<(GpuTensor, bool)> {
+        Ok(match output {
             Output::New => (self.new_tensor(dims, self.activations)?, false),
             Output::F32 => (self.new_tensor(dims, DType::F32)?, false),
-            Output::Sum(sum) => {
-                wants(sum.on_gpu()?, dims, &[DType::F32])?;
+            Output::Accumulate(sum) => {
+                require_tensor(sum.on_gpu()?, dims, &[DType::F32])?;
                 (sum.on_gpu()?.clone(), true)
             }
         })
     }
 
     /// Computes `x · op(w) + c · op(m)` for [`Backend::linear`] and [`Backend::linear_dx`].
-    fn project_onto(
+    fn project_into(
         &self,
-        factors: Factors,
+        factors: GemmLayout,
         x: &Tensor,
         w: &Weight,
         low: Option<LowRank<'_>>,
-        onto: Output,
+        output: Output,
     ) -> Result<Tensor> {
         let weight = self.dense(w)?;
-        let columns = weight.dims()[if factors == Factors::Nt { 0 } else { 1 }];
-        let (out, accumulate) = self.destination(&[x.dim(0)?, columns], onto)?;
+        let columns = weight.dims()[if factors == GemmLayout::Nt { 0 } else { 1 }];
+        let (out, accumulate) = self.destination(&[x.dim(0)?, columns], output)?;
         let low = low.map(|low| -> Result<_> {
             let m = Operand { data: low.m.on_gpu()?, scale: low.scale as f32 };
             Ok((low.c.on_gpu()?, m))
@@ -106,7 +106,7 @@ impl Cuda {
 
 /// Returns an error unless the tensor is contiguous, of the given shape and of one of `dtypes`: a
 /// kernel would read out of bounds.
-fn wants(tensor: &GpuTensor, dims: &[usize], dtypes: &[DType]) -> Result<()> {
+fn require_tensor(tensor: &GpuTensor, dims: &[usize], dtypes: &[DType]) -> Result<()> {
     let contiguous = tensor.layout().is_contiguous();
     let fits = tensor.dims() == dims && dtypes.contains(&tensor.dtype()) && contiguous;
     require(fits, || {
@@ -138,7 +138,7 @@ impl Backend for Cuda {
         self.activations
     }
 
-    fn place(&self) -> Device {
+    fn device(&self) -> Device {
         Device::Gpu(self.gpu.clone())
     }
 
@@ -163,9 +163,9 @@ impl Backend for Cuda {
         x: &Tensor,
         w: &Weight,
         low: Option<LowRank<'_>>,
-        onto: Output,
+        output: Output,
     ) -> Result<Tensor> {
-        self.project_onto(Factors::Nt, x, w, low, onto)
+        self.project_into(GemmLayout::Nt, x, w, low, output)
     }
 
     fn linear_dx(
@@ -173,15 +173,15 @@ impl Backend for Cuda {
         dy: &Tensor,
         w: &Weight,
         low: Option<LowRank<'_>>,
-        onto: Output,
+        output: Output,
     ) -> Result<Tensor> {
-        self.project_onto(Factors::Nn, dy, w, low, onto)
+        self.project_into(GemmLayout::Nn, dy, w, low, output)
     }
 
     fn project_dx_scaled(&self, dy: &Tensor, w: &Tensor, scale: f64) -> Result<Tensor> {
         let out = self.new_tensor(&[dy.dim(0)?, w.dim(1)?], self.activations)?;
         let main = (dy.on_gpu()?, Operand { data: w.on_gpu()?, scale: scale as f32 });
-        self.multiply(Factors::Nn, main, None, &out, false)?;
+        self.multiply(GemmLayout::Nn, main, None, &out, false)?;
         Ok(out.into())
     }
 
@@ -192,20 +192,20 @@ impl Backend for Cuda {
     fn project_dw_scaled(&self, dy: &Tensor, x: &Tensor, scale: f64) -> Result<Tensor> {
         let out = self.new_tensor(&[dy.dim(1)?, x.dim(1)?], DType::F32)?;
         let main = (dy.on_gpu()?, Operand { data: x.on_gpu()?, scale: scale as f32 });
-        self.multiply(Factors::Tn, main, None, &out, false)?;
+        self.multiply(GemmLayout::Tn, main, None, &out, false)?;
         Ok(out.into())
     }
 
     fn add_project_dw(&self, sum: &Tensor, dy: &Tensor, x: &Tensor) -> Result<()> {
         let sum = sum.on_gpu()?;
-        wants(sum, &[dy.dim(1)?, x.dim(1)?], &[DType::F32])?;
+        require_tensor(sum, &[dy.dim(1)?, x.dim(1)?], &[DType::F32])?;
         let main = (dy.on_gpu()?, Operand::from(x.on_gpu()?));
-        self.multiply(Factors::Tn, main, None, sum, true)
+        self.multiply(GemmLayout::Tn, main, None, sum, true)
     }
 
     fn add_low_rank(&self, y: &Tensor, c: &Tensor, m: &Tensor) -> Result<()> {
         let main = (c.on_gpu()?, Operand::from(m.on_gpu()?));
-        self.multiply(Factors::Nn, main, None, y.on_gpu()?, true)
+        self.multiply(GemmLayout::Nn, main, None, y.on_gpu()?, true)
     }
 
     fn add(&self, sum: &Tensor, term: &Tensor) -> Result<()> {

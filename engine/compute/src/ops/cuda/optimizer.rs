@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::rows::STRETCH;
-use super::{Cuda, FLOATS, require, wants};
+use super::rows::REDUCE_CHUNK;
+use super::{Cuda, FLOATS, require, require_tensor};
 use crate::Result;
 use crate::gpu::launch::{THREADS, WARP};
 use crate::gpu::{Arg, Gpu, Launch};
@@ -16,15 +16,15 @@ const _: () = assert!(BLOCK == THREADS);
 /// A code map on a GPU.
 #[derive(Debug)]
 pub(super) struct CodeTables {
-    book: GpuTensor,
+    codebook: GpuTensor,
     grid: GpuTensor,
 }
 
 impl CodeTables {
     fn upload(gpu: &Arc<Gpu>, map: &CodeMap) -> Result<Self> {
-        let (book, grid) = map.tables();
+        let (codebook, grid) = map.tables();
         Ok(Self {
-            book: GpuTensor::upload(gpu, &book, book.len())?,
+            codebook: GpuTensor::upload(gpu, &codebook, codebook.len())?,
             grid: GpuTensor::upload(gpu, grid, grid.len())?,
         })
     }
@@ -63,35 +63,35 @@ fn fields<'a>(cuda: &'a Cuda, tensor: &'a TensorUpdate, first: usize) -> Result<
     let TensorUpdate { rule, rounding, values, grads, moments } = tensor;
     let (values, grads) = (values.on_gpu()?, grads.on_gpu()?);
     let count = values.count();
-    wants(values, values.dims(), &FLOATS)?;
-    wants(grads, values.dims(), &FLOATS)?;
+    require_tensor(values, values.dims(), &FLOATS)?;
+    require_tensor(grads, values.dims(), &FLOATS)?;
     let mut fields = vec![Arg::InOut(values)];
     fields.extend(rounding.key().map(Arg::U32));
     fields.extend([Arg::In(grads), Arg::U64(count as u64), Arg::U64(first as u64)]);
     for (index, arrays) in moments.iter().enumerate() {
         let data = arrays[0].on_gpu()?;
-        wants(data, &[count], &[DType::F32, DType::BF16, DType::U8])?;
+        require_tensor(data, &[count], &[DType::F32, DType::BF16, DType::U8])?;
         fields.push(Arg::InOut(data));
         match arrays.get(1) {
             Some(absmax) => {
                 let absmax = absmax.on_gpu()?;
-                wants(absmax, &[count.div_ceil(BLOCK)], &[DType::F32])?;
-                let CodeTables { book, grid } = &code_tables(cuda)?[index];
-                fields.extend([Arg::InOut(absmax), Arg::In(book), Arg::In(grid)]);
+                require_tensor(absmax, &[count.div_ceil(BLOCK)], &[DType::F32])?;
+                let CodeTables { codebook, grid } = &code_tables(cuda)?[index];
+                fields.extend([Arg::InOut(absmax), Arg::In(codebook), Arg::In(grid)]);
             }
             None => {
                 require(data.dtype() != DType::U8, || "8-bit moments without scales".into())?;
                 fields.extend([Arg::Absent; 3]);
             }
         }
-        fields.extend(rounding.of_moment(index as u32).key().map(Arg::U32));
+        fields.extend(rounding.for_moment(index as u32).key().map(Arg::U32));
     }
-    let (kernel, numbers) = rule.kernel();
+    let (kernel, elements) = rule.kernel();
     if kernel == "sgd" && moments.is_empty() {
         fields.extend([Arg::Absent; 4]);
         fields.extend([Arg::U32(0); 2]);
     }
-    fields.extend(numbers.into_iter().map(Arg::F32));
+    fields.extend(elements.into_iter().map(Arg::F32));
     Ok(fields)
 }
 
@@ -104,8 +104,8 @@ pub(super) fn adafactor(
     moment: &Adafactor,
 ) -> Result<()> {
     let count = values.count();
-    wants(values, values.dims(), &FLOATS)?;
-    wants(grads, values.dims(), &[DType::F32])?;
+    require_tensor(values, values.dims(), &FLOATS)?;
+    require_tensor(grads, values.dims(), &[DType::F32])?;
     let columns = moment.columns().on_gpu()?;
     let width = columns.count();
     let height = count / width.max(1);
@@ -114,8 +114,8 @@ pub(super) fn adafactor(
         Some(rows) => rows.on_gpu()?.clone(),
         None => GpuTensor::zeros(&cuda.gpu, height, DType::F32)?,
     };
-    wants(&row_moments, &[height], &[DType::F32])?;
-    wants(columns, &[width], &[DType::F32])?;
+    require_tensor(&row_moments, &[height], &[DType::F32])?;
+    require_tensor(columns, &[width], &[DType::F32])?;
     let launch =
         |kernel, blocks, args: &[Arg<'_>]| cuda.gpu.launch(&Launch::new(kernel, blocks, args));
     let (rows_arg, width_arg) = (Arg::size(height)?, Arg::size(width)?);
@@ -128,7 +128,7 @@ pub(super) fn adafactor(
     let factors = cuda.new_tensor(&[height], DType::F32)?;
     launch("adafactor_factors", 1, &[Arg::In(&row_moments), rows_arg, factor, Arg::Out(&factors)])?;
     let update = [Arg::In(grads), Arg::In(&factors), Arg::In(columns), width_arg, count_arg];
-    let blocks = count.div_ceil(STRETCH);
+    let blocks = count.div_ceil(REDUCE_CHUNK);
     let sums = cuda.new_tensor(&[blocks], DType::F64)?;
     let size = cuda.new_tensor(&[1], DType::F32)?;
     launch("adafactor_squares", blocks, &[&update[..], &[Arg::Out(&sums)]].concat())?;

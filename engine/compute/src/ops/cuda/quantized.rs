@@ -26,7 +26,7 @@ struct OnGpu {
 #[expect(clippy::large_enum_variant, reason = "there is one per weight matrix")]
 enum Format {
     FourBit {
-        book: GpuTensor,
+        codebook: GpuTensor,
         /// Maxima of the blocks, or their codes.
         absmax: GpuTensor,
         /// Values of the codes, second-level maxima and offset, if the maxima are quantised.
@@ -70,8 +70,8 @@ impl QuantizedStorage for OnGpu {
         self.bytes
     }
 
-    fn unpack(&self, from: usize, out: &mut [f32]) -> Result<()> {
-        crate::quant::stretch(self.count, from, out.len())?;
+    fn dequantize_into(&self, from: usize, out: &mut [f32]) -> Result<()> {
+        crate::quant::check_range(self.count, from, out.len())?;
         let all: Vec<f32> = Tensor::from(self.dequantized(DType::F32)?).to_vec1()?;
         out.copy_from_slice(&all[from..from + out.len()]);
         Ok(())
@@ -106,10 +106,10 @@ impl OnGpu {
                 (GpuTensor::upload(gpu, codes, codes.len())?, Some((map, absmax, *offset)))
             }
         };
-        let book = GpuTensor::upload(gpu, weight.kind().codebook().values(), 16)?;
+        let codebook = GpuTensor::upload(gpu, weight.kind().codebook().values(), 16)?;
         Ok(Self {
             codes: GpuTensor::upload(gpu, weight.codes(), weight.codes().len())?,
-            format: Format::FourBit { book, absmax, second, block: weight.block() },
+            format: Format::FourBit { codebook, absmax, second, block: weight.block() },
             count: weight.count(),
             bytes: weight.bytes(),
         })
@@ -154,7 +154,7 @@ impl OnGpu {
             Arg::In(&self.codes),
             Arg::U32(format),
             Arg::size(block_bytes)?,
-            Arg::maybe(ids),
+            Arg::optional(ids),
             Arg::Out(out),
             Arg::U64(out.count() as u64),
             // Without ids the kernel does not use the width.
@@ -170,17 +170,17 @@ impl OnGpu {
         let count = Arg::U64(self.count as u64);
         let gpu = self.codes.gpu();
         match &self.format {
-            Format::FourBit { book, absmax, second, block } => {
+            Format::FourBit { codebook, absmax, second, block } => {
                 let (map, absmax2, offset) = match second {
                     Some((map, absmax, offset)) => (Some(map), Some(absmax), *offset),
                     None => (None, None, 0.0),
                 };
                 let args = [
                     Arg::In(&self.codes),
-                    Arg::In(book),
+                    Arg::In(codebook),
                     Arg::In(absmax),
-                    Arg::maybe(map),
-                    Arg::maybe(absmax2),
+                    Arg::optional(map),
+                    Arg::optional(absmax2),
                     Arg::F32(offset),
                     Arg::Out(&out),
                     count,
@@ -211,28 +211,28 @@ pub(super) fn on_device(cuda: &Cuda, weight: &Weight) -> Result<Weight> {
     let device = crate::tensor::Device::Gpu(cuda.gpu.clone());
     let matrix = match weight {
         Weight::F32(value) => return Ok(Weight::F32(value.to_device(&device)?)),
-        Weight::QuantizedStorage(matrix) => matrix,
+        Weight::Quantized(matrix) => matrix,
     };
     let (rows, width) = matrix.dims2();
-    let numbers = matrix.numbers();
+    let elements = matrix.storage();
     let bf16 = |value: Tensor| -> Arc<dyn QuantizedStorage> { Arc::new(Bf16Tensor(value)) };
-    let held: Arc<dyn QuantizedStorage> = if let Some(value) = numbers.as_tensor() {
+    let held: Arc<dyn QuantizedStorage> = if let Some(value) = elements.as_tensor() {
         bf16(value.to_device(&device)?)
-    } else if let Some(value) = numbers.as_bf16() {
+    } else if let Some(value) = elements.as_bf16() {
         bf16(GpuTensor::upload(&cuda.gpu, value, (rows, width))?.into())
-    } else if let Some(weight) = numbers.as_four_bit() {
+    } else if let Some(weight) = elements.as_four_bit() {
         Arc::new(OnGpu::four_bit(cuda, weight)?)
-    } else if let Some(weight) = numbers.as_int8() {
+    } else if let Some(weight) = elements.as_int8() {
         Arc::new(OnGpu::int8(cuda, weight)?)
     } else if let Some(weight) =
-        numbers.as_gguf().map(|w| OnGpu::gguf(cuda, w)).transpose()?.flatten()
+        elements.as_gguf().map(|w| OnGpu::gguf(cuda, w)).transpose()?.flatten()
     {
         Arc::new(weight)
     } else {
         // The other formats are bf16 in a GGUF file, which is converted without loss.
         bf16(weight.to_f32()?.to_dtype(DType::BF16)?.to_device(&device)?)
     };
-    Ok(Weight::QuantizedStorage(QuantizedMatrix::new(held, width)))
+    Ok(Weight::Quantized(QuantizedMatrix::new(held, width)))
 }
 
 impl Cuda {
@@ -240,12 +240,12 @@ impl Cuda {
     pub(super) fn dense(&self, weight: &Weight) -> Result<GpuTensor> {
         let matrix = match weight {
             Weight::F32(value) => return Ok(value.on_gpu()?.clone()),
-            Weight::QuantizedStorage(matrix) => matrix,
+            Weight::Quantized(matrix) => matrix,
         };
-        if let Some(value) = matrix.numbers().as_tensor() {
+        if let Some(value) = matrix.storage().as_tensor() {
             return Ok(value.on_gpu()?.clone());
         }
-        match matrix.numbers().dequantized_on_gpu(self.activations)? {
+        match matrix.storage().dequantized_on_gpu(self.activations)? {
             Some(value) => value.reshape(matrix.dims2()),
             None => Err(EngineError::internal("a weight on the CPU, expected on a GPU")),
         }

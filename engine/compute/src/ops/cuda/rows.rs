@@ -1,13 +1,13 @@
 //! Operations on the rows of matrices: sums, gathers, norms.
 
-use super::{Cuda, FLOATS, ids_within, wants};
+use super::{Cuda, FLOATS, ids_within, require_tensor};
 use crate::Result;
 use crate::gpu::launch::{THREADS, WARP};
 use crate::gpu::{Arg, DeviceArray, Launch};
 use crate::tensor::{DType, GpuTensor, Tensor};
 
 /// Elements summed by one block, as in `kernels/rows.cu` and `kernels/optimizer.cu`.
-pub(super) const STRETCH: usize = 1 << 15;
+pub(super) const REDUCE_CHUNK: usize = 1 << 15;
 
 fn matrix(tensor: &GpuTensor) -> Result<(usize, usize)> {
     Ok(tensor.layout().shape().dims2()?)
@@ -19,7 +19,7 @@ pub(super) fn reduce(cuda: &Cuda, kernel: &'static str, matrices: &[&GpuTensor])
     let sums = cuda.new_tensor(&[width], DType::F32)?;
     let mut args = Vec::new();
     for matrix in matrices {
-        wants(matrix, &[rows, width], &FLOATS)?;
+        require_tensor(matrix, &[rows, width], &FLOATS)?;
         args.push(Arg::In(*matrix));
     }
     args.extend([Arg::Out(&sums), Arg::size(rows)?, Arg::size(width)?]);
@@ -31,9 +31,9 @@ pub(super) fn sum_of_squares(cuda: &Cuda, tensors: &[&GpuTensor]) -> Result<f64>
     // Address, length and first block of each tensor.
     let (mut parts, mut blocks) = (Vec::new(), 0);
     for tensor in tensors.iter().filter(|tensor| tensor.count() > 0) {
-        wants(tensor, tensor.dims(), &[DType::F32])?;
+        require_tensor(tensor, tensor.dims(), &[DType::F32])?;
         parts.extend([tensor.address() as i64, tensor.count() as i64, blocks as i64]);
-        blocks += tensor.count().div_ceil(STRETCH);
+        blocks += tensor.count().div_ceil(REDUCE_CHUNK);
     }
     let count = Arg::size(parts.len() / 3)?;
     let parts = GpuTensor::upload(&cuda.gpu, &parts, parts.len())?;
@@ -51,10 +51,10 @@ pub(super) fn dora_norms(
     scaling: f64,
 ) -> Result<[Tensor; 2]> {
     let (rows, rank) = matrix(b)?;
-    wants(squares, &[rows], &[DType::F64])?;
-    wants(b, &[rows, rank], &[DType::F32])?;
-    wants(across, &[rank, rows], &[DType::F32])?;
-    wants(within, &[rows, rank], &[DType::F32])?;
+    require_tensor(squares, &[rows], &[DType::F64])?;
+    require_tensor(b, &[rows, rank], &[DType::F32])?;
+    require_tensor(across, &[rank, rows], &[DType::F32])?;
+    require_tensor(within, &[rows, rank], &[DType::F32])?;
     let [norms, inverses] = [0, 1].map(|_| cuda.new_tensor(&[rows], DType::F32));
     let (norms, inverses) = (norms?, inverses?);
     let args = [
@@ -74,7 +74,7 @@ pub(super) fn dora_norms(
 
 pub(super) fn gather(cuda: &Cuda, table: &GpuTensor, ids: &[u32]) -> Result<Tensor> {
     let (rows, width) = matrix(table)?;
-    wants(table, &[rows, width], &FLOATS)?;
+    require_tensor(table, &[rows, width], &FLOATS)?;
     ids_within(ids, ids.len(), rows)?;
     let out = cuda.new_tensor(&[ids.len(), width], DType::F32)?;
     let ids = GpuTensor::upload(&cuda.gpu, ids, ids.len())?;
@@ -90,8 +90,8 @@ pub(super) fn scatter_add(
     dy: &GpuTensor,
 ) -> Result<()> {
     let (rows, width) = matrix(dtable)?;
-    wants(dtable, &[rows, width], &[DType::F32])?;
-    wants(dy, &[ids.len(), width], &FLOATS)?;
+    require_tensor(dtable, &[rows, width], &[DType::F32])?;
+    require_tensor(dy, &[ids.len(), width], &FLOATS)?;
     ids_within(ids, ids.len(), rows)?;
     let ids = GpuTensor::upload(&cuda.gpu, ids, ids.len())?;
     let args = [
@@ -111,8 +111,8 @@ pub(super) fn rms_norm(
     eps: f64,
 ) -> Result<(Tensor, Tensor)> {
     let (rows, width) = matrix(x)?;
-    wants(x, &[rows, width], &FLOATS)?;
-    wants(weight, &[width], &FLOATS)?;
+    require_tensor(x, &[rows, width], &FLOATS)?;
+    require_tensor(weight, &[width], &FLOATS)?;
     let y = cuda.new_tensor(&[rows, width], cuda.activations)?;
     let rstd = cuda.new_tensor(&[rows], DType::F32)?;
     let args = [
@@ -138,10 +138,10 @@ pub(super) fn rms_norm_backward(
 ) -> Result<()> {
     let (rows, width) = matrix(x)?;
     for matrix in [dy, x, dx] {
-        wants(matrix, &[rows, width], &FLOATS)?;
+        require_tensor(matrix, &[rows, width], &FLOATS)?;
     }
-    wants(weight, &[width], &FLOATS)?;
-    wants(rstd, &[rows], &[DType::F32])?;
+    require_tensor(weight, &[width], &FLOATS)?;
+    require_tensor(rstd, &[rows], &[DType::F32])?;
     let args = [
         Arg::In(dy),
         Arg::In(x),

@@ -75,7 +75,7 @@ fn invalid_launches_are_refused() {
     refused(&[Arg::U64(0)], "arguments of [8] bytes, expected [4]");
     refused(&[Arg::U32(0), Arg::U32(0)], "arguments of [4, 4] bytes, expected [4]");
     // The next launch succeeds.
-    let upload = |numbers: &[f32]| Tensor::from_slice(numbers, 2, &cuda.place()).unwrap();
+    let upload = |elements: &[f32]| Tensor::from_slice(elements, 2, &cuda.device()).unwrap();
     let sum = upload(&[1.0, 2.0]);
     cuda.add(&sum, &upload(&[10.0, 20.0])).unwrap();
     assert_eq!(sum.to_vec1::<f32>().unwrap(), [11.0, 22.0]);
@@ -131,7 +131,7 @@ fn a_kernel_that_does_nothing_is_noticed() {
                 gpu.account(true);
                 let cuda = Cuda::new(Arc::new(gpu), activations);
                 // A case keeps its weights on the first GPU that it runs on.
-                let report = selftest::examine(&cases()[index], &cuda, Duration::ZERO);
+                let report = selftest::run_case(&cases()[index], &cuda, Duration::ZERO);
                 Some((report.unwrap().passed(), cuda.gpu.account(false)?))
             };
             let Some((true, account)) = run(None) else { return };
@@ -148,7 +148,7 @@ fn a_kernel_that_does_nothing_is_noticed() {
 #[test]
 fn other_shapes_and_types_are_refused() {
     let Some(cuda) = cuda(DType::F32) else { return };
-    let zeros = |dims: &[usize]| Tensor::zeros(dims, DType::F32, &cuda.place()).unwrap();
+    let zeros = |dims: &[usize]| Tensor::zeros(dims, DType::F32, &cuda.device()).unwrap();
     let refused = |result: Result<()>, text: &str| {
         let error = result.unwrap_err().to_string();
         assert!(error.contains(text), "{error}");
@@ -166,9 +166,9 @@ fn other_shapes_and_types_are_refused() {
 #[test]
 fn views_copies_and_arithmetic_match_the_cpu() {
     let Some(cuda) = cuda(DType::F32) else { return };
-    let numbers: Vec<f32> = (0..60).map(|i| (i as f32).sin()).collect();
-    let cpu = Tensor::from_slice(&numbers, (5, 12), &Device::Cpu).unwrap();
-    let gpu = cpu.to_device(&cuda.place()).unwrap();
+    let elements: Vec<f32> = (0..60).map(|i| (i as f32).sin()).collect();
+    let cpu = Tensor::from_slice(&elements, (5, 12), &Device::Cpu).unwrap();
+    let gpu = cpu.to_device(&cuda.device()).unwrap();
     let all = |t: &Tensor| -> Vec<f32> {
         let cpu = t.to_cpu().unwrap().to_dtype(DType::F32).unwrap();
         cpu.flatten_all().unwrap().to_vec1().unwrap()
@@ -194,7 +194,7 @@ fn noise_matches_the_cpu() {
     let Some(cuda) = cuda(DType::F32) else { return };
     let x = |device: &Device| Tensor::zeros((7, 33), DType::F32, device).unwrap();
     let reach: Vec<f32> = (0..7).map(|row| row as f32 * 0.1).collect();
-    let (here, there) = (x(&Device::Cpu), x(&cuda.place()));
+    let (here, there) = (x(&Device::Cpu), x(&cuda.device()));
     F32Cpu.add_noise(&here, [3; 32], &reach).unwrap();
     cuda.add_noise(&there, [3; 32], &reach).unwrap();
     let all = |t: Tensor| t.flatten_all().unwrap().to_vec1::<f32>().unwrap();
@@ -216,17 +216,17 @@ fn quantised_weights_have_the_same_bits_as_on_the_cpu() {
     }
     for weight in weights {
         let matrix = QuantizedMatrix::new(weight.clone(), count);
-        let there = cuda.on_device(&Weight::QuantizedStorage(matrix)).unwrap();
-        let Weight::QuantizedStorage(there) = there else { unreachable!() };
+        let there = cuda.on_device(&Weight::Quantized(matrix)).unwrap();
+        let Weight::Quantized(there) = there else { unreachable!() };
         let mut expected = vec![0.0; count];
-        weight.unpack(0, &mut expected).unwrap();
+        weight.dequantize_into(0, &mut expected).unwrap();
         let found =
-            |dtype| Tensor::from(there.numbers().dequantized_on_gpu(dtype).unwrap().unwrap());
+            |dtype| Tensor::from(there.storage().dequantized_on_gpu(dtype).unwrap().unwrap());
         assert_eq!(found(DType::F32).to_vec1::<f32>().unwrap(), expected);
         let rounded: Vec<bf16> = expected.iter().map(|x| bf16::from_f32(*x)).collect();
         assert_eq!(found(DType::BF16).to_vec1::<bf16>().unwrap(), rounded);
         let mut part = vec![0.0; 47];
-        there.numbers().unpack(94, &mut part).unwrap();
+        there.storage().dequantize_into(94, &mut part).unwrap();
         assert_eq!(part, expected[94..141]);
     }
 }
@@ -238,19 +238,19 @@ fn cublas_computes_products_with_a_low_rank_term() {
     let (tokens, input, output, rank) = (160, 256, 192, 8);
     let matrix = |rows: usize, width: usize, phase: f32| {
         let wave = |i: usize| ((i % 8191) as f32 * 0.37 + phase).sin();
-        let numbers: Vec<f32> = (0..rows * width).map(wave).collect();
-        Tensor::from_vec(numbers, (rows, width), &Device::Cpu).unwrap()
+        let elements: Vec<f32> = (0..rows * width).map(wave).collect();
+        Tensor::from_vec(elements, (rows, width), &Device::Cpu).unwrap()
     };
     let (x, w) = (matrix(tokens, input, 0.0), matrix(output, input, 1.0));
     let (c, m) = (matrix(tokens, rank, 2.0), matrix(output, rank, 3.0));
     let run = |ops: &dyn Backend| -> Vec<f32> {
-        let there = |t: &Tensor| t.to_dtype(DType::BF16).unwrap().to_device(&ops.place()).unwrap();
+        let there = |t: &Tensor| t.to_dtype(DType::BF16).unwrap().to_device(&ops.device()).unwrap();
         let there = |t: &Tensor| {
             let rounded = there(t);
-            if ops.place().is_cpu() { rounded.to_dtype(DType::F32).unwrap() } else { rounded }
+            if ops.device().is_cpu() { rounded.to_dtype(DType::F32).unwrap() } else { rounded }
         };
         let (x, w, c) = (there(&x), Weight::F32(there(&w)), there(&c));
-        let m = m.to_device(&ops.place()).unwrap();
+        let m = m.to_device(&ops.device()).unwrap();
         let low = LowRank { c: &c, m: &m, scale: 0.5 };
         let y = ops.linear(&x, &w, Some(low), Output::F32).unwrap();
         y.flatten_all().unwrap().to_vec1().unwrap()
@@ -277,15 +277,15 @@ fn blocks_of_ggml_have_the_same_numbers_as_on_the_cpu() {
     use GgmlDType::*;
     for kind in [F16, Q4_0, Q4_1, Q5_0, Q5_1, Q8_0, Q2K, Q3K, Q4K, Q5K, Q6K, Q8K] {
         let bytes = QTensor::quantize(&values, kind).unwrap().data().unwrap().into_owned();
-        let blocks = Arc::new(GgufBlocks::of_bytes(kind, &bytes, rows, width).unwrap());
-        let here = Weight::QuantizedStorage(QuantizedMatrix::new(blocks.clone(), width));
+        let blocks = Arc::new(GgufBlocks::from_bytes(kind, &bytes, rows, width).unwrap());
+        let here = Weight::Quantized(QuantizedMatrix::new(blocks.clone(), width));
         let there = cuda.on_device(&here).unwrap();
-        let Weight::QuantizedStorage(matrix) = &there else { unreachable!() };
+        let Weight::Quantized(matrix) = &there else { unreachable!() };
         assert_eq!(matrix.bytes(), blocks.bytes(), "{kind:?}");
         let mut expected = vec![0.0; rows * width];
-        blocks.unpack(0, &mut expected).unwrap();
+        blocks.dequantize_into(0, &mut expected).unwrap();
         assert_eq!(cuda.dense(&there).unwrap().dims(), [rows, width]);
-        let found = matrix.numbers().dequantized_on_gpu(DType::F32).unwrap().unwrap();
+        let found = matrix.storage().dequantized_on_gpu(DType::F32).unwrap().unwrap();
         assert_eq!(Tensor::from(found).to_vec1::<f32>().unwrap(), expected, "{kind:?}");
         let ids = [4, 0, 4];
         let rows = cuda.embedding(&there, &ids).unwrap().flatten_all().unwrap();
@@ -313,12 +313,12 @@ fn same_steps(
     let mut whole = wave(0.0);
     let mut halved: Vec<bf16> = wave(1.0).into_iter().map(bf16::from_f32).collect();
     let on_gpu = [
-        Tensor::from_slice(&whole, COUNT, &cuda.place()).unwrap(),
-        Tensor::from_slice(&halved, COUNT, &cuda.place()).unwrap(),
+        Tensor::from_slice(&whole, COUNT, &cuda.device()).unwrap(),
+        Tensor::from_slice(&halved, COUNT, &cuda.device()).unwrap(),
     ];
     let here = || -> Vec<Moment> { formats.iter().map(|format| format.zeros(COUNT)).collect() };
     let there = |pinned: bool| -> Vec<Vec<Tensor>> {
-        let tensors = |format: &MomentFormat| format.tensors(COUNT, &cuda.place(), pinned);
+        let tensors = |format: &MomentFormat| format.tensors(COUNT, &cuda.device(), pinned);
         formats.iter().map(tensors).collect::<Result<_>>().unwrap()
     };
     let (mut moments, states) = ([here(), here()], [there(false), there(true)]);
@@ -332,7 +332,7 @@ fn same_steps(
         for (values, moments) in both.into_iter().zip(&mut moments) {
             on_cpu(&step, values, &grads, moments, rounding);
         }
-        let grads = Tensor::from_slice(&grads, COUNT, &cuda.place()).unwrap();
+        let grads = Tensor::from_slice(&grads, COUNT, &cuda.device()).unwrap();
         let updates = on_gpu.iter().zip(&states).map(|(values, state)| TensorUpdate {
             rule: rule(&step),
             rounding,

@@ -4,7 +4,7 @@
 use crate::tensor::Tensor;
 
 use super::super::case::{Case, Work};
-use super::super::numbers::Numbers;
+use super::super::random::TensorRng;
 use super::super::size::Size;
 use super::SUM;
 use crate::Result;
@@ -42,7 +42,7 @@ impl Layout {
     fn pairs(&self) -> usize {
         let window = self.window.unwrap_or(usize::MAX);
         let seen = |span: &Span| -> usize {
-            (span.lead() + 1..=span.keys()).map(|keys| keys.min(window)).sum()
+            (span.key_offset() + 1..=span.keys()).map(|keys| keys.min(window)).sum()
         };
         self.spans.iter().map(seen).sum()
     }
@@ -96,13 +96,13 @@ pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
     Ok(cases)
 }
 
-fn tensors(layout: &Layout, numbers: &mut Numbers) -> Result<Vec<Tensor>> {
+fn tensors(layout: &Layout, elements: &mut TensorRng) -> Result<Vec<Tensor>> {
     let (heads, kv_heads, head_dim) = layout.heads;
     let (queries, keys) = layout.tokens();
     Ok(vec![
-        numbers.tensor(&[queries, heads * head_dim], 2.0)?,
-        numbers.tensor(&[keys, kv_heads * head_dim], 2.0)?,
-        numbers.tensor(&[keys, kv_heads * head_dim], 1.0)?,
+        elements.tensor(&[queries, heads * head_dim], 2.0)?,
+        elements.tensor(&[keys, kv_heads * head_dim], 2.0)?,
+        elements.tensor(&[keys, kv_heads * head_dim], 1.0)?,
     ])
 }
 
@@ -113,24 +113,24 @@ fn work(layout: &Layout, products: usize) -> Work {
 }
 
 fn forward(op: &'static str, layout: Layout) -> Result<Case> {
-    let inputs = tensors(&layout, &mut Numbers::default())?;
+    let inputs = tensors(&layout, &mut TensorRng::default())?;
     Ok(Case::new(op, SUM, work(&layout, 2), inputs, move |ops, t| {
         let (out, lse) = ops.attention(&t[0], &t[1], &t[2], &layout.shape())?;
         Ok(vec![out, lse])
     })
-    .of_activations(&[0, 1, 2]))
+    .with_activations(&[0, 1, 2]))
 }
 
 fn backward(op: &'static str, layout: Layout) -> Result<Case> {
-    let mut numbers = Numbers::default();
-    let mut inputs = tensors(&layout, &mut numbers)?;
+    let mut elements = TensorRng::default();
+    let mut inputs = tensors(&layout, &mut elements)?;
     let (out, lse) = F32Cpu.attention(&inputs[0], &inputs[1], &inputs[2], &layout.shape())?;
-    let dout = numbers.tensor(out.dims(), 1.0)?;
+    let dout = elements.tensor(out.dims(), 1.0)?;
     inputs.extend([out, lse, dout]);
     Ok(Case::new(op, SUM, work(&layout, 5), inputs, move |ops, t| {
         let [q, k, v, out, lse, dout] = t else { return Ok(Vec::new()) };
         let (dq, dk, dv) = ops.attention_backward(dout, q, k, v, out, lse, &layout.shape())?;
         Ok(vec![dq, dk, dv])
     })
-    .of_activations(&[0, 1, 2, 3, 5]))
+    .with_activations(&[0, 1, 2, 3, 5]))
 }

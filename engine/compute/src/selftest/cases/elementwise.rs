@@ -5,7 +5,7 @@ use std::sync::Arc;
 use fleetune_shared::Activation;
 
 use super::super::case::{Case, Work};
-use super::super::numbers::Numbers;
+use super::super::random::TensorRng;
 use super::super::size::Size;
 use super::FUNCTION;
 use crate::Result;
@@ -15,10 +15,10 @@ const CAP: f64 = 2.0;
 
 pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
     let Size { tokens, inner, .. } = *size;
-    let mut numbers = Numbers::default();
-    let gate = numbers.tensor(&[tokens, inner], 4.0)?;
-    let up = numbers.tensor(&[tokens, inner], 1.0)?;
-    let dy = numbers.tensor(&[tokens, inner], 1.0)?;
+    let mut elements = TensorRng::default();
+    let gate = elements.tensor(&[tokens, inner], 4.0)?;
+    let up = elements.tensor(&[tokens, inner], 1.0)?;
+    let dy = elements.tensor(&[tokens, inner], 1.0)?;
     let count = tokens * inner;
     let forward = || vec![gate.clone(), up.clone()];
     let backward = || vec![gate.clone(), up.clone(), dy.clone()];
@@ -31,12 +31,12 @@ pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
             Case::new(op, FUNCTION, Work::Floats(3 * count), forward(), move |ops, t| {
                 Ok(vec![ops.gated(activation, &t[0], &t[1])?])
             })
-            .of_activations(&[0, 1]),
+            .with_activations(&[0, 1]),
             Case::new(op_backward, FUNCTION, Work::Floats(5 * count), backward(), move |ops, t| {
                 let (dgate, dup) = ops.gated_backward(activation, &t[0], &t[1], &t[2])?;
                 Ok(vec![dgate, dup])
             })
-            .of_activations(&[0, 1, 2]),
+            .with_activations(&[0, 1, 2]),
         ]);
     }
     cases.extend([
@@ -55,28 +55,28 @@ pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
             },
         ),
     ]);
-    cases.extend(rotations(size, &mut numbers)?);
+    cases.extend(rotations(size, &mut elements)?);
     Ok(cases)
 }
 
 /// Rotations of most elements of each head; the others must not change.
-fn rotations(size: &Size, numbers: &mut Numbers) -> Result<[Case; 2]> {
+fn rotations(size: &Size, elements: &mut TensorRng) -> Result<[Case; 2]> {
     let Size { tokens, heads, head_dim, .. } = *size;
-    let x = numbers.tensor(&[tokens, heads * head_dim], 1.0)?;
+    let x = elements.tensor(&[tokens, heads * head_dim], 1.0)?;
     let half = (head_dim / 2).saturating_sub(1).max(1);
     let angle = |i: usize| (i / half) as f32 / (1 + i % half) as f32;
     let angles =
         |function: fn(f32) -> f32| (0..tokens * half).map(|i| function(angle(i))).collect();
     let rotary = Arc::new(Rotary::of(angles(f32::cos), angles(f32::sin), half, head_dim));
     let work = Work::Floats(2 * tokens * heads * head_dim);
-    Ok([("rotate", RopeDirection::Forth), ("rotate back", RopeDirection::Back)].map(
+    Ok([("rotate", RopeDirection::Forward), ("rotate back", RopeDirection::Inverse)].map(
         |(op, turn)| {
             let rotary = Arc::clone(&rotary);
             Case::new(op, FUNCTION, work, vec![x.clone()], move |ops, t| {
                 ops.rotate(&t[0], &rotary, turn)?;
                 Ok(vec![t[0].clone()])
             })
-            .of_activations(&[0])
+            .with_activations(&[0])
         },
     ))
 }

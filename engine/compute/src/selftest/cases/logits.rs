@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::tensor::{Device, Tensor};
 
 use super::super::case::{Case, Work};
-use super::super::numbers::Numbers;
+use super::super::random::TensorRng;
 use super::super::size::Size;
 use super::SUM;
 use crate::Result;
@@ -15,23 +15,23 @@ const SMOOTHING: f64 = 0.1;
 const SCALE: f64 = 0.25;
 
 /// Converts plain numbers to a tensor.
-fn plain(numbers: &[f64]) -> Result<Tensor> {
-    Tensor::from_slice(numbers, numbers.len(), &Device::Cpu)
+fn to_tensor(elements: &[f64]) -> Result<Tensor> {
+    Tensor::from_slice(elements, elements.len(), &Device::Cpu)
 }
 
 pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
     let Size { vocab, labels, .. } = *size;
-    let mut numbers = Numbers::default();
-    let logits = numbers.tensor(&[labels, vocab], 8.0)?;
-    let targets: Arc<[u32]> = numbers.ids(labels, vocab).into();
-    let slopes: Vec<f64> = (0..labels).map(|row| 0.5 - row as f64 / labels as f64).collect();
+    let mut elements = TensorRng::default();
+    let logits = elements.tensor(&[labels, vocab], 8.0)?;
+    let targets: Arc<[u32]> = elements.ids(labels, vocab).into();
+    let derivatives: Vec<f64> = (0..labels).map(|row| 0.5 - row as f64 / labels as f64).collect();
     let count = labels * vocab;
     // Every case has the same inputs. `backward` is set if they are overwritten and have to be
     // compared.
     let case = |op, backward: bool, run: Box<Loss>| {
         let work = Work::Floats(if backward { 2 * count } else { count });
         Case::new(op, SUM, work, vec![logits.clone()], move |ops, t| {
-            let mut results = vec![plain(&run(ops, &t[0])?)?];
+            let mut results = vec![to_tensor(&run(ops, &t[0])?)?];
             if backward {
                 results.push(t[0].clone());
             }
@@ -71,7 +71,7 @@ pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
             "log_probs_backward",
             true,
             Box::new(move |ops, t| {
-                ops.log_probs_backward(t, &of_slopes, &slopes)?;
+                ops.log_probs_backward(t, &of_slopes, &derivatives)?;
                 Ok(Vec::new())
             }),
         ),

@@ -5,9 +5,9 @@
 
 mod attention;
 mod elementwise;
+mod gemm;
 mod logits;
 mod norm;
-mod product;
 mod rows;
 
 use super::case::Case;
@@ -22,7 +22,7 @@ const FUNCTION: f64 = 2e-6;
 const SUM: f64 = 1e-5;
 
 pub(crate) fn all(size: &Size) -> Result<Vec<Case>> {
-    let mut cases = product::cases(size)?;
+    let mut cases = gemm::cases(size)?;
     cases.extend(rows::cases(size)?);
     cases.extend(norm::cases(size)?);
     cases.extend(elementwise::cases(size)?);

@@ -1,7 +1,7 @@
 //! RMSNorm.
 
 use super::super::case::{Case, Work};
-use super::super::numbers::Numbers;
+use super::super::random::TensorRng;
 use super::super::size::Size;
 use super::{FUNCTION, SUM};
 use crate::Result;
@@ -11,11 +11,11 @@ const EPS: f64 = 1e-5;
 
 pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
     let Size { tokens, hidden, .. } = *size;
-    let mut numbers = Numbers::default();
-    let x = numbers.tensor(&[tokens, hidden], 2.0)?;
-    let weight = numbers.tensor(&[hidden], 1.5)?;
-    let dy = numbers.tensor(&[tokens, hidden], 1.0)?;
-    let dx = numbers.tensor(&[tokens, hidden], 1.0)?;
+    let mut elements = TensorRng::default();
+    let x = elements.tensor(&[tokens, hidden], 2.0)?;
+    let weight = elements.tensor(&[hidden], 1.5)?;
+    let dy = elements.tensor(&[tokens, hidden], 1.0)?;
+    let dx = elements.tensor(&[tokens, hidden], 1.0)?;
     let (_, rstd) = F32Cpu.rms_norm(&x, &weight, EPS)?;
     let count = tokens * hidden;
     let forward = vec![x.clone(), weight.clone()];
@@ -34,6 +34,6 @@ pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
                 Ok([t[4].clone()].into_iter().chain(dweight).collect())
             },
         )
-        .of_activations(&[0]),
+        .with_activations(&[0]),
     ])
 }

@@ -3,7 +3,7 @@
 use crate::tensor::{DType, Device, Tensor};
 
 use super::super::case::{Case, Work};
-use super::super::numbers::Numbers;
+use super::super::random::TensorRng;
 use super::super::size::Size;
 use super::{EXACT, SUM};
 use crate::Result;
@@ -11,18 +11,18 @@ use crate::ops::DropoutMask;
 
 pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
     let Size { tokens, hidden, inner, rank, .. } = *size;
-    let mut numbers = Numbers::default();
-    let a = numbers.tensor(&[tokens, inner], 1.0)?;
-    let b = numbers.tensor(&[tokens, inner], 1.0)?;
-    let row = numbers.tensor(&[inner], 2.0)?;
-    let table = numbers.tensor(&[inner, hidden], 1.0)?;
-    let dy = numbers.tensor(&[tokens, hidden], 1.0)?;
-    let outer = numbers.tensor(&[inner, rank], 1.0)?;
-    let across = numbers.tensor(&[rank, inner], 1.0)?;
+    let mut elements = TensorRng::default();
+    let a = elements.tensor(&[tokens, inner], 1.0)?;
+    let b = elements.tensor(&[tokens, inner], 1.0)?;
+    let row = elements.tensor(&[inner], 2.0)?;
+    let table = elements.tensor(&[inner, hidden], 1.0)?;
+    let dy = elements.tensor(&[tokens, hidden], 1.0)?;
+    let outer = elements.tensor(&[inner, rank], 1.0)?;
+    let across = elements.tensor(&[rank, inner], 1.0)?;
     // Larger than the other terms, as squared norms of whole rows are.
-    let squares = (numbers.tensor(&[inner], 1.0)? + (10 * rank) as f64)?.to_dtype(DType::F64)?;
+    let squares = (elements.tensor(&[inner], 1.0)? + (10 * rank) as f64)?.to_dtype(DType::F64)?;
     // Few rows, so that most ids are repeated.
-    let ids = numbers.ids(tokens, inner.min(tokens / 2));
+    let ids = elements.ids(tokens, inner.min(tokens / 2));
     let (again, halved) = (ids.clone(), ids.clone());
     let count = tokens * inner;
     let mask = DropoutMask::new(std::array::from_fn(|i| 7 * i as u8 + 1), 5 << 40 | 3, 0.1);

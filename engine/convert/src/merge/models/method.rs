@@ -7,10 +7,10 @@ use fleetune_model::WeightFiles;
 use fleetune_shared::{ModelMerge, ModelMergeMethod};
 
 use crate::Result;
-use crate::merge::task_vectors::{Cut, drop_and_rescale};
+use crate::merge::task_vectors::{TrimThreshold, drop_and_rescale};
 
 /// Contribution of one model to a tensor.
-pub(super) struct Change<'a> {
+pub(super) struct TaskVector<'a> {
     pub(super) files: &'a WeightFiles,
     pub(super) weight: f64,
     /// Fraction of its changes to keep.
@@ -20,15 +20,15 @@ pub(super) struct Change<'a> {
 }
 
 /// Tensor to be merged.
-pub(super) struct Merging<'a> {
+pub(super) struct TensorMerge<'a> {
     pub(super) merge: &'a ModelMerge,
     pub(super) name: &'a str,
     pub(super) base: &'a WeightFiles,
-    pub(super) changes: &'a [Change<'a>],
+    pub(super) changes: &'a [TaskVector<'a>],
     pub(super) seed: u64,
 }
 
-impl Merging<'_> {
+impl TensorMerge<'_> {
     pub(super) fn run(&self, t: f64) -> Result<Tensor> {
         match self.merge.method {
             ModelMergeMethod::Linear => self.linear(),
@@ -39,12 +39,12 @@ impl Merging<'_> {
             }
             _ => {
                 let base = self.base.read(self.name)?;
-                let cuts = self.changes.iter().map(|c| self.cut(&base, c));
+                let cuts = self.changes.iter().map(|c| self.trim_threshold(&base, c));
                 let cuts = cuts.collect::<Result<Vec<_>>>()?;
-                if self.merge.method.elects() {
-                    self.elected(&base, &cuts)?;
+                if self.merge.method.elects_sign() {
+                    self.merge_by_elected_sign(&base, &cuts)?;
                 } else {
-                    self.summed(&base)?;
+                    self.task_arithmetic(&base)?;
                 }
                 Ok(base)
             }
@@ -80,7 +80,11 @@ impl Merging<'_> {
 
     /// Returns the threshold for trimming a model's change; `None` if the method does not trim or
     /// keeps everything.
-    fn cut(&self, base: &Tensor, change: &Change<'_>) -> Result<Option<Cut>> {
+    fn trim_threshold(
+        &self,
+        base: &Tensor,
+        change: &TaskVector<'_>,
+    ) -> Result<Option<TrimThreshold>> {
         if self.merge.method != ModelMergeMethod::Ties || change.density >= 1.0 {
             return Ok(None);
         }
@@ -88,20 +92,25 @@ impl Merging<'_> {
         let mut cut = None;
         edit(&sizes, |sizes| {
             sizes.iter_mut().for_each(|x| *x = x.abs());
-            cut = Some(Cut::of(change.density, sizes));
+            cut = Some(TrimThreshold::of(change.density, sizes));
         })?;
         Ok(cut)
     }
 
     /// Returns the weighted change of a model, after trimming or dropping.
-    fn change(&self, base: &Tensor, change: &Change<'_>, cut: Option<Cut>) -> Result<Tensor> {
+    fn task_vector(
+        &self,
+        base: &Tensor,
+        change: &TaskVector<'_>,
+        cut: Option<TrimThreshold>,
+    ) -> Result<Tensor> {
         let delta = subtract(change.files.read(self.name)?, base)?;
         let weight = change.weight as f32;
         edit(&delta, |delta| {
             if let Some(cut) = cut {
                 cut.apply(delta);
             }
-            if self.merge.method.draws() {
+            if self.merge.method.is_random() {
                 drop_and_rescale(delta, change.density, self.seed, change.stream);
             }
             delta.iter_mut().for_each(|x| *x *= weight);
@@ -110,14 +119,14 @@ impl Merging<'_> {
     }
 
     /// Computes `base += λ·Σ w·δ`.
-    fn summed(&self, base: &Tensor) -> Result<()> {
+    fn task_arithmetic(&self, base: &Tensor) -> Result<()> {
         let mut factor = self.merge.lambda as f32;
         if self.merge.normalize {
             factor /= self.total_weight();
         }
         let mut sum: Option<Tensor> = None;
         for change in self.changes {
-            let delta = self.change(base, change, None)?;
+            let delta = self.task_vector(base, change, None)?;
             match &sum {
                 None => sum = Some(delta),
                 Some(sum) => add(sum, &delta, 1.0)?,
@@ -128,20 +137,20 @@ impl Merging<'_> {
 
     /// Computes `base += λ·Σ w·δ` over the changes with the elected sign, divided by the sum of
     /// their weights if `normalize` is set.
-    fn elected(&self, base: &Tensor, cuts: &[Option<Cut>]) -> Result<()> {
+    fn merge_by_elected_sign(&self, base: &Tensor, cuts: &[Option<TrimThreshold>]) -> Result<()> {
         let zeros = || tensor(vec![0.0; base.elem_count()], base.dims());
         // `merged` has first the votes, then a zero with the elected sign, and finally the sum,
         // which keeps that sign.
         let merged = zeros()?;
         for (change, cut) in self.changes.iter().zip(cuts) {
-            add(&merged, &self.change(base, change, *cut)?, 1.0)?;
+            add(&merged, &self.task_vector(base, change, *cut)?, 1.0)?;
         }
         edit(&merged, |merged| {
             merged.iter_mut().for_each(|x| *x = if *x >= 0.0 { 0.0 } else { -0.0 });
         })?;
         let weights = self.merge.normalize.then(zeros).transpose()?;
         for (change, cut) in self.changes.iter().zip(cuts) {
-            let delta = self.change(base, change, *cut)?;
+            let delta = self.task_vector(base, change, *cut)?;
             let delta = view(&delta)?;
             if let Some(weights) = &weights {
                 let (signs, weight) = (view(&merged)?, change.weight as f32);

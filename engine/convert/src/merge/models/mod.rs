@@ -15,7 +15,10 @@ use std::time::Instant;
 
 use fleetune_compute::memory;
 use fleetune_compute::tensor::Tensor;
-use fleetune_model::{WeightFiles, ends_of, expected, head_warning, name_ends, save_surroundings};
+use fleetune_model::{
+    WeightFiles, expected_tensors, head_warning, save_config_and_tokenizer, stop_tokens_of,
+    write_stop_tokens,
+};
 use fleetune_shared::{ByteSize, MergeDtype, ModelMerge, ModelSpec, TrainerEvent};
 use fleetune_train::{Observer, publish};
 use safetensors::tensor::Dtype;
@@ -82,7 +85,7 @@ impl Sources {
             models.iter().chain([&first]).all(|files| files.spec().tie_word_embeddings);
         // For a tied model, the embedding is also read as its head.
         let tensors = |files: &WeightFiles| {
-            expected(&ModelSpec { tie_word_embeddings, ..files.spec().clone() })
+            expected_tensors(&ModelSpec { tie_word_embeddings, ..files.spec().clone() })
         };
         let wanted = tensors(&first);
         for (files, model) in models.iter().zip(&merge.models) {
@@ -154,7 +157,7 @@ pub fn merge_models(
             ));
         }
     }
-    let tensors = expected(&sources.spec).len();
+    let tensors = expected_tensors(&sources.spec).len();
     log(format!("merging {tensors} tensors of {} models", merge.models.len()));
     publish(&order.out, |folder| {
         memory::reset_peak();
@@ -169,7 +172,7 @@ pub fn merge_models(
         if order.compare {
             log("comparing logits with those of the input models".into());
             let paths: Vec<&Path> = paths().collect();
-            for (path, difference) in paths.iter().zip(verify::moved(folder, &paths)?) {
+            for (path, difference) in paths.iter().zip(verify::logit_differences(folder, &paths)?) {
                 let model = path.display().to_string();
                 summary.logit_differences.push(LogitDifference { model, difference });
             }
@@ -186,7 +189,7 @@ fn write(folder: &Path, order: &ModelMergeOrder, sources: &Sources) -> Result<()
         Some(MergeDtype::Float16) => Dtype::F16,
         Some(MergeDtype::Bfloat16) => Dtype::BF16,
     };
-    let tensors = expected(spec);
+    let tensors = expected_tensors(spec);
     let mut file = MergedFile::create(folder, tensors.clone(), dtype_of)?;
     for (index, (name, _)) in tensors.into_iter().enumerate() {
         memory::check()?;
@@ -194,12 +197,13 @@ fn write(folder: &Path, order: &ModelMergeOrder, sources: &Sources) -> Result<()
         file.put(&merged)?;
     }
     let dtype = file.finish()?;
-    save_surroundings(folder, spec, Path::new(first_of(&order.merge)), dtype)?;
+    save_config_and_tokenizer(folder, spec, Path::new(first_of(&order.merge)), dtype)?;
     // The stop tokens of all models are stop tokens of the merged model.
     let models = order.merge.models.iter().zip(&sources.models);
-    let ends = models.flat_map(|(model, files)| ends_of(Path::new(&model.path), files.spec()));
-    let ends: Vec<u32> = ends.chain(ends_of(folder, spec)).collect();
-    name_ends(folder, &ends)
+    let ends =
+        models.flat_map(|(model, files)| stop_tokens_of(Path::new(&model.path), files.spec()));
+    let ends: Vec<u32> = ends.chain(stop_tokens_of(folder, spec)).collect();
+    write_stop_tokens(folder, &ends)
 }
 
 fn tensor(order: &ModelMergeOrder, sources: &Sources, name: &str, index: u64) -> Result<Tensor> {
@@ -214,7 +218,7 @@ fn tensor(order: &ModelMergeOrder, sources: &Sources, name: &str, index: u64) ->
     };
     let models = sources.models.iter().zip(&merge.models).zip(0..);
     let changes = models.map(|((files, model), at)| {
-        Ok(method::Change {
+        Ok(method::TaskVector {
             files,
             weight: value("weight", &model.weight)?,
             density: value("density", &model.density)?,
@@ -222,7 +226,7 @@ fn tensor(order: &ModelMergeOrder, sources: &Sources, name: &str, index: u64) ->
         })
     });
     let changes = changes.collect::<Result<Vec<_>>>()?;
-    method::Merging { merge, name, base: &sources.first, changes: &changes, seed: order.seed }
+    method::TensorMerge { merge, name, base: &sources.first, changes: &changes, seed: order.seed }
         .run(value("t", &merge.t)?)
 }
 
@@ -245,7 +249,7 @@ fn origin_of(order: &ModelMergeOrder) -> Result<Origin> {
         "normalize": merge.normalize,
         "lambda": merge.lambda,
         "dtype": merge.dtype.map(MergeDtype::name),
-        "seed": merge.method.draws().then_some(order.seed),
+        "seed": merge.method.is_random().then_some(order.seed),
     });
     Ok(Origin { method: merge.method.name().into(), parameters, parents })
 }

@@ -7,7 +7,7 @@ use super::*;
 
 #[path = "../../../../compute/src/optim/fixture.rs"]
 mod fixture;
-use fixture::{numbers, tensor};
+use fixture::{elements, tensor};
 
 /// Returns the optimizer settings of a recipe with these keys.
 fn settings(keys: &str) -> Optim {
@@ -17,14 +17,14 @@ fn settings(keys: &str) -> Optim {
 
 /// An optimizer and the two tensors of the fixture. One is large enough for 8 bits and ends within
 /// a block, the other is small.
-struct Story {
+struct Scenario {
     folder: tempfile::TempDir,
     optimizer: Optimizer,
     trainables: Vec<Trainable>,
     rate: f64,
 }
 
-impl Story {
+impl Scenario {
     fn new(keys: &str, rate: f64) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let of = |name: &str| {
@@ -80,28 +80,28 @@ fn furthest(found: &[f32], expected: &[f32]) -> f32 {
 }
 
 /// Checks that the parameters match the reference to `1e-6` after the first and the fifth step.
-fn follows(keys: &str, rate: f64, peer: &str) -> Story {
-    let mut story = Story::new(keys, rate);
+fn follows(keys: &str, rate: f64, peer: &str) -> Scenario {
+    let mut scenario = Scenario::new(keys, rate);
     for (steps, after) in [(0..1, 1), (1..5, 5)] {
-        story.steps(steps);
+        scenario.steps(steps);
         for index in 0..2 {
-            let name = format!("{peer}.step{after}.{}", story.trainables[index].name);
-            let error = furthest(&story.values(index), &numbers(&name));
+            let name = format!("{peer}.step{after}.{}", scenario.trainables[index].name);
+            let error = furthest(&scenario.values(index), &elements(&name));
             assert!(error < 1e-6, "{name}: {error}");
         }
     }
-    story
+    scenario
 }
 
 #[test]
 fn adamw_is_that_of_torch() {
     for name in ["adamw_torch", "paged_adamw_32bit", "adamw_anyprecision"] {
         let keys = format!("weight_decay: 0.01\noptim: {name}");
-        let story = follows(&keys, 0.01, "torch.AdamW");
+        let scenario = follows(&keys, 0.01, "torch.AdamW");
         for name in ["odd.exp_avg", "odd.exp_avg_sq", "small.exp_avg"] {
             let error = furthest(
-                &story.state_numbers(name),
-                &numbers(&format!("torch.AdamW.state5.{name}")),
+                &scenario.state_numbers(name),
+                &elements(&format!("torch.AdamW.state5.{name}")),
             );
             assert!(error < 1e-6, "{name}: {error}");
         }
@@ -110,10 +110,10 @@ fn adamw_is_that_of_torch() {
 
 #[test]
 fn adafactor_is_that_of_transformers() {
-    let story = follows("optim: adafactor", 0.01, "transformers.Adafactor");
+    let scenario = follows("optim: adafactor", 0.01, "transformers.Adafactor");
     for name in ["odd.exp_avg_sq_row", "odd.exp_avg_sq_col", "small.exp_avg_sq"] {
-        let expected = numbers(&format!("transformers.Adafactor.state5.{name}"));
-        assert!(furthest(&story.state_numbers(name), &expected) < 1e-6, "{name}");
+        let expected = elements(&format!("transformers.Adafactor.state5.{name}"));
+        assert!(furthest(&scenario.state_numbers(name), &expected) < 1e-6, "{name}");
     }
     follows("optim: adafactor\nweight_decay: 0.1", 0.01, "transformers.Adafactor_decay");
 }
@@ -121,11 +121,11 @@ fn adafactor_is_that_of_transformers() {
 #[test]
 fn sgd_is_that_of_torch() {
     follows("optim: sgd\nweight_decay: 0.01", 0.01, "torch.SGD");
-    let story =
+    let scenario =
         follows("optim: sgd\nweight_decay: 0.01\nsgd_momentum: 0.9", 0.01, "torch.SGD_momentum");
     let error = furthest(
-        &story.state_numbers("odd.momentum_buffer"),
-        &numbers("torch.SGD_momentum.state5.odd.momentum_buffer"),
+        &scenario.state_numbers("odd.momentum_buffer"),
+        &elements("torch.SGD_momentum.state5.odd.momentum_buffer"),
     );
     assert!(error < 1e-6, "{error}");
 }
@@ -134,48 +134,48 @@ fn sgd_is_that_of_torch() {
 fn lion_is_that_of_bitsandbytes() {
     let lion = "adam_beta2: 0.99\nweight_decay: 0.01\noptim:";
     // Tensors that are too small for 8 bits keep 32-bit moments.
-    let mut full = Story::new(&format!("{lion} lion_32bit"), 1e-3);
+    let mut full = Scenario::new(&format!("{lion} lion_32bit"), 1e-3);
     full.steps(0..5);
-    assert!(furthest(&full.values(1), &numbers("bnb.Lion8bit.step5.small")) < 1e-6);
+    assert!(furthest(&full.values(1), &elements("bnb.Lion8bit.step5.small")) < 1e-6);
     let momentum = full.state_numbers("small.exp_avg");
-    assert!(furthest(&momentum, &numbers("bnb.Lion8bit.state5.small.state1")) < 1e-6);
-    let story = follows(&format!("{lion} lion_8bit"), 1e-3, "bnb.Lion8bit");
-    codes_agree(&story, "bnb.Lion8bit", &[("exp_avg", "1")]);
+    assert!(furthest(&momentum, &elements("bnb.Lion8bit.state5.small.state1")) < 1e-6);
+    let scenario = follows(&format!("{lion} lion_8bit"), 1e-3, "bnb.Lion8bit");
+    codes_agree(&scenario, "bnb.Lion8bit", &[("exp_avg", "1")]);
 }
 
 #[test]
 fn eight_bit_adamw_is_that_of_bitsandbytes() {
     for name in ["adamw_8bit", "adamw_bnb_8bit", "paged_adamw_8bit"] {
-        let mut story = Story::new(&format!("weight_decay: 0.01\noptim: {name}"), 0.01);
-        story.steps(0..1);
-        let error = furthest(&story.values(0), &numbers("bnb.AdamW8bit.step1.odd"));
+        let mut scenario = Scenario::new(&format!("weight_decay: 0.01\noptim: {name}"), 0.01);
+        scenario.steps(0..1);
+        let error = furthest(&scenario.values(0), &elements("bnb.AdamW8bit.step1.odd"));
         assert!(error < 1e-6, "{name}: {error}");
-        story.steps(1..5);
-        codes_agree(&story, "bnb.AdamW8bit", &[("exp_avg", "1"), ("exp_avg_sq", "2")]);
-        let (found, expected) = (story.values(0), numbers("bnb.AdamW8bit.step5.odd"));
+        scenario.steps(1..5);
+        codes_agree(&scenario, "bnb.AdamW8bit", &[("exp_avg", "1"), ("exp_avg_sq", "2")]);
+        let (found, expected) = (scenario.values(0), elements("bnb.AdamW8bit.step5.odd"));
         // Small codes are more exact here than on bitsandbytes' grid, which is visible in steps
         // with small moments.
         let off = found.iter().zip(&expected).filter(|(a, b)| (*a - *b).abs() > 1e-4).count();
         assert!(off as f64 <= 0.02 * found.len() as f64, "{name}: {off} of {}", found.len());
         // Moments of fewer than 4096 elements are not quantised.
-        let error = furthest(&story.values(1), &numbers("bnb.AdamW8bit.step5.small"));
+        let error = furthest(&scenario.values(1), &elements("bnb.AdamW8bit.step5.small"));
         assert!(error < 1e-6, "{name}: {error}");
     }
 }
 
 /// Checks that at most one code in a thousand differs, by one at most, and that the scales match.
-fn codes_agree(story: &Story, peer: &str, moments: &[(&str, &str)]) {
+fn codes_agree(scenario: &Scenario, peer: &str, moments: &[(&str, &str)]) {
     for (ours, theirs) in moments {
-        let codes = story.state(&format!("odd.{ours}"));
+        let codes = scenario.state(&format!("odd.{ours}"));
         assert_eq!(codes.dtype(), candle_core::DType::U8);
-        let found = story.state_numbers(&format!("odd.{ours}"));
-        let expected = numbers(&format!("{peer}.state5.odd.state{theirs}"));
+        let found = scenario.state_numbers(&format!("odd.{ours}"));
+        let expected = elements(&format!("{peer}.state5.odd.state{theirs}"));
         let others = found.iter().zip(&expected).filter(|(a, b)| a != b).count();
         eprintln!("{peer} {ours}: {others} of {} codes differ", found.len());
         assert!(others as f64 <= 1e-3 * found.len() as f64, "{others} of {}", found.len());
         assert!(furthest(&found, &expected) <= 1.0);
-        let scales = story.state_numbers(&format!("odd.{ours}.absmax"));
-        let expected = numbers(&format!("{peer}.state5.odd.absmax{theirs}"));
+        let scales = scenario.state_numbers(&format!("odd.{ours}.absmax"));
+        let expected = elements(&format!("{peer}.state5.odd.absmax{theirs}"));
         assert!(furthest(&scales, &expected) < 1e-6);
     }
 }
@@ -195,25 +195,25 @@ const ALL: [&str; 11] = [
 ];
 
 #[test]
-fn a_restored_optimizer_goes_on_bit_for_bit() {
+fn restored_optimizer_continues_bit_for_bit() {
     for keys in ALL {
-        let mut straight = Story::new(keys, 0.01);
-        straight.steps(0..3);
-        let path = straight.folder.path().join("optimizer.safetensors");
-        straight.optimizer.save(&path).unwrap();
+        let mut uninterrupted = Scenario::new(keys, 0.01);
+        uninterrupted.steps(0..3);
+        let path = uninterrupted.folder.path().join("optimizer.safetensors");
+        uninterrupted.optimizer.save(&path).unwrap();
 
-        let mut resumed = Story::new(keys, 0.01);
-        for (copy, one) in resumed.trainables.iter_mut().zip(&straight.trainables) {
+        let mut resumed = Scenario::new(keys, 0.01);
+        for (copy, one) in resumed.trainables.iter_mut().zip(&uninterrupted.trainables) {
             copy.value = one.value.copy().unwrap();
         }
         resumed.optimizer.restore(&path, 3).unwrap();
-        straight.steps(3..5);
+        uninterrupted.steps(3..5);
         resumed.steps(3..5);
         for index in 0..2 {
-            assert_eq!(straight.values(index), resumed.values(index), "{keys}");
+            assert_eq!(uninterrupted.values(index), resumed.values(index), "{keys}");
         }
-        let again = straight.folder.path().join("again.safetensors");
-        straight.optimizer.save(&path).unwrap();
+        let again = uninterrupted.folder.path().join("again.safetensors");
+        uninterrupted.optimizer.save(&path).unwrap();
         resumed.optimizer.save(&again).unwrap();
         assert!(std::fs::read(&path).unwrap() == std::fs::read(&again).unwrap(), "{keys}");
     }
@@ -221,12 +221,12 @@ fn a_restored_optimizer_goes_on_bit_for_bit() {
 
 #[test]
 fn another_optimizers_state_is_refused() {
-    let mut adamw = Story::new("optim: adamw_torch", 0.01);
+    let mut adamw = Scenario::new("optim: adamw_torch", 0.01);
     adamw.steps(0..1);
     let path = adamw.folder.path().join("optimizer.safetensors");
     adamw.optimizer.save(&path).unwrap();
     let refused =
-        |keys: &str| Story::new(keys, 0.01).optimizer.restore(&path, 1).unwrap_err().to_string();
+        |keys: &str| Scenario::new(keys, 0.01).optimizer.restore(&path, 1).unwrap_err().to_string();
     let found = refused("optim: adamw_8bit");
     assert!(
         found.contains("`odd.exp_avg` has 4355 numbers of F32, expected 4355 of U8"),
@@ -241,33 +241,33 @@ fn another_optimizers_state_is_refused() {
 
 #[test]
 fn only_marked_tensors_decay() {
-    let mut story = Story::new("weight_decay: 0.01", 0.1);
-    story.trainables[1].decay = false;
-    let before = [story.values(0), story.values(1)];
-    for one in &mut story.trainables {
+    let mut scenario = Scenario::new("weight_decay: 0.01", 0.1);
+    scenario.trainables[1].decay = false;
+    let before = [scenario.values(0), scenario.values(1)];
+    for one in &mut scenario.trainables {
         one.grad = Some(one.value.zeros_like().unwrap());
     }
-    story.optimizer.step(&mut story.trainables, 0.1, 1.0).unwrap();
+    scenario.optimizer.step(&mut scenario.trainables, 0.1, 1.0).unwrap();
     let shrunk: Vec<f32> = before[0].iter().map(|x| x * 0.999).collect();
-    assert!(furthest(&story.values(0), &shrunk) < 1e-6);
-    assert_eq!(story.values(1), before[1]);
+    assert!(furthest(&scenario.values(0), &shrunk) < 1e-6);
+    assert_eq!(scenario.values(1), before[1]);
 }
 
 #[test]
 fn a_tensor_without_a_gradient_stays() {
     for keys in ALL {
-        let mut story = Story::new(keys, 0.01);
-        let before = story.values(1);
-        story.trainables[0].grad = Some(tensor("grad.0.odd").into());
-        story.optimizer.step(&mut story.trainables, 0.01, 1.0).unwrap();
-        assert_eq!(story.values(1), before, "{keys}");
-        assert!(story.trainables.iter().all(|t| t.grad.is_none()), "gradients are taken away");
+        let mut scenario = Scenario::new(keys, 0.01);
+        let before = scenario.values(1);
+        scenario.trainables[0].grad = Some(tensor("grad.0.odd").into());
+        scenario.optimizer.step(&mut scenario.trainables, 0.01, 1.0).unwrap();
+        assert_eq!(scenario.values(1), before, "{keys}");
+        assert!(scenario.trainables.iter().all(|t| t.grad.is_none()), "gradients are taken away");
     }
 }
 
 /// In 8 bits a zero always stays zero, even with a large neighbour in its block.
 #[test]
-fn what_has_no_gradient_never_moves_in_eight_bits() {
+fn zero_gradient_leaves_8bit_parameters_unchanged() {
     let folder = tempfile::tempdir().unwrap();
     let values =
         candle_core::Tensor::ones((64, 64), candle_core::DType::F32, &candle_core::Device::Cpu);

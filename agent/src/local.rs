@@ -1,0 +1,69 @@
+//! Training without a fleet, in one child process.
+//!
+//! The child is the same process that an agent starts, with the same resource limits. A file that
+//! crashes it does not affect the caller.
+
+use std::io::Write;
+use std::path::Path;
+use std::time::Duration;
+
+use fleetune_shared::{ByteSize, TrainOrder, TrainerEvent};
+
+use crate::order::{Order, OrderedWork};
+use crate::runner::{
+    ExitContext, Launch, Process, TrainerOutcome, TrainerOutput, TrainerPids, classify,
+};
+
+/// Time limit for reading the remaining output after the child has exited.
+const LAST_LINES: Duration = Duration::from_secs(2);
+
+/// Trains by `order` in a child process of `program` (this binary) and passes its events to `on_event`.
+/// When `stop` resolves, the child writes a checkpoint and exits. Dropping the future kills the
+/// child.
+///
+/// # Errors
+/// The child cannot be started or waited for.
+pub async fn train_locally(
+    program: &Path,
+    order: TrainOrder,
+    stop: impl Future<Output = ()>,
+    on_event: &mut dyn FnMut(TrainerEvent),
+) -> std::io::Result<TrainerOutcome> {
+    let order = Order {
+        agent_pid: std::process::id(),
+        memory_bytes_limit: order.memory_bytes_limit.unwrap_or(ByteSize(u64::MAX)),
+        folders: None,
+        work: OrderedWork::Train(Box::new(order)),
+    };
+    let mut file = tempfile::NamedTempFile::new()?;
+    file.write_all(&serde_json::to_vec(&order).map_err(std::io::Error::other)?)?;
+    let folder = std::env::current_dir()?;
+    let launch = Launch { program, order: file.path(), folder: &folder, gpu_uuid: None };
+    let mut process = Process::start(&launch, &TrainerPids::default()).await?;
+    let mut words = ExitContext::default();
+    let mut note = |output: TrainerOutput, words: &mut ExitContext| match output {
+        TrainerOutput::Event(event) => words.event(*event).into_iter().for_each(&mut *on_event),
+        TrainerOutput::Line(line) => words.line(&line),
+    };
+    let mut stop = Box::pin(stop);
+    let mut asked = false;
+    let status = loop {
+        tokio::select! {
+            next = process.next() => match next {
+                Ok(output) => note(output, &mut words),
+                Err(status) => break status?,
+            },
+            () = &mut stop, if !asked => {
+                asked = true;
+                process.request_stop().await;
+            }
+        }
+    };
+    let rest = async {
+        while let Some(output) = process.output().await {
+            note(output, &mut words);
+        }
+    };
+    let _ = tokio::time::timeout(LAST_LINES, rest).await;
+    Ok(classify(status, words, || process.was_oom_killed()))
+}

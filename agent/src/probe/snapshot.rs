@@ -1,0 +1,44 @@
+//! Measured values of a GPU.
+
+use std::collections::BTreeMap;
+
+use fleetune_shared::{ByteSize, Telemetry};
+
+/// Measured values of a GPU. A declared GPU has none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GpuSnapshot {
+    /// Memory used by others, if it is known at this time.
+    pub vram_bytes_foreign: Option<ByteSize>,
+    /// GPU memory of our trainers and their child processes, by the trainer's process ID, if the
+    /// driver reports it.
+    pub trainers: BTreeMap<u32, ByteSize>,
+    /// Processes on the GPU that are not ours.
+    pub foreign_processes: Vec<ForeignProcess>,
+    /// `true` if the driver reports all processes on the GPU and their memory.
+    pub lists_processes: bool,
+    /// GPU utilisation by others in percent, if it is known at this time.
+    pub load_percent: Option<u32>,
+    /// Telemetry of the GPU, including the use by our trainers. Absent for a declared GPU.
+    pub telemetry: Option<Telemetry>,
+    /// Temperature at which the driver throttles the GPU, in °C.
+    pub celsius_slowdown: Option<u32>,
+    /// Last driver error that was not caused by a program, as NVIDIA's Xid number.
+    pub xid: Option<u64>,
+}
+
+/// Process on the GPU that is not a trainer of this agent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForeignProcess {
+    pub pid: u32,
+    /// Name without control characters.
+    pub name: Option<String>,
+    /// GPU memory, if the driver reports it.
+    pub vram_bytes: Option<ByteSize>,
+}
+
+/// Prepares a text from the driver or the kernel for display: one line of at most 120 characters.
+/// Returns `None` if nothing remains.
+pub(super) fn sanitize(text: &str) -> Option<String> {
+    let text: String = text.trim().chars().filter(|c| !c.is_control()).take(120).collect();
+    (!text.is_empty()).then_some(text)
+}

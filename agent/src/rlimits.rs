@@ -1,0 +1,49 @@
+//! Resource limits for processes that parse untrusted files. Such a process ends with its parent,
+//! writes no core dump, and cannot allocate more memory than valid files need.
+
+use std::fs;
+
+use fleetune_shared::ByteSize;
+use nix::sys::prctl;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::signal::Signal;
+use nix::sys::stat::{Mode, umask};
+use nix::unistd::getppid;
+
+/// Memory allowed above the given limit, for threads, buffers and short excesses. The engine
+/// detects an excess itself and reports it.
+const SLACK: u64 = 1 << 30;
+
+/// Makes the kernel end this process when its parent ends. Returns an error if the parent has
+/// already ended.
+pub(crate) fn exit_with_parent(parent: u32) -> Result<(), String> {
+    prctl::set_pdeathsig(Signal::SIGKILL).map_err(|error| format!("set_pdeathsig: {error}"))?;
+    if getppid().as_raw().unsigned_abs() == parent {
+        Ok(())
+    } else {
+        Err(format!("process {parent}, which started this one, is gone"))
+    }
+}
+
+/// Lets only this user read files that this process and its children create from now on.
+pub fn create_private_files() {
+    umask(Mode::from_bits_truncate(0o077));
+}
+
+/// Disables core dumps and limits the data memory of this process (`RLIMIT_DATA`) to 1.25 × `limit`
+/// plus [`SLACK`]. The limit is at most the machine's memory and the current hard limit.
+/// Memory-mapped files do not count.
+pub(crate) fn set_limits(limit: ByteSize) -> Result<(), String> {
+    let fail = |error| format!("setrlimit: {error}");
+    setrlimit(Resource::RLIMIT_CORE, 0, 0).map_err(fail)?;
+    let asked = limit.0.saturating_add(limit.0 / 4).saturating_add(SLACK);
+    let (_, allowed) = getrlimit(Resource::RLIMIT_DATA).map_err(fail)?;
+    let bytes = physical_memory().map_or(asked, |physical| asked.min(physical)).min(allowed);
+    setrlimit(Resource::RLIMIT_DATA, bytes, bytes).map_err(fail)
+}
+
+fn physical_memory() -> Option<u64> {
+    let meminfo = fs::read_to_string("/proc/meminfo").ok()?;
+    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    line.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
+}

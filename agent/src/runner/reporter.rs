@@ -1,0 +1,182 @@
+//! Connection of an attempt to the coordinator. Reports, metrics and log lines are sent through the
+//! session, files are uploaded directly.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fleetune_proto::client::{Client, ClientError, ErrorCode};
+use fleetune_proto::v1::{self, report::What};
+use fleetune_shared::{ArtifactFile, FailureKind, FileName, StepMetrics};
+use tokio::sync::{mpsc, oneshot};
+use uuid::Uuid;
+
+use super::lines::now_ms;
+use crate::attempt::AttemptId;
+
+/// Message of an attempt to the coordinator.
+#[derive(Debug)]
+pub(crate) enum AttemptMessage {
+    /// Change of the fleet's state. It is kept until it is acknowledged.
+    Report { id: AttemptId, what: Box<What>, answer: oneshot::Sender<Answer> },
+    /// Metrics of one step.
+    Metrics { id: AttemptId, metrics: StepMetrics },
+    /// One log line.
+    Log { id: AttemptId, at_ms: u64, text: String },
+}
+
+/// Answer of the coordinator to a report.
+pub(crate) type Answer = Result<(), Refused>;
+
+/// Refusal of a report of the live attempt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Refused {
+    /// `true` if files in the report are not stored and must be uploaded again.
+    pub(crate) lacks_files: bool,
+    pub(crate) reason: String,
+}
+
+/// Reason why files cannot be delivered to the coordinator.
+#[derive(Debug)]
+pub(super) struct DeliveryError(pub(super) String);
+
+/// Connection of an attempt to the coordinator.
+pub(super) struct AttemptReporter {
+    pub(super) id: AttemptId,
+    pub(super) client: Client,
+    pub(super) to_session: mpsc::Sender<AttemptMessage>,
+}
+
+/// Pause between retries while the coordinator is unreachable.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Maximum pause after a refusal.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// Maximum number of retries of a refused upload. With their pauses they take nine minutes, so that
+/// a short fault does not discard hours of training.
+const REFUSALS_MAX: u32 = 15;
+
+impl AttemptReporter {
+    pub(super) fn new(
+        id: AttemptId,
+        client: Client,
+        to_session: mpsc::Sender<AttemptMessage>,
+    ) -> Arc<Self> {
+        Arc::new(Self { id, client, to_session })
+    }
+
+    /// Sends a report and waits for the answer, however long the coordinator is unreachable.
+    async fn report(&self, what: What) -> Answer {
+        let (answer, answered) = oneshot::channel();
+        self.send(AttemptMessage::Report { id: self.id, what: Box::new(what), answer }).await;
+        match answered.await {
+            Ok(answer) => answer,
+            // Another attempt is live, or the agent is ending. This attempt will be dropped soon.
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// Reports the end of the attempt. If the coordinator refuses the report, a simple failure is
+    /// reported instead.
+    pub(super) async fn report_end(&self, what: What) {
+        if let Err(Refused { reason, .. }) = self.report(what).await {
+            let kind = v1::FailureKind::from(FailureKind::Machine).into();
+            let message = format!("the attempt ended, and its report was refused: {reason}");
+            let failed = v1::Failed { kind, message, memory_bytes_peak: None, peak_source: 0 };
+            let _ = self.report(What::Failed(failed)).await;
+        }
+    }
+
+    /// Uploads files of a folder and reports them. Files that the coordinator has lost in the
+    /// meantime are uploaded again.
+    pub(super) async fn publish(
+        &self,
+        folder: &Path,
+        names: &[FileName],
+        report: impl Fn(Vec<ArtifactFile>) -> What,
+    ) -> Result<(), DeliveryError> {
+        // The coordinator keeps all files of one upload until the last one has arrived.
+        let client = self.client.for_upload(&Uuid::new_v4().to_string());
+        let mut refusals = 0;
+        loop {
+            let files = self.upload(&client, folder, names).await?;
+            let Err(Refused { lacks_files, reason }) = self.report(report(files)).await else {
+                return Ok(());
+            };
+            if !lacks_files {
+                return Err(DeliveryError(reason));
+            }
+            self.log(format!("the coordinator lacks files, they are uploaded again: {reason}"))
+                .await;
+            retry_delay(refusals).await;
+            refusals += 1;
+        }
+    }
+
+    /// Sends a report without waiting for the answer.
+    pub(super) async fn notify(&self, what: What) {
+        let (answer, _) = oneshot::channel();
+        self.send(AttemptMessage::Report { id: self.id, what: Box::new(what), answer }).await;
+    }
+
+    pub(super) async fn metrics(&self, metrics: StepMetrics) {
+        self.send(AttemptMessage::Metrics { id: self.id, metrics }).await;
+    }
+
+    pub(super) async fn log(&self, text: String) {
+        self.send(AttemptMessage::Log { id: self.id, at_ms: now_ms(), text }).await;
+    }
+
+    async fn send(&self, message: AttemptMessage) {
+        // Sending fails only while the agent is ending.
+        let _ = self.to_session.send(message).await;
+    }
+
+    /// Uploads files of a folder, however long the coordinator is unreachable.
+    async fn upload(
+        &self,
+        client: &Client,
+        folder: &Path,
+        names: &[FileName],
+    ) -> Result<Vec<ArtifactFile>, DeliveryError> {
+        let paths: Vec<_> = names.iter().map(|name| folder.join(name.as_str())).collect();
+        let (mut uploaded, mut refusals) = (Vec::with_capacity(paths.len()), 0);
+        while let rest @ [_, ..] = &paths[uploaded.len()..] {
+            match client.upload_next(rest).await {
+                Ok(some) => {
+                    uploaded.extend(some);
+                    refusals = 0;
+                }
+                Err(error) if self.should_retry(&error).await => {}
+                // For example, a blob was damaged during the transfer.
+                Err(error) if error.code != ErrorCode::Io && refusals < REFUSALS_MAX => {
+                    retry_delay(refusals).await;
+                    refusals += 1;
+                }
+                Err(error) => {
+                    let name = &names[uploaded.len()];
+                    return Err(DeliveryError(format!("uploading {name}: {error}")));
+                }
+            }
+        }
+        let named = names.iter().cloned().zip(uploaded);
+        Ok(named.map(|(name, (blob, bytes))| ArtifactFile { name, blob, bytes }).collect())
+    }
+
+    /// Returns whether to retry because the coordinator is unreachable or busy. Pauses first in
+    /// this case.
+    pub(super) async fn should_retry(&self, error: &ClientError) -> bool {
+        let away = matches!(error.code, ErrorCode::Unavailable | ErrorCode::Exhausted);
+        if away {
+            tokio::time::sleep(PAUSE).await;
+        }
+        away
+    }
+}
+
+/// Pauses before a retry. The pause doubles with every refusal.
+async fn retry_delay(refusals: u32) {
+    let pause = PAUSE.saturating_mul(2_u32.saturating_pow(refusals));
+    tokio::time::sleep(pause.min(PAUSE_MAX)).await;
+}

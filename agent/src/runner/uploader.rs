@@ -1,0 +1,107 @@
+//! Uploads checkpoints during training.
+//!
+//! A started upload is always finished. If every newer checkpoint cancelled it, none would ever
+//! arrive over a slow network. Of the checkpoints written during an upload, only the newest waits.
+//! The others are removed.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use fleetune_proto::v1::report::What;
+use fleetune_shared::{Artifact, ArtifactKind};
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::warn;
+
+use super::workspace::{FolderDepth, files_of};
+use super::{AttemptReporter, DeliveryError, blocking};
+
+/// Checkpoint that waits for its upload.
+#[derive(Debug)]
+pub(super) struct PendingCheckpoint {
+    pub(super) step: u64,
+    pub(super) folder: PathBuf,
+}
+
+impl PendingCheckpoint {
+    async fn remove(self) {
+        let folder = self.folder.clone();
+        if let Err(error) = blocking(move || fs::remove_dir_all(folder)).await {
+            warn!("{}: {error}", self.folder.display());
+        }
+    }
+}
+
+/// Checkpoints that are not delivered yet.
+#[derive(Debug, Default)]
+struct Pending {
+    waiting: Option<PendingCheckpoint>,
+    uploading: bool,
+}
+
+/// Uploader for the checkpoints of one attempt. Dropping it cancels the current upload.
+pub(super) struct CheckpointUploader {
+    pending: Arc<watch::Sender<Pending>>,
+    task: AbortOnDropHandle<()>,
+}
+
+impl CheckpointUploader {
+    pub(super) fn new(reporter: Arc<AttemptReporter>) -> Self {
+        let pending = Arc::new(watch::Sender::default());
+        let task =
+            AbortOnDropHandle::new(tokio::spawn(upload_pending(reporter, Arc::clone(&pending))));
+        Self { pending, task }
+    }
+
+    /// Queues a checkpoint. It replaces one that still waits.
+    pub(super) async fn enqueue(&self, checkpoint: PendingCheckpoint) {
+        let mut replaced = None;
+        self.pending.send_modify(|pending| replaced = pending.waiting.replace(checkpoint));
+        if let Some(replaced) = replaced {
+            replaced.remove().await;
+        }
+    }
+
+    /// Waits until no checkpoint is waiting or being uploaded.
+    pub(super) async fn flush(self) {
+        let mut pending = self.pending.subscribe();
+        let idle = |pending: &Pending| pending.waiting.is_none() && !pending.uploading;
+        tokio::select! {
+            _ = pending.wait_for(idle) => {}
+            // The task ends early only because of a defect, and then uploads nothing more.
+            _ = self.task => {}
+        }
+    }
+}
+
+async fn upload_pending(reporter: Arc<AttemptReporter>, pending: Arc<watch::Sender<Pending>>) {
+    let mut changes = pending.subscribe();
+    while changes.wait_for(|pending| pending.waiting.is_some()).await.is_ok() {
+        let mut next = None;
+        pending.send_modify(|pending| {
+            next = pending.waiting.take();
+            pending.uploading = true;
+        });
+        if let Some(checkpoint) = next {
+            deliver(&reporter, &checkpoint).await;
+            checkpoint.remove().await;
+        }
+        pending.send_modify(|pending| pending.uploading = false);
+    }
+}
+
+async fn deliver(reporter: &AttemptReporter, checkpoint: &PendingCheckpoint) {
+    let report = |files| {
+        let kind = ArtifactKind::Checkpoint;
+        What::Checkpoint(Artifact { kind, step: checkpoint.step, files }.into())
+    };
+    let published = match files_of(&checkpoint.folder, FolderDepth::All) {
+        Ok(names) => reporter.publish(&checkpoint.folder, &names, report).await,
+        Err(error) => Err(DeliveryError(format!("{}: {error}", checkpoint.folder.display()))),
+    };
+    // The next checkpoint may succeed, and training needs one only after a failure.
+    if let Err(DeliveryError(why)) = published {
+        reporter.log(format!("checkpoint {}: {why}", checkpoint.step)).await;
+    }
+}

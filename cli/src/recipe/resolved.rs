@@ -1,0 +1,228 @@
+//! A recipe fitted to its model, with its memory estimate and input files.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use fleetune_estimate::Sizer;
+use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::{
+    ByteSize, DataFiles, Device, Estimate, InputRole, JobSpec, ModelSpec, Recipe, TrainOrder, Work,
+};
+
+use super::{InputFile, RecipeOnDisk, data};
+use crate::Failure;
+
+/// A run that can start on this machine or be submitted.
+#[derive(Debug)]
+pub(crate) struct ResolvedRecipe {
+    pub(crate) recipe: Recipe,
+    pub(crate) model: PathBuf,
+    pub(crate) data: DataFiles,
+    pub(crate) init_adapter: Option<PathBuf>,
+    pub(crate) spec: ModelSpec,
+    template: Option<PathBuf>,
+}
+
+impl ResolvedRecipe {
+    /// Reads the model's configuration and finds the data files. Reads no large files.
+    pub(crate) fn new(disk: &RecipeOnDisk, recipe: Recipe) -> Result<Self, Failure> {
+        let model = disk.resolve(&recipe.model);
+        let spec = fleetune_model::spec_of(&model).map_err(|error| {
+            Failure::from(error).hint("`model_name_or_path` is relative to the recipe's folder")
+        })?;
+        let recipe = recipe.fit_model(&spec)?;
+        let data = data::files(disk, &recipe.data)?;
+        let init_adapter = recipe.init_adapter.as_ref().map(|path| disk.resolve(path));
+        let template = recipe.data.chat_template_path.as_ref().map(|path| disk.resolve(path));
+        Ok(Self { recipe, model, data, init_adapter, spec, template })
+    }
+
+    /// Estimates the memory of the run on `device`.
+    pub(crate) fn estimate(&self, device: Device) -> Estimate {
+        fleetune_estimate::estimate_training(&self.spec, &self.recipe, device)
+    }
+
+    /// Returns the estimator, which can also be used for other recipes.
+    pub(crate) fn sizer(&self, device: Device) -> Sizer {
+        Sizer::Fleetune { model: Box::new(self.spec.clone()), device }
+    }
+
+    /// Returns the memory that the run can use on `device`. With `gradient_checkpointing: auto`,
+    /// this is more than it needs.
+    pub(crate) fn useful(&self, device: Device) -> ByteSize {
+        self.sizer(device).useful(&self.recipe)
+    }
+
+    /// Builds the engine's order for a run on this machine.
+    pub(crate) fn order(&self, out: PathBuf, device: Device) -> Result<TrainOrder, Failure> {
+        let mut recipe = self.recipe.clone();
+        if let Some(template) = &self.template {
+            let chat_template_path = Some(template.to_string_lossy().into_owned());
+            let file = RecipeFile { chat_template_path, ..recipe.file().clone() };
+            recipe = Recipe::try_from(file)?.fit_model(&self.spec)?;
+        }
+        Ok(TrainOrder {
+            recipe,
+            model: self.model.clone(),
+            data: self.data.clone(),
+            init_adapter: self.init_adapter.clone(),
+            out,
+            resume_from: None,
+            device,
+            memory_bytes_limit: None,
+            memory_bytes_budget: None,
+            pause_at: None,
+        })
+    }
+
+    /// Returns every file that the run reads, in reading order.
+    pub(crate) fn inputs(&self) -> Result<Vec<InputFile>, Failure> {
+        let mut inputs = Vec::new();
+        for path in fleetune_model::files_of(&self.model)? {
+            // The recipe's template replaces all templates of the model.
+            if self.template.is_none() || path.extension().is_none_or(|end| end != "jinja") {
+                let name = path.strip_prefix(&self.model).ok().and_then(Path::to_str);
+                let name = name.filter(|name| !name.is_empty()).map(str::to_owned);
+                inputs.push(InputFile::new(InputRole::Model, path, name)?);
+            }
+        }
+        if let Some(template) = &self.template {
+            if self.model.is_file() {
+                return Err(Failure::new(
+                    "input",
+                    format!(
+                        "`chat_template_path` cannot be uploaded with {}, which is one GGUF file",
+                        self.model.display()
+                    ),
+                )
+                .hint("train it here with `fleetune train`, or submit a model folder"));
+            }
+            inputs.push(InputFile::new(InputRole::Model, template.clone(), Some(TEMPLATE.into()))?);
+        }
+        let sets = self.data.sets.iter().enumerate().map(|(set, files)| (Some(set), files));
+        let several = self.data.iter().count() > 1;
+        for (set, files) in sets.chain([(None, &self.data.held_out)]) {
+            for (i, path) in files.iter().enumerate() {
+                let name = path.file_name().unwrap_or_default().to_string_lossy();
+                let name = several.then(|| DataFiles::name_of(set, i, &name));
+                inputs.push(InputFile::new(InputRole::Data, path.clone(), name)?);
+            }
+        }
+        if let Some(folder) = &self.init_adapter {
+            for name in ["adapter_config.json", "adapter_model.safetensors"] {
+                inputs.push(InputFile::new(InputRole::Adapter, folder.join(name), None)?);
+            }
+        }
+        Ok(inputs)
+    }
+
+    /// Builds the job to submit. `inputs` are its uploaded files.
+    pub(crate) fn job(&self, inputs: Vec<fleetune_shared::Input>) -> Result<JobSpec, Failure> {
+        let mut recipe = self.recipe.clone();
+        if self.template.is_some() {
+            // The template is uploaded as a file of the model, see `inputs`.
+            let file = RecipeFile { chat_template_path: None, ..recipe.file().clone() };
+            recipe = Recipe::try_from(file)?.fit_model(&self.spec)?;
+        }
+        let (name, priority) = (recipe.name.clone(), recipe.priority);
+        let work = Work::Train { recipe: Box::new(recipe) };
+        Ok(JobSpec {
+            name,
+            priority,
+            user: String::new(),
+            sweep: None,
+            sweep_keys: BTreeMap::new(),
+            estimates: fleetune_estimate::estimate_work(&work, &self.spec),
+            work,
+            inputs,
+            model: self.spec.clone(),
+        })
+    }
+}
+
+const TEMPLATE: &str = "chat_template.jinja";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONFIG: &str = r#"{"model_type":"llama","hidden_size":64,"intermediate_size":160,"num_hidden_layers":2,
+        "num_attention_heads":4,"vocab_size":512,"max_position_embeddings":512,"rms_norm_eps":1e-5}"#;
+
+    /// Creates a folder with a recipe, a model without weights, and training rows in two folders.
+    fn laid_out(recipe: &str) -> (tempfile::TempDir, RecipeOnDisk) {
+        let folder = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| {
+            let path = folder.path().join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        };
+        write("recipes/r.yaml", recipe);
+        write("base/config.json", CONFIG);
+        write("base/model.safetensors", "");
+        write("base/chat_template.jinja", "own");
+        write("base/additional_chat_templates/tool_use.jinja", "own");
+        write("a/rows.jsonl", "{}");
+        write("b/rows.jsonl", "{}");
+        write("mine.jinja", "mine");
+        let disk = RecipeOnDisk::read(&folder.path().join("recipes/r.yaml")).unwrap();
+        (folder, disk)
+    }
+
+    fn planned(recipe: &str) -> (tempfile::TempDir, ResolvedRecipe) {
+        let (folder, disk) = laid_out(recipe);
+        let recipe = disk.recipe().unwrap();
+        let planned = ResolvedRecipe::new(&disk, recipe).unwrap();
+        (folder, planned)
+    }
+
+    #[test]
+    fn inputs_of_a_run_are_stored_with_its_recipe_under_unique_names() {
+        let (_folder, planned) = planned(
+            "model_name_or_path: ../base\ndataset_name: [../a/rows.jsonl, ../b/rows.jsonl]",
+        );
+        let inputs = planned.inputs().unwrap();
+        let names: Vec<_> = inputs.iter().map(|i| (i.role, i.name.as_str().to_owned())).collect();
+        let model = |n: &str| (InputRole::Model, n.to_owned());
+        let data = |n: &str| (InputRole::Data, n.to_owned());
+        assert_eq!(
+            names,
+            [
+                model("config.json"),
+                model("model.safetensors"),
+                model("chat_template.jinja"),
+                model("additional_chat_templates/tool_use.jinja"),
+                data("0/0/rows.jsonl"),
+                data("1/0/rows.jsonl")
+            ]
+        );
+    }
+
+    #[test]
+    fn a_template_of_ones_own_travels_in_place_of_the_models() {
+        let (folder, planned) = planned(
+            "model_name_or_path: ../base\ndataset_name: ../a/rows.jsonl\nchat_template_path: ../mine.jinja",
+        );
+        let inputs = planned.inputs().unwrap();
+        let templates: Vec<_> =
+            inputs.iter().filter(|i| i.name.as_str().ends_with(".jinja")).collect();
+        assert_eq!(templates.len(), 1);
+        assert_eq!(templates[0].name.as_str(), "chat_template.jinja");
+        assert!(templates[0].path.ends_with("mine.jinja"));
+        let Work::Train { recipe } = planned.job(Vec::new()).unwrap().work else { panic!() };
+        assert_eq!(recipe.data.chat_template_path, None);
+        let order = planned.order(folder.path().join("out"), Device::Cpu).unwrap();
+        assert!(order.recipe.data.chat_template_path.unwrap().ends_with("mine.jinja"));
+    }
+
+    #[test]
+    fn missing_data_file_error_names_the_base_folder() {
+        let (_folder, disk) = laid_out("model_name_or_path: ../base\ndataset_name: rows.jsonl");
+        let recipe = disk.recipe().unwrap();
+        let Failure::Error(report) = ResolvedRecipe::new(&disk, recipe).unwrap_err() else {
+            panic!()
+        };
+        assert!(report.message.contains("rows.jsonl"), "{}", report.message);
+        assert!(report.hint.unwrap().contains("relative to the recipe"));
+    }
+}

@@ -1,0 +1,122 @@
+//! GEMMs with weights.
+
+use std::cell::OnceCell;
+use std::sync::Arc;
+
+use crate::tensor::Tensor;
+
+use super::super::case::{Case, Work};
+use super::super::random::TensorRng;
+use super::super::size::Size;
+use super::SUM;
+use crate::Result;
+use crate::ops::{Backend, LowRank, Output};
+use crate::quant::{FourBit, FourBitKind, QuantizedMatrix, Weight};
+
+pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
+    let Size { tokens, hidden, inner, rank, .. } = *size;
+    let mut elements = TensorRng::default();
+    let x = elements.tensor(&[tokens, hidden], 1.0)?;
+    let w = elements.tensor(&[inner, hidden], 1.0)?;
+    let dy = elements.tensor(&[tokens, inner], 1.0)?;
+    let c = elements.tensor(&[tokens, rank], 1.0)?;
+    let m = elements.tensor(&[rank, inner], 1.0)?;
+    let b = elements.tensor(&[inner, rank], 1.0)?;
+    let flops = 2 * tokens * hidden * inner;
+    let one = x.narrow(0, 0, 1)?.contiguous()?;
+    let (packed, again) = (Prepared::new(quantized(&w)?), Prepared::new(quantized(&w)?));
+    Ok(vec![
+        Case::new("project", SUM, Work::Flops(flops), vec![x.clone(), w.clone()], |ops, t| {
+            Ok(vec![ops.project(&t[0], &t[1])?])
+        })
+        .with_activations(&[0]),
+        Case::new(
+            "project, one token",
+            SUM,
+            Work::Floats(hidden * inner),
+            vec![one, w.clone()],
+            |ops, t| Ok(vec![ops.project(&t[0], &t[1])?]),
+        )
+        .with_activations(&[0]),
+        Case::new("project_dx", SUM, Work::Flops(flops), vec![dy.clone(), w.clone()], |ops, t| {
+            Ok(vec![ops.project_dx(&t[0], &t[1])?])
+        })
+        .with_activations(&[0]),
+        Case::new("project_dw", SUM, Work::Flops(flops), vec![dy.clone(), x.clone()], |ops, t| {
+            Ok(vec![ops.project_dw(&t[0], &t[1])?])
+        })
+        .with_activations(&[0, 1]),
+        Case::new(
+            "linear, low rank",
+            SUM,
+            Work::Flops(flops + 2 * tokens * rank * inner),
+            vec![x.clone(), w.clone(), c.clone(), b],
+            |ops, t| {
+                let low = LowRank { c: &t[2], m: &t[3], scale: 0.5 };
+                let w = Weight::F32(t[1].clone());
+                Ok(vec![ops.linear(&t[0], &w, Some(low), Output::New)?])
+            },
+        )
+        .with_activations(&[0, 2]),
+        Case::new(
+            "linear_dx, added",
+            SUM,
+            Work::Flops(flops),
+            vec![dy.clone(), w, x.clone()],
+            |ops, t| {
+                let w = Weight::F32(t[1].clone());
+                Ok(vec![ops.linear_dx(&t[0], &w, None, Output::Accumulate(t[2].clone()))?])
+            },
+        )
+        .with_activations(&[0]),
+        Case::new("linear, NF4", SUM, Work::Flops(flops), vec![x], move |ops, t| {
+            Ok(vec![ops.linear(&t[0], &packed.on_device(ops)?, None, Output::New)?])
+        })
+        .with_activations(&[0]),
+        Case::new("linear_dx, NF4", SUM, Work::Flops(flops), vec![dy.clone()], move |ops, t| {
+            Ok(vec![ops.linear_dx(&t[0], &again.on_device(ops)?, None, Output::New)?])
+        })
+        .with_activations(&[0]),
+        Case::new(
+            "add_low_rank",
+            SUM,
+            Work::Floats(2 * tokens * inner),
+            vec![dy, c, m],
+            |ops, t| {
+                ops.add_low_rank(&t[0], &t[1], &t[2])?;
+                Ok(vec![t[0].clone()])
+            },
+        )
+        .with_activations(&[1]),
+    ])
+}
+
+/// A weight that is moved to a GPU once, so that the speed is that of the product.
+struct Prepared {
+    on_cpu: Weight,
+    on_gpu: OnceCell<Weight>,
+}
+
+impl Prepared {
+    fn new(on_cpu: Weight) -> Self {
+        Self { on_cpu, on_gpu: OnceCell::new() }
+    }
+
+    fn on_device(&self, ops: &dyn Backend) -> Result<Weight> {
+        if ops.device().is_cpu() {
+            return Ok(self.on_cpu.clone());
+        }
+        if let Some(weight) = self.on_gpu.get() {
+            return Ok(weight.clone());
+        }
+        let weight = ops.on_device(&self.on_cpu)?;
+        Ok(self.on_gpu.get_or_init(|| weight).clone())
+    }
+}
+
+/// Returns the weight in 4 bits, with its block constants in 8 bits.
+fn quantized(w: &Tensor) -> Result<Weight> {
+    let elements: Vec<f32> = w.flatten_all()?.to_vec1()?;
+    let packed = FourBit::encode(&elements, FourBitKind::Nf4, true);
+    Ok(Weight::Quantized(QuantizedMatrix::new(Arc::new(packed), w.dim(1)?)))
+}

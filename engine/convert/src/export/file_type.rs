@@ -1,0 +1,260 @@
+//! Data types of GGUF files and of their tensors.
+
+use candle_core::quantized::{GgmlDType, QTensor};
+use fleetune_compute::tensor::Tensor;
+use fleetune_compute::tensor::slices;
+use half::{bf16, f16};
+
+use crate::Result;
+
+/// Type of a file. The types of its tensors follow from it by llama.cpp's rules
+/// (`llama_tensor_get_type` in `llama-quant.cpp`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileType {
+    /// 32-bit floating point.
+    F32,
+    /// IEEE 16-bit floating point.
+    F16,
+    /// bfloat16.
+    Bf16,
+    /// 8-bit integers with one scale a block.
+    Q8_0,
+    /// 6-bit integers in blocks of 256.
+    Q6K,
+    /// 5-bit integers in blocks of 256, with 6 bits for sensitive tensors.
+    Q5KM,
+    /// 4-bit integers in blocks of 256, with 6 bits for sensitive tensors.
+    Q4KM,
+    /// 4-bit integers with one scale a block.
+    Q4_0,
+    /// 4-bit integers with a scale and a minimum a block.
+    Q4_1,
+}
+
+/// Data type of one tensor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TensorType {
+    F32,
+    F16,
+    Bf16,
+    Block(GgmlDType),
+}
+
+/// A tensor of a model.
+pub(super) struct TensorPlace<'a> {
+    /// llama.cpp's name, such as `blk.3.ffn_down.weight`.
+    pub(super) name: &'a str,
+    pub(super) shape: &'a [usize],
+    /// Number of blocks of the model.
+    pub(super) layers: usize,
+    /// `true` if the embedding is also the head.
+    pub(super) is_tied: bool,
+}
+
+impl TensorPlace<'_> {
+    fn ends_with(&self, module: &str) -> bool {
+        self.name.strip_suffix(".weight").is_some_and(|name| name.ends_with(module))
+    }
+
+    /// Returns whether llama.cpp spends more bits on this tensor than on those of other blocks: in
+    /// the first and the last eighth of the blocks, and in every third one between them.
+    fn is_in_sensitive_block(&self) -> bool {
+        let block = self.name.strip_prefix("blk.").and_then(|rest| rest.split('.').next());
+        let Some(i) = block.and_then(|i| i.parse::<usize>().ok()) else { return false };
+        let eighth = self.layers / 8;
+        i < eighth || i >= 7 * self.layers / 8 || (i - eighth) % 3 == 2
+    }
+}
+
+impl FileType {
+    /// All types.
+    pub const ALL: [Self; 9] = [
+        Self::F32,
+        Self::F16,
+        Self::Bf16,
+        Self::Q8_0,
+        Self::Q6K,
+        Self::Q5KM,
+        Self::Q4KM,
+        Self::Q4_0,
+        Self::Q4_1,
+    ];
+
+    /// Returns llama.cpp's name of the type.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::F32 => "f32",
+            Self::F16 => "f16",
+            Self::Bf16 => "bf16",
+            Self::Q8_0 => "q8_0",
+            Self::Q6K => "q6_k",
+            Self::Q5KM => "q5_k_m",
+            Self::Q4KM => "q4_k_m",
+            Self::Q4_0 => "q4_0",
+            Self::Q4_1 => "q4_1",
+        }
+    }
+
+    /// Returns the type with llama.cpp's name `name`, in any case.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.name().eq_ignore_ascii_case(name))
+    }
+
+    /// Returns llama.cpp's file type code.
+    pub(super) fn file_type(self) -> u32 {
+        match self {
+            Self::F32 => 0,
+            Self::F16 => 1,
+            Self::Q4_0 => 2,
+            Self::Q4_1 => 3,
+            Self::Q8_0 => 7,
+            Self::Q4KM => 15,
+            Self::Q5KM => 17,
+            Self::Q6K => 18,
+            Self::Bf16 => 32,
+        }
+    }
+
+    /// Returns the type of most matrices.
+    fn for_matrices(self) -> TensorType {
+        match self {
+            Self::F32 => TensorType::F32,
+            Self::F16 => TensorType::F16,
+            Self::Bf16 => TensorType::Bf16,
+            Self::Q8_0 => TensorType::Block(GgmlDType::Q8_0),
+            Self::Q6K => TensorType::Block(GgmlDType::Q6K),
+            Self::Q5KM => TensorType::Block(GgmlDType::Q5K),
+            Self::Q4KM => TensorType::Block(GgmlDType::Q4K),
+            Self::Q4_0 => TensorType::Block(GgmlDType::Q4_0),
+            Self::Q4_1 => TensorType::Block(GgmlDType::Q4_1),
+        }
+    }
+
+    /// Returns the type of a model's tensor. Vectors stay in f32.
+    pub(super) fn for_tensor(self, place: &TensorPlace<'_>) -> TensorType {
+        let &[_, width] = place.shape else { return TensorType::F32 };
+        let is_head =
+            place.name == "output.weight" || (place.is_tied && place.name == "token_embd.weight");
+        let is_table = is_head || place.name == "token_embd.weight";
+        let kind = match (self, self.for_matrices()) {
+            // The embedding and the head are the most sensitive to quantization.
+            (Self::Q4_0 | Self::Q4_1, _) if is_table => TensorType::Block(GgmlDType::Q8_0),
+            (Self::Q4KM | Self::Q5KM, _) if is_head => TensorType::Block(GgmlDType::Q6K),
+            (Self::Q4KM | Self::Q5KM, _)
+                if place.is_in_sensitive_block()
+                    && (place.ends_with("attn_v") || place.ends_with("ffn_down")) =>
+            {
+                TensorType::Block(GgmlDType::Q6K)
+            }
+            (Self::Q4KM, _) if place.ends_with("attn_qkv") => TensorType::Block(GgmlDType::Q5K),
+            (Self::Q5KM, _) if place.ends_with("attn_qkv") => TensorType::Block(GgmlDType::Q6K),
+            (_, kind) => kind,
+        };
+        kind.for_width(width)
+    }
+
+    /// Returns the type of an adapter's tensor. Its rows are too short for blocks of 256.
+    pub(super) fn for_adapter(self, shape: &[usize]) -> TensorType {
+        let &[_, width] = shape else { return TensorType::F32 };
+        let kind = match self {
+            Self::Q6K | Self::Q5KM | Self::Q4KM => Self::Q8_0,
+            other => other,
+        };
+        kind.for_matrices().for_width(width)
+    }
+}
+
+impl TensorType {
+    /// Returns the type for rows of this length, which must be a multiple of the block size.
+    fn for_width(self, width: usize) -> Self {
+        let Self::Block(kind) = self else { return self };
+        if width.is_multiple_of(kind.block_size()) {
+            return self;
+        }
+        let smaller = match kind {
+            GgmlDType::Q4K => GgmlDType::Q5_0,
+            GgmlDType::Q5K => GgmlDType::Q5_1,
+            _ => GgmlDType::Q8_0,
+        };
+        if width.is_multiple_of(smaller.block_size()) { Self::Block(smaller) } else { Self::F16 }
+    }
+
+    /// Returns ggml's type code.
+    pub(super) fn code(self) -> u32 {
+        match self {
+            Self::F32 => 0,
+            Self::F16 => 1,
+            Self::Bf16 => 30,
+            Self::Block(GgmlDType::Q4_0) => 2,
+            Self::Block(GgmlDType::Q4_1) => 3,
+            Self::Block(GgmlDType::Q5_0) => 6,
+            Self::Block(GgmlDType::Q5_1) => 7,
+            Self::Block(GgmlDType::Q4K) => 12,
+            Self::Block(GgmlDType::Q5K) => 13,
+            Self::Block(GgmlDType::Q6K) => 14,
+            Self::Block(_) => 8,
+        }
+    }
+
+    /// Returns the size of `numbers` elements in bytes.
+    pub(super) fn bytes(self, numbers: usize) -> usize {
+        match self {
+            Self::F32 => numbers * 4,
+            Self::F16 | Self::Bf16 => numbers * 2,
+            Self::Block(kind) => numbers / kind.block_size() * kind.type_size(),
+        }
+    }
+
+    /// Encodes the f32 tensor `tensor` for the file.
+    pub(super) fn encode(self, tensor: &Tensor) -> Result<Vec<u8>> {
+        if let Self::Block(kind) = self {
+            return Ok(QTensor::quantize(tensor.on_cpu()?, kind)?.data()?.into_owned());
+        }
+        let numbers = slices::view(tensor)?;
+        let mut bytes = Vec::with_capacity(self.bytes(numbers.len()));
+        for x in &*numbers {
+            match self {
+                Self::F16 => bytes.extend(f16::from_f32(*x).to_le_bytes()),
+                Self::Bf16 => bytes.extend(bf16::from_f32(*x).to_le_bytes()),
+                _ => bytes.extend(x.to_le_bytes()),
+            }
+        }
+        Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Types that `llama-quantize` chooses for a model with 32 blocks and an untied head.
+    #[test]
+    fn sensitive_tensors_get_more_bits() {
+        let kind = |file: FileType, name: &str, width: usize| {
+            let shape = [1024, width];
+            let place = TensorPlace { name, shape: &shape, layers: 32, is_tied: false };
+            file.for_tensor(&place)
+        };
+        let block = TensorType::Block;
+        for (file, name, expected) in [
+            (FileType::Q4KM, "output.weight", GgmlDType::Q6K),
+            (FileType::Q4KM, "token_embd.weight", GgmlDType::Q4K),
+            (FileType::Q4KM, "blk.0.ffn_down.weight", GgmlDType::Q6K),
+            (FileType::Q4KM, "blk.4.ffn_down.weight", GgmlDType::Q4K),
+            (FileType::Q4KM, "blk.6.attn_v.weight", GgmlDType::Q6K),
+            (FileType::Q4KM, "blk.6.attn_q.weight", GgmlDType::Q4K),
+            (FileType::Q4KM, "blk.28.attn_v.weight", GgmlDType::Q6K),
+            (FileType::Q5KM, "blk.4.ffn_up.weight", GgmlDType::Q5K),
+            (FileType::Q6K, "blk.4.ffn_up.weight", GgmlDType::Q6K),
+            (FileType::Q4_0, "token_embd.weight", GgmlDType::Q8_0),
+        ] {
+            assert_eq!(kind(file, name, 4096), block(expected), "{file:?} {name}");
+        }
+        // SmolLM2-135M has rows of 576.
+        assert_eq!(kind(FileType::Q4KM, "blk.4.attn_q.weight", 576), block(GgmlDType::Q5_0));
+        assert_eq!(kind(FileType::Q6K, "blk.4.attn_q.weight", 576), block(GgmlDType::Q8_0));
+        assert_eq!(kind(FileType::Q4KM, "blk.4.attn_q.weight", 40), TensorType::F16);
+    }
+}

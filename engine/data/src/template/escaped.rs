@@ -1,0 +1,155 @@
+//! Input of a template: messages whose control tokens are replaced by stand-ins, in the form that the template reads.
+
+use std::ops::Range;
+
+use minijinja::value::{Serde, Value};
+use serde_json::json;
+
+use super::generation::{CLOSE, OPEN};
+use crate::conversation::{Conversation, Role, THINK};
+use crate::guard::{Guard, Specials};
+
+/// Differences between templates that decide how messages are passed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct TemplateTraits {
+    /// Reads `content` only as a list of parts, as templates of vision models do.
+    pub(super) reads_parts: bool,
+    /// Removes the text before `</think>` even from the last answer.
+    pub(super) cuts_reasoning: bool,
+}
+
+/// Conversation that can be rendered several times, so that the texts can be compared.
+pub(super) struct EscapedConversation {
+    messages: Vec<Value>,
+    tools: Value,
+    arguments: Vec<(String, Value)>,
+    /// Text of each message, trimmed; without reasoning.
+    pub(super) contents: Vec<String>,
+    /// Reasoning of each message, trimmed; empty if it has none.
+    pub(super) reasoning: Vec<String>,
+    /// Names and text arguments of the functions that each message calls.
+    pub(super) calls: Vec<Vec<String>>,
+    pub(super) pairs: Vec<(char, char)>,
+    open: char,
+    close: char,
+    /// Replaces the `<` of the last answer's `</think>` to hide it from templates that cut there.
+    hidden: char,
+}
+
+impl EscapedConversation {
+    pub(super) fn new(
+        conversation: &Conversation,
+        specials: &Specials,
+        traits: TemplateTraits,
+    ) -> Self {
+        let objects: Vec<serde_json::Value> =
+            conversation.messages.iter().map(|message| message.value.clone().into()).collect();
+        let arguments: serde_json::Value = conversation.arguments.clone().into();
+        let texts = objects.iter().chain(&conversation.tools).chain([&arguments]);
+        let mut guard = Guard::new(specials, texts);
+        let [open, close, hidden] = [(); 3].map(|()| guard.unused());
+        let mut escaped = Self {
+            messages: Vec::with_capacity(objects.len()),
+            tools: Value::from(()),
+            arguments: Vec::new(),
+            contents: Vec::with_capacity(objects.len()),
+            reasoning: Vec::with_capacity(objects.len()),
+            calls: Vec::with_capacity(objects.len()),
+            pairs: Vec::new(),
+            open,
+            close,
+            hidden,
+        };
+        for (i, (object, message)) in objects.iter().zip(&conversation.messages).enumerate() {
+            let mut object = guard.escape_value(object);
+            let content = object["content"].as_str().unwrap_or_default();
+            let (thought, said) = match content.rsplit_once(THINK[1]) {
+                Some((thought, said)) if message.role == Role::Assistant => {
+                    (thought.trim().trim_start_matches(THINK[0]), said)
+                }
+                _ => (object["reasoning_content"].as_str().unwrap_or_default(), content),
+            };
+            escaped.reasoning.push(thought.trim().to_owned());
+            escaped.contents.push(said.trim().to_owned());
+            escaped.calls.push(called(&object["tool_calls"]));
+            if let Some(content) = object.get_mut("content").filter(|content| content.is_string()) {
+                let mut text = content.as_str().unwrap_or_default().to_owned();
+                if traits.cuts_reasoning && i + 1 == objects.len() {
+                    text = text.replace(THINK[1], &format!("{hidden}{}", &THINK[1][1..]));
+                }
+                *content = if traits.reads_parts {
+                    json!([{"type": "text", "text": text}])
+                } else {
+                    text.into()
+                };
+            }
+            escaped.messages.push(Value::from(Serde(object)));
+        }
+        if let Some(tools) = &conversation.tools {
+            escaped.tools = Value::from(Serde(guard.escape_value(tools)));
+        }
+        for (name, value) in &conversation.arguments {
+            let value = Value::from(Serde(guard.escape_value(value)));
+            escaped.arguments.push((name.clone(), value));
+        }
+        escaped.pairs = guard.pairs;
+        escaped
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.messages.len()
+    }
+
+    /// Returns the template's variables for the first `count` messages.
+    pub(super) fn context(&self, count: usize, add_generation_prompt: bool) -> Value {
+        let own = [
+            ("messages", self.messages[..count].to_vec().into()),
+            ("tools", self.tools.clone()),
+            ("add_generation_prompt", add_generation_prompt.into()),
+            (OPEN, self.open.to_string().into()),
+            (CLOSE, self.close.to_string().into()),
+        ];
+        // Later variables replace earlier ones of the same name.
+        let variables = [("documents".to_owned(), Value::from(()))].into_iter();
+        let variables = variables.chain(self.arguments.iter().cloned());
+        Value::from_pairs(variables.chain(own.map(|(name, value)| (name.to_owned(), value))))
+    }
+
+    /// Removes the marks from a rendered text and returns the spans between them.
+    pub(super) fn take_marks(&self, marked: &str) -> (String, Vec<Range<usize>>) {
+        let mut text = String::with_capacity(marked.len());
+        let mut spans: Vec<Range<usize>> = Vec::new();
+        let mut begun = None;
+        for c in marked.chars() {
+            if c == self.open {
+                begun = Some(text.len());
+            } else if c == self.close {
+                match (begun.take(), spans.last_mut()) {
+                    (Some(start), Some(last)) if last.end == start => last.end = text.len(),
+                    (Some(start), _) => spans.push(start..text.len()),
+                    (None, _) => {}
+                }
+            } else {
+                text.push(if c == self.hidden { '<' } else { c });
+            }
+        }
+        (text, spans)
+    }
+}
+
+fn called(calls: &serde_json::Value) -> Vec<String> {
+    let calls = calls.as_array().into_iter().flatten();
+    let calls = calls.map(|call| call.get("function").unwrap_or(call));
+    let parts = calls.flat_map(|call| texts(&call["name"]).chain(texts(&call["arguments"])));
+    parts.map(str::to_owned).collect()
+}
+
+/// Iterates over the strings inside a value, without keys.
+pub(super) fn texts(value: &serde_json::Value) -> Box<dyn Iterator<Item = &str> + '_> {
+    match value {
+        serde_json::Value::String(text) => Box::new(std::iter::once(text.as_str())),
+        serde_json::Value::Array(items) => Box::new(items.iter().flat_map(texts)),
+        serde_json::Value::Object(object) => Box::new(object.values().flat_map(texts)),
+        _ => Box::new(std::iter::empty()),
+    }
+}

@@ -1,0 +1,81 @@
+//! Log-probabilities of tokens, and training on losses computed from them.
+
+use fleetune_compute::tensor::Tensor;
+use fleetune_data::MicroBatch;
+
+use super::Model;
+use super::labelled::Labelled;
+use crate::Result;
+use crate::context::ForwardContext;
+
+/// Model that computes log-probabilities.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Policy {
+    /// The model with its adapter.
+    Learning,
+    /// The base without the adapter.
+    Base,
+}
+
+/// Log-probabilities of the labelled tokens of a batch, in nats, in the order of their positions.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct TokenLogps {
+    /// `ln p(token)`.
+    pub logps: Vec<f64>,
+    /// `ln Σ_v p(v)²` at the same positions, if requested; otherwise empty.
+    pub collisions: Vec<f64>,
+}
+
+impl Model {
+    /// Returns the log-probabilities of the labelled tokens, with [`TokenLogps::collisions`] if
+    /// `collisions` is set. Keeps no activations.
+    ///
+    /// # Errors
+    /// As [`Model::forward_backward`].
+    pub fn token_logps(
+        &mut self,
+        batch: &MicroBatch,
+        policy: Policy,
+        collisions: bool,
+    ) -> Result<TokenLogps> {
+        self.check(batch)?;
+        self.set_adapters(policy == Policy::Learning);
+        let logps = self.logps(batch, collisions);
+        self.set_adapters(true);
+        logps
+    }
+
+    fn logps(&self, batch: &MicroBatch, collisions: bool) -> Result<TokenLogps> {
+        let x = self.hidden(batch)?;
+        let pass = self.forward_context(self.ops.as_ref(), &self.spec, Vec::new());
+        let (logps, collisions) = self.head_logps(&pass, &x, &Labelled::of(batch), collisions)?;
+        Ok(TokenLogps { logps, collisions })
+    }
+
+    /// Computes the log-probabilities of the labelled tokens and passes them to `objective`, which
+    /// returns its result and the gradient for each of them. Adds the resulting gradients to those
+    /// of all trainable parameters.
+    ///
+    /// Logits are computed twice, because the gradient of a token can depend on all tokens of its
+    /// sequence.
+    ///
+    /// # Errors
+    /// As [`Model::forward_backward`], and errors of `objective`.
+    pub fn forward_backward_logps<T>(
+        &mut self,
+        batch: &MicroBatch,
+        collisions: bool,
+        objective: impl FnOnce(TokenLogps) -> Result<(T, Vec<f64>)>,
+    ) -> Result<T> {
+        let labelled = Labelled::of(batch);
+        let head = |model: &mut Self, pass: &ForwardContext<'_>, x: &Tensor| {
+            let (logps, collisions) = model.head_logps(pass, x, &labelled, collisions)?;
+            let (answer, dlogps) = objective(TokenLogps { logps, collisions })?;
+            let dx = model.head_backward(pass, x, &labelled, |logits, targets, at| {
+                pass.ops.log_probs_backward(logits, targets, &dlogps[at])
+            })?;
+            Ok((answer, dx))
+        };
+        self.forward_backward_with(batch, head, &mut |_| Ok(()))
+    }
+}

@@ -1,0 +1,102 @@
+//! Identity of a base model, independent of its file format.
+//!
+//! An adapter belongs to one base. On another base with the same shapes it loads, but the results
+//! are meaningless. Saved adapters therefore store the identity of their base, which is compared
+//! before they are attached.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use fleetune_compute::tensor::slices;
+use fleetune_shared::{BlobHash, ModelSpec};
+use safetensors::tensor::Dtype;
+use serde::{Deserialize, Serialize};
+
+use crate::Result;
+use crate::weights::source::WeightFiles;
+
+/// Number of samples per matrix.
+const SAMPLES: usize = 16;
+
+/// Minimum correlation of two samples of the same model. It is about 0.95 with 2-bit blocks and
+/// 0.99 with 4-bit blocks. Different models of the same shape have a correlation of about 0.
+const CORRELATION_MIN: f64 = 0.9;
+
+/// Fingerprint of the linear layers in the first, the middle and the last block. Full fine-tuning
+/// and merging change them. New tokens, another template or another split into files do not.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ModelFingerprint {
+    /// BLAKE3 hash of the values as f32, in the order of blocks and layers.
+    hash: BlobHash,
+    /// Dtype of all these weights, such as `BF16`; `None` if they are quantised or have different
+    /// dtypes.
+    dtype: Option<String>,
+    /// Samples of the values, spread over all matrices.
+    sample: Vec<f32>,
+}
+
+impl ModelFingerprint {
+    /// Computes the identity of the model at `path`. Reads the weights of about three blocks, one
+    /// matrix at a time.
+    ///
+    /// # Errors
+    /// As [`WeightFiles::open`] and [`WeightFiles::read`].
+    pub fn of(path: &Path) -> Result<Self> {
+        let files = WeightFiles::open(path)?;
+        let spec = files.spec();
+        let last = spec.num_hidden_layers - 1;
+        let mut hasher = blake3::Hasher::new();
+        let mut dtypes = BTreeSet::new();
+        let mut sample = Vec::new();
+        for block in BTreeSet::from([0, last / 2, last]) {
+            for (linear, ..) in spec.linears() {
+                let name = format!("{}.weight", ModelSpec::module(block, linear));
+                let matrix = files.read(&name)?;
+                let elements = slices::view(&matrix)?;
+                let mut bytes = Vec::new();
+                for piece in elements.chunks(1 << 14) {
+                    bytes.clear();
+                    bytes.extend(piece.iter().flat_map(|number| number.to_le_bytes()));
+                    hasher.update(&bytes);
+                }
+                // The second term varies the column, which would otherwise always be one of the
+                // first.
+                let at = |i| (i * elements.len() / SAMPLES + i * 7919) % elements.len();
+                sample.extend((0..SAMPLES).map(|i| elements[at(i)]));
+                dtypes.insert(dense_dtype(&files, &name));
+            }
+        }
+        let dtype = dtypes.pop_first().filter(|_| dtypes.is_empty()).flatten();
+        Ok(Self { hash: BlobHash(*hasher.finalize().as_bytes()), dtype, sample })
+    }
+
+    /// Returns whether both are the same model. If they have the same dtype, their values must be
+    /// equal. Otherwise their samples must correlate, because conversion rounds the values. A
+    /// quantised fine-tuned model can therefore not be distinguished from its quantised base.
+    #[must_use]
+    pub fn matches(&self, other: &Self) -> bool {
+        if self.hash == other.hash {
+            return true;
+        }
+        if self.sample.len() != other.sample.len() {
+            return false;
+        }
+        let one_type = self.dtype.is_some() && self.dtype == other.dtype;
+        !one_type && correlation(&self.sample, &other.sample) >= CORRELATION_MIN
+    }
+}
+
+/// Returns the dtype of `name` if it is not quantised.
+fn dense_dtype(files: &WeightFiles, name: &str) -> Option<String> {
+    let dtype = files.dtype(name);
+    let plain = files.is_checkpoint() && matches!(dtype, Dtype::F32 | Dtype::F16 | Dtype::BF16);
+    plain.then(|| dtype.to_string())
+}
+
+/// Returns the Pearson correlation, assuming that the mean is zero, as it is for weights.
+fn correlation(a: &[f32], b: &[f32]) -> f64 {
+    let product = |a: &[f32], b: &[f32]| -> f64 {
+        a.iter().zip(b).map(|(a, b)| f64::from(*a) * f64::from(*b)).sum()
+    };
+    product(a, b) / (product(a, a) * product(b, b)).sqrt()
+}

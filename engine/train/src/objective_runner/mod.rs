@@ -1,0 +1,159 @@
+//! Objective of a run, evaluated on one micro-batch at a time.
+//!
+//! ```text
+//!   micro-batch ─▶ Learner ─▶ loss summed over units, gradients multiplied by `scale`, metrics
+//!                    │ a unit is a labelled token of plain text, or a sequence with completions
+//!                    └─▶ objective (pure), model (log-probabilities, backward pass), reference
+//! ```
+
+mod completions;
+mod reference;
+mod reward;
+
+use std::path::Path;
+use std::time::Instant;
+
+use fleetune_data::{Dataset, MicroBatch};
+use fleetune_model::{Model, Trainable};
+use fleetune_shared::TrainerEvent;
+use fleetune_shared::recipe::Objective;
+
+use self::completions::{CompletionObjective, CompletionScoring};
+use self::reward::RewardObjective;
+use super::Observer;
+use crate::Result;
+use crate::objective::MetricAccumulator;
+
+/// Objective of a run on one data set, with its reference model if it needs one.
+pub(super) enum ObjectiveRunner<'a> {
+    /// Cross-entropy of labelled tokens, with label smoothing.
+    Text { smoothing: f64 },
+    /// Preference loss of completions.
+    Completions(CompletionObjective<'a>),
+    /// Reward modelling: scores of completions.
+    Reward(RewardObjective),
+}
+
+/// Loss and metrics of one micro-batch.
+pub(super) struct MicroBatchResult {
+    /// Unscaled sum over the units, in nats.
+    pub(super) loss: f64,
+    /// Metrics other than the loss.
+    pub(super) metrics: MetricAccumulator,
+}
+
+impl<'a> ObjectiveRunner<'a> {
+    pub(super) fn new(objective: &Objective, data: &'a Dataset) -> Self {
+        let grading = match objective {
+            Objective::Sft(sft) => return Self::Text { smoothing: sft.label_smoothing },
+            Objective::Reward(settings) => return Self::Reward(RewardObjective::new(*settings)),
+            Objective::Dpo(dpo) => CompletionScoring::Dpo(dpo.clone()),
+            Objective::Kto(kto) => CompletionScoring::Kto(*kto),
+            Objective::Orpo { beta, .. } => CompletionScoring::Orpo { beta: *beta },
+            Objective::Cpo(cpo) => CompletionScoring::Cpo(*cpo),
+        };
+        Self::Completions(CompletionObjective::new(grading, data))
+    }
+
+    /// Returns the number of units that the loss of `batch` is a sum over. A step divides once by
+    /// the units of all its micro-batches.
+    pub(super) fn units(&self, batch: &MicroBatch) -> usize {
+        match self {
+            Self::Text { .. } => batch.supervised(),
+            Self::Completions(_) | Self::Reward(_) => batch.sequences.len(),
+        }
+    }
+
+    /// Adds `scale` times the gradient of the loss of `batch` to all trainable parameters.
+    ///
+    /// Calls `each` with every parameter as soon as its gradient is complete; see
+    /// [`Model::forward_backward_each`].
+    pub(super) fn forward_backward(
+        &self,
+        model: &mut Model,
+        batch: &MicroBatch,
+        scale: f64,
+        each: &mut dyn FnMut(&mut Trainable) -> Result<()>,
+    ) -> Result<MicroBatchResult> {
+        match self {
+            Self::Text { smoothing } => {
+                let loss = model.forward_backward_each(batch, scale, *smoothing, each)?;
+                Ok(MicroBatchResult { loss, metrics: MetricAccumulator::default() })
+            }
+            Self::Completions(answers) => {
+                let learned = answers.forward_backward(model, batch, scale)?;
+                model.trainables_mut().try_for_each(each)?;
+                Ok(learned)
+            }
+            Self::Reward(scores) => {
+                let learned = scores.forward_backward(model, batch, scale)?;
+                model.trainables_mut().try_for_each(each)?;
+                Ok(learned)
+            }
+        }
+    }
+
+    /// Computes the loss of `batch` like [`Self::forward_backward`], without gradients.
+    pub(super) fn evaluate(
+        &self,
+        model: &mut Model,
+        batch: &MicroBatch,
+    ) -> Result<MicroBatchResult> {
+        match self {
+            Self::Text { smoothing } => {
+                let loss = model.smoothed_loss(batch, *smoothing)?;
+                Ok(MicroBatchResult { loss, metrics: MetricAccumulator::default() })
+            }
+            Self::Completions(answers) => answers.evaluate(model, batch),
+            Self::Reward(scores) => scores.evaluate(model, batch),
+        }
+    }
+
+    /// Returns the names of all metrics other than the loss that can select the best model.
+    pub(super) fn metrics(&self) -> &'static [&'static str] {
+        match self {
+            Self::Text { .. } => &[],
+            Self::Completions(_) => {
+                &["rewards/accuracies", "rewards/margins", "rewards/chosen", "rewards/rejected"]
+            }
+            Self::Reward(_) => &["accuracy", "margin"],
+        }
+    }
+
+    /// Computes the reference log-probabilities of all rows with `model` and uses them from now on.
+    ///
+    /// # Errors
+    /// [`EngineError::Stopped`] if the observer requests a stop during the computation.
+    pub(super) fn compute_reference(
+        &mut self,
+        model: &mut Model,
+        micro_batch: usize,
+        observer: &mut dyn Observer,
+    ) -> Result<()> {
+        let Self::Completions(answers) = self else { return Ok(()) };
+        let begun = Instant::now();
+        let Some(rows) = answers.compute_reference(model, micro_batch, observer)? else {
+            return Ok(());
+        };
+        let seconds = begun.elapsed().as_secs_f64();
+        let message = format!("reference log-probabilities of {rows} rows took {seconds:.1} s");
+        observer.event(TrainerEvent::Log { message });
+        Ok(())
+    }
+
+    /// Loads the reference log-probabilities written by [`Self::save_reference`].
+    pub(super) fn load_reference(&mut self, path: &Path) -> Result<()> {
+        match self {
+            Self::Text { .. } | Self::Reward(_) => Ok(()),
+            Self::Completions(answers) => answers.load_reference(path),
+        }
+    }
+
+    /// Writes the stored reference log-probabilities, if there are any.
+    pub(super) fn save_reference(&self, path: &Path) -> Result<()> {
+        match self {
+            Self::Text { .. } | Self::Reward(_) => Ok(()),
+            Self::Completions(answers) => answers.reference.save(path),
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Retries of requests while the coordinator is unavailable.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
+use tonic::{Response, Status};
+
+use super::error::is_transient;
+use super::{Client, ClientError};
+
+/// Retry period if the coordinator has never answered, long enough for one that is starting.
+const CONNECT_PERIOD: Duration = Duration::from_millis(800);
+/// Retry period if the coordinator has answered before and may be restarting.
+const RECONNECT_PERIOD: Duration = Duration::from_secs(60);
+/// Pauses between attempts.
+const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(50))
+    .with_max_delay(Duration::from_secs(2))
+    .without_max_times();
+/// Time limit for one reply.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Retry state with exponential backoff.
+pub(super) struct RetryPolicy {
+    since: Option<Instant>,
+    pauses: ExponentialBackoff,
+}
+
+impl RetryPolicy {
+    pub(super) fn new() -> Self {
+        Self { since: None, pauses: BACKOFF.build() }
+    }
+
+    /// Resets the retry period after progress.
+    pub(super) fn reset(&mut self) {
+        *self = Self::new();
+    }
+
+    /// Waits before the next attempt. Returns an error if the retry period is over or a retry
+    /// cannot help.
+    pub(super) async fn wait_for_retry(
+        &mut self,
+        client: &Client,
+        status: &Status,
+    ) -> Result<(), ClientError> {
+        let limit =
+            if client.answered.load(Ordering::Relaxed) { RECONNECT_PERIOD } else { CONNECT_PERIOD };
+        let since = *self.since.get_or_insert_with(Instant::now);
+        let pause = self.pauses.next().unwrap_or_default();
+        if !is_transient(status) || since.elapsed() + pause > limit {
+            return Err(ClientError::from_status(status, client.address()));
+        }
+        tokio::time::sleep(pause).await;
+        Ok(())
+    }
+}
+
+impl Client {
+    /// Sends an idempotent request, with retries.
+    pub(super) async fn call_with_retry<T, F>(&self, send: impl Fn() -> F) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let mut retry = RetryPolicy::new();
+        loop {
+            let answer = tokio::time::timeout(REPLY_TIMEOUT, send()).await.unwrap_or_else(|_| {
+                let seconds = REPLY_TIMEOUT.as_secs();
+                Err(Status::deadline_exceeded(format!("no answer within {seconds} s")))
+            });
+            match answer {
+                Ok(response) => {
+                    self.answered.store(true, Ordering::Relaxed);
+                    return Ok(response.into_inner());
+                }
+                Err(status) => retry.wait_for_retry(self, &status).await?,
+            }
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Properties of a job that affect the error of its estimate, as a compact key.
+
+use fleetune_shared::recipe::{Lora, Method, Quantization};
+use fleetune_shared::{JobSpec, ModelSpec, Recipe, Work};
+use serde::{Deserialize, Serialize};
+
+/// Kind of a job, without the sizes that its estimate already includes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct EstimateKey {
+    /// Training method.
+    pub method: MethodKind,
+    /// Data type of the base model.
+    pub dtype: DtypeKind,
+    /// Attention range.
+    pub attention: AttentionKind,
+    /// Maximum row length in tokens.
+    pub length: Log2Bucket,
+    /// Number of model parameters. The fixed memory of the process dominates tiny runs and is
+    /// negligible in large ones, so their ratios are not comparable.
+    pub parameters: Log2Bucket,
+}
+
+impl EstimateKey {
+    /// Returns the traits of a submitted job.
+    #[must_use]
+    pub fn of(spec: &JobSpec) -> Self {
+        match &spec.work {
+            Work::Train { recipe } => Self::for_training(recipe, &spec.model),
+            Work::Merge(_) | Work::Eval(_) => Self {
+                method: MethodKind::Merge,
+                dtype: DtypeKind::Float32,
+                attention: AttentionKind::of(&spec.model),
+                length: Log2Bucket::of(0),
+                parameters: Log2Bucket::of(spec.model.parameters()),
+            },
+        }
+    }
+
+    /// Returns the traits of a run of `recipe` on `model`.
+    pub(crate) fn for_training(recipe: &Recipe, model: &ModelSpec) -> Self {
+        Self {
+            method: MethodKind::of(&recipe.method),
+            dtype: DtypeKind::of(recipe.quantization),
+            attention: AttentionKind::of(model),
+            length: Log2Bucket::of(recipe.data.max_length as u64),
+            parameters: Log2Bucket::of(model.parameters()),
+        }
+    }
+}
+
+/// Training method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MethodKind {
+    /// All weights are trained.
+    Full,
+    /// Some weights of the base model are trained.
+    Freeze,
+    /// Low-rank adapters.
+    Lora,
+    /// Low-rank adapters with magnitudes.
+    Dora,
+    /// Learned scaling vectors.
+    Ia3,
+    /// An adapter is merged; nothing is trained.
+    Merge,
+}
+
+impl MethodKind {
+    fn of(method: &Method) -> Self {
+        match method {
+            Method::Full => Self::Full,
+            Method::Freeze(_) => Self::Freeze,
+            Method::Lora(Lora { use_dora: true, .. }) => Self::Dora,
+            Method::Lora(_) => Self::Lora,
+            Method::Ia3(_) => Self::Ia3,
+        }
+    }
+
+    /// Returns the display name.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Full => "full",
+            Self::Freeze => "freeze",
+            Self::Lora => "lora",
+            Self::Dora => "dora",
+            Self::Ia3 => "ia3",
+            Self::Merge => "merge",
+        }
+    }
+}
+
+/// Data type of the base model and of the activations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DtypeKind {
+    /// Weights in f32.
+    Float32,
+    /// Weights in bfloat16.
+    Bfloat16,
+    /// Quantized blocks of a GGUF file.
+    AsStored,
+    /// Weights in int8.
+    EightBit,
+    /// 4-bit codes, computation in f32.
+    FourBit,
+    /// 4-bit codes, computation in bfloat16.
+    FourBitBfloat16,
+}
+
+impl DtypeKind {
+    fn of(how: Quantization) -> Self {
+        match how {
+            Quantization::Float32 => Self::Float32,
+            Quantization::Bfloat16 => Self::Bfloat16,
+            Quantization::AsStored => Self::AsStored,
+            Quantization::EightBit => Self::EightBit,
+            Quantization::FourBit(_) if how.computes_in_bf16() => Self::FourBitBfloat16,
+            Quantization::FourBit(_) => Self::FourBit,
+        }
+    }
+
+    /// Returns the display name.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Float32 => "float32",
+            Self::Bfloat16 => "bfloat16",
+            Self::AsStored => "as stored",
+            Self::EightBit => "8bit",
+            Self::FourBit => "4bit",
+            Self::FourBitBfloat16 => "4bit bfloat16",
+        }
+    }
+}
+
+/// Attention range of a model.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AttentionKind {
+    /// All earlier keys.
+    Full,
+    /// A sliding window in some blocks.
+    Windowed,
+}
+
+impl AttentionKind {
+    fn of(model: &ModelSpec) -> Self {
+        if model.sliding_window.is_some() { Self::Windowed } else { Self::Full }
+    }
+
+    /// Returns the display name.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Full => "full",
+            Self::Windowed => "windowed",
+        }
+    }
+}
+
+/// Size bucket that ends at a power of two.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Log2Bucket(u8);
+
+impl Log2Bucket {
+    /// Returns the bucket of a number.
+    #[must_use]
+    pub fn of(number: u64) -> Self {
+        // At most 63, the exponent of the largest power of two in a `u64`.
+        Self(number.max(1).checked_next_power_of_two().map_or(63, u64::trailing_zeros) as u8)
+    }
+
+    /// Returns the largest number of the bucket.
+    #[must_use]
+    pub fn upper_bound(self) -> u64 {
+        1 << self.0.min(63)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bucket_ends_with_its_power_of_two() {
+        let ends = |number| Log2Bucket::of(number).upper_bound();
+        assert_eq!([0, 1, 2, 3, 512, 513].map(ends), [1, 1, 2, 4, 512, 1024]);
+        assert_eq!(ends(u64::MAX), 1 << 63);
+    }
+}

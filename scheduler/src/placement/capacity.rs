@@ -1,0 +1,575 @@
+//! Memory and slots of the fleet's GPUs while a plan is made, now and after running jobs end. A
+//! forecast advances the same data from one time to the next.
+
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+
+use fleetune_shared::{AgentName, BlobHash, ByteSize, Device, GpuFamily, JobId};
+use imbl::OrdSet;
+
+use crate::calibration::EstimateKey;
+use crate::state::{Agent, Allocations, Job, Reservation, ResourceRequest, State};
+
+pub(super) struct PlacementState<'a> {
+    state: &'a State,
+    now_ms: u64,
+    /// Sorted by agent name.
+    capacities: Vec<GpuCapacity<'a>>,
+    /// Distinct families of these GPUs.
+    families: Vec<GpuFamily>,
+    /// GPUs that could run some waiting job now.
+    open: BTreeSet<BestFitEntry>,
+    /// Minimum need of any waiting job, by family.
+    least: Vec<u64>,
+    /// Anti-affinity labels added by this plan, by GPU.
+    anti_affinity_labels: BTreeMap<usize, Vec<&'a str>>,
+    /// Shapes that fit no GPU now. Available memory only shrinks during a plan.
+    nowhere: HashSet<&'a ResourceRequest>,
+    /// Shapes for which no backfill reservation is possible.
+    unreservable: HashSet<&'a ResourceRequest>,
+    /// Memory that jobs of a shape can use. Cached, as sizing is slow.
+    useful: HashMap<(&'a ResourceRequest, Device), ByteSize>,
+    /// GPUs by the time of their next change; empty while only one plan is made.
+    changes: BTreeSet<(u64, usize)>,
+    /// GPUs with new jobs or backfill reservations in this round.
+    touched: Vec<usize>,
+}
+
+/// Memory and slots of a GPU. Backfill reservations scan all GPUs, so the fields they read first
+/// are stored inline.
+pub(super) struct GpuCapacity<'a> {
+    pub(super) agent: &'a Agent,
+    /// Reservations on the GPU: those of the agent, or those of a forecast.
+    pub(super) allocations: Cow<'a, Allocations>,
+    /// Time at which the GPU becomes available, if it is not.
+    opens_ms: Option<u64>,
+    /// Index of the GPU family.
+    pub(super) family: usize,
+    /// Memory available now, in bytes.
+    pub(super) now: u64,
+    pub(super) slots_now: u32,
+    /// Memory available after all running jobs have ended, less backfill reservations and the jobs
+    /// added by this plan.
+    later: u64,
+    slots_later: u32,
+    backfill: Backfill,
+}
+
+/// State of backfill reservations on a GPU.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Backfill {
+    No,
+    /// Reserved from the expected start of the first waiting job, if known.
+    Until(Option<u64>),
+}
+
+/// Entry of the best-fit search: idle GPUs first, then the least available memory, then the fastest
+/// GPU.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct BestFitEntry {
+    family: usize,
+    /// Whether the GPU has jobs. Two jobs on one GPU slow each other down.
+    shared: bool,
+    now: u64,
+    speed: Reverse<u64>,
+    capacity: usize,
+}
+
+/// Sort key of a placement: GPU with jobs, available memory, base model missing, speed, GPU index.
+type Fit = (bool, u64, bool, Reverse<u64>, usize);
+/// Sort key of a backfill reservation: expected start, memory available now and later, GPU index.
+type Start = (u64, Reverse<u64>, Reverse<u64>, usize);
+
+/// Placement of a job.
+pub(super) struct Placement {
+    pub(super) capacity: usize,
+    pub(super) vram_bytes: u64,
+    /// Memory the job can use there, at least `vram_bytes`.
+    useful: u64,
+    /// Whether the job fits only because it ends before the waiting jobs start.
+    passing: bool,
+}
+
+impl<'a> PlacementState<'a> {
+    /// Creates the data for GPUs, each with the time at which it becomes available (`None`: now).
+    pub(super) fn new(
+        state: &'a State,
+        lent: impl Iterator<Item = (&'a Agent, Option<u64>)>,
+        now_ms: u64,
+    ) -> Self {
+        // Needs with the same correction factor have the same order as their estimates.
+        let mut leasts = BTreeMap::new();
+        for request in state.resource_requests() {
+            for (device, need) in &request.needs {
+                let least = leasts.entry((*device, request.estimate_key)).or_insert(u64::MAX);
+                *least = (*need).min(*least);
+            }
+        }
+        let (mut places, mut families) = (BTreeMap::new(), Vec::new());
+        let mut capacities = Vec::new();
+        if !leasts.is_empty() {
+            capacities.extend(lent.map(|(agent, opens_ms)| {
+                let place = *places.entry(agent.family).or_insert_with(|| {
+                    families.push(agent.family);
+                    families.len() - 1
+                });
+                GpuCapacity::new(agent, place, opens_ms)
+            }));
+        }
+        let least = |family: &GpuFamily| {
+            let of = |((device, estimate_key), bytes): (&(Device, Option<EstimateKey>), &u64)| {
+                let correction =
+                    || state.correction(*estimate_key, *family).times(ByteSize(*bytes)).0;
+                (*device == family.device).then(correction)
+            };
+            leasts.iter().filter_map(of).min().unwrap_or(u64::MAX)
+        };
+        let least = families.iter().map(least).collect();
+        let mut fleet = Self {
+            state,
+            now_ms,
+            capacities,
+            families,
+            open: BTreeSet::new(),
+            least,
+            anti_affinity_labels: BTreeMap::new(),
+            nowhere: HashSet::new(),
+            unreservable: HashSet::new(),
+            useful: HashMap::new(),
+            changes: BTreeSet::new(),
+            touched: Vec::new(),
+        };
+        fleet.open =
+            (0..fleet.capacities.len()).filter_map(|capacity| fleet.open(capacity)).collect();
+        fleet
+    }
+
+    /// Returns whether no waiting job fits any GPU.
+    pub(super) fn is_full(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    pub(super) fn capacities(&self) -> &[GpuCapacity<'a>] {
+        &self.capacities
+    }
+
+    fn open(&self, capacity: usize) -> Option<BestFitEntry> {
+        let GpuCapacity { agent, family, now, slots_now, .. } = self.capacities[capacity];
+        let open = slots_now > 0 && now >= self.least[family];
+        let shared = slots_now < agent.jobs_max();
+        open.then_some(BestFitEntry { family, shared, now, speed: Reverse(agent.speed), capacity })
+    }
+
+    /// Returns the memory that a job of this shape needs, by GPU family.
+    fn needs(&self, request: &ResourceRequest) -> Vec<Option<u64>> {
+        let need = |family: &GpuFamily| self.state.need(request, *family).map(|bytes| bytes.0);
+        self.families.iter().map(need).collect()
+    }
+
+    /// Returns the GPUs of agents where an attempt of this job failed, if another agent could run
+    /// it now or later.
+    pub(super) fn avoided(&self, request: &ResourceRequest) -> Vec<usize> {
+        if request.avoids.is_empty() {
+            return Vec::new();
+        }
+        let avoids = |capacity: &GpuCapacity<'_>| {
+            request.avoids_until(&capacity.agent.name, self.now_ms).is_some()
+        };
+        let could_hold = |capacity: &GpuCapacity<'_>| {
+            let need = self.state.need(request, capacity.agent.family);
+            let fits = need.is_some_and(|need| need <= capacity.agent.offer.usable());
+            fits && capacity.opens_ms.is_none() && request.suits(capacity.agent)
+        };
+        if !self.capacities.iter().any(|capacity| !avoids(capacity) && could_hold(capacity)) {
+            return Vec::new();
+        }
+        let capacities = self.capacities.iter().enumerate();
+        capacities.filter(|(_, capacity)| avoids(capacity)).map(|(number, _)| number).collect()
+    }
+
+    /// Returns the GPU on which the job can start now: an idle one if possible, and of those the one
+    /// with the least available memory. Ties go to a GPU whose agent caches the base model, then to
+    /// the fastest one. A job with automatic checkpointing prefers a GPU with all the memory it can
+    /// use, but not one with other jobs to an idle one.
+    pub(super) fn find_best_fit(
+        &mut self,
+        request: &'a ResourceRequest,
+        job: &Job,
+    ) -> Option<Placement> {
+        if self.nowhere.contains(request) {
+            return None;
+        }
+        let base = job.spec.base().and_then(|base| self.state.caching_agents(base));
+        let (needs, avoided) = (self.needs(request), self.avoided(request));
+        let needs =
+            || needs.iter().enumerate().filter_map(|(family, need)| Some((family, (*need)?)));
+        let spots = needs()
+            .filter_map(|(family, need)| self.tightest(request, family, need, base, &avoided));
+        let Some((fit, spot)) = spots.min_by_key(|(order, _)| *order) else {
+            self.nowhere.insert(request);
+            return None;
+        };
+        // Sizing is slow, so it runs only for jobs that fit a GPU.
+        let mut sized = std::mem::take(&mut self.useful);
+        let mut useful = |family: usize| {
+            let family = self.families[family];
+            let size = || job.vram_bytes_useful(family.device).unwrap_or(ByteSize(0));
+            let bytes = *sized.entry((request, family.device)).or_insert_with(size);
+            self.state.correction(request.estimate_key, family).times(bytes).0
+        };
+        let roomy = needs().filter_map(|(family, need)| {
+            let useful = useful(family);
+            let adapts = useful > need;
+            let (order, spot) =
+                adapts.then(|| self.tightest(request, family, useful, base, &avoided))??;
+            Some((order, Placement { vram_bytes: need, useful, ..spot }))
+        });
+        let roomy = roomy.filter(|(order, _)| order.0 <= fit.0).min_by_key(|(order, _)| *order);
+        let spot = roomy.map_or_else(
+            || Placement {
+                useful: useful(self.capacities[spot.capacity].family).max(spot.vram_bytes),
+                ..spot
+            },
+            |(_, roomy)| roomy,
+        );
+        self.useful = sized;
+        Some(spot)
+    }
+
+    fn tightest(
+        &self,
+        request: &ResourceRequest,
+        family: usize,
+        need: u64,
+        keepers: Option<&OrdSet<AgentName>>,
+        avoided: &[usize],
+    ) -> Option<(Fit, Placement)> {
+        let enough = [false, true].into_iter().flat_map(|shared| {
+            let speed = Reverse(u64::MAX);
+            let first = BestFitEntry { family, shared, now: need, speed, capacity: 0 };
+            let is_same =
+                move |open: &&BestFitEntry| open.family == family && open.shared == shared;
+            self.open.range(first..).take_while(is_same)
+        });
+        let mut found: Option<(Fit, Placement)> = None;
+        for open in enough {
+            if found.as_ref().is_some_and(|(order, _)| (order.0, order.1) < (open.shared, open.now))
+            {
+                break;
+            }
+            if avoided.contains(&open.capacity) {
+                continue;
+            }
+            let capacity = &self.capacities[open.capacity];
+            let added =
+                self.anti_affinity_labels.get(&open.capacity).map_or(&[][..], Vec::as_slice);
+            let Some(passing) = capacity.backfill_fit(request, need, added, self.now_ms) else {
+                continue;
+            };
+            let kept = keepers.is_some_and(|agents| agents.contains(&capacity.agent.name));
+            let spot =
+                Placement { capacity: open.capacity, vram_bytes: need, useful: need, passing };
+            if kept || found.is_none() {
+                let order = (open.shared, open.now, !kept, open.speed, open.capacity);
+                found = Some((order, spot));
+            }
+            if kept || keepers.is_none() {
+                break;
+            }
+        }
+        found
+    }
+
+    /// Places a job on a GPU.
+    pub(super) fn place(&mut self, spot: &Placement, request: &'a ResourceRequest) -> AgentName {
+        self.update_gpu(spot.capacity, |capacity| {
+            capacity.now -= spot.vram_bytes;
+            capacity.slots_now -= 1;
+            if !spot.passing {
+                capacity.later -= spot.vram_bytes;
+                capacity.slots_later -= 1;
+            }
+        });
+        self.touched.push(spot.capacity);
+        if let Some(word) = request.anti_affinity() {
+            self.anti_affinity_labels.entry(spot.capacity).or_default().push(word);
+        }
+        self.capacities[spot.capacity].agent.name.clone()
+    }
+
+    /// Returns the final reservation: the job's minimum plus unreserved memory it can use.
+    pub(super) fn grow_reservation(&mut self, spot: &Placement) -> u64 {
+        let capacity = &self.capacities[spot.capacity];
+        // Jobs that must end before a waiting job starts get only their minimum.
+        let spare = if spot.passing { 0 } else { capacity.now.min(capacity.later) };
+        let more = (spot.useful - spot.vram_bytes).min(spare);
+        if more > 0 {
+            self.update_gpu(spot.capacity, |capacity| {
+                capacity.now -= more;
+                capacity.later -= more;
+            });
+        }
+        spot.vram_bytes + more
+    }
+
+    /// Adds a backfill reservation for a waiting job: on the GPU with the earliest expected start,
+    /// or else on the one with the most available memory. Returns `false` if no remaining GPU could
+    /// ever run the job.
+    pub(super) fn reserve_backfill(&mut self, request: &'a ResourceRequest, job: &Job) -> bool {
+        if self.unreservable.contains(request) {
+            return false;
+        }
+        let awaited = self.state.has_pending_preemption(job.id).then_some(job.id);
+        let (needs, avoided) = (self.needs(request), self.avoided(request));
+        let mut best: Option<Start> = None;
+        for (number, change_ms) in self.candidates() {
+            let capacity = &self.capacities[number];
+            // Candidates are sorted by their next change: the remaining ones cannot be available
+            // sooner.
+            if best.as_ref().is_some_and(|(ms, ..)| *ms < change_ms) {
+                break;
+            }
+            let Some(need) = needs[capacity.family] else { continue };
+            let closed = capacity.slots_later == 0 || avoided.contains(&number);
+            if need > capacity.later || closed || !request.suits(capacity.agent) {
+                continue;
+            }
+            let sooner_than = best.as_ref().map_or(u64::MAX, |(ms, ..)| *ms);
+            let start_ms = capacity.start_ms(need, awaited, self.now_ms, sooner_than);
+            let start_ms = start_ms.unwrap_or(u64::MAX);
+            let order = (start_ms, Reverse(capacity.now), Reverse(capacity.later), number);
+            if best.as_ref().is_none_or(|least| order < *least) {
+                best = Some(order);
+            }
+        }
+        let Some((start_ms, .., number)) = best else {
+            self.unreservable.insert(request);
+            return false;
+        };
+        let capacity = &mut self.capacities[number];
+        capacity.later -= needs[capacity.family].unwrap_or(0);
+        capacity.slots_later -= 1;
+        let start_ms = (start_ms < u64::MAX).then_some(start_ms);
+        if capacity.backfill == Backfill::No {
+            capacity.backfill = Backfill::Until(start_ms);
+        }
+        self.touched.push(number);
+        true
+    }
+
+    /// Returns the GPUs with the time of their next change, sorted by it if it is tracked.
+    fn candidates(&self) -> impl Iterator<Item = (usize, u64)> {
+        let all = if self.changes.is_empty() { 0..self.capacities.len() } else { 0..0 };
+        all.map(|capacity| (capacity, 0))
+            .chain(self.changes.iter().map(|(ms, capacity)| (*capacity, *ms)))
+    }
+}
+
+/// Simulation of later times.
+impl<'a> PlacementState<'a> {
+    /// Starts to track the next change of each GPU.
+    pub(super) fn track_changes(&mut self) {
+        let changes = self
+            .capacities
+            .iter()
+            .enumerate()
+            .map(|(number, capacity)| (capacity.change_ms(), number));
+        self.changes = changes.collect();
+    }
+
+    /// Returns the time of the next change.
+    pub(super) fn change_ms(&self) -> Option<u64> {
+        let (ms, _) = self.changes.first()?;
+        (*ms < u64::MAX).then_some((*ms).max(self.now_ms))
+    }
+
+    /// Starts a round at another time. Returns the reservations that have ended by then.
+    pub(super) fn start_round(&mut self, now_ms: u64) -> Vec<Reservation> {
+        self.now_ms = now_ms;
+        self.anti_affinity_labels.clear();
+        self.nowhere.clear();
+        self.unreservable.clear();
+        for number in self.touched.drain(..) {
+            self.capacities[number].clear_backfill();
+        }
+        let mut over = Vec::new();
+        while let Some((ms, number)) = self.changes.first().copied()
+            && ms <= now_ms
+        {
+            over.extend(self.change(number, |capacity| capacity.advance_to(now_ms)));
+        }
+        over
+    }
+
+    /// Adds the reservation of a job that starts at this placement.
+    pub(super) fn add_job(&mut self, spot: &Placement, reservation: Reservation) {
+        self.change(spot.capacity, |capacity| {
+            capacity.allocations.to_mut().reservation(reservation)
+        });
+    }
+
+    /// Removes a job from an agent's GPU.
+    pub(super) fn remove_job(&mut self, job: JobId, agent: &AgentName) -> Option<Reservation> {
+        let number =
+            self.capacities.binary_search_by(|capacity| capacity.agent.name.cmp(agent)).ok()?;
+        self.change(number, |capacity| capacity.free(|reservation| reservation.job == job)).pop()
+    }
+
+    /// Changes a GPU and updates the time of its next change.
+    fn change<T>(&mut self, number: usize, change: impl FnOnce(&mut GpuCapacity<'a>) -> T) -> T {
+        let before = self.capacities[number].change_ms();
+        let outcome = self.update_gpu(number, change);
+        let after = self.capacities[number].change_ms();
+        if before != after {
+            self.changes.remove(&(before, number));
+            self.changes.insert((after, number));
+        }
+        outcome
+    }
+
+    /// Changes a GPU and updates its entry in the best-fit search.
+    fn update_gpu<T>(
+        &mut self,
+        number: usize,
+        change: impl FnOnce(&mut GpuCapacity<'a>) -> T,
+    ) -> T {
+        if let Some(open) = self.open(number) {
+            self.open.remove(&open);
+        }
+        let outcome = change(&mut self.capacities[number]);
+        if let Some(open) = self.open(number) {
+            self.open.insert(open);
+        }
+        outcome
+    }
+}
+
+impl<'a> GpuCapacity<'a> {
+    fn new(agent: &'a Agent, family: usize, opens_ms: Option<u64>) -> Self {
+        let allocations = Cow::Borrowed(&agent.allocations);
+        let backfill = Backfill::No;
+        let (now, slots_now, later, slots_later) = (0, 0, 0, 0);
+        let mut capacity = Self {
+            agent,
+            allocations,
+            opens_ms,
+            family,
+            now,
+            slots_now,
+            later,
+            slots_later,
+            backfill,
+        };
+        if opens_ms.is_some() {
+            if agent.owner_availability().evicts_jobs() {
+                // The current jobs are stopped before the GPU becomes available again.
+                capacity.allocations = Cow::Owned(Allocations::default());
+            }
+        } else {
+            capacity.now = agent.vram_bytes_open().0;
+            capacity.slots_now = agent.jobs_max().saturating_sub(agent.allocations.jobs());
+            capacity.clear_backfill();
+        }
+        capacity
+    }
+
+    /// Removes the backfill reservations.
+    fn clear_backfill(&mut self) {
+        self.backfill = Backfill::No;
+        if self.opens_ms.is_none() {
+            self.later = self.agent.offer.usable().0;
+            self.slots_later = self.agent.jobs_max();
+        }
+    }
+
+    /// Returns the time of the next change; `u64::MAX` if unknown.
+    fn change_ms(&self) -> u64 {
+        self.opens_ms.or(self.allocations.first_end_ms).unwrap_or(u64::MAX)
+    }
+
+    /// Advances to `now_ms`: the GPU becomes available, or jobs end.
+    fn advance_to(&mut self, now_ms: u64) -> Vec<Reservation> {
+        if self.opens_ms.take().is_some() {
+            self.clear_backfill();
+            self.recompute_available();
+            return Vec::new();
+        }
+        self.free(|reservation| reservation.ends_ms.is_some_and(|ms| ms <= now_ms))
+    }
+
+    /// Removes the reservations for which `are_over` returns `true`.
+    fn free(&mut self, are_over: impl Fn(&Reservation) -> bool) -> Vec<Reservation> {
+        let over = self.allocations.to_mut().free(are_over);
+        self.recompute_available();
+        over
+    }
+
+    /// Recomputes the memory and slots available now.
+    fn recompute_available(&mut self) {
+        self.now = self.agent.offer.usable().0.saturating_sub(self.allocations.vram_bytes);
+        self.slots_now = self.agent.jobs_max().saturating_sub(self.allocations.jobs());
+    }
+
+    /// Returns whether a job that fits now must end before the waiting jobs start; `None` if it
+    /// cannot run here. `added` has the anti-affinity labels of jobs added by this plan.
+    fn backfill_fit(
+        &self,
+        request: &ResourceRequest,
+        need: u64,
+        added: &[&str],
+        now_ms: u64,
+    ) -> Option<bool> {
+        let word_taken = |word| self.allocations.has_label(word) || added.contains(&word);
+        if !request.suits(self.agent) || request.anti_affinity().is_some_and(word_taken) {
+            return None;
+        }
+        if need <= self.later && self.slots_later > 0 {
+            return Some(false);
+        }
+        let Backfill::Until(Some(start_ms)) = self.backfill else { return None };
+        let ends_ms = now_ms.saturating_add(self.agent.ms_at_most(request.work)?);
+        (ends_ms <= start_ms).then_some(true)
+    }
+
+    /// Returns when `need` bytes are expected to be available for a waiting job, if not after
+    /// `sooner_than`. If the job is `awaited`, jobs preempted for it count as ended.
+    fn start_ms(
+        &self,
+        need: u64,
+        awaited: Option<JobId>,
+        now_ms: u64,
+        sooner_than: u64,
+    ) -> Option<u64> {
+        let load = &self.allocations;
+        let known = awaited.is_some() || load.first_end_ms.is_some_and(|ms| ms <= sooner_than);
+        // With an earlier waiting job on the same GPU the start is unknown.
+        if self.backfill != Backfill::No || !known {
+            return None;
+        }
+        let end = |reservation: &Reservation| match reservation.preempted_by {
+            Some(waiting) if awaited == Some(waiting) => Some(now_ms),
+            _ => reservation.ends_ms.map(|ms| ms.max(now_ms)),
+        };
+        let mut ends: Vec<_> =
+            load.reservations.iter().filter_map(|p| end(p).map(|ms| (ms, p.vram_bytes))).collect();
+        ends.sort_unstable();
+        let (mut open, mut slots) = (self.now, self.slots_now);
+        ends.into_iter().find_map(|(ms, bytes)| {
+            open += bytes;
+            slots += 1;
+            (open >= need && slots > 0).then_some(ms)
+        })
+    }
+}
+
+impl State {
+    /// Returns the shapes of waiting jobs, with duplicates.
+    fn resource_requests(&self) -> impl Iterator<Item = &ResourceRequest> {
+        self.classes().map(|class| &class.shape)
+    }
+
+    fn caching_agents(&self, base: BlobHash) -> Option<&OrdSet<AgentName>> {
+        self.caches().get(&base)
+    }
+}

@@ -1,0 +1,218 @@
+//! Transitions in the lifecycle of a job (see `super::job`).
+
+use std::collections::BTreeMap;
+
+use fleetune_shared::view::JobPhase;
+use fleetune_shared::{
+    AgentName, Artifact, ArtifactKind, Attempt, AttemptEnd, BlobHash, FailureKind, InputRole,
+    JobId, JobSpec, Lineage, Work,
+};
+
+use super::faults::{AVOID_MS, retry_after_ms};
+use super::record::{Measured, end_of};
+use super::{Avoid, Effect, Failure, Job, Lease, Phase, Progress, Report, StopReason};
+use crate::oom_retry::{OomRetry, RetryDecision};
+
+impl Job {
+    pub(super) fn accepted(id: JobId, spec: JobSpec, now_ms: u64) -> Self {
+        Self {
+            id,
+            spec,
+            submitted_ms: now_ms,
+            started_ms: None,
+            ended_ms: None,
+            attempt: Attempt::default(),
+            phase: Phase::Queued,
+            checkpoint: None,
+            steps_total: None,
+            machine_failures: 0,
+            readers: Default::default(),
+            retry_ms: 0,
+            avoids: BTreeMap::new(),
+            failure: None,
+            progress: None,
+            attempts: Vec::new(),
+            oom_retry: OomRetry::Original,
+            files_removed_ms: None,
+            removed_parents: Vec::new(),
+            trial: None,
+        }
+    }
+
+    /// Applies a report of the current attempt. `next` is the decision after it ran out of memory.
+    pub(super) fn apply_report(
+        &mut self,
+        agent: &AgentName,
+        report: Report,
+        next: Option<RetryDecision>,
+        now_ms: u64,
+    ) {
+        if let Some(end) = end_of(&report) {
+            self.record(end, Measured::of(&report), now_ms);
+        }
+        match report {
+            Report::Started { steps_total } => {
+                self.steps_total = Some(steps_total);
+                self.started_ms.get_or_insert(now_ms);
+                if let Phase::Assigned(lease) = &self.phase {
+                    self.phase = Phase::Running(lease.clone());
+                    let step = self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.step);
+                    self.progress = Some(Progress { began: (step, now_ms), last: (step, now_ms) });
+                }
+            }
+            Report::Checkpoint { artifact } => {
+                if self.is_progress(&artifact) {
+                    if let Some(pace) = &mut self.progress {
+                        pace.last = (artifact.step, now_ms.max(pace.began.1));
+                    }
+                    self.checkpoint = Some(artifact);
+                    self.machine_failures = 0;
+                    self.avoids.retain(|_, avoid| !avoid.is_over(now_ms));
+                }
+            }
+            Report::Finished { artifact, summary } if artifact.kind == ArtifactKind::Checkpoint => {
+                self.failure = None;
+                self.machine_failures = 0;
+                self.checkpoint = Some(artifact);
+                self.phase = Phase::Paused { agent: agent.clone(), summary };
+            }
+            Report::Finished { artifact, summary } => {
+                let lineage = self.lineage();
+                let agent = agent.clone();
+                self.failure = None;
+                self.checkpoint = None;
+                self.end(Phase::Succeeded { agent, artifact, summary, lineage }, now_ms);
+            }
+            Report::Failed { kind: FailureKind::Machine | FailureKind::Hung, message, .. } => {
+                self.requeue(Some(FailureKind::Machine), message, now_ms);
+            }
+            Report::Failed { kind, message, .. } => {
+                let (attempt, agent) = (self.attempt, agent.clone());
+                self.failure = Some(Failure { kind: Some(kind), message, attempt, agent });
+                self.end(Phase::Failed, now_ms);
+            }
+            Report::OutOfMemory { message, .. } => {
+                let message = match next {
+                    Some(RetryDecision::Try(oom_retry)) => {
+                        self.oom_retry = oom_retry;
+                        self.phase = Phase::Queued;
+                        message
+                    }
+                    Some(RetryDecision::Refuse(why)) => {
+                        self.end(Phase::Failed, now_ms);
+                        why
+                    }
+                    None => return,
+                };
+                let (attempt, agent) = (self.attempt, agent.clone());
+                let kind = Some(FailureKind::OutOfMemory);
+                self.failure = Some(Failure { kind, message, attempt, agent });
+            }
+            Report::Released { message, .. } | Report::Unreadable { message } => {
+                self.requeue(None, message, now_ms);
+            }
+        }
+    }
+
+    /// Returns whether a checkpoint is newer than the last one.
+    pub(super) fn is_progress(&self, checkpoint: &Artifact) -> bool {
+        self.checkpoint.as_ref().is_none_or(|old| old.step < checkpoint.step)
+    }
+
+    pub(super) fn end(&mut self, phase: Phase, now_ms: u64) {
+        self.phase = phase;
+        self.ended_ms = Some(now_ms);
+    }
+
+    pub(super) fn stop(&self, reason: StopReason) -> Vec<Effect> {
+        let stop = |lease: &Lease| Effect::Stop {
+            agent: lease.agent.clone(),
+            job: self.id,
+            attempt: self.attempt,
+            reason,
+        };
+        self.lease().map(stop).into_iter().collect()
+    }
+
+    /// Ends the current attempt, which was lost with its agent.
+    pub(super) fn mark_lost(&mut self, why: String, now_ms: u64) {
+        self.record(AttemptEnd::Released, Measured::default(), now_ms);
+        self.requeue(None, why, now_ms);
+    }
+
+    /// Returns the job to the queue. After a machine failure it is retried later, preferably on
+    /// another agent. Too many consecutive machine failures end the job.
+    fn requeue(&mut self, kind: Option<FailureKind>, message: String, now_ms: u64) {
+        let Some(agent) = self.lease().map(|lease| lease.agent.clone()) else { return };
+        let failure = Failure { kind, message, attempt: self.attempt, agent: agent.clone() };
+        self.failure = Some(failure);
+        self.phase = Phase::Queued;
+        if kind.is_none() {
+            return;
+        }
+        self.avoids.insert(agent, Avoid::Fault { until_ms: now_ms.saturating_add(AVOID_MS) });
+        self.machine_failures += 1;
+        match retry_after_ms(self.machine_failures) {
+            Some(ms) => self.retry_ms = now_ms.saturating_add(ms),
+            None => self.end(Phase::Failed, now_ms),
+        }
+    }
+
+    pub(super) fn published(&self, agent: &AgentName, attempt: Attempt, report: &Report) -> bool {
+        match (&self.phase, report) {
+            (
+                Phase::Succeeded { agent: by, artifact, .. },
+                Report::Finished { artifact: again, .. },
+            ) => by == agent && self.attempt == attempt && artifact == again,
+            (Phase::Paused { agent: by, .. }, Report::Finished { artifact: again, .. }) => {
+                by == agent && self.attempt == attempt && self.checkpoint.as_ref() == Some(again)
+            }
+            _ => false,
+        }
+    }
+
+    fn lineage(&self) -> Lineage {
+        let hashes = |role| {
+            let mut hashes: Vec<_> =
+                self.spec.inputs.iter().filter(|i| i.role == role).map(|i| i.file.blob).collect();
+            hashes.sort();
+            hashes
+        };
+        let (statement, parents) = match &self.spec.work {
+            Work::Train { recipe } => (recipe.canonical_json(), Vec::new()),
+            Work::Eval(_) => ("eval".to_owned(), Vec::new()),
+            Work::Merge(merge) => ("merge".to_owned(), merge.adapter_of.into_iter().collect()),
+        };
+        Lineage {
+            job: self.id,
+            recipe: BlobHash(*blake3::hash(statement.as_bytes()).as_bytes()),
+            base: hashes(InputRole::Model),
+            data: hashes(InputRole::Data),
+            parents,
+            removed_parents: Vec::new(),
+        }
+    }
+}
+
+impl Phase {
+    /// Converts a phase for clients.
+    #[must_use]
+    pub fn kind(&self) -> JobPhase {
+        match self {
+            Self::Queued => JobPhase::Queued,
+            Self::Assigned(_) => JobPhase::Assigned,
+            Self::Running(_) => JobPhase::Running,
+            Self::Paused { .. } => JobPhase::Paused,
+            Self::Pruned { .. } => JobPhase::Pruned,
+            Self::Succeeded { .. } => JobPhase::Succeeded,
+            Self::Failed => JobPhase::Failed,
+            Self::Cancelled => JobPhase::Cancelled,
+        }
+    }
+
+    /// Returns the name of the phase.
+    #[must_use]
+    pub fn as_str(&self) -> &'static str {
+        self.kind().as_str()
+    }
+}
