@@ -36,7 +36,7 @@ const MESSAGE_BYTES_MAX: usize = 16 << 20;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Reason for a missing connection if nothing comes back.
 pub(crate) const NO_REPLY: &str = "it accepts connections but does not answer";
-/// Time without an answer after which the user is told.
+/// Time without an answer after which a warning is logged.
 const WARN_AFTER: Duration = Duration::from_millis(2500);
 /// Pauses between connections. They are random, so that the agents of a fleet do not reconnect at
 /// the same time.

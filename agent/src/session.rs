@@ -160,7 +160,7 @@ struct Session {
     tasks: JoinSet<()>,
     ids: HashMap<task::Id, AttemptId>,
     link: Option<Link>,
-    /// Last reason for a missing connection that the user was told.
+    /// Last reason for a missing connection that was logged.
     unreachable: Option<String>,
     heartbeat: Duration,
     /// Time at which the agent ends, even if attempts are still running.

@@ -435,7 +435,7 @@ async fn a_trainer_that_is_killed_fails_as_the_machines_fault() {
     fleet.start_job(8, 1, job(&fleet), None);
     let What::Failed(failed) = fleet.report().await.1 else { panic!() };
     assert_eq!(failed.kind(), FailureKind::Machine);
-    assert_eq!(failed.message, "the trainer was ended by SIGKILL; it said last:\nlast words");
+    assert_eq!(failed.message, "the trainer was ended by SIGKILL; its last output:\nlast words");
     agent.shut_down().await.unwrap();
 }
 

@@ -35,7 +35,7 @@ pub enum OutboardError {
         expected: u64,
     },
     /// The chunk hashes do not merge to the blob's hash.
-    #[error("an outline that comes to {}, expected {}", found.short(), expected.short())]
+    #[error("chunk hashes whose root is {}, expected {}", found.short(), expected.short())]
     Name {
         /// Hash that they merge to.
         found: BlobHash,

@@ -198,7 +198,7 @@ impl Coordinator {
                 Presence::Complete { bytes } if bytes == file.bytes.0 => {}
                 Presence::Complete { bytes } => {
                     return Err(Error::Invalid(format!(
-                        "`{name}` is said to have {} bytes, but its blob {} has {bytes}",
+                        "`{name}` is declared with {} bytes, but its blob {} has {bytes}",
                         file.bytes.0,
                         blob.short()
                     )));

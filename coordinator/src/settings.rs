@@ -25,7 +25,7 @@ pub struct Settings {
     pub snapshot_entries: u64,
     /// Time that blobs without a job are kept after the last request for their upload.
     pub blob_age_min: Duration,
-    /// Time that the files of ended jobs are kept. `None` keeps them until somebody removes them.
+    /// Time that the files of ended jobs are kept. `None` keeps them until a user removes them.
     pub keep_results: Option<Duration>,
     /// Receivers of messages about all jobs and sweeps that end.
     pub notify: Vec<NotifyTarget>,

@@ -185,7 +185,7 @@ impl<'a> ExplainContext<'a> {
                 let (jobs, end) =
                     if endless == 1 { ("job", "it ends") } else { ("jobs", "they end") };
                 let note = format!(
-                    "nobody can tell yet when {endless} {jobs} will end: sooner if {end} first"
+                    "it is not known yet when {endless} {jobs} will end: sooner if {end} first"
                 );
                 (Some(ms), Some(note))
             }
@@ -193,7 +193,7 @@ impl<'a> ExplainContext<'a> {
                 let placed = self.state.job(job).is_some_and(|job| job.lease().is_some());
                 let why = if placed { "runs" } else { "goes first" };
                 let note = format!(
-                    "job {job} {why} on `{agent}` and nobody can tell yet when it ends: its recipe has no max_steps, or \
+                    "job {job} {why} on `{agent}` and it is not known yet when it ends: its recipe has no max_steps, or \
                      nothing was measured there"
                 );
                 (None, Some(note))
@@ -202,9 +202,10 @@ impl<'a> ExplainContext<'a> {
                 let hours = ms.saturating_sub(self.now_ms()) / 3_600_000;
                 (None, Some(format!("not within the {hours} h that were looked at")))
             }
-            Start::Nowhere => {
-                (None, Some("no GPU that would hold it is open, or says when it will be".into()))
-            }
+            Start::Nowhere => (
+                None,
+                Some("no GPU that is large enough is available or has a known opening time".into()),
+            ),
         }
     }
 
@@ -221,7 +222,7 @@ impl<'a> ExplainContext<'a> {
             let asked: BTreeSet<JobId> = asked.map(|reservation| reservation.job).collect();
             let asked: Vec<_> = asked.iter().map(|other| format!("job {other}")).collect();
             return format!(
-                "{} was asked to write a checkpoint and make room for it",
+                "{} was asked to write a checkpoint and free memory for it",
                 asked.join(", ")
             );
         }
@@ -256,7 +257,7 @@ impl<'a> ExplainContext<'a> {
         }
         if let Some(gpu) = some(Verdict::Full).max_by_key(|c| c.vram_bytes_open) {
             if let Some(company) = &gpu.lacks {
-                return format!("`{}` {company}, and the two keep apart", gpu.agent);
+                return format!("`{}` {company} (anti-affinity)", gpu.agent);
             }
             let jobs = if gpu.jobs == 1 { "job" } else { "jobs" };
             return format!(
@@ -266,13 +267,13 @@ impl<'a> ExplainContext<'a> {
         }
         if let Some(gpu) = some(Verdict::Closed).next() {
             let why = gpu.lacks.as_deref().unwrap_or_default();
-            return format!("`{}` would hold it but is closed ({why})", gpu.agent);
+            return format!("`{}` is large enough but is closed ({why})", gpu.agent);
         }
         if let Some(gpu) = some(Verdict::Draining).next() {
-            return format!("`{}` would hold it but takes no new jobs", gpu.agent);
+            return format!("`{}` is large enough but takes no new jobs", gpu.agent);
         }
         if let Some(gpu) = some(Verdict::Disconnected).next() {
-            return format!("`{}` would hold it but is not connected", gpu.agent);
+            return format!("`{}` is large enough but is not connected", gpu.agent);
         }
         let request = ResourceRequest::for_job(job);
         let old = |gpu: &&GpuVerdict| {
@@ -282,7 +283,7 @@ impl<'a> ExplainContext<'a> {
         };
         if let Some(gpu) = some(Verdict::Unsuitable).find(old) {
             let why = gpu.lacks.as_deref().unwrap_or_default();
-            return format!("`{}` would hold it but {why}", gpu.agent);
+            return format!("`{}` is large enough but {why}", gpu.agent);
         }
         admission::refusal(&job.spec, gpus)
     }
@@ -337,7 +338,7 @@ impl<'a> ExplainContext<'a> {
         }
         match preempted_by {
             Some(urgent) => format!(
-                "writes a checkpoint on `{name}` to make room for job {urgent}, which is more urgent"
+                "writes a checkpoint on `{name}` to free memory for job {urgent}, which is more urgent"
             ),
             None => format!("running on `{name}` with {vram_bytes} reserved"),
         }
@@ -354,11 +355,11 @@ impl<'a> ExplainContext<'a> {
                     && other.id > job.id =>
             {
                 format!(
-                    "a GPU is held for job {first} of `{}`, who has had less of the fleet than `{}`",
+                    "a GPU is reserved for job {first} of `{}`, whose fair-share usage is lower than that of `{}`",
                     other.spec.user, job.spec.user
                 )
             }
-            _ => format!("a GPU is held for job {first}, which waits longer or is more urgent"),
+            _ => format!("a GPU is reserved for job {first}, which waits longer or is more urgent"),
         }
     }
 
@@ -395,7 +396,7 @@ impl<'a> ExplainContext<'a> {
         let resumed = some(Verdict::Closed).and_then(|gpu| {
             let when = match self.state.agent(&gpu.agent)?.availability(self.now_ms()) {
                 Availability::Paused => "",
-                Availability::Resting { .. } => "once the fault is mended, ",
+                Availability::Resting { .. } => "once the fault is repaired, ",
                 _ => return None,
             };
             Some(format!("{when}`fleetune agent resume {}` lets it start there", gpu.agent))

@@ -133,7 +133,7 @@ fn epoch_based_duration_is_known_after_the_trainer_reports_steps() {
     let running = fleet.submit(asks(4.0, "num_train_epochs: 2"));
     let waiting = fleet.submit(lasting(4.0, 1));
     fleet.settle();
-    let expected = format!("job {running} runs on `one` and nobody can tell yet when it ends");
+    let expected = format!("job {running} runs on `one` and it is not known yet when it ends");
     assert!(note(&fleet, waiting).starts_with(&expected), "{}", note(&fleet, waiting));
     fleet.start(running);
     assert_eq!(minutes(&fleet, waiting), 10, "ten steps");
@@ -150,7 +150,10 @@ fn a_gpu_that_is_off_hours_counts_from_when_it_opens() {
     fleet.settle();
     assert_eq!((minutes(&fleet, large), minutes(&fleet, after)), (180, 210));
     fleet.apply(Command::Offer { agent: name("large"), offer: closed(20.0, None) });
-    assert_eq!(note(&fleet, large), "no GPU that would hold it is open, or says when it will be");
+    assert_eq!(
+        note(&fleet, large),
+        "no GPU that is large enough is available or has a known opening time"
+    );
     assert_eq!(fleet.explain(large).expected_start_ms, None);
 }
 
@@ -182,7 +185,7 @@ fn an_unknown_start_time_is_not_predicted() {
     assert_eq!(minutes(&fleet, next), 10);
     assert_eq!(
         note(&fleet, next),
-        "nobody can tell yet when 1 job will end: sooner if it ends first"
+        "it is not known yet when 1 job will end: sooner if it ends first"
     );
     let why = fleet.explain(last);
     assert_eq!(why.expected_start_ms, None);

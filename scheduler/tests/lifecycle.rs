@@ -277,9 +277,9 @@ fn cooldown_and_retry_show_duration_and_reason() {
     fleet.settle();
     let rests = format!("rests for 20 s after 2 machine faults in a row, the last: {why}");
     let explained = fleet.explain(jobs[0]);
-    assert_eq!(explained.summary, format!("`one` would hold it but is closed ({rests})"));
+    assert_eq!(explained.summary, format!("`one` is large enough but is closed ({rests})"));
     assert_eq!(explained.expected_start_ms, Some(fleet.now_ms + 20 * SECOND));
-    let hint = "once the fault is mended, `fleetune agent resume one` lets it start there";
+    let hint = "once the fault is repaired, `fleetune agent resume one` lets it start there";
     assert_eq!(explained.hint.as_deref(), Some(hint));
     let listed = &view::agents(&fleet.state, &fleet.liveness)[0];
     assert_eq!(listed.offer.availability.reason(fleet.now_ms), Some(rests));
@@ -345,7 +345,7 @@ fn a_job_that_an_old_agent_cannot_read_goes_to_another() {
     let explained = fleet.explain(job);
     let version = env!("CARGO_PKG_VERSION");
     let expected = format!(
-        "`old` would hold it but runs Fleetune 0.0.9, which cannot read this job; upgrade it to {version}"
+        "`old` is large enough but runs Fleetune 0.0.9, which cannot read this job; upgrade it to {version}"
     );
     assert_eq!(explained.summary, expected);
     assert_eq!(explained.gpus[0].verdict, Verdict::Unsuitable);

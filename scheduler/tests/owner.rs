@@ -53,7 +53,7 @@ fn no_placement_while_the_owner_is_active() {
     let explained = fleet.explain(job);
     assert_eq!(
         explained.summary,
-        "`one` would hold it but is closed (its owner uses it: blender, 6.10 GiB)"
+        "`one` is large enough but is closed (its owner uses it: blender, 6.10 GiB)"
     );
     let gpu = &explained.gpus[0];
     assert_eq!(gpu.verdict, Verdict::Closed);
@@ -74,7 +74,7 @@ fn opening_time_is_relative_to_the_last_contact() {
     fleet.wait(600_000);
     assert_eq!(
         fleet.explain(job).summary,
-        "`one` would hold it but is closed (available Mon-Fri 19:00-08:00; opens in 3 h 20 min)"
+        "`one` is large enough but is closed (available Mon-Fri 19:00-08:00; opens in 3 h 20 min)"
     );
 }
 
@@ -110,7 +110,7 @@ fn paused_agent_releases_jobs_and_gets_none_until_resumed() {
     fleet.settle();
     assert!(is_queued(fleet.job(job)));
     let explained = fleet.explain(job);
-    assert_eq!(explained.summary, "`one` would hold it but is closed (paused by hand)");
+    assert_eq!(explained.summary, "`one` is large enough but is closed (paused by hand)");
     assert_eq!(explained.hint.unwrap(), "`fleetune agent resume one` lets it start there");
 
     // Offers of the agent do not end the pause.

@@ -78,7 +78,7 @@ fn a_waiting_job_is_never_overtaken_on_the_gpu_it_needs() {
         (fleet.place(wide), fleet.place(slim), fleet.place(slimmer)),
         (None, None, Some("one"))
     );
-    assert!(fleet.explain(slim).summary.contains(&format!("held for job {wide}")));
+    assert!(fleet.explain(slim).summary.contains(&format!("reserved for job {wide}")));
     fleet.finish(running);
     fleet.settle();
     assert_eq!(fleet.place(wide), Some("one"));
@@ -234,7 +234,7 @@ fn distant_jobs_are_listed_with_their_rank() {
     let queue = list::queue(&fleet.state, &fleet.liveness, 300);
     let waiting = |i: usize| queue.jobs[i].waiting.clone().unwrap();
     assert_eq!(waiting(0), "about to be placed");
-    assert!(waiting(255).contains(&format!("held for job {}", jobs[0])), "{}", waiting(255));
+    assert!(waiting(255).contains(&format!("reserved for job {}", jobs[0])), "{}", waiting(255));
     assert_eq!(waiting(256), "256 jobs go first");
     assert_eq!(waiting(299), "299 jobs go first");
     // The explanation of a single job lists all jobs ahead of it.

@@ -117,8 +117,8 @@ fn fair_share_explanation_names_the_user_ahead() {
     fleet.settle();
     assert_eq!((fleet.place(slim), fleet.place(wide)), (None, None));
     let why = fleet.explain(slim).summary;
-    let who = "of `bob`, who has had less of the fleet than `ann`";
-    assert_eq!(why, format!("a GPU is held for job {wide} {who}"));
+    let who = "of `bob`, whose fair-share usage is lower than that of `ann`";
+    assert_eq!(why, format!("a GPU is reserved for job {wide} {who}"));
     fleet.finish(running);
 }
 
@@ -189,10 +189,10 @@ fn preempted_job_resumes_from_its_checkpoint() {
     assert_eq!(effects.iter().filter(|e| **e == asked).count(), 1, "asked once: {effects:?}");
     assert_eq!(fleet.place(humble), Some("one"), "until it has written its checkpoint");
     let why = fleet.explain(pressing);
-    let humbly = format!("job {humble} was asked to write a checkpoint and make room for it");
+    let humbly = format!("job {humble} was asked to write a checkpoint and free memory for it");
     assert_eq!(why.summary, humbly);
     assert_eq!(why.expected_start_ms, Some(fleet.state.clock_ms()));
-    assert!(fleet.explain(humble).summary.contains(&format!("make room for job {pressing}")));
+    assert!(fleet.explain(humble).summary.contains(&format!("free memory for job {pressing}")));
 
     fleet.checkpoint(humble, 7);
     fleet.release(humble);
@@ -293,7 +293,8 @@ fn placement_respects_requirements() {
 fn unsatisfiable_requirements_are_refused_with_a_reason() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     let Submitted::Refused(why) = fleet.try_submit(asks(1.0, "labels: [night]")) else { panic!() };
-    let expected = "no GPU of the fleet is what `needs-1` asks for: `one` lacks the label night";
+    let expected =
+        "no GPU of the fleet meets the requirements of `needs-1`: `one` lacks the label night";
     assert_eq!(why.summary, expected);
 }
 
@@ -306,7 +307,7 @@ fn anti_affinity_separates_jobs() {
     assert_eq!((fleet.place(apart[0]), fleet.place(apart[1])), (Some("a"), Some("b")));
     assert_eq!(fleet.place(apart[2]), None);
     let why = fleet.explain(apart[2]).summary;
-    assert!(why.ends_with("holds another job of `noisy`, and the two keep apart"), "{why}");
+    assert!(why.ends_with("runs another job of `noisy` (anti-affinity)"), "{why}");
     assert!(fleet.place(other).is_some());
     fleet.finish(apart[1]);
     fleet.settle();

@@ -88,7 +88,7 @@ impl Availability {
         *self == Self::Open
     }
 
-    /// Whether jobs that are there have to leave. After an error they may go on: those it hit have ended.
+    /// Returns whether running jobs are evicted. Jobs that survived a driver error may continue.
     #[must_use]
     pub fn evicts_jobs(&self) -> bool {
         !matches!(self, Self::Open | Self::DriverError { .. } | Self::Resting { .. })
@@ -114,7 +114,7 @@ impl Availability {
         self
     }
 
-    /// The word for it in tables.
+    /// Returns the name shown in tables.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
         match self {
@@ -178,7 +178,7 @@ impl OwnerSign {
     }
 }
 
-/// A span of time for people: its two largest units, the smaller rounded up.
+/// Formats a duration with its two largest units; the smaller one is rounded up.
 #[must_use]
 pub fn format_duration(ms: u64) -> String {
     let seconds = ms.div_ceil(1000);

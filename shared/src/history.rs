@@ -254,7 +254,7 @@ impl AttemptStats {
         }
     }
 
-    /// How well reservations fit what was taken.
+    /// Returns how well reservations matched measured peaks.
     #[must_use]
     pub fn accuracy(&self) -> Accuracy {
         Accuracy {
@@ -267,7 +267,7 @@ impl AttemptStats {
         }
     }
 
-    /// The least error that so many per cent of the attempts do not exceed, as [`quantile`] has it.
+    /// Returns a percentile of the attempts' errors, by the method of [`quantile`].
     fn error(&self, percent: u64) -> Option<Ratio> {
         let compared: u64 = self.errors.values().sum();
         let rank = (compared * percent).div_ceil(100).max(1);
@@ -279,7 +279,7 @@ impl AttemptStats {
     }
 }
 
-/// The least of `sorted` that so many per cent of it do not exceed (nearest rank).
+/// Returns a percentile of `sorted` by the nearest-rank method.
 #[must_use]
 pub fn quantile(sorted: &[Ratio], percent: usize) -> Option<Ratio> {
     let rank = (sorted.len() * percent).div_ceil(100).max(1);

@@ -37,7 +37,7 @@ impl Requirements {
                 }
                 None => {
                     return Some(format!(
-                        "tells no compute capability, the job asks for {major}.{minor} or more"
+                        "reports no compute capability, the job asks for {major}.{minor} or more"
                     ));
                 }
             }
@@ -92,6 +92,6 @@ mod tests {
         let mut silent = offer();
         silent.gpu.compute_capability = None;
         let ask = Requirements { min_compute_capability: Some((7, 0)), ..Default::default() };
-        assert!(ask.unmet(&silent).unwrap().contains("tells no compute capability"));
+        assert!(ask.unmet(&silent).unwrap().contains("reports no compute capability"));
     }
 }

@@ -134,7 +134,7 @@ fn returning_owner_gets_the_gpu_and_the_job_migrates() {
     scenario.desk_is("owner");
     assert_eq!(
         scenario.explain(),
-        "`desk` would hold it but is closed (its owner uses it: blender, 6.00 GiB)"
+        "`desk` is large enough but is closed (its owner uses it: blender, 6.00 GiB)"
     );
     scenario.rack();
     scenario.succeeds("rack", 2);
@@ -192,7 +192,7 @@ fn a_driver_error_drains_the_gpu() {
         Scenario { job: scenario.sandbox.submit(&recipe(&scenario.sandbox, STEPS)), ..scenario };
     assert_eq!(
         next.explain(),
-        "`desk` would hold it but is closed (its driver reported error Xid 48; look at the GPU, then restart the \
+        "`desk` is large enough but is closed (its driver reported error Xid 48; look at the GPU, then restart the \
          agent)"
     );
 }
@@ -223,7 +223,7 @@ fn an_agent_is_paused_and_resumed_by_hand() {
     assert!(table.contains("paused") && table.contains("desk: paused by hand"), "{table}");
     scenario.given_back();
     assert_eq!(scenario.why(), "its agent was paused");
-    assert_eq!(scenario.explain(), "`desk` would hold it but is closed (paused by hand)");
+    assert_eq!(scenario.explain(), "`desk` is large enough but is closed (paused by hand)");
     agent("resume");
     scenario.goes_on("desk", 2);
 }

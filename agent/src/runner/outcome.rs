@@ -88,7 +88,7 @@ pub(crate) fn classify(
     let failed = |kind, message: String| {
         let last = Vec::from(exit_context.lines.clone()).join("\n");
         let message =
-            if last.is_empty() { message } else { format!("{message}; it said last:\n{last}") };
+            if last.is_empty() { message } else { format!("{message}; its last output:\n{last}") };
         TrainerOutcome::Failed { kind, message }
     };
     let signal = status.signal();

@@ -262,7 +262,7 @@ pub(super) async fn table(client: &Client, name: &str) -> Result<SweepTable, Fai
     Ok(SweepTable::new(sweep, client.jobs(filter).await?.jobs))
 }
 
-/// Interval between two looks at a sweep.
+/// Polling interval for a sweep.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Waits until a sweep has ended, and shows its trials. Returns an error if none is complete.

@@ -172,7 +172,7 @@ impl Show for IdentityList {
         for agent in &self.0.agents {
             table.row([agent.to_string().into(), "agent".into()]);
         }
-        table.text("nobody has access")
+        table.text("no user or agent has access")
     }
 
     fn json(&self) -> Value {

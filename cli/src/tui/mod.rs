@@ -27,7 +27,7 @@ use messages::Action;
 use source::Source;
 use top::Top;
 
-/// Interval between two frames without news, so that times and a lost connection are shown.
+/// Interval between two frames without updates, so that times and a lost connection are shown.
 const FRAME: Duration = Duration::from_millis(500);
 
 /// Origin of the data.

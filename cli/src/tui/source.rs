@@ -20,7 +20,7 @@ use crate::Failure;
 use crate::output::{now_ms, sanitize_line};
 use crate::plot::{self, Chart};
 
-/// Interval between two looks at the fleet.
+/// Polling interval for the fleet.
 const REFRESH: Duration = Duration::from_secs(1);
 
 /// Line of a recording.

@@ -203,7 +203,10 @@ impl access_server::Access for Access {
         request: Request<v1::RevokeRequest>,
     ) -> Result<Response<v1::RevokeReply>, Status> {
         let caller = self.admin(&request, "revoke access")?;
-        let who = request.into_inner().who.ok_or_else(|| Error::Invalid("nobody named".into()))?;
+        let who = request
+            .into_inner()
+            .who
+            .ok_or_else(|| Error::Invalid("no user or agent is named".into()))?;
         let subject = match &who {
             Who::User(name) => format!("user {name}"),
             Who::Agent(name) => format!("agent {name}"),

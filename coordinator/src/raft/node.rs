@@ -131,7 +131,7 @@ type PendingProposal<M> = (ReplySender<<M as Machine>::Reply>, Option<<M as Mach
 enum Request<M: Machine> {
     Propose(Proposal<M::Command>, ReplySender<M::Reply>),
     Read(ReplySender<()>),
-    #[cfg_attr(not(test), expect(dead_code, reason = "nobody sends to a cluster of one"))]
+    #[cfg_attr(not(test), expect(dead_code, reason = "a cluster of one receives no messages"))]
     Deliver(Vec<u8>),
     Stop,
 }

@@ -42,7 +42,7 @@ async fn invalid_submission_error_names_the_field() {
     twice.inputs.push(twice.inputs[0].clone());
     let cases = [
         (absent, ErrorCode::NotFound, "`rows.jsonl` (blob 070707070707) is not uploaded"),
-        (longer, ErrorCode::Invalid, "`rows.jsonl` is said to have"),
+        (longer, ErrorCode::Invalid, "`rows.jsonl` is declared with"),
         (twice, ErrorCode::Invalid, "two input files named `rows.jsonl`"),
     ];
     for (spec, code, part) in cases {

@@ -50,6 +50,6 @@ struct Score {
         return cap > 0 ? capped(x, cap) : x;
     }
 
-    // Returns the slope of the score, given its value.
+    // Returns the derivative of the score, given its value.
     __device__ float slope(float value) const { return cap > 0 ? scale * capped_slope(value, cap) : scale; }
 };

@@ -157,7 +157,7 @@ template <int D> struct Tiles {
         : own{reinterpret_cast<bf16*>(shared)}, own_pair{own.data + ROWS * D}, other{own_pair.data + ROWS * D},
           other_pair{other.data + ROWS * D}, weights{other_pair.data + ROWS * D}, slopes{weights.data + ROWS * ROWS} {}
 
-    // Computes the probabilities P and the slopes of the scores for the tile's rows and the columns of a step.
+    // Computes the probabilities P and the derivatives of the scores for the tile's rows and the columns of a step.
     // `place_of(row, column)` returns the element of lse and delta that belongs to the pair, or NONE if the query does not
     // attend to the key.
     template <class PlaceOf> __device__ void compute(const Inputs& in, bool store_weights, PlaceOf place_of) const {

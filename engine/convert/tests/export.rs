@@ -161,7 +161,10 @@ fn unsupported_export_is_refused_and_leaves_no_file() {
     );
     let windows = with_tokenizer(folder.path(), &fixture("models/tiny-gemma3"));
     let message = refused(&windows, &out);
-    assert!(message.contains("no way to say this model's pattern of sliding windows"), "{message}");
+    assert!(
+        message.contains("cannot represent this model's pattern of sliding windows"),
+        "{message}"
+    );
     let copy = with_tokenizer(folder.path(), &path);
     let text = std::fs::read_to_string(copy.join("tokenizer.json")).unwrap();
     let mut json: serde_json::Value = serde_json::from_str(&text).unwrap();

@@ -225,7 +225,7 @@ fn tokenised(line: Line, encoder: Option<&Encoder<'_>>) -> Result<Tokenised> {
         let mut answer = encoded(sample, encoder)?;
         if answer.row.supervised() == 0 {
             return Err(BasicError::input(
-                "an answer has no token that is learned; inspect it with `fleetune train --preview`",
+                "an answer has no supervised token; inspect it with `fleetune train --preview`",
             ));
         }
         answer.row.label_completion();

@@ -21,7 +21,7 @@ use crate::{EngineError, Model, Result};
 pub fn save(dir: &Path, model: &Model, base: &Path) -> Result<()> {
     if let Some(name) = model.quantized_names().next() {
         return Err(EngineError::input(format!(
-            "`{name}` is held in few bits and would be lost by saving; load the model with `dtype: float32`"
+            "`{name}` is quantised and would be lost by saving; load the model with `dtype: float32`"
         )));
     }
     write_tensors(&dir.join(SINGLE), model.stored(), None)?;

@@ -33,7 +33,7 @@ pub(super) fn checkpoint_of(
     };
     match checkpoint::latest(folder, &mut pass_over)? {
         None if *folder != order.out => Err(EngineError::input(format!(
-            "resume_from {}: no whole checkpoint there, expected a checkpoint folder or one that holds some",
+            "resume_from {}: no complete checkpoint there, expected a checkpoint folder or one that holds some",
             folder.display()
         ))),
         found => Ok(found),

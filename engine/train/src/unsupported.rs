@@ -12,7 +12,7 @@ use crate::{EngineError, Result};
 pub(super) fn refuse(recipe: &Recipe) -> Result<()> {
     match &recipe.method {
         Method::Lora(lora) if lora.init == LoraInit::Loftq => Err(EngineError::input(
-            "recipe: `init_lora_weights` asks for something this version does not do yet; leave it out",
+            "recipe: `init_lora_weights` has a value that this version does not support; leave it out",
         )),
         _ => Ok(()),
     }

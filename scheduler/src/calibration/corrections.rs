@@ -30,7 +30,7 @@ const CORRECTION_MAX: Ratio = Ratio(40_000);
 pub struct Key {
     /// GPU family.
     pub family: GpuFamily,
-    /// Traits of the jobs.
+    /// Calibration key of the jobs.
     #[serde(flatten)]
     #[serde(rename = "traits")]
     pub estimate_key: EstimateKey,
@@ -63,7 +63,7 @@ pub struct EstimateCalibration {
 pub struct Kind {
     /// GPU family.
     pub family: GpuFamily,
-    /// Traits of the jobs, with the size of the smallest model.
+    /// Calibration key of the jobs, with the size of the smallest model.
     pub estimate_key: EstimateKey,
     /// Source of the measurements.
     pub source: PeakSource,

@@ -21,7 +21,7 @@ pub struct EstimateKey {
 }
 
 impl EstimateKey {
-    /// Returns the traits of a submitted job.
+    /// Returns the key of a submitted job.
     #[must_use]
     pub fn of(spec: &JobSpec) -> Self {
         match &spec.work {
@@ -36,7 +36,7 @@ impl EstimateKey {
         }
     }
 
-    /// Returns the traits of a run of `recipe` on `model`.
+    /// Returns the key of a run of `recipe` on `model`.
     pub(crate) fn for_training(recipe: &Recipe, model: &ModelSpec) -> Self {
         Self {
             method: MethodKind::of(&recipe.method),

@@ -49,7 +49,7 @@ pub struct ThroughputStats {
     clock: u64,
 }
 
-/// GPU family and traits of jobs.
+/// GPU family and calibration key of jobs.
 type Kind = (GpuFamily, EstimateKey);
 
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -26,7 +26,7 @@ pub(super) struct PlacementState<'a> {
     anti_affinity_labels: BTreeMap<usize, Vec<&'a str>>,
     /// Shapes that fit no GPU now. Available memory only shrinks during a plan.
     nowhere: HashSet<&'a ResourceRequest>,
-    /// Shapes for which no backfill reservation is possible.
+    /// Resource requests for which no backfill reservation is possible.
     unreservable: HashSet<&'a ResourceRequest>,
     /// Memory that jobs of a shape can use. Cached, as sizing is slow.
     useful: HashMap<(&'a ResourceRequest, Device), ByteSize>,

@@ -92,7 +92,7 @@ pub(crate) fn verdict(
         verdict,
         lacks: lacks
             .or(closed)
-            .or_else(|| conflict.map(|word| format!("holds another job of `{word}`"))),
+            .or_else(|| conflict.map(|word| format!("runs another job of `{word}`"))),
     }
 }
 
@@ -156,7 +156,10 @@ pub(crate) fn refusal(spec: &JobSpec, gpus: &[GpuVerdict]) -> String {
         let lacks = gpus.iter().find_map(|c| Some((&c.agent, c.lacks.as_deref()?)));
         return match lacks {
             Some((agent, lacks)) => {
-                format!("no GPU of the fleet is what `{}` asks for: `{agent}` {lacks}", spec.name)
+                format!(
+                    "no GPU of the fleet meets the requirements of `{}`: `{agent}` {lacks}",
+                    spec.name
+                )
             }
             None => "there are no GPUs".into(),
         };

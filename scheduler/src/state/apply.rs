@@ -327,7 +327,7 @@ impl State {
         if let Some(word) =
             anti_affinity(&job.spec).filter(|word| agent.allocations.has_label(word))
         {
-            return Err(refuse(format!("it holds another job of `{word}`")));
+            return Err(refuse(format!("it runs another job of `{word}`")));
         }
         let shape = ResourceRequest::for_job(job);
         let family = agent.family;

@@ -49,7 +49,7 @@ struct User<'a> {
     classes: BinaryHeap<Reverse<JobClassKey>>,
 }
 
-/// Jobs of a lane with their submission time.
+/// Jobs of a class with their submission time.
 type Iter<'a> = ordmap::Iter<'a, JobId, u64, DefaultSharedPtr>;
 
 struct Queue<'a> {

@@ -15,7 +15,7 @@ const RETRY_MS: [u64; 4] = [2_000, 10_000, 60_000, 300_000];
 /// Time during which a job prefers other agents to one where it failed.
 pub(super) const AVOID_MS: u64 = 30 * 60_000;
 
-/// First rest of an agent. Each further one is twice as long.
+/// First cooldown of an agent. Each further one is twice as long.
 const COOLDOWN_MS_MIN: u64 = 30_000;
 const COOLDOWN_MS_MAX: u64 = 30 * 60_000;
 
@@ -98,7 +98,7 @@ impl Health {
         }
     }
 
-    /// Returns the rest that is active at `now_ms`, if any.
+    /// Returns the cooldown that is active at `now_ms`, if any.
     #[must_use]
     pub fn cooldown(&self, now_ms: u64) -> Option<&Availability> {
         self.rest.opens_ms().is_some_and(|opens_ms| now_ms < opens_ms).then_some(&self.rest)

@@ -70,7 +70,7 @@ impl ResourceRequest {
         }
     }
 
-    /// Returns the shape of a job at its retry stage.
+    /// Returns the resource request of a job at its retry stage.
     pub(crate) fn for_job(job: &Job) -> Self {
         let shape = Self { avoids: job.avoids.clone(), ..Self::of(&job.spec) };
         let Some(adapted) = job.oom_retry.adapted() else { return shape };

@@ -7,7 +7,7 @@ use crate::calibration::EstimateKey;
 use crate::oom_retry::LargestGpu;
 
 impl State {
-    /// Returns the correction factor for jobs with these traits on this GPU family. Without traits
+    /// Returns the correction factor for jobs with this key on this GPU family. Without a key
     /// it is 1: the need then comes from an earlier attempt.
     pub(crate) fn correction(&self, estimate_key: Option<EstimateKey>, family: GpuFamily) -> Ratio {
         match estimate_key {

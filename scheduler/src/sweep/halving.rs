@@ -34,7 +34,7 @@ pub struct SuccessiveHalving {
     pub begun: u64,
     /// Number of trials in total.
     pub trials: u64,
-    /// η: one of so many trials continues after a rung.
+    /// Reduction factor η: 1/η of the trials continue after a rung.
     pub reduction: usize,
 }
 

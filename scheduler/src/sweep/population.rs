@@ -51,7 +51,7 @@ pub(super) fn next_generation(
         let chance = search.chance(number, &format!("parent {rung}"));
         let from = kept[(chance * replaced as f64) as usize].0;
         let values = search.perturb(number, rung, &sweep.trials[from as usize].values);
-        // Without a parent, for example because a user cancelled it, the trial goes on as it is.
+        // Without a parent, for example because a user cancelled it, the trial continues unchanged.
         let spec = spec(sweep, number, &values).ok().filter(|_| waits(&from));
         promote(number, spec.map(|spec| Box::new(TrialCopy { from, values, spec })))
     };

@@ -58,7 +58,7 @@ pub struct Search {
     pub goal: SweepGoal,
     /// Parts of a run after which trials are compared, ascending. The last one is 1.
     pub rungs: Vec<f64>,
-    /// One of so many trials continues after a rung.
+    /// Reduction factor η: 1/η of the trials continue after a rung.
     pub reduction: usize,
 }
 

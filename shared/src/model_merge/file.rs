@@ -115,8 +115,8 @@ impl File {
         if !expected {
             let wanted = match method {
                 ModelMergeMethod::Linear => "at least two",
-                ModelMergeMethod::Slerp => "exactly one beside `base_model`",
-                _ => "at least one beside `base_model`",
+                ModelMergeMethod::Slerp => "exactly one in addition to `base_model`",
+                _ => "at least one in addition to `base_model`",
             };
             return fail(format!("`models` names {}, expected {wanted}", models.len()));
         }

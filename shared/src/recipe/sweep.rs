@@ -31,7 +31,7 @@ pub struct SweepFile {
     /// Random seed of the search. Default 42.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed: Option<u64>,
-    /// Under `asha` and `hyperband`, one of so many trials continues after each rung. Default 3.
+    /// Under `asha` and `hyperband`, one in this number of trials continues after each rung. Default 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reduction_factor: Option<u64>,
     /// Under `asha` and `hyperband`, shortest part of a run after which trials are compared.

@@ -128,7 +128,7 @@ pub(super) fn sorted<T>(
                     let names = names.join("`, `");
                     format!("stage `{name}` needs `{need}`, expected one of `{names}`")
                 }
-                None => format!("stage `{name}` needs itself, through others"),
+                None => format!("stage `{name}` depends on itself through other stages"),
             }));
         };
         done.push(left.remove(next));
@@ -180,7 +180,7 @@ mod tests {
             order(&[("c", &["a", "b"]), ("a", &[]), ("b", &["a"])]).unwrap(),
             ["a", "b", "c"]
         );
-        assert!(order(&[("a", &["b"]), ("b", &["a"])]).unwrap_err().contains("needs itself"));
+        assert!(order(&[("a", &["b"]), ("b", &["a"])]).unwrap_err().contains("depends on itself"));
         assert!(order(&[("a", &["x"])]).unwrap_err().contains("needs `x`, expected one of `a`"));
     }
 }

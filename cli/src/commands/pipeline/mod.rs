@@ -51,7 +51,7 @@ enum PipelineAction {
     },
 }
 
-/// Interval between two looks at a pipeline.
+/// Polling interval for a pipeline.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Pipeline {

@@ -199,7 +199,7 @@ fn plan_other(
     let (work, kind) = match &stage.eval {
         Some(rows) => {
             let rows = folder.join(rows);
-            // A row that cannot be read is told before anything is computed.
+            // A row that cannot be read is reported before anything is computed.
             fleetune_train::tasks::Task::read_file(&rows, usize::MAX)?;
             let max_new_tokens = stage.max_new_tokens.unwrap_or(MAX_NEW_TOKENS);
             (PlannedWork::Eval { rows, max_new_tokens }, ArtifactKind::Report)

@@ -324,7 +324,7 @@ pub(crate) fn explanation() -> Explanation {
         ],
         hint: Some("set per_device_train_batch_size: 2 to fit bench-3".into()),
         expected_start_ms: Some(NOW + 3_600_000),
-        start_note: Some("nobody can tell yet when 1 job will end: sooner if it ends first".into()),
+        start_note: Some("it is not known yet when 1 job will end: sooner if it ends first".into()),
         oom_retry: Some(oom_retry()),
     }
 }

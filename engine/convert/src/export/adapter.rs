@@ -82,7 +82,7 @@ fn unsupported_reason(adapter: &Adapter) -> Option<&'static str> {
         Some("is DoRA, which llama.cpp does not support; merge it into its base and export that")
     } else if config.lora_bias || adapter.saved_modules().next().is_some() {
         Some(
-            "holds biases or modules trained whole, which llama.cpp does not apply; merge it into its base and export \
+            "contains trained biases or `modules_to_save`, which llama.cpp does not apply; merge it into its base and export \
              that",
         )
     } else if config.init_lora_weights.changes_base() {

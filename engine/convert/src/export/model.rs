@@ -55,7 +55,7 @@ pub fn export_model(model: &Path, out: &Path, kind: FileType) -> Result<ExportSu
         match first_mismatch(path, spec) {
             None => Ok(count),
             Some(what) => Err(EngineError::input(format!(
-                "{}: GGUF has no way to say this model's {what}, so llama.cpp would compute something else",
+                "{}: GGUF cannot represent this model's {what}, so llama.cpp would compute something else",
                 model.display()
             ))),
         }

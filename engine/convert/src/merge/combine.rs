@@ -331,7 +331,7 @@ fn require_plain_lora(adapter: &Adapter, index: usize) -> Result<()> {
     } else if config.lora_bias {
         "has lora_bias, which cannot be combined; merge it into its base instead"
     } else if adapter.saved_modules().next().is_some() {
-        "holds modules or biases trained whole, which cannot be combined; merge it into its base instead"
+        "contains `modules_to_save` or trained biases, which cannot be combined; merge it into its base instead"
     } else {
         return Ok(());
     };

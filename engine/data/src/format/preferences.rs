@@ -106,7 +106,7 @@ pub(super) fn labelled_completion(
     } else {
         let Prompt::Messages(mut messages) = prompt(columns)? else {
             return Err(format!(
-                "columns are {}, expected `prompt` and `completion`, or `messages`, beside `label`",
+                "columns are {}, expected `prompt` and `completion`, or `messages`, with `label`",
                 names(columns)
             ));
         };

@@ -1,4 +1,4 @@
-//! Input of a template: messages whose control tokens are replaced by stand-ins, in the form that the template reads.
+//! Input of a template: messages whose control tokens are replaced by placeholders, in the form that the template reads.
 
 use std::ops::Range;
 

@@ -264,7 +264,7 @@ impl ChatTemplate {
             let [prompt, upto] = self.program.render(contexts)?;
             let (prompt, _) = escaped.take_marks(&prompt?);
             if !whole.starts_with(&prompt) {
-                return Ok(Err("what stands before it is rendered differently in a prompt"));
+                return Ok(Err("the text before it is rendered differently in a prompt"));
             }
             (prompt.len(), escaped.take_marks(&upto?).0)
         };

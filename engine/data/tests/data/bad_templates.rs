@@ -62,7 +62,7 @@ fn bad_templates_are_found_out() {
         (
             "rewrites the prompt",
             &format!("{{{{ messages | length }}}}{turns}"),
-            "cannot be located: what stands before it is rendered differently",
+            "cannot be located: the text before it is rendered differently",
         ),
     ] {
         let found = Bench::with_template(source).load(ROW, "").unwrap_err().to_string();

@@ -134,7 +134,7 @@ fn preferences_that_teach_nothing_are_refused_by_line() {
         (
             json!({"prompt": [{"role": "user", "content": "a"}], "chosen": [{"role": "user", "content": "b"}], "rejected": "c"}),
             "dpo",
-            "an answer has no token that is learned",
+            "an answer has no supervised token",
         ),
     ] {
         let refused = bench.refusal(format!("{PAIR}\n{row}\n"), &format!("task: {task}"));

@@ -191,7 +191,7 @@ impl Checkpoint {
         if self.floats(name)? == expected {
             return Ok(());
         }
-        Err(EngineError::input(format!("`{name}` holds other numbers than bitsandbytes' own")))
+        Err(EngineError::input(format!("`{name}` differs from the codebook of bitsandbytes")))
     }
 }
 

@@ -204,7 +204,7 @@ impl WeightFiles {
                     if found.insert(name.clone(), (shape.to_vec(), file.to_owned())).is_some() {
                         return Err(invalid_file(
                             gguf.path(),
-                            &format!("tensor `{name}` comes twice"),
+                            &format!("tensor `{name}` occurs twice"),
                         ));
                     }
                 }

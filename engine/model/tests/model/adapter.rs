@@ -385,5 +385,5 @@ fn residual_init_refuses_quantized_weights() {
     let config = AdapterConfig { init_lora_weights, ..lora() };
     let adapter = Adapter::initialize(model.spec(), config, 1).unwrap();
     let message = model.attach(adapter).unwrap_err().to_string();
-    assert!(message.contains("q_proj.weight`, which is held in fewer bits"), "{message}");
+    assert!(message.contains("q_proj.weight`, which is stored in lower precision"), "{message}");
 }

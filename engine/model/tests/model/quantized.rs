@@ -131,7 +131,7 @@ fn quantized_weights_are_neither_trained_nor_saved() {
     assert!(model.trainables_mut().all(|learned| !learned.name.contains("proj")));
     let folder = tempfile::tempdir().unwrap();
     let refused = save(folder.path(), &model, &base).unwrap_err().to_string();
-    assert!(refused.contains("q_proj.weight` is held in few bits"), "{refused}");
+    assert!(refused.contains("q_proj.weight` is quantised"), "{refused}");
     assert!(!folder.path().join("model.safetensors").exists());
 }
 
@@ -339,7 +339,7 @@ fn a_damaged_checkpoint_is_named() {
         (".absmax", None, "no tensor `model.layers.1.self_attn.k_proj.weight.absmax`"),
         (".absmax", Some(bytes(&[0; 3], &[3])), "3 block constants for"),
         (".nested_absmax", Some(floats(&[f32::NAN])), "NaN"),
-        (".quant_map", Some(floats(&[0.0; 16])), "other numbers than bitsandbytes' own"),
+        (".quant_map", Some(floats(&[0.0; 16])), "differs from the codebook of bitsandbytes"),
         ("", Some(bytes(&[0; 8], &[8, 1])), "numbers of 4 bits in 8 bytes"),
         (state, text("{"), "is no quantization state"),
         (

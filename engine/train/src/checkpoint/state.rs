@@ -114,7 +114,7 @@ impl State {
     /// Reads the state of the verified checkpoint in `folder`.
     ///
     /// # Errors
-    /// [`EngineError::Io`], or [`EngineError::Machine`] when another version wrote it: another agent may be able to go on.
+    /// [`EngineError::Io`], or [`EngineError::Machine`] when another version wrote it: another agent may be able to resume.
     pub fn read(folder: &Path) -> Result<Self> {
         let path = folder.join(STATE);
         let text = std::fs::read(&path).map_err(|e| EngineError::io(&path, e))?;

@@ -66,7 +66,7 @@ pub struct CompletionLoss {
 }
 
 impl CompletionLoss {
-    /// Appends the gradient of a sequence: `derivative` for the tokens of its completion, and `slope ·
+    /// Appends the gradient of a sequence: `derivative` for the tokens of its completion, and `derivative ·
     /// tail` from index `shared` on.
     pub(super) fn push_gradient(
         &mut self,

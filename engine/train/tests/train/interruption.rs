@@ -209,7 +209,7 @@ fn another_run_is_not_resumed() {
 
     let mut nothing = Scenario::tiny(recipe(json!({})));
     nothing.order.resume_from = Some(scenario.out.path().join("nothing"));
-    assert!(nothing.refusal().contains("no whole checkpoint there"));
+    assert!(nothing.refusal().contains("no complete checkpoint there"));
     nothing.order.resume_from = Some(nothing.order.out.clone());
     nothing.steps();
 

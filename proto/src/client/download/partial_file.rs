@@ -39,7 +39,7 @@ pub(super) enum TransferError {
 
 fn describe(status: &Status) -> String {
     match status.code() {
-        _ if is_transport(status) => "nobody answers".into(),
+        _ if is_transport(status) => "no response".into(),
         Code::NotFound => "it does not have the blob any more".into(),
         _ => status.message().to_owned(),
     }

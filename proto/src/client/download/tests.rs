@@ -304,7 +304,7 @@ async fn peers_that_cannot_be_reached_leave_all_to_the_coordinator() {
     scenario.recommend("nonsense", "no such place");
     assert_eq!(scenario.arrives().await, "21.0 MiB from the coordinator");
     let failures = scenario.failures().join("\n");
-    assert!(failures.contains("agent closed: nobody answers"), "{failures}");
+    assert!(failures.contains("agent closed: no response"), "{failures}");
     assert!(failures.contains("agent nonsense: `http://no such place` is not"), "{failures}");
 }
 

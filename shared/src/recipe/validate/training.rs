@@ -165,8 +165,8 @@ fn moments(args: Option<&str>, name: OptimName) -> Result<[MomentDtype; 2], Reci
             }
             ("use_kahan_summation", _) if value.eq_ignore_ascii_case("false") => {}
             ("use_kahan_summation", _) => {
-                let expected = "`use_kahan_summation=False`: what is kept in bf16 is rounded by \
-                                chance, so that small steps add up without a second buffer";
+                let expected = "`use_kahan_summation=False`: values in bf16 use stochastic \
+                                rounding, so that small steps add up without a second buffer";
                 return refuse(KEY, arg, expected);
             }
             _ => return refuse(KEY, arg, "`momentum_dtype=…`, `variance_dtype=…`"),

@@ -213,7 +213,7 @@ fn forward_one(
 
 simd_dispatch! {
     /// Processes one row: replaces the scores by P = e^(s − lse) and dP by dS = P ∘ (dP − Σ
-    /// dout · out) · scale. With a soft cap dS is also multiplied by the slope of the cap.
+    /// dout · out) · scale. With a soft cap dS is also multiplied by the derivative of the cap.
     fn softmax_backward(
         scores: &mut [f32],
         dp: &mut [f32],

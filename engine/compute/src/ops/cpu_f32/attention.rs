@@ -252,7 +252,7 @@ fn add_keys<N: Element>(all: &mut [N], rows: &[N], task: &Task, width: usize) {
 }
 
 /// Computes, with P = exp(S − lse) and D = rowsum(dO ∘ O): dV = Pᵀ·dO, dS = P ∘ (dO·Vᵀ − D),
-/// dQ = dS·K, dK = dSᵀ·Q. With a soft cap dS is multiplied by the slope of the cap.
+/// dQ = dS·K, dK = dSᵀ·Q. With a soft cap dS is multiplied by the derivative of the cap.
 pub(crate) fn backward(
     dout: &Tensor,
     q: &Tensor,

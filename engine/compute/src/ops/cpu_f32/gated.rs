@@ -22,7 +22,7 @@ fn silu(x: f32) -> f32 {
     x * sigmoid(x)
 }
 
-/// Returns `silu(x)` and its slope.
+/// Returns `silu(x)` and its derivative.
 #[inline(always)]
 fn silu_with_derivative(x: f32) -> (f32, f32) {
     let sigma = sigmoid(x);
@@ -38,7 +38,7 @@ fn gelu(x: f32) -> f32 {
     0.5 * x * (1.0 + tanh(SQRT_2_OVER_PI * (x + CUBIC_COEFFICIENT * x * x * x)))
 }
 
-/// Returns `gelu(x)` and its slope.
+/// Returns `gelu(x)` and its derivative.
 #[inline(always)]
 fn gelu_with_derivative(x: f32) -> (f32, f32) {
     let t = tanh(SQRT_2_OVER_PI * (x + CUBIC_COEFFICIENT * x * x * x));

@@ -30,7 +30,7 @@ pub(crate) fn capped(x: f32, cap: f32) -> f32 {
     cap * tanh(x / cap)
 }
 
-/// Returns the slope of [`capped`], given its value.
+/// Returns the derivative of [`capped`], given its value.
 #[inline(always)]
 pub(crate) fn derivative(capped: f32, cap: f32) -> f32 {
     let t = capped / cap;
