@@ -30,6 +30,9 @@ const RENEWAL_WITHIN: Duration = Duration::from_secs(3);
 /// Certificate of the agent as stored in `fleet.json`.
 #[derive(Clone, Serialize, Deserialize)]
 struct StoredCertificate {
+    /// Address of the coordinator that issued it, as the user wrote it.
+    #[serde(default)]
+    address: String,
     authority: Fingerprint,
     /// Hash of the join token that was used.
     token_hash: [u8; 32],
@@ -40,10 +43,15 @@ struct StoredCertificate {
 }
 
 impl StoredCertificate {
-    fn new(certificate: &AgentCertificate, authority: Fingerprint, token_hash: [u8; 32]) -> Self {
+    fn new(
+        address: &str,
+        certificate: &AgentCertificate,
+        authority: Fingerprint,
+        token_hash: [u8; 32],
+    ) -> Self {
         let AgentCertificate { chain, key, valid } = certificate.clone();
         let renew_ms = now_ms() + valid.as_millis() as u64 / 3;
-        Self { authority, token_hash, chain, key, renew_ms }
+        Self { address: address.to_owned(), authority, token_hash, chain, key, renew_ms }
     }
 
     fn credentials(&self) -> Credentials {
@@ -79,7 +87,9 @@ impl Membership {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(AgentError::io(&path)(error)),
         };
-        if settings.token.is_none() && !fleetune_proto::uses_tls(&settings.join) {
+        // A loopback address does not show whether the coordinator uses TLS; an earlier join does.
+        let has_joined = stored.as_ref().is_some_and(|stored| stored.address == settings.join);
+        if settings.token.is_none() && !has_joined && !fleetune_proto::uses_tls(&settings.join) {
             return Ok(None);
         }
         // A token that was used before is ignored, so that a service can keep it in its command.
@@ -129,8 +139,12 @@ impl Membership {
         let anonymous = Credentials { authority: self.stored.authority, proof: Proof::None };
         let client = Client::connect_with(&self.address, anonymous)?;
         let certificate = client.enroll(&self.agent, &self.agent_key, None).await?;
-        self.stored =
-            StoredCertificate::new(&certificate, self.stored.authority, self.stored.token_hash);
+        self.stored = StoredCertificate::new(
+            &self.address,
+            &certificate,
+            self.stored.authority,
+            self.stored.token_hash,
+        );
         self.credentials.send_replace(self.stored.credentials());
         if let Err(error) = save(&self.path, &self.stored) {
             warn!("{}: {error}", self.path.display());
@@ -182,7 +196,12 @@ async fn join(
         match client.enroll(&settings.name, agent_key, Some(&token.secret)).await {
             Ok(certificate) => {
                 let token_hash = hash_secret(&token.secret);
-                return Ok(StoredCertificate::new(&certificate, token.authority, token_hash));
+                return Ok(StoredCertificate::new(
+                    &settings.join,
+                    &certificate,
+                    token.authority,
+                    token_hash,
+                ));
             }
             Err(error) if error.code == ErrorCode::Unavailable => {
                 if error.message != logged {

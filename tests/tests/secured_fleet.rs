@@ -257,3 +257,23 @@ fn a_fleet_on_several_machines_admits_only_those_with_tokens() {
     assert!(log.contains(r#""who":"user bob","action":"cancel""#), "{log}");
     assert!(log.contains(r#""who":"user local-admin","action":"revoke","subject":"agent gpu3""#));
 }
+
+#[test]
+fn agent_that_joined_over_loopback_restarts_without_its_token() {
+    if !in_namespaces("agent_that_joined_over_loopback_restarts_without_its_token") {
+        return;
+    }
+    let mut lab = Lab::new(&["head"]);
+    lab.start("head", "coordinator --listen 0.0.0.0:7070");
+    let _coordinator = lab.running.remove("head");
+    lab.wait_for("the coordinator", |lab| lab.run("head", "agents").status.success().then_some(()));
+    let token = lab.json("head", "token create --agent")["token"].as_str().unwrap().to_owned();
+    let connected = |lab: &Lab| lab.json("head", "agents")[0]["connected"] == true;
+    let agent = "agent --join 127.0.0.1:7070 --device cpu --vram 2GiB";
+    for command in [&format!("{agent} --token {token}"), agent] {
+        lab.start("head", command);
+        lab.wait_for("the agent to connect", |lab| connected(lab).then_some(()));
+        lab.running.remove("head");
+        lab.wait_for("the agent to disconnect", |lab| (!connected(lab)).then_some(()));
+    }
+}
