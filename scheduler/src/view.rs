@@ -59,12 +59,17 @@ pub fn agent(state: &State, liveness: &Liveness, agent: &Agent) -> AgentView {
 
 fn agent_at(state: &State, liveness: &Liveness, agent: &Agent, now_ms: u64) -> AgentView {
     let availability = agent.availability(now_ms).clone();
+    let connected = agent.present && liveness.is_connected(&agent.name);
     AgentView {
         name: agent.name.clone(),
-        connected: agent.present && liveness.is_connected(&agent.name),
+        connected,
         draining: agent.draining,
         version: agent.version.clone(),
-        offer: Offer { availability, ..agent.offer.clone() },
+        offer: Offer {
+            availability,
+            vram_bytes_foreign: agent.vram_bytes_foreign(connected),
+            ..agent.offer.clone()
+        },
         telemetry: None,
         vram_bytes_reserved: ByteSize(state.vram_bytes_reserved(&agent.name)),
         vram_bytes_open: agent.vram_bytes_open(),

@@ -3,6 +3,7 @@
 mod scenario;
 
 use fleetune_scheduler::state::{Command, Effect, State, StopReason};
+use fleetune_scheduler::view;
 use fleetune_shared::view::Verdict;
 use fleetune_shared::{Attempt, Availability, ByteSize, JobId, Offer, OwnerSign};
 use scenario::{Fleet, is_queued, name, needs, offer};
@@ -162,4 +163,20 @@ fn a_snapshot_from_before_there_were_owners_is_of_open_gpus() {
     let command = r#"{"command":"pause","agent":"one","paused":true}"#;
     let read: Command = serde_json::from_str(command).unwrap();
     assert_eq!(read, Command::Pause { agent: name("one"), paused: true });
+}
+
+#[test]
+fn stopped_agent_shows_no_memory_used_by_others() {
+    let mut fleet = Fleet::with(&[("one", 10.0)]);
+    let total = offer(10.0).gpu.vram_bytes_total;
+    let withdrawn = Offer { vram_bytes_foreign: total, ..offer(10.0) };
+    fleet.apply(Command::Offer { agent: name("one"), offer: withdrawn });
+    let job = fleet.submit(needs(4.0));
+    let shown = |fleet: &Fleet| {
+        let agents = view::agents(&fleet.state, &fleet.liveness);
+        [agents[0].offer.vram_bytes_foreign, fleet.explain(job).gpus[0].vram_bytes_foreign]
+    };
+    assert_eq!(shown(&fleet), [total; 2]);
+    fleet.disconnect("one");
+    assert_eq!(shown(&fleet), [ByteSize(0); 2]);
 }

@@ -405,7 +405,7 @@ impl<'a> PlacementState<'a> {
     /// Adds the reservation of a job that starts at this placement.
     pub(super) fn add_job(&mut self, spot: &Placement, reservation: Reservation) {
         self.change(spot.capacity, |capacity| {
-            capacity.allocations.to_mut().reservation(reservation)
+            capacity.allocations.to_mut().reservation(reservation);
         });
     }
 

@@ -75,6 +75,7 @@ pub(crate) fn verdict(
     } else {
         Verdict::Fits
     };
+    let connected = status != AgentStatus::Disconnected;
     let closed = match status {
         AgentStatus::Closed(reason) if verdict == Verdict::Closed => Some(reason),
         _ => None,
@@ -84,7 +85,7 @@ pub(crate) fn verdict(
         gpu: gpu.clone(),
         vram_bytes_needed: needed,
         vram_bytes_reserved: ByteSize(agent.allocations.vram_bytes - own),
-        vram_bytes_foreign: agent.offer.vram_bytes_foreign,
+        vram_bytes_foreign: agent.vram_bytes_foreign(connected),
         vram_bytes_margin: gpu.margin(),
         vram_bytes_open: open,
         jobs,

@@ -83,6 +83,12 @@ impl Agent {
         ByteSize(self.offer.usable().0.saturating_sub(self.allocations.vram_bytes))
     }
 
+    /// Returns the memory that other processes use, or 0 without a connection: an agent that shuts
+    /// down reports all memory as used, so that it gets no more jobs.
+    pub(crate) fn vram_bytes_foreign(&self, connected: bool) -> ByteSize {
+        if connected { self.offer.vram_bytes_foreign } else { ByteSize(0) }
+    }
+
     /// Returns whether the GPU accepts another job beside its current ones.
     #[must_use]
     pub fn has_slot(&self) -> bool {
