@@ -115,7 +115,7 @@ extern "C" __global__ void attention_backward_queries(
     unsigned group, unsigned width, unsigned window, float scale, float cap
 ) {
     DYNAMIC_SHARED(shared, bytes_of_rows(4, width));
-    __shared__ float slopes[ROWS][ROWS + 1];
+    __shared__ float derivatives[ROWS][ROWS + 1];
     float* data = reinterpret_cast<float*>(shared);
     unsigned size = ROWS * (width + 1);
     Rows queries{data, width}, douts{data + size, width}, keys{data + 2 * size, width}, values{data + 3 * size, width};
@@ -132,18 +132,18 @@ extern "C" __global__ void attention_backward_queries(
     float sums[WIDEST / ROWS] = {}, own_lse = lse.load(at), own_delta = delta.load(at);
     for (unsigned key = e.first_key(window, first) / ROWS * ROWS; key < e.end(last - 1); key += ROWS) {
         auto key_row = [&](unsigned i) { return key + i < e.keys ? e.key_row(key + i) : NONE; };
-        __syncthreads();  // All threads have used the keys and slopes of the previous step.
+        __syncthreads();  // All threads have used the keys and derivatives of the previous step.
         keys.load(k, heads / group, head / group, key_row);
         values.load(v, heads / group, head / group, key_row);
         __syncthreads();
-        float slope = 0;
+        float derivative = 0;
         if (e.attends(window, first + row, key + column)) {
             float x = score.value(queries.dot(row, keys, column));
-            slope = expf(x - own_lse) * (douts.dot(row, values, column) - own_delta) * score.slope(x);
+            derivative = expf(x - own_lse) * (douts.dot(row, values, column) - own_delta) * score.derivative(x);
         }
-        slopes[row][column] = slope;
+        derivatives[row][column] = derivative;
         __syncthreads();
-        add_weighted(sums, slopes, keys);
+        add_weighted(sums, derivatives, keys);
     }
     if (first + row < e.queries) store_row(sums, 1.0f, dq, at * width, width);
 }
@@ -155,7 +155,7 @@ extern "C" __global__ void attention_backward_keys(
     Array readers, unsigned rows, unsigned heads, unsigned group, unsigned width, unsigned window, float scale, float cap
 ) {
     DYNAMIC_SHARED(shared, bytes_of_rows(4, width));
-    __shared__ float weights[ROWS][ROWS + 1], slopes[ROWS][ROWS + 1];
+    __shared__ float weights[ROWS][ROWS + 1], derivatives[ROWS][ROWS + 1];
     float* data = reinterpret_cast<float*>(shared);
     unsigned size = ROWS * (width + 1), kv_heads = heads / group;
     Rows queries{data, width}, douts{data + size, width}, keys{data + 2 * size, width}, values{data + 3 * size, width};
@@ -180,17 +180,17 @@ extern "C" __global__ void attention_backward_keys(
                 queries.load(q, heads, head, query_row);
                 douts.load(dout, heads, head, query_row);
                 __syncthreads();
-                float weight = 0, slope = 0;
+                float weight = 0, derivative = 0;
                 if (e.attends(window, query + column, position)) {
                     size_t at = static_cast<size_t>(e.query + query + column) * heads + head;
                     float x = score.value(keys.dot(row, queries, column));
                     weight = expf(x - lse.load(at));
-                    slope = weight * (values.dot(row, douts, column) - delta.load(at)) * score.slope(x);
+                    derivative = weight * (values.dot(row, douts, column) - delta.load(at)) * score.derivative(x);
                 }
                 weights[row][column] = weight;
-                slopes[row][column] = slope;
+                derivatives[row][column] = derivative;
                 __syncthreads();
-                add_weighted(dk_sums, slopes, queries);
+                add_weighted(dk_sums, derivatives, queries);
                 add_weighted(dv_sums, weights, douts);
             }
         }

@@ -51,5 +51,5 @@ struct Score {
     }
 
     // Returns the derivative of the score, given its value.
-    __device__ float slope(float value) const { return cap > 0 ? scale * capped_slope(value, cap) : scale; }
+    __device__ float derivative(float value) const { return cap > 0 ? scale * capped_derivative(value, cap) : scale; }
 };

@@ -57,8 +57,8 @@ extern "C" __global__ void cross_entropy_backward(
     float spread = static_cast<float>(factor * smoothing / vocab);
     float kept = static_cast<float>(factor * (1 - smoothing));
     for (unsigned i = threadIdx.x; i < vocab; i += blockDim.x) {
-        float slope = expf(row[i] - shift) * whole - spread;
-        row[i] = i == target ? slope - kept : slope;
+        float derivative = expf(row[i] - shift) * whole - spread;
+        row[i] = i == target ? derivative - kept : derivative;
     }
 }
 
@@ -84,8 +84,8 @@ extern "C" __global__ void log_probs_backward(
     unsigned target = targets.as<unsigned>()[blockIdx.x];
     float dlogp = dlogps.load(blockIdx.x), shift = static_cast<float>(log_sum_exp(row, vocab));
     for (unsigned i = threadIdx.x; i < vocab; i += blockDim.x) {
-        float slope = -dlogp * expf(row[i] - shift);
-        row[i] = i == target ? slope + dlogp : slope;
+        float derivative = -dlogp * expf(row[i] - shift);
+        row[i] = i == target ? derivative + dlogp : derivative;
     }
 }
 

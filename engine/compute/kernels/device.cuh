@@ -15,6 +15,8 @@
 constexpr unsigned WARP = 32;
 constexpr unsigned THREADS = 256;
 constexpr unsigned WARPS = THREADS / WARP;
+// Elements that one block sums, as in src/ops/cuda/rows.rs.
+constexpr size_t REDUCE_CHUNK = 1 << 15;
 
 // A bf16 number as its bits.
 typedef unsigned short bf16;
@@ -66,7 +68,7 @@ template <class Entry> __device__ const Entry& entry_of_block(Array table, unsig
 }
 
 // Index of this thread in a one-dimensional grid.
-__device__ inline size_t place() { return static_cast<size_t>(blockIdx.x) * blockDim.x + threadIdx.x; }
+__device__ inline size_t thread_index() { return static_cast<size_t>(blockIdx.x) * blockDim.x + threadIdx.x; }
 
 __device__ inline float negative_infinity() { return __int_as_float(static_cast<int>(0xff800000u)); }
 
@@ -104,11 +106,29 @@ __device__ inline float block_max(float x) {
     return largest;
 }
 
+// Sums each column of a matrix and calls `store(column, sum)` once for it. A block has WARP columns, and each of its warps
+// sums every WARPS-th row. `term(i, t)` returns element i of the matrix, which is in row t.
+template <class T, class Term, class Store>
+__device__ void reduce_columns(unsigned rows, unsigned width, Term term, Store store) {
+    __shared__ T partial[WARPS][WARP];
+    unsigned lane = threadIdx.x % WARP, warp = threadIdx.x / WARP, column = blockIdx.x * WARP + lane;
+    T sum = 0;
+    if (column < width) {
+        for (unsigned t = warp; t < rows; t += WARPS) sum += term(static_cast<size_t>(t) * width + column, t);
+    }
+    partial[warp][lane] = sum;
+    __syncthreads();
+    if (warp == 0 && column < width) {
+        for (unsigned other = 1; other < WARPS; other++) sum += partial[other][lane];
+        store(column, sum);
+    }
+}
+
 // c · tanh(x / c).
 __device__ inline float capped(float x, float cap) { return cap * tanhf(x / cap); }
 
-// Slope of `capped`, given its value.
-__device__ inline float capped_slope(float value, float cap) {
+// Derivative of `capped`, given its value.
+__device__ inline float capped_derivative(float value, float cap) {
     float t = value / cap;
     return 1.0f - t * t;
 }

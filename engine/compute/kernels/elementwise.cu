@@ -6,7 +6,7 @@ namespace elementwise {
 
 // to = from · scale + shift, converted between f32 and bf16.
 extern "C" __global__ void convert(Array to, Array from, size_t count, float scale, float shift) {
-    size_t at = place();
+    size_t at = thread_index();
     if (at < count) to.store(at, from.load(at) * scale + shift);
 }
 
@@ -16,7 +16,7 @@ extern "C" __global__ void copy_strided(
     Array from, unsigned from_outer, unsigned from_row, unsigned from_column,
     unsigned rows, unsigned columns, size_t count, float scale
 ) {
-    size_t at = place();
+    size_t at = thread_index();
     if (at >= count) return;
     size_t column = at % columns, row = at / columns % rows, outer = at / columns / rows;
     size_t source = outer * from_outer + row * from_row + column * from_column;
@@ -25,13 +25,13 @@ extern "C" __global__ void copy_strided(
 
 // sum += term.
 extern "C" __global__ void add(Array sum, Array term, size_t count) {
-    size_t at = place();
+    size_t at = thread_index();
     if (at < count) sum.store(at, sum.load(at) + term.load(at));
 }
 
 // out = a + b, a − b or a · b.
 extern "C" __global__ void combine(Array out, Array a, Array b, size_t count, unsigned operation) {
-    size_t at = place();
+    size_t at = thread_index();
     if (at >= count) return;
     float x = a.load(at), y = b.load(at);
     out.store(at, operation == 0 ? x + y : operation == 1 ? x - y : x * y);
@@ -39,30 +39,30 @@ extern "C" __global__ void combine(Array out, Array a, Array b, size_t count, un
 
 // y[t, :] += bias.
 extern "C" __global__ void add_bias(Array y, Array bias, size_t count, unsigned width) {
-    size_t at = place();
+    size_t at = thread_index();
     if (at < count) y.store(at, y.load(at) + bias.load(at % width));
 }
 
 // y[t, :] *= factor.
 extern "C" __global__ void scale_columns(Array y, Array factor, size_t count, unsigned width) {
-    size_t at = place();
+    size_t at = thread_index();
     if (at < count) y.store(at, y.load(at) * factor.load(at % width));
 }
 
 // x = cap · tanh(x / cap) (Gemma 2, arXiv 2408.00118).
 extern "C" __global__ void soft_cap(Array x, size_t count, float cap) {
-    size_t at = place();
+    size_t at = thread_index();
     if (at < count) x.store(at, capped(x.load(at), cap));
 }
 
 // The gradient of soft_cap, in place in dy; y is the output of the forward pass.
 extern "C" __global__ void soft_cap_backward(Array dy, Array y, size_t count, float cap) {
-    size_t at = place();
-    if (at < count) dy.store(at, dy.load(at) * capped_slope(y.load(at), cap));
+    size_t at = thread_index();
+    if (at < count) dy.store(at, dy.load(at) * capped_derivative(y.load(at), cap));
 }
 
 struct Activated {
-    float value, slope;
+    float value, derivative;
 };
 
 __device__ Activated silu(float x) {
@@ -83,7 +83,7 @@ __device__ Activated activate(unsigned which, float x) { return which == 0 ? sil
 
 // y = act(gate) · up (arXiv 2002.05202).
 extern "C" __global__ void gated(Array gate, Array up, Array y, size_t count, unsigned activation) {
-    size_t at = place();
+    size_t at = thread_index();
     if (at < count) y.store(at, activate(activation, gate.load(at)).value * up.load(at));
 }
 
@@ -91,12 +91,12 @@ extern "C" __global__ void gated(Array gate, Array up, Array y, size_t count, un
 extern "C" __global__ void gated_backward(
     Array gate, Array up, Array dy, Array dgate, Array dup, size_t count, unsigned activation
 ) {
-    size_t at = place();
+    size_t at = thread_index();
     if (at >= count) return;
     Activated act = activate(activation, gate.load(at));
-    float slope = dy.load(at);
-    dup.store(at, slope * act.value);
-    dgate.store(at, slope * up.load(at) * act.slope);
+    float derivative = dy.load(at);
+    dup.store(at, derivative * act.value);
+    dgate.store(at, derivative * up.load(at) * act.derivative);
 }
 
 // Rotates the first 2 · half elements of every head by the angles of its token, in place; sign −1 inverts the rotation
@@ -104,7 +104,7 @@ extern "C" __global__ void gated_backward(
 extern "C" __global__ void rotate(
     Array x, Array cos, Array sin, size_t pairs, unsigned heads, unsigned head_dim, unsigned half, float sign
 ) {
-    size_t at = place();
+    size_t at = thread_index();
     if (at >= pairs) return;
     size_t angle = at / (static_cast<size_t>(heads) * half) * half + at % half;
     size_t low = at / half * head_dim + at % half, high = low + half;
@@ -118,7 +118,7 @@ extern "C" __global__ void rotate(
 extern "C" __global__ void dropout(
     Array x, Array y, Key key, unsigned long long stream, size_t pairs, unsigned width, unsigned dropped, float kept
 ) {
-    size_t at = place();
+    size_t at = thread_index();
     if (at >= pairs) return;
     unsigned in_row = (width + 1) / 2, column = 2 * static_cast<unsigned>(at % in_row);
     unsigned word = chacha12(key, stream, at);
@@ -129,7 +129,7 @@ extern "C" __global__ void dropout(
 
 // Adds NEFTune's noise (arXiv 2310.05914), uniform within ±reach[t] for row t. One word of the key's stream per element.
 extern "C" __global__ void add_noise(Array x, Array reach, Key key, size_t count, unsigned width) {
-    size_t at = place();
+    size_t at = thread_index();
     if (at >= count) return;
     float uniform = static_cast<float>(chacha12(key, 0, at) >> 8) / 8388608.0f - 1.0f;
     x.store(at, x.load(at) + uniform * reach.load(at / width));

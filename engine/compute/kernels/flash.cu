@@ -151,11 +151,11 @@ struct Inputs {
 template <int D> struct Tiles {
     static constexpr unsigned BYTES = (4 * D + 2 * ROWS) * ROWS * sizeof(bf16);
     Tile<D> own, own_pair, other, other_pair;
-    Tile<ROWS> weights, slopes;
+    Tile<ROWS> weights, derivatives;
 
     __device__ explicit Tiles(unsigned char* shared)
         : own{reinterpret_cast<bf16*>(shared)}, own_pair{own.data + ROWS * D}, other{own_pair.data + ROWS * D},
-          other_pair{other.data + ROWS * D}, weights{other_pair.data + ROWS * D}, slopes{weights.data + ROWS * ROWS} {}
+          other_pair{other.data + ROWS * D}, weights{other_pair.data + ROWS * D}, derivatives{weights.data + ROWS * ROWS} {}
 
     // Computes the probabilities P and the derivatives of the scores for the tile's rows and the columns of a step.
     // `place_of(row, column)` returns the element of lse and delta that belongs to the pair, or NONE if the query does not
@@ -173,15 +173,15 @@ template <int D> struct Tiles {
                 unsigned at = place == NONE ? 0 : place;
                 float x = in.score.value(p[j][i]);
                 p[j][i] = place == NONE ? 0.0f : exp2f((x - in.lse.as<float>()[at]) * LOG2E);
-                d[j][i] = place == NONE ? 0.0f : p[j][i] * (d[j][i] - in.delta.as<float>()[at]) * in.score.slope(x);
+                d[j][i] = place == NONE ? 0.0f : p[j][i] * (d[j][i] - in.delta.as<float>()[at]) * in.score.derivative(x);
             }
 #pragma unroll
             for (unsigned half = 0; half < 2; half++) {
                 unsigned r = row + lane / 4 + 8 * half, chunk = 4 * side + j, at = lane % 4 * 2;
                 unsigned* weight = reinterpret_cast<unsigned*>(weights.chunk(r, chunk) + at);
                 if (store_weights) *weight = packed(p[j][2 * half], p[j][2 * half + 1]);
-                unsigned* slope = reinterpret_cast<unsigned*>(slopes.chunk(r, chunk) + at);
-                *slope = packed(d[j][2 * half], d[j][2 * half + 1]);
+                unsigned* derivative = reinterpret_cast<unsigned*>(derivatives.chunk(r, chunk) + at);
+                *derivative = packed(d[j][2 * half], d[j][2 * half + 1]);
             }
         }
     }
@@ -226,7 +226,7 @@ template <int D> __device__ void backward_queries(Array dq, const Inputs& in, Ar
             return attends ? (e.query + first + r) * in.heads + head : NONE;
         });
         __syncthreads();
-        add_product<ROWS, D, true>(sums, t.slopes, row, t.other, D / 2 * side);
+        add_product<ROWS, D, true>(sums, t.derivatives, row, t.other, D / 2 * side);
         __syncthreads();
     }
     store_rows<D>(sums, dq, [&](unsigned r) {
@@ -268,7 +268,7 @@ __device__ void backward_keys(
                     return attends ? (e.query + query + c) * in.heads + head : NONE;
                 });
                 __syncthreads();
-                add_product<ROWS, D, true>(dk_sums, t.slopes, row, t.other, D / 2 * side);
+                add_product<ROWS, D, true>(dk_sums, t.derivatives, row, t.other, D / 2 * side);
                 add_product<ROWS, D, true>(dv_sums, t.weights, row, t.other_pair, D / 2 * side);
                 __syncthreads();
             }

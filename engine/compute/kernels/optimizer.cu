@@ -185,20 +185,9 @@ extern "C" __global__ void adafactor_rows(
 extern "C" __global__ void adafactor_columns(
     Array grads, unsigned rows, unsigned width, float grad_factor, Array moments, double beta
 ) {
-    __shared__ double strands[WARPS][WARP];
-    unsigned lane = threadIdx.x % WARP, strand = threadIdx.x / WARP, column = blockIdx.x * WARP + lane;
-    double sum = 0;
-    if (column < width) {
-        for (unsigned t = strand; t < rows; t += WARPS) {
-            sum += adafactor_square(grads, grad_factor, static_cast<size_t>(t) * width + column);
-        }
-    }
-    strands[strand][lane] = sum;
-    __syncthreads();
-    if (strand == 0 && column < width) {
-        for (unsigned other = 1; other < WARPS; other++) sum += strands[other][lane];
-        blend(moments, column, sum / rows, beta);
-    }
+    reduce_columns<double>(
+        rows, width, [=](size_t i, unsigned) { return adafactor_square(grads, grad_factor, i); },
+        [=](unsigned column, double sum) { blend(moments, column, sum / rows, beta); });
 }
 
 // Sets factors[i] = √(mean of the moments / moment i), times `factor`. One block.
@@ -215,12 +204,11 @@ __device__ float adafactor_update(Array grads, Array factors, Array columns, uns
     return factors.as<float>()[at / width] * (1.0f / sqrtf(columns.as<float>()[at % width])) * grads.load(at);
 }
 
-// Sums the squares of the updates of STRETCH elements per block.
+// Sums the squares of the updates of REDUCE_CHUNK elements per block.
 extern "C" __global__ void adafactor_squares(
     Array grads, Array factors, Array columns, unsigned width, size_t count, Array sums
 ) {
-    constexpr size_t STRETCH = 1 << 15;
-    size_t from = blockIdx.x * STRETCH, to = from + STRETCH < count ? from + STRETCH : count;
+    size_t from = blockIdx.x * REDUCE_CHUNK, to = from + REDUCE_CHUNK < count ? from + REDUCE_CHUNK : count;
     double sum = 0;
     for (size_t i = from + threadIdx.x; i < to; i += blockDim.x) {
         double update = adafactor_update(grads, factors, columns, width, i);
@@ -243,7 +231,7 @@ extern "C" __global__ void adafactor_apply(
     Array values, unsigned one, unsigned two, Array grads, Array factors, Array columns, unsigned width, size_t count,
     Array size, float decay
 ) {
-    size_t at = place();
+    size_t at = thread_index();
     if (at >= count) return;
     float update = adafactor_update(grads, factors, columns, width, at);
     store(values, at, values.load(at) * decay - size.as<float>()[0] * update, Rounding{one, two});

@@ -9,7 +9,7 @@ namespace quantized {
 extern "C" __global__ void four_bit(
     Array codes, Array book, Array absmax, Array map, Array absmax2, float offset, Array out, size_t count, unsigned block
 ) {
-    size_t byte = place(), at = 2 * byte;
+    size_t byte = thread_index(), at = 2 * byte;
     if (at >= count) return;
     size_t group = at / block;
     float scale = map.exists()
@@ -22,7 +22,7 @@ extern "C" __global__ void four_bit(
 
 // Rows of `width` integers from −127 to 127 with an absolute maximum for each row (LLM.int8(), arXiv 2208.07339).
 extern "C" __global__ void int8(Array codes, Array absmax, Array out, size_t count, unsigned width) {
-    size_t at = place();
+    size_t at = thread_index();
     if (at < count) out.store(at, codes.as<signed char>()[at] * (absmax.as<float>()[at / width] / 127.0f));
 }
 
@@ -34,7 +34,7 @@ typedef const unsigned char* Bytes;
 __device__ float half_at(Bytes from) { return half_value(static_cast<unsigned short>(from[0] | from[1] << 8)); }
 
 // Returns element i of a block of 32 in one of the older formats. Element i + 16 is in the upper half of element i's byte.
-__device__ float of_32(Bytes block, unsigned format, unsigned i) {
+__device__ float dequantize_32(Bytes block, unsigned format, unsigned i) {
     float scale = half_at(block);
     if (format == Q8_0) return static_cast<signed char>(block[2 + i]) * scale;
     bool has_minimum = format == Q4_1 || format == Q5_1, has_fifth_bit = format == Q5_0 || format == Q5_1;
@@ -59,7 +59,7 @@ struct ScaleAndMinimum {
 };
 
 // Returns element i of a block of 256 (k-quants).
-__device__ float of_256(Bytes block, unsigned format, unsigned i) {
+__device__ float dequantize_256(Bytes block, unsigned format, unsigned i) {
     unsigned half = i / 128, quarter = i / 32 % 4, lane = i % 32;
     // Q2_K, Q3_K and Q6_K have a scale for 16 elements.
     unsigned group = i / 16;
@@ -102,13 +102,13 @@ __device__ float of_256(Bytes block, unsigned format, unsigned i) {
 extern "C" __global__ void gguf(
     Array blocks, unsigned format, unsigned block_bytes, Array ids, Array out, size_t count, unsigned width
 ) {
-    size_t at = place();
+    size_t at = thread_index();
     if (at >= count) return;
     size_t from = ids.exists() ? ids.as<unsigned>()[at / width] * static_cast<size_t>(width) + at % width : at;
     Bytes all = blocks.as<unsigned char>();
     float x = format == F16   ? half_at(all + 2 * from)
-              : format < Q2_K ? of_32(all + from / 32 * block_bytes, format, from % 32)
-                              : of_256(all + from / 256 * block_bytes, format, from % 256);
+              : format < Q2_K ? dequantize_32(all + from / 32 * block_bytes, format, from % 32)
+                              : dequantize_256(all + from / 256 * block_bytes, format, from % 256);
     out.store(at, x);
 }
 

@@ -3,22 +3,9 @@
 
 namespace rows {
 
-// Sums over rows into one row. A block has WARP columns, and each of its warps sums every WARPS-th row. `term(i, t)`
-// returns element i of the matrix, which is in row t.
+// Sums over rows into one row. Blocks and `term` are as in reduce_columns.
 template <class Term> __device__ void sum_columns(Term term, Array sums, unsigned rows, unsigned width) {
-    __shared__ float strands[WARPS][WARP];
-    unsigned lane = threadIdx.x % WARP, strand = threadIdx.x / WARP;
-    unsigned column = blockIdx.x * WARP + lane;
-    float sum = 0;
-    if (column < width) {
-        for (unsigned t = strand; t < rows; t += WARPS) sum += term(static_cast<size_t>(t) * width + column, t);
-    }
-    strands[strand][lane] = sum;
-    __syncthreads();
-    if (strand == 0 && column < width) {
-        for (unsigned other = 1; other < WARPS; other++) sum += strands[other][lane];
-        sums.store(column, sum);
-    }
+    reduce_columns<float>(rows, width, term, [=](unsigned column, float sum) { sums.store(column, sum); });
 }
 
 // Σ_t dy[t, :]. Blocks are as in sum_columns.
@@ -72,12 +59,11 @@ struct Part {
     size_t count, first;
 };
 
-// Sums of squares in f64 over several tensors. A block sums STRETCH elements of one of them; the caller adds the sums of
+// Sums of squares in f64 over several tensors. A block sums REDUCE_CHUNK elements of one of them; the caller adds the sums of
 // the blocks in order.
 extern "C" __global__ void squares(Array parts, unsigned count, Array sums) {
-    constexpr size_t STRETCH = 1 << 15;
     const Part& x = entry_of_block<Part>(parts, count);
-    size_t from = (blockIdx.x - x.first) * STRETCH, to = from + STRETCH < x.count ? from + STRETCH : x.count;
+    size_t from = (blockIdx.x - x.first) * REDUCE_CHUNK, to = from + REDUCE_CHUNK < x.count ? from + REDUCE_CHUNK : x.count;
     double sum = 0;
     for (size_t i = from + threadIdx.x; i < to; i += blockDim.x) sum += static_cast<double>(x.data[i]) * x.data[i];
     sum = block_sum(sum);
@@ -110,8 +96,8 @@ extern "C" __global__ void rms_norm_backward(
     for (unsigned i = lane; i < width; i += WARP) dot += dy.load(from + i) * weight.load(i) * x.load(from + i);
     float mean = warp_sum(dot) * inverse / width;
     for (unsigned i = lane; i < width; i += WARP) {
-        float slope = inverse * (dy.load(from + i) * weight.load(i) - x.load(from + i) * inverse * mean);
-        dx.store(from + i, dx.load(from + i) + slope);
+        float derivative = inverse * (dy.load(from + i) * weight.load(i) - x.load(from + i) * inverse * mean);
+        dx.store(from + i, dx.load(from + i) + derivative);
     }
 }
 
@@ -128,7 +114,7 @@ extern "C" __global__ void dora_norms(
     Array squares, Array b, Array across, Array within, Array norms, Array inverses, unsigned rows, unsigned rank,
     double scaling
 ) {
-    size_t row = place();
+    size_t row = thread_index();
     if (row >= rows) return;
     double first = 0, second = 0;
     for (unsigned k = 0; k < rank; k++) {

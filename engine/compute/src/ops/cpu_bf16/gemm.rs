@@ -174,7 +174,7 @@ impl GemmBlock<'_> {
         match self.right {
             Right::Rows(DenseSlice::F32(w)) => panels.pack_rows(w, (out.columns(), deep), &columns),
             Right::Rows(DenseSlice::Bf16(w)) => {
-                panels.pack_rows(w, (out.columns(), deep), &columns)
+                panels.pack_rows(w, (out.columns(), deep), &columns);
             }
             Right::Columns(DenseSlice::F32(w)) => {
                 panels.pack_columns(part(w, first * deep, here * deep), deep);

@@ -2,9 +2,9 @@
 //! machine has it, otherwise by a kernel of Fleetune. All others are in f32.
 
 use super::{Cuda, require};
-use crate::Result;
 use crate::gpu::{Arg, Cublas, Destination, DeviceArray, Launch, Matrix};
 use crate::tensor::{DType, GpuTensor, Tensor};
+use crate::{EngineError, Result};
 
 /// Rows and columns of the result that a block computes, as in `kernels/gemm_bf16.cu`.
 const TENSOR_CORE_TILE: usize = 128;
@@ -125,14 +125,10 @@ impl Cuda {
     fn cublas(&self) -> Option<&Cublas> {
         let open = || {
             let cublas = self.gpu.open_cublas()?;
-            match self.differs(&cublas) {
-                Ok(None) => {
-                    tracing::info!("cuBLAS multiplies large matrices: {}", cublas.path.display());
+            match self.check_cublas(&cublas) {
+                Ok(()) => {
+                    tracing::info!("cuBLAS computes bf16 GEMMs: {}", cublas.path.display());
                     Some(cublas)
-                }
-                Ok(Some(why)) => {
-                    tracing::warn!("{} is not used: {why}", cublas.path.display());
-                    None
                 }
                 Err(error) => {
                     tracing::warn!("{} is not used: {error}", cublas.path.display());
@@ -143,8 +139,8 @@ impl Cuda {
         self.cublas.get_or_init(open).as_ref()
     }
 
-    /// Compares cuBLAS with the kernels on small products. Returns the difference if it is too large.
-    fn differs(&self, cublas: &Cublas) -> Result<Option<String>> {
+    /// Compares cuBLAS with the kernels on small products. Fails if they differ too much.
+    fn check_cublas(&self, cublas: &Cublas) -> Result<()> {
         let matrix = |rows: usize, columns: usize, phase: f32| -> Result<GpuTensor> {
             let wave = |i: usize| half::bf16::from_f32(((i * i) as f32 * 0.013 + phase).sin());
             let elements: Vec<_> = (0..rows * columns).map(wave).collect();
@@ -177,10 +173,12 @@ impl Cuda {
                 differences.fold(0.0, |max: f32, d| if d > max || d.is_nan() { d } else { max });
             // The sums have up to 64 terms below 1, in another order.
             if largest.is_nan() || largest > 1e-4 {
-                return Ok(Some(format!("its product {factors:?} is off by {largest:e}")));
+                return Err(EngineError::machine(format!(
+                    "its product {factors:?} is off by {largest:e}"
+                )));
             }
         }
-        Ok(None)
+        Ok(())
     }
 
     fn multiply_by_cublas(

@@ -47,7 +47,7 @@ pub struct Cuda {
     examples: Mutex<Option<Arc<Examples>>>,
     /// Code tables of 8-bit moments, copied to the GPU at first use.
     code_tables: OnceLock<[CodeTables; 2]>,
-    /// cuBLAS, opened for the first large product.
+    /// cuBLAS, opened for the first aligned bf16 GEMM.
     cublas: OnceLock<Option<Cublas>>,
 }
 

@@ -6,7 +6,7 @@ use crate::gpu::launch::{THREADS, WARP};
 use crate::gpu::{Arg, DeviceArray, Launch};
 use crate::tensor::{DType, GpuTensor, Tensor};
 
-/// Elements summed by one block, as in `kernels/rows.cu` and `kernels/optimizer.cu`.
+/// Elements summed by one block, as in `kernels/device.cuh`.
 pub(super) const REDUCE_CHUNK: usize = 1 << 15;
 
 fn matrix(tensor: &GpuTensor) -> Result<(usize, usize)> {
