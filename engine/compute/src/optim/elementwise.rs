@@ -38,6 +38,27 @@ pub enum ElementRule {
 }
 
 impl ElementRule {
+    /// Updates `values` and their `moments` on the CPU. `grads` and each moment have one element for
+    /// each value.
+    ///
+    /// The function is not generic, so that its loops are compiled with this crate's optimisation level.
+    pub fn update(
+        self,
+        values: Values<'_>,
+        grads: &[f32],
+        moments: &mut [Moment],
+        rounding: Rounding,
+    ) {
+        match self {
+            Self::AdamW(rule) => update(rule, values, grads, moments, rounding),
+            Self::Lion(rule) => update(rule, values, grads, moments, rounding),
+            Self::Sgd(rule) if moments.is_empty() => {
+                update::<0>(rule, values, grads, moments, rounding);
+            }
+            Self::Sgd(rule) => update::<1>(rule, values, grads, moments, rounding),
+        }
+    }
+
     /// Returns the kernel in `kernels/optimizer.cu` and its constants.
     pub(crate) fn kernel(&self) -> (&'static str, Vec<f32>) {
         match self {
@@ -69,7 +90,7 @@ simd_dispatch! {
 /// Applies `rule` to `values`. Moments in bf16 are rounded with a random source of their own,
 /// derived from `rounding`. Blocks are independent, so the result does not depend on the number of
 /// threads.
-pub fn update<const N: usize>(
+pub(crate) fn update<const N: usize>(
     rule: impl Rule<N>,
     values: Values<'_>,
     grads: &[f32],
@@ -94,7 +115,7 @@ pub fn update<const N: usize>(
                 run.load(block, &mut elements[..grads.len()]);
             }
             values.update_block(block, grads.len(), |values| {
-                step(rule, values, grads, &mut elements)
+                step(rule, values, grads, &mut elements);
             });
             for (elements, run) in elements.iter().zip(&mut runs) {
                 run.store(block, &elements[..grads.len()]);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use fleetune_compute::ops::Backend;
 use fleetune_compute::optim::{
     Adafactor, AdamW, CodeMap, ElementRule, Lion, MomentFormat, Rounding, Sgd, Step, TensorUpdate,
-    Values, update,
+    Values,
 };
 use fleetune_compute::tensor::{self, DType, slices};
 use fleetune_model::Trainable;
@@ -331,14 +331,7 @@ fn apply(
     moments.visit(|range, moments| {
         let rounding = rounding.offset_by(range.start);
         let (values, grads) = (values.part(range.clone()), &grads[range]);
-        match rule(settings, step) {
-            ElementRule::AdamW(rule) => update(rule, values, grads, moments, rounding),
-            ElementRule::Lion(rule) => update(rule, values, grads, moments, rounding),
-            ElementRule::Sgd(rule) if moments.is_empty() => {
-                update::<0>(rule, values, grads, moments, rounding);
-            }
-            ElementRule::Sgd(rule) => update::<1>(rule, values, grads, moments, rounding),
-        }
+        rule(settings, step).update(values, grads, moments, rounding);
         Ok(())
     })
 }
