@@ -17,6 +17,7 @@ pub struct SweepSpec {
     #[serde(default)]
     pub user: String,
     /// Recipe with its `sweep`.
+    #[serde(deserialize_with = "RecipeFile::deserialize_nested")]
     pub recipe: RecipeFile,
     /// Input files. A sweep over keys that name files has an entry for each combination of them.
     pub inputs: Vec<SweepInputs>,

@@ -2,7 +2,7 @@
 
 use indexmap::IndexMap;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::{Map, Value};
 
 use super::enums::{
@@ -400,4 +400,16 @@ pub struct RecipeFile {
     /// Keys and values that `fleetune sweep` combines.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sweep: Option<SweepFile>,
+}
+
+impl RecipeFile {
+    /// Deserialises a recipe inside another value. The derived code is large; with a JSON value in
+    /// between it is compiled once instead of for every deserialiser in every crate.
+    pub(crate) fn deserialize_nested<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        #[inline(never)]
+        fn from_json(value: &Value) -> serde_json::Result<RecipeFile> {
+            RecipeFile::deserialize(value)
+        }
+        from_json(&Value::deserialize(from)?).map_err(de::Error::custom)
+    }
 }

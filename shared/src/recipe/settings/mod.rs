@@ -1,6 +1,6 @@
 //! Validated recipes.
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 mod data;
 mod method;
@@ -24,8 +24,8 @@ use crate::{NotifyTarget, Requirements};
 /// Validated recipe. It can only be created from a [`RecipeFile`], so its values are always
 /// consistent. [`Recipe::fit_model`] checks what depends on the model, such as module names and
 /// lengths.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(try_from = "RecipeFile", into = "RecipeFile")]
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(into = "RecipeFile")]
 pub struct Recipe {
     pub(super) file: RecipeFile,
     /// Display name.

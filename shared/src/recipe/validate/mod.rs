@@ -9,6 +9,7 @@ mod training;
 
 pub(crate) use range::refuse;
 use range::{number, path};
+use serde::{Deserialize, Deserializer, de};
 
 use super::enums::{CheckpointingChoice, CheckpointingLevel};
 use super::{Recipe, RecipeError, RecipeFile};
@@ -90,6 +91,12 @@ impl TryFrom<RecipeFile> for Recipe {
     type Error = RecipeError;
     fn try_from(file: RecipeFile) -> Result<Self, RecipeError> {
         validate(file)
+    }
+}
+
+impl<'de> Deserialize<'de> for Recipe {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        validate(RecipeFile::deserialize_nested(from)?).map_err(de::Error::custom)
     }
 }
 
