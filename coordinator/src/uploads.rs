@@ -2,7 +2,7 @@
 //!
 //! Such files are removed after a while. Until then they could fill the disk.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use fleetune_shared::{BlobHash, ByteSize, UserName};
 use parking_lot::Mutex;
@@ -17,14 +17,14 @@ impl PendingUploads {
     /// Records the upload of a file of `bytes` bytes. Returns an error if the user's pending uploads
     /// would exceed `limit`.
     ///
-    /// `still_pending` returns whether a file is stored and no job needs it. It is called only if the
-    /// limit is reached, because it reads the whole state.
-    pub(crate) fn add<F: Fn(BlobHash) -> bool>(
+    /// `remove_settled` removes the files that a job needs or that are gone. It is called only if
+    /// the limit is reached, because it reads the whole state.
+    pub(crate) fn add(
         &self,
         user: &UserName,
         (blob, bytes): (BlobHash, u64),
         limit: u64,
-        still_pending: impl FnOnce() -> F,
+        remove_settled: impl FnOnce(&mut HashMap<BlobHash, u64>),
     ) -> Result<(), Error> {
         let mut all = self.0.lock();
         let pending = all.entry(user.clone()).or_default();
@@ -35,8 +35,9 @@ impl PendingUploads {
         if sum(pending) <= limit {
             return Ok(());
         }
-        let is_pending = still_pending();
-        pending.retain(|other, _| *other == blob || is_pending(*other));
+        remove_settled(pending);
+        // The new file is not stored yet, so it counted as gone.
+        pending.insert(blob, bytes);
         let found = sum(pending);
         if found <= limit {
             return Ok(());
@@ -48,14 +49,6 @@ impl PendingUploads {
              the jobs, or wait until the coordinator has removed the files"
         )))
     }
-}
-
-/// Returns the blobs that are neither needed nor removed.
-pub(crate) fn pending<'a>(
-    needed: HashSet<BlobHash>,
-    is_stored: impl Fn(BlobHash) -> bool + 'a,
-) -> impl Fn(BlobHash) -> bool + 'a {
-    move |blob| !needed.contains(&blob) && is_stored(blob)
 }
 
 #[cfg(test)]
@@ -71,8 +64,9 @@ mod tests {
         let uploads = PendingUploads::default();
         let [ann, bob] = ["ann", "bob"].map(|name| name.parse::<UserName>().unwrap());
         let add = |user: &UserName, byte, bytes, needed: &[u8]| {
-            let needed = needed.iter().map(|byte| blob(*byte)).collect();
-            uploads.add(user, (blob(byte), bytes), 100, || pending(needed, |_| true))
+            uploads.add(user, (blob(byte), bytes), 100, |pending| {
+                pending.retain(|blob, _| !needed.contains(&blob.0[0]));
+            })
         };
         add(&ann, 1, 60, &[]).unwrap();
         add(&ann, 1, 60, &[]).unwrap();

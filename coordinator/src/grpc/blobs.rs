@@ -1,6 +1,6 @@
 //! Upload and download of blobs in chunks. Files are read and written on blocking threads.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +14,6 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::requests::Caller;
-use crate::uploads::pending;
 use fleetune_blobs::Presence;
 
 const TRANSFERS_MAX: usize = 128;
@@ -50,11 +49,14 @@ impl Blobs {
         let count = move || {
             let is_stored =
                 |blob| !matches!(coordinator.blobs.stat(blob), Ok(Presence::Absent) | Err(_));
-            let needed = || pending(coordinator.blobs_needed(&BTreeSet::new()), is_stored);
+            let remove_settled = |pending: &mut HashMap<BlobHash, u64>| {
+                let needed = coordinator.blobs_needed(&BTreeSet::new());
+                pending.retain(|blob, _| !needed.contains(blob) && is_stored(*blob));
+            };
             let limit = coordinator.disk.bytes_total().unwrap_or(u64::MAX) / 4;
             files
                 .into_iter()
-                .try_for_each(|file| coordinator.uploads.add(&user, file, limit, needed))
+                .try_for_each(|file| coordinator.uploads.add(&user, file, limit, remove_settled))
         };
         spawn_blocking(count).await?
     }
