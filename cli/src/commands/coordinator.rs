@@ -9,7 +9,7 @@ use fleetune_coordinator::{LISTEN_DEFAULT, ServeError, Settings, serve};
 use fleetune_shared::{ByteSize, NotifyTarget};
 use serde_json::{Value, json};
 
-use super::remove::age;
+use super::remove::positive_duration;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{SERVICE_FOLDER, data_folder, init_service, shutdown_signal};
@@ -50,7 +50,7 @@ pub(crate) struct CoordinatorArgs {
     pub(crate) listen: SocketAddr,
     /// Remove the files of jobs that ended longer ago than this, such as 30d. Files that another job
     /// needs stay [default: keep everything]
-    #[arg(long, value_name = "AGE", value_parser = retention)]
+    #[arg(long, value_name = "AGE", value_parser = positive_duration)]
     pub(crate) keep_results: Option<Duration>,
     /// Tell about every job and sweep that ends: URL of a webhook (Slack, Mattermost, Discord), topic
     /// of ntfy (ntfy:https://…), or path of a program that gets JSON on stdin; may be given several
@@ -64,11 +64,6 @@ impl CoordinatorArgs {
         let (keep_results, notify) = (self.keep_results, self.notify.clone());
         Settings { listen: self.listen, keep_results, notify, ..Settings::new(folder) }
     }
-}
-
-fn retention(text: &str) -> Result<Duration, String> {
-    let age = age(text).filter(|age| !age.is_zero());
-    age.ok_or_else(|| "expected an age such as 30d or 12h".into())
 }
 
 impl Coordinator {

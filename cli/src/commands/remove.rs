@@ -73,7 +73,7 @@ impl Remove {
 }
 
 /// Parses an age such as `30d` or `2w 12h`. Days have 24 hours.
-pub(super) fn age(text: &str) -> Option<Duration> {
+fn age(text: &str) -> Option<Duration> {
     let span: Span = text.parse().ok()?;
     Duration::try_from(span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?).ok()
 }
@@ -88,6 +88,12 @@ fn cutoff(text: &str, now_ms: u64) -> Result<u64, String> {
     };
     let moment = age(text).and_then(ago).or_else(|| date(text));
     moment.ok_or_else(|| "expected a time such as 30d or 12h, or a date such as 2026-03-01".into())
+}
+
+/// Parses the value of an option that is an [`age`] above zero.
+pub(super) fn positive_duration(text: &str) -> Result<Duration, String> {
+    let duration = age(text).filter(|duration| !duration.is_zero());
+    duration.ok_or_else(|| "expected a duration such as 15m, 12h or 30d".into())
 }
 
 #[cfg(test)]

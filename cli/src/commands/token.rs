@@ -10,7 +10,7 @@ use fleetune_shared::{AgentName, Role, UserName};
 use nix::ifaddrs::getifaddrs;
 use serde_json::{Value, json};
 
-use super::remove::age;
+use super::remove::positive_duration;
 use crate::Failure;
 use crate::context::Context;
 use crate::output::{Show, Style, Table, seconds};
@@ -39,7 +39,7 @@ pub(crate) struct Create {
     #[arg(long, value_name = "COUNT", default_value_t = 1, conflicts_with = "user", value_parser = clap::value_parser!(u32).range(1..))]
     uses: u32,
     /// Time within which the agent must join, such as 15m or 2h
-    #[arg(long, value_name = "TIME", default_value = "15m", conflicts_with = "user", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "15m", conflicts_with = "user", value_parser = positive_duration)]
     valid: Duration,
     /// Role of the user: viewer, submitter or admin
     #[arg(long, default_value = "submitter", conflicts_with = "agent")]
@@ -91,12 +91,6 @@ impl Token {
             }
         }
     }
-}
-
-/// Parses a time such as `15m`.
-fn duration(text: &str) -> Result<Duration, String> {
-    let time = age(text).filter(|time| !time.is_zero());
-    time.ok_or_else(|| "expected a time such as 15m, 2h or 1d".into())
 }
 
 /// Returns the coordinator's address for other machines. An admin on the coordinator's machine
