@@ -27,7 +27,7 @@ const VALUE_BYTES: usize = size_of::<ChainingValue>();
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum OutboardError {
     /// The outboard has the wrong size.
-    #[error("an outline of {found} bytes, expected {expected}")]
+    #[error("an outboard of {found} bytes, expected {expected}")]
     Length {
         /// Size found.
         found: usize,

@@ -18,7 +18,7 @@ use fleetune_train::{Observer, train};
 use serde_json::json;
 
 #[global_allocator]
-static METER: memory::TrackingAllocator = memory::TrackingAllocator;
+static ALLOCATOR: memory::TrackingAllocator = memory::TrackingAllocator;
 
 struct SilentObserver;
 

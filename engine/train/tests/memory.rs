@@ -20,7 +20,7 @@ use fleetune_train::{Observer, train};
 use serde_json::{Value, json};
 
 #[global_allocator]
-static METER: memory::TrackingAllocator = memory::TrackingAllocator;
+static ALLOCATOR: memory::TrackingAllocator = memory::TrackingAllocator;
 
 fn fixture(path: &str) -> PathBuf {
     [env!("CARGO_MANIFEST_DIR"), "../..", "tests", "fixtures", path].iter().collect()

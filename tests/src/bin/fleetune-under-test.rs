@@ -9,7 +9,7 @@ use std::{env, fs};
 use serde_json::Value;
 
 #[global_allocator]
-static METER: fleetune_compute::memory::TrackingAllocator =
+static ALLOCATOR: fleetune_compute::memory::TrackingAllocator =
     fleetune_compute::memory::TrackingAllocator;
 
 fn main() -> ExitCode {

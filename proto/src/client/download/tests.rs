@@ -316,7 +316,7 @@ async fn a_busy_peer_is_asked_again() {
 }
 
 #[tokio::test]
-async fn peers_have_outlines_too_and_a_false_one_is_refused() {
+async fn peers_have_outboards_too_and_a_false_one_is_refused() {
     let mut scenario = Scenario::with(
         PeerBehaviour::Away,
         &[PeerBehaviour::LiesInOutboard, PeerBehaviour::Honest],
@@ -325,7 +325,7 @@ async fn peers_have_outlines_too_and_a_false_one_is_refused() {
     assert_eq!(scenario.arrives().await, "21.0 MiB from agent two");
     let failures = scenario.failures();
     let short = scenario.name().short();
-    let lie = format!("agent one: it sent blob {short} with an outline that comes to ");
+    let lie = format!("agent one: it sent blob {short} with chunk hashes whose root is ");
     assert!(failures[0].starts_with(&lie), "{failures:?}");
     assert_eq!(scenario.holders[0].asked(), [0; 0]);
 }

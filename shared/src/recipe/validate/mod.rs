@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(moments(&one), Ok([Float32, Bfloat16]));
         for (keys, expected) in [
             (any("variance_dtype=float16"), "`float32` or `bfloat16` there"),
-            (any("use_kahan_summation=True"), "rounded by chance"),
+            (any("use_kahan_summation=True"), "stochastic rounding"),
             (any("momentum=0.9"), "`momentum_dtype=…`"),
             ("optim_args: momentum_dtype=bfloat16".into(), "`adamw_anyprecision` takes some"),
         ] {
