@@ -476,9 +476,8 @@ async fn the_same_loop_runs_three_nodes() {
     let (node, end) = start(3);
     nodes.lock().unwrap().push(Some(Arc::new(node)));
     ended.push(end);
-    let third = all(&nodes)[2].clone();
-    while third.state().0.len() < 30 {
-        assert!(Instant::now() < deadline, "the third node never caught up");
+    while all(&nodes).iter().any(|node| node.state().0.len() < 30) {
+        assert!(Instant::now() < deadline, "a follower never caught up");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let states: Vec<_> = all(&nodes).iter().map(|n| n.state()).collect();
