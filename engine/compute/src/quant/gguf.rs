@@ -1,12 +1,11 @@
-//! Weights in ggml's block formats, as stored in a GGUF file. candle's k-quants dequantise them.
+//! Weights in ggml's block formats, as stored in a GGUF file.
 
 use std::borrow::Cow;
 use std::fmt;
 
-use candle_core::CpuStorage;
 use candle_core::quantized::{GgmlDType, QuantizedType};
 
-use super::{QuantizedStorage, check_range};
+use super::{QuantizedStorage, check_range, dequantize_blocks};
 use crate::{EngineError, Result};
 
 /// A matrix in a block format of ggml (Q4_0 … Q8_K, F16); no block spans two rows.
@@ -91,13 +90,9 @@ impl QuantizedStorage for GgufBlocks {
         if !from.is_multiple_of(self.width) || !out.len().is_multiple_of(self.width) {
             return Err(EngineError::internal("GGUF blocks: cut inside a row"));
         }
-        let first = from / self.width;
-        let ids: Vec<u32> = (first..first + out.len() / self.width).map(|i| i as u32).collect();
-        let CpuStorage::F32(rows) = self.blocks.embedding(&ids, self.rows, self.width)? else {
-            return Err(EngineError::internal("GGUF blocks: not given back as f32"));
-        };
-        out.copy_from_slice(&rows);
-        Ok(())
+        let row_bytes = row_bytes(self.kind(), self.width)?;
+        let [start, end] = [from, from + out.len()].map(|at| at / self.width * row_bytes);
+        dequantize_blocks(self.kind(), &self.as_bytes()[start..end], out)
     }
 
     fn as_gguf(&self) -> Option<&GgufBlocks> {

@@ -5,6 +5,7 @@ use std::ops::{Deref, Range};
 use std::sync::Mutex;
 
 use candle_core::{CpuStorage, Error, InplaceOp1, Layout, Storage, StorageRef, WithDType};
+use half::bf16;
 
 use super::element::Element;
 use super::parallel::zip_chunks;
@@ -164,7 +165,7 @@ pub(super) fn contiguous_bytes<N: WithDType>(elements: &[N]) -> &[u8] {
 
 simd_dispatch! {
     /// Converts `from` to f32.
-    pub fn upcast[N: Element](to: &mut [f32], from: &[N]) {
+    pub(crate) fn upcast[N: Element](to: &mut [f32], from: &[N]) {
         to.iter_mut().zip(from).for_each(|(to, from)| *to = from.upcast());
     }
 }
@@ -174,4 +175,29 @@ simd_dispatch! {
     pub(crate) fn downcast[N: Element](to: &mut [N], from: &[f32]) {
         to.iter_mut().zip(from).for_each(|(to, from)| *to = N::downcast(*from));
     }
+}
+
+simd_dispatch! {
+    fn find_non_finite[N: Element](elements: &[N]) -> Option<usize> {
+        // Nearly all tensors have none, and only a loop without an early exit is vectorised.
+        let finite = elements.iter().fold(true, |finite, x| finite & x.upcast().is_finite());
+        if finite { None } else { elements.iter().position(|x| !x.upcast().is_finite()) }
+    }
+}
+
+// The functions below are not generic, so that they are compiled with this crate's optimisation level.
+
+/// Returns the position of the first element that is NaN or infinite.
+pub fn first_non_finite(elements: &[f32]) -> Option<usize> {
+    find_non_finite(elements)
+}
+
+/// Does the same as [`first_non_finite`] for bf16.
+pub fn first_non_finite_bf16(elements: &[bf16]) -> Option<usize> {
+    find_non_finite(elements)
+}
+
+/// Converts `from` to f32.
+pub fn upcast_bf16(to: &mut [f32], from: &[bf16]) {
+    upcast(to, from);
 }

@@ -1,8 +1,11 @@
 //! Files of a model.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use candle_core::quantized::GgmlDType;
+use fleetune_compute::quant::dequantize_blocks;
 use fleetune_data::TOOL_TEMPLATE;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -239,6 +242,25 @@ fn any_with_extension(folder: &Path, extension: &str) -> bool {
 
 pub(crate) fn invalid_file(path: &Path, why: &str) -> EngineError {
     EngineError::input(format!("{}: {why}", path.display()))
+}
+
+/// Fills `out` with the next elements of `file`, which are stored as `kind`.
+pub(crate) fn read_as_f32(
+    file: &mut impl Read,
+    path: &Path,
+    kind: GgmlDType,
+    out: &mut [f32],
+) -> Result<()> {
+    /// Elements read at a time: whole blocks of every format, at most 1 MiB.
+    const CHUNK: usize = 1 << 18;
+    let bytes_of = |count: usize| count / kind.block_size() * kind.type_size();
+    let mut buffer = vec![0; bytes_of(out.len().min(CHUNK))];
+    for out in out.chunks_mut(CHUNK) {
+        let bytes = &mut buffer[..bytes_of(out.len())];
+        file.read_exact(bytes).map_err(|e| EngineError::io(path, e))?;
+        dequantize_blocks(kind, bytes, out)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,19 +1,18 @@
 //! Reader of GGUF files. Converts names, row order and values to Hugging Face's conventions.
 
 use std::fs::File;
-use std::io::{BufReader, Read, Seek, SeekFrom};
+use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use candle_core::quantized::GgmlDType;
-use candle_core::quantized::gguf_file::TensorInfo;
 use fleetune_compute::ops::Frequencies;
 use fleetune_compute::quant::{GgufBlocks, QuantizedMatrix};
-use fleetune_compute::tensor::Tensor;
+use fleetune_compute::tensor::{Tensor, slices};
 use fleetune_data::gguf_header;
 use fleetune_shared::{GgufHeader, GgufTensor, GgufType, GgufValue, ModelSpec, RopeScaling};
 
-use crate::weights::files::invalid_file;
+use crate::weights::files::{invalid_file, read_as_f32};
 use crate::weights::gguf_names::hf_name;
 use crate::{EngineError, Result};
 
@@ -78,7 +77,7 @@ impl GgufFile {
     /// Reads the tensor with Hugging Face's name `name` as f32.
     pub(crate) fn read(&self, name: &str) -> Result<Tensor> {
         let tensor = self.named(name)?;
-        let value = self.dequantise(tensor)?;
+        let value = slices::tensor(self.elements(tensor)?, &tensor.shape)?;
         self.check_finite(tensor, &value)?;
         if self.spec.norm_unit_offset && name.ends_with("norm.weight") {
             // llama.cpp stores the factors of these norms with the offset of 1 included.
@@ -99,10 +98,8 @@ impl GgufFile {
             return Ok(None);
         }
         let io = |e| EngineError::io(&self.path, e);
-        let mut file = File::open(&self.path).map_err(io)?;
-        file.seek(SeekFrom::Start(self.header.data_offset + tensor.offset)).map_err(io)?;
         let mut bytes = vec![0; tensor.bytes as usize];
-        file.read_exact(&mut bytes).map_err(io)?;
+        self.open_at(tensor)?.read_exact(&mut bytes).map_err(io)?;
         if let Some(heads) = self.interleaved_heads(name) {
             bytes = deinterleave_rope_rows(&bytes, rows, heads);
         }
@@ -123,30 +120,26 @@ impl GgufFile {
     }
 
     fn check_finite(&self, tensor: &GgufTensor, value: &Tensor) -> Result<()> {
-        if fleetune_compute::tensor::slices::view(value)?.iter().all(|x| x.is_finite()) {
+        if slices::first_non_finite(&slices::view(value)?).is_none() {
             return Ok(());
         }
         let why = format!("tensor `{}` holds NaN or infinity", tensor.name.escape_debug());
         Err(invalid_file(&self.path, &why))
     }
 
+    /// Reads a tensor as f32. Its size and offset were checked with the header.
     fn elements(&self, tensor: &GgufTensor) -> Result<Vec<f32>> {
-        self.dequantise(tensor)?.flatten_all()?.to_vec1()
+        let mut elements = vec![0.0; tensor.shape.iter().product()];
+        read_as_f32(&mut self.open_at(tensor)?, &self.path, ggml_type(tensor.kind), &mut elements)?;
+        Ok(elements)
     }
 
-    /// Reads a tensor as f32. Sizes and offsets were checked with the header, because candle panics
-    /// on invalid ones.
-    fn dequantise(&self, tensor: &GgufTensor) -> Result<Tensor> {
+    /// Opens the file at the first byte of a tensor.
+    fn open_at(&self, tensor: &GgufTensor) -> Result<File> {
         let io = |e| EngineError::io(&self.path, e);
-        let mut reader = BufReader::new(File::open(&self.path).map_err(io)?);
-        let info = TensorInfo {
-            ggml_dtype: ggml_type(tensor.kind),
-            shape: tensor.shape.as_slice().into(),
-            offset: tensor.offset,
-        };
-        let quantised =
-            info.read(&mut reader, self.header.data_offset, &candle_core::Device::Cpu)?;
-        Ok(quantised.dequantize(&candle_core::Device::Cpu)?.into())
+        let mut file = File::open(&self.path).map_err(io)?;
+        file.seek(SeekFrom::Start(self.header.data_offset + tensor.offset)).map_err(io)?;
+        Ok(file)
     }
 
     fn long_rope(&self, short: &GgufTensor, long: &GgufTensor) -> Result<RopeScaling> {

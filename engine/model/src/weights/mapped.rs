@@ -9,7 +9,7 @@ use std::io;
 
 use fleetune_compute::memory::TrackedBytes;
 use fleetune_compute::quant::{QuantizedStorage, check_range};
-use fleetune_compute::tensor::slices::upcast;
+use fleetune_compute::tensor::slices::{first_non_finite_bf16, upcast_bf16};
 use half::bf16;
 use memmap2::{Advice, Mmap, MmapOptions};
 use rayon::prelude::*;
@@ -65,12 +65,9 @@ impl Mapped {
 
     /// Returns the position and value of the first element that is NaN or infinite.
     pub(crate) fn first_non_finite(&self) -> Option<(usize, bf16)> {
-        let pieces = self.elements().par_chunks(CHUNK).enumerate();
-        pieces.find_map_first(|(index, elements)| {
-            // Most chunks have none, and a loop without an early exit is faster.
-            let sound = elements.iter().fold(true, |sound, number| sound & number.is_finite());
-            let at = if sound { None } else { elements.iter().position(|n| !n.is_finite()) };
-            at.map(|at| (index * CHUNK + at, elements[at]))
+        let chunks = self.elements().par_chunks(CHUNK).enumerate();
+        chunks.find_map_first(|(index, elements)| {
+            first_non_finite_bf16(elements).map(|at| (index * CHUNK + at, elements[at]))
         })
     }
 }
@@ -86,7 +83,7 @@ impl QuantizedStorage for Mapped {
 
     fn dequantize_into(&self, from: usize, out: &mut [f32]) -> Result<()> {
         check_range(self.count(), from, out.len())?;
-        upcast(out, &self.elements()[from..][..out.len()]);
+        upcast_bf16(out, &self.elements()[from..][..out.len()]);
         Ok(())
     }
 

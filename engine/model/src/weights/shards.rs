@@ -10,14 +10,15 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use candle_core::quantized::GgmlDType;
 use fleetune_compute::quant::QuantizedMatrix;
+use fleetune_compute::tensor::slices::first_non_finite;
 use fleetune_compute::tensor::{Device, Tensor};
-use half::{bf16, f16};
 use safetensors::tensor::Dtype;
 use serde::Deserialize;
 use serde::de::{MapAccess, Visitor};
 
-use crate::weights::files::{Shard, invalid_file};
+use crate::weights::files::{Shard, invalid_file, read_as_f32};
 use crate::weights::mapped::Mapped;
 use crate::{EngineError, Result};
 
@@ -174,30 +175,14 @@ impl Shards {
             ));
         }
         let mut file = entry.open()?;
-        let mut elements = Vec::with_capacity(entry.shape.iter().product());
-        let mut piece = vec![0; CHUNK_BYTES];
-        let mut left = entry.bytes as usize;
-        while left > 0 {
-            let piece = &mut piece[..left.min(CHUNK_BYTES)];
-            file.read_exact(piece).map_err(|e| EngineError::io(&entry.path, e))?;
-            left -= piece.len();
-            match entry.dtype {
-                Dtype::F32 => {
-                    elements.extend(piece.as_chunks().0.iter().map(|b| f32::from_le_bytes(*b)));
-                }
-                Dtype::F16 => {
-                    elements.extend(
-                        piece.as_chunks().0.iter().map(|b| f16::from_le_bytes(*b).to_f32()),
-                    );
-                }
-                _ => {
-                    elements.extend(
-                        piece.as_chunks().0.iter().map(|b| bf16::from_le_bytes(*b).to_f32()),
-                    );
-                }
-            }
-        }
-        if let Some(at) = elements.iter().position(|x| !x.is_finite()) {
+        let kind = match entry.dtype {
+            Dtype::F32 => GgmlDType::F32,
+            Dtype::F16 => GgmlDType::F16,
+            _ => GgmlDType::BF16,
+        };
+        let mut elements = vec![0.0; entry.shape.iter().product()];
+        read_as_f32(&mut file, &entry.path, kind, &mut elements)?;
+        if let Some(at) = first_non_finite(&elements) {
             return Err(entry.non_finite_error(name, at, elements[at]));
         }
         Tensor::from_vec(elements, entry.shape.as_slice(), &Device::Cpu)

@@ -50,15 +50,10 @@ impl<'a> Stored<'a> {
     pub(crate) fn write(&self, file: &mut TensorFile) -> Result<()> {
         match self {
             Self::Tensor(tensor) if tensor.dtype() == DType::BF16 => {
-                write_bf16(file, &view_as::<bf16>(tensor)?)
+                file.write_elements(&view_as::<bf16>(tensor)?, bf16::to_le_bytes)
             }
             Self::Tensor(tensor) => file.write_f32(&view(tensor)?),
-            Self::Bf16(elements, _) => write_bf16(file, elements),
+            Self::Bf16(elements, _) => file.write_elements(elements, bf16::to_le_bytes),
         }
     }
-}
-
-fn write_bf16(file: &mut TensorFile, elements: &[bf16]) -> Result<()> {
-    let bytes: Vec<u8> = elements.iter().flat_map(|number| number.to_le_bytes()).collect();
-    file.write(&bytes)
 }

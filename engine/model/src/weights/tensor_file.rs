@@ -112,16 +112,16 @@ impl TensorFile {
     ///
     /// # Errors
     /// [`EngineError::Io`].
-    pub fn write_elements<const N: usize>(
+    pub fn write_elements<T: Copy, const N: usize>(
         &mut self,
-        values: &[f32],
-        bytes: impl Fn(f32) -> [u8; N],
+        values: &[T],
+        bytes: impl Fn(T) -> [u8; N],
     ) -> Result<()> {
-        let mut piece = Vec::with_capacity(values.len().min(CHUNK) * N);
+        let mut buffer = Vec::with_capacity(values.len().min(CHUNK));
         for values in values.chunks(CHUNK) {
-            piece.clear();
-            piece.extend(values.iter().flat_map(|value| bytes(*value)));
-            self.write(&piece)?;
+            buffer.clear();
+            buffer.extend(values.iter().map(|value| bytes(*value)));
+            self.write(buffer.as_flattened())?;
         }
         Ok(())
     }

@@ -186,7 +186,7 @@ pub(super) fn store(array: &Tensor, file: &mut TensorFile) -> Result<()> {
         DType::U8 => file.write(&array.to_vec1()?),
         DType::BF16 => {
             let elements: Vec<bf16> = array.to_vec1()?;
-            file.write(&elements.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<_>>())
+            file.write_elements(&elements, bf16::to_le_bytes)
         }
         _ => file.write_f32(&array.to_vec1()?),
     }
