@@ -166,11 +166,11 @@ impl Cache {
         let pending_bytes = PendingBytes { cache: self, bytes };
         let wanted = *self.pending_bytes.lock();
         let folder = self.folder.clone();
-        let look = move || {
+        let inspect = move || {
             remove_abandoned(&folder);
             Ok(fleetune_blobs::cached(&folder))
         };
-        let blobs = blocking(look).await.unwrap_or_default();
+        let blobs = blocking(inspect).await.unwrap_or_default();
         for blob in fleetune_blobs::blobs_to_evict(blobs, wanted, self.limit.0) {
             let entry = self.entry(blob.hash);
             // A locked blob is about to be used.
@@ -207,8 +207,8 @@ impl Cache {
         }
         let _coming = self.make_space(file.bytes.0).await;
         let failed_before = supply.failures.len();
-        let told = |bytes, _| done.store(bytes, Ordering::Relaxed);
-        let download = self.client.download_from(supply, file.blob, file.bytes, &path, told);
+        let on_progress = |bytes, _| done.store(bytes, Ordering::Relaxed);
+        let download = self.client.download_from(supply, file.blob, file.bytes, &path, on_progress);
         let downloaded = download.await;
         for failure in &supply.failures[failed_before..] {
             warn!("{}: {failure}; not used again for this file", file.name);
@@ -264,8 +264,8 @@ impl Drop for PendingBytes<'_> {
 /// Returns the free disk space at `root`, or `None` if it is unknown. The folder need not exist
 /// yet.
 fn free_bytes(root: &Path) -> Option<u64> {
-    let there = root.ancestors().find(|folder| folder.exists())?;
-    let stat = statvfs(there).ok()?;
+    let existing = root.ancestors().find(|folder| folder.exists())?;
+    let stat = statvfs(existing).ok()?;
     Some(stat.blocks_available() as u64 * stat.fragment_size() as u64)
 }
 

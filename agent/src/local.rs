@@ -40,17 +40,19 @@ pub async fn train_locally(
     let folder = std::env::current_dir()?;
     let launch = Launch { program, order: file.path(), folder: &folder, gpu_uuid: None };
     let mut process = Process::start(&launch, &TrainerPids::default()).await?;
-    let mut words = ExitContext::default();
-    let mut note = |output: TrainerOutput, words: &mut ExitContext| match output {
-        TrainerOutput::Event(event) => words.event(*event).into_iter().for_each(&mut *on_event),
-        TrainerOutput::Line(line) => words.line(&line),
+    let mut exit_context = ExitContext::default();
+    let mut note = |output: TrainerOutput, exit_context: &mut ExitContext| match output {
+        TrainerOutput::Event(event) => {
+            exit_context.event(*event).into_iter().for_each(&mut *on_event);
+        }
+        TrainerOutput::Line(line) => exit_context.line(&line),
     };
     let mut stop = Box::pin(stop);
     let mut asked = false;
     let status = loop {
         tokio::select! {
             next = process.next() => match next {
-                Ok(output) => note(output, &mut words),
+                Ok(output) => note(output, &mut exit_context),
                 Err(status) => break status?,
             },
             () = &mut stop, if !asked => {
@@ -61,9 +63,9 @@ pub async fn train_locally(
     };
     let rest = async {
         while let Some(output) = process.output().await {
-            note(output, &mut words);
+            note(output, &mut exit_context);
         }
     };
     let _ = tokio::time::timeout(LAST_LINES, rest).await;
-    Ok(classify(status, words, || process.was_oom_killed()))
+    Ok(classify(status, exit_context, || process.was_oom_killed()))
 }

@@ -184,16 +184,16 @@ mod tests {
     }
 
     fn drain_at(outbox: &mut Outbox, now: Instant) -> Vec<String> {
-        let mut said = Vec::new();
+        let mut messages = Vec::new();
         while let Some(message) = outbox.next(now) {
-            said.push(match message {
+            messages.push(match message {
                 Message::Report(report) => format!("{}:{}", report.sequence, report.job),
                 Message::Log(log) => log.text,
                 Message::Metrics(metrics) => format!("step {}", metrics.metrics.unwrap().step),
                 other => panic!("{other:?}"),
             });
         }
-        said
+        messages
     }
 
     #[test]
@@ -257,8 +257,8 @@ mod tests {
         for i in 0..TELEMETRY_MAX + 5 {
             outbox.push_telemetry(id(1), line(&i.to_string()));
         }
-        let said = drain(&mut outbox);
-        assert_eq!(said.len(), TELEMETRY_MAX + 1);
-        assert_eq!(said[..2], ["1:1", "5"]);
+        let messages = drain(&mut outbox);
+        assert_eq!(messages.len(), TELEMETRY_MAX + 1);
+        assert_eq!(messages[..2], ["1:1", "5"]);
     }
 }

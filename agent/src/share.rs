@@ -128,15 +128,15 @@ async fn advertised(bound: SocketAddr, coordinator: &str) -> std::io::Result<Str
     }
     let host = coordinator.split_once("://").map_or(coordinator, |(_, host)| host);
     let host = host.trim_end_matches('/');
-    let there = lookup_host(host).await?.next();
-    let there = there.ok_or_else(|| std::io::Error::other(format!("{host} has no address")))?;
-    let any: IpAddr = match there {
+    let remote = lookup_host(host).await?.next();
+    let remote = remote.ok_or_else(|| std::io::Error::other(format!("{host} has no address")))?;
+    let any: IpAddr = match remote {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     // Sends no packet. The system only selects a route.
     let way = UdpSocket::bind((any, 0)).await?;
-    way.connect(there).await?;
+    way.connect(remote).await?;
     Ok(SocketAddr::new(way.local_addr()?.ip(), bound.port()).to_string())
 }
 
@@ -252,13 +252,13 @@ mod tests {
 
     #[tokio::test]
     async fn advertised_address_is_reachable() {
-        let told = async |bound: &str, coordinator: &str| {
+        let address_for = async |bound: &str, coordinator: &str| {
             advertised(bound.parse().unwrap(), coordinator).await
         };
-        let own = told("192.168.1.5:7071", "http://10.0.0.1:7070").await.unwrap();
+        let own = address_for("192.168.1.5:7071", "http://10.0.0.1:7070").await.unwrap();
         assert_eq!(own, "192.168.1.5:7071");
-        let any = told("0.0.0.0:7071", "http://127.0.0.1:7070").await.unwrap();
+        let any = address_for("0.0.0.0:7071", "http://127.0.0.1:7070").await.unwrap();
         assert_eq!(any, "127.0.0.1:7071");
-        assert!(told("0.0.0.0:7071", "http://no.such.host.invalid:7070").await.is_err());
+        assert!(address_for("0.0.0.0:7071", "http://no.such.host.invalid:7070").await.is_err());
     }
 }

@@ -24,7 +24,7 @@ use fleetune_train::{Observer, train};
 use serde_json::json;
 
 #[global_allocator]
-static METER: TrackingAllocator = TrackingAllocator;
+static ALLOCATOR: TrackingAllocator = TrackingAllocator;
 
 #[tokio::main]
 async fn main() -> ExitCode {

@@ -201,9 +201,9 @@ mod tests {
         (0..length).map(|i| (i % 251) as u8 ^ (i >> 16) as u8).collect()
     }
 
-    fn outboard(bytes: &[u8], piece: usize) -> Outboard {
+    fn outboard(bytes: &[u8], chunk: usize) -> Outboard {
         let mut hasher = OutboardHasher::default();
-        bytes.chunks(piece).for_each(|piece| hasher.update(piece));
+        bytes.chunks(chunk).for_each(|chunk| hasher.update(chunk));
         hasher.finish()
     }
 
@@ -239,9 +239,9 @@ mod tests {
         let mut bytes = bytes(3 * MIB + 9);
         let whole = outboard(&bytes, MIB);
         bytes[2 * MIB + 5] ^= 1;
-        let sound: Vec<bool> =
+        let valid: Vec<bool> =
             (0..4).zip(bytes.chunks(MIB)).map(|(i, b)| whole.verify_chunk(i, b)).collect();
-        assert_eq!(sound, [true, true, false, true]);
+        assert_eq!(valid, [true, true, false, true]);
         assert!(!whole.verify_chunk(3, &bytes[3 * MIB..3 * MIB + 8]), "too short");
         assert!(!whole.verify_chunk(4, &[]), "behind the end");
         let small = outboard(b"small", 5);

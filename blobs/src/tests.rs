@@ -185,7 +185,7 @@ fn archived_blobs_survive_sweeps_and_stay_readable() {
         hash
     });
     let kept = HashSet::from([own]);
-    let (aside, moved) = store.archive_orphans(&kept, "lab").unwrap();
+    let (destination, moved) = store.archive_orphans(&kept, "lab").unwrap();
     assert_eq!(moved, 1);
     assert!(!store.complete_path(other).exists());
     let (bytes, _) = blob(CHUNK_BYTES_MAX + 1);
@@ -196,7 +196,7 @@ fn archived_blobs_survive_sweeps_and_stay_readable() {
     assert_eq!(store.stat(other).unwrap(), Presence::Complete { bytes: bytes.len() as u64 });
 
     // A damaged blob is not linked back.
-    fs::write(aside.join(other.to_string()), [0; CHUNK_BYTES_MAX + 1]).unwrap();
+    fs::write(destination.join(other.to_string()), [0; CHUNK_BYTES_MAX + 1]).unwrap();
     assert!(matches!(get(&store, other, 0), Err(BlobError::Damaged(_))));
     assert_eq!(store.stat(other).unwrap(), Presence::Absent);
 }

@@ -103,21 +103,21 @@ impl Coordinator {
         }
     }
 
-    /// Reads the current local state. No lock is held meanwhile, so a slow `look` delays no other
+    /// Reads the current local state. No lock is held meanwhile, so a slow `read` delays no other
     /// request.
-    pub(crate) fn state<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        look(&self.node.state().0)
+    pub(crate) fn state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        read(&self.node.state().0)
     }
 
     /// Reads the fleet's state, including all earlier acknowledged changes. Runs on a blocking
     /// thread, so that a slow read blocks no other request.
     pub(crate) async fn read_consistent<T: Send + 'static>(
         self: &Arc<Self>,
-        look: impl FnOnce(&Self) -> T + Send + 'static,
+        read: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, Error> {
         self.node.read_barrier().await?;
         let coordinator = Arc::clone(self);
-        Ok(spawn_blocking(move || look(&coordinator)).await?)
+        Ok(spawn_blocking(move || read(&coordinator)).await?)
     }
 
     /// Returns the view of a job.
@@ -174,9 +174,9 @@ impl Coordinator {
     /// Returns the view of an agent.
     pub(crate) fn agent_view(&self, name: &AgentName) -> Option<AgentView> {
         let liveness = self.sessions.liveness();
-        let look = |state: &State| Some(view::agent(state, &liveness, state.agent(name)?));
+        let read = |state: &State| Some(view::agent(state, &liveness, state.agent(name)?));
         let telemetry = self.sessions.telemetry().remove(name);
-        Some(AgentView { telemetry, ..self.state(look)? })
+        Some(AgentView { telemetry, ..self.state(read)? })
     }
 
     /// Returns an error if the disk would be nearly full after writing `bytes` bytes.

@@ -185,9 +185,9 @@ impl Sessions {
         Arc::clone(&self.lock().liveness)
     }
 
-    /// Calls `look` with the current liveness of all agents. No lock is held meanwhile.
-    pub(crate) fn with_liveness<T>(&self, look: impl FnOnce(&Liveness) -> T) -> T {
-        look(&self.liveness())
+    /// Calls `read` with the current liveness of all agents. No lock is held meanwhile.
+    pub(crate) fn with_liveness<T>(&self, read: impl FnOnce(&Liveness) -> T) -> T {
+        read(&self.liveness())
     }
 }
 

@@ -76,14 +76,16 @@ impl EstimateInterval {
         let Estimate { weights, adapter, gradients, optimizer, .. } = estimate;
         let Estimate { activations, logits, workspace, .. } = estimate;
         let sum = |parts: &[ByteSize]| parts.iter().map(|part| part.0 as f64).sum::<f64>();
-        let standing = sum(&[weights, adapter, gradients, optimizer]);
-        let passing = sum(&[activations, logits, workspace]);
+        let persistent = sum(&[weights, adapter, gradients, optimizer]);
+        let transient = sum(&[activations, logits, workspace]);
         let runtime = estimate.runtime.0 as f64;
         let total = estimate.total().0 as f64;
-        let below =
-            doubt.persistent.0 * standing + doubt.transient.0 * passing + doubt.runtime.0 * runtime;
-        let above =
-            doubt.persistent.1 * standing + doubt.transient.1 * passing + doubt.runtime.1 * runtime;
+        let below = doubt.persistent.0 * persistent
+            + doubt.transient.0 * transient
+            + doubt.runtime.0 * runtime;
+        let above = doubt.persistent.1 * persistent
+            + doubt.transient.1 * transient
+            + doubt.runtime.1 * runtime;
         Self {
             estimate,
             // Conversions from f64 saturate.

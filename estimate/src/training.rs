@@ -254,8 +254,8 @@ impl<'a> Training<'a> {
         };
         let head_norms = if model.qk_norm { heads + model.num_key_value_heads as u64 } else { 0 };
         let blocks = (model.num_hidden_layers - self.lowest()).max(1) as u64;
-        let beside = self.layout.as_ref().map_or(0, |layout| layout.saved_per_token);
-        let activations = 2 * q + 2 * kv + normed + beside.div_ceil(blocks);
+        let adapter_saved = self.layout.as_ref().map_or(0, |layout| layout.saved_per_token);
+        let activations = 2 * q + 2 * kv + normed + adapter_saved.div_ceil(blocks);
         let exact = 2 * h + heads + rstds + head_norms;
         self.tokens * (activations * self.number + exact * F32) + self.gates()
     }

@@ -43,8 +43,8 @@ impl Liveness {
 
     /// Shifts all times by `step_ms`, after the clock was set.
     pub fn move_times(&mut self, step_ms: i64) {
-        let heard = self.last_contact_ms.values_mut();
-        for ms in heard.chain([&mut self.leader_since_ms]) {
+        let contacts = self.last_contact_ms.values_mut();
+        for ms in contacts.chain([&mut self.leader_since_ms]) {
             *ms = ms.saturating_add_signed(step_ms);
         }
     }

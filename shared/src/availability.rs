@@ -202,15 +202,15 @@ mod tests {
 
     #[test]
     fn a_span_has_two_units_at_most() {
-        let said = |seconds: u64| format_duration(seconds * 1000);
-        assert_eq!(said(0), "0 s");
-        assert_eq!(said(59), "59 s");
-        assert_eq!(said(61), "2 min");
-        assert_eq!(said(59 * 60 + 1), "1 h");
-        assert_eq!(said(200 * 60), "3 h 20 min");
-        assert_eq!(said(47 * 3600), "47 h");
-        assert_eq!(said(48 * 3600), "2 days");
-        assert_eq!(said(60 * 3600 + 1), "2 days 13 h");
+        let formatted = |seconds: u64| format_duration(seconds * 1000);
+        assert_eq!(formatted(0), "0 s");
+        assert_eq!(formatted(59), "59 s");
+        assert_eq!(formatted(61), "2 min");
+        assert_eq!(formatted(59 * 60 + 1), "1 h");
+        assert_eq!(formatted(200 * 60), "3 h 20 min");
+        assert_eq!(formatted(47 * 3600), "47 h");
+        assert_eq!(formatted(48 * 3600), "2 days");
+        assert_eq!(formatted(60 * 3600 + 1), "2 days 13 h");
     }
 
     #[test]

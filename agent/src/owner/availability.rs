@@ -214,9 +214,9 @@ impl BaselineProcesses {
 }
 
 /// Returns whether the difference between two states is too small to be reported.
-fn is_similar(said: &Availability, found: &Availability) -> bool {
+fn is_similar(reported: &Availability, found: &Availability) -> bool {
     use Availability::{Owner, TooHot};
-    match (said, found) {
+    match (reported, found) {
         (Owner { sign: before, opens_ms }, Owner { sign: now, opens_ms: opens }) => {
             let alike = match (opens_ms, opens) {
                 (Some(before), Some(now)) => before.abs_diff(*now) < OPENS_MS_CHANGE,
@@ -227,7 +227,7 @@ fn is_similar(said: &Availability, found: &Availability) -> bool {
         (TooHot { celsius: before, .. }, TooHot { celsius: now, .. }) => {
             before.abs_diff(*now) < CELSIUS_CHANGE
         }
-        _ => said == found,
+        _ => reported == found,
     }
 }
 

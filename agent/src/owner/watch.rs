@@ -50,9 +50,9 @@ struct GpuWatcher {
 impl GpuWatcher {
     fn poll(&mut self) -> GpuStatus {
         let trainers = self.pids.pids();
-        let mut look = self.probe.measure(&trainers);
+        let mut reading = self.probe.measure(&trainers);
         let after = self.pids.pids();
-        if let Ok(snapshot) = &mut look.snapshot {
+        if let Ok(snapshot) = &mut reading.snapshot {
             exclude_trainers(snapshot, &self.before, &trainers, &after);
             snapshot.trainers.iter().for_each(|(pid, bytes)| self.pids.record_usage(*pid, *bytes));
         }
@@ -60,10 +60,11 @@ impl GpuWatcher {
         let now = self.now();
         let idle = |presence: &mut InputMonitor| presence.idle_ms(now.uptime_ms, now_ms());
         let input_ago_ms = self.presence.as_mut().and_then(idle);
-        let telemetry = look.snapshot.as_ref().ok().and_then(|snapshot| snapshot.telemetry.clone());
-        let seen = Observation { gpu: look.snapshot, input_ago_ms };
+        let telemetry =
+            reading.snapshot.as_ref().ok().and_then(|snapshot| snapshot.telemetry.clone());
+        let seen = Observation { gpu: reading.snapshot, input_ago_ms };
         let availability = self.monitor.decide(&seen, &now);
-        GpuStatus { offer: Offer { availability, ..look.offer }, telemetry }
+        GpuStatus { offer: Offer { availability, ..reading.offer }, telemetry }
     }
 
     fn now(&mut self) -> ClockReading {
@@ -137,8 +138,8 @@ pub(crate) async fn watch(
     }
     let (monitor, before) = (AvailabilityPolicy::new(policy), BTreeSet::new());
     let started = Instant::now();
-    let mut lookout = GpuWatcher { probe, presence, monitor, pids, before, started, zone };
-    let first = lookout.poll();
+    let mut watcher = GpuWatcher { probe, presence, monitor, pids, before, started, zone };
+    let first = watcher.poll();
     log_change(&first.offer);
     let (sender, lent) = watch::channel(first);
     let watching = async move {
@@ -146,9 +147,9 @@ pub(crate) async fn watch(
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tick.tick().await;
-            let look = task::spawn_blocking(move || (lookout.poll(), lookout));
-            let Ok((now, back)) = look.await else { return };
-            lookout = back;
+            let reading = task::spawn_blocking(move || (watcher.poll(), watcher));
+            let Ok((now, back)) = reading.await else { return };
+            watcher = back;
             sender.send_if_modified(|lent| {
                 let changed = lent.offer.availability != now.offer.availability;
                 if changed {

@@ -28,8 +28,8 @@ pub(super) fn find(nvml: &Nvml, choice: &GpuChoice) -> Result<GpuHandle, ProbeEr
             }
             Ok(device) => physical_gpu(&device, device.index()?),
             Err(NvmlError::NotFound | NvmlError::InvalidArg) => {
-                let (uuid, there) = (uuid.clone(), format_devices(nvml)?);
-                Err(ProbeError::NoSuchUuid { uuid, there })
+                let (uuid, devices) = (uuid.clone(), format_devices(nvml)?);
+                Err(ProbeError::NoSuchUuid { uuid, there: devices })
             }
             Err(error) => Err(error.into()),
         },
@@ -101,11 +101,11 @@ fn format_instances(index: u32, parts: &[(u32, Device<'_>)]) -> Result<String, N
 /// Formats all devices that can be lent, as `--gpu` accepts them. Devices that do not respond are
 /// omitted.
 fn format_devices(nvml: &Nvml) -> Result<String, NvmlError> {
-    let mut there = Vec::new();
+    let mut devices = Vec::new();
     for index in 0..nvml.device_count()? {
         let Ok(device) = nvml.device_by_index(index) else { continue };
         let mut add = |number: String, device: &Device<'_>| {
-            there.extend(device.uuid().map(|uuid| format!("{number} ({uuid})")));
+            devices.extend(device.uuid().map(|uuid| format!("{number} ({uuid})")));
         };
         match instances(&device) {
             Ok(Some(parts)) => {
@@ -114,5 +114,5 @@ fn format_devices(nvml: &Nvml) -> Result<String, NvmlError> {
             _ => add(index.to_string(), &device),
         }
     }
-    Ok(there.join(", "))
+    Ok(devices.join(", "))
 }

@@ -312,7 +312,7 @@ mod tests {
         stub.answer(&gpu(300, vec![busy(7, 60), busy(here, 30), busy(nowhere, 9)])).unwrap();
         let snapshot = probe.measure(&[7].into()).snapshot.unwrap();
         let pids: Vec<u32> =
-            snapshot.foreign_processes.iter().map(|stranger| stranger.pid).collect();
+            snapshot.foreign_processes.iter().map(|foreign_process| foreign_process.pid).collect();
         assert_eq!((pids, snapshot.load_percent), (vec![here], Some(30)));
         let snapshot = probe.measure(&BTreeSet::new()).snapshot.unwrap();
         assert_eq!((snapshot.foreign_processes.len(), snapshot.load_percent), (3, Some(0)));

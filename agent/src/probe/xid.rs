@@ -29,10 +29,10 @@ impl XidMonitor {
     /// Starts to wait for errors. If the driver does not report them, there is never one.
     pub(super) fn listen(nvml: &Arc<Nvml>, uuid: &str) -> Self {
         let last = Arc::new(AtomicU64::new(0));
-        let (nvml, uuid, heard) = (Arc::clone(nvml), uuid.to_owned(), Arc::downgrade(&last));
+        let (nvml, uuid, received) = (Arc::clone(nvml), uuid.to_owned(), Arc::downgrade(&last));
         let listener = thread::Builder::new().name("xid".into()).spawn(move || {
-            while heard.strong_count() > 0 {
-                match wait(&nvml, &uuid, &heard) {
+            while received.strong_count() > 0 {
+                match wait(&nvml, &uuid, &received) {
                     Ok(()) => {}
                     Err(NvmlError::NotSupported | NvmlError::FailedToLoadSymbol(_)) => {
                         return debug!("the driver does not report errors");
@@ -54,12 +54,12 @@ impl XidMonitor {
 }
 
 /// Records errors until [`XidMonitor`] is dropped or the driver fails.
-fn wait(nvml: &Nvml, uuid: &str, heard: &Weak<AtomicU64>) -> Result<(), NvmlError> {
+fn wait(nvml: &Nvml, uuid: &str, received: &Weak<AtomicU64>) -> Result<(), NvmlError> {
     let device = nvml.device_by_uuid(uuid)?;
     let set = nvml.create_event_set()?;
     let set =
         device.register_events(EventTypes::CRITICAL_XID_ERROR, set).map_err(|error| error.error)?;
-    while let Some(last) = heard.upgrade() {
+    while let Some(last) = received.upgrade() {
         let xid = match set.wait(WAIT_MS) {
             Ok(event) => match event.event_data {
                 Some(XidError::Value(xid)) => xid,

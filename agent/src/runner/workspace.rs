@@ -243,10 +243,10 @@ mod tests {
         fs::write(checkpoint.join("adapter/a.safetensors"), "a").unwrap();
         fs::write(checkpoint.join("half.tmp"), "").unwrap();
         std::os::unix::fs::symlink("/etc/passwd", checkpoint.join("secrets")).unwrap();
-        let aside = workspace.stage_checkpoint("checkpoint-5").unwrap();
+        let staged = workspace.stage_checkpoint("checkpoint-5").unwrap();
         fs::remove_dir_all(&checkpoint).unwrap();
         let names: Vec<String> =
-            files_of(&aside, FolderDepth::All).unwrap().into_iter().map(String::from).collect();
+            files_of(&staged, FolderDepth::All).unwrap().into_iter().map(String::from).collect();
         assert_eq!(names, ["adapter/a.safetensors", "state.json"]);
         assert!(workspace.stage_checkpoint("../../x").is_err());
         assert!(workspace.stage_checkpoint("..").is_err());

@@ -261,18 +261,18 @@ impl BlobStore {
         kept: &HashSet<BlobHash>,
         cluster: &str,
     ) -> Result<(PathBuf, usize), BlobError> {
-        let aside = self.folder.join(ORPHANS).join(cluster);
-        fs::create_dir_all(&aside).map_err(io_error("create", &aside))?;
+        let destination = self.folder.join(ORPHANS).join(cluster);
+        fs::create_dir_all(&destination).map_err(io_error("create", &destination))?;
         let mut moved = 0;
         for (hash, path) in
             self.complete_blobs()?.into_iter().filter(|(hash, _)| !kept.contains(hash))
         {
-            StoredBlob::rename(&path, &aside.join(hash.to_string()))
+            StoredBlob::rename(&path, &destination.join(hash.to_string()))
                 .map_err(io_error("set aside", &path))?;
             moved += 1;
         }
-        sync_folder(&aside)?;
-        Ok((aside, moved))
+        sync_folder(&destination)?;
+        Ok((destination, moved))
     }
 
     /// Makes a blob available again that was set aside. Returns `false` if there is none. The file
@@ -334,15 +334,15 @@ impl BlobStore {
     /// Moves a damaged blob to the quarantine.
     fn quarantine(&self, hash: BlobHash) -> Result<(), BlobError> {
         let whole = self.complete_path(hash);
-        let aside = self.folder.join("quarantine").join(hash.to_string());
-        tracing::error!(blob = %hash, "damaged on disk, moved to {}", aside.display());
+        let destination = self.folder.join("quarantine").join(hash.to_string());
+        tracing::error!(blob = %hash, "damaged on disk, moved to {}", destination.display());
         // Other hard links to the same file would make it available again.
         let inode = |path: &Path| fs::metadata(path).map(|metadata| metadata.ino()).ok();
         let damaged = inode(&whole);
         for path in self.orphan_paths(hash).filter(|path| inode(path) == damaged) {
             fs::remove_file(&path).map_err(io_error("remove", &path))?;
         }
-        fs::rename(&whole, &aside).map_err(io_error("quarantine", &whole))
+        fs::rename(&whole, &destination).map_err(io_error("quarantine", &whole))
     }
 }
 

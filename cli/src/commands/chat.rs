@@ -80,9 +80,9 @@ impl ChatSession {
             .map_err(|error| Failure::new("input", error))?;
         let mut printed = Ok(());
         let answer =
-            self.generator.answer_next(&conversation, settings, &mut self.memory, |piece| {
+            self.generator.answer_next(&conversation, settings, &mut self.memory, |fragment| {
                 if printed.is_ok() {
-                    printed = output.raw(&sanitize(piece));
+                    printed = output.raw(&sanitize(fragment));
                 }
             })?;
         printed?;

@@ -68,9 +68,9 @@ impl Generate {
         // Generation continues after the pipe is closed, because answers are short.
         let mut printed = Ok(());
         let streams = output.mode != Mode::Json;
-        let answer = generator.answer(&conversation, &settings, |piece| {
+        let answer = generator.answer(&conversation, &settings, |fragment| {
             if streams && printed.is_ok() {
-                printed = output.raw(&sanitize(piece));
+                printed = output.raw(&sanitize(fragment));
             }
         })?;
         printed?;

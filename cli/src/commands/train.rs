@@ -83,13 +83,13 @@ impl Watcher {
             flag.store(true, Ordering::Relaxed);
         };
         let ending = block_on_to_the_end(async {
-            let mut hear = |event| {
+            let mut on_event = |event| {
                 self.event(event);
                 if interrupted.swap(false, Ordering::Relaxed) {
                     self.progress.note("stopping after a checkpoint; Ctrl-C again ends at once");
                 }
             };
-            let training = train_locally(&program, order, stop, &mut hear);
+            let training = train_locally(&program, order, stop, &mut on_event);
             tokio::select! {
                 ending = training => ending.map_err(start),
                 () = twice_interrupted() => Err(Failure::Interrupted(None)),

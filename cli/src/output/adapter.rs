@@ -123,11 +123,12 @@ impl Show for AdapterCard {
             }
         }
         for reader in Reader::ALL {
-            let said: Vec<&Lint> = self.lints.iter().filter(|lint| lint.reader == reader).collect();
-            if said.is_empty() {
+            let message: Vec<&Lint> =
+                self.lints.iter().filter(|lint| lint.reader == reader).collect();
+            if message.is_empty() {
                 line(reader.name(), "takes it as it is".into());
             }
-            for lint in said {
+            for lint in message {
                 line(reader.name(), sanitize_line(&lint.message));
             }
         }

@@ -64,8 +64,8 @@ fn gpus(explained: &ExplanationReport<'_>, style: Style) -> String {
         ]);
     }
     let text = table.text("no agents in the fleet");
-    let told = |c: &&GpuVerdict| matches!(c.verdict, Verdict::Closed | Verdict::Unsuitable);
-    let closed = explained.explanation.gpus.iter().filter(told);
+    let has_reason = |c: &&GpuVerdict| matches!(c.verdict, Verdict::Closed | Verdict::Unsuitable);
+    let closed = explained.explanation.gpus.iter().filter(has_reason);
     let closed = closed.filter(|c| explained.placed_on != Some(&c.agent));
     let why = |c: &GpuVerdict| Some(format!("\n{}: {}", c.agent, sanitize_line(c.lacks.as_ref()?)));
     let closed: String = closed.filter_map(why).collect();

@@ -56,16 +56,16 @@ mod tests {
     fn removal_lists_removed_kept_and_freed() {
         let removal =
             Removal { jobs: [3, 4, 5, 8].map(JobId).into(), bytes_freed: ByteSize(3 << 30) };
-        let told = |dry_run, jobs_stay| {
+        let formatted = |dry_run, jobs_stay| {
             Removed { removal: removal.clone(), dry_run, jobs_stay }.table(Style::PLAIN)
         };
-        assert_eq!(told(false, false), "removed jobs 3-5 8, which frees 3.00 GiB");
+        assert_eq!(formatted(false, false), "removed jobs 3-5 8, which frees 3.00 GiB");
         assert_eq!(
-            told(false, true),
+            formatted(false, true),
             "removed the files of jobs 3-5 8, which frees 3.00 GiB; the jobs and their logs stay"
         );
         assert_eq!(
-            told(true, false),
+            formatted(true, false),
             "would remove jobs 3-5 8 and free 3.00 GiB; nothing was removed"
         );
     }

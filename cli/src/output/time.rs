@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn durations_are_human_readable() {
-        let told = [0.42, 12.9, 200.0, 18_120.0, 273_600.0].map(seconds);
-        assert_eq!(told, ["0.4s", "12s", "3m 20s", "5h 02m", "3d 4h"]);
+        let formatted = [0.42, 12.9, 200.0, 18_120.0, 273_600.0].map(seconds);
+        assert_eq!(formatted, ["0.4s", "12s", "3m 20s", "5h 02m", "3d 4h"]);
     }
 }

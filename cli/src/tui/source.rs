@@ -85,7 +85,7 @@ impl Source {
         let Some(client) = self.client.clone() else { return };
         let sender = self.sender.clone();
         let done = async move {
-            let said = match action {
+            let message = match action {
                 Action::None | Action::Quit => return,
                 Action::Cancel(id) => {
                     let cancelled = client.cancel(id).await;
@@ -104,7 +104,7 @@ impl Source {
                     })
                 }
             };
-            let note = said.unwrap_or_else(|error| error.message);
+            let note = message.unwrap_or_else(|error| error.message);
             let _ = sender.send(Update::Note(sanitize_line(&note))).await;
         };
         tokio::spawn(done);

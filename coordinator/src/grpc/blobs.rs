@@ -153,8 +153,8 @@ impl blobs_server::Blobs for Blobs {
         }
         let hashes = hashes.iter().map(|h| hash(h)).collect::<Result<Vec<_>, _>>()?;
         let store = self.coordinator.blobs.for_upload(&upload).map_err(Error::from)?;
-        let look = move || hashes.into_iter().map(|h| store.stat(h)).collect::<Result<Vec<_>, _>>();
-        let stats = spawn_blocking(look).await.map_err(Error::from)?.map_err(Error::from)?;
+        let read = move || hashes.into_iter().map(|h| store.stat(h)).collect::<Result<Vec<_>, _>>();
+        let stats = spawn_blocking(read).await.map_err(Error::from)?.map_err(Error::from)?;
         let stats = stats.into_iter().map(|presence| match presence {
             Presence::Complete { bytes } => v1::BlobStat { complete: true, bytes_present: bytes },
             Presence::Partial { bytes } => v1::BlobStat { complete: false, bytes_present: bytes },

@@ -122,7 +122,7 @@ async fn follow_job(
     sender: &Sender<v1::WatchEvent>,
 ) -> Result<(), StreamClosed> {
     let event = |event| v1::WatchEvent { event: Some(event) };
-    let mut news = JobChanges::of(&coordinator, id);
+    let mut changes = JobChanges::of(&coordinator, id);
     let mut metrics = coordinator.journal.metrics_tail(id);
     let mut log = coordinator.journal.log_tail(id);
     let mut shown: Option<JobView> = None;
@@ -130,7 +130,7 @@ async fn follow_job(
     loop {
         // The reason why a job waits changes without the job. The state is read before the journal,
         // so that all lines that were written before the job ended are sent.
-        let view = match news.seen() || phase == JobPhase::Queued {
+        let view = match changes.seen() || phase == JobPhase::Queued {
             true => Some(view_of(&coordinator, id).await.ok_or(StreamClosed)?),
             false => None,
         };
@@ -152,7 +152,7 @@ async fn follow_job(
             return Ok(());
         }
         let at_most = if phase == JobPhase::Queued { POLL_INTERVAL } else { Duration::MAX };
-        news.wait(sender, at_most).await?;
+        changes.wait(sender, at_most).await?;
     }
 }
 
@@ -244,16 +244,16 @@ async fn follow_log(
     follow: bool,
     sender: &Sender<v1::LogLine>,
 ) -> Result<(), StreamClosed> {
-    let mut news = JobChanges::of(&coordinator, id);
+    let mut changes = JobChanges::of(&coordinator, id);
     let mut log = coordinator.journal.log_tail(id);
     loop {
-        news.seen();
+        changes.seen();
         let ended = coordinator.state(|state| state.job(id).is_none_or(|job| job.is_final()));
         log = send_remaining(log, sender, to_proto).await?;
         if ended || !follow {
             return Ok(());
         }
-        news.wait(sender, Duration::MAX).await?;
+        changes.wait(sender, Duration::MAX).await?;
     }
 }
 

@@ -54,12 +54,12 @@ pub fn add_tokens(base: &Path, plain: &[String], special: &[String], folder: &Pa
 /// Returns `table` with `rows` rows. New ones have the mean of the others.
 fn with_rows(table: &Tensor, rows: usize) -> Result<Tensor> {
     let (old, width) = table.dims2()?;
-    let mut numbers = slices::view(table)?.to_vec();
+    let mut elements = slices::view(table)?.to_vec();
     let mut means = vec![0.0; width];
-    for row in numbers.chunks_exact(width) {
+    for row in elements.chunks_exact(width) {
         means.iter_mut().zip(row).for_each(|(mean, x)| *mean += f64::from(*x) / old as f64);
     }
     let means: Vec<f32> = means.into_iter().map(|mean| mean as f32).collect();
-    numbers.extend(std::iter::repeat_n(means, rows - old).flatten());
-    slices::tensor(numbers, &[rows, width])
+    elements.extend(std::iter::repeat_n(means, rows - old).flatten());
+    slices::tensor(elements, &[rows, width])
 }

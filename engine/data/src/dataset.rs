@@ -177,10 +177,9 @@ impl Dataset {
     /// Returns whether the completion of sequence `i` is desirable.
     #[must_use]
     pub fn desirable(&self, i: usize) -> bool {
-        self.sequences
-            .get(i)
-            .first()
-            .is_some_and(|piece| self.verdicts.get(piece.row as usize).copied().unwrap_or_default())
+        self.sequences.get(i).first().is_some_and(|segment| {
+            self.verdicts.get(segment.row as usize).copied().unwrap_or_default()
+        })
     }
 
     /// Packs the rows into sequences of up to `max_length` tokens. A bin without a token to train
@@ -212,13 +211,14 @@ impl Dataset {
 
     /// Returns whether a bin has a token to train on. Every whole row has one.
     fn has_label(&self, bin: &[RowSegment]) -> Result<bool> {
-        let whole =
-            |piece: &RowSegment| piece.tokens as usize == self.store.tokens_of(piece.row as usize);
+        let whole = |segment: &RowSegment| {
+            segment.tokens as usize == self.store.tokens_of(segment.row as usize)
+        };
         if bin.iter().any(whole) {
             return Ok(true);
         }
-        for piece in bin {
-            if self.read(*piece)?.supervised() > 0 {
+        for segment in bin {
+            if self.read(*segment)?.supervised() > 0 {
                 return Ok(true);
             }
         }
@@ -240,7 +240,7 @@ impl Dataset {
     /// Returns the number of tokens in sequence `i`.
     #[must_use]
     pub fn tokens_of(&self, i: usize) -> usize {
-        self.sequences.get(i).iter().map(|piece| piece.tokens as usize).sum()
+        self.sequences.get(i).iter().map(|segment| segment.tokens as usize).sum()
     }
 
     /// Returns the examples of sequence `i`. They do not attend to each other.
@@ -248,8 +248,12 @@ impl Dataset {
     /// # Errors
     /// If rows cannot be read back.
     pub fn sequence(&self, i: usize) -> Result<Vec<Row>> {
-        let mut rows: Vec<Row> =
-            self.sequences.get(i).iter().map(|piece| self.read(*piece)).collect::<Result<_>>()?;
+        let mut rows: Vec<Row> = self
+            .sequences
+            .get(i)
+            .iter()
+            .map(|segment| self.read(*segment))
+            .collect::<Result<_>>()?;
         if let Some(Mismatch { group, max_length, truncation }) = self.mismatch {
             let (own, other) =
                 (self.untruncated_row(i)?, self.untruncated_row(partner(i, group, self.len()))?);
@@ -312,8 +316,8 @@ impl Dataset {
         BlobHash(*hasher.finalize().as_bytes())
     }
 
-    fn read(&self, piece: RowSegment) -> Result<Row> {
-        self.store.read(piece.row as usize, piece.start as usize, piece.tokens as usize)
+    fn read(&self, segment: RowSegment) -> Result<Row> {
+        self.store.read(segment.row as usize, segment.start as usize, segment.tokens as usize)
     }
 }
 

@@ -157,14 +157,14 @@ impl Loader {
 
     /// Splits a step into micro-batches and these into sub-batches.
     fn sub_batches<'s>(&self, step: &'s [usize]) -> Result<Vec<&'s [usize]>> {
-        let mut pieces = Vec::new();
+        let mut sub_batches = Vec::new();
         for sequences in step.chunks(self.batching.micro_batch) {
             let sizes = sequences.iter().map(|i| self.data.tokens_computed_of(*i));
             let sizes: Vec<usize> = sizes.collect::<Result<_>>()?;
             let cuts = sub_batch::split(&sizes, self.sub_batch_tokens).into_iter();
-            pieces.extend(cuts.map(|range| &sequences[range]));
+            sub_batches.extend(cuts.map(|range| &sequences[range]));
         }
-        Ok(pieces)
+        Ok(sub_batches)
     }
 
     /// Returns the number of computed tokens of each sequence.

@@ -42,30 +42,30 @@ impl RowSegment {
 
 /// Splits rows longer than `max_length` into parts.
 pub(super) fn split(rows: &[RowSegment], max_length: u32) -> Vec<RowSegment> {
-    let mut pieces = Vec::with_capacity(rows.len());
+    let mut segments = Vec::with_capacity(rows.len());
     for row in rows {
         let mut rest = *row;
         while rest.tokens > 0 {
             let (head, tail) = rest.split_off(max_length);
-            pieces.push(head);
+            segments.push(head);
             rest = tail;
         }
     }
-    pieces
+    segments
 }
 
 /// Packs with best fit decreasing (arXiv 2404.10830). Longer parts come first. Each part goes into
 /// the fullest bin with enough space, and among equally full bins into the one that reached this
 /// level first. Parts of equal length keep their order. Parts longer than `max_length` are
 /// truncated.
-pub(super) fn best_fit(pieces: Vec<RowSegment>, max_length: u32) -> Vec<Vec<RowSegment>> {
-    let cut = pieces.into_iter().map(|piece| piece.split_off(max_length).0);
-    let mut pieces: Vec<RowSegment> = cut.filter(|piece| piece.tokens > 0).collect();
-    pieces.sort_by_key(|piece| std::cmp::Reverse(piece.tokens));
+pub(super) fn best_fit(segments: Vec<RowSegment>, max_length: u32) -> Vec<Vec<RowSegment>> {
+    let cut = segments.into_iter().map(|segment| segment.split_off(max_length).0);
+    let mut segments: Vec<RowSegment> = cut.filter(|segment| segment.tokens > 0).collect();
+    segments.sort_by_key(|segment| std::cmp::Reverse(segment.tokens));
     let mut bins: Vec<Vec<RowSegment>> = Vec::new();
     let mut by_space: BTreeMap<u32, VecDeque<usize>> = BTreeMap::new();
-    for piece in pieces {
-        let (space, bin) = match by_space.range_mut(piece.tokens..).next() {
+    for segment in segments {
+        let (space, bin) = match by_space.range_mut(segment.tokens..).next() {
             Some((space, waiting)) => {
                 let space = *space;
                 let bin = waiting.pop_front().unwrap_or_default();
@@ -79,9 +79,9 @@ pub(super) fn best_fit(pieces: Vec<RowSegment>, max_length: u32) -> Vec<Vec<RowS
                 (max_length, bins.len() - 1)
             }
         };
-        bins[bin].push(piece);
-        if space > piece.tokens {
-            by_space.entry(space - piece.tokens).or_default().push_back(bin);
+        bins[bin].push(segment);
+        if space > segment.tokens {
+            by_space.entry(space - segment.tokens).or_default().push_back(bin);
         }
     }
     bins
@@ -148,7 +148,7 @@ mod tests {
             let (_, strategy) = name.split_once('.').unwrap();
             let bins = packed(strategy, &case.lengths, case.seq_length);
             let lengths: Vec<Vec<u32>> =
-                bins.iter().map(|bin| bin.iter().map(|piece| piece.tokens).collect()).collect();
+                bins.iter().map(|bin| bin.iter().map(|segment| segment.tokens).collect()).collect();
             let sums: Vec<u32> = lengths.iter().map(|bin| bin.iter().sum()).collect();
             assert_eq!(sums, case.packed_lens, "{name}");
             if let Some(expected) = case.seq_lengths {
@@ -172,10 +172,10 @@ mod tests {
             let mut seen: Vec<Vec<bool>> = lengths.iter().map(|n| vec![false; *n as usize]).collect();
             for bin in &bins {
                 prop_assert!(!bin.is_empty());
-                prop_assert!(bin.iter().map(|piece| piece.tokens).sum::<u32>() <= max_length);
-                for piece in bin {
-                    for at in piece.start..piece.start + piece.tokens {
-                        prop_assert!(!std::mem::replace(&mut seen[piece.row as usize][at as usize], true));
+                prop_assert!(bin.iter().map(|segment| segment.tokens).sum::<u32>() <= max_length);
+                for segment in bin {
+                    for at in segment.start..segment.start + segment.tokens {
+                        prop_assert!(!std::mem::replace(&mut seen[segment.row as usize][at as usize], true));
                     }
                 }
             }

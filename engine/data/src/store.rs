@@ -93,9 +93,9 @@ impl RowStore {
             .map(|end| u64::from_le_bytes(end.try_into().unwrap_or_default()))
             .collect();
         let hash = checksum(hasher, &ends);
-        let sound = hash == tail.hash && ends.last().map_or(0, |end| end * TOKEN_BYTES) == ends_at;
+        let valid = hash == tail.hash && ends.last().map_or(0, |end| end * TOKEN_BYTES) == ends_at;
         let tokens = Tokens::File { file, path: path.to_owned() };
-        sound.then_some((Self { tokens, ends, hash }, tail.note))
+        valid.then_some((Self { tokens, ends, hash }, tail.note))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -266,14 +266,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("tokens");
         written(&path);
-        let sound = std::fs::read(&path).unwrap();
+        let valid = std::fs::read(&path).unwrap();
         assert!(RowStore::open::<String>(&path).is_some());
-        for at in 0..sound.len() {
-            let mut bytes = sound.clone();
+        for at in 0..valid.len() {
+            let mut bytes = valid.clone();
             bytes[at] ^= 1;
             std::fs::write(&path, &bytes).unwrap();
             assert!(RowStore::open::<String>(&path).is_none(), "byte {at}");
-            std::fs::write(&path, &sound[..at]).unwrap();
+            std::fs::write(&path, &valid[..at]).unwrap();
             assert!(RowStore::open::<String>(&path).is_none(), "cut at {at}");
         }
     }

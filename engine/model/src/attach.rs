@@ -97,11 +97,12 @@ impl Model {
         let patterns = freeze.patterns.iter().map(|p| Expression::new("unfrozen_parameters", p));
         let patterns = patterns.collect::<Result<Vec<_>, _>>().map_err(refused)?;
         for parameter in self.parameters_mut() {
-            let mut learns = of_block(parameter.name());
+            let mut is_trainable = of_block(parameter.name());
             for pattern in &patterns {
-                learns = learns || pattern.is_match(parameter.name()).map_err(refused)?;
+                is_trainable =
+                    is_trainable || pattern.is_match(parameter.name()).map_err(refused)?;
             }
-            if learns {
+            if is_trainable {
                 parameter.unfreeze_as_stored()?;
             }
         }

@@ -224,7 +224,7 @@ impl Model {
         drop(x);
         let head = self.head.iter_mut().flat_map(Linear::trainables_mut);
         self.norm.weight.trained_mut().into_iter().chain(head).try_for_each(&mut *each)?;
-        let embed_learns = self.embed.trained();
+        let embed_is_trainable = self.embed.trained();
         for (index, block) in self.blocks.iter_mut().enumerate().skip(lowest).rev() {
             fleetune_compute::memory::check()?;
             let saved = match kept.pop() {
@@ -232,7 +232,7 @@ impl Model {
                 Some(BlockActivations::All(saved)) => *saved,
                 Some(BlockActivations::Input(x)) => block.forward(&pass, x, None)?.1,
             };
-            let want_dx = index > lowest || embed_learns;
+            let want_dx = index > lowest || embed_is_trainable;
             let below = block.backward(&pass, dx, saved, want_dx)?;
             block.trainables_mut().try_for_each(&mut *each)?;
             match below {
@@ -240,7 +240,7 @@ impl Model {
                 None => return Ok(loss),
             }
         }
-        if embed_learns {
+        if embed_is_trainable {
             // See `ModelSpec::pad_token_id`.
             let ids = batch.input_ids.iter().copied().zip(0..);
             let (ids, rows): (Vec<u32>, Vec<u32>) =

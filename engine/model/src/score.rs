@@ -43,8 +43,8 @@ impl Model {
                 Tensor::from_vec(elements.collect::<Vec<f32>>(), (1, width), &Device::Cpu)?
             }
         };
-        let beside = self.trainables().any(|t| t.name.starts_with("base_model."));
-        let name = if beside { "base_model.model.score.weight" } else { "score.weight" };
+        let has_adapter = self.trainables().any(|t| t.name.starts_with("base_model."));
+        let name = if has_adapter { "base_model.model.score.weight" } else { "score.weight" };
         if let Some(head) = &mut self.head {
             head.weight.freeze();
         }

@@ -17,7 +17,7 @@ pub(super) struct LargestBatch {
 impl LargestBatch {
     /// Records a micro-batch of a step that has `accumulated_batches` micro-batches.
     pub(super) fn record(&mut self, batch: &MicroBatch, accumulated_batches: usize) {
-        let heard = Self {
+        let observed = Self {
             tokens: batch.tokens_computed(),
             supervised: batch.supervised(),
             sequences: batch.sequences.len(),
@@ -25,7 +25,7 @@ impl LargestBatch {
         };
         *self = Self {
             accumulated_batches: self.accumulated_batches.max(accumulated_batches),
-            ..(*self).max(heard)
+            ..(*self).max(observed)
         };
     }
 

@@ -476,11 +476,11 @@ impl Run<'_> {
         if let Some(value) = found.values().find(|value| !value.is_finite()) {
             return Err(EngineError::Diverged { step, what: EVAL_LOSS, value: *value });
         }
-        let standing = &mut self.state.best_metric;
-        standing.eval_loss_last = found.get(EVAL_LOSS).copied();
+        let best_metric = &mut self.state.best_metric;
+        best_metric.eval_loss_last = found.get(EVAL_LOSS).copied();
         let value = found.get(&name_of(&settings.best.metric)).copied();
-        standing.metric_last = value;
-        let better = value.is_some_and(|value| standing.record(settings, step, value));
+        best_metric.metric_last = value;
+        let better = value.is_some_and(|value| best_metric.record(settings, step, value));
         metrics.more.extend(found);
         let keep = better && settings.best.load_at_end;
         if keep {

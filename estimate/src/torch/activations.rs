@@ -19,12 +19,13 @@ impl TorchRun<'_> {
         let h = u128::from(self.shape.hidden_size);
         let number = self.element_bytes();
         let input = if self.shape.layer_norm { number } else { F32 };
-        let learns = if self.base_is_trainable() && !self.shape.layer_norm { number } else { 0 };
+        let is_trainable =
+            if self.base_is_trainable() && !self.shape.layer_norm { number } else { 0 };
         let heads = match self.shape.qk_norm {
             true => F32 * u128::from(self.shape.query_width() + self.shape.key_value_width()),
             false => 0,
         };
-        u128::from(self.shape.norms) * h * (input + learns) + heads
+        u128::from(self.shape.norms) * h * (input + is_trainable) + heads
     }
 
     /// Returns the bytes per token kept by attention: rotated q and k, v, the output, and a

@@ -91,8 +91,8 @@ impl Client {
     ) -> Result<(Token, Duration), ClientError> {
         let valid_ms = valid.map_or(0, |valid| valid.as_millis() as u64);
         let message = v1::CreateJoinTokenRequest { valid_ms, uses };
-        let ask = || async { self.access().create_join_token(message).await };
-        let reply = self.call_with_retry(ask).await?;
+        let call = || async { self.access().create_join_token(message).await };
+        let reply = self.call_with_retry(call).await?;
         Ok((reply.token.parse().map_err(invalid)?, Duration::from_millis(reply.valid_ms)))
     }
 
@@ -113,8 +113,8 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn identities(&self) -> Result<Identities, ClientError> {
-        let ask = || async { self.access().list_identities(v1::ListIdentitiesRequest {}).await };
-        let reply = self.call_with_retry(ask).await?;
+        let call = || async { self.access().list_identities(v1::ListIdentitiesRequest {}).await };
+        let reply = self.call_with_retry(call).await?;
         let user = |user: v1::User| {
             let role = Role::try_from(user.role())?;
             Ok::<_, ClientError>((UserName::try_from(user.name).map_err(invalid)?, role))

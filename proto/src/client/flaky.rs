@@ -150,9 +150,9 @@ async fn interrupted_transfers_resume_in_both_directions() {
     let (store, client) = served().await;
     let bytes = bytes();
     let path = write(folder.path(), "up", &bytes);
-    let mut told = 0;
-    let (blob, size) = client.upload_file(&path, |done, _| told = done).await.unwrap();
-    assert_eq!((told, size), (bytes.len() as u64, ByteSize(bytes.len() as u64)));
+    let mut reported = 0;
+    let (blob, size) = client.upload_file(&path, |done, _| reported = done).await.unwrap();
+    assert_eq!((reported, size), (bytes.len() as u64, ByteSize(bytes.len() as u64)));
     assert_eq!(*store.received.lock().unwrap(), bytes.len(), "nothing is sent twice");
 
     let down = folder.path().join("deep/down");

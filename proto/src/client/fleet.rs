@@ -233,8 +233,8 @@ impl Client {
     ) -> Result<String, ClientError> {
         let message =
             v1::StartPipelineRequest { request_id: request.0.clone(), spec: Some(spec.into()) };
-        let ask = || async { self.fleet().start_pipeline(message.clone()).await };
-        Ok(self.call_with_retry(ask).await?.pipeline)
+        let call = || async { self.fleet().start_pipeline(message.clone()).await };
+        Ok(self.call_with_retry(call).await?.pipeline)
     }
 
     /// Returns all pipelines, newest first.
@@ -242,8 +242,8 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn pipelines(&self) -> Result<Vec<PipelineView>, ClientError> {
-        let ask = || async { self.fleet().list_pipelines(v1::ListPipelinesRequest {}).await };
-        let reply = self.call_with_retry(ask).await?;
+        let call = || async { self.fleet().list_pipelines(v1::ListPipelinesRequest {}).await };
+        let reply = self.call_with_retry(call).await?;
         Ok(reply.pipelines.into_iter().map(PipelineView::try_from).collect::<Result<_, _>>()?)
     }
 
@@ -266,8 +266,8 @@ impl Client {
     /// [`ClientError`].
     pub async fn cancel_pipeline(&self, name: &str) -> Result<PipelineView, ClientError> {
         let message = v1::PipelineRequest { pipeline: name.to_owned() };
-        let ask = || async { self.fleet().cancel_pipeline(message.clone()).await };
-        Ok(self.call_with_retry(ask).await?.try_into()?)
+        let call = || async { self.fleet().cancel_pipeline(message.clone()).await };
+        Ok(self.call_with_retry(call).await?.try_into()?)
     }
 
     /// Returns a job.
@@ -354,8 +354,8 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn collect_garbage(&self) -> Result<u64, ClientError> {
-        let ask = || async { self.fleet().collect_garbage(v1::CollectGarbageRequest {}).await };
-        Ok(self.call_with_retry(ask).await?.removed)
+        let call = || async { self.fleet().collect_garbage(v1::CollectGarbageRequest {}).await };
+        Ok(self.call_with_retry(call).await?.removed)
     }
 
     /// Lets another user read a job with its log and files, or ends that.

@@ -206,7 +206,7 @@ impl<'a> PlacementState<'a> {
             || needs.iter().enumerate().filter_map(|(family, need)| Some((family, (*need)?)));
         let spots = needs()
             .filter_map(|(family, need)| self.tightest(request, family, need, base, &avoided));
-        let Some((fit, spot)) = spots.min_by_key(|(order, _)| *order) else {
+        let Some((fit, placement)) = spots.min_by_key(|(order, _)| *order) else {
             self.nowhere.insert(request);
             return None;
         };
@@ -221,20 +221,21 @@ impl<'a> PlacementState<'a> {
         let roomy = needs().filter_map(|(family, need)| {
             let useful = useful(family);
             let adapts = useful > need;
-            let (order, spot) =
+            let (order, placement) =
                 adapts.then(|| self.tightest(request, family, useful, base, &avoided))??;
-            Some((order, Placement { vram_bytes: need, useful, ..spot }))
+            Some((order, Placement { vram_bytes: need, useful, ..placement }))
         });
         let roomy = roomy.filter(|(order, _)| order.0 <= fit.0).min_by_key(|(order, _)| *order);
-        let spot = roomy.map_or_else(
+        let placement = roomy.map_or_else(
             || Placement {
-                useful: useful(self.capacities[spot.capacity].family).max(spot.vram_bytes),
-                ..spot
+                useful: useful(self.capacities[placement.capacity].family)
+                    .max(placement.vram_bytes),
+                ..placement
             },
             |(_, roomy)| roomy,
         );
         self.useful = sized;
-        Some(spot)
+        Some(placement)
     }
 
     fn tightest(
@@ -268,11 +269,11 @@ impl<'a> PlacementState<'a> {
                 continue;
             };
             let kept = keepers.is_some_and(|agents| agents.contains(&capacity.agent.name));
-            let spot =
+            let placement =
                 Placement { capacity: open.capacity, vram_bytes: need, useful: need, passing };
             if kept || found.is_none() {
                 let order = (open.shared, open.now, !kept, open.speed, open.capacity);
-                found = Some((order, spot));
+                found = Some((order, placement));
             }
             if kept || keepers.is_none() {
                 break;
@@ -282,35 +283,39 @@ impl<'a> PlacementState<'a> {
     }
 
     /// Places a job on a GPU.
-    pub(super) fn place(&mut self, spot: &Placement, request: &'a ResourceRequest) -> AgentName {
-        self.update_gpu(spot.capacity, |capacity| {
-            capacity.now -= spot.vram_bytes;
+    pub(super) fn place(
+        &mut self,
+        placement: &Placement,
+        request: &'a ResourceRequest,
+    ) -> AgentName {
+        self.update_gpu(placement.capacity, |capacity| {
+            capacity.now -= placement.vram_bytes;
             capacity.slots_now -= 1;
-            if !spot.passing {
-                capacity.later -= spot.vram_bytes;
+            if !placement.passing {
+                capacity.later -= placement.vram_bytes;
                 capacity.slots_later -= 1;
             }
         });
-        self.touched.push(spot.capacity);
+        self.touched.push(placement.capacity);
         if let Some(word) = request.anti_affinity() {
-            self.anti_affinity_labels.entry(spot.capacity).or_default().push(word);
+            self.anti_affinity_labels.entry(placement.capacity).or_default().push(word);
         }
-        self.capacities[spot.capacity].agent.name.clone()
+        self.capacities[placement.capacity].agent.name.clone()
     }
 
     /// Returns the final reservation: the job's minimum plus unreserved memory it can use.
-    pub(super) fn grow_reservation(&mut self, spot: &Placement) -> u64 {
-        let capacity = &self.capacities[spot.capacity];
+    pub(super) fn grow_reservation(&mut self, placement: &Placement) -> u64 {
+        let capacity = &self.capacities[placement.capacity];
         // Jobs that must end before a waiting job starts get only their minimum.
-        let spare = if spot.passing { 0 } else { capacity.now.min(capacity.later) };
-        let more = (spot.useful - spot.vram_bytes).min(spare);
+        let spare = if placement.passing { 0 } else { capacity.now.min(capacity.later) };
+        let more = (placement.useful - placement.vram_bytes).min(spare);
         if more > 0 {
-            self.update_gpu(spot.capacity, |capacity| {
+            self.update_gpu(placement.capacity, |capacity| {
                 capacity.now -= more;
                 capacity.later -= more;
             });
         }
-        spot.vram_bytes + more
+        placement.vram_bytes + more
     }
 
     /// Adds a backfill reservation for a waiting job: on the GPU with the earliest expected start,
@@ -403,9 +408,9 @@ impl<'a> PlacementState<'a> {
     }
 
     /// Adds the reservation of a job that starts at this placement.
-    pub(super) fn add_job(&mut self, spot: &Placement, reservation: Reservation) {
-        self.change(spot.capacity, |capacity| {
-            capacity.allocations.to_mut().reservation(reservation);
+    pub(super) fn add_job(&mut self, placement: &Placement, reservation: Reservation) {
+        self.change(placement.capacity, |capacity| {
+            capacity.allocations.to_mut().reserve(reservation);
         });
     }
 

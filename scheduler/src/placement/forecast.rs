@@ -169,9 +169,9 @@ impl<'a> Forecast<'a> {
             let mut preemptions = preemptions();
             let (decisions, spots) =
                 round(self.state, &mut self.fleet, &mut self.fair_share, &mut preemptions);
-            for (at, spot) in &spots {
+            for (at, placement) in &spots {
                 if let Decision::Place { job, vram_bytes, .. } = &decisions[*at] {
-                    self.start_job(*job, spot, vram_bytes.0);
+                    self.start_job(*job, placement, vram_bytes.0);
                 }
             }
             if spots.is_empty() {
@@ -185,9 +185,9 @@ impl<'a> Forecast<'a> {
         }
     }
 
-    fn start_job(&mut self, id: JobId, spot: &Placement, vram_bytes: u64) {
+    fn start_job(&mut self, id: JobId, placement: &Placement, vram_bytes: u64) {
         let Some(job) = self.state.job(id) else { return };
-        let agent = self.fleet.capacities()[spot.capacity].agent;
+        let agent = self.fleet.capacities()[placement.capacity].agent;
         let ms = self.state.ms_expected(job, agent);
         self.starts.insert(id, (self.now_ms, self.endless));
         self.endless += usize::from(ms.is_none());
@@ -205,7 +205,7 @@ impl<'a> Forecast<'a> {
             preempted_by: None,
             anti_affinity: anti_affinity(&job.spec).map(str::to_owned),
         };
-        self.fleet.add_job(spot, reservation);
+        self.fleet.add_job(placement, reservation);
     }
 
     fn end_job(&mut self, job: JobId) -> Option<Reservation> {

@@ -140,11 +140,11 @@ fn round<'a>(
     {
         let Some(job) = state.job(turn.job) else { continue };
         let request = &turn.class.shape;
-        if let Some(spot) = fleet.find_best_fit(request, job) {
-            let agent = fleet.place(&spot, request);
-            let vram_bytes = ByteSize(spot.vram_bytes);
-            fair_share.place(&turn, spot.vram_bytes);
-            spots.push((decisions.len(), spot));
+        if let Some(placement) = fleet.find_best_fit(request, job) {
+            let agent = fleet.place(&placement, request);
+            let vram_bytes = ByteSize(placement.vram_bytes);
+            fair_share.place(&turn, placement.vram_bytes);
+            spots.push((decisions.len(), placement));
             decisions.push(Decision::Place { job: job.id, agent, vram_bytes });
         } else if holds == Policy::BACKFILL_RESERVATIONS_MAX {
             if fleet.is_full() {
@@ -159,9 +159,9 @@ fn round<'a>(
             fair_share.skip(&turn);
         }
     }
-    for (at, spot) in &spots {
+    for (at, placement) in &spots {
         if let Decision::Place { vram_bytes, .. } = &mut decisions[*at] {
-            *vram_bytes = ByteSize(fleet.grow_reservation(spot));
+            *vram_bytes = ByteSize(fleet.grow_reservation(placement));
         }
     }
     (decisions, spots)

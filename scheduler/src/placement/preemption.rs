@@ -91,14 +91,14 @@ impl<'a> Preemptions<'a> {
         }
         let load = &*capacity.allocations;
         let urgency = effective_priority(job.spec.priority, job.submitted_ms, self.now_ms);
-        let may_ask = |p: &&Reservation| {
+        let may_preempt = |p: &&Reservation| {
             p.running
                 && p.preempted_by.is_none()
                 && p.priority < job.spec.priority
                 && effective_priority(p.priority, p.submitted_ms, self.now_ms) < urgency
                 && p.since_ms + Policy::RUN_MS_MIN <= self.now_ms
         };
-        let mut victims: Vec<_> = load.reservations.iter().filter(may_ask).collect();
+        let mut victims: Vec<_> = load.reservations.iter().filter(may_preempt).collect();
         let busy = load.reservations.iter().any(|p| p.preempted_by.is_some());
         if victims.is_empty() || busy || !request.suits(capacity.agent) {
             return None;

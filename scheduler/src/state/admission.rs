@@ -54,7 +54,7 @@ pub(crate) fn verdict(
     let open = ByteSize(agent.vram_bytes_open().0 + own);
     let gpu = &agent.offer.gpu;
     let needed = state.need(request, agent.family).unwrap_or(ByteSize(u64::MAX));
-    let lacks = spec.requirements().and_then(|ask| ask.unmet(&agent.offer));
+    let lacks = spec.requirements().and_then(|requirements| requirements.unmet(&agent.offer));
     let lacks = lacks.or_else(|| request.is_unreadable_for(agent).then(|| too_old(agent)));
     let unsuitable = lacks.is_some();
     let conflict = anti_affinity(spec).filter(|word| own == 0 && agent.allocations.has_label(word));

@@ -41,7 +41,7 @@ pub struct Reservation {
 
 impl Allocations {
     pub(super) fn add(&mut self, job: &Job, lease: &Lease) {
-        self.reservation(Reservation::of(job, lease));
+        self.reserve(Reservation::of(job, lease));
     }
 
     pub(super) fn remove(&mut self, job: &Job) {
@@ -49,7 +49,7 @@ impl Allocations {
     }
 
     /// Adds a reservation.
-    pub(crate) fn reservation(&mut self, reservation: Reservation) {
+    pub(crate) fn reserve(&mut self, reservation: Reservation) {
         self.vram_bytes += reservation.vram_bytes;
         let at = self.reservations.partition_point(|other| other.job < reservation.job);
         self.reservations.insert(at, reservation);

@@ -235,11 +235,11 @@ impl State {
         self.record_agent_loss(&name, &missing, "was restarted while a job ran", now_ms);
         for id in missing {
             let Some(job) = self.jobs.get(&id) else { continue };
-            let told = matches!(job.phase, Phase::Assigned(_));
-            if told && !closed {
+            let is_assigned = matches!(job.phase, Phase::Assigned(_));
+            if is_assigned && !closed {
                 effects.push(Effect::Start { agent: name.clone(), job: id, attempt: job.attempt });
             } else {
-                let how = if told { "closed" } else { "restarted" };
+                let how = if is_assigned { "closed" } else { "restarted" };
                 let why = format!("agent `{name}` was {how}");
                 self.change(id, |job| job.mark_lost(why, now_ms));
                 effects.push(Effect::JobChanged(id));
@@ -321,7 +321,9 @@ impl State {
         if job.phase != Phase::Queued {
             return Err(refuse(format!("it is {}", job.phase.as_str())));
         }
-        if let Some(lacks) = job.spec.requirements().and_then(|ask| ask.unmet(&agent.offer)) {
+        if let Some(lacks) =
+            job.spec.requirements().and_then(|requirements| requirements.unmet(&agent.offer))
+        {
             return Err(refuse(format!("the GPU {lacks}")));
         }
         if let Some(word) =

@@ -93,8 +93,8 @@ impl<'a> FairShareQueue<'a> {
         let mut classes = Vec::with_capacity(state.index.classes.len());
         for (class, jobs) in &state.index.classes {
             let user = *numbers.entry(&class.user).or_insert_with(|| {
-                let standing = state.fair_share_usage(&class.user, now_ms);
-                users.push(User { name: &class.user, standing, classes: BinaryHeap::new() });
+                let usage = state.fair_share_usage(&class.user, now_ms);
+                users.push(User { name: &class.user, standing: usage, classes: BinaryHeap::new() });
                 users.len() - 1
             });
             let mut rest = jobs.iter();
@@ -120,7 +120,7 @@ impl<'a> FairShareQueue<'a> {
     /// Starts another round at another time.
     pub(crate) fn start_round(&mut self, now_ms: u64, standings: impl Iterator<Item = u64>) {
         self.now_ms = now_ms;
-        self.users.iter_mut().zip(standings).for_each(|(user, standing)| user.standing = standing);
+        self.users.iter_mut().zip(standings).for_each(|(user, usage)| user.standing = usage);
         self.begin();
     }
 
@@ -175,14 +175,9 @@ impl<'a> FairShareQueue<'a> {
 
     /// Returns a user to the heap if some lanes continue.
     fn restore_skipped(&mut self, user: usize) {
-        let User { standing, classes, .. } = &self.users[user];
+        let User { standing: usage, classes, .. } = &self.users[user];
         if let Some(Reverse(JobClassKey { level, job, .. })) = classes.peek() {
-            self.heap.push(Reverse(UserKey {
-                level: *level,
-                standing: *standing,
-                job: *job,
-                user,
-            }));
+            self.heap.push(Reverse(UserKey { level: *level, standing: *usage, job: *job, user }));
         }
     }
 }

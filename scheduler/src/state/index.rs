@@ -87,7 +87,9 @@ impl ResourceRequest {
     /// Returns whether an agent's GPU meets the requirements, apart from memory, and its version
     /// can read the job.
     pub(crate) fn suits(&self, agent: &Agent) -> bool {
-        self.requirements.as_ref().is_none_or(|ask| ask.unmet(&agent.offer).is_none())
+        self.requirements
+            .as_ref()
+            .is_none_or(|requirements| requirements.unmet(&agent.offer).is_none())
             && !self.is_unreadable_for(agent)
     }
 
@@ -105,7 +107,7 @@ impl ResourceRequest {
     }
 
     pub(crate) fn anti_affinity(&self) -> Option<&str> {
-        self.requirements.as_ref().and_then(|ask| ask.anti_affinity.as_deref())
+        self.requirements.as_ref().and_then(|requirements| requirements.anti_affinity.as_deref())
     }
 }
 

@@ -147,14 +147,14 @@ impl AdapterConfig {
 
     /// Returns the number of parameters of trainable biases.
     fn biases(&self, model: &ModelSpec, all: &[AdaptedModule], adapted: &[AdaptedModule]) -> u64 {
-        let learns = |module: &AdaptedModule| match self.bias {
+        let is_trainable = |module: &AdaptedModule| match self.bias {
             LoraBias::None => false,
             LoraBias::All => true,
             LoraBias::LoraOnly => adapted.iter().any(|other| other.name == module.name),
         };
         let biased = all.iter().filter(|module| {
             let linear = module.name.rsplit('.').next().unwrap_or_default();
-            module.kind == ModuleKind::Linear && model.has_bias(linear) && learns(module)
+            module.kind == ModuleKind::Linear && model.has_bias(linear) && is_trainable(module)
         });
         biased.map(|module| module.out_features as u64).sum()
     }

@@ -51,15 +51,15 @@ impl AdapterConfig {
     #[must_use]
     pub fn lints(&self) -> Vec<Lint> {
         let mut lints = Vec::new();
-        let mut say = |reader, message: String| lints.push(Lint { reader, message });
+        let mut warn = |reader, message: String| lints.push(Lint { reader, message });
         if self.base_model_name_or_path.is_none() {
             let why =
                 "`base_model_name_or_path` is missing: load the base and attach the adapter to it";
-            say(Reader::Peft, why.into());
+            warn(Reader::Peft, why.into());
         }
         if self.init_lora_weights.changes_base() {
             let why = "`init_lora_weights` changed the base before training, and PEFT changes it again at every load";
-            say(Reader::Peft, why.into());
+            warn(Reader::Peft, why.into());
         }
         let saved = self.modules_to_save.iter().flatten().cloned().collect::<Vec<_>>().join(", ");
         for reader in [Reader::Vllm, Reader::LlamaCpp] {
@@ -78,25 +78,25 @@ impl AdapterConfig {
                 ),
             ];
             for (_, why) in unserved.into_iter().filter(|(is, _)| *is) {
-                say(reader, format!("{why}; merge it into its base and serve that"));
+                warn(reader, format!("{why}; merge it into its base and serve that"));
             }
         }
         if self.peft_type == PeftType::Lora {
-            self.ranks_of_vllm(&mut say);
+            self.ranks_of_vllm(&mut warn);
         }
         lints
     }
 
-    fn ranks_of_vllm(&self, say: &mut impl FnMut(Reader, String)) {
+    fn ranks_of_vllm(&self, warn: &mut impl FnMut(Reader, String)) {
         let rank = self.rank_pattern.values().copied().chain([self.r]).max().unwrap_or(self.r);
         let fits = VLLM_RANKS.into_iter().find(|max| rank <= *max).unwrap_or(usize::MAX);
         if fits == usize::MAX {
             let why = format!(
                 "rank {rank} is more than the 512 it can take; combine it by svd to a lower one"
             );
-            say(Reader::Vllm, why);
+            warn(Reader::Vllm, why);
         } else if rank > VLLM_RANKS[1] {
-            say(
+            warn(
                 Reader::Vllm,
                 format!("rank {rank}: start it with --max-lora-rank {fits}, the default is 16"),
             );
@@ -104,7 +104,7 @@ impl AdapterConfig {
         if !self.rank_pattern.is_empty() || !self.alpha_pattern.is_empty() {
             let why = "rank_pattern and alpha_pattern are ignored, so some modules get a wrong factor; merge it into \
                        its base and serve that";
-            say(Reader::Vllm, why.into());
+            warn(Reader::Vllm, why.into());
         }
     }
 }
@@ -125,10 +125,10 @@ mod tests {
         };
         assert_eq!(said(&plain), Vec::<String>::new());
         let check = |config: AdapterConfig, parts: &[&str]| {
-            let said = said(&config);
-            assert_eq!(said.len(), parts.len(), "{said:?}");
-            for (said, part) in said.iter().zip(parts) {
-                assert!(said.contains(part), "{said} has no {part}");
+            let formatted = said(&config);
+            assert_eq!(formatted.len(), parts.len(), "{formatted:?}");
+            for (formatted, part) in formatted.iter().zip(parts) {
+                assert!(formatted.contains(part), "{formatted} has no {part}");
             }
         };
         let with = || plain.clone();

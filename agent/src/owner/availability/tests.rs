@@ -110,8 +110,8 @@ fn a_clock_that_is_set_neither_opens_a_gpu_nor_keeps_it_closed() {
 #[test]
 fn small_changes_are_reported_once() {
     let mut day = Day::new(|_| {});
-    let said = day.after(0, &gpu(&[(7, "blender", 4000)]));
-    assert_eq!(day.after(1, &gpu(&[(7, "blender", 4200)])), said);
+    let reported = day.after(0, &gpu(&[(7, "blender", 4000)]));
+    assert_eq!(day.after(1, &gpu(&[(7, "blender", 4200)])), reported);
     assert_eq!(
         day.after(1, &gpu(&[(7, "blender", 4300)])),
         foreign_programs("blender", 1, 4300, None)

@@ -69,11 +69,11 @@ async fn run_until_interrupted(output: Output, folder: PathBuf) -> Result<(), Fa
     let stop = tokio::spawn(shutdown_signal());
     let gpu = usable_gpu(&output);
     let cluster = LocalCluster::start(&folder, gpu.as_ref()).await?;
-    let told = tokio::select! {
-        told = Box::pin(run_steps(&output, &cluster, &folder, gpu.as_ref())) => told,
+    let outcome = tokio::select! {
+        outcome = Box::pin(run_steps(&output, &cluster, &folder, gpu.as_ref())) => outcome,
         _ = stop => Err(Failure::Interrupted(Some("the demo was stopped and cleaned up".into()))),
     };
-    told.and(cluster.stop().await)
+    outcome.and(cluster.stop().await)
 }
 
 /// Prints the demo's report in table mode. The other output modes print only results.
@@ -299,10 +299,10 @@ async fn train(
     cluster: &LocalCluster,
     ids: &[JobId],
 ) -> Result<Vec<JobView>, Failure> {
-    let mut crowd = MultiJobWatch::watch(&cluster.client, ids);
+    let mut watch = MultiJobWatch::watch(&cluster.client, ids);
     let mut bars = Bars::new(output);
     let mut jobs: BTreeMap<JobId, JobView> = BTreeMap::new();
-    while let Some((id, event)) = crowd.next().await? {
+    while let Some((id, event)) = watch.next().await? {
         match event {
             WatchEvent::Job(job) => {
                 let again = jobs.get(&id).is_some_and(|before| before.attempt < job.attempt);

@@ -67,11 +67,11 @@ impl Model {
         let ours = |spec| Sizer::Fleetune { model: Box::new(spec), device };
         let torch = |shape| Sizer::Torch { shape: Box::new(shape), setting };
         let assumed = |shape: &SizingSpec| {
-            let told = format!(
+            let message = format!(
                 "architecture `{}` is not known; sized as a Llama of the same sizes",
                 shape.model_type
             );
-            shape.assumed.then_some(told)
+            shape.assumed.then_some(message)
         };
         match (runtime, self.spec) {
             (Some(RuntimeArg::Hf), _) => {

@@ -18,14 +18,14 @@ struct Line {
 fn sized(flags: &str) -> Result<(Sizer, Recipe), String> {
     let words = std::iter::once("estimate").chain(flags.split_whitespace());
     let estimate = Line::try_parse_from(words).map_err(|error| error.to_string())?.estimate;
-    let told = |failure| match failure {
+    let message = |failure| match failure {
         Failure::Error(report) => report.message,
         other => format!("{other:?}"),
     };
-    let (disk, model) = estimate.source(&Context::local()).map_err(told)?;
+    let (disk, model) = estimate.source(&Context::local()).map_err(message)?;
     let setting = estimate.setting(Default::default());
-    let (sizer, _) = model.sizer(estimate.runtime, Device::Cuda, setting).map_err(told)?;
-    let recipe = estimate.recipe_of(disk, &sizer).map_err(told)?;
+    let (sizer, _) = model.sizer(estimate.runtime, Device::Cuda, setting).map_err(message)?;
+    let recipe = estimate.recipe_of(disk, &sizer).map_err(message)?;
     Ok((sizer, recipe))
 }
 

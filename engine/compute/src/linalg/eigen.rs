@@ -88,10 +88,10 @@ fn tridiagonal(a: &mut [f64], n: usize) -> Tridiagonal {
         }
         let x = &a[k * n + k + 1..(k + 1) * n];
         let norm = dot(x, x).sqrt();
-        let turned = if x[0] > 0.0 { -norm } else { norm };
-        it.off_diagonal.push(turned);
+        let product = if x[0] > 0.0 { -norm } else { norm };
+        it.off_diagonal.push(product);
         let mut v = x.to_vec();
-        v[0] -= turned;
+        v[0] -= product;
         let length = dot(&v, &v).sqrt();
         if length > 0.0 {
             v.iter_mut().for_each(|v| *v /= length);
@@ -184,10 +184,10 @@ impl Tridiagonal {
             }
             (sin, cos) = (outer / length, bulge / length);
             let lowered = d[i + 1] - owed;
-            let turned = (d[i] - lowered) * sin + 2.0 * cos * inner;
-            owed = sin * turned;
+            let product = (d[i] - lowered) * sin + 2.0 * cos * inner;
+            owed = sin * product;
             d[i + 1] = lowered + owed;
-            bulge = cos * turned - inner;
+            bulge = cos * product - inner;
             rotate(vectors, i, sin, cos);
         }
         d[first] -= owed;

@@ -182,7 +182,7 @@ pub(super) mod tests {
         let it = svd(&matrix, 16).unwrap();
         eprintln!("576 × 1536, rank 16: {:.2} s", begun.elapsed().as_secs_f64());
         // A·v = s·u, for every triple.
-        let turned = matrix.matmul(&it.vt.t().unwrap()).unwrap();
-        assert!(difference(&turned, &it.us().unwrap()) < 1e-4);
+        let transposed = matrix.matmul(&it.vt.t().unwrap()).unwrap();
+        assert!(difference(&transposed, &it.us().unwrap()) < 1e-4);
     }
 }

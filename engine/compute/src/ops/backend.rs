@@ -351,7 +351,7 @@ pub trait Backend: Debug + Send + Sync {
     /// Rotates each head of `x` (`[T, heads · head_dim]`), or its first elements, by the angles of
     /// its token, in place. [`RopeDirection::Inverse`] computes the gradient. Pairs are formed as in
     /// `rotate_half` of Hugging Face (arXiv 2104.09864).
-    fn rotate(&self, x: &Tensor, rotary: &Rotary, turn: RopeDirection) -> Result<()>;
+    fn rotate(&self, x: &Tensor, rotary: &Rotary, direction: RopeDirection) -> Result<()>;
 
     /// Computes `activation(gate) · up` (arXiv 2002.05202), all `[T, F]`.
     fn gated(&self, activation: Activation, gate: &Tensor, up: &Tensor) -> Result<Tensor>;

@@ -51,7 +51,7 @@ impl CodeMap {
 
     fn new(codebook: &'static Codebook<256>) -> Self {
         let nearest = |at: usize| codebook.nearest(at as f32 / HALF - 1.0);
-        let stretch = |first: u32| {
+        let bucket = |first: u32| {
             let ends = [first << LOW_BITS, (first << LOW_BITS) | ((1 << LOW_BITS) - 1)]
                 .map(f32::from_bits);
             let code = codebook.nearest(ends[0].min(ends[1]));
@@ -59,7 +59,7 @@ impl CodeMap {
             NearestCodes { code, middle: middle.unwrap_or(f32::INFINITY) }
         };
         let grid: Box<[u8]> = (0..GRID).map(nearest).collect();
-        let stretches: Box<[NearestCodes]> = (0..BUCKETS as u32).map(stretch).collect();
+        let stretches: Box<[NearestCodes]> = (0..BUCKETS as u32).map(bucket).collect();
         let sized = "one entry per index";
         Self {
             codebook,
@@ -105,8 +105,8 @@ simd_dispatch! {
             }
             for ((code, number), place) in codes.iter_mut().zip(&scaled).zip(&places) {
                 let large = map.grid[*place as usize % GRID];
-                let stretch = map.buckets[(number.to_bits() >> LOW_BITS) as usize];
-                let small = stretch.code.wrapping_add(u8::from(*number > stretch.middle));
+                let bucket = map.buckets[(number.to_bits() >> LOW_BITS) as usize];
+                let small = bucket.code.wrapping_add(u8::from(*number > bucket.middle));
                 *code = if number.abs() < SMALL { small } else { large };
             }
         }

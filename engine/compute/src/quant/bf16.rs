@@ -20,8 +20,8 @@ impl Bf16 {
     #[must_use]
     pub fn encode(values: &[f32]) -> Self {
         let mut elements = vec![bf16::ZERO; values.len()];
-        let pieces = elements.par_chunks_mut(CHUNK).zip(values.par_chunks(CHUNK));
-        pieces.for_each(|(elements, values)| downcast(elements, values));
+        let chunks = elements.par_chunks_mut(CHUNK).zip(values.par_chunks(CHUNK));
+        chunks.for_each(|(elements, values)| downcast(elements, values));
         Self(elements)
     }
 }

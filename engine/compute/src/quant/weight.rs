@@ -83,9 +83,9 @@ impl QuantizedMatrix {
     }
 
     fn dequantize_to_tensor(&self, from: usize, tensor: &Tensor) -> Result<()> {
-        let mut unpacked = Ok(());
-        edit(tensor, |out| unpacked = self.dequantize_into(from, out))?;
-        unpacked
+        let mut dequantized = Ok(());
+        edit(tensor, |out| dequantized = self.dequantize_into(from, out))?;
+        dequantized
     }
 
     /// Dequantises the rows `ids`, on the device that stores the matrix: `[ids, in]`.
@@ -95,13 +95,13 @@ impl QuantizedMatrix {
             return Ok(rows.into());
         }
         let rows = zeros(ids.len(), width)?;
-        let mut unpacked = Ok(());
+        let mut dequantized = Ok(());
         edit(&rows, |rows| {
             let rows = rows.par_chunks_mut(width).zip(ids);
-            unpacked = rows
+            dequantized = rows
                 .try_for_each(|(row, id)| self.storage.dequantize_into(*id as usize * width, row));
         })?;
-        unpacked.map(|()| rows)
+        dequantized.map(|()| rows)
     }
 
     /// Calls `each` for every tile, with its first row and its elements in f32. The tensor is

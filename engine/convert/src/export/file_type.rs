@@ -198,12 +198,12 @@ impl TensorType {
         }
     }
 
-    /// Returns the size of `numbers` elements in bytes.
-    pub(super) fn bytes(self, numbers: usize) -> usize {
+    /// Returns the size of `elements` elements in bytes.
+    pub(super) fn bytes(self, elements: usize) -> usize {
         match self {
-            Self::F32 => numbers * 4,
-            Self::F16 | Self::Bf16 => numbers * 2,
-            Self::Block(kind) => numbers / kind.block_size() * kind.type_size(),
+            Self::F32 => elements * 4,
+            Self::F16 | Self::Bf16 => elements * 2,
+            Self::Block(kind) => elements / kind.block_size() * kind.type_size(),
         }
     }
 
@@ -212,9 +212,9 @@ impl TensorType {
         if let Self::Block(kind) = self {
             return Ok(QTensor::quantize(tensor.on_cpu()?, kind)?.data()?.into_owned());
         }
-        let numbers = slices::view(tensor)?;
-        let mut bytes = Vec::with_capacity(self.bytes(numbers.len()));
-        for x in &*numbers {
+        let elements = slices::view(tensor)?;
+        let mut bytes = Vec::with_capacity(self.bytes(elements.len()));
+        for x in &*elements {
             match self {
                 Self::F16 => bytes.extend(f16::from_f32(*x).to_le_bytes()),
                 Self::Bf16 => bytes.extend(bf16::from_f32(*x).to_le_bytes()),

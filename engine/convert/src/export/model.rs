@@ -122,9 +122,9 @@ pub(super) fn interleaved_heads(name: &str, spec: &ModelSpec) -> Option<usize> {
 
 /// Returns the tensors with which GGUF stores scaled rotary frequencies.
 fn rotary_factors(spec: &ModelSpec) -> Result<Vec<(&'static str, Tensor)>> {
-    let of = |numbers: Vec<f32>| {
-        let length = numbers.len();
-        slices::tensor(numbers, &[length])
+    let of = |elements: Vec<f32>| {
+        let length = elements.len();
+        slices::tensor(elements, &[length])
     };
     let narrow = |factors: &[f64]| of(factors.iter().map(|x| *x as f32).collect());
     Ok(match &spec.rope_scaling {

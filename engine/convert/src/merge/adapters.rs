@@ -55,15 +55,15 @@ pub fn combine_adapters(order: &CombineOrder) -> Result<CombineSummary> {
     let adapters = adapters.collect::<Result<Vec<_>>>()?;
     let base = adapters.iter().find_map(Adapter::base);
     let other = |adapter: &Adapter| adapter.base().zip(base).is_some_and(|(a, b)| !a.matches(b));
-    let stranger = adapters.iter().position(other);
-    if let Some(at) = stranger.filter(|_| !order.other_base) {
+    let mismatch = adapters.iter().position(other);
+    if let Some(at) = mismatch.filter(|_| !order.other_base) {
         return Err(EngineError::input(format!(
             "{}: was trained on another base than the adapters before it; combine adapters of one base, or allow \
              others (--allow-other-base)",
             order.adapters[at].display()
         )));
     }
-    let base = base.filter(|_| stranger.is_none()).cloned();
+    let base = base.filter(|_| mismatch.is_none()).cloned();
     std::fs::create_dir_all(&order.out).map_err(|e| EngineError::io(&order.out, e))?;
     publish(&order.out, |folder| {
         let combined = order.combination.of(&adapters)?;

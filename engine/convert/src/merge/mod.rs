@@ -54,14 +54,14 @@ pub fn merge(order: &MergeOrder, observer: &mut dyn Observer) -> Result<TrainSum
     let spec = adapter.resize(base.spec())?;
     base::check_mergeable(&adapter, &spec)?;
     let estimate = fleetune_estimate::estimate_merge(&spec, Device::Cpu);
-    let stranger = adapter.base_mismatch_warning(&order.model)?;
-    if let Some(why) = stranger.as_ref().filter(|_| !order.other_base) {
+    let mismatch = adapter.base_mismatch_warning(&order.model)?;
+    if let Some(why) = mismatch.as_ref().filter(|_| !order.other_base) {
         return Err(EngineError::input(format!(
             "{why}; merge it into its own base, or allow another one (--allow-other-base)"
         )));
     }
     let mut log = |message| observer.event(TrainerEvent::Log { message });
-    stranger.map(&mut log);
+    mismatch.map(&mut log);
     head_warning(&order.model, base.spec())?.map(&mut log);
     if spec.vocab_size != base.spec().vocab_size {
         let tokenizer = if order.adapter.join("tokenizer.json").is_file() {

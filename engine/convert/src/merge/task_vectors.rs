@@ -145,11 +145,11 @@ mod tests {
                 .iter()
                 .collect();
         let tensors = read_all(&path).unwrap();
-        let numbers = |name: &str| slices::view(&tensors[name]).unwrap().to_vec();
-        let vectors = [numbers("tv.0"), numbers("tv.1"), numbers("tv.2")];
-        let weights = numbers("weights");
+        let elements = |name: &str| slices::view(&tensors[name]).unwrap().to_vec();
+        let vectors = [elements("tv.0"), elements("tv.1"), elements("tv.2")];
+        let weights = elements("weights");
         let check = |name: &str, found: &[f32]| {
-            for (found, expected) in found.iter().zip(numbers(name)) {
+            for (found, expected) in found.iter().zip(elements(name)) {
                 assert!((found - expected).abs() < 1e-6, "{name}: {found} {expected}");
             }
         };

@@ -40,11 +40,11 @@ impl MergedFile {
 
     /// Writes the next tensor, given as f32.
     pub(crate) fn put(&mut self, tensor: &Tensor) -> Result<()> {
-        let numbers = slices::view(tensor)?;
+        let elements = slices::view(tensor)?;
         match self.left.pop().map_or(Dtype::F32, |entry| entry.dtype) {
-            Dtype::F16 => self.file.write_elements(&numbers, |x| f16::from_f32(x).to_le_bytes()),
-            Dtype::BF16 => self.file.write_elements(&numbers, |x| bf16::from_f32(x).to_le_bytes()),
-            _ => self.file.write_f32(&numbers),
+            Dtype::F16 => self.file.write_elements(&elements, |x| f16::from_f32(x).to_le_bytes()),
+            Dtype::BF16 => self.file.write_elements(&elements, |x| bf16::from_f32(x).to_le_bytes()),
+            _ => self.file.write_f32(&elements),
         }
     }
 

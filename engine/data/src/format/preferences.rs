@@ -42,7 +42,8 @@ pub(super) fn pair(columns: &Columns<'_>, vocab_size: usize) -> Result<Line, Str
             let mut prompt = chosen[..shared].to_vec();
             if let Prompt::Text(text) = opening {
                 // A prompt in plain text usually repeats the first question.
-                let says = |m: &Message| m.content().is_some_and(|said| said.trim() == text.trim());
+                let says =
+                    |m: &Message| m.content().is_some_and(|content| content.trim() == text.trim());
                 if !prompt.iter().any(|message| message.role == Role::User) {
                     prompt.push(Message::new(Role::User, text));
                 } else if !prompt.iter().any(says) {
@@ -256,8 +257,9 @@ mod tests {
         else {
             panic!("{sample:?}")
         };
-        let say = |m: &Message| format!("{}: {}", m.role.name(), m.content().unwrap_or_default());
-        (messages.iter().map(say).collect(), completion_from.unwrap())
+        let format_message =
+            |m: &Message| format!("{}: {}", m.role.name(), m.content().unwrap_or_default());
+        (messages.iter().map(format_message).collect(), completion_from.unwrap())
     }
 
     #[test]

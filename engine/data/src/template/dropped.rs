@@ -13,16 +13,16 @@ pub(super) fn check_answers(
 ) -> Result<(), String> {
     let mut rest = written;
     for i in turns {
-        let said = escaped.contents[*i].as_str();
+        let content = escaped.contents[*i].as_str();
         let called = escaped.calls[*i].iter().all(|part| occurs(rest, part));
-        let Some(at) = rest.find(said).filter(|_| called) else {
+        let Some(at) = rest.find(content).filter(|_| called) else {
             return Err(format!(
                 "drops what the assistant {} in message {}; use a template that renders it",
                 if called { "says" } else { "calls" },
                 i + 1
             ));
         };
-        rest = &rest[at + said.len()..];
+        rest = &rest[at + content.len()..];
     }
     Ok(())
 }
@@ -63,11 +63,11 @@ fn first_missing_message(
     escaped: &EscapedConversation,
     text: &str,
 ) -> Option<usize> {
-    let said = &escaped.contents;
+    let content = &escaped.contents;
     let mut rest = text;
-    let in_order = said.iter().all(|said| match rest.find(said) {
+    let in_order = content.iter().all(|content| match rest.find(content) {
         Some(at) => {
-            rest = &rest[at + said.len()..];
+            rest = &rest[at + content.len()..];
             true
         }
         None => false,
@@ -78,8 +78,8 @@ fn first_missing_message(
     // Templates may change the order of messages. One text can be part of another, such as a tool's answer that the
     // assistant repeats, so it must occur as often as in the messages.
     let missing = |i: &usize| {
-        let part = &said[*i];
-        let needed = said.iter().map(|other| other.matches(part).count()).sum();
+        let part = &content[*i];
+        let needed = content.iter().map(|other| other.matches(part).count()).sum();
         !part.is_empty() && !occurs_times(text, part, needed)
     };
     let others = conversation.messages.iter().enumerate();

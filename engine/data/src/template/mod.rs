@@ -289,10 +289,10 @@ impl ChatTemplate {
     /// Returns where the first message begins in `text`, which ends with that message. No prompt can be rendered before
     /// it, because templates read `messages[0]`.
     fn first_start(&self, escaped: &EscapedConversation, text: &str) -> usize {
-        let said = text.rfind(&escaped.contents[0]).unwrap_or(text.len());
+        let content_at = text.rfind(&escaped.contents[0]).unwrap_or(text.len());
         let opening = self.opening.get_or_init(|| self.find_opening().unwrap_or_default());
-        let after = text[..said].rfind(opening).map(|at| at + opening.len());
-        after.filter(|_| !opening.is_empty()).unwrap_or(said)
+        let after = text[..content_at].rfind(opening).map(|at| at + opening.len());
+        after.filter(|_| !opening.is_empty()).unwrap_or(content_at)
     }
 
     /// Returns the text that `add_generation_prompt` adds to a prompt.

@@ -217,14 +217,14 @@ mod tests {
     #[test]
     fn greedy_counts_on_and_reads_each_token_once() {
         let mut model = counting();
-        let mut told = Vec::new();
+        let mut emitted = Vec::new();
         let settings = Settings { max_new_tokens: 3, ..Settings::default() };
         let made = generate(&mut model, &[0, 1], &settings, |id| {
-            told.push(id);
+            emitted.push(id);
             Ok(())
         });
         assert_eq!(made.unwrap(), Generation { ids: vec![2, 3, 4], end: End::Length });
-        assert_eq!(told, [2, 3, 4]);
+        assert_eq!(emitted, [2, 3, 4]);
         assert_eq!(model.calls, [vec![0, 1], vec![2], vec![3]]);
     }
 

@@ -71,17 +71,17 @@ mod tests {
         let mut ids = tokenizer.encode(text).unwrap();
         ids.insert(3, 2); // special tokens are skipped
         let mut stream = TextStream::new(&tokenizer);
-        let mut told = String::new();
+        let mut emitted = String::new();
         let mut pieces = 0;
         for id in ids {
             if let Some(piece) = stream.push(id).unwrap() {
                 assert!(!piece.contains(char::REPLACEMENT_CHARACTER));
-                told += &piece;
+                emitted += &piece;
                 pieces += 1;
             }
         }
         assert_eq!(stream.finish().unwrap(), None);
-        assert_eq!(told, text);
+        assert_eq!(emitted, text);
         assert!(pieces > 8, "{pieces}");
 
         let crab = tokenizer.encode("🦀").unwrap();

@@ -54,9 +54,9 @@ impl ModelFingerprint {
                 let matrix = files.read(&name)?;
                 let elements = slices::view(&matrix)?;
                 let mut bytes = Vec::new();
-                for piece in elements.chunks(1 << 14) {
+                for chunk in elements.chunks(1 << 14) {
                     bytes.clear();
-                    bytes.extend(piece.iter().flat_map(|number| number.to_le_bytes()));
+                    bytes.extend(chunk.iter().flat_map(|number| number.to_le_bytes()));
                     hasher.update(&bytes);
                 }
                 // The second term varies the column, which would otherwise always be one of the

@@ -111,14 +111,14 @@ impl Shards {
             return Ok(false);
         }
         let (mut file_a, mut file_b) = (a.open()?, b.open()?);
-        let (mut piece_a, mut piece_b) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
+        let (mut chunk_a, mut chunk_b) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
         let mut left = a.bytes as usize;
         while left > 0 {
             let size = left.min(CHUNK_BYTES);
-            let (piece_a, piece_b) = (&mut piece_a[..size], &mut piece_b[..size]);
-            file_a.read_exact(piece_a).map_err(|e| EngineError::io(&a.path, e))?;
-            file_b.read_exact(piece_b).map_err(|e| EngineError::io(&b.path, e))?;
-            if piece_a != piece_b {
+            let (chunk_a, chunk_b) = (&mut chunk_a[..size], &mut chunk_b[..size]);
+            file_a.read_exact(chunk_a).map_err(|e| EngineError::io(&a.path, e))?;
+            file_b.read_exact(chunk_b).map_err(|e| EngineError::io(&b.path, e))?;
+            if chunk_a != chunk_b {
                 return Ok(false);
             }
             left -= size;

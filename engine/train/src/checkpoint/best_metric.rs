@@ -74,14 +74,14 @@ mod tests {
     /// Returns the step at which the run stops early, and the best step up to then.
     fn heard(keys: &str, values: &[f64]) -> (Option<u64>, u64) {
         let settings = settings(keys);
-        let mut standing = BestMetric::default();
+        let mut best_metric = BestMetric::default();
         for (step, value) in (1..).zip(values) {
-            standing.record(&settings, step, *value);
-            if standing.should_stop_early(&settings) {
-                return (Some(step), standing.best.unwrap().step);
+            best_metric.record(&settings, step, *value);
+            if best_metric.should_stop_early(&settings) {
+                return (Some(step), best_metric.best.unwrap().step);
             }
         }
-        (None, standing.best.unwrap().step)
+        (None, best_metric.best.unwrap().step)
     }
 
     #[test]

@@ -75,7 +75,7 @@ impl Moments {
         let storage = match pages {
             None => MomentStorage::Memory(
                 chunks(count)
-                    .map(|piece| forms.iter().map(|form| form.zeros(piece.len())).collect())
+                    .map(|chunk| forms.iter().map(|form| form.zeros(chunk.len())).collect())
                     .collect(),
             ),
             Some(pages) => {
@@ -145,7 +145,7 @@ impl Moments {
     /// Writes one array of one moment.
     pub(super) fn write(&self, moment: usize, array: usize, file: &mut TensorFile) -> Result<()> {
         for (index, range) in chunks(self.count).enumerate() {
-            let piece = match &self.storage {
+            let chunk = match &self.storage {
                 MomentStorage::Memory(pieces) => Cow::Borrowed(&pieces[index]),
                 MomentStorage::File(pages, from) => {
                     let from = file_offset(&self.forms, *from, index);
@@ -153,7 +153,7 @@ impl Moments {
                 }
                 MomentStorage::Gpu(arrays) => return store(&arrays[moment][array], file),
             };
-            file.write(&piece[moment].array_bytes(array))?;
+            file.write(&chunk[moment].array_bytes(array))?;
         }
         Ok(())
     }
@@ -212,8 +212,8 @@ fn chunks(count: usize) -> impl Iterator<Item = Range<usize>> {
 
 /// Returns the file offset of chunk `index`.
 fn file_offset(forms: &[MomentFormat], from: u64, index: usize) -> u64 {
-    let piece: usize = forms.iter().map(|form| form.bytes(CHUNK)).sum();
-    from + (index * piece) as u64
+    let chunk: usize = forms.iter().map(|form| form.bytes(CHUNK)).sum();
+    from + (index * chunk) as u64
 }
 
 fn fetch(

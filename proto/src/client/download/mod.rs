@@ -126,10 +126,10 @@ impl Client {
         }
         let message = v1::OutboardRequest { hash: blob.0.to_vec() };
         let limit = outboard_limit(bytes);
-        let ask = || async {
+        let call = || async {
             self.blobs().max_decoding_message_size(limit).outboard(message.clone()).await
         };
-        Ok(read_outboard(blob, bytes, &self.call_with_retry(ask).await?.values)?)
+        Ok(read_outboard(blob, bytes, &self.call_with_retry(call).await?.values)?)
     }
 
     /// Fetches the outboard with a single request.

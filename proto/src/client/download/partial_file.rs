@@ -71,7 +71,7 @@ pub(super) struct PartialFile {
 impl PartialFile {
     /// Opens a partial file and verifies which chunks it contains.
     pub(super) async fn open(path: PathBuf, outboard: Outboard) -> Result<Self, ClientError> {
-        let look = move || {
+        let inspect = move || {
             let (mut missing, mut verified_bytes) = (Missing::default(), 0);
             let mut options = File::options();
             let file = options.create(true).truncate(false).read(true).write(true).open(&path);
@@ -98,7 +98,7 @@ impl PartialFile {
                 verified_bytes: AtomicU64::new(verified_bytes),
             })
         };
-        blocking(look).await?
+        blocking(inspect).await?
     }
 
     pub(super) fn outboard(&self) -> &Outboard {

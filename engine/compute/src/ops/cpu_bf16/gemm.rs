@@ -92,7 +92,7 @@ pub(super) fn multiply<N: Element>(
         }
         _ => {}
     }
-    let Scratch { unpacked, panels } = scratch;
+    let Scratch { unpacked: dequantized, panels } = scratch;
     let out = SharedOutput::of(out, columns);
     for first in (0..columns).step_by(band.max(1)) {
         let here = first..columns.min(first + band);
@@ -101,11 +101,11 @@ pub(super) fn multiply<N: Element>(
             let right = match main.1 {
                 Right::Rows(matrix) => {
                     let (from, count) = (at * columns, deep * columns);
-                    Right::Rows(dense_slice(matrix, unpacked, from, count, columns)?)
+                    Right::Rows(dense_slice(matrix, dequantized, from, count, columns)?)
                 }
                 Right::Columns(matrix) => {
                     let (from, count) = (first * depth, here.len() * depth);
-                    Right::Columns(dense_slice(matrix, unpacked, from, count, depth)?)
+                    Right::Columns(dense_slice(matrix, dequantized, from, count, depth)?)
                 }
             };
             let product = GemmBlock {

@@ -209,8 +209,9 @@ impl Bf16Cpu {
             let width = few.dim(1)?;
             let few = to_bf16(few)?;
             let few = view_as::<bf16>(&few)?;
-            let turn = |out: &mut [bf16]| pack::transposed(out, &few, (width, 0..width), depth);
-            transposed.append(&mut allocate_with(width * depth, turn).0);
+            let direction =
+                |out: &mut [bf16]| pack::transposed(out, &few, (width, 0..width), depth);
+            transposed.append(&mut allocate_with(width * depth, direction).0);
         }
         let x = to_bf16(x)?;
         let x = view_as::<bf16>(&x)?;
@@ -292,9 +293,9 @@ impl Backend for Bf16Cpu {
             done = slabs.map(|(slab, sum)| (slab * SLAB_ROWS, sum)).try_for_each(|(from, sum)| {
                 let rows = from..(from + SLAB_ROWS).min(outs);
                 let count = rows.len() * depth;
-                let turn = |out: &mut [bf16]| pack::transposed(out, &dy, (outs, rows), depth);
-                let (turned, ()) = allocate_with(count, turn);
-                self.matmul(sum, Left { elements: &turned, depth }, &x, ins, true)
+                let direction = |out: &mut [bf16]| pack::transposed(out, &dy, (outs, rows), depth);
+                let (transposed, ()) = allocate_with(count, direction);
+                self.matmul(sum, Left { elements: &transposed, depth }, &x, ins, true)
             });
         })?;
         done
@@ -384,8 +385,8 @@ impl Backend for Bf16Cpu {
         }))
     }
 
-    fn rotate(&self, x: &Tensor, rotary: &Rotary, turn: RopeDirection) -> Result<()> {
-        rope::rotate::<bf16>(x, rotary, turn)
+    fn rotate(&self, x: &Tensor, rotary: &Rotary, direction: RopeDirection) -> Result<()> {
+        rope::rotate::<bf16>(x, rotary, direction)
     }
 
     fn gated(&self, activation: Activation, gate: &Tensor, up: &Tensor) -> Result<Tensor> {

@@ -215,8 +215,8 @@ mod tests {
                 let (begin, width) = panel(outs, depth, column / COLUMNS);
                 for t in 0..depth.next_multiple_of(2) {
                     let at = begin + (t / 2 * width + column % COLUMNS) * 2 + t % 2;
-                    let there = column < outs && t < depth;
-                    let expected = if there { w[column * depth + t] } else { bf16::ZERO };
+                    let in_bounds = column < outs && t < depth;
+                    let expected = if in_bounds { w[column * depth + t] } else { bf16::ZERO };
                     assert_eq!(panels[at], expected, "{outs} {depth}: {column} {t}");
                 }
             }

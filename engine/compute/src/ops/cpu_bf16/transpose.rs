@@ -117,12 +117,12 @@ mod tests {
     #[test]
     fn rows_become_columns() {
         let square: Square = std::array::from_fn(|i| std::array::from_fn(|j| (i * 100 + j) as u32));
-        for turn in [transpose, reference] {
-            let mut turned = square;
-            turn(&mut turned);
+        for direction in [transpose, reference] {
+            let mut transposed = square;
+            direction(&mut transposed);
             for i in 0..SIDE {
                 for j in 0..SIDE {
-                    assert_eq!(turned[i][j], square[j][i]);
+                    assert_eq!(transposed[i][j], square[j][i]);
                 }
             }
         }

@@ -152,8 +152,8 @@ impl Backend for F32Cpu {
         dweight.then(|| norm::backward_weight::<f32, f32>(dy, x, rstd)).transpose()
     }
 
-    fn rotate(&self, x: &Tensor, rotary: &Rotary, turn: RopeDirection) -> Result<()> {
-        rope::rotate::<f32>(x, rotary, turn)
+    fn rotate(&self, x: &Tensor, rotary: &Rotary, direction: RopeDirection) -> Result<()> {
+        rope::rotate::<f32>(x, rotary, direction)
     }
 
     fn gated(&self, activation: Activation, gate: &Tensor, up: &Tensor) -> Result<Tensor> {

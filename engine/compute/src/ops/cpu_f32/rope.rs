@@ -25,10 +25,14 @@ simd_dispatch! {
     }
 }
 
-pub(crate) fn rotate<N: Element>(x: &Tensor, rotary: &Rotary, turn: RopeDirection) -> Result<()> {
+pub(crate) fn rotate<N: Element>(
+    x: &Tensor,
+    rotary: &Rotary,
+    direction: RopeDirection,
+) -> Result<()> {
     let (_, width) = x.dims2()?;
     let half = rotary.half;
-    let sign = match turn {
+    let sign = match direction {
         RopeDirection::Forward => 1.0,
         RopeDirection::Inverse => -1.0,
     };

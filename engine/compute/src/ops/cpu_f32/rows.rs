@@ -156,8 +156,8 @@ pub(super) fn project_few_quantized(x: &Tensor, w: &QuantizedMatrix) -> Result<T
     let x = &*x;
     let per_task = parallel::rows_per_task(width);
     // `[outs, tokens]`, so that each task writes to one part.
-    let mut turned = vec![0.0; tokens * outs];
-    let tasks = turned.par_chunks_mut(per_task * tokens).enumerate();
+    let mut transposed = vec![0.0; tokens * outs];
+    let tasks = transposed.par_chunks_mut(per_task * tokens).enumerate();
     tasks.try_for_each_init(
         || vec![0.0; per_task * width],
         |buffer, (task, y)| -> Result<()> {
@@ -174,9 +174,9 @@ pub(super) fn project_few_quantized(x: &Tensor, w: &QuantizedMatrix) -> Result<T
         },
     )?;
     if tokens == 1 {
-        return tensor(turned, &[1, outs]);
+        return tensor(transposed, &[1, outs]);
     }
-    tensor(turned, &[outs, tokens])?.t()?.contiguous()
+    tensor(transposed, &[outs, tokens])?.t()?.contiguous()
 }
 
 /// Computes `x · wᵀ`, one dot product per element.

@@ -149,7 +149,7 @@ pub(super) fn rotate(
     cuda: &Cuda,
     x: &GpuTensor,
     rotary: &Rotary,
-    turn: RopeDirection,
+    direction: RopeDirection,
 ) -> Result<()> {
     let (half, head_dim) = (rotary.half, rotary.head_dim);
     require_tensor(x, x.dims(), &FLOATS)?;
@@ -164,7 +164,7 @@ pub(super) fn rotate(
     let [cos, sin] = rotary.on_gpu(&cuda.gpu)?;
     let heads = width / head_dim;
     let pairs = tokens * heads * half;
-    let sign = match turn {
+    let sign = match direction {
         RopeDirection::Forward => 1.0,
         RopeDirection::Inverse => -1.0,
     };

@@ -277,8 +277,8 @@ impl Backend for Cuda {
         dweight.then(|| rows::rms_norm_backward_weight(self, dy, x, rstd)).transpose()
     }
 
-    fn rotate(&self, x: &Tensor, rotary: &Rotary, turn: RopeDirection) -> Result<()> {
-        elementwise::rotate(self, x.on_gpu()?, rotary, turn)
+    fn rotate(&self, x: &Tensor, rotary: &Rotary, direction: RopeDirection) -> Result<()> {
+        elementwise::rotate(self, x.on_gpu()?, rotary, direction)
     }
 
     fn gated(&self, activation: Activation, gate: &Tensor, up: &Tensor) -> Result<Tensor> {

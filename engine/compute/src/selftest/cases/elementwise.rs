@@ -70,10 +70,10 @@ fn rotations(size: &Size, elements: &mut TensorRng) -> Result<[Case; 2]> {
     let rotary = Arc::new(Rotary::of(angles(f32::cos), angles(f32::sin), half, head_dim));
     let work = Work::Floats(2 * tokens * heads * head_dim);
     Ok([("rotate", RopeDirection::Forward), ("rotate back", RopeDirection::Inverse)].map(
-        |(op, turn)| {
+        |(op, direction)| {
             let rotary = Arc::clone(&rotary);
             Case::new(op, FUNCTION, work, vec![x.clone()], move |ops, t| {
-                ops.rotate(&t[0], &rotary, turn)?;
+                ops.rotate(&t[0], &rotary, direction)?;
                 Ok(vec![t[0].clone()])
             })
             .with_activations(&[0])
