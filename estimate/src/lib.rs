@@ -1,7 +1,7 @@
 //! Memory estimates of jobs, by component.
 //!
-//! The components match the engine's allocations, tensor by tensor (see [`training`]). The
-//! component `runtime` is the remainder, fitted to measured peaks. [`torch`] estimates runs under
+//! The components match the engine's allocations, tensor by tensor (see `training`). The
+//! component `runtime` is the remainder, fitted to measured peaks. `torch` estimates runs under
 //! PyTorch.
 //!
 //! ```text

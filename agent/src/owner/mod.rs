@@ -6,7 +6,7 @@
 //!   policy, clocks ───────────────────────────────┘
 //! ```
 //!
-//! [`watch`] measures, and [`availability`] decides. The session (`crate::session`) makes jobs leave when
+//! `watch` measures, and `availability` decides. The session (`crate::session`) makes jobs leave when
 //! the GPU becomes unavailable, even without a connection to the coordinator.
 
 mod availability;

@@ -86,7 +86,7 @@ impl Model {
     /// stays in bf16, and the optimizer updates it with stochastic rounding.
     ///
     /// # Errors
-    /// [`EngineError::Input`] if no tensor is selected or a pattern is invalid.
+    /// [`EngineError::input`] if no tensor is selected or a pattern is invalid.
     pub fn unfreeze_selected(&mut self, freeze: &Freeze) -> Result<()> {
         let blocks = self.blocks.len();
         let count = (freeze.layers.unsigned_abs() as usize).min(blocks);

@@ -72,7 +72,7 @@ impl Model {
     }
 
     /// Makes the model trainable as [`Self::train_full`] does, with matrices in bf16, as after
-    /// loading with [`Quantization::Bfloat16`]. The optimizer updates them with stochastic
+    /// loading with `Quantization::Bfloat16`. The optimizer updates them with stochastic
     /// rounding.
     ///
     /// # Errors
@@ -146,7 +146,7 @@ impl Model {
     /// nats. A batch without labels returns 0 and leaves the gradients unchanged.
     ///
     /// # Errors
-    /// [`EngineError::Input`] for ids outside the vocabulary; [`EngineError::OutOfMemory`] if a
+    /// [`EngineError::input`] for ids outside the vocabulary; [`EngineError::OutOfMemory`] if a
     /// memory limit is exceeded.
     pub fn forward_backward(&mut self, batch: &MicroBatch, grad_scale: f64) -> Result<f64> {
         self.forward_backward_each(batch, grad_scale, 0.0, &mut |_| Ok(()))
@@ -276,7 +276,7 @@ impl Model {
     /// Returns the logits of one sequence, `[tokens, V]`.
     ///
     /// # Errors
-    /// [`EngineError::Input`] for ids outside the vocabulary.
+    /// [`EngineError::input`] for ids outside the vocabulary.
     pub fn logits(&self, input_ids: &[u32]) -> Result<Tensor> {
         self.packed_logits(input_ids, &[0, input_ids.len()])
     }

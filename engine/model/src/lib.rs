@@ -11,9 +11,9 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | [`weights`] | files of a base model: reading, conversion, identity, saving |
+//! | `weights` | files of a base model: reading, conversion, identity, saving |
 //! | [`adapter`] | files of an adapter, and its computation in a linear layer |
-//! | [`layers`] | embedding, attention, MLP and norms, with their backward passes |
+//! | `layers` | embedding, attention, MLP and norms, with their backward passes |
 //! | [`generate`] | sampling |
 
 pub mod adapter;

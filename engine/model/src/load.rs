@@ -30,7 +30,7 @@ impl Model {
     /// Loads a safetensors folder or a GGUF file. All weights are frozen.
     ///
     /// # Errors
-    /// [`EngineError::Input`] naming the file and tensor if anything is missing, damaged, or does
+    /// [`crate::EngineError::input`] naming the file and tensor if anything is missing, damaged, or does
     /// not match the configuration.
     pub fn load(path: &Path) -> Result<Self> {
         Self::load_as(path, Quantization::Float32)

@@ -25,7 +25,7 @@ impl Model {
     /// deviation `initializer_range` (0.02 by default); norms are 1 and biases 0.
     ///
     /// # Errors
-    /// [`EngineError::Input`] if the folder does not exist or the configuration is invalid.
+    /// [`EngineError::input`] if the folder does not exist or the configuration is invalid.
     pub fn random(path: &Path, seed: u64) -> Result<Self> {
         Self::random_as(path, seed, Quantization::Float32)
     }

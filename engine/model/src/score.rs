@@ -61,7 +61,7 @@ impl Model {
     /// Returns the score of each example.
     ///
     /// # Errors
-    /// As [`Model::forward_backward`]; [`EngineError::Internal`] for a model without a score.
+    /// As [`Model::forward_backward`]; [`EngineError::internal`] for a model without a score.
     pub fn scores(&self, batch: &MicroBatch) -> Result<Vec<f64>> {
         self.check(batch)?;
         let x = self.hidden(batch)?;

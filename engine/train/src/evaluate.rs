@@ -28,7 +28,7 @@ impl<'a> Evaluator<'a> {
     /// Creates an evaluator.
     ///
     /// # Errors
-    /// [`EngineError::Input`] for a `metric_for_best_model` that the evaluation does not compute.
+    /// [`EngineError::input`] for a `metric_for_best_model` that the evaluation does not compute.
     pub(super) fn new(
         settings: &Evaluation,
         objective: &Objective,

@@ -172,7 +172,8 @@ fn has_label(dataset: &Dataset, token: u32) -> bool {
     rows.flat_map(|row| row.labels).any(|label| label == i64::from(token))
 }
 
-/// What blocks keep within the order's memory, and a line that says so where the recipe leaves it open.
+/// Plans activation checkpointing for the order's memory. Returns a log line too if the recipe
+/// leaves the choice open.
 fn plan_memory(
     recipe: &Recipe,
     spec: &ModelSpec,

@@ -106,7 +106,7 @@ impl Task {
     /// Reads the first `limit` rows of a JSONL file.
     ///
     /// # Errors
-    /// [`EngineError::Input`] with the line of an invalid row.
+    /// [`EngineError::input`] with the line of an invalid row.
     pub fn read_file(path: &Path, limit: usize) -> Result<Vec<Self>> {
         let text = std::fs::read_to_string(path).map_err(|e| EngineError::io(path, e))?;
         let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());

@@ -8,7 +8,7 @@ use crate::{EngineError, Result};
 /// Refuses recipes with unsupported settings.
 ///
 /// # Errors
-/// [`EngineError::Input`] naming the first unsupported key.
+/// [`EngineError::input`] naming the first unsupported key.
 pub(super) fn refuse(recipe: &Recipe) -> Result<()> {
     match &recipe.method {
         Method::Lora(lora) if lora.init == LoraInit::Loftq => Err(EngineError::input(

@@ -5,7 +5,7 @@
 //! if a GPU of that size would. Binaries install [`TrackingAllocator`]. Without it all counters are 0 and
 //! [`check`] always succeeds. Of memory-mapped files only weights are counted ([`TrackedBytes`]), because a
 //! GPU would store them. While a run uses a GPU, the counter of its driver replaces that of the
-//! heap ([`gpu`]).
+//! heap (`gpu`).
 //!
 //! ```
 //! #[global_allocator]

@@ -428,7 +428,7 @@ pub trait Backend: Debug + Send + Sync {
     fn log_collisions(&self, logits: &Tensor) -> Result<Vec<f64>>;
 
     /// Runs one step of an optimizer for all `tensors`, which have the same kind of rule. On the CPU
-    /// [`optim::update`](crate::optim::update) does the same for one tensor.
+    /// [`optim::update`](crate::optim::ElementRule::update) does the same for one tensor.
     fn update(&self, _tensors: &[TensorUpdate]) -> Result<()> {
         Err(EngineError::internal("optimizer steps on the CPU have moments in its memory"))
     }

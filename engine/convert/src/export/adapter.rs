@@ -20,7 +20,7 @@ use crate::{EngineError, Result};
 /// for.
 ///
 /// # Errors
-/// [`EngineError::Input`] if the adapter does not fit the base, or if llama.cpp does not support
+/// [`EngineError::input`] if the adapter does not fit the base, or if llama.cpp does not support
 /// it.
 pub fn export_adapter(
     folder: &Path,

@@ -20,7 +20,7 @@ use crate::{EngineError, Result};
 /// tensor.
 ///
 /// # Errors
-/// [`EngineError::Input`] if the model or its tokenizer cannot be read or represented in GGUF. No
+/// [`EngineError::input`] if the model or its tokenizer cannot be read or represented in GGUF. No
 /// file is left in this case.
 pub fn export_model(model: &Path, out: &Path, kind: FileType) -> Result<ExportSummary> {
     let files = WeightFiles::open(model)?;

@@ -46,7 +46,7 @@ pub struct CombineSummary {
 /// Combines adapters and writes the result in PEFT's format.
 ///
 /// # Errors
-/// [`EngineError::Input`] as [`adapter::load`] and [`Combination::of`], and if two adapters have
+/// [`EngineError::input`] as [`adapter::load`] and [`Combination::of`], and if two adapters have
 /// different bases.
 pub fn combine_adapters(order: &CombineOrder) -> Result<CombineSummary> {
     let begun = Instant::now();

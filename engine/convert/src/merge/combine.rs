@@ -160,7 +160,7 @@ impl Combination {
     /// Combines adapters of one base.
     ///
     /// # Errors
-    /// [`EngineError::Input`] if settings contradict each other or an adapter is of a kind that
+    /// [`EngineError::input`] if settings contradict each other or an adapter is of a kind that
     /// cannot be combined.
     pub fn of(&self, adapters: &[Adapter]) -> Result<Combined> {
         self.check(adapters)?;

@@ -43,7 +43,7 @@ use crate::{EngineError, Result};
 /// folder.
 ///
 /// # Errors
-/// [`EngineError::Input`] if adapter and base do not match; [`EngineError::Internal`] if the logits
+/// [`EngineError::input`] if adapter and base do not match; [`EngineError::internal`] if the logits
 /// of the merged model differ from those of base and adapter by more than rounding.
 pub fn merge(order: &MergeOrder, observer: &mut dyn Observer) -> Result<TrainSummary> {
     let begun = Instant::now();

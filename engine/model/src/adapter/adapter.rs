@@ -172,7 +172,7 @@ impl Adapter {
     /// embedding or the head.
     ///
     /// # Errors
-    /// [`EngineError::Input`] if their sizes differ.
+    /// [`EngineError::input`] if their sizes differ.
     pub fn vocabulary(&self) -> Result<Option<usize>> {
         let whole = self.saved_modules.iter().flatten().chain(&self.tables);
         let whole = whole.filter(|(name, _)| [EMBEDDING, HEAD].contains(&name.as_str()));
@@ -199,7 +199,7 @@ impl Adapter {
     /// the base has the same vocabulary, drops the adapter's copies of embedding and head.
     ///
     /// # Errors
-    /// [`EngineError::Input`] if the vocabulary differs and the adapter lacks an embedding or head
+    /// [`EngineError::input`] if the vocabulary differs and the adapter lacks an embedding or head
     /// of that size.
     pub fn resize(&mut self, base: &ModelSpec) -> Result<ModelSpec> {
         let vocab_size = self.vocabulary()?.unwrap_or(base.vocab_size);
@@ -250,7 +250,7 @@ impl Adapter {
     /// adapter, and that all modules selected by the adapter's configuration have tensors.
     ///
     /// # Errors
-    /// [`EngineError::Input`] naming the module.
+    /// [`EngineError::input`] naming the module.
     pub fn check_compatible(&self, spec: &ModelSpec) -> Result<AdapterLayout> {
         let wrong = |why: String| Err(EngineError::input(format!("adapter: {why}")));
         let layout = match self.config.layout(spec) {

@@ -71,7 +71,7 @@ pub(crate) fn write_config(dir: &Path, config: &AdapterConfig) -> Result<()> {
 /// Reads the adapter in `dir`, written by PEFT or by Fleetune.
 ///
 /// # Errors
-/// [`EngineError::Input`] naming the file, key or tensor if the folder is incomplete, damaged, of
+/// [`EngineError::input`] naming the file, key or tensor if the folder is incomplete, damaged, of
 /// an unsupported kind, or if tensors and configuration do not match.
 pub fn load(dir: &Path) -> Result<Adapter> {
     let config = read_config(&dir.join(CONFIG))?;

@@ -24,7 +24,7 @@ impl InitialLora {
     /// own.
     ///
     /// # Errors
-    /// [`EngineError::Input`] if the base has fewer bits than f32, because the remainder would have
+    /// [`EngineError::input`] if the base has fewer bits than f32, because the remainder would have
     /// to be rounded again.
     pub(crate) fn extract(
         init: LoraInit,

@@ -1,4 +1,4 @@
-//! Decoder block: attention, then the MLP, each with a residual connection. [`ModelSpec`] defines
+//! Decoder block: attention, then the MLP, each with a residual connection. `ModelSpec` defines
 //! its norms, biases, windows and soft caps, so the same code serves Llama, Mistral, Qwen, Gemma
 //! and Phi.
 
@@ -73,7 +73,7 @@ impl Block {
         self.attention.trained() || self.mlp.trained()
     }
 
-    /// Iterates over the linear layers in the order of [`ModelSpec::linears`].
+    /// Iterates over the linear layers in the order of `ModelSpec::linears`.
     pub(crate) fn linears(&self) -> impl Iterator<Item = &Linear> {
         let Self { attention, mlp } = self;
         attention
@@ -90,7 +90,7 @@ impl Block {
         self.parts_mut().1
     }
 
-    /// Iterates over the norms in the order of [`ModelSpec::block_norms`].
+    /// Iterates over the norms in the order of `ModelSpec::block_norms`.
     fn norms(&self) -> impl Iterator<Item = &Norm> {
         let Self { attention, mlp } = self;
         let ends = [&attention.norm].into_iter().chain(&attention.out_norm.0);

@@ -200,7 +200,7 @@ fn shards_of_index(folder: &Path, index: &Path) -> Result<Vec<Shard>> {
 /// template, or the GGUF file.
 ///
 /// # Errors
-/// As [`Model::load`](super::Model::load), except errors in the weights, which are not read.
+/// As [`Model::load`](crate::Model::load), except errors in the weights, which are not read.
 pub fn files_of(path: &Path) -> Result<Vec<PathBuf>> {
     match Layout::of(path)? {
         Layout::Gguf(file) => Ok(vec![file]),

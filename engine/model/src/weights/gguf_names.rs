@@ -43,7 +43,7 @@ pub(crate) fn hf_name(gguf: &str, spec: &ModelSpec) -> Option<String> {
     Some(format!("model.layers.{block}.{hf}.{kind}"))
 }
 
-/// Reverses [`hf_name`].
+/// Reverses `hf_name`.
 pub fn gguf_name(hf: &str, spec: &ModelSpec) -> Option<String> {
     let (module, kind) = hf.rsplit_once('.')?;
     if let Some((gguf, _)) = TOP_LEVEL_NAMES.iter().find(|(_, name)| *name == module) {

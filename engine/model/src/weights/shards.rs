@@ -163,7 +163,7 @@ impl Shards {
         }
     }
 
-    /// Reads the tensor as f32; `name` must be one of [`Self::shapes`].
+    /// Reads the tensor as f32; `name` must be one of `Self::shapes`.
     pub fn read(&self, name: &str) -> Result<Tensor> {
         let entry = self.entry(name)?;
         if matches!(entry.dtype, Dtype::U8 | Dtype::I8) {

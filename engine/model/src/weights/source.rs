@@ -26,7 +26,7 @@ pub const HEAD: &str = "lm_head.weight";
 /// weights, except to compare head and embedding if the configuration says that they are tied.
 ///
 /// # Errors
-/// [`EngineError::Input`] if there is no model or it is not supported.
+/// [`EngineError::input`] if there is no model or it is not supported.
 pub fn spec_of(path: &Path) -> Result<ModelSpec> {
     match Layout::of(path)? {
         Layout::Gguf(file) => Ok(GgufFile::open(&file)?.spec),
@@ -100,7 +100,7 @@ impl WeightFiles {
     /// configuration requires, in the expected shapes. Does not read their values.
     ///
     /// # Errors
-    /// [`EngineError::Input`] naming the file and tensor, and the value found and expected.
+    /// [`EngineError::input`] naming the file and tensor, and the value found and expected.
     pub fn open(path: &Path) -> Result<Self> {
         let files = match Layout::of(path)? {
             Layout::Gguf(file) => {

@@ -42,7 +42,7 @@ impl TensorFile {
     /// Creates `path` with a header for `entries`.
     ///
     /// # Errors
-    /// [`EngineError::Io`].
+    /// [`EngineError::io`].
     pub fn create(path: &Path, entries: &[TensorEntry]) -> Result<Self> {
         Self::create_with(path, entries, None)
     }
@@ -50,7 +50,7 @@ impl TensorFile {
     /// Creates `path` with a header for `entries` and an additional metadata entry `own`.
     ///
     /// # Errors
-    /// [`EngineError::Io`].
+    /// [`EngineError::io`].
     pub fn create_with(
         path: &Path,
         entries: &[TensorEntry],
@@ -92,7 +92,7 @@ impl TensorFile {
     /// Writes the next bytes of the tensor data.
     ///
     /// # Errors
-    /// [`EngineError::Io`].
+    /// [`EngineError::io`].
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.left = self.left.checked_sub(bytes.len()).ok_or_else(|| self.invalid_file("more"))?;
         self.file.write_all(bytes).map_err(|e| EngineError::io(&self.path, e))?;
@@ -103,7 +103,7 @@ impl TensorFile {
     /// Writes the next f32 elements.
     ///
     /// # Errors
-    /// [`EngineError::Io`].
+    /// [`EngineError::io`].
     pub fn write_f32(&mut self, values: &[f32]) -> Result<()> {
         self.write_elements(values, f32::to_le_bytes)
     }
@@ -111,7 +111,7 @@ impl TensorFile {
     /// Writes the next elements, converted by `bytes`.
     ///
     /// # Errors
-    /// [`EngineError::Io`].
+    /// [`EngineError::io`].
     pub fn write_elements<T: Copy, const N: usize>(
         &mut self,
         values: &[T],
@@ -129,7 +129,7 @@ impl TensorFile {
     /// Completes the file and syncs it to disk.
     ///
     /// # Errors
-    /// [`EngineError::Io`], also if fewer bytes were written than the header declares.
+    /// [`EngineError::io`], also if fewer bytes were written than the header declares.
     pub fn finish(mut self) -> Result<()> {
         if self.left > 0 {
             return Err(self.invalid_file("fewer"));

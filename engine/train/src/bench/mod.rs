@@ -64,7 +64,7 @@ pub struct Bench {
 /// [`train`].
 ///
 /// # Errors
-/// Those of [`train`], and [`EngineError::Input`] for a run without a step after its warm-up.
+/// Those of [`train`], and [`EngineError::input`] for a run without a step after its warm-up.
 pub fn bench(
     order: &TrainOrder,
     warm: u64,

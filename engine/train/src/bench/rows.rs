@@ -15,7 +15,7 @@ use crate::{EngineError, Result};
 /// so that all other tokens are supervised.
 ///
 /// # Errors
-/// [`EngineError::Io`].
+/// [`EngineError::io`].
 pub fn write(
     path: &Path,
     objective: &Objective,

@@ -21,7 +21,7 @@ pub fn name_of(step: u64) -> String {
 /// run state and the manifest. The folder gets its final name only after all its files are on disk.
 ///
 /// # Errors
-/// [`EngineError::Io`], or the error of `fill`. Older checkpoints stay unchanged in both cases.
+/// [`EngineError::io`], or the error of `fill`. Older checkpoints stay unchanged in both cases.
 pub fn write(out: &Path, state: &State, fill: impl FnOnce(&Path) -> Result<()>) -> Result<String> {
     let name = name_of(state.step);
     let (unfinished, old) = (out.join(format!(".{name}.tmp")), out.join(format!(".{name}.old")));
@@ -69,7 +69,7 @@ fn list(out: &Path) -> Result<Vec<(u64, PathBuf)>> {
 /// that it skips.
 ///
 /// # Errors
-/// [`EngineError::Io`] when `out` cannot be read.
+/// [`EngineError::io`] when `out` cannot be read.
 pub fn latest(out: &Path, torn: &mut dyn FnMut(&EngineError)) -> Result<Option<PathBuf>> {
     for (_, folder) in list(out)? {
         match verify(&folder) {
@@ -92,7 +92,7 @@ pub(crate) fn remove_after(out: &Path, step: u64) -> Result<()> {
 /// newest other one always stay.
 ///
 /// # Errors
-/// [`EngineError::Io`].
+/// [`EngineError::io`].
 pub fn prune(out: &Path, keep: usize, best: Option<u64>) -> Result<()> {
     let (kept, others): (Vec<_>, Vec<_>) =
         list(out)?.into_iter().partition(|(step, _)| Some(*step) == best);

@@ -49,7 +49,7 @@ pub fn exists(folder: &Path) -> bool {
 /// Compares every file of a checkpoint with its manifest.
 ///
 /// # Errors
-/// [`EngineError::Machine`] naming the first file that is missing, cut or changed.
+/// [`EngineError::machine`] naming the first file that is missing, cut or changed.
 pub fn verify(folder: &Path) -> Result<Artifact> {
     let torn = |why: String| {
         EngineError::machine(format!(

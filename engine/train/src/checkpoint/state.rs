@@ -114,7 +114,7 @@ impl State {
     /// Reads the state of the verified checkpoint in `folder`.
     ///
     /// # Errors
-    /// [`EngineError::Io`], or [`EngineError::Machine`] when another version wrote it: another agent may be able to resume.
+    /// [`EngineError::io`], or [`EngineError::machine`] when another version wrote it: another agent may be able to resume.
     pub fn read(folder: &Path) -> Result<Self> {
         let path = folder.join(STATE);
         let text = std::fs::read(&path).map_err(|e| EngineError::io(&path, e))?;
@@ -132,7 +132,7 @@ impl State {
     /// Checks that the run `self` can continue from the state `earlier`, read from `folder`.
     ///
     /// # Errors
-    /// [`EngineError::Input`] naming the first difference, with both values.
+    /// [`EngineError::input`] naming the first difference, with both values.
     pub fn check_resumable(&self, earlier: &Self, folder: &Path) -> Result<()> {
         let differs = |what: &str, then: &str, now: &str| {
             Err(EngineError::input(format!(

@@ -123,7 +123,7 @@ impl<'a> ObjectiveRunner<'a> {
     /// Computes the reference log-probabilities of all rows with `model` and uses them from now on.
     ///
     /// # Errors
-    /// [`EngineError::Stopped`] if the observer requests a stop during the computation.
+    /// [`crate::EngineError::Stopped`] if the observer requests a stop during the computation.
     pub(super) fn compute_reference(
         &mut self,
         model: &mut Model,

@@ -42,7 +42,7 @@ impl Reference {
     /// Reads the file written by [`Self::save`] for `sequences` sequences.
     ///
     /// # Errors
-    /// [`EngineError::Io`], or [`EngineError::Input`] for a file that is damaged or belongs to
+    /// [`EngineError::io`], or [`EngineError::input`] for a file that is damaged or belongs to
     /// other data.
     pub(crate) fn load(path: &Path, sequences: usize) -> Result<Self> {
         let wrong = |why: String| {

@@ -91,7 +91,7 @@ impl Optimizer {
     /// or in host memory if the values are on a GPU.
     ///
     /// # Errors
-    /// [`crate::EngineError::Io`] if this file cannot be created, or an error of the device.
+    /// [`crate::EngineError::io`] if this file cannot be created, or an error of the device.
     pub fn new<'a>(
         ops: Arc<dyn Backend>,
         settings: Optim,
@@ -226,7 +226,7 @@ impl Optimizer {
     /// so on in f32 or bf16, or codes in u8 with `NAME.exp_avg.absmax`.
     ///
     /// # Errors
-    /// [`crate::EngineError::Io`].
+    /// [`crate::EngineError::io`].
     pub fn save(&self, path: &Path) -> Result<()> {
         let layout = layout(&self.settings);
         let mut entries = Vec::new();
@@ -273,7 +273,7 @@ impl Optimizer {
     /// settings.
     ///
     /// # Errors
-    /// [`crate::EngineError::Io`], or [`crate::EngineError::Input`] with the name of an array that
+    /// [`crate::EngineError::io`], or [`crate::EngineError::input`] with the name of an array that
     /// is missing or does not match.
     pub fn restore(&mut self, path: &Path, steps: u64) -> Result<()> {
         let layout = layout(&self.settings);

@@ -32,7 +32,7 @@ impl StateFile {
     /// Opens a file and reads its header.
     ///
     /// # Errors
-    /// [`EngineError::Io`], or [`EngineError::Input`] if the file is not in safetensors format.
+    /// [`EngineError::io`], or [`EngineError::input`] if the file is not in safetensors format.
     pub(super) fn open(path: &Path) -> Result<Self> {
         let io = |e| EngineError::io(path, e);
         let bad = |why: String| EngineError::input(format!("{}: {why}", path.display()));
@@ -54,7 +54,7 @@ impl StateFile {
     /// Returns the array `name` of `count` elements of type `dtype`.
     ///
     /// # Errors
-    /// [`EngineError::Input`] if it is missing or has another type or length.
+    /// [`EngineError::input`] if it is missing or has another type or length.
     pub(super) fn array(&self, name: &str, dtype: Dtype, count: usize) -> Result<Array> {
         let bad = |why: String| {
             EngineError::input(format!("{}: tensor `{name}` {why}", self.path.display()))

@@ -135,7 +135,7 @@ fn first_of(merge: &ModelMerge) -> &str {
 /// Merges whole models.
 ///
 /// # Errors
-/// [`EngineError::Input`] if the models have different shapes or no filter of a setting matches a
+/// [`EngineError::input`] if the models have different shapes or no filter of a setting matches a
 /// tensor. The output folder is then empty.
 pub fn merge_models(
     order: &ModelMergeOrder,
