@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use fleetune_proto::v1::{self, agent_message::Message, report::What};
+use fleetune_proto::v1::{self, agent_message::Message, report::Change};
 use tokio::sync::oneshot;
 
 use crate::attempt::AttemptId;
@@ -24,7 +24,7 @@ const RESEND_AGE_MAX: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 struct PendingReport {
     id: AttemptId,
-    what: What,
+    change: Change,
     answer: oneshot::Sender<Answer>,
 }
 
@@ -59,9 +59,14 @@ impl Outbox {
         }
     }
 
-    pub(crate) fn report(&mut self, id: AttemptId, what: What, answer: oneshot::Sender<Answer>) {
+    pub(crate) fn report(
+        &mut self,
+        id: AttemptId,
+        change: Change,
+        answer: oneshot::Sender<Answer>,
+    ) {
         self.sequence += 1;
-        self.reports.insert(self.sequence, PendingReport { id, what, answer });
+        self.reports.insert(self.sequence, PendingReport { id, change, answer });
         self.queue.push_back(Item::Report(self.sequence));
     }
 
@@ -99,7 +104,7 @@ impl Outbox {
                             sequence,
                             job: report.id.job.0,
                             attempt: report.id.attempt.0,
-                            what: Some(report.what.clone()),
+                            change: Some(report.change.clone()),
                         }));
                     }
                 }
@@ -171,8 +176,8 @@ mod tests {
         AttemptId::from_proto(job, 1)
     }
 
-    fn started(step: u64) -> What {
-        What::Started(v1::Started { step, steps_total: 9 })
+    fn started(step: u64) -> Change {
+        Change::Started(v1::Started { step, steps_total: 9 })
     }
 
     fn line(text: &str) -> Message {

@@ -19,7 +19,7 @@ use fleetune_proto::ConvertError;
 use fleetune_proto::client::Client;
 use fleetune_proto::v1::agent_message::Message as Up;
 use fleetune_proto::v1::coordinator_message::Message as Down;
-use fleetune_proto::v1::report::What;
+use fleetune_proto::v1::report::Change;
 use fleetune_proto::v1::{self, AckRefusal, AgentMessage, StopReason};
 use fleetune_shared::{Availability, ByteSize, FailureKind, Offer};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -219,13 +219,15 @@ impl Session {
     // ── the connection ──
 
     fn on_connected(&mut self, sender: mpsc::Sender<AgentMessage>) {
-        let held = self.attempts.iter().filter(|(_, control)| *control.borrow() != Control::Kill);
+        let active = self.attempts.iter().filter(|(_, control)| *control.borrow() != Control::Kill);
         let hello = v1::Hello {
             name: self.name.clone(),
             key: self.key.clone(),
             version: env!("CARGO_PKG_VERSION").into(),
             offer: Some(self.offer().into()),
-            held: held.map(|(id, _)| v1::Held { job: id.job.0, attempt: id.attempt.0 }).collect(),
+            active: active
+                .map(|(id, _)| v1::ActiveAttempt { job: id.job.0, attempt: id.attempt.0 })
+                .collect(),
             instance: self.instance,
             now_ms: runner::now_ms(),
         };
@@ -346,12 +348,12 @@ impl Session {
                 let kind = v1::FailureKind::from(FailureKind::Input).into();
                 let message = format!("agent {} refuses the job: {error}", self.name);
                 let failed = v1::Failed { kind, message, ..v1::Failed::default() };
-                self.report(id, What::Failed(failed));
+                self.report(id, Change::Failed(failed));
             }
             // The coordinator has read it, so this agent is too old for it.
             Err(error) => {
                 let message = error.to_string();
-                self.report(id, What::Unreadable(v1::Unreadable { message }));
+                self.report(id, Change::Unreadable(v1::Unreadable { message }));
             }
         }
     }
@@ -415,13 +417,18 @@ impl Session {
             let message = format!("a defect in agent {}: {error}", self.name);
             self.report(
                 id,
-                What::Failed(v1::Failed { kind, message, memory_bytes_peak: None, peak_source: 0 }),
+                Change::Failed(v1::Failed {
+                    kind,
+                    message,
+                    memory_bytes_peak: None,
+                    peak_source: 0,
+                }),
             );
         }
     }
 
-    fn report(&mut self, id: AttemptId, what: What) {
-        self.outbox.report(id, what, oneshot::channel().0);
+    fn report(&mut self, id: AttemptId, change: Change) {
+        self.outbox.report(id, change, oneshot::channel().0);
     }
 
     /// Queues a message of an attempt. Messages of an attempt that is being killed are dropped.
@@ -435,7 +442,9 @@ impl Session {
         }
         let (job, attempt) = (id.job.0, id.attempt.0);
         match message {
-            AttemptMessage::Report { what, answer, .. } => self.outbox.report(id, *what, answer),
+            AttemptMessage::Report { change, answer, .. } => {
+                self.outbox.report(id, *change, answer);
+            }
             AttemptMessage::Metrics { metrics, .. } => {
                 let metrics = Some(metrics.into());
                 self.outbox.push_telemetry(id, Up::Metrics(v1::Metrics { job, attempt, metrics }));
@@ -453,8 +462,8 @@ impl Session {
         self.closing = Some(Instant::now() + self.stop_grace);
         // Withdraws the offer first, so that the returned jobs are not placed here again.
         self.send_heartbeat();
-        let held: Vec<_> = self.attempts.keys().copied().collect();
-        for id in held {
+        let active: Vec<_> = self.attempts.keys().copied().collect();
+        for id in active {
             self.release(id, "the agent shuts down", self.stop_grace);
         }
     }
@@ -477,8 +486,8 @@ impl Session {
         self.availability = availability;
         self.send_heartbeat();
         if let Some(why) = self.yield_reason() {
-            let held: Vec<_> = self.attempts.keys().copied().collect();
-            for id in held {
+            let active: Vec<_> = self.attempts.keys().copied().collect();
+            for id in active {
                 self.release(id, &why, self.yield_within);
             }
         }
@@ -494,8 +503,8 @@ async fn wait_for_capacity(link: Option<&Link>) -> bool {
     }
 }
 
-fn released(message: &str) -> What {
-    What::Released(v1::Released {
+fn released(message: &str) -> Change {
+    Change::Released(v1::Released {
         message: message.into(),
         memory_bytes_peak: None,
         peak_source: 0,

@@ -12,7 +12,7 @@ use fleet::{Agent, Fleet, artifact, job, until};
 use fleetune_agent::ShareSettings;
 use fleetune_proto::client::{Client, ErrorCode};
 use fleetune_proto::v1::agent_message::Message as Up;
-use fleetune_proto::v1::report::What;
+use fleetune_proto::v1::report::Change;
 use fleetune_proto::v1::{FailureKind, StopReason};
 use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, Input, InputRole, JobSpec, Recipe, Work};
 use tonic::Status;
@@ -33,7 +33,7 @@ async fn a_job_is_fetched_trained_and_delivered() {
         echo careful >&2; started; step 1; checkpoint 5; finished",
     );
     let hello = fleet.hello().await;
-    assert_eq!((hello.name.as_str(), hello.key.len(), hello.held.len()), ("bench-1", 36, 0));
+    assert_eq!((hello.name.as_str(), hello.key.len(), hello.active.len()), ("bench-1", 36, 0));
     let gpu = hello.offer.unwrap().gpu.unwrap();
     assert_eq!((gpu.name.as_str(), gpu.vram_bytes_total), ("RTX 3080", 10 << 30));
 
@@ -50,13 +50,13 @@ async fn a_job_is_fetched_trained_and_delivered() {
                 losses.push(metrics.metrics.unwrap().loss);
                 None
             }
-            Up::Report(report) => match report.what.unwrap() {
-                What::Checkpoint(checkpoint) => {
+            Up::Report(report) => match report.change.unwrap() {
+                Change::Checkpoint(checkpoint) => {
                     checkpoints.push(checkpoint);
                     None
                 }
-                What::Finished(finished) => Some(finished),
-                What::Started(_) => None,
+                Change::Finished(finished) => Some(finished),
+                Change::Started(_) => None,
                 other => panic!("{other:?}"),
             },
             _ => None,
@@ -89,12 +89,12 @@ async fn job_resumes_from_its_checkpoint_with_cached_inputs() {
     fleet.hello().await;
     let spec = job(&fleet);
     fleet.start_job(1, 1, spec.clone(), None);
-    assert!(matches!(fleet.report().await.1, What::Finished(_)));
+    assert!(matches!(fleet.report().await.1, Change::Finished(_)));
     for input in &spec.inputs {
         fleet.corrupt(input.file.blob);
     }
     fleet.start_job(1, 2, spec, Some(artifact(&fleet, "state", "state 4")));
-    assert!(matches!(fleet.report().await.1, What::Finished(_)));
+    assert!(matches!(fleet.report().await.1, Change::Finished(_)));
     agent.shut_down().await.unwrap();
 }
 
@@ -113,7 +113,7 @@ async fn corrupt_cached_blob_is_refetched_and_corrupt_download_is_refused() {
         let _ = fs::remove_file(&kept);
         fs::write(&kept, "rotten").unwrap();
         fleet.start_job(1, attempt, spec.clone(), None);
-        assert!(matches!(fleet.report().await.1, What::Finished(_)));
+        assert!(matches!(fleet.report().await.1, Change::Finished(_)));
     }
 
     let mut other = spec;
@@ -122,7 +122,7 @@ async fn corrupt_cached_blob_is_refetched_and_corrupt_download_is_refused() {
     other.inputs[0].file.bytes = fleetune_shared::ByteSize(14);
     fleet.corrupt(other.inputs[0].file.blob);
     fleet.start_job(2, 1, other, None);
-    let What::Failed(failed) = fleet.report().await.1 else { panic!() };
+    let Change::Failed(failed) = fleet.report().await.1 else { panic!() };
     assert_eq!(failed.kind(), FailureKind::Machine);
     assert!(failed.message.contains("config.json"), "{}", failed.message);
     agent.shut_down().await.unwrap();
@@ -159,7 +159,7 @@ async fn agent_serves_only_cached_blobs() {
     let mut spec = job(&there);
     spec.inputs.push(input);
     there.start_job(1, 1, spec.clone(), None);
-    assert!(matches!(there.report().await.1, What::Finished(_)));
+    assert!(matches!(there.report().await.1, Change::Finished(_)));
     assert_eq!(there.given(blob), 17 << 20);
 
     // Another agent with another coordinator, which names the first agent as a source of the model.
@@ -176,7 +176,7 @@ async fn agent_serves_only_cached_blobs() {
         })
         .await;
     assert_eq!(line, "model.safetensors: 17.0 MiB from agent bench-2");
-    assert!(matches!(here.report().await.1, What::Finished(_)));
+    assert!(matches!(here.report().await.1, Change::Finished(_)));
     assert_eq!(here.given(blob), 0);
     reader.shut_down().await.unwrap();
 
@@ -189,7 +189,7 @@ async fn agent_serves_only_cached_blobs() {
     let reader = Agent::join(&here, &folder.path().join("3"), "finished");
     here.hello().await;
     here.start_job(2, 1, spec, None);
-    assert!(matches!(here.report().await.1, What::Finished(_)));
+    assert!(matches!(here.report().await.1, Change::Finished(_)));
     assert_eq!(here.given(blob), 8 << 20, "what came before the damage is kept");
     assert!(!path.exists());
     reader.shut_down().await.unwrap();
@@ -229,7 +229,7 @@ async fn training_continues_without_the_coordinator() {
     fleet.up();
     let again = fleet.hello().await;
     assert_eq!(again.key, hello.key);
-    assert_eq!((again.held[0].job, again.held[0].attempt), (3, 1));
+    assert_eq!((again.active[0].job, again.active[0].attempt), (3, 1));
     let mut steps = Vec::new();
     let finished = fleet
         .next("finish", |message| match message {
@@ -237,8 +237,8 @@ async fn training_continues_without_the_coordinator() {
                 steps.push(metrics.metrics.unwrap().step);
                 None
             }
-            Up::Report(report) => match report.what.unwrap() {
-                What::Finished(finished) => Some(finished),
+            Up::Report(report) => match report.change.unwrap() {
+                Change::Finished(finished) => Some(finished),
                 _ => None,
             },
             _ => None,
@@ -257,12 +257,12 @@ async fn a_report_that_was_not_acknowledged_is_sent_again_with_its_number() {
     fleet.hello().await;
     fleet.hold_acks(true);
     fleet.start_job(3, 1, job(&fleet), None);
-    let (sequence, what) = fleet.report().await;
-    assert!(matches!(what, What::Finished(_)));
+    let (sequence, change) = fleet.report().await;
+    assert!(matches!(change, Change::Finished(_)));
     fleet.down();
     fleet.up();
     fleet.hello().await;
-    assert_eq!(fleet.report().await, (sequence, what));
+    assert_eq!(fleet.report().await, (sequence, change));
     assert!(agent.attempt("3-1").exists());
     fleet.ack(sequence);
     until("the attempt's folder is gone", || !agent.attempt("3-1").exists()).await;
@@ -295,11 +295,11 @@ async fn a_result_outlives_the_agent_and_nothing_else_does() {
     let agent = Agent::join(&fleet, folder.path(), trainer);
     let hello = fleet.hello().await;
     assert_eq!(hello.key, key);
-    let held: Vec<_> = hello.held.iter().map(|held| (held.job, held.attempt)).collect();
-    assert_eq!(held, [(1, 1)]);
+    let active: Vec<_> = hello.active.iter().map(|active| (active.job, active.attempt)).collect();
+    assert_eq!(active, [(1, 1)]);
     assert!(!attempts.join("2-1").exists());
-    let (second, what) = fleet.report().await;
-    assert!(matches!(what, What::Finished(_)));
+    let (second, change) = fleet.report().await;
+    assert!(matches!(change, Change::Finished(_)));
     assert!(second > first);
     fleet.ack(second);
     until("the attempt's folder is gone", || !attempts.join("1-1").exists()).await;
@@ -330,9 +330,9 @@ async fn an_attempt_that_yields_uploads_a_checkpoint_before_it_is_released() {
     fleet.start_job(5, 2, job(&fleet), None);
     fleet.next("start", |m| matches!(m, Up::Report(_)).then_some(())).await;
     fleet.stop_job(5, 2, StopReason::Yield);
-    let What::Checkpoint(checkpoint) = fleet.report().await.1 else { panic!() };
+    let Change::Checkpoint(checkpoint) = fleet.report().await.1 else { panic!() };
     assert_eq!((checkpoint.step, fleet.read(&checkpoint, "state").as_str()), (8, "state 8\n"));
-    let What::Released(released) = fleet.report().await.1 else { panic!() };
+    let Change::Released(released) = fleet.report().await.1 else { panic!() };
     assert_eq!(released.message, "wanted elsewhere");
     agent.shut_down().await.unwrap();
 }
@@ -346,9 +346,9 @@ async fn a_trainer_that_will_not_stop_is_killed_within_the_grace() {
     });
     fleet.hello().await;
     fleet.start_job(5, 1, job(&fleet), None);
-    assert!(matches!(fleet.report().await.1, What::Checkpoint(_)));
+    assert!(matches!(fleet.report().await.1, Change::Checkpoint(_)));
     fleet.stop_job(5, 1, StopReason::Yield);
-    assert!(matches!(fleet.report().await.1, What::Released(_)));
+    assert!(matches!(fleet.report().await.1, Change::Released(_)));
     agent.shut_down().await.unwrap();
 }
 
@@ -369,7 +369,7 @@ async fn an_upload_is_finished_before_that_of_a_newer_checkpoint_begins() {
     until("only the newest waits", || waits(1) && waits(3) && !waits(2)).await;
     drop(held);
     for step in [1, 3] {
-        let What::Checkpoint(checkpoint) = fleet.report().await.1 else { panic!() };
+        let Change::Checkpoint(checkpoint) = fleet.report().await.1 else { panic!() };
         assert_eq!(checkpoint.step, step);
     }
     agent.die().await;
@@ -386,12 +386,12 @@ async fn lost_uploads_are_repeated_during_training() {
     fleet.lose_uploads(1);
     fleet.start_job(5, 1, job(&fleet), None);
     for _ in 0..2 {
-        assert!(matches!(fleet.report().await.1, What::Checkpoint(_)));
+        assert!(matches!(fleet.report().await.1, Change::Checkpoint(_)));
     }
     fleet.lose_uploads(1);
     fs::write(agent.attempt("5-1").join("out/.go"), "").unwrap();
     for _ in 0..2 {
-        assert!(matches!(fleet.report().await.1, What::Finished(_)));
+        assert!(matches!(fleet.report().await.1, Change::Finished(_)));
     }
     until("the attempt's folder is gone", || !agent.attempt("5-1").exists()).await;
     agent.shut_down().await.unwrap();
@@ -408,7 +408,7 @@ async fn stale_attempt_ends_without_a_report() {
     fleet.next("start", |m| matches!(m, Up::Report(_)).then_some(())).await;
     until("the folder is gone", || !agent.attempt("6-1").exists()).await;
     let said = fleet.reports_within(Duration::from_millis(300)).await;
-    assert!(!said.iter().any(|what| matches!(what, What::Failed(_))), "{said:?}");
+    assert!(!said.iter().any(|change| matches!(change, Change::Failed(_))), "{said:?}");
     agent.shut_down().await.unwrap();
 }
 
@@ -433,7 +433,7 @@ async fn a_trainer_that_is_killed_fails_as_the_machines_fault() {
     let agent = Agent::join(&fleet, folder.path(), "started; echo last words >&2; kill -9 $$");
     fleet.hello().await;
     fleet.start_job(8, 1, job(&fleet), None);
-    let What::Failed(failed) = fleet.report().await.1 else { panic!() };
+    let Change::Failed(failed) = fleet.report().await.1 else { panic!() };
     assert_eq!(failed.kind(), FailureKind::Machine);
     assert_eq!(failed.message, "the trainer was ended by SIGKILL; its last output:\nlast words");
     agent.shut_down().await.unwrap();
@@ -449,7 +449,7 @@ async fn a_job_that_this_version_cannot_read_is_no_bad_input() {
     let start =
         fleetune_proto::v1::Start { job: 8, attempt: 1, spec: Some(spec), ..Default::default() };
     fleet.send(fleetune_proto::v1::coordinator_message::Message::Start(start));
-    let What::Unreadable(unreadable) = fleet.report().await.1 else { panic!() };
+    let Change::Unreadable(unreadable) = fleet.report().await.1 else { panic!() };
     assert!(unreadable.message.contains("key_of_2031"), "{}", unreadable.message);
     agent.shut_down().await.unwrap();
 }
@@ -460,7 +460,7 @@ async fn failure_keeps_the_trainers_message() {
     let agent = Agent::join(&fleet, folder.path(), "failed input 'a.jsonl: row 1: no column'");
     fleet.hello().await;
     fleet.start_job(8, 1, job(&fleet), None);
-    let What::Failed(failed) = fleet.report().await.1 else { panic!() };
+    let Change::Failed(failed) = fleet.report().await.1 else { panic!() };
     assert_eq!(failed.kind(), FailureKind::Input);
     assert_eq!(failed.message, "a.jsonl: row 1: no column");
     agent.shut_down().await.unwrap();
@@ -475,7 +475,7 @@ async fn a_job_that_names_a_file_of_this_machine_is_not_started() {
     let recipe = "model_name_or_path: base\ndataset_name: a.jsonl\nchat_template_path: /etc/shadow";
     let recipe = Box::new(Recipe::read(recipe).unwrap());
     fleet.start_job(8, 1, JobSpec { work: Work::Train { recipe }, ..job(&fleet) }, None);
-    let What::Failed(failed) = fleet.report().await.1 else { panic!() };
+    let Change::Failed(failed) = fleet.report().await.1 else { panic!() };
     assert_eq!(failed.kind(), FailureKind::Input);
     assert!(failed.message.contains("`chat_template_path` is \"/etc/shadow\""), "{failed:?}");
     assert!(!agent.attempt("8-1").exists());
@@ -492,7 +492,7 @@ async fn a_trainer_that_makes_no_progress_hangs() {
     });
     fleet.hello().await;
     fleet.start_job(9, 1, job(&fleet), None);
-    let What::Failed(failed) = fleet.report().await.1 else { panic!() };
+    let Change::Failed(failed) = fleet.report().await.1 else { panic!() };
     assert_eq!(failed.kind(), FailureKind::Hung);
     agent.shut_down().await.unwrap();
 }
@@ -510,8 +510,8 @@ async fn an_agent_that_shuts_down_gives_its_jobs_back() {
     }
     agent.shut_down().await.unwrap();
     let said = fleet.reports_within(Duration::from_millis(300)).await;
-    let released = said.iter().filter(|what| matches!(what, What::Released(_))).count();
-    let checkpoints = said.iter().filter(|what| matches!(what, What::Checkpoint(_))).count();
+    let released = said.iter().filter(|change| matches!(change, Change::Released(_))).count();
+    let checkpoints = said.iter().filter(|change| matches!(change, Change::Checkpoint(_))).count();
     assert_eq!((released, checkpoints), (2, 2));
 }
 
@@ -548,7 +548,7 @@ async fn a_program_that_is_not_there_fails_the_attempt() {
     });
     fleet.hello().await;
     fleet.start_job(1, 1, job(&fleet), None);
-    let What::Failed(failed) = fleet.report().await.1 else { panic!() };
+    let Change::Failed(failed) = fleet.report().await.1 else { panic!() };
     assert!(failed.message.starts_with("starting /nowhere/fleetune: "), "{}", failed.message);
     agent.shut_down().await.unwrap();
 }

@@ -29,17 +29,17 @@ fn driver_reports_processes_temperature_and_errors() {
     // An idle GPU of a workstation: only the driver's own memory is in use.
     let mut probe =
         Probe::open_with(&GpuSettings::default(), Some(library.as_os_str()), |_| Ok(())).unwrap();
-    let rests = see(&mut probe);
-    assert_eq!(rests.vram_bytes_foreign, Some(ByteSize(1 << 28)));
-    assert!(rests.foreign_processes.is_empty() && rests.lists_processes && rests.xid.is_none());
-    assert_eq!(rests.celsius_slowdown, Some(98));
+    let idle = see(&mut probe);
+    assert_eq!(idle.vram_bytes_foreign, Some(ByteSize(1 << 28)));
+    assert!(idle.foreign_processes.is_empty() && idle.lists_processes && idle.xid.is_none());
+    assert_eq!(idle.celsius_slowdown, Some(98));
     let telemetry = Telemetry {
         utilization_percent: Some(0),
         celsius: Some(45),
         milliwatts: Some(30_000),
         throttled: Vec::new(),
     };
-    assert_eq!(rests.telemetry, Some(telemetry));
+    assert_eq!(idle.telemetry, Some(telemetry));
 
     // Two foreign processes compute and draw. One of them is in both process lists. The names come
     // from the driver.

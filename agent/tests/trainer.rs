@@ -13,7 +13,7 @@ use fleet::{Agent, Fleet, job, until};
 use fleetune_agent::{DeviceChoice, GpuSettings, Settings, run, run_child};
 use fleetune_compute::memory::TrackingAllocator;
 use fleetune_proto::v1::agent_message::Message as Up;
-use fleetune_proto::v1::report::What;
+use fleetune_proto::v1::report::Change;
 use fleetune_proto::v1::{self, FailureKind, StopReason};
 use fleetune_shared::progress;
 use fleetune_shared::{
@@ -138,8 +138,8 @@ async fn a_run_that_is_killed_and_one_that_yields_end_as_if_nothing_had_been() {
     fleet.start_job(1, 1, spec.clone(), None);
     let whole = loop {
         match fleet.report().await.1 {
-            What::Checkpoint(_) => {}
-            What::Finished(finished) => break finished,
+            Change::Checkpoint(_) => {}
+            Change::Finished(finished) => break finished,
             other => panic!("{other:?}"),
         }
     };
@@ -148,14 +148,14 @@ async fn a_run_that_is_killed_and_one_that_yields_end_as_if_nothing_had_been() {
 
     // The trainer is killed after its first checkpoint.
     fleet.start_job(2, 1, spec.clone(), None);
-    let What::Checkpoint(mut checkpoint) = fleet.report().await.1 else { panic!() };
+    let Change::Checkpoint(mut checkpoint) = fleet.report().await.1 else { panic!() };
     let pid = fs::read_to_string(agent.attempt("2-1").join("trainer.pid")).unwrap();
     let pid = pid.split(' ').next().unwrap();
     assert!(Command::new("kill").args(["-9", pid]).status().unwrap().success());
     loop {
         match fleet.report().await.1 {
-            What::Checkpoint(newer) => checkpoint = newer,
-            What::Failed(failed) => break assert_eq!(failed.kind(), FailureKind::Machine),
+            Change::Checkpoint(newer) => checkpoint = newer,
+            Change::Failed(failed) => break assert_eq!(failed.kind(), FailureKind::Machine),
             other => panic!("{other:?}"),
         }
     }
@@ -166,8 +166,8 @@ async fn a_run_that_is_killed_and_one_that_yields_end_as_if_nothing_had_been() {
     fleet.stop_job(2, 2, StopReason::Yield);
     loop {
         match fleet.report().await.1 {
-            What::Checkpoint(newer) => checkpoint = newer,
-            What::Released(_) => break,
+            Change::Checkpoint(newer) => checkpoint = newer,
+            Change::Released(_) => break,
             other => panic!("{other:?}"),
         }
     }
@@ -175,8 +175,8 @@ async fn a_run_that_is_killed_and_one_that_yields_end_as_if_nothing_had_been() {
     fleet.start_job(2, 3, spec, Some(checkpoint));
     let resumed = loop {
         match fleet.report().await.1 {
-            What::Checkpoint(_) => {}
-            What::Finished(finished) => break adapter(&fleet, finished),
+            Change::Checkpoint(_) => {}
+            Change::Finished(finished) => break adapter(&fleet, finished),
             other => panic!("{other:?}"),
         }
     };
@@ -190,7 +190,7 @@ async fn a_run_beyond_its_gpu_is_out_of_memory() {
     fleet.hello().await;
     fleet.limit(1 << 20);
     fleet.start_job(1, 1, training(&fleet, json!({})), None);
-    let What::Failed(failed) = fleet.report().await.1 else { panic!() };
+    let Change::Failed(failed) = fleet.report().await.1 else { panic!() };
     assert_eq!(failed.kind(), FailureKind::OutOfMemory, "{}", failed.message);
     assert!(failed.message.contains("1.0 MiB"), "{}", failed.message);
     agent.shut_down().await.unwrap();
@@ -202,7 +202,7 @@ async fn a_mistake_in_the_data_is_the_users() {
     fleet.hello().await;
     let spec = training(&fleet, json!({"dataset_format": "alpaca"}));
     fleet.start_job(1, 1, spec, None);
-    let What::Failed(failed) = fleet.report().await.1 else { panic!() };
+    let Change::Failed(failed) = fleet.report().await.1 else { panic!() };
     assert_eq!(failed.kind(), FailureKind::Input, "{}", failed.message);
     assert!(failed.message.contains("rows.jsonl"), "{}", failed.message);
     agent.shut_down().await.unwrap();
@@ -229,7 +229,7 @@ async fn a_trainer_ends_with_its_agent() {
     until("the trainer is gone", gone).await;
 
     let again = Agent::join_with(&fleet, folder.path(), "", |_| {});
-    assert_eq!(fleet.hello().await.held, []);
+    assert_eq!(fleet.hello().await.active, []);
     assert!(!data_dir.join("attempts/1-1").exists());
     again.shut_down().await.unwrap();
 }

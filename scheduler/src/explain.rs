@@ -204,7 +204,7 @@ impl<'a> ExplainContext<'a> {
             }
             Start::Nowhere => (
                 None,
-                Some("no GPU that is large enough is available or has a known opening time".into()),
+                Some("no GPU that is large enough is available or will be at a known time".into()),
             ),
         }
     }
@@ -241,7 +241,7 @@ impl<'a> ExplainContext<'a> {
                 _ => "about to be placed".into(),
             };
         }
-        if let Some(gpu) = some(Verdict::Busy).max_by_key(|c| c.vram_bytes_open) {
+        if let Some(gpu) = some(Verdict::Busy).max_by_key(|c| c.vram_bytes_available) {
             let taken = match (gpu.vram_bytes_reserved.0, gpu.vram_bytes_foreign.0) {
                 (_, 0) => format!("{} reserved by jobs", gpu.vram_bytes_reserved),
                 (0, _) => format!("{} used by others", gpu.vram_bytes_foreign),
@@ -252,11 +252,14 @@ impl<'a> ExplainContext<'a> {
             };
             return format!(
                 "needs {}, `{}` has {} available of {} ({taken})",
-                gpu.vram_bytes_needed, gpu.agent, gpu.vram_bytes_open, gpu.gpu.vram_bytes_total
+                gpu.vram_bytes_needed,
+                gpu.agent,
+                gpu.vram_bytes_available,
+                gpu.gpu.vram_bytes_total
             );
         }
-        if let Some(gpu) = some(Verdict::Full).max_by_key(|c| c.vram_bytes_open) {
-            if let Some(company) = &gpu.lacks {
+        if let Some(gpu) = some(Verdict::Full).max_by_key(|c| c.vram_bytes_available) {
+            if let Some(company) = &gpu.reason {
                 return format!("`{}` {company} (anti-affinity)", gpu.agent);
             }
             let jobs = if gpu.jobs == 1 { "job" } else { "jobs" };
@@ -265,9 +268,9 @@ impl<'a> ExplainContext<'a> {
                 gpu.agent, gpu.jobs, gpu.jobs_max
             );
         }
-        if let Some(gpu) = some(Verdict::Closed).next() {
-            let why = gpu.lacks.as_deref().unwrap_or_default();
-            return format!("`{}` is large enough but is closed ({why})", gpu.agent);
+        if let Some(gpu) = some(Verdict::Unavailable).next() {
+            let why = gpu.reason.as_deref().unwrap_or_default();
+            return format!("`{}` is large enough but is unavailable ({why})", gpu.agent);
         }
         if let Some(gpu) = some(Verdict::Draining).next() {
             return format!("`{}` is large enough but takes no new jobs", gpu.agent);
@@ -282,7 +285,7 @@ impl<'a> ExplainContext<'a> {
             unreadable && gpu.vram_bytes_needed <= gpu.gpu.usable()
         };
         if let Some(gpu) = some(Verdict::Unsuitable).find(old) {
-            let why = gpu.lacks.as_deref().unwrap_or_default();
+            let why = gpu.reason.as_deref().unwrap_or_default();
             return format!("`{}` is large enough but {why}", gpu.agent);
         }
         admission::refusal(&job.spec, gpus)
@@ -370,21 +373,21 @@ impl<'a> ExplainContext<'a> {
 
     /// Suggests an action that lets the job start sooner on a GPU of the fleet.
     fn start_sooner_hint(&self, gpus: &[GpuVerdict]) -> Option<String> {
-        let enough = |c: &&GpuVerdict| c.vram_bytes_needed <= c.vram_bytes_open;
+        let enough = |c: &&GpuVerdict| c.vram_bytes_needed <= c.vram_bytes_available;
         let some = |verdict| gpus.iter().filter(move |c| c.verdict == verdict).find(enough);
         if some(Verdict::Fits).is_some() {
             return None;
         }
-        if let Some(gpu) = some(Verdict::Full).filter(|gpu| gpu.lacks.is_none()) {
+        if let Some(gpu) = some(Verdict::Full).filter(|gpu| gpu.reason.is_none()) {
             return Some(format!(
                 "`{}` has {} available: with --max-jobs-per-gpu {} it would start there now",
                 gpu.agent,
-                gpu.vram_bytes_open,
+                gpu.vram_bytes_available,
                 gpu.jobs + 1
             ));
         }
         let foreign = |c: &&GpuVerdict| {
-            let without = ByteSize(c.vram_bytes_open.0 + c.vram_bytes_foreign.0);
+            let without = ByteSize(c.vram_bytes_available.0 + c.vram_bytes_foreign.0);
             c.verdict == Verdict::Busy && c.vram_bytes_needed <= without && c.jobs < c.jobs_max
         };
         if let Some(gpu) = gpus.iter().find(foreign) {
@@ -393,10 +396,10 @@ impl<'a> ExplainContext<'a> {
                 gpu.vram_bytes_foreign, gpu.agent
             ));
         }
-        let resumed = some(Verdict::Closed).and_then(|gpu| {
+        let resumed = some(Verdict::Unavailable).and_then(|gpu| {
             let when = match self.state.agent(&gpu.agent)?.availability(self.now_ms()) {
                 Availability::Paused => "",
-                Availability::Resting { .. } => "once the fault is repaired, ",
+                Availability::Backoff { .. } => "once the fault is repaired, ",
                 _ => return None,
             };
             Some(format!("{when}`fleetune agent resume {}` lets it start there", gpu.agent))
@@ -417,8 +420,8 @@ impl<'a> ExplainContext<'a> {
             ));
         }
         let gpu = some(Verdict::Unsuitable)?;
-        let lacks = gpu.lacks.as_deref()?;
-        Some(format!("`{}` has enough memory for the job but {lacks}", gpu.agent))
+        let reason = gpu.reason.as_deref()?;
+        Some(format!("`{}` has enough memory for the job but {reason}", gpu.agent))
     }
 
     /// Returns the verdict of each GPU for an existing job.
@@ -431,7 +434,7 @@ impl<'a> ExplainContext<'a> {
             let status = if agent.present && self.liveness.is_connected(&agent.name) {
                 self.unavailable_reason(agent)
                     .or_else(|| self.deferral_reason(agent, &request, other_jobs, elsewhere))
-                    .map_or(AgentStatus::Accepting, AgentStatus::Closed)
+                    .map_or(AgentStatus::Accepting, AgentStatus::Unavailable)
             } else {
                 AgentStatus::Disconnected
             };

@@ -46,7 +46,8 @@ pub struct AdjustedRun {
     pub estimates: BTreeMap<Device, Estimate>,
     /// Minimum reservation, regardless of the estimates: the size that was insufficient before the
     /// change, or more.
-    pub vram_bytes_least: ByteSize,
+    #[serde(alias = "vram_bytes_least")]
+    pub vram_bytes_min: ByteSize,
     /// Device on which that size was insufficient.
     pub tried_on: Device,
 }
@@ -58,7 +59,7 @@ impl AdjustedRun {
     pub fn vram_bytes_needed(&self, device: Device) -> Option<ByteSize> {
         let estimate = |device| self.estimates.get(device).map(|estimate| estimate.total().0);
         let more = estimate(&device)?.saturating_sub(estimate(&self.tried_on)?);
-        Some(ByteSize(self.vram_bytes_least.0.saturating_add(more)))
+        Some(ByteSize(self.vram_bytes_min.0.saturating_add(more)))
     }
 }
 
@@ -83,8 +84,8 @@ impl OomRetry {
             Self::MoreCheckpointing(_) => OomRetryKind::MoreCheckpointing,
             Self::BiggerGpu(_) => OomRetryKind::BiggerGpu,
         };
-        let AdjustedRun { change, vram_bytes_least, .. } = self.adapted()?;
-        Some(OomRetryView { kind, change: *change, vram_bytes_least: *vram_bytes_least })
+        let AdjustedRun { change, vram_bytes_min, .. } = self.adapted()?;
+        Some(OomRetryView { kind, change: *change, vram_bytes_min: *vram_bytes_min })
     }
 }
 
@@ -154,7 +155,7 @@ impl SmallerRuns<'_> {
             let adapted = AdjustedRun {
                 change: Some(change),
                 estimates: [Device::Cpu, Device::Cuda].map(|d| (d, needs(d))).into(),
-                vram_bytes_least: tried.reserved,
+                vram_bytes_min: tried.reserved,
                 tried_on: tried.device,
             };
             let oom_retry = if change.checkpointing == pinned(now).checkpointing
@@ -226,8 +227,8 @@ fn request_larger_gpu(
         Work::Merge(_) | Work::Eval(_) => (None, spec.estimates.clone()),
     };
     if largest.is_some_and(|largest| raised <= largest.gpu.usable()) {
-        let (vram_bytes_least, tried_on) = (raised, tried.device);
-        let adapted = AdjustedRun { change, estimates, vram_bytes_least, tried_on };
+        let (vram_bytes_min, tried_on) = (raised, tried.device);
+        let adapted = AdjustedRun { change, estimates, vram_bytes_min, tried_on };
         return RetryDecision::Try(OomRetry::BiggerGpu(adapted));
     }
     let how = change.map_or_else(String::new, |change| format!(" with {change}"));

@@ -46,7 +46,7 @@ fn correction(kind: Kind) -> CalibrationView {
         peak_source: source,
         samples: samples as u64,
         ratio_median: median,
-        ratio_most: most,
+        ratio_max: most,
         correction,
     }
 }
@@ -72,7 +72,7 @@ fn agent_at(state: &State, liveness: &Liveness, agent: &Agent, now_ms: u64) -> A
         },
         telemetry: None,
         vram_bytes_reserved: ByteSize(state.vram_bytes_reserved(&agent.name)),
-        vram_bytes_open: agent.vram_bytes_open(),
+        vram_bytes_available: agent.vram_bytes_available(),
         jobs: state.jobs_on(&agent.name).map(|j| j.id).collect(),
         accuracy: state.accuracy(&agent.name),
     }

@@ -23,10 +23,10 @@ fn reserved(fleet: &Fleet, job: JobId) -> f64 {
     gib(fleet.job(job).lease().expect("placed").vram_bytes)
 }
 
-/// Returns a result with this peak. `as_run` is the length of its rows, and the estimate for this
+/// Returns a result with this peak. `measured_batch` is the length of its rows, and the estimate for this
 /// length.
-fn took(peak_gib: f64, as_run: Option<(u64, f64)>) -> Report {
-    let as_run = as_run.map(|(length, gib)| MeasuredBatch {
+fn took(peak_gib: f64, measured_batch: Option<(u64, f64)>) -> Report {
+    let measured_batch = measured_batch.map(|(length, gib)| MeasuredBatch {
         rows: 8,
         tokens: 8 * length,
         estimate: Estimate { weights: bytes(gib), ..Estimate::default() },
@@ -36,7 +36,7 @@ fn took(peak_gib: f64, as_run: Option<(u64, f64)>) -> Report {
         **summary = TrainSummary {
             memory_bytes_peak: bytes(peak_gib),
             estimate: Some(Estimate { weights: bytes(4.0), ..Estimate::default() }),
-            as_run,
+            measured_batch,
             ..TrainSummary::default()
         };
     }
@@ -163,7 +163,7 @@ fn every_attempt_is_written_down() {
         records.iter().map(|r| (r.attempt.0, r.end)).collect::<Vec<_>>(),
         [(1, AttemptEnd::Released), (2, AttemptEnd::Finished)]
     );
-    assert_eq!(records[0].ended_ms - records[0].began_ms, 3_600_000);
+    assert_eq!(records[0].ended_ms - records[0].started_ms, 3_600_000);
     assert_eq!(records[1].vram_bytes_peak, Some(bytes(3.0)));
     assert_eq!(records[1].error(), Some(Ratio(1000)));
     let history = view::history(&fleet.state);
@@ -197,7 +197,7 @@ fn snapshots_and_logs_from_before_are_read() {
     let job = fleet.submit(needs(4.0));
     fleet.settle();
     let mut stored = serde_json::to_value(&fleet.state).unwrap();
-    without(&mut stored, &["corrections", "attempts", "basis", "as_run"]);
+    without(&mut stored, &["corrections", "attempts", "basis", "measured_batch"]);
     let read: State = serde_json::from_value(stored).unwrap();
     assert!(read.corrections().is_empty());
     let lease = read.job(job).unwrap().lease().unwrap();

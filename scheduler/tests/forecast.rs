@@ -38,8 +38,8 @@ fn slots(gib: f64, jobs: u32) -> Offer {
     Offer { max_jobs_per_gpu: Some(jobs), ..gpu(gib) }
 }
 
-fn closed(gib: f64, opens_ms: Option<u64>) -> Offer {
-    let availability = Availability::OffHours { hours: "19:00-08:00".into(), opens_ms };
+fn unavailable(gib: f64, available_at_ms: Option<u64>) -> Offer {
+    let availability = Availability::OffHours { hours: "19:00-08:00".into(), available_at_ms };
     Offer { availability, ..gpu(gib) }
 }
 
@@ -144,15 +144,15 @@ fn a_gpu_that_is_off_hours_counts_from_when_it_opens() {
     let fleet = fleet(&[("day", slots(10.0, 1)), ("large", gpu(20.0))]);
     let opens = Some(fleet.now_ms + 3 * HOUR);
     let mut fleet = fleet;
-    fleet.apply(Command::Offer { agent: name("large"), offer: closed(20.0, opens) });
+    fleet.apply(Command::Offer { agent: name("large"), offer: unavailable(20.0, opens) });
     let large = fleet.submit(lasting(15.0, 30));
     let after = fleet.submit(lasting(15.0, 30));
     fleet.settle();
     assert_eq!((minutes(&fleet, large), minutes(&fleet, after)), (180, 210));
-    fleet.apply(Command::Offer { agent: name("large"), offer: closed(20.0, None) });
+    fleet.apply(Command::Offer { agent: name("large"), offer: unavailable(20.0, None) });
     assert_eq!(
         note(&fleet, large),
-        "no GPU that is large enough is available or has a known opening time"
+        "no GPU that is large enough is available or will be at a known time"
     );
     assert_eq!(fleet.explain(large).expected_start_ms, None);
 }
@@ -327,10 +327,10 @@ proptest! {
         let mut fleet = of_gpus(&vec![(10.0, 1); count]);
         let ids: Vec<_> = jobs.iter().map(|(minutes, _)| fleet.submit(lasting(4.0, *minutes))).collect();
         let off: BTreeMap<_, _> = ids.iter().zip(&jobs).map(|(id, (_, off))| (*id, *off)).collect();
-        let began_ms = fleet.now_ms;
+        let started_ms = fleet.now_ms;
         let expected = foreseen(&fleet, &ids);
         for (id, ms) in play(&mut fleet, BTreeMap::new(), |id| off[&id]) {
-            let (said, was) = (expected[&id] - began_ms, ms - began_ms);
+            let (said, was) = (expected[&id] - started_ms, ms - started_ms);
             prop_assert!(said.abs_diff(was) <= said / 4 + 60, "job {id}: said {said} ms, was {was} ms");
         }
     }

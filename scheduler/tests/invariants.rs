@@ -13,7 +13,7 @@ use scenario::{Fleet, LEASE_MS, artifact, finished, name, needs};
 enum Event {
     Submit(u8),
     Report { job: u64, attempt: u32, agent: usize, what: u8 },
-    Join { agent: usize, held: Vec<(u64, u32)> },
+    Join { agent: usize, active: Vec<(u64, u32)> },
     Vanish(usize),
     Cancel(u64),
     Drain(usize, bool),
@@ -32,7 +32,7 @@ fn event() -> impl Strategy<Value = Event> {
         (1..8u64, 1..4u32, agent.clone(), 0..6u8)
             .prop_map(|(job, attempt, agent, what)| Event::Report { job, attempt, agent, what }),
         (agent.clone(), prop::collection::vec((1..8u64, 1..4u32), 0..3))
-            .prop_map(|(agent, held)| Event::Join { agent, held }),
+            .prop_map(|(agent, active)| Event::Join { agent, active }),
         agent.clone().prop_map(Event::Vanish),
         (1..8u64).prop_map(Event::Cancel),
         (agent.clone(), any::<bool>()).prop_map(|(agent, draining)| Event::Drain(agent, draining)),
@@ -61,9 +61,9 @@ fn play(fleet: &mut Fleet, event: Event) {
             };
             fleet.report(JobId(job), attempt, AGENTS[agent], report);
         }
-        Event::Join { agent, held } => {
-            let held: Vec<_> = held.iter().map(|(j, a)| (JobId(*j), Attempt(*a))).collect();
-            fleet.join(AGENTS[agent], 10.0, &held);
+        Event::Join { agent, active } => {
+            let active: Vec<_> = active.iter().map(|(j, a)| (JobId(*j), Attempt(*a))).collect();
+            fleet.join(AGENTS[agent], 10.0, &active);
         }
         Event::Vanish(agent) => fleet.disconnect(AGENTS[agent]),
         Event::Cancel(job) => {

@@ -132,7 +132,7 @@ fn a_name_belongs_to_the_key_that_took_it() {
         key_hash: [9; 32],
         instance: 1,
         offer: scenario::offer(80.0),
-        held: Vec::new(),
+        active: Vec::new(),
         version: String::new(),
         now_ms: 0,
     };
@@ -264,7 +264,7 @@ fn one_bad_machine_uses_up_no_job_while_another_is_busy() {
 }
 
 #[test]
-fn cooldown_and_retry_show_duration_and_reason() {
+fn backoff_and_retry_show_duration_and_reason() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     let jobs = [fleet.submit(needs(4.0)), fleet.submit(needs(4.0))];
     fleet.settle();
@@ -275,14 +275,14 @@ fn cooldown_and_retry_show_duration_and_reason() {
     fleet.fault(jobs[1], why);
     fleet.wait(10 * SECOND);
     fleet.settle();
-    let rests = format!("rests for 20 s after 2 machine faults in a row, the last: {why}");
+    let backoff = format!("in backoff for 20 s after 2 machine faults in a row, the last: {why}");
     let explained = fleet.explain(jobs[0]);
-    assert_eq!(explained.summary, format!("`one` is large enough but is closed ({rests})"));
+    assert_eq!(explained.summary, format!("`one` is large enough but is unavailable ({backoff})"));
     assert_eq!(explained.expected_start_ms, Some(fleet.now_ms + 20 * SECOND));
     let hint = "once the fault is repaired, `fleetune agent resume one` lets it start there";
     assert_eq!(explained.hint.as_deref(), Some(hint));
     let listed = &view::agents(&fleet.state, &fleet.liveness)[0];
-    assert_eq!(listed.offer.availability.reason(fleet.now_ms), Some(rests));
+    assert_eq!(listed.offer.availability.reason(fleet.now_ms), Some(backoff));
 
     // After the pause, the agent gets only one job. Progress of this job clears the faults.
     fleet.wait(20 * SECOND);
@@ -476,9 +476,9 @@ fn a_forgotten_agent_gives_back_its_jobs_and_its_name() {
     fleet.apply(Command::Forget { agent: name("one"), now_ms: 5 });
     assert!(is_queued(fleet.job(job)) && fleet.state.agent(&name("one")).is_none());
     let key_hash = [9; 32];
-    let (agent, offer, held) = (name("one"), scenario::offer(80.0), Vec::new());
+    let (agent, offer, active) = (name("one"), scenario::offer(80.0), Vec::new());
     let (instance, version, now_ms) = (2, String::new(), 6);
-    let joined = Command::Join { agent, key_hash, instance, offer, held, version, now_ms };
+    let joined = Command::Join { agent, key_hash, instance, offer, active, version, now_ms };
     let joined = fleet.apply(joined);
     assert!(joined.reply.is_ok(), "{joined:?}");
 }

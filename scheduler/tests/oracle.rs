@@ -91,8 +91,8 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
     let state = &fleet.state;
     let mut capacities: Vec<_> = state
         .agents()
-        .filter(|a| a.present && !a.draining && !a.paused && a.offer.availability.is_open())
-        .filter(|a| a.health.cooldown(now_ms).is_none())
+        .filter(|a| a.present && !a.draining && !a.paused && a.offer.availability.is_available())
+        .filter(|a| a.health.backoff(now_ms).is_none())
         .filter(|a| fleet.liveness.is_connected(&a.name))
         .map(|agent| {
             let held: Vec<_> =
@@ -362,7 +362,7 @@ fn play(fleet: &mut Fleet, event: &Event) {
                         // Some jobs use more memory than estimated, others less.
                         let estimate = fleet.job(id).spec.estimates[&Device::Cpu];
                         let tokens = 1024;
-                        summary.as_run = Some(MeasuredBatch { rows: 1, tokens, estimate });
+                        summary.measured_batch = Some(MeasuredBatch { rows: 1, tokens, estimate });
                         summary.memory_bytes_peak =
                             ByteSize(estimate.total().0 / 100 * (70 + id.0 % 50));
                     }
@@ -403,7 +403,7 @@ proptest! {
             play(&mut fleet, &event);
             let found = plan(&fleet.state, &fleet.liveness, Policy { lease_ms: LEASE_MS }, fleet.now_ms);
             let found: Vec<_> =
-                found.into_iter().filter(|c| !matches!(c, Command::Leave { .. })).collect();
+                found.into_iter().filter(|c| !matches!(c, Command::AgentLost { .. })).collect();
             prop_assert_eq!(&found, &assignments(&fleet, fleet.now_ms), "after {:?}", event);
             // Derived indexes do not depend on the history of the state.
             let bytes = serde_json::to_vec(&fleet.state).unwrap();

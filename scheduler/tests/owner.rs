@@ -5,16 +5,16 @@ mod scenario;
 use fleetune_scheduler::state::{Command, Effect, State, StopReason};
 use fleetune_scheduler::view;
 use fleetune_shared::view::Verdict;
-use fleetune_shared::{Attempt, Availability, ByteSize, JobId, Offer, OwnerSign};
+use fleetune_shared::{Attempt, Availability, ByteSize, JobId, Offer, OwnerActivity};
 use scenario::{Fleet, is_queued, name, needs, offer};
 
 fn blender() -> Availability {
-    let sign = OwnerSign::Programs {
+    let activity = OwnerActivity::Programs {
         name: Some("blender".into()),
         count: 1,
         vram_bytes: ByteSize(6_549_825_126),
     };
-    Availability::Owner { sign, opens_ms: None }
+    Availability::Owner { activity, available_at_ms: None }
 }
 
 fn offers(fleet: &mut Fleet, agent: &str, availability: Availability) {
@@ -54,13 +54,13 @@ fn no_placement_while_the_owner_is_active() {
     let explained = fleet.explain(job);
     assert_eq!(
         explained.summary,
-        "`one` is large enough but is closed (its owner uses it: blender, 6.10 GiB)"
+        "`one` is large enough but is unavailable (its owner uses it: blender, 6.10 GiB)"
     );
     let gpu = &explained.gpus[0];
-    assert_eq!(gpu.verdict, Verdict::Closed);
-    assert_eq!(gpu.lacks.as_deref(), Some("its owner uses it: blender, 6.10 GiB"));
+    assert_eq!(gpu.verdict, Verdict::Unavailable);
+    assert_eq!(gpu.reason.as_deref(), Some("its owner uses it: blender, 6.10 GiB"));
 
-    offers(&mut fleet, "one", Availability::Open);
+    offers(&mut fleet, "one", Availability::Available);
     fleet.settle();
     assert_eq!(fleet.place(job), Some("one"));
 }
@@ -68,14 +68,14 @@ fn no_placement_while_the_owner_is_active() {
 #[test]
 fn opening_time_is_relative_to_the_last_contact() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
-    let opens_ms = Some(fleet.now_ms + 12_600_000);
+    let available_at_ms = Some(fleet.now_ms + 12_600_000);
     let hours = "Mon-Fri 19:00-08:00".to_owned();
-    offers(&mut fleet, "one", Availability::OffHours { hours, opens_ms });
+    offers(&mut fleet, "one", Availability::OffHours { hours, available_at_ms });
     let job = fleet.submit(needs(4.0));
     fleet.wait(600_000);
     assert_eq!(
         fleet.explain(job).summary,
-        "`one` is large enough but is closed (available Mon-Fri 19:00-08:00; opens in 3 h 20 min)"
+        "`one` is large enough but is unavailable (available Mon-Fri 19:00-08:00; next in 3 h 20 min)"
     );
 }
 
@@ -93,7 +93,7 @@ fn evicted_job_moves_without_counting_as_a_failure() {
         let (from, to) =
             if fleet.place(job) == Some("one") { ("one", "two") } else { ("two", "one") };
         offers(&mut fleet, from, blender());
-        offers(&mut fleet, to, Availability::Open);
+        offers(&mut fleet, to, Availability::Available);
         fleet.release(job);
         fleet.settle();
         fleet.start(job);
@@ -111,11 +111,11 @@ fn paused_agent_releases_jobs_and_gets_none_until_resumed() {
     fleet.settle();
     assert!(is_queued(fleet.job(job)));
     let explained = fleet.explain(job);
-    assert_eq!(explained.summary, "`one` is large enough but is closed (paused by hand)");
+    assert_eq!(explained.summary, "`one` is large enough but is unavailable (paused by a user)");
     assert_eq!(explained.hint.unwrap(), "`fleetune agent resume one` lets it start there");
 
     // Offers of the agent do not end the pause.
-    offers(&mut fleet, "one", Availability::Open);
+    offers(&mut fleet, "one", Availability::Available);
     fleet.settle();
     assert!(is_queued(fleet.job(job)));
     assert_eq!(asked(&pause(&mut fleet, false)), []);
@@ -152,7 +152,7 @@ fn driver_error_lets_running_jobs_finish() {
 }
 
 #[test]
-fn a_snapshot_from_before_there_were_owners_is_of_open_gpus() {
+fn gpus_of_a_snapshot_without_availability_are_available() {
     let (fleet, _) = busy();
     let mut value = serde_json::to_value(&fleet.state).unwrap();
     let agent = &mut value["agents"]["one"];

@@ -492,10 +492,10 @@ fn logs_and_snapshots_of_before_are_read() {
         offer.remove(key);
     }
     let stored = top["jobs"][job.to_string()].as_object_mut().unwrap();
-    stored.remove("pace");
+    stored.remove("progress");
     stored["spec"].as_object_mut().unwrap().remove("user");
     let lease = stored["phase"].as_object_mut().unwrap();
-    for key in ["since_ms", "ends_ms", "yielding_to"] {
+    for key in ["since_ms", "ends_ms", "preempted_by"] {
         lease.remove(key);
     }
     let read: State = serde_json::from_value(value).unwrap();

@@ -148,7 +148,7 @@ impl Simulation {
                 8 => {
                     let agent = self.fleet.place(id).unwrap().to_owned();
                     let now_ms = self.fleet.now_ms;
-                    self.fleet.apply(Command::Leave { agent: name(&agent), now_ms });
+                    self.fleet.apply(Command::AgentLost { agent: name(&agent), now_ms });
                     self.fleet.join(&agent, GPUS.iter().find(|it| it.0 == agent).unwrap().1, &[]);
                 }
                 9 => {

@@ -11,23 +11,27 @@ use crate::ByteSize;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum Availability {
-    /// Available: the GPU accepts jobs.
+    /// The GPU accepts jobs.
     #[default]
-    Open,
+    #[serde(alias = "open")]
+    Available,
     /// Used by its owner, now or a short time ago.
     Owner {
         /// Activity that was detected.
-        sign: OwnerSign,
+        #[serde(alias = "sign")]
+        activity: OwnerActivity,
         /// Time at which the GPU becomes available if the owner stays idle; `None` while the owner
         /// is active.
-        opens_ms: Option<u64>,
+        #[serde(alias = "opens_ms")]
+        available_at_ms: Option<u64>,
     },
     /// Outside of the configured hours.
     OffHours {
         /// Hours as the owner configured them.
         hours: String,
         /// Start of the next available period.
-        opens_ms: Option<u64>,
+        #[serde(alias = "opens_ms")]
+        available_at_ms: Option<u64>,
     },
     /// Above the temperature limit.
     TooHot {
@@ -42,27 +46,30 @@ pub enum Availability {
         xid: u64,
     },
     /// The driver does not respond.
-    Gone {
+    #[serde(alias = "gone")]
+    GpuLost {
         /// Error message of the driver.
         error: String,
     },
     /// Paused by a user.
     Paused,
-    /// Attempts at several jobs ended by faults of its machine; decided by the scheduler.
-    Resting {
-        /// Faults in a row.
+    /// Excluded by the scheduler for a while, because several jobs failed with machine faults.
+    #[serde(alias = "resting")]
+    Backoff {
+        /// Number of consecutive faults.
         faults: u32,
-        /// The last of them.
+        /// Error message of the last fault.
         error: String,
-        /// When it is tried again.
-        opens_ms: u64,
+        /// End of the backoff.
+        #[serde(alias = "opens_ms")]
+        available_at_ms: u64,
     },
 }
 
 /// Activity by which an owner's use is detected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum OwnerSign {
+pub enum OwnerActivity {
     /// Processes that hold memory on the GPU.
     Programs {
         /// Name of the largest process, if known.
@@ -84,33 +91,37 @@ pub enum OwnerSign {
 impl Availability {
     /// Returns whether the GPU accepts new jobs.
     #[must_use]
-    pub fn is_open(&self) -> bool {
-        *self == Self::Open
+    pub fn is_available(&self) -> bool {
+        *self == Self::Available
     }
 
     /// Returns whether running jobs are evicted. Jobs that survived a driver error may continue.
     #[must_use]
     pub fn evicts_jobs(&self) -> bool {
-        !matches!(self, Self::Open | Self::DriverError { .. } | Self::Resting { .. })
+        !matches!(self, Self::Available | Self::DriverError { .. } | Self::Backoff { .. })
     }
 
     /// Returns when the GPU becomes available, if it is unavailable and the time is known.
     #[must_use]
-    pub fn opens_ms(&self) -> Option<u64> {
+    pub fn available_at_ms(&self) -> Option<u64> {
         match self {
-            Self::Owner { opens_ms, .. } | Self::OffHours { opens_ms, .. } => *opens_ms,
-            Self::Resting { opens_ms, .. } => Some(*opens_ms),
+            Self::Owner { available_at_ms, .. } | Self::OffHours { available_at_ms, .. } => {
+                *available_at_ms
+            }
+            Self::Backoff { available_at_ms, .. } => Some(*available_at_ms),
             _ => None,
         }
     }
 
-    /// The same for a clock that is `ahead_ms` ahead of the one whose times it has.
+    /// Converts the times to a clock that is `ahead_ms` ahead.
     #[must_use]
     pub fn by_clock(mut self, ahead_ms: i64) -> Self {
-        let (Self::Owner { opens_ms, .. } | Self::OffHours { opens_ms, .. }) = &mut self else {
+        let (Self::Owner { available_at_ms, .. } | Self::OffHours { available_at_ms, .. }) =
+            &mut self
+        else {
             return self;
         };
-        *opens_ms = opens_ms.map(|ms| ms.saturating_add_signed(ahead_ms));
+        *available_at_ms = available_at_ms.map(|ms| ms.saturating_add_signed(ahead_ms));
         self
     }
 
@@ -118,14 +129,14 @@ impl Availability {
     #[must_use]
     pub fn as_str(&self) -> &'static str {
         match self {
-            Self::Open => "open",
+            Self::Available => "available",
             Self::Owner { .. } => "in use",
             Self::OffHours { .. } => "off hours",
             Self::TooHot { .. } => "too hot",
             Self::DriverError { .. } => "error",
-            Self::Gone { .. } => "gone",
+            Self::GpuLost { .. } => "GPU lost",
             Self::Paused => "paused",
-            Self::Resting { .. } => "resting",
+            Self::Backoff { .. } => "backoff",
         }
     }
 
@@ -133,18 +144,20 @@ impl Availability {
     /// Remaining times are relative to `now_ms`.
     #[must_use]
     pub fn reason(&self, now_ms: u64) -> Option<String> {
-        let opens_in = |ms: u64| format_duration(ms.saturating_sub(now_ms));
+        let remaining = |ms: u64| format_duration(ms.saturating_sub(now_ms));
         Some(match self {
-            Self::Open => return None,
-            Self::Owner { sign, opens_ms: None } => format!("its owner uses it: {}", sign.reason()),
-            Self::Owner { sign, opens_ms: Some(ms) } => format!(
-                "its owner used it: {}; opens in {} if it stays idle",
-                sign.reason(),
-                opens_in(*ms)
+            Self::Available => return None,
+            Self::Owner { activity, available_at_ms: None } => {
+                format!("its owner uses it: {}", activity.reason())
+            }
+            Self::Owner { activity, available_at_ms: Some(ms) } => format!(
+                "its owner used it: {}; available in {} if it stays idle",
+                activity.reason(),
+                remaining(*ms)
             ),
-            Self::OffHours { hours, opens_ms: None } => format!("available {hours}"),
-            Self::OffHours { hours, opens_ms: Some(ms) } => {
-                format!("available {hours}; opens in {}", opens_in(*ms))
+            Self::OffHours { hours, available_at_ms: None } => format!("available {hours}"),
+            Self::OffHours { hours, available_at_ms: Some(ms) } => {
+                format!("available {hours}; next in {}", remaining(*ms))
             }
             Self::TooHot { celsius, celsius_max } => {
                 format!("too hot: {celsius} °C, limit {celsius_max} °C")
@@ -152,17 +165,17 @@ impl Availability {
             Self::DriverError { xid } => format!(
                 "its driver reported error Xid {xid}; look at the GPU, then restart the agent"
             ),
-            Self::Gone { error } => format!("its driver does not answer: {error}"),
-            Self::Paused => "paused by hand".into(),
-            Self::Resting { faults, error, opens_ms } => format!(
-                "rests for {} after {faults} machine faults in a row, the last: {error}",
-                opens_in(*opens_ms)
+            Self::GpuLost { error } => format!("its driver does not answer: {error}"),
+            Self::Paused => "paused by a user".into(),
+            Self::Backoff { faults, error, available_at_ms } => format!(
+                "in backoff for {} after {faults} machine faults in a row, the last: {error}",
+                remaining(*available_at_ms)
             ),
         })
     }
 }
 
-impl OwnerSign {
+impl OwnerActivity {
     fn reason(&self) -> String {
         match self {
             Self::Programs { name, count, vram_bytes } => {
@@ -215,37 +228,39 @@ mod tests {
 
     #[test]
     fn a_reason_has_the_numbers() {
-        let programs = |count| OwnerSign::Programs {
+        let programs = |count| OwnerActivity::Programs {
             name: Some("blender".into()),
             count,
             vram_bytes: ByteSize(6_549_825_126),
         };
-        let owner = |sign, opens_ms| Availability::Owner { sign, opens_ms }.reason(0).unwrap();
+        let owner = |activity, available_at_ms| {
+            Availability::Owner { activity, available_at_ms }.reason(0).unwrap()
+        };
         assert_eq!(owner(programs(1), None), "its owner uses it: blender, 6.10 GiB");
         assert_eq!(
             owner(programs(3), Some(7 * MINUTE)),
-            "its owner used it: blender and 2 more, 6.10 GiB; opens in 7 min if it stays idle"
+            "its owner used it: blender and 2 more, 6.10 GiB; available in 7 min if it stays idle"
         );
         assert_eq!(
-            owner(OwnerSign::Load { percent: 80 }, None),
+            owner(OwnerActivity::Load { percent: 80 }, None),
             "its owner uses it: 80 % of its time"
         );
         let hours = "Mon-Fri 19:00-08:00".to_owned();
-        let off = Availability::OffHours { hours, opens_ms: Some(210 * MINUTE) };
+        let off = Availability::OffHours { hours, available_at_ms: Some(210 * MINUTE) };
         assert_eq!(
             off.reason(10 * MINUTE).unwrap(),
-            "available Mon-Fri 19:00-08:00; opens in 3 h 20 min"
+            "available Mon-Fri 19:00-08:00; next in 3 h 20 min"
         );
         let hot = Availability::TooHot { celsius: 87, celsius_max: 85 };
         assert_eq!(hot.reason(0).unwrap(), "too hot: 87 °C, limit 85 °C");
-        assert_eq!(Availability::Open.reason(0), None);
+        assert_eq!(Availability::Available.reason(0), None);
     }
 
     #[test]
     fn only_an_open_gpu_takes_jobs_and_a_driver_error_lets_them_end() {
         let error = Availability::DriverError { xid: 48 };
-        assert!(!error.is_open() && !error.evicts_jobs());
-        assert!(!Availability::Paused.is_open() && Availability::Paused.evicts_jobs());
-        assert!(Availability::Open.is_open() && !Availability::Open.evicts_jobs());
+        assert!(!error.is_available() && !error.evicts_jobs());
+        assert!(!Availability::Paused.is_available() && Availability::Paused.evicts_jobs());
+        assert!(Availability::Available.is_available() && !Availability::Available.evicts_jobs());
     }
 }

@@ -29,7 +29,7 @@ pub struct StepMetrics {
     /// Further metrics under their names in transformers and TRL: `eval_loss` if an evaluation
     /// followed the step, `rewards/accuracies` and others for preference objectives.
     #[serde(flatten)]
-    pub more: BTreeMap<String, f64>,
+    pub extra: BTreeMap<String, f64>,
 }
 
 /// Best evaluation of a run.
@@ -99,7 +99,8 @@ pub struct TrainSummary {
     pub peak_source: PeakSource,
     /// Largest micro-batch of the run and its estimate; `None` if the peak is not comparable with
     /// an estimate.
-    pub as_run: Option<MeasuredBatch>,
+    #[serde(alias = "as_run")]
+    pub measured_batch: Option<MeasuredBatch>,
     /// Loss of the last evaluation, if any.
     pub eval_loss_last: Option<f64>,
     /// Best evaluation, if any. With `load_best_model_at_end`, the result is the model of that

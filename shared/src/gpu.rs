@@ -67,7 +67,7 @@ impl Offer {
             labels: BTreeSet::new(),
             blobs_cached: BTreeSet::new(),
             share: None,
-            availability: Availability::Open,
+            availability: Availability::Available,
         }
     }
 

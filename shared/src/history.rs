@@ -113,7 +113,8 @@ pub struct AttemptRecord {
     /// Family of the GPU.
     pub family: GpuFamily,
     /// Time of the reservation, in milliseconds since the Unix epoch.
-    pub began_ms: u64,
+    #[serde(alias = "began_ms")]
+    pub started_ms: u64,
     /// Time of the release, in milliseconds since the Unix epoch.
     pub ended_ms: u64,
     /// Outcome.
@@ -125,7 +126,8 @@ pub struct AttemptRecord {
     /// Memory reserved for the attempt.
     pub vram_bytes_reserved: ByteSize,
     /// Uncorrected estimate for the largest micro-batch of the run; `None` if not reported.
-    pub vram_bytes_as_run: Option<ByteSize>,
+    #[serde(alias = "vram_bytes_as_run")]
+    pub vram_bytes_batch_estimate: Option<ByteSize>,
     /// Measured peak; `None` if not measured.
     pub vram_bytes_peak: Option<ByteSize>,
     /// Source of the measured peak.
@@ -140,7 +142,7 @@ impl AttemptRecord {
     #[must_use]
     pub fn error(&self) -> Option<Ratio> {
         let peak = self.vram_bytes_peak.filter(|_| self.end == AttemptEnd::Finished)?;
-        let expected = self.correction.times(self.vram_bytes_as_run?);
+        let expected = self.correction.times(self.vram_bytes_batch_estimate?);
         Ratio::of(ByteSize(expected.0.abs_diff(peak.0)), peak)
     }
 
@@ -149,7 +151,7 @@ impl AttemptRecord {
     pub fn wasted_mib_s(&self) -> u64 {
         let Some(peak) = self.vram_bytes_peak else { return 0 };
         let bytes = self.vram_bytes_reserved.0.saturating_sub(peak.0);
-        let ms = self.ended_ms.saturating_sub(self.began_ms);
+        let ms = self.ended_ms.saturating_sub(self.started_ms);
         (u128::from(bytes >> 20) * u128::from(ms) / 1000) as u64
     }
 }
@@ -292,18 +294,18 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    fn record(end: AttemptEnd, as_run: Option<u64>, peak: Option<u64>) -> AttemptRecord {
+    fn record(end: AttemptEnd, measured_batch: Option<u64>, peak: Option<u64>) -> AttemptRecord {
         AttemptRecord {
             attempt: Attempt(1),
             agent: "one".parse().unwrap(),
             family: GpuFamily::default(),
-            began_ms: 0,
+            started_ms: 0,
             ended_ms: 1_800_000,
             end,
             vram_bytes_estimated: ByteSize(8 * GIB),
             correction: Ratio::ONE,
             vram_bytes_reserved: ByteSize(8 * GIB),
-            vram_bytes_as_run: as_run.map(ByteSize),
+            vram_bytes_batch_estimate: measured_batch.map(ByteSize),
             vram_bytes_peak: peak.map(ByteSize),
             peak_source: PeakSource::default(),
         }
@@ -311,7 +313,7 @@ mod tests {
 
     #[test]
     fn errors_compare_like_with_like() {
-        let finished = |as_run, peak| record(AttemptEnd::Finished, as_run, peak);
+        let finished = |measured_batch, peak| record(AttemptEnd::Finished, measured_batch, peak);
         let close = finished(Some(5 * GIB), Some(4 * GIB));
         assert_eq!(close.error(), Some(Ratio(2500)));
         assert_eq!(finished(None, Some(4 * GIB)).error(), None, "it may have run on short rows");

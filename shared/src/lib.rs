@@ -47,7 +47,7 @@ pub use access::{Role, UserName};
 pub use artifact::{
     Artifact, ArtifactFile, ArtifactKind, FileName, FileNameError, Input, InputRole, Lineage,
 };
-pub use availability::{Availability, OwnerSign, format_duration};
+pub use availability::{Availability, OwnerActivity, format_duration};
 pub use batch_change::BatchChange;
 pub use bytes::{ByteSize, ByteSizeError};
 pub use error::BasicError;

@@ -332,7 +332,8 @@ pub struct OomRetryView {
     /// Changes to the recipe; `None` for merges.
     pub change: Option<BatchChange>,
     /// Minimum memory of the next reservation.
-    pub vram_bytes_least: ByteSize,
+    #[serde(alias = "vram_bytes_least")]
+    pub vram_bytes_min: ByteSize,
 }
 
 /// Full view of an agent.
@@ -354,7 +355,8 @@ pub struct AgentView {
     /// Memory reserved for jobs.
     pub vram_bytes_reserved: ByteSize,
     /// Memory available to a new job.
-    pub vram_bytes_open: ByteSize,
+    #[serde(alias = "vram_bytes_open")]
+    pub vram_bytes_available: ByteSize,
     /// Jobs assigned to the agent.
     pub jobs: Vec<JobId>,
     /// Accuracy of the reservations on its GPU.
@@ -403,7 +405,7 @@ pub struct CalibrationView {
     /// Median ratio of measured to estimated memory.
     pub ratio_median: Ratio,
     /// Largest ratio of measured to estimated memory.
-    pub ratio_most: Ratio,
+    pub ratio_max: Ratio,
     /// Correction factor that is applied to estimates.
     pub correction: Ratio,
 }
@@ -447,7 +449,8 @@ pub struct GpuVerdict {
     /// Safety margin that is never reserved.
     pub vram_bytes_margin: ByteSize,
     /// Memory available to a new job.
-    pub vram_bytes_open: ByteSize,
+    #[serde(alias = "vram_bytes_open")]
+    pub vram_bytes_available: ByteSize,
     /// Number of jobs on the GPU.
     pub jobs: u32,
     /// Maximum number of concurrent jobs.
@@ -455,7 +458,8 @@ pub struct GpuVerdict {
     /// Result of the check.
     pub verdict: Verdict,
     /// Requirement that is not met, or reason why the GPU gets no jobs.
-    pub lacks: Option<String>,
+    #[serde(alias = "lacks")]
+    pub reason: Option<String>,
 }
 
 /// Result of checking whether a job can run on a GPU.
@@ -478,7 +482,8 @@ pub enum Verdict {
     /// The agent is draining and gets no new jobs.
     Draining,
     /// The owner of the GPU allows no jobs now, or not this one.
-    Closed,
+    #[serde(alias = "closed")]
+    Unavailable,
 }
 
 /// Overview of the fleet.

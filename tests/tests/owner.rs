@@ -134,13 +134,13 @@ fn returning_owner_gets_the_gpu_and_the_job_migrates() {
     scenario.desk_is("owner");
     assert_eq!(
         scenario.explain(),
-        "`desk` is large enough but is closed (its owner uses it: blender, 6.00 GiB)"
+        "`desk` is large enough but is unavailable (its owner uses it: blender, 6.00 GiB)"
     );
     scenario.rack();
     scenario.succeeds("rack", 2);
     // The desk becomes available again once its owner has been inactive for long enough.
     scenario.see(GpuAnswer::rtx_3080());
-    scenario.desk_is("open");
+    scenario.desk_is("available");
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn a_window_closes() {
     scenario.desk_is("off_hours");
     scenario.given_back();
     let why = scenario.explain();
-    assert!(why.contains(&format!("available {hours}; opens in 2")), "{why}");
+    assert!(why.contains(&format!("available {hours}; next in 2")), "{why}");
     scenario.rack();
     scenario.goes_on("rack", 2);
 }
@@ -192,7 +192,7 @@ fn a_driver_error_drains_the_gpu() {
         Scenario { job: scenario.sandbox.submit(&recipe(&scenario.sandbox, STEPS)), ..scenario };
     assert_eq!(
         next.explain(),
-        "`desk` is large enough but is closed (its driver reported error Xid 48; look at the GPU, then restart the \
+        "`desk` is large enough but is unavailable (its driver reported error Xid 48; look at the GPU, then restart the \
          agent)"
     );
 }
@@ -204,10 +204,10 @@ fn a_gpu_that_disappears_loses_its_job_and_has_it_again_when_it_returns() {
     let scene = |after_ms, gpu| Scene { after_ms, answers: machine(gpu) };
     let scenes = vec![scene(0, lost), scene(4_000, GpuAnswer::rtx_3080())];
     scenario.desk.play(&Script::Scenes(scenes)).unwrap();
-    scenario.desk_is("gone");
+    scenario.desk_is("gpu_lost");
     scenario.given_back();
     assert!(scenario.why().starts_with("its driver does not answer: device fell off the bus"));
-    scenario.desk_is("open");
+    scenario.desk_is("available");
     scenario.goes_on("desk", 2);
 }
 
@@ -220,10 +220,10 @@ fn an_agent_is_paused_and_resumed_by_hand() {
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     let table = agent("pause");
-    assert!(table.contains("paused") && table.contains("desk: paused by hand"), "{table}");
+    assert!(table.contains("paused") && table.contains("desk: paused by a user"), "{table}");
     scenario.given_back();
     assert_eq!(scenario.why(), "its agent was paused");
-    assert_eq!(scenario.explain(), "`desk` is large enough but is closed (paused by hand)");
+    assert_eq!(scenario.explain(), "`desk` is large enough but is unavailable (paused by a user)");
     agent("resume");
     scenario.goes_on("desk", 2);
 }
@@ -300,6 +300,6 @@ fn two_instances_of_a_divided_gpu_are_two_gpus() {
     let (untouched, small) = state(&sandbox, "small").unwrap();
     assert_eq!(
         (&untouched[..], &small["offer"]["vram_bytes_foreign"]),
-        ("open", &(16 << 20).into())
+        ("available", &(16 << 20).into())
     );
 }

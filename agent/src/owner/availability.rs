@@ -1,29 +1,29 @@
 //! Decides from measurements whether the GPU is available for jobs. This module measures nothing
 //! itself.
 //!
-//! The GPU becomes unavailable at the first sign of its owner. Load must last for some seconds,
+//! The GPU becomes unavailable at the first activity of its owner. Load must last for some seconds,
 //! because its measurement lags behind the end of our own jobs. The GPU becomes available again
-//! after `idle_after` without a sign. Small processes that exist when the agent starts, such as the
+//! after `idle_after` without activity. Small processes that exist when the agent starts, such as the
 //! desktop, are baseline processes: only the memory that they allocate later counts.
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::{Availability, ByteSize, OwnerSign};
+use fleetune_shared::{Availability, ByteSize, OwnerActivity};
 use jiff::ZonedDateTime;
 
 use super::hours::Opening;
 use super::policy::OwnerPolicy;
 use crate::probe::{ForeignProcess, GpuSnapshot};
 
-/// Minimum duration of load that counts as a sign of the owner.
+/// Minimum duration of load that counts as owner activity.
 const LOAD_MS: u64 = 3_000;
-/// Maximum memory of a baseline process. A larger process counts as a sign of the owner.
+/// Maximum memory of a baseline process. A larger process counts as owner activity.
 const BASELINE_BYTES_MAX: ByteSize = ByteSize(1 << 30);
 /// Difference to the temperature limit, in °C, that an overheated GPU must reach.
 const HYSTERESIS_CELSIUS: u32 = 5;
 /// Time for which it must keep this difference before it is available again.
 const COOL_MS: u64 = 60_000;
-/// Maximum time without a sign before the GPU's next available time is reported.
+/// Maximum time without activity before the GPU's next available time is reported.
 const QUIET_MS_MAX: u64 = 60_000;
 /// Minimum changes that are reported. Every reported change is an entry in the coordinator's log.
 const OPENS_MS_CHANGE: u64 = 10_000;
@@ -54,8 +54,8 @@ pub(super) struct ClockReading {
 pub(super) struct AvailabilityPolicy {
     policy: OwnerPolicy,
     baseline: Option<BaselineProcesses>,
-    /// Last sign of the owner and its time. All times in this struct are of the monotonic clock.
-    sign: Option<(OwnerSign, u64)>,
+    /// Last activity of the owner and its time. All times in this struct are of the monotonic clock.
+    activity: Option<(OwnerActivity, u64)>,
     loaded_since_ms: Option<u64>,
     /// `None` if the GPU is not overheated. The inner value is the time since which it is cool
     /// enough.
@@ -78,11 +78,11 @@ impl AvailabilityPolicy {
         Self {
             policy,
             baseline: None,
-            sign: None,
+            activity: None,
             loaded_since_ms: None,
             heat: None,
             xid: None,
-            reported: Availability::Open,
+            reported: Availability::Available,
         }
     }
 
@@ -90,7 +90,7 @@ impl AvailabilityPolicy {
     pub(super) fn decide(&mut self, seen: &Observation, now: &ClockReading) -> Availability {
         let now_ms = now.uptime_ms;
         let found = match &seen.gpu {
-            Err(error) => Availability::Gone { error: error.clone() },
+            Err(error) => Availability::GpuLost { error: error.clone() },
             Ok(snapshot) => {
                 self.xid = snapshot.xid.or(self.xid);
                 self.record_activity(snapshot, seen.input_ago_ms, now_ms);
@@ -110,22 +110,22 @@ impl AvailabilityPolicy {
         self.reported.clone()
     }
 
-    /// Records signs of the owner.
+    /// Records activity of the owner.
     fn record_activity(&mut self, snapshot: &GpuSnapshot, input_ago_ms: Option<u64>, now_ms: u64) {
         let programs = self.foreign_programs(snapshot);
         let load = self.load(snapshot, now_ms);
-        if let Some(sign) = programs.or(load) {
-            self.sign = Some((sign, now_ms));
-        } else if let Some(ago_ms) = input_ago_ms.filter(|_| self.policy.signs.input)
+        if let Some(activity) = programs.or(load) {
+            self.activity = Some((activity, now_ms));
+        } else if let Some(ago_ms) = input_ago_ms.filter(|_| self.policy.triggers.input)
             && let at_ms = now_ms.saturating_sub(ago_ms)
-            && self.sign.as_ref().is_none_or(|(_, last)| *last < at_ms)
+            && self.activity.as_ref().is_none_or(|(_, last)| *last < at_ms)
         {
-            self.sign = Some((OwnerSign::Input, at_ms));
+            self.activity = Some((OwnerActivity::Input, at_ms));
         }
     }
 
-    fn foreign_programs(&mut self, snapshot: &GpuSnapshot) -> Option<OwnerSign> {
-        let least = self.policy.signs.programs?;
+    fn foreign_programs(&mut self, snapshot: &GpuSnapshot) -> Option<OwnerActivity> {
+        let least = self.policy.triggers.programs?;
         let baseline = self.baseline.get_or_insert_with(|| BaselineProcesses::of(snapshot));
         baseline
             .bytes_by_pid
@@ -138,7 +138,7 @@ impl AvailabilityPolicy {
             snapshot.foreign_processes.iter().filter(|s| grown(s)).collect();
         let bytes = |foreign: &&&ForeignProcess| foreign.vram_bytes.map_or(0, |bytes| bytes.0);
         if let Some(largest) = counted.iter().max_by_key(bytes) {
-            return Some(OwnerSign::Programs {
+            return Some(OwnerActivity::Programs {
                 name: largest.name.clone(),
                 count: counted.len() as u32,
                 vram_bytes: ByteSize(counted.iter().map(|s| bytes(&s)).sum()),
@@ -146,32 +146,34 @@ impl AvailabilityPolicy {
         }
         // Some drivers report only the total memory in use.
         let more = snapshot.vram_bytes_foreign?.0.saturating_sub(baseline.foreign.0);
-        (!snapshot.lists_processes && more > least.0).then_some(OwnerSign::Programs {
+        (!snapshot.lists_processes && more > least.0).then_some(OwnerActivity::Programs {
             name: None,
             count: 1,
             vram_bytes: ByteSize(more),
         })
     }
 
-    fn load(&mut self, snapshot: &GpuSnapshot, now_ms: u64) -> Option<OwnerSign> {
-        let most = self.policy.signs.load?;
+    fn load(&mut self, snapshot: &GpuSnapshot, now_ms: u64) -> Option<OwnerActivity> {
+        let most = self.policy.triggers.load?;
         let Some(percent) = snapshot.load_percent.filter(|percent| *percent > most) else {
             self.loaded_since_ms = None;
             return None;
         };
         let since_ms = *self.loaded_since_ms.get_or_insert(now_ms);
-        (now_ms.saturating_sub(since_ms) >= LOAD_MS).then_some(OwnerSign::Load { percent })
+        (now_ms.saturating_sub(since_ms) >= LOAD_MS).then_some(OwnerActivity::Load { percent })
     }
 
     fn check_owner(&self, now: &ClockReading) -> Option<Availability> {
-        let (sign, last_ms) = self.sign.clone()?;
+        let (activity, last_ms) = self.activity.clone()?;
         let idle_ms = self.policy.idle_after.as_millis() as u64;
         let away_ms = now.uptime_ms.saturating_sub(last_ms);
         let wall_ms = u64::try_from(now.wall.timestamp().as_millisecond()).unwrap_or(0);
-        let opens_ms = wall_ms.saturating_add(idle_ms.saturating_sub(away_ms));
+        let available_at_ms = wall_ms.saturating_add(idle_ms.saturating_sub(away_ms));
         let announced = away_ms > (idle_ms / 4).min(QUIET_MS_MAX);
-        (away_ms < idle_ms || away_ms == 0)
-            .then(|| Availability::Owner { sign, opens_ms: announced.then_some(opens_ms) })
+        (away_ms < idle_ms || away_ms == 0).then(|| Availability::Owner {
+            activity,
+            available_at_ms: announced.then_some(available_at_ms),
+        })
     }
 
     fn check_temperature(&mut self, snapshot: &GpuSnapshot, now_ms: u64) -> Option<Availability> {
@@ -195,7 +197,7 @@ impl AvailabilityPolicy {
             Opening::Now => None,
             Opening::From(opens) => Some(Availability::OffHours {
                 hours: hours.to_string(),
-                opens_ms: u64::try_from(opens.timestamp().as_millisecond()).ok(),
+                available_at_ms: u64::try_from(opens.timestamp().as_millisecond()).ok(),
             }),
         }
     }
@@ -217,8 +219,11 @@ impl BaselineProcesses {
 fn is_similar(reported: &Availability, found: &Availability) -> bool {
     use Availability::{Owner, TooHot};
     match (reported, found) {
-        (Owner { sign: before, opens_ms }, Owner { sign: now, opens_ms: opens }) => {
-            let alike = match (opens_ms, opens) {
+        (
+            Owner { activity: before, available_at_ms },
+            Owner { activity: now, available_at_ms: opens },
+        ) => {
+            let alike = match (available_at_ms, opens) {
                 (Some(before), Some(now)) => before.abs_diff(*now) < OPENS_MS_CHANGE,
                 (before, now) => before == now,
             };
@@ -231,8 +236,8 @@ fn is_similar(reported: &Availability, found: &Availability) -> bool {
     }
 }
 
-fn is_similar_sign(before: &OwnerSign, now: &OwnerSign) -> bool {
-    use OwnerSign::{Load, Programs};
+fn is_similar_sign(before: &OwnerActivity, now: &OwnerActivity) -> bool {
+    use OwnerActivity::{Load, Programs};
     match (before, now) {
         (
             Programs { name, count, vram_bytes },

@@ -16,6 +16,6 @@ mod presence;
 mod watch;
 
 pub use hours::{Hours, HoursError, Opening};
-pub use policy::{OwnerPolicy, OwnerSigns, OwnerSignsError};
+pub use policy::{ActivityTriggers, ActivityTriggersError, OwnerPolicy};
 pub use watch::TimeZoneError;
 pub(crate) use watch::{GpuStatus, time_zone, watch};

@@ -15,7 +15,7 @@ pub struct OwnerPolicy {
     /// Hours in which the GPU is lent; `None` means always.
     pub hours: Option<Hours>,
     /// Activity that counts as use by the owner.
-    pub signs: OwnerSigns,
+    pub triggers: ActivityTriggers,
     /// Time without such activity after which the GPU is available again.
     pub idle_after: Duration,
     /// Time limit for jobs to write a checkpoint and leave the GPU.
@@ -28,7 +28,7 @@ impl Default for OwnerPolicy {
     fn default() -> Self {
         Self {
             hours: None,
-            signs: OwnerSigns::default(),
+            triggers: ActivityTriggers::default(),
             idle_after: Duration::from_secs(600),
             yield_within: Duration::from_secs(20),
             celsius_max: None,
@@ -38,7 +38,7 @@ impl Default for OwnerPolicy {
 
 /// Activity that counts as use by the owner: `programs:512MiB,load:25%,input`, or `off`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OwnerSigns {
+pub struct ActivityTriggers {
     /// Limit for the GPU memory of other processes.
     pub programs: Option<ByteSize>,
     /// Limit for the GPU utilisation by other processes, in percent.
@@ -47,66 +47,66 @@ pub struct OwnerSigns {
     pub input: bool,
 }
 
-impl OwnerSigns {
+impl ActivityTriggers {
     const PROGRAMS: ByteSize = ByteSize(512 << 20);
     const LOAD: u32 = 25;
     /// No activity counts.
     pub const OFF: Self = Self { programs: None, load: None, input: false };
 }
 
-impl Default for OwnerSigns {
+impl Default for ActivityTriggers {
     fn default() -> Self {
         Self { programs: Some(Self::PROGRAMS), load: Some(Self::LOAD), input: false }
     }
 }
 
-/// Error for text that is not a valid [`OwnerSigns`].
+/// Error for text that is not a valid [`ActivityTriggers`].
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error(
-    "`{0}` is not a sign of the owner; expected off, or some of programs:512MiB,load:25%,input"
+    "`{0}` is not a kind of owner activity; expected off, or some of programs:512MiB,load:25%,input"
 )]
-pub struct OwnerSignsError(String);
+pub struct ActivityTriggersError(String);
 
-impl FromStr for OwnerSigns {
-    type Err = OwnerSignsError;
-    fn from_str(text: &str) -> Result<Self, OwnerSignsError> {
+impl FromStr for ActivityTriggers {
+    type Err = ActivityTriggersError;
+    fn from_str(text: &str) -> Result<Self, ActivityTriggersError> {
         if text.trim() == "off" {
             return Ok(Self::OFF);
         }
-        let mut signs = Self::OFF;
+        let mut triggers = Self::OFF;
         for part in text.split(',').map(str::trim) {
-            let wrong = || OwnerSignsError(part.to_owned());
-            let (sign, value) = match part.split_once(':') {
-                Some((sign, value)) => (sign, Some(value)),
+            let wrong = || ActivityTriggersError(part.to_owned());
+            let (trigger, value) = match part.split_once(':') {
+                Some((trigger, value)) => (trigger, Some(value)),
                 None => (part, None),
             };
-            match (sign, value) {
-                ("programs", None) => signs.programs = Some(Self::PROGRAMS),
+            match (trigger, value) {
+                ("programs", None) => triggers.programs = Some(Self::PROGRAMS),
                 ("programs", Some(size)) => {
-                    signs.programs = Some(size.parse().map_err(|_| wrong())?);
+                    triggers.programs = Some(size.parse().map_err(|_| wrong())?);
                 }
-                ("load", None) => signs.load = Some(Self::LOAD),
+                ("load", None) => triggers.load = Some(Self::LOAD),
                 ("load", Some(percent)) => {
                     let number = percent.trim_end_matches('%').parse().map_err(|_| wrong())?;
-                    signs.load = Some(number).filter(|percent| *percent < 100);
-                    signs.load.ok_or_else(wrong)?;
+                    triggers.load = Some(number).filter(|percent| *percent < 100);
+                    triggers.load.ok_or_else(wrong)?;
                 }
-                ("input", None) => signs.input = true,
+                ("input", None) => triggers.input = true,
                 _ => return Err(wrong()),
             }
         }
-        Ok(signs)
+        Ok(triggers)
     }
 }
 
-impl fmt::Display for OwnerSigns {
+impl fmt::Display for ActivityTriggers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let programs = self.programs.map(|ByteSize(bytes)| format!("programs:{}MiB", bytes >> 20));
         let load = self.load.map(|percent| format!("load:{percent}%"));
         let input = self.input.then(|| "input".to_owned());
-        let signs: Vec<String> = [programs, load, input].into_iter().flatten().collect();
-        f.write_str(if signs.is_empty() { "off" } else { "" })?;
-        f.write_str(&signs.join(","))
+        let triggers: Vec<String> = [programs, load, input].into_iter().flatten().collect();
+        f.write_str(if triggers.is_empty() { "off" } else { "" })?;
+        f.write_str(&triggers.join(","))
     }
 }
 
@@ -117,15 +117,18 @@ mod tests {
     #[test]
     fn signs_are_read_as_they_are_written() {
         for text in ["off", "programs:512MiB,load:25%", "programs:2048MiB", "load:5%,input"] {
-            assert_eq!(text.parse::<OwnerSigns>().unwrap().to_string(), text);
+            assert_eq!(text.parse::<ActivityTriggers>().unwrap().to_string(), text);
         }
-        assert_eq!("programs,load".parse::<OwnerSigns>().unwrap(), OwnerSigns::default());
         assert_eq!(
-            "programs:2GiB, load:5".parse::<OwnerSigns>().unwrap().to_string(),
+            "programs,load".parse::<ActivityTriggers>().unwrap(),
+            ActivityTriggers::default()
+        );
+        assert_eq!(
+            "programs:2GiB, load:5".parse::<ActivityTriggers>().unwrap().to_string(),
             "programs:2048MiB,load:5%"
         );
         for text in ["", "off,input", "load:100%", "load:x", "programs:many", "input:2", "cat"] {
-            assert!(text.parse::<OwnerSigns>().is_err(), "{text}");
+            assert!(text.parse::<ActivityTriggers>().is_err(), "{text}");
         }
     }
 }

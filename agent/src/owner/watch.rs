@@ -130,7 +130,7 @@ pub(crate) async fn watch(
     zone: TimeZone,
     pids: TrainerPids,
 ) -> (Receiver<GpuStatus>, AbortOnDropHandle<()>) {
-    let presence = policy.signs.input.then(|| InputMonitor::of("/"));
+    let presence = policy.triggers.input.then(|| InputMonitor::of("/"));
     if presence.as_ref().is_some_and(|presence| !presence.is_supported()) {
         warn!(
             "no keyboard, mouse or terminal can be monitored: only programs and load are detected"

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fleetune_proto::v1;
-use fleetune_proto::v1::report::What;
+use fleetune_proto::v1::report::Change;
 use fleetune_shared::{
     Artifact, ArtifactKind, Device, FailureKind, Peak, PeakSource, TrainSummary, TrainerEvent,
 };
@@ -167,7 +167,7 @@ impl Attempt {
                     info!("attempt {}: released: {message}", self.reporter.id);
                     let (memory_bytes_peak, peak_source) = self.peak();
                     let released = v1::Released { message, memory_bytes_peak, peak_source };
-                    self.reporter.report_end(What::Released(released)).await;
+                    self.reporter.report_end(Change::Released(released)).await;
                     Stage::Ended
                 }
                 Stage::Failing(kind, message) => {
@@ -175,7 +175,7 @@ impl Attempt {
                     let kind = v1::FailureKind::from(kind).into();
                     let (memory_bytes_peak, peak_source) = self.peak();
                     let failed = v1::Failed { kind, message, memory_bytes_peak, peak_source };
-                    self.reporter.report_end(What::Failed(failed)).await;
+                    self.reporter.report_end(Change::Failed(failed)).await;
                     Stage::Ended
                 }
                 Stage::Ended => break,
@@ -352,7 +352,7 @@ impl Attempt {
         let WorkResult { kind, summary, .. } = result;
         let finished = |files| {
             let artifact = Artifact { kind, step: summary.steps, files };
-            What::Finished(v1::Finished {
+            Change::Finished(v1::Finished {
                 artifact: Some(artifact.into()),
                 summary: Some(summary.clone().into()),
             })
@@ -404,7 +404,7 @@ impl TrainerListener<'_> {
         match event {
             TrainerEvent::Log { message } => self.log(message).await,
             TrainerEvent::Started { step, steps_total } => {
-                self.reporter.notify(What::Started(v1::Started { step, steps_total })).await;
+                self.reporter.notify(Change::Started(v1::Started { step, steps_total })).await;
             }
             TrainerEvent::Step(metrics) => self.reporter.metrics(metrics).await,
             TrainerEvent::Checkpoint { step, folder } => {

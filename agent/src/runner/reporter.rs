@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fleetune_proto::client::{Client, ClientError, ErrorCode};
-use fleetune_proto::v1::{self, report::What};
+use fleetune_proto::v1::{self, report::Change};
 use fleetune_shared::{ArtifactFile, FailureKind, FileName, StepMetrics};
 use tokio::sync::{mpsc, oneshot};
 use uuid::Uuid;
@@ -18,7 +18,7 @@ use crate::attempt::AttemptId;
 #[derive(Debug)]
 pub(crate) enum AttemptMessage {
     /// Change of the fleet's state. It is kept until it is acknowledged.
-    Report { id: AttemptId, what: Box<What>, answer: oneshot::Sender<Answer> },
+    Report { id: AttemptId, change: Box<Change>, answer: oneshot::Sender<Answer> },
     /// Metrics of one step.
     Metrics { id: AttemptId, metrics: StepMetrics },
     /// One log line.
@@ -67,9 +67,9 @@ impl AttemptReporter {
     }
 
     /// Sends a report and waits for the answer, however long the coordinator is unreachable.
-    async fn report(&self, what: What) -> Answer {
+    async fn report(&self, change: Change) -> Answer {
         let (answer, answered) = oneshot::channel();
-        self.send(AttemptMessage::Report { id: self.id, what: Box::new(what), answer }).await;
+        self.send(AttemptMessage::Report { id: self.id, change: Box::new(change), answer }).await;
         match answered.await {
             Ok(answer) => answer,
             // Another attempt is live, or the agent is ending. This attempt will be dropped soon.
@@ -79,12 +79,12 @@ impl AttemptReporter {
 
     /// Reports the end of the attempt. If the coordinator refuses the report, a simple failure is
     /// reported instead.
-    pub(super) async fn report_end(&self, what: What) {
-        if let Err(Refused { reason, .. }) = self.report(what).await {
+    pub(super) async fn report_end(&self, change: Change) {
+        if let Err(Refused { reason, .. }) = self.report(change).await {
             let kind = v1::FailureKind::from(FailureKind::Machine).into();
             let message = format!("the attempt ended, and its report was refused: {reason}");
             let failed = v1::Failed { kind, message, memory_bytes_peak: None, peak_source: 0 };
-            let _ = self.report(What::Failed(failed)).await;
+            let _ = self.report(Change::Failed(failed)).await;
         }
     }
 
@@ -94,7 +94,7 @@ impl AttemptReporter {
         &self,
         folder: &Path,
         names: &[FileName],
-        report: impl Fn(Vec<ArtifactFile>) -> What,
+        report: impl Fn(Vec<ArtifactFile>) -> Change,
     ) -> Result<(), DeliveryError> {
         // The coordinator keeps all files of one upload until the last one has arrived.
         let client = self.client.for_upload(&Uuid::new_v4().to_string());
@@ -115,9 +115,9 @@ impl AttemptReporter {
     }
 
     /// Sends a report without waiting for the answer.
-    pub(super) async fn notify(&self, what: What) {
+    pub(super) async fn notify(&self, change: Change) {
         let (answer, _) = oneshot::channel();
-        self.send(AttemptMessage::Report { id: self.id, what: Box::new(what), answer }).await;
+        self.send(AttemptMessage::Report { id: self.id, change: Box::new(change), answer }).await;
     }
 
     pub(super) async fn metrics(&self, metrics: StepMetrics) {

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use fleetune_proto::v1::report::What;
+use fleetune_proto::v1::report::Change;
 use fleetune_shared::{Artifact, ArtifactKind};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -94,7 +94,7 @@ async fn upload_pending(reporter: Arc<AttemptReporter>, pending: Arc<watch::Send
 async fn deliver(reporter: &AttemptReporter, checkpoint: &PendingCheckpoint) {
     let report = |files| {
         let kind = ArtifactKind::Checkpoint;
-        What::Checkpoint(Artifact { kind, step: checkpoint.step, files }.into())
+        Change::Checkpoint(Artifact { kind, step: checkpoint.step, files }.into())
     };
     let published = match files_of(&checkpoint.folder, FolderDepth::All) {
         Ok(names) => reporter.publish(&checkpoint.folder, &names, report).await,

@@ -13,7 +13,7 @@ use fleetune_agent::{AgentError, DeviceChoice, GpuSettings, Settings};
 use fleetune_blobs::OutboardHasher;
 use fleetune_proto::v1::agent_message::Message as Up;
 use fleetune_proto::v1::coordinator_message::Message as Down;
-use fleetune_proto::v1::report::What;
+use fleetune_proto::v1::report::Change;
 use fleetune_proto::v1::{self, agents_server, blobs_server};
 use fleetune_shared::{
     Artifact, ArtifactFile, BlobHash, ByteSize, FileName, Input, InputRole, JobSpec, ModelSpec,
@@ -58,9 +58,9 @@ struct Shared {
 impl Shared {
     /// Returns whether all files in a report are stored.
     fn has_files_of(&self, report: &v1::Report) -> bool {
-        let artifact = match &report.what {
-            Some(What::Checkpoint(artifact)) => Some(artifact),
-            Some(What::Finished(finished)) => finished.artifact.as_ref(),
+        let artifact = match &report.change {
+            Some(Change::Checkpoint(artifact)) => Some(artifact),
+            Some(Change::Finished(finished)) => finished.artifact.as_ref(),
             _ => None,
         };
         artifact.is_none_or(|a| a.files.iter().all(|file| self.blobs.contains_key(&file.blob)))
@@ -237,7 +237,11 @@ impl Fleet {
     }
 
     /// Returns the next message that `pick` accepts. All others are skipped.
-    pub(crate) async fn next<T>(&mut self, what: &str, mut pick: impl FnMut(Up) -> Option<T>) -> T {
+    pub(crate) async fn next<T>(
+        &mut self,
+        change: &str,
+        mut pick: impl FnMut(Up) -> Option<T>,
+    ) -> T {
         let search = async {
             loop {
                 let message = self.heard.recv().await.unwrap();
@@ -246,7 +250,7 @@ impl Fleet {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, search).await.unwrap_or_else(|_| panic!("no {what}"))
+        tokio::time::timeout(PATIENCE, search).await.unwrap_or_else(|_| panic!("no {change}"))
     }
 
     pub(crate) async fn hello(&mut self) -> v1::Hello {
@@ -255,22 +259,22 @@ impl Fleet {
     }
 
     /// Returns the next report other than `Started`.
-    pub(crate) async fn report(&mut self) -> (u64, What) {
+    pub(crate) async fn report(&mut self) -> (u64, Change) {
         self.next("report", |message| match message {
-            Up::Report(v1::Report { what: Some(What::Started(_)), .. }) => None,
-            Up::Report(report) => Some((report.sequence, report.what.unwrap())),
+            Up::Report(v1::Report { change: Some(Change::Started(_)), .. }) => None,
+            Up::Report(report) => Some((report.sequence, report.change.unwrap())),
             _ => None,
         })
         .await
     }
 
     /// Returns all reports that arrive within `time`.
-    pub(crate) async fn reports_within(&mut self, time: Duration) -> Vec<What> {
+    pub(crate) async fn reports_within(&mut self, time: Duration) -> Vec<Change> {
         let mut reports = Vec::new();
         let deadline = tokio::time::Instant::now() + time;
         while let Ok(Some(message)) = tokio::time::timeout_at(deadline, self.heard.recv()).await {
             if let Up::Report(report) = message {
-                reports.push(report.what.unwrap());
+                reports.push(report.change.unwrap());
             }
         }
         reports
@@ -486,13 +490,13 @@ impl Agent {
 }
 
 /// Waits until `done` returns `true`.
-pub(crate) async fn until(what: &str, mut done: impl FnMut() -> bool) {
+pub(crate) async fn until(change: &str, mut done: impl FnMut() -> bool) {
     let wait = async {
         while !done() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
+    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("never: {change}"));
 }
 
 /// Returns a job whose inputs are stored.

@@ -48,7 +48,7 @@ enum Action {
         /// The agent's name
         name: AgentName,
     },
-    /// Give an agent jobs again that is paused, or that rests after machine faults
+    /// Give an agent jobs again that is paused, or in backoff after machine faults
     Resume {
         /// The agent's name
         name: AgentName,

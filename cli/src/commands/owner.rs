@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use fleetune_agent::OwnerPolicy;
-use fleetune_agent::owner::{Hours, OwnerSigns};
+use fleetune_agent::owner::{ActivityTriggers, Hours};
 use jiff::SignedDuration;
 
 /// Owner policy of the offered GPU.
@@ -15,10 +15,10 @@ pub(crate) struct OwnerArgs {
     /// Sat-Sun" [default: always]
     #[arg(long, value_name = "HOURS")]
     available: Option<Hours>,
-    /// Signs that the owner uses the GPU: memory of other programs, load of other programs,
+    /// Activity that shows that the owner uses the GPU: memory of other programs, load of other programs,
     /// keyboard and mouse (input); or off
-    #[arg(long, value_name = "SIGNS", default_value_t = OwnerSigns::default())]
-    owner_first: OwnerSigns,
+    #[arg(long, value_name = "TRIGGERS", default_value_t = ActivityTriggers::default())]
+    owner_first: ActivityTriggers,
     /// Time that the owner must be away before the GPU is available again, such as 10m
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = time)]
     idle_after: Duration,
@@ -35,7 +35,7 @@ impl OwnerArgs {
     pub(crate) fn policy(&self) -> OwnerPolicy {
         OwnerPolicy {
             hours: self.available.clone(),
-            signs: self.owner_first,
+            triggers: self.owner_first,
             idle_after: self.idle_after,
             yield_within: self.yield_within,
             celsius_max: self.max_temperature,

@@ -369,7 +369,7 @@ async fn plot(client: &Client, name: &str, out: &Path, output: &Output) -> Resul
         let Some(job) = sweep.trials[trial].job else { continue };
         // The job may have been removed since.
         let metrics = client.metrics(job).await.unwrap_or_default();
-        let value = |step: &StepMetrics| Some((step.step as f64, *step.more.get(&sweep.metric)?));
+        let value = |step: &StepMetrics| Some((step.step as f64, *step.extra.get(&sweep.metric)?));
         curves.push(TrialCurve { trial, points: metrics.iter().filter_map(value).collect() });
     }
     plot::write(&plot::sweep(&sweep, curves), out)?;

@@ -95,7 +95,7 @@ pub(crate) fn format_metrics(metrics: &StepMetrics) -> String {
 
 /// Formats the evaluation metrics of a step, if there are any.
 pub(crate) fn format_evaluation(metrics: &StepMetrics) -> Option<String> {
-    let values = metrics.more.iter().filter(|(name, _)| name.starts_with("eval_"));
+    let values = metrics.extra.iter().filter(|(name, _)| name.starts_with("eval_"));
     let printed: Vec<String> = values.map(|(name, value)| format!("{name} {value:.4}")).collect();
     (!printed.is_empty()).then(|| printed.join("  "))
 }

@@ -24,11 +24,11 @@ fn scalars(metrics: &StepMetrics) -> impl Iterator<Item = (String, f64)> {
         ("epoch", epoch),
     ];
     let own = own.into_iter().map(|(name, value)| (format!("train/{name}"), value));
-    let more = metrics.more.iter().map(|(name, value)| match name.strip_prefix("eval_") {
+    let extra = metrics.extra.iter().map(|(name, value)| match name.strip_prefix("eval_") {
         Some(name) => (format!("eval/{name}"), *value),
         None => (format!("train/{name}"), *value),
     });
-    own.chain(more)
+    own.chain(extra)
 }
 
 /// Adds times to steps. Jobs have no time for each step, so the steps are spread evenly over the run.
@@ -53,7 +53,7 @@ mod tests {
             supervised_tokens: 10,
             tokens_per_second: 100.0,
             epoch: step as f64 / 10.0,
-            more: if step.is_multiple_of(5) {
+            extra: if step.is_multiple_of(5) {
                 [("eval_loss".into(), 0.25)].into()
             } else {
                 [].into()

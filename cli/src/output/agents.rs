@@ -26,12 +26,12 @@ fn state(agent: &AgentView) -> (&'static str, Colour) {
     let availability = &agent.offer.availability;
     match availability {
         _ if !agent.connected => ("away", Colour::Bad),
-        Availability::DriverError { .. } | Availability::Gone { .. } => {
+        Availability::DriverError { .. } | Availability::GpuLost { .. } => {
             (availability.as_str(), Colour::Bad)
         }
-        Availability::Open if agent.draining => ("draining", Colour::Waiting),
-        Availability::Open if agent.jobs.is_empty() => ("idle", Colour::Good),
-        Availability::Open => ("busy", Colour::Active),
+        Availability::Available if agent.draining => ("draining", Colour::Waiting),
+        Availability::Available if agent.jobs.is_empty() => ("idle", Colour::Good),
+        Availability::Available => ("busy", Colour::Active),
         _ => (availability.as_str(), Colour::Waiting),
     }
 }
@@ -77,8 +77,8 @@ fn gpu(agent: &AgentView, width: usize) -> String {
 
 /// Returns the memory that is available for a new job, or a dash if the GPU is unavailable.
 fn open(agent: &AgentView) -> String {
-    let is_open = agent.offer.availability.is_open();
-    if is_open { agent.vram_bytes_open.to_string() } else { "–".into() }
+    let is_available = agent.offer.availability.is_available();
+    if is_available { agent.vram_bytes_available.to_string() } else { "–".into() }
 }
 
 impl Show for AgentList<'_> {
@@ -115,11 +115,11 @@ impl Show for AgentList<'_> {
             ]);
         }
         let text = table.text("no agents; `fleetune agent --join ADDRESS` adds one");
-        let closed = |agent: &AgentView| {
+        let unavailable = |agent: &AgentView| {
             Some(format!("{}: {}", agent.name, unavailable_reason(agent, self.now_ms)?))
         };
-        let closed: Vec<String> = self.agents.iter().filter_map(closed).collect();
-        if closed.is_empty() { text } else { format!("{text}\n\n{}", closed.join("\n")) }
+        let unavailable: Vec<String> = self.agents.iter().filter_map(unavailable).collect();
+        if unavailable.is_empty() { text } else { format!("{text}\n\n{}", unavailable.join("\n")) }
     }
 
     fn json(&self) -> Value {

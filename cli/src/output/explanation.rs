@@ -29,7 +29,7 @@ fn label(verdict: Verdict) -> (&'static str, Colour) {
         Verdict::TooSmall => ("too small", Colour::Bad),
         Verdict::Disconnected => ("away", Colour::Bad),
         Verdict::Draining => ("draining", Colour::Waiting),
-        Verdict::Closed => ("unavailable", Colour::Waiting),
+        Verdict::Unavailable => ("unavailable", Colour::Waiting),
     }
 }
 
@@ -58,18 +58,20 @@ fn gpus(explained: &ExplanationReport<'_>, style: Style) -> String {
             gpu.vram_bytes_reserved.to_string().into(),
             gpu.vram_bytes_foreign.to_string().into(),
             gpu.vram_bytes_margin.to_string().into(),
-            gpu.vram_bytes_open.to_string().into(),
+            gpu.vram_bytes_available.to_string().into(),
             gpu.vram_bytes_needed.to_string().into(),
             Field::new(word, colour),
         ]);
     }
     let text = table.text("no agents in the fleet");
-    let has_reason = |c: &&GpuVerdict| matches!(c.verdict, Verdict::Closed | Verdict::Unsuitable);
-    let closed = explained.explanation.gpus.iter().filter(has_reason);
-    let closed = closed.filter(|c| explained.placed_on != Some(&c.agent));
-    let why = |c: &GpuVerdict| Some(format!("\n{}: {}", c.agent, sanitize_line(c.lacks.as_ref()?)));
-    let closed: String = closed.filter_map(why).collect();
-    if closed.is_empty() { text } else { format!("{text}\n{closed}") }
+    let has_reason =
+        |c: &&GpuVerdict| matches!(c.verdict, Verdict::Unavailable | Verdict::Unsuitable);
+    let unavailable = explained.explanation.gpus.iter().filter(has_reason);
+    let unavailable = unavailable.filter(|c| explained.placed_on != Some(&c.agent));
+    let why =
+        |c: &GpuVerdict| Some(format!("\n{}: {}", c.agent, sanitize_line(c.reason.as_ref()?)));
+    let unavailable: String = unavailable.filter_map(why).collect();
+    if unavailable.is_empty() { text } else { format!("{text}\n{unavailable}") }
 }
 
 impl ExplanationReport<'_> {

@@ -114,7 +114,7 @@ impl Show for CalibrationReport<'_> {
                 one.peak_source.as_str().into(),
                 one.samples.to_string().into(),
                 one.ratio_median.to_string().into(),
-                one.ratio_most.to_string().into(),
+                one.ratio_max.to_string().into(),
                 Field::new(one.correction.to_string(), Colour::Strong),
             ]);
         }
@@ -142,7 +142,7 @@ impl Show for CalibrationReport<'_> {
                 "peak_source": one.peak_source,
                 "samples": one.samples,
                 "ratio_median": one.ratio_median.as_f64(),
-                "ratio_most": one.ratio_most.as_f64(),
+                "ratio_max": one.ratio_max.as_f64(),
                 "correction": one.correction.as_f64(),
             })
         });

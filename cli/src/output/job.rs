@@ -94,11 +94,11 @@ impl Show for JobCard<'_> {
         match &job.summary {
             Some(summary) => {
                 line("computed on", sanitize_line(&summary.device));
-                let as_run = summary.as_run.map_or_else(String::new, |ran| {
+                let measured_batch = summary.measured_batch.map_or_else(String::new, |ran| {
                     format!(", {} for the rows that ran", ran.estimate.total())
                 });
                 let peak = summary.memory_bytes_peak;
-                line("memory", format!("{needed} estimated{as_run}; peak {peak}"));
+                line("memory", format!("{needed} estimated{measured_batch}; peak {peak}"));
                 if job.kind == "train" {
                     line(
                         "training",

@@ -12,6 +12,6 @@ pub(super) fn oom_retry(oom_retry: &OomRetryView) -> String {
     let change = oom_retry.change.map_or_else(String::new, |change| format!(": {change}"));
     format!(
         "{step} after it ran out of memory{change}; at least {} reserved",
-        oom_retry.vram_bytes_least
+        oom_retry.vram_bytes_min
     )
 }

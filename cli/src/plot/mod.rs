@@ -181,7 +181,7 @@ pub(crate) fn losses(job: JobId, metrics: &[StepMetrics], index: usize) -> Vec<C
         marked,
     };
     let training = metrics.iter().map(|it| (it.step as f64, it.loss)).collect();
-    let held_out = |it: &StepMetrics| Some((it.step as f64, *it.more.get("eval_loss")?));
+    let held_out = |it: &StepMetrics| Some((it.step as f64, *it.extra.get("eval_loss")?));
     let held_out: Vec<_> = metrics.iter().filter_map(held_out).collect();
     let mut curves = vec![curve("training loss", false, training)];
     if !held_out.is_empty() {

@@ -39,10 +39,10 @@ fn steps(top: &mut Top, id: JobId, count: u64) {
             supervised_tokens: 10,
             tokens_per_second: 100.0,
             epoch: 0.1,
-            more: Default::default(),
+            extra: Default::default(),
         };
         if step.is_multiple_of(10) {
-            metrics.more.insert("eval_loss".into(), loss * 1.1);
+            metrics.extra.insert("eval_loss".into(), loss * 1.1);
         }
         top.apply_update(Update::Step(id, metrics));
     }

@@ -173,7 +173,7 @@ impl Dispatcher {
         let commands =
             coordinator.state(|state| plan(state, &liveness, Policy { lease_ms }, now_ms));
         for command in &commands {
-            if let Command::Leave { agent, .. } = command {
+            if let Command::AgentLost { agent, .. } = command {
                 tracing::warn!(%agent, "silent for too long, its jobs go back to the queue");
             }
         }

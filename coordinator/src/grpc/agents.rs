@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use fleetune_proto::peak;
 use fleetune_proto::v1::{
     self, agent_message::Message as Incoming, agents_server, coordinator_message::Message,
-    report::What,
+    report::Change,
 };
-use fleetune_scheduler::state::{Command, HeldAttempt, Refusal, Report};
+use fleetune_scheduler::state::{ActiveAttempt, Command, Refusal, Report};
 use fleetune_shared::{AgentName, Artifact, Attempt, FailureKind, JobId, Offer};
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status, Streaming};
@@ -28,7 +28,7 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which an agent that reads no replies is unresponsive.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const KEY_BYTES_MAX: usize = 256;
-const HELD_MAX: usize = 1000;
+const ACTIVE_ATTEMPTS_MAX: usize = 1000;
 const MESSAGE_CHARS_MAX: usize = 16 << 10;
 /// Minimum change of the memory used by others that is written to the log.
 const FOREIGN_BYTES_CHANGE_MIN: u64 = 32 << 20;
@@ -74,13 +74,13 @@ impl Agents {
                 lease_ms: coordinator.lease.as_millis() as u64,
             }),
         );
-        tracing::info!(agent = %hello.name, version = %hello.version, held = hello.held.len(), "joins");
+        tracing::info!(agent = %hello.name, version = %hello.version, active = hello.active.len(), "joins");
         let join = Command::Join {
             agent: hello.name,
             key_hash: hello.key_hash,
             instance: hello.instance,
             offer: hello.offer,
-            held: hello.held,
+            active: hello.active,
             version: hello.version.clone(),
             now_ms: coordinator.clock.now_ms(),
         };
@@ -145,24 +145,27 @@ struct Hello {
     instance: u64,
     version: String,
     offer: Offer,
-    held: Vec<HeldAttempt>,
+    active: Vec<ActiveAttempt>,
 }
 
 impl Hello {
     fn read(hello: v1::Hello, offset: &ClockOffset, now_ms: u64) -> Result<Self, Error> {
-        let v1::Hello { name, key, version, offer, held, instance, now_ms: agent_ms } = hello;
+        let v1::Hello { name, key, version, offer, active, instance, now_ms: agent_ms } = hello;
         offset.measure(agent_ms, now_ms);
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
             let found = key.len();
             let message = format!("a key of {found} bytes, expected 1 to {KEY_BYTES_MAX}");
             return Err(Error::Invalid(message));
         }
-        if held.len() > HELD_MAX {
-            return Err(Error::LimitExceeded(format!("{} attempts held by one agent", held.len())));
+        if active.len() > ACTIVE_ATTEMPTS_MAX {
+            return Err(Error::LimitExceeded(format!(
+                "{} attempts held by one agent",
+                active.len()
+            )));
         }
-        let held = held
+        let active = active
             .into_iter()
-            .map(|h| HeldAttempt { job: JobId(h.job), attempt: Attempt(h.attempt) })
+            .map(|h| ActiveAttempt { job: JobId(h.job), attempt: Attempt(h.attempt) })
             .collect();
         Ok(Self {
             name: AgentName::try_from(name).map_err(|error| Error::Invalid(error.to_string()))?,
@@ -170,7 +173,7 @@ impl Hello {
             instance,
             version: version.chars().filter(|c| !c.is_control()).take(40).collect(),
             offer: read_offer(offer, offset)?,
-            held,
+            active,
         })
     }
 }
@@ -319,9 +322,9 @@ impl SessionTask {
     }
 
     async fn report(&self, report: v1::Report) -> Result<(), Error> {
-        let v1::Report { sequence, job, attempt, what } = report;
+        let v1::Report { sequence, job, attempt, change } = report;
         let (job, attempt) = (JobId(job), Attempt(attempt));
-        let outcome = self.apply_report(job, attempt, what).await;
+        let outcome = self.apply_report(job, attempt, change).await;
         let (refusal, reason) = match outcome {
             Ok(()) => (v1::AckRefusal::Unspecified, String::new()),
             // The report is valid. The agent sends it again in its next session.
@@ -354,9 +357,9 @@ impl SessionTask {
         &self,
         job: JobId,
         attempt: Attempt,
-        what: Option<What>,
+        change: Option<Change>,
     ) -> Result<(), Error> {
-        let report = match read_report(what)? {
+        let report = match read_report(change)? {
             Report::Unreadable { message } => {
                 Report::Unreadable { message: self.too_old(&message) }
             }
@@ -391,20 +394,20 @@ fn refusal_of(error: &Error) -> v1::AckRefusal {
 /// read. They report it as an input error, which would end the job.
 const UNREADABLE: &str = "the job as it reached agent ";
 
-fn read_report(what: Option<What>) -> Result<Report, Error> {
+fn read_report(change: Option<Change>) -> Result<Report, Error> {
     let missing = |name: &str| Error::Invalid(format!("the report's {name} is missing"));
     let artifact = |artifact: v1::Artifact| Artifact::try_from(artifact).map_err(Error::from);
     // The text may contain a trainer's log, and is shown in terminals.
     let plain = |c: &char| !c.is_control() || matches!(c, '\n' | '\t');
     let short = |text: String| text.chars().filter(plain).take(MESSAGE_CHARS_MAX).collect();
-    Ok(match what.ok_or_else(|| missing("subject"))? {
-        What::Started(started) => Report::Started { steps_total: started.steps_total },
-        What::Checkpoint(checkpoint) => Report::Checkpoint { artifact: artifact(checkpoint)? },
-        What::Finished(finished) => Report::Finished {
+    Ok(match change.ok_or_else(|| missing("subject"))? {
+        Change::Started(started) => Report::Started { steps_total: started.steps_total },
+        Change::Checkpoint(checkpoint) => Report::Checkpoint { artifact: artifact(checkpoint)? },
+        Change::Finished(finished) => Report::Finished {
             artifact: artifact(finished.artifact.ok_or_else(|| missing("artifact"))?)?,
             summary: Box::new(finished.summary.ok_or_else(|| missing("summary"))?.try_into()?),
         },
-        What::Failed(failed) => {
+        Change::Failed(failed) => {
             let kind = v1::FailureKind::try_from(failed.kind)
                 .map_err(|_| Error::Invalid(format!("failure kind {} is unknown", failed.kind)))
                 .and_then(|kind| Ok(FailureKind::try_from(kind)?))?;
@@ -418,8 +421,8 @@ fn read_report(what: Option<What>) -> Result<Report, Error> {
                 kind => Report::Failed { kind, message, vram_bytes_peak },
             }
         }
-        What::Unreadable(unreadable) => Report::Unreadable { message: short(unreadable.message) },
-        What::Released(released) => Report::Released {
+        Change::Unreadable(unreadable) => Report::Unreadable { message: short(unreadable.message) },
+        Change::Released(released) => Report::Released {
             message: short(released.message),
             vram_bytes_peak: peak(released.memory_bytes_peak, released.peak_source)?,
         },

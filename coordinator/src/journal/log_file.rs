@@ -31,7 +31,7 @@ pub(crate) struct Evaluations {
 
 impl Evaluations {
     fn add(&mut self, metrics: &StepMetrics) {
-        if let Some(loss) = metrics.more.get("eval_loss") {
+        if let Some(loss) = metrics.extra.get("eval_loss") {
             self.last = Some(*loss);
             self.best = Some(self.best.map_or(*loss, |best| best.min(*loss)));
         }

@@ -67,9 +67,9 @@ pub(super) fn overview(coordinator: &Coordinator) -> Value {
     let failed = page(&[JobPhase::Failed], Some(FAILED_SHOWN));
     let now_ms = coordinator.clock.now_ms();
     let agent = |agent: AgentView| {
-        let closed = agent.offer.availability.reason(now_ms);
+        let unavailable = agent.offer.availability.reason(now_ms);
         let mut value = json!(agent);
-        value["closed"] = json!(closed);
+        value["unavailable"] = json!(unavailable);
         value
     };
     json!({
@@ -149,7 +149,7 @@ pub(super) fn downsample(steps: &[StepMetrics]) -> Vec<Value> {
     let point = |steps: &[StepMetrics]| {
         let last = &steps[steps.len() - 1];
         let loss = steps.iter().map(|step| step.loss).sum::<f64>() / steps.len() as f64;
-        let evaluated = steps.iter().rev().find_map(|step| step.more.get("eval_loss"));
+        let evaluated = steps.iter().rev().find_map(|step| step.extra.get("eval_loss"));
         json!({
             "step": last.step,
             "loss": loss,
@@ -419,7 +419,7 @@ pub(super) async fn sweep(
         let curve = |job: &JobSummary| {
             let steps = coordinator.journal.steps(job.id);
             let value =
-                |step: &StepMetrics| Some(json!([step.step, *step.more.get(&sweep.metric)?]));
+                |step: &StepMetrics| Some(json!([step.step, *step.extra.get(&sweep.metric)?]));
             (job.id.to_string(), steps.iter().filter_map(value).collect::<Vec<_>>())
         };
         let curves: BTreeMap<String, Vec<Value>> = jobs.iter().map(curve).collect();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use fleetune_proto::v1::{
-    self, agent_message, agents_client::AgentsClient, coordinator_message::Message, report::What,
+    self, agent_message, agents_client::AgentsClient, coordinator_message::Message, report::Change,
 };
 use fleetune_shared::{Artifact, ByteSize, Device, Gpu, Offer, StepMetrics, TrainSummary};
 use tokio::sync::mpsc;
@@ -38,9 +38,9 @@ impl FakeAgent {
         name: &str,
         key: &str,
         vram: ByteSize,
-        held: &[(u64, u32)],
+        active: &[(u64, u32)],
     ) -> Result<Self, Status> {
-        Self::join_as(rig, name, (key, 0), vram, held).await
+        Self::join_as(rig, name, (key, 0), vram, active).await
     }
 
     /// Joins with the key and instance of a data folder.
@@ -49,7 +49,7 @@ impl FakeAgent {
         name: &str,
         (key, instance): (&str, u64),
         vram: ByteSize,
-        held: &[(u64, u32)],
+        active: &[(u64, u32)],
     ) -> Result<Self, Status> {
         let (sender, receiver) = mpsc::channel(64);
         let hello = v1::Hello {
@@ -57,7 +57,10 @@ impl FakeAgent {
             key: key.into(),
             version: "test".into(),
             offer: Some(offer(vram).into()),
-            held: held.iter().map(|&(job, attempt)| v1::Held { job, attempt }).collect(),
+            active: active
+                .iter()
+                .map(|&(job, attempt)| v1::ActiveAttempt { job, attempt })
+                .collect(),
             instance,
             now_ms: 0,
         };
@@ -121,9 +124,9 @@ impl FakeAgent {
     }
 
     /// Sends a report and returns its acknowledgement.
-    pub(crate) async fn report(&mut self, job: u64, attempt: u32, what: What) -> v1::Ack {
+    pub(crate) async fn report(&mut self, job: u64, attempt: u32, change: Change) -> v1::Ack {
         self.sequence += 1;
-        let report = v1::Report { sequence: self.sequence, job, attempt, what: Some(what) };
+        let report = v1::Report { sequence: self.sequence, job, attempt, change: Some(change) };
         self.say(agent_message::Message::Report(report)).await;
         match self.next().await {
             Some(Message::Ack(ack)) => {
@@ -143,7 +146,7 @@ impl FakeAgent {
             supervised_tokens: 7,
             tokens_per_second: 100.0,
             epoch: 0.1,
-            more: Default::default(),
+            extra: Default::default(),
         };
         let metrics = v1::Metrics { job, attempt, metrics: Some(metrics.into()) };
         self.say(agent_message::Message::Metrics(metrics)).await;
@@ -155,21 +158,24 @@ impl FakeAgent {
     }
 }
 
-pub(crate) fn started(steps_total: u64) -> What {
-    What::Started(v1::Started { step: 0, steps_total })
+pub(crate) fn started(steps_total: u64) -> Change {
+    Change::Started(v1::Started { step: 0, steps_total })
 }
 
-pub(crate) fn checkpoint(artifact: Artifact) -> What {
-    What::Checkpoint(artifact.into())
+pub(crate) fn checkpoint(artifact: Artifact) -> Change {
+    Change::Checkpoint(artifact.into())
 }
 
-pub(crate) fn finished(artifact: Artifact) -> What {
+pub(crate) fn finished(artifact: Artifact) -> Change {
     let summary = TrainSummary { steps: artifact.step, ..TrainSummary::default() };
-    What::Finished(v1::Finished { artifact: Some(artifact.into()), summary: Some(summary.into()) })
+    Change::Finished(v1::Finished {
+        artifact: Some(artifact.into()),
+        summary: Some(summary.into()),
+    })
 }
 
-pub(crate) fn released(message: &str) -> What {
-    What::Released(v1::Released {
+pub(crate) fn released(message: &str) -> Change {
+    Change::Released(v1::Released {
         message: message.into(),
         memory_bytes_peak: None,
         peak_source: 0,

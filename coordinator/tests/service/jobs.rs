@@ -128,8 +128,8 @@ async fn silent_agents_job_is_moved_and_late_reports_are_refused() {
     assert!(zombie.next().await.is_none(), "its session was ended");
 
     // When it returns, it is told to stop, and its reports are refused.
-    let held = [(id.0, 1)];
-    let mut zombie = FakeAgent::join_with(&rig, "bench-1", "secret", GIB, &held).await.unwrap();
+    let active = [(id.0, 1)];
+    let mut zombie = FakeAgent::join_with(&rig, "bench-1", "secret", GIB, &active).await.unwrap();
     let stop = zombie.stopped().await;
     assert_eq!((stop.job, stop.attempt), (id.0, 1));
     assert_eq!(stop.reason(), v1::StopReason::Fenced);
@@ -255,7 +255,7 @@ async fn a_job_that_an_old_agent_refuses_as_bad_input_goes_to_another() {
         message: why.into(),
         ..v1::Failed::default()
     };
-    assert!(old.report(id.0, 1, v1::report::What::Failed(failed)).await.accepted);
+    assert!(old.report(id.0, 1, v1::report::Change::Failed(failed)).await.accepted);
     assert_eq!(new.started().await.attempt, 2);
     let message = client.job(id).await.unwrap().failure.unwrap().message;
     let version = env!("CARGO_PKG_VERSION");
@@ -321,18 +321,18 @@ async fn offer_times_use_the_coordinators_clock() {
     };
     // Its clock is a day behind, and its GPU opens in an hour.
     let agent_ms = now_ms() - 24 * HOUR_MS;
-    let opens_ms = Some(agent_ms + HOUR_MS);
-    let availability = Availability::OffHours { hours: "19:00-08:00".into(), opens_ms };
+    let available_at_ms = Some(agent_ms + HOUR_MS);
+    let availability = Availability::OffHours { hours: "19:00-08:00".into(), available_at_ms };
     let offer = Some(Offer { availability, ..offer(GIB) }.into());
     let heartbeat = v1::Heartbeat { offer, telemetry: None, now_ms: agent_ms };
     agent.say(v1::agent_message::Message::Heartbeat(heartbeat)).await;
-    let opens_ms = loop {
+    let available_at_ms = loop {
         let fleet = client.overview().await.unwrap();
-        if let Some(opens_ms) = fleet.agents[0].offer.availability.opens_ms() {
-            break opens_ms;
+        if let Some(available_at_ms) = fleet.agents[0].offer.availability.available_at_ms() {
+            break available_at_ms;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     };
-    assert!(opens_ms.abs_diff(now_ms() + HOUR_MS) < 60_000, "{opens_ms}");
+    assert!(available_at_ms.abs_diff(now_ms() + HOUR_MS) < 60_000, "{available_at_ms}");
     rig.stop().await;
 }

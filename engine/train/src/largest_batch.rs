@@ -33,7 +33,7 @@ impl LargestBatch {
     ///
     /// Returns `None` if the batch had fewer labelled positions than one logits chunk. The estimate
     /// assumes a full chunk, so the measured peak would be too low to compare with it.
-    pub(super) fn as_run(
+    pub(super) fn measured_batch(
         self,
         model: &ModelSpec,
         recipe: &Recipe,
@@ -77,7 +77,7 @@ mod tests {
         .unwrap();
         let mut largest = LargestBatch::default();
         batches.iter().for_each(|batch| largest.record(batch, 1));
-        largest.as_run(&model, &recipe, Device::Cpu, &MemoryPlan::default())
+        largest.measured_batch(&model, &recipe, Device::Cpu, &MemoryPlan::default())
     }
 
     #[test]

@@ -194,7 +194,12 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
         estimate: Some(estimate),
         memory_bytes_peak: memory::peak(),
         peak_source: PeakSource::Trainer,
-        as_run: largest.as_run(model.spec(), &recipe, order.device, &model.memory_plan),
+        measured_batch: largest.measured_batch(
+            model.spec(),
+            &recipe,
+            order.device,
+            &model.memory_plan,
+        ),
         eval_loss_last: best_metric.eval_loss_last,
         eval_metric: match recipe.evaluation.best.load_at_end {
             true => best_metric.best.map(|best| best.value),
@@ -391,10 +396,10 @@ impl Run<'_> {
                 squares += norm * norm;
                 optimizer.update(trainable)
             };
-            let MicroBatchResult { loss, metrics: more } =
+            let MicroBatchResult { loss, metrics: extra } =
                 self.objective_runner.forward_backward(model, batch, scale, &mut step_now)?;
             sum += loss;
-            metrics.merge(more);
+            metrics.merge(extra);
         }
         let loss = sum * scale;
         let diverged = |what, value| Err(EngineError::Diverged { step, what, value });
@@ -433,7 +438,7 @@ impl Run<'_> {
             supervised_tokens: supervised as u64,
             tokens_per_second: tokens as f64,
             epoch: epochs_done,
-            more: metrics.means(),
+            extra: metrics.means(),
         }))
     }
 
@@ -481,7 +486,7 @@ impl Run<'_> {
         let value = found.get(&name_of(&settings.best.metric)).copied();
         best_metric.metric_last = value;
         let better = value.is_some_and(|value| best_metric.record(settings, step, value));
-        metrics.more.extend(found);
+        metrics.extra.extend(found);
         let keep = better && settings.best.load_at_end;
         if keep {
             best::save(&self.order.out, &self.model)?;

@@ -51,13 +51,13 @@ impl From<AttemptRecord> for v1::AttemptRecord {
             attempt: record.attempt.0,
             agent: record.agent.into(),
             family: Some(record.family.into()),
-            began_ms: record.began_ms,
+            started_ms: record.started_ms,
             ended_ms: record.ended_ms,
             end: v1::AttemptEnd::from(record.end).into(),
             vram_bytes_estimated: record.vram_bytes_estimated.0,
             correction: record.correction.0,
             vram_bytes_reserved: record.vram_bytes_reserved.0,
-            vram_bytes_as_run: record.vram_bytes_as_run.map(|bytes| bytes.0),
+            vram_bytes_batch_estimate: record.vram_bytes_batch_estimate.map(|bytes| bytes.0),
             vram_bytes_peak: record.vram_bytes_peak.map(|bytes| bytes.0),
             peak_source: v1::PeakSource::from(record.peak_source).into(),
         }
@@ -71,13 +71,13 @@ impl TryFrom<v1::AttemptRecord> for AttemptRecord {
             attempt: Attempt(record.attempt),
             agent: agent_name("agent", record.agent)?,
             family: required("family", record.family)?,
-            began_ms: record.began_ms,
+            started_ms: record.started_ms,
             ended_ms: record.ended_ms,
             end: enumeration::<v1::AttemptEnd, _>("end", record.end)?,
             vram_bytes_estimated: ByteSize(record.vram_bytes_estimated),
             correction: Ratio(record.correction),
             vram_bytes_reserved: ByteSize(record.vram_bytes_reserved),
-            vram_bytes_as_run: record.vram_bytes_as_run.map(ByteSize),
+            vram_bytes_batch_estimate: record.vram_bytes_batch_estimate.map(ByteSize),
             vram_bytes_peak: record.vram_bytes_peak.map(ByteSize),
             peak_source: peak_source(record.peak_source)?,
         })
@@ -137,7 +137,7 @@ impl From<CalibrationView> for v1::Correction {
             peak_source: v1::PeakSource::from(view.peak_source).into(),
             samples: view.samples,
             ratio_median: view.ratio_median.0,
-            ratio_most: view.ratio_most.0,
+            ratio_max: view.ratio_max.0,
             correction: view.correction.0,
         }
     }
@@ -155,7 +155,7 @@ impl TryFrom<v1::Correction> for CalibrationView {
             peak_source: peak_source(view.peak_source)?,
             samples: view.samples,
             ratio_median: Ratio(view.ratio_median),
-            ratio_most: Ratio(view.ratio_most),
+            ratio_max: Ratio(view.ratio_max),
             correction: Ratio(view.correction),
         })
     }

@@ -20,7 +20,7 @@ impl From<StepMetrics> for v1::StepMetrics {
             supervised_tokens: m.supervised_tokens,
             tokens_per_second: m.tokens_per_second,
             epoch: m.epoch,
-            more: m.more.into_iter().collect(),
+            extra: m.extra.into_iter().collect(),
         }
     }
 }
@@ -36,8 +36,8 @@ impl TryFrom<v1::StepMetrics> for StepMetrics {
             supervised_tokens: m.supervised_tokens,
             tokens_per_second: m.tokens_per_second,
             epoch: m.epoch,
-            more: m
-                .more
+            extra: m
+                .extra
                 .into_iter()
                 .map(|(name, value)| Ok((printable("more", name)?, value)))
                 .collect::<Result<_, _>>()?,
@@ -99,7 +99,7 @@ impl From<TrainSummary> for v1::TrainSummary {
             eval_metric: s.eval_metric,
             results: s.results.into_iter().collect(),
             best: s.best.map(Into::into),
-            as_run: s.as_run.map(Into::into),
+            measured_batch: s.measured_batch.map(Into::into),
         }
     }
 }
@@ -130,7 +130,7 @@ impl TryFrom<v1::TrainSummary> for TrainSummary {
             eval_metric: s.eval_metric,
             results: s.results.into_iter().collect(),
             best: optional("best", s.best)?,
-            as_run: optional("as_run", s.as_run)?,
+            measured_batch: optional("measured_batch", s.measured_batch)?,
         })
     }
 }

@@ -15,7 +15,7 @@ impl From<OomRetryView> for v1::OomRetry {
         Self {
             kind: v1::OomRetryKind::from(oom_retry.kind).into(),
             change: oom_retry.change.map(Into::into),
-            vram_bytes_least: oom_retry.vram_bytes_least.0,
+            vram_bytes_min: oom_retry.vram_bytes_min.0,
         }
     }
 }
@@ -26,7 +26,7 @@ impl TryFrom<v1::OomRetry> for OomRetryView {
         Ok(Self {
             kind: enumeration::<v1::OomRetryKind, _>("kind", oom_retry.kind)?,
             change: optional("change", oom_retry.change)?,
-            vram_bytes_least: ByteSize(oom_retry.vram_bytes_least),
+            vram_bytes_min: ByteSize(oom_retry.vram_bytes_min),
         })
     }
 }

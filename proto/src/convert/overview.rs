@@ -22,7 +22,7 @@ super::convert_enum!(
     TooSmall,
     Disconnected,
     Draining,
-    Closed
+    Unavailable
 );
 
 pub(super) fn agent_name(field: &str, name: String) -> Result<AgentName, ConvertError> {
@@ -136,7 +136,7 @@ impl From<AgentView> for v1::Agent {
             offer: Some(agent.offer.into()),
             telemetry: agent.telemetry.map(Into::into),
             vram_bytes_reserved: agent.vram_bytes_reserved.0,
-            vram_bytes_open: agent.vram_bytes_open.0,
+            vram_bytes_available: agent.vram_bytes_available.0,
             jobs: agent.jobs.iter().map(|job| job.0).collect(),
             accuracy: Some(agent.accuracy.into()),
         }
@@ -154,7 +154,7 @@ impl TryFrom<v1::Agent> for AgentView {
             offer: required("offer", agent.offer)?,
             telemetry: optional("telemetry", agent.telemetry)?,
             vram_bytes_reserved: ByteSize(agent.vram_bytes_reserved),
-            vram_bytes_open: ByteSize(agent.vram_bytes_open),
+            vram_bytes_available: ByteSize(agent.vram_bytes_available),
             jobs: agent.jobs.into_iter().map(JobId).collect(),
             accuracy: agent.accuracy.map(Into::into).unwrap_or_default(),
         })
@@ -170,11 +170,11 @@ impl From<GpuVerdict> for v1::GpuVerdict {
             vram_bytes_reserved: gpu.vram_bytes_reserved.0,
             vram_bytes_foreign: gpu.vram_bytes_foreign.0,
             vram_bytes_margin: gpu.vram_bytes_margin.0,
-            vram_bytes_open: gpu.vram_bytes_open.0,
+            vram_bytes_available: gpu.vram_bytes_available.0,
             jobs: gpu.jobs,
             jobs_max: gpu.jobs_max,
             verdict: v1::Verdict::from(gpu.verdict).into(),
-            lacks: gpu.lacks,
+            reason: gpu.reason,
         }
     }
 }
@@ -189,11 +189,11 @@ impl TryFrom<v1::GpuVerdict> for GpuVerdict {
             vram_bytes_reserved: ByteSize(gpu.vram_bytes_reserved),
             vram_bytes_foreign: ByteSize(gpu.vram_bytes_foreign),
             vram_bytes_margin: ByteSize(gpu.vram_bytes_margin),
-            vram_bytes_open: ByteSize(gpu.vram_bytes_open),
+            vram_bytes_available: ByteSize(gpu.vram_bytes_available),
             jobs: gpu.jobs,
             jobs_max: gpu.jobs_max,
             verdict: enumeration::<v1::Verdict, _>("verdict", gpu.verdict)?,
-            lacks: gpu.lacks,
+            reason: gpu.reason,
         })
     }
 }

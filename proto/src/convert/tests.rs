@@ -11,7 +11,7 @@ use fleetune_shared::{
     Accuracy, Artifact, ArtifactFile, ArtifactKind, Attempt, AttemptEnd, AttemptRecord,
     Availability, BatchChange, BestEvaluation, BlobHash, ByteSize, Device, Estimate, FailureKind,
     FileName, Gpu, GpuFamily, Input, InputRole, JobId, JobSpec, Lineage, MeasuredBatch, MergeSpec,
-    ModelSpec, Offer, OwnerSign, PeakSource, Ratio, Recipe, StepMetrics, Telemetry, Throttle,
+    ModelSpec, Offer, OwnerActivity, PeakSource, Ratio, Recipe, StepMetrics, Telemetry, Throttle,
     TrainSummary, Work,
 };
 use prost::Message;
@@ -62,7 +62,7 @@ fn metrics() -> StepMetrics {
         supervised_tokens: 99,
         tokens_per_second: 1234.5,
         epoch: 0.75,
-        more: BTreeMap::from([("eval_loss".into(), 1.5)]),
+        extra: BTreeMap::from([("eval_loss".into(), 1.5)]),
     }
 }
 
@@ -115,7 +115,7 @@ fn job() -> JobView {
             eval_loss_last: Some(1.5),
             best: Some(BestEvaluation { step: 9, metric: "eval_loss".into(), value: 1.25 }),
             merge_logit_difference: Some(1e-6),
-            as_run: Some(MeasuredBatch { rows: 4, tokens: 400, estimate: estimate() }),
+            measured_batch: Some(MeasuredBatch { rows: 4, tokens: 400, estimate: estimate() }),
             ..TrainSummary::default()
         }),
         artifact: Some(Artifact {
@@ -148,13 +148,13 @@ fn job() -> JobView {
             attempt: Attempt(1),
             agent: "bench-3".parse().unwrap(),
             family: GpuFamily::of(&gpu()),
-            began_ms: 4,
+            started_ms: 4,
             ended_ms: 5,
             end: AttemptEnd::OutOfMemory,
             vram_bytes_estimated: ByteSize(6),
             correction: Ratio(10_100),
             vram_bytes_reserved: ByteSize(7),
-            vram_bytes_as_run: Some(ByteSize(8)),
+            vram_bytes_batch_estimate: Some(ByteSize(8)),
             vram_bytes_peak: None,
             peak_source: PeakSource::Driver,
         }],
@@ -189,7 +189,7 @@ fn agent() -> AgentView {
             throttled: vec![Throttle::Power, Throttle::PowerBrake],
         }),
         vram_bytes_reserved: ByteSize(6),
-        vram_bytes_open: ByteSize(7),
+        vram_bytes_available: ByteSize(7),
         jobs: vec![JobId(7)],
         accuracy: accuracy(),
     }
@@ -200,7 +200,7 @@ fn oom_retry() -> OomRetryView {
     OomRetryView {
         kind: OomRetryKind::MoreCheckpointing,
         change: Some(BatchChange { micro_batch: 2, accumulation: 8, checkpointing }),
-        vram_bytes_least: ByteSize(9),
+        vram_bytes_min: ByteSize(9),
     }
 }
 
@@ -250,7 +250,7 @@ fn views_survive_the_wire() {
             peak_source: PeakSource::Driver,
             samples: 9,
             ratio_median: Ratio(1),
-            ratio_most: Ratio(2),
+            ratio_max: Ratio(2),
             correction: Ratio(3),
         }],
     };
@@ -268,11 +268,11 @@ fn views_survive_the_wire() {
             vram_bytes_reserved: ByteSize(2),
             vram_bytes_foreign: ByteSize(3),
             vram_bytes_margin: ByteSize(4),
-            vram_bytes_open: ByteSize(5),
+            vram_bytes_available: ByteSize(5),
             jobs: 6,
             jobs_max: 7,
             verdict: Verdict::Busy,
-            lacks: Some("lacks the label night".into()),
+            reason: Some("lacks the label night".into()),
         }],
         hint: Some("lower max_length".into()),
         expected_start_ms: Some(8),
@@ -285,31 +285,32 @@ fn views_survive_the_wire() {
 #[test]
 fn every_reason_to_be_closed_survives_the_wire() {
     let programs =
-        OwnerSign::Programs { name: Some("blender".into()), count: 2, vram_bytes: ByteSize(7) };
-    let nameless = OwnerSign::Programs { name: None, count: 1, vram_bytes: ByteSize(7) };
-    let owner = |sign, opens_ms| Availability::Owner { sign, opens_ms };
+        OwnerActivity::Programs { name: Some("blender".into()), count: 2, vram_bytes: ByteSize(7) };
+    let nameless = OwnerActivity::Programs { name: None, count: 1, vram_bytes: ByteSize(7) };
+    let owner = |activity, available_at_ms| Availability::Owner { activity, available_at_ms };
     let all = [
-        Availability::Open,
+        Availability::Available,
         owner(programs, None),
         owner(nameless, Some(3)),
-        owner(OwnerSign::Load { percent: 40 }, None),
-        owner(OwnerSign::Input, Some(4)),
-        Availability::OffHours { hours: "Sat-Sun".into(), opens_ms: Some(5) },
+        owner(OwnerActivity::Load { percent: 40 }, None),
+        owner(OwnerActivity::Input, Some(4)),
+        Availability::OffHours { hours: "Sat-Sun".into(), available_at_ms: Some(5) },
         Availability::TooHot { celsius: 87, celsius_max: 85 },
         Availability::DriverError { xid: 79 },
-        Availability::Gone { error: "lost".into() },
+        Availability::GpuLost { error: "lost".into() },
         Availability::Paused,
-        Availability::Resting { faults: 3, error: "disk full".into(), opens_ms: 6 },
+        Availability::Backoff { faults: 3, error: "disk full".into(), available_at_ms: 6 },
     ];
     for availability in all {
         assert_eq!(travelled::<v1::Availability, _>(availability.clone()), availability);
     }
     // An old agent does not send this field.
     let older = v1::Offer { availability: None, ..Offer::of(gpu()).into() };
-    assert_eq!(Offer::try_from(older).unwrap().availability, Availability::Open);
-    let painted = v1::OffHours { hours: "\u{1b}[2J".into(), opens_ms: None };
-    let closed = v1::Availability { closed: Some(v1::availability::Closed::OffHours(painted)) };
-    let error = Availability::try_from(closed).unwrap_err().to_string();
+    assert_eq!(Offer::try_from(older).unwrap().availability, Availability::Available);
+    let painted = v1::OffHours { hours: "\u{1b}[2J".into(), available_at_ms: None };
+    let unavailable =
+        v1::Availability { reason: Some(v1::availability::Reason::OffHours(painted)) };
+    let error = Availability::try_from(unavailable).unwrap_err().to_string();
     assert_eq!(error, "field `hours` holds control characters");
 }
 
@@ -365,7 +366,7 @@ fn text_that_terminals_would_obey_is_refused() {
         refused(|s| s.model_json = s.model_json.replace("llama", "\\u001b")).contains("control")
     );
 
-    let painted = StepMetrics { more: BTreeMap::from([(escape(), 1.0)]), ..metrics() };
+    let painted = StepMetrics { extra: BTreeMap::from([(escape(), 1.0)]), ..metrics() };
     let error = StepMetrics::try_from(v1::StepMetrics::from(painted)).unwrap_err();
     assert_eq!(error.to_string(), "field `more` holds control characters");
 }

@@ -85,11 +85,11 @@ fn errors() {
 fn one(name: &str, tasks: &[Task], jobs_max: u32, on_a_gpu: &str) {
     let fleet = workload::gpus(GPUS);
     let mut real = Real::new(tasks, &fleet, jobs_max);
-    let began_ms = real.measure_steps();
+    let started_ms = real.measure_steps();
     let tasks: Vec<Task> = tasks
         .iter()
         .map(|task| Task {
-            arrives_ms: task.arrives_ms + began_ms,
+            arrives_ms: task.arrives_ms + started_ms,
             work_ms: Real::steps(task) * Real::STEP_MS,
             ..task.clone()
         })
@@ -130,13 +130,13 @@ fn cost() {
         let tasks = workload::burst(20_000 + queued, 50, 7);
         let fleet = workload::gpus(10_000);
         let mut real = Real::new(&tasks, &fleet, 2);
-        let began_ms = real.measure_steps();
+        let started_ms = real.measure_steps();
         for first in (0..tasks.len()).step_by(1_000) {
-            real.submit_all(first..tasks.len().min(first + 1_000), began_ms);
+            real.submit_all(first..tasks.len().min(first + 1_000), started_ms);
         }
-        let commands = real.plan(began_ms);
-        real.apply_plan(commands, began_ms);
-        let now_ms = began_ms + 1_000;
+        let commands = real.plan(started_ms);
+        real.apply_plan(commands, started_ms);
+        let now_ms = started_ms + 1_000;
         let queue: Vec<JobId> = real.state.queue().iter().map(|job| job.id).collect();
         for fair_share in [0, 100, 1_000, 4_000, queue.len() - 1] {
             let Some(job) = queue.get(fair_share).and_then(|id| real.state.job(*id)) else {

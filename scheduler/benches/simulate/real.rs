@@ -96,7 +96,7 @@ impl<'a> Real<'a> {
         for (number, vram_bytes) in fleet.iter().enumerate() {
             let agent: AgentName = format!("agent-{number:05}").parse().expect("a valid name");
             let offer = Offer { max_jobs_per_gpu: Some(jobs_max), ..Offer::of(gpu(*vram_bytes)) };
-            let (held, key_hash, instance) = (Vec::new(), [0; 32], 0);
+            let (active, key_hash, instance) = (Vec::new(), [0; 32], 0);
             real.liveness.connected.insert(agent.clone());
             real.gpus.insert(agent.clone(), number);
             real.apply(Command::Join {
@@ -104,7 +104,7 @@ impl<'a> Real<'a> {
                 key_hash,
                 instance,
                 offer,
-                held,
+                active,
                 version: String::new(),
                 now_ms: 0,
             });

@@ -32,7 +32,6 @@ pub struct Key {
     pub family: GpuFamily,
     /// Calibration key of the jobs.
     #[serde(flatten)]
-    #[serde(rename = "traits")]
     pub estimate_key: EstimateKey,
     /// Source of the measurements. Sources count memory differently, so they are never mixed.
     #[serde(default)]

@@ -64,7 +64,6 @@ struct MovingAverage {
 struct Entry {
     family: GpuFamily,
     #[serde(flatten)]
-    #[serde(rename = "traits")]
     estimate_key: EstimateKey,
     speed: Speed,
     at: u64,

@@ -43,7 +43,7 @@ pub(super) struct GpuCapacity<'a> {
     /// Reservations on the GPU: those of the agent, or those of a forecast.
     pub(super) allocations: Cow<'a, Allocations>,
     /// Time at which the GPU becomes available, if it is not.
-    opens_ms: Option<u64>,
+    available_at_ms: Option<u64>,
     /// Index of the GPU family.
     pub(super) family: usize,
     /// Memory available now, in bytes.
@@ -109,12 +109,12 @@ impl<'a> PlacementState<'a> {
         let (mut places, mut families) = (BTreeMap::new(), Vec::new());
         let mut capacities = Vec::new();
         if !leasts.is_empty() {
-            capacities.extend(lent.map(|(agent, opens_ms)| {
+            capacities.extend(lent.map(|(agent, available_at_ms)| {
                 let place = *places.entry(agent.family).or_insert_with(|| {
                     families.push(agent.family);
                     families.len() - 1
                 });
-                GpuCapacity::new(agent, place, opens_ms)
+                GpuCapacity::new(agent, place, available_at_ms)
             }));
         }
         let least = |family: &GpuFamily| {
@@ -179,7 +179,7 @@ impl<'a> PlacementState<'a> {
         let could_hold = |capacity: &GpuCapacity<'_>| {
             let need = self.state.need(request, capacity.agent.family);
             let fits = need.is_some_and(|need| need <= capacity.agent.offer.usable());
-            fits && capacity.opens_ms.is_none() && request.suits(capacity.agent)
+            fits && capacity.available_at_ms.is_none() && request.suits(capacity.agent)
         };
         if !self.capacities.iter().any(|capacity| !avoids(capacity) && could_hold(capacity)) {
             return Vec::new();
@@ -336,8 +336,8 @@ impl<'a> PlacementState<'a> {
                 break;
             }
             let Some(need) = needs[capacity.family] else { continue };
-            let closed = capacity.slots_later == 0 || avoided.contains(&number);
-            if need > capacity.later || closed || !request.suits(capacity.agent) {
+            let unavailable = capacity.slots_later == 0 || avoided.contains(&number);
+            if need > capacity.later || unavailable || !request.suits(capacity.agent) {
                 continue;
             }
             let sooner_than = best.as_ref().map_or(u64::MAX, |(ms, ..)| *ms);
@@ -451,14 +451,14 @@ impl<'a> PlacementState<'a> {
 }
 
 impl<'a> GpuCapacity<'a> {
-    fn new(agent: &'a Agent, family: usize, opens_ms: Option<u64>) -> Self {
+    fn new(agent: &'a Agent, family: usize, available_at_ms: Option<u64>) -> Self {
         let allocations = Cow::Borrowed(&agent.allocations);
         let backfill = Backfill::No;
         let (now, slots_now, later, slots_later) = (0, 0, 0, 0);
         let mut capacity = Self {
             agent,
             allocations,
-            opens_ms,
+            available_at_ms,
             family,
             now,
             slots_now,
@@ -466,13 +466,13 @@ impl<'a> GpuCapacity<'a> {
             slots_later,
             backfill,
         };
-        if opens_ms.is_some() {
+        if available_at_ms.is_some() {
             if agent.owner_availability().evicts_jobs() {
                 // The current jobs are stopped before the GPU becomes available again.
                 capacity.allocations = Cow::Owned(Allocations::default());
             }
         } else {
-            capacity.now = agent.vram_bytes_open().0;
+            capacity.now = agent.vram_bytes_available().0;
             capacity.slots_now = agent.jobs_max().saturating_sub(agent.allocations.jobs());
             capacity.clear_backfill();
         }
@@ -482,7 +482,7 @@ impl<'a> GpuCapacity<'a> {
     /// Removes the backfill reservations.
     fn clear_backfill(&mut self) {
         self.backfill = Backfill::No;
-        if self.opens_ms.is_none() {
+        if self.available_at_ms.is_none() {
             self.later = self.agent.offer.usable().0;
             self.slots_later = self.agent.jobs_max();
         }
@@ -490,12 +490,12 @@ impl<'a> GpuCapacity<'a> {
 
     /// Returns the time of the next change; `u64::MAX` if unknown.
     fn change_ms(&self) -> u64 {
-        self.opens_ms.or(self.allocations.first_end_ms).unwrap_or(u64::MAX)
+        self.available_at_ms.or(self.allocations.first_end_ms).unwrap_or(u64::MAX)
     }
 
     /// Advances to `now_ms`: the GPU becomes available, or jobs end.
     fn advance_to(&mut self, now_ms: u64) -> Vec<Reservation> {
-        if self.opens_ms.take().is_some() {
+        if self.available_at_ms.take().is_some() {
             self.clear_backfill();
             self.recompute_available();
             return Vec::new();

@@ -73,8 +73,8 @@ impl<'a> Forecast<'a> {
         let agents = agents(state, liveness);
         let lent = agents.iter().filter(|(agent, connected)| *connected && agent.is_schedulable());
         let lent = lent.filter_map(|(agent, _)| match agent.availability(now_ms) {
-            open if open.is_open() => Some((*agent, None)),
-            closed => Some((*agent, Some(closed.opens_ms()?))),
+            open if open.is_available() => Some((*agent, None)),
+            unavailable => Some((*agent, Some(unavailable.available_at_ms()?))),
         });
         let mut fleet = PlacementState::new(state, lent, now_ms);
         let fair_share = FairShareQueue::new(state, now_ms);

@@ -84,7 +84,7 @@ fn expired_agents(
     if gone.len() >= 2 && gone.len() * 2 > present {
         gone = silent_for(Policy::FREEZE_LEASES);
     }
-    gone.into_iter().map(|agent| Command::Leave { agent, now_ms }).collect()
+    gone.into_iter().map(|agent| Command::AgentLost { agent, now_ms }).collect()
 }
 
 fn assignments(state: &State, agents: &[(&Agent, bool)], now_ms: u64) -> Vec<Command> {

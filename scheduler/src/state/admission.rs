@@ -13,7 +13,7 @@ pub(crate) enum AgentStatus {
     Accepting,
     Disconnected,
     /// Connected, but does not accept the job now, for this reason.
-    Closed(String),
+    Unavailable(String),
 }
 
 /// Checks a job that is about to be submitted against all GPUs. Sessions are ignored: agents
@@ -51,12 +51,12 @@ pub(crate) fn verdict(
     let own = own.filter(|lease| lease.agent == agent.name);
     let jobs = agent.allocations.jobs() - u32::from(own.is_some());
     let own = own.map_or(0, |lease| lease.vram_bytes.0);
-    let open = ByteSize(agent.vram_bytes_open().0 + own);
+    let open = ByteSize(agent.vram_bytes_available().0 + own);
     let gpu = &agent.offer.gpu;
     let needed = state.need(request, agent.family).unwrap_or(ByteSize(u64::MAX));
-    let lacks = spec.requirements().and_then(|requirements| requirements.unmet(&agent.offer));
-    let lacks = lacks.or_else(|| request.is_unreadable_for(agent).then(|| too_old(agent)));
-    let unsuitable = lacks.is_some();
+    let unmet = spec.requirements().and_then(|requirements| requirements.unmet(&agent.offer));
+    let unmet = unmet.or_else(|| request.is_unreadable_for(agent).then(|| too_old(agent)));
+    let unsuitable = unmet.is_some();
     let conflict = anti_affinity(spec).filter(|word| own == 0 && agent.allocations.has_label(word));
     let verdict = if unsuitable {
         Verdict::Unsuitable
@@ -66,8 +66,8 @@ pub(crate) fn verdict(
         Verdict::Disconnected
     } else if agent.draining {
         Verdict::Draining
-    } else if matches!(status, AgentStatus::Closed(_)) {
-        Verdict::Closed
+    } else if matches!(status, AgentStatus::Unavailable(_)) {
+        Verdict::Unavailable
     } else if needed > open {
         Verdict::Busy
     } else if jobs >= agent.offer.jobs_max() || conflict.is_some() {
@@ -76,8 +76,8 @@ pub(crate) fn verdict(
         Verdict::Fits
     };
     let connected = status != AgentStatus::Disconnected;
-    let closed = match status {
-        AgentStatus::Closed(reason) if verdict == Verdict::Closed => Some(reason),
+    let unavailable = match status {
+        AgentStatus::Unavailable(reason) if verdict == Verdict::Unavailable => Some(reason),
         _ => None,
     };
     GpuVerdict {
@@ -87,12 +87,12 @@ pub(crate) fn verdict(
         vram_bytes_reserved: ByteSize(agent.allocations.vram_bytes - own),
         vram_bytes_foreign: agent.vram_bytes_foreign(connected),
         vram_bytes_margin: gpu.margin(),
-        vram_bytes_open: open,
+        vram_bytes_available: open,
         jobs,
         jobs_max: agent.offer.jobs_max(),
         verdict,
-        lacks: lacks
-            .or(closed)
+        reason: unmet
+            .or(unavailable)
             .or_else(|| conflict.map(|word| format!("runs another job of `{word}`"))),
     }
 }
@@ -154,11 +154,11 @@ fn closest(gpus: &[GpuVerdict]) -> Option<&GpuVerdict> {
 /// Describes why no GPU can ever run the job.
 pub(crate) fn refusal(spec: &JobSpec, gpus: &[GpuVerdict]) -> String {
     let Some(near) = closest(gpus) else {
-        let lacks = gpus.iter().find_map(|c| Some((&c.agent, c.lacks.as_deref()?)));
-        return match lacks {
-            Some((agent, lacks)) => {
+        let unmet = gpus.iter().find_map(|c| Some((&c.agent, c.reason.as_deref()?)));
+        return match unmet {
+            Some((agent, unmet)) => {
                 format!(
-                    "no GPU of the fleet meets the requirements of `{}`: `{agent}` {lacks}",
+                    "no GPU of the fleet meets the requirements of `{}`: `{agent}` {unmet}",
                     spec.name
                 )
             }

@@ -51,17 +51,17 @@ impl Agent {
         if self.paused { &Availability::Paused } else { &self.offer.availability }
     }
 
-    /// Returns the availability of the GPU: as set by the owner, or resting after machine failures.
+    /// Returns the availability of the GPU: as set by the owner, or in backoff after machine failures.
     #[must_use]
     pub fn availability(&self, now_ms: u64) -> &Availability {
         let lent = self.owner_availability();
-        self.health.cooldown(now_ms).filter(|_| lent.is_open()).unwrap_or(lent)
+        self.health.backoff(now_ms).filter(|_| lent.is_available()).unwrap_or(lent)
     }
 
     /// Returns whether new jobs can be placed on the GPU now.
     #[must_use]
     pub fn accepts_jobs(&self, now_ms: u64) -> bool {
-        self.is_schedulable() && self.availability(now_ms).is_open()
+        self.is_schedulable() && self.availability(now_ms).is_available()
     }
 
     /// Returns the maximum number of concurrent jobs.
@@ -79,7 +79,7 @@ impl Agent {
     /// Returns the memory available to new jobs: total − margin − memory used by others −
     /// reservations.
     #[must_use]
-    pub fn vram_bytes_open(&self) -> ByteSize {
+    pub fn vram_bytes_available(&self) -> ByteSize {
         ByteSize(self.offer.usable().0.saturating_sub(self.allocations.vram_bytes))
     }
 

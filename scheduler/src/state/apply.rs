@@ -11,7 +11,7 @@ use super::record::{Measured, end_of};
 use super::sweep::TrialUpdate;
 use super::usage::reservation_usage;
 use super::{
-    Agent, Allocations, Applied, Avoid, CachedReply, Command, Effect, Health, HeldAttempt, Job,
+    ActiveAttempt, Agent, Allocations, Applied, Avoid, CachedReply, Command, Effect, Health, Job,
     Lease, Phase, Refusal, Reply, Report, ReservationBasis, ResourceRequest, State, StopReason,
     Submitted, TrialOf, anti_affinity,
 };
@@ -31,15 +31,15 @@ impl State {
             Command::Submit { request, specs, now_ms } => Ok(self.submit(request, specs, now_ms)),
             Command::Cancel { job, now_ms } => self.cancel(job, now_ms),
             Command::ShareJob { job, user, shared } => self.share_job(job, user, shared),
-            Command::Join { agent, key_hash, instance, offer, held, version, now_ms } => {
-                let joined = self.join(agent.clone(), key_hash, instance, offer, &held, now_ms);
+            Command::Join { agent, key_hash, instance, offer, active, version, now_ms } => {
+                let joined = self.join(agent.clone(), key_hash, instance, offer, &active, now_ms);
                 if let (Ok(_), Some(agent)) = (&joined, self.agents.get_mut(&agent)) {
                     (agent.version, agent.joined_ms) = (version, now_ms);
                 }
                 joined
             }
             Command::Offer { agent, offer } => self.offer(&agent, offer),
-            Command::Leave { agent, now_ms } => self.leave(&agent, now_ms),
+            Command::AgentLost { agent, now_ms } => self.leave(&agent, now_ms),
             Command::Drain { agent, draining } => self.drain(&agent, draining),
             Command::Pause { agent, paused } => self.pause(&agent, paused),
             Command::Assign { job, agent, vram_bytes, .. } => self.assign(job, agent, vram_bytes),
@@ -176,7 +176,7 @@ impl State {
         key_hash: [u8; 32],
         instance: u64,
         offer: Offer,
-        held: &[HeldAttempt],
+        active: &[ActiveAttempt],
         now_ms: u64,
     ) -> Outcome {
         let before = self.agents.get(&name);
@@ -211,35 +211,35 @@ impl State {
         }
         let here = self.agents.get(&name);
         let paused = here.is_some_and(|agent| agent.paused);
-        let closed = here.is_some_and(|agent| agent.owner_availability().evicts_jobs());
+        let unavailable = here.is_some_and(|agent| agent.owner_availability().evicts_jobs());
         let mut effects = vec![Effect::Replan];
         // Fences attempts that the agent should not have, and repeats stop requests that still
         // apply.
-        for held in held {
-            let live = self.is_live(&name, held.job, held.attempt);
-            let lease = self.job(held.job).and_then(Job::lease);
+        for active in active {
+            let live = self.is_live(&name, active.job, active.attempt);
+            let lease = self.job(active.job).and_then(Job::lease);
             let reason = match lease.filter(|_| live) {
                 None => StopReason::Fenced,
                 Some(_) if paused => StopReason::Owner,
                 Some(lease) if lease.preempted_by.is_some() => StopReason::Yield,
                 Some(_) => continue,
             };
-            let (job, attempt) = (held.job, held.attempt);
+            let (job, attempt) = (active.job, active.attempt);
             effects.push(Effect::Stop { agent: name.clone(), job, attempt, reason });
         }
         // Handles attempts that the agent should have but does not. A new assignment is sent again
         // if the GPU is available. A job whose trainer is gone, because the agent was restarted,
         // returns to the queue.
-        let has = |job: &Job| held.iter().any(|h| h.job == job.id && h.attempt == job.attempt);
+        let has = |job: &Job| active.iter().any(|h| h.job == job.id && h.attempt == job.attempt);
         let missing: Vec<_> = self.jobs_on(&name).filter(|job| !has(job)).map(|j| j.id).collect();
         self.record_agent_loss(&name, &missing, "was restarted while a job ran", now_ms);
         for id in missing {
             let Some(job) = self.jobs.get(&id) else { continue };
             let is_assigned = matches!(job.phase, Phase::Assigned(_));
-            if is_assigned && !closed {
+            if is_assigned && !unavailable {
                 effects.push(Effect::Start { agent: name.clone(), job: id, attempt: job.attempt });
             } else {
-                let how = if is_assigned { "closed" } else { "restarted" };
+                let how = if is_assigned { "unavailable" } else { "restarted" };
                 let why = format!("agent `{name}` was {how}");
                 self.change(id, |job| job.mark_lost(why, now_ms));
                 effects.push(Effect::JobChanged(id));
@@ -304,10 +304,10 @@ impl State {
     fn assign(&mut self, id: JobId, name: AgentName, vram_bytes: ByteSize) -> Outcome {
         let refuse = |why: String| Refusal::Unplaceable { job: id, agent: name.clone(), why };
         let agent = self.agents.get(&name).ok_or_else(|| Refusal::UnknownAgent(name.clone()))?;
-        if !agent.is_schedulable() || !agent.owner_availability().is_open() {
+        if !agent.is_schedulable() || !agent.owner_availability().is_available() {
             return Err(refuse("the agent takes no new jobs".into()));
         }
-        let open = agent.vram_bytes_open();
+        let open = agent.vram_bytes_available();
         if vram_bytes > open {
             return Err(refuse(format!("{vram_bytes} needed, {open} available")));
         }
@@ -321,10 +321,10 @@ impl State {
         if job.phase != Phase::Queued {
             return Err(refuse(format!("it is {}", job.phase.as_str())));
         }
-        if let Some(lacks) =
+        if let Some(unmet) =
             job.spec.requirements().and_then(|requirements| requirements.unmet(&agent.offer))
         {
-            return Err(refuse(format!("the GPU {lacks}")));
+            return Err(refuse(format!("the GPU {unmet}")));
         }
         if let Some(word) =
             anti_affinity(&job.spec).filter(|word| agent.allocations.has_label(word))

@@ -52,7 +52,8 @@ pub enum Command {
         /// Offered resources.
         offer: Offer,
         /// Attempts with a running trainer or an unreported end.
-        held: Vec<HeldAttempt>,
+        #[serde(alias = "held")]
+        active: Vec<ActiveAttempt>,
         /// Fleetune version of the agent.
         #[serde(default)]
         version: String,
@@ -67,7 +68,8 @@ pub enum Command {
         offer: Offer,
     },
     /// Marks an agent as lost after more than one lease of silence. Its jobs return to the queue.
-    Leave {
+    #[serde(alias = "leave")]
+    AgentLost {
         /// Name of the agent.
         agent: AgentName,
         /// Time of the command.
@@ -252,7 +254,7 @@ impl Command {
             Self::Submit { now_ms, .. }
             | Self::Cancel { now_ms, .. }
             | Self::Join { now_ms, .. }
-            | Self::Leave { now_ms, .. }
+            | Self::AgentLost { now_ms, .. }
             | Self::Assign { now_ms, .. }
             | Self::Preempt { now_ms, .. }
             | Self::RemoveFiles { now_ms, .. }
@@ -280,7 +282,7 @@ impl Command {
 
 /// Attempt that an agent has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeldAttempt {
+pub struct ActiveAttempt {
     /// ID of the job.
     pub job: JobId,
     /// Number of the attempt, used as fencing token.

@@ -1,4 +1,4 @@
-//! Machine failures: rest periods of agents, and retries of their jobs.
+//! Machine failures: backoff of agents, and retries of their jobs.
 //!
 //! Only the planner uses these rules. Assignments in the log are applied regardless, as earlier
 //! versions had other rules.
@@ -15,14 +15,14 @@ const RETRY_MS: [u64; 4] = [2_000, 10_000, 60_000, 300_000];
 /// Time during which a job prefers other agents to one where it failed.
 pub(super) const AVOID_MS: u64 = 30 * 60_000;
 
-/// First cooldown of an agent. Each further one is twice as long.
-const COOLDOWN_MS_MIN: u64 = 30_000;
-const COOLDOWN_MS_MAX: u64 = 30 * 60_000;
+/// First backoff of an agent. Each further one is twice as long.
+const BACKOFF_MS_MIN: u64 = 30_000;
+const BACKOFF_MS_MAX: u64 = 30 * 60_000;
 
 /// Maximum number of failed jobs stored per agent.
 const JOBS_MAX: usize = 16;
 
-/// Maximum length of the error shown with a resting agent, in characters.
+/// Maximum length of the error shown with an agent in backoff, in characters.
 const ERROR_CHARS_MAX: usize = 200;
 
 /// Returns the delay after a number of consecutive machine failures; `None` if the job is not
@@ -61,15 +61,17 @@ pub struct Health {
     jobs: BTreeSet<JobId>,
     /// Number of consecutive failures.
     faults: u32,
-    /// Number of consecutive rests.
-    rests: u32,
-    /// Current or last rest.
-    rest: Availability,
+    /// Number of consecutive backoffs.
+    #[serde(alias = "rests")]
+    backoffs: u32,
+    /// Current or last backoff.
+    #[serde(alias = "rest")]
+    last_backoff: Availability,
 }
 
 impl Health {
     /// Records a machine failure. Failures of a single job may be caused by the job itself, so the
-    /// agent rests only from the second job on.
+    /// backoff starts only with the second job.
     pub(super) fn record_failure(&mut self, job: JobId, error: &str, now_ms: u64) {
         if self.jobs.len() == JOBS_MAX && !self.jobs.contains(&job) {
             self.jobs.pop_first();
@@ -79,15 +81,18 @@ impl Health {
         if self.jobs.len() < 2 {
             return;
         }
-        // Jobs placed before the rest may fail during it. That does not extend it.
-        let opens_ms =
-            self.cooldown(now_ms).and_then(Availability::opens_ms).unwrap_or_else(|| {
-                self.rests = self.rests.saturating_add(1);
-                let doublings = (self.rests - 1).min(16);
-                now_ms.saturating_add((COOLDOWN_MS_MIN << doublings).min(COOLDOWN_MS_MAX))
+        // Jobs placed before the backoff may fail during it. That does not extend it.
+        let available_at_ms =
+            self.backoff(now_ms).and_then(Availability::available_at_ms).unwrap_or_else(|| {
+                self.backoffs = self.backoffs.saturating_add(1);
+                let doublings = (self.backoffs - 1).min(16);
+                now_ms.saturating_add((BACKOFF_MS_MIN << doublings).min(BACKOFF_MS_MAX))
             });
-        self.rest =
-            Availability::Resting { faults: self.faults, error: shorten_error(error), opens_ms };
+        self.last_backoff = Availability::Backoff {
+            faults: self.faults,
+            error: shorten_error(error),
+            available_at_ms,
+        };
     }
 
     /// Removes the failures of a job that failed on other machines too.
@@ -98,22 +103,25 @@ impl Health {
         }
     }
 
-    /// Returns the cooldown that is active at `now_ms`, if any.
+    /// Returns the backoff that is active at `now_ms`, if any.
     #[must_use]
-    pub fn cooldown(&self, now_ms: u64) -> Option<&Availability> {
-        self.rest.opens_ms().is_some_and(|opens_ms| now_ms < opens_ms).then_some(&self.rest)
+    pub fn backoff(&self, now_ms: u64) -> Option<&Availability> {
+        self.last_backoff
+            .available_at_ms()
+            .is_some_and(|available_at_ms| now_ms < available_at_ms)
+            .then_some(&self.last_backoff)
     }
 
-    /// Returns whether the agent has rested and no job has made progress since. It then gets one
+    /// Returns whether the agent was in backoff and no job has made progress since. It then gets one
     /// job at a time.
     #[must_use]
     pub fn is_on_probation(&self) -> bool {
-        self.rests > 0
+        self.backoffs > 0
     }
 
     pub(super) fn move_times(&mut self, moved: impl Fn(u64) -> u64) {
-        if let Availability::Resting { opens_ms, .. } = &mut self.rest {
-            *opens_ms = moved(*opens_ms);
+        if let Availability::Backoff { available_at_ms, .. } = &mut self.last_backoff {
+            *available_at_ms = moved(*available_at_ms);
         }
     }
 }
@@ -132,25 +140,25 @@ fn shorten_error(error: &str) -> String {
 mod tests {
     use super::*;
 
-    fn rest_ms(health: &Health, now_ms: u64) -> Option<u64> {
-        Some(health.cooldown(now_ms)?.opens_ms()? - now_ms)
+    fn backoff_ms(health: &Health, now_ms: u64) -> Option<u64> {
+        Some(health.backoff(now_ms)?.available_at_ms()? - now_ms)
     }
 
     #[test]
-    fn cooldown_doubles_up_to_half_an_hour() {
+    fn backoff_doubles_up_to_half_an_hour() {
         let (mut health, mut now_ms) = (Health::default(), 1_000);
         health.record_failure(JobId(1), "disk full", now_ms);
         health.record_failure(JobId(1), "disk full", now_ms);
-        assert_eq!(rest_ms(&health, now_ms), None, "one job may be at fault itself");
-        let mut rests = Vec::new();
+        assert_eq!(backoff_ms(&health, now_ms), None, "one job may be at fault itself");
+        let mut backoffs = Vec::new();
         for job in 2..10 {
             health.record_failure(JobId(job), "disk full\nbacktrace", now_ms);
-            health.record_failure(JobId(job + 100), "began before the rest", now_ms + 1);
-            rests.push(rest_ms(&health, now_ms).unwrap() / 1000);
-            now_ms = health.cooldown(now_ms).unwrap().opens_ms().unwrap();
-            assert!(health.cooldown(now_ms).is_none() && health.is_on_probation());
+            health.record_failure(JobId(job + 100), "began before the backoff", now_ms + 1);
+            backoffs.push(backoff_ms(&health, now_ms).unwrap() / 1000);
+            now_ms = health.backoff(now_ms).unwrap().available_at_ms().unwrap();
+            assert!(health.backoff(now_ms).is_none() && health.is_on_probation());
         }
-        assert_eq!(rests, [30, 60, 120, 240, 480, 960, 1800, 1800]);
+        assert_eq!(backoffs, [30, 60, 120, 240, 480, 960, 1800, 1800]);
         assert!(health.jobs.len() <= JOBS_MAX);
     }
 
@@ -159,10 +167,10 @@ mod tests {
         let mut health = Health::default();
         health.record_failure(JobId(1), "", 1_000);
         health.record_failure(JobId(2), "", 1_000);
-        assert!(health.cooldown(1_000).is_some());
+        assert!(health.backoff(1_000).is_some());
         health.clear_failures_of(JobId(2));
-        assert!(health.cooldown(1_000).is_none() && !health.is_on_probation());
+        assert!(health.backoff(1_000).is_none() && !health.is_on_probation());
         health.record_failure(JobId(3), "", 1_000);
-        assert!(health.cooldown(1_000).is_some(), "job 1 still counts");
+        assert!(health.backoff(1_000).is_some(), "job 1 still counts");
     }
 }

@@ -59,7 +59,7 @@ pub struct Job {
     pub failure: Option<Failure>,
     /// Progress of the current attempt, once its trainer has started.
     #[serde(default)]
-    #[serde(rename = "pace")]
+    #[serde(alias = "pace")]
     pub progress: Option<Progress>,
     /// Retry stage after the job ran out of memory.
     #[serde(default)]
@@ -144,7 +144,7 @@ pub struct Lease {
     pub ends_ms: Option<u64>,
     /// More urgent job for which this one was preempted.
     #[serde(default)]
-    #[serde(rename = "yielding_to")]
+    #[serde(alias = "yielding_to")]
     pub preempted_by: Option<JobId>,
     /// Basis of the reserved size.
     #[serde(default)]

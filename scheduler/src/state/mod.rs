@@ -39,7 +39,7 @@ pub use access::{Access, AccessChange, SecretHash};
 pub use agent::Agent;
 pub(crate) use allocations::anti_affinity;
 pub use allocations::{Allocations, Reservation};
-pub use command::{Command, HeldAttempt, Report};
+pub use command::{ActiveAttempt, Command, Report};
 pub use effect::{Applied, Effect, Refusal, Reply, StopReason, Submitted};
 pub(crate) use fair_share::FairShareQueue;
 pub use fair_share::effective_priority;

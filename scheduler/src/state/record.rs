@@ -17,7 +17,7 @@ const RECORDS_MAX: usize = 16;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Measured {
     peak: Option<Peak>,
-    as_run: Option<MeasuredBatch>,
+    measured_batch: Option<MeasuredBatch>,
     /// Estimate computed by the trainer.
     estimate: Option<ByteSize>,
 }
@@ -28,12 +28,13 @@ impl Measured {
         let known = |peak: &Peak| peak.bytes.0 > 0;
         match report {
             Report::Finished { summary, .. } => {
-                let TrainSummary { memory_bytes_peak, peak_source, as_run, estimate, .. } =
-                    &**summary;
+                let TrainSummary {
+                    memory_bytes_peak, peak_source, measured_batch, estimate, ..
+                } = &**summary;
                 let peak = Peak { bytes: *memory_bytes_peak, source: *peak_source };
                 Self {
                     peak: Some(peak).filter(known),
-                    as_run: *as_run,
+                    measured_batch: *measured_batch,
                     estimate: estimate.map(|estimate| estimate.total()),
                 }
             }
@@ -70,13 +71,13 @@ impl Job {
             attempt: self.attempt,
             agent: lease.agent.clone(),
             family: lease.basis.family,
-            began_ms: lease.since_ms,
+            started_ms: lease.since_ms,
             ended_ms: now_ms.max(lease.since_ms),
             end,
             vram_bytes_estimated: lease.basis.vram_bytes_estimated,
             correction: lease.basis.correction,
             vram_bytes_reserved: lease.vram_bytes,
-            vram_bytes_as_run: measured.as_run.map(|ran| ran.estimate.total()),
+            vram_bytes_batch_estimate: measured.measured_batch.map(|ran| ran.estimate.total()),
             vram_bytes_peak: measured.peak.map(|peak| peak.bytes),
             peak_source: measured.peak.map(|peak| peak.source).unwrap_or_default(),
         };
@@ -93,7 +94,7 @@ impl Job {
         let Peak { bytes: peak, source } = measured.peak?;
         let family = lease.basis.family;
         let estimate_key = EstimateKey::of(&self.spec);
-        let whole = match (end, &self.spec.work, measured.as_run) {
+        let whole = match (end, &self.spec.work, measured.measured_batch) {
             (AttemptEnd::Finished, Work::Merge(_) | Work::Eval(_), _) => {
                 Some((estimate_key, lease.basis.vram_bytes_estimated))
             }

@@ -91,10 +91,10 @@ fn free_slots(state: &State, search: &Search, active: &[&Job]) -> usize {
             let fits = |job: &&&Job| {
                 state
                     .vram_bytes_needed(job, agent)
-                    .is_some_and(|needed| needed <= agent.vram_bytes_open())
+                    .is_some_and(|needed| needed <= agent.vram_bytes_available())
             };
             agent.allocations.jobs() == 0
-                && agent.owner_availability().is_open()
+                && agent.owner_availability().is_available()
                 && !waiting.iter().any(fits)
         };
         usize::from(agents.iter().any(|agent| is_starved(&agent)))

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::state::{
-    Applied, Command, Effect, HeldAttempt, Job, Phase, Refusal, Reply, Report, State, Submitted,
+    ActiveAttempt, Applied, Command, Effect, Job, Phase, Refusal, Reply, Report, State, Submitted,
 };
 use fleetune_scheduler::{Liveness, explain, sweep};
 use fleetune_shared::view::Explanation;
@@ -121,19 +121,19 @@ impl Fleet {
         applied
     }
 
-    pub(crate) fn join(&mut self, agent: &str, gib: f64, held: &[(JobId, Attempt)]) -> Applied {
-        self.join_with(agent, offer(gib), held)
+    pub(crate) fn join(&mut self, agent: &str, gib: f64, active: &[(JobId, Attempt)]) -> Applied {
+        self.join_with(agent, offer(gib), active)
     }
 
     pub(crate) fn join_with(
         &mut self,
         agent: &str,
         offer: Offer,
-        held: &[(JobId, Attempt)],
+        active: &[(JobId, Attempt)],
     ) -> Applied {
-        let held = held
+        let active = active
             .iter()
-            .map(|(job, attempt)| HeldAttempt { job: *job, attempt: *attempt })
+            .map(|(job, attempt)| ActiveAttempt { job: *job, attempt: *attempt })
             .collect();
         self.liveness.connected.insert(name(agent));
         self.liveness.last_contact_ms.insert(name(agent), self.now_ms);
@@ -142,7 +142,7 @@ impl Fleet {
             key_hash: [agent.len() as u8; 32],
             instance: 1,
             offer,
-            held,
+            active,
             version: "0.0.9".into(),
             now_ms: self.now_ms,
         })

@@ -8,7 +8,7 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, ZonedDateTime};
 
 use super::*;
-use crate::owner::OwnerSigns;
+use crate::owner::ActivityTriggers;
 
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
@@ -72,38 +72,55 @@ fn gpu(programs: &[(u32, &str, u64)]) -> GpuSnapshot {
     }
 }
 
-fn foreign_programs(name: &str, count: u32, mib: u64, opens_ms: Option<u64>) -> Availability {
+fn foreign_programs(
+    name: &str,
+    count: u32,
+    mib: u64,
+    available_at_ms: Option<u64>,
+) -> Availability {
     let vram_bytes = ByteSize(mib * MIB);
-    let sign = OwnerSign::Programs { name: Some(name.into()), count, vram_bytes };
-    Availability::Owner { sign, opens_ms }
+    let activity = OwnerActivity::Programs { name: Some(name.into()), count, vram_bytes };
+    Availability::Owner { activity, available_at_ms }
 }
 
 #[test]
-fn a_gpu_closes_at_once_and_opens_once_it_was_idle_long_enough() {
+fn gpu_is_unavailable_until_the_owner_was_idle_long_enough() {
     let mut day = Day::new(|_| {});
     let (empty, blender) = (gpu(&[]), gpu(&[(7, "blender", 6 * 1024)]));
-    assert_eq!(day.after(0, &empty), Availability::Open);
+    assert_eq!(day.after(0, &empty), Availability::Available);
     let in_use = foreign_programs("blender", 1, 6 * 1024, None);
     assert_eq!(day.after(1, &blender), in_use);
-    let opens_ms = day.ms() + 600_000;
+    let available_at_ms = day.ms() + 600_000;
     // A short pause between two renderings is not reported.
     assert_eq!(day.after(30, &empty), in_use);
-    assert_eq!(day.after(31, &empty), foreign_programs("blender", 1, 6 * 1024, Some(opens_ms)));
-    assert_eq!(day.after(538, &empty), foreign_programs("blender", 1, 6 * 1024, Some(opens_ms)));
-    assert_eq!(day.after(1, &empty), Availability::Open);
+    assert_eq!(
+        day.after(31, &empty),
+        foreign_programs("blender", 1, 6 * 1024, Some(available_at_ms))
+    );
+    assert_eq!(
+        day.after(538, &empty),
+        foreign_programs("blender", 1, 6 * 1024, Some(available_at_ms))
+    );
+    assert_eq!(day.after(1, &empty), Availability::Available);
 }
 
 #[test]
-fn a_clock_that_is_set_neither_opens_a_gpu_nor_keeps_it_closed() {
+fn setting_the_clock_does_not_change_availability() {
     let (empty, blender) = (gpu(&[]), gpu(&[(7, "blender", 6 * 1024)]));
     for step in [-7 * 86_400, 7 * 86_400] {
         let mut day = Day::new(|_| {});
         day.after(0, &blender);
         day.set_clock(step);
-        let opens_ms = Some(day.ms() + 600_000);
-        assert_eq!(day.after(120, &empty), foreign_programs("blender", 1, 6 * 1024, opens_ms));
-        assert_eq!(day.after(479, &empty), foreign_programs("blender", 1, 6 * 1024, opens_ms));
-        assert_eq!(day.after(1, &empty), Availability::Open);
+        let available_at_ms = Some(day.ms() + 600_000);
+        assert_eq!(
+            day.after(120, &empty),
+            foreign_programs("blender", 1, 6 * 1024, available_at_ms)
+        );
+        assert_eq!(
+            day.after(479, &empty),
+            foreign_programs("blender", 1, 6 * 1024, available_at_ms)
+        );
+        assert_eq!(day.after(1, &empty), Availability::Available);
     }
 }
 
@@ -124,10 +141,10 @@ fn small_changes_are_reported_once() {
 fn a_desktop_is_baseline_until_it_grows() {
     let mut day = Day::new(|_| {});
     let desktop = gpu(&[(1, "Xorg", 700), (2, "gnome-shell", 400)]);
-    assert_eq!(day.after(0, &desktop), Availability::Open);
+    assert_eq!(day.after(0, &desktop), Availability::Available);
     assert_eq!(
         day.after(1, &gpu(&[(1, "Xorg", 1200), (2, "gnome-shell", 400)])),
-        Availability::Open
+        Availability::Available
     );
     let grown = gpu(&[(1, "Xorg", 1300), (2, "gnome-shell", 400)]);
     assert_eq!(day.after(1, &grown), foreign_programs("Xorg", 1, 1300, None));
@@ -154,47 +171,50 @@ fn total_memory_is_used_without_a_process_list() {
         vram_bytes_foreign: Some(ByteSize(mib * MIB)),
         ..GpuSnapshot::default()
     };
-    assert_eq!(day.after(0, &held(300)), Availability::Open);
-    assert_eq!(day.after(1, &held(800)), Availability::Open);
-    let sign = OwnerSign::Programs { name: None, count: 1, vram_bytes: ByteSize(GIB) };
-    assert_eq!(day.after(1, &held(1324)), Availability::Owner { sign, opens_ms: None });
+    assert_eq!(day.after(0, &held(300)), Availability::Available);
+    assert_eq!(day.after(1, &held(800)), Availability::Available);
+    let activity = OwnerActivity::Programs { name: None, count: 1, vram_bytes: ByteSize(GIB) };
+    assert_eq!(day.after(1, &held(1324)), Availability::Owner { activity, available_at_ms: None });
     // While one of our jobs runs there, the memory used by others is unknown.
-    assert_eq!(day.after(601, &GpuSnapshot::default()), Availability::Open);
+    assert_eq!(day.after(601, &GpuSnapshot::default()), Availability::Available);
 }
 
 #[test]
 fn load_has_to_last() {
     let mut day = Day::new(|_| {});
     let busy = |percent| GpuSnapshot { load_percent: Some(percent), ..gpu(&[]) };
-    assert_eq!(day.after(0, &busy(90)), Availability::Open);
-    assert_eq!(day.after(2, &busy(90)), Availability::Open);
-    assert_eq!(day.after(0, &busy(25)), Availability::Open);
-    assert_eq!(day.after(2, &busy(90)), Availability::Open);
-    let sign = OwnerSign::Load { percent: 80 };
-    assert_eq!(day.after(3, &busy(80)), Availability::Owner { sign, opens_ms: None });
+    assert_eq!(day.after(0, &busy(90)), Availability::Available);
+    assert_eq!(day.after(2, &busy(90)), Availability::Available);
+    assert_eq!(day.after(0, &busy(25)), Availability::Available);
+    assert_eq!(day.after(2, &busy(90)), Availability::Available);
+    let activity = OwnerActivity::Load { percent: 80 };
+    assert_eq!(day.after(3, &busy(80)), Availability::Owner { activity, available_at_ms: None });
 }
 
 #[test]
 fn input_counts_as_owner_activity_if_enabled() {
-    let mut day = Day::new(|policy| policy.signs.input = true);
+    let mut day = Day::new(|policy| policy.triggers.input = true);
     let typed = Some(500_000);
-    let before = Availability::Owner { sign: OwnerSign::Input, opens_ms: Some(day.ms() + 100_000) };
+    let before = Availability::Owner {
+        activity: OwnerActivity::Input,
+        available_at_ms: Some(day.ms() + 100_000),
+    };
     assert_eq!(day.after_with(0, Ok(gpu(&[])), typed), before);
     let now = Some(0);
-    let typing = Availability::Owner { sign: OwnerSign::Input, opens_ms: None };
+    let typing = Availability::Owner { activity: OwnerActivity::Input, available_at_ms: None };
     assert_eq!(day.after_with(0, Ok(gpu(&[])), now), typing);
-    assert_eq!(day.after_with(600, Ok(gpu(&[])), Some(600_000)), Availability::Open);
+    assert_eq!(day.after_with(600, Ok(gpu(&[])), Some(600_000)), Availability::Available);
 
     let mut day = Day::new(|_| {});
-    assert_eq!(day.after_with(0, Ok(gpu(&[])), now), Availability::Open);
+    assert_eq!(day.after_with(0, Ok(gpu(&[])), now), Availability::Available);
 }
 
 #[test]
 fn a_busy_gpu_is_open_if_the_owner_disables_its_signs() {
-    let mut day = Day::new(|policy| policy.signs = OwnerSigns::OFF);
+    let mut day = Day::new(|policy| policy.triggers = ActivityTriggers::OFF);
     let busy = GpuSnapshot { load_percent: Some(100), ..gpu(&[(7, "blender", 6000)]) };
     day.after(0, &busy);
-    assert_eq!(day.after(60, &busy), Availability::Open);
+    assert_eq!(day.after(60, &busy), Availability::Available);
 }
 
 #[test]
@@ -205,17 +225,17 @@ fn a_hot_gpu_has_to_cool_down_well_and_for_a_while() {
         GpuSnapshot { telemetry, celsius_slowdown: Some(98), ..gpu(&[]) }
     };
     let hot = |celsius| Availability::TooHot { celsius, celsius_max: 85 };
-    assert_eq!(day.after(0, &at(85)), Availability::Open);
+    assert_eq!(day.after(0, &at(85)), Availability::Available);
     assert_eq!(day.after(1, &at(86)), hot(86));
     assert_eq!(day.after(1, &at(88)), hot(86), "a change of two degrees is not reported");
     assert_eq!(day.after(1, &at(81)), hot(81));
     assert_eq!(day.after(600, &at(81)), hot(81), "not cool enough");
     assert_eq!(day.after(1, &at(80)), hot(81));
     assert_eq!(day.after(59, &at(78)), hot(78));
-    assert_eq!(day.after(1, &at(78)), Availability::Open);
+    assert_eq!(day.after(1, &at(78)), Availability::Available);
     // Without a limit of the owner, the driver's limit applies.
     let mut day = Day::new(|_| {});
-    assert_eq!(day.after(0, &at(98)), Availability::Open);
+    assert_eq!(day.after(0, &at(98)), Availability::Available);
     assert_eq!(day.after(1, &at(99)), Availability::TooHot { celsius: 99, celsius_max: 98 });
 }
 
@@ -223,10 +243,10 @@ fn a_hot_gpu_has_to_cool_down_well_and_for_a_while() {
 fn hours_open_and_close_the_gpu() {
     let mut day = Day::new(|policy| policy.hours = Some("Mon-Fri 19:00-08:00".parse().unwrap()));
     let hours = "Mon-Fri 19:00-08:00".to_owned();
-    let off = Availability::OffHours { hours, opens_ms: Some(day.ms() + 7 * 3_600_000) };
+    let off = Availability::OffHours { hours, available_at_ms: Some(day.ms() + 7 * 3_600_000) };
     assert_eq!(day.after(0, &gpu(&[])), off);
     assert_eq!(day.after(3600, &gpu(&[])), off, "the same until it opens");
-    assert_eq!(day.after(6 * 3600, &gpu(&[])), Availability::Open);
+    assert_eq!(day.after(6 * 3600, &gpu(&[])), Availability::Available);
 }
 
 #[test]
@@ -236,7 +256,7 @@ fn driver_error_persists_and_eviction_has_precedence() {
     assert_eq!(day.after(0, &failed), Availability::DriverError { xid: 48 });
     let blender = GpuSnapshot { xid: Some(48), ..gpu(&[(7, "blender", 6000)]) };
     assert_eq!(day.after(1, &blender), foreign_programs("blender", 1, 6000, None));
-    let gone = Availability::Gone { error: "lost".into() };
+    let gone = Availability::GpuLost { error: "lost".into() };
     assert_eq!(day.after_with(1, Err("lost".into()), None), gone);
     assert_eq!(day.after(601, &gpu(&[])), Availability::DriverError { xid: 48 });
 }
@@ -244,14 +264,14 @@ fn driver_error_persists_and_eviction_has_precedence() {
 #[test]
 fn a_gpu_that_was_gone_is_open_when_it_answers() {
     let mut day = Day::new(|_| {});
-    assert_eq!(day.after(0, &gpu(&[])), Availability::Open);
-    assert!(!day.after_with(1, Err("lost".into()), None).is_open());
-    assert_eq!(day.after(1, &gpu(&[])), Availability::Open);
+    assert_eq!(day.after(0, &gpu(&[])), Availability::Available);
+    assert!(!day.after_with(1, Err("lost".into()), None).is_available());
+    assert_eq!(day.after(1, &gpu(&[])), Availability::Available);
 }
 
 #[test]
 fn zero_idle_time_is_allowed() {
     let mut day = Day::new(|policy| policy.idle_after = Duration::ZERO);
-    assert!(!day.after(0, &gpu(&[(7, "blender", 6000)])).is_open());
-    assert_eq!(day.after(1, &gpu(&[])), Availability::Open);
+    assert!(!day.after(0, &gpu(&[(7, "blender", 6000)])).is_available());
+    assert_eq!(day.after(1, &gpu(&[])), Availability::Available);
 }

@@ -87,10 +87,10 @@ fn why_a_job_waits() {
 
 #[test]
 fn unavailable_gpu_has_a_reason_below_the_table() {
-    let mut closed = explanation();
-    closed.gpus[1].verdict = view::Verdict::Closed;
-    closed.gpus[1].lacks = Some("its owner uses it: blender, 6.10 GiB".into());
-    let table = ExplanationReport::new(&closed, None).table(Style::PLAIN);
+    let mut unavailable = explanation();
+    unavailable.gpus[1].verdict = view::Verdict::Unavailable;
+    unavailable.gpus[1].reason = Some("its owner uses it: blender, 6.10 GiB".into());
+    let table = ExplanationReport::new(&unavailable, None).table(Style::PLAIN);
     assert!(table.contains("\nbench-4: its owner uses it: blender, 6.10 GiB\n"), "{table}");
 }
 

@@ -10,7 +10,7 @@ use fleetune_shared::view::{
 use fleetune_shared::{
     Accuracy, Artifact, ArtifactFile, ArtifactKind, Attempt, AttemptEnd, AttemptRecord,
     Availability, BatchChange, BlobHash, ByteSize, Device, Estimate, FailureKind, FileName, Gpu,
-    GpuFamily, JobId, Lineage, ModelSpec, Offer, OwnerSign, PeakSource, Ratio, RungResult,
+    GpuFamily, JobId, Lineage, ModelSpec, Offer, OwnerActivity, PeakSource, Ratio, RungResult,
     StepMetrics, SweepPhase, SweepView, Telemetry, Throttle, TrainSummary, TrialView,
 };
 
@@ -61,7 +61,7 @@ fn metrics(step: u64, loss: f64) -> StepMetrics {
         supervised_tokens: 400,
         tokens_per_second: 1234.5,
         epoch: 0.5,
-        more: Default::default(),
+        extra: Default::default(),
     }
 }
 
@@ -107,13 +107,13 @@ fn record(attempt: u32, end: AttemptEnd, peak_gib: u64) -> AttemptRecord {
         attempt: Attempt(attempt),
         agent: "bench-3".parse().unwrap(),
         family: GpuFamily::of(&gpu(10)),
-        began_ms: NOW - 500_000,
+        started_ms: NOW - 500_000,
         ended_ms: NOW - 100_000,
         end,
         vram_bytes_estimated: estimate().total(),
         correction: Ratio(10_200),
         vram_bytes_reserved: Ratio(10_200).times(estimate().total()),
-        vram_bytes_as_run: Some(estimate().total()),
+        vram_bytes_batch_estimate: Some(estimate().total()),
         vram_bytes_peak: Some(ByteSize(peak_gib << 30)),
         peak_source: PeakSource::Driver,
     }
@@ -124,7 +124,7 @@ fn oom_retry() -> OomRetryView {
     OomRetryView {
         kind: OomRetryKind::SmallerMicroBatch,
         change: Some(BatchChange { micro_batch: 4, accumulation: 2, checkpointing }),
-        vram_bytes_least: estimate().total(),
+        vram_bytes_min: estimate().total(),
     }
 }
 
@@ -141,7 +141,7 @@ fn accuracy(out_of_memory: u64) -> Accuracy {
 
 /// Returns the history of two kinds of jobs. One of them uses more memory than estimated.
 pub(crate) fn history() -> HistoryView {
-    let correction = |method: &str, ratio_median, ratio_most, correction| CalibrationView {
+    let correction = |method: &str, ratio_median, ratio_max, correction| CalibrationView {
         family: GpuFamily::of(&gpu(10)),
         method: method.into(),
         dtype: "bfloat16".into(),
@@ -150,7 +150,7 @@ pub(crate) fn history() -> HistoryView {
         peak_source: PeakSource::Trainer,
         samples: 24,
         ratio_median: Ratio(ratio_median),
-        ratio_most: Ratio(ratio_most),
+        ratio_max: Ratio(ratio_max),
         correction: Ratio(correction),
     };
     HistoryView {
@@ -205,7 +205,7 @@ pub(crate) fn jobs() -> Vec<JobView> {
             estimate: Some(estimate()),
             memory_bytes_peak: ByteSize(8 << 30),
             peak_source: PeakSource::Driver,
-            as_run: None,
+            measured_batch: None,
             eval_loss_last: None,
             eval_metric: None,
             results: BTreeMap::new(),
@@ -252,7 +252,7 @@ pub(crate) fn agents() -> Vec<AgentView> {
         offer: Offer { vram_bytes_foreign: ByteSize(1 << 30), ..Offer::of(gpu(gib)) },
         telemetry: None,
         vram_bytes_reserved: ByteSize(reserved << 30),
-        vram_bytes_open: ByteSize((gib - reserved - 1) << 30),
+        vram_bytes_available: ByteSize((gib - reserved - 1) << 30),
         jobs,
         accuracy: if reserved > 0 { accuracy(0) } else { Accuracy::default() },
     };
@@ -262,27 +262,27 @@ pub(crate) fn agents() -> Vec<AgentView> {
 
 /// Returns an agent for each reason to be unavailable.
 pub(crate) fn closed_agents() -> Vec<AgentView> {
-    let programs = |opens_ms| {
+    let programs = |available_at_ms| {
         let (name, vram_bytes) = (Some("blender".into()), ByteSize(6_549_825_126));
-        let sign = OwnerSign::Programs { name, count: 1, vram_bytes };
-        Availability::Owner { sign, opens_ms }
+        let activity = OwnerActivity::Programs { name, count: 1, vram_bytes };
+        Availability::Owner { activity, available_at_ms }
     };
     let reasons = [
         programs(None),
         programs(Some(NOW + 420_000)),
-        Availability::Owner { sign: OwnerSign::Input, opens_ms: None },
+        Availability::Owner { activity: OwnerActivity::Input, available_at_ms: None },
         Availability::OffHours {
             hours: "Mon-Fri 19:00-08:00, Sat-Sun".into(),
-            opens_ms: Some(NOW + 12_000_000),
+            available_at_ms: Some(NOW + 12_000_000),
         },
         Availability::TooHot { celsius: 87, celsius_max: 85 },
         Availability::DriverError { xid: 79 },
-        Availability::Gone { error: "device fell off the bus".into() },
+        Availability::GpuLost { error: "device fell off the bus".into() },
         Availability::Paused,
-        Availability::Resting {
+        Availability::Backoff {
             faults: 3,
             error: "uploading adapter_model.safetensors: No space left on device".into(),
-            opens_ms: NOW + 240_000,
+            available_at_ms: NOW + 240_000,
         },
     ];
     let agent = |(number, availability): (u32, _)| {
@@ -308,11 +308,11 @@ pub(crate) fn explanation() -> Explanation {
         vram_bytes_reserved: ByteSize((gib - open) << 30),
         vram_bytes_foreign: ByteSize(0),
         vram_bytes_margin: gpu(gib).margin(),
-        vram_bytes_open: ByteSize(open << 30),
+        vram_bytes_available: ByteSize(open << 30),
         jobs: 1,
         jobs_max: 4,
         verdict,
-        lacks: None,
+        reason: None,
     };
     Explanation {
         summary: "needs 9.48 GiB; bench-4 will have it once job 2 ends".into(),

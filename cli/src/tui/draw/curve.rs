@@ -35,7 +35,7 @@ pub(crate) fn draw(steps: &[StepMetrics], total: u64, area: Rect, buffer: &mut B
     let training: Vec<(f64, f64)> = steps.chunks(size).map(mean).collect();
     let held_out: Vec<(f64, f64)> = steps
         .iter()
-        .filter_map(|step| Some((step.step as f64, *step.more.get("eval_loss")?)))
+        .filter_map(|step| Some((step.step as f64, *step.extra.get("eval_loss")?)))
         .collect();
     // The first steps would press the rest of the curve flat.
     let settled = training.iter().skip(training.len() / 10).chain(&held_out).map(|it| it.1);

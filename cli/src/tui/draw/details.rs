@@ -163,7 +163,7 @@ fn numbers(top: &Top, job: &JobSummary) -> Vec<Line<'static>> {
     lines.extend([Line::default(), "ATTEMPTS".bold().into()]);
     for attempt in &details.attempts {
         let end = format!("{:?}", attempt.end).to_lowercase();
-        let took = short_time(attempt.ended_ms.saturating_sub(attempt.began_ms));
+        let took = short_time(attempt.ended_ms.saturating_sub(attempt.started_ms));
         lines.push(format!("{} on {}, {end} after {took}", attempt.attempt, attempt.agent).into());
     }
     lines

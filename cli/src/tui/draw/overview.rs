@@ -176,7 +176,7 @@ pub(super) fn is_free(agent: &AgentView) -> bool {
     agent.connected
         && !agent.draining
         && agent.jobs.is_empty()
-        && agent.offer.availability.is_open()
+        && agent.offer.availability.is_available()
 }
 
 fn gib(bytes: u64) -> f64 {
@@ -222,8 +222,8 @@ fn gpu(top: &Top, agent: &AgentView) -> [Line<'static>; 9] {
         or_dash(power),
         memory(agent, 12),
         format!("{}/{}", size(used), size(total)).into(),
-        match is_free(agent) || (agent.connected && agent.offer.availability.is_open()) {
-            true => format!("{:.1}", gib(agent.vram_bytes_open.0)).into(),
+        match is_free(agent) || (agent.connected && agent.offer.availability.is_available()) {
+            true => format!("{:.1}", gib(agent.vram_bytes_available.0)).into(),
             false => "–".into(),
         },
         what_runs(top, agent),
@@ -244,7 +244,7 @@ fn what_runs(top: &Top, agent: &AgentView) -> Line<'static> {
     match unavailable_reason(agent, top.now_ms) {
         Some(why) => why.fg(OTHERS).into(),
         None if agent.draining => "draining".fg(WARNING).into(),
-        None => format!("free: {:.1} GiB", gib(agent.vram_bytes_open.0)).fg(GOOD).into(),
+        None => format!("free: {:.1} GiB", gib(agent.vram_bytes_available.0)).fg(GOOD).into(),
     }
 }
 
@@ -370,7 +370,7 @@ fn describe(top: &Top, rows: &Rows<'_>) -> Line<'static> {
             let others = gib(agent.offer.vram_bytes_foreign.0);
             let reserved = gib(agent.vram_bytes_reserved.0);
             let state =
-                why.unwrap_or_else(|| format!("{:.1} GiB free", gib(agent.vram_bytes_open.0)));
+                why.unwrap_or_else(|| format!("{:.1} GiB free", gib(agent.vram_bytes_available.0)));
             Line::from(vec![
                 name.to_string().bold(),
                 format!("  {reserved:.1} GiB reserved, {others:.1} GiB used by others; {state}")

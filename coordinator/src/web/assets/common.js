@@ -152,10 +152,10 @@ const swatch = (kind, text) => html`<span><svg aria-hidden="true"><rect class="$
 const memoryKey = (...more) => html`<span class="key mem-key">${swatch("used", "reserved for jobs")}${swatch("others", "used by others")}${more}</span>`;
 
 // Answers of all GPUs to one job, as `fleetune job explain` has them.
-const VERDICTS = { fits: "fits now", busy: "busy", full: "takes no more jobs", unsuitable: "lacks what the recipe asks for", too_small: "too small", held: "kept for a job that waits longer", closed: "takes no jobs now", away: "away", draining: "draining", placed: "runs here" };
+const VERDICTS = { fits: "fits now", busy: "busy", full: "takes no more jobs", unsuitable: "lacks what the recipe asks for", too_small: "too small", held: "kept for a job that waits longer", unavailable: "takes no jobs now", away: "away", draining: "draining", placed: "runs here" };
 function verdicts(explanation) {
   const gpus = explanation.gpus, scale = Math.max(GiB, ...gpus.map((g) => Math.max(g.gpu.vram_bytes_total, g.vram_bytes_reserved + g.vram_bytes_foreign + g.vram_bytes_needed)));
   return html`<table role="table" class="fits stack"><thead class="hidden"><tr role="row"><th role="columnheader">GPU</th><th role="columnheader">Memory with this job</th></tr></thead><tbody>${gpus.map((g) => html`<tr role="row"><th role="rowheader" scope="row"><b>${g.agent}</b><div class="muted small">${g.gpu.name}, ${number(g.gpu.vram_bytes_total / GiB)} GiB</div></th>
-    <td role="cell">${memoryBar({ total: g.gpu.vram_bytes_total, reserved: g.vram_bytes_reserved, others: g.vram_bytes_foreign }, scale, g.vram_bytes_needed)}<div class="answer"><span class="${g.verdict === "fits" && "good"}">${g.lacks ? prose(g.lacks) : VERDICTS[g.verdict] || g.verdict.replaceAll("_", " ")}</span></div></td></tr>`)}</tbody></table>`;
+    <td role="cell">${memoryBar({ total: g.gpu.vram_bytes_total, reserved: g.vram_bytes_reserved, others: g.vram_bytes_foreign }, scale, g.vram_bytes_needed)}<div class="answer"><span class="${g.verdict === "fits" && "good"}">${g.reason ? prose(g.reason) : VERDICTS[g.verdict] || g.verdict.replaceAll("_", " ")}</span></div></td></tr>`)}</tbody></table>`;
 }
 const fitsKey = () => memoryKey(swatch("new", "this job"), swatch("over", "no room"));

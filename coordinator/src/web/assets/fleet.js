@@ -12,11 +12,11 @@ function running(job) {
 function gpu(agent, jobs, scale) {
   const t = agent.telemetry, total = agent.offer.gpu.vram_bytes_total, others = agent.offer.vram_bytes_foreign, reserved = agent.vram_bytes_reserved;
   const own = jobs.filter((job) => agent.jobs.includes(job.id));
-  const free = agent.connected && !agent.closed && !agent.draining;
+  const free = agent.connected && !agent.unavailable && !agent.draining;
   return html`<tr role="row"><th role="rowheader" scope="row"><b>${agent.name}</b><div class="muted small">${model(agent)}</div></th>
-    <td role="cell" class="memory">${memoryBar({ total, reserved, others, away: !agent.connected }, scale)}<div class="line small">${free ? html`<span><b>${gib(agent.vram_bytes_open)} free</b> of ${gib(total)}</span>` : html`<span class="muted">${gib(total)}</span>`}${agent.connected && html`<span class="muted">others ${gib(others)}</span>`}</div></td>
+    <td role="cell" class="memory">${memoryBar({ total, reserved, others, away: !agent.connected }, scale)}<div class="line small">${free ? html`<span><b>${gib(agent.vram_bytes_available)} free</b> of ${gib(total)}</span>` : html`<span class="muted">${gib(total)}</span>`}${agent.connected && html`<span class="muted">others ${gib(others)}</span>`}</div></td>
     ${t && agent.connected ? html`<td role="cell" class="n inline" data-label="load">${t.utilization_percent ?? "–"} %</td><td role="cell" class="n inline ${t.throttled.includes("heat") && "warn"}">${t.celsius ?? "–"} °C${t.throttled.includes("heat") && html`<div class="small">slowed by heat</div>`}</td><td role="cell" class="n inline">${t.milliwatts ? `${Math.ceil(t.milliwatts / 1000)} W` : "–"}</td>` : html`<td role="cell" class="n inline muted" colspan="3"></td>`}
-    <td role="cell" class="runs">${own.length ? own.map(running) : !agent.connected ? html`<span class="warn">away</span>` : agent.closed ? html`<span class="muted">${agent.closed}</span>` : agent.draining ? html`<span class="muted">draining</span>` : html`<span class="muted">idle</span>`}</td></tr>`;
+    <td role="cell" class="runs">${own.length ? own.map(running) : !agent.connected ? html`<span class="warn">away</span>` : agent.unavailable ? html`<span class="muted">${agent.unavailable}</span>` : agent.draining ? html`<span class="muted">draining</span>` : html`<span class="muted">idle</span>`}</td></tr>`;
 }
 const begins = (job) => job.expected_start_ms ? html`<span title="${clock(job.expected_start_ms)}">in ${duration(job.expected_start_ms - now)}</span>` : html`<span class="muted">unknown</span>`;
 const waits = (job, group) => html`<tr role="row" ${group && !opened.has(group) && html`hidden`} ${group && html`data-group="${group}"`}><td role="cell">${jobLink(job)}<div class="muted small">${job.user ? `${job.user}, ` : ""}${size(job.vram_bytes_needed)}</div></td><td role="cell">${prose(job.waiting)}</td><td role="cell" class="n" data-label="starts">${begins(job)}</td></tr>`;
@@ -37,14 +37,14 @@ function draw({ agents, running: jobs, queued, queued_total, failed }) {
     <div class="empty"><strong>Add the first one</strong><ol><li>On the machine of the coordinator, create a token. It works once and for 15 minutes.<pre class="recipe wrap">fleetune token create --agent</pre></li>
       <li>On the machine with the GPU, run the line that it prints.</li></ol></div>`);
   const count = (test) => agents.filter(test).length;
-  const busy = count((a) => a.connected && a.jobs.length), away = count((a) => !a.connected), closed = count((a) => a.connected && (a.closed || a.draining) && !a.jobs.length);
-  const idle = agents.length - busy - away - closed, scale = Math.max(GiB, ...agents.map((a) => a.offer.gpu.vram_bytes_total));
-  const headline = [busy && `${many(busy, "GPU")} training`, idle && `${idle} idle`, closed && `${closed} not available`, away && `${away} away`].filter(Boolean).join(", ");
-  const roomiest = agents.filter((a) => a.connected && !a.closed && !a.draining).sort((a, b) => b.vram_bytes_open - a.vram_bytes_open)[0];
+  const busy = count((a) => a.connected && a.jobs.length), away = count((a) => !a.connected), unavailable = count((a) => a.connected && (a.unavailable || a.draining) && !a.jobs.length);
+  const idle = agents.length - busy - away - unavailable, scale = Math.max(GiB, ...agents.map((a) => a.offer.gpu.vram_bytes_total));
+  const headline = [busy && `${many(busy, "GPU")} training`, idle && `${idle} idle`, unavailable && `${unavailable} not available`, away && `${away} away`].filter(Boolean).join(", ");
+  const roomiest = agents.filter((a) => a.connected && !a.unavailable && !a.draining).sort((a, b) => b.vram_bytes_available - a.vram_bytes_available)[0];
   const own = [...jobs, ...queued].filter((job) => visitor.name && job.user === visitor.name).slice(0, 8);
   const recent = failed.filter((job) => now - job.ended_ms < 12 * 60 * MINUTE).length;
   const focus = document.activeElement?.dataset?.sweep;
-  fill("#main", html`<div class="head"><div><h1>${headline}</h1><p class="muted">${queued_total ? `${many(queued_total, "job")} queued` : "No job is queued"}${recent > 0 && html`, <a class="bad" href="#failed">${recent} failed today</a>`}. ${roomiest && `Most free memory: ${gib(roomiest.vram_bytes_open)} on ${roomiest.name}.`}</p>
+  fill("#main", html`<div class="head"><div><h1>${headline}</h1><p class="muted">${queued_total ? `${many(queued_total, "job")} queued` : "No job is queued"}${recent > 0 && html`, <a class="bad" href="#failed">${recent} failed today</a>`}. ${roomiest && `Most free memory: ${gib(roomiest.vram_bytes_available)} on ${roomiest.name}.`}</p>
       ${own.length > 0 && html`<p>Yours: ${own.map((job, i) => html`${i > 0 && ", "}<a href="/jobs/${job.id}">${job.name}</a> ${timeLeft(job) !== null ? `${duration(timeLeft(job))} left` : job.phase}`)}</p>`}</div></div>
     <div class="two"><div><section aria-labelledby="gpus"><div class="title"><h2 id="gpus">GPUs</h2>${memoryKey()}</div>
       <table role="table" class="gpus stack"><thead><tr role="row"><th role="columnheader">GPU</th><th role="columnheader">Memory</th><th role="columnheader" class="n">Load</th><th role="columnheader" class="n">Temp</th><th role="columnheader" class="n">Power</th><th role="columnheader">Running</th></tr></thead><tbody>${agents.map((a) => gpu(a, jobs, scale))}</tbody></table></section></div>

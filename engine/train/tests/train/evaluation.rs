@@ -54,7 +54,7 @@ fn scenario(more: Value) -> Scenario {
 fn evaluations(scenario: &Scenario) -> (Vec<(u64, f64)>, usize) {
     let text = String::from_utf8(scenario.bytes("metrics.jsonl")).unwrap();
     let lines: Vec<StepMetrics> = text.lines().map(|l| serde_json::from_str(l).unwrap()).collect();
-    let asked = lines.iter().filter_map(|m| Some((m.step, *m.more.get("eval_loss")?)));
+    let asked = lines.iter().filter_map(|m| Some((m.step, *m.extra.get("eval_loss")?)));
     (asked.collect(), lines.len())
 }
 

@@ -58,7 +58,7 @@ pub(crate) fn assert_follows(name: &str, scenario: &Scenario, expected: &[Point]
         let norms = (found.grad_norm, expected.grad_norm);
         assert!(off(norms.0, norms.1) < 1e-3, "{name} {step}: gradient norm {norms:?}");
         for (key, expected) in &expected.metrics {
-            let found = found.more[key];
+            let found = found.extra[key];
             let noise = if key == "kl" { NOISE } else { BETA * NOISE };
             let error = (found - expected).abs();
             assert!(
@@ -118,7 +118,7 @@ fn dpo_begins_at_the_logarithm_of_two() {
         let steps = fresh(keys).steps();
         assert!((steps[0].loss - std::f64::consts::LN_2).abs() < 1e-6, "{}", steps[0].loss);
         assert!(steps[5].loss < 0.6, "it learns: {}", steps[5].loss);
-        assert!(steps[5].more["rewards/margins"] > 0.1);
+        assert!(steps[5].extra["rewards/margins"] > 0.1);
     }
 }
 
@@ -161,7 +161,7 @@ fn every_objective_learns() {
         let sum = |steps: &[StepMetrics]| steps.iter().map(|m| m.loss).sum::<f64>();
         assert!(sum(&steps[half..]) < sum(&steps[..half]), "{keys}");
         for name in names {
-            assert!(steps[half].more[*name].is_finite(), "{keys}: {name}");
+            assert!(steps[half].extra[*name].is_finite(), "{keys}: {name}");
         }
     }
 }
@@ -177,7 +177,7 @@ fn k_micro_batches_of_b_pairs_are_b_of_k() {
     };
     for (whole, parts) in run(4, 1).iter().zip(run(2, 2)) {
         assert!((whole.loss - parts.loss).abs() < 1e-5, "{whole:?} {parts:?}");
-        let margin = |m: &StepMetrics| m.more["rewards/margins"];
+        let margin = |m: &StepMetrics| m.extra["rewards/margins"];
         assert!((margin(whole) - margin(&parts)).abs() < 1e-5);
     }
 }

@@ -58,7 +58,7 @@ fn large_micro_batch_is_split_into_sub_batches() {
         assert!(summary.tokens > 3 * 1024, "more than one sub-batch");
         let numbers = |step: &StepMetrics| (step.loss, step.grad_norm, step.supervised_tokens);
         let steps: Vec<_> = watch.steps().into_iter().map(numbers).collect();
-        (summary.as_run.unwrap(), steps)
+        (summary.measured_batch.unwrap(), steps)
     };
     assert_eq!(run(3, 1), run(2, 2));
 }
@@ -81,7 +81,7 @@ fn an_adapter_run_leaves_an_adapter_metrics_and_a_report() {
     assert_eq!(summary.steps, 3);
     assert!(summary.loss_last < summary.loss_first);
     // A micro-batch of all rows is the largest possible one, and is processed as a whole.
-    let (ran, estimate) = (summary.as_run.unwrap(), summary.estimate.unwrap());
+    let (ran, estimate) = (summary.measured_batch.unwrap(), summary.estimate.unwrap());
     assert_eq!((ran.rows, 3 * ran.tokens), (summary.rows, summary.tokens));
     assert!(ran.estimate.total() <= estimate.total());
     assert!(watch.logged(&format!("{} rows", summary.rows)));
