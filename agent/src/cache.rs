@@ -88,20 +88,20 @@ impl Cache {
         self.large.lock().clone()
     }
 
-    /// Links a file into `folder` under its name. A missing file is downloaded first. `supply`
+    /// Links a file into `folder` under its name. A missing file is downloaded first. `sources`
     /// contains the agents to download from, and afterwards also the source of the data. `done`
     /// counts the verified or downloaded bytes.
     pub(crate) async fn link_cached(
         &self,
         file: &ArtifactFile,
         folder: &Path,
-        supply: &mut BlobSources,
+        sources: &mut BlobSources,
         done: &Arc<AtomicU64>,
     ) -> Result<(), CacheError> {
         // Locked until the file is linked, so that the blob is not removed before.
         let entry = self.entry(file.blob);
-        let _held = entry.lock().await;
-        let blob = self.fetch(file, supply, done).await?;
+        let _guard = entry.lock().await;
+        let blob = self.fetch(file, sources, done).await?;
         let path = folder.join(file.name.as_str());
         // A hard link is created at once. A copy can take a while.
         if name(&blob, &path).is_ok() {
@@ -117,12 +117,12 @@ impl Cache {
         &self,
         file: &ArtifactFile,
         folder: &Path,
-        supply: &mut BlobSources,
+        sources: &mut BlobSources,
         done: &Arc<AtomicU64>,
     ) -> Result<(), CacheError> {
-        let placed = self.link_cached(file, folder, supply, done).await;
+        let placed = self.link_cached(file, folder, sources, done).await;
         let entry = self.entry(file.blob);
-        let _held = entry.lock().await;
+        let _guard = entry.lock().await;
         self.remove_blob(file.blob).await;
         placed
     }
@@ -142,7 +142,7 @@ impl Cache {
         warn!("{}: does not match its hash, removed", self.path(blob).display());
         let entry = self.entry(blob);
         // A job that uses the blob at this moment verifies it itself.
-        if let Ok(_held) = entry.try_lock() {
+        if let Ok(_guard) = entry.try_lock() {
             let _ = StoredBlob::remove(&self.unlist(blob));
         }
     }
@@ -174,7 +174,7 @@ impl Cache {
         for blob in fleetune_blobs::blobs_to_evict(blobs, wanted, self.limit.0) {
             let entry = self.entry(blob.hash);
             // A locked blob is about to be used.
-            let Ok(_held) = entry.try_lock() else { continue };
+            let Ok(_guard) = entry.try_lock() else { continue };
             info!("{} removed from the full cache: {}", blob.hash, ByteSize(blob.bytes));
             self.remove_blob(blob.hash).await;
         }
@@ -186,7 +186,7 @@ impl Cache {
     async fn fetch(
         &self,
         file: &ArtifactFile,
-        supply: &mut BlobSources,
+        sources: &mut BlobSources,
         done: &Arc<AtomicU64>,
     ) -> Result<PathBuf, CacheError> {
         let path = self.path(file.blob);
@@ -201,16 +201,17 @@ impl Cache {
             Err(error) => {
                 warn!("{}: {error}; fetched again", path.display());
                 let why = format!("this agent's copy was damaged and is fetched again ({error})");
-                supply.failures.push(why);
+                sources.failures.push(why);
                 self.remove_blob(file.blob).await;
             }
         }
-        let _coming = self.make_space(file.bytes.0).await;
-        let failed_before = supply.failures.len();
+        let _pending = self.make_space(file.bytes.0).await;
+        let failed_before = sources.failures.len();
         let on_progress = |bytes, _| done.store(bytes, Ordering::Relaxed);
-        let download = self.client.download_from(supply, file.blob, file.bytes, &path, on_progress);
+        let download =
+            self.client.download_from(sources, file.blob, file.bytes, &path, on_progress);
         let downloaded = download.await;
-        for failure in &supply.failures[failed_before..] {
+        for failure in &sources.failures[failed_before..] {
             warn!("{}: {failure}; not used again for this file", file.name);
         }
         let outboard = downloaded

@@ -174,7 +174,7 @@ impl Session {
         mut link_events: mpsc::Receiver<LinkEvent>,
         mut shutdown: Pin<&mut (impl Future<Output = ()> + Send)>,
     ) -> Result<(), String> {
-        let mut next_beat = Instant::now();
+        let mut next_heartbeat = Instant::now();
         while !self.is_done() {
             tokio::select! {
                 Some(event) = link_events.recv() => match event {
@@ -187,8 +187,8 @@ impl Session {
                 Some(message) = inbox.recv() => self.forward(message),
                 Some(ended) = self.tasks.join_next_with_id() => self.on_attempt_exited(ended),
                 true = wait_for_capacity(self.link.as_ref()), if !self.outbox.is_empty() => self.send_next(),
-                () = sleep_until(next_beat) => {
-                    next_beat = Instant::now() + self.heartbeat;
+                () = sleep_until(next_heartbeat) => {
+                    next_heartbeat = Instant::now() + self.heartbeat;
                     self.send_heartbeat();
                 }
                 Ok(()) = self.gpu.changed() => self.on_availability_changed(),
@@ -365,9 +365,10 @@ impl Session {
         for old in older {
             self.kill(old, "a newer attempt starts");
         }
-        let (control, wishes) = watch::channel(Control::Run);
+        let (control, controls) = watch::channel(Control::Run);
         let (workspace, context) = (self.folder.workspace(id), Arc::clone(&self.context));
-        let attempt = runner::Attempt::new(id, workspace, context, self.to_session.clone(), wishes);
+        let attempt =
+            runner::Attempt::new(id, workspace, context, self.to_session.clone(), controls);
         let task = self.tasks.spawn(attempt.run(beginning, predecessors));
         self.ids.insert(task.id(), id);
         self.attempts.insert(id, Arc::new(control));

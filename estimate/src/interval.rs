@@ -72,7 +72,7 @@ impl EstimateInterval {
         Self::new(estimate, &TORCH)
     }
 
-    fn new(estimate: Estimate, doubt: &EstimateUncertainty) -> Self {
+    fn new(estimate: Estimate, uncertainty: &EstimateUncertainty) -> Self {
         let Estimate { weights, adapter, gradients, optimizer, .. } = estimate;
         let Estimate { activations, logits, workspace, .. } = estimate;
         let sum = |parts: &[ByteSize]| parts.iter().map(|part| part.0 as f64).sum::<f64>();
@@ -80,17 +80,17 @@ impl EstimateInterval {
         let transient = sum(&[activations, logits, workspace]);
         let runtime = estimate.runtime.0 as f64;
         let total = estimate.total().0 as f64;
-        let below = doubt.persistent.0 * persistent
-            + doubt.transient.0 * transient
-            + doubt.runtime.0 * runtime;
-        let above = doubt.persistent.1 * persistent
-            + doubt.transient.1 * transient
-            + doubt.runtime.1 * runtime;
+        let below = uncertainty.persistent.0 * persistent
+            + uncertainty.transient.0 * transient
+            + uncertainty.runtime.0 * runtime;
+        let above = uncertainty.persistent.1 * persistent
+            + uncertainty.transient.1 * transient
+            + uncertainty.runtime.1 * runtime;
         Self {
             estimate,
             // Conversions from f64 saturate.
             low: ByteSize((total - below) as u64),
-            high: ByteSize((total + above + doubt.allocator * total) as u64),
+            high: ByteSize((total + above + uncertainty.allocator * total) as u64),
         }
     }
 

@@ -168,9 +168,9 @@ impl Slot {
     ) -> Option<(Self, oneshot::Receiver<()>)> {
         let mut guard = open.lock();
         let Open { total, by_peer, accepted, idle } = &mut *guard;
-        let is_crowded = by_peer.get(&peer).is_some_and(|open| *open >= limits.per_peer);
-        if is_crowded || *total >= limits.total {
-            let makes_way = |(_, (from, _)): &(&u64, &(IpAddr, _))| !is_crowded || *from == peer;
+        let at_peer_limit = by_peer.get(&peer).is_some_and(|open| *open >= limits.per_peer);
+        if at_peer_limit || *total >= limits.total {
+            let makes_way = |(_, (from, _)): &(&u64, &(IpAddr, _))| !at_peer_limit || *from == peer;
             let oldest = idle.iter().find(makes_way).map(|(number, _)| *number)?;
             idle.remove(&oldest);
         }

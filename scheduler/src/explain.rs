@@ -218,12 +218,13 @@ impl<'a> ExplainContext<'a> {
         if self.state.has_pending_preemption(job.id) {
             let reservations =
                 self.state.agents().flat_map(|agent| &agent.allocations.reservations);
-            let asked = reservations.filter(|reservation| reservation.preempted_by == Some(job.id));
-            let asked: BTreeSet<JobId> = asked.map(|reservation| reservation.job).collect();
-            let asked: Vec<_> = asked.iter().map(|other| format!("job {other}")).collect();
+            let victims =
+                reservations.filter(|reservation| reservation.preempted_by == Some(job.id));
+            let victims: BTreeSet<JobId> = victims.map(|reservation| reservation.job).collect();
+            let victims: Vec<_> = victims.iter().map(|other| format!("job {other}")).collect();
             return format!(
                 "{} was asked to write a checkpoint and free memory for it",
-                asked.join(", ")
+                victims.join(", ")
             );
         }
         if let Some(failure) = job.failure.as_ref().filter(|_| self.now_ms() < job.retry_ms) {
@@ -259,8 +260,8 @@ impl<'a> ExplainContext<'a> {
             );
         }
         if let Some(gpu) = some(Verdict::Full).max_by_key(|c| c.vram_bytes_available) {
-            if let Some(company) = &gpu.reason {
-                return format!("`{}` {company} (anti-affinity)", gpu.agent);
+            if let Some(conflict) = &gpu.reason {
+                return format!("`{}` {conflict} (anti-affinity)", gpu.agent);
             }
             let jobs = if gpu.jobs == 1 { "job" } else { "jobs" };
             return format!(

@@ -17,8 +17,8 @@ pub fn sources(state: &State, liveness: &Liveness, job: &Job, reader: &AgentName
     let mut found: BTreeMap<&AgentName, Source> = BTreeMap::new();
     let blobs: BTreeSet<_> = job.spec.inputs.iter().map(|input| input.file.blob).collect();
     for blob in blobs {
-        let keepers = state.caches().get(&blob).into_iter().flatten();
-        let mut sharing: Vec<_> = keepers
+        let holders = state.caches().get(&blob).into_iter().flatten();
+        let mut sharing: Vec<_> = holders
             .filter(|agent| *agent != reader && liveness.is_connected(agent))
             .filter_map(|agent| Some((agent, state.agent(agent)?.offer.share.as_ref()?)))
             .collect();

@@ -23,14 +23,14 @@ pub fn agents(state: &State, liveness: &Liveness) -> Vec<AgentView> {
 #[must_use]
 pub fn history(state: &State) -> HistoryView {
     let mut fleet = AttemptStats::default();
-    state.tallies().for_each(|(_, tally)| fleet.merge(tally));
-    let of_agent = |(agent, tally): (&AgentName, &AttemptStats)| AgentHistory {
+    state.attempt_stats().for_each(|(_, stats)| fleet.merge(stats));
+    let of_agent = |(agent, stats): (&AgentName, &AttemptStats)| AgentHistory {
         agent: agent.clone(),
-        accuracy: tally.accuracy(),
+        accuracy: stats.accuracy(),
     };
     HistoryView {
         fleet: fleet.accuracy(),
-        agents: state.tallies().map(of_agent).collect(),
+        agents: state.attempt_stats().map(of_agent).collect(),
         corrections: state.corrections().kinds().into_iter().map(correction).collect(),
     }
 }

@@ -68,14 +68,14 @@ pub struct Peak {
 #[serde(untagged)]
 enum StoredPeak {
     Bytes(ByteSize),
-    Told { bytes: ByteSize, source: PeakSource },
+    WithSource { bytes: ByteSize, source: PeakSource },
 }
 
 impl From<StoredPeak> for Peak {
     fn from(stored: StoredPeak) -> Self {
         match stored {
             StoredPeak::Bytes(bytes) => Self { bytes, source: PeakSource::Trainer },
-            StoredPeak::Told { bytes, source } => Self { bytes, source },
+            StoredPeak::WithSource { bytes, source } => Self { bytes, source },
         }
     }
 }
@@ -84,7 +84,7 @@ impl From<Peak> for StoredPeak {
     fn from(Peak { bytes, source }: Peak) -> Self {
         match source {
             PeakSource::Trainer => Self::Bytes(bytes),
-            PeakSource::Driver => Self::Told { bytes, source },
+            PeakSource::Driver => Self::WithSource { bytes, source },
         }
     }
 }

@@ -112,8 +112,9 @@ impl NvmlDevice {
         let processes = self.if_supported(processes(&device))?;
         let bytes = |pid: &u32| processes.as_ref()?.get(pid)?.map(|bytes| bytes.0);
         let trainer_bytes = trainers.iter().map(bytes).sum::<Option<u64>>().map(ByteSize);
-        let strange = |pid: u32| is_foreign(pid, trainers);
-        let foreign_processes = processes.iter().flatten().filter(|(pid, _)| strange(**pid));
+        let is_other_process = |pid: u32| is_foreign(pid, trainers);
+        let foreign_processes =
+            processes.iter().flatten().filter(|(pid, _)| is_other_process(**pid));
         let foreign_processes = foreign_processes.map(|(pid, vram_bytes)| ForeignProcess {
             pid: *pid,
             name: self.name(*pid),
@@ -137,7 +138,7 @@ impl NvmlDevice {
     /// Returns `None` for a value that the driver does not provide. This is logged only once.
     fn if_supported<T>(&mut self, answer: Result<T, NvmlError>) -> Result<Option<T>, NvmlError> {
         match answer {
-            Ok(told) => Ok(Some(told)),
+            Ok(reported) => Ok(Some(reported)),
             Err(
                 error @ (NvmlError::NoPermission
                 | NvmlError::NotSupported

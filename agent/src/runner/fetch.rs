@@ -74,11 +74,12 @@ pub(super) async fn fetch(
     create_private(&cache.tokens()).map_err(io)?;
     for input in &start.spec.inputs {
         let folder = workspace.path(folder_of(input.role));
-        let supply = start.blob_sources(input.file.blob);
-        link_files(&input.file, &folder, cache, reporter, CachePolicy::Yes(supply)).await?;
+        let sources = start.blob_sources(input.file.blob);
+        link_files(&input.file, &folder, cache, reporter, CachePolicy::Keep(sources)).await?;
     }
     for file in start.checkpoint.iter().flat_map(|checkpoint| &checkpoint.files) {
-        link_files(file, &workspace.path("checkpoint"), cache, reporter, CachePolicy::No).await?;
+        link_files(file, &workspace.path("checkpoint"), cache, reporter, CachePolicy::Discard)
+            .await?;
     }
     let inputs = start.spec.inputs.len();
     let bytes: u64 = start.spec.inputs.iter().map(|input| input.file.bytes.0).sum();
@@ -100,8 +101,8 @@ pub(super) async fn fetch(
 
 /// Use of the cache for a file. Only files that stay in the cache can come from other agents.
 enum CachePolicy {
-    Yes(BlobSources),
-    No,
+    Keep(BlobSources),
+    Discard,
 }
 
 async fn link_files(
@@ -111,32 +112,32 @@ async fn link_files(
     reporter: &AttemptReporter,
     keep: CachePolicy,
 ) -> Result<(), String> {
-    let (kept, mut supply) = match keep {
-        CachePolicy::Yes(supply) => (true, supply),
-        CachePolicy::No => (false, BlobSources::default()),
+    let (kept, mut sources) = match keep {
+        CachePolicy::Keep(sources) => (true, sources),
+        CachePolicy::Discard => (false, BlobSources::default()),
     };
     let done = Arc::default();
-    let placing = async {
+    let linking = async {
         loop {
-            let placed = if kept {
-                cache.link_cached(file, folder, &mut supply, &done).await
+            let linked = if kept {
+                cache.link_cached(file, folder, &mut sources, &done).await
             } else {
-                cache.link_uncached(file, folder, &mut supply, &done).await
+                cache.link_uncached(file, folder, &mut sources, &done).await
             };
-            match placed {
+            match linked {
                 Err(CacheError::Client { source, .. }) if reporter.should_retry(&source).await => {}
-                placed => break placed.map_err(|error| error.to_string()),
+                linked => break linked.map_err(|error| error.to_string()),
             }
         }
     };
-    let placed = with_progress(placing, file, &done, reporter).await;
-    for failure in &supply.failures {
+    let linked = with_progress(linking, file, &done, reporter).await;
+    for failure in &sources.failures {
         reporter.log(format!("{}: {failure}", file.name)).await;
     }
-    if file.bytes.0 >= LOGGED_BYTES_MIN && !supply.is_empty() {
-        reporter.log(format!("{}: {supply}", file.name)).await;
+    if file.bytes.0 >= LOGGED_BYTES_MIN && !sources.is_empty() {
+        reporter.log(format!("{}: {sources}", file.name)).await;
     }
-    placed
+    linked
 }
 
 /// Logs the progress of a long download or verification in the job's log.

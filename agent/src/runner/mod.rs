@@ -311,8 +311,8 @@ impl Attempt {
             TrainerOutcome::Failed { kind, message } => {
                 // If the trainer was killed because it did not stop in time, for example, the job
                 // has not failed.
-                let excused = released.filter(|_| late || kind == FailureKind::Machine);
-                if let Some(Release { why, .. }) = excused {
+                let interruption = released.filter(|_| late || kind == FailureKind::Machine);
+                if let Some(Release { why, .. }) = interruption {
                     uploader.flush().await;
                     let rest = if late { "; its checkpoint was not ready in time" } else { "" };
                     return Stage::Releasing(format!("{why}{rest}"));
@@ -454,8 +454,8 @@ async fn release_changed(
 ) -> Release {
     let fresh =
         |control: &Control| matches!(control, Control::Release(release) if Some(release) != before);
-    let wished = control.wait_for(fresh).await.map(|control| control.clone());
-    match wished {
+    let requested = control.wait_for(fresh).await.map(|control| control.clone());
+    match requested {
         Ok(Control::Release(release)) => release,
         // The session has ended, and this attempt ends with it.
         _ => std::future::pending().await,

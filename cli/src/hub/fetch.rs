@@ -72,12 +72,12 @@ impl Hub {
         let length = length.and_then(|text| text.to_str().ok()?.parse::<u64>().ok());
         let mut body = response.into_body().into_with_config().limit(u64::MAX).reader();
         let total = length.map(|length| from + length);
-        let mut told = |copied| {
+        let mut on_copied = |copied| {
             if let Some(total) = total {
                 on_progress(from + copied, total);
             }
         };
-        let copied = match copy(&mut body, &mut file, &mut told) {
+        let copied = match copy(&mut body, &mut file, &mut on_copied) {
             Ok(copied) => copied,
             Err(Broken::Network(error)) => return Ok(Err(error)),
             Err(Broken::Disk(error)) => return Err(local(error)),

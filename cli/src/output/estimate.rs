@@ -68,10 +68,10 @@ fn changes(fit: &Fit) -> String {
 impl Show for EstimateReport {
     fn table(&self, style: Style) -> String {
         let needed = self.need.total();
-        let misfits = self.fits.iter().any(|fit| fit.headroom == Headroom::No);
+        let any_too_small = self.fits.iter().any(|fit| fit.headroom == Headroom::No);
         let mut columns =
             vec!["GPU", "?>memory", "?>usable", ">left", "verdict", "?>longest", "?>rows"];
-        if misfits {
+        if any_too_small {
             columns.push("to make it fit");
         }
         let mut gpus = Table::new(style, &columns);
@@ -91,7 +91,7 @@ impl Show for EstimateReport {
                 most(fit.length).into(),
                 most(fit.rows).into(),
             ];
-            if misfits {
+            if any_too_small {
                 fields.push(changes(fit).into());
             }
             gpus.row_of(fields);

@@ -44,7 +44,7 @@ pub(crate) async fn run(feed: Feed, user: String) -> Result<(), Failure> {
         Feed::Live(client, _) => client.address().to_owned(),
         Feed::Replay(path) => path.display().to_string(),
     };
-    let (sender, mut news) = mpsc::channel(64);
+    let (sender, mut incoming) = mpsc::channel(64);
     let mut source = Source::start(feed, sender).await?;
     let mut top = Top::new(address, user, now_ms());
     let io = |error: std::io::Error| Failure::new("io", format!("terminal: {error}"));
@@ -58,10 +58,10 @@ pub(crate) async fn run(feed: Feed, user: String) -> Result<(), Failure> {
         }
         let action = tokio::select! {
             key = keys.recv() => key.map_or(Action::Quit, |key| top.key(key)),
-            Some(update) = news.recv() => {
+            Some(update) = incoming.recv() => {
                 top.apply_update(update);
                 // All updates that have arrived belong to one frame.
-                while let Ok(update) = news.try_recv() {
+                while let Ok(update) = incoming.try_recv() {
                     top.apply_update(update);
                 }
                 Action::None

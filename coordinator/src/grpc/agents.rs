@@ -89,8 +89,8 @@ impl Agents {
             return Err(error);
         }
         let version = hello.version;
-        let talk = SessionTask { coordinator: Arc::clone(coordinator), session, version, offset };
-        tokio::spawn(talk.run(stream));
+        let task = SessionTask { coordinator: Arc::clone(coordinator), session, version, offset };
+        tokio::spawn(task.run(stream));
         Ok(Stream::new(receiver))
     }
 

@@ -94,12 +94,12 @@ impl Journal {
     /// Writes a log line. An error is logged and not returned, because training must continue
     /// without its log.
     pub(crate) fn log(&self, job: JobId, line: &LogLine) {
-        self.write(job, |page| page.log(line));
+        self.write(job, |log_file| log_file.log(line));
     }
 
     /// Writes the metrics of a step.
     pub(crate) fn metrics(&self, job: JobId, metrics: &StepMetrics) {
-        self.write(job, |page| page.metrics(metrics));
+        self.write(job, |log_file| log_file.metrics(metrics));
     }
 
     /// Returns the metrics of the latest step.
@@ -214,16 +214,16 @@ impl Journal {
     }
 
     fn write(&self, job: JobId, write: impl FnOnce(&mut JobLogFile) -> io::Result<()>) {
-        let page = self.log_file(job);
+        let log_file = self.log_file(job);
         let (written, opened) = {
-            let mut page = page.lock();
-            let before = page.is_open();
-            let written = write(&mut page);
+            let mut log_file = log_file.lock();
+            let before = log_file.is_open();
+            let written = write(&mut log_file);
             if written.is_err() {
                 // The file may end with a partial line. Opening the file again ends that line.
-                page.close();
+                log_file.close();
             }
-            (written, !before && page.is_open())
+            (written, !before && log_file.is_open())
         };
         // Logged once, however many lines are lost on a full disk.
         let lost_before = self.loses_lines.swap(written.is_err(), Ordering::Relaxed);
@@ -250,15 +250,17 @@ impl Journal {
     }
 
     fn log_file(&self, job: JobId) -> Arc<Mutex<JobLogFile>> {
-        let page = || {
+        let log_file = || {
             let (log, metrics) = (self.path(job, LOG), self.path(job, METRICS));
             Arc::new(Mutex::new(JobLogFile::new(log, metrics, self.limits)))
         };
-        let mut pages = self.log_files.lock();
-        if pages.len() >= CACHED_FILES_MAX && !pages.contains_key(&job) {
-            pages.retain(|_, page| Arc::strong_count(page) > 1 || !page.lock().is_idle());
+        let mut log_files = self.log_files.lock();
+        if log_files.len() >= CACHED_FILES_MAX && !log_files.contains_key(&job) {
+            log_files.retain(|_, log_file| {
+                Arc::strong_count(log_file) > 1 || !log_file.lock().is_idle()
+            });
         }
-        Arc::clone(pages.entry(job).or_insert_with(page))
+        Arc::clone(log_files.entry(job).or_insert_with(log_file))
     }
 }
 

@@ -347,7 +347,7 @@ impl<M: Machine, S: KeyValue, N: Network> RaftLoop<M, S, N> {
             self.raw.campaign()?;
         }
         let mut tick_at = Instant::now() + self.settings.tick;
-        let mut crowded = false;
+        let mut has_backlog = false;
         loop {
             let round_at = Instant::now();
             if !self.process_ready()? {
@@ -358,15 +358,15 @@ impl<M: Machine, S: KeyValue, N: Network> RaftLoop<M, S, N> {
                 Ok(request) => self.on_request(request),
                 Err(RecvTimeoutError::Timeout) => {}
             }
-            if crowded {
+            if has_backlog {
                 thread::sleep(ROUND.saturating_sub(round_at.elapsed()));
             }
-            crowded = false;
+            has_backlog = false;
             for _ in 1..REQUESTS_PER_ROUND_MAX {
                 match self.inbox.try_recv() {
                     Ok(Request::Stop) => return Ok(()),
                     Ok(request) => {
-                        crowded = true;
+                        has_backlog = true;
                         self.on_request(request);
                     }
                     Err(_) => break,

@@ -135,7 +135,7 @@ fn tokenise(
     let encoder = encoder.as_ref();
     let has_template = encoder.is_some_and(|e| e.template.is_some());
     let context = Context { settings, has_template, vocab_size: spec.vocab_size };
-    let mut intake = RowCollector {
+    let mut collector = RowCollector {
         settings,
         encoder,
         writer: RowWriter::new(kept_as.and_then(Path::parent))?,
@@ -152,7 +152,7 @@ fn tokenise(
     let files =
         sets.iter().enumerate().flat_map(|(set, paths)| paths.iter().map(move |p| (set, p)));
     for (set, path) in files {
-        let before = intake.stats.rows;
+        let before = collector.stats.rows;
         let mut layout = settings.format;
         let next = rows::for_each(path, |FileRow { place, columns }| {
             bytes_waiting += columns.values().map(bytes_of).sum::<usize>();
@@ -164,7 +164,7 @@ fn tokenise(
                 let line = context.line(layout, &columns)?;
                 for name in columns.unread() {
                     let name: String = name.escape_debug().take(NAME_CHARS_MAX).collect();
-                    intake.unread.add(format!("column `{name}`"), &place);
+                    collector.unread.add(format!("column `{name}`"), &place);
                 }
                 Ok(line)
             });
@@ -173,19 +173,19 @@ fn tokenise(
             waiting.push((place, line));
             read += 1;
             if failed || waiting.len() == ROWS_AT_ONCE || bytes_waiting > BYTES_AT_ONCE {
-                intake.encode(&mut waiting)?;
+                collector.encode(&mut waiting)?;
                 bytes_waiting = 0;
             }
             Ok(if settings.rows_max == Some(read) { Next::Stop } else { Next::Row })
         });
         // An error of an earlier row is reported before the error that ended the reading.
-        intake.encode(&mut waiting)?;
-        rows_of_sets[set] += (intake.stats.rows - before) as u32;
+        collector.encode(&mut waiting)?;
+        rows_of_sets[set] += (collector.stats.rows - before) as u32;
         if next? == Next::Stop {
             break;
         }
     }
-    let RowCollector { writer, stats, lost, unread, verdicts, .. } = intake;
+    let RowCollector { writer, stats, lost, unread, verdicts, .. } = collector;
     if stats.rows == 0 {
         let names: Vec<_> = sets.iter().flatten().map(|path| path.display().to_string()).collect();
         return Err(BasicError::input(format!(

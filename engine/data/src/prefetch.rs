@@ -90,12 +90,12 @@ mod tests {
         let data = Dataset::of(&(0..7).map(row).collect::<Vec<_>>());
         let batching = Batching { micro_batch: 2, accumulation: 2 };
         let mut loader = Loader::new(&data, batching, Sampling::Random, 5);
-        let mut feed = Prefetcher::spawn(loader.clone());
+        let mut prefetcher = Prefetcher::spawn(loader.clone());
         for _ in 0..9 {
-            let step = feed.next_step().unwrap();
+            let step = prefetcher.next_step().unwrap();
             assert_eq!(step.batches, loader.next_step().unwrap());
             assert_eq!((step.cursor, step.epochs_done), (loader.cursor(), loader.epochs_done()));
         }
-        assert!(feed.waited() > Duration::ZERO);
+        assert!(prefetcher.waited() > Duration::ZERO);
     }
 }

@@ -99,11 +99,12 @@ fn key(name: &str) -> String {
 /// Removes the owner and words that describe training instead of the architecture.
 fn normalize_name(name: &str) -> String {
     let name = name.rsplit('/').next().unwrap_or(name).to_ascii_lowercase();
-    let told =
+    let variants =
         ["hf", "instruct", "chat", "base", "it", "pt", "4k", "bnb", "4bit", "unsloth", "meta"];
     let version = |word: &str| {
         word.strip_prefix('v').is_some_and(|n| n.starts_with(|c: char| c.is_ascii_digit()))
     };
-    let words = name.split(['-', '_', ' ']).filter(|word| !told.contains(word) && !version(word));
+    let words =
+        name.split(['-', '_', ' ']).filter(|word| !variants.contains(word) && !version(word));
     key(&words.collect::<String>())
 }

@@ -21,16 +21,16 @@ pub(crate) fn run() {
 }
 
 /// Scheduler that forecasts the start of every job when it is submitted.
-struct Foretold<'a> {
+struct ForecastRecorder<'a> {
     real: Real<'a>,
     /// Submitted tasks without a forecast.
     new: Vec<usize>,
     /// Predicted start of each task, followed by the actual start.
-    said: Vec<Option<u64>>,
-    was: Vec<Option<u64>>,
+    predicted_ms: Vec<Option<u64>>,
+    actual_ms: Vec<Option<u64>>,
 }
 
-impl Scheduler for Foretold<'_> {
+impl Scheduler for ForecastRecorder<'_> {
     fn submit(&mut self, task: usize, now_ms: u64) {
         self.real.submit(task, now_ms);
         self.new.push(task);
@@ -44,12 +44,12 @@ impl Scheduler for Foretold<'_> {
         if !self.new.is_empty() {
             let mut forecast = Forecast::new(&self.real.state, &self.real.liveness, now_ms);
             for task in self.new.drain(..) {
-                self.said[task] = forecast.expected_ms(self.real.id(task));
+                self.predicted_ms[task] = forecast.expected_ms(self.real.id(task));
             }
         }
         let placed = self.real.place(now_ms);
         for (task, _) in &placed {
-            self.was[*task].get_or_insert(now_ms);
+            self.actual_ms[*task].get_or_insert(now_ms);
         }
         placed
     }
@@ -95,19 +95,20 @@ fn one(name: &str, tasks: &[Task], jobs_max: u32, on_a_gpu: &str) {
         })
         .collect();
     let none = || vec![None; tasks.len()];
-    let mut foretold = Foretold { real, new: Vec::new(), said: none(), was: none() };
-    replay(&tasks, &fleet, 0.0, &mut foretold);
+    let mut recorder =
+        ForecastRecorder { real, new: Vec::new(), predicted_ms: none(), actual_ms: none() };
+    replay(&tasks, &fleet, 0.0, &mut recorder);
     let (mut later, mut sooner, mut near, mut wait) = (Vec::new(), Vec::new(), 0, 0.0);
-    let outcomes = foretold.said.iter().zip(&foretold.was).zip(&tasks);
-    for ((said, was), task) in outcomes {
-        let (Some(said), Some(was)) = (said, was) else { continue };
-        let error = (*was as f64 - *said as f64) / MINUTE_MS;
+    let outcomes = recorder.predicted_ms.iter().zip(&recorder.actual_ms).zip(&tasks);
+    for ((predicted_ms, actual_ms), task) in outcomes {
+        let (Some(predicted_ms), Some(actual_ms)) = (predicted_ms, actual_ms) else { continue };
+        let error = (*actual_ms as f64 - *predicted_ms as f64) / MINUTE_MS;
         near += usize::from(error.abs() <= 1.0);
         later.push(error.max(0.0));
         sooner.push((-error).max(0.0));
-        wait += (was - task.arrives_ms) as f64 / MINUTE_MS;
+        wait += (actual_ms - task.arrives_ms) as f64 / MINUTE_MS;
     }
-    let foreseen = later.len();
+    let forecasts = later.len();
     let at = |errors: &mut Vec<f64>| {
         errors.sort_by(f64::total_cmp);
         [50, 90, 99].map(|percent| errors[(errors.len() - 1) * percent / 100])
@@ -115,9 +116,9 @@ fn one(name: &str, tasks: &[Task], jobs_max: u32, on_a_gpu: &str) {
     let ([l50, l90, l99], [s50, s90, s99]) = (at(&mut later), at(&mut sooner));
     println!(
         "| {name} | {on_a_gpu} | {:.0} % | {:.0} % | {l50:.1} | {l90:.1} | {l99:.1} | {s50:.1} | {s90:.1} | {s99:.1} | {:.0} |",
-        100.0 * foreseen as f64 / tasks.len() as f64,
-        100.0 * near as f64 / foreseen as f64,
-        wait / foreseen as f64
+        100.0 * forecasts as f64 / tasks.len() as f64,
+        100.0 * near as f64 / forecasts as f64,
+        wait / forecasts as f64
     );
 }
 

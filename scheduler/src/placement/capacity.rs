@@ -19,16 +19,16 @@ pub(super) struct PlacementState<'a> {
     /// Distinct families of these GPUs.
     families: Vec<GpuFamily>,
     /// GPUs that could run some waiting job now.
-    open: BTreeSet<BestFitEntry>,
+    best_fit: BTreeSet<BestFitEntry>,
     /// Minimum need of any waiting job, by family.
-    least: Vec<u64>,
+    need_min: Vec<u64>,
     /// Anti-affinity labels added by this plan, by GPU.
     anti_affinity_labels: BTreeMap<usize, Vec<&'a str>>,
-    /// Shapes that fit no GPU now. Available memory only shrinks during a plan.
-    nowhere: HashSet<&'a ResourceRequest>,
+    /// Resource requests that fit no GPU now. Available memory only shrinks during a plan.
+    unplaceable: HashSet<&'a ResourceRequest>,
     /// Resource requests for which no backfill reservation is possible.
     unreservable: HashSet<&'a ResourceRequest>,
-    /// Memory that jobs of a shape can use. Cached, as sizing is slow.
+    /// Memory that jobs with a resource request can use. Cached, as sizing is slow.
     useful: HashMap<(&'a ResourceRequest, Device), ByteSize>,
     /// GPUs by the time of their next change; empty while only one plan is made.
     changes: BTreeSet<(u64, usize)>,
@@ -47,11 +47,11 @@ pub(super) struct GpuCapacity<'a> {
     /// Index of the GPU family.
     pub(super) family: usize,
     /// Memory available now, in bytes.
-    pub(super) now: u64,
+    pub(super) vram_bytes_now: u64,
     pub(super) slots_now: u32,
     /// Memory available after all running jobs have ended, less backfill reservations and the jobs
     /// added by this plan.
-    later: u64,
+    vram_bytes_later: u64,
     slots_later: u32,
     backfill: Backfill,
 }
@@ -71,7 +71,7 @@ struct BestFitEntry {
     family: usize,
     /// Whether the GPU has jobs. Two jobs on one GPU slow each other down.
     shared: bool,
-    now: u64,
+    vram_bytes_now: u64,
     speed: Reverse<u64>,
     capacity: usize,
 }
@@ -88,28 +88,29 @@ pub(super) struct Placement {
     /// Memory the job can use there, at least `vram_bytes`.
     useful: u64,
     /// Whether the job fits only because it ends before the waiting jobs start.
-    passing: bool,
+    is_backfilled: bool,
 }
 
 impl<'a> PlacementState<'a> {
     /// Creates the data for GPUs, each with the time at which it becomes available (`None`: now).
     pub(super) fn new(
         state: &'a State,
-        lent: impl Iterator<Item = (&'a Agent, Option<u64>)>,
+        offered: impl Iterator<Item = (&'a Agent, Option<u64>)>,
         now_ms: u64,
     ) -> Self {
         // Needs with the same correction factor have the same order as their estimates.
-        let mut leasts = BTreeMap::new();
+        let mut smallest_needs = BTreeMap::new();
         for request in state.resource_requests() {
             for (device, need) in &request.needs {
-                let least = leasts.entry((*device, request.estimate_key)).or_insert(u64::MAX);
-                *least = (*need).min(*least);
+                let need_min =
+                    smallest_needs.entry((*device, request.estimate_key)).or_insert(u64::MAX);
+                *need_min = (*need).min(*need_min);
             }
         }
         let (mut places, mut families) = (BTreeMap::new(), Vec::new());
         let mut capacities = Vec::new();
-        if !leasts.is_empty() {
-            capacities.extend(lent.map(|(agent, available_at_ms)| {
+        if !smallest_needs.is_empty() {
+            capacities.extend(offered.map(|(agent, available_at_ms)| {
                 let place = *places.entry(agent.family).or_insert_with(|| {
                     families.push(agent.family);
                     families.len() - 1
@@ -117,51 +118,59 @@ impl<'a> PlacementState<'a> {
                 GpuCapacity::new(agent, place, available_at_ms)
             }));
         }
-        let least = |family: &GpuFamily| {
+        let need_min = |family: &GpuFamily| {
             let of = |((device, estimate_key), bytes): (&(Device, Option<EstimateKey>), &u64)| {
                 let correction =
                     || state.correction(*estimate_key, *family).times(ByteSize(*bytes)).0;
                 (*device == family.device).then(correction)
             };
-            leasts.iter().filter_map(of).min().unwrap_or(u64::MAX)
+            smallest_needs.iter().filter_map(of).min().unwrap_or(u64::MAX)
         };
-        let least = families.iter().map(least).collect();
+        let need_min = families.iter().map(need_min).collect();
         let mut fleet = Self {
             state,
             now_ms,
             capacities,
             families,
-            open: BTreeSet::new(),
-            least,
+            best_fit: BTreeSet::new(),
+            need_min,
             anti_affinity_labels: BTreeMap::new(),
-            nowhere: HashSet::new(),
+            unplaceable: HashSet::new(),
             unreservable: HashSet::new(),
             useful: HashMap::new(),
             changes: BTreeSet::new(),
             touched: Vec::new(),
         };
-        fleet.open =
-            (0..fleet.capacities.len()).filter_map(|capacity| fleet.open(capacity)).collect();
+        fleet.best_fit = (0..fleet.capacities.len())
+            .filter_map(|capacity| fleet.best_fit_entry(capacity))
+            .collect();
         fleet
     }
 
     /// Returns whether no waiting job fits any GPU.
     pub(super) fn is_full(&self) -> bool {
-        self.open.is_empty()
+        self.best_fit.is_empty()
     }
 
     pub(super) fn capacities(&self) -> &[GpuCapacity<'a>] {
         &self.capacities
     }
 
-    fn open(&self, capacity: usize) -> Option<BestFitEntry> {
-        let GpuCapacity { agent, family, now, slots_now, .. } = self.capacities[capacity];
-        let open = slots_now > 0 && now >= self.least[family];
+    fn best_fit_entry(&self, capacity: usize) -> Option<BestFitEntry> {
+        let GpuCapacity { agent, family, vram_bytes_now, slots_now, .. } =
+            self.capacities[capacity];
+        let has_space = slots_now > 0 && vram_bytes_now >= self.need_min[family];
         let shared = slots_now < agent.jobs_max();
-        open.then_some(BestFitEntry { family, shared, now, speed: Reverse(agent.speed), capacity })
+        has_space.then_some(BestFitEntry {
+            family,
+            shared,
+            vram_bytes_now,
+            speed: Reverse(agent.speed),
+            capacity,
+        })
     }
 
-    /// Returns the memory that a job of this shape needs, by GPU family.
+    /// Returns the memory that this request needs, by GPU family.
     fn needs(&self, request: &ResourceRequest) -> Vec<Option<u64>> {
         let need = |family: &GpuFamily| self.state.need(request, *family).map(|bytes| bytes.0);
         self.families.iter().map(need).collect()
@@ -176,12 +185,12 @@ impl<'a> PlacementState<'a> {
         let avoids = |capacity: &GpuCapacity<'_>| {
             request.avoids_until(&capacity.agent.name, self.now_ms).is_some()
         };
-        let could_hold = |capacity: &GpuCapacity<'_>| {
+        let could_run = |capacity: &GpuCapacity<'_>| {
             let need = self.state.need(request, capacity.agent.family);
             let fits = need.is_some_and(|need| need <= capacity.agent.offer.usable());
             fits && capacity.available_at_ms.is_none() && request.suits(capacity.agent)
         };
-        if !self.capacities.iter().any(|capacity| !avoids(capacity) && could_hold(capacity)) {
+        if !self.capacities.iter().any(|capacity| !avoids(capacity) && could_run(capacity)) {
             return Vec::new();
         }
         let capacities = self.capacities.iter().enumerate();
@@ -197,17 +206,17 @@ impl<'a> PlacementState<'a> {
         request: &'a ResourceRequest,
         job: &Job,
     ) -> Option<Placement> {
-        if self.nowhere.contains(request) {
+        if self.unplaceable.contains(request) {
             return None;
         }
         let base = job.spec.base().and_then(|base| self.state.caching_agents(base));
         let (needs, avoided) = (self.needs(request), self.avoided(request));
         let needs =
             || needs.iter().enumerate().filter_map(|(family, need)| Some((family, (*need)?)));
-        let spots = needs()
+        let placements = needs()
             .filter_map(|(family, need)| self.tightest(request, family, need, base, &avoided));
-        let Some((fit, placement)) = spots.min_by_key(|(order, _)| *order) else {
-            self.nowhere.insert(request);
+        let Some((fit, placement)) = placements.min_by_key(|(order, _)| *order) else {
+            self.unplaceable.insert(request);
             return None;
         };
         // Sizing is slow, so it runs only for jobs that fit a GPU.
@@ -218,21 +227,22 @@ impl<'a> PlacementState<'a> {
             let bytes = *sized.entry((request, family.device)).or_insert_with(size);
             self.state.correction(request.estimate_key, family).times(bytes).0
         };
-        let roomy = needs().filter_map(|(family, need)| {
+        let preferred = needs().filter_map(|(family, need)| {
             let useful = useful(family);
             let adapts = useful > need;
             let (order, placement) =
                 adapts.then(|| self.tightest(request, family, useful, base, &avoided))??;
             Some((order, Placement { vram_bytes: need, useful, ..placement }))
         });
-        let roomy = roomy.filter(|(order, _)| order.0 <= fit.0).min_by_key(|(order, _)| *order);
-        let placement = roomy.map_or_else(
+        let preferred =
+            preferred.filter(|(order, _)| order.0 <= fit.0).min_by_key(|(order, _)| *order);
+        let placement = preferred.map_or_else(
             || Placement {
                 useful: useful(self.capacities[placement.capacity].family)
                     .max(placement.vram_bytes),
                 ..placement
             },
-            |(_, roomy)| roomy,
+            |(_, preferred)| preferred,
         );
         self.useful = sized;
         Some(placement)
@@ -243,39 +253,47 @@ impl<'a> PlacementState<'a> {
         request: &ResourceRequest,
         family: usize,
         need: u64,
-        keepers: Option<&OrdSet<AgentName>>,
+        holders: Option<&OrdSet<AgentName>>,
         avoided: &[usize],
     ) -> Option<(Fit, Placement)> {
         let enough = [false, true].into_iter().flat_map(|shared| {
             let speed = Reverse(u64::MAX);
-            let first = BestFitEntry { family, shared, now: need, speed, capacity: 0 };
+            let first = BestFitEntry { family, shared, vram_bytes_now: need, speed, capacity: 0 };
             let is_same =
-                move |open: &&BestFitEntry| open.family == family && open.shared == shared;
-            self.open.range(first..).take_while(is_same)
+                move |entry: &&BestFitEntry| entry.family == family && entry.shared == shared;
+            self.best_fit.range(first..).take_while(is_same)
         });
         let mut found: Option<(Fit, Placement)> = None;
-        for open in enough {
-            if found.as_ref().is_some_and(|(order, _)| (order.0, order.1) < (open.shared, open.now))
+        for entry in enough {
+            if found
+                .as_ref()
+                .is_some_and(|(order, _)| (order.0, order.1) < (entry.shared, entry.vram_bytes_now))
             {
                 break;
             }
-            if avoided.contains(&open.capacity) {
+            if avoided.contains(&entry.capacity) {
                 continue;
             }
-            let capacity = &self.capacities[open.capacity];
+            let capacity = &self.capacities[entry.capacity];
             let added =
-                self.anti_affinity_labels.get(&open.capacity).map_or(&[][..], Vec::as_slice);
-            let Some(passing) = capacity.backfill_fit(request, need, added, self.now_ms) else {
+                self.anti_affinity_labels.get(&entry.capacity).map_or(&[][..], Vec::as_slice);
+            let Some(is_backfilled) = capacity.backfill_fit(request, need, added, self.now_ms)
+            else {
                 continue;
             };
-            let kept = keepers.is_some_and(|agents| agents.contains(&capacity.agent.name));
-            let placement =
-                Placement { capacity: open.capacity, vram_bytes: need, useful: need, passing };
-            if kept || found.is_none() {
-                let order = (open.shared, open.now, !kept, open.speed, open.capacity);
+            let is_cached = holders.is_some_and(|agents| agents.contains(&capacity.agent.name));
+            let placement = Placement {
+                capacity: entry.capacity,
+                vram_bytes: need,
+                useful: need,
+                is_backfilled,
+            };
+            if is_cached || found.is_none() {
+                let order =
+                    (entry.shared, entry.vram_bytes_now, !is_cached, entry.speed, entry.capacity);
                 found = Some((order, placement));
             }
-            if kept || keepers.is_none() {
+            if is_cached || holders.is_none() {
                 break;
             }
         }
@@ -289,16 +307,16 @@ impl<'a> PlacementState<'a> {
         request: &'a ResourceRequest,
     ) -> AgentName {
         self.update_gpu(placement.capacity, |capacity| {
-            capacity.now -= placement.vram_bytes;
+            capacity.vram_bytes_now -= placement.vram_bytes;
             capacity.slots_now -= 1;
-            if !placement.passing {
-                capacity.later -= placement.vram_bytes;
+            if !placement.is_backfilled {
+                capacity.vram_bytes_later -= placement.vram_bytes;
                 capacity.slots_later -= 1;
             }
         });
         self.touched.push(placement.capacity);
-        if let Some(word) = request.anti_affinity() {
-            self.anti_affinity_labels.entry(placement.capacity).or_default().push(word);
+        if let Some(label) = request.anti_affinity() {
+            self.anti_affinity_labels.entry(placement.capacity).or_default().push(label);
         }
         self.capacities[placement.capacity].agent.name.clone()
     }
@@ -307,15 +325,19 @@ impl<'a> PlacementState<'a> {
     pub(super) fn grow_reservation(&mut self, placement: &Placement) -> u64 {
         let capacity = &self.capacities[placement.capacity];
         // Jobs that must end before a waiting job starts get only their minimum.
-        let spare = if placement.passing { 0 } else { capacity.now.min(capacity.later) };
-        let more = (placement.useful - placement.vram_bytes).min(spare);
-        if more > 0 {
+        let spare = if placement.is_backfilled {
+            0
+        } else {
+            capacity.vram_bytes_now.min(capacity.vram_bytes_later)
+        };
+        let extra = (placement.useful - placement.vram_bytes).min(spare);
+        if extra > 0 {
             self.update_gpu(placement.capacity, |capacity| {
-                capacity.now -= more;
-                capacity.later -= more;
+                capacity.vram_bytes_now -= extra;
+                capacity.vram_bytes_later -= extra;
             });
         }
-        placement.vram_bytes + more
+        placement.vram_bytes + extra
     }
 
     /// Adds a backfill reservation for a waiting job: on the GPU with the earliest expected start,
@@ -325,7 +347,7 @@ impl<'a> PlacementState<'a> {
         if self.unreservable.contains(request) {
             return false;
         }
-        let awaited = self.state.has_pending_preemption(job.id).then_some(job.id);
+        let preemptor = self.state.has_pending_preemption(job.id).then_some(job.id);
         let (needs, avoided) = (self.needs(request), self.avoided(request));
         let mut best: Option<Start> = None;
         for (number, change_ms) in self.candidates() {
@@ -337,14 +359,19 @@ impl<'a> PlacementState<'a> {
             }
             let Some(need) = needs[capacity.family] else { continue };
             let unavailable = capacity.slots_later == 0 || avoided.contains(&number);
-            if need > capacity.later || unavailable || !request.suits(capacity.agent) {
+            if need > capacity.vram_bytes_later || unavailable || !request.suits(capacity.agent) {
                 continue;
             }
             let sooner_than = best.as_ref().map_or(u64::MAX, |(ms, ..)| *ms);
-            let start_ms = capacity.start_ms(need, awaited, self.now_ms, sooner_than);
+            let start_ms = capacity.start_ms(need, preemptor, self.now_ms, sooner_than);
             let start_ms = start_ms.unwrap_or(u64::MAX);
-            let order = (start_ms, Reverse(capacity.now), Reverse(capacity.later), number);
-            if best.as_ref().is_none_or(|least| order < *least) {
+            let order = (
+                start_ms,
+                Reverse(capacity.vram_bytes_now),
+                Reverse(capacity.vram_bytes_later),
+                number,
+            );
+            if best.as_ref().is_none_or(|best| order < *best) {
                 best = Some(order);
             }
         }
@@ -353,7 +380,7 @@ impl<'a> PlacementState<'a> {
             return false;
         };
         let capacity = &mut self.capacities[number];
-        capacity.later -= needs[capacity.family].unwrap_or(0);
+        capacity.vram_bytes_later -= needs[capacity.family].unwrap_or(0);
         capacity.slots_later -= 1;
         let start_ms = (start_ms < u64::MAX).then_some(start_ms);
         if capacity.backfill == Backfill::No {
@@ -393,18 +420,18 @@ impl<'a> PlacementState<'a> {
     pub(super) fn start_round(&mut self, now_ms: u64) -> Vec<Reservation> {
         self.now_ms = now_ms;
         self.anti_affinity_labels.clear();
-        self.nowhere.clear();
+        self.unplaceable.clear();
         self.unreservable.clear();
         for number in self.touched.drain(..) {
             self.capacities[number].clear_backfill();
         }
-        let mut over = Vec::new();
+        let mut ended = Vec::new();
         while let Some((ms, number)) = self.changes.first().copied()
             && ms <= now_ms
         {
-            over.extend(self.change(number, |capacity| capacity.advance_to(now_ms)));
+            ended.extend(self.change(number, |capacity| capacity.advance_to(now_ms)));
         }
-        over
+        ended
     }
 
     /// Adds the reservation of a job that starts at this placement.
@@ -439,12 +466,12 @@ impl<'a> PlacementState<'a> {
         number: usize,
         change: impl FnOnce(&mut GpuCapacity<'a>) -> T,
     ) -> T {
-        if let Some(open) = self.open(number) {
-            self.open.remove(&open);
+        if let Some(entry) = self.best_fit_entry(number) {
+            self.best_fit.remove(&entry);
         }
         let outcome = change(&mut self.capacities[number]);
-        if let Some(open) = self.open(number) {
-            self.open.insert(open);
+        if let Some(entry) = self.best_fit_entry(number) {
+            self.best_fit.insert(entry);
         }
         outcome
     }
@@ -454,15 +481,15 @@ impl<'a> GpuCapacity<'a> {
     fn new(agent: &'a Agent, family: usize, available_at_ms: Option<u64>) -> Self {
         let allocations = Cow::Borrowed(&agent.allocations);
         let backfill = Backfill::No;
-        let (now, slots_now, later, slots_later) = (0, 0, 0, 0);
+        let (vram_bytes_now, slots_now, vram_bytes_later, slots_later) = (0, 0, 0, 0);
         let mut capacity = Self {
             agent,
             allocations,
             available_at_ms,
             family,
-            now,
+            vram_bytes_now,
             slots_now,
-            later,
+            vram_bytes_later,
             slots_later,
             backfill,
         };
@@ -472,7 +499,7 @@ impl<'a> GpuCapacity<'a> {
                 capacity.allocations = Cow::Owned(Allocations::default());
             }
         } else {
-            capacity.now = agent.vram_bytes_available().0;
+            capacity.vram_bytes_now = agent.vram_bytes_available().0;
             capacity.slots_now = agent.jobs_max().saturating_sub(agent.allocations.jobs());
             capacity.clear_backfill();
         }
@@ -483,7 +510,7 @@ impl<'a> GpuCapacity<'a> {
     fn clear_backfill(&mut self) {
         self.backfill = Backfill::No;
         if self.available_at_ms.is_none() {
-            self.later = self.agent.offer.usable().0;
+            self.vram_bytes_later = self.agent.offer.usable().0;
             self.slots_later = self.agent.jobs_max();
         }
     }
@@ -503,16 +530,17 @@ impl<'a> GpuCapacity<'a> {
         self.free(|reservation| reservation.ends_ms.is_some_and(|ms| ms <= now_ms))
     }
 
-    /// Removes the reservations for which `are_over` returns `true`.
-    fn free(&mut self, are_over: impl Fn(&Reservation) -> bool) -> Vec<Reservation> {
-        let over = self.allocations.to_mut().free(are_over);
+    /// Removes the reservations for which `has_ended` returns `true`.
+    fn free(&mut self, has_ended: impl Fn(&Reservation) -> bool) -> Vec<Reservation> {
+        let ended = self.allocations.to_mut().free(has_ended);
         self.recompute_available();
-        over
+        ended
     }
 
     /// Recomputes the memory and slots available now.
     fn recompute_available(&mut self) {
-        self.now = self.agent.offer.usable().0.saturating_sub(self.allocations.vram_bytes);
+        self.vram_bytes_now =
+            self.agent.offer.usable().0.saturating_sub(self.allocations.vram_bytes);
         self.slots_now = self.agent.jobs_max().saturating_sub(self.allocations.jobs());
     }
 
@@ -525,11 +553,11 @@ impl<'a> GpuCapacity<'a> {
         added: &[&str],
         now_ms: u64,
     ) -> Option<bool> {
-        let word_taken = |word| self.allocations.has_label(word) || added.contains(&word);
-        if !request.suits(self.agent) || request.anti_affinity().is_some_and(word_taken) {
+        let label_taken = |label| self.allocations.has_label(label) || added.contains(&label);
+        if !request.suits(self.agent) || request.anti_affinity().is_some_and(label_taken) {
             return None;
         }
-        if need <= self.later && self.slots_later > 0 {
+        if need <= self.vram_bytes_later && self.slots_later > 0 {
             return Some(false);
         }
         let Backfill::Until(Some(start_ms)) = self.backfill else { return None };
@@ -538,40 +566,44 @@ impl<'a> GpuCapacity<'a> {
     }
 
     /// Returns when `need` bytes are expected to be available for a waiting job, if not after
-    /// `sooner_than`. If the job is `awaited`, jobs preempted for it count as ended.
+    /// `sooner_than`. If the job is `preemptor`, jobs preempted for it count as ended.
     fn start_ms(
         &self,
         need: u64,
-        awaited: Option<JobId>,
+        preemptor: Option<JobId>,
         now_ms: u64,
         sooner_than: u64,
     ) -> Option<u64> {
-        let load = &self.allocations;
-        let known = awaited.is_some() || load.first_end_ms.is_some_and(|ms| ms <= sooner_than);
+        let allocations = &self.allocations;
+        let known =
+            preemptor.is_some() || allocations.first_end_ms.is_some_and(|ms| ms <= sooner_than);
         // With an earlier waiting job on the same GPU the start is unknown.
         if self.backfill != Backfill::No || !known {
             return None;
         }
         let end = |reservation: &Reservation| match reservation.preempted_by {
-            Some(waiting) if awaited == Some(waiting) => Some(now_ms),
+            Some(waiting) if preemptor == Some(waiting) => Some(now_ms),
             _ => reservation.ends_ms.map(|ms| ms.max(now_ms)),
         };
-        let mut ends: Vec<_> =
-            load.reservations.iter().filter_map(|p| end(p).map(|ms| (ms, p.vram_bytes))).collect();
+        let mut ends: Vec<_> = allocations
+            .reservations
+            .iter()
+            .filter_map(|p| end(p).map(|ms| (ms, p.vram_bytes)))
+            .collect();
         ends.sort_unstable();
-        let (mut open, mut slots) = (self.now, self.slots_now);
+        let (mut available, mut slots) = (self.vram_bytes_now, self.slots_now);
         ends.into_iter().find_map(|(ms, bytes)| {
-            open += bytes;
+            available += bytes;
             slots += 1;
-            (open >= need && slots > 0).then_some(ms)
+            (available >= need && slots > 0).then_some(ms)
         })
     }
 }
 
 impl State {
-    /// Returns the shapes of waiting jobs, with duplicates.
+    /// Returns the resource requests of waiting jobs, with duplicates.
     fn resource_requests(&self) -> impl Iterator<Item = &ResourceRequest> {
-        self.classes().map(|class| &class.shape)
+        self.classes().map(|class| &class.request)
     }
 
     fn caching_agents(&self, base: BlobHash) -> Option<&OrdSet<AgentName>> {

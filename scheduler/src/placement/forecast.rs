@@ -71,12 +71,13 @@ impl<'a> Forecast<'a> {
     #[must_use]
     pub fn new(state: &'a State, liveness: &Liveness, now_ms: u64) -> Self {
         let agents = agents(state, liveness);
-        let lent = agents.iter().filter(|(agent, connected)| *connected && agent.is_schedulable());
-        let lent = lent.filter_map(|(agent, _)| match agent.availability(now_ms) {
+        let offered =
+            agents.iter().filter(|(agent, connected)| *connected && agent.is_schedulable());
+        let offered = offered.filter_map(|(agent, _)| match agent.availability(now_ms) {
             open if open.is_available() => Some((*agent, None)),
             unavailable => Some((*agent, Some(unavailable.available_at_ms()?))),
         });
-        let mut fleet = PlacementState::new(state, lent, now_ms);
+        let mut fleet = PlacementState::new(state, offered, now_ms);
         let fair_share = FairShareQueue::new(state, now_ms);
         fleet.track_changes();
         let reservations =
@@ -167,19 +168,19 @@ impl<'a> Forecast<'a> {
     fn run_rounds(&mut self, preemptions: impl Fn() -> Preemptions<'a>) -> Vec<JobId> {
         loop {
             let mut preemptions = preemptions();
-            let (decisions, spots) =
+            let (decisions, placements) =
                 round(self.state, &mut self.fleet, &mut self.fair_share, &mut preemptions);
-            for (at, placement) in &spots {
+            for (at, placement) in &placements {
                 if let Decision::Place { job, vram_bytes, .. } = &decisions[*at] {
                     self.start_job(*job, placement, vram_bytes.0);
                 }
             }
-            if spots.is_empty() {
-                let asked = |decision| match decision {
-                    Decision::Wait { asked, .. } => asked,
+            if placements.is_empty() {
+                let victims = |decision| match decision {
+                    Decision::Wait { victims, .. } => victims,
                     Decision::Place { .. } => Vec::new(),
                 };
-                return decisions.into_iter().flat_map(asked).collect();
+                return decisions.into_iter().flat_map(victims).collect();
             }
             self.advance_to(self.now_ms, Vec::new());
         }
@@ -215,11 +216,11 @@ impl<'a> Forecast<'a> {
 
     /// Finds a job of unknown end on a GPU that fits the waiting job.
     fn unknown(&self, job: &Job) -> Start {
-        let shape = ResourceRequest::for_job(job);
+        let request = ResourceRequest::for_job(job);
         let would_do = |capacity: &&GpuCapacity<'_>| {
-            let need = self.state.need(&shape, capacity.agent.family);
+            let need = self.state.need(&request, capacity.agent.family);
             let fits = need.is_some_and(|need| need <= capacity.agent.offer.usable());
-            fits && shape.suits(capacity.agent)
+            fits && request.suits(capacity.agent)
         };
         let behind = |capacity: &GpuCapacity<'_>| {
             let reservation = capacity

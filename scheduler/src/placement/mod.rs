@@ -88,8 +88,9 @@ fn expired_agents(
 }
 
 fn assignments(state: &State, agents: &[(&Agent, bool)], now_ms: u64) -> Vec<Command> {
-    let lent = agents.iter().filter(|(agent, connected)| *connected && agent.accepts_jobs(now_ms));
-    let mut fleet = PlacementState::new(state, lent.map(|(agent, _)| (*agent, None)), now_ms);
+    let offered =
+        agents.iter().filter(|(agent, connected)| *connected && agent.accepts_jobs(now_ms));
+    let mut fleet = PlacementState::new(state, offered.map(|(agent, _)| (*agent, None)), now_ms);
     let mut preemptions = Preemptions::new(state, now_ms);
     if is_settled(&fleet, &preemptions) {
         return Vec::new();
@@ -100,8 +101,8 @@ fn assignments(state: &State, agents: &[(&Agent, bool)], now_ms: u64) -> Vec<Com
         Decision::Place { job, agent, vram_bytes } => {
             vec![Command::Assign { job, agent, vram_bytes, now_ms }]
         }
-        Decision::Wait { job: waiting, asked, .. } => {
-            asked.into_iter().map(|job| Command::Preempt { job, waiting, now_ms }).collect()
+        Decision::Wait { job: waiting, victims, .. } => {
+            victims.into_iter().map(|job| Command::Preempt { job, waiting, now_ms }).collect()
         }
     };
     decisions.into_iter().flat_map(commands).collect()
@@ -116,7 +117,7 @@ enum Decision {
     Wait {
         job: JobId,
         /// Less urgent jobs to preempt.
-        asked: Vec<JobId>,
+        victims: Vec<JobId>,
     },
 }
 
@@ -134,35 +135,35 @@ fn round<'a>(
     preemptions: &mut Preemptions<'a>,
 ) -> (Vec<Decision>, Vec<(usize, Placement)>) {
     let mut decisions = Vec::new();
-    let (mut holds, mut spots) = (0, Vec::new());
+    let (mut backfill_reservations, mut placements) = (0, Vec::new());
     while !is_settled(fleet, preemptions)
-        && let Some(turn) = fair_share.next()
+        && let Some(queued) = fair_share.next()
     {
-        let Some(job) = state.job(turn.job) else { continue };
-        let request = &turn.class.shape;
+        let Some(job) = state.job(queued.job) else { continue };
+        let request = &queued.class.request;
         if let Some(placement) = fleet.find_best_fit(request, job) {
             let agent = fleet.place(&placement, request);
             let vram_bytes = ByteSize(placement.vram_bytes);
-            fair_share.place(&turn, placement.vram_bytes);
-            spots.push((decisions.len(), placement));
+            fair_share.place(&queued, placement.vram_bytes);
+            placements.push((decisions.len(), placement));
             decisions.push(Decision::Place { job: job.id, agent, vram_bytes });
-        } else if holds == Policy::BACKFILL_RESERVATIONS_MAX {
+        } else if backfill_reservations == Policy::BACKFILL_RESERVATIONS_MAX {
             if fleet.is_full() {
                 break;
             }
-            // A shape that fits nowhere now fits nowhere later in this plan: its other jobs are
+            // A request that fits nowhere now fits nowhere later in this plan: its other jobs are
             // skipped.
         } else if fleet.reserve_backfill(request, job) {
-            holds += 1;
-            let asked = preemptions.preempt_for(fleet, request, job);
-            decisions.push(Decision::Wait { job: job.id, asked });
-            fair_share.skip(&turn);
+            backfill_reservations += 1;
+            let victims = preemptions.preempt_for(fleet, request, job);
+            decisions.push(Decision::Wait { job: job.id, victims });
+            fair_share.skip(&queued);
         }
     }
-    for (at, placement) in &spots {
+    for (at, placement) in &placements {
         if let Decision::Place { vram_bytes, .. } = &mut decisions[*at] {
             *vram_bytes = ByteSize(fleet.grow_reservation(placement));
         }
     }
-    (decisions, spots)
+    (decisions, placements)
 }

@@ -18,7 +18,7 @@ pub(super) struct Preemptions<'a> {
     /// Remaining searches of this plan.
     searches: usize,
     /// Agents whose jobs were preempted by this plan.
-    asked: BTreeSet<&'a AgentName>,
+    preempted_agents: BTreeSet<&'a AgentName>,
 }
 
 /// Maximum number of searches per plan. Each one scans all GPUs; the next plan continues.
@@ -30,12 +30,12 @@ impl<'a> Preemptions<'a> {
         let possible = most_urgent
             .zip(state.least_urgent_reserved())
             .is_some_and(|(waiting, reserved)| waiting > reserved);
-        Self { state, now_ms, possible, searches: SEARCHES_MAX, asked: BTreeSet::new() }
+        Self { state, now_ms, possible, searches: SEARCHES_MAX, preempted_agents: BTreeSet::new() }
     }
 
     /// Disables preemption.
     pub(super) fn disable(state: &'a State, now_ms: u64) -> Self {
-        Self { state, now_ms, possible: false, searches: 0, asked: BTreeSet::new() }
+        Self { state, now_ms, possible: false, searches: 0, preempted_agents: BTreeSet::new() }
     }
 
     /// Returns whether no further job will be preempted.
@@ -63,17 +63,17 @@ impl<'a> Preemptions<'a> {
             .enumerate()
             .filter(|(number, _)| !avoided.contains(number))
             .map(|(_, capacity)| capacity)
-            .filter(|capacity| !self.asked.contains(&capacity.agent.name))
+            .filter(|capacity| !self.preempted_agents.contains(&capacity.agent.name))
             .filter_map(|capacity| Some((capacity, self.victims(capacity, request, job)?)));
         let cost = |(capacity, victims): &(&GpuCapacity<'a>, Vec<&Reservation>)| {
-            let dearest = victims.iter().map(|v| v.priority).max();
+            let priority_max = victims.iter().map(|v| v.priority).max();
             let bytes: u64 = victims.iter().map(|v| v.vram_bytes).sum();
-            (dearest, victims.len(), bytes, &capacity.agent.name)
+            (priority_max, victims.len(), bytes, &capacity.agent.name)
         };
         let Some((capacity, victims)) = candidates.min_by(|a, b| cost(a).cmp(&cost(b))) else {
             return Vec::new();
         };
-        self.asked.insert(&capacity.agent.name);
+        self.preempted_agents.insert(&capacity.agent.name);
         victims.into_iter().map(|victim| victim.job).collect()
     }
 
@@ -105,7 +105,7 @@ impl<'a> Preemptions<'a> {
         }
         // The least urgent first, then those that started last.
         victims.sort_by_key(|p| (p.priority, Reverse(p.since_ms), p.job));
-        let (mut open, mut slots) = (capacity.now, capacity.slots_now);
+        let (mut open, mut slots) = (capacity.vram_bytes_now, capacity.slots_now);
         let enough = victims.iter().position(|victim| {
             open += victim.vram_bytes;
             slots += 1;
@@ -113,8 +113,8 @@ impl<'a> Preemptions<'a> {
         })?;
         victims.truncate(enough + 1);
         let stays = |p: &&Reservation| !victims.iter().any(|victim| victim.job == p.job);
-        let word = request.anti_affinity();
-        let clash = |p: &Reservation| word.is_some() && p.anti_affinity.as_deref() == word;
+        let label = request.anti_affinity();
+        let clash = |p: &Reservation| label.is_some() && p.anti_affinity.as_deref() == label;
         (!load.reservations.iter().filter(stays).any(clash)).then_some(victims)
     }
 }

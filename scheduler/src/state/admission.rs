@@ -57,7 +57,8 @@ pub(crate) fn verdict(
     let unmet = spec.requirements().and_then(|requirements| requirements.unmet(&agent.offer));
     let unmet = unmet.or_else(|| request.is_unreadable_for(agent).then(|| too_old(agent)));
     let unsuitable = unmet.is_some();
-    let conflict = anti_affinity(spec).filter(|word| own == 0 && agent.allocations.has_label(word));
+    let conflict =
+        anti_affinity(spec).filter(|label| own == 0 && agent.allocations.has_label(label));
     let verdict = if unsuitable {
         Verdict::Unsuitable
     } else if needed > gpu.usable() {
@@ -93,7 +94,7 @@ pub(crate) fn verdict(
         verdict,
         reason: unmet
             .or(unavailable)
-            .or_else(|| conflict.map(|word| format!("runs another job of `{word}`"))),
+            .or_else(|| conflict.map(|label| format!("runs another job of `{label}`"))),
     }
 }
 

@@ -54,8 +54,8 @@ impl Agent {
     /// Returns the availability of the GPU: as set by the owner, or in backoff after machine failures.
     #[must_use]
     pub fn availability(&self, now_ms: u64) -> &Availability {
-        let lent = self.owner_availability();
-        self.health.backoff(now_ms).filter(|_| lent.is_available()).unwrap_or(lent)
+        let by_owner = self.owner_availability();
+        self.health.backoff(now_ms).filter(|_| by_owner.is_available()).unwrap_or(by_owner)
     }
 
     /// Returns whether new jobs can be placed on the GPU now.

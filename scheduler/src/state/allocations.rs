@@ -77,10 +77,10 @@ impl Allocations {
 
     /// Returns whether a job with this anti-affinity label has a reservation.
     #[must_use]
-    pub fn has_label(&self, word: &str) -> bool {
+    pub fn has_label(&self, label: &str) -> bool {
         self.reservations
             .iter()
-            .any(|reservation| reservation.anti_affinity.as_deref() == Some(word))
+            .any(|reservation| reservation.anti_affinity.as_deref() == Some(label))
     }
 }
 

@@ -326,12 +326,12 @@ impl State {
         {
             return Err(refuse(format!("the GPU {unmet}")));
         }
-        if let Some(word) =
-            anti_affinity(&job.spec).filter(|word| agent.allocations.has_label(word))
+        if let Some(label) =
+            anti_affinity(&job.spec).filter(|label| agent.allocations.has_label(label))
         {
-            return Err(refuse(format!("it runs another job of `{word}`")));
+            return Err(refuse(format!("it runs another job of `{label}`")));
         }
-        let shape = ResourceRequest::for_job(job);
+        let request = ResourceRequest::for_job(job);
         let family = agent.family;
         let basis = ReservationBasis {
             family,
@@ -339,7 +339,7 @@ impl State {
                 .estimate(family.device)
                 .map(Estimate::total)
                 .unwrap_or_default(),
-            correction: self.correction(shape.estimate_key, family),
+            correction: self.correction(request.estimate_key, family),
         };
         let attempt = job.attempt.next();
         let since_ms = self.clock_ms;
@@ -536,13 +536,13 @@ impl State {
 
     /// Predicts the end of a job once its trainer has reported the number of steps.
     fn predict_end(&mut self, id: JobId, now_ms: u64) {
-        let foreseen = self.jobs.get(&id).and_then(|job| {
+        let remaining_ms = self.jobs.get(&id).and_then(|job| {
             let Phase::Running(Lease { agent, ends_ms: None, .. }) = &job.phase else {
                 return None;
             };
             self.ms_expected(job, self.agents.get(agent)?)
         });
-        let Some(ms) = foreseen else { return };
+        let Some(ms) = remaining_ms else { return };
         self.change(id, |job| {
             if let Phase::Running(lease) = &mut job.phase {
                 lease.ends_ms = Some(now_ms.saturating_add(ms));

@@ -25,11 +25,11 @@ pub fn effective_priority(priority: i32, submitted_ms: u64, now_ms: u64) -> i64 
     i64::from(priority) + i64::try_from(days).unwrap_or(i64::MAX >> 1)
 }
 
-/// Waiting jobs in scheduling order, grouped by lane. The caller decides after each job whether its
-/// lane continues. A round covers the jobs that are not placed yet.
+/// Waiting jobs in scheduling order, grouped by job class. The caller decides after each job whether its
+/// job class continues. A round covers the jobs that are not placed yet.
 ///
-/// Each user has a heap of lanes, and another heap has the users with their best lane. A change of
-/// a user's usage therefore moves one entry, regardless of the number of lanes.
+/// Each user has a heap of job classes, and another heap has the users with their best job class. A change of
+/// a user's usage therefore moves one entry, regardless of the number of job classes.
 pub(crate) struct FairShareQueue<'a> {
     now_ms: u64,
     heap: BinaryHeap<Reverse<UserKey>>,
@@ -45,7 +45,7 @@ pub(crate) struct FairShareQueue<'a> {
 
 struct User<'a> {
     name: &'a str,
-    standing: u64,
+    usage: u64,
     classes: BinaryHeap<Reverse<JobClassKey>>,
 }
 
@@ -66,12 +66,12 @@ struct Queue<'a> {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct UserKey {
     level: Reverse<i64>,
-    standing: u64,
+    usage: u64,
     job: JobId,
     user: usize,
 }
 
-/// Sort key of the lanes of one user.
+/// Sort key of the job classes of one user.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct JobClassKey {
     level: Reverse<i64>,
@@ -94,7 +94,7 @@ impl<'a> FairShareQueue<'a> {
         for (class, jobs) in &state.index.classes {
             let user = *numbers.entry(&class.user).or_insert_with(|| {
                 let usage = state.fair_share_usage(&class.user, now_ms);
-                users.push(User { name: &class.user, standing: usage, classes: BinaryHeap::new() });
+                users.push(User { name: &class.user, usage, classes: BinaryHeap::new() });
                 users.len() - 1
             });
             let mut rest = jobs.iter();
@@ -118,9 +118,9 @@ impl<'a> FairShareQueue<'a> {
     }
 
     /// Starts another round at another time.
-    pub(crate) fn start_round(&mut self, now_ms: u64, standings: impl Iterator<Item = u64>) {
+    pub(crate) fn start_round(&mut self, now_ms: u64, usages: impl Iterator<Item = u64>) {
         self.now_ms = now_ms;
-        self.users.iter_mut().zip(standings).for_each(|(user, usage)| user.standing = usage);
+        self.users.iter_mut().zip(usages).for_each(|(user, usage)| user.usage = usage);
         self.begin();
     }
 
@@ -135,7 +135,7 @@ impl<'a> FairShareQueue<'a> {
         (0..self.users.len()).for_each(|user| self.restore_skipped(user));
     }
 
-    /// Returns the next job. Its lane pauses until the job is placed or passed over.
+    /// Returns the next job. Its job class pauses until the job is placed or passed over.
     pub(crate) fn next(&mut self) -> Option<QueuedJob<'a>> {
         if let Some(user) = self.last.take() {
             self.restore_skipped(user);
@@ -147,20 +147,20 @@ impl<'a> FairShareQueue<'a> {
         Some(QueuedJob { job, class: self.classes[number].class, number })
     }
 
-    /// Records that the job was placed. Its user's usage grows, and its lane continues.
-    pub(crate) fn place(&mut self, turn: &QueuedJob<'a>, vram_bytes: u64) {
-        let queue = &mut self.classes[turn.number];
-        self.users[queue.user].standing += CurrentUsage::initial_usage(vram_bytes);
+    /// Records that the job was placed. Its user's usage grows, and its job class continues.
+    pub(crate) fn place(&mut self, queued: &QueuedJob<'a>, vram_bytes: u64) {
+        let queue = &mut self.classes[queued.number];
+        self.users[queue.user].usage += CurrentUsage::initial_usage(vram_bytes);
         queue.first = queue.rest.next();
         let next = queue.first;
-        self.push(turn.number, next);
+        self.push(queued.number, next);
     }
 
-    /// Records that the job waits, and continues with the next one of its lane.
-    pub(crate) fn skip(&mut self, turn: &QueuedJob<'a>) {
-        let queue = &mut self.classes[turn.number];
+    /// Records that the job waits, and continues with the next one of its job class.
+    pub(crate) fn skip(&mut self, queued: &QueuedJob<'a>) {
+        let queue = &mut self.classes[queued.number];
         let next = queue.ahead.get_or_insert_with(|| queue.rest.clone()).next();
-        self.push(turn.number, next);
+        self.push(queued.number, next);
     }
 
     fn push(&mut self, number: usize, next: Option<(&JobId, &u64)>) {
@@ -173,11 +173,11 @@ impl<'a> FairShareQueue<'a> {
         self.users[*user].classes.push(Reverse(JobClassKey { level, job: *job, class: number }));
     }
 
-    /// Returns a user to the heap if some lanes continue.
+    /// Returns a user to the heap if some job classes continue.
     fn restore_skipped(&mut self, user: usize) {
-        let User { standing: usage, classes, .. } = &self.users[user];
+        let User { usage, classes, .. } = &self.users[user];
         if let Some(Reverse(JobClassKey { level, job, .. })) = classes.peek() {
-            self.heap.push(Reverse(UserKey { level: *level, standing: *usage, job: *job, user }));
+            self.heap.push(Reverse(UserKey { level: *level, usage: *usage, job: *job, user }));
         }
     }
 }

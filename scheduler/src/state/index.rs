@@ -32,7 +32,7 @@ pub(crate) struct Index {
     /// Jobs by sweep.
     pub(crate) sweeps: OrdMap<String, OrdSet<JobId>>,
     /// Statistics of ended attempts, by agent.
-    pub(crate) tallies: OrdMap<AgentName, CloneOnWrite<AttemptStats>>,
+    pub(crate) attempt_stats: OrdMap<AgentName, CloneOnWrite<AttemptStats>>,
 }
 
 /// Group of waiting jobs that differ only in age.
@@ -40,7 +40,7 @@ pub(crate) struct Index {
 pub(crate) struct JobClass {
     pub(crate) priority: i32,
     pub(crate) user: String,
-    pub(crate) shape: ResourceRequest,
+    pub(crate) request: ResourceRequest,
     /// Earliest time of the next attempt; 0 for jobs that have not failed.
     pub(crate) retry_ms: u64,
 }
@@ -52,7 +52,7 @@ pub(crate) struct ResourceRequest {
     pub(crate) needs: Vec<(Device, u64)>,
     /// Calibration key; `None` after an out-of-memory retry.
     pub(crate) estimate_key: Option<EstimateKey>,
-    /// Maximum work of the job, rounded up to limit the number of distinct shapes.
+    /// Maximum work of the job, rounded up to limit the number of distinct requests.
     pub(crate) work: Option<u64>,
     pub(crate) requirements: Option<Requirements>,
     /// Agents to avoid after earlier attempts.
@@ -72,11 +72,11 @@ impl ResourceRequest {
 
     /// Returns the resource request of a job at its retry stage.
     pub(crate) fn for_job(job: &Job) -> Self {
-        let shape = Self { avoids: job.avoids.clone(), ..Self::of(&job.spec) };
-        let Some(adapted) = job.oom_retry.adapted() else { return shape };
+        let request = Self { avoids: job.avoids.clone(), ..Self::of(&job.spec) };
+        let Some(adapted) = job.oom_retry.adapted() else { return request };
         let need = |device: &Device| Some((*device, adapted.vram_bytes_needed(*device)?.0));
         let needs = adapted.estimates.keys().filter_map(need).collect();
-        Self { needs, estimate_key: None, ..shape }
+        Self { needs, estimate_key: None, ..request }
     }
 
     /// Returns the estimated memory, not corrected.
@@ -114,13 +114,13 @@ impl ResourceRequest {
 impl JobClass {
     fn of(job: &Job) -> Self {
         let JobSpec { priority, user, .. } = &job.spec;
-        let (shape, retry_ms) = (ResourceRequest::for_job(job), job.retry_ms);
-        Self { priority: *priority, user: user.clone(), shape, retry_ms }
+        let (request, retry_ms) = (ResourceRequest::for_job(job), job.retry_ms);
+        Self { priority: *priority, user: user.clone(), request, retry_ms }
     }
 
     /// Returns the times at which its jobs may be retried, or an avoided agent may be used again.
     pub(super) fn changes_ms(&self) -> impl Iterator<Item = u64> {
-        let over = self.shape.avoids.values().filter_map(|avoid| match avoid {
+        let over = self.request.avoids.values().filter_map(|avoid| match avoid {
             Avoid::Fault { until_ms } => Some(*until_ms),
             Avoid::Unreadable { .. } => None,
         });
@@ -138,7 +138,7 @@ impl Index {
             self.sweeps.entry(sweep.clone()).or_default().insert(job.id);
         }
         for record in &job.attempts {
-            self.tallies.entry(record.agent.clone()).or_default().add(record);
+            self.attempt_stats.entry(record.agent.clone()).or_default().add(record);
         }
         if job.phase == Phase::Queued {
             self.classes.entry(JobClass::of(job)).or_default().insert(job.id, job.submitted_ms);
@@ -147,8 +147,8 @@ impl Index {
             let holding = self.current_usage.entry(job.spec.user.clone()).or_default();
             holding.add(lease.vram_bytes.0, lease.since_ms);
             *self.reserved.entry(job.spec.priority).or_default() += 1;
-            if let Some(awaited) = lease.preempted_by {
-                *self.preempted_for.entry(awaited).or_default() += 1;
+            if let Some(preemptor) = lease.preempted_by {
+                *self.preempted_for.entry(preemptor).or_default() += 1;
             }
         }
     }
@@ -160,12 +160,12 @@ impl Index {
             remove_from_set(&mut self.sweeps, sweep, &job.id);
         }
         for record in &job.attempts {
-            let empty = self.tallies.get_mut(&record.agent).is_some_and(|tally| {
-                tally.remove(record);
-                tally.is_empty()
+            let empty = self.attempt_stats.get_mut(&record.agent).is_some_and(|stats| {
+                stats.remove(record);
+                stats.is_empty()
             });
             if empty {
-                self.tallies.remove(&record.agent);
+                self.attempt_stats.remove(&record.agent);
             }
         }
         if job.phase == Phase::Queued {
@@ -186,8 +186,8 @@ impl Index {
                 }
             }
             decrement(&mut self.reserved, job.spec.priority);
-            if let Some(awaited) = lease.preempted_by {
-                decrement(&mut self.preempted_for, awaited);
+            if let Some(preemptor) = lease.preempted_by {
+                decrement(&mut self.preempted_for, preemptor);
             }
         }
     }

@@ -264,10 +264,11 @@ impl Job {
     #[must_use]
     pub fn ends_ms(&self) -> Option<u64> {
         let own =
-            self.progress.zip(self.steps_to_run(self.steps_total)).and_then(|(pace, total)| {
-                let (steps, ms) = (pace.last.0 - pace.began.0, pace.last.1 - pace.began.1);
-                let left = total.saturating_sub(pace.last.0);
-                (steps > 0).then(|| pace.last.1.saturating_add(left.saturating_mul(ms) / steps))
+            self.progress.zip(self.steps_to_run(self.steps_total)).and_then(|(progress, total)| {
+                let (steps, ms) =
+                    (progress.last.0 - progress.began.0, progress.last.1 - progress.began.1);
+                let left = total.saturating_sub(progress.last.0);
+                (steps > 0).then(|| progress.last.1.saturating_add(left.saturating_mul(ms) / steps))
             });
         own.or_else(|| self.lease().and_then(|lease| lease.ends_ms))
     }
@@ -294,8 +295,8 @@ impl Job {
                 *until_ms = moved(*until_ms);
             }
         }
-        if let Some(pace) = &mut self.progress {
-            (pace.began.1, pace.last.1) = (moved(pace.began.1), moved(pace.last.1));
+        if let Some(progress) = &mut self.progress {
+            (progress.began.1, progress.last.1) = (moved(progress.began.1), moved(progress.last.1));
         }
         if let Phase::Assigned(lease) | Phase::Running(lease) = &mut self.phase {
             lease.since_ms = moved(lease.since_ms);

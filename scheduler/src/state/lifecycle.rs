@@ -62,8 +62,8 @@ impl Job {
             }
             Report::Checkpoint { artifact } => {
                 if self.is_progress(&artifact) {
-                    if let Some(pace) = &mut self.progress {
-                        pace.last = (artifact.step, now_ms.max(pace.began.1));
+                    if let Some(progress) = &mut self.progress {
+                        progress.last = (artifact.step, now_ms.max(progress.began.1));
                     }
                     self.checkpoint = Some(artifact);
                     self.machine_failures = 0;

@@ -265,13 +265,13 @@ impl State {
     }
 
     /// Returns statistics of ended attempts, by agent.
-    pub(crate) fn tallies(&self) -> impl Iterator<Item = (&AgentName, &AttemptStats)> {
-        self.index.tallies.iter().map(|(agent, tally)| (agent, &**tally))
+    pub(crate) fn attempt_stats(&self) -> impl Iterator<Item = (&AgentName, &AttemptStats)> {
+        self.index.attempt_stats.iter().map(|(agent, stats)| (agent, &**stats))
     }
 
     /// Returns how accurate the reservations on an agent's GPU were.
     pub(crate) fn accuracy(&self, agent: &AgentName) -> Accuracy {
-        self.index.tallies.get(agent).map(|tally| tally.accuracy()).unwrap_or_default()
+        self.index.attempt_stats.get(agent).map(|stats| stats.accuracy()).unwrap_or_default()
     }
 
     /// Returns the groups of equivalent waiting jobs.
@@ -300,9 +300,10 @@ impl State {
     pub fn queue(&self) -> Vec<&Job> {
         let mut fair_share = FairShareQueue::new(self, self.clock_ms);
         let mut queue = Vec::new();
-        while let Some(turn) = fair_share.next() {
-            queue.extend(self.job(turn.job));
-            fair_share.place(&turn, turn.class.shape.needs.first().map_or(0, |(_, bytes)| *bytes));
+        while let Some(queued) = fair_share.next() {
+            queue.extend(self.job(queued.job));
+            fair_share
+                .place(&queued, queued.class.request.needs.first().map_or(0, |(_, bytes)| *bytes));
         }
         queue
     }

@@ -18,7 +18,7 @@ impl State {
         }
     }
 
-    /// Returns the memory need of a shape on this GPU family; `None` without an estimate.
+    /// Returns the memory need of a request on this GPU family; `None` without an estimate.
     pub(crate) fn need(&self, request: &ResourceRequest, family: GpuFamily) -> Option<ByteSize> {
         let estimated = request.estimated(family.device)?;
         Some(self.correction(request.estimate_key, family).times(estimated))

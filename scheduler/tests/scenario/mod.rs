@@ -1,5 +1,5 @@
 //! Simulated fleet for tests: agents join, jobs are submitted, and plans are executed.
-#![expect(dead_code, reason = "each story uses its own part of the builder")]
+#![expect(dead_code, reason = "each test file uses its own part of the builder")]
 
 use std::collections::BTreeMap;
 

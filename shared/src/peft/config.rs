@@ -165,12 +165,12 @@ impl AdapterConfig {
         if !["LORA", "IA3"].iter().any(|known| kind == known) {
             return Err(format!("`peft_type` is {}, expected \"LORA\" or \"IA3\"", shown(kind)));
         }
-        for (key, harmless) in UNSUPPORTED {
+        for (key, defaults) in UNSUPPORTED {
             let value = keys.get(key).unwrap_or(&Value::Null);
             // Axolotl writes empty lists and objects where PEFT writes null.
             let is_empty = value.as_array().is_some_and(Vec::is_empty)
                 || value.as_object().is_some_and(serde_json::Map::is_empty);
-            if !is_empty && !harmless.contains(value) {
+            if !is_empty && !defaults.contains(value) {
                 return Err(format!(
                     "`{key}` is {}, which this engine does not support",
                     shown(value)

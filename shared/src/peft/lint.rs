@@ -113,7 +113,7 @@ impl AdapterConfig {
 mod tests {
     use super::*;
 
-    fn said(config: &AdapterConfig) -> Vec<String> {
+    fn messages(config: &AdapterConfig) -> Vec<String> {
         config.lints().into_iter().map(|l| format!("{}: {}", l.reader.name(), l.message)).collect()
     }
 
@@ -123,9 +123,9 @@ mod tests {
             base_model_name_or_path: Some("base".into()),
             ..AdapterConfig::default()
         };
-        assert_eq!(said(&plain), Vec::<String>::new());
+        assert_eq!(messages(&plain), Vec::<String>::new());
         let check = |config: AdapterConfig, parts: &[&str]| {
-            let formatted = said(&config);
+            let formatted = messages(&config);
             assert_eq!(formatted.len(), parts.len(), "{formatted:?}");
             for (formatted, part) in formatted.iter().zip(parts) {
                 assert!(formatted.contains(part), "{formatted} has no {part}");

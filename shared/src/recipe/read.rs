@@ -153,7 +153,7 @@ pub fn nearest_key(key: &str) -> Option<String> {
     KEYS.iter()
         .map(|known| (strsim::jaro_winkler(key, known), known))
         .max_by(|a, b| a.0.total_cmp(&b.0))
-        .filter(|(likeness, _)| *likeness > 0.75)
+        .filter(|(similarity, _)| *similarity > 0.75)
         .map(|(_, known)| known.clone())
 }
 

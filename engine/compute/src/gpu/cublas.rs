@@ -72,10 +72,10 @@ pub(crate) struct Destination {
 }
 
 impl Cublas {
-    /// Opens the first copy that works with the GPU that is current in this thread. `beside` is a
+    /// Opens the first copy that works with the GPU that is current in this thread. `sibling` is a
     /// library whose folder is searched first.
-    pub(super) fn find(beside: Option<&Path>) -> Option<Self> {
-        candidates(beside).iter().find_map(|path| Self::open(path).ok())
+    pub(super) fn find(sibling: Option<&Path>) -> Option<Self> {
+        candidates(sibling).iter().find_map(|path| Self::open(path).ok())
     }
 
     fn open(path: &Path) -> Result<Self, DriverError> {
@@ -148,13 +148,13 @@ fn check(call: &'static str, status: c_int) -> Result<(), DriverError> {
 
 /// Returns the paths where cuBLAS may be, in the order of NVIDIA's `cuda-pathfinder`: Python
 /// packages, conda, the system's libraries, toolkits.
-fn candidates(beside: Option<&Path>) -> Vec<PathBuf> {
+fn candidates(sibling: Option<&Path>) -> Vec<PathBuf> {
     match std::env::var_os(VARIABLE) {
         Some(off) if off == "off" => return Vec::new(),
         Some(path) => return vec![path.into()],
         None => {}
     }
-    if let Some(folder) = beside.and_then(Path::parent) {
+    if let Some(folder) = sibling.and_then(Path::parent) {
         return NAMES.map(|name| folder.join(name)).into();
     }
     let folder = |variable| std::env::var_os(variable).map(PathBuf::from);

@@ -167,7 +167,7 @@ impl Tridiagonal {
         // The bulge that is chased upwards, and the correction of the diagonal left by earlier
         // rotations.
         let mut bulge = d[last] - d[first] + e[first] / (half + root);
-        let (mut sin, mut cos, mut owed) = (1.0, 1.0, 0.0);
+        let (mut sin, mut cos, mut correction) = (1.0, 1.0, 0.0);
         for i in (first..last).rev() {
             let (outer, inner) = (sin * e[i], cos * e[i]);
             let length = outer.hypot(bulge);
@@ -176,21 +176,21 @@ impl Tridiagonal {
             }
             if length == 0.0 {
                 // The block splits here.
-                d[i + 1] -= owed;
+                d[i + 1] -= correction;
                 if last < e.len() {
                     e[last] = 0.0;
                 }
                 return;
             }
             (sin, cos) = (outer / length, bulge / length);
-            let lowered = d[i + 1] - owed;
+            let lowered = d[i + 1] - correction;
             let product = (d[i] - lowered) * sin + 2.0 * cos * inner;
-            owed = sin * product;
-            d[i + 1] = lowered + owed;
+            correction = sin * product;
+            d[i + 1] = lowered + correction;
             bulge = cos * product - inner;
             rotate(vectors, i, sin, cos);
         }
-        d[first] -= owed;
+        d[first] -= correction;
         e[first] = bulge;
     }
 }

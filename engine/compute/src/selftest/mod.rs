@@ -2,7 +2,7 @@
 //! compared with the f32 CPU backend.
 //!
 //! ```text
-//!   cases ─ inputs ─┬─▶ Portable on the CPU ────────┬─▶ compare ─▶ Report
+//!   cases ─ inputs ─┬─▶ F32Cpu ─────────────────────┬─▶ compare ─▶ Report
 //!                   └─▶ the backend on its device ──┘
 //! ```
 //!

@@ -130,8 +130,8 @@ fn rotary_factors(spec: &ModelSpec) -> Result<Vec<(&'static str, Tensor)>> {
     Ok(match &spec.rope_scaling {
         Some(RopeScaling::Llama3 { .. }) => {
             let plain = ModelSpec { rope_scaling: None, ..spec.clone() };
-            let (plain, stretched) = (Frequencies::of(&plain), Frequencies::of(spec));
-            let factors = plain.inverse.iter().zip(&stretched.inverse).map(|(p, s)| p / s);
+            let (plain, scaled) = (Frequencies::of(&plain), Frequencies::of(spec));
+            let factors = plain.inverse.iter().zip(&scaled.inverse).map(|(p, s)| p / s);
             vec![("rope_freqs.weight", of(factors.collect())?)]
         }
         Some(RopeScaling::LongRope { short_factor, long_factor, .. }) => vec![

@@ -252,7 +252,7 @@ mod tests {
         }
     }
 
-    fn said(sample: &Sample) -> (Vec<String>, usize) {
+    fn contents(sample: &Sample) -> (Vec<String>, usize) {
         let Sample::Chat { conversation: Conversation { messages, .. }, completion_from } = sample
         else {
             panic!("{sample:?}")
@@ -284,7 +284,7 @@ mod tests {
         ] {
             let [chosen, rejected] = understood(row.clone());
             assert_eq!(
-                (said(&chosen), said(&rejected)),
+                (contents(&chosen), contents(&rejected)),
                 (expected("yes"), expected("no")),
                 "{row}"
             );
@@ -341,7 +341,7 @@ mod tests {
             let Line::Labelled(answer, desirable) = read(&row, labelled_completion).unwrap() else {
                 panic!()
             };
-            assert_eq!(said(&answer).1, 1);
+            assert_eq!(contents(&answer).1, 1);
             assert_eq!(desirable, expected);
         }
         for (row, part) in [

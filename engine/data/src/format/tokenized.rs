@@ -35,8 +35,8 @@ pub(super) fn tokenized(
         ));
     }
     let vocab = 0..i64::try_from(vocab_size).unwrap_or(i64::MAX);
-    let strange = |id: &i64| !vocab.contains(id);
-    if let Some((i, id)) = ids.iter().enumerate().find(|(_, id)| strange(id)) {
+    let is_out_of_range = |id: &i64| !vocab.contains(id);
+    if let Some((i, id)) = ids.iter().enumerate().find(|(_, id)| is_out_of_range(id)) {
         return Err(format!("`input_ids[{i}]` is {id}, expected 0 to {}", vocab_size - 1));
     }
     let pairs = labels.iter().zip(&ids).enumerate();

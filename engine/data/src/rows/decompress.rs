@@ -13,7 +13,7 @@ use crate::Result;
 /// a fiftieth, so a file above this ratio counts as a decompression bomb.
 const RATIO_MAX: u64 = 200;
 /// Decompressed size that is always allowed.
-const HARMLESS_BYTES: u64 = 64 << 20;
+const UNCHECKED_BYTES_MAX: u64 = 64 << 20;
 /// Size that each row counts for beside its text, because short rows take time too.
 const ROW_BYTES: u64 = 64;
 
@@ -61,7 +61,7 @@ impl<R: Read> Read for Bounded<R> {
         // Each row is a line or begins an object.
         let rows = into[..count].iter().filter(|byte| matches!(byte, b'\n' | b'{')).count();
         self.unpacked += count as u64 + rows as u64 * ROW_BYTES;
-        let most = HARMLESS_BYTES.max(self.packed.get().saturating_mul(RATIO_MAX));
+        let most = UNCHECKED_BYTES_MAX.max(self.packed.get().saturating_mul(RATIO_MAX));
         if self.unpacked > most {
             return Err(io::Error::new(
                 io::ErrorKind::QuotaExceeded,

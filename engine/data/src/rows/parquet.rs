@@ -15,7 +15,7 @@ use crate::{BasicError, Result};
 /// Largest size of all rows, relative to the file. Parquet stores repeated values once, so neither the size of a column
 /// nor the number of rows limits it.
 const RATIO_MAX: i64 = 1000;
-const HARMLESS_BYTES: i64 = 64 << 20;
+const UNCHECKED_BYTES_MAX: i64 = 64 << 20;
 
 pub(super) fn rows(
     path: &Path,
@@ -25,12 +25,12 @@ pub(super) fn rows(
     let refuse = |why: String| BasicError::input(format!("{}: {why}", path.display()));
     let damaged = |e: ParquetError| refuse(format!("no sound Parquet file: {e}"));
     let packed = file.metadata().map_err(|e| BasicError::io(path, e))?.len();
-    let mut left = (packed as i64).saturating_mul(RATIO_MAX).max(HARMLESS_BYTES);
+    let mut left = (packed as i64).saturating_mul(RATIO_MAX).max(UNCHECKED_BYTES_MAX);
     let reader = catch_panic(|| SerializedFileReader::new(file)).map_err(damaged)?;
     for group in reader.metadata().row_groups() {
         for column in group.columns() {
             let (packed, unpacked) = (column.compressed_size(), column.uncompressed_size());
-            if unpacked > HARMLESS_BYTES.max(packed.saturating_mul(RATIO_MAX)) {
+            if unpacked > UNCHECKED_BYTES_MAX.max(packed.saturating_mul(RATIO_MAX)) {
                 return Err(refuse(format!(
                     "column `{}` unpacks to more than {RATIO_MAX} times its size",
                     column.column_path()

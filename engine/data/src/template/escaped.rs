@@ -63,14 +63,14 @@ impl EscapedConversation {
         for (i, (object, message)) in objects.iter().zip(&conversation.messages).enumerate() {
             let mut object = guard.escape_value(object);
             let content = object["content"].as_str().unwrap_or_default();
-            let (thought, said) = match content.rsplit_once(THINK[1]) {
-                Some((thought, said)) if message.role == Role::Assistant => {
-                    (thought.trim().trim_start_matches(THINK[0]), said)
+            let (thought, reply) = match content.rsplit_once(THINK[1]) {
+                Some((thought, reply)) if message.role == Role::Assistant => {
+                    (thought.trim().trim_start_matches(THINK[0]), reply)
                 }
                 _ => (object["reasoning_content"].as_str().unwrap_or_default(), content),
             };
             escaped.reasoning.push(thought.trim().to_owned());
-            escaped.contents.push(said.trim().to_owned());
+            escaped.contents.push(reply.trim().to_owned());
             escaped.calls.push(called(&object["tool_calls"]));
             if let Some(content) = object.get_mut("content").filter(|content| content.is_string()) {
                 let mut text = content.as_str().unwrap_or_default().to_owned();

@@ -177,12 +177,12 @@ impl Adapter {
         let whole = self.saved_modules.iter().flatten().chain(&self.tables);
         let whole = whole.filter(|(name, _)| [EMBEDDING, HEAD].contains(&name.as_str()));
         let whole = whole.filter_map(|(_, table)| table.dims().first().copied());
-        let beside = self.layers.iter().filter_map(|(module, layer)| match layer {
+        let adapted = self.layers.iter().filter_map(|(module, layer)| match layer {
             Layer::Lora(LoraLayer { a, embedding: true, .. }) => a.dims().get(1).copied(),
             Layer::Lora(LoraLayer { b, .. }) if is_head(module) => b.dims().first().copied(),
             _ => None,
         });
-        let mut sizes: Vec<usize> = whole.chain(beside).collect();
+        let mut sizes: Vec<usize> = whole.chain(adapted).collect();
         sizes.sort_unstable();
         sizes.dedup();
         match sizes[..] {

@@ -170,7 +170,7 @@ impl Lora {
         let dropped = mask.as_ref().map(|mask| ops.dropout(x, mask)).transpose()?;
         let input = dropped.as_ref().unwrap_or(x);
 
-        let stretched = match (&self.magnitude, &saved.unscaled) {
+        let dora_grads = match (&self.magnitude, &saved.unscaled) {
             (Some(magnitude), Some(unscaled)) => {
                 let dora_scale = self.dora_scale(ops, weight, magnitude)?;
                 let dmagnitude = (ops.dot_rows(dy, unscaled)? * &dora_scale.inverse)?;
@@ -180,14 +180,14 @@ impl Lora {
             }
             _ => None,
         };
-        let g = stretched.as_ref().map_or(dy, |(g, _)| g);
+        let g = dora_grads.as_ref().map_or(dy, |(g, _)| g);
         let dlow = ops.project_dx_scaled(g, &self.b.value, self.scaling)?;
         let low_rank = Some(LowRank { c: &dlow, m: &self.a.value, scale: 1.0 });
         let dx = match (&mask, output) {
             (_, None) => None,
             (None, Some(output)) => Some(weight.project_dx(ops, g, low_rank, output)?),
             (Some(mask), Some(output)) => {
-                let through = match &stretched {
+                let through = match &dora_grads {
                     None => ops.project_dx(&dlow, &self.a.value)?,
                     Some((g, _)) => weight.project_dx(ops, &(g - dy)?, low_rank, Output::New)?,
                 };
@@ -200,7 +200,7 @@ impl Lora {
         if let Some(bias) = &mut self.bias {
             bias.accumulate(ops, (ops.sum_rows(g)? * self.scaling)?)?;
         }
-        if let (Some(magnitude), Some((_, dmagnitude))) = (&mut self.magnitude, stretched) {
+        if let (Some(magnitude), Some((_, dmagnitude))) = (&mut self.magnitude, dora_grads) {
             magnitude.value.accumulate(ops, dmagnitude)?;
         }
         if mask.is_none() {

@@ -158,10 +158,10 @@ pub(crate) fn lora_a_forward<'l>(
         _ => None,
     };
     let all: Vec<Option<&Tensor>> = linears.iter().map(a).collect();
-    let there: Vec<&Tensor> = all.iter().copied().flatten().collect();
-    let lows = if there.is_empty() { Vec::new() } else { pass.ops.project_each(x, &there)? };
-    let mut lows = lows.into_iter();
-    Ok(all.iter().map(|a| a.and_then(|_| lows.next())).collect())
+    let present: Vec<&Tensor> = all.iter().copied().flatten().collect();
+    let xas = if present.is_empty() { Vec::new() } else { pass.ops.project_each(x, &present)? };
+    let mut xas = xas.into_iter();
+    Ok(all.iter().map(|a| a.and_then(|_| xas.next())).collect())
 }
 
 /// Adds to the gradient of A for all layers with the input `x`, in one GEMM. Each layer is paired

@@ -33,8 +33,8 @@ impl<const N: usize> Projections<N> {
         x: &Tensor,
     ) -> Result<([Tensor; N], Vec<LinearSaved>)> {
         let (mut outs, mut saved) = (Vec::new(), Vec::new());
-        let lows = lora_a_forward(pass, &self.linears, x)?;
-        for (linear, low) in self.linears.iter().zip(lows) {
+        let xas = lora_a_forward(pass, &self.linears, x)?;
+        for (linear, low) in self.linears.iter().zip(xas) {
             let (y, kept) = linear.forward_with(pass, x, low, Output::New)?;
             outs.push(y);
             saved.push(kept);

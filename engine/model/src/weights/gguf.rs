@@ -181,13 +181,15 @@ impl GgufFile {
             original_max_position_embeddings: 8192,
         };
         let plain = ModelSpec { rope_scaling: None, ..self.spec.clone() };
-        let stretched = ModelSpec { rope_scaling: Some(scaling.clone()), ..plain.clone() };
+        let scaled = ModelSpec { rope_scaling: Some(scaling.clone()), ..plain.clone() };
         let expected = Frequencies::of(&plain).inverse;
-        let found = Frequencies::of(&stretched).inverse;
+        let found = Frequencies::of(&scaled).inverse;
         let agrees = expected.len() == factors.len()
-            && expected.iter().zip(&found).zip(factors).all(|((plain, stretched), factor)| {
-                (plain / stretched / factor - 1.0).abs() < 1e-3
-            });
+            && expected
+                .iter()
+                .zip(&found)
+                .zip(factors)
+                .all(|((plain, scaled), factor)| (plain / scaled / factor - 1.0).abs() < 1e-3);
         agrees.then_some(scaling).ok_or_else(|| {
             let why = "holds rotary factors other than Llama 3's; use the safetensors folder";
             invalid_file(&self.path, &format!("tensor `{ROPE_FREQS}` {why}"))

@@ -58,11 +58,11 @@ impl Display for Named {
     }
 }
 
-static MIXED: LazyLock<Bf16Cpu> = LazyLock::new(Bf16Cpu::default);
+static BF16_CPU: LazyLock<Bf16Cpu> = LazyLock::new(Bf16Cpu::default);
 
 /// Returns all backends that run on the CPU.
 fn backends() -> [Named; 2] {
-    [Named { name: "portable", ops: &F32Cpu }, Named { name: "bf16", ops: &*MIXED }]
+    [Named { name: "portable", ops: &F32Cpu }, Named { name: "bf16", ops: &*BF16_CPU }]
 }
 
 /// A benchmark case: a backend and a shape.

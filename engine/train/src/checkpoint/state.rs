@@ -142,14 +142,14 @@ impl State {
             )))
         };
         let (then, now) = (keys(&earlier.recipe), keys(&self.recipe));
-        let portioned =
+        let can_split_batches =
             step_rows(&earlier.recipe).is_some_and(|rows| Some(rows) == step_rows(&self.recipe));
         // The trials of a population continue from each other with changed values.
         let sweep = self.recipe.sweep.as_ref();
         let population = sweep.filter(|sweep| sweep.strategy == Some(SweepStrategy::Pbt));
         let free = |key: &str| {
             FREE_KEYS.contains(&key)
-                || (portioned && BATCH_KEYS.contains(&key))
+                || (can_split_batches && BATCH_KEYS.contains(&key))
                 || population.is_some_and(|sweep| sweep.parameters.contains_key(key))
         };
         let all = then.keys().chain(now.keys().filter(|key| !then.contains_key(*key)));

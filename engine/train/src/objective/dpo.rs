@@ -190,9 +190,12 @@ impl LogRatios<'_> {
             }
             DpoLoss::ExoPair => {
                 let (win, lose) = (sigmoid(z), sigmoid(-z));
-                let gain = log_sigmoid(z) - (-epsilon).ln_1p();
-                let pain = log_sigmoid(-z) - epsilon.ln();
-                of_z((win * gain + lose * pain, win * lose * (gain - pain)))
+                let log_ratio_win = log_sigmoid(z) - (-epsilon).ln_1p();
+                let log_ratio_lose = log_sigmoid(-z) - epsilon.ln();
+                of_z((
+                    win * log_ratio_win + lose * log_ratio_lose,
+                    win * lose * (log_ratio_win - log_ratio_lose),
+                ))
             }
             DpoLoss::NcaPair => {
                 let reward = score.map(|s| beta * s);

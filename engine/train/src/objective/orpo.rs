@@ -17,16 +17,21 @@ const COMPLEMENT_MIN: f64 = 1e-12;
 #[must_use]
 pub fn orpo(beta: f64, sequences: &[Sequence<'_>]) -> CompletionLoss {
     let (pairs, _) = sequences.as_chunks::<2>();
-    let doubt = |mean_logp: f64| (-mean_logp.exp_m1()).max(COMPLEMENT_MIN);
+    let complement = |mean_logp: f64| (-mean_logp.exp_m1()).max(COMPLEMENT_MIN);
     let mut grades = CompletionLoss::default();
     for [chosen, rejected] in pairs {
         let (c, r) = (chosen.mean_logp(), rejected.mean_logp());
-        let odds = c - r - (doubt(c).ln() - doubt(r).ln());
+        let odds = c - r - (complement(c).ln() - complement(r).ln());
         grades.loss -= beta * log_sigmoid(odds);
         let derivative = -beta * sigmoid(-odds);
         // d(odds)/dc = 1 + p/(1 − p) = 1/(1 − p).
-        grades.push_gradient(chosen, derivative / doubt(c) / chosen.length(), usize::MAX, 1.0);
-        grades.push_gradient(rejected, -derivative / doubt(r) / rejected.length(), usize::MAX, 1.0);
+        grades.push_gradient(chosen, derivative / complement(c) / chosen.length(), usize::MAX, 1.0);
+        grades.push_gradient(
+            rejected,
+            -derivative / complement(r) / rejected.length(),
+            usize::MAX,
+            1.0,
+        );
         grades.add_pair(beta, c, r);
         grades.metrics.add("log_odds_ratio", [log_sigmoid(odds)]);
         grades.metrics.add("log_odds_chosen", [odds]);

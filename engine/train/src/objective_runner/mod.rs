@@ -1,7 +1,7 @@
 //! Objective of a run, evaluated on one micro-batch at a time.
 //!
 //! ```text
-//!   micro-batch ─▶ Learner ─▶ loss summed over units, gradients multiplied by `scale`, metrics
+//!   micro-batch ─▶ objective ─▶ loss summed over units, gradients multiplied by `scale`, metrics
 //!                    │ a unit is a labelled token of plain text, or a sequence with completions
 //!                    └─▶ objective (pure), model (log-probabilities, backward pass), reference
 //! ```

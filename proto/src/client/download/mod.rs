@@ -151,15 +151,15 @@ impl Client {
     ) -> Result<(), ClientError> {
         let mut retry = RetryPolicy::new();
         while let Some(chunks) = partial_file.reserve(u64::MAX) {
-            let mut came = 0;
+            let mut received = 0;
             let mut on_chunk = |bytes| {
-                came += bytes;
+                received += bytes;
                 on_progress(partial_file.verified_bytes(), partial_file.outboard().bytes());
             };
             let tried =
                 partial_file.fetch_chunks(self.blobs(), chunks, IDLE_TIMEOUT, &mut on_chunk).await;
-            blob_sources.record_coordinator_bytes(came);
-            if came > 0 {
+            blob_sources.record_coordinator_bytes(received);
+            if received > 0 {
                 self.answered.store(true, Ordering::Relaxed);
                 retry.reset();
             }
@@ -183,10 +183,10 @@ impl Client {
             for peer in &blob_sources.peers {
                 round.spawn(fetch_from_peer(self.clone(), peer.clone(), Arc::clone(partial_file)));
             }
-            while let Some(drawn) = round.join_next().await {
-                let (peer, came, end) = drawn
+            while let Some(joined) = round.join_next().await {
+                let (peer, received, end) = joined
                     .map_err(|error| ClientError::new(ErrorCode::Internal, error.to_string()))?;
-                blob_sources.record_peer_bytes(&peer, came);
+                blob_sources.record_peer_bytes(&peer, received);
                 match end {
                     Ok(()) => {}
                     Err(TransferError::Local(error)) => return Err(error),
@@ -210,16 +210,16 @@ async fn fetch_from_peer(
             return (peer, 0, Err(TransferError::Status(Status::invalid_argument(error.message))));
         }
     };
-    let mut came = 0;
+    let mut received = 0;
     let mut moved = Instant::now();
     let end = loop {
         let Some(chunks) = partial_file.reserve(PEER_CHUNKS_MAX) else { break Ok(()) };
-        let before = came;
-        let mut on_chunk = |bytes| came += bytes;
+        let before = received;
+        let mut on_chunk = |bytes| received += bytes;
         let filled = partial_file
             .fetch_chunks(client.blobs(), chunks, PEER_IDLE_TIMEOUT, &mut on_chunk)
             .await;
-        if came > before {
+        if received > before {
             moved = Instant::now();
         }
         match filled {
@@ -233,7 +233,7 @@ async fn fetch_from_peer(
             Err(cut) => break Err(cut),
         }
     };
-    (peer, came, end)
+    (peer, received, end)
 }
 
 /// Returns the message size limit for the outboard of a blob of `bytes` bytes.

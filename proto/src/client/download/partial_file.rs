@@ -151,27 +151,27 @@ impl PartialFile {
         let length = place.end - place.start;
         let request = v1::GetRequest { hash, offset: place.start, length };
         let mut stream = with_timeout(silence_max, blobs.get(request)).await?.into_inner();
-        let mut came = Vec::new();
+        let mut received = Vec::new();
         while *next < end {
             let size = self.size_of(*next);
             // A chunk may arrive in several messages. The time limit applies to the whole chunk.
             let fill = async {
-                while came.len() < size {
+                while received.len() < size {
                     match stream.message().await? {
-                        Some(piece) => came.extend(piece.bytes),
+                        Some(piece) => received.extend(piece.bytes),
                         None => return Err(Status::unavailable("the stream ended early")),
                     }
                 }
                 Ok(())
             };
             with_timeout(silence_max, fill).await?;
-            let rest = came.split_off(size);
-            self.write_chunk(*next, std::mem::replace(&mut came, rest)).await?;
+            let rest = received.split_off(size);
+            self.write_chunk(*next, std::mem::replace(&mut received, rest)).await?;
             *next += 1;
             self.verified_bytes.fetch_add(size as u64, Ordering::Relaxed);
             on_chunk(size as u64);
         }
-        if came.is_empty() {
+        if received.is_empty() {
             Ok(())
         } else {
             Err(TransferError::Invalid("more than requested".into()))

@@ -28,7 +28,7 @@ pub struct BlobSources {
 }
 
 impl BlobSources {
-    /// Creates a supply with the given peers.
+    /// Creates sources from the given peers.
     #[must_use]
     pub fn of(peers: Vec<Peer>) -> Self {
         Self { peers, ..Self::default() }
@@ -48,8 +48,8 @@ impl BlobSources {
     /// Records the verified bytes of the partial file. In a retry, bytes received in earlier
     /// attempts are subtracted.
     pub(super) fn record_resumed(&mut self, bytes: u64) {
-        let brought = self.bytes_from_peers.iter().map(|(_, bytes)| bytes).sum::<u64>();
-        self.bytes_kept = bytes.saturating_sub(brought + self.bytes_from_coordinator);
+        let from_peers = self.bytes_from_peers.iter().map(|(_, bytes)| bytes).sum::<u64>();
+        self.bytes_kept = bytes.saturating_sub(from_peers + self.bytes_from_coordinator);
     }
 
     pub(super) fn record_peer_bytes(&mut self, peer: &Peer, bytes: u64) {
@@ -69,9 +69,9 @@ impl BlobSources {
 impl fmt::Display for BlobSources {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut parts: Vec<String> = Vec::new();
-        let mut add = |bytes: u64, whence: String| {
+        let mut add = |bytes: u64, origin: String| {
             if bytes > 0 {
-                parts.push(format!("{} {whence}", ByteSize(bytes)));
+                parts.push(format!("{} {origin}", ByteSize(bytes)));
             }
         };
         for (name, bytes) in &self.bytes_from_peers {

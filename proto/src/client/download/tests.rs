@@ -247,9 +247,9 @@ async fn peers_share_the_work_and_the_coordinator_has_none() {
     let mut scenario =
         Scenario::with(PeerBehaviour::Honest, &[PeerBehaviour::Honest, PeerBehaviour::Honest])
             .await;
-    let whence = scenario.arrives().await;
-    assert!(whence.contains("from agent one") && whence.contains("from agent two"), "{whence}");
-    assert!(!whence.contains("coordinator"), "{whence}");
+    let origin = scenario.arrives().await;
+    assert!(origin.contains("from agent one") && origin.contains("from agent two"), "{origin}");
+    assert!(!origin.contains("coordinator"), "{origin}");
     let (one, two) = (scenario.holders[0].asked(), scenario.holders[1].asked());
     let both: Vec<u64> = [&one[..], &two[..]].concat();
     assert_eq!(both.len() as u64, CHUNKS, "nothing twice");
@@ -261,8 +261,8 @@ async fn peers_share_the_work_and_the_coordinator_has_none() {
 #[tokio::test]
 async fn a_peer_with_wrong_data_costs_one_chunk_and_is_not_asked_again() {
     let mut scenario = Scenario::with(PeerBehaviour::Honest, &[PeerBehaviour::Flips(3)]).await;
-    let whence = scenario.arrives().await;
-    assert_eq!(whence, "3.0 MiB from agent one, 18.0 MiB from the coordinator");
+    let origin = scenario.arrives().await;
+    assert_eq!(origin, "3.0 MiB from agent one, 18.0 MiB from the coordinator");
     let short = scenario.name().short();
     let lie = format!("agent one: it sent a damaged chunk, 4 of 21, of blob {short}");
     assert_eq!(scenario.failures(), [lie]);
@@ -288,8 +288,8 @@ async fn second_peer_completes_a_download() {
     for (manner, why) in bad.into_iter().zip(because) {
         let mut scenario =
             Scenario::with(PeerBehaviour::Honest, &[manner, PeerBehaviour::Honest]).await;
-        let whence = scenario.arrives().await;
-        assert!(whence.contains("from agent two"), "{whence}");
+        let origin = scenario.arrives().await;
+        assert!(origin.contains("from agent two"), "{origin}");
         assert_eq!(scenario.coordinator.asked(), [0; 0], "{manner:?}");
         let failures = scenario.failures();
         assert!(failures[0].starts_with(&format!("agent one: {why}")), "{failures:?}");

@@ -374,7 +374,7 @@ fn transpose_padded(x: &[bf16], width: usize, depth: usize) -> Vec<bf16> {
 mod tests {
     use crate::tensor::Device;
 
-    use super::super::{converted, to_bf16};
+    use super::super::{to_bf16, to_f32};
     use super::*;
     use crate::ops::Span;
     use crate::ops::cpu_f32::attention as twin;
@@ -387,7 +387,7 @@ mod tests {
     }
 
     fn near(found: &Tensor, expected: &Tensor, limit: f32) {
-        let found = converted(found).unwrap();
+        let found = to_f32(found).unwrap();
         let (found, expected) = (view(&found).unwrap(), view(expected).unwrap());
         let most = absmax(&expected);
         for (i, (found, expected)) in found.iter().zip(expected.iter()).enumerate() {
@@ -420,7 +420,7 @@ mod tests {
             let k = waves(keys, kv_heads * head_dim, 1.0);
             let v = waves(keys, kv_heads * head_dim, 2.0);
             let dout = waves(queries, heads * head_dim, 3.0);
-            let [wq, wk, wv, wdout] = [&q, &k, &v, &dout].map(|t| converted(t).unwrap());
+            let [wq, wk, wv, wdout] = [&q, &k, &v, &dout].map(|t| to_f32(t).unwrap());
             let (out, lse) = forward(&q, &k, &v, &shape).unwrap();
             let (twin_out, twin_lse) = twin::forward(&wq, &wk, &wv, &shape).unwrap();
             near(&out, &twin_out, 1e-2);

@@ -87,7 +87,7 @@ fn padded(x: &Tensor) -> Result<Tensor> {
     tensor::<bf16>(out, &[tokens, depth])
 }
 
-fn converted(x: &Tensor) -> Result<Tensor> {
+fn to_f32(x: &Tensor) -> Result<Tensor> {
     if x.dtype() == DType::F32 {
         return Ok(x.clone());
     }
@@ -140,7 +140,7 @@ impl Bf16Cpu {
         let (tokens, depth) = x.dims2()?;
         let columns = w.dims()[if way == WeightOrientation::Forward { 0 } else { 1 }];
         if tokens < GEMM_TOKENS_MIN || depth % 2 == 1 {
-            let (x, c) = (converted(x)?, low.map(|low| converted(low.c)).transpose()?);
+            let (x, c) = (to_f32(x)?, low.map(|low| to_f32(low.c)).transpose()?);
             let low = low.zip(c.as_ref()).map(|(low, c)| LowRank { c, ..low });
             let y = match way {
                 WeightOrientation::Forward => F32Cpu.linear(&x, w, low, Output::F32)?,
@@ -209,9 +209,9 @@ impl Bf16Cpu {
             let width = few.dim(1)?;
             let few = to_bf16(few)?;
             let few = view_as::<bf16>(&few)?;
-            let direction =
+            let transpose =
                 |out: &mut [bf16]| pack::transposed(out, &few, (width, 0..width), depth);
-            transposed.append(&mut allocate_with(width * depth, direction).0);
+            transposed.append(&mut allocate_with(width * depth, transpose).0);
         }
         let x = to_bf16(x)?;
         let x = view_as::<bf16>(&x)?;
@@ -277,8 +277,8 @@ impl Backend for Bf16Cpu {
         if outs <= ins {
             return tensor(self.matmul_transposed(&[dy], x)?, &[outs, ins]);
         }
-        let across = tensor(self.matmul_transposed(&[x], dy)?, &[ins, outs])?;
-        across.t()?.contiguous()
+        let transposed = tensor(self.matmul_transposed(&[x], dy)?, &[ins, outs])?;
+        transposed.t()?.contiguous()
     }
 
     /// Processes [`SLAB_ROWS`] rows of the sum at a time, so that their part of `dyᵀ` is small.
@@ -293,8 +293,8 @@ impl Backend for Bf16Cpu {
             done = slabs.map(|(slab, sum)| (slab * SLAB_ROWS, sum)).try_for_each(|(from, sum)| {
                 let rows = from..(from + SLAB_ROWS).min(outs);
                 let count = rows.len() * depth;
-                let direction = |out: &mut [bf16]| pack::transposed(out, &dy, (outs, rows), depth);
-                let (transposed, ()) = allocate_with(count, direction);
+                let transpose = |out: &mut [bf16]| pack::transposed(out, &dy, (outs, rows), depth);
+                let (transposed, ()) = allocate_with(count, transpose);
                 self.matmul(sum, Left { elements: &transposed, depth }, &x, ins, true)
             });
         })?;
@@ -330,7 +330,7 @@ impl Backend for Bf16Cpu {
     }
 
     fn add_low_rank(&self, y: &Tensor, c: &Tensor, m: &Tensor) -> Result<()> {
-        let c = converted(c)?;
+        let c = to_f32(c)?;
         dispatch_dtype!(y, N => rows::add_low_rank::<N>(y, &c, m))
     }
 
@@ -479,7 +479,7 @@ mod tests {
 
     /// Returns the largest difference relative to the largest element.
     fn difference(a: &Tensor, b: &Tensor) -> f32 {
-        let (a, b) = (converted(a).unwrap(), converted(b).unwrap());
+        let (a, b) = (to_f32(a).unwrap(), to_f32(b).unwrap());
         assert_eq!(a.dims(), b.dims());
         let (a, b) = (view(&a).unwrap(), view(&b).unwrap());
         let most = crate::quant::absmax(&b);
@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn products_are_those_of_the_portable_twin_on_rounded_factors() {
+    fn gemm_matches_the_f32_backend_on_rounded_inputs() {
         let ops = Bf16Cpu::default();
         for (tokens, outs, ins, rank) in
             [(70, 100, 64, 6), (5, 50, 130, 4), (131, 18, 34, 2), (140, 500, 96, 5)]
@@ -508,21 +508,21 @@ mod tests {
             let (b, a) = (waves(outs, rank, 0.4), waves(rank, ins, 0.6));
             for weight in weights(outs, ins) {
                 let rounded = weight.to_f32().unwrap();
-                let rounded = Weight::F32(converted(&to_bf16(&rounded).unwrap()).unwrap());
-                let forth = Some(LowRank { c: &low, m: &b, scale: 0.5 });
+                let rounded = Weight::F32(to_f32(&to_bf16(&rounded).unwrap()).unwrap());
+                let forward = Some(LowRank { c: &low, m: &b, scale: 0.5 });
                 let back = Some(LowRank { c: &dlow, m: &a, scale: 1.0 });
                 for (found, expected) in [
                     (
-                        ops.linear(&x, &weight, forth, Output::F32),
-                        F32Cpu.linear(&x, &rounded, forth, Output::F32),
+                        ops.linear(&x, &weight, forward, Output::F32),
+                        F32Cpu.linear(&x, &rounded, forward, Output::F32),
                     ),
                     (
                         ops.linear_dx(&dy, &weight, back, Output::F32),
                         F32Cpu.linear_dx(&dy, &rounded, back, Output::F32),
                     ),
                 ] {
-                    let far = difference(&found.unwrap(), &expected.unwrap());
-                    assert!(far < 2e-6, "{tokens} {outs} {ins}: {far}");
+                    let error = difference(&found.unwrap(), &expected.unwrap());
+                    assert!(error < 2e-6, "{tokens} {outs} {ins}: {error}");
                 }
                 let sum = waves(tokens, ins, 2.0);
                 let product = F32Cpu.linear_dx(&dy, &rounded, None, Output::F32).unwrap();
@@ -543,7 +543,7 @@ mod tests {
             // A column slice, as in the gradient of an LM head.
             let part = to_bf16(&dy).unwrap().narrow(1, 1, outs - 3).unwrap();
             let found = ops.project_dw(&part, &x).unwrap();
-            let expected = F32Cpu.project_dw(&converted(&part).unwrap(), &x).unwrap();
+            let expected = F32Cpu.project_dw(&to_f32(&part).unwrap(), &x).unwrap();
             assert!(difference(&found, &expected) < 2e-6);
         }
     }
