@@ -152,7 +152,7 @@ fn busy<E>(_: E) -> Status {
 }
 
 fn no_uploads() -> Status {
-    Status::permission_denied("an agent takes no uploads; send it to the coordinator")
+    Status::permission_denied("an agent does not accept uploads; send it to the coordinator")
 }
 
 fn hash(bytes: &[u8]) -> Result<BlobHash, Status> {

@@ -59,9 +59,12 @@ fn an_instance_of_a_divided_gpu_is_a_gpu_of_its_own() {
     );
     assert_eq!(
         refused("1:0"),
-        "--gpu 1:0: gpu 1 is not divided into MIG instances; --gpu 1 lends it whole"
+        "--gpu 1:0: gpu 1 is not divided into MIG instances; --gpu 1 offers the whole GPU"
     );
-    assert_eq!(refused("2:0"), "gpu 2: the driver knows 2, counted from 0; choose one with --gpu");
+    assert_eq!(
+        refused("2:0"),
+        "gpu 2: the driver reports 2 GPUs, numbered from 0; choose one with --gpu"
+    );
     assert_eq!(
         refused("MIG-7"),
         "--gpu MIG-7: the driver knows none of that name; it knows 0:0 (MIG-0), 0:1 (MIG-1), 1 (GPU-2)"

@@ -21,7 +21,7 @@ pub enum BlobError {
     #[error("blob {} has {bytes} bytes, ask for an offset within them", .hash.short())]
     End { hash: BlobHash, bytes: u64 },
     /// Another request is uploading the blob.
-    #[error("blob {} is being uploaded by another request, ask how far it is and continue", .0.short())]
+    #[error("blob {} is being uploaded by another request, query its offset and continue", .0.short())]
     Contended(BlobHash),
     /// The number of bytes sent is not the declared one.
     #[error("blob {}: {sent} bytes sent where {declared} were declared", .hash.short())]

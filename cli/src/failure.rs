@@ -120,7 +120,7 @@ impl Failure {
                                machine has or grants, and was ended";
                 Self::new("out_of_memory", message).hint(
                     "the line above says how much; use a machine with more memory, and only files \
-                     whose origin you trust. If it does not speak of memory, please report it",
+                     whose origin you trust. If it does not mention memory, please report it",
                 )
             }
         }

@@ -306,7 +306,7 @@ impl Coordinator {
 /// Encodes a command for the log.
 fn encode(command: &Command) -> Result<Proposal<Command>, Error> {
     let proposal = fleet_state::encode(command)
-        .map_err(|error| Error::Invalid(format!("the request cannot be written down: {error}")))?;
+        .map_err(|error| Error::Invalid(format!("the request cannot be serialised: {error}")))?;
     let bytes = proposal.entry.len();
     if bytes > COMMAND_BYTES_MAX {
         let (found, limit) = (ByteSize(bytes as u64), ByteSize(COMMAND_BYTES_MAX as u64));

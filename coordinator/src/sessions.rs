@@ -172,7 +172,7 @@ impl Sessions {
         liveness.leader_since_ms = liveness.leader_since_ms.max(clock.now_ms());
     }
 
-    /// Ends all sessions, because this node does not lead any more.
+    /// Ends all sessions, because this node is not the leader any more.
     pub(crate) fn close_all(&self) {
         let mut open = self.lock();
         for agent in open.sessions.keys().cloned().collect::<Vec<_>>() {

@@ -200,7 +200,7 @@ impl<'a> ExplainContext<'a> {
             }
             Start::TooFar { ms } => {
                 let hours = ms.saturating_sub(self.now_ms()) / 3_600_000;
-                (None, Some(format!("not within the {hours} h that were looked at")))
+                (None, Some(format!("not within the {hours} h of the forecast")))
             }
             Start::Nowhere => (
                 None,

@@ -219,7 +219,7 @@ fn forecast_of_a_huge_queue_is_bounded() {
     let jobs: Vec<_> = (0..1_200).map(|_| fleet.submit(spec.clone())).collect();
     fleet.settle();
     assert_eq!(minutes(&fleet, jobs[1_024]), 1_024 * 60);
-    assert_eq!(note(&fleet, jobs[1_199]), "not within the 1024 h that were looked at");
+    assert_eq!(note(&fleet, jobs[1_199]), "not within the 1024 h of the forecast");
 }
 
 // ── simulations ──

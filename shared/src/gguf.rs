@@ -241,7 +241,7 @@ impl<'a> Reader<'a> {
             numbers = numbers
                 .checked_mul(size)
                 .filter(|n| *n > 0 && *n < 1 << 40)
-                .ok_or_else(|| bad("has no sensible number of elements".into()))?;
+                .ok_or_else(|| bad("has an invalid number of elements".into()))?;
             shape.push(size as usize);
         }
         shape.reverse();

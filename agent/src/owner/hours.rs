@@ -121,17 +121,17 @@ fn window(part: &str) -> Result<Window, HoursError> {
         [times] if is_time(&times) => ([true; 7], Some(times)),
         [days] => (days_of(days).ok_or_else(|| wrong("names no days"))?, None),
         [days, times] => (days_of(days).ok_or_else(|| wrong("names no days"))?, Some(times)),
-        _ => return Err(wrong("is more than days and times")),
+        _ => return Err(wrong("has text after the days and times")),
     };
     let Some(times) = times else {
         return Ok(Window { days, begin: Time::midnight(), end: End::NextDay(Time::midnight()) });
     };
     let (begin, end) = times.split_once('-').ok_or_else(|| wrong("names no end"))?;
-    let begin = time(begin).ok_or_else(|| wrong("begins at no time of day"))?;
+    let begin = time(begin).ok_or_else(|| wrong("has an invalid start time"))?;
     let end = match end {
         "24:00" => End::NextDay(Time::midnight()),
-        end => match time(end).ok_or_else(|| wrong("ends at no time of day"))? {
-            same if same == begin => return Err(wrong("ends as it begins")),
+        end => match time(end).ok_or_else(|| wrong("has an invalid end time"))? {
+            same if same == begin => return Err(wrong("has the same start and end time")),
             later if later > begin => End::At(later),
             earlier => End::NextDay(earlier),
         },
@@ -263,12 +263,12 @@ mod tests {
         let table = [
             ("", "`` names no days"),
             ("Mon-Fri 19:00-08:00, Sud", "`Sud` names no days"),
-            ("Mon 25:00-26:00", "`Mon 25:00-26:00` begins at no time of day"),
-            ("Mon 8-10", "`Mon 8-10` begins at no time of day"),
+            ("Mon 25:00-26:00", "`Mon 25:00-26:00` has an invalid start time"),
+            ("Mon 8-10", "`Mon 8-10` has an invalid start time"),
             ("Mon 08:00", "`Mon 08:00` names no end"),
-            ("08:00-08:00", "`08:00-08:00` ends as it begins"),
-            ("Mon 08:00-9", "`Mon 08:00-9` ends at no time of day"),
-            ("Mon 08:00 - 09:00", "`Mon 08:00 - 09:00` is more than days and times"),
+            ("08:00-08:00", "`08:00-08:00` has the same start and end time"),
+            ("Mon 08:00-9", "`Mon 08:00-9` has an invalid end time"),
+            ("Mon 08:00 - 09:00", "`Mon 08:00 - 09:00` has text after the days and times"),
         ];
         for (text, expected) in table {
             assert_eq!(error(text), format!("{expected}{hint}"));

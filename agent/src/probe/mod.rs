@@ -47,7 +47,7 @@ pub enum ProbeError {
         why: String,
     },
     /// The driver has fewer GPUs.
-    #[error("gpu {index}: the driver knows {count}, counted from 0; choose one with --gpu")]
+    #[error("gpu {index}: the driver reports {count} GPUs, numbered from 0; choose one with --gpu")]
     NoSuchGpu { index: u32, count: u32 },
     /// The driver has no device with this UUID.
     #[error("--gpu {uuid}: the driver knows none of that name; it knows {there}")]
@@ -74,7 +74,7 @@ pub enum ProbeError {
     NotYetDivided { index: u32 },
     /// A MIG instance was selected, but the GPU is not divided.
     #[error(
-        "--gpu {index}:{instance}: gpu {index} is not divided into MIG instances; --gpu {index} lends it whole"
+        "--gpu {index}:{instance}: gpu {index} is not divided into MIG instances; --gpu {index} offers the whole GPU"
     )]
     Undivided { index: u32, instance: u32 },
     /// The GPU has no such MIG instance.
@@ -215,7 +215,7 @@ impl Probe {
     pub fn measure(&mut self, trainers: &BTreeSet<u32>) -> GpuReading {
         let snapshot = self.snapshot(trainers);
         if let (Err(error), false) = (&snapshot, self.lost) {
-            warn!("GPU {} does not respond: {error}; it is not lent", self.gpu.name);
+            warn!("GPU {} does not respond: {error}; it gets no jobs", self.gpu.name);
         }
         if self.lost && snapshot.is_ok() {
             info!("GPU {} responds again", self.gpu.name);

@@ -91,7 +91,7 @@ impl Show for Combined<'_> {
         let (order, it) = (self.order, self.summary);
         format!(
             "combined {} adapters by {} into {}: rank {}, {} modules, in {}; differs from the weighted sum of their \
-             changes by {:.1e} of its length",
+             changes by {:.1e} of its norm",
             order.adapters.len(),
             order.combination.method.name(),
             order.out.display(),

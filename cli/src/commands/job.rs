@@ -196,7 +196,7 @@ impl Metrics {
     async fn write(self, client: &Client, context: &Context) -> Result<(), Failure> {
         if self.follow && self.format == MetricsFormat::Wandb {
             let hint = "leave out --follow, and run the command again when the job has ended";
-            return Err(Failure::usage("an offline run is written in one go").hint(hint));
+            return Err(Failure::usage("an offline run cannot be appended to").hint(hint));
         }
         let failed = |error: std::io::Error| Failure::io(&self.out, &error);
         let mut files: Vec<(JobId, Option<metrics::Events>)> = Vec::new();

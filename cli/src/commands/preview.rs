@@ -59,7 +59,8 @@ impl Show for Shown {
             format!("{}\n{}", style.paint(Colour::Strong, &title), text.trim_end())
         };
         let rows: Vec<String> = self.rows().map(row).collect();
-        let legend = if style.colour { "learned text is green" } else { "⟦learned text⟧" };
+        let legend =
+            if style.colour { "supervised tokens are green" } else { "⟦learned text⟧" };
         let notes: String =
             self.0.notes.iter().map(|note| format!("\n{}", sanitize(note))).collect();
         format!("{}\n\n{}{notes}", rows.join("\n\n"), style.paint(Colour::Quiet, legend))

@@ -64,7 +64,9 @@ impl Token {
             Self::Create(Create { user: Some(name), role, .. }) => {
                 let token = client.create_user(&name, role).await?;
                 let address = address_for_others(client.address());
-                context.output.note(&format!("{name} runs this line once on each own machine:"));
+                context
+                    .output
+                    .note(&format!("{name} runs this line once on each of their machines:"));
                 context.output.show(&Created { token, command: "login", address, valid: None })
             }
             Self::Create(Create { valid, uses, .. }) => {

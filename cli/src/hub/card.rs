@@ -15,7 +15,7 @@ pub(super) struct Repository {
 
 impl Repository {
     pub(super) fn read(text: &str) -> Result<Self, String> {
-        let value: Value = serde_json::from_str(text).map_err(|e| format!("no JSON: {e}"))?;
+        let value: Value = serde_json::from_str(text).map_err(|e| format!("invalid JSON: {e}"))?;
         let sha = value["sha"].as_str().unwrap_or_default();
         if sha.len() != 40 || !sha.chars().all(|c| c.is_ascii_hexdigit()) {
             return Err("the answer names no commit".into());
@@ -145,7 +145,7 @@ mod tests {
         let repository = repository(Value::Null);
         assert_eq!(repository.files_of(None, "train").unwrap(), ["a/train.jsonl", "b/train.jsonl"]);
         assert_eq!(repository.files_of(Some("b"), "train").unwrap(), ["b/train.jsonl"]);
-        assert!(Repository::read("<html>").unwrap_err().starts_with("no JSON"));
+        assert!(Repository::read("<html>").unwrap_err().starts_with("invalid JSON"));
         assert_eq!(Repository::read("{}").unwrap_err(), "the answer names no commit");
     }
 }

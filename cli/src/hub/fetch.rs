@@ -270,12 +270,12 @@ mod tests {
         let gated = refused(None, "org/mine");
         assert!(gated.contains("nor a public data set (the hub answers 401)"), "{gated}");
         assert!(gated.contains("set HF_TOKEN"), "{gated}");
-        assert!(refused(Some("wrong"), "org/mine").contains("HF_TOKEN does not open it"));
+        assert!(refused(Some("wrong"), "org/mine").contains("HF_TOKEN has no access to it"));
         assert!(
             refused(None, "org/none")
                 .contains("org/none: neither a path here nor a data set on http://127")
         );
-        assert!(refused(None, "org/page").contains("no JSON"));
+        assert!(refused(None, "org/page").contains("invalid JSON"));
         assert!(refused(None, "org/down").contains("the hub answers 503"));
         let (_folder, open) = hub(&server, Some("secret"));
         assert_eq!(open.data_set("org/mine", None, "train").unwrap().len(), 1);

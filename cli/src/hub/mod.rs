@@ -183,7 +183,7 @@ impl Hub {
                 return Err(Failure::new("hub", why)
                     .hint("check the name; for a gated or private one, set HF_TOKEN"));
             }
-            401 | 403 => format!("{id}: the hub answers {status}; HF_TOKEN does not open it"),
+            401 | 403 => format!("{id}: the hub answers {status}; HF_TOKEN has no access to it"),
             404 => {
                 format!("{id}: neither a path here nor a {} on {}", kind.as_str(), self.endpoint)
             }

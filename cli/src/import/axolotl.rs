@@ -302,7 +302,7 @@ fn schedule(t: &mut Translation<'_>, paths: &[String], is_packed: bool) {
         t.set("gradient_accumulation_steps", accumulation as u64);
         t.warn(
             "Axolotl averages the means of accumulated micro-batches, Fleetune all their tokens: \
-             rows of unlike length weigh differently",
+             rows of different length weigh differently",
         );
     }
     let rows = data::count(t.folder, paths).filter(|_| !is_packed).map(|rows| {

@@ -126,7 +126,7 @@ impl Show for AdapterCard {
             let message: Vec<&Lint> =
                 self.lints.iter().filter(|lint| lint.reader == reader).collect();
             if message.is_empty() {
-                line(reader.name(), "takes it as it is".into());
+                line(reader.name(), "loads it unchanged".into());
             }
             for lint in message {
                 line(reader.name(), sanitize_line(&lint.message));

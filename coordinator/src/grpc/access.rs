@@ -146,7 +146,11 @@ impl access_server::Access for Access {
         let (name, role) = match Caller::of(&self.coordinator, &request)? {
             Caller::User { name, role } => (name.into(), role),
             Caller::Local => (String::new(), Role::Admin),
-            Caller::Agent(_) => return Err(Error::Denied("an agent is no user".into()).into()),
+            Caller::Agent(_) => {
+                return Err(
+                    Error::Denied("this request requires a user, not an agent".into()).into()
+                );
+            }
         };
         Ok(Response::new(v1::User { name, role: v1::Role::from(role).into() }))
     }

@@ -159,7 +159,7 @@ impl Hello {
         }
         if active.len() > ACTIVE_ATTEMPTS_MAX {
             return Err(Error::LimitExceeded(format!(
-                "{} attempts held by one agent",
+                "{} active attempts on one agent",
                 active.len()
             )));
         }

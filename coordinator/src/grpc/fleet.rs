@@ -63,7 +63,7 @@ impl Fleet {
         let now_ms = self.coordinator.clock.now_ms();
         let command = Command::Submit { request, specs, now_ms };
         let Reply::Submitted(outcomes) = self.coordinator.submit(files, &command).await? else {
-            return Err(Error::Internal("a submit was answered with something else".into()));
+            return Err(Error::Internal("a submit got an unexpected reply".into()));
         };
         let outcomes = outcomes.into_iter().map(|outcome| v1::SubmitOutcome {
             outcome: Some(match outcome {

@@ -74,7 +74,7 @@ impl Default for NodeSettings {
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub(crate) enum ProposeError {
     /// The command was not accepted.
-    #[error("this node does not lead")]
+    #[error("this node is not the leader")]
     NotLeader,
     /// The command was not accepted.
     #[error("too many commands wait to be written, try again")]
@@ -85,7 +85,7 @@ pub(crate) enum ProposeError {
     )]
     DiskFull,
     /// The command may or may not be applied.
-    #[error("whether the request was carried out is not known, repeat it with the same request id")]
+    #[error("the outcome of the request is unknown, repeat it with the same request id")]
     Unknown,
     /// The command may or may not be applied.
     #[error("the coordinator is stopping")]

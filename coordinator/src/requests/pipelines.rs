@@ -44,7 +44,7 @@ pub(crate) async fn start(
     let now_ms = coordinator.clock.now_ms();
     let command = Command::StartPipeline { request, spec: Box::new(spec), now_ms };
     let Reply::Pipeline(pipeline) = coordinator.submit(files, &command).await? else {
-        return Err(Error::Internal("a pipeline was answered with something else".into()));
+        return Err(Error::Internal("a pipeline got an unexpected reply".into()));
     };
     Ok(v1::PipelineRequest { pipeline })
 }

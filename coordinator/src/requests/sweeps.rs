@@ -40,7 +40,7 @@ pub(crate) async fn start(
     let now_ms = coordinator.clock.now_ms();
     let command = Command::StartSweep { request, spec: Box::new(spec), now_ms };
     let Reply::Sweep(sweep) = coordinator.submit(files, &command).await? else {
-        return Err(Error::Internal("a sweep was answered with something else".into()));
+        return Err(Error::Internal("a sweep got an unexpected reply".into()));
     };
     Ok(v1::SweepRequest { sweep })
 }

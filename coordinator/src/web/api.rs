@@ -333,7 +333,7 @@ async fn submit_all(web: &Web, caller: &Caller, specs: Vec<JobSpec>) -> Result<V
     let reply = web.coordinator.submit(files, &command).await;
     web.coordinator.audit(&caller.to_string(), "submit", &names, reply.as_ref().err());
     let Reply::Submitted(outcomes) = reply? else {
-        return Err(Error::Internal("a submission was answered with something else".into()));
+        return Err(Error::Internal("a submission got an unexpected reply".into()));
     };
     let id = |outcome| match outcome {
         Submitted::Accepted(id) => Ok(id),

@@ -77,7 +77,12 @@ fn agent_metrics(text: &mut String, agents: &[AgentView]) {
     gauge(text, "gpu_memory_others_bytes", "Memory used by other programs.", each(others));
     let load =
         |agent: &AgentView| Some(f64::from(agent.telemetry.as_ref()?.utilization_percent?) / 100.0);
-    gauge(text, "gpu_utilization_ratio", "Part of the time in which the GPU computes.", each(load));
+    gauge(
+        text,
+        "gpu_utilization_ratio",
+        "Fraction of the time in which the GPU computes.",
+        each(load),
+    );
     let heat = |agent: &AgentView| Some(f64::from(agent.telemetry.as_ref()?.celsius?));
     gauge(text, "gpu_temperature_celsius", "Temperature of the GPU.", each(heat));
     let power = |agent: &AgentView| Some(f64::from(agent.telemetry.as_ref()?.milliwatts?) / 1e3);

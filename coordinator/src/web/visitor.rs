@@ -77,7 +77,7 @@ pub(super) async fn login(
     Json(login): Json<Login>,
 ) -> Result<impl IntoResponse, WebError> {
     let token: Token = login.token.trim().parse().map_err(|_| {
-        Error::Unauthenticated("this is no token; it begins with `fleetune-user-`".into())
+        Error::Unauthenticated("this is not a token; it begins with `fleetune-user-`".into())
     })?;
     Caller::from_token(&web.coordinator, Some(&token.secret))?;
     Ok([(header::SET_COOKIE, cookie(&token.secret, 30 * 24 * 3600))])

@@ -25,7 +25,7 @@ pub enum EngineError {
     },
     /// A GPU refused an allocation.
     #[error(
-        "out of memory: the GPU has {total} and gave no more after {held}; lower per_device_train_batch_size or \
+        "out of memory: the GPU has {total} and an allocation failed at {held}; lower per_device_train_batch_size or \
              max_length, or set gradient_checkpointing: true"
     )]
     GpuFull {

@@ -171,7 +171,7 @@ fn unsupported_export_is_refused_and_leaves_no_file() {
     json["pre_tokenizer"] = serde_json::json!({"type": "Whitespace"});
     std::fs::write(copy.join("tokenizer.json"), json.to_string()).unwrap();
     let message = refused(&copy, &out);
-    assert!(message.contains("cuts words in a way"), "{message}");
+    assert!(message.contains("has a pre-tokenizer without"), "{message}");
     assert!(!out.exists());
 }
 

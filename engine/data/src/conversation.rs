@@ -145,7 +145,7 @@ fn text_of(content: &Value) -> Result<String, String> {
     match content {
         Value::String(text) => Ok(text.clone()),
         Value::Array(parts) => parts.iter().map(part).collect::<Option<_>>().ok_or_else(|| {
-            "has a part of `content` that is no text; only text is supported".to_owned()
+            "has a part of `content` that is not text; only text is supported".to_owned()
         }),
         other => Err(format!("has content {}, expected text", abbreviate(other))),
     }
@@ -192,7 +192,7 @@ fn read_arguments(object: &mut Map<String, Value>) -> Result<(), String> {
         if let Some(Value::String(text)) = function.get("arguments") {
             let read = serde_json::from_str::<Value>(text);
             function["arguments"] = read.map_err(|e| {
-                format!("has `tool_calls[{i}]` with arguments that are no JSON: {e}")
+                format!("has `tool_calls[{i}]` with arguments that are not valid JSON: {e}")
             })?;
         }
     }

@@ -229,7 +229,7 @@ fn base(
     }
     observer.event(TrainerEvent::Log {
         message: format!(
-            "{} has a configuration but no weights: they are drawn from seed {}",
+            "{} has a configuration but no weights: they are initialised randomly with seed {}",
             order.model.display(),
             recipe.seed
         ),

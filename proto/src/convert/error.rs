@@ -73,7 +73,7 @@ where
     T: TryFrom<W, Error = ConvertError>,
 {
     W::try_from(number)
-        .map_err(|_| ConvertError::new(format!("is {number}, which no value has")))
+        .map_err(|_| ConvertError::new(format!("is {number}, which is not a known value")))
         .and_then(T::try_from)
         .field(field)
 }

@@ -105,7 +105,7 @@ pub(super) fn model_to_json(model: &ModelSpec) -> String {
 /// overflow.
 pub(super) fn model_from_json(json: &str) -> Result<ModelSpec, ConvertError> {
     let model: ModelSpec = serde_json::from_str(json)
-        .map_err(|error| ConvertError::new(format!("is no model shape: {error}")))?;
+        .map_err(|error| ConvertError::new(format!("is not a model configuration: {error}")))?;
     printable("model_type", model.model_type.clone())?;
     let sizes = [
         ("hidden_size", model.hidden_size, 1 << 24),

@@ -61,7 +61,7 @@ impl TryFrom<v1::SweepInputs> for SweepInputs {
     fn try_from(inputs: v1::SweepInputs) -> Result<Self, ConvertError> {
         let value = |(key, json): (String, String)| {
             let value = serde_json::from_str(&json)
-                .map_err(|error| ConvertError::new(format!("is no JSON: {error}")));
+                .map_err(|error| ConvertError::new(format!("is not valid JSON: {error}")));
             Ok((key, value.field("values")?))
         };
         Ok(Self {

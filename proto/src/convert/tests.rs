@@ -323,7 +323,7 @@ fn refusal(change: impl FnOnce(&mut v1::Job)) -> String {
 #[test]
 fn nonsense_is_refused_by_field() {
     assert_eq!(refusal(|j| j.phase = 0), "field `phase` is unspecified");
-    assert_eq!(refusal(|j| j.phase = 99), "field `phase` is 99, which no value has");
+    assert_eq!(refusal(|j| j.phase = 99), "field `phase` is 99, which is not a known value");
     assert_eq!(refusal(|j| j.estimate = None), "field `estimate` is missing");
     assert_eq!(
         refusal(|j| j.artifact.as_mut().unwrap().files[0].blob = vec![1; 31]),
@@ -385,5 +385,5 @@ fn a_shape_beyond_any_model_is_refused() {
     assert!(refused(|m| m.num_key_value_heads = 0).contains("num_key_value_heads 0"));
     let json = v1::JobSpec { model_json: "{}".into(), ..spec().into() };
     let error = JobSpec::try_from(json).unwrap_err().to_string();
-    assert!(error.starts_with("field `model_json` is no model shape"), "{error}");
+    assert!(error.starts_with("field `model_json` is not a model configuration"), "{error}");
 }

@@ -259,10 +259,12 @@ impl State {
         let agent = self.agents.get_mut(name).ok_or_else(|| Refusal::UnknownAgent(name.clone()))?;
         agent.present = false;
         let lost: Vec<_> = self.jobs_on(name).map(|job| job.id).collect();
-        self.record_agent_loss(name, &lost, "fell silent while a job ran", now_ms);
+        self.record_agent_loss(name, &lost, "stopped responding while a job ran", now_ms);
         let mut effects = vec![Effect::Replan];
         for id in lost {
-            self.change(id, |job| job.mark_lost(format!("agent `{name}` fell silent"), now_ms));
+            self.change(id, |job| {
+                job.mark_lost(format!("agent `{name}` stopped responding"), now_ms);
+            });
             effects.push(Effect::JobChanged(id));
         }
         done(effects)

@@ -123,7 +123,7 @@ impl Search {
             return Err(SweepError::setting("reduction_factor", found, "2 to 100"));
         }
         if !(0.001..=1.0).contains(&least) {
-            let expected = "a part of the run between 0.001 and 1";
+            let expected = "a fraction of the run between 0.001 and 1";
             return Err(SweepError::setting("min_resource", format!("is {least}"), expected));
         }
         let rungs = match strategy {

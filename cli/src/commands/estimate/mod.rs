@@ -76,7 +76,7 @@ impl Estimate {
             ([], None) => known_gpus(),
             ([], Some(vram)) => vec![gpu("a GPU", vram)],
             ([name], Some(vram)) => vec![gpu(name, vram)],
-            (_, Some(_)) => return Err(Failure::usage("--vram goes with one --gpu at most")),
+            (_, Some(_)) => return Err(Failure::usage("--vram can be used with only one --gpu")),
             (names, None) => names.iter().map(|name| known_gpu(name)).collect::<Result<_, _>>()?,
         };
         let device = match self.device {
@@ -87,7 +87,7 @@ impl Estimate {
         let (disk, model) = self.source(context)?;
         let (sizer, note) = model.sizer(self.runtime, device, self.setting(family))?;
         if self.keys.is_gptq() && matches!(sizer, Sizer::Fleetune { .. }) {
-            return Err(Failure::usage("--quantization gptq goes with --runtime hf"));
+            return Err(Failure::usage("--quantization gptq requires --runtime hf"));
         }
         let recipe = sizer.prepare(self.recipe_of(disk, &sizer)?)?;
         if let Some(note) = note {

@@ -259,7 +259,7 @@ impl PlannedStage {
             PlannedWork::Train(resolved, written) => {
                 let inputs = upload(client, &own(resolved.inputs()?), sent, output).await?;
                 let Work::Train { recipe } = resolved.job(Vec::new())?.work else {
-                    return Err(Failure::new("internal", "a recipe is no training run"));
+                    return Err(Failure::new("internal", "the recipe is not a training run"));
                 };
                 let file = RecipeFile {
                     model_name_or_path: written.model_name_or_path.clone(),

@@ -187,7 +187,7 @@ impl Driver {
     /// Returns the kernel `name`.
     pub(super) fn function(&self, name: &'static str) -> Result<Function, DriverError> {
         let f = self.enter()?;
-        let symbol = CString::new(name).expect("a name without a zero");
+        let symbol = CString::new(name).expect("the name has no NUL byte");
         let mut handle = null_mut();
         // SAFETY: the module is loaded, and the string lives until the call returns.
         let status = unsafe { (f.module_function)(&raw mut handle, self.module, symbol.as_ptr()) };

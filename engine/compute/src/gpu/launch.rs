@@ -46,7 +46,8 @@ impl<'a> Arg<'a> {
     /// If the size does not fit in 32 bits.
     pub(crate) fn size(size: usize) -> Result<Self> {
         let size = u32::try_from(size);
-        size.map(Self::U32).map_err(|_| EngineError::internal("a tensor with a side beyond 2³²"))
+        size.map(Self::U32)
+            .map_err(|_| EngineError::internal("a tensor with a dimension above 2³²"))
     }
 
     /// Returns the argument for a tensor that is read, if it exists.

@@ -150,7 +150,7 @@ impl Tridiagonal {
                 }
                 if step == STEPS_MAX {
                     return Err(EngineError::internal(format!(
-                        "singular values: {first} of {n} found, the next did not settle in {STEPS_MAX} steps"
+                        "singular values: {first} of {n} found, the next did not converge in {STEPS_MAX} steps"
                     )));
                 }
                 self.step(first, first + hangs, vectors);

@@ -88,7 +88,7 @@ impl QuantizedStorage for GgufBlocks {
     fn dequantize_into(&self, from: usize, out: &mut [f32]) -> Result<()> {
         check_range(self.count(), from, out.len())?;
         if !from.is_multiple_of(self.width) || !out.len().is_multiple_of(self.width) {
-            return Err(EngineError::internal("GGUF blocks: cut inside a row"));
+            return Err(EngineError::internal("GGUF blocks: the range splits a row"));
         }
         let row_bytes = row_bytes(self.kind(), self.width)?;
         let [start, end] = [from, from + out.len()].map(|at| at / self.width * row_bytes);

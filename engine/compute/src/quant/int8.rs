@@ -78,7 +78,7 @@ impl QuantizedStorage for Int8 {
     fn dequantize_into(&self, from: usize, out: &mut [f32]) -> Result<()> {
         check_range(self.count(), from, out.len())?;
         if !from.is_multiple_of(self.width) {
-            return Err(EngineError::internal("8-bit weights: cut inside a row"));
+            return Err(EngineError::internal("8-bit weights: the range splits a row"));
         }
         let rows = self.codes[from..].chunks(self.width).zip(&self.absmax[from / self.width..]);
         for (out, (codes, absmax)) in out.chunks_mut(self.width).zip(rows) {

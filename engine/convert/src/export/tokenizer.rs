@@ -30,7 +30,7 @@ pub(super) fn for_model(path: &Path, spec: &ModelSpec) -> Result<Metadata> {
     let mut keys = match json["model"]["type"].as_str() {
         Some("BPE") if byte_level => {
             let Some(pre) = pre_tokenizer_name(&json["pre_tokenizer"]) else {
-                let why = "cuts words in a way llama.cpp has no name for here";
+                let why = "has a pre-tokenizer without a known name in llama.cpp";
                 return Err(wrong(format!("{why}; {other}")));
             };
             byte_level_keys(&json, pre, spec.vocab_size)

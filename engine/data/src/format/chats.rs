@@ -132,8 +132,9 @@ fn tools(value: &Value) -> Result<Option<Value>, String> {
         // Axolotl also reads parameters as JSON text, because a column store cannot hold different schemas.
         if let Some(text) = item["function"]["parameters"].as_str() {
             let read = serde_json::from_str(text);
-            item["function"]["parameters"] =
-                read.map_err(|e| format!("`tools[{i}]` with parameters that are no JSON: {e}"))?;
+            item["function"]["parameters"] = read.map_err(|e| {
+                format!("`tools[{i}]` with parameters that are not valid JSON: {e}")
+            })?;
         }
         tools.push(item);
     }
@@ -213,7 +214,7 @@ pub(super) fn turn(item: &Value) -> Result<Message, String> {
 /// Parses a `function_call`: the JSON of one call or of several.
 fn calls(text: &str) -> Result<Value, String> {
     let value: Value = serde_json::from_str(text)
-        .map_err(|e| format!("is a function call that is no JSON: {e}"))?;
+        .map_err(|e| format!("is a function call that is not valid JSON: {e}"))?;
     let calls = match value {
         Value::Array(calls) if !calls.is_empty() => calls,
         one => vec![one],

@@ -66,7 +66,7 @@ impl<R: Read> Read for Bounded<R> {
             return Err(io::Error::new(
                 io::ErrorKind::QuotaExceeded,
                 format!(
-                    "it unpacks to more than {RATIO_MAX} times its size, counting {ROW_BYTES} bytes for each \
+                    "it decompresses to more than {RATIO_MAX} times its size, counting {ROW_BYTES} bytes for each \
                      row; decompress it yourself if it is valid"
                 ),
             ));

@@ -66,18 +66,18 @@ pub(super) fn for_each(path: &Path, mut take: impl FnMut(FileRow) -> Result<Next
         [] if bytes == 0 => {
             return refuse("the file is empty, expected rows of JSON, CSV or Parquet");
         }
-        [] => return refuse("the file unpacks to nothing, expected rows"),
+        [] => return refuse("the decompressed file is empty, expected rows"),
         [b'P', b'K', 3, 4, ..] | [b'B', b'Z', b'h', ..] | [0xFD, b'7', b'z', b'X', b'Z', ..] => {
             return refuse(
-                "the file is packed in a way that is not read; decompress it, or use gzip or zstd",
+                "the file has an unsupported compression format; decompress it, or use gzip or zstd",
             );
         }
         [0x1F, 0x8B, ..] | [0x28, 0xB5, 0x2F, 0xFD, ..] => {
-            return refuse("the file is packed twice; unpack it once");
+            return refuse("the file is compressed twice; decompress it once");
         }
         [b'P', b'A', b'R', b'1', ..] => {
             return refuse(
-                "a packed Parquet file; decompress it, because Parquet compresses its own columns",
+                "a compressed Parquet file; decompress it, because Parquet compresses its own columns",
             );
         }
         [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => {
@@ -101,7 +101,7 @@ pub(super) fn for_each(path: &Path, mut take: impl FnMut(FileRow) -> Result<Next
         }
     };
     match first {
-        None => refuse("the file holds only blanks, expected rows of JSON"),
+        None => refuse("the file contains only white space, expected rows of JSON"),
         Some(b'[') => json::array(path, reader, &mut take),
         Some(b'{') => json::lines(path, reader, line, &mut take),
         Some(_) => Err(BasicError::input(format!(
@@ -121,12 +121,12 @@ fn peek<'r>(reader: &'r mut impl BufRead, path: &Path) -> Result<&'r [u8]> {
 fn unreadable(path: &Path, error: std::io::Error) -> BasicError {
     match error.kind() {
         std::io::ErrorKind::UnexpectedEof => BasicError::input(format!(
-            "{}: the packed data is cut off; is the file complete?",
+            "{}: the compressed data is truncated; is the file complete?",
             path.display()
         )),
-        std::io::ErrorKind::InvalidInput | std::io::ErrorKind::InvalidData => {
-            BasicError::input(format!("{}: the packed data is damaged: {error}", path.display()))
-        }
+        std::io::ErrorKind::InvalidInput | std::io::ErrorKind::InvalidData => BasicError::input(
+            format!("{}: the compressed data is damaged: {error}", path.display()),
+        ),
         std::io::ErrorKind::QuotaExceeded => {
             BasicError::input(format!("{}: {error}", path.display()))
         }

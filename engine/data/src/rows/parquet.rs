@@ -32,7 +32,7 @@ pub(super) fn rows(
             let (packed, unpacked) = (column.compressed_size(), column.uncompressed_size());
             if unpacked > UNCHECKED_BYTES_MAX.max(packed.saturating_mul(RATIO_MAX)) {
                 return Err(refuse(format!(
-                    "column `{}` unpacks to more than {RATIO_MAX} times its size",
+                    "column `{}` decompresses to more than {RATIO_MAX} times its size",
                     column.column_path()
                 )));
             }
@@ -50,7 +50,7 @@ pub(super) fn rows(
         left -= columns.values().map(bytes_of).sum::<usize>() as i64;
         if left < 0 {
             return Err(refuse(format!(
-                "it unpacks to more than {RATIO_MAX} times its size; save it as JSONL if it is valid"
+                "it decompresses to more than {RATIO_MAX} times its size; save it as JSONL if it is valid"
             )));
         }
         if take(FileRow { place, columns })? == Next::Stop {

@@ -9,13 +9,13 @@ fn files_that_are_no_rows_are_refused_by_name() {
     let bench = Bench::new();
     let mut cases: Vec<(&str, Vec<u8>, &str)> = vec![
         ("empty", Vec::new(), ": the file is empty"),
-        ("blank", b" \n\n".to_vec(), ": the file holds only blanks"),
+        ("blank", b" \n\n".to_vec(), ": the file contains only white space"),
         (
             "gzip, cut",
             vec![0x1F, 0x8B, 8, 0],
-            ": the packed data is cut off; is the file complete?",
+            ": the compressed data is truncated; is the file complete?",
         ),
-        ("zip", b"PK\x03\x04aaaa".to_vec(), ": the file is packed in a way that is not read"),
+        ("zip", b"PK\x03\x04aaaa".to_vec(), ": the file has an unsupported compression format"),
         ("parquet", b"PAR1aaaa".to_vec(), ": no sound Parquet file: "),
         ("UTF-16", vec![0xFF, 0xFE, b'{', 0], ": the file is UTF-16; save it as UTF-8"),
         ("text", b"instruction,output\na,b\n".to_vec(), ": line 1 begins with no `{` or `[`"),
@@ -80,7 +80,7 @@ fn rows_that_teach_nothing_right_are_refused_by_line() {
         (
             r#"{"messages": [{"role": "user", "content": [{"type": "image"}]}]}"#,
             "",
-            "a part of `content` that is no text",
+            "a part of `content` that is not text",
         ),
         (r#"{"messages": ["hi"]}"#, "", "`messages[0]` is `\"hi\"`, expected an object"),
         (

@@ -111,7 +111,7 @@ fn no_damage_to_a_parquet_file_brings_the_reader_down() {
         assert!(found.starts_with(": no sound Parquet file: "), "{found}");
     }
     assert!(begun.elapsed() < Duration::from_secs(60));
-    assert!(bench.refusal_of("rows.gz", gz(&sound)).starts_with(": a packed Parquet file"));
+    assert!(bench.refusal_of("rows.gz", gz(&sound)).starts_with(": a compressed Parquet file"));
 }
 
 /// Small files that expand to a huge size must be refused quickly.
@@ -128,14 +128,14 @@ fn decompression_bombs_are_refused() {
         (
             "blanks, zstd",
             zst(vec![b'\n'; 300 << 20]),
-            ": it unpacks to more than 200 times its size",
+            ": it decompresses to more than 200 times its size",
         ),
         (
             "short lines, zstd",
             zst([ROWS.as_bytes(), &vec![b'\n'; 60 << 20]].concat()),
-            ": it unpacks to more than 200 times its size, counting 64 bytes for each row",
+            ": it decompresses to more than 200 times its size, counting 64 bytes for each row",
         ),
-        ("bomb in a bomb", zst(zst(vec![b'\n'; 64 << 20])), ": the file is packed twice"),
+        ("bomb in a bomb", zst(zst(vec![b'\n'; 64 << 20])), ": the file is compressed twice"),
     ] {
         let begun = Instant::now();
         let path = bench.file("rows.jsonl", &bytes);
@@ -164,7 +164,7 @@ fn parquet_bomb_is_refused() {
     group.close().unwrap();
     writer.close().unwrap();
     let error = bench.load_files(&[path], "").unwrap_err().to_string();
-    assert!(error.contains("it unpacks to more than 1000 times its size"), "{error}");
+    assert!(error.contains("it decompresses to more than 1000 times its size"), "{error}");
 }
 
 #[test]
@@ -179,13 +179,13 @@ fn corrupt_compression_is_reported() {
         (
             "gzip, cut",
             packed[..packed.len() - 9].to_vec(),
-            "the packed data is cut off; is the file complete?",
+            "the compressed data is truncated; is the file complete?",
         ),
-        ("gzip, flipped", flipped, "the packed data is damaged"),
-        ("zstd, cut", zst(ROWS.repeat(100))[..20].to_vec(), "the packed data is cut off"),
-        ("twice", gz(gz(ROWS)), "the file is packed twice; unpack it once"),
-        ("nothing", gz(""), "the file unpacks to nothing"),
-        ("xz", b"\xFD7zXZ\0\0".to_vec(), "the file is packed in a way that is not read"),
+        ("gzip, flipped", flipped, "the compressed data is damaged"),
+        ("zstd, cut", zst(ROWS.repeat(100))[..20].to_vec(), "the compressed data is truncated"),
+        ("twice", gz(gz(ROWS)), "the file is compressed twice; decompress it once"),
+        ("nothing", gz(""), "the decompressed file is empty"),
+        ("xz", b"\xFD7zXZ\0\0".to_vec(), "the file has an unsupported compression format"),
     ] {
         let found = bench.refusal_of("rows.jsonl", bytes);
         assert!(found.contains(expected), "{name}: {found}");

@@ -154,14 +154,14 @@ fn calls_and_tools_that_make_no_sense_are_refused_by_place() {
     let calls = |calls: Value| json!({"messages": [{"role": "user", "content": "a"}, {"role": "assistant", "tool_calls": calls}]});
     let tools = |tools: Value| json!({"messages": [{"role": "user", "content": "a"}, {"role": "assistant", "content": "b"}], "tools": tools});
     for (value, expected) in [
-        (sharegpt("weather()"), "`conversations[1]` is a function call that is no JSON"),
+        (sharegpt("weather()"), "`conversations[1]` is a function call that is not valid JSON"),
         (sharegpt("{}"), "`conversations[1]` is a function call without a `name`: `{}`"),
         (calls(json!({})), "`messages[1]` has `tool_calls` `{}`, expected a list"),
         (calls(json!([{"function": {}}])), "has a `tool_calls[0]` without a function name"),
         (calls(json!([7])), "has a `tool_calls[0]` without a function name"),
         (
             calls(json!([{"function": {"name": "f", "arguments": "{"}}])),
-            "`tool_calls[0]` with arguments that are no JSON",
+            "`tool_calls[0]` with arguments that are not valid JSON",
         ),
         (tools(json!("[")), "column `tools`: EOF"),
         (tools(json!({"name": "f"})), "column `tools` is `{\"name\":\"f\"}`, expected a list"),

@@ -202,11 +202,16 @@ fn state(shards: &Shards, name: &str, kind: &str) -> Result<(FourBitKind, State)
         return Err(wrong(format!("has {} bytes, expected at most 4096", bytes.len())));
     }
     let state: State = serde_json::from_slice(&bytes)
-        .map_err(|e| wrong(format!("is no quantization state: {e}")))?;
+        .map_err(|e| wrong(format!("is not a quantization state: {e}")))?;
     let kind = match kind {
         "nf4" if state.quant_type == kind => FourBitKind::Nf4,
         "fp4" if state.quant_type == kind => FourBitKind::Fp4,
-        _ => return Err(wrong(format!("speaks of `{}`, expected nf4 or fp4", state.quant_type))),
+        _ => {
+            return Err(wrong(format!(
+                "has quant_type `{}`, expected nf4 or fp4",
+                state.quant_type
+            )));
+        }
     };
     Ok((kind, state))
 }

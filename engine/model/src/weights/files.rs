@@ -80,9 +80,9 @@ pub(crate) fn edit_json(path: &Path, edit: impl FnOnce(&mut Value)) -> Result<()
 
 pub(crate) fn read_json(path: &Path) -> Result<Value> {
     let text = std::fs::read_to_string(path).map_err(|e| EngineError::io(path, e))?;
-    let value: Value =
-        serde_json::from_str(&text).map_err(|e| invalid_file(path, &format!("is no JSON: {e}")))?;
-    if value.is_object() { Ok(value) } else { Err(invalid_file(path, "holds no JSON object")) }
+    let value: Value = serde_json::from_str(&text)
+        .map_err(|e| invalid_file(path, &format!("is not valid JSON: {e}")))?;
+    if value.is_object() { Ok(value) } else { Err(invalid_file(path, "is not a JSON object")) }
 }
 
 /// Files with the weights of a model.
@@ -228,7 +228,7 @@ fn regular(path: &Path) -> Result<bool> {
         Ok(meta) if meta.is_file() => Ok(true),
         Ok(_) => Err(invalid_file(path, "is not a regular file")),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => match path.symlink_metadata() {
-            Ok(_) => Err(invalid_file(path, "is a link to nothing")),
+            Ok(_) => Err(invalid_file(path, "is a broken symbolic link")),
             Err(_) => Ok(false),
         },
         Err(e) => Err(EngineError::io(path, e)),

@@ -55,7 +55,7 @@ impl Mapped {
 
     fn elements(&self) -> &[bf16] {
         let (count, first) = (self.bytes.len() / size_of::<bf16>(), self.bytes.as_ptr());
-        #[expect(unsafe_code, reason = "two names for the same bytes")]
+        #[expect(unsafe_code, reason = "reinterprets bytes")]
         // SAFETY: `open` checked the alignment, the range is within the map, which lives as long as
         // `self`, and every bit pattern is a valid bf16.
         unsafe {

@@ -267,7 +267,7 @@ fn described(path: &Path) -> Result<Described> {
     let mut text = vec![0; length as usize];
     file.read_exact(&mut text).map_err(io)?;
     let Header(entries) = serde_json::from_slice(&text)
-        .map_err(|e| invalid_file(path, &format!("header is no JSON object of tensors: {e}")))?;
+        .map_err(|e| invalid_file(path, &format!("header is not a JSON object of tensors: {e}")))?;
 
     Ok(Described { entries, data: 8 + length, file_bytes })
 }

@@ -231,7 +231,7 @@ impl WeightFiles {
             None => Ok(()),
             Some((name, (shape, file))) => {
                 let name = name.escape_debug();
-                let why = format!("tensor `{name}` {shape:?} has no place in this architecture");
+                let why = format!("tensor `{name}` {shape:?} is not part of this architecture");
                 Err(invalid_file(&file, &why))
             }
         }

@@ -132,7 +132,7 @@ fn damaged_weights_are_named() {
         ),
         (
             Folder::new().write("model.safetensors", joined("{\"a\":", b"")),
-            vec!["no JSON object of tensors"],
+            vec!["not a JSON object of tensors"],
         ),
         (Folder::new().config("hidden_size", json!(128)), vec!["[512, 64]", "[512, 128]"]),
         (Folder::new().config("num_hidden_layers", json!(3)), vec!["model.layers.2", "needs"]),
@@ -192,7 +192,7 @@ fn only_regular_files_are_read() {
     assert!(folder.refusal().contains("not a regular file"));
     let folder = Folder::new().remove("model.safetensors");
     std::os::unix::fs::symlink(folder.file("gone"), folder.file("model.safetensors")).unwrap();
-    assert!(folder.refusal().contains("link to nothing"));
+    assert!(folder.refusal().contains("broken symbolic link"));
     let folder = Folder::new().remove("model.safetensors");
     std::os::unix::fs::symlink("/dev/zero", folder.file("model.safetensors")).unwrap();
     assert!(folder.refusal().contains("not a regular file"), "{}", folder.refusal());

@@ -341,11 +341,11 @@ fn a_damaged_checkpoint_is_named() {
         (".nested_absmax", Some(floats(&[f32::NAN])), "NaN"),
         (".quant_map", Some(floats(&[0.0; 16])), "differs from the codebook of bitsandbytes"),
         ("", Some(bytes(&[0; 8], &[8, 1])), "numbers of 4 bits in 8 bytes"),
-        (state, text("{"), "is no quantization state"),
+        (state, text("{"), "is not a quantization state"),
         (
             state,
             text(r#"{"quant_type":"int3","blocksize":64,"dtype":"float32","shape":[2,2]}"#),
-            "speaks of `int3`",
+            "has quant_type `int3`",
         ),
         (
             state,

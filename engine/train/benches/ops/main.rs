@@ -62,7 +62,7 @@ static BF16_CPU: LazyLock<Bf16Cpu> = LazyLock::new(Bf16Cpu::default);
 
 /// Returns all backends that run on the CPU.
 fn backends() -> [Named; 2] {
-    [Named { name: "portable", ops: &F32Cpu }, Named { name: "bf16", ops: &*BF16_CPU }]
+    [Named { name: "f32", ops: &F32Cpu }, Named { name: "bf16", ops: &*BF16_CPU }]
 }
 
 /// A benchmark case: a backend and a shape.

@@ -53,7 +53,7 @@ pub fn exists(folder: &Path) -> bool {
 pub fn verify(folder: &Path) -> Result<Artifact> {
     let torn = |why: String| {
         EngineError::machine(format!(
-            "checkpoint {} is not whole: {why}; resume from an older one",
+            "checkpoint {} is incomplete: {why}; resume from an older one",
             folder.display()
         ))
     };

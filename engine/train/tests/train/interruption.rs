@@ -178,7 +178,7 @@ fn a_torn_checkpoint_is_passed_over_or_refused() {
     scenario.order.resume_from = Some(scenario.order.out.clone());
     let (result, watch) = scenario.run();
     result.unwrap();
-    assert!(watch.logged("passed over") && watch.logged("checkpoint-4 is not whole"));
+    assert!(watch.logged("passed over") && watch.logged("checkpoint-4 is incomplete"));
     assert!(watch.events.contains(&TrainerEvent::Started { step: 2, steps_total: 9 }));
     assert_same_end(&uninterrupted, &scenario, "adapter_model.safetensors");
 }

@@ -243,7 +243,7 @@ fn a_configuration_alone_is_trained_from_scratch() {
         let scenario = Scenario::new(base.path(), &rows, recipe.clone());
         let (summary, watch) = scenario.run();
         summary.unwrap();
-        assert!(watch.logged("no weights: they are drawn from seed 7"));
+        assert!(watch.logged("no weights: they are initialised randomly with seed 7"));
         assert!(scenario.has("tokenizer.json"));
         scenario.bytes("model.safetensors")
     };

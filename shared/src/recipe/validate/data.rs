@@ -139,7 +139,7 @@ fn held_out(file: &RecipeFile) -> Result<HeldOut, RecipeError> {
         Some(other) => refuse(
             "test_split_size",
             other,
-            "a part above 0 and below 1, or a whole number of rows",
+            "a fraction above 0 and below 1, or a whole number of rows",
         ),
     }
 }

@@ -143,7 +143,7 @@ fn check_shapes(tensor: &Tensor, shape: &[usize], columns: bool) -> Result<()> {
         return Ok(());
     }
     let found = tensor.dims();
-    Err(EngineError::internal(format!("a tensor of {found:?} in a product that wants {shape:?}")))
+    Err(EngineError::internal(format!("a tensor of {found:?} in a GEMM that expects {shape:?}")))
 }
 
 /// Returns the number of threads candle would use.

@@ -102,7 +102,7 @@ unsafe fn block<const M: usize, const W: usize>(
     M
 }
 
-#[expect(unsafe_code, reason = "two names for the same 64 bytes")]
+#[expect(unsafe_code, reason = "reinterprets 64 bytes")]
 #[inline(always)]
 fn pairs(bits: __m512i) -> __m512bh {
     // SAFETY: both types have 512 bits, and every bit pattern is valid.

@@ -61,7 +61,7 @@ pub(super) struct SharedOutput<'a, N> {
     lifetime: PhantomData<&'a mut [N]>,
 }
 
-#[expect(unsafe_code, reason = "it stands for the slice it was made of")]
+#[expect(unsafe_code, reason = "equivalent to the slice it was created from")]
 // SAFETY: equivalent to `&mut [N]`; callers of `part` guarantee that parts are disjoint.
 unsafe impl<N: Send> Sync for SharedOutput<'_, N> {}
 
@@ -80,7 +80,7 @@ impl<'a, N> SharedOutput<'a, N> {
     ///
     /// # Safety
     /// No part that exists at the same time may overlap it.
-    #[expect(unsafe_code, reason = "the borrow checker does not know rectangles")]
+    #[expect(unsafe_code, reason = "the borrow checker cannot prove that tiles are disjoint")]
     pub(super) unsafe fn part(
         &self,
         (row, rows): (usize, usize),
