@@ -432,7 +432,7 @@ impl<'a> ExplainContext<'a> {
         let verdict = |agent: &Agent| {
             let runs_here = lease.is_some_and(|lease| lease.agent == agent.name);
             let other_jobs = agent.allocations.jobs() - u32::from(runs_here);
-            let status = if agent.present && self.liveness.is_connected(&agent.name) {
+            let status = if self.liveness.is_online(agent) {
                 self.unavailable_reason(agent)
                     .or_else(|| self.deferral_reason(agent, &request, other_jobs, elsewhere))
                     .map_or(AgentStatus::Accepting, AgentStatus::Unavailable)

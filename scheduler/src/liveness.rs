@@ -25,6 +25,11 @@ impl Liveness {
         self.connected.contains(agent)
     }
 
+    /// Returns whether the agent has an open session and the log does not record it as lost.
+    pub(crate) fn is_online(&self, agent: &Agent) -> bool {
+        agent.present && self.is_connected(&agent.name)
+    }
+
     /// Returns the time of the last contact with the agent: the current time if its session is
     /// open, 0 if there was none.
     #[must_use]

@@ -59,7 +59,7 @@ pub fn agent(state: &State, liveness: &Liveness, agent: &Agent) -> AgentView {
 
 fn agent_at(state: &State, liveness: &Liveness, agent: &Agent, now_ms: u64) -> AgentView {
     let availability = agent.availability(now_ms).clone();
-    let connected = agent.present && liveness.is_connected(&agent.name);
+    let connected = liveness.is_online(agent);
     AgentView {
         name: agent.name.clone(),
         connected,

@@ -179,4 +179,6 @@ fn stopped_agent_shows_no_memory_used_by_others() {
     assert_eq!(shown(&fleet), [total; 2]);
     fleet.disconnect("one");
     assert_eq!(shown(&fleet), [ByteSize(0); 2]);
+    let hint = "start the agent `one` again: it has enough memory for the job";
+    assert_eq!(fleet.explain(job).hint.as_deref(), Some(hint));
 }
