@@ -74,17 +74,7 @@ fn objectives_match_f32() {
 
 #[test]
 fn optimizers_match_f32() {
-    for optim in [
-        "adamw_torch",
-        "adamw_anyprecision",
-        "adamw_8bit",
-        "paged_adamw_32bit",
-        "paged_adamw_8bit",
-        "adafactor",
-        "lion_32bit",
-        "lion_8bit",
-        "sgd",
-    ] {
+    for optim in crate::OPTIMIZERS {
         for full in [false, true] {
             let keys = json!({
                 "optim": optim, "max_steps": 4, "learning_rate": 1e-4, "use_peft": !full,

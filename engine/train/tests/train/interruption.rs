@@ -125,15 +125,7 @@ fn an_adapter_run_on_four_bits_resumes_bit_for_bit() {
 
 #[test]
 fn every_optimizer_resumes_bit_for_bit() {
-    for optim in [
-        "adamw_8bit",
-        "paged_adamw_32bit",
-        "paged_adamw_8bit",
-        "adafactor",
-        "lion_32bit",
-        "lion_8bit",
-        "sgd",
-    ] {
+    for optim in crate::OPTIMIZERS {
         let momentum = if optim == "sgd" { 0.9 } else { 0.0 };
         let keys = json!({"optim": optim, "sgd_momentum": momentum, "use_peft": false, "learning_rate": 1e-3});
         stopped_and_resumed(keys, "model.safetensors");

@@ -24,6 +24,19 @@ use fleetune_shared::{
 use fleetune_train::{Observer, train};
 use serde_json::{Value, json};
 
+/// All values of `optim`.
+const OPTIMIZERS: [&str; 9] = [
+    "adamw_torch",
+    "adamw_anyprecision",
+    "adamw_8bit",
+    "paged_adamw_32bit",
+    "paged_adamw_8bit",
+    "adafactor",
+    "lion_32bit",
+    "lion_8bit",
+    "sgd",
+];
+
 /// Returns the path of a file or folder in `tests/fixtures`.
 fn fixture(path: &str) -> PathBuf {
     [env!("CARGO_MANIFEST_DIR"), "../..", "tests", "fixtures", path].iter().collect()
