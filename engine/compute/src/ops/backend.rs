@@ -14,6 +14,7 @@ use crate::ops::reduce::parallel_sum_of_squares;
 use crate::optim::{Adafactor, Rounding, Step, TensorUpdate};
 use crate::quant::Weight;
 use crate::tensor::slices::{edit, tensor, view};
+use crate::tensor::transpose::scaled_transpose;
 use crate::tensor::{DType, Device, Tensor};
 use crate::{EngineError, Result};
 
@@ -92,9 +93,9 @@ pub struct LowRank<'a> {
 }
 
 impl LowRank<'_> {
-    /// Returns `scale · mᵀ`, contiguous.
+    /// Returns `scale · mᵀ`, contiguous, on the CPU.
     pub(crate) fn transposed(&self) -> Result<Tensor> {
-        self.m.t()?.contiguous()? * self.scale
+        scaled_transpose(&self.m.contiguous()?, self.scale as f32)
     }
 
     /// Returns `scale · m`.

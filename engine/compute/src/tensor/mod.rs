@@ -9,6 +9,7 @@ mod gpu;
 pub(crate) mod parallel;
 pub(crate) mod simd;
 pub mod slices;
+pub(crate) mod transpose;
 
 use std::sync::Arc;
 

@@ -28,6 +28,7 @@ use crate::tensor::parallel::zip_chunks;
 use crate::tensor::slices::{
     allocate_with, downcast, edit_as, parallel_copy, tensor, upcast, view, view_as,
 };
+use crate::tensor::transpose::scaled_transpose;
 
 /// The CPU backend with bf16 activations.
 #[derive(Debug, Default)]
@@ -278,7 +279,7 @@ impl Backend for Bf16Cpu {
             return tensor(self.matmul_transposed(&[dy], x)?, &[outs, ins]);
         }
         let transposed = tensor(self.matmul_transposed(&[x], dy)?, &[ins, outs])?;
-        transposed.t()?.contiguous()
+        scaled_transpose(&transposed, 1.0)
     }
 
     /// Processes [`SLAB_ROWS`] rows of the sum at a time, so that their part of `dyᵀ` is small.

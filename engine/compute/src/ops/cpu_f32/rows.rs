@@ -11,6 +11,7 @@ use crate::tensor::element::Element;
 use crate::tensor::parallel;
 use crate::tensor::simd::simd_dispatch;
 use crate::tensor::slices::{edit, edit_as, tensor, view, view_as};
+use crate::tensor::transpose::scaled_transpose;
 
 simd_dispatch! {
     /// Computes `to[i] += from[i]`.
@@ -176,7 +177,7 @@ pub(super) fn project_few_quantized(x: &Tensor, w: &QuantizedMatrix) -> Result<T
     if tokens == 1 {
         return tensor(transposed, &[1, outs]);
     }
-    tensor(transposed, &[outs, tokens])?.t()?.contiguous()
+    scaled_transpose(&tensor(transposed, &[outs, tokens])?, 1.0)
 }
 
 /// Computes `x · wᵀ`, one dot product per element.
