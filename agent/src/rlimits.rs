@@ -1,7 +1,8 @@
 //! Resource limits for processes that parse untrusted files. Such a process ends with its parent,
 //! writes no core dump, and cannot allocate more memory than valid files need.
 
-use std::fs;
+use std::sync::LazyLock;
+use std::{env, fs, thread};
 
 use fleetune_shared::ByteSize;
 use nix::sys::prctl;
@@ -13,6 +14,18 @@ use nix::unistd::getppid;
 /// Memory allowed above the given limit, for threads, buffers and short excesses. The engine
 /// detects an excess itself and reports it.
 const SLACK: u64 = 1 << 30;
+
+/// Returns the environment variable that limits the threads of a child process to the cores it may
+/// use, or `None` if the user has set it.
+///
+/// Without it, candle counts the machine's cores for every GEMM, and starts a spinning thread for
+/// each of them, even if Slurm or a container allows only a few.
+pub(crate) fn thread_limit() -> Option<(&'static str, String)> {
+    const THREADS: &str = "RAYON_NUM_THREADS";
+    static CORES: LazyLock<usize> =
+        LazyLock::new(|| thread::available_parallelism().map_or(1, usize::from));
+    env::var_os(THREADS).is_none().then(|| (THREADS, CORES.to_string()))
+}
 
 /// Makes the kernel end this process when its parent ends. Returns an error if the parent has
 /// already ended.

@@ -21,7 +21,7 @@ use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::oom_kills::OomKills;
-use crate::rlimits::{exit_with_parent, set_limits};
+use crate::rlimits::{exit_with_parent, set_limits, thread_limit};
 
 /// Environment variable of the child that contains the process ID of its parent.
 const PARENT: &str = "FLEETUNE_CONFINED_BY";
@@ -76,6 +76,7 @@ async fn supervise() -> io::Result<ChildExit> {
     let mut child = Command::new(env::current_exe()?)
         .args(env::args_os().skip(1))
         .env(PARENT, process::id().to_string())
+        .envs(thread_limit())
         // Ctrl-C in a terminal reaches the child only through this process, and therefore only
         // once.
         .process_group(0)

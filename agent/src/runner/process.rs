@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
-use std::sync::{Arc, LazyLock, OnceLock, mpsc as std_mpsc};
+use std::sync::{Arc, OnceLock, mpsc as std_mpsc};
 use std::{io, thread};
 
 use fleetune_shared::{ByteSize, TrainerEvent};
@@ -18,9 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::lines::Lines;
 use crate::oom_kills::OomKills;
 use crate::order::STOP;
-
-/// Environment variable with the number of compute threads.
-const THREADS: &str = "RAYON_NUM_THREADS";
+use crate::rlimits::thread_limit;
 
 /// Process IDs of the running trainers, with the peak GPU memory of each. The probe uses them to
 /// distinguish trainers from foreign processes.
@@ -96,16 +94,10 @@ impl Process {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
+            .envs(thread_limit())
             // Only the agent handles Ctrl-C in a terminal.
             .process_group(0)
             .kill_on_drop(true);
-        // Without this variable, every matrix multiplication of the trainer would ask the kernel
-        // for the number of cores.
-        static CORES: LazyLock<usize> =
-            LazyLock::new(|| thread::available_parallelism().map_or(1, usize::from));
-        if std::env::var_os(THREADS).is_none() {
-            command.env(THREADS, CORES.to_string());
-        }
         if let Some(uuid) = launch.gpu_uuid {
             command.env("CUDA_VISIBLE_DEVICES", uuid);
         }
