@@ -13,7 +13,9 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use thiserror::Error;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tonic::transport::ServerTlsConfig;
 
 use crate::clock::Clock;
 use crate::coordinator::Coordinator;
@@ -158,10 +160,10 @@ async fn run(
     let records = Arc::clone(&coordinator);
     tokio::task::spawn_blocking(move || records.write_missing_results());
     let notifier = Notifier::new(settings.notify, folder);
-    let mut dispatcher =
-        tokio::spawn(Dispatcher::new(Arc::clone(&coordinator), events, notifier).run());
+    let dispatcher = Dispatcher::new(Arc::clone(&coordinator), events, notifier);
     let incoming = Incoming::new(listener, connections).redirecting_to_https(tls.is_some());
-    let mut server = tokio::spawn(grpc::serve(Arc::clone(&coordinator), tls, incoming));
+    let (mut dispatcher, mut server) =
+        spawn_tasks(dispatcher, Arc::clone(&coordinator), tls, incoming);
     tracing::info!(%address, cluster = coordinator.cluster, node = identity.node, "coordinator is up");
     ready(address);
 
@@ -192,6 +194,19 @@ async fn run(
     dispatcher.await.map_err(|_| Fault::Panicked)?;
     coordinator.node.stop();
     ended.wait().await.map_err(Fault::from)
+}
+
+/// Starts the dispatcher and the network service.
+///
+/// The function is neither generic nor `async`, so that both are compiled with this crate's
+/// optimisation level and not with that of the caller.
+fn spawn_tasks(
+    dispatcher: Dispatcher,
+    coordinator: Arc<Coordinator>,
+    tls: Option<ServerTlsConfig>,
+    incoming: Incoming,
+) -> (JoinHandle<()>, JoinHandle<Result<(), tonic::transport::Error>>) {
+    (tokio::spawn(dispatcher.run()), tokio::spawn(grpc::serve(coordinator, tls, incoming)))
 }
 
 /// Raises the limit of open files as far as allowed, because each agent and user needs a
