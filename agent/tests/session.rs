@@ -202,7 +202,7 @@ async fn agent_serves_only_cached_blobs() {
     assert_eq!(error.code, ErrorCode::NotFound, "{error}");
     fs::write(&nothing, "an upload").unwrap();
     let error = client.upload_file(&nothing, |_, _| {}).await.unwrap_err();
-    assert!(error.message.contains("takes no uploads"), "{error}");
+    assert!(error.message.contains("does not accept uploads"), "{error}");
     monitor.shut_down().await.unwrap();
 }
 

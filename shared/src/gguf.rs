@@ -358,7 +358,7 @@ mod tests {
         let parse =
             |bytes: &[u8], length| GgufHeader::parse(bytes, length).unwrap_err().to_string();
         assert!(parse(&file(0, 32), 4096).contains("alignment"));
-        assert!(parse(&file(32, u64::MAX), 4096).contains("no sensible number"));
+        assert!(parse(&file(32, u64::MAX), 4096).contains("invalid number"));
         assert!(parse(&file(32, 33), 4096).contains("multiple of 32"));
         assert!(parse(&file(32, 32), 100).contains("outside the file"));
         for cut in 0..file(32, 32).len() {

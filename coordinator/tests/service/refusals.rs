@@ -129,7 +129,7 @@ async fn unserializable_number_never_reaches_the_log() {
     let Change::Finished(mut done) = finished(result.clone()) else { unreachable!() };
     done.summary.as_mut().unwrap().loss_last = f64::NAN;
     let ack = agent.report(id.0, 1, Change::Finished(done)).await;
-    assert!(!ack.accepted && ack.reason.contains("cannot be written down"), "{ack:?}");
+    assert!(!ack.accepted && ack.reason.contains("cannot be serialised"), "{ack:?}");
     assert!(agent.report(id.0, 1, finished(result)).await.accepted);
     let rig = rig.restart().await;
     assert_eq!(client.job(id).await.unwrap().phase, JobPhase::Succeeded);

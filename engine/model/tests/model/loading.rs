@@ -119,7 +119,7 @@ fn damaged_weights_are_named() {
                 let norm = header["model.norm.weight"].clone();
                 header["model.layers.0.self_attn.q_norm.weight"] = norm;
             }),
-            vec!["q_norm", "no place in this architecture"],
+            vec!["q_norm", "not part of this architecture"],
         ),
         (
             Folder::new().weights(|_, data| data.truncate(data.len() - 10)),
@@ -136,7 +136,10 @@ fn damaged_weights_are_named() {
         ),
         (Folder::new().config("hidden_size", json!(128)), vec!["[512, 64]", "[512, 128]"]),
         (Folder::new().config("num_hidden_layers", json!(3)), vec!["model.layers.2", "needs"]),
-        (Folder::new().config("num_hidden_layers", json!(1)), vec!["model.layers.1", "no place"]),
+        (
+            Folder::new().config("num_hidden_layers", json!(1)),
+            vec!["model.layers.1", "not part of"],
+        ),
         (Folder::new().config("num_key_value_heads", json!(3)), vec!["does not divide"]),
         (
             Folder::new().config("head_dim", Value::Null).config("hidden_size", json!(66)),
