@@ -414,7 +414,12 @@ impl<'a> ExplainContext<'a> {
                 gpu.agent
             ));
         }
-        if let Some(gpu) = some(Verdict::Disconnected) {
+        // An agent withdraws its offer when it stops, so its available memory is 0.
+        let fits_after_restart = |c: &&GpuVerdict| {
+            c.verdict == Verdict::Disconnected
+                && c.vram_bytes_needed.0 + c.vram_bytes_reserved.0 <= c.gpu.usable().0
+        };
+        if let Some(gpu) = gpus.iter().find(fits_after_restart) {
             return Some(format!(
                 "start the agent `{}` again: it has enough memory for the job",
                 gpu.agent
