@@ -23,6 +23,7 @@ mod notify;
 mod raft;
 mod recovery;
 mod requests;
+mod retention;
 mod security;
 mod serve;
 mod sessions;
