@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use fleetune_scheduler::state::Job;
 use fleetune_shared::view::{JobPhase, JobView};
-use fleetune_shared::{JobId, NotifyTarget, SweepView, Work};
+use fleetune_shared::{JobId, NotifyTarget, NotifyUrl, SweepView, Work};
 use serde::Serialize;
 use ureq::tls::{RootCerts, TlsConfig};
 
@@ -99,11 +99,11 @@ impl Notifier {
     /// Notifies about sweeps that have ended.
     pub(crate) fn check_sweeps(&mut self, coordinator: &Coordinator) {
         let since_ms = coordinator.clock.now_ms().saturating_sub(AGE_MS_MAX);
-        let ended: Vec<(String, Option<NotifyTarget>)> = coordinator.state(|state| {
+        let ended: Vec<(String, Option<NotifyUrl>)> = coordinator.state(|state| {
             let ended = state.sweeps().filter(|it| it.ended_ms.is_some_and(|at| at >= since_ms));
-            let target = |text: &String| text.parse().ok();
+            // A sweep that an earlier release accepted may name a program.
             ended
-                .map(|it| (it.spec.name.clone(), it.spec.recipe.notify.as_ref().and_then(target)))
+                .map(|it| (it.spec.name.clone(), it.spec.recipe.notify_url().unwrap_or_default()))
                 .collect()
         });
         for (name, own) in ended {
@@ -115,11 +115,12 @@ impl Notifier {
 
     fn notify(
         &mut self,
-        own: Option<NotifyTarget>,
+        own: Option<NotifyUrl>,
         key: &str,
         message: impl FnOnce() -> Option<Message>,
     ) {
-        let targets: Vec<NotifyTarget> = self.targets.iter().cloned().chain(own).collect();
+        let targets: Vec<NotifyTarget> =
+            self.targets.iter().cloned().chain(own.map(Into::into)).collect();
         if targets.is_empty() || self.done.contains(key) {
             return;
         }

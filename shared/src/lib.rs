@@ -71,7 +71,7 @@ pub use model_merge::{
 pub use model_spec::{
     Activation, LayerType, ModelSpec, ModelSpecError, NormPlacement, RopeScaling, StoredWeights,
 };
-pub use notify::{NotifyTarget, NotifyTargetError};
+pub use notify::{NotifyTarget, NotifyTargetError, NotifyUrl};
 pub use order::{DataFiles, EvalOrder, MergeOnto, MergeOrder, TrainOrder};
 pub use peft::AdapterConfig;
 pub use pipeline::{

@@ -19,6 +19,35 @@ pub enum NotifyTarget {
     Program(PathBuf),
 }
 
+/// Receiver that a recipe can name. It has no variant for a program, which only the admin who
+/// starts the coordinator can choose.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NotifyUrl {
+    /// See [`NotifyTarget::Webhook`].
+    Webhook(String),
+    /// See [`NotifyTarget::Ntfy`].
+    Ntfy(String),
+}
+
+impl NotifyUrl {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        match text.parse().ok()? {
+            NotifyTarget::Webhook(url) => Some(Self::Webhook(url)),
+            NotifyTarget::Ntfy(url) => Some(Self::Ntfy(url)),
+            NotifyTarget::Program(_) => None,
+        }
+    }
+}
+
+impl From<NotifyUrl> for NotifyTarget {
+    fn from(url: NotifyUrl) -> Self {
+        match url {
+            NotifyUrl::Webhook(url) => Self::Webhook(url),
+            NotifyUrl::Ntfy(url) => Self::Ntfy(url),
+        }
+    }
+}
+
 /// Error of a text that is no [`NotifyTarget`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}`, expected a webhook (https://…), an ntfy topic (ntfy:https://…) or a program (/…)")]

@@ -10,8 +10,8 @@ use super::{Recipe, RecipeError, RecipeFile};
 const OPENED_KEYS: [&str; 1] = ["chat_template_path"];
 
 impl Recipe {
-    /// Refuses values that are unsafe in a received recipe: paths of files on the machine that runs
-    /// it, and control characters, which can manipulate terminals.
+    /// Refuses values that are unsafe in a received recipe: programs, paths of files on the machine
+    /// that runs it, and control characters, which can manipulate terminals.
     ///
     /// # Errors
     /// [`RecipeError::Value`] with the key.
@@ -30,6 +30,7 @@ impl RecipeFile {
             let (key, expected) = (key.to_owned(), expected.to_owned());
             Err(RecipeError::Value { key, found: value.to_string(), expected })
         };
+        self.notify_url()?;
         let Ok(Value::Object(keys)) = serde_json::to_value(self) else { return Ok(()) };
         for (key, value) in &keys {
             if OPENED_KEYS.contains(&key.as_str()) {

@@ -19,7 +19,7 @@ pub use training::{
 
 use super::RecipeFile;
 use super::enums::CheckpointingLevel;
-use crate::{NotifyTarget, Requirements};
+use crate::{NotifyUrl, Requirements};
 
 /// Validated recipe. It can only be created from a [`RecipeFile`], so its values are always
 /// consistent. [`Recipe::fit_model`] checks what depends on the model, such as module names and
@@ -33,7 +33,7 @@ pub struct Recipe {
     /// Priority; higher values run first.
     pub priority: i32,
     /// Receiver of a message when the job has ended.
-    pub notify: Option<NotifyTarget>,
+    pub notify: Option<NotifyUrl>,
     /// GPU requirements other than memory.
     pub requirements: Requirements,
     /// Path of a model folder or GGUF file, as written.

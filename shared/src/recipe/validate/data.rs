@@ -4,10 +4,10 @@ use super::super::enums::{FinetuningTask, OneOrMany};
 use super::super::{
     DataFormat, DataNames, DataSettings, HeldOut, Mixing, Packing, RecipeError, RecipeFile,
 };
-use super::range::{SMALLEST, count, number, path, refuse};
+use super::range::{Rules, SMALLEST, refuse};
 
-pub(super) fn data(file: &RecipeFile) -> Result<DataSettings, RecipeError> {
-    let paths = paths("dataset_name", file.dataset_name.as_ref())?;
+pub(super) fn data(rules: Rules, file: &RecipeFile) -> Result<DataSettings, RecipeError> {
+    let paths = paths(rules, "dataset_name", file.dataset_name.as_ref())?;
     if paths.is_empty() {
         return Err(RecipeError::Missing {
             key: "dataset_name",
@@ -15,40 +15,45 @@ pub(super) fn data(file: &RecipeFile) -> Result<DataSettings, RecipeError> {
         });
     }
     if file.chat_template.is_some() && file.chat_template_path.is_some() {
-        return refuse("chat_template", "set", "absent where `chat_template_path` is set");
+        rules.refuse("chat_template", "set", "absent where `chat_template_path` is set")?;
     }
     Ok(DataSettings {
-        mixing: mixing(file, paths.len())?,
+        mixing: mixing(rules, file, paths.len())?,
         paths,
-        split: path("dataset_split", file.dataset_split.as_ref())?.unwrap_or("train".into()),
-        config: path("dataset_config", file.dataset_config.as_ref())?,
-        held_out: held_out(file)?,
-        format: layout(file)?,
-        text_field: path("dataset_text_field", file.dataset_text_field.as_ref())?
+        split: rules.path("dataset_split", file.dataset_split.as_ref())?.unwrap_or("train".into()),
+        config: rules.path("dataset_config", file.dataset_config.as_ref())?,
+        held_out: held_out(rules, file)?,
+        format: layout(rules, file)?,
+        text_field: rules
+            .path("dataset_text_field", file.dataset_text_field.as_ref())?
             .unwrap_or("text".into()),
-        names: names(file)?,
+        names: names(rules, file)?,
         rows_max: file
             .max_samples
-            .map(|n| count("max_samples", Some(n), 0, 1, 1 << 40))
+            .map(|n| rules.count("max_samples", Some(n), 0, 1, 1 << 40))
             .transpose()?
             .map(|n| n as u64),
-        max_length: count("max_length", file.max_length, 1024, 2, 1 << 24)?,
+        max_length: rules.count("max_length", file.max_length, 1024, 2, 1 << 24)?,
         over_length: file.over_length.unwrap_or_default(),
         truncation: file.truncation_mode.unwrap_or_default(),
-        packing: packing(file)?,
+        packing: packing(rules, file)?,
         assistant_only_loss: file.assistant_only_loss.unwrap_or(true),
         completion_only_loss: file.completion_only_loss.unwrap_or(true),
-        chat_template: path("chat_template", file.chat_template.as_ref())?,
-        chat_template_path: path("chat_template_path", file.chat_template_path.as_ref())?,
+        chat_template: rules.path("chat_template", file.chat_template.as_ref())?,
+        chat_template_path: rules.path("chat_template_path", file.chat_template_path.as_ref())?,
         template_arguments: file.chat_template_kwargs.clone().unwrap_or_default(),
         sampling: file.train_sampling_strategy.unwrap_or_default(),
     })
 }
 
-fn paths(key: &'static str, value: Option<&OneOrMany>) -> Result<Vec<String>, RecipeError> {
+fn paths(
+    rules: Rules,
+    key: &'static str,
+    value: Option<&OneOrMany>,
+) -> Result<Vec<String>, RecipeError> {
     let paths = value.map(OneOrMany::to_vec).unwrap_or_default();
     for one in &paths {
-        path(key, Some(one))?;
+        rules.path(key, Some(one))?;
     }
     Ok(paths)
 }
@@ -74,18 +79,19 @@ const COLUMNS: [&str; 15] = [
 const MESSAGE_KEYS: [&str; 4] = ["role", "content", "tool_calls", "reasoning_content"];
 const ROLES: [&str; 4] = ["system", "user", "assistant", "tool"];
 
-fn names(file: &RecipeFile) -> Result<DataNames, RecipeError> {
+fn names(rules: Rules, file: &RecipeFile) -> Result<DataNames, RecipeError> {
     let columns = file.dataset_columns.clone().unwrap_or_default();
-    known_names("dataset_columns", columns.keys(), &COLUMNS)?;
+    known_names(rules, "dataset_columns", columns.keys(), &COLUMNS)?;
     let message_keys = file.message_property_mappings.clone().unwrap_or_default();
-    known_names("message_property_mappings", message_keys.keys(), &MESSAGE_KEYS)?;
+    known_names(rules, "message_property_mappings", message_keys.keys(), &MESSAGE_KEYS)?;
     let roles = file.message_roles.clone().unwrap_or_default();
-    known_names("message_roles", roles.keys(), &ROLES)?;
+    known_names(rules, "message_roles", roles.keys(), &ROLES)?;
     let roles = roles.into_iter().map(|(role, names)| (role, names.to_vec())).collect();
     Ok(DataNames { columns, message_keys, roles })
 }
 
 fn known_names<'a>(
+    rules: Rules,
     key: &str,
     found: impl IntoIterator<Item = &'a String>,
     known: &[&str],
@@ -93,29 +99,29 @@ fn known_names<'a>(
     match found.into_iter().find(|name| !known.contains(&name.as_str())) {
         Some(name) => {
             let expected = format!("names for some of {}", known.join(", "));
-            refuse(key, format!("set for `{name}`"), expected)
+            rules.refuse(key, format!("set for `{name}`"), expected)
         }
         None => Ok(()),
     }
 }
 
-fn mixing(file: &RecipeFile, sets: usize) -> Result<Option<Mixing>, RecipeError> {
+fn mixing(rules: Rules, file: &RecipeFile, sets: usize) -> Result<Option<Mixing>, RecipeError> {
     let Some(weights) = &file.dataset_probabilities else {
         if file.stopping_strategy.is_some() {
-            return refuse(
+            rules.refuse(
                 "stopping_strategy",
                 "set",
                 "absent where `dataset_probabilities` is absent",
-            );
+            )?;
         }
         return Ok(None);
     };
     if weights.len() != sets {
         let expected = format!("{sets}, one for each of `dataset_name`");
-        return refuse("dataset_probabilities", format!("{} numbers", weights.len()), expected);
+        rules.refuse("dataset_probabilities", format!("{} numbers", weights.len()), expected)?;
     }
     for weight in weights {
-        number("dataset_probabilities", Some(*weight), 0.0, SMALLEST, 1e12)?;
+        rules.number("dataset_probabilities", Some(*weight), 0.0, SMALLEST, 1e12)?;
     }
     let sum: f64 = weights.iter().sum();
     Ok(Some(Mixing {
@@ -124,13 +130,14 @@ fn mixing(file: &RecipeFile, sets: usize) -> Result<Option<Mixing>, RecipeError>
     }))
 }
 
-fn held_out(file: &RecipeFile) -> Result<HeldOut, RecipeError> {
-    let sets = paths("eval_dataset", file.eval_dataset.as_ref())?;
+fn held_out(rules: Rules, file: &RecipeFile) -> Result<HeldOut, RecipeError> {
+    let sets = paths(rules, "eval_dataset", file.eval_dataset.as_ref())?;
     match file.test_split_size {
         None if sets.is_empty() => Ok(HeldOut::None),
         None => Ok(HeldOut::Sets(sets)),
         Some(_) if !sets.is_empty() => {
-            refuse("test_split_size", "set", "absent where `eval_dataset` is set")
+            rules.refuse("test_split_size", "set", "absent where `eval_dataset` is set")?;
+            Ok(HeldOut::Sets(sets))
         }
         Some(part) if part > 0.0 && part < 1.0 => Ok(HeldOut::Part(part)),
         Some(rows) if (1.0..=1e12).contains(&rows) && rows.fract() == 0.0 => {
@@ -145,24 +152,25 @@ fn held_out(file: &RecipeFile) -> Result<HeldOut, RecipeError> {
 }
 
 /// Returns the format of the rows. Preference tuning determines it by the task.
-fn layout(file: &RecipeFile) -> Result<DataFormat, RecipeError> {
+fn layout(rules: Rules, file: &RecipeFile) -> Result<DataFormat, RecipeError> {
     use DataFormat::{Kto, Preference};
     let named = file.dataset_format.unwrap_or_default();
     let needed = match file.task.unwrap_or_default() {
         FinetuningTask::Sft if matches!(named, Kto | Preference) => {
             let expected = "a format with single completions where `task` is sft";
-            return refuse("dataset_format", format_name(named), expected);
+            rules.refuse("dataset_format", format_name(named), expected)?;
+            return Ok(named);
         }
         FinetuningTask::Sft => return Ok(named),
         FinetuningTask::Kto => Kto,
         _ => Preference,
     };
     if matches!(named, Kto | Preference) && named != needed {
-        return refuse(
+        rules.refuse(
             "dataset_format",
             format_name(named),
             format!("{} for this task", format_name(needed)),
-        );
+        )?;
     }
     Ok(needed)
 }
@@ -175,14 +183,11 @@ fn format_name(format: DataFormat) -> &'static str {
     }
 }
 
-fn packing(file: &RecipeFile) -> Result<Packing, RecipeError> {
+fn packing(rules: Rules, file: &RecipeFile) -> Result<Packing, RecipeError> {
     let task = file.task.unwrap_or_default();
-    match (file.packing.unwrap_or(false), file.packing_strategy) {
-        (true, _) if task != FinetuningTask::Sft => {
-            refuse("packing", "set", "absent unless `task` is sft")
-        }
-        (true, strategy) => Ok(Packing(Some(strategy.unwrap_or_default()))),
-        (false, Some(_)) => refuse("packing_strategy", "set", "absent unless `packing` is true"),
-        (false, None) => Ok(Packing(None)),
-    }
+    let packs = file.packing.unwrap_or(false);
+    rules.absent(&[("packing", packs && task != FinetuningTask::Sft)], "unless `task` is sft")?;
+    let is_unused = !packs && file.packing_strategy.is_some();
+    rules.absent(&[("packing_strategy", is_unused)], "unless `packing` is true")?;
+    Ok(Packing(packs.then(|| file.packing_strategy.unwrap_or_default())))
 }

@@ -4,10 +4,10 @@ use super::super::enums::{Dtype, OneOrManyLayers, PeftType, SwitchOrWord, Target
 use super::super::{
     FourBit, Freeze, Ia3, Lora, LoraInit, Method, Quantization, RecipeError, RecipeFile, Targets,
 };
-use super::range::{SMALLEST, count, number, refuse};
+use super::range::{Rules, SMALLEST, refuse};
 use crate::expression::Expression;
 
-pub(super) fn method(file: &RecipeFile) -> Result<Method, RecipeError> {
+pub(super) fn method(rules: Rules, file: &RecipeFile) -> Result<Method, RecipeError> {
     let ia3 = file.peft_type == Some(PeftType::Ia3);
     let full = !file.use_peft.unwrap_or(true);
     let only_lora = [
@@ -38,36 +38,32 @@ pub(super) fn method(file: &RecipeFile) -> Result<Method, RecipeError> {
     ];
     let only_ia3 = [("feedforward_modules", file.feedforward_modules.is_some())];
     if full {
-        absent(&any_adapter, "where `use_peft` is false")?;
-        absent(&only_lora, "where `use_peft` is false")?;
-        absent(&only_ia3, "where `use_peft` is false")?;
-        return freeze(file);
+        rules.absent(&any_adapter, "where `use_peft` is false")?;
+        rules.absent(&only_lora, "where `use_peft` is false")?;
+        rules.absent(&only_ia3, "where `use_peft` is false")?;
+        return freeze(rules, file);
     }
-    absent(&only_full, "unless `use_peft` is false")?;
+    rules.absent(&only_full, "unless `use_peft` is false")?;
     if ia3 {
-        absent(&only_lora, "where `peft_type` is IA3")?;
+        rules.absent(&only_lora, "where `peft_type` is IA3")?;
         return Ok(Method::Ia3(Ia3 {
-            target_modules: targets("target_modules", file.target_modules.as_ref())?,
-            feedforward_modules: targets("feedforward_modules", file.feedforward_modules.as_ref())?,
-            modules_to_save: modules_to_save(file)?,
+            target_modules: targets(rules, "target_modules", file.target_modules.as_ref())?,
+            feedforward_modules: targets(
+                rules,
+                "feedforward_modules",
+                file.feedforward_modules.as_ref(),
+            )?,
+            modules_to_save: modules_to_save(rules, file)?,
         }));
     }
-    absent(&only_ia3, "unless `peft_type` is IA3")?;
-    lora(file).map(Method::Lora)
-}
-
-/// Refuses the first key that is set.
-pub(super) fn absent(keys: &[(&str, bool)], when: &str) -> Result<(), RecipeError> {
-    match keys.iter().find(|(_, set)| *set) {
-        Some((key, _)) => refuse(key, "set", format!("absent {when}")),
-        None => Ok(()),
-    }
+    rules.absent(&only_ia3, "unless `peft_type` is IA3")?;
+    lora(rules, file).map(Method::Lora)
 }
 
 /// Returns the modules that are trained in full: those of the recipe, and embedding and head if
 /// tokens are added.
-fn modules_to_save(file: &RecipeFile) -> Result<Vec<String>, RecipeError> {
-    let mut modules = names("modules_to_save", file.modules_to_save.as_ref())?;
+fn modules_to_save(rules: Rules, file: &RecipeFile) -> Result<Vec<String>, RecipeError> {
+    let mut modules = names(rules, "modules_to_save", file.modules_to_save.as_ref())?;
     if file.adds_tokens() {
         for table in ["embed_tokens", "lm_head"] {
             if !modules.iter().any(|module| module == table) {
@@ -78,47 +74,48 @@ fn modules_to_save(file: &RecipeFile) -> Result<Vec<String>, RecipeError> {
     Ok(modules)
 }
 
-fn freeze(file: &RecipeFile) -> Result<Method, RecipeError> {
-    let patterns = names("unfrozen_parameters", file.unfrozen_parameters.as_ref())?;
+fn freeze(rules: Rules, file: &RecipeFile) -> Result<Method, RecipeError> {
+    let patterns = names(rules, "unfrozen_parameters", file.unfrozen_parameters.as_ref())?;
     for pattern in &patterns {
-        regex("unfrozen_parameters", pattern)?;
+        regex(rules, "unfrozen_parameters", pattern)?;
+    }
+    if let Some(layers) = file.freeze_trainable_layers
+        && (layers == 0 || layers.unsigned_abs() > 4096)
+    {
+        let expected = "a number of blocks, negative for the first ones";
+        rules.refuse("freeze_trainable_layers", layers, expected)?;
     }
     match file.freeze_trainable_layers {
         None if file.unfrozen_parameters.is_none() => Ok(Method::Full),
-        Some(layers) if layers == 0 || layers.unsigned_abs() > 4096 => refuse(
-            "freeze_trainable_layers",
-            layers,
-            "a number of blocks, negative for the first ones",
-        ),
         layers => Ok(Method::Freeze(Freeze { layers: layers.unwrap_or(0), patterns })),
     }
 }
 
-fn lora(file: &RecipeFile) -> Result<Lora, RecipeError> {
+fn lora(rules: Rules, file: &RecipeFile) -> Result<Lora, RecipeError> {
     let rank_pattern = file.rank_pattern.clone().unwrap_or_default();
     for (module, r) in &rank_pattern {
-        count(&format!("rank_pattern.{module}"), Some(*r), 1, 1, 65_536)?;
-        regex("rank_pattern", module)?;
+        rules.count(&format!("rank_pattern.{module}"), Some(*r), 1, 1, 65_536)?;
+        regex(rules, "rank_pattern", module)?;
     }
     let alpha_pattern = file.alpha_pattern.clone().unwrap_or_default();
     for (module, alpha) in &alpha_pattern {
-        number(&format!("alpha_pattern.{module}"), Some(*alpha), 1.0, SMALLEST, 1e6)?;
-        regex("alpha_pattern", module)?;
+        rules.number(&format!("alpha_pattern.{module}"), Some(*alpha), 1.0, SMALLEST, 1e6)?;
+        regex(rules, "alpha_pattern", module)?;
     }
     Ok(Lora {
-        r: count("r", file.r, 8, 1, 65_536)?,
-        lora_alpha: number("lora_alpha", file.lora_alpha, 8.0, SMALLEST, 1e6)?,
-        dropout: number("lora_dropout", file.lora_dropout, 0.0, 0.0, 0.999)?,
+        r: rules.count("r", file.r, 8, 1, 65_536)?,
+        lora_alpha: rules.number("lora_alpha", file.lora_alpha, 8.0, SMALLEST, 1e6)?,
+        dropout: rules.number("lora_dropout", file.lora_dropout, 0.0, 0.0, 0.999)?,
         use_rslora: file.use_rslora.unwrap_or(false),
         use_dora: file.use_dora.unwrap_or(false),
         init: init(file.init_lora_weights.as_ref())?,
-        target_modules: targets("target_modules", file.target_modules.as_ref())?
+        target_modules: targets(rules, "target_modules", file.target_modules.as_ref())?
             .unwrap_or_default(),
-        exclude_modules: targets("exclude_modules", file.exclude_modules.as_ref())?,
+        exclude_modules: targets(rules, "exclude_modules", file.exclude_modules.as_ref())?,
         layers_to_transform: file.layers_to_transform.as_ref().map(OneOrManyLayers::to_vec),
         rank_pattern,
         alpha_pattern,
-        modules_to_save: modules_to_save(file)?,
+        modules_to_save: modules_to_save(rules, file)?,
         bias: file.bias.unwrap_or_default(),
         lora_bias: file.lora_bias.unwrap_or(false),
     })
@@ -147,6 +144,7 @@ fn init(value: Option<&SwitchOrWord>) -> Result<LoraInit, RecipeError> {
 }
 
 fn targets(
+    rules: Rules,
     key: &'static str,
     value: Option<&TargetModules>,
 ) -> Result<Option<Targets>, RecipeError> {
@@ -154,42 +152,44 @@ fn targets(
         None => None,
         Some(TargetModules::Word(word)) if word == "all-linear" => Some(Targets::AllLinear),
         Some(TargetModules::Word(pattern)) => {
-            regex(key, pattern)?;
+            regex(rules, key, pattern)?;
             Some(Targets::Regex(pattern.clone()))
         }
         Some(TargetModules::Names(names)) if names.is_empty() => {
-            return refuse(key, "an empty list", "`all-linear`, names or a regular expression");
+            rules.refuse(key, "an empty list", "`all-linear`, names or a regular expression")?;
+            Some(Targets::Names(Vec::new()))
         }
-        Some(TargetModules::Names(list)) => Some(Targets::Names(names(key, Some(list))?)),
+        Some(TargetModules::Names(list)) => Some(Targets::Names(names(rules, key, Some(list))?)),
     })
 }
 
-fn names(key: &str, value: Option<&Vec<String>>) -> Result<Vec<String>, RecipeError> {
+fn names(rules: Rules, key: &str, value: Option<&Vec<String>>) -> Result<Vec<String>, RecipeError> {
     let names = value.cloned().unwrap_or_default();
     match names.iter().find(|name| name.trim().is_empty() || name.contains('\0')) {
-        Some(name) => refuse(key, format!("{name:?}"), "names"),
+        Some(name) => rules.refuse(key, format!("{name:?}"), "names").map(|()| names),
         None => Ok(names),
     }
 }
 
-fn regex(key: &'static str, pattern: &str) -> Result<(), RecipeError> {
+fn regex(rules: Rules, key: &'static str, pattern: &str) -> Result<(), RecipeError> {
     match Expression::new(key, pattern) {
         Ok(_) => Ok(()),
-        Err(error) => refuse(key, pattern, error.expected),
+        Err(error) => rules.refuse(key, pattern, error.expected),
     }
 }
 
 pub(super) fn quantization(
+    rules: Rules,
     file: &RecipeFile,
     method: &Method,
 ) -> Result<Quantization, RecipeError> {
     let (four, eight) = (file.load_in_4bit == Some(true), file.load_in_8bit == Some(true));
     if !method.makes_adapter() {
         let keys = [("load_in_4bit", four), ("load_in_8bit", eight)];
-        absent(&keys, "where `use_peft` is false: quantised weights cannot be trained")?;
+        rules.absent(&keys, "where `use_peft` is false: quantised weights cannot be trained")?;
     }
     if four {
-        absent(&[("load_in_8bit", eight)], "where `load_in_4bit` is true")?;
+        rules.absent(&[("load_in_8bit", eight)], "where `load_in_4bit` is true")?;
         return Ok(Quantization::FourBit(FourBit {
             kind: file.bnb_4bit_quant_type.unwrap_or_default(),
             double: file.bnb_4bit_use_double_quant.unwrap_or(false),
@@ -200,7 +200,7 @@ pub(super) fn quantization(
         ("bnb_4bit_quant_type", file.bnb_4bit_quant_type.is_some()),
         ("bnb_4bit_use_double_quant", file.bnb_4bit_use_double_quant.is_some()),
     ];
-    absent(&keys, "unless `load_in_4bit` is true")?;
+    rules.absent(&keys, "unless `load_in_4bit` is true")?;
     Ok(match file.dtype {
         _ if eight => Quantization::EightBit,
         Some(Dtype::Bfloat16) => Quantization::Bfloat16,

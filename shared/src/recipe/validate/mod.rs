@@ -7,47 +7,47 @@ mod range;
 mod requirements;
 mod training;
 
+use range::Rules;
 pub(crate) use range::refuse;
-use range::{number, path};
 use serde::{Deserialize, Deserializer, de};
 
 use super::enums::{CheckpointingChoice, CheckpointingLevel};
 use super::{Recipe, RecipeError, RecipeFile};
-use crate::NotifyTarget;
+use crate::NotifyUrl;
 
-fn validate(file: RecipeFile) -> Result<Recipe, RecipeError> {
-    let model = path("model_name_or_path", file.model_name_or_path.as_ref())?.ok_or(
+fn validate(rules: Rules, file: RecipeFile) -> Result<Recipe, RecipeError> {
+    let model = rules.path("model_name_or_path", file.model_name_or_path.as_ref())?.ok_or(
         RecipeError::Missing {
             key: "model_name_or_path",
             expected: "a model folder or a GGUF file",
         },
     )?;
-    let method = method::method(&file)?;
-    let data = data::data(&file)?;
-    let batching = training::batching(&file)?;
+    let method = method::method(rules, &file)?;
+    let data = data::data(rules, &file)?;
+    let batching = training::batching(rules, &file)?;
     let tokens =
         batching.micro_batch as u64 * batching.accumulation as u64 * data.max_length as u64;
     if tokens > 1 << 32 {
-        return refuse(
+        rules.refuse(
             "per_device_train_batch_size",
             format!("{tokens} tokens per optimizer step"),
             "at most 4294967296 (rows × accumulation × max_length)",
-        );
+        )?;
     }
     let recipe = Recipe {
-        name: name(&file)?,
+        name: name(rules, &file)?,
         priority: file.priority.unwrap_or(0),
-        notify: notify(&file)?,
-        requirements: requirements::requirements(&file)?,
+        notify: rules.waive(file.notify_url())?,
+        requirements: requirements::requirements(rules, &file)?,
         model,
-        init_adapter: path("init_adapter", file.init_adapter.as_ref())?,
-        objective: objective::objective(&file)?,
-        quantization: method::quantization(&file, &method)?,
+        init_adapter: rules.path("init_adapter", file.init_adapter.as_ref())?,
+        objective: objective::objective(rules, &file)?,
+        quantization: method::quantization(rules, &file, &method)?,
         batching,
-        duration: training::duration(&file)?,
-        schedule: training::schedule(&file, &method)?,
-        optim: training::optim(&file, &method)?,
-        clip: training::clip(&file)?,
+        duration: training::duration(rules, &file)?,
+        schedule: training::schedule(rules, &file, &method)?,
+        optim: training::optim(rules, &file)?,
+        clip: training::clip(rules, &file)?,
         gradient_checkpointing: match file.gradient_checkpointing {
             None => CheckpointingLevel::default(),
             Some(CheckpointingChoice::Switch(false)) => CheckpointingLevel::None,
@@ -56,12 +56,12 @@ fn validate(file: RecipeFile) -> Result<Recipe, RecipeError> {
         },
         neftune_noise_alpha: file
             .neftune_noise_alpha
-            .map(|alpha| number("neftune_noise_alpha", Some(alpha), 0.0, 0.0, 1e3))
+            .map(|alpha| rules.number("neftune_noise_alpha", Some(alpha), 0.0, 0.0, 1e3))
             .transpose()?
             .filter(|alpha| *alpha > 0.0),
         seed: file.seed.unwrap_or(42),
-        checkpointing: training::checkpointing(&file)?,
-        evaluation: training::evaluation(&file, &data.held_out)?,
+        checkpointing: training::checkpointing(rules, &file)?,
+        evaluation: training::evaluation(rules, &file, &data.held_out)?,
         data,
         method,
         file,
@@ -69,20 +69,24 @@ fn validate(file: RecipeFile) -> Result<Recipe, RecipeError> {
     Ok(recipe)
 }
 
-/// Returns the receiver of notifications. A program is refused, because the coordinator would run
-/// it.
-fn notify(file: &RecipeFile) -> Result<Option<NotifyTarget>, RecipeError> {
-    let Some(text) = &file.notify else { return Ok(None) };
-    match text.parse() {
-        Ok(target @ (NotifyTarget::Webhook(_) | NotifyTarget::Ntfy(_))) => Ok(Some(target)),
-        _ => refuse("notify", format!("`{text}`"), "a URL, or `ntfy:` and a URL"),
+impl RecipeFile {
+    /// Returns the receiver of notifications.
+    ///
+    /// # Errors
+    /// [`RecipeError::Value`] if it is no URL. The coordinator runs no program for a recipe.
+    pub fn notify_url(&self) -> Result<Option<NotifyUrl>, RecipeError> {
+        let Some(text) = &self.notify else { return Ok(None) };
+        match NotifyUrl::parse(text) {
+            None => refuse("notify", format!("`{text}`"), "a URL, or `ntfy:` and a URL"),
+            url => Ok(url),
+        }
     }
 }
 
-fn name(file: &RecipeFile) -> Result<String, RecipeError> {
+fn name(rules: Rules, file: &RecipeFile) -> Result<String, RecipeError> {
     let name = file.name.clone().unwrap_or_else(|| "job".into());
     if name.trim().is_empty() || name.chars().count() > 100 || name.chars().any(char::is_control) {
-        return refuse("name", format!("{name:?}"), "1 to 100 printable characters");
+        rules.refuse("name", format!("{name:?}"), "1 to 100 printable characters")?;
     }
     Ok(name)
 }
@@ -90,13 +94,25 @@ fn name(file: &RecipeFile) -> Result<String, RecipeError> {
 impl TryFrom<RecipeFile> for Recipe {
     type Error = RecipeError;
     fn try_from(file: RecipeFile) -> Result<Self, RecipeError> {
-        validate(file)
+        validate(Rules::Enforced, file)
     }
 }
 
+impl Recipe {
+    /// Converts a recipe that some version has accepted. Ranges and combinations are not checked
+    /// again, so that a stricter rule never makes a log or a checkpoint unreadable.
+    ///
+    /// # Errors
+    /// If a value has no meaning in this version, such as the name of an unknown loss.
+    pub fn accepted(file: RecipeFile) -> Result<Self, RecipeError> {
+        validate(Rules::Waived, file)
+    }
+}
+
+/// Decodes a stored recipe as [`Recipe::accepted`] does. Input of users needs [`Recipe::read`].
 impl<'de> Deserialize<'de> for Recipe {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        validate(RecipeFile::deserialize_nested(from)?).map_err(de::Error::custom)
+        Self::accepted(RecipeFile::deserialize_nested(from)?).map_err(de::Error::custom)
     }
 }
 
@@ -243,7 +259,7 @@ mod tests {
         let recipe = read("r: 16\nmax_steps: 3\nsweep: {parameters: {r: [8, 16]}}").unwrap();
         let text = serde_json::to_string(&recipe).unwrap();
         assert_eq!(serde_json::from_str::<Recipe>(&text).unwrap(), recipe);
-        assert!(serde_json::from_str::<Recipe>(&text.replace("\"r\":16", "\"r\":0")).is_err());
+        assert!(Recipe::read(&text.replace("\"r\":16", "\"r\":0")).is_err());
     }
 
     #[test]
@@ -259,5 +275,25 @@ mod tests {
             refused("target_modules: [q_proj, query]")
                 .contains("`target_modules` is query, expected names of modules (q_proj")
         );
+    }
+
+    #[test]
+    fn stored_recipe_is_decoded_although_a_rule_refuses_it() {
+        for keys in [
+            r#""learning_rate":11.0"#,
+            r#""r":100000"#,
+            r#""use_peft":false,"r":4"#,
+            r#""beta":0.2"#,
+            r#""eval_on_start":true"#,
+            r#""task":"dpo","packing":true"#,
+            r#""name":" ""#,
+            r#""notify":"/bin/true""#,
+        ] {
+            let text = format!(r#"{{"model_name_or_path":"m","dataset_name":"d",{keys}}}"#);
+            assert!(Recipe::read(&text).is_err(), "{keys}");
+            let stored: Recipe = serde_json::from_str(&text).unwrap();
+            assert_eq!(*stored.file(), RecipeFile::read(&text).unwrap());
+            assert_eq!(stored.notify, None);
+        }
     }
 }

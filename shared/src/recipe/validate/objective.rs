@@ -5,7 +5,7 @@ use super::super::{
     Cpo, CpoLoss, Dpo, DpoLoss, Kto, KtoLoss, Objective, RecipeError, RecipeFile, RewardModelling,
     SupervisedFineTuning,
 };
-use super::range::{SMALLEST, number, refuse};
+use super::range::{Rules, SMALLEST, refuse};
 
 /// Returns keys that only some tasks have: name, whether it is set, and these tasks.
 fn only_some(file: &RecipeFile) -> [(&'static str, bool, &'static [Task]); 20] {
@@ -34,20 +34,20 @@ fn only_some(file: &RecipeFile) -> [(&'static str, bool, &'static [Task]); 20] {
     ]
 }
 
-pub(super) fn objective(file: &RecipeFile) -> Result<Objective, RecipeError> {
+pub(super) fn objective(rules: Rules, file: &RecipeFile) -> Result<Objective, RecipeError> {
     let task = file.task.unwrap_or_default();
     let word = serde_json::to_value(task).unwrap_or_default();
     let word = word.as_str().unwrap_or_default();
     if let Some((key, ..)) =
         only_some(file).into_iter().find(|(_, set, tasks)| *set && !tasks.contains(&task))
     {
-        return refuse(key, "set", format!("absent where `task` is {word}"));
+        rules.refuse(key, "set", format!("absent where `task` is {word}"))?;
     }
-    let beta = |default| number("beta", file.beta, default, SMALLEST, 1e3);
+    let beta = |default| rules.number("beta", file.beta, default, SMALLEST, 1e3);
     let disable_dropout = file.disable_dropout.unwrap_or(true);
     Ok(match task {
         Task::Sft => Objective::Sft(SupervisedFineTuning {
-            label_smoothing: number(
+            label_smoothing: rules.number(
                 "label_smoothing_factor",
                 file.label_smoothing_factor,
                 0.0,
@@ -55,12 +55,18 @@ pub(super) fn objective(file: &RecipeFile) -> Result<Objective, RecipeError> {
                 0.999,
             )?,
         }),
-        Task::Dpo => Objective::Dpo(dpo(file, beta(0.1)?, disable_dropout)?),
+        Task::Dpo => Objective::Dpo(dpo(rules, file, beta(0.1)?, disable_dropout)?),
         Task::Kto => Objective::Kto(Kto {
             loss: one_loss(file, &KtoLoss::ALL)?,
             beta: beta(0.1)?,
-            desirable_weight: number("desirable_weight", file.desirable_weight, 1.0, 0.0, 1e3)?,
-            undesirable_weight: number(
+            desirable_weight: rules.number(
+                "desirable_weight",
+                file.desirable_weight,
+                1.0,
+                0.0,
+                1e3,
+            )?,
+            undesirable_weight: rules.number(
                 "undesirable_weight",
                 file.undesirable_weight,
                 1.0,
@@ -80,46 +86,57 @@ pub(super) fn objective(file: &RecipeFile) -> Result<Objective, RecipeError> {
             Objective::Cpo(Cpo {
                 loss,
                 beta: beta(if simpo { 2.0 } else { 0.1 })?,
-                label_smoothing: number("label_smoothing", file.label_smoothing, 0.0, 0.0, 0.499)?,
-                alpha: number("cpo_alpha", file.cpo_alpha, f64::from(!simpo), 0.0, 1e3)?,
-                simpo_gamma: number("simpo_gamma", file.simpo_gamma, 0.5, 0.0, 1e3)?,
+                label_smoothing: rules.number(
+                    "label_smoothing",
+                    file.label_smoothing,
+                    0.0,
+                    0.0,
+                    0.499,
+                )?,
+                alpha: rules.number("cpo_alpha", file.cpo_alpha, f64::from(!simpo), 0.0, 1e3)?,
+                simpo_gamma: rules.number("simpo_gamma", file.simpo_gamma, 0.5, 0.0, 1e3)?,
                 disable_dropout,
             })
         }
         Task::Reward => Objective::Reward(RewardModelling {
             center_rewards_coefficient: file
                 .center_rewards_coefficient
-                .map(|c| number("center_rewards_coefficient", Some(c), 0.0, 0.0, 1e3))
+                .map(|c| rules.number("center_rewards_coefficient", Some(c), 0.0, 0.0, 1e3))
                 .transpose()?,
             disable_dropout,
         }),
     })
 }
 
-fn dpo(file: &RecipeFile, beta: f64, disable_dropout: bool) -> Result<Dpo, RecipeError> {
+fn dpo(
+    rules: Rules,
+    file: &RecipeFile,
+    beta: f64,
+    disable_dropout: bool,
+) -> Result<Dpo, RecipeError> {
     let names = file.loss_type.as_ref().map_or(vec!["sigmoid".into()], OneOrMany::to_vec);
     let losses: Vec<DpoLoss> =
         names.iter().map(|name| loss(name, &DpoLoss::ALL)).collect::<Result<_, _>>()?;
     if losses.is_empty() {
-        return refuse("loss_type", "an empty list", "at least one loss");
+        rules.refuse("loss_type", "an empty list", "at least one loss")?;
     }
     let weights = file.loss_weights.clone().unwrap_or(vec![1.0; losses.len()]);
     if weights.len() != losses.len() {
         let expected = format!("{}, one for each of `loss_type`", losses.len());
-        return refuse("loss_weights", format!("{} numbers", weights.len()), expected);
+        rules.refuse("loss_weights", format!("{} numbers", weights.len()), expected)?;
     }
     for weight in &weights {
-        number("loss_weights", Some(*weight), 1.0, 0.0, 1e3)?;
+        rules.number("loss_weights", Some(*weight), 1.0, 0.0, 1e3)?;
     }
     let optional = |key, value: Option<f64>, high| {
-        value.map(|v| number(key, Some(v), 0.0, 0.0, high)).transpose()
+        value.map(|v| rules.number(key, Some(v), 0.0, 0.0, high)).transpose()
     };
     Ok(Dpo {
         losses: losses.into_iter().zip(weights).collect(),
         beta,
-        label_smoothing: number("label_smoothing", file.label_smoothing, 0.0, 0.0, 0.499)?,
+        label_smoothing: rules.number("label_smoothing", file.label_smoothing, 0.0, 0.0, 0.499)?,
         f_divergence: file.f_divergence_type.unwrap_or_default(),
-        f_alpha: number(
+        f_alpha: rules.number(
             "f_alpha_divergence_coef",
             file.f_alpha_divergence_coef,
             0.5,
@@ -128,7 +145,7 @@ fn dpo(file: &RecipeFile, beta: f64, disable_dropout: bool) -> Result<Dpo, Recip
         )?,
         ld_alpha: optional("ld_alpha", file.ld_alpha, 1.0)?,
         use_weighting: file.use_weighting.unwrap_or(false),
-        discopop_tau: number("discopop_tau", file.discopop_tau, 0.05, SMALLEST, 1e3)?,
+        discopop_tau: rules.number("discopop_tau", file.discopop_tau, 0.05, SMALLEST, 1e3)?,
         rpo_alpha: optional("rpo_alpha", file.rpo_alpha, 1e3)?,
         precompute_reference: file.precompute_ref_log_probs.unwrap_or(false),
         disable_dropout,

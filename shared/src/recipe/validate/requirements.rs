@@ -1,44 +1,47 @@
 //! Validation of the requirements that a job has for its GPU.
 
 use super::super::{RecipeError, RecipeFile};
-use super::range::refuse;
+use super::range::Rules;
 use crate::Requirements;
 
 const LABEL_CHARS_MAX: usize = 63;
 
-pub(super) fn requirements(file: &RecipeFile) -> Result<Requirements, RecipeError> {
+pub(super) fn requirements(rules: Rules, file: &RecipeFile) -> Result<Requirements, RecipeError> {
     let labels = file.labels.iter().flatten();
     Ok(Requirements {
-        min_compute_capability: file.min_compute_capability.map(capability).transpose()?,
-        gpu: file.gpu.as_ref().map(|text| label("gpu", text)).transpose()?,
-        labels: labels.map(|text| label("labels", text)).collect::<Result<_, _>>()?,
+        min_compute_capability: file
+            .min_compute_capability
+            .map(|it| capability(rules, it))
+            .transpose()?,
+        gpu: file.gpu.as_ref().map(|text| label(rules, "gpu", text)).transpose()?,
+        labels: labels.map(|text| label(rules, "labels", text)).collect::<Result<_, _>>()?,
         anti_affinity: file
             .anti_affinity
             .as_ref()
-            .map(|text| label("anti_affinity", text))
+            .map(|text| label(rules, "anti_affinity", text))
             .transpose()?,
     })
 }
 
 /// Reads a version such as `8.6` as major 8 and minor 6. Minor versions of NVIDIA have one digit.
-fn capability(value: f64) -> Result<(u32, u32), RecipeError> {
+fn capability(rules: Rules, value: f64) -> Result<(u32, u32), RecipeError> {
     let tenths = (value * 10.0).round();
     if !(10.0..=999.0).contains(&tenths) || (value * 10.0 - tenths).abs() > 1e-6 {
-        return refuse("min_compute_capability", value, "a version such as 8.6, from 1.0 to 99.9");
+        rules.refuse("min_compute_capability", value, "a version such as 8.6, from 1.0 to 99.9")?;
     }
     let tenths = tenths as u32;
     Ok((tenths / 10, tenths % 10))
 }
 
-fn label(key: &str, text: &str) -> Result<String, RecipeError> {
+fn label(rules: Rules, key: &str, text: &str) -> Result<String, RecipeError> {
     let trimmed = text.trim();
     let length = trimmed.chars().count();
     if !(1..=LABEL_CHARS_MAX).contains(&length) || trimmed.chars().any(char::is_control) {
-        return refuse(
+        rules.refuse(
             key,
             format!("{text:?}"),
             format!("1 to {LABEL_CHARS_MAX} printable characters"),
-        );
+        )?;
     }
     Ok(trimmed.to_owned())
 }

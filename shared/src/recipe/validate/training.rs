@@ -5,21 +5,20 @@ use super::super::{
     AdamW, Batching, BestModel, Checkpointing, Clip, Duration, EarlyStopping, Evaluation, HeldOut,
     Method, MomentDtype, Optim, RecipeError, RecipeFile, Schedule, Warmup,
 };
-use super::method::absent;
-use super::range::{SMALLEST, count, number, refuse};
+use super::range::{Rules, SMALLEST, refuse};
 
-pub(super) fn batching(file: &RecipeFile) -> Result<Batching, RecipeError> {
+pub(super) fn batching(rules: Rules, file: &RecipeFile) -> Result<Batching, RecipeError> {
     let rows = file.per_device_train_batch_size;
     let steps = file.gradient_accumulation_steps;
     Ok(Batching {
-        micro_batch: count("per_device_train_batch_size", rows, 8, 1, 65_536)?,
-        accumulation: count("gradient_accumulation_steps", steps, 1, 1, 65_536)?,
+        micro_batch: rules.count("per_device_train_batch_size", rows, 8, 1, 65_536)?,
+        accumulation: rules.count("gradient_accumulation_steps", steps, 1, 1, 65_536)?,
     })
 }
 
-pub(super) fn duration(file: &RecipeFile) -> Result<Duration, RecipeError> {
+pub(super) fn duration(rules: Rules, file: &RecipeFile) -> Result<Duration, RecipeError> {
     match file.max_steps {
-        None | Some(-1) => Ok(Duration::Epochs(number(
+        None | Some(-1) => Ok(Duration::Epochs(rules.number(
             "num_train_epochs",
             file.num_train_epochs,
             3.0,
@@ -42,23 +41,37 @@ fn rate(file: &RecipeFile, method: &Method) -> f64 {
     if method.makes_adapter() { 10.0 * whole } else { whole }
 }
 
-pub(super) fn schedule(file: &RecipeFile, method: &Method) -> Result<Schedule, RecipeError> {
+pub(super) fn schedule(
+    rules: Rules,
+    file: &RecipeFile,
+    method: &Method,
+) -> Result<Schedule, RecipeError> {
     let default = rate(file, method);
     let name = file.lr_scheduler_type.unwrap_or_default();
     let args = file.lr_scheduler_kwargs.unwrap_or_default();
-    check_args(name, &args)?;
+    check_args(rules, name, &args)?;
     Ok(Schedule {
         name,
-        learning_rate: number("learning_rate", file.learning_rate, default, SMALLEST, 10.0)?,
+        learning_rate: rules.number(
+            "learning_rate",
+            file.learning_rate,
+            default,
+            SMALLEST,
+            10.0,
+        )?,
         warmup: match file.warmup_steps {
-            Some(steps) => Warmup::Steps(count("warmup_steps", Some(steps), 0, 0, 1 << 40)? as u64),
-            None => Warmup::Ratio(number("warmup_ratio", file.warmup_ratio, 0.0, 0.0, 1.0)?),
+            Some(steps) => {
+                Warmup::Steps(rules.count("warmup_steps", Some(steps), 0, 0, 1 << 40)? as u64)
+            }
+            None => {
+                Warmup::Ratio(rules.number("warmup_ratio", file.warmup_ratio, 0.0, 0.0, 1.0)?)
+            }
         },
         args,
     })
 }
 
-fn check_args(name: ScheduleName, args: &ScheduleArgs) -> Result<(), RecipeError> {
+fn check_args(rules: Rules, name: ScheduleName, args: &ScheduleArgs) -> Result<(), RecipeError> {
     use ScheduleName as Name;
     let cosines = [Name::Cosine, Name::CosineWithRestarts, Name::CosineWithMinLr];
     let cosines = [cosines.as_slice(), &[Name::WarmupStableDecay]].concat();
@@ -78,7 +91,7 @@ fn check_args(name: ScheduleName, args: &ScheduleArgs) -> Result<(), RecipeError
     ];
     if let Some((key, ..)) = keys.iter().find(|(_, set, names)| *set && !names.contains(&name)) {
         let key = format!("lr_scheduler_kwargs.{key}");
-        return refuse(&key, "set", "absent for this `lr_scheduler_type`");
+        rules.refuse(&key, "set", "absent for this `lr_scheduler_type`")?;
     }
     let numbers = [
         ("lr_scheduler_kwargs.num_cycles", args.num_cycles, 0.0, 1e6),
@@ -90,52 +103,54 @@ fn check_args(name: ScheduleName, args: &ScheduleArgs) -> Result<(), RecipeError
         ("lr_scheduler_kwargs.min_lr_ratio", args.min_lr_ratio, 0.0, 1.0),
     ];
     for (key, value, low, high) in numbers {
-        number(key, value, low, low, high)?;
+        rules.number(key, value, low, low, high)?;
     }
     match name {
         Name::WarmupStableDecay if args.num_decay_steps.is_none() => Err(RecipeError::Missing {
             key: "lr_scheduler_kwargs.num_decay_steps",
             expected: "the steps of the decay",
         }),
-        Name::CosineWithMinLr if args.min_lr.is_some() == args.min_lr_rate.is_some() => {
-            refuse("lr_scheduler_kwargs", "without a minimum", "one of `min_lr` and `min_lr_rate`")
-        }
+        Name::CosineWithMinLr if args.min_lr.is_some() == args.min_lr_rate.is_some() => rules
+            .refuse(
+                "lr_scheduler_kwargs",
+                "without a minimum",
+                "one of `min_lr` and `min_lr_rate`",
+            ),
         _ => Ok(()),
     }
 }
 
-pub(super) fn optim(file: &RecipeFile, method: &Method) -> Result<Optim, RecipeError> {
+pub(super) fn optim(rules: Rules, file: &RecipeFile) -> Result<Optim, RecipeError> {
     let in_backward = file.optimizer_in_backward.unwrap_or(false);
     if in_backward {
         let several = file.gradient_accumulation_steps.is_some_and(|n| n > 1);
-        absent(
+        rules.absent(
             &[("gradient_accumulation_steps", several)],
             "where `optimizer_in_backward` is true: a step begins before the next micro-batch",
         )?;
         if file.max_grad_norm != Some(0.0) {
             let found = file.max_grad_norm.map_or("1 by default".into(), |n| n.to_string());
-            return refuse(
+            rules.refuse(
                 "max_grad_norm",
                 found,
                 "0 where `optimizer_in_backward` is true: the norm of all gradients is not available",
-            );
+            )?;
         }
     }
     let name = file.optim.unwrap_or_default();
     let ratio = |key, value: Option<f64>, high| {
-        value.map(|v| number(key, Some(v), 1.0, SMALLEST, high)).transpose()
+        value.map(|v| rules.number(key, Some(v), 1.0, SMALLEST, high)).transpose()
     };
-    debug_assert!(!in_backward || !method.makes_adapter());
     Ok(Optim {
         name,
         moments: moments(file.optim_args.as_deref(), name)?,
         adam: AdamW {
-            beta1: number("adam_beta1", file.adam_beta1, 0.9, 0.0, 0.999_999)?,
-            beta2: number("adam_beta2", file.adam_beta2, 0.999, 0.0, 0.999_999_9)?,
-            epsilon: number("adam_epsilon", file.adam_epsilon, 1e-8, 1e-30, 1.0)?,
-            weight_decay: number("weight_decay", file.weight_decay, 0.0, 0.0, 10.0)?,
+            beta1: rules.number("adam_beta1", file.adam_beta1, 0.9, 0.0, 0.999_999)?,
+            beta2: rules.number("adam_beta2", file.adam_beta2, 0.999, 0.0, 0.999_999_9)?,
+            epsilon: rules.number("adam_epsilon", file.adam_epsilon, 1e-8, 1e-30, 1.0)?,
+            weight_decay: rules.number("weight_decay", file.weight_decay, 0.0, 0.0, 10.0)?,
         },
-        sgd_momentum: number("sgd_momentum", file.sgd_momentum, 0.0, 0.0, 0.999_999)?,
+        sgd_momentum: rules.number("sgd_momentum", file.sgd_momentum, 0.0, 0.0, 0.999_999)?,
         loraplus_lr_ratio: ratio("loraplus_lr_ratio", file.loraplus_lr_ratio, 1e6)?,
         embedding_lr: ratio("embedding_lr", file.embedding_lr, 10.0)?,
         in_backward,
@@ -175,20 +190,24 @@ fn moments(args: Option<&str>, name: OptimName) -> Result<[MomentDtype; 2], Reci
     Ok(moments)
 }
 
-pub(super) fn clip(file: &RecipeFile) -> Result<Clip, RecipeError> {
-    let norm = number("max_grad_norm", file.max_grad_norm, 1.0, 0.0, 1e9)?;
+pub(super) fn clip(rules: Rules, file: &RecipeFile) -> Result<Clip, RecipeError> {
+    let norm = rules.number("max_grad_norm", file.max_grad_norm, 1.0, 0.0, 1e9)?;
     Ok(Clip(Some(norm).filter(|norm| *norm > 0.0)))
 }
 
-pub(super) fn checkpointing(file: &RecipeFile) -> Result<Checkpointing, RecipeError> {
-    let steps = count("save_steps", file.save_steps, 500, 0, 1 << 40)? as u64;
+pub(super) fn checkpointing(rules: Rules, file: &RecipeFile) -> Result<Checkpointing, RecipeError> {
+    let steps = rules.count("save_steps", file.save_steps, 500, 0, 1 << 40)? as u64;
     Ok(Checkpointing {
         save_steps: Some(steps).filter(|steps| *steps > 0),
-        save_total_limit: count("save_total_limit", file.save_total_limit, 2, 1, 10_000)?,
+        save_total_limit: rules.count("save_total_limit", file.save_total_limit, 2, 1, 10_000)?,
     })
 }
 
-pub(super) fn evaluation(file: &RecipeFile, held_out: &HeldOut) -> Result<Evaluation, RecipeError> {
+pub(super) fn evaluation(
+    rules: Rules,
+    file: &RecipeFile,
+    held_out: &HeldOut,
+) -> Result<Evaluation, RecipeError> {
     let nothing = *held_out == HeldOut::None;
     let keys = [
         ("eval_strategy", file.eval_strategy.is_some_and(|s| s != EvalStrategy::No)),
@@ -197,7 +216,7 @@ pub(super) fn evaluation(file: &RecipeFile, held_out: &HeldOut) -> Result<Evalua
         ("early_stopping_patience", file.early_stopping_patience.is_some()),
     ];
     if nothing {
-        absent(&keys, "without `eval_dataset` or `test_split_size`")?;
+        rules.absent(&keys, "without `eval_dataset` or `test_split_size`")?;
     }
     let metric = file.metric_for_best_model.clone().unwrap_or("eval_loss".into());
     let default = match file.eval_steps {
@@ -209,13 +228,13 @@ pub(super) fn evaluation(file: &RecipeFile, held_out: &HeldOut) -> Result<Evalua
     let threshold = file.early_stopping_threshold;
     if patience.is_none() {
         let key = [("early_stopping_threshold", threshold.is_some())];
-        absent(&key, "without `early_stopping_patience`")?;
+        rules.absent(&key, "without `early_stopping_patience`")?;
     }
     Ok(Evaluation {
         strategy: file.eval_strategy.unwrap_or(default),
-        steps: count("eval_steps", file.eval_steps, 500, 1, 1 << 40)? as u64,
+        steps: rules.count("eval_steps", file.eval_steps, 500, 1, 1 << 40)? as u64,
         on_start: file.eval_on_start.unwrap_or(false),
-        micro_batch: count(
+        micro_batch: rules.count(
             "per_device_eval_batch_size",
             file.per_device_eval_batch_size,
             8,
@@ -230,8 +249,15 @@ pub(super) fn evaluation(file: &RecipeFile, held_out: &HeldOut) -> Result<Evalua
         early_stopping: patience
             .map(|n| -> Result<_, RecipeError> {
                 Ok(EarlyStopping {
-                    patience: count("early_stopping_patience", Some(n), 1, 1, 1 << 40)? as u64,
-                    threshold: number("early_stopping_threshold", threshold, 0.0, 0.0, 1e9)?,
+                    patience: rules.count("early_stopping_patience", Some(n), 1, 1, 1 << 40)?
+                        as u64,
+                    threshold: rules.number(
+                        "early_stopping_threshold",
+                        threshold,
+                        0.0,
+                        0.0,
+                        1e9,
+                    )?,
                 })
             })
             .transpose()?,
