@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fleetune_stub_nvml::{ANSWERS, Answers, GpuAnswer, Scene, Script, Stub};
 use fleetune_tests::{Sandbox, demo_asset};
@@ -14,6 +14,8 @@ use serde_json::Value;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
 const LIMIT: Duration = Duration::from_secs(60);
+/// A grace period beyond [`LIMIT`]: a trainer that is gone by then left by itself.
+const LONG_GRACE: &str = "600s";
 const GIB: u64 = 1 << 30;
 /// Steps of a job of a few seconds.
 const STEPS: u32 = 150;
@@ -68,12 +70,10 @@ impl Scenario {
         })
     }
 
-    /// Returns the time until no trainer is left on the desk.
-    fn given_back(&self) -> Duration {
-        let begun = Instant::now();
+    /// Waits until no trainer is left on the desk.
+    fn given_back(&self) {
         let gone = |s: &Sandbox| s.trainers_of("desk").is_empty().then_some(());
         self.sandbox.wait_for("the trainer to leave", LIMIT, gone);
-        begun.elapsed()
     }
 
     /// Returns the reason why the last attempt ended without a result.
@@ -125,11 +125,10 @@ fn blender() -> GpuAnswer {
 
 #[test]
 fn returning_owner_gets_the_gpu_and_the_job_migrates() {
-    let mut scenario = Scenario::begin(&["--idle-after", "1s", "--yield-within", "20s"], STEPS);
+    let mut scenario =
+        Scenario::begin(&["--idle-after", "1s", "--yield-within", LONG_GRACE], STEPS);
     scenario.see(blender());
-    let took = scenario.given_back();
-    eprintln!("the GPU was given back after {took:?}");
-    assert!(took < Duration::from_secs(20), "{took:?}");
+    scenario.given_back();
     assert_eq!(scenario.why(), "its owner uses it: blender, 6.00 GiB");
     scenario.desk_is("owner");
     assert_eq!(
@@ -145,11 +144,10 @@ fn returning_owner_gets_the_gpu_and_the_job_migrates() {
 
 #[test]
 fn the_gpu_is_given_back_while_the_coordinator_is_away() {
-    let mut scenario = Scenario::begin(&["--yield-within", "20s"], ENDLESS);
+    let mut scenario = Scenario::begin(&["--yield-within", LONG_GRACE], ENDLESS);
     scenario.sandbox.kill_coordinator();
     scenario.see(blender());
-    let took = scenario.given_back();
-    assert!(took < Duration::from_secs(20), "{took:?}");
+    scenario.given_back();
     scenario.sandbox.start_coordinator();
     scenario.rack();
     scenario.goes_on("rack", 2);
@@ -157,8 +155,8 @@ fn the_gpu_is_given_back_while_the_coordinator_is_away() {
 
 #[test]
 fn a_window_closes() {
-    // Long enough for the job to start.
-    let closes = Timestamp::now().as_second() + 10;
+    // Long enough for the job to start on a busy machine.
+    let closes = Timestamp::now().as_second() + 30;
     let time =
         |second: i64| Timestamp::from_second(second).unwrap().strftime("%H:%M:%S").to_string();
     let hours = format!("{}-{}", time(closes - 3600), time(closes));

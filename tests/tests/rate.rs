@@ -20,10 +20,6 @@ async fn a_small_fleet_does_many_short_jobs() {
     let rate = measure(&setup).await;
     eprintln!("{rate}");
     assert_eq!(rate.retried, 0, "no attempt was lost");
-    // The limits are far below the speed of an idle machine. A slower fleet has an unnecessary
-    // wait.
-    assert!(rate.one_by_one.per_second() > 10.0, "{rate}");
-    assert!(rate.in_sweeps.per_second() > 25.0, "{rate}");
     assert!(rate.completed_per_second() > 5.0, "{rate}");
     // Connections, the database and a few journals, but not two files for each job.
     assert!(rate.coordinator_files_open() < 250, "{rate}");

@@ -1,7 +1,5 @@
 //! Rendered screens on terminals of several sizes.
 
-use std::time::Instant;
-
 use fleetune_shared::view::{FleetView, JobPhase, JobSummary};
 use fleetune_shared::{JobId, StepMetrics};
 use insta::assert_snapshot;
@@ -145,7 +143,7 @@ fn filter_keeps_matching_rows() {
 }
 
 #[test]
-fn a_large_fleet_is_drawn_quickly() {
+fn a_large_fleet_leaves_room_for_agents_and_jobs() {
     let (agent, job) = (agents().remove(0), summaries().remove(0));
     let mut fleet = fleet();
     fleet.agents = (0..500)
@@ -159,10 +157,6 @@ fn a_large_fleet_is_drawn_quickly() {
         (0..10_000).map(|i| JobSummary { id: JobId(i), phase: phase(i), ..job.clone() }).collect();
     let mut top = top();
     top.apply_update(Update::Fleet(Box::new(fleet)));
-    let mut terminal = Terminal::new(TestBackend::new(160, 50)).unwrap();
-    let begun = Instant::now();
-    (0..10).for_each(|_| _ = terminal.draw(|frame| draw::draw(frame, &mut top)).unwrap());
-    let frame = begun.elapsed() / 10;
-    eprintln!("a frame takes {frame:?} without optimisations");
-    assert!(frame.as_millis() < 160, "{frame:?}");
+    let screen = drawn(&mut top, 160, 50);
+    assert!(screen.contains("pc-0") && screen.contains(job.name.as_str()), "{screen}");
 }

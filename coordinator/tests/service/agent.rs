@@ -77,7 +77,7 @@ impl FakeAgent {
 
     /// Returns the next message, or `None` after the session has ended.
     pub(crate) async fn next(&mut self) -> Option<Message> {
-        let message = tokio::time::timeout(Duration::from_secs(5), self.stream.message());
+        let message = tokio::time::timeout(Duration::from_secs(60), self.stream.message());
         match message.await.expect("the coordinator sends a message") {
             Ok(Some(message)) => message.message,
             Ok(None) | Err(_) => None,

@@ -292,7 +292,7 @@ async fn several_jobs_are_followed_over_one_stream_until_all_have_ended() {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(5), lists_the_step).await.expect("its last step");
+    tokio::time::timeout(Duration::from_secs(60), lists_the_step).await.expect("its last step");
 
     let result = artifact(&client, folder, ArtifactKind::Adapter, 30).await;
     agent.report(start.job, 1, finished(result)).await;

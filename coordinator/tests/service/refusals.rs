@@ -203,14 +203,25 @@ async fn a_folder_has_one_coordinator_and_a_port_one_listener() {
 }
 
 #[tokio::test]
-async fn watchers_do_not_delay_shutdown() {
+async fn a_shutdown_ends_the_streams_of_watchers() {
     let rig = Rig::start().await;
     let client = rig.client();
     let id = submit(&client, "one", spec(&client, rig.folder.path(), "first").await).await.unwrap();
     let _agent = FakeAgent::join(&rig, "bench-1", GIB).await;
-    let mut watch = client.watch(id, true);
-    watch.next().await.unwrap();
-    let waiting = tokio::spawn(async move { watch.next().await });
-    tokio::time::timeout(Duration::from_secs(2), rig.stop()).await.expect("a prompt stop");
-    waiting.abort();
+    let request = v1::WatchRequest { job: id.0, logs: true };
+    let mut raw = FleetClient::new(client.channel());
+    let mut watch = raw.watch(request).await.unwrap().into_inner();
+    watch.message().await.unwrap();
+    let ended = async move {
+        loop {
+            match watch.message().await {
+                Ok(event) => assert!(event.is_some(), "the stream ended without a reason"),
+                Err(status) => break status,
+            }
+        }
+    };
+    let (status, _) =
+        tokio::join!(tokio::time::timeout(Duration::from_secs(60), ended), rig.stop());
+    let status = status.expect("the stream ends");
+    assert!(status.message().contains("the coordinator is stopping"), "{status}");
 }

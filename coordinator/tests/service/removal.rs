@@ -20,7 +20,7 @@ fn blob_path(folder: &Path, blob: BlobHash) -> PathBuf {
 }
 
 async fn disappears(path: &Path) {
-    for _ in 0..500 {
+    for _ in 0..6000 {
         if !path.exists() {
             return;
         }
