@@ -36,7 +36,7 @@ pub(crate) struct Attention {
 }
 
 /// Tensors kept for the backward pass: per token the input, q, k, v, the output and log-sum-exp of
-/// attention, and `rstd` of the norms. The estimator in `shared` counts exactly these.
+/// attention, and `rstd` of the norms. The estimator in `estimate` counts exactly these.
 #[derive(Debug)]
 pub(crate) struct AttentionSaved {
     x: Tensor,

@@ -27,7 +27,7 @@ pub(crate) struct Mlp {
 }
 
 /// Tensors kept for the backward pass: per token the input, gate, up and `rstd` of the norms. The
-/// estimator in `shared` counts exactly these.
+/// estimator in `estimate` counts exactly these.
 #[derive(Debug)]
 pub(crate) struct MlpSaved {
     x: Tensor,
