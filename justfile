@@ -10,6 +10,12 @@ verify:
     cargo clippy --workspace --all-targets -- -D warnings
     cargo test --workspace
 
+# The ignored tests too, or those that match FILTER. CONTRIBUTING.md lists what they need.
+test-all *FILTER:
+    scripts/fetch-smollm2
+    scripts/fetch-vocabularies
+    cargo test --workspace -- --include-ignored --skip raft::crash::child --skip peft_adapters_generate {{FILTER}}
+
 # Formats, and applies what clippy can apply by itself.
 fix:
     cargo fmt --all
@@ -19,7 +25,7 @@ fix:
 demo *ARGS:
     cargo run --release -- demo {{ARGS}}
 
-# The real model of the walk-through and of the parity tests.
+# The real model of the parity tests and benchmarks.
 fetch-smollm2:
     scripts/fetch-smollm2
 
@@ -39,7 +45,7 @@ bench-peers *ARGS:
 
 # Kills coordinator, agent and trainer at random moments, RUNS times each.
 chaos RUNS="20":
-    FLEETUNE_CHAOS_RUNS={{RUNS}} cargo test -p fleetune-tests --test chaos -- --nocapture
+    FLEETUNE_CHAOS_RUNS={{RUNS}} cargo test --workspace --test chaos -- --nocapture
 
 # Compiles the GPU kernels that the binary embeds. Needs python3 and no GPU.
 kernels:

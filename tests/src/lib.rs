@@ -23,17 +23,3 @@ pub fn fixture(name: &str) -> PathBuf {
 pub fn demo_asset(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../cli/assets/demo").join(name)
 }
-
-/// Returns the path of the tutorial's real model, if `scripts/fetch-smollm2` has downloaded it.
-#[must_use]
-pub fn smollm2() -> Option<PathBuf> {
-    let fetched =
-        PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../models/SmolLM2-135M-Instruct.Q4_1.gguf");
-    let path = std::env::var_os("FLEETUNE_SMOLLM2").map_or(fetched, PathBuf::from);
-    if path.is_file() {
-        Some(path)
-    } else {
-        eprintln!("skipped: no SmolLM2 at {}; scripts/fetch-smollm2 gets it", path.display());
-        None
-    }
-}

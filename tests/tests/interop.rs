@@ -122,11 +122,9 @@ fn adapters_are_made_for_peft_to_open() {
 
 /// Tests adapters in folders written by `tests/interop/make_in_peft.py`.
 #[test]
+#[ignore = "needs PEFT; tests/interop/run starts it"]
 fn peft_adapters_generate_and_continue_training() {
-    let Some(all) = std::env::var_os("FLEETUNE_INTEROP_IN").map(PathBuf::from) else {
-        eprintln!("skipped: FLEETUNE_INTEROP_IN is not set, see tests/interop/run");
-        return;
-    };
+    let all = std::env::var_os("FLEETUNE_INTEROP_IN").expect("the folder of tests/interop/run");
     let base = fixture("models/tiny-llama");
     let mut seen = 0;
     for kind in fs::read_dir(&all).expect("a folder").flatten().map(|entry| entry.path()) {

@@ -3,7 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use fleetune_tests::{Sandbox, fixture, smollm2};
+use fleetune_test_support::smollm2;
+use fleetune_tests::{Sandbox, fixture};
 
 const QUESTION: &str = "What is the opposite of early?";
 
@@ -14,8 +15,9 @@ fn answer(sandbox: &Sandbox, model: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs scripts/fetch-smollm2"]
 fn real_model_is_trained_pulled_merged_and_sampled() {
-    let Some(model) = smollm2() else { return };
+    let model = smollm2();
     let mut sandbox = Sandbox::new(env!("CARGO_BIN_EXE_fleetune-under-test"));
     sandbox.start_agent("bench", "10GiB");
     let recipe = sandbox.folder().join("captain.yaml");

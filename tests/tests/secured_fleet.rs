@@ -6,39 +6,24 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
-use std::{env, fs, thread};
+use std::{fs, thread};
 
 use fleetune_proto::tls::{Credentials, Proof};
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::{BlobHash, ByteSize};
+use fleetune_test_support::in_child_process;
 use fleetune_tests::{Process, demo_asset};
 use serde_json::Value;
 use tempfile::TempDir;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
-/// Set in the process that runs inside new namespaces.
-const INSIDE: &str = "FLEETUNE_TEST_NAMESPACES";
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Runs a test of this file again in new network and mount namespaces. Returns `true` inside of them.
-fn in_namespaces(test: &str) -> bool {
-    if env::var_os(INSIDE).is_some() {
-        return true;
-    }
+/// Runs `body` in new network and mount namespaces.
+fn in_namespaces(body: fn()) {
     let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
     let user = if is_root { &[][..] } else { &["--user", "--map-root-user"] };
-    let unshare = |command: &[&str]| {
-        let mut unshare = Command::new("unshare");
-        unshare.args(user).args(["--net", "--mount", "--"]).args(command).env(INSIDE, "1");
-        unshare.status().is_ok_and(|status| status.success())
-    };
-    if !unshare(&["ip", "link", "show"]) {
-        eprintln!("skipped: needs iproute2, and root or user namespaces");
-        return false;
-    }
-    let own = env::current_exe().unwrap();
-    assert!(unshare(&[own.to_str().unwrap(), "--exact", test, "--nocapture"]));
-    false
+    in_child_process(&[&["unshare"], user, &["--net", "--mount", "--"]].concat(), body);
 }
 
 fn sh(command: &str) {
@@ -172,10 +157,12 @@ fn credentials_of(home: &Path, agent: &str) -> Credentials {
 }
 
 #[test]
+#[ignore = "needs iproute2, dpkg-deb, and root or user namespaces"]
 fn a_fleet_on_several_machines_admits_only_those_with_tokens() {
-    if !in_namespaces("a_fleet_on_several_machines_admits_only_those_with_tokens") {
-        return;
-    }
+    in_namespaces(admit_and_refuse);
+}
+
+fn admit_and_refuse() {
     let begun = Instant::now();
     let mut lab = Lab::new(&["head", "gpu1", "gpu2", "gpu3", "desk", "guest", "rival"]);
     let recipe = lab.home("desk").join("recipe.yaml");
@@ -259,10 +246,12 @@ fn a_fleet_on_several_machines_admits_only_those_with_tokens() {
 }
 
 #[test]
+#[ignore = "needs iproute2, dpkg-deb, and root or user namespaces"]
 fn agent_that_joined_over_loopback_restarts_without_its_token() {
-    if !in_namespaces("agent_that_joined_over_loopback_restarts_without_its_token") {
-        return;
-    }
+    in_namespaces(join_over_loopback_and_restart);
+}
+
+fn join_over_loopback_and_restart() {
     let mut lab = Lab::new(&["head"]);
     lab.start("head", "coordinator --listen 0.0.0.0:7070");
     let _coordinator = lab.running.remove("head");

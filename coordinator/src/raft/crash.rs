@@ -20,7 +20,7 @@ fn settings() -> NodeSettings {
 #[tokio::test]
 #[ignore = "the other half of the test below"]
 async fn child() {
-    let Ok(folder) = std::env::var(FOLDER) else { return };
+    let folder = std::env::var(FOLDER).expect("the test below starts this one");
     let running = Running::start(Path::new(&folder), &settings());
     let begin = running.lines().await.len();
     for number in begin.. {

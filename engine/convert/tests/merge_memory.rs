@@ -1,8 +1,5 @@
-//! Memory use of merging. These tests need their own process and run one after the other, because
-//! the allocator counts the memory of the whole process.
-
-#[path = "../../test_model.rs"]
-mod test_model;
+//! Memory use of merging. Each test needs its own process, because the allocator counts the
+//! memory of the whole process.
 
 use fleetune_compute::memory;
 use fleetune_convert::merge::{ModelMergeOrder, merge, merge_models};
@@ -10,6 +7,7 @@ use fleetune_model::Model;
 use fleetune_shared::{
     Device, MergeOnto, MergeOrder, ModelMerge, Recipe, TrainOrder, TrainerEvent,
 };
+use fleetune_test_support::{in_child_process, smollm2};
 use fleetune_train::{Observer, train};
 use serde_json::json;
 
@@ -23,14 +21,13 @@ impl Observer for SilentObserver {
 }
 
 #[test]
-fn merging_stays_within_its_memory() {
-    models_are_merged_in_four_tensors();
-    an_adapter_is_merged_within_its_estimate();
+#[ignore = "needs scripts/fetch-smollm2"]
+fn an_adapter_is_merged_within_its_estimate() {
+    in_child_process(&[], train_and_merge_smollm2);
 }
 
-/// Trains an adapter of the real model, if available (`scripts/fetch-smollm2`), and merges it.
-fn an_adapter_is_merged_within_its_estimate() {
-    let Some(model) = test_model::smollm2() else { return };
+fn train_and_merge_smollm2() {
+    let model = smollm2();
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("rows.jsonl");
     std::fs::write(&data, "{\"text\": \"The capital of France is Paris.\"}\n").unwrap();
@@ -63,6 +60,7 @@ fn an_adapter_is_merged_within_its_estimate() {
 }
 
 /// Merges five models of 26 MB each, whose largest tensor has 8 MB.
+#[test]
 fn models_are_merged_in_four_tensors() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();

@@ -37,13 +37,14 @@ mod tests {
     use super::*;
     use crate::adapter::Adapter;
     use crate::{DropoutState, Policy};
-    use fleetune_compute::gpu::{Account, stand_in};
+    use fleetune_compute::gpu::{Account, Gpu};
     use fleetune_compute::ops::Cuda;
     use fleetune_compute::optim::{AdamW, ElementRule, Rounding, Step, TensorUpdate};
     use fleetune_compute::quant::{
         self, Absmax, Bf16Tensor, FourBitKind, QuantizedMatrix, QuantizedStorage, Weight,
     };
     use fleetune_data::{IGNORED, MicroBatch, Row};
+    use fleetune_test_support::stand_in_driver;
 
     fn model(name: &str, how: Quantization) -> Model {
         let folder: PathBuf =
@@ -97,9 +98,13 @@ mod tests {
         (difference / expected.iter().map(|e| square(*e)).sum::<f64>()).sqrt()
     }
 
+    fn stand_in() -> Gpu {
+        Gpu::open(0, Some(stand_in_driver())).unwrap()
+    }
+
     /// Compares a pass on the GPU with one on the CPU; `off` is the relative error allowed.
     fn same(name: &str, how: Quantization, off: f64, learn: &dyn Fn(&mut Model)) {
-        let Some(gpu) = stand_in() else { return };
+        let gpu = stand_in();
         let [mut here, mut there] = [(); 2].map(|()| {
             let mut model = model(name, how);
             learn(&mut model);
@@ -124,6 +129,7 @@ mod tests {
     const EXACT: f64 = 2e-5;
 
     #[test]
+    #[ignore = "needs a C++ compiler"]
     fn adapter_training_matches_on_gpu_and_cpu() {
         let f32 = Quantization::Float32;
         let dora = AdapterConfig { use_dora: true, lora_dropout: 0.25, ..lora() };
@@ -144,6 +150,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs a C++ compiler"]
     fn full_training_matches_on_gpu_and_cpu() {
         for name in ["tiny-llama", "tiny-gemma3", "tiny-qwen2"] {
             same(name, Quantization::Float32, EXACT, &Model::train_full);
@@ -154,6 +161,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs a C++ compiler"]
     fn packed_weights_are_unpacked_on_a_gpu_as_on_the_cpu() {
         for double in [false, true] {
             let four = FourBit { kind: FourBitType::Nf4, double, bfloat16: false };
@@ -165,8 +173,8 @@ mod tests {
 
     /// Returns the work of a step of Llama-3.1-8B's shape with `layers` layers: NF4, LoRA with r = 16
     /// on all linear layers, two rows of 2,048 tokens, AdamW.
-    fn work_of_8b(layers: usize) -> Option<Account> {
-        let mut gpu = stand_in()?;
+    fn work_of_8b(layers: usize) -> Account {
+        let mut gpu = stand_in();
         gpu.disabled = Some(fleetune_compute::gpu::ALL);
         let gpu = Arc::new(gpu);
         let cuda: Arc<dyn Backend> = Arc::new(Cuda::new(gpu.clone(), DType::BF16));
@@ -225,13 +233,14 @@ mod tests {
                 moments: moments.into(),
             });
         cuda.update(&updates.collect::<Vec<_>>()).unwrap();
-        gpu.account(false)
+        gpu.account(false).unwrap()
     }
 
     /// The numbers are printed for `docs/benchmarks`.
     #[test]
+    #[ignore = "needs a C++ compiler"]
     fn a_step_of_an_8b_model_is_predicted_from_its_launches() {
-        let (Some(one), Some(two)) = (work_of_8b(1), work_of_8b(2)) else { return };
+        let (one, two) = (work_of_8b(1), work_of_8b(2));
         // Every layer does the same work.
         let whole = |of: &dyn Fn(&Account) -> f64| of(&one) + 31.0 * (of(&two) - of(&one));
         let launches = whole(&|account| account.launches() as f64);

@@ -5,14 +5,12 @@
 //!
 //! This test needs its own process, because the allocator counts the memory of the whole process.
 
-#[path = "../../test_model.rs"]
-mod test_model;
-
 use std::path::{Path, PathBuf};
 
 use fleetune_compute::memory;
 use fleetune_model::{Model, save, spec_of};
 use fleetune_shared::{ByteSize, Device, Estimate, Recipe, TrainOrder, TrainerEvent};
+use fleetune_test_support::smollm2;
 use fleetune_train::bench::write_rows;
 use fleetune_train::{Observer, train};
 use serde_json::json;
@@ -140,19 +138,18 @@ fn estimate_matches_measured_peak() {
     let folder = tempfile::tempdir().unwrap();
     let only = std::env::var("FLEETUNE_ESTIMATE_CASE").ok();
     let model = match only {
-        Some(_) => test_model::smollm2().expect("the real model for FLEETUNE_ESTIMATE_CASE"),
+        Some(_) => smollm2(),
         None => few_layers(folder.path()),
     };
+    let asked = |name: &str| match only.as_deref() {
+        None => EVERY_TIME.contains(&name),
+        Some("all") => true,
+        Some(part) => name.contains(part),
+    };
+    let cases: Vec<_> = CASES.iter().filter(|(name, ..)| asked(name)).collect();
+    assert!(!cases.is_empty(), "FLEETUNE_ESTIMATE_CASE matches no case");
     let mut far = Vec::new();
-    for (name, size, keys) in CASES {
-        let asked = match only.as_deref() {
-            None => EVERY_TIME.contains(name),
-            Some("all") => true,
-            Some(part) => name.contains(part),
-        };
-        if !asked {
-            continue;
-        }
+    for (name, size, keys) in cases {
         let (peak, estimate) = run(folder.path(), &model, *size, keys, None);
         let total = estimate.total();
         let tensors = total.0 - estimate.runtime.0;

@@ -3,9 +3,6 @@
 //! These tests need their own process, because the allocator counts the memory of the whole
 //! process.
 
-#[path = "../../test_model.rs"]
-mod test_model;
-
 use std::path::{Path, PathBuf};
 
 use fleetune_compute::ops::{AttentionShape, Backend, F32Cpu, Span};
@@ -16,6 +13,7 @@ use fleetune_shared::recipe::{self, FourBitType, Quantization};
 use fleetune_shared::{
     ByteSize, Device, FailureKind, Recipe, TrainOrder, TrainSummary, TrainerEvent,
 };
+use fleetune_test_support::{in_child_process, smollm2};
 use fleetune_train::{Observer, train};
 use serde_json::{Value, json};
 
@@ -104,7 +102,6 @@ fn a_run_stays_within_its_estimate_and_its_limit() {
     every_block_stays_within_its_estimate(folder.path());
     a_weight_of_four_bits_is_never_whole_in_f32();
     a_full_run_holds_less_where_it_is_told_to();
-    smollm2();
 }
 
 /// Measures full fine-tuning of 8 blocks of 4 MiB with each setting that reduces weights, gradients
@@ -241,11 +238,13 @@ fn every_block_stays_within_its_estimate(folder: &Path) {
     }
 }
 
-/// Tests a real model, if available (`scripts/fetch-smollm2`).
-fn smollm2() {
-    let Some(path) = test_model::smollm2() else { return };
-    let folder = tempfile::tempdir().unwrap();
-    let summary = run(folder.path(), &path, (2, 256), None, &json!({})).unwrap();
-    show("SmolLM2-135M in its own blocks, 2 × 256", &summary);
-    assert!(summary.memory_bytes_peak < summary.estimate.unwrap().total());
+#[test]
+#[ignore = "needs scripts/fetch-smollm2"]
+fn smollm2_stays_within_its_estimate() {
+    in_child_process(&[], || {
+        let folder = tempfile::tempdir().unwrap();
+        let summary = run(folder.path(), &smollm2(), (2, 256), None, &json!({})).unwrap();
+        show("SmolLM2-135M in its own blocks, 2 × 256", &summary);
+        assert!(summary.memory_bytes_peak < summary.estimate.unwrap().total());
+    });
 }

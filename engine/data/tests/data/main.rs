@@ -12,6 +12,3 @@ mod sets;
 mod smollm2;
 mod vocabularies;
 mod whole_rows;
-
-#[path = "../../../test_model.rs"]
-mod test_model;

@@ -1,12 +1,11 @@
-//! Tests with the real SmolLM2-135M-Instruct, if available: `FLEETUNE_SMOLLM2` or `models/` after
-//! `scripts/fetch-smollm2`.
+//! Tests with the real SmolLM2-135M-Instruct.
 
 use std::collections::BTreeMap;
 
 use fleetune_data::{ChatTemplate, Conversation, Tokenizer};
+use fleetune_test_support::smollm2;
 
 use crate::bench::fixtures;
-use crate::test_model::smollm2;
 
 /// Returns token ids from transformers, which converts the tokenizer from the same file.
 fn reference() -> BTreeMap<String, Vec<u32>> {
@@ -15,8 +14,9 @@ fn reference() -> BTreeMap<String, Vec<u32>> {
 }
 
 #[test]
+#[ignore = "needs scripts/fetch-smollm2"]
 fn the_gguf_tokenizer_gives_transformers_ids() {
-    let Some(path) = smollm2() else { return };
+    let path = smollm2();
     let tokenizer = Tokenizer::load(&path).unwrap();
     let reference = reference();
     let text = tokenizer.decode(&reference["text"]).unwrap();

@@ -1,11 +1,9 @@
 //! GGUF tokenizers, compared with llama.cpp's vocabulary files and expected ids.
-//!
-//! The tests run if `FLEETUNE_GGML_VOCABULARIES` names a folder with `ggml-vocab-*.gguf` files and
-//! their `.inp` and `.out` files. llama.cpp's sources have them in `models/`.
 
 use std::path::{Path, PathBuf};
 
 use fleetune_data::Tokenizer;
+use fleetune_test_support::ggml_vocabularies;
 
 /// Vocabulary files with supported tokenizers.
 const FILES: [&str; 5] = ["llama-spm", "phi-3", "llama-bpe", "gpt-2", "qwen2"];
@@ -16,13 +14,18 @@ fn beside(path: &Path, end: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs scripts/fetch-vocabularies"]
 fn gguf_tokenizers_give_llama_cpps_ids() {
-    let Some(folder) = std::env::var_os("FLEETUNE_GGML_VOCABULARIES") else { return };
+    let folder = ggml_vocabularies();
     for name in FILES {
-        let path = Path::new(&folder).join(format!("ggml-vocab-{name}.gguf"));
+        let path = folder.join(format!("ggml-vocab-{name}.gguf"));
         let tokenizer = Tokenizer::load(&path).unwrap();
         let (texts, ids) = (beside(&path, "inp"), beside(&path, "out"));
-        let texts: Vec<_> = texts.split("\n__ggml_vocab_test__\n").collect();
+        let texts: Vec<_> = texts.split_terminator("\n__ggml_vocab_test__\n").collect();
+        assert!(
+            !texts.is_empty() && texts.len() == ids.lines().count(),
+            "{name}: incomplete files"
+        );
         let mut wrong = Vec::new();
         for (text, ids) in texts.iter().zip(ids.lines()) {
             let expected: Vec<u32> = ids.split_whitespace().map(|id| id.parse().unwrap()).collect();

@@ -14,9 +14,6 @@ mod parity;
 mod quantized;
 mod smollm2;
 
-#[path = "../../../test_model.rs"]
-mod test_model;
-
 use std::collections::HashMap;
 use std::path::PathBuf;
 

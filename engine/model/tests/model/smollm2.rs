@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use fleetune_data::Conversation;
 use fleetune_model::Model;
 use fleetune_model::generate::{End, Generator, Settings};
+use fleetune_test_support::smollm2;
 use serde::Deserialize;
 
 use crate::fixture;
-use crate::test_model::smollm2;
 
 #[derive(Deserialize)]
 struct Reference {
@@ -20,8 +20,9 @@ struct Reference {
 }
 
 #[test]
+#[ignore = "needs scripts/fetch-smollm2"]
 fn smollm2_gives_the_logits_of_transformers() {
-    let Some(path) = smollm2() else { return };
+    let path = smollm2();
     let model = Model::load(&path).unwrap();
     let text = std::fs::read_to_string(fixture("logits/smollm2.json")).unwrap();
     let prompts: BTreeMap<String, Reference> = serde_json::from_str(&text).unwrap();
@@ -44,8 +45,9 @@ fn smollm2_gives_the_logits_of_transformers() {
 }
 
 #[test]
+#[ignore = "needs scripts/fetch-smollm2"]
 fn the_model_answers_as_in_transformers() {
-    let Some(path) = smollm2() else { return };
+    let path = smollm2();
     let generator = Generator::load(&path, None).unwrap();
     assert_eq!(generator.stop_ids(), [2]);
     let mut told = String::new();

@@ -3,48 +3,48 @@
 
 use fleetune_compute::EngineError;
 use fleetune_shared::{ByteSize, Device, FailureKind, runtime_bytes};
-use serde_json::{Value, json};
+use fleetune_test_support::{in_child_process, stand_in_driver};
+use serde_json::json;
 
-use crate::{Scenario, device};
+use crate::Scenario;
 
-/// Returns a run of tiny Llama on a GPU. Prints a message and returns `None` if the tests run on
-/// the CPU.
-fn scenario(recipe: Value) -> Option<Scenario> {
-    if device() == Device::Cuda {
-        return Some(Scenario::tiny(recipe));
-    }
-    eprintln!("\nSKIPPED: no GPU; scripts/test-behind-stand-in runs this test without one\n");
-    None
+fn behind_stand_in(body: impl FnOnce()) {
+    let libraries = format!("LD_LIBRARY_PATH={}", stand_in_driver().parent().unwrap().display());
+    in_child_process(&[&libraries, "FLEETUNE_TEST_DEVICE=cuda"], body);
 }
 
 #[test]
+#[ignore = "needs a C++ compiler"]
 fn gpu_tracks_the_memory_of_a_run() {
-    let Some(scenario) = scenario(json!({"use_peft": false, "max_steps": 2})) else { return };
-    let summary = scenario.run().0.unwrap();
-    // The run needs at least weights and gradients, and less than ten times as much.
-    let weights = 4 * summary.trainable_parameters;
-    let held = summary.memory_bytes_peak.0 - runtime_bytes(Device::Cuda).0;
-    assert!(2 * weights < held && held < 20 * weights, "{held} for weights of {weights}");
+    behind_stand_in(|| {
+        let scenario = Scenario::tiny(json!({"use_peft": false, "max_steps": 2}));
+        let summary = scenario.run().0.unwrap();
+        // The run needs at least weights and gradients, and less than ten times as much.
+        let weights = 4 * summary.trainable_parameters;
+        let held = summary.memory_bytes_peak.0 - runtime_bytes(Device::Cuda).0;
+        assert!(2 * weights < held && held < 20 * weights, "{held} for weights of {weights}");
+    });
 }
 
 #[test]
+#[ignore = "needs a C++ compiler"]
 fn a_run_keeps_to_its_part_of_a_gpu() {
-    let Some(scenario) = scenario(json!({"max_steps": 2, "gradient_checkpointing": false})) else {
-        return;
-    };
-    let held = scenario.run().0.unwrap().memory_bytes_peak.0;
-    for (limit, fits) in [(held, true), (held - 1, false)] {
-        let mut bound =
-            Scenario { out: tempfile::tempdir().unwrap(), order: scenario.order.clone() };
-        bound.order.out = bound.out.path().join("out");
-        bound.order.memory_bytes_limit = Some(ByteSize(limit));
-        let result = bound.run().0;
-        match result {
-            Ok(_) => assert!(fits, "{limit}"),
-            Err(error) => {
-                assert!(!fits && matches!(error, EngineError::OutOfMemory { .. }), "{error}");
-                assert_eq!(error.kind(), FailureKind::OutOfMemory);
+    behind_stand_in(|| {
+        let scenario = Scenario::tiny(json!({"max_steps": 2, "gradient_checkpointing": false}));
+        let held = scenario.run().0.unwrap().memory_bytes_peak.0;
+        for (limit, fits) in [(held, true), (held - 1, false)] {
+            let mut bound =
+                Scenario { out: tempfile::tempdir().unwrap(), order: scenario.order.clone() };
+            bound.order.out = bound.out.path().join("out");
+            bound.order.memory_bytes_limit = Some(ByteSize(limit));
+            let result = bound.run().0;
+            match result {
+                Ok(_) => assert!(fits, "{limit}"),
+                Err(error) => {
+                    assert!(!fits && matches!(error, EngineError::OutOfMemory { .. }), "{error}");
+                    assert_eq!(error.kind(), FailureKind::OutOfMemory);
+                }
             }
         }
-    }
+    });
 }

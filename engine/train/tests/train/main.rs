@@ -11,9 +11,6 @@ mod preference;
 mod run;
 mod smollm2;
 
-#[path = "../../../test_model.rs"]
-mod test_model;
-
 use std::path::{Path, PathBuf};
 
 use fleetune_compute::{EngineError, Result};

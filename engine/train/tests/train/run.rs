@@ -8,7 +8,7 @@ use fleetune_model::{Model, ModelFingerprint};
 use fleetune_shared::{StepMetrics, TrainSummary, TrainerEvent};
 use serde_json::json;
 
-use crate::{Scenario, device, fixture};
+use crate::{Scenario, fixture};
 
 #[test]
 fn k_micro_batches_of_b_are_b_of_k() {
@@ -40,12 +40,8 @@ fn k_micro_batches_of_b_are_b_of_k() {
 
 #[test]
 fn large_micro_batch_is_split_into_sub_batches() {
-    if device() == fleetune_shared::Device::Cuda {
-        // GPUs process a micro-batch as a whole.
-        return;
-    }
     let run = |rows: u64, accumulation: u64| {
-        let scenario = Scenario::tiny(json!({
+        let mut scenario = Scenario::tiny(json!({
             "packing": true,
             "max_length": 512,
             "per_device_train_batch_size": rows,
@@ -53,6 +49,8 @@ fn large_micro_batch_is_split_into_sub_batches() {
             "lora_dropout": 0.1,
             "max_steps": 3,
         }));
+        // GPUs process a micro-batch as a whole.
+        scenario.order.device = fleetune_shared::Device::Cpu;
         let (summary, watch) = scenario.run();
         let summary = summary.unwrap();
         assert!(summary.tokens > 3 * 1024, "more than one sub-batch");

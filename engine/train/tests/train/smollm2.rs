@@ -1,5 +1,4 @@
-//! Training runs of the real SmolLM2-135M-Instruct from its GGUF file (`scripts/fetch-smollm2`),
-//! skipped if the file is missing.
+//! Training runs of the real SmolLM2-135M-Instruct from its GGUF file (`scripts/fetch-smollm2`).
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -7,10 +6,10 @@ use std::path::Path;
 use candle_core::{DType, Device, Tensor};
 use fleetune_model::Model;
 use fleetune_shared::recipe::{PeftType, RecipeFile};
+use fleetune_test_support::smollm2;
 use serde_json::{Value, json};
 
 use crate::curves::{Point, assert_follows, reference};
-use crate::test_model::smollm2;
 use crate::{Scenario, fixture, preference};
 
 /// Function that returns additional adapter tensors of a module, from its name and weight.
@@ -64,7 +63,7 @@ fn beginning_of(base: &Path, name: &str, steps: usize) -> (Scenario, Vec<Point>)
 }
 
 fn follows(name: &str, steps: usize, keys: Value, more: &More) {
-    let Some(base) = smollm2() else { return };
+    let base = smollm2();
     let (mut scenario, expected) = beginning_of(&base, name, steps);
     let init = scenario.out.path().join("init");
     initial(&base, &fixture("train/smollm2/lora.init"), &init, keys, more);
@@ -73,16 +72,19 @@ fn follows(name: &str, steps: usize, keys: Value, more: &More) {
 }
 
 #[test]
+#[ignore = "needs scripts/fetch-smollm2"]
 fn lora_on_smollm2_follows_peft() {
     follows("lora", MOST_STEPS, json!({}), &|_, _| Vec::new());
 }
 
 #[test]
+#[ignore = "needs scripts/fetch-smollm2"]
 fn rslora_on_smollm2_follows_peft() {
     follows("rslora", STEPS, json!({"use_rslora": true}), &|_, _| Vec::new());
 }
 
 #[test]
+#[ignore = "needs scripts/fetch-smollm2"]
 fn dora_on_smollm2_follows_peft() {
     follows("dora", STEPS, json!({"use_dora": true}), &|module, weight| {
         let key = format!("base_model.model.{module}.lora_magnitude_vector");
@@ -91,8 +93,9 @@ fn dora_on_smollm2_follows_peft() {
 }
 
 #[test]
+#[ignore = "needs scripts/fetch-smollm2"]
 fn ia3_on_smollm2_follows_peft() {
-    let Some(base) = smollm2() else { return };
+    let base = smollm2();
     let (mut scenario, expected) = beginning_of(&base, "ia3", STEPS);
     let file =
         RecipeFile { peft_type: Some(PeftType::Ia3), ..scenario.order.recipe.file().clone() };
@@ -101,8 +104,9 @@ fn ia3_on_smollm2_follows_peft() {
 }
 
 #[test]
+#[ignore = "needs scripts/fetch-smollm2"]
 fn preferences_on_smollm2_follow_trl() {
-    let Some(base) = smollm2() else { return };
+    let base = smollm2();
     for name in ["dpo_sigmoid", "kto"] {
         let (mut scenario, expected) = preference::reference(&base, "smollm2", name, 4);
         let stored = scenario.order.init_adapter.take().unwrap();
@@ -114,8 +118,9 @@ fn preferences_on_smollm2_follow_trl() {
 }
 
 #[test]
+#[ignore = "needs scripts/fetch-smollm2"]
 fn full_fine_tuning_of_smollm2_follows_pytorch() {
-    let Some(base) = smollm2() else { return };
+    let base = smollm2();
     let (scenario, expected) = beginning_of(&base, "full", STEPS);
     assert_follows("smollm2 full", &scenario, &expected);
 }

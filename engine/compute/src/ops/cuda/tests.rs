@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fleetune_test_support::stand_in_driver;
 use half::bf16;
 
 use super::*;
-use crate::gpu::{Arg, Launch, stand_in};
+use crate::gpu::{Arg, Launch};
 use crate::ops::F32Cpu;
 use crate::optim::{
     AdamW, ElementRule, Lion, Moment, MomentFormat, Sgd, Step, Values, update as update_on_cpu,
@@ -15,10 +16,14 @@ use crate::optim::{
 use crate::quant::{FourBit, FourBitKind, GgufBlocks, QuantizedMatrix, QuantizedStorage};
 use crate::selftest::{self, Size};
 
+fn stand_in() -> Gpu {
+    Gpu::open(0, Some(stand_in_driver())).unwrap()
+}
+
 /// Returns a backend that uses only Fleetune's kernels.
-fn cuda(activations: DType) -> Option<Cuda> {
-    let cuda = Cuda::new(Arc::new(stand_in()?), activations);
-    Some(Cuda { cublas: OnceLock::from(None), ..cuda })
+fn cuda(activations: DType) -> Cuda {
+    let cuda = Cuda::new(Arc::new(stand_in()), activations);
+    Cuda { cublas: OnceLock::from(None), ..cuda }
 }
 
 /// Sizes below, equal to and above those of warps, blocks and tiles.
@@ -51,9 +56,10 @@ fn sizes() -> [Size; 4] {
 }
 
 #[test]
+#[ignore = "needs a C++ compiler"]
 fn every_operation_matches_the_cpu() {
     for activations in FLOATS {
-        let Some(cuda) = cuda(activations) else { return };
+        let cuda = cuda(activations);
         for size in sizes() {
             for report in selftest::run(&cuda, &size, Duration::ZERO).unwrap() {
                 assert!(report.passed(), "{report:?} in {activations:?} at {size:?}");
@@ -64,8 +70,9 @@ fn every_operation_matches_the_cpu() {
 }
 
 #[test]
+#[ignore = "needs a C++ compiler"]
 fn invalid_launches_are_refused() {
-    let Some(cuda) = cuda(DType::F32) else { return };
+    let cuda = cuda(DType::F32);
     let refused = |args: &[Arg<'_>], text: &str| {
         let launch = Launch::new("half_a_barrier", 1, args);
         let error = cuda.gpu.launch(&launch).unwrap_err().to_string();
@@ -114,6 +121,7 @@ fn kernels() -> Vec<&'static str> {
 }
 
 #[test]
+#[ignore = "needs a C++ compiler"]
 fn a_kernel_that_does_nothing_is_noticed() {
     let kernels = kernels();
     assert!(kernels.len() > 40 && ELSEWHERE.iter().all(|kernel| kernels.contains(kernel)));
@@ -126,17 +134,18 @@ fn a_kernel_that_does_nothing_is_noticed() {
         let cases = || selftest::cases::all(&Size { head_dim, ..size }).unwrap();
         for index in 0..cases().len() {
             let run = |disabled| {
-                let mut gpu = stand_in()?;
+                let mut gpu = stand_in();
                 gpu.disabled = disabled;
                 gpu.account(true);
                 let cuda = Cuda::new(Arc::new(gpu), activations);
                 // A case keeps its weights on the first GPU that it runs on.
                 let report = selftest::run_case(&cases()[index], &cuda, Duration::ZERO);
-                Some((report.unwrap().passed(), cuda.gpu.account(false)?))
+                (report.unwrap().passed(), cuda.gpu.account(false).unwrap())
             };
-            let Some((true, account)) = run(None) else { return };
+            let (passed, account) = run(None);
+            assert!(passed, "case {index} fails in {activations:?} with all kernels");
             for kernel in account.kernels.into_keys() {
-                if unnoticed.contains(kernel) && !run(Some(kernel)).unwrap().0 {
+                if unnoticed.contains(kernel) && !run(Some(kernel)).0 {
                     unnoticed.remove(kernel);
                 }
             }
@@ -146,8 +155,9 @@ fn a_kernel_that_does_nothing_is_noticed() {
 }
 
 #[test]
+#[ignore = "needs a C++ compiler"]
 fn other_shapes_and_types_are_refused() {
-    let Some(cuda) = cuda(DType::F32) else { return };
+    let cuda = cuda(DType::F32);
     let zeros = |dims: &[usize]| Tensor::zeros(dims, DType::F32, &cuda.device()).unwrap();
     let refused = |result: Result<()>, text: &str| {
         let error = result.unwrap_err().to_string();
@@ -164,8 +174,9 @@ fn other_shapes_and_types_are_refused() {
 }
 
 #[test]
+#[ignore = "needs a C++ compiler"]
 fn views_copies_and_arithmetic_match_the_cpu() {
-    let Some(cuda) = cuda(DType::F32) else { return };
+    let cuda = cuda(DType::F32);
     let elements: Vec<f32> = (0..60).map(|i| (i as f32).sin()).collect();
     let cpu = Tensor::from_slice(&elements, (5, 12), &Device::Cpu).unwrap();
     let gpu = cpu.to_device(&cuda.device()).unwrap();
@@ -190,8 +201,9 @@ fn views_copies_and_arithmetic_match_the_cpu() {
 }
 
 #[test]
+#[ignore = "needs a C++ compiler"]
 fn noise_matches_the_cpu() {
-    let Some(cuda) = cuda(DType::F32) else { return };
+    let cuda = cuda(DType::F32);
     let x = |device: &Device| Tensor::zeros((7, 33), DType::F32, device).unwrap();
     let reach: Vec<f32> = (0..7).map(|row| row as f32 * 0.1).collect();
     let (here, there) = (x(&Device::Cpu), x(&cuda.device()));
@@ -202,8 +214,9 @@ fn noise_matches_the_cpu() {
 }
 
 #[test]
+#[ignore = "needs a C++ compiler"]
 fn quantised_weights_have_the_same_bits_as_on_the_cpu() {
-    let Some(cuda) = cuda(DType::F32) else { return };
+    let cuda = cuda(DType::F32);
     // More than one block of second-level constants, and an end within a byte.
     let count = 64 * 256 + 64 + 33;
     let values: Vec<f32> = (0..count).map(|i| ((i * i) as f32 * 0.01).sin() * 3.0).collect();
@@ -232,8 +245,9 @@ fn quantised_weights_have_the_same_bits_as_on_the_cpu() {
 }
 
 #[test]
+#[ignore = "needs a C++ compiler"]
 fn cublas_computes_products_with_a_low_rank_term() {
-    let Some(gpu) = stand_in() else { return };
+    let gpu = stand_in();
     let cuda = Cuda::new(Arc::new(gpu), DType::BF16);
     let (tokens, input, output, rank) = (160, 256, 192, 8);
     let matrix = |rows: usize, width: usize, phase: f32| {
@@ -267,9 +281,10 @@ fn cublas_computes_products_with_a_low_rank_term() {
 }
 
 #[test]
+#[ignore = "needs a C++ compiler"]
 fn blocks_of_ggml_have_the_same_numbers_as_on_the_cpu() {
     use candle_core::quantized::{GgmlDType, QTensor};
-    let Some(cuda) = cuda(DType::F32) else { return };
+    let cuda = cuda(DType::F32);
     let (rows, width) = (5, 512);
     let values: Vec<f32> = (0..rows * width).map(|i| ((i * i) as f32 * 0.01).sin() * 3.0).collect();
     let values = candle_core::Tensor::from_vec(values, (rows, width), &candle_core::Device::Cpu);
@@ -309,7 +324,7 @@ fn same_steps(
     rule: impl Fn(&Step) -> ElementRule,
     on_cpu: impl Fn(&Step, Values<'_>, &[f32], &mut [Moment], Rounding),
 ) {
-    let Some(cuda) = cuda(DType::F32) else { return };
+    let cuda = cuda(DType::F32);
     let mut whole = wave(0.0);
     let mut halved: Vec<bf16> = wave(1.0).into_iter().map(bf16::from_f32).collect();
     let on_gpu = [
@@ -359,6 +374,7 @@ fn same_steps(
 }
 
 #[test]
+#[ignore = "needs a C++ compiler"]
 fn optimizers_have_the_same_bits_as_on_the_cpu() {
     use crate::optim::CodeMap;
     use fleetune_shared::recipe;
