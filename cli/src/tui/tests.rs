@@ -143,7 +143,7 @@ fn filter_keeps_matching_rows() {
 }
 
 #[test]
-fn a_large_fleet_leaves_room_for_agents_and_jobs() {
+fn a_large_fleet_shows_both_agents_and_jobs() {
     let (agent, job) = (agents().remove(0), summaries().remove(0));
     let mut fleet = fleet();
     fleet.agents = (0..500)
