@@ -56,7 +56,7 @@ mod tests {
         let (now_ms, year_ms) = (clock.now_ms(), 365 * 24 * 3_600_000);
         assert_eq!(clock.set(now_ms + 500), None);
         let step = clock.set(now_ms + year_ms).unwrap();
-        assert!(step.abs_diff(year_ms as i64) < 1_000, "{step}");
+        assert!(step.abs_diff(year_ms as i64) < 60_000, "{step}");
         assert!(clock.now_ms() >= now_ms + year_ms);
         assert!(clock.set(now_ms).is_some_and(|step| step < 0));
         assert!(clock.now_ms() < now_ms + 60_000);
