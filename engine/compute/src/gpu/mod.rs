@@ -31,8 +31,6 @@ mod cublas;
 mod driver;
 mod images;
 pub(crate) mod launch;
-#[cfg(any(test, feature = "emulator"))]
-mod stand_in;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -46,8 +44,6 @@ pub(crate) use self::cublas::{Cublas, Destination, Matrix};
 use self::driver::{Driver, Function};
 pub use self::launch::{Account, Work};
 pub(crate) use self::launch::{Arg, DeviceArray, Launch};
-#[cfg(any(test, feature = "emulator"))]
-pub use self::stand_in::stand_in;
 pub use crate::error::DriverError;
 use crate::memory::Counter;
 use crate::{EngineError, Result};

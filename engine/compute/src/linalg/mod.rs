@@ -10,8 +10,7 @@
 //! number of the Gram matrix causes no error that is visible in f32. The same input gives the same
 //! bits on every machine, with any number of threads.
 //!
-//! The crate `faer` has the same factorisations, but compiling it takes 141 s of CPU time, a sixth of
-//! a release build (December 2026, two cores of an AMD EPYC).
+//! The crate `faer` has the same factorisations, but it would make the first build much longer.
 
 mod eigen;
 mod qr;
