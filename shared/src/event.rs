@@ -99,7 +99,7 @@ pub struct TrainSummary {
     pub peak_source: PeakSource,
     /// Largest micro-batch of the run and its estimate; `None` if the peak is not comparable with
     /// an estimate.
-    #[serde(alias = "as_run")]
+    #[serde(flatten, with = "crate::compat::measured_batch")]
     pub measured_batch: Option<MeasuredBatch>,
     /// Loss of the last evaluation, if any.
     pub eval_loss_last: Option<f64>,

@@ -15,6 +15,7 @@ mod artifact;
 mod availability;
 mod batch_change;
 mod bytes;
+pub mod compat;
 mod error;
 mod estimate;
 mod event;

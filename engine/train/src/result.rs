@@ -6,7 +6,7 @@ use std::path::Path;
 use fleetune_model::Model;
 use fleetune_model::{TOKENIZER_FILES, copy_companion};
 use fleetune_model::{save_adapter, save_plain_adapter};
-use fleetune_shared::AdapterConfig;
+use fleetune_shared::{AdapterConfig, compat};
 use serde::Serialize;
 
 use crate::{EngineError, Result};
@@ -73,8 +73,12 @@ pub fn publish<S: Serialize>(out: &Path, fill: impl FnOnce(&Path) -> Result<S>) 
     }
     fs::create_dir_all(&unfinished).map_err(|e| EngineError::io(&unfinished, e))?;
     let summary = fill(&unfinished)?;
-    let report = serde_json::to_vec_pretty(&summary).map_err(std::io::Error::other);
+    let report = serde_json::to_value(&summary).and_then(|mut report| {
+        compat::add_old_keys(compat::SUMMARY, &mut report);
+        serde_json::to_vec_pretty(&report)
+    });
     report
+        .map_err(std::io::Error::other)
         .and_then(|report| {
             let path = unfinished.join(REPORT);
             fs::write(&path, report)?;

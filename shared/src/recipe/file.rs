@@ -26,7 +26,7 @@ pub struct RecipeFile {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub priority: Option<i32>,
     /// Run only on a GPU whose name contains this text, such as `RTX 4000`.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", alias = "card")]
     pub gpu: Option<String>,
     /// Run only on a GPU with at least this compute capability, such as 8.6.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -407,9 +407,12 @@ impl RecipeFile {
     /// between it is compiled once instead of for every deserialiser in every crate.
     pub(crate) fn deserialize_nested<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         #[inline(never)]
-        fn from_json(value: &Value) -> serde_json::Result<RecipeFile> {
-            RecipeFile::deserialize(value)
+        fn from_json(mut value: Value) -> serde_json::Result<RecipeFile> {
+            if let Value::Object(keys) = &mut value {
+                crate::compat::rename_recipe_keys(keys);
+            }
+            RecipeFile::deserialize(&value)
         }
-        from_json(&Value::deserialize(from)?).map_err(de::Error::custom)
+        from_json(Value::deserialize(from)?).map_err(de::Error::custom)
     }
 }

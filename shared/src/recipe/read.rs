@@ -77,6 +77,12 @@ impl RecipeFile {
         tokens.into_iter().flatten().any(|tokens| !tokens.is_empty())
     }
 
+    /// Returns whether recipes have a key of this name.
+    #[must_use]
+    pub fn is_key(key: &str) -> bool {
+        KEYS.iter().any(|known| known == key)
+    }
+
     /// Reads a recipe from YAML or JSON.
     ///
     /// # Errors
@@ -89,11 +95,14 @@ impl RecipeFile {
     ///
     /// # Errors
     /// [`RecipeError::UnknownKeys`] or [`RecipeError::Type`].
-    pub fn from_value(value: Value) -> Result<Self, RecipeError> {
+    pub fn from_value(mut value: Value) -> Result<Self, RecipeError> {
+        if let Value::Object(keys) = &mut value {
+            crate::compat::rename_recipe_keys(keys);
+        }
         let Value::Object(map) = &value else {
             return Err(RecipeError::Type("expected keys and values at the top".into()));
         };
-        let unknown = map.keys().filter(|key| !KEYS.contains(key));
+        let unknown = map.keys().filter(|key| !Self::is_key(key));
         let unknown: Vec<_> = unknown.map(|key| (key.clone(), nearest_key(key))).collect();
         if !unknown.is_empty() {
             return Err(RecipeError::UnknownKeys(unknown));
