@@ -8,6 +8,7 @@ use fleetune_shared::recipe::{DataFormat, DataSettings, PackingStrategy, Truncat
 use fleetune_shared::{BlobHash, ModelSpec, RopeScaling};
 
 use super::batch::{MicroBatch, Row};
+use super::compat::RowRules;
 use super::load::{self, DataStats, Loaded, Note};
 use super::pack::{self, RowSegment};
 use super::sequences::Sequences;
@@ -57,7 +58,7 @@ impl Dataset {
         spec: &ModelSpec,
     ) -> Result<Self> {
         let sets = [paths.to_vec()];
-        Self::load_sets(&sets, settings, tokenizer, spec, None)?.0.pack(settings)
+        Self::load_sets(&sets, settings, tokenizer, spec, None, RowRules::Current)?.0.pack(settings)
     }
 
     /// Loads several sets like [`Self::load`], one after the other and without packing. Also
@@ -68,8 +69,9 @@ impl Dataset {
         tokenizer: Option<&Tokenizer>,
         spec: &ModelSpec,
         cache: Option<&Path>,
+        rules: RowRules,
     ) -> Result<(Self, Vec<u32>)> {
-        let loaded = load::load(sets, settings, tokenizer, spec, cache)?;
+        let loaded = load::load(sets, settings, tokenizer, spec, cache, rules)?;
         let sets = loaded.note.sets.clone();
         Ok((Self::with_sequences(loaded, settings, spec)?, sets))
     }

@@ -3,6 +3,7 @@
 use fleetune_shared::recipe::{DataSettings, HeldOut, Packing};
 use fleetune_shared::{DataFiles, ModelSpec};
 
+use super::compat::RowRules;
 use super::dataset::Dataset;
 use super::mixture;
 use super::tokenizer::Tokenizer;
@@ -29,11 +30,26 @@ impl Datasets {
         spec: &ModelSpec,
         seed: u64,
     ) -> Result<Self> {
+        Self::load_by(RowRules::Current, files, settings, tokenizer, spec, seed)
+    }
+
+    /// Loads the files like [`Self::load`], and reads their rows by `rules`.
+    ///
+    /// # Errors
+    /// Those of [`Self::load`].
+    pub fn load_by(
+        rules: RowRules,
+        files: &DataFiles,
+        settings: &DataSettings,
+        tokenizer: Option<&Tokenizer>,
+        spec: &ModelSpec,
+        seed: u64,
+    ) -> Result<Self> {
         let cache = files.cache.as_deref();
         // With mixing, the limit applies to the mixed rows.
         let rows_max = settings.rows_max.filter(|_| settings.mixing.is_none());
         let read = DataSettings { rows_max, ..settings.clone() };
-        let (all, sizes) = Dataset::load_sets(&files.sets, &read, tokenizer, spec, cache)?;
+        let (all, sizes) = Dataset::load_sets(&files.sets, &read, tokenizer, spec, cache, rules)?;
         let mut begin = 0;
         let mut sets: Vec<Vec<u32>> = Vec::with_capacity(sizes.len());
         for size in sizes {
@@ -66,7 +82,7 @@ impl Datasets {
                 let read =
                     DataSettings { rows_max: None, packing: Packing(None), ..settings.clone() };
                 let sets = std::slice::from_ref(&files.held_out);
-                Some(Dataset::load_sets(sets, &read, tokenizer, spec, cache)?.0)
+                Some(Dataset::load_sets(sets, &read, tokenizer, spec, cache, rules)?.0)
             }
             _ if held.is_empty() => None,
             _ => Some(all.select(&held)?),

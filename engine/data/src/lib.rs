@@ -8,6 +8,7 @@
 mod batch;
 mod builtin_templates;
 mod cache;
+mod compat;
 mod conversation;
 mod dataset;
 mod datasets;
@@ -31,6 +32,7 @@ mod template;
 mod tokenizer;
 
 pub use batch::{IGNORED, MicroBatch, Row};
+pub use compat::RowRules;
 pub use conversation::{Conversation, Message, Role};
 pub use dataset::Dataset;
 pub use datasets::Datasets;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::batch::Row;
 use super::cache;
+use super::compat::RowRules;
 use super::encode::{EncodedSample, Encoder};
 use super::format::{Columns, Context, Line, Sample, normalize_names};
 use super::rows::{self, FileRow, Next, bytes_of};
@@ -79,16 +80,17 @@ fn at(place: &str, why: impl std::fmt::Display) -> BasicError {
 }
 
 /// Reads, renders and tokenises the files of all sets, or loads their rows from the folder `cache`
-/// if an earlier run stored them there.
+/// if an earlier run stored them there. The cache holds only rows of the current rules.
 pub(super) fn load(
     sets: &[Vec<PathBuf>],
     settings: &DataSettings,
     tokenizer: Option<&Tokenizer>,
     spec: &ModelSpec,
     cache: Option<&Path>,
+    rules: RowRules,
 ) -> Result<Loaded> {
-    let Some(folder) = cache else {
-        return tokenise(sets, settings, tokenizer, spec, None, None);
+    let Some(folder) = cache.filter(|_| rules == RowRules::Current) else {
+        return tokenise(sets, settings, tokenizer, spec, rules, None, None);
     };
     let key = cache::key(sets, settings, tokenizer, spec)?;
     let path = folder.join(key.to_string());
@@ -96,7 +98,7 @@ pub(super) fn load(
         cache::touch(&path);
         return Ok(Loaded { store, note });
     }
-    let loaded = tokenise(sets, settings, tokenizer, spec, Some(&path), None)?;
+    let loaded = tokenise(sets, settings, tokenizer, spec, rules, Some(&path), None)?;
     if cache::key(sets, settings, tokenizer, spec)? != key {
         let _ = std::fs::remove_file(&path);
         return Err(BasicError::machine("the data changed while it was read; start again"));
@@ -120,7 +122,7 @@ pub(super) fn check(
     spec: &ModelSpec,
     problems: &mut Vec<String>,
 ) -> Result<Loaded> {
-    tokenise(sets, settings, tokenizer, spec, None, Some(problems))
+    tokenise(sets, settings, tokenizer, spec, RowRules::Current, None, Some(problems))
 }
 
 fn tokenise(
@@ -128,6 +130,7 @@ fn tokenise(
     settings: &DataSettings,
     tokenizer: Option<&Tokenizer>,
     spec: &ModelSpec,
+    rules: RowRules,
     kept_as: Option<&Path>,
     problems: Option<&mut Vec<String>>,
 ) -> Result<Loaded> {
@@ -156,11 +159,12 @@ fn tokenise(
         let mut layout = settings.format;
         let next = rows::for_each(path, |FileRow { place, columns }| {
             bytes_waiting += columns.values().map(bytes_of).sum::<usize>();
-            let line = normalize_names(columns, settings).and_then(|columns| {
-                let columns = Columns::new(&columns);
+            let line = normalize_names(columns, settings).and_then(|mut columns| {
                 if layout == DataFormat::Auto {
-                    layout = context.detect(&columns)?;
+                    layout = context.detect(&Columns::new(&columns))?;
                 }
+                rules.apply(&mut columns, layout, has_template);
+                let columns = Columns::new(&columns);
                 let line = context.line(layout, &columns)?;
                 for name in columns.unread() {
                     let name: String = name.escape_debug().take(NAME_CHARS_MAX).collect();

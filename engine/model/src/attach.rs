@@ -15,7 +15,7 @@ use crate::layers::block::Block;
 use crate::layers::embedding::EmbeddingLora;
 use crate::layers::linear::{AdapterLayer, Linear};
 use crate::trainable::{Role, Trainable};
-use crate::weights::source::HEAD;
+use crate::weights::source::{HEAD, expected_tensors};
 use crate::{EngineError, Result};
 
 /// Modules whose weight has one row per token of the vocabulary.
@@ -26,6 +26,31 @@ const TABLES: [&str; 2] = ["model.embed_tokens", "lm_head"];
 pub struct Attached {
     /// `true` if the head shared the embedding's weight and now has its own copy.
     pub unties_head: bool,
+}
+
+/// Returns the names and shapes of the tensors that partial fine-tuning trains.
+///
+/// # Errors
+/// If a pattern is invalid.
+pub fn selected_tensors(spec: &ModelSpec, freeze: &Freeze) -> Result<Vec<(String, Vec<usize>)>> {
+    let blocks = spec.num_hidden_layers;
+    let count = (freeze.layers.unsigned_abs() as usize).min(blocks);
+    let learning = if freeze.layers < 0 { 0..count } else { blocks - count..blocks };
+    let refused = |error: TargetError| EngineError::input(format!("recipe: {error}"));
+    let patterns = freeze.patterns.iter().map(|p| Expression::new("unfrozen_parameters", p));
+    let patterns = patterns.collect::<Result<Vec<_>, _>>().map_err(refused)?;
+    let mut selected = Vec::new();
+    for (name, shape) in expected_tensors(spec) {
+        let mut is_trainable =
+            ModelSpec::block_of(&name).is_some_and(|index| learning.contains(&index));
+        for pattern in &patterns {
+            is_trainable = is_trainable || pattern.is_match(&name).map_err(refused)?;
+        }
+        if is_trainable {
+            selected.push((name, shape));
+        }
+    }
+    Ok(selected)
 }
 
 impl Model {
@@ -88,21 +113,9 @@ impl Model {
     /// # Errors
     /// [`EngineError::input`] if no tensor is selected or a pattern is invalid.
     pub fn unfreeze_selected(&mut self, freeze: &Freeze) -> Result<()> {
-        let blocks = self.blocks.len();
-        let count = (freeze.layers.unsigned_abs() as usize).min(blocks);
-        let learning = if freeze.layers < 0 { 0..count } else { blocks - count..blocks };
-        let of_block =
-            |name: &str| ModelSpec::block_of(name).is_some_and(|index| learning.contains(&index));
-        let refused = |error: TargetError| EngineError::input(format!("recipe: {error}"));
-        let patterns = freeze.patterns.iter().map(|p| Expression::new("unfrozen_parameters", p));
-        let patterns = patterns.collect::<Result<Vec<_>, _>>().map_err(refused)?;
+        let selected: BTreeMap<_, _> = selected_tensors(&self.spec, freeze)?.into_iter().collect();
         for parameter in self.parameters_mut() {
-            let mut is_trainable = of_block(parameter.name());
-            for pattern in &patterns {
-                is_trainable =
-                    is_trainable || pattern.is_match(parameter.name()).map_err(refused)?;
-            }
-            if is_trainable {
+            if selected.contains_key(parameter.name()) {
                 parameter.unfreeze_as_stored()?;
             }
         }

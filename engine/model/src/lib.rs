@@ -34,7 +34,7 @@ mod score;
 mod trainable;
 mod weights;
 
-pub use attach::Attached;
+pub use attach::{Attached, selected_tensors};
 pub use decoder::Model;
 pub use fleetune_compute::quant::{QuantizedMatrix, Weight};
 pub use fleetune_compute::{EngineError, Result};

@@ -12,6 +12,7 @@
 pub mod bench;
 mod best;
 pub mod checkpoint;
+mod compat;
 mod evaluate;
 mod largest_batch;
 mod metrics;
@@ -24,9 +25,11 @@ mod resume;
 mod run;
 mod setup;
 pub mod tasks;
+mod trained;
 mod unsupported;
 
 pub use fleetune_compute::{EngineError, Result};
 pub use observer::Observer;
 pub use result::publish;
 pub use run::train;
+pub use trained::TrainedPart;

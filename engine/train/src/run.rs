@@ -54,6 +54,7 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
     let _bound = MemoryLimit::set(order.memory_bytes_limit, ops.counter());
     let _retain_blocks = RetainBlocks::begin();
     let resume = checkpoint_of(order, observer)?;
+    let earlier = resume.as_deref().map(State::read).transpose()?;
     let Setup {
         recipe,
         dataset,
@@ -64,7 +65,7 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
         adapter,
         model_hash,
         data_hash,
-    } = Setup::of(order, observer)?;
+    } = Setup::of(order, earlier.as_ref(), observer)?;
     model.move_to_device(ops.clone())?;
     let estimate = fleetune_estimate::estimate_with_plan(
         model.spec(),
@@ -78,8 +79,7 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
     let steps_total = loader.steps_total(recipe.duration);
     let mut state = State::new(recipe.file(), steps_total, model_hash, data_hash);
 
-    if let Some(folder) = &resume {
-        let earlier = State::read(folder)?;
+    if let (Some(folder), Some(earlier)) = (&resume, earlier) {
         state.check_resumable(&earlier, folder)?;
         state = earlier;
         loader.seek(state.cursor)?;

@@ -17,7 +17,8 @@ use fleetune_shared::{
     AdapterConfig, BlobHash, MemoryPlan, ModelSpec, Recipe, TrainOrder, TrainerEvent,
 };
 
-use super::{Observer, unsupported};
+use super::{Observer, compat, unsupported};
+use crate::checkpoint::State;
 use crate::{EngineError, Result};
 
 /// transformers' name of the layer that replaces the head in a reward model.
@@ -43,16 +44,25 @@ pub(super) struct Setup {
 }
 
 impl Setup {
-    pub(super) fn of(order: &TrainOrder, observer: &mut dyn Observer) -> Result<Self> {
+    /// Prepares a run. `earlier` is the state of the checkpoint that it resumes from.
+    pub(super) fn of(
+        order: &TrainOrder,
+        earlier: Option<&State>,
+        observer: &mut dyn Observer,
+    ) -> Result<Self> {
         let spec = fleetune_model::spec_of(&order.model)?;
-        let recipe = order.recipe.clone().fit_model(&spec);
+        let recipe = compat::recipe(&order.recipe, earlier, observer)?.fit_model(&spec);
         let recipe = recipe.map_err(|e| EngineError::input(e.to_string()))?;
         unsupported::refuse(&recipe)?;
         let memory_plan = plan_memory(&recipe, &spec, order, observer);
         let weights = read_ahead(order, &recipe)?;
         let tokenizer = Tokenizer::for_rows(&order.model, &recipe.data)?;
+        let load = |rules| {
+            let tokenizer = tokenizer.as_ref();
+            Ok(Datasets::load_by(rules, &order.data, &recipe.data, tokenizer, &spec, recipe.seed)?)
+        };
         let Datasets { train: mut dataset, mut held_out } =
-            Datasets::load(&order.data, &recipe.data, tokenizer.as_ref(), &spec, recipe.seed)?;
+            compat::datasets(load, earlier, observer)?;
         if matches!(recipe.objective, Objective::Kto(_)) {
             let rows = recipe.batching.micro_batch;
             dataset = dataset.mismatched(rows, &recipe.data);

@@ -74,7 +74,7 @@ pub(crate) fn write_config(dir: &Path, config: &AdapterConfig) -> Result<()> {
 /// [`EngineError::input`] naming the file, key or tensor if the folder is incomplete, damaged, of
 /// an unsupported kind, or if tensors and configuration do not match.
 pub fn load(dir: &Path) -> Result<Adapter> {
-    let config = read_config(&dir.join(CONFIG))?;
+    let config = config_of(dir)?;
     let path = dir.join(TENSORS);
     if !path.is_file() {
         let why = if dir.join("adapter_model.bin").exists() {
@@ -220,6 +220,14 @@ fn check(half: TensorKind, tensor: &Tensor, shape: AdapterShape) -> Result<(), S
         }
         _ => Err(format!("does not belong to the `peft_type` of {CONFIG}")),
     }
+}
+
+/// Reads the configuration of the adapter in `dir`.
+///
+/// # Errors
+/// If the file is missing or invalid.
+pub fn config_of(dir: &Path) -> Result<AdapterConfig> {
+    read_config(&dir.join(CONFIG))
 }
 
 fn read_config(path: &Path) -> Result<AdapterConfig> {

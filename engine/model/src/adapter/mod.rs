@@ -21,5 +21,5 @@ pub(crate) mod lora;
 
 pub(crate) use adapter::AdapterParts;
 pub use adapter::{Adapter, Layer, LoraLayer, ScaleLayer};
-pub use disk::{load, write};
+pub use disk::{config_of, load, write};
 pub(crate) use keys::{TensorKind, key, saved_module_key};

@@ -377,3 +377,45 @@ fn a_paused_run_continues_as_if_it_had_never_paused() {
     let losses = |steps: &[StepMetrics]| steps.iter().map(|it| it.loss).collect::<Vec<_>>();
     assert_eq!(losses(&seen), losses(&steps.collect::<Vec<_>>()));
 }
+
+#[test]
+fn the_announced_parameters_are_those_that_are_trained() {
+    let rows = tempfile::NamedTempFile::with_suffix(".jsonl").unwrap();
+    let row =
+        json!({"input_ids": [1, 2, 3], "prompt_ids": [1], "chosen_ids": [2], "rejected_ids": [3]});
+    std::fs::write(&rows, row.to_string()).unwrap();
+    let methods = [
+        json!({}),
+        json!({"use_dora": true, "rank_pattern": {"o_proj": 2}, "layers_to_transform": [1]}),
+        json!({"target_modules": ["embed_tokens", "o_proj"], "bias": "lora_only"}),
+        json!({"modules_to_save": ["lm_head", "norm"], "bias": "all", "lora_bias": true}),
+        json!({"target_modules": ["down_proj"], "modules_to_save": ["o_proj"]}),
+        json!({"peft_type": "IA3"}),
+        json!({"use_peft": false}),
+        json!({"use_peft": false, "freeze_trainable_layers": 1, "unfrozen_parameters": ["head|norm"]}),
+    ];
+    for model in ["tiny-llama-tied", "tiny-qwen3-biased", "tiny-phi3", "tiny-gemma2.gguf"] {
+        let model = fixture("models").join(model);
+        let spec = fleetune_model::spec_of(&model).unwrap();
+        for (task, format) in [("sft", "tokenized"), ("reward", "preference")] {
+            let compare = |method: &serde_json::Value, init_adapter| {
+                let mut keys = json!({"task": task, "dataset_format": format, "max_steps": 1, "max_length": 8});
+                keys.as_object_mut().unwrap().extend(method.as_object().unwrap().clone());
+                let mut scenario = Scenario::new(&model, rows.path(), keys);
+                scenario.order.init_adapter = init_adapter;
+                let order = &scenario.order;
+                let announced = fleetune_train::TrainedPart::of(
+                    &order.recipe,
+                    &spec,
+                    order.init_adapter.as_deref(),
+                );
+                let case = format!("{model:?} {task} {method}");
+                let trained = scenario.run().0.expect(&case).trainable_parameters;
+                assert_eq!(announced.unwrap().parameters, trained, "{case}");
+                scenario
+            };
+            let runs = methods.each_ref().map(|method| compare(method, None));
+            compare(&json!({}), Some(runs[1].order.out.clone()));
+        }
+    }
+}

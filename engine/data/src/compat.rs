@@ -1,0 +1,82 @@
+//! Rows as release 7ebb097 read them, for runs that resume from its checkpoints.
+
+use fleetune_shared::recipe::DataFormat;
+use serde_json::{Map, Value};
+
+/// Rules by which columns become prompts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RowRules {
+    /// The rules of all new runs.
+    Current,
+    /// The rules of release 7ebb097.
+    Legacy,
+}
+
+/// Columns that were not read.
+const UNREAD: [&str; 6] = [
+    "assistant_masks",
+    "chat_template_kwargs",
+    "completion_mask",
+    "history",
+    "question",
+    "system_prompt",
+];
+
+impl RowRules {
+    /// Edits a row so that the parser of `format` gives the prompt of these rules.
+    pub(crate) fn apply(
+        self,
+        row: &mut Map<String, Value>,
+        format: DataFormat,
+        has_template: bool,
+    ) {
+        if self == Self::Current || format == DataFormat::Text {
+            return;
+        }
+        let has = |name: &str| row.get(name).is_some_and(|value| !value.is_null());
+        let has_turns =
+            !has("prompt") && ["conversations", "messages", "instruction"].into_iter().any(has);
+        let also_unread: &[&str] = match format {
+            DataFormat::Alpaca => &["tools"],
+            DataFormat::Sharegpt => &[],
+            DataFormat::Preference | DataFormat::Kto if has_turns => &["output"],
+            _ => &["output", "system"],
+        };
+        row.retain(|name, _| !UNREAD.iter().chain(also_unread).any(|unread| unread == name));
+        // An empty line separated `instruction` and `input`.
+        if let Some(Value::String(input)) = row.get_mut("input")
+            && has_template
+            && !input.is_empty()
+        {
+            input.insert(0, '\n');
+        }
+        // Tools kept their null keys, as they still do in JSON text.
+        if let Some(tools @ Value::Array(_)) = row.get_mut("tools") {
+            *tools = tools.to_string().into();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_format_keeps_the_columns_that_it_read() {
+        let edited = |format, has_template, mut row: Value| {
+            RowRules::Legacy.apply(row.as_object_mut().unwrap(), format, has_template);
+            row
+        };
+        let row = json!({"instruction": "a", "input": "b", "system": "s", "history": []});
+        let read = |input: &str| json!({"instruction": "a", "input": input, "system": "s"});
+        assert_eq!(edited(DataFormat::Alpaca, true, row.clone()), read("\nb"));
+        assert_eq!(edited(DataFormat::Alpaca, false, row.clone()), read("b"));
+        assert_eq!(edited(DataFormat::Preference, true, row), read("\nb"));
+        let row = json!({"prompt": [], "system": "s"});
+        assert_eq!(edited(DataFormat::Preference, true, row), json!({"prompt": []}));
+        let row = json!({"question": "the text column"});
+        assert_eq!(edited(DataFormat::Text, true, row.clone()), row);
+    }
+}

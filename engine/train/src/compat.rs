@@ -1,0 +1,66 @@
+//! Resuming from checkpoints of release 7ebb097. A run ends by the rules that it began with.
+
+use fleetune_data::{Datasets, RowRules};
+use fleetune_shared::{FailureKind, Recipe, TrainerEvent};
+use indexmap::IndexMap;
+
+use crate::checkpoint::State;
+use crate::{EngineError, Observer, Result};
+
+/// Returns the recipe with the checkpoint's patterns, if those are its own in sorted order.
+pub(crate) fn recipe(
+    recipe: &Recipe,
+    earlier: Option<&State>,
+    observer: &mut dyn Observer,
+) -> Result<Recipe> {
+    let Some(State { recipe: then, .. }) = earlier else { return Ok(recipe.clone()) };
+    let mut file = recipe.file().clone();
+    let ranks = sort_as(file.rank_pattern.as_mut(), then.rank_pattern.as_ref());
+    let alphas = sort_as(file.alpha_pattern.as_mut(), then.alpha_pattern.as_ref());
+    if !ranks && !alphas {
+        return Ok(recipe.clone());
+    }
+    let message = "`rank_pattern` and `alpha_pattern` apply in sorted order, as in the checkpoint";
+    observer.event(TrainerEvent::Log { message: message.into() });
+    Recipe::try_from(file).map_err(|error| EngineError::input(error.to_string()))
+}
+
+/// Sorts `now` if that gives `then`. Returns whether the order changed.
+fn sort_as<T: PartialEq>(
+    now: Option<&mut IndexMap<String, T>>,
+    then: Option<&IndexMap<String, T>>,
+) -> bool {
+    let (Some(now), Some(then)) = (now, then) else { return false };
+    // Maps are equal in any order.
+    let changes = now == then && then.keys().is_sorted() && !now.keys().is_sorted();
+    if changes {
+        now.sort_keys();
+    }
+    changes
+}
+
+/// Loads the data by the current rules, unless only the legacy rules give the checkpoint's rows.
+pub(crate) fn datasets(
+    load: impl Fn(RowRules) -> Result<Datasets>,
+    earlier: Option<&State>,
+    observer: &mut dyn Observer,
+) -> Result<Datasets> {
+    let current = load(RowRules::Current);
+    let Some(earlier) = earlier else { return current };
+    let matches =
+        |data: &Result<Datasets>| data.as_ref().is_ok_and(|data| data.train.hash() == earlier.data);
+    if matches(&current) {
+        return current;
+    }
+    let legacy = load(RowRules::Legacy);
+    if matches(&legacy) {
+        let message = "rows are rendered as by the earlier version that began this run";
+        observer.event(TrainerEvent::Log { message: message.into() });
+        return legacy;
+    }
+    match legacy {
+        // A fault of the machine does not show that the data differs.
+        Err(error) if error.kind() != FailureKind::Input => Err(error),
+        _ => current,
+    }
+}

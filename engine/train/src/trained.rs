@@ -1,0 +1,69 @@
+//! What a run will train, from configurations alone.
+
+use std::path::Path;
+
+use fleetune_model::{HEAD, adapter, expected_tensors, selected_tensors};
+use fleetune_shared::recipe::{LoraBias, Method, Objective};
+use fleetune_shared::{AdapterConfig, ModelSpec, Recipe};
+
+use crate::{EngineError, Result};
+
+/// Trained part of a model.
+#[derive(Clone, Debug)]
+pub struct TrainedPart {
+    /// Configuration of the adapter; `None` if the model itself is trained.
+    pub adapter: Option<AdapterConfig>,
+    /// Number of trained parameters, as the run's summary will report it.
+    pub parameters: u64,
+}
+
+impl TrainedPart {
+    /// Returns the part that `recipe` trains. Reads no weights.
+    ///
+    /// # Errors
+    /// If the configuration of `init_adapter` is unreadable, or if a pattern or an adapter does not
+    /// fit the model.
+    pub fn of(recipe: &Recipe, spec: &ModelSpec, init_adapter: Option<&Path>) -> Result<Self> {
+        let adapter = match init_adapter {
+            Some(folder) => Some(adapter::config_of(folder)?),
+            None => AdapterConfig::of(&recipe.method, spec, &recipe.model),
+        };
+        // A reward model has a score layer in place of its head.
+        let rewards = matches!(recipe.objective, Objective::Reward(_));
+        let score = if rewards { spec.hidden_size as u64 } else { 0 };
+        let in_place = |tensors: Vec<(String, Vec<usize>)>| {
+            elements(tensors.into_iter().filter(|(name, _)| !(rewards && name == HEAD)))
+        };
+        let parameters = match (&adapter, &recipe.method) {
+            (Some(config), _) => adapter_parameters(config, spec)?,
+            (None, Method::Freeze(freeze)) => in_place(selected_tensors(spec, freeze)?),
+            (None, _) => in_place(expected_tensors(spec)),
+        };
+        Ok(Self { adapter, parameters: parameters + score })
+    }
+}
+
+/// Counts the parameters of an adapter's layers and of the tensors that it copies from the base.
+fn adapter_parameters(config: &AdapterConfig, spec: &ModelSpec) -> Result<u64> {
+    let mut config = config.clone();
+    if let Some(modules) = &mut config.modules_to_save {
+        modules.retain(|name| name != "score" && name != "classifier");
+    }
+    let layout = config.layout(spec).map_err(|error| EngineError::input(error.to_string()))?;
+    let is_copied = |(module, tensor): (&str, &str)| {
+        let trains_bias = match config.bias {
+            LoraBias::None => false,
+            LoraBias::All => true,
+            LoraBias::LoraOnly => layout.modules.iter().any(|adapted| adapted.name == module),
+        };
+        config.saves_module(module) || (tensor == "bias" && trains_bias)
+    };
+    let untied = ModelSpec { tie_word_embeddings: false, ..spec.clone() };
+    let tensors = expected_tensors(&untied).into_iter();
+    let copies = tensors.filter(|(name, _)| name.rsplit_once('.').is_some_and(is_copied));
+    Ok(layout.parameters - layout.copied + elements(copies))
+}
+
+fn elements(tensors: impl Iterator<Item = (String, Vec<usize>)>) -> u64 {
+    tensors.map(|(_, shape)| shape.iter().product::<usize>() as u64).sum()
+}
