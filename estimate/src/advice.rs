@@ -8,6 +8,7 @@ use fleetune_shared::{ByteSize, Recipe};
 use serde::{Deserialize, Serialize};
 
 use super::Sizer;
+use crate::compat::TorchVariant;
 
 /// Change to a recipe that saves memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,8 +94,8 @@ fn prepared(sizer: &Sizer, file: RecipeFile) -> Option<Recipe> {
 }
 
 /// Returns the estimate of a recipe file in bytes, or `None` if the recipe is not valid.
-fn need(sizer: &Sizer, file: RecipeFile) -> Option<ByteSize> {
-    Some(sizer.size(&prepared(sizer, file)?).total())
+fn need(sizer: &Sizer, variant: TorchVariant, file: RecipeFile) -> Option<ByteSize> {
+    Some(sizer.size_as(variant, &prepared(sizer, file)?).total())
 }
 
 /// Returns the largest number in `1..=most` for which `fits` is true. `fits` must be monotonic.
@@ -121,10 +122,19 @@ const LENGTH_STEP: u64 = 64;
 /// the model's limit.
 #[must_use]
 pub fn longest_length(sizer: &Sizer, recipe: &Recipe, space: ByteSize) -> Option<u64> {
+    longest_length_as(sizer, TorchVariant::default(), recipe, space)
+}
+
+pub(crate) fn longest_length_as(
+    sizer: &Sizer,
+    variant: TorchVariant,
+    recipe: &Recipe,
+    space: ByteSize,
+) -> Option<u64> {
     let most = sizer.length_max().unwrap_or(LENGTH_MAX).min(LENGTH_MAX);
     let fits = |length| {
         let file = Change::Length(length).apply_to(recipe.file().clone());
-        need(sizer, file).is_some_and(|need| need <= space)
+        need(sizer, variant, file).is_some_and(|need| need <= space)
     };
     if fits(most) {
         return Some(most);
@@ -135,11 +145,20 @@ pub fn longest_length(sizer: &Sizer, recipe: &Recipe, space: ByteSize) -> Option
 /// Returns the most rows per micro-batch of a prepared recipe that fit `space`.
 #[must_use]
 pub fn most_rows(sizer: &Sizer, recipe: &Recipe, space: ByteSize) -> Option<u64> {
+    most_rows_as(sizer, TorchVariant::default(), recipe, space)
+}
+
+pub(crate) fn most_rows_as(
+    sizer: &Sizer,
+    variant: TorchVariant,
+    recipe: &Recipe,
+    space: ByteSize,
+) -> Option<u64> {
     largest(ROWS_MAX, |rows| {
         let mut file = recipe.file().clone();
         file.per_device_train_batch_size = Some(rows);
         file.gradient_accumulation_steps = None;
-        need(sizer, file).is_some_and(|need| need <= space)
+        need(sizer, variant, file).is_some_and(|need| need <= space)
     })
 }
 

@@ -3,7 +3,9 @@
 use fleetune_shared::{Gpu, Recipe};
 use serde::{Deserialize, Serialize};
 
-use super::{Change, EstimateInterval, Headroom, Sizer, changes_to_fit, longest_length, most_rows};
+use super::{Change, EstimateInterval, Headroom, Sizer, changes_to_fit};
+use crate::advice::{longest_length_as, most_rows_as};
+use crate::compat::TorchVariant;
 
 /// Fit of a recipe on a GPU.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -25,16 +27,28 @@ impl Fit {
     /// Computes the fit of a prepared recipe with the estimate `need`.
     #[must_use]
     pub fn of(sizer: &Sizer, recipe: &Recipe, need: &EstimateInterval, gpu: Gpu) -> Self {
+        Self::of_variant(sizer, TorchVariant::default(), recipe, need, gpu)
+    }
+
+    /// Computes the fit like [`Self::of`] for a variant of PyTorch.
+    #[must_use]
+    pub fn of_variant(
+        sizer: &Sizer,
+        variant: TorchVariant,
+        recipe: &Recipe,
+        need: &EstimateInterval,
+        gpu: Gpu,
+    ) -> Self {
         let headroom = Headroom::of(need, &gpu);
         let space = gpu.usable();
         Self {
             headroom,
-            length: longest_length(sizer, recipe, space),
-            rows: most_rows(sizer, recipe, space),
+            length: longest_length_as(sizer, variant, recipe, space),
+            rows: most_rows_as(sizer, variant, recipe, space),
             changes: match headroom {
-                Headroom::No => {
-                    changes_to_fit(sizer, recipe, space, &|recipe| sizer.size(recipe).total())
-                }
+                Headroom::No => changes_to_fit(sizer, recipe, space, &|recipe| {
+                    sizer.size_as(variant, recipe).total()
+                }),
                 Headroom::Comfortable | Headroom::Tight => None,
             },
             gpu,

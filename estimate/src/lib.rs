@@ -12,6 +12,7 @@
 //! ```
 
 mod advice;
+pub mod compat;
 mod fit;
 mod headroom;
 mod interval;

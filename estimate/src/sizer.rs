@@ -5,6 +5,7 @@ use fleetune_shared::{ByteSize, Device, ModelSpec, Recipe};
 
 use super::torch::TorchRun;
 use super::{EstimateInterval, TorchSetting};
+use crate::compat::TorchVariant;
 use crate::model_shape::{SizingSpec, slots_of};
 
 /// Model and runtime for which recipes are estimated.
@@ -42,12 +43,20 @@ impl Sizer {
     /// Estimates a prepared recipe.
     #[must_use]
     pub fn size(&self, recipe: &Recipe) -> EstimateInterval {
+        self.size_as(TorchVariant::default(), recipe)
+    }
+
+    /// Estimates a prepared recipe for a variant of PyTorch. Fleetune's engine has no variants.
+    #[must_use]
+    pub fn size_as(&self, variant: TorchVariant, recipe: &Recipe) -> EstimateInterval {
         match self {
             Self::Fleetune { model, device } => EstimateInterval::for_fleetune(
                 crate::estimate_training(model, recipe, *device),
                 *device,
             ),
-            Self::Torch { shape, setting } => TorchRun::new(shape, recipe, setting).interval(),
+            Self::Torch { shape, setting } => {
+                TorchRun::new(shape, recipe, setting, variant).interval()
+            }
         }
     }
 

@@ -2,8 +2,8 @@
 
 use fleetune_shared::recipe::{Method, Quantization};
 
-use super::{Attention, F32, TorchRun};
-use crate::model_shape::Linear;
+use super::{Attention, F32, HALF, TorchRun};
+use crate::model_shape::{Linear, Slot};
 
 impl TorchRun<'_> {
     /// Returns the bytes that one block keeps without activation checkpointing.
@@ -38,9 +38,11 @@ impl TorchRun<'_> {
             Attention::Eager | Attention::Sdpa => q,
             Attention::Flash => kv,
         };
+        // Values that are a view of a fused output keep all of it.
+        let values = if self.traits.fuses_qkv { q + 2 * kv } else { keys };
         let lse = F32 * u128::from(self.shape.num_attention_heads);
         let inputs = if self.base_is_trainable() { u128::from(self.shape.hidden_size) } else { 0 };
-        self.element_bytes() * (q + keys + keys + q + inputs) + lse
+        self.element_bytes() * (q + keys + values + q + inputs) + lse
     }
 
     /// Returns the bytes of scores. Eager attention keeps them twice: the f32 result of the softmax
@@ -68,11 +70,22 @@ impl TorchRun<'_> {
     /// Returns the bytes per token kept by adapters and quantised layers.
     fn adapter_activations(&self) -> u128 {
         let adapters: u128 = match &self.recipe.method {
-            Method::Lora(_) => self.adapted().iter().map(|l| self.lora_activations(l)).sum(),
+            Method::Lora(_) => self.lora_layers().iter().map(|l| self.lora_activations(l)).sum(),
             Method::Ia3(_) => self.adapted().iter().map(|l| self.ia3_activations(l)).sum(),
             Method::Full | Method::Freeze(_) => 0,
         };
         adapters + if self.is_quantized() { self.quantized_activations() } else { 0 }
+    }
+
+    /// Returns the layers with a LoRA pair. Fused projections count once.
+    fn lora_layers(&self) -> Vec<Linear> {
+        let (mut layers, mut is_counted) = (self.adapted(), false);
+        layers.retain(|linear| {
+            let is_fused = self.traits.fuses_qkv
+                && matches!(linear.slot, Slot::Query | Slot::Key | Slot::Value);
+            !is_fused || !std::mem::replace(&mut is_counted, true)
+        });
+        layers
     }
 
     /// Returns the bytes per token kept by a LoRA pair: the input of A for its gradient, converted
@@ -82,9 +95,10 @@ impl TorchRun<'_> {
         let Some(lora) = self.lora() else { return 0 };
         let (inp, out) = (u128::from(linear.inp), u128::from(linear.out));
         let times = if linear.count > 1 { u128::from(self.shape.experts_used) } else { 1 };
+        let adapter = if self.traits.trains_in_half { self.element_bytes() } else { F32 };
         let mask = if lora.dropout > 0.0 { inp } else { 0 };
-        let dora = if lora.use_dora { out * (self.element_bytes() + F32) } else { 0 };
-        times * (F32 * inp + mask + dora)
+        let dora = if lora.use_dora { out * (self.element_bytes() + adapter) } else { 0 };
+        times * (adapter * inp + mask + dora)
     }
 
     /// Returns the bytes per token kept by IA³: an f32 copy of a scaled input, or the output before
@@ -103,7 +117,11 @@ impl TorchRun<'_> {
         let (h, f) = (u128::from(self.shape.hidden_size), u128::from(self.shape.intermediate_size));
         let read_by_mlp = if self.shape.norms > 1 { h } else { 0 };
         let inputs = h + read_by_mlp + f * u128::from(self.shape.experts_used);
-        if self.recipe.quantization == Quantization::EightBit { inputs } else { 0 }
+        match self.recipe.quantization {
+            Quantization::EightBit => inputs,
+            _ if self.traits.keeps_quantized_inputs => HALF * inputs,
+            _ => 0,
+        }
     }
 
     /// Returns whether weights of the base are trainable.

@@ -14,6 +14,8 @@ impl TorchRun<'_> {
         let all = u128::from(self.shape.parameters());
         let linears =
             u128::from(self.shape.block_linears()) * u128::from(self.shape.num_hidden_layers);
+        let linears = linears + u128::from(self.quantized_head());
+        let rest = if self.traits.upcasts_unquantized { F32 } else { HALF };
         let quantised = |packed: u128, rest: u128| packed + rest * all.saturating_sub(linears);
         if !self.recipe.method.makes_adapter() {
             return self.trainable_element_bytes() * all;
@@ -27,11 +29,11 @@ impl TorchRun<'_> {
                 // 256 blocks.
                 let constants =
                     if four.double { blocks + F32 * blocks / 256 } else { F32 * blocks };
-                quantised(linears / 2 + constants, F32)
+                quantised(linears / 2 + constants, rest)
             }
             // One byte per element and one f32 per row. Rows have about `hidden_size` elements.
             Quantization::EightBit => {
-                quantised(linears + F32 * linears / u128::from(self.shape.hidden_size), F32)
+                quantised(linears + F32 * linears / u128::from(self.shape.hidden_size), rest)
             }
             _ => self.element_bytes() * all,
         }
@@ -57,7 +59,12 @@ impl TorchRun<'_> {
         if self.setting.gptq {
             return HALF * u128::from(self.shape.block_linears()) + 12 * u128::from(largest);
         }
-        HALF * u128::from(largest)
+        HALF * u128::from(largest.max(self.quantized_head()))
+    }
+
+    /// Returns the number of the head's elements that are quantised with the linear layers.
+    fn quantized_head(&self) -> u64 {
+        if self.traits.quantizes_head { self.shape.table() } else { 0 }
     }
 
     /// Returns the bytes of 16-bit copies that autocast makes of f32 weights. They exist until the

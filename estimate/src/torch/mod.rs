@@ -25,6 +25,7 @@ use fleetune_shared::recipe::{CheckpointingLevel, Objective, Quantization};
 use fleetune_shared::{ByteSize, Estimate, Recipe};
 
 use super::EstimateInterval;
+use crate::compat::{TorchTraits, TorchVariant};
 use crate::model_shape::SizingSpec;
 
 pub use context::GpuClass;
@@ -45,6 +46,7 @@ pub(super) struct TorchRun<'a> {
     shape: &'a SizingSpec,
     recipe: &'a Recipe,
     setting: &'a TorchSetting,
+    traits: TorchTraits,
     /// Sequences in a training micro-batch.
     rows: u128,
     tokens: u128,
@@ -55,20 +57,24 @@ impl<'a> TorchRun<'a> {
         shape: &'a SizingSpec,
         recipe: &'a Recipe,
         setting: &'a TorchSetting,
+        variant: TorchVariant,
     ) -> Self {
+        let trains_bf16_weights =
+            !recipe.method.makes_adapter() && recipe.quantization == Quantization::Bfloat16;
+        let traits = variant.traits(trains_bf16_weights);
         let rows =
             recipe.batching.micro_batch as u128 * recipe.objective.completions_per_row() as u128;
-        Self { shape, recipe, setting, rows, tokens: rows * recipe.data.max_length as u128 }
+        Self { shape, recipe, setting, traits, rows, tokens: rows * recipe.data.max_length as u128 }
     }
 
-    /// Returns the estimate of what `nvidia-smi` reports in the phase with the most memory, with its
-    /// range.
+    /// Returns the estimate of the phase with the most memory, with its range.
     pub(super) fn interval(&self) -> EstimateInterval {
+        let TorchTraits { bucket_bytes, counts_cached_blocks, counts_context, .. } = self.traits;
         let always = Estimate {
             weights: size(self.weights()),
             adapter: size(self.adapter()),
             optimizer: size(self.optimizer()),
-            runtime: size(self.setting.family.bytes()),
+            runtime: size(if counts_context { self.setting.family.bytes() } else { 0 }),
             ..Estimate::default()
         };
         let accumulated = if self.recipe.batching.accumulation > 1 { self.gradients() } else { 0 };
@@ -76,25 +82,29 @@ impl<'a> TorchRun<'a> {
             activations: size(self.saved_activations()),
             logits: size(self.logits()),
             gradients: size(accumulated.max(self.head_gradient())),
-            workspace: size(self.casts()),
+            workspace: size(self.casts() + bucket_bytes),
             ..always
         };
         let block = self.block_workspace() + self.dequantized_bytes();
         let backward = Estimate {
             activations: head.activations,
             gradients: head.gradients,
-            workspace: size(self.casts() + block),
+            workspace: size(self.casts() + bucket_bytes + block),
             ..always
         };
         let step = Estimate {
             gradients: size(self.gradients()),
-            workspace: size(self.step_workspace()),
+            workspace: size(self.step_workspace() + bucket_bytes),
             ..always
         };
-        // These add up, because neither fits into the blocks that the other freed.
-        let passes = Estimate { logits: head.logits, ..backward };
+        let passes = if counts_cached_blocks {
+            // These add up, because neither fits into the blocks that the other freed.
+            Estimate { logits: head.logits, ..backward }
+        } else {
+            std::cmp::max_by_key(head, backward, Estimate::total)
+        };
         let largest = if passes.total() > step.total() { passes } else { step };
-        EstimateInterval::for_torch(largest)
+        EstimateInterval::for_torch(largest, counts_cached_blocks)
     }
 
     /// Returns the bytes per activation element: two under autocast and if weights are in 16 bits.
@@ -143,7 +153,7 @@ impl<'a> TorchRun<'a> {
             _ => u128::from(self.shape.vocab_size),
         };
         let loss = match self.recipe.objective {
-            Objective::Sft(_) => F32,
+            Objective::Sft(_) if !self.traits.loss_in_half => F32,
             // TRL computes log-probabilities of completions row by row in the dtype of the logits.
             _ => HALF,
         };
