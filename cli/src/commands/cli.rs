@@ -10,7 +10,7 @@ use crate::output::Mode;
 /// Start with `fleetune demo`, then `fleetune up` on one machine, or `fleetune coordinator` and
 /// `fleetune agent` on several.
 #[derive(Debug, Parser)]
-#[command(name = "fleetune", version, propagate_version = true, max_term_width = 100)]
+#[command(name = "fleetune", version = env!("FLEETUNE_VERSION"), propagate_version = true, max_term_width = 100)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: Global,

@@ -1,0 +1,36 @@
+//! Sets the text of `--version`: the package's version and the commit.
+
+use std::path::Path;
+use std::process::Command;
+
+fn main() {
+    println!("cargo::rerun-if-changed=commit.txt");
+    // `git archive` writes the commit into this file.
+    let archived = abbreviated(include_str!("commit.txt"));
+    let commit = archived.or_else(checked_out).unwrap_or_else(|| "unknown commit".into());
+    println!("cargo::rustc-env=FLEETUNE_VERSION={} ({commit})", env!("CARGO_PKG_VERSION"));
+}
+
+fn abbreviated(hash: &str) -> Option<String> {
+    hash.get(..7).filter(|start| start.bytes().all(|c| c.is_ascii_hexdigit())).map(str::to_owned)
+}
+
+/// Returns the commit of the working tree, and tells Cargo which files change with it.
+fn checked_out() -> Option<String> {
+    let commit = abbreviated(&git(&["rev-parse", "HEAD"])?)?;
+    // Cargo runs the script on every build if a file that it watches is missing.
+    let existing = |name: &str| {
+        git(&["rev-parse", "--git-path", name]).filter(|path| Path::new(path).exists())
+    };
+    let moves = ["logs/HEAD", "reftable", "refs/heads"].into_iter().find_map(existing);
+    for path in existing("HEAD").into_iter().chain(moves) {
+        println!("cargo::rerun-if-changed={path}");
+    }
+    Some(commit)
+}
+
+/// Runs git on the project's own repository, never on one that contains an unpacked archive.
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git").arg("--git-dir=../.git").args(arguments).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
