@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::context::Context;
-use crate::import::{Imported, import, normalize_number};
+use crate::import::{Expected, Imported, import, normalize_number};
 use crate::output::{Show, Style};
 
 /// Translates a config of Axolotl, LLaMA-Factory or TRL to a recipe, and says what has no
@@ -30,7 +30,7 @@ impl Import {
         let io = |error| Failure::io(&self.config, &error);
         let text = fs::read_to_string(&self.config).map_err(io)?;
         let folder = self.config.parent().unwrap_or(Path::new(""));
-        let imported = import(&text, folder)?.ok_or_else(|| {
+        let imported = import(&text, folder, Expected::Config)?.ok_or_else(|| {
             let message =
                 format!("{}: has no key of Axolotl, LLaMA-Factory or TRL", self.config.display());
             Failure::new("recipe", message).hint("is it a recipe of Fleetune already?")

@@ -268,7 +268,7 @@ fn columns(t: &mut Translation<'_>, set: &Value, format: &str) {
     }
 }
 
-fn template(t: &mut Translation<'_>) {
+pub(super) fn template(t: &mut Translation<'_>) {
     if let Some(on) = t.take("enable_thinking") {
         t.set("chat_template_kwargs", json!({"enable_thinking": on}));
     }

@@ -3,6 +3,7 @@
 //! ```text
 //!   config ─▶ tool, by its keys ─▶ keys with rules of their own (axolotl, llamafactory, trl)
 //!                                ─▶ all other keys by the tool's table (*.tsv) ─▶ recipe, notes
+//!          └▶ a recipe ─▶ keys of other tools (borrowed) ─▶ recipe, notes
 //! ```
 //!
 //! A table has one line for each key: `translate` with the recipe's key, `ignore` if the key cannot
@@ -10,19 +11,23 @@
 //! another one.
 
 mod axolotl;
+mod borrowed;
 mod data;
+mod detect;
 mod llamafactory;
 mod trl;
 mod wandb;
 
 use std::path::Path;
 
+use fleetune_shared::compat::rename_recipe_keys;
 use fleetune_shared::recipe::{RecipeFile, read_values};
 use serde_json::{Map, Value, json};
 
 use crate::Failure;
 use crate::output::Output;
 
+pub(crate) use detect::Expected;
 pub(crate) use wandb::read_sweep;
 
 /// Training program whose configs can be read.
@@ -31,50 +36,36 @@ pub(crate) enum Tool {
     Axolotl,
     LlamaFactory,
     Trl,
+    /// A recipe with some keys of the others.
+    Fleetune,
 }
 
 impl Tool {
-    /// Returns the tool whose keys a config has. `None` for a recipe of Fleetune.
-    fn of(config: &Map<String, Value>) -> Option<Self> {
-        let has = |keys: &[&str]| keys.iter().any(|key| config.contains_key(*key));
-        if has(&["base_model"]) {
-            Some(Self::Axolotl)
-        } else if has(&["stage", "finetuning_type", "cutoff_len", "template", "dataset_dir"]) {
-            Some(Self::LlamaFactory)
-        } else if has(&[
-            "bf16",
-            "dataset_test_split",
-            "dataset_train_split",
-            "logging_steps",
-            "lora_r",
-            "lora_target_modules",
-            "output_dir",
-            "report_to",
-            "use_bnb_nested_quant",
-        ]) {
-            Some(Self::Trl)
-        } else {
-            None
-        }
-    }
+    const OTHERS: [Self; 3] = [Self::Trl, Self::Axolotl, Self::LlamaFactory];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Axolotl => "Axolotl",
             Self::LlamaFactory => "LLaMA-Factory",
             Self::Trl => "TRL",
+            Self::Fleetune => "Fleetune",
         }
     }
 
-    /// Returns how a key is treated, with the recipe's key if it is translated.
-    fn rule(self, key: &str) -> Option<(&'static str, &'static str)> {
+    /// Iterates over the keys of the tool's table, each with the rest of its line.
+    fn table(self) -> impl Iterator<Item = (&'static str, &'static str)> {
         let table = match self {
             Self::Axolotl => include_str!("axolotl.tsv"),
             Self::LlamaFactory => include_str!("llamafactory.tsv"),
             Self::Trl => include_str!("trl.tsv"),
+            Self::Fleetune => "",
         };
-        let mut lines = table.lines().filter_map(|line| line.split_once('\t'));
-        let (_, rule) = lines.find(|(known, _)| *known == key)?;
+        table.lines().filter_map(|line| line.split_once('\t'))
+    }
+
+    /// Returns how a key is treated, with the recipe's key if it is translated.
+    fn rule(self, key: &str) -> Option<(&'static str, &'static str)> {
+        let (_, rule) = self.table().find(|(known, _)| *known == key)?;
         Some(rule.split_once('\t').unwrap_or((rule, "")))
     }
 }
@@ -92,10 +83,19 @@ pub(crate) struct Imported {
     pub(crate) refused: Vec<String>,
 }
 
-/// Translates the text of a config in `folder`. Returns `None` for a recipe of Fleetune.
-pub(crate) fn import(text: &str, folder: &Path) -> Result<Option<Imported>, Failure> {
-    let Ok(Value::Object(config)) = read_values(text) else { return Ok(None) };
-    let Some(tool) = Tool::of(&config) else { return Ok(None) };
+/// Translates the text of a config in `folder`. Returns `None` for a recipe without keys of other
+/// tools.
+pub(crate) fn import(
+    text: &str,
+    folder: &Path,
+    expected: Expected,
+) -> Result<Option<Imported>, Failure> {
+    let Ok(Value::Object(mut config)) = read_values(text) else { return Ok(None) };
+    rename_recipe_keys(&mut config);
+    if config.keys().all(|key| RecipeFile::is_key(key)) {
+        return Ok(None);
+    }
+    let tool = detect::tool_of(&config, expected)?;
     let mut translation = Translation {
         tool,
         folder,
@@ -109,7 +109,9 @@ pub(crate) fn import(text: &str, folder: &Path) -> Result<Option<Imported>, Fail
         Tool::Axolotl => axolotl::translate(&mut translation),
         Tool::LlamaFactory => llamafactory::translate(&mut translation)?,
         Tool::Trl => trl::translate(&mut translation),
+        Tool::Fleetune => borrowed::translate(&mut translation)?,
     }
+    translation.keep_fleet_keys();
     translation.translate_rest();
     let Translation { recipe, ignored, warnings, refused, .. } = translation;
     let recipe = RecipeFile::from_value(Value::Object(recipe))?;
@@ -124,7 +126,14 @@ impl Imported {
             0 => String::new(),
             count => format!("; {count} keys without an effect on the result are left out"),
         };
-        output.note(&format!("reading a config of {tool}{ignored}"));
+        if self.tool != Tool::Fleetune {
+            let is_full = self.recipe.use_peft == Some(false);
+            let method =
+                if is_full { ", which trains the model itself and no adapter" } else { "" };
+            output.note(&format!("reading a config of {tool}{method}{ignored}"));
+        } else if !self.ignored.is_empty() {
+            output.note(&format!("without an effect in a recipe: `{}`", self.ignored.join("`, `")));
+        }
         for warning in &self.warnings {
             output.note(&format!("warning: {warning}"));
         }
@@ -225,18 +234,23 @@ impl Translation<'_> {
         self.refused.push(format!("`{key}: {found}`"));
     }
 
+    /// Returns whether the recipe so far trains the model itself.
+    fn is_full(&self) -> bool {
+        self.recipe.get("use_peft") == Some(&Value::Bool(false))
+    }
+
+    fn keep_fleet_keys(&mut self) {
+        for key in detect::FLEET_KEYS {
+            if let Some(value) = self.take(key) {
+                self.set(key, value);
+            }
+        }
+    }
+
     /// Translates the remaining keys by the tool's table.
     fn translate_rest(&mut self) {
+        let is_full = self.is_full();
         for (key, value) in std::mem::take(&mut self.left) {
-            // A value that turns something off has no effect in either tool.
-            let is_off = match &value {
-                Value::Null => true,
-                Value::Bool(on) => !on,
-                Value::Number(number) => number.as_f64() == Some(0.0),
-                Value::String(text) => text.is_empty(),
-                Value::Array(items) => items.is_empty(),
-                Value::Object(items) => items.is_empty(),
-            };
             match self.tool.rule(&key) {
                 Some(("translate", target)) if !target.is_empty() && !target.contains('.') => {
                     if !value.is_null() && !self.recipe.contains_key(target) {
@@ -244,13 +258,14 @@ impl Translation<'_> {
                     }
                 }
                 Some(("ignore", _)) => self.ignored.push(key),
-                _ if is_off => self.ignored.push(key),
+                _ if is_off(&value) => self.ignored.push(key),
                 Some(("warn", _)) => {
                     self.warn(format!(
                         "`{key}` has no counterpart; the result may differ slightly"
                     ));
                 }
                 Some(_) => self.refuse(&key, &value),
+                None if is_full && detect::is_adapter_key(&key) => self.refuse(&key, &value),
                 None => self.warn(format!("`{key}` is unknown to {}", self.tool.name())),
             }
         }
@@ -331,6 +346,18 @@ pub(crate) fn normalize_number(value: Value) -> Value {
     }
 }
 
+/// Returns whether a value turns something off, and so has no effect in any tool.
+fn is_off(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(on) => !on,
+        Value::Number(number) => number.as_f64() == Some(0.0),
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(items) => items.is_empty(),
+    }
+}
+
 fn number(value: &Value) -> Option<f64> {
     value.as_f64().or_else(|| value.as_str()?.parse().ok())
 }
@@ -386,7 +413,11 @@ mod tests {
             let is_config = |stem: &&str| !stem.ends_with(".recipe") && *stem != "public_keys";
             let Some(stem) = name.strip_suffix(".yaml").filter(is_config) else { continue };
             let text = fs::read_to_string(&path).unwrap();
-            let imported = import(&text, &configs()).unwrap().expect(stem);
+            let imported = import(&text, &configs(), Expected::Any).unwrap().expect(stem);
+            let more = "\nname: n\ngpu: A\nsweep: {parameters: {seed: [1, 2]}}";
+            let RecipeFile { name, gpu, sweep, .. } = RecipeFile::read(more).unwrap();
+            let swept = import(&(text + more), &configs(), Expected::Any).unwrap().unwrap();
+            assert_eq!(swept.recipe, RecipeFile { name, gpu, sweep, ..imported.recipe.clone() });
             let expected = fs::read_to_string(configs().join(format!("{stem}.recipe.yaml")));
             let expected = RecipeFile::read(&expected.unwrap()).unwrap();
             let (found, expected) = (values(&imported.recipe), values(&expected));
@@ -407,14 +438,18 @@ mod tests {
     fn no_key_is_lost_in_silence() {
         let text = "base_model: m\nlisa_n_layers: 2\nlora_on_cpu: true\ngroup_by_length: true\n\
                     my_key: 1\nrelora: false\nadapter: lora\ndatasets: [{path: d, type: alpaca}]";
-        let imported = import(text, Path::new("")).unwrap().unwrap();
+        let imported = import(text, Path::new(""), Expected::Any).unwrap().unwrap();
         assert_eq!(imported.refused, ["`lisa_n_layers: 2`"]);
         assert_eq!(imported.ignored, ["lora_on_cpu", "relora"]);
         let warnings = imported.warnings.join("\n");
         assert!(warnings.contains("`group_by_length` has no counterpart"), "{warnings}");
         assert!(warnings.contains("`my_key` is unknown to Axolotl"), "{warnings}");
         assert!(imported.require_all().is_err());
-        assert!(import("model_name_or_path: m\ndataset_name: d", Path::new("")).unwrap().is_none());
+        assert!(
+            import("model_name_or_path: m\ndataset_name: d", Path::new(""), Expected::Any)
+                .unwrap()
+                .is_none()
+        );
     }
 
     /// Values that mean the same as an absent key.
@@ -436,13 +471,16 @@ mod tests {
             let config: Map<_, _> = one["keys"].as_str().unwrap().split(' ').map(value).collect();
             let result = |config: &Map<String, Value>, lost: &mut Vec<String>| {
                 let text = serde_json::to_string(config).unwrap();
-                let found = import(&text, &configs()).map_err(|failure| format!("{failure:?}"));
+                let found = import(&text, &configs(), Expected::Config)
+                    .map_err(|failure| format!("{failure:?}"));
                 let found = found.unwrap_or_else(|why| {
                     lost.push(format!("{}: {why}", one["from"]));
                     None
                 });
                 found.map(|it| (it.recipe, it.ignored, it.warnings, it.refused))
             };
+            let tool = detect::tool_of(&config, Expected::Any).unwrap();
+            assert_eq!(tool.name().replace('-', "").to_lowercase(), one["tool"], "{}", one["from"]);
             let whole = result(&config, &mut lost);
             if whole.is_none() {
                 continue;

@@ -4,20 +4,20 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use fleetune_shared::Recipe;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::{RecipeError, RecipeFile};
 
 use super::names::{path_of, with_tokens};
 use crate::Failure;
 use crate::context::Context;
 use crate::hub::ModelFiles;
-use crate::import::{Imported, import};
+use crate::import::{Expected, Imported, import};
 
 /// A recipe and its folder.
 #[derive(Debug)]
 pub(crate) struct RecipeOnDisk {
     folder: PathBuf,
     pub(crate) file: RecipeFile,
-    /// Present if the file is a config of another tool.
+    /// Present if the file has keys of another tool.
     imported: Option<Imported>,
     /// Local paths of models and adapters that were downloaded, by the names in the recipe.
     fetched: HashMap<String, PathBuf>,
@@ -33,13 +33,16 @@ impl RecipeOnDisk {
             _ => Failure::io(path, &error),
         })?;
         let folder = path.parent().unwrap_or(Path::new("")).to_owned();
-        let imported = import(&text, &folder).map_err(|failure| located(path, failure))?;
+        let imported =
+            import(&text, &folder, Expected::Any).map_err(|failure| located(path, failure))?;
         let mut file = match &imported {
             Some(imported) => {
                 imported.require_all().map_err(|failure| located(path, failure))?;
                 imported.recipe.clone()
             }
-            None => RecipeFile::read(&text).map_err(|error| located(path, error.into()))?,
+            None => {
+                RecipeFile::read(&text).map_err(|error| located(path, explained(error, &text)))?
+            }
         };
         if file.name.is_none() {
             file.name = path.file_stem().map(|stem| {
@@ -90,6 +93,16 @@ impl RecipeOnDisk {
     }
 }
 
+/// Points to a no-break space, which text copied from a web page has and no editor shows.
+fn explained(error: RecipeError, text: &str) -> Failure {
+    let line = text.lines().position(|line| line.contains('\u{a0}'));
+    match line.filter(|_| matches!(error, RecipeError::Syntax(_))) {
+        Some(index) => Failure::from(error)
+            .hint(format!("line {} has a no-break space; replace it by a space", index + 1)),
+        None => error.into(),
+    }
+}
+
 /// Starts the error message with the path of the recipe's file.
 fn located(path: &Path, failure: Failure) -> Failure {
     match failure {
@@ -122,6 +135,13 @@ mod tests {
         assert_eq!(recipe.recipe().unwrap().name, "tone");
         assert_eq!(recipe.resolve("base"), folder.path().join("base"));
         assert_eq!(recipe.resolve("/models/base"), Path::new("/models/base"));
+    }
+
+    #[test]
+    fn a_no_break_space_is_named() {
+        let (_folder, path) = written("tone.yaml", &format!("r:\u{a0}4\n{MINIMAL}"));
+        let Failure::Error(report) = RecipeOnDisk::read(&path).unwrap_err() else { panic!() };
+        assert!(report.hint.unwrap().starts_with("line 1 has a no-break space"));
     }
 
     #[test]

@@ -1,0 +1,214 @@
+//! Keys of other tools in a recipe. Each gets its meaning, a note or an error, and brings no
+//! default of its tool along.
+
+use fleetune_shared::recipe::{RecipeError, RecipeFile, synonym};
+use serde_json::{Value, json};
+
+use super::{Tool, Translation, detect, is_off, llamafactory, normalize_number};
+
+/// Keys that take the same values as their synonym in a recipe.
+const RENAMED: [&str; 21] = [
+    "base_model",
+    "cutoff_len",
+    "dataset_train_split",
+    "eval_batch_size",
+    "evaluation_strategy",
+    "lora_modules_to_save",
+    "lora_r",
+    "lora_rank",
+    "lora_target_modules",
+    "lr_scheduler",
+    "max_seq_length",
+    "micro_batch_size",
+    "num_epochs",
+    "optimizer",
+    "sample_packing",
+    "sequence_len",
+    "torch_dtype",
+    "use_bnb_nested_quant",
+    "val_set_size",
+    "val_size",
+    "warmup_proportion",
+];
+
+pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), RecipeError> {
+    if !detect::names_method(&t.left) {
+        t.warn("this is read as a recipe and trains a LoRA adapter; `use_peft: false` trains the whole model");
+    }
+    let keys = std::mem::take(&mut t.left).into_iter();
+    (t.recipe, t.left) = keys.partition(|(key, _)| RecipeFile::is_key(key));
+    t.recipe.retain(|_, value| !value.is_null());
+    for key in RENAMED {
+        if let Some((value, own)) = t.take(key).zip(synonym(key)) {
+            let value = normalize_number(value);
+            let found = t.recipe.entry(&own).or_insert_with(|| value.clone());
+            require_same(key, &value, &own, found)?;
+        }
+    }
+    method(t)?;
+    precision(t);
+    if !t.recipe.contains_key("chat_template") && !t.recipe.contains_key("chat_template_kwargs") {
+        llamafactory::template(t);
+    }
+    for (key, value) in std::mem::take(&mut t.left) {
+        other(t, key, value);
+    }
+    Ok(())
+}
+
+/// Returns an error if a key contradicts the recipe's own key of the same meaning.
+fn require_same(key: &str, value: &Value, own: &str, expected: &Value) -> Result<(), RecipeError> {
+    if *value == normalize_number(expected.clone()) {
+        return Ok(());
+    }
+    let expected = format!("{expected}, as `{own}` says; remove `{key}` and set `{own}`");
+    Err(RecipeError::Value { key: key.into(), found: value.to_string(), expected })
+}
+
+/// Accepts keys that choose a method only if they repeat that of the recipe.
+fn method(t: &mut Translation<'_>) -> Result<(), RecipeError> {
+    let task = t.recipe.get("task").cloned().unwrap_or_else(|| json!("sft"));
+    let kind = json!(if t.is_full() { "full" } else { "lora" });
+    let is_4bit = t.recipe.get("load_in_4bit") == Some(&json!(true));
+    let (of_adapter, adapter) = match t.left.get("adapter").is_some_and(|name| name == "qlora") {
+        true => ("load_in_4bit", if is_4bit { json!("qlora") } else { kind.clone() }),
+        false => ("use_peft", kind.clone()),
+    };
+    for (key, own, expected) in [
+        ("stage", "task", &task),
+        ("rl", "task", &task),
+        ("finetuning_type", "use_peft", &kind),
+        ("adapter", of_adapter, &adapter),
+    ] {
+        if let Some(value) = t.take(key) {
+            require_same(key, &value, own, expected)?;
+            t.ignored.push(key.into());
+        }
+    }
+    Ok(())
+}
+
+/// Translates mixed precision, in which the trained weights keep 32 bits.
+fn precision(t: &mut Translation<'_>) {
+    for key in ["bf16", "fp16"] {
+        let Some(value) = t.take(key) else { continue };
+        if is_off(&value) || value == "false" || t.recipe.contains_key("dtype") {
+            t.ignored.push(key.into());
+        } else if t.is_full() {
+            t.warn(format!("`{key}` leaves full fine-tuning in float32; `dtype: bfloat16` trains 16-bit weights"));
+        } else {
+            t.set("dtype", "bfloat16");
+            t.warn(format!("`{key}` is read as `dtype: bfloat16`"));
+        }
+    }
+}
+
+/// Treats a key by the strictest rule of the tools that know it.
+fn other(t: &mut Translation<'_>, key: String, value: Value) {
+    let rules: Vec<&str> =
+        Tool::OTHERS.iter().filter_map(|tool| Some(tool.rule(&key)?.0)).collect();
+    let all_in = |allowed: &[&str]| {
+        !rules.is_empty()
+            && synonym(&key).is_none()
+            && rules.iter().all(|rule| allowed.contains(rule))
+    };
+    match key.as_str() {
+        "run_name" | "wandb_name" if !t.recipe.contains_key("name") => t.set("name", value),
+        "run_name" | "wandb_name" => t.ignored.push(key),
+        "save_strategy" if value == "no" || value == false => t.set("save_steps", 0),
+        "save_strategy" if value == "steps" => t.ignored.push(key),
+        "save_strategy" => t.warn("`save_strategy` is left out; `save_steps` and `load_best_model_at_end` choose checkpoints"),
+        "model_revision" if value == "main" => t.ignored.push(key),
+        "dataset_test_split" => t.warn("`dataset_test_split` is left out; `eval_dataset` or `test_split_size` chooses held-out rows"),
+        _ if all_in(&["ignore"]) || (is_off(&value) && all_in(&["ignore", "warn", "refuse"])) => t.ignored.push(key),
+        _ if all_in(&["ignore", "warn"]) => t.warn(format!("`{key}` has no counterpart and is left out")),
+        // The reader of recipes refuses it, and names the key to use.
+        _ => t.set(&key, value),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::super::{Expected, Imported, import};
+    use super::*;
+
+    const MINIMAL: &str = "model_name_or_path: m\ndataset_name: d\n";
+
+    fn read(text: &str) -> Result<Imported, String> {
+        let found = import(text, Path::new(""), Expected::Any);
+        found.map(Option::unwrap).map_err(|failure| format!("{failure:?}"))
+    }
+
+    #[test]
+    fn no_key_of_another_tool_changes_more_than_its_counterpart() {
+        let keys = Tool::OTHERS.into_iter().flat_map(Tool::table).map(|(key, _)| key);
+        let keys: std::collections::BTreeSet<_> =
+            keys.filter(|key| !RecipeFile::is_key(key)).collect();
+        let mut accepted = 0;
+        for own in [
+            "",
+            "lora_alpha: 4",
+            "name: n\nr: 4\neval_dataset: e",
+            "sweep: {parameters: {seed: [1]}}",
+            "task: dpo\npeft_type: IA3",
+            "name: n\nuse_peft: false",
+        ] {
+            let before = json!(RecipeFile::read(&format!("{MINIMAL}{own}")).unwrap());
+            let values =
+                [json!(true), json!(false), json!(4), json!("full"), json!("lora"), json!("dpo")];
+            for (key, value) in
+                keys.iter().flat_map(|key| values.iter().map(move |value| (*key, value)))
+            {
+                let mut file = before.clone();
+                file[key] = value.clone();
+                let mut after = match read(&file.to_string()) {
+                    Ok(imported) => json!(imported.recipe),
+                    Err(error) => {
+                        let names = |key: &str| error.contains(&format!("`{key}`"));
+                        assert!(
+                            names(key) || synonym(key).is_some_and(|own| names(&own)),
+                            "{file}: {error}"
+                        );
+                        continue;
+                    }
+                };
+                for key in ["task", "use_peft", "peft_type", "use_dora", "load_in_4bit"] {
+                    assert_eq!(after[key], before[key], "{file}");
+                }
+                if let Some(own) = synonym(key).filter(|own| before.get(own).is_none()) {
+                    after.as_object_mut().unwrap().remove(&own);
+                }
+                assert_eq!(after, before, "{file}");
+                accepted += 1;
+            }
+        }
+        assert!(accepted > 10_000, "{accepted}");
+    }
+
+    #[test]
+    fn habitual_keys_keep_their_meaning() {
+        let keys = "report_to: wandb\noutput_dir: o\nlogging_steps: 1\nbf16: true\nlora_r: 4\n\
+                    cutoff_len: 64\ntemplate: llama3\nstage: sft\nrun_name: '12'\nsave_strategy: 'no'";
+        let own = "dtype: bfloat16\nr: 4\nmax_length: 64\nchat_template: llama-3\nname: '12'\nsave_steps: 0";
+        let found = read(&format!("{MINIMAL}{keys}")).unwrap();
+        assert_eq!(found.recipe, RecipeFile::read(&format!("{MINIMAL}{own}")).unwrap());
+        assert_eq!(found.ignored, ["stage", "report_to", "output_dir", "logging_steps"]);
+        assert!(RENAMED.into_iter().all(|key| synonym(key).is_some()));
+    }
+
+    #[test]
+    fn contradictions_and_misspellings_are_refused() {
+        for (keys, expected) in [
+            ("r: 8\nlora_r: 16", "`lora_r` is 16, expected 8"),
+            ("finetuning_type: full", "set `use_peft`"),
+            ("adapter: qlora", "set `load_in_4bit`"),
+            ("r: 8\nbf16: true\nmax_stepz: 1", "did you mean `max_steps`"),
+        ] {
+            let error = read(&format!("{MINIMAL}{keys}")).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+        assert_eq!(read("base_model: m\nr: 8").unwrap().refused, ["`r: 8`"]);
+    }
+}
