@@ -6,6 +6,7 @@
 //! ```
 
 mod commands;
+mod compat;
 mod context;
 mod failure;
 mod fleet;

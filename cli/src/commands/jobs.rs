@@ -10,7 +10,7 @@ use fleetune_shared::view::{JobFilter, JobPhase, JobSummary};
 use super::length::Length;
 use crate::Failure;
 use crate::context::Context;
-use crate::output::JobList;
+use crate::fleet::show_jobs;
 
 /// Lists running jobs, waiting jobs and the last ten that ended, newest first.
 #[derive(Debug, Args)]
@@ -61,7 +61,7 @@ impl Jobs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let client = context.client()?;
         let (jobs, note) = self.list(&client, context).await?;
-        context.output.show(&JobList::new(&jobs))?;
+        show_jobs(&client, &jobs, &context.output).await?;
         if let Some(note) = note {
             context.output.note(&note);
         }
@@ -74,7 +74,7 @@ impl Jobs {
             let (jobs, _) = self.list(&client, context).await?;
             if jobs != shown {
                 context.output.clear_screen();
-                context.output.show(&JobList::new(&jobs))?;
+                show_jobs(&client, &jobs, &context.output).await?;
                 shown = jobs;
             }
         }

@@ -70,6 +70,7 @@ impl Submit {
         }
         let had_sweep = disk.file.sweep.is_some();
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
+        planned.announce(output);
         if !self.skip_check {
             super::data::check_before_submit(&planned, output)?;
         }
@@ -190,7 +191,7 @@ impl Show for Plan<'_> {
                 let gpus = super::estimate::known_gpus().into_iter();
                 let sizing = EstimateReport {
                     name: recipe.name.clone(),
-                    about: super::estimate::describe(&sizer, recipe),
+                    about: super::estimate::describe(&sizer, None, recipe),
                     need,
                     useful: self.useful(),
                     fits: gpus.map(|gpu| Fit::of(&sizer, recipe, &need, gpu)).collect(),

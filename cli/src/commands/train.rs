@@ -47,6 +47,7 @@ impl Train {
             return super::preview::preview(&planned, rows, context);
         }
         let Some(out) = self.out else { return Err(Failure::usage("--out is missing")) };
+        planned.announce(&context.output);
         let mut order = planned.order(out.clone(), self.device.resolve(&context.output))?;
         order.resume_from = self.resume.map(|from| match from.as_str() {
             "latest" => out.clone(),

@@ -1,6 +1,7 @@
 //! Functions that several commands share: select, submit and follow jobs, download results, and run
 //! a coordinator or agents in this process.
 
+mod details;
 mod folders;
 mod follow;
 mod local;
@@ -10,6 +11,7 @@ mod selector;
 mod submission;
 mod user;
 
+pub(crate) use details::{show_jobs, sweep_json};
 pub(crate) use folders::{SERVICE_FOLDER, config_folder, data_folder};
 pub(crate) use follow::{FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics};
 pub(crate) use local::{LocalAgent, LocalCoordinator, init_logging, init_service, shutdown_signal};

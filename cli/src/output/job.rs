@@ -23,6 +23,18 @@ impl<'a> JobCard<'a> {
     }
 }
 
+/// Adds all details of a job to the JSON of its line in a list. The line keeps its values, so a job
+/// that has changed since still matches the list's filter.
+pub(crate) fn add_details(line: &mut Value, job: &JobView) {
+    let (Value::Object(line), Value::Object(details)) = (line, json(job)) else { return };
+    for (key, value) in details {
+        let known = line.entry(key).or_insert(Value::Null);
+        if known.is_null() {
+            *known = value;
+        }
+    }
+}
+
 /// Converts a job to JSON, with its recipe as an object.
 fn json(job: &JobView) -> Value {
     let mut value = with_times(serde_json::to_value(job).unwrap_or_default());

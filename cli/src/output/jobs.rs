@@ -62,7 +62,7 @@ fn remark(job: &JobSummary, now_ms: u64) -> String {
 }
 
 /// Converts a job to JSON as in lists.
-pub(super) fn json(job: &JobSummary) -> Value {
+pub(crate) fn json(job: &JobSummary) -> Value {
     time::with_times(serde_json::to_value(job).unwrap_or_default())
 }
 

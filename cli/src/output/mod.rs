@@ -20,6 +20,7 @@ mod sweep;
 mod table;
 mod text;
 mod time;
+mod trained;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -30,6 +31,7 @@ use std::process::ExitCode;
 use clap::ValueEnum;
 use serde_json::Value;
 
+use crate::compat::with_old_keys;
 use crate::failure::Failure;
 
 pub(crate) use adapter::AdapterCard;
@@ -41,16 +43,17 @@ pub(crate) use bench::BenchResult;
 pub(crate) use estimate::EstimateReport;
 pub(crate) use explanation::{ExplanationReport, Refusals};
 pub(crate) use history::CalibrationReport;
-pub(crate) use job::JobCard;
-pub(crate) use jobs::JobList;
+pub(crate) use job::{JobCard, add_details};
+pub(crate) use jobs::{JobList, json as job_line};
 pub(crate) use removal::Removed;
 pub(crate) use selftest::SelftestReport;
 pub(crate) use sparkline::sparkline;
 pub(crate) use style::{Colour, Style};
 pub(crate) use sweep::{SweepList, SweepTable};
 pub(crate) use table::{Field, Table};
-pub(crate) use text::{sanitize, sanitize_line, shortened};
+pub(crate) use text::{sanitize, sanitize_line, shortened, thousands};
 pub(crate) use time::{iso, now_ms, seconds, since};
+pub(crate) use trained::trained_part;
 
 /// Output format of results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -129,10 +132,7 @@ impl Output {
     pub(crate) fn show(&self, what: &impl Show) -> Result<(), Failure> {
         match self.mode {
             Mode::Table => self.line(&what.table(self.style)),
-            Mode::Json => {
-                let text = serde_json::to_string_pretty(&what.json()).unwrap_or_default();
-                self.line(&text)
-            }
+            Mode::Json => self.json(what.json()),
             Mode::Quiet => match what.quiet() {
                 text if text.is_empty() => Ok(()),
                 text => self.line(&text),
@@ -140,11 +140,27 @@ impl Output {
         }
     }
 
+    /// Prints one JSON value.
+    pub(crate) fn json(&self, value: Value) -> Result<(), Failure> {
+        self.line(&format!("{:#}", with_old_keys(value)))
+    }
+
+    /// Prints a JSON list, with one item in memory at a time.
+    pub(crate) fn json_list(&self, items: impl Iterator<Item = Value>) -> Result<(), Failure> {
+        let (mut before, mut end) = ("[", "[]");
+        for item in items {
+            let text = format!("{before}\n{:#}", with_old_keys(item));
+            self.raw(&text.replace('\n', "\n  "))?;
+            (before, end) = (",", "\n]");
+        }
+        self.line(end)
+    }
+
     /// Prints one result of a stream: one line of JSON in JSON mode, nothing in quiet mode.
     pub(crate) fn event(&self, table: &str, json: &Value) -> Result<(), Failure> {
         match self.mode {
             Mode::Table => self.line(table),
-            Mode::Json => self.line(&json.to_string()),
+            Mode::Json => self.line(&with_old_keys(json.clone()).to_string()),
             Mode::Quiet => Ok(()),
         }
     }
@@ -194,8 +210,7 @@ impl Output {
             }
             Failure::Error(report) => {
                 if self.mode == Mode::Json {
-                    let _ = self
-                        .line(&serde_json::to_string_pretty(&report.json()).unwrap_or_default());
+                    let _ = self.json(report.json());
                 } else {
                     let _ =
                         writeln!(std::io::stderr(), "{}", text::error(report, self.style_notes));

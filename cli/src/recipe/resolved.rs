@@ -8,9 +8,11 @@ use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::{
     ByteSize, DataFiles, Device, Estimate, InputRole, JobSpec, ModelSpec, Recipe, TrainOrder, Work,
 };
+use fleetune_train::TrainedPart;
 
 use super::{InputFile, RecipeOnDisk, data};
 use crate::Failure;
+use crate::output::{Output, sanitize_line, trained_part};
 
 /// A run that can start on this machine or be submitted.
 #[derive(Debug)]
@@ -35,6 +37,18 @@ impl ResolvedRecipe {
         let init_adapter = recipe.init_adapter.as_ref().map(|path| disk.resolve(path));
         let template = recipe.data.chat_template_path.as_ref().map(|path| disk.resolve(path));
         Ok(Self { recipe, model, data, init_adapter, spec, template })
+    }
+
+    /// Prints what the run will train. Only the trainer refuses an adapter to start from.
+    pub(crate) fn announce(&self, output: &Output) {
+        output.note(
+            &match TrainedPart::of(&self.recipe, &self.spec, self.init_adapter.as_deref()) {
+                Ok(part) => trained_part(&self.recipe, &self.spec, &part),
+                Err(error) => {
+                    sanitize_line(&format!("warning: cannot count the trained parameters: {error}"))
+                }
+            },
+        );
     }
 
     /// Estimates the memory of the run on `device`.

@@ -27,7 +27,7 @@ use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{
     FollowMode, MultiJobWatch, follow, format_metrics, init_logging, pull, result_of,
-    shutdown_signal, submit,
+    shutdown_signal, submit, sweep_json,
 };
 use crate::output::{
     AdapterList, AgentList, Answer, Answers, Bars, Colour, ExplanationReport, Field, Mode, Output,
@@ -195,15 +195,12 @@ async fn run_steps(
     ))?;
     match output.mode {
         Mode::Table => Ok(()),
-        Mode::Json => output.line(
-            &serde_json::to_string_pretty(&json!({
-                "sweep": results.json(),
-                "merge": {"job": merge_job.id, "logit_difference": difference},
-                "answers": answers.json(),
-                "seconds": took,
-            }))
-            .unwrap_or_default(),
-        ),
+        Mode::Json => output.json(json!({
+            "sweep": sweep_json(client, &results).await?,
+            "merge": {"job": merge_job.id, "logit_difference": difference},
+            "answers": answers.json(),
+            "seconds": took,
+        })),
         Mode::Quiet => output.line(&answers.quiet()),
     }
 }

@@ -19,6 +19,7 @@ use self::keys::Keys;
 use self::model::{Model, RuntimeArg};
 use super::{device::DeviceArg, history};
 use crate::Failure;
+use crate::compat::{EstimateOptions, OldRuntime, RUNTIME_WARNING};
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::hub::ModelFiles;
 use crate::output::EstimateReport;
@@ -57,6 +58,8 @@ pub(crate) struct Estimate {
     /// Show how accurate the fleet's estimates were, and the corrections learned from earlier runs
     #[arg(long, conflicts_with_all = ["gpu", "vram", "device"])]
     history: bool,
+    #[command(flatten)]
+    compat: EstimateOptions,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -93,13 +96,25 @@ impl Estimate {
         if let Some(note) = note {
             context.output.note(&note);
         }
-        let need = sizer.size(&recipe);
+        let old = match self.runtime {
+            Some(RuntimeArg::Old(old)) => {
+                context.output.note(RUNTIME_WARNING);
+                Some(old)
+            }
+            _ => None,
+        };
+        let variant = self.compat.variant(old);
+        let need = sizer.size_as(variant, &recipe);
+        let fit = |gpu| Fit::of_variant(&sizer, variant, &recipe, &need, gpu);
         context.output.show(&EstimateReport {
             name: recipe.name.clone(),
-            about: describe(&sizer, &recipe),
+            about: describe(&sizer, old, &recipe),
             need,
-            useful: sizer.useful(&recipe),
-            fits: gpus.into_iter().map(|gpu| Fit::of(&sizer, &recipe, &need, gpu)).collect(),
+            useful: match sizer {
+                Sizer::Fleetune { .. } => sizer.useful(&recipe),
+                Sizer::Torch { .. } => need.total(),
+            },
+            fits: gpus.into_iter().map(fit).collect(),
         })
     }
 
@@ -150,7 +165,7 @@ impl Estimate {
 }
 
 /// Describes the model's size, the runtime and the micro-batch on one line.
-pub(super) fn describe(sizer: &Sizer, recipe: &Recipe) -> String {
+pub(super) fn describe(sizer: &Sizer, old: Option<&OldRuntime>, recipe: &Recipe) -> String {
     let (parameters, runtime) = match sizer {
         Sizer::Fleetune { model, device } => {
             let device = match device {
@@ -159,7 +174,9 @@ pub(super) fn describe(sizer: &Sizer, recipe: &Recipe) -> String {
             };
             (model.parameters(), format!("fleetune on {device}"))
         }
-        Sizer::Torch { shape, .. } => (shape.parameters(), "transformers and PEFT".to_owned()),
+        Sizer::Torch { shape, .. } => {
+            (shape.parameters(), old.map_or("transformers and PEFT", |old| old.title).to_owned())
+        }
     };
     let rows = recipe.batching.micro_batch;
     let parameters = match parameters as f64 {

@@ -3,18 +3,37 @@
 use std::path::Path;
 
 use clap::ValueEnum;
+use clap::builder::PossibleValue;
 use fleetune_estimate::{Sizer, SizingSpec, TorchSetting, known_config, known_models};
 use fleetune_shared::{Device, ModelSpec, ModelSpecError};
 
 use crate::Failure;
+use crate::compat::{OLD_RUNTIMES, OldRuntime};
 
 /// Runtime that would train the model.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RuntimeArg {
-    /// Fleetune's own engine
     Fleetune,
-    /// transformers, PEFT and bitsandbytes
     Hf,
+    Old(&'static OldRuntime),
+}
+
+impl ValueEnum for RuntimeArg {
+    fn value_variants<'a>() -> &'a [Self] {
+        const {
+            let [first, second, third] = &OLD_RUNTIMES;
+            [Self::Fleetune, Self::Hf, Self::Old(first), Self::Old(second), Self::Old(third)]
+        }
+        .as_slice()
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        Some(match self {
+            Self::Fleetune => PossibleValue::new("fleetune").help("Fleetune's own engine"),
+            Self::Hf => PossibleValue::new("hf").help("transformers, PEFT and bitsandbytes"),
+            Self::Old(old) => PossibleValue::new(old.value).hide(true),
+        })
+    }
 }
 
 /// Dimensions of a model: `spec` for this engine, `shape` for PyTorch.
@@ -74,7 +93,7 @@ impl Model {
             shape.assumed.then_some(message)
         };
         match (runtime, self.spec) {
-            (Some(RuntimeArg::Hf), _) => {
+            (Some(RuntimeArg::Hf | RuntimeArg::Old(_)), _) => {
                 let shape = self.shape.map_err(failure)?;
                 let note = assumed(&shape);
                 Ok((torch(shape), note))

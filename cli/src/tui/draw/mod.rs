@@ -16,6 +16,7 @@ use ratatui::widgets::{Block, Clear, Paragraph};
 
 use super::top::{Item, Page, Top};
 use crate::output::sanitize_line;
+use crate::output::thousands;
 
 /// Colours with a meaning. Each is accompanied by a word or a sign.
 const ACTIVE: Color = Color::Cyan;
@@ -93,19 +94,6 @@ fn short_time(ms: u64) -> String {
         100..2880 => format!("{}h{:02}", minutes / 60, minutes % 60),
         _ => format!("{}d{}h", minutes / 1440, minutes % 1440 / 60),
     }
-}
-
-/// Returns a whole number with separators.
-fn thousands(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
 }
 
 fn draw_heading(frame: &mut Frame<'_>, top: &Top, area: Rect) {
