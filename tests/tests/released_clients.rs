@@ -1,0 +1,169 @@
+//! Checkpoints, options and JSON keys of earlier releases, and what `train` says before it starts.
+
+use std::fs;
+use std::process::Command;
+
+use fleetune_tests::{Sandbox, fixture};
+use serde_json::Value;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
+
+/// Returns a sandbox with the recipes, data and checkpoints of a release.
+fn unpacked(release: &str) -> Sandbox {
+    let sandbox = Sandbox::new(PROGRAM);
+    for name in ["model.tar.gz", &format!("{release}/runs.tar.gz")] {
+        let mut tar = Command::new("tar");
+        tar.arg("xzf").arg(fixture("releases").join(name)).current_dir(sandbox.folder());
+        assert!(tar.status().expect("tar runs").success(), "{name}");
+    }
+    sandbox
+}
+
+/// Runs a command. Returns the last JSON value that it printed, and its notes.
+fn run(sandbox: &Sandbox, line: &str) -> (Value, String) {
+    let words: Vec<&str> = line.split(' ').chain(["--output", "json"]).collect();
+    let output = sandbox.cli(&words);
+    let notes = String::from_utf8_lossy(&output.stderr).into_owned();
+    (values(&output.stdout).pop().expect(&notes), notes)
+}
+
+fn values(text: &[u8]) -> Vec<Value> {
+    serde_json::Deserializer::from_slice(text)
+        .into_iter()
+        .map(|value| value.expect("JSON"))
+        .collect()
+}
+
+fn read(sandbox: &Sandbox, name: &str) -> Vec<Value> {
+    values(&fs::read(sandbox.folder().join(name)).expect(name))
+}
+
+/// Writes `to` as the file `from` with more lines.
+fn extend(sandbox: &Sandbox, from: &str, to: &str, lines: &str) {
+    let text = fs::read_to_string(sandbox.folder().join(from)).expect(from);
+    fs::write(sandbox.folder().join(to), text + lines).expect(to);
+}
+
+fn resume(sandbox: &Sandbox, name: &str) -> Value {
+    run(sandbox, &format!("train {name}.yaml --device cpu --out runs/{name} --resume latest")).0
+}
+
+#[test]
+fn checkpoints_resume_to_the_losses_of_their_release() {
+    for release in ["7ebb097", "1ada988"] {
+        let sandbox = unpacked(release);
+        let losses =
+            values(&fs::read(fixture(&format!("releases/{release}/losses.json"))).unwrap());
+        for name in ["plain", "pinned", "alpaca", "system", "patterns", "evaluated", "pairs"] {
+            // The second round resumes from a checkpoint that this version added to the run.
+            let path = sandbox.folder().join(format!("{name}.yaml"));
+            fs::write(
+                &path,
+                fs::read_to_string(&path).unwrap().replace("save_steps: 2", "save_steps: 3"),
+            )
+            .unwrap();
+            for step in [2, 3] {
+                let line = format!(
+                    "train {name}.yaml --device cpu --out runs/{name} --resume runs/{name}/checkpoint-{step}"
+                );
+                let (result, _) = run(&sandbox, &line);
+                assert_eq!(result["summary"]["steps"], 4, "{release} {line}: {result}");
+                let steps = read(&sandbox, &format!("runs/{name}/metrics.jsonl"));
+                assert_eq!(steps.len(), 2);
+                for (found, expected) in steps.iter().zip(losses[0][name].as_array().unwrap()) {
+                    let ratio = found["loss"].as_f64().unwrap() / expected.as_f64().unwrap();
+                    assert!(
+                        (ratio - 1.0).abs() < 2e-4,
+                        "{release} {line}: {found}, expected {expected}"
+                    );
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn an_old_checkpoint_refuses_other_data() {
+    let sandbox = unpacked("7ebb097");
+    extend(&sandbox, "alpaca.jsonl", "alpaca.jsonl", r#"{"instruction": "a", "output": "b"}"#);
+    let error = resume(&sandbox, "alpaca").to_string();
+    assert!(error.contains("cannot be resumed: the data was"), "{error}");
+}
+
+/// Asserts that JSON pointers lead to values.
+#[track_caller]
+fn assert_has(value: &Value, pointers: &str) {
+    for pointer in pointers.split_whitespace() {
+        assert!(value.pointer(pointer).is_some(), "no {pointer} in {value:#}");
+    }
+}
+
+#[test]
+fn json_has_old_keys_and_whole_jobs() {
+    let mut sandbox = unpacked("7ebb097");
+    assert_has(&resume(&sandbox, "plain"), "/summary/as_run /summary/measured_batch");
+    assert_has(&read(&sandbox, "runs/plain/report.json")[0], "/as_run /measured_batch");
+    sandbox.start_agent_with(
+        "desk",
+        &["--vram", "2GiB", "--card", "RTX 3080", "--max-jobs-per-card", "1"],
+        &[],
+    );
+    let json = |line| run(&sandbox, line).0;
+    let whole = "/estimate/weights /latest/loss /summary/as_run /artifact /lineage /inputs/0 /model/vocab_size \
+                 /recipe/card /rung /attempts/0/began_ms /attempts/0/vram_bytes_promised /attempts/0/vram_bytes_as_run";
+    assert_eq!(json("jobs"), Value::Array(Vec::new()));
+    assert_has(&json("submit pinned.yaml --follow")["job"], whole);
+    assert_has(&json("jobs")[0], &format!("{whole} /steps /eval_loss"));
+    assert_has(&json("agents")[0], "/offer/card/name /offer/max_jobs_per_card /vram_bytes_open");
+    assert_has(&json("estimate plain.yaml"), "/cards/0/fits");
+    assert_has(&json("submit plain.yaml --dry-run"), "/fleet/cards/0/card /fleet/rung");
+    assert_has(&json("submit plain.yaml --card A100"), "/error/refused/0/cards/0/lacks");
+}
+
+#[test]
+fn hidden_options_of_estimate_give_the_old_numbers() {
+    let sandbox = Sandbox::new(PROGRAM);
+    let cases = fs::read_to_string(fixture("releases/7ebb097/estimates.tsv")).unwrap();
+    assert_eq!(cases.lines().count(), 48);
+    for (options, expected) in cases.lines().map(|line| line.split_once('\t').unwrap()) {
+        let (found, notes) =
+            run(&sandbox, &format!("estimate --model llama-3.2-1b --vram 24GiB {options}"));
+        let numbers = ["/vram_bytes_needed", "/vram_bytes_high", "/cards/0/max_length_fits"];
+        assert_eq!(
+            numbers.map(|key| found.pointer(key).unwrap().to_string()).join("\t"),
+            expected,
+            "{options}"
+        );
+        assert_eq!(
+            notes.contains("% off"),
+            !options.contains("--runtime hf"),
+            "{options}: {notes}"
+        );
+    }
+    let help = String::from_utf8(sandbox.cli(&["estimate", "--help"]).stdout).unwrap();
+    assert!(help.starts_with("Estimate"), "{help}");
+    assert!(!["litgpt", "--meter", "--precision"].iter().any(|word| help.contains(word)), "{help}");
+}
+
+#[test]
+fn the_version_names_the_commit() {
+    let text =
+        String::from_utf8(Command::new(PROGRAM).arg("--version").output().unwrap().stdout).unwrap();
+    let commit = text.strip_prefix(concat!("fleetune ", env!("CARGO_PKG_VERSION"), " (")).unwrap();
+    let commit = commit.strip_suffix(")\n").unwrap();
+    let is_hash = commit.len() == 7 && u32::from_str_radix(commit, 16).is_ok();
+    assert!(is_hash || (commit == "unknown commit" && !fixture("../../.git").exists()), "{text}");
+}
+
+#[test]
+fn a_recipe_with_habitual_keys_announces_and_trains_its_adapter() {
+    let sandbox = unpacked("1ada988");
+    let plain = resume(&sandbox, "plain")["summary"]["trainable_parameters"].clone();
+    extend(&sandbox, "plain.yaml", "habit.yaml", "report_to: wandb\nbf16: true\n");
+    let (trained, notes) = run(&sandbox, "train habit.yaml --device cpu --out out");
+    assert_eq!(trained["summary"]["trainable_parameters"], plain);
+    for notes in [notes, run(&sandbox, "submit habit.yaml").1] {
+        let line = format!("sft with LoRA (r=2) in bfloat16: {plain} trained parameters");
+        assert!(notes.replace(',', "").contains(&line) && notes.contains("`report_to`"), "{notes}");
+    }
+}
