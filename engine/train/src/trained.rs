@@ -1,4 +1,4 @@
-//! What a run will train, from configurations alone.
+//! Trained part of a model, from configurations alone.
 
 use std::path::Path;
 

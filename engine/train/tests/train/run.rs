@@ -394,7 +394,7 @@ fn the_announced_parameters_are_those_that_are_trained() {
         json!({"use_peft": false}),
         json!({"use_peft": false, "freeze_trainable_layers": 1, "unfrozen_parameters": ["head|norm"]}),
     ];
-    for model in ["tiny-llama-tied", "tiny-qwen3-biased", "tiny-phi3", "tiny-gemma2.gguf"] {
+    for model in ["tiny-llama-tied", "tiny-qwen3-biased", "tiny-phi3", "tiny-gemma2"] {
         let model = fixture("models").join(model);
         let spec = fleetune_model::spec_of(&model).unwrap();
         for (task, format) in [("sft", "tokenized"), ("reward", "preference")] {
