@@ -150,16 +150,18 @@ mod tests {
         for own in [
             "",
             "lora_alpha: 4",
-            "name: n\nr: 4\neval_dataset: e",
+            "name: a\nr: 4\neval_dataset: e",
             "sweep: {parameters: {seed: [1]}}",
             "task: dpo\npeft_type: IA3",
-            "name: n\nuse_peft: false",
+            "name: a\nuse_peft: false",
         ] {
             let before = json!(RecipeFile::read(&format!("{MINIMAL}{own}")).unwrap());
             let values =
                 [json!(true), json!(false), json!(4), json!("full"), json!("lora"), json!("dpo")];
+            // Only the value of a key with a counterpart is interpreted.
+            let tried = |key| if synonym(key).is_some() { &values[..] } else { &values[..1] };
             for (key, value) in
-                keys.iter().flat_map(|key| values.iter().map(move |value| (*key, value)))
+                keys.iter().flat_map(|key| tried(key).iter().map(move |value| (*key, value)))
             {
                 let mut file = before.clone();
                 file[key] = value.clone();
@@ -184,7 +186,7 @@ mod tests {
                 accepted += 1;
             }
         }
-        assert!(accepted > 10_000, "{accepted}");
+        assert!(accepted > 2_000, "{accepted}");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use super::Tool;
 use crate::Failure;
 
-/// What the command takes a file for.
+/// Kind of file that a command expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Expected {
     /// A recipe or a config.
@@ -140,8 +140,8 @@ mod tests {
         let (recipe, trl) = (Some(Tool::Fleetune), Some(Tool::Trl));
         for (keys, to_train, to_import) in [
             ("r: 8", recipe, recipe),
-            ("name: n; save_strategy: steps", recipe, recipe),
-            ("name: n; use_peft: true", recipe, recipe),
+            ("name: a; save_strategy: steps", recipe, recipe),
+            ("name: a; use_peft: true", recipe, recipe),
             ("output_dir: o; bf16: true; logging_steps: 1", recipe, trl),
             ("lora_r: 4; save_strategy: steps", recipe, trl),
             ("save_strategy: steps", None, trl),

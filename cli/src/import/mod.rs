@@ -18,7 +18,9 @@ mod llamafactory;
 mod trl;
 mod wandb;
 
+use std::collections::HashMap;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use fleetune_shared::compat::rename_recipe_keys;
 use fleetune_shared::recipe::{RecipeFile, read_values};
@@ -31,7 +33,7 @@ pub(crate) use detect::Expected;
 pub(crate) use wandb::read_sweep;
 
 /// Training program whose configs can be read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Tool {
     Axolotl,
     LlamaFactory,
@@ -65,7 +67,11 @@ impl Tool {
 
     /// Returns how a key is treated, with the recipe's key if it is translated.
     fn rule(self, key: &str) -> Option<(&'static str, &'static str)> {
-        let (_, rule) = self.table().find(|(known, _)| *known == key)?;
+        static RULES: LazyLock<HashMap<(Tool, &str), &str>> = LazyLock::new(|| {
+            let rules = |tool: Tool| tool.table().map(move |(key, rule)| ((tool, key), rule));
+            Tool::OTHERS.into_iter().flat_map(rules).collect()
+        });
+        let rule = *RULES.get(&(self, key))?;
         Some(rule.split_once('\t').unwrap_or((rule, "")))
     }
 }
@@ -414,7 +420,7 @@ mod tests {
             let Some(stem) = name.strip_suffix(".yaml").filter(is_config) else { continue };
             let text = fs::read_to_string(&path).unwrap();
             let imported = import(&text, &configs(), Expected::Any).unwrap().expect(stem);
-            let more = "\nname: n\ngpu: A\nsweep: {parameters: {seed: [1, 2]}}";
+            let more = "\nname: a\ngpu: A\nsweep: {parameters: {seed: [1, 2]}}";
             let RecipeFile { name, gpu, sweep, .. } = RecipeFile::read(more).unwrap();
             let swept = import(&(text + more), &configs(), Expected::Any).unwrap().unwrap();
             assert_eq!(swept.recipe, RecipeFile { name, gpu, sweep, ..imported.recipe.clone() });
