@@ -118,6 +118,17 @@ fn json_has_old_keys_and_whole_jobs() {
     assert_has(&json("estimate plain.yaml"), "/cards/0/fits");
     assert_has(&json("submit plain.yaml --dry-run"), "/fleet/cards/0/card /fleet/rung");
     assert_has(&json("submit plain.yaml --card A100"), "/error/refused/0/cards/0/lacks");
+
+    extend(&sandbox, "pinned.yaml", "s.yaml", "sweep: {method: grid, parameters: {card: [RTX]}}");
+    for sweep in [json("sweep s.yaml --wait"), json("sweep show pinned")] {
+        assert_eq!(sweep["sweep"], "pinned", "{sweep:#}");
+        assert_eq!(sweep["jobs"][0]["sweep_keys"], serde_json::json!({"card": "RTX"}));
+        assert_eq!(sweep["jobs"][0]["recipe"]["gpu"], "RTX");
+        assert_has(&sweep["jobs"][0], whole);
+    }
+    json("agent pause desk");
+    json("submit pinned.yaml");
+    assert_has(&json("job cancel last")[0], "/estimate/weights /recipe/card /attempts /steps");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::remove::Remove;
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::Selector;
+use crate::fleet::{Selector, show_jobs};
 use crate::output::{ExplanationReport, JobCard, JobList, iso, now_ms, sanitize, sanitize_line};
 use crate::plot::{self, Chart};
 use crate::{metrics, tui};
@@ -164,7 +164,7 @@ impl Job {
                         cancelled.push(JobSummary::from(&client.cancel(id).await?));
                     }
                 }
-                context.output.show(&JobList::new(&cancelled))
+                show_jobs(&client, &cancelled, &context.output).await
             }
             Self::Share(share) => {
                 let mut shared = Vec::new();

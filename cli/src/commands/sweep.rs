@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::{own_user, submit, with_uploads};
+use crate::fleet::{own_user, show_sweep, submit, with_uploads};
 use crate::hub::ModelFiles;
 use crate::import::read_sweep;
 use crate::output::{Output, Progress, Show, Style, SweepList, SweepTable, Table, sanitize_line};
@@ -147,7 +147,9 @@ impl SweepAction {
         let (client, output) = (context.client()?, &context.output);
         let (name, change) = match self {
             Self::List => return output.show(&SweepList(client.sweeps().await?)),
-            Self::Show { name } => return output.show(&table(&client, &name).await?),
+            Self::Show { name } => {
+                return show_sweep(&client, &table(&client, &name).await?, output).await;
+            }
             Self::Best { name, submit } => return best(&client, &name, submit, output).await,
             Self::Plot { name, out } => return plot(&client, &name, &out, output).await,
             Self::Pause { name } => (name, SweepChange::Pause),
@@ -293,7 +295,7 @@ async fn wait_for(client: &Client, name: &str, output: &Output) -> Result<(), Fa
     };
     progress.clear();
     let best = found.sweep.best().is_some();
-    output.show(&found)?;
+    show_sweep(client, &found, output).await?;
     match best {
         true => Ok(()),
         false => Err(Failure::new("job_failed", "no trial of the sweep is complete")),

@@ -23,6 +23,18 @@ pub(crate) async fn show_jobs(
     output.json_list(detailed(client, jobs.iter().collect()).await?)
 }
 
+/// Prints a sweep with its jobs.
+pub(crate) async fn show_sweep(
+    client: &Client,
+    sweep: &SweepTable,
+    output: &Output,
+) -> Result<(), Failure> {
+    if output.mode != Mode::Json {
+        return output.show(sweep);
+    }
+    output.json(sweep_json(client, sweep).await?)
+}
+
 /// Returns the JSON of a sweep with its jobs.
 pub(crate) async fn sweep_json(client: &Client, sweep: &SweepTable) -> Result<Value, Failure> {
     let mut json = sweep.json();

@@ -11,7 +11,7 @@ mod selector;
 mod submission;
 mod user;
 
-pub(crate) use details::{show_jobs, sweep_json};
+pub(crate) use details::{show_jobs, show_sweep, sweep_json};
 pub(crate) use folders::{SERVICE_FOLDER, config_folder, data_folder};
 pub(crate) use follow::{FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics};
 pub(crate) use local::{LocalAgent, LocalCoordinator, init_logging, init_service, shutdown_signal};
