@@ -4,14 +4,14 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::view::{JobFilter, JobPage, JobPhase, JobSummary};
+use fleetune_shared::view::{JobFilter, JobPage, JobPhase, JobSummary, JobView};
 use fleetune_shared::{Artifact, JobId};
 use imbl::OrdSet;
 
 use crate::Liveness;
 use crate::explain::ExplainContext;
 use crate::state::{Job, State};
-use crate::view::{listed, result, summary};
+use crate::view::{listed, result, summary, whole};
 
 /// Maximum number of jobs on a page.
 const PAGE_JOBS_MAX: usize = 2_000;
@@ -39,6 +39,27 @@ pub fn page(state: &State, liveness: &Liveness, filter: &JobFilter) -> JobPage {
     }
     let next = jobs.last().map(|job| job.id).filter(|_| jobs.len() < ids.len());
     JobPage { jobs, total, next }
+}
+
+/// Takes as many of `jobs` as fit on a page, and returns them with all details.
+pub fn whole_page<'a>(
+    state: &State,
+    liveness: &Liveness,
+    jobs: impl Iterator<Item = &'a Job>,
+) -> Vec<JobView> {
+    /// Approximate size of a file's name and hash.
+    const FILE_BYTES: usize = 128;
+    let context = ExplainContext::new(state, liveness);
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    for job in jobs.take(PAGE_JOBS_MAX) {
+        let view = whole(&context, job);
+        bytes += view.recipe_json.len() + FILE_BYTES * job.files().count();
+        page.push(view);
+        if bytes > PAGE_BYTES_MAX {
+            break;
+        }
+    }
+    page
 }
 
 /// Returns the first waiting jobs, in scheduling order.

@@ -81,7 +81,11 @@ fn agent_at(state: &State, liveness: &Liveness, agent: &Agent, now_ms: u64) -> A
 /// Returns the view of a job. Its latest metrics are not replicated: the caller adds them.
 #[must_use]
 pub fn job(state: &State, liveness: &Liveness, job: &Job) -> JobView {
-    let context = &ExplainContext::new(state, liveness);
+    whole(&ExplainContext::new(state, liveness), job)
+}
+
+/// Returns the view of one of several jobs, which share the order of the queue in `context`.
+pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
     let summary = match &job.phase {
         Phase::Succeeded { summary, .. }
         | Phase::Paused { summary, .. }

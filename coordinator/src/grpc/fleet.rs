@@ -248,6 +248,33 @@ impl fleet_server::Fleet for Fleet {
         Ok(Response::new(self.job(id).await?))
     }
 
+    async fn get_jobs(
+        &self,
+        request: Request<v1::GetJobsRequest>,
+    ) -> Result<Response<v1::GetJobsReply>, Status> {
+        let caller = self.caller(&request, Role::Viewer, "list jobs")?;
+        let read = move |coordinator: &Coordinator| {
+            let mut ids = request.into_inner().jobs.into_iter();
+            let liveness = coordinator.sessions.liveness();
+            let mut jobs = coordinator.state(|state| {
+                let jobs = ids.by_ref().filter_map(|id| state.job(JobId(id)));
+                fleetune_scheduler::list::whole_page(
+                    state,
+                    &liveness,
+                    jobs.filter(|job| caller.can_read(job)),
+                )
+            });
+            for job in jobs.iter_mut().filter(|job| job.attempt.0 > 0) {
+                job.latest = coordinator.journal.latest(job.id);
+            }
+            v1::GetJobsReply {
+                jobs: jobs.into_iter().map(Into::into).collect(),
+                remaining: ids.collect(),
+            }
+        };
+        Ok(Response::new(self.coordinator.read_consistent(read).await?))
+    }
+
     async fn explain(
         &self,
         request: Request<v1::JobRequest>,

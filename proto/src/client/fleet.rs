@@ -97,6 +97,32 @@ impl Client {
         Ok(all)
     }
 
+    /// Returns those of the jobs that exist and that the caller may read. A coordinator of an earlier
+    /// release returns none.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn readable_jobs(&self, ids: &[JobId]) -> Result<Vec<JobView>, ClientError> {
+        let mut found = Vec::new();
+        let mut message = v1::GetJobsRequest { jobs: ids.iter().map(|id| id.0).collect() };
+        while !message.jobs.is_empty() {
+            let send = || async {
+                match self.fleet().get_jobs(message.clone()).await {
+                    Err(status) if status.code() == tonic::Code::Unimplemented => {
+                        Ok(tonic::Response::new(v1::GetJobsReply::default()))
+                    }
+                    reply => reply,
+                }
+            };
+            let reply = self.call_with_retry(send).await?;
+            for job in reply.jobs {
+                found.push(job.try_into()?);
+            }
+            message.jobs = reply.remaining;
+        }
+        Ok(found)
+    }
+
     /// Returns the last jobs in a phase, and the number of all of them.
     async fn last(&self, phase: JobPhase) -> Result<JobPage, ClientError> {
         let limit = Some(ENDED_SHOWN);
