@@ -166,11 +166,11 @@ impl RungResult {
 }
 
 impl SweepView {
-    /// Compares two trials: those that reached a higher rung first, then by value.
-    fn order(&self, trial: &TrialView) -> (std::cmp::Reverse<Option<u32>>, f64) {
+    /// Compares two trials: those that did not diverge first, then by rung, then by value.
+    fn order(&self, trial: &TrialView) -> (std::cmp::Reverse<Option<(bool, u32)>>, f64) {
         let last = trial.results.last().filter(|_| trial.excluded.is_none());
         let cost = last.map_or(f64::INFINITY, |result| result.cost(self.goal));
-        (std::cmp::Reverse(last.map(|result| result.rung)), cost)
+        (std::cmp::Reverse(last.map(|result| (result.value.is_some(), result.rung))), cost)
     }
 
     /// Returns the indices of the trials, best first: higher rungs before lower ones, because

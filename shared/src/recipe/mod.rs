@@ -13,6 +13,7 @@
 
 mod enums;
 mod file;
+mod metric;
 mod read;
 mod received;
 mod settings;
@@ -26,6 +27,7 @@ pub use enums::{
     SwitchOrWord, TargetModules, TruncationMode,
 };
 pub use file::RecipeFile;
+pub use metric::{Ranking, eval_metric_name};
 pub use read::{RecipeError, nearest_key, read_values, schema, synonym};
 pub use settings::{
     AdamW, Batching, BestModel, Checkpointing, Clip, Cpo, CpoLoss, DataNames, DataSettings, Dpo,

@@ -4,6 +4,7 @@
 use serde_json::Value;
 
 use super::{Recipe, RecipeError, RecipeFile};
+use crate::ModelSpec;
 
 /// Keys with a path that the trainer opens as written. They are allowed only if the run is on the
 /// sender's own machine. The tests below list all other keys with free text.
@@ -17,6 +18,15 @@ impl Recipe {
     /// [`RecipeError::Value`] with the key.
     pub fn check_received(&self) -> Result<(), RecipeError> {
         self.file.check_received()
+    }
+
+    /// Returns whether a run on this model is small enough that its memory estimate cannot overflow.
+    #[must_use]
+    pub fn is_estimable(&self, model: &ModelSpec) -> bool {
+        let heads = model.num_attention_heads + model.num_key_value_heads;
+        let width = model.hidden_size + model.intermediate_size + heads * model.head_dim;
+        let tokens = (self.batching.micro_batch * self.data.max_length) as u128;
+        tokens * width as u128 * model.num_hidden_layers as u128 <= 1 << 56
     }
 }
 

@@ -16,10 +16,12 @@ pub struct SweepFile {
     /// Choice of the values of new trials under `asha` and `hyperband`. Default `random`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sampler: Option<SweepSampler>,
-    /// Metric of the evaluations by which trials are ranked. Default `eval_loss`.
+    /// Metric of the evaluations by which trials are ranked. Default `metric_for_best_model`, else
+    /// `eval_loss`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metric: Option<String>,
-    /// Whether small or large values of the metric are better. Default `minimize`.
+    /// Whether small or large values of the metric are better. Default: as `greater_is_better` says,
+    /// else `minimize` for `eval_loss` and `eval_rewards/rejected`, and `maximize` for the others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub goal: Option<SweepGoal>,
     /// Number of trials. Default: all combinations of a grid, else 24.

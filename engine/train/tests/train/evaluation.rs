@@ -191,7 +191,12 @@ fn a_part_of_the_rows_can_be_held_out() {
 
 #[test]
 fn an_unknown_metric_is_refused() {
-    let refused = scenario(json!({"metric_for_best_model": "bleu"})).refusal();
+    // Only a stored recipe gets as far as the trainer.
+    let mut scenario = scenario(json!({}));
+    let mut file = scenario.order.recipe.file().clone();
+    file.metric_for_best_model = Some("bleu".into());
+    scenario.order.recipe = fleetune_shared::Recipe::accepted(file).unwrap();
+    let refused = scenario.refusal();
     assert!(
         refused.contains("`metric_for_best_model` is \"bleu\", expected `eval_loss`"),
         "{refused}"

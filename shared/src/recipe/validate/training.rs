@@ -1,6 +1,7 @@
 //! Validation of keys about the training loop.
 
 use super::super::enums::{EvalStrategy, FinetuningTask, OptimName, ScheduleArgs, ScheduleName};
+use super::super::metric::{eval_metric_name, greater_is_better};
 use super::super::{
     AdamW, Batching, BestModel, Checkpointing, Clip, Duration, EarlyStopping, Evaluation, HeldOut,
     Method, MomentDtype, Optim, RecipeError, RecipeFile, Schedule, Warmup,
@@ -224,6 +225,13 @@ pub(super) fn evaluation(
         Some(_) => EvalStrategy::Steps,
         None => EvalStrategy::Epoch,
     };
+    let strategy = file.eval_strategy.unwrap_or(default);
+    let measured = file.task.unwrap_or_default().eval_metrics();
+    let evaluates = strategy != EvalStrategy::No || file.eval_on_start == Some(true);
+    if evaluates && !measured.contains(&eval_metric_name(&metric).as_str()) {
+        let expected = format!("`{}`, which this `task` measures", measured.join("` or `"));
+        rules.refuse("metric_for_best_model", format!("{metric:?}"), expected)?;
+    }
     let patience = file.early_stopping_patience;
     let threshold = file.early_stopping_threshold;
     if patience.is_none() {
@@ -231,7 +239,7 @@ pub(super) fn evaluation(
         rules.absent(&key, "without `early_stopping_patience`")?;
     }
     Ok(Evaluation {
-        strategy: file.eval_strategy.unwrap_or(default),
+        strategy,
         steps: rules.count("eval_steps", file.eval_steps, 500, 1, 1 << 40)? as u64,
         on_start: file.eval_on_start.unwrap_or(false),
         micro_batch: rules.count(
@@ -243,7 +251,7 @@ pub(super) fn evaluation(
         )?,
         best: BestModel {
             load_at_end: file.load_best_model_at_end.unwrap_or(false),
-            greater_is_better: file.greater_is_better.unwrap_or(!metric.ends_with("loss")),
+            greater_is_better: file.greater_is_better.unwrap_or(greater_is_better(&metric)),
             metric,
         },
         early_stopping: patience

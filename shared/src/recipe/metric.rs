@@ -1,0 +1,202 @@
+//! Metrics of evaluations, and the one by which a sweep ranks its trials.
+
+use serde::Deserialize;
+
+use super::enums::FinetuningTask;
+use super::file::RecipeFile;
+use super::sweep::{SweepGoal, SweepValues};
+
+const EVAL_LOSS: &str = "eval_loss";
+const ACCURACIES: &str = "eval_rewards/accuracies";
+const MARGINS: &str = "eval_rewards/margins";
+const CHOSEN: &str = "eval_rewards/chosen";
+const REJECTED: &str = "eval_rewards/rejected";
+
+impl FinetuningTask {
+    /// Returns the metrics of an evaluation that can select the best model or trial.
+    #[must_use]
+    pub fn eval_metrics(self) -> &'static [&'static str] {
+        match self {
+            Self::Sft => &[EVAL_LOSS],
+            Self::Dpo | Self::Orpo | Self::Cpo | Self::Simpo => {
+                &[EVAL_LOSS, ACCURACIES, MARGINS, CHOSEN, REJECTED]
+            }
+            // An accuracy needs pairs.
+            Self::Kto => &[EVAL_LOSS, MARGINS, CHOSEN, REJECTED],
+            Self::Reward => &[EVAL_LOSS, "eval_accuracy", "eval_margin"],
+        }
+    }
+}
+
+/// Returns the full name of a metric. Like transformers, it accepts `loss` for `eval_loss`.
+#[must_use]
+pub fn eval_metric_name(metric: &str) -> String {
+    if metric.starts_with("eval_") { metric.to_owned() } else { format!("eval_{metric}") }
+}
+
+/// Returns the default of `greater_is_better`, which is that of transformers.
+pub(super) fn greater_is_better(metric: &str) -> bool {
+    !metric.ends_with("loss")
+}
+
+/// Metric and direction by which the trials of a sweep are compared.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ranking {
+    /// Full name of the metric.
+    pub metric: String,
+    /// Direction in which it improves.
+    pub goal: SweepGoal,
+}
+
+impl Ranking {
+    /// Returns a metric with the direction in which training moves it.
+    #[must_use]
+    pub fn by(metric: &str) -> Self {
+        Self { metric: metric.into(), goal: goal(greater_is_better(metric) && metric != REJECTED) }
+    }
+
+    /// Returns the ranking that a recipe asks for. The keys of its `sweep` take precedence over
+    /// `metric_for_best_model` and `greater_is_better`.
+    #[must_use]
+    pub fn requested(file: &RecipeFile) -> Self {
+        let sweep = file.sweep.as_ref();
+        let own = eval_metric_name(file.metric_for_best_model.as_deref().unwrap_or(EVAL_LOSS));
+        let metric = sweep.and_then(|sweep| sweep.metric.as_deref()).unwrap_or(&own);
+        let usual = Self::by(&eval_metric_name(metric));
+        let own_goal = file.greater_is_better.filter(|_| usual.metric == own).map(goal);
+        Self {
+            goal: sweep.and_then(|sweep| sweep.goal).or(own_goal).unwrap_or(usual.goal),
+            ..usual
+        }
+    }
+
+    /// Returns the ranking of the values that trials report. A stored sweep may ask for a metric
+    /// that its trials do not measure; they report their loss.
+    #[must_use]
+    pub fn of(file: &RecipeFile) -> Self {
+        let requested = Self::requested(file);
+        if !file.holds_out_rows() {
+            Self::by("loss")
+        } else if file.eval_metrics().contains(&requested.metric.as_str()) {
+            requested
+        } else {
+            Self::by(EVAL_LOSS)
+        }
+    }
+}
+
+fn goal(greater_is_better: bool) -> SweepGoal {
+    if greater_is_better { SweepGoal::Maximize } else { SweepGoal::Minimize }
+}
+
+impl RecipeFile {
+    /// Returns the values that the recipe's sweep gives to a key.
+    #[must_use]
+    pub fn swept(&self, key: &str) -> Option<&SweepValues> {
+        self.sweep.as_ref()?.parameters.get(key)
+    }
+
+    /// Returns whether the recipe or its sweep names rows for evaluations.
+    #[must_use]
+    pub fn holds_out_rows(&self) -> bool {
+        self.test_split_size.is_some()
+            || self.eval_dataset.is_some()
+            || self.swept("test_split_size").or(self.swept("eval_dataset")).is_some()
+    }
+
+    /// Returns the metrics that all tasks of the recipe's sweep measure.
+    #[must_use]
+    pub fn eval_metrics(&self) -> Vec<&'static str> {
+        let listed = self.swept("task").and_then(SweepValues::choices).unwrap_or_default();
+        // An unknown task is reported with its trial.
+        let mut tasks = listed.iter().flat_map(FinetuningTask::deserialize);
+        let mut metrics = tasks.next().or(self.task).unwrap_or_default().eval_metrics().to_vec();
+        tasks.for_each(|task| metrics.retain(|metric| task.eval_metrics().contains(metric)));
+        metrics
+    }
+
+    /// Returns the recipe without its sweep, with the keys that make a trainer report and select by
+    /// [`Ranking::of`]. It adds no key whose default is right, so that checkpoints still match.
+    #[must_use]
+    pub fn for_trials(&self) -> Self {
+        let Ranking { metric, goal } = Ranking::of(self);
+        let mut file = self.clone();
+        let Some(sweep) = file.sweep.take() else { return file };
+        let greater = goal == SweepGoal::Maximize;
+        let has_direction = sweep.goal.is_some()
+            || file.greater_is_better.is_some()
+            || greater != greater_is_better(&metric);
+        let written = sweep.metric.or(file.metric_for_best_model);
+        Self {
+            metric_for_best_model: written.filter(|name| eval_metric_name(name) == metric),
+            greater_is_better: has_direction.then_some(greater),
+            ..file
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SweepGoal::{Maximize, Minimize};
+    use super::*;
+    use crate::Recipe;
+
+    fn file(keys: &str, sweep: &str) -> RecipeFile {
+        let base = "model_name_or_path: m\ndataset_name: d\neval_dataset: e";
+        RecipeFile::read(&format!("{base}\n{keys}\nsweep: {{{sweep} parameters: {{r: [1]}}}}"))
+            .unwrap()
+    }
+
+    #[test]
+    fn sweep_and_trainer_have_one_metric_and_direction() {
+        for (keys, sweep, metric, goal) in [
+            ("", "", EVAL_LOSS, Minimize),
+            ("", "metric: loss,", EVAL_LOSS, Minimize),
+            ("", "metric: rewards/accuracies,", ACCURACIES, Maximize),
+            ("", "metric: rewards/rejected,", REJECTED, Minimize),
+            ("", "metric: rewards/margins, goal: minimize,", MARGINS, Minimize),
+            ("metric_for_best_model: eval_rewards/accuracies", "", ACCURACIES, Maximize),
+            (
+                "metric_for_best_model: rewards/chosen\ngreater_is_better: false",
+                "",
+                CHOSEN,
+                Minimize,
+            ),
+            ("greater_is_better: false", "metric: rewards/margins,", MARGINS, Maximize),
+            (
+                "metric_for_best_model: rewards/margins\ngreater_is_better: true",
+                "metric: eval_loss,",
+                EVAL_LOSS,
+                Minimize,
+            ),
+            ("", "metric: bleu, goal: maximize,", EVAL_LOSS, Minimize),
+        ] {
+            let file = file(&format!("task: dpo\n{keys}"), sweep);
+            assert_eq!(
+                Ranking::of(&file),
+                Ranking { metric: metric.into(), goal },
+                "{keys} {sweep}"
+            );
+            let best = Recipe::try_from(file.for_trials()).unwrap().evaluation.best;
+            assert_eq!(eval_metric_name(&best.metric), metric, "{keys} {sweep}");
+            assert_eq!(best.greater_is_better, goal == Maximize, "{keys} {sweep}");
+        }
+    }
+
+    #[test]
+    fn training_loss_is_not_called_held_out_loss() {
+        let file = RecipeFile { eval_dataset: None, ..file("", "metric: loss,") };
+        assert_eq!(Ranking::of(&file), Ranking { metric: "loss".into(), goal: Minimize });
+    }
+
+    #[test]
+    fn unmeasured_metric_is_refused_unless_stored_or_unused() {
+        for (task, metric) in [("sft", "accuracy"), ("kto", ACCURACIES), ("reward", MARGINS)] {
+            let file = file(&format!("task: {task}\nmetric_for_best_model: {metric}"), "");
+            let error = Recipe::try_from(file.clone()).unwrap_err().to_string();
+            assert!(error.contains(&format!("is {metric:?}, expected `eval_loss`")), "{error}");
+            assert!(Recipe::accepted(file.clone()).is_ok());
+            assert!(Recipe::try_from(RecipeFile { eval_dataset: None, ..file }).is_ok());
+        }
+    }
+}
