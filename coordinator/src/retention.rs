@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::Instant;
 
 use fleetune_scheduler::state::{Command, Job};
-use fleetune_shared::{BlobHash, JobId, JobSelection, PipelinePhase, StageSpec};
+use fleetune_shared::{BlobHash, JobId};
 
 use crate::coordinator::Coordinator;
 
@@ -22,31 +22,21 @@ impl Coordinator {
     pub(crate) fn blobs_needed(&self, removed: &BTreeSet<JobId>) -> HashSet<BlobHash> {
         self.state(|state| {
             let jobs = state.jobs().filter(|job| !removed.contains(&job.id));
-            // Trials and stages that begin later need their files.
-            let sweeps = state.sweeps().filter(|sweep| !sweep.phase.is_final());
-            let inputs = sweeps.flat_map(|sweep| &sweep.spec.inputs).flat_map(|it| &it.files);
-            let pipelines = state.pipelines().filter(|it| it.phase == PipelinePhase::Running);
-            let stages = pipelines.flat_map(|it| &it.spec.stages).flat_map(StageSpec::files);
-            let files = jobs.flat_map(Job::files).chain(inputs.map(|input| &input.file));
-            let files = files.chain(stages);
+            let files = jobs.flat_map(Job::files).chain(state.files_of_unfinished_work());
             files.map(|file| file.blob).collect()
         })
     }
 
     /// Removes the files of jobs that ended longer ago than the retention time. Files that another
-    /// job needs stay.
+    /// job, a sweep or a pipeline needs stay.
     pub(crate) async fn remove_expired_results(&self) {
         let Some(keep) = self.keep_results else { return };
         let now_ms = self.clock.now_ms();
         let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
-        let selection = JobSelection {
-            ended_before_ms: Some(now_ms.saturating_sub(keep_ms)),
-            ..JobSelection::default()
-        };
-        let jobs = match self.state(|state| state.removal_of_files(&selection)) {
-            Ok(removal) if !removal.jobs.is_empty() => removal.jobs,
-            _ => return,
-        };
+        let jobs = self.state(|state| state.expired(now_ms.saturating_sub(keep_ms)));
+        if jobs.is_empty() {
+            return;
+        }
         let count = jobs.len();
         match self.propose(&Command::RemoveFiles { jobs, now_ms }).await {
             Ok(_) => tracing::info!(count, "removed the files of jobs that ended long ago"),

@@ -8,19 +8,17 @@ use fleetune_shared::{
 };
 
 use crate::state::{Command, Job, Phase, Pipeline, Stage, StageStart, State};
-use crate::sweep;
 
 /// Returns the commands that begin stages and end pipelines.
 #[must_use]
 pub fn decide(state: &State, now_ms: u64) -> Vec<Command> {
-    let running = state.pipelines().filter(|it| it.phase == PipelinePhase::Running);
-    running.flat_map(|pipeline| decide_one(state, pipeline, now_ms)).collect()
+    state.running_pipelines().flat_map(|pipeline| decide_one(state, pipeline, now_ms)).collect()
 }
 
 fn decide_one(state: &State, pipeline: &Pipeline, now_ms: u64) -> Vec<Command> {
     let name = || pipeline.spec.name.clone();
     let phases: Vec<StagePhase> =
-        pipeline.stages.iter().map(|stage| outcome(state, stage, now_ms).0).collect();
+        pipeline.stages.iter().map(|stage| outcome(state, stage).0).collect();
     let mut commands = Vec::new();
     for (index, stage) in pipeline.spec.stages.iter().enumerate() {
         if phases[index] != StagePhase::Waiting {
@@ -36,7 +34,7 @@ fn decide_one(state: &State, pipeline: &Pipeline, now_ms: u64) -> Vec<Command> {
                 let failed = &pipeline.spec.stages[failed].name;
                 StageStart::Skip { message: format!("it needs `{failed}`, which did not succeed") }
             }
-            None if needs().all(has_succeeded) => start(state, pipeline, index, now_ms),
+            None if needs().all(has_succeeded) => start(state, pipeline, index),
             None => continue,
         };
         let stage = index as u32;
@@ -55,11 +53,7 @@ fn decide_one(state: &State, pipeline: &Pipeline, now_ms: u64) -> Vec<Command> {
 }
 
 /// Returns the phase of a stage, its job, and the reason for a failure.
-fn outcome(
-    state: &State,
-    stage: &Stage,
-    now_ms: u64,
-) -> (StagePhase, Option<JobId>, Option<String>) {
+fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId>, Option<String>) {
     let of_job = |job: JobId, reused: bool| {
         let known = state.job(job);
         let failed = |why: &str| (StagePhase::Failed, Some(job), Some(why.to_owned()));
@@ -88,21 +82,25 @@ fn outcome(
             if !found.phase.is_final() {
                 return (StagePhase::Running, None, None);
             }
-            let view = sweep::view::sweep(state, found, now_ms);
-            match view.best().and_then(|best| best.job) {
-                Some(job) if found.phase == SweepPhase::Ended => of_job(job, *reused),
-                _ => (StagePhase::Failed, None, Some("no trial of its sweep is complete".into())),
+            match state.best_trial(found) {
+                _ if found.phase == SweepPhase::Cancelled => {
+                    (StagePhase::Failed, None, Some("its sweep was cancelled".into()))
+                }
+                Some(job) => of_job(job, *reused),
+                None => {
+                    (StagePhase::Failed, None, Some("no trial of its sweep is complete".into()))
+                }
             }
         }
     }
 }
 
 /// Returns the beginning of a stage whose needs have succeeded.
-fn start(state: &State, pipeline: &Pipeline, index: usize, now_ms: u64) -> StageStart {
+fn start(state: &State, pipeline: &Pipeline, index: usize) -> StageStart {
     let stage = &pipeline.spec.stages[index];
     let (mut inputs, mut merged) = (Vec::new(), None);
     for need in &stage.needs {
-        let (_, job, _) = outcome(state, &pipeline.stages[need.stage as usize], now_ms);
+        let (_, job, _) = outcome(state, &pipeline.stages[need.stage as usize]);
         let Some((job, role)) = job.and_then(|job| state.job(job)).zip(need.role) else { continue };
         if role == InputRole::Adapter {
             merged = Some(job.id);
@@ -164,22 +162,30 @@ fn known_job(state: &State, spec: &JobSpec) -> Option<JobId> {
     jobs.filter_map(|id| state.job(id)).find(is_same).map(|job| job.id)
 }
 
-/// Returns a sweep of the same user with the same recipe and inputs that has ended with a result.
+/// Returns a sweep of the same user with the same recipe and inputs that has ended, and whose best
+/// result is stored.
 fn known_sweep(state: &State, spec: &SweepSpec) -> Option<String> {
     let is_same = |known: &&crate::state::Sweep| {
         known.phase == SweepPhase::Ended
             && known.spec.user == spec.user
             && known.spec.inputs == spec.inputs
             && normalized(&known.spec.recipe) == normalized(&spec.recipe)
+            && state.best_trial(known).and_then(|job| state.job(job)).is_some_and(Job::has_result)
     };
     state.sweeps().find(is_same).map(|sweep| sweep.spec.name.clone())
 }
 
 /// Returns the view of a pipeline.
 #[must_use]
-pub fn view(state: &State, pipeline: &Pipeline, now_ms: u64) -> PipelineView {
+pub fn view(state: &State, pipeline: &Pipeline, _now_ms: u64) -> PipelineView {
     let stages = pipeline.spec.stages.iter().zip(&pipeline.stages).map(|(spec, stage)| {
-        let (phase, job, message) = outcome(state, stage, now_ms);
+        let (mut phase, job, message) = outcome(state, stage);
+        // A later removal of its result does not undo the success of a stage.
+        if let Stage::Job { reused, .. } | Stage::Sweep { reused, .. } = stage
+            && pipeline.phase == PipelinePhase::Succeeded
+        {
+            phase = if *reused { StagePhase::Reused } else { StagePhase::Succeeded };
+        }
         let needs = spec.needs.iter().map(|need| &pipeline.spec.stages[need.stage as usize].name);
         StageView {
             name: spec.name.clone(),

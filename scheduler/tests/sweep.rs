@@ -3,18 +3,33 @@
 mod scenario;
 
 use fleetune_scheduler::state::{Command, Refusal, Reply, Report, State, SweepTrial};
-use fleetune_scheduler::sweep::{SweepError, expand, prepare, view};
+use fleetune_scheduler::sweep::{
+    SweepError, check_extension, check_spec, expand, prepare, view, warnings,
+};
 use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
-    ArtifactKind, FailureKind, JobId, RequestId, SweepChange, SweepInputs, SweepPhase, SweepSpec,
-    SweepView, TrainSummary,
+    ArtifactFile, ArtifactKind, BlobHash, ByteSize, FailureKind, Input, InputRole, JobId,
+    JobSelection, RequestId, SweepChange, SweepInputs, SweepPhase, SweepSpec, SweepView,
+    TrainSummary,
 };
 use scenario::{Fleet, artifact, model, name};
 
 fn file(sweep: &str) -> RecipeFile {
     let text = format!("name: s\nmodel_name_or_path: m\ndataset_name: d\nsweep: {sweep}");
     RecipeFile::read(&text).expect("a valid recipe")
+}
+
+fn spec(sweep: &str) -> SweepSpec {
+    let rows = ArtifactFile {
+        name: "rows.jsonl".to_owned().try_into().expect("a name"),
+        blob: BlobHash([1; 32]),
+        bytes: ByteSize(100),
+    };
+    let files = vec![Input { role: InputRole::Data, file: rows }];
+    let inputs = SweepInputs { values: Default::default(), files, model: model() };
+    let recipe = RecipeFile { max_steps: Some(90), test_split_size: Some(0.1), ..file(sweep) };
+    SweepSpec { name: "s".into(), user: "ann".into(), recipe, inputs: vec![inputs] }
 }
 
 #[test]
@@ -93,11 +108,12 @@ impl Simulation {
     }
 
     fn begin(&mut self, sweep: &str) -> String {
-        let inputs = SweepInputs { values: Default::default(), files: Vec::new(), model: model() };
-        let mut recipe = file(sweep);
-        recipe.max_steps = Some(90);
-        let spec = SweepSpec { name: "s".into(), user: "ann".into(), recipe, inputs: vec![inputs] };
-        let (request, now_ms) = (RequestId(sweep.into()), self.fleet.now_ms);
+        self.begin_with(spec(sweep))
+    }
+
+    fn begin_with(&mut self, spec: SweepSpec) -> String {
+        let request = RequestId(self.fleet.state.sweeps().count().to_string());
+        let now_ms = self.fleet.now_ms;
         let command = Command::StartSweep { request, spec: Box::new(spec), now_ms };
         match self.fleet.apply(command).reply {
             Ok(Reply::Sweep(name)) => name,
@@ -125,6 +141,29 @@ impl Simulation {
         let (agent, attempt) = (self.fleet.place(id).unwrap().to_owned(), job.attempt.0);
         assert!(self.fleet.report(id, attempt, &agent, report.clone()).reply.is_ok());
         assert!(self.fleet.report(id, attempt, &agent, report).reply.is_ok(), "a repeated report");
+    }
+
+    fn report(&mut self, id: JobId, report: Report) {
+        self.fleet.start(id);
+        let (agent, attempt) =
+            (self.fleet.place(id).unwrap().to_owned(), self.fleet.job(id).attempt.0);
+        self.fleet.report(id, attempt, &agent, report).reply.unwrap();
+    }
+
+    fn fail(&mut self, id: JobId, kind: FailureKind) {
+        self.report(id, Report::Failed { kind, message: "bad".into(), vram_bytes_peak: None });
+    }
+
+    /// Returns the first job on a GPU, after all decisions.
+    fn next(&mut self) -> Option<JobId> {
+        self.fleet.settle();
+        self.placed().first().copied()
+    }
+
+    fn extension(&self, name: &str, trials: u64) -> Result<(), String> {
+        let Fleet { state, now_ms, .. } = &self.fleet;
+        check_extension(state, state.sweep(name).unwrap(), trials, *now_ms)
+            .map_err(|why| why.to_string())
     }
 
     /// Runs until the sweep has ended. With `faults`, agents are lost, machines fail, and the
@@ -302,12 +341,7 @@ fn a_diverged_trial_is_worse_than_all_others() {
         simulation.fleet.job(id).spec.sweep_keys["learning_rate"] == "1"
     };
     let id = simulation.placed().into_iter().find(|id| diverges(&simulation, *id)).unwrap();
-    simulation.fleet.start(id);
-    let (agent, attempt) =
-        (simulation.fleet.place(id).unwrap().to_owned(), simulation.fleet.job(id).attempt.0);
-    let (kind, message) = (FailureKind::Diverged, "step 3: loss is NaN".into());
-    let report = Report::Failed { kind, message, vram_bytes_peak: None };
-    simulation.fleet.report(id, attempt, &agent, report).reply.unwrap();
+    simulation.fail(id, FailureKind::Diverged);
     let found = simulation.finish(&name, false);
     let last = found.ranked().last().map(|index| &found.trials[*index]).unwrap();
     assert_eq!(last.values["learning_rate"], "1");
@@ -342,4 +376,160 @@ fn population_finds_its_learning_rate_despite_failures() {
 fn population_changes_only_resumable_keys() {
     let error = expand(&file("{strategy: pbt, parameters: {r: [4, 8]}}")).unwrap_err();
     assert!(error.to_string().contains("`r` cannot change during a run"), "{error}");
+}
+
+#[test]
+fn submitted_sweep_is_checked_in_every_key_and_listed_value() {
+    let one = "strategy: random, max_trials: 1, parameters";
+    for (sweep, expected) in [
+        ("metric: eval_acuracy, parameters: {r: [1]}", "`sweep.metric` is \"eval_acuracy\""),
+        ("metric: rewards/accuracies, parameters: {task: [dpo, kto]}", "`sweep.metric` is"),
+        ("parameters: {greater_is_better: [true]}", "changes how trials are ranked"),
+        ("budget: {steps: 0}, parameters: {r: [1]}", "`sweep.budget` allows no trial"),
+        ("parameters: {r: [8, 4000]}", "trial 2: recipe: `r` is 4000"),
+        ("parameters: {r: [1], seed: {values: [1], when: {r: 2}}}", "never holds"),
+        (
+            "parameters: {r: {values: [1], when: {seed: 1}}, seed: {values: [1], when: {r: 1}}}",
+            "never holds",
+        ),
+        // The only trial draws the valid value in one of the two orders.
+        (&format!("{one}: {{notify: ['http://localhost', /a/program]}}"), "`notify` is"),
+        (&format!("{one}: {{notify: [/a/program, 'http://localhost']}}"), "`notify` is"),
+        (&format!("{one}: {{r: [8, 0]}}"), "`r` is 0"),
+        (&format!("{one}: {{r: [0, 8]}}"), "`r` is 0"),
+    ] {
+        let error = check_spec(&spec(&format!("{{{sweep}}}"))).expect_err(sweep);
+        assert!(error.contains(expected), "{sweep}: {error}");
+    }
+    let first = check_spec(&spec(r#"{parameters: {dataset_text_field: ["a\nb"]}}"#)).unwrap();
+    assert_eq!(first.sweep_keys["dataset_text_field"], r#""a\nb""#);
+    let keys: Vec<_> = (0..130).map(|key| format!("k{key}: [1, 2]")).collect();
+    let huge = file(&format!("{{parameters: {{{}}}}}", keys.join(",")));
+    assert_eq!(expand(&huge), Err(SweepError::TooMany(u128::MAX)));
+}
+
+#[test]
+fn likely_mistakes_get_a_warning() {
+    let warned = |sweep: &str| warnings(&spec(sweep).recipe).join("\n");
+    assert_eq!(warned(&format!("{{parameters: {{{RATES}}}}}")), "");
+    assert!(
+        warned("{parameters: {learning_rate: {min: 1e-5, max: 1e-2}}}").contains("log_uniform")
+    );
+    assert!(warned("{goal: maximize, parameters: {r: [1]}}").contains("reverses"));
+    assert!(warned("{parameters: {seed: [1, 2]}}").contains("held-out rows"));
+}
+
+#[test]
+fn stored_sweep_finishes_although_a_new_one_would_be_refused() {
+    let mut simulation = Simulation::new(1);
+    let name = simulation.begin("{metric: bleu, parameters: {learning_rate: [1e-6, 3e-4]}}");
+    let found = simulation.finish(&name, false);
+    assert_eq!((found.metric.as_str(), found.best()), ("eval_loss", Some(&found.trials[1])));
+
+    let name =
+        simulation.begin_with(SweepSpec { inputs: Vec::new(), ..spec("{parameters: {r: [1]}}") });
+    assert_eq!(simulation.finish(&name, false).trials, []);
+    assert!(simulation.extension(&name, 1).unwrap_err().contains("list of jobs"));
+}
+
+#[test]
+fn next_best_trial_replaces_a_finalist_that_diverges() {
+    for diverging in 1..=4 {
+        let mut simulation = Simulation::new(1);
+        let name = simulation.begin(&format!("{{max_trials: 4, parameters: {{{RATES}}}}}"));
+        let mut left = diverging;
+        while let Some(id) = simulation.next() {
+            if left > 0 && simulation.fleet.job(id).pause_at().is_none() {
+                left -= 1;
+                simulation.fail(id, FailureKind::Diverged);
+            } else {
+                simulation.complete(id);
+            }
+        }
+        let found = simulation.view(&name);
+        assert_eq!((found.phase, left), (SweepPhase::Ended, 0));
+        assert_eq!(found.best().is_some(), diverging < 4, "{found:?}");
+        assert_eq!(found.trials[found.ranked()[3]].results.last().unwrap().value, None);
+    }
+}
+
+#[test]
+fn trial_that_stops_early_can_be_the_best() {
+    let mut simulation = Simulation::new(1);
+    let name = simulation.begin(&format!("{{max_trials: 3, parameters: {{{RATES}}}}}"));
+    let id = simulation.next().unwrap();
+    let summary = Box::new(TrainSummary { steps: 5, eval_metric: Some(0.1), ..Default::default() });
+    simulation
+        .report(id, Report::Finished { artifact: artifact(ArtifactKind::Adapter, 5), summary });
+    assert_eq!(simulation.finish(&name, false).best().unwrap().job, Some(id));
+}
+
+#[test]
+fn population_with_few_values_runs_to_the_end() {
+    let mut simulation = Simulation::new(1);
+    let name = simulation.begin("{strategy: pbt, parameters: {learning_rate: [1e-4, 2e-4, 1e-2]}}");
+    let found = simulation.finish(&name, false);
+    assert!(found.trials.len() == 3 && found.best().is_some(), "{found:?}");
+}
+
+#[test]
+fn no_trial_begins_after_the_first_three_were_invalid() {
+    let mut simulation = Simulation::new(1);
+    let name = simulation.begin(&format!("{{max_concurrent: 2, parameters: {{{RATES}}}}}"));
+    while let Some(id) = simulation.next() {
+        simulation.fail(id, FailureKind::Input);
+    }
+    let found = simulation.view(&name);
+    assert_eq!((found.phase, found.trials.len()), (SweepPhase::Ended, 4));
+    assert!(simulation.extension(&name, 1).unwrap_err().contains("all invalid"));
+}
+
+#[test]
+fn extension_adds_its_trials_or_is_refused() {
+    let mut simulation = Simulation::new(1);
+    let three = "parameters: {learning_rate: [1e-4, 2e-4, 3e-4]}";
+    for (sweep, trials, expected) in [
+        (three.to_owned(), 1, "all combinations"),
+        (format!("strategy: random, {three}"), 1, "all combinations"),
+        (format!("max_trials: 2, {three}"), 2, "only 1 more"),
+        (format!("max_trials: 2, {three}"), u64::MAX, "at most 1000"),
+        (format!("max_trials: 1, budget: {{steps: 5}}, {three}"), 1, "budget is spent"),
+        (format!("strategy: pbt, max_trials: 2, {three}"), 1, "cannot grow"),
+    ] {
+        let name = simulation.begin(&format!("{{{sweep}}}"));
+        simulation.finish(&name, false);
+        let error = simulation.extension(&name, trials).expect_err(&sweep);
+        assert!(error.contains(expected), "{sweep}: {error}");
+    }
+    let name = simulation.begin(&format!("{{max_trials: 2, {three}}}"));
+    assert_eq!(simulation.extension(&name, 1), Ok(()));
+    let (change, now_ms) = (SweepChange::Extend { trials: 1 }, simulation.fleet.now_ms);
+    simulation.fleet.apply(Command::ChangeSweep { sweep: name.clone(), change, now_ms });
+    assert!(simulation.extension(&name, 1).is_err(), "planned trials count");
+    assert_eq!(simulation.finish(&name, false).trials.len(), 3);
+}
+
+#[test]
+fn best_trial_is_kept_and_ages_from_the_end_of_its_sweep() {
+    let mut simulation = Simulation::new(1);
+    let name =
+        simulation.begin("{max_concurrent: 1, parameters: {learning_rate: [1e-7, 3e-4, 0.1]}}");
+    let [worse, best] = [(); 2].map(|()| {
+        let id = simulation.next().unwrap();
+        simulation.complete(id);
+        id
+    });
+    simulation.fleet.wait(1000);
+    let (state, then_ms) = (&simulation.fleet.state, simulation.fleet.now_ms);
+    assert_eq!(state.expired(then_ms), [worse].into());
+    let old = JobSelection { ended_before_ms: Some(then_ms), ..JobSelection::default() };
+    assert_eq!(state.removal(&old).unwrap().jobs, [worse].into());
+    let named = JobSelection { jobs: [best].into(), ..old };
+    assert!(matches!(state.removal(&named), Err(Refusal::Sweep { .. })));
+
+    let ended_ms = simulation.finish(&name, false).ended_ms.unwrap();
+    let state = &simulation.fleet.state;
+    assert!(!state.expired(ended_ms).contains(&best));
+    assert!(state.expired(ended_ms + 1).contains(&best));
+    assert!(state.removal(&named).is_ok());
 }

@@ -1,18 +1,16 @@
 //! Decisions of the leader about the sweeps of the fleet.
 
-use fleetune_shared::recipe::{SweepBudget, SweepStrategy};
+use fleetune_shared::SweepPhase;
+use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{FailureKind, SweepPhase};
 
 use super::halving::{Next, Rung, SuccessiveHalving};
+use super::limits::{invalid, spent, trials_left};
 use super::population::next_generation;
 use super::search::Search;
 use super::tpe::Outcome;
 use super::trial_job::{spec, target_rung};
 use crate::state::{Command, Job, State, Sweep, SweepTrial, TrialRung, TrialStart, Values};
-
-/// Number of first trials that end a sweep if all of them are invalid.
-const INVALID_MIN: usize = 3;
 
 /// Returns the commands that begin, continue and end trials, for all running sweeps.
 ///
@@ -27,21 +25,22 @@ pub fn decide(state: &State, now_ms: u64) -> Vec<Command> {
 fn decide_one(state: &State, sweep: &Sweep, now_ms: u64) -> Vec<Command> {
     let name = || sweep.spec.name.clone();
     let end = |note| vec![Command::EndSweep { sweep: name(), note, now_ms }];
-    let search = match sweep.spec.recipe.sweep.as_ref().map(Search::of) {
-        Some(Ok(search)) => search,
-        Some(Err(error)) => return end(Some(error.to_string())),
-        None => return end(Some("its recipe has no `sweep`".into())),
+    let search = match Search::of_recipe(&sweep.spec.recipe) {
+        Ok(search) => search,
+        Err(error) => return end(Some(error.to_string())),
     };
     let active: Vec<&Job> =
         sweep.trials.iter().filter_map(|trial| active_job(state, trial)).collect();
-    if let Some(message) = invalid(sweep).filter(|_| active.is_empty()) {
-        return end(Some(format!("its first trials are all invalid: {message}")));
+    if let Some(note) = invalid(sweep) {
+        return if active.is_empty() { end(Some(note)) } else { Vec::new() };
     }
     let mut plan = Plan::new(state, sweep, &search, now_ms);
     let mut commands = Vec::new();
     let slots = free_slots(state, &search, &active);
     let is_population = search.strategy == SweepStrategy::Pbt;
-    if is_population && !plan.begins() {
+    // Changed values free combinations, but a new trial could not catch up with the population.
+    let has_evolved = sweep.trials.iter().any(|trial| trial.rung > 0);
+    if is_population && (has_evolved || !plan.begins() || plan.draw().is_none()) {
         if plan.note.is_none() {
             commands = next_generation(state, sweep, &search, slots, now_ms);
         }
@@ -68,17 +67,6 @@ fn active_job<'a>(state: &'a State, trial: &SweepTrial) -> Option<&'a Job> {
 /// Returns whether a job is queued or on a GPU.
 fn is_active(job: &Job) -> bool {
     matches!(job.phase.kind(), JobPhase::Queued | JobPhase::Assigned | JobPhase::Running)
-}
-
-/// Returns the message of the first trial if all trials so far are invalid.
-fn invalid(sweep: &Sweep) -> Option<&str> {
-    let message = |trial: &SweepTrial| {
-        let invalid = |it: &&crate::state::Exclusion| it.kind == Some(FailureKind::Input);
-        trial.excluded.as_ref().filter(invalid).is_some()
-    };
-    let all = sweep.trials.len() >= INVALID_MIN && sweep.trials.iter().all(message);
-    let first = sweep.trials.first().filter(|_| all)?;
-    first.excluded.as_ref().map(|it| it.message.as_str())
 }
 
 /// Returns how many trials may be queued now.
@@ -113,7 +101,7 @@ fn free_slots(state: &State, search: &Search, active: &[&Job]) -> usize {
 
 /// Returns the job of a new trial, or the reason why it cannot begin.
 fn start(sweep: &Sweep, number: u64, values: &Values, until: TrialRung) -> TrialStart {
-    match spec(sweep, number, values) {
+    match spec(&sweep.spec, number, values) {
         Ok(spec) => TrialStart::Job { spec: Box::new(spec), until },
         Err(message) => TrialStart::Invalid { message },
     }
@@ -127,11 +115,8 @@ struct Plan<'a> {
     brackets: Vec<(usize, SuccessiveHalving)>,
     /// Values of all trials, including those of this plan.
     taken: Vec<Values>,
-    /// Number of trials that count.
-    counted: u64,
-    trials_max: u64,
-    /// Whether new trials may begin.
-    begins: bool,
+    /// Number of new trials that may begin.
+    left: u64,
     /// Reason why the sweep ends early.
     note: Option<String>,
     state: &'a State,
@@ -139,16 +124,14 @@ struct Plan<'a> {
 
 impl<'a> Plan<'a> {
     fn new(state: &'a State, sweep: &'a Sweep, search: &'a Search, now_ms: u64) -> Self {
-        let counts = |trial: &&SweepTrial| trial.excluded.is_none();
+        let trials_max = search.trials_max.saturating_add(sweep.trials_added);
         let note = search.budget.and_then(|budget| spent(state, sweep, budget, now_ms));
         let mut plan = Self {
             sweep,
             search,
             brackets: Vec::new(),
             taken: sweep.trials.iter().map(|trial| trial.values.clone()).collect(),
-            counted: sweep.trials.iter().filter(counts).count() as u64,
-            trials_max: search.trials_max + sweep.trials_added,
-            begins: note.is_none(),
+            left: if note.is_none() { trials_left(state, sweep, trials_max) } else { 0 },
             note,
             state,
         };
@@ -182,8 +165,10 @@ impl<'a> Plan<'a> {
         let is_paused = job.is_some_and(|job| job.phase.kind() == JobPhase::Paused);
         let bracket = self.bracket(first);
         let rung_of = |rung: u32| (rung as usize).saturating_sub(first);
+        // A diverged trial is the worst of every rung, so that the next best takes its place.
+        let diverged = trial.results.last().filter(|last| last.value.is_none());
         for result in &trial.results {
-            let value = result.cost(goal);
+            let value = diverged.unwrap_or(result).cost(goal);
             bracket.rungs[rung_of(result.rung)].results.insert(number, value);
         }
         let reached = rung_of(trial.rung);
@@ -204,20 +189,18 @@ impl<'a> Plan<'a> {
 
     /// Returns whether new trials may begin.
     fn begins(&self) -> bool {
-        self.begins
-            && self.counted < self.trials_max
-            && (self.taken.len() as u64) < self.trials_max.saturating_mul(2)
+        self.left > 0
     }
 
     /// Returns the next trial, where it pauses, and its values if it is new.
     fn next(&mut self) -> Option<(u64, TrialRung, Option<Values>)> {
-        self.begins = self.begins();
+        let begins = self.begins();
         // A population continues all at once, see `next_generation`.
         let is_population = self.search.strategy == SweepStrategy::Pbt;
         let brackets = self.brackets.iter_mut().filter(|_| !is_population);
         for (first, bracket) in brackets {
             // Once no trial begins, rungs can be complete, and their best trials continue.
-            (bracket.begun, bracket.trials) = (0, u64::from(self.begins));
+            (bracket.begun, bracket.trials) = (0, u64::from(begins));
             let promotion = bracket.next().into_iter().find_map(|next| match next {
                 Next::Promote(number, rung) => Some((number, rung)),
                 Next::Begin(_) => None,
@@ -229,21 +212,26 @@ impl<'a> Plan<'a> {
                 return Some((number, until, None));
             }
         }
-        if !self.begins {
+        if !begins {
             return None;
         }
         let number = self.taken.len() as u64;
-        let taken: Vec<&Values> = self.taken.iter().collect();
-        let Some(values) = self.search.values(number, &taken, || self.observations()) else {
+        let Some(values) = self.draw() else {
             // The brackets are closed, which may let more trials continue.
-            self.begins = false;
+            self.left = 0;
             return self.next();
         };
         let first = self.search.first_rung(number);
         self.bracket(first).running.insert(number, 0);
         self.taken.push(values.clone());
-        self.counted += 1;
+        self.left -= 1;
         Some((number, target_rung(self.search, first), Some(values)))
+    }
+
+    /// Returns the values of a new trial, or `None` if all have been tried.
+    fn draw(&self) -> Option<Values> {
+        let taken: Vec<&Values> = self.taken.iter().collect();
+        self.search.values(taken.len() as u64, &taken, || self.observations())
     }
 
     /// Returns what earlier trials tell the sampler.
@@ -270,19 +258,5 @@ impl<'a> Plan<'a> {
         let begun = self.taken.iter().enumerate().skip(self.sweep.trials.len());
         let begun = begun.map(|(number, it)| (number as u64, it.clone(), Outcome::Running));
         self.sweep.trials.iter().enumerate().filter_map(of).chain(begun).collect()
-    }
-}
-
-/// Returns a message if the budget of a sweep is spent.
-fn spent(state: &State, sweep: &Sweep, budget: SweepBudget, now_ms: u64) -> Option<String> {
-    let steps = sweep.trials.iter().filter_map(|trial| trial.results.last());
-    let steps: u64 = steps.map(|result| result.step).sum();
-    let hours = state.gpu_ms(sweep, now_ms) as f64 / 3.6e6;
-    if budget.steps.is_some_and(|most| steps >= most) {
-        Some(format!("its budget is spent: {steps} steps"))
-    } else if budget.gpu_hours.is_some_and(|most| hours >= most) {
-        Some(format!("its budget is spent: {hours:.2} GPU-hours"))
-    } else {
-        None
     }
 }

@@ -9,9 +9,12 @@
 //! All of them are pure functions. Random numbers depend only on the sweep's seed, the trial and the
 //! purpose.
 
+mod check;
 mod decide;
+mod extension;
 pub mod halving;
 pub mod importance;
+mod limits;
 mod normal;
 mod population;
 pub mod random;
@@ -26,13 +29,13 @@ pub mod view;
 use std::collections::BTreeMap;
 
 use fleetune_shared::Recipe;
-use fleetune_shared::recipe::{
-    EvalStrategy, RecipeError, RecipeFile, SweepFile, SweepGoal, SweepStrategy,
-};
+use fleetune_shared::recipe::{EvalStrategy, RecipeError, RecipeFile, SweepFile, SweepStrategy};
 use serde_json::Value;
 use thiserror::Error;
 
+pub use check::{check, check_spec, warnings};
 pub use decide::decide;
+pub use extension::check_extension;
 pub use search::Search;
 
 pub use crate::state::Values;
@@ -89,6 +92,19 @@ pub enum SweepError {
         "recipe: sweep key `{0}` changes what `eval_loss` measures, so its trials cannot be ranked by it; set `sweep.metric`, or compare them yourself with `strategy: grid` or `random`"
     )]
     Incomparable(String),
+    /// The trials do not measure the metric.
+    #[error("recipe: `{key}` is {found:?}, expected `{}`, which this `task` measures", measured.join("` or `"))]
+    Metric {
+        /// Key that names the metric.
+        key: &'static str,
+        /// Name of the metric.
+        found: String,
+        /// Metrics that all trials measure.
+        measured: Vec<&'static str>,
+    },
+    /// A key of the recipe, or a value that the sweep lists, is invalid.
+    #[error(transparent)]
+    Recipe(#[from] RecipeError),
     /// The recipe of a trial is invalid.
     #[error("recipe: sweep trial {trial} ({keys}): {source}")]
     Trial {
@@ -107,19 +123,6 @@ impl SweepError {
     }
 }
 
-/// Keys that change the definition of `eval_loss`.
-const LOSS_KEYS: [&str; 9] = [
-    "beta",
-    "chat_template",
-    "chat_template_path",
-    "cpo_alpha",
-    "label_smoothing",
-    "label_smoothing_factor",
-    "loss_type",
-    "max_length",
-    "simpo_gamma",
-];
-
 /// Part of the rows that is held out if the recipe has no evaluation data.
 const HELD_OUT: f64 = 0.05;
 
@@ -129,30 +132,12 @@ const HELD_OUT: f64 = 0.05;
 /// # Errors
 /// [`SweepError`] for an invalid sweep, and for trials that cannot be compared.
 pub fn prepare(file: &mut RecipeFile) -> Result<bool, SweepError> {
-    let sweep = file.sweep.as_ref().ok_or(SweepError::Missing)?;
-    let search = Search::of(sweep)?;
-    let compares = !matches!(search.strategy, SweepStrategy::Grid | SweepStrategy::Random);
-    if compares && search.metric == "eval_loss" {
-        let swept = LOSS_KEYS.iter().find(|key| sweep.parameters.contains_key(**key));
-        if let Some(key) = swept {
-            return Err(SweepError::Incomparable((*key).into()));
-        }
+    let holds_out = !file.holds_out_rows() && file.eval_strategy != Some(EvalStrategy::No);
+    if holds_out {
+        file.test_split_size = Some(HELD_OUT);
     }
-    if file.eval_strategy == Some(EvalStrategy::No) {
-        if compares {
-            let found = "needs evaluations, and `eval_strategy` is no".into();
-            return Err(SweepError::setting("strategy", found, "`eval_strategy: epoch`"));
-        }
-        return Ok(false);
-    }
-    let has_rows = file.test_split_size.is_some() || file.eval_dataset.is_some();
-    let sets_rows =
-        ["test_split_size", "eval_dataset"].iter().any(|key| sweep.parameters.contains_key(*key));
-    if has_rows || sets_rows {
-        return Ok(false);
-    }
-    file.test_split_size = Some(HELD_OUT);
-    Ok(true)
+    check(file)?;
+    Ok(holds_out)
 }
 
 /// Returns the trials of a sweep, as far as they do not depend on results.
@@ -160,7 +145,7 @@ pub fn prepare(file: &mut RecipeFile) -> Result<bool, SweepError> {
 /// # Errors
 /// [`SweepError`]; the first invalid trial is named with its values.
 pub fn expand(file: &RecipeFile) -> Result<Vec<Trial>, SweepError> {
-    let search = Search::of(file.sweep.as_ref().ok_or(SweepError::Missing)?)?;
+    let search = Search::of_recipe(file)?;
     let mut trials: Vec<Trial> = Vec::new();
     for number in 0..search.trials_max {
         let taken: Vec<&Values> = trials.iter().map(|trial| &trial.values).collect();
@@ -175,7 +160,7 @@ pub fn expand(file: &RecipeFile) -> Result<Vec<Trial>, SweepError> {
 /// # Errors
 /// [`SweepError`] if the recipe is invalid with these values.
 pub fn with_values(file: &RecipeFile, values: &Values) -> Result<Recipe, SweepError> {
-    let search = Search::of(file.sweep.as_ref().ok_or(SweepError::Missing)?)?;
+    let search = Search::of_recipe(file)?;
     let mut all = search.values(0, &[], Vec::new).unwrap_or_default();
     all.extend(values.clone());
     trial(file, 0, all).map(|trial| trial.recipe)
@@ -194,27 +179,39 @@ fn trial(file: &RecipeFile, number: u64, values: Values) -> Result<Trial, SweepE
 
 fn recipe(file: &RecipeFile, number: u64, values: &Values) -> Result<Recipe, RecipeError> {
     let sweep = file.sweep.as_ref();
-    let metric = sweep.and_then(|sweep| sweep.metric.clone());
-    let goal = sweep.and_then(|sweep| sweep.goal);
-    let name = file.name.as_deref().unwrap_or("sweep");
+    let name = job_name(file.name.as_deref().unwrap_or("sweep"), &(number + 1).to_string());
     let is_population = |sweep: &&SweepFile| sweep.strategy == Some(SweepStrategy::Pbt);
     let base = RecipeFile {
         // Tells the trainer which keys may change when the trial resumes.
         sweep: sweep.filter(is_population).cloned(),
-        name: Some(format!("{name}-{}", number + 1)),
-        metric_for_best_model: metric.or(file.metric_for_best_model.clone()),
-        greater_is_better: goal.map(|goal| goal == SweepGoal::Maximize).or(file.greater_is_better),
-        ..file.clone()
+        name: Some(name),
+        ..file.for_trials()
     };
+    overlay(&base, values)?.try_into()
+}
+
+/// Returns the name of a job of a sweep, cut to the length that recipes allow.
+#[must_use]
+pub fn job_name(sweep: &str, suffix: &str) -> String {
+    let start: String = sweep.chars().take(99_usize.saturating_sub(suffix.len())).collect();
+    format!("{start}-{suffix}")
+}
+
+/// Returns a recipe with some keys replaced.
+fn overlay(base: &RecipeFile, values: &Values) -> Result<RecipeFile, RecipeError> {
     let mut value = serde_json::to_value(base).map_err(|e| RecipeError::Type(e.to_string()))?;
     if let Value::Object(map) = &mut value {
         map.extend(values.iter().map(|(k, v)| (k.clone(), v.clone())));
     }
-    RecipeFile::from_value(value)?.try_into()
+    RecipeFile::from_value(value)
 }
 
 /// Returns values as they are shown to users.
 fn display_values(values: &Values) -> BTreeMap<String, String> {
-    let plain = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let plain = |value: &Value| match value.as_str() {
+        // Agents and clients refuse a job whose `sweep_keys` have line ends.
+        Some(text) if !text.contains(char::is_control) => text.to_owned(),
+        _ => value.to_string(),
+    };
     values.iter().map(|(key, value)| (key.clone(), plain(value))).collect()
 }

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use fleetune_shared::recipe::{
-    RecipeFile, SweepBudget, SweepFile, SweepGoal, SweepSampler, SweepStrategy, SweepValues,
+    Ranking, RecipeFile, SweepBudget, SweepFile, SweepGoal, SweepSampler, SweepStrategy,
+    SweepValues,
 };
 use serde_json::{Value, json};
 
@@ -72,11 +73,24 @@ struct Parameter {
 }
 
 impl Search {
-    /// Validates a `sweep` section.
+    /// Validates the `sweep` of a recipe, whose other keys may choose the metric.
+    ///
+    /// # Errors
+    /// [`SweepError`] with the first invalid key.
+    pub fn of_recipe(file: &RecipeFile) -> Result<Self, SweepError> {
+        Self::ranked(file.sweep.as_ref().ok_or(SweepError::Missing)?, Ranking::of(file))
+    }
+
+    /// Validates a `sweep` section on its own. See [`Search::of_recipe`].
     ///
     /// # Errors
     /// [`SweepError`] with the first invalid key.
     pub fn of(sweep: &SweepFile) -> Result<Self, SweepError> {
+        let file = RecipeFile { sweep: Some(sweep.clone()), ..RecipeFile::default() };
+        Self::ranked(sweep, Ranking::requested(&file))
+    }
+
+    fn ranked(sweep: &SweepFile, Ranking { metric, goal }: Ranking) -> Result<Self, SweepError> {
         if sweep.parameters.is_empty() {
             return Err(SweepError::Missing);
         }
@@ -146,8 +160,8 @@ impl Search {
             trials_max: sweep.max_trials.unwrap_or(if is_population { POPULATION } else { TRIALS }),
             concurrent_max: sweep.max_concurrent,
             budget: sweep.budget,
-            metric: sweep.metric.clone().unwrap_or_else(|| "eval_loss".into()),
-            goal: sweep.goal.unwrap_or_default(),
+            metric,
+            goal,
             rungs,
             reduction: reduction as usize,
         };
@@ -182,7 +196,9 @@ impl Search {
         observations: impl FnOnce() -> Vec<(u64, Values, tpe::Outcome)>,
     ) -> Option<Values> {
         if self.strategy == SweepStrategy::Grid {
-            return self.grid.iter().find(|values| !taken.contains(values)).cloned();
+            // Trials take the combinations in order, so the first candidate is usually free.
+            let (earlier, later) = self.grid.split_at(taken.len().min(self.grid.len()));
+            return later.iter().chain(earlier).find(|values| !taken.contains(values)).cloned();
         }
         if self.sampler == SweepSampler::Tpe {
             let proposed = self.proposed(number, &observations());
@@ -282,7 +298,7 @@ impl Search {
     /// Returns every combination once. The last key by name changes fastest.
     fn combinations(&self) -> Result<Vec<Values>, SweepError> {
         let count = |it: &Parameter| it.choices.as_ref().map_or(0, Vec::len) as u128;
-        let all = self.parameters.iter().map(count).product();
+        let all = self.parameters.iter().map(count).fold(1, u128::saturating_mul);
         if all > TRIALS_MAX as u128 {
             return Err(SweepError::TooMany(all));
         }

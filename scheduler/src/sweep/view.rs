@@ -1,6 +1,6 @@
 //! Views of sweeps for clients.
 
-use fleetune_shared::recipe::{SweepGoal, SweepStrategy};
+use fleetune_shared::recipe::{Ranking, SweepStrategy};
 use fleetune_shared::{SweepView, TrialView};
 
 use super::display_values;
@@ -15,12 +15,21 @@ const RESULTS_MIN: usize = 30;
 /// Returns the view of a sweep.
 #[must_use]
 pub fn sweep(state: &State, sweep: &Sweep, now_ms: u64) -> SweepView {
-    let section = sweep.spec.recipe.sweep.as_ref();
-    let search = section.and_then(|section| Search::of(section).ok());
+    let search = Search::of_recipe(&sweep.spec.recipe).ok();
+    let Ranking { metric, goal } = Ranking::of(&sweep.spec.recipe);
+    let last_rung = search.as_ref().map_or(0, |search| search.rungs.len() as u32 - 1);
+    let results = |trial: &SweepTrial| {
+        let mut results = trial.results.clone();
+        // Early stopping can complete a run on its way to a lower rung.
+        if let Some(last) = results.last_mut().filter(|_| state.final_result(trial).is_some()) {
+            last.rung = last_rung;
+        }
+        results
+    };
     let trial = |trial: &SweepTrial| TrialView {
         job: trial.job,
         values: display_values(&trial.values),
-        results: trial.results.clone(),
+        results: results(trial),
         excluded: trial.excluded.as_ref().map(|it| it.message.clone()),
     };
     SweepView {
@@ -31,9 +40,12 @@ pub fn sweep(state: &State, sweep: &Sweep, now_ms: u64) -> SweepView {
         submitted_ms: sweep.submitted_ms,
         ended_ms: sweep.ended_ms,
         strategy: search.as_ref().map_or(SweepStrategy::Grid, |search| search.strategy),
-        metric: search.as_ref().map_or_else(String::new, |search| search.metric.clone()),
-        goal: search.as_ref().map_or(SweepGoal::Minimize, |search| search.goal),
-        trials_max: search.as_ref().map_or(0, |search| search.trials_max) + sweep.trials_added,
+        metric,
+        goal,
+        trials_max: search
+            .as_ref()
+            .map_or(0, |search| search.trials_max)
+            .saturating_add(sweep.trials_added),
         rungs: search.as_ref().map_or_else(Vec::new, |search| search.rungs.clone()),
         gpu_ms: state.gpu_ms(sweep, now_ms),
         trials: sweep.trials.iter().map(trial).collect(),

@@ -1,5 +1,7 @@
 //! Removal of jobs, their files, and disconnected agents.
 
+mod in_use;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::{
@@ -19,18 +21,26 @@ fn matches(job: &Job, selection: &JobSelection) -> bool {
 }
 
 impl State {
-    /// Returns the jobs that a selection would remove, and the space that this would free.
+    /// Returns the jobs that a selection would remove, and the space that this would free. A
+    /// selection by age leaves out the results that unfinished sweeps and pipelines need.
     ///
     /// # Errors
     /// [`Refusal::UnknownJob`] for an ID that was never assigned, [`Refusal::Unended`] for jobs
-    /// that may still need their files.
+    /// that may still need their files, [`Refusal::Sweep`] and [`Refusal::Pipeline`] for a needed
+    /// result that is selected by its number or its sweep.
     pub fn removal(&self, selection: &JobSelection) -> Result<Removal, Refusal> {
         if let Some(id) = selection.jobs.iter().find(|id| !self.was_issued(**id)) {
             return Err(Refusal::UnknownJob(*id));
         }
         let selected = self.jobs().filter(|job| matches(job, selection));
-        let jobs: BTreeSet<_> = selected.map(|job| job.id).collect();
+        let mut jobs: BTreeSet<_> = selected.map(|job| job.id).collect();
         self.require_ended(&jobs)?;
+        for (job, refusal) in self.results_in_use(u64::MAX) {
+            let is_named = selection.jobs.contains(&job) || selection.ended_before_ms.is_none();
+            if jobs.remove(&job) && is_named {
+                return Err(refusal);
+            }
+        }
         Ok(Removal { bytes_freed: self.bytes_stored_only_for(&jobs), jobs })
     }
 
@@ -44,12 +54,25 @@ impl State {
         Ok(removal)
     }
 
+    /// Returns the jobs with files that were last needed before a time. The result of a sweep or of
+    /// a stage is needed until the sweep or the pipeline ends.
+    #[must_use]
+    pub fn expired(&self, before_ms: u64) -> BTreeSet<JobId> {
+        let used = self.results_in_use(before_ms);
+        let is_expired = |job: &&Job| {
+            job.ended_ms.is_some_and(|at| at < before_ms)
+                && job.files().next().is_some()
+                && !used.contains_key(&job.id)
+        };
+        self.jobs().filter(is_expired).map(|job| job.id).collect()
+    }
+
     fn bytes_stored_only_for(&self, jobs: &BTreeSet<JobId>) -> ByteSize {
         let (theirs, others): (Vec<_>, Vec<_>) =
             self.jobs().partition(|job| jobs.contains(&job.id));
         let files = theirs.into_iter().flat_map(Job::files);
         let mut blobs: BTreeMap<BlobHash, u64> = files.map(|f| (f.blob, f.bytes.0)).collect();
-        for file in others.into_iter().flat_map(Job::files) {
+        for file in others.into_iter().flat_map(Job::files).chain(self.files_of_unfinished_work()) {
             blobs.remove(&file.blob);
         }
         ByteSize(blobs.values().sum())

@@ -1,0 +1,190 @@
+//! Checks of a new sweep, by the client and again by the coordinator. Stored sweeps need only pass
+//! [`Search::of_recipe`].
+
+use fleetune_shared::recipe::{
+    EvalStrategy, Ranking, RecipeError, RecipeFile, SweepFile, SweepStrategy, SweepValues,
+};
+use fleetune_shared::{JobSpec, Recipe, SweepSpec};
+use serde_json::Value;
+
+use super::search::Search;
+use super::{SweepError, expand, overlay, trial_job};
+use crate::state::Values;
+
+/// Keys that change the definition of `eval_loss`.
+const LOSS_KEYS: [&str; 9] = [
+    "beta",
+    "chat_template",
+    "chat_template_path",
+    "cpo_alpha",
+    "label_smoothing",
+    "label_smoothing_factor",
+    "loss_type",
+    "max_length",
+    "simpo_gamma",
+];
+
+/// Keys that all trials must share to be ranked.
+const RANKING_KEYS: [&str; 3] = ["greater_is_better", "metric_for_best_model", "sweep"];
+
+/// Checks the metric, the limits and every listed value of a sweep.
+///
+/// # Errors
+/// [`SweepError`] with the first invalid key.
+pub fn check(file: &RecipeFile) -> Result<(), SweepError> {
+    let sweep = file.sweep.as_ref().ok_or(SweepError::Missing)?;
+    let search = Search::of_recipe(file)?;
+    check_received(file.clone())?;
+    check_ranking(file, sweep, &search)?;
+    let budget = sweep.budget;
+    if budget.is_some_and(|it| it.steps == Some(0) || it.gpu_hours.is_some_and(|h| h <= 0.0)) {
+        return Err(SweepError::setting("budget", "allows no trial".into(), "limits above 0"));
+    }
+    check_values(file, sweep, &search)?;
+    check_conditions(sweep)
+}
+
+/// Checks a submitted sweep, and its trials as far as they do not depend on results. Returns the
+/// job of the first trial.
+///
+/// # Errors
+/// A message with the first invalid key or trial.
+pub fn check_spec(spec: &SweepSpec) -> Result<JobSpec, String> {
+    let trials = check(&spec.recipe).and_then(|()| expand(&spec.recipe));
+    let trials = trials.map_err(|error| error.to_string())?;
+    for (number, trial) in (0..).zip(&trials) {
+        trial_job::fitted(spec, number, &trial.values)
+            .map_err(|why| format!("trial {}: {why}", number + 1))?;
+    }
+    trial_job::spec(spec, 0, &trials.first().ok_or("it has no trial")?.values)
+}
+
+fn check_received(file: RecipeFile) -> Result<(), RecipeError> {
+    // The template is uploaded with the model, and no trial gets its path.
+    RecipeFile { chat_template_path: None, ..file }.check_received()
+}
+
+fn check_ranking(file: &RecipeFile, sweep: &SweepFile, search: &Search) -> Result<(), SweepError> {
+    if let Some(key) = first_swept(file, &RANKING_KEYS) {
+        let (found, expected) = ("changes how trials are ranked".into(), "it outside `parameters`");
+        return Err(SweepError::Values { key: key.into(), found, expected });
+    }
+    let (found, measured) = (Ranking::requested(file).metric, file.eval_metrics());
+    if !measured.contains(&found.as_str()) {
+        let key = if sweep.metric.is_some() { "sweep.metric" } else { "metric_for_best_model" };
+        return Err(SweepError::Metric { key, found, measured });
+    }
+    let compares = !matches!(search.strategy, SweepStrategy::Grid | SweepStrategy::Random);
+    if let Some(key) = loss_key(file).filter(|_| compares) {
+        return Err(SweepError::Incomparable(key.into()));
+    }
+    let key = match (compares, &sweep.metric) {
+        (true, _) => "strategy",
+        (false, Some(_)) => "metric",
+        (false, None) => return Ok(()),
+    };
+    if file.eval_strategy == Some(EvalStrategy::No) {
+        let found = "needs evaluations, and `eval_strategy` is no".into();
+        return Err(SweepError::setting(key, found, "`eval_strategy: epoch`"));
+    }
+    if !file.holds_out_rows() {
+        let expected = "`eval_dataset` or `test_split_size`";
+        return Err(SweepError::setting(key, "needs held-out rows".into(), expected));
+    }
+    Ok(())
+}
+
+/// Checks each listed value in the first trial, because a later trial may draw it.
+fn check_values(file: &RecipeFile, sweep: &SweepFile, search: &Search) -> Result<(), RecipeError> {
+    let base = overlay(&file.for_trials(), &search.values(0, &[], Vec::new).unwrap_or_default())?;
+    for (key, values) in &sweep.parameters {
+        let mut set = values.when().cloned().unwrap_or_default();
+        let Some(choices) = values.choices() else {
+            overlay(&base, &Values::from([(key.clone(), 1.into())]))?;
+            continue;
+        };
+        for value in choices {
+            set.insert(key.clone(), value.clone());
+            let trial = overlay(&base, &set)?;
+            check_received(trial.clone())?;
+            // Other errors may come from a combination that no trial has.
+            if let Err(error) = Recipe::try_from(trial)
+                && matches!(&error, RecipeError::Value { key: bad, found, .. } if bad == key && found != "set")
+            {
+                return Err(error);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a key that no trial gets: its condition names an unlisted value, or is circular.
+fn check_conditions(sweep: &SweepFile) -> Result<(), SweepError> {
+    let mut unset: Vec<&String> = sweep.parameters.keys().collect();
+    while let Some(first) = unset.first() {
+        let can_hold = |(other, value): (&String, &Value)| {
+            let listed = sweep.parameters.get(other).and_then(SweepValues::choices);
+            !unset.contains(&other) && listed.is_none_or(|listed| listed.contains(value))
+        };
+        let is_set =
+            |key: &&String| sweep.parameters[*key].when().into_iter().flatten().all(can_hold);
+        let next = unset.iter().position(is_set).ok_or_else(|| SweepError::Values {
+            key: (*first).clone(),
+            found: "has a condition that never holds".into(),
+            expected: "listed values of keys that do not depend on it",
+        })?;
+        unset.remove(next);
+    }
+    Ok(())
+}
+
+fn first_swept(file: &RecipeFile, keys: &[&'static str]) -> Option<&'static str> {
+    keys.iter().copied().find(|key| file.swept(key).is_some())
+}
+
+/// Returns a swept key that changes the loss by which the trials are ranked.
+fn loss_key(file: &RecipeFile) -> Option<&'static str> {
+    first_swept(file, &LOSS_KEYS).filter(|_| Ranking::requested(file).metric == "eval_loss")
+}
+
+/// Returns the likely mistakes of a valid sweep.
+#[must_use]
+pub fn warnings(file: &RecipeFile) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (key, values) in file.sweep.iter().flat_map(|sweep| &sweep.parameters) {
+        if let SweepValues::Range(range) = values
+            && !range.distribution.is_log()
+            && key != "seed"
+            && range.min > 0.0
+            && range.max / range.min > 99.0
+        {
+            warnings.push(format!(
+                "`{key}` is drawn uniformly, so 9 of 10 trials are above {:.1e}; `distribution: \
+                 log_uniform` covers each order of magnitude",
+                range.max / 10.0
+            ));
+        }
+    }
+    let ranking = Ranking::of(file);
+    if ranking != Ranking::by(&ranking.metric) {
+        warnings.push(format!(
+            "`goal` or `greater_is_better` reverses the usual direction of `{}`",
+            ranking.metric
+        ));
+    }
+    if let Some(key) = loss_key(file) {
+        warnings
+            .push(format!("`{key}` changes what `eval_loss` measures, so the ranking may mislead"));
+    }
+    let splits = first_swept(file, &["seed", "dataset_name", "max_samples"]);
+    let splits = splits.filter(|_| file.test_split_size.is_some());
+    if let Some(key) = splits.or(first_swept(file, &["test_split_size", "eval_dataset"])) {
+        warnings.push(format!(
+            "`{key}` changes the held-out rows; one `eval_dataset` compares all trials on the same"
+        ));
+    }
+    if file.swept("notify").is_some() {
+        warnings.push("trials send no notifications; set `notify` outside `parameters`".into());
+    }
+    warnings
+}

@@ -1,0 +1,71 @@
+//! Check of a request for more trials, before the leader proposes it.
+
+use fleetune_shared::SweepPhase;
+use fleetune_shared::recipe::SweepStrategy;
+
+use super::TRIALS_MAX;
+use super::limits::{invalid, spent, trials_left};
+use super::search::Search;
+use crate::state::{Refusal, Stage, State, Sweep, Values};
+
+/// Checks that a sweep would begin this number of additional trials.
+///
+/// # Errors
+/// [`Refusal::Sweep`] with the reason why it would not.
+pub fn check_extension(
+    state: &State,
+    sweep: &Sweep,
+    trials: u64,
+    now_ms: u64,
+) -> Result<(), Refusal> {
+    check(state, sweep, trials, now_ms).map_err(|why| Refusal::Sweep {
+        sweep: sweep.spec.name.clone(),
+        why: format!("cannot be extended by {trials}: {why}"),
+    })
+}
+
+fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), String> {
+    let never = |why: &str| Err(format!("{why}; start a new sweep"));
+    if sweep.phase == SweepPhase::Cancelled {
+        return never("it was cancelled");
+    }
+    if sweep.spec.inputs.is_empty() {
+        return never("it was submitted as a list of jobs");
+    }
+    let search = Search::of_recipe(&sweep.spec.recipe).map_err(|error| error.to_string())?;
+    if let Some(why) = invalid(sweep).or_else(|| spent(state, sweep, search.budget?, now_ms)) {
+        return never(&why);
+    }
+    if search.strategy == SweepStrategy::Pbt && sweep.trials.iter().any(|trial| trial.rung > 0) {
+        return never("a population cannot grow after its first generation");
+    }
+    let is_this = |stage: &Stage| matches!(stage, Stage::Sweep { sweep: name, .. } if *name == sweep.spec.name);
+    let pipeline = state.running_pipelines().find(|it| it.stages.iter().any(is_this));
+    if let Some(pipeline) = pipeline.filter(|_| sweep.phase.is_final()) {
+        return Err(format!(
+            "pipeline `{}` uses its best trial; wait for its end",
+            pipeline.spec.name
+        ));
+    }
+    let trials_max = search.trials_max.saturating_add(sweep.trials_added);
+    if trials == 0 || trials_max.saturating_add(trials) > TRIALS_MAX as u64 {
+        return Err(format!("it has {trials_max} trials, expected more and at most {TRIALS_MAX}"));
+    }
+    let planned = trials_left(state, sweep, trials_max);
+    match untried(sweep, &search, planned + trials).saturating_sub(planned) {
+        0 => never("it already covers all combinations of its values"),
+        left if left < trials => Err(format!("its values allow only {left} more")),
+        _ => Ok(()),
+    }
+}
+
+/// Counts the combinations of values that no trial has, up to `limit`.
+fn untried(sweep: &Sweep, search: &Search, limit: u64) -> u64 {
+    let mut drawn: Vec<Values> = Vec::new();
+    for _ in 0..limit {
+        let taken: Vec<&Values> = sweep.trials.iter().map(|it| &it.values).chain(&drawn).collect();
+        let Some(values) = search.values(taken.len() as u64, &taken, Vec::new) else { break };
+        drawn.push(values);
+    }
+    drawn.len() as u64
+}
