@@ -6,9 +6,11 @@ use fleetune_proto::v1;
 use fleetune_scheduler::pipeline::view;
 use fleetune_scheduler::state::{Command, Refusal, Reply};
 use fleetune_shared::{PipelinePhase, PipelineSpec, PipelineView, Role, StageSpec, StageWork};
+use tokio::task::spawn_blocking;
 
 use super::caller::Caller;
 use super::submission::{check, owner_of, request_id_of};
+use super::sweeps;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -34,11 +36,12 @@ pub(crate) async fn start(
     let checked = |stage: StageSpec| {
         let work = match stage.work {
             StageWork::Job { spec } => StageWork::Job { spec: Box::new(check(*spec)?) },
-            sweep @ StageWork::Sweep { .. } => sweep,
+            StageWork::Sweep { spec } => StageWork::Sweep { spec: Box::new(sweeps::check(*spec)?) },
         };
         Ok(StageSpec { work, ..stage })
     };
-    let stages = stages.into_iter().map(checked).collect::<Result<Vec<_>, Error>>()?;
+    let stages = stages.into_iter().map(checked);
+    let stages = spawn_blocking(|| stages.collect::<Result<Vec<_>, Error>>()).await??;
     let spec = PipelineSpec { name, user, stages };
     let files = spec.stages.iter().flat_map(StageSpec::files).cloned().collect();
     let now_ms = coordinator.clock.now_ms();

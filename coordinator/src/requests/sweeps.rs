@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use fleetune_proto::v1;
 use fleetune_scheduler::state::{Command, Refusal, Reply};
-use fleetune_scheduler::sweep::{Search, view};
-use fleetune_shared::{Role, SweepChange, SweepSpec, SweepView};
+use fleetune_scheduler::sweep::{check_extension, check_spec, view};
+use fleetune_shared::{JobSpec, Role, SweepChange, SweepSpec, SweepView};
+use tokio::task::spawn_blocking;
 
 use super::caller::Caller;
-use super::submission::{owner_of, request_id_of};
+use super::submission::{self, owner_of, request_id_of};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -27,22 +28,30 @@ pub(crate) async fn start(
     let spec = spec.ok_or_else(|| Error::Invalid("a sweep without a specification".into()))?;
     let spec = SweepSpec::try_from(spec)?;
     let spec = SweepSpec { user: owner_of(caller, spec.user)?, ..spec };
-    let invalid = |error: String| Error::Invalid(format!("sweep `{}`: {error}", spec.name));
-    let section = spec.recipe.sweep.as_ref();
-    let section = section.ok_or_else(|| invalid("its recipe has no `sweep`".into()))?;
-    Search::of(section).map_err(|error| invalid(error.to_string()))?;
-    let files: Vec<_> =
-        spec.inputs.iter().flat_map(|it| &it.files).map(|it| it.file.clone()).collect();
-    if files.len() > INPUTS_MAX {
-        let message = format!("{} input files, expected at most {INPUTS_MAX}", files.len());
-        return Err(Error::LimitExceeded(message));
-    }
+    let spec = spawn_blocking(move || check(spec)).await??;
+    let files = spec.inputs.iter().flat_map(|it| &it.files).map(|it| it.file.clone()).collect();
     let now_ms = coordinator.clock.now_ms();
     let command = Command::StartSweep { request, spec: Box::new(spec), now_ms };
     let Reply::Sweep(sweep) = coordinator.submit(files, &command).await? else {
         return Err(Error::Internal("a sweep got an unexpected reply".into()));
     };
     Ok(v1::SweepRequest { sweep })
+}
+
+/// Validates a sweep again, because the checks of the client are not trusted. Builds up to a
+/// thousand recipes, so it belongs on a blocking thread.
+pub(super) fn check(spec: SweepSpec) -> Result<SweepSpec, Error> {
+    let files: usize = spec.inputs.iter().map(|inputs| inputs.files.len()).sum();
+    if files > INPUTS_MAX {
+        let message = format!("{files} input files, expected at most {INPUTS_MAX}");
+        return Err(Error::LimitExceeded(message));
+    }
+    let invalid = |why| Error::Invalid(format!("sweep `{}`: {why}", spec.name));
+    let first = check_spec(&spec).map_err(invalid)?;
+    for inputs in &spec.inputs {
+        submission::check(JobSpec { inputs: inputs.files.clone(), ..first.clone() })?;
+    }
+    Ok(spec)
 }
 
 /// Returns the views of all sweeps, newest first.
@@ -84,7 +93,26 @@ pub(crate) async fn apply(
     let user = get(coordinator, &name)?.user;
     caller.require_own(&user, &format!("sweep `{name}`"), "change it")?;
     let now_ms = coordinator.clock.now_ms();
+    if let SweepChange::Extend { trials } = change {
+        require_extensible(coordinator, &name, trials)?;
+    }
     let command = Command::ChangeSweep { sweep: name.clone(), change, now_ms };
     coordinator.propose(&command).await?;
     get(coordinator, &name)
+}
+
+/// Returns an error unless the additional trials would begin and find their files.
+fn require_extensible(coordinator: &Coordinator, name: &str, trials: u64) -> Result<(), Error> {
+    coordinator.state(|state| {
+        let sweep = state.sweep(name).ok_or_else(|| Refusal::UnknownSweep(name.to_owned()))?;
+        check_extension(state, sweep, trials, coordinator.clock.now_ms())?;
+        let inputs = sweep.spec.inputs.iter().flat_map(|inputs| &inputs.files);
+        match coordinator.require_blobs(inputs.map(|input| &input.file)) {
+            Err(Error::Unready(_)) => {
+                let why = "cannot be extended: its model or data was removed; start a new sweep";
+                Err(Refusal::Sweep { sweep: name.to_owned(), why: why.into() }.into())
+            }
+            found => found,
+        }
+    })
 }
