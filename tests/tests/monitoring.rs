@@ -33,7 +33,7 @@ fn request(sandbox: &Sandbox, line: &str, headers: &str) -> (u16, String) {
 }
 
 /// Starts a webhook that hands on the bodies of its requests.
-fn webhook() -> (String, mpsc::Receiver<Value>) {
+fn webhook(status: u16) -> (String, mpsc::Receiver<Value>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}/hook", listener.local_addr().expect("an address"));
     let (sender, bodies) = mpsc::channel();
@@ -50,7 +50,7 @@ fn webhook() -> (String, mpsc::Receiver<Value>) {
                     break body;
                 }
             };
-            let _ = stream.write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n");
+            let _ = write!(stream, "HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n");
             if sender.send(body).is_err() {
                 return;
             }
@@ -63,7 +63,7 @@ fn webhook() -> (String, mpsc::Receiver<Value>) {
 fn other_programs_follow_a_job() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("attic", "2GiB");
-    let (url, messages) = webhook();
+    let (url, messages) = webhook(204);
     let recipe = sandbox.folder().join("short.yaml");
     let text = format!(
         "name: short\nmodel_name_or_path: {}\ndataset_name: {}\nmax_steps: 3\nmax_length: 64\nnotify: {url}\n",
@@ -101,4 +101,33 @@ fn other_programs_follow_a_job() {
     sandbox.kill_coordinator();
     sandbox.start_coordinator();
     assert!(messages.recv_timeout(Duration::from_secs(2)).is_err(), "a second notification");
+}
+
+#[test]
+fn lost_message_is_logged_and_each_end_of_a_sweep_sends_one() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("attic", "2GiB");
+    let ((deleted, _requests), (url, messages)) = (webhook(404), webhook(204));
+    for (name, url) in [("lost", &deleted), ("sent", &url)] {
+        let recipe = serde_json::json!({
+            "name": name, "model_name_or_path": demo_asset("model"), "notify": url,
+            "dataset_name": demo_asset("data.jsonl"), "max_steps": 1, "max_length": 64,
+            "sweep": {"max_trials": 1, "parameters": {"r": [2, 4]}},
+        });
+        fs::write(sandbox.folder().join("r.json"), recipe.to_string()).expect("a recipe");
+        sandbox.json(&["sweep", "r.json", "--wait"]).expect("a sweep");
+    }
+    let message = messages.recv_timeout(LIMIT).expect("a notification");
+    assert!(
+        message["text"].to_string().contains("sweep sent has ended: best eval_loss"),
+        "{message}"
+    );
+    sandbox.json(&["sweep", "extend", "sent", "--trials", "1"]).expect("an extension");
+    assert_eq!(messages.recv_timeout(LIMIT).expect("a second notification")["id"], "sent");
+
+    let log = sandbox.wait_for("the failure in the log", LIMIT, |sandbox| {
+        let log = String::from_utf8(sandbox.cli(&["job", "logs", "1"]).stdout).expect("text");
+        log.contains("not delivered").then_some(log)
+    });
+    assert!(log.contains("HTTP status 404") && !log.contains("/hook"), "{log}");
 }

@@ -1,0 +1,137 @@
+//! Notifications about jobs and sweeps that have ended.
+//!
+//! ```text
+//!   ended job or sweep ──▶ Notifier ──▶ queue of each receiver ──▶ webhook, ntfy topic, program
+//!                                         ├──▶ `notified`, read at the next start
+//!                                         └──▶ the job's log, after a failure
+//! ```
+
+mod delivery;
+mod message;
+mod outbox;
+mod transport;
+
+use std::collections::HashSet;
+use std::io::ErrorKind;
+use std::path::Path;
+
+use fleetune_scheduler::state::{Job, Sweep};
+use fleetune_scheduler::sweep::view;
+use fleetune_shared::{JobId, NotifyTarget, NotifyUrl, Work};
+
+use crate::coordinator::Coordinator;
+use crate::journal::LogLine;
+use delivery::{Deliveries, Delivery};
+use message::{Message, about_job, about_sweep};
+use outbox::Receiver;
+
+/// Time after the end of a job in which a notification is still of use.
+const AGE_MS_MAX: u64 = 3_600_000;
+
+/// Sender of notifications.
+pub(crate) struct Notifier {
+    /// Receivers of all notifications.
+    targets: Vec<NotifyTarget>,
+    /// Jobs and sweeps that need no notification any more, for all receivers or for one.
+    done: HashSet<String>,
+    deliveries: Deliveries,
+}
+
+impl Notifier {
+    /// Starts the thread that delivers.
+    pub(crate) fn new(targets: Vec<NotifyTarget>, folder: &Path) -> Self {
+        let path = folder.join("notified");
+        let known = std::fs::read_to_string(&path).unwrap_or_else(|error| {
+            if error.kind() != ErrorKind::NotFound {
+                tracing::warn!(%error, "recent notifications may be repeated");
+            }
+            String::new()
+        });
+        let deliveries = Deliveries::start(path);
+        Self { targets, done: known.lines().map(str::to_owned).collect(), deliveries }
+    }
+
+    /// Notifies about jobs that ended just before the coordinator did.
+    pub(crate) fn catch_up(&mut self, coordinator: &Coordinator) {
+        let since_ms = coordinator.clock.now_ms().saturating_sub(AGE_MS_MAX);
+        let is_recent = |job: &&Job| job.ended_ms.is_some_and(|ended| ended >= since_ms);
+        let recent: Vec<JobId> =
+            coordinator.state(|state| state.jobs().filter(is_recent).map(|job| job.id).collect());
+        for job in recent {
+            self.job_changed(coordinator, job);
+        }
+        // Release 1ada988 recorded sweeps by name.
+        coordinator.state(|state| {
+            for sweep in state.sweeps().filter(|sweep| sweep.phase.is_final()) {
+                if self.done.remove(&format!("sweep {}", sweep.spec.name)) {
+                    self.done.insert(key_of(sweep));
+                }
+            }
+        });
+    }
+
+    /// Notifies about a job if it has ended. Trials belong to the notification of their sweep.
+    pub(crate) fn job_changed(&mut self, coordinator: &Coordinator, id: JobId) {
+        let own = coordinator.state(|state| {
+            let job = state.job(id).filter(|job| job.is_final() && job.spec.sweep.is_none())?;
+            match &job.spec.work {
+                Work::Train { recipe } => Some(recipe.notify.clone()),
+                Work::Merge(_) | Work::Eval(_) => Some(None),
+            }
+        });
+        let Some(own) = own else { return };
+        self.notify(own, &format!("job {id}"), || {
+            Some((about_job(&coordinator.job_view(id)?), Some(id)))
+        });
+    }
+
+    /// Notifies about sweeps that have ended, and logs the deliveries that have failed meanwhile.
+    pub(crate) fn check_sweeps(&mut self, coordinator: &Coordinator) {
+        let now_ms = coordinator.clock.now_ms();
+        let since_ms = now_ms.saturating_sub(AGE_MS_MAX);
+        coordinator.state(|state| {
+            for sweep in state.sweeps().filter(|it| it.ended_ms.is_some_and(|at| at >= since_ms)) {
+                // A sweep that an earlier release accepted may name a program.
+                let own = sweep.spec.recipe.notify_url().unwrap_or_default();
+                self.notify(own, &key_of(sweep), || {
+                    let view = view::sweep(state, sweep, now_ms);
+                    let job = view.ranked().into_iter().find_map(|index| view.trials[index].job);
+                    Some((about_sweep(&view), job))
+                });
+            }
+        });
+        while let Ok((job, text)) = self.deliveries.failures.try_recv() {
+            if let Some(attempt) = coordinator.state(|state| Some(state.job(job)?.attempt)) {
+                coordinator.journal.log(job, &LogLine { attempt, at_ms: now_ms, text });
+            }
+        }
+    }
+
+    /// Queues a message for each receiver that has not had it. `message` also returns the job whose
+    /// log reports a failure.
+    fn notify(
+        &mut self,
+        own: Option<NotifyUrl>,
+        key: &str,
+        message: impl FnOnce() -> Option<(Message, Option<JobId>)>,
+    ) {
+        if (self.targets.is_empty() && own.is_none()) || !self.done.insert(key.to_owned()) {
+            return;
+        }
+        let Some((message, job)) = message() else { return };
+        let own = own.map(|url| (Some(message.user.clone()), NotifyTarget::from(url)));
+        for (user, target) in self.targets.iter().map(|it| (None, it.clone())).chain(own) {
+            let address = target.to_string();
+            let record = format!("{key} to {:.16}", blake3::hash(address.as_bytes()).to_hex());
+            if self.done.insert(record.clone()) {
+                let delivery = Delivery { record, job, target, message: message.clone() };
+                self.deliveries.push(Receiver { user, address }, delivery);
+            }
+        }
+    }
+}
+
+/// Identifies an end of a sweep. An extended sweep ends again, and a removed one frees its name.
+fn key_of(sweep: &Sweep) -> String {
+    format!("sweep {} {:?} +{}", sweep.spec.name, sweep.request.0, sweep.trials_added)
+}
