@@ -18,7 +18,7 @@ function list() {
   $("#count").textContent = words.join("") ? `${many(found.length, "job")} of the last ${number(all.length)}` : many(total, "job");
   $("#more").hidden = found.length <= rows && !next;
   fill("tbody", found.length ? found.slice(0, rows).map((job) => html`<tr role="row"><td role="cell">${jobLink(job)}</td><td role="cell" class="inline ${colours[job.phase]}">${job.phase}</td><td role="cell" class="inline">${job.user}</td><td role="cell" class="inline">${job.agent}</td>
-    <td role="cell" class="n inline">${job.eval_loss ?? job.loss ? loss(job.eval_loss ?? job.loss) : ""}</td><td role="cell" class="n muted inline">${job.ended_ms && ago(job.ended_ms)}</td></tr>`) : html`<tr><td colspan="6" class="muted">${all.length ? "No job matches." : "No job yet."}</td></tr>`);
+    <td role="cell" class="n inline">${loss(job.eval_loss)}</td><td role="cell" class="n muted inline">${job.ended_ms && ago(job.ended_ms)}</td></tr>`) : html`<tr><td colspan="6" class="muted">${all.length ? "No job matches." : "No job yet."}</td></tr>`);
 }
 async function restart() { next = null; rows = 200; await load(); list(); }
 

@@ -12,7 +12,7 @@ function draw({ sweep, ranked, jobs, curves }) {
   const value = (trial) => last(trial) ? last(trial).value === null ? "diverged" : loss(last(trial).value) : "–";
   const action = (change, text) => html`<button data-change="${change}">${text}</button>`;
   fill("#main", html`<div class="head"><div><h1>${sweep.name}${best && `: best ${sweep.metric} ${value(best)}`}</h1>
-      <p class="muted">${best && `${Object.entries(best.values).map(([key, v]) => `${key} ${v}`).join(", ")}. `}${sweep.trials.length} of ${sweep.trials_max} trials by ${sweep.strategy}: ${["succeeded", "pruned", "running", "paused", "queued", "failed", "excluded"].filter(count).map((p) => `${count(p)} ${p}`).join(", ")}. ${number(sweep.gpu_ms / 3.6e6, 2)} GPU-hours.</p>${sweep.note && html`<p class="warn">${sweep.note}</p>`}</div>
+      <p class="muted">${best && `${Object.entries(best.values).map(([key, v]) => `${key} ${v}`).join(", ")}. `}${sweep.trials.length} of ${sweep.trials_max} trials by ${sweep.strategy}: ${["succeeded", "pruned", "running", "paused", "queued", "failed", "excluded"].filter(count).map((p) => `${count(p)} ${p}`).join(", ")}. ${number(sweep.gpu_ms / 3.6e6, 2)} GPU-hours. Ranked by ${sweep.metric}, ${sweep.goal === "maximize" ? "higher" : "lower"} is better.</p>${sweep.note && html`<p class="warn">${sweep.note}</p>`}</div>
       ${may() && ["running", "paused"].includes(sweep.phase) && html`<div class="actions">${sweep.phase === "running" ? action("pause", "Pause") : action("resume", "Resume")}<button class="danger" data-change="cancel">Cancel sweep</button></div>`}</div>
     <div class="side even"><section aria-labelledby="trials"><div class="title"><h2 id="trials">Trials</h2></div><div class="scroll" tabindex="0" role="region" aria-label="Table of trials"><table class="dense"><thead><tr><th>Job</th><th class="n">${sweep.metric}</th>${rung > 0 && html`<th class="n">Seen</th>`}<th>Phase</th>${keys.map((key) => html`<th class="n">${key}</th>`)}</tr></thead>
       <tbody>${order.map((trial) => html`<tr data-id="${trial.job}"><td>${trial.job ? html`<a href="/jobs/${trial.job}">${trial.job}</a>` : "–"}</td><td class="n">${trial === best ? html`<b>${value(trial)}</b>` : value(trial)}</td>${rung > 0 && html`<td class="n">${last(trial) ? percent(sweep.rungs[last(trial).rung]) : "–"}</td>`}<td class="nowrap" title="${trial.excluded}">${phase(trial)}</td>${keys.map((key) => html`<td class="n">${trial.values[key]}</td>`)}</tr>`)}</tbody></table></div></section>
@@ -41,7 +41,9 @@ function draw({ sweep, ranked, jobs, curves }) {
     parallel($("#parallel"), [...keys.map(axis), { name: sweep.metric, format: (v) => number(v, 3), values: upward.map((trial) => last(trial).value) }], upward.map((trial) => ({ id: trial.job, kind: kind(trial) })));
   }
   for (const button of $$("[data-change]")) button.onclick = () => {
-    const change = async () => { await api(`/api/sweeps/${name}`, { change: button.dataset.change }); reload(); };
+    const change = async () => {
+      try { await api(`/api/sweeps/${name}`, { change: button.dataset.change }); reload(); } catch (error) { button.textContent = error.message; }
+    };
     if (button.dataset.change === "cancel") confirmed(`Cancel ${sweep.name}?`, "All its trials end now.", "Cancel sweep", change); else change();
   };
 }
