@@ -1,12 +1,14 @@
 //! `fleetune adapters`.
 
+use std::fs::File;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
 use fleetune_shared::peft::{Lint, Reader};
 use fleetune_shared::view::{JobFilter, JobView};
-use fleetune_shared::{AdapterConfig, ArtifactKind, ByteSize};
+use fleetune_shared::{AdapterConfig, Artifact, ArtifactKind, ByteSize};
 use serde_json::{Value, json};
 
 use super::combine::Combine;
@@ -76,6 +78,13 @@ impl Adapters {
                 let client = context.client()?;
                 let id = job.resolve_one(&client).await?;
                 let (job, artifact) = result_of(&client, id).await?;
+                let replaced = differing_files(&artifact, &out)?;
+                if !replaced.is_empty() {
+                    let (folder, names) = (out.display(), replaced.join(", "));
+                    context.output.note(&format!(
+                        "warning: {folder} holds another result; job {id} replaces its {names}"
+                    ));
+                }
                 pull(&client, &artifact, &out, &context.output).await?;
                 write_history(&client, &job, &out).await?;
                 context.output.show(&Pulled {
@@ -83,6 +92,7 @@ impl Adapters {
                     out,
                     files: artifact.files.len(),
                     bytes: artifact.bytes(),
+                    replaced,
                 })
             }
             Action::Combine(combine) => combine.run(context),
@@ -99,6 +109,23 @@ impl Adapters {
             }
         }
     }
+}
+
+/// Returns the names of an artifact's files that a folder holds with other content.
+fn differing_files(artifact: &Artifact, folder: &Path) -> Result<Vec<String>, Failure> {
+    let mut names = Vec::new();
+    for file in &artifact.files {
+        let path = folder.join(file.name.as_str());
+        let hash = |found| Ok(blake3::Hasher::new().update_reader(found)?.finalize());
+        match File::open(&path).and_then(hash) {
+            Ok(hash) if hash != file.blob.0 => names.push(file.name.to_string()),
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                return Err(Failure::io(&path, &error));
+            }
+            _ => {}
+        }
+    }
+    Ok(names)
 }
 
 /// Writes the metrics and the totals of a job, named and formatted as by `fleetune train`.
@@ -177,6 +204,8 @@ struct Pulled {
     out: PathBuf,
     files: usize,
     bytes: ByteSize,
+    /// Files of another result that were overwritten.
+    replaced: Vec<String>,
 }
 
 impl Show for Pulled {
@@ -186,7 +215,7 @@ impl Show for Pulled {
     }
 
     fn json(&self) -> Value {
-        json!({"path": self.out, "files": self.files, "bytes": self.bytes})
+        json!({"path": self.out, "files": self.files, "bytes": self.bytes, "replaced": self.replaced})
     }
 
     fn quiet(&self) -> String {

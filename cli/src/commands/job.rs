@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use fleetune_proto::Client;
-use fleetune_shared::view::JobSummary;
-use fleetune_shared::{JobId, UserName};
+use fleetune_proto::{Client, ClientError, ErrorCode};
+use fleetune_shared::view::{JobPhase, JobSummary, JobView};
+use fleetune_shared::{JobId, UserName, job_ranges};
 use serde_json::json;
 
 use super::remove::Remove;
@@ -118,7 +118,7 @@ impl Job {
                 for selector in many.jobs {
                     for id in selector.resolve(&client).await? {
                         let job = client.job(id).await?;
-                        let metrics = client.metrics(id).await.unwrap_or_default();
+                        let metrics = client.metrics(id).await?;
                         let losses: Vec<f64> = metrics.iter().map(|m| m.loss).collect();
                         let mut card = JobCard::new(&job, &losses);
                         if losses.len() > 1 {
@@ -132,13 +132,14 @@ impl Job {
             }
             Self::Plot(plot) => {
                 let (mut curves, mut names) = (Vec::new(), Vec::new());
-                for selector in &plot.jobs {
-                    for id in selector.resolve(&client).await? {
-                        let job = client.job(id).await?;
-                        let metrics = client.metrics(id).await?;
-                        curves.extend(plot::losses(id, &metrics, names.len()));
-                        names.push(sanitize_line(&format!("{id} {}", job.name)));
+                for id in Selector::resolve_all(&plot.jobs, &client).await? {
+                    let job = client.job(id).await?;
+                    let metrics = client.metrics(id).await?;
+                    if metrics.is_empty() {
+                        context.output.note(&format!("job {id} has no steps to plot"));
                     }
+                    curves.extend(plot::losses(id, &metrics, names.len()));
+                    names.push(sanitize_line(&format!("{id} {}", job.name)));
                 }
                 plot::write(&Chart { title: names.join(", "), curves }, &plot.out)?;
                 context.output.note(&format!("wrote {}", plot.out.display()));
@@ -158,21 +159,19 @@ impl Job {
                 Ok(())
             }
             Self::Cancel(many) => {
-                let mut cancelled = Vec::new();
-                for selector in many.jobs {
-                    for id in selector.resolve(&client).await? {
-                        cancelled.push(JobSummary::from(&client.cancel(id).await?));
-                    }
-                }
+                let ids = Selector::resolve_own(&many.jobs, &client).await?;
+                let cancelled = change_each(&ids, async |id| client.cancel(id).await).await?;
+                note_ended(&cancelled, context);
                 show_jobs(&client, &cancelled, &context.output).await
             }
             Self::Share(share) => {
-                let mut shared = Vec::new();
-                for selector in share.jobs {
-                    for id in selector.resolve(&client).await? {
-                        let job = client.share(id, &share.with, share.undo).await?;
-                        shared.push(JobSummary::from(&job));
-                    }
+                let ids = Selector::resolve_all(&share.jobs, &client).await?;
+                let change = async |id| client.share(id, &share.with, share.undo).await;
+                let shared = change_each(&ids, change).await?;
+                if !client.is_identified() {
+                    context
+                        .output
+                        .note("this coordinator has no logins: all users can read all jobs");
                 }
                 context.output.show(&JobList::new(&shared))
             }
@@ -180,13 +179,50 @@ impl Job {
                 let id = one.job.resolve_one(&client).await?;
                 let why = client.explain(id).await?;
                 // Every user may ask why a job waits, but not read all of its details.
-                let job = client.job(id).await.ok().filter(|job| !job.phase.is_final());
+                let job = match client.job(id).await {
+                    Err(error) if error.code == ErrorCode::Denied => None,
+                    job => Some(job?).filter(|job| !job.phase.is_final()),
+                };
                 let placed_on = job.as_ref().and_then(|job| job.agent.as_ref());
                 context.output.show(&ExplanationReport::new(&why, placed_on))
             }
             Self::Remove(remove) => remove.jobs(context).await,
         }
     }
+}
+
+/// Changes jobs in order. An error says which were changed and which were not.
+async fn change_each(
+    ids: &[JobId],
+    change: impl AsyncFn(JobId) -> Result<JobView, ClientError>,
+) -> Result<Vec<JobSummary>, Failure> {
+    let mut changed = Vec::new();
+    for id in ids {
+        match change(*id).await {
+            Ok(job) => changed.push(JobSummary::from(&job)),
+            Err(mut error) => {
+                let (done, left) = ids.split_at(changed.len());
+                if ids.len() > 1 {
+                    let done = if done.is_empty() { "none".into() } else { job_ranges(done) };
+                    error.message += &format!(" (done: {done}; not done: {})", job_ranges(left));
+                }
+                return Err(error.into());
+            }
+        }
+    }
+    Ok(changed)
+}
+
+/// Names the jobs that had ended before they could be cancelled. That is no error: a script that
+/// cleans up cannot know whether its job has just ended.
+fn note_ended(jobs: &[JobSummary], context: &Context) {
+    let ended: Vec<_> = jobs.iter().filter(|job| job.phase != JobPhase::Cancelled).collect();
+    let message = match ended.as_slice() {
+        [] => return,
+        [job] => format!("job {} has already ended ({})", job.id, job.phase.as_str()),
+        _ => format!("jobs {} have already ended", job_ranges(ended.iter().map(|job| &job.id))),
+    };
+    context.output.note(&format!("not cancelled: {message}"));
 }
 
 /// Pause between two requests for new steps.
@@ -199,10 +235,9 @@ impl Metrics {
             return Err(Failure::usage("an offline run cannot be appended to").hint(hint));
         }
         let failed = |error: std::io::Error| Failure::io(&self.out, &error);
-        let mut files: Vec<(JobId, Option<metrics::Events>)> = Vec::new();
-        for selector in &self.jobs {
-            files.extend(selector.resolve(client).await?.into_iter().map(|id| (id, None)));
-        }
+        let ids = Selector::resolve_all(&self.jobs, client).await?;
+        let mut files: Vec<(JobId, Option<metrics::Events>)> =
+            ids.into_iter().map(|id| (id, None)).collect();
         while !files.is_empty() {
             let mut open = Vec::new();
             for (id, events) in files {

@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use clap::Args;
 use fleetune_proto::Client;
-use fleetune_shared::JobSelection;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobFilter, JobPhase};
+use fleetune_shared::{JobSelection, PipelinePhase, job_ranges};
 use jiff::{Span, SpanRelativeTo, Timestamp};
 
+use super::sweep::sweep_name;
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::Selector;
-use crate::output::{Removed, now_ms};
+use crate::output::{Output, Removed, now_ms, sanitize_line};
 
 /// Ended jobs to remove. A job must match all given options.
 #[derive(Debug, Args)]
@@ -38,25 +39,39 @@ pub(crate) struct Remove {
 impl Remove {
     /// Removes the jobs with all their data.
     pub(crate) async fn jobs(self, context: &Context) -> Result<(), Failure> {
-        let client = context.client()?;
-        let dry_run = self.dry_run;
-        let removal = client.remove_jobs(&self.selection(&client).await?, dry_run).await?;
-        context.output.show(&Removed { removal, dry_run, jobs_stay: false })
+        self.run(context, false).await
     }
 
     /// Removes the jobs' files and keeps the jobs.
     pub(crate) async fn files(self, context: &Context) -> Result<(), Failure> {
-        let client = context.client()?;
-        let dry_run = self.dry_run;
-        let removal = client.remove_files(&self.selection(&client).await?, dry_run).await?;
-        context.output.show(&Removed { removal, dry_run, jobs_stay: true })
+        self.run(context, true).await
     }
 
-    async fn selection(self, client: &Client) -> Result<JobSelection, Failure> {
-        let mut jobs = BTreeSet::new();
-        for selector in self.jobs {
-            jobs.extend(selector.resolve(client).await?);
+    async fn run(self, context: &Context, jobs_stay: bool) -> Result<(), Failure> {
+        let (client, output, dry_run) = (context.client()?, &context.output, self.dry_run);
+        let selection = self.selection(&client, output).await?;
+        if selection.ended_before_ms.is_some() {
+            note_unfinished(&client, output).await?;
         }
+        let removal = match jobs_stay {
+            true => client.remove_files(&selection, dry_run).await?,
+            false => client.remove_jobs(&selection, dry_run).await?,
+        };
+        let skipped = job_ranges(selection.jobs.difference(&removal.jobs));
+        if !skipped.is_empty() {
+            output.note(&format!(
+                "skipped {skipped}: already removed, or not matched by the options"
+            ));
+        }
+        output.show(&Removed { removal, dry_run, jobs_stay })
+    }
+
+    async fn selection(self, client: &Client, output: &Output) -> Result<JobSelection, Failure> {
+        let jobs = Selector::resolve_own(&self.jobs, client).await?.into_iter().collect();
+        let sweep = match &self.sweep {
+            Some(name) => Some(existing_sweep(client, name, output).await?),
+            None => None,
+        };
         let phases = if self.failed {
             BTreeSet::from([JobPhase::Failed, JobPhase::Cancelled])
         } else {
@@ -64,12 +79,37 @@ impl Remove {
         };
         Ok(JobSelection {
             jobs,
-            sweep: self.sweep,
+            sweep,
             phases,
             ended_before_ms: self.ended_before,
             ..JobSelection::default()
         })
     }
+}
+
+/// Resolves the name of a sweep, and refuses an unknown one.
+async fn existing_sweep(client: &Client, name: &str, output: &Output) -> Result<String, Failure> {
+    let name = sweep_name(client, name, output).await?;
+    // A sweep that a client submitted as a list of jobs is only a name on them.
+    let filter = JobFilter { sweep: Some(name.clone()), limit: Some(1), ..JobFilter::default() };
+    if client.jobs(filter).await?.jobs.is_empty() {
+        client.sweep(&name).await?;
+    }
+    Ok(name)
+}
+
+/// Names the sweeps and pipelines whose results a selection by age leaves out.
+async fn note_unfinished(client: &Client, output: &Output) -> Result<(), Failure> {
+    let sweeps = client.sweeps().await?.into_iter().filter(|it| !it.phase.is_final());
+    let pipelines =
+        client.pipelines().await?.into_iter().filter(|it| it.phase == PipelinePhase::Running);
+    let names: Vec<_> = sweeps.map(|it| it.name).chain(pipelines.map(|it| it.name)).collect();
+    if !names.is_empty() {
+        let names = sanitize_line(&names.join(", "));
+        output
+            .note(&format!("unfinished sweeps and pipelines keep the results they need: {names}"));
+    }
+    Ok(())
 }
 
 /// Parses an age such as `30d` or `2w 12h`. Days have 24 hours.

@@ -1,17 +1,19 @@
 //! Selection of jobs: `7`, `3-5` or `last`.
 
+use std::collections::{HashMap, HashSet};
 use std::str::FromStr;
 
 use fleetune_proto::Client;
-use fleetune_shared::JobId;
-use fleetune_shared::view::JobFilter;
+use fleetune_shared::view::{JobFilter, JobSummary};
+use fleetune_shared::{JobId, StagePhase};
 
+use super::user::own_user;
 use crate::Failure;
 
 /// Selection of jobs on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Selector {
-    /// The job that was submitted last.
+    /// The newest job of the last submission: a job, a sweep or a pipeline.
     Last,
     /// The jobs from the first to the second number, both included.
     Range(u64, u64),
@@ -71,15 +73,38 @@ impl Selector {
                 }
                 Ok(found)
             }
-            Self::Last => {
-                let newest = JobFilter { limit: Some(1), own: true, ..JobFilter::default() };
-                let jobs = client.jobs(newest).await?.jobs;
-                jobs.first().map(|job| vec![job.id]).ok_or_else(|| {
-                    Failure::new("not_found", "there is no last job, the fleet has none")
-                        .hint("`fleetune submit RECIPE` sends one")
-                })
-            }
+            Self::Last => Ok(vec![last(client).await?.id]),
         }
+    }
+
+    /// Returns the jobs of several selectors in their order, each once.
+    pub(crate) async fn resolve_all(
+        selectors: &[Self],
+        client: &Client,
+    ) -> Result<Vec<JobId>, Failure> {
+        let (mut jobs, mut seen) = (Vec::new(), HashSet::new());
+        for selector in selectors {
+            jobs.extend(selector.resolve(client).await?.into_iter().filter(|id| seen.insert(*id)));
+        }
+        Ok(jobs)
+    }
+
+    /// Returns the jobs to cancel or remove. Without logins, `last` may be another user's job, which
+    /// is refused.
+    pub(crate) async fn resolve_own(
+        selectors: &[Self],
+        client: &Client,
+    ) -> Result<Vec<JobId>, Failure> {
+        let mut selectors = selectors.to_vec();
+        for selector in selectors.iter_mut().filter(|it| **it == Self::Last) {
+            let JobSummary { id, user, .. } = last(client).await?;
+            if !client.is_identified() && !user.is_empty() && user != own_user() {
+                let message = format!("the last job, {id}, belongs to `{user}`");
+                return Err(Failure::new("refused", message).hint("name the job by its number"));
+            }
+            *selector = Self::Range(id.0, id.0);
+        }
+        Self::resolve_all(&selectors, client).await
     }
 
     /// Returns the number of the selected job. Fails if several are selected.
@@ -93,6 +118,48 @@ impl Selector {
             }
         }
     }
+}
+
+/// Returns the job for [`Selector::Last`]. It need not have the highest number: an earlier sweep or
+/// pipeline may have created jobs since.
+async fn last(client: &Client) -> Result<JobSummary, Failure> {
+    let mut filter = JobFilter { limit: Some(100), own: true, ..JobFilter::default() };
+    let mut page = client.jobs(filter.clone()).await?;
+    let sweeps = client.sweeps().await?.into_iter();
+    let mut sweeps: HashMap<_, _> = sweeps.map(|it| (it.name, it.submitted_ms)).collect();
+    let mut stages = HashMap::new();
+    for pipeline in client.pipelines().await? {
+        for stage in pipeline.stages.into_iter().filter(|it| it.phase != StagePhase::Reused) {
+            stages.extend(stage.job.map(|job| (job, pipeline.submitted_ms)));
+            sweeps.extend(stage.sweep.map(|sweep| (sweep, pipeline.submitted_ms)));
+        }
+    }
+    let requested_ms = |job: &JobSummary| {
+        let parent = stages.get(&job.id).or_else(|| sweeps.get(job.sweep.as_ref()?));
+        parent.copied()
+    };
+    let time = |job: &JobSummary| requested_ms(job).unwrap_or(job.submitted_ms);
+    let mut last: Option<JobSummary> = None;
+    'pages: loop {
+        for job in page.jobs {
+            // Jobs come newest first, so no later one was requested after this one was created.
+            let is_settled = requested_ms(&job).is_none()
+                || last.as_ref().is_some_and(|last| job.submitted_ms < time(last));
+            if last.as_ref().is_none_or(|last| time(&job) > time(last)) {
+                last = Some(job);
+            }
+            if is_settled {
+                break 'pages;
+            }
+        }
+        let Some(next) = page.next else { break };
+        filter.after = Some(next);
+        page = client.jobs(filter.clone()).await?;
+    }
+    last.ok_or_else(|| {
+        Failure::new("not_found", "there is no last job, you have submitted none")
+            .hint("`fleetune submit RECIPE` sends one")
+    })
 }
 
 #[cfg(test)]

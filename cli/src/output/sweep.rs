@@ -13,12 +13,18 @@ use super::{Colour, Show, Style, Table, jobs, sanitize_line, seconds};
 /// Sweep with the jobs of its trials.
 pub(crate) struct SweepTable {
     pub(crate) sweep: SweepView,
+    /// `false` if the result of the best trial is known to be out of the user's reach.
+    pub(crate) can_pull_best: bool,
     jobs: BTreeMap<JobId, JobSummary>,
 }
 
 impl SweepTable {
     pub(crate) fn new(sweep: SweepView, jobs: Vec<JobSummary>) -> Self {
-        Self { sweep, jobs: jobs.into_iter().map(|job| (job.id, job)).collect() }
+        Self {
+            sweep,
+            can_pull_best: true,
+            jobs: jobs.into_iter().map(|job| (job.id, job)).collect(),
+        }
     }
 
     /// Returns the jobs of the trials.
@@ -26,7 +32,7 @@ impl SweepTable {
         self.jobs.values()
     }
 
-    fn job(&self, trial: &TrialView) -> Option<&JobSummary> {
+    pub(crate) fn job(&self, trial: &TrialView) -> Option<&JobSummary> {
         self.jobs.get(&trial.job?)
     }
 
@@ -92,10 +98,11 @@ impl SweepTable {
         if let Some((best, job)) = self.sweep.best().and_then(|best| Some((best, best.job?))) {
             let values = best.values.iter().map(|(k, v)| sanitize_line(&format!("{k} {v}")));
             let values: Vec<String> = values.collect();
-            lines.push(format!(
-                "best: {}; `fleetune adapters pull {job} --out DIR` downloads it",
-                values.join(", ")
-            ));
+            let result = match self.can_pull_best {
+                true => format!("`fleetune adapters pull {job} --out DIR` downloads it"),
+                false => "its result was removed, or belongs to another user".into(),
+            };
+            lines.push(format!("best: {}; {result}", values.join(", ")));
         }
         lines
     }

@@ -11,6 +11,7 @@ use fleetune_proto::Client;
 use fleetune_shared::{PipelinePhase, PipelineView, RequestId, StagePhase};
 use serde_json::{Value, json};
 
+use super::sweep::pipeline_name;
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::{own_user, with_uploads};
@@ -41,12 +42,12 @@ enum PipelineAction {
     List,
     /// Show the stages of a pipeline
     Show {
-        /// The pipeline's name
+        /// The pipeline's name, or last
         name: String,
     },
     /// Cancel a pipeline with its jobs and sweeps
     Cancel {
-        /// The pipeline's name
+        /// The pipeline's name, or last
         name: String,
     },
 }
@@ -62,9 +63,11 @@ impl Pipeline {
             return match self.action {
                 Some(PipelineAction::List) => output.show(&PipelineList(client.pipelines().await?)),
                 Some(PipelineAction::Show { name }) => {
+                    let name = pipeline_name(&client, &name, output).await?;
                     output.show(&PipelineCard(client.pipeline(&name).await?))
                 }
                 Some(PipelineAction::Cancel { name }) => {
+                    let name = pipeline_name(&client, &name, output).await?;
                     output.show(&PipelineCard(client.cancel_pipeline(&name).await?))
                 }
                 None => Err(Failure::usage("a pipeline's file is missing")),

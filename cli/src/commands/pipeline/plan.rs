@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 
 use fleetune_proto::Client;
-use fleetune_scheduler::sweep::prepare;
 use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::{
     ArtifactKind, BlobHash, ByteSize, EvalSpec, Input, InputRole, JobSpec, MergeSpec, ModelSpec,
@@ -110,6 +109,20 @@ fn position(planned: &[PlannedStage], name: &str) -> Result<u32, Failure> {
     found.map(|index| index as u32).ok_or_else(|| refused(format!("no stage is named `{name}`")))
 }
 
+/// Returns the position of a stage whose result is used. Its base and its kind must be known now.
+fn provider(planned: &[PlannedStage], name: &str) -> Result<u32, Failure> {
+    let index = position(planned, name)?;
+    if let PlannedWork::Sweep(disk, _) = &planned[index as usize].work
+        && let Some(key) =
+            ["model_name_or_path", "use_peft"].iter().find(|it| disk.file.swept(it).is_some())
+    {
+        return Err(refused(format!(
+            "stage `{name}` sweeps `{key}`, so no stage can use its result; run that sweep first"
+        )));
+    }
+    Ok(index)
+}
+
 fn order_only(planned: &[PlannedStage], stage: &StageFile) -> Result<Vec<StageNeed>, Failure> {
     let need = |name: &String| Ok(StageNeed { stage: position(planned, name)?, role: None });
     stage.needs().iter().map(need).collect()
@@ -125,7 +138,7 @@ async fn plan_recipe(
     let mut needs = order_only(planned, stage)?;
     let (mut model, written) = (None, disk.file.clone());
     for (parent, role) in references(&disk.file) {
-        let index = position(planned, &parent)?;
+        let index = provider(planned, &parent)?;
         let (key, expected) = match role {
             InputRole::Adapter => ("init_adapter", ArtifactKind::Adapter),
             _ => ("model_name_or_path", ArtifactKind::Model),
@@ -150,9 +163,10 @@ async fn plan_recipe(
     let refused_sweep =
         |error: fleetune_scheduler::sweep::SweepError| refused(format!("stage `{name}`: {error}"));
     if is_sweep {
-        prepare(&mut disk.file).map_err(refused_sweep)?;
+        sweep::prepare_recipe(&mut disk.file, &context.output).map_err(refused_sweep)?;
+        sweep::plan(&disk)?;
     }
-    let recipe = disk.recipe()?;
+    let recipe = if is_sweep { disk.file.for_trials().try_into()? } else { disk.recipe()? };
     let makes_adapter = recipe.method.makes_adapter();
     let resolved = ResolvedRecipe::new(&disk, recipe)?;
     let path = std::path::absolute(&resolved.model).unwrap_or_else(|_| resolved.model.clone());
@@ -179,7 +193,7 @@ fn plan_other(
 ) -> Result<PlannedStage, Failure> {
     let mut needs = order_only(planned, stage)?;
     let parent_name = stage.merge.as_ref().or(stage.of.as_ref()).cloned().unwrap_or_default();
-    let index = position(planned, &parent_name)?;
+    let index = provider(planned, &parent_name)?;
     let parent = &planned[index as usize];
     let mut base = parent.base.clone();
     match parent.kind {

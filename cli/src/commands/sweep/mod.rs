@@ -1,28 +1,35 @@
 //! `fleetune sweep`.
 
+mod best;
+mod name;
+
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_scheduler::sweep::{SweepError, Trial, Values, expand, prepare, with_values};
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_scheduler::sweep::{
+    SweepError, Trial, Values, expand, prepare, warnings, with_values,
+};
+use fleetune_shared::recipe::{RecipeFile, SweepStrategy};
 use fleetune_shared::view::{JobFilter, JobPhase, JobSummary};
 use fleetune_shared::{
     BlobHash, ByteSize, Device, JobId, Recipe, RequestId, StepMetrics, SweepChange, SweepInputs,
-    SweepSpec, SweepView, Work,
+    SweepPhase, SweepSpec, SweepView, TrialView,
 };
 use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::{own_user, show_sweep, submit, with_uploads};
+use crate::fleet::{own_user, show_sweep, with_uploads};
 use crate::hub::ModelFiles;
 use crate::import::read_sweep;
 use crate::output::{Output, Progress, Show, Style, SweepList, SweepTable, Table, sanitize_line};
 use crate::plot::{self, TrialCurve};
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe, upload};
+use best::best;
+pub(super) use name::{pipeline_name, sweep_name};
 
 /// Searches for the best values of a recipe's `sweep`. The coordinator chooses the trials, sizes each
 /// on its own, and compares them on held-out rows.
@@ -57,27 +64,27 @@ enum SweepAction {
     List,
     /// Show a sweep's trials, best first
     Show {
-        /// The sweep's name
+        /// The sweep's name, or last
         name: String,
     },
     /// Begin no more trials; those that run are not stopped
     Pause {
-        /// The sweep's name
+        /// The sweep's name, or last
         name: String,
     },
     /// Continue after a pause
     Resume {
-        /// The sweep's name
+        /// The sweep's name, or last
         name: String,
     },
     /// Cancel a sweep and all its trials
     Cancel {
-        /// The sweep's name
+        /// The sweep's name, or last
         name: String,
     },
-    /// Add trials to a sweep, also after it has ended
+    /// Add trials to a sweep, also after it has ended; a paused sweep resumes
     Extend {
-        /// The sweep's name
+        /// The sweep's name, or last
         name: String,
         /// Number of additional trials
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1000))]
@@ -85,15 +92,15 @@ enum SweepAction {
     },
     /// Show the recipe with the best values
     Best {
-        /// The sweep's name
+        /// The sweep's name, or last
         name: String,
-        /// Submit it as a job that trains on all rows, including those held out by the sweep
+        /// Submit it as a job that trains on all rows, including held-out ones and `eval_dataset`
         #[arg(long)]
         submit: bool,
     },
     /// Plot learning curves, parameters and results
     Plot {
-        /// The sweep's name
+        /// The sweep's name, or last
         name: String,
         /// File to write; its name ends with .svg or .png
         #[arg(long, short)]
@@ -116,12 +123,7 @@ impl Sweep {
                     notes.iter().for_each(|note| output.note(note));
                 }
                 disk.fetch(context, ModelFiles::All).await?;
-                if prepare(&mut disk.file).map_err(refused)? {
-                    output.note(
-                        "5 % of the rows are held out to compare the trials; `test_split_size` or \
-                         `eval_dataset` chooses others",
-                    );
-                }
+                prepare_recipe(&mut disk.file, output).map_err(refused)?;
                 let planned = plan(&disk)?;
                 if let Some((_, first)) = planned.first().filter(|_| !skip_check) {
                     super::data::check_before_submit(first, output)?;
@@ -131,6 +133,9 @@ impl Sweep {
                 }
                 let client = context.client()?;
                 let name = start(&client, &disk, user, output).await?;
+                if let Some(taken) = disk.file.name.as_ref().filter(|wanted| **wanted != name) {
+                    output.note(&format!("the name `{taken}` is taken; this sweep is `{name}`"));
+                }
                 if wait {
                     return wait_for(&client, &name, output).await;
                 }
@@ -143,22 +148,61 @@ impl Sweep {
 }
 
 impl SweepAction {
-    async fn run(self, context: &Context) -> Result<(), Failure> {
+    async fn run(mut self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
+        match &mut self {
+            Self::List => {}
+            Self::Show { name }
+            | Self::Pause { name }
+            | Self::Resume { name }
+            | Self::Cancel { name }
+            | Self::Extend { name, .. }
+            | Self::Best { name, .. }
+            | Self::Plot { name, .. } => {
+                *name = sweep_name(&client, name, output).await?;
+            }
+        }
         let (name, change) = match self {
             Self::List => return output.show(&SweepList(client.sweeps().await?)),
             Self::Show { name } => {
                 return show_sweep(&client, &table(&client, &name).await?, output).await;
             }
-            Self::Best { name, submit } => return best(&client, &name, submit, output).await,
+            Self::Best { name, submit } => {
+                return best(&client, &table(&client, &name).await?.sweep, submit, output).await;
+            }
             Self::Plot { name, out } => return plot(&client, &name, &out, output).await,
             Self::Pause { name } => (name, SweepChange::Pause),
             Self::Resume { name } => (name, SweepChange::Resume),
             Self::Cancel { name } => (name, SweepChange::Cancel),
             Self::Extend { name, trials } => (name, SweepChange::Extend { trials }),
         };
-        output.show(&SweepList(vec![client.change_sweep(&name, change).await?]))
+        let before = client.sweep(&name).await?.phase;
+        let changed = client.change_sweep(&name, change).await?;
+        match (change, before) {
+            (SweepChange::Extend { .. }, SweepPhase::Paused) => output.note(&format!(
+                "the sweep was paused and runs again; `fleetune sweep pause {name}` pauses it"
+            )),
+            (SweepChange::Pause, SweepPhase::Paused)
+            | (SweepChange::Resume, SweepPhase::Running) => {
+                output.note(&format!("the sweep was already {}", before.as_str()));
+            }
+            (SweepChange::Pause, _) => output.note("trials that are queued or running continue"),
+            _ => {}
+        }
+        output.show(&SweepList(vec![changed]))
     }
+}
+
+/// Checks a sweep, holds out rows for it if necessary, and prints its likely mistakes.
+pub(super) fn prepare_recipe(file: &mut RecipeFile, output: &Output) -> Result<(), SweepError> {
+    if prepare(file)? {
+        output.note(
+            "5 % of the rows are held out to compare the trials; `test_split_size` or \
+             `eval_dataset` chooses others",
+        );
+    }
+    warnings(file).iter().for_each(|warning| output.note(&format!("warning: {warning}")));
+    Ok(())
 }
 
 fn refused(error: SweepError) -> Failure {
@@ -214,8 +258,12 @@ pub(super) async fn specify(
     output: &Output,
 ) -> Result<SweepSpec, Failure> {
     let mut inputs = Vec::new();
+    let written = json!(disk.file);
     for values in file_values(&disk.file)? {
-        let recipe = with_values(&disk.file, &values).map_err(refused)?;
+        // A key whose condition does not hold has the value of the recipe.
+        let mut all = Values::from(FILE_KEYS.map(|key| (key.to_owned(), written[key].clone())));
+        all.extend(values.clone());
+        let recipe = with_values(&disk.file, &all).map_err(refused)?;
         let planned = ResolvedRecipe::new(disk, recipe)?;
         let files = upload(client, &planned.inputs()?, sent, output).await?;
         inputs.push(SweepInputs { values, files, model: planned.spec.clone() });
@@ -226,7 +274,8 @@ pub(super) async fn specify(
     Ok(SweepSpec { name, user: String::new(), recipe, inputs })
 }
 
-/// Returns every combination of the swept keys that name files.
+/// Returns every combination of the swept keys that name files. One that lacks a conditional key
+/// follows those that have it, because a trial takes the first that fits.
 fn file_values(file: &RecipeFile) -> Result<Vec<Values>, Failure> {
     let parameters = file.sweep.iter().flat_map(|sweep| &sweep.parameters);
     let mut combinations = vec![Values::new()];
@@ -239,9 +288,18 @@ fn file_values(file: &RecipeFile) -> Result<Vec<Values>, Failure> {
             values.insert(key.clone(), value.clone());
             values
         };
+        let is_optional = match key.as_str() {
+            "model_name_or_path" => file.model_name_or_path.is_some(),
+            "dataset_name" => file.dataset_name.is_some(),
+            _ => true,
+        };
+        let without =
+            |before: &Values| values.when().filter(|_| is_optional).map(|_| before.clone());
         combinations = combinations
             .iter()
-            .flat_map(|before| choices.iter().map(|value| with(before, value)))
+            .flat_map(|before| {
+                choices.iter().map(|value| with(before, value)).chain(without(before))
+            })
             .collect();
     }
     Ok(combinations)
@@ -261,13 +319,19 @@ pub(super) async fn table(client: &Client, name: &str) -> Result<SweepTable, Fai
         sweep => sweep?,
     };
     let filter = JobFilter { sweep: Some(name.to_owned()), ..JobFilter::default() };
-    Ok(SweepTable::new(sweep, client.jobs(filter).await?.jobs))
+    let mut table = SweepTable::new(sweep, client.jobs(filter.clone()).await?.jobs);
+    if let Some(JobId(best)) = table.sweep.best().and_then(|best| best.job) {
+        let stored =
+            JobFilter { results: true, after: Some(JobId(best + 1)), limit: Some(1), ..filter };
+        table.can_pull_best = client.jobs(stored).await?.jobs.iter().any(|job| job.id.0 == best);
+    }
+    Ok(table)
 }
 
 /// Polling interval for a sweep.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Waits until a sweep has ended, and shows its trials. Returns an error if none is complete.
+/// Waits until a sweep has ended, and shows its trials. See [`require_success`].
 async fn wait_for(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
     let mut progress = Progress::steps(output, "sweep");
     let mut phases: BTreeMap<JobId, JobPhase> = BTreeMap::new();
@@ -294,12 +358,28 @@ async fn wait_for(client: &Client, name: &str, output: &Output) -> Result<(), Fa
         }
     };
     progress.clear();
-    let best = found.sweep.best().is_some();
     show_sweep(client, &found, output).await?;
-    match best {
-        true => Ok(()),
-        false => Err(Failure::new("job_failed", "no trial of the sweep is complete")),
-    }
+    require_success(&found)
+}
+
+/// Returns an error if a sweep was cancelled, has no complete trial, or could not run a combination
+/// of its grid. Divergence is a result, and other strategies replace the trials that cannot run.
+fn require_success(found: &SweepTable) -> Result<(), Failure> {
+    let sweep = &found.sweep;
+    let could_not_run = |trial: &&TrialView| {
+        trial.excluded.is_some() && found.job(trial).is_none_or(|job| job.phase == JobPhase::Failed)
+    };
+    let missing = sweep.trials.iter().filter(could_not_run).count();
+    let message = if sweep.phase == SweepPhase::Cancelled {
+        "the sweep was cancelled".into()
+    } else if sweep.best().is_none() {
+        "no trial of the sweep is complete".into()
+    } else if sweep.strategy == SweepStrategy::Grid && missing > 0 {
+        format!("{missing} of {} combinations could not run", sweep.trials.len())
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new("job_failed", message))
 }
 
 fn format_progress(job: &JobSummary) -> String {
@@ -307,57 +387,6 @@ fn format_progress(job: &JobSummary) -> String {
     let keys: Vec<String> = keys.collect();
     let agent = job.agent.as_ref().map_or_else(String::new, |agent| format!(" on {agent}"));
     format!("job {} ({}) {}{agent}", job.id, keys.join(" "), job.phase.as_str())
-}
-
-/// Keys of the evaluation, without meaning for a run on all rows.
-const EVALUATION_KEYS: [&str; 9] = [
-    "early_stopping_patience",
-    "early_stopping_threshold",
-    "eval_on_start",
-    "eval_steps",
-    "eval_strategy",
-    "greater_is_better",
-    "load_best_model_at_end",
-    "metric_for_best_model",
-    "per_device_eval_batch_size",
-];
-
-/// Shows the recipe of the best trial, or submits it.
-async fn best(client: &Client, name: &str, send: bool, output: &Output) -> Result<(), Failure> {
-    let found = table(client, name).await?;
-    let best = found.sweep.best().and_then(|best| best.job).ok_or_else(|| {
-        Failure::new("not_found", format!("no trial of `{name}` is complete yet"))
-            .hint(format!("`fleetune sweep show {name}` shows its state"))
-    })?;
-    let job = client.job(best).await?;
-    let mut recipe: Value = serde_json::from_str(&job.recipe_json).unwrap_or_default();
-    if let Some(keys) = recipe.as_object_mut() {
-        keys.insert("name".into(), format!("{name}-best").into());
-        if keys.remove("test_split_size").is_some() {
-            EVALUATION_KEYS.iter().for_each(|key| _ = keys.remove(*key));
-        }
-    }
-    if !send {
-        return output.show(&BestRecipe { job: best, recipe });
-    }
-    let recipe = RecipeFile::from_value(recipe).and_then(Recipe::try_from)?;
-    let recipe = recipe.fit_model(&job.model)?;
-    let (name, priority) = (recipe.name.clone(), recipe.priority);
-    let work = Work::Train { recipe: Box::new(recipe) };
-    let spec = fleetune_shared::JobSpec {
-        name,
-        priority,
-        user: String::new(),
-        sweep: None,
-        sweep_keys: BTreeMap::new(),
-        estimates: fleetune_estimate::estimate_work(&work, &job.model),
-        work,
-        inputs: job.inputs,
-        model: job.model,
-    };
-    let submitted = submit(client, &[spec]).await?;
-    submitted.refusal(output.style_notes())?;
-    output.show(&submitted)
 }
 
 /// Maximum number of trials with a learning curve in a plot. The best are drawn.
@@ -369,37 +398,27 @@ async fn plot(client: &Client, name: &str, out: &Path, output: &Output) -> Resul
     let mut curves = Vec::new();
     for trial in sweep.ranked().into_iter().take(CURVES_MAX) {
         let Some(job) = sweep.trials[trial].job else { continue };
-        // The job may have been removed since.
-        let metrics = client.metrics(job).await.unwrap_or_default();
-        let value = |step: &StepMetrics| Some((step.step as f64, *step.extra.get(&sweep.metric)?));
+        let metrics = match client.metrics(job).await {
+            Err(error) if error.code == ErrorCode::NotFound => {
+                output.note(&format!("job {job} was removed and has no learning curve"));
+                continue;
+            }
+            Err(error) if error.code == ErrorCode::Denied => {
+                output.note(&format!("learning curves are left out: {}", error.message));
+                break;
+            }
+            metrics => metrics?,
+        };
+        let value = |step: &StepMetrics| {
+            let value =
+                if sweep.metric == "loss" { step.loss } else { *step.extra.get(&sweep.metric)? };
+            Some((step.step as f64, value))
+        };
         curves.push(TrialCurve { trial, points: metrics.iter().filter_map(value).collect() });
     }
     plot::write(&plot::sweep(&sweep, curves), out)?;
     output.note(&format!("wrote {}", out.display()));
     Ok(())
-}
-
-/// Recipe with the best values.
-struct BestRecipe {
-    job: JobId,
-    recipe: Value,
-}
-
-impl Show for BestRecipe {
-    fn table(&self, _style: Style) -> String {
-        let keys = self.recipe.as_object().into_iter().flatten();
-        let lines = keys.map(|(key, value)| sanitize_line(&format!("{key}: {value}")));
-        let lines: Vec<String> = lines.collect();
-        format!("# job {}\n{}", self.job, lines.join("\n"))
-    }
-
-    fn json(&self) -> Value {
-        json!({"job": self.job, "recipe": self.recipe})
-    }
-
-    fn quiet(&self) -> String {
-        self.job.to_string()
-    }
 }
 
 /// Name of a submitted sweep.

@@ -1,5 +1,8 @@
 //! Sweeps on a fleet of three GPUs of different size, while processes are killed.
 
+mod commands;
+mod requests;
+
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,0 +1,172 @@
+//! `fleetune sweep best`.
+
+use std::collections::BTreeMap;
+
+use fleetune_proto::{Client, ErrorCode};
+use fleetune_scheduler::sweep::job_name;
+use fleetune_shared::recipe::{RecipeFile, SweepStrategy, read_values};
+use fleetune_shared::view::JobView;
+use fleetune_shared::{Input, InputRole, JobId, JobSpec, Recipe, SweepView, Work};
+use serde_json::{Map, Value, json};
+
+use crate::Failure;
+use crate::fleet::submit;
+use crate::output::{Output, Show, Style, sanitize_line};
+
+/// Keys of the evaluation, without meaning for a run on all rows.
+const EVALUATION_KEYS: [&str; 9] = [
+    "early_stopping_patience",
+    "early_stopping_threshold",
+    "eval_on_start",
+    "eval_steps",
+    "eval_strategy",
+    "greater_is_better",
+    "load_best_model_at_end",
+    "metric_for_best_model",
+    "per_device_eval_batch_size",
+];
+
+/// Shows the recipe of the best trial, or submits it.
+pub(super) async fn best(
+    client: &Client,
+    sweep: &SweepView,
+    send: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    let mut job = best_job(client, sweep).await?;
+    if !sweep.phase.is_final() {
+        output.note(&format!("the sweep has not ended; job {} is the best so far", job.id));
+    }
+    if sweep.strategy == SweepStrategy::Pbt {
+        output.note("these are the trial's last values; earlier generations may have had others");
+    }
+    let mut recipe = read_values(&job.recipe_json)?;
+    if let Some(keys) = recipe.as_object_mut() {
+        keys.insert("name".into(), job_name(&sweep.name, "best").into());
+        keys.shift_remove("sweep");
+        let joins = send && keys.contains_key("eval_dataset");
+        if joins {
+            output.note(match join_eval_dataset(keys, &mut job.inputs)? {
+                true => {
+                    "the job also trains on the rows of `eval_dataset`; test its result on others"
+                }
+                false => {
+                    "`eval_dataset` is part of the training data, so the job repeats the trial"
+                }
+            });
+        }
+        if keys.shift_remove("test_split_size").is_some() || joins {
+            EVALUATION_KEYS.iter().for_each(|key| _ = keys.shift_remove(*key));
+        }
+    }
+    match send {
+        true => train_again(client, job, recipe, output).await,
+        false => output.show(&BestRecipe { job: job.id, recipe }),
+    }
+}
+
+async fn best_job(client: &Client, sweep: &SweepView) -> Result<JobView, Failure> {
+    let name = &sweep.name;
+    let missing = |message: String| {
+        Failure::new("not_found", message)
+            .hint(format!("`fleetune sweep show {name}` shows its trials"))
+    };
+    let best = sweep.best().and_then(|best| best.job);
+    let best = best.ok_or_else(|| missing(format!("no trial of `{name}` is complete")))?;
+    client.job(best).await.map_err(|error| match error.code {
+        ErrorCode::NotFound => missing(format!("job {best}, the best of `{name}`, was removed")),
+        _ => error.into(),
+    })
+}
+
+/// Makes `eval_dataset` the last training set. Returns whether that adds any file.
+fn join_eval_dataset(
+    keys: &mut Map<String, Value>,
+    inputs: &mut Vec<Input>,
+) -> Result<bool, Failure> {
+    let list = |names: Option<Value>| match names {
+        Some(Value::Array(names)) => names,
+        name => Vec::from_iter(name),
+    };
+    let added = list(keys.shift_remove("eval_dataset"));
+    let is_held_out = |input: &mut Input| {
+        input.role == InputRole::Data && input.file.name.as_str().starts_with("eval/")
+    };
+    let mut held_out: Vec<Input> = inputs.extract_if(.., is_held_out).collect();
+    held_out.retain(|held| inputs.iter().all(|input| input.file.blob != held.file.blob));
+    if held_out.is_empty() {
+        return Ok(false);
+    }
+    if let Some(key) =
+        ["dataset_probabilities", "max_samples"].iter().find(|it| keys.contains_key(**it))
+    {
+        let message = format!("`eval_dataset` cannot be added to data that `{key}` selects from");
+        return Err(Failure::new("refused", message).hint(BY_HAND));
+    }
+    let sets = list(keys.get("dataset_name").cloned());
+    for mut input in held_out {
+        let name = input.file.name.as_str().replacen("eval", &sets.len().to_string(), 1);
+        input.file.name = name.try_into().map_err(|why| Failure::new("input", format!("{why}")))?;
+        inputs.push(input);
+    }
+    keys.insert("dataset_name".into(), [sets, added].concat().into());
+    Ok(true)
+}
+
+const BY_HAND: &str = "without --submit, the command prints the recipe for `fleetune submit`";
+
+/// Submits a recipe with the inputs of a trial.
+async fn train_again(
+    client: &Client,
+    job: JobView,
+    recipe: Value,
+    output: &Output,
+) -> Result<(), Failure> {
+    let recipe = RecipeFile::from_value(recipe).and_then(Recipe::try_from)?;
+    let recipe = recipe.fit_model(&job.model)?;
+    let (name, priority) = (recipe.name.clone(), recipe.priority);
+    let work = Work::Train { recipe: Box::new(recipe) };
+    let spec = JobSpec {
+        name,
+        priority,
+        user: String::new(),
+        sweep: None,
+        sweep_keys: BTreeMap::new(),
+        estimates: fleetune_estimate::estimate_work(&work, &job.model),
+        work,
+        inputs: job.inputs,
+        model: job.model,
+    };
+    let submitted = match submit(client, &[spec]).await {
+        Err(Failure::Error(report)) if report.code == ErrorCode::NotFound.as_str() => {
+            let message = format!("the model or data of job {} was removed", job.id);
+            return Err(Failure::new("not_found", message).hint(BY_HAND));
+        }
+        submitted => submitted?,
+    };
+    submitted.refusal(output.style_notes())?;
+    output.show(&submitted)
+}
+
+/// Recipe with the best values.
+struct BestRecipe {
+    job: JobId,
+    recipe: Value,
+}
+
+impl Show for BestRecipe {
+    fn table(&self, _style: Style) -> String {
+        let keys = self.recipe.as_object().into_iter().flatten();
+        let lines = keys.map(|(key, value)| sanitize_line(&format!("{key}: {value}")));
+        let lines: Vec<String> = lines.collect();
+        format!("# job {}\n{}", self.job, lines.join("\n"))
+    }
+
+    fn json(&self) -> Value {
+        json!({"job": self.job, "recipe": self.recipe})
+    }
+
+    fn quiet(&self) -> String {
+        self.job.to_string()
+    }
+}
