@@ -1,7 +1,8 @@
 //! Scheduling decisions of the fleet, as pure functions.
 //!
 //! ```text
-//!   Command ──▶ State::apply ──▶ Applied { reply, effects }   replicated: same log, same state
+//!   State + Command ──▶ decide ──▶ Entry                      the leader: admission, retries
+//!   Entry ──▶ apply_entry ──▶ Applied { reply, effects }      replicated: same log, same state
 //!   State + Liveness + now ──▶ plan ──▶ Commands              proposed by the leader to the log
 //!   State + now ──▶ sweep, pipeline ──▶ Commands              the same, for trials and stages
 //!   State + Liveness ──▶ view, list, explain                  views for clients

@@ -112,13 +112,17 @@ pub struct LargestGpu<'a> {
 }
 
 /// Decision after a job ran out of memory.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum RetryDecision {
     /// Retry at this stage.
     Try(OomRetry),
     /// Fail the job with this message: no stage is left.
     Refuse(String),
 }
+
+/// Function that estimates a training run.
+pub(crate) type Estimator<'a> = &'a dyn Fn(&ModelSpec, &Recipe, Device) -> Estimate;
 
 /// Returns the decision for a job that ran out of memory at stage `oom_retry`.
 #[must_use]
@@ -128,17 +132,30 @@ pub fn next(
     tried: OomAttempt,
     largest: Option<LargestGpu<'_>>,
 ) -> RetryDecision {
+    next_with(&fleetune_estimate::estimate_training, spec, oom_retry, tried, largest)
+}
+
+/// Decides as [`next`] does, with the given estimator.
+pub(crate) fn next_with(
+    estimator: Estimator<'_>,
+    spec: &JobSpec,
+    oom_retry: &OomRetry,
+    tried: OomAttempt,
+    largest: Option<LargestGpu<'_>>,
+) -> RetryDecision {
     let smaller = match &spec.work {
         Work::Train { recipe } => {
-            SmallerRuns { model: &spec.model, recipe }.smaller_than(oom_retry, tried)
+            SmallerRuns { estimator, model: &spec.model, recipe }.smaller_than(oom_retry, tried)
         }
         Work::Merge(_) | Work::Eval(_) => None,
     };
-    smaller.map_or_else(|| request_larger_gpu(spec, oom_retry, tried, largest), RetryDecision::Try)
+    let larger_gpu = || request_larger_gpu(estimator, spec, oom_retry, tried, largest);
+    smaller.map_or_else(larger_gpu, RetryDecision::Try)
 }
 
 /// Search for settings that need less memory.
 struct SmallerRuns<'a> {
+    estimator: Estimator<'a>,
     model: &'a ModelSpec,
     recipe: &'a Recipe,
 }
@@ -150,7 +167,7 @@ impl SmallerRuns<'_> {
         let lacking = tried.peak.map_or(0, |peak| peak.0.saturating_sub(tried.reserved.0)).max(1);
         self.changes(now).find_map(|change| {
             let changed = change.of(self.recipe).ok()?;
-            let needs = |device| fleetune_estimate::estimate_training(self.model, &changed, device);
+            let needs = |device| (self.estimator)(self.model, &changed, device);
             let saved = tried.estimated.0.saturating_sub(needs(tried.device).total().0);
             let adapted = AdjustedRun {
                 change: Some(change),
@@ -210,6 +227,7 @@ fn pinned(now: BatchChange) -> BatchChange {
 
 /// Requests more memory than the last attempt had, if a GPU has it.
 fn request_larger_gpu(
+    estimator: Estimator<'_>,
     spec: &JobSpec,
     oom_retry: &OomRetry,
     tried: OomAttempt,
@@ -221,8 +239,8 @@ fn request_larger_gpu(
         Work::Train { recipe } => {
             let change = pinned(current(recipe, oom_retry));
             let changed = change.of(recipe).unwrap_or_else(|_| (**recipe).clone());
-            let work = Work::Train { recipe: Box::new(changed) };
-            (Some(change), fleetune_estimate::estimate_work(&work, &spec.model))
+            let estimate = |device| (device, estimator(&spec.model, &changed, device));
+            (Some(change), [Device::Cpu, Device::Cuda].map(estimate).into())
         }
         Work::Merge(_) | Work::Eval(_) => (None, spec.estimates.clone()),
     };

@@ -2,12 +2,23 @@
 
 use serde_json::{Map, Value};
 
+/// Release whose stored data this version opens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Release {
+    /// Commit 7ebb097, with format 1.
+    First,
+    /// Commit 1ada988, with format 2.
+    Second,
+}
+
 /// Name of the outermost object of a command's output.
 pub const ROOT: &str = "";
 /// Name of the summary of a run, which is also the content of `report.json`.
 pub const SUMMARY: &str = "summary";
 /// Name of a sweep with its trials.
 pub const SWEEP: &str = "sweep";
+/// Metric of the sweeps of release 7ebb097, which are lists of jobs. No other sweep has it.
+pub const LISTED_SWEEP_METRIC: &str = "train_loss";
 const RECIPE: &str = "recipe";
 
 /// Renamed keys: the objects that have the key, its name, and its name in release 7ebb097. An

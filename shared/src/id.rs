@@ -53,7 +53,7 @@ impl Attempt {
     /// Returns the number of the next attempt.
     #[must_use]
     pub fn next(self) -> Self {
-        Self(self.0 + 1)
+        Self(self.0.saturating_add(1))
     }
 }
 

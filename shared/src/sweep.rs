@@ -166,6 +166,15 @@ impl RungResult {
 }
 
 impl SweepView {
+    /// Note of another user's sweep, whose trials lack their values and results.
+    pub const PRIVATE_NOTE: &str = "only its owner and admins see its values and results";
+
+    /// Whether the view lacks what only the owner may see.
+    #[must_use]
+    pub fn is_private(&self) -> bool {
+        self.note.as_deref() == Some(Self::PRIVATE_NOTE)
+    }
+
     /// Compares two trials: those that did not diverge first, then by rung, then by value.
     fn order(&self, trial: &TrialView) -> (std::cmp::Reverse<Option<(bool, u32)>>, f64) {
         let last = trial.results.last().filter(|_| trial.excluded.is_none());

@@ -39,7 +39,8 @@ pub struct Key {
 }
 
 /// Measured memory of an attempt, relative to its estimate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Sample {
     /// Exact ratio of the peak to the estimate. The attempt ran to its end.
     Exact(Ratio),

@@ -55,6 +55,38 @@ pub enum AccessChange {
         /// Name of the agent.
         agent: AgentName,
     },
+    /// Admits an agent as [`Self::Enroll`] does, and records the admission. Certificates of an
+    /// earlier admission under this name no longer count.
+    Admit {
+        /// Name of the agent.
+        agent: AgentName,
+        /// Hash of the agent's key.
+        key_hash: SecretHash,
+        /// The admission.
+        admission: Admission,
+    },
+    /// Ends the join tokens that an agent has used, because its machine knows them.
+    ExpireJoinTokens {
+        /// Name of the agent.
+        agent: AgentName,
+    },
+    /// Records the fleet's certificate authority.
+    SetAuthority {
+        /// Its fingerprint.
+        fingerprint: String,
+        /// Whether it replaces another one. That revokes all users, agents and join tokens.
+        replaces: bool,
+    },
+}
+
+/// One admission of an agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Admission {
+    /// Hash of the join token's secret.
+    pub token_hash: SecretHash,
+    /// Whether a renewal must name the token too, so that a copy of the key from before this
+    /// admission is not enough. Agents of release 1ada988 send only their key.
+    pub renews_with_token: bool,
 }
 
 /// User with a token.
@@ -82,6 +114,15 @@ pub struct Access {
     /// Admitted agents, with the hashes of their keys.
     agents: BTreeMap<AgentName, SecretHash>,
     join_tokens: Vec<JoinToken>,
+    /// Admissions of agents, except those of release 1ada988.
+    #[serde(default)]
+    admissions: BTreeMap<AgentName, Admission>,
+    /// Users who were revoked and have no new token.
+    #[serde(default)]
+    revoked_users: BTreeSet<UserName>,
+    /// Fingerprint of the certificate authority.
+    #[serde(default)]
+    authority: Option<String>,
 }
 
 impl Access {
@@ -109,9 +150,28 @@ impl Access {
         self.agents.get(agent)
     }
 
+    /// Returns the admission of an agent. One that release 1ada988 admitted has none.
+    #[must_use]
+    pub fn admission_of(&self, agent: &AgentName) -> Option<&Admission> {
+        self.admissions.get(agent)
+    }
+
+    /// Returns whether the access of a job's owner was revoked.
+    #[must_use]
+    pub fn is_revoked(&self, user: &str) -> bool {
+        self.revoked_users.iter().any(|revoked| revoked.as_str() == user)
+    }
+
+    /// Returns the fingerprint of the certificate authority, once it is recorded.
+    #[must_use]
+    pub fn authority(&self) -> Option<&str> {
+        self.authority.as_deref()
+    }
+
     pub(super) fn apply(&mut self, change: AccessChange, now_ms: u64) -> Result<(), Refusal> {
         match change {
             AccessChange::SetUser { name, role, token_hash } => {
+                self.revoked_users.remove(&name);
                 self.users.insert(name, User { role, token_hash });
             }
             AccessChange::AddJoinToken { token_hash, uses, expires_ms } => {
@@ -124,10 +184,28 @@ impl Access {
                 self.enroll(agent, key_hash, &token_hash, now_ms)?;
             }
             AccessChange::RevokeUser { name } => {
-                self.users.remove(&name).ok_or(Refusal::UnknownIdentity(name.into()))?;
+                self.users.remove(&name).ok_or(Refusal::UnknownIdentity(name.to_string()))?;
+                self.revoked_users.insert(name);
             }
             AccessChange::RevokeAgent { agent } => {
-                self.agents.remove(&agent).ok_or(Refusal::UnknownIdentity(agent.into()))?;
+                self.agents.get(&agent).ok_or(Refusal::UnknownIdentity(agent.to_string()))?;
+                self.forget(&agent);
+            }
+            AccessChange::Admit { agent, key_hash, admission } => {
+                self.enroll(agent.clone(), key_hash, &admission.token_hash, now_ms)?;
+                self.admissions.insert(agent, admission);
+            }
+            AccessChange::ExpireJoinTokens { agent } => {
+                let used = self.join_tokens.iter_mut().filter(|it| it.used_by.contains(&agent));
+                used.for_each(|token| token.expires_ms = 0);
+            }
+            AccessChange::SetAuthority { fingerprint, replaces } => {
+                if replaces {
+                    let mut revoked_users = std::mem::take(&mut self.revoked_users);
+                    revoked_users.extend(self.users.keys().cloned());
+                    *self = Self { revoked_users, ..Self::default() };
+                }
+                self.authority = Some(fingerprint);
             }
         }
         Ok(())
@@ -163,8 +241,9 @@ impl Access {
         Ok(())
     }
 
-    /// Removes an agent that was forgotten.
+    /// Ends the admission of an agent.
     pub(super) fn forget(&mut self, agent: &AgentName) {
+        self.admissions.remove(agent);
         self.agents.remove(agent);
     }
 }

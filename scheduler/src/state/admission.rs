@@ -20,19 +20,25 @@ pub(crate) enum AgentStatus {
 /// reconnect, but their GPUs do not grow.
 #[must_use]
 pub(crate) fn check(state: &State, spec: &JobSpec) -> Explanation {
+    let checked = verdicts(state, spec);
+    let never = checked.gpus.iter().all(never_fits);
+    Explanation { hint: never.then(|| hint(state, spec, &checked.gpus)).flatten(), ..checked }
+}
+
+/// Checks a job as [`check`] does, without a hint and so without the estimator.
+pub(super) fn verdicts(state: &State, spec: &JobSpec) -> Explanation {
     let request = ResourceRequest::of(spec);
     let check_gpu = |agent| verdict(state, agent, spec, &request, None, AgentStatus::Accepting);
     let gpus: Vec<_> = state.agents().map(check_gpu).collect();
     let never = !gpus.is_empty() && gpus.iter().all(never_fits);
     let summary = if never { refusal(spec, &gpus) } else { "fits".into() };
-    let hint = if never { hint(state, spec, &gpus) } else { None };
     let estimate = spec.estimates.get(&likely_device(state)).copied().unwrap_or_default();
     Explanation {
         summary,
         estimate,
         ahead: Vec::new(),
         gpus,
-        hint,
+        hint: None,
         expected_start_ms: None,
         start_note: None,
         oom_retry: None,

@@ -247,6 +247,12 @@ pub enum Command {
 }
 
 impl Command {
+    /// Returns whether the command can take a permission away.
+    #[must_use]
+    pub fn changes_access(&self) -> bool {
+        matches!(self, Self::Access { .. } | Self::ShareJob { .. } | Self::Forget { .. })
+    }
+
     /// Returns the time of the command, if it has one.
     #[must_use]
     pub fn now_ms(&self) -> Option<u64> {

@@ -3,7 +3,7 @@
 
 use fleetune_shared::GpuFamily;
 
-use super::{Agent, Job, ReservationBasis, State};
+use super::{Agent, Job, Report, ReservationBasis, State};
 use crate::calibration::{EstimateKey, Speed};
 
 impl State {
@@ -12,7 +12,25 @@ impl State {
     /// the data), or if neither a similar job nor any job on that GPU has succeeded yet.
     #[must_use]
     pub fn ms_expected(&self, job: &Job, agent: &Agent) -> Option<u64> {
-        let work = job.work_left()?;
+        self.ms_for(job.work_left(job.steps_total, job.checkpoint_step())?, job, agent)
+    }
+
+    /// Returns the remaining time of an attempt that has no prediction yet, with the steps that a
+    /// report tells.
+    pub(super) fn remaining_ms_after(&self, job: &Job, report: &Report) -> Option<u64> {
+        let lease = job.lease().filter(|lease| lease.ends_ms.is_none())?;
+        let done = job.checkpoint_step();
+        let work = match report {
+            Report::Started { steps_total } => job.work_left(Some(*steps_total), done),
+            Report::Checkpoint { artifact } => {
+                job.work_left(job.steps_total, done.max(artifact.step))
+            }
+            _ => None,
+        };
+        self.ms_for(work?, job, self.agent(&lease.agent)?)
+    }
+
+    fn ms_for(&self, work: u64, job: &Job, agent: &Agent) -> Option<u64> {
         match self.speeds.of(agent.family, EstimateKey::of(&job.spec)) {
             Some(speed) => Some(speed.duration_ms(work)),
             None => agent.ms_at_most(Some(work)),
@@ -21,10 +39,13 @@ impl State {
 }
 
 impl Job {
-    /// Returns the maximum work that remains after the last checkpoint.
-    fn work_left(&self) -> Option<u64> {
-        let done = self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.step);
-        let steps = self.steps_to_run(self.spec.steps().or(self.steps_total))?;
+    fn checkpoint_step(&self) -> u64 {
+        self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.step)
+    }
+
+    /// Returns the maximum work that remains after `done` steps.
+    fn work_left(&self, steps_total: Option<u64>, done: u64) -> Option<u64> {
+        let steps = self.steps_to_run(self.spec.steps().or(steps_total))?;
         self.spec.work_of(steps.saturating_sub(done))
     }
 

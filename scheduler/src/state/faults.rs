@@ -119,6 +119,14 @@ impl Health {
         self.backoffs > 0
     }
 
+    /// Returns the error of the last backoff, if there was one.
+    pub(super) fn error_mut(&mut self) -> Option<&mut String> {
+        match &mut self.last_backoff {
+            Availability::Backoff { error, .. } => Some(error),
+            _ => None,
+        }
+    }
+
     pub(super) fn move_times(&mut self, moved: impl Fn(u64) -> u64) {
         if let Availability::Backoff { available_at_ms, .. } = &mut self.last_backoff {
             *available_at_ms = moved(*available_at_ms);

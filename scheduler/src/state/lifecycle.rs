@@ -8,7 +8,8 @@ use fleetune_shared::{
     JobId, JobSpec, Lineage, Work,
 };
 
-use super::faults::{AVOID_MS, retry_after_ms};
+use super::entry::Consequences;
+use super::faults::AVOID_MS;
 use super::record::{Measured, end_of};
 use super::{Avoid, Effect, Failure, Job, Lease, Phase, Progress, Report, StopReason};
 use crate::oom_retry::{OomRetry, RetryDecision};
@@ -39,12 +40,12 @@ impl Job {
         }
     }
 
-    /// Applies a report of the current attempt. `next` is the decision after it ran out of memory.
+    /// Applies a report of the current attempt, with its consequences.
     pub(super) fn apply_report(
         &mut self,
         agent: &AgentName,
         report: Report,
-        next: Option<RetryDecision>,
+        decided: Consequences,
         now_ms: u64,
     ) {
         if let Some(end) = end_of(&report) {
@@ -77,14 +78,15 @@ impl Job {
                 self.phase = Phase::Paused { agent: agent.clone(), summary };
             }
             Report::Finished { artifact, summary } => {
-                let lineage = self.lineage();
+                let lineage = self.lineage(decided.work_hash.unwrap_or_else(|| self.work_hash()));
                 let agent = agent.clone();
                 self.failure = None;
                 self.checkpoint = None;
                 self.end(Phase::Succeeded { agent, artifact, summary, lineage }, now_ms);
             }
             Report::Failed { kind: FailureKind::Machine | FailureKind::Hung, message, .. } => {
-                self.requeue(Some(FailureKind::Machine), message, now_ms);
+                self.requeue(Some(FailureKind::Machine), message);
+                self.back_off(agent, decided.retry_after_ms, now_ms);
             }
             Report::Failed { kind, message, .. } => {
                 let (attempt, agent) = (self.attempt, agent.clone());
@@ -92,7 +94,7 @@ impl Job {
                 self.end(Phase::Failed, now_ms);
             }
             Report::OutOfMemory { message, .. } => {
-                let message = match next {
+                let message = match decided.oom_retry {
                     Some(RetryDecision::Try(oom_retry)) => {
                         self.oom_retry = oom_retry;
                         self.phase = Phase::Queued;
@@ -109,8 +111,11 @@ impl Job {
                 self.failure = Some(Failure { kind, message, attempt, agent });
             }
             Report::Released { message, .. } | Report::Unreadable { message } => {
-                self.requeue(None, message, now_ms);
+                self.requeue(None, message);
             }
+        }
+        if let (Phase::Running(lease), Some(ms)) = (&mut self.phase, decided.remaining_ms) {
+            lease.ends_ms.get_or_insert(now_ms.saturating_add(ms));
         }
     }
 
@@ -137,22 +142,23 @@ impl Job {
     /// Ends the current attempt, which was lost with its agent.
     pub(super) fn mark_lost(&mut self, why: String, now_ms: u64) {
         self.record(AttemptEnd::Released, Measured::default(), now_ms);
-        self.requeue(None, why, now_ms);
+        self.requeue(None, why);
     }
 
-    /// Returns the job to the queue. After a machine failure it is retried later, preferably on
-    /// another agent. Too many consecutive machine failures end the job.
-    fn requeue(&mut self, kind: Option<FailureKind>, message: String, now_ms: u64) {
+    /// Returns the job to the queue.
+    fn requeue(&mut self, kind: Option<FailureKind>, message: String) {
         let Some(agent) = self.lease().map(|lease| lease.agent.clone()) else { return };
-        let failure = Failure { kind, message, attempt: self.attempt, agent: agent.clone() };
-        self.failure = Some(failure);
+        self.failure = Some(Failure { kind, message, attempt: self.attempt, agent });
         self.phase = Phase::Queued;
-        if kind.is_none() {
-            return;
-        }
-        self.avoids.insert(agent, Avoid::Fault { until_ms: now_ms.saturating_add(AVOID_MS) });
+    }
+
+    /// Counts a machine failure. The job is retried after `delay_ms`, preferably on another agent,
+    /// and ends without a delay.
+    fn back_off(&mut self, agent: &AgentName, delay_ms: Option<u64>, now_ms: u64) {
+        let until_ms = now_ms.saturating_add(AVOID_MS);
+        self.avoids.insert(agent.clone(), Avoid::Fault { until_ms });
         self.machine_failures += 1;
-        match retry_after_ms(self.machine_failures) {
+        match delay_ms {
             Some(ms) => self.retry_ms = now_ms.saturating_add(ms),
             None => self.end(Phase::Failed, now_ms),
         }
@@ -171,21 +177,29 @@ impl Job {
         }
     }
 
-    fn lineage(&self) -> Lineage {
+    /// Returns the hash of the recipe, or of the kind of other work.
+    pub(super) fn work_hash(&self) -> BlobHash {
+        let statement = match &self.spec.work {
+            Work::Train { recipe } => recipe.canonical_json(),
+            other => other.kind().to_owned(),
+        };
+        BlobHash(*blake3::hash(statement.as_bytes()).as_bytes())
+    }
+
+    fn lineage(&self, recipe: BlobHash) -> Lineage {
         let hashes = |role| {
             let mut hashes: Vec<_> =
                 self.spec.inputs.iter().filter(|i| i.role == role).map(|i| i.file.blob).collect();
             hashes.sort();
             hashes
         };
-        let (statement, parents) = match &self.spec.work {
-            Work::Train { recipe } => (recipe.canonical_json(), Vec::new()),
-            Work::Eval(_) => ("eval".to_owned(), Vec::new()),
-            Work::Merge(merge) => ("merge".to_owned(), merge.adapter_of.into_iter().collect()),
+        let parents = match &self.spec.work {
+            Work::Merge(merge) => merge.adapter_of.into_iter().collect(),
+            Work::Train { .. } | Work::Eval(_) => Vec::new(),
         };
         Lineage {
             job: self.id,
-            recipe: BlobHash(*blake3::hash(statement.as_bytes()).as_bytes()),
+            recipe,
             base: hashes(InputRole::Model),
             data: hashes(InputRole::Data),
             parents,

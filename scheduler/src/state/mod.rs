@@ -1,6 +1,6 @@
 //! Replicated state of the fleet.
 //!
-//! Only [`State::apply`] changes it. The state is deterministic: maps are ordered, time comes from
+//! Only [`State::apply_entry`] changes it. The state is deterministic: maps are ordered, time comes from
 //! the command, and [`State::hash`] compares two nodes byte by byte.
 //!
 //! A clone is cheap for any number of jobs: the maps are persistent, and large values are copied on
@@ -11,16 +11,20 @@ pub(crate) mod admission;
 mod agent;
 mod allocations;
 mod apply;
+mod attempts;
 mod clock;
 mod clone_on_write;
 mod command;
+pub mod compat;
 mod duration;
 mod effect;
+mod entry;
 mod fair_share;
 mod faults;
 mod index;
 mod job;
 mod lifecycle;
+mod membership;
 mod pipeline;
 mod record;
 mod removal;
@@ -35,12 +39,13 @@ use fleetune_shared::{Accuracy, AgentName, AttemptStats, BlobHash, GpuFamily, Jo
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-pub use access::{Access, AccessChange, SecretHash};
+pub use access::{Access, AccessChange, Admission, SecretHash};
 pub use agent::Agent;
 pub(crate) use allocations::anti_affinity;
 pub use allocations::{Allocations, Reservation};
 pub use command::{ActiveAttempt, Command, Report};
 pub use effect::{Applied, Effect, Refusal, Reply, StopReason, Submitted};
+pub use entry::Entry;
 pub(crate) use fair_share::FairShareQueue;
 pub use fair_share::effective_priority;
 pub use faults::{Avoid, Health};
@@ -84,6 +89,9 @@ pub struct State {
     sweeps: OrdMap<String, CloneOnWrite<Sweep>>,
     /// Pipelines by name.
     pipelines: OrdMap<String, CloneOnWrite<Pipeline>>,
+    /// Attempts that an agent had when it joined, and that were not the current ones. After a
+    /// restore, their numbers would be issued again.
+    fenced: OrdMap<AgentName, Vec<ActiveAttempt>>,
     /// Derived data, rebuilt when a snapshot is read.
     #[serde(skip)]
     index: Index,
@@ -111,6 +119,8 @@ struct Snapshot {
     sweeps: BTreeMap<String, Sweep>,
     #[serde(default)]
     pipelines: BTreeMap<String, Pipeline>,
+    #[serde(default)]
+    fenced: OrdMap<AgentName, Vec<ActiveAttempt>>,
 }
 
 impl From<Snapshot> for State {
@@ -128,6 +138,7 @@ impl From<Snapshot> for State {
             access,
             sweeps,
             pipelines,
+            fenced,
         } = stored;
         let mut index = Index::default();
         for job in jobs.values() {
@@ -161,6 +172,7 @@ impl From<Snapshot> for State {
                 .into_iter()
                 .map(|(name, it)| (name, CloneOnWrite::from(it)))
                 .collect(),
+            fenced,
             index,
         }
     }

@@ -6,7 +6,6 @@
 use fleetune_shared::{JobId, JobSpec, PipelinePhase, PipelineSpec, RequestId, SweepSpec};
 use serde::{Deserialize, Serialize};
 
-use super::admission;
 use super::effect::{Outcome, done};
 use super::{Effect, Refusal, Reply, State};
 
@@ -120,6 +119,7 @@ impl State {
         name: &str,
         index: u32,
         start: StageStart,
+        refusal: Option<String>,
         now_ms: u64,
     ) -> Outcome {
         let pipeline = self.running_pipeline(name)?;
@@ -128,12 +128,9 @@ impl State {
         }
         let request = RequestId(format!("{}/{index}", pipeline.request.0));
         let mut effects = vec![Effect::Replan];
-        let stage = match start {
+        let stage = match refusal.map_or(start, |message| StageStart::Skip { message }) {
             StageStart::Reuse { stage } => stage,
             StageStart::Skip { message } => Stage::Skipped { message },
-            StageStart::Job { spec } if !self.fits_any_gpu(&spec) && !self.agents.is_empty() => {
-                Stage::Skipped { message: admission::check(self, &spec).summary }
-            }
             StageStart::Job { spec } => {
                 let job = self.accept(*spec, None, now_ms);
                 effects.push(Effect::JobChanged(job));

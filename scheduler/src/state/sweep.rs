@@ -11,7 +11,6 @@ use fleetune_shared::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::admission;
 use super::effect::{Outcome, done};
 use super::pipeline::free_name;
 use super::{Effect, Job, Phase, Refusal, Reply, State, TrialOf, TrialRung};
@@ -198,6 +197,7 @@ impl State {
         number: u64,
         values: Values,
         start: TrialStart,
+        refusal: Option<String>,
         now_ms: u64,
     ) -> Outcome {
         let sweep = self.running_sweep(name)?;
@@ -207,15 +207,10 @@ impl State {
         let mut effects = vec![Effect::Replan];
         let input = |message| Some(Exclusion { kind: Some(FailureKind::Input), message });
         let too_large = |message| Some(Exclusion { kind: Some(FailureKind::OutOfMemory), message });
-        let (job, rung, excluded) = match start {
-            TrialStart::Invalid { message } => (None, 0, input(message)),
-            TrialStart::Job { spec, until }
-                if !self.fits_any_gpu(&spec) && !self.agents.is_empty() =>
-            {
-                let why = admission::check(self, &spec).summary;
-                (None, until.rung, too_large(why))
-            }
-            TrialStart::Job { spec, until } => {
+        let (job, rung, excluded) = match (start, refusal) {
+            (TrialStart::Invalid { message }, _) => (None, 0, input(message)),
+            (TrialStart::Job { until, .. }, Some(why)) => (None, until.rung, too_large(why)),
+            (TrialStart::Job { spec, until }, None) => {
                 let trial = Some(TrialOf { number, until });
                 let id = self.accept(*spec, trial, now_ms);
                 effects.push(Effect::JobChanged(id));

@@ -5,7 +5,7 @@ mod in_use;
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::{
-    AgentName, BlobHash, ByteSize, JobId, JobSelection, MergeSpec, Offer, Removal, Work,
+    AgentName, BlobHash, ByteSize, JobId, JobSelection, MergeSpec, Removal, Work,
 };
 
 use super::effect::{Outcome, done};
@@ -138,12 +138,8 @@ impl State {
     }
 
     pub(super) fn forget_agent(&mut self, name: &AgentName, now_ms: u64) -> Outcome {
-        let left = self.leave(name, now_ms)?;
+        let left = self.remove_agent(name, now_ms)?;
         self.access.forget(name);
-        if let Some(agent) = self.agents.remove(name) {
-            let nothing = Offer { blobs_cached: BTreeSet::new(), ..agent.offer.clone() };
-            self.index.recache(name, Some(&agent.offer), &nothing);
-        }
         Ok(left)
     }
 }

@@ -1,4 +1,9 @@
-//! Estimates that release 7ebb097 had: other PyTorch runtimes, precisions and measures of memory.
+//! Estimates that releases had: their own estimator, and other PyTorch runtimes, precisions and
+//! measures of memory.
+
+mod released;
+
+pub use released::released_estimate;
 
 /// Variant of a PyTorch run. The default is transformers with PEFT, as `nvidia-smi` shows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

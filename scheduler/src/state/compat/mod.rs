@@ -1,0 +1,65 @@
+//! Logs and sweeps of earlier releases.
+//!
+//! Their logs hold commands without decisions, so [`replay`] decides as the release did. It uses
+//! the frozen estimator of the release, and today's code for rules that have not changed since.
+//! `tests/upgrade.rs` fails if one of those changes; the old rule then moves here.
+
+mod first;
+mod sweeps;
+
+use fleetune_estimate::compat::released_estimate;
+use fleetune_shared::compat::Release;
+use thiserror::Error;
+
+pub use sweeps::{listed_sweep, listed_sweeps};
+
+use super::{Command, Entry, State, admission};
+
+/// Error for a snapshot or an entry that its release cannot have written.
+#[derive(Debug, Error)]
+#[error("{part} cannot be read: {source}")]
+pub struct ReplayError {
+    part: String,
+    source: serde_json::Error,
+}
+
+impl ReplayError {
+    fn in_snapshot(source: serde_json::Error) -> Self {
+        Self { part: "the snapshot".into(), source }
+    }
+
+    fn in_entry(position: usize) -> impl FnOnce(serde_json::Error) -> Self {
+        move |source| Self { part: format!("command {} after the snapshot", position + 1), source }
+    }
+}
+
+/// Returns the state that `release` had after this snapshot and these entries, all as JSON.
+///
+/// # Errors
+/// The snapshot or an entry is not JSON of that release.
+pub fn replay<'a>(
+    release: Release,
+    snapshot: &[u8],
+    entries: impl IntoIterator<Item = &'a [u8]>,
+) -> Result<State, ReplayError> {
+    if release == Release::First {
+        return first::replay(snapshot, entries);
+    }
+    let mut state: State = serde_json::from_slice(snapshot).map_err(ReplayError::in_snapshot)?;
+    for (position, entry) in entries.into_iter().enumerate() {
+        let command = serde_json::from_slice(entry).map_err(ReplayError::in_entry(position))?;
+        state.apply_entry(decide(release, &state, command));
+    }
+    Ok(state)
+}
+
+fn decide(release: Release, state: &State, command: Command) -> Entry {
+    let estimator =
+        |model: &_, recipe: &_, device| released_estimate(release, model, recipe, device);
+    let mut entry = state.decide_with(command, &estimator, admission::verdicts);
+    // The releases numbered attempts without gaps.
+    if let Some(placement) = &mut entry.placement {
+        placement.fenced = Default::default();
+    }
+    entry
+}
