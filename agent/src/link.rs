@@ -52,6 +52,7 @@ pub(crate) async fn maintain(client: Client, events: mpsc::Sender<LinkEvent>) {
     loop {
         let mut welcomed = false;
         let Err(status) = run_connection(&client, &events, &mut welcomed).await else { return };
+        client.note_failure(&status);
         if welcomed {
             pauses = BACKOFF.build();
         }

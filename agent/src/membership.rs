@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   join token ──▶ certificate, private key ──▶ fleet.json
-//!                       ▲ the agent's key renews them before they expire
+//!                       ▲ the agent's key renews them before they expire, and when they are refused
 //! ```
 
 use std::fs::{self, OpenOptions};
@@ -138,7 +138,8 @@ impl Membership {
     async fn renew(&mut self) -> Result<(), ClientError> {
         let anonymous = Credentials { authority: self.stored.authority, proof: Proof::None };
         let client = Client::connect_with(&self.address, anonymous)?;
-        let certificate = client.enroll(&self.agent, &self.agent_key, None).await?;
+        let (agent, key, token_hash) = (&self.agent, &self.agent_key, self.stored.token_hash);
+        let certificate = client.enroll_with_token_hash(agent, key, None, token_hash).await?;
         self.stored = StoredCertificate::new(
             &self.address,
             &certificate,
@@ -152,15 +153,19 @@ impl Membership {
         Ok(())
     }
 
-    /// Renews the certificate before it expires, and gives it to `clients`. Never ends.
-    pub(crate) async fn renew_periodically(mut self, clients: [Client; 2]) {
+    /// Renews the certificate before it expires and whenever the coordinator refuses it, and gives
+    /// it to `clients`. Returns the reason when the admission has ended.
+    pub(crate) async fn renew_periodically(mut self, clients: [Client; 2]) -> String {
         let mut logged = false;
         loop {
             let left_ms = self.stored.renew_ms.saturating_sub(now_ms());
             if left_ms > 0 {
-                // Short pauses, because the machine's clock may be set.
-                sleep(Duration::from_millis(left_ms).min(Duration::from_secs(60))).await;
-                continue;
+                tokio::select! {
+                    // Short pauses, because the machine's clock may be set.
+                    () = sleep(Duration::from_millis(left_ms).min(Duration::from_secs(60))) => continue,
+                    () = clients[0].certificate_refused() => self.stored.renew_ms = 0,
+                    () = clients[1].certificate_refused() => self.stored.renew_ms = 0,
+                }
             }
             match self.renew().await {
                 Ok(()) => {
@@ -171,14 +176,15 @@ impl Membership {
                         }
                     }
                 }
+                Err(error) if error.code == ErrorCode::Denied => return error.message,
                 Err(error) => {
                     if !logged && error.code != ErrorCode::Unavailable {
                         warn!("the certificate cannot be renewed: {error}");
                         logged = true;
                     }
-                    sleep(PAUSE).await;
                 }
             }
+            sleep(PAUSE).await;
         }
     }
 }
@@ -191,11 +197,11 @@ async fn join(
 ) -> Result<StoredCertificate, AgentError> {
     let anonymous = Credentials { authority: token.authority, proof: Proof::None };
     let client = Client::connect_with(&settings.join, anonymous)?;
+    let (secret, token_hash) = (Some(token.secret.as_str()), hash_secret(&token.secret));
     let mut logged = String::new();
     loop {
-        match client.enroll(&settings.name, agent_key, Some(&token.secret)).await {
+        match client.enroll_with_token_hash(&settings.name, agent_key, secret, token_hash).await {
             Ok(certificate) => {
-                let token_hash = hash_secret(&token.secret);
                 return Ok(StoredCertificate::new(
                     &settings.join,
                     &certificate,

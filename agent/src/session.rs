@@ -71,18 +71,19 @@ pub async fn run(
     // Uploads use a separate connection. Otherwise heartbeats would wait for them on a slow
     // network.
     let (client, transfers) = (connect()?, connect()?);
+    let (events, link_events) = mpsc::channel(64);
     let _renewal = membership.map(|membership| {
-        let clients = [client.clone(), transfers.clone()];
-        AbortOnDropHandle::new(tokio::spawn(membership.renew_periodically(clients)))
+        let (clients, events) = ([client.clone(), transfers.clone()], events.clone());
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            events.send(LinkEvent::Refused(membership.renew_periodically(clients).await)).await
+        }))
     });
     let instance = folder.instance()?;
     let leftovers = folder.sweep()?;
     let pids = TrainerPids::default();
     let cache = Arc::new(Cache::new(folder.blobs(), transfers.clone(), settings.cache_bytes_max));
     let share = match &settings.share {
-        Some(share) => {
-            Some(Share::open(share, client.address(), Arc::clone(&cache), credentials).await?)
-        }
+        Some(share) => Some(Share::open(share, &client, Arc::clone(&cache), credentials).await?),
         None => None,
     };
     let context = Arc::new(RunnerContext {
@@ -122,7 +123,6 @@ pub async fn run(
     for id in leftovers {
         session.spawn_attempt(id, StartMode::Result);
     }
-    let (events, link_events) = mpsc::channel(64);
     let address = client.address().to_owned();
     info!("agent {} joins {address}", session.name);
     let _link = AbortOnDropHandle::new(tokio::spawn(link::maintain(client, events)));

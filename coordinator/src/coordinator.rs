@@ -1,14 +1,13 @@
 //! State that requests and the dispatcher share: the raft node, blobs, journals and open sessions.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_scheduler::state::{Command, Job, Phase, Reply, State, Submitted};
-use fleetune_scheduler::{list, view};
-use fleetune_shared::view::{AgentView, JobFilter, JobPage, JobPhase, JobSummary, JobView};
-use fleetune_shared::{AgentName, ArtifactFile, ByteSize, JobId};
+use fleetune_scheduler::state::{Command, Entry, Job, Phase, Reply, State, Submitted};
+use fleetune_scheduler::view;
+use fleetune_shared::view::JobView;
+use fleetune_shared::{ArtifactFile, ByteSize, JobId};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
@@ -51,14 +50,20 @@ pub(crate) struct Coordinator {
 }
 
 impl Coordinator {
+    /// Decides about a command, and encodes both for the log.
+    fn decide(&self, command: &Command) -> Result<Proposal<Entry>, Error> {
+        encode(&self.state(|state| state.decide(command.clone())))
+    }
+
     /// Replicates a command and returns its reply.
     pub(crate) async fn propose(&self, command: &Command) -> Result<Reply, Error> {
-        Ok(self.node.propose(encode(command)?).await??)
+        Ok(self.node.propose(self.decide(command)?).await??)
     }
 
     /// Replicates commands in the given order. If one of them cannot be encoded, none is proposed.
     pub(crate) async fn propose_all(&self, commands: &[Command]) -> Vec<Result<Reply, Error>> {
-        let encoded: Result<Vec<_>, _> = commands.iter().map(encode).collect();
+        let encoded: Result<Vec<_>, _> =
+            commands.iter().map(|command| self.decide(command)).collect();
         match encoded {
             Ok(encoded) => {
                 let answers = self.node.propose_all(encoded).await;
@@ -73,13 +78,15 @@ impl Coordinator {
     pub(crate) async fn submit(
         self: &Arc<Self>,
         files: Vec<ArtifactFile>,
-        command: &Command,
+        command: Command,
     ) -> Result<Reply, Error> {
         self.require_disk_space(0)?;
         let blobs = files.iter().map(|file| file.blob).collect();
         let coordinator = Arc::clone(self);
-        spawn_blocking(move || coordinator.require_blobs(&files)).await??;
-        let reply = self.propose(command).await?;
+        // The hint of each refused job is a search with the estimator.
+        let decide =
+            move || coordinator.require_blobs(&files).and_then(|()| coordinator.decide(&command));
+        let reply = self.node.propose(spawn_blocking(decide).await??).await??;
         // A refused job may be submitted again in another form.
         let is_refused = |outcome: &Submitted| matches!(outcome, Submitted::Refused(_));
         if !matches!(&reply, Reply::Submitted(outcomes) if outcomes.iter().any(is_refused)) {
@@ -88,23 +95,10 @@ impl Coordinator {
         Ok(reply)
     }
 
-    /// Writes a change or a refused request to the audit log, if there is one.
-    pub(crate) fn audit(
-        &self,
-        who: &str,
-        action: &'static str,
-        subject: &str,
-        error: Option<&Error>,
-    ) {
-        if let Some(security) = &self.security {
-            security.audit.record(self.clock.now_ms(), who, action, subject, error);
-        }
-    }
-
     /// Reads the current local state. No lock is held meanwhile, so a slow `read` delays no other
     /// request.
     pub(crate) fn state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
-        read(&self.node.state().0)
+        read(&self.node.state().state)
     }
 
     /// Reads the fleet's state, including all earlier acknowledged changes. Runs on a blocking
@@ -118,63 +112,11 @@ impl Coordinator {
         Ok(spawn_blocking(move || read(&coordinator)).await?)
     }
 
-    /// Returns the view of a job.
+    /// Returns the view of a job with all details. Replies use `requests::Views`.
     pub(crate) fn job_view(&self, id: JobId) -> Option<JobView> {
         let liveness = self.sessions.liveness();
         let view = self.state(|state| state.job(id).map(|job| view::job(state, &liveness, job)))?;
         Some(JobView { latest: self.journal.latest(id), ..view })
-    }
-
-    /// Returns one page of the jobs that match a filter.
-    pub(crate) fn job_page(&self, filter: &JobFilter) -> JobPage {
-        let liveness = self.sessions.liveness();
-        let mut page = self.state(|state| list::page(state, &liveness, filter));
-        self.add_latest(&mut page.jobs);
-        page
-    }
-
-    /// Returns the first jobs of the queue.
-    pub(crate) fn queue(&self, limit: u32) -> JobPage {
-        let liveness = self.sessions.liveness();
-        self.state(|state| list::queue(state, &liveness, limit))
-    }
-
-    /// Returns the summaries of the given jobs.
-    pub(crate) fn summaries(&self, ids: &BTreeSet<JobId>) -> Vec<JobSummary> {
-        let liveness = self.sessions.liveness();
-        let mut jobs = self.state(|state| list::named(state, &liveness, ids));
-        self.add_latest(&mut jobs);
-        jobs
-    }
-
-    /// Adds the latest step to running jobs. Other jobs have no new steps.
-    fn add_latest(&self, jobs: &mut [JobSummary]) {
-        for job in jobs.iter_mut().filter(|job| job.phase == JobPhase::Running) {
-            if let Some(latest) = self.journal.latest(job.id) {
-                job.set_latest(&latest);
-                let evaluations = self.journal.evaluations(job.id);
-                (job.eval_loss, job.eval_loss_best) = (evaluations.last, evaluations.best);
-            }
-        }
-    }
-
-    /// Returns the views of all agents.
-    pub(crate) fn agent_views(&self) -> Vec<AgentView> {
-        let liveness = self.sessions.liveness();
-        let mut telemetry = self.sessions.telemetry();
-        let mut agents = self.state(|state| view::agents(state, &liveness));
-        for agent in &mut agents {
-            agent.telemetry = telemetry.remove(&agent.name);
-        }
-        agents
-    }
-
-    /// Returns the view of an agent.
-    pub(crate) fn agent_view(&self, name: &AgentName) -> Option<AgentView> {
-        let liveness = self.sessions.liveness();
-        let read = |state: &State| Some(view::agent(state, &liveness, state.agent(name)?));
-        let telemetry = self.sessions.telemetry().remove(name);
-        Some(AgentView { telemetry, ..self.state(read)? })
     }
 
     /// Returns an error if the disk would be nearly full after writing `bytes` bytes.
@@ -239,9 +181,9 @@ impl Coordinator {
     }
 }
 
-/// Encodes a command for the log.
-fn encode(command: &Command) -> Result<Proposal<Command>, Error> {
-    let proposal = fleet_state::encode(command)
+/// Encodes an entry for the log.
+fn encode(entry: &Entry) -> Result<Proposal<Entry>, Error> {
+    let proposal = fleet_state::encode(entry)
         .map_err(|error| Error::Invalid(format!("the request cannot be serialised: {error}")))?;
     let bytes = proposal.entry.len();
     if bytes > COMMAND_BYTES_MAX {

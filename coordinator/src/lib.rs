@@ -2,6 +2,8 @@
 //! artifacts.
 //!
 //! ```text
+//!   gate: identity, role and audit log of every request
+//!     ▼
 //!   grpc ──propose──▶ raft (log on disk) ──apply──▶ fleet_state ──effects──▶ dispatch ──▶ agents
 //!     │ blobs, log lines                                                        │
 //!     └──▶ artifacts, journal                            scheduler: next commands ◀┘
@@ -12,10 +14,12 @@
 
 mod audit;
 mod clock;
+mod compat;
 mod coordinator;
 mod dispatch;
 mod error;
 mod fleet_state;
+mod gate;
 mod grpc;
 mod journal;
 mod local_admin;

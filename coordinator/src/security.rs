@@ -9,49 +9,80 @@ use std::time::Instant;
 use fleetune_proto::tls::Authority;
 use parking_lot::Mutex;
 
-use crate::audit::AuditLog;
+use crate::audit::{AuditLine, AuditLog};
 use crate::error::Error;
 
-/// Requests of one caller per second, on average.
-const REQUESTS_PER_SECOND: f64 = 200.0;
-/// Requests that a caller can send at once after a pause.
-const REQUESTS_BURST: f64 = 2000.0;
+/// Requests of one caller.
+const REQUESTS: Rate = Rate { per_second: 200.0, burst: 2000.0 };
+/// Refusals of one caller in the audit log. Without a limit, they could push the changes out of it.
+const REFUSALS: Rate = Rate { per_second: 0.2, burst: 1000.0 };
 
 /// Parts of a coordinator that exist only if other machines can reach it.
 #[derive(Debug)]
 pub(crate) struct Security {
     pub(crate) authority: Authority,
-    pub(crate) audit: AuditLog,
+    audit: AuditLog,
     requests: Mutex<HashMap<String, TokenBucket>>,
+    refusals: Mutex<HashMap<String, TokenBucket>>,
 }
 
-/// Available requests of a caller.
+/// Average number of events, and the number that is allowed at once after a pause.
+struct Rate {
+    per_second: f64,
+    burst: f64,
+}
+
+/// Allowance of a caller.
 #[derive(Debug)]
 struct TokenBucket {
     tokens: f64,
     filled: Instant,
+    /// Events over the limit since the last one within it.
+    exceeded: u64,
+}
+
+impl Rate {
+    /// Counts an event. Returns `None` over the limit, and otherwise how many were over it before.
+    fn count(
+        &self,
+        buckets: &Mutex<HashMap<String, TokenBucket>>,
+        caller: &str,
+        now: Instant,
+    ) -> Option<u64> {
+        let mut buckets = buckets.lock();
+        let full = TokenBucket { tokens: self.burst, filled: now, exceeded: 0 };
+        let bucket = buckets.entry(caller.into()).or_insert(full);
+        let seconds = now.saturating_duration_since(bucket.filled).as_secs_f64();
+        bucket.tokens = (bucket.tokens + seconds * self.per_second).min(self.burst);
+        bucket.filled = now;
+        if bucket.tokens < 1.0 {
+            bucket.exceeded += 1;
+            return None;
+        }
+        bucket.tokens -= 1.0;
+        Some(std::mem::take(&mut bucket.exceeded))
+    }
 }
 
 impl Security {
     pub(crate) fn new(authority: Authority, folder: &Path) -> io::Result<Self> {
-        Ok(Self { authority, audit: AuditLog::open(folder)?, requests: Mutex::default() })
+        let audit = AuditLog::open(folder)?;
+        Ok(Self { authority, audit, requests: Mutex::default(), refusals: Mutex::default() })
     }
 
     /// Counts a request. Returns an error if the caller sends too many.
     pub(crate) fn count_request(&self, caller: &str, now: Instant) -> Result<(), Error> {
-        let mut requests = self.requests.lock();
-        if !requests.contains_key(caller) {
-            requests.insert(caller.into(), TokenBucket { tokens: REQUESTS_BURST, filled: now });
+        REQUESTS.count(&self.requests, caller, now).map(drop).ok_or(Error::Busy)
+    }
+
+    /// Writes a line to the audit log. Refusals beyond the caller's limit are only counted.
+    pub(crate) fn record(&self, caller: &str, line: AuditLine, now: Instant) {
+        let is_refusal = line.error.is_some();
+        let omitted =
+            if is_refusal { REFUSALS.count(&self.refusals, caller, now) } else { Some(0) };
+        if let Some(omitted) = omitted {
+            self.audit.record(line, omitted);
         }
-        let Some(bucket) = requests.get_mut(caller) else { return Ok(()) };
-        let seconds = now.saturating_duration_since(bucket.filled).as_secs_f64();
-        bucket.tokens = (bucket.tokens + seconds * REQUESTS_PER_SECOND).min(REQUESTS_BURST);
-        bucket.filled = now;
-        if bucket.tokens < 1.0 {
-            return Err(Error::Busy);
-        }
-        bucket.tokens -= 1.0;
-        Ok(())
     }
 }
 
@@ -71,8 +102,27 @@ mod tests {
         let now = Instant::now();
         let count = |caller, now| security.count_request(caller, now).is_ok();
         let accepted = (0..3000).filter(|_| count("ann", now)).count();
-        assert_eq!(accepted, REQUESTS_BURST as usize);
+        assert_eq!(accepted, REQUESTS.burst as usize);
         assert!(count("bob", now));
         assert!(count("ann", now + Duration::from_secs(1)));
+    }
+
+    #[test]
+    fn a_flood_of_refusals_is_counted_and_displaces_no_change() {
+        let folder = tempfile::tempdir().unwrap();
+        let authority = Authority::open(folder.path()).unwrap();
+        let security = Security::new(authority, folder.path()).unwrap();
+        let record = |error: Option<&str>, now| {
+            let (who, subject, error) = ("x".into(), "é".repeat(9000), error.map(Into::into));
+            let line = AuditLine { at_ms: 0, who, action: "a", subject, error, from: None };
+            security.record("stranger", line, now);
+        };
+        let now = Instant::now();
+        (0..1200).for_each(|_| record(Some("no"), now));
+        record(None, now);
+        record(Some("no"), now + Duration::from_secs(5));
+        let text = std::fs::read_to_string(folder.path().join("audit.jsonl")).unwrap();
+        assert_eq!(text.lines().count(), 1002);
+        assert!(text.ends_with("\"omitted\":200}\n") && text.lines().all(|line| line.len() < 2100));
     }
 }

@@ -22,7 +22,7 @@ use crate::coordinator::Coordinator;
 use crate::dispatch::Dispatcher;
 use crate::fleet_state::FleetState;
 use crate::journal::{Journal, Limits};
-use crate::local_admin::{create_local_admin, remove_local_admin};
+use crate::local_admin::{create_local_admin, record_authority, remove_local_admin};
 use crate::notify::Notifier;
 use crate::raft::storage::{Database, Disk, Identity, Log};
 use crate::raft::{Machine as _, Node, NodeSettings, SingleNode};
@@ -30,7 +30,7 @@ use crate::recovery::Mark;
 use crate::security::Security;
 use crate::sessions::Sessions;
 use crate::uploads::PendingUploads;
-use crate::{Settings, grpc, recovery};
+use crate::{Settings, compat, grpc, recovery};
 use fleetune_blobs::{BlobStore, create_private};
 
 /// Time to wait for open requests when stopping.
@@ -54,6 +54,10 @@ enum Fault {
     Listen { address: SocketAddr, source: io::Error },
     #[error(transparent)]
     Storage(#[from] crate::raft::storage::StorageError),
+    #[error(
+        "cannot migrate the database of an earlier release: {0}. The old database is unchanged, and that release still opens it"
+    )]
+    Migration(#[from] compat::MigrationError),
     #[error(transparent)]
     Node(#[from] crate::raft::NodeError),
     #[error(transparent)]
@@ -153,6 +157,7 @@ async fn run(
         recovery::take_over(&coordinator, &mark).await?;
     }
     if let Some(security) = &coordinator.security {
+        record_authority(&coordinator, security).await?;
         create_local_admin(&coordinator, security, address).await?;
     }
     let tls = coordinator.security.as_ref().map(|security| security.authority.server_config());
@@ -242,10 +247,11 @@ fn lock(folder: &Path) -> Result<File, Fault> {
     }
 }
 
-/// Opens the log in `folder`. If there is none, creates a cluster with one node.
+/// Opens the log in `folder`, and migrates that of an earlier release. If there is none, creates a cluster with one node.
 fn open_log(folder: &Path) -> Result<Log<Database>, Fault> {
+    compat::finish_migration(folder)?;
     match Log::open(Database::open(&folder.join("raft"))?)? {
-        Ok(log) => Ok(log),
+        Ok(log) => Ok(compat::migrate(folder, log)?),
         Err(empty) => {
             let io = |source| Fault::Io { action: "write to", path: folder.to_owned(), source };
             Mark::note_unknown(folder).map_err(io)?;

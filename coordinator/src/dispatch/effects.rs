@@ -1,7 +1,7 @@
 //! Conversion of effects to messages for agents.
 
 use fleetune_proto::v1;
-use fleetune_scheduler::state::{Effect, State, StopReason};
+use fleetune_scheduler::state::{Effect, Job, Phase, State, StopReason};
 use fleetune_scheduler::{Liveness, sources};
 use fleetune_shared::{AgentName, Attempt, JobId};
 use v1::coordinator_message::Message;
@@ -36,6 +36,23 @@ pub(super) fn execute(coordinator: &Coordinator, effect: Effect) {
         // The dispatcher plans and sweeps at its own times.
         Effect::Replan | Effect::BlobsReleased(_) | Effect::Removed(_) => {}
     }
+}
+
+/// Sends the assignments from before `before_ms` again whose trainers have not started. An agent
+/// ignores one that it has taken up, and one that arrives while it ends an attempt of that number.
+pub(super) fn repeat_starts(coordinator: &Coordinator, before_ms: u64) {
+    let liveness = coordinator.sessions.liveness();
+    let is_late =
+        |job: &&Job| matches!(&job.phase, Phase::Assigned(it) if it.since_ms <= before_ms);
+    coordinator.state(|state| {
+        for agent in state.agents().filter(|agent| !agent.paused) {
+            for job in state.jobs_on(&agent.name).filter(is_late) {
+                if let Some(start) = start(state, &liveness, &agent.name, job.id, job.attempt) {
+                    coordinator.sessions.send(&agent.name, Message::Start(start));
+                }
+            }
+        }
+    });
 }
 
 /// Builds the message that starts an attempt. Returns `None` if the attempt is obsolete.

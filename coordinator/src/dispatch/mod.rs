@@ -42,6 +42,8 @@ pub(crate) struct Dispatcher {
     /// End of the last planning round.
     awake_at: Instant,
     sweep_at: Instant,
+    /// Time at which assignments were last sent again.
+    repeated_at: Instant,
     /// Mark that was written last.
     mark: Option<Mark>,
     notifier: Notifier,
@@ -61,6 +63,7 @@ impl Dispatcher {
             replan: false,
             awake_at: now,
             sweep_at: now,
+            repeated_at: now,
             mark: None,
             notifier,
         }
@@ -178,6 +181,10 @@ impl Dispatcher {
             }
         }
         self.propose(&commands).await;
+        if self.repeated_at.elapsed() >= coordinator.lease {
+            self.repeated_at = Instant::now();
+            effects::repeat_starts(&coordinator, now_ms.saturating_sub(lease_ms));
+        }
         self.awake_at = Instant::now();
     }
 

@@ -1,18 +1,17 @@
 //! Requests about users, agents and tokens.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use fleetune_proto::tls::{AGENT_CERTIFICATE, Token, TokenKind, hash_secret};
 use fleetune_proto::v1::{self, access_server, revoke_request::Who};
-use fleetune_scheduler::state::{AccessChange, Command};
+use fleetune_scheduler::state::{AccessChange, Admission, Command, State};
 use fleetune_shared::{AgentName, Role, UserName};
 use tonic::{Request, Response, Status};
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::requests::Caller;
+use crate::requests::{Caller, Identity, Proof, admission_id};
 use crate::security::Security;
 
 /// Longest time for which a join token can be valid.
@@ -46,35 +45,39 @@ impl Access {
         self.coordinator.propose(&Command::Access { change, now_ms }).await.map(drop)
     }
 
-    /// Identifies an admin.
-    fn admin<T>(&self, request: &Request<T>, action: &str) -> Result<Caller, Error> {
-        self.security()?;
-        let caller = Caller::of(&self.coordinator, request)?;
-        caller.require(Role::Admin, action)?;
-        Ok(caller)
-    }
-
-    async fn enroll_agent(&self, request: v1::EnrollRequest) -> Result<v1::EnrollReply, Error> {
+    async fn enroll_agent(
+        &self,
+        caller: &Caller,
+        request: v1::EnrollRequest,
+    ) -> Result<v1::EnrollReply, Error> {
         let security = self.security()?;
-        let v1::EnrollRequest { agent, key, token, public_key } = request;
-        let agent = AgentName::try_from(agent).map_err(|e| Error::Invalid(e.to_string()))?;
+        let v1::EnrollRequest { agent, key, token, public_key, token_hash: named_token } = request;
+        let agent = agent_name(agent)?;
+        caller.set_sender(format!("agent {agent}"), (!token.is_empty()).then_some("join"));
+        caller.set_subject(&agent);
         if key.len() < 32 || public_key.len() != PUBLIC_KEY_BYTES {
             return Err(Error::Invalid("the agent's key is invalid".into()));
         }
         let key_hash = hash_secret(&key);
-        if token.is_empty() {
-            let is_known = |known: &[u8; 32]| *known == key_hash;
-            let admitted =
-                self.coordinator.state(|state| state.access().key_of(&agent).is_some_and(is_known));
-            if !admitted {
-                return Err(Error::revoked(&agent));
-            }
-        } else {
-            let token_hash = hash_secret(&token);
-            let change = AccessChange::Enroll { agent: agent.clone(), key_hash, token_hash };
+        if !token.is_empty() {
+            let (token_hash, renews_with_token) = (hash_secret(&token), !named_token.is_empty());
+            let admission = Admission { token_hash, renews_with_token };
+            let change = AccessChange::Admit { agent: agent.clone(), key_hash, admission };
+            // A stranger's request must not reach the log.
+            let tried =
+                Command::Access { change: change.clone(), now_ms: self.coordinator.clock.now_ms() };
+            self.coordinator.state(State::clone).apply(tried).reply?;
             self.change(change).await?;
         }
-        let chain = security.authority.certify(&agent, &public_key, SystemTime::now());
+        let admission = self.coordinator.state(|state| {
+            let access = state.access();
+            let is_named = |it: &Admission| !it.renews_with_token || named_token == it.token_hash;
+            let is_admitted = access.key_of(&agent) == Some(&key_hash)
+                && access.admission_of(&agent).is_none_or(is_named);
+            is_admitted.then(|| admission_id(access, &agent)).ok_or_else(|| Error::revoked(&agent))
+        })?;
+        let (authority, now) = (&security.authority, SystemTime::now());
+        let chain = authority.certify_admission(&agent, admission.as_deref(), &public_key, now);
         let chain = chain.map_err(|error| Error::Internal(error.to_string()))?;
         Ok(v1::EnrollReply { chain, valid_ms: AGENT_CERTIFICATE.as_millis() as u64 })
     }
@@ -90,18 +93,17 @@ impl Access {
         Ok(v1::TokenReply { token: token.to_string(), valid_ms: valid.as_millis() as u64 })
     }
 
-    async fn revoke_identity(&self, who: Who) -> Result<v1::RevokeReply, Error> {
-        match who {
-            Who::User(name) => {
-                self.change(AccessChange::RevokeUser { name: user_name(name)? }).await?;
-            }
-            Who::Agent(name) => {
-                let agent = AgentName::try_from(name).map_err(|e| Error::Invalid(e.to_string()))?;
-                self.change(AccessChange::RevokeAgent { agent: agent.clone() }).await?;
-                self.coordinator.sessions.end(&agent);
-            }
+    /// Revokes an agent with the join tokens that it knows, and returns its jobs to the queue.
+    async fn revoke_agent(&self, agent: AgentName) -> Result<(), Error> {
+        // First, so that the machine cannot join again in between.
+        self.change(AccessChange::ExpireJoinTokens { agent: agent.clone() }).await?;
+        self.change(AccessChange::RevokeAgent { agent: agent.clone() }).await?;
+        self.coordinator.sessions.end(&agent);
+        if self.coordinator.state(|state| state.agent(&agent).is_some_and(|it| it.present)) {
+            let now_ms = self.coordinator.clock.now_ms();
+            self.coordinator.propose(&Command::AgentLost { agent, now_ms }).await?;
         }
-        Ok(v1::RevokeReply {})
+        Ok(())
     }
 }
 
@@ -109,17 +111,8 @@ pub(super) fn user_name(name: String) -> Result<UserName, Error> {
     UserName::try_from(name).map_err(|error| Error::Invalid(error.to_string()))
 }
 
-/// Runs a change and writes it to the audit log.
-pub(super) async fn audited<T>(
-    coordinator: &Coordinator,
-    caller: &Caller,
-    action: &'static str,
-    subject: &str,
-    change: impl Future<Output = Result<T, Error>>,
-) -> Result<Response<T>, Status> {
-    let outcome = change.await;
-    coordinator.audit(&caller.to_string(), action, subject, outcome.as_ref().err());
-    Ok(Response::new(outcome?))
+pub(super) fn agent_name(name: String) -> Result<AgentName, Error> {
+    AgentName::try_from(name).map_err(|error| Error::Invalid(error.to_string()))
 }
 
 #[tonic::async_trait]
@@ -128,29 +121,27 @@ impl access_server::Access for Access {
         &self,
         request: Request<v1::EnrollRequest>,
     ) -> Result<Response<v1::EnrollReply>, Status> {
-        let request = request.into_inner();
-        let action = if request.token.is_empty() { "renew certificate" } else { "join" };
-        let agent = request.agent.clone();
-        let outcome = self.enroll_agent(request).await;
-        if action == "join" || outcome.is_err() {
-            let who = format!("agent {agent}");
-            self.coordinator.audit(&who, action, &agent, outcome.as_ref().err());
-        }
-        Ok(Response::new(outcome?))
+        let (caller, request) = Caller::of(request)?;
+        Ok(Response::new(self.enroll_agent(&caller, request).await?))
+    }
+
+    async fn check_agent(
+        &self,
+        request: Request<v1::CheckAgentRequest>,
+    ) -> Result<Response<v1::CheckAgentReply>, Status> {
+        let v1::CheckAgentRequest { agent, admission } = request.into_inner();
+        let proof = Proof::Certificate { agent: agent_name(agent)?, admission };
+        let admitted = self.coordinator.state(|state| proof.identify(state).is_ok());
+        Ok(Response::new(v1::CheckAgentReply { admitted }))
     }
 
     async fn who_am_i(
         &self,
         request: Request<v1::WhoAmIRequest>,
     ) -> Result<Response<v1::User>, Status> {
-        let (name, role) = match Caller::of(&self.coordinator, &request)? {
-            Caller::User { name, role } => (name.into(), role),
-            Caller::Local => (String::new(), Role::Admin),
-            Caller::Agent(_) => {
-                return Err(
-                    Error::Denied("this request requires a user, not an agent".into()).into()
-                );
-            }
+        let (name, role) = match Caller::of(request)?.0.identity() {
+            Identity::User { name, role } => (name.to_string(), *role),
+            _ => (String::new(), Role::Admin),
         };
         Ok(Response::new(v1::User { name, role: v1::Role::from(role).into() }))
     }
@@ -159,37 +150,35 @@ impl access_server::Access for Access {
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> Result<Response<v1::TokenReply>, Status> {
-        let caller = self.admin(&request, "create tokens")?;
-        let valid = match request.get_ref().valid_ms {
+        let (caller, request) = Caller::of(request)?;
+        let valid = match request.valid_ms {
             0 => JOIN_WITHIN,
             valid_ms => Duration::from_millis(valid_ms).min(JOIN_WITHIN_MAX),
         };
         let expires_ms = self.coordinator.clock.now_ms() + valid.as_millis() as u64;
-        let uses = request.get_ref().uses.max(1);
+        let uses = request.uses.max(1);
+        caller.set_subject(format!("for {uses} within {} s", valid.as_secs()));
         let add = |token_hash| AccessChange::AddJoinToken { token_hash, uses, expires_ms };
-        let create = self.create_token(TokenKind::Agent, valid, add);
-        audited(&self.coordinator, &caller, "create join token", "", create).await
+        Ok(Response::new(self.create_token(TokenKind::Agent, valid, add).await?))
     }
 
     async fn create_user(
         &self,
         request: Request<v1::User>,
     ) -> Result<Response<v1::TokenReply>, Status> {
-        let caller = self.admin(&request, "create tokens")?;
-        let v1::User { name, role } = request.into_inner();
+        let (caller, v1::User { name, role }) = Caller::of(request)?;
         let role = v1::Role::try_from(role).map_err(|_| Error::Invalid("unknown role".into()))?;
         let (name, role) = (user_name(name)?, Role::try_from(role).map_err(Error::from)?);
-        let subject = format!("{name} as {role}");
+        caller.set_subject(format!("{name} as {role}"));
         let set = |token_hash| AccessChange::SetUser { name, role, token_hash };
-        let create = self.create_token(TokenKind::User, Duration::ZERO, set);
-        audited(&self.coordinator, &caller, "create user", &subject, create).await
+        Ok(Response::new(self.create_token(TokenKind::User, Duration::ZERO, set).await?))
     }
 
     async fn list_identities(
         &self,
-        request: Request<v1::ListIdentitiesRequest>,
+        _: Request<v1::ListIdentitiesRequest>,
     ) -> Result<Response<v1::ListIdentitiesReply>, Status> {
-        self.admin(&request, "list users")?;
+        self.security()?;
         Ok(Response::new(self.coordinator.state(|state| {
             let user = |(name, role): (&UserName, Role)| v1::User {
                 name: name.to_string(),
@@ -206,15 +195,18 @@ impl access_server::Access for Access {
         &self,
         request: Request<v1::RevokeRequest>,
     ) -> Result<Response<v1::RevokeReply>, Status> {
-        let caller = self.admin(&request, "revoke access")?;
-        let who = request
-            .into_inner()
-            .who
-            .ok_or_else(|| Error::Invalid("no user or agent is named".into()))?;
-        let subject = match &who {
-            Who::User(name) => format!("user {name}"),
-            Who::Agent(name) => format!("agent {name}"),
-        };
-        audited(&self.coordinator, &caller, "revoke", &subject, self.revoke_identity(who)).await
+        self.security()?;
+        let (caller, request) = Caller::of(request)?;
+        match request.who.ok_or_else(|| Error::Invalid("no user or agent is named".into()))? {
+            Who::User(name) => {
+                caller.set_subject(format!("user {name}"));
+                self.change(AccessChange::RevokeUser { name: user_name(name)? }).await?;
+            }
+            Who::Agent(name) => {
+                caller.set_subject(format!("agent {name}"));
+                self.revoke_agent(agent_name(name)?).await?;
+            }
+        }
+        Ok(Response::new(v1::RevokeReply {}))
     }
 }

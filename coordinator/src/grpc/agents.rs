@@ -57,10 +57,9 @@ impl Agents {
         let coordinator = &self.coordinator;
         let offset = ClockOffset::default();
         let hello = Hello::read(first?, &offset, coordinator.clock.now_ms())?;
-        caller.require_agent(&hello.name)?;
         coordinator.node.read_barrier().await?;
-        let known = coordinator.state(|state| state.agent(&hello.name).map(|a| a.key_hash));
-        if known.is_some_and(|key_hash| key_hash != hello.key_hash) {
+        coordinator.state(|state| caller.require_agent(state, &hello.name, &hello.key_hash))?;
+        if !coordinator.state(|state| state.may_join(&hello.name, &hello.key_hash)) {
             return Err(Refusal::NameTaken(hello.name).into());
         }
         self.wait_for_name(&hello).await?;
@@ -103,8 +102,8 @@ impl Agents {
         // Messages that the other process sent before it ended may arrive late.
         let proof_at = Instant::now() + 2 * *heartbeat;
         loop {
-            let Some(agent) = self.coordinator.state(|state| state.agent(&hello.name).cloned())
-            else {
+            let agent = self.coordinator.state(|state| state.agent(&hello.name).cloned());
+            let Some(agent) = agent.filter(|agent| agent.key_hash == hello.key_hash) else {
                 return Ok(());
             };
             let now_ms = clock.now_ms();
@@ -134,8 +133,8 @@ impl agents_server::Agents for Agents {
         &self,
         request: Request<Streaming<v1::AgentMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let caller = Caller::of(&self.coordinator, &request)?;
-        Ok(Response::new(self.welcome(&caller, request.into_inner()).await?))
+        let (caller, stream) = Caller::of(request)?;
+        Ok(Response::new(self.welcome(&caller, stream).await?))
     }
 }
 

@@ -31,12 +31,6 @@ impl Blobs {
         Self { coordinator, transfers: Arc::new(Semaphore::new(TRANSFERS_MAX)) }
     }
 
-    /// Returns the caller, or an error unless it may upload files.
-    fn require_upload<T>(&self, request: &Request<T>) -> Result<Caller, Error> {
-        let caller = Caller::of(&self.coordinator, request)?;
-        caller.require_upload().map(|()| caller)
-    }
-
     /// Counts files among the caller's pending uploads. Returns an error beyond a quarter of the disk.
     /// Agents are not limited, because they upload only checkpoints and results.
     async fn count_uploads(
@@ -62,8 +56,7 @@ impl Blobs {
     }
 
     /// Returns an error unless the caller may download a blob.
-    async fn require_blob<T>(&self, request: &Request<T>, blob: BlobHash) -> Result<(), Error> {
-        let caller = Caller::of(&self.coordinator, request)?;
+    async fn require_blob(&self, caller: Caller, blob: BlobHash) -> Result<(), Error> {
         if caller.is_admin() {
             return Ok(());
         }
@@ -144,7 +137,6 @@ impl blobs_server::Blobs for Blobs {
         &self,
         request: Request<v1::StatRequest>,
     ) -> Result<Response<v1::StatReply>, Status> {
-        self.require_upload(&request)?;
         let v1::StatRequest { hashes, upload } = request.into_inner();
         if hashes.len() > STAT_HASHES_MAX {
             let found = hashes.len();
@@ -167,24 +159,32 @@ impl blobs_server::Blobs for Blobs {
         &self,
         request: Request<Streaming<v1::PutPart>>,
     ) -> Result<Response<v1::PutReply>, Status> {
-        let caller = self.require_upload(&request)?;
-        Ok(Response::new(self.receive(&caller, request.into_inner()).await?))
+        let (caller, request) = Caller::of(request)?;
+        Ok(Response::new(self.receive(&caller, request).await?))
     }
 
     async fn put_small(
         &self,
         request: Request<v1::PutSmallRequest>,
     ) -> Result<Response<v1::PutReply>, Status> {
-        let caller = self.require_upload(&request)?;
-        Ok(Response::new(self.receive_small(&caller, request.into_inner()).await?))
+        let (caller, request) = Caller::of(request)?;
+        Ok(Response::new(self.receive_small(&caller, request).await?))
+    }
+
+    async fn outline(
+        &self,
+        request: Request<v1::OutboardRequest>,
+    ) -> Result<Response<v1::OutboardReply>, Status> {
+        self.outboard(request).await
     }
 
     async fn outboard(
         &self,
         request: Request<v1::OutboardRequest>,
     ) -> Result<Response<v1::OutboardReply>, Status> {
-        let name = hash(&request.get_ref().hash)?;
-        self.require_blob(&request, name).await?;
+        let (caller, request) = Caller::of(request)?;
+        let name = hash(&request.hash)?;
+        self.require_blob(caller, name).await?;
         let _transfer = self.transfers.try_acquire().map_err(|_| Error::Busy)?;
         let store = self.coordinator.blobs.clone();
         let opened =
@@ -199,9 +199,10 @@ impl blobs_server::Blobs for Blobs {
         &self,
         request: Request<v1::GetRequest>,
     ) -> Result<Response<Self::GetStream>, Status> {
-        let name = hash(&request.get_ref().hash)?;
-        self.require_blob(&request, name).await?;
-        let v1::GetRequest { offset, length, .. } = request.into_inner();
+        let (caller, request) = Caller::of(request)?;
+        let name = hash(&request.hash)?;
+        self.require_blob(caller, name).await?;
+        let v1::GetRequest { offset, length, .. } = request;
         let transfer = Arc::clone(&self.transfers).try_acquire_owned().map_err(|_| Error::Busy)?;
         let store = self.coordinator.blobs.clone();
         let refused = move |error| -> Status { Error::from(store.read_error(name, error)).into() };

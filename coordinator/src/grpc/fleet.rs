@@ -1,22 +1,23 @@
-//! Requests of users.
+//! Requests of users. The gate has checked their roles.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fleetune_proto::v1::{self, fleet_server, submit_outcome::Outcome};
-use fleetune_scheduler::state::{Command, Refusal, Reply, Submitted};
-use fleetune_scheduler::{explain, view};
+use fleetune_scheduler::state::{Command, Refusal, Submitted};
+use fleetune_scheduler::view;
 use fleetune_shared::view::JobFilter;
-use fleetune_shared::{AgentName, JobId, JobSpec, Role};
+use fleetune_shared::{AgentName, JobId, JobSpec};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::{Request, Response, Status};
 
-use super::access::audited;
+use super::access::{agent_name, user_name};
 use super::{ANSWERS_WAITING_MAX, Stream, removal, watch};
+use crate::compat;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::requests::submission::{check, input_files, owner_of, request_id_of};
-use crate::requests::{Caller, pipelines, sweeps};
+use crate::requests::submission::{self, check, owner_of, request_id_of};
+use crate::requests::{Caller, Views, pipelines, sweeps, views};
 
 const SPECS_PER_SUBMIT_MAX: usize = 1000;
 const WATCHERS_MAX: usize = 4096;
@@ -32,11 +33,12 @@ impl Fleet {
         Self { coordinator, watchers: Arc::new(Semaphore::new(WATCHERS_MAX)) }
     }
 
-    /// Identifies the caller, who must have at least this role.
-    fn caller<T>(&self, request: &Request<T>, role: Role, action: &str) -> Result<Caller, Error> {
-        let caller = Caller::of(&self.coordinator, request)?;
-        caller.require(role, action)?;
-        Ok(caller)
+    async fn read<T: Send + 'static>(
+        &self,
+        caller: &Caller,
+        read: impl FnOnce(&Views<'_>) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        views::read(&self.coordinator, caller, read).await
     }
 
     async fn submit_jobs(
@@ -45,6 +47,7 @@ impl Fleet {
         request: v1::SubmitRequest,
     ) -> Result<v1::SubmitReply, Error> {
         let v1::SubmitRequest { request_id, specs } = request;
+        caller.set_subject(specs.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(", "));
         let request = request_id_of(request_id)?;
         if specs.is_empty() || specs.len() > SPECS_PER_SUBMIT_MAX {
             return Err(Error::LimitExceeded(format!(
@@ -59,12 +62,7 @@ impl Fleet {
         };
         let specs = specs.into_iter().map(owned);
         let specs = specs.collect::<Result<Vec<_>, _>>()?;
-        let files = input_files(&specs);
-        let now_ms = self.coordinator.clock.now_ms();
-        let command = Command::Submit { request, specs, now_ms };
-        let Reply::Submitted(outcomes) = self.coordinator.submit(files, &command).await? else {
-            return Err(Error::Internal("a submit got an unexpected reply".into()));
-        };
+        let outcomes = submission::submit(&self.coordinator, caller, request, specs).await?;
         let outcomes = outcomes.into_iter().map(|outcome| v1::SubmitOutcome {
             outcome: Some(match outcome {
                 Submitted::Accepted(id) => Outcome::Job(id.0),
@@ -74,38 +72,10 @@ impl Fleet {
         Ok(v1::SubmitReply { outcomes: outcomes.collect() })
     }
 
-    /// Explains where a job would be placed now.
-    async fn plan_of(&self, request: v1::PlanRequest) -> Result<v1::Explanation, Error> {
-        let spec = request.spec.ok_or_else(|| Error::Invalid("a plan without a job".into()))?;
-        let spec = check(JobSpec::try_from(spec)?)?;
-        let explain = |coordinator: &Coordinator| {
-            let (liveness, now_ms) = (coordinator.sessions.liveness(), coordinator.clock.now_ms());
-            coordinator.state(|state| explain::plan(state, &liveness, spec, now_ms))
-        };
-        Ok(self.coordinator.read_consistent(explain).await?.into())
-    }
-
-    /// Returns the current view of a job.
-    async fn job(&self, id: JobId) -> Result<v1::Job, Error> {
-        let view =
-            self.coordinator.read_consistent(move |coordinator| coordinator.job_view(id)).await?;
-        Ok(view.ok_or(Refusal::UnknownJob(id))?.into())
-    }
-
-    async fn page(
-        &self,
-        caller: &Caller,
-        request: v1::ListJobsRequest,
-    ) -> Result<v1::ListJobsReply, Error> {
-        // Results are visible to their owner only.
-        let own = request.own || (request.results && !caller.is_admin());
-        let user = caller.user().filter(|_| own).map(ToString::to_string);
-        let filter = JobFilter { user, ..JobFilter::try_from(request)? };
-        Ok(self
-            .coordinator
-            .read_consistent(move |coordinator| coordinator.job_page(&filter))
-            .await?
-            .into())
+    /// Returns the current view of a job that the caller may read.
+    async fn job(&self, caller: &Caller, id: JobId) -> Result<Response<v1::Job>, Status> {
+        let view = self.read(caller, move |views| views.job(id)).await?;
+        Ok(Response::new(view.ok_or(Error::Refused(Refusal::UnknownJob(id)))?.into()))
     }
 
     /// Returns an error unless the job exists and the caller may read and change it.
@@ -114,57 +84,23 @@ impl Fleet {
         self.coordinator.state(|state| caller.require_job(state, id, action))
     }
 
-    /// Identifies the caller, who must be allowed to read the job.
-    async fn require_reader<T>(
-        &self,
-        request: &Request<T>,
-        id: JobId,
-        action: &str,
-    ) -> Result<(), Error> {
-        let caller = Caller::of(&self.coordinator, request)?;
+    /// Returns an error unless the job exists and the caller may read it.
+    async fn require_read(&self, caller: &Caller, id: JobId, action: &str) -> Result<(), Error> {
         self.coordinator.node.read_barrier().await?;
-        let allowed = self.coordinator.state(|state| caller.require_read(state, id, action));
-        if let Err(error @ Error::Denied(_)) = &allowed {
-            self.coordinator.audit(&caller.to_string(), "read job", &id.to_string(), Some(error));
-        }
-        allowed
-    }
-
-    async fn cancel_job(&self, id: JobId) -> Result<v1::Job, Error> {
-        let now_ms = self.coordinator.clock.now_ms();
-        match self.coordinator.propose(&Command::Cancel { job: id, now_ms }).await {
-            Ok(_) | Err(Error::Refused(Refusal::Ended { .. })) => self.job(id).await,
-            Err(error) => Err(error),
-        }
-    }
-
-    async fn explain_job(&self, id: JobId) -> Result<v1::Explanation, Error> {
-        let explain = move |coordinator: &Coordinator| {
-            let liveness = coordinator.sessions.liveness();
-            coordinator.state(|state| Some(explain::job(state, &liveness, state.job(id)?)))
-        };
-        Ok(self.coordinator.read_consistent(explain).await?.ok_or(Refusal::UnknownJob(id))?.into())
-    }
-
-    async fn drain_agent(&self, request: v1::DrainRequest) -> Result<v1::Agent, Error> {
-        let draining = request.draining;
-        self.update_agent(request.agent, |agent| Command::Drain { agent, draining }).await
-    }
-
-    async fn pause_agent(&self, request: v1::PauseRequest) -> Result<v1::Agent, Error> {
-        let paused = request.paused;
-        self.update_agent(request.agent, |agent| Command::Pause { agent, paused }).await
+        self.coordinator.state(|state| caller.require_read(state, id, action))
     }
 
     /// Proposes a command for an agent and returns the agent's new view.
     async fn update_agent(
         &self,
+        caller: &Caller,
         agent: String,
         command: impl FnOnce(AgentName) -> Command,
     ) -> Result<v1::Agent, Error> {
-        let name = AgentName::try_from(agent).map_err(|e| Error::Invalid(e.to_string()))?;
+        let name = agent_name(agent)?;
         self.coordinator.propose(&command(name.clone())).await?;
-        let agent = self.coordinator.agent_view(&name);
+        let agents = self.read(caller, |views| views.agents()).await?;
+        let agent = agents.into_iter().find(|agent| agent.name == name);
         Ok(agent.ok_or(Refusal::UnknownAgent(name))?.into())
     }
 
@@ -188,99 +124,97 @@ impl Fleet {
     }
 }
 
+/// Returns the subject of a change that can be undone.
+fn undoable(subject: &str, is_undone: bool) -> String {
+    format!("{subject}{}", if is_undone { " (undo)" } else { "" })
+}
+
 #[tonic::async_trait]
 impl fleet_server::Fleet for Fleet {
     async fn submit(
         &self,
         request: Request<v1::SubmitRequest>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
-        let caller = Caller::of(&self.coordinator, &request)?;
-        let request = request.into_inner();
-        let names: Vec<_> = request.specs.iter().map(|spec| spec.name.as_str()).collect();
-        let names = names.join(", ");
-        let submit = async {
-            caller.require(Role::Submitter, "submit jobs")?;
-            self.submit_jobs(&caller, request).await
-        };
-        audited(&self.coordinator, &caller, "submit", &names, submit).await
+        let (caller, request) = Caller::of(request)?;
+        Ok(Response::new(self.submit_jobs(&caller, request).await?))
     }
 
     async fn plan(
         &self,
         request: Request<v1::PlanRequest>,
     ) -> Result<Response<v1::Explanation>, Status> {
-        self.caller(&request, Role::Viewer, "plan jobs")?;
-        Ok(Response::new(self.plan_of(request.into_inner()).await?))
+        let (caller, request) = Caller::of(request)?;
+        let spec = request.spec.ok_or_else(|| Error::Invalid("a plan without a job".into()))?;
+        let spec = check(JobSpec::try_from(spec).map_err(Error::from)?)?;
+        Ok(Response::new(self.read(&caller, |views| views.plan(spec)).await?.into()))
     }
 
     async fn list_jobs(
         &self,
         request: Request<v1::ListJobsRequest>,
     ) -> Result<Response<v1::ListJobsReply>, Status> {
-        let caller = self.caller(&request, Role::Viewer, "list jobs")?;
-        Ok(Response::new(self.page(&caller, request.into_inner()).await?))
+        let (caller, request) = Caller::of(request)?;
+        // Results are visible to their owner only.
+        let own = request.own || (request.results && !caller.is_admin());
+        let user = caller.user().filter(|_| own).map(ToString::to_string);
+        let filter = JobFilter { user, ..JobFilter::try_from(request).map_err(Error::from)? };
+        Ok(Response::new(self.read(&caller, move |views| views.page(&filter)).await?.into()))
     }
 
     async fn queue(
         &self,
         request: Request<v1::QueueRequest>,
     ) -> Result<Response<v1::ListJobsReply>, Status> {
-        self.caller(&request, Role::Viewer, "list jobs")?;
-        let limit = request.into_inner().limit;
-        let queue =
-            self.coordinator.read_consistent(move |coordinator| coordinator.queue(limit)).await?;
-        Ok(Response::new(queue.into()))
+        let (caller, request) = Caller::of(request)?;
+        Ok(Response::new(self.read(&caller, move |views| views.queue(request.limit)).await?.into()))
     }
 
     async fn list_agents(
         &self,
         request: Request<v1::ListAgentsRequest>,
     ) -> Result<Response<v1::ListAgentsReply>, Status> {
-        self.caller(&request, Role::Viewer, "list agents")?;
-        let agents = self.coordinator.read_consistent(Coordinator::agent_views).await?;
-        let agents = agents.into_iter().map(Into::into).collect();
-        Ok(Response::new(v1::ListAgentsReply { agents }))
+        let (caller, _) = Caller::of(request)?;
+        let agents = self.read(&caller, |views| views.agents()).await?;
+        Ok(Response::new(v1::ListAgentsReply {
+            agents: agents.into_iter().map(Into::into).collect(),
+        }))
+    }
+
+    async fn overview(
+        &self,
+        request: Request<v1::OverviewRequest>,
+    ) -> Result<Response<v1::Overview>, Status> {
+        let (caller, _) = Caller::of(request)?;
+        Ok(Response::new(self.read(&caller, compat::overview).await?))
     }
 
     async fn get_job(&self, request: Request<v1::JobRequest>) -> Result<Response<v1::Job>, Status> {
-        let id = JobId(request.get_ref().job);
-        self.require_reader(&request, id, "see its recipe and results").await?;
-        Ok(Response::new(self.job(id).await?))
+        let (caller, request) = Caller::of(request)?;
+        self.require_read(&caller, JobId(request.job), "see its recipe and results").await?;
+        self.job(&caller, JobId(request.job)).await
     }
 
     async fn get_jobs(
         &self,
         request: Request<v1::GetJobsRequest>,
     ) -> Result<Response<v1::GetJobsReply>, Status> {
-        let caller = self.caller(&request, Role::Viewer, "list jobs")?;
-        let read = move |coordinator: &Coordinator| {
-            let mut ids = request.into_inner().jobs.into_iter();
-            let liveness = coordinator.sessions.liveness();
-            let mut jobs = coordinator.state(|state| {
-                let jobs = ids.by_ref().filter_map(|id| state.job(JobId(id)));
-                fleetune_scheduler::list::whole_page(
-                    state,
-                    &liveness,
-                    jobs.filter(|job| caller.can_read(job)),
-                )
-            });
-            for job in jobs.iter_mut().filter(|job| job.attempt.0 > 0) {
-                job.latest = coordinator.journal.latest(job.id);
-            }
-            v1::GetJobsReply {
-                jobs: jobs.into_iter().map(Into::into).collect(),
-                remaining: ids.collect(),
-            }
+        let (caller, request) = Caller::of(request)?;
+        let read = move |views: &Views<'_>| {
+            let mut ids = request.jobs.into_iter();
+            let jobs =
+                views.whole_jobs(ids.by_ref().map(JobId)).into_iter().map(Into::into).collect();
+            v1::GetJobsReply { jobs, remaining: ids.collect() }
         };
-        Ok(Response::new(self.coordinator.read_consistent(read).await?))
+        Ok(Response::new(self.read(&caller, read).await?))
     }
 
     async fn explain(
         &self,
         request: Request<v1::JobRequest>,
     ) -> Result<Response<v1::Explanation>, Status> {
-        self.caller(&request, Role::Viewer, "explain jobs")?;
-        Ok(Response::new(self.explain_job(JobId(request.get_ref().job)).await?))
+        let (caller, request) = Caller::of(request)?;
+        let why = self.read(&caller, move |views| views.explain(JobId(request.job))).await?;
+        Ok(Response::new(why?.into()))
     }
 
     type WatchStream = Stream<v1::WatchEvent>;
@@ -289,9 +223,11 @@ impl fleet_server::Fleet for Fleet {
         &self,
         request: Request<v1::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let v1::WatchRequest { job, logs } = *request.get_ref();
-        self.require_reader(&request, JobId(job), "watch it").await?;
-        self.spawn_stream(|coordinator, sender| watch::job(coordinator, JobId(job), logs, sender))
+        let (caller, v1::WatchRequest { job, logs }) = Caller::of(request)?;
+        self.require_read(&caller, JobId(job), "watch it").await?;
+        self.spawn_stream(|coordinator, sender| {
+            watch::job(coordinator, caller, JobId(job), logs, sender)
+        })
     }
 
     type WatchJobsStream = Stream<v1::JobsChanged>;
@@ -300,14 +236,14 @@ impl fleet_server::Fleet for Fleet {
         &self,
         request: Request<v1::WatchJobsRequest>,
     ) -> Result<Response<Self::WatchJobsStream>, Status> {
-        self.caller(&request, Role::Viewer, "watch jobs")?;
-        let ids: BTreeSet<JobId> = request.into_inner().jobs.into_iter().map(JobId).collect();
+        let (caller, request) = Caller::of(request)?;
+        let ids: BTreeSet<JobId> = request.jobs.into_iter().map(JobId).collect();
         if ids.len() > JOBS_PER_WATCH_MAX {
             let message = format!("{} jobs, expected at most {JOBS_PER_WATCH_MAX}", ids.len());
             return Err(Error::LimitExceeded(message).into());
         }
         self.coordinator.node.read_barrier().await.map_err(Error::from)?;
-        self.spawn_stream(|coordinator, sender| watch::jobs(coordinator, ids, sender))
+        self.spawn_stream(|coordinator, sender| watch::jobs(coordinator, caller, ids, sender))
     }
 
     type MetricsStream = Stream<v1::StepMetrics>;
@@ -316,8 +252,9 @@ impl fleet_server::Fleet for Fleet {
         &self,
         request: Request<v1::JobRequest>,
     ) -> Result<Response<Self::MetricsStream>, Status> {
-        let id = JobId(request.get_ref().job);
-        self.require_reader(&request, id, "read its metrics").await?;
+        let (caller, request) = Caller::of(request)?;
+        let id = JobId(request.job);
+        self.require_read(&caller, id, "read its metrics").await?;
         self.spawn_stream(|coordinator, sender| watch::metrics(coordinator, id, sender))
     }
 
@@ -327,91 +264,68 @@ impl fleet_server::Fleet for Fleet {
         &self,
         request: Request<v1::LogsRequest>,
     ) -> Result<Response<Self::LogsStream>, Status> {
-        let v1::LogsRequest { job, follow } = *request.get_ref();
-        self.require_reader(&request, JobId(job), "read its log").await?;
+        let (caller, v1::LogsRequest { job, follow }) = Caller::of(request)?;
+        self.require_read(&caller, JobId(job), "read its log").await?;
         self.spawn_stream(|coordinator, sender| {
             watch::logs(coordinator, JobId(job), follow, sender)
         })
     }
 
     async fn cancel(&self, request: Request<v1::JobRequest>) -> Result<Response<v1::Job>, Status> {
-        let caller = Caller::of(&self.coordinator, &request)?;
-        let id = JobId(request.get_ref().job);
-        let cancel = async {
-            caller.require(Role::Submitter, "cancel jobs")?;
-            self.require_job(&caller, id, "cancel it").await?;
-            self.cancel_job(id).await
-        };
-        audited(&self.coordinator, &caller, "cancel", &id.to_string(), cancel).await
+        let (caller, request) = Caller::of(request)?;
+        let id = JobId(request.job);
+        caller.set_subject(id);
+        self.require_job(&caller, id, "cancel it").await?;
+        let now_ms = self.coordinator.clock.now_ms();
+        match self.coordinator.propose(&Command::Cancel { job: id, now_ms }).await {
+            Ok(_) | Err(Error::Refused(Refusal::Ended { .. })) => self.job(&caller, id).await,
+            Err(error) => Err(error.into()),
+        }
     }
 
     async fn collect_garbage(
         &self,
-        request: Request<v1::CollectGarbageRequest>,
+        _: Request<v1::CollectGarbageRequest>,
     ) -> Result<Response<v1::CollectGarbageReply>, Status> {
-        self.caller(&request, Role::Admin, "remove files")?;
-        let removed = self
-            .coordinator
-            .read_consistent(|coordinator| coordinator.sweep_blobs(&BTreeSet::new()))
-            .await?;
-        Ok(Response::new(v1::CollectGarbageReply { removed: removed as u64 }))
+        let sweep = |coordinator: &Coordinator| coordinator.sweep_blobs(&BTreeSet::new());
+        let removed = self.coordinator.read_consistent(sweep).await? as u64;
+        Ok(Response::new(v1::CollectGarbageReply { removed }))
     }
 
     async fn share(&self, request: Request<v1::ShareRequest>) -> Result<Response<v1::Job>, Status> {
-        let caller = Caller::of(&self.coordinator, &request)?;
-        let v1::ShareRequest { job, user, undo } = request.into_inner();
-        let (id, what) = (JobId(job), format!("{job} with {user}"));
-        let share = async {
-            self.require_job(&caller, id, "share it").await?;
-            let user = super::access::user_name(user)?;
-            let command = Command::ShareJob { job: id, user, shared: !undo };
-            self.coordinator.propose(&command).await?;
-            let view = self
-                .coordinator
-                .read_consistent(move |coordinator| coordinator.job_view(id))
-                .await?;
-            let view = view.ok_or(Error::Refused(Refusal::UnknownJob(id)))?;
-            Ok::<_, Error>(v1::Job::from(view))
-        };
-        audited(&self.coordinator, &caller, "share job", &what, share).await
+        let (caller, v1::ShareRequest { job, user, undo }) = Caller::of(request)?;
+        caller.set_subject(undoable(&format!("{job} with {user}"), undo));
+        self.require_job(&caller, JobId(job), "share it").await?;
+        let command = Command::ShareJob { job: JobId(job), user: user_name(user)?, shared: !undo };
+        self.coordinator.propose(&command).await?;
+        self.job(&caller, JobId(job)).await
     }
 
     async fn start_sweep(
         &self,
         request: Request<v1::StartSweepRequest>,
     ) -> Result<Response<v1::SweepRequest>, Status> {
-        let caller = Caller::of(&self.coordinator, &request)?;
-        let request = request.into_inner();
-        let name = request.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
-        let start = sweeps::start(&self.coordinator, &caller, request);
-        audited(&self.coordinator, &caller, "start sweep", &name, start).await
+        let (caller, request) = Caller::of(request)?;
+        Ok(Response::new(sweeps::start(&self.coordinator, &caller, request).await?))
     }
 
     async fn list_sweeps(
         &self,
         request: Request<v1::ListSweepsRequest>,
     ) -> Result<Response<v1::ListSweepsReply>, Status> {
-        self.caller(&request, Role::Viewer, "list sweeps")?;
-        let sweeps = self
-            .coordinator
-            .read_consistent(sweeps::list)
-            .await?
-            .into_iter()
-            .map(Into::into)
-            .collect();
-        Ok(Response::new(v1::ListSweepsReply { sweeps }))
+        let (caller, _) = Caller::of(request)?;
+        let sweeps = self.read(&caller, |views| views.sweeps()).await?;
+        Ok(Response::new(v1::ListSweepsReply {
+            sweeps: sweeps.into_iter().map(Into::into).collect(),
+        }))
     }
 
     async fn get_sweep(
         &self,
         request: Request<v1::SweepRequest>,
     ) -> Result<Response<v1::Sweep>, Status> {
-        self.caller(&request, Role::Viewer, "see sweeps")?;
-        let name = request.into_inner().sweep;
-        let sweep = self
-            .coordinator
-            .read_consistent(move |coordinator| sweeps::get(coordinator, &name))
-            .await?;
+        let (caller, request) = Caller::of(request)?;
+        let sweep = self.read(&caller, move |views| views.sweep(&request.sweep)).await?;
         Ok(Response::new(sweep?.into()))
     }
 
@@ -419,36 +333,25 @@ impl fleet_server::Fleet for Fleet {
         &self,
         request: Request<v1::ChangeSweepRequest>,
     ) -> Result<Response<v1::Sweep>, Status> {
-        let caller = Caller::of(&self.coordinator, &request)?;
-        let request = request.into_inner();
-        let name = request.sweep.clone();
-        let change = sweeps::change(&self.coordinator, &caller, request);
-        audited(&self.coordinator, &caller, "change sweep", &name, change).await
+        let (caller, request) = Caller::of(request)?;
+        Ok(Response::new(sweeps::change(&self.coordinator, &caller, request).await?))
     }
 
     async fn start_pipeline(
         &self,
         request: Request<v1::StartPipelineRequest>,
     ) -> Result<Response<v1::PipelineRequest>, Status> {
-        let caller = Caller::of(&self.coordinator, &request)?;
-        let request = request.into_inner();
-        let name = request.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
-        let start = pipelines::start(&self.coordinator, &caller, request);
-        audited(&self.coordinator, &caller, "start pipeline", &name, start).await
+        let (caller, request) = Caller::of(request)?;
+        Ok(Response::new(pipelines::start(&self.coordinator, &caller, request).await?))
     }
 
     async fn list_pipelines(
         &self,
         request: Request<v1::ListPipelinesRequest>,
     ) -> Result<Response<v1::ListPipelinesReply>, Status> {
-        self.caller(&request, Role::Viewer, "list pipelines")?;
-        let pipelines = self
-            .coordinator
-            .read_consistent(pipelines::list)
-            .await?
-            .into_iter()
-            .map(Into::into)
-            .collect();
+        let (caller, _) = Caller::of(request)?;
+        let pipelines = self.read(&caller, |views| views.pipelines()).await?;
+        let pipelines = pipelines.into_iter().map(Into::into).collect();
         Ok(Response::new(v1::ListPipelinesReply { pipelines }))
     }
 
@@ -456,12 +359,8 @@ impl fleet_server::Fleet for Fleet {
         &self,
         request: Request<v1::PipelineRequest>,
     ) -> Result<Response<v1::Pipeline>, Status> {
-        self.caller(&request, Role::Viewer, "see pipelines")?;
-        let name = request.into_inner().pipeline;
-        let found = self
-            .coordinator
-            .read_consistent(move |coordinator| pipelines::get(coordinator, &name))
-            .await?;
+        let (caller, request) = Caller::of(request)?;
+        let found = self.read(&caller, move |views| views.pipeline(&request.pipeline)).await?;
         Ok(Response::new(found?.into()))
     }
 
@@ -469,70 +368,60 @@ impl fleet_server::Fleet for Fleet {
         &self,
         request: Request<v1::PipelineRequest>,
     ) -> Result<Response<v1::Pipeline>, Status> {
-        let caller = Caller::of(&self.coordinator, &request)?;
-        let name = request.into_inner().pipeline;
-        let cancel = pipelines::cancel(&self.coordinator, &caller, name.clone());
-        audited(&self.coordinator, &caller, "cancel pipeline", &name, cancel).await
+        let (caller, request) = Caller::of(request)?;
+        Ok(Response::new(pipelines::cancel(&self.coordinator, &caller, request.pipeline).await?))
     }
 
     async fn history(
         &self,
-        request: Request<v1::HistoryRequest>,
+        _: Request<v1::HistoryRequest>,
     ) -> Result<Response<v1::HistoryReply>, Status> {
-        self.caller(&request, Role::Viewer, "read the history")?;
-        let history = self
-            .coordinator
-            .read_consistent(|coordinator| coordinator.state(view::history))
-            .await?;
-        Ok(Response::new(history.into()))
+        let history = |coordinator: &Coordinator| coordinator.state(view::history);
+        Ok(Response::new(self.coordinator.read_consistent(history).await?.into()))
     }
 
     async fn drain(
         &self,
         request: Request<v1::DrainRequest>,
     ) -> Result<Response<v1::Agent>, Status> {
-        let caller = self.caller(&request, Role::Admin, "drain agents")?;
-        let request = request.into_inner();
-        let agent = request.agent.clone();
-        audited(&self.coordinator, &caller, "drain agent", &agent, self.drain_agent(request)).await
+        let (caller, v1::DrainRequest { agent, draining }) = Caller::of(request)?;
+        caller.set_subject(undoable(&agent, !draining));
+        let command = |agent| Command::Drain { agent, draining };
+        Ok(Response::new(self.update_agent(&caller, agent, command).await?))
     }
 
     async fn pause(
         &self,
         request: Request<v1::PauseRequest>,
     ) -> Result<Response<v1::Agent>, Status> {
-        let caller = self.caller(&request, Role::Admin, "pause agents")?;
-        let request = request.into_inner();
-        let agent = request.agent.clone();
-        audited(&self.coordinator, &caller, "pause agent", &agent, self.pause_agent(request)).await
+        let (caller, v1::PauseRequest { agent, paused }) = Caller::of(request)?;
+        caller.set_subject(undoable(&agent, !paused));
+        let command = |agent| Command::Pause { agent, paused };
+        Ok(Response::new(self.update_agent(&caller, agent, command).await?))
     }
 
     async fn remove_jobs(
         &self,
         request: Request<v1::RemoveRequest>,
     ) -> Result<Response<v1::RemoveReply>, Status> {
-        let caller = self.caller(&request, Role::Submitter, "remove jobs")?;
-        let removal = removal::jobs(&self.coordinator, &caller, request.into_inner());
-        audited(&self.coordinator, &caller, "remove jobs", "", removal).await
+        let (caller, request) = Caller::of(request)?;
+        Ok(Response::new(removal::jobs(&self.coordinator, &caller, request).await?))
     }
 
     async fn remove_files(
         &self,
         request: Request<v1::RemoveRequest>,
     ) -> Result<Response<v1::RemoveReply>, Status> {
-        let caller = self.caller(&request, Role::Submitter, "remove files")?;
-        let removal = removal::files(&self.coordinator, &caller, request.into_inner());
-        audited(&self.coordinator, &caller, "remove files", "", removal).await
+        let (caller, request) = Caller::of(request)?;
+        Ok(Response::new(removal::files(&self.coordinator, &caller, request).await?))
     }
 
     async fn forget_agent(
         &self,
         request: Request<v1::AgentRequest>,
     ) -> Result<Response<v1::ForgetAgentReply>, Status> {
-        let caller = self.caller(&request, Role::Admin, "remove agents")?;
-        let request = request.into_inner();
-        let agent = request.agent.clone();
-        let removal = removal::agent(&self.coordinator, request);
-        audited(&self.coordinator, &caller, "remove agent", &agent, removal).await
+        let (caller, request) = Caller::of(request)?;
+        caller.set_subject(&request.agent);
+        Ok(Response::new(removal::agent(&self.coordinator, request).await?))
     }
 }

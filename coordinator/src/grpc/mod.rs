@@ -57,13 +57,14 @@ pub(crate) async fn serve(
         .max_decoding_message_size(FLEET_REQUEST_BYTES_MAX);
     let blobs = BlobsServer::new(blobs::Blobs::new(Arc::clone(&coordinator)))
         .max_decoding_message_size(BLOB_MESSAGE_BYTES_MAX);
-    let agents = AgentsServer::new(agents::Agents::new(coordinator))
+    let agents = AgentsServer::new(agents::Agents::new(Arc::clone(&coordinator)))
         .max_decoding_message_size(AGENT_MESSAGE_BYTES_MAX);
     let routes = Routes::from(page)
         .add_service(access)
         .add_service(fleet)
         .add_service(blobs)
         .add_service(agents);
+    let routes = Routes::from(crate::gate::protect(routes.into_axum_router(), coordinator));
     server = server
         .accept_http1(true)
         .concurrency_limit_per_connection(REQUESTS_PER_CONNECTION_MAX)

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use fleetune_proto::v1;
 use fleetune_scheduler::state::{Command, Refusal, State};
-use fleetune_shared::{AgentName, JobId, JobSelection, Removal};
+use fleetune_shared::{JobId, JobSelection, Removal, job_ranges};
 use tokio::task::spawn_blocking;
 
 use crate::coordinator::Coordinator;
@@ -46,6 +46,7 @@ async fn remove(
 ) -> Result<v1::RemoveReply, Error> {
     let dry_run = request.dry_run;
     let mut selection = JobSelection::try_from(request)?;
+    caller.set_subject(job_ranges(&selection.jobs));
     coordinator.node.read_barrier().await?;
     if !caller.is_admin() {
         coordinator.state(|state| {
@@ -58,6 +59,7 @@ async fn remove(
     let reader = Arc::clone(coordinator);
     let planned = spawn_blocking(move || reader.state(|state| plan(state, &selection)));
     let removal = planned.await??;
+    caller.set_subject(job_ranges(&removal.jobs) + if dry_run { " (dry run)" } else { "" });
     if !dry_run && !removal.jobs.is_empty() {
         let command = command(removal.jobs.clone());
         // The log needs space for the command. On a full disk, deleting the files frees it.
@@ -92,7 +94,7 @@ pub(super) async fn agent(
     coordinator: &Arc<Coordinator>,
     request: v1::AgentRequest,
 ) -> Result<v1::ForgetAgentReply, Error> {
-    let agent = AgentName::try_from(request.agent).map_err(|e| Error::Invalid(e.to_string()))?;
+    let agent = super::access::agent_name(request.agent)?;
     if coordinator.sessions.with_liveness(|liveness| liveness.is_connected(&agent)) {
         return Err(Refusal::Connected(agent).into());
     }

@@ -16,6 +16,7 @@ use tonic::Status;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::journal::{LogLine, Tail};
+use crate::requests::{Caller, Views};
 use crate::watchers::Subscription;
 
 /// Time after which a client that reads nothing is considered gone.
@@ -107,16 +108,18 @@ async fn stopped<T>(coordinator: &Coordinator, sender: &Sender<T>) -> StreamClos
 /// Sends a job and all its changes, its metrics and, on request, its log until the job has ended.
 pub(super) async fn job(
     coordinator: Arc<Coordinator>,
+    caller: Caller,
     id: JobId,
     with_log: bool,
     sender: Sender<v1::WatchEvent>,
 ) {
     // The client sees every error as the end of the stream.
-    let _ = follow_job(coordinator, id, with_log, &sender).await;
+    let _ = follow_job(coordinator, caller, id, with_log, &sender).await;
 }
 
 async fn follow_job(
     coordinator: Arc<Coordinator>,
+    caller: Caller,
     id: JobId,
     with_log: bool,
     sender: &Sender<v1::WatchEvent>,
@@ -131,7 +134,7 @@ async fn follow_job(
         // The reason why a job waits changes without the job. The state is read before the journal,
         // so that all lines that were written before the job ended are sent.
         let view = match changes.seen() || phase == JobPhase::Queued {
-            true => Some(view_of(&coordinator, id).await.ok_or(StreamClosed)?),
+            true => Some(view_of(&coordinator, &caller, id).await.ok_or(StreamClosed)?),
             false => None,
         };
         metrics = send_remaining(metrics, sender, |m: StepMetrics| event(Event::Metrics(m.into())))
@@ -156,22 +159,24 @@ async fn follow_job(
     }
 }
 
-async fn view_of(coordinator: &Arc<Coordinator>, id: JobId) -> Option<JobView> {
-    let coordinator = Arc::clone(coordinator);
-    spawn_blocking(move || coordinator.job_view(id)).await.ok()?
+async fn view_of(coordinator: &Arc<Coordinator>, caller: &Caller, id: JobId) -> Option<JobView> {
+    let (coordinator, caller) = (Arc::clone(coordinator), caller.clone());
+    spawn_blocking(move || Views::new(&coordinator, &caller).job(id)).await.ok()?
 }
 
 /// Sends several jobs, then those that have changed, until all have ended.
 pub(super) async fn jobs(
     coordinator: Arc<Coordinator>,
+    caller: Caller,
     ids: BTreeSet<JobId>,
     sender: Sender<v1::JobsChanged>,
 ) {
-    let _ = follow_jobs(coordinator, ids, &sender).await;
+    let _ = follow_jobs(coordinator, caller, ids, &sender).await;
 }
 
 async fn follow_jobs(
     coordinator: Arc<Coordinator>,
+    caller: Caller,
     mut left: BTreeSet<JobId>,
     sender: &Sender<v1::JobsChanged>,
 ) -> Result<(), StreamClosed> {
@@ -181,9 +186,9 @@ async fn follow_jobs(
     let mut steps_due = tokio::time::interval(STEPS_EVERY);
     steps_due.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let (looking, ids) = (Arc::clone(&coordinator), changed.clone());
-        let mut jobs =
-            spawn_blocking(move || looking.summaries(&ids)).await.map_err(|_| StreamClosed)?;
+        let (looking, caller, ids) = (Arc::clone(&coordinator), caller.clone(), changed.clone());
+        let summaries = move || Views::new(&looking, &caller).summaries(&ids);
+        let mut jobs = spawn_blocking(summaries).await.map_err(|_| StreamClosed)?;
         let mut removed = changed;
         for job in &jobs {
             removed.remove(&job.id);

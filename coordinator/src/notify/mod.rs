@@ -75,7 +75,9 @@ impl Notifier {
         let own = coordinator.state(|state| {
             let job = state.job(id).filter(|job| job.is_final() && job.spec.sweep.is_none())?;
             match &job.spec.work {
-                Work::Train { recipe } => Some(recipe.notify.clone()),
+                Work::Train { recipe } => Some(
+                    recipe.notify.clone().filter(|_| !state.access().is_revoked(&job.spec.user)),
+                ),
                 Work::Merge(_) | Work::Eval(_) => Some(None),
             }
         });
@@ -93,6 +95,7 @@ impl Notifier {
             for sweep in state.sweeps().filter(|it| it.ended_ms.is_some_and(|at| at >= since_ms)) {
                 // A sweep that an earlier release accepted may name a program.
                 let own = sweep.spec.recipe.notify_url().unwrap_or_default();
+                let own = own.filter(|_| !state.access().is_revoked(&sweep.spec.user));
                 self.notify(own, &key_of(sweep), || {
                     let view = view::sweep(state, sweep, now_ms);
                     let job = view.ranked().into_iter().find_map(|index| view.trials[index].job);

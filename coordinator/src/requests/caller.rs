@@ -1,130 +1,114 @@
-//! Identification of callers, and their permissions.
-//!
-//! ```text
-//!   coordinator on a loopback address ─────────────▶ Local: may do everything
-//!   certificate of this fleet ─────────────────────▶ Agent
-//!   token in the header `authorization` ───────────▶ User with a role
-//!   neither ───────────────────────────────────────▶ refused
-//! ```
+//! Permissions of a caller for single jobs and files. The gate has checked the role of the route.
 
 use std::fmt;
-use std::time::Instant;
+use std::sync::Arc;
 
-use fleetune_proto::tls::{agent_of, hash_secret};
 use fleetune_scheduler::state::{Job, Refusal, State};
 use fleetune_shared::{AgentName, BlobHash, JobId, Role, UserName};
+use parking_lot::Mutex;
 use tonic::Request;
 
-use crate::coordinator::Coordinator;
+use super::identity::Identity;
 use crate::error::Error;
 
-/// Sender of a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Caller {
-    /// A program on the coordinator's machine. No other machine can connect.
-    Local,
-    /// A user with a token.
-    User { name: UserName, role: Role },
-    /// An admitted agent.
-    Agent(AgentName),
+/// Sender of one request. Clones share what the handler tells the gate.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    identity: Identity,
+    notes: Arc<Mutex<Notes>>,
+}
+
+/// What a handler has learned about its request.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Notes {
+    /// Jobs, names or users that the request is about, for the audit log.
+    pub(crate) subject: String,
+    /// Sender of a request that contains its own proof.
+    pub(crate) who: Option<String>,
+    /// Name of a change that only the request's body shows.
+    pub(crate) action: Option<&'static str>,
+    /// Job and file that the reply reads. It ends when they may no longer be read.
+    job: Option<JobId>,
+    blob: Option<BlobHash>,
 }
 
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Local => f.write_str("local"),
-            Self::User { name, .. } => write!(f, "user {name}"),
-            Self::Agent(name) => write!(f, "agent {name}"),
-        }
+        self.identity.fmt(f)
     }
 }
 
 impl Caller {
-    /// Identifies the sender of a request. Returns an error for unknown senders, and for known ones
-    /// that send too many requests.
-    pub(crate) fn of<T>(coordinator: &Coordinator, request: &Request<T>) -> Result<Self, Error> {
-        let Some(security) = &coordinator.security else { return Ok(Self::Local) };
-        let caller = match request.peer_certs().as_deref().map(Vec::as_slice) {
-            Some([certificate, ..]) => {
-                let agent = agent_of(certificate).ok_or_else(|| {
-                    Error::Unauthenticated("the certificate names no agent".into())
-                })?;
-                if coordinator.state(|state| state.access().key_of(&agent).is_none()) {
-                    return Err(Error::revoked(&agent));
-                }
-                Self::Agent(agent)
-            }
-            _ => {
-                let header = request.metadata().get("authorization");
-                let secret = header.and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
-                return Self::from_token(coordinator, secret);
-            }
-        };
-        security.count_request(&caller.to_string(), Instant::now())?;
-        Ok(caller)
+    pub(crate) fn new(identity: Identity) -> Self {
+        Self { identity, notes: Arc::default() }
     }
 
-    /// Identifies a user by the secret of a token.
-    pub(crate) fn from_token(
-        coordinator: &Coordinator,
-        secret: Option<&str>,
-    ) -> Result<Self, Error> {
-        let Some(security) = &coordinator.security else { return Ok(Self::Local) };
-        let secret = secret.ok_or_else(|| {
-            Error::Unauthenticated(
-                "this coordinator requires a token; ask an admin for one (`fleetune token create \
-                 --user NAME --role submitter`), then run `fleetune login`"
-                    .into(),
-            )
-        })?;
-        let hash = hash_secret(secret);
-        let caller = coordinator.state(|state| {
-            let (name, role) = state.access().user_of(&hash).ok_or_else(|| {
-                Error::Unauthenticated(
-                    "the token was revoked or replaced; ask an admin for a new one, then run \
-                     `fleetune login`"
-                        .into(),
-                )
-            })?;
-            Ok::<_, Error>(Self::User { name: name.clone(), role })
-        })?;
-        security.count_request(&caller.to_string(), Instant::now())?;
-        Ok(caller)
+    /// Returns the caller that the gate has identified, and the message.
+    pub(crate) fn of<T>(request: Request<T>) -> Result<(Self, T), Error> {
+        let caller = request.extensions().get().cloned();
+        let caller = caller.ok_or_else(|| Error::Internal("a request bypassed the gate".into()))?;
+        Ok((caller, request.into_inner()))
+    }
+
+    pub(crate) fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    pub(crate) fn notes(&self) -> Notes {
+        self.notes.lock().clone()
+    }
+
+    /// Names the subject of the request in the audit log.
+    pub(crate) fn set_subject(&self, subject: impl ToString) {
+        self.notes.lock().subject = subject.to_string();
+    }
+
+    /// Names the sender in the audit log, and with an `action` has the request recorded as a change.
+    pub(crate) fn set_sender(&self, who: String, action: Option<&'static str>) {
+        let mut notes = self.notes.lock();
+        (notes.who, notes.action) = (Some(who), action);
     }
 
     /// Returns an error unless the caller has at least this role. `action` completes "cannot …".
     pub(crate) fn require(&self, role: Role, action: &str) -> Result<(), Error> {
-        match self {
-            Self::Local => Ok(()),
-            Self::User { role: own, .. } if *own >= role => Ok(()),
-            Self::User { name, role: own } => Err(Error::Denied(format!(
+        match &self.identity {
+            Identity::Local => Ok(()),
+            Identity::User { role: own, .. } if *own >= role => Ok(()),
+            Identity::User { name, role: own } => Err(Error::Denied(format!(
                 "`{name}` has the role {own} and cannot {action}; that requires the role {role}"
             ))),
-            Self::Agent(name) => Err(Error::Denied(format!("agent `{name}` cannot {action}"))),
+            Identity::Agent(name) => Err(Error::Denied(format!("agent `{name}` cannot {action}"))),
+            Identity::Stranger => Err(Error::Denied(format!("a stranger cannot {action}"))),
         }
     }
 
     /// Whether the caller controls all jobs.
     pub(crate) fn is_admin(&self) -> bool {
-        self.require(Role::Admin, "").is_ok()
+        matches!(self.identity, Identity::Local | Identity::User { role: Role::Admin, .. })
     }
 
     /// Returns the user's name, if the caller is a user.
     pub(crate) fn user(&self) -> Option<&UserName> {
-        match self {
-            Self::User { name, .. } => Some(name),
-            Self::Local | Self::Agent(_) => None,
+        match &self.identity {
+            Identity::User { name, .. } => Some(name),
+            Identity::Local | Identity::Agent(_) | Identity::Stranger => None,
         }
+    }
+
+    /// Whether the caller is this owner, or an admin.
+    pub(crate) fn owns(&self, owner: &str) -> bool {
+        self.is_admin() || self.user().is_some_and(|name| name.as_str() == owner)
     }
 
     /// Whether the caller may read a job with its log and files.
     pub(crate) fn can_read(&self, job: &Job) -> bool {
-        let reads = |name: &UserName| name.as_str() == job.spec.user || job.readers.contains(name);
-        self.is_admin() || self.user().is_some_and(reads)
+        self.owns(&job.spec.user) || self.user().is_some_and(|name| job.readers.contains(name))
     }
 
     /// Returns an error unless the job exists and the caller may read it.
     pub(crate) fn require_read(&self, state: &State, id: JobId, action: &str) -> Result<(), Error> {
+        self.set_subject(id);
+        self.notes.lock().job = Some(id);
         match state.job(id) {
             Some(job) if self.can_read(job) => Ok(()),
             _ => self.require_job(state, id, action),
@@ -139,10 +123,9 @@ impl Caller {
 
     /// Returns an error unless the caller is the owner of something, or an admin.
     pub(crate) fn require_own(&self, owner: &str, what: &str, action: &str) -> Result<(), Error> {
-        if self.is_admin() || self.user().is_some_and(|name| name.as_str() == owner) {
+        if self.owns(owner) {
             return Ok(());
         }
-        self.require(Role::Viewer, action)?;
         Err(Error::Denied(format!(
             "{what} belongs to `{owner}`; only `{owner}` and admins can {action}"
         )))
@@ -151,10 +134,12 @@ impl Caller {
     /// Returns an error unless the caller may download a blob: an agent those of its attempts, a
     /// user those of the jobs that the user may read.
     pub(crate) fn require_blob(&self, state: &State, blob: BlobHash) -> Result<(), Error> {
+        self.set_subject(format!("blob {}", blob.short()));
+        self.notes.lock().blob = Some(blob);
         let has = |job: &Job| job.files().any(|file| file.blob == blob);
-        let allowed = match self {
+        let allowed = match &self.identity {
             _ if self.is_admin() => true,
-            Self::Agent(agent) => state.jobs_on(agent).any(has),
+            Identity::Agent(agent) => state.jobs_on(agent).any(has),
             _ => state.jobs().rev().any(|job| self.can_read(job) && has(job)),
         };
         if allowed {
@@ -163,19 +148,30 @@ impl Caller {
         Err(Error::Denied(format!("blob {} belongs to no job of {self}", blob.short())))
     }
 
-    /// Returns an error unless the caller may upload files.
-    pub(crate) fn require_upload(&self) -> Result<(), Error> {
-        match self {
-            Self::Agent(_) => Ok(()),
-            _ => self.require(Role::Submitter, "upload files"),
+    /// Returns an error unless the caller may still read the job and the file of the reply.
+    pub(crate) fn require_again(&self, state: &State) -> Result<(), Error> {
+        let Notes { job, blob, .. } = self.notes();
+        // The stream of a removed job ends by itself.
+        if let Some(id) = job.filter(|id| state.job(*id).is_some()) {
+            self.require_read(state, id, "read it")?;
         }
+        blob.map_or(Ok(()), |blob| self.require_blob(state, blob))
     }
 
-    /// Returns an error unless the caller is the agent with this name.
-    pub(crate) fn require_agent(&self, name: &AgentName) -> Result<(), Error> {
-        match self {
-            Self::Local => Ok(()),
-            Self::Agent(own) if own == name => Ok(()),
+    /// Returns an error unless the caller is the agent with this name and key.
+    pub(crate) fn require_agent(
+        &self,
+        state: &State,
+        name: &AgentName,
+        key_hash: &[u8; 32],
+    ) -> Result<(), Error> {
+        self.set_subject(name);
+        match &self.identity {
+            Identity::Local => Ok(()),
+            Identity::Agent(own) if own == name => match state.access().key_of(name) {
+                Some(admitted) if admitted == key_hash => Ok(()),
+                _ => Err(Error::revoked(name)),
+            },
             _ => Err(Error::Denied(format!(
                 "{self} cannot connect as agent `{name}`; ask an admin for a join token (`fleetune \
                  token create --agent`)"

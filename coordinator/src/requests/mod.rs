@@ -2,8 +2,13 @@
 //! page both call it.
 
 mod caller;
+mod identity;
 pub(crate) mod pipelines;
+mod public;
 pub(crate) mod submission;
 pub(crate) mod sweeps;
+pub(crate) mod views;
 
 pub(crate) use caller::Caller;
+pub(crate) use identity::{Identity, Proof, admission_id};
+pub(crate) use views::Views;

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use fleetune_proto::v1;
-use fleetune_scheduler::pipeline::view;
-use fleetune_scheduler::state::{Command, Refusal, Reply};
-use fleetune_shared::{PipelinePhase, PipelineSpec, PipelineView, Role, StageSpec, StageWork};
+use fleetune_scheduler::state::{Command, Reply};
+use fleetune_shared::{PipelinePhase, PipelineSpec, StageSpec, StageWork};
 use tokio::task::spawn_blocking;
 
 use super::caller::Caller;
-use super::submission::{check, owner_of, request_id_of};
-use super::sweeps;
+use super::submission::{check, owner_of, request_id_of, require_named};
+use super::{sweeps, views};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -23,16 +22,21 @@ pub(crate) async fn start(
     caller: &Caller,
     request: v1::StartPipelineRequest,
 ) -> Result<v1::PipelineRequest, Error> {
-    caller.require(Role::Submitter, "submit jobs")?;
     let v1::StartPipelineRequest { request_id, spec } = request;
     let request = request_id_of(request_id)?;
     let spec = spec.ok_or_else(|| Error::Invalid("a pipeline without a specification".into()))?;
     let PipelineSpec { name, user, stages } = spec.try_into()?;
+    caller.set_subject(&name);
     if stages.is_empty() || stages.len() > STAGES_MAX {
         let found = stages.len();
         return Err(Error::LimitExceeded(format!("{found} stages, expected 1 to {STAGES_MAX}")));
     }
     let user = owner_of(caller, user)?;
+    for stage in &stages {
+        if let StageWork::Job { spec } = &stage.work {
+            coordinator.state(|state| require_named(state, caller, spec))?;
+        }
+    }
     let checked = |stage: StageSpec| {
         let work = match stage.work {
             StageWork::Job { spec } => StageWork::Job { spec: Box::new(check(*spec)?) },
@@ -46,26 +50,10 @@ pub(crate) async fn start(
     let files = spec.stages.iter().flat_map(StageSpec::files).cloned().collect();
     let now_ms = coordinator.clock.now_ms();
     let command = Command::StartPipeline { request, spec: Box::new(spec), now_ms };
-    let Reply::Pipeline(pipeline) = coordinator.submit(files, &command).await? else {
+    let Reply::Pipeline(pipeline) = coordinator.submit(files, command).await? else {
         return Err(Error::Internal("a pipeline got an unexpected reply".into()));
     };
     Ok(v1::PipelineRequest { pipeline })
-}
-
-/// Returns the views of all pipelines, newest first.
-pub(crate) fn list(coordinator: &Coordinator) -> Vec<PipelineView> {
-    let now_ms = coordinator.clock.now_ms();
-    let mut pipelines: Vec<PipelineView> =
-        coordinator.state(|state| state.pipelines().map(|it| view(state, it, now_ms)).collect());
-    pipelines.sort_by(|a, b| b.submitted_ms.cmp(&a.submitted_ms).then(b.name.cmp(&a.name)));
-    pipelines
-}
-
-/// Returns the view of a pipeline.
-pub(crate) fn get(coordinator: &Coordinator, name: &str) -> Result<PipelineView, Error> {
-    let now_ms = coordinator.clock.now_ms();
-    let view = coordinator.state(|state| Some(view(state, state.pipeline(name)?, now_ms)));
-    view.ok_or_else(|| Error::Refused(Refusal::UnknownPipeline(name.to_owned())))
 }
 
 /// Cancels a pipeline and returns its new view.
@@ -74,12 +62,15 @@ pub(crate) async fn cancel(
     caller: &Caller,
     name: String,
 ) -> Result<v1::Pipeline, Error> {
-    caller.require(Role::Submitter, "cancel pipelines")?;
-    coordinator.node.read_barrier().await?;
-    let user = get(coordinator, &name)?.user;
+    caller.set_subject(&name);
+    let view = || {
+        let name = name.clone();
+        views::read(coordinator, caller, move |views| views.pipeline(&name))
+    };
+    let user = view().await??.user;
     caller.require_own(&user, &format!("pipeline `{name}`"), "cancel it")?;
     let (phase, now_ms) = (PipelinePhase::Cancelled, coordinator.clock.now_ms());
     let command = Command::EndPipeline { pipeline: name.clone(), phase, now_ms };
     coordinator.propose(&command).await?;
-    Ok(get(coordinator, &name)?.into())
+    Ok(view().await??.into())
 }

@@ -1,18 +1,51 @@
 //! Validation of submitted jobs.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
-use fleetune_shared::{ArtifactFile, JobSpec, RequestId, Role, Work};
+use fleetune_scheduler::state::{Command, Reply, State, Submitted};
+use fleetune_shared::{JobSpec, MergeSpec, RequestId, Role, Work};
 
 use super::caller::Caller;
+use crate::coordinator::Coordinator;
 use crate::error::Error;
 
 const INPUTS_PER_JOB_MAX: usize = 1000;
 const REQUEST_ID_BYTES_MAX: usize = 128;
 
-/// Returns the input files of jobs.
-pub(crate) fn input_files(specs: &[JobSpec]) -> Vec<ArtifactFile> {
-    specs.iter().flat_map(|spec| &spec.inputs).map(|input| input.file.clone()).collect()
+/// Submits jobs that have passed [`check`], and returns what became of each.
+pub(crate) async fn submit(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    request: RequestId,
+    specs: Vec<JobSpec>,
+) -> Result<Vec<Submitted>, Error> {
+    coordinator
+        .state(|state| specs.iter().try_for_each(|spec| require_named(state, caller, spec)))?;
+    caller.set_subject(specs.iter().map(|spec| spec.name.as_str()).collect::<Vec<_>>().join(", "));
+    let files = specs.iter().flat_map(|spec| &spec.inputs).map(|it| it.file.clone()).collect();
+    let now_ms = coordinator.clock.now_ms();
+    match coordinator.submit(files, Command::Submit { request, specs, now_ms }).await? {
+        Reply::Submitted(outcomes) => Ok(outcomes),
+        _ => Err(Error::Internal("a submission got an unexpected reply".into())),
+    }
+}
+
+/// Returns an error if a job names work of another user. It would get the lineage of a merged
+/// job, and use up the budget of a sweep.
+pub(super) fn require_named(state: &State, caller: &Caller, spec: &JobSpec) -> Result<(), Error> {
+    if let Work::Merge(MergeSpec { adapter_of: Some(id) }) = &spec.work
+        && let Some(job) = state.job(*id).filter(|job| !caller.can_read(job))
+    {
+        caller.require_own(&job.spec.user, &format!("job {id}"), "merge its adapter")?;
+    }
+    match spec.sweep.as_deref().and_then(|name| state.sweep(name)) {
+        Some(sweep) => {
+            let what = format!("sweep `{}`", sweep.spec.name);
+            caller.require_own(&sweep.spec.user, &what, "add jobs to it")
+        }
+        None => Ok(()),
+    }
 }
 
 /// Returns the id of a submission.

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use fleetune_proto::v1;
 use fleetune_scheduler::state::{Command, Refusal, Reply};
-use fleetune_scheduler::sweep::{check_extension, check_spec, view};
-use fleetune_shared::{JobSpec, Role, SweepChange, SweepSpec, SweepView};
+use fleetune_scheduler::sweep::{check_extension, check_spec};
+use fleetune_shared::{JobSpec, SweepChange, SweepSpec, SweepView, job_ranges};
 use tokio::task::spawn_blocking;
 
 use super::caller::Caller;
 use super::submission::{self, owner_of, request_id_of};
+use super::views;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -22,17 +23,17 @@ pub(crate) async fn start(
     caller: &Caller,
     request: v1::StartSweepRequest,
 ) -> Result<v1::SweepRequest, Error> {
-    caller.require(Role::Submitter, "submit jobs")?;
     let v1::StartSweepRequest { request_id, spec } = request;
     let request = request_id_of(request_id)?;
     let spec = spec.ok_or_else(|| Error::Invalid("a sweep without a specification".into()))?;
+    caller.set_subject(&spec.name);
     let spec = SweepSpec::try_from(spec)?;
     let spec = SweepSpec { user: owner_of(caller, spec.user)?, ..spec };
     let spec = spawn_blocking(move || check(spec)).await??;
     let files = spec.inputs.iter().flat_map(|it| &it.files).map(|it| it.file.clone()).collect();
     let now_ms = coordinator.clock.now_ms();
     let command = Command::StartSweep { request, spec: Box::new(spec), now_ms };
-    let Reply::Sweep(sweep) = coordinator.submit(files, &command).await? else {
+    let Reply::Sweep(sweep) = coordinator.submit(files, command).await? else {
         return Err(Error::Internal("a sweep got an unexpected reply".into()));
     };
     Ok(v1::SweepRequest { sweep })
@@ -54,22 +55,6 @@ pub(super) fn check(spec: SweepSpec) -> Result<SweepSpec, Error> {
     Ok(spec)
 }
 
-/// Returns the views of all sweeps, newest first.
-pub(crate) fn list(coordinator: &Coordinator) -> Vec<SweepView> {
-    let now_ms = coordinator.clock.now_ms();
-    let mut sweeps: Vec<SweepView> = coordinator
-        .state(|state| state.sweeps().map(|sweep| view::sweep(state, sweep, now_ms)).collect());
-    sweeps.sort_by(|a, b| b.submitted_ms.cmp(&a.submitted_ms).then(b.name.cmp(&a.name)));
-    sweeps
-}
-
-/// Returns the view of a sweep.
-pub(crate) fn get(coordinator: &Coordinator, name: &str) -> Result<SweepView, Error> {
-    let now_ms = coordinator.clock.now_ms();
-    let view = coordinator.state(|state| Some(view::sweep(state, state.sweep(name)?, now_ms)));
-    view.ok_or_else(|| Error::Refused(Refusal::UnknownSweep(name.to_owned())))
-}
-
 /// Changes a sweep and returns its new view.
 pub(crate) async fn change(
     coordinator: &Arc<Coordinator>,
@@ -83,22 +68,32 @@ pub(crate) async fn change(
 
 /// Applies a change to a sweep, if the caller may change it.
 pub(crate) async fn apply(
-    coordinator: &Coordinator,
+    coordinator: &Arc<Coordinator>,
     caller: &Caller,
     name: String,
     change: SweepChange,
 ) -> Result<SweepView, Error> {
-    caller.require(Role::Submitter, "change sweeps")?;
-    coordinator.node.read_barrier().await?;
-    let user = get(coordinator, &name)?.user;
+    caller.set_subject(&name);
+    let view = || {
+        let name = name.clone();
+        views::read(coordinator, caller, move |views| views.sweep(&name))
+    };
+    let SweepView { user, trials, .. } = view().await??;
     caller.require_own(&user, &format!("sweep `{name}`"), "change it")?;
+    if coordinator.state(|state| state.sweep(&name).is_none()) {
+        let jobs = job_ranges(trials.iter().filter_map(|trial| trial.job.as_ref()));
+        let why = format!(
+            "was submitted as a list of jobs and cannot be changed; `fleetune job cancel {jobs}` ends them"
+        );
+        return Err(Refusal::Sweep { sweep: name, why }.into());
+    }
     let now_ms = coordinator.clock.now_ms();
     if let SweepChange::Extend { trials } = change {
         require_extensible(coordinator, &name, trials)?;
     }
     let command = Command::ChangeSweep { sweep: name.clone(), change, now_ms };
     coordinator.propose(&command).await?;
-    get(coordinator, &name)
+    view().await?
 }
 
 /// Returns an error unless the additional trials would begin and find their files.

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use fleetune_proto::blob::stream_blob;
-use fleetune_scheduler::explain;
-use fleetune_scheduler::state::{Command, Reply, Submitted};
+use fleetune_scheduler::state::{Command, Submitted};
 use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
 use fleetune_shared::{
@@ -24,13 +24,11 @@ use tokio::task::spawn_blocking;
 use tokio_stream::StreamExt;
 use tonic::Status;
 
-use super::visitor::Visitor;
 use super::{Web, WebError};
-use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::journal::LogLine;
-use crate::requests::submission::{check, input_files};
-use crate::requests::{Caller, sweeps};
+use crate::requests::submission::{self, check};
+use crate::requests::{Caller, Identity, Views, sweeps, views};
 
 type JsonReply = Result<Json<Value>, WebError>;
 
@@ -49,23 +47,23 @@ const LOG_LINES: usize = 300;
 
 /// Returns the name and role of the visitor.
 fn visitor(caller: &Caller) -> Value {
-    let (name, role) = match caller {
-        Caller::User { name, role } => (name.to_string(), *role),
-        Caller::Local | Caller::Agent(_) => (String::new(), Role::Admin),
+    let (name, role) = match caller.identity() {
+        Identity::User { name, role } => (name.to_string(), *role),
+        _ => (String::new(), Role::Admin),
     };
     json!({"name": name, "role": role.to_string()})
 }
 
 /// Returns the state of the fleet for its page.
-pub(super) fn overview(coordinator: &Coordinator) -> Value {
+pub(super) fn overview(views: &Views<'_>) -> Value {
     let page = |phases: &[JobPhase], limit| {
         let filter = JobFilter { phases: phases.to_vec(), limit, ..JobFilter::default() };
-        coordinator.job_page(&filter)
+        views.page(&filter)
     };
     let running = page(&[JobPhase::Running, JobPhase::Assigned], None);
-    let queue = coordinator.queue(QUEUE_SHOWN);
+    let queue = views.queue(QUEUE_SHOWN);
     let failed = page(&[JobPhase::Failed], Some(FAILED_SHOWN));
-    let now_ms = coordinator.clock.now_ms();
+    let now_ms = views.coordinator.clock.now_ms();
     let agent = |agent: AgentView| {
         let unavailable = agent.offer.availability.reason(now_ms);
         let mut value = json!(agent);
@@ -73,7 +71,7 @@ pub(super) fn overview(coordinator: &Coordinator) -> Value {
         value
     };
     json!({
-        "agents": coordinator.agent_views().into_iter().map(agent).collect::<Vec<_>>(),
+        "agents": views.agents().into_iter().map(agent).collect::<Vec<_>>(),
         "running": running.jobs,
         "queued": queue.jobs,
         "queued_total": queue.total,
@@ -81,9 +79,11 @@ pub(super) fn overview(coordinator: &Coordinator) -> Value {
     })
 }
 
-pub(super) async fn fleet(State(web): State<Web>, Visitor(caller): Visitor) -> JsonReply {
-    caller.require(Role::Viewer, "see the fleet")?;
-    let mut fleet = web.coordinator.read_consistent(overview).await?;
+pub(super) async fn fleet(
+    State(web): State<Web>,
+    Extension(caller): Extension<Caller>,
+) -> JsonReply {
+    let mut fleet = views::read(&web.coordinator, &caller, overview).await?;
     fleet["visitor"] = visitor(&caller);
     fleet["now_ms"] = web.coordinator.clock.now_ms().into();
     Ok(Json(fleet))
@@ -99,45 +99,43 @@ pub(super) struct JobsQuery {
 
 pub(super) async fn jobs(
     State(web): State<Web>,
-    Visitor(caller): Visitor,
+    Extension(caller): Extension<Caller>,
     Query(query): Query<JobsQuery>,
 ) -> JsonReply {
-    caller.require(Role::Viewer, "list jobs")?;
     let filter = JobFilter {
         phases: query.phase.into_iter().collect(),
         after: query.after.map(JobId),
         limit: query.limit,
         ..JobFilter::default()
     };
-    let page =
-        web.coordinator.read_consistent(move |coordinator| coordinator.job_page(&filter)).await?;
+    let page = views::read(&web.coordinator, &caller, move |views| views.page(&filter)).await?;
     Ok(Json(json!({
         "jobs": page.jobs, "total": page.total, "next": page.next, "visitor": visitor(&caller),
     })))
 }
 
 /// Returns the adapters and models of the visitor's jobs, and what their recipes call their inputs.
-pub(super) async fn results(State(web): State<Web>, Visitor(caller): Visitor) -> JsonReply {
-    caller.require(Role::Viewer, "list results")?;
+pub(super) async fn results(
+    State(web): State<Web>,
+    Extension(caller): Extension<Caller>,
+) -> JsonReply {
     let user = caller.user().filter(|_| !caller.is_admin()).map(ToString::to_string);
     let filter = JobFilter { results: true, user, ..JobFilter::default() };
-    let mut found = web
-        .coordinator
-        .read_consistent(move |coordinator| {
-            let page = coordinator.job_page(&filter);
-            let names = |job: &JobSummary| {
-                coordinator.state(|state| match state.job(job.id).map(|job| &job.spec.work) {
-                    Some(Work::Train { recipe }) => {
-                        json!({"model": recipe.model, "data": recipe.data.paths})
-                    }
-                    _ => Value::Null,
-                })
-            };
-            let names: BTreeMap<String, Value> =
-                page.jobs.iter().map(|job| (job.id.to_string(), names(job))).collect();
-            json!({"jobs": page.jobs, "total": page.total, "names": names})
-        })
-        .await?;
+    let mut found = views::read(&web.coordinator, &caller, move |views| {
+        let page = views.page(&filter);
+        let names = |job: &JobSummary| {
+            views.coordinator.state(|state| match state.job(job.id).map(|job| &job.spec.work) {
+                Some(Work::Train { recipe }) => {
+                    json!({"model": recipe.model, "data": recipe.data.paths})
+                }
+                _ => Value::Null,
+            })
+        };
+        let names: BTreeMap<String, Value> =
+            page.jobs.iter().map(|job| (job.id.to_string(), names(job))).collect();
+        json!({"jobs": page.jobs, "total": page.total, "names": names})
+    })
+    .await?;
     found["visitor"] = visitor(&caller);
     Ok(Json(found))
 }
@@ -168,10 +166,11 @@ pub(super) fn require(web: &Web, caller: &Caller, id: JobId, action: &str) -> Re
 }
 
 /// Returns a job with its latest evaluation and its expected end.
-pub(super) fn progress(coordinator: &Coordinator, id: JobId) -> Value {
+pub(super) fn progress(views: &Views<'_>, id: JobId) -> Value {
+    let coordinator = views.coordinator;
     let evaluations = coordinator.journal.evaluations(id);
     json!({
-        "job": coordinator.job_view(id),
+        "job": views.job(id),
         "eval_loss": evaluations.last,
         "eval_loss_best": evaluations.best,
         "expected_end_ms": coordinator.state(|state| state.job(id)?.ends_ms()),
@@ -180,30 +179,26 @@ pub(super) fn progress(coordinator: &Coordinator, id: JobId) -> Value {
 
 pub(super) async fn job(
     State(web): State<Web>,
-    Visitor(caller): Visitor,
+    Extension(caller): Extension<Caller>,
     Path(id): Path<u64>,
 ) -> JsonReply {
     let id = JobId(id);
     web.coordinator.node.read_barrier().await?;
     require(&web, &caller, id, "see its recipe and results")?;
-    let mut found = web
-        .coordinator
-        .read_consistent(move |coordinator| {
-            let liveness = coordinator.sessions.liveness();
-            let why =
-                coordinator.state(|state| Some(explain::job(state, &liveness, state.job(id)?)));
-            let mut log: Vec<LogLine> = coordinator.journal.log_tail(id).read_new().collect();
-            let count = log.len();
-            let log = log.split_off(count.saturating_sub(LOG_LINES));
-            let steps = coordinator.journal.steps(id);
-            let mut found = progress(coordinator, id);
-            found["explanation"] = json!(why);
-            found["log"] = json!(log);
-            found["log_lines"] = json!(count);
-            found["steps"] = json!(downsample(&steps));
-            found
-        })
-        .await?;
+    let mut found = views::read(&web.coordinator, &caller, move |views| {
+        let (coordinator, why) = (views.coordinator, views.explain(id).ok());
+        let mut log: Vec<LogLine> = coordinator.journal.log_tail(id).read_new().collect();
+        let count = log.len();
+        let log = log.split_off(count.saturating_sub(LOG_LINES));
+        let steps = coordinator.journal.steps(id);
+        let mut found = progress(views, id);
+        found["explanation"] = json!(why);
+        found["log"] = json!(log);
+        found["log_lines"] = json!(count);
+        found["steps"] = json!(downsample(&steps));
+        found
+    })
+    .await?;
     found["visitor"] = visitor(&caller);
     found["now_ms"] = web.coordinator.clock.now_ms().into();
     Ok(Json(found))
@@ -211,15 +206,13 @@ pub(super) async fn job(
 
 pub(super) async fn cancel(
     State(web): State<Web>,
-    Visitor(caller): Visitor,
+    Extension(caller): Extension<Caller>,
     Path(id): Path<u64>,
 ) -> JsonReply {
     let id = JobId(id);
-    caller.require(Role::Submitter, "cancel jobs")?;
+    caller.set_subject(id);
     web.coordinator.node.read_barrier().await?;
-    let allowed = web.coordinator.state(|state| caller.require_job(state, id, "cancel it"));
-    web.coordinator.audit(&caller.to_string(), "cancel", &id.to_string(), allowed.as_ref().err());
-    allowed?;
+    web.coordinator.state(|state| caller.require_job(state, id, "cancel it"))?;
     let now_ms = web.coordinator.clock.now_ms();
     web.coordinator.propose(&Command::Cancel { job: id, now_ms }).await?;
     Ok(Json(json!({"cancelled": id})))
@@ -228,13 +221,13 @@ pub(super) async fn cancel(
 /// Sends a file of a job's result.
 pub(super) async fn file(
     State(web): State<Web>,
-    Visitor(caller): Visitor,
+    Extension(caller): Extension<Caller>,
     Path((id, name)): Path<(u64, String)>,
 ) -> Result<Response, WebError> {
     let id = JobId(id);
     web.coordinator.node.read_barrier().await?;
     require(&web, &caller, id, "read its files")?;
-    let view = web.coordinator.read_consistent(move |coordinator| coordinator.job_view(id)).await?;
+    let view = views::read(&web.coordinator, &caller, move |views| views.job(id)).await?;
     let artifact = view.and_then(|view| view.artifact);
     let mut files = artifact.into_iter().flat_map(|artifact| artifact.files);
     let file = files.find(|file| file.name.as_str() == name);
@@ -300,24 +293,18 @@ fn spec(web: &Web, caller: &Caller, new: &NewJob) -> Result<JobSpec, Error> {
 /// Explains where a job would be placed now.
 pub(super) async fn plan(
     State(web): State<Web>,
-    Visitor(caller): Visitor,
+    Extension(caller): Extension<Caller>,
     Json(new): Json<NewJob>,
 ) -> JsonReply {
-    caller.require(Role::Viewer, "plan jobs")?;
     let spec = spec(&web, &caller, &new)?;
-    let plan = web.coordinator.read_consistent(move |coordinator| {
-        let (liveness, now_ms) = (coordinator.sessions.liveness(), coordinator.clock.now_ms());
-        coordinator.state(|state| explain::plan(state, &liveness, spec, now_ms))
-    });
-    Ok(Json(json!(plan.await?)))
+    Ok(Json(json!(views::read(&web.coordinator, &caller, |views| views.plan(spec)).await?)))
 }
 
 pub(super) async fn submit(
     State(web): State<Web>,
-    Visitor(caller): Visitor,
+    Extension(caller): Extension<Caller>,
     Json(new): Json<NewJob>,
 ) -> JsonReply {
-    caller.require(Role::Submitter, "submit jobs")?;
     let spec = spec(&web, &caller, &new)?;
     let ids = submit_all(&web, &caller, vec![spec]).await?;
     Ok(Json(json!({"id": ids.first()})))
@@ -325,16 +312,8 @@ pub(super) async fn submit(
 
 /// Submits jobs and returns their ids, or the first refusal.
 async fn submit_all(web: &Web, caller: &Caller, specs: Vec<JobSpec>) -> Result<Vec<JobId>, Error> {
-    let names = specs.iter().map(|spec| spec.name.as_str()).collect::<Vec<_>>().join(", ");
     let request = RequestId(uuid::Uuid::new_v4().to_string());
-    let now_ms = web.coordinator.clock.now_ms();
-    let files = input_files(&specs);
-    let command = Command::Submit { request, specs, now_ms };
-    let reply = web.coordinator.submit(files, &command).await;
-    web.coordinator.audit(&caller.to_string(), "submit", &names, reply.as_ref().err());
-    let Reply::Submitted(outcomes) = reply? else {
-        return Err(Error::Internal("a submission got an unexpected reply".into()));
-    };
+    let outcomes = submission::submit(&web.coordinator, caller, request, specs).await?;
     let id = |outcome| match outcome {
         Submitted::Accepted(id) => Ok(id),
         Submitted::Refused(why) => Err(Error::Invalid(why.summary)),
@@ -352,10 +331,9 @@ pub(super) struct Question {
 /// Submits a job for each answer, which is its file `answers.jsonl`.
 pub(super) async fn ask(
     State(web): State<Web>,
-    Visitor(caller): Visitor,
+    Extension(caller): Extension<Caller>,
     Json(Question { jobs, question }): Json<Question>,
 ) -> JsonReply {
-    caller.require(Role::Submitter, "submit jobs")?;
     if !(1..=COMPARED_RESULTS_MAX).contains(&jobs.len()) {
         let message = format!("{} results, expected 1 to {COMPARED_RESULTS_MAX}", jobs.len());
         return Err(Error::Invalid(message).into());
@@ -370,7 +348,7 @@ pub(super) async fn ask(
     let mut specs = Vec::new();
     for id in jobs.into_iter().map(JobId) {
         require(&web, &caller, id, "use its result")?;
-        let job = web.coordinator.job_view(id);
+        let job = Views::new(&web.coordinator, &caller).job(id);
         let result = job.and_then(|job| Some((job.artifact?, job.name, job.inputs, job.model)));
         let (artifact, name, inputs, model) =
             result.ok_or_else(|| Error::Invalid(format!("job {id} has no result")))?;
@@ -399,30 +377,32 @@ fn with_best(sweep: &SweepView) -> Value {
     value
 }
 
-pub(super) async fn sweeps(State(web): State<Web>, Visitor(caller): Visitor) -> JsonReply {
-    caller.require(Role::Viewer, "list sweeps")?;
-    let sweeps = web.coordinator.read_consistent(sweeps::list).await?;
+pub(super) async fn sweeps(
+    State(web): State<Web>,
+    Extension(caller): Extension<Caller>,
+) -> JsonReply {
+    let sweeps = views::read(&web.coordinator, &caller, |views| views.sweeps()).await?;
     let sweeps: Vec<Value> = sweeps.iter().map(with_best).collect();
     Ok(Json(json!({"sweeps": sweeps, "visitor": visitor(&caller)})))
 }
 
 pub(super) async fn sweep(
     State(web): State<Web>,
-    Visitor(caller): Visitor,
+    Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
 ) -> JsonReply {
-    caller.require(Role::Viewer, "see sweeps")?;
-    let mut found = web.coordinator.read_consistent(move |coordinator| -> Result<Value, Error> {
-        let sweep = sweeps::get(coordinator, &name)?;
+    let mut found = views::read(&web.coordinator, &caller, move |views| -> Result<Value, Error> {
+        let sweep = views.sweep(&name)?;
         let filter = JobFilter { sweep: Some(name), ..JobFilter::default() };
-        let jobs = coordinator.job_page(&filter).jobs;
+        let jobs = views.page(&filter).jobs;
         let curve = |job: &JobSummary| {
-            let steps = coordinator.journal.steps(job.id);
+            let steps = views.coordinator.journal.steps(job.id);
             let value =
                 |step: &StepMetrics| Some(json!([step.step, *step.extra.get(&sweep.metric)?]));
             (job.id.to_string(), steps.iter().filter_map(value).collect::<Vec<_>>())
         };
-        let curves: BTreeMap<String, Vec<Value>> = jobs.iter().map(curve).collect();
+        let readable = jobs.iter().filter(|job| views.can_read(job.id));
+        let curves: BTreeMap<String, Vec<Value>> = readable.map(curve).collect();
         let ranked = sweep.ranked();
         Ok(json!({"sweep": with_best(&sweep), "ranked": ranked, "jobs": jobs, "curves": curves}))
     })
@@ -433,11 +413,9 @@ pub(super) async fn sweep(
 
 pub(super) async fn change_sweep(
     State(web): State<Web>,
-    Visitor(caller): Visitor,
+    Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Json(change): Json<SweepChange>,
 ) -> JsonReply {
-    let changed = sweeps::apply(&web.coordinator, &caller, name.clone(), change).await;
-    web.coordinator.audit(&caller.to_string(), "change sweep", &name, changed.as_ref().err());
-    Ok(Json(json!(changed?)))
+    Ok(Json(json!(sweeps::apply(&web.coordinator, &caller, name, change).await?)))
 }

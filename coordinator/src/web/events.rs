@@ -3,21 +3,21 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::extract::{Path, Query, State};
 use axum::response::Sse;
 use axum::response::sse::Event;
-use fleetune_shared::{JobId, Role, StepMetrics};
+use fleetune_shared::{JobId, StepMetrics};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::api::{self, downsample, require};
-use super::visitor::Visitor;
 use super::{Web, WebError};
-use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::journal::LogLine;
+use crate::requests::{Caller, Views, views};
 
 /// Interval between two events. A stream that is silent for longer is broken.
 const EVENT_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,8 +35,9 @@ fn event(name: &str, data: &Value) -> Event {
 /// `None`.
 fn stream<S, F>(
     web: &Web,
+    caller: Caller,
     mut state: S,
-    next: impl Fn(Web, S) -> F + Send + 'static,
+    next: impl Fn(Web, Caller, S) -> F + Send + 'static,
 ) -> Result<Events, WebError>
 where
     S: Send + 'static,
@@ -52,7 +53,9 @@ where
                 () = web.coordinator.stopping.cancelled() => return,
                 _ = ticks.tick() => {}
             }
-            let Some((after, mut events)) = next(web.clone(), state).await else { return };
+            let Some((after, mut events)) = next(web.clone(), caller.clone(), state).await else {
+                return;
+            };
             state = after;
             if events.is_empty() {
                 events.push(Event::default().event("alive").data(""));
@@ -70,11 +73,10 @@ where
 /// Sends the state of the fleet after every change.
 pub(super) async fn fleet(
     State(web): State<Web>,
-    Visitor(caller): Visitor,
+    Extension(caller): Extension<Caller>,
 ) -> Result<Events, WebError> {
-    caller.require(Role::Viewer, "see the fleet")?;
-    stream(&web, Value::Null, |web, before| async move {
-        let now = web.coordinator.read_consistent(api::overview).await.ok()?;
+    stream(&web, caller, Value::Null, |web, caller, before| async move {
+        let now = views::read(&web.coordinator, &caller, api::overview).await.ok()?;
         if now == before {
             return Some((before, Vec::new()));
         }
@@ -95,7 +97,7 @@ pub(super) struct After {
 /// Sends a job after every change, and its new steps and log lines.
 pub(super) async fn job(
     State(web): State<Web>,
-    Visitor(caller): Visitor,
+    Extension(caller): Extension<Caller>,
     Path(id): Path<u64>,
     Query(after): Query<After>,
 ) -> Result<Events, WebError> {
@@ -109,8 +111,8 @@ pub(super) async fn job(
         step: after.step,
         shown: Value::Null,
     };
-    stream(&web, follower, move |web, mut follower| async move {
-        let next = move |coordinator: &Coordinator| {
+    stream(&web, caller, follower, move |web, caller, mut follower| async move {
+        let next = move |views: &Views<'_>| {
             let mut events = Vec::new();
             let steps = follower.steps();
             if !steps.is_empty() {
@@ -120,14 +122,14 @@ pub(super) async fn job(
             if !lines.is_empty() {
                 events.push(event("log", &json!(lines)));
             }
-            let job = api::progress(coordinator, id);
+            let job = api::progress(views, id);
             if job != follower.shown {
                 events.push(event("job", &job));
                 follower.shown = job;
             }
             (follower, events)
         };
-        web.coordinator.read_consistent(next).await.ok()
+        views::read(&web.coordinator, &caller, next).await.ok()
     })
 }
 

@@ -2,22 +2,20 @@
 
 use std::fmt::Write;
 
+use axum::Extension;
 use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
-use fleetune_shared::Role;
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
 
-use super::visitor::Visitor;
 use super::{Web, WebError};
-use crate::coordinator::Coordinator;
+use crate::requests::{Caller, Views, views};
 
 pub(super) async fn metrics(
     State(web): State<Web>,
-    Visitor(caller): Visitor,
+    Extension(caller): Extension<Caller>,
 ) -> Result<impl IntoResponse, WebError> {
-    caller.require(Role::Viewer, "read metrics")?;
-    let text = web.coordinator.read_consistent(collect).await?;
+    let text = views::read(&web.coordinator, &caller, collect).await?;
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text))
 }
 
@@ -38,18 +36,18 @@ fn gauge(text: &mut String, name: &str, help: &str, samples: impl IntoIterator<I
     }
 }
 
-fn collect(coordinator: &Coordinator) -> String {
-    let agents = coordinator.agent_views();
-    let running = coordinator.job_page(&JobFilter {
+fn collect(views: &Views<'_>) -> String {
+    let agents = views.agents();
+    let running = views.page(&JobFilter {
         phases: vec![JobPhase::Running, JobPhase::Assigned],
         ..JobFilter::default()
     });
     let count = |phase: JobPhase| {
         let none = JobFilter { phases: vec![phase], limit: Some(0), ..JobFilter::default() };
-        (vec![("phase", phase.as_str().to_owned())], coordinator.job_page(&none).total as f64)
+        (vec![("phase", phase.as_str().to_owned())], views.page(&none).total as f64)
     };
-    let oldest = coordinator.queue(1_000).jobs.iter().map(|job| job.submitted_ms).min();
-    let now_ms = coordinator.clock.now_ms();
+    let oldest = views.queue(1_000).jobs.iter().map(|job| job.submitted_ms).min();
+    let now_ms = views.coordinator.clock.now_ms();
     let waiting = oldest.map_or(0.0, |ms| now_ms.saturating_sub(ms) as f64 / 1e3);
     let mut text = String::new();
     gauge(&mut text, "jobs", "Jobs by phase.", JobPhase::ALL.map(count));

@@ -7,27 +7,29 @@
 //!   Prometheus ── /metrics ────▶ metrics
 //! ```
 //!
-//! A coordinator on a loopback address serves everybody on its machine. Any other requires a token,
-//! which the browser keeps as a cookie.
+//! Every route needs a rule in `gate/routes.rs`. A browser keeps its token as a cookie.
 
 mod api;
 mod events;
 mod metrics;
 mod pages;
-mod visitor;
+mod sign_in;
 
 use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::{HeaderValue, header};
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use tokio::sync::Semaphore;
+use tonic::{Code, Status};
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+
+pub(crate) use sign_in::COOKIE;
 
 /// Maximum number of open event streams.
 const STREAMS_MAX: usize = 1024;
@@ -44,8 +46,8 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
     let web = Web { coordinator, streams: Arc::new(Semaphore::new(STREAMS_MAX)) };
     pages::router()
         .route("/metrics", get(metrics::metrics))
-        .route("/api/login", post(visitor::login))
-        .route("/api/logout", post(visitor::logout))
+        .route("/api/login", post(sign_in::login))
+        .route("/api/logout", post(sign_in::logout))
         .route("/api/fleet", get(api::fleet))
         .route("/api/jobs", get(api::jobs).post(api::submit))
         .route("/api/jobs/{id}", get(api::job))
@@ -76,7 +78,7 @@ async fn add_security_headers(request: Request, next: Next) -> Response {
     response
 }
 
-/// Error of a request, as JSON: `{"error": {"message": …}}`.
+/// Error of a request.
 struct WebError(Error);
 
 impl<E: Into<Error>> From<E> for WebError {
@@ -87,20 +89,22 @@ impl<E: Into<Error>> From<E> for WebError {
 
 impl IntoResponse for WebError {
     fn into_response(self) -> Response {
-        use axum::http::StatusCode;
-        use tonic::Code;
-        let status = tonic::Status::from(self.0);
-        let code = match status.code() {
-            Code::NotFound => StatusCode::NOT_FOUND,
-            Code::PermissionDenied => StatusCode::FORBIDDEN,
-            Code::Unauthenticated => StatusCode::UNAUTHORIZED,
-            Code::InvalidArgument => StatusCode::BAD_REQUEST,
-            Code::FailedPrecondition | Code::AlreadyExists => StatusCode::CONFLICT,
-            Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-            Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-            _ => StatusCode::INTERNAL_SERVER_ERROR,
-        };
-        let body = serde_json::json!({"error": {"message": status.message()}});
-        (code, axum::Json(body)).into_response()
+        error_response(self.0.into())
     }
+}
+
+/// Returns an error as JSON: `{"error": {"message": …}}`. The gate finds it among the extensions.
+pub(crate) fn error_response(status: Status) -> Response {
+    let code = match status.code() {
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::InvalidArgument => StatusCode::BAD_REQUEST,
+        Code::FailedPrecondition | Code::AlreadyExists => StatusCode::CONFLICT,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    let body = serde_json::json!({"error": {"message": status.message()}});
+    (code, axum::Extension(status), axum::Json(body)).into_response()
 }

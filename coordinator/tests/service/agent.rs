@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use fleetune_proto::Client;
 use fleetune_proto::v1::{
     self, agent_message, agents_client::AgentsClient, coordinator_message::Message, report::Change,
 };
@@ -47,8 +48,19 @@ impl FakeAgent {
     pub(crate) async fn join_as(
         rig: &Rig,
         name: &str,
-        (key, instance): (&str, u64),
+        folder: (&str, u64),
         vram: ByteSize,
+        active: &[(u64, u32)],
+    ) -> Result<Self, Status> {
+        Self::join_by(&rig.client(), name, folder, offer(vram), active).await
+    }
+
+    /// Joins over the connection of a client, which may have a certificate.
+    pub(crate) async fn join_by(
+        client: &Client,
+        name: &str,
+        (key, instance): (&str, u64),
+        offer: Offer,
         active: &[(u64, u32)],
     ) -> Result<Self, Status> {
         let (sender, receiver) = mpsc::channel(64);
@@ -56,7 +68,7 @@ impl FakeAgent {
             name: name.into(),
             key: key.into(),
             version: "test".into(),
-            offer: Some(offer(vram).into()),
+            offer: Some(offer.into()),
             active: active
                 .iter()
                 .map(|&(job, attempt)| v1::ActiveAttempt { job, attempt })
@@ -66,7 +78,7 @@ impl FakeAgent {
         };
         let message = Some(agent_message::Message::Hello(hello));
         sender.send(v1::AgentMessage { message }).await.unwrap();
-        let mut client = AgentsClient::new(rig.client().channel());
+        let mut client = AgentsClient::new(client.channel());
         let stream = client.session(ReceiverStream::new(receiver)).await?.into_inner();
         let mut agent = Self { sender, stream, sequence: 0 };
         match agent.next().await {

@@ -1,5 +1,6 @@
 //! The coordinator as users and agents use it: real gRPC, a real log on disk, and a fake agent.
 
+mod access;
 mod agent;
 mod blobs;
 mod jobs;

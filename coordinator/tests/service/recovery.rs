@@ -109,3 +109,15 @@ async fn a_database_put_back_from_a_copy_loses_no_result_since() {
     }
     rig.stop().await;
 }
+
+#[tokio::test]
+async fn an_assignment_that_is_not_taken_up_is_sent_again() {
+    let rig = Rig::start_with_lease(std::time::Duration::from_secs(3)).await;
+    let client = rig.client();
+    let spec = crate::rig::spec(&client, rig.folder.path(), "ignored").await;
+    let mut agent = FakeAgent::join(&rig, "a", GIB).await;
+    crate::rig::submit(&client, "r", spec).await.unwrap();
+    let first = agent.started().await;
+    agent.live(GIB, std::time::Duration::from_secs(7)).await;
+    assert_eq!(agent.started().await, first);
+}

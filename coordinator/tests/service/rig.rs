@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use fleetune_coordinator::{ServeError, Settings, serve};
 use fleetune_proto::client::Outcome;
-use fleetune_proto::{Client, ClientError};
+use fleetune_proto::{Client, ClientError, Login};
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, ByteSize, FileName, Input, InputRole, JobId, JobSpec,
     ModelSpec, Recipe, RequestId, Work,
@@ -32,9 +32,18 @@ impl Rig {
     }
 
     pub(crate) async fn start_with_lease(lease: Duration) -> Self {
+        Self::start_at("127.0.0.1:0", lease).await
+    }
+
+    /// Starts a coordinator with TLS and tokens. Its clients use a loopback address.
+    pub(crate) async fn start_secured() -> Self {
+        Self::start_at("0.0.0.0:0", Duration::from_secs(600)).await
+    }
+
+    async fn start_at(listen: &str, lease: Duration) -> Self {
         let folder = TempDir::new().unwrap();
         let settings = Settings {
-            listen: "127.0.0.1:0".parse().unwrap(),
+            listen: listen.parse().unwrap(),
             heartbeat: Duration::from_millis(50),
             lease,
             snapshot_entries: 20,
@@ -72,8 +81,23 @@ impl Rig {
         Self::start_in(folder, settings).await
     }
 
+    /// Returns a client that may do everything.
     pub(crate) fn client(&self) -> Client {
-        Client::connect(&self.address.to_string()).unwrap()
+        match self.login() {
+            Some(login) => Client::connect_with(&login.address, login.credentials()).unwrap(),
+            None => Client::connect(&self.address.to_string()).unwrap(),
+        }
+    }
+
+    /// Returns the login of a secured coordinator's admin.
+    pub(crate) fn login(&self) -> Option<Login> {
+        Login::read(&Login::path_in(self.folder.path())).unwrap()
+    }
+
+    /// Returns the lines of the audit log.
+    pub(crate) fn audit(&self) -> Vec<serde_json::Value> {
+        let text = std::fs::read_to_string(self.folder.path().join("audit.jsonl")).unwrap();
+        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     pub(crate) fn settings(&self) -> Settings {

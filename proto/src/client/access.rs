@@ -52,18 +52,63 @@ impl Client {
         agent_key: &str,
         join_secret: Option<&str>,
     ) -> Result<AgentCertificate, ClientError> {
+        self.request_certificate(agent, agent_key, join_secret.unwrap_or_default(), &[]).await
+    }
+
+    /// Requests a certificate as [`Self::enroll`] does, and names the admission by the hash of its
+    /// join token. After a join in this way, the key alone renews no certificate.
+    ///
+    /// # Errors
+    /// As [`Self::enroll`].
+    pub async fn enroll_with_token_hash(
+        &self,
+        agent: &AgentName,
+        agent_key: &str,
+        join_secret: Option<&str>,
+        token_hash: [u8; 32],
+    ) -> Result<AgentCertificate, ClientError> {
+        self.request_certificate(agent, agent_key, join_secret.unwrap_or_default(), &token_hash)
+            .await
+    }
+
+    async fn request_certificate(
+        &self,
+        agent: &AgentName,
+        agent_key: &str,
+        join_secret: &str,
+        token_hash: &[u8],
+    ) -> Result<AgentCertificate, ClientError> {
         let key = AgentKey::generate()
             .map_err(|error| ClientError::new(ErrorCode::Internal, error.to_string()))?;
         let message = v1::EnrollRequest {
             agent: agent.to_string(),
             key: agent_key.into(),
-            token: join_secret.unwrap_or_default().into(),
+            token: join_secret.into(),
+            token_hash: token_hash.to_vec(),
             public_key: key.public(),
         };
         let reply =
             self.call_with_retry(|| async { self.access().enroll(message.clone()).await }).await?;
         let valid = Duration::from_millis(reply.valid_ms);
         Ok(AgentCertificate { chain: reply.chain, key: key.to_pem(), valid })
+    }
+
+    /// Returns whether a certificate with this name and admission counts. Sends one request without
+    /// retries. A coordinator of release 1ada988 cannot tell, which counts as yes.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn is_admitted(
+        &self,
+        agent: &AgentName,
+        admission: Option<String>,
+    ) -> Result<bool, ClientError> {
+        let message = v1::CheckAgentRequest { agent: agent.to_string(), admission };
+        match self.access().check_agent(message).await {
+            Ok(reply) => Ok(reply.into_inner().admitted),
+            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(true),
+            Err(status) => Err(ClientError::from_status(&status, self.address())),
+        }
     }
 
     /// Returns the name and role of this client's user. The name is empty if the coordinator does

@@ -83,6 +83,13 @@ impl Blobs for Flaky {
         Ok(Response::new(v1::PutReply {}))
     }
 
+    async fn outline(
+        &self,
+        request: Request<v1::OutboardRequest>,
+    ) -> Result<Response<v1::OutboardReply>, Status> {
+        self.outboard(request).await
+    }
+
     async fn outboard(
         &self,
         request: Request<v1::OutboardRequest>,

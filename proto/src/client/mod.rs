@@ -23,6 +23,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use tokio::sync::Notify;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -55,6 +56,8 @@ pub struct Client {
     answered: Arc<AtomicBool>,
     /// Id of the upload that this client's blobs belong to; empty for none.
     upload: Arc<str>,
+    /// Signalled when the server refuses the certificate of this client.
+    refused: Arc<Notify>,
 }
 
 /// Channel to a server, with the proof of the client's identity.
@@ -157,7 +160,20 @@ impl Client {
             false => format!("{scheme}://{address}"),
         };
         let connection = Arc::new(RwLock::new(Connection::open(&url, server, credentials)?));
-        Ok(Self { connection, address: url.into(), answered: Arc::default(), upload: "".into() })
+        let (answered, refused) = Default::default();
+        Ok(Self { connection, address: url.into(), answered, upload: "".into(), refused })
+    }
+
+    /// Takes note of a failed request on [`Client::channel`], as the typed methods do by themselves.
+    pub fn note_failure(&self, status: &Status) {
+        if unreachable::is_refused_certificate(status) {
+            self.refused.notify_one();
+        }
+    }
+
+    /// Waits until the server has refused the certificate of this client or of one of its clones.
+    pub async fn certificate_refused(&self) {
+        self.refused.notified().await;
     }
 
     /// Uses other credentials for new connections of this client and all its clones. Requests in

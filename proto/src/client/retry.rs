@@ -44,6 +44,7 @@ impl RetryPolicy {
         client: &Client,
         status: &Status,
     ) -> Result<(), ClientError> {
+        client.note_failure(status);
         let limit =
             if client.answered.load(Ordering::Relaxed) { RECONNECT_PERIOD } else { CONNECT_PERIOD };
         let since = *self.since.get_or_insert_with(Instant::now);

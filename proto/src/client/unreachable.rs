@@ -56,6 +56,12 @@ pub(super) fn is_tls_failure(status: &Status) -> bool {
     false
 }
 
+/// Returns whether the server ended the handshake, which it does for a certificate that it refuses.
+pub(super) fn is_refused_certificate(status: &Status) -> bool {
+    let mut causes = std::iter::successors(status.source(), |error| (*error).source());
+    causes.any(|error| error.to_string().contains("received fatal alert"))
+}
+
 /// Explains an error message of rustls.
 fn tls_failure(text: &str) -> Option<&'static str> {
     let known = [
@@ -63,7 +69,10 @@ fn tls_failure(text: &str) -> Option<&'static str> {
             "UnknownIssuer",
             "it belongs to another fleet than the token; ask its admin for a new one",
         ),
-        ("CertificateExpired", "this agent's certificate has expired and must be renewed first"),
+        (
+            "CertificateExpired",
+            "by its clock, this agent's certificate has expired or is not valid yet",
+        ),
         ("certificate expired", "its certificate has expired; is this machine's clock right?"),
         (
             "certificate not valid yet",

@@ -27,6 +27,8 @@ const CLOCK_TOLERANCE: Duration = Duration::from_secs(3600);
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Start of the URI in a certificate that contains the agent's name.
 const AGENT_URI: &str = "fleetune:agent:";
+/// Start of the URI that contains the id of the agent's admission.
+const ADMISSION_URI: &str = "fleetune:admission:";
 
 /// Error of a certificate authority.
 #[derive(Debug, Error)]
@@ -45,6 +47,7 @@ pub struct Authority {
     /// The authority's certificate as PEM.
     pem: String,
     fingerprint: Fingerprint,
+    is_new: bool,
 }
 
 /// Hides the private key.
@@ -65,15 +68,15 @@ impl Authority {
             let path = path.to_owned();
             move |source| TlsError::Io { path, source }
         };
-        let key = match fs::read_to_string(&key_path) {
-            Ok(text) => KeyPair::from_pem(&text)?,
+        let (key, is_new) = match fs::read_to_string(&key_path) {
+            Ok(text) => (KeyPair::from_pem(&text)?, false),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
                 let pem = authority_params().self_signed(&key)?.pem();
                 // The key is written last: without it, both files are created again.
                 write_private(&pem_path, &pem).map_err(io(&pem_path))?;
                 write_private(&key_path, &key.serialize_pem()).map_err(io(&key_path))?;
-                key
+                (key, true)
             }
             Err(error) => return Err(io(&key_path)(error)),
         };
@@ -81,7 +84,13 @@ impl Authority {
         let der = CertificateDer::from_pem_slice(pem.as_bytes());
         let der = der.map_err(|_| TlsError::Certificate(pem_path))?;
         let issuer = Issuer::new(authority_params(), key);
-        Ok(Self { issuer, fingerprint: Fingerprint::of(&der), pem })
+        Ok(Self { issuer, fingerprint: Fingerprint::of(&der), pem, is_new })
+    }
+
+    /// Returns whether [`Self::open`] has just created the authority.
+    #[must_use]
+    pub fn is_new(&self) -> bool {
+        self.is_new
     }
 
     /// Returns the fingerprint by which clients recognise the fleet.
@@ -117,7 +126,24 @@ impl Authority {
         public_key: &[u8],
         now: SystemTime,
     ) -> Result<String, TlsError> {
+        self.certify_admission(agent, None, public_key, now)
+    }
+
+    /// Issues a certificate as [`Self::certify`] does, with the id of the agent's admission.
+    ///
+    /// # Errors
+    /// The certificate cannot be issued.
+    pub fn certify_admission(
+        &self,
+        agent: &AgentName,
+        admission: Option<&str>,
+        public_key: &[u8],
+        now: SystemTime,
+    ) -> Result<String, TlsError> {
         let mut params = CertificateParams::new([AGENT.to_owned()])?;
+        if let Some(id) = admission {
+            params.subject_alt_names.push(SanType::URI(format!("{ADMISSION_URI}{id}").try_into()?));
+        }
         let uri = format!("{AGENT_URI}{agent}").try_into()?;
         params.subject_alt_names.push(SanType::URI(uri));
         params.distinguished_name = name(agent.as_str());
@@ -211,9 +237,19 @@ pub fn agent_server_config(chain: &str, key: &str) -> ServerTlsConfig {
 /// Returns the agent's name in a verified client certificate.
 #[must_use]
 pub fn agent_of(certificate: &CertificateDer<'_>) -> Option<AgentName> {
+    uri_in(certificate, AGENT_URI)?.parse().ok()
+}
+
+/// Returns the id of the admission that a verified client certificate was issued for. Certificates
+/// of release 1ada988 have none.
+#[must_use]
+pub fn admission_of(certificate: &CertificateDer<'_>) -> Option<String> {
+    uri_in(certificate, ADMISSION_URI)
+}
+
+fn uri_in(certificate: &CertificateDer<'_>, prefix: &str) -> Option<String> {
     let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
-    let mut names = certificate.valid_uri_names().filter_map(|uri| uri.strip_prefix(AGENT_URI));
-    names.next()?.parse().ok()
+    certificate.valid_uri_names().find_map(|uri| Some(uri.strip_prefix(prefix)?.to_owned()))
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use tonic::transport::{ClientTlsConfig, Identity};
 
 pub use authority::{
-    AGENT_CERTIFICATE, AgentKey, Authority, TlsError, agent_of, agent_server_config,
+    AGENT_CERTIFICATE, AgentKey, Authority, TlsError, admission_of, agent_of, agent_server_config,
 };
 pub use fingerprint::Fingerprint;
 pub use token::{Token, TokenError, TokenKind, hash_secret};

@@ -21,7 +21,7 @@ const CACHE_BYTES: u64 = 64 << 20;
 /// Time to wait for sled's lock. After the last handle is dropped, sled's threads hold the file and
 /// its lock until they have finished their queue, which takes milliseconds. If the lock is held for
 /// longer, another process owns it.
-const LOCK_WITHIN: Duration = Duration::from_secs(1);
+const LOCK_WITHIN: Duration = Duration::from_secs(3);
 
 /// Key for the number of the last batch, which is written with every batch.
 const SEQUENCE: &[u8] = b"sequence";

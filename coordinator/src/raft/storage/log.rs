@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use protobuf::Message as _;
-use raft::prelude::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
+use raft::prelude::{ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage, util};
 use serde::{Deserialize, Serialize};
 
@@ -35,8 +35,8 @@ pub(crate) struct Identity {
     pub(crate) node: u64,
 }
 
-/// Version of the data in the log and its snapshots. Raise it when older data cannot be read.
-const FORMAT: u32 = 2;
+/// Version of the data in the log and its snapshots. Older ones are migrated at the start.
+const FORMAT: u32 = 3;
 
 /// Identity as it is stored, with the format of everything else in the store.
 #[derive(Serialize, Deserialize)]
@@ -52,6 +52,7 @@ struct StoredIdentity {
 pub(crate) struct Log<S> {
     store: S,
     identity: Identity,
+    format: u32,
     /// Its commit index may be newer than the one on disk. The next batch writes it.
     hard_state: HardState,
     conf_state: ConfState,
@@ -65,15 +66,16 @@ pub(crate) struct Log<S> {
 }
 
 impl<S: KeyValue> Log<S> {
-    /// Reads the log. Returns the store as an inner error if it is empty.
+    /// Reads the log, which may have an older format. Returns the store as an inner error if it is
+    /// empty.
     pub(crate) fn open(store: S) -> Result<Result<Self, S>, StorageError> {
         let Some(identity) = record::get(&store, IDENTITY)? else {
             return Ok(Err(store));
         };
         let StoredIdentity { identity, format } = serde_json::from_slice(&identity)
             .map_err(|error| store.damaged(format!("its identity: {error}")))?;
-        if format != FORMAT {
-            return Err(store.other_format(format.max(1), FORMAT));
+        if format > FORMAT {
+            return Err(store.other_format(format, FORMAT));
         }
         let hard_state: HardState = message(&store, HARD_STATE)?;
         let conf_state: ConfState = message(&store, CONF_STATE)?;
@@ -106,6 +108,7 @@ impl<S: KeyValue> Log<S> {
         Ok(Ok(Self {
             store,
             identity,
+            format: format.max(1),
             hard_state,
             conf_state,
             snapshot,
@@ -119,14 +122,40 @@ impl<S: KeyValue> Log<S> {
     /// Creates a cluster of `voters` in an empty store. The log starts with a snapshot of the empty
     /// state, so that nodes that join later also start from a snapshot.
     pub(crate) fn bootstrap(
-        mut store: S,
+        store: S,
         identity: Identity,
         voters: &[u64],
         state: &[u8],
     ) -> Result<Self, StorageError> {
         let conf_state = ConfState::from((voters.to_vec(), Vec::new()));
         let hard_state = HardState { term: 1, commit: 1, ..HardState::default() };
-        let mut snapshot = SnapshotMetadata { index: 1, term: 1, ..SnapshotMetadata::default() };
+        Self::create(store, identity, (hard_state, conf_state), 1, state)
+    }
+
+    /// Creates a log in an empty store that continues this one, in today's format. `state` is the
+    /// state after all entries.
+    pub(crate) fn continue_in(&self, store: S, state: &[u8]) -> Result<Self, StorageError> {
+        let hard_state = HardState { commit: self.last(), ..self.hard_state.clone() };
+        let term = self.entries.back().map_or(self.snapshot.term, |entry| entry.term);
+        Self::create(
+            store,
+            self.identity.clone(),
+            (hard_state, self.conf_state.clone()),
+            term,
+            state,
+        )
+    }
+
+    /// Writes a log that has only a snapshot, at the commit index and of `term`, in one batch.
+    fn create(
+        mut store: S,
+        identity: Identity,
+        (hard_state, conf_state): (HardState, ConfState),
+        term: u64,
+        state: &[u8],
+    ) -> Result<Self, StorageError> {
+        let index = hard_state.commit;
+        let mut snapshot = SnapshotMetadata { index, term, ..SnapshotMetadata::default() };
         snapshot.set_conf_state(conf_state.clone());
 
         let mut batch = Vec::new();
@@ -137,11 +166,12 @@ impl<S: KeyValue> Log<S> {
         put_message(&mut batch, HARD_STATE, &hard_state);
         put_message(&mut batch, CONF_STATE, &conf_state);
         put_message(&mut batch, SNAPSHOT, &snapshot);
-        record::put(&mut batch, &snapshot_key(1), state);
+        record::put(&mut batch, &snapshot_key(index), state);
         store.write(&batch)?;
         Ok(Self {
             store,
             identity,
+            format: FORMAT,
             hard_state,
             conf_state,
             snapshot,
@@ -154,6 +184,16 @@ impl<S: KeyValue> Log<S> {
 
     pub(crate) fn identity(&self) -> &Identity {
         &self.identity
+    }
+
+    pub(crate) fn format(&self) -> u32 {
+        self.format
+    }
+
+    /// Returns the commands after the snapshot.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = &[u8]> {
+        let normal = self.entries.iter().filter(|it| it.get_entry_type() == EntryType::EntryNormal);
+        normal.map(|entry| &entry.data[..]).filter(|data| !data.is_empty())
     }
 
     pub(crate) fn snapshot_index(&self) -> u64 {
@@ -367,14 +407,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_of_an_older_format_is_refused_with_the_way_out() {
+    fn data_of_a_newer_format_is_refused_with_the_way_out() {
         let folder = tempfile::tempdir().unwrap();
         let mut store = Database::open(folder.path()).unwrap();
         let mut batch = Vec::new();
-        record::put(&mut batch, IDENTITY, br#"{"cluster":"lab","node":1}"#);
+        record::put(&mut batch, IDENTITY, br#"{"cluster":"lab","node":1,"format":4}"#);
         store.write(&batch).unwrap();
         let error = Log::open(store).unwrap_err().to_string();
-        assert!(error.contains("has format 1, expected 2"), "{error}");
-        assert!(error.contains("pull their results"), "{error}");
+        assert!(error.contains("has format 4, expected at most 3"), "{error}");
+        assert!(error.contains("Start that version"), "{error}");
     }
 }

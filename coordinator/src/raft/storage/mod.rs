@@ -47,18 +47,18 @@ pub(crate) enum StorageError {
         /// Description of the damage.
         what: String,
     },
-    /// Another version of Fleetune wrote the data.
+    /// A newer version of Fleetune wrote the data.
     #[error(
-        "the database at {path} has format {found}, expected {expected}: another version of Fleetune \
-         wrote it. Nothing was changed. Start that version, let its jobs end and pull their results; \
-         then move the folder aside (mv {path} {path}.old) and start this version"
+        "the database at {path} has format {found}, expected at most {expected}: a newer version of \
+         Fleetune wrote it. Nothing was changed. Start that version, or put back the folder \
+         {path}.format-{expected} that its upgrade kept"
     )]
     OtherFormat {
         /// Folder of the database.
         path: PathBuf,
         /// Format of the data.
         found: u32,
-        /// Format that this version reads.
+        /// Format that this version writes.
         expected: u32,
     },
     /// The disk is too full for the batch. No data is lost, and the same batch can be written

@@ -8,21 +8,25 @@
 //! verified against the hash before it is sent. The server does not use the GPU, so it continues
 //! while the owner uses the GPU.
 
+mod peer;
+
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use fleetune_blobs::{StoredBlob, StoredError};
-use fleetune_proto::blob::{ChunkStream, read_hash, stream_blob};
+use fleetune_proto::blob::{read_hash, stream_blob};
 use fleetune_proto::tls::{Credentials, Proof, agent_server_config};
 use fleetune_proto::v1;
 use fleetune_proto::v1::blobs_server::{Blobs, BlobsServer};
-use fleetune_proto::{ConnectionLimits, Incoming};
+use fleetune_proto::{Client, ConnectionLimits, Incoming};
 use fleetune_shared::BlobHash;
 use nix::sys::resource::{Resource, getrlimit};
 use tokio::net::{TcpListener, UdpSocket, lookup_host};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::spawn_blocking;
+use tokio_stream::{Stream, StreamExt};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::{self, Server};
 use tonic::{Request, Response, Status, Streaming};
@@ -31,6 +35,7 @@ use tracing::{error, info, warn};
 use crate::AgentError;
 use crate::cache::Cache;
 use crate::settings::ShareSettings;
+use peer::Peer;
 
 /// Maximum number of concurrent transfers. Further clients must retry. The limit is low, because a
 /// workstation's network is slower than a server's.
@@ -45,11 +50,10 @@ pub(crate) struct Share {
 }
 
 impl Share {
-    /// Starts the server. `coordinator` is the coordinator's URL, used to find the address that
-    /// other agents can reach. With `credentials`, only agents of the same fleet can connect.
+    /// Starts the server. With `credentials`, it serves only agents that the coordinator admits.
     pub(crate) async fn open(
         settings: &ShareSettings,
-        coordinator: &str,
+        coordinator: &Client,
         cache: Arc<Cache>,
         credentials: Option<watch::Receiver<Credentials>>,
     ) -> Result<Self, AgentError> {
@@ -59,7 +63,7 @@ impl Share {
         let bound = listener.local_addr().map_err(fail)?;
         let address = match &settings.advertised {
             Some(address) => address.clone(),
-            None => advertised(bound, coordinator).await.map_err(AgentError::ShareAs)?,
+            None => advertised(bound, coordinator.address()).await.map_err(AgentError::ShareAs)?,
         };
         if !bound.ip().is_loopback() && credentials.is_none() {
             warn!("any client of {bound} that knows a blob's hash can fetch it from the cache");
@@ -67,7 +71,8 @@ impl Share {
         info!("models and data are shared at {address}");
         let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(now, _)| now);
         let limits = ConnectionLimits::for_file_limit(files);
-        let service = BlobServer { cache, transfers: Arc::new(Semaphore::new(TRANSFERS_MAX)) };
+        let transfers = Arc::new(Semaphore::new(TRANSFERS_MAX));
+        let service = BlobServer { cache, transfers, coordinator: coordinator.clone() };
         let listener = listener.into_std().map_err(fail)?;
         let server = tokio::spawn(async move {
             // Jobs do not depend on this server.
@@ -145,6 +150,7 @@ async fn advertised(bound: SocketAddr, coordinator: &str) -> std::io::Result<Str
 struct BlobServer {
     cache: Arc<Cache>,
     transfers: Arc<Semaphore>,
+    coordinator: Client,
 }
 
 fn busy<E>(_: E) -> Status {
@@ -190,6 +196,7 @@ impl Blobs for BlobServer {
         &self,
         request: Request<v1::StatRequest>,
     ) -> Result<Response<v1::StatReply>, Status> {
+        Peer::admitted(&self.coordinator, &request).await?;
         let hashes = request.into_inner().hashes;
         if hashes.len() > STAT_HASHES_MAX {
             let found = hashes.len();
@@ -218,31 +225,42 @@ impl Blobs for BlobServer {
         Err(no_uploads())
     }
 
+    async fn outline(
+        &self,
+        request: Request<v1::OutboardRequest>,
+    ) -> Result<Response<v1::OutboardReply>, Status> {
+        self.outboard(request).await
+    }
+
     async fn outboard(
         &self,
         request: Request<v1::OutboardRequest>,
     ) -> Result<Response<v1::OutboardReply>, Status> {
+        Peer::admitted(&self.coordinator, &request).await?;
         let blob = hash(&request.into_inner().hash)?;
         let _transfer = self.transfers.try_acquire().map_err(busy)?;
         let values = self.open(blob).await?.outboard().to_bytes();
         Ok(Response::new(v1::OutboardReply { values }))
     }
 
-    type GetStream = ChunkStream;
+    type GetStream = Pin<Box<dyn Stream<Item = Result<v1::Chunk, Status>> + Send>>;
 
     async fn get(
         &self,
         request: Request<v1::GetRequest>,
     ) -> Result<Response<Self::GetStream>, Status> {
+        let peer = Arc::new(Peer::admitted(&self.coordinator, &request).await?);
         let v1::GetRequest { hash: name, offset, length } = request.into_inner();
         let blob = hash(&name)?;
         let transfer = Arc::clone(&self.transfers).try_acquire_owned().map_err(busy)?;
         let opened = self.open(blob).await?.chunks(offset, length);
         let cache = Arc::clone(&self.cache);
         let chunks = opened.map_err(|error| to_status(&cache, blob, &error))?;
-        Ok(Response::new(stream_blob(chunks, transfer, move |error| {
-            to_status(&cache, blob, &error)
-        })))
+        let chunks = stream_blob(chunks, transfer, move |error| to_status(&cache, blob, &error));
+        Ok(Response::new(Box::pin(chunks.then(move |chunk| {
+            let peer = Arc::clone(&peer);
+            async move { peer.require_admitted().await.and(chunk) }
+        }))))
     }
 }
 

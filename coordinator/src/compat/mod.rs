@@ -1,0 +1,38 @@
+//! Databases and requests of earlier releases.
+
+mod migration;
+
+use fleetune_proto::v1;
+use fleetune_shared::view::{JobFilter, JobPhase, JobView};
+
+pub(crate) use migration::{MigrationError, finish_migration, migrate};
+
+use crate::requests::Views;
+
+/// Answers `Fleet/Overview` of release 7ebb097: all agents, and all readable jobs, oldest first.
+pub(crate) fn overview(views: &Views<'_>) -> v1::Overview {
+    let (mut ids, mut filter) = (Vec::new(), JobFilter::default());
+    loop {
+        let page = views.page(&filter);
+        ids.extend(page.jobs.iter().map(|job| job.id));
+        filter.after = page.next;
+        if page.next.is_none() {
+            break;
+        }
+    }
+    let (mut ids, mut jobs) = (ids.into_iter().rev().peekable(), Vec::new());
+    while ids.peek().is_some() {
+        jobs.extend(views.whole_jobs(ids.by_ref()).into_iter().map(with_old_phase).map(Into::into));
+    }
+    v1::Overview { agents: views.agents().into_iter().map(Into::into).collect(), jobs }
+}
+
+/// The release refuses a whole list that has a phase which it does not know.
+fn with_old_phase(job: JobView) -> JobView {
+    let phase = match job.phase {
+        JobPhase::Paused => JobPhase::Queued,
+        JobPhase::Pruned => JobPhase::Cancelled,
+        known => known,
+    };
+    JobView { phase, ..job }
+}

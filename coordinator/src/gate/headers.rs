@@ -1,0 +1,104 @@
+//! What the headers of a request say about its sender.
+
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, header};
+use fleetune_proto::tls::{admission_of, agent_of, hash_secret};
+use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
+
+use crate::error::Error;
+use crate::requests::Proof;
+use crate::web::COOKIE;
+
+/// Returns the proof of a request to a coordinator with TLS.
+pub(super) fn proof(parts: &Parts) -> Proof {
+    let connection = parts.extensions.get::<TlsConnectInfo<TcpConnectInfo>>();
+    let chain = connection.and_then(TlsConnectInfo::peer_certs);
+    match chain.as_deref().and_then(|chain| chain.first()) {
+        Some(certificate) => agent_of(certificate).map_or(Proof::None, |agent| {
+            Proof::Certificate { agent, admission: admission_of(certificate) }
+        }),
+        None => secret(&parts.headers).map_or(Proof::None, |it| Proof::Token(hash_secret(it))),
+    }
+}
+
+/// Returns the address that a request came from, for the audit log.
+pub(super) fn address(parts: &Parts) -> Option<std::net::IpAddr> {
+    let connection = parts.extensions.get::<TlsConnectInfo<TcpConnectInfo>>()?;
+    Some(connection.get_ref().remote_addr()?.ip())
+}
+
+/// Returns an error if a browser sent the request for another page. Programs send no origin, and
+/// local files and sandboxed frames send `null`.
+pub(super) fn require_own_origin(parts: &Parts) -> Result<(), Error> {
+    let Some(origin) = parts.headers.get(header::ORIGIN) else { return Ok(()) };
+    let sender = origin.to_str().ok().and_then(|it| it.split_once("://")).map(|(_, host)| host);
+    if sender.is_some() && sender == host_of(parts) {
+        return Ok(());
+    }
+    Err(Error::Denied("the request comes from another page".into()))
+}
+
+/// Returns an error unless the request names this machine. Another page could use a name of its
+/// own that leads here (DNS rebinding).
+pub(super) fn require_local_host(parts: &Parts) -> Result<(), Error> {
+    if host_of(parts).is_some_and(is_loopback) {
+        return Ok(());
+    }
+    Err(Error::Denied("this coordinator answers only to localhost".into()))
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
+    headers.get(name).and_then(|value| value.to_str().ok())
+}
+
+/// Returns the name and port that the client used.
+fn host_of(parts: &Parts) -> Option<&str> {
+    let authority = parts.uri.authority().map(|authority| authority.as_str());
+    authority.or_else(|| text(&parts.headers, &header::HOST))
+}
+
+fn is_loopback(host: &str) -> bool {
+    let name = host.rsplit_once(':').filter(|(_, port)| port.bytes().all(|it| it.is_ascii_digit()));
+    let name = name.map_or(host, |(name, _)| name).trim_matches(['[', ']']);
+    name == "localhost" || name.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
+/// Returns the secret from the header of a program, or from the cookie of a browser. Programs may
+/// send the whole token, which ends with the secret.
+fn secret(headers: &HeaderMap) -> Option<&str> {
+    let bearer = text(headers, &header::AUTHORIZATION).and_then(|it| it.strip_prefix("Bearer "));
+    let bearer = bearer.map(|token| token.rsplit_once('-').map_or(token, |(_, secret)| secret));
+    // Over HTTP/2, a browser may send each cookie as a header of its own.
+    let cookies = headers.get_all(header::COOKIE).into_iter().filter_map(|it| it.to_str().ok());
+    let cookies = cookies.flat_map(|it| it.split("; ")).filter_map(|it| it.split_once('='));
+    bearer.or_else(|| cookies.filter(|(name, _)| *name == COOKIE).map(|(_, secret)| secret).next())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_of_this_machine_are_local() {
+        for host in ["localhost:7070", "127.0.0.1:7070", "[::1]:7070", "localhost"] {
+            assert!(is_loopback(host), "{host}");
+        }
+        for host in ["evil.example:7070", "10.0.0.5", "localhost.evil.example", ""] {
+            assert!(!is_loopback(host), "{host}");
+        }
+    }
+
+    #[test]
+    fn a_secret_is_found_in_both_places() {
+        let headers =
+            |name: HeaderName, value: &str| HeaderMap::from_iter([(name, value.parse().unwrap())]);
+        assert_eq!(secret(&headers(header::AUTHORIZATION, "Bearer abc")), Some("abc"));
+        let token = headers(header::AUTHORIZATION, "Bearer fleetune-user-12-abc");
+        assert_eq!(secret(&token), Some("abc"));
+        assert_eq!(secret(&headers(header::COOKIE, "a=b; fleetune=abc")), Some("abc"));
+        let mut two = headers(header::COOKIE, "other=abc");
+        assert_eq!(secret(&two), None);
+        two.append(header::COOKIE, "fleetune=def".parse().unwrap());
+        assert_eq!(secret(&two), Some("def"));
+    }
+}

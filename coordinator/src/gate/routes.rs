@@ -1,0 +1,132 @@
+//! Table of all routes: who may use each, and what the audit log calls it.
+//!
+//! The gate refuses a route that is not here. Ownership of a job, sweep or pipeline depends on the
+//! request's body, so handlers check it with [`Caller`](crate::requests::Caller).
+
+use axum::http::Method;
+use fleetune_shared::Role::{self, Admin, Submitter, Viewer};
+
+/// Callers that may use a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Open {
+    /// Everybody. The route has no data of the fleet, or its request contains its own proof.
+    All,
+    /// Users with at least this role.
+    Users(Role),
+    /// Agents, and users with at least this role.
+    AgentsAnd(Role),
+    Agents,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rule {
+    pub(super) open: Open,
+    /// Name in the audit log.
+    pub(super) action: &'static str,
+    /// Completes "cannot …" in a refusal.
+    pub(super) verb: &'static str,
+    /// Whether the audit log also has the requests that are allowed.
+    pub(super) changes: bool,
+    /// Whether field 1 of the gRPC request is the number or the name of its subject.
+    pub(super) is_named: bool,
+}
+
+const fn allow(open: Open, action: &'static str) -> Rule {
+    Rule { open, action, verb: action, changes: false, is_named: false }
+}
+
+const fn read(action: &'static str) -> Rule {
+    allow(Open::Users(Viewer), action)
+}
+
+const fn change(role: Role, action: &'static str, verb: &'static str) -> Rule {
+    Rule { open: Open::Users(role), action, verb, changes: true, is_named: false }
+}
+
+impl Rule {
+    const fn named(self) -> Self {
+        Self { is_named: true, ..self }
+    }
+}
+
+const SUBMIT: Rule = change(Submitter, "submit", "submit jobs");
+const CANCEL: Rule = change(Submitter, "cancel", "cancel jobs").named();
+const CHANGE_SWEEP: Rule = change(Submitter, "change sweep", "change sweeps").named();
+const READ_JOB: Rule = Rule { verb: "read jobs", ..read("read job").named() };
+
+/// Returns the rule of a gRPC method, such as `Fleet/Submit`.
+pub(super) fn grpc(method: &str) -> Option<Rule> {
+    Some(match method {
+        "Access/Enroll" => allow(Open::All, "renew certificate"),
+        "Access/WhoAmI" => read("log in"),
+        "Access/CheckAgent" => allow(Open::Agents, "check agents"),
+        "Access/CreateJoinToken" => change(Admin, "create join token", "create tokens"),
+        "Access/CreateUser" => change(Admin, "create user", "create tokens").named(),
+        "Access/ListIdentities" => allow(Open::Users(Admin), "list users"),
+        "Access/Revoke" => change(Admin, "revoke", "revoke access").named(),
+
+        "Agents/Session" => allow(Open::Agents, "connect as an agent"),
+
+        "Blobs/Stat" | "Blobs/Put" | "Blobs/PutSmall" => {
+            allow(Open::AgentsAnd(Submitter), "upload files")
+        }
+        "Blobs/Get" | "Blobs/Outboard" | "Blobs/Outline" => {
+            allow(Open::AgentsAnd(Viewer), "download files")
+        }
+
+        "Fleet/ListJobs" | "Fleet/Queue" | "Fleet/GetJobs" | "Fleet/Overview" => read("list jobs"),
+        "Fleet/WatchJobs" => read("watch jobs"),
+        "Fleet/Plan" => read("plan jobs"),
+        "Fleet/Explain" => read("explain jobs").named(),
+        "Fleet/GetJob" | "Fleet/Watch" | "Fleet/Metrics" | "Fleet/Logs" => READ_JOB,
+        "Fleet/ListAgents" => read("list agents"),
+        "Fleet/History" => read("read the history"),
+        "Fleet/ListSweeps" | "Fleet/GetSweep" => read("see sweeps"),
+        "Fleet/ListPipelines" | "Fleet/GetPipeline" => read("see pipelines"),
+        "Fleet/Submit" => SUBMIT,
+        "Fleet/Cancel" => CANCEL,
+        "Fleet/Share" => change(Viewer, "share job", "share jobs").named(),
+        "Fleet/StartSweep" => change(Submitter, "start sweep", "submit jobs"),
+        "Fleet/ChangeSweep" => CHANGE_SWEEP,
+        "Fleet/StartPipeline" => change(Submitter, "start pipeline", "submit jobs"),
+        "Fleet/CancelPipeline" => change(Submitter, "cancel pipeline", "cancel pipelines").named(),
+        "Fleet/RemoveJobs" => change(Submitter, "remove jobs", "remove jobs"),
+        "Fleet/RemoveFiles" => change(Submitter, "remove files", "remove files"),
+        "Fleet/Drain" => change(Admin, "drain agent", "drain agents").named(),
+        "Fleet/Pause" => change(Admin, "pause agent", "pause agents").named(),
+        "Fleet/ForgetAgent" => change(Admin, "remove agent", "remove agents").named(),
+        "Fleet/CollectGarbage" => change(Admin, "collect garbage", "remove files"),
+        _ => return None,
+    })
+}
+
+/// Returns the rule of an HTTP route. `pattern` is its path as the router has it.
+pub(super) fn http(method: &Method, pattern: &str) -> Option<Rule> {
+    Some(match (method.as_str(), pattern) {
+        ("GET" | "HEAD", _) => match pattern {
+            "/"
+            | "/jobs"
+            | "/jobs/{id}"
+            | "/sweeps"
+            | "/sweeps/{name}"
+            | "/results"
+            | "/new"
+            | "/sign-in"
+            | "/assets/{version}/{name}" => allow(Open::All, "load a page"),
+            "/metrics" => read("read metrics"),
+            "/api/fleet" | "/events/fleet" => read("see the fleet"),
+            "/api/jobs" => read("list jobs"),
+            "/api/results" => read("list results"),
+            "/api/sweeps" | "/api/sweeps/{name}" => read("see sweeps"),
+            "/api/jobs/{id}" | "/api/jobs/{id}/files/{*name}" | "/events/jobs/{id}" => READ_JOB,
+            _ => return None,
+        },
+        ("POST", "/api/login") => allow(Open::All, "log in"),
+        ("POST", "/api/logout") => allow(Open::All, "log out"),
+        ("POST", "/api/plan") => read("plan jobs"),
+        ("POST", "/api/jobs" | "/api/answers") => SUBMIT,
+        ("POST", "/api/jobs/{id}/cancel") => CANCEL,
+        ("POST", "/api/sweeps/{name}") => CHANGE_SWEEP,
+        _ => return None,
+    })
+}

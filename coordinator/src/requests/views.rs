@@ -1,0 +1,184 @@
+//! Views of the fleet for one caller. Every list that leaves the coordinator comes from here.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use fleetune_scheduler::state::compat::{listed_sweep, listed_sweeps};
+use fleetune_scheduler::state::{Refusal, State};
+use fleetune_scheduler::{Liveness, explain, list, pipeline, sweep, view};
+use fleetune_shared::view::{
+    AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary, JobView,
+};
+use fleetune_shared::{JobId, JobSpec, PipelineView, SweepView};
+
+use super::caller::Caller;
+use super::public::{self, PRIVATE_MESSAGE, PublicJob};
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+
+/// The fleet at one moment, as a caller may see it.
+pub(crate) struct Views<'a> {
+    pub(crate) coordinator: &'a Coordinator,
+    pub(crate) caller: &'a Caller,
+    state: State,
+    liveness: Arc<Liveness>,
+}
+
+/// Reads views that include all earlier acknowledged changes, on a blocking thread.
+pub(crate) async fn read<T: Send + 'static>(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    read: impl FnOnce(&Views<'_>) -> T + Send + 'static,
+) -> Result<T, Error> {
+    let caller = caller.clone();
+    coordinator.read_consistent(move |coordinator| read(&Views::new(coordinator, &caller))).await
+}
+
+impl<'a> Views<'a> {
+    pub(crate) fn new(coordinator: &'a Coordinator, caller: &'a Caller) -> Self {
+        let mut state = coordinator.state(State::clone);
+        if !caller.is_admin() {
+            // The last error of an agent in backoff is that of somebody's job.
+            state.replace_agent_errors("only admins see the message");
+        }
+        Self { coordinator, caller, state, liveness: coordinator.sessions.liveness() }
+    }
+
+    /// Returns whether a job exists and the caller may read it.
+    pub(crate) fn can_read(&self, id: JobId) -> bool {
+        self.state.job(id).is_some_and(|job| self.caller.can_read(job))
+    }
+
+    /// Returns a job with all details, if the caller may read it.
+    pub(crate) fn job(&self, id: JobId) -> Option<JobView> {
+        let job = self.state.job(id).filter(|job| self.caller.can_read(job))?;
+        let view = view::job(&self.state, &self.liveness, job);
+        Some(JobView { latest: self.coordinator.journal.latest(id), ..view })
+    }
+
+    /// Takes as many of `ids` as fit on a page, and returns those that the caller may read.
+    pub(crate) fn whole_jobs(&self, ids: impl Iterator<Item = JobId>) -> Vec<JobView> {
+        let jobs = ids.filter_map(|id| self.state.job(id)).filter(|job| self.caller.can_read(job));
+        let mut jobs = list::whole_page(&self.state, &self.liveness, jobs);
+        for job in jobs.iter_mut().filter(|job| job.attempt.0 > 0) {
+            job.latest = self.coordinator.journal.latest(job.id);
+        }
+        jobs
+    }
+
+    /// Returns one page of the jobs that match a filter.
+    pub(crate) fn page(&self, filter: &JobFilter) -> JobPage {
+        let page = list::page(&self.state, &self.liveness, filter);
+        JobPage { jobs: self.listed(page.jobs), ..page }
+    }
+
+    /// Returns the first jobs of the queue.
+    pub(crate) fn queue(&self, limit: u32) -> JobPage {
+        let page = list::queue(&self.state, &self.liveness, limit);
+        JobPage { jobs: self.listed(page.jobs), ..page }
+    }
+
+    /// Returns the summaries of the given jobs.
+    pub(crate) fn summaries(&self, ids: &BTreeSet<JobId>) -> Vec<JobSummary> {
+        self.listed(list::named(&self.state, &self.liveness, ids))
+    }
+
+    /// Adds the latest step to running jobs, and reduces the jobs of others to their public part.
+    fn listed(&self, jobs: Vec<JobSummary>) -> Vec<JobSummary> {
+        let journal = &self.coordinator.journal;
+        let visible = |mut summary: JobSummary| {
+            let is_running = summary.phase == JobPhase::Running;
+            if let Some(latest) = is_running.then(|| journal.latest(summary.id)).flatten() {
+                summary.set_latest(&latest);
+                let evaluations = journal.evaluations(summary.id);
+                (summary.eval_loss, summary.eval_loss_best) = (evaluations.last, evaluations.best);
+            }
+            let job = self.state.job(summary.id)?;
+            Some(if self.caller.can_read(job) {
+                summary
+            } else {
+                PublicJob::of(job, summary).into()
+            })
+        };
+        jobs.into_iter().filter_map(visible).collect()
+    }
+
+    /// Explains the current phase of a job.
+    pub(crate) fn explain(&self, id: JobId) -> Result<Explanation, Error> {
+        let job = self.state.job(id).ok_or(Refusal::UnknownJob(id))?;
+        let why = explain::job(&self.state, &self.liveness, job);
+        Ok(if self.caller.can_read(job) { why } else { public::explanation(job, why) })
+    }
+
+    /// Explains where a job would be placed now.
+    pub(crate) fn plan(&self, spec: JobSpec) -> Explanation {
+        explain::plan(&self.state, &self.liveness, spec, self.coordinator.clock.now_ms())
+    }
+
+    /// Returns the views of all agents.
+    pub(crate) fn agents(&self) -> Vec<AgentView> {
+        let mut telemetry = self.coordinator.sessions.telemetry();
+        let mut agents = view::agents(&self.state, &self.liveness);
+        for agent in &mut agents {
+            agent.telemetry = telemetry.remove(&agent.name);
+            // Whoever knows the hash of a file can name it in a job.
+            agent.offer.blobs_cached.retain(|_| self.caller.is_admin());
+        }
+        agents
+    }
+
+    /// Returns the views of all sweeps, newest first.
+    pub(crate) fn sweeps(&self) -> Vec<SweepView> {
+        let now_ms = self.coordinator.clock.now_ms();
+        let run = self.state.sweeps().map(|it| sweep::view::sweep(&self.state, it, now_ms));
+        let mut sweeps: Vec<_> =
+            run.chain(listed_sweeps(&self.state)).map(|it| self.visible_sweep(it)).collect();
+        sweeps.sort_by(|a, b| b.submitted_ms.cmp(&a.submitted_ms).then(b.name.cmp(&a.name)));
+        sweeps
+    }
+
+    /// Returns the view of a sweep.
+    pub(crate) fn sweep(&self, name: &str) -> Result<SweepView, Error> {
+        let now_ms = self.coordinator.clock.now_ms();
+        let run = self.state.sweep(name).map(|it| sweep::view::sweep(&self.state, it, now_ms));
+        let found = run.or_else(|| listed_sweep(&self.state, name));
+        Ok(self.visible_sweep(found.ok_or_else(|| Refusal::UnknownSweep(name.to_owned()))?))
+    }
+
+    fn visible_sweep(&self, mut sweep: SweepView) -> SweepView {
+        let is_own = self.caller.owns(&sweep.user);
+        for trial in &mut sweep.trials {
+            let job = trial.job.and_then(|id| self.state.job(id));
+            if !job.map_or(is_own, |job| self.caller.can_read(job)) {
+                *trial = public::trial(trial);
+            }
+        }
+        if !is_own {
+            (sweep.note, sweep.importance) = (Some(SweepView::PRIVATE_NOTE.into()), Vec::new());
+        }
+        sweep
+    }
+
+    /// Returns the views of all pipelines, newest first.
+    pub(crate) fn pipelines(&self) -> Vec<PipelineView> {
+        let names = self.state.pipelines().map(|pipeline| &pipeline.spec.name);
+        let mut pipelines: Vec<_> = names.flat_map(|name| self.pipeline(name)).collect();
+        pipelines.sort_by(|a, b| b.submitted_ms.cmp(&a.submitted_ms).then(b.name.cmp(&a.name)));
+        pipelines
+    }
+
+    /// Returns the view of a pipeline.
+    pub(crate) fn pipeline(&self, name: &str) -> Result<PipelineView, Error> {
+        let found =
+            self.state.pipeline(name).ok_or_else(|| Refusal::UnknownPipeline(name.into()))?;
+        let mut view = pipeline::view(&self.state, found, self.coordinator.clock.now_ms());
+        if !self.caller.owns(&view.user) {
+            for stage in &mut view.stages {
+                stage.message = stage.message.take().map(|_| PRIVATE_MESSAGE.into());
+                // The job of a sweep's stage is its best trial.
+                stage.job = stage.job.filter(|_| stage.sweep.is_none());
+            }
+        }
+        Ok(view)
+    }
+}

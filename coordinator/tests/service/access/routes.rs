@@ -1,0 +1,220 @@
+//! Every route against every role.
+
+use std::collections::BTreeSet;
+
+use fleetune_proto::tls::Proof;
+use fleetune_proto::v1;
+use fleetune_shared::{JobSpec, RequestId, Role};
+use prost::Message as _;
+
+use super::{KEY, Sender};
+use crate::rig::{Rig, spec, submit};
+
+/// Senders by letter: a stranger, a revoked admin, a viewer, a viewer whom the job is shared with,
+/// a submitter, the job's owner, an admin, and an agent that does not run the job.
+const ALL: &str = "xzvrsoag";
+const USERS: &str = "vrsoa";
+const READERS: &str = "roa";
+
+/// Route, request, the senders that are let in, and whether the audit log has their requests.
+type Row = (&'static str, Vec<u8>, &'static str, bool);
+
+fn table(job: &JobSpec) -> Vec<Row> {
+    let none = Vec::new;
+    let first = || v1::JobRequest { job: 1 }.encode_to_vec();
+    let named = |name: &str| v1::AgentRequest { agent: name.into() }.encode_to_vec();
+    let blob = || v1::OutboardRequest { hash: job.inputs[0].file.blob.0.to_vec() }.encode_to_vec();
+    let removal =
+        || v1::RemoveRequest { jobs: vec![1], dry_run: true, ..Default::default() }.encode_to_vec();
+    let pause = Some(v1::change_sweep_request::Change::Paused(true));
+    let pause = v1::ChangeSweepRequest { sweep: "sweep".into(), change: pause }.encode_to_vec();
+    let json = |text: &str| text.as_bytes().to_vec();
+    let new_job = || json(r#"{"from": 1, "recipe": ""}"#);
+    vec![
+        ("Access/Enroll", none(), ALL, false),
+        ("Access/WhoAmI", none(), USERS, false),
+        ("Access/CheckAgent", named("desk"), "g", false),
+        ("Access/CreateJoinToken", none(), "a", true),
+        ("Access/CreateUser", none(), "a", true),
+        ("Access/ListIdentities", none(), "a", false),
+        ("Access/Revoke", none(), "a", true),
+        ("Agents/Session", none(), "g", false),
+        ("Blobs/Stat", none(), "soag", false),
+        ("Blobs/Put", none(), "soag", false),
+        ("Blobs/PutSmall", none(), "soag", false),
+        ("Blobs/Get", blob(), READERS, false),
+        ("Blobs/Outboard", blob(), READERS, false),
+        ("Blobs/Outline", blob(), READERS, false),
+        ("Fleet/Submit", none(), "soa", true),
+        ("Fleet/Plan", none(), USERS, false),
+        ("Fleet/ListJobs", none(), USERS, false),
+        ("Fleet/Queue", none(), USERS, false),
+        ("Fleet/Overview", none(), USERS, false),
+        ("Fleet/ListAgents", none(), USERS, false),
+        ("Fleet/History", none(), USERS, false),
+        ("Fleet/GetJobs", none(), USERS, false),
+        ("Fleet/WatchJobs", none(), USERS, false),
+        ("Fleet/Explain", first(), USERS, false),
+        ("Fleet/GetJob", first(), READERS, false),
+        ("Fleet/Watch", first(), READERS, false),
+        ("Fleet/Metrics", first(), READERS, false),
+        ("Fleet/Logs", first(), READERS, false),
+        ("Fleet/Cancel", first(), "oa", true),
+        ("Fleet/Share", first(), "oa", true),
+        ("Fleet/RemoveJobs", removal(), "oa", true),
+        ("Fleet/RemoveFiles", removal(), "oa", true),
+        ("Fleet/StartSweep", none(), "soa", true),
+        ("Fleet/ListSweeps", none(), USERS, false),
+        ("Fleet/GetSweep", named("sweep"), USERS, false),
+        ("Fleet/ChangeSweep", pause, "oa", true),
+        ("Fleet/StartPipeline", none(), "soa", true),
+        ("Fleet/ListPipelines", none(), USERS, false),
+        ("Fleet/GetPipeline", named("pipeline"), USERS, false),
+        ("Fleet/CancelPipeline", named("pipeline"), "oa", true),
+        ("Fleet/Drain", named("other"), "a", true),
+        ("Fleet/Pause", named("other"), "a", true),
+        ("Fleet/ForgetAgent", named("other"), "a", true),
+        ("Fleet/CollectGarbage", none(), "a", true),
+        ("GET /", none(), ALL, false),
+        ("GET /jobs", none(), ALL, false),
+        ("GET /jobs/{id}", none(), ALL, false),
+        ("GET /sweeps", none(), ALL, false),
+        ("GET /sweeps/{name}", none(), ALL, false),
+        ("GET /results", none(), ALL, false),
+        ("GET /new", none(), ALL, false),
+        ("GET /sign-in", none(), ALL, false),
+        ("GET /assets/{version}/{name}", none(), ALL, false),
+        ("POST /api/login", none(), ALL, false),
+        ("POST /api/logout", none(), ALL, false),
+        ("GET /metrics", none(), USERS, false),
+        ("GET /api/fleet", none(), USERS, false),
+        ("GET /events/fleet", none(), USERS, false),
+        ("GET /api/jobs", none(), USERS, false),
+        ("GET /api/results", none(), USERS, false),
+        ("GET /api/sweeps", none(), USERS, false),
+        ("GET /api/sweeps/{name}", none(), USERS, false),
+        ("GET /api/jobs/{id}", none(), READERS, false),
+        ("GET /api/jobs/{id}/files/{*name}", none(), READERS, false),
+        ("GET /events/jobs/{id}", none(), READERS, false),
+        ("POST /api/plan", new_job(), READERS, false),
+        ("POST /api/jobs", new_job(), "oa", true),
+        ("POST /api/answers", json(r#"{"jobs": [1], "question": "?"}"#), "oa", true),
+        ("POST /api/jobs/{id}/cancel", none(), "oa", true),
+        ("POST /api/sweeps/{name}", json(r#"{"change": "pause"}"#), "oa", true),
+    ]
+}
+
+/// Returns the routes in the `.proto` files and in the source of the page.
+fn declared() -> BTreeSet<String> {
+    let files = |folder: &str| {
+        let entries =
+            std::fs::read_dir(format!("{}/{folder}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        let paths = entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
+        paths.map(|path| std::fs::read_to_string(path).unwrap()).collect::<String>()
+    };
+    let (mut routes, mut service) = (BTreeSet::new(), "");
+    let protos = files("../proto/proto/fleetune/v1");
+    for line in protos.lines() {
+        match line.split([' ', '(']).filter(|word| !word.is_empty()).collect::<Vec<_>>()[..] {
+            ["service", name, ..] => service = name,
+            ["rpc", name, ..] => _ = routes.insert(format!("{service}/{name}")),
+            _ => {}
+        }
+    }
+    // A path is the first argument of `route`, or the first field in the list of pages.
+    let page = files("src/web");
+    for (at, _) in page.match_indices("(\"/") {
+        let (path, rest) = page[at + 2..].split_once('"').unwrap();
+        let rest = rest.lines().next().unwrap();
+        let is_route = page[..at].ends_with("route");
+        for method in ["get", "post", "put", "patch", "delete", "any"] {
+            let is_page = method == "get" && rest.contains(".js\"");
+            if is_page || (is_route && rest.contains(&format!("{method}("))) {
+                routes.insert(format!("{} {path}", method.to_uppercase()));
+            }
+        }
+    }
+    routes
+}
+
+#[tokio::test]
+async fn every_route_lets_in_only_its_roles_and_is_audited() {
+    let rig = Rig::start_secured().await;
+    let senders = [
+        Sender::with(&rig, Proof::None),
+        Sender::user(&rig, "revoked", Role::Admin).await,
+        Sender::user(&rig, "viewer", Role::Viewer).await,
+        Sender::user(&rig, "reader", Role::Viewer).await,
+        Sender::user(&rig, "submitter", Role::Submitter).await,
+        Sender::user(&rig, "owner", Role::Submitter).await,
+        Sender::user(&rig, "admin", Role::Admin).await,
+        Sender::agent(&rig, "desk", KEY).await,
+    ];
+    rig.client().revoke_user(&"revoked".parse().unwrap()).await.unwrap();
+    let owner = &senders[5].client;
+    let job = spec(owner, rig.folder.path(), "job").await;
+    let id =
+        submit(owner, "job", JobSpec { sweep: Some("sweep".into()), ..job.clone() }).await.unwrap();
+    owner.share(id, &"reader".parse().unwrap(), false).await.unwrap();
+    let pipeline = super::visibility::pipeline(&job);
+    owner.start_pipeline(&RequestId("pipeline".into()), pipeline).await.unwrap();
+
+    let table = table(&job);
+    assert_eq!(table.iter().map(|row| row.0.to_owned()).collect::<BTreeSet<_>>(), declared());
+    for (pattern, body, allowed, is_change) in table {
+        let route = pattern.replace("{version}/{name}", "1/style.css").replace("{id}", "1");
+        let route = route.replace("{name}", "sweep").replace("{*name}", "file");
+        let route = if route.contains("/events/") { route + "?step=0&lines=0" } else { route };
+        for (letter, sender) in ALL.chars().zip(&senders) {
+            let before = rig.audit().len();
+            let reply = sender.send(&route, &body, &[]).await;
+            let is_allowed = allowed.contains(letter);
+            assert_eq!(!reply.is_refusal(), is_allowed, "{route} by {letter}: {:?}", reply.headers);
+            let is_unknown = reply.headers.get("grpc-status").is_some_and(|code| code == "12");
+            assert!(!is_unknown && ![404, 405].contains(&reply.status), "{route} has no rule");
+            let lines = &rig.audit()[before..];
+            assert_eq!(lines.len(), usize::from(is_change || !is_allowed), "{route} by {letter}");
+            assert!(is_allowed || lines[0]["error"].is_string(), "{route} by {letter}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_audit_log_names_who_did_what_to_which_jobs() {
+    let rig = Rig::start_secured().await;
+    let (ann, vic) = (
+        Sender::user(&rig, "ann", Role::Submitter).await,
+        Sender::user(&rig, "vic", Role::Viewer).await,
+    );
+    let job = spec(&ann.client, rig.folder.path(), "job").await;
+    for request in ["a", "b"] {
+        let id = submit(&ann.client, request, job.clone()).await.unwrap();
+        ann.client.cancel(id).await.unwrap();
+    }
+    let before = rig.audit().len();
+    vic.client.cancel(fleetune_shared::JobId(2)).await.unwrap_err();
+    let all = v1::RemoveRequest { ended_before_ms: Some(u64::MAX), ..Default::default() };
+    ann.send("Fleet/RemoveJobs", &all.encode_to_vec(), &[]).await;
+    let line = |line: &serde_json::Value| ["who", "action", "subject"].map(|key| line[key].clone());
+    let lines: Vec<_> = rig.audit()[before..].iter().map(line).collect();
+    assert_eq!(lines, [["user vic", "cancel", "2"], ["user ann", "remove jobs", "1-2"]]);
+}
+
+#[tokio::test]
+async fn another_page_changes_nothing_on_a_coordinator_without_tokens() {
+    let rig = Rig::start().await;
+    let sender = Sender { client: rig.client(), secret: None };
+    let id = submit(&sender.client, "r", spec(&sender.client, rig.folder.path(), "job").await)
+        .await
+        .unwrap();
+    let body = v1::JobRequest { job: id.0 }.encode_to_vec();
+    for route in ["POST /api/jobs/1/cancel", "Fleet/Cancel"] {
+        for origin in ["null", "", "https://other.test", "http://127.0.0.1:1"] {
+            let reply = sender.send(route, &body, &[("origin", origin)]).await;
+            assert!(reply.is_refusal(), "{route} from `{origin}`");
+        }
+    }
+    assert!(!sender.client.job(id).await.unwrap().phase.is_final());
+    let own = format!("http://{}", rig.address);
+    assert_eq!(sender.send("POST /api/jobs/1/cancel", &[], &[("origin", &own)]).await.status, 200);
+}

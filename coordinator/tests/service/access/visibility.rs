@@ -1,0 +1,149 @@
+//! Others see names, sizes, progress and owners, and nothing else.
+
+use fleetune_proto::ErrorCode;
+use fleetune_proto::v1::{self, report::Change};
+use fleetune_shared::{
+    ArtifactKind, JobId, JobSpec, MergeSpec, PipelineSpec, Recipe, RequestId, Role, StageSpec,
+    StageWork, TrainSummary, Work,
+};
+use prost::Message as _;
+
+use super::{KEY, Sender};
+use crate::agent::{FakeAgent, offer, started};
+use crate::rig::{GIB, Rig, artifact, spec, submit};
+
+const LOSS: f64 = 7.654321;
+
+pub(super) fn pipeline(job: &JobSpec) -> PipelineSpec {
+    let work = StageWork::Job { spec: Box::new(job.clone()) };
+    let stages = vec![StageSpec { name: "stage".into(), needs: Vec::new(), work }];
+    PipelineSpec { name: "pipeline".into(), user: String::new(), stages }
+}
+
+fn failed(kind: v1::FailureKind) -> Change {
+    Change::Failed(v1::Failed {
+        kind: kind.into(),
+        message: "SECRET row".into(),
+        ..Default::default()
+    })
+}
+
+#[tokio::test]
+async fn no_list_shows_values_losses_messages_or_hashes_to_others() {
+    let rig = Rig::start_secured().await;
+    let ann = Sender::user(&rig, "ann", Role::Submitter).await;
+    let job = spec(&ann.client, rig.folder.path(), "job").await;
+    let hash = job.inputs[0].file.blob;
+    let desk = Sender::agent(&rig, "desk", KEY).await;
+    let mut offer = offer(GIB);
+    (offer.blobs_cached, offer.labels) = ([hash].into(), ["office".into()].into());
+    let mut agent = FakeAgent::join_by(&desk.client, "desk", (KEY, 0), offer, &[]).await.unwrap();
+    let keys = [("learning_rate".to_owned(), "SECRET".to_owned())].into();
+    let trial = JobSpec { sweep: Some("sweep".into()), sweep_keys: keys, ..job.clone() };
+
+    // Job 1 succeeds, 2 runs, and 3 is a stage that fails.
+    for id in 1..=2 {
+        submit(&ann.client, &id.to_string(), trial.clone()).await.unwrap();
+        agent.started().await;
+        agent.step(id, 1, 5, LOSS).await;
+        agent.report(id, 1, started(30)).await;
+    }
+    let summary =
+        TrainSummary { loss_last: LOSS, eval_loss_last: Some(LOSS), ..Default::default() };
+    let result = artifact(&desk.client, rig.folder.path(), ArtifactKind::Adapter, 30).await;
+    let finished = v1::Finished { artifact: Some(result.into()), summary: Some(summary.into()) };
+    agent.report(1, 1, Change::Finished(finished)).await;
+    let stage = JobSpec { inputs: Vec::new(), ..job.clone() };
+    ann.client.start_pipeline(&RequestId("p".into()), pipeline(&stage)).await.unwrap();
+    agent.started().await;
+    agent.report(3, 1, failed(v1::FailureKind::Input)).await;
+    // Jobs 4 and 5 put the agent in backoff, and job 6 waits for a job with its label.
+    let recipe = Recipe::read(
+        "model_name_or_path: m\ndataset_name: d\nmax_length: 64\nanti_affinity: SECRET",
+    )
+    .unwrap();
+    let apart = JobSpec { work: Work::Train { recipe: Box::new(recipe) }, ..job.clone() };
+    for (request, spec) in [("4", &job), ("5", &job), ("6", &apart)] {
+        submit(&ann.client, request, spec.clone()).await.unwrap();
+        agent.started().await;
+    }
+    submit(&ann.client, "7", apart).await.unwrap();
+    let (vic, admin) = (
+        Sender::user(&rig, "vic", Role::Viewer).await,
+        Sender::user(&rig, "root", Role::Admin).await,
+    );
+    assert_hidden(
+        &vic,
+        &admin,
+        "Fleet/Explain",
+        &v1::JobRequest { job: 7 }.encode_to_vec(),
+        &hash.0,
+    )
+    .await;
+    for id in [4, 5] {
+        agent
+            .say(v1::agent_message::Message::Report(v1::Report {
+                sequence: id,
+                job: id,
+                attempt: 1,
+                change: Some(failed(v1::FailureKind::Machine)),
+            }))
+            .await;
+    }
+    while admin.client.agents().await.unwrap()[0].offer.availability.is_available() {
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+
+    let all: Vec<u64> = (1..=7).collect();
+    let named = |name: &str| v1::AgentRequest { agent: name.into() }.encode_to_vec();
+    let mut requests = vec![
+        ("Fleet/Queue", v1::QueueRequest { limit: 9 }.encode_to_vec()),
+        (
+            "Fleet/ListJobs",
+            v1::ListJobsRequest { results: true, ..Default::default() }.encode_to_vec(),
+        ),
+        ("Fleet/GetJobs", v1::GetJobsRequest { jobs: all.clone() }.encode_to_vec()),
+        ("Fleet/WatchJobs", v1::WatchJobsRequest { jobs: vec![1, 3] }.encode_to_vec()),
+        ("Fleet/Explain", v1::JobRequest { job: 3 }.encode_to_vec()),
+        ("Fleet/GetSweep", named("sweep")),
+        ("Fleet/GetPipeline", named("pipeline")),
+    ];
+    let lists = "Fleet/ListJobs,Fleet/Overview,Fleet/ListAgents,Fleet/ListSweeps,Fleet/ListPipelines,\
+        GET /metrics,GET /api/fleet,GET /events/fleet,GET /api/jobs,GET /api/results,GET /api/sweeps,\
+        GET /api/sweeps/sweep";
+    requests.extend(lists.split(',').map(|route| (route, Vec::new())));
+    for (route, body) in requests {
+        assert_hidden(&vic, &admin, route, &body, &hash.0).await;
+    }
+
+    let jobs = vic.client.jobs(Default::default()).await.unwrap().jobs;
+    let running = jobs.iter().find(|job| job.id == JobId(2)).unwrap();
+    assert_eq!(
+        (&*running.name, &*running.user, running.steps, running.loss),
+        ("job", "ann", Some(5), None)
+    );
+    ann.client.share(JobId(1), &"vic".parse().unwrap(), false).await.unwrap();
+    let trials = vic.client.sweep("sweep").await.unwrap().trials;
+    assert_eq!((trials[0].values.len(), trials[1].values.len()), (1, 0));
+
+    let bob = Sender::user(&rig, "bob", Role::Submitter).await.client;
+    let merge = JobSpec { work: Work::Merge(MergeSpec { adapter_of: Some(JobId(1)) }), ..job };
+    assert_eq!(submit(&bob, "merge", merge).await.unwrap_err().code, ErrorCode::Denied);
+}
+
+/// Checks that a reply has something private for an admin, and nothing for a viewer.
+async fn assert_hidden(viewer: &Sender, admin: &Sender, route: &str, body: &[u8], hash: &[u8; 32]) {
+    let (hex, loss) = (fleetune_shared::BlobHash(*hash).to_string(), LOSS.to_string());
+    let secrets = [b"SECRET", &hash[..], hex.as_bytes(), loss.as_bytes(), &LOSS.to_le_bytes()];
+    for (sender, sees) in [(admin, true), (viewer, false)] {
+        let mut reply = sender.send(route, body, &[]).await;
+        assert!(reply.status == 200 && !reply.is_refusal(), "{route}");
+        let bytes = if route.contains("/events/") {
+            reply.next().await.unwrap().to_vec()
+        } else {
+            reply.rest().await
+        };
+        let has = |secret: &&[u8]| bytes.windows(secret.len()).any(|part| part == *secret);
+        assert_eq!(secrets.iter().any(has), sees, "{route}: {}", String::from_utf8_lossy(&bytes));
+    }
+}
