@@ -3,11 +3,11 @@
 use std::time::Instant;
 
 use fleetune_proto::tls::Credentials;
-use fleetune_proto::{Client, uses_tls};
+use fleetune_proto::{Client, Login, uses_tls};
 use tokio::runtime::Runtime;
 
 use crate::Failure;
-use crate::fleet::{Logins, same_server};
+use crate::fleet::{Logins, Origin, same_server};
 use crate::output::Output;
 
 pub(crate) struct Context {
@@ -18,6 +18,8 @@ pub(crate) struct Context {
     pub(crate) coordinator: String,
     /// Absent if the user has no login for the coordinator.
     credentials: Option<Credentials>,
+    /// Step by which the admin on this machine gets in if these credentials are refused.
+    way_in: Option<String>,
 }
 
 /// Address of a coordinator that accepts connections from this machine only.
@@ -38,17 +40,30 @@ impl Context {
         logins: Logins,
     ) -> Self {
         let Logins { token, logins } = logins;
-        let login = match &address {
-            Some(address) => logins.into_iter().find(|login| same_server(&login.address, address)),
-            None => logins.into_iter().next(),
-        };
+        let is_for_address =
+            |login: &Login| address.as_ref().is_none_or(|it| same_server(&login.address, it));
+        let chosen = logins.iter().find(|(login, _)| is_for_address(login));
+        let way_in = chosen.filter(|_| token.is_none()).and_then(|chosen| way_in(chosen, &logins));
+        let login = chosen.map(|(login, _)| login.clone());
         let coordinator = address.or_else(|| login.as_ref().map(|login| login.address.clone()));
         let coordinator = coordinator.unwrap_or_else(|| ADDRESS_DEFAULT.into());
         let credentials = match token {
             Some(token) if uses_tls(&coordinator) => Some(token.into()),
             _ => login.map(|login| login.credentials()),
         };
-        Self { begun, output, coordinator, credentials }
+        Self { begun, output, coordinator, credentials, way_in }
+    }
+
+    /// Adds the way in to a refusal that has no hint.
+    pub(crate) fn explain(&self, failure: Failure) -> Failure {
+        match (&failure, &self.way_in) {
+            (Failure::Error(report), Some(way))
+                if report.code == "denied" && report.hint.is_none() =>
+            {
+                failure.hint(way)
+            }
+            _ => failure,
+        }
     }
 
     pub(crate) fn client(&self) -> Result<Client, Failure> {
@@ -59,12 +74,29 @@ impl Context {
                 let message = format!("there is no login for the coordinator at {address}");
                 Err(Failure::new("denied", message).hint(
                     "ask an admin to run `fleetune token create --user NAME --role submitter`, then \
-                     run the line that it prints",
+                     run the line that it prints; on the coordinator's machine, its admin runs commands as \
+                     the user who started it, or as root, and without --coordinator",
                 ))
             }
             None => Ok(Client::connect(address)?),
         }
     }
+}
+
+/// Returns how the owner of a coordinator's data folder becomes its admin again.
+fn way_in((login, origin): &(Login, Origin), all: &[(Login, Origin)]) -> Option<String> {
+    if let Origin::Coordinator(folder) = origin {
+        return Some(format!(
+            "this is the admin's login in {}; restart the coordinator, which writes a new one",
+            folder.display()
+        ));
+    }
+    let is_admin = |(other, origin): &(Login, Origin)| {
+        *origin != Origin::User && other.token.authority == login.token.authority
+    };
+    let hint =
+        "`fleetune logout` ends this login; commands then use that of the coordinator's admin";
+    all.iter().any(is_admin).then(|| hint.into())
 }
 
 /// Runs a command that contacts the fleet. Ctrl-C ends it with the usual exit status.

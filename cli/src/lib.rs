@@ -50,7 +50,7 @@ pub fn run() -> ExitCode {
     };
     match confined(&cli.command).and_then(|()| commands::run(cli.command, &context)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => context.output.fail(&failure),
+        Err(failure) => context.output.fail(&context.explain(failure)),
     }
 }
 

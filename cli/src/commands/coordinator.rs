@@ -12,7 +12,9 @@ use serde_json::{Value, json};
 use super::remove::positive_duration;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{SERVICE_FOLDER, data_folder, init_service, shutdown_signal};
+use crate::fleet::{
+    RunningCoordinator, SERVICE_FOLDER, data_folder, init_service, shutdown_signal,
+};
 use crate::output::{Show, Style, Table};
 
 /// Runs a coordinator until it is stopped. It keeps the queue, places jobs and stores adapters.
@@ -92,6 +94,7 @@ impl Coordinator {
             None => data_folder("coordinator")?,
         };
         let settings = self.args.settings(folder);
+        let _note = RunningCoordinator::announce(&settings);
         let output = &context.output;
         let ready = |address: SocketAddr| {
             if address.ip().is_loopback() {

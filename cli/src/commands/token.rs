@@ -49,7 +49,7 @@ pub(crate) struct Create {
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("whom").required(true)))]
 pub(crate) struct Revoke {
-    /// Name of an agent; its jobs return to the queue
+    /// Name of an agent; its jobs return to the queue, and the join token that it used expires
     #[arg(long, value_name = "NAME", group = "whom")]
     agent: Option<AgentName>,
     /// Name of a user; the user's jobs continue

@@ -8,7 +8,9 @@ use super::agent::GpuArgs;
 use super::coordinator::CoordinatorArgs;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{LocalAgent, LocalCoordinator, data_folder, init_service, shutdown_signal};
+use crate::fleet::{
+    LocalAgent, LocalCoordinator, RunningCoordinator, data_folder, init_service, shutdown_signal,
+};
 
 /// Runs a coordinator and an agent in one process, for a single workstation.
 #[derive(Debug, Args)]
@@ -32,6 +34,7 @@ impl Up {
             gpu.data_dir = Some(of("agent")?);
         }
         let settings = self.coordinator.settings(of("coordinator")?);
+        let _note = RunningCoordinator::announce(&settings);
         block_on_to_the_end(async {
             let mut coordinator = LocalCoordinator::start(settings).await?;
             let address = coordinator.address();

@@ -37,7 +37,9 @@ pub(crate) async fn show_sweep(
 /// Returns the JSON of a sweep with its jobs.
 pub(crate) async fn sweep_json(client: &Client, sweep: &SweepTable) -> Result<Value, Failure> {
     let mut json = sweep.json();
-    json["jobs"] = detailed(client, sweep.jobs().collect()).await?.collect();
+    let mut jobs: Vec<_> = sweep.jobs().collect();
+    crate::compat::sort_listed_jobs(&sweep.sweep, &mut jobs);
+    json["jobs"] = detailed(client, jobs).await?.collect();
     Ok(json)
 }
 

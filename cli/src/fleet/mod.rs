@@ -15,7 +15,7 @@ pub(crate) use details::{show_jobs, show_sweep, sweep_json};
 pub(crate) use folders::{SERVICE_FOLDER, config_folder, data_folder};
 pub(crate) use follow::{FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics};
 pub(crate) use local::{LocalAgent, LocalCoordinator, init_logging, init_service, shutdown_signal};
-pub(crate) use logins::{Logins, login_of, same_server};
+pub(crate) use logins::{Logins, Origin, RunningCoordinator, login_of, same_server};
 pub(crate) use pull::{pull, result_of};
 pub(crate) use selector::Selector;
 pub(crate) use submission::{submit, upload_and_submit, with_uploads, with_user};

@@ -80,6 +80,14 @@ impl SweepTable {
             sanitize_line(name),
             phase.as_str()
         )];
+        if self.sweep.is_private() {
+            let (name, begun) = (sanitize_line(name), trials.len());
+            let first = format!(
+                "{name}{by}: {}, {begun} of {trials_max} trials have begun",
+                phase.as_str()
+            );
+            return vec![first, SweepView::PRIVATE_NOTE.into()];
+        }
         if let Some(note) = &self.sweep.note {
             lines.push(format!("ended early: {}", sanitize_line(note)));
         }

@@ -71,6 +71,12 @@ async fn best_job(client: &Client, sweep: &SweepView) -> Result<JobView, Failure
         Failure::new("not_found", message)
             .hint(format!("`fleetune sweep show {name}` shows its trials"))
     };
+    // Trials that were shared are not all trials.
+    if sweep.is_private() {
+        let message =
+            format!("sweep `{name}` belongs to `{}`; {}", sweep.user, SweepView::PRIVATE_NOTE);
+        return Err(Failure::new("denied", message));
+    }
     let best = sweep.best().and_then(|best| best.job);
     let best = best.ok_or_else(|| missing(format!("no trial of `{name}` is complete")))?;
     client.job(best).await.map_err(|error| match error.code {
