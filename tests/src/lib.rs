@@ -5,12 +5,14 @@ mod process;
 pub mod rate;
 mod sandbox;
 mod slow_line;
+mod webhook;
 
 use std::path::PathBuf;
 
 pub use process::Process;
 pub use sandbox::{Sandbox, free_address};
 pub use slow_line::slow_line;
+pub use webhook::webhook;
 
 /// Returns the path of a file or folder in `tests/fixtures`.
 #[must_use]
