@@ -13,9 +13,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use thiserror::Error;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use tonic::transport::ServerTlsConfig;
 
 use crate::clock::Clock;
 use crate::coordinator::Coordinator;
@@ -167,8 +165,8 @@ async fn run(
     let notifier = Notifier::new(settings.notify, folder);
     let dispatcher = Dispatcher::new(Arc::clone(&coordinator), events, notifier);
     let incoming = Incoming::new(listener, connections).redirecting_to_https(tls.is_some());
-    let (mut dispatcher, mut server) =
-        spawn_tasks(dispatcher, Arc::clone(&coordinator), tls, incoming);
+    let mut dispatcher = tokio::spawn(dispatcher.run());
+    let mut server = tokio::spawn(grpc::serve(Arc::clone(&coordinator), tls, incoming));
     tracing::info!(%address, cluster = coordinator.cluster, node = identity.node, "coordinator is up");
     ready(address);
 
@@ -199,19 +197,6 @@ async fn run(
     dispatcher.await.map_err(|_| Fault::Panicked)?;
     coordinator.node.stop();
     ended.wait().await.map_err(Fault::from)
-}
-
-/// Starts the dispatcher and the network service.
-///
-/// The function is neither generic nor `async`, so that both are compiled with this crate's
-/// optimisation level and not with that of the caller.
-fn spawn_tasks(
-    dispatcher: Dispatcher,
-    coordinator: Arc<Coordinator>,
-    tls: Option<ServerTlsConfig>,
-    incoming: Incoming,
-) -> (JoinHandle<()>, JoinHandle<Result<(), tonic::transport::Error>>) {
-    (tokio::spawn(dispatcher.run()), tokio::spawn(grpc::serve(coordinator, tls, incoming)))
 }
 
 /// Raises the limit of open files as far as allowed, because each agent and user needs a

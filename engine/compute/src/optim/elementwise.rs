@@ -41,7 +41,7 @@ impl ElementRule {
     /// Updates `values` and their `moments` on the CPU. `grads` and each moment have one element for
     /// each value.
     ///
-    /// The function is not generic, so that its loops are compiled with this crate's optimisation level.
+    /// The function is not generic, so that dev builds optimise its loops with this crate.
     pub fn update(
         self,
         values: Values<'_>,

@@ -185,7 +185,7 @@ simd_dispatch! {
     }
 }
 
-// The functions below are not generic, so that they are compiled with this crate's optimisation level.
+// The functions below are not generic, so that dev builds optimise them with this crate.
 
 /// Returns the position of the first element that is NaN or infinite.
 pub fn first_non_finite(elements: &[f32]) -> Option<usize> {
