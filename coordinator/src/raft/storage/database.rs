@@ -5,9 +5,12 @@
 //! - A damaged file can open as a shorter history, which [`watermark`](super::watermark) detects.
 //! - After an error on a full disk, sled refuses all requests. The database is then opened again.
 //! - sled's threads may use the file for a moment after the database is dropped. Opening waits.
+//! - A kill while sled writes its page table leaves a file that sled reads as a complete table.
+//!   Opening deletes it; sled still has the previous table and its log.
 //! - The cache has 1 GiB by default. It is set to 64 MiB.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
+use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -143,7 +146,29 @@ fn open_sled(path: &Path, folder: &Path) -> Result<sled::Db, StorageError> {
     }
 }
 
+/// Deletes the page tables that sled began to write in `path` and did not finish.
+fn remove_unfinished_tables(path: &Path, folder: &Path) -> Result<(), StorageError> {
+    let io = |source| StorageError::Io { action: "clean", path: path.to_owned(), source };
+    let file = match File::open(path.join("db")) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        opened => opened.map_err(io)?,
+    };
+    // This is sled's lock, so no other process is writing such a file.
+    file.try_lock().map_err(|error| match error {
+        TryLockError::WouldBlock => StorageError::Locked { path: folder.to_owned() },
+        TryLockError::Error(source) => io(source),
+    })?;
+    for entry in fs::read_dir(path).map_err(io)? {
+        let table = entry.map_err(io)?.path();
+        if table.extension().is_some_and(|extension| extension == "generating") {
+            fs::remove_file(table).map_err(io)?;
+        }
+    }
+    file.unlock().map_err(io)
+}
+
 fn try_open_sled(path: &Path, folder: &Path) -> Result<sled::Db, StorageError> {
+    remove_unfinished_tables(path, folder)?;
     let config = sled::Config::new()
         .path(path)
         .cache_capacity(CACHE_BYTES)
@@ -205,5 +230,24 @@ impl KeyValue for Database {
 
     fn other_format(&self, found: u32, expected: u32) -> StorageError {
         StorageError::OtherFormat { path: self.folder.clone(), found, expected }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kill_while_sled_writes_its_page_table_loses_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        let pair = (b"key".to_vec(), b"value".to_vec());
+        let put = Write::Put(pair.0.clone(), pair.1.clone());
+        Database::open(folder.path()).unwrap().write(&[put]).unwrap();
+        for written in [0, 100] {
+            let table = folder.path().join("sled/snap.0000000000FFFFFF.generating");
+            fs::write(table, vec![7; written]).unwrap();
+            let found = Database::open(folder.path()).unwrap().scan(b"key").unwrap();
+            assert_eq!(found, std::slice::from_ref(&pair));
+        }
     }
 }
