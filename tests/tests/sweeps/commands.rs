@@ -66,12 +66,16 @@ fn every_task_measures_its_metrics_and_the_highest_reward_wins() {
     let pair =
         json!({"prompt": "What is snow?", "chosen": " It is white.", "rejected": " No idea."});
     lab.write("pairs.jsonl", &format!("{pair}\n").repeat(4));
+    let rated = |completion, label| json!({"prompt": "What is snow?", "completion": completion, "label": label});
+    let rows = format!("{}\n{}\n", rated(" It is white.", true), rated(" No idea.", false));
+    lab.write("rated.jsonl", &rows.repeat(4));
     for task in ["dpo", "kto", "orpo", "cpo", "simpo", "reward"] {
         let metric = if task == "reward" { "margin" } else { "rewards/margins" };
+        let rows = if task == "kto" { "rated.jsonl" } else { "pairs.jsonl" };
         lab.recipe(
             task,
             &json!({
-                "task": task, "dataset_name": "pairs.jsonl", "eval_dataset": "pairs.jsonl",
+                "task": task, "dataset_name": rows, "eval_dataset": rows,
                 "metric_for_best_model": metric, "max_steps": 4,
                 "sweep": {"parameters": {"learning_rate": [1e-12, 3e-3]}},
             }),
@@ -99,7 +103,14 @@ fn bad_sweeps_fail_early_and_a_grid_must_run_whole() {
     lab.run("pipeline p.yaml", 1, "sweeps `use_peft`");
     assert_eq!(lab.json("jobs --all"), json!([]));
 
-    lab.recipe("s", &json!({"sweep": {"parameters": {"per_device_train_batch_size": [2, 65536]}}}));
+    // The larger rank needs 73 MiB, and the GPU has 64.
+    lab.recipe(
+        "s",
+        &json!({
+            "per_device_train_batch_size": 65536, "gradient_checkpointing": "none",
+            "sweep": {"parameters": {"r": [2, 128]}},
+        }),
+    );
     lab.run("sweep s.yaml --wait", 1, "1 of 2 combinations could not run");
 
     let other = json!({"values": [demo_asset("held_out.jsonl")], "when": {"r": 2}});
