@@ -2,6 +2,11 @@
 
 use std::sync::LazyLock;
 
+use crate::tensor::simd::simd_dispatch;
+
+/// Number of values that [`Codebook::nearest_each`] encodes at once.
+pub(super) const LANES: usize = 64;
+
 /// `N` values, indexed by their codes.
 #[derive(Debug)]
 pub struct Codebook<const N: usize> {
@@ -31,6 +36,32 @@ impl<const N: usize> Codebook<N> {
     #[must_use]
     pub fn nearest(&self, x: f32) -> u8 {
         self.by_value[self.middles.partition_point(|middle| *middle < x)]
+    }
+}
+
+impl Codebook<16> {
+    /// Returns [`Self::nearest`] of each value times `scale`, computed with vector instructions.
+    pub(super) fn nearest_each(&self, values: &[f32; LANES], scale: f32) -> [u32; LANES] {
+        select_codes(&self.by_value, &self.middles, values, scale)
+    }
+}
+
+simd_dispatch! {
+    /// Compares every value with every midpoint. For 16 codes this is faster than a search, whose
+    /// steps depend on each other.
+    fn select_codes(
+        by_value: &[u8; 16],
+        middles: &[f32],
+        values: &[f32; LANES],
+        scale: f32,
+    ) -> [u32; LANES] {
+        let mut codes = [u32::from(by_value[0]); LANES];
+        for (middle, above) in middles.iter().zip(&by_value[1..]) {
+            for (code, value) in codes.iter_mut().zip(values) {
+                *code = if *middle < value * scale { u32::from(*above) } else { *code };
+            }
+        }
+        codes
     }
 }
 
@@ -126,6 +157,20 @@ fn linspace(from: f32, to: f32, count: usize) -> Vec<f32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn vector_codes_equal_the_search_at_every_midpoint() {
+        for codebook in [nf4(), fp4()] {
+            let around = codebook.middles.iter().flat_map(|x| [x.next_down(), *x, x.next_up()]);
+            let odd = [f32::NAN, f32::INFINITY, f32::NEG_INFINITY, -0.0, 1.5, -1.5];
+            let mut values = [0.0; LANES];
+            values.iter_mut().zip(around.chain(odd)).for_each(|(value, x)| *value = x);
+            for scale in [1.0, 0.0, 0.37, f32::INFINITY] {
+                let expected = values.map(|x| u32::from(codebook.nearest(x * scale)));
+                assert_eq!(codebook.nearest_each(&values, scale), expected, "{scale}");
+            }
+        }
+    }
 
     #[test]
     fn codebook_values_encode_to_themselves() {

@@ -4,7 +4,7 @@
 
 use half::bf16;
 
-use super::codebook::{Codebook, fp4, nf4};
+use super::codebook::{Codebook, LANES, fp4, nf4};
 use super::mean::mean;
 use super::{Blockwise8, QuantizedStorage, check_range, encode_blocks, nibbles};
 use crate::tensor::element::Element;
@@ -96,9 +96,12 @@ impl FourBit {
         let codebook = kind.codebook();
         let mut codes = vec![0; values.len().div_ceil(2)];
         let encode = |codes: &mut [u8], values: &[f32], scale: f32| {
-            let code = |x: &f32| codebook.nearest((x * scale).clamp(-1.0, 1.0));
-            for (byte, pair) in codes.iter_mut().zip(values.chunks(2)) {
-                *byte = (code(&pair[0]) << 4) | pair.get(1).map_or(0, code);
+            let mut block = [0.0; LANES];
+            block[..values.len()].copy_from_slice(values);
+            let mut found = codebook.nearest_each(&block, scale);
+            found[values.len()..].fill(0);
+            for (byte, [upper, lower]) in codes.iter_mut().zip(found.as_chunks().0) {
+                *byte = ((upper << 4) | lower) as u8;
             }
         };
         let halves = (codes.as_mut_slice(), Self::BLOCK / 2);
