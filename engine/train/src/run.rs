@@ -22,7 +22,7 @@ use super::resume::{checkpoint_of, restore_weights};
 use super::setup::Setup;
 use super::{best, result};
 use crate::checkpoint;
-use crate::checkpoint::State;
+use crate::checkpoint::{Occasion, State};
 use crate::objective::MetricAccumulator;
 use crate::optim::{Optimizer, Schedule, clip_factor};
 use crate::{EngineError, Result};
@@ -121,6 +121,8 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
         log,
         largest: LargestBatch::default(),
         pause_step: order.pause_at.map(|part| pause_step(part, steps_total)),
+        saved_at: Instant::now(),
+        timed_step: None,
     };
     if run.state.step == 0 {
         run.probe_memory(trial, observer)?;
@@ -249,6 +251,10 @@ struct Run<'a> {
     largest: LargestBatch,
     /// Step at which the run pauses.
     pause_step: Option<u64>,
+    /// Time of the last checkpoint, or of the start.
+    saved_at: Instant,
+    /// Step of the last checkpoint, if only the time caused it.
+    timed_step: Option<u64>,
 }
 
 /// Returns the step that completes a part of a run.
@@ -454,9 +460,9 @@ impl Run<'_> {
         };
         self.log.append(&metrics)?;
         observer.event(TrainerEvent::Step(metrics));
-        let (step, save_steps) = (self.state.step, self.recipe.checkpointing.save_steps);
-        if save_steps.is_some_and(|every| kept || step.is_multiple_of(every)) {
-            self.save(observer)?;
+        let (settings, unsaved) = (self.recipe.checkpointing, self.saved_at.elapsed());
+        if let Some(occasion) = checkpoint::occasion(settings, self.state.step, kept, unsaved) {
+            self.save(occasion, observer)?;
         }
         Ok(true)
     }
@@ -520,10 +526,15 @@ impl Run<'_> {
 
     /// Writes a checkpoint and deletes the oldest ones above the limit. Keeps the best checkpoint
     /// if the recipe restores the best model.
-    fn save(&self, observer: &mut dyn Observer) -> Result<()> {
+    fn save(&mut self, occasion: Occasion, observer: &mut dyn Observer) -> Result<()> {
         let folder = self.write_checkpoint()?;
         observer.event(TrainerEvent::Checkpoint { step: self.state.step, folder });
-        let limit = self.recipe.checkpointing.save_total_limit;
+        self.saved_at = Instant::now();
+        let timed_step = (occasion == Occasion::Time).then_some(self.state.step);
+        if let Some(replaced) = std::mem::replace(&mut self.timed_step, timed_step) {
+            checkpoint::remove(&self.order.out, replaced)?;
+        }
+        let limit = self.recipe.checkpointing.save_total_limit + usize::from(timed_step.is_some());
         checkpoint::prune(&self.order.out, limit, self.best_step())
     }
 
@@ -550,10 +561,10 @@ impl Run<'_> {
     }
 
     /// Stops the run, with a checkpoint of the last completed step.
-    fn stop(self, observer: &mut dyn Observer) -> Result<TrainSummary> {
+    fn stop(mut self, observer: &mut dyn Observer) -> Result<TrainSummary> {
         let step = self.state.step;
         if step > 0 && !self.order.out.join(checkpoint::name_of(step)).exists() {
-            self.save(observer)?;
+            self.save(Occasion::Regular, observer)?;
         }
         Err(EngineError::Stopped { step })
     }

@@ -362,6 +362,11 @@ pub struct RecipeFile {
     /// Optimizer steps between checkpoints. Default 500; 0 disables them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub save_steps: Option<u64>,
+    /// Minutes after which a checkpoint is written, if `save_steps` has not caused one. The next
+    /// checkpoint replaces it, and it does not count for `save_total_limit`. Default 10, or 0 with
+    /// `save_steps: 0`; 0 disables them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub save_minutes: Option<f64>,
     /// Maximum number of checkpoints in the output folder. Default 2.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub save_total_limit: Option<u64>,

@@ -102,6 +102,14 @@ pub fn prune(out: &Path, keep: usize, best: Option<u64>) -> Result<()> {
     Ok(())
 }
 
+/// Deletes the checkpoint of a step, if `out` has one.
+pub(crate) fn remove(out: &Path, step: u64) -> Result<()> {
+    for (_, folder) in list(out)?.into_iter().filter(|(found, _)| *found == step) {
+        fs::remove_dir_all(&folder).map_err(|e| EngineError::io(&folder, e))?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::state::test_state;

@@ -11,12 +11,14 @@
 //! are deleted only afterwards. Incomplete checkpoints are refused.
 
 mod best_metric;
+mod due;
 mod folder;
 mod manifest;
 mod state;
 
 pub use best_metric::{BestEval, BestMetric};
-pub(crate) use folder::remove_after;
+pub(crate) use due::{Occasion, occasion};
 pub use folder::{latest, name_of, prune, write};
+pub(crate) use folder::{remove, remove_after};
 pub use manifest::{exists, verify};
 pub use state::{State, Totals};

@@ -18,7 +18,7 @@ const FORMAT: u32 = 1;
 
 /// Recipe keys that may change when a run resumes, because they do not change its result. The model
 /// and the data are compared by hash.
-const FREE_KEYS: [&str; 16] = [
+const FREE_KEYS: [&str; 17] = [
     "name",
     "priority",
     "gpu",
@@ -33,6 +33,7 @@ const FREE_KEYS: [&str; 16] = [
     "gradient_checkpointing",
     "per_device_eval_batch_size",
     "save_steps",
+    "save_minutes",
     "save_total_limit",
     "sweep",
 ];

@@ -239,3 +239,26 @@ fn run_resumes_with_smaller_micro_batches() {
         assert!((a.loss - b.loss).abs() < 1e-5 * a.loss, "step {}: {} {}", a.step, a.loss, b.loss);
     }
 }
+
+#[test]
+fn checkpoints_by_time_replace_each_other_and_leave_those_by_step() {
+    let keys = |minutes: f64| json!({"save_steps": 3, "save_total_limit": 2, "max_steps": 8, "save_minutes": minutes});
+    let uninterrupted = Scenario::tiny(recipe(keys(0.0)));
+    uninterrupted.steps();
+    let saved = |scenario: &Scenario| -> Vec<u64> {
+        (1..=8).filter(|step| scenario.has(&format!("checkpoint-{step}"))).collect()
+    };
+    assert_eq!(saved(&uninterrupted), [3, 6]);
+
+    // Every step takes longer than this.
+    let mut scenario = Scenario::tiny(recipe(keys(1e-12)));
+    assert!(scenario.run_until(Some(5)).0.is_err());
+    assert_eq!(saved(&scenario), [3, 5]);
+    scenario.order.resume_from = Some(scenario.order.out.clone());
+    scenario.steps();
+    assert_same_end(&uninterrupted, &scenario, "adapter_model.safetensors");
+
+    let timed = Scenario::tiny(recipe(keys(1e-12)));
+    timed.steps();
+    assert_eq!(saved(&timed), [3, 6, 8]);
+}

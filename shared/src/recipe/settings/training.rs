@@ -119,6 +119,8 @@ pub struct Clip(pub Option<f64>);
 pub struct Checkpointing {
     /// Optimizer steps between two checkpoints; `None` disables them.
     pub save_steps: Option<u64>,
+    /// Time after which a checkpoint is written between those of `save_steps`; `None` for never.
+    pub save_after: Option<std::time::Duration>,
     /// Maximum number of checkpoints in the output folder.
     pub save_total_limit: usize,
 }

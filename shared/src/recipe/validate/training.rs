@@ -198,8 +198,11 @@ pub(super) fn clip(rules: Rules, file: &RecipeFile) -> Result<Clip, RecipeError>
 
 pub(super) fn checkpointing(rules: Rules, file: &RecipeFile) -> Result<Checkpointing, RecipeError> {
     let steps = rules.count("save_steps", file.save_steps, 500, 0, 1 << 40)? as u64;
+    let default_minutes = if steps > 0 { 10.0 } else { 0.0 };
+    let minutes = rules.number("save_minutes", file.save_minutes, default_minutes, 0.0, 1e6)?;
     Ok(Checkpointing {
         save_steps: Some(steps).filter(|steps| *steps > 0),
+        save_after: (minutes > 0.0).then(|| std::time::Duration::from_secs_f64(minutes * 60.0)),
         save_total_limit: rules.count("save_total_limit", file.save_total_limit, 2, 1, 10_000)?,
     })
 }
