@@ -2,7 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -17,6 +17,8 @@ use crate::failure::REFUSED;
 const UNITS: &str = "/etc/systemd/system";
 /// Folder of files with join tokens, which only root can read.
 const SECRETS: &str = "/etc/fleetune";
+/// Device that every CUDA program opens.
+const GPU_CONTROL: &str = "/dev/nvidiactl";
 /// Variable from which `fleetune agent` reads its join token.
 const JOIN_TOKEN: &str = "FLEETUNE_JOIN_TOKEN";
 
@@ -75,6 +77,7 @@ struct Unit {
     join_token: Option<String>,
     /// Time to stop: an agent's trainers write checkpoints.
     stop_seconds: u32,
+    part: Part,
 }
 
 impl Service {
@@ -111,8 +114,9 @@ impl Install {
         let program = std::env::current_exe()
             .map_err(|error| Failure::new("io", format!("this program's own path: {error}")))?;
         let unit = Unit::new(self.part, &program, self.options)?;
+        let text = unit.text(gpu_group()?);
         if self.dry_run {
-            return context.output.raw(&unit.text());
+            return context.output.raw(&text);
         }
         if !Path::new("/run/systemd/system").exists() {
             return Err(Failure::new("machine", "this machine does not run systemd")
@@ -133,7 +137,7 @@ impl Install {
                 .map_err(|error| refused(&path, &error))?;
         }
         let path = unit_path(&unit.name);
-        write(&path, &unit.text(), 0o644).map_err(|error| refused(&path, &error))?;
+        write(&path, &text, 0o644).map_err(|error| refused(&path, &error))?;
         systemctl(&["daemon-reload"])?;
         systemctl(&["enable", &unit.name])?;
         // A service that is running gets the new options.
@@ -190,17 +194,19 @@ impl Unit {
             state,
             command,
             join_token,
+            part,
         })
     }
 
-    /// Returns the unit file.
-    fn text(&self) -> String {
+    /// Returns the unit file. `gpu_group` is the ID of the group that may open the GPU's devices.
+    fn text(&self, gpu_group: Option<u32>) -> String {
         let Self { name, description, state, stop_seconds, .. } = self;
         let command = self.command.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ");
         let secret = match &self.join_token {
             Some(_) => format!("EnvironmentFile=-{}\n", secret_path(name).display()),
             None => String::new(),
         };
+        let gpu = if self.part == Part::Agent { gpu_access(gpu_group) } else { String::new() };
         format!(
             "[Unit]
 Description={description}
@@ -208,7 +214,7 @@ Wants=network-online.target
 After=network-online.target
 
 [Service]
-ExecStart={command}
+{gpu}ExecStart={command}
 {secret}Restart=always
 RestartSec=3
 # The agent was refused. A restart would not help.
@@ -241,6 +247,28 @@ LockPersonality=yes
 WantedBy=multi-user.target
 "
         )
+    }
+}
+
+/// Returns the lines that let a confined service use a GPU after a boot.
+fn gpu_access(group: Option<u32>) -> String {
+    let mut lines = "\
+# The driver creates its device files on first use, which this service has no right to do.
+ExecStartPre=-+/bin/sh -c \"nvidia-smi -L; nvidia-modprobe -u -c 0\"
+"
+    .to_owned();
+    if let Some(group) = group.filter(|group| *group != 0) {
+        lines += &format!("SupplementaryGroups={group}\n");
+    }
+    lines
+}
+
+/// Returns the group of the driver's control device, or `None` if there is no such device.
+fn gpu_group() -> Result<Option<u32>, Failure> {
+    match fs::metadata(GPU_CONTROL) {
+        Ok(device) => Ok(Some(device.gid())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(refused(Path::new(GPU_CONTROL), &error)),
     }
 }
 
@@ -331,13 +359,23 @@ mod tests {
         let options = format!("--join gpu-box:7070 --token {token} --gpu 1 --name box-1");
         let unit = unit(Part::Agent, &options).unwrap();
         assert_eq!(unit.name, "fleetune-agent-box-1");
-        let text = unit.text();
+        let text = unit.text(None);
         assert!(!text.contains(&token));
         assert!(text.contains(
             "ExecStart=/usr/bin/fleetune agent --data-dir /var/lib/fleetune/agent-box-1 --join \
              gpu-box:7070 --gpu 1 --name box-1\nEnvironmentFile=-/etc/fleetune/fleetune-agent-box-1.env\n"
         ));
         assert_eq!(unit.join_token, Some(token));
+    }
+
+    #[test]
+    fn an_agent_reaches_the_gpu_after_a_boot() {
+        let agent = unit(Part::Agent, "").unwrap();
+        assert!(agent.text(None).contains("\nExecStartPre=-+/bin/sh -c \"nvidia-smi -L; "));
+        assert!(agent.text(Some(44)).contains("\nSupplementaryGroups=44\n"));
+        assert!(!agent.text(Some(0)).contains("SupplementaryGroups"));
+        let coordinator = unit(Part::Coordinator, "").unwrap().text(Some(44));
+        assert!(!coordinator.contains("nvidia") && !coordinator.contains("SupplementaryGroups"));
     }
 
     #[test]
