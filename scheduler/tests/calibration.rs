@@ -6,7 +6,7 @@ use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_scheduler::view;
 use fleetune_shared::{
     AttemptEnd, ByteSize, Device, Estimate, FailureKind, Gpu, JobId, JobSpec, MeasuredBatch, Offer,
-    Ratio, TrainSummary, Work,
+    PeakSource, Ratio, TrainSummary, Work,
 };
 use proptest::prelude::*;
 use scenario::{Fleet, GIB, finished, gpu, model, name, needs, recipe};
@@ -68,6 +68,18 @@ fn a_run_that_took_more_raises_the_next_reservation() {
     run(&mut fleet, took(5.0, Some((1024, 4.0))));
     // The peak was a quarter above the estimate, plus 2 % headroom.
     assert!((next(&mut fleet) - 4.0 * 1.27).abs() < 1e-3);
+}
+
+#[test]
+fn a_drivers_figure_teaches_nothing() {
+    let mut fleet = Fleet::with(&[("one", 20.0)]);
+    // The driver sees the reservation of long rows, although the rows were short.
+    let mut report = took(16.0, Some((1024, 4.0)));
+    if let Report::Finished { summary, .. } = &mut report {
+        summary.peak_source = PeakSource::Driver;
+    }
+    run(&mut fleet, report);
+    assert!((next(&mut fleet) - 4.0).abs() < 1e-6);
 }
 
 #[test]

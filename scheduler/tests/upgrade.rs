@@ -5,10 +5,10 @@ mod scenario;
 
 use std::io::{BufRead, BufReader};
 
-use fleetune_scheduler::state::compat::{listed_sweep, replay};
+use fleetune_scheduler::state::compat::{listed_sweep, replay, upgraded};
 use fleetune_scheduler::state::{Command, Entry, Phase, Reply, Report, State, Submitted};
 use fleetune_shared::compat::Release;
-use fleetune_shared::{Attempt, JobId, JobSpec, RequestId, SweepPhase};
+use fleetune_shared::{Attempt, JobId, JobSpec, PeakSource, RequestId, SweepPhase};
 use scenario::{Fleet, name, needs};
 use serde_json::{Value, json};
 
@@ -191,4 +191,17 @@ fn jobs_with_only_the_name_of_a_sweep_are_ranked_by_their_loss() {
     let sweep = listed_sweep(&fleet.state, "old").unwrap();
     assert_eq!((sweep.phase, sweep.best().unwrap().job), (SweepPhase::Ended, Some(jobs[1])));
     assert!(listed_sweep(&fleet.state, "other").is_none());
+}
+
+#[test]
+fn an_upgrade_forgets_only_the_corrections_from_the_driver() {
+    let StoredLog { states, .. } = stored("1ada988");
+    let state = replay(Release::Second, &states[1].1, []).unwrap();
+    let sources = |state: &State| -> Vec<_> {
+        state.corrections().kinds().iter().map(|kind| kind.source).collect()
+    };
+    let mut expected = sources(&state);
+    assert!(expected.contains(&PeakSource::Driver) && expected.contains(&PeakSource::Trainer));
+    expected.retain(|source| *source == PeakSource::Trainer);
+    assert_eq!(sources(&upgraded(state)), expected);
 }

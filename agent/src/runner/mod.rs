@@ -283,11 +283,11 @@ impl Attempt {
         if let Some(line) = throttle.flush() {
             self.reporter.log(line).await;
         }
-        // The driver's measurement has priority over the trainer's own.
-        let driven = process.vram_bytes_peak();
-        let driven = driven.map(|bytes| Peak { bytes, source: PeakSource::Driver });
-        let own = |bytes| Peak { bytes, source: PeakSource::Trainer };
-        self.peak = driven.or_else(|| exit_context.memory_bytes_peak.map(own));
+        // A trainer allocates its whole reservation at once, so the driver does not see its need.
+        // The driver's figure only stands in for a trainer that was killed before it could report.
+        let own = exit_context.memory_bytes_peak.map(|bytes| (bytes, PeakSource::Trainer));
+        let peak = own.or_else(|| Some((process.vram_bytes_peak()?, PeakSource::Driver)));
+        self.peak = peak.map(|(bytes, source)| Peak { bytes, source });
         let ending = match status {
             Ok(status) => classify(status, exit_context, || process.was_oom_killed()),
             Err(error) => {
@@ -298,10 +298,10 @@ impl Attempt {
         self.process = None;
         match ending {
             TrainerOutcome::Finished(summary) => {
-                self.has_result(start.result_kind(), *summary, None, driven).await
+                self.has_result(start.result_kind(), *summary, None).await
             }
             TrainerOutcome::Paused { folder, summary } => {
-                self.has_result(ArtifactKind::Checkpoint, *summary, Some(folder), driven).await
+                self.has_result(ArtifactKind::Checkpoint, *summary, Some(folder)).await
             }
             TrainerOutcome::Stopped => {
                 uploader.flush().await;
@@ -327,18 +327,13 @@ impl Attempt {
         }
     }
 
-    /// Records the result of the trainer, so that it is delivered even after a restart. The peak
-    /// measured by the driver replaces that of the trainer.
+    /// Records the result of the trainer, so that it is delivered even after a restart.
     async fn has_result(
         &self,
         kind: ArtifactKind,
-        mut summary: TrainSummary,
+        summary: TrainSummary,
         checkpoint: Option<String>,
-        driven: Option<Peak>,
     ) -> Stage {
-        if let Some(Peak { bytes, source }) = driven {
-            (summary.memory_bytes_peak, summary.peak_source) = (bytes, source);
-        }
         let result = WorkResult { kind, summary, checkpoint };
         let (workspace, mark) = (self.workspace.clone(), result.clone());
         if let Err(error) = blocking(move || workspace.write_result(&mark)).await {

@@ -13,7 +13,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use fleetune_scheduler::state::compat::{ReplayError, replay};
+use fleetune_scheduler::state::compat::{ReplayError, replay, upgraded};
 use fleetune_shared::compat::Release;
 use thiserror::Error;
 
@@ -63,7 +63,7 @@ pub(crate) fn migrate(folder: &Path, log: Log<Database>) -> Result<Log<Database>
         private.map_err(|source| MigrationError::Io { path: folder.to_owned(), source })?;
     }
     // The node was the only voter, so its next term would have committed every entry.
-    let state = replay(release, &log.snapshot_data()?, log.commands())?;
+    let state = upgraded(replay(release, &log.snapshot_data()?, log.commands())?);
     let new = Database::open(&folder.join(INCOMPLETE))?;
     drop(log.continue_in(new, &serde_json::to_vec(&state)?)?);
     drop(log);

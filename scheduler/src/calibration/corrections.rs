@@ -38,6 +38,14 @@ pub struct Key {
     pub source: PeakSource,
 }
 
+impl Key {
+    /// Returns whether the measurements show what jobs need. A driver sees the whole reservation,
+    /// because a trainer allocates it at once.
+    pub(crate) fn measures_need(&self) -> bool {
+        self.source == PeakSource::Trainer
+    }
+}
+
 /// Measured memory of an attempt, relative to its estimate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -116,7 +124,7 @@ impl From<EstimateCalibration> for Vec<Entry> {
 
 impl EstimateCalibration {
     /// Returns the correction factor for estimates, 1 without measurements. Driver measurements
-    /// take precedence, as they include all memory of a process.
+    /// take precedence; they exist only while the log of a release is replayed.
     #[must_use]
     pub fn of(&self, family: GpuFamily, estimate_key: EstimateKey) -> Ratio {
         let learned = |source| self.learned.get(&Key { family, estimate_key, source });
@@ -126,6 +134,11 @@ impl EstimateCalibration {
 
     fn for_key(&self, key: &Key) -> Ratio {
         self.learned.get(key).map_or(Ratio::ONE, |learned| learned.correction)
+    }
+
+    /// Forgets the measurements that do not show what jobs need.
+    pub(crate) fn retain_needs(&mut self) {
+        self.learned.retain(|key, _| key.measures_need());
     }
 
     /// Returns whether there are no measurements.

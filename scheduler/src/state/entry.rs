@@ -81,7 +81,12 @@ impl State {
     /// calls it; the result goes into the log.
     #[must_use]
     pub fn decide(&self, command: Command) -> Entry {
-        self.decide_with(command, &fleetune_estimate::estimate_training, admission::check)
+        let mut entry =
+            self.decide_with(command, &fleetune_estimate::estimate_training, admission::check);
+        if let Some(consequences) = &mut entry.consequences {
+            consequences.sample.take_if(|(key, _)| !key.measures_need());
+        }
+        entry
     }
 
     /// Decides with the given estimator. `explain` describes a job that fits no GPU.

@@ -53,6 +53,14 @@ pub fn replay<'a>(
     Ok(state)
 }
 
+/// Prepares the state of a release for today's rules: forgets corrections that were learned from
+/// the driver's figures, which follow the reservation and not the need.
+#[must_use]
+pub fn upgraded(mut state: State) -> State {
+    state.corrections.retain_needs();
+    state
+}
+
 fn decide(release: Release, state: &State, command: Command) -> Entry {
     let estimator =
         |model: &_, recipe: &_, device| released_estimate(release, model, recipe, device);
