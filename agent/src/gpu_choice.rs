@@ -23,6 +23,19 @@ pub enum GpuChoice {
 )]
 pub struct GpuChoiceError;
 
+/// Variable with which schedulers such as Slurm assign GPUs to a process.
+pub const VISIBLE_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
+
+impl GpuChoice {
+    /// Returns the first GPU in a value of [`VISIBLE_DEVICES`].
+    ///
+    /// # Errors
+    /// The value hides all GPUs, as an empty one and `-1` do.
+    pub fn first_visible(list: &str) -> Result<Self, GpuChoiceError> {
+        list.split(',').next().unwrap_or_default().trim().parse()
+    }
+}
+
 impl Default for GpuChoice {
     fn default() -> Self {
         Self::Index(0)
@@ -59,6 +72,15 @@ impl fmt::Display for GpuChoice {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_first_visible_gpu_is_chosen() {
+        assert_eq!(GpuChoice::first_visible("2, 3"), Ok(GpuChoice::Index(2)));
+        assert_eq!(GpuChoice::first_visible("GPU-b,GPU-a"), Ok(GpuChoice::Uuid("GPU-b".into())));
+        for hidden in ["", "-1", "NoDevFiles"] {
+            assert_eq!(GpuChoice::first_visible(hidden), Err(GpuChoiceError));
+        }
+    }
 
     #[test]
     fn a_choice_reads_as_it_is_written() {

@@ -39,7 +39,7 @@ mod trainer;
 
 pub use error::AgentError;
 pub use fleetune_blobs::create_private;
-pub use gpu_choice::{GpuChoice, GpuChoiceError};
+pub use gpu_choice::{GpuChoice, GpuChoiceError, VISIBLE_DEVICES};
 pub use local::train_locally;
 pub use owner::OwnerPolicy;
 pub use probe::{DeviceChoice, GpuSettings};

@@ -69,7 +69,10 @@ fn an_instance_of_a_divided_gpu_is_a_gpu_of_its_own() {
         refused("MIG-7"),
         "--gpu MIG-7: the driver knows none of that name; it knows 0:0 (MIG-0), 0:1 (MIG-1), 1 (GPU-2)"
     );
-    assert_eq!(look(&mut open("GPU-2").unwrap()).offer.gpu.vram_bytes_total, ByteSize(24 * GIB));
+    assert_eq!(
+        look(&mut open("GPU-2").unwrap()).offer.gpu.vram_bytes_total,
+        ByteSize(24 * GIB - (1 << 28))
+    );
 
     // An index may be unused, and a GPU in MIG mode may have no instance yet.
     stub.answer(&machine(changed(|instances| instances[0].error = 6))).unwrap();
@@ -87,12 +90,12 @@ fn an_instance_of_a_divided_gpu_is_a_gpu_of_its_own() {
     let seen = look(&mut small);
     let gpu = Gpu {
         name: "NVIDIA A100-PCIE-40GB MIG 1g.5gb".into(),
-        vram_bytes_total: ByteSize(19 * GIB / 4),
+        vram_bytes_total: ByteSize(19 * GIB / 4 - RESERVED),
         compute_capability: Some((8, 0)),
         device: Device::Cuda,
     };
-    assert_eq!((seen.offer.gpu, seen.offer.vram_bytes_foreign), (gpu, ByteSize(RESERVED)));
-    assert_eq!(look(&mut large).offer.gpu.vram_bytes_total, ByteSize(39 * GIB / 2));
+    assert_eq!((seen.offer.gpu, seen.offer.vram_bytes_foreign), (gpu, ByteSize(0)));
+    assert_eq!(look(&mut large).offer.gpu.vram_bytes_total, ByteSize(39 * GIB / 2 - RESERVED));
 
     // A foreign process on one instance does not affect the other.
     let nobody = 4_190_002;
@@ -101,12 +104,12 @@ fn an_instance_of_a_divided_gpu_is_a_gpu_of_its_own() {
     };
     stub.answer(&machine(changed(busy))).unwrap();
     let (on_large, on_small) = (look(&mut large), look(&mut small));
-    assert_eq!(on_large.offer.vram_bytes_foreign, ByteSize(6 * GIB + RESERVED));
+    assert_eq!(on_large.offer.vram_bytes_foreign, ByteSize(6 * GIB));
     let snapshot = on_large.snapshot.unwrap();
     let names: Vec<_> =
         snapshot.foreign_processes.iter().map(|s| (s.name.as_deref(), s.vram_bytes)).collect();
     assert_eq!(names, [(Some("python"), Some(ByteSize(6 * GIB)))]);
-    assert_eq!(on_small.offer.vram_bytes_foreign, ByteSize(RESERVED));
+    assert_eq!(on_small.offer.vram_bytes_foreign, ByteSize(0));
     let snapshot = on_small.snapshot.unwrap();
     assert!(snapshot.foreign_processes.is_empty() && snapshot.lists_processes);
 
@@ -139,7 +142,7 @@ fn an_instance_of_a_divided_gpu_is_a_gpu_of_its_own() {
     // A removed instance is lost only for its own agent, and is found again by its UUID.
     stub.answer(&machine(changed(|instances| drop(instances.remove(0))))).unwrap();
     assert!(look(&mut large).snapshot.is_err());
-    assert_eq!(look(&mut small).offer.vram_bytes_foreign, ByteSize(RESERVED));
+    assert_eq!(look(&mut small).offer.vram_bytes_foreign, ByteSize(0));
     stub.answer(&machine(GpuAnswer::a100_divided())).unwrap();
     assert!(look(&mut large).snapshot.is_ok());
 }

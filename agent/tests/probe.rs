@@ -46,15 +46,15 @@ fn a_gpu_is_read_watched_and_lost() {
         offer.gpu,
         Gpu {
             name: "NVIDIA GeForce RTX 3080".into(),
-            vram_bytes_total: ByteSize(10 * GIB),
+            vram_bytes_total: ByteSize(10 * GIB - (1 << 28)),
             compute_capability: Some((8, 6)),
             device: Device::Cuda,
         }
     );
 
-    // Memory reserved by the driver is not available.
+    // Memory reserved by the driver is not part of the GPU, so no job waits for it.
     let mut probe = open(&second).unwrap();
-    assert_eq!(probe.measure(&BTreeSet::new()).offer.vram_bytes_foreign, ByteSize(1 << 28));
+    assert_eq!(probe.measure(&BTreeSet::new()).offer.vram_bytes_foreign, ByteSize(0));
 
     // A foreign process starts.
     stub.answer(&machine(GpuAnswer {
@@ -63,18 +63,26 @@ fn a_gpu_is_read_watched_and_lost() {
         ..rtx_3080()
     }))
     .unwrap();
-    let foreign = ByteSize(3 * GIB + (1 << 28));
+    let foreign = ByteSize(3 * GIB);
     assert_eq!(probe.measure(&BTreeSet::new()).offer.vram_bytes_foreign, foreign);
 
     // The other GPU is lost, and the index of ours changes. The probe still measures ours.
     stub.answer(&Answers { gpus: vec![rtx_3080()], ..Answers::default() }).unwrap();
-    assert_eq!(probe.measure(&BTreeSet::new()).offer.vram_bytes_foreign, ByteSize(1 << 28));
+    assert_eq!(probe.measure(&BTreeSet::new()).offer.vram_bytes_foreign, ByteSize(0));
 
     // Our GPU is lost, and no memory is available. Then the GPU comes back.
     stub.answer(&machine(GpuAnswer { error: 15, ..rtx_3080() })).unwrap();
-    assert_eq!(probe.measure(&BTreeSet::new()).offer.vram_bytes_foreign, ByteSize(10 * GIB));
+    assert_eq!(
+        probe.measure(&BTreeSet::new()).offer.vram_bytes_foreign,
+        offer.gpu.vram_bytes_total
+    );
     stub.answer(&machine(rtx_3080())).unwrap();
-    assert_eq!(probe.measure(&BTreeSet::new()).offer.vram_bytes_foreign, ByteSize(1 << 28));
+    assert_eq!(probe.measure(&BTreeSet::new()).offer.vram_bytes_foreign, ByteSize(0));
+
+    // A declared size does not change which GPU computes.
+    let declared =
+        GpuSettings { vram: Some(ByteSize(GIB)), device: DeviceChoice::Cuda, ..second.clone() };
+    assert_eq!(open(&declared).unwrap().gpu_uuid(), Some("GPU-1"));
 
     // A GPU that computes wrong results is not lent.
     let wrong = |uuid: Option<&str>| Err(format!("{} computes wrong results", uuid.unwrap()));

@@ -30,7 +30,7 @@ fn driver_reports_processes_temperature_and_errors() {
     let mut probe =
         Probe::open_with(&GpuSettings::default(), Some(library.as_os_str()), |_| Ok(())).unwrap();
     let idle = see(&mut probe);
-    assert_eq!(idle.vram_bytes_foreign, Some(ByteSize(1 << 28)));
+    assert_eq!(idle.vram_bytes_foreign, Some(ByteSize(0)));
     assert!(idle.foreign_processes.is_empty() && idle.lists_processes && idle.xid.is_none());
     assert_eq!(idle.celsius_slowdown, Some(98));
     let telemetry = Telemetry {
@@ -74,7 +74,7 @@ fn driver_reports_processes_temperature_and_errors() {
     stub.answer(&machine(GpuAnswer { processes_error: 4, ..gpu.clone() })).unwrap();
     let hidden = see(&mut probe);
     assert!(hidden.foreign_processes.is_empty() && !hidden.lists_processes);
-    assert_eq!(hidden.vram_bytes_foreign, Some(ByteSize(7 * GIB + (1 << 28))));
+    assert_eq!(hidden.vram_bytes_foreign, Some(ByteSize(7 * GIB)));
 
     // An error caused by a program is ignored. A memory error of the GPU is reported, by an event.
     stub.answer(&machine(GpuAnswer { xid: Some(31), ..gpu.clone() })).unwrap();

@@ -227,33 +227,18 @@ fn an_agent_is_paused_and_resumed_by_hand() {
 }
 
 #[test]
-fn attempt_peak_is_measured_by_the_driver() {
-    let trainers = |gib: u64| GpuAnswer::rtx_3080().with_trainers(gib * GIB);
-    // After the first job the stub still reports memory in use, so the GPU may close for a moment.
+fn the_peak_is_what_the_trainer_needs_and_not_what_the_driver_sees() {
     let scenario = Scenario::begin(&["--idle-after", "1s"], STEPS);
-    let scene = |after_ms, gpu| Scene { after_ms, answers: machine(gpu) };
-    let scenes = vec![scene(0, trainers(2)), scene(700, trainers(3)), scene(2_200, trainers(1))];
-    scenario.desk.play(&Script::Scenes(scenes)).unwrap();
+    scenario.see(GpuAnswer::rtx_3080().with_trainers(3 * GIB));
     scenario.succeeds("desk", 1);
     let job = scenario.wait("its record", |job| Some(job.clone()));
-    let record = &job["attempts"][0];
-    assert_eq!(record["vram_bytes_peak"], 3 * GIB, "{record:#}");
-    assert_eq!(record["peak_source"], "driver");
-    assert_eq!(job["summary"]["memory_bytes_peak"], 3 * GIB);
-    let history = scenario.sandbox.json(&["estimate", "--history"]).unwrap();
-    assert_eq!(history["corrections"][0]["peak_source"], "driver", "{history:#}");
-
-    // If the driver does not report the memory of each process, the trainer's own measurement is
-    // used and calibrated separately.
-    scenario.see(GpuAnswer { processes_error: 4, ..GpuAnswer::rtx_3080() });
-    let next =
-        Scenario { job: scenario.sandbox.submit(&recipe(&scenario.sandbox, STEPS)), ..scenario };
-    next.succeeds("desk", 1);
-    let job = next.wait("its record", |job| Some(job.clone()));
     let record = &job["attempts"][0];
     assert_eq!(record["peak_source"], "trainer", "{record:#}");
     let peak = record["vram_bytes_peak"].as_u64().unwrap();
     assert!(peak > 0 && peak < GIB, "{record:#}");
+    assert_eq!(job["summary"]["memory_bytes_peak"], peak);
+    let history = scenario.sandbox.json(&["estimate", "--history"]).unwrap();
+    assert_eq!(history["corrections"], serde_json::json!([]), "{history:#}");
 }
 
 #[test]
@@ -274,7 +259,9 @@ fn two_instances_of_a_divided_gpu_are_two_gpus() {
     let library = fleetune_stub_nvml::library().unwrap().display().to_string();
     let answers = stub.answers().display().to_string();
     let driver = [("FLEETUNE_NVML", &library[..]), (ANSWERS, &answers)];
-    sandbox.start_agent_with("small", &["--gpu", "MIG-1"], &driver);
+    // Without --gpu an agent takes the first GPU that it may use; --gpu has priority.
+    let driver = [driver[0], driver[1], ("CUDA_VISIBLE_DEVICES", "MIG-1,MIG-0")];
+    sandbox.start_agent_with("small", &[], &driver);
     sandbox.start_agent_with("large", &["--gpu", "0:0", "--idle-after", "1s"], &driver);
     let state = |s: &Sandbox, name: &str| {
         let agents = s.json(&["agents"])?;
@@ -283,7 +270,7 @@ fn two_instances_of_a_divided_gpu_are_two_gpus() {
     };
     let gpus = ["large", "small"].map(|name| state(&sandbox, name).unwrap().1["offer"].clone());
     assert_eq!(gpus[0]["gpu"]["name"], "NVIDIA A100-PCIE-40GB MIG 3g.20gb", "{gpus:#?}");
-    assert_eq!(gpus[1]["gpu"]["vram_bytes_total"], 24 << 20, "{gpus:#?}");
+    assert_eq!(gpus[1]["gpu"]["vram_bytes_total"], 8 << 20, "{gpus:#?}");
 
     let job = sandbox.submit(&recipe(&sandbox, STEPS));
     let ended = sandbox.wait_job(job, LIMIT);
@@ -294,10 +281,7 @@ fn two_instances_of_a_divided_gpu_are_two_gpus() {
     let taken = sandbox.wait_for("the larger one to become unavailable", LIMIT, |s| {
         state(s, "large").filter(|(state, _)| state == "owner")
     });
-    assert_eq!(taken.1["offer"]["vram_bytes_foreign"], (6 * GIB) + (16 << 20), "{:#}", taken.1);
+    assert_eq!(taken.1["offer"]["vram_bytes_foreign"], 6 * GIB, "{:#}", taken.1);
     let (untouched, small) = state(&sandbox, "small").unwrap();
-    assert_eq!(
-        (&untouched[..], &small["offer"]["vram_bytes_foreign"]),
-        ("available", &(16 << 20).into())
-    );
+    assert_eq!((&untouched[..], &small["offer"]["vram_bytes_foreign"]), ("available", &0.into()));
 }

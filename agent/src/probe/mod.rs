@@ -31,6 +31,8 @@ pub use settings::{DeviceChoice, GpuSettings};
 use snapshot::sanitize;
 pub use snapshot::{ForeignProcess, GpuSnapshot};
 
+use crate::gpu_choice::{GpuChoice, VISIBLE_DEVICES};
+
 /// Environment variable with the path of the management library, if the default does not apply.
 pub const LIBRARY: &str = "FLEETUNE_NVML";
 
@@ -119,6 +121,8 @@ pub struct Probe {
     max_jobs: Option<u32>,
     labels: BTreeSet<String>,
     driver: Option<NvmlDevice>,
+    /// Name of the device for CUDA, if trainers compute on one.
+    cuda_name: Option<String>,
     /// Memory used by others when none of our trainers ran. It is reported if the driver does not
     /// provide the memory of each process.
     foreign_bytes_fallback: ByteSize,
@@ -153,6 +157,10 @@ impl Probe {
             (DeviceChoice::Cuda, _) | (DeviceChoice::Auto, None) => Device::Cuda,
         };
         let probe = match settings.vram {
+            Some(vram) if device == Device::Cuda => {
+                let cuda_name = Some(cuda_name(settings, library)?);
+                Self { cuda_name, ..Self::declared(settings, vram, device) }
+            }
             Some(vram) => Self::declared(settings, vram, device),
             None => Self::from_driver(settings, device, library)?,
         };
@@ -197,7 +205,10 @@ impl Probe {
 
     fn of(settings: &GpuSettings, gpu: Gpu, driver: Option<NvmlDevice>) -> Self {
         let GpuSettings { max_jobs, labels, .. } = settings.clone();
-        Self { gpu, max_jobs, labels, driver, foreign_bytes_fallback: ByteSize(0), lost: false }
+        let computing = driver.as_ref().filter(|_| gpu.device == Device::Cuda);
+        let cuda_name = computing.map(|driver| driver.uuid().to_owned());
+        let foreign_bytes_fallback = ByteSize(0);
+        Self { gpu, max_jobs, labels, driver, cuda_name, foreign_bytes_fallback, lost: false }
     }
 
     /// Returns the device for computation.
@@ -205,10 +216,10 @@ impl Probe {
         self.gpu.device
     }
 
-    /// Returns the UUID of the GPU or MIG instance, if trainers compute on it.
+    /// Returns the UUID of the GPU or MIG instance, if trainers compute on it. For a declared GPU
+    /// on a machine without the management library, it is the owner's choice as given.
     pub fn gpu_uuid(&self) -> Option<&str> {
-        let driver = self.driver.as_ref().filter(|_| self.gpu.device == Device::Cuda)?;
-        Some(driver.uuid())
+        self.cuda_name.as_deref()
     }
 
     /// Measures the GPU. `trainers` contains the process IDs of our trainers.
@@ -252,12 +263,23 @@ impl Probe {
     }
 }
 
+/// Returns the name of the chosen GPU for CUDA. A UUID is preferred, because CUDA and `nvidia-smi`
+/// may number GPUs differently.
+fn cuda_name(settings: &GpuSettings, library: Option<&OsStr>) -> Result<String, ProbeError> {
+    match (NvmlDevice::open(library, &settings.gpu), &settings.gpu) {
+        (Err(ProbeError::NoDriver { .. }), GpuChoice::Index(_) | GpuChoice::Uuid(_)) => {
+            Ok(settings.gpu.to_string())
+        }
+        (opened, _) => Ok(opened?.uuid().to_owned()),
+    }
+}
+
 /// Lets a process of `program` check a GPU, so that this process takes no memory on it. `uuid`
 /// selects the GPU; without it, it is the first.
 fn check(program: &Path, uuid: Option<&str>) -> Result<(), String> {
     let mut command = Command::new(program);
     command.args(["selftest", "--device", "cuda", "--quick"]);
-    command.envs(uuid.map(|uuid| ("CUDA_VISIBLE_DEVICES", uuid)));
+    command.envs(uuid.map(|uuid| (VISIBLE_DEVICES, uuid)));
     let checked = command.output().map_err(|error| format!("{}: {error}", program.display()))?;
     if checked.status.success() {
         return Ok(());

@@ -15,6 +15,7 @@ use nvml_wrapper::bitmasks::device::ThrottleReasons;
 use nvml_wrapper::enum_wrappers::device::{TemperatureSensor, TemperatureThreshold};
 use nvml_wrapper::enums::device::UsedGpuMemory;
 use nvml_wrapper::error::NvmlError;
+use nvml_wrapper::struct_wrappers::device::MemoryInfo;
 use nvml_wrapper::{Device, Nvml};
 use tracing::info;
 
@@ -53,7 +54,7 @@ pub(super) struct Identity {
 
 /// Measurements at one time.
 pub(super) struct Usage {
-    /// Memory that is not free, including the driver's own.
+    /// Memory that processes hold.
     pub(super) used_bytes: ByteSize,
     /// Memory of our trainers, or `None` if the driver does not report it for one of them.
     pub(super) trainer_bytes: Option<ByteSize>,
@@ -89,7 +90,7 @@ impl NvmlDevice {
         let capability = whole.cuda_compute_capability()?;
         Ok(Identity {
             name: device.name()?,
-            vram_bytes_total: ByteSize(device.memory_info()?.total),
+            vram_bytes_total: allocatable(&device.memory_info()?),
             compute_capability: (capability.major.unsigned_abs(), capability.minor.unsigned_abs()),
         })
     }
@@ -108,7 +109,7 @@ impl NvmlDevice {
         let device = nvml.device_by_uuid(self.uuid.as_str())?;
         let whole = nvml.device_by_uuid(self.whole_uuid.as_str())?;
         let memory = device.memory_info()?;
-        let used_bytes = ByteSize(memory.total.saturating_sub(memory.free));
+        let used_bytes = ByteSize(allocatable(&memory).0.saturating_sub(memory.free));
         let processes = self.if_supported(processes(&device))?;
         let bytes = |pid: &u32| processes.as_ref()?.get(pid)?.map(|bytes| bytes.0);
         let trainer_bytes = trainers.iter().map(bytes).sum::<Option<u64>>().map(ByteSize);
@@ -187,6 +188,11 @@ impl NvmlDevice {
         }
         Some(newest.values().map(|(_, percent)| percent).sum::<u32>().min(100))
     }
+}
+
+/// Returns the memory that processes can get: all except the driver's own, which nobody can free.
+fn allocatable(memory: &MemoryInfo) -> ByteSize {
+    ByteSize(memory.total.saturating_sub(memory.reserved))
 }
 
 /// Returns the utilisation of `device`, and the temperature, power and throttling of the `whole`

@@ -99,7 +99,7 @@ impl Process {
             .process_group(0)
             .kill_on_drop(true);
         if let Some(uuid) = launch.gpu_uuid {
-            command.env("CUDA_VISIBLE_DEVICES", uuid);
+            command.env(crate::VISIBLE_DEVICES, uuid);
         }
         let oom_kills_before = OomKills::cached();
         let mut child = spawn(command).await?;

@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use fleetune_agent::{AgentError, GpuChoice, GpuSettings, Settings, ShareSettings};
+use fleetune_agent::{
+    AgentError, GpuChoice, GpuSettings, Settings, ShareSettings, VISIBLE_DEVICES,
+};
 use fleetune_proto::tls::{Token, TokenKind};
 use fleetune_shared::{AgentName, ByteSize};
 use serde_json::{Value, json};
@@ -84,8 +86,10 @@ pub(crate) struct GpuArgs {
     #[arg(long, value_name = "NAME", alias = "card")]
     gpu_name: Option<String>,
     /// Index of the GPU in nvidia-smi; 0:1 is MIG instance 1 of GPU 0, and a UUID works too
-    #[arg(long, default_value_t, value_name = "N|N:M|UUID")]
-    gpu: GpuChoice,
+    /// [default: the first in CUDA_VISIBLE_DEVICES, or 0]
+    #[arg(long, value_name = "N|N:M|UUID")]
+    #[expect(clippy::doc_markdown, reason = "it is help text")]
+    gpu: Option<GpuChoice>,
     /// Maximum number of jobs on the GPU at once [default: 1 on a GPU, as many as fit on a declared
     /// one]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..), alias = "max-jobs-per-card")]
@@ -132,12 +136,29 @@ impl GpuArgs {
             device: self.device.into(),
             vram,
             name: self.gpu_name.clone(),
-            gpu: self.gpu.clone(),
+            gpu: self.choice(vram.is_some())?,
             max_jobs: self.max_jobs_per_gpu,
             labels: self.labels.iter().cloned().collect(),
         };
         settings.owner = self.owner.policy();
         Ok(settings)
+    }
+
+    /// Returns the GPU given with `--gpu`, or else the first that this process may use.
+    fn choice(&self, is_declared: bool) -> Result<GpuChoice, Failure> {
+        let computes =
+            self.device == DeviceArg::Cuda || (self.device != DeviceArg::Cpu && !is_declared);
+        let Some(list) = std::env::var_os(VISIBLE_DEVICES).filter(|_| self.gpu.is_none()) else {
+            return Ok(self.gpu.clone().unwrap_or_default());
+        };
+        match GpuChoice::first_visible(&list.to_string_lossy()) {
+            Ok(choice) => Ok(choice),
+            Err(_) if !computes => Ok(GpuChoice::default()),
+            Err(_) => {
+                let why = format!("{VISIBLE_DEVICES} is `{}`, which names no GPU", list.display());
+                Err(Failure::usage(&why).hint("unset it, or choose a GPU with --gpu"))
+            }
+        }
     }
 }
 
