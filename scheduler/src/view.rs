@@ -214,10 +214,11 @@ fn placed_on(job: &Job) -> Option<&AgentName> {
         Phase::Succeeded { agent, .. }
         | Phase::Paused { agent, .. }
         | Phase::Pruned { agent, .. } => Some(agent),
-        _ => job
-            .lease()
-            .map(|lease| &lease.agent)
-            .or_else(|| job.failure.as_ref().filter(|_| job.is_final()).map(|f| &f.agent)),
+        _ => job.lease().map(|lease| &lease.agent).or_else(|| {
+            // The failure may be that of an earlier attempt.
+            let failure = job.failure.as_ref().filter(|_| job.is_final())?;
+            job.agent().or(Some(&failure.agent))
+        }),
     }
 }
 

@@ -375,6 +375,21 @@ fn cancel_and_completion_race_to_one_end() {
 }
 
 #[test]
+fn a_cancelled_job_names_the_agent_of_its_last_attempt() {
+    let mut fleet = Fleet::with(&[("one", 10.0)]);
+    let job = fleet.submit(needs(1.0));
+    fleet.settle();
+    fleet.start(job);
+    fleet.apply(Command::AgentLost { agent: name("one"), now_ms: 0 });
+    fleet.join("two", 10.0, &[]);
+    fleet.wait(600_000);
+    fleet.settle();
+    fleet.start(job);
+    fleet.apply(Command::Cancel { job, now_ms: 600_000 });
+    assert_eq!(view::job(&fleet.state, &fleet.liveness, fleet.job(job)).agent, Some(name("two")));
+}
+
+#[test]
 fn a_result_whose_acknowledgement_was_lost_is_acknowledged_again() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     let job = fleet.submit(needs(1.0));
