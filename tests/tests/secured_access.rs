@@ -114,6 +114,21 @@ fn the_owner_of_the_data_folder_always_has_a_way_in() {
 }
 
 #[test]
+fn a_new_token_keeps_the_role_unless_one_is_given() {
+    let home = Home::new();
+    for (options, role) in [
+        ("", "submitter"),
+        (" --role viewer", "viewer"),
+        ("", "viewer"),
+        (" --role admin", "admin"),
+    ] {
+        home.token(&format!("--user ann{options}"));
+        let ann = &home.json("token list")["users"][0];
+        assert_eq!((&ann["name"], &ann["role"]), (&"ann".into(), &role.into()));
+    }
+}
+
+#[test]
 fn a_certificate_from_a_wrong_clock_is_renewed() {
     let home = Home::new();
     drop(home.agent(&format!("--token {}", home.token("--agent"))));

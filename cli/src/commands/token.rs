@@ -41,9 +41,9 @@ pub(crate) struct Create {
     /// Time within which the agent must join, such as 15m or 2h
     #[arg(long, value_name = "TIME", default_value = "15m", conflicts_with = "user", value_parser = positive_duration)]
     valid: Duration,
-    /// Role of the user: viewer, submitter or admin
-    #[arg(long, default_value = "submitter", conflicts_with = "agent")]
-    role: Role,
+    /// Role of the user: viewer, submitter or admin [default: the present one, or submitter]
+    #[arg(long, conflicts_with = "agent")]
+    role: Option<Role>,
 }
 
 #[derive(Debug, Args)]
@@ -62,11 +62,14 @@ impl Token {
         let client = context.client()?;
         match self {
             Self::Create(Create { user: Some(name), role, .. }) => {
+                let users = client.identities().await?.users;
+                let present = users.into_iter().find(|(user, _)| *user == name).map(|it| it.1);
+                let role = role.or(present).unwrap_or(Role::Submitter);
                 let token = client.create_user(&name, role).await?;
                 let address = address_for_others(client.address());
-                context
-                    .output
-                    .note(&format!("{name} runs this line once on each of their machines:"));
+                context.output.note(&format!(
+                    "{name} ({role}) runs this line once on each of their machines:"
+                ));
                 context.output.show(&Created { token, command: "login", address, valid: None })
             }
             Self::Create(Create { valid, uses, .. }) => {
