@@ -206,7 +206,7 @@ impl Passage {
             who: notes.who.unwrap_or_else(|| self.caller.to_string()),
             action: notes.action.unwrap_or(self.rule.action),
             subject: notes.subject,
-            error: failure.map(|status| status.message().to_owned()),
+            error: failure.map(|status| status.message().to_owned()).or(notes.error),
             from: self.address,
         };
         security.record(&self.caller.to_string(), line, Instant::now());

@@ -47,7 +47,8 @@ impl Fleet {
         request: v1::SubmitRequest,
     ) -> Result<v1::SubmitReply, Error> {
         let v1::SubmitRequest { request_id, specs } = request;
-        caller.set_subject(specs.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(", "));
+        let names: Vec<String> = specs.iter().map(|it| it.name.clone()).collect();
+        caller.set_subject(names.join(", "));
         let request = request_id_of(request_id)?;
         if specs.is_empty() || specs.len() > SPECS_PER_SUBMIT_MAX {
             return Err(Error::LimitExceeded(format!(
@@ -63,6 +64,7 @@ impl Fleet {
         let specs = specs.into_iter().map(owned);
         let specs = specs.collect::<Result<Vec<_>, _>>()?;
         let outcomes = submission::submit(&self.coordinator, caller, request, specs).await?;
+        submission::audit(caller, &names, &outcomes);
         let outcomes = outcomes.into_iter().map(|outcome| v1::SubmitOutcome {
             outcome: Some(match outcome {
                 Submitted::Accepted(id) => Outcome::Job(id.0),

@@ -27,6 +27,8 @@ pub(crate) struct Notes {
     pub(crate) who: Option<String>,
     /// Name of a change that only the request's body shows.
     pub(crate) action: Option<&'static str>,
+    /// Refusal that a successful reply contains.
+    pub(crate) error: Option<String>,
     /// Job and file that the reply reads. It ends when they may no longer be read.
     job: Option<JobId>,
     blob: Option<BlobHash>,
@@ -61,6 +63,11 @@ impl Caller {
     /// Names the subject of the request in the audit log.
     pub(crate) fn set_subject(&self, subject: impl ToString) {
         self.notes.lock().subject = subject.to_string();
+    }
+
+    /// Records in the audit log that the request, or a part of it, was refused.
+    pub(crate) fn set_error(&self, error: String) {
+        self.notes.lock().error = Some(error);
     }
 
     /// Names the sender in the audit log, and with an `action` has the request recorded as a change.

@@ -59,6 +59,19 @@ pub(crate) fn request_id_of(id: String) -> Result<RequestId, Error> {
     Ok(RequestId(id))
 }
 
+/// Tells the audit log the numbers of the accepted jobs, and why the first of the others was
+/// refused.
+pub(crate) fn audit(caller: &Caller, names: &[String], outcomes: &[Submitted]) {
+    let mut subjects = names.to_vec();
+    for (subject, outcome) in subjects.iter_mut().zip(outcomes).rev() {
+        match outcome {
+            Submitted::Accepted(id) => *subject += &format!(" (job {id})"),
+            Submitted::Refused(why) => caller.set_error(format!("{subject}: {}", why.summary)),
+        }
+    }
+    caller.set_subject(subjects.join(", "));
+}
+
 /// Returns the owner of a submission for `user`, which is empty for the caller. Only admins can
 /// submit for another user.
 pub(crate) fn owner_of(caller: &Caller, user: String) -> Result<String, Error> {

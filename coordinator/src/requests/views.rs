@@ -9,7 +9,7 @@ use fleetune_scheduler::{Liveness, explain, list, pipeline, sweep, view};
 use fleetune_shared::view::{
     AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary, JobView,
 };
-use fleetune_shared::{JobId, JobSpec, PipelineView, SweepView};
+use fleetune_shared::{JobId, JobSpec, PipelineView, SweepView, TrialView};
 
 use super::caller::Caller;
 use super::public::{self, PRIVATE_MESSAGE, PublicJob};
@@ -147,11 +147,12 @@ impl<'a> Views<'a> {
 
     fn visible_sweep(&self, mut sweep: SweepView) -> SweepView {
         let is_own = self.caller.owns(&sweep.user);
-        for trial in &mut sweep.trials {
-            let job = trial.job.and_then(|id| self.state.job(id));
-            if !job.map_or(is_own, |job| self.caller.can_read(job)) {
-                *trial = public::trial(trial);
-            }
+        let is_shared = |trial: &TrialView| {
+            trial.job.and_then(|id| self.state.job(id)).is_some_and(|job| self.caller.can_read(job))
+        };
+        // All or none: the best of some trials would pass for the best of the sweep.
+        if !is_own && !sweep.trials.iter().all(is_shared) {
+            sweep.trials = sweep.trials.iter().map(public::trial).collect();
         }
         if !is_own {
             (sweep.note, sweep.importance) = (Some(SweepView::PRIVATE_NOTE.into()), Vec::new());

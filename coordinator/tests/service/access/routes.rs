@@ -8,6 +8,7 @@ use fleetune_shared::{JobSpec, RequestId, Role};
 use prost::Message as _;
 
 use super::{KEY, Sender};
+use crate::agent::{FakeAgent, offer};
 use crate::rig::{Rig, spec, submit};
 
 /// Senders by letter: a stranger, a revoked admin, a viewer, a viewer whom the job is shared with,
@@ -198,6 +199,22 @@ async fn the_audit_log_names_who_did_what_to_which_jobs() {
     let line = |line: &serde_json::Value| ["who", "action", "subject"].map(|key| line[key].clone());
     let lines: Vec<_> = rig.audit()[before..].iter().map(line).collect();
     assert_eq!(lines, [["user vic", "cancel", "2"], ["user ann", "remove jobs", "1-2"]]);
+    assert!(rig.audit().iter().any(|line| line["subject"] == "job (job 2)"));
+
+    let desk = Sender::agent(&rig, "desk", KEY).await;
+    let _agent = FakeAgent::join_by(
+        &desk.client,
+        "desk",
+        (KEY, 0),
+        offer(fleetune_shared::ByteSize(1)),
+        &[],
+    )
+    .await
+    .unwrap();
+    let job = spec(&ann.client, rig.folder.path(), "job").await;
+    ann.client.submit(&RequestId("large".into()), &[job]).await.unwrap();
+    let refused = rig.audit().pop().unwrap();
+    assert!(refused["error"].as_str().unwrap().starts_with("job: "), "{refused}");
 }
 
 #[tokio::test]

@@ -122,9 +122,13 @@ async fn no_list_shows_values_losses_messages_or_hashes_to_others() {
         (&*running.name, &*running.user, running.steps, running.loss),
         ("job", "ann", Some(5), None)
     );
-    ann.client.share(JobId(1), &"vic".parse().unwrap(), false).await.unwrap();
-    let trials = vic.client.sweep("sweep").await.unwrap().trials;
-    assert_eq!((trials[0].values.len(), trials[1].values.len()), (1, 0));
+    // A sweep is ranked only for those who may read all its trials.
+    for (id, values) in [(1, 0), (2, 1)] {
+        ann.client.share(JobId(id), &"vic".parse().unwrap(), false).await.unwrap();
+        let sweep = vic.client.sweep("sweep").await.unwrap();
+        assert!(sweep.trials.iter().all(|trial| trial.values.len() == values), "{sweep:?}");
+        assert!(values > 0 || sweep.best().is_none(), "{sweep:?}");
+    }
 
     let bob = Sender::user(&rig, "bob", Role::Submitter).await.client;
     let merge = JobSpec { work: Work::Merge(MergeSpec { adapter_of: Some(JobId(1)) }), ..job };
