@@ -130,13 +130,13 @@ impl Imported {
         let tool = self.tool.name();
         let ignored = match self.ignored.len() {
             0 => String::new(),
+            1 => "; 1 key without an effect on the result is left out".into(),
             count => format!("; {count} keys without an effect on the result are left out"),
         };
         if self.tool != Tool::Fleetune {
             let is_full = self.recipe.use_peft == Some(false);
-            let method =
-                if is_full { ", which trains the model itself and no adapter" } else { "" };
-            output.note(&format!("reading a config of {tool}{method}{ignored}"));
+            let method = if is_full { ", which train the model itself and no adapter" } else { "" };
+            output.note(&format!("reading a config of {tool}, with its defaults{method}{ignored}"));
         } else if !self.ignored.is_empty() {
             output.note(&format!("without an effect in a recipe: `{}`", self.ignored.join("`, `")));
         }
