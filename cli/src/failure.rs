@@ -174,7 +174,9 @@ impl From<EngineError> for Failure {
     fn from(error: EngineError) -> Self {
         let code = match error {
             EngineError::Basic(error) => return error.into(),
-            EngineError::OutOfMemory { .. } | EngineError::GpuFull { .. } => "out_of_memory",
+            EngineError::OutOfMemory { .. }
+            | EngineError::GpuFull { .. }
+            | EngineError::ReservationFull { .. } => "out_of_memory",
             EngineError::Diverged { .. } => "diverged",
             EngineError::Stopped { .. } => return Self::Interrupted(Some(error.to_string())),
             EngineError::Gpu(_) | EngineError::Tensor(_) => "internal",

@@ -8,6 +8,8 @@
 #ifdef __CUDACC__
 // Shared memory whose size the launch sets; `bytes` is what the kernel uses.
 #define DYNAMIC_SHARED(name, bytes) extern __shared__ __align__(128) unsigned char name[]
+// An address in global memory; the stand-in checks its use.
+template <class T> using Pointer = T*;
 #else
 #include "host/device.h"
 #endif
@@ -38,7 +40,7 @@ struct Array {
     void* data;
     unsigned dtype;
 
-    template <class T> __device__ T* as() const { return static_cast<T*>(data); }
+    template <class T> __device__ Pointer<T> as() const { return Pointer<T>{static_cast<T*>(data)}; }
     __device__ bool exists() const { return data != nullptr; }
 
     // Returns element i of an f32 or bf16 array.

@@ -23,13 +23,17 @@ pub fn open_backend(
     Ok(match (device, activations) {
         (Device::Cpu, Dtype::Float32) => Arc::new(F32Cpu),
         (Device::Cpu, Dtype::Bfloat16) => Arc::new(Bf16Cpu::default()),
-        (Device::Cuda, Dtype::Float32) => {
-            Arc::new(checked(ordinal, Gpu::open(ordinal, None), DType::F32)?)
-        }
-        (Device::Cuda, Dtype::Bfloat16) => {
-            Arc::new(checked(ordinal, Gpu::open(ordinal, None), DType::BF16)?)
-        }
+        (Device::Cuda, _) => Arc::new(open_gpu(ordinal, activations)?),
     })
+}
+
+/// Opens the backend of a GPU, as [`open_backend`] does.
+///
+/// # Errors
+/// As [`open_backend`].
+pub fn open_gpu(ordinal: usize, activations: Dtype) -> Result<Cuda> {
+    let gpu = Arc::new(Gpu::open(ordinal, None).map_err(|error| unusable(ordinal, &error))?);
+    checked(gpu, activations)
 }
 
 /// A GPU that can compute.
@@ -49,25 +53,29 @@ impl GpuInfo {
     pub fn first() -> Result<Option<Self>> {
         let gpu = match Gpu::open(0, None) {
             Err(DriverError::Missing(_) | DriverError::NoSuchGpu { .. }) => return Ok(None),
-            opened => checked(0, opened, DType::F32)?,
+            opened => Arc::new(opened.map_err(|error| unusable(0, &error))?),
         };
-        let gpu = gpu.gpu();
+        selftest::check(&Cuda::new(gpu.clone(), DType::F32))?;
+        checked(gpu.clone(), Dtype::Bfloat16)?;
         Ok(Some(Self { name: gpu.name().to_owned(), free: gpu.free()? }))
     }
 }
 
-/// Returns the backend of an opened GPU after the self-check.
-fn checked(
-    ordinal: usize,
-    opened: std::result::Result<Gpu, DriverError>,
-    activations: DType,
-) -> Result<Cuda> {
-    let gpu = opened.map_err(|error| {
-        EngineError::machine(format!(
-            "GPU {ordinal}: {error}; `nvidia-smi` must list it (docs/how-to/use-an-nvidia-gpu.md)"
-        ))
-    })?;
-    let cuda = Cuda::new(Arc::new(gpu), activations);
+fn unusable(ordinal: usize, error: &DriverError) -> EngineError {
+    EngineError::machine(format!(
+        "GPU {ordinal}: {error}; `nvidia-smi` must list it (docs/how-to/use-an-nvidia-gpu.md)"
+    ))
+}
+
+/// Returns the backend of an opened GPU after the self-check, whose memory it gives back.
+fn checked(gpu: Arc<Gpu>, activations: Dtype) -> Result<Cuda> {
+    let activations = match activations {
+        Dtype::Float32 => DType::F32,
+        Dtype::Bfloat16 => DType::BF16,
+    };
+    let mut cuda = Cuda::new(gpu, activations);
     selftest::check(&cuda)?;
+    cuda.clear_caches();
+    cuda.gpu().release_unused()?;
     Ok(cuda)
 }

@@ -34,6 +34,17 @@ pub enum EngineError {
         /// Total memory of the GPU, some of which may be used by others.
         total: ByteSize,
     },
+    /// The part of a GPU that is reserved for the run has no free block for a tensor.
+    #[error(
+        "out of memory: a tensor of {requested} does not fit in the reservation of {reserved}, of which {held} are \
+             in use; lower per_device_train_batch_size or max_length, or set gradient_checkpointing: true"
+    )]
+    ReservationFull {
+        requested: ByteSize,
+        /// Memory in use, that of the driver included.
+        held: ByteSize,
+        reserved: ByteSize,
+    },
     /// The loss or a gradient is NaN or infinite.
     #[error("step {step}: {what} is {value}; lower learning_rate or look at the rows of this step")]
     Diverged {
@@ -98,7 +109,9 @@ impl EngineError {
     pub fn kind(&self) -> FailureKind {
         match self {
             Self::Basic(error) => error.kind(),
-            Self::OutOfMemory { .. } | Self::GpuFull { .. } => FailureKind::OutOfMemory,
+            Self::OutOfMemory { .. } | Self::GpuFull { .. } | Self::ReservationFull { .. } => {
+                FailureKind::OutOfMemory
+            }
             Self::Diverged { .. } => FailureKind::Diverged,
             Self::Stopped { .. } | Self::Gpu(_) | Self::Tensor(_) => FailureKind::Machine,
         }

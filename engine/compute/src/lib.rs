@@ -22,5 +22,5 @@ pub mod selftest;
 pub mod tensor;
 pub mod threads;
 
-pub use device::{GpuInfo, open_backend};
+pub use device::{GpuInfo, open_backend, open_gpu};
 pub use error::{EngineError, Result};

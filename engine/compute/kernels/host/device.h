@@ -24,6 +24,25 @@ void __syncthreads();
 // Returns the shared memory of the launch. Reports an error if the kernel uses more than the launch requested.
 unsigned char* dynamic_shared(std::size_t bytes);
 
+// Returns why a GPU would refuse this access to global memory, or null.
+const char* access_problem(const void* address, std::size_t bytes, std::size_t alignment);
+
+// Makes the launch fail when the current block has ended.
+void fail_launch(const char* why);
+
+// An address in global memory. Elements that are accessed by index are checked.
+template <class T> struct Pointer {
+    T* address;
+
+    operator T*() const { return address; }
+
+    template <class I> T& operator[](I i) const {
+        static T nowhere;
+        const char* problem = access_problem(address + i, sizeof(T), alignof(T));
+        return problem == nullptr ? address[i] : (fail_launch(problem), nowhere);
+    }
+};
+
 // Waits for all lanes of the warp and runs `operation` once, with the arguments of all lanes.
 using WarpOperation = void (*)(void* const* lanes);
 void warp_operation(WarpOperation operation, void* argument);

@@ -1,9 +1,15 @@
 // A stand-in for NVIDIA's driver (libcuda.so.1): the functions that src/gpu/driver.rs loads, for one GPU whose memory is
 // that of the process and whose kernels run on the CPU. Tests use it, and scripts/stand-in-driver builds it for programs.
 //
-// FLEETUNE_STAND_IN_MEMORY is the memory of the GPU in bytes (10 GiB).
+// FLEETUNE_STAND_IN_MEMORY      memory of the GPU in bytes (10 GiB)
+// FLEETUNE_STAND_IN_CAPABILITY  its compute capability (8.6)
+// FLEETUNE_STAND_IN_USAGE_DIR   a folder where each process keeps its allocated bytes, in a file named by its id
+// FLEETUNE_STAND_IN_DRY=1       after the self-check, calls are checked but not executed, and all results are zeros. The
+//                               self-check has ended when a context frees memory for the first time (src/device.rs).
+// CUDA_VISIBLE_DEVICES          hides the GPU if it is empty
 #include <cstdio>
 #include <cstdlib>
+#include <deque>
 #include <map>
 #include <mutex>
 #include <string>
@@ -12,19 +18,48 @@
 
 #include "../kernels.cu"
 #include "launch.h"
+#include "memory.h"
+#include "state.h"
 
 namespace {
 
 // Errors of cuda.h.
-enum Result { SUCCESS = 0, INVALID_VALUE = 1, OUT_OF_MEMORY = 2, NOT_FOUND = 500, LAUNCH_FAILED = 719 };
+enum Result { SUCCESS = 0, INVALID_VALUE = 1, OUT_OF_MEMORY = 2, NO_DEVICE = 100, NOT_FOUND = 500, LAUNCH_FAILED = 719 };
+
+using Guard = std::lock_guard<std::mutex>;
+using stand_in::dry;
+using stand_in::lock;
 
 struct Kernel {
     std::vector<std::size_t> sizes;
     bool independent;
     std::function<void(void* const*)> thread;
-    // Largest dynamic shared memory of a launch.
-    std::size_t shared_bytes_max = 48 << 10;
+    // Returns what is wrong with the arguments, or null.
+    const char* (*check)(void* const*);
 };
+
+// A kernel of a loaded module.
+struct Function {
+    const char* name;
+    const Kernel* kernel;
+    // Largest dynamic shared memory of a launch. The default of 48 KiB includes static shared memory, of which 4 KiB are
+    // assumed.
+    std::size_t shared_bytes_max = 44 << 10;
+};
+
+template <class T> const char* problem_of(const T&) { return nullptr; }
+
+const char* problem_of(const Array& array) {
+    constexpr std::size_t sizes[] = {4, 2, 8, 4, 1};
+    return array.exists() ? access_problem(array.data, 0, sizes[array.dtype]) : nullptr;
+}
+
+template <class... Parameters> const char* check_arguments(void* const* arguments) {
+    for (const char* problem : {problem_of(*static_cast<Parameters*>(*arguments++))...}) {
+        if (problem != nullptr) return problem;
+    }
+    return nullptr;
+}
 
 template <class... Parameters, std::size_t... I>
 void call(void (*kernel)(Parameters...), void* const* arguments, std::index_sequence<I...>) {
@@ -33,7 +68,7 @@ void call(void (*kernel)(Parameters...), void* const* arguments, std::index_sequ
 
 template <class... Parameters> Kernel describe(void (*kernel)(Parameters...), bool independent) {
     auto thread = [=](void* const* arguments) { call(kernel, arguments, std::index_sequence_for<Parameters...>()); };
-    return {{sizeof(Parameters)...}, independent, thread};
+    return {{sizeof(Parameters)...}, independent, thread, check_arguments<Parameters...>};
 }
 
 // A faulty kernel for the tests: half of the threads wait at a barrier that the others never reach.
@@ -41,11 +76,15 @@ void half_a_barrier(unsigned) {
     if (threadIdx.x < blockDim.x / 2) __syncthreads();
 }
 
+// Another one: reads the f32 that is `offset` bytes behind the start of an array.
+void read_at(Array from, std::size_t offset) { Array{static_cast<char*>(from.data) + offset, F32}.load(0); }
+
 #define COOPERATING(space, name) {#name, describe(space::name, false)}
 #define INDEPENDENT(space, name) {#name, describe(space::name, true)}
 
 std::map<std::string, Kernel> kernels = {
     {"half_a_barrier", describe(half_a_barrier, false)},
+    {"read_at", describe(read_at, true)},
     COOPERATING(attention_f32, attention),
     COOPERATING(attention_f32, attention_backward_keys),
     COOPERATING(attention_f32, attention_backward_queries),
@@ -101,19 +140,42 @@ std::map<std::string, Kernel> kernels = {
     INDEPENDENT(rows, gather),
 };
 
-// Held during every call that changes state: one block runs at a time.
-std::mutex lock;
-std::map<std::uint64_t, std::size_t> allocations;
-std::size_t allocated = 0;
+std::deque<Function> functions;
+unsigned context_flags = 0;
 
-std::size_t memory() {
-    const char* bytes = std::getenv("FLEETUNE_STAND_IN_MEMORY");
-    return bytes == nullptr ? std::size_t{10} << 30 : std::strtoull(bytes, nullptr, 10);
+bool variable_is(const char* name, const char* value) {
+    const char* found = std::getenv(name);
+    return found != nullptr && std::strcmp(found, value) == 0;
 }
+
+// Returns ten times the compute capability.
+int capability() {
+    const char* text = std::getenv("FLEETUNE_STAND_IN_CAPABILITY");
+    int major = 8, minor = 6;
+    if (text != nullptr) std::sscanf(text, "%d.%d", &major, &minor);
+    return 10 * major + minor;
+}
+
+// Returns the shared memory that a block can opt in to. From 8.0 on it is that of consumer GPUs, which have the least.
+int shared_bytes_limit() { return (capability() >= 80 ? 99 : capability() == 75 ? 64 : capability() >= 70 ? 96 : 48) << 10; }
+
+// Runs `operation` if each range of `bytes` is within one allocation. The driver refuses others, even if they continue in an
+// adjacent allocation.
+template <class Operation> int transfer(std::initializer_list<std::uint64_t> starts, std::size_t bytes, Operation operation) {
+    Guard guard(lock);
+    if (bytes == 0) return SUCCESS;
+    for (std::uint64_t start : starts) {
+        if (!memory::holds(start, bytes)) return INVALID_VALUE;
+    }
+    return operation(), SUCCESS;
+}
+
+void* pointer(std::uint64_t address) { return reinterpret_cast<void*>(address); }
 
 int describe_error(int error, const char** text, bool name) {
     switch (error) {
         case OUT_OF_MEMORY: *text = name ? "CUDA_ERROR_OUT_OF_MEMORY" : "out of memory"; break;
+        case NO_DEVICE: *text = name ? "CUDA_ERROR_NO_DEVICE" : "no CUDA-capable device is detected"; break;
         case NOT_FOUND: *text = name ? "CUDA_ERROR_NOT_FOUND" : "named symbol not found"; break;
         case LAUNCH_FAILED: *text = name ? "CUDA_ERROR_LAUNCH_FAILED" : "unspecified launch failure"; break;
         default: *text = name ? "CUDA_ERROR_INVALID_VALUE" : "invalid argument";
@@ -125,7 +187,7 @@ int describe_error(int error, const char** text, bool name) {
 
 extern "C" {
 
-int cuInit(unsigned) { return SUCCESS; }
+int cuInit(unsigned) { return variable_is("CUDA_VISIBLE_DEVICES", "") ? NO_DEVICE : SUCCESS; }
 int cuDriverGetVersion(int* version) { return *version = 12080, SUCCESS; }
 int cuDeviceGetCount(int* count) { return *count = 1, SUCCESS; }
 int cuDeviceGet(int* device, int ordinal) { return *device = ordinal, ordinal == 0 ? SUCCESS : INVALID_VALUE; }
@@ -136,108 +198,126 @@ int cuDeviceGetName(char* name, int length, int) {
 }
 
 int cuDeviceGetAttribute(int* value, int attribute, int) {
-    constexpr int major = 75, minor = 76;
-    *value = attribute == major ? 8 : attribute == minor ? 6 : 0;
-    return SUCCESS;
+    enum { MULTIPROCESSORS = 16, THREADS_PER_MULTIPROCESSOR = 39, MAJOR = 75, MINOR = 76 };
+    switch (attribute) {
+        // Those of an RTX 3080.
+        case MULTIPROCESSORS: return *value = 68, SUCCESS;
+        case THREADS_PER_MULTIPROCESSOR: return *value = 1536, SUCCESS;
+        case MAJOR: return *value = capability() / 10, SUCCESS;
+        case MINOR: return *value = capability() % 10, SUCCESS;
+        default: return INVALID_VALUE;
+    }
 }
 
-int cuDeviceTotalMem_v2(std::size_t* bytes, int) { return *bytes = memory(), SUCCESS; }
-int cuDevicePrimaryCtxRetain(void** context, int) { return *context = &lock, SUCCESS; }
+int cuDeviceTotalMem_v2(std::size_t* bytes, int) { return *bytes = memory::total(), SUCCESS; }
+
+int cuDevicePrimaryCtxRetain(void** context, int) {
+    Guard guard(lock);
+    dry = false;
+    memory::publish_usage();
+    return *context = &lock, SUCCESS;
+}
+
+int cuDevicePrimaryCtxSetFlags_v2(int, unsigned flags) {
+    Guard guard(lock);
+    return context_flags = flags, SUCCESS;
+}
+
+int cuCtxGetFlags(unsigned* flags) {
+    Guard guard(lock);
+    return *flags = context_flags, SUCCESS;
+}
+
 int cuDevicePrimaryCtxRelease_v2(int) { return SUCCESS; }
 int cuCtxSetCurrent(void*) { return SUCCESS; }
 int cuCtxSynchronize() { return SUCCESS; }
 
 int cuMemGetInfo_v2(std::size_t* free, std::size_t* total) {
-    std::lock_guard<std::mutex> guard(lock);
-    return *total = memory(), *free = *total - allocated, SUCCESS;
+    Guard guard(lock);
+    return *total = memory::total(), *free = *total - memory::allocated(), SUCCESS;
 }
 
 int cuMemAlloc_v2(std::uint64_t* address, std::size_t bytes) {
-    std::lock_guard<std::mutex> guard(lock);
-    std::size_t size = (bytes + 255) / 256 * 256;
-    void* block = allocated + size <= memory() ? std::aligned_alloc(256, size) : nullptr;
-    if (block == nullptr) return OUT_OF_MEMORY;
-    *address = reinterpret_cast<std::uint64_t>(block);
-    allocations[*address] = size;
-    allocated += size;
-    return SUCCESS;
+    Guard guard(lock);
+    if (bytes == 0) return INVALID_VALUE;
+    *address = memory::allocate(bytes);
+    return *address == 0 ? OUT_OF_MEMORY : SUCCESS;
 }
 
 int cuMemFree_v2(std::uint64_t address) {
-    std::lock_guard<std::mutex> guard(lock);
-    auto found = allocations.find(address);
-    if (found == allocations.end()) return INVALID_VALUE;
-    allocated -= found->second;
-    allocations.erase(found);
-    std::free(reinterpret_cast<void*>(address));
-    return SUCCESS;
+    Guard guard(lock);
+    dry = variable_is("FLEETUNE_STAND_IN_DRY", "1");
+    return memory::free(address, false) ? SUCCESS : INVALID_VALUE;
 }
 
 // The GPU uses pinned memory at its address on the CPU.
 int cuMemHostAlloc(void** address, std::size_t bytes, unsigned) {
-    *address = std::aligned_alloc(4096, (bytes + 4095) / 4096 * 4096);
+    Guard guard(lock);
+    *address = pointer(memory::allocate_pinned(bytes));
     return *address == nullptr ? OUT_OF_MEMORY : SUCCESS;
 }
 
-int cuMemFreeHost(void* address) { return std::free(address), SUCCESS; }
+int cuMemFreeHost(void* address) {
+    Guard guard(lock);
+    return memory::free(reinterpret_cast<std::uint64_t>(address), true) ? SUCCESS : INVALID_VALUE;
+}
 
 int cuMemcpyHtoD_v2(std::uint64_t to, const void* from, std::size_t bytes) {
-    std::lock_guard<std::mutex> guard(lock);
-    std::memcpy(reinterpret_cast<void*>(to), from, bytes);
-    return SUCCESS;
+    return transfer({to}, bytes, [&] { if (!dry) std::memcpy(pointer(to), from, bytes); });
 }
 
 int cuMemcpyDtoH_v2(void* to, std::uint64_t from, std::size_t bytes) {
-    std::lock_guard<std::mutex> guard(lock);
-    std::memcpy(to, reinterpret_cast<void*>(from), bytes);
-    return SUCCESS;
+    return transfer({from}, bytes, [&] { dry ? std::memset(to, 0, bytes) : std::memcpy(to, pointer(from), bytes); });
 }
 
 int cuMemcpyDtoDAsync_v2(std::uint64_t to, std::uint64_t from, std::size_t bytes, void*) {
-    std::lock_guard<std::mutex> guard(lock);
-    std::memmove(reinterpret_cast<void*>(to), reinterpret_cast<void*>(from), bytes);
-    return SUCCESS;
+    return transfer({to, from}, bytes, [&] { if (!dry) std::memmove(pointer(to), pointer(from), bytes); });
 }
 
 int cuMemsetD8Async(std::uint64_t to, unsigned char byte, std::size_t bytes, void*) {
-    std::lock_guard<std::mutex> guard(lock);
-    std::memset(reinterpret_cast<void*>(to), byte, bytes);
-    return SUCCESS;
+    return transfer({to}, bytes, [&] { if (!dry) std::memset(pointer(to), byte, bytes); });
 }
 
 int cuModuleLoadData(void** module, const void* image) { return *module = const_cast<void*>(image), SUCCESS; }
 
 int cuModuleGetFunction(void** function, void*, const char* name) {
+    Guard guard(lock);
     auto found = kernels.find(name);
     if (found == kernels.end()) return NOT_FOUND;
-    return *function = &found->second, SUCCESS;
+    bool tensor_cores = found->first.rfind("flash_", 0) == 0 || found->first.rfind("gemm_n", 0) == 0 || found->first.rfind("gemm_t", 0) == 0;
+    if (tensor_cores && capability() < 80) return NOT_FOUND;
+    functions.push_back({found->first.c_str(), &found->second});
+    return *function = &functions.back(), SUCCESS;
 }
 
 int cuFuncGetParamInfo(void* function, std::size_t index, std::size_t* offset, std::size_t* size) {
-    const Kernel& kernel = *static_cast<Kernel*>(function);
+    const Kernel& kernel = *static_cast<Function*>(function)->kernel;
     if (index >= kernel.sizes.size()) return INVALID_VALUE;
     return *offset = 0, *size = kernel.sizes[index], SUCCESS;
 }
 
 int cuFuncSetAttribute(void* function, int attribute, int value) {
+    Guard guard(lock);
     constexpr int max_dynamic_shared_size_bytes = 8;
-    if (attribute != max_dynamic_shared_size_bytes || value > 99 << 10) return INVALID_VALUE;
-    static_cast<Kernel*>(function)->shared_bytes_max = value;
+    if (attribute != max_dynamic_shared_size_bytes || value > shared_bytes_limit()) return INVALID_VALUE;
+    static_cast<Function*>(function)->shared_bytes_max = value;
     return SUCCESS;
 }
 
 int cuLaunchKernel(
-    void* function, unsigned blocks, unsigned, unsigned, unsigned threads, unsigned, unsigned, unsigned shared_bytes, void*,
+    void* handle, unsigned blocks, unsigned, unsigned, unsigned threads, unsigned, unsigned, unsigned shared_bytes, void*,
     void** arguments, void**
 ) {
-    std::lock_guard<std::mutex> guard(lock);
-    const Kernel& kernel = *static_cast<Kernel*>(function);
-    if (blocks == 0 || shared_bytes > kernel.shared_bytes_max) return INVALID_VALUE;
-    const char* problem = run({blocks, threads, shared_bytes, kernel.independent}, [&] { kernel.thread(arguments); });
-    if (problem == nullptr) return SUCCESS;
-    for (const auto& [name, other] : kernels) {
-        if (&other == &kernel) std::fprintf(stderr, "stand-in driver: %s: %s\n", name.c_str(), problem);
+    Guard guard(lock);
+    const Function& function = *static_cast<Function*>(handle);
+    const Kernel& kernel = *function.kernel;
+    if (blocks == 0 || blocks >> 31 != 0 || threads > 1024 || shared_bytes > function.shared_bytes_max) return INVALID_VALUE;
+    const char* problem = kernel.check(arguments);
+    if (problem == nullptr && !dry) {
+        problem = run({blocks, threads, shared_bytes, kernel.independent}, [&] { kernel.thread(arguments); });
     }
+    if (problem == nullptr) return SUCCESS;
+    std::fprintf(stderr, "stand-in driver: %s: %s\n", function.name, problem);
     return LAUNCH_FAILED;
 }
 

@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "device.h"
+#include "memory.h"
 
 Index threadIdx, blockIdx, blockDim, gridDim;
 
@@ -134,6 +135,14 @@ void warp_operation(WarpOperation operation, void* argument) {
     if (!independent) threads[threadIdx.x].operation = operation, threads[threadIdx.x].argument = argument;
     wait(State::AtOperation);
 }
+
+const char* access_problem(const void* address, std::size_t bytes, std::size_t alignment) {
+    auto number = reinterpret_cast<std::uint64_t>(address);
+    if ((number & (alignment - 1)) != 0) return "a misaligned address";
+    return memory::holds(number, bytes) ? nullptr : "an address outside of every allocation";
+}
+
+void fail_launch(const char* why) { problem = why; }
 
 unsigned char* dynamic_shared(std::size_t bytes) {
     if (bytes > shared.size()) {

@@ -22,12 +22,18 @@ struct LoadMatrices {
     }
 };
 
+inline void require_aligned_row(const bf16* row) {
+    if (reinterpret_cast<std::uintptr_t>(row) % 16 != 0) fail_launch("a misaligned row of a matrix in shared memory");
+}
+
 inline void load_matrices(unsigned (&r)[4], const bf16* row) {
+    require_aligned_row(row);
     LoadMatrices load{r, row};
     warp_operation(LoadMatrices::run<false>, &load);
 }
 
 inline void load_transposed(unsigned (&r)[4], const bf16* row) {
+    require_aligned_row(row);
     LoadMatrices load{r, row};
     warp_operation(LoadMatrices::run<true>, &load);
 }
@@ -78,6 +84,8 @@ struct Copy {
 inline std::vector<std::vector<Copy>> unfinished_copies[1024];
 
 inline void copy_async(void* to, const void* from, bool inside) {
+    const char* problem = inside ? access_problem(from, 16, 16) : nullptr;
+    if (problem != nullptr) fail_launch(problem), inside = false;
     auto& groups = unfinished_copies[threadIdx.x];
     if (groups.empty()) groups.emplace_back();
     groups.back().push_back({to, from, inside});

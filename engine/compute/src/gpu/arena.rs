@@ -1,7 +1,7 @@
 //! Memory of tensors, cut from a few large allocations of the driver.
 //!
-//! A freed block is merged with adjacent free blocks. A new block is cut from the smallest free
-//! block that is large enough.
+//! A freed block is merged with adjacent free blocks of the same segment: the driver refuses copies
+//! that span two allocations. A new block is cut from the smallest free block that is large enough.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,8 @@ const SEGMENT: u64 = 64 << 20;
 pub(super) struct Arena {
     /// Sizes of free blocks by address.
     free: BTreeMap<u64, u64>,
-    segments: Vec<u64>,
+    /// Sizes of the driver's allocations by address.
+    segments: BTreeMap<u64, u64>,
     used: u64,
     peak: u64,
     /// Whether the arena may not grow.
@@ -36,11 +37,7 @@ impl Arena {
             None if self.reserved => return None,
             None => {
                 // Close to the limit only the block itself may fit.
-                let segment = [bytes.max(SEGMENT), bytes].into_iter();
-                let (address, length) =
-                    segment.filter_map(|length| Some((grow(length)?, length))).next()?;
-                self.segments.push(address);
-                self.free.insert(address, length);
+                self.grow(bytes.max(SEGMENT), &grow).or_else(|| self.grow(bytes, &grow))?;
                 self.cut(bytes)?
             }
         };
@@ -49,17 +46,20 @@ impl Arena {
         Some(address)
     }
 
-    /// Requests one segment of `bytes` and no other from now on. Returns `None` if the driver
-    /// refuses.
-    pub(super) fn reserve(&mut self, bytes: u64, grow: impl Fn(u64) -> Option<u64>) -> Option<()> {
+    /// Requests a segment of `bytes`. Returns `None` if the driver refuses.
+    pub(super) fn grow(&mut self, bytes: u64, grow: impl Fn(u64) -> Option<u64>) -> Option<()> {
         let bytes = bytes / ALIGNMENT * ALIGNMENT;
         if bytes > 0 {
             let address = grow(bytes)?;
-            self.segments.push(address);
+            self.segments.insert(address, bytes);
             self.free.insert(address, bytes);
         }
-        self.reserved = true;
         Some(())
+    }
+
+    /// Requests no further segment for an allocation.
+    pub(super) fn stop_growing(&mut self) {
+        self.reserved = true;
     }
 
     fn cut(&mut self, bytes: u64) -> Option<u64> {
@@ -76,10 +76,14 @@ impl Arena {
     pub(super) fn free(&mut self, address: u64, bytes: u64) {
         let mut bytes = size(bytes);
         self.used -= bytes;
-        if let Some(after) = self.free.remove(&(address + bytes)) {
+        let end = address + bytes;
+        if !self.segments.contains_key(&end)
+            && let Some(after) = self.free.remove(&end)
+        {
             bytes += after;
         }
-        if let Some((&before, size)) = self.free.range_mut(..address).next_back()
+        if !self.segments.contains_key(&address)
+            && let Some((&before, size)) = self.free.range_mut(..address).next_back()
             && before + *size == address
         {
             *size += bytes;
@@ -102,7 +106,23 @@ impl Arena {
 
     /// Returns the addresses of all segments.
     pub(super) fn segments(&self) -> Vec<u64> {
-        self.segments.clone()
+        self.segments.keys().copied().collect()
+    }
+
+    /// Returns the size of all segments.
+    pub(super) fn capacity(&self) -> u64 {
+        self.segments.values().sum()
+    }
+
+    /// Removes the segments without a used block, and returns their addresses.
+    pub(super) fn remove_unused_segments(&mut self) -> Vec<u64> {
+        let mut unused = self.segments();
+        unused.retain(|address| self.free.get(address) == self.segments.get(address));
+        for address in &unused {
+            self.free.remove(address);
+            self.segments.remove(address);
+        }
+        unused
     }
 }
 
@@ -142,9 +162,24 @@ mod tests {
     }
 
     #[test]
+    fn blocks_of_adjacent_segments_stay_apart() {
+        for order in [[0, 1, 2], [2, 1, 0], [0, 2, 1]] {
+            let next = Cell::new(1 << 30);
+            let grow = |bytes| Some(next.replace(next.get() + bytes));
+            let mut arena = Arena::default();
+            let blocks = [(); 3].map(|()| arena.allocate(SEGMENT, grow).unwrap());
+            order.into_iter().for_each(|i| arena.free(blocks[i], SEGMENT));
+            assert_eq!(arena.allocate(2 * SEGMENT, grow), Some(blocks[2] + SEGMENT), "{order:?}");
+            assert_eq!(arena.remove_unused_segments(), blocks);
+            assert_eq!(arena.capacity(), 2 * SEGMENT);
+        }
+    }
+
+    #[test]
     fn a_reserved_arena_does_not_grow() {
         let mut arena = Arena::default();
-        arena.reserve(1000, |_| Some(512)).unwrap();
+        arena.grow(1000, |_| Some(512)).unwrap();
+        arena.stop_growing();
         let refuse = |_| -> Option<u64> { panic!("asked for more") };
         assert_eq!(arena.allocate(768, refuse), Some(512));
         assert_eq!(arena.allocate(1, refuse), None);

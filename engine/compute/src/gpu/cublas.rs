@@ -4,6 +4,7 @@
 #![expect(unsafe_code, reason = "calls C functions")]
 
 use std::ffi::{c_int, c_void};
+use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
 use std::ptr::null_mut;
 
@@ -23,6 +24,8 @@ const TRANSPOSED: [c_int; 2] = [0, 1];
 const BF16: c_int = 14;
 const F32: c_int = 0;
 const COMPUTE_F32: c_int = 68;
+/// `CUBLAS_MATH_DISALLOW_REDUCED_PRECISION_REDUCTION`: partial sums are not rounded to bf16.
+const FULL_REDUCTION: c_int = 16;
 const DEFAULT_ALGORITHM: c_int = -1;
 
 type Handle = *mut c_void;
@@ -30,6 +33,7 @@ type Handle = *mut c_void;
 functions! {
     create(*mut Handle) = "cublasCreate_v2";
     destroy(Handle) = "cublasDestroy_v2";
+    set_math_mode(Handle, c_int) = "cublasSetMathMode";
     gemm(Handle, c_int, c_int, c_int, c_int, c_int, *const c_void, *const c_void, c_int, c_int,
         *const c_void, c_int, c_int, *const c_void, *mut c_void, c_int, c_int, c_int, c_int) = "cublasGemmEx";
 }
@@ -40,7 +44,8 @@ pub(crate) struct Cublas {
     functions: Functions,
     handle: Mutex<SendHandle>,
     pub(crate) path: PathBuf,
-    _library: Library,
+    /// Never unloaded, like the driver's.
+    _library: ManuallyDrop<Library>,
 }
 
 #[derive(Debug)]
@@ -81,14 +86,17 @@ impl Cublas {
     fn open(path: &Path) -> Result<Self, DriverError> {
         let missing = |e: libloading::Error| DriverError::Missing(e.to_string());
         // SAFETY: the library may be loaded at any time.
-        let library = unsafe { Library::new(path) }.map_err(missing)?;
+        let library = ManuallyDrop::new(unsafe { Library::new(path) }.map_err(missing)?);
         let functions = Functions::of(&library)?;
         let mut handle = null_mut();
         // SAFETY: the pointer is valid for the call.
         let status = unsafe { (functions.create)(&raw mut handle) };
         check("cublasCreate", status)?;
+        // SAFETY: the handle is open.
+        let status = unsafe { (functions.set_math_mode)(handle, FULL_REDUCTION) };
         let handle = Mutex::new(SendHandle(handle));
-        Ok(Self { functions, handle, path: path.to_owned(), _library: library })
+        let cublas = Self { functions, handle, path: path.to_owned(), _library: library };
+        check("cublasSetMathMode", status).map(|()| cublas)
     }
 
     /// Queues `out = scale · a · b`, or adds it to `out`. `depth` is the summed dimension.

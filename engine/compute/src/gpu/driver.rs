@@ -5,10 +5,13 @@
 #![expect(unsafe_code, reason = "calls C functions")]
 
 use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_void};
+use std::mem::ManuallyDrop;
 use std::path::Path;
 use std::ptr::{null, null_mut};
 
 use libloading::Library;
+use parking_lot::Mutex;
+use serde::Serialize;
 
 use super::DriverError;
 use super::launch::Launch;
@@ -18,22 +21,27 @@ const LIBRARY: &str = if cfg!(windows) { "nvcuda.dll" } else { "libcuda.so.1" };
 
 /// Values of `cuda.h`.
 const COMPUTE_CAPABILITY: [c_int; 2] = [75, 76];
+const MULTIPROCESSORS: c_int = 16;
+const THREADS_PER_MULTIPROCESSOR: c_int = 39;
+const STUB_LIBRARY: c_int = 34;
+const NO_DEVICE: c_int = 100;
+const BLOCKING_SYNC: c_uint = 4;
 const MAX_DYNAMIC_SHARED_SIZE_BYTES: c_int = 8;
 /// `CU_MEMHOSTALLOC_PORTABLE | CU_MEMHOSTALLOC_DEVICEMAP`.
 const MAPPED: c_uint = 1 | 2;
-/// Dynamic shared memory that every kernel may use.
-const SHARED_BYTES: usize = 48 << 10;
 
 type Handle = *mut c_void;
 
 functions! {
     init(c_uint) = "cuInit";
+    version(*mut c_int) = "cuDriverGetVersion";
     device_count(*mut c_int) = "cuDeviceGetCount";
     device(*mut c_int, c_int) = "cuDeviceGet";
     device_name(*mut c_char, c_int, c_int) = "cuDeviceGetName";
     device_attribute(*mut c_int, c_int, c_int) = "cuDeviceGetAttribute";
     device_memory(*mut usize, c_int) = "cuDeviceTotalMem_v2";
     retain_context(*mut Handle, c_int) = "cuDevicePrimaryCtxRetain";
+    set_context_flags(c_int, c_uint) = "cuDevicePrimaryCtxSetFlags_v2";
     release_context(c_int) = "cuDevicePrimaryCtxRelease_v2";
     set_context(Handle) = "cuCtxSetCurrent";
     synchronize() = "cuCtxSynchronize";
@@ -65,7 +73,23 @@ pub(super) struct Driver {
     device: c_int,
     context: Handle,
     module: Handle,
-    _library: Library,
+    /// Never unloaded, because threads of the driver may still run its code.
+    _library: ManuallyDrop<Library>,
+}
+
+/// What the driver reports about a GPU.
+#[derive(Clone, Debug, Serialize)]
+pub struct Properties {
+    /// Its name, such as `NVIDIA GeForce RTX 3080`.
+    pub name: String,
+    /// Major and minor version of the compute capability.
+    pub capability: (u32, u32),
+    pub memory_bytes_total: u64,
+    pub multiprocessors: u32,
+    /// Threads that can be resident on a multiprocessor.
+    pub threads_per_multiprocessor: u32,
+    /// Major and minor version of the newest CUDA that the driver supports.
+    pub cuda_version: (u32, u32),
 }
 
 impl Drop for Driver {
@@ -89,6 +113,8 @@ pub(super) struct Function {
     handle: Handle,
     /// Sizes of its arguments, if the driver reports them.
     sizes: Option<Vec<usize>>,
+    /// Dynamic shared memory that the driver has granted it.
+    shared_bytes: Mutex<c_uint>,
 }
 
 // SAFETY: as for `Driver`.
@@ -103,6 +129,7 @@ impl Driver {
         // SAFETY: the driver's library may be loaded at any time.
         let library = unsafe { Library::new(path) };
         let library = library.map_err(|e| DriverError::Missing(e.to_string()))?;
+        let library = ManuallyDrop::new(library);
         let functions = Functions::of(&library)?;
         // SAFETY: as in `Functions::of`.
         let argument = unsafe { library.get(b"cuFuncGetParamInfo") }.ok().map(|symbol| *symbol);
@@ -129,36 +156,52 @@ impl Driver {
         Err(DriverError::Failed { call, name, text })
     }
 
-    /// Opens a GPU. Returns its name, its compute capability and its memory in bytes.
-    pub(super) fn open(
-        &mut self,
-        ordinal: usize,
-    ) -> Result<(String, (c_int, c_int), u64), DriverError> {
+    /// Opens a GPU.
+    pub(super) fn open(&mut self, ordinal: usize) -> Result<Properties, DriverError> {
         let f = &self.functions;
-        let (mut count, mut device, mut bytes) = (0, 0, 0);
-        let (mut name, mut capability) = ([0; 256], [0; 2]);
+        let (mut version, mut count, mut device, mut bytes) = (0, 0, 0, 0);
+        let (mut name, mut values) = ([0; 256], [0; 4]);
+        let [major, minor] = COMPUTE_CAPABILITY;
+        let attributes = [major, minor, MULTIPROCESSORS, THREADS_PER_MULTIPROCESSOR];
         let mut context = null_mut();
         // SAFETY: every pointer is valid for the call, and `name` has the length that is passed.
         unsafe {
-            self.check("cuInit", (f.init)(0))?;
+            match (f.init)(0) {
+                STUB_LIBRARY => {
+                    return Err(DriverError::Missing(format!("{LIBRARY} is a toolkit's stub")));
+                }
+                NO_DEVICE => return Err(DriverError::NoSuchGpu { ordinal, count: 0 }),
+                status => self.check("cuInit", status)?,
+            }
+            self.check("cuDriverGetVersion", (f.version)(&raw mut version))?;
             self.check("cuDeviceGetCount", (f.device_count)(&raw mut count))?;
             if ordinal >= count as usize {
                 return Err(DriverError::NoSuchGpu { ordinal, count: count as usize });
             }
             self.check("cuDeviceGet", (f.device)(&raw mut device, ordinal as c_int))?;
             self.check("cuDeviceGetName", (f.device_name)(name.as_mut_ptr(), 255, device))?;
-            for (value, attribute) in capability.iter_mut().zip(COMPUTE_CAPABILITY) {
+            for (value, attribute) in values.iter_mut().zip(attributes) {
                 let status = (f.device_attribute)(value, attribute, device);
                 self.check("cuDeviceGetAttribute", status)?;
             }
             self.check("cuDeviceTotalMem", (f.device_memory)(&raw mut bytes, device))?;
+            // By default a thread that waits for the GPU spins, which takes a core from the
+            // machine's owner. If the driver refuses, waiting only costs more.
+            (f.set_context_flags)(device, BLOCKING_SYNC);
             let status = (f.retain_context)(&raw mut context, device);
             self.check("cuDevicePrimaryCtxRetain", status)?;
         }
         (self.device, self.context) = (device, context);
-        // SAFETY: the driver terminates the string.
-        let name = unsafe { CStr::from_ptr(name.as_ptr()) }.to_string_lossy().into_owned();
-        Ok((name, (capability[0], capability[1]), bytes as u64))
+        let [major, minor, multiprocessors, threads] = values.map(|value| value as u32);
+        Ok(Properties {
+            // SAFETY: the driver terminates the string.
+            name: unsafe { CStr::from_ptr(name.as_ptr()) }.to_string_lossy().into_owned(),
+            capability: (major, minor),
+            memory_bytes_total: bytes as u64,
+            multiprocessors,
+            threads_per_multiprocessor: threads,
+            cuda_version: (version as u32 / 1000, version as u32 % 1000 / 10),
+        })
     }
 
     /// Makes the GPU current in this thread.
@@ -200,7 +243,7 @@ impl Driver {
             (status == 0).then_some(size)
         };
         let sizes = self.argument.map(|get| (0..).map_while(|i| size(get, i)).collect());
-        Ok(Function { handle, sizes })
+        Ok(Function { handle, sizes, shared_bytes: Mutex::new(0) })
     }
 
     /// Queues a kernel.
@@ -225,12 +268,16 @@ impl Driver {
         let (blocks, threads) = (small(launch.blocks)?, small(launch.threads)?);
         let shared = small(launch.shared_bytes)?;
         let f = self.enter()?;
-        if launch.shared_bytes > SHARED_BYTES {
+        // The default limit of 48 KiB includes static shared memory, so it is never relied on.
+        let mut granted = function.shared_bytes.lock();
+        if shared > *granted {
             let attribute = MAX_DYNAMIC_SHARED_SIZE_BYTES;
             // SAFETY: the function belongs to the loaded module.
             let status = unsafe { (f.set_attribute)(function.handle, attribute, shared as c_int) };
             self.check(launch.kernel, status)?;
+            *granted = shared;
         }
+        drop(granted);
         let mut arguments: Vec<*mut c_void> =
             words.iter_mut().map(|(words, _)| words.as_mut_ptr().cast()).collect();
         // SAFETY: the arguments have the sizes that the kernel expects, and callers check the
@@ -327,5 +374,26 @@ impl Driver {
         let f = self.enter()?;
         // SAFETY: the context is current.
         self.check("cuCtxSynchronize", unsafe { (f.synchronize)() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_test_support::stand_in_driver;
+
+    use super::*;
+
+    #[test]
+    #[ignore = "needs a C++ compiler"]
+    fn waiting_for_the_gpu_blocks_the_thread() {
+        let mut driver = Driver::load(Some(stand_in_driver())).unwrap();
+        assert_eq!(driver.open(0).unwrap().cuda_version, (12, 8));
+        let mut flags = 0;
+        // SAFETY: the type is that of `cuda.h`, and the pointer is valid for the call.
+        unsafe {
+            type GetFlags = unsafe extern "C" fn(*mut c_uint) -> c_int;
+            driver._library.get::<GetFlags>(b"cuCtxGetFlags").unwrap()(&raw mut flags);
+        }
+        assert_eq!(flags, 4);
     }
 }

@@ -3,6 +3,7 @@
 //! ```text
 //!   Gpu ─┬─ driver    functions of libcuda.so.1, loaded at run time
 //!        ├─ arena     memory of tensors, cut from a few large allocations
+//!        ├─ slack     room of the arena for gaps between tensors
 //!        ├─ images    machine code of the kernels, embedded in the binary
 //!        └─ launch    arguments and work of a kernel
 //! ```
@@ -31,16 +32,20 @@ mod cublas;
 mod driver;
 mod images;
 pub(crate) mod launch;
+mod slack;
+#[cfg(test)]
+mod tests;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use fleetune_shared::{Device, runtime_bytes};
+use fleetune_shared::{ByteSize, Device, runtime_bytes};
 use parking_lot::Mutex;
 
 use self::arena::Arena;
 pub(crate) use self::cublas::{Cublas, Destination, Matrix};
+pub use self::driver::Properties;
 use self::driver::{Driver, Function};
 pub use self::launch::{Account, Work};
 pub(crate) use self::launch::{Arg, DeviceArray, Launch};
@@ -52,10 +57,11 @@ use crate::{EngineError, Result};
 #[derive(Debug)]
 pub struct Gpu {
     driver: Driver,
-    name: String,
-    total: u64,
+    properties: Properties,
     functions: Mutex<HashMap<&'static str, Arc<Function>>>,
     arena: Mutex<Arena>,
+    /// The memory that this process may use, if it is limited.
+    reservation: OnceLock<ByteSize>,
     account: Mutex<Option<Account>>,
     /// Path of the driver's library, if it is not the system's.
     library: Option<PathBuf>,
@@ -111,17 +117,19 @@ impl Gpu {
     /// compute capability 8.0.
     pub fn open(ordinal: usize, library: Option<&Path>) -> Result<Self, DriverError> {
         let mut driver = Driver::load(library)?;
-        let (name, (major, minor), total) = driver.open(ordinal)?;
+        let properties = driver.open(ordinal)?;
+        let (major, minor) = properties.capability;
         if major < 8 {
+            let (name, major, minor) = (properties.name, major as i32, minor as i32);
             return Err(DriverError::TooOld { name, major, minor });
         }
-        driver.load_module(&images::image(major as u32, minor as u32))?;
+        driver.load_module(&images::image(major, minor))?;
         Ok(Self {
             driver,
-            name,
-            total,
+            properties,
             functions: Mutex::default(),
             arena: Mutex::default(),
+            reservation: OnceLock::new(),
             account: Mutex::default(),
             library: library.map(Path::to_owned),
             #[cfg(any(test, feature = "emulator"))]
@@ -132,27 +140,44 @@ impl Gpu {
     /// Returns the name of the GPU, such as `NVIDIA GeForce RTX 3080`.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.name
+        &self.properties.name
+    }
+
+    /// Returns what the driver reports about the GPU.
+    #[must_use]
+    pub fn properties(&self) -> &Properties {
+        &self.properties
+    }
+
+    /// Returns the memory that this process has allocated from the driver, used or not. The
+    /// driver's own memory is not included.
+    #[must_use]
+    pub fn allocated(&self) -> ByteSize {
+        ByteSize(self.arena.lock().capacity())
     }
 
     /// Returns the memory that no process uses.
     ///
     /// # Errors
     /// If the driver fails.
-    pub fn free(&self) -> Result<fleetune_shared::ByteSize> {
-        Ok(fleetune_shared::ByteSize(self.driver.free_memory()?))
+    pub fn free(&self) -> Result<ByteSize> {
+        Ok(ByteSize(self.driver.free_memory()?))
     }
 
     /// Allocates `bytes`, whose values are unspecified.
     ///
     /// # Errors
-    /// [`EngineError::GpuFull`] if there is not enough memory.
+    /// [`EngineError::GpuFull`] or [`EngineError::ReservationFull`] if there is not enough memory.
     pub(crate) fn allocate(self: &Arc<Self>, bytes: usize) -> Result<Memory> {
         let mut arena = self.arena.lock();
         let address = arena.allocate(bytes as u64, |segment| self.driver.allocate(segment).ok());
-        let address = address.ok_or_else(|| EngineError::GpuFull {
-            held: fleetune_shared::ByteSize(arena.used()),
-            total: fleetune_shared::ByteSize(self.total),
+        let address = address.ok_or_else(|| match self.reservation.get() {
+            Some(&reserved) => EngineError::ReservationFull {
+                requested: ByteSize(bytes as u64),
+                held: ByteSize(runtime_bytes(Device::Cuda).0 + arena.used()),
+                reserved,
+            },
+            None => self.full(arena.used()),
         })?;
         Ok(Memory { gpu: self.clone(), address, bytes: bytes as u64, pinned: false })
     }
@@ -265,15 +290,43 @@ impl Gpu {
         std::mem::replace(&mut *self.account.lock(), on.then(Account::default))
     }
 
-    /// Reserves `bytes` for tensors in one allocation. Later allocations beyond it fail.
+    /// Allocates one segment for a run of `bytes`, the driver's own memory included. Later
+    /// allocations may go beyond it.
     ///
     /// # Errors
     /// [`EngineError::GpuFull`] if the GPU does not have the memory.
+    pub(crate) fn preallocate(&self, bytes: u64) -> Result<()> {
+        let tensors = bytes.saturating_sub(runtime_bytes(Device::Cuda).0);
+        let mut arena = self.arena.lock();
+        let grow = |bytes| self.driver.allocate(bytes).ok();
+        // On a crowded GPU, less slack is better than no run.
+        let slack = slack::bytes(&self.properties);
+        let mut sizes = [slack, slack / 2, slack / 4, 0].into_iter();
+        let grown = sizes.find_map(|slack| arena.grow(tensors + slack, grow));
+        grown.ok_or_else(|| self.full(arena.used()))
+    }
+
+    /// Like [`Self::preallocate`], but later allocations beyond the segment fail.
     pub(crate) fn reserve(&self, bytes: u64) -> Result<()> {
-        let bytes = bytes.saturating_sub(runtime_bytes(Device::Cuda).0);
-        let reserved = self.arena.lock().reserve(bytes, |bytes| self.driver.allocate(bytes).ok());
-        let total = fleetune_shared::ByteSize(self.total);
-        reserved.ok_or(EngineError::GpuFull { held: fleetune_shared::ByteSize(0), total })
+        self.preallocate(bytes)?;
+        self.arena.lock().stop_growing();
+        self.reservation.get_or_init(|| ByteSize(bytes));
+        Ok(())
+    }
+
+    /// Returns segments without a tensor to the driver.
+    ///
+    /// # Errors
+    /// If earlier work failed.
+    pub(crate) fn release_unused(&self) -> Result<()> {
+        self.synchronize()?;
+        let unused = self.arena.lock().remove_unused_segments();
+        unused.into_iter().for_each(|segment| self.driver.free(segment));
+        Ok(())
+    }
+
+    fn full(&self, held_bytes: u64) -> EngineError {
+        EngineError::GpuFull { held: ByteSize(held_bytes), total: ByteSize(self.total()) }
     }
 }
 
@@ -293,7 +346,7 @@ impl Counter for Gpu {
     }
 
     fn total(&self) -> u64 {
-        self.total
+        self.properties.memory_bytes_total
     }
 }
 

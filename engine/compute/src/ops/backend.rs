@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::Arc;
 
-use fleetune_shared::{Activation, SLAB_ROWS};
+use fleetune_shared::{Activation, ByteSize, SLAB_ROWS};
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
@@ -147,6 +147,17 @@ pub trait Backend: Debug + Send + Sync {
     /// allocations beyond it fail.
     fn reserve(&self, _bytes: u64) -> Result<()> {
         Ok(())
+    }
+
+    /// Allocates `bytes` of the device in one piece, the driver's own memory included. Unlike with
+    /// [`Self::reserve`], later allocations may go beyond it.
+    fn preallocate(&self, _bytes: u64) -> Result<()> {
+        Ok(())
+    }
+
+    /// Returns the memory of a GPU that no process uses; `None` for the CPU.
+    fn free_memory(&self) -> Result<Option<ByteSize>> {
+        Ok(None)
     }
 
     /// Converts `weight`, stored on the CPU, to the form this backend multiplies by, on its device.

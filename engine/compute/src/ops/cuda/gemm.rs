@@ -2,9 +2,9 @@
 //! machine has it, otherwise by a kernel of Fleetune. All others are in f32.
 
 use super::{Cuda, require};
-use crate::gpu::{Arg, Cublas, Destination, DeviceArray, Launch, Matrix};
-use crate::tensor::{DType, GpuTensor, Tensor};
-use crate::{EngineError, Result};
+use crate::Result;
+use crate::gpu::{Arg, DeviceArray, Launch};
+use crate::tensor::{DType, GpuTensor};
 
 /// Rows and columns of the result that a block computes, as in `kernels/gemm_bf16.cu`.
 const TENSOR_CORE_TILE: usize = 128;
@@ -43,7 +43,7 @@ impl<'a> From<&'a GpuTensor> for Operand<'a> {
 }
 
 /// Returns the distances between rows and between columns of a matrix.
-fn strides(matrix: &GpuTensor) -> [usize; 2] {
+pub(super) fn strides(matrix: &GpuTensor) -> [usize; 2] {
     [matrix.layout().stride()[0], matrix.layout().stride()[1]]
 }
 
@@ -121,89 +121,8 @@ impl Cuda {
         self.multiply_bf16(factors, [&a, &b], low.as_ref(), scale, out, accumulate)
     }
 
-    /// Returns cuBLAS if this machine has it and its results are correct.
-    fn cublas(&self) -> Option<&Cublas> {
-        let open = || {
-            let cublas = self.gpu.open_cublas()?;
-            match self.check_cublas(&cublas) {
-                Ok(()) => {
-                    tracing::info!("cuBLAS computes bf16 GEMMs: {}", cublas.path.display());
-                    Some(cublas)
-                }
-                Err(error) => {
-                    tracing::warn!("{} is not used: {error}", cublas.path.display());
-                    None
-                }
-            }
-        };
-        self.cublas.get_or_init(open).as_ref()
-    }
-
-    /// Compares cuBLAS with the kernels on small products. Fails if they differ too much.
-    fn check_cublas(&self, cublas: &Cublas) -> Result<()> {
-        let matrix = |rows: usize, columns: usize, phase: f32| -> Result<GpuTensor> {
-            let wave = |i: usize| half::bf16::from_f32(((i * i) as f32 * 0.013 + phase).sin());
-            let elements: Vec<_> = (0..rows * columns).map(wave).collect();
-            GpuTensor::upload(&self.gpu, &elements, (rows, columns))
-        };
-        let (rows, columns, depth) = (48, 80, 64);
-        for factors in [GemmLayout::Nt, GemmLayout::Nn, GemmLayout::Tn] {
-            let a = match factors {
-                GemmLayout::Tn => matrix(depth, rows, 0.0)?,
-                GemmLayout::Nt | GemmLayout::Nn => matrix(rows, depth, 0.0)?,
-            };
-            let b = match factors {
-                GemmLayout::Nt => matrix(columns, depth, 1.0)?,
-                GemmLayout::Nn | GemmLayout::Tn => matrix(depth, columns, 1.0)?,
-            };
-            let run = |by_cublas: bool| -> Result<Vec<f32>> {
-                let out = GpuTensor::zeros(&self.gpu, (rows, columns), DType::F32)?;
-                for accumulate in [false, true] {
-                    if by_cublas {
-                        self.multiply_by_cublas(cublas, factors, [&a, &b], 0.5, &out, accumulate)?;
-                    } else {
-                        self.multiply_bf16(factors, [&a, &b], None, 0.5, &out, accumulate)?;
-                    }
-                }
-                Tensor::from(out).flatten_all()?.to_vec1()
-            };
-            let (found, expected) = (run(true)?, run(false)?);
-            let differences = found.iter().zip(&expected).map(|(a, b)| (a - b).abs());
-            let largest =
-                differences.fold(0.0, |max: f32, d| if d > max || d.is_nan() { d } else { max });
-            // The sums have up to 64 terms below 1, in another order.
-            if largest.is_nan() || largest > 1e-4 {
-                return Err(EngineError::machine(format!(
-                    "its product {factors:?} is off by {largest:e}"
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    fn multiply_by_cublas(
-        &self,
-        cublas: &Cublas,
-        factors: GemmLayout,
-        [a, b]: [&GpuTensor; 2],
-        scale: f32,
-        out: &GpuTensor,
-        accumulate: bool,
-    ) -> Result<()> {
-        let (rows, columns, depth) = shape(factors, a, b)?;
-        let matrix = |matrix: &GpuTensor, transposed| Matrix {
-            address: matrix.address(),
-            stride: strides(matrix)[0],
-            transposed,
-        };
-        let both = [matrix(a, factors == GemmLayout::Tn), matrix(b, factors == GemmLayout::Nt)];
-        let (address, bf16) = (out.address(), out.dtype() == DType::BF16);
-        let out = Destination { address, rows, columns, bf16, accumulate };
-        self.gpu.multiply(cublas, both, depth, scale, out)
-    }
-
     /// Computes `scale · a · b + c · m` on tensor cores, all bf16 with aligned rows.
-    fn multiply_bf16(
+    pub(super) fn multiply_bf16(
         &self,
         factors: GemmLayout,
         [a, b]: [&GpuTensor; 2],
@@ -279,7 +198,11 @@ impl Cuda {
 }
 
 /// Returns rows, columns and summed dimension of a product.
-fn shape(factors: GemmLayout, a: &GpuTensor, b: &GpuTensor) -> Result<(usize, usize, usize)> {
+pub(super) fn shape(
+    factors: GemmLayout,
+    a: &GpuTensor,
+    b: &GpuTensor,
+) -> Result<(usize, usize, usize)> {
     let (&[a0, a1], &[b0, b1]) = (a.dims(), b.dims()) else {
         return Err(crate::EngineError::internal("a product of tensors that are not matrices"));
     };

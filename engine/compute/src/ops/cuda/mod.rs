@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   Backend ─▶ Cuda ─┬─ gemm         products: tensor cores for bf16, otherwise f32
+//!                    ├─ cublas       products by NVIDIA's library, if the machine has it
 //!                    ├─ attention    fused, forward and backward
 //!                    ├─ rows, losses, elementwise
 //!                    ├─ quantized    weights in 4 and 8 bits, dequantised for a product
@@ -12,6 +13,7 @@
 //! [`Bf16Cpu`](super::Bf16Cpu).
 
 mod attention;
+mod cublas;
 mod elementwise;
 mod gemm;
 mod losses;
@@ -23,7 +25,7 @@ mod tests;
 
 use std::sync::{Arc, OnceLock};
 
-use fleetune_shared::Activation;
+use fleetune_shared::{Activation, ByteSize};
 use parking_lot::Mutex;
 
 use self::attention::Examples;
@@ -40,6 +42,8 @@ use crate::{EngineError, Result};
 /// The backend of a GPU, which stores its tensors.
 #[derive(Debug)]
 pub struct Cuda {
+    /// cuBLAS, opened for the first aligned bf16 GEMM. It is dropped before the context it uses.
+    cublas: OnceLock<Option<Cublas>>,
     gpu: Arc<Gpu>,
     /// Dtype of activations: f32 or bf16.
     activations: DType,
@@ -47,8 +51,6 @@ pub struct Cuda {
     examples: Mutex<Option<Arc<Examples>>>,
     /// Code tables of 8-bit moments, copied to the GPU at first use.
     code_tables: OnceLock<[CodeTables; 2]>,
-    /// cuBLAS, opened for the first aligned bf16 GEMM.
-    cublas: OnceLock<Option<Cublas>>,
 }
 
 impl Cuda {
@@ -63,6 +65,12 @@ impl Cuda {
     #[must_use]
     pub fn gpu(&self) -> &Arc<Gpu> {
         &self.gpu
+    }
+
+    /// Drops the tables that operations keep on the GPU.
+    pub(crate) fn clear_caches(&mut self) {
+        self.examples.get_mut().take();
+        self.code_tables.take();
     }
 
     /// Creates a tensor whose elements are unspecified.
@@ -152,6 +160,14 @@ impl Backend for Cuda {
 
     fn reserve(&self, bytes: u64) -> Result<()> {
         self.gpu.reserve(bytes)
+    }
+
+    fn preallocate(&self, bytes: u64) -> Result<()> {
+        self.gpu.preallocate(bytes)
+    }
+
+    fn free_memory(&self) -> Result<Option<ByteSize>> {
+        self.gpu.free().map(Some)
     }
 
     fn on_device(&self, weight: &Weight) -> Result<Weight> {

@@ -272,8 +272,8 @@ fn cublas_computes_products_with_a_low_rank_term() {
     cuda.gpu.account(true);
     let found = run(&cuda);
     let account = cuda.gpu.account(false).unwrap();
-    // Both terms, and six products of the check of cuBLAS.
-    assert_eq!(account.kernels["cublas"].launches, 8);
+    // Both terms, and nine products of the check of cuBLAS.
+    assert_eq!(account.kernels["cublas"].launches, 11);
     let expected = run(&F32Cpu);
     // The low-rank factor is rounded to bf16 on the GPU.
     let off = found.iter().zip(&expected).fold(0.0, |max, (a, b)| f32::max(max, (a - b).abs()));

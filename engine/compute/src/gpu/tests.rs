@@ -1,0 +1,103 @@
+//! Tests of a GPU's memory, and of the stand-in driver's strictness.
+
+use fleetune_test_support::{in_child_process, stand_in_driver};
+
+use super::*;
+use crate::tensor::{DType, GpuTensor, Tensor};
+
+const MIB: usize = 1 << 20;
+
+fn stand_in() -> Arc<Gpu> {
+    Arc::new(Gpu::open(0, Some(stand_in_driver())).unwrap())
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn accesses_that_leave_an_allocation_are_refused() {
+    // No other test may allocate in between.
+    in_child_process(&[], || {
+        let gpu = stand_in();
+        let [first, second] =
+            [(); 2].map(|()| GpuTensor::uninitialized(&gpu, 64 * MIB, DType::U8).unwrap());
+        let border = second.address();
+        assert_eq!(border, first.address() + 64 * MIB as u64);
+        gpu.copy(border - 8, border, 8).unwrap();
+        for across in [
+            gpu.copy(border - 4, border + 64, 8),
+            gpu.copy(border + 64, border - 4, 8),
+            gpu.clear(border - 4, 8),
+            gpu.upload(border - 4, &[0; 8]),
+            gpu.download(border - 4, &mut [0; 8]),
+        ] {
+            assert!(across.unwrap_err().to_string().contains("CUDA_ERROR_INVALID_VALUE"));
+        }
+        let read_at = |offset: usize| {
+            gpu.launch(&Launch::new("read_at", 1, &[Arg::In(&second), Arg::U64(offset as u64)]))
+        };
+        read_at(64 * MIB - 4).unwrap();
+        assert!(read_at(64 * MIB).is_err(), "beyond the end");
+        assert!(read_at(2).is_err(), "misaligned");
+    });
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_dry_driver_computes_only_the_self_check() {
+    in_child_process(&["FLEETUNE_STAND_IN_DRY=1"], || {
+        let doubled = |gpu: &Arc<Gpu>| {
+            let x = GpuTensor::upload(gpu, &[1.5f32], 1).unwrap();
+            Tensor::from(x.scaled(DType::F32, 2.0).unwrap()).to_vec1::<f32>().unwrap()
+        };
+        for gpu in [(); 2].into_iter().map(|()| stand_in()) {
+            assert_eq!(doubled(&gpu), [3.0]);
+            gpu.release_unused().unwrap();
+            assert_eq!(doubled(&gpu), [0.0]);
+            assert!(gpu.clear(256, 8).is_err(), "addresses are still checked");
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn the_stand_in_publishes_its_allocations() {
+    let folder = tempfile::tempdir().unwrap();
+    let variable = "FLEETUNE_STAND_IN_USAGE_DIR";
+    in_child_process(&[&format!("{variable}={}", folder.path().display())], || {
+        let file =
+            Path::new(&std::env::var(variable).unwrap()).join(std::process::id().to_string());
+        let published = || std::fs::read_to_string(&file).unwrap().parse::<usize>().unwrap();
+        let gpu = stand_in();
+        assert_eq!(published(), 0);
+        let memory = [100 * MIB, 1].map(|bytes| gpu.allocate(bytes).unwrap());
+        assert_eq!((published(), gpu.allocated().0), (164 * MIB, 164 << 20));
+        drop(memory);
+        gpu.release_unused().unwrap();
+        assert_eq!(published(), 0);
+    });
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_full_reservation_is_named_with_the_failed_size() {
+    let gpu = stand_in();
+    gpu.reserve(1 << 30).unwrap();
+    assert_eq!(gpu.allocated().0, (1024 - 640 + 320) << 20);
+    let _held = gpu.allocate(256 * MIB).unwrap();
+    let error = gpu.allocate(512 * MIB).unwrap_err();
+    let [requested, reserved, held] = [512, 1024, 896].map(|mib| ByteSize(mib << 20));
+    let expected = format!(
+        "a tensor of {requested} does not fit in the reservation of {reserved}, of which {held} are"
+    );
+    assert!(error.to_string().contains(&expected), "{error}");
+    assert_eq!(error.kind(), fleetune_shared::FailureKind::OutOfMemory);
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_driver_without_a_gpu_is_no_error() {
+    let libraries = format!("LD_LIBRARY_PATH={}", stand_in_driver().parent().unwrap().display());
+    in_child_process(&[&libraries, "CUDA_VISIBLE_DEVICES="], || {
+        assert!(matches!(Gpu::open(0, None), Err(DriverError::NoSuchGpu { count: 0, .. })));
+        assert!(crate::GpuInfo::first().unwrap().is_none());
+    });
+}

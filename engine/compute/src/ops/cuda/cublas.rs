@@ -1,0 +1,105 @@
+//! Matrix products by cuBLAS, which is used only after a comparison with Fleetune's kernels.
+
+use std::path::Path;
+
+use super::Cuda;
+use super::gemm::{GemmLayout, shape, strides};
+use crate::gpu::{Cublas, Destination, DeviceArray, Matrix};
+use crate::tensor::{DType, GpuTensor, Tensor};
+use crate::{EngineError, Result};
+
+impl Cuda {
+    /// Returns the path of the cuBLAS that computes large bf16 products, if there is one.
+    #[must_use]
+    pub fn cublas_path(&self) -> Option<&Path> {
+        self.cublas().map(|cublas| cublas.path.as_path())
+    }
+
+    /// Returns cuBLAS if this machine has it and its results are correct.
+    pub(super) fn cublas(&self) -> Option<&Cublas> {
+        let open = || {
+            let cublas = self.gpu.open_cublas()?;
+            match self.check_cublas(&cublas) {
+                Ok(()) => {
+                    tracing::info!("cuBLAS computes bf16 GEMMs: {}", cublas.path.display());
+                    Some(cublas)
+                }
+                Err(error) => {
+                    tracing::warn!("{} is not used: {error}", cublas.path.display());
+                    None
+                }
+            }
+        };
+        self.cublas.get_or_init(open).as_ref()
+    }
+
+    /// Compares cuBLAS with the kernels on small products. Fails if they differ too much.
+    fn check_cublas(&self, cublas: &Cublas) -> Result<()> {
+        let matrix = |rows: usize, columns: usize, phase: f32| -> Result<GpuTensor> {
+            let wave = |i: usize| half::bf16::from_f32(((i * i) as f32 * 0.013 + phase).sin());
+            let elements: Vec<_> = (0..rows * columns).map(wave).collect();
+            GpuTensor::upload(&self.gpu, &elements, (rows, columns))
+        };
+        let (rows, columns, depth) = (48, 80, 64);
+        for factors in [GemmLayout::Nt, GemmLayout::Nn, GemmLayout::Tn] {
+            let a = match factors {
+                GemmLayout::Tn => matrix(depth, rows, 0.0)?,
+                GemmLayout::Nt | GemmLayout::Nn => matrix(rows, depth, 0.0)?,
+            };
+            let b = match factors {
+                GemmLayout::Nt => matrix(columns, depth, 1.0)?,
+                GemmLayout::Nn | GemmLayout::Tn => matrix(depth, columns, 1.0)?,
+            };
+            let run = |by_cublas: bool| -> Result<Vec<f32>> {
+                let out = GpuTensor::zeros(&self.gpu, (rows, columns), DType::F32)?;
+                for accumulate in [false, true] {
+                    if by_cublas {
+                        self.multiply_by_cublas(cublas, factors, [&a, &b], 0.5, &out, accumulate)?;
+                    } else {
+                        self.multiply_bf16(factors, [&a, &b], None, 0.5, &out, accumulate)?;
+                    }
+                }
+                Tensor::from(out).flatten_all()?.to_vec1()
+            };
+            let (found, expected) = (run(true)?, run(false)?);
+            // A result in bf16 must be rounded once, after the whole sum.
+            let rounded = self.new_tensor(&[rows, columns], DType::BF16)?;
+            self.multiply_by_cublas(cublas, factors, [&a, &b], 1.0, &rounded, false)?;
+            let rounded: Vec<f32> =
+                Tensor::from(rounded.to_dtype(DType::F32)?).flatten_all()?.to_vec1()?;
+            let beyond_rounding = |(a, b): (&f32, &f32)| (a - b).abs() - b.abs() / 256.0;
+            let differences = found.iter().zip(&expected).map(|(a, b)| (a - b).abs());
+            let differences = differences.chain(rounded.iter().zip(&expected).map(beyond_rounding));
+            let largest =
+                differences.fold(0.0, |max: f32, d| if d > max || d.is_nan() { d } else { max });
+            // The sums have up to 64 terms below 1, in another order.
+            if largest.is_nan() || largest > 1e-4 {
+                return Err(EngineError::machine(format!(
+                    "its product {factors:?} is off by {largest:e}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn multiply_by_cublas(
+        &self,
+        cublas: &Cublas,
+        factors: GemmLayout,
+        [a, b]: [&GpuTensor; 2],
+        scale: f32,
+        out: &GpuTensor,
+        accumulate: bool,
+    ) -> Result<()> {
+        let (rows, columns, depth) = shape(factors, a, b)?;
+        let matrix = |matrix: &GpuTensor, transposed| Matrix {
+            address: matrix.address(),
+            stride: strides(matrix)[0],
+            transposed,
+        };
+        let both = [matrix(a, factors == GemmLayout::Tn), matrix(b, factors == GemmLayout::Nt)];
+        let (address, bf16) = (out.address(), out.dtype() == DType::BF16);
+        let out = Destination { address, rows, columns, bf16, accumulate };
+        self.gpu.multiply(cublas, both, depth, scale, out)
+    }
+}
