@@ -31,6 +31,14 @@ fn newest(major: u32, minor: u32) -> Option<(u32, &'static [u8])> {
     IMAGES.into_iter().rfind(|(version, _)| fits(*version))
 }
 
+/// Returns the names of all kernels.
+#[cfg(test)]
+pub(crate) fn kernels() -> std::collections::BTreeSet<String> {
+    let ptx = String::from_utf8(image(u32::MAX, 0)).unwrap();
+    let entries = ptx.split(".entry ").skip(1);
+    entries.map(|entry| entry[..entry.find('(').unwrap()].to_owned()).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -47,6 +47,8 @@ use self::arena::Arena;
 pub(crate) use self::cublas::{Cublas, Destination, Matrix};
 pub use self::driver::Properties;
 use self::driver::{Driver, Function};
+#[cfg(test)]
+pub(crate) use self::images::kernels;
 pub use self::launch::{Account, Work};
 pub(crate) use self::launch::{Arg, DeviceArray, Launch};
 pub use crate::error::DriverError;

@@ -11,7 +11,7 @@
 
 mod case;
 pub(crate) mod cases;
-mod optimizer;
+pub(crate) mod optimizer;
 mod random;
 mod report;
 mod size;
@@ -24,7 +24,6 @@ use self::case::Case;
 pub use self::report::{Measured, Report, Unit};
 pub use self::size::Size;
 use crate::ops::{Backend, F32Cpu};
-use crate::optim::{CodeMap, MomentFormat};
 use crate::{EngineError, Result};
 
 /// Compares every operation of `ops` with [`F32Cpu`], and runs each for about `each` to measure
@@ -37,8 +36,22 @@ pub fn run(ops: &dyn Backend, size: &Size, each: Duration) -> Result<Vec<Report>
     cases::all(size)?.iter().map(|case| run_case(case, ops, each)).collect()
 }
 
+/// Compares the kernels of a GPU that [`run`] may not reach at a given size: those for certain
+/// shapes, and the optimizers. Tensors are small, so speeds say little. The CPU has no such kernels.
+///
+/// # Errors
+/// As [`run`].
+pub fn run_other_kernels(ops: &dyn Backend) -> Result<Vec<Report>> {
+    if ops.device().is_cpu() {
+        return Ok(Vec::new());
+    }
+    let cases = cases::special_shapes()?;
+    let reports = cases.iter().map(|case| run_case(case, ops, Duration::ZERO));
+    reports.chain(optimizer::reports(ops).into_iter().map(Ok)).collect()
+}
+
 /// Checks in well under a second that `ops` computes correct results: every operation on small
-/// tensors, and steps of AdamW and Adafactor.
+/// tensors, and every kernel of a GPU that activations of this dtype use.
 ///
 /// # Errors
 /// [`EngineError::Basic`] of the kind `Machine` that names an operation with a wrong result.
@@ -49,7 +62,7 @@ pub fn check(ops: &dyn Backend) -> Result<()> {
              `fleetune selftest --device cuda --output json`"
         )))
     };
-    for report in run(ops, &Size::small(), Duration::ZERO)? {
+    for report in [run(ops, &Size::small(), Duration::ZERO)?, run_other_kernels(ops)?].concat() {
         if !report.passed() {
             let why = match &report.outcome {
                 Ok(found) => format!("off by {:e}", found.difference),
@@ -57,22 +70,6 @@ pub fn check(ops: &dyn Backend) -> Result<()> {
             };
             return wrong(report.op, &why);
         }
-    }
-    // The optimizers of the CPU are the reference.
-    if ops.device().is_cpu() {
-        return Ok(());
-    }
-    let blockwise = [CodeMap::signed(), CodeMap::unsigned()].map(MomentFormat::Blockwise);
-    for (name, formats) in [("AdamW", [MomentFormat::Full; 2]), ("8-bit AdamW", blockwise)] {
-        let off = optimizer::difference(ops, formats)?;
-        if off > 0.0 {
-            return wrong(name, &format!("off by {off:e}"));
-        }
-    }
-    let off = optimizer::adafactor_difference(ops)?;
-    // Sums are in another order.
-    if off > 1e-6 {
-        return wrong("Adafactor", &format!("off by {off:e}"));
     }
     Ok(())
 }
@@ -90,9 +87,10 @@ pub(crate) fn run_case(case: &Case, ops: &dyn Backend, each: Duration) -> Result
     let expected = to_f64(&(case.run)(&F32Cpu, &inputs)?)?;
     let halved = ops.activations() == DType::BF16;
     let outcome = || -> Result<Measured> {
-        let found = to_f64(&(case.run)(ops, &prepared(case, ops)?)?)?;
-        let difference = difference(&found, &expected);
-        let seconds = seconds(case, ops, each)?;
+        let (results, first) = timed(case, ops)?;
+        let difference = difference(&to_f64(&results)?, &expected);
+        drop(results);
+        let seconds = if each.is_zero() { first.as_secs_f64() } else { seconds(case, ops, each)? };
         Ok(Measured { difference, per_second: case.work.amount() / seconds })
     };
     Ok(Report {
@@ -143,19 +141,21 @@ fn difference(found: &[Vec<f64>], expected: &[Vec<f64>]) -> f64 {
     found.iter().zip(expected).map(of_tensor).fold(0.0, f64::max)
 }
 
-/// Returns the median time of one run. The inputs are copied again before each run, which is not
-/// measured.
+/// Runs a case once, and returns its results and its time without the copy of the inputs.
+fn timed(case: &Case, ops: &dyn Backend) -> Result<(Vec<Tensor>, Duration)> {
+    let (device, inputs) = (ops.device(), prepared(case, ops)?);
+    device.synchronize()?;
+    let began = Instant::now();
+    let results = (case.run)(ops, &inputs)?;
+    device.synchronize()?;
+    Ok((results, began.elapsed()))
+}
+
+/// Returns the median time of one run.
 fn seconds(case: &Case, ops: &dyn Backend, each: Duration) -> Result<f64> {
-    let device = ops.device();
     let (mut spent, mut times) = (Duration::ZERO, Vec::new());
-    while spent < each || times.is_empty() {
-        let inputs = prepared(case, ops)?;
-        device.synchronize()?;
-        let began = Instant::now();
-        let results = (case.run)(ops, &inputs)?;
-        device.synchronize()?;
-        let time = began.elapsed();
-        drop(results);
+    while spent < each {
+        let (_, time) = timed(case, ops)?;
         spent += time;
         times.push(time);
     }

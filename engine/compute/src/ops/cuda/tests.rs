@@ -1,6 +1,5 @@
 //! Tests of the GPU backend: its kernels run on the CPU and are compared with the f32 CPU backend.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,7 +64,6 @@ fn every_operation_matches_the_cpu() {
                 assert!(report.passed(), "{report:?} in {activations:?} at {size:?}");
             }
         }
-        selftest::check(&cuda).unwrap();
     }
 }
 
@@ -88,68 +86,57 @@ fn invalid_launches_are_refused() {
     assert_eq!(sum.to_vec1::<f32>().unwrap(), [11.0, 22.0]);
 }
 
-/// Kernels that other tests cover, because no operation of the self-test uses them.
-const ELSEWHERE: [&str; 15] = [
-    "adafactor_apply",
-    "adafactor_columns",
-    "adafactor_factors",
-    "adafactor_rows",
-    "adafactor_size",
-    "adafactor_squares",
-    "adamw",
-    "lion",
-    "sgd",
-    "gguf",
-    "int8",
-    "add_noise",
-    "combine",
-    "copy_strided",
-    "convert",
-];
-
-/// Returns the names of all kernels, read from the stand-in driver.
-fn kernels() -> Vec<&'static str> {
-    let driver = include_str!("../../../kernels/host/driver.cpp");
-    let listed = driver.lines().filter_map(|line| {
-        let list = line
-            .trim()
-            .strip_prefix("COOPERATING(")
-            .or(line.trim().strip_prefix("INDEPENDENT("))?;
-        list.strip_suffix("),")?.split(", ").nth(1)
-    });
-    listed.collect()
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn the_self_check_launches_every_kernel() {
+    let mut unchecked = crate::gpu::kernels();
+    assert!(unchecked.len() > 50);
+    for cuda in FLOATS.map(cuda) {
+        cuda.gpu.account(true);
+        selftest::check(&cuda).unwrap();
+        let account = cuda.gpu.account(false).unwrap();
+        unchecked.retain(|kernel| !account.kernels.contains_key(kernel.as_str()));
+    }
+    assert!(unchecked.is_empty(), "{unchecked:?}");
 }
 
 #[test]
 #[ignore = "needs a C++ compiler"]
 fn a_kernel_that_does_nothing_is_noticed() {
-    let kernels = kernels();
-    assert!(kernels.len() > 40 && ELSEWHERE.iter().all(|kernel| kernels.contains(kernel)));
+    let mut unnoticed = crate::gpu::kernels();
     let size = Size { tokens: 9, ..Size::small() };
-    let mut unnoticed: BTreeSet<&str> =
-        kernels.into_iter().filter(|kernel| !ELSEWHERE.contains(kernel)).collect();
-    for (activations, head_dim) in
-        [(DType::BF16, size.head_dim), (DType::BF16, 128), (DType::F32, 32)]
-    {
-        let cases = || selftest::cases::all(&Size { head_dim, ..size }).unwrap();
-        for index in 0..cases().len() {
+    let cases = || {
+        let special = selftest::cases::special_shapes().unwrap();
+        selftest::cases::all(&size).unwrap().into_iter().chain(special)
+    };
+    for activations in FLOATS {
+        let mut try_without_each_kernel = |passes: &dyn Fn(&Cuda) -> bool| {
             let run = |disabled| {
                 let mut gpu = stand_in();
                 gpu.disabled = disabled;
                 gpu.account(true);
                 let cuda = Cuda::new(Arc::new(gpu), activations);
-                // A case keeps its weights on the first GPU that it runs on.
-                let report = selftest::run_case(&cases()[index], &cuda, Duration::ZERO);
-                (report.unwrap().passed(), cuda.gpu.account(false).unwrap())
+                let cuda = Cuda { cublas: OnceLock::from(None), ..cuda };
+                (passes(&cuda), cuda.gpu.account(false).unwrap())
             };
             let (passed, account) = run(None);
-            assert!(passed, "case {index} fails in {activations:?} with all kernels");
+            assert!(passed, "a case fails in {activations:?} with all kernels");
             for kernel in account.kernels.into_keys() {
                 if unnoticed.contains(kernel) && !run(Some(kernel)).0 {
                     unnoticed.remove(kernel);
                 }
             }
+        };
+        for index in 0..cases().count() {
+            try_without_each_kernel(&|cuda| {
+                // A case keeps its weights on the first GPU that it runs on.
+                let case = cases().nth(index).unwrap();
+                selftest::run_case(&case, cuda, Duration::ZERO).unwrap().passed()
+            });
         }
+        try_without_each_kernel(&|cuda| {
+            selftest::optimizer::reports(cuda).iter().all(selftest::Report::passed)
+        });
     }
     assert!(unnoticed.is_empty(), "all passed without {unnoticed:?}");
 }

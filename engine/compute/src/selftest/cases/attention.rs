@@ -96,6 +96,22 @@ pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
     Ok(cases)
 }
 
+/// Returns cases for the widths of heads that have kernels of their own.
+pub(super) fn other_heads() -> Result<Vec<Case>> {
+    let mut cases = Vec::new();
+    for (op, op_backward, head_dim) in [
+        ("attention, heads of 20", "attention_backward, heads of 20", 20),
+        ("attention, heads of 128", "attention_backward, heads of 128", 128),
+        ("attention, heads of 256", "attention_backward, heads of 256", 256),
+    ] {
+        // More than one tile of keys.
+        let spans = vec![Span { q: 0..18, prefix: 0..0, k: 0..66 }];
+        let layout = Layout { spans, window: None, soft_cap: None, heads: (1, 1, head_dim) };
+        cases.extend([forward(op, layout.clone())?, backward(op_backward, layout)?]);
+    }
+    Ok(cases)
+}
+
 fn tensors(layout: &Layout, elements: &mut TensorRng) -> Result<Vec<Tensor>> {
     let (heads, kv_heads, head_dim) = layout.heads;
     let (queries, keys) = layout.tokens();

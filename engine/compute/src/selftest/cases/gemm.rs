@@ -92,17 +92,17 @@ pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
 }
 
 /// A weight that is moved to a GPU once, so that the speed is that of the product.
-struct Prepared {
+pub(super) struct Prepared {
     on_cpu: Weight,
     on_gpu: OnceCell<Weight>,
 }
 
 impl Prepared {
-    fn new(on_cpu: Weight) -> Self {
+    pub(super) fn new(on_cpu: Weight) -> Self {
         Self { on_cpu, on_gpu: OnceCell::new() }
     }
 
-    fn on_device(&self, ops: &dyn Backend) -> Result<Weight> {
+    pub(super) fn on_device(&self, ops: &dyn Backend) -> Result<Weight> {
         if ops.device().is_cpu() {
             return Ok(self.on_cpu.clone());
         }

@@ -1,7 +1,7 @@
 //! Test cases for every operation of a backend.
 //!
-//! Tolerances: zero if values are only copied or multiplied once, a few units in the last place if
-//! the sides differ only in a library function, and 1e-5 if long sums have another order.
+//! Tolerances: zero if values are only copied or multiplied once, and 1e-5 if the sides differ in a
+//! library function or in the order of long sums.
 
 mod attention;
 mod elementwise;
@@ -9,6 +9,7 @@ mod gemm;
 mod logits;
 mod norm;
 mod rows;
+mod storage;
 
 use super::case::Case;
 use super::size::Size;
@@ -16,8 +17,9 @@ use crate::Result;
 
 /// Bit-identical results.
 const EXACT: f64 = 0.0;
-/// A function of one number, from another library.
-const FUNCTION: f64 = 2e-6;
+/// A function of one number, from another library. A GPU's `tanhf` puts GELU's gradient off by up
+/// to 2e-6.
+const FUNCTION: f64 = 1e-5;
 /// A long sum in another order.
 const SUM: f64 = 1e-5;
 
@@ -28,5 +30,11 @@ pub(crate) fn all(size: &Size) -> Result<Vec<Case>> {
     cases.extend(elementwise::cases(size)?);
     cases.extend(attention::cases(size)?);
     cases.extend(logits::cases(size)?);
+    cases.extend(storage::cases(size)?);
     Ok(cases)
+}
+
+/// Returns small cases for the GPU kernels that only certain shapes reach.
+pub(crate) fn special_shapes() -> Result<Vec<Case>> {
+    attention::other_heads()
 }
