@@ -65,7 +65,7 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
         adapter,
         model_hash,
         data_hash,
-    } = Setup::of(order, earlier.as_ref(), observer)?;
+    } = Setup::of(order, &*ops, earlier.as_ref(), observer)?;
     model.move_to_device(ops.clone())?;
     let estimate = fleetune_estimate::estimate_with_plan(
         model.spec(),

@@ -5,6 +5,7 @@ use std::panic::resume_unwind;
 use std::path::Path;
 use std::thread::{self, JoinHandle};
 
+use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::Tensor;
 use fleetune_data::{Dataset, Datasets, Tokenizer};
 use fleetune_model::adapter;
@@ -47,6 +48,7 @@ impl Setup {
     /// Prepares a run. `earlier` is the state of the checkpoint that it resumes from.
     pub(super) fn of(
         order: &TrainOrder,
+        ops: &dyn Backend,
         earlier: Option<&State>,
         observer: &mut dyn Observer,
     ) -> Result<Self> {
@@ -54,7 +56,7 @@ impl Setup {
         let recipe = compat::recipe(&order.recipe, earlier, observer)?.fit_model(&spec);
         let recipe = recipe.map_err(|e| EngineError::input(e.to_string()))?;
         unsupported::refuse(&recipe)?;
-        let memory_plan = plan_memory(&recipe, &spec, order, observer);
+        let memory_plan = plan_memory(&recipe, &spec, order, ops, observer)?;
         let weights = read_ahead(order, &recipe)?;
         let tokenizer = Tokenizer::for_rows(&order.model, &recipe.data)?;
         let load = |rules| {
@@ -182,20 +184,26 @@ fn has_label(dataset: &Dataset, token: u32) -> bool {
     rows.flat_map(|row| row.labels).any(|label| label == i64::from(token))
 }
 
-/// Plans activation checkpointing for the order's memory. Returns a log line too if the recipe
-/// leaves the choice open.
+/// Plans activation checkpointing for the order's memory, or else for the free memory of the GPU.
+/// Logs the plan if the recipe leaves the choice open.
 fn plan_memory(
     recipe: &Recipe,
     spec: &ModelSpec,
     order: &TrainOrder,
+    ops: &dyn Backend,
     observer: &mut dyn Observer,
-) -> MemoryPlan {
-    let limit = order.memory_bytes_budget.or(order.memory_bytes_limit);
+) -> Result<MemoryPlan> {
+    // The estimate counts the driver's memory, which is already taken. That leaves a margin.
+    let free = if order.memory_bytes_limit.is_none() { ops.free_memory()? } else { None };
+    let limit = order.memory_bytes_budget.or(order.memory_bytes_limit).or(free);
     let plan = fleetune_estimate::plan_within(spec, recipe, order.device, limit);
+    let estimate = fleetune_estimate::estimate_with_plan(spec, recipe, order.device, &plan).total();
+    if let Some(free) = free {
+        // With short rows a run can fit although its estimate does not.
+        ops.preallocate(estimate.min(free).0)?;
+    }
     if recipe.gradient_checkpointing == CheckpointingLevel::Auto {
         let words = plan.describe(spec.num_hidden_layers);
-        let estimate =
-            fleetune_estimate::estimate_with_plan(spec, recipe, order.device, &plan).total();
         let bound = limit.map_or_else(|| "no limit".into(), |limit| format!("a limit of {limit}"));
         observer.event(TrainerEvent::Log {
             message: format!(
@@ -203,7 +211,7 @@ fn plan_memory(
             ),
         });
     }
-    plan
+    Ok(plan)
 }
 
 /// Thread that loads the base model.

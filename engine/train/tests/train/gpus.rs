@@ -8,15 +8,16 @@ use serde_json::json;
 
 use crate::Scenario;
 
-fn behind_stand_in(body: impl FnOnce()) {
+/// Runs `body` in a process whose GPU is the stand-in, with these further environment variables.
+pub(crate) fn behind_stand_in(variables: &[&str], body: impl FnOnce()) {
     let libraries = format!("LD_LIBRARY_PATH={}", stand_in_driver().parent().unwrap().display());
-    in_child_process(&[&libraries, "FLEETUNE_TEST_DEVICE=cuda"], body);
+    in_child_process(&[&[&libraries, "FLEETUNE_TEST_DEVICE=cuda"], variables].concat(), body);
 }
 
 #[test]
 #[ignore = "needs a C++ compiler"]
 fn gpu_tracks_the_memory_of_a_run() {
-    behind_stand_in(|| {
+    behind_stand_in(&[], || {
         let scenario = Scenario::tiny(json!({"use_peft": false, "max_steps": 2}));
         let summary = scenario.run().0.unwrap();
         // The run needs at least weights and gradients, and less than ten times as much.
@@ -29,7 +30,7 @@ fn gpu_tracks_the_memory_of_a_run() {
 #[test]
 #[ignore = "needs a C++ compiler"]
 fn a_run_keeps_to_its_part_of_a_gpu() {
-    behind_stand_in(|| {
+    behind_stand_in(&[], || {
         let scenario = Scenario::tiny(json!({"max_steps": 2, "gradient_checkpointing": false}));
         let held = scenario.run().0.unwrap().memory_bytes_peak.0;
         for (limit, fits) in [(held, true), (held - 1, false)] {

@@ -4,6 +4,7 @@
 mod bf16;
 mod curves;
 mod evaluation;
+mod full_size;
 mod gpus;
 mod interruption;
 mod memory_savers;

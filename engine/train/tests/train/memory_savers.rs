@@ -107,7 +107,8 @@ fn auto_checkpointing_fits_the_budget_and_is_logged() {
     let (result, watch) = kept.run();
     result.unwrap();
     assert!(watch.logged("gradient_checkpointing: none, by an estimate of"));
-    assert!(watch.logged("under no limit"));
+    // A GPU limits the run by its free memory.
+    assert_eq!(watch.logged("under no limit"), crate::device() == fleetune_shared::Device::Cpu);
 
     let (spec, recipe) = (spec_of(&kept.order.model).unwrap(), &kept.order.recipe);
     let total = |plan| {
