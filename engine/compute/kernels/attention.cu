@@ -8,6 +8,9 @@
 namespace attention_f32 {
 
 constexpr unsigned ROWS = 16, WIDEST = 256;
+// Up to this width a backward pass keeps its own rows in shared memory too. Wider ones would exceed 48 KiB, which is all that
+// older GPUs have.
+constexpr unsigned WIDEST_KEPT = 128;
 static_assert(ROWS * ROWS == THREADS, "one thread per score");
 
 // ROWS rows of one head in shared memory, with an element between them against bank conflicts.
@@ -32,6 +35,24 @@ struct Rows {
             size_t at = static_cast<size_t>((row == NONE ? 0 : row) * heads + head) * width + i % width;
             (*this)[i / width][i % width] = row == NONE ? 0.0f : from.load(at);
         }
+    }
+};
+
+// The rows of one head that a block of a backward pass uses in every step.
+struct OwnRows {
+    Rows kept;
+    Array from;
+
+    template <class RowOf> __device__ void load(unsigned heads, unsigned head, RowOf row_of) const {
+        if (kept.width <= WIDEST_KEPT) kept.load(from, heads, head, row_of);
+    }
+
+    // Returns row · other row. `index` is that of the row among all rows and heads.
+    __device__ float dot(unsigned row, size_t index, const Rows& other, unsigned column) const {
+        if (kept.width <= WIDEST_KEPT) return kept.dot(row, other, column);
+        float sum = 0;
+        for (unsigned i = 0; i < kept.width; i++) sum = fmaf(from.load(index * kept.width + i), other[column][i], sum);
+        return sum;
     }
 };
 
@@ -114,18 +135,19 @@ extern "C" __global__ void attention_backward_queries(
     Array dq, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles, unsigned heads,
     unsigned group, unsigned width, unsigned window, float scale, float cap
 ) {
-    DYNAMIC_SHARED(shared, bytes_of_rows(4, width));
+    DYNAMIC_SHARED(shared, bytes_of_rows(width <= WIDEST_KEPT ? 4 : 2, width));
     __shared__ float derivatives[ROWS][ROWS + 1];
     float* data = reinterpret_cast<float*>(shared);
     unsigned size = ROWS * (width + 1);
-    Rows queries{data, width}, douts{data + size, width}, keys{data + 2 * size, width}, values{data + 3 * size, width};
+    Rows keys{data, width}, values{data + size, width};
+    OwnRows queries{{data + 2 * size, width}, q}, douts{{data + 3 * size, width}, dout};
     const unsigned* tile = tiles.as<unsigned>() + blockIdx.x / heads * 2;
     Example e = examples.as<Example>()[tile[0]];
     unsigned head = blockIdx.x % heads, first = tile[1], row = threadIdx.x / ROWS, column = threadIdx.x % ROWS;
     Score score{scale, cap};
     auto query_row = [&](unsigned i) { return first + i < e.queries ? e.query + first + i : NONE; };
-    queries.load(q, heads, head, query_row);
-    douts.load(dout, heads, head, query_row);
+    queries.load(heads, head, query_row);
+    douts.load(heads, head, query_row);
 
     unsigned last = first + ROWS < e.queries ? first + ROWS : e.queries;
     size_t at = static_cast<size_t>(first + row < e.queries ? e.query + first + row : 0) * heads + head;
@@ -138,8 +160,8 @@ extern "C" __global__ void attention_backward_queries(
         __syncthreads();
         float derivative = 0;
         if (e.attends(window, first + row, key + column)) {
-            float x = score.value(queries.dot(row, keys, column));
-            derivative = expf(x - own_lse) * (douts.dot(row, values, column) - own_delta) * score.derivative(x);
+            float x = score.value(queries.dot(row, at, keys, column));
+            derivative = expf(x - own_lse) * (douts.dot(row, at, values, column) - own_delta) * score.derivative(x);
         }
         derivatives[row][column] = derivative;
         __syncthreads();
@@ -154,17 +176,19 @@ extern "C" __global__ void attention_backward_keys(
     Array dk, Array dv, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,
     Array readers, unsigned rows, unsigned heads, unsigned group, unsigned width, unsigned window, float scale, float cap
 ) {
-    DYNAMIC_SHARED(shared, bytes_of_rows(4, width));
+    DYNAMIC_SHARED(shared, bytes_of_rows(width <= WIDEST_KEPT ? 4 : 2, width));
     __shared__ float weights[ROWS][ROWS + 1], derivatives[ROWS][ROWS + 1];
     float* data = reinterpret_cast<float*>(shared);
     unsigned size = ROWS * (width + 1), kv_heads = heads / group;
-    Rows queries{data, width}, douts{data + size, width}, keys{data + 2 * size, width}, values{data + 3 * size, width};
+    Rows queries{data, width}, douts{data + size, width};
+    OwnRows keys{{data + 2 * size, width}, k}, values{{data + 3 * size, width}, v};
     unsigned tile = blockIdx.x / kv_heads, kv_head = blockIdx.x % kv_heads, first = tile * ROWS;
     unsigned row = threadIdx.x / ROWS, column = threadIdx.x % ROWS;
     Score score{scale, cap};
     auto key_row = [&](unsigned i) { return first + i < rows ? first + i : NONE; };
-    keys.load(k, kv_heads, kv_head, key_row);
-    values.load(v, kv_heads, kv_head, key_row);
+    keys.load(kv_heads, kv_head, key_row);
+    values.load(kv_heads, kv_head, key_row);
+    size_t own = static_cast<size_t>(first + row) * kv_heads + kv_head;
 
     float dk_sums[WIDEST / ROWS] = {}, dv_sums[WIDEST / ROWS] = {};
     for (unsigned r = tiles.as<unsigned>()[tile]; r < tiles.as<unsigned>()[tile + 1]; r++) {
@@ -183,9 +207,9 @@ extern "C" __global__ void attention_backward_keys(
                 float weight = 0, derivative = 0;
                 if (e.attends(window, query + column, position)) {
                     size_t at = static_cast<size_t>(e.query + query + column) * heads + head;
-                    float x = score.value(keys.dot(row, queries, column));
+                    float x = score.value(keys.dot(row, own, queries, column));
                     weight = expf(x - lse.load(at));
-                    derivative = weight * (values.dot(row, douts, column) - delta.load(at)) * score.derivative(x);
+                    derivative = weight * (values.dot(row, own, douts, column) - delta.load(at)) * score.derivative(x);
                 }
                 weights[row][column] = weight;
                 derivatives[row][column] = derivative;
@@ -196,9 +220,8 @@ extern "C" __global__ void attention_backward_keys(
         }
     }
     if (first + row >= rows) return;
-    size_t at = (static_cast<size_t>(first + row) * kv_heads + kv_head) * width;
-    store_row(dk_sums, 1.0f, dk, at, width);
-    store_row(dv_sums, 1.0f, dv, at, width);
+    store_row(dk_sums, 1.0f, dk, own * width, width);
+    store_row(dv_sums, 1.0f, dv, own * width, width);
 }
 
 }  // namespace attention_f32

@@ -15,8 +15,9 @@ struct Example {
     // Returns the number of keys up to the one at the position of query `i`.
     __device__ unsigned end(unsigned i) const { return keys - queries + i + 1; }
 
+    // With `&` there is no branch for each score.
     __device__ bool attends(unsigned window, unsigned i, unsigned key) const {
-        return i < queries && key < end(i) && (end(i) <= window || key >= end(i) - window);
+        return (i < queries) & (key < end(i)) & (end(i) - key <= window);
     }
 
     __device__ unsigned first_key(unsigned window, unsigned i) const { return end(i) > window ? end(i) - window : 0; }

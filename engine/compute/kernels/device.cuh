@@ -49,6 +49,12 @@ struct Array {
         if (dtype == BF16) as<bf16>()[i] = to_bf16(x);
         else as<float>()[i] = x;
     }
+
+    // Replaces element i by x, or adds x to it.
+    __device__ void put(size_t i, float x, bool add) const { store(i, add ? load(i) + x : x); }
+
+    // Stores a word that holds the bf16 elements i and i + 1, for an even i.
+    __device__ void store_pair(size_t i, unsigned both) const { as<unsigned>()[i / 2] = both; }
 };
 
 // Returns the number with the bits of an IEEE half; there are no infinities in weights.

@@ -100,7 +100,7 @@ extern "C" __global__ void gated_backward(
 }
 
 // Rotates the first 2 · half elements of every head by the angles of its token, in place; sign −1 inverts the rotation
-// (arXiv 2104.09864). Element i of a head is paired with i + half, as in Hugging Face. One thread per pair.
+// (arXiv 2104.09864). Element i of a head is paired with i + half, as in Hugging Face.
 extern "C" __global__ void rotate(
     Array x, Array cos, Array sin, size_t pairs, unsigned heads, unsigned head_dim, unsigned half, float sign
 ) {
@@ -118,21 +118,20 @@ extern "C" __global__ void rotate(
 extern "C" __global__ void dropout(
     Array x, Array y, Key key, unsigned long long stream, size_t pairs, unsigned width, unsigned dropped, float kept
 ) {
-    size_t at = thread_index();
-    if (at >= pairs) return;
-    unsigned in_row = (width + 1) / 2, column = 2 * static_cast<unsigned>(at % in_row);
-    unsigned word = chacha12(key, stream, at);
-    size_t i = at / in_row * width + column;
-    y.store(i, x.load(i) * ((word & 0xffff) < dropped ? 0.0f : kept));
-    if (column + 1 < width) y.store(i + 1, x.load(i + 1) * (word >> 16 < dropped ? 0.0f : kept));
+    for_each_word(key, stream, pairs, [&](size_t at, unsigned word) {
+        unsigned in_row = (width + 1) / 2, column = 2 * static_cast<unsigned>(at % in_row);
+        size_t i = at / in_row * width + column;
+        y.store(i, x.load(i) * ((word & 0xffff) < dropped ? 0.0f : kept));
+        if (column + 1 < width) y.store(i + 1, x.load(i + 1) * (word >> 16 < dropped ? 0.0f : kept));
+    });
 }
 
 // Adds NEFTune's noise (arXiv 2310.05914), uniform within ±reach[t] for row t. One word of the key's stream per element.
 extern "C" __global__ void add_noise(Array x, Array reach, Key key, size_t count, unsigned width) {
-    size_t at = thread_index();
-    if (at >= count) return;
-    float uniform = static_cast<float>(chacha12(key, 0, at) >> 8) / 8388608.0f - 1.0f;
-    x.store(at, x.load(at) + uniform * reach.load(at / width));
+    for_each_word(key, 0, count, [&](size_t at, unsigned word) {
+        float uniform = static_cast<float>(word >> 8) / 8388608.0f - 1.0f;
+        x.store(at, x.load(at) + uniform * reach.load(at / width));
+    });
 }
 
 }  // namespace elementwise

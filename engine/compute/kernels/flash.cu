@@ -2,7 +2,8 @@
 // f32. There are no atomics; every sum is computed by one warp in a fixed order. attention.cu has the same operations for
 // other types and head widths.
 //
-// A block processes ROWS queries (or keys) of one head in steps of ROWS keys (or queries).
+// A block processes ROWS queries (or keys) of one head in steps of ROWS keys (or queries), or fewer if shared memory
+// does not hold that many. Tiles have D columns; those beyond the width of a head are zeros.
 #include "attention.cuh"
 #include "tensor_core.cuh"
 
@@ -11,14 +12,34 @@ namespace flash {
 constexpr unsigned ROWS = 64;
 constexpr float LOG2E = 1.4426950408889634f;
 
-// Starts to copy ROWS rows of one head; zeros where `row_of` returns NONE.
-template <int D, class RowOf>
-__device__ void copy_rows(Tile<D> tile, Array from, unsigned heads, unsigned head, unsigned threads, RowOf row_of) {
+// A tensor [rows, heads, width].
+struct Heads {
+    Array data;
+    unsigned heads, width;
+};
+
+// Starts to copy COUNT rows of one head with WORKERS threads; zeros where `row_of` returns NONE.
+template <unsigned COUNT, unsigned WORKERS, int D, class RowOf>
+__device__ void copy_rows(Tile<D> tile, Heads from, unsigned head, RowOf row_of) {
     constexpr unsigned CHUNKS = D / 8;
-    for (unsigned i = threadIdx.x; i < ROWS * CHUNKS; i += threads) {
-        unsigned row = row_of(i / CHUNKS);
-        size_t at = static_cast<size_t>((row == NONE ? 0 : row) * heads + head) * D + i % CHUNKS * 8;
-        copy_async(tile.chunk(i / CHUNKS, i % CHUNKS), from.as<bf16>() + at, row != NONE);
+    static_assert(WORKERS % CHUNKS == 0 && COUNT * CHUNKS % WORKERS == 0, "a thread copies the same chunk of several rows");
+    unsigned chunk = threadIdx.x % CHUNKS;
+#pragma unroll 4
+    for (unsigned first = 0; first < COUNT; first += WORKERS / CHUNKS) {
+        unsigned i = first + threadIdx.x / CHUNKS, row = row_of(i);
+        bool inside = (row != NONE) & (chunk * 8 < from.width);
+        size_t at = inside ? static_cast<size_t>(row * from.heads + head) * from.width + chunk * 8 : 0;
+        copy_async(tile.chunk(i, chunk), from.data.as<bf16>() + at, inside);
+    }
+}
+
+// Turns a thread's dot products into scores. The soft cap takes one branch for all of them.
+template <int N> __device__ void to_scores(float (&dots)[N][4], Score score) {
+#pragma unroll
+    for (unsigned i = 0; i < 4 * N; i++) dots[i / 4][i % 4] *= score.scale;
+    if (score.cap > 0) {
+#pragma unroll
+        for (unsigned i = 0; i < 4 * N; i++) dots[i / 4][i % 4] = capped(dots[i / 4][i % 4], score.cap);
     }
 }
 
@@ -42,7 +63,7 @@ __device__ void add_product(float (&sums)[N][4], Tile<DEPTH> a, unsigned row, Ti
 template <int D>
 __device__ void forward(
     Array out, Array lse, Array q, Array k, Array v, Array examples, Array tiles, unsigned heads, unsigned group,
-    unsigned window, Score score
+    unsigned width, unsigned window, Score score
 ) {
     constexpr unsigned WORKERS = 128;
     DYNAMIC_SHARED(shared, 3 * ROWS * D * sizeof(bf16));
@@ -53,13 +74,13 @@ __device__ void forward(
     unsigned from = e.first_key(window, first) / ROWS * ROWS, to = e.end(last - 1);
     auto copy_keys = [&](Tile<D> tile, Array source, unsigned key) {
         if (key < to) {
-            copy_rows(tile, source, heads / group, head / group, WORKERS, [&](unsigned i) {
+            copy_rows<ROWS, WORKERS>(tile, Heads{source, heads / group, width}, head / group, [&](unsigned i) {
                 return key + i < e.keys ? e.key_row(key + i) : NONE;
             });
         }
         commit_copies();
     };
-    copy_rows(queries, q, heads, head, WORKERS, [&](unsigned i) {
+    copy_rows<ROWS, WORKERS>(queries, Heads{q, heads, width}, head, [&](unsigned i) {
         return first + i < e.queries ? e.query + first + i : NONE;
     });
     copy_keys(keys, k, from);
@@ -75,6 +96,7 @@ __device__ void forward(
         add_product<D, D, false>(p, queries, row, keys, 0);
         __syncthreads();
         copy_keys(keys, k, key + ROWS);
+        to_scores(p, score);
 #pragma unroll
         for (unsigned half = 0; half < 2; half++) {
             unsigned query = first + row + lane / 4 + 8 * half;
@@ -84,7 +106,7 @@ __device__ void forward(
 #pragma unroll
                 for (unsigned i = 2 * half; i < 2 * half + 2; i++) {
                     bool attends = e.attends(window, query, key + 8 * j + lane % 4 * 2 + i % 2);
-                    p[j][i] = attends ? score.value(p[j][i]) * LOG2E : negative_infinity();
+                    p[j][i] = attends ? p[j][i] * LOG2E : negative_infinity();
                     most = fmaxf(most, p[j][i]);
                 }
             }
@@ -132,7 +154,7 @@ __device__ void forward(
 #pragma unroll
         for (unsigned j = 0; j < D / 8; j++) {
             unsigned pair = packed(sums[j][2 * half] * inverse, sums[j][2 * half + 1] * inverse);
-            *reinterpret_cast<unsigned*>(out.as<bf16>() + at * D + 8 * j + lane % 4 * 2) = pair;
+            if (8 * j < width) out.store_pair(at * width + 8 * j + lane % 4 * 2, pair);
         }
         if (lane % 4 == 0) lse.as<float>()[at] = (largest[half] + log2f(total[half])) / LOG2E;
     }
@@ -141,43 +163,52 @@ __device__ void forward(
 // Inputs of the backward pass.
 struct Inputs {
     Array q, k, v, dout, lse, delta;
-    unsigned heads, group, window;
+    unsigned heads, group, width, window;
     Score score;
 };
 
-// Shared memory of a backward pass, with 8 warps: four tiles of ROWS × D and two of ROWS × ROWS. `own` are the block's
-// queries (or keys), `other` the keys (or queries) of a step. Each is paired with its factor in the product with dO: q
-// with dO, k with v.
+// Shared memory of a backward pass, with 8 warps. `own` are the block's ROWS queries (or keys), `other` the STEP keys (or
+// queries) of a step. Each is paired with its factor in the product with dO: q with dO, k with v.
 template <int D> struct Tiles {
-    static constexpr unsigned BYTES = (4 * D + 2 * ROWS) * ROWS * sizeof(bf16);
+    // Consumer GPUs give a block at most 99 KiB.
+    static constexpr int STEP = D > 128 ? 16 : ROWS;
+    static constexpr unsigned BYTES = 2 * ((ROWS + STEP) * D + ROWS * STEP) * sizeof(bf16);
     Tile<D> own, own_pair, other, other_pair;
-    Tile<ROWS> weights, derivatives;
+    Tile<STEP> weights, derivatives;
 
     __device__ explicit Tiles(unsigned char* shared)
         : own{reinterpret_cast<bf16*>(shared)}, own_pair{own.data + ROWS * D}, other{own_pair.data + ROWS * D},
-          other_pair{other.data + ROWS * D}, weights{other_pair.data + ROWS * D}, derivatives{weights.data + ROWS * ROWS} {}
+          other_pair{other.data + STEP * D}, weights{other_pair.data + STEP * D}, derivatives{weights.data + ROWS * STEP} {}
 
     // Computes the probabilities P and the derivatives of the scores for the tile's rows and the columns of a step.
-    // `place_of(row, column)` returns the element of lse and delta that belongs to the pair, or NONE if the query does not
-    // attend to the key.
-    template <class PlaceOf> __device__ void compute(const Inputs& in, bool store_weights, PlaceOf place_of) const {
-        unsigned warp = threadIdx.x / WARP, lane = threadIdx.x % WARP, row = warp % 4 * 16, side = warp / 4;
-        float p[4][4] = {}, d[4][4] = {};
-        add_product<D, D, false>(p, own, row, other, 32 * side);
-        add_product<D, D, false>(d, own_pair, row, other_pair, 32 * side);
+    // `attends(row, column)` returns whether the pair's query attends to its key. `place_of(row, column)` returns the query's
+    // element of lse and delta, or any element if there is no such query.
+    template <class Attends, class PlaceOf>
+    __device__ void compute(const Inputs& in, bool store_weights, Attends attends, PlaceOf place_of) const {
+        // A warp has 16 rows and N groups of 8 columns.
+        constexpr unsigned N = STEP < 32 ? 2 : 4;
+        unsigned warp = threadIdx.x / WARP, lane = threadIdx.x % WARP, row = warp % 4 * 16, column = warp / 4 * 8 * N;
+        if (STEP < 16 * N && column >= STEP) return;
+        float p[N][4] = {}, d[N][4] = {};
+        add_product<D, D, false>(p, own, row, other, column);
+        add_product<D, D, false>(d, own_pair, row, other_pair, column);
+        to_scores(p, in.score);
+        // Without a cap its derivative becomes 1, which keeps branches out of the loop.
+        float inverse_cap = in.score.cap > 0 ? 1.0f / in.score.cap : 0.0f;
 #pragma unroll
-        for (unsigned j = 0; j < 4; j++) {
+        for (unsigned j = 0; j < N; j++) {
 #pragma unroll
             for (unsigned i = 0; i < 4; i++) {
-                unsigned place = place_of(row + lane / 4 + i / 2 * 8, 32 * side + 8 * j + lane % 4 * 2 + i % 2);
-                unsigned at = place == NONE ? 0 : place;
-                float x = in.score.value(p[j][i]);
-                p[j][i] = place == NONE ? 0.0f : exp2f((x - in.lse.as<float>()[at]) * LOG2E);
-                d[j][i] = place == NONE ? 0.0f : p[j][i] * (d[j][i] - in.delta.as<float>()[at]) * in.score.derivative(x);
+                unsigned r = row + lane / 4 + i / 2 * 8, c = column + 8 * j + lane % 4 * 2 + i % 2, at = place_of(r, c);
+                float lse = in.lse.as<float>()[at], delta = in.delta.as<float>()[at], t = p[j][i] * inverse_cap;
+                float weight = exp2f((p[j][i] - lse) * LOG2E);
+                float derivative = weight * (d[j][i] - delta) * (in.score.scale * (1.0f - t * t));
+                p[j][i] = attends(r, c) ? weight : 0.0f;
+                d[j][i] = attends(r, c) ? derivative : 0.0f;
             }
 #pragma unroll
             for (unsigned half = 0; half < 2; half++) {
-                unsigned r = row + lane / 4 + 8 * half, chunk = 4 * side + j, at = lane % 4 * 2;
+                unsigned r = row + lane / 4 + 8 * half, chunk = column / 8 + j, at = lane % 4 * 2;
                 unsigned* weight = reinterpret_cast<unsigned*>(weights.chunk(r, chunk) + at);
                 if (store_weights) *weight = packed(p[j][2 * half], p[j][2 * half + 1]);
                 unsigned* derivative = reinterpret_cast<unsigned*>(derivatives.chunk(r, chunk) + at);
@@ -188,16 +219,17 @@ template <int D> struct Tiles {
 };
 
 // Stores a warp's 16 rows and D / 2 columns. `index_of(row)` returns the index of a row of the result, or NONE.
-template <int D, class IndexOf> __device__ void store_rows(const float (&sums)[D / 16][4], Array to, IndexOf index_of) {
+template <int D, class IndexOf>
+__device__ void store_rows(const float (&sums)[D / 16][4], Array to, unsigned width, IndexOf index_of) {
     unsigned warp = threadIdx.x / WARP, lane = threadIdx.x % WARP, row = warp % 4 * 16, side = warp / 4;
 #pragma unroll
     for (unsigned half = 0; half < 2; half++) {
         unsigned index = index_of(row + lane / 4 + 8 * half);
         if (index == NONE) continue;
-        bf16* place = to.as<bf16>() + static_cast<size_t>(index) * D + D / 2 * side + lane % 4 * 2;
 #pragma unroll
         for (unsigned j = 0; j < D / 16; j++) {
-            *reinterpret_cast<unsigned*>(place + 8 * j) = packed(sums[j][2 * half], sums[j][2 * half + 1]);
+            unsigned column = D / 2 * side + 8 * j + lane % 4 * 2, pair = packed(sums[j][2 * half], sums[j][2 * half + 1]);
+            if (column < width) to.store_pair(static_cast<size_t>(index) * width + column, pair);
         }
     }
 }
@@ -205,31 +237,32 @@ template <int D, class IndexOf> __device__ void store_rows(const float (&sums)[D
 template <int D> __device__ void backward_queries(Array dq, const Inputs& in, Array examples, Array tiles) {
     DYNAMIC_SHARED(shared, Tiles<D>::BYTES);
     Tiles<D> t(shared);
+    constexpr int STEP = Tiles<D>::STEP;
     const unsigned* tile = tiles.as<unsigned>() + blockIdx.x / in.heads * 2;
     Example e = examples.as<Example>()[tile[0]];
     unsigned head = blockIdx.x % in.heads, kv_heads = in.heads / in.group, first = tile[1];
     unsigned last = first + ROWS < e.queries ? first + ROWS : e.queries;
     unsigned row = threadIdx.x / WARP % 4 * 16, side = threadIdx.x / WARP / 4;
     auto query_row = [&](unsigned i) { return first + i < e.queries ? e.query + first + i : NONE; };
-    copy_rows(t.own, in.q, in.heads, head, THREADS, query_row);
-    copy_rows(t.own_pair, in.dout, in.heads, head, THREADS, query_row);
+    copy_rows<ROWS, THREADS>(t.own, Heads{in.q, in.heads, in.width}, head, query_row);
+    copy_rows<ROWS, THREADS>(t.own_pair, Heads{in.dout, in.heads, in.width}, head, query_row);
     float sums[D / 16][4] = {};
-    for (unsigned key = e.first_key(in.window, first) / ROWS * ROWS; key < e.end(last - 1); key += ROWS) {
+    for (unsigned key = e.first_key(in.window, first) / STEP * STEP; key < e.end(last - 1); key += STEP) {
         auto key_row = [&](unsigned i) { return key + i < e.keys ? e.key_row(key + i) : NONE; };
-        copy_rows(t.other, in.k, kv_heads, head / in.group, THREADS, key_row);
-        copy_rows(t.other_pair, in.v, kv_heads, head / in.group, THREADS, key_row);
+        copy_rows<STEP, THREADS>(t.other, Heads{in.k, kv_heads, in.width}, head / in.group, key_row);
+        copy_rows<STEP, THREADS>(t.other_pair, Heads{in.v, kv_heads, in.width}, head / in.group, key_row);
         commit_copies();
         wait_for_copies<0>();
         __syncthreads();
-        t.compute(in, false, [&](unsigned r, unsigned c) {
-            bool attends = e.attends(in.window, first + r, key + c);
-            return attends ? (e.query + first + r) * in.heads + head : NONE;
+        auto attends = [&](unsigned r, unsigned c) { return e.attends(in.window, first + r, key + c); };
+        t.compute(in, false, attends, [&](unsigned r, unsigned) {
+            return first + r < e.queries ? (e.query + first + r) * in.heads + head : 0;
         });
         __syncthreads();
-        add_product<ROWS, D, true>(sums, t.derivatives, row, t.other, D / 2 * side);
+        add_product<STEP, D, true>(sums, t.derivatives, row, t.other, D / 2 * side);
         __syncthreads();
     }
-    store_rows<D>(sums, dq, [&](unsigned r) {
+    store_rows<D>(sums, dq, in.width, [&](unsigned r) {
         return first + r < e.queries ? (e.query + first + r) * in.heads + head : NONE;
     });
 }
@@ -240,13 +273,14 @@ __device__ void backward_keys(
 ) {
     DYNAMIC_SHARED(shared, Tiles<D>::BYTES);
     Tiles<D> t(shared);
+    constexpr int STEP = Tiles<D>::STEP;
     unsigned kv_heads = in.heads / in.group, tile = blockIdx.x / kv_heads, kv_head = blockIdx.x % kv_heads;
     unsigned first = tile * ROWS, row = threadIdx.x / WARP % 4 * 16, side = threadIdx.x / WARP / 4;
     auto key_row = [&](unsigned i) { return first + i < rows ? first + i : NONE; };
     unsigned first_reader = tiles.as<unsigned>()[tile], end_of_readers = tiles.as<unsigned>()[tile + 1];
     if (first_reader < end_of_readers) {
-        copy_rows(t.own, in.k, kv_heads, kv_head, THREADS, key_row);
-        copy_rows(t.own_pair, in.v, kv_heads, kv_head, THREADS, key_row);
+        copy_rows<ROWS, THREADS>(t.own, Heads{in.k, kv_heads, in.width}, kv_head, key_row);
+        copy_rows<ROWS, THREADS>(t.own_pair, Heads{in.v, kv_heads, in.width}, kv_head, key_row);
     }
     float dk_sums[D / 16][4] = {}, dv_sums[D / 16][4] = {};
     for (unsigned r = first_reader; r < end_of_readers; r++) {
@@ -254,22 +288,22 @@ __device__ void backward_keys(
         Example e = examples.as<Example>()[reader.example];
         unsigned end = e.end_of_queries(in.window, reader.key + reader.to - reader.from - 1);
         for (unsigned head = kv_head * in.group; head < (kv_head + 1) * in.group; head++) {
-            for (unsigned query = e.first_query(reader.key) / ROWS * ROWS; query < end; query += ROWS) {
+            for (unsigned query = e.first_query(reader.key) / STEP * STEP; query < end; query += STEP) {
                 auto query_row = [&](unsigned i) {
                     return query + i < e.queries ? e.query + query + i : NONE;
                 };
-                copy_rows(t.other, in.q, in.heads, head, THREADS, query_row);
-                copy_rows(t.other_pair, in.dout, in.heads, head, THREADS, query_row);
+                copy_rows<STEP, THREADS>(t.other, Heads{in.q, in.heads, in.width}, head, query_row);
+                copy_rows<STEP, THREADS>(t.other_pair, Heads{in.dout, in.heads, in.width}, head, query_row);
                 commit_copies();
                 wait_for_copies<0>();
                 __syncthreads();
-                t.compute(in, true, [&](unsigned r, unsigned c) {
-                    bool attends = e.attends(in.window, query + c, reader.position(r));
-                    return attends ? (e.query + query + c) * in.heads + head : NONE;
+                auto attends = [&](unsigned r, unsigned c) { return e.attends(in.window, query + c, reader.position(r)); };
+                t.compute(in, true, attends, [&](unsigned, unsigned c) {
+                    return query + c < e.queries ? (e.query + query + c) * in.heads + head : 0;
                 });
                 __syncthreads();
-                add_product<ROWS, D, true>(dk_sums, t.derivatives, row, t.other, D / 2 * side);
-                add_product<ROWS, D, true>(dv_sums, t.weights, row, t.other_pair, D / 2 * side);
+                add_product<STEP, D, true>(dk_sums, t.derivatives, row, t.other, D / 2 * side);
+                add_product<STEP, D, true>(dv_sums, t.weights, row, t.other_pair, D / 2 * side);
                 __syncthreads();
             }
         }
@@ -277,33 +311,39 @@ __device__ void backward_keys(
     auto index_of = [&](unsigned r) {
         return first + r < rows ? (first + r) * kv_heads + kv_head : NONE;
     };
-    store_rows<D>(dk_sums, dk, index_of);
-    store_rows<D>(dv_sums, dv, index_of);
+    store_rows<D>(dk_sums, dk, in.width, index_of);
+    store_rows<D>(dv_sums, dv, in.width, index_of);
 }
 
-// The operations of attention.cu for heads of 64 and 128 elements; all tensors except lse and delta are bf16.
-#define FLASH(width, blocks)                                                                                                \
-    extern "C" __global__ __launch_bounds__(128, 2) void flash_##width(                                                     \
+// The operations of attention.cu for heads of up to D elements, a multiple of 8. All tensors except lse and delta are bf16.
+#define FLASH(D, query_blocks, key_blocks)                                                                                  \
+    extern "C" __global__ __launch_bounds__(128, 2) void flash_##D(                                                         \
         Array out, Array lse, Array q, Array k, Array v, Array examples, Array tiles, unsigned heads, unsigned group,       \
-        unsigned, unsigned window, float scale, float cap                                                                   \
+        unsigned width, unsigned window, float scale, float cap                                                             \
     ) {                                                                                                                     \
-        forward<width>(out, lse, q, k, v, examples, tiles, heads, group, window, Score{scale, cap});                        \
+        forward<D>(out, lse, q, k, v, examples, tiles, heads, group, width, window, Score{scale, cap});                     \
     }                                                                                                                       \
-    extern "C" __global__ __launch_bounds__(256, blocks) void flash_backward_queries_##width(                               \
+    extern "C" __global__ __launch_bounds__(256, query_blocks) void flash_backward_queries_##D(                             \
         Array dq, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,               \
-        unsigned heads, unsigned group, unsigned, unsigned window, float scale, float cap                                   \
+        unsigned heads, unsigned group, unsigned width, unsigned window, float scale, float cap                             \
     ) {                                                                                                                     \
-        Inputs in{q, k, v, dout, lse, delta, heads, group, window, Score{scale, cap}};                                      \
-        backward_queries<width>(dq, in, examples, tiles);                                                                   \
+        Inputs in{q, k, v, dout, lse, delta, heads, group, width, window, Score{scale, cap}};                               \
+        backward_queries<D>(dq, in, examples, tiles);                                                                       \
     }                                                                                                                       \
-    extern "C" __global__ __launch_bounds__(256, blocks) void flash_backward_keys_##width(                                  \
+    extern "C" __global__ __launch_bounds__(256, key_blocks) void flash_backward_keys_##D(                                  \
         Array dk, Array dv, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,     \
-        Array readers, unsigned rows, unsigned heads, unsigned group, unsigned, unsigned window, float scale, float cap     \
+        Array readers, unsigned rows, unsigned heads, unsigned group, unsigned width, unsigned window, float scale, float cap \
     ) {                                                                                                                     \
-        Inputs in{q, k, v, dout, lse, delta, heads, group, window, Score{scale, cap}};                                      \
-        backward_keys<width>(dk, dv, in, examples, tiles, readers, rows);                                                   \
+        Inputs in{q, k, v, dout, lse, delta, heads, group, width, window, Score{scale, cap}};                               \
+        backward_keys<D>(dk, dv, in, examples, tiles, readers, rows);                                                       \
     }
-FLASH(64, 2)
-FLASH(128, 1)
+// With the registers of two blocks for each multiprocessor, the code for compute capability 9.0 and later would spill.
+#if defined(__CUDA_ARCH__) && __CUDA_ARCH__ >= 900
+FLASH(64, 2, 1)
+#else
+FLASH(64, 2, 2)
+#endif
+FLASH(128, 1, 1)
+FLASH(256, 1, 1)
 
 }  // namespace flash

@@ -1,9 +1,10 @@
 // Matrix products in f32 for matrices of any size, type and layout. gemm_bf16.cu has the faster ones for tensor cores.
-#include "device.cuh"
+#include "gemm.cuh"
 
 namespace gemm_f32 {
 
-constexpr unsigned TILE = 64, DEPTH = 16, FAN = 4;
+// The threads of a block form a square of LANES × LANES.
+constexpr unsigned STEP = 16, LANES = 16;
 
 // A factor: element (i, k) is at i · outer + k · inner.
 struct Factor {
@@ -12,65 +13,93 @@ struct Factor {
     float scale;
 };
 
-// Loads TILE × DEPTH elements from (first, k) into shared memory; zeros beyond the end.
-__device__ void load_tile(float (&to)[DEPTH][TILE + 1], const Factor& from, unsigned first, unsigned k, unsigned count) {
-    // Neighbouring threads read neighbouring elements.
-    bool rows = from.inner <= from.outer;
-    for (unsigned i = threadIdx.x; i < TILE * DEPTH; i += THREADS) {
-        unsigned row = rows ? i / DEPTH : i % TILE, column = rows ? i % DEPTH : i / TILE;
-        bool inside = first + row < count && k + column < from.depth;
-        size_t at = static_cast<size_t>(first + row) * from.outer + static_cast<size_t>(k + column) * from.inner;
-        to[column][row] = inside ? from.data.load(at) * from.scale : 0.0f;
-    }
-}
+// Four numbers that one instruction loads from shared memory.
+struct alignas(16) Four {
+    float x[4];
+};
 
-// sums += a · b for the tile at (row, column).
-__device__ void add_product(
-    float (&sums)[FAN][FAN], const Factor& a, const Factor& b, unsigned row, unsigned column, unsigned rows, unsigned columns
-) {
-    __shared__ float left[DEPTH][TILE + 1], right[DEPTH][TILE + 1];
-    unsigned top = threadIdx.x / (TILE / FAN), side = threadIdx.x % (TILE / FAN);
-    for (unsigned k = 0; k < a.depth; k += DEPTH) {
-        load_tile(left, a, row, k, rows);
-        load_tile(right, b, column, k, columns);
+// SIDE × STEP elements of a factor in shared memory. The padding spreads the stores of a warp over the banks.
+template <unsigned SIDE> struct Panel {
+    Four fours[STEP][SIDE / 4 + 1];
+
+    // Loads the elements from (first, k) on; zeros beyond the end.
+    __device__ void load(const Factor& from, unsigned first, unsigned k, unsigned count) {
+        // Neighbouring threads read neighbouring elements.
+        bool rows = from.inner <= from.outer;
+        unsigned row = rows ? threadIdx.x / STEP : threadIdx.x % SIDE, column = rows ? threadIdx.x % STEP : threadIdx.x / SIDE;
+        unsigned down = rows ? THREADS / STEP : 0, right = rows ? 0 : THREADS / SIDE;
+        size_t at = static_cast<size_t>(first + row) * from.outer + static_cast<size_t>(k + column) * from.inner;
+        size_t advance = static_cast<size_t>(down) * from.outer + static_cast<size_t>(right) * from.inner;
+#pragma unroll 4
+        for (unsigned i = 0; i < SIDE * STEP / THREADS; i++, row += down, column += right, at += advance) {
+            bool inside = first + row < count && k + column < from.depth;
+            fours[column][row / 4].x[row % 4] = inside ? from.data.load(at) * from.scale : 0.0f;
+        }
+    }
+};
+
+// A block computes SIDE × SIDE elements, and a thread FAN × FAN of them in registers: groups of four that are 4 · LANES apart.
+template <unsigned SIDE>
+__device__ void multiply(Array out, unsigned rows, unsigned columns, bool accumulate, Factor a, Factor b, Factor c, Factor m) {
+    constexpr unsigned FAN = SIDE / LANES;
+    __shared__ Panel<SIDE> left, right;
+    unsigned main_steps = (a.depth + STEP - 1) / STEP;
+    Share<SIDE, SIDE> share(rows, columns, main_steps + (c.depth + STEP - 1) / STEP);
+    unsigned top = threadIdx.x / LANES, side = threadIdx.x % LANES;
+    float sums[FAN][FAN] = {};
+    for (unsigned step = share.first_step; step < share.end_step; step++) {
+        bool main = step < main_steps;
+        unsigned k = (main ? step : step - main_steps) * STEP;
+        left.load(main ? Factor(a) : Factor(c), share.row, k, rows);
+        right.load(main ? Factor(b) : Factor(m), share.column, k, columns);
         __syncthreads();
-        for (unsigned d = 0; d < DEPTH; d++) {
-            float x[FAN], y[FAN];
-            for (unsigned i = 0; i < FAN; i++) x[i] = left[d][top + i * (TILE / FAN)], y[i] = right[d][side + i * (TILE / FAN)];
+#pragma unroll 2
+        for (unsigned d = 0; d < STEP; d++) {
+            Four x[FAN / 4], y[FAN / 4];
+#pragma unroll
+            for (unsigned i = 0; i < FAN / 4; i++) x[i] = left.fours[d][top + i * LANES], y[i] = right.fours[d][side + i * LANES];
+#pragma unroll
             for (unsigned i = 0; i < FAN; i++) {
-                for (unsigned j = 0; j < FAN; j++) sums[i][j] = fmaf(x[i], y[j], sums[i][j]);
+#pragma unroll
+                for (unsigned j = 0; j < FAN; j++) sums[i][j] = fmaf(x[i / 4].x[i % 4], y[j / 4].x[j % 4], sums[i][j]);
             }
         }
         __syncthreads();
+    }
+#pragma unroll
+    for (unsigned i = 0; i < FAN; i++) {
+#pragma unroll
+        for (unsigned j = 0; j < FAN; j++) {
+            unsigned r = share.row + 4 * (top + i / 4 * LANES) + i % 4, q = share.column + 4 * (side + j / 4 * LANES) + j % 4;
+            if (r < rows && q < columns) out.put(share.offset + static_cast<size_t>(r) * columns + q, sums[i][j], accumulate);
+        }
     }
 }
 
 // out = scale · a · b + low_scale · c · m, or out += … if `accumulate` is set; out is [rows, columns]. The second product
 // is absent if `rank` is 0. Factors are given by the strides of their rows (columns for b and m) and of the summed
-// dimension. A block computes TILE × TILE elements.
-extern "C" __global__ void gemm(
-    Array out, unsigned rows, unsigned columns, unsigned accumulate,
-    Array a, unsigned a_outer, unsigned a_inner, Array b, unsigned b_outer, unsigned b_inner, unsigned depth, float scale,
-    Array c, unsigned c_outer, unsigned c_inner, Array m, unsigned m_outer, unsigned m_inner, unsigned rank, float low_scale
-) {
-    unsigned across = (columns + TILE - 1) / TILE;
-    unsigned row = blockIdx.x / across * TILE, column = blockIdx.x % across * TILE;
-    float sums[FAN][FAN] = {};
-    add_product(
-        sums, Factor{a, a_outer, a_inner, depth, 1.0f}, Factor{b, b_outer, b_inner, depth, scale}, row, column, rows, columns
-    );
-    add_product(
-        sums, Factor{c, c_outer, c_inner, rank, 1.0f}, Factor{m, m_outer, m_inner, rank, low_scale}, row, column, rows, columns
-    );
-    unsigned top = threadIdx.x / (TILE / FAN), side = threadIdx.x % (TILE / FAN);
-    for (unsigned i = 0; i < FAN; i++) {
-        for (unsigned j = 0; j < FAN; j++) {
-            unsigned r = row + top + i * (TILE / FAN), q = column + side + j * (TILE / FAN);
-            if (r >= rows || q >= columns) continue;
-            size_t at = static_cast<size_t>(r) * columns + q;
-            out.store(at, accumulate ? out.load(at) + sums[i][j] : sums[i][j]);
-        }
+// dimension.
+#define GEMM_F32(name, side)                                                                                                   \
+    extern "C" __global__ __launch_bounds__(256, 2) void name(                                                                 \
+        Array out, unsigned rows, unsigned columns, unsigned accumulate, Array a, unsigned a_outer, unsigned a_inner, Array b, \
+        unsigned b_outer, unsigned b_inner, unsigned depth, float scale, Array c, unsigned c_outer, unsigned c_inner, Array m, \
+        unsigned m_outer, unsigned m_inner, unsigned rank, float low_scale                                                     \
+    ) {                                                                                                                        \
+        multiply<side>(                                                                                                        \
+            out, rows, columns, accumulate != 0, {a, a_outer, a_inner, depth, 1.0f}, {b, b_outer, b_inner, depth, scale},      \
+            {c, c_outer, c_inner, rank, 1.0f}, {m, m_outer, m_inner, rank, low_scale}                                          \
+        );                                                                                                                     \
     }
+GEMM_F32(gemm, 128)
+GEMM_F32(gemm_small, 64)
+
+// Adds the results of a split sum, [parts, count] in f32, in their order. The sum replaces `out`, or is added to it.
+extern "C" __global__ void sum_parts(Array out, Array results, size_t count, unsigned parts, unsigned accumulate) {
+    size_t at = thread_index();
+    if (at >= count) return;
+    float sum = 0;
+    for (unsigned part = 0; part < parts; part++) sum += results.as<float>()[part * count + at];
+    out.put(at, sum, accumulate != 0);
 }
 
 }  // namespace gemm_f32

@@ -2,9 +2,13 @@
 #include "attention.cu"
 #include "cross_entropy.cu"
 #include "elementwise.cu"
-#include "flash.cu"
 #include "gemm.cu"
-#include "gemm_bf16.cu"
 #include "optimizer.cu"
 #include "quantized.cu"
 #include "rows.cu"
+
+// Tensor cores multiply bf16 from compute capability 8.0 on.
+#if !defined(__CUDA_ARCH__) || __CUDA_ARCH__ >= 800
+#include "flash.cu"
+#include "gemm_bf16.cu"
+#endif

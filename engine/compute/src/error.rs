@@ -129,7 +129,7 @@ pub enum DriverError {
     Failed { call: &'static str, name: String, text: String },
     #[error("GPU {ordinal}: the driver has {count}, counted from 0")]
     NoSuchGpu { ordinal: usize, count: usize },
-    #[error("{name} has compute capability {major}.{minor}, expected at least 8.0")]
+    #[error("{name} has compute capability {major}.{minor}, expected at least 6.1")]
     TooOld { name: String, major: i32, minor: i32 },
 }
 

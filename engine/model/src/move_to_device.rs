@@ -37,7 +37,7 @@ mod tests {
     use super::*;
     use crate::adapter::Adapter;
     use crate::{DropoutState, Policy};
-    use fleetune_compute::gpu::{Account, Gpu};
+    use fleetune_compute::gpu::{Account, Gpu, Rates};
     use fleetune_compute::ops::Cuda;
     use fleetune_compute::optim::{AdamW, ElementRule, Rounding, Step, TensorUpdate};
     use fleetune_compute::quant::{
@@ -171,18 +171,24 @@ mod tests {
         same("tiny-llama", Quantization::EightBit, EXACT, &|model| attach(model, lora()));
     }
 
-    /// Returns the work of a step of Llama-3.1-8B's shape with `layers` layers: NF4, LoRA with r = 16
-    /// on all linear layers, two rows of 2,048 tokens, AdamW.
-    fn work_of_8b(layers: usize) -> Account {
+    /// Hidden size, MLP width, heads, key heads and vocabulary.
+    type Shape = [usize; 5];
+    const LLAMA_3_1_8B: Shape = [4096, 14_336, 32, 8, 128_256];
+    const QWEN2_5_0_5B: Shape = [896, 4864, 14, 2, 151_936];
+
+    /// Returns the work of a step with `layers` layers, without cuBLAS: NF4, LoRA of rank `r` on all
+    /// linear layers, two rows of 2,048 tokens, AdamW.
+    fn work_of(shape: Shape, layers: usize, r: usize) -> Account {
+        let [hidden, inner, heads, kv_heads, vocab] = shape;
         let mut gpu = stand_in();
         gpu.disabled = Some(fleetune_compute::gpu::ALL);
         let gpu = Arc::new(gpu);
         let cuda: Arc<dyn Backend> = Arc::new(Cuda::new(gpu.clone(), DType::BF16));
         let folder = tempfile::tempdir().unwrap();
         let config = serde_json::json!({
-            "model_type": "llama", "hidden_size": 4096, "intermediate_size": 14336,
-            "num_hidden_layers": layers, "num_attention_heads": 32, "num_key_value_heads": 8,
-            "vocab_size": 128_256, "max_position_embeddings": 131_072, "rms_norm_eps": 1e-5,
+            "model_type": "llama", "hidden_size": hidden, "intermediate_size": inner,
+            "num_hidden_layers": layers, "num_attention_heads": heads, "num_key_value_heads": kv_heads,
+            "vocab_size": vocab, "max_position_embeddings": 131_072, "rms_norm_eps": 1e-5,
             "tie_word_embeddings": false, "rope_theta": 500_000.0,
         });
         std::fs::write(folder.path().join("config.json"), config.to_string()).unwrap();
@@ -209,7 +215,7 @@ mod tests {
             cuda.on_device(&Weight::Quantized(QuantizedMatrix::new(elements, width)))
         };
         let mut model = crate::load::assemble(spec, cuda.clone(), &weight).unwrap();
-        let config = AdapterConfig { r: 16, ..lora() };
+        let config = AdapterConfig { r, ..lora() };
         model.attach(Adapter::initialize(model.spec(), config, 7).unwrap()).unwrap();
         model.trainables_mut().try_for_each(|t| t.move_to_device(&*cuda)).unwrap();
         let row = Row { input_ids: vec![1; 2048], labels: vec![1; 2048] };
@@ -236,27 +242,55 @@ mod tests {
         gpu.account(false).unwrap()
     }
 
-    /// The numbers are printed for `docs/benchmarks`.
+    /// Returns the rates of a GPU whose kernels reach 80 % of the peak of its tensor cores and 85 % of
+    /// its bandwidth.
+    fn rates(tera_flops: f64, giga_bytes: f64, multiprocessors: u32) -> Rates {
+        let (flops_per_second, bytes_per_second) = (0.8e12 * tera_flops, 0.85e9 * giga_bytes);
+        Rates { flops_per_second, bytes_per_second, launch_seconds: 2e-6, multiprocessors }
+    }
+
+    /// Returns a function that extrapolates a measure of a step to all layers, which do the same work.
+    fn step_of(shape: Shape, layers: usize) -> impl Fn(&dyn Fn(&Account) -> f64) -> f64 {
+        let (one, two) = (work_of(shape, 1, 16), work_of(shape, 2, 16));
+        move |of| of(&one) + (layers - 1) as f64 * (of(&two) - of(&one))
+    }
+
+    /// The numbers of this test and the next are printed for `docs/benchmarks`.
     #[test]
     #[ignore = "needs a C++ compiler"]
     fn a_step_of_an_8b_model_is_predicted_from_its_launches() {
-        let (one, two) = (work_of_8b(1), work_of_8b(2));
-        // Every layer does the same work.
-        let whole = |of: &dyn Fn(&Account) -> f64| of(&one) + 31.0 * (of(&two) - of(&one));
-        let launches = whole(&|account| account.launches() as f64);
+        let step = step_of(LLAMA_3_1_8B, 32);
+        let launches = step(&|account| account.launches() as f64);
+        let [rtx_4090, rtx_3080] =
+            [rates(165.0, 1008.0, 128), rates(59.5, 760.0, 68)].map(|rates| {
+                4096.0 / step(&|account| account.seconds_by_kernel(&rates).values().sum())
+            });
         eprintln!("{launches} launches");
-        for (kernel, work) in &two.kernels {
-            let first = one.kernels.get(kernel).copied().unwrap_or_default();
-            eprintln!("{kernel}: {} launches a layer", work.launches - first.launches);
-        }
-        // Share of the peak that kernels reach: 80 % of tensor cores, 85 % of the memory's bandwidth.
-        let speed = |tera_flops: f64, giga_bytes: f64| {
-            let seconds =
-                whole(&|account| account.seconds(0.8e12 * tera_flops, 0.85e9 * giga_bytes, 2e-6));
-            4096.0 / seconds
-        };
-        let (rtx_4090, rtx_3080) = (speed(165.0, 1008.0), speed(59.5, 760.0));
         eprintln!("predicted tokens/s: RTX 4090 {rtx_4090:.0}, RTX 3080 {rtx_3080:.0}");
-        assert!(launches <= 4000.0 && rtx_4090 >= 2400.0 && rtx_3080 >= 900.0);
+        assert!(launches <= 4500.0 && rtx_4090 >= 3250.0 && rtx_3080 >= 1200.0);
+    }
+
+    #[test]
+    #[ignore = "needs a C++ compiler"]
+    fn the_products_of_a_small_model_are_predicted_to_fill_a_large_gpu() {
+        let ms = step_of(QWEN2_5_0_5B, 24)(&|account| {
+            let mut seconds = account.seconds_by_kernel(&rates(165.0, 1008.0, 128));
+            seconds.retain(|kernel, _| kernel.starts_with("gemm") || *kernel == "sum_parts");
+            1e3 * seconds.values().sum::<f64>()
+        });
+        eprintln!("predicted products of a step: RTX 4090 {ms:.0} ms");
+        // The arithmetic alone takes 60 ms.
+        assert!((60.0..=100.0).contains(&ms));
+    }
+
+    #[test]
+    #[ignore = "needs a C++ compiler"]
+    fn odd_ranks_vocabularies_and_heads_use_tensor_cores() {
+        for (head_dim, flash) in [(96, "flash_128"), (256, "flash_256")] {
+            let kernels = work_of([4 * head_dim, 1024, 4, 2, 4097], 1, 4).kernels;
+            let in_f32 = ["gemm", "gemm_small", "attention"];
+            assert!(kernels.contains_key(flash), "{kernels:?}");
+            assert!(!in_f32.iter().any(|kernel| kernels.contains_key(kernel)), "{kernels:?}");
+        }
     }
 }

@@ -36,6 +36,8 @@ struct Kernel {
     std::function<void(void* const*)> thread;
     // Returns what is wrong with the arguments, or null.
     const char* (*check)(void* const*);
+    // Ten times the compute capability from which on images have the kernel.
+    int capability_min;
 };
 
 // A kernel of a loaded module.
@@ -66,9 +68,9 @@ void call(void (*kernel)(Parameters...), void* const* arguments, std::index_sequ
     kernel(*static_cast<Parameters*>(arguments[I])...);
 }
 
-template <class... Parameters> Kernel describe(void (*kernel)(Parameters...), bool independent) {
+template <class... Parameters> Kernel describe(void (*kernel)(Parameters...), bool independent, int capability_min = 0) {
     auto thread = [=](void* const* arguments) { call(kernel, arguments, std::index_sequence_for<Parameters...>()); };
-    return {{sizeof(Parameters)...}, independent, thread, check_arguments<Parameters...>};
+    return {{sizeof(Parameters)...}, independent, thread, check_arguments<Parameters...>, capability_min};
 }
 
 // A faulty kernel for the tests: half of the threads wait at a barrier that the others never reach.
@@ -80,6 +82,7 @@ void half_a_barrier(unsigned) {
 void read_at(Array from, std::size_t offset) { Array{static_cast<char*>(from.data) + offset, F32}.load(0); }
 
 #define COOPERATING(space, name) {#name, describe(space::name, false)}
+#define TENSOR_CORES(space, name) {#name, describe(space::name, false, 80)}
 #define INDEPENDENT(space, name) {#name, describe(space::name, true)}
 
 std::map<std::string, Kernel> kernels = {
@@ -88,16 +91,26 @@ std::map<std::string, Kernel> kernels = {
     COOPERATING(attention_f32, attention),
     COOPERATING(attention_f32, attention_backward_keys),
     COOPERATING(attention_f32, attention_backward_queries),
-    COOPERATING(flash, flash_64),
-    COOPERATING(flash, flash_128),
-    COOPERATING(flash, flash_backward_keys_64),
-    COOPERATING(flash, flash_backward_keys_128),
-    COOPERATING(flash, flash_backward_queries_64),
-    COOPERATING(flash, flash_backward_queries_128),
-    COOPERATING(gemm_bf16, gemm_nt),
-    COOPERATING(gemm_bf16, gemm_nn),
-    COOPERATING(gemm_bf16, gemm_tn),
+    TENSOR_CORES(flash, flash_64),
+    TENSOR_CORES(flash, flash_128),
+    TENSOR_CORES(flash, flash_256),
+    TENSOR_CORES(flash, flash_backward_keys_64),
+    TENSOR_CORES(flash, flash_backward_keys_128),
+    TENSOR_CORES(flash, flash_backward_keys_256),
+    TENSOR_CORES(flash, flash_backward_queries_64),
+    TENSOR_CORES(flash, flash_backward_queries_128),
+    TENSOR_CORES(flash, flash_backward_queries_256),
+    TENSOR_CORES(gemm_bf16, gemm_nn),
+    TENSOR_CORES(gemm_bf16, gemm_nn_narrow),
+    TENSOR_CORES(gemm_bf16, gemm_nt),
+    TENSOR_CORES(gemm_bf16, gemm_nt_narrow),
+    TENSOR_CORES(gemm_bf16, gemm_tn),
+    TENSOR_CORES(gemm_bf16, gemm_tn_flat),
+    TENSOR_CORES(gemm_bf16, gemm_tn_narrow),
+    COOPERATING(elementwise, add_noise),
+    COOPERATING(elementwise, dropout),
     COOPERATING(gemm_f32, gemm),
+    COOPERATING(gemm_f32, gemm_small),
     COOPERATING(losses, cross_entropy),
     COOPERATING(losses, cross_entropy_backward),
     COOPERATING(losses, log_collisions),
@@ -120,17 +133,16 @@ std::map<std::string, Kernel> kernels = {
     COOPERATING(rows, sum_rows),
     INDEPENDENT(elementwise, add),
     INDEPENDENT(elementwise, add_bias),
-    INDEPENDENT(elementwise, add_noise),
     INDEPENDENT(elementwise, combine),
     INDEPENDENT(elementwise, convert),
     INDEPENDENT(elementwise, copy_strided),
-    INDEPENDENT(elementwise, dropout),
     INDEPENDENT(elementwise, gated),
     INDEPENDENT(elementwise, gated_backward),
     INDEPENDENT(elementwise, rotate),
     INDEPENDENT(elementwise, scale_columns),
     INDEPENDENT(elementwise, soft_cap),
     INDEPENDENT(elementwise, soft_cap_backward),
+    INDEPENDENT(gemm_f32, sum_parts),
     INDEPENDENT(optimizer, adafactor_apply),
     INDEPENDENT(optimizer, sgd),
     INDEPENDENT(quantized, four_bit),
@@ -283,9 +295,7 @@ int cuModuleLoadData(void** module, const void* image) { return *module = const_
 int cuModuleGetFunction(void** function, void*, const char* name) {
     Guard guard(lock);
     auto found = kernels.find(name);
-    if (found == kernels.end()) return NOT_FOUND;
-    bool tensor_cores = found->first.rfind("flash_", 0) == 0 || found->first.rfind("gemm_n", 0) == 0 || found->first.rfind("gemm_t", 0) == 0;
-    if (tensor_cores && capability() < 80) return NOT_FOUND;
+    if (found == kernels.end() || capability() < found->second.capability_min) return NOT_FOUND;
     functions.push_back({found->first.c_str(), &found->second});
     return *function = &functions.back(), SUCCESS;
 }

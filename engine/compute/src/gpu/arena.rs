@@ -31,19 +31,28 @@ impl Arena {
         bytes: u64,
         grow: impl Fn(u64) -> Option<u64>,
     ) -> Option<u64> {
+        let address = self.allocate_uncounted(bytes, grow)?;
+        self.used += size(bytes);
+        self.peak = self.peak.max(self.used);
+        Some(address)
+    }
+
+    /// Like [`Self::allocate`], but the block does not count as used.
+    pub(super) fn allocate_uncounted(
+        &mut self,
+        bytes: u64,
+        grow: impl Fn(u64) -> Option<u64>,
+    ) -> Option<u64> {
         let bytes = size(bytes);
-        let address = match self.cut(bytes) {
-            Some(address) => address,
-            None if self.reserved => return None,
+        match self.cut(bytes) {
+            Some(address) => Some(address),
+            None if self.reserved => None,
             None => {
                 // Close to the limit only the block itself may fit.
                 self.grow(bytes.max(SEGMENT), &grow).or_else(|| self.grow(bytes, &grow))?;
-                self.cut(bytes)?
+                self.cut(bytes)
             }
-        };
-        self.used += bytes;
-        self.peak = self.peak.max(self.used);
-        Some(address)
+        }
     }
 
     /// Requests a segment of `bytes`. Returns `None` if the driver refuses.
@@ -74,8 +83,13 @@ impl Arena {
 
     /// Frees a block that [`Self::allocate`] returned for `bytes`.
     pub(super) fn free(&mut self, address: u64, bytes: u64) {
+        self.used -= size(bytes);
+        self.free_uncounted(address, bytes);
+    }
+
+    /// Frees a block that [`Self::allocate_uncounted`] returned for `bytes`.
+    pub(super) fn free_uncounted(&mut self, address: u64, bytes: u64) {
         let mut bytes = size(bytes);
-        self.used -= bytes;
         let end = address + bytes;
         if !self.segments.contains_key(&end)
             && let Some(after) = self.free.remove(&end)

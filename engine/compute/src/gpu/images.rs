@@ -5,10 +5,13 @@ use std::io::Read;
 use flate2::read::ZlibDecoder;
 
 /// Compute capabilities with machine code, ten times the version, in ascending order.
-const IMAGES: [(u32, &[u8]); 4] = [
+const IMAGES: [(u32, &[u8]); 7] = [
+    (61, include_bytes!("../../kernels/built/sm_61.z")),
+    (70, include_bytes!("../../kernels/built/sm_70.z")),
     (80, include_bytes!("../../kernels/built/sm_80.z")),
     (86, include_bytes!("../../kernels/built/sm_86.z")),
     (89, include_bytes!("../../kernels/built/sm_89.z")),
+    (90, include_bytes!("../../kernels/built/sm_90.z")),
     (120, include_bytes!("../../kernels/built/sm_120.z")),
 ];
 
@@ -44,14 +47,36 @@ mod tests {
     use super::*;
 
     #[test]
+    fn old_gpus_have_all_kernels_but_those_for_tensor_cores() {
+        for (major, minor) in [(6, 1), (7, 5), (9, 0)] {
+            let code = String::from_utf8_lossy(&image(major, minor)).into_owned();
+            for kernel in kernels() {
+                let tensor_cores =
+                    ["flash", "gemm_n", "gemm_t"].iter().any(|k| kernel.starts_with(k));
+                let found = code.contains(&format!(".text.{kernel}\0"));
+                assert_eq!(found, major >= 8 || !tensor_cores, "{kernel} for {major}.{minor}");
+            }
+        }
+    }
+
+    #[test]
     fn a_gpu_gets_the_newest_code_that_it_runs() {
-        for (major, minor, expected) in
-            [(8, 0, 80), (8, 6, 86), (8, 7, 86), (8, 9, 89), (12, 0, 120), (12, 1, 120)]
-        {
+        for (major, minor, expected) in [
+            (6, 1, 61),
+            (7, 0, 70),
+            (7, 5, 70),
+            (8, 0, 80),
+            (8, 6, 86),
+            (8, 7, 86),
+            (8, 9, 89),
+            (9, 0, 90),
+            (12, 0, 120),
+            (12, 1, 120),
+        ] {
             assert_eq!(newest(major, minor).map(|(version, _)| version), Some(expected));
             assert!(image(major, minor).starts_with(b"\x7fELF"));
         }
-        for (major, minor) in [(9, 0), (10, 0), (13, 0)] {
+        for (major, minor) in [(10, 0), (13, 0)] {
             let ptx = image(major, minor);
             assert!(ptx.starts_with(b"//"));
             assert_eq!(ptx.last(), Some(&0), "the driver expects a terminated string");

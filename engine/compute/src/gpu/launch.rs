@@ -1,8 +1,8 @@
-//! Arguments of kernels, and the work that launches amount to.
+//! Launches of kernels and their arguments.
 
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 
+use super::account::{Tiles, Work};
 use crate::{EngineError, Result};
 
 /// Threads per block, unless a kernel needs another number, as in `kernels/device.cuh`.
@@ -105,12 +105,23 @@ pub(crate) struct Launch<'a> {
     pub(crate) flops: u64,
     /// Bytes read and written in tensors that are not arguments, but entries of a table.
     pub(crate) bytes: u64,
+    /// The blocks of a matrix product.
+    pub(crate) tiles: Option<Tiles>,
 }
 
 impl<'a> Launch<'a> {
     /// Creates a launch with [`THREADS`] threads per block and no dynamic shared memory.
     pub(crate) fn new(kernel: &'static str, blocks: usize, args: &'a [Arg<'a>]) -> Self {
-        Self { kernel, blocks, threads: THREADS, shared_bytes: 0, args, flops: 0, bytes: 0 }
+        Self {
+            kernel,
+            blocks,
+            threads: THREADS,
+            shared_bytes: 0,
+            args,
+            flops: 0,
+            bytes: 0,
+            tiles: None,
+        }
     }
 
     /// Creates a launch with one thread for each of `count` elements.
@@ -121,48 +132,5 @@ impl<'a> Launch<'a> {
     pub(super) fn work(&self) -> Work {
         let bytes = self.args.iter().map(Arg::traffic).sum::<u64>() + self.bytes;
         Work { launches: 1, bytes, flops: self.flops }
-    }
-}
-
-/// Work of kernels.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Work {
-    pub launches: u64,
-    /// Bytes read and written, each tensor once per launch.
-    pub bytes: u64,
-    /// Floating-point operations of matrix products.
-    pub flops: u64,
-}
-
-/// The work of all launches since [`Gpu::account`](super::Gpu::account), by kernel.
-#[derive(Clone, Debug, Default)]
-pub struct Account {
-    /// Work by kernel.
-    pub kernels: BTreeMap<&'static str, Work>,
-    launches: Vec<Work>,
-}
-
-impl Account {
-    pub(super) fn add(&mut self, kernel: &'static str, work: Work) {
-        let sum = self.kernels.entry(kernel).or_default();
-        sum.launches += work.launches;
-        sum.bytes += work.bytes;
-        sum.flops += work.flops;
-        self.launches.push(work);
-    }
-
-    /// Returns the number of launches.
-    #[must_use]
-    pub fn launches(&self) -> u64 {
-        self.launches.len() as u64
-    }
-
-    /// Returns the time by the roofline model in seconds: each launch takes as long as its
-    /// arithmetic at `flops` per second or its traffic at `bytes` per second, at least `launch`.
-    #[must_use]
-    pub fn seconds(&self, flops: f64, bytes: f64, launch: f64) -> f64 {
-        let time =
-            |work: &Work| launch.max(work.flops as f64 / flops).max(work.bytes as f64 / bytes);
-        self.launches.iter().map(time).sum()
     }
 }

@@ -5,7 +5,8 @@
 //!        ├─ arena     memory of tensors, cut from a few large allocations
 //!        ├─ slack     room of the arena for gaps between tensors
 //!        ├─ images    machine code of the kernels, embedded in the binary
-//!        └─ launch    arguments and work of a kernel
+//!        ├─ launch    arguments of a kernel
+//!        └─ account   work of kernels, and the time it is predicted to take
 //! ```
 //!
 //! Building needs no toolkit and no library of NVIDIA's. Tests use the same code with a stand-in
@@ -27,6 +28,7 @@ macro_rules! functions {
     };
 }
 
+mod account;
 mod arena;
 mod cublas;
 mod driver;
@@ -43,13 +45,14 @@ use std::sync::{Arc, OnceLock};
 use fleetune_shared::{ByteSize, Device, runtime_bytes};
 use parking_lot::Mutex;
 
+pub(crate) use self::account::Tiles;
+pub use self::account::{Account, Rates, Work};
 use self::arena::Arena;
 pub(crate) use self::cublas::{Cublas, Destination, Matrix};
 pub use self::driver::Properties;
 use self::driver::{Driver, Function};
 #[cfg(test)]
 pub(crate) use self::images::kernels;
-pub use self::launch::{Account, Work};
 pub(crate) use self::launch::{Arg, DeviceArray, Launch};
 pub use crate::error::DriverError;
 use crate::memory::Counter;
@@ -83,19 +86,32 @@ pub(crate) struct Memory {
     gpu: Arc<Gpu>,
     address: u64,
     bytes: u64,
-    /// Whether this is page-locked memory of the CPU.
-    pinned: bool,
+    kind: MemoryKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum MemoryKind {
+    /// A block of the arena that counts as used.
+    Tensor,
+    /// A block of the arena's slack.
+    Scratch,
+    /// Page-locked memory of the CPU.
+    Pinned,
 }
 
 impl Drop for Memory {
     fn drop(&mut self) {
-        if self.pinned {
+        if self.kind == MemoryKind::Pinned {
             // Kernels may still use the memory. An error has no consequence.
             let _ = self.gpu.driver.synchronize();
             self.gpu.driver.free_pinned(self.address);
         } else {
             // Kernels that still use the memory run before those that use it next.
-            self.gpu.arena.lock().free(self.address, self.bytes);
+            let mut arena = self.gpu.arena.lock();
+            match self.kind {
+                MemoryKind::Scratch => arena.free_uncounted(self.address, self.bytes),
+                _ => arena.free(self.address, self.bytes),
+            }
         }
     }
 }
@@ -116,12 +132,12 @@ impl Gpu {
     ///
     /// # Errors
     /// [`DriverError`] without a driver, for an ordinal that does not exist, and for GPUs before
-    /// compute capability 8.0.
+    /// compute capability 6.1.
     pub fn open(ordinal: usize, library: Option<&Path>) -> Result<Self, DriverError> {
         let mut driver = Driver::load(library)?;
         let properties = driver.open(ordinal)?;
         let (major, minor) = properties.capability;
-        if major < 8 {
+        if (major, minor) < (6, 1) {
             let (name, major, minor) = (properties.name, major as i32, minor as i32);
             return Err(DriverError::TooOld { name, major, minor });
         }
@@ -151,6 +167,12 @@ impl Gpu {
         &self.properties
     }
 
+    /// Returns whether its tensor cores multiply bf16, as they do from compute capability 8.0 on.
+    #[must_use]
+    pub fn has_bf16_tensor_cores(&self) -> bool {
+        self.properties.capability >= (8, 0)
+    }
+
     /// Returns the memory that this process has allocated from the driver, used or not. The
     /// driver's own memory is not included.
     #[must_use]
@@ -171,8 +193,22 @@ impl Gpu {
     /// # Errors
     /// [`EngineError::GpuFull`] or [`EngineError::ReservationFull`] if there is not enough memory.
     pub(crate) fn allocate(self: &Arc<Self>, bytes: usize) -> Result<Memory> {
+        self.allocate_in_arena(bytes, MemoryKind::Tensor)
+    }
+
+    /// Like [`Self::allocate`], for a few MiB that one operation needs. They do not count as used:
+    /// like the workspace of cuBLAS they are part of `runtime_bytes`.
+    pub(crate) fn allocate_scratch(self: &Arc<Self>, bytes: usize) -> Result<Memory> {
+        self.allocate_in_arena(bytes, MemoryKind::Scratch)
+    }
+
+    fn allocate_in_arena(self: &Arc<Self>, bytes: usize, kind: MemoryKind) -> Result<Memory> {
         let mut arena = self.arena.lock();
-        let address = arena.allocate(bytes as u64, |segment| self.driver.allocate(segment).ok());
+        let grow = |segment| self.driver.allocate(segment).ok();
+        let address = match kind {
+            MemoryKind::Scratch => arena.allocate_uncounted(bytes as u64, grow),
+            _ => arena.allocate(bytes as u64, grow),
+        };
         let address = address.ok_or_else(|| match self.reservation.get() {
             Some(&reserved) => EngineError::ReservationFull {
                 requested: ByteSize(bytes as u64),
@@ -181,7 +217,7 @@ impl Gpu {
             },
             None => self.full(arena.used()),
         })?;
-        Ok(Memory { gpu: self.clone(), address, bytes: bytes as u64, pinned: false })
+        Ok(Memory { gpu: self.clone(), address, bytes: bytes as u64, kind })
     }
 
     /// Allocates `bytes` of page-locked memory of the CPU, whose values are unspecified. Kernels read
@@ -192,7 +228,7 @@ impl Gpu {
     pub(crate) fn allocate_pinned(self: &Arc<Self>, bytes: usize) -> Result<Memory> {
         let bytes = bytes.max(1) as u64;
         let address = self.driver.allocate_pinned(bytes)?;
-        Ok(Memory { gpu: self.clone(), address, bytes, pinned: true })
+        Ok(Memory { gpu: self.clone(), address, bytes, kind: MemoryKind::Pinned })
     }
 
     /// Copies `bytes` from the CPU to `address`.
@@ -233,7 +269,9 @@ impl Gpu {
         if launch.blocks == 0 {
             return Ok(());
         }
-        self.record(launch.kernel, || launch.work());
+        if let Some(account) = &mut *self.account.lock() {
+            account.add(launch.kernel, launch.work(), launch.tiles);
+        }
         #[cfg(any(test, feature = "emulator"))]
         if self.disabled.is_some_and(|kernel| kernel == launch.kernel || kernel == ALL) {
             return Ok(());
@@ -283,7 +321,7 @@ impl Gpu {
 
     fn record(&self, kernel: &'static str, work: impl FnOnce() -> Work) {
         if let Some(account) = &mut *self.account.lock() {
-            account.add(kernel, work());
+            account.add(kernel, work(), None);
         }
     }
 

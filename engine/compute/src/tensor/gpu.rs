@@ -36,6 +36,12 @@ impl GpuTensor {
         Ok(Self { memory: Arc::new(memory), layout, dtype })
     }
 
+    /// Creates `count` unspecified f32 in memory of [`Gpu::allocate_scratch`].
+    pub(crate) fn scratch(gpu: &Arc<Gpu>, count: usize) -> Result<Self> {
+        let memory = Arc::new(gpu.allocate_scratch(count * size_of::<f32>())?);
+        Ok(Self { memory, layout: Layout::contiguous(count), dtype: DType::F32 })
+    }
+
     pub(crate) fn zeros(gpu: &Arc<Gpu>, shape: impl Into<Shape>, dtype: DType) -> Result<Self> {
         let tensor = Self::uninitialized(gpu, shape, dtype)?;
         gpu.clear(tensor.address(), tensor.bytes() as usize)?;

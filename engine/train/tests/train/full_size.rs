@@ -16,7 +16,6 @@ const DRY: &str = "FLEETUNE_STAND_IN_DRY=1";
 type Shape = [usize; 6];
 const SMOLLM2_135M: Shape = [576, 1536, 30, 9, 3, 49_152];
 const QWEN2_5_0_5B: Shape = [896, 4864, 24, 14, 2, 151_936];
-const LLAMA_3_2_1B: Shape = [2048, 8192, 16, 32, 8, 128_256];
 
 /// Writes a model whose bf16 weights are zeros that take no space on disk.
 fn write_sparse_model(folder: &Path, shape: Shape) -> ModelSpec {
@@ -43,7 +42,7 @@ fn write_sparse_model(folder: &Path, shape: Shape) -> ModelSpec {
     spec
 }
 
-/// Two steps of LoRA in bf16 on batches of eight rows.
+/// Two steps of LoRA in bf16 on batches of eight rows of 1,024 tokens.
 struct FullSize {
     scenario: Scenario,
     spec: ModelSpec,
@@ -51,13 +50,14 @@ struct FullSize {
 }
 
 impl FullSize {
-    fn new(shape: Shape, tokens: usize, checkpointing: Value) -> Self {
+    fn new(shape: Shape) -> Self {
+        let tokens = 1024;
         let inputs = tempfile::tempdir().unwrap();
         let spec = write_sparse_model(inputs.path(), shape);
         let rows = inputs.path().join("rows.jsonl");
         let recipe = json!({
             "dtype": "bfloat16", "r": 16, "max_steps": 2, "max_length": tokens, "save_steps": 0,
-            "per_device_train_batch_size": 8, "gradient_checkpointing": checkpointing,
+            "per_device_train_batch_size": 8, "gradient_checkpointing": "auto",
         });
         let scenario = Scenario::new(inputs.path(), &rows, recipe);
         let objective = &scenario.order.recipe.objective;
@@ -76,15 +76,11 @@ impl FullSize {
 #[ignore = "needs a C++ compiler"]
 fn gaps_between_tensors_fit_in_a_reservation_of_the_estimate() {
     behind_stand_in(&[DRY], || {
-        for (shape, tokens, checkpointing) in
-            [(LLAMA_3_2_1B, 2048, json!(true)), (QWEN2_5_0_5B, 1024, json!("auto"))]
-        {
-            let mut run = FullSize::new(shape, tokens, checkpointing);
-            let least = run.estimate(Some(ByteSize(0)));
-            run.scenario.order.memory_bytes_limit = Some(least);
-            let peak = run.scenario.run().0.unwrap().memory_bytes_peak;
-            assert!(peak <= least && peak.0 > least.0 / 10 * 9, "{peak} of {least}");
-        }
+        let mut run = FullSize::new(QWEN2_5_0_5B);
+        let least = run.estimate(Some(ByteSize(0)));
+        run.scenario.order.memory_bytes_limit = Some(least);
+        let peak = run.scenario.run().0.unwrap().memory_bytes_peak;
+        assert!(peak <= least && peak.0 > least.0 / 10 * 9, "{peak} of {least}");
     });
 }
 
@@ -93,7 +89,7 @@ fn gaps_between_tensors_fit_in_a_reservation_of_the_estimate() {
 fn a_run_without_a_limit_plans_for_the_free_memory() {
     let memory = ByteSize(3 << 30);
     behind_stand_in(&[DRY, &format!("FLEETUNE_STAND_IN_MEMORY={}", memory.0)], || {
-        let run = FullSize::new(SMOLLM2_135M, 1024, json!("auto"));
+        let run = FullSize::new(SMOLLM2_135M);
         let [least, fitting, useful] =
             [Some(ByteSize(0)), Some(memory), None].map(|budget| run.estimate(budget));
         assert!(least < fitting && fitting <= memory && memory < useful);

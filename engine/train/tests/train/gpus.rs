@@ -49,3 +49,26 @@ fn a_run_keeps_to_its_part_of_a_gpu() {
         }
     });
 }
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_gpu_without_bf16_tensor_cores_trains_as_the_cpu_does() {
+    behind_stand_in(&["FLEETUNE_STAND_IN_CAPABILITY=7.5"], || {
+        let recipe = json!({
+            "dtype": "bfloat16", "max_steps": 3, "learning_rate": 1e-2, "per_device_train_batch_size": 2,
+        });
+        let [on_gpu, on_cpu] = [Device::Cuda, Device::Cpu].map(|device| {
+            let mut scenario = Scenario::tiny(recipe.clone());
+            scenario.order.device = device;
+            scenario.steps()
+        });
+        assert_eq!((on_gpu.len(), on_cpu.len()), (3, 3));
+        for (found, expected) in on_gpu.iter().zip(&on_cpu) {
+            assert!((found.loss / expected.loss - 1.0).abs() < 5e-3, "{found:?}, {expected:?}");
+            assert!(
+                (found.grad_norm / expected.grad_norm - 1.0).abs() < 5e-2,
+                "{found:?}, {expected:?}"
+            );
+        }
+    });
+}

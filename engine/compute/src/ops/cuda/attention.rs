@@ -1,5 +1,5 @@
 //! Attention by fused kernels, which never store the scores: `flash` on tensor cores for bf16 heads
-//! of 64 and 128 elements, otherwise `attention` in f32.
+//! of 40 to 256 elements in steps of 8, otherwise `attention` in f32.
 
 use std::sync::Arc;
 
@@ -23,35 +23,39 @@ struct Kernels {
 }
 
 impl Kernels {
-    fn of(width: usize, dtype: DType) -> Result<Self> {
-        let flash = |forward, backward_queries, backward_keys| {
-            let (rows, bf16) = (64, 2);
-            let shared_bytes = [3 * rows * width * bf16, (4 * width + 2 * rows) * rows * bf16];
-            let forward_threads = 128;
-            Self { forward, backward_queries, backward_keys, rows, forward_threads, shared_bytes }
+    fn of(width: usize, tensor_cores: bool) -> Result<Self> {
+        require(width <= 256, || format!("heads of {width} elements, expected at most 256"))?;
+        // Smaller heads would leave most of a tile empty.
+        let flash = tensor_cores && width > 32 && width.is_multiple_of(8);
+        Ok(if flash { Self::flash(width) } else { Self::in_f32(width) })
+    }
+
+    /// Returns the kernels of `kernels/flash.cu` with the narrowest tiles that hold a head.
+    fn flash(width: usize) -> Self {
+        let (columns, step, [forward, backward_queries, backward_keys]) = match width {
+            ..=64 => (64, 64, ["flash_64", "flash_backward_queries_64", "flash_backward_keys_64"]),
+            65..=128 => {
+                (128, 64, ["flash_128", "flash_backward_queries_128", "flash_backward_keys_128"])
+            }
+            _ => (256, 16, ["flash_256", "flash_backward_queries_256", "flash_backward_keys_256"]),
         };
-        Ok(match (width, dtype) {
-            (64, DType::BF16) => {
-                flash("flash_64", "flash_backward_queries_64", "flash_backward_keys_64")
-            }
-            (128, DType::BF16) => {
-                flash("flash_128", "flash_backward_queries_128", "flash_backward_keys_128")
-            }
-            _ => {
-                require(width <= 256, || {
-                    format!("heads of {width} elements, expected at most 256")
-                })?;
-                let rows = 16;
-                Self {
-                    forward: "attention",
-                    backward_queries: "attention_backward_queries",
-                    backward_keys: "attention_backward_keys",
-                    rows,
-                    forward_threads: THREADS,
-                    shared_bytes: [2, 4].map(|tiles| tiles * rows * (width + 1) * size_of::<f32>()),
-                }
-            }
-        })
+        let (rows, forward_threads) = (64, 128);
+        let elements = [3 * rows * columns, 2 * ((rows + step) * columns + rows * step)];
+        let shared_bytes = elements.map(|count| count * size_of::<half::bf16>());
+        Self { forward, backward_queries, backward_keys, rows, forward_threads, shared_bytes }
+    }
+
+    /// Returns the kernels of `kernels/attention.cu`.
+    fn in_f32(width: usize) -> Self {
+        let (rows, tiles) = (16, [2, if width <= 128 { 4 } else { 2 }]);
+        Self {
+            forward: "attention",
+            backward_queries: "attention_backward_queries",
+            backward_keys: "attention_backward_keys",
+            rows,
+            forward_threads: THREADS,
+            shared_bytes: tiles.map(|tiles| tiles * rows * (width + 1) * size_of::<f32>()),
+        }
     }
 }
 
@@ -129,7 +133,7 @@ impl<'a> Operation<'a> {
                 )
             })?;
         }
-        let kernels = Kernels::of(head_dim, q.dtype())?;
+        let kernels = Kernels::of(head_dim, cuda.uses_tensor_cores(q.dtype()))?;
         let mut last = cuda.examples.lock();
         let same = |examples: &&Arc<Examples>| {
             (examples.rows, examples.keys) == (kernels.rows, keys) && examples.spans == spans

@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use super::Cuda;
-use super::gemm::{GemmLayout, shape, strides};
+use super::gemm::{shape, strides};
+use super::tiling::GemmLayout;
 use crate::gpu::{Cublas, Destination, DeviceArray, Matrix};
 use crate::tensor::{DType, GpuTensor, Tensor};
 use crate::{EngineError, Result};
@@ -12,7 +13,8 @@ impl Cuda {
     /// Returns the path of the cuBLAS that computes large bf16 products, if there is one.
     #[must_use]
     pub fn cublas_path(&self) -> Option<&Path> {
-        self.cublas().map(|cublas| cublas.path.as_path())
+        let cublas = self.uses_tensor_cores(self.activations).then(|| self.cublas())??;
+        Some(&cublas.path)
     }
 
     /// Returns cuBLAS if this machine has it and its results are correct.

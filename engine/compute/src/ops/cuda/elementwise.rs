@@ -8,6 +8,9 @@ use crate::gpu::{Arg, Launch};
 use crate::ops::{DropoutMask, RopeDirection, Rotary};
 use crate::tensor::{DType, GpuTensor, Tensor};
 
+/// Random words that a thread generates, as in `kernels/chacha.cuh`.
+const WORDS_PER_THREAD: usize = 16;
+
 pub(super) fn add(cuda: &Cuda, sum: &GpuTensor, term: &GpuTensor) -> Result<()> {
     require_tensor(sum, term.dims(), &FLOATS)?;
     require_tensor(term, term.dims(), &FLOATS)?;
@@ -51,7 +54,7 @@ pub(super) fn dropout(cuda: &Cuda, x: &GpuTensor, mask: &DropoutMask) -> Result<
         Arg::U32(mask.dropped),
         Arg::F32(mask.keep_scale()),
     ];
-    cuda.gpu.launch(&Launch::each("dropout", pairs, &args))?;
+    cuda.gpu.launch(&Launch::each("dropout", pairs.div_ceil(WORDS_PER_THREAD), &args))?;
     Ok(y.into())
 }
 
@@ -72,7 +75,7 @@ pub(super) fn add_noise(cuda: &Cuda, x: &GpuTensor, seed: [u8; 32], reach: &[f32
         Arg::U64(count as u64),
         Arg::size(width)?,
     ];
-    cuda.gpu.launch(&Launch::each("add_noise", count, &args))
+    cuda.gpu.launch(&Launch::each("add_noise", count.div_ceil(WORDS_PER_THREAD), &args))
 }
 
 /// Returns the code of an activation in `kernels/elementwise.cu`.

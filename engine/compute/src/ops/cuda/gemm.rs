@@ -1,33 +1,18 @@
-//! Matrix products. If the factors are bf16 and aligned, tensor cores compute them: by cuBLAS if this
-//! machine has it, otherwise by a kernel of Fleetune. All others are in f32.
+//! Matrix products. With bf16 activations tensor cores compute them, if the GPU has such: by cuBLAS
+//! if this machine has it, otherwise by a kernel of Fleetune. All others are in f32.
 
+use super::tiling::{GemmLayout, Tiling};
 use super::{Cuda, require};
 use crate::Result;
 use crate::gpu::{Arg, DeviceArray, Launch};
 use crate::tensor::{DType, GpuTensor};
 
-/// Rows and columns of the result that a block computes, as in `kernels/gemm_bf16.cu`.
-const TENSOR_CORE_TILE: usize = 128;
-const TENSOR_CORE_SHARED_BYTES: usize = 48 << 10;
-/// The same for `kernels/gemm.cu`.
-const TILE: usize = 64;
 /// Tensor cores need rows that start at a multiple of this number of elements.
 const ALIGNED: usize = 8;
 
 /// Multiply-adds from which on cuBLAS computes a product. Smaller ones take as long as their launch,
 /// and cuBLAS needs a second one for a low-rank term.
 const CUBLAS_MIN: usize = 1 << 20;
-
-/// Layout of the factors `a` and `b` of a product.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum GemmLayout {
-    /// `a · bᵀ`.
-    Nt,
-    /// `a · b`.
-    Nn,
-    /// `aᵀ · b`.
-    Tn,
-}
 
 /// A right factor, times `scale`.
 #[derive(Clone, Copy, Debug)]
@@ -93,12 +78,7 @@ impl Cuda {
             }
         };
         super::require_tensor(out, &[rows, columns], &super::FLOATS)?;
-        let tensor_cores = self.activations == DType::BF16
-            && a.dims()[1].is_multiple_of(ALIGNED)
-            && b.data.dims()[1].is_multiple_of(ALIGNED)
-            && columns.is_multiple_of(ALIGNED)
-            && !(accumulate && out.dtype() == DType::BF16);
-        if !tensor_cores {
+        if !self.uses_tensor_cores(self.activations) {
             return self.multiply_f32(factors, (a, b, depth), low.zip(Some(rank)), out, accumulate);
         }
         // Without a second product the scale is applied to the sums, so that no copy is necessary.
@@ -111,7 +91,9 @@ impl Cuda {
             Ok((self.for_tensor_cores(c.into())?, self.for_tensor_cores(m)?))
         });
         let low = low.transpose()?;
+        // cuBLAS is slow for results with unaligned rows.
         if rows * columns * depth >= CUBLAS_MIN
+            && columns.is_multiple_of(ALIGNED)
             && let Some(cublas) = self.cublas()
         {
             self.multiply_by_cublas(cublas, factors, [&a, &b], scale, out, accumulate)?;
@@ -137,24 +119,17 @@ impl Cuda {
             None => 0,
         };
         let stride = |matrix: &GpuTensor| Arg::size(strides(matrix)[0]);
-        let mut args = vec![Arg::Out(out)];
-        args.extend([Arg::size(rows)?, Arg::size(columns)?, Arg::U32(accumulate.into())]);
-        args.extend([Arg::F32(scale), Arg::In(a), stride(a)?, Arg::In(b), stride(b)?]);
+        let mut args = vec![Arg::F32(scale), Arg::In(a), stride(a)?, Arg::In(b), stride(b)?];
         args.push(Arg::size(depth)?);
         match low {
             Some((c, m)) => args.extend([Arg::In(c), stride(c)?, Arg::In(m), stride(m)?]),
             None => args.extend([Arg::Absent, Arg::U32(0), Arg::Absent, Arg::U32(0)]),
         }
         args.push(Arg::size(rank)?);
-        let kernel = match factors {
-            GemmLayout::Nt => "gemm_nt",
-            GemmLayout::Nn => "gemm_nn",
-            GemmLayout::Tn => "gemm_tn",
-        };
-        let blocks = rows.div_ceil(TENSOR_CORE_TILE) * columns.div_ceil(TENSOR_CORE_TILE);
-        let launch = Launch::new(kernel, blocks, &args);
-        let flops = 2 * (rows * columns * (depth + rank)) as u64;
-        self.gpu.launch(&Launch { shared_bytes: TENSOR_CORE_SHARED_BYTES, flops, ..launch })
+        let tiling = Tiling::on_tensor_cores(factors, [rows, columns], [depth, rank]);
+        // The kernels write bf16 in pairs, and do not read it.
+        let writes = out.dtype() == DType::F32 || (columns.is_multiple_of(2) && !accumulate);
+        self.launch_product(tiling, &args, depth + rank, out, accumulate, writes)
     }
 
     fn multiply_f32(
@@ -175,9 +150,7 @@ impl Cuda {
             let [row, column] = strides(matrix);
             if factors == GemmLayout::Nt { [row, column] } else { [column, row] }
         };
-        let (rows, columns) = (out.dims()[0], out.dims()[1]);
-        let mut args = vec![Arg::Out(out)];
-        args.extend([Arg::size(rows)?, Arg::size(columns)?, Arg::U32(accumulate.into())]);
+        let mut args = Vec::new();
         for (a, b, depth) in
             [Some((a, b, depth)), low.map(|((c, m), rank)| (c, m, rank))].iter().flatten()
         {
@@ -190,10 +163,46 @@ impl Cuda {
             let absent = [Arg::Absent, Arg::U32(0), Arg::U32(0)];
             args.extend(absent.iter().chain(&absent).chain(&[Arg::U32(0), Arg::F32(0.0)]));
         }
-        let summed = depth + low.map_or(0, |(_, rank)| rank);
-        let flops = 2 * (rows * columns * summed) as u64;
-        let launch = Launch::new("gemm", rows.div_ceil(TILE) * columns.div_ceil(TILE), &args);
-        self.gpu.launch(&Launch { flops, ..launch })
+        let rank = low.map_or(0, |(_, rank)| rank);
+        let tiling = Tiling::in_f32([out.dims()[0], out.dims()[1]], [depth, rank]);
+        self.launch_product(tiling, &args, depth + rank, out, accumulate, true)
+    }
+
+    /// Launches a product whose sums have `summed` terms. `factors` are the arguments after those of
+    /// the result. If the sum is split, or unless the kernel `writes` such a result, it goes through
+    /// f32 results of the parts.
+    fn launch_product(
+        &self,
+        Tiling { kernel, shared_bytes, parts, blocks }: Tiling,
+        factors: &[Arg<'_>],
+        summed: usize,
+        out: &GpuTensor,
+        accumulate: bool,
+        writes: bool,
+    ) -> Result<()> {
+        let count = out.count();
+        let launch = |to: &GpuTensor, accumulate: bool| {
+            let (rows, columns) = (Arg::size(out.dims()[0])?, Arg::size(out.dims()[1])?);
+            let args =
+                [&[Arg::Out(to), rows, columns, Arg::U32(accumulate.into())], factors].concat();
+            let (flops, tiles) = (2 * (count * summed) as u64, Some(blocks));
+            let launch = Launch::new(kernel, blocks.count as usize, &args);
+            self.gpu.launch(&Launch { shared_bytes, flops, tiles, ..launch })
+        };
+        let results = match parts {
+            1 if writes => return launch(out, accumulate),
+            1 => self.new_tensor(&[count], DType::F32)?,
+            _ => GpuTensor::scratch(&self.gpu, parts * count)?,
+        };
+        launch(&results, false)?;
+        let args = [
+            if accumulate { Arg::InOut(out) } else { Arg::Out(out) },
+            Arg::In(&results),
+            Arg::U64(count as u64),
+            Arg::size(parts)?,
+            Arg::U32(accumulate.into()),
+        ];
+        self.gpu.launch(&Launch::each("sum_parts", count, &args))
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   Backend ─▶ Cuda ─┬─ gemm         products: tensor cores for bf16, otherwise f32
+//!                    ├─ tiling       the blocks of a product
 //!                    ├─ cublas       products by NVIDIA's library, if the machine has it
 //!                    ├─ attention    fused, forward and backward
 //!                    ├─ rows, losses, elementwise
@@ -22,6 +23,7 @@ mod quantized;
 mod rows;
 #[cfg(test)]
 mod tests;
+mod tiling;
 
 use std::sync::{Arc, OnceLock};
 
@@ -29,8 +31,9 @@ use fleetune_shared::{Activation, ByteSize};
 use parking_lot::Mutex;
 
 use self::attention::Examples;
-use self::gemm::{GemmLayout, Operand};
+use self::gemm::Operand;
 use self::optimizer::CodeTables;
+use self::tiling::GemmLayout;
 use super::{AttentionShape, Backend, DropoutMask, LowRank, Output, RopeDirection, Rotary};
 use crate::gpu::{Cublas, Gpu};
 use crate::memory::Counter;
@@ -65,6 +68,11 @@ impl Cuda {
     #[must_use]
     pub fn gpu(&self) -> &Arc<Gpu> {
         &self.gpu
+    }
+
+    /// Returns whether tensor cores multiply tensors of this dtype.
+    fn uses_tensor_cores(&self, dtype: DType) -> bool {
+        dtype == DType::BF16 && self.gpu.has_bf16_tensor_cores()
     }
 
     /// Drops the tables that operations keep on the GPU.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_test_support::stand_in_driver;
+use fleetune_test_support::{in_child_process, stand_in_driver};
 use half::bf16;
 
 use super::*;
@@ -65,6 +65,70 @@ fn every_operation_matches_the_cpu() {
             }
         }
     }
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn padded_and_wide_heads_match_the_cpu() {
+    let size = Size { tokens: 72, heads: 2, kv_heads: 1, ..Size::odd() };
+    for (activations, head_dim, kernel) in [
+        (DType::BF16, 96, "flash_backward_keys_128"),
+        (DType::BF16, 256, "flash_backward_keys_256"),
+        (DType::F32, 136, "attention_backward_keys"),
+    ] {
+        let cuda = cuda(activations);
+        cuda.gpu.account(true);
+        let cases = selftest::cases::all(&Size { head_dim, ..size }).unwrap();
+        for case in cases.iter().filter(|case| case.op.starts_with("attention")) {
+            let report = selftest::run_case(case, &cuda, Duration::ZERO).unwrap();
+            assert!(report.passed(), "{report:?} with heads of {head_dim}");
+        }
+        assert_eq!(cuda.gpu.account(false).unwrap().kernels[kernel].launches, 3);
+    }
+}
+
+/// Small integers make every sum exact, in any order and in bf16 factors.
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn split_sums_with_a_low_rank_term_are_exact() {
+    let matrix = |rows: usize, width: usize| {
+        let elements: Vec<f32> = (0..rows * width).map(|i| (i * i % 7) as f32 - 2.0).collect();
+        Tensor::from_vec(elements, (rows, width), &Device::Cpu).unwrap()
+    };
+    let (tokens, depth, width, rank) = (130, 777, 67, 4);
+    let run = |ops: &dyn Backend| -> Vec<f32> {
+        let there = |rows, width| matrix(rows, width).to_device(&ops.device()).unwrap();
+        let (c, m) = (there(tokens, rank), there(rank, width));
+        let low = Some(LowRank { c: &c, m: &m, scale: 0.5 });
+        let (w, sum) = (Weight::F32(there(depth, width)), Output::Accumulate(there(tokens, width)));
+        let y = ops.linear_dx(&there(tokens, depth), &w, low, sum).unwrap();
+        y.flatten_all().unwrap().to_vec1().unwrap()
+    };
+    for (cuda, kernel) in FLOATS.map(cuda).into_iter().zip(["gemm", "gemm_nn"]) {
+        cuda.gpu.account(true);
+        assert!(run(&cuda) == run(&F32Cpu), "{kernel}");
+        let kernels = cuda.gpu.account(false).unwrap().kernels;
+        assert_eq!([kernel, "sum_parts"].map(|name| kernels[name].launches), [1, 1]);
+    }
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn the_oldest_gpu_passes_the_self_check_in_bf16() {
+    in_child_process(&["FLEETUNE_STAND_IN_CAPABILITY=6.1"], || {
+        let cuda = Cuda::new(Arc::new(stand_in()), DType::BF16);
+        selftest::check(&cuda).unwrap();
+        assert_eq!(cuda.cublas_path(), None);
+    });
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn an_older_gpu_is_refused() {
+    in_child_process(&["FLEETUNE_STAND_IN_CAPABILITY=6.0"], || {
+        let error = Gpu::open(0, Some(stand_in_driver())).unwrap_err().to_string();
+        assert!(error.ends_with("compute capability 6.0, expected at least 6.1"), "{error}");
+    });
 }
 
 #[test]

@@ -101,6 +101,7 @@ pub(super) fn other_heads() -> Result<Vec<Case>> {
     let mut cases = Vec::new();
     for (op, op_backward, head_dim) in [
         ("attention, heads of 20", "attention_backward, heads of 20", 20),
+        ("attention, heads of 96", "attention_backward, heads of 96", 96),
         ("attention, heads of 128", "attention_backward, heads of 128", 128),
         ("attention, heads of 256", "attention_backward, heads of 256", 256),
     ] {

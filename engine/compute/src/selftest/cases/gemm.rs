@@ -91,6 +91,27 @@ pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
     ])
 }
 
+/// Returns products with an adapter's narrow matrices. Their sums are long enough to be split, and
+/// no size is a multiple of 8.
+pub(super) fn narrow_and_split() -> Result<Vec<Case>> {
+    let (long, wide, rank) = (523, 35, 3);
+    let mut elements = TensorRng::default();
+    type Product = fn(&dyn Backend, &[Tensor]) -> Result<Tensor>;
+    let products: [(_, _, _, Product); 4] = [
+        ("project, narrow", [wide, long], [rank, long], |ops, t| ops.project(&t[0], &t[1])),
+        ("project_dx, narrow", [wide, long], [long, rank], |ops, t| ops.project_dx(&t[0], &t[1])),
+        ("project_dw, narrow", [long, wide], [long, rank], |ops, t| ops.project_dw(&t[0], &t[1])),
+        ("project_dw, flat", [long, rank], [long, wide], |ops, t| ops.project_dw(&t[0], &t[1])),
+    ];
+    let cases = products.into_iter().map(|(op, a, b, product)| {
+        let inputs = vec![elements.tensor(&a, 1.0)?, elements.tensor(&b, 1.0)?];
+        let work = Work::Flops(2 * long * wide * rank);
+        let case = Case::new(op, SUM, work, inputs, move |ops, t| Ok(vec![product(ops, t)?]));
+        Ok(case.with_activations(&[0]))
+    });
+    cases.collect()
+}
+
 /// A weight that is moved to a GPU once, so that the speed is that of the product.
 pub(super) struct Prepared {
     on_cpu: Weight,

@@ -36,5 +36,7 @@ pub(crate) fn all(size: &Size) -> Result<Vec<Case>> {
 
 /// Returns small cases for the GPU kernels that only certain shapes reach.
 pub(crate) fn special_shapes() -> Result<Vec<Case>> {
-    attention::other_heads()
+    let mut cases = gemm::narrow_and_split()?;
+    cases.extend(attention::other_heads()?);
+    Ok(cases)
 }

@@ -1,0 +1,24 @@
+// The share of a matrix product that a block computes, as src/ops/cuda/tiling.rs plans it.
+#pragma once
+#include "device.cuh"
+
+// A tile of the result, and a range of the steps along the summed dimension. If the sum is split, the grid has the tiles once
+// for each part, and each part has a result of its own, which `sum_parts` adds.
+template <unsigned HEIGHT, unsigned WIDTH> struct Share {
+    unsigned row, column, first_step, end_step;
+    // Index of the first element of the part's result.
+    size_t offset;
+
+    __device__ Share(unsigned rows, unsigned columns, unsigned steps) {
+        constexpr unsigned BAND = 8;
+        unsigned down = (rows + HEIGHT - 1) / HEIGHT, across = (columns + WIDTH - 1) / WIDTH, tiles = down * across;
+        unsigned part = blockIdx.x / tiles, parts = gridDim.x / tiles, tile = blockIdx.x % tiles;
+        // Consecutive blocks share factors: BAND blocks down, then one to the right.
+        unsigned band = tile / (BAND * across), within = tile % (BAND * across);
+        unsigned height = down - band * BAND < BAND ? down - band * BAND : BAND;
+        row = (band * BAND + within % height) * HEIGHT, column = within / height * WIDTH;
+        unsigned each = (steps + parts - 1) / parts;
+        first_step = part * each, end_step = first_step + each < steps ? first_step + each : steps;
+        offset = static_cast<size_t>(part) * rows * columns;
+    }
+};
