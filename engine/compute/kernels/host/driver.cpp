@@ -287,7 +287,7 @@ int cuMemcpyDtoDAsync_v2(std::uint64_t to, std::uint64_t from, std::size_t bytes
 }
 
 int cuMemsetD8Async(std::uint64_t to, unsigned char byte, std::size_t bytes, void*) {
-    return transfer({to}, bytes, [&] { if (!dry) std::memset(pointer(to), byte, bytes); });
+    return transfer({to}, bytes, [&] { if (!dry) memory::fill(to, byte, bytes); });
 }
 
 int cuModuleLoadData(void** module, const void* image) { return *module = const_cast<void*>(image), SUCCESS; }

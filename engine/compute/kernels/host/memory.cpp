@@ -6,6 +6,7 @@
 
 #include <cstdio>
 #include <cstdlib>
+#include <cstring>
 #include <map>
 #include <string>
 
@@ -73,6 +74,15 @@ bool free(std::uint64_t address, bool pinned) {
     allocated_bytes -= freed.mapped();
     publish_usage();
     return true;
+}
+
+void fill(std::uint64_t address, unsigned char byte, std::size_t bytes) {
+    auto set = [&](std::uint64_t from, std::uint64_t to) { std::memset(reinterpret_cast<void*>(from), byte, to - from); };
+    std::uint64_t end = address + bytes, from = round_up(address, PAGE), to = end / PAGE * PAGE;
+    // Pinned memory refuses this.
+    bool dropped = byte == 0 && bytes >= 1 << 20 && madvise(reinterpret_cast<void*>(from), to - from, MADV_REMOVE) == 0;
+    if (dropped) set(address, from), set(to, end);
+    else set(address, end);
 }
 
 bool holds(std::uint64_t address, std::size_t bytes) {

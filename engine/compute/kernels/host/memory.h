@@ -20,6 +20,9 @@ std::uint64_t allocate_pinned(std::size_t bytes);
 // Returns false if no allocation of this kind starts at `address`.
 bool free(std::uint64_t address, bool pinned);
 
+// Sets all `bytes` from `address` on. Whole pages of zeros take no memory of the machine.
+void fill(std::uint64_t address, unsigned char byte, std::size_t bytes);
+
 // Returns whether one allocation holds all `bytes` from `address` on.
 bool holds(std::uint64_t address, std::size_t bytes);
 
