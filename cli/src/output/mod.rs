@@ -13,7 +13,7 @@ mod job;
 mod jobs;
 mod oom_retry;
 mod removal;
-mod selftest;
+pub(crate) mod selftest;
 mod sparkline;
 mod style;
 mod sweep;

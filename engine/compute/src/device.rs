@@ -23,17 +23,16 @@ pub fn open_backend(
     Ok(match (device, activations) {
         (Device::Cpu, Dtype::Float32) => Arc::new(F32Cpu),
         (Device::Cpu, Dtype::Bfloat16) => Arc::new(Bf16Cpu::default()),
-        (Device::Cuda, _) => Arc::new(open_gpu(ordinal, activations)?),
+        (Device::Cuda, _) => Arc::new(checked(open_gpu(ordinal)?, activations)?),
     })
 }
 
-/// Opens the backend of a GPU, as [`open_backend`] does.
+/// Opens a GPU without checking its results.
 ///
 /// # Errors
-/// As [`open_backend`].
-pub fn open_gpu(ordinal: usize, activations: Dtype) -> Result<Cuda> {
-    let gpu = Arc::new(Gpu::open(ordinal, None).map_err(|error| unusable(ordinal, &error))?);
-    checked(gpu, activations)
+/// [`EngineError::Basic`] with the kind `Machine` if there is no such GPU or no driver.
+pub fn open_gpu(ordinal: usize) -> Result<Arc<Gpu>> {
+    Gpu::open(ordinal, None).map(Arc::new).map_err(|error| unusable(ordinal, &error))
 }
 
 /// A GPU that can compute.

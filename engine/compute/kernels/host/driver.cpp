@@ -210,9 +210,13 @@ int cuDeviceGetName(char* name, int length, int) {
 }
 
 int cuDeviceGetAttribute(int* value, int attribute, int) {
-    enum { MULTIPROCESSORS = 16, THREADS_PER_MULTIPROCESSOR = 39, MAJOR = 75, MINOR = 76 };
+    enum { CLOCK_KHZ = 13, MULTIPROCESSORS = 16, MEMORY_CLOCK_KHZ = 36, MEMORY_BUS_BITS = 37 };
+    enum { THREADS_PER_MULTIPROCESSOR = 39, MAJOR = 75, MINOR = 76 };
     switch (attribute) {
         // Those of an RTX 3080.
+        case CLOCK_KHZ: return *value = 1710000, SUCCESS;
+        case MEMORY_CLOCK_KHZ: return *value = 9501000, SUCCESS;
+        case MEMORY_BUS_BITS: return *value = 320, SUCCESS;
         case MULTIPROCESSORS: return *value = 68, SUCCESS;
         case THREADS_PER_MULTIPROCESSOR: return *value = 1536, SUCCESS;
         case MAJOR: return *value = capability() / 10, SUCCESS;

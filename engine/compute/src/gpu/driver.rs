@@ -204,6 +204,15 @@ impl Driver {
         })
     }
 
+    /// Returns a `CUdevice_attribute` of the open GPU.
+    pub(super) fn attribute(&self, attribute: c_int) -> Result<c_int, DriverError> {
+        let mut value = 0;
+        // SAFETY: the pointer is valid for the call.
+        let status =
+            unsafe { (self.functions.device_attribute)(&raw mut value, attribute, self.device) };
+        self.check("cuDeviceGetAttribute", status).map(|()| value)
+    }
+
     /// Makes the GPU current in this thread.
     pub(super) fn make_current(&self) -> Result<(), DriverError> {
         self.enter().map(drop)

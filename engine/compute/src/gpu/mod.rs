@@ -34,6 +34,7 @@ mod cublas;
 mod driver;
 mod images;
 pub(crate) mod launch;
+mod rates;
 mod slack;
 #[cfg(test)]
 mod tests;

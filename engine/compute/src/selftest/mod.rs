@@ -58,8 +58,8 @@ pub fn run_other_kernels(ops: &dyn Backend) -> Result<Vec<Report>> {
 pub fn check(ops: &dyn Backend) -> Result<()> {
     let wrong = |op: &str, why: &str| {
         Err(EngineError::machine(format!(
-            "this GPU computes wrong results ({op}: {why}), so it is not used; please report it with the output of \
-             `fleetune selftest --device cuda --output json`"
+            "this GPU computes wrong results ({op}: {why}), so it is not used; please report it with the file of \
+             `fleetune selftest --report FILE`"
         )))
     };
     for report in [run(ops, &Size::small(), Duration::ZERO)?, run_other_kernels(ops)?].concat() {
