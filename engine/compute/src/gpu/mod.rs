@@ -3,8 +3,10 @@
 //! ```text
 //!   Gpu ─┬─ driver    functions of libcuda.so.1, loaded at run time
 //!        ├─ arena     memory of tensors, cut from a few large allocations
+//!        ├─ slack     room of the arena for gaps between tensors
 //!        ├─ images    machine code of the kernels, embedded in the binary
-//!        └─ launch    arguments and work of a kernel
+//!        ├─ launch    arguments of a kernel
+//!        └─ account   work of kernels, and the time it is predicted to take
 //! ```
 //!
 //! Building needs no toolkit and no library of NVIDIA's. Tests use the same code with a stand-in
@@ -26,23 +28,32 @@ macro_rules! functions {
     };
 }
 
+mod account;
 mod arena;
 mod cublas;
 mod driver;
 mod images;
 pub(crate) mod launch;
+mod rates;
+mod slack;
+#[cfg(test)]
+mod tests;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use fleetune_shared::{Device, runtime_bytes};
+use fleetune_shared::{ByteSize, Device, runtime_bytes};
 use parking_lot::Mutex;
 
+pub(crate) use self::account::Tiles;
+pub use self::account::{Account, Rates, Work};
 use self::arena::Arena;
 pub(crate) use self::cublas::{Cublas, Destination, Matrix};
+pub use self::driver::Properties;
 use self::driver::{Driver, Function};
-pub use self::launch::{Account, Work};
+#[cfg(test)]
+pub(crate) use self::images::kernels;
 pub(crate) use self::launch::{Arg, DeviceArray, Launch};
 pub use crate::error::DriverError;
 use crate::memory::Counter;
@@ -52,10 +63,11 @@ use crate::{EngineError, Result};
 #[derive(Debug)]
 pub struct Gpu {
     driver: Driver,
-    name: String,
-    total: u64,
+    properties: Properties,
     functions: Mutex<HashMap<&'static str, Arc<Function>>>,
     arena: Mutex<Arena>,
+    /// The memory that this process may use, if it is limited.
+    reservation: OnceLock<ByteSize>,
     account: Mutex<Option<Account>>,
     /// Path of the driver's library, if it is not the system's.
     library: Option<PathBuf>,
@@ -75,19 +87,32 @@ pub(crate) struct Memory {
     gpu: Arc<Gpu>,
     address: u64,
     bytes: u64,
-    /// Whether this is page-locked memory of the CPU.
-    pinned: bool,
+    kind: MemoryKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum MemoryKind {
+    /// A block of the arena that counts as used.
+    Tensor,
+    /// A block of the arena's slack.
+    Scratch,
+    /// Page-locked memory of the CPU.
+    Pinned,
 }
 
 impl Drop for Memory {
     fn drop(&mut self) {
-        if self.pinned {
+        if self.kind == MemoryKind::Pinned {
             // Kernels may still use the memory. An error has no consequence.
             let _ = self.gpu.driver.synchronize();
             self.gpu.driver.free_pinned(self.address);
         } else {
             // Kernels that still use the memory run before those that use it next.
-            self.gpu.arena.lock().free(self.address, self.bytes);
+            let mut arena = self.gpu.arena.lock();
+            match self.kind {
+                MemoryKind::Scratch => arena.free_uncounted(self.address, self.bytes),
+                _ => arena.free(self.address, self.bytes),
+            }
         }
     }
 }
@@ -108,20 +133,22 @@ impl Gpu {
     ///
     /// # Errors
     /// [`DriverError`] without a driver, for an ordinal that does not exist, and for GPUs before
-    /// compute capability 8.0.
+    /// compute capability 6.1.
     pub fn open(ordinal: usize, library: Option<&Path>) -> Result<Self, DriverError> {
         let mut driver = Driver::load(library)?;
-        let (name, (major, minor), total) = driver.open(ordinal)?;
-        if major < 8 {
+        let properties = driver.open(ordinal)?;
+        let (major, minor) = properties.capability;
+        if (major, minor) < (6, 1) {
+            let (name, major, minor) = (properties.name, major as i32, minor as i32);
             return Err(DriverError::TooOld { name, major, minor });
         }
-        driver.load_module(&images::image(major as u32, minor as u32))?;
+        driver.load_module(&images::image(major, minor))?;
         Ok(Self {
             driver,
-            name,
-            total,
+            properties,
             functions: Mutex::default(),
             arena: Mutex::default(),
+            reservation: OnceLock::new(),
             account: Mutex::default(),
             library: library.map(Path::to_owned),
             #[cfg(any(test, feature = "emulator"))]
@@ -132,29 +159,66 @@ impl Gpu {
     /// Returns the name of the GPU, such as `NVIDIA GeForce RTX 3080`.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.name
+        &self.properties.name
+    }
+
+    /// Returns what the driver reports about the GPU.
+    #[must_use]
+    pub fn properties(&self) -> &Properties {
+        &self.properties
+    }
+
+    /// Returns whether its tensor cores multiply bf16, as they do from compute capability 8.0 on.
+    #[must_use]
+    pub fn has_bf16_tensor_cores(&self) -> bool {
+        self.properties.capability >= (8, 0)
+    }
+
+    /// Returns the memory that this process has allocated from the driver, used or not. The
+    /// driver's own memory is not included.
+    #[must_use]
+    pub fn allocated(&self) -> ByteSize {
+        ByteSize(self.arena.lock().capacity())
     }
 
     /// Returns the memory that no process uses.
     ///
     /// # Errors
     /// If the driver fails.
-    pub fn free(&self) -> Result<fleetune_shared::ByteSize> {
-        Ok(fleetune_shared::ByteSize(self.driver.free_memory()?))
+    pub fn free(&self) -> Result<ByteSize> {
+        Ok(ByteSize(self.driver.free_memory()?))
     }
 
     /// Allocates `bytes`, whose values are unspecified.
     ///
     /// # Errors
-    /// [`EngineError::GpuFull`] if there is not enough memory.
+    /// [`EngineError::GpuFull`] or [`EngineError::ReservationFull`] if there is not enough memory.
     pub(crate) fn allocate(self: &Arc<Self>, bytes: usize) -> Result<Memory> {
+        self.allocate_in_arena(bytes, MemoryKind::Tensor)
+    }
+
+    /// Like [`Self::allocate`], for a few MiB that one operation needs. They do not count as used:
+    /// like the workspace of cuBLAS they are part of `runtime_bytes`.
+    pub(crate) fn allocate_scratch(self: &Arc<Self>, bytes: usize) -> Result<Memory> {
+        self.allocate_in_arena(bytes, MemoryKind::Scratch)
+    }
+
+    fn allocate_in_arena(self: &Arc<Self>, bytes: usize, kind: MemoryKind) -> Result<Memory> {
         let mut arena = self.arena.lock();
-        let address = arena.allocate(bytes as u64, |segment| self.driver.allocate(segment).ok());
-        let address = address.ok_or_else(|| EngineError::GpuFull {
-            held: fleetune_shared::ByteSize(arena.used()),
-            total: fleetune_shared::ByteSize(self.total),
+        let grow = |segment| self.driver.allocate(segment).ok();
+        let address = match kind {
+            MemoryKind::Scratch => arena.allocate_uncounted(bytes as u64, grow),
+            _ => arena.allocate(bytes as u64, grow),
+        };
+        let address = address.ok_or_else(|| match self.reservation.get() {
+            Some(&reserved) => EngineError::ReservationFull {
+                requested: ByteSize(bytes as u64),
+                held: ByteSize(runtime_bytes(Device::Cuda).0 + arena.used()),
+                reserved,
+            },
+            None => self.full(arena.used()),
         })?;
-        Ok(Memory { gpu: self.clone(), address, bytes: bytes as u64, pinned: false })
+        Ok(Memory { gpu: self.clone(), address, bytes: bytes as u64, kind })
     }
 
     /// Allocates `bytes` of page-locked memory of the CPU, whose values are unspecified. Kernels read
@@ -165,7 +229,7 @@ impl Gpu {
     pub(crate) fn allocate_pinned(self: &Arc<Self>, bytes: usize) -> Result<Memory> {
         let bytes = bytes.max(1) as u64;
         let address = self.driver.allocate_pinned(bytes)?;
-        Ok(Memory { gpu: self.clone(), address, bytes, pinned: true })
+        Ok(Memory { gpu: self.clone(), address, bytes, kind: MemoryKind::Pinned })
     }
 
     /// Copies `bytes` from the CPU to `address`.
@@ -206,7 +270,9 @@ impl Gpu {
         if launch.blocks == 0 {
             return Ok(());
         }
-        self.record(launch.kernel, || launch.work());
+        if let Some(account) = &mut *self.account.lock() {
+            account.add(launch.kernel, launch.work(), launch.tiles);
+        }
         #[cfg(any(test, feature = "emulator"))]
         if self.disabled.is_some_and(|kernel| kernel == launch.kernel || kernel == ALL) {
             return Ok(());
@@ -256,7 +322,7 @@ impl Gpu {
 
     fn record(&self, kernel: &'static str, work: impl FnOnce() -> Work) {
         if let Some(account) = &mut *self.account.lock() {
-            account.add(kernel, work());
+            account.add(kernel, work(), None);
         }
     }
 
@@ -265,15 +331,43 @@ impl Gpu {
         std::mem::replace(&mut *self.account.lock(), on.then(Account::default))
     }
 
-    /// Reserves `bytes` for tensors in one allocation. Later allocations beyond it fail.
+    /// Allocates one segment for a run of `bytes`, the driver's own memory included. Later
+    /// allocations may go beyond it.
     ///
     /// # Errors
     /// [`EngineError::GpuFull`] if the GPU does not have the memory.
+    pub(crate) fn preallocate(&self, bytes: u64) -> Result<()> {
+        let tensors = bytes.saturating_sub(runtime_bytes(Device::Cuda).0);
+        let mut arena = self.arena.lock();
+        let grow = |bytes| self.driver.allocate(bytes).ok();
+        // On a crowded GPU, less slack is better than no run.
+        let slack = slack::bytes(&self.properties);
+        let mut sizes = [slack, slack / 2, slack / 4, 0].into_iter();
+        let grown = sizes.find_map(|slack| arena.grow(tensors + slack, grow));
+        grown.ok_or_else(|| self.full(arena.used()))
+    }
+
+    /// Like [`Self::preallocate`], but later allocations beyond the segment fail.
     pub(crate) fn reserve(&self, bytes: u64) -> Result<()> {
-        let bytes = bytes.saturating_sub(runtime_bytes(Device::Cuda).0);
-        let reserved = self.arena.lock().reserve(bytes, |bytes| self.driver.allocate(bytes).ok());
-        let total = fleetune_shared::ByteSize(self.total);
-        reserved.ok_or(EngineError::GpuFull { held: fleetune_shared::ByteSize(0), total })
+        self.preallocate(bytes)?;
+        self.arena.lock().stop_growing();
+        self.reservation.get_or_init(|| ByteSize(bytes));
+        Ok(())
+    }
+
+    /// Returns segments without a tensor to the driver.
+    ///
+    /// # Errors
+    /// If earlier work failed.
+    pub(crate) fn release_unused(&self) -> Result<()> {
+        self.synchronize()?;
+        let unused = self.arena.lock().remove_unused_segments();
+        unused.into_iter().for_each(|segment| self.driver.free(segment));
+        Ok(())
+    }
+
+    fn full(&self, held_bytes: u64) -> EngineError {
+        EngineError::GpuFull { held: ByteSize(held_bytes), total: ByteSize(self.total()) }
     }
 }
 
@@ -293,7 +387,7 @@ impl Counter for Gpu {
     }
 
     fn total(&self) -> u64 {
-        self.total
+        self.properties.memory_bytes_total
     }
 }
 

@@ -1,33 +1,18 @@
-//! Matrix products. If the factors are bf16 and aligned, tensor cores compute them: by cuBLAS if this
-//! machine has it, otherwise by a kernel of Fleetune. All others are in f32.
+//! Matrix products. With bf16 activations tensor cores compute them, if the GPU has such: by cuBLAS
+//! if this machine has it, otherwise by a kernel of Fleetune. All others are in f32.
 
+use super::tiling::{GemmLayout, Tiling};
 use super::{Cuda, require};
-use crate::gpu::{Arg, Cublas, Destination, DeviceArray, Launch, Matrix};
-use crate::tensor::{DType, GpuTensor, Tensor};
-use crate::{EngineError, Result};
+use crate::Result;
+use crate::gpu::{Arg, DeviceArray, Launch};
+use crate::tensor::{DType, GpuTensor};
 
-/// Rows and columns of the result that a block computes, as in `kernels/gemm_bf16.cu`.
-const TENSOR_CORE_TILE: usize = 128;
-const TENSOR_CORE_SHARED_BYTES: usize = 48 << 10;
-/// The same for `kernels/gemm.cu`.
-const TILE: usize = 64;
 /// Tensor cores need rows that start at a multiple of this number of elements.
 const ALIGNED: usize = 8;
 
 /// Multiply-adds from which on cuBLAS computes a product. Smaller ones take as long as their launch,
 /// and cuBLAS needs a second one for a low-rank term.
 const CUBLAS_MIN: usize = 1 << 20;
-
-/// Layout of the factors `a` and `b` of a product.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum GemmLayout {
-    /// `a · bᵀ`.
-    Nt,
-    /// `a · b`.
-    Nn,
-    /// `aᵀ · b`.
-    Tn,
-}
 
 /// A right factor, times `scale`.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +28,7 @@ impl<'a> From<&'a GpuTensor> for Operand<'a> {
 }
 
 /// Returns the distances between rows and between columns of a matrix.
-fn strides(matrix: &GpuTensor) -> [usize; 2] {
+pub(super) fn strides(matrix: &GpuTensor) -> [usize; 2] {
     [matrix.layout().stride()[0], matrix.layout().stride()[1]]
 }
 
@@ -93,12 +78,7 @@ impl Cuda {
             }
         };
         super::require_tensor(out, &[rows, columns], &super::FLOATS)?;
-        let tensor_cores = self.activations == DType::BF16
-            && a.dims()[1].is_multiple_of(ALIGNED)
-            && b.data.dims()[1].is_multiple_of(ALIGNED)
-            && columns.is_multiple_of(ALIGNED)
-            && !(accumulate && out.dtype() == DType::BF16);
-        if !tensor_cores {
+        if !self.uses_tensor_cores(self.activations) {
             return self.multiply_f32(factors, (a, b, depth), low.zip(Some(rank)), out, accumulate);
         }
         // Without a second product the scale is applied to the sums, so that no copy is necessary.
@@ -111,7 +91,9 @@ impl Cuda {
             Ok((self.for_tensor_cores(c.into())?, self.for_tensor_cores(m)?))
         });
         let low = low.transpose()?;
+        // cuBLAS is slow for results with unaligned rows.
         if rows * columns * depth >= CUBLAS_MIN
+            && columns.is_multiple_of(ALIGNED)
             && let Some(cublas) = self.cublas()
         {
             self.multiply_by_cublas(cublas, factors, [&a, &b], scale, out, accumulate)?;
@@ -121,89 +103,8 @@ impl Cuda {
         self.multiply_bf16(factors, [&a, &b], low.as_ref(), scale, out, accumulate)
     }
 
-    /// Returns cuBLAS if this machine has it and its results are correct.
-    fn cublas(&self) -> Option<&Cublas> {
-        let open = || {
-            let cublas = self.gpu.open_cublas()?;
-            match self.check_cublas(&cublas) {
-                Ok(()) => {
-                    tracing::info!("cuBLAS computes bf16 GEMMs: {}", cublas.path.display());
-                    Some(cublas)
-                }
-                Err(error) => {
-                    tracing::warn!("{} is not used: {error}", cublas.path.display());
-                    None
-                }
-            }
-        };
-        self.cublas.get_or_init(open).as_ref()
-    }
-
-    /// Compares cuBLAS with the kernels on small products. Fails if they differ too much.
-    fn check_cublas(&self, cublas: &Cublas) -> Result<()> {
-        let matrix = |rows: usize, columns: usize, phase: f32| -> Result<GpuTensor> {
-            let wave = |i: usize| half::bf16::from_f32(((i * i) as f32 * 0.013 + phase).sin());
-            let elements: Vec<_> = (0..rows * columns).map(wave).collect();
-            GpuTensor::upload(&self.gpu, &elements, (rows, columns))
-        };
-        let (rows, columns, depth) = (48, 80, 64);
-        for factors in [GemmLayout::Nt, GemmLayout::Nn, GemmLayout::Tn] {
-            let a = match factors {
-                GemmLayout::Tn => matrix(depth, rows, 0.0)?,
-                GemmLayout::Nt | GemmLayout::Nn => matrix(rows, depth, 0.0)?,
-            };
-            let b = match factors {
-                GemmLayout::Nt => matrix(columns, depth, 1.0)?,
-                GemmLayout::Nn | GemmLayout::Tn => matrix(depth, columns, 1.0)?,
-            };
-            let run = |by_cublas: bool| -> Result<Vec<f32>> {
-                let out = GpuTensor::zeros(&self.gpu, (rows, columns), DType::F32)?;
-                for accumulate in [false, true] {
-                    if by_cublas {
-                        self.multiply_by_cublas(cublas, factors, [&a, &b], 0.5, &out, accumulate)?;
-                    } else {
-                        self.multiply_bf16(factors, [&a, &b], None, 0.5, &out, accumulate)?;
-                    }
-                }
-                Tensor::from(out).flatten_all()?.to_vec1()
-            };
-            let (found, expected) = (run(true)?, run(false)?);
-            let differences = found.iter().zip(&expected).map(|(a, b)| (a - b).abs());
-            let largest =
-                differences.fold(0.0, |max: f32, d| if d > max || d.is_nan() { d } else { max });
-            // The sums have up to 64 terms below 1, in another order.
-            if largest.is_nan() || largest > 1e-4 {
-                return Err(EngineError::machine(format!(
-                    "its product {factors:?} is off by {largest:e}"
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    fn multiply_by_cublas(
-        &self,
-        cublas: &Cublas,
-        factors: GemmLayout,
-        [a, b]: [&GpuTensor; 2],
-        scale: f32,
-        out: &GpuTensor,
-        accumulate: bool,
-    ) -> Result<()> {
-        let (rows, columns, depth) = shape(factors, a, b)?;
-        let matrix = |matrix: &GpuTensor, transposed| Matrix {
-            address: matrix.address(),
-            stride: strides(matrix)[0],
-            transposed,
-        };
-        let both = [matrix(a, factors == GemmLayout::Tn), matrix(b, factors == GemmLayout::Nt)];
-        let (address, bf16) = (out.address(), out.dtype() == DType::BF16);
-        let out = Destination { address, rows, columns, bf16, accumulate };
-        self.gpu.multiply(cublas, both, depth, scale, out)
-    }
-
     /// Computes `scale · a · b + c · m` on tensor cores, all bf16 with aligned rows.
-    fn multiply_bf16(
+    pub(super) fn multiply_bf16(
         &self,
         factors: GemmLayout,
         [a, b]: [&GpuTensor; 2],
@@ -218,24 +119,17 @@ impl Cuda {
             None => 0,
         };
         let stride = |matrix: &GpuTensor| Arg::size(strides(matrix)[0]);
-        let mut args = vec![Arg::Out(out)];
-        args.extend([Arg::size(rows)?, Arg::size(columns)?, Arg::U32(accumulate.into())]);
-        args.extend([Arg::F32(scale), Arg::In(a), stride(a)?, Arg::In(b), stride(b)?]);
+        let mut args = vec![Arg::F32(scale), Arg::In(a), stride(a)?, Arg::In(b), stride(b)?];
         args.push(Arg::size(depth)?);
         match low {
             Some((c, m)) => args.extend([Arg::In(c), stride(c)?, Arg::In(m), stride(m)?]),
             None => args.extend([Arg::Absent, Arg::U32(0), Arg::Absent, Arg::U32(0)]),
         }
         args.push(Arg::size(rank)?);
-        let kernel = match factors {
-            GemmLayout::Nt => "gemm_nt",
-            GemmLayout::Nn => "gemm_nn",
-            GemmLayout::Tn => "gemm_tn",
-        };
-        let blocks = rows.div_ceil(TENSOR_CORE_TILE) * columns.div_ceil(TENSOR_CORE_TILE);
-        let launch = Launch::new(kernel, blocks, &args);
-        let flops = 2 * (rows * columns * (depth + rank)) as u64;
-        self.gpu.launch(&Launch { shared_bytes: TENSOR_CORE_SHARED_BYTES, flops, ..launch })
+        let tiling = Tiling::on_tensor_cores(factors, [rows, columns], [depth, rank]);
+        // The kernels write bf16 in pairs, and do not read it.
+        let writes = out.dtype() == DType::F32 || (columns.is_multiple_of(2) && !accumulate);
+        self.launch_product(tiling, &args, depth + rank, out, accumulate, writes)
     }
 
     fn multiply_f32(
@@ -256,9 +150,7 @@ impl Cuda {
             let [row, column] = strides(matrix);
             if factors == GemmLayout::Nt { [row, column] } else { [column, row] }
         };
-        let (rows, columns) = (out.dims()[0], out.dims()[1]);
-        let mut args = vec![Arg::Out(out)];
-        args.extend([Arg::size(rows)?, Arg::size(columns)?, Arg::U32(accumulate.into())]);
+        let mut args = Vec::new();
         for (a, b, depth) in
             [Some((a, b, depth)), low.map(|((c, m), rank)| (c, m, rank))].iter().flatten()
         {
@@ -271,15 +163,55 @@ impl Cuda {
             let absent = [Arg::Absent, Arg::U32(0), Arg::U32(0)];
             args.extend(absent.iter().chain(&absent).chain(&[Arg::U32(0), Arg::F32(0.0)]));
         }
-        let summed = depth + low.map_or(0, |(_, rank)| rank);
-        let flops = 2 * (rows * columns * summed) as u64;
-        let launch = Launch::new("gemm", rows.div_ceil(TILE) * columns.div_ceil(TILE), &args);
-        self.gpu.launch(&Launch { flops, ..launch })
+        let rank = low.map_or(0, |(_, rank)| rank);
+        let tiling = Tiling::in_f32([out.dims()[0], out.dims()[1]], [depth, rank]);
+        self.launch_product(tiling, &args, depth + rank, out, accumulate, true)
+    }
+
+    /// Launches a product whose sums have `summed` terms. `factors` are the arguments after those of
+    /// the result. If the sum is split, or unless the kernel `writes` such a result, it goes through
+    /// f32 results of the parts.
+    fn launch_product(
+        &self,
+        Tiling { kernel, shared_bytes, parts, blocks }: Tiling,
+        factors: &[Arg<'_>],
+        summed: usize,
+        out: &GpuTensor,
+        accumulate: bool,
+        writes: bool,
+    ) -> Result<()> {
+        let count = out.count();
+        let launch = |to: &GpuTensor, accumulate: bool| {
+            let (rows, columns) = (Arg::size(out.dims()[0])?, Arg::size(out.dims()[1])?);
+            let args =
+                [&[Arg::Out(to), rows, columns, Arg::U32(accumulate.into())], factors].concat();
+            let (flops, tiles) = (2 * (count * summed) as u64, Some(blocks));
+            let launch = Launch::new(kernel, blocks.count as usize, &args);
+            self.gpu.launch(&Launch { shared_bytes, flops, tiles, ..launch })
+        };
+        let results = match parts {
+            1 if writes => return launch(out, accumulate),
+            1 => self.new_tensor(&[count], DType::F32)?,
+            _ => GpuTensor::scratch(&self.gpu, parts * count)?,
+        };
+        launch(&results, false)?;
+        let args = [
+            if accumulate { Arg::InOut(out) } else { Arg::Out(out) },
+            Arg::In(&results),
+            Arg::U64(count as u64),
+            Arg::size(parts)?,
+            Arg::U32(accumulate.into()),
+        ];
+        self.gpu.launch(&Launch::each("sum_parts", count, &args))
     }
 }
 
 /// Returns rows, columns and summed dimension of a product.
-fn shape(factors: GemmLayout, a: &GpuTensor, b: &GpuTensor) -> Result<(usize, usize, usize)> {
+pub(super) fn shape(
+    factors: GemmLayout,
+    a: &GpuTensor,
+    b: &GpuTensor,
+) -> Result<(usize, usize, usize)> {
     let (&[a0, a1], &[b0, b1]) = (a.dims(), b.dims()) else {
         return Err(crate::EngineError::internal("a product of tensors that are not matrices"));
     };

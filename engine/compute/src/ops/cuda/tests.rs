@@ -1,10 +1,9 @@
 //! Tests of the GPU backend: its kernels run on the CPU and are compared with the f32 CPU backend.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_test_support::stand_in_driver;
+use fleetune_test_support::{in_child_process, stand_in_driver};
 use half::bf16;
 
 use super::*;
@@ -65,8 +64,71 @@ fn every_operation_matches_the_cpu() {
                 assert!(report.passed(), "{report:?} in {activations:?} at {size:?}");
             }
         }
-        selftest::check(&cuda).unwrap();
     }
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn padded_and_wide_heads_match_the_cpu() {
+    let size = Size { tokens: 72, heads: 2, kv_heads: 1, ..Size::odd() };
+    for (activations, head_dim, kernel) in [
+        (DType::BF16, 96, "flash_backward_keys_128"),
+        (DType::BF16, 256, "flash_backward_keys_256"),
+        (DType::F32, 136, "attention_backward_keys"),
+    ] {
+        let cuda = cuda(activations);
+        cuda.gpu.account(true);
+        let cases = selftest::cases::all(&Size { head_dim, ..size }).unwrap();
+        for case in cases.iter().filter(|case| case.op.starts_with("attention")) {
+            let report = selftest::run_case(case, &cuda, Duration::ZERO).unwrap();
+            assert!(report.passed(), "{report:?} with heads of {head_dim}");
+        }
+        assert_eq!(cuda.gpu.account(false).unwrap().kernels[kernel].launches, 3);
+    }
+}
+
+/// Small integers make every sum exact, in any order and in bf16 factors.
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn split_sums_with_a_low_rank_term_are_exact() {
+    let matrix = |rows: usize, width: usize| {
+        let elements: Vec<f32> = (0..rows * width).map(|i| (i * i % 7) as f32 - 2.0).collect();
+        Tensor::from_vec(elements, (rows, width), &Device::Cpu).unwrap()
+    };
+    let (tokens, depth, width, rank) = (130, 777, 67, 4);
+    let run = |ops: &dyn Backend| -> Vec<f32> {
+        let there = |rows, width| matrix(rows, width).to_device(&ops.device()).unwrap();
+        let (c, m) = (there(tokens, rank), there(rank, width));
+        let low = Some(LowRank { c: &c, m: &m, scale: 0.5 });
+        let (w, sum) = (Weight::F32(there(depth, width)), Output::Accumulate(there(tokens, width)));
+        let y = ops.linear_dx(&there(tokens, depth), &w, low, sum).unwrap();
+        y.flatten_all().unwrap().to_vec1().unwrap()
+    };
+    for (cuda, kernel) in FLOATS.map(cuda).into_iter().zip(["gemm", "gemm_nn"]) {
+        cuda.gpu.account(true);
+        assert!(run(&cuda) == run(&F32Cpu), "{kernel}");
+        let kernels = cuda.gpu.account(false).unwrap().kernels;
+        assert_eq!([kernel, "sum_parts"].map(|name| kernels[name].launches), [1, 1]);
+    }
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn the_oldest_gpu_passes_the_self_check_in_bf16() {
+    in_child_process(&["FLEETUNE_STAND_IN_CAPABILITY=6.1"], || {
+        let cuda = Cuda::new(Arc::new(stand_in()), DType::BF16);
+        selftest::check(&cuda).unwrap();
+        assert_eq!(cuda.cublas_path(), None);
+    });
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn an_older_gpu_is_refused() {
+    in_child_process(&["FLEETUNE_STAND_IN_CAPABILITY=6.0"], || {
+        let error = Gpu::open(0, Some(stand_in_driver())).unwrap_err().to_string();
+        assert!(error.ends_with("compute capability 6.0, expected at least 6.1"), "{error}");
+    });
 }
 
 #[test]
@@ -88,68 +150,57 @@ fn invalid_launches_are_refused() {
     assert_eq!(sum.to_vec1::<f32>().unwrap(), [11.0, 22.0]);
 }
 
-/// Kernels that other tests cover, because no operation of the self-test uses them.
-const ELSEWHERE: [&str; 15] = [
-    "adafactor_apply",
-    "adafactor_columns",
-    "adafactor_factors",
-    "adafactor_rows",
-    "adafactor_size",
-    "adafactor_squares",
-    "adamw",
-    "lion",
-    "sgd",
-    "gguf",
-    "int8",
-    "add_noise",
-    "combine",
-    "copy_strided",
-    "convert",
-];
-
-/// Returns the names of all kernels, read from the stand-in driver.
-fn kernels() -> Vec<&'static str> {
-    let driver = include_str!("../../../kernels/host/driver.cpp");
-    let listed = driver.lines().filter_map(|line| {
-        let list = line
-            .trim()
-            .strip_prefix("COOPERATING(")
-            .or(line.trim().strip_prefix("INDEPENDENT("))?;
-        list.strip_suffix("),")?.split(", ").nth(1)
-    });
-    listed.collect()
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn the_self_check_launches_every_kernel() {
+    let mut unchecked = crate::gpu::kernels();
+    assert!(unchecked.len() > 50);
+    for cuda in FLOATS.map(cuda) {
+        cuda.gpu.account(true);
+        selftest::check(&cuda).unwrap();
+        let account = cuda.gpu.account(false).unwrap();
+        unchecked.retain(|kernel| !account.kernels.contains_key(kernel.as_str()));
+    }
+    assert!(unchecked.is_empty(), "{unchecked:?}");
 }
 
 #[test]
 #[ignore = "needs a C++ compiler"]
 fn a_kernel_that_does_nothing_is_noticed() {
-    let kernels = kernels();
-    assert!(kernels.len() > 40 && ELSEWHERE.iter().all(|kernel| kernels.contains(kernel)));
+    let mut unnoticed = crate::gpu::kernels();
     let size = Size { tokens: 9, ..Size::small() };
-    let mut unnoticed: BTreeSet<&str> =
-        kernels.into_iter().filter(|kernel| !ELSEWHERE.contains(kernel)).collect();
-    for (activations, head_dim) in
-        [(DType::BF16, size.head_dim), (DType::BF16, 128), (DType::F32, 32)]
-    {
-        let cases = || selftest::cases::all(&Size { head_dim, ..size }).unwrap();
-        for index in 0..cases().len() {
+    let cases = || {
+        let special = selftest::cases::special_shapes().unwrap();
+        selftest::cases::all(&size).unwrap().into_iter().chain(special)
+    };
+    for activations in FLOATS {
+        let mut try_without_each_kernel = |passes: &dyn Fn(&Cuda) -> bool| {
             let run = |disabled| {
                 let mut gpu = stand_in();
                 gpu.disabled = disabled;
                 gpu.account(true);
                 let cuda = Cuda::new(Arc::new(gpu), activations);
-                // A case keeps its weights on the first GPU that it runs on.
-                let report = selftest::run_case(&cases()[index], &cuda, Duration::ZERO);
-                (report.unwrap().passed(), cuda.gpu.account(false).unwrap())
+                let cuda = Cuda { cublas: OnceLock::from(None), ..cuda };
+                (passes(&cuda), cuda.gpu.account(false).unwrap())
             };
             let (passed, account) = run(None);
-            assert!(passed, "case {index} fails in {activations:?} with all kernels");
+            assert!(passed, "a case fails in {activations:?} with all kernels");
             for kernel in account.kernels.into_keys() {
                 if unnoticed.contains(kernel) && !run(Some(kernel)).0 {
                     unnoticed.remove(kernel);
                 }
             }
+        };
+        for index in 0..cases().count() {
+            try_without_each_kernel(&|cuda| {
+                // A case keeps its weights on the first GPU that it runs on.
+                let case = cases().nth(index).unwrap();
+                selftest::run_case(&case, cuda, Duration::ZERO).unwrap().passed()
+            });
         }
+        try_without_each_kernel(&|cuda| {
+            selftest::optimizer::reports(cuda).iter().all(selftest::Report::passed)
+        });
     }
     assert!(unnoticed.is_empty(), "all passed without {unnoticed:?}");
 }
@@ -272,8 +323,8 @@ fn cublas_computes_products_with_a_low_rank_term() {
     cuda.gpu.account(true);
     let found = run(&cuda);
     let account = cuda.gpu.account(false).unwrap();
-    // Both terms, and six products of the check of cuBLAS.
-    assert_eq!(account.kernels["cublas"].launches, 8);
+    // Both terms, and nine products of the check of cuBLAS.
+    assert_eq!(account.kernels["cublas"].launches, 11);
     let expected = run(&F32Cpu);
     // The low-rank factor is rounded to bf16 on the GPU.
     let off = found.iter().zip(&expected).fold(0.0, |max, (a, b)| f32::max(max, (a - b).abs()));
