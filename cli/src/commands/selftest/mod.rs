@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use fleetune_agent::VISIBLE_DEVICES;
 use fleetune_compute::gpu::Gpu;
 use fleetune_compute::ops::{Backend, Cuda};
 use fleetune_compute::selftest::Size;
@@ -61,7 +62,10 @@ impl Selftest {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let default = if self.report.is_some() { DeviceArg::Cuda } else { DeviceArg::Cpu };
         let device = self.device.unwrap_or(default);
-        if let Some(index) = self.gpu.filter(|_| device != DeviceArg::Cpu) {
+        // An agent counts GPUs as nvidia-smi does, so a report does too.
+        let is_unchosen = self.report.is_some() && std::env::var_os(VISIBLE_DEVICES).is_none();
+        let index = self.gpu.or(is_unchosen.then_some(0));
+        if let Some(index) = index.filter(|_| device != DeviceArg::Cpu) {
             see_only(index)?;
         }
         if let Some(file) = &self.report {
@@ -144,7 +148,7 @@ fn status(passed: bool) -> Result<(), Failure> {
 /// starting the program again. CUDA counts from the fastest GPU unless it is told otherwise.
 fn see_only(index: usize) -> Result<(), Failure> {
     let index = index.to_string();
-    let wanted = [("CUDA_DEVICE_ORDER", "PCI_BUS_ID"), ("CUDA_VISIBLE_DEVICES", &index)];
+    let wanted = [("CUDA_DEVICE_ORDER", "PCI_BUS_ID"), (VISIBLE_DEVICES, &index)];
     if wanted.iter().all(|(name, value)| std::env::var(name).is_ok_and(|found| found == *value)) {
         return Ok(());
     }

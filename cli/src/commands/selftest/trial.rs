@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_agent::{DeviceChoice, GpuSettings};
+use fleetune_agent::{DeviceChoice, GpuChoice, GpuSettings, VISIBLE_DEVICES};
 use fleetune_compute::gpu::Gpu;
 use fleetune_compute::ops::Cuda;
 use fleetune_compute::tensor::DType;
@@ -67,7 +67,13 @@ impl Trial {
 
     /// Predicts the job's speed, gives up the GPU, and runs the job.
     pub(super) fn run(self, gpu: Arc<Gpu>, output: &Output) -> Result<Training, Failure> {
+        // The job must run on the GPU that this process has checked.
+        let visible = std::env::var(VISIBLE_DEVICES).ok();
+        let choice = visible.map(|list| GpuChoice::first_visible(&list)).transpose();
+        let choice =
+            choice.map_err(|error| Failure::usage(&format!("{VISIBLE_DEVICES}: {error}")))?;
         let settings = GpuSettings {
+            gpu: choice.unwrap_or_default(),
             device: DeviceChoice::Cuda,
             vram: Some(gpu.free()?),
             name: Some(gpu.name().to_owned()),
