@@ -75,7 +75,9 @@ impl Process {
     /// If the program cannot be started.
     #[must_use]
     pub fn start_without_terminal(program: &Path, args: &[&str]) -> Self {
-        let mut command = Command::new(program);
+        // Under `nohup` the program would inherit that SIGHUP is ignored.
+        let mut command = Command::new("env");
+        command.arg("--default-signal=HUP").arg(program);
         command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the program starts");
         // Closes this end of both pipes.
@@ -86,11 +88,18 @@ impl Process {
     /// Sends SIGHUP, as a closing terminal does, and waits for the end of the process.
     ///
     /// # Panics
-    /// If the process cannot be signalled or waited for.
-    pub fn hang_up(&mut self) -> ExitStatus {
+    /// If the process cannot be signalled, or does not end within `limit`.
+    pub fn hang_up(&mut self, limit: Duration) -> ExitStatus {
         let pid = i32::try_from(self.child.id()).expect("a process number");
         kill(Pid::from_raw(pid), Signal::SIGHUP).expect("it runs");
-        self.child.wait().expect("it ends")
+        let since = Instant::now();
+        loop {
+            if let Some(status) = self.child.try_wait().expect("its status") {
+                return status;
+            }
+            assert!(since.elapsed() < limit, "the process outlives its terminal");
+            thread::sleep(Duration::from_millis(20));
+        }
     }
 
     /// Returns the process id.

@@ -129,7 +129,7 @@ fn a_closed_terminal_ends_an_agent_after_a_checkpoint() {
         key.iter().fold(&job, |value, key| &value[key]).as_u64()
     };
     sandbox.wait_for("a step", LIMIT, |_| show(&["latest", "step"]));
-    assert!(agent.hang_up().success());
+    assert!(agent.hang_up(LIMIT).success());
     assert!(show(&["checkpoint_step"]).is_some());
 }
 
