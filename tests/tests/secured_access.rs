@@ -141,7 +141,9 @@ fn a_certificate_from_a_wrong_clock_is_renewed() {
         authority.certify(&"desk".parse().unwrap(), &key.public(), later).unwrap().into();
     stored["key"] = key.to_pem().into();
     fs::write(&path, stored.to_string()).unwrap();
-    assert!(home.agent("--label again").output().contains("is not valid yet"));
+    let _agent = home.agent("--label again");
+    let renewed: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    assert_ne!(renewed["chain"], stored["chain"]);
 }
 
 #[test]

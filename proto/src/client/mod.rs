@@ -171,7 +171,7 @@ impl Client {
         }
     }
 
-    /// Waits until the server has refused the certificate of this client or of one of its clones.
+    /// Waits until the server may have refused the certificate of this client or of one of its clones.
     pub async fn certificate_refused(&self) {
         self.refused.notified().await;
     }

@@ -56,10 +56,17 @@ pub(super) fn is_tls_failure(status: &Status) -> bool {
     false
 }
 
-/// Returns whether the server ended the handshake, which it does for a certificate that it refuses.
+/// Returns whether the server may have refused the client's certificate.
+///
+/// In TLS 1.3 the client's handshake ends before the server checks the certificate. The server's
+/// alert is lost if the client writes first, and the client then sees only a closed connection.
 pub(super) fn is_refused_certificate(status: &Status) -> bool {
+    let signs = ["received fatal alert", "connection closed", "broken pipe", "connection reset"];
     let mut causes = std::iter::successors(status.source(), |error| (*error).source());
-    causes.any(|error| error.to_string().contains("received fatal alert"))
+    causes.any(|error| {
+        let text = error.to_string().to_lowercase();
+        signs.iter().any(|sign| text.contains(sign))
+    })
 }
 
 /// Explains an error message of rustls.
@@ -109,6 +116,20 @@ mod tests {
             }
         });
         Client::connect(&address).unwrap().agents().await.unwrap_err().message
+    }
+
+    #[test]
+    fn a_refused_certificate_is_suspected_without_its_alert() {
+        for (cause, expected) in [
+            ("received fatal alert: CertificateExpired", true),
+            ("connection closed", true),
+            ("stream closed because of a broken pipe", true),
+            ("Connection reset by peer (os error 104)", true),
+            ("Connection refused (os error 111)", false),
+        ] {
+            let status = tonic::Status::from_error(Box::new(std::io::Error::other(cause)));
+            assert_eq!(super::is_refused_certificate(&status), expected, "{cause}");
+        }
     }
 
     #[tokio::test]
