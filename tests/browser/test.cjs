@@ -249,7 +249,7 @@ async function main() {
   await pause(1500);
   coordinator.kill("SIGKILL");
   await page.waitForSelector("#lost:not([hidden])", { timeout: 60_000 });
-  check("a lost coordinator is noticed", await page.isVisible("#lost"));
+  check("a lost coordinator is noticed", await (await page.$("#lost")).isVisible());
   start("admin", ["coordinator", "--listen", `0.0.0.0:${port}`]);
   await page.waitForSelector("#lost[hidden]", { timeout: 30_000 });
   check("the page recovers", true);
