@@ -148,7 +148,7 @@ impl GpuArgs {
     fn choice(&self, is_declared: bool) -> Result<GpuChoice, Failure> {
         let computes =
             self.device == DeviceArg::Cuda || (self.device != DeviceArg::Cpu && !is_declared);
-        let Some(list) = std::env::var_os(VISIBLE_DEVICES).filter(|_| self.gpu.is_none()) else {
+        let (None, Some(list)) = (&self.gpu, std::env::var_os(VISIBLE_DEVICES)) else {
             return Ok(self.gpu.clone().unwrap_or_default());
         };
         match GpuChoice::first_visible(&list.to_string_lossy()) {

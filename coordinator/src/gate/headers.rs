@@ -1,4 +1,4 @@
-//! What the headers of a request say about its sender.
+//! Credentials, address and origin of a request's sender.
 
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, header};

@@ -102,7 +102,7 @@ async fn pass(
 }
 
 impl Passage {
-    /// Identifies the sender. Also returns why it is a stranger, if it is one.
+    /// Identifies the sender. Also returns why it is anonymous, if it is.
     fn begin(
         coordinator: Arc<Coordinator>,
         rule: Rule,
@@ -114,7 +114,7 @@ impl Passage {
         let fleet = coordinator.node.state();
         let (identity, identified) = match proof.identify(&fleet.state) {
             Ok(identity) => (identity, Ok(())),
-            Err(error) => (Identity::Stranger, Err(error)),
+            Err(error) => (Identity::Anonymous, Err(error)),
         };
         let caller = Caller::new(identity);
         if !is_grpc {

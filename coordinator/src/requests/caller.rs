@@ -18,7 +18,7 @@ pub(crate) struct Caller {
     notes: Arc<Mutex<Notes>>,
 }
 
-/// What a handler has learned about its request.
+/// Details of a request that its handler reports to the gate.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Notes {
     /// Jobs, names or users that the request is about, for the audit log.
@@ -85,7 +85,7 @@ impl Caller {
                 "`{name}` has the role {own} and cannot {action}; that requires the role {role}"
             ))),
             Identity::Agent(name) => Err(Error::Denied(format!("agent `{name}` cannot {action}"))),
-            Identity::Stranger => Err(Error::Denied(format!("a stranger cannot {action}"))),
+            Identity::Anonymous => Err(Error::Denied(format!("a stranger cannot {action}"))),
         }
     }
 
@@ -98,7 +98,7 @@ impl Caller {
     pub(crate) fn user(&self) -> Option<&UserName> {
         match &self.identity {
             Identity::User { name, .. } => Some(name),
-            Identity::Local | Identity::Agent(_) | Identity::Stranger => None,
+            Identity::Local | Identity::Agent(_) | Identity::Anonymous => None,
         }
     }
 

@@ -4,7 +4,7 @@
 //!   coordinator on a loopback address ─────────────▶ Local: may do everything
 //!   certificate of an agent's current admission ───▶ Agent
 //!   token in a header or a cookie ─────────────────▶ User with a role
-//!   neither ───────────────────────────────────────▶ Stranger
+//!   neither ───────────────────────────────────────▶ Anonymous
 //! ```
 
 use std::fmt;
@@ -14,7 +14,7 @@ use fleetune_shared::{AgentName, Role, UserName};
 
 use crate::error::Error;
 
-/// What a request presents.
+/// Credentials of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Proof {
     /// None is needed, because no other machine can connect.
@@ -39,7 +39,7 @@ pub(crate) enum Identity {
     /// An admitted agent.
     Agent(AgentName),
     /// A sender without a valid proof.
-    Stranger,
+    Anonymous,
 }
 
 impl fmt::Display for Identity {
@@ -48,7 +48,7 @@ impl fmt::Display for Identity {
             Self::Local => f.write_str("local"),
             Self::User { name, .. } => write!(f, "user {name}"),
             Self::Agent(name) => write!(f, "agent {name}"),
-            Self::Stranger => f.write_str("stranger"),
+            Self::Anonymous => f.write_str("stranger"),
         }
     }
 }

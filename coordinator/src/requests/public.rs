@@ -1,4 +1,4 @@
-//! What a user may see of the work of others: names, sizes, progress and owners.
+//! Public fields of other users' work: names, sizes, progress and owners.
 //!
 //! Each conversion names every field that it passes on, so a new field is private until it is
 //! listed here and in `docs/explanation/security.md`.

@@ -121,7 +121,7 @@ impl<'a> Views<'a> {
         let mut agents = view::agents(&self.state, &self.liveness);
         for agent in &mut agents {
             agent.telemetry = telemetry.remove(&agent.name);
-            // Whoever knows the hash of a file can name it in a job.
+            // Any user who knows the hash of a file can name it in a job.
             agent.offer.blobs_cached.retain(|_| self.caller.is_admin());
         }
         agents
@@ -147,9 +147,7 @@ impl<'a> Views<'a> {
 
     fn visible_sweep(&self, mut sweep: SweepView) -> SweepView {
         let is_own = self.caller.owns(&sweep.user);
-        let is_shared = |trial: &TrialView| {
-            trial.job.and_then(|id| self.state.job(id)).is_some_and(|job| self.caller.can_read(job))
-        };
+        let is_shared = |trial: &TrialView| trial.job.is_some_and(|id| self.can_read(id));
         // All or none: the best of some trials would pass for the best of the sweep.
         if !is_own && !sweep.trials.iter().all(is_shared) {
             sweep.trials = sweep.trials.iter().map(public::trial).collect();

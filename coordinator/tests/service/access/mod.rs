@@ -1,4 +1,4 @@
-//! Who may do what on a coordinator with TLS and tokens.
+//! Access control on a coordinator with TLS and tokens.
 
 mod endings;
 mod routes;

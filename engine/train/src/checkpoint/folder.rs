@@ -82,10 +82,7 @@ pub fn latest(out: &Path, torn: &mut dyn FnMut(&EngineError)) -> Result<Option<P
 
 /// Deletes all checkpoints after `step`. A run that resumes from `step` writes them again.
 pub(crate) fn remove_after(out: &Path, step: u64) -> Result<()> {
-    for (_, folder) in list(out)?.into_iter().take_while(|(later, _)| *later > step) {
-        fs::remove_dir_all(&folder).map_err(|e| EngineError::io(&folder, e))?;
-    }
-    Ok(())
+    remove_each(list(out)?.into_iter().take_while(|(later, _)| *later > step))
 }
 
 /// Deletes old checkpoints in `out` until `keep` are left. The checkpoint of step `best` and the
@@ -96,15 +93,16 @@ pub(crate) fn remove_after(out: &Path, step: u64) -> Result<()> {
 pub fn prune(out: &Path, keep: usize, best: Option<u64>) -> Result<()> {
     let (kept, others): (Vec<_>, Vec<_>) =
         list(out)?.into_iter().partition(|(step, _)| Some(*step) == best);
-    for (_, folder) in others.into_iter().skip(keep.saturating_sub(kept.len()).max(1)) {
-        fs::remove_dir_all(&folder).map_err(|e| EngineError::io(&folder, e))?;
-    }
-    Ok(())
+    remove_each(others.into_iter().skip(keep.saturating_sub(kept.len()).max(1)))
 }
 
 /// Deletes the checkpoint of a step, if `out` has one.
 pub(crate) fn remove(out: &Path, step: u64) -> Result<()> {
-    for (_, folder) in list(out)?.into_iter().filter(|(found, _)| *found == step) {
+    remove_each(list(out)?.into_iter().filter(|(found, _)| *found == step))
+}
+
+fn remove_each(checkpoints: impl Iterator<Item = (u64, PathBuf)>) -> Result<()> {
+    for (_, folder) in checkpoints {
         fs::remove_dir_all(&folder).map_err(|e| EngineError::io(&folder, e))?;
     }
     Ok(())
