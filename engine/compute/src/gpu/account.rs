@@ -19,7 +19,7 @@ pub(crate) struct Tiles {
     pub(crate) flops_each: u64,
 }
 
-/// What the kernels reach on a GPU.
+/// Throughput of the kernels on a GPU.
 #[derive(Clone, Copy, Debug)]
 pub struct Rates {
     /// Floating-point operations of all multiprocessors together.

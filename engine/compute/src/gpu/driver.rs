@@ -77,7 +77,7 @@ pub(super) struct Driver {
     _library: ManuallyDrop<Library>,
 }
 
-/// What the driver reports about a GPU.
+/// Properties of a GPU, from the driver.
 #[derive(Clone, Debug, Serialize)]
 pub struct Properties {
     /// Its name, such as `NVIDIA GeForce RTX 3080`.

@@ -3,7 +3,7 @@
 //! ```text
 //!   Gpu ─┬─ driver    functions of libcuda.so.1, loaded at run time
 //!        ├─ arena     memory of tensors, cut from a few large allocations
-//!        ├─ slack     room of the arena for gaps between tensors
+//!        ├─ slack     extra memory of the arena for fragmentation
 //!        ├─ images    machine code of the kernels, embedded in the binary
 //!        ├─ launch    arguments of a kernel
 //!        └─ account   work of kernels, and the time it is predicted to take
