@@ -33,6 +33,9 @@ pub enum AgentError {
     /// The hours of `--available` depend on it.
     #[error(transparent)]
     TimeZone(#[from] TimeZoneError),
+    /// The name of a workstation's agent is invalid.
+    #[error("--name with the number of a GPU: {0}")]
+    Name(String),
     /// Not an address.
     #[error("--join: {0}")]
     Address(#[from] ClientError),

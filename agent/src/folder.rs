@@ -4,6 +4,8 @@
 //!   agent.lock          locked while an agent runs
 //!   agent.key           proves ownership of the agent's name after a restart
 //!   fleet.json          certificate for a fleet with TLS (`crate::membership`)
+//!   roster.json         names of the agents, for commands of their owner (`crate::roster`)
+//!   gpus/1/             folder of the agent for GPU 1 of a workstation (`crate::workstation`)
 //!   blobs/              inputs, by hash (`crate::cache`)
 //!   attempts/7-2/       one attempt (`crate::runner::Workspace`)
 //! ```
@@ -31,7 +33,7 @@ pub(crate) struct DataFolder {
 impl DataFolder {
     /// Creates the folder if it is missing, and locks it.
     pub(crate) fn open(root: &Path) -> Result<Self, AgentError> {
-        for folder in ["", "blobs", "attempts"] {
+        for folder in ["", "attempts"] {
             let folder = root.join(folder);
             create_private(&folder).map_err(AgentError::io(&folder))?;
         }
@@ -91,8 +93,16 @@ impl DataFolder {
         &self.root
     }
 
-    pub(crate) fn blobs(&self) -> PathBuf {
-        self.root.join("blobs")
+    /// Returns the folder of a workstation's agent.
+    pub(crate) fn of_gpu(&self, label: &str) -> PathBuf {
+        self.root.join("gpus").join(label)
+    }
+
+    /// Returns the folder of the cache, and creates it if it is missing.
+    pub(crate) fn blobs(&self) -> Result<PathBuf, AgentError> {
+        let blobs = self.root.join("blobs");
+        create_private(&blobs).map_err(AgentError::io(&blobs))?;
+        Ok(blobs)
     }
 
     pub(crate) fn workspace(&self, id: AttemptId) -> Workspace {

@@ -1,4 +1,4 @@
-//! Selection of the GPU or MIG instance to lend: `1`, `0:1` or a UUID.
+//! Selection of the GPUs or MIG instances to lend: `1`, `0:1`, a UUID, a list of these, or `all`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -26,13 +26,59 @@ pub struct GpuChoiceError;
 /// Variable with which schedulers such as Slurm assign GPUs to a process.
 pub const VISIBLE_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
 
+/// GPUs of a workstation, each of which gets an agent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum GpuSelection {
+    /// Every GPU and MIG instance that can compute.
+    All,
+    /// These, without duplicates.
+    List(Vec<GpuChoice>),
+}
+
+impl FromStr for GpuSelection {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text == "all" {
+            return Ok(Self::All);
+        }
+        let mut list: Vec<GpuChoice> = Vec::new();
+        for choice in text.split(',').map(|item| item.trim().parse::<GpuChoice>()) {
+            let choice = choice.map_err(|error| format!("{error}, a list of these, or `all`"))?;
+            if list.iter().any(|earlier| earlier.label() == choice.label()) {
+                return Err(format!("GPU {choice} is named twice"));
+            }
+            list.push(choice);
+        }
+        Ok(Self::List(list))
+    }
+}
+
 impl GpuChoice {
+    /// Returns the end of its agent's name on a workstation: `1`, `0.1`, or the start of the UUID.
+    #[must_use]
+    pub fn label(&self) -> String {
+        match self {
+            Self::Index(index) => index.to_string(),
+            Self::Instance { gpu, instance } => format!("{gpu}.{instance}"),
+            Self::Uuid(uuid) => {
+                uuid.chars().skip(4).filter(char::is_ascii_alphanumeric).take(8).collect()
+            }
+        }
+    }
+
+    /// Returns the GPUs in a value of [`VISIBLE_DEVICES`]. As for CUDA, the list ends at its first
+    /// invalid entry, so an empty value and `-1` hide all GPUs.
+    #[must_use]
+    pub fn visible(list: &str) -> Vec<Self> {
+        list.split(',').map_while(|item| item.trim().parse().ok()).collect()
+    }
+
     /// Returns the first GPU in a value of [`VISIBLE_DEVICES`].
     ///
     /// # Errors
     /// The value hides all GPUs, as an empty one and `-1` do.
     pub fn first_visible(list: &str) -> Result<Self, GpuChoiceError> {
-        list.split(',').next().unwrap_or_default().trim().parse()
+        Self::visible(list).into_iter().next().ok_or(GpuChoiceError)
     }
 }
 

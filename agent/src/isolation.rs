@@ -27,17 +27,18 @@ const DEVICES: [&str; 2] = ["/dev", "/proc/self"];
 /// Latest version of Landlock whose limits are used.
 const LANDLOCK: ABI = ABI::V5;
 
-/// Limits this process to the system's files and to `folders`, which it may write to. Also denies
-/// internet sockets. Affects the calling thread and all threads and processes that it starts.
+/// Limits this process to reading the system's files and `inputs`, and to writing to `folders`. Also
+/// denies internet sockets. Affects the calling thread and all threads and processes that it starts.
 /// Returns whether the kernel limits files.
-pub(crate) fn isolate(folders: &[PathBuf]) -> Result<bool, String> {
-    let limited = limit_files(folders).map_err(|error| format!("Landlock: {error}"))?;
+pub(crate) fn isolate(inputs: Option<&Path>, folders: &[PathBuf]) -> Result<bool, String> {
+    let limited = limit_files(inputs, folders).map_err(|error| format!("Landlock: {error}"))?;
     deny_internet().map_err(|error| format!("seccomp: {error}"))?;
     Ok(limited)
 }
 
-fn limit_files(folders: &[PathBuf]) -> Result<bool, RulesetError> {
-    let read = SYSTEM.iter().map(PathBuf::from).chain(library_folders());
+fn limit_files(inputs: Option<&Path>, folders: &[PathBuf]) -> Result<bool, RulesetError> {
+    let read =
+        SYSTEM.iter().map(PathBuf::from).chain(library_folders()).chain(inputs.map(Path::to_owned));
     let write = DEVICES.iter().map(PathBuf::from).chain(folders.iter().cloned());
     let status = Ruleset::default()
         .handle_access(AccessFs::from_all(LANDLOCK))?
@@ -91,9 +92,14 @@ mod tests {
         let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let secret = other.path().join("secret");
         fs::write(&secret, "x").unwrap();
-        let folder = own.path().to_owned();
+        let (inputs, folder) = (own.path().to_owned(), own.path().join("out"));
+        let model = inputs.join("model");
+        fs::create_dir(&folder).and_then(|()| fs::write(&model, "x")).unwrap();
         let isolated = move || {
-            let limited = isolate(std::slice::from_ref(&folder)).unwrap();
+            let limited = isolate(Some(&inputs), std::slice::from_ref(&folder)).unwrap();
+            fs::read(&model).unwrap();
+            assert_eq!(fs::write(&model, "y").is_err(), limited);
+            assert_eq!(fs::hard_link(&model, folder.join("link")).is_err(), limited);
             fs::write(folder.join("result"), "x").unwrap();
             fs::read("/proc/self/status").unwrap();
             (limited, fs::read(secret), TcpListener::bind("127.0.0.1:0").map(drop))

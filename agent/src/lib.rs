@@ -10,7 +10,7 @@
 //!   other agents ◀── share ◀── cache
 //! ```
 //!
-//! [`run`] runs the agent, [`run_child`] a trainer, and [`train_locally`] a trainer without an agent.
+//! [`run`] runs an agent, or one for each GPU of a workstation, [`run_child`] a trainer, and [`train_locally`] a trainer without an agent.
 //! The command line calls all three from one binary. [`confine`] applies a trainer's resource
 //! limits to any other command.
 
@@ -20,6 +20,7 @@ mod cache;
 mod error;
 mod folder;
 mod gpu_choice;
+mod host_memory;
 mod isolation;
 mod link;
 mod local;
@@ -30,22 +31,26 @@ mod outbox;
 pub mod owner;
 pub mod probe;
 mod rlimits;
+mod roster;
 mod runner;
 mod session;
 mod settings;
 mod share;
 mod supervisor;
 mod trainer;
+mod workstation;
 
 pub use error::AgentError;
 pub use fleetune_blobs::create_private;
-pub use gpu_choice::{GpuChoice, GpuChoiceError, VISIBLE_DEVICES};
+pub use gpu_choice::{GpuChoice, GpuChoiceError, GpuSelection, VISIBLE_DEVICES};
+pub use host_memory::host_memory;
 pub use local::train_locally;
 pub use owner::OwnerPolicy;
 pub use probe::{DeviceChoice, GpuSettings};
 pub use rlimits::create_private_files;
+pub use roster::Roster;
 pub use runner::TrainerOutcome;
-pub use session::run;
 pub use settings::{Settings, ShareSettings};
 pub use supervisor::{ChildExit, Confined, confine, outlives_terminal};
 pub use trainer::run_child;
+pub use workstation::run;

@@ -3,7 +3,6 @@
 //! The child is the same process that an agent starts, with the same resource limits. A file that
 //! crashes it does not affect the caller.
 
-use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
@@ -33,10 +32,11 @@ pub async fn train_locally(
         agent_pid: std::process::id(),
         memory_bytes_limit: order.memory_bytes_limit.unwrap_or(ByteSize(u64::MAX)),
         folders: None,
+        inputs: None,
         work: OrderedWork::Train(Box::new(order)),
     };
-    let mut file = tempfile::NamedTempFile::new()?;
-    file.write_all(&serde_json::to_vec(&order).map_err(std::io::Error::other)?)?;
+    let file = tempfile::NamedTempFile::new()?;
+    order.write(file.path())?;
     let folder = std::env::current_dir()?;
     let launch = Launch { program, order: file.path(), folder: &folder, gpu_uuid: None };
     let mut process = Process::start(&launch, &TrainerPids::default()).await?;

@@ -22,6 +22,8 @@ use tracing::{info, warn};
 use crate::runner::now_ms;
 use crate::{AgentError, Settings};
 
+const FILE: &str = "fleet.json";
+
 /// Pause between two attempts to join or to renew a certificate.
 const PAUSE: Duration = Duration::from_secs(2);
 /// Time that a start waits for the renewal of an old certificate.
@@ -54,10 +56,30 @@ impl StoredCertificate {
         Self { address: address.to_owned(), authority, token_hash, chain, key, renew_ms }
     }
 
+    fn read(path: &Path) -> Result<Option<Self>, AgentError> {
+        match fs::read(path) {
+            Ok(text) => Ok(serde_json::from_slice(&text).ok()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(AgentError::io(path)(error)),
+        }
+    }
+
     fn credentials(&self) -> Credentials {
         let proof = Proof::Certificate { chain: self.chain.clone(), key: self.key.clone() };
         Credentials { authority: self.authority, proof }
     }
+}
+
+/// Returns the certificate in an agent's folder, if the coordinator at `address` needs one.
+pub(crate) fn stored_credentials(
+    folder: &Path,
+    address: &str,
+) -> Result<Option<Credentials>, AgentError> {
+    let is_needed =
+        |stored: &StoredCertificate| stored.address == address || fleetune_proto::uses_tls(address);
+    Ok(StoredCertificate::read(&folder.join(FILE))?
+        .filter(is_needed)
+        .map(|stored| stored.credentials()))
 }
 
 /// Membership of this agent.
@@ -81,12 +103,8 @@ impl Membership {
         folder: &Path,
         agent_key: &str,
     ) -> Result<Option<Self>, AgentError> {
-        let path = folder.join("fleet.json");
-        let stored = match fs::read(&path) {
-            Ok(text) => serde_json::from_slice::<StoredCertificate>(&text).ok(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => return Err(AgentError::io(&path)(error)),
-        };
+        let path = folder.join(FILE);
+        let stored = StoredCertificate::read(&path)?;
         // A loopback address does not show whether the coordinator uses TLS; an earlier join does.
         let has_joined = stored.as_ref().is_some_and(|stored| stored.address == settings.join);
         if settings.token.is_none() && !has_joined && !fleetune_proto::uses_tls(&settings.join) {

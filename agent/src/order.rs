@@ -1,8 +1,10 @@
 //! Protocol between an agent and its trainer, in addition to `TrainerEvent`: the order file and the
 //! stop request.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
+use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{ByteSize, EvalOrder, MergeOrder, TrainOrder};
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +17,17 @@ pub(crate) struct Order {
     /// Folders that the trainer may write to, besides reading the system's files. Absent for a
     /// user's own training, which reads files from anywhere.
     pub(crate) folders: Option<Vec<PathBuf>>,
+    /// Folder with the inputs, which a trainer with `folders` may read but not change.
+    #[serde(default)]
+    pub(crate) inputs: Option<PathBuf>,
     pub(crate) work: OrderedWork,
+}
+
+impl Order {
+    /// Writes the order to the file `path`.
+    pub(crate) fn write(&self, path: &Path) -> io::Result<()> {
+        std::fs::write(path, serde_json::to_vec_pretty(self)?)
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -24,6 +36,12 @@ pub(crate) enum OrderedWork {
     Train(Box<TrainOrder>),
     Merge(MergeOrder),
     Eval(EvalOrder),
+    /// Writes the weights of `model` to the file `out`, with the linear layers quantised.
+    Quantize {
+        model: PathBuf,
+        how: Quantization,
+        out: PathBuf,
+    },
 }
 
 /// Line on stdin that asks the trainer to write a checkpoint and exit. The end of stdin has the

@@ -2,7 +2,7 @@
 //! writes no core dump, and cannot allocate more memory than valid files need.
 
 use std::sync::LazyLock;
-use std::{env, fs, thread};
+use std::{env, thread};
 
 use fleetune_shared::ByteSize;
 use nix::sys::prctl;
@@ -10,6 +10,8 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::getppid;
+
+use crate::host_memory::host_memory;
 
 /// Memory allowed above the given limit, for threads, buffers and short excesses. The engine
 /// detects an excess itself and reports it.
@@ -51,12 +53,6 @@ pub(crate) fn set_limits(limit: ByteSize) -> Result<(), String> {
     setrlimit(Resource::RLIMIT_CORE, 0, 0).map_err(fail)?;
     let asked = limit.0.saturating_add(limit.0 / 4).saturating_add(SLACK);
     let (_, allowed) = getrlimit(Resource::RLIMIT_DATA).map_err(fail)?;
-    let bytes = physical_memory().map_or(asked, |physical| asked.min(physical)).min(allowed);
+    let bytes = host_memory().map_or(asked, |host| asked.min(host.0)).min(allowed);
     setrlimit(Resource::RLIMIT_DATA, bytes, bytes).map_err(fail)
-}
-
-fn physical_memory() -> Option<u64> {
-    let meminfo = fs::read_to_string("/proc/meminfo").ok()?;
-    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    line.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
 }

@@ -31,6 +31,7 @@ use tracing::{error, info, warn};
 use crate::attempt::AttemptId;
 use crate::cache::Cache;
 use crate::folder::DataFolder;
+use crate::host_memory::host_memory;
 use crate::link::{self, LinkEvent};
 use crate::membership::Membership;
 use crate::outbox::Outbox;
@@ -42,22 +43,23 @@ use crate::runner::{
 use crate::share::Share;
 use crate::{AgentError, Settings};
 
-/// Lends a GPU until `shutdown` resolves. Then trainers write checkpoints, and their jobs return to
-/// the coordinator.
-///
-/// Trainers continue while the coordinator is unreachable. Their results are delivered later.
-///
-/// # Errors
-/// No GPU, a data folder in use, or a coordinator that refuses this agent permanently.
-pub async fn run(
-    settings: Settings,
+/// Everything that one agent needs to start.
+pub(crate) struct Member {
+    pub(crate) settings: Settings,
+    pub(crate) folder: DataFolder,
+    pub(crate) probe: Probe,
+    pub(crate) key: String,
+    pub(crate) cache: Arc<Cache>,
+}
+
+/// Lends one GPU until `shutdown` resolves; see [`crate::run`].
+pub(crate) async fn run(
+    member: Member,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), AgentError> {
-    let folder = DataFolder::open(&settings.data_dir)?;
-    let key = folder.key()?;
+    let Member { settings, folder, probe, key, cache } = member;
     // Checked first, because a join token works only once.
     let zone = owner::time_zone(&settings.owner)?;
-    let probe = Probe::open(&settings.gpu, &settings.program)?;
     let mut shutdown = std::pin::pin!(shutdown);
     let membership = tokio::select! {
         membership = Membership::open(&settings, folder.root(), &key) => membership?,
@@ -81,7 +83,6 @@ pub async fn run(
     let instance = folder.instance()?;
     let leftovers = folder.sweep()?;
     let pids = TrainerPids::default();
-    let cache = Arc::new(Cache::new(folder.blobs(), transfers.clone(), settings.cache_bytes_max));
     let share = match &settings.share {
         Some(share) => Some(Share::open(share, &client, Arc::clone(&cache), credentials).await?),
         None => None,
@@ -209,6 +210,7 @@ impl Session {
     fn offer(&self) -> Offer {
         let mut offer = self.gpu.borrow().offer.clone();
         offer.blobs_cached = self.context.cache.large_blobs();
+        offer.host_memory_bytes = host_memory();
         offer.share = self.share.as_ref().map(|share| share.address().to_owned());
         if self.closing.is_some() {
             offer.vram_bytes_foreign = offer.gpu.vram_bytes_total;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use fleetune_proto::tls::Token;
 use fleetune_shared::{AgentName, ByteSize};
 
+use crate::gpu_choice::GpuSelection;
 use crate::owner::OwnerPolicy;
 use crate::probe::GpuSettings;
 
@@ -30,6 +31,11 @@ pub struct Settings {
     /// Folder for all files of the agent. Every agent needs its own folder.
     pub data_dir: PathBuf,
     pub gpu: GpuSettings,
+    /// GPUs that get an agent each, in place of the one that `gpu` chooses. The agents are named
+    /// `NAME-0`, `NAME-1` and so on, and have one key and one cache.
+    pub workstation: Option<GpuSelection>,
+    /// Data folder of the coordinator, if it may be on this machine.
+    pub coordinator_dir: Option<PathBuf>,
     /// Maximum size of the cache for models and data. If absent: half of the disk space that is
     /// free or already used by the cache.
     pub cache_bytes_max: Option<ByteSize>,
@@ -57,6 +63,8 @@ impl Settings {
             token: None,
             data_dir,
             gpu: GpuSettings::default(),
+            workstation: None,
+            coordinator_dir: None,
             cache_bytes_max: None,
             share: None,
             owner: OwnerPolicy::default(),

@@ -9,11 +9,13 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use fleetune_compute::{EngineError, memory, threads};
 use fleetune_convert::merge;
+use fleetune_model::write_quantized_base;
+use fleetune_shared::phase::PhaseLog;
 use fleetune_shared::progress;
 use fleetune_shared::{FailureKind, TrainSummary, TrainerEvent};
 use fleetune_train::tasks::evaluate;
@@ -24,8 +26,11 @@ use crate::isolation::isolate;
 use crate::order::{Order, OrderedWork, STOP, STOPPED};
 use crate::rlimits::{exit_with_parent, set_limits};
 
-/// Interval between two [`TrainerEvent::Progress`] events.
-const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+/// Interval at which the phases of the engine are looked at.
+const TICK: Duration = Duration::from_millis(500);
+
+/// Ticks between two [`TrainerEvent::Progress`] events.
+const TICKS_PER_COUNTER: u64 = 10;
 
 /// Runs the order in `order_file`. This is the command `fleetune trainer ORDER`.
 #[must_use]
@@ -47,7 +52,7 @@ pub fn run_child(order_file: &Path) -> ExitCode {
     }
     // If memory runs out, the kernel should kill the trainer and not its agent.
     let _ = fs::write("/proc/self/oom_score_adj", "500");
-    match order.folders.as_deref().map(isolate) {
+    match order.folders.as_deref().map(|folders| isolate(order.inputs.as_deref(), folders)) {
         None | Some(Ok(true)) => {}
         Some(Ok(false)) => {
             observer.log("this kernel has no Landlock: the trainer can read other files");
@@ -94,12 +99,18 @@ fn listen_for_stop(stop: &AtomicBool) {
     stop.store(true, Ordering::Relaxed);
 }
 
-/// Sends the engine's progress counter until stdout is closed. This needs a separate thread,
-/// because one call into the engine can take hours.
+/// Sends the engine's progress counter and the progress of its phases until stdout is closed. This
+/// needs a separate thread, because one call into the engine can take hours.
 fn report_progress() {
-    loop {
-        thread::sleep(PROGRESS_EVERY);
-        if write_event(&TrainerEvent::Progress { units: progress::units() }).is_err() {
+    let (begun, mut phases) = (Instant::now(), PhaseLog::default());
+    for tick in 1_u64.. {
+        thread::sleep(TICK);
+        let lines = phases.lines(begun.elapsed()).into_iter();
+        let counter = tick.is_multiple_of(TICKS_PER_COUNTER).then(progress::units);
+        let mut events = lines
+            .map(|message| TrainerEvent::Log { message })
+            .chain(counter.map(|units| TrainerEvent::Progress { units }));
+        if events.any(|event| write_event(&event).is_err()) {
             return;
         }
     }
@@ -116,9 +127,10 @@ fn write_event(event: &TrainerEvent) -> io::Result<()> {
 fn execute(order: &Order, observer: &mut StdoutObserver) -> fleetune_compute::Result<TrainSummary> {
     match &order.work {
         OrderedWork::Train(order) => train(order, observer),
-        OrderedWork::Eval(eval_order) => {
-            memory::set_limit(Some(order.memory_bytes_limit));
-            evaluate(eval_order, observer)
+        OrderedWork::Eval(order) => evaluate(order, observer),
+        OrderedWork::Quantize { model, how, out } => {
+            let _retain_blocks = memory::RetainBlocks::begin();
+            write_quantized_base(model, *how, out).map(|()| TrainSummary::default())
         }
         OrderedWork::Merge(merge_order) => {
             memory::set_limit(Some(order.memory_bytes_limit));

@@ -26,7 +26,7 @@ pub use eviction::{CachedBlob, abandoned, blobs_to_evict, cached, touch};
 pub use folder::{BlobFolder, create_private};
 pub use outboard::{CHUNK_BYTES, Outboard, OutboardError, OutboardHasher};
 pub use store::{BlobStore, Presence, Upload};
-pub use stored::{Chunks, StoredBlob, StoredError};
+pub use stored::{Chunks, StoredBlob, StoredError, outboard_of};
 
 /// Maximum size of a chunk of an upload.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;

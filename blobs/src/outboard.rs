@@ -121,10 +121,19 @@ impl Outboard {
         if self.values.is_empty() {
             return self.blob.0 == *blake3::hash(bytes).as_bytes();
         }
-        let mut hasher = Hasher::new();
-        hasher.set_input_offset(place.start).update(bytes);
-        usize::try_from(chunk).is_ok_and(|i| self.values[i] == hasher.finalize_non_root())
+        usize::try_from(chunk).is_ok_and(|i| self.values[i] == chunk_hash(chunk, bytes))
     }
+
+    /// Returns the outboard of a blob of `bytes` bytes from the hashes of its chunks; `None` for
+    /// fewer than two.
+    pub(crate) fn of_chunks(bytes: u64, values: Vec<ChainingValue>) -> Option<Self> {
+        Some(Self { blob: root(&values)?, bytes, values })
+    }
+}
+
+/// Returns the hash of chunk number `chunk` in a blob of several chunks.
+pub(crate) fn chunk_hash(chunk: u64, bytes: &[u8]) -> ChainingValue {
+    Hasher::new().set_input_offset(chunk * CHUNK_BYTES).update(bytes).finalize_non_root()
 }
 
 /// Incremental hasher for a blob's hash and outboard.

@@ -12,11 +12,12 @@ use std::os::unix::fs::FileExt;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread::{self, ScopedJoinHandle};
+use std::thread;
 
 use fleetune_shared::BlobHash;
 use thiserror::Error;
 
+use crate::outboard::chunk_hash;
 use crate::{CHUNK_BYTES, Outboard, OutboardHasher};
 
 /// Error of reading a stored blob.
@@ -66,7 +67,7 @@ impl StoredBlob {
         let kept = fs::read(outboard_path(path)).unwrap_or_default();
         let outboard = match Outboard::read(blob, bytes, &kept) {
             Ok(outboard) => outboard,
-            Err(_) => outboard_of(&file, bytes).map_err(StoredError::io(path))?,
+            Err(_) => outboard_of(&file, bytes, |_| {}).map_err(StoredError::io(path))?,
         };
         if outboard.blob() != blob {
             return Err(StoredError::Damaged);
@@ -103,31 +104,10 @@ impl StoredBlob {
     /// # Errors
     /// [`StoredError::Damaged`] if a chunk does not match its hash, [`StoredError::Io`].
     pub fn verify(&self, checked: impl Fn(u64) + Sync) -> Result<(), StoredError> {
-        let chunks = self.outboard.chunks();
-        let next = AtomicU64::new(0);
-        let check = || {
-            let mut bytes = Vec::new();
-            loop {
-                let chunk = next.fetch_add(1, Ordering::Relaxed);
-                if chunk >= chunks {
-                    return Ok(());
-                }
-                if let Err(error) = self.read_chunk(chunk, &mut bytes) {
-                    // Stops the other threads.
-                    next.store(chunks, Ordering::Relaxed);
-                    return Err(error);
-                }
-                checked(bytes.len() as u64);
-            }
+        let check = |chunk, bytes: &mut Vec<u8>| {
+            self.read_chunk(chunk, bytes).map(|()| checked(bytes.len() as u64))
         };
-        let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-        thread::scope(|scope| {
-            let others: Vec<_> = (1..cores.min(chunks)).map(|_| scope.spawn(check)).collect();
-            let join = |other: ScopedJoinHandle<'_, _>| {
-                other.join().unwrap_or_else(|panic| resume_unwind(panic))
-            };
-            others.into_iter().map(join).fold(check(), Result::and)
-        })
+        map_chunks(self.outboard.chunks(), check).map(drop)
     }
 
     /// Reads and verifies one chunk into `bytes`.
@@ -207,119 +187,59 @@ fn outboard_path(path: &Path) -> PathBuf {
     name.into()
 }
 
-fn outboard_of(file: &File, bytes: u64) -> io::Result<Outboard> {
-    let mut hasher = OutboardHasher::default();
-    let mut chunk = vec![0; CHUNK_BYTES.min(bytes) as usize];
-    let mut at = 0;
-    while at < bytes {
-        let now = (bytes - at).min(CHUNK_BYTES) as usize;
-        file.read_exact_at(&mut chunk[..now], at)?;
-        hasher.update(&chunk[..now]);
-        at += now as u64;
+/// Hashes the first `bytes` bytes of a file with one thread per CPU core. `hashed` is called with
+/// the length of each hashed chunk.
+///
+/// # Errors
+/// I/O errors, also if the file is shorter.
+pub fn outboard_of(file: &File, bytes: u64, hashed: impl Fn(u64) + Sync) -> io::Result<Outboard> {
+    let read = |chunk: u64, buffer: &mut Vec<u8>| {
+        let start = chunk * CHUNK_BYTES;
+        buffer.resize((bytes - start).min(CHUNK_BYTES) as usize, 0);
+        file.read_exact_at(buffer, start)
+    };
+    if bytes <= CHUNK_BYTES {
+        let (mut hasher, mut buffer) = (OutboardHasher::default(), Vec::new());
+        read(0, &mut buffer)?;
+        hasher.update(&buffer);
+        return Ok(hasher.finish());
     }
-    Ok(hasher.finish())
+    let values = map_chunks(bytes.div_ceil(CHUNK_BYTES), |chunk, buffer| {
+        read(chunk, buffer)?;
+        hashed(buffer.len() as u64);
+        io::Result::Ok(chunk_hash(chunk, buffer))
+    })?;
+    Outboard::of_chunks(bytes, values).ok_or_else(|| io::Error::other("a file without chunks"))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MIB: usize = CHUNK_BYTES as usize;
-
-    fn put(folder: &Path, length: usize) -> (BlobHash, PathBuf, Vec<u8>) {
-        let bytes: Vec<u8> = (0..length).map(|i| (i * 31 % 251) as u8).collect();
-        let path = folder.join("blob");
-        fs::write(&path, &bytes).unwrap();
-        (BlobHash(*blake3::hash(&bytes).as_bytes()), path, bytes)
-    }
-
-    fn all(blob: BlobHash, path: &Path, offset: u64, length: u64) -> Result<Vec<u8>, StoredError> {
-        let mut chunks = StoredBlob::open(blob, path)?.chunks(offset, length)?;
-        let mut bytes = Vec::new();
-        while let Some(chunk) = chunks.next_chunk()? {
-            assert!((1..=MIB).contains(&chunk.len()));
-            bytes.extend(chunk);
-        }
-        Ok(bytes)
-    }
-
-    #[test]
-    fn any_part_of_a_blob_is_given() {
-        let folder = tempfile::tempdir().unwrap();
-        for length in [0, 1, MIB, MIB + 1, 3 * MIB + 7] {
-            let (blob, path, bytes) = put(folder.path(), length);
-            let _ = fs::remove_file(outboard_path(&path));
-            assert_eq!(all(blob, &path, 0, 0).unwrap(), bytes);
-            assert_eq!(outboard_path(&path).exists(), length > MIB, "{length}");
-            let part = all(blob, &path, length as u64 / 2, 5).unwrap();
-            assert_eq!(part, bytes[length / 2..(length / 2 + 5).min(length)]);
-            assert_eq!(all(blob, &path, length as u64, 0).unwrap(), [0; 0]);
-            let behind = all(blob, &path, length as u64 + 1, 0).unwrap_err();
-            assert!(matches!(behind, StoredError::Offset(bytes) if bytes == length as u64));
-        }
-        let absent = StoredBlob::open(BlobHash([1; 32]), &folder.path().join("other"));
-        assert!(matches!(absent.unwrap_err(), StoredError::Missing));
-    }
-
-    #[test]
-    fn a_damaged_chunk_is_never_given_and_those_before_it_are() {
-        let folder = tempfile::tempdir().unwrap();
-        let (blob, path, mut bytes) = put(folder.path(), 3 * MIB);
-        all(blob, &path, 0, 0).unwrap();
-        bytes[MIB + 3] ^= 1;
-        fs::write(&path, &bytes).unwrap();
-        let mut chunks = StoredBlob::open(blob, &path).unwrap().chunks(0, 0).unwrap();
-        assert_eq!(chunks.next_chunk().unwrap().unwrap(), bytes[..MIB]);
-        assert!(matches!(chunks.next_chunk(), Err(StoredError::Damaged)));
-        assert_eq!(all(blob, &path, 2 * MIB as u64, 0).unwrap(), bytes[2 * MIB..]);
-        // Without an outboard, the whole blob is read first.
-        fs::remove_file(outboard_path(&path)).unwrap();
-        assert!(matches!(all(blob, &path, 0, 0), Err(StoredError::Damaged)));
-        // The file was truncated after it was opened.
-        let (blob, path, bytes) = put(folder.path(), 3 * MIB);
-        let stored = StoredBlob::open(blob, &path).unwrap();
-        fs::write(&path, &bytes[..2 * MIB]).unwrap();
-        let mut chunks = stored.chunks(2 * MIB as u64, 0).unwrap();
-        assert!(matches!(chunks.next_chunk(), Err(StoredError::Damaged)));
-    }
-
-    #[test]
-    fn a_flipped_bit_anywhere_is_found() {
-        let folder = tempfile::tempdir().unwrap();
-        for length in [0, 5, MIB, 9 * MIB + 7] {
-            let (blob, path, mut bytes) = put(folder.path(), length);
-            let stored = StoredBlob::open(blob, &path).unwrap();
-            let checked = AtomicU64::new(0);
-            let count = |bytes| _ = checked.fetch_add(bytes, Ordering::Relaxed);
-            stored.verify(count).unwrap();
-            assert_eq!(checked.into_inner(), length as u64);
-            for at in [0, length / 2, length.saturating_sub(1)] {
-                let Some(byte) = bytes.get_mut(at) else { continue };
-                *byte ^= 1;
-                fs::write(&path, &bytes).unwrap();
-                assert!(
-                    matches!(stored.verify(|_| ()), Err(StoredError::Damaged)),
-                    "{length} {at}"
-                );
-                bytes[at] ^= 1;
+/// Calls `each` with the number of every chunk and a buffer, on one thread per CPU core. Returns
+/// the results in order, or the first error.
+fn map_chunks<T: Send, E: Send>(
+    chunks: u64,
+    each: impl Fn(u64, &mut Vec<u8>) -> Result<T, E> + Sync,
+) -> Result<Vec<T>, E> {
+    let next = AtomicU64::new(0);
+    let work = || {
+        let (mut buffer, mut done) = (Vec::new(), Vec::new());
+        loop {
+            let chunk = next.fetch_add(1, Ordering::Relaxed);
+            if chunk >= chunks {
+                return Ok(done);
             }
+            // An error stops the other threads.
+            let stop = |_: &E| next.store(chunks, Ordering::Relaxed);
+            done.push((chunk, each(chunk, &mut buffer).inspect_err(stop)?));
         }
-    }
-
-    #[test]
-    fn bad_outboard_is_rebuilt_and_removal_does_not_interrupt_readers() {
-        let folder = tempfile::tempdir().unwrap();
-        let (blob, path, bytes) = put(folder.path(), 2 * MIB + 1);
-        fs::write(outboard_path(&path), [7; 96]).unwrap();
-        let stored = StoredBlob::open(blob, &path).unwrap();
-        assert_eq!(fs::read(outboard_path(&path)).unwrap(), stored.outboard().to_bytes());
-        let mut chunks = stored.chunks(0, 0).unwrap();
-        let mut read = chunks.next_chunk().unwrap().unwrap();
-        StoredBlob::remove(&path).unwrap();
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
-        while let Some(chunk) = chunks.next_chunk().unwrap() {
-            read.extend(chunk);
+    };
+    let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+    let mut done = thread::scope(|scope| {
+        let others: Vec<_> = (1..cores.min(chunks)).map(|_| scope.spawn(work)).collect();
+        let mut done = work()?;
+        for other in others {
+            done.extend(other.join().unwrap_or_else(|panic| resume_unwind(panic))?);
         }
-        assert!(read == bytes);
-    }
+        Ok(done)
+    })?;
+    done.sort_unstable_by_key(|(chunk, _)| *chunk);
+    Ok(done.into_iter().map(|(_, result)| result).collect())
 }

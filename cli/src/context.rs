@@ -16,6 +16,8 @@ pub(crate) struct Context {
     pub(crate) output: Output,
     /// Address of the coordinator.
     pub(crate) coordinator: String,
+    /// Whether the user chose the address, by a flag or a login.
+    is_chosen: bool,
     /// Absent if the user has no login for the coordinator.
     credentials: Option<Credentials>,
     /// Step by which the admin on this machine gets in if these credentials are refused.
@@ -46,12 +48,23 @@ impl Context {
         let way_in = chosen.filter(|_| token.is_none()).and_then(|chosen| way_in(chosen, &logins));
         let login = chosen.map(|(login, _)| login.clone());
         let coordinator = address.or_else(|| login.as_ref().map(|login| login.address.clone()));
+        let is_chosen = coordinator.is_some();
         let coordinator = coordinator.unwrap_or_else(|| ADDRESS_DEFAULT.into());
         let credentials = match token {
             Some(token) if uses_tls(&coordinator) => Some(token.into()),
             _ => login.map(|login| login.credentials()),
         };
-        Self { begun, output, coordinator, credentials, way_in }
+        Self { begun, output, coordinator, is_chosen, credentials, way_in }
+    }
+
+    /// Returns whether a command may be meant for the coordinator at `address`: the user chose that
+    /// one or none.
+    pub(crate) fn may_mean(&self, address: &str) -> bool {
+        let server = |address: &str| {
+            let server = address.split_once("://").map_or(address, |(_, server)| server);
+            server.trim_end_matches('/').replace("localhost", "127.0.0.1")
+        };
+        !self.is_chosen || server(&self.coordinator) == server(address)
     }
 
     /// Adds the way in to a refusal that has no hint.

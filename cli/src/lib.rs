@@ -19,11 +19,13 @@ mod recipe;
 mod tui;
 
 use std::process::ExitCode;
-use std::time::Instant;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use clap::{CommandFactory, FromArgMatches};
 use fleetune_agent::{Confined, confine};
 use fleetune_compute::memory;
+use fleetune_shared::phase::PhaseLog;
 
 use commands::{Cli, Command};
 use context::Context;
@@ -48,7 +50,14 @@ pub fn run() -> ExitCode {
         }
         Err(failure) => return output.fail(&failure),
     };
-    match confined(&cli.command).and_then(|()| commands::run(cli.command, &context)) {
+    let confinement = confined(&cli.command);
+    let run = |()| {
+        if cli.command.computes() {
+            show_phases(output);
+        }
+        commands::run(cli.command, &context)
+    };
+    match confinement.and_then(run) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => context.output.fail(&context.explain(failure)),
     }
@@ -67,6 +76,17 @@ fn confined(command: &Command) -> Result<(), Failure> {
         }
         Confined::Parent(exit) => Err(Failure::from_child(exit)),
     }
+}
+
+/// Prints the progress of the engine's long phases until the process ends.
+fn show_phases(output: Output) {
+    thread::spawn(move || {
+        let (begun, mut phases) = (Instant::now(), PhaseLog::default());
+        loop {
+            thread::sleep(Duration::from_millis(500));
+            phases.lines(begun.elapsed()).iter().for_each(|line| output.note(line));
+        }
+    });
 }
 
 /// Prints help and version to stdout, and errors to stderr, or to stdout if the output is JSON.

@@ -1,6 +1,6 @@
 //! Fit of a recipe on a GPU: headroom, limits and changes that would make it fit.
 
-use fleetune_shared::{Gpu, Recipe};
+use fleetune_shared::{ByteSize, Gpu, GpuTier, Recipe};
 use serde::{Deserialize, Serialize};
 
 use super::{Change, EstimateInterval, Headroom, Sizer, changes_to_fit};
@@ -40,7 +40,7 @@ impl Fit {
         gpu: Gpu,
     ) -> Self {
         let headroom = Headroom::of(need, &gpu);
-        let space = gpu.usable();
+        let space = if gpu.tier() == GpuTier::Unusable { ByteSize(0) } else { gpu.usable() };
         Self {
             headroom,
             length: longest_length_as(sizer, variant, recipe, space),

@@ -1,6 +1,6 @@
 //! Free memory that a job leaves on a GPU.
 
-use fleetune_shared::Gpu;
+use fleetune_shared::{Gpu, GpuTier};
 use serde::{Deserialize, Serialize};
 
 use super::EstimateInterval;
@@ -27,7 +27,7 @@ impl Headroom {
     #[must_use]
     pub fn of(need: &EstimateInterval, gpu: &Gpu) -> Self {
         let total = gpu.vram_bytes_total.0;
-        if need.total() > gpu.usable() {
+        if need.total() > gpu.usable() || gpu.tier() == GpuTier::Unusable {
             Self::No
         } else if need.high.0 <= total - total / FREE {
             Self::Comfortable

@@ -15,6 +15,7 @@ mod advice;
 pub mod compat;
 mod fit;
 mod headroom;
+mod inference;
 mod interval;
 mod model_shape;
 mod plan;
@@ -27,8 +28,7 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::{
-    ByteSize, Device, Estimate, JobSpec, MERGE_PROMPT_TOKENS, MemoryPlan, ModelSpec, Recipe, Work,
-    runtime_bytes,
+    ByteSize, Device, Estimate, JobSpec, MemoryPlan, ModelSpec, Recipe, Work, runtime_bytes,
 };
 
 use self::training::Training;
@@ -36,6 +36,7 @@ use self::training::Training;
 pub use advice::{Change, changed, changes_to_fit, longest_length, most_rows};
 pub use fit::Fit;
 pub use headroom::Headroom;
+pub use inference::{estimate_merge, whole_model};
 pub use interval::EstimateInterval;
 pub use model_shape::{SizingSpec, known_config, known_models};
 pub use plan::plan_within;
@@ -63,29 +64,13 @@ pub fn estimate_with_plan(
     Training::new(model, recipe, plan, device).peak(runtime_bytes(device))
 }
 
-/// Estimates a merge. It loads the base and then the merged model, one after the other, to compare
-/// their logits. Writing the merged weights needs less memory, because it handles one tensor at a
-/// time.
-#[must_use]
-pub fn estimate_merge(model: &ModelSpec, device: Device) -> Estimate {
-    let logits = 2 * MERGE_PROMPT_TOKENS * model.vocab_size;
-    Estimate {
-        weights: ByteSize(model.parameters() * F32),
-        logits: ByteSize(logits as u64 * F32),
-        // The adapter, whose rank is not part of a merge order, and one block's forward pass.
-        workspace: ByteSize(4 * (model.hidden_size * model.intermediate_size) as u64 * F32),
-        runtime: runtime_bytes(device),
-        ..Estimate::default()
-    }
-}
-
 /// Estimates `work` on `model` for every device.
 #[must_use]
 pub fn estimate_work(work: &Work, model: &ModelSpec) -> BTreeMap<Device, Estimate> {
     let of = |device| match work {
         Work::Train { recipe } => estimate_training(model, recipe, device),
-        // An evaluation holds one model at a time too.
-        Work::Merge(_) | Work::Eval(_) => estimate_merge(model, device),
+        Work::Merge(_) => estimate_merge(model, device),
+        Work::Eval(eval) => inference::estimate_eval(model, eval, device),
     };
     [Device::Cpu, Device::Cuda].map(|device| (device, of(device))).into()
 }

@@ -29,31 +29,27 @@ pub(crate) fn weights(model: &ModelSpec, how: Quantization) -> u64 {
         |double: bool| layers * linears.iter().map(|n| four_bits(*n, double)).sum::<u64>();
     let rows: u64 = model.linears().iter().map(|(_, out, _)| *out as u64).sum();
     let eight_bit = in_blocks + F32 * layers * rows;
+    let rest = if how.computes_in_bf16() { BF16 } else { F32 };
     match (how, model.stored) {
-        (Quantization::Bfloat16, _) => plain(BF16 * in_blocks, BF16),
-        (Quantization::AsStored, Some(StoredWeights::Blocks { bytes })) => bytes,
-        (
-            Quantization::AsStored | Quantization::FourBit(_) | Quantization::EightBit,
-            Some(StoredWeights::FourBit { double }),
-        ) => plain(four_bit(double), unquantized_element_bytes(how)),
-        (
-            Quantization::AsStored | Quantization::FourBit(_) | Quantization::EightBit,
-            Some(StoredWeights::EightBit),
-        ) => plain(eight_bit, unquantized_element_bytes(how)),
-        (Quantization::FourBit(four), _) => {
-            plain(four_bit(four.double), unquantized_element_bytes(how))
+        (Quantization::Bfloat16 | Quantization::Float32, _)
+        | (Quantization::AsStored { .. }, None) => plain(rest * in_blocks, rest),
+        (Quantization::AsStored { .. }, Some(StoredWeights::Blocks { bytes })) => bytes,
+        (_, Some(StoredWeights::FourBit { double })) => plain(four_bit(double), rest),
+        (_, Some(StoredWeights::EightBit)) | (Quantization::EightBit { .. }, _) => {
+            plain(eight_bit, rest)
         }
-        (Quantization::EightBit, _) => plain(eight_bit, F32),
-        (Quantization::Float32 | Quantization::AsStored, _) => F32 * model.parameters(),
+        (Quantization::FourBit(four), _) => plain(four_bit(four.double), rest),
     }
 }
 
-/// Returns the bytes per element of weights that are not quantised.
-fn unquantized_element_bytes(how: Quantization) -> u64 {
-    match how {
-        Quantization::FourBit(four) if four.bfloat16 => BF16,
-        _ => F32,
-    }
+/// Returns the elements of the embedding table.
+pub(crate) fn table(model: &ModelSpec) -> u64 {
+    (model.vocab_size * model.hidden_size) as u64
+}
+
+/// Returns the elements of a block's largest weight.
+pub(crate) fn largest(model: &ModelSpec) -> u64 {
+    model.linears().iter().map(|(_, out, inp)| out * inp).max().unwrap_or(0) as u64
 }
 
 /// Returns the size of one 4-bit weight in bytes, codes and constants.
@@ -68,7 +64,7 @@ fn four_bits(numbers: u64, double: bool) -> u64 {
 pub(crate) fn dequantizes(model: &ModelSpec, how: Quantization) -> bool {
     match how {
         Quantization::Float32 => false,
-        Quantization::AsStored => model.stored.is_some(),
-        Quantization::Bfloat16 | Quantization::FourBit(_) | Quantization::EightBit => true,
+        Quantization::AsStored { bfloat16 } => bfloat16 || model.stored.is_some(),
+        Quantization::Bfloat16 | Quantization::FourBit(_) | Quantization::EightBit { .. } => true,
     }
 }

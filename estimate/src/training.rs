@@ -97,8 +97,8 @@ impl<'a> Training<'a> {
     /// Returns the memory while the last tensors are loaded and rows are tokenised. The optimizer
     /// does not exist yet.
     fn loading(&self, always: Estimate) -> Estimate {
-        let largest = F32 * self.largest();
-        let table = F32 * self.table();
+        let largest = F32 * stored::largest(self.model);
+        let table = F32 * stored::table(self.model);
         // Weights stored in fewer bits are first read as f32, one tensor at a time. An untied head
         // is loaded last.
         let reading = match self.recipe.quantization {
@@ -191,7 +191,8 @@ impl<'a> Training<'a> {
     /// tensor.
     fn step(&self, always: Estimate) -> Estimate {
         let full = matches!(self.recipe.method, Method::Full | Method::Freeze(_));
-        let largest = if full { self.table().max(self.largest()) } else { 0 };
+        let largest =
+            if full { stored::table(self.model).max(stored::largest(self.model)) } else { 0 };
         let gradients =
             if self.recipe.optim.in_backward { F32 * largest } else { self.gradients() };
         let bf16 = self.recipe.quantization == Quantization::Bfloat16;
@@ -290,7 +291,7 @@ impl<'a> Training<'a> {
         let dropout = matches!(&self.recipe.method, Method::Lora(lora) if lora.dropout > 0.0);
         let in_mlp = down + if dropout { 5 * f } else { 3 * f } * number;
         let product = match self.recipe.method {
-            Method::Full | Method::Freeze(_) => self.largest() * F32,
+            Method::Full | Method::Freeze(_) => stored::largest(self.model) * F32,
             Method::Lora(_) | Method::Ia3(_) => 0,
         };
         let in_product = self.tokens * (down + f * number) + product;
@@ -309,7 +310,7 @@ impl<'a> Training<'a> {
         let tables = if self.model.rope_local_base_freq.is_some() { 2 } else { 1 };
         let angles = self.tokens * self.model.head_dim as u64 * F32 * tables;
         let how = self.recipe.quantization;
-        let largest = self.largest();
+        let largest = stored::largest(self.model);
         let panels = BF16 * CHUNK_ELEMENTS as u64;
         let tile = F32 * TILE_ELEMENTS as u64;
         let unpacks = stored::dequantizes(self.model, how);
@@ -322,16 +323,6 @@ impl<'a> Training<'a> {
             _ => 0,
         };
         angles + space
-    }
-
-    /// Returns the elements of a block's largest weight.
-    fn largest(&self) -> u64 {
-        self.model.linears().iter().map(|(_, out, inp)| out * inp).max().unwrap_or(0) as u64
-    }
-
-    /// Returns the elements of the embedding table.
-    fn table(&self) -> u64 {
-        (self.model.vocab_size * self.model.hidden_size) as u64
     }
 
     /// Returns the bytes of the adapter: its parameters; the part taken from the base weights,
@@ -363,12 +354,14 @@ impl<'a> Training<'a> {
     /// tied embedding.
     fn head_parameters(&self) -> u64 {
         match &self.recipe.method {
-            Method::Full => self.table(),
+            Method::Full => stored::table(self.model),
             Method::Freeze(freeze) if freeze.patterns.is_empty() => 0,
-            Method::Freeze(_) => self.table(),
-            Method::Lora(_) | Method::Ia3(_) => {
-                self.layout.as_ref().map_or(0, |layout| layout.copied).min(self.table())
-            }
+            Method::Freeze(_) => stored::table(self.model),
+            Method::Lora(_) | Method::Ia3(_) => self
+                .layout
+                .as_ref()
+                .map_or(0, |layout| layout.copied)
+                .min(stored::table(self.model)),
         }
     }
 

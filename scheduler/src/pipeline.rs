@@ -3,8 +3,8 @@
 use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
-    ArtifactFile, Input, InputRole, JobId, JobSpec, MergeSpec, PipelinePhase, PipelineView,
-    StagePhase, StageView, StageWork, SweepPhase, SweepSpec, Work,
+    ArtifactFile, EvalSpec, Input, InputRole, JobId, JobSpec, MergeSpec, PipelinePhase,
+    PipelineView, StagePhase, StageView, StageWork, SweepPhase, SweepSpec, Work,
 };
 
 use crate::state::{Command, Job, Phase, Pipeline, Stage, StageStart, State};
@@ -98,10 +98,11 @@ fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId>, Option<S
 /// Returns the beginning of a stage whose needs have succeeded.
 fn start(state: &State, pipeline: &Pipeline, index: usize) -> StageStart {
     let stage = &pipeline.spec.stages[index];
-    let (mut inputs, mut merged) = (Vec::new(), None);
+    let (mut inputs, mut merged, mut first) = (Vec::new(), None, None);
     for need in &stage.needs {
         let (_, job, _) = outcome(state, &pipeline.stages[need.stage as usize]);
         let Some((job, role)) = job.and_then(|job| state.job(job)).zip(need.role) else { continue };
+        first.get_or_insert(job.id);
         if role == InputRole::Adapter {
             merged = Some(job.id);
         }
@@ -112,6 +113,12 @@ fn start(state: &State, pipeline: &Pipeline, index: usize) -> StageStart {
             let mut spec = JobSpec { user: pipeline.spec.user.clone(), ..(**spec).clone() };
             if let Work::Merge(MergeSpec { adapter_of }) = &mut spec.work {
                 *adapter_of = adapter_of.or(merged);
+            }
+            if let Work::Eval(eval) = spec.work {
+                let eval = EvalSpec { result_of: merged.or(first), ..eval };
+                let (eval, model) = state.as_trained(eval, spec.model);
+                (spec.work, spec.model) = (Work::Eval(eval), model);
+                spec.estimates = fleetune_estimate::estimate_work(&spec.work, &spec.model);
             }
             spec.inputs.extend(inputs);
             match known_job(state, &spec) {
@@ -169,6 +176,7 @@ fn known_sweep(state: &State, spec: &SweepSpec) -> Option<String> {
         known.phase == SweepPhase::Ended
             && known.spec.user == spec.user
             && known.spec.inputs == spec.inputs
+            && known.spec.dtype_for == spec.dtype_for
             && normalized(&known.spec.recipe) == normalized(&spec.recipe)
             && state.best_trial(known).and_then(|job| state.job(job)).is_some_and(Job::has_result)
     };

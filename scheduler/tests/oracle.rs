@@ -152,7 +152,8 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
         let best = takers.min_by_key(|i| {
             let capacity = &capacities[*i];
             let shared = capacity.slots_now < capacity.slots_max;
-            (shared, capacity.now, !keeps(capacity), Reverse(capacity.agent.speed), *i)
+            let tier = capacity.agent.offer.gpu.tier();
+            (shared, tier, !keeps(capacity), capacity.now, Reverse(capacity.agent.speed), *i)
         });
         if let Some(at) = best {
             let passing = takes(&capacities[at]).unwrap();

@@ -29,7 +29,13 @@ fn spec(sweep: &str) -> SweepSpec {
     let files = vec![Input { role: InputRole::Data, file: rows }];
     let inputs = SweepInputs { values: Default::default(), files, model: model() };
     let recipe = RecipeFile { max_steps: Some(90), test_split_size: Some(0.1), ..file(sweep) };
-    SweepSpec { name: "s".into(), user: "ann".into(), recipe, inputs: vec![inputs] }
+    SweepSpec {
+        name: "s".into(),
+        user: "ann".into(),
+        recipe,
+        inputs: vec![inputs],
+        dtype_for: None,
+    }
 }
 
 #[test]

@@ -32,6 +32,32 @@ pub struct Gpu {
     pub device: Device,
 }
 
+/// Speed class of a device, fastest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GpuTier {
+    /// Tensor cores multiply bf16: compute capability 8.0 and above, or unknown.
+    Fast,
+    /// No tensor cores for bf16: compute capability 6.1 to 7.5.
+    Slow,
+    /// The CPU computes.
+    Cpu,
+    /// There are no kernels for it.
+    Unusable,
+}
+
+impl GpuTier {
+    /// Returns the tier of an NVIDIA GPU with this compute capability.
+    #[must_use]
+    pub fn of(capability: (u32, u32)) -> Self {
+        match capability {
+            (8.., _) => Self::Fast,
+            (7, _) | (6, 1..) => Self::Slow,
+            _ => Self::Unusable,
+        }
+    }
+}
+
 /// Resources that an agent offers at the moment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Offer {
@@ -54,6 +80,9 @@ pub struct Offer {
     /// Availability for new jobs.
     #[serde(default)]
     pub availability: Availability,
+    /// Memory of the agent's machine; `None` for agents of releases 7ebb097 and 1ada988.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_memory_bytes: Option<ByteSize>,
 }
 
 impl Offer {
@@ -68,6 +97,7 @@ impl Offer {
             blobs_cached: BTreeSet::new(),
             share: None,
             availability: Availability::Available,
+            host_memory_bytes: None,
         }
     }
 
@@ -89,6 +119,15 @@ impl Offer {
 }
 
 impl Gpu {
+    /// Returns the speed class.
+    #[must_use]
+    pub fn tier(&self) -> GpuTier {
+        match self.device {
+            Device::Cpu => GpuTier::Cpu,
+            Device::Cuda => self.compute_capability.map_or(GpuTier::Fast, GpuTier::of),
+        }
+    }
+
     /// Returns the safety margin for memory that no estimate covers, such as allocator slack or a
     /// new desktop window: 4 % of the GPU, at most 512 MiB.
     #[must_use]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::recipe::Duration;
+use crate::recipe::{Duration, Quantization};
 use crate::{
     BlobHash, ByteSize, Device, Estimate, Input, InputRole, JobId, ModelSpec, Recipe, Requirements,
 };
@@ -17,10 +17,34 @@ pub struct MergeSpec {
 }
 
 /// Evaluation of a model on tasks. The model, the adapter if any, and the tasks are inputs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EvalSpec {
     /// Maximum number of tokens in a generated answer.
     pub max_new_tokens: u32,
+    /// Expected tokens of the longest task, without a generated answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task_tokens: Option<u32>,
+    /// Job whose result is evaluated. The coordinator takes `quantization` from it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result_of: Option<JobId>,
+    /// Storage of the base during the training that led to the result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quantization: Option<Quantization>,
+}
+
+impl EvalSpec {
+    /// Returns the storage of `model` on `device`. `None` on the CPU unless training quantised the
+    /// base: the weights then stay as their file stores them, and activations are f32.
+    #[must_use]
+    pub fn storage(&self, model: &ModelSpec, device: Device) -> Option<Quantization> {
+        match (device, model.stored) {
+            (Device::Cpu, _) => self.quantization.filter(|how| how.quantizes()),
+            (Device::Cuda, None) => self.quantization.or(Some(Quantization::Bfloat16)),
+            (Device::Cuda, Some(_)) => {
+                self.quantization.or(Some(Quantization::AsStored { bfloat16: true }))
+            }
+        }
+    }
 }
 
 /// Work of a job.
@@ -118,6 +142,15 @@ impl JobSpec {
         let rows = recipe.batching.micro_batch as u64 * recipe.batching.accumulation as u64;
         let tokens = steps.saturating_mul(rows).saturating_mul(recipe.data.max_length as u64);
         Some((u128::from(tokens) * u128::from(self.model.parameters()) / 1_000_000) as u64)
+    }
+
+    /// Returns the memory that the job needs on an agent's machine, beside that of the GPU.
+    #[must_use]
+    pub fn host_bytes_needed(&self) -> ByteSize {
+        match self.work {
+            Work::Merge(_) => self.vram_bytes_needed(Device::Cpu).unwrap_or_default(),
+            Work::Train { .. } | Work::Eval(_) => ByteSize(0),
+        }
     }
 
     /// Returns the minimum memory of the job on `device`.

@@ -16,6 +16,7 @@ mod availability;
 mod batch_change;
 mod bytes;
 pub mod compat;
+mod default_dtype;
 mod error;
 mod estimate;
 mod event;
@@ -33,6 +34,7 @@ pub mod model_spec;
 mod notify;
 mod order;
 pub mod peft;
+pub mod phase;
 mod pipeline;
 pub mod progress;
 mod ratio;
@@ -58,7 +60,7 @@ pub use estimate::{
 };
 pub use event::{BestEvaluation, FailureKind, StepMetrics, TrainSummary, TrainerEvent};
 pub use gguf::{GgufError, GgufHeader, GgufTensor, GgufType, GgufValue};
-pub use gpu::{Device, Gpu, Offer};
+pub use gpu::{Device, Gpu, GpuTier, Offer};
 pub use gpu_family::GpuFamily;
 pub use history::{
     Accuracy, AttemptEnd, AttemptRecord, AttemptStats, MeasuredBatch, Peak, PeakSource, quantile,

@@ -119,6 +119,15 @@ pub struct EvalOrder {
     pub max_new_tokens: usize,
     /// Output folder for the results.
     pub out: PathBuf,
+    /// Device that computes.
+    #[serde(default)]
+    pub device: Device,
+    /// Storage of the base; see [`EvalSpec::storage`](crate::EvalSpec::storage).
+    #[serde(default)]
+    pub quantization: Option<Quantization>,
+    /// Memory limit of the evaluation.
+    #[serde(default)]
+    pub memory_bytes_limit: Option<ByteSize>,
 }
 
 /// Form of the base weights in a merge, and storage type of the result.

@@ -21,6 +21,9 @@ pub struct SweepSpec {
     pub recipe: RecipeFile,
     /// Input files. A sweep over keys that name files has an entry for each combination of them.
     pub inputs: Vec<SweepInputs>,
+    /// Device that decides the data type of trials without one. The coordinator sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dtype_for: Option<crate::Device>,
 }
 
 /// Input files of the trials with certain values.

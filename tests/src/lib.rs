@@ -1,6 +1,7 @@
 //! Helpers for end-to-end tests: a sandbox of real processes, a throughput benchmark, and the paths
 //! of fixtures.
 
+pub mod lab;
 mod process;
 pub mod rate;
 mod sandbox;

@@ -97,16 +97,16 @@ impl Sandbox {
     }
 
     /// Starts or restarts an agent with additional options and environment variables, and waits
-    /// until it has joined.
+    /// until it has joined. The CPU computes unless the options have `--device`.
     ///
     /// # Panics
     /// If it does not join within 20 s.
     pub fn start_agent_with(&mut self, name: &str, options: &[&str], variables: &[(&str, &str)]) {
         let data = self.folder().join(name).display().to_string();
         let join = self.url();
-        let args =
-            ["agent", "--join", &join, "--name", name, "--device", "cpu", "--data-dir", &data];
-        let args = [&args[..], options].concat();
+        let args = ["agent", "--join", &join, "--name", name, "--data-dir", &data];
+        let device = if options.contains(&"--device") { &[][..] } else { &["--device", "cpu"] };
+        let args = [&args[..], device, options].concat();
         let log = self.folder().join(format!("{name}.log"));
         let process = Process::start_with(&self.program, &args, variables, log);
         self.agents.insert(name.to_owned(), process);

@@ -266,3 +266,37 @@ fn join_over_loopback_and_restart() {
         lab.wait_for("the agent to disconnect", |lab| (!connected(lab)).then_some(()));
     }
 }
+
+#[test]
+#[ignore = "needs iproute2, dpkg-deb, and root or user namespaces"]
+fn one_token_admits_a_workstation_whose_owner_may_pause_it() {
+    in_namespaces(join_and_pause);
+}
+
+fn join_and_pause() {
+    let mut lab = Lab::new(&["head", "box", "other"]);
+    lab.start("head", "coordinator --listen 0.0.0.0:7070");
+    lab.wait_for("the coordinator", |lab| lab.run("head", "agents").status.success().then_some(()));
+    let token = lab.json("head", "token create --agent")["token"].as_str().unwrap().to_owned();
+    let agent = format!("agent --join 10.77.0.1:7070 --token {token} --device cpu --vram 2GiB");
+    lab.start("box", &format!("{agent} --name box --gpu 0,1,2"));
+    let count = |lab: &Lab, state: &str| {
+        let is =
+            |it: &&Value| it["connected"] == true && it["offer"]["availability"]["state"] == state;
+        lab.json("head", "agents").as_array().unwrap().iter().filter(is).count()
+    };
+    lab.wait_for("three agents", |lab| (count(lab, "available") == 3).then_some(()));
+    lab.refused("other", &format!("{agent} --name box-3"), "already used by agent `box-0`");
+    lab.join("other");
+
+    // The machine has no login.
+    lab.json("box", "agent pause box");
+    lab.json("box", "agent resume box-1");
+    assert_eq!(count(&lab, "paused"), 2);
+    let credentials = credentials_of(&lab.home("other"), "other");
+    let error = tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = Client::connect_with("10.77.0.1:7070", credentials).unwrap();
+        client.pause(&"box-0".parse().unwrap(), false).await.unwrap_err()
+    });
+    assert_eq!(error.code, ErrorCode::Denied, "{error}");
+}

@@ -36,6 +36,19 @@ pub(super) fn find(nvml: &Nvml, choice: &GpuChoice) -> Result<GpuHandle, ProbeEr
     }
 }
 
+/// Returns all GPUs, and in place of a divided one its MIG instances.
+pub(super) fn all(nvml: &Nvml) -> Result<Vec<GpuChoice>, NvmlError> {
+    let of = |gpu: u32| match nvml.device_by_index(gpu).and_then(|device| instances(&device)) {
+        Ok(Some(parts)) => parts
+            .iter()
+            .map(|(instance, _)| GpuChoice::Instance { gpu, instance: *instance })
+            .collect(),
+        // Opening a GPU that does not respond reports its error.
+        Ok(None) | Err(_) => vec![GpuChoice::Index(gpu)],
+    };
+    Ok((0..nvml.device_count()?).flat_map(of).collect())
+}
+
 fn by_index(nvml: &Nvml, index: u32) -> Result<Device<'_>, ProbeError> {
     let count = nvml.device_count()?;
     if index >= count {

@@ -21,7 +21,7 @@ use std::ffi::OsStr;
 use std::path::Path;
 use std::process::Command;
 
-use fleetune_shared::{ByteSize, Device, Gpu, Offer};
+use fleetune_shared::{ByteSize, Device, Gpu, GpuTier, Offer};
 use nvml_wrapper::error::NvmlError;
 use thiserror::Error;
 use tracing::{info, warn};
@@ -51,6 +51,12 @@ pub enum ProbeError {
     /// The driver has fewer GPUs.
     #[error("gpu {index}: the driver reports {count} GPUs, numbered from 0; choose one with --gpu")]
     NoSuchGpu { index: u32, count: u32 },
+    /// `--gpu all` found nothing.
+    #[error("--gpu all: the driver reports no GPU, or {VISIBLE_DEVICES} hides all of them")]
+    NoneVisible,
+    /// A list names one GPU by its index and by its UUID.
+    #[error("--gpu: GPU {0} is named twice")]
+    NamedTwice(GpuChoice),
     /// The driver has no device with this UUID.
     #[error("--gpu {uuid}: the driver knows none of that name; it knows {there}")]
     NoSuchUuid {
@@ -167,6 +173,12 @@ impl Probe {
         if device == Device::Cuda {
             let name = probe.gpu.name.clone();
             check(probe.gpu_uuid()).map_err(|why| ProbeError::Unusable { name, why })?;
+            if probe.gpu.tier() == GpuTier::Slow {
+                info!(
+                    "GPU {} has no tensor cores for bfloat16; faster GPUs get jobs first",
+                    probe.gpu.name
+                );
+            }
         }
         Ok(probe)
     }
@@ -261,6 +273,14 @@ impl Probe {
         }
         Ok(GpuSnapshot { vram_bytes_foreign: foreign, ..usage.snapshot })
     }
+}
+
+/// Returns all GPUs and MIG instances of this machine.
+///
+/// # Errors
+/// There is no driver, or it does not answer.
+pub(crate) fn all_gpus() -> Result<Vec<GpuChoice>, ProbeError> {
+    Ok(find::all(&nvml::load(std::env::var_os(LIBRARY).as_deref())?)?)
 }
 
 /// Returns the name of the chosen GPU for CUDA. A UUID is preferred, because CUDA and `nvidia-smi`

@@ -17,7 +17,7 @@ use nvml_wrapper::enums::device::UsedGpuMemory;
 use nvml_wrapper::error::NvmlError;
 use nvml_wrapper::struct_wrappers::device::MemoryInfo;
 use nvml_wrapper::{Device, Nvml};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::ProbeError;
 use super::find::{GpuHandle, find};
@@ -65,15 +65,13 @@ pub(super) struct Usage {
 impl NvmlDevice {
     /// Loads the library and finds the selected device.
     pub(super) fn open(library: Option<&OsStr>, choice: &GpuChoice) -> Result<Self, ProbeError> {
-        let library = library.unwrap_or_else(|| OsStr::new(LIBRARY));
-        let nvml = Nvml::builder().lib_path(library).init().map_err(|error| {
-            let why = match error {
-                // The loader's message already contains the name of the library.
-                NvmlError::LibloadingError(error) => error.to_string(),
-                error => format!("{}: {error}", library.to_string_lossy()),
-            };
-            ProbeError::NoDriver { why }
-        })?;
+        let nvml = load(library)?;
+        if nvml.sys_driver_version().is_ok_and(|version| garbles_processes(&version)) {
+            warn!(
+                "this early 535 driver lists a GPU's processes wrongly, so jobs may stop for an owner \
+                 who is not there; upgrade it to 535.104 or later"
+            );
+        }
         let GpuHandle { uuid, whole_uuid } = find(&nvml, choice)?;
         let nvml = Arc::new(nvml);
         let xids = XidMonitor::listen(&nvml, &whole_uuid);
@@ -190,6 +188,26 @@ impl NvmlDevice {
     }
 }
 
+/// Loads the management library.
+pub(super) fn load(library: Option<&OsStr>) -> Result<Nvml, ProbeError> {
+    let library = library.unwrap_or_else(|| OsStr::new(LIBRARY));
+    Nvml::builder().lib_path(library).init().map_err(|error| {
+        let why = match error {
+            // The loader's message already contains the name of the library.
+            NvmlError::LibloadingError(error) => error.to_string(),
+            error => format!("{}: {error}", library.to_string_lossy()),
+        };
+        ProbeError::NoDriver { why }
+    })
+}
+
+/// Returns whether a driver of this version may return process records of another size, which makes
+/// all but the first unreadable (nvitop PR 79).
+fn garbles_processes(version: &str) -> bool {
+    let mut numbers = version.split('.').map(str::parse::<u32>);
+    matches!((numbers.next(), numbers.next()), (Some(Ok(535)), Some(Ok(..104))))
+}
+
 /// Returns the memory that processes can get: all except the driver's own, which nobody can free.
 fn allocatable(memory: &MemoryInfo) -> ByteSize {
     ByteSize(memory.total.saturating_sub(memory.reserved))
@@ -266,4 +284,15 @@ fn group_of(pid: u32) -> Option<u32> {
 fn is_foreign(pid: u32, trainers: &BTreeSet<u32>) -> bool {
     let exists = || Path::new(&format!("/proc/{pid}")).exists();
     !trainers.contains(&pid) && (trainers.is_empty() || exists())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_early_535_drivers_get_a_warning() {
+        let versions = ["535.54.03", "535.104.05", "525.60.13", "570.00", ""];
+        assert_eq!(versions.map(garbles_processes), [true, false, false, false, false]);
+    }
 }

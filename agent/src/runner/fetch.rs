@@ -1,22 +1,21 @@
 //! Prepares an attempt: fetches inputs and checkpoint, and writes the trainer's order.
 
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use fleetune_blobs::create_private;
 use fleetune_proto::client::{BlobSources, Peer};
 use fleetune_shared::{
-    Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, DataFiles, Device, EvalOrder,
+    Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, DataFiles, Device, EvalOrder, Input,
     InputRole, JobSpec, MergeOnto, MergeOrder, Source, TrainOrder, Work,
 };
-use tokio::time::timeout;
 
-use super::AttemptReporter;
+use super::progress::with_progress;
+use super::quantized_base::{self, QuantizedBase};
 use super::workspace::Workspace;
+use super::{AttemptReporter, RunnerContext};
 use crate::cache::{Cache, CacheError};
+use crate::host_memory::host_memory;
 use crate::order::{Order, OrderedWork};
 
 /// Request of the coordinator to start an attempt.
@@ -35,9 +34,6 @@ pub(crate) struct Start {
 
 /// Minimum size of files whose download is logged.
 const LOGGED_BYTES_MIN: u64 = 1 << 20;
-
-/// Interval between two progress messages for a file.
-const PROGRESS_EVERY: Duration = Duration::from_secs(30);
 
 impl Start {
     /// Returns the kind of the job's result.
@@ -64,96 +60,154 @@ impl Start {
 pub(super) async fn fetch(
     start: &Start,
     workspace: &Workspace,
-    cache: &Cache,
+    context: &RunnerContext,
     reporter: &AttemptReporter,
-    device: Device,
 ) -> Result<PathBuf, String> {
+    let (cache, device) = (&context.cache, context.device);
     let io = |error: std::io::Error| format!("{}: {error}", workspace.root().display());
     workspace.create().map_err(io)?;
     // The trainer can only write to folders that exist when it starts.
     create_private(&cache.tokens()).map_err(io)?;
-    for input in &start.spec.inputs {
-        let folder = workspace.path(folder_of(input.role));
-        let sources = start.blob_sources(input.file.blob);
-        link_files(&input.file, &folder, cache, reporter, CachePolicy::Keep(sources)).await?;
+    let fetcher = Fetcher { start, context, reporter };
+    let base = QuantizedBase::of(&start.spec, device);
+    let is_replaced = |input: &&Input| {
+        let replaced = base.iter().flat_map(|base| &base.replaced);
+        input.role == InputRole::Model && replaced.into_iter().any(|file| **file == input.file)
+    };
+    for input in start.spec.inputs.iter().filter(|input| !is_replaced(input)) {
+        fetcher
+            .link(&input.file, &workspace.path(folder_of(input.role)), CachePolicy::Keep)
+            .await?;
+    }
+    if let Some(base) = &base {
+        Box::pin(fetcher.link_quantized(base, workspace)).await?;
     }
     for file in start.checkpoint.iter().flat_map(|checkpoint| &checkpoint.files) {
-        link_files(file, &workspace.path("checkpoint"), cache, reporter, CachePolicy::Discard)
-            .await?;
+        fetcher.link(file, &workspace.path("checkpoint"), CachePolicy::Discard).await?;
     }
     let inputs = start.spec.inputs.len();
     let bytes: u64 = start.spec.inputs.iter().map(|input| input.file.bytes.0).sum();
     if bytes >= LOGGED_BYTES_MIN {
         reporter.log(format!("{inputs} input files in place, {}", ByteSize(bytes))).await;
     }
-
     let order = Order {
         agent_pid: std::process::id(),
-        memory_bytes_limit: start.vram_bytes_limit,
-        folders: Some(vec![workspace.root().to_owned(), cache.tokens()]),
+        memory_bytes_limit: match (&start.spec.work, device) {
+            // A merge has no reservation on a GPU, because the CPU computes it.
+            (Work::Merge(_), Device::Cuda) => host_memory().unwrap_or(ByteSize(u64::MAX)),
+            _ => start.vram_bytes_limit,
+        },
+        folders: Some(vec![workspace.out(), cache.tokens()]),
+        inputs: Some(workspace.root().to_owned()),
         work: work(start, workspace, cache, device),
     };
     let path = workspace.path("order.json");
-    let text = serde_json::to_vec_pretty(&order).map_err(|error| format!("order: {error}"))?;
-    std::fs::write(&path, text).map_err(io)?;
+    order.write(&path).map_err(io)?;
     Ok(path)
 }
 
 /// Use of the cache for a file. Only files that stay in the cache can come from other agents.
+#[derive(Clone, Copy)]
 enum CachePolicy {
-    Keep(BlobSources),
+    Keep,
     Discard,
 }
 
-async fn link_files(
-    file: &ArtifactFile,
-    folder: &Path,
-    cache: &Cache,
-    reporter: &AttemptReporter,
-    keep: CachePolicy,
-) -> Result<(), String> {
-    let (kept, mut sources) = match keep {
-        CachePolicy::Keep(sources) => (true, sources),
-        CachePolicy::Discard => (false, BlobSources::default()),
-    };
-    let done = Arc::default();
-    let linking = async {
-        loop {
-            let linked = if kept {
-                cache.link_cached(file, folder, &mut sources, &done).await
-            } else {
-                cache.link_uncached(file, folder, &mut sources, &done).await
-            };
-            match linked {
-                Err(CacheError::Client { source, .. }) if reporter.should_retry(&source).await => {}
-                linked => break linked.map_err(|error| error.to_string()),
-            }
-        }
-    };
-    let linked = with_progress(linking, file, &done, reporter).await;
-    for failure in &sources.failures {
-        reporter.log(format!("{}: {failure}", file.name)).await;
-    }
-    if file.bytes.0 >= LOGGED_BYTES_MIN && !sources.is_empty() {
-        reporter.log(format!("{}: {sources}", file.name)).await;
-    }
-    linked
+/// Provider of one attempt's files.
+struct Fetcher<'a> {
+    start: &'a Start,
+    context: &'a RunnerContext,
+    reporter: &'a AttemptReporter,
 }
 
-/// Logs the progress of a long download or verification in the job's log.
-async fn with_progress<T>(
-    work: impl Future<Output = T>,
-    file: &ArtifactFile,
-    done: &AtomicU64,
-    reporter: &AttemptReporter,
-) -> T {
-    let mut work = pin!(work);
-    loop {
-        if let Ok(ended) = timeout(PROGRESS_EVERY, &mut work).await {
-            return ended;
+impl Fetcher<'_> {
+    /// Links a verified file into `folder`, after downloading it if necessary.
+    async fn link(
+        &self,
+        file: &ArtifactFile,
+        folder: &Path,
+        policy: CachePolicy,
+    ) -> Result<(), String> {
+        let (RunnerContext { cache, client, .. }, reporter) = (self.context, self.reporter);
+        let mut sources = match policy {
+            CachePolicy::Keep => self.start.blob_sources(file.blob),
+            CachePolicy::Discard => BlobSources::default(),
+        };
+        let from = &mut sources;
+        let linking = |done| async move {
+            loop {
+                let linked = match policy {
+                    CachePolicy::Keep => cache.link_cached(client, file, folder, from, &done).await,
+                    CachePolicy::Discard => {
+                        cache.link_uncached(client, file, folder, from, &done).await
+                    }
+                };
+                match linked {
+                    Err(CacheError::Client { source, .. })
+                        if reporter.should_retry(&source).await => {}
+                    linked => break linked.map_err(|error| error.to_string()),
+                }
+            }
+        };
+        let name = format!("fetching and verifying {}", file.name);
+        let linked = with_progress(reporter, (&name, file.bytes.0), linking).await;
+        for failure in &sources.failures {
+            reporter.log(format!("{}: {failure}", file.name)).await;
         }
-        let done = ByteSize(done.load(Ordering::Relaxed));
-        reporter.log(format!("{}: {done} of {} verified", file.name, file.bytes)).await;
+        if file.bytes.0 >= LOGGED_BYTES_MIN && !sources.is_empty() {
+            reporter.log(format!("{}: {sources}", file.name)).await;
+        }
+        linked
+    }
+
+    /// Puts the quantised base into the model's folder: from the cache, or computed now. If it
+    /// cannot be computed, the folder gets the original weights, and the trainer quantises them or
+    /// reports what is wrong with them.
+    async fn link_quantized(
+        &self,
+        base: &QuantizedBase<'_>,
+        workspace: &Workspace,
+    ) -> Result<(), String> {
+        let (cache, reporter) = (&self.context.cache, self.reporter);
+        let model = workspace.path(folder_of(InputRole::Model));
+        let file = &model.join(quantized_base::FILE);
+        let waiting = ("waiting for another job that prepares this base", 0);
+        let derived = &with_progress(reporter, waiting, |_| cache.derived(base.key)).await;
+        if let Some((blob, bytes)) = derived.find().map_err(|error| error.to_string())? {
+            let link = |done| async move { derived.link(blob, file, &done).await };
+            let linked =
+                with_progress(reporter, ("verifying the quantised base", bytes), link).await;
+            if linked.map_err(|error| error.to_string())? {
+                base.replaced.iter().for_each(|file| cache.list(file));
+                reporter
+                    .log(format!("the quantised base is in the cache, {}", ByteSize(bytes)))
+                    .await;
+                return Ok(());
+            }
+        }
+        let folder = workspace.path("quantize");
+        let io = |error: std::io::Error| format!("{}: {error}", folder.display());
+        for source in base.replaced.iter().chain([&base.config]) {
+            self.link(source, &folder.join("model"), CachePolicy::Keep).await?;
+        }
+        let computed = base.compute(&folder, file, self.context, reporter).await;
+        if let Err(why) = &computed {
+            reporter.log(format!("the quantised base is not cached: {why}")).await;
+            for name in base.replaced.iter().map(|source| source.name.as_str()) {
+                crate::cache::link(&folder.join("model").join(name), &model.join(name))
+                    .map_err(io)?;
+            }
+        }
+        // The cache can remove the original weights only if no job has a link to them.
+        fs::remove_dir_all(&folder).map_err(io)?;
+        if computed.is_ok() {
+            let bytes = fs::metadata(file).map_err(io)?.len();
+            let store = |done| async move { derived.store(file, &done).await };
+            let stored =
+                with_progress(reporter, ("hashing the quantised base", bytes), store).await;
+            stored.map_err(|error| error.to_string())?;
+        }
+        Ok(())
     }
 }
 
@@ -190,6 +244,9 @@ fn work(start: &Start, workspace: &Workspace, cache: &Cache, device: Device) -> 
             data: data.iter().next().cloned().unwrap_or_default(),
             max_new_tokens: eval.max_new_tokens as usize,
             out: workspace.out(),
+            device,
+            quantization: eval.storage(&start.spec.model, device),
+            memory_bytes_limit: Some(start.vram_bytes_limit),
         }),
         Work::Train { recipe } => OrderedWork::Train(Box::new(TrainOrder {
             recipe: (**recipe).clone(),

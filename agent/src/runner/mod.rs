@@ -15,6 +15,8 @@ mod fetch;
 mod lines;
 mod outcome;
 mod process;
+mod progress;
+mod quantized_base;
 mod reporter;
 mod uploader;
 mod workspace;
@@ -35,6 +37,7 @@ use crate::attempt::AttemptId;
 use crate::blocking::blocking;
 use crate::cache::Cache;
 use lines::Throttle;
+use progress::{shows_progress, with_progress};
 use reporter::{AttemptReporter, DeliveryError};
 use uploader::{CheckpointUploader, PendingCheckpoint};
 
@@ -193,8 +196,7 @@ impl Attempt {
         info!("attempt {}: fetching inputs of {}", self.reporter.id, start.spec.name);
         let mut control = self.control.clone();
         let context = Arc::clone(&self.context);
-        let fetching =
-            fetch::fetch(&start, &self.workspace, &context.cache, &self.reporter, context.device);
+        let fetching = fetch::fetch(&start, &self.workspace, &context, &self.reporter);
         tokio::select! {
             release = release_requested(&mut control) => Stage::Releasing(release.why),
             fetched = fetching => match fetched {
@@ -356,7 +358,10 @@ impl Attempt {
             Ok((folder, names)) if names.is_empty() => {
                 Err(DeliveryError(format!("{}: the trainer left no result", folder.display())))
             }
-            Ok((folder, names)) => self.reporter.publish(&folder, &names, finished).await,
+            Ok((folder, names)) => {
+                let publish = |_| self.reporter.publish(&folder, &names, finished);
+                with_progress(&self.reporter, ("uploading the result", 0), publish).await
+            }
             Err(error) => {
                 Err(DeliveryError(format!("{}: {error}", self.workspace.out().display())))
             }
@@ -421,19 +426,6 @@ impl TrainerListener<'_> {
         for line in self.throttle.admit(line, Instant::now()) {
             self.reporter.log(line).await;
         }
-    }
-}
-
-/// Returns whether `output` shows progress of the trainer. `units` contains the last value of the
-/// progress counter.
-fn shows_progress(output: &TrainerOutput, units: &mut Option<u64>) -> bool {
-    match output {
-        TrainerOutput::Event(event) => match **event {
-            TrainerEvent::Progress { units: now } => units.replace(now) != Some(now),
-            _ => true,
-        },
-        // A trainer in an endless loop can also print lines.
-        TrainerOutput::Line(_) => false,
     }
 }
 

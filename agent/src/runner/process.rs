@@ -156,6 +156,11 @@ impl Process {
         }
     }
 
+    /// Waits for the end of the process.
+    pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
+        self.child.wait().await
+    }
+
     /// Asks the trainer to write a checkpoint and exit.
     pub(crate) async fn request_stop(&mut self) {
         if let Some(mut stdin) = self.stdin.take() {

@@ -5,9 +5,11 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use fleetune_agent::{
-    AgentError, GpuChoice, GpuSettings, Settings, ShareSettings, VISIBLE_DEVICES,
+    AgentError, GpuChoice, GpuSelection, GpuSettings, Settings, ShareSettings, VISIBLE_DEVICES,
 };
+use fleetune_proto::ErrorCode;
 use fleetune_proto::tls::{Token, TokenKind};
+use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, ByteSize};
 use serde_json::{Value, json};
 
@@ -16,7 +18,9 @@ use super::owner::OwnerArgs;
 use crate::Failure;
 use crate::context::{Context, block_on, block_on_one_thread};
 use crate::failure::REFUSED;
-use crate::fleet::{data_folder, init_service, shutdown_signal};
+use crate::fleet::{
+    FolderLink, coordinator_folder, data_folder, init_service, local_rosters, shutdown_signal,
+};
 use crate::output::{AgentList, Show, Style};
 
 /// Offers a GPU to a fleet until it is stopped: this machine's own, or a declared one, for which
@@ -47,12 +51,12 @@ pub(crate) struct Agent {
 enum Action {
     /// Have an agent's jobs write checkpoints and stop at once; it gets no jobs until it is resumed
     Pause {
-        /// The agent's name
+        /// The agent's name; on a workstation itself, its name stands for all its agents
         name: AgentName,
     },
     /// Give an agent jobs again that is paused, or in backoff after machine faults
     Resume {
-        /// The agent's name
+        /// The agent's name; on a workstation itself, its name stands for all its agents
         name: AgentName,
     },
     /// Let an agent finish its jobs and give it no new ones
@@ -85,11 +89,12 @@ pub(crate) struct GpuArgs {
     /// Name of a declared GPU, such as "RTX 3080"; a known name sets its memory size
     #[arg(long, value_name = "NAME", alias = "card")]
     gpu_name: Option<String>,
-    /// Index of the GPU in nvidia-smi; 0:1 is MIG instance 1 of GPU 0, and a UUID works too
-    /// [default: the first in CUDA_VISIBLE_DEVICES, or 0]
+    /// Index of the GPU in nvidia-smi; 0:1 is MIG instance 1 of GPU 0, and a UUID works too. A list
+    /// such as 0,2 or `all` starts one agent for each GPU, named NAME-0 and so on [default: the
+    /// first in CUDA_VISIBLE_DEVICES, or 0]
     #[arg(long, value_name = "N|N:M|UUID")]
     #[expect(clippy::doc_markdown, reason = "it is help text")]
-    gpu: Option<GpuChoice>,
+    gpu: Option<GpuSelection>,
     /// Maximum number of jobs on the GPU at once [default: 1 on a GPU, as many as fit on a declared
     /// one]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..), alias = "max-jobs-per-card")]
@@ -124,7 +129,7 @@ impl GpuArgs {
         };
         let vram = match (self.vram, &self.gpu_name) {
             (None, Some(gpu)) if self.device == DeviceArg::Cpu => {
-                Some(super::estimate::known_gpu(gpu)?.vram_bytes_total)
+                Some(super::estimate::nominal_memory(gpu)?)
             }
             (vram, _) => vram,
         };
@@ -132,34 +137,40 @@ impl GpuArgs {
             .map_err(|error| Failure::new("io", format!("this program's own path: {error}")))?;
         settings.cache_bytes_max = self.cache_size;
         settings.program = self.trainer.clone().unwrap_or(settings.program);
+        let gpu = match &self.gpu {
+            Some(GpuSelection::List(list)) if list.len() == 1 => list[0].clone(),
+            Some(several) => {
+                settings.workstation = Some(several.clone());
+                GpuChoice::default()
+            }
+            None => match (first_visible_gpu(), self.device, vram) {
+                // The CPU computes, so no GPU needs to be visible.
+                (Err(_), DeviceArg::Cpu, _) | (Err(_), DeviceArg::Auto, Some(_)) => {
+                    GpuChoice::default()
+                }
+                (first, ..) => first?,
+            },
+        };
         settings.gpu = GpuSettings {
             device: self.device.into(),
             vram,
             name: self.gpu_name.clone(),
-            gpu: self.choice(vram.is_some())?,
+            gpu,
             max_jobs: self.max_jobs_per_gpu,
             labels: self.labels.iter().cloned().collect(),
         };
         settings.owner = self.owner.policy();
         Ok(settings)
     }
+}
 
-    /// Returns the GPU given with `--gpu`, or else the first that this process may use.
-    fn choice(&self, is_declared: bool) -> Result<GpuChoice, Failure> {
-        let computes =
-            self.device == DeviceArg::Cuda || (self.device != DeviceArg::Cpu && !is_declared);
-        let (None, Some(list)) = (&self.gpu, std::env::var_os(VISIBLE_DEVICES)) else {
-            return Ok(self.gpu.clone().unwrap_or_default());
-        };
-        match GpuChoice::first_visible(&list.to_string_lossy()) {
-            Ok(choice) => Ok(choice),
-            Err(_) if !computes => Ok(GpuChoice::default()),
-            Err(_) => {
-                let why = format!("{VISIBLE_DEVICES} is `{}`, which names no GPU", list.display());
-                Err(Failure::usage(&why).hint("unset it, or choose a GPU with --gpu"))
-            }
-        }
-    }
+/// Returns the first GPU that this process may use.
+pub(super) fn first_visible_gpu() -> Result<GpuChoice, Failure> {
+    let Some(list) = std::env::var_os(VISIBLE_DEVICES) else { return Ok(GpuChoice::default()) };
+    GpuChoice::first_visible(&list.to_string_lossy()).map_err(|_| {
+        let why = format!("{VISIBLE_DEVICES} is `{}`, which names no GPU", list.display());
+        Failure::usage(&why).hint("unset it, or choose a GPU with --gpu")
+    })
 }
 
 /// Trims and validates a label.
@@ -206,17 +217,18 @@ impl Agent {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         match self.other {
             Some(other) => block_on(async {
-                let client = context.client()?;
-                let agent = match other {
-                    Action::Drain { name, undo } => client.drain(&name, !undo).await?,
-                    Action::Pause { name } => client.pause(&name, true).await?,
-                    Action::Resume { name } => client.pause(&name, false).await?,
+                let agents = match other {
+                    Action::Drain { name, undo } => {
+                        vec![context.client()?.drain(&name, !undo).await?]
+                    }
+                    Action::Pause { name } => pause(context, &name, true).await?,
+                    Action::Resume { name } => pause(context, &name, false).await?,
                     Action::Forget { name } => {
-                        client.forget_agent(&name).await?;
+                        context.client()?.forget_agent(&name).await?;
                         return context.output.show(&Forgotten(name));
                     }
                 };
-                context.output.show(&AgentList::new(&[agent]))
+                context.output.show(&AgentList::new(&agents))
             }),
             None => {
                 if self.token.as_ref().is_some_and(|token| token.kind == TokenKind::User) {
@@ -227,6 +239,8 @@ impl Agent {
                 let join = self.join.as_deref().unwrap_or(&context.coordinator);
                 let mut settings = self.gpu.settings(join)?;
                 settings.token = self.token;
+                settings.coordinator_dir = coordinator_folder(join);
+                let _link = FolderLink::of_agent(&settings.name, &settings.data_dir);
                 settings.share =
                     self.share.map(|listen| ShareSettings { listen, advertised: self.share_as });
                 block_on_one_thread(async {
@@ -237,6 +251,33 @@ impl Agent {
             }
         }
     }
+}
+
+/// Pauses or resumes an agent, or all agents of a workstation on this machine. An agent on this
+/// machine is asked for with its own certificate, so that its owner needs no login.
+async fn pause(
+    context: &Context,
+    name: &AgentName,
+    paused: bool,
+) -> Result<Vec<AgentView>, Failure> {
+    let mut own = Vec::new();
+    for roster in local_rosters()?.iter().filter(|roster| context.may_mean(&roster.address)) {
+        own.extend(roster.clients(name).map_err(to_failure)?);
+    }
+    if own.is_empty() {
+        return Ok(vec![context.client()?.pause(name, paused).await?]);
+    }
+    let mut agents = Vec::new();
+    for (name, client) in own {
+        agents.push(match (client.pause(&name, paused).await, context.client()) {
+            // Coordinators of the releases take it only from an admin.
+            (Err(error), Ok(user)) if error.code == ErrorCode::Denied => {
+                user.pause(&name, paused).await?
+            }
+            (answer, _) => answer?,
+        });
+    }
+    Ok(agents)
 }
 
 /// Result of removing an agent.

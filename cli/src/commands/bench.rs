@@ -75,9 +75,9 @@ impl Bench {
             let vocab_size = fleetune_model::spec_of(&self.model)?.vocab_size;
             write_rows(&synthetic, &recipe.objective, rows, self.seq as usize, vocab_size)?;
         }
-        let planned = ResolvedRecipe::new(&disk, recipe)?;
-        let mut order =
-            planned.order(work.path().join("out"), self.device.resolve(&context.output))?;
+        let device = self.device.resolve(&context.output);
+        let planned = ResolvedRecipe::new(&disk, recipe)?.for_device(device)?;
+        let mut order = planned.order(work.path().join("out"), device)?;
         // A token cache from an earlier run would hide the time for tokenising.
         order.data.cache = None;
         let name = order.recipe.name.clone();

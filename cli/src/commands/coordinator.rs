@@ -13,7 +13,7 @@ use super::remove::positive_duration;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{
-    RunningCoordinator, SERVICE_FOLDER, data_folder, init_service, shutdown_signal,
+    FolderLink, RunningCoordinator, SERVICE_FOLDER, data_folder, init_service, shutdown_signal,
 };
 use crate::output::{Show, Style, Table};
 
@@ -95,6 +95,7 @@ impl Coordinator {
         };
         let settings = self.args.settings(folder);
         let _note = RunningCoordinator::announce(&settings);
+        let _link = FolderLink::of_coordinator(settings.listen.port(), &settings.data_dir);
         let output = &context.output;
         let ready = |address: SocketAddr| {
             if address.ip().is_loopback() {

@@ -86,14 +86,19 @@ impl Eval {
     /// Submits the evaluation of a job's result.
     async fn run_in_fleet(&self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
-        Task::read_file(&self.data, usize::MAX)?;
+        let task_tokens = Some(Task::tokens_of_longest(&Task::read_file(&self.data, usize::MAX)?));
         let selector = self.job.ok_or_else(|| Failure::usage("give --model or --job"))?;
         let id = selector.resolve_one(&client).await?;
         let (job, artifact) = result_of(&client, id).await?;
         let inputs = artifact.as_inputs(&job.inputs);
         let rows = [InputFile::new(InputRole::Data, self.data.clone(), None)?];
         let max_new_tokens = u32::try_from(self.max_new_tokens).unwrap_or(u32::MAX);
-        let work = Work::Eval(EvalSpec { max_new_tokens });
+        let work = Work::Eval(EvalSpec {
+            max_new_tokens,
+            task_tokens,
+            result_of: Some(id),
+            quantization: None,
+        });
         let submitted = upload_and_submit(&client, async |client| {
             let rows = upload(client, &rows, &mut HashMap::new(), output).await?;
             Ok(vec![JobSpec {

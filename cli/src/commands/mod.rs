@@ -143,6 +143,21 @@ impl Command {
                 | Self::Import(_)
         )
     }
+
+    /// Returns whether the command may load a model in this process.
+    pub(crate) fn computes(&self) -> bool {
+        matches!(
+            self,
+            Self::Bench(_)
+                | Self::Merge(_)
+                | Self::MergeModels(_)
+                | Self::Export(_)
+                | Self::Generate(_)
+                | Self::Chat(_)
+                | Self::Eval(_)
+                | Self::Selftest(_)
+        )
+    }
 }
 
 /// Runs a command.

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::{FollowMode, follow, upload_and_submit, with_user};
+use crate::fleet::{FollowMode, fleet_device, follow, upload_and_submit, with_user};
 use crate::hub::ModelFiles;
 use crate::output::{
     Colour, EstimateReport, ExplanationReport, JobCard, Mode, Show, Style, Table, sanitize,
@@ -70,7 +70,10 @@ impl Submit {
         }
         let had_sweep = disk.file.sweep.is_some();
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
-        planned.announce(output);
+        // The coordinator decides the data type. This is what it is expected to decide.
+        let device = fleet_device(context, &planned.recipe).await;
+        let expected = planned.clone().for_device(device.unwrap_or(Device::Cuda))?;
+        expected.announce(output);
         if !self.skip_check {
             super::data::check_before_submit(&planned, output)?;
         }
@@ -79,7 +82,7 @@ impl Submit {
             let mut spec = planned.job(Vec::new())?;
             spec.user = self.user.unwrap_or(spec.user);
             let fleet = request_plan(context, &spec).await?;
-            return output.show(&Plan { planned: &planned, files: &files, fleet });
+            return output.show(&Plan { planned: &expected, files: &files, fleet });
         }
         if had_sweep {
             output

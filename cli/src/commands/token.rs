@@ -35,7 +35,7 @@ pub(crate) struct Create {
     /// Admit this user; an earlier token of the same user stops working
     #[arg(long, value_name = "NAME", group = "who")]
     user: Option<UserName>,
-    /// Number of agents that can join with the token
+    /// Number of machines that can join with the token
     #[arg(long, value_name = "COUNT", default_value_t = 1, conflicts_with = "user", value_parser = clap::value_parser!(u32).range(1..))]
     uses: u32,
     /// Time within which the agent must join, such as 15m or 2h

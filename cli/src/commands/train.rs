@@ -47,12 +47,17 @@ impl Train {
             return super::preview::preview(&planned, rows, context);
         }
         let Some(out) = self.out else { return Err(Failure::usage("--out is missing")) };
-        planned.announce(&context.output);
-        let mut order = planned.order(out.clone(), self.device.resolve(&context.output))?;
-        order.resume_from = self.resume.map(|from| match from.as_str() {
+        let resume_from = self.resume.map(|from| match from.as_str() {
             "latest" => out.clone(),
             _ => PathBuf::from(from),
         });
+        let device = self.device.resolve(&context.output);
+        let planned = match fleetune_train::resumed_recipe(resume_from.as_deref())? {
+            Some(begun) => planned.resuming(&begun)?,
+            None => planned.for_device(device)?,
+        };
+        planned.announce(&context.output);
+        let order = TrainOrder { resume_from, ..planned.order(out.clone(), device)? };
         let mut watcher = Watcher::new(&context.output, &order.recipe.name);
         let summary = watcher.follow(order)?;
         watcher.progress.clear();

@@ -9,10 +9,11 @@ use super::coordinator::CoordinatorArgs;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{
-    LocalAgent, LocalCoordinator, RunningCoordinator, data_folder, init_service, shutdown_signal,
+    FolderLink, LocalAgent, LocalCoordinator, RunningCoordinator, data_folder, init_service,
+    shutdown_signal,
 };
 
-/// Runs a coordinator and an agent in one process, for a single workstation.
+/// Runs a coordinator and agents in one process, for a single workstation.
 #[derive(Debug, Args)]
 pub(crate) struct Up {
     #[command(flatten)]
@@ -35,6 +36,8 @@ impl Up {
         }
         let settings = self.coordinator.settings(of("coordinator")?);
         let _note = RunningCoordinator::announce(&settings);
+        let folder = settings.data_dir.clone();
+        let _link = FolderLink::of_coordinator(settings.listen.port(), &folder);
         block_on_to_the_end(async {
             let mut coordinator = LocalCoordinator::start(settings).await?;
             let address = coordinator.address();
@@ -43,6 +46,8 @@ impl Up {
             ));
             let mut settings = gpu.settings(&address)?;
             settings.token = coordinator.join_token().await?;
+            settings.coordinator_dir = Some(folder);
+            let _link = FolderLink::of_agent(&settings.name, &settings.data_dir);
             let mut agent = LocalAgent::start(settings);
             let ended = tokio::select! {
                 () = shutdown_signal() => Ok(()),

@@ -3,7 +3,7 @@
 use fleetune_proto::client::WatchEvent;
 use fleetune_proto::{Client, ClientError};
 use fleetune_shared::view::{JobPhase, JobView};
-use fleetune_shared::{JobId, StepMetrics};
+use fleetune_shared::{JobId, StepMetrics, phase};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -14,7 +14,7 @@ use crate::output::{Output, Progress, iso, sanitize, sanitize_line};
 /// Output while a job runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FollowMode {
-    /// A progress bar.
+    /// A progress bar, and the progress of long phases such as loading.
     Progress,
     /// Every step and every log line, on stdout.
     Everything,
@@ -27,7 +27,7 @@ pub(crate) async fn follow(
     how: FollowMode,
     output: &Output,
 ) -> Result<(JobView, Vec<f64>), Failure> {
-    let mut watch = client.watch(id, how == FollowMode::Everything);
+    let mut watch = client.watch(id, true);
     let mut progress = Progress::steps(output, &format!("job {id}"));
     let mut losses = Vec::new();
     let mut job: Option<JobView> = None;
@@ -69,6 +69,14 @@ pub(crate) async fn follow(
                 }
                 if let Some(total) = job.as_ref().and_then(|j| j.steps_total) {
                     progress.at(metrics.step, total, &format_metrics(&metrics));
+                }
+            }
+            Some(WatchEvent::Log(line)) if how == FollowMode::Progress => {
+                let has_ended = job.as_ref().is_some_and(|job| job.phase.is_final());
+                if let Some(text) =
+                    line.text.strip_prefix(phase::LINE_PREFIX).filter(|_| !has_ended)
+                {
+                    progress.note(&format!("job {id}: {}", sanitize_line(text)));
                 }
             }
             Some(WatchEvent::Log(line)) => {

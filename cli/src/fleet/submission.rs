@@ -1,12 +1,16 @@
 //! Submission of jobs.
 
+use std::time::Duration;
+
 use fleetune_proto::client::Outcome;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::view::Explanation;
-use fleetune_shared::{JobId, JobSpec, RequestId};
+use fleetune_shared::{Device, JobId, JobSpec, Recipe, RequestId};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use crate::Failure;
+use crate::context::Context;
 use crate::output::{Refusals, Show, Style, sanitize_line};
 
 use super::user::own_user;
@@ -49,6 +53,22 @@ pub(crate) async fn with_uploads<T>(
             return submitted;
         }
     }
+}
+
+/// Time to wait for the list of a fleet's GPUs, which only decides about a note.
+const LIST_WITHIN: Duration = Duration::from_secs(1);
+
+/// Returns the device whose default data type the coordinator will give a recipe; `None` if it does
+/// not answer. Warns if the fleet has no agent yet.
+pub(crate) async fn fleet_device(context: &Context, recipe: &Recipe) -> Option<Device> {
+    let client = context.client().ok().filter(|_| !recipe.file().names_dtype())?;
+    let agents = timeout(LIST_WITHIN, client.agents()).await.ok()?.ok()?;
+    if agents.is_empty() {
+        context.output.note(
+            "the fleet has no agent yet, so the job computes in float32; for a GPU, set `dtype: bfloat16`",
+        );
+    }
+    Some(recipe.requirements.device_among(agents.iter().map(|agent| &agent.offer)))
 }
 
 /// Sets the user of a job for fair share, unless it is given or the coordinator identifies users

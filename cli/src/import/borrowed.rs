@@ -95,7 +95,7 @@ fn precision(t: &mut Translation<'_>) {
         if is_off(&value) || value == "false" || t.recipe.contains_key("dtype") {
             t.ignored.push(key.into());
         } else if t.is_full() {
-            t.warn(format!("`{key}` leaves full fine-tuning in float32; `dtype: bfloat16` trains 16-bit weights"));
+            t.warn(format!("`{key}` is ignored: full fine-tuning trains weights in the data type `dtype`, by default bfloat16 on a GPU and float32 on the CPU"));
         } else {
             t.set("dtype", "bfloat16");
             t.warn(format!("`{key}` is read as `dtype: bfloat16`"));

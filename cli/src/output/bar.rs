@@ -75,6 +75,14 @@ impl Progress {
         }
     }
 
+    /// Returns the time until the next line. A transfer gets its first one sooner.
+    fn pause(&self) -> std::time::Duration {
+        match (&self.unit, self.last_printed_done) {
+            (Unit::Bytes, None) => std::time::Duration::from_secs(2),
+            _ => PAUSE,
+        }
+    }
+
     /// Updates the progress.
     pub(crate) fn at(&mut self, done: u64, total: u64, message: &str) {
         match &self.bar {
@@ -85,7 +93,7 @@ impl Progress {
             }
             None if self.output.mode == Mode::Table
                 && self.last_printed_done != Some(done)
-                && (self.last_printed.elapsed() >= PAUSE || done == total) =>
+                && (self.last_printed.elapsed() >= self.pause() || done == total) =>
             {
                 self.last_printed = std::time::Instant::now();
                 self.last_printed_done = Some(done);

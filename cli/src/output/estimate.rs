@@ -1,7 +1,7 @@
 //! `fleetune estimate`: memory of a job by category, and the GPUs on which it fits.
 
 use fleetune_estimate::{EstimateInterval, Fit, Headroom};
-use fleetune_shared::{ByteSize, Estimate};
+use fleetune_shared::{ByteSize, Estimate, GpuTier};
 use serde_json::{Value, json};
 
 use super::bar::bar;
@@ -54,9 +54,15 @@ fn left(fit: &Fit, needed: ByteSize) -> String {
     }
 }
 
+fn verdict(fit: &Fit) -> String {
+    let is_slow = fit.headroom != Headroom::No && fit.gpu.tier() == GpuTier::Slow;
+    format!("{}{}", fit.headroom.as_str(), if is_slow { ", slow" } else { "" })
+}
+
 /// Returns the recipe keys to change, or a note that no change is sufficient.
 fn changes(fit: &Fit) -> String {
     match (&fit.changes, fit.headroom) {
+        _ if fit.gpu.tier() == GpuTier::Unusable => "none: the GPU is too old".into(),
         (_, Headroom::Comfortable | Headroom::Tight) => String::new(),
         (None, Headroom::No) => "no change is sufficient".into(),
         (Some(changes), Headroom::No) => {
@@ -87,7 +93,7 @@ impl Show for EstimateReport {
                 fit.gpu.vram_bytes_total.to_string().into(),
                 fit.gpu.usable().to_string().into(),
                 left(fit, needed).into(),
-                Field::new(fit.headroom.as_str(), colour),
+                Field::new(verdict(fit), colour),
                 most(fit.length).into(),
                 most(fit.rows).into(),
             ];
@@ -104,13 +110,17 @@ impl Show for EstimateReport {
                 self.useful
             );
         }
-        let caption = "longest: tokens of a row; rows: of a micro-batch; each with all other settings unchanged";
+        let mut caption = "longest: tokens of a row; rows: of a micro-batch; each with all other settings unchanged".to_owned();
+        if self.fits.iter().any(|fit| fit.gpu.tier() == GpuTier::Slow) {
+            caption +=
+                "\nslow: no tensor cores for bfloat16; expect steps to take several times as long";
+        }
         format!(
             "{}\n{}\n\n{memory}\n\n{}\n\n{}",
             style.paint(Colour::Strong, &sanitize_line(&self.name)),
             style.paint(Colour::Quiet, &sanitize_line(&self.about)),
             gpus.text("no GPUs"),
-            style.paint(Colour::Quiet, caption)
+            style.paint(Colour::Quiet, &caption)
         )
     }
 
@@ -126,6 +136,7 @@ impl Show for EstimateReport {
                 "vram_bytes_usable": fit.gpu.usable(),
                 "fits": fit.headroom != Headroom::No,
                 "verdict": fit.headroom,
+                "tier": fit.gpu.tier(),
                 "max_length_fits": fit.length,
                 "micro_batch_fits": fit.rows,
                 "changes_to_fit": changes,

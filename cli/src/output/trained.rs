@@ -18,9 +18,9 @@ pub(crate) fn trained_part(recipe: &Recipe, spec: &ModelSpec, part: &TrainedPart
     };
     let base = match recipe.quantization {
         Quantization::FourBit(_) => " on a 4-bit base",
-        Quantization::EightBit => " on an 8-bit base",
-        Quantization::AsStored if spec.stored.is_some() => " on a quantised base",
-        Quantization::AsStored | Quantization::Float32 | Quantization::Bfloat16 => "",
+        Quantization::EightBit { .. } => " on an 8-bit base",
+        Quantization::AsStored { .. } if spec.stored.is_some() => " on a quantised base",
+        Quantization::AsStored { .. } | Quantization::Float32 | Quantization::Bfloat16 => "",
     };
     let task = json!(recipe.file().task.unwrap_or_default());
     let dtype = json!(recipe.quantization.activations());

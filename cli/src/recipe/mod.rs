@@ -8,6 +8,7 @@
 mod data;
 mod disk;
 mod inputs;
+mod known_hashes;
 mod names;
 mod resolved;
 

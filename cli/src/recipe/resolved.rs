@@ -15,7 +15,7 @@ use crate::Failure;
 use crate::output::{Output, sanitize_line, trained_part};
 
 /// A run that can start on this machine or be submitted.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ResolvedRecipe {
     pub(crate) recipe: Recipe,
     pub(crate) model: PathBuf,
@@ -37,6 +37,21 @@ impl ResolvedRecipe {
         let init_adapter = recipe.init_adapter.as_ref().map(|path| disk.resolve(path));
         let template = recipe.data.chat_template_path.as_ref().map(|path| disk.resolve(path));
         Ok(Self { recipe, model, data, init_adapter, spec, template })
+    }
+
+    /// Gives a recipe without a data type the default of `device`.
+    pub(crate) fn for_device(self, device: Device) -> Result<Self, Failure> {
+        Ok(Self { recipe: self.recipe.with_default_dtype(&self.spec, device)?, ..self })
+    }
+
+    /// Gives a recipe without a data type that of the run which it resumes.
+    pub(crate) fn resuming(self, begun: &RecipeFile) -> Result<Self, Failure> {
+        let (dtype, compute_dtype) = (begun.dtype, begun.compute_dtype);
+        if self.recipe.file().names_dtype() {
+            return Ok(self);
+        }
+        let file = RecipeFile { dtype, compute_dtype, ..self.recipe.file().clone() };
+        Ok(Self { recipe: Recipe::try_from(file)?.fit_model(&self.spec)?, ..self })
     }
 
     /// Prints what the run will train. Only the trainer refuses an adapter to start from.

@@ -3,7 +3,9 @@
 mod migration;
 
 use fleetune_proto::v1;
+use fleetune_scheduler::state::Agent;
 use fleetune_shared::view::{JobFilter, JobPhase, JobView};
+use fleetune_shared::{ByteSize, JobSpec, Work};
 
 pub(crate) use migration::{MigrationError, finish_migration, migrate};
 
@@ -35,4 +37,15 @@ fn with_old_phase(job: JobView) -> JobView {
         known => known,
     };
     JobView { phase, ..job }
+}
+
+/// Returns the memory limit of an attempt for which `reserved` is set aside. Agents of the releases
+/// merge and evaluate on the CPU with the whole model in f32, whatever their GPU.
+pub(crate) fn memory_limit(agent: &Agent, spec: &JobSpec, reserved: ByteSize) -> ByteSize {
+    match (&spec.work, agent.offer.host_memory_bytes) {
+        (Work::Merge(_) | Work::Eval(_), None) => {
+            reserved.max(fleetune_estimate::whole_model(&spec.model).total())
+        }
+        _ => reserved,
+    }
 }

@@ -6,6 +6,7 @@ use fleetune_scheduler::{Liveness, sources};
 use fleetune_shared::{AgentName, Attempt, JobId};
 use v1::coordinator_message::Message;
 
+use crate::compat;
 use crate::coordinator::Coordinator;
 
 /// Executes an effect. An agent that is not connected gets the same instruction when it joins
@@ -70,7 +71,7 @@ fn start(
         attempt: attempt.0,
         spec: Some(job.attempt_spec().into()),
         checkpoint: job.checkpoint.clone().map(Into::into),
-        vram_bytes_limit: lease.vram_bytes.0,
+        vram_bytes_limit: compat::memory_limit(state.agent(agent)?, &job.spec, lease.vram_bytes).0,
         vram_bytes_budget: Some(lease.vram_bytes_budget().0),
         pause_at: job.pause_at(),
         sources: sources(state, liveness, job, agent).into_iter().map(Into::into).collect(),

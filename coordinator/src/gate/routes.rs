@@ -93,7 +93,11 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Fleet/RemoveJobs" => change(Submitter, "remove jobs", "remove jobs"),
         "Fleet/RemoveFiles" => change(Submitter, "remove files", "remove files"),
         "Fleet/Drain" => change(Admin, "drain agent", "drain agents").named(),
-        "Fleet/Pause" => change(Admin, "pause agent", "pause agents").named(),
+        // The handler lets an agent pause only itself.
+        "Fleet/Pause" => {
+            Rule { open: Open::AgentsAnd(Admin), ..change(Admin, "pause agent", "pause agents") }
+                .named()
+        }
         "Fleet/ForgetAgent" => change(Admin, "remove agent", "remove agents").named(),
         "Fleet/CollectGarbage" => change(Admin, "collect garbage", "remove files"),
         _ => return None,

@@ -7,7 +7,7 @@ use fleetune_proto::v1::{self, fleet_server, submit_outcome::Outcome};
 use fleetune_scheduler::state::{Command, Refusal, Submitted};
 use fleetune_scheduler::view;
 use fleetune_shared::view::JobFilter;
-use fleetune_shared::{AgentName, JobId, JobSpec};
+use fleetune_shared::{AgentName, JobId, JobSpec, Role};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::{Request, Response, Status};
 
@@ -17,7 +17,7 @@ use crate::compat;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::requests::submission::{self, check, owner_of, request_id_of};
-use crate::requests::{Caller, Views, pipelines, sweeps, views};
+use crate::requests::{Caller, Identity, Views, pipelines, sweeps, views};
 
 const SPECS_PER_SUBMIT_MAX: usize = 1000;
 const WATCHERS_MAX: usize = 4096;
@@ -59,7 +59,7 @@ impl Fleet {
         let specs = specs.into_iter().map(JobSpec::try_from).collect::<Result<Vec<_>, _>>()?;
         let owned = |spec: JobSpec| {
             let user = owner_of(caller, spec.user)?;
-            check(JobSpec { user, ..spec })
+            check(&self.coordinator, JobSpec { user, ..spec })
         };
         let specs = specs.into_iter().map(owned);
         let specs = specs.collect::<Result<Vec<_>, _>>()?;
@@ -147,7 +147,7 @@ impl fleet_server::Fleet for Fleet {
     ) -> Result<Response<v1::Explanation>, Status> {
         let (caller, request) = Caller::of(request)?;
         let spec = request.spec.ok_or_else(|| Error::Invalid("a plan without a job".into()))?;
-        let spec = check(JobSpec::try_from(spec).map_err(Error::from)?)?;
+        let spec = check(&self.coordinator, JobSpec::try_from(spec).map_err(Error::from)?)?;
         Ok(Response::new(self.read(&caller, |views| views.plan(spec)).await?.into()))
     }
 
@@ -398,6 +398,9 @@ impl fleet_server::Fleet for Fleet {
     ) -> Result<Response<v1::Agent>, Status> {
         let (caller, v1::PauseRequest { agent, paused }) = Caller::of(request)?;
         caller.set_subject(undoable(&agent, !paused));
+        if !matches!(caller.identity(), Identity::Agent(own) if own.as_str() == agent) {
+            caller.require(Role::Admin, "pause other agents")?;
+        }
         let command = |agent| Command::Pause { agent, paused };
         Ok(Response::new(self.update_agent(&caller, agent, command).await?))
     }

@@ -37,10 +37,13 @@ pub(crate) async fn start(
             coordinator.state(|state| require_named(state, caller, spec))?;
         }
     }
-    let checked = |stage: StageSpec| {
+    let fleet = Arc::clone(coordinator);
+    let checked = move |stage: StageSpec| {
         let work = match stage.work {
-            StageWork::Job { spec } => StageWork::Job { spec: Box::new(check(*spec)?) },
-            StageWork::Sweep { spec } => StageWork::Sweep { spec: Box::new(sweeps::check(*spec)?) },
+            StageWork::Job { spec } => StageWork::Job { spec: Box::new(check(&fleet, *spec)?) },
+            StageWork::Sweep { spec } => {
+                StageWork::Sweep { spec: Box::new(sweeps::check(&fleet, *spec)?) }
+            }
         };
         Ok(StageSpec { work, ..stage })
     };

@@ -85,20 +85,13 @@ pub(crate) fn owner_of(caller: &Caller, user: String) -> Result<String, Error> {
     Ok(user)
 }
 
-/// Validates a job again and computes its estimates, because those of the client are not trusted.
-pub(crate) fn check(spec: JobSpec) -> Result<JobSpec, Error> {
+/// Validates a job again, and decides its defaults and estimates. Those of the client are not
+/// trusted.
+pub(crate) fn check(coordinator: &Coordinator, spec: JobSpec) -> Result<JobSpec, Error> {
     check_inputs(&spec)?;
-    let JobSpec { work, model, .. } = spec;
-    let work = match work {
-        Work::Train { recipe } => {
-            let fitted = recipe.fit_model(&model);
-            let recipe = fitted.map_err(|e| Error::Invalid(format!("job `{}`: {e}", spec.name)))?;
-            Work::Train { recipe: Box::new(recipe) }
-        }
-        work @ (Work::Merge(_) | Work::Eval(_)) => work,
-    };
-    let estimates = fleetune_estimate::estimate_work(&work, &model);
-    Ok(JobSpec { work, model, estimates, ..spec })
+    let name = spec.name.clone();
+    let checked = coordinator.state(|state| state.with_defaults(spec));
+    checked.map_err(|error| Error::Invalid(format!("job `{name}`: {error}")))
 }
 
 /// Returns an error if there are too many input files, or two with the same path.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use fleetune_proto::v1;
 use fleetune_scheduler::state::{Command, Refusal, Reply};
 use fleetune_scheduler::sweep::{check_extension, check_spec};
-use fleetune_shared::{JobSpec, SweepChange, SweepSpec, SweepView, job_ranges};
+use fleetune_shared::{Device, JobSpec, SweepChange, SweepSpec, SweepView, job_ranges};
 use tokio::task::spawn_blocking;
 
 use super::caller::Caller;
@@ -29,7 +29,8 @@ pub(crate) async fn start(
     caller.set_subject(&spec.name);
     let spec = SweepSpec::try_from(spec)?;
     let spec = SweepSpec { user: owner_of(caller, spec.user)?, ..spec };
-    let spec = spawn_blocking(move || check(spec)).await??;
+    let fleet = Arc::clone(coordinator);
+    let spec = spawn_blocking(move || check(&fleet, spec)).await??;
     let files = spec.inputs.iter().flat_map(|it| &it.files).map(|it| it.file.clone()).collect();
     let now_ms = coordinator.clock.now_ms();
     let command = Command::StartSweep { request, spec: Box::new(spec), now_ms };
@@ -39,9 +40,9 @@ pub(crate) async fn start(
     Ok(v1::SweepRequest { sweep })
 }
 
-/// Validates a sweep again, because the checks of the client are not trusted. Builds up to a
-/// thousand recipes, so it belongs on a blocking thread.
-pub(super) fn check(spec: SweepSpec) -> Result<SweepSpec, Error> {
+/// Validates a sweep again, because the checks of the client are not trusted, and decides the
+/// default data type of its trials. Builds up to a thousand recipes, so it belongs on a blocking thread.
+pub(super) fn check(coordinator: &Coordinator, spec: SweepSpec) -> Result<SweepSpec, Error> {
     let files: usize = spec.inputs.iter().map(|inputs| inputs.files.len()).sum();
     if files > INPUTS_MAX {
         let message = format!("{files} input files, expected at most {INPUTS_MAX}");
@@ -50,9 +51,11 @@ pub(super) fn check(spec: SweepSpec) -> Result<SweepSpec, Error> {
     let invalid = |why| Error::Invalid(format!("sweep `{}`: {why}", spec.name));
     let first = check_spec(&spec).map_err(invalid)?;
     for inputs in &spec.inputs {
-        submission::check(JobSpec { inputs: inputs.files.clone(), ..first.clone() })?;
+        submission::check(coordinator, JobSpec { inputs: inputs.files.clone(), ..first.clone() })?;
     }
-    Ok(spec)
+    let requirements = first.requirements().cloned().unwrap_or_default();
+    let device = coordinator.state(|state| state.default_device(&requirements));
+    Ok(SweepSpec { dtype_for: Some(device).filter(|device| *device != Device::Cpu), ..spec })
 }
 
 /// Changes a sweep and returns its new view.

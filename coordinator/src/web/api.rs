@@ -279,15 +279,18 @@ fn spec(web: &Web, caller: &Caller, new: &NewJob) -> Result<JobSpec, Error> {
     let recipe = Recipe::try_from(file).map_err(invalid)?;
     recipe.check_received().map_err(invalid)?;
     let (name, priority) = (recipe.name.clone(), recipe.priority);
-    check(JobSpec {
-        name,
-        priority,
-        user: caller.user().map_or(known.user, ToString::to_string),
-        sweep: None,
-        sweep_keys: BTreeMap::new(),
-        work: Work::Train { recipe: Box::new(recipe) },
-        ..known
-    })
+    check(
+        &web.coordinator,
+        JobSpec {
+            name,
+            priority,
+            user: caller.user().map_or(known.user, ToString::to_string),
+            sweep: None,
+            sweep_keys: BTreeMap::new(),
+            work: Work::Train { recipe: Box::new(recipe) },
+            ..known
+        },
+    )
 }
 
 /// Explains where a job would be placed now.
@@ -354,18 +357,25 @@ pub(super) async fn ask(
             result.ok_or_else(|| Error::Invalid(format!("job {id} has no result")))?;
         let mut inputs = artifact.as_inputs(&inputs);
         inputs.push(Input { role: InputRole::Data, file: file.clone() });
-        let work = Work::Eval(EvalSpec { max_new_tokens: ANSWER_TOKENS_MAX });
-        specs.push(check(JobSpec {
-            name: format!("answer of {name}").chars().take(100).collect(),
-            priority: 0,
-            user: caller.user().map(ToString::to_string).unwrap_or_default(),
-            sweep: None,
-            sweep_keys: BTreeMap::new(),
-            estimates: BTreeMap::new(),
-            work,
-            inputs,
-            model,
-        })?);
+        let work = Work::Eval(EvalSpec {
+            max_new_tokens: ANSWER_TOKENS_MAX,
+            result_of: Some(id),
+            ..EvalSpec::default()
+        });
+        specs.push(check(
+            &web.coordinator,
+            JobSpec {
+                name: format!("answer of {name}").chars().take(100).collect(),
+                priority: 0,
+                user: caller.user().map(ToString::to_string).unwrap_or_default(),
+                sweep: None,
+                sweep_keys: BTreeMap::new(),
+                estimates: BTreeMap::new(),
+                work,
+                inputs,
+                model,
+            },
+        )?);
     }
     Ok(Json(json!({"ids": submit_all(&web, &caller, specs).await?})))
 }

@@ -28,6 +28,18 @@ pub struct Attached {
     pub unties_head: bool,
 }
 
+/// Returns whether [`Model::attach`] may read the values of the base's tensor `name`, which must
+/// then be on the CPU.
+#[must_use]
+pub fn attach_reads(config: &AdapterConfig, name: &str) -> bool {
+    let (module, kind) = name.rsplit_once('.').unwrap_or((name, ""));
+    config.use_dora
+        || config.init_lora_weights.changes_base()
+        || kind == "bias"
+        || TABLES.contains(&module)
+        || config.saves_module(module)
+}
+
 /// Returns the names and shapes of the tensors that partial fine-tuning trains.
 ///
 /// # Errors

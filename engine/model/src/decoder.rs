@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use fleetune_compute::ops::{Backend, Frequencies, Rotary, Span};
-use fleetune_compute::tensor::Tensor;
+use fleetune_compute::tensor::{Device, Tensor};
 use fleetune_data::MicroBatch;
 use fleetune_shared::{MemoryPlan, ModelSpec, SavedActivations};
 
@@ -297,7 +297,8 @@ impl Model {
         self.head_logits(&self.hidden(&batch)?)
     }
 
-    /// Processes `tokens` after those in `cache` and returns the logits of the next token, `[V]`.
+    /// Processes `tokens` after those in `cache` and returns the logits of the next token, `[V]`,
+    /// on the CPU.
     ///
     /// # Errors
     /// As [`Self::logits`]; the cache is then unusable.
@@ -311,7 +312,7 @@ impl Model {
         }
         cache.advance(tokens.len());
         let last = x.narrow(0, tokens.len() - 1, 1)?;
-        self.head_logits(&last)?.flatten_all()
+        self.head_logits(&last)?.flatten_all()?.to_device(&Device::Cpu)
     }
 
     /// Returns the scaled embeddings, `[ids, H]`: the input of the first block.

@@ -15,6 +15,7 @@
 //! | [`adapter`] | files of an adapter, and its computation in a linear layer |
 //! | `layers` | embedding, attention, MLP and norms, with their backward passes |
 //! | [`generate`] | sampling |
+//! | [`reference`] | logits by candle-transformers, for comparison |
 
 pub mod adapter;
 mod attach;
@@ -29,12 +30,13 @@ mod log_probs;
 mod move_to_device;
 mod noise;
 mod random;
+pub mod reference;
 mod save;
 mod score;
 mod trainable;
 mod weights;
 
-pub use attach::{Attached, selected_tensors};
+pub use attach::{Attached, attach_reads, selected_tensors};
 pub use decoder::Model;
 pub use fleetune_compute::quant::{QuantizedMatrix, Weight};
 pub use fleetune_compute::{EngineError, Result};
@@ -47,7 +49,9 @@ pub use weights::files::{TOKENIZER_FILES, copy_companion, files_of, has_weights,
 pub use weights::fingerprint::ModelFingerprint;
 pub use weights::gguf::interleave_rope_rows;
 pub use weights::gguf_names::gguf_name;
+pub use weights::origin::weight_file_sizes;
 pub use weights::quantize::read_weight;
+pub use weights::quantized_base::write_quantized_base;
 pub use weights::save::save_config_and_tokenizer;
 pub use weights::shards::{Shards, read_all};
 pub use weights::source::{EMBEDDING, HEAD, WeightFiles, expected_tensors, head_warning, spec_of};

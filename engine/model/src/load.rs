@@ -6,7 +6,7 @@ use std::sync::Arc;
 use fleetune_compute::open_backend;
 use fleetune_compute::ops::{Backend, Frequencies};
 use fleetune_compute::quant::{GgufBlocks, QuantizedMatrix, Weight};
-use fleetune_shared::progress;
+use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{Device, MemoryPlan, ModelSpec, NormPlacement};
 
@@ -48,7 +48,11 @@ impl Model {
         let ops = open_backend(Device::Cpu, 0, Quantization::Float32.activations())?;
         let sizes = files.tensors().into_iter().map(|(_, shape)| shape.iter().product::<usize>());
         let is_small = sizes.sum::<usize>() * size_of::<f32>() <= DEQUANTISED_BYTES_MAX;
-        let how = if is_small { Quantization::Float32 } else { Quantization::AsStored };
+        let how = if is_small {
+            Quantization::Float32
+        } else {
+            Quantization::AsStored { bfloat16: false }
+        };
         let weight = |name: &str| {
             if let Some(matrix) = files.mapped(name)? {
                 return Ok(Weight::Quantized(matrix));
@@ -78,13 +82,44 @@ impl Model {
     /// # Errors
     /// As [`Self::load`].
     pub fn load_as(path: &Path, how: Quantization) -> Result<Self> {
-        load(path, open_backend(Device::Cpu, 0, how.activations())?, how)
+        let cpu = open_backend(Device::Cpu, 0, how.activations())?;
+        Self::load_onto(path, how, &*cpu, &|_| true)
     }
-}
 
-fn load(path: &Path, ops: Arc<dyn Backend>, how: Quantization) -> Result<Model> {
-    let files = WeightFiles::open(path)?;
-    assemble(files.spec().clone(), ops, &|name| quantize::read_weight(&files, name, how))
+    /// Loads a model as [`Self::load_as`] does, and moves each weight to the device of `ops` as soon
+    /// as it is read, so that host memory holds one at a time. Weights whose name `stays` accepts
+    /// remain on the CPU. [`Self::move_to_device`] must follow before the model computes.
+    ///
+    /// # Errors
+    /// As [`Self::load`]; also if the device fails or is out of memory.
+    pub fn load_onto(
+        path: &Path,
+        how: Quantization,
+        ops: &dyn Backend,
+        stays: &dyn Fn(&str) -> bool,
+    ) -> Result<Self> {
+        let files = WeightFiles::open(path)?;
+        let weight = |name: &str| {
+            let weight = quantize::read_weight(&files, name, how)?;
+            if stays(name) { Ok(weight) } else { ops.on_device(&weight) }
+        };
+        assemble(files.spec().clone(), open_backend(Device::Cpu, 0, how.activations())?, &weight)
+    }
+
+    /// Opens a model whose matrices stay in their files and are read again by every pass, which
+    /// computes in f32. Quantised matrices are held in memory as they are stored.
+    ///
+    /// # Errors
+    /// As [`Self::load`], but values that are not finite only show in the results.
+    pub fn open_unread(path: &Path) -> Result<Self> {
+        let files = WeightFiles::open(path)?;
+        let how = Quantization::AsStored { bfloat16: false };
+        let weight = |name: &str| match files.dense(name).map(|it| it.unread(name)).transpose()? {
+            Some(Some(matrix)) => Ok(Weight::Quantized(matrix)),
+            _ => quantize::read_weight(&files, name, how),
+        };
+        assemble(files.spec().clone(), open_backend(Device::Cpu, 0, how.activations())?, &weight)
+    }
 }
 
 /// Creates a frozen model; `weight` returns a weight by name.
@@ -93,10 +128,11 @@ pub(super) fn assemble(
     ops: Arc<dyn Backend>,
     weight: &dyn Fn(&str) -> Result<Weight>,
 ) -> Result<Model> {
+    let phase = Phase::begin("loading weights", source::expected_tensors(&spec).len());
     let read = |name: String| -> Result<Parameter> {
         fleetune_compute::memory::check()?;
         let weight = weight(&name)?;
-        progress::advance();
+        phase.advance();
         Ok(Parameter::Frozen(name, weight))
     };
     let linear = |block: usize, name: &str| -> Result<Linear> {

@@ -46,10 +46,12 @@ mod tests {
     use fleetune_data::{IGNORED, MicroBatch, Row};
     use fleetune_test_support::stand_in_driver;
 
+    fn folder(name: &str) -> PathBuf {
+        [env!("CARGO_MANIFEST_DIR"), "../../tests/fixtures/models", name].iter().collect()
+    }
+
     fn model(name: &str, how: Quantization) -> Model {
-        let folder: PathBuf =
-            [env!("CARGO_MANIFEST_DIR"), "../../tests/fixtures/models", name].iter().collect();
-        Model::load_as(&folder, how).unwrap()
+        Model::load_as(&folder(name), how).unwrap()
     }
 
     /// Returns two examples; the longer one has more than one tile of queries.
@@ -130,6 +132,34 @@ mod tests {
 
     #[test]
     #[ignore = "needs a C++ compiler"]
+    fn a_model_loaded_onto_a_gpu_generates_the_logits_of_the_cpu() {
+        let four = FourBit { kind: FourBitType::Nf4, double: true, bfloat16: true };
+        let eight = Quantization::EightBit { bfloat16: true };
+        for (how, off) in
+            [(Quantization::Float32, EXACT), (Quantization::FourBit(four), 3e-2), (eight, 3e-2)]
+        {
+            let mut here = model("tiny-llama", how);
+            let ops = Arc::new(Cuda::new(Arc::new(stand_in()), here.ops.activations()));
+            let stays = |name: &str| crate::attach_reads(&lora(), name);
+            let mut there = Model::load_onto(&folder("tiny-llama"), how, &*ops, &stays).unwrap();
+            attach(&mut here, lora());
+            attach(&mut there, lora());
+            there.move_to_device(ops).unwrap();
+            // The cache grows at its 65th token.
+            let parts = [(1..61).collect::<Vec<u32>>(), vec![7, 8, 9, 10], vec![11], vec![12]];
+            let [expected, found] = [&here, &there].map(|model| {
+                let mut cache = crate::KvCache::new();
+                let next =
+                    |tokens| model.step(tokens, &mut cache).unwrap().to_vec1::<f32>().unwrap();
+                parts.iter().map(Vec::as_slice).flat_map(next).collect::<Vec<_>>()
+            });
+            let difference = difference(&found, &expected);
+            assert!(difference < off, "{how:?}: off by {difference:e}");
+        }
+    }
+
+    #[test]
+    #[ignore = "needs a C++ compiler"]
     fn adapter_training_matches_on_gpu_and_cpu() {
         let f32 = Quantization::Float32;
         let dora = AdapterConfig { use_dora: true, lora_dropout: 0.25, ..lora() };
@@ -168,7 +198,9 @@ mod tests {
             let how = Quantization::FourBit(four);
             same("tiny-llama", how, EXACT, &|model| attach(model, lora()));
         }
-        same("tiny-llama", Quantization::EightBit, EXACT, &|model| attach(model, lora()));
+        same("tiny-llama", Quantization::EightBit { bfloat16: false }, EXACT, &|model| {
+            attach(model, lora());
+        });
     }
 
     /// Hidden size, MLP width, heads, key heads and vocabulary.

@@ -265,7 +265,7 @@ impl Parameter {
     /// Makes the parameter trainable. A matrix stored in bf16 stays in bf16.
     pub(crate) fn unfreeze_as_stored(&mut self) -> Result<()> {
         match self {
-            Self::Frozen(_, Weight::Quantized(matrix)) if matrix.as_bf16().is_some() => {
+            Self::Frozen(_, Weight::Quantized(matrix)) if Stored::matrix(matrix).is_some() => {
                 self.unfreeze_bf16()
             }
             _ => {
@@ -280,7 +280,12 @@ impl Parameter {
         if let Self::Frozen(name, weight) = self
             && weight.dims().len() == 2
         {
-            let value = weight.to_f32()?.to_dtype(DType::BF16)?;
+            // Only a GPU stores a frozen matrix as a tensor, which nothing else refers to.
+            let value = match &*weight {
+                Weight::Quantized(matrix) => matrix.storage().as_tensor().cloned(),
+                Weight::F32(_) => None,
+            };
+            let value = value.map_or_else(|| weight.to_f32()?.to_dtype(DType::BF16), Ok)?;
             *self = Self::Trained(Trainable::new(std::mem::take(name), value));
         }
         self.unfreeze();

@@ -31,5 +31,6 @@ mod unsupported;
 pub use fleetune_compute::{EngineError, Result};
 pub use observer::Observer;
 pub use result::publish;
+pub use resume::resumed_recipe;
 pub use run::train;
 pub use trained::TrainedPart;

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_model::{Model, Shards};
+use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::{TrainOrder, TrainerEvent};
 
 use super::Observer;
@@ -38,6 +39,22 @@ pub(super) fn checkpoint_of(
         ))),
         found => Ok(found),
     }
+}
+
+/// Returns the recipe with which a run began, if `from` is a checkpoint or holds one.
+///
+/// # Errors
+/// As [`train`](crate::train), for a checkpoint that cannot be read.
+pub fn resumed_recipe(from: Option<&Path>) -> Result<Option<RecipeFile>> {
+    let folder = match from {
+        Some(folder) if checkpoint::exists(folder) => {
+            checkpoint::verify(folder)?;
+            Some(folder.to_owned())
+        }
+        Some(folder) if folder.exists() => checkpoint::latest(folder, &mut |_| ())?,
+        _ => None,
+    };
+    folder.map(|folder| Ok(checkpoint::State::read(&folder)?.recipe)).transpose()
 }
 
 /// Sets all trainable parameters to the tensors of the same names in the file `path`.

@@ -7,6 +7,7 @@ use fleetune_compute::memory::{MemoryLimit, RetainBlocks};
 use fleetune_compute::open_backend;
 use fleetune_data::{Loader, MicroBatch, Prefetcher, Step};
 use fleetune_model::{DropoutState, Model, Trainable, write_stop_tokens};
+use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{Method, Objective};
 use fleetune_shared::{
     AdapterConfig, BestEvaluation, PeakSource, Recipe, StepMetrics, TrainOrder, TrainSummary,
@@ -65,7 +66,7 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
         adapter,
         model_hash,
         data_hash,
-    } = Setup::of(order, &*ops, earlier.as_ref(), observer)?;
+    } = Setup::of(order, &ops, earlier.as_ref(), observer)?;
     model.move_to_device(ops.clone())?;
     let estimate = fleetune_estimate::estimate_with_plan(
         model.spec(),
@@ -220,6 +221,7 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
         return Ok(summary);
     }
     let summary = result::publish(&order.out, |folder| {
+        let _phase = Phase::begin("writing the result", 0);
         result::save_final(folder, model, adapter.as_ref(), &order.model)?;
         if adapter.is_some() && recipe.file().adds_tokens() {
             result::save_tokenizer(folder, &order.model)?;
@@ -286,6 +288,7 @@ impl Run<'_> {
         longest: Option<MicroBatch>,
         observer: &mut dyn Observer,
     ) -> Result<()> {
+        let _phase = Phase::begin("trying the longest micro-batch", 0);
         let Some(longest) = longest else { return self.probe_evaluation_memory() };
         let in_backward = self.recipe.optim.in_backward;
         let mut forget = |trainable: &mut Trainable| {
@@ -546,6 +549,7 @@ impl Run<'_> {
 
     /// Writes a checkpoint and returns the name of its folder.
     fn write_checkpoint(&self) -> Result<String> {
+        let _phase = Phase::begin("writing a checkpoint", 0);
         let best = self.best_step();
         checkpoint::write(&self.order.out, &self.state, |folder| {
             result::save(folder, &self.model, self.adapter.as_ref(), &self.order.model)?;

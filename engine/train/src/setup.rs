@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::panic::resume_unwind;
 use std::path::Path;
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 use fleetune_compute::ops::Backend;
@@ -10,12 +11,13 @@ use fleetune_compute::tensor::Tensor;
 use fleetune_data::{Dataset, Datasets, Tokenizer};
 use fleetune_model::adapter;
 use fleetune_model::adapter::Adapter;
-use fleetune_model::{Model, ModelFingerprint};
+use fleetune_model::{Model, ModelFingerprint, attach_reads};
+use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{
     CheckpointingLevel, Method, Objective, PeftType, Quantization, RecipeFile,
 };
 use fleetune_shared::{
-    AdapterConfig, BlobHash, MemoryPlan, ModelSpec, Recipe, TrainOrder, TrainerEvent,
+    AdapterConfig, BlobHash, Device, MemoryPlan, ModelSpec, Recipe, TrainOrder, TrainerEvent,
 };
 
 use super::{Observer, compat, unsupported};
@@ -48,7 +50,7 @@ impl Setup {
     /// Prepares a run. `earlier` is the state of the checkpoint that it resumes from.
     pub(super) fn of(
         order: &TrainOrder,
-        ops: &dyn Backend,
+        ops: &Arc<dyn Backend>,
         earlier: Option<&State>,
         observer: &mut dyn Observer,
     ) -> Result<Self> {
@@ -56,8 +58,13 @@ impl Setup {
         let recipe = compat::recipe(&order.recipe, earlier, observer)?.fit_model(&spec);
         let recipe = recipe.map_err(|e| EngineError::input(e.to_string()))?;
         unsupported::refuse(&recipe)?;
-        let memory_plan = plan_memory(&recipe, &spec, order, ops, observer)?;
-        let weights = read_ahead(order, &recipe)?;
+        let memory_plan = plan_memory(&recipe, &spec, order, &**ops, observer)?;
+        if order.device == Device::Cuda && !recipe.quantization.computes_in_bf16() {
+            let message = "computing in float32, without tensor cores; `dtype: bfloat16` is faster";
+            observer.event(TrainerEvent::Log { message: message.into() });
+        }
+        let weights = read_ahead(order, &recipe, &spec, ops)?;
+        let tokenising = Phase::begin("tokenising rows", 0);
         let tokenizer = Tokenizer::for_rows(&order.model, &recipe.data)?;
         let load = |rules| {
             let tokenizer = tokenizer.as_ref();
@@ -65,6 +72,7 @@ impl Setup {
         };
         let Datasets { train: mut dataset, mut held_out } =
             compat::datasets(load, earlier, observer)?;
+        drop(tokenising);
         if matches!(recipe.objective, Objective::Kto(_)) {
             let rows = recipe.batching.micro_batch;
             dataset = dataset.mismatched(rows, &recipe.data);
@@ -217,20 +225,31 @@ fn plan_memory(
 /// Thread that loads the base model.
 type BaseLoader = JoinHandle<Result<Model>>;
 
-/// Starts to load the weights on a thread, in parallel with tokenisation. Returns `None` for a
-/// model without weights.
+/// Starts to load the weights onto the device on a thread, in parallel with tokenisation. Returns
+/// `None` for a model without weights.
 ///
 /// Errors in the rows are thus reported before all weights are loaded.
-fn read_ahead(order: &TrainOrder, recipe: &Recipe) -> Result<Option<BaseLoader>> {
+fn read_ahead(
+    order: &TrainOrder,
+    recipe: &Recipe,
+    spec: &ModelSpec,
+    ops: &Arc<dyn Backend>,
+) -> Result<Option<BaseLoader>> {
     if recipe.method == Method::Full && !fleetune_model::has_weights(&order.model)? {
         return Ok(None);
     }
     let (path, quantization) = (order.model.clone(), recipe.quantization);
-    let adapts = matches!(recipe.method, Method::Lora(_) | Method::Ia3(_));
+    let config = match (&order.init_adapter, AdapterConfig::of(&recipe.method, spec, &recipe.model))
+    {
+        (Some(folder), Some(_)) => Some(adapter::config_of(folder)?),
+        (_, asked) => asked,
+    };
+    let ops = Arc::clone(ops);
     Ok(Some(thread::spawn(move || {
         // Computed before the weights are loaded, so that the memory use of both does not add up.
-        let identity = adapts.then(|| ModelFingerprint::of(&path)).transpose()?;
-        let mut model = Model::load_as(&path, quantization)?;
+        let identity = config.is_some().then(|| ModelFingerprint::of(&path)).transpose()?;
+        let stays = |name: &str| config.as_ref().is_some_and(|config| attach_reads(config, name));
+        let mut model = Model::load_onto(&path, quantization, &*ops, &stays)?;
         model.fingerprint = identity;
         Ok(model)
     })))
@@ -359,15 +378,7 @@ fn hash_of_base(path: &Path, spec: &ModelSpec) -> Result<BlobHash> {
     let mut hasher = blake3::Hasher::new();
     let shape = serde_json::to_vec(spec).map_err(|e| EngineError::internal(e.to_string()))?;
     hasher.update(&shape);
-    let mut sizes = Vec::new();
-    for file in fleetune_model::files_of(path)? {
-        let weights = file.extension().is_some_and(|e| e == "safetensors" || e == "gguf");
-        if weights {
-            sizes.push(std::fs::metadata(&file).map_err(|e| EngineError::io(&file, e))?.len());
-        }
-    }
-    sizes.sort_unstable();
-    for size in sizes {
+    for size in fleetune_model::weight_file_sizes(path)? {
         hasher.update(&size.to_le_bytes());
     }
     Ok(BlobHash(*hasher.finalize().as_bytes()))

@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Instant;
 
-use fleetune_compute::memory;
+use fleetune_compute::memory::{self, MemoryLimit};
+use fleetune_compute::open_backend;
 use fleetune_data::Conversation;
 use fleetune_model::generate::{Generator, Settings};
-use fleetune_shared::{EvalOrder, PeakSource, TrainSummary, TrainerEvent, progress};
+use fleetune_shared::phase::Phase;
+use fleetune_shared::recipe::Quantization;
+use fleetune_shared::{EvalOrder, PeakSource, TrainSummary, TrainerEvent};
 use regex::Regex;
 use serde_json::{Value, json};
 
@@ -101,6 +104,20 @@ impl Task {
             | Self::Pattern { question, .. }
             | Self::Open { question } => Some(question),
         }
+    }
+
+    /// Returns the expected tokens of the longest task, without a tokenizer: one for every two
+    /// bytes, and 64 for a chat template.
+    #[must_use]
+    pub fn tokens_of_longest(tasks: &[Self]) -> u32 {
+        let bytes = |task: &Self| match task {
+            Self::Text(text) => text.len(),
+            Self::Choice { question, choices, .. } => {
+                question.len() + choices.iter().map(String::len).max().unwrap_or(0)
+            }
+            _ => task.question().map_or(0, str::len),
+        };
+        u32::try_from(tasks.iter().map(bytes).max().unwrap_or(0) / 2 + 64).unwrap_or(u32::MAX)
     }
 
     /// Reads the first `limit` rows of a JSONL file.
@@ -221,18 +238,30 @@ fn largest(values: &[f64]) -> Option<usize> {
 pub fn evaluate(order: &EvalOrder, observer: &mut dyn Observer) -> Result<TrainSummary> {
     let begun = Instant::now();
     let tasks = Task::read_file(&order.data, usize::MAX)?;
-    let mut answerer = Generator::load(&order.model, order.adapter.as_deref())?;
+    let activations = order.quantization.map(Quantization::activations).unwrap_or_default();
+    let ops = open_backend(order.device, 0, activations)?;
+    let device = ops.device_name().to_owned();
+    if let Some(limit) = order.memory_bytes_limit {
+        ops.reserve(limit.0)?;
+    }
+    let _bound = MemoryLimit::set(order.memory_bytes_limit, ops.counter());
+    let (model, adapter) = (&order.model, order.adapter.as_deref());
+    let mut answerer = match order.quantization {
+        Some(how) => Generator::load_onto(model, adapter, how, ops)?,
+        None => Generator::load(model, adapter)?,
+    };
     if let Some(message) = answerer.warning().map(str::to_owned) {
         observer.event(TrainerEvent::Log { message });
     }
     let settings = Settings { max_new_tokens: order.max_new_tokens, ..Settings::default() };
     observer.event(TrainerEvent::Started { step: 0, steps_total: tasks.len() as u64 });
     let (mut scores, mut answers) = (Scores::default(), String::new());
+    let phase = Phase::begin("evaluating", tasks.len());
     for task in &tasks {
         if let Some(answer) = scores.add(&mut answerer, task, &settings)? {
             answers += &format!("{}\n", json!({"question": task.question(), "answer": answer}));
         }
-        progress::advance();
+        phase.advance();
         if observer.stop_requested() {
             return Err(EngineError::Stopped { step: 0 });
         }
@@ -248,7 +277,7 @@ pub fn evaluate(order: &EvalOrder, observer: &mut dyn Observer) -> Result<TrainS
             std::fs::write(&path, answers).map_err(|e| EngineError::io(&path, e))?;
         }
         Ok(TrainSummary {
-            device: "CPU".into(),
+            device,
             steps: tasks.len() as u64,
             rows: tasks.len() as u64,
             seconds: begun.elapsed().as_secs_f64(),

@@ -67,7 +67,7 @@ impl<'a> Run<'a> {
         let rows = tokens.div_ceil(length);
         let config = AdapterConfig::of(&recipe.method, model, &recipe.model);
         let layout = config.as_ref().and_then(|config| config.layout(model).ok());
-        let bf16 = recipe.quantization.computes_in_bf16();
+        let bf16 = computes_in_bf16(recipe.quantization);
         let linears = model.linears();
         Self {
             model,
@@ -92,7 +92,7 @@ impl<'a> Run<'a> {
             _ if self.on_gpu => 0,
             Quantization::Float32 => 0,
             Quantization::Bfloat16 if self.recipe.method == Method::Full => 6 * self.table,
-            how if how.computes_in_bf16() && !self.model.tie_word_embeddings => F32 * self.table,
+            how if computes_in_bf16(how) && !self.model.tie_word_embeddings => F32 * self.table,
             _ => F32 * self.largest,
         };
         let workspace = ByteSize(reading + (1 << 20) + 512 * self.model.vocab_size as u64);
@@ -106,7 +106,7 @@ impl<'a> Run<'a> {
         };
         let rows = labelled.min(if self.number == BF16 { 256 } else { 128 });
         let capped = if self.model.final_logit_softcapping.is_some() { F32 } else { 0 };
-        let rounded = if self.recipe.quantization.computes_in_bf16() { BF16 } else { 0 };
+        let rounded = if computes_in_bf16(self.recipe.quantization) { BF16 } else { 0 };
         let around = self.hidden * (3 * F32 + self.number + self.rounding);
         let logits = rows * (self.model.vocab_size as u64 * (F32 + capped + rounded) + around);
         let slab = match self.head_parameters() {
@@ -235,11 +235,11 @@ impl<'a> Run<'a> {
         let angles = self.tokens * self.model.head_dim as u64 * F32 * tables;
         let space = match self.recipe.quantization {
             Quantization::Float32 => 0,
-            Quantization::AsStored if self.model.stored.is_none() => 0,
+            Quantization::AsStored { .. } if self.model.stored.is_none() => 0,
             _ if self.rounding > 0 => BF16 << 18,
             _ if self.on_gpu && !self.on_first_gpu => self.number * self.largest,
             Quantization::Bfloat16 => BF16 << 21,
-            how if how.computes_in_bf16() => (BF16 << 21) + BF16 * self.largest,
+            how if computes_in_bf16(how) => (BF16 << 21) + BF16 * self.largest,
             _ => F32 << 18,
         };
         angles + space
@@ -262,14 +262,14 @@ impl<'a> Run<'a> {
             (sum(&|out, inp| out * inp), sum(&|out, inp| out * (inp + F32)));
         let linears = match (how, model.stored) {
             (Quantization::Bfloat16, _) => BF16 * elements,
-            (Quantization::Float32, _) | (Quantization::AsStored, None) => F32 * elements,
-            (Quantization::AsStored, Some(StoredWeights::Blocks { bytes })) => return bytes,
+            (Quantization::Float32, _) | (Quantization::AsStored { .. }, None) => F32 * elements,
+            (Quantization::AsStored { .. }, Some(StoredWeights::Blocks { bytes })) => return bytes,
             (_, Some(StoredWeights::FourBit { double })) => four_bit(double),
-            (_, Some(StoredWeights::EightBit)) | (Quantization::EightBit, _) => eight_bit,
+            (_, Some(StoredWeights::EightBit)) | (Quantization::EightBit { .. }, _) => eight_bit,
             (Quantization::FourBit(four), _) => four_bit(four.double),
         };
         let tables = if model.tie_word_embeddings { self.table } else { 2 * self.table };
-        let number = if how.computes_in_bf16() { BF16 } else { F32 };
+        let number = if computes_in_bf16(how) { BF16 } else { F32 };
         linears + number * tables + F32 * (model.parameters() - elements - tables)
     }
 
@@ -324,4 +324,9 @@ impl<'a> Run<'a> {
             }
         }
     }
+}
+
+/// Returns whether the releases computed in bf16. With 8-bit weights they did not.
+fn computes_in_bf16(how: Quantization) -> bool {
+    how.computes_in_bf16() && !matches!(how, Quantization::EightBit { .. })
 }

@@ -118,7 +118,7 @@ impl TorchRun<'_> {
         let read_by_mlp = if self.shape.norms > 1 { h } else { 0 };
         let inputs = h + read_by_mlp + f * u128::from(self.shape.experts_used);
         match self.recipe.quantization {
-            Quantization::EightBit => inputs,
+            Quantization::EightBit { .. } => inputs,
             _ if self.traits.keeps_quantized_inputs => HALF * inputs,
             _ => 0,
         }

@@ -32,7 +32,7 @@ impl TorchRun<'_> {
                 quantised(linears / 2 + constants, rest)
             }
             // One byte per element and one f32 per row. Rows have about `hidden_size` elements.
-            Quantization::EightBit => {
+            Quantization::EightBit { .. } => {
                 quantised(linears + F32 * linears / u128::from(self.shape.hidden_size), rest)
             }
             _ => self.element_bytes() * all,
@@ -41,8 +41,10 @@ impl TorchRun<'_> {
 
     /// Returns whether linear layers are quantised.
     pub(super) fn is_quantized(&self) -> bool {
-        let bits =
-            matches!(self.recipe.quantization, Quantization::FourBit(_) | Quantization::EightBit);
+        let bits = matches!(
+            self.recipe.quantization,
+            Quantization::FourBit(_) | Quantization::EightBit { .. }
+        );
         self.recipe.method.makes_adapter() && (bits || self.setting.gptq)
     }
 

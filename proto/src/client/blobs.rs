@@ -97,9 +97,24 @@ impl Client {
     pub async fn upload_file(
         &self,
         path: &Path,
+        on_progress: impl FnMut(u64, u64) + Send,
+    ) -> Result<(BlobHash, ByteSize), ClientError> {
+        let owned = path.to_owned();
+        let hashed = blocking(move || hash_file(&owned, |_| {})).await?;
+        let hashed = hashed.map_err(|error| ClientError::io(path, &error))?;
+        self.upload_hashed(path, hashed, on_progress).await
+    }
+
+    /// Uploads the missing part of a file whose hash and size are known.
+    ///
+    /// # Errors
+    /// As [`Client::upload_file`].
+    pub async fn upload_hashed(
+        &self,
+        path: &Path,
+        (blob, ByteSize(bytes)): (BlobHash, ByteSize),
         mut on_progress: impl FnMut(u64, u64) + Send,
     ) -> Result<(BlobHash, ByteSize), ClientError> {
-        let (blob, bytes) = hash_file(path).await?;
         let mut retry = RetryPolicy::new();
         let mut done_before = 0;
         loop {
@@ -195,14 +210,12 @@ fn read_small(paths: &[PathBuf]) -> Result<Vec<(BlobHash, Vec<u8>)>, ClientError
     Ok(small)
 }
 
-async fn hash_file(path: &Path) -> Result<(BlobHash, u64), ClientError> {
-    let path = path.to_owned();
-    let hash = move || {
-        let mut hasher = blake3::Hasher::new();
-        fs::File::open(&path)
-            .and_then(|file| hasher.update_reader(file).map(|_| ()))
-            .map_err(|error| ClientError::io(&path, &error))?;
-        Ok((BlobHash(*hasher.finalize().as_bytes()), hasher.count()))
-    };
-    blocking(hash).await?
+/// Returns the hash and size of a file. `hashed` is called with the length of each hashed part.
+///
+/// # Errors
+/// I/O errors.
+pub fn hash_file(path: &Path, hashed: impl Fn(u64) + Sync) -> io::Result<(BlobHash, ByteSize)> {
+    let file = fs::File::open(path)?;
+    let bytes = file.metadata()?.len();
+    Ok((fleetune_blobs::outboard_of(&file, bytes, hashed)?.blob(), ByteSize(bytes)))
 }

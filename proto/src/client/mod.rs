@@ -36,6 +36,7 @@ use crate::v1::blobs_client::BlobsClient;
 use crate::v1::fleet_client::FleetClient;
 
 pub use access::{AgentCertificate, Identities};
+pub use blobs::hash_file;
 pub use download::{BlobSources, Peer};
 pub use error::{ClientError, ErrorCode};
 pub use fleet::Outcome;

@@ -44,6 +44,7 @@ impl From<Offer> for v1::Offer {
             blobs_cached: offer.blobs_cached.into_iter().map(|blob| blob.0.to_vec()).collect(),
             availability: Some(offer.availability.into()),
             share: offer.share,
+            host_memory_bytes: offer.host_memory_bytes.map(|bytes| bytes.0),
         }
     }
 }
@@ -62,6 +63,7 @@ impl TryFrom<v1::Offer> for Offer {
                 .collect::<Result<_, _>>()?,
             blobs_cached: hashes("blobs_cached", &offer.blobs_cached)?.into_iter().collect(),
             share: offer.share.map(|address| text("share", address)).transpose()?,
+            host_memory_bytes: offer.host_memory_bytes.map(ByteSize),
             availability: optional("availability", offer.availability)?.unwrap_or_default(),
         })
     }

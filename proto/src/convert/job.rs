@@ -7,6 +7,26 @@ use fleetune_shared::{Device, EvalSpec, JobId, JobSpec, MergeSpec, ModelSpec, Re
 use super::{ConvertError, Field, enumeration, list, printable, required, text};
 use crate::v1;
 
+impl From<EvalSpec> for v1::EvalSpec {
+    fn from(eval: EvalSpec) -> Self {
+        let EvalSpec { max_new_tokens, task_tokens, result_of, quantization } = eval;
+        let json = quantization.map(|how| serde_json::json!(how).to_string());
+        let (result_of, quantization_json) = (result_of.map(|id| id.0), json.unwrap_or_default());
+        Self { max_new_tokens, task_tokens, result_of, quantization_json }
+    }
+}
+
+impl TryFrom<v1::EvalSpec> for EvalSpec {
+    type Error = ConvertError;
+    fn try_from(eval: v1::EvalSpec) -> Result<Self, ConvertError> {
+        let v1::EvalSpec { max_new_tokens, task_tokens, result_of, quantization_json: json } = eval;
+        let quantization = (!json.is_empty()).then(|| serde_json::from_str(&json)).transpose();
+        let quantization = quantization.map_err(|error| ConvertError::new(error.to_string()));
+        let quantization = quantization.field("quantization_json")?;
+        Ok(Self { max_new_tokens, task_tokens, result_of: result_of.map(JobId), quantization })
+    }
+}
+
 impl From<JobSpec> for v1::JobSpec {
     fn from(spec: JobSpec) -> Self {
         Self {
@@ -18,9 +38,7 @@ impl From<JobSpec> for v1::JobSpec {
             work: Some(match spec.work {
                 Work::Train { recipe } => v1::job_spec::Work::RecipeJson(recipe.canonical_json()),
                 Work::Merge(merge) => v1::job_spec::Work::Merge(merge.into()),
-                Work::Eval(EvalSpec { max_new_tokens }) => {
-                    v1::job_spec::Work::Eval(v1::EvalSpec { max_new_tokens })
-                }
+                Work::Eval(eval) => v1::job_spec::Work::Eval(eval.into()),
             }),
             inputs: spec.inputs.into_iter().map(Into::into).collect(),
             model_json: model_to_json(&spec.model),
@@ -51,9 +69,7 @@ impl TryFrom<v1::JobSpec> for JobSpec {
                 Work::Train { recipe: recipe.field("recipe_json")? }
             }
             Some(v1::job_spec::Work::Merge(merge)) => Work::Merge(merge.into()),
-            Some(v1::job_spec::Work::Eval(v1::EvalSpec { max_new_tokens })) => {
-                Work::Eval(EvalSpec { max_new_tokens })
-            }
+            Some(v1::job_spec::Work::Eval(eval)) => Work::Eval(eval.try_into().field("eval")?),
             None => return Err(ConvertError::new("is missing")).field("work"),
         };
         let model = model_from_json(&spec.model_json).field("model_json")?;

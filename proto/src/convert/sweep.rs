@@ -41,6 +41,7 @@ impl TryFrom<v1::SweepSpec> for SweepSpec {
             user: spec.user.map(|user| text("user", user)).transpose()?.unwrap_or_default(),
             recipe: recipe.field("recipe_json")?,
             inputs: list("inputs", spec.inputs)?,
+            dtype_for: None,
         })
     }
 }

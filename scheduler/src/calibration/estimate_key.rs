@@ -1,7 +1,7 @@
 //! Properties of a job that affect the error of its estimate, as a compact key.
 
 use fleetune_shared::recipe::{Lora, Method, Quantization};
-use fleetune_shared::{JobSpec, ModelSpec, Recipe, Work};
+use fleetune_shared::{EvalSpec, JobSpec, ModelSpec, Recipe, Work};
 use serde::{Deserialize, Serialize};
 
 /// Kind of a job, without the sizes that its estimate already includes.
@@ -26,13 +26,18 @@ impl EstimateKey {
     pub fn of(spec: &JobSpec) -> Self {
         match &spec.work {
             Work::Train { recipe } => Self::for_training(recipe, &spec.model),
-            Work::Merge(_) | Work::Eval(_) => Self {
-                method: MethodKind::Merge,
-                dtype: DtypeKind::Float32,
-                attention: AttentionKind::of(&spec.model),
-                length: Log2Bucket::of(0),
-                parameters: Log2Bucket::of(spec.model.parameters()),
-            },
+            Work::Merge(_) => Self::for_inference(&EvalSpec::default(), &spec.model),
+            Work::Eval(eval) => Self::for_inference(eval, &spec.model),
+        }
+    }
+
+    fn for_inference(eval: &EvalSpec, model: &ModelSpec) -> Self {
+        Self {
+            method: MethodKind::Merge,
+            dtype: eval.quantization.map_or(DtypeKind::Float32, DtypeKind::of),
+            attention: AttentionKind::of(model),
+            length: Log2Bucket::of(eval.task_tokens.map_or(0, u64::from)),
+            parameters: Log2Bucket::of(model.parameters()),
         }
     }
 
@@ -62,7 +67,7 @@ pub enum MethodKind {
     Dora,
     /// Learned scaling vectors.
     Ia3,
-    /// An adapter is merged; nothing is trained.
+    /// A merge or an evaluation; nothing is trained.
     Merge,
 }
 
@@ -107,6 +112,10 @@ pub enum DtypeKind {
     FourBit,
     /// 4-bit codes, computation in bfloat16.
     FourBitBfloat16,
+    /// Quantized blocks of a GGUF file, computation in bfloat16.
+    AsStoredBfloat16,
+    /// Weights in int8, computation in bfloat16.
+    EightBitBfloat16,
 }
 
 impl DtypeKind {
@@ -114,8 +123,10 @@ impl DtypeKind {
         match how {
             Quantization::Float32 => Self::Float32,
             Quantization::Bfloat16 => Self::Bfloat16,
-            Quantization::AsStored => Self::AsStored,
-            Quantization::EightBit => Self::EightBit,
+            Quantization::AsStored { bfloat16: false } => Self::AsStored,
+            Quantization::AsStored { bfloat16: true } => Self::AsStoredBfloat16,
+            Quantization::EightBit { bfloat16: false } => Self::EightBit,
+            Quantization::EightBit { bfloat16: true } => Self::EightBitBfloat16,
             Quantization::FourBit(_) if how.computes_in_bf16() => Self::FourBitBfloat16,
             Quantization::FourBit(_) => Self::FourBit,
         }
@@ -131,6 +142,8 @@ impl DtypeKind {
             Self::EightBit => "8bit",
             Self::FourBit => "4bit",
             Self::FourBitBfloat16 => "4bit bfloat16",
+            Self::AsStoredBfloat16 => "as stored bfloat16",
+            Self::EightBitBfloat16 => "8bit bfloat16",
         }
     }
 }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use fleetune_shared::{AgentName, BlobHash, ByteSize, Device, GpuFamily, JobId};
+use fleetune_shared::{AgentName, BlobHash, ByteSize, Device, GpuFamily, GpuTier, JobId};
 use imbl::OrdSet;
 
 use crate::calibration::EstimateKey;
@@ -76,8 +76,10 @@ struct BestFitEntry {
     capacity: usize,
 }
 
-/// Sort key of a placement: GPU with jobs, available memory, base model missing, speed, GPU index.
-type Fit = (bool, u64, bool, Reverse<u64>, usize);
+/// Sort key of a placement: GPU with jobs, tier, base model missing, available memory, speed, GPU
+/// index.
+type Fit = (bool, GpuTier, bool, u64, Reverse<u64>, usize);
+
 /// Sort key of a backfill reservation: expected start, memory available now and later, GPU index.
 type Start = (u64, Reverse<u64>, Reverse<u64>, usize);
 
@@ -197,10 +199,10 @@ impl<'a> PlacementState<'a> {
         capacities.filter(|(_, capacity)| avoids(capacity)).map(|(number, _)| number).collect()
     }
 
-    /// Returns the GPU on which the job can start now: an idle one if possible, and of those the one
-    /// with the least available memory. Ties go to a GPU whose agent caches the base model, then to
-    /// the fastest one. A job with automatic checkpointing prefers a GPU with all the memory it can
-    /// use, but not one with other jobs to an idle one.
+    /// Returns the GPU on which the job can start now. It prefers, in this order: an idle GPU, a
+    /// faster tier, an agent that caches the base model, the least available memory, the highest
+    /// speed. A job with automatic checkpointing prefers a GPU with all the memory it can use, but
+    /// only among those that are equal in the first two.
     pub(super) fn find_best_fit(
         &mut self,
         request: &'a ResourceRequest,
@@ -234,8 +236,9 @@ impl<'a> PlacementState<'a> {
                 adapts.then(|| self.tightest(request, family, useful, base, &avoided))??;
             Some((order, Placement { vram_bytes: need, useful, ..placement }))
         });
-        let preferred =
-            preferred.filter(|(order, _)| order.0 <= fit.0).min_by_key(|(order, _)| *order);
+        let preferred = preferred
+            .filter(|(order, _)| (order.0, order.1) <= (fit.0, fit.1))
+            .min_by_key(|(order, _)| *order);
         let placement = preferred.map_or_else(
             || Placement {
                 useful: useful(self.capacities[placement.capacity].family)
@@ -263,41 +266,27 @@ impl<'a> PlacementState<'a> {
                 move |entry: &&BestFitEntry| entry.family == family && entry.shared == shared;
             self.best_fit.range(first..).take_while(is_same)
         });
-        let mut found: Option<(Fit, Placement)> = None;
-        for entry in enough {
-            if found
-                .as_ref()
-                .is_some_and(|(order, _)| (order.0, order.1) < (entry.shared, entry.vram_bytes_now))
-            {
-                break;
-            }
-            if avoided.contains(&entry.capacity) {
-                continue;
-            }
+        let placed = |entry: &BestFitEntry| {
             let capacity = &self.capacities[entry.capacity];
             let added =
                 self.anti_affinity_labels.get(&entry.capacity).map_or(&[][..], Vec::as_slice);
-            let Some(is_backfilled) = capacity.backfill_fit(request, need, added, self.now_ms)
-            else {
-                continue;
-            };
+            let is_backfilled = capacity.backfill_fit(request, need, added, self.now_ms)?;
             let is_cached = holders.is_some_and(|agents| agents.contains(&capacity.agent.name));
-            let placement = Placement {
-                capacity: entry.capacity,
-                vram_bytes: need,
-                useful: need,
-                is_backfilled,
-            };
-            if is_cached || found.is_none() {
-                let order =
-                    (entry.shared, entry.vram_bytes_now, !is_cached, entry.speed, entry.capacity);
-                found = Some((order, placement));
-            }
-            if is_cached || holders.is_none() {
-                break;
-            }
+            let BestFitEntry { shared, vram_bytes_now, speed, capacity: number, .. } = *entry;
+            let tier = capacity.agent.offer.gpu.tier();
+            let placement =
+                Placement { capacity: number, vram_bytes: need, useful: need, is_backfilled };
+            Some(((shared, tier, !is_cached, vram_bytes_now, speed, number), placement))
+        };
+        let mut fitting =
+            enough.filter(|entry| !avoided.contains(&entry.capacity)).filter_map(placed);
+        let first = fitting.next()?;
+        let ((shared, _, is_missing, ..), _) = first;
+        if holders.is_none() || !is_missing {
+            return Some(first);
         }
-        found
+        let mut equal = fitting.take_while(|(order, _)| order.0 == shared);
+        Some(equal.find(|(order, _)| !order.2).unwrap_or(first))
     }
 
     /// Places a job on a GPU.

@@ -11,6 +11,9 @@ use super::Refusal;
 /// Time that an expired join token is remembered, to explain why it is refused.
 const REMEMBERED_MS: u64 = 24 * 3600 * 1000;
 
+/// Maximum number of agents of one workstation: eight GPUs with seven MIG instances each fit.
+const AGENTS_PER_KEY_MAX: usize = 64;
+
 /// BLAKE3 hash of a secret.
 pub type SecretHash = [u8; 32];
 
@@ -31,7 +34,7 @@ pub enum AccessChange {
     AddJoinToken {
         /// Hash of the token's secret.
         token_hash: SecretHash,
-        /// Number of agents that can join with it.
+        /// Number of machines that can join with it.
         uses: u32,
         /// Time after which the token is refused.
         expires_ms: u64,
@@ -101,7 +104,7 @@ struct User {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct JoinToken {
     hash: SecretHash,
-    /// Number of agents that can join with it.
+    /// Number of machines that can join with it.
     uses: u32,
     expires_ms: u64,
     used_by: BTreeSet<AgentName>,
@@ -225,7 +228,13 @@ impl Access {
             // A retry, because the reply was lost.
             return Ok(());
         }
-        if token.used_by.len() >= token.uses as usize {
+        // The agents of a workstation have one key, and count as one use together.
+        let keys = || token.used_by.iter().map(|name| self.agents.get(name).ok_or(name));
+        let is_spent = match keys().filter(|key| *key == Ok(&key_hash)).count() {
+            0 => keys().collect::<BTreeSet<_>>().len() >= token.uses as usize,
+            siblings => siblings >= AGENTS_PER_KEY_MAX,
+        };
+        if is_spent {
             let users = token.used_by.iter().map(|agent| format!("`{agent}`"));
             let users = users.collect::<Vec<_>>().join(", ");
             return refused(format!("was already used by agent {users}"));
@@ -261,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_token_admits_one_agent_in_time() {
+    fn a_join_token_admits_one_machine_in_time() {
         let mut access = Access::default();
         let refused = |result: Result<(), Refusal>| result.unwrap_err().to_string();
         assert!(refused(enroll(&mut access, "a", 1, 0)).contains("is unknown"));
@@ -272,7 +281,13 @@ mod tests {
         assert!(refused(enroll(&mut late, "a", 1, 15 * MINUTE)).contains("has expired"));
         enroll(&mut access, "a", 1, MINUTE).unwrap();
         enroll(&mut access, "a", 1, 2 * MINUTE).expect("a retry");
-        assert!(refused(enroll(&mut access, "b", 1, MINUTE)).contains("already used by agent `a`"));
+        assert!(refused(enroll(&mut access, "b", 2, MINUTE)).contains("already used by agent `a`"));
+        let mut workstation = access.clone();
+        assert!(refused(enroll(&mut workstation, "late", 1, 15 * MINUTE)).contains("has expired"));
+        for gpu in 1..AGENTS_PER_KEY_MAX {
+            enroll(&mut workstation, &format!("a-{gpu}"), 1, MINUTE).unwrap();
+        }
+        assert!(refused(enroll(&mut workstation, "more", 1, MINUTE)).contains("already used"));
         assert!(refused(enroll(&mut access, "a", 2, MINUTE)).contains("already used"));
     }
 

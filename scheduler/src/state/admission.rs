@@ -62,6 +62,10 @@ pub(crate) fn verdict(
     let needed = state.need(request, agent.family).unwrap_or(ByteSize(u64::MAX));
     let unmet = spec.requirements().and_then(|requirements| requirements.unmet(&agent.offer));
     let unmet = unmet.or_else(|| request.is_unreadable_for(agent).then(|| too_old(agent)));
+    let unmet = unmet.or_else(|| {
+        let (found, needed) = (request.lacks_host_memory(agent)?, request.host_bytes);
+        Some(format!("has {found} of host memory, the job needs {needed}"))
+    });
     let unsuitable = unmet.is_some();
     let conflict =
         anti_affinity(spec).filter(|label| own == 0 && agent.allocations.has_label(label));

@@ -50,6 +50,8 @@ pub(crate) struct JobClass {
 pub(crate) struct ResourceRequest {
     /// Estimated memory by device, not corrected.
     pub(crate) needs: Vec<(Device, u64)>,
+    /// Memory needed on the agent's machine.
+    pub(crate) host_bytes: ByteSize,
     /// Calibration key; `None` after an out-of-memory retry.
     pub(crate) estimate_key: Option<EstimateKey>,
     /// Maximum work of the job, rounded up to limit the number of distinct requests.
@@ -63,6 +65,7 @@ impl ResourceRequest {
     pub(crate) fn of(spec: &JobSpec) -> Self {
         Self {
             needs: spec.estimates.iter().map(|(device, e)| (*device, e.total().0)).collect(),
+            host_bytes: spec.host_bytes_needed(),
             estimate_key: Some(EstimateKey::of(spec)),
             work: spec.work_max().and_then(u64::checked_next_power_of_two),
             requirements: spec.requirements().filter(|r| **r != Requirements::default()).cloned(),
@@ -84,13 +87,19 @@ impl ResourceRequest {
         self.needs.iter().find(|(d, _)| *d == device).map(|(_, bytes)| ByteSize(*bytes))
     }
 
-    /// Returns whether an agent's GPU meets the requirements, apart from memory, and its version
-    /// can read the job.
+    /// Returns whether an agent's GPU meets the requirements, apart from its memory, its machine
+    /// has enough memory, and its version can read the job.
     pub(crate) fn suits(&self, agent: &Agent) -> bool {
         self.requirements
             .as_ref()
             .is_none_or(|requirements| requirements.unmet(&agent.offer).is_none())
             && !self.is_unreadable_for(agent)
+            && self.lacks_host_memory(agent).is_none()
+    }
+
+    /// Returns the memory of an agent's machine if it is too little.
+    pub(crate) fn lacks_host_memory(&self, agent: &Agent) -> Option<ByteSize> {
+        agent.offer.host_memory_bytes.filter(|bytes| *bytes < self.host_bytes)
     }
 
     /// Returns whether an agent could not read the job and has not joined again since.

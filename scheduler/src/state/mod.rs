@@ -16,6 +16,7 @@ mod clock;
 mod clone_on_write;
 mod command;
 pub mod compat;
+mod defaults;
 mod duration;
 mod effect;
 mod entry;

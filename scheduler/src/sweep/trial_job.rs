@@ -23,7 +23,8 @@ pub(super) fn fitted<'a>(
     keys.remove("chat_template_path");
     let recipe = recipe(&file, number, &keys).map_err(|error| error.to_string())?;
     recipe.check_received().map_err(|error| error.to_string())?;
-    let recipe = recipe.fit_model(&inputs.model).map_err(|error| error.to_string())?;
+    let recipe = recipe.with_default_dtype(&inputs.model, sweep.dtype_for.unwrap_or_default());
+    let recipe = recipe.map_err(|error| error.to_string())?;
     if !recipe.is_estimable(&inputs.model) {
         return Err("it needs more memory than any GPU has".into());
     }

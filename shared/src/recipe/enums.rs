@@ -101,7 +101,7 @@ pub enum Dtype {
     /// 32-bit float.
     #[default]
     Float32,
-    /// bfloat16 weights; arithmetic stays in f32.
+    /// bfloat16, with sums in f32.
     Bfloat16,
 }
 

@@ -206,10 +206,15 @@ pub struct RecipeFile {
     /// `down_proj`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub feedforward_modules: Option<TargetModules>,
-    /// Data type of the base's weights. Default `float32`, or the quantised blocks of a GGUF file
-    /// if an adapter is trained. With `bfloat16`, activations are bfloat16 too, and sums f32.
+    /// Data type of the base's weights and of activations; sums are f32. Default `bfloat16` on a
+    /// GPU and `float32` on the CPU. A quantised file stays quantised if an adapter is trained and
+    /// this key is absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dtype: Option<Dtype>,
+    /// Data type of activations for a quantised file that stays as it is stored. Default `bfloat16`
+    /// on a GPU and `float32` on the CPU.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compute_dtype: Option<Dtype>,
     /// Quantise the base's linear layers to 4 bits. Default false.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub load_in_4bit: Option<bool>,

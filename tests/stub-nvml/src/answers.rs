@@ -1,5 +1,7 @@
 //! Format of the JSON file with the stub's answers.
 
+use std::path::PathBuf;
+
 use serde::{Deserialize, Serialize};
 
 /// Content of the file: constant answers, or a sequence of scenes.
@@ -65,6 +67,9 @@ pub struct GpuAnswer {
     pub compute: (i32, i32),
     /// Compute processes.
     pub processes: Vec<ProcessAnswer>,
+    /// Folder in which processes behind the stand-in for the driver publish their allocations
+    /// (`FLEETUNE_STAND_IN_USAGE_DIR`). Each running one is listed with those and a context.
+    pub usage_dir: Option<PathBuf>,
     /// Graphics processes.
     pub graphics: Vec<ProcessAnswer>,
     /// Status returned instead of the two lists, if not 0. 4 means no permission.

@@ -3,6 +3,7 @@
 //! Names, signatures and struct layouts are those of `nvml.h` (API version 12).
 
 use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
+use std::path::Path;
 use std::{env, fs};
 
 use crate::{ANSWERS, Answers, GpuAnswer, ProcessAnswer, Script};
@@ -100,7 +101,22 @@ fn undivided(handle: Handle) -> Result<GpuAnswer, c_uint> {
 
 fn with_children(mut gpu: GpuAnswer) -> GpuAnswer {
     gpu.processes = gpu.processes.into_iter().flat_map(resolved).collect();
-    gpu
+    let allocating = gpu.usage_dir.as_deref().map(allocating).unwrap_or_default();
+    allocating.into_iter().fold(gpu, |gpu, (pid, bytes)| gpu.with("fleetune", pid, bytes))
+}
+
+/// Returns the running processes behind the stand-in with their memory, context included.
+fn allocating(folder: &Path) -> Vec<(u32, u64)> {
+    /// Context of a process on an RTX 3090.
+    const CONTEXT_BYTES: u64 = 256 << 20;
+    let usage = |entry: fs::DirEntry| {
+        let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
+        // A process that has ended has no program, also before its parent has waited for it.
+        fs::read_link(format!("/proc/{pid}/exe")).ok()?;
+        let bytes: u64 = fs::read_to_string(entry.path()).ok()?.parse().ok()?;
+        Some((pid, bytes + CONTEXT_BYTES))
+    };
+    fs::read_dir(folder).into_iter().flatten().flatten().filter_map(usage).collect()
 }
 
 /// Returns the process itself, or one entry for each child of the calling process.
@@ -219,7 +235,7 @@ pub extern "C" fn nvmlDeviceGetMemoryInfo_v2(device: Handle, memory: *mut Memory
                 version: (size_of::<Memory>() | 2 << 24) as c_uint,
                 total: gpu.total,
                 reserved: gpu.reserved,
-                free: gpu.total - gpu.reserved - gpu.used,
+                free: (gpu.total - gpu.reserved).saturating_sub(gpu.used),
                 used: gpu.used,
             },
         )

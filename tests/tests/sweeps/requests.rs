@@ -34,7 +34,8 @@ async fn coordinator_refuses_a_bad_sweep_alone_and_as_a_stage() {
             model: ModelSpec::from_hf_config(&config).unwrap(),
         }];
         let recipe = RecipeFile::read(&text).unwrap();
-        let spec = SweepSpec { name: "s".into(), user: String::new(), recipe, inputs };
+        let spec =
+            SweepSpec { name: "s".into(), user: String::new(), recipe, inputs, dtype_for: None };
         let work = StageWork::Sweep { spec: Box::new(spec.clone()) };
         let stages = vec![StageSpec { name: "a".into(), needs: Vec::new(), work }];
         let pipeline = PipelineSpec { name: "p".into(), user: String::new(), stages };

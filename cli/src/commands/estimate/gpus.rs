@@ -4,44 +4,60 @@ use fleetune_shared::{ByteSize, Device, Gpu};
 
 use crate::Failure;
 
-/// Common GPUs and their memory in GiB.
-const KNOWN: [(&str, u64); 36] = [
-    ("RTX 3050", 8),
-    ("RTX 2070", 8),
-    ("RTX 3060 Ti", 8),
-    ("RTX 3070", 8),
-    ("RTX 4060", 8),
-    ("RTX 3080", 10),
-    ("GTX 1080 Ti", 11),
-    ("RTX 2080 Ti", 11),
-    ("RTX 3060", 12),
-    ("RTX 3080 Ti", 12),
-    ("RTX 4070", 12),
-    ("RTX 5070", 12),
-    ("RTX 4060 Ti 16GB", 16),
-    ("RTX 4080", 16),
-    ("RTX 5070 Ti", 16),
-    ("RTX 5080", 16),
-    ("RTX 2000 Ada", 16),
-    ("RTX A4000", 16),
-    ("T4", 16),
-    ("RTX 4000 Ada", 20),
-    ("RTX A4500", 20),
-    ("RTX 3090", 24),
-    ("RTX 4090", 24),
-    ("RTX A5000", 24),
-    ("A10", 24),
-    ("L4", 24),
-    ("RTX 5090", 32),
-    ("RTX 5000 Ada", 32),
-    ("A100 40GB", 40),
-    ("RTX A6000", 48),
-    ("RTX 6000 Ada", 48),
-    ("L40S", 48),
-    ("A40", 48),
-    ("A100 80GB", 80),
-    ("H100", 80),
-    ("H200", 141),
+/// Name, memory in GiB and compute capability.
+type Known = (&'static str, u64, (u32, u32));
+
+/// Memory that the driver is assumed to keep for itself. An agent asks the driver.
+const DRIVER_BYTES: u64 = 256 << 20;
+
+/// Common GPUs.
+const KNOWN: [Known; 46] = [
+    ("GTX 1060", 6, (6, 1)),
+    ("RTX 2060", 6, (7, 5)),
+    ("GTX 1070", 8, (6, 1)),
+    ("GTX 1080", 8, (6, 1)),
+    ("RTX 2080", 8, (7, 5)),
+    ("RTX 3050", 8, (8, 6)),
+    ("RTX 2070", 8, (7, 5)),
+    ("RTX 3060 Ti", 8, (8, 6)),
+    ("RTX 3070", 8, (8, 6)),
+    ("RTX 4060", 8, (8, 9)),
+    ("RTX 3080", 10, (8, 6)),
+    ("GTX 1080 Ti", 11, (6, 1)),
+    ("RTX 2080 Ti", 11, (7, 5)),
+    ("RTX 3060", 12, (8, 6)),
+    ("RTX 3080 Ti", 12, (8, 6)),
+    ("RTX 4070", 12, (8, 9)),
+    ("RTX 5070", 12, (12, 0)),
+    ("RTX 4060 Ti 16GB", 16, (8, 9)),
+    ("RTX 4080", 16, (8, 9)),
+    ("RTX 5070 Ti", 16, (12, 0)),
+    ("RTX 5080", 16, (12, 0)),
+    ("RTX 2000 Ada", 16, (8, 9)),
+    ("RTX A4000", 16, (8, 6)),
+    ("T4", 16, (7, 5)),
+    ("P100", 16, (6, 0)),
+    ("V100", 16, (7, 0)),
+    ("RTX 4000 Ada", 20, (8, 9)),
+    ("RTX A4500", 20, (8, 6)),
+    ("RTX 3090", 24, (8, 6)),
+    ("RTX 4090", 24, (8, 9)),
+    ("RTX A5000", 24, (8, 6)),
+    ("A10", 24, (8, 6)),
+    ("L4", 24, (8, 9)),
+    ("Titan RTX", 24, (7, 5)),
+    ("P40", 24, (6, 1)),
+    ("V100 32GB", 32, (7, 0)),
+    ("RTX 5090", 32, (12, 0)),
+    ("RTX 5000 Ada", 32, (8, 9)),
+    ("A100 40GB", 40, (8, 0)),
+    ("RTX A6000", 48, (8, 6)),
+    ("RTX 6000 Ada", 48, (8, 9)),
+    ("L40S", 48, (8, 9)),
+    ("A40", 48, (8, 6)),
+    ("A100 80GB", 80, (8, 0)),
+    ("H100", 80, (9, 0)),
+    ("H200", 141, (9, 0)),
 ];
 
 /// One GPU for each memory size that is common in desktops.
@@ -66,14 +82,28 @@ pub(super) fn gpu(name: &str, vram: ByteSize) -> Gpu {
     }
 }
 
+/// Returns a known GPU with the memory that processes can get.
+fn offered((name, gib, capability): &Known) -> Gpu {
+    Gpu { compute_capability: Some(*capability), ..gpu(name, ByteSize((gib << 30) - DRIVER_BYTES)) }
+}
+
 /// Returns one common GPU for each memory size.
 pub(in crate::commands) fn known_gpus() -> Vec<Gpu> {
-    let shown = KNOWN.iter().filter(|(name, _)| SHOWN.contains(name));
-    shown.map(|(name, gib)| gpu(name, ByteSize(gib << 30))).collect()
+    KNOWN.iter().filter(|(name, ..)| SHOWN.contains(name)).map(offered).collect()
+}
+
+/// Returns a known GPU as an agent would offer it.
+pub(super) fn known_gpu(name: &str) -> Result<Gpu, Failure> {
+    find(name).map(offered)
+}
+
+/// Returns the memory that a known GPU is sold with.
+pub(in crate::commands) fn nominal_memory(name: &str) -> Result<ByteSize, Failure> {
+    find(name).map(|(_, gib, _)| ByteSize(gib << 30))
 }
 
 /// Finds a known GPU. Ignores case, punctuation and the vendor's prefixes in its name.
-pub(in crate::commands) fn known_gpu(name: &str) -> Result<Gpu, Failure> {
+fn find(name: &str) -> Result<&'static Known, Failure> {
     let key = |name: &str| {
         let text = name.to_lowercase().replace("nvidia", "").replace("geforce", "");
         text.chars().filter(char::is_ascii_alphanumeric).collect::<String>()
@@ -84,11 +114,11 @@ pub(in crate::commands) fn known_gpu(name: &str) -> Result<Gpu, Failure> {
         known == wanted || known.strip_prefix("rtx").or(known.strip_prefix("gtx")) == Some(wanted)
     };
     // Some tables append the memory size, as in L40S-48GB.
-    let sized = |(known, gib): &&(&str, u64)| is(&format!("{known} {gib}GB"), &wanted);
+    let sized = |(known, gib, _): &&Known| is(&format!("{known} {gib}GB"), &wanted);
     let found =
-        KNOWN.iter().find(|(known, _)| is(known, &wanted)).or_else(|| KNOWN.iter().find(sized));
-    found.map(|(known, gib)| gpu(known, ByteSize(gib << 30))).ok_or_else(|| {
-        let names: Vec<&str> = KNOWN.iter().map(|(name, _)| *name).collect();
+        KNOWN.iter().find(|(known, ..)| is(known, &wanted)).or_else(|| KNOWN.iter().find(sized));
+    found.ok_or_else(|| {
+        let names: Vec<&str> = KNOWN.iter().map(|(name, ..)| *name).collect();
         let name: String = name.chars().filter(|c| !c.is_control()).take(60).collect();
         Failure::new("not_found", format!("no GPU is known as `{name}`"))
             .hint(format!("give its size with --vram 10GiB; known are {}", names.join(", ")))
@@ -102,12 +132,12 @@ mod tests {
     #[test]
     fn a_gpu_is_found_however_it_is_written() {
         for name in ["RTX 3080", "rtx3080", "NVIDIA GeForce RTX 3080", "3080"] {
-            assert_eq!(known_gpu(name).unwrap().vram_bytes_total, ByteSize(10 << 30), "{name}");
+            assert_eq!(nominal_memory(name).unwrap(), ByteSize(10 << 30), "{name}");
         }
-        assert_eq!(known_gpu("3080 ti").unwrap().vram_bytes_total, ByteSize(12 << 30));
-        assert_eq!(known_gpu("4000 Ada").unwrap().vram_bytes_total, ByteSize(20 << 30));
-        assert_eq!(known_gpu("L40S-48GB").unwrap().vram_bytes_total, ByteSize(48 << 30));
-        assert_eq!(known_gpu("A100-80GB").unwrap().vram_bytes_total, ByteSize(80 << 30));
+        assert_eq!(nominal_memory("3080 ti").unwrap(), ByteSize(12 << 30));
+        assert_eq!(nominal_memory("4000 Ada").unwrap(), ByteSize(20 << 30));
+        assert_eq!(nominal_memory("L40S-48GB").unwrap(), ByteSize(48 << 30));
+        assert_eq!(nominal_memory("A100-80GB").unwrap(), ByteSize(80 << 30));
         assert!(known_gpu("RTX 9999").is_err());
         assert!(known_gpu("").is_err());
     }

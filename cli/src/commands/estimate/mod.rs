@@ -13,8 +13,8 @@ use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting};
 use fleetune_shared::recipe::{Dtype, OneOrMany, RecipeFile};
 use fleetune_shared::{ByteSize, Device, Recipe};
 
-use self::gpus::gpu;
-pub(super) use self::gpus::{known_gpu, known_gpus};
+use self::gpus::{gpu, known_gpu};
+pub(super) use self::gpus::{known_gpus, nominal_memory};
 use self::keys::Keys;
 use self::model::{Model, RuntimeArg};
 use super::{device::DeviceArg, history};
@@ -148,7 +148,12 @@ impl Estimate {
         if self.model.is_some() && !self.keys.names_dtype() && (ours || !full) {
             disk.file.dtype = Some(Dtype::Bfloat16);
         }
-        disk.recipe()
+        match sizer {
+            Sizer::Fleetune { model, device } => {
+                Ok(disk.recipe()?.with_default_dtype(model, *device)?)
+            }
+            Sizer::Torch { .. } => disk.recipe(),
+        }
     }
 
     fn setting(&self, family: GpuClass) -> TorchSetting {

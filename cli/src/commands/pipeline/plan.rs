@@ -9,6 +9,7 @@ use fleetune_shared::{
     ArtifactKind, BlobHash, ByteSize, EvalSpec, Input, InputRole, JobSpec, MergeSpec, ModelSpec,
     PipelineSpec, Recipe, StageNeed, StageSpec, StageWork, Work,
 };
+use fleetune_train::tasks::Task;
 use serde_json::Value;
 
 use super::file::{JOB, PipelineFile, StageFile, refused, sorted};
@@ -37,7 +38,7 @@ enum PlannedWork {
     Train(Box<ResolvedRecipe>, RecipeFile),
     Sweep(Box<RecipeOnDisk>, RecipeFile),
     Merge,
-    Eval { rows: PathBuf, max_new_tokens: u32 },
+    Eval { rows: PathBuf, spec: EvalSpec },
 }
 
 /// Base model of a stage.
@@ -214,9 +215,10 @@ fn plan_other(
         Some(rows) => {
             let rows = folder.join(rows);
             // A row that cannot be read is reported before anything is computed.
-            fleetune_train::tasks::Task::read_file(&rows, usize::MAX)?;
+            let task_tokens = Some(Task::tokens_of_longest(&Task::read_file(&rows, usize::MAX)?));
             let max_new_tokens = stage.max_new_tokens.unwrap_or(MAX_NEW_TOKENS);
-            (PlannedWork::Eval { rows, max_new_tokens }, ArtifactKind::Report)
+            let spec = EvalSpec { max_new_tokens, task_tokens, ..EvalSpec::default() };
+            (PlannedWork::Eval { rows, spec }, ArtifactKind::Report)
         }
         None => (PlannedWork::Merge, ArtifactKind::Model),
     };
@@ -287,11 +289,11 @@ impl PlannedStage {
                 let inputs = upload(client, &own(self.base.files()?), sent, output).await?;
                 (Work::Merge(MergeSpec { adapter_of: None }), inputs)
             }
-            PlannedWork::Eval { rows, max_new_tokens } => {
+            PlannedWork::Eval { rows, spec } => {
                 let mut files = own(self.base.files()?);
                 files.push(InputFile::new(InputRole::Data, rows.clone(), None)?);
                 let inputs = upload(client, &files, sent, output).await?;
-                (Work::Eval(EvalSpec { max_new_tokens: *max_new_tokens }), inputs)
+                (Work::Eval(*spec), inputs)
             }
         };
         Ok(StageWork::Job { spec: Box::new(self.job(pipeline, work, inputs)) })

@@ -1,5 +1,6 @@
 //! `fleetune selftest`.
 
+mod model;
 mod report;
 mod trial;
 
@@ -19,11 +20,13 @@ use fleetune_compute::{open_backend, open_gpu, selftest};
 use fleetune_shared::recipe::Dtype;
 use fleetune_shared::{ByteSize, Device};
 
+use self::model::ModelReport;
 use super::device::DeviceArg;
 use crate::Failure;
 use crate::context::Context;
 use crate::output::SelftestReport;
 use crate::output::selftest::{GpuFacts, Operations};
+use crate::recipe::local_path;
 
 /// Compares every operation of a device with its reference implementation and times it. Inputs are
 /// fixed and have the size of a SmolLM2-135M block. The exit status is 1 if a result differs.
@@ -42,6 +45,10 @@ pub(crate) struct Selftest {
     /// report; with --quick, tensors and model are tiny
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
+    /// Compare the logits of this model with those of candle-transformers instead: a folder of
+    /// safetensors, or a model of the Hugging Face hub
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["report", "quick"])]
+    model: Option<PathBuf>,
     /// Only check that the device computes correct results, in less than a second
     #[arg(long)]
     quick: bool,
@@ -74,6 +81,13 @@ impl Selftest {
             }
             return report::write(&self, file, context);
         }
+        if let Some(model) = &self.model {
+            let device = device.resolve(&context.output);
+            let dtypes: Vec<_> = self.dtypes(device == Device::Cuda).map(|it| it.1).collect();
+            let report = ModelReport::of(&local_path(context, model)?, device, &dtypes)?;
+            context.output.show(&report)?;
+            return status(report.passed());
+        }
         let gpu = match device {
             DeviceArg::Cpu => None,
             DeviceArg::Cuda => Some(open_gpu(0)?),
@@ -92,24 +106,28 @@ impl Selftest {
         status(tested.passed())
     }
 
+    /// Returns the data types to test: name, and type of the recipe and of the elements.
+    fn dtypes(&self, on_gpu: bool) -> impl Iterator<Item = (&'static str, Dtype, DType)> {
+        let all = match (self.dtype, on_gpu) {
+            (Some(dtype), _) => vec![dtype],
+            (None, true) => vec![Activations::Float32, Activations::Bfloat16],
+            (None, false) => vec![Activations::Float32],
+        };
+        all.into_iter().map(|activations| match activations {
+            Activations::Float32 => ("float32", Dtype::Float32, DType::F32),
+            Activations::Bfloat16 => ("bfloat16", Dtype::Bfloat16, DType::BF16),
+        })
+    }
+
     /// Returns the backends to test. Those of a GPU are unchecked, so that wrong results are listed.
     fn backends(&self, gpu: Option<&Arc<Gpu>>) -> Result<Vec<NamedBackend>, Failure> {
-        let all = match (self.dtype, gpu) {
-            (Some(dtype), _) => vec![dtype],
-            (None, Some(_)) => vec![Activations::Float32, Activations::Bfloat16],
-            (None, None) => vec![Activations::Float32],
-        };
-        let open = |activations| -> Result<NamedBackend, Failure> {
-            let (name, dtype, elements) = match activations {
-                Activations::Float32 => ("float32", Dtype::Float32, DType::F32),
-                Activations::Bfloat16 => ("bfloat16", Dtype::Bfloat16, DType::BF16),
-            };
+        let open = |(name, dtype, elements)| -> Result<NamedBackend, Failure> {
             Ok(match gpu {
                 Some(gpu) => (name, Arc::new(Cuda::new(gpu.clone(), elements))),
                 None => (name, open_backend(Device::Cpu, 0, dtype)?),
             })
         };
-        all.into_iter().map(open).collect()
+        self.dtypes(gpu.is_some()).map(open).collect()
     }
 
     /// Compares and times all operations.

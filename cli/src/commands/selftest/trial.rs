@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_agent::{DeviceChoice, GpuChoice, GpuSettings, VISIBLE_DEVICES};
+use fleetune_agent::{DeviceChoice, GpuSettings};
 use fleetune_compute::gpu::Gpu;
 use fleetune_compute::ops::Cuda;
 use fleetune_compute::tensor::DType;
@@ -68,12 +68,8 @@ impl Trial {
     /// Predicts the job's speed, gives up the GPU, and runs the job.
     pub(super) fn run(self, gpu: Arc<Gpu>, output: &Output) -> Result<Training, Failure> {
         // The job must run on the GPU that this process has checked.
-        let visible = std::env::var(VISIBLE_DEVICES).ok();
-        let choice = visible.map(|list| GpuChoice::first_visible(&list)).transpose();
-        let choice =
-            choice.map_err(|error| Failure::usage(&format!("{VISIBLE_DEVICES}: {error}")))?;
         let settings = GpuSettings {
-            gpu: choice.unwrap_or_default(),
+            gpu: crate::commands::agent::first_visible_gpu()?,
             device: DeviceChoice::Cuda,
             vram: Some(gpu.free()?),
             name: Some(gpu.name().to_owned()),

@@ -271,7 +271,7 @@ pub(super) async fn specify(
     // The template is uploaded with the model.
     let recipe = RecipeFile { chat_template_path: None, ..disk.file.clone() };
     let name = disk.file.name.clone().unwrap_or_else(|| "sweep".into());
-    Ok(SweepSpec { name, user: String::new(), recipe, inputs })
+    Ok(SweepSpec { name, user: String::new(), recipe, inputs, dtype_for: None })
 }
 
 /// Returns every combination of the swept keys that name files. One that lacks a conditional key

@@ -43,7 +43,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use fleetune_shared::{ByteSize, Device, runtime_bytes};
+use fleetune_shared::{ByteSize, Device, GpuTier, runtime_bytes};
 use parking_lot::Mutex;
 
 pub(crate) use self::account::Tiles;
@@ -138,7 +138,7 @@ impl Gpu {
         let mut driver = Driver::load(library)?;
         let properties = driver.open(ordinal)?;
         let (major, minor) = properties.capability;
-        if (major, minor) < (6, 1) {
+        if GpuTier::of((major, minor)) == GpuTier::Unusable {
             let (name, major, minor) = (properties.name, major as i32, minor as i32);
             return Err(DriverError::TooOld { name, major, minor });
         }
@@ -171,7 +171,7 @@ impl Gpu {
     /// Returns whether its tensor cores multiply bf16, as they do from compute capability 8.0 on.
     #[must_use]
     pub fn has_bf16_tensor_cores(&self) -> bool {
-        self.properties.capability >= (8, 0)
+        GpuTier::of(self.properties.capability) == GpuTier::Fast
     }
 
     /// Returns the memory that this process has allocated from the driver, used or not. The

@@ -90,6 +90,11 @@ pub trait QuantizedStorage: Debug + Send + Sync {
         None
     }
 
+    /// Returns whether the elements are codes on a GPU.
+    fn is_on_gpu(&self) -> bool {
+        false
+    }
+
     /// Dequantises rows of `width` elements to f32 on the GPU that stores them: `[ids, width]`.
     /// Returns `None` if they are not on a GPU.
     ///

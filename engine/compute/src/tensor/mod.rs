@@ -149,6 +149,15 @@ impl Tensor {
         }
     }
 
+    /// Copies the elements of `from`, which has the same shape, dtype and device, into this
+    /// contiguous tensor.
+    pub fn assign(&self, from: &Self) -> Result<()> {
+        match &self.0 {
+            Data::Cpu(to) => Ok(to.slice_set(&from.on_cpu()?.contiguous()?, 0, 0)?),
+            Data::Gpu(to) => to.assign(from.on_gpu()?, 1.0),
+        }
+    }
+
     /// Returns the tensor if it is on the CPU.
     pub fn on_cpu(&self) -> Result<&candle_core::Tensor> {
         match &self.0 {

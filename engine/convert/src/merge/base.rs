@@ -14,6 +14,7 @@ use fleetune_model::{
     TOKENIZER_FILES, WeightFiles, copy_companion, expected_tensors, join_templates, read_weight,
     save_config_and_tokenizer, stop_tokens_of, write_stop_tokens,
 };
+use fleetune_shared::phase::Phase;
 use fleetune_shared::{MergeOnto, MergeOrder, ModelSpec};
 use safetensors::tensor::Dtype;
 
@@ -44,6 +45,7 @@ pub(super) fn write(
     let tensors = expected_tensors(&spec);
     let names: Vec<String> = tensors.iter().map(|(name, _)| name.clone()).collect();
     let mut file = MergedFile::create(folder, tensors, dtype_of)?;
+    let phase = Phase::begin("merging weights", names.len());
     for name in names {
         memory::check()?;
         let tensor = match adapter.tables().get(&name) {
@@ -51,6 +53,7 @@ pub(super) fn write(
             None => read_weight(base, &name, onto.quantization())?.to_f32()?,
         };
         file.put(&merged(&name, tensor, adapter)?)?;
+        phase.advance();
     }
     let dtype = file.finish()?;
     save_config_and_tokenizer(folder, &spec, &order.model, dtype)?;

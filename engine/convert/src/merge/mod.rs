@@ -7,7 +7,7 @@
 //!   models ──tensor by tensor──▶ mean, slerp or task vectors ──▶ one model   (models)
 //! ```
 //!
-//! Merged weights are written directly to disk, and models are loaded one after the other. Every
+//! Merged weights are written directly to disk, and read from there to compare logits. Every
 //! result includes `origin.json` with the method, its parameters and the hashes of the inputs.
 
 mod adapters;

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use fleetune_model::files_of;
 use fleetune_shared::BlobHash;
+use fleetune_shared::phase::Phase;
 use fleetune_shared::progress::ProgressReader;
 use serde::Serialize;
 use serde_json::Value;
@@ -58,6 +59,7 @@ impl Parent {
             hasher.update_reader(ProgressReader(File::open(file).map_err(io)?)).map_err(io)?;
             Ok((name, BlobHash(*hasher.finalize().as_bytes())))
         };
+        let _phase = Phase::begin("hashing the inputs", 0);
         let files = files.map(hash).collect::<Result<_>>()?;
         Ok(Self { role, path: path.display().to_string(), files })
     }

@@ -6,6 +6,7 @@ use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
 use fleetune_model::adapter::Adapter;
 use fleetune_model::{Model, WeightFiles};
+use fleetune_shared::phase::Phase;
 use fleetune_shared::{MERGE_PROMPT_TOKENS, MergeOnto, MergeOrder, ModelSpec};
 use safetensors::tensor::Dtype;
 
@@ -26,14 +27,18 @@ pub(super) fn difference(
     order: &MergeOrder,
     adapter: Adapter,
 ) -> Result<f64> {
+    let _phase = Phase::begin("comparing logits", 0);
     let (prompt, expected) = {
-        let mut model = Model::load_as(&order.model, order.onto.quantization())?;
+        let mut model = match order.onto.quantization() {
+            how if how.quantizes() => Model::load_as(&order.model, how)?,
+            _ => Model::open_unread(&order.model)?,
+        };
         model.attach(adapter)?;
         let prompt = prompt(model.spec());
         let expected = model.logits(&prompt)?;
         (prompt, expected)
     };
-    let found = Model::load(merged)?.logits(&prompt)?;
+    let found = Model::open_unread(merged)?.logits(&prompt)?;
     let (difference, largest) = max_difference(&found, &expected)?;
     let halved = |(name, _): &(String, Vec<usize>)| base.dtype(name) != Dtype::F32;
     let rounded = order.onto == MergeOnto::Bfloat16
@@ -49,10 +54,9 @@ pub(super) fn difference(
 }
 
 /// Returns the largest difference of a logit between the model in `merged` and each of `others`.
-/// Loads one model at a time.
 pub(super) fn logit_differences(merged: &Path, others: &[&Path]) -> Result<Vec<f64>> {
     let logits = |path: &Path| {
-        let model = Model::load(path)?;
+        let model = Model::open_unread(path)?;
         model.logits(&prompt(model.spec()))
     };
     let found = logits(merged)?;

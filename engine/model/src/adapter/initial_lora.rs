@@ -34,8 +34,8 @@ impl InitialLora {
     ) -> Result<Self> {
         let Some(whole) = weight.as_dense() else {
             return Err(EngineError::input(format!(
-                "init_lora_weights changes the weight `{}`, which is stored in lower precision than float32; leave \
-                 load_in_4bit, load_in_8bit and bfloat16 out, or set `init_lora_weights: true`",
+                "init_lora_weights changes the weight `{}`, which is stored in lower precision than float32; set \
+                 `dtype: float32` without load_in_4bit and load_in_8bit, or set `init_lora_weights: true`",
                 weight.name()
             )));
         };

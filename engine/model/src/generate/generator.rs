@@ -1,14 +1,18 @@
 //! Text generation with a model, an optional adapter, a tokenizer and a chat template.
 
 use std::path::Path;
+use std::sync::Arc;
 
+use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::Tensor;
 use fleetune_data::{ChatTemplate, Conversation, IGNORED, MicroBatch, Row, Tokenizer};
+use fleetune_shared::AdapterConfig;
+use fleetune_shared::recipe::Quantization;
 
 use super::sample::{End, NextLogits, Settings, generate};
 use super::stream::TextStream;
 use crate::{EngineError, Result, adapter};
-use crate::{KvCache, Model, Policy, head_warning};
+use crate::{KvCache, Model, Policy, attach_reads, head_warning};
 
 /// Loaded model that generates answers.
 pub struct Generator {
@@ -53,11 +57,38 @@ impl Generator {
     /// # Errors
     /// [`EngineError`] for any file that is missing or damaged, or that does not fit the model.
     pub fn load(model_path: &Path, adapter_path: Option<&Path>) -> Result<Self> {
+        Self::load_by(model_path, adapter_path, |_| Model::load_for_generation(model_path))
+    }
+
+    /// Loads as [`Self::load`] does, with the base in the format `how` on the device of `ops`.
+    ///
+    /// # Errors
+    /// As [`Self::load`]; also if the device fails or is out of memory.
+    pub fn load_onto(
+        model_path: &Path,
+        adapter_path: Option<&Path>,
+        how: Quantization,
+        ops: Arc<dyn Backend>,
+    ) -> Result<Self> {
+        let mut generator = Self::load_by(model_path, adapter_path, |config| {
+            let stays = |name: &str| config.is_some_and(|config| attach_reads(config, name));
+            Model::load_onto(model_path, how, &*ops, &stays)
+        })?;
+        generator.model.move_to_device(ops)?;
+        Ok(generator)
+    }
+
+    /// Loads with `base`, which gets the configuration of the adapter.
+    fn load_by(
+        model_path: &Path,
+        adapter_path: Option<&Path>,
+        base: impl FnOnce(Option<&AdapterConfig>) -> Result<Model>,
+    ) -> Result<Self> {
         let mut tokenizer = Tokenizer::load(model_path)?;
         let adapter = adapter_path.map(adapter::load).transpose()?;
         let warning = adapter.as_ref().map(|adapter| adapter.base_mismatch_warning(model_path));
         let warning = warning.transpose()?.flatten();
-        let mut model = Model::load_for_generation(model_path)?;
+        let mut model = base(adapter.as_ref().map(adapter::Adapter::config))?;
         let warning = warning.or(head_warning(model_path, model.spec())?);
         if let Some(adapter) = adapter {
             let vocab_size = model.spec().vocab_size;

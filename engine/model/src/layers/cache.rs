@@ -1,12 +1,10 @@
 //! Keys and values of earlier tokens, so that each new token is computed alone.
 
-use fleetune_compute::tensor::slices::{edit_as, view_as};
-use fleetune_compute::tensor::{DType, Tensor};
-use half::bf16;
+use fleetune_compute::tensor::Tensor;
 
 use crate::Result;
 
-/// Keys and values of a sequence for every block of a model. They are on the CPU.
+/// Keys and values of a sequence for every block of a model. They are on the model's device.
 ///
 /// Buffers grow by doubling and new tokens are written in place, so a token copies only its own
 /// keys and values.
@@ -114,18 +112,7 @@ impl Rows {
 
 /// Copies `rows` to `buffer`, from row `at` on.
 fn write(buffer: &Tensor, at: usize, rows: &Tensor) -> Result<()> {
-    let to = buffer.narrow(0, at, rows.dim(0)?)?;
-    let rows = rows.contiguous()?;
-    match rows.dtype() {
-        DType::BF16 => {
-            let rows = view_as::<bf16>(&rows)?;
-            edit_as(&to, |to: &mut [bf16]| to.copy_from_slice(&rows))
-        }
-        _ => {
-            let rows = view_as::<f32>(&rows)?;
-            edit_as(&to, |to: &mut [f32]| to.copy_from_slice(&rows))
-        }
-    }
+    buffer.narrow(0, at, rows.dim(0)?)?.assign(rows)
 }
 
 #[cfg(test)]

@@ -55,7 +55,7 @@ struct State {
     nested_offset: Option<f64>,
 }
 
-const STATE: &str = ".quant_state.bitsandbytes__";
+pub(crate) const STATE: &str = ".quant_state.bitsandbytes__";
 /// Maximum size of [`State`] as JSON.
 const STATE_BYTES_MAX: usize = 1 << 12;
 
@@ -134,6 +134,11 @@ impl Checkpoint {
     /// Maps the matrix into memory if it is stored as bf16.
     pub(crate) fn map(&self, name: &str) -> Result<Option<QuantizedMatrix>> {
         if self.quantised.contains_key(name) { Ok(None) } else { self.shards.map(name) }
+    }
+
+    /// Returns the files of the tensor `name`, unless it is quantised.
+    pub(crate) fn dense(&self, name: &str) -> Option<&Shards> {
+        (!self.quantised.contains_key(name)).then_some(&self.shards)
     }
 
     /// Reads the weight without dequantising it; `None` if it is not quantised.

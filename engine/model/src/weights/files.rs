@@ -43,8 +43,9 @@ pub fn copy_companion(from: &Path, to: &Path, name: &str) -> Result<()> {
         return Ok(());
     }
     let folder = to.parent().map_or(Ok(()), std::fs::create_dir_all);
-    let copied = folder.and_then(|()| std::fs::copy(&from, &to));
-    copied.map(|_| ()).map_err(|e| EngineError::io(&from, e))
+    // The copy does not get the permissions of the original, which is read-only in an agent's cache.
+    let copied = folder.and_then(|()| std::fs::write(&to, std::fs::read(&from)?));
+    copied.map_err(|e| EngineError::io(&from, e))
 }
 
 /// Moves separate template files of a saved model into its `tokenizer_config.json`, where

@@ -8,11 +8,13 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use fleetune_compute::tensor::slices;
+use fleetune_shared::phase::Phase;
 use fleetune_shared::{BlobHash, ModelSpec};
 use safetensors::tensor::Dtype;
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
+use crate::weights::origin::Origin;
 use crate::weights::source::WeightFiles;
 
 /// Number of samples per matrix.
@@ -37,12 +39,16 @@ pub struct ModelFingerprint {
 
 impl ModelFingerprint {
     /// Computes the identity of the model at `path`. Reads the weights of about three blocks, one
-    /// matrix at a time.
+    /// matrix at a time. A quantised base has the identity of the model that it was made from.
     ///
     /// # Errors
     /// As [`WeightFiles::open`] and [`WeightFiles::read`].
     pub fn of(path: &Path) -> Result<Self> {
+        if let Some(origin) = Origin::<Self>::stored_in(path)? {
+            return Ok(origin.fingerprint);
+        }
         let files = WeightFiles::open(path)?;
+        let _phase = Phase::begin("identifying the base model", 0);
         let spec = files.spec();
         let last = spec.num_hidden_layers - 1;
         let mut hasher = blake3::Hasher::new();
@@ -56,8 +62,8 @@ impl ModelFingerprint {
                 let mut bytes = Vec::new();
                 for chunk in elements.chunks(1 << 14) {
                     bytes.clear();
-                    bytes.extend(chunk.iter().flat_map(|number| number.to_le_bytes()));
-                    hasher.update(&bytes);
+                    bytes.extend(chunk.iter().map(|number| number.to_le_bytes()));
+                    hasher.update(bytes.as_flattened());
                 }
                 // The second term varies the column, which would otherwise always be one of the
                 // first.

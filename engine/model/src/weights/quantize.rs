@@ -20,13 +20,9 @@ use crate::weights::source::WeightFiles;
 /// keeps its format unless f32 or bf16 is requested. The blocks of a GGUF file are kept only with
 /// [`Quantization::AsStored`].
 pub fn read_weight(files: &WeightFiles, name: &str, how: Quantization) -> Result<Weight> {
-    let stored = match how {
-        Quantization::AsStored => files.read_quantized(name)?,
-        Quantization::FourBit(_) | Quantization::EightBit if files.is_checkpoint() => {
-            files.read_quantized(name)?
-        }
-        _ => None,
-    };
+    let keeps =
+        matches!(how, Quantization::AsStored { .. }) || how.quantizes() && files.is_checkpoint();
+    let stored = if keeps { files.read_quantized(name)? } else { None };
     let stored = match stored {
         None if stays_bf16(name, how) => files.mapped(name)?,
         stored => stored,
@@ -39,14 +35,11 @@ pub fn read_weight(files: &WeightFiles, name: &str, how: Quantization) -> Result
 
 /// Returns whether the matrix `name` is stored as bf16.
 fn stays_bf16(name: &str, how: Quantization) -> bool {
-    match how {
-        Quantization::Bfloat16 => true,
-        Quantization::FourBit(four) => four.bfloat16 && !in_block(name),
-        Quantization::EightBit | Quantization::AsStored | Quantization::Float32 => false,
-    }
+    how.computes_in_bf16() && !(how.quantizes() && in_block(name))
 }
 
-fn in_block(name: &str) -> bool {
+/// Returns whether `name` belongs to a block.
+pub(crate) fn in_block(name: &str) -> bool {
     name.starts_with("model.layers.")
 }
 
@@ -63,7 +56,9 @@ pub(crate) fn convert(name: &str, value: Tensor, how: Quantization) -> Result<We
                 };
                 Arc::new(FourBit::encode(&elements, kind, four.double))
             }
-            Quantization::EightBit if in_block(name) => Arc::new(Int8::encode(&elements, width)),
+            Quantization::EightBit { .. } if in_block(name) => {
+                Arc::new(Int8::encode(&elements, width))
+            }
             _ if stays_bf16(name, how) => Arc::new(Bf16::encode(&elements)),
             _ => {
                 drop(elements);

@@ -10,16 +10,17 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use candle_core::quantized::GgmlDType;
-use fleetune_compute::quant::QuantizedMatrix;
+use fleetune_compute::quant::{QuantizedMatrix, QuantizedStorage};
 use fleetune_compute::tensor::slices::first_non_finite;
 use fleetune_compute::tensor::{Device, Tensor};
+use rayon::prelude::*;
 use safetensors::tensor::Dtype;
 use serde::Deserialize;
 use serde::de::{MapAccess, Visitor};
 
-use crate::weights::files::{Shard, invalid_file, read_as_f32};
+use crate::weights::files::{Shard, invalid_file};
 use crate::weights::mapped::Mapped;
+use crate::weights::unread::Unread;
 use crate::{EngineError, Result};
 
 /// Key of the header that is not a tensor.
@@ -27,6 +28,9 @@ const METADATA: &str = "__metadata__";
 const HEADER_BYTES_MAX: u64 = 100_000_000;
 /// Size of a chunk, a multiple of the size of every dtype.
 const CHUNK_BYTES: usize = 1 << 20;
+
+/// Elements that one core reads and converts at a time.
+const PART: usize = 1 << 15;
 
 /// Tensors of all shards.
 #[derive(Debug)]
@@ -37,6 +41,7 @@ pub struct Shards {
 #[derive(Debug)]
 struct Entry {
     path: PathBuf,
+    file: Arc<File>,
     dtype: Dtype,
     shape: Vec<usize>,
     offset: u64,
@@ -50,6 +55,15 @@ impl Entry {
         let mut file = File::open(&self.path).map_err(io)?;
         file.seek(SeekFrom::Start(self.offset)).map_err(io)?;
         Ok(file)
+    }
+
+    fn unread(&self) -> Unread {
+        Unread::new(
+            (&self.path, self.file.clone()),
+            self.offset,
+            self.dtype,
+            self.shape.iter().product(),
+        )
     }
 
     fn non_finite_error(&self, name: &str, at: usize, number: f32) -> EngineError {
@@ -163,6 +177,29 @@ impl Shards {
         }
     }
 
+    /// Returns a matrix of floats that is read from its file at every use; `None` for other tensors.
+    pub(crate) fn unread(&self, name: &str) -> Result<Option<QuantizedMatrix>> {
+        let entry = self.entry(name)?;
+        let (&[_, width], Dtype::F32 | Dtype::F16 | Dtype::BF16) =
+            (entry.shape.as_slice(), entry.dtype)
+        else {
+            return Ok(None);
+        };
+        Ok(Some(QuantizedMatrix::new(Arc::new(entry.unread()), width)))
+    }
+
+    /// Calls `each` with the bytes of the tensor, part by part.
+    pub(crate) fn copy(&self, name: &str, mut each: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
+        let entry = self.entry(name)?;
+        let (mut file, mut chunk) = (entry.open()?, vec![0; CHUNK_BYTES]);
+        for at in (0..entry.bytes as usize).step_by(CHUNK_BYTES) {
+            let chunk = &mut chunk[..CHUNK_BYTES.min(entry.bytes as usize - at)];
+            file.read_exact(chunk).map_err(|e| EngineError::io(&entry.path, e))?;
+            each(chunk)?;
+        }
+        Ok(())
+    }
+
     /// Reads the tensor as f32; `name` must be one of `Self::shapes`.
     pub fn read(&self, name: &str) -> Result<Tensor> {
         let entry = self.entry(name)?;
@@ -174,14 +211,10 @@ impl Shards {
                 &format!("tensor `{}` {why}", escape_name(name)),
             ));
         }
-        let mut file = entry.open()?;
-        let kind = match entry.dtype {
-            Dtype::F32 => GgmlDType::F32,
-            Dtype::F16 => GgmlDType::F16,
-            _ => GgmlDType::BF16,
-        };
-        let mut elements = vec![0.0; entry.shape.iter().product()];
-        read_as_f32(&mut file, &entry.path, kind, &mut elements)?;
+        let unread = entry.unread();
+        let mut elements = vec![0.0; unread.count()];
+        let parts = elements.par_chunks_mut(PART).enumerate();
+        parts.try_for_each(|(part, out)| unread.dequantize_into(part * PART, out))?;
         if let Some(at) = first_non_finite(&elements) {
             return Err(entry.non_finite_error(name, at, elements[at]));
         }
@@ -274,6 +307,7 @@ fn described(path: &Path) -> Result<Described> {
 
 fn header(path: &Path) -> Result<BTreeMap<String, Entry>> {
     let Described { entries: described, data, file_bytes } = described(path)?;
+    let file = Arc::new(File::open(path).map_err(|e| EngineError::io(path, e))?);
     let mut entries = BTreeMap::new();
     for (name, value) in described.into_iter().filter(|(name, _)| name != METADATA) {
         let fail =
@@ -310,6 +344,7 @@ fn header(path: &Path) -> Result<BTreeMap<String, Entry>> {
         }
         let entry = Entry {
             path: path.to_owned(),
+            file: file.clone(),
             dtype,
             shape: it.shape.iter().map(|n| *n as usize).collect(),
             offset: data + begin,

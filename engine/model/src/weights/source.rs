@@ -12,6 +12,7 @@ use safetensors::tensor::Dtype;
 use crate::weights::bitsandbytes::Checkpoint;
 use crate::weights::files::{Layout, invalid_file};
 use crate::weights::gguf::GgufFile;
+use crate::weights::shards::Shards;
 use crate::{EngineError, Result};
 
 /// Maximum size of a configuration.
@@ -183,6 +184,14 @@ impl WeightFiles {
         match &self.kind {
             Kind::Checkpoint(checkpoint) => checkpoint.map(name),
             Kind::Gguf(_) => Ok(None),
+        }
+    }
+
+    /// Returns the safetensors files that store `name` as floats, if any.
+    pub(crate) fn dense(&self, name: &str) -> Option<&Shards> {
+        match &self.kind {
+            Kind::Checkpoint(checkpoint) => checkpoint.dense(name),
+            Kind::Gguf(_) => None,
         }
     }
 

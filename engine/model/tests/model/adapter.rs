@@ -379,7 +379,7 @@ fn taking_a_part_of_the_base_changes_nothing_at_first() {
 
 #[test]
 fn residual_init_refuses_quantized_weights() {
-    let how = Quantization::EightBit;
+    let how = Quantization::EightBit { bfloat16: false };
     let mut model = Model::load_as(&fixture("models/tiny-llama"), how).unwrap();
     let init_lora_weights = LoraInit::Pissa { niter: None };
     let config = AdapterConfig { init_lora_weights, ..lora() };

@@ -12,6 +12,7 @@ mod oracle;
 mod pairs;
 mod parity;
 mod quantized;
+mod quantized_base;
 mod smollm2;
 
 use std::collections::HashMap;

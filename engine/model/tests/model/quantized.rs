@@ -62,7 +62,9 @@ fn twin(name: &str, how: Quantization) -> TempDir {
                 let kind = if nf4 { FourBitKind::Nf4 } else { FourBitKind::Fp4 };
                 elements(&FourBit::encode(&values(value), kind, four.double))
             }
-            Quantization::EightBit => elements(&Int8::encode(&values(value), value.dims()[1])),
+            Quantization::EightBit { .. } => {
+                elements(&Int8::encode(&values(value), value.dims()[1]))
+            }
             _ => elements(&Bf16::encode(&values(value))),
         };
         // bitsandbytes quantizes only the linear layers of blocks.
@@ -115,7 +117,7 @@ fn losses_and_gradients_match_the_dequantized_base() {
         four_bit(FourBitType::Nf4, false, false),
         NF4_DOUBLE,
         four_bit(FourBitType::Fp4, true, false),
-        Quantization::EightBit,
+        Quantization::EightBit { bfloat16: false },
         Quantization::Bfloat16,
     ] {
         assert_as_its_twin("tiny-llama", how);
@@ -184,7 +186,8 @@ fn a_gguf_model_kept_in_its_blocks_is_the_one_brought_to_f32() {
     for dtype in gguf::PACKED_TYPES {
         let gguf = gguf::gguf(dtype, &[], "llama");
         let ids: Vec<u32> = (0..20).collect();
-        let kept = Model::load_as(&gguf.path(), Quantization::AsStored).unwrap();
+        let kept =
+            Model::load_as(&gguf.path(), Quantization::AsStored { bfloat16: false }).unwrap();
         assert!(kept.weights().all(|(_, value)| value.rank() == 1), "a matrix is plain");
         let expected = Model::load(&gguf.path()).unwrap().logits(&ids).unwrap();
         let error = max_abs(&kept.logits(&ids).unwrap(), &expected);
@@ -193,12 +196,12 @@ fn a_gguf_model_kept_in_its_blocks_is_the_one_brought_to_f32() {
     for name in ["gemma2", "gemma3-scaled", "phi3-long", "qwen2-windowed", "qwen3-biased"] {
         let path = fixture(&format!("models/tiny-{name}.gguf"));
         let expected = Model::load(&path).unwrap().logits(&[1, 2, 3]).unwrap();
-        let kept = Model::load_as(&path, Quantization::AsStored).unwrap();
+        let kept = Model::load_as(&path, Quantization::AsStored { bfloat16: false }).unwrap();
         let error = max_abs(&kept.logits(&[1, 2, 3]).unwrap(), &expected);
         assert!(error < 1e-5, "{name}: off by {error:e}");
     }
     let plain = gguf::gguf(GgmlDType::F32, &[], "llama");
-    let kept = Model::load_as(&plain.path(), Quantization::AsStored).unwrap();
+    let kept = Model::load_as(&plain.path(), Quantization::AsStored { bfloat16: false }).unwrap();
     assert!(kept.weights().any(|(_, value)| value.rank() == 2));
 }
 
@@ -257,7 +260,11 @@ fn a_checkpoint_that_bitsandbytes_quantised_is_read_as_it_is() {
         let expected = expected.logits(&ids).unwrap();
         let folder = checkpoint_of_four_bits(double, |_, _| ());
         // Quantized weights keep their format, whatever the requested quantization is.
-        for how in [Quantization::AsStored, how, Quantization::EightBit] {
+        for how in [
+            Quantization::AsStored { bfloat16: false },
+            how,
+            Quantization::EightBit { bfloat16: false },
+        ] {
             let model = Model::load_as(folder.path(), how).unwrap();
             assert_eq!(max_abs(&model.logits(&ids).unwrap(), &expected), 0.0, "{how:?}");
             assert!(model.weights().all(|(name, _)| !name.contains("proj")));
@@ -271,7 +278,10 @@ fn a_checkpoint_that_bitsandbytes_quantised_is_read_as_it_is() {
 #[test]
 fn a_checkpoint_of_eight_bits_is_read_as_it_is() {
     let base = fixture("models/tiny-llama");
-    let expected = Model::load_as(&base, Quantization::EightBit).unwrap().logits(&[5, 6]).unwrap();
+    let expected = Model::load_as(&base, Quantization::EightBit { bfloat16: false })
+        .unwrap()
+        .logits(&[5, 6])
+        .unwrap();
     let checkpoint = |format: u8| {
         let folder = tiny(|name, value, changed| {
             let Some(module) = name.strip_suffix("proj.weight") else {
@@ -289,9 +299,10 @@ fn a_checkpoint_of_eight_bits_is_read_as_it_is() {
         folder
     };
     let folder = checkpoint(0);
-    let model = Model::load_as(folder.path(), Quantization::AsStored).unwrap();
+    let model = Model::load_as(folder.path(), Quantization::AsStored { bfloat16: false }).unwrap();
     assert!(max_abs(&model.logits(&[5, 6]).unwrap(), &expected) < 1e-4);
-    let refused = Model::load_as(checkpoint(2).path(), Quantization::AsStored).unwrap_err();
+    let refused = Model::load_as(checkpoint(2).path(), Quantization::AsStored { bfloat16: false })
+        .unwrap_err();
     assert!(refused.to_string().contains("expected `weight_format` 0"), "{refused}");
 }
 
@@ -331,7 +342,9 @@ fn a_damaged_checkpoint_is_named() {
                 }
             }
         });
-        Model::load_as(folder.path(), Quantization::AsStored).unwrap_err().to_string()
+        Model::load_as(folder.path(), Quantization::AsStored { bfloat16: false })
+            .unwrap_err()
+            .to_string()
     };
     let text = |text: &str| Some(bytes(text.as_bytes(), &[text.len()]));
     let state = ".quant_state.bitsandbytes__nf4";

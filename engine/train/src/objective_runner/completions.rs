@@ -8,6 +8,7 @@ use std::path::Path;
 use fleetune_compute::memory;
 use fleetune_data::{Dataset, MicroBatch};
 use fleetune_model::{Model, Policy, TokenLogps};
+use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{Cpo, Dpo, Kto, KtoLoss};
 
 use super::MicroBatchResult;
@@ -68,6 +69,8 @@ impl<'a> CompletionObjective<'a> {
         }
         let mut rows = Vec::with_capacity(self.data.len());
         let all: Vec<usize> = (0..self.data.len()).collect();
+        let phase =
+            Phase::begin("computing reference log-probabilities", all.chunks(micro_batch).len());
         for chunk in all.chunks(micro_batch) {
             if observer.stop_requested() {
                 return Err(EngineError::Stopped { step: 0 });
@@ -76,6 +79,7 @@ impl<'a> CompletionObjective<'a> {
             let tokens = model.token_logps(&batch, Policy::Learning, false)?;
             rows.extend_from_slice(self.pairs(&batch, &tokens.logps).as_chunks::<2>().0);
             memory::check()?;
+            phase.advance();
         }
         self.reference = Reference::Stored(rows);
         Ok(Some(all.len()))

@@ -159,25 +159,44 @@ pub struct Ia3 {
 }
 
 /// Storage of the base model in memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "storage", rename_all = "snake_case")]
 pub enum Quantization {
     /// All weights as f32.
     Float32,
     /// All weights as bfloat16.
     Bfloat16,
-    /// Quantised blocks of a GGUF file as stored; other files as f32.
-    AsStored,
-    /// Linear layers in blocks of 64 four-bit codes (QLoRA, arXiv 2305.14314), the rest as f32.
+    /// Quantised weights of a GGUF file or a bitsandbytes checkpoint as stored.
+    AsStored {
+        /// Whether the other weights are bfloat16 instead of f32.
+        bfloat16: bool,
+    },
+    /// Linear layers in blocks of 64 four-bit codes (QLoRA, arXiv 2305.14314).
     FourBit(FourBit),
-    /// Linear layers as int8 with one scale per row, the rest as f32.
-    EightBit,
+    /// Linear layers as int8 with one scale per row.
+    EightBit {
+        /// Whether the other weights are bfloat16 instead of f32.
+        bfloat16: bool,
+    },
 }
 
 impl Quantization {
     /// Returns whether activations and GEMM inputs are bf16 too, as under PyTorch's autocast.
     #[must_use]
     pub const fn computes_in_bf16(self) -> bool {
-        matches!(self, Self::Bfloat16 | Self::FourBit(FourBit { bfloat16: true, .. }))
+        match self {
+            Self::Float32 => false,
+            Self::Bfloat16 => true,
+            Self::AsStored { bfloat16 }
+            | Self::FourBit(FourBit { bfloat16, .. })
+            | Self::EightBit { bfloat16 } => bfloat16,
+        }
+    }
+
+    /// Returns whether loading quantises the linear layers.
+    #[must_use]
+    pub const fn quantizes(self) -> bool {
+        matches!(self, Self::FourBit(_) | Self::EightBit { .. })
     }
 
     /// Returns the data type of activations.
@@ -188,7 +207,7 @@ impl Quantization {
 }
 
 /// Storage in 4 bits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FourBit {
     /// Code book.
     pub kind: FourBitType,

@@ -188,12 +188,17 @@ pub(super) fn quantization(
         let keys = [("load_in_4bit", four), ("load_in_8bit", eight)];
         rules.absent(&keys, "where `use_peft` is false: quantised weights cannot be trained")?;
     }
+    if four || eight || file.dtype.is_some() || !method.makes_adapter() {
+        let why = "unless an adapter is trained on a base as its file stores it; set `dtype`";
+        rules.absent(&[("compute_dtype", file.compute_dtype.is_some())], why)?;
+    }
+    let bfloat16 = file.dtype.or(file.compute_dtype) == Some(Dtype::Bfloat16);
     if four {
         rules.absent(&[("load_in_8bit", eight)], "where `load_in_4bit` is true")?;
         return Ok(Quantization::FourBit(FourBit {
             kind: file.bnb_4bit_quant_type.unwrap_or_default(),
             double: file.bnb_4bit_use_double_quant.unwrap_or(false),
-            bfloat16: file.dtype == Some(Dtype::Bfloat16),
+            bfloat16,
         }));
     }
     let keys = [
@@ -202,9 +207,9 @@ pub(super) fn quantization(
     ];
     rules.absent(&keys, "unless `load_in_4bit` is true")?;
     Ok(match file.dtype {
-        _ if eight => Quantization::EightBit,
+        _ if eight => Quantization::EightBit { bfloat16 },
         Some(Dtype::Bfloat16) => Quantization::Bfloat16,
-        None if method.makes_adapter() => Quantization::AsStored,
+        None if method.makes_adapter() => Quantization::AsStored { bfloat16 },
         Some(Dtype::Float32) | None => Quantization::Float32,
     })
 }

@@ -228,7 +228,7 @@ mod tests {
     #[test]
     fn quantization_follows_the_recipe() {
         let held = |extra| read(extra).unwrap().quantization;
-        assert_eq!(held(""), Quantization::AsStored);
+        assert_eq!(held(""), Quantization::AsStored { bfloat16: false });
         assert_eq!(held("dtype: float32"), Quantization::Float32);
         assert_eq!(held("use_peft: false\ndtype: bfloat16"), Quantization::Bfloat16);
         let four = FourBit { kind: FourBitType::Nf4, double: true, bfloat16: false };

@@ -77,6 +77,10 @@ impl QuantizedStorage for OnGpu {
         Ok(())
     }
 
+    fn is_on_gpu(&self) -> bool {
+        true
+    }
+
     fn dequantized_on_gpu(&self, dtype: DType) -> Result<Option<GpuTensor>> {
         self.dequantized(dtype).map(Some)
     }
@@ -211,6 +215,7 @@ pub(super) fn on_device(cuda: &Cuda, weight: &Weight) -> Result<Weight> {
     let device = crate::tensor::Device::Gpu(cuda.gpu.clone());
     let matrix = match weight {
         Weight::F32(value) => return Ok(Weight::F32(value.to_device(&device)?)),
+        Weight::Quantized(matrix) if matrix.storage().is_on_gpu() => return Ok(weight.clone()),
         Weight::Quantized(matrix) => matrix,
     };
     let (rows, width) = matrix.dims2();

@@ -4,6 +4,11 @@
 //! downloaded again and never used for training. If the cache is full, the least recently used
 //! blobs are removed ([`fleetune_blobs::blobs_to_evict`]). Other agents can read the blobs (`crate::share`), but this does
 //! not count as use.
+//!
+//! All agents of a workstation have one cache. A large file that a coordinator on the same disk
+//! stores is used where it is.
+
+mod derived;
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, Permissions};
@@ -13,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use fleetune_blobs::{BlobFolder, StoredBlob, StoredError};
+use fleetune_blobs::{BlobFolder, Outboard, StoredBlob, StoredError};
 use fleetune_proto::client::{BlobSources, Client, ClientError};
 use fleetune_shared::{ArtifactFile, BlobHash, ByteSize};
 use nix::sys::statvfs::statvfs;
@@ -38,7 +43,8 @@ pub(crate) enum CacheError {
 #[derive(Debug)]
 pub(crate) struct Cache {
     folder: BlobFolder,
-    client: Client,
+    /// Blobs of a coordinator on this machine.
+    coordinator: Option<BlobFolder>,
     /// One lock for each requested blob, held while the blob is verified, downloaded or linked.
     known: Mutex<HashMap<BlobHash, Arc<tokio::sync::Mutex<()>>>>,
     /// Maximum size of the cache.
@@ -52,13 +58,17 @@ pub(crate) struct Cache {
 
 /// Minimum size of a reported blob. Smaller ones are downloaded quickly.
 const LARGE_BYTES_MIN: u64 = 16 << 20;
+/// Minimum size of a blob that is used from the folder of a coordinator. An own copy of a smaller
+/// one costs little, and outlasts its removal there.
+const BORROWED_BYTES_MIN: u64 = 512 << 20;
+
 /// Maximum number of reported blobs. Every change of them is an entry in the coordinator's log.
 const LARGE_COUNT_MAX: usize = 32;
 
 impl Cache {
     /// Opens the cache in `root`. Without a `limit`, the cache may use half of the disk space that
-    /// is free or already used by it.
-    pub(crate) fn new(root: PathBuf, client: Client, limit: Option<ByteSize>) -> Self {
+    /// is free or already used by it. `coordinator` is the data folder of one on this machine.
+    pub(crate) fn new(root: PathBuf, coordinator: Option<&Path>, limit: Option<ByteSize>) -> Self {
         let folder = BlobFolder::new(root);
         remove_abandoned(&folder);
         let blobs = fleetune_blobs::cached(&folder);
@@ -70,7 +80,7 @@ impl Cache {
         info!("the cache contains {} of at most {limit}", ByteSize(held));
         Self {
             folder,
-            client,
+            coordinator: coordinator.map(|folder| BlobFolder::new(folder.join("blobs"))),
             known: Mutex::default(),
             limit,
             pending_bytes: Mutex::new(0),
@@ -93,6 +103,7 @@ impl Cache {
     /// counts the verified or downloaded bytes.
     pub(crate) async fn link_cached(
         &self,
+        client: &Client,
         file: &ArtifactFile,
         folder: &Path,
         sources: &mut BlobSources,
@@ -101,26 +112,61 @@ impl Cache {
         // Locked until the file is linked, so that the blob is not removed before.
         let entry = self.entry(file.blob);
         let _guard = entry.lock().await;
-        let blob = self.fetch(file, sources, done).await?;
         let path = folder.join(file.name.as_str());
-        // A hard link is created at once. A copy can take a while.
-        if name(&blob, &path).is_ok() {
+        if self.borrow(file, &path, done).await {
             return Ok(());
         }
-        let to = path.clone();
-        let linked = blocking(move || link(&blob, &to)).await;
-        linked.map_err(|source| CacheError::Io { path, source })
+        link_or_copy(self.fetch(client, file, sources, done).await?, path).await
+    }
+
+    /// Links the coordinator's file of a blob to `to` and verifies it. Returns `false` if the blob
+    /// must come from the cache or a download.
+    async fn borrow(&self, file: &ArtifactFile, to: &Path, done: &Arc<AtomicU64>) -> bool {
+        let Some(from) = self.borrowable(file).filter(|from| name(from, to).is_ok()) else {
+            return false;
+        };
+        let protect = |()| {
+            let protected = fs::set_permissions(&from, Permissions::from_mode(0o444));
+            protected.map_err(|source| StoredError::Io { path: from.clone(), source })
+        };
+        match verify(file.blob, &from, done).await.and_then(protect) {
+            Ok(()) => {
+                self.list(file);
+                true
+            }
+            Err(error) => {
+                warn!("{}: {error}; downloaded instead", from.display());
+                let _ = fs::remove_file(to);
+                false
+            }
+        }
+    }
+
+    /// Returns where a coordinator on this machine would store a large file that the cache lacks.
+    fn borrowable(&self, file: &ArtifactFile) -> Option<PathBuf> {
+        let is_wanted = file.bytes.0 >= BORROWED_BYTES_MIN && !self.path(file.blob).exists();
+        Some(self.coordinator.as_ref().filter(|_| is_wanted)?.path(file.blob))
+    }
+
+    /// Reports a large file to the coordinator if a job can start without downloading it.
+    pub(crate) fn list(&self, file: &ArtifactFile) {
+        let is_here = || self.borrowable(file).unwrap_or_else(|| self.path(file.blob)).exists();
+        let mut large = self.large.lock();
+        if file.bytes.0 >= LARGE_BYTES_MIN && large.len() < LARGE_COUNT_MAX && is_here() {
+            large.insert(file.blob);
+        }
     }
 
     /// Links a file as [`Cache::link_cached`], but does not keep it in the cache.
     pub(crate) async fn link_uncached(
         &self,
+        client: &Client,
         file: &ArtifactFile,
         folder: &Path,
         sources: &mut BlobSources,
         done: &Arc<AtomicU64>,
     ) -> Result<(), CacheError> {
-        let placed = self.link_cached(file, folder, sources, done).await;
+        let placed = self.link_cached(client, file, folder, sources, done).await;
         let entry = self.entry(file.blob);
         let _guard = entry.lock().await;
         self.remove_blob(file.blob).await;
@@ -129,12 +175,19 @@ impl Cache {
 
     /// Returns the size of a blob, or `None` if it is not in the cache.
     pub(crate) fn bytes_of(&self, blob: BlobHash) -> Option<u64> {
-        fs::metadata(self.path(blob)).ok().map(|meta| meta.len())
+        fs::metadata(self.shared_path(blob)).ok().map(|meta| meta.len())
     }
 
     /// Opens a blob for another agent. It stays readable if it is removed in the meantime.
     pub(crate) fn open(&self, blob: BlobHash) -> Result<StoredBlob, StoredError> {
-        StoredBlob::open(blob, &self.path(blob))
+        StoredBlob::open(blob, &self.shared_path(blob))
+    }
+
+    /// Returns the file that other agents get: the cache's, or the coordinator's if a job used it.
+    fn shared_path(&self, blob: BlobHash) -> PathBuf {
+        let own = self.path(blob);
+        let is_borrowed = !own.exists() && self.large.lock().contains(&blob);
+        self.coordinator.as_ref().filter(|_| is_borrowed).map_or(own, |folder| folder.path(blob))
     }
 
     /// Removes a blob that was found to be damaged while another agent read it.
@@ -185,50 +238,51 @@ impl Cache {
     /// hold the lock of the blob.
     async fn fetch(
         &self,
+        client: &Client,
         file: &ArtifactFile,
         sources: &mut BlobSources,
         done: &Arc<AtomicU64>,
     ) -> Result<PathBuf, CacheError> {
         let path = self.path(file.blob);
-        match verify(file.blob, &path, done).await {
-            Ok(()) => {
-                if let Err(error) = fleetune_blobs::touch(&path) {
-                    warn!("{}: {error}; it may be removed before others", path.display());
-                }
-                return Ok(path);
-            }
+        match self.verified(file.blob, done).await {
+            Ok(()) => return Ok(path),
             Err(StoredError::Missing) => {}
             Err(error) => {
                 warn!("{}: {error}; fetched again", path.display());
                 let why = format!("this agent's copy was damaged and is fetched again ({error})");
                 sources.failures.push(why);
-                self.remove_blob(file.blob).await;
             }
         }
         let _pending = self.make_space(file.bytes.0).await;
         let failed_before = sources.failures.len();
         let on_progress = |bytes, _| done.store(bytes, Ordering::Relaxed);
-        let download =
-            self.client.download_from(sources, file.blob, file.bytes, &path, on_progress);
+        let download = client.download_from(sources, file.blob, file.bytes, &path, on_progress);
         let downloaded = download.await;
         for failure in &sources.failures[failed_before..] {
             warn!("{}: {failure}; not used again for this file", file.name);
         }
         let outboard = downloaded
             .map_err(|source| CacheError::Client { name: file.name.to_string(), source })?;
-        if let Err(error) = StoredBlob::write_outboard(&outboard, &path) {
-            warn!("{}: chunk hashes not saved: {error}", path.display());
-        }
-        // Trainers open this file itself, so it must not be writable.
-        fs::set_permissions(&path, Permissions::from_mode(0o444))
-            .map_err(|source| CacheError::Io { path: path.clone(), source })?;
-        if file.bytes.0 >= LARGE_BYTES_MIN {
-            let mut large = self.large.lock();
-            if large.len() < LARGE_COUNT_MAX {
-                large.insert(file.blob);
-            }
-        }
+        seal(&outboard, &path)?;
+        self.list(file);
         Ok(path)
+    }
+
+    /// Verifies a blob of the cache and records its use. Removes it if it is damaged. The caller
+    /// must hold the lock of the blob.
+    async fn verified(&self, blob: BlobHash, done: &Arc<AtomicU64>) -> Result<(), StoredError> {
+        let path = self.path(blob);
+        let verified = verify(blob, &path, done).await;
+        match &verified {
+            Ok(()) => {
+                if let Err(error) = fleetune_blobs::touch(&path) {
+                    warn!("{}: {error}; it may be removed before others", path.display());
+                }
+            }
+            Err(StoredError::Missing) => {}
+            Err(_) => self.remove_blob(blob).await,
+        }
+        verified
     }
 
     fn entry(&self, blob: BlobHash) -> Arc<tokio::sync::Mutex<()>> {
@@ -240,6 +294,25 @@ impl Cache {
     fn path(&self, blob: BlobHash) -> PathBuf {
         self.folder.path(blob)
     }
+}
+
+/// Stores the chunk hashes of a new blob, and makes its file read-only, because trainers open it.
+fn seal(outboard: &Outboard, path: &Path) -> Result<(), CacheError> {
+    if let Err(error) = StoredBlob::write_outboard(outboard, path) {
+        warn!("{}: chunk hashes not saved: {error}", path.display());
+    }
+    fs::set_permissions(path, Permissions::from_mode(0o444))
+        .map_err(|source| CacheError::Io { path: path.to_owned(), source })
+}
+
+/// Links a blob to `path`. A hard link is created at once; a copy can take a while.
+async fn link_or_copy(blob: PathBuf, path: PathBuf) -> Result<(), CacheError> {
+    if name(&blob, &path).is_ok() {
+        return Ok(());
+    }
+    let to = path.clone();
+    let linked = blocking(move || link(&blob, &to)).await;
+    linked.map_err(|source| CacheError::Io { path, source })
 }
 
 /// Removes interrupted downloads that were not resumed within a day.
@@ -309,13 +382,13 @@ mod tests {
         file: &ArtifactFile,
         folder: &Path,
     ) -> Result<(), CacheError> {
-        cache.link_cached(file, folder, &mut BlobSources::default(), &Arc::default()).await
+        let client = Client::connect("http://127.0.0.1:9").unwrap();
+        cache.link_cached(&client, file, folder, &mut BlobSources::default(), &Arc::default()).await
     }
 
     /// Returns a cache whose blobs are written by the test.
     fn cache(root: &Path, limit: u64) -> Cache {
-        let client = Client::connect("http://127.0.0.1:9").unwrap();
-        Cache::new(root.to_owned(), client, Some(ByteSize(limit)))
+        Cache::new(root.to_owned(), None, Some(ByteSize(limit)))
     }
 
     fn put(root: &Path, text: &str, age: u64) -> ArtifactFile {

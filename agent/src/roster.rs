@@ -1,0 +1,77 @@
+//! List of the agents that run on a data folder, so that their owner's commands can act for them.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use fleetune_proto::client::Client;
+use fleetune_shared::AgentName;
+use serde::{Deserialize, Serialize};
+
+use crate::membership::stored_credentials;
+use crate::{AgentError, Settings};
+
+const FILE: &str = "roster.json";
+
+/// Agents of one process.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Roster {
+    /// Name of the single agent, or of the workstation.
+    name: AgentName,
+    /// Address of the coordinator.
+    pub address: String,
+    /// Names and data folders.
+    agents: Vec<(AgentName, PathBuf)>,
+}
+
+impl Roster {
+    pub(crate) fn of<'a>(
+        settings: &Settings,
+        agents: impl IntoIterator<Item = &'a Settings>,
+    ) -> Self {
+        let entry = |agent: &Settings| {
+            let folder = agent.data_dir.canonicalize().unwrap_or_else(|_| agent.data_dir.clone());
+            (agent.name.clone(), folder)
+        };
+        let agents = agents.into_iter().map(entry).collect();
+        Self { name: settings.name.clone(), address: settings.join.clone(), agents }
+    }
+
+    pub(crate) fn write(&self, folder: &Path) -> Result<(), AgentError> {
+        let (path, new) = (folder.join(FILE), folder.join(FILE).with_extension("json.new"));
+        let write =
+            || fs::write(&new, serde_json::to_vec(self)?).and_then(|()| fs::rename(&new, &path));
+        write().map_err(AgentError::io(&path))
+    }
+
+    /// Reads the list in a data folder; `None` if it has none, or belongs to another user.
+    ///
+    /// # Errors
+    /// The file cannot be read for another reason.
+    pub fn read(folder: &Path) -> Result<Option<Self>, AgentError> {
+        use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
+        let path = folder.join(FILE);
+        match fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory | PermissionDenied) => {
+                Ok(None)
+            }
+            read => read.map(Some).map_err(AgentError::io(&path)),
+        }
+    }
+
+    /// Returns the agent `name`, or all agents if that is the workstation's name, each with a
+    /// client that has the agent's certificate.
+    ///
+    /// # Errors
+    /// A certificate cannot be read.
+    pub fn clients(&self, name: &AgentName) -> Result<Vec<(AgentName, Client)>, AgentError> {
+        let named = self.agents.iter().filter(|(agent, _)| agent == name || self.name == *name);
+        let client = |(agent, folder): &(AgentName, PathBuf)| {
+            let client = match stored_credentials(folder, &self.address)? {
+                Some(credentials) => Client::connect_with(&self.address, credentials)?,
+                None => Client::connect(&self.address)?,
+            };
+            Ok((agent.clone(), client))
+        };
+        named.map(client).collect()
+    }
+}

@@ -1,0 +1,119 @@
+//! Start of the agents of one process: a single one, or one for each GPU of a workstation.
+//!
+//! The agents of a workstation have one key, so that one join token admits them all, and one cache.
+//! Each has its own name, certificate, attempts and owner policy.
+
+use std::sync::Arc;
+
+use fleetune_shared::AgentName;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tracing::{Instrument, error, info_span, warn};
+
+use crate::cache::Cache;
+use crate::folder::DataFolder;
+use crate::gpu_choice::{GpuChoice, GpuSelection, VISIBLE_DEVICES};
+use crate::probe::{GpuSettings, Probe, ProbeError, all_gpus};
+use crate::roster::Roster;
+use crate::session::{self, Member};
+use crate::{AgentError, Settings};
+
+/// Lends the GPUs of `settings` until `shutdown` resolves. Then trainers write checkpoints, and
+/// their jobs return to the coordinator.
+///
+/// Trainers continue while the coordinator is unreachable. Their results are delivered later.
+///
+/// # Errors
+/// No GPU, a data folder in use, or a coordinator that refuses every agent permanently.
+pub async fn run(
+    settings: Settings,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<(), AgentError> {
+    let root = DataFolder::open(&settings.data_dir)?;
+    let key = root.key()?;
+    let coordinator = settings.coordinator_dir.as_deref();
+    let cache = Arc::new(Cache::new(root.blobs()?, coordinator, settings.cache_bytes_max));
+    let Some(selection) = &settings.workstation else {
+        let probe = Probe::open(&settings.gpu, &settings.program)?;
+        Roster::of(&settings, [&settings]).write(root.root())?;
+        let member = Member { settings, folder: root, probe, key, cache };
+        return Box::pin(session::run(member, shutdown)).await;
+    };
+    let mut members: Vec<Member> = Vec::new();
+    for (gpu, probe) in probes(&settings, selection)? {
+        let label = gpu.gpu.label();
+        let name = format!("{}-{label}", settings.name);
+        let name =
+            AgentName::try_from(name).map_err(|error| AgentError::Name(error.to_string()))?;
+        let data_dir = root.of_gpu(&label);
+        // The first agent serves the common cache.
+        let share = settings.share.clone().filter(|_| members.is_empty());
+        let folder = DataFolder::open(&data_dir)?;
+        let settings = Settings { name, data_dir, gpu, share, ..settings.clone() };
+        members.push(Member {
+            settings,
+            folder,
+            probe,
+            key: key.clone(),
+            cache: Arc::clone(&cache),
+        });
+    }
+    Roster::of(&settings, members.iter().map(|member| &member.settings)).write(root.root())?;
+    run_all(members, shutdown).await
+}
+
+/// Opens the selected GPUs. `all` leaves out those that cannot be used, unless none is left.
+fn probes(
+    settings: &Settings,
+    selection: &GpuSelection,
+) -> Result<Vec<(GpuSettings, Probe)>, ProbeError> {
+    let choices = match (selection, std::env::var_os(VISIBLE_DEVICES)) {
+        (GpuSelection::List(list), _) => list.clone(),
+        (GpuSelection::All, Some(list)) => GpuChoice::visible(&list.to_string_lossy()),
+        (GpuSelection::All, None) => all_gpus()?,
+    };
+    let (mut opened, mut failure) = (Vec::<(GpuSettings, Probe)>::new(), ProbeError::NoneVisible);
+    for gpu in choices {
+        let gpu = GpuSettings { gpu, ..settings.gpu.clone() };
+        let is_taken = |uuid| opened.iter().any(|(_, other)| other.gpu_uuid() == Some(uuid));
+        match Probe::open(&gpu, &settings.program) {
+            Ok(probe) if probe.gpu_uuid().is_some_and(is_taken) => {
+                return Err(ProbeError::NamedTwice(gpu.gpu));
+            }
+            Ok(probe) => opened.push((gpu, probe)),
+            Err(error) if *selection == GpuSelection::All => {
+                warn!("GPU {} gets no agent: {error}", gpu.gpu);
+                failure = error;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    if opened.is_empty() { Err(failure) } else { Ok(opened) }
+}
+
+/// Runs agents until all have ended. One that fails does not end the others.
+async fn run_all(
+    members: Vec<Member>,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<(), AgentError> {
+    let (stop, mut sessions) = (CancellationToken::new(), JoinSet::new());
+    for member in members {
+        let (name, stopped) = (member.settings.name.clone(), stop.clone().cancelled_owned());
+        let session =
+            Box::pin(session::run(member, stopped)).instrument(info_span!("agent", %name));
+        sessions.spawn(async move { (name, session.await) });
+    }
+    let mut shutdown = std::pin::pin!(shutdown);
+    loop {
+        tokio::select! {
+            () = &mut shutdown, if !stop.is_cancelled() => stop.cancel(),
+            ended = sessions.join_next() => match ended {
+                None => return Ok(()),
+                Some(Ok((_, Ok(())))) => {}
+                Some(Ok((_, Err(error)))) if sessions.is_empty() => return Err(error),
+                Some(Ok((name, Err(error)))) => error!("agent {name} has ended: {error}"),
+                Some(Err(error)) => std::panic::resume_unwind(error.into_panic()),
+            },
+        }
+    }
+}
