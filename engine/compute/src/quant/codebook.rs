@@ -55,10 +55,14 @@ simd_dispatch! {
         values: &[f32; LANES],
         scale: f32,
     ) -> [u32; LANES] {
+        let scaled = values.map(|value| value * scale);
         let mut codes = [u32::from(by_value[0]); LANES];
-        for (middle, above) in middles.iter().zip(&by_value[1..]) {
-            for (code, value) in codes.iter_mut().zip(values) {
-                *code = if *middle < value * scale { u32::from(*above) } else { *code };
+        for (middle, pair) in middles.iter().zip(by_value.windows(2)) {
+            // Flips the bits in which the next code differs. With AVX2, a choice between two codes
+            // compiles to a conditional store, which takes 50 times as long.
+            let flip = u32::from(pair[0] ^ pair[1]);
+            for (code, value) in codes.iter_mut().zip(&scaled) {
+                *code ^= flip & u32::from(middle < value).wrapping_neg();
             }
         }
         codes
