@@ -71,7 +71,13 @@ impl Submit {
         let had_sweep = disk.file.sweep.is_some();
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
         // The coordinator decides the data type. This is what it is expected to decide.
-        let device = fleet_device(context, &planned.recipe).await;
+        let device = match context.client() {
+            Ok(client) if !planned.recipe.file().names_dtype() => {
+                fleet_device(&client, &planned.recipe, output).await
+            }
+            // A missing login is reported after the recipe's own errors.
+            _ => None,
+        };
         let expected = planned.clone().for_device(device.unwrap_or(Device::Cuda))?;
         expected.announce(output);
         if !self.skip_check {

@@ -10,8 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::Failure;
-use crate::context::Context;
-use crate::output::{Refusals, Show, Style, sanitize_line};
+use crate::output::{Output, Refusals, Show, Style, sanitize_line};
 
 use super::user::own_user;
 
@@ -60,11 +59,14 @@ const LIST_WITHIN: Duration = Duration::from_secs(1);
 
 /// Returns the device whose default data type the coordinator will give a recipe; `None` if it does
 /// not answer. Warns if the fleet has no agent yet.
-pub(crate) async fn fleet_device(context: &Context, recipe: &Recipe) -> Option<Device> {
-    let client = context.client().ok().filter(|_| !recipe.file().names_dtype())?;
+pub(crate) async fn fleet_device(
+    client: &Client,
+    recipe: &Recipe,
+    output: &Output,
+) -> Option<Device> {
     let agents = timeout(LIST_WITHIN, client.agents()).await.ok()?.ok()?;
     if agents.is_empty() {
-        context.output.note(
+        output.note(
             "the fleet has no agent yet, so the job computes in float32; for a GPU, set `dtype: bfloat16`",
         );
     }
