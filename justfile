@@ -37,6 +37,10 @@ bench-ops *FILTER:
 bench-fleet *ARGS:
     cargo bench --workspace --bench fleet -- {{ARGS}}
 
+# Models of 1B to 13B parameters through a fleet of GPUs that allocate but do not compute; needs a C++ compiler.
+bench-full-size *PARTS:
+    cargo bench --workspace --bench full_size -- {{PARTS}}
+
 # Whole steps beside TRL, torch + peft and torch.compile (about 6 GB of Python, once); --quick takes under 15 minutes.
 bench-peers *ARGS:
     cargo build --release

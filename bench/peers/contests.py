@@ -1,6 +1,7 @@
 """What is compared: contests, each with runners on one kind of rows.
 
-Every runner does the same work on the same rows in the same order. The flags of ours are those of `fleetune bench`, the
+Runners read the same rows in the same order. Those with `same_work` also form the same batches for the same model, so
+their first losses must agree. The flags of ours are those of `fleetune bench`, the
 others those of peer.py. Ratios are taken of a contest's first runner, which is one of ours.
 """
 
@@ -15,6 +16,7 @@ class Runner:
     flags: tuple
     ours: bool = False
     quick: bool = False
+    same_work: bool = True
 
 
 @dataclass(frozen=True)
@@ -28,17 +30,17 @@ class Contest:
     runners: tuple
 
 
-def ours(name, *flags, quick=False):
-    return Runner(f"fleetune {name}", (*flags, "--set", "train_sampling_strategy=sequential"), ours=True, quick=quick)
+def ours(name, *flags, **options):
+    return Runner(f"fleetune {name}", (*flags, "--set", "train_sampling_strategy=sequential"), ours=True, **options)
 
 
-def theirs(name, *flags, quick=False):
-    return Runner(name, flags, quick=quick)
+def theirs(name, *flags, **options):
+    return Runner(name, flags, **options)
 
 
 # Every token of a conversation is learned, as TRL and a bare loop do by default.
-PACKED = ("--set", "assistant_only_loss=false", "--set", "packing=true")
-WRAPPED = (*PACKED, "--set", "packing_strategy=wrapped")
+ALL_TOKENS = ("--set", "assistant_only_loss=false")
+PACKED = (*ALL_TOKENS, "--set", "packing=true")
 BF16_MOMENTS = (
     *("--set", "optim=adamw_anyprecision"),
     *("--set", "optim_args=momentum_dtype=bfloat16,variance_dtype=bfloat16"),
@@ -48,11 +50,11 @@ CONTESTS = [
     Contest(
         "lora",
         "LoRA r=16 on all linear layers, full rows",
-        "conversations",
+        "long",
         4,
         (
-            ours("bf16", "--method", "lora", "--dtype", "bfloat16", *WRAPPED, quick=True),
-            ours("f32", "--method", "lora", "--dtype", "float32", *WRAPPED, quick=True),
+            ours("bf16", "--method", "lora", "--dtype", "bfloat16", *ALL_TOKENS, quick=True),
+            ours("f32", "--method", "lora", "--dtype", "float32", *ALL_TOKENS, quick=True),
             theirs("TRL f32", "--peer", "trl", "--dtype", "f32", quick=True),
             theirs("TRL bf16 autocast", "--peer", "trl", "--dtype", "amp", quick=True),
             theirs("torch + peft f32", "--peer", "bare", "--dtype", "f32"),
@@ -65,14 +67,14 @@ CONTESTS = [
     Contest(
         "full",
         "Full fine-tuning, full rows",
-        "conversations",
+        "long",
         4,
         (
-            ours("bf16", "--method", "full", "--dtype", "bfloat16", *WRAPPED, quick=True),
+            ours("bf16", "--method", "full", "--dtype", "bfloat16", *ALL_TOKENS, quick=True),
             # Peers in bf16 keep their moments in bf16.
-            ours("bf16, bf16 AdamW", "--method", "full", "--dtype", "bfloat16", *WRAPPED, *BF16_MOMENTS, quick=True),
-            ours("bf16, 8-bit AdamW", "--method", "full", "--dtype", "bfloat16", *WRAPPED, "--set", "optim=adamw_8bit"),
-            ours("f32", "--method", "full", "--dtype", "float32", *WRAPPED),
+            ours("bf16, bf16 AdamW", "--method", "full", "--dtype", "bfloat16", *ALL_TOKENS, *BF16_MOMENTS, quick=True),
+            ours("bf16, 8-bit AdamW", "--method", "full", "--dtype", "bfloat16", *ALL_TOKENS, "--set", "optim=adamw_8bit"),
+            ours("f32", "--method", "full", "--dtype", "float32", *ALL_TOKENS),
             theirs("TRL bf16 autocast", "--peer", "trl", "--method", "full", "--dtype", "amp"),
             theirs("torch bf16", "--peer", "bare", "--method", "full", "--dtype", "bf16", quick=True),
             theirs("torch.compile bf16", "--peer", "compile", "--method", "full", "--dtype", "bf16"),
@@ -82,11 +84,11 @@ CONTESTS = [
     Contest(
         "qlora",
         "QLoRA r=16, NF4 doubly quantised, full rows",
-        "conversations",
+        "long",
         4,
         (
-            ours("nf4", "--method", "qlora", "--dtype", "bfloat16", *WRAPPED),
-            ours("bf16 LoRA", "--method", "lora", "--dtype", "bfloat16", *WRAPPED),
+            ours("nf4", "--method", "qlora", "--dtype", "bfloat16", *ALL_TOKENS),
+            ours("bf16 LoRA", "--method", "lora", "--dtype", "bfloat16", *ALL_TOKENS, same_work=False),
             theirs("torch + bitsandbytes bf16", "--peer", "bare", "--method", "qlora", "--dtype", "bf16"),
         ),
     ),
@@ -109,8 +111,8 @@ CONTESTS = [
         4,
         (
             ours("bf16, packed", "--method", "lora", "--dtype", "bfloat16", *PACKED),
-            theirs("TRL bf16 autocast, not packed", "--peer", "trl", "--dtype", "amp", "--packing", "none"),
-            theirs("TRL bf16 autocast, packed", "--peer", "trl", "--dtype", "amp", "--packing", "bfd"),
+            theirs("TRL bf16 autocast, not packed", "--peer", "trl", "--dtype", "amp", same_work=False),
+            theirs("TRL bf16 autocast, packed", "--peer", "trl", "--dtype", "amp", "--packing", "bfd", same_work=False),
         ),
     ),
 ]

@@ -12,14 +12,10 @@ LEARNING_RATE = 2e-5
 
 
 def batches(tokenizer, args):
-    """Full rows of `seq` tokens, one conversation after the other, as TRL's `wrapped` packing."""
-    count = args.micro_batch * (args.steps + args.warm)
-    tokens = []
-    for row in rows.repeated(rows.records(args.rows), 1_000_000):
-        tokens += tokenizer.apply_chat_template(row["messages"], tokenize=True, return_dict=True)["input_ids"]
-        if len(tokens) >= count * args.seq:
-            break
-    return torch.tensor(tokens[: count * args.seq]).view(-1, args.micro_batch, args.seq)
+    """The first `seq` tokens of each long conversation."""
+    encode = lambda row: tokenizer.apply_chat_template(row["messages"], tokenize=True, return_dict=True)["input_ids"]
+    tokens = [encode(row)[: args.seq] for row in rows.records(args.rows)]
+    return torch.tensor(tokens).view(-1, args.micro_batch, args.seq)[: args.steps + args.warm]
 
 
 def run(args):

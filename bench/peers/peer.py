@@ -23,7 +23,7 @@ def arguments():
     parser.add_argument("--peer", choices=["trl", "dpo", "bare", "compile"], required=True)
     parser.add_argument("--method", choices=["lora", "full", "qlora"], default="lora")
     parser.add_argument("--dtype", choices=["f32", "amp", "bf16"], default="f32")
-    parser.add_argument("--packing", choices=["wrapped", "bfd", "none"], default="wrapped")
+    parser.add_argument("--packing", choices=["bfd", "none"], default="none")
     parser.add_argument("--rows", required=True)
     for name, default in (("seq", 512), ("micro-batch", 4), ("rank", 16), ("steps", 5), ("warm", 1)):
         parser.add_argument(f"--{name}", type=int, default=default)

@@ -1,5 +1,6 @@
 """Rows that everyone in a comparison reads: instruction files as conversations, preference files as pairs."""
 
+import itertools
 import json
 from pathlib import Path
 
@@ -30,12 +31,19 @@ def pair(record):
     return {"prompt": prompt, "chosen": answer("chosen"), "rejected": answer("rejected")}
 
 
+def write_long(source: Path, path: Path, count: int, tokens: int) -> None:
+    """Writes `count` conversations of more than `tokens` tokens, each joined from consecutive ones of `source`."""
+    turns = itertools.cycle(conversation(record)["messages"] for record in records(source))
+    with open(path, "w") as out:
+        for _ in range(count):
+            messages: list[dict[str, str]] = []
+            # A word has at least one token.
+            while sum(len(message["content"].split()) for message in messages) <= tokens:
+                messages += [message for message in next(turns) if message["role"] != "system"]
+            print(json.dumps({"messages": messages}), file=out)
+
+
 def write(source, kind, path):
     """Writes the file `source` as JSON lines of `kind`: `conversations` or `pairs`."""
     one = {"conversations": conversation, "pairs": pair}[kind]
     Path(path).write_text("".join(json.dumps(one(record)) + "\n" for record in records(source)))
-
-
-def repeated(rows, count):
-    """At least `count` rows, the same ones again where there are fewer."""
-    return rows * -(-count // len(rows)) if rows else rows
