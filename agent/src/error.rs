@@ -42,7 +42,7 @@ pub enum AgentError {
     /// Only admitted agents can connect from other machines.
     #[error(
         "the coordinator at {0} admits agents with a token: ask an admin to run `fleetune token create --agent`, and \
-         start this agent with the line that it prints"
+         start this agent with the line that it prints; a change between one GPU and several needs a token too"
     )]
     NoToken(String),
     /// The blob server cannot listen on its address.

@@ -98,6 +98,20 @@ impl DataFolder {
         self.root.join("gpus").join(label)
     }
 
+    /// Returns this folder and those of all agents that a workstation has had in it.
+    pub(crate) fn agent_folders(&self) -> Result<Vec<PathBuf>, AgentError> {
+        let (gpus, mut folders) = (self.of_gpu(""), vec![self.root.clone()]);
+        match fs::read_dir(&gpus) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            entries => {
+                for entry in entries.map_err(AgentError::io(&gpus))? {
+                    folders.push(entry.map_err(AgentError::io(&gpus))?.path());
+                }
+            }
+        }
+        Ok(folders)
+    }
+
     /// Returns the folder of the cache, and creates it if it is missing.
     pub(crate) fn blobs(&self) -> Result<PathBuf, AgentError> {
         let blobs = self.root.join("blobs");

@@ -70,6 +70,14 @@ impl StoredCertificate {
     }
 }
 
+/// Returns whether an agent in one of `folders` has a certificate from `address`. A loopback address
+/// does not show whether the coordinator uses TLS; an earlier join does.
+pub(crate) fn has_joined(folders: &[PathBuf], address: &str) -> Result<bool, AgentError> {
+    let stored = folders.iter().map(|folder| StoredCertificate::read(&folder.join(FILE)));
+    let stored = stored.collect::<Result<Vec<_>, _>>()?;
+    Ok(stored.iter().flatten().any(|stored| stored.address == address))
+}
+
 /// Returns the certificate in an agent's folder, if the coordinator at `address` needs one.
 pub(crate) fn stored_credentials(
     folder: &Path,
@@ -94,7 +102,7 @@ pub(crate) struct Membership {
 
 impl Membership {
     /// Returns the stored membership, or joins the fleet with a token. Returns `None` for a
-    /// coordinator without TLS.
+    /// coordinator without TLS. `has_joined` is the result of [`has_joined`] for this machine.
     ///
     /// # Errors
     /// The token is missing or refused.
@@ -102,11 +110,10 @@ impl Membership {
         settings: &Settings,
         folder: &Path,
         agent_key: &str,
+        has_joined: bool,
     ) -> Result<Option<Self>, AgentError> {
         let path = folder.join(FILE);
         let stored = StoredCertificate::read(&path)?;
-        // A loopback address does not show whether the coordinator uses TLS; an earlier join does.
-        let has_joined = stored.as_ref().is_some_and(|stored| stored.address == settings.join);
         if settings.token.is_none() && !has_joined && !fleetune_proto::uses_tls(&settings.join) {
             return Ok(None);
         }

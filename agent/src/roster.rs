@@ -58,6 +58,11 @@ impl Roster {
         }
     }
 
+    /// Returns the names of the agents.
+    pub fn names(&self) -> impl Iterator<Item = &AgentName> {
+        self.agents.iter().map(|(name, _)| name)
+    }
+
     /// Returns the agent `name`, or all agents if that is the workstation's name, each with a
     /// client that has the agent's certificate.
     ///

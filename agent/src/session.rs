@@ -49,6 +49,8 @@ pub(crate) struct Member {
     pub(crate) folder: DataFolder,
     pub(crate) probe: Probe,
     pub(crate) key: String,
+    /// Whether an agent of this machine has joined the coordinator with a token before.
+    pub(crate) has_joined: bool,
     pub(crate) cache: Arc<Cache>,
 }
 
@@ -57,12 +59,12 @@ pub(crate) async fn run(
     member: Member,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), AgentError> {
-    let Member { settings, folder, probe, key, cache } = member;
+    let Member { settings, folder, probe, key, has_joined, cache } = member;
     // Checked first, because a join token works only once.
     let zone = owner::time_zone(&settings.owner)?;
     let mut shutdown = std::pin::pin!(shutdown);
     let membership = tokio::select! {
-        membership = Membership::open(&settings, folder.root(), &key) => membership?,
+        membership = Membership::open(&settings, folder.root(), &key, has_joined) => membership?,
         () = &mut shutdown => return Ok(()),
     };
     let credentials = membership.as_ref().map(Membership::credentials);

@@ -13,6 +13,7 @@ use tracing::{Instrument, error, info_span, warn};
 use crate::cache::Cache;
 use crate::folder::DataFolder;
 use crate::gpu_choice::{GpuChoice, GpuSelection, VISIBLE_DEVICES};
+use crate::membership::has_joined;
 use crate::probe::{GpuSettings, Probe, ProbeError, all_gpus};
 use crate::roster::Roster;
 use crate::session::{self, Member};
@@ -33,10 +34,12 @@ pub async fn run(
     let key = root.key()?;
     let coordinator = settings.coordinator_dir.as_deref();
     let cache = Arc::new(Cache::new(root.blobs()?, coordinator, settings.cache_bytes_max));
+    cache.shrink().await;
+    let has_joined = has_joined(&root.agent_folders()?, &settings.join)?;
     let Some(selection) = &settings.workstation else {
         let probe = Probe::open(&settings.gpu, &settings.program)?;
         Roster::of(&settings, [&settings]).write(root.root())?;
-        let member = Member { settings, folder: root, probe, key, cache };
+        let member = Member { settings, folder: root, probe, key, has_joined, cache };
         return Box::pin(session::run(member, shutdown)).await;
     };
     let mut members: Vec<Member> = Vec::new();
@@ -55,6 +58,7 @@ pub async fn run(
             folder,
             probe,
             key: key.clone(),
+            has_joined,
             cache: Arc::clone(&cache),
         });
     }

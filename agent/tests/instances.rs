@@ -63,7 +63,7 @@ fn an_instance_of_a_divided_gpu_is_a_gpu_of_its_own() {
     );
     assert_eq!(
         refused("2:0"),
-        "gpu 2: the driver reports 2 GPUs, numbered from 0; choose one with --gpu"
+        "gpu 2: the driver reports 2 GPUs, numbered from 0; choose one with --gpu or CUDA_VISIBLE_DEVICES"
     );
     assert_eq!(
         refused("MIG-7"),

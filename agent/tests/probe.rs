@@ -94,7 +94,7 @@ fn a_gpu_is_read_watched_and_lost() {
     let third = GpuSettings { gpu: GpuChoice::Index(2), ..gpu(DeviceChoice::Cpu) };
     assert_eq!(
         open(&third).unwrap_err().to_string(),
-        "gpu 2: the driver reports 2 GPUs, numbered from 0; choose one with --gpu"
+        "gpu 2: the driver reports 2 GPUs, numbered from 0; choose one with --gpu or CUDA_VISIBLE_DEVICES"
     );
     stub.answer(&Answers { error: 9, ..Answers::default() }).unwrap();
     let error = open(&second).unwrap_err().to_string();

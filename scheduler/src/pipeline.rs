@@ -162,10 +162,13 @@ fn known_job(state: &State, spec: &JobSpec) -> Option<JobId> {
                 (Work::Train { recipe: a }, Work::Train { recipe: b }) => {
                     normalized(a.file()) == normalized(b.file())
                 }
+                // The inputs say what is evaluated.
+                (Work::Eval(a), Work::Eval(b)) => EvalSpec { result_of: b.result_of, ..*a } == *b,
                 (a, b) => a == b,
             }
     };
-    let jobs = state.results().into_iter().rev();
+    // The oldest stays the same when further equal jobs end, so later stages are reused too.
+    let jobs = state.results().into_iter();
     jobs.filter_map(|id| state.job(id)).find(is_same).map(|job| job.id)
 }
 

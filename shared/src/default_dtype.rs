@@ -15,8 +15,8 @@ impl RecipeFile {
 }
 
 impl Recipe {
-    /// Returns the recipe for a new run on `device`, fitted to `model`. PiSSA and OLoRA stay in f32,
-    /// because they change the base weights.
+    /// Returns the recipe for a new run on `device`, fitted to `model`. PiSSA and OLoRA get f32
+    /// weights, also from a quantised file, because they change them.
     ///
     /// # Errors
     /// As [`Self::fit_model`].
@@ -26,15 +26,15 @@ impl Recipe {
         device: Device,
     ) -> Result<Self, RecipeError> {
         let needs_f32 = matches!(&self.method, Method::Lora(lora) if lora.init.changes_base());
-        if device == Device::Cpu || needs_f32 || self.file().names_dtype() {
-            return self.fit_model(model);
-        }
+        let is_quantised =
+            matches!(self.quantization, Quantization::AsStored { .. }) && model.stored.is_some();
         let (file, bf16) = (self.file().clone(), Some(Dtype::Bfloat16));
-        let file = match self.quantization {
-            Quantization::AsStored { .. } if model.stored.is_some() => {
-                RecipeFile { compute_dtype: bf16, ..file }
-            }
-            _ => RecipeFile { dtype: bf16, ..file },
+        let file = match (needs_f32, is_quantised, device) {
+            _ if file.names_dtype() => return self.fit_model(model),
+            (true, true, _) => RecipeFile { dtype: Some(Dtype::Float32), ..file },
+            (true, false, _) | (false, _, Device::Cpu) => return self.fit_model(model),
+            (false, true, Device::Cuda) => RecipeFile { compute_dtype: bf16, ..file },
+            (false, false, Device::Cuda) => RecipeFile { dtype: bf16, ..file },
         };
         Self::try_from(file)?.fit_model(model)
     }
@@ -82,6 +82,9 @@ mod tests {
         assert_eq!(recipe.quantization, Quantization::AsStored { bfloat16: true });
         let stored: Recipe = serde_json::from_str(&recipe.canonical_json()).unwrap();
         assert_eq!(stored.quantization, recipe.quantization);
+        let blocks = Some(StoredWeights::Blocks { bytes: 1 });
+        let pissa = chosen("init_lora_weights: pissa", blocks, Device::Cpu);
+        assert_eq!(pissa.quantization, Quantization::Float32);
     }
 
     #[test]

@@ -265,6 +265,7 @@ fn join_over_loopback_and_restart() {
         lab.running.remove("head");
         lab.wait_for("the agent to disconnect", |lab| (!connected(lab)).then_some(()));
     }
+    lab.refused("head", &format!("{agent} --gpu 0,1"), "one GPU and several needs a token");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::process::{Command, Output};
 
 use fleetune_test_support::stand_in_driver;
+use fleetune_tests::fixture;
 use serde_json::Value;
 
 fn selftest(args: &[&str], variables: &[(&str, &str)]) -> Output {
@@ -46,6 +47,29 @@ fn a_report_has_kernels_memory_and_speed() {
     for speed in ["tokens_per_second", "tokens_per_second_predicted"] {
         assert!(number(speed).is_normal(), "{speed}");
     }
+}
+
+#[test]
+fn a_model_is_compared_with_candle_transformers() {
+    let run = |model: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_fleetune-under-test"));
+        command
+            .args(["--output", "json", "selftest", "--model"])
+            .arg(fixture("models").join(model));
+        let output = command.output().unwrap();
+        (output.status.success(), serde_json::from_slice::<Value>(&output.stdout).unwrap())
+    };
+    for model in ["tiny-mistral", "tiny-qwen2-windowed", "tiny-gemma2", "tiny-gemma3"] {
+        let (passed, report) = run(model);
+        assert!(
+            passed && report["results"][0]["difference"].as_f64().unwrap() < 1e-4,
+            "{model}: {report}"
+        );
+    }
+    let (passed, report) = run("tiny-gemma2.gguf");
+    assert!(
+        !passed && report["error"]["message"].as_str().unwrap().contains("folder of float weights")
+    );
 }
 
 #[test]

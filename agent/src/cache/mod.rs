@@ -212,6 +212,11 @@ impl Cache {
         self.path(blob)
     }
 
+    /// Removes unused blobs until the cache is within its limit.
+    pub(crate) async fn shrink(&self) {
+        drop(self.make_space(0).await);
+    }
+
     /// Removes unused blobs until `bytes` more fit into the cache, as far as possible. These bytes
     /// count as a running download until the returned guard is dropped.
     async fn make_space(&self, bytes: u64) -> PendingBytes<'_> {
@@ -433,6 +438,15 @@ mod tests {
         fs::remove_dir_all(&job).unwrap();
         drop(cache.make_space(100).await);
         assert_eq!(here(), [false, false, false]);
+    }
+
+    #[tokio::test]
+    async fn a_cache_shrinks_to_a_lower_limit() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = [("aaaa", 20), ("bbbb", 10)].map(|(text, age)| put(folder.path(), text, age));
+        let cache = cache(folder.path(), 5);
+        cache.shrink().await;
+        assert_eq!(files.map(|file| cache.bytes_of(file.blob)), [None, Some(4)]);
     }
 
     #[tokio::test]

@@ -49,7 +49,9 @@ pub enum ProbeError {
         why: String,
     },
     /// The driver has fewer GPUs.
-    #[error("gpu {index}: the driver reports {count} GPUs, numbered from 0; choose one with --gpu")]
+    #[error(
+        "gpu {index}: the driver reports {count} GPUs, numbered from 0; choose one with --gpu or {VISIBLE_DEVICES}"
+    )]
     NoSuchGpu { index: u32, count: u32 },
     /// `--gpu all` found nothing.
     #[error("--gpu all: the driver reports no GPU, or {VISIBLE_DEVICES} hides all of them")]

@@ -190,6 +190,7 @@ impl Fetcher<'_> {
         for source in base.replaced.iter().chain([&base.config]) {
             self.link(source, &folder.join("model"), CachePolicy::Keep).await?;
         }
+        reporter.log("quantising the base model for the cache".into()).await;
         let computed = base.compute(&folder, file, self.context, reporter).await;
         if let Err(why) = &computed {
             reporter.log(format!("the quantised base is not cached: {why}")).await;

@@ -260,12 +260,21 @@ async fn pause(
     name: &AgentName,
     paused: bool,
 ) -> Result<Vec<AgentView>, Failure> {
-    let mut own = Vec::new();
+    let (mut own, mut here) = (Vec::new(), Vec::new());
     for roster in local_rosters()?.iter().filter(|roster| context.may_mean(&roster.address)) {
         own.extend(roster.clients(name).map_err(to_failure)?);
+        here.extend(roster.names().map(ToString::to_string));
     }
     if own.is_empty() {
-        return Ok(vec![context.client()?.pause(name, paused).await?]);
+        let as_user =
+            async { Ok::<_, Failure>(vec![context.client()?.pause(name, paused).await?]) };
+        return as_user.await.map_err(|failure| match here.as_slice() {
+            [] => failure,
+            names => failure.hint(format!(
+                "without a login, name an agent that runs here: {}",
+                names.join(", ")
+            )),
+        });
     }
     let mut agents = Vec::new();
     for (name, client) in own {

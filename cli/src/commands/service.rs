@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use fleetune_agent::{GpuChoice, VISIBLE_DEVICES};
 
 use super::agent::Agent;
 use super::coordinator::Coordinator;
@@ -114,7 +115,7 @@ impl Install {
         let program = std::env::current_exe()
             .map_err(|error| Failure::new("io", format!("this program's own path: {error}")))?;
         let unit = Unit::new(self.part, &program, self.options)?;
-        let text = unit.text(gpu_group()?);
+        let text = unit.text(gpu_group()?, std::env::var(VISIBLE_DEVICES).ok().as_deref());
         if self.dry_run {
             return context.output.raw(&text);
         }
@@ -198,15 +199,17 @@ impl Unit {
         })
     }
 
-    /// Returns the unit file. `gpu_group` is the ID of the group that may open the GPU's devices.
-    fn text(&self, gpu_group: Option<u32>) -> String {
+    /// Returns the unit file. `gpu_group` is the ID of the group that may open the GPU's devices,
+    /// and `visible` the value of [`VISIBLE_DEVICES`].
+    fn text(&self, gpu_group: Option<u32>, visible: Option<&str>) -> String {
         let Self { name, description, state, stop_seconds, .. } = self;
         let command = self.command.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ");
         let secret = match &self.join_token {
             Some(_) => format!("EnvironmentFile=-{}\n", secret_path(name).display()),
             None => String::new(),
         };
-        let gpu = if self.part == Part::Agent { gpu_access(gpu_group) } else { String::new() };
+        let gpu =
+            if self.part == Part::Agent { gpu_access(gpu_group, visible) } else { String::new() };
         format!(
             "[Unit]
 Description={description}
@@ -251,7 +254,7 @@ WantedBy=multi-user.target
 }
 
 /// Returns the lines that let a confined service use a GPU after a boot.
-fn gpu_access(group: Option<u32>) -> String {
+fn gpu_access(group: Option<u32>, visible: Option<&str>) -> String {
     let mut lines = "\
 # The driver creates its device files on first use, which this service has no right to do.
 ExecStartPre=-+/bin/sh -c \"nvidia-smi -L; nvidia-modprobe -u -c 0\"
@@ -259,6 +262,11 @@ ExecStartPre=-+/bin/sh -c \"nvidia-smi -L; nvidia-modprobe -u -c 0\"
     .to_owned();
     if let Some(group) = group.filter(|group| *group != 0) {
         lines += &format!("SupplementaryGroups={group}\n");
+    }
+    if let Some(list) = visible {
+        let gpus: Vec<_> = GpuChoice::visible(list).iter().map(ToString::to_string).collect();
+        lines +=
+            &format!("Environment={}\n", quoted(&format!("{VISIBLE_DEVICES}={}", gpus.join(","))));
     }
     lines
 }
@@ -359,7 +367,7 @@ mod tests {
         let options = format!("--join gpu-box:7070 --token {token} --gpu 1 --name box-1");
         let unit = unit(Part::Agent, &options).unwrap();
         assert_eq!(unit.name, "fleetune-agent-box-1");
-        let text = unit.text(None);
+        let text = unit.text(None, None);
         assert!(!text.contains(&token));
         assert!(text.contains(
             "ExecStart=/usr/bin/fleetune agent --data-dir /var/lib/fleetune/agent-box-1 --join \
@@ -371,10 +379,12 @@ mod tests {
     #[test]
     fn an_agent_reaches_the_gpu_after_a_boot() {
         let agent = unit(Part::Agent, "").unwrap();
-        assert!(agent.text(None).contains("\nExecStartPre=-+/bin/sh -c \"nvidia-smi -L; "));
-        assert!(agent.text(Some(44)).contains("\nSupplementaryGroups=44\n"));
-        assert!(!agent.text(Some(0)).contains("SupplementaryGroups"));
-        let coordinator = unit(Part::Coordinator, "").unwrap().text(Some(44));
+        assert!(agent.text(None, None).contains("\nExecStartPre=-+/bin/sh -c \"nvidia-smi -L; "));
+        assert!(agent.text(Some(44), None).contains("\nSupplementaryGroups=44\n"));
+        let visible = agent.text(None, Some("1, GPU-2,\nUser=root"));
+        assert!(visible.contains("\nEnvironment=CUDA_VISIBLE_DEVICES=1,GPU-2\n"), "{visible}");
+        assert!(!agent.text(Some(0), None).contains("SupplementaryGroups"));
+        let coordinator = unit(Part::Coordinator, "").unwrap().text(Some(44), None);
         assert!(!coordinator.contains("nvidia") && !coordinator.contains("SupplementaryGroups"));
     }
 

@@ -124,7 +124,7 @@ fn describe_change(before: Option<&JobView>, now: &JobView) -> Option<String> {
         }
         JobPhase::Assigned if moved => {
             let agent = now.agent.as_ref().map_or("an agent", |a| a.as_str());
-            Some(format!("job {id} was given to {agent}, {} reserved", now.estimate.total()))
+            Some(format!("job {id} was given to {agent}, {} estimated", now.estimate.total()))
         }
         _ => None,
     }

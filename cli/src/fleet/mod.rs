@@ -20,5 +20,7 @@ pub(crate) use local::{LocalAgent, LocalCoordinator, init_logging, init_service,
 pub(crate) use logins::{Logins, Origin, RunningCoordinator, login_of, same_server};
 pub(crate) use pull::{pull, result_of};
 pub(crate) use selector::Selector;
-pub(crate) use submission::{fleet_device, submit, upload_and_submit, with_uploads, with_user};
+pub(crate) use submission::{
+    fleet_device, note_empty_fleet, submit, upload_and_submit, with_uploads, with_user,
+};
 pub(crate) use user::own_user;

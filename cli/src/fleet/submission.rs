@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fleetune_proto::client::Outcome;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::view::Explanation;
+use fleetune_shared::view::{AgentView, Explanation};
 use fleetune_shared::{Device, JobId, JobSpec, Recipe, RequestId};
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -64,13 +64,20 @@ pub(crate) async fn fleet_device(
     recipe: &Recipe,
     output: &Output,
 ) -> Option<Device> {
+    let agents = note_empty_fleet(client, output).await?;
+    Some(recipe.requirements.device_among(agents.iter().map(|agent| &agent.offer)))
+}
+
+/// Warns that recipes without a data type get f32 if the fleet has no agent yet. Returns the agents,
+/// or `None` if the coordinator does not answer.
+pub(crate) async fn note_empty_fleet(client: &Client, output: &Output) -> Option<Vec<AgentView>> {
     let agents = timeout(LIST_WITHIN, client.agents()).await.ok()?.ok()?;
     if agents.is_empty() {
         output.note(
-            "the fleet has no agent yet, so the job computes in float32; for a GPU, set `dtype: bfloat16`",
+            "the fleet has no agent yet, so a recipe without `dtype` computes in float32; for a GPU, set `dtype: bfloat16`",
         );
     }
-    Some(recipe.requirements.device_among(agents.iter().map(|agent| &agent.offer)))
+    Some(agents)
 }
 
 /// Sets the user of a job for fair share, unless it is given or the coordinator identifies users

@@ -33,6 +33,7 @@ impl ResolvedRecipe {
             Failure::from(error).hint("`model_name_or_path` is relative to the recipe's folder")
         })?;
         let recipe = recipe.fit_model(&spec)?;
+        fleetune_train::unsupported::refuse(&recipe)?;
         let data = data::files(disk, &recipe.data)?;
         let init_adapter = recipe.init_adapter.as_ref().map(|path| disk.resolve(path));
         let template = recipe.data.chat_template_path.as_ref().map(|path| disk.resolve(path));

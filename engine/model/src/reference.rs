@@ -96,6 +96,9 @@ fn in_candle_terms(mut config: Value, head_dim: usize) -> Value {
             config[key] = value;
         }
     }
+    if config["rope_scaling"].is_object() && config["rope_scaling"]["type"].is_null() {
+        config["rope_scaling"]["type"] = config["rope_scaling"]["rope_type"].clone();
+    }
     if is_gemma {
         // Published configurations of Gemma name the exact GELU, but the model uses the other.
         (config["hidden_act"], config["hidden_activation"]) =
@@ -126,7 +129,12 @@ fn forward(
         "phi3" => phi3::Model::new(&read(config)?, weights)?.forward(tokens, 0),
         "gemma" => gemma::Model::new(false, &read(config)?, weights)?.forward(tokens, 0),
         "gemma2" => gemma2::Model::new(false, &read(config)?, weights)?.forward(tokens, 0),
-        "gemma3_text" => gemma3::Model::new(false, &read(config)?, weights)?.forward(tokens, 0),
+        "gemma3_text" => {
+            // Its cache of keys and values takes only one token at a time.
+            let mut model = gemma3::Model::new(false, &read(config)?, weights)?;
+            let mut next = |at| model.forward(&tokens.narrow(1, at, 1)?, at);
+            (1..tokens.dim(1)?).fold(next(0), |before, at| before.and_then(|_| next(at)))
+        }
         other => candle_core::bail!("it has no family `{}`", other.escape_debug()),
     }
 }

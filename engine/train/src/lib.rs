@@ -26,7 +26,7 @@ mod run;
 mod setup;
 pub mod tasks;
 mod trained;
-mod unsupported;
+pub mod unsupported;
 
 pub use fleetune_compute::{EngineError, Result};
 pub use observer::Observer;

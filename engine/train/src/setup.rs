@@ -60,7 +60,7 @@ impl Setup {
         unsupported::refuse(&recipe)?;
         let memory_plan = plan_memory(&recipe, &spec, order, &**ops, observer)?;
         if order.device == Device::Cuda && !recipe.quantization.computes_in_bf16() {
-            let message = "computing in float32, without tensor cores; `dtype: bfloat16` is faster";
+            let message = "computing in float32, which uses no tensor cores";
             observer.event(TrainerEvent::Log { message: message.into() });
         }
         let weights = read_ahead(order, &recipe, &spec, ops)?;

@@ -9,10 +9,10 @@ use crate::{EngineError, Result};
 ///
 /// # Errors
 /// [`EngineError::input`] naming the first unsupported key.
-pub(super) fn refuse(recipe: &Recipe) -> Result<()> {
+pub fn refuse(recipe: &Recipe) -> Result<()> {
     match &recipe.method {
         Method::Lora(lora) if lora.init == LoraInit::Loftq => Err(EngineError::input(
-            "recipe: `init_lora_weights` has a value that this version does not support; leave it out",
+            "recipe: `init_lora_weights` is loftq, which this version does not support; leave it out",
         )),
         _ => Ok(()),
     }

@@ -173,7 +173,7 @@ pub struct RecipeFile {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub use_dora: Option<bool>,
     /// Initialisation of A and B: `true` (B is zero), `gaussian`, `orthogonal`, `pissa`,
-    /// `pissa_niter_16`, `olora` or `loftq`. Default true.
+    /// `pissa_niter_16` or `olora`. Default true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub init_lora_weights: Option<SwitchOrWord>,
     /// Layers that get an adapter: a list of names, a regular expression in Python's syntax that

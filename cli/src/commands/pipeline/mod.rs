@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::sweep::pipeline_name;
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::{own_user, with_uploads};
+use crate::fleet::{note_empty_fleet, own_user, with_uploads};
 use crate::output::{Colour, Field, Output, Show, Style, Table, sanitize_line};
 use file::PipelineFile;
 
@@ -81,6 +81,7 @@ impl Pipeline {
             false => own_user(),
         });
         let request = RequestId(uuid::Uuid::new_v4().to_string());
+        note_empty_fleet(&client, output).await;
         let name = with_uploads(&client, async |client| {
             let spec = plan::specify(client, &file.name, &user, &planned, output).await?;
             Ok(client.start_pipeline(&request, spec).await?)

@@ -22,6 +22,8 @@ const REFERENCE_BYTES: u64 = 6;
 pub(super) struct ModelReport {
     device: String,
     results: Vec<Compared>,
+    /// Whether the model scales its rotary embedding.
+    scales_rope: bool,
 }
 
 struct Compared {
@@ -48,11 +50,16 @@ impl ModelReport {
                 Failure::new("machine", why).hint("test a smaller model of the same family")
             );
         }
-        let count = TOKENS.min(spec.max_position_embeddings as u64);
+        // The sliding windows of candle-transformers differ from those of transformers.
+        let count = TOKENS.min(spec.sliding_window.unwrap_or(spec.max_position_embeddings) as u64);
         let tokens: Vec<_> =
             (1..=count).map(|i| (i * 7919 % spec.vocab_size as u64) as u32).collect();
         let expected = reference::next_logits(path, &tokens)?;
-        let mut report = Self { device: String::new(), results: Vec::new() };
+        let mut report = Self {
+            device: String::new(),
+            results: Vec::new(),
+            scales_rope: spec.rope_scaling.is_some(),
+        };
         for dtype in dtypes.iter().copied() {
             let (how, limit) = match dtype {
                 Dtype::Float32 => (Quantization::Float32, 1e-3),
@@ -90,7 +97,13 @@ impl Show for ModelReport {
         }
         let caption =
             "difference: of the logits from those of candle-transformers, relative to their norm";
-        format!("{}\n\n{}\n\n{caption}", self.device, table.text(""))
+        let doubt = match self.scales_rope && !self.passed() {
+            true => {
+                "\nthe model scales RoPE, of which candle-transformers lacks some variants: it may be the one that is wrong"
+            }
+            false => "",
+        };
+        format!("{}\n\n{}\n\n{caption}{doubt}", self.device, table.text(""))
     }
 
     fn json(&self) -> Value {

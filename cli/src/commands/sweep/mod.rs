@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::{own_user, show_sweep, with_uploads};
+use crate::fleet::{note_empty_fleet, own_user, show_sweep, with_uploads};
 use crate::hub::ModelFiles;
 use crate::import::read_sweep;
 use crate::output::{Output, Progress, Show, Style, SweepList, SweepTable, Table, sanitize_line};
@@ -243,6 +243,9 @@ pub(super) async fn start(
         None => own_user(),
     };
     let request = RequestId(uuid::Uuid::new_v4().to_string());
+    if !disk.file.names_dtype() {
+        note_empty_fleet(client, output).await;
+    }
     with_uploads(client, async |client| {
         let spec = specify(client, disk, &mut HashMap::new(), output).await?;
         Ok(client.start_sweep(&request, SweepSpec { user: user.clone(), ..spec }).await?)

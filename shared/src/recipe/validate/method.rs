@@ -189,7 +189,8 @@ pub(super) fn quantization(
         rules.absent(&keys, "where `use_peft` is false: quantised weights cannot be trained")?;
     }
     if four || eight || file.dtype.is_some() || !method.makes_adapter() {
-        let why = "unless an adapter is trained on a base as its file stores it; set `dtype`";
+        let why =
+            "beside `dtype`, `load_in_4bit`, `load_in_8bit` or `use_peft: false`; set `dtype`";
         rules.absent(&[("compute_dtype", file.compute_dtype.is_some())], why)?;
     }
     let bfloat16 = file.dtype.or(file.compute_dtype) == Some(Dtype::Bfloat16);
