@@ -1,4 +1,4 @@
-//! Rows as release 7ebb097 read them, for runs that resume from its checkpoints.
+//! Rows as the releases read them, for runs that resume from their checkpoints.
 
 use fleetune_shared::recipe::DataFormat;
 use serde_json::{Map, Value};
@@ -10,6 +10,8 @@ pub enum RowRules {
     Current,
     /// The rules of release 7ebb097.
     Legacy,
+    /// The rules of release 1ada988.
+    Previous,
 }
 
 /// Columns that were not read.
@@ -30,7 +32,7 @@ impl RowRules {
         format: DataFormat,
         has_template: bool,
     ) {
-        if self == Self::Current || format == DataFormat::Text {
+        if self != Self::Legacy || format == DataFormat::Text {
             return;
         }
         let has = |name: &str| row.get(name).is_some_and(|value| !value.is_null());

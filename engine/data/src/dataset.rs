@@ -8,8 +8,9 @@ use fleetune_shared::recipe::{DataFormat, DataSettings, PackingStrategy, Truncat
 use fleetune_shared::{BlobHash, ModelSpec, RopeScaling};
 
 use super::batch::{MicroBatch, Row};
+use super::collect::DataStats;
 use super::compat::RowRules;
-use super::load::{self, DataStats, Loaded, Note};
+use super::load::{self, Loaded, Note};
 use super::pack::{self, RowSegment};
 use super::sequences::Sequences;
 use super::store::RowStore;

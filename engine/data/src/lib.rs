@@ -8,6 +8,7 @@
 mod batch;
 mod builtin_templates;
 mod cache;
+mod collect;
 mod compat;
 mod conversation;
 mod dataset;
@@ -32,13 +33,13 @@ mod template;
 mod tokenizer;
 
 pub use batch::{IGNORED, MicroBatch, Row};
+pub use collect::DataStats;
 pub use compat::RowRules;
 pub use conversation::{Conversation, Message, Role};
 pub use dataset::Dataset;
 pub use datasets::Datasets;
 pub use fleetune_shared::BasicError;
 pub use gguf::gguf_header;
-pub use load::DataStats;
 pub use loader::{Cursor, Loader};
 pub use prefetch::{Prefetcher, Step};
 pub use preview::{DataCheck, Preview, RowPreview, Segment, check_data, preview, preview_rows};

@@ -5,8 +5,8 @@ use fleetune_shared::recipe::DataSettings;
 use fleetune_shared::{ModelSpec, TrainOrder};
 
 use super::batch::{IGNORED, Row};
+use super::collect::DataStats;
 use super::dataset::Dataset;
-use super::load::DataStats;
 use super::mixture::held_out_rows;
 use super::tokenizer::Tokenizer;
 use crate::{BasicError, Result};

@@ -39,7 +39,7 @@ fn sort_as<T: PartialEq>(
     changes
 }
 
-/// Loads the data by the current rules, unless only the legacy rules give the checkpoint's rows.
+/// Loads the data by the current rules, unless only those of a release give the checkpoint's rows.
 pub(crate) fn datasets(
     load: impl Fn(RowRules) -> Result<Datasets>,
     earlier: Option<&State>,
@@ -52,15 +52,17 @@ pub(crate) fn datasets(
     if matches(&current) {
         return current;
     }
-    let legacy = load(RowRules::Legacy);
-    if matches(&legacy) {
-        let message = "rows are rendered as by the earlier version that began this run";
-        observer.event(TrainerEvent::Log { message: message.into() });
-        return legacy;
-    }
-    match legacy {
+    for rules in [RowRules::Previous, RowRules::Legacy] {
+        let data = load(rules);
+        if matches(&data) {
+            let message = "rows are rendered as by the earlier version that began this run";
+            observer.event(TrainerEvent::Log { message: message.into() });
+            return data;
+        }
         // A fault of the machine does not show that the data differs.
-        Err(error) if error.kind() != FailureKind::Input => Err(error),
-        _ => current,
+        if data.as_ref().is_err_and(|error| error.kind() != FailureKind::Input) {
+            return data;
+        }
     }
+    current
 }
