@@ -46,6 +46,9 @@ pub struct DataFiles {
     /// Folder that caches tokenised rows for later runs, if any.
     #[serde(default)]
     pub cache: Option<PathBuf>,
+    /// `sets` as the releases chose them, if they differ and the run resumes from a checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub released_sets: Option<Vec<Vec<PathBuf>>>,
 }
 
 impl DataFiles {

@@ -269,7 +269,9 @@ fn spec(web: &Web, caller: &Caller, new: &NewJob) -> Result<JobSpec, Error> {
         return Err(Error::Invalid(format!("job {from} trained no model")));
     };
     let names = |file: &RecipeFile| {
-        (file.model_name_or_path.clone(), file.dataset_name.clone(), file.eval_dataset.clone())
+        let data = [file.dataset_name.clone(), file.eval_dataset.clone()];
+        let splits = [&file.dataset_config, &file.dataset_split, &file.eval_dataset_split];
+        (file.model_name_or_path.clone(), data, splits.map(Option::clone))
     };
     if names(&file) != names(before.file()) {
         return Err(Error::Invalid(format!(

@@ -5,11 +5,11 @@ use fleetune_shared::{DataFiles, ModelSpec};
 
 use super::compat::RowRules;
 use super::dataset::Dataset;
-use super::mixture;
 use super::tokenizer::Tokenizer;
+use super::{mixture, overlap};
 use crate::{BasicError, Result};
 
-/// The two datasets of a run. No row is in both.
+/// The two datasets of a run. The notes of the second count rows that occur in both.
 #[derive(Clone, Debug)]
 pub struct Datasets {
     pub train: Dataset,
@@ -49,7 +49,11 @@ impl Datasets {
         // With mixing, the limit applies to the mixed rows.
         let rows_max = settings.rows_max.filter(|_| settings.mixing.is_none());
         let read = DataSettings { rows_max, ..settings.clone() };
-        let (all, sizes) = Dataset::load_sets(&files.sets, &read, tokenizer, spec, cache, rules)?;
+        let sets = match &files.released_sets {
+            Some(sets) if rules != RowRules::Current => sets,
+            _ => &files.sets,
+        };
+        let (all, sizes) = Dataset::load_sets(sets, &read, tokenizer, spec, cache, rules)?;
         let mut begin = 0;
         let mut sets: Vec<Vec<u32>> = Vec::with_capacity(sizes.len());
         for size in sizes {
@@ -77,7 +81,7 @@ impl Datasets {
                 all.select(&mixed)?
             }
         };
-        let held_out = match &settings.held_out {
+        let mut held_out = match &settings.held_out {
             HeldOut::Sets(_) => {
                 let read =
                     DataSettings { rows_max: None, packing: Packing(None), ..settings.clone() };
@@ -87,6 +91,10 @@ impl Datasets {
             _ if held.is_empty() => None,
             _ => Some(all.select(&held)?),
         };
+        if let Some(held_out) = &mut held_out {
+            let count = overlap::count((&train, 0..train.len()), (held_out, 0..held_out.len()))?;
+            held_out.notes.extend(overlap::note(count, held_out.len()));
+        }
         let train = train.pack(settings)?;
         Ok(Self { train, held_out })
     }

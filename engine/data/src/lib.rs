@@ -21,6 +21,7 @@ mod guard;
 mod load;
 mod loader;
 mod mixture;
+mod overlap;
 mod pack;
 mod prefetch;
 mod preview;
@@ -43,7 +44,10 @@ pub use gguf::gguf_header;
 pub use loader::{Cursor, Loader};
 pub use prefetch::{Prefetcher, Step};
 pub use preview::{DataCheck, Preview, RowPreview, Segment, check_data, preview, preview_rows};
-pub use sources::{files_of, files_of_split, is_data_file};
+pub use sources::{
+    DataFolder, LocalFolder, Request, Selection, SplitSpec, Wanted, files_of, files_of_split,
+    is_data_file, released_files, select,
+};
 pub use template::ChatTemplate;
 pub use tokenizer::{GGUF_LLAMA3, GGUF_QWEN2, SpecialToken, TOOL_TEMPLATE, Tokenizer};
 

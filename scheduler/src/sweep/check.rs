@@ -178,7 +178,8 @@ pub fn warnings(file: &RecipeFile) -> Vec<String> {
     }
     let splits = first_swept(file, &["seed", "dataset_name", "max_samples"]);
     let splits = splits.filter(|_| file.test_split_size.is_some());
-    if let Some(key) = splits.or(first_swept(file, &["test_split_size", "eval_dataset"])) {
+    let held_out = ["test_split_size", "eval_dataset", "eval_dataset_split"];
+    if let Some(key) = splits.or(first_swept(file, &held_out)) {
         warnings.push(format!(
             "`{key}` changes the held-out rows; one `eval_dataset` compares all trials on the same"
         ));

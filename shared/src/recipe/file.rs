@@ -56,14 +56,15 @@ pub struct RecipeFile {
     pub init_adapter: Option<String>,
 
     // ── data ─────────────────────────────────────────────────────────────────────────────────────
-    /// Data set: a file (JSON, JSONL, CSV, Parquet, also .gz and .zst), a folder, a glob or a Hub
-    /// id, or a list of them. Relative to the recipe.
+    /// Data set: a file, a folder, a pattern or a name on the Hugging Face hub, or a list of them.
+    /// Relative to the recipe. `NAME#SPLIT` gives one of them a split of its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dataset_name: Option<OneOrMany>,
-    /// Split of a Hub data set. Default `train`.
+    /// Split to train on, with slices and sums as in `datasets`: `train[:10%]`, `train+test`.
+    /// Default `train`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dataset_split: Option<String>,
-    /// Configuration of a Hub data set, if it has several.
+    /// Configuration of a data set, if its card has several.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dataset_config: Option<String>,
     /// Weights for mixing the data sets of `dataset_name`. Without them the data sets are
@@ -76,6 +77,9 @@ pub struct RecipeFile {
     /// Evaluation data set, in the form of `dataset_name`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub eval_dataset: Option<OneOrMany>,
+    /// Split of `eval_dataset`, in the form of `dataset_split`. Default `validation`, or else `test`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub eval_dataset_split: Option<String>,
     /// Training rows to use for evaluation instead: a fraction below 1, or their number.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub test_split_size: Option<f64>,

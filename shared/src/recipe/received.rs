@@ -77,7 +77,7 @@ mod tests {
         ["dataset_name", "eval_dataset", "init_adapter", "model_name_or_path"];
 
     /// Keys with free text that is never used as a path.
-    const WORD_KEYS: [&str; 27] = [
+    const WORD_KEYS: [&str; 28] = [
         "add_special_tokens",
         "add_tokens",
         "alpha_pattern",
@@ -90,6 +90,7 @@ mod tests {
         "dataset_config",
         "dataset_split",
         "dataset_text_field",
+        "eval_dataset_split",
         "exclude_modules",
         "feedforward_modules",
         "init_lora_weights",

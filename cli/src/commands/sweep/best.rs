@@ -95,6 +95,7 @@ fn join_eval_dataset(
         name => Vec::from_iter(name),
     };
     let added = list(keys.shift_remove("eval_dataset"));
+    keys.shift_remove("eval_dataset_split");
     let is_held_out = |input: &mut Input| {
         input.role == InputRole::Data && input.file.name.as_str().starts_with("eval/")
     };

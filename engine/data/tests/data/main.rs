@@ -10,5 +10,6 @@ mod masks;
 mod preferences;
 mod sets;
 mod smollm2;
+mod splits;
 mod vocabularies;
 mod whole_rows;

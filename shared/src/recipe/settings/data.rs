@@ -12,7 +12,7 @@ use super::super::enums::{
 pub struct DataSettings {
     /// Paths of the data files, as written in the recipe.
     pub paths: Vec<String>,
-    /// Split of a Hugging Face Hub data set.
+    /// Split of the data sets, with slices and sums.
     pub split: String,
     /// Configuration of a Hugging Face Hub data set.
     pub config: Option<String>,

@@ -132,6 +132,9 @@ fn mixing(rules: Rules, file: &RecipeFile, sets: usize) -> Result<Option<Mixing>
 
 fn held_out(rules: Rules, file: &RecipeFile) -> Result<HeldOut, RecipeError> {
     let sets = paths(rules, "eval_dataset", file.eval_dataset.as_ref())?;
+    let split = rules.path("eval_dataset_split", file.eval_dataset_split.as_ref())?;
+    let is_unused = split.is_some() && sets.is_empty();
+    rules.absent(&[("eval_dataset_split", is_unused)], "without `eval_dataset`")?;
     match file.test_split_size {
         None if sets.is_empty() => Ok(HeldOut::None),
         None => Ok(HeldOut::Sets(sets)),

@@ -1,0 +1,127 @@
+//! Selection of the files of a data set: a file, a pattern, a folder, or a repository of the hub.
+//! Splits are those that `load_dataset` of Hugging Face's `datasets` 5 finds.
+//!
+//! ```text
+//!   names ─▶ card's `configs` │ `save_to_disk` │ words in paths ─▶ Splits
+//!   "train[:10%]+test" ─▶ parts ─▶ their files ─▶ slices cut out ─▶ Selection
+//! ```
+
+mod card;
+mod folder;
+mod formats;
+mod released;
+mod saved;
+mod slice;
+mod split_spec;
+mod splits;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+pub use folder::{DataFolder, LocalFolder};
+pub use formats::is_data_file;
+pub use released::released_files;
+pub use split_spec::SplitSpec;
+use splits::Splits;
+
+use crate::{BasicError, Result};
+
+/// Rows of a data set that are asked for.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Wanted {
+    /// A split with slices and sums, as [`SplitSpec`] reads it.
+    Split(String),
+    /// The split that is meant for evaluation, beside this training split.
+    HeldOut { training: String },
+}
+
+/// What is asked of a data set.
+#[derive(Clone, Copy, Debug)]
+pub struct Request<'a> {
+    /// Name of the data set in messages.
+    pub title: &'a str,
+    /// Configuration of the data set's card, or a subfolder.
+    pub config: Option<&'a str>,
+    pub wanted: &'a Wanted,
+    /// Folder for the rows of slices.
+    pub slices: &'a Path,
+}
+
+/// Files of a data set that hold the wanted rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    /// Files to read, in order. A file that a slice cuts is replaced by one with those rows.
+    pub files: Vec<PathBuf>,
+    /// The split as it was understood.
+    pub split: String,
+    /// Names of the data set's files that have the rows.
+    pub chosen: Vec<String>,
+    /// Names of its other files of rows.
+    pub left_out: Vec<String>,
+    /// Whether held-out rows were wanted, and the data set has no split for them.
+    pub lacks_held_out: bool,
+    /// Warnings for the user.
+    pub notes: Vec<String>,
+}
+
+/// Chooses the files of a data set, and fetches only those.
+///
+/// # Errors
+/// Those of `folder`; if the configuration or split does not exist; if a slice has no row.
+pub fn select<F: DataFolder>(folder: &mut F, request: &Request<'_>) -> Result<Selection, F::Error> {
+    let refuse = |why: String| BasicError::input(format!("{}: {why}", request.title));
+    let mut selection = Selection::default();
+    let splits = if folder.is_one_split() {
+        Splits::whole(folder.names().to_vec())
+    } else if let Some(saved) = saved::splits(folder, request.title)? {
+        saved
+    } else {
+        let configs = card::configs(folder, request.title)?;
+        card::splits(&configs, folder.names(), request.config, &mut selection.notes)
+            .map_err(refuse)?
+    };
+    selection.split = match request.wanted {
+        Wanted::Split(text) => text.clone(),
+        Wanted::HeldOut { training } => {
+            let training = SplitSpec::parse(training).map_err(refuse)?.parts.remove(0).split;
+            let held_out = splits.held_out(&training);
+            selection.lacks_held_out = held_out.is_none() && !folder.is_one_split();
+            held_out.or_else(|| splits.only()).unwrap_or(training)
+        }
+    };
+    let spec = SplitSpec::parse(&selection.split).map_err(refuse)?;
+    splits.check_sum(&spec).map_err(refuse)?;
+    for part in &spec.parts {
+        let names = splits.files(&part.split).map_err(refuse)?;
+        for (name, path) in slice::cut(folder, &names, part, request)? {
+            selection.chosen.push(name);
+            selection.files.push(path);
+        }
+    }
+    if selection.files.is_empty() {
+        return Err(refuse(format!("the slice `{}` has no row", selection.split)).into());
+    }
+    let chosen: BTreeSet<&String> = selection.chosen.iter().collect();
+    let others = folder.names().iter().filter(|name| is_data_file(name) && !chosen.contains(name));
+    selection.left_out = others.cloned().collect();
+    Ok(selection)
+}
+
+/// Returns the files among `names` that belong to a split, for a data set without a card.
+#[must_use]
+pub fn files_of_split(names: &[String], config: Option<&str>, split: &str) -> Vec<String> {
+    let splits = card::splits(&[], names, config, &mut Vec::new());
+    splits.and_then(|splits| splits.files(split)).unwrap_or_default()
+}
+
+/// Returns the files of a path: the file itself, the files in a folder that belong to the split, or
+/// the matches of a pattern with `*`, `?` or `[…]`. Slices are kept in the temporary folder.
+///
+/// # Errors
+/// As [`LocalFolder::open`] and [`select`].
+pub fn files_of(path: &Path, config: Option<&str>, split: &str) -> Result<Vec<PathBuf>> {
+    let (title, wanted) = (path.to_string_lossy(), Wanted::Split(split.to_owned()));
+    let slices = std::env::temp_dir().join("fleetune-slices");
+    let request = Request { title: &title, config, wanted: &wanted, slices: &slices };
+    Ok(select(&mut LocalFolder::open(path)?, &request)?.files)
+}

@@ -1,0 +1,87 @@
+//! Slices of splits. The rows of a file that a slice cuts are written to a file of their own, so
+//! that a fleet gets only those.
+
+use std::io::{BufWriter, Write};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use fleetune_shared::progress;
+
+use super::split_spec::Part;
+use super::{DataFolder, Request};
+use crate::rows::{self, FileRow, Next};
+use crate::{BasicError, Result, cache};
+
+/// Returns the name and the path of each file with rows of the slice. Files beyond a slice with a
+/// fixed end are not fetched.
+pub(super) fn cut<F: DataFolder>(
+    folder: &mut F,
+    names: &[String],
+    part: &Part,
+    request: &Request<'_>,
+) -> Result<Vec<(String, PathBuf)>, F::Error> {
+    if part.is_whole() {
+        return names.iter().map(|name| Ok((name.clone(), folder.path(name)?))).collect();
+    }
+    let end = part.fixed_end().unwrap_or(u64::MAX);
+    let (mut counted, mut rows) = (Vec::new(), 0);
+    for name in names {
+        if rows >= end {
+            break;
+        }
+        let path = folder.path(name)?;
+        // One row beyond the end tells that the file is cut.
+        let count = count(&path, (end - rows).saturating_add(1))?;
+        counted.push((name, path, rows..rows + count));
+        rows += count;
+    }
+    let (slice, mut files) = (part.range(rows), Vec::new());
+    for (name, path, own) in counted {
+        let shared = slice.start.max(own.start)..slice.end.min(own.end);
+        if shared == own && !own.is_empty() {
+            files.push((name.clone(), path));
+        } else if !shared.is_empty() {
+            let within = shared.start - own.start..shared.end - own.start;
+            files.push((name.clone(), write(&path, within, request.slices)?));
+        }
+    }
+    Ok(files)
+}
+
+fn count(path: &Path, rows_max: u64) -> Result<u64> {
+    let mut count = 0;
+    rows::for_each(path, |_| {
+        count += 1;
+        progress::advance();
+        Ok(if count == rows_max { Next::Stop } else { Next::Row })
+    })?;
+    Ok(count)
+}
+
+/// Writes rows of a file as JSON Lines, each with its place in that file. The name of the result
+/// depends on its content only.
+fn write(source: &Path, range: Range<u64>, folder: &Path) -> Result<PathBuf> {
+    let io = |error| BasicError::io(folder, error);
+    std::fs::create_dir_all(folder).map_err(io)?;
+    let mut file = BufWriter::new(tempfile::NamedTempFile::new_in(folder).map_err(io)?);
+    let (mut hasher, mut row) = (blake3::Hasher::new(), 0);
+    let (full, name) =
+        (source.to_string_lossy(), source.file_name().unwrap_or_default().to_string_lossy());
+    rows::for_each(source, |FileRow { place, mut columns }| {
+        if row >= range.start {
+            columns.insert("__place__".into(), place.replacen(&*full, &name, 1).into());
+            let line = format!("{}\n", serde_json::Value::Object(columns));
+            hasher.update(line.as_bytes());
+            file.write_all(line.as_bytes()).map_err(io)?;
+        }
+        row += 1;
+        progress::advance();
+        Ok(if row == range.end { Next::Stop } else { Next::Row })
+    })?;
+    let stem: String = name.chars().take_while(|c| *c != '.').take(40).collect();
+    let path = folder.join(format!("{stem}-{}.jsonl", &hasher.finalize().to_hex()[..32]));
+    let file = file.into_inner().map_err(|error| io(error.into_error()))?;
+    file.persist(&path).map_err(|error| io(error.error))?;
+    cache::trim(folder, &path);
+    Ok(path)
+}
