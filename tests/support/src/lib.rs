@@ -1,10 +1,12 @@
-//! Prerequisites that the tests of several crates share.
+//! Prerequisites and servers that the tests of several crates share.
 //!
-//! A test that needs one has `#[ignore = "needs …"]`, and panics if it is run without it. CI
+//! A test that needs a prerequisite has `#[ignore = "needs …"]`, and panics if it is run without it. CI
 //! installs all prerequisites and passes `--include-ignored`.
 
 mod child;
+mod hub;
 mod prerequisites;
 
 pub use child::in_child_process;
+pub use hub::{FakeHub, HUB_TOKEN, HubFault, HubFiles, HubRequest, hub_files};
 pub use prerequisites::{ggml_vocabularies, smollm2, stand_in_driver};

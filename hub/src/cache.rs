@@ -1,0 +1,151 @@
+//! Folder of one repository in the cache of `huggingface_hub`.
+//!
+//! ```text
+//!   models--ORG--NAME/refs/main              commit
+//!                    /trees/COMMIT.json      names, sizes and hashes of its files
+//!                    /blobs/HASH             content; HASH.incomplete while it is downloaded
+//!                    /snapshots/COMMIT/FILE  link to a blob
+//!   .locks/models--ORG--NAME/HASH.lock       held by whoever downloads the blob
+//! ```
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::error::if_present;
+use crate::name::is_commit;
+use crate::tree::Tree;
+use crate::{Digest, HubError, Observer, RemoteFile, RepoId, Result};
+
+/// Minimum size of a file for which a wait is worth a note.
+const NOTED_BYTES_MIN: u64 = 8 << 20;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Cache {
+    folder: PathBuf,
+    locks: PathBuf,
+}
+
+impl Cache {
+    pub(crate) fn new(root: &Path, repo: &RepoId) -> Self {
+        let name = format!("{}--{}--{}", repo.kind.plural(), repo.owner, repo.name);
+        Self { folder: root.join(&name), locks: root.join(".locks").join(name) }
+    }
+
+    pub(crate) fn snapshot(&self, commit: &str) -> PathBuf {
+        self.folder.join("snapshots").join(commit)
+    }
+
+    pub(crate) fn blob(&self, digest: &Digest) -> PathBuf {
+        self.folder.join("blobs").join(digest.as_str())
+    }
+
+    /// Returns the commit that a revision had, if a snapshot of it exists.
+    pub(crate) fn commit(&self, revision: &str) -> Result<Option<String>> {
+        let path = self.folder.join("refs").join(revision);
+        let commit = match revision {
+            commit if is_commit(commit) => Some(commit.to_owned()),
+            _ => if_present(&path, fs::read_to_string(&path))?.map(|it| it.trim().to_owned()),
+        };
+        let Some(commit) = commit.filter(|commit| is_commit(commit)) else { return Ok(None) };
+        let snapshot = self.snapshot(&commit);
+        Ok(if_present(&snapshot, fs::metadata(&snapshot))?.map(|_| commit))
+    }
+
+    pub(crate) fn set_commit(&self, revision: &str, commit: &str) -> Result<()> {
+        self.replace(&self.folder.join("refs").join(revision), |new| fs::write(new, commit))
+    }
+
+    fn tree_path(&self, commit: &str) -> PathBuf {
+        self.folder.join("trees").join(format!("{commit}.json"))
+    }
+
+    pub(crate) fn tree(&self, commit: &str) -> Result<Option<Tree>> {
+        let path = self.tree_path(commit);
+        Ok(if_present(&path, fs::read(&path))?.and_then(|json| Tree::read(&json)))
+    }
+
+    pub(crate) fn set_tree(&self, commit: &str, tree: &Tree) -> Result<()> {
+        self.replace(&self.tree_path(commit), |new| fs::write(new, serde_json::to_vec(tree)?))
+    }
+
+    /// Returns the names of the files in a snapshot, sorted.
+    pub(crate) fn names(&self, commit: &str) -> Result<Vec<String>> {
+        let (root, mut names) = (self.snapshot(commit), Vec::new());
+        let mut folders = vec![String::new()];
+        while let Some(prefix) = folders.pop() {
+            let folder = root.join(&prefix);
+            for entry in fs::read_dir(&folder).map_err(HubError::io(&folder))? {
+                let entry = entry.map_err(HubError::io(&folder))?;
+                let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
+                if entry.file_type().map_err(HubError::io(&folder))?.is_dir() {
+                    folders.push(format!("{name}/"));
+                } else if bytes_of(&entry.path())?.is_some() {
+                    names.push(name);
+                }
+            }
+        }
+        names.sort();
+        Ok(names)
+    }
+
+    /// Waits until no other process downloads the blob. The lock ends with the returned file.
+    pub(crate) fn lock(&self, file: &RemoteFile, observer: &mut dyn Observer) -> Result<File> {
+        let path = self.locks.join(format!("{}.lock", file.digest.as_str()));
+        let io = HubError::io(&path);
+        for folder in [&self.locks, &self.folder.join("blobs"), &self.folder.join("snapshots")] {
+            fs::create_dir_all(folder).map_err(HubError::io(folder))?;
+        }
+        loop {
+            let lock = File::options().append(true).create(true).open(&path).map_err(&io)?;
+            match lock.try_lock() {
+                Ok(()) => {}
+                Err(TryLockError::Error(error)) => return Err(io(error)),
+                Err(TryLockError::WouldBlock) => {
+                    if file.bytes >= NOTED_BYTES_MIN {
+                        observer.note(&format!("{}: waiting for another download", file.title()));
+                    }
+                    lock.lock().map_err(&io)?;
+                }
+            }
+            // Python removes a lock's file when it is done, and then the lock excludes nobody.
+            if std::os::unix::fs::MetadataExt::nlink(&lock.metadata().map_err(&io)?) > 0 {
+                return Ok(lock);
+            }
+        }
+    }
+
+    /// Links a file of a snapshot to its blob.
+    pub(crate) fn link(&self, file: &RemoteFile) -> Result<()> {
+        let up = "../".repeat(file.name.split('/').count() + 1);
+        let target = format!("{up}blobs/{}", file.digest.as_str());
+        let path = self.snapshot(&file.commit).join(&file.name);
+        self.replace(&path, |new| match std::os::unix::fs::symlink(target, new) {
+            // Some network drives have no links.
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                fs::copy(self.blob(&file.digest), new).map(drop)
+            }
+            linked => linked,
+        })
+    }
+
+    /// Replaces a file at once by the one that `create` makes.
+    fn replace(&self, path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> Result<()> {
+        static COUNT: AtomicU64 = AtomicU64::new(0);
+        let count = COUNT.fetch_add(1, Ordering::Relaxed);
+        let new = self.locks.join(format!("{}-{count}.new", std::process::id()));
+        let write = || {
+            fs::create_dir_all(&self.locks)?;
+            path.parent().map_or(Ok(()), fs::create_dir_all)?;
+            create(&new)?;
+            fs::rename(&new, path)
+        };
+        write().map_err(HubError::io(path))
+    }
+}
+
+/// Returns the size of a file; `None` if it is absent or a link to nothing.
+pub(crate) fn bytes_of(path: &Path) -> Result<Option<u64>> {
+    Ok(if_present(path, fs::metadata(path))?.map(|meta| meta.len()))
+}

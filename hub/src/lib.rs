@@ -1,0 +1,38 @@
+//! Models, adapters and data sets of the Hugging Face hub, in the cache of Python's
+//! `huggingface_hub`.
+//!
+//! ```text
+//!   Name ─▶ commit ─▶ Tree ─▶ wanted files ─▶ lock ─▶ download, hash ─▶ blob ─▶ link in a Snapshot
+//!           └─ `Remote`: hf-hub's requests, with retries ─┘             └──────── `Cache` ────────┘
+//! ```
+//!
+//! The crate `hf-hub` makes the requests: routes, redirects, proxies. This crate adds what
+//! it lacks: listings with hashes, verification, resumed downloads, time-outs, the pauses that the hub asks for, and
+//! the knowledge of whether a cached snapshot is complete.
+//!
+//! All functions block. They may be called from a thread of another tokio runtime.
+
+mod cache;
+mod download;
+mod error;
+mod listing;
+mod model;
+mod name;
+mod observer;
+mod remote;
+mod retry;
+mod settings;
+mod snapshot;
+mod tree;
+
+pub use error::{HubError, HubErrorKind};
+pub use model::{HubModel, ModelFiles};
+pub use name::{Kind, Name, RepoId};
+pub use observer::Observer;
+pub use remote::{Remote, RemoteFile};
+pub use settings::{Access, Settings};
+pub use snapshot::{Hub, Snapshot};
+pub use tree::Digest;
+
+/// The result type of this crate.
+pub type Result<T, E = HubError> = std::result::Result<T, E>;

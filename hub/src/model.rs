@@ -1,0 +1,195 @@
+//! Choice of the files of a model, an adapter or a GGUF file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+
+use crate::name::is_gguf;
+use crate::snapshot::not_cached;
+use crate::{Hub, HubError, Name, Observer, RemoteFile, Result, Snapshot};
+
+const CONFIG: &str = "config.json";
+const SINGLE: &str = "model.safetensors";
+const INDEX: &str = "model.safetensors.index.json";
+const ADAPTER: [&str; 2] = ["adapter_config.json", "adapter_model.safetensors"];
+/// Files of a tokenizer and of generation, beside templates.
+const COMPANIONS: [&str; 8] = [
+    "added_tokens.json",
+    "chat_template.json",
+    "generation_config.json",
+    "special_tokens_map.json",
+    "tokenizer.json",
+    "tokenizer.model",
+    "tokenizer_config.json",
+    "vocab.json",
+];
+/// Maximum size of a file that is read into memory.
+const TEXT_BYTES_MAX: u64 = 64 << 20;
+
+/// Files of a repository to download. A named GGUF file is always downloaded whole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ModelFiles {
+    /// Only the configuration, which is enough for estimates.
+    Configuration,
+    /// The configuration and the tokenizer.
+    Tokenizer,
+    /// The configuration and the tokenizer. The weights must exist, and are only listed.
+    ListedWeights,
+    /// Everything that is needed to train or to generate.
+    All,
+    /// An adapter in PEFT's format.
+    Adapter,
+    /// A model, or else an adapter.
+    Either,
+}
+
+/// A model or an adapter in the cache.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HubModel {
+    /// Folder of the snapshot, or a GGUF file. A snapshot can also hold files that other programs
+    /// downloaded, such as an index without its shards.
+    pub path: PathBuf,
+    pub commit: String,
+    /// Names of the files that were asked for and are there.
+    pub present: Vec<String>,
+    /// Index and weights, for [`ModelFiles::ListedWeights`]. Empty if they are `present`.
+    pub weights: Vec<RemoteFile>,
+}
+
+impl Hub {
+    /// Returns a model or an adapter, and downloads those of `files` that are missing. `accept` gets
+    /// the text of `config.json` before any weights are downloaded, and can refuse the model.
+    ///
+    /// # Errors
+    /// Those of [`Hub::read`], and if the repository or the cache lacks any of the files.
+    pub fn model(
+        &self,
+        name: &Name,
+        files: ModelFiles,
+        accept: &dyn Fn(&str) -> Result<(), String>,
+        observer: &mut dyn Observer,
+    ) -> Result<HubModel> {
+        self.read(name, observer, |snapshot| {
+            let mut model = HubModel {
+                path: snapshot.folder(),
+                commit: snapshot.commit.clone(),
+                present: Vec::new(),
+                weights: Vec::new(),
+            };
+            snapshot.is_glance = name.gguf.is_none()
+                && !matches!(files, ModelFiles::All | ModelFiles::Adapter | ModelFiles::Either);
+            let has_weights = snapshot.has(SINGLE) || snapshot.has(INDEX);
+            let is_adapter = !has_weights && snapshot.has(ADAPTER[0]);
+            model.present = match (&name.gguf, files) {
+                (Some(file), _) => {
+                    model.path.push(file);
+                    gguf_parts(file)
+                }
+                (None, ModelFiles::Adapter) => adapter(snapshot)?,
+                (None, ModelFiles::Either) if is_adapter => adapter(snapshot)?,
+                (None, _) if !snapshot.has(CONFIG) => return Err(without(snapshot, CONFIG)),
+                (None, ModelFiles::Configuration) => vec![CONFIG.to_owned()],
+                (None, ModelFiles::Tokenizer) => described(snapshot, &[CONFIG]),
+                (None, _) if !has_weights => return Err(without(snapshot, SINGLE)),
+                (None, _) => {
+                    accept(&text(&snapshot.file(CONFIG)?)?)
+                        .map_err(|why| HubError::invalid(format!("{}: {why}", name.repo)))?;
+                    let mut names = described(snapshot, &[CONFIG]);
+                    for name in weights(snapshot)? {
+                        match snapshot.listed(&name)? {
+                            Some(file) if files == ModelFiles::ListedWeights => {
+                                model.weights.push(file)
+                            }
+                            _ => names.push(name),
+                        }
+                    }
+                    names
+                }
+            };
+            // A missing file is reported before the others are downloaded.
+            model.present.iter().try_for_each(|name| snapshot.listed(name).map(drop))?;
+            model.present.iter().try_for_each(|name| snapshot.file(name).map(drop))?;
+            Ok(model)
+        })
+    }
+}
+
+fn adapter(snapshot: &Snapshot<'_>) -> Result<Vec<String>> {
+    match ADAPTER.iter().find(|name| !snapshot.has(name)) {
+        Some(name) => Err(without(snapshot, name)),
+        None => Ok(described(snapshot, &ADAPTER)),
+    }
+}
+
+/// Returns `first` and the files of the tokenizer.
+fn described(snapshot: &Snapshot<'_>, first: &[&str]) -> Vec<String> {
+    let is_companion = |name: &&str| {
+        let template = name.strip_prefix("additional_chat_templates/").unwrap_or(name);
+        COMPANIONS.contains(name) || (template.ends_with(".jinja") && !template.contains('/'))
+    };
+    let companions = snapshot.names().iter().map(String::as_str).filter(is_companion);
+    first.iter().copied().chain(companions).map(str::to_owned).collect()
+}
+
+/// Returns the names of the weights, in the order of a model's files. Other safetensors files of
+/// the repository are copies for other programs.
+fn weights(snapshot: &mut Snapshot<'_>) -> Result<Vec<String>> {
+    #[derive(Deserialize)]
+    struct Index {
+        weight_map: BTreeMap<String, String>,
+    }
+    if snapshot.has(SINGLE) {
+        return Ok(vec![SINGLE.to_owned()]);
+    }
+    let repo = snapshot.repo;
+    let invalid = |why: String| HubError::invalid(format!("{repo}: {INDEX} {why}"));
+    let index: Index = serde_json::from_str(&text(&snapshot.file(INDEX)?)?)
+        .map_err(|error| invalid(format!("is no index: {error}")))?;
+    let shards: BTreeSet<String> = index.weight_map.into_values().collect();
+    if shards.is_empty() {
+        return Err(invalid("names no weights".into()));
+    }
+    Ok([INDEX.to_owned()].into_iter().chain(shards).collect())
+}
+
+fn text(path: &Path) -> Result<String> {
+    if fs::metadata(path).map_err(HubError::io(path))?.len() > TEXT_BYTES_MAX {
+        return Err(HubError::invalid(format!("{}: more than 64 MiB", path.display())));
+    }
+    fs::read_to_string(path).map_err(HubError::io(path))
+}
+
+/// Returns the error for a file that a model needs, with what the repository has instead.
+fn without(snapshot: &Snapshot<'_>, name: &str) -> HubError {
+    let repo = snapshot.repo;
+    if !snapshot.is_listed() {
+        return not_cached(repo, name);
+    }
+    let error = HubError::invalid(format!("{repo}: the repository has no {name}"));
+    let gguf: Vec<&str> =
+        snapshot.names().iter().map(String::as_str).filter(|it| is_gguf(it)).collect();
+    if ADAPTER.contains(&name) {
+        error.hint("expected an adapter in PEFT's format, with safetensors")
+    } else if let Some(first) = gguf.first() {
+        let some = gguf[..gguf.len().min(8)].join(", ");
+        error.hint(format!("name one of its GGUF files, as in {repo}/{first}: {some}"))
+    } else if snapshot.has(ADAPTER[0]) {
+        error.hint("it is an adapter; name its base as the model, and it as the adapter")
+    } else {
+        error.hint("weights in other formats cannot be read; look for a converted copy")
+    }
+}
+
+/// Returns a GGUF file, or all parts of one that is named `…-00001-of-00003.gguf`.
+fn gguf_parts(file: &str) -> Vec<String> {
+    let parts = || {
+        let (front, count) = file.strip_suffix(".gguf")?.rsplit_once("-of-")?;
+        let (stem, number) = front.rsplit_once('-')?;
+        let last: u16 = count.parse().ok().filter(|last| *last > 0 && count.len() == 5)?;
+        let part = |part| format!("{stem}-{part:05}-of-{count}.gguf");
+        (number.len() == 5).then(|| (1..=last).map(part).collect())
+    };
+    parts().unwrap_or_else(|| vec![file.to_owned()])
+}

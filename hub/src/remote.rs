@@ -1,0 +1,356 @@
+//! Requests to a hub through `hf-hub`, with time-outs, retries and errors for users.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use hf_hub::repository::download::HFByteStream;
+use hf_hub::{HFClient, HFError};
+use reqwest::{Method, Response, Url};
+use tokio::runtime::{Builder, Runtime};
+
+use crate::name::{is_commit, is_plain};
+use crate::retry::{Patience, Setback, asked_pause, pause};
+use crate::{Access, Digest, HubError, HubErrorKind, Kind, Observer, RepoId, Result};
+
+/// Pauses from this length on are announced.
+const PAUSE_NOTED_MIN: Duration = Duration::from_secs(2);
+/// `hf-hub` takes a token from the environment unless it is given one, and sends none that is
+/// invalid in a header.
+const NO_TOKEN: &str = "\n";
+
+/// A file at a commit, with the size and hash that its bytes must have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RemoteFile {
+    pub repo: RepoId,
+    pub commit: String,
+    /// Path in the repository.
+    pub name: String,
+    pub bytes: u64,
+    pub digest: Digest,
+}
+
+impl RemoteFile {
+    /// Returns whether the commit is one, and the name a path within the repository.
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
+        is_commit(&self.commit) && is_plain(&self.name)
+    }
+
+    pub(crate) fn title(&self) -> String {
+        format!("{}: {}", self.repo, self.name)
+    }
+}
+
+/// Failure of one try. Without a setback, it is final.
+pub(crate) struct Failed {
+    pub(crate) error: HubError,
+    pub(crate) setback: Option<Setback>,
+}
+
+impl From<HubError> for Failed {
+    fn from(error: HubError) -> Self {
+        Self { error, setback: None }
+    }
+}
+
+impl Failed {
+    /// Waits before the next try, or returns the error.
+    pub(crate) fn wait(
+        self,
+        failures: u32,
+        patience: Patience,
+        observer: &mut dyn Observer,
+    ) -> Result<()> {
+        let Some(pause) = self.setback.and_then(|it| pause(it, failures, patience)) else {
+            return Err(self.error);
+        };
+        if pause >= PAUSE_NOTED_MIN {
+            observer.note(&format!("{}; trying again in {} s", self.error, pause.as_secs()));
+        }
+        std::thread::sleep(pause);
+        Ok(())
+    }
+}
+
+/// Client of one hub, without a cache.
+#[derive(Debug)]
+pub struct Remote {
+    access: Access,
+    /// Host and port of the endpoint, for messages.
+    host: String,
+    http: reqwest::Client,
+    client: HFClient,
+    /// Drives the connections. Absent only while it is dropped.
+    runtime: Option<Runtime>,
+}
+
+impl Drop for Remote {
+    fn drop(&mut self) {
+        // Waiting for a runtime's threads is not allowed on a thread of another runtime.
+        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+impl Remote {
+    /// Creates a client. Proxies come from `HTTP_PROXY`, `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`.
+    ///
+    /// # Errors
+    /// If the endpoint is no HTTP address, or if the system has no certificates or threads.
+    pub fn new(access: Access) -> Result<Self> {
+        let url = Url::parse(&access.endpoint).ok();
+        let url = url.filter(|url| matches!(url.scheme(), "http" | "https")).ok_or_else(|| {
+            HubError::invalid(
+                "the hub's endpoint is no address that starts with http:// or https://",
+            )
+        })?;
+        let host = url.origin().ascii_serialization();
+        let failed = |error: &dyn std::error::Error| {
+            HubError::new(
+                HubErrorKind::Io,
+                format!("cannot start the hub's client: {}", cause(error)),
+            )
+        };
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        let http = reqwest::Client::builder()
+            .user_agent(concat!("fleetune/", env!("CARGO_PKG_VERSION")))
+            .connect_timeout(Duration::from_secs(10))
+            .build()
+            .map_err(|error| failed(&error))?;
+        let client = HFClient::builder()
+            .endpoint(&access.endpoint)
+            .token(access.token.as_deref().unwrap_or(NO_TOKEN))
+            .client(http.clone())
+            .retry_max_attempts(0)
+            .build()
+            .map_err(|error| failed(&error))?;
+        let runtime = Some(runtime.map_err(|error| failed(&error))?);
+        Ok(Self { access, host, http, client, runtime })
+    }
+
+    /// Returns the commit of a revision.
+    pub(crate) fn commit(
+        &self,
+        repo: &RepoId,
+        revision: &str,
+        patience: Patience,
+        observer: &mut dyn Observer,
+    ) -> Result<String> {
+        let (owner, name) = (&repo.owner, &repo.name);
+        let ask = || async {
+            Ok(match repo.kind {
+                Kind::Model => {
+                    self.client.model(owner, name).info().revision(revision).send().await?.sha
+                }
+                Kind::DataSet => {
+                    self.client.dataset(owner, name).info().revision(revision).send().await?.sha
+                }
+            })
+        };
+        let subject = match revision {
+            "main" => repo.to_string(),
+            _ => format!("{repo}@{revision}"),
+        };
+        let sha = retried(patience, observer, || self.answer(repo, &subject, ask()))?;
+        sha.filter(|sha| is_commit(sha))
+            .ok_or_else(|| self.no_hub(&subject, "the answer names no commit"))
+    }
+
+    /// Checks that this hub lists a model's file with the same hash, and that it may be downloaded.
+    ///
+    /// # Errors
+    /// If not, or if the hub does not answer after one more try.
+    pub fn offers(&self, file: &RemoteFile, observer: &mut dyn Observer) -> Result<()> {
+        // A gated repository is listed to everybody, so one byte is asked for.
+        retried(Patience::Short, observer, || self.open(file, Some(0..1)).map(drop))?;
+        let tree = self.tree(&file.repo, &file.commit, Patience::Short, observer)?;
+        let listed = tree.files.get(&file.name).map(|entry| (entry.size, entry.digest()));
+        if listed == Some((file.bytes, Some(file.digest.clone()))) {
+            return Ok(());
+        }
+        Err(HubError::invalid(format!("{}: {} has other bytes", file.title(), self.host)))
+    }
+
+    /// Requests a file or a range of it. Returns the announced length and the body.
+    pub(crate) fn open(
+        &self,
+        file: &RemoteFile,
+        range: Option<Range<u64>>,
+    ) -> Result<(Option<u64>, HFByteStream), Failed> {
+        let RemoteFile { repo, commit, name, .. } = file;
+        // With `RepoTypeAny`, hf-hub 1.0 looks for a data set's file among the models.
+        let request = async {
+            match repo.kind {
+                Kind::Model => {
+                    let model = self.client.model(&repo.owner, &repo.name);
+                    let request = model.download_file_stream().filename(name).revision(commit);
+                    request.maybe_range(range).send().await
+                }
+                Kind::DataSet => {
+                    let data = self.client.dataset(&repo.owner, &repo.name);
+                    let request = data.download_file_stream().filename(name).revision(commit);
+                    request.maybe_range(range).send().await
+                }
+            }
+        };
+        self.answer(repo, &file.title(), request)
+    }
+
+    /// Sends a request that `hf-hub` cannot make. Only the endpoint gets the token.
+    pub(crate) async fn request(&self, method: Method, url: &str) -> Result<Response, HFError> {
+        let url = Url::parse(url)?;
+        let is_own = url.origin().ascii_serialization() == self.host;
+        let mut request = self.http.request(method, url);
+        if let Some(token) = self.access.token.as_ref().filter(|_| is_own) {
+            request = request.bearer_auth(token);
+        }
+        Ok(request.send().await?)
+    }
+
+    /// Returns the address of a route of the hub's API for a repository.
+    pub(crate) fn api(&self, repo: &RepoId, route: &str) -> String {
+        format!("{}/api/{}/{repo}/{route}", self.access.endpoint, repo.kind.plural())
+    }
+
+    /// Waits for an answer about `subject`, at most for the allowed silence.
+    pub(crate) fn answer<T>(
+        &self,
+        repo: &RepoId,
+        subject: &str,
+        request: impl Future<Output = Result<T, HFError>>,
+    ) -> Result<T, Failed> {
+        match self.in_time(request) {
+            Some(answer) => answer.map_err(|error| self.failed(repo, subject, error)),
+            None => {
+                let why = format!("nothing came for {} s", self.access.silence_max.as_secs());
+                Err(self.unreachable(subject, &why, Setback::Fault))
+            }
+        }
+    }
+
+    fn in_time<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+        let _context = self.runtime.as_ref().map(Runtime::enter);
+        let timed = tokio::time::timeout(self.access.silence_max, future);
+        // The budget of a surrounding task would otherwise suspend the future for good.
+        futures::executor::block_on(tokio::task::unconstrained(timed)).ok()
+    }
+
+    pub(crate) fn unreachable(&self, subject: &str, why: &str, setback: Setback) -> Failed {
+        let message = format!("{subject}: {}: {why}", self.host);
+        let error = HubError::new(HubErrorKind::Unreachable, message).hint(
+            "is there a network? a download resumes where it stopped; a local folder with the files works without one",
+        );
+        Failed { error, setback: Some(setback) }
+    }
+
+    fn no_hub(&self, subject: &str, why: &str) -> HubError {
+        HubError::invalid(format!("{subject}: {}: {why}", self.host))
+            .hint("is HF_ENDPOINT the address of a hub?")
+    }
+
+    fn failed(&self, repo: &RepoId, subject: &str, error: HFError) -> Failed {
+        let (status, asked) = match error {
+            HFError::Request { source, .. } if is_json_error(&source) => {
+                return self.no_hub(subject, "the answer is not the expected JSON").into();
+            }
+            HFError::Request { source, .. } => {
+                let setback =
+                    if source.is_connect() { Setback::NoConnection } else { Setback::Fault };
+                return self.unreachable(subject, &cause(&source.without_url()), setback);
+            }
+            HFError::Xet { .. } => {
+                return self.unreachable(subject, "the transfer failed", Setback::Fault);
+            }
+            HFError::RepoNotFound { .. }
+            | HFError::RevisionNotFound { .. }
+            | HFError::EntryNotFound { .. } => (404, None),
+            HFError::RateLimited { retry_after: Some(asked), .. } => (429, Some(asked)),
+            HFError::Http { context }
+            | HFError::AuthRequired { context }
+            | HFError::Forbidden { context }
+            | HFError::RateLimited { context, .. } => {
+                let status = context.status.as_u16();
+                (status, (status == 429).then(|| self.asked_pause(&context.url)).flatten())
+            }
+            other => return self.no_hub(subject, &cause(&other)).into(),
+        };
+        self.refused(repo, subject, status, asked)
+    }
+
+    /// Returns the failure for an HTTP status. `asked` is the pause that the hub asks for.
+    pub(crate) fn refused(
+        &self,
+        repo: &RepoId,
+        subject: &str,
+        status: u16,
+        asked: Option<Duration>,
+    ) -> Failed {
+        let error = refusal(status, subject, repo.kind, &self.host, self.access.token.is_some());
+        let setback = asked.map_or(Setback::Fault, Setback::Limited);
+        Failed { setback: (error.kind == HubErrorKind::Busy).then_some(setback), error }
+    }
+
+    /// Asks a limited address for the time to wait, because `hf-hub` drops `RateLimit`.
+    fn asked_pause(&self, url: &str) -> Option<Duration> {
+        pause_of(&self.in_time(self.request(Method::HEAD, url))?.ok()?)
+    }
+}
+
+/// Returns the pause that an answer of 429 asks for.
+pub(crate) fn pause_of(response: &Response) -> Option<Duration> {
+    let header = |name| response.headers().get(name)?.to_str().ok();
+    asked_pause(header("retry-after"), header("ratelimit")).filter(|_| response.status() == 429)
+}
+
+/// Repeats a request while it fails for a passing reason.
+pub(crate) fn retried<T>(
+    patience: Patience,
+    observer: &mut dyn Observer,
+    mut request: impl FnMut() -> Result<T, Failed>,
+) -> Result<T> {
+    let mut failures = 0;
+    loop {
+        failures += 1;
+        match request() {
+            Ok(value) => return Ok(value),
+            Err(failed) => failed.wait(failures, patience, observer)?,
+        }
+    }
+}
+
+/// Returns the error for an HTTP status.
+fn refusal(status: u16, subject: &str, kind: Kind, host: &str, has_token: bool) -> HubError {
+    let noun = kind.noun();
+    let answers = format!("{subject}: {host} answers {status}");
+    let denied = |message| HubError::new(HubErrorKind::Denied, message);
+    match status {
+        401 | 403 if !has_token => denied(format!(
+            "{subject}: neither a path here nor a public {noun} ({host} answers {status})"
+        ))
+        .hint("check the name; for a gated or private one, set HF_TOKEN or run `hf auth login`"),
+        401 => denied(format!("{answers} to the token"))
+            .hint("check the name; a token can expire: run `hf auth login`, or renew HF_TOKEN"),
+        403 => denied(format!("{answers}; the token has no access to it"))
+            .hint("accept the licence on its page of the hub, or set another HF_TOKEN"),
+        404 => {
+            let message = format!("{subject}: neither a path here nor a {noun} on {host}");
+            HubError::new(HubErrorKind::NotFound, message)
+                .hint("a path is relative to the recipe's folder; a name on the hub is org/name")
+        }
+        408 | 429 | 500 | 502..=504 => HubError::new(HubErrorKind::Busy, answers)
+            .hint("the hub is busy; try again later, and a download resumes where it stopped"),
+        _ => HubError::invalid(answers),
+    }
+}
+
+fn innermost<'a>(error: &'a (dyn std::error::Error + 'a)) -> &'a (dyn std::error::Error + 'a) {
+    error.source().map_or(error, innermost)
+}
+
+/// Returns the first cause of an error, which says the most.
+fn cause(error: &dyn std::error::Error) -> String {
+    innermost(error).to_string()
+}
+
+fn is_json_error(error: &reqwest::Error) -> bool {
+    std::error::Error::source(error).is_some_and(|source| source.is::<serde_json::Error>())
+}

@@ -1,0 +1,78 @@
+//! Decision whether and when a failed request is repeated.
+
+use std::time::Duration;
+
+/// Longest pause that the hub may ask for. Its limits apply to five minutes.
+const ASKED_MAX: Duration = Duration::from_secs(330);
+const FIRST_PAUSE: Duration = Duration::from_millis(500);
+
+/// Failure that can end by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Setback {
+    /// No connection was made, as on a machine without a network.
+    NoConnection,
+    /// An error of the server, a time-out, a cut connection or damaged bytes.
+    Fault,
+    /// Too many requests; the hub names the time to wait.
+    Limited(Duration),
+}
+
+/// How long a caller is willing to wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Patience {
+    /// The caller has another way, such as cached files.
+    Short,
+    Full,
+}
+
+/// Returns the pause before the next try after `failures` failures in a row; `None` to give up.
+pub(crate) fn pause(setback: Setback, failures: u32, patience: Patience) -> Option<Duration> {
+    let (retries, asked_max) = match (patience, setback) {
+        (Patience::Short, _) => (1, Duration::from_secs(3)),
+        (Patience::Full, Setback::NoConnection) => (2, ASKED_MAX),
+        (Patience::Full, _) => (5, ASKED_MAX),
+    };
+    if failures > retries {
+        return None;
+    }
+    let backoff = FIRST_PAUSE * 2_u32.pow(failures.saturating_sub(1));
+    match setback {
+        Setback::Limited(asked) => (asked <= asked_max).then(|| asked.max(backoff)),
+        Setback::NoConnection | Setback::Fault => Some(backoff),
+    }
+}
+
+/// Returns the pause of the headers `Retry-After: 10` or `RateLimit: "api";r=0;t=10`.
+pub(crate) fn asked_pause(retry_after: Option<&str>, rate_limit: Option<&str>) -> Option<Duration> {
+    let reset = rate_limit.and_then(|it| it.split(';').find_map(|it| it.trim().strip_prefix("t=")));
+    let seconds = [retry_after, reset].into_iter().flatten().find_map(|it| it.trim().parse().ok());
+    seconds.map(Duration::from_secs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pauses_ms(setback: Setback, patience: Patience) -> Vec<u128> {
+        (1..).map_while(|n| pause(setback, n, patience)).map(|it| it.as_millis()).collect()
+    }
+
+    #[test]
+    fn pauses_double_and_end() {
+        assert_eq!(pauses_ms(Setback::Fault, Patience::Full), [500, 1000, 2000, 4000, 8000]);
+        assert_eq!(pauses_ms(Setback::NoConnection, Patience::Full), [500, 1000]);
+        assert_eq!(pauses_ms(Setback::Fault, Patience::Short), [500]);
+    }
+
+    #[test]
+    fn the_hub_sets_the_pause_within_a_limit() {
+        let asked = |seconds| Setback::Limited(Duration::from_secs(seconds));
+        assert_eq!(pauses_ms(asked(3), Patience::Full), [3000, 3000, 3000, 4000, 8000]);
+        assert_eq!(pauses_ms(asked(60), Patience::Short), []);
+        assert_eq!(pauses_ms(asked(86_400), Patience::Full), []);
+        let limit = Some("\"api\";r=0;t=55");
+        assert_eq!(asked_pause(None, limit), Some(Duration::from_secs(55)));
+        assert_eq!(asked_pause(Some("7"), limit), Some(Duration::from_secs(7)));
+        assert_eq!(asked_pause(Some("Fri, 25 Dec 2026 10:00:00 GMT"), None), None);
+    }
+}

@@ -1,0 +1,149 @@
+//! Address, token and cache folder, from the variables that `huggingface_hub` reads.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::error::if_present;
+use crate::{HubError, HubErrorKind, Result};
+
+const ENDPOINT: &str = "https://huggingface.co";
+const SILENCE_SECONDS_DEFAULT: u64 = 20;
+const SILENCE_SECONDS_MAX: u64 = 3600;
+
+/// How a hub is reached.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Access {
+    pub endpoint: String,
+    /// Sent to the endpoint only, also after a redirect.
+    pub token: Option<String>,
+    /// Time without an answer or without a byte after which a request is repeated.
+    pub silence_max: Duration,
+}
+
+impl Access {
+    /// Returns the access to `endpoint` without a token.
+    #[must_use]
+    pub fn anonymous(endpoint: &str) -> Self {
+        let silence_max = Duration::from_secs(SILENCE_SECONDS_DEFAULT);
+        Self { endpoint: endpoint.trim_end_matches('/').to_owned(), token: None, silence_max }
+    }
+}
+
+/// Shows neither the token nor the endpoint, which can have a password.
+impl fmt::Debug for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Access").field("has_token", &self.token.is_some()).finish_non_exhaustive()
+    }
+}
+
+/// Settings of a user's [`Hub`](crate::Hub).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    pub access: Access,
+    /// Cache folder in the layout of `huggingface_hub`.
+    pub cache: PathBuf,
+    /// Whether only cached files are used.
+    pub offline: bool,
+}
+
+impl Settings {
+    /// Reads the `HF_*` variables, and the token that `hf auth login` saved.
+    ///
+    /// # Errors
+    /// If no variable names a folder, or if the token's file exists and cannot be read.
+    pub fn from_environment() -> Result<Self> {
+        let (mut settings, token_file) = Self::of(&|key| std::env::var(key).ok())?;
+        if let Some(path) = token_file {
+            let token = match if_present(&path, std::fs::read_to_string(&path)) {
+                // In an HF_HOME that a lab shares, the token is its owner's.
+                Err(error) if error.kind == HubErrorKind::ReadOnly => None,
+                token => token?,
+            };
+            settings.access.token =
+                token.map(|it| it.trim().to_owned()).filter(|it| !it.is_empty());
+        }
+        Ok(settings)
+    }
+
+    /// Returns the settings, and the file with the token if no variable has it.
+    fn of(variable: &dyn Fn(&str) -> Option<String>) -> Result<(Self, Option<PathBuf>)> {
+        let first = |keys: &[&str]| {
+            let values = keys.iter().filter_map(|key| variable(key));
+            values.map(|value| value.trim().to_owned()).find(|value| !value.is_empty())
+        };
+        let is_true = |keys: &[&str]| {
+            first(keys).is_some_and(|it| ["1", "ON", "YES", "TRUE"].contains(&&*it.to_uppercase()))
+        };
+        let user = first(&["HOME"]).map(PathBuf::from);
+        let path = |keys: &[&str]| {
+            let path = PathBuf::from(first(keys)?);
+            let below_home = ["~", "$HOME"].iter().find_map(|home| path.strip_prefix(home).ok());
+            Some(user.as_ref().zip(below_home).map_or(path.clone(), |(user, rest)| user.join(rest)))
+        };
+        let caches = || path(&["XDG_CACHE_HOME"]).or_else(|| Some(user.as_ref()?.join(".cache")));
+        let home = path(&["HF_HOME"]).or_else(|| Some(caches()?.join("huggingface")));
+        let cache = path(&["HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE"]);
+        let cache = cache.or_else(|| Some(home.as_ref()?.join("hub"))).ok_or_else(|| {
+            HubError::new(HubErrorKind::Io, "neither HF_HOME nor HOME is set").hint("set HF_HOME")
+        })?;
+        let mut access = Access::anonymous(first(&["HF_ENDPOINT"]).as_deref().unwrap_or(ENDPOINT));
+        if let Some(text) = first(&["HF_HUB_DOWNLOAD_TIMEOUT"]) {
+            let seconds: u64 = text.parse().map_err(|_| {
+                HubError::invalid(format!("HF_HUB_DOWNLOAD_TIMEOUT is `{text}`, expected seconds"))
+            })?;
+            access.silence_max = Duration::from_secs(seconds.clamp(1, SILENCE_SECONDS_MAX));
+        }
+        let mut token_file = None;
+        if !is_true(&["HF_HUB_DISABLE_IMPLICIT_TOKEN"]) {
+            access.token = first(&["HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"]);
+            token_file = path(&["HF_TOKEN_PATH"]).or_else(|| Some(home?.join("token")));
+        }
+        let token_file = token_file.filter(|_| access.token.is_none());
+        let offline = is_true(&["HF_HUB_OFFLINE", "TRANSFORMERS_OFFLINE"]);
+        Ok((Self { access, cache, offline }, token_file))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    fn with(variables: &[(&str, &str)]) -> (Settings, Option<PathBuf>) {
+        let all = [variables, &[("HOME", "/home/ann")]].concat();
+        Settings::of(&|key| all.iter().find(|it| it.0 == key).map(|it| it.1.to_owned())).unwrap()
+    }
+
+    #[test]
+    fn folders_are_those_of_python() {
+        for (variables, cache) in [
+            (&[][..], "/home/ann/.cache/huggingface/hub"),
+            (&[("XDG_CACHE_HOME", "/c")], "/c/huggingface/hub"),
+            (&[("HF_HOME", "~/x")], "/home/ann/x/hub"),
+            (&[("HF_HOME", "/h"), ("HUGGINGFACE_HUB_CACHE", "/old")], "/old"),
+            (&[("HF_HUB_CACHE", "$HOME/new"), ("HUGGINGFACE_HUB_CACHE", "/old")], "/home/ann/new"),
+        ] {
+            assert_eq!(with(variables).0.cache, Path::new(cache));
+        }
+    }
+
+    #[test]
+    fn only_true_words_mean_offline() {
+        for (value, expected) in [("1", true), ("Yes", true), ("false", false), ("0", false)] {
+            assert_eq!(with(&[("HF_HUB_OFFLINE", value)]).0.offline, expected, "{value}");
+            assert_eq!(with(&[("TRANSFORMERS_OFFLINE", value)]).0.offline, expected, "{value}");
+        }
+    }
+
+    #[test]
+    fn a_variable_with_a_token_comes_before_the_file() {
+        assert_eq!(with(&[("HF_HOME", "/h")]).1.unwrap(), Path::new("/h/token"));
+        let (settings, file) = with(&[("HUGGING_FACE_HUB_TOKEN", "hf_secret\n")]);
+        assert_eq!((settings.access.token.as_deref(), file), (Some("hf_secret"), None));
+        assert!(!format!("{settings:?}").contains("secret"));
+        let (settings, file) = with(&[("HF_TOKEN", "x"), ("HF_HUB_DISABLE_IMPLICIT_TOKEN", "1")]);
+        assert_eq!((settings.access.token, file), (None, None));
+    }
+}

@@ -1,0 +1,258 @@
+//! A repository at one commit, whose files come from the cache or else from the hub.
+
+use std::cell::Cell;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::cache::{Cache, bytes_of};
+use crate::name::is_commit;
+use crate::retry::Patience;
+use crate::tree::Tree;
+use crate::{
+    HubError, HubErrorKind, Kind, Name, Observer, Remote, RemoteFile, RepoId, Result, Settings,
+};
+
+type Reader<'a, T> = dyn FnMut(&mut Snapshot<'_>) -> Result<T> + 'a;
+
+/// A hub and a user's cache.
+#[derive(Debug)]
+pub struct Hub {
+    /// Absent if only cached files are used.
+    remote: Option<Remote>,
+    cache: PathBuf,
+}
+
+impl Hub {
+    /// Creates a client. It makes no request yet.
+    ///
+    /// # Errors
+    /// As [`Remote::new`].
+    pub fn new(Settings { access, cache, offline }: Settings) -> Result<Self> {
+        Ok(Self { remote: (!offline).then(|| Remote::new(access)).transpose()?, cache })
+    }
+
+    /// Calls `read` with the current commit of `name`. If the hub or the cache fails for a passing
+    /// reason, it uses the commit that was downloaded last, provided that `read` finds all that it
+    /// asks for there. So `read` can be called twice.
+    ///
+    /// # Errors
+    /// Those of the hub and of `read`.
+    pub fn read<T>(
+        &self,
+        name: &Name,
+        observer: &mut dyn Observer,
+        mut read: impl FnMut(&mut Snapshot<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let Name { repo, revision, .. } = name;
+        let cache = Cache::new(&self.cache, repo);
+        let known = cache.commit(revision)?;
+        let Some(remote) = &self.remote else {
+            let hint = "HF_HUB_OFFLINE is set; run the command once without it";
+            return match self.read_cached(repo, known.as_deref(), observer, &mut read) {
+                Err(error) if error.kind == HubErrorKind::NotCached => Err(error.hint(hint)),
+                result => result,
+            };
+        };
+        let is_listed = Cell::new(false);
+        let current = |patience, observer: &mut dyn Observer, read: &mut Reader<'_, T>| {
+            let commit = match &known {
+                Some(commit) if is_commit(revision) => commit.clone(),
+                _ => remote.commit(repo, revision, patience, observer)?,
+            };
+            let (tree, is_new) = match cache.tree(&commit)? {
+                Some(tree) => (tree, false),
+                None => (remote.tree(repo, &commit, patience, observer)?, true),
+            };
+            is_listed.set(true);
+            let names = tree.files.keys().cloned().collect();
+            let (cache, tree, remote) = (cache.clone(), Some(tree), Some(remote));
+            let mut snapshot =
+                Snapshot { repo, commit, names, tree, cache, remote, observer, is_glance: false };
+            let value = read(&mut snapshot)?;
+            match snapshot.record(revision, known.as_deref(), is_new) {
+                // A lab's cache that only its admin can write to has all that was asked for.
+                Err(error) if error.kind == HubErrorKind::ReadOnly => Ok(value),
+                recorded => recorded.map(|()| value),
+            }
+        };
+        if known.is_none() {
+            return current(Patience::Full, observer, &mut read);
+        }
+        let error = match current(Patience::Short, observer, &mut read) {
+            Err(error) if is_passing(&error) => error,
+            result => return result,
+        };
+        if let Ok(value) = self.read_cached(repo, known.as_deref(), observer, &mut read) {
+            observer.note(&format!("{error}; using the downloaded files"));
+            return Ok(value);
+        }
+        // Downloads have had all their tries, the listing has not.
+        if is_listed.get() { Err(error) } else { current(Patience::Full, observer, &mut read) }
+    }
+
+    fn read_cached<T>(
+        &self,
+        repo: &RepoId,
+        commit: Option<&str>,
+        observer: &mut dyn Observer,
+        read: &mut Reader<'_, T>,
+    ) -> Result<T> {
+        let cache = Cache::new(&self.cache, repo);
+        let absent = || {
+            let message = format!("{repo}: neither a path here nor in {}", self.cache.display());
+            HubError::new(HubErrorKind::NotCached, message)
+        };
+        let commit = commit.ok_or_else(absent)?.to_owned();
+        let tree = cache.tree(&commit)?;
+        let names = match &tree {
+            Some(tree) => tree.files.keys().cloned().collect(),
+            // A model's index names its weights. Nothing says which files a split lacks.
+            None if repo.kind == Kind::Model => cache.names(&commit)?,
+            None => return Err(absent()),
+        };
+        read(&mut Snapshot {
+            repo,
+            commit,
+            names,
+            tree,
+            cache,
+            remote: None,
+            observer,
+            is_glance: false,
+        })
+    }
+
+    /// Returns the cached path of a file that a [`Snapshot`] listed. Downloads it if it is missing.
+    ///
+    /// # Errors
+    /// As [`Snapshot::file`].
+    pub fn file(&self, file: &RemoteFile, observer: &mut dyn Observer) -> Result<PathBuf> {
+        fetch(&Cache::new(&self.cache, &file.repo), self.remote.as_ref(), file, observer)
+    }
+}
+
+fn is_passing(error: &HubError) -> bool {
+    matches!(error.kind, HubErrorKind::Unreachable | HubErrorKind::Busy | HubErrorKind::ReadOnly)
+}
+
+/// A repository at one commit.
+pub struct Snapshot<'a> {
+    pub(crate) repo: &'a RepoId,
+    pub(crate) commit: String,
+    names: Vec<String>,
+    /// Absent if only the cached files are known.
+    tree: Option<Tree>,
+    cache: Cache,
+    remote: Option<&'a Remote>,
+    observer: &'a mut dyn Observer,
+    /// Whether the reader takes less than a run needs, such as a model without its weights.
+    pub(crate) is_glance: bool,
+}
+
+impl Snapshot<'_> {
+    /// Returns the names of all files, sorted.
+    #[must_use]
+    pub fn names(&self) -> &[String] {
+        &self.names
+    }
+
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.names.binary_search_by(|other| other.as_str().cmp(name)).is_ok()
+    }
+
+    /// Returns whether the names are the hub's, and not only those of cached files.
+    pub(crate) fn is_listed(&self) -> bool {
+        self.tree.is_some()
+    }
+
+    pub(crate) fn folder(&self) -> PathBuf {
+        self.cache.snapshot(&self.commit)
+    }
+
+    /// Returns the path of a file. Downloads it if it is missing or has the wrong size.
+    ///
+    /// # Errors
+    /// Those of [`Remote::download`], and if the file is missing while the hub may not be asked.
+    pub fn file(&mut self, name: &str) -> Result<PathBuf> {
+        match self.listed(name)? {
+            Some(file) => fetch(&self.cache, self.remote, &file, self.observer),
+            None if self.has(name) => Ok(self.folder().join(name)),
+            None => Err(not_cached(self.repo, name)),
+        }
+    }
+
+    /// Returns what the hub lists about a file; `None` if only the cached files are known.
+    pub(crate) fn listed(&self, name: &str) -> Result<Option<RemoteFile>> {
+        let (repo, Some(tree)) = (self.repo, &self.tree) else { return Ok(None) };
+        let entry = tree.files.get(name).ok_or_else(|| {
+            let message = format!("{repo}: the repository has no file {}", name.escape_debug());
+            HubError::new(HubErrorKind::NotFound, message)
+        })?;
+        let digest = entry.digest().ok_or_else(|| {
+            HubError::new(HubErrorKind::Denied, format!("{repo}: the hub hides the hash of {name}"))
+                .hint("it is gated; accept its licence on the hub, and set HF_TOKEN")
+        })?;
+        let (repo, commit, name) = (repo.clone(), self.commit.clone(), name.to_owned());
+        Ok(Some(RemoteFile { repo, commit, name, bytes: entry.size, digest }))
+    }
+
+    /// Stores the tree, and makes `revision` name this commit unless a glance would so lose
+    /// the offline use of a file of the commit `before`.
+    fn record(&self, revision: &str, before: Option<&str>, is_new: bool) -> Result<()> {
+        if bytes_of(&self.folder())?.is_none() {
+            return Ok(());
+        }
+        if let Some(tree) = self.tree.as_ref().filter(|tree| is_new && tree.has_digests()) {
+            self.cache.set_tree(&self.commit, tree)?;
+        }
+        if is_commit(revision) || before == Some(&self.commit) {
+            return Ok(());
+        }
+        let earlier =
+            before.map(|commit| self.cache.names(commit)).transpose()?.unwrap_or_default();
+        let mut kept = true;
+        for name in earlier.iter().filter(|name| self.has(name)) {
+            let Some(file) = self.listed(name)? else { continue };
+            kept &= link_if_stored(&self.cache, &file)?.is_some() || name.ends_with(".md");
+        }
+        if kept || !self.is_glance { self.cache.set_commit(revision, &self.commit) } else { Ok(()) }
+    }
+}
+
+pub(crate) fn not_cached(repo: &RepoId, name: &str) -> HubError {
+    HubError::new(HubErrorKind::NotCached, format!("{repo}: {name} is not downloaded"))
+}
+
+/// Returns the path of a file in its snapshot if its content is in the cache.
+fn link_if_stored(cache: &Cache, file: &RemoteFile) -> Result<Option<PathBuf>> {
+    let path = cache.snapshot(&file.commit).join(&file.name);
+    let is_whole = |path: &Path| bytes_of(path).map(|bytes| bytes == Some(file.bytes));
+    if !is_whole(&path)? {
+        if !is_whole(&cache.blob(&file.digest))? {
+            return Ok(None);
+        }
+        cache.link(file)?;
+    }
+    Ok(Some(path))
+}
+
+fn fetch(
+    cache: &Cache,
+    remote: Option<&Remote>,
+    file: &RemoteFile,
+    observer: &mut dyn Observer,
+) -> Result<PathBuf> {
+    if let Some(path) = link_if_stored(cache, file)? {
+        return Ok(path);
+    }
+    let remote = remote.ok_or_else(|| not_cached(&file.repo, &file.name))?;
+    let _lock = cache.lock(file, observer)?;
+    let blob = cache.blob(&file.digest);
+    if bytes_of(&blob)? != Some(file.bytes) {
+        let part = blob.with_extension("incomplete");
+        remote.download(file, &part, observer)?;
+        fs::rename(&part, &blob).map_err(HubError::io(&blob))?;
+    }
+    cache.link(file)?;
+    Ok(cache.snapshot(&file.commit).join(&file.name))
+}

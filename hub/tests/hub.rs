@@ -1,0 +1,287 @@
+//! Downloads and the cache, against a hub that fails in the ways of the real one.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use fleetune_hub::{
+    Access, Hub, HubError, HubErrorKind, HubModel, Kind, ModelFiles, Name, Settings,
+};
+use fleetune_test_support::{FakeHub, HUB_TOKEN, HubFault, HubFiles, HubRequest};
+use tempfile::TempDir;
+
+const WEIGHTS: &str = "model.safetensors";
+const BYTES: usize = 100_000;
+
+fn files(entries: &[(&str, &str)]) -> HubFiles {
+    entries.iter().map(|(name, text)| ((*name).to_owned(), text.as_bytes().to_vec())).collect()
+}
+
+fn model_files() -> HubFiles {
+    let mut files = files(&[
+        ("README.md", "a model"),
+        ("config.json", "{}"),
+        ("consolidated.safetensors", "a copy"),
+        ("tokenizer.json", "{ }"),
+        ("../../escape.jinja", "x"),
+    ]);
+    files.insert(WEIGHTS.into(), (0..BYTES).map(|i| (i % 251) as u8).collect());
+    files
+}
+
+fn is_weights(request: &HubRequest) -> bool {
+    request.is_get && request.path.starts_with("/cdn/") && request.path.ends_with(WEIGHTS)
+}
+
+struct Lab {
+    hub: FakeHub,
+    cache: TempDir,
+    settings: Settings,
+    commit: String,
+}
+
+impl Lab {
+    fn new() -> Self {
+        let (hub, cache) = (FakeHub::start(), tempfile::tempdir().unwrap());
+        let commit = hub.put("lab/tiny", &model_files());
+        let access = Access::anonymous(&hub.url());
+        let settings = Settings { access, cache: cache.path().to_owned(), offline: false };
+        Self { hub, cache, settings, commit }
+    }
+
+    fn noted(
+        &self,
+        name: &str,
+        files: ModelFiles,
+        notes: &mut Vec<String>,
+    ) -> Result<HubModel, HubError> {
+        let name = Name::parse(Kind::Model, name).unwrap();
+        Hub::new(self.settings.clone())?.model(&name, files, &|_| Ok(()), notes)
+    }
+
+    fn get(&self, name: &str, files: ModelFiles) -> Result<HubModel, HubError> {
+        self.noted(name, files, &mut Vec::new())
+    }
+
+    /// Gets the model, and checks its weights.
+    fn weights(&self, name: &str) -> PathBuf {
+        let path = self.get(name, ModelFiles::All).unwrap().path.join(WEIGHTS);
+        assert!(fs::read(&path).unwrap() == model_files()[WEIGHTS]);
+        path
+    }
+
+    /// Spoils the first `count` answers with the weights.
+    fn fail_weights(&self, mut count: u32, fault: HubFault) {
+        self.hub.fail(move |request| {
+            let is_hit = is_weights(request) && count > 0;
+            count -= u32::from(is_hit);
+            is_hit.then(|| fault.clone())
+        });
+    }
+}
+
+#[test]
+fn a_model_is_stored_as_python_stores_it() {
+    let lab = Lab::new();
+    let model = lab.get("lab/tiny", ModelFiles::All).unwrap();
+    assert_eq!(model.present, ["config.json", "tokenizer.json", WEIGHTS]);
+    let folder = lab.cache.path().join("models--lab--tiny");
+    assert_eq!(model.path, folder.join("snapshots").join(&lab.commit));
+    assert_eq!(fs::read_to_string(folder.join("refs/main")).unwrap(), lab.commit);
+    // `git hash-object` of the text.
+    let link = fs::read_link(model.path.join("config.json")).unwrap();
+    assert_eq!(link.to_str().unwrap(), "../../blobs/9e26dfeeb6e641a33dae4961196235bdb965b21b");
+    assert_eq!(fs::read_link(model.path.join(WEIGHTS)).unwrap().file_name().unwrap().len(), 64);
+    assert!(folder.join("trees").join(format!("{}.json", lab.commit)).is_file());
+    assert!(lab.hub.requests().iter().all(|request| request.token.is_none()));
+}
+
+#[test]
+fn downloads_at_once_fetch_each_byte_once() {
+    let lab = Lab::new();
+    lab.fail_weights(1, HubFault::Stall(Duration::from_millis(500)));
+    std::thread::scope(|scope| (0..8).for_each(|_| _ = scope.spawn(|| lab.weights("lab/tiny"))));
+    assert_eq!(lab.hub.bytes_sent(WEIGHTS), BYTES);
+}
+
+#[test]
+fn cuts_do_not_end_a_download_that_makes_progress() {
+    let lab = Lab::new();
+    lab.fail_weights(7, HubFault::Cut(BYTES / 10));
+    lab.weights("lab/tiny");
+    assert_eq!(lab.hub.bytes_sent(WEIGHTS), BYTES);
+}
+
+#[test]
+fn a_stalled_body_is_asked_for_again() {
+    let mut lab = Lab::new();
+    lab.settings.access.silence_max = Duration::from_secs(2);
+    lab.fail_weights(1, HubFault::Stall(Duration::from_secs(3600)));
+    lab.weights("lab/tiny");
+    let last = lab.hub.requests().into_iter().rfind(is_weights).unwrap();
+    assert_eq!(last.range.unwrap().0, BYTES / 2);
+}
+
+#[test]
+fn damaged_bytes_never_reach_the_cache() {
+    let lab = Lab::new();
+    lab.fail_weights(3, HubFault::Damage);
+    let error = lab.get("lab/tiny", ModelFiles::All).unwrap_err();
+    assert!(error.message.contains("size and hash"), "{error}");
+    assert!(!lab.get("lab/tiny", ModelFiles::Tokenizer).unwrap().path.join(WEIGHTS).exists());
+    lab.weights("lab/tiny");
+}
+
+#[test]
+fn leftovers_of_other_downloads_are_finished_or_replaced() {
+    let lab = Lab::new();
+    let link = lab.weights("lab/tiny");
+    let (blob, right) = (fs::canonicalize(&link).unwrap(), &model_files()[WEIGHTS]);
+    for (part, fault, bytes_needed) in [
+        (right.clone(), None, Some(0)),
+        (right[..1000].to_vec(), None, Some(BYTES - 1000)),
+        (right[..1000].to_vec(), Some(HubFault::NoRanges), None),
+        (vec![7; 1000], None, None),
+        (right.repeat(2), None, Some(BYTES)),
+    ] {
+        fs::remove_file(&blob).unwrap();
+        fs::write(blob.with_extension("incomplete"), part).unwrap();
+        lab.hub.fail(move |_| fault.clone());
+        let before = lab.hub.bytes_sent(WEIGHTS);
+        lab.weights("lab/tiny");
+        assert!(bytes_needed.is_none_or(|bytes| lab.hub.bytes_sent(WEIGHTS) - before == bytes));
+    }
+    // Two downloads of a release could leave a file that is too long in the snapshot.
+    fs::remove_file(&link).unwrap();
+    fs::write(&link, right.repeat(2)).unwrap();
+    lab.weights("lab/tiny");
+}
+
+#[test]
+fn a_busy_hub_costs_the_pause_that_it_asks_for() {
+    for (route, headers) in [
+        ("/revision/", "ratelimit: \"api\";r=0;t=3\r\n"),
+        ("/tree/", "ratelimit: \"api\";r=0;t=3\r\n"),
+        (WEIGHTS, "retry-after: 3\r\n"),
+    ] {
+        let (lab, mut left, mut notes) = (Lab::new(), 2, Vec::new());
+        lab.hub.fail(move |request| {
+            left -= i32::from(request.path.contains(route));
+            (request.path.contains(route) && left >= 0).then_some(HubFault::Status(429, headers))
+        });
+        lab.noted("lab/tiny", ModelFiles::All, &mut notes).unwrap();
+        assert!(notes[0].ends_with("answers 429; trying again in 3 s"), "{notes:?}");
+    }
+}
+
+#[test]
+fn the_cache_serves_while_the_hub_fails_but_not_when_it_refuses() {
+    let (lab, mut notes) = (Lab::new(), Vec::new());
+    lab.weights("lab/tiny");
+    lab.hub.fail(|_| Some(HubFault::Status(503, "")));
+    lab.noted("lab/tiny", ModelFiles::All, &mut notes).unwrap();
+    assert!(notes[0].ends_with("answers 503; using the downloaded files"), "{notes:?}");
+    lab.hub.fail(|_| Some(HubFault::Status(404, "")));
+    assert_eq!(lab.get("lab/tiny", ModelFiles::All).unwrap_err().kind, HubErrorKind::NotFound);
+    // A commit needs no request.
+    lab.weights(&format!("lab/tiny@{}", lab.commit));
+}
+
+#[test]
+fn offline_an_incomplete_model_is_refused() {
+    let mut lab = Lab::new();
+    lab.get("lab/tiny", ModelFiles::Tokenizer).unwrap();
+    lab.settings.offline = true;
+    let requests = lab.hub.requests().len();
+    for _with_and_without_tree in 0..2 {
+        lab.get("lab/tiny", ModelFiles::Tokenizer).unwrap();
+        let error = lab.get("lab/tiny", ModelFiles::All).unwrap_err();
+        assert_eq!(error.message, "lab/tiny: model.safetensors is not downloaded");
+        let _ = fs::remove_dir_all(lab.cache.path().join("models--lab--tiny/trees"));
+    }
+    assert_eq!(lab.hub.requests().len(), requests);
+}
+
+#[test]
+fn a_new_commit_costs_only_its_changes_and_a_glance_at_it_keeps_the_offline_use() {
+    let mut lab = Lab::new();
+    lab.weights("lab/tiny");
+    let mut next = model_files();
+    next.insert("README.md".into(), b"better words".into());
+    let commit = lab.hub.put("lab/tiny", &next);
+    assert_eq!(lab.get("lab/tiny", ModelFiles::Configuration).unwrap().commit, commit);
+    next.insert(WEIGHTS.into(), b"other weights".into());
+    lab.hub.put("lab/tiny", &next);
+    lab.get("lab/tiny", ModelFiles::Configuration).unwrap();
+    lab.settings.offline = true;
+    assert!(lab.weights("lab/tiny").to_string_lossy().contains(&commit));
+    assert_eq!(lab.hub.bytes_sent(WEIGHTS), BYTES);
+}
+
+#[test]
+fn a_token_follows_a_rename_and_stays_away_from_other_servers() {
+    let mut lab = Lab::new();
+    lab.hub.put("lab/gated@refs/pr/1", &model_files());
+    let error = lab.get("old/gated@refs/pr/1", ModelFiles::All).unwrap_err();
+    assert!(error.kind == HubErrorKind::Denied && error.hint.unwrap().contains("HF_TOKEN"));
+    lab.settings.access.token = Some(HUB_TOKEN.into());
+    lab.weights("old/gated@refs/pr/1");
+    assert!(
+        lab.hub.requests().iter().all(|it| it.token.is_none() || !it.path.starts_with("/cdn/"))
+    );
+}
+
+#[test]
+fn shards_adapters_and_gguf_files_are_found() {
+    let lab = Lab::new();
+    let index = r#"{"weight_map": {"a": "w.safetensors-1.safetensors", "b": "w 2.safetensors"}}"#;
+    let mut sharded = files(&[
+        ("config.json", "{}"),
+        ("model.safetensors.index.json", index),
+        ("w.safetensors-1.safetensors", "a"),
+        ("w 2.safetensors", "b"),
+    ]);
+    lab.hub.put("lab/shards", &sharded);
+    let listed = lab.get("lab/shards", ModelFiles::ListedWeights).unwrap();
+    assert_eq!((listed.present.len(), listed.weights.len(), lab.hub.bytes_sent("w")), (1, 3, 0));
+    assert_eq!(lab.get("lab/shards", ModelFiles::All).unwrap().present.len(), 4);
+    sharded.remove("w 2.safetensors");
+    lab.hub.put("lab/torn", &sharded);
+    assert!(lab.get("lab/torn", ModelFiles::All).unwrap_err().message.contains("no file w 2"));
+
+    let adapter =
+        [("adapter_config.json", "{}"), ("adapter_model.safetensors", "a"), ("config.json", "{}")];
+    lab.hub.put("lab/adapter", &files(&adapter));
+    for wanted in [ModelFiles::Adapter, ModelFiles::Either] {
+        assert!(lab.get("lab/adapter", wanted).unwrap().path.join(adapter[1].0).is_file());
+    }
+    assert!(
+        lab.get("lab/adapter", ModelFiles::All).unwrap_err().hint.unwrap().contains("an adapter")
+    );
+
+    let parts =
+        [("q4/m-00001-of-00002.gguf", "1"), ("q4/m-00002-of-00002.gguf", "2"), ("q8.gguf", "8")];
+    lab.hub.put("lab/quants", &files(&parts));
+    let hint = lab.get("lab/quants", ModelFiles::Configuration).unwrap_err().hint.unwrap();
+    assert!(hint.contains("lab/quants/q4/m-00001-of-00002.gguf"), "{hint}");
+    assert!(!lab.cache.path().join("models--lab--quants").exists());
+    let first = lab.get("lab/quants/q4/m-00001-of-00002.gguf", ModelFiles::All).unwrap().path;
+    assert_eq!(fs::read(first.with_file_name("m-00002-of-00002.gguf")).unwrap(), b"2");
+    assert_eq!(lab.hub.bytes_sent("q8"), 0);
+}
+
+#[test]
+fn a_data_set_works_offline_as_far_as_it_was_read() {
+    let mut lab = Lab::new();
+    lab.hub
+        .put("datasets/lab/rows", &files(&[("a.parquet", "a"), ("b.parquet", "b"), ("empty", "")]));
+    let name = Name::parse(Kind::DataSet, "lab/rows").unwrap();
+    let read = |settings: &Settings, file| {
+        Hub::new(settings.clone())?.read(&name, &mut Vec::new(), |snapshot| snapshot.file(file))
+    };
+    let path = read(&lab.settings, "a.parquet").unwrap();
+    assert_eq!(fs::read(read(&lab.settings, "empty").unwrap()).unwrap(), b"");
+    lab.settings.offline = true;
+    assert_eq!(read(&lab.settings, "a.parquet").unwrap(), path);
+    assert_eq!(read(&lab.settings, "b.parquet").unwrap_err().kind, HubErrorKind::NotCached);
+}
