@@ -1,5 +1,6 @@
 //! State that requests and the dispatcher share: the raft node, blobs, journals and open sessions.
 
+use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,13 +8,14 @@ use std::time::Duration;
 use fleetune_scheduler::state::{Command, Entry, Job, Phase, Reply, State, Submitted};
 use fleetune_scheduler::view;
 use fleetune_shared::view::JobView;
-use fleetune_shared::{ArtifactFile, ByteSize, JobId};
+use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, JobId, UserName};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock::Clock;
 use crate::error::Error;
 use crate::fleet_state::{self, FleetState};
+use crate::hub::HubFiles;
 use crate::journal::Journal;
 use crate::raft::storage::{Disk, DiskSpace};
 use crate::raft::{Node, Proposal};
@@ -36,6 +38,8 @@ pub(crate) struct Coordinator {
     pub(crate) watchers: Arc<Watchers>,
     pub(crate) disk: Disk,
     pub(crate) uploads: PendingUploads,
+    /// Absent unless the admin configured a hub.
+    pub(crate) hub: Option<Arc<HubFiles>>,
     /// Absent if only this machine can connect.
     pub(crate) security: Option<Security>,
     /// Id of the cluster.
@@ -53,6 +57,23 @@ impl Coordinator {
     /// Decides about a command, and encodes both for the log.
     fn decide(&self, command: &Command) -> Result<Proposal<Entry>, Error> {
         encode(&self.state(|state| state.decide(command.clone())))
+    }
+
+    /// Counts files among a user's pending uploads. Returns an error beyond a quarter of the disk.
+    /// Agents are no users and not limited, because they upload only checkpoints and results.
+    pub(crate) fn count_uploads(
+        &self,
+        user: Option<&UserName>,
+        files: &[(BlobHash, u64)],
+    ) -> Result<(), Error> {
+        let Some(user) = user else { return Ok(()) };
+        let is_stored = |blob| !matches!(self.blobs.stat(blob), Ok(Presence::Absent) | Err(_));
+        let remove_settled = |pending: &mut HashMap<BlobHash, u64>| {
+            let needed = self.blobs_needed(&BTreeSet::new());
+            pending.retain(|blob, _| !needed.contains(blob) && is_stored(*blob));
+        };
+        let limit = self.disk.bytes_total().unwrap_or(u64::MAX) / 4;
+        files.iter().try_for_each(|file| self.uploads.add(user, *file, limit, remove_settled))
     }
 
     /// Replicates a command and returns its reply.

@@ -21,6 +21,7 @@ mod error;
 mod fleet_state;
 mod gate;
 mod grpc;
+mod hub;
 mod journal;
 mod local_admin;
 mod notify;

@@ -19,6 +19,7 @@ use crate::clock::Clock;
 use crate::coordinator::Coordinator;
 use crate::dispatch::Dispatcher;
 use crate::fleet_state::FleetState;
+use crate::hub::HubFiles;
 use crate::journal::{Journal, Limits};
 use crate::local_admin::{create_local_admin, record_authority, remove_local_admin};
 use crate::notify::Notifier;
@@ -66,6 +67,8 @@ enum Fault {
     Lead(#[from] crate::raft::ProposeError),
     #[error(transparent)]
     Request(#[from] crate::error::Error),
+    #[error(transparent)]
+    Hub(#[from] fleetune_hub::HubError),
     #[error("TLS: {0}")]
     Tls(#[from] TlsError),
     #[error("the network service ended: {0}")]
@@ -117,6 +120,7 @@ async fn run(
         let io = |source| Fault::Io { action: "write to", path, source };
         Some(Security::new(Authority::open(folder)?, folder).map_err(io)?)
     };
+    let hub = settings.hub.map(|access| HubFiles::new(access, folder).map(Arc::new)).transpose()?;
     let log = open_log(folder)?;
     let identity = log.identity().clone();
     let lost = Mark::read(folder).filter(|mark| !mark.is_known_to(&identity.cluster, log.last()));
@@ -135,6 +139,7 @@ async fn run(
         watchers: Arc::default(),
         disk: Disk::under(folder),
         uploads: PendingUploads::default(),
+        hub,
         security,
         cluster: identity.cluster,
         clock: Clock::start(),

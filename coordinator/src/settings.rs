@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use fleetune_hub::Access;
 use fleetune_shared::NotifyTarget;
 
 /// Default address. Only this machine can connect to it, because clients are not authenticated.
@@ -29,6 +30,8 @@ pub struct Settings {
     pub keep_results: Option<Duration>,
     /// Receivers of messages about all jobs and sweeps that end.
     pub notify: Vec<NotifyTarget>,
+    /// The only hub from which models are downloaded. Without one, users upload them.
+    pub hub: Option<Access>,
 }
 
 impl Settings {
@@ -43,6 +46,7 @@ impl Settings {
             blob_age_min: Duration::from_secs(600),
             keep_results: None,
             notify: Vec::new(),
+            hub: None,
         }
     }
 }

@@ -16,7 +16,7 @@ mod upload;
 
 use std::collections::HashSet;
 use std::fs::{self, File};
-use std::io::{ErrorKind, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,7 +30,8 @@ use crate::error::io_error;
 use crate::folder::{hash_of, list};
 use crate::retention::Retention;
 use crate::{
-    BlobError, BlobFolder, Outboard, OutboardHasher, StoredBlob, StoredError, UPLOAD_ID_BYTES_MAX,
+    BlobError, BlobFolder, CHUNK_BYTES_MAX, Outboard, OutboardHasher, StoredBlob, StoredError,
+    UPLOAD_ID_BYTES_MAX,
 };
 
 /// Time after which an interrupted upload is removed.
@@ -166,6 +167,31 @@ impl BlobStore {
         };
         write().map_err(io_error("write", &path))?;
         self.publish(&outboard)
+    }
+
+    /// Returns a path for a file whose hash is not known yet. It is removed after a day without a
+    /// write, as an interrupted upload is. `name` is a plain file name.
+    #[must_use]
+    pub fn incoming_path(&self, name: &str) -> PathBuf {
+        self.folder.join("partial").join(format!("incoming-{name}"))
+    }
+
+    /// Moves a synced file of [`Self::incoming_path`] into the store, and returns its hash.
+    pub fn adopt(&self, path: &Path) -> Result<BlobHash, BlobError> {
+        let mut hasher = OutboardHasher::default();
+        let mut read = || {
+            let (mut file, mut chunk) = (File::open(path)?, vec![0; CHUNK_BYTES_MAX]);
+            loop {
+                match file.read(&mut chunk)? {
+                    0 => return Ok(()),
+                    count => hasher.update(&chunk[..count]),
+                }
+            }
+        };
+        read().map_err(io_error("read", path))?;
+        let outboard = hasher.finish();
+        self.publish_from(path, &outboard)?;
+        Ok(outboard.blob())
     }
 
     /// Returns whether a complete blob with this size is stored.
@@ -311,13 +337,17 @@ impl BlobStore {
 
     /// Moves a verified and synced partial file to the complete blobs.
     pub(crate) fn publish(&self, outboard: &Outboard) -> Result<(), BlobError> {
+        self.publish_from(&self.partial_path(outboard.blob()), outboard)
+    }
+
+    fn publish_from(&self, partial: &Path, outboard: &Outboard) -> Result<(), BlobError> {
         let hash = outboard.blob();
-        let (partial, whole) = (self.partial_path(hash), self.complete_path(hash));
+        let whole = self.complete_path(hash);
         let shard = self.shard_of(&whole)?;
         self.renew(hash);
         // A missing outboard is computed again when it is needed.
         let _ = StoredBlob::write_outboard(outboard, &whole);
-        fs::rename(&partial, &whole).map_err(io_error("rename", &partial))?;
+        fs::rename(partial, &whole).map_err(io_error("rename", partial))?;
         sync_folder(shard)
     }
 

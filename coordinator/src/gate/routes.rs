@@ -74,6 +74,8 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
             allow(Open::AgentsAnd(Viewer), "download files")
         }
 
+        "Hub/Check" | "Hub/Fetch" => allow(Open::Users(Submitter), "fetch models"),
+
         "Fleet/ListJobs" | "Fleet/Queue" | "Fleet/GetJobs" | "Fleet/Overview" => read("list jobs"),
         "Fleet/WatchJobs" => read("watch jobs"),
         "Fleet/Plan" => read("plan jobs"),

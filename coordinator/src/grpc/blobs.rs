@@ -1,6 +1,5 @@
 //! Upload and download of blobs in chunks. Files are read and written on blocking threads.
 
-use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,28 +30,13 @@ impl Blobs {
         Self { coordinator, transfers: Arc::new(Semaphore::new(TRANSFERS_MAX)) }
     }
 
-    /// Counts files among the caller's pending uploads. Returns an error beyond a quarter of the disk.
-    /// Agents are not limited, because they upload only checkpoints and results.
     async fn count_uploads(
         &self,
         caller: &Caller,
         files: Vec<(BlobHash, u64)>,
     ) -> Result<(), Error> {
-        let Some(user) = caller.user().cloned() else { return Ok(()) };
-        let coordinator = Arc::clone(&self.coordinator);
-        let count = move || {
-            let is_stored =
-                |blob| !matches!(coordinator.blobs.stat(blob), Ok(Presence::Absent) | Err(_));
-            let remove_settled = |pending: &mut HashMap<BlobHash, u64>| {
-                let needed = coordinator.blobs_needed(&BTreeSet::new());
-                pending.retain(|blob, _| !needed.contains(blob) && is_stored(*blob));
-            };
-            let limit = coordinator.disk.bytes_total().unwrap_or(u64::MAX) / 4;
-            files
-                .into_iter()
-                .try_for_each(|file| coordinator.uploads.add(&user, file, limit, remove_settled))
-        };
-        spawn_blocking(count).await?
+        let (coordinator, user) = (Arc::clone(&self.coordinator), caller.user().cloned());
+        spawn_blocking(move || coordinator.count_uploads(user.as_ref(), &files)).await?
     }
 
     /// Returns an error unless the caller may download a blob.

@@ -5,6 +5,7 @@ mod access;
 mod agents;
 mod blobs;
 mod fleet;
+mod hub;
 mod removal;
 mod watch;
 
@@ -16,6 +17,7 @@ use fleetune_proto::v1::access_server::AccessServer;
 use fleetune_proto::v1::agents_server::AgentsServer;
 use fleetune_proto::v1::blobs_server::BlobsServer;
 use fleetune_proto::v1::fleet_server::FleetServer;
+use fleetune_proto::v1::hub_server::HubServer;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::service::Routes;
@@ -63,6 +65,7 @@ pub(crate) async fn serve(
         .add_service(access)
         .add_service(fleet)
         .add_service(blobs)
+        .add_service(HubServer::new(hub::Hub(Arc::clone(&coordinator))))
         .add_service(agents);
     let routes = Routes::from(crate::gate::protect(routes.into_axum_router(), coordinator));
     server = server

@@ -12,6 +12,7 @@ mod error;
 #[cfg(test)]
 mod flaky;
 mod fleet;
+mod hub;
 mod retry;
 mod unreachable;
 mod watch;
@@ -40,6 +41,7 @@ pub use blobs::hash_file;
 pub use download::{BlobSources, Peer};
 pub use error::{ClientError, ErrorCode};
 pub use fleet::Outcome;
+pub use hub::HubFileState;
 pub use unreachable::why_unreachable;
 pub use watch::{LogLine, Logs, Watch, WatchEvent};
 pub use watch_jobs::WatchJobs;

@@ -46,6 +46,8 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Blobs/Get", blob(), READERS, false),
         ("Blobs/Outboard", blob(), READERS, false),
         ("Blobs/Outline", blob(), READERS, false),
+        ("Hub/Check", none(), "soa", false),
+        ("Hub/Fetch", none(), "soa", false),
         ("Fleet/Submit", none(), "soa", true),
         ("Fleet/Plan", none(), USERS, false),
         ("Fleet/ListJobs", none(), USERS, false),

@@ -1,0 +1,82 @@
+//! Requests for files of the coordinator's hub.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use fleetune_hub::{Digest, Kind, RemoteFile, RepoId};
+use fleetune_proto::v1::{self, hub_reply::State, hub_server};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tonic::{Request, Response, Status};
+
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::hub::HubFile;
+use crate::requests::Caller;
+
+/// Time that the hub has for a check, less than a client waits for a reply.
+const CHECK_WITHIN: Duration = Duration::from_secs(15);
+
+pub(super) struct Hub(pub(super) Arc<Coordinator>);
+
+fn file_of(request: &v1::HubRequest) -> Result<RemoteFile, Error> {
+    let read = || {
+        let (commit, name) = (request.commit.clone(), request.file.clone());
+        let repo = RepoId::parse(Kind::Model, &request.repository)?;
+        let digest = Digest::parse(&request.digest)?;
+        Some(RemoteFile { repo, commit, name, bytes: request.bytes, digest })
+    };
+    let expected = "expected ORG/NAME, a commit, a path within the repository and its hash";
+    read().filter(RemoteFile::is_valid).ok_or_else(|| Error::Invalid(expected.into()))
+}
+
+/// Builds the reply; `None` stands for a coordinator without a hub.
+fn reply(file: Option<HubFile>) -> Response<v1::HubReply> {
+    let state = match file {
+        None => State::NoHub(v1::NoHub {}),
+        Some(HubFile::Refused(why)) => State::Refusal(why),
+        Some(HubFile::Coming { bytes_done }) => State::BytesDone(bytes_done),
+        Some(HubFile::Stored(blob)) => State::Blob(blob.0.to_vec()),
+    };
+    Response::new(v1::HubReply { state: Some(state) })
+}
+
+#[tonic::async_trait]
+impl hub_server::Hub for Hub {
+    async fn check(
+        &self,
+        request: Request<v1::HubRequest>,
+    ) -> Result<Response<v1::HubReply>, Status> {
+        let Some(hub) = self.0.hub.clone() else { return Ok(reply(None)) };
+        let (file, store) = (file_of(request.get_ref())?, self.0.blobs.clone());
+        let state =
+            match timeout(CHECK_WITHIN, spawn_blocking(move || hub.check(&file, &store))).await {
+                Ok(state) => state.map_err(Error::from)??,
+                Err(_) => HubFile::Refused("its hub does not answer".into()),
+            };
+        Ok(reply(Some(state)))
+    }
+
+    async fn fetch(
+        &self,
+        request: Request<v1::HubRequest>,
+    ) -> Result<Response<v1::HubReply>, Status> {
+        let Some(hub) = self.0.hub.clone() else { return Ok(reply(None)) };
+        let (caller, request) = Caller::of(request)?;
+        let (file, user) = (file_of(&request)?, caller.user().cloned());
+        let store = self.0.blobs.for_upload(&request.upload).map_err(Error::from)?;
+        let (coordinator, weak) = (Arc::clone(&self.0), Arc::downgrade(&self.0));
+        let guard = move |bytes| match weak.upgrade() {
+            Some(it) if !it.stopping.is_cancelled() => it.require_disk_space(bytes),
+            _ => Err(Error::Stopping),
+        };
+        let fetch = move || {
+            let state = hub.fetch(file, store, Box::new(guard))?;
+            if let HubFile::Stored(blob) = state {
+                coordinator.count_uploads(user.as_ref(), &[(blob, request.bytes)])?;
+            }
+            Ok::<_, Error>(state)
+        };
+        Ok(reply(Some(spawn_blocking(fetch).await.map_err(Error::from)??)))
+    }
+}
