@@ -1,6 +1,6 @@
 //! Context of a command: its output, the coordinator's address and the user's login.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use fleetune_proto::tls::Credentials;
 use fleetune_proto::{Client, Login, uses_tls};
@@ -118,6 +118,13 @@ where
     F: Future<Output = Result<(), Failure>>,
 {
     runtime()?.block_on(async {
+        // A command that downloads or reads files blocks this thread, and sees no signal.
+        tokio::spawn(async {
+            if tokio::signal::ctrl_c().await.is_ok() {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                std::process::exit(130);
+            }
+        });
         tokio::select! {
             result = future => result,
             _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted(None)),

@@ -11,9 +11,6 @@ use fleetune_shared::FailureKind;
 use fleetune_shared::recipe::RecipeError;
 use serde_json::{Value, json};
 
-/// Error code of a hub that does not answer.
-pub(crate) const HUB_UNREACHABLE: &str = "hub_unreachable";
-
 /// Exit status of an agent that the coordinator refused (`EX_CONFIG` in `sysexits.h`).
 pub(crate) const REFUSED: u8 = 78;
 
@@ -76,11 +73,6 @@ impl Failure {
             report.detail = Some(Detail { text, key, json });
         }
         self
-    }
-
-    /// Returns whether a hub did not answer.
-    pub(crate) fn is_network(&self) -> bool {
-        matches!(self, Self::Error(report) if report.code == HUB_UNREACHABLE)
     }
 
     pub(crate) fn io(path: &Path, error: &std::io::Error) -> Self {

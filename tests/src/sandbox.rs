@@ -71,10 +71,19 @@ impl Sandbox {
     /// # Panics
     /// If it does not respond within 20 s.
     pub fn start_coordinator(&self) {
+        self.start_coordinator_with(&[], &[]);
+    }
+
+    /// Like [`Self::start_coordinator`], with additional options and environment variables.
+    ///
+    /// # Panics
+    /// If it does not respond within 20 s.
+    pub fn start_coordinator_with(&self, options: &[&str], variables: &[(&str, &str)]) {
         let data = self.folder().join("coordinator");
         let args =
             ["coordinator", "--listen", &self.address, "--data-dir", &data.display().to_string()];
-        let process = Process::start(&self.program, &args, self.folder().join("coordinator.log"));
+        let (args, log) = ([&args, options].concat(), self.folder().join("coordinator.log"));
+        let process = Process::start_with(&self.program, &args, variables, log);
         *self.coordinator.lock().unwrap_or_else(PoisonError::into_inner) = Some(process);
         self.wait_for("the coordinator to answer", Duration::from_secs(20), |s| {
             s.cli(&["--output", "json", "agents"]).status.success().then_some(())

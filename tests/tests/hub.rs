@@ -1,189 +1,282 @@
-//! Every command that reads a model accepts its name on a hub. The hub is a server in this process
-//! that cuts a download, refuses a gated model without a token, and finally disappears.
+//! Models, adapters and data sets of a hub in every command, and in a fleet that downloads for itself.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::net::{TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
+use std::io::Write;
+use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
+use fleetune_test_support::{FakeHub, HUB_TOKEN, HubFault, HubFiles, hub_files};
 use fleetune_tests::{Sandbox, demo_asset};
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
-const SHA: &str = "0123456789abcdef0123456789abcdef01234567";
-/// Model that requires [`TOKEN`].
-const GATED: &str = "acme/gated";
-const TOKEN: &str = "a-token";
+const WEIGHTS: &str = "model.safetensors";
 
-/// Server with the routes of a hub. Every repository has the demo's model or data.
-struct Hub {
-    address: String,
-    requests: Arc<Mutex<Vec<String>>>,
-    is_stopping: Arc<AtomicBool>,
-    thread: Option<JoinHandle<()>>,
+/// Returns JSON Lines with one row for each mark.
+fn rows(marks: &str) -> Vec<u8> {
+    let row = |mark| format!("{}\n", json!({"text": format!("row {mark} ends")}));
+    marks.split(' ').map(row).collect::<String>().into_bytes()
 }
 
-impl Hub {
-    fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let address = listener.local_addr().expect("its address").to_string();
-        let requests = Arc::new(Mutex::new(Vec::new()));
-        let is_stopping = Arc::new(AtomicBool::new(false));
-        let (log, ended) = (Arc::clone(&requests), Arc::clone(&is_stopping));
-        let thread = std::thread::spawn(move || {
-            for stream in listener.incoming().flatten() {
-                if ended.load(Ordering::Relaxed) {
-                    return;
-                }
-                // A client can close the connection at any time.
-                let _ = respond(stream, &log);
-            }
-        });
-        Self { address, requests, is_stopping, thread: Some(thread) }
-    }
-
-    fn stop(&mut self) {
-        self.is_stopping.store(true, Ordering::Relaxed);
-        let _ = TcpStream::connect(&self.address);
-        self.thread.take().expect("a running server").join().expect("no panic");
-    }
-
-    fn downloads(&self, file: &str) -> Vec<String> {
-        let requests = self.requests.lock().expect("no panic");
-        requests.iter().filter(|request| request.contains(file)).cloned().collect()
-    }
+fn data_files(files: &[(&str, &str)]) -> HubFiles {
+    files.iter().map(|(name, marks)| ((*name).to_owned(), rows(marks))).collect()
 }
 
-fn files_of(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).expect("a folder").flatten();
-    entries.map(|entry| entry.path()).filter(|path| path.is_file()).collect()
+/// Starts a hub with the demo's model as `lab/tiny` and `lab/gated`, and rows as `lab/talks`.
+fn hub() -> FakeHub {
+    let hub = FakeHub::start();
+    for name in ["lab/tiny", "lab/gated"] {
+        hub.put(name, &hub_files(&demo_asset("model")));
+    }
+    let files = [("train1.jsonl", "a b c"), ("train2.jsonl", "d e f"), ("test1.jsonl", "t a")];
+    hub.put("datasets/lab/talks", &data_files(&files));
+    hub
 }
 
-fn respond(mut stream: TcpStream, log: &Mutex<Vec<String>>) -> std::io::Result<()> {
-    let mut lines = Vec::new();
-    for line in BufReader::new(stream.try_clone()?).lines() {
-        match line? {
-            line if line.is_empty() => break,
-            line => lines.push(line),
-        }
-    }
-    let path = lines.first().and_then(|line| line.split(' ').nth(1)).unwrap_or_default().to_owned();
-    let header = |name: &str| {
-        let mut pairs = lines.iter().filter_map(|line| line.split_once(": "));
-        pairs.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.to_owned())
-    };
-    let from: usize = header("range")
-        .and_then(|range| range.strip_prefix("bytes=")?.strip_suffix('-')?.parse().ok())
-        .unwrap_or_default();
-    let is_first = {
-        let mut log = log.lock().expect("no panic");
-        let is_first = !log.iter().any(|request| request.starts_with(&path));
-        log.push(format!("{path} from {from}"));
-        is_first
-    };
-    let mut reply = |status: &str, length: usize, body: &[u8]| {
-        write!(
-            stream,
-            "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n"
-        )?;
-        stream.write_all(body)
-    };
-    if path.contains(GATED) && header("authorization") != Some(format!("Bearer {TOKEN}")) {
-        return reply("401 Unauthorized", 0, b"");
-    }
-    let folder = if path.contains("/datasets/") { demo_asset("") } else { demo_asset("model") };
-    if path.starts_with("/api/") {
-        let names = files_of(&folder)
-            .into_iter()
-            .map(|file| json!({"rfilename": file.file_name().expect("a file").to_string_lossy()}));
-        let listing = json!({"sha": SHA, "siblings": names.collect::<Vec<_>>()}).to_string();
-        return reply("200 OK", listing.len(), listing.as_bytes());
-    }
-    let Some((_, name)) = path.split_once(&format!("/resolve/{SHA}/")) else {
-        return reply("404 Not Found", 0, b"");
-    };
-    let content = fs::read(folder.join(name))?;
-    let status = if from > 0 { "206 Partial Content" } else { "200 OK" };
-    let rest = &content[from..];
-    // The first download of the weights is cut in the middle.
-    let sent = if is_first && name == "model.safetensors" { rest.len() / 2 } else { rest.len() };
-    reply(status, rest.len(), &rest[..sent])
+/// A user with a home folder and a hub.
+struct User {
+    hub: FakeHub,
+    home: TempDir,
+    variables: Vec<(&'static str, String)>,
 }
 
-/// Runs a command whose cache folder is in `folder`.
-fn run(hub: &Hub, folder: &Path, variables: &[(&str, &str)], line: &str, input: &str) -> Output {
-    let mut command = Command::new(PROGRAM);
-    command.args(line.split(' ')).current_dir(folder).env("HOME", folder);
-    for variable in ["HF_TOKEN", "HF_HOME", "HF_HUB_CACHE", "HF_HUB_OFFLINE", "XDG_CACHE_HOME"] {
-        command.env_remove(variable);
+impl User {
+    fn new() -> Self {
+        let hub = hub();
+        let variables = vec![("HF_ENDPOINT", hub.url())];
+        Self { hub, home: tempfile::tempdir().expect("a folder"), variables }
     }
-    command.env("HF_ENDPOINT", format!("http://{}", hub.address));
-    command.envs(variables.iter().copied());
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("the program runs");
-    // A command that fails early does not read its input.
-    let _ = child.stdin.take().expect("a pipe").write_all(input.as_bytes());
-    let output = child.wait_with_output().expect("its output");
-    eprintln!("── {line}\n{}", String::from_utf8_lossy(&output.stderr));
-    output
+
+    fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+        let path = self.home.path().join(name);
+        fs::create_dir_all(path.parent().expect("a folder")).expect("a folder");
+        fs::write(path, content).expect("a file");
+    }
+
+    fn recipe(&self, model: &str, keys: &str) {
+        self.write("recipe.yaml", format!("model_name_or_path: {model}\nmax_steps: 2\n{keys}\n"));
+    }
+
+    fn run(&self, line: &str) -> Output {
+        let mut command = Command::new(PROGRAM);
+        command.args(line.split(' ')).current_dir(self.home.path()).env_clear();
+        // The default address could be that of a real fleet.
+        command.env("FLEETUNE_COORDINATOR", format!("http://{}", fleetune_tests::free_address()));
+        command.env("HOME", self.home.path()).env("USER", "ann").envs(self.variables.clone());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().expect("the program runs");
+        // A command that fails early does not read its input.
+        let _ = child.stdin.take().expect("a pipe").write_all(b"Hello\n");
+        child.wait_with_output().expect("its output")
+    }
+
+    /// Returns all that a command prints, and checks how it ends.
+    fn says(&self, line: &str, succeeds: bool) -> String {
+        let output = self.run(line);
+        let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
+        assert_eq!(output.status.success(), succeeds, "{line}\n{text}");
+        text
+    }
+
+    fn json(&self, line: &str) -> Value {
+        let output = self.run(&format!("--output json {line}"));
+        assert!(output.status.success(), "{line}\n{output:?}");
+        serde_json::from_slice(&output.stdout).expect("JSON")
+    }
 }
 
 #[test]
 fn a_model_on_the_hub_works_in_every_command() {
-    let mut hub = Hub::start();
-    let folder = tempfile::tempdir().expect("a folder");
-    let at = folder.path();
-    let recipe = "model_name_or_path: acme/tiny\ndataset_name: acme/talks\nmax_steps: 2\n\
-                  max_samples: 16\nsweep: {parameters: {r: [2, 4]}}\n";
-    fs::write(at.join("recipe.yaml"), recipe).expect("a recipe");
-    fs::write(at.join("rows.jsonl"), "{\"text\": \"Aye, the sea is calm.\"}\n").expect("rows");
-
+    let mut user = User::new();
+    user.recipe("lab/tiny", "dataset_name: lab/talks\nsweep: {parameters: {r: [2, 4]}}");
+    user.write("rows.jsonl", rows("a"));
+    user.says("estimate recipe.yaml", true);
+    user.says("data check recipe.yaml", true);
+    assert_eq!(user.hub.bytes_sent(WEIGHTS), 0);
+    user.says("train recipe.yaml --out out", true);
+    user.hub.put("lab/adapter", &hub_files(&user.home.path().join("out")));
+    let size = hub_files(&demo_asset("model"))[WEIGHTS].len();
     for line in [
-        "estimate recipe.yaml",
-        "data check recipe.yaml",
-        "train recipe.yaml --out out",
-        "generate --model acme/tiny --adapter out --max-new-tokens 4 Hello",
-        "chat --model acme/tiny --adapter out --max-new-tokens 4",
-        "eval --model acme/tiny --adapter base --adapter out --data rows.jsonl",
-        "merge --base acme/tiny --adapter out --out merged",
-        "export acme/tiny --gguf tiny.gguf",
+        "generate --model lab/tiny --adapter lab/adapter --max-new-tokens 4 Hello",
+        "chat --model lab/tiny --adapter lab/adapter --max-new-tokens 4",
+        "eval --model lab/tiny --adapter base --adapter lab/adapter --data rows.jsonl",
+        "merge --base lab/tiny --adapter lab/adapter --out merged",
+        "combine lab/adapter out --out combined",
+        "export lab/adapter --base lab/tiny --gguf adapter.gguf",
+        "export lab/tiny --gguf tiny.gguf",
         "submit --dry-run recipe.yaml",
         "sweep --dry-run recipe.yaml",
     ] {
-        let output = run(&hub, at, &[], line, "Hello\n");
-        assert!(output.status.success(), "{line}");
-        assert!(!output.stdout.is_empty(), "{line}");
+        user.says(line, true);
     }
-    let weights = hub.downloads("acme/tiny/resolve");
-    let weights: Vec<_> = weights.iter().filter(|file| file.contains("safetensors")).collect();
-    assert_eq!(weights.len(), 2, "one download in two parts: {weights:?}");
-    assert!(!weights[1].ends_with("from 0"), "{weights:?}");
+    assert_eq!(user.hub.bytes_sent(WEIGHTS) - user.hub.bytes_sent("adapter_model"), size);
+    let gguf = fs::read(user.home.path().join("tiny.gguf")).expect("the export");
+    user.hub.put("lab/quants", &HubFiles::from([("tiny.gguf".into(), gguf)]));
+    user.says("generate --model lab/quants/tiny.gguf --max-new-tokens 4 Hello", true);
 
-    let gated = format!("generate --model {GATED} --max-new-tokens 4 Hello");
-    let refused = run(&hub, at, &[], &gated, "");
-    let text = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(!refused.status.success() && text.contains("HF_TOKEN"), "{text}");
-    assert!(run(&hub, at, &[("HF_TOKEN", TOKEN)], &gated, "").status.success());
+    let gated = "generate --model lab/gated --max-new-tokens 4 Hello";
+    assert!(user.says(gated, false).contains("HF_TOKEN"));
+    user.write(".cache/huggingface/token", HUB_TOKEN);
+    user.says(gated, true);
 
-    // Python's `huggingface_hub` finds the same files.
-    let cache = at.join(".cache/huggingface/hub/models--acme--tiny");
-    assert_eq!(fs::read_to_string(cache.join("refs/main")).expect("a reference"), SHA);
-    assert!(cache.join("snapshots").join(SHA).join("model.safetensors").is_file());
+    user.variables = vec![("HF_ENDPOINT", format!("http://{}", fleetune_tests::free_address()))];
+    assert!(
+        user.says("train recipe.yaml --out again", true).contains("using the downloaded files")
+    );
+    assert!(user.says("generate --model lab/other Hello", false).contains("is there a network?"));
+}
 
-    hub.stop();
-    let known = "generate --model acme/tiny --max-new-tokens 4 Hello";
-    let output = run(&hub, at, &[], known, "");
-    assert!(output.status.success());
-    assert!(String::from_utf8_lossy(&output.stderr).contains("using the downloaded files"));
-    assert!(run(&hub, at, &[("HF_HUB_OFFLINE", "1")], known, "").status.success());
-    let unknown = run(&hub, at, &[], "generate --model acme/other Hello", "");
-    let text = String::from_utf8_lossy(&unknown.stderr).into_owned();
-    assert!(!unknown.status.success() && text.contains("is there a network?"), "{text}");
+#[test]
+fn a_model_without_its_weights_is_never_trained_from_random_ones() {
+    let mut user = User::new();
+    user.recipe("lab/tiny", "dataset_name: lab/talks\nuse_peft: false");
+    user.says("data check recipe.yaml", true);
+    user.variables.push(("HF_HUB_OFFLINE", "1".into()));
+    let text = user.says("train recipe.yaml --out out", false);
+    assert!(text.contains("lab/tiny: model.safetensors is not downloaded"), "{text}");
+    let commit = user.hub.put("lab/tiny", &hub_files(&demo_asset("model")));
+    let snapshot = format!("~/.cache/huggingface/hub/models--lab--tiny/snapshots/{commit}");
+    user.recipe(&snapshot, "dataset_name: lab/talks\nuse_peft: false");
+    assert!(user.says("train recipe.yaml --out out", false).contains("weights are not downloaded"));
+}
+
+#[test]
+fn a_proxy_is_chosen_by_the_scheme() {
+    let mut user = User::new();
+    let (hub, nobody) = (user.hub.url(), format!("http://{}", fleetune_tests::free_address()));
+    let is_proxied =
+        |user: &User| user.hub.requests().pop().expect("a request").path.starts_with("http://");
+    user.variables = vec![("HF_ENDPOINT", hub.clone()), ("HTTPS_PROXY", nobody.clone())];
+    user.says("estimate --model lab/tiny", true);
+    assert!(!is_proxied(&user));
+    let socks = nobody.replace("http", "socks5");
+    user.variables.extend([("HTTP_PROXY", hub), ("ALL_PROXY", socks)]);
+    user.says("estimate --model lab/tiny", true);
+    assert!(is_proxied(&user));
+    user.variables.push(("NO_PROXY", "localhost, 127.0.0.1".into()));
+    user.says("estimate --model lab/tiny", true);
+    assert!(!is_proxied(&user));
+}
+
+#[test]
+fn splits_are_printed_sliced_and_kept_apart() {
+    let user = User::new();
+    user.recipe("lab/tiny", "dataset_name: lab/talks\ndataset_split: train[:2]");
+    let text = user.says("data check recipe.yaml", true);
+    assert!(
+        text.contains("train[:2]: train1.jsonl; left out: test1.jsonl, train2.jsonl"),
+        "{text}"
+    );
+    assert!(text.contains("2 rows"), "{text}");
+    assert_eq!(user.hub.bytes_sent("train2"), 0);
+
+    let mut failures = 2;
+    user.hub.fail(move |request| {
+        failures -= i32::from(request.path.contains("test1"));
+        (request.path.contains("test1") && failures >= 0).then_some(HubFault::Status(502, ""))
+    });
+    user.recipe("lab/tiny", "dataset_name: lab/talks\neval_dataset: lab/talks");
+    for line in ["train recipe.yaml --out out", "data check recipe.yaml"] {
+        let text = user.says(line, true);
+        assert!(text.contains("lab/talks, split test: test1.jsonl"), "{text}");
+        assert!(text.contains("1 of 2 held-out rows also occur in the training rows"), "{text}");
+    }
+
+    user.hub.put("datasets/lab/plain", &data_files(&[("rows.jsonl", "a b c d")]));
+    user.recipe("lab/tiny", "dataset_name: lab/plain\neval_dataset: lab/plain");
+    assert!(user.says("data check recipe.yaml", false).contains("has no split for evaluation"));
+    let apart = "dataset_name: ['lab/plain#train[:-1]', 'lab/talks#test[:1]']\n\
+                 eval_dataset: lab/plain\neval_dataset_split: train[-1:]";
+    user.recipe("lab/tiny", apart);
+    let text = user.says("train recipe.yaml --out apart", true);
+    assert!(text.contains("4 rows") && !text.contains("also occur"), "{text}");
+}
+
+#[test]
+fn a_checkpoint_resumes_with_the_files_that_a_release_chose() {
+    let user = User::new();
+    user.write("set/data/train-00000-of-00001.jsonl", rows("a b c"));
+    user.write("set/raw/train.jsonl", rows("d e"));
+    let model = demo_asset("model").display().to_string();
+    // The releases read the folder as this version reads the pattern.
+    user.recipe(&model, "dataset_name: set/*/*\nsave_steps: 1");
+    let whole = user.json("train recipe.yaml --out whole");
+    user.recipe(&model, "dataset_name: set\nsave_steps: 1");
+    let resumed = user.json("train recipe.yaml --out resumed --resume whole/checkpoint-1");
+    assert_eq!(resumed["summary"]["loss_last"], whole["summary"]["loss_last"]);
+    assert!(user.says("train recipe.yaml --out new", true).contains("3 rows"));
+}
+
+/// Returns whether any file below a folder contains a text.
+fn holds(folder: &Path, text: &str) -> bool {
+    fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path()).any(
+        |path| match path.is_dir() {
+            true => holds(&path, text),
+            false => String::from_utf8_lossy(&fs::read(path).expect("a file")).contains(text),
+        },
+    )
+}
+
+#[test]
+fn the_fleet_downloads_public_weights_once_and_only_from_its_own_hub() {
+    let (mut user, own) = (User::new(), hub());
+    let mut fleet = Sandbox::new(PROGRAM);
+    user.variables.extend([("FLEETUNE_COORDINATOR", fleet.url()), ("HF_TOKEN", HUB_TOKEN.into())]);
+    // A token in the coordinator's environment is none that its admin gave it.
+    fleet.kill_coordinator();
+    fleet.start_coordinator_with(&["--hub", &own.url()], &[("HF_TOKEN", HUB_TOKEN)]);
+    fleet.start_agent("one", "8 GiB");
+    let size = hub_files(&demo_asset("model"))[WEIGHTS].len();
+    let mut cuts = 1;
+    own.fail(move |request| {
+        let is_whole =
+            request.is_get && request.path.starts_with("/cdn/") && request.range.is_none();
+        cuts -= i32::from(is_whole);
+        (is_whole && cuts >= 0).then_some(HubFault::Cut(1000))
+    });
+    user.recipe("lab/tiny", "dataset_name: lab/talks\nsweep: {parameters: {r: [2]}}");
+    let fetched = user.json("submit recipe.yaml --wait");
+    fleet.kill_coordinator();
+    fleet.start_coordinator_with(&["--hub", &own.url()], &[("HF_TOKEN", HUB_TOKEN)]);
+    user.write("pipeline.yaml", "stages: {sft: {recipe: recipe.yaml}, whole: {merge: sft}}");
+    for line in ["submit recipe.yaml", "sweep recipe.yaml", "pipeline pipeline.yaml --wait"] {
+        assert!(user.says(line, true).contains("the coordinator gets the weights of commit"));
+    }
+    // Each of two checks asks for one byte.
+    assert_eq!((user.hub.bytes_sent(WEIGHTS), own.bytes_sent(WEIGHTS)), (0, size + 2));
+
+    // The same job as with an upload.
+    user.recipe(&demo_asset("model").display().to_string(), "dataset_name: lab/talks");
+    let uploaded = user.json("submit recipe.yaml --wait");
+    assert_eq!(fetched["inputs"], uploaded["inputs"]);
+
+    let mut other = hub_files(&demo_asset("model"));
+    *other.get_mut(WEIGHTS).and_then(|bytes| bytes.last_mut()).expect("weights") ^= 1;
+    for hub in [&user.hub, &own] {
+        hub.put("lab/gated", &other);
+    }
+    user.recipe("lab/gated", "dataset_name: lab/talks");
+    assert!(user.says("submit recipe.yaml --wait", true).contains("go through this machine"));
+    assert_eq!(user.hub.bytes_sent(WEIGHTS), size);
+    assert!(own.requests().iter().all(|request| request.token.is_none()));
+    assert!(!holds(&fleet.folder().join("coordinator"), HUB_TOKEN));
+
+    user.write("token", format!("{HUB_TOKEN}\n"));
+    let token = user.home.path().join("token").display().to_string();
+    fleet.kill_coordinator();
+    fleet.start_coordinator_with(&["--hub", &own.url(), "--hub-token-file", &token], &[]);
+    // The hub fails after the check, so the weights are uploaded after all.
+    own.fail(|request| {
+        (request.is_get && request.path.starts_with("/cdn/") && request.range.is_none())
+            .then_some(HubFault::Damage)
+    });
+    let text = user.says("submit recipe.yaml", true);
+    assert!(text.contains("the coordinator gets") && text.contains("size and hash"), "{text}");
+    own.fail(|_| None);
+    assert!(!user.says("submit recipe.yaml", true).contains("go through this machine"));
+    assert!(!holds(&fleet.folder().join("coordinator"), HUB_TOKEN));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use fleetune_model::generate::{ConversationCache, Generator, Settings};
 use crate::Failure;
 use crate::context::Context;
 use crate::output::{Colour, Output, sanitize};
-use crate::recipe::local_path;
+use crate::recipe::{adapter_path, local_path};
 
 /// Chats with a model. Each line is a message; the model sees the whole conversation.
 ///
@@ -54,7 +54,7 @@ impl ChatSession {
     fn load(context: &Context, model: &std::path::Path, adapter: &str) -> Result<Self, Failure> {
         let path = match adapter {
             "" | "base" => None,
-            name => Some(local_path(context, name.as_ref())?),
+            name => Some(adapter_path(context, name.as_ref())?),
         };
         let generator = Generator::load(model, path.as_deref())?;
         if let Some(warning) = generator.warning() {

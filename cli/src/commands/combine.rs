@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use crate::Failure;
 use crate::context::Context;
 use crate::output::{Show, Style, seconds};
+use crate::recipe::adapter_path;
 
 #[derive(Debug, Args)]
 pub(crate) struct Combine {
@@ -62,8 +63,9 @@ impl Combine {
         let count = self.adapters.len();
         let weights =
             if self.weights.is_empty() { vec![1.0 / count as f64; count] } else { self.weights };
+        let adapters = self.adapters.iter().map(|name| adapter_path(context, name));
         let order = CombineOrder {
-            adapters: self.adapters,
+            adapters: adapters.collect::<Result<_, _>>()?,
             combination: Combination {
                 method: self.method,
                 weights,

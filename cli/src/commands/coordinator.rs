@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use fleetune_coordinator::{LISTEN_DEFAULT, ServeError, Settings, serve};
+use fleetune_hub::Access;
 use fleetune_shared::{ByteSize, NotifyTarget};
 use serde_json::{Value, json};
 
@@ -59,13 +60,35 @@ pub(crate) struct CoordinatorArgs {
     /// times
     #[arg(long, value_name = "TARGET")]
     notify: Vec<NotifyTarget>,
+    /// Download the weights of hub models from this address, such as https://huggingface.co [default:
+    /// users upload them]
+    #[arg(long, value_name = "URL")]
+    hub: Option<String>,
+    /// File with a token of that hub, for gated models; every submitter can then train them
+    #[arg(long, value_name = "FILE", requires = "hub")]
+    hub_token_file: Option<PathBuf>,
 }
 
 impl CoordinatorArgs {
-    pub(crate) fn settings(&self, folder: PathBuf) -> Settings {
+    pub(crate) fn settings(&self, folder: PathBuf) -> Result<Settings, Failure> {
         let (keep_results, notify) = (self.keep_results, self.notify.clone());
-        Settings { listen: self.listen, keep_results, notify, ..Settings::new(folder) }
+        let token = self.hub_token_file.as_deref().map(hub_token).transpose()?;
+        let hub =
+            self.hub.as_deref().map(|endpoint| Access { token, ..Access::anonymous(endpoint) });
+        Ok(Settings { listen: self.listen, keep_results, notify, hub, ..Settings::new(folder) })
     }
+}
+
+fn hub_token(path: &Path) -> Result<String, Failure> {
+    let text = std::fs::read_to_string(path).map_err(|error| Failure::io(path, &error))?;
+    let token = text.trim();
+    if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(Failure::usage(&format!(
+            "{}: expected one token and nothing else",
+            path.display()
+        )));
+    }
+    Ok(token.to_owned())
 }
 
 impl Coordinator {
@@ -93,7 +116,7 @@ impl Coordinator {
             Some(folder) => folder,
             None => data_folder("coordinator")?,
         };
-        let settings = self.args.settings(folder);
+        let settings = self.args.settings(folder)?;
         let _note = RunningCoordinator::announce(&settings);
         let _link = FolderLink::of_coordinator(settings.listen.port(), &settings.data_dir);
         let output = &context.output;

@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::Failure;
 use crate::context::Context;
 use crate::output::{Mode, sanitize};
-use crate::recipe::local_path;
+use crate::recipe::{adapter_path, local_path};
 
 /// Generates an answer to a prompt, with or without an adapter. Decoding is greedy unless a
 /// temperature is given.
@@ -51,7 +51,8 @@ impl Generate {
         let output = &context.output;
         let settings = self.settings()?;
         let model = local_path(context, &self.model)?;
-        let adapter = self.adapter.as_deref().map(|name| local_path(context, name)).transpose()?;
+        let adapter =
+            self.adapter.as_deref().map(|name| adapter_path(context, name)).transpose()?;
         let generator = Generator::load(&model, adapter.as_deref())?;
         if let Some(warning) = generator.warning() {
             output.note(&format!("warning: {}", sanitize(warning)));

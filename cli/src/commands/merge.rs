@@ -17,7 +17,7 @@ use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{FollowMode, Selector, follow, result_of, submit};
 use crate::output::{JobCard, Output, Show, Style, sanitize, seconds};
-use crate::recipe::local_path;
+use crate::recipe::{adapter_path, local_path};
 
 /// Merges an adapter into its base model and compares the merged model's logits with those of the
 /// base model with the adapter.
@@ -92,7 +92,7 @@ impl Merge {
         match (self.base, self.adapter, self.out, self.job) {
             (Some(model), Some(adapter), Some(out), None) => {
                 let model = local_path(context, &model)?;
-                let adapter = local_path(context, &adapter)?;
+                let adapter = adapter_path(context, &adapter)?;
                 let other_base = self.allow_other_base;
                 run_locally(context, MergeOrder { model, adapter, out, onto, other_base })
             }

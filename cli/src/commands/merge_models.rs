@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 use super::merge::LogObserver;
 use crate::Failure;
 use crate::context::Context;
+use crate::hub::ModelFiles;
 use crate::output::{Show, Style, seconds};
+use crate::recipe::named_path;
 
 /// Merges whole models as described in a merge file: linear, slerp, task_arithmetic, ties,
 /// dare_linear or dare_ties.
@@ -42,7 +44,8 @@ impl MergeModels {
         })?;
         let folder = self.config.parent().unwrap_or(Path::new(""));
         for path in merge.models.iter_mut().map(|model| &mut model.path).chain(&mut merge.base) {
-            *path = folder.join(&*path).display().to_string();
+            *path =
+                named_path(context, folder, path.as_ref(), ModelFiles::All)?.display().to_string();
         }
         let order =
             ModelMergeOrder { merge, seed: self.seed, out: self.out, compare: !self.no_compare };

@@ -61,7 +61,7 @@ impl Submit {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let output = &context.output;
         let mut disk = RecipeOnDisk::read(&self.recipe)?;
-        disk.fetch(context, ModelFiles::All).await?;
+        disk.fetch(context, ModelFiles::ListedWeights).await?;
         disk.file.name = self.name.or(disk.file.name);
         disk.file.priority = self.priority.or(disk.file.priority);
         disk.file.gpu = self.gpu.or(disk.file.gpu);
@@ -181,11 +181,7 @@ impl Show for Plan<'_> {
         let mut files = Table::new(style, &["role", "file", ">size"]);
         for file in self.files {
             let role = format!("{:?}", file.role).to_lowercase();
-            files.row([
-                role.into(),
-                file.path.display().to_string().into(),
-                file.bytes.to_string().into(),
-            ]);
+            files.row([role.into(), file.place().into(), file.bytes.to_string().into()]);
         }
         let recipe = &self.planned.recipe;
         let sizing = match &self.fleet {
@@ -214,8 +210,10 @@ impl Show for Plan<'_> {
     }
 
     fn json(&self) -> Value {
-        let file =
-            |file: &InputFile| json!({"role": file.role, "path": file.path, "bytes": file.bytes});
+        let file = |file: &InputFile| {
+            let from_hub = file.on_hub.is_some();
+            json!({"role": file.role, "path": file.place(), "bytes": file.bytes, "from_hub": from_hub})
+        };
         json!({
             "name": self.planned.recipe.name,
             "recipe": self.planned.recipe,
@@ -228,6 +226,6 @@ impl Show for Plan<'_> {
     }
 
     fn quiet(&self) -> String {
-        self.files.iter().map(|f| f.path.display().to_string()).collect::<Vec<_>>().join("\n")
+        self.files.iter().map(InputFile::place).collect::<Vec<_>>().join("\n")
     }
 }

@@ -41,18 +41,22 @@ pub(crate) struct Train {
 impl Train {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let mut disk = RecipeOnDisk::read(&self.recipe)?;
-        block_on_to_the_end(disk.fetch(context, ModelFiles::All))?;
+        let files = if self.preview.is_some() { ModelFiles::Tokenizer } else { ModelFiles::All };
+        block_on_to_the_end(disk.fetch(context, files))?;
+        let resume_from =
+            self.resume.zip(self.out.clone()).map(|(from, out)| match from.as_str() {
+                "latest" => out,
+                _ => PathBuf::from(from),
+            });
+        let begun = fleetune_train::resumed_recipe(resume_from.as_deref())?;
+        disk.resumes = begun.is_some();
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
         if let Some(rows) = self.preview {
             return super::preview::preview(&planned, rows, context);
         }
         let Some(out) = self.out else { return Err(Failure::usage("--out is missing")) };
-        let resume_from = self.resume.map(|from| match from.as_str() {
-            "latest" => out.clone(),
-            _ => PathBuf::from(from),
-        });
         let device = self.device.resolve(&context.output);
-        let planned = match fleetune_train::resumed_recipe(resume_from.as_deref())? {
+        let planned = match begun {
             Some(begun) => planned.resuming(&begun)?,
             None => planned.for_device(device)?,
         };

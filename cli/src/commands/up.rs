@@ -34,7 +34,7 @@ impl Up {
         if folder.is_some() {
             gpu.data_dir = Some(of("agent")?);
         }
-        let settings = self.coordinator.settings(of("coordinator")?);
+        let settings = self.coordinator.settings(of("coordinator")?)?;
         let _note = RunningCoordinator::announce(&settings);
         let folder = settings.data_dir.clone();
         let _link = FolderLink::of_coordinator(settings.listen.port(), &folder);
@@ -42,7 +42,7 @@ impl Up {
             let mut coordinator = LocalCoordinator::start(settings).await?;
             let address = coordinator.address();
             context.output.note(&format!(
-                "coordinator at {address}, with this machine's GPU; Ctrl-C stops both"
+                "coordinator at {address}, also for a browser, with this machine's GPU; Ctrl-C stops both"
             ));
             let mut settings = gpu.settings(&address)?;
             settings.token = coordinator.join_token().await?;

@@ -1,60 +1,228 @@
 //! Resolution of a recipe's data names to files: files, folders, patterns, and data sets of the
 //! Hugging Face hub.
 
-use std::path::PathBuf;
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
-use fleetune_shared::DataFiles;
-use fleetune_shared::recipe::{DataSettings, HeldOut};
+use fleetune_data::{
+    DataFolder, LocalFolder, Request, Selection, SplitSpec, Wanted, is_data_file, released_files,
+    select,
+};
+use fleetune_hub::{HubError, Kind, Name, Snapshot};
+use fleetune_shared::recipe::HeldOut;
+use fleetune_shared::{DataFiles, Recipe};
 
-use super::RecipeOnDisk;
+use super::folders::{cache_folder, is_there, path_in};
 use crate::Failure;
-use crate::hub::{self, Hub};
+use crate::hub::with_hub;
+use crate::output::{Output, sanitize_line};
 
-/// Splits that are tried first for a separate evaluation data set.
-const EVAL_SPLITS: [&str; 2] = ["validation", "test"];
+/// Number of file names in a note.
+const NAMES_SHOWN: usize = 5;
 
-/// Returns all data files of a recipe. Downloads data sets from the hub.
-pub(super) fn files(disk: &RecipeOnDisk, settings: &DataSettings) -> Result<DataFiles, Failure> {
-    let one = |name: &String| set(disk, name, settings, &settings.split);
-    let sets = settings.paths.iter().map(one).collect::<Result<Vec<_>, _>>()?;
-    let mut held_out = Vec::new();
-    if let HeldOut::Sets(names) = &settings.held_out {
-        for name in names {
-            let splits = EVAL_SPLITS.iter().copied().chain([settings.split.as_str()]);
-            let mut found = Err(Failure::new("input", format!("{name}: nothing there")));
-            for split in splits {
-                found = set(disk, name, settings, split);
-                if found.is_ok() {
-                    break;
-                }
-            }
-            held_out.extend(found?);
-        }
-    }
-    let cache = hub::cache_folder().map(|folder| folder.join("tokens"));
-    Ok(DataFiles { sets, held_out, cache })
+type Key = (String, Option<String>, Wanted);
+
+/// Finder of data files. It looks for each set once, so that all trials of a sweep get the same
+/// commit and one note.
+#[derive(Debug)]
+pub(crate) struct DataSets {
+    /// Folder that names are relative to.
+    base: PathBuf,
+    output: Output,
+    found: Mutex<HashMap<Key, Selection>>,
 }
 
-fn set(
-    disk: &RecipeOnDisk,
-    name: &str,
-    settings: &DataSettings,
-    split: &str,
-) -> Result<Vec<PathBuf>, Failure> {
-    let path = disk.resolve(name);
-    let config = settings.config.as_deref();
-    if !path.exists() && hub::is_id(name) {
-        return Hub::from_environment()?.data_set(name, config, split);
+enum Place {
+    Here(PathBuf),
+    Hub(Name),
+}
+
+struct HubFolder<'a, 'b>(&'a mut Snapshot<'b>);
+
+impl DataFolder for HubFolder<'_, '_> {
+    type Error = HubError;
+
+    fn names(&self) -> &[String] {
+        self.0.names()
     }
-    let files = fleetune_data::files_of(&path, config, split)?;
-    for path in &files {
-        let meta = std::fs::metadata(path).map_err(|error| {
-            Failure::io(path, &error).hint("`dataset_name` is relative to the recipe's folder")
-        })?;
-        if !meta.is_file() {
-            let expected = "is not a regular file, expected JSON, JSONL, CSV or Parquet";
-            return Err(Failure::new("input", format!("{}: {expected}", path.display())));
+
+    fn path(&mut self, name: &str) -> Result<PathBuf, HubError> {
+        self.0.file(name)
+    }
+}
+
+impl DataSets {
+    pub(crate) fn new(base: &Path, output: Output) -> Self {
+        Self { base: base.to_owned(), output, found: Mutex::default() }
+    }
+
+    /// Returns all data files of a recipe. With `resumes`, also those that a release would have read.
+    pub(super) fn files(&self, recipe: &Recipe, resumes: bool) -> Result<DataFiles, Failure> {
+        let mut files = DataFiles { cache: cache_folder("tokens").ok(), ..DataFiles::default() };
+        let released = resumes.then(|| self.released_sets(recipe)).transpose()?.flatten();
+        let settings = &recipe.data;
+        let config = settings.config.as_deref();
+        let mut trained = Vec::new();
+        for name in &settings.paths {
+            let (name, split) = self.own_split(name);
+            let split = split.unwrap_or(&settings.split);
+            match (self.find(name, config, Wanted::Split(split.to_owned())), &released) {
+                (Ok(found), _) => {
+                    trained.extend(
+                        found.chosen.iter().map(|file| (self.canonical(name), file.clone())),
+                    );
+                    files.sets.push(found.files);
+                }
+                // The checkpoint says whether these are its rows.
+                (Err(_), Some(released)) => files.sets.push(released[files.sets.len()].clone()),
+                (Err(failure), None) => return Err(failure),
+            }
+        }
+        files.released_sets = released.filter(|released| *released != files.sets);
+        let HeldOut::Sets(names) = &settings.held_out else { return Ok(files) };
+        for name in names {
+            let (name, split) = self.own_split(name);
+            let wanted = match split.or(recipe.file().eval_dataset_split.as_deref()) {
+                Some(split) => Wanted::Split(split.to_owned()),
+                None => Wanted::HeldOut { training: settings.split.clone() },
+            };
+            let found = self.find(name, config, wanted)?;
+            let is_trained =
+                |file: &String| trained.contains(&(self.canonical(name), file.clone()));
+            // A run that began so goes on, and its log counts the rows that are on both sides.
+            if found.lacks_held_out && !resumes && found.chosen.iter().any(is_trained) {
+                let why =
+                    "has no split for evaluation, and its training rows cannot be held-out rows";
+                return Err(Failure::new("input", format!("`eval_dataset`: {name} {why}")).hint(
+                    "name a split as `eval_dataset_split`, or hold rows out with `test_split_size`",
+                ));
+            }
+            files.held_out.extend(found.files);
+        }
+        Ok(files)
+    }
+
+    /// Returns the files of one data set for an evaluation: `NAME#SPLIT`, or else its held-out split.
+    pub(crate) fn held_out(&self, name: &str) -> Result<Vec<PathBuf>, Failure> {
+        let (name, split) = self.own_split(name);
+        let usual = || Wanted::HeldOut { training: "train".into() };
+        Ok(self.find(name, None, split.map_or_else(usual, |it| Wanted::Split(it.into())))?.files)
+    }
+
+    /// Cuts `NAME#SPLIT` in two, unless a file has that whole name.
+    fn own_split<'a>(&self, name: &'a str) -> (&'a str, Option<&'a str>) {
+        let is_split = |split: &str| !is_data_file(split) && !split.contains(['/', '*']);
+        match name.rsplit_once('#') {
+            Some((set, split)) if is_split(split) && !is_there(&path_in(&self.base, name)) => {
+                (set, Some(split))
+            }
+            _ => (name, None),
         }
     }
-    Ok(files)
+
+    fn place(&self, name: &str) -> Place {
+        let path = path_in(&self.base, name);
+        let on_hub =
+            Name::parse(Kind::DataSet, name).filter(|_| !is_data_file(name) && !is_there(&path));
+        on_hub.map_or(Place::Here(path), Place::Hub)
+    }
+
+    /// Returns one text for all spellings of a data set's name.
+    fn canonical(&self, name: &str) -> PathBuf {
+        match self.place(name) {
+            Place::Here(path) => path.canonicalize().unwrap_or(path),
+            Place::Hub(name) => name.repo.to_string().into(),
+        }
+    }
+
+    fn find(&self, name: &str, config: Option<&str>, wanted: Wanted) -> Result<Selection, Failure> {
+        let key = (name.to_owned(), config.map(str::to_owned), wanted);
+        let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(selection) = found.get(&key) {
+            return Ok(selection.clone());
+        }
+        if let Wanted::Split(split) = &key.2 {
+            SplitSpec::parse(split)
+                .map_err(|why| Failure::new("input", format!("{name}: {why}")))?;
+        }
+        let slices =
+            cache_folder("slices").unwrap_or_else(|_| std::env::temp_dir().join("fleetune-slices"));
+        let request = Request { title: name, config, wanted: &key.2, slices: &slices };
+        let (selection, is_named) = match self.place(name) {
+            Place::Hub(id) => {
+                let read = |snapshot: &mut Snapshot<'_>| select(&mut HubFolder(snapshot), &request);
+                (with_hub(&self.output, |hub, shown| hub.read(&id, shown, read))?, false)
+            }
+            Place::Here(path) => {
+                let mut folder = LocalFolder::open(&path)?;
+                let is_named = folder.is_one_split() && folder.names() == [path.to_string_lossy()];
+                if is_named {
+                    require_file(&path)?;
+                }
+                (select(&mut folder, &request)?, is_named)
+            }
+        };
+        selection.files.iter().try_for_each(|path| require_file(path))?;
+        if !is_named {
+            notes(name, &selection).for_each(|note| self.output.note(&sanitize_line(&note)));
+        }
+        found.insert(key, selection.clone());
+        Ok(selection)
+    }
+
+    /// Returns the training files as the releases chose them; `None` if no release began this run.
+    fn released_sets(&self, recipe: &Recipe) -> Result<Option<Vec<Vec<PathBuf>>>, Failure> {
+        let (config, split) = (recipe.data.config.as_deref(), recipe.data.split.as_str());
+        let mut sets = Vec::new();
+        for name in &recipe.data.paths {
+            let files = match self.place(name) {
+                _ if self.own_split(name).1.is_some() => Vec::new(),
+                Place::Here(path) => {
+                    released_files(&mut LocalFolder::open(&path)?, false, config, split)?
+                }
+                // The releases kept the data sets that they had read here.
+                Place::Hub(id)
+                    if is_there(&cache_folder("hub/datasets")?.join(name.replace('/', "--"))) =>
+                {
+                    let read = |it: &mut Snapshot<'_>| {
+                        released_files(&mut HubFolder(it), true, config, split)
+                    };
+                    with_hub(&self.output, |hub, shown| hub.read(&id, shown, read))?
+                }
+                Place::Hub(_) => Vec::new(),
+            };
+            if files.is_empty() {
+                return Ok(None);
+            }
+            sets.push(files);
+        }
+        Ok(Some(sets))
+    }
+}
+
+fn require_file(path: &Path) -> Result<(), Failure> {
+    let meta = std::fs::metadata(path).map_err(|error| {
+        Failure::io(path, &error).hint("`dataset_name` is relative to the recipe's folder")
+    })?;
+    if meta.is_file() {
+        return Ok(());
+    }
+    Err(Failure::new("input", format!("{}: is not a regular file, expected rows", path.display())))
+}
+
+/// Returns the lines that tell the user which files are read.
+fn notes<'a>(name: &'a str, selection: &'a Selection) -> impl Iterator<Item = String> {
+    let list = |names: &[String]| {
+        let more = names.len().saturating_sub(NAMES_SHOWN);
+        let shown = names[..names.len() - more].join(", ");
+        if more == 0 { shown } else { format!("{shown} and {more} more") }
+    };
+    let mut line = format!("{name}, split {}: {}", selection.split, list(&selection.chosen));
+    if !selection.left_out.is_empty() {
+        line += &format!("; left out: {}", list(&selection.left_out));
+    }
+    [line]
+        .into_iter()
+        .chain(selection.notes.iter().map(move |note| format!("warning: {name}: {note}")))
 }

@@ -1,16 +1,19 @@
 //! Text of a recipe, and the folder that its paths are relative to.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
 use fleetune_shared::Recipe;
 use fleetune_shared::recipe::{RecipeError, RecipeFile};
 
-use super::names::{path_of, with_tokens};
+use super::folders::path_in;
+use super::names::{source_of, with_tokens};
+use super::{DataSets, ModelSource};
 use crate::Failure;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::import::{Expected, Imported, import};
+use crate::output::{Mode, Output};
 
 /// A recipe and its folder.
 #[derive(Debug)]
@@ -19,8 +22,11 @@ pub(crate) struct RecipeOnDisk {
     pub(crate) file: RecipeFile,
     /// Present if the file has keys of another tool.
     imported: Option<Imported>,
-    /// Local paths of models and adapters that were downloaded, by the names in the recipe.
-    fetched: HashMap<String, PathBuf>,
+    /// Models and adapters that were downloaded, by the names in the recipe.
+    fetched: HashMap<String, ModelSource>,
+    pub(super) data: DataSets,
+    /// Whether the run continues from a checkpoint, which a release may have written.
+    pub(crate) resumes: bool,
 }
 
 impl RecipeOnDisk {
@@ -49,13 +55,18 @@ impl RecipeOnDisk {
                 stem.to_string_lossy().chars().filter(|c| !c.is_control()).take(100).collect()
             });
         }
-        Ok(Self { folder, file, imported, fetched: HashMap::new() })
+        Ok(Self::new(folder, file, imported))
+    }
+
+    fn new(folder: PathBuf, file: RecipeFile, imported: Option<Imported>) -> Self {
+        let data = DataSets::new(&folder, Output::new(Mode::Quiet));
+        Self { folder, file, imported, fetched: HashMap::new(), data, resumes: false }
     }
 
     /// Wraps a recipe that was created in this process. Its paths are relative to the current
     /// folder.
     pub(crate) fn in_memory(file: RecipeFile) -> Self {
-        Self { folder: PathBuf::new(), file, imported: None, fetched: HashMap::new() }
+        Self::new(PathBuf::new(), file, None)
     }
 
     /// Validates the recipe without its sweep.
@@ -63,7 +74,8 @@ impl RecipeOnDisk {
         Ok(Recipe::try_from(RecipeFile { sweep: None, ..self.file.clone() })?)
     }
 
-    /// Downloads the model and the initial adapter if they are on the hub or the result of a job.
+    /// Downloads the models and initial adapters, also those of a sweep, if they are on the hub or
+    /// the result of a job. From here on, the choice of data files is shown.
     pub(crate) async fn fetch(
         &mut self,
         context: &Context,
@@ -72,24 +84,39 @@ impl RecipeOnDisk {
         if let Some(imported) = &self.imported {
             imported.print_warnings(&context.output);
         }
-        let names = [&self.file.model_name_or_path, &self.file.init_adapter];
-        for name in names.into_iter().flatten() {
-            let path = path_of(context, &self.folder, name, files).await?;
-            self.fetched.insert(name.clone(), path);
+        self.data = DataSets::new(&self.folder, context.output);
+        let adds_tokens = self.file.adds_tokens() && files != ModelFiles::Configuration;
+        // Tokens are added to a copy of the weights on this machine.
+        let files =
+            if adds_tokens && files == ModelFiles::ListedWeights { ModelFiles::All } else { files };
+        for name in self.names("model_name_or_path", self.file.model_name_or_path.as_ref()) {
+            let mut model = source_of(context, &self.folder, &name, files).await?;
+            if adds_tokens {
+                model.path = with_tokens(&model.path, &self.file, &context.output)?;
+            }
+            self.fetched.insert(name, model);
         }
-        if let Some(name) = &self.file.model_name_or_path
-            && self.file.adds_tokens()
-            && files != ModelFiles::Configuration
-        {
-            let model = with_tokens(&self.resolve(name), &self.file, &context.output)?;
-            self.fetched.insert(name.clone(), model);
+        for name in self.names("init_adapter", self.file.init_adapter.as_ref()) {
+            let adapter = source_of(context, &self.folder, &name, ModelFiles::Adapter).await?;
+            self.fetched.insert(name, adapter);
         }
         Ok(())
     }
 
+    /// Returns the value of a key and those that a sweep gives it.
+    fn names(&self, key: &str, own: Option<&String>) -> BTreeSet<String> {
+        let swept = self.file.swept(key).and_then(|values| values.choices()).into_iter().flatten();
+        swept.filter_map(|value| Some(value.as_str()?.to_owned())).chain(own.cloned()).collect()
+    }
+
+    /// Resolves a model or adapter of the recipe.
+    pub(super) fn source(&self, name: &str) -> ModelSource {
+        self.fetched.get(name).cloned().unwrap_or_else(|| path_in(&self.folder, name).into())
+    }
+
     /// Resolves a path of the recipe.
     pub(crate) fn resolve(&self, path: &str) -> PathBuf {
-        self.fetched.get(path).cloned().unwrap_or_else(|| self.folder.join(path))
+        self.source(path).path
     }
 }
 

@@ -2,19 +2,21 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
+use fleetune_hub::RemoteFile;
 use fleetune_proto::Client;
 use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, FileName, Input, InputRole};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use super::folders::cache_folder;
+use super::hub_model::{Delivered, ModelSource, deliver};
 use super::known_hashes::KnownHashes;
 use crate::Failure;
-use crate::hub::cache_folder;
 use crate::output::{Output, Progress};
 
 /// Input file and its role in the job.
@@ -24,6 +26,8 @@ pub(crate) struct InputFile {
     pub(crate) name: FileName,
     pub(crate) path: PathBuf,
     pub(crate) bytes: ByteSize,
+    /// Present if the coordinator downloads the file. Then nothing is at `path`.
+    pub(crate) on_hub: Option<RemoteFile>,
 }
 
 impl InputFile {
@@ -34,10 +38,43 @@ impl InputFile {
         name: Option<String>,
     ) -> Result<Self, Failure> {
         let meta = std::fs::metadata(&path).map_err(|error| Failure::io(&path, &error))?;
+        Self::sized(role, path, name, meta.len())
+    }
+
+    fn sized(
+        role: InputRole,
+        path: PathBuf,
+        name: Option<String>,
+        bytes: u64,
+    ) -> Result<Self, Failure> {
         let own = || path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let name = FileName::try_from(name.unwrap_or_else(own))
             .map_err(|error| Failure::new("input", format!("{}: {error}", path.display())))?;
-        Ok(Self { role, name, path, bytes: ByteSize(meta.len()) })
+        Ok(Self { role, name, path, bytes: ByteSize(bytes), on_hub: None })
+    }
+
+    /// Returns the files of a model, in the same order wherever its weights are.
+    pub(crate) fn of_model(model: &ModelSource) -> Result<Vec<Self>, Failure> {
+        let local = |path: PathBuf| {
+            let name = path.strip_prefix(&model.path).ok().and_then(Path::to_str);
+            let name = name.filter(|name| !name.is_empty()).map(str::to_owned);
+            Self::new(InputRole::Model, path, name)
+        };
+        let remote = |file: &RemoteFile| {
+            let (path, name) = (model.path.join(&file.name), Some(file.name.clone()));
+            let on_hub = Some(file.clone());
+            Ok(Self { on_hub, ..Self::sized(InputRole::Model, path, name, file.bytes)? })
+        };
+        let mut local = fleetune_model::files_of(&model.path)?.into_iter().map(local);
+        local.next().into_iter().chain(model.weights.iter().map(remote)).chain(local).collect()
+    }
+
+    /// Returns where the file is now, for a user.
+    pub(crate) fn place(&self) -> String {
+        match &self.on_hub {
+            Some(RemoteFile { repo, name, commit, .. }) => format!("{repo}/{name}@{commit}"),
+            None => self.path.display().to_string(),
+        }
     }
 }
 
@@ -54,19 +91,7 @@ pub(crate) async fn upload(
         let (blob, bytes) = match sent.get(&file.path) {
             Some(known) => *known,
             None => {
-                let hashed = hash(file, output).await?;
-                let mut progress = Progress::bytes(output, &format!("upload {}", file.name));
-                let mut moved = false;
-                let named = client
-                    .upload_hashed(&file.path, hashed, |done, total| {
-                        // A single call at the end means that the coordinator had the whole file.
-                        moved |= done < total;
-                        if moved {
-                            progress.at(done, total, "");
-                        }
-                    })
-                    .await?;
-                progress.clear();
+                let named = store(client, file, output).await?;
                 sent.insert(file.path.clone(), named);
                 named
             }
@@ -77,18 +102,49 @@ pub(crate) async fn upload(
     Ok(inputs)
 }
 
+/// Brings a file to the coordinator, from its hub or from this machine.
+async fn store(
+    client: &Client,
+    file: &InputFile,
+    output: &Output,
+) -> Result<(BlobHash, ByteSize), Failure> {
+    let path = match &file.on_hub {
+        None => file.path.clone(),
+        Some(remote) => match deliver(client, remote, output).await? {
+            Delivered::Coordinator(blob) => return Ok((blob, file.bytes)),
+            Delivered::Here(path) => path,
+        },
+    };
+    let hashed = hash(&path, file, output).await?;
+    let mut progress = Progress::bytes(output, &format!("upload {}", file.name));
+    let mut moved = false;
+    let on_progress = |done, total| {
+        // A single call at the end means that the coordinator had the whole file.
+        moved |= done < total;
+        if moved {
+            progress.at(done, total, "");
+        }
+    };
+    let named = client.upload_hashed(&path, hashed, on_progress).await?;
+    progress.clear();
+    Ok(named)
+}
+
 /// Returns the hash and size of a file, and shows the progress if that takes long.
-async fn hash(file: &InputFile, output: &Output) -> Result<(BlobHash, ByteSize), Failure> {
-    let (path, done) = (file.path.clone(), Arc::new(AtomicU64::new(0)));
-    let (known, counter) =
-        (KnownHashes(cache_folder().map(|it| it.join("hashes"))), Arc::clone(&done));
+async fn hash(
+    at: &Path,
+    file: &InputFile,
+    output: &Output,
+) -> Result<(BlobHash, ByteSize), Failure> {
+    let (path, done) = (at.to_owned(), Arc::new(AtomicU64::new(0)));
+    let (known, counter) = (KnownHashes(cache_folder("hashes").ok()), Arc::clone(&done));
     let count = move |bytes| _ = counter.fetch_add(bytes, Ordering::Relaxed);
     let mut hashing = spawn_blocking(move || known.hash(&path, SystemTime::now(), count));
     let mut progress = None;
     loop {
         if let Ok(hashed) = timeout(Duration::from_millis(500), &mut hashing).await {
             let hashed = hashed.map_err(io::Error::other).flatten();
-            return hashed.map_err(|error| Failure::io(&file.path, &error));
+            return hashed.map_err(|error| Failure::io(at, &error));
         }
         let begin = || Progress::bytes(output, &format!("hash {}", file.name));
         progress.get_or_insert_with(begin).at(done.load(Ordering::Relaxed), file.bytes.0, "");

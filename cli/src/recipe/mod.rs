@@ -7,12 +7,16 @@
 
 mod data;
 mod disk;
+mod folders;
+mod hub_model;
 mod inputs;
 mod known_hashes;
 mod names;
 mod resolved;
 
+pub(crate) use data::DataSets;
 pub(crate) use disk::RecipeOnDisk;
+pub(crate) use hub_model::ModelSource;
 pub(crate) use inputs::{InputFile, upload};
-pub(crate) use names::{local_path, path_of};
+pub(crate) use names::{adapter_path, local_path, named_path};
 pub(crate) use resolved::ResolvedRecipe;

@@ -2,53 +2,70 @@
 
 use std::path::{Path, PathBuf};
 
+use fleetune_hub::{Kind, ModelFiles, Name};
 use fleetune_proto::Client;
 use fleetune_shared::recipe::RecipeFile;
 
+use super::folders::{cache_folder, is_there, path_in};
+use super::hub_model::{self, ModelSource};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{Selector, pull, result_of};
-use crate::hub::{self, Hub, ModelFiles};
 use crate::output::Output;
 
 /// Start of a name that refers to a job's result, such as `job:12` or `job:last`.
 const JOB: &str = "job:";
 
-/// Returns the local path for a name in `folder`. Downloads a model of the hub or a job's result.
-pub(crate) async fn path_of(
+/// Finds the model or adapter of a name in `folder`. Downloads one of the hub, or a job's result.
+pub(super) async fn source_of(
     context: &Context,
     folder: &Path,
     name: &str,
     files: ModelFiles,
-) -> Result<PathBuf, Failure> {
+) -> Result<ModelSource, Failure> {
     if let Some(job) = name.strip_prefix(JOB) {
         let selector: Selector = job.parse().map_err(|why: String| Failure::usage(&why))?;
-        return result(&context.client()?, selector, &context.output).await;
+        return Ok(result(&context.client()?, selector, &context.output).await?.into());
     }
-    let path = folder.join(name);
-    let id = name.split_once('@').map_or(name, |(id, _)| id);
-    if !path.exists() && hub::is_id(id) && !id.ends_with(".gguf") {
-        return Hub::from_environment()?.model(name, files, &context.output);
+    let path = path_in(folder, name);
+    if let Some(name) = Name::parse(Kind::Model, name).filter(|_| !is_there(&path)) {
+        return hub_model::download(context, &name, files).await;
     }
-    Ok(path)
+    if matches!(files, ModelFiles::All | ModelFiles::ListedWeights) {
+        hub_model::require_weights_of_snapshot(&path)?;
+    }
+    Ok(path.into())
 }
 
-/// Returns the local path for a name on the command line, as [`path_of`].
+/// Returns the local path of a model or adapter whose name is relative to `folder`, after
+/// downloading `files` of it.
+pub(crate) fn named_path(
+    context: &Context,
+    folder: &Path,
+    name: &Path,
+    files: ModelFiles,
+) -> Result<PathBuf, Failure> {
+    Ok(block_on_to_the_end(source_of(context, folder, &name.to_string_lossy(), files))?.path)
+}
+
+/// Returns the local path of a model that the command line names.
 pub(crate) fn local_path(context: &Context, name: &Path) -> Result<PathBuf, Failure> {
-    let name = name.to_string_lossy();
-    block_on_to_the_end(path_of(context, Path::new(""), &name, ModelFiles::All))
+    named_path(context, Path::new(""), name, ModelFiles::All)
+}
+
+/// Returns the local path of an adapter that the command line names.
+pub(crate) fn adapter_path(context: &Context, name: &Path) -> Result<PathBuf, Failure> {
+    named_path(context, Path::new(""), name, ModelFiles::Adapter)
 }
 
 /// Downloads a job's result to the cache folder, once for each result.
 async fn result(client: &Client, job: Selector, output: &Output) -> Result<PathBuf, Failure> {
     let id = job.resolve_one(client).await?;
     let (_, artifact) = result_of(client, id).await?;
-    let cache = hub::cache_folder()
-        .ok_or_else(|| Failure::new("io", "neither XDG_CACHE_HOME nor HOME is set"))?;
     // The hash of the largest file identifies the result in every fleet.
     let largest = artifact.files.iter().max_by_key(|file| file.bytes);
     let hash = largest.map(|file| file.blob.to_string()).unwrap_or_default();
-    let folder = cache.join("results").join(hash);
+    let folder = cache_folder("results")?.join(hash);
     if artifact.files.iter().all(|file| folder.join(file.name.as_str()).is_file()) {
         return Ok(folder);
     }
@@ -65,8 +82,6 @@ pub(super) fn with_tokens(
 ) -> Result<PathBuf, Failure> {
     let [plain, special] = [&recipe.add_tokens, &recipe.add_special_tokens]
         .map(|tokens| tokens.as_deref().unwrap_or_default());
-    let cache = hub::cache_folder()
-        .ok_or_else(|| Failure::new("io", "neither XDG_CACHE_HOME nor HOME is set"))?;
     // The copy is made again if a file of the model changes.
     let mut hasher = blake3::Hasher::new();
     hasher.update(format!("{plain:?} {special:?}").as_bytes());
@@ -75,7 +90,7 @@ pub(super) fn with_tokens(
         hasher.update(format!("{path:?} {} {:?}", meta.len(), meta.modified().ok()).as_bytes());
     }
     let hash = hasher.finalize().to_hex();
-    let folder = cache.join("added-tokens").join(&hash[..32]);
+    let folder = cache_folder("added-tokens")?.join(&hash[..32]);
     if folder.exists() {
         return Ok(folder);
     }

@@ -1,7 +1,7 @@
 //! A recipe fitted to its model, with its memory estimate and input files.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use fleetune_estimate::Sizer;
 use fleetune_shared::recipe::RecipeFile;
@@ -10,7 +10,7 @@ use fleetune_shared::{
 };
 use fleetune_train::TrainedPart;
 
-use super::{InputFile, RecipeOnDisk, data};
+use super::{InputFile, ModelSource, RecipeOnDisk};
 use crate::Failure;
 use crate::output::{Output, sanitize_line, trained_part};
 
@@ -18,7 +18,7 @@ use crate::output::{Output, sanitize_line, trained_part};
 #[derive(Clone, Debug)]
 pub(crate) struct ResolvedRecipe {
     pub(crate) recipe: Recipe,
-    pub(crate) model: PathBuf,
+    pub(crate) model: ModelSource,
     pub(crate) data: DataFiles,
     pub(crate) init_adapter: Option<PathBuf>,
     pub(crate) spec: ModelSpec,
@@ -28,13 +28,13 @@ pub(crate) struct ResolvedRecipe {
 impl ResolvedRecipe {
     /// Reads the model's configuration and finds the data files. Reads no large files.
     pub(crate) fn new(disk: &RecipeOnDisk, recipe: Recipe) -> Result<Self, Failure> {
-        let model = disk.resolve(&recipe.model);
-        let spec = fleetune_model::spec_of(&model).map_err(|error| {
+        let model = disk.source(&recipe.model);
+        let spec = fleetune_model::spec_of(&model.path).map_err(|error| {
             Failure::from(error).hint("`model_name_or_path` is relative to the recipe's folder")
         })?;
         let recipe = recipe.fit_model(&spec)?;
         fleetune_train::unsupported::refuse(&recipe)?;
-        let data = data::files(disk, &recipe.data)?;
+        let data = disk.data.files(&recipe, disk.resumes)?;
         let init_adapter = recipe.init_adapter.as_ref().map(|path| disk.resolve(path));
         let template = recipe.data.chat_template_path.as_ref().map(|path| disk.resolve(path));
         Ok(Self { recipe, model, data, init_adapter, spec, template })
@@ -93,7 +93,7 @@ impl ResolvedRecipe {
         }
         Ok(TrainOrder {
             recipe,
-            model: self.model.clone(),
+            model: self.model.path.clone(),
             data: self.data.clone(),
             init_adapter: self.init_adapter.clone(),
             out,
@@ -107,22 +107,16 @@ impl ResolvedRecipe {
 
     /// Returns every file that the run reads, in reading order.
     pub(crate) fn inputs(&self) -> Result<Vec<InputFile>, Failure> {
-        let mut inputs = Vec::new();
-        for path in fleetune_model::files_of(&self.model)? {
-            // The recipe's template replaces all templates of the model.
-            if self.template.is_none() || path.extension().is_none_or(|end| end != "jinja") {
-                let name = path.strip_prefix(&self.model).ok().and_then(Path::to_str);
-                let name = name.filter(|name| !name.is_empty()).map(str::to_owned);
-                inputs.push(InputFile::new(InputRole::Model, path, name)?);
-            }
-        }
+        let mut inputs = InputFile::of_model(&self.model)?;
         if let Some(template) = &self.template {
-            if self.model.is_file() {
+            // The recipe's template replaces all templates of the model.
+            inputs.retain(|file| file.path.extension().is_none_or(|end| end != "jinja"));
+            if self.model.path.is_file() {
                 return Err(Failure::new(
                     "input",
                     format!(
                         "`chat_template_path` cannot be uploaded with {}, which is one GGUF file",
-                        self.model.display()
+                        self.model.path.display()
                     ),
                 )
                 .hint("train it here with `fleetune train`, or submit a model folder"));

@@ -23,7 +23,7 @@ use crate::compat::{EstimateOptions, OldRuntime, RUNTIME_WARNING};
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::hub::ModelFiles;
 use crate::output::EstimateReport;
-use crate::recipe::{RecipeOnDisk, path_of};
+use crate::recipe::{RecipeOnDisk, named_path};
 
 /// Estimates the GPU memory that a recipe or a model needs, and lists the parts. Shows which GPUs
 /// it fits on, and the largest micro-batch and row length on each.
@@ -135,8 +135,7 @@ impl Estimate {
             per_device_train_batch_size: Some(1),
             ..RecipeFile::default()
         };
-        let path = path_of(context, Path::new(""), name, ModelFiles::Configuration);
-        let path = block_on_to_the_end(path)?;
+        let path = named_path(context, Path::new(""), name.as_ref(), ModelFiles::Configuration)?;
         Ok((RecipeOnDisk::in_memory(file), Model::read(name, &path)?))
     }
 

@@ -18,7 +18,7 @@ use crate::commands::sweep;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::Output;
-use crate::recipe::{InputFile, RecipeOnDisk, ResolvedRecipe, upload};
+use crate::recipe::{InputFile, ModelSource, RecipeOnDisk, ResolvedRecipe, upload};
 
 /// Default limit of a generated answer, in tokens.
 const MAX_NEW_TOKENS: u32 = 64;
@@ -44,8 +44,8 @@ enum PlannedWork {
 /// Base model of a stage.
 #[derive(Clone)]
 struct Base {
-    /// Local model with the configuration.
-    path: PathBuf,
+    /// Its local path has at least the configuration.
+    model: ModelSource,
     spec: ModelSpec,
     /// Stage whose result it is; `None` if its files are uploaded.
     stage: Option<u32>,
@@ -155,11 +155,11 @@ async fn plan_recipe(
             disk.file.init_adapter = None;
         } else {
             let base = &planned[index as usize].base;
-            disk.file.model_name_or_path = Some(absolute(&base.path));
+            disk.file.model_name_or_path = Some(absolute(&base.model.path));
             model = Some(index);
         }
     }
-    disk.fetch(context, ModelFiles::All).await?;
+    disk.fetch(context, ModelFiles::ListedWeights).await?;
     let is_sweep = stage.sweep.is_some();
     let refused_sweep =
         |error: fleetune_scheduler::sweep::SweepError| refused(format!("stage `{name}`: {error}"));
@@ -170,8 +170,7 @@ async fn plan_recipe(
     let recipe = if is_sweep { disk.file.for_trials().try_into()? } else { disk.recipe()? };
     let makes_adapter = recipe.method.makes_adapter();
     let resolved = ResolvedRecipe::new(&disk, recipe)?;
-    let path = std::path::absolute(&resolved.model).unwrap_or_else(|_| resolved.model.clone());
-    let own = Base { path, spec: resolved.spec.clone(), stage: model };
+    let own = Base { model: resolved.model.clone(), spec: resolved.spec.clone(), stage: model };
     let work = if is_sweep {
         PlannedWork::Sweep(Box::new(disk), written)
     } else {
@@ -286,11 +285,13 @@ impl PlannedStage {
                 (Work::Train { recipe: Box::new(recipe) }, inputs)
             }
             PlannedWork::Merge => {
-                let inputs = upload(client, &own(self.base.files()?), sent, output).await?;
+                let inputs =
+                    upload(client, &own(InputFile::of_model(&self.base.model)?), sent, output)
+                        .await?;
                 (Work::Merge(MergeSpec { adapter_of: None }), inputs)
             }
             PlannedWork::Eval { rows, spec } => {
-                let mut files = own(self.base.files()?);
+                let mut files = own(InputFile::of_model(&self.base.model)?);
                 files.push(InputFile::new(InputRole::Data, rows.clone(), None)?);
                 let inputs = upload(client, &files, sent, output).await?;
                 (Work::Eval(*spec), inputs)
@@ -315,17 +316,5 @@ impl PlannedStage {
             inputs,
             model: self.base.spec.clone(),
         }
-    }
-}
-
-impl Base {
-    /// Returns the files of the model.
-    fn files(&self) -> Result<Vec<InputFile>, Failure> {
-        let file = |path: PathBuf| {
-            let name = path.strip_prefix(&self.path).ok().and_then(Path::to_str);
-            let name = name.filter(|name| !name.is_empty()).map(str::to_owned);
-            InputFile::new(InputRole::Model, path, name)
-        };
-        fleetune_model::files_of(&self.path)?.into_iter().map(file).collect()
     }
 }

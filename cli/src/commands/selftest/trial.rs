@@ -84,7 +84,7 @@ impl Trial {
 
     /// Returns the tokens per second that the launches of a forward and backward pass amount to.
     fn predict(&self, gpu: &Arc<Gpu>) -> Result<f64, Failure> {
-        let mut model = Model::random_as(&self.planned.model, 0, Quantization::Bfloat16)?;
+        let mut model = Model::random_as(&self.planned.model.path, 0, Quantization::Bfloat16)?;
         model.train_full_bf16()?;
         model.move_to_device(Arc::new(Cuda::new(gpu.clone(), DType::BF16)))?;
         let row = Row { input_ids: vec![1; self.tokens], labels: vec![1; self.tokens] };

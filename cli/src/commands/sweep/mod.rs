@@ -122,7 +122,7 @@ impl Sweep {
                     disk.file.sweep = Some(sweep);
                     notes.iter().for_each(|note| output.note(note));
                 }
-                disk.fetch(context, ModelFiles::All).await?;
+                disk.fetch(context, ModelFiles::ListedWeights).await?;
                 prepare_recipe(&mut disk.file, output).map_err(refused)?;
                 let planned = plan(&disk)?;
                 if let Some((_, first)) = planned.first().filter(|_| !skip_check) {
@@ -220,12 +220,13 @@ pub(super) fn plan(disk: &RecipeOnDisk) -> Result<Vec<(Trial, ResolvedRecipe)>, 
 }
 
 /// Keys whose values decide which files a trial reads.
-const FILE_KEYS: [&str; 7] = [
+const FILE_KEYS: [&str; 8] = [
     "chat_template_path",
     "dataset_config",
     "dataset_name",
     "dataset_split",
     "eval_dataset",
+    "eval_dataset_split",
     "init_adapter",
     "model_name_or_path",
 ];

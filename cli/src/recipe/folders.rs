@@ -1,0 +1,33 @@
+//! Folders of the user that paths of recipes and caches lie in.
+
+use std::path::{Path, PathBuf};
+
+use crate::Failure;
+
+fn folder(variable: &str) -> Option<PathBuf> {
+    std::env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from)
+}
+
+/// Returns a folder for files that can be made or downloaded again, in `fleetune` below
+/// `XDG_CACHE_HOME` or `~/.cache`.
+pub(super) fn cache_folder(name: &str) -> Result<PathBuf, Failure> {
+    let base = folder("XDG_CACHE_HOME").or_else(|| Some(folder("HOME")?.join(".cache")));
+    base.map(|base| base.join("fleetune").join(name)).ok_or_else(|| {
+        Failure::new("io", "neither XDG_CACHE_HOME nor HOME is set").hint("set XDG_CACHE_HOME")
+    })
+}
+
+/// Returns the path of a name that is relative to `base`, absolute, or begins with `~/`.
+pub(super) fn path_in(base: &Path, name: &str) -> PathBuf {
+    match name.strip_prefix("~/").zip(folder("HOME")) {
+        Some((rest, home)) => home.join(rest),
+        None => base.join(name),
+    }
+}
+
+/// Returns whether there is an entry at `path`. One that cannot be examined counts, so that its
+/// error is reported and no download takes its place.
+pub(super) fn is_there(path: &Path) -> bool {
+    use std::io::ErrorKind::{NotADirectory, NotFound};
+    !path.symlink_metadata().is_err_and(|error| matches!(error.kind(), NotFound | NotADirectory))
+}

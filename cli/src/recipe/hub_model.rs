@@ -1,0 +1,162 @@
+//! Models of the hub for a command: downloaded here, or left for the coordinator to download.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use fleetune_hub::{HubModel, ModelFiles, Name, RemoteFile};
+use fleetune_proto::client::HubFileState;
+use fleetune_proto::{Client, v1};
+use fleetune_shared::{BlobHash, ModelSpec};
+
+use super::folders::cache_folder;
+use crate::Failure;
+use crate::context::Context;
+use crate::hub::with_hub;
+use crate::output::{Output, Progress, sanitize_line};
+
+/// Longest pause between two questions about a download of the coordinator.
+const POLL_MAX: Duration = Duration::from_millis(500);
+
+/// A model on this machine, and its weights if only the coordinator downloads them.
+#[derive(Clone, Debug)]
+pub(crate) struct ModelSource {
+    pub(crate) path: PathBuf,
+    pub(crate) weights: Vec<RemoteFile>,
+}
+
+impl From<PathBuf> for ModelSource {
+    fn from(path: PathBuf) -> Self {
+        Self { path, weights: Vec::new() }
+    }
+}
+
+/// Downloads `files` of a model. With [`ModelFiles::ListedWeights`], it downloads the weights only
+/// if the coordinator cannot.
+pub(super) async fn download(
+    context: &Context,
+    name: &Name,
+    files: ModelFiles,
+) -> Result<ModelSource, Failure> {
+    let output = &context.output;
+    // A model that cannot be trained is refused before its weights are downloaded.
+    let accept =
+        |text: &str| ModelSpec::from_hf_config(text).map(drop).map_err(|it| it.to_string());
+    let get = |files| with_hub(output, |hub, shown| hub.model(name, files, &accept, shown));
+    let model = get(files)?;
+    let Some(largest) = model.weights.iter().max_by_key(|file| file.bytes) else {
+        let is_glance = matches!(files, ModelFiles::Configuration | ModelFiles::Tokenizer);
+        let is_torn =
+            is_glance && model.path.is_dir() && fleetune_model::has_weights(&model.path).is_err();
+        let path = if is_torn { without_weights(&model)? } else { model.path };
+        return Ok(path.into());
+    };
+    // A coordinator that cannot be asked is reported by the command, after the recipe's own errors.
+    let state = match context.client() {
+        Ok(client) => client.check_hub(request(largest)).await.ok(),
+        Err(_) => None,
+    };
+    match state {
+        Some(HubFileState::Coming { .. } | HubFileState::Stored(_)) => {
+            let (repo, commit) = (&name.repo, &model.commit);
+            output.note(&format!(
+                "{repo}: the coordinator gets the weights of commit {commit} from its hub"
+            ));
+            return Ok(ModelSource { path: without_weights(&model)?, weights: model.weights });
+        }
+        Some(HubFileState::Refused(why)) => note_detour(output, &why),
+        Some(HubFileState::NoHub) | None => {}
+    }
+    Ok(get(ModelFiles::All)?.path.into())
+}
+
+fn note_detour(output: &Output, why: &str) {
+    let why = sanitize_line(why);
+    output.note(&format!(
+        "the coordinator cannot download the weights, so they go through this machine ({why})"
+    ));
+}
+
+/// Returns a folder with links to the downloaded files alone. The snapshot can have an index of
+/// another program without its shards, which is no valid model.
+fn without_weights(model: &HubModel) -> Result<PathBuf, Failure> {
+    let snapshot =
+        std::path::absolute(&model.path).map_err(|error| Failure::io(&model.path, &error))?;
+    let hash = blake3::hash(format!("{snapshot:?} {:?}", model.present).as_bytes()).to_hex();
+    let folder = cache_folder("without-weights")?.join(&hash[..32]);
+    for name in &model.present {
+        let link = folder.join(name);
+        let created = std::fs::create_dir_all(link.parent().unwrap_or(&folder))
+            .and_then(|()| std::os::unix::fs::symlink(snapshot.join(name), &link));
+        match created {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+                return Err(Failure::io(&link, &error));
+            }
+            _ => {}
+        }
+    }
+    Ok(folder)
+}
+
+/// Refuses a folder of the hub's cache whose weights were never downloaded, because a folder
+/// without weights is trained from random ones.
+pub(super) fn require_weights_of_snapshot(path: &Path) -> Result<(), Failure> {
+    let name = |levels| Some(path.ancestors().nth(levels)?.file_name()?.to_str()?.to_owned());
+    let repository =
+        name(2).and_then(|name| Some(name.strip_prefix("models--")?.replacen("--", "/", 1)));
+    match repository.filter(|_| name(1).as_deref() == Some("snapshots")) {
+        Some(repository) if !fleetune_model::has_weights(path)? => {
+            Err(Failure::new("hub", format!("{}: its weights are not downloaded", path.display()))
+                .hint(format!("name the model as {repository}, which downloads them")))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn request(file: &RemoteFile) -> v1::HubRequest {
+    v1::HubRequest {
+        repository: file.repo.to_string(),
+        commit: file.commit.clone(),
+        file: file.name.clone(),
+        bytes: file.bytes,
+        digest: file.digest.as_str().to_owned(),
+        upload: String::new(),
+    }
+}
+
+/// Where a file of the hub is after [`deliver`].
+pub(super) enum Delivered {
+    Coordinator(BlobHash),
+    /// The coordinator could not download it, so it must be uploaded.
+    Here(PathBuf),
+}
+
+/// Waits until the coordinator has downloaded a file, or else downloads it to this machine.
+pub(super) async fn deliver(
+    client: &Client,
+    file: &RemoteFile,
+    output: &Output,
+) -> Result<Delivered, Failure> {
+    let title = sanitize_line(&format!("the coordinator downloads {}", file.name));
+    let (mut progress, mut pause) = (None, Duration::from_millis(20));
+    let state = loop {
+        match client.fetch_from_hub(request(file)).await {
+            Ok(HubFileState::Coming { bytes_done }) => {
+                progress
+                    .get_or_insert_with(|| Progress::bytes(output, &title))
+                    .at(bytes_done, file.bytes, "");
+                tokio::time::sleep(pause).await;
+                pause = POLL_MAX.min(pause * 2);
+            }
+            state => break state,
+        }
+    };
+    progress.iter().for_each(Progress::clear);
+    match state {
+        Ok(HubFileState::Stored(blob)) => return Ok(Delivered::Coordinator(blob)),
+        Ok(HubFileState::Refused(why)) => note_detour(output, &why),
+        Ok(_) => note_detour(output, "it has no hub any more"),
+        Err(error) => return Err(error.into()),
+    }
+    with_hub(output, |hub, shown| hub.file(file, shown)).map(Delivered::Here)
+}
