@@ -77,7 +77,7 @@ fn run(
                 outbox.push(receiver, *delivery, Instant::now());
             }
             Ok(Event::Attempted(receiver, sent)) => {
-                let retry = sent.as_ref().is_err_and(|error| !error.is_permanent);
+                let retry = sent.as_ref().err().and_then(|error| error.retry);
                 let Some(ended) = outbox.end(&receiver, retry, Instant::now()) else { continue };
                 record(records, &ended.record);
                 if let Err(SendError { why, .. }) = sent {

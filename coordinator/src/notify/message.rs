@@ -3,14 +3,21 @@
 use fleetune_shared::view::{JobPhase, JobView};
 use fleetune_shared::{SweepPhase, SweepView};
 use serde::Serialize;
+use serde_json::{Value, json};
+
+/// Maximum size of a sentence. Discord refuses more than 2,000 characters, and ntfy turns more than
+/// 4,096 bytes into an attachment.
+const TEXT_BYTES_MAX: usize = 2_000;
 
 /// Body of a notification, as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Message {
     /// Sentence for people, under the name that Slack and Mattermost expect.
-    pub(super) text: String,
-    /// The same sentence for Discord.
-    content: String,
+    text: String,
+    /// The same sentence for Discord and ntfy.
+    pub(super) content: String,
+    /// Tells Discord that `content` calls nobody.
+    allowed_mentions: Value,
     /// `job` or `sweep`.
     kind: &'static str,
     /// Number of the job or name of the sweep.
@@ -26,10 +33,32 @@ fn message(
     name: &str,
     user: &str,
     phase: &str,
-    text: String,
+    mut content: String,
 ) -> Message {
     let (name, user, phase) = (name.to_owned(), user.to_owned(), phase.to_owned());
-    Message { content: text.clone(), text, kind, id, name, user, phase }
+    if content.len() > TEXT_BYTES_MAX {
+        let fits = |end: &usize| content.is_char_boundary(*end);
+        let end = (0..=TEXT_BYTES_MAX - '…'.len_utf8()).rfind(fits).unwrap_or(0);
+        content.replace_range(end.., "…");
+    }
+    let (text, allowed_mentions) = (without_mentions(&content), json!({"parse": []}));
+    Message { text, content, allowed_mentions, kind, id, name, user, phase }
+}
+
+/// Keeps names and errors from calling people, as `<!channel>` does in Slack and `@all` in
+/// Mattermost.
+fn without_mentions(text: &str) -> String {
+    let text = text.replace("<!", "&lt;!").replace("<@", "&lt;@");
+    let mut quiet = String::new();
+    for letter in text.chars() {
+        let begins_word = !quiet.ends_with(char::is_alphanumeric);
+        quiet.push(letter);
+        if letter == '@' && begins_word {
+            // A space without width.
+            quiet.push('\u{200b}');
+        }
+    }
+    quiet
 }
 
 pub(super) fn about_job(job: &JobView) -> Message {
@@ -53,7 +82,8 @@ pub(super) fn about_job(job: &JobView) -> Message {
 pub(super) fn about_sweep(sweep: &SweepView) -> Message {
     let best = sweep.best().and_then(|best| {
         let value = best.results.last()?.value?;
-        let values = best.values.iter().map(|(key, value)| format!("{key} {value}"));
+        let values = best.values.iter().filter(|(key, _)| *key != "notify");
+        let values = values.map(|(key, value)| format!("{key} {value}"));
         let values = values.collect::<Vec<_>>().join(", ");
         Some(format!(": best {} {value:.4} with {values}", sweep.metric))
     });
@@ -62,4 +92,29 @@ pub(super) fn about_sweep(sweep: &SweepView) -> Message {
     let best = best.unwrap_or_else(|| ": no trial is complete".into());
     let text = format!("sweep {name} {verb} {phase}{best}");
     message("sweep", name.clone(), name, &sweep.user, phase, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn saying(text: &str) -> Value {
+        json!(message("job", "1".into(), "a", "ada", "failed", text.into()))
+    }
+
+    #[test]
+    fn a_message_calls_nobody() {
+        let text = "@everyone <!channel> <@U1> org/model@main 1 < 2";
+        let sent = saying(text);
+        assert_eq!(sent["content"], text);
+        assert_eq!(sent["allowed_mentions"], json!({"parse": []}));
+        let quiet = "@\u{200b}everyone &lt;!channel> &lt;@\u{200b}U1> org/model@main 1 < 2";
+        assert_eq!(sent["text"], quiet);
+    }
+
+    #[test]
+    fn a_long_text_is_cut_between_letters() {
+        assert_eq!(saying(&"ü".repeat(1_000))["content"], "ü".repeat(1_000));
+        assert_eq!(saying(&"ü".repeat(1_001))["content"], "ü".repeat(998) + "…");
+    }
 }

@@ -7,6 +7,9 @@ use std::time::{Duration, Instant};
 const RETRY_DELAYS: [Duration; 3] =
     [Duration::from_secs(2), Duration::from_secs(15), Duration::from_secs(60)];
 
+/// Longest pause that a receiver can ask for.
+const PAUSE_MAX: Duration = Duration::from_secs(3_600);
+
 /// Maximum number of attempts at the same time. Each takes a thread.
 const ATTEMPTS_MAX: usize = 64;
 /// The same for the receivers of one user, so that their silent ones leave threads for others.
@@ -61,14 +64,21 @@ impl<T: Clone> Outbox<T> {
         Some((receiver, queue.items.front()?.clone()))
     }
 
-    /// Ends an attempt. Returns its item unless it will be tried again.
-    pub(super) fn end(&mut self, receiver: &Receiver, retry: bool, now: Instant) -> Option<T> {
+    /// Ends an attempt. `retry` is the pause that the receiver asks for, if another attempt can
+    /// succeed. Returns the item unless it will be tried again.
+    pub(super) fn end(
+        &mut self,
+        receiver: &Receiver,
+        retry: Option<Duration>,
+        now: Instant,
+    ) -> Option<T> {
         let queue = self.0.get_mut(receiver)?;
-        if let Some(delay) = RETRY_DELAYS.get(queue.failures).filter(|_| retry) {
-            (queue.failures, queue.due) = (queue.failures + 1, Some(now + *delay));
+        let asked = retry.unwrap_or_default().min(PAUSE_MAX);
+        if let Some(delay) = RETRY_DELAYS.get(queue.failures).filter(|_| retry.is_some()) {
+            (queue.failures, queue.due) = (queue.failures + 1, Some(now + asked.max(*delay)));
             return None;
         }
-        (queue.failures, queue.due) = (0, Some(now));
+        (queue.failures, queue.due) = (0, Some(now + asked));
         let item = queue.items.pop_front();
         if queue.items.is_empty() {
             self.0.remove(receiver);
@@ -95,13 +105,13 @@ mod tests {
             assert_eq!(outbox.begin(now).unwrap().1, "first");
             outbox.push(good.clone(), "other", now);
             assert_eq!(outbox.begin(now).unwrap().1, "other");
-            assert_eq!(outbox.end(&good, false, now), Some("other"));
-            assert_eq!(outbox.end(&dead, true, now), None);
+            assert_eq!(outbox.end(&good, None, now), Some("other"));
+            assert_eq!(outbox.end(&dead, Some(Duration::ZERO), now), None);
             assert_eq!(outbox.begin(now), None);
             now += delay;
         }
         assert_eq!(outbox.begin(now).unwrap().1, "first");
-        assert_eq!(outbox.end(&dead, true, now), Some("first"));
+        assert_eq!(outbox.end(&dead, Some(Duration::ZERO), now), Some("first"));
         assert_eq!(outbox.begin(now).unwrap().1, "second");
     }
 
@@ -113,5 +123,17 @@ mod tests {
             std::iter::from_fn(|| outbox.begin(now)).count()
         });
         assert_eq!(begun.collect::<Vec<_>>(), [8, 8, 8, 8, 8, 8, 8, 8, 0, 0]);
+    }
+
+    #[test]
+    fn a_receiver_gets_the_pause_that_it_asks_for() {
+        let (busy, now, seconds) = (receiver(0, 0), Instant::now(), Duration::from_secs);
+        for (asked, expected) in [(1, seconds(2)), (10, seconds(10)), (u64::MAX, PAUSE_MAX)] {
+            let mut outbox = Outbox::new();
+            outbox.push(busy.clone(), (), now);
+            outbox.begin(now).unwrap();
+            assert_eq!(outbox.end(&busy, Some(seconds(asked)), now), None);
+            assert_eq!(outbox.next_due(), Some((now + expected, &busy)));
+        }
     }
 }

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use fleetune_shared::NotifyTarget;
+use jiff::Timestamp;
 use ureq::tls::{RootCerts, TlsConfig};
 
 use super::message::Message;
@@ -15,39 +16,38 @@ use super::message::Message;
 const TIME_MAX: Duration = Duration::from_secs(20);
 
 /// Failure of an attempt.
+#[derive(Debug, PartialEq, Eq)]
 pub(super) struct SendError {
     /// Reason for users. It has no part of the URL, which is the receiver's secret.
     pub(super) why: String,
-    /// Whether another attempt would fail too.
-    pub(super) is_permanent: bool,
+    /// Pause that the receiver asks for. `None` if another attempt would fail too.
+    pub(super) retry: Option<Duration>,
 }
 
 impl From<io::Error> for SendError {
     fn from(error: io::Error) -> Self {
-        Self { why: error.to_string(), is_permanent: false }
+        Self { why: error.to_string(), retry: Some(Duration::ZERO) }
     }
 }
 
 impl From<ureq::Error> for SendError {
     fn from(error: ureq::Error) -> Self {
-        use ureq::Error::{HostNotFound, Io, StatusCode, Timeout};
-        let is_permanent =
-            matches!(error, StatusCode(400..500)) && !matches!(error, StatusCode(408 | 429));
+        use ureq::Error::{HostNotFound, Io, Timeout};
         let why = match error {
-            StatusCode(status) => format!("HTTP status {status}"),
             Timeout(_) => "no answer in time".into(),
             HostNotFound => "unknown host".into(),
             Io(error) => format!("no connection ({})", error.kind()),
             _ => "invalid URL, certificate or answer".into(),
         };
-        Self { why, is_permanent }
+        Self { why, retry: Some(Duration::ZERO) }
     }
 }
 
 pub(super) fn http_agent() -> ureq::Agent {
     let tls = TlsConfig::builder().root_certs(RootCerts::PlatformVerifier).build();
     let config = ureq::Agent::config_builder().timeout_global(Some(TIME_MAX)).tls_config(tls);
-    config.build().new_agent()
+    // A redirect would turn the POST into a GET without the message.
+    config.max_redirects(0).http_status_as_error(false).build().new_agent()
 }
 
 pub(super) fn send(
@@ -56,14 +56,37 @@ pub(super) fn send(
     message: &Message,
 ) -> Result<(), SendError> {
     let json = serde_json::to_vec(message).map_err(io::Error::from)?;
-    match target {
+    let answer = match target {
         NotifyTarget::Webhook(url) => {
-            agent.post(url).header("content-type", "application/json").send(&json)?;
+            agent.post(url).header("content-type", "application/json").send(&json)?
         }
-        NotifyTarget::Ntfy(url) => _ = agent.post(url).send(&message.text)?,
-        NotifyTarget::Program(path) => run(path, &json)?,
+        NotifyTarget::Ntfy(url) => agent.post(url).send(&message.content)?,
+        NotifyTarget::Program(path) => return Ok(run(path, &json)?),
+    };
+    let retry_after = answer.headers().get("retry-after").and_then(|value| value.to_str().ok());
+    outcome(answer.status().as_u16(), retry_after, Timestamp::now())
+}
+
+/// Interprets the answer of a receiver.
+fn outcome(status: u16, retry_after: Option<&str>, now: Timestamp) -> Result<(), SendError> {
+    let (advice, retry) = match status {
+        200..300 => return Ok(()),
+        300..400 => (", a redirect; name the URL that it leads to", None),
+        408 | 429 | 500.. => {
+            ("", Some(retry_after.and_then(|text| pause(text, now)).unwrap_or_default()))
+        }
+        _ => ("", None),
+    };
+    Err(SendError { why: format!("HTTP status {status}{advice}"), retry })
+}
+
+/// Reads `Retry-After`: seconds, which Discord gives with decimals, or a date.
+fn pause(text: &str, now: Timestamp) -> Option<Duration> {
+    if let Ok(seconds) = text.trim().parse() {
+        return Duration::try_from_secs_f64(seconds).ok();
     }
-    Ok(())
+    let until = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?;
+    until.duration_since(now).try_into().ok()
 }
 
 /// Runs a program with `input` as its stdin.
@@ -88,6 +111,31 @@ fn run(path: &Path, input: &[u8]) -> io::Result<()> {
                 return Err(io::Error::from(io::ErrorKind::TimedOut));
             }
             None => thread::sleep(Duration::from_millis(50)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_passing_faults_are_tried_again() {
+        let now = "2026-03-02T10:00:00Z".parse().unwrap();
+        assert_eq!(outcome(204, None, now), Ok(()));
+        for (status, retry_after, expected_ms) in [
+            (301, None, None),
+            (404, Some("10"), None),
+            (408, None, Some(0)),
+            (429, Some("10"), Some(10_000)),
+            (429, Some("0.5"), Some(500)),
+            (429, Some("-1"), Some(0)),
+            (429, Some("soon"), Some(0)),
+            (503, Some("Mon, 02 Mar 2026 10:00:30 GMT"), Some(30_000)),
+            (503, Some("Mon, 02 Mar 2026 09:00:00 GMT"), Some(0)),
+        ] {
+            let retry = outcome(status, retry_after, now).unwrap_err().retry;
+            assert_eq!(retry, expected_ms.map(Duration::from_millis), "{status} {retry_after:?}");
         }
     }
 }
