@@ -204,11 +204,6 @@ fn own_name() -> AgentName {
 }
 
 impl Agent {
-    /// Returns whether the command runs an agent.
-    pub(crate) fn is_service(&self) -> bool {
-        self.other.is_none()
-    }
-
     /// Returns the name given with `--name`.
     pub(crate) fn name(&self) -> Option<&AgentName> {
         self.gpu.name.as_ref()

@@ -57,8 +57,9 @@ pub(crate) struct CoordinatorArgs {
     pub(crate) keep_results: Option<Duration>,
     /// Tell about every job and sweep that ends: URL of a webhook (Slack, Mattermost, Discord), topic
     /// of ntfy (ntfy:https://…), or path of a program that gets JSON on stdin; may be given several
-    /// times
-    #[arg(long, value_name = "TARGET")]
+    /// times, or in the variable with one on each line
+    #[arg(long, value_name = "TARGET", env = "FLEETUNE_NOTIFY")]
+    #[arg(hide_env_values = true, value_delimiter = '\n')]
     notify: Vec<NotifyTarget>,
     /// Download the weights of hub models from this address, such as https://huggingface.co [default:
     /// users upload them]

@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use fleetune_agent::{GpuChoice, VISIBLE_DEVICES};
 
 use super::agent::Agent;
@@ -16,12 +16,16 @@ use crate::context::Context;
 use crate::failure::REFUSED;
 
 const UNITS: &str = "/etc/systemd/system";
-/// Folder of files with join tokens, which only root can read.
+/// Folder of files with join tokens and URLs of receivers, which only root can read.
 const SECRETS: &str = "/etc/fleetune";
 /// Device that every CUDA program opens.
 const GPU_CONTROL: &str = "/dev/nvidiactl";
-/// Variable from which `fleetune agent` reads its join token.
-const JOIN_TOKEN: &str = "FLEETUNE_JOIN_TOKEN";
+/// Options with secrets, each with the variable that replaces it. Every user can read unit files
+/// and command lines.
+const SECRET_OPTIONS: [(&str, &str); 2] =
+    [("--token", "FLEETUNE_JOIN_TOKEN"), ("--notify", "FLEETUNE_NOTIFY")];
+/// Option of a coordinator that names a private file, which the service's user could not read.
+const HUB_TOKEN_FILE: &str = "--hub-token-file";
 
 /// Runs a coordinator or agents as systemd services, which start with the machine.
 #[derive(Debug, Subcommand)]
@@ -75,7 +79,10 @@ struct Unit {
     /// Folder below `/var/lib`.
     state: String,
     command: Vec<String>,
-    join_token: Option<String>,
+    /// Content of the file with secret variables; empty if there are none.
+    secrets: String,
+    /// File that systemd reads for the service.
+    hub_token_file: Option<PathBuf>,
     /// Time to stop: an agent's trainers write checkpoints.
     stop_seconds: u32,
     part: Part,
@@ -94,7 +101,7 @@ impl Service {
                 }
                 systemctl(&["disable", "--now", &name])?;
                 fs::remove_file(&path).map_err(|error| refused(&path, &error))?;
-                let _ = fs::remove_file(secret_path(&name));
+                store_secrets(&secret_path(&name), "")?;
                 systemctl(&["daemon-reload"])?;
                 context
                     .output
@@ -129,14 +136,7 @@ impl Install {
             let hint = "copy it first: `sudo install fleetune /usr/local/bin/`";
             return Err(Failure::new("input", why).hint(hint));
         }
-        if let Some(token) = &unit.join_token {
-            let path = secret_path(&unit.name);
-            let line = format!("{JOIN_TOKEN}={token}\n");
-            let folder = fs::create_dir_all(SECRETS);
-            folder
-                .and_then(|()| write(&path, &line, 0o600))
-                .map_err(|error| refused(&path, &error))?;
-        }
+        store_secrets(&secret_path(&unit.name), &unit.secrets)?;
         let path = unit_path(&unit.name);
         write(&path, &text, 0o644).map_err(|error| refused(&path, &error))?;
         systemctl(&["daemon-reload"])?;
@@ -161,29 +161,53 @@ enum Options {
     Agent(Agent),
 }
 
+impl Options {
+    /// Parses the options after the word `coordinator` or `agent`.
+    fn of_service(word: &str, options: &[String]) -> Result<Self, Failure> {
+        let usage = |error: clap::Error| {
+            Failure::usage(error.to_string().trim().trim_start_matches("error: "))
+        };
+        let words = std::iter::once(word).chain(options.iter().map(String::as_str));
+        let matches = Self::command().try_get_matches_from(words).map_err(usage)?;
+        match matches.subcommand_matches(word).and_then(|part| part.subcommand_name()) {
+            Some(name) => {
+                Err(Failure::usage(&format!("expected options, not the subcommand `{name}`")))
+            }
+            None => Self::from_arg_matches(&matches).map_err(usage),
+        }
+    }
+}
+
 impl Unit {
-    fn new(part: Part, program: &Path, options: Vec<String>) -> Result<Self, Failure> {
+    fn new(part: Part, program: &Path, mut options: Vec<String>) -> Result<Self, Failure> {
         let word = match part {
             Part::Coordinator => "coordinator",
             Part::Agent => "agent",
         };
-        let words = std::iter::once(word.to_owned()).chain(options.iter().cloned());
-        let parsed = Options::try_parse_from(words).map_err(|error| {
-            let text = error.to_string();
-            Failure::usage(text.trim().trim_start_matches("error: "))
-        })?;
-        let (options, join_token) = without_token(options);
-        let agent = match &parsed {
-            Options::Agent(agent) if !agent.is_service() => {
-                return Err(Failure::usage("expected options of an agent, not a subcommand"));
-            }
+        let mut hub_token_file = None;
+        if part == Part::Coordinator
+            && let Some(path) = take_values(&mut options, HUB_TOKEN_FILE).pop()
+        {
+            let absolute = std::path::absolute(&path);
+            hub_token_file = Some(absolute.map_err(|error| Failure::io(path.as_ref(), &error))?);
+        }
+        let agent = match Options::of_service(word, &options)? {
             Options::Agent(agent) => agent.name().map(ToString::to_string),
             Options::Coordinator(_) => None,
         };
+        let secrets = take_secrets(&mut options);
         let name = unit_name(part, agent.as_deref());
         let state = format!("fleetune/{}", name.trim_start_matches("fleetune-"));
         let mut command = vec![program.display().to_string(), word.into()];
-        command.extend(["--data-dir".into(), format!("/var/lib/{state}")]);
+        let folder = format!("/var/lib/{state}");
+        let named = take_values(&mut options, "--data-dir");
+        if let Some(other) = named.iter().find(|named| Path::new(named) != Path::new(&folder)) {
+            let why = format!("--data-dir is {other}, but a service can write only to {folder}");
+            return Err(Failure::usage(&why).hint(format!(
+                "leave it out; for another disk, mount that at /var/lib/private/{state} first"
+            )));
+        }
+        command.extend(["--data-dir".into(), folder]);
         command.extend(options);
         Ok(Self {
             description: match part {
@@ -194,7 +218,8 @@ impl Unit {
             name,
             state,
             command,
-            join_token,
+            secrets,
+            hub_token_file,
             part,
         })
     }
@@ -203,11 +228,17 @@ impl Unit {
     /// and `visible` the value of [`VISIBLE_DEVICES`].
     fn text(&self, gpu_group: Option<u32>, visible: Option<&str>) -> String {
         let Self { name, description, state, stop_seconds, .. } = self;
-        let command = self.command.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ");
-        let secret = match &self.join_token {
-            Some(_) => format!("EnvironmentFile=-{}\n", secret_path(name).display()),
-            None => String::new(),
-        };
+        let mut command =
+            self.command.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ");
+        let mut secret = String::new();
+        if !self.secrets.is_empty() {
+            secret = format!("EnvironmentFile=-{}\n", secret_path(name).display());
+        }
+        if let Some(path) = &self.hub_token_file {
+            command += &format!(" {HUB_TOKEN_FILE} ${{CREDENTIALS_DIRECTORY}}/hub-token");
+            let path = path.display().to_string().replace('%', "%%");
+            secret += &format!("LoadCredential=hub-token:{path}\n");
+        }
         let gpu =
             if self.part == Part::Agent { gpu_access(gpu_group, visible) } else { String::new() };
         format!(
@@ -220,8 +251,8 @@ After=network-online.target
 {gpu}ExecStart={command}
 {secret}Restart=always
 RestartSec=3
-# The agent was refused. A restart would not help.
-RestartPreventExitStatus={REFUSED}
+# The options are wrong, or the agent was refused. A restart would not help.
+RestartPreventExitStatus=2 {REFUSED}
 # Only the service gets the signal. An agent's trainers write checkpoints before they end.
 KillMode=mixed
 TimeoutStopSec={stop_seconds}
@@ -280,20 +311,44 @@ fn gpu_group() -> Result<Option<u32>, Failure> {
     }
 }
 
-/// Separates the join token from the other options, because every user can read unit files.
-fn without_token(options: Vec<String>) -> (Vec<String>, Option<String>) {
-    let (mut rest, mut token) = (Vec::new(), None);
-    let mut options = options.into_iter();
-    while let Some(option) = options.next() {
-        if option == "--token" {
-            token = options.next();
-        } else if let Some(value) = option.strip_prefix("--token=") {
-            token = Some(value.to_owned());
-        } else {
-            rest.push(option);
+/// Removes each use of an option that has a value, and returns the values.
+fn take_values(options: &mut Vec<String>, name: &str) -> Vec<String> {
+    let mut values = Vec::new();
+    let mut words = std::mem::take(options).into_iter().peekable();
+    while let Some(word) = words.next() {
+        match word.strip_prefix(name) {
+            Some("") if words.peek().is_some() => values.extend(words.next()),
+            Some(rest) if rest.starts_with('=') => values.push(rest[1..].to_owned()),
+            _ => options.push(word),
         }
     }
-    (rest, token)
+    values
+}
+
+/// Removes the options with secrets, and returns them as an `EnvironmentFile` of systemd.
+fn take_secrets(options: &mut Vec<String>) -> String {
+    let assignment = |(option, variable): (&str, &str)| {
+        let values = take_values(options, option).join("\n");
+        let escape = |text: String, special: &&str| text.replace(special, &format!("\\{special}"));
+        let escaped = ["\\", "\"", "$", "`"].iter().fold(values, escape);
+        (!escaped.is_empty()).then(|| format!("{variable}=\"{escaped}\"\n"))
+    };
+    SECRET_OPTIONS.into_iter().filter_map(assignment).collect()
+}
+
+/// Replaces a file with one that only its owner can read. Removes it if there are no secrets.
+fn store_secrets(path: &Path, secrets: &str) -> Result<(), Failure> {
+    let store = || {
+        // An existing file would keep its permissions.
+        match fs::remove_file(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ if secrets.is_empty() => return Ok(()),
+            _ => {}
+        }
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        write(path, secrets, 0o600)
+    };
+    store().map_err(|error| refused(path, &error))
 }
 
 /// Quotes a word for `ExecStart`.
@@ -373,7 +428,7 @@ mod tests {
             "ExecStart=/usr/bin/fleetune agent --data-dir /var/lib/fleetune/agent-box-1 --join \
              gpu-box:7070 --gpu 1 --name box-1\nEnvironmentFile=-/etc/fleetune/fleetune-agent-box-1.env\n"
         ));
-        assert_eq!(unit.join_token, Some(token));
+        assert_eq!(unit.secrets, format!("FLEETUNE_JOIN_TOKEN=\"{token}\"\n"));
     }
 
     #[test]
@@ -395,6 +450,8 @@ mod tests {
             (Part::Coordinator, "--join gpu-box:7070"),
             (Part::Agent, "--vram ten"),
             (Part::Agent, "drain box"),
+            (Part::Coordinator, "gc"),
+            (Part::Coordinator, "--hub-token-file"),
         ] {
             assert!(unit(part, options).is_err(), "{options}");
         }
@@ -405,5 +462,45 @@ mod tests {
         assert_eq!(quoted("--label=night"), "--label=night");
         assert_eq!(quoted("RTX 3080"), "\"RTX 3080\"");
         assert_eq!(quoted("50%"), "50%%");
+    }
+
+    #[test]
+    fn receivers_are_in_no_unit_file() {
+        let options = "--notify https://a.example/$1 --keep-results 30d --notify=/bin/a\"b";
+        let unit = unit(Part::Coordinator, options).unwrap();
+        assert!(unit.text(None, None).contains(
+            "/coordinator --keep-results 30d\nEnvironmentFile=-/etc/fleetune/fleetune-coordinator.env\n"
+        ));
+        assert_eq!(unit.secrets, "FLEETUNE_NOTIFY=\"https://a.example/\\$1\n/bin/a\\\"b\"\n");
+    }
+
+    #[test]
+    fn secrets_replace_a_readable_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("a.env");
+        write(&path, "old", 0o644).unwrap();
+        store_secrets(&path, "new").unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
+        store_secrets(&path, "").unwrap();
+        assert!(!path.exists());
+    }
+
+    #[test]
+    fn systemd_reads_the_token_of_the_hub_for_the_service() {
+        let text = unit(Part::Coordinator, "--hub-token-file /root/t").unwrap().text(None, None);
+        let expected = " --hub-token-file ${CREDENTIALS_DIRECTORY}/hub-token\n\
+                        LoadCredential=hub-token:/root/t\n";
+        assert!(text.contains(expected), "{text}");
+    }
+
+    #[test]
+    fn only_the_folder_that_a_service_can_write_to_is_accepted() {
+        let own = unit(Part::Agent, "--data-dir=/var/lib/fleetune/agent/").unwrap();
+        assert_eq!(own, unit(Part::Agent, "").unwrap());
+        let Failure::Error(report) = unit(Part::Coordinator, "--data-dir /data").unwrap_err()
+        else {
+            panic!()
+        };
+        assert!(report.hint.unwrap().contains("/var/lib/private/fleetune/coordinator"));
     }
 }
