@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::time::Duration;
 
 use fleetune_tests::{Sandbox, demo_asset, webhook};
@@ -100,4 +101,74 @@ fn lost_message_is_logged_and_each_end_of_a_sweep_sends_one() {
         log.contains("not delivered").then_some(log)
     });
     assert!(log.contains("HTTP status 404") && !log.contains("/hook"), "{log}");
+}
+
+/// Returns the contents of all files below a folder.
+fn contents(path: &Path) -> String {
+    if path.is_file() {
+        return String::from_utf8_lossy(&fs::read(path).expect("a file")).into_owned();
+    }
+    fs::read_dir(path).expect("a folder").map(|it| contents(&it.expect("a file").path())).collect()
+}
+
+#[test]
+fn files_that_people_share_do_not_name_the_receiver() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("attic", "2GiB");
+    let (url, _messages) = webhook(204);
+    let recipe = serde_json::json!({
+        "model_name_or_path": demo_asset("model"), "dataset_name": demo_asset("data.jsonl"),
+        "max_steps": 2, "save_steps": 1, "max_length": 64, "notify": url,
+    });
+    let path = sandbox.folder().join("r.json");
+    fs::write(&path, recipe.to_string()).expect("a recipe");
+    assert_eq!(sandbox.wait_job(sandbox.submit(&path), LIMIT)["phase"], "succeeded");
+    for (command, expected) in [
+        ("train r.json --device cpu", "save_steps"),
+        ("job metrics 1 --format wandb", "save_steps"),
+        ("job metrics 1", "train/loss"),
+        ("adapters pull 1", "lora_alpha"),
+    ] {
+        let out = command.replace(' ', "-");
+        let args: Vec<&str> = command.split(' ').chain(["--out", &out]).collect();
+        assert!(sandbox.cli(&args).status.success(), "{command}");
+        let files = contents(&sandbox.folder().join(out));
+        assert!(files.contains(expected) && !files.contains(&url), "{command}");
+    }
+}
+
+#[test]
+fn running_job_has_a_label_that_prometheus_keeps_and_a_redirect_is_logged() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("attic", "2GiB");
+    let (url, _requests) = webhook(301);
+    let recipe = serde_json::json!({
+        "model_name_or_path": demo_asset("model"), "dataset_name": demo_asset("data.jsonl"),
+        "max_steps": 1_000_000, "max_length": 64, "notify": url,
+    });
+    let path = sandbox.folder().join("r.json");
+    fs::write(&path, recipe.to_string()).expect("a recipe");
+    assert_eq!(sandbox.submit(&path), 1);
+    let metrics = sandbox.wait_for("a step", LIMIT, |sandbox| {
+        Some(request(sandbox, "GET /metrics", "").1)
+            .filter(|it| it.contains("\nfleetune_job_steps{"))
+    });
+    assert!(metrics.contains("\nfleetune_job_steps{job=\"1\",job_id=\"1\","), "{metrics}");
+    sandbox.json(&["job", "cancel", "1"]).expect("a cancellation");
+    let log = sandbox.wait_for("the failure in the log", LIMIT, |sandbox| {
+        let log = String::from_utf8(sandbox.cli(&["job", "logs", "1"]).stdout).expect("text");
+        log.contains("not delivered").then_some(log)
+    });
+    assert!(log.contains("HTTP status 301, a redirect"), "{log}");
+}
+
+#[test]
+fn variable_of_a_service_has_one_receiver_on_each_line() {
+    let output = std::process::Command::new(PROGRAM)
+        .args(["coordinator", "--listen", "127.0.0.1:0", "--data-dir", "/dev/null/none"])
+        .env("FLEETUNE_NOTIFY", "/bin/first\nsecond")
+        .output()
+        .expect("the program runs");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(said.contains("`second`, expected a webhook"), "{said}");
 }

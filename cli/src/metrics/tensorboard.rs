@@ -38,8 +38,9 @@ struct Summary {
 struct Value {
     #[prost(string, tag = "1")]
     tag: String,
-    #[prost(float, tag = "2")]
-    simple_value: f32,
+    /// Member of a `oneof`, so a value of 0 has to be written too.
+    #[prost(float, optional, tag = "2")]
+    simple_value: Option<f32>,
 }
 
 /// Event file that is being written.
@@ -66,7 +67,8 @@ impl Events {
     pub(crate) fn append(&mut self, steps: &[Timed<'_>]) -> io::Result<()> {
         let known = steps.partition_point(|(_, metrics)| metrics.step <= self.step);
         for (at_ms, metrics) in &steps[known..] {
-            let value = |(tag, value): (String, f64)| Value { tag, simple_value: value as f32 };
+            let value =
+                |(tag, value): (String, f64)| Value { tag, simple_value: Some(value as f32) };
             self.write(&Event {
                 wall_time: *at_ms as f64 / 1e3,
                 step: metrics.step.cast_signed(),
@@ -104,5 +106,17 @@ mod tests {
         let frame = frame(&event.encode_to_vec());
         assert_eq!(frame[..8], 15u64.to_le_bytes());
         assert_eq!(frame[12..27], *b"\x1a\x0dbrain.Event:2");
+    }
+
+    #[test]
+    fn a_value_of_zero_is_written() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut steps = super::super::tests::steps(1);
+        steps[0].learning_rate = 0.0;
+        Events::create(folder.path(), 0).unwrap().append(&[(0, &steps[0])]).unwrap();
+        let file = fs::read(folder.path().join("events.out.tfevents.0.fleetune")).unwrap();
+        // The tag, then field 2 with four bytes.
+        let expected = b"train/learning_rate\x15\0\0\0\0";
+        assert!(file.windows(expected.len()).any(|bytes| bytes == expected));
     }
 }

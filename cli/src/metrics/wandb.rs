@@ -9,7 +9,7 @@ use crc::{CRC_32_ISO_HDLC, Crc};
 use fleetune_shared::view::{JobPhase, JobView};
 use jiff::Timestamp;
 use prost::{Message, Oneof};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::{Timed, scalars};
 
@@ -110,16 +110,36 @@ pub(crate) fn offline_run(
     let id = format!("job{}-{:x}", job.id, job.submitted_ms);
     let start = Timestamp::from_millisecond(start_ms.cast_signed()).unwrap_or_default();
     let path = folder.join(format!("offline-run-{}-{id}", start.strftime("%Y%m%d_%H%M%S")));
+    let records = records(job, &public_keys(&job.recipe_json)?, &id, start_ms, steps);
     fs::create_dir_all(path.join("files"))?;
-    fs::write(path.join(format!("run-{id}.wandb")), log(&records(job, &id, start_ms, steps)))?;
+    fs::write(path.join(format!("run-{id}.wandb")), log(&records))?;
     Ok(path)
 }
 
-fn records(job: &JobView, id: &str, start_ms: u64, steps: &[Timed<'_>]) -> Vec<Kind> {
+/// Returns the keys of a recipe without the URLs of `notify`, with which anybody can send messages.
+fn public_keys(recipe_json: &str) -> serde_json::Result<Map<String, Value>> {
+    // Merges and evaluations have no recipe.
+    if recipe_json.is_empty() {
+        return Ok(Map::new());
+    }
+    let mut recipe: Map<String, Value> = serde_json::from_str(recipe_json)?;
+    recipe.shift_remove("notify");
+    let swept = recipe.get_mut("sweep").and_then(|sweep| sweep.get_mut("parameters"));
+    if let Some(Value::Object(parameters)) = swept {
+        parameters.shift_remove("notify");
+    }
+    Ok(recipe)
+}
+
+fn records(
+    job: &JobView,
+    recipe: &Map<String, Value>,
+    id: &str,
+    start_ms: u64,
+    steps: &[Timed<'_>],
+) -> Vec<Kind> {
     let item =
         |key: &str, value: &Value| Item { key: key.to_owned(), value_json: value.to_string() };
-    let recipe: serde_json::Map<String, Value> =
-        serde_json::from_str(&job.recipe_json).unwrap_or_default();
     let config = recipe.iter().map(|(key, value)| item(key, value)).collect();
     let run = Run {
         run_id: id.to_owned(),
@@ -211,5 +231,12 @@ mod tests {
         assert_eq!(file[BLOCK + 6], 3, "middle");
         assert_eq!(file[2 * BLOCK + 6], 4, "last");
         assert_eq!(file.len(), 7 + 70_000 + 3 * HEADER);
+    }
+
+    #[test]
+    fn receivers_of_notifications_are_left_out() {
+        let recipe = r#"{"notify":"a","r":4,"sweep":{"parameters":{"notify":["b"],"seed":[1]}}}"#;
+        let public = Value::Object(public_keys(recipe).unwrap()).to_string();
+        assert_eq!(public, r#"{"r":4,"sweep":{"parameters":{"seed":[1]}}}"#);
     }
 }

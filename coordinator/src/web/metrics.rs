@@ -91,7 +91,9 @@ fn job_metrics(text: &mut String, jobs: &[JobSummary]) {
     let labels = |job: &JobSummary| {
         let agent = job.agent.as_ref().map(ToString::to_string).unwrap_or_default();
         vec![
+            // Prometheus has a label `job` of its own, and renames this one to `exported_job`.
             ("job", job.id.to_string()),
+            ("job_id", job.id.to_string()),
             ("name", job.name.clone()),
             ("user", job.user.clone()),
             ("agent", agent),

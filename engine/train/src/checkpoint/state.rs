@@ -66,7 +66,7 @@ pub struct State {
     /// starts with this evaluation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unevaluated: Option<StepMetrics>,
-    /// Recipe as the user wrote it.
+    /// Recipe as the user wrote it, without the secret URLs of `notify`: people share checkpoints.
     pub recipe: RecipeFile,
     /// Fingerprint of the base model.
     pub model: BlobHash,
@@ -91,6 +91,10 @@ impl State {
     /// Returns the state of a run before its first step.
     #[must_use]
     pub fn new(recipe: &RecipeFile, steps_total: u64, model: BlobHash, data: BlobHash) -> Self {
+        let mut recipe = RecipeFile { notify: None, ..recipe.clone() };
+        if let Some(sweep) = &mut recipe.sweep {
+            sweep.parameters.remove("notify");
+        }
         Self {
             format: FORMAT,
             engine: env!("CARGO_PKG_VERSION").into(),
@@ -100,7 +104,7 @@ impl State {
             totals: Totals::default(),
             best_metric: BestMetric::default(),
             unevaluated: None,
-            recipe: recipe.clone(),
+            recipe,
             model,
             data,
         }
