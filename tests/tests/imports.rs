@@ -2,7 +2,7 @@
 //! `fixtures/imports/README.md` says how the tools ran.
 
 use std::fs;
-use std::process::Command;
+use std::process::{Command, Output};
 
 use fleetune_tests::fixture;
 use serde_json::{Value, json};
@@ -36,11 +36,13 @@ fn runs() -> Vec<Run> {
     ]
 }
 
+fn run(args: &[&str]) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_fleetune-under-test"));
+    command.env("HF_HUB_OFFLINE", "1").args(args).output().expect("the program runs")
+}
+
 fn fleetune(args: &[&str]) {
-    let output = Command::new(env!("CARGO_BIN_EXE_fleetune-under-test"))
-        .args(args)
-        .output()
-        .expect("the program runs");
+    let output = run(args);
     assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -86,4 +88,50 @@ fn imported_configs_train_as_in_their_own_tool() {
         eprintln!("{config}: largest difference {largest:.1e}");
         assert!(largest < TOLERANCE, "{config}: {found:?}, expected {expected:?}");
     }
+}
+
+#[test]
+fn configs_of_torchtune_train_as_they_are() {
+    for (name, steps) in [("lora", 4..5), ("qlora", 3..4), ("dpo", 2..3), ("full", 2..9)] {
+        let out = tempfile::tempdir().expect("a folder");
+        let config = fixture("imports").join(format!("torchtune-{name}.yaml"));
+        let (config, folder) = (config.display().to_string(), out.path().display().to_string());
+        fleetune(&["train", &config, "--out", &folder, "--device", "cpu"]);
+        let log = fs::read_to_string(out.path().join("metrics.jsonl")).expect("metrics");
+        assert!(steps.contains(&log.lines().count()), "{name}: {log}");
+    }
+}
+
+#[test]
+fn no_recipe_is_written_that_would_not_start() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let at = |name: &str| folder.path().join(name).display().to_string();
+    fs::create_dir(at("experts")).expect("a folder");
+    fs::write(at("experts/config.json"), r#"{"model_type": "qwen3_moe"}"#).expect("a model");
+    let model = fixture("imports/model").display().to_string();
+    let write = |model: &str, keys: &str| {
+        let data = "datasets: [{path: rows.jsonl, type: chat_template}]";
+        let text = format!("base_model: {model}\nadapter: lora\n{data}\n{keys}");
+        fs::write(at("config.yaml"), text).expect("a config");
+    };
+    let import =
+        || run(&["import", &at("config.yaml"), "--out", &at("r.yaml"), "--allow-differences"]);
+    for (model, keys, cause) in [
+        ("experts", "", "qwen3_moe"),
+        (&model, "lora_r: 0", "`r` is 0"),
+        (&model, "lora_target_modules: [in_proj]", "in_proj"),
+        (&model, "lora_r: [", "not readable as YAML"),
+    ] {
+        write(model, keys);
+        let train = run(&["train", &at("config.yaml"), "--out", &at("out"), "--device", "cpu"]);
+        for output in [import(), train] {
+            let said = String::from_utf8_lossy(&output.stderr);
+            assert!(!output.status.success() && said.contains(cause), "{keys}: {said}");
+        }
+        assert!(!folder.path().join("r.yaml").exists());
+    }
+    write("elsewhere", "");
+    let output = import();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && said.contains("not checked whether the model"), "{said}");
 }

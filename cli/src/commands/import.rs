@@ -4,15 +4,19 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use fleetune_shared::ModelSpec;
+use fleetune_shared::recipe::read_values;
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::context::Context;
+use crate::context::{Context, block_on_to_the_end};
+use crate::hub::ModelFiles;
 use crate::import::{Expected, Imported, import, normalize_number};
 use crate::output::{Show, Style};
+use crate::recipe::path_of;
 
-/// Translates a config of Axolotl, LLaMA-Factory or TRL to a recipe, and says what has no
-/// counterpart. `train`, `submit` and `sweep` also accept such files directly.
+/// Translates a config of Axolotl, LLaMA-Factory, TRL or torchtune to a valid recipe, or says what
+/// has no counterpart. `train`, `submit` and `sweep` also accept such files directly.
 #[derive(Debug, Args)]
 pub(crate) struct Import {
     /// The config
@@ -30,19 +34,21 @@ impl Import {
         let io = |error| Failure::io(&self.config, &error);
         let text = fs::read_to_string(&self.config).map_err(io)?;
         let folder = self.config.parent().unwrap_or(Path::new(""));
-        let imported = import(&text, folder, Expected::Config)?.ok_or_else(|| {
-            let message =
-                format!("{}: has no key of Axolotl, LLaMA-Factory or TRL", self.config.display());
+        // A text that cannot be read is not one without keys of other tools.
+        read_values(&text)?;
+        let mut imported = import(&text, folder, Expected::Config)?.ok_or_else(|| {
+            let tools = "Axolotl, LLaMA-Factory, TRL or torchtune";
+            let message = format!("{}: has no key of {tools}", self.config.display());
             Failure::new("recipe", message).hint("is it a recipe of Fleetune already?")
         })?;
+        let checked = self.check(context, folder, &mut imported);
         imported.print_warnings(&context.output);
         if self.allow_differences {
             for key in &imported.refused {
                 context.output.note(&format!("warning: left out: {key}"));
             }
-        } else {
-            imported.require_all()?;
         }
+        checked?;
         let result = Translated(&imported);
         if let Some(out) = &self.out {
             let text = result.table(Style::PLAIN) + "\n";
@@ -50,6 +56,46 @@ impl Import {
         }
         context.output.show(&result)
     }
+
+    /// Returns an error if the recipe would give another result, or would not start.
+    fn check(
+        &self,
+        context: &Context,
+        folder: &Path,
+        imported: &mut Imported,
+    ) -> Result<(), Failure> {
+        if !self.allow_differences {
+            imported.require_all()?;
+        }
+        let invalid = |failure: Failure| {
+            failure.hint("that is a key of the recipe which this config becomes; change the config")
+        };
+        imported.validate(None).map_err(invalid)?;
+        let Some(model) = model_of(context, folder, imported)? else { return Ok(()) };
+        imported.limit_length(&model);
+        imported.validate(Some(&model)).map_err(invalid)
+    }
+}
+
+/// Reads the configuration of the recipe's model. Only warns if the model is out of reach, because a
+/// recipe may be meant for another machine.
+fn model_of(
+    context: &Context,
+    folder: &Path,
+    imported: &mut Imported,
+) -> Result<Option<ModelSpec>, Failure> {
+    let name = imported.recipe.model_name_or_path.clone().unwrap_or_default();
+    let why = match block_on_to_the_end(path_of(context, folder, &name, ModelFiles::Configuration))
+    {
+        Ok(path) => match fs::metadata(&path) {
+            Ok(_) => return Ok(Some(fleetune_model::spec_of(&path)?)),
+            Err(error) => format!("{}: {error}", path.display()),
+        },
+        Err(Failure::Error(report)) => report.message,
+        Err(other) => return Err(other),
+    };
+    imported.warnings.push(format!("it is not checked whether the model is supported: {why}"));
+    Ok(None)
 }
 
 struct Translated<'a>(&'a Imported);

@@ -1,16 +1,19 @@
-//! Reading of local data files while a config is translated: number of rows and columns.
+//! Reading of local data files while a config is translated: number of rows and columns. It only
+//! refines a translation, so faults of a file are left to the reader that trains on it.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::Value;
+
+use super::sets::DataSet;
 
 /// Maximum size of a file that is read to count its rows.
 const BYTES_MAX: u64 = 256 << 20;
 
 /// Returns the rows of a JSON or JSONL file. `None` for other or large files.
 fn rows(path: &Path) -> Option<Vec<Value>> {
-    if fs::metadata(path).ok()?.len() > BYTES_MAX {
+    if fs::metadata(path).ok().filter(fs::Metadata::is_file)?.len() > BYTES_MAX {
         return None;
     }
     let text = fs::read_to_string(path).ok()?;
@@ -18,21 +21,51 @@ fn rows(path: &Path) -> Option<Vec<Value>> {
         return serde_json::from_str(&text).ok();
     }
     let lines = text.lines().filter(|line| !line.trim().is_empty());
-    lines.map(|line| serde_json::from_str(line).ok()).collect()
+    lines.map(|line| serde_json::from_str(line).ok().filter(Value::is_object)).collect()
 }
 
-/// Returns the number of rows of all files. `None` if one of them cannot be counted.
-pub(super) fn count(folder: &Path, paths: &[String]) -> Option<usize> {
-    paths.iter().map(|path| rows(&folder.join(path)).map(|rows| rows.len())).sum()
+/// Returns the number of rows of all data sets. `None` if one of them cannot be counted.
+pub(super) fn count(folder: &Path, sets: &[DataSet]) -> Option<usize> {
+    let one = |set: &DataSet| in_split(rows(&folder.join(&set.name))?.len(), set.split.as_deref());
+    sets.iter().map(one).sum::<Option<usize>>().filter(|rows| *rows > 0)
 }
 
-/// Returns whether the first row of a data set has a column.
-pub(super) fn has_column(folder: &Path, path: &str, column: &str) -> bool {
-    let path = folder.join(path);
-    let file = |path: PathBuf| rows(&path)?.first()?.get(column).cloned();
-    let found = match fs::read_dir(&path) {
-        Ok(files) => files.flatten().find_map(|entry| file(entry.path())),
-        Err(_) => file(path),
+/// Returns how many rows of a file a split has, if it is the whole file or its beginning.
+fn in_split(rows: usize, split: Option<&str>) -> Option<usize> {
+    let Some((_, slice)) = split.and_then(|split| split.split_once('[')) else { return Some(rows) };
+    let end = slice.strip_prefix(':')?.strip_suffix(']')?;
+    let end = match end.strip_suffix('%') {
+        Some(percent) => (f64::from(percent.parse::<u8>().ok()?) * rows as f64 / 100.0)
+            .round_ties_even() as usize,
+        None => end.parse().ok()?,
     };
-    found.is_some()
+    Some(end.min(rows))
+}
+
+/// Returns the columns of the first row of a data set, as far as they can be read.
+pub(super) fn columns(folder: &Path, set: &DataSet) -> Vec<String> {
+    let path = folder.join(&set.name);
+    let files = fleetune_data::files_of(&path, None, "train").unwrap_or_default();
+    let first = files.first().and_then(|file| rows(file)?.into_iter().next());
+    first.iter().filter_map(Value::as_object).flat_map(|row| row.keys().cloned()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slices_are_counted_as_datasets_does() {
+        for (split, expected) in [
+            ("train", Some(50)),
+            ("train[:7]", Some(7)),
+            ("train[:70]", Some(50)),
+            ("train[:5%]", Some(2)),
+            ("train[:7%]", Some(4)),
+            ("train[5:]", None),
+            ("train[:5]+train[:5]", None),
+        ] {
+            assert_eq!(in_split(50, Some(split)), expected, "{split}");
+        }
+    }
 }

@@ -83,6 +83,9 @@ pub(super) fn tool_of(config: &Map<String, Value>, expected: Expected) -> Result
     let count = |keys: &[&str]| keys.iter().filter(|key| config.contains_key(**key)).count();
     let has = |keys: &[&str]| count(keys) > 0;
     let keys = || config.keys().map(String::as_str);
+    if config.values().any(|section| section.get("_component_").is_some()) {
+        return Ok(Tool::Torchtune);
+    }
     if !has(&["dataset_name"]) {
         if has(&["base_model"]) {
             return Ok(Tool::Axolotl);

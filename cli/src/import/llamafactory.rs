@@ -4,20 +4,28 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::Translation;
+use super::sets::DataSet;
+use super::{Translation, is_off};
 use crate::Failure;
 
 pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), Failure> {
+    require_training(t)?;
     t.move_model("model_name_or_path");
     task(t);
     let is_full = adapter(t);
     data_sets(t)?;
     let cutoff = t.take_number("cutoff_len").unwrap_or(2048.0) as u64;
-    let is_packed = t.take_flag("neat_packing") | t.take_flag("packing");
+    let (is_neat, packs) = (t.take_flag("neat_packing"), t.take("packing").map(|on| on == true));
+    // Only rows of `sft` and `pt` are packed, and texts of `pt` by default.
+    let is_text = t.recipe.get("dataset_format").is_some_and(|format| format == "text");
+    let is_packed = !t.recipe.contains_key("task") && (is_neat || packs.unwrap_or(is_text));
     if is_packed {
         t.set("packing", true);
+        if is_text {
+            t.set("packing_strategy", "wrapped");
+        }
     }
-    t.set("max_length", cutoff - u64::from(is_packed));
+    t.set("max_length", cutoff.saturating_sub(u64::from(is_packed && !is_text)));
     t.set("over_length", "truncate");
     if t.take_flag("train_on_prompt") {
         t.set("completion_only_loss", false);
@@ -26,6 +34,7 @@ pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), Failure> {
         }
     }
     match t.take_number("val_size") {
+        Some(1.0) => t.refuse_because("val_size", &json!(1), "that is all rows"),
         Some(size) if size >= 1.0 => t.set("test_split_size", size as u64),
         Some(size) if size > 0.0 => t.set("test_split_size", size),
         _ => {}
@@ -37,6 +46,7 @@ pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), Failure> {
     }
     let is_half = is_pure || (is_mixed && !is_full);
     t.set("dtype", if is_half { "bfloat16" } else { "float32" });
+    t.ignore(|key| key == "infer_dtype");
     if !t.take_flag("disable_gradient_checkpointing") {
         t.set("gradient_checkpointing", true);
     }
@@ -58,6 +68,25 @@ pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), Failure> {
     // Length of generated answers, not of rows.
     t.ignore(|key| key == "max_length");
     Ok(())
+}
+
+/// Refuses the configs of other commands than `llamafactory-cli train`, and those that only predict.
+fn require_training(t: &Translation<'_>) -> Result<(), Failure> {
+    let is_on = |key: &str| t.left.get(key).is_some_and(|value| !is_off(value));
+    let only_predicts = is_on("do_predict") && !is_on("do_train");
+    let (what, hint) = if is_on("train_dataset") {
+        (
+            "is for its v1 trainer (`train_dataset`)",
+            "configs with `stage` and `dataset` can be read",
+        )
+    } else if is_on("export_dir") && !is_on("dataset") {
+        ("exports a model", "`fleetune merge` and `fleetune export` do that")
+    } else if only_predicts || !["dataset", "stage", "do_train"].into_iter().any(is_on) {
+        ("does not train", "`fleetune chat`, `generate` and `eval` use a model")
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new("recipe", format!("recipe: this config of LLaMA-Factory {what}")).hint(hint))
 }
 
 fn task(t: &mut Translation<'_>) {
@@ -140,6 +169,10 @@ fn adapter(t: &mut Translation<'_>) -> bool {
         }
         other => t.refuse("finetuning_type", &json!(other)),
     }
+    if let Some(names) = t.take("freeze_extra_modules").filter(|_| method == "freeze") {
+        t.refuse("freeze_extra_modules", &names);
+    }
+    earlier_adapter(t);
     if method != "freeze" {
         t.ignore(|key| key.starts_with("freeze_"));
     }
@@ -163,10 +196,30 @@ fn adapter(t: &mut Translation<'_>) -> bool {
     method != "lora"
 }
 
+/// Translates the adapter to start from.
+fn earlier_adapter(t: &mut Translation<'_>) {
+    let (is_new, inner) = (t.take_flag("create_new_adapter"), t.take_text("adapter_folder"));
+    let Some(names) = t.take_text("adapter_name_or_path") else { return };
+    if is_new || names.contains(',') || t.is_full() {
+        let why = "LLaMA-Factory merges adapters into the base first; `fleetune merge` does that";
+        return t.refuse_because("adapter_name_or_path", &json!(names), why);
+    }
+    let path = t.path(&names);
+    t.set("init_adapter", inner.map_or_else(|| path.clone(), |inner| format!("{path}/{inner}")));
+}
+
 /// Translates the names of data sets, which `dataset_info.json` describes.
 fn data_sets(t: &mut Translation<'_>) -> Result<(), Failure> {
-    let Some(names) = t.take_text("dataset") else { return Ok(()) };
+    if t.left.get("dataset").is_none_or(Value::is_null) {
+        t.ignore(|key| key == "dataset_dir");
+        return Ok(());
+    }
     let folder = t.take_text("dataset_dir").unwrap_or_else(|| "data".into());
+    if folder == "ONLINE" || folder.starts_with("REMOTE:") {
+        let message = format!("recipe: `dataset_dir` is {folder}, expected a local folder");
+        let hint = "describe the data sets in a `dataset_info.json`, with `hf_hub_url` for the hub";
+        return Err(Failure::new("recipe", message).hint(hint));
+    }
     let folder = t.path(&folder);
     let path = t.folder.join(&folder).join("dataset_info.json");
     let text = fs::read_to_string(&path).map_err(|error| {
@@ -175,45 +228,102 @@ fn data_sets(t: &mut Translation<'_>) -> Result<(), Failure> {
     })?;
     let known: Value = serde_json::from_str(&text)
         .map_err(|error| Failure::new("recipe", format!("{}: {error}", path.display())))?;
-    let mut paths = Vec::new();
-    for name in split(&names) {
-        let Some(set) = known.get(&name) else {
-            let message = format!("{}: has no data set `{name}`", path.display());
-            return Err(Failure::new("recipe", message));
-        };
-        let text = |key: &str| set[key].as_str();
-        match (text("hf_hub_url"), text("file_name")) {
-            (Some(id), _) => paths.push(id.to_owned()),
-            (None, Some(file)) => paths.push(format!("{folder}/{file}")),
-            (None, None) => t.refuse(&format!("dataset {name}"), set),
+    // `stage: pt` has set it.
+    let is_text = t.recipe.contains_key("dataset_format");
+    let mut list = |key: &str| {
+        let mut sets = Vec::new();
+        for name in split(&t.take_text(key).unwrap_or_default()) {
+            let Some(set) = known.get(&name) else {
+                let message = format!("{}: has no data set `{name}`", path.display());
+                return Err(Failure::new("recipe", message));
+            };
+            sets.extend(entry(t, &name, set, &folder, is_text));
         }
-        let has_roles = set["tags"]["role_tag"] == "role";
-        let format = match text("formatting") {
-            _ if set["ranking"] == true => "preference",
-            _ if !set["columns"]["kto_tag"].is_null() => "kto",
-            Some("openai") => "messages",
-            Some("sharegpt") if has_roles => "messages",
-            Some("sharegpt") => "sharegpt",
-            _ if t.recipe.get("dataset_format").is_some_and(|format| format == "text") => {
-                let column = set["columns"]["prompt"].as_str().unwrap_or("text");
-                t.set("dataset_text_field", column);
-                "text"
-            }
-            _ => "alpaca",
-        };
-        t.set("dataset_format", format);
-        columns(t, set, format);
-        for (from, to) in [("subset", "dataset_config"), ("split", "dataset_split")] {
-            if let Some(value) = text(from) {
-                t.set(to, value);
+        Ok(sets)
+    };
+    let (mut training, mut held_out) = (list("dataset")?, list("eval_dataset")?);
+    // `max_samples` counts for each data set there, and for all together here.
+    if training.len() + held_out.len() > 1
+        && let Some(rows) = t.take_text("max_samples")
+    {
+        for set in training.iter_mut().chain(&mut held_out) {
+            match set.split.as_deref().unwrap_or("train") {
+                name if name.contains(['[', '+']) => {
+                    t.refuse_because("split", &json!(name), "beside `max_samples`");
+                }
+                name => set.split = Some(format!("{name}[:{rows}]")),
             }
         }
     }
-    match paths.as_slice() {
-        [one] => t.set("dataset_name", one.as_str()),
-        several => t.set("dataset_name", several.to_vec()),
-    }
+    t.set_data(&training, &held_out);
+    mixing(t, training.len());
     Ok(())
+}
+
+/// Translates an entry of `dataset_info.json`.
+fn entry(
+    t: &mut Translation<'_>,
+    name: &str,
+    set: &Value,
+    folder: &str,
+    is_text: bool,
+) -> Vec<DataSet> {
+    let text = |key: &str| set[key].as_str();
+    let names = match (text("hf_hub_url"), text("file_name")) {
+        (Some(id), _) => t.sources(id, &set["folder"], &Value::Null),
+        (None, Some(file)) => vec![format!("{folder}/{file}")],
+        (None, None) => {
+            t.refuse(&format!("dataset {name}"), set);
+            Vec::new()
+        }
+    };
+    for key in ["images", "videos", "audios"] {
+        if let column @ Value::String(_) = &set["columns"][key] {
+            t.refuse_because(&format!("{name}.columns.{key}"), column, "only text is trained on");
+        }
+    }
+    if !set["num_samples"].is_null() {
+        let why = "rows are drawn by chance there; a `split` such as `train[:100]` takes the first";
+        t.refuse_because(&format!("{name}.num_samples"), &set["num_samples"], why);
+    }
+    let has_roles = set["tags"]["role_tag"] == "role";
+    let format = match text("formatting") {
+        _ if set["ranking"] == true => "preference",
+        _ if !set["columns"]["kto_tag"].is_null() => "kto",
+        Some("openai") => "messages",
+        Some("sharegpt") if has_roles => "messages",
+        Some("sharegpt") => "sharegpt",
+        _ if is_text => {
+            t.set("dataset_text_field", set["columns"]["prompt"].as_str().unwrap_or("text"));
+            "text"
+        }
+        _ => "alpaca",
+    };
+    t.set("dataset_format", format);
+    columns(t, set, format);
+    if let Some(subset) = text("subset") {
+        t.set("dataset_config", subset);
+    }
+    t.end_entry(names, text("split").map(str::to_owned))
+}
+
+/// Translates the way in which the rows of several data sets are mixed.
+fn mixing(t: &mut Translation<'_>, sets: usize) {
+    let stopping = match t.take_text("mix_strategy").as_deref() {
+        Some("interleave_under") if sets > 1 => "first_exhausted",
+        Some("interleave_over") if sets > 1 => "all_exhausted",
+        None | Some("concat" | "interleave_once" | "interleave_under" | "interleave_over") => {
+            return t.ignore(|key| key == "interleave_probs");
+        }
+        Some(other) => return t.refuse("mix_strategy", &json!(other)),
+    };
+    t.set("stopping_strategy", stopping);
+    let weight = |text: String| super::normalize_number(text.into());
+    let weights = match t.take_text("interleave_probs") {
+        Some(weights) => split(&weights).into_iter().map(weight).collect(),
+        None => vec![json!(1); sets],
+    };
+    t.set("dataset_probabilities", weights);
 }
 
 /// Columns of `dataset_info.json` with the names that Fleetune expects.

@@ -2,18 +2,14 @@
 
 use serde_json::{Value, json};
 
+use super::sets::DataSet;
 use super::{Translation, data};
 
 pub(super) fn translate(t: &mut Translation<'_>) {
     t.move_model("model_name_or_path");
-    match t.take_text("dataset_name") {
-        Some(name) => {
-            let path = t.path(&name);
-            t.set("dataset_name", path);
-        }
-        None => mixture(t),
-    }
-    let task = task(t);
+    let sets = data_sets(t);
+    let task = task(t, &sets);
+    loss(t, task);
     if t.take_flag("use_peft") {
         t.move_or("lora_r", "r", 16);
         t.move_or("lora_alpha", "lora_alpha", 32);
@@ -24,14 +20,13 @@ pub(super) fn translate(t: &mut Translation<'_>) {
         t.set("use_peft", false);
         t.ignore(|key| key.starts_with("lora_"));
     }
-    match t.left.get("max_length").or_else(|| t.left.get("max_seq_length")) {
-        Some(_) => {
-            t.move_if_any("max_seq_length", "max_length");
-            t.move_if_any("max_length", "max_length");
-        }
+    t.set("over_length", "truncate");
+    let lengths = ["max_length", "max_seq_length"].map(|key| t.left.shift_remove(key));
+    match lengths.into_iter().flatten().reduce(|new, old| if new.is_null() { old } else { new }) {
+        Some(Value::Null) => t.set_unlimited_length("max_length"),
+        Some(length) => t.set("max_length", super::normalize_number(length)),
         None => t.set("max_length", 1024),
     }
-    t.set("over_length", "truncate");
     if task == "sft" && !t.left.contains_key("assistant_only_loss") {
         t.set("assistant_only_loss", false);
     }
@@ -45,97 +40,139 @@ pub(super) fn translate(t: &mut Translation<'_>) {
         _ => 1e-6,
     };
     t.move_or("learning_rate", "learning_rate", rate);
-    // A warm-up below one step is a share of the run.
-    match t.take_number("warmup_steps") {
-        Some(share) if share > 0.0 && share < 1.0 => t.set("warmup_ratio", share),
-        Some(steps) => t.set("warmup_steps", steps as u64),
-        None => {}
-    }
     t.move_optimizer("optim");
     t.move_save_strategy();
-    let strategy = t.take_text("eval_strategy").or_else(|| t.take_text("evaluation_strategy"));
-    if strategy.is_some_and(|strategy| strategy != "no") {
-        t.warn("evaluation needs `eval_dataset` or `test_split_size` in the recipe");
-    }
-    let of_evaluation = ["dataset_test_split", "eval_steps", "per_device_eval_batch_size"];
-    t.ignore(|key| of_evaluation.contains(&key));
 }
 
-/// Translates a list of data sets: TRL's `datasets`, or `dataset_mixture` and `dataset_mixer` of the
-/// alignment handbook. All of them must have the same configuration and split.
-fn mixture(t: &mut Translation<'_>) {
-    let mixture = t.take("dataset_mixture").unwrap_or_default();
-    let sets = match (t.take("datasets"), t.take("dataset_mixer")) {
-        (Some(Value::Array(sets)), _) => sets,
-        (_, Some(Value::Object(weights))) => {
-            let set = |(id, weight)| json!({"id": id, "weight": weight});
-            weights.into_iter().map(set).collect()
+/// Translates the data sets and their evaluation. Returns those to train on.
+fn data_sets(t: &mut Translation<'_>) -> Vec<DataSet> {
+    let first =
+        |names: &Option<Value>, at: usize| Some(names.as_ref()?.get(at)?.as_str()?.to_owned());
+    // The alignment handbook names a split for training, then one for evaluation.
+    let splits = t.take("dataset_splits");
+    let config = t.take_text("dataset_config").or(first(&t.take("dataset_configs"), 0));
+    let split = t.take_text("dataset_train_split").or(first(&splits, 0));
+    let mut training = Vec::new();
+    let is_one = t.left.get("dataset_name").is_some_and(|name| !name.is_null());
+    for set in entries(t) {
+        let text = |keys: &[&str]| keys.iter().find_map(|key| set[*key].as_str());
+        let names = t.sources(
+            text(&["path", "id"]).unwrap_or_default(),
+            &set["data_dir"],
+            &set["data_files"],
+        );
+        let is_part = |key: &&str| set[*key].as_f64().is_some_and(|share| share != 1.0);
+        if ["weight", "fraction"].iter().any(is_part) {
+            t.refuse("datasets", &set);
         }
-        _ => mixture["datasets"].as_array().cloned().unwrap_or_default(),
-    };
-    if let Some(size) = mixture.get("test_split_size") {
+        let own = text(&["name", "config"]).filter(|name| *name != "default");
+        if let Some(config) = own.or(config.as_deref()) {
+            t.set("dataset_config", config);
+        }
+        let own = text(&["split"]).filter(|name| *name != "train").map(str::to_owned);
+        training.extend(t.end_entry(names, own.or_else(|| split.clone())));
+    }
+    let keys = ["eval_strategy", "evaluation_strategy"];
+    let strategy = keys.into_iter().find_map(|key| t.take_text(key));
+    let strategy = strategy.filter(|strategy| strategy != "no" && strategy != "false");
+    let mut held_out = Vec::new();
+    if strategy.is_some() && !t.recipe.contains_key("test_split_size") {
+        let test = t.take_text("dataset_test_split").or(first(&splits, 1));
+        let test = test.or_else(|| is_one.then(|| "test".into()));
+        let has_splits = training.iter().all(|set| !set.is_file());
+        if let Some(test) = test.filter(|_| has_splits) {
+            held_out.clone_from(&training);
+            for set in &mut held_out {
+                set.split = Some(test.clone());
+            }
+        }
+    }
+    t.set_data(&training, &held_out);
+    match strategy {
+        Some(strategy) if !held_out.is_empty() || t.recipe.contains_key("test_split_size") => {
+            t.set("eval_strategy", strategy);
+        }
+        _ => {
+            if strategy.is_some() {
+                t.warn("evaluation needs `eval_dataset` or `test_split_size` in the recipe");
+            }
+            t.ignore(|key| ["eval_steps", "per_device_eval_batch_size"].contains(&key));
+        }
+    }
+    t.ignore(|key| key == "dataset_test_split");
+    training
+}
+
+/// Returns the data sets in the form of TRL's `datasets`. The alignment handbook has
+/// `dataset_mixture` or `dataset_mixer` instead.
+fn entries(t: &mut Translation<'_>) -> Vec<Value> {
+    t.move_if_any("test_split_size", "test_split_size");
+    if let Some(name) = t.take_text("dataset_name") {
+        return vec![json!({"path": name})];
+    }
+    let mixture = t.take("dataset_mixture").unwrap_or_default();
+    if let Some(size) = mixture.get("test_split_size").filter(|size| !size.is_null()) {
         t.set("test_split_size", size.clone());
     }
-    let one_of = |set: &Value, names: [&str; 2]| {
-        names.into_iter().find_map(|name| set[name].as_str()).map(str::to_owned)
-    };
-    let mut names: Vec<String> = Vec::new();
-    for set in &sets {
-        let id = one_of(set, ["path", "id"]).unwrap_or_default();
-        let is_whole = set["weight"].as_f64().is_none_or(|weight| weight == 1.0);
-        if !is_whole || names.contains(&id) {
-            t.refuse("datasets", set);
+    match (t.take("datasets"), t.take("dataset_mixer")) {
+        (Some(Value::Array(sets)), _) => sets,
+        (_, Some(Value::Object(weights))) => {
+            weights.into_iter().map(|(id, weight)| json!({"id": id, "weight": weight})).collect()
         }
-        for (key, value) in [
-            ("dataset_config", one_of(set, ["name", "config"]).filter(|name| name != "default")),
-            ("dataset_split", one_of(set, ["split", "split"]).filter(|name| name != "train")),
-        ] {
-            let Some(value) = value else { continue };
-            if t.recipe.get(key).is_some_and(|other| *other != value) {
-                t.refuse("datasets", set);
-            }
-            t.set(key, value);
-        }
-        names.push(id);
-    }
-    for (from, to) in [("dataset_splits", "dataset_split"), ("dataset_configs", "dataset_config")] {
-        // The second split is for evaluation.
-        if let Some(name) = t.take(from).and_then(|names| names.get(0).cloned()) {
-            t.set(to, name);
-        }
-    }
-    if !names.is_empty() {
-        t.set("dataset_name", names);
+        _ => mixture["datasets"].as_array().cloned().unwrap_or_default(),
     }
 }
 
 /// Returns the task. TRL's files do not name it, because it is a word of the command line.
-fn task(t: &mut Translation<'_>) -> &'static str {
-    let data = t.recipe.get("dataset_name").and_then(Value::as_str).unwrap_or_default().to_owned();
-    let has = |column: &str| data::has_column(t.folder, &data, column);
-    let names = |key: &str| t.left.contains_key(key);
+fn task(t: &mut Translation<'_>, sets: &[DataSet]) -> &'static str {
+    let columns = sets.first().map(|set| data::columns(t.folder, set)).unwrap_or_default();
+    let has = |column: &str| columns.iter().any(|name| name == column);
+    let names = |key: &str| t.left.get(key).is_some_and(|value| !value.is_null());
+    let loss = t.left.get("loss_type").cloned().unwrap_or_default();
     let task = if names("center_rewards_coefficient") {
         "reward"
-    } else if names("desirable_weight") || names("undesirable_weight") || has("label") {
+    } else if names("desirable_weight")
+        || names("undesirable_weight")
+        // A `label` beside a `text` is a class, which `trl sft` passes over.
+        || (has("label") && has("completion"))
+        || loss == "kto"
+    {
         "kto"
+    } else if names("cpo_alpha") || names("simpo_gamma") || loss == "simpo" {
+        "cpo"
     } else if names("beta") || names("f_divergence_type") || has("chosen") {
         "dpo"
-    } else {
+    } else if loss.is_null() || ["nll", "chunked_nll", "dft"].iter().any(|name| loss == *name) {
         "sft"
-    };
-    if task != "sft" {
-        t.set("task", task);
-        t.warn(format!("the task is taken to be {task}, by the keys and the data's columns"));
-    }
-    if task == "sft" {
-        // The names of losses that are computed alike.
-        t.ignore(|key| key == "loss_type");
-        if has("messages") {
-            t.set("dataset_format", "messages");
-        }
     } else {
-        let format = if task == "kto" { "kto" } else { "preference" };
-        t.set("dataset_format", format);
+        "dpo"
+    };
+    let field = t.left.get("dataset_text_field").and_then(Value::as_str).unwrap_or("text");
+    let is_text = has(field) && !["conversations", "input_ids", "completion"].into_iter().any(has);
+    match task {
+        "sft" if sets.len() > 1 => {}
+        "sft" if has("messages") => t.set("dataset_format", "messages"),
+        "sft" if is_text => t.set("dataset_format", "text"),
+        "sft" => {}
+        _ => {
+            t.set("task", task);
+            t.set("dataset_format", if task == "kto" { "kto" } else { "preference" });
+            t.warn(format!("the task is taken to be {task}, by the keys and the data's columns"));
+        }
     }
     task
+}
+
+fn loss(t: &mut Translation<'_>, task: &str) {
+    let loss = t.left.get("loss_type").cloned().unwrap_or_default();
+    if task == "sft" {
+        // The other names are ways to compute the same loss.
+        if loss == "dft" {
+            t.refuse("loss_type", &loss);
+        }
+        t.ignore(|key| key == "loss_type");
+    } else if task == "dpo" && [Value::Null, json!("sigmoid"), json!(["sigmoid"])].contains(&loss) {
+        // TRL's `sigmoid` does not smooth.
+        t.ignore(|key| key == "label_smoothing");
+    }
 }

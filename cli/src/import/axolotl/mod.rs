@@ -1,35 +1,67 @@
 //! Keys of Axolotl with rules of their own. Reference: Axolotl 0.18.
 
-use serde_json::{Map, Value, json};
+mod data;
 
-use super::{Translation, data, number};
+use serde_json::{Value, json};
+
+use super::sets::DataSet;
+use super::{Translation, number};
 
 /// Default of `sequence_len`.
 const SEQUENCE_LEN: u32 = 512;
 /// Largest warm-up that Axolotl chooses by itself.
 const WARMUP_MAX: f64 = 100.0;
+/// Plugins that change how the result is computed or reported, but not the result.
+const PLUGINS: [&str; 7] = [
+    "context_parallel",
+    "cut_cross_entropy",
+    "expert_parallel",
+    "kernels",
+    "liger",
+    "lm_eval",
+    "swanlab",
+];
 
 pub(super) fn translate(t: &mut Translation<'_>) {
+    let model = t.left.get("base_model").cloned();
+    for key in ["base_model_config", "tokenizer_config"] {
+        if t.left.get(key) == model.as_ref() {
+            t.ignore(|other| other == key);
+        }
+    }
     t.move_model("base_model");
     let rl = task(t);
+    plugins(t);
     adapter(t);
-    let paths = data_sets(t);
+    let sets = data::translate(t);
     t.move_or("sequence_len", "max_length", SEQUENCE_LEN);
     let over = t.take_text("excess_length_strategy").unwrap_or_else(|| "drop".into());
     t.set("over_length", if over == "raise" { "error".into() } else { over });
-    let is_packed = t.take_flag("sample_packing");
-    if is_packed {
+    if t.take_flag("sample_packing") {
         t.set("packing", true);
     }
     match t.take_number("val_set_size") {
         Some(share) if share > 1.0 => t.set("test_split_size", share as u64),
+        Some(1.0) => t.refuse_because("val_set_size", &json!(1), "that is all rows"),
         Some(share) if share > 0.0 => t.set("test_split_size", share),
         _ => {}
     }
     precision(t);
     t.move_optimizer("optimizer");
-    schedule(t, &paths, is_packed);
+    schedule(t, &sets);
+    if let Some(scale) = t.take_number("embedding_lr_scale") {
+        let rate = t.left.get("learning_rate").and_then(number);
+        t.recipe.extend(rate.map(|rate| ("embedding_lr".to_owned(), json!(scale * rate))));
+    }
     if let Some(Value::Array(names)) = t.take("unfrozen_parameters") {
+        let is_part = |name: &&Value| name.as_str().is_some_and(names_rows);
+        if let Some(name) = names.iter().find(is_part) {
+            t.refuse_because(
+                "unfrozen_parameters",
+                name,
+                "a tensor is trained whole or not at all",
+            );
+        }
         // Axolotl matches from the beginning of a name.
         let anchored = names.iter().filter_map(Value::as_str).map(|name| format!("^{name}"));
         t.set("unfrozen_parameters", anchored.collect::<Vec<_>>());
@@ -38,6 +70,7 @@ pub(super) fn translate(t: &mut Translation<'_>) {
         None | Some(Value::Bool(false)) => {}
         Some(_) => t.set("gradient_checkpointing", true),
     }
+    t.ignore(|key| key == "selective_checkpointing");
     if t.take_flag("curriculum_sampling") {
         t.set("train_sampling_strategy", "sequential");
     }
@@ -63,12 +96,36 @@ pub(super) fn translate(t: &mut Translation<'_>) {
     }
 }
 
+/// Returns whether a pattern ends in a range of rows, such as `[:32000]`.
+fn names_rows(pattern: &str) -> bool {
+    let range = pattern.trim_end_matches('$').strip_suffix(']').and_then(|it| it.rsplit_once('['));
+    range.is_some_and(|(_, range)| range.contains(':'))
+}
+
+/// Refuses plugins that train in another way, and leaves out the keys of the others.
+fn plugins(t: &mut Translation<'_>) {
+    let plugins = t.take("plugins");
+    for plugin in plugins.iter().filter_map(Value::as_array).flatten() {
+        let module = plugin.as_str().and_then(|name| name.strip_prefix("axolotl.integrations."));
+        if !module.and_then(|it| it.split('.').next()).is_some_and(|it| PLUGINS.contains(&it)) {
+            t.refuse("plugins", plugin);
+        }
+    }
+    t.ignored.extend(plugins.map(|_| "plugins".to_owned()));
+    let tool = t.tool;
+    t.ignore(|key| {
+        let name = key.strip_prefix("use_").unwrap_or(key);
+        PLUGINS.iter().any(|plugin| name.starts_with(plugin)) && tool.rule(key).is_none()
+    });
+}
+
 /// Translates the training method. Returns the value of `rl`.
 fn task(t: &mut Translation<'_>) -> Option<String> {
     let rl = t.take_text("rl");
     let trl = t.take("trl");
     let beta = trl.as_ref().and_then(|trl| trl.get("beta")).cloned();
-    let beta = beta.or_else(|| t.take("rl_beta")).or_else(|| t.take("orpo_alpha"));
+    let keys = ["rl_beta", "dpo_beta", "orpo_alpha"];
+    let beta = beta.or_else(|| keys.into_iter().find_map(|key| t.take(key)));
     match rl.as_deref() {
         Some(task @ ("dpo" | "ipo" | "kto" | "orpo" | "simpo")) => {
             t.set("task", if task == "ipo" { "dpo" } else { task });
@@ -87,6 +144,15 @@ fn task(t: &mut Translation<'_>) -> Option<String> {
         Some(other) => t.refuse("rl", &json!(other)),
         None if t.take_flag("reward_model") => t.set("task", "reward"),
         None => {}
+    }
+    // The class of transformers tells models that do not predict text from text.
+    let class = t.left.get("model_type").and_then(Value::as_str).unwrap_or_default();
+    let is_reward = t.recipe.get("task").is_some_and(|task| task == "reward");
+    let kinds = ["ConditionalGeneration", "ImageTextToText", "TokenClassification"];
+    if kinds.iter().any(|kind| class.ends_with(kind))
+        || (class.ends_with("SequenceClassification") && !is_reward)
+    {
+        t.refuse("model_type", &json!(class));
     }
     rl
 }
@@ -119,159 +185,27 @@ fn adapter(t: &mut Translation<'_>) {
             return;
         }
     }
+    if let Some(folder) = t.take_text("lora_model_dir") {
+        t.set("init_adapter", t.path(&folder));
+    }
+    if let Some(loftq) = t.take("peft").filter(|peft| !peft["loftq_config"].is_null()) {
+        t.refuse("peft", &loftq);
+    }
+    if t.left.get("peft_init_lora_weights") == Some(&json!(false)) {
+        // Axolotl does not pass it on.
+        t.ignore(|key| key == "peft_init_lora_weights");
+    }
     let modules = t.take("lora_target_modules");
+    let is_table = |name: &Value| name == "embed_tokens" || name == "lm_head";
+    let has_tables = modules.iter().filter_map(Value::as_array).flatten().any(is_table);
     match (t.take_flag("lora_target_linear"), modules) {
+        (true, Some(modules)) if has_tables => {
+            let why = "beside `lora_target_linear`; name all layers instead";
+            t.refuse_because("lora_target_modules", &modules, why);
+        }
         (true, _) => t.set("target_modules", "all-linear"),
         (false, Some(modules)) => t.set("target_modules", modules),
         (false, None) => {}
-    }
-}
-
-/// Translates the data sets and returns their paths.
-fn data_sets(t: &mut Translation<'_>) -> Vec<String> {
-    let Some(Value::Array(sets)) = t.take("datasets") else { return Vec::new() };
-    let mut paths = Vec::new();
-    for set in sets {
-        let Value::Object(mut set) = set else { continue };
-        let text = |set: &mut Map<String, Value>, key: &str| {
-            set.shift_remove(key).and_then(|value| value.as_str().map(str::to_owned))
-        };
-        let path = text(&mut set, "path").map(|path| t.path(&path)).unwrap_or_default();
-        match set.shift_remove("data_files") {
-            Some(Value::String(file)) => paths.push(t.path(&file)),
-            Some(Value::Array(files)) => {
-                let files = files.iter().filter_map(Value::as_str).map(|file| t.path(file));
-                paths.extend(files);
-            }
-            _ => paths.push(path),
-        }
-        layout(t, &mut set);
-        if let Some(name) = text(&mut set, "name") {
-            t.set("dataset_config", name);
-        }
-        match text(&mut set, "split").as_deref() {
-            None | Some("train") => {}
-            Some(split) => match split.split_once("[:") {
-                Some((name, count)) if count.trim_end_matches(']').parse::<u64>().is_ok() => {
-                    t.set("dataset_split", name);
-                    let count: u64 = count.trim_end_matches(']').parse().unwrap_or_default();
-                    t.set("max_samples", count);
-                }
-                _ => t.set("dataset_split", split),
-            },
-        }
-        set.retain(|key, value| !WITHOUT_EFFECT.contains(&key.as_str()) && !is_default(key, value));
-        if let Some(template) = set.shift_remove("chat_template") {
-            t.left.insert("chat_template".into(), template);
-        }
-        for (key, value) in set.into_iter().filter(|(_, value)| !value.is_null()) {
-            t.refuse(&format!("datasets.{key}"), &value);
-        }
-    }
-    match paths.as_slice() {
-        [one] => t.set("dataset_name", one.as_str()),
-        several => t.set("dataset_name", several.to_vec()),
-    }
-    paths
-}
-
-/// Keys of a data set that do not change its rows.
-const WITHOUT_EFFECT: [&str; 7] = [
-    "ds_type",
-    "field_human",
-    "field_model",
-    "input_format",
-    "preprocess_shards",
-    "template_thinking_key",
-    "trust_remote_code",
-];
-
-/// Returns whether a key of a data set has the value that Fleetune always uses.
-fn is_default(key: &str, value: &Value) -> bool {
-    let values: &[&str] = match key {
-        "message_field_training" => &["train", "training", "weight"],
-        "field_thinking" => &["reasoning_content", "thinking"],
-        "train_on_eos" | "train_on_eot" => &["turn"],
-        "roles_to_train" => return value == &json!(["assistant"]) || value == &json!(["gpt"]),
-        _ => return false,
-    };
-    value.as_str().is_some_and(|value| values.contains(&value))
-}
-
-/// Names of roles that need no translation.
-const ROLES: [&str; 6] = ["system", "user", "human", "assistant", "gpt", "tool"];
-
-/// Translates the format of a data set's rows and the names of its columns.
-fn layout(t: &mut Translation<'_>, set: &mut Map<String, Value>) {
-    let kind = set.shift_remove("type").unwrap_or_default();
-    let mut name = |key: &str| set.shift_remove(key).unwrap_or_default();
-    let field = name("field");
-    let messages = name("field_messages");
-    let mut mapping = match name("message_property_mappings") {
-        Value::Object(mapping) => mapping,
-        _ => Map::new(),
-    };
-    for (key, expected) in [("message_field_role", "role"), ("message_field_content", "content")] {
-        let value = name(key);
-        if !value.is_null() {
-            mapping.insert(expected.into(), value);
-        }
-    }
-    for (key, expected) in
-        [("field_chosen", "chosen"), ("field_rejected", "rejected"), ("field_tools", "tools")]
-    {
-        t.rename("dataset_columns", expected, name(key));
-    }
-    if let Value::Object(roles) = name("roles") {
-        let is_known = |names: &Value| {
-            names.as_array().is_some_and(|n| n.iter().all(|n| ROLES.iter().any(|r| n == r)))
-        };
-        for (role, names) in roles.into_iter().filter(|(_, names)| !is_known(names)) {
-            t.rename("message_roles", &role, names);
-        }
-    }
-    let is_pair = t.recipe.get("task").is_some_and(|task| task != "kto");
-    match &kind {
-        _ if is_pair => {
-            if messages != "conversations" {
-                t.rename("dataset_columns", "messages", messages);
-            }
-            t.set("dataset_format", "preference");
-        }
-        Value::Object(keys) => {
-            t.set("dataset_format", "alpaca");
-            for (key, value) in keys.iter().filter(|(_, value)| !value.is_null()) {
-                match key.strip_prefix("field_") {
-                    Some(column) => t.rename("dataset_columns", column, value.clone()),
-                    None => t.refuse(&format!("datasets.type.{key}"), value),
-                }
-            }
-        }
-        Value::String(kind) if kind == "completion" => {
-            t.set("dataset_format", "text");
-            if !field.is_null() {
-                t.set("dataset_text_field", field);
-            }
-        }
-        Value::String(kind) if kind == "alpaca" => t.set("dataset_format", "alpaca"),
-        Value::String(kind)
-            if kind.starts_with("chat_template") || kind.starts_with("sharegpt") =>
-        {
-            let speaker = mapping.get("role");
-            let is_sharegpt = kind.starts_with("sharegpt")
-                || speaker.is_some_and(|name| name == "from")
-                || (speaker.is_none() && messages == "conversations");
-            if is_sharegpt && mapping.get("content").is_none_or(|name| name == "value") {
-                t.rename("dataset_columns", "conversations", messages);
-                return t.set("dataset_format", "sharegpt");
-            }
-            t.rename("dataset_columns", "messages", messages);
-            for (expected, name) in mapping {
-                t.rename("message_property_mappings", &expected, name);
-            }
-            t.set("dataset_format", "messages");
-        }
-        _ => t.refuse("datasets.type", &kind),
     }
 }
 
@@ -290,7 +224,8 @@ fn precision(t: &mut Translation<'_>) {
 
 /// Translates the length of the run and everything that depends on it. Axolotl counts the steps of
 /// the whole run and rounds once.
-fn schedule(t: &mut Translation<'_>, paths: &[String], is_packed: bool) {
+fn schedule(t: &mut Translation<'_>, sets: &[DataSet]) {
+    let is_packed = t.recipe.contains_key("packing");
     let epochs = t.take_number("num_epochs").unwrap_or(1.0);
     let micro = t.take_number("micro_batch_size");
     let whole = t.take_number("batch_size");
@@ -305,7 +240,7 @@ fn schedule(t: &mut Translation<'_>, paths: &[String], is_packed: bool) {
              rows of different length weigh differently",
         );
     }
-    let rows = data::count(t.folder, paths).filter(|_| !is_packed).map(|rows| {
+    let rows = super::data::count(t.folder, sets).filter(|_| !is_packed).map(|rows| {
         let held_out = match t.recipe.get("test_split_size").and_then(number) {
             Some(share) if share < 1.0 => (share * rows as f64).ceil(),
             held_out => held_out.unwrap_or(0.0),
@@ -330,6 +265,9 @@ fn schedule(t: &mut Translation<'_>, paths: &[String], is_packed: bool) {
         (None, None) => t.set("warmup_ratio", ratio.unwrap_or(0.03)),
     }
     let per_epoch = |times: f64| steps.map(|steps| (steps / (times * epochs)).ceil() as u64);
+    if !["test_split_size", "eval_dataset"].iter().any(|key| t.recipe.contains_key(*key)) {
+        t.ignore(|key| key == "evals_per_epoch");
+    }
     if let Some(times) = t.take_number("evals_per_epoch").filter(|times| *times > 0.0) {
         match per_epoch(times) {
             Some(every) => {
@@ -371,9 +309,12 @@ fn at_least_two(warmup: f64) -> u64 {
 }
 
 fn template(t: &mut Translation<'_>) {
-    if let Some(path) = t.take_text("chat_template_jinja") {
+    if let Some(jinja) = t.take_text("chat_template_jinja") {
         t.ignore(|key| key == "chat_template");
-        return t.set("chat_template_path", path);
+        if jinja.contains("{{") || jinja.contains("{%") {
+            return t.set("chat_template", jinja);
+        }
+        return t.set("chat_template_path", t.path(&jinja));
     }
     let Some(name) = t.take_text("chat_template") else { return };
     match name.as_str() {
