@@ -84,6 +84,16 @@ impl Name {
         let (revision, gguf) = (revision.to_owned(), gguf.map(str::to_owned));
         Some(Self { repo: RepoId::parse(kind, repo)?, revision, gguf })
     }
+
+    /// Reads `hf://datasets/ORG/NAME[@REVISION][/PATH]`. Returns the name and the path, which can
+    /// be empty or a pattern.
+    #[must_use]
+    pub fn parse_url(text: &str) -> Option<(Self, &str)> {
+        let rest = text.strip_prefix("hf://datasets/")?;
+        let at = rest.match_indices('/').nth(1).map_or(rest.len(), |(at, _)| at);
+        let name = Self::parse(Kind::DataSet, &rest[..at].replace("%2F", "/"))?;
+        Some((name, rest[at..].trim_matches('/')))
+    }
 }
 
 pub(crate) fn is_gguf(file: &str) -> bool {

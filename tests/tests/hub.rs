@@ -184,6 +184,13 @@ fn splits_are_printed_sliced_and_kept_apart() {
         assert!(text.contains("1 of 2 held-out rows also occur in the training rows"), "{text}");
     }
 
+    let nested = [("rl/train.jsonl", "a b"), ("rl/test.jsonl", "t"), ("sft/train.jsonl", "c d e")];
+    user.hub.put("datasets/lab/nested", &data_files(&nested));
+    for (path, rows) in [("rl", 2), ("sft/train.jsonl", 3), ("*/train*#train[1:]", 4)] {
+        user.recipe("lab/tiny", &format!("dataset_name: hf://datasets/lab/nested@main/{path}"));
+        assert_eq!(user.json("data check recipe.yaml")["stats"]["rows"], rows, "{path}");
+    }
+
     user.hub.put("datasets/lab/plain", &data_files(&[("rows.jsonl", "a b c d")]));
     user.recipe("lab/tiny", "dataset_name: lab/plain\neval_dataset: lab/plain");
     assert!(user.says("data check recipe.yaml", false).contains("has no split for evaluation"));

@@ -9,11 +9,11 @@ use fleetune_shared::recipe::read_values;
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::context::{Context, block_on_to_the_end};
+use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::import::{Expected, Imported, import, normalize_number};
 use crate::output::{Show, Style};
-use crate::recipe::path_of;
+use crate::recipe::named_path;
 
 /// Translates a config of Axolotl, LLaMA-Factory, TRL or torchtune to a valid recipe, or says what
 /// has no counterpart. `train`, `submit` and `sweep` also accept such files directly.
@@ -85,8 +85,7 @@ fn model_of(
     imported: &mut Imported,
 ) -> Result<Option<ModelSpec>, Failure> {
     let name = imported.recipe.model_name_or_path.clone().unwrap_or_default();
-    let why = match block_on_to_the_end(path_of(context, folder, &name, ModelFiles::Configuration))
-    {
+    let why = match named_path(context, folder, name.as_ref(), ModelFiles::Configuration) {
         Ok(path) => match fs::metadata(&path) {
             Ok(_) => return Ok(Some(fleetune_model::spec_of(&path)?)),
             Err(error) => format!("{}: {error}", path.display()),

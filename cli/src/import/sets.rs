@@ -1,6 +1,7 @@
 //! Data sets of a config as keys of a recipe. Other tools describe each data set separately; a
 //! recipe has one format, one configuration and one set of column names for all of them.
 
+use fleetune_hub::{Kind, Name};
 use serde_json::{Map, Value, json};
 
 use super::Translation;
@@ -65,15 +66,10 @@ impl Translation<'_> {
         let exists = |name: &str| self.folder.join(self.path(name)).exists();
         if path.is_empty() || LOADERS.contains(&path) || parts.iter().all(|part| exists(part)) {
             parts.iter().map(|part| self.path(part)).collect()
-        } else if exists(path) || !crate::hub::is_id(path) {
+        } else if exists(path) || Name::parse(Kind::DataSet, path).is_none() {
             parts.iter().map(|part| inside(&self.path(path), part)).collect()
         } else {
-            let key = if list.is_empty() { "data_dir" } else { "data_files" };
-            let why = format!(
-                "a recipe cannot choose files of {path} on the hub; download them and name that folder"
-            );
-            self.refuse_because(key, &json!(parts.join(", ")), &why);
-            vec![path.to_owned()]
+            parts.iter().map(|part| format!("hf://datasets/{path}/{part}")).collect()
         }
     }
 

@@ -222,6 +222,10 @@ fn configs_of_axolotl_become_valid_recipes() {
                 "dataset_name: data/chat.jsonl",
             ),
             (
+                "datasets: [{path: lab/a, data_files: b.jsonl, type: alpaca}]",
+                "dataset_name: hf://datasets/lab/a/b.jsonl",
+            ),
+            (
                 "datasets: null; pretraining_dataset: [{path: lab/web, text_column: page}]; max_steps: 9",
                 "dataset_name: lab/web; dataset_text_field: page; packing_strategy: wrapped",
             ),
@@ -247,10 +251,6 @@ fn configs_of_axolotl_with_another_result_are_refused() {
             ("adapter: null; unfrozen_parameters: ['lm_head.weight[:9]']", "whole or not at all"),
             ("adapter: null; load_in_8bit: true", "quantised weights cannot be trained"),
             ("rl: dpo; datasets: [{path: lab/a, type: mine.transform}]", "mine.transform"),
-            (
-                "datasets: [{path: lab/a, data_files: b.jsonl, type: alpaca}]",
-                "cannot choose files of lab/a",
-            ),
             (
                 "datasets: [{path: lab/a, name: en, type: alpaca}, {path: lab/b, type: alpaca}]",
                 "lab/a needs it and lab/b does not",

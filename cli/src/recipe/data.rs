@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use fleetune_data::{
-    DataFolder, LocalFolder, Request, Selection, SplitSpec, Wanted, is_data_file, released_files,
-    select,
+    DataFolder, LocalFolder, Request, Selection, SplitSpec, Subset, Wanted, is_data_file,
+    released_files, select,
 };
 use fleetune_hub::{HubError, Kind, Name, Snapshot};
 use fleetune_shared::recipe::HeldOut;
@@ -35,7 +35,8 @@ pub(crate) struct DataSets {
 
 enum Place {
     Here(PathBuf),
-    Hub(Name),
+    /// A repository, and a path within it that can be empty.
+    Hub(Name, String),
 }
 
 struct HubFolder<'a, 'b>(&'a mut Snapshot<'b>);
@@ -123,16 +124,20 @@ impl DataSets {
 
     fn place(&self, name: &str) -> Place {
         let path = path_in(&self.base, name);
-        let on_hub =
-            Name::parse(Kind::DataSet, name).filter(|_| !is_data_file(name) && !is_there(&path));
-        on_hub.map_or(Place::Here(path), Place::Hub)
+        if let Some((name, within)) = Name::parse_url(name) {
+            return Place::Hub(name, within.to_owned());
+        }
+        match Name::parse(Kind::DataSet, name).filter(|_| !is_data_file(name) && !is_there(&path)) {
+            Some(name) => Place::Hub(name, String::new()),
+            None => Place::Here(path),
+        }
     }
 
     /// Returns one text for all spellings of a data set's name.
     fn canonical(&self, name: &str) -> PathBuf {
         match self.place(name) {
             Place::Here(path) => path.canonicalize().unwrap_or(path),
-            Place::Hub(name) => name.repo.to_string().into(),
+            Place::Hub(name, within) => Path::new(&name.repo.to_string()).join(within),
         }
     }
 
@@ -150,8 +155,10 @@ impl DataSets {
             cache_folder("slices").unwrap_or_else(|_| std::env::temp_dir().join("fleetune-slices"));
         let request = Request { title: name, config, wanted: &key.2, slices: &slices };
         let (selection, is_named) = match self.place(name) {
-            Place::Hub(id) => {
-                let read = |snapshot: &mut Snapshot<'_>| select(&mut HubFolder(snapshot), &request);
+            Place::Hub(id, within) => {
+                let read = |snapshot: &mut Snapshot<'_>| {
+                    select(&mut Subset::new(HubFolder(snapshot), &within, name)?, &request)
+                };
                 (with_hub(&self.output, |hub, shown| hub.read(&id, shown, read))?, false)
             }
             Place::Here(path) => {
@@ -182,7 +189,7 @@ impl DataSets {
                     released_files(&mut LocalFolder::open(&path)?, false, config, split)?
                 }
                 // The releases kept the data sets that they had read here.
-                Place::Hub(id)
+                Place::Hub(id, _)
                     if is_there(&cache_folder("hub/datasets")?.join(name.replace('/', "--"))) =>
                 {
                     let read = |it: &mut Snapshot<'_>| {
@@ -190,7 +197,7 @@ impl DataSets {
                     };
                     with_hub(&self.output, |hub, shown| hub.read(&id, shown, read))?
                 }
-                Place::Hub(_) => Vec::new(),
+                Place::Hub(..) => Vec::new(),
             };
             if files.is_empty() {
                 return Ok(None);

@@ -45,8 +45,8 @@ pub use loader::{Cursor, Loader};
 pub use prefetch::{Prefetcher, Step};
 pub use preview::{DataCheck, Preview, RowPreview, Segment, check_data, preview, preview_rows};
 pub use sources::{
-    DataFolder, LocalFolder, Request, Selection, SplitSpec, Wanted, files_of, files_of_split,
-    is_data_file, released_files, select,
+    DataFolder, LocalFolder, Request, Selection, SplitSpec, Subset, Wanted, files_of,
+    files_of_split, is_data_file, released_files, select,
 };
 pub use template::ChatTemplate;
 pub use tokenizer::{GGUF_LLAMA3, GGUF_QWEN2, SpecialToken, TOOL_TEMPLATE, Tokenizer};

@@ -155,9 +155,9 @@ fn plain(path: &str) -> String {
 }
 
 /// Returns the files of rows that match. `*` stays within a folder, and `**` crosses folders.
-fn matching(names: &[String], pattern: &str) -> Result<Vec<String>, String> {
+pub(super) fn matching(names: &[String], pattern: &str) -> Result<Vec<String>, String> {
     let glob = glob::Pattern::new(pattern)
-        .map_err(|error| format!("the card's `{pattern}` is no pattern: {}", error.msg))?;
+        .map_err(|error| format!("`{pattern}` is no pattern: {}", error.msg))?;
     let options =
         glob::MatchOptions { require_literal_separator: true, ..glob::MatchOptions::new() };
     let matches = |name: &&String| {

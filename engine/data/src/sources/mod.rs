@@ -14,6 +14,7 @@ mod saved;
 mod slice;
 mod split_spec;
 mod splits;
+mod subset;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -23,6 +24,7 @@ pub use formats::is_data_file;
 pub use released::released_files;
 pub use split_spec::SplitSpec;
 use splits::Splits;
+pub use subset::Subset;
 
 use crate::{BasicError, Result};
 
