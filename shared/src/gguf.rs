@@ -139,6 +139,35 @@ impl GgufType {
     }
 }
 
+/// Types of ggml that the engine cannot dequantise, by code.
+const OTHER_TYPES: [(u32, &str); 15] = [
+    (9, "Q8_1"),
+    (16, "IQ2_XXS"),
+    (17, "IQ2_XS"),
+    (18, "IQ3_XXS"),
+    (19, "IQ1_S"),
+    (20, "IQ4_NL"),
+    (21, "IQ3_S"),
+    (22, "IQ2_S"),
+    (23, "IQ4_XS"),
+    (29, "IQ1_M"),
+    (34, "TQ1_0"),
+    (35, "TQ2_0"),
+    (39, "MXFP4"),
+    (40, "NVFP4"),
+    (41, "Q1_0"),
+];
+
+/// Returns why a tensor of the type `code` is refused.
+fn unsupported_type(code: u32) -> String {
+    let name = OTHER_TYPES.iter().find(|(other, _)| *other == code);
+    format!(
+        "has unsupported type {}, expected F32, F16, BF16, Q4_0 to Q8_0 or a k-quant; use the model's Q4_K_M or Q8_0 \
+         file, or its safetensors folder",
+        name.map_or_else(|| code.to_string(), |(_, name)| (*name).to_owned())
+    )
+}
+
 /// Error for a header that cannot be read.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum GgufError {
@@ -246,8 +275,7 @@ impl<'a> Reader<'a> {
         }
         shape.reverse();
         let code = self.u32()?;
-        let kind =
-            GgufType::from_code(code).ok_or_else(|| bad(format!("has unsupported type {code}")))?;
+        let kind = GgufType::from_code(code).ok_or_else(|| bad(unsupported_type(code)))?;
         let (per_block, block_bytes) = kind.block();
         let row = shape.last().copied().unwrap_or(0);
         if !row.is_multiple_of(per_block) {
@@ -259,6 +287,20 @@ impl<'a> Reader<'a> {
         let bytes = numbers / per_block as u64 * block_bytes as u64;
         Ok(GgufTensor { name, shape, kind, offset, bytes })
     }
+}
+
+/// Refuses a part of a model that `llama-gguf-split` has cut.
+fn check_whole(metadata: &BTreeMap<String, GgufValue>) -> Result<(), GgufError> {
+    let number = |key| metadata.get(key).and_then(GgufValue::as_u64).unwrap_or(0);
+    let parts = number("split.count");
+    if parts <= 1 {
+        return Ok(());
+    }
+    Err(GgufError::Bad(format!(
+        "the file is part {} of {parts}, expected a whole model; join the parts with \
+         `llama-gguf-split --merge FIRST_PART.gguf model.gguf`",
+        number("split.no").saturating_add(1)
+    )))
 }
 
 impl GgufHeader {
@@ -285,6 +327,7 @@ impl GgufHeader {
             let value = reader.value(code, 0)?;
             metadata.insert(key, value);
         }
+        check_whole(&metadata)?;
         let alignment = match metadata.get("general.alignment") {
             None => 32,
             Some(value) => {
@@ -312,6 +355,13 @@ impl GgufHeader {
                     tensor.bytes, tensor.offset
                 )));
             }
+        }
+        let end = tensors.iter().map(|tensor| data_offset + tensor.offset + tensor.bytes).max();
+        if let Some(end) = end.filter(|end| file_bytes - end >= alignment) {
+            return Err(GgufError::Bad(format!(
+                "{} bytes follow the last tensor, so the file is damaged; download or copy it again",
+                file_bytes - end
+            )));
         }
         Ok(Self { metadata, tensors, data_offset })
     }
@@ -347,10 +397,29 @@ mod tests {
     #[test]
     fn shape_is_row_major_and_sized() {
         let bytes = file(64, 32);
-        let header = GgufHeader::parse(&bytes, 4096).unwrap();
+        let header = GgufHeader::parse(&bytes, 192).unwrap();
         let tensor = &header.tensors[0];
         assert_eq!((tensor.shape.as_slice(), tensor.bytes), ([2, 32].as_slice(), 36));
         assert_eq!(header.data_offset, 128);
+    }
+
+    #[test]
+    fn a_part_of_a_split_model_is_named() {
+        let parse = |parts: u16| {
+            let mut out = b"GGUF".to_vec();
+            out.extend(3u32.to_le_bytes());
+            out.extend([0u64, 2].into_iter().flat_map(u64::to_le_bytes));
+            for (key, number) in [("split.no", 1), ("split.count", parts)] {
+                text(&mut out, key);
+                out.extend(2u32.to_le_bytes());
+                out.extend(number.to_le_bytes());
+            }
+            GgufHeader::parse(&out, out.len() as u64)
+        };
+        let refusal = parse(3).unwrap_err().to_string();
+        assert!(refusal.contains("part 2 of 3") && refusal.contains("--merge"), "{refusal}");
+        // A joined file keeps the key.
+        assert!(parse(0).is_ok());
     }
 
     #[test]
@@ -361,6 +430,13 @@ mod tests {
         assert!(parse(&file(32, u64::MAX), 4096).contains("invalid number"));
         assert!(parse(&file(32, 33), 4096).contains("multiple of 32"));
         assert!(parse(&file(32, 32), 100).contains("outside the file"));
+        assert!(parse(&file(64, 32), 4096).contains("3932 bytes follow the last tensor"));
+        for (code, name) in [(20, "type IQ4_NL, expected"), (99, "type 99, expected")] {
+            let mut bytes = file(32, 32);
+            let at = bytes.len() - 12;
+            bytes[at] = code;
+            assert!(parse(&bytes, 4096).contains(name));
+        }
         for cut in 0..file(32, 32).len() {
             assert!(
                 matches!(GgufHeader::parse(&file(32, 32)[..cut], 4096), Err(GgufError::Truncated(n)) if n == cut)

@@ -1,7 +1,7 @@
 //! Checkpoints with linear layers quantised by bitsandbytes, as saved by transformers.
 //!
 //! ```text
-//!   4 bits   M.weight                                 U8   two codes per byte
+//!   4 bits   M.weight                                 any  two codes per byte
 //!            M.weight.absmax                          F32, or U8 codes with double quantization
 //!            M.weight.quant_map                       F32  the sixteen values
 //!            M.weight.nested_absmax, .nested_quant_map  F32  with double quantization
@@ -113,6 +113,11 @@ impl Checkpoint {
         }
     }
 
+    /// Returns whether any weight is quantised.
+    pub(crate) fn is_quantized(&self) -> bool {
+        !self.quantised.is_empty()
+    }
+
     /// Returns whether the files contain `name`.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.shards.has(name)
@@ -170,7 +175,8 @@ impl Checkpoint {
             }
             _ => Absmax::Plain(self.floats(&absmax)?),
         };
-        let codes = self.shards.bytes(name, Dtype::U8)?;
+        // `bnb_4bit_quant_storage` gives the same bytes another dtype.
+        let codes = self.shards.bytes_of_any_dtype(name)?;
         let count = rows.saturating_mul(width);
         let held = FourBit::from_parts(kind, state.blocksize, count, codes, absmax)?;
         Ok(QuantizedMatrix::new(Arc::new(held), width))

@@ -17,11 +17,15 @@ use crate::Result;
 use crate::weights::source::WeightFiles;
 
 /// Reads `name` and converts it to the format `how`. A weight that is quantised in a checkpoint
-/// keeps its format unless f32 or bf16 is requested. The blocks of a GGUF file are kept only with
-/// [`Quantization::AsStored`].
+/// keeps its format unless f32 or bf16 is requested, and the layers that such a checkpoint left out
+/// are not quantised. The blocks of a GGUF file are kept only with [`Quantization::AsStored`].
 pub fn read_weight(files: &WeightFiles, name: &str, how: Quantization) -> Result<Weight> {
-    let keeps =
-        matches!(how, Quantization::AsStored { .. }) || how.quantizes() && files.is_checkpoint();
+    let how = if how.quantizes() && files.is_quantized_checkpoint() {
+        Quantization::AsStored { bfloat16: how.computes_in_bf16() }
+    } else {
+        how
+    };
+    let keeps = matches!(how, Quantization::AsStored { .. });
     let stored = if keeps { files.read_quantized(name)? } else { None };
     let stored = match stored {
         None if stays_bf16(name, how) => files.mapped(name)?,

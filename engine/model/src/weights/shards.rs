@@ -156,6 +156,12 @@ impl Shards {
             );
             return Err(invalid_file(&entry.path, &why));
         }
+        self.bytes_of_any_dtype(name)
+    }
+
+    /// Reads the bytes of the tensor.
+    pub(crate) fn bytes_of_any_dtype(&self, name: &str) -> Result<Vec<u8>> {
+        let entry = self.entry(name)?;
         let mut bytes = vec![0; entry.bytes as usize];
         entry.open()?.read_exact(&mut bytes).map_err(|e| EngineError::io(&entry.path, e))?;
         Ok(bytes)
@@ -353,6 +359,14 @@ fn header(path: &Path) -> Result<BTreeMap<String, Entry>> {
         if entries.insert(name.clone(), entry).is_some() {
             return Err(fail("is listed twice".into()));
         }
+    }
+    let end = entries.values().map(|entry| entry.offset + entry.bytes).max().unwrap_or(data);
+    if end < file_bytes {
+        let why = format!(
+            "{} bytes follow the last tensor, so the file is damaged; delete it, and download or copy it again",
+            file_bytes - end
+        );
+        return Err(invalid_file(path, &why));
     }
     Ok(entries)
 }

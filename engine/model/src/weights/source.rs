@@ -200,6 +200,11 @@ impl WeightFiles {
         matches!(self.kind, Kind::Checkpoint(_))
     }
 
+    /// Returns whether this is a folder with weights that bitsandbytes quantised.
+    pub(crate) fn is_quantized_checkpoint(&self) -> bool {
+        matches!(&self.kind, Kind::Checkpoint(checkpoint) if checkpoint.is_quantized())
+    }
+
     fn check(&self, path: &Path) -> Result<()> {
         let mut found: BTreeMap<String, (Vec<usize>, PathBuf)> = BTreeMap::new();
         match &self.kind {

@@ -103,6 +103,10 @@ fn damaged_weights_are_named() {
             Folder::new().weights(|header, _| header[Q]["data_offsets"] = json!([9, 3])),
             vec![Q, "9..3"],
         ),
+        (
+            Folder::new().weights(|_, data| data.extend([0; 5])),
+            vec!["model.safetensors", "5 bytes follow the last tensor"],
+        ),
         (Folder::new().weights(|header, _| header[Q] = json!(7)), vec![Q, "not described"]),
         (
             Folder::new().weights(|header, data| number(data, &header[Q], f32::NAN.to_bits())),

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use candle_core::quantized::GgmlDType;
-use candle_core::{Device, Tensor};
+use candle_core::{DType, Device, Tensor};
 use fleetune_compute::quant::{
     Absmax, Bf16, FourBit, FourBitKind, Int8, QuantizedStorage, dynamic8,
 };
@@ -272,6 +272,41 @@ fn a_checkpoint_that_bitsandbytes_quantised_is_read_as_it_is() {
         let plain = Model::load(folder.path()).unwrap();
         assert!(plain.weights().any(|(name, _)| name.contains("proj")));
         assert!(max_abs(&plain.logits(&ids).unwrap(), &expected) < 1e-5);
+    }
+}
+
+#[test]
+fn layers_that_a_checkpoint_did_not_quantise_stay_so() {
+    let file = fixture("models/tiny-llama/model.safetensors");
+    let floats = candle_core::safetensors::load(file, &Device::Cpu).unwrap();
+    let folder = checkpoint_of_four_bits(false, |name, tensors| {
+        if name.starts_with("model.layers.1.mlp") {
+            tensors.retain(|key, _| !key.starts_with(name));
+            tensors.insert(name.to_owned(), floats[name].clone());
+        }
+    });
+    let expected = Model::load(folder.path()).unwrap().logits(&[5, 6, 7]).unwrap();
+    for how in [NF4_DOUBLE, Quantization::EightBit { bfloat16: false }] {
+        let model = Model::load_as(folder.path(), how).unwrap();
+        assert_eq!(model.quantized_names().count(), 2 * 7 - 3);
+        assert!(max_abs(&model.logits(&[5, 6, 7]).unwrap(), &expected) < 1e-5, "{how:?}");
+    }
+}
+
+#[test]
+fn codes_are_read_from_every_storage_type() {
+    let logits = |folder: TempDir| {
+        Model::load_as(folder.path(), NF4_DOUBLE).unwrap().logits(&[5, 6]).unwrap()
+    };
+    let expected = logits(checkpoint_of_four_bits(true, |_, _| ()));
+    for dtype in [DType::BF16, DType::F16, DType::F32] {
+        let folder = checkpoint_of_four_bits(true, |name, tensors| {
+            let codes = tensors[name].flatten_all().unwrap().to_vec1::<u8>().unwrap();
+            let shape = [codes.len() / dtype.size_in_bytes(), 1];
+            let stored = Tensor::from_raw_buffer(&codes, dtype, &shape, &Device::Cpu).unwrap();
+            tensors.insert(name.to_owned(), stored);
+        });
+        assert_eq!(max_abs(&logits(folder), &expected), 0.0, "{dtype:?}");
     }
 }
 
