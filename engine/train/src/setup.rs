@@ -376,7 +376,9 @@ fn difference(
 /// reading all weights. File names are not included, because they differ in a cache.
 fn hash_of_base(path: &Path, spec: &ModelSpec) -> Result<BlobHash> {
     let mut hasher = blake3::Hasher::new();
-    let shape = serde_json::to_vec(spec).map_err(|e| EngineError::internal(e.to_string()))?;
+    // Checkpoints of the releases were hashed without this field.
+    let spec = ModelSpec { dense_linears: Default::default(), ..spec.clone() };
+    let shape = serde_json::to_vec(&spec).map_err(|e| EngineError::internal(e.to_string()))?;
     hasher.update(&shape);
     for size in fleetune_model::weight_file_sizes(path)? {
         hasher.update(&size.to_le_bytes());

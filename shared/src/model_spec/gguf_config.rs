@@ -1,5 +1,7 @@
 //! Reader of GGUF metadata. Reference: llama.cpp's `llama-model.cpp` and `convert_hf_to_gguf.py`.
 
+use std::collections::BTreeMap;
+
 use super::family::{Family, Windows};
 use super::{LayerType, ModelSpec, ModelSpecError, RopeScaling, StoredWeights};
 use crate::gguf::{GgufHeader, GgufValue};
@@ -165,6 +167,7 @@ impl ModelSpec {
             eos_token_ids: from.token("eos_token_id").into_iter().collect(),
             pad_token_id: from.token("padding_token_id"),
             stored: StoredWeights::from_gguf(header),
+            dense_linears: BTreeMap::new(),
         };
         spec.validate(GGUF)
     }

@@ -1,10 +1,13 @@
 //! Reader and writer of `config.json`.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
 use super::family::{Biases, Family, Windows};
 use super::hf_rope::rope_of;
 use super::keys::{CONFIG, COUNT, Keys, NUMBER, object, positive, positive_number, token, tokens};
+use super::skipped::dense_linears;
 use super::{
     Activation, LayerType, ModelSpec, ModelSpecError, NormPlacement, RopeScaling, StoredWeights,
 };
@@ -91,9 +94,11 @@ impl ModelSpec {
                 .unwrap_or_default(),
             pad_token_id: keys.optional("pad_token_id", "a token id", token)?.flatten(),
             stored: StoredWeights::from_config(keys)?,
+            dense_linears: BTreeMap::new(),
             model_type,
         };
-        spec.validate(CONFIG)
+        let spec = spec.validate(CONFIG)?;
+        Ok(Self { dense_linears: dense_linears(keys, &spec)?, ..spec })
     }
 
     /// Writes a `config.json` for a model that has none, such as one from a GGUF file. Inverse of

@@ -16,6 +16,7 @@ mod hf_config;
 mod hf_rope;
 mod keys;
 mod rope;
+mod skipped;
 mod spec;
 mod stored;
 #[cfg(test)]

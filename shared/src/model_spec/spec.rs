@@ -1,5 +1,7 @@
 //! Model configuration and values derived from it.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::{ModelSpecError, RopeScaling, StoredWeights};
@@ -95,6 +97,10 @@ pub struct ModelSpec {
     /// Quantised storage format of the weights, if any.
     #[serde(default)]
     pub stored: Option<StoredWeights>,
+    /// Linear layers that a bitsandbytes checkpoint keeps as floats: the number of such blocks for
+    /// each name of [`Self::linears`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub dense_linears: BTreeMap<String, usize>,
 }
 
 fn full_rotary() -> f64 {
