@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use fleetune_data::{GGUF_LLAMA3, GGUF_QWEN2, Tokenizer};
+use fleetune_data::Tokenizer;
 use fleetune_model::turn_end;
 use fleetune_shared::ModelSpec;
 use serde_json::Value as Json;
@@ -163,11 +163,9 @@ fn pre_tokenizer_name(pre_tokenizer: &Json) -> Option<&'static str> {
     match kinds[..] {
         ["ByteLevel"] if steps[0]["use_regex"] != false => Some("gpt-2"),
         ["Digits", "ByteLevel"] if steps[0]["individual_digits"] == true => Some("smollm"),
-        ["Split", "ByteLevel"] => match steps[0]["pattern"]["Regex"].as_str()? {
-            GGUF_LLAMA3 => Some("llama-bpe"),
-            GGUF_QWEN2 => Some("qwen2"),
-            _ => None,
-        },
+        ["Split", "ByteLevel"] => {
+            Tokenizer::gguf_split_name(steps[0]["pattern"]["Regex"].as_str()?)
+        }
         _ => None,
     }
 }

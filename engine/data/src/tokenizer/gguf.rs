@@ -34,6 +34,22 @@ const USER_DEFINED: u64 = 4;
 
 pub const LLAMA3: &str = r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}{1,3}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+";
 pub const QWEN2: &str = r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+";
+const GPT4O: &str = r"[^\r\n\p{L}\p{N}]?[\p{Lu}\p{Lt}\p{Lm}\p{Lo}\p{M}]*[\p{Ll}\p{Lm}\p{Lo}\p{M}]+(?i:'s|'t|'re|'ve|'m|'ll|'d)?|[^\r\n\p{L}\p{N}]?[\p{Lu}\p{Lt}\p{Lm}\p{Lo}\p{M}]+[\p{Ll}\p{Lm}\p{Lo}\p{M}]*(?i:'s|'t|'re|'ve|'m|'ll|'d)?|\p{N}{1,3}| ?[^\s\p{L}\p{N}]+[\r\n/]*|\s*[\r\n]+|\s+(?!\S)|\s+";
+const TEKKEN: &str = r"[^\r\n\p{L}\p{N}]?[\p{Lu}\p{Lt}\p{Lm}\p{Lo}\p{M}]*[\p{Ll}\p{Lm}\p{Lo}\p{M}]+|[^\r\n\p{L}\p{N}]?[\p{Lu}\p{Lt}\p{Lm}\p{Lo}\p{M}]+[\p{Ll}\p{Lm}\p{Lo}\p{M}]*|\p{N}| ?[^\s\p{L}\p{N}]+[\r\n/]*|\s*[\r\n]+|\s+(?!\S)|\s+";
+
+impl Tokenizer {
+    /// Returns llama.cpp's name of the byte-level pre-tokenizer that splits text by `regex`.
+    #[must_use]
+    pub fn gguf_split_name(regex: &str) -> Option<&'static str> {
+        match regex {
+            LLAMA3 => Some("llama-bpe"),
+            QWEN2 => Some("qwen2"),
+            GPT4O => Some("gpt-4o"),
+            TEKKEN => Some("tekken"),
+            _ => None,
+        }
+    }
+}
 
 pub(super) fn load(path: &Path) -> Result<Tokenizer> {
     let metadata = Metadata { values: gguf_header(path)?.metadata, path };
@@ -75,7 +91,7 @@ fn byte_level(metadata: &Metadata<'_>, tokens: &[&str]) -> Result<tokenizers::To
     })?;
     let model = BPE::builder()
         .vocab_and_merges(ids(tokens), merges)
-        .ignore_merges(matches!(flavour, PreTokenizerKind::Llama3))
+        .ignore_merges(matches!(flavour, PreTokenizerKind::Llama3 | PreTokenizerKind::Tekken))
         .build()
         .map_err(|e| to_error(path, e))?;
     let mut inner = tokenizers::Tokenizer::new(model);
@@ -160,7 +176,8 @@ fn extras(metadata: &Metadata<'_>, tokens: &[&str]) -> Extras {
         value(&format!("ggml.{key}")).map_or(assumed, GgufValue::as_u64)
     };
     let flavour = text("ggml.pre").and_then(PreTokenizerKind::of);
-    let begins = sentence_piece || matches!(flavour, Some(PreTokenizerKind::Llama3));
+    let begins = sentence_piece
+        || matches!(flavour, Some(PreTokenizerKind::Llama3 | PreTokenizerKind::Tekken));
     let mut extras = Extras {
         add_bos: value("ggml.add_bos_token").map_or(begins, |on| *on == GgufValue::Bool(true)),
         ..Extras::default()
@@ -190,17 +207,21 @@ enum PreTokenizerKind {
     SmolLm,
     Llama3,
     Qwen2,
+    Gpt4o,
+    Tekken,
 }
 
 impl PreTokenizerKind {
-    const KNOWN: &'static str = "gpt-2, smollm, llama-bpe, qwen2";
+    const KNOWN: &'static str = "gpt-2, smollm, llama-bpe, qwen2, gpt-4o, tekken";
 
     fn of(name: &str) -> Option<Self> {
         Some(match name {
-            "gpt-2" => Self::Gpt2,
+            "gpt-2" | "phi-2" | "gigachat" | "a.x-4.0" | "mellum" => Self::Gpt2,
             "smollm" => Self::SmolLm,
-            "llama-bpe" | "llama3" | "llama-v3" => Self::Llama3,
-            "qwen2" => Self::Qwen2,
+            "llama-bpe" | "llama3" | "llama-v3" | "falcon3" | "midm-2.0" => Self::Llama3,
+            "qwen2" | "deepseek-r1-qwen" | "megrez" => Self::Qwen2,
+            "gpt-4o" | "llama4" => Self::Gpt4o,
+            "tekken" => Self::Tekken,
             _ => return None,
         })
     }
@@ -217,6 +238,8 @@ impl PreTokenizerKind {
             Self::SmolLm => Sequence::new(vec![Digits::new(true).into(), words.into()]).into(),
             Self::Llama3 => Sequence::new(vec![split(LLAMA3)?.into(), bytes.into()]).into(),
             Self::Qwen2 => Sequence::new(vec![split(QWEN2)?.into(), bytes.into()]).into(),
+            Self::Gpt4o => Sequence::new(vec![split(GPT4O)?.into(), bytes.into()]).into(),
+            Self::Tekken => Sequence::new(vec![split(TEKKEN)?.into(), bytes.into()]).into(),
         })
     }
 }
@@ -263,5 +286,29 @@ impl Metadata<'_> {
     fn numbers(&self, key: &str) -> Result<Vec<u64>> {
         let numbers = self.list(key)?.iter().map(GgufValue::as_u64).collect::<Option<Vec<_>>>();
         numbers.ok_or_else(|| self.bad(key, "contains values that are not integers"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokenizers::{OffsetReferential, OffsetType, PreTokenizedString, PreTokenizer as _};
+
+    use super::*;
+
+    #[test]
+    fn each_name_splits_words_in_its_own_way() {
+        for (name, expected) in [
+            ("llama-bpe", "McCoy|'s|123|4"),
+            ("deepseek-r1-qwen", "McCoy|'s|1|2|3|4"),
+            ("gpt-4o", "Mc|Coy's|123|4"),
+            ("tekken", "Mc|Coy|'s|1|2|3|4"),
+        ] {
+            let mut text = PreTokenizedString::from("McCoy's1234");
+            let splitter = PreTokenizerKind::of(name).unwrap().pre_tokenizer().unwrap();
+            splitter.pre_tokenize(&mut text).unwrap();
+            let words = text.get_splits(OffsetReferential::Original, OffsetType::Byte);
+            let words: Vec<&str> = words.into_iter().map(|(word, ..)| word).collect();
+            assert_eq!(words.join("|"), expected, "{name}");
+        }
     }
 }
