@@ -405,3 +405,43 @@ fn merged_model_lists_its_end_of_turn_token() {
         assert_eq!(json(&at("plain").join(file)), json(&before), "{file}");
     }
 }
+
+#[test]
+fn the_file_of_sentence_piece_is_copied() {
+    let (base, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    for name in ["config.json", "model.safetensors"] {
+        std::fs::copy(fixture("models/tiny-llama").join(name), base.path().join(name)).unwrap();
+    }
+    std::fs::write(base.path().join("tokenizer.model"), [10, 0, 255]).unwrap();
+    merged(base.path(), out.path());
+    assert_eq!(std::fs::read(out.path().join("tokenizer.model")).unwrap(), [10, 0, 255]);
+}
+
+#[test]
+fn a_table_that_peft_tied_becomes_embedding_and_head() {
+    let model = fixture("models/tiny-llama-tied");
+    let embedding = "model.embed_tokens.weight";
+    let table = (&tensors(&model.join("model.safetensors"))[embedding] * 1.25).unwrap();
+    let merge_with = |names: &[&str]| {
+        let (folder, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let config = r#"{"peft_type": "LORA", "target_modules": ["none"], "ensure_weight_tying": true,
+            "modules_to_save": ["model.embed_tokens"]}"#;
+        std::fs::write(folder.path().join("adapter_config.json"), config).unwrap();
+        let saved = names.iter().map(|name| (format!("base_model.model.{name}"), table.clone()));
+        let file = folder.path().join("adapter_model.safetensors");
+        candle_core::safetensors::save(&saved.collect(), file).unwrap();
+        let order = MergeOrder {
+            model: model.clone(),
+            adapter: folder.path().into(),
+            out: out.path().into(),
+            onto: MergeOnto::AsStored,
+            other_base: false,
+        };
+        merge(&order, &mut SilentObserver).map(|_| tensors(&out.path().join("model.safetensors")))
+    };
+    let found = merge_with(&[embedding, "lm_head.weight"]).unwrap();
+    assert_eq!(max_abs(&found[embedding], &table), 0.0);
+    assert!(!found.contains_key("lm_head.weight"), "the head stays tied");
+    let refused = merge_with(&[embedding]).unwrap_err().to_string();
+    assert!(refused.contains("`ensure_weight_tying` is true, but"), "{refused}");
+}

@@ -55,6 +55,9 @@ pub struct AdapterConfig {
     pub layers_to_transform: Option<OneOrManyLayers>,
     /// LoRA: part of a module's name that precedes the number of its block.
     pub layers_pattern: Option<OneOrMany>,
+    /// LoRA: `true` if a head that is tied to the embedding shares what the adapter has for the
+    /// embedding. PEFT then names only the embedding; see [`Self::name_tied_head`].
+    pub ensure_weight_tying: bool,
     /// IA³: target modules whose input is scaled instead of the output.
     pub feedforward_modules: Option<TargetModules>,
     /// IA³: `true` if the scales were initialised with ones.
@@ -84,6 +87,7 @@ impl Default for AdapterConfig {
             alpha_pattern: IndexMap::new(),
             layers_to_transform: None,
             layers_pattern: None,
+            ensure_weight_tying: false,
             feedforward_modules: None,
             init_ia3_weights: true,
         }
@@ -136,10 +140,9 @@ impl TryFrom<Value> for LoraInit {
 
 /// Keys that change the result of an adapter in ways that Fleetune does not support, with the
 /// values that have no effect.
-const UNSUPPORTED: [(&str, &[Value]); 12] = [
+const UNSUPPORTED: [(&str, &[Value]); 11] = [
     ("alora_invocation_tokens", &[Value::Null]),
     ("arrow_config", &[Value::Null]),
-    ("ensure_weight_tying", &[Value::Null, Value::Bool(false)]),
     ("kasa_config", &[Value::Null]),
     ("layer_replication", &[Value::Null]),
     ("monteclora_config", &[Value::Null]),
@@ -150,6 +153,12 @@ const UNSUPPORTED: [(&str, &[Value]); 12] = [
     ("velora_config", &[Value::Null]),
     ("fan_in_fan_out", &[Value::Null, Value::Bool(false)]),
 ];
+
+/// Values of `init_lora_weights` that only PEFT can start from. They set A and B and leave the base
+/// alone, so the trained adapter is a plain LoRA.
+const PLAIN_INITS: [&str; 2] = ["mica", "nora"];
+
+const HEAD: &str = "lm_head";
 
 impl AdapterConfig {
     /// Reads the text of an `adapter_config.json`.
@@ -182,6 +191,15 @@ impl AdapterConfig {
         if !keys.contains_key("target_modules") {
             return Err("`target_modules` is missing, expected names of modules".into());
         }
+        if let Some(init) = keys.get_mut("init_lora_weights") {
+            if PLAIN_INITS
+                .iter()
+                .any(|plain| init.as_str().is_some_and(|word| word.eq_ignore_ascii_case(plain)))
+            {
+                *init = true.into();
+            }
+            LoraInit::try_from(init.clone()).map_err(|error| error.to_string())?;
+        }
         for (key, value) in &keys {
             let one = Value::Object([(key.clone(), value.clone())].into_iter().collect());
             serde_json::from_value::<Self>(one)
@@ -200,6 +218,28 @@ impl AdapterConfig {
     #[must_use]
     pub fn saves_module(&self, module: &str) -> bool {
         self.modules_to_save.iter().flatten().any(|name| module.ends_with(name))
+    }
+
+    /// Names the head where [`Self::ensure_weight_tying`] implies it. `is_adapted` and `is_saved`
+    /// tell whether the adapter's file has LoRA tensors for the head, and a whole weight.
+    pub fn name_tied_head(&mut self, is_adapted: bool, is_saved: bool) {
+        if !self.ensure_weight_tying {
+            return;
+        }
+        if is_adapted {
+            match &mut self.target_modules {
+                TargetModules::Names(names) if names.iter().any(|name| name == HEAD) => {}
+                TargetModules::Names(names) => names.push(HEAD.into()),
+                TargetModules::Word(word) => *word = format!("(?:{word})|{HEAD}"),
+            }
+        } else if is_saved && self.saves_module("model.embed_tokens") {
+            if !self.saves_module(HEAD) {
+                self.modules_to_save.get_or_insert_default().push(HEAD.into());
+            }
+        } else {
+            return;
+        }
+        self.ensure_weight_tying = false;
     }
 
     /// Returns the configuration with twice the rank, the same scaling and the default
@@ -268,7 +308,7 @@ impl AdapterConfig {
                 "arrow_config": null,
                 "bias": self.bias,
                 "corda_config": null,
-                "ensure_weight_tying": false,
+                "ensure_weight_tying": self.ensure_weight_tying,
                 "eva_config": null,
                 "init_lora_weights": self.init_lora_weights,
                 "layer_replication": null,
@@ -362,13 +402,36 @@ mod tests {
     }
 
     #[test]
+    fn inits_that_leave_the_base_alone_give_a_plain_adapter() {
+        for init in ["nora", "mica", "MiCA"] {
+            assert_eq!(with("init_lora_weights", json!(init)), with("r", json!(8)));
+        }
+    }
+
+    #[test]
+    fn a_tied_head_is_named_if_the_file_has_it() {
+        let named = |keys: Value, is_adapted, is_saved| {
+            let mut config: AdapterConfig = serde_json::from_value(keys).unwrap();
+            config.name_tied_head(is_adapted, is_saved);
+            json!([config.target_modules, config.modules_to_save])
+        };
+        let whole =
+            |tying| json!({"ensure_weight_tying": tying, "modules_to_save": ["embed_tokens"]});
+        assert_eq!(named(whole(true), false, true), json!([[], ["embed_tokens", "lm_head"]]));
+        assert_eq!(named(whole(true), false, false), json!([[], ["embed_tokens"]]));
+        assert_eq!(named(whole(false), false, true), json!([[], ["embed_tokens"]]));
+        let lora = |targets| json!({"ensure_weight_tying": true, "target_modules": targets});
+        assert_eq!(named(lora(json!(["a"])), true, false), json!([["a", "lm_head"], null]));
+        assert_eq!(named(lora(json!("a|b")), true, false), json!(["(?:a|b)|lm_head", null]));
+    }
+
+    #[test]
     fn unsupported_options_are_refused_by_name() {
         for (key, value, part) in [
             ("peft_type", json!("LOHA"), "`peft_type` is \"LOHA\", expected \"LORA\" or \"IA3\""),
             ("target_modules", Value::Null, "`target_modules` is missing"),
             ("trainable_token_indices", json!([1]), "`trainable_token_indices` is [1]"),
             ("layer_replication", json!([[0, 1]]), "`layer_replication`"),
-            ("ensure_weight_tying", json!(true), "`ensure_weight_tying` is true"),
             ("fan_in_fan_out", json!(true), "`fan_in_fan_out` is true"),
             ("init_lora_weights", json!("corda"), "`init_lora_weights` is \"corda\""),
             ("init_lora_weights", json!("pissa_niter_"), "`init_lora_weights`"),
@@ -380,6 +443,7 @@ mod tests {
         ] {
             let message = with(key, value).unwrap_err();
             assert!(message.contains(part), "{key}: {message}");
+            assert!(message.matches(key).count() <= 1, "{message}");
         }
         assert!(AdapterConfig::read("[]").is_err());
     }

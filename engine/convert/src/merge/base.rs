@@ -11,8 +11,8 @@ use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
 use fleetune_model::adapter::{Adapter, Layer, LoraLayer, ScaleLayer};
 use fleetune_model::{
-    TOKENIZER_FILES, WeightFiles, copy_companion, expected_tensors, join_templates, read_weight,
-    save_config_and_tokenizer, stop_tokens_of, write_stop_tokens,
+    EMBEDDING, HEAD, TOKENIZER_FILES, WeightFiles, copy_companion, expected_tensors,
+    join_templates, read_weight, save_config_and_tokenizer, stop_tokens_of, write_stop_tokens,
 };
 use fleetune_shared::phase::Phase;
 use fleetune_shared::{MergeOnto, MergeOrder, ModelSpec};
@@ -37,9 +37,8 @@ pub(super) fn write(
         MergeOnto::Float32 => Dtype::F32,
         MergeOnto::Bfloat16 => Dtype::BF16,
     };
-    // A tied head is untied if the adapter changes the embedding or the head.
     let spec = ModelSpec {
-        tie_word_embeddings: spec.tie_word_embeddings && !adapter.changes_tables(),
+        tie_word_embeddings: spec.tie_word_embeddings && keeps_tie(adapter)?,
         ..spec.clone()
     };
     let tensors = expected_tensors(&spec);
@@ -60,6 +59,17 @@ pub(super) fn write(
     let resized = spec.vocab_size != base.spec().vocab_size;
     copy_tokenizer(folder, &order.adapter, resized)?;
     write_stop_tokens(folder, &stop_tokens_of(folder, &spec))
+}
+
+/// Returns whether the adapter leaves embedding and head alone, or replaces both by the same table.
+fn keeps_tie(adapter: &Adapter) -> Result<bool> {
+    let saved = |name| adapter.saved_modules().find(|(whole, _)| *whole == name);
+    match (saved(EMBEDDING), saved(HEAD)) {
+        (Some((_, embedding)), Some((_, head))) => {
+            Ok(*slices::view(embedding)? == *slices::view(head)?)
+        }
+        _ => Ok(!adapter.changes_tables()),
+    }
 }
 
 /// Copies the chat template that the adapter was trained with to the merged model's `folder`. Also

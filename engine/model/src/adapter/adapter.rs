@@ -253,6 +253,12 @@ impl Adapter {
     /// [`EngineError::input`] naming the module.
     pub fn check_compatible(&self, spec: &ModelSpec) -> Result<AdapterLayout> {
         let wrong = |why: String| Err(EngineError::input(format!("adapter: {why}")));
+        if self.config.ensure_weight_tying && spec.tie_word_embeddings && self.changes_tables() {
+            return wrong(
+                "`ensure_weight_tying` is true, but embedding and head do not both have tensors; save it again with PEFT"
+                    .into(),
+            );
+        }
         let layout = match self.config.layout(spec) {
             Ok(layout) => layout,
             Err(error) => return wrong(format!("{error}; was it trained on another base?")),

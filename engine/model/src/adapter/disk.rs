@@ -12,7 +12,7 @@ use super::{Adapter, Layer, LoraLayer, ScaleLayer};
 use crate::weights::save::write_tensors;
 use crate::weights::shards::metadata;
 use crate::{EngineError, Result};
-use crate::{ModelFingerprint, read_all};
+use crate::{HEAD, ModelFingerprint, read_all};
 
 const CONFIG: &str = "adapter_config.json";
 const TENSORS: &str = "adapter_model.safetensors";
@@ -74,7 +74,7 @@ pub(crate) fn write_config(dir: &Path, config: &AdapterConfig) -> Result<()> {
 /// [`EngineError::input`] naming the file, key or tensor if the folder is incomplete, damaged, of
 /// an unsupported kind, or if tensors and configuration do not match.
 pub fn load(dir: &Path) -> Result<Adapter> {
-    let config = config_of(dir)?;
+    let mut config = config_of(dir)?;
     let path = dir.join(TENSORS);
     if !path.is_file() {
         let why = if dir.join("adapter_model.bin").exists() {
@@ -84,11 +84,14 @@ pub fn load(dir: &Path) -> Result<Adapter> {
         };
         return Err(invalid_file(dir, why));
     }
+    let tensors = read_all(&path)?;
+    let [adapted, saved] = [key("lm_head", TensorKind::A), saved_module_key(HEAD, false)];
+    config.name_tied_head(tensors.contains_key(&adapted), tensors.contains_key(&saved));
     let targets =
         AdapterTargets::of(&config).map_err(|e| invalid_file(&dir.join(CONFIG), &e.to_string()))?;
     let mut parts: BTreeMap<String, Parts> = BTreeMap::new();
     let (mut whole, mut tables) = (BTreeMap::new(), BTreeMap::new());
-    for (key, tensor) in read_all(&path)? {
+    for (key, tensor) in tensors {
         let fail =
             |why: &str| Err(invalid_file(&path, &format!("tensor `{}` {why}", key.escape_debug())));
         match parse_key(&key, &config) {

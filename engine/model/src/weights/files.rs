@@ -21,7 +21,7 @@ const INDEX_BYTES_MAX: u64 = 64 << 20;
 pub(crate) const GENERATION: &str = "generation_config.json";
 
 /// Files of a tokenizer; only the first is required.
-pub const TOKENIZER_FILES: [&str; 7] = [
+pub const TOKENIZER_FILES: [&str; 8] = [
     "tokenizer.json",
     "tokenizer_config.json",
     "special_tokens_map.json",
@@ -29,6 +29,8 @@ pub const TOKENIZER_FILES: [&str; 7] = [
     "chat_template.jinja",
     "chat_template.json",
     TOOL_TEMPLATE,
+    // SentencePiece's own file, which llama.cpp's converter reads.
+    "tokenizer.model",
 ];
 
 /// Returns the names of files that are copied with the weights, if they exist.
