@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
-use fleetune_shared::peft::{Lint, Reader};
+use fleetune_shared::peft::Lint;
 use fleetune_shared::view::{JobFilter, JobView};
 use fleetune_shared::{AdapterConfig, Artifact, ArtifactKind, ByteSize};
 use serde_json::{Value, json};
@@ -159,11 +159,11 @@ fn from_disk(folder: &Path) -> Result<AdapterCard, Failure> {
     let weights = folder.join("adapter_model.safetensors");
     let bytes = std::fs::metadata(&weights).map_err(|error| Failure::io(&weights, &error))?.len();
     let config = parse(&path.display().to_string(), &text)?;
-    let mut lints = config.lints();
-    // PEFT also fails on missing or unexpected tensors.
-    if let Err(error) = fleetune_model::adapter::load(folder) {
-        lints.insert(0, Lint { reader: Reader::Peft, message: error.to_string() });
-    }
+    let loaded = fleetune_model::adapter::load(folder);
+    let (config, lints) = match loaded.and_then(|adapter| adapter.vocabulary().map(|_| adapter)) {
+        Ok(adapter) => (adapter.config().clone(), adapter.config().lints()),
+        Err(error) => (config, Lint::for_all(&error.to_string())),
+    };
     Ok(AdapterCard {
         title: folder.display().to_string(),
         config,

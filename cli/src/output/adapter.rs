@@ -122,6 +122,11 @@ impl Show for AdapterCard {
                 line("parents", format!("job {}", parents.join(", job ")));
             }
         }
+        let first = self.lints.first().map(|lint| &lint.message);
+        if let Some(message) = first.filter(|message| self.lints == Lint::for_all(message)) {
+            line("unusable", sanitize_line(message));
+            return lines.join("\n");
+        }
         for reader in Reader::ALL {
             let message: Vec<&Lint> =
                 self.lints.iter().filter(|lint| lint.reader == reader).collect();

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::AdapterConfig;
+use super::{AdapterConfig, AdapterTargets, ModuleKind, TargetError};
 use crate::recipe::{LoraBias, PeftType};
 
 /// Limitation of a program with an adapter, or an option that it needs.
@@ -12,6 +12,14 @@ pub struct Lint {
     pub reader: Reader,
     /// Description of the limitation and of the solution.
     pub message: String,
+}
+
+impl Lint {
+    /// Returns the same problem for every program.
+    #[must_use]
+    pub fn for_all(message: &str) -> Vec<Self> {
+        Reader::ALL.map(|reader| Self { reader, message: message.to_owned() }).into()
+    }
 }
 
 /// Programs that read adapters.
@@ -84,7 +92,22 @@ impl AdapterConfig {
         if self.peft_type == PeftType::Lora {
             self.ranks_of_vllm(&mut warn);
         }
+        match self.adapts_tables() {
+            Ok(false) => {}
+            Ok(true) => {
+                let why = "LoRA on embed_tokens or lm_head needs a base whose head is not tied to its embedding; \
+                           otherwise merge it into its base and serve that";
+                warn(Reader::LlamaCpp, why.into());
+            }
+            Err(error) => return Lint::for_all(&error.to_string()),
+        }
         lints
+    }
+
+    fn adapts_tables(&self) -> Result<bool, TargetError> {
+        let targets = AdapterTargets::of(self)?;
+        Ok(targets.matches("model.embed_tokens", ModuleKind::Embedding)?
+            || targets.matches("lm_head", ModuleKind::Head)?)
     }
 
     fn ranks_of_vllm(&self, warn: &mut impl FnMut(Reader, String)) {
@@ -112,6 +135,7 @@ impl AdapterConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recipe::TargetModules;
 
     fn messages(config: &AdapterConfig) -> Vec<String> {
         config.lints().into_iter().map(|l| format!("{}: {}", l.reader.name(), l.message)).collect()
@@ -121,6 +145,7 @@ mod tests {
     fn a_plain_adapter_is_taken_by_all_and_a_special_one_by_few() {
         let plain = AdapterConfig {
             base_model_name_or_path: Some("base".into()),
+            target_modules: TargetModules::Word("all-linear".into()),
             ..AdapterConfig::default()
         };
         assert_eq!(messages(&plain), Vec::<String>::new());
@@ -152,6 +177,16 @@ mod tests {
             AdapterConfig { rank_pattern: pattern, ..with() },
             &["vLLM: rank 64: start", "vLLM: rank_pattern"],
         );
-        check(AdapterConfig::default(), &["PEFT: `base_model_name_or_path` is missing"]);
+        check(
+            AdapterConfig { base_model_name_or_path: None, ..with() },
+            &["PEFT: `base_model_name_or_path` is missing"],
+        );
+        let targets = |word: &str| AdapterConfig {
+            target_modules: TargetModules::Word(word.into()),
+            ..with()
+        };
+        check(targets("lm_head"), &["llama.cpp: LoRA on embed_tokens or lm_head"]);
+        check(targets(".*embed_tokens"), &["llama.cpp: LoRA on embed_tokens or lm_head"]);
+        check(targets("("), &["PEFT: `target_modules`", "vLLM: `target_", "llama.cpp: `target_"]);
     }
 }
