@@ -1,17 +1,19 @@
 //! `fleetune export`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
-use fleetune_convert::export::{ExportSummary, FileType, export_adapter, export_model};
+use fleetune_convert::export::{
+    ExportSummary, FileType, Modelfile, ModelfileOrder, export_adapter, export_model,
+};
 use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::context::Context;
-use crate::output::{Show, Style};
+use crate::output::{Show, Style, sanitize_line};
 use crate::recipe::local_path;
 
-/// Writes a model, or a LoRA adapter, as a GGUF file for llama.cpp.
+/// Writes a model, or a LoRA adapter, as a GGUF file for llama.cpp and Ollama.
 #[derive(Debug, Args)]
 pub(crate) struct Export {
     /// Model or adapter: a folder, a GGUF file, a model of the Hugging Face hub, or job:N
@@ -26,6 +28,15 @@ pub(crate) struct Export {
     /// Base model of the adapter
     #[arg(long, value_name = "PATH")]
     base: Option<PathBuf>,
+    /// Also write a Modelfile for Ollama, with the chat template and stop words of training
+    #[arg(long, value_name = "FILE")]
+    modelfile: Option<PathBuf>,
+    /// System message of the Modelfile [default: that of the chat template]
+    #[arg(long, value_name = "TEXT", requires = "modelfile")]
+    system: Option<String>,
+    /// GGUF file of the base, for the Modelfile of an adapter [default: --base, if it is one]
+    #[arg(long, value_name = "FILE", requires_all = ["modelfile", "base"])]
+    base_gguf: Option<PathBuf>,
 }
 
 fn number_type(name: &str) -> Result<FileType, String> {
@@ -37,10 +48,8 @@ impl Export {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let what = local_path(context, &self.what)?;
         let is_adapter = what.join("adapter_config.json").exists();
-        let summary = match (is_adapter, self.base) {
-            (true, Some(base)) => {
-                export_adapter(&what, &local_path(context, &base)?, &self.gguf, self.kind)?
-            }
+        let base = match (is_adapter, &self.base) {
+            (true, Some(base)) => Some(local_path(context, base)?),
             (true, None) => {
                 let why = "an adapter's GGUF file names its base's architecture: give --base";
                 return Err(Failure::usage(why));
@@ -52,33 +61,74 @@ impl Export {
                 );
                 return Err(Failure::usage(&why));
             }
-            (false, None) => export_model(&what, &self.gguf, self.kind)?,
+            (false, None) => None,
         };
-        context.output.show(&Exported(&summary))
+        // What is wrong with a Modelfile shows before the weights are converted.
+        let modelfile = self.modelfile(context, &what, base.as_deref())?;
+        let mut summary = match &base {
+            Some(base) => export_adapter(&what, base, &self.gguf, self.kind)?,
+            None => export_model(&what, &self.gguf, self.kind)?,
+        };
+        if let Some(modelfile) = modelfile {
+            summary.warnings.extend(modelfile.write()?);
+        }
+        for warning in &summary.warnings {
+            context.output.note(&format!("warning: {}", sanitize_line(warning)));
+        }
+        context.output.show(&Exported { summary, modelfile: self.modelfile })
+    }
+
+    /// Prepares the Modelfile of the model `what`, or of the adapter `what` if it has a `base`.
+    fn modelfile(
+        &self,
+        context: &Context,
+        what: &Path,
+        base: Option<&Path>,
+    ) -> Result<Option<Modelfile>, Failure> {
+        let Some(out) = self.modelfile.clone() else { return Ok(None) };
+        let (model_gguf, adapter) = match (base, &self.base_gguf) {
+            (None, _) => (self.gguf.clone(), None),
+            (Some(_), Some(file)) => (local_path(context, file)?, Some(what)),
+            (Some(base), None) if base.is_file() => (base.to_owned(), Some(what)),
+            (Some(_), None) => {
+                let why = "Ollama needs the base as a GGUF file too: write it with \
+                           `fleetune export BASE --gguf base.gguf`, and give --base-gguf base.gguf";
+                return Err(Failure::usage(why));
+            }
+        };
+        Ok(Some(Modelfile::prepare(ModelfileOrder {
+            model: base.unwrap_or(what).to_owned(),
+            model_gguf,
+            adapter: adapter.map(|folder| (folder.to_owned(), self.gguf.clone())),
+            system: self.system.clone(),
+            out,
+        })?))
     }
 }
 
 /// Result of an export.
-struct Exported<'a>(&'a ExportSummary);
+struct Exported {
+    summary: ExportSummary,
+    modelfile: Option<PathBuf>,
+}
 
-impl Show for Exported<'_> {
+impl Show for Exported {
     fn table(&self, _style: Style) -> String {
-        let it = self.0;
-        format!(
-            "{}: {} of architecture {}, {} tensors, {}",
-            it.path.display(),
-            it.kind,
-            it.architecture,
-            it.tensors,
-            it.bytes
-        )
+        let ExportSummary { path, kind, architecture, tensors, bytes, .. } = &self.summary;
+        let path = path.display();
+        let file =
+            format!("{path}: {kind} of architecture {architecture}, {tensors} tensors, {bytes}");
+        let Some(modelfile) = self.modelfile.as_deref().map(Path::display) else { return file };
+        format!("{file}\n{modelfile}: for `ollama create NAME -f {modelfile}`")
     }
 
     fn json(&self) -> Value {
-        json!(self.0)
+        let mut json = json!(self.summary);
+        json["modelfile"] = json!(self.modelfile);
+        json
     }
 
     fn quiet(&self) -> String {
-        self.0.path.display().to_string()
+        self.summary.path.display().to_string()
     }
 }

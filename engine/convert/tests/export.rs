@@ -1,5 +1,4 @@
-//! GGUF export, read back by this engine. `tests/interop` reads the files with llama.cpp's Python
-//! package.
+//! GGUF export, read back by this engine. `tests/interop` runs the files in llama.cpp and Ollama.
 
 use std::path::{Path, PathBuf};
 
@@ -165,6 +164,10 @@ fn unsupported_export_is_refused_and_leaves_no_file() {
         message.contains("cannot represent this model's pattern of sliding windows"),
         "{message}"
     );
+    let biased = with_tokenizer(folder.path(), &fixture("models/tiny-qwen3-biased"));
+    assert!(refused(&biased, &out).contains("cannot load a qwen3 model with biases"));
+    let small = with_tokenizer(folder.path(), &fixture("models/tiny-gemma"));
+    assert!(refused(&small, &out).contains("512 tokens but the model's embedding has 64 rows"));
     let copy = with_tokenizer(folder.path(), &path);
     let text = std::fs::read_to_string(copy.join("tokenizer.json")).unwrap();
     let mut json: serde_json::Value = serde_json::from_str(&text).unwrap();

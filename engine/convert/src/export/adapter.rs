@@ -3,9 +3,10 @@
 //! Each module has the tensors `NAME.lora_a` `[r, in]` and `NAME.lora_b` `[out, r]`. The file has
 //! one alpha, which llama.cpp divides by the rank of each module.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use fleetune_compute::tensor::Tensor;
+use fleetune_data::Tokenizer;
 use fleetune_model::adapter;
 use fleetune_model::adapter::{Adapter, Layer};
 use fleetune_model::{interleave_rope_rows, spec_of};
@@ -35,9 +36,10 @@ pub fn export_adapter(
     let resized = (resized.vocab_size != spec.vocab_size).then_some(
         "was trained with another vocabulary than the base's; merge it into its base and export that",
     );
-    if let Some(why) = resized.or_else(|| unsupported_reason(&adapter)) {
+    if let Some(why) = resized.or_else(|| unsupported_reason(&adapter, &spec)) {
         return Err(EngineError::input(format!("{}: {why}", folder.display())));
     }
+    let warnings = template_warning(folder, base)?.into_iter().collect();
     let alpha = adapter.config().lora_alpha;
     let text = |text: &str| Value::Text(text.to_owned());
     let name = folder.file_name().unwrap_or_default().to_string_lossy();
@@ -70,11 +72,36 @@ pub fn export_adapter(
         architecture: spec.gguf_architecture().into(),
         tensors: count,
         bytes,
+        warnings,
     })
 }
 
+/// Returns the file of the chat template that the adapter in `folder` was trained with, if it has
+/// one.
+pub(super) fn own_template(folder: &Path) -> Result<Option<PathBuf>> {
+    let path = folder.join("chat_template.jinja");
+    let exists = path.try_exists().map_err(|e| EngineError::io(&path, e))?;
+    Ok(exists.then_some(path))
+}
+
+/// Returns a warning if the adapter was trained with another chat template than that of `base`.
+fn template_warning(folder: &Path, base: &Path) -> Result<Option<String>> {
+    let Some(path) = own_template(folder)? else { return Ok(None) };
+    let own = std::fs::read_to_string(&path).map_err(|e| EngineError::io(&path, e))?;
+    let has_tokenizer = base.is_file() || base.join("tokenizer.json").exists();
+    let tokenizer = has_tokenizer.then(|| Tokenizer::load(base)).transpose()?;
+    let of_base = tokenizer.as_ref().and_then(Tokenizer::chat_template);
+    Ok(of_base.is_none_or(|(source, _)| source != own).then(|| {
+        format!(
+            "the adapter was trained with another chat template than its base's; start llama.cpp with \
+             `--chat-template-file {}`",
+            path.display()
+        )
+    }))
+}
+
 /// Returns the reason why llama.cpp cannot apply the adapter, if there is one.
-fn unsupported_reason(adapter: &Adapter) -> Option<&'static str> {
+fn unsupported_reason(adapter: &Adapter, base: &ModelSpec) -> Option<&'static str> {
     let config = adapter.config();
     if adapter.layers().any(|(_, layer)| matches!(layer, Layer::Scale(_))) {
         Some("is IA³, which llama.cpp does not support; merge it into its base and export that")
@@ -84,6 +111,11 @@ fn unsupported_reason(adapter: &Adapter) -> Option<&'static str> {
         Some(
             "contains trained biases or `modules_to_save`, which llama.cpp does not apply; merge it into its base and export \
              that",
+        )
+    } else if base.tie_word_embeddings && adapter.changes_tables() {
+        Some(
+            "adapts embed_tokens or lm_head of a model whose head is its embedding, which llama.cpp cannot apply; merge \
+             it into its base and export that",
         )
     } else if config.init_lora_weights.changes_base() {
         Some("changed its base at initialisation, so it fits no stored model")

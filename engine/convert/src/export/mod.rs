@@ -1,8 +1,9 @@
-//! Export of models and LoRA adapters to GGUF files for llama.cpp.
+//! Export of models and LoRA adapters to GGUF files for llama.cpp and Ollama.
 //!
 //! ```text
 //!   model folder ─▶ metadata + tokenizer + tensors, one at a time ─▶ model.gguf
 //!   PEFT folder  ─▶ lora_a, lora_b under llama.cpp's names ─────────▶ adapter.gguf
+//!   chat template ─▶ prompt layout ─────────────────────────────────▶ Modelfile
 //! ```
 //!
 //! The file format follows ggml's `docs/gguf.md`. Names and orders follow llama.cpp's
@@ -12,13 +13,16 @@
 mod adapter;
 mod file;
 mod file_type;
+mod llama_cpp;
 mod metadata;
 mod model;
+mod ollama;
 mod tokenizer;
 
 pub use adapter::export_adapter;
 pub use file_type::FileType;
 pub use model::export_model;
+pub use ollama::{Modelfile, ModelfileOrder};
 
 use std::path::{Path, PathBuf};
 
@@ -40,6 +44,8 @@ pub struct ExportSummary {
     pub tensors: usize,
     /// Size of the file.
     pub bytes: ByteSize,
+    /// Ways in which llama.cpp's results will differ from those of training.
+    pub warnings: Vec<String>,
 }
 
 /// Calls `fill` with a temporary path beside `out`, and renames the complete file to `out`.

@@ -6,12 +6,14 @@ use fleetune_compute::memory;
 use fleetune_compute::ops::Frequencies;
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
-use fleetune_model::{WeightFiles, gguf_name, interleave_rope_rows, spec_of};
-use fleetune_shared::{ModelSpec, RopeScaling};
+use fleetune_data::{Tokenizer, gguf_header};
+use fleetune_model::{WeightFiles, gguf_name, interleave_rope_rows};
+use fleetune_shared::{GgufValue, ModelSpec, RopeScaling};
+use serde_json::Value as Json;
 
 use super::file::{Entry, GgufWriter};
 use super::file_type::{TensorPlace, TensorType};
-use super::{ExportSummary, FileType, metadata, tokenizer, write_atomically};
+use super::{ExportSummary, FileType, llama_cpp, metadata, tokenizer, write_atomically};
 use crate::{EngineError, Result};
 
 /// Exports the model at `model`, a folder or GGUF file, with its tokenizer to the file `out`.
@@ -25,7 +27,17 @@ use crate::{EngineError, Result};
 pub fn export_model(model: &Path, out: &Path, kind: FileType) -> Result<ExportSummary> {
     let files = WeightFiles::open(model)?;
     let spec = files.spec();
-    let name = model.file_stem().unwrap_or_default().to_string_lossy();
+    if let Some(what) = llama_cpp::unloadable(spec) {
+        return Err(EngineError::input(format!(
+            "{}: llama.cpp cannot load a {} model with {what}; serve it with transformers",
+            model.display(),
+            spec.gguf_architecture()
+        )));
+    }
+    let tokenizer = Tokenizer::load(model)?;
+    tokenizer.check_fits(spec)?;
+    let json = tokenizer.to_json()?;
+    let name = name_of(model, &json)?;
     let mut keys = metadata::for_model(spec, &name, kind);
     keys.extend(tokenizer::for_model(model, spec)?);
     let mut entries = Vec::new();
@@ -52,7 +64,9 @@ pub fn export_model(model: &Path, out: &Path, kind: FileType) -> Result<ExportSu
             file.put(&as_stored(name, files.read(name)?, spec)?)?;
         }
         file.finish()?;
-        match first_mismatch(path, spec) {
+        let read = ModelSpec::from_gguf(&gguf_header(path)?);
+        let read = read.map_err(|error| EngineError::internal(error.to_string()))?;
+        match first_mismatch(&read, spec) {
             None => Ok(count),
             Some(what) => Err(EngineError::input(format!(
                 "{}: GGUF cannot represent this model's {what}, so llama.cpp would compute something else",
@@ -66,20 +80,32 @@ pub fn export_model(model: &Path, out: &Path, kind: FileType) -> Result<ExportSu
         architecture: spec.gguf_architecture().into(),
         tensors: count,
         bytes,
+        warnings: llama_cpp::differences(spec, &json, &name),
     })
 }
 
-/// Returns the first property of the model that a reader of the file would get wrong.
+/// Returns `general.name` for the model at `path`, whose `tokenizer.json` is `tokenizer`.
+fn name_of(path: &Path, tokenizer: &Json) -> Result<String> {
+    if path.is_dir() {
+        let folder = path.file_name().unwrap_or_default().to_string_lossy();
+        return Ok(llama_cpp::model_name(&folder, tokenizer));
+    }
+    // Only its name tells how llama.cpp tokenizes for a GGUF file.
+    let header = gguf_header(path)?;
+    let name = header.metadata.get("general.name").and_then(GgufValue::as_str);
+    Ok(name.unwrap_or("model").to_owned())
+}
+
+/// Returns the first property of the model that a reader of the file, who finds `read`, would get
+/// wrong.
 ///
 /// llama.cpp derives some properties from the architecture alone.
-fn first_mismatch(path: &Path, spec: &ModelSpec) -> Option<&'static str> {
-    // This engine cannot read back some factors of rotary frequencies. llama.cpp can.
-    let read = spec_of(path).ok()?;
+fn first_mismatch(read: &ModelSpec, spec: &ModelSpec) -> Option<&'static str> {
     let windows =
         |spec: &ModelSpec| (0..spec.num_hidden_layers).map(|l| spec.window(l)).collect::<Vec<_>>();
     let ignored = spec.gguf_architecture() == "llama";
     let difference = |a: f64, b: f64| (a / b - 1.0).abs() > 1e-5;
-    if !ignored && windows(&read) != windows(spec) {
+    if !ignored && windows(read) != windows(spec) {
         Some("pattern of sliding windows")
     } else if difference(read.attention_scale(), spec.attention_scale()) {
         Some("`query_pre_attn_scalar`")

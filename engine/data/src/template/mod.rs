@@ -17,6 +17,7 @@ mod limits;
 #[cfg(test)]
 mod parity;
 mod program;
+mod prompt_text;
 mod python;
 mod sandbox;
 mod tags;

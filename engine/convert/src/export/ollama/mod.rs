@@ -1,0 +1,191 @@
+//! Modelfiles, which tell Ollama the GGUF files of a model and how to prompt it.
+//!
+//! ```text
+//!   chat template ─render samples─▶ layout ─▶ syntax (Go's templates) ─▶ Modelfile
+//! ```
+//!
+//! Ollama does not run the Jinja template in a GGUF file. It guesses a similar one or uses none.
+
+mod layout;
+mod syntax;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use fleetune_data::{ChatTemplate, Conversation, Message, Tokenizer, gguf_header};
+use fleetune_model::{expected_tensors, spec_of, turn_end};
+use fleetune_shared::ModelSpec;
+
+use self::layout::{PromptLayout, Turn};
+use super::adapter::own_template;
+use crate::{EngineError, Result};
+
+/// Architectures that Ollama 0.24 runs in its own engine, which has no adapters.
+const WITHOUT_ADAPTERS: [&str; 2] = ["gemma3", "qwen3"];
+
+/// Inputs of a Modelfile.
+#[derive(Clone, Debug)]
+pub struct ModelfileOrder {
+    /// The model, or the base of the adapter, as it was trained: a folder or a GGUF file.
+    pub model: PathBuf,
+    /// GGUF file of `model`.
+    pub model_gguf: PathBuf,
+    /// Folder of the adapter, and its GGUF file.
+    pub adapter: Option<(PathBuf, PathBuf)>,
+    /// System message for chats without one; `None` for that of the chat template.
+    pub system: Option<String>,
+    /// File to write.
+    pub out: PathBuf,
+}
+
+/// Modelfile that waits for the export of its GGUF file.
+#[derive(Debug)]
+pub struct Modelfile {
+    order: ModelfileOrder,
+    /// `None` for a model without a chat template.
+    layout: Option<PromptLayout>,
+    stop_words: Vec<String>,
+    architecture: &'static str,
+}
+
+impl Modelfile {
+    /// Translates the chat template of the adapter, or else that of the model.
+    ///
+    /// # Errors
+    /// [`EngineError::input`] if Ollama cannot be given the prompts of this template, or if the
+    /// GGUF file of an adapter's base is of another model.
+    pub fn prepare(order: ModelfileOrder) -> Result<Self> {
+        check_destination(&order)?;
+        let spec = spec_of(&order.model)?;
+        let mut tokenizer = Tokenizer::load(&order.model)?;
+        if let Some((folder, _)) = &order.adapter {
+            check_base(&order, &spec)?;
+            if let Some(path) = own_template(folder)? {
+                tokenizer.use_chat_template(&path)?;
+            }
+        }
+        let mut layout = layout_of(&tokenizer)?;
+        match (&mut layout, &order.system) {
+            (Some(layout), Some(system)) => layout.default_system = Some(system.clone()),
+            (None, Some(_)) => {
+                return Err(EngineError::input(format!(
+                    "{}: has no chat template, so there is no place for a system message; leave it out",
+                    order.model.display()
+                )));
+            }
+            (_, None) => {}
+        }
+        let mut stop_words = Vec::new();
+        for id in turn_end(&tokenizer).into_iter().chain(tokenizer.stop_ids(&spec)) {
+            let word = tokenizer.decode(&[id])?;
+            if !word.is_empty() && !stop_words.contains(&word) {
+                stop_words.push(word);
+            }
+        }
+        Ok(Self { order, layout, stop_words, architecture: spec.gguf_architecture() })
+    }
+
+    /// Writes the file, and returns the ways in which Ollama's results differ from those of
+    /// training. The GGUF files must exist.
+    ///
+    /// # Errors
+    /// If a file cannot be read or written, or if a Modelfile cannot spell a path or a stop word.
+    pub fn write(self) -> Result<Vec<String>> {
+        let Self { order, mut layout, stop_words, architecture } = self;
+        let mut warnings = Vec::new();
+        if order.adapter.is_some() && WITHOUT_ADAPTERS.contains(&architecture) {
+            warnings.push(format!(
+                "Ollama 0.24 applies no adapter to a {architecture} model; merge it into its base and export that"
+            ));
+        }
+        // Ollama puts BOS before every prompt if the file says so.
+        let served = Tokenizer::load(&order.model_gguf)?;
+        let bos = served.bos().filter(|bos| served.prefix_ids().contains(&bos.id));
+        match (&mut layout, bos) {
+            (None, _) => warnings.push(
+                "the model has no chat template, so Ollama passes prompts on unchanged".into(),
+            ),
+            (Some(layout), Some(bos)) => {
+                if !layout.strip_prefix(&bos.text) {
+                    let bos = &bos.text;
+                    warnings.push(format!(
+                        "Ollama begins prompts with {bos}, and the chat template does not"
+                    ));
+                }
+            }
+            (Some(_), None) => {}
+        }
+        let io = |e| EngineError::io(&order.out, e);
+        let folder = order.out.parent().filter(|folder| !folder.as_os_str().is_empty());
+        let folder = folder.unwrap_or(Path::new("."));
+        fs::create_dir_all(folder).map_err(io)?;
+        let from = path_from(folder, &order.model_gguf)?;
+        let adapter =
+            order.adapter.as_ref().map(|(_, file)| path_from(folder, file)).transpose()?;
+        let text = syntax::modelfile(&from, adapter.as_deref(), layout.as_ref(), &stop_words);
+        let text =
+            text.map_err(|why| EngineError::input(format!("{}: {why}", order.out.display())))?;
+        fs::write(&order.out, text).map_err(io)?;
+        Ok(warnings)
+    }
+}
+
+/// Refuses a Modelfile in the place of a folder or of weights.
+fn check_destination(order: &ModelfileOrder) -> Result<()> {
+    let out = &order.out;
+    let is_weights = out.extension().is_some_and(|end| end.eq_ignore_ascii_case("gguf"))
+        || *out == order.model_gguf
+        || order.adapter.as_ref().is_some_and(|(_, file)| file == out);
+    let found = match (out.is_dir(), is_weights) {
+        (true, _) => "a folder",
+        (_, true) => "a GGUF file",
+        _ => return Ok(()),
+    };
+    Err(EngineError::input(format!(
+        "{}: names {found}, expected the name of a text file such as Modelfile",
+        out.display()
+    )))
+}
+
+/// Checks that the GGUF file of an adapter's base has the tensors of `spec`, which is that base.
+fn check_base(order: &ModelfileOrder, spec: &ModelSpec) -> Result<()> {
+    let file = &order.model_gguf;
+    let found = ModelSpec::from_gguf(&gguf_header(file)?);
+    let found = found.map_err(|e| EngineError::input(format!("{}: {e}", file.display())))?;
+    if expected_tensors(&found) == expected_tensors(spec) {
+        return Ok(());
+    }
+    Err(EngineError::input(format!(
+        "{}: is not a GGUF file of {}; export that model",
+        file.display(),
+        order.model.display()
+    )))
+}
+
+fn layout_of(tokenizer: &Tokenizer) -> Result<Option<PromptLayout>> {
+    let Some(template) = ChatTemplate::of(tokenizer)? else { return Ok(None) };
+    let render = |turns: &[Turn<'_>]| {
+        let messages = turns.iter().map(|(role, text)| Message::new(*role, *text));
+        template.prompt_text(&Conversation::new(messages.collect())?).map_err(|e| e.to_string())
+    };
+    PromptLayout::infer(&render).map(Some).map_err(|why| {
+        let file = tokenizer.chat_template().map_or(tokenizer.path(), |(_, file)| file);
+        EngineError::input(format!(
+            "{}: the chat template cannot be translated for Ollama: {why}; export without a Modelfile, and write one \
+             by hand or use llama.cpp",
+            file.display()
+        ))
+    })
+}
+
+/// Returns the path of `file` for a Modelfile in `folder`. It is relative for a file in that folder,
+/// so that both can be moved together.
+fn path_from(folder: &Path, file: &Path) -> Result<String> {
+    let [folder, file] =
+        [folder, file].map(|path| std::path::absolute(path).map_err(|e| EngineError::io(path, e)));
+    let file = file?;
+    let path = file.strip_prefix(folder?).map_or(file.clone(), |rest| Path::new(".").join(rest));
+    path.into_os_string().into_string().map_err(|_| {
+        EngineError::input(format!("{}: the name is not UTF-8; rename the file", file.display()))
+    })
+}
