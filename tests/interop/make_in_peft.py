@@ -2,7 +2,8 @@
 
     python3 make_in_peft.py BASE OUT
 
-BASE is a model folder. OUT gets a folder KIND for each kind, with `adapter/` as PEFT saves it and `logits.safetensors`
+BASE is a model folder; kinds that begin with `tied_` are trained on BASE-tied, whose head is its embedding.
+OUT gets a folder KIND for each kind, with `adapter/` as PEFT saves it and `logits.safetensors`
 with `input_ids` [tokens] and `logits` [tokens, vocab], for Fleetune to open.
 """
 
@@ -36,13 +37,18 @@ KINDS = {
     "some_blocks": lora(target_modules=["q_proj"], layers_to_transform=[1]),
     "gaussian": lora(init_lora_weights="gaussian"),
     "bias": lora(lora_bias=True, target_modules=["q_proj"]),
+    "mica": lora(init_lora_weights="mica"),
+    "nothing_to_tie": lora(target_modules=["q_proj"], modules_to_save=["embed_tokens"], ensure_weight_tying=True),
+    "tied_whole": lora(target_modules=["q_proj"], modules_to_save=["embed_tokens"], ensure_weight_tying=True),
+    "tied_lora": lora(target_modules=["embed_tokens", "q_proj"], ensure_weight_tying=True),
 }
 
 
 def main(base, out):
     for kind, config in KINDS.items():
         torch.manual_seed(0)
-        model = AutoModelForCausalLM.from_pretrained(base, dtype=torch.float32, attn_implementation="eager")
+        path = f"{base}-tied" if kind.startswith("tied_") else base
+        model = AutoModelForCausalLM.from_pretrained(path, dtype=torch.float32, attn_implementation="eager")
         model = get_peft_model(model, config)
         optimizer = torch.optim.AdamW([p for p in model.parameters() if p.requires_grad], lr=1e-2)
         ids = torch.randint(3, model.config.vocab_size, (4, 24))

@@ -1,4 +1,4 @@
-//! Exchange of adapters with PEFT. `tests/interop/run` runs the PEFT side.
+//! Exchange of adapters with PEFT. `tests/interop/run` runs the PEFT side, and llama.cpp and Ollama.
 //!
 //! ```text
 //!   trained here ─▶ FLEETUNE_INTEROP_OUT/KIND ─▶ PEFT loads it, same logits
@@ -90,15 +90,6 @@ fn make(keys: &str, out: &Path) -> f32 {
     moved
 }
 
-/// Exports the base and the adapter in `out` to GGUF, for llama.cpp's Python package.
-fn export(out: &Path) {
-    let path = |name: &str| out.join(name).display().to_string();
-    let base = fixture("models/tiny-llama").display().to_string();
-    let (model, adapter) = (path("gguf/model.gguf"), path("gguf/adapter.gguf"));
-    assert!(fleetune(&["export", &base, "--gguf", &model, "--type", "f32"]));
-    assert!(fleetune(&["export", &path("adapter"), "--base", &base, "--gguf", &adapter]));
-}
-
 #[test]
 fn adapters_are_made_for_peft_to_open() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -109,9 +100,6 @@ fn adapters_are_made_for_peft_to_open() {
             make(keys, &out.join(kind)) > 1e-2,
             "{kind}: the adapter changes what the model says"
         );
-        if kind == "lora" {
-            export(&out.join(kind));
-        }
         let config = fs::read_to_string(out.join(kind).join("adapter/adapter_config.json"));
         let config: serde_json::Value =
             serde_json::from_str(&config.expect("its configuration")).expect("JSON");
@@ -125,10 +113,11 @@ fn adapters_are_made_for_peft_to_open() {
 #[ignore = "needs PEFT; tests/interop/run starts it"]
 fn peft_adapters_generate_and_continue_training() {
     let all = std::env::var_os("FLEETUNE_INTEROP_IN").expect("the folder of tests/interop/run");
-    let base = fixture("models/tiny-llama");
     let mut seen = 0;
     for kind in fs::read_dir(&all).expect("a folder").flatten().map(|entry| entry.path()) {
         let name = kind.file_name().unwrap_or_default().display().to_string();
+        let is_tied = name.starts_with("tied_");
+        let base = fixture(if is_tied { "models/tiny-llama-tied" } else { "models/tiny-llama" });
         let read = candle_core::safetensors::load(kind.join("logits.safetensors"), &Device::Cpu);
         let read = read.expect("logits");
         let ids = read["input_ids"].to_vec1::<i64>().expect("ids");
@@ -147,7 +136,7 @@ fn peft_adapters_generate_and_continue_training() {
         let merged = kind.join("merged_here");
         let text = [&base, &adapter, &merged].map(|path| path.display().to_string());
         let [base_text, adapter_text, merged_text] = &text;
-        if MERGED.contains(&name.as_str()) {
+        if is_tied || MERGED.contains(&name.as_str()) {
             assert!(fleetune(&[
                 "merge",
                 "--base",
