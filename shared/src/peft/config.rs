@@ -443,7 +443,7 @@ mod tests {
         ] {
             let message = with(key, value).unwrap_err();
             assert!(message.contains(part), "{key}: {message}");
-            assert!(message.matches(key).count() <= 1, "{message}");
+            assert!(message.matches(&format!("`{key}`")).count() <= 1, "{message}");
         }
         assert!(AdapterConfig::read("[]").is_err());
     }
