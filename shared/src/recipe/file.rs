@@ -255,7 +255,8 @@ pub struct RecipeFile {
     /// Arguments of the schedule, named as in transformers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lr_scheduler_kwargs: Option<ScheduleArgs>,
-    /// Steps of linear warm-up. Default 0.
+    /// Steps of linear warm-up; a number below 1 is a fraction of all steps. Default 0.
+    #[schemars(with = "Option<f64>")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warmup_steps: Option<u64>,
     /// Fraction of the steps used for warm-up; ignored if `warmup_steps` is set.

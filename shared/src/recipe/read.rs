@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use thiserror::Error;
 
+use super::wording::{self, YamlWording};
 use super::{Recipe, RecipeFile};
 
 /// Error for an invalid recipe.
@@ -62,10 +63,12 @@ pub fn read_values(text: &str) -> Result<Value, RecipeError> {
         let kib = text.len() / 1024;
         return Err(RecipeError::Syntax(format!("{kib} KiB of text, expected at most 1024 KiB")));
     }
+    let text = text.strip_prefix('\u{FEFF}').unwrap_or(text);
     if text.trim_start().starts_with('{') {
-        serde_json::from_str(text).map_err(|e| RecipeError::Syntax(e.to_string()))
+        serde_json::from_str(text).map_err(|e| RecipeError::Syntax(wording::json(&e)))
     } else {
-        serde_saphyr::from_str(text).map_err(|e| RecipeError::Syntax(e.to_string()))
+        serde_saphyr::from_str(text)
+            .map_err(|e| RecipeError::Syntax(e.render_with_formatter(&YamlWording)))
     }
 }
 
@@ -98,6 +101,7 @@ impl RecipeFile {
     pub fn from_value(mut value: Value) -> Result<Self, RecipeError> {
         if let Value::Object(keys) = &mut value {
             crate::compat::rename_recipe_keys(keys);
+            read_warmup_fraction(keys);
         }
         let Value::Object(map) = &value else {
             return Err(RecipeError::Type("expected keys and values at the top".into()));
@@ -111,12 +115,32 @@ impl RecipeFile {
     }
 }
 
+/// Reads `warmup_steps` as transformers 5 does: a number below 1 is a fraction of all steps.
+fn read_warmup_fraction(keys: &mut Map<String, Value>) {
+    let steps = keys.get("warmup_steps").filter(|steps| steps.is_f64());
+    match steps.and_then(Value::as_f64) {
+        Some(steps) if steps >= 0.0 && steps.fract() == 0.0 => {
+            keys.insert("warmup_steps".into(), (steps as u64).into());
+        }
+        Some(fraction @ 0.0..1.0) => {
+            keys.shift_remove("warmup_steps");
+            keys.insert("warmup_ratio".into(), fraction.into());
+        }
+        _ => {}
+    }
+}
+
 /// Parses each key of a refused recipe separately, to name the key with the wrong type.
 fn mistyped(map: &Map<String, Value>, whole: &serde_json::Error) -> RecipeError {
     let alone = |(key, value): (&String, &Value)| {
-        let one = Value::Object([(key.clone(), value.clone())].into_iter().collect());
-        let error = RecipeFile::deserialize(&one).err()?;
-        Some(format!("`{key}` is {}: {error}", abridged(value)))
+        let read = |value: Value| {
+            let mut one = Map::from_iter([(key.clone(), value)]);
+            read_warmup_fraction(&mut one);
+            RecipeFile::deserialize(&Value::Object(one))
+        };
+        let error = read(value.clone()).err()?;
+        let why = wording::mistyped(value, &error, |other| read(other).is_ok());
+        Some(format!("`{key}` is {}: {why}", abridged(value)))
     };
     RecipeError::Type(map.iter().find_map(alone).unwrap_or_else(|| whole.to_string()))
 }
@@ -171,5 +195,54 @@ fn abridged(value: &Value) -> String {
     match text.char_indices().nth(60) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Warmup;
+    use super::*;
+
+    fn read(keys: &str) -> Result<Recipe, RecipeError> {
+        Recipe::read(&format!("model_name_or_path: m\ndataset_name: d\n{keys}"))
+    }
+
+    #[test]
+    fn warmup_steps_below_one_are_a_fraction() {
+        let warmup = |keys| read(keys).unwrap().schedule.warmup;
+        assert_eq!(warmup("warmup_steps: 0.5\nwarmup_ratio: 0.1"), Warmup::Ratio(0.5));
+        assert_eq!(warmup("warmup_steps: 10.0"), Warmup::Steps(10));
+        assert_eq!(warmup("warmup_steps: 1"), Warmup::Steps(1));
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_no_part_of_the_recipe() {
+        for text in ["r: 4", "{\"r\": 4}"] {
+            assert_eq!(read_values(&format!("\u{FEFF}{text}")), read_values(text));
+        }
+    }
+
+    #[test]
+    fn errors_name_the_cause() {
+        let doubling = (1..30).map(|i| format!("a{i}: &a{i} [*a{0}, *a{0}]\n", i - 1));
+        let doubling = format!("a0: &a0 [1]\n{}", doubling.collect::<String>());
+        for (keys, expected) in [
+            ("learning_rate: '2e-3'", "`learning_rate` is \"2e-3\": a number in quotation marks"),
+            ("warmup_steps: '0.5'", "a number in quotation marks"),
+            ("learning_rate: 0,002", "a number with a decimal comma"),
+            ("packing: 'true'", "true or false in quotation marks"),
+            ("learning_rate: fast", "`learning_rate` is \"fast\": expected a number"),
+            ("warmup_steps: 1.5", "`warmup_steps` is 1.5: expected a whole number"),
+            ("optim: adam", "unknown value `adam`, expected one of"),
+            ("r: 4\nr: 8", "the key `r` is set twice"),
+            ("---\nr: 4", "begins a second document"),
+            (&format!("r: {}{}", "[".repeat(64), "]".repeat(64)), "more than 64 levels"),
+            (&format!("r: [{}]", "1,".repeat(250_000)), "more than 250000 keys and values"),
+            (&doubling, "with aliases expanded"),
+            (&"#".repeat(1 << 20), "expected at most 1024 KiB"),
+        ] {
+            let error = read(keys).unwrap_err().to_string();
+            assert!(error.contains(expected), "{expected}: {error}");
+        }
     }
 }
