@@ -77,6 +77,9 @@ fn check(
     Ok(check_data(&order, &planned.spec, rows_max, shown)?)
 }
 
+/// Number of problems after which the next one ends a check.
+const PROBLEMS_MAX: usize = 20;
+
 /// Returns an error that lists the unusable rows, if there are any.
 fn unusable(problems: &[String]) -> Result<(), Failure> {
     if problems.is_empty() {
@@ -84,8 +87,9 @@ fn unusable(problems: &[String]) -> Result<(), Failure> {
     }
     let rows: Vec<String> = problems.iter().map(|problem| sanitize_line(problem)).collect();
     let count = match rows.len() {
-        1 => "1 row cannot be used".into(),
-        count => format!("{count} rows cannot be used"),
+        1 => "1 problem in the data".into(),
+        count @ ..=PROBLEMS_MAX => format!("{count} problems in the data"),
+        count => format!("the first {count} problems in the data"),
     };
     Err(Failure::new("input", format!("{count}:\n{}", rows.join("\n"))))
 }
@@ -108,6 +112,7 @@ pub(super) fn check_before_submit(
     let rows_max = (bytes > FULL_CHECK_BYTES_MAX).then_some(FIRST_ROWS);
     let checked = check(planned, rows_max, ROWS_SHOWN)?;
     unusable(&checked.problems)?;
+    checked.preview.notes.iter().for_each(|note| output.note(&sanitize_line(note)));
     if output.mode == Mode::Table {
         let style = output.style_notes();
         for (i, _, row) in Shown(checked.preview).rows() {

@@ -1,5 +1,7 @@
 //! Rows as the releases read them, for runs that resume from their checkpoints.
 
+pub(crate) mod csv;
+
 use fleetune_shared::recipe::DataFormat;
 use serde_json::{Map, Value};
 
@@ -25,6 +27,12 @@ const UNREAD: [&str; 6] = [
 ];
 
 impl RowRules {
+    /// Returns `false` for the rules of a release. Both releases kept empty rows and empty answers,
+    /// took names in their exact spelling only, and found messages in text only in CSV files.
+    pub(crate) fn is_current(self) -> bool {
+        self == Self::Current
+    }
+
     /// Edits a row so that the parser of `format` gives the prompt of these rules.
     pub(crate) fn apply(
         self,

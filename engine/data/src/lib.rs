@@ -14,6 +14,7 @@ mod conversation;
 mod dataset;
 mod datasets;
 mod encode;
+mod example;
 mod file;
 mod format;
 mod gguf;
@@ -39,11 +40,14 @@ pub use compat::RowRules;
 pub use conversation::{Conversation, Message, Role};
 pub use dataset::Dataset;
 pub use datasets::Datasets;
+pub use example::Example;
 pub use fleetune_shared::BasicError;
+pub use format::{fold_column_names, parse_literal};
 pub use gguf::gguf_header;
 pub use loader::{Cursor, Loader};
 pub use prefetch::{Prefetcher, Step};
 pub use preview::{DataCheck, Preview, RowPreview, Segment, check_data, preview, preview_rows};
+pub use rows::{FileRow, Next, PLACE_KEY, for_each_row};
 pub use sources::{
     DataFolder, LocalFolder, Request, Selection, SplitSpec, Subset, Wanted, files_of,
     files_of_split, is_data_file, released_files, select,

@@ -10,7 +10,7 @@ use super::cache;
 use super::collect::{DataStats, RowCollector, at};
 use super::compat::RowRules;
 use super::encode::Encoder;
-use super::format::{Columns, Context, normalize_names};
+use super::format::Parser;
 use super::rows::{self, FileRow, Next, bytes_of};
 use super::store::{RowStore, RowWriter};
 use super::tokenizer::Tokenizer;
@@ -69,10 +69,10 @@ pub(super) fn load(
 }
 
 /// Reads files without a cache. Adds unusable rows to `problems` and continues with the next row,
-/// until there are 20.
+/// until there are more than 20 or a file cannot be read further.
 ///
 /// # Errors
-/// If a file cannot be read, or if no row is usable.
+/// If the first problem ends the reading, or if no row is usable.
 pub(super) fn check(
     sets: &[Vec<PathBuf>],
     settings: &DataSettings,
@@ -90,15 +90,14 @@ fn tokenise(
     spec: &ModelSpec,
     rules: RowRules,
     kept_as: Option<&Path>,
-    problems: Option<&mut Vec<String>>,
+    mut problems: Option<&mut Vec<String>>,
 ) -> Result<Loaded> {
     let encoder = tokenizer.map(|t| Encoder::new(t, spec, settings)).transpose()?;
     let encoder = encoder.as_ref();
     let has_template = encoder.is_some_and(|e| e.template.is_some());
-    let context = Context { settings, has_template, vocab_size: spec.vocab_size };
     let writer = RowWriter::new(kept_as.and_then(Path::parent))?;
-    let mut collector = RowCollector::new(settings, encoder, writer, problems);
-    let mut read = 0;
+    let mut collector = RowCollector::new(settings, encoder, writer, problems.as_deref_mut());
+    let (mut read, mut empty, mut ended) = (0, EmptyAnswers::default(), Ok(Next::Row));
     let mut waiting = Vec::with_capacity(ROWS_AT_ONCE);
     let mut bytes_waiting = 0;
     let mut rows_of_sets = vec![0; sets.len()];
@@ -106,26 +105,39 @@ fn tokenise(
         sets.iter().enumerate().flat_map(|(set, paths)| paths.iter().map(move |p| (set, p)));
     for (set, path) in files {
         let before = collector.stats.rows;
-        let mut layout = settings.format;
-        let next = rows::for_each(path, |FileRow { place, columns }| {
-            bytes_waiting += columns.values().map(bytes_of).sum::<usize>();
-            let line = normalize_names(columns, settings).and_then(|mut columns| {
-                if layout == DataFormat::Auto {
-                    layout = context.detect(&Columns::new(&columns))?;
-                }
-                rules.apply(&mut columns, layout, has_template);
-                let columns = Columns::new(&columns);
-                let line = context.line(layout, &columns)?;
-                for name in columns.unread() {
-                    let name: String = name.escape_debug().take(NAME_CHARS_MAX).collect();
-                    collector.unread.add(format!("column `{name}`"), &place);
-                }
-                Ok(line)
-            });
-            let line = line.map_err(|why| at(&place, why));
-            let failed = line.is_err();
-            waiting.push((place, line));
+        let mut parser = Parser::new(settings, has_template, spec.vocab_size, rules);
+        let mut unknown_columns = None;
+        let next = rows::read(path, rules, &mut |row| {
             read += 1;
+            let entry = match row {
+                Err(error) => Some((String::new(), Err(error))),
+                Ok(FileRow { place, columns }) => {
+                    bytes_waiting += columns.values().map(bytes_of).sum::<usize>();
+                    let line = parser.parse(columns, |name| {
+                        let name: String = name.escape_debug().take(NAME_CHARS_MAX).collect();
+                        collector.unread.add(format!("column `{name}`"), &place);
+                    });
+                    match line.transpose() {
+                        None => {
+                            empty.add(place);
+                            None
+                        }
+                        // Columns of no format are one problem of the file, not one of each row.
+                        Some(Err(why))
+                            if parser.format == DataFormat::Auto
+                                && unknown_columns.replace(why.clone()).as_ref() == Some(&why) =>
+                        {
+                            None
+                        }
+                        Some(line) => {
+                            let line = line.map_err(|why| at(&place, why));
+                            Some((place, line))
+                        }
+                    }
+                }
+            };
+            let failed = matches!(entry, Some((_, Err(_))));
+            waiting.extend(entry);
             if failed || waiting.len() == ROWS_AT_ONCE || bytes_waiting > BYTES_AT_ONCE {
                 collector.encode(&mut waiting)?;
                 bytes_waiting = 0;
@@ -133,23 +145,48 @@ fn tokenise(
             Ok(if settings.rows_max == Some(read) { Next::Stop } else { Next::Row })
         });
         // An error of an earlier row is reported before the error that ended the reading.
-        collector.encode(&mut waiting)?;
+        ended = collector.encode(&mut waiting).and(next);
         rows_of_sets[set] += (collector.stats.rows - before) as u32;
-        if next? == Next::Stop {
+        if !matches!(ended, Ok(Next::Row)) {
             break;
         }
     }
     let RowCollector { writer, stats, lost, unread, verdicts, .. } = collector;
+    match (ended, problems) {
+        (Ok(_), _) => {}
+        (Err(BasicError::Input(why)), Some(problems)) if !problems.is_empty() => problems.push(why),
+        (Err(error), _) => return Err(error),
+    }
     if stats.rows == 0 {
         let names: Vec<_> = sets.iter().flatten().map(|path| path.display().to_string()).collect();
-        return Err(BasicError::input(format!(
-            "{}: no row is left to train on ({} read, {} dropped); raise `max_length` or give more data",
-            names.join(", "),
-            read,
-            stats.dropped
-        )));
+        let why = match (stats.dropped, empty.rows) {
+            (0, 0) => "); give more data".into(),
+            (0, empty) => format!(", {empty} with an empty answer); is the right column read?"),
+            (dropped, _) => format!(", {dropped} dropped); raise `max_length` or give more data"),
+        };
+        return Err(at(&names.join(", "), format!("no row is left to train on ({read} read{why}")));
     }
-    let notes = [unread.note(), lost.note()].into_iter().flatten().collect();
+    let notes = [unread.note(), lost.note(), empty.note()].into_iter().flatten().collect();
     let note = Note { stats, notes, sets: rows_of_sets, verdicts };
     Ok(Loaded { store: writer.finish(kept_as, &note)?, note })
+}
+
+/// Rows that are left out because an answer is empty.
+#[derive(Default)]
+struct EmptyAnswers {
+    rows: u64,
+    first: Option<String>,
+}
+
+impl EmptyAnswers {
+    fn add(&mut self, place: String) {
+        self.rows += 1;
+        self.first.get_or_insert(place);
+    }
+
+    fn note(self) -> Option<String> {
+        let Self { rows, first } = self;
+        first
+            .map(|first| format!("rows with an empty answer are left out: {rows} (first: {first})"))
+    }
 }

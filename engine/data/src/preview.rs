@@ -60,7 +60,7 @@ pub struct DataCheck {
     pub stats: DataStats,
     /// Lengths of the usable rows in tokens, in ascending order. A pair counts once.
     pub lengths: Vec<usize>,
-    /// Unusable rows, each with its file, line and reason. Reading ends after the first twenty.
+    /// Unusable rows, each with its file, line and reason. Reading ends at the twenty-first.
     pub problems: Vec<String>,
     /// First usable rows.
     pub preview: Preview,
@@ -84,15 +84,15 @@ pub fn check_data(
     let dataset =
         match Dataset::load_unpacked(&sets, &settings, Some(&tokenizer), spec, &mut problems) {
             Ok(dataset) => dataset,
-            Err(error) if problems.is_empty() => return Err(error),
-            Err(error) => {
-                problems.push(error.to_string());
+            // The problems say why no row is left.
+            Err(BasicError::Input(_)) if !problems.is_empty() => {
                 let preview = Preview { sequences: Vec::new(), notes: Vec::new() };
                 let stats = DataStats::default();
                 return Ok(DataCheck { stats, lengths: Vec::new(), problems, preview });
             }
+            Err(error) => return Err(error),
         };
-    if rows_max.is_none() {
+    if rows_max.is_none() && problems.is_empty() {
         held_out_rows(&settings.held_out, dataset.len()).map_err(BasicError::input)?;
     }
     let mut lengths: Vec<usize> = (0..dataset.len()).map(|i| dataset.tokens_of(i)).collect();

@@ -5,7 +5,11 @@ use std::cell::RefCell;
 
 use serde_json::{Map, Value};
 
+use super::literal::parse_literal;
 use crate::conversation::abbreviate;
+
+/// Advice for the JSON that pandas writes by default.
+const BY_COLUMNS: &str = "; pandas wrote it by columns, use `to_json(orient=\"records\")`";
 
 /// Columns of a row, or keys of an object inside one, with a record of those that were read.
 #[derive(Debug)]
@@ -17,11 +21,6 @@ pub(crate) struct Columns<'a> {
 impl<'a> Columns<'a> {
     pub(crate) fn new(values: &'a Map<String, Value>) -> Self {
         Self { values, read: RefCell::default() }
-    }
-
-    /// Returns whether a column of this name exists, without counting it as read.
-    pub(crate) fn has(&self, name: &str) -> bool {
-        self.values.contains_key(name)
     }
 
     /// Returns a column's value without counting it as read.
@@ -59,8 +58,10 @@ pub(crate) fn names(columns: &Columns<'_>) -> String {
 
 /// Returns a required column.
 pub(crate) fn required<'a>(columns: &Columns<'a>, name: &str) -> Result<&'a Value, String> {
-    optional(columns, name)
-        .ok_or_else(|| format!("column `{name}` is missing; found {}", names(columns)))
+    optional(columns, name).ok_or_else(|| match columns.values.get(name) {
+        Some(_) => format!("column `{name}` is null; give it a value, or leave the row out"),
+        None => format!("column `{name}` is missing; found {}", names(columns)),
+    })
 }
 
 /// Returns a column, or `None` if it is missing or null.
@@ -76,7 +77,14 @@ pub(crate) fn optional<'a>(columns: &Columns<'a>, name: &str) -> Option<&'a Valu
 /// Returns a required text column.
 pub(crate) fn text<'a>(columns: &Columns<'a>, name: &str) -> Result<&'a str, String> {
     let value = required(columns, name)?;
-    value.as_str().ok_or_else(|| format!("column `{name}` is {}, expected text", abbreviate(value)))
+    value.as_str().ok_or_else(|| {
+        let advice = match value {
+            Value::Number(_) | Value::Bool(_) => "; store the column as text",
+            Value::Object(rows) if rows.contains_key("0") => BY_COLUMNS,
+            _ => "",
+        };
+        format!("column `{name}` is {}, expected text{advice}", abbreviate(value))
+    })
 }
 
 /// Returns a text column, or `None` if it is missing, null or empty.
@@ -93,6 +101,13 @@ pub(crate) fn list<'a>(columns: &Columns<'a>, name: &str) -> Result<&'a [Value],
     let value = required(columns, name)?;
     let items = value.as_array().map(Vec::as_slice);
     items.ok_or_else(|| {
-        format!("column `{name}` is {}, expected a list or its JSON text", abbreviate(value))
+        let cause = match value {
+            Value::String(text) if text.trim_start().starts_with('[') => {
+                parse_literal(text).err().map(|why| format!("; {why}")).unwrap_or_default()
+            }
+            Value::Object(rows) if rows.contains_key("0") => BY_COLUMNS.into(),
+            _ => String::new(),
+        };
+        format!("column `{name}` is {}, expected a list or its JSON text{cause}", abbreviate(value))
     })
 }

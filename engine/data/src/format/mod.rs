@@ -1,7 +1,10 @@
 //! Interpretation of a row's columns: every layout becomes a [`Sample`].
 
+mod cells;
 mod chats;
 mod columns;
+mod detect;
+mod literal;
 mod names;
 mod preferences;
 mod schema;
@@ -9,11 +12,17 @@ mod texts;
 mod tokenized;
 
 use fleetune_shared::recipe::{DataFormat, DataSettings};
+use serde_json::{Map, Value};
 
-pub(super) use self::columns::Columns;
-pub(super) use self::names::normalize_names;
+use self::columns::Columns;
+pub(super) use self::detect::format_with_preferences;
+pub use self::literal::parse_literal;
+pub use self::names::fold_column_names;
+pub(super) use self::names::is_known_column;
 use super::batch::Row;
-use super::conversation::Conversation;
+use super::compat::RowRules;
+use super::conversation::{Conversation, Message};
+use super::rows::is_blank;
 
 /// A parsed row.
 #[derive(Clone, Debug, PartialEq)]
@@ -40,57 +49,86 @@ pub(super) enum Line {
     Labelled(Sample, bool),
 }
 
-/// Other information that is needed to parse a row.
-pub(super) struct Context<'a> {
-    pub(super) settings: &'a DataSettings,
+/// Parser of the rows of one file.
+pub(super) struct Parser<'a> {
+    settings: &'a DataSettings,
     /// `true` if a chat template can render conversations.
-    pub(super) has_template: bool,
+    has_template: bool,
     /// Upper bound of the token ids in tokenised rows.
-    pub(super) vocab_size: usize,
+    vocab_size: usize,
+    rules: RowRules,
+    /// Format of the rows. It is [`DataFormat::Auto`] until a row has shown it.
+    pub(super) format: DataFormat,
 }
 
-impl Context<'_> {
-    /// Detects the layout from the names of the columns.
-    pub(super) fn detect(&self, columns: &Columns<'_>) -> Result<DataFormat, String> {
-        let has = |name: &str| columns.has(name);
-        let text_field = self.settings.text_field.as_str();
-        if has("chosen") && has("rejected") {
-            Err("columns `chosen` and `rejected` are preference pairs, which `task: sft` cannot use; \
-                 give rows with one completion, or set `dataset_format` to use the other columns"
-                .into())
-        } else if has("input_ids") {
-            Ok(DataFormat::Tokenized)
-        } else if has("messages") {
-            Ok(DataFormat::Messages)
-        } else if has("conversations") {
-            Ok(DataFormat::Sharegpt)
-        } else if has("prompt") && has("completion") {
-            Ok(DataFormat::PromptCompletion)
-        } else if has("instruction") && has("output") {
-            Ok(DataFormat::Alpaca)
-        } else if has(text_field) {
-            Ok(DataFormat::Text)
-        } else {
-            Err(format!(
-                "columns are {}, expected `messages`, `conversations`, `prompt` and `completion`, `instruction` and \
-                 `output`, `{text_field}`, or `input_ids`; rename them, or set `dataset_format`",
-                columns::names(columns)
-            ))
-        }
+impl<'a> Parser<'a> {
+    pub(super) fn new(
+        settings: &'a DataSettings,
+        has_template: bool,
+        vocab_size: usize,
+        rules: RowRules,
+    ) -> Self {
+        Self { settings, has_template, vocab_size, rules, format: settings.format }
     }
 
-    /// Parses a row with the layout `format`.
-    pub(super) fn line(&self, format: DataFormat, columns: &Columns<'_>) -> Result<Line, String> {
-        match format {
-            DataFormat::Preference => preferences::pair(columns, self.vocab_size),
-            DataFormat::Kto => preferences::labelled_completion(columns, self.vocab_size),
-            other => self.sample(other, columns).map(Line::One),
+    /// Parses a row, and passes the names of the columns that nothing reads to `unread`. Returns
+    /// `None` for a row with an empty answer, which would teach the model to stop at once.
+    pub(super) fn parse(
+        &mut self,
+        mut row: Map<String, Value>,
+        unread: impl FnMut(&str),
+    ) -> Result<Option<Line>, String> {
+        let (settings, is_current) = (self.settings, self.rules.is_current());
+        names::rename_columns(&mut row, settings, self.rules)?;
+        // Names in their exact spelling go first.
+        let exact = match self.format {
+            DataFormat::Auto => detect::format_of(&row, &settings.text_field),
+            _ => None,
+        };
+        if is_current {
+            names::fold_known(&mut row, &settings.text_field)?;
+        }
+        if self.format == DataFormat::Auto {
+            self.format = self.detect(&row, exact)?;
+        }
+        cells::parse_lists(&mut row, self.format);
+        if is_current {
+            cells::parse_messages(&mut row, self.format, settings)?;
+        }
+        names::rename_in_messages(&mut row, settings, self.rules)?;
+        names::add_template_arguments(&mut row, settings)?;
+        self.rules.apply(&mut row, self.format, self.has_template);
+        let columns = Columns::new(&row);
+        let line = match self.format {
+            DataFormat::Preference => preferences::pair(&columns, self.vocab_size)?,
+            DataFormat::Kto => preferences::labelled_completion(&columns, self.vocab_size)?,
+            format => match self.sample(format, &columns)? {
+                sample if is_current && has_empty_answer(&sample, settings) => return Ok(None),
+                sample => Line::One(sample),
+            },
+        };
+        columns.unread().for_each(unread);
+        Ok(Some(line))
+    }
+
+    fn detect(
+        &self,
+        row: &Map<String, Value>,
+        exact: Option<DataFormat>,
+    ) -> Result<DataFormat, String> {
+        let text_field = &self.settings.text_field;
+        match exact.or_else(|| detect::format_of(row, text_field)) {
+            None => Err(detect::unknown(row, text_field)),
+            Some(DataFormat::Preference) => Err("columns `chosen` and `rejected` are preference \
+                pairs, which `task: sft` cannot use; give rows with one completion, or set \
+                `dataset_format` to use the other columns"
+                .into()),
+            Some(format) => Ok(format),
         }
     }
 
     fn sample(&self, format: DataFormat, columns: &Columns<'_>) -> Result<Sample, String> {
         match format {
-            DataFormat::Auto => self.sample(self.detect(columns)?, columns),
             DataFormat::Alpaca => texts::alpaca(columns, self.has_template),
             DataFormat::Messages => {
                 let messages = chats::messages(columns, "messages")?;
@@ -104,13 +142,38 @@ impl Context<'_> {
             }
             DataFormat::PromptCompletion => texts::prompt_completion(columns),
             DataFormat::Text => texts::plain(columns, &self.settings.text_field),
-            DataFormat::Preference | DataFormat::Kto => {
-                Err("rows of this layout contain preferences, not single samples".into())
+            DataFormat::Auto | DataFormat::Preference | DataFormat::Kto => {
+                Err("rows of this format are no single samples".into())
             }
             DataFormat::Tokenized => {
                 let row = tokenized::tokenized(columns, self.settings, self.vocab_size)?;
                 Ok(Sample::Tokens(row))
             }
+        }
+    }
+}
+
+/// Returns whether a text that the model is to learn is empty.
+fn has_empty_answer(sample: &Sample, settings: &DataSettings) -> bool {
+    let is_empty = |text: &str| text.trim_start().is_empty();
+    match sample {
+        Sample::Tokens(_) => false,
+        Sample::Plain(text) => is_empty(text),
+        // Where the prompt is learned too, it can be the whole text.
+        Sample::Text { prompt, completion } => {
+            is_empty(completion) && (settings.completion_only_loss || is_empty(prompt))
+        }
+        Sample::Chat { conversation, completion_from } => {
+            let says_nothing = |message: &Message| {
+                let mut parts = message.value.iter();
+                parts.all(|(key, part)| key == "role" || key == "name" || is_blank(part))
+            };
+            let turns = conversation.assistant_turns();
+            let mut turns = turns.filter(|i| *i >= completion_from.unwrap_or(0));
+            turns.any(|i| {
+                let turn = &conversation.messages[i];
+                turn.learned && says_nothing(turn)
+            })
         }
     }
 }

@@ -4,24 +4,116 @@ use fleetune_shared::recipe::DataSettings;
 use serde_json::{Map, Value};
 
 use super::chats::{ARGUMENTS, object};
+use crate::compat::RowRules;
+use crate::conversation::Role;
 
+/// Columns that a row format or an evaluation reads.
+const KNOWN: [&str; 30] = [
+    "answer",
+    "assistant_masks",
+    "attention_mask",
+    ARGUMENTS,
+    "choices",
+    "chosen",
+    "chosen_ids",
+    "completion",
+    "completion_ids",
+    "completion_mask",
+    "conversations",
+    "history",
+    "input",
+    "input_ids",
+    "instruction",
+    "kto_tag",
+    "label",
+    "labels",
+    "messages",
+    "output",
+    "pattern",
+    "prompt",
+    "prompt_ids",
+    "question",
+    "rejected",
+    "rejected_ids",
+    "system",
+    "system_prompt",
+    "text",
+    "tools",
+];
 /// Columns that contain messages.
 const MESSAGES: [&str; 7] =
     ["messages", "conversations", "prompt", "completion", "chosen", "rejected", "history"];
-/// Columns that always contain a list, and can be given as its JSON text.
-const LISTS: [&str; 3] = ["messages", "conversations", "history"];
 /// Columns that a row can lack.
 const OPTIONAL: [&str; 5] = ["input", "system", "history", "tools", "labels"];
 /// Keys of a message that contain the role.
 const ROLE_KEYS: [&str; 2] = ["role", "from"];
 
-/// Renames columns, keys of messages and roles as the recipe says, and parses lists in JSON text.
-pub(crate) fn normalize_names(
-    mut row: Map<String, Value>,
+/// Returns whether a name is that of a known column, in any letter case.
+pub(crate) fn is_known_column(name: &str) -> bool {
+    KNOWN.iter().any(|known| is_spelling_of(name, known))
+}
+
+/// Compares names without regard to letter case and to space around them. A space or a hyphen can
+/// stand for an underscore.
+fn is_spelling_of(found: &str, name: &str) -> bool {
+    fn letters(name: &str) -> impl Iterator<Item = char> {
+        let letters = name.trim().chars().flat_map(char::to_lowercase);
+        letters.map(|c| if matches!(c, ' ' | '-') { '_' } else { c })
+    }
+    letters(found).eq(letters(name))
+}
+
+/// Gives known columns their usual spelling, such as `output` for `Output`.
+///
+/// # Errors
+/// A message if two columns are other spellings of one name.
+pub fn fold_column_names(row: &mut Map<String, Value>) -> Result<(), String> {
+    fold_known(row, "text")
+}
+
+pub(super) fn fold_known(row: &mut Map<String, Value>, text_field: &str) -> Result<(), String> {
+    if text_field == "text" && row.keys().all(|key| is_folded(key)) {
+        return Ok(());
+    }
+    fold(row, &[&[text_field], &KNOWN[..]].concat())
+}
+
+fn is_folded(name: &str) -> bool {
+    name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'_')
+}
+
+/// Renames each key that is another spelling of one of `names`, unless that name is a key too.
+fn fold(object: &mut Map<String, Value>, names: &[&str]) -> Result<(), String> {
+    let mut renamed: Vec<(&str, String)> = Vec::new();
+    for key in object.keys().filter(|key| !names.contains(&key.as_str())) {
+        let name = names.iter().find(|name| is_spelling_of(key, name));
+        let Some(name) = name.filter(|name| !object.contains_key(**name)) else { continue };
+        if let Some((_, other)) = renamed.iter().find(|(taken, _)| taken == name) {
+            return Err(format!("both `{other}` and `{key}` could be `{name}`; rename one"));
+        }
+        renamed.push((name, key.clone()));
+    }
+    if !renamed.is_empty() {
+        let rename = |(key, value): (String, Value)| {
+            let name = renamed.iter().find(|(_, old)| *old == key);
+            (name.map_or(key, |(name, _)| (*name).to_owned()), value)
+        };
+        *object = std::mem::take(object).into_iter().map(rename).collect();
+    }
+    Ok(())
+}
+
+/// Renames columns as `dataset_columns` says.
+pub(super) fn rename_columns(
+    row: &mut Map<String, Value>,
     settings: &DataSettings,
-) -> Result<Map<String, Value>, String> {
-    let names = &settings.names;
-    for (expected, name) in &names.columns {
+    rules: RowRules,
+) -> Result<(), String> {
+    let columns = &settings.names.columns;
+    if rules.is_current() && !columns.values().all(|name| row.contains_key(name)) {
+        fold(row, &columns.values().map(String::as_str).collect::<Vec<_>>())?;
+    }
+    for (expected, name) in columns {
         match row.shift_remove(name) {
             Some(value) => {
                 row.insert(expected.clone(), value);
@@ -36,23 +128,48 @@ pub(crate) fn normalize_names(
             }
         }
     }
-    for name in LISTS.into_iter().filter(|name| *name != settings.text_field) {
-        // Other text stays, and is an error where a list is read.
-        if let Some(Value::String(text)) = row.get(name)
-            && let Ok(list @ Value::Array(_)) = serde_json::from_str(text)
-        {
-            row.insert(name.into(), list);
-        }
-    }
-    if !names.message_keys.is_empty() || !names.roles.is_empty() {
-        for column in MESSAGES {
-            let messages = row.get_mut(column).and_then(Value::as_array_mut);
-            for (i, message) in messages.into_iter().flatten().enumerate() {
-                let Value::Object(message) = message else { continue };
-                rename(message, settings).map_err(|why| format!("`{column}[{i}]` {why}"))?;
+    Ok(())
+}
+
+/// Renames the keys and roles of messages as the recipe says, and gives them their usual spelling.
+pub(super) fn rename_in_messages(
+    row: &mut Map<String, Value>,
+    settings: &DataSettings,
+    rules: RowRules,
+) -> Result<(), String> {
+    let columns = row.iter_mut().filter(|(column, _)| MESSAGES.contains(&column.as_str()));
+    for (column, messages) in columns {
+        for (i, message) in messages.as_array_mut().into_iter().flatten().enumerate() {
+            let Value::Object(message) = message else { continue };
+            let mut renamed = rename(message, settings);
+            if rules.is_current() {
+                renamed = renamed.and_then(|()| fold_message(message));
             }
+            renamed.map_err(|why| format!("`{column}[{i}]` {why}"))?;
         }
     }
+    Ok(())
+}
+
+fn fold_message(message: &mut Map<String, Value>) -> Result<(), String> {
+    if !message.keys().all(|key| is_folded(key)) {
+        fold(message, &["role", "content", "from", "value"])?;
+    }
+    let key = if message.contains_key("role") { "role" } else { "from" };
+    if let Some(Value::String(role)) = message.get_mut(key)
+        && !is_folded(role)
+        && let Some(known) = Role::of(&role.trim().to_lowercase())
+    {
+        *role = known.name().into();
+    }
+    Ok(())
+}
+
+/// Adds the recipe's variables of the chat template to those of the row.
+pub(super) fn add_template_arguments(
+    row: &mut Map<String, Value>,
+    settings: &DataSettings,
+) -> Result<(), String> {
     if !settings.template_arguments.is_empty() {
         let mut arguments = settings.template_arguments.clone();
         if let Some(own) = row.get(ARGUMENTS).filter(|own| !own.is_null()) {
@@ -60,7 +177,7 @@ pub(crate) fn normalize_names(
         }
         row.insert(ARGUMENTS.into(), arguments.into());
     }
-    Ok(row)
+    Ok(())
 }
 
 fn rename(message: &mut Map<String, Value>, settings: &DataSettings) -> Result<(), String> {
@@ -70,6 +187,9 @@ fn rename(message: &mut Map<String, Value>, settings: &DataSettings) -> Result<(
         } else if ["role", "content"].contains(&expected.as_str()) {
             return Err(format!("has no `{name}`, which `message_property_mappings` names"));
         }
+    }
+    if settings.names.roles.is_empty() {
+        return Ok(());
     }
     for key in ROLE_KEYS {
         let Some(Value::String(found)) = message.get(key) else { continue };
@@ -90,8 +210,12 @@ mod tests {
 
     fn read(recipe: &str, row: Value) -> Result<Value, String> {
         let recipe = format!("model_name_or_path: m\ndataset_name: d\n{recipe}");
-        let Value::Object(row) = row else { panic!() };
-        normalize_names(row, &Recipe::read(&recipe).unwrap().data).map(Value::Object)
+        let Value::Object(mut row) = row else { panic!() };
+        let settings = Recipe::read(&recipe).unwrap().data;
+        rename_columns(&mut row, &settings, RowRules::Current)?;
+        rename_in_messages(&mut row, &settings, RowRules::Current)?;
+        add_template_arguments(&mut row, &settings)?;
+        Ok(row.into())
     }
 
     #[test]
@@ -109,13 +233,6 @@ mod tests {
             "chat_template_kwargs": {"enable_thinking": false, "tone": "warm"},
         });
         assert_eq!(read(recipe, row).unwrap(), meant);
-    }
-
-    #[test]
-    fn a_conversation_can_be_json_text() {
-        let messages = json!([{"role": "user", "content": "Hi"}]);
-        let row = read("", json!({"messages": messages.to_string(), "text": "[1]"})).unwrap();
-        assert_eq!(row, json!({"messages": messages, "text": "[1]"}));
     }
 
     #[test]

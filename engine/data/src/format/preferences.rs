@@ -24,7 +24,7 @@ pub(super) fn pair(columns: &Columns<'_>, vocab_size: usize) -> Result<Line, Str
         }
         Ok(Line::Pair(Box::new([chosen, rejected])))
     };
-    if columns.has("chosen_ids") {
+    if columns.peek("chosen_ids").is_some() {
         return both(&|name| {
             tokens(columns, "prompt_ids", &format!("{name}_ids"), vocab_size).map(Sample::Tokens)
         });
@@ -94,7 +94,7 @@ pub(super) fn labelled_completion(
     };
     // LLaMA-Factory reads alpaca's `output`.
     let completion = ["completion", "output"].into_iter().find(|name| columns.peek(name).is_some());
-    let answer = if columns.has("completion_ids") {
+    let answer = if columns.peek("completion_ids").is_some() {
         Sample::Tokens(tokens(columns, "prompt_ids", "completion_ids", vocab_size)?)
     } else if let Some(name) = completion {
         match prompt(columns)? {

@@ -1,120 +1,285 @@
-//! CSV files: a line with the names of the columns, then one record per row. Lists in cells are
-//! JSON.
+//! CSV files: recognition of the dialect, and records with their line numbers.
+//!
+//! The `csv` crate accepts every input by design, so that an open quotation mark swallows the rows
+//! after it. The splitter here refuses what RFC 4180 leaves without a meaning.
 
-use std::io::Read;
+use std::io::{self, BufRead};
+use std::ops::Range;
 use std::path::Path;
 
-use csv::{ErrorKind, ReaderBuilder, StringRecord};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use super::{FileRow, Next, ROW_BYTES_MAX, limit_rows, unreadable};
+use super::table::{COLUMNS_MAX, HEAD_RECORDS, Header, Record, header_index};
+use super::{FileRow, Next, ROW_BYTES_MAX, Take, decode, is_blank, refusal, unreadable};
 use crate::{BasicError, Result};
 
-/// Columns with lists in their cells.
-const LISTS: [&str; 9] = [
-    "messages",
-    "conversations",
-    "history",
-    "tools",
-    "input_ids",
-    "labels",
-    "attention_mask",
-    "completion_mask",
-    "assistant_masks",
-];
-/// Columns that contain messages if their cell looks like a list, and text otherwise.
-const LISTS_OR_TEXT: [&str; 4] = ["prompt", "completion", "chosen", "rejected"];
+const DELIMITERS: [u8; 4] = *b",;\t|";
 
-/// Returns the delimiter of a file whose name says that it is CSV or TSV.
-pub(super) fn delimiter(path: &Path) -> Option<u8> {
-    let name = path.file_name()?.to_str()?.to_ascii_lowercase();
-    let name = name.strip_suffix(".gz").or_else(|| name.strip_suffix(".zst")).unwrap_or(&name);
-    match name.rsplit_once('.')?.1 {
-        "csv" => Some(b','),
-        "tsv" => Some(b'\t'),
-        _ => None,
+/// The way in which a file writes its table.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Dialect {
+    delimiter: u8,
+    /// `true` if a space follows each delimiter.
+    spaced: bool,
+    /// Line of the header. The lines above it are titles.
+    header_line: u64,
+    header_cells: usize,
+    /// Number of names in the header that a row format knows.
+    pub(super) known_names: usize,
+}
+
+impl Dialect {
+    /// Recognises the dialect from the beginning of a file. It takes the delimiter that gives the
+    /// header with the most known names, then with the most cells, and else `usual`.
+    pub(super) fn of(head: &[u8], usual: u8) -> Self {
+        // Excel's line `sep=;` names the delimiter.
+        if let [b's', b'e', b'p', b'=', delimiter, b'\r' | b'\n', ..] = head {
+            return Self::with(head, *delimiter, 2);
+        }
+        let all = DELIMITERS.into_iter().rev().chain([usual]).map(|one| Self::with(head, one, 1));
+        all.max_by_key(|dialect| (dialect.known_names, dialect.header_cells)).unwrap_or_default()
+    }
+
+    fn with(head: &[u8], delimiter: u8, first_line: u64) -> Self {
+        let plain = Self { delimiter, header_line: first_line, ..Self::default() };
+        let mut splitter = Splitter::new(head, plain);
+        let records = std::iter::from_fn(|| splitter.next().ok().flatten());
+        let records: Vec<Record> = records.take(HEAD_RECORDS).collect();
+        let Some(header) = records.get(header_index(&records)) else { return plain };
+        let mut later_names = header.cells.iter().skip(1).filter_map(Value::as_str);
+        Self {
+            delimiter,
+            spaced: header.cells.len() > 1 && later_names.all(|name| name.starts_with(' ')),
+            header_line: header.line,
+            header_cells: header.cells.len(),
+            known_names: header.known_names(),
+        }
     }
 }
 
 pub(super) fn rows(
     path: &Path,
-    reader: impl Read,
-    delimiter: u8,
-    take: &mut impl FnMut(FileRow) -> Result<Next>,
+    reader: impl BufRead,
+    dialect: Dialect,
+    take: &mut Take<'_>,
 ) -> Result<Next> {
-    let (metered, left) = limit_rows(reader);
-    let mut csv = ReaderBuilder::new().delimiter(delimiter).from_reader(metered);
-    let names = csv.headers().map_err(|e| to_error(path, 1, e))?.clone();
-    for (i, name) in names.iter().enumerate() {
-        let twice = names.iter().take(i).any(|earlier| earlier == name);
-        if name.trim().is_empty() || twice {
-            let what = if twice { format!("`{name}` twice") } else { "one without a name".into() };
-            return Err(BasicError::input(format!(
-                "{}: line 1 names columns, and {what}",
-                path.display()
-            )));
-        }
-    }
-    let mut record = StringRecord::new();
+    let name = path.display().to_string();
+    let mut splitter = Splitter::new(reader, dialect);
+    let Some(first) = splitter.next().map_err(|fault| fault.into_error(path))? else {
+        return Ok(Next::Row);
+    };
+    let line = first.line;
+    let header = Header::new(first).map_err(|why| refusal(path, format!("line {line} {why}")))?;
+    let mut width = None;
     loop {
-        left.set(ROW_BYTES_MAX);
-        let begun = csv.position().line();
-        if !csv.read_record(&mut record).map_err(|e| to_error(path, begun, e))? {
-            return Ok(Next::Row);
-        }
-        let line = record.position().map_or(begun, csv::Position::line);
-        let place = format!("{}: line {line}", path.display());
-        let mut columns = Map::new();
-        for (name, cell) in names.iter().zip(&record) {
-            let value = cell_value(name, cell)
-                .map_err(|why| BasicError::input(format!("{place}: column `{name}`: {why}")))?;
-            columns.insert(name.to_owned(), value);
-        }
-        if take(FileRow { place, columns })? == Next::Stop {
+        let record = match splitter.next() {
+            Ok(None) => return Ok(Next::Row),
+            Ok(Some(record)) if header.is_repeated_by(&record) => continue,
+            Ok(Some(record)) => check_width(&record, &header, &mut width).map(|()| record),
+            Err(fault @ Fault::Record { .. }) => Err(fault),
+            Err(fault) => return Err(fault.into_error(path)),
+        };
+        let row = record.map_err(|fault| fault.into_error(path)).map(|Record { line, cells }| {
+            FileRow { place: format!("{name}: line {line}"), columns: header.columns(cells) }
+        });
+        if take(row)? == Next::Stop {
             return Ok(Next::Stop);
         }
     }
 }
 
-fn cell_value(name: &str, cell: &str) -> Result<Value, String> {
-    if cell.contains('\0') {
-        return Err("a NUL byte; the file is damaged".into());
+/// Refuses a record with other cells than expected. The first row may differ from the header by
+/// delimiters at its end; `width` then keeps its number of cells and its line for the other rows.
+fn check_width(
+    record: &Record,
+    header: &Header,
+    width: &mut Option<(usize, u64)>,
+) -> Result<(), Fault> {
+    let (found, named) = (record.cells.len(), header.record());
+    let fits =
+        found >= header.named_width() && record.cells.iter().skip(named.cells.len()).all(is_blank);
+    if fits && width.is_none() {
+        *width = Some((found, if found == named.cells.len() { named.line } else { record.line }));
     }
-    let trimmed = cell.trim();
-    let looks_like_messages = trimmed.starts_with("[{") && trimmed.ends_with("}]");
-    if LISTS.contains(&name) || (LISTS_OR_TEXT.contains(&name) && looks_like_messages) {
-        return match trimmed {
-            "" => Ok(Value::Null),
-            json => serde_json::from_str(json)
-                .map_err(|e| format!("{e}; expected a list, written as JSON")),
-        };
+    let (expected, line) = width.filter(|_| fits).unwrap_or((named.cells.len(), named.line));
+    if fits && found == expected {
+        return Ok(());
     }
-    if name == "label" {
-        let truth = ["true", "1"].iter().any(|yes| trimmed.eq_ignore_ascii_case(yes));
-        let falsehood = ["false", "0"].iter().any(|no| trimmed.eq_ignore_ascii_case(no));
-        if truth || falsehood {
-            return Ok(truth.into());
-        }
-    }
-    Ok(cell.into())
+    let why = format!(
+        "{found} cells, expected {expected} as in line {line}; a cell with delimiters, quotation \
+         marks or line breaks needs quotation marks around it"
+    );
+    Err(Fault::Record { line: record.line, why })
 }
 
-fn to_error(path: &Path, begun: u64, error: csv::Error) -> BasicError {
-    let line = error.position().map_or(begun, csv::Position::line);
-    let refuse = |why: String| BasicError::input(format!("{}: line {line}: {why}", path.display()));
-    match error.into_kind() {
-        ErrorKind::Io(e) if e.kind() == std::io::ErrorKind::FileTooLarge => refuse(format!(
-            "longer than {} MiB; is a quotation mark left open?",
-            ROW_BYTES_MAX >> 20
-        )),
-        ErrorKind::Io(e) => unreadable(path, e),
-        ErrorKind::Utf8 { err, .. } => {
-            refuse(format!("cell {} is not UTF-8; save the file as UTF-8", err.field() + 1))
+enum Fault {
+    /// One record is wrong, and the next can be read.
+    Record {
+        line: u64,
+        why: String,
+    },
+    /// The reading cannot go on.
+    Limit {
+        line: u64,
+        why: String,
+    },
+    Io(io::Error),
+}
+
+impl Fault {
+    fn into_error(self, path: &Path) -> BasicError {
+        match self {
+            Self::Record { line, why } | Self::Limit { line, why } => {
+                refusal(path, format!("line {line}: {why}"))
+            }
+            Self::Io(error) => unreadable(path, error),
         }
-        ErrorKind::UnequalLengths { expected_len, len, .. } => refuse(format!(
-            "{len} cells, expected {expected_len} as in line 1; a cell with commas, quotation marks or line breaks \
-             needs quotation marks around it"
-        )),
-        other => refuse(csv::Error::from(std::io::Error::other(format!("{other:?}"))).to_string()),
+    }
+}
+
+/// Position within a cell.
+#[derive(Clone, Copy, PartialEq)]
+enum State {
+    Start,
+    Unquoted,
+    Quoted,
+    /// After a quotation mark that closes the cell, unless another follows.
+    Closed,
+}
+
+/// Splits a text into records. Lines end with LF, CRLF or CR.
+struct Splitter<R> {
+    reader: R,
+    dialect: Dialect,
+    /// Line of the next byte.
+    line: u64,
+    previous: u8,
+    /// `true` if the last record that had a line break ended with CR.
+    ends_with_cr: bool,
+    /// The current record as it is written, and its cells in it.
+    raw: Vec<u8>,
+    cells: Vec<Range<usize>>,
+}
+
+impl<R: BufRead> Splitter<R> {
+    fn new(reader: R, dialect: Dialect) -> Self {
+        let (raw, cells) = Default::default();
+        Self { reader, dialect, line: 1, previous: 0, ends_with_cr: false, raw, cells }
+    }
+
+    /// Returns the next record that has a value and is not above the header.
+    fn next(&mut self) -> Result<Option<Record>, Fault> {
+        loop {
+            let line = self.line;
+            if !self.scan()? {
+                return Ok(None);
+            }
+            if line < self.dialect.header_line || self.raw.is_empty() {
+                continue;
+            }
+            let cell = |(i, range): (usize, &Range<usize>)| {
+                let text = cell_text(&self.raw[range.clone()], self.dialect.delimiter)
+                    .map_err(|why| Fault::Record { line, why: format!("cell {} {why}", i + 1) })?;
+                // A conversion of line ends also changes those inside cells.
+                let converted = self.ends_with_cr && text.contains('\r');
+                Ok(Value::String(if converted { text.replace("\r\n", "\n") } else { text }))
+            };
+            let cells = self.cells.iter().enumerate().map(cell);
+            let cells = cells.collect::<Result<Vec<_>, Fault>>()?;
+            if !cells.iter().all(is_blank) {
+                return Ok(Some(Record { line, cells }));
+            }
+        }
+    }
+
+    /// Reads up to the next line break outside quotation marks. Returns `false` at the end.
+    fn scan(&mut self) -> Result<bool, Fault> {
+        let (line, Dialect { delimiter, spaced, .. }) = (self.line, self.dialect);
+        self.raw.clear();
+        self.cells.clear();
+        // Files that were joined keep their byte-order marks.
+        if self.reader.fill_buf().map_err(Fault::Io)?.starts_with(decode::MARK) {
+            self.reader.consume(decode::MARK.len());
+        }
+        let (mut state, mut start, mut ended) = (State::Start, 0, false);
+        while !ended {
+            let buffer = self.reader.fill_buf().map_err(Fault::Io)?;
+            if buffer.is_empty() {
+                break;
+            }
+            let mut used = 0;
+            for &byte in buffer {
+                used += 1;
+                let previous = std::mem::replace(&mut self.previous, byte);
+                let completes_crlf = byte == b'\n' && previous == b'\r';
+                let is_break = byte == b'\n' || byte == b'\r';
+                self.line += u64::from(is_break && !completes_crlf);
+                state = match (state, byte) {
+                    (State::Quoted, b'"') => State::Closed,
+                    (State::Quoted, _) | (State::Start | State::Closed, b'"') => State::Quoted,
+                    _ if completes_crlf => {
+                        ended = true;
+                        break;
+                    }
+                    _ if is_break => {
+                        (ended, self.ends_with_cr) = (true, byte == b'\r');
+                        break;
+                    }
+                    _ if byte == delimiter => {
+                        self.cells.push(start..self.raw.len());
+                        start = self.raw.len() + 1;
+                        State::Start
+                    }
+                    (State::Start, b' ') if spaced && previous == delimiter => continue,
+                    _ => State::Unquoted,
+                };
+                self.raw.push(byte);
+            }
+            self.reader.consume(used);
+            if self.raw.len() as u64 > ROW_BYTES_MAX {
+                let limit = ROW_BYTES_MAX >> 20;
+                let why = format!("longer than {limit} MiB; is a quotation mark left open?");
+                return Err(Fault::Limit { line, why });
+            }
+            if self.cells.len() >= COLUMNS_MAX {
+                return Err(Fault::Limit { line, why: format!("more than {COLUMNS_MAX} cells") });
+            }
+        }
+        self.cells.push(start..self.raw.len());
+        Ok(ended || !self.raw.is_empty())
+    }
+}
+
+/// Returns the text of a cell without the quotation marks of CSV.
+fn cell_text(raw: &[u8], delimiter: u8) -> Result<String, &'static str> {
+    let raw = std::str::from_utf8(raw).map_err(|_| "is not UTF-8; save the file as UTF-8")?;
+    if raw.contains('\0') {
+        return Err("has a NUL byte; the file is damaged");
+    }
+    let Some(mut rest) = raw.strip_prefix('"') else { return Ok(raw.to_owned()) };
+    let mut text = String::with_capacity(rest.len());
+    loop {
+        let (part, after) = rest.split_once('"').ok_or(
+            "opens a quotation mark that is never closed; close it, and write a mark within a cell \
+             twice",
+        )?;
+        text.push_str(part);
+        match after.strip_prefix('"') {
+            Some(after) => {
+                text.push('"');
+                rest = after;
+            }
+            None if after.trim_start().is_empty() => return Ok(text),
+            // A sentence that begins with a quotation, in a file that quotes no cells.
+            None if !raw.ends_with('"') && !text.contains(['\n', '\r', delimiter.into()]) => {
+                return Ok(raw.to_owned());
+            }
+            None => {
+                return Err(
+                    "opens a quotation mark, and the next one does not end the cell; close \
+                            it, and write a mark within a cell twice",
+                );
+            }
+        }
     }
 }

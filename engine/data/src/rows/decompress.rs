@@ -11,9 +11,9 @@ use crate::Result;
 
 /// Maximum ratio of decompressed to compressed size. Text shrinks to a tenth and repetitive text to
 /// a fiftieth, so a file above this ratio counts as a decompression bomb.
-const RATIO_MAX: u64 = 200;
+pub(super) const RATIO_MAX: u64 = 200;
 /// Decompressed size that is always allowed.
-const UNCHECKED_BYTES_MAX: u64 = 64 << 20;
+pub(super) const UNCHECKED_BYTES_MAX: u64 = 64 << 20;
 /// Size that each row counts for beside its text, because short rows take time too.
 const ROW_BYTES: u64 = 64;
 

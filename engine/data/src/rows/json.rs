@@ -2,65 +2,85 @@
 
 use std::cell::Cell;
 use std::fmt;
-use std::io::{BufRead, Read};
+use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 
 use serde::de::{DeserializeSeed, Deserializer, Error as _, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-use super::{FileRow, Next, ROW_BYTES_MAX, limit_rows, unreadable};
+use super::{
+    FileRow, HEAD_BYTES, Next, PLACE_KEY, ROW_BYTES_MAX, Take, lines, peek, refusal, unreadable,
+};
 use crate::conversation::abbreviate;
 use crate::{BasicError, Result};
 
-pub(super) fn lines(
-    path: &Path,
-    mut reader: impl BufRead,
-    first_line: u64,
-    take: &mut impl FnMut(FileRow) -> Result<Next>,
-) -> Result<Next> {
-    let mut bytes = Vec::new();
-    for number in first_line.. {
-        bytes.clear();
-        let mut bounded = reader.by_ref().take(ROW_BYTES_MAX + 1);
-        bounded.read_until(b'\n', &mut bytes).map_err(|e| unreadable(path, e))?;
-        if bytes.is_empty() {
-            break;
+/// Returns whether a text begins as rows in JSON do, and not as prose in brackets.
+pub(super) fn begins(head: &[u8]) -> bool {
+    let mut signs = head.iter().filter(|byte| !byte.is_ascii_whitespace());
+    matches!((signs.next(), signs.next()), (Some(b'{'), Some(b'"')) | (Some(b'['), Some(b'{')))
+}
+
+pub(super) fn rows(path: &Path, mut reader: impl BufRead, take: &mut Take<'_>) -> Result<Next> {
+    // Blank lines before the first row are counted, so that later lines keep their numbers.
+    let mut line = 1;
+    let first = loop {
+        match peek(&mut reader, path)?.first().copied() {
+            Some(c) if c.is_ascii_whitespace() => {
+                line += u64::from(c == b'\n');
+                reader.consume(1);
+            }
+            other => break other,
         }
-        // Keeps files with millions of empty lines fast.
-        if bytes == b"\n" {
-            continue;
-        }
-        let place = format!("{}: line {number}", path.display());
-        let refuse = |why: String| BasicError::input(format!("{place}: {why}"));
-        if bytes.len() as u64 > ROW_BYTES_MAX {
-            let limit = ROW_BYTES_MAX >> 20;
-            return Err(refuse(format!(
-                "longer than {limit} MiB; is it one JSON object per line?"
-            )));
-        }
-        if let Some(at) = bytes.iter().position(|byte| *byte == 0) {
-            return Err(refuse(format!("column {}: a NUL byte; the file is damaged", at + 1)));
-        }
-        let text = std::str::from_utf8(&bytes).map_err(|e| {
-            refuse(format!("column {}: not UTF-8; save the file as UTF-8", e.valid_up_to() + 1))
-        })?;
-        if text.trim().is_empty() {
-            continue;
-        }
-        let value: Value = serde_json::from_str(text.trim_end()).map_err(|e| {
-            let hint = match (e.is_eof(), text.ends_with('\n')) {
-                (true, false) => "; the last line is cut off, is the file complete?",
-                (true, true) => "; expected a whole JSON object on every line",
-                _ => "",
-            };
-            refuse(format!("column {}: {}{hint}", e.column(), reason(&e)))
-        })?;
-        let columns = object(value).map_err(refuse)?;
-        if take(FileRow { place, columns })? == Next::Stop {
-            return Ok(Next::Stop);
-        }
+    };
+    match first {
+        None => Err(refusal(path, "the file contains only white space, expected rows of JSON")),
+        Some(b'[') => array(path, reader, line, take),
+        Some(b'{') => lines::rows(path, reader, line, "is it one JSON object per line?", row, take),
+        Some(_) => Err(refusal(
+            path,
+            format!(
+                "line {line} begins with no `{{` or `[`; expected one JSON object per line, an \
+                 array of objects, or a file that is named .csv, .tsv or .txt"
+            ),
+        )),
     }
-    Ok(Next::Row)
+}
+
+/// Parses one line into `row`.
+fn row(line: &str, row: &mut FileRow) -> Result<(), String> {
+    let value = serde_json::from_str(line.trim_end())
+        .map_err(|e| format!("column {}: {}{}", e.column(), reason(&e), advice(line, &e)))?;
+    row.columns = object(value)?;
+    if let Some(Value::String(place)) = row.columns.shift_remove(PLACE_KEY) {
+        row.place = place;
+    }
+    Ok(())
+}
+
+/// Names the usual cause of an error in a line.
+fn advice(line: &str, error: &serde_json::Error) -> &'static str {
+    let rest = line.get(error.column().saturating_sub(1)..).unwrap_or_default();
+    let begins = |words: &[&str]| words.iter().any(|word| rest.starts_with(word));
+    if error.is_eof() && line.ends_with('\n') {
+        "; expected a whole JSON object on every line"
+    } else if error.is_eof() {
+        "; the last line is cut off, is the file complete?"
+    } else if begins(&["'", "None", "True", "False"]) {
+        "; this is Python's notation, write the rows with `json.dumps`"
+    } else if begins(&["NaN", "Infinity"]) {
+        "; JSON has no NaN or Infinity, write null"
+    } else if rest.trim() == "," {
+        "; no comma follows the object of a line"
+    } else if reason(error).contains("hex escape") {
+        "; the text has half a character, such as an emoji that was cut"
+    } else {
+        ""
+    }
+}
+
+/// Parses a value of the type JSON in a column store. Writers do not check it, so other text stays.
+pub(super) fn stored(text: &str) -> Value {
+    serde_json::from_str(text).unwrap_or_else(|_| text.into())
 }
 
 fn object(value: Value) -> Result<Map<String, Value>, String> {
@@ -73,15 +93,15 @@ fn object(value: Value) -> Result<Map<String, Value>, String> {
 /// Returns the message of serde_json without its ` at line 1 column 7`.
 fn reason(error: &serde_json::Error) -> String {
     let text = error.to_string();
-    text.rfind(" at line ").map_or(text.clone(), |at| text[..at].to_owned())
+    match text.rsplit_once(" at line ").map_or(text.as_str(), |(reason, _)| reason) {
+        "recursion limit exceeded" => "128 or more levels of lists and objects".into(),
+        reason => reason.to_owned(),
+    }
 }
 
-pub(super) fn array(
-    path: &Path,
-    reader: impl BufRead,
-    take: &mut impl FnMut(FileRow) -> Result<Next>,
-) -> Result<Next> {
-    let (metered, left) = limit_rows(reader);
+fn array(path: &Path, reader: impl Read, first_line: u64, take: &mut Take<'_>) -> Result<Next> {
+    let left = Cell::new(ROW_BYTES_MAX);
+    let metered = BufReader::with_capacity(HEAD_BYTES, Metered { inner: reader, left: &left });
     let mut json = serde_json::Deserializer::from_reader(metered);
     let mut outcome = Outcome { rows: 0, stopped: None };
     let elements = Elements { path, take, left: &left, outcome: &mut outcome };
@@ -97,15 +117,31 @@ pub(super) fn array(
                 ROW_BYTES_MAX >> 20
             )))
         }
+        (None, Err(e)) if e.is_io() => Err(unreadable(path, e.into())),
         (None, Err(e)) => Err(BasicError::input(format!(
             "{}: row {} (line {} column {}): {}{}",
             path.display(),
             outcome.rows + 1,
-            e.line(),
+            e.line() as u64 + first_line - 1,
             e.column(),
             reason(&e),
             if e.is_eof() { "; the array is cut off, is the file complete?" } else { "" },
         ))),
+    }
+}
+
+/// A reader that fails with `FileTooLarge` when no byte is `left`.
+struct Metered<'a, R> {
+    inner: R,
+    left: &'a Cell<u64>,
+}
+
+impl<R: Read> Read for Metered<'_, R> {
+    fn read(&mut self, into: &mut [u8]) -> std::io::Result<usize> {
+        let count = self.inner.read(into)?;
+        let left = self.left.get().checked_sub(count as u64);
+        self.left.set(left.ok_or(std::io::ErrorKind::FileTooLarge)?);
+        Ok(count)
     }
 }
 
@@ -116,21 +152,21 @@ struct Outcome {
 }
 
 /// An array whose elements are passed on as they are parsed.
-struct Elements<'a, F> {
+struct Elements<'a, 't> {
     path: &'a Path,
-    take: &'a mut F,
+    take: &'a mut Take<'t>,
     left: &'a Cell<u64>,
     outcome: &'a mut Outcome,
 }
 
-impl<'de, F: FnMut(FileRow) -> Result<Next>> DeserializeSeed<'de> for Elements<'_, F> {
+impl<'de> DeserializeSeed<'de> for Elements<'_, '_> {
     type Value = ();
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
         deserializer.deserialize_seq(self)
     }
 }
 
-impl<'de, F: FnMut(FileRow) -> Result<Next>> Visitor<'de> for Elements<'_, F> {
+impl<'de> Visitor<'de> for Elements<'_, '_> {
     type Value = ();
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -141,11 +177,11 @@ impl<'de, F: FnMut(FileRow) -> Result<Next>> Visitor<'de> for Elements<'_, F> {
         while let Some(value) = elements.next_element::<Value>()? {
             self.left.set(ROW_BYTES_MAX);
             let place = format!("{}: row {}", self.path.display(), self.outcome.rows + 1);
-            let answer = match object(value) {
-                Ok(columns) => (self.take)(FileRow { place, columns }),
+            let row = match object(value) {
+                Ok(columns) => Ok(FileRow { place, columns }),
                 Err(why) => Err(BasicError::input(format!("{place}: {why}"))),
             };
-            match answer {
+            match (self.take)(row) {
                 Ok(Next::Row) => self.outcome.rows += 1,
                 end => {
                     self.outcome.stopped = Some(end);

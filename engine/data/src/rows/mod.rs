@@ -1,47 +1,168 @@
-//! Data files, read row by row. No file is held in memory as a whole, and every error names the
+//! Data files, read row by row, for training, evaluation and checks alike. Every error names the
 //! file and the line.
 //!
 //! ```text
-//!   file ─▶ unpack (gzip, zstd) ─▶ JSON array │ JSON lines │ CSV ─▶ FileRow
-//!        ────────────────────────▶ Parquet ────────────────────▶
+//!   file ─▶ decompress ─▶ decode ─▶ JSON array │ JSON lines │ plain text ─▶ FileRow
+//!                                   CSV ─▶ table ─────────────────────────▶
+//!        ─▶ workbook ────────────────────▶ table ─────────────────────────▶
+//!        ─▶ Parquet │ Arrow ──────────────────────────────────────────────▶
 //! ```
 //!
-//! The first bytes of a file determine its format. Only CSV is recognised by its file name.
+//! The first bytes of a file determine its format. Only CSV and plain text are recognised by the
+//! file name. Cells of tables stay text; `format` decides which of them are lists.
 
+mod arrow;
+mod budget;
 mod csv;
+mod decode;
 mod decompress;
 mod json;
+mod lines;
 mod parquet;
+mod table;
+mod workbook;
 
-use std::cell::Cell;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, Cursor, ErrorKind, Read};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::rc::Rc;
 
 use serde_json::{Map, Value};
 
-use super::file;
-use crate::{BasicError, Result};
+use crate::compat::{self, RowRules};
+use crate::{BasicError, Result, file};
 
-/// Maximum size of a line or of an array element. A parsed row can need a hundred times the memory
-/// of its text.
+/// Maximum size of the text of a row. A parsed row can need a hundred times the memory of its text.
 const ROW_BYTES_MAX: u64 = 16 << 20;
+/// Size of buffers, and of the beginning of a text from which its format is recognised.
+const HEAD_BYTES: usize = 1 << 16;
 
-/// One row and its location, such as `rows.jsonl: line 3`.
-pub(super) struct FileRow {
-    pub(super) place: String,
-    pub(super) columns: Map<String, Value>,
+/// Reserved key of a row in JSON Lines. Its text replaces the row's place in messages, so that a
+/// copied row still names the file that it came from.
+pub const PLACE_KEY: &str = "__place__";
+
+/// One row of a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FileRow {
+    /// Location for messages, such as `rows.csv: line 3`.
+    pub place: String,
+    /// Values by the names of their columns.
+    pub columns: Map<String, Value>,
 }
 
-/// Decision of the caller after a row: read the next one or stop.
+/// Decision of the caller after a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Next {
+pub enum Next {
+    /// Read the next row.
     Row,
+    /// End the reading.
     Stop,
 }
 
+/// Receiver of rows, and of the errors of single rows after which the reading can go on.
+pub(crate) type Take<'a> = dyn FnMut(Result<FileRow>) -> Result<Next> + 'a;
+
+/// Passes each row of a file to `take`, and returns [`Next::Stop`] if `take` ended the reading.
+/// Rows without any value are skipped. A row that is written as a line of JSON and read again
+/// trains as the original does.
+///
+/// # Errors
+/// Those of `take`, and the first place where the file cannot be read.
+pub fn for_each_row(path: &Path, mut take: impl FnMut(FileRow) -> Result<Next>) -> Result<Next> {
+    read(path, RowRules::Current, &mut |row| take(row?))
+}
+
+/// Reads a file like [`for_each_row`], by `rules`.
+pub(crate) fn read(path: &Path, rules: RowRules, take: &mut Take<'_>) -> Result<Next> {
+    let take = &mut |row: Result<FileRow>| match row {
+        Ok(row) if rules.is_current() && row.columns.values().all(is_blank) => Ok(Next::Row),
+        row => take(row),
+    };
+    let (file, bytes) = file::open(path)?;
+    let mut packed = BufReader::with_capacity(HEAD_BYTES, file);
+    match peek(&mut packed, path)? {
+        [] => Err(refusal(path, "the file is empty, expected rows of JSON, CSV or Parquet")),
+        [b'P', b'A', b'R', b'1', ..] => {
+            parquet::rows(path, packed.into_inner(), bytes, rules, take)
+        }
+        [b'P', b'K', 3, 4, ..] => workbook::rows(path, packed, bytes, take),
+        head if arrow::begins(head) => arrow::rows(path, packed, bytes, take),
+        _ => text_rows(path, decompress::reader(packed, path)?, rules, take),
+    }
+}
+
+fn text_rows(
+    path: &Path,
+    unpacked: impl Read,
+    rules: RowRules,
+    take: &mut Take<'_>,
+) -> Result<Next> {
+    let mut unpacked = BufReader::with_capacity(HEAD_BYTES, unpacked);
+    if let Some(why) = why_no_text(peek(&mut unpacked, path)?) {
+        return Err(refusal(path, why));
+    }
+    let mut decoded = decode::utf8(unpacked).map_err(|e| unreadable(path, e))?;
+    let mut head = Vec::new();
+    let read = decoded.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head);
+    read.map_err(|e| unreadable(path, e))?;
+    let reader = BufReader::with_capacity(HEAD_BYTES, Cursor::new(&head).chain(decoded));
+    match extension(path).as_str() {
+        name @ ("csv" | "tsv") => {
+            let delimiter = if name == "csv" { b',' } else { b'\t' };
+            if rules.is_current() {
+                csv::rows(path, reader, csv::Dialect::of(&head, delimiter), take)
+            } else {
+                compat::csv::rows(path, reader, delimiter, take)
+            }
+        }
+        "txt" if !json::begins(&head) => match csv::Dialect::of(&head, b'\t') {
+            // Excel saves tables as `.txt` too.
+            dialect if dialect.known_names >= 2 => csv::rows(path, reader, dialect, take),
+            _ => lines::plain_text(path, reader, take),
+        },
+        _ => json::rows(path, reader, take),
+    }
+}
+
+/// Returns what a file is, if its first bytes show that it is no text with rows.
+fn why_no_text(head: &[u8]) -> Option<&'static str> {
+    Some(match head {
+        [] => "the decompressed file is empty, expected rows",
+        [b'B', b'Z', b'h', b'1'..=b'9', ..] | [0xFD, b'7', b'z', b'X', b'Z', ..] => {
+            "the file has an unsupported compression format; decompress it, or use gzip or zstd"
+        }
+        [0x1F, 0x8B, ..] | [0x28, 0xB5, 0x2F, 0xFD, ..] | [b'P', b'K', 3, 4, ..] => {
+            "the file is compressed twice; decompress it once"
+        }
+        [b'P', b'A', b'R', b'1', ..] => {
+            "a compressed Parquet file; decompress it, because Parquet compresses its own columns"
+        }
+        [0xD0, 0xCF, 0x11, 0xE0, ..] => {
+            "an Excel workbook in the old format or with a password; save it as .xlsx without a \
+             password, or as CSV"
+        }
+        [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => "the file is UTF-32; save it as UTF-8",
+        _ if arrow::begins(head) => "a compressed Arrow file; decompress it",
+        _ if head.starts_with(b"version https://git-lfs") => {
+            "a pointer of Git LFS instead of the data; run `git lfs pull`"
+        }
+        _ => return None,
+    })
+}
+
+/// Returns the extension of a file name in lower case, before any `.gz` or `.zst`.
+fn extension(path: &Path) -> String {
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    let name = name.strip_suffix(".gz").or_else(|| name.strip_suffix(".zst")).unwrap_or(&name);
+    name.rsplit_once('.').map_or("", |(_, extension)| extension).to_owned()
+}
+
+/// Returns whether a value is null or only white space.
+pub(crate) fn is_blank(value: &Value) -> bool {
+    value.is_null() || value.as_str().is_some_and(|text| text.trim_start().is_empty())
+}
+
 /// Estimates the memory of a value.
-pub(super) fn bytes_of(value: &Value) -> usize {
+pub(crate) fn bytes_of(value: &Value) -> usize {
     size_of::<Value>()
         + match value {
             Value::String(text) => text.len(),
@@ -53,62 +174,17 @@ pub(super) fn bytes_of(value: &Value) -> usize {
         }
 }
 
-/// Passes every row of a file to `take`, until it returns [`Next::Stop`].
-pub(super) fn for_each(path: &Path, mut take: impl FnMut(FileRow) -> Result<Next>) -> Result<Next> {
-    let refuse = |why: &str| Err(BasicError::input(format!("{}: {why}", path.display())));
-    let (file, bytes) = file::open(path)?;
-    let mut packed = BufReader::with_capacity(1 << 16, file);
-    if peek(&mut packed, path)?.starts_with(b"PAR1") {
-        return parquet::rows(path, packed.into_inner(), &mut take);
-    }
-    let mut reader = BufReader::with_capacity(1 << 16, decompress::reader(packed, path)?);
-    match peek(&mut reader, path)? {
-        [] if bytes == 0 => {
-            return refuse("the file is empty, expected rows of JSON, CSV or Parquet");
-        }
-        [] => return refuse("the decompressed file is empty, expected rows"),
-        [b'P', b'K', 3, 4, ..] | [b'B', b'Z', b'h', ..] | [0xFD, b'7', b'z', b'X', b'Z', ..] => {
-            return refuse(
-                "the file has an unsupported compression format; decompress it, or use gzip or zstd",
-            );
-        }
-        [0x1F, 0x8B, ..] | [0x28, 0xB5, 0x2F, 0xFD, ..] => {
-            return refuse("the file is compressed twice; decompress it once");
-        }
-        [b'P', b'A', b'R', b'1', ..] => {
-            return refuse(
-                "a compressed Parquet file; decompress it, because Parquet compresses its own columns",
-            );
-        }
-        [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => {
-            return refuse("the file is UTF-16; save it as UTF-8");
-        }
-        [0xEF, 0xBB, 0xBF, ..] => reader.consume(3),
-        _ => {}
-    }
-    if let Some(delimiter) = csv::delimiter(path) {
-        return csv::rows(path, reader, delimiter, &mut take);
-    }
-    // Blank lines before the first row are counted, so that later lines keep their numbers.
-    let mut line = 1;
-    let first = loop {
-        match peek(&mut reader, path)?.first().copied() {
-            Some(c) if c.is_ascii_whitespace() => {
-                line += u64::from(c == b'\n');
-                reader.consume(1);
-            }
-            other => break other,
-        }
-    };
-    match first {
-        None => refuse("the file contains only white space, expected rows of JSON"),
-        Some(b'[') => json::array(path, reader, &mut take),
-        Some(b'{') => json::lines(path, reader, line, &mut take),
-        Some(_) => Err(BasicError::input(format!(
-            "{}: line {line} begins with no `{{` or `[`; expected one JSON object per line, an array of objects, or a \
-             file that is named .csv or .tsv",
-            path.display()
-        ))),
+/// Returns the stand-in for a value that JSON cannot hold. It is an object, so it is harmless in a
+/// column that nothing reads, and an error where text is expected.
+fn unsupported(what: impl ToString) -> Value {
+    serde_json::json!({"unsupported": what.to_string()})
+}
+
+/// Converts a panic of a decoder to an error. Decoders do not check all numbers in a file.
+fn catch_panic<T, E: ToString>(read: impl FnOnce() -> Result<T, E>) -> Result<T, String> {
+    match catch_unwind(AssertUnwindSafe(read)) {
+        Ok(result) => result.map_err(|error| error.to_string()),
+        Err(_) => Err("the file is damaged".into()),
     }
 }
 
@@ -117,43 +193,21 @@ fn peek<'r>(reader: &'r mut impl BufRead, path: &Path) -> Result<&'r [u8]> {
     reader.fill_buf().map_err(|e| unreadable(path, e))
 }
 
-/// Converts an error of reading or decompressing a file.
+fn refusal(path: &Path, why: impl std::fmt::Display) -> BasicError {
+    BasicError::input(format!("{}: {why}", path.display()))
+}
+
+/// Converts an error of reading, decompressing or decoding a file.
 fn unreadable(path: &Path, error: std::io::Error) -> BasicError {
     match error.kind() {
-        std::io::ErrorKind::UnexpectedEof => BasicError::input(format!(
-            "{}: the compressed data is truncated; is the file complete?",
-            path.display()
-        )),
-        std::io::ErrorKind::InvalidInput | std::io::ErrorKind::InvalidData => BasicError::input(
-            format!("{}: the compressed data is damaged: {error}", path.display()),
-        ),
-        std::io::ErrorKind::QuotaExceeded => {
-            BasicError::input(format!("{}: {error}", path.display()))
+        _ if decode::is_malformed(&error) => refusal(path, error),
+        ErrorKind::UnexpectedEof => {
+            refusal(path, "the compressed data is truncated; is the file complete?")
         }
+        ErrorKind::InvalidInput | ErrorKind::InvalidData => {
+            refusal(path, format!("the compressed data is damaged: {error}"))
+        }
+        ErrorKind::QuotaExceeded => refusal(path, error),
         _ => BasicError::io(path, error),
     }
-}
-
-/// A reader with a byte limit for each row. The limit is reset at each row.
-struct RowLimitReader<R> {
-    inner: R,
-    left: Rc<Cell<u64>>,
-}
-
-impl<R: Read> Read for RowLimitReader<R> {
-    fn read(&mut self, into: &mut [u8]) -> std::io::Result<usize> {
-        let count = self.inner.read(into)?;
-        match self.left.get().checked_sub(count as u64) {
-            Some(left) => self.left.set(left),
-            None => return Err(std::io::ErrorKind::FileTooLarge.into()),
-        }
-        Ok(count)
-    }
-}
-
-/// Returns a reader that fails with `FileTooLarge` if a row is too long, and the counter of its
-/// remaining bytes.
-fn limit_rows<R: Read>(inner: R) -> (BufReader<RowLimitReader<R>>, Rc<Cell<u64>>) {
-    let left = Rc::new(Cell::new(ROW_BYTES_MAX));
-    (BufReader::with_capacity(1 << 16, RowLimitReader { inner, left: left.clone() }), left)
 }

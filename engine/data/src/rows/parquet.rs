@@ -1,80 +1,74 @@
 //! Parquet files, read record by record.
 
 use std::fs::File;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use parquet::errors::ParquetError;
+use parquet::basic::ConvertedType;
 use parquet::file::reader::{FileReader, SerializedFileReader};
 use parquet::record::{Field, Row};
+use parquet::schema::types::Type;
 use serde_json::{Map, Value};
 
-use super::{FileRow, Next, bytes_of};
-use crate::{BasicError, Result};
+use super::budget::{Budget, check_length};
+use super::{FileRow, Next, Take, catch_panic, refusal, unsupported};
+use crate::Result;
+use crate::collect::at;
+use crate::compat::RowRules;
 
-/// Largest size of all rows, relative to the file. Parquet stores repeated values once, so neither the size of a column
-/// nor the number of rows limits it.
-const RATIO_MAX: i64 = 1000;
-const UNCHECKED_BYTES_MAX: i64 = 64 << 20;
+/// Days from 1970 within which the `parquet` crate can print a date.
+const DAYS_MAX: u64 = 90_000_000;
+const MS_PER_DAY: u64 = 86_400_000;
 
 pub(super) fn rows(
     path: &Path,
     file: File,
-    take: &mut impl FnMut(FileRow) -> Result<Next>,
+    bytes: u64,
+    rules: RowRules,
+    take: &mut Take<'_>,
 ) -> Result<Next> {
-    let refuse = |why: String| BasicError::input(format!("{}: {why}", path.display()));
-    let damaged = |e: ParquetError| refuse(format!("no sound Parquet file: {e}"));
-    let packed = file.metadata().map_err(|e| BasicError::io(path, e))?.len();
-    let mut left = (packed as i64).saturating_mul(RATIO_MAX).max(UNCHECKED_BYTES_MAX);
+    let damaged = |why: String| refusal(path, format!("no sound Parquet file: {why}"));
     let reader = catch_panic(|| SerializedFileReader::new(file)).map_err(damaged)?;
-    for group in reader.metadata().row_groups() {
-        for column in group.columns() {
-            let (packed, unpacked) = (column.compressed_size(), column.uncompressed_size());
-            if unpacked > UNCHECKED_BYTES_MAX.max(packed.saturating_mul(RATIO_MAX)) {
-                return Err(refuse(format!(
-                    "column `{}` decompresses to more than {RATIO_MAX} times its size",
-                    column.column_path()
-                )));
-            }
-        }
+    for column in reader.metadata().row_groups().iter().flat_map(|group| group.columns()) {
+        let mut budget = Budget::of(column.compressed_size().unsigned_abs().min(bytes));
+        let spent = budget.spend(column.uncompressed_size().unsigned_abs());
+        spent.map_err(|why| refusal(path, format!("column {}: {why}", column.column_path())))?;
     }
+    // The releases left values of the type JSON as text.
+    let schema = Some(reader.metadata().file_metadata().schema()).filter(|_| rules.is_current());
+    let mut budget = Budget::of(bytes);
     let mut rows = catch_panic(|| reader.get_row_iter(None)).map_err(damaged)?;
-    for number in 1.. {
+    for number in 1_u64.. {
         let place = format!("{}: row {number}", path.display());
-        let row = match catch_panic(|| rows.next().transpose()) {
-            Ok(None) => break,
-            Ok(Some(row)) => row,
-            Err(e) => return Err(BasicError::input(format!("{place}: {e}"))),
-        };
-        let columns = object(&row);
-        left -= columns.values().map(bytes_of).sum::<usize>() as i64;
-        if left < 0 {
-            return Err(refuse(format!(
-                "it decompresses to more than {RATIO_MAX} times its size; save it as JSONL if it is valid"
-            )));
+        let next = || rows.next().transpose().map(|row| row.map(|row| object(&row, schema)));
+        let Some(mut columns) = catch_panic(next).map_err(|why| at(&place, why))? else { break };
+        budget.spend_on(&columns).map_err(|why| refusal(path, why))?;
+        if rules.is_current() {
+            check_length(&columns).map_err(|why| at(&place, why))?;
+        } else {
+            columns.retain(|_, value| !value.is_null());
         }
-        if take(FileRow { place, columns })? == Next::Stop {
+        if take(Ok(FileRow { place, columns }))? == Next::Stop {
             return Ok(Next::Stop);
         }
     }
     Ok(Next::Row)
 }
 
-/// Converts a panic of the `parquet` crate to an error. The crate does not check all numbers in a
-/// file.
-fn catch_panic<T>(read: impl FnOnce() -> Result<T, ParquetError>) -> Result<T, ParquetError> {
-    catch_unwind(AssertUnwindSafe(read))
-        .unwrap_or_else(|_| Err(ParquetError::General("the file is damaged".into())))
+fn object(row: &Row, group: Option<&Type>) -> Map<String, Value> {
+    let fields = row.get_column_iter().enumerate();
+    fields.map(|(i, (name, field))| (name.clone(), value(field, child(group, i)))).collect()
 }
 
-/// Returns the fields that are not null. The schema gives each row the keys of all rows, with null
-/// values.
-fn object(row: &Row) -> Map<String, Value> {
-    let fields = row.get_column_iter().map(|(name, field)| (name.clone(), value(field)));
-    fields.filter(|(_, value)| !value.is_null()).collect()
+fn child(group: Option<&Type>, index: usize) -> Option<&Type> {
+    group.filter(|group| group.is_group())?.get_fields().get(index).map(AsRef::as_ref)
 }
 
-fn value(field: &Field) -> Value {
+/// Converts a field. Its type `of` says whether a text is JSON.
+fn value(field: &Field, of: Option<&Type>) -> Value {
+    let is = |converted| of.is_some_and(|of| of.get_basic_info().converted_type() == converted);
+    let date = |days: u64| {
+        if days < DAYS_MAX { field.to_string().into() } else { unsupported("date") }
+    };
     match field {
         Field::Null => Value::Null,
         Field::Bool(b) => (*b).into(),
@@ -89,19 +83,32 @@ fn value(field: &Field) -> Value {
         Field::Float16(x) => f64::from(x.to_f32()).into(),
         Field::Float(x) => f64::from(*x).into(),
         Field::Double(x) => (*x).into(),
+        Field::Str(text) if is(ConvertedType::JSON) => super::json::stored(text),
         Field::Str(text) => text.as_str().into(),
         // Old writers do not mark bytes as text.
         Field::Bytes(bytes) => String::from_utf8_lossy(bytes.data()).into(),
-        Field::Group(row) => object(row).into(),
-        Field::ListInternal(list) => list.elements().iter().map(value).collect(),
+        // The schema gives each object the keys of all others, with null values.
+        Field::Group(row) => {
+            let mut object = object(row, of);
+            object.retain(|_, value| !value.is_null());
+            object.into()
+        }
+        Field::ListInternal(list) => {
+            // A list is a group with a repeated group of one element; old writers repeat a field.
+            let element = if is(ConvertedType::LIST) { child(child(of, 0), 0) } else { of };
+            list.elements().iter().map(|field| value(field, element)).collect()
+        }
         Field::MapInternal(map) => {
             let entry = |(key, field): &(Field, Field)| {
-                let key = value(key);
+                let key = value(key, None);
                 let name = key.as_str().map_or_else(|| key.to_string(), str::to_owned);
-                (name, value(field))
+                (name, value(field, child(child(of, 0), 1)))
             };
             map.entries().iter().map(entry).collect::<Map<_, _>>().into()
         }
-        other => other.to_string().into(),
+        Field::Date(days) => date(days.unsigned_abs().into()),
+        Field::TimestampMillis(ms) => date(ms.unsigned_abs() / MS_PER_DAY),
+        Field::TimestampMicros(us) => date(us.unsigned_abs() / MS_PER_DAY / 1000),
+        Field::Decimal(_) | Field::TimeMillis(_) | Field::TimeMicros(_) => field.to_string().into(),
     }
 }

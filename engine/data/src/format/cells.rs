@@ -1,0 +1,114 @@
+//! Types of columns that arrive as text, as all cells of a table do. What the row format needs
+//! decides, so a row means the same in every kind of file.
+
+use fleetune_shared::recipe::{DataFormat, DataSettings};
+use serde_json::{Map, Value};
+
+use super::chats::ARGUMENTS;
+use super::literal::parse_literal;
+
+/// Columns that are always lists.
+const LISTS: [&str; 12] = [
+    "messages",
+    "conversations",
+    "history",
+    "input_ids",
+    "labels",
+    "attention_mask",
+    "completion_mask",
+    "assistant_masks",
+    "prompt_ids",
+    "chosen_ids",
+    "rejected_ids",
+    "completion_ids",
+];
+
+/// Parses the text of columns that cannot be text. Text that is no list stays, and is an error
+/// where a list is read.
+pub(super) fn parse_lists(row: &mut Map<String, Value>, format: DataFormat) {
+    if format == DataFormat::Text {
+        return;
+    }
+    for (name, value) in row {
+        let Value::String(text) = value else { continue };
+        let parsed = match name.as_str() {
+            name if LISTS.contains(&name) && text.trim().is_empty() => Some(Value::Null),
+            name if LISTS.contains(&name) => parse_literal(text).ok().filter(Value::is_array),
+            // Their readers take JSON text, in which a null is meant and no padding.
+            "tools" | ARGUMENTS if serde_json::from_str::<serde::de::IgnoredAny>(text).is_err() => {
+                parse_literal(text).ok()
+            }
+            "label" | "kto_tag" if format == DataFormat::Kto => truth(text).map(Value::Bool),
+            _ => None,
+        };
+        if let Some(parsed) = parsed {
+            *value = parsed;
+        }
+    }
+}
+
+/// Reads a truth value as spreadsheets, pandas and R write it.
+pub(super) fn truth(text: &str) -> Option<bool> {
+    let is = |words: [&str; 3]| words.iter().any(|word| text.trim().eq_ignore_ascii_case(word));
+    let (yes, no) = (is(["true", "1", "1.0"]), is(["false", "0", "0.0"]));
+    (yes || no).then_some(yes)
+}
+
+/// Parses the columns that are either text or messages. An answer that only looks like messages,
+/// after a prompt in plain text, is what the model should write, and stays text.
+pub(super) fn parse_messages(
+    row: &mut Map<String, Value>,
+    format: DataFormat,
+    settings: &DataSettings,
+) -> Result<(), String> {
+    let role_key = settings.names.message_keys.get("role").map(String::as_str);
+    let mut together = |names: &[&str]| -> Result<bool, String> {
+        let mut parsed = Vec::new();
+        for name in names {
+            match row.get(*name) {
+                Some(Value::Array(_) | Value::Object(_)) => {}
+                Some(Value::String(text)) => match messages(text, role_key) {
+                    Some(messages) => parsed.push((*name, messages)),
+                    None => return Ok(false),
+                },
+                _ => return Ok(false),
+            }
+        }
+        for (name, messages) in parsed {
+            let why = |why| format!("column `{name}` begins as a list of messages, but at {why}");
+            row.insert(name.into(), messages.map_err(why)?);
+        }
+        Ok(true)
+    };
+    match format {
+        DataFormat::PromptCompletion => drop(together(&["prompt", "completion"])?),
+        DataFormat::Kto if together(&["prompt"])? => drop(together(&["completion"])?),
+        DataFormat::Preference => {
+            together(&["prompt"])?;
+            together(&["chosen", "rejected"])?;
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Parses a text that is a message or a list of them. Returns `None` for any other text.
+fn messages(text: &str, role_key: Option<&str>) -> Option<Result<Value, String>> {
+    let text = text.trim_start();
+    let first = text.strip_prefix('[').unwrap_or(text).trim_start().strip_prefix('{')?;
+    let is_message = |value: &Value| {
+        let has = |key: &str| value.get(key).is_some();
+        (has("role") && (has("content") || has("tool_calls")))
+            || (has("from") && has("value"))
+            || role_key.is_some_and(has)
+    };
+    match parse_literal(text) {
+        Ok(Value::Array(items)) => items.iter().all(is_message).then(|| Ok(items.into())),
+        Ok(one) => is_message(&one).then_some(Ok(one)),
+        Err(why) => {
+            let key = first.trim_start().split(['"', '\'']).nth(1)?;
+            let is_list = text.starts_with('[');
+            (is_list && ["role", "content", "from"].contains(&key)).then_some(Err(why))
+        }
+    }
+}

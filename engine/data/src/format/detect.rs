@@ -1,0 +1,71 @@
+//! Recognition of a row format by the names of the columns.
+
+use fleetune_shared::recipe::DataFormat;
+use serde_json::{Map, Value};
+
+use super::cells::truth;
+use super::columns::{Columns, names};
+
+/// Usual names of a question and of its answer in data that has no known format.
+const QUESTIONS: [&str; 6] = ["instruction", "question", "prompt", "query", "problem", "input"];
+const ANSWERS: [&str; 6] = ["output", "answer", "response", "completion", "solution", "target"];
+
+/// Returns the format whose columns a row has, with [`DataFormat::Preference`] for a pair. Columns
+/// that are null count only if no format fits without them.
+pub(super) fn format_of(row: &Map<String, Value>, text_field: &str) -> Option<DataFormat> {
+    let formats: [(&[&str], DataFormat); 7] = [
+        (&["chosen", "rejected"], DataFormat::Preference),
+        (&["input_ids"], DataFormat::Tokenized),
+        (&["messages"], DataFormat::Messages),
+        (&["conversations"], DataFormat::Sharegpt),
+        (&["prompt", "completion"], DataFormat::PromptCompletion),
+        (&["instruction", "output"], DataFormat::Alpaca),
+        (&[text_field], DataFormat::Text),
+    ];
+    let first = |has: &dyn Fn(&str) -> bool| {
+        let found = formats.iter().find(|(names, _)| names.iter().all(|name| has(name)));
+        found.map(|(_, format)| *format)
+    };
+    first(&|name| row.get(name).is_some_and(|value| !value.is_null()))
+        .or_else(|| first(&|name| row.contains_key(name)))
+}
+
+/// Returns the format of a row for which no `task` says whether it holds preferences.
+pub(crate) fn format_with_preferences(row: &Map<String, Value>) -> Option<DataFormat> {
+    let is_verdict =
+        |value: &Value| value.as_str().map_or_else(|| truth(&value.to_string()), truth).is_some();
+    let has_verdict = ["label", "kto_tag"].iter().filter_map(|name| row.get(*name)).any(is_verdict);
+    match format_of(row, "text") {
+        None if row.contains_key("chosen_ids") => Some(DataFormat::Preference),
+        None if row.contains_key("completion_ids") => Some(DataFormat::Kto),
+        None if has_verdict && row.contains_key("completion") => Some(DataFormat::Kto),
+        kept @ (None | Some(DataFormat::Preference | DataFormat::Tokenized | DataFormat::Text)) => {
+            kept
+        }
+        Some(_) if has_verdict => Some(DataFormat::Kto),
+        other => other,
+    }
+}
+
+/// Says which columns were expected, and which recipe key makes the row's own columns fit.
+pub(super) fn unknown(row: &Map<String, Value>, text_field: &str) -> String {
+    let any_of = |names: [&str; 6]| {
+        names.iter().find_map(|name| row.keys().find(|key| key.eq_ignore_ascii_case(name)))
+    };
+    let advice = match (any_of(QUESTIONS), any_of(ANSWERS), row.keys().next()) {
+        (Some(question), Some(answer), _) => {
+            format!("set `dataset_columns: {{instruction: {question}, output: {answer}}}`")
+        }
+        (_, _, Some(only)) if row.len() == 1 && row[only].is_string() => {
+            format!("set `dataset_text_field: {only}` to learn it as plain text")
+        }
+        _ => {
+            "say which is which, as in `dataset_columns: {instruction: NAME, output: NAME}`".into()
+        }
+    };
+    format!(
+        "columns are {}, expected `messages`, `conversations`, `prompt` and `completion`, \
+         `instruction` and `output`, `{text_field}`, or `input_ids`; in the recipe, {advice}",
+        names(&Columns::new(row))
+    )
+}

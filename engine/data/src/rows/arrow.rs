@@ -1,0 +1,173 @@
+//! Arrow files: streams, as `save_to_disk` of Hugging Face's `datasets` writes them, and Feather
+//! files, which are a stream between a mark and an index.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::path::Path;
+
+use arrow_array::cast::AsArray;
+use arrow_array::types::{
+    Float16Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, UInt8Type,
+    UInt16Type, UInt32Type, UInt64Type,
+};
+use arrow_array::{Array, ArrayRef, downcast_dictionary_array};
+use arrow_ipc::reader::StreamReader;
+use arrow_schema::{DataType, Field, Fields};
+use serde_json::{Map, Value};
+
+use super::budget::{Budget, check_text_bytes};
+use super::{FileRow, Next, Take, catch_panic, json, peek, refusal, unsupported};
+use crate::collect::at;
+use crate::{BasicError, Result};
+
+/// First bytes of a Feather file. Zeros pad it.
+const FEATHER: &[u8] = b"ARROW1";
+/// First bytes of each message of a stream.
+const MESSAGE: [u8; 4] = [0xFF; 4];
+
+pub(super) fn begins(head: &[u8]) -> bool {
+    head.starts_with(&MESSAGE) || head.starts_with(b"ARROW1\0\0")
+}
+
+pub(super) fn rows(
+    path: &Path,
+    mut file: BufReader<File>,
+    bytes: u64,
+    take: &mut Take<'_>,
+) -> Result<Next> {
+    let damaged = |why: String| refusal(path, format!("no sound Arrow file: {why}"));
+    let padding = peek(&mut file, path)?.strip_prefix(FEATHER);
+    let mark = padding.map(|rest| FEATHER.len() + rest.iter().take_while(|b| **b == 0).count());
+    file.consume(mark.unwrap_or(0));
+    let unpacked = unpacked_bytes(&mut file).map_err(|error| match error.kind() {
+        io::ErrorKind::UnexpectedEof => damaged("it is cut off; is the file complete?".into()),
+        io::ErrorKind::InvalidData => damaged(error.to_string()),
+        _ => BasicError::io(path, error),
+    })?;
+    Budget::of(bytes).spend(unpacked).map_err(|why| refusal(path, why))?;
+    let mut batches = catch_panic(|| StreamReader::try_new(file, None)).map_err(damaged)?;
+    let (mut budget, mut number) = (Budget::of(bytes), 0_u64);
+    while let Some(batch) = catch_panic(|| batches.next().transpose()).map_err(damaged)? {
+        let fields = batch.schema_ref().fields();
+        for index in 0..batch.num_rows() {
+            number += 1;
+            let place = format!("{}: row {number}", path.display());
+            let columns = catch_panic(|| object(fields, batch.columns(), index, &mut 0));
+            let columns = columns.map_err(|why| at(&place, why))?;
+            budget.spend_on(&columns).map_err(|why| refusal(path, why))?;
+            if take(Ok(FileRow { place, columns }))? == Next::Stop {
+                return Ok(Next::Stop);
+            }
+        }
+    }
+    Ok(Next::Row)
+}
+
+/// Returns the size that the compressed buffers of a stream declare, and leaves `file` where it was.
+/// Fails if the stream lacks its end mark, which the decoder would not notice.
+fn unpacked_bytes(file: &mut BufReader<File>) -> io::Result<u64> {
+    fn next<const N: usize>(file: &mut impl Read) -> io::Result<[u8; N]> {
+        let mut bytes = [0; N];
+        file.read_exact(&mut bytes).map(|()| bytes)
+    }
+    let invalid = || io::Error::new(io::ErrorKind::InvalidData, "a message is damaged");
+    // No batch has a terabyte, and seeking fails far beyond that.
+    let offset = |n: i64| u64::try_from(n).ok().filter(|n| *n < 1 << 40).ok_or_else(invalid);
+    let (start, mut total, mut header) = (file.stream_position()?, 0_u64, Vec::new());
+    loop {
+        if next(file)? != MESSAGE {
+            return Err(invalid());
+        }
+        let length = u32::from_le_bytes(next(file)?);
+        if length == 0 {
+            return file.seek(SeekFrom::Start(start)).map(|_| total);
+        }
+        header.clear();
+        if file.take(length.into()).read_to_end(&mut header)? < length as usize {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let message = arrow_ipc::root_as_message(&header).map_err(|_| invalid())?;
+        let body = file.stream_position()?;
+        let batch = message.header_as_record_batch();
+        let batch = batch.or_else(|| message.header_as_dictionary_batch()?.data());
+        let packed = batch.filter(|batch| batch.compression().is_some());
+        for buffer in packed.and_then(|batch| batch.buffers()).into_iter().flatten() {
+            if buffer.length() > 0 {
+                file.seek(SeekFrom::Start(body + offset(buffer.offset())?))?;
+                // −1 marks a buffer that is not compressed.
+                let declared = i64::from_le_bytes(next(file)?).max(0);
+                total = total.saturating_add(declared.unsigned_abs());
+            }
+        }
+        file.seek(SeekFrom::Start(body + offset(message.bodyLength())?))?;
+    }
+}
+
+fn object(
+    fields: &Fields,
+    arrays: &[ArrayRef],
+    index: usize,
+    text_bytes: &mut usize,
+) -> Result<Map<String, Value>, String> {
+    let columns = fields.iter().zip(arrays);
+    columns.map(|(f, array)| Ok((f.name().clone(), value(f, array, index, text_bytes)?))).collect()
+}
+
+/// Converts the element `i` of an array, and adds its length to `text_bytes`, the length of the row.
+fn value(
+    field: &Field,
+    array: &dyn Array,
+    i: usize,
+    text_bytes: &mut usize,
+) -> Result<Value, String> {
+    *text_bytes += 2;
+    check_text_bytes(*text_bytes)?;
+    if array.is_null(i) {
+        return Ok(Value::Null);
+    }
+    let mut text = |text: &str| {
+        *text_bytes += text.len();
+        check_text_bytes(*text_bytes)?;
+        let is_json = field.extension_type_name() == Some("arrow.json");
+        Ok::<Value, String>(if is_json { json::stored(text) } else { text.into() })
+    };
+    let list = |item: &Field, items: ArrayRef, text_bytes: &mut usize| {
+        (0..items.len()).map(|i| value(item, &items, i, text_bytes)).collect::<Result<Value, _>>()
+    };
+    Ok(match array.data_type() {
+        DataType::Null => Value::Null,
+        DataType::Boolean => array.as_boolean().value(i).into(),
+        DataType::Int8 => array.as_primitive::<Int8Type>().value(i).into(),
+        DataType::Int16 => array.as_primitive::<Int16Type>().value(i).into(),
+        DataType::Int32 => array.as_primitive::<Int32Type>().value(i).into(),
+        DataType::Int64 => array.as_primitive::<Int64Type>().value(i).into(),
+        DataType::UInt8 => array.as_primitive::<UInt8Type>().value(i).into(),
+        DataType::UInt16 => array.as_primitive::<UInt16Type>().value(i).into(),
+        DataType::UInt32 => array.as_primitive::<UInt32Type>().value(i).into(),
+        DataType::UInt64 => array.as_primitive::<UInt64Type>().value(i).into(),
+        DataType::Float16 => array.as_primitive::<Float16Type>().value(i).to_f64().into(),
+        DataType::Float32 => f64::from(array.as_primitive::<Float32Type>().value(i)).into(),
+        DataType::Float64 => array.as_primitive::<Float64Type>().value(i).into(),
+        DataType::Utf8 => text(array.as_string::<i32>().value(i))?,
+        DataType::LargeUtf8 => text(array.as_string::<i64>().value(i))?,
+        DataType::Utf8View => text(array.as_string_view().value(i))?,
+        DataType::List(item) => list(item, array.as_list::<i32>().value(i), text_bytes)?,
+        DataType::LargeList(item) => list(item, array.as_list::<i64>().value(i), text_bytes)?,
+        DataType::FixedSizeList(item, _) => {
+            list(item, array.as_fixed_size_list().value(i), text_bytes)?
+        }
+        // The schema gives each object the keys of all others, with null values.
+        DataType::Struct(fields) => {
+            let mut object = object(fields, array.as_struct().columns(), i, text_bytes)?;
+            object.retain(|_, value| !value.is_null());
+            object.into()
+        }
+        _ => downcast_dictionary_array!(
+            array => match array.key(i) {
+                Some(key) => value(field, array.values(), key, text_bytes)?,
+                None => Value::Null,
+            },
+            other => unsupported(other)
+        ),
+    })
+}

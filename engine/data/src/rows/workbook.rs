@@ -1,0 +1,183 @@
+//! Excel workbooks (xlsx). The cells of one sheet are read as text, as if it were saved as CSV.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read};
+use std::path::Path;
+
+use calamine::{DataRef, ExcelDateTime, Reader, SheetType, SheetVisible, Xlsx};
+use serde_json::Value;
+use zip::ZipArchive;
+
+use super::budget::{Budget, check_text_bytes};
+use super::decompress::{RATIO_MAX, UNCHECKED_BYTES_MAX};
+use super::table::{COLUMNS_MAX, HEAD_RECORDS, Header, Record, header_index};
+use super::{FileRow, Next, Take, catch_panic, is_blank, refusal, unsupported};
+use crate::{BasicError, Result};
+
+/// Largest decompressed size. All texts of a workbook are in memory while it is read.
+const UNPACKED_BYTES_MAX: u64 = 1 << 30;
+
+type Workbook = Xlsx<BufReader<File>>;
+
+pub(super) fn rows(
+    path: &Path,
+    mut file: BufReader<File>,
+    bytes: u64,
+    take: &mut Take<'_>,
+) -> Result<Next> {
+    check_archive(&mut file, bytes).map_err(|why| refusal(path, why))?;
+    let mut workbook = catch_panic(|| Xlsx::new(file)).map_err(|why| damaged(path, &why))?;
+    let Some((sheet, first)) = choose_sheet(path, &mut workbook)? else { return Ok(Next::Row) };
+    let place = |line: u64| format!("{}: sheet `{sheet}`, row {line}", path.display());
+    let header_line = first.line;
+    let header = Header::new(first)
+        .map_err(|why| BasicError::input(format!("{} {why}", place(header_line))))?;
+    let mut budget = Budget::of(bytes);
+    records(path, &mut workbook, &sheet, |record| {
+        let cells = (record.cells.len() * size_of::<Value>()) as u64;
+        budget.spend(cells).map_err(|why| refusal(path, why))?;
+        if record.line <= header_line || header.is_repeated_by(&record) {
+            return Ok(Next::Row);
+        }
+        let (place, columns) = (place(record.line), header.columns(record.cells));
+        budget.spend_on(&columns).map_err(|why| refusal(path, why))?;
+        take(Ok(FileRow { place, columns }))
+    })
+}
+
+fn damaged(path: &Path, why: &str) -> BasicError {
+    refusal(path, format!("no sound Excel workbook: {why}; save it again, or as CSV"))
+}
+
+/// Refuses other ZIP archives, and workbooks that are too large when they are decompressed.
+fn check_archive(file: &mut BufReader<File>, bytes: u64) -> Result<(), String> {
+    let unsound = |why: &dyn ToString| {
+        format!("no sound Excel workbook or ZIP archive: {}; is it complete?", why.to_string())
+    };
+    let mut archive = ZipArchive::new(file).map_err(|e| unsound(&e))?;
+    if archive.index_for_name("xl/workbook.xml").is_none() {
+        return Err(if archive.index_for_name("mimetype").is_some() {
+            "an OpenDocument file; save it as .xlsx or as CSV".into()
+        } else {
+            "a ZIP archive that is no .xlsx workbook; unpack it, or use gzip or zstd".into()
+        });
+    }
+    let most = bytes.saturating_mul(RATIO_MAX).clamp(UNCHECKED_BYTES_MAX, UNPACKED_BYTES_MAX);
+    let mut left = most;
+    for index in 0..archive.len() {
+        let part = archive.by_index(index).map_err(|e| unsound(&e))?;
+        // The declared size is checked first, but it can be wrong.
+        let size = match part.size() {
+            size if size > left => size,
+            _ => io::copy(&mut part.take(left + 1), &mut io::sink()).map_err(|e| unsound(&e))?,
+        };
+        left = left.checked_sub(size).ok_or_else(|| {
+            format!("the workbook decompresses to more than {} MiB; save it as CSV", most >> 20)
+        })?;
+    }
+    Ok(())
+}
+
+/// Returns the name and the header of the visible sheet that has the rows: the only one with known
+/// columns, or the only one with cells.
+fn choose_sheet(path: &Path, workbook: &mut Workbook) -> Result<Option<(String, Record)>> {
+    let mut sheets = Vec::new();
+    for sheet in workbook.sheets_metadata().to_vec() {
+        if sheet.typ != SheetType::WorkSheet || sheet.visible != SheetVisible::Visible {
+            continue;
+        }
+        let mut head = Vec::new();
+        records(path, workbook, &sheet.name, |record| {
+            head.push(record);
+            Ok(if head.len() < HEAD_RECORDS { Next::Row } else { Next::Stop })
+        })?;
+        let width = head.iter().map(|record| record.cells.len()).max().unwrap_or(0);
+        let mut padded = head.clone();
+        padded.iter_mut().for_each(|record| record.cells.resize(width, Value::Null));
+        let header = head.into_iter().nth(header_index(&padded));
+        sheets.extend(header.map(|header| (sheet.name, header)));
+    }
+    if sheets.iter().any(|(_, header)| header.known_names() > 0) {
+        sheets.retain(|(_, header)| header.known_names() > 0);
+    }
+    if sheets.len() > 1 {
+        let names: Vec<&str> = sheets.iter().map(|(name, _)| name.as_str()).collect();
+        let why = format!(
+            "the sheets `{}` of the workbook all have rows; hide all but one, or save each as a file",
+            names.join("`, `")
+        );
+        return Err(refusal(path, why));
+    }
+    Ok(sheets.pop())
+}
+
+/// Passes each row of a sheet that has a value to `take`.
+fn records(
+    path: &Path,
+    workbook: &mut Workbook,
+    sheet: &str,
+    mut take: impl FnMut(Record) -> Result<Next>,
+) -> Result<Next> {
+    let damaged = |why: String| damaged(path, &format!("sheet `{sheet}`: {why}"));
+    let mut cells = catch_panic(|| workbook.worksheet_cells_reader(sheet)).map_err(damaged)?;
+    let (mut record, mut text_bytes) = (Record { line: 0, cells: Vec::new() }, 0);
+    while let Some(cell) = catch_panic(|| cells.next_cell()).map_err(damaged)? {
+        let (row, column) = cell.get_position();
+        let (line, column, value) = (u64::from(row) + 1, column as usize, value(cell.get_value()));
+        if is_blank(&value) {
+            continue;
+        }
+        if column >= COLUMNS_MAX {
+            return Err(damaged(format!("more than {COLUMNS_MAX} columns")));
+        }
+        if line != record.line {
+            let whole = std::mem::replace(&mut record, Record { line, cells: Vec::new() });
+            text_bytes = 0;
+            if !whole.cells.is_empty() && take(whole)? == Next::Stop {
+                return Ok(Next::Stop);
+            }
+        }
+        text_bytes += value.as_str().map_or(0, str::len);
+        check_text_bytes(text_bytes)
+            .map_err(|why| refusal(path, format!("sheet `{sheet}`, row {line}: {why}")))?;
+        record.cells.resize(record.cells.len().max(column + 1), "".into());
+        record.cells[column] = value;
+    }
+    if record.cells.is_empty() { Ok(Next::Row) } else { take(record) }
+}
+
+fn value(cell: &DataRef<'_>) -> Value {
+    match cell {
+        DataRef::Empty => Value::Null,
+        DataRef::SharedString(text) => (*text).into(),
+        DataRef::String(text) | DataRef::DateTimeIso(text) | DataRef::DurationIso(text) => {
+            text.as_str().into()
+        }
+        DataRef::Int(number) => number.to_string().into(),
+        // Excel shows 15 digits, so that 0.1 + 0.2 is 0.3.
+        DataRef::Float(number) => {
+            format!("{number:.14e}").parse().unwrap_or(*number).to_string().into()
+        }
+        DataRef::Bool(truth) => if *truth { "TRUE" } else { "FALSE" }.into(),
+        DataRef::DateTime(time) => date(time),
+        DataRef::Error(error) => unsupported(error),
+    }
+}
+
+/// Writes a date, a time of day or both as ISO 8601 does.
+fn date(time: &ExcelDateTime) -> Value {
+    /// Days up to the year 9999.
+    const DAYS_MAX: f64 = 2_958_466.0;
+    let days = time.as_f64();
+    if time.is_duration() || !(0.0..DAYS_MAX).contains(&days) {
+        return unsupported("duration or date");
+    }
+    let (year, month, day, hour, minute, second, _) = time.to_ymd_hms_milli();
+    let date = format!("{year:04}-{month:02}-{day:02}");
+    let clock = format!("{hour:02}:{minute:02}:{second:02}");
+    match days {
+        ..1.0 => clock.into(),
+        _ if days.fract() == 0.0 => date.into(),
+        _ => format!("{date} {clock}").into(),
+    }
+}
