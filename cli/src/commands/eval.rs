@@ -6,19 +6,19 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use fleetune_model::generate::{Generator, Settings};
 use fleetune_shared::{EvalSpec, InputRole, JobSpec, Work};
-use fleetune_train::tasks::{Scores, Task};
+use fleetune_train::tasks::{Scores, Task, TaskFile};
 use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{FollowMode, Selector, follow, result_of, upload_and_submit};
-use crate::output::{Progress, Show, Style, Table, sanitize};
+use crate::output::{Progress, Show, Style, Table, sanitize, sanitize_line};
 use crate::recipe::{InputFile, local_path, upload};
 
-/// Measures a model, with and without adapters, on rows of a JSONL file. The columns of a row select
+/// Measures a model, with and without adapters, on the rows of a data file. The columns of a row select
 /// what is measured:
 ///
-/// text: loss and perplexity. question, choices, answer: the share of rows whose most likely choice is
+/// text, or those of any training format: loss and perplexity. question, choices, answer: the share of rows whose most likely choice is
 /// the answer. question, answer: the share of generated answers that are equal to it. question,
 /// pattern: the share that match the regular expression.
 #[derive(Debug, Args)]
@@ -51,11 +51,16 @@ impl Eval {
         let Some(model) = &self.model else {
             return block_on_to_the_end(self.run_in_fleet(context));
         };
-        let tasks = Task::read_file(&self.data, self.limit.unwrap_or(usize::MAX))?;
-        if tasks.iter().any(|task| matches!(task, Task::Open { .. })) {
-            let message = "a question without `answer`, `choices` or `pattern` measures nothing";
-            return Err(Failure::usage(message).hint("`fleetune chat --compare` shows answers"));
+        let TaskFile { tasks, places, notes } =
+            TaskFile::read(&self.data, self.limit.unwrap_or(usize::MAX))?;
+        if let Some(open) = tasks.iter().position(|task| matches!(task, Task::Open { .. })) {
+            let message = format!(
+                "{}: a question without `answer`, `choices` or `pattern` measures nothing",
+                places[open]
+            );
+            return Err(Failure::usage(&message).hint("`fleetune chat --compare` shows answers"));
         }
+        notes.iter().for_each(|note| context.output.note(&sanitize_line(note)));
         let model = local_path(context, model)?;
         let settings = Settings { max_new_tokens: self.max_new_tokens, ..Settings::default() };
         let mut results = Vec::new();
@@ -71,7 +76,7 @@ impl Eval {
             let mut progress = Progress::steps(&context.output, name);
             let mut scores = Scores::default();
             for (i, task) in tasks.iter().enumerate() {
-                scores.add(&mut generator, task, &settings)?;
+                scores.add(&mut generator, task, &settings).map_err(|e| e.at(&places[i]))?;
                 progress.at(i as u64 + 1, tasks.len() as u64, "");
             }
             progress.clear();

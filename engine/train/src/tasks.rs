@@ -1,4 +1,6 @@
-//! Evaluation of a model on tasks: texts, multiple choice, exact answers and patterns.
+//! Evaluation of a model on tasks: texts, training rows, multiple choice, exact answers and patterns.
+
+mod read;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -6,7 +8,7 @@ use std::time::Instant;
 
 use fleetune_compute::memory::{self, MemoryLimit};
 use fleetune_compute::open_backend;
-use fleetune_data::Conversation;
+use fleetune_data::{Conversation, Example};
 use fleetune_model::generate::{Generator, Settings};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::Quantization;
@@ -14,6 +16,7 @@ use fleetune_shared::{EvalOrder, PeakSource, TrainSummary, TrainerEvent};
 use regex::Regex;
 use serde_json::{Value, json};
 
+pub use self::read::TaskFile;
 use crate::result::publish;
 use crate::{EngineError, Observer, Result};
 
@@ -27,6 +30,8 @@ const ANSWERS: &str = "answers.jsonl";
 pub enum Task {
     /// Text whose loss is measured.
     Text(String),
+    /// Row in a format of training data. Its loss is measured on the tokens that training learns.
+    Example(Example),
     /// Question with several answers, of which the most likely one counts.
     Choice {
         /// The question.
@@ -63,42 +68,14 @@ impl Task {
     /// # Errors
     /// A message with the column that is missing or invalid.
     pub fn read(row: &Value) -> std::result::Result<Self, String> {
-        let text = |key: &str| row[key].as_str().map(str::to_owned);
-        let question = text("question").or_else(|| text("prompt"));
-        let (Some(question), None) = (question, row.get("text")) else {
-            return text("text")
-                .map(Self::Text)
-                .ok_or_else(|| "expected `text` or `question`".into());
-        };
-        if let Some(choices) = row["choices"].as_array() {
-            let choices: Vec<_> =
-                choices.iter().filter_map(Value::as_str).map(str::to_owned).collect();
-            let named = |answer: &str| choices.iter().position(|choice| choice == answer);
-            let answer = match &row["answer"] {
-                Value::Number(index) => index.as_u64().map(|index| index as usize),
-                Value::String(answer) => named(answer),
-                _ => None,
-            };
-            let answer = answer.filter(|answer| *answer < choices.len());
-            let answer =
-                answer.ok_or("`answer` is neither a choice nor its index, counted from 0")?;
-            return Ok(Self::Choice { question, choices, answer });
-        }
-        if let Some(pattern) = text("pattern") {
-            let pattern = Regex::new(&pattern).map_err(|error| format!("`pattern`: {error}"))?;
-            return Ok(Self::Pattern { question, pattern });
-        }
-        Ok(match text("answer") {
-            Some(answer) => Self::Exact { question, answer },
-            None => Self::Open { question },
-        })
+        read::task(row.as_object().ok_or("expected a JSON object")?.clone())
     }
 
     /// Returns the question, if the task has one.
     #[must_use]
     pub fn question(&self) -> Option<&str> {
         match self {
-            Self::Text(_) => None,
+            Self::Text(_) | Self::Example(_) => None,
             Self::Choice { question, .. }
             | Self::Exact { question, .. }
             | Self::Pattern { question, .. }
@@ -112,6 +89,7 @@ impl Task {
     pub fn tokens_of_longest(tasks: &[Self]) -> u32 {
         let bytes = |task: &Self| match task {
             Self::Text(text) => text.len(),
+            Self::Example(example) => example.text_bytes(),
             Self::Choice { question, choices, .. } => {
                 question.len() + choices.iter().map(String::len).max().unwrap_or(0)
             }
@@ -120,23 +98,12 @@ impl Task {
         u32::try_from(tasks.iter().map(bytes).max().unwrap_or(0) / 2 + 64).unwrap_or(u32::MAX)
     }
 
-    /// Reads the first `limit` rows of a JSONL file.
+    /// Reads the first `limit` rows of a file, as [`TaskFile::read`] does.
     ///
     /// # Errors
     /// [`EngineError::input`] with the line of an invalid row.
     pub fn read_file(path: &Path, limit: usize) -> Result<Vec<Self>> {
-        let text = std::fs::read_to_string(path).map_err(|e| EngineError::io(path, e))?;
-        let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
-        let task = |(i, line): (usize, &str)| {
-            let row = serde_json::from_str(line).map_err(|error| error.to_string());
-            row.and_then(|row: Value| Self::read(&row))
-                .map_err(|why| EngineError::input(format!("{}:{}: {why}", path.display(), i + 1)))
-        };
-        let tasks = lines.take(limit).map(task).collect::<Result<Vec<_>>>()?;
-        if tasks.is_empty() {
-            return Err(EngineError::input(format!("{}: has no rows", path.display())));
-        }
-        Ok(tasks)
+        TaskFile::read(path, limit).map(|file| file.tasks)
     }
 }
 
@@ -167,6 +134,12 @@ impl Scores {
             answerer.answer(&conversation, settings, |_| {}).map(|answer| answer.text)
         };
         match task {
+            Task::Example(example) => {
+                let row = example.encode(answerer.tokenizer(), answerer.spec())?;
+                let found = answerer.log_likelihood_of(&row)?;
+                self.texts.0 -= found.sum;
+                self.texts.1 += found.tokens;
+            }
             Task::Text(text) => {
                 let found = answerer.log_likelihoods(&[("", text)])?[0];
                 self.texts.0 -= found.sum;
@@ -237,7 +210,7 @@ fn largest(values: &[f64]) -> Option<usize> {
 /// Any [`EngineError`]; [`EngineError::Stopped`] after the observer requested a stop.
 pub fn evaluate(order: &EvalOrder, observer: &mut dyn Observer) -> Result<TrainSummary> {
     let begun = Instant::now();
-    let tasks = Task::read_file(&order.data, usize::MAX)?;
+    let TaskFile { tasks, places, notes } = TaskFile::read(&order.data, usize::MAX)?;
     let activations = order.quantization.map(Quantization::activations).unwrap_or_default();
     let ops = open_backend(order.device, 0, activations)?;
     let device = ops.device_name().to_owned();
@@ -250,15 +223,15 @@ pub fn evaluate(order: &EvalOrder, observer: &mut dyn Observer) -> Result<TrainS
         Some(how) => Generator::load_onto(model, adapter, how, ops)?,
         None => Generator::load(model, adapter)?,
     };
-    if let Some(message) = answerer.warning().map(str::to_owned) {
+    for message in notes.into_iter().chain(answerer.warning().map(str::to_owned)) {
         observer.event(TrainerEvent::Log { message });
     }
     let settings = Settings { max_new_tokens: order.max_new_tokens, ..Settings::default() };
     observer.event(TrainerEvent::Started { step: 0, steps_total: tasks.len() as u64 });
     let (mut scores, mut answers) = (Scores::default(), String::new());
     let phase = Phase::begin("evaluating", tasks.len());
-    for task in &tasks {
-        if let Some(answer) = scores.add(&mut answerer, task, &settings)? {
+    for (task, place) in tasks.iter().zip(&places) {
+        if let Some(answer) = scores.add(&mut answerer, task, &settings).map_err(|e| e.at(place))? {
             answers += &format!("{}\n", json!({"question": task.question(), "answer": answer}));
         }
         phase.advance();

@@ -6,13 +6,16 @@ use std::sync::Arc;
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::Tensor;
 use fleetune_data::{ChatTemplate, Conversation, IGNORED, MicroBatch, Row, Tokenizer};
-use fleetune_shared::AdapterConfig;
 use fleetune_shared::recipe::Quantization;
+use fleetune_shared::{AdapterConfig, ModelSpec};
 
 use super::sample::{End, NextLogits, Settings, generate};
 use super::stream::TextStream;
 use crate::{EngineError, Result, adapter};
 use crate::{KvCache, Model, Policy, attach_reads, head_warning};
+
+/// Size of the parts in which the tokens of a long text are counted.
+const PART_BYTES: usize = 1 << 16;
 
 /// Loaded model that generates answers.
 pub struct Generator {
@@ -136,6 +139,12 @@ impl Generator {
         &self.tokenizer
     }
 
+    /// Returns the shape of the model.
+    #[must_use]
+    pub fn spec(&self) -> &ModelSpec {
+        self.model.spec()
+    }
+
     /// Returns the ids that end an answer.
     #[must_use]
     pub fn stop_ids(&self) -> &[u32] {
@@ -151,31 +160,59 @@ impl Generator {
     pub fn log_likelihoods(&mut self, texts: &[(&str, &str)]) -> Result<Vec<Likelihood>> {
         let mut rows = Vec::with_capacity(texts.len());
         for (context, continuation) in texts {
+            let text = format!("{context}{continuation}");
+            self.check_length(&text)?;
             // Spaces at the end of the context belong to the first token of the continuation.
             let kept = context.trim_end_matches(' ');
             let prefix = self.tokenizer.prefix_ids();
             let start = prefix.len() + self.tokenizer.encode(kept)?.len();
-            let text = format!("{context}{continuation}");
             let ids: Vec<u32> =
                 prefix.iter().copied().chain(self.tokenizer.encode(&text)?).collect();
-            let limit = self.model.spec().max_position_embeddings;
-            if ids.len() > limit {
-                let found = ids.len();
-                return Err(EngineError::input(format!(
-                    "a text of {found} tokens, the model's context is {limit}; shorten it"
-                )));
-            }
             let labels = ids.iter().enumerate();
             let labels = labels.map(|(i, id)| if i < start { IGNORED } else { i64::from(*id) });
             rows.push(Row { labels: labels.collect(), input_ids: ids });
         }
-        let mut found = Vec::with_capacity(rows.len());
-        for row in &rows {
-            let batch = MicroBatch::of(&[row]);
-            let logps = self.model.token_logps(&batch, Policy::Learning, false)?.logps;
-            found.push(Likelihood { sum: logps.iter().sum(), tokens: logps.len() });
+        rows.iter().map(|row| self.log_likelihood_of(row)).collect()
+    }
+
+    /// Returns the log-likelihood of the labelled tokens of a row, in nats.
+    ///
+    /// # Errors
+    /// A row that is longer than the model's context or has no such token, or a device error.
+    pub fn log_likelihood_of(&mut self, row: &Row) -> Result<Likelihood> {
+        let (found, limit) = (row.input_ids.len(), self.model.spec().max_position_embeddings);
+        if found > limit {
+            return Err(EngineError::input(format!(
+                "a text of {found} tokens, the model's context is {limit}; shorten it"
+            )));
         }
-        Ok(found)
+        if row.supervised() == 0 {
+            return Err(EngineError::input(
+                "nothing to measure: no token of a text or an answer follows another; leave the row out",
+            ));
+        }
+        let logps = self.model.token_logps(&MicroBatch::of(&[row]), Policy::Learning, false)?.logps;
+        Ok(Likelihood { sum: logps.iter().sum(), tokens: logps.len() })
+    }
+
+    /// Refuses a text that is far longer than the model's context, by counting the tokens of its
+    /// first parts. Tokenising it as a whole would need a hundred times its size in memory.
+    fn check_length(&self, text: &str) -> Result<()> {
+        let limit = self.model.spec().max_position_embeddings;
+        let (mut rest, mut tokens) = (text, 0);
+        while let Some((part, after)) =
+            (PART_BYTES..PART_BYTES + 4).find_map(|at| rest.split_at_checked(at))
+        {
+            tokens += self.tokenizer.encode(part)?.len();
+            if tokens > 2 * limit {
+                return Err(EngineError::input(format!(
+                    "a text of {} bytes, the model's context is {limit} tokens; shorten it",
+                    text.len()
+                )));
+            }
+            rest = after;
+        }
+        Ok(())
     }
 
     /// Generates the answer to a conversation and calls `on_text` with each new part of the text.
@@ -208,6 +245,7 @@ impl Generator {
     ) -> Result<Answer> {
         match &self.template {
             Some(template) => {
+                self.check_length(conversation.last_text())?;
                 let prompt = template.prompt(conversation, &self.tokenizer)?;
                 self.run(&prompt, settings, memory, on_text)
             }
@@ -225,6 +263,7 @@ impl Generator {
         settings: &Settings,
         on_text: impl FnMut(&str),
     ) -> Result<Answer> {
+        self.check_length(text)?;
         let mut prompt = self.tokenizer.prefix_ids().to_vec();
         prompt.extend(self.tokenizer.encode(text)?);
         self.run(&prompt, settings, &mut ConversationCache::default(), on_text)
