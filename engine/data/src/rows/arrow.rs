@@ -1,8 +1,8 @@
 //! Arrow files: streams, as `save_to_disk` of Hugging Face's `datasets` writes them, and Feather
-//! files, which are a stream between a mark and an index.
+//! files, which end with an index of their batches.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::Path;
 
 use arrow_array::cast::AsArray;
@@ -10,9 +10,9 @@ use arrow_array::types::{
     Float16Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, UInt8Type,
     UInt16Type, UInt32Type, UInt64Type,
 };
-use arrow_array::{Array, ArrayRef, downcast_dictionary_array};
-use arrow_ipc::reader::StreamReader;
-use arrow_schema::{DataType, Field, Fields};
+use arrow_array::{Array, ArrayRef, RecordBatchReader, downcast_dictionary_array};
+use arrow_ipc::reader::{FileReader, StreamReader, read_footer_length};
+use arrow_schema::{ArrowError, DataType, Field, Fields};
 use serde_json::{Map, Value};
 
 use super::budget::{Budget, check_text_bytes};
@@ -20,13 +20,13 @@ use super::{FileRow, Next, Take, catch_panic, json, peek, refusal, unsupported};
 use crate::collect::at;
 use crate::{BasicError, Result};
 
-/// First bytes of a Feather file. Zeros pad it.
-const FEATHER: &[u8] = b"ARROW1";
+/// First bytes of a Feather file.
+const FEATHER: &[u8] = b"ARROW1\0\0";
 /// First bytes of each message of a stream.
 const MESSAGE: [u8; 4] = [0xFF; 4];
 
 pub(super) fn begins(head: &[u8]) -> bool {
-    head.starts_with(&MESSAGE) || head.starts_with(b"ARROW1\0\0")
+    head.starts_with(&MESSAGE) || head.starts_with(FEATHER)
 }
 
 pub(super) fn rows(
@@ -36,16 +36,24 @@ pub(super) fn rows(
     take: &mut Take<'_>,
 ) -> Result<Next> {
     let damaged = |why: String| refusal(path, format!("no sound Arrow file: {why}"));
-    let padding = peek(&mut file, path)?.strip_prefix(FEATHER);
-    let mark = padding.map(|rest| FEATHER.len() + rest.iter().take_while(|b| **b == 0).count());
-    file.consume(mark.unwrap_or(0));
-    let unpacked = unpacked_bytes(&mut file).map_err(|error| match error.kind() {
+    let is_feather = peek(&mut file, path)?.starts_with(FEATHER);
+    let unpacked =
+        if is_feather { feather_bytes(&mut file, bytes) } else { stream_bytes(&mut file) };
+    let unpacked = unpacked.map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => damaged("it is cut off; is the file complete?".into()),
         io::ErrorKind::InvalidData => damaged(error.to_string()),
         _ => BasicError::io(path, error),
     })?;
     Budget::of(bytes).spend(unpacked).map_err(|why| refusal(path, why))?;
-    let mut batches = catch_panic(|| StreamReader::try_new(file, None)).map_err(damaged)?;
+    file.rewind().map_err(|error| BasicError::io(path, error))?;
+    let open = || -> Result<Box<dyn RecordBatchReader>, ArrowError> {
+        Ok(if is_feather {
+            Box::new(FileReader::try_new(file, None)?)
+        } else {
+            Box::new(StreamReader::try_new(file, None)?)
+        })
+    };
+    let mut batches = catch_panic(open).map_err(damaged)?;
     let (mut budget, mut number) = (Budget::of(bytes), 0_u64);
     while let Some(batch) = catch_panic(|| batches.next().transpose()).map_err(damaged)? {
         let fields = batch.schema_ref().fields();
@@ -63,44 +71,79 @@ pub(super) fn rows(
     Ok(Next::Row)
 }
 
-/// Returns the size that the compressed buffers of a stream declare, and leaves `file` where it was.
-/// Fails if the stream lacks its end mark, which the decoder would not notice.
-fn unpacked_bytes(file: &mut BufReader<File>) -> io::Result<u64> {
-    fn next<const N: usize>(file: &mut impl Read) -> io::Result<[u8; N]> {
-        let mut bytes = [0; N];
-        file.read_exact(&mut bytes).map(|()| bytes)
+/// Returns the size that the compressed buffers of a stream declare. Fails if the stream lacks its
+/// end mark, which the decoder would not notice.
+fn stream_bytes(file: &mut BufReader<File>) -> io::Result<u64> {
+    let mut total = 0_u64;
+    while let Some(bytes) = message_bytes(file)? {
+        total = total.saturating_add(bytes);
     }
-    let invalid = || io::Error::new(io::ErrorKind::InvalidData, "a message is damaged");
-    // No batch has a terabyte, and seeking fails far beyond that.
-    let offset = |n: i64| u64::try_from(n).ok().filter(|n| *n < 1 << 40).ok_or_else(invalid);
-    let (start, mut total, mut header) = (file.stream_position()?, 0_u64, Vec::new());
-    loop {
-        if next(file)? != MESSAGE {
+    Ok(total)
+}
+
+/// Returns the size that the batches of a Feather file with `bytes` declare.
+fn feather_bytes(file: &mut BufReader<File>, bytes: u64) -> io::Result<u64> {
+    const TAIL_BYTES: u64 = 10;
+    let cut = || io::Error::from(io::ErrorKind::UnexpectedEof);
+    let tail = bytes.checked_sub(TAIL_BYTES).ok_or_else(cut)?;
+    file.seek(SeekFrom::Start(tail))?;
+    let length = read_footer_length(next(file)?).map_err(|_| cut())?;
+    file.seek(SeekFrom::Start(tail.checked_sub(length as u64).ok_or_else(invalid)?))?;
+    let mut footer = vec![0; length];
+    file.read_exact(&mut footer)?;
+    let footer = arrow_ipc::root_as_footer(&footer).map_err(|_| invalid())?;
+    let (mut total, mut stored) = (0_u64, 0);
+    for block in [footer.dictionaries(), footer.recordBatches()].into_iter().flatten().flatten() {
+        stored += offset(block.metaDataLength().into())? + offset(block.bodyLength())?;
+        if stored > bytes {
             return Err(invalid());
         }
-        let length = u32::from_le_bytes(next(file)?);
-        if length == 0 {
-            return file.seek(SeekFrom::Start(start)).map(|_| total);
-        }
-        header.clear();
-        if file.take(length.into()).read_to_end(&mut header)? < length as usize {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        let message = arrow_ipc::root_as_message(&header).map_err(|_| invalid())?;
-        let body = file.stream_position()?;
-        let batch = message.header_as_record_batch();
-        let batch = batch.or_else(|| message.header_as_dictionary_batch()?.data());
-        let packed = batch.filter(|batch| batch.compression().is_some());
-        for buffer in packed.and_then(|batch| batch.buffers()).into_iter().flatten() {
-            if buffer.length() > 0 {
-                file.seek(SeekFrom::Start(body + offset(buffer.offset())?))?;
-                // −1 marks a buffer that is not compressed.
-                let declared = i64::from_le_bytes(next(file)?).max(0);
-                total = total.saturating_add(declared.unsigned_abs());
-            }
-        }
-        file.seek(SeekFrom::Start(body + offset(message.bodyLength())?))?;
+        file.seek(SeekFrom::Start(offset(block.offset())?))?;
+        total = total.saturating_add(message_bytes(file)?.ok_or_else(invalid)?);
     }
+    Ok(total)
+}
+
+/// Skips a message, and returns the size that its compressed buffers declare; `None` at the end mark.
+fn message_bytes(file: &mut BufReader<File>) -> io::Result<Option<u64>> {
+    if next(file)? != MESSAGE {
+        return Err(invalid());
+    }
+    let (length, mut header) = (u32::from_le_bytes(next(file)?), Vec::new());
+    if length == 0 {
+        return Ok(None);
+    }
+    if file.take(length.into()).read_to_end(&mut header)? < length as usize {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    let message = arrow_ipc::root_as_message(&header).map_err(|_| invalid())?;
+    let (body, mut total) = (file.stream_position()?, 0_u64);
+    let batch = message.header_as_record_batch();
+    let batch = batch.or_else(|| message.header_as_dictionary_batch()?.data());
+    let packed = batch.filter(|batch| batch.compression().is_some());
+    for buffer in packed.and_then(|batch| batch.buffers()).into_iter().flatten() {
+        if buffer.length() > 0 {
+            file.seek(SeekFrom::Start(body + offset(buffer.offset())?))?;
+            // −1 marks a buffer that is not compressed.
+            total = total.saturating_add(i64::from_le_bytes(next(file)?).max(0).unsigned_abs());
+        }
+    }
+    file.seek(SeekFrom::Start(body + offset(message.bodyLength())?))?;
+    Ok(Some(total))
+}
+
+fn next<const N: usize>(file: &mut impl Read) -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    file.read_exact(&mut bytes).map(|()| bytes)
+}
+
+/// Checks a position or a size. No file of rows has a terabyte, and seeking fails far beyond that.
+fn offset(number: i64) -> io::Result<u64> {
+    u64::try_from(number).ok().filter(|number| *number < 1 << 40).ok_or_else(invalid)
+}
+
+fn invalid() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "a message is damaged")
 }
 
 fn object(

@@ -8,9 +8,8 @@ use std::path::Path;
 use serde::de::{DeserializeSeed, Deserializer, Error as _, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-use super::{
-    FileRow, HEAD_BYTES, Next, PLACE_KEY, ROW_BYTES_MAX, Take, lines, peek, refusal, unreadable,
-};
+use super::lines::{self, Lines};
+use super::{FileRow, HEAD_BYTES, Next, PLACE_KEY, ROW_BYTES_MAX, Take, peek, refusal, unreadable};
 use crate::conversation::abbreviate;
 use crate::{BasicError, Result};
 
@@ -20,13 +19,17 @@ pub(super) fn begins(head: &[u8]) -> bool {
     matches!((signs.next(), signs.next()), (Some(b'{'), Some(b'"')) | (Some(b'['), Some(b'{')))
 }
 
-pub(super) fn rows(path: &Path, mut reader: impl BufRead, take: &mut Take<'_>) -> Result<Next> {
+pub(super) fn rows(
+    path: &Path,
+    mut reader: impl BufRead,
+    mut lines: Lines,
+    take: &mut Take<'_>,
+) -> Result<Next> {
     // Blank lines before the first row are counted, so that later lines keep their numbers.
-    let mut line = 1;
     let first = loop {
         match peek(&mut reader, path)?.first().copied() {
             Some(c) if c.is_ascii_whitespace() => {
-                line += u64::from(c == b'\n');
+                lines.first += u64::from(c == lines.end);
                 reader.consume(1);
             }
             other => break other,
@@ -34,13 +37,16 @@ pub(super) fn rows(path: &Path, mut reader: impl BufRead, take: &mut Take<'_>) -
     };
     match first {
         None => Err(refusal(path, "the file contains only white space, expected rows of JSON")),
-        Some(b'[') => array(path, reader, line, take),
-        Some(b'{') => lines::rows(path, reader, line, "is it one JSON object per line?", row, take),
+        Some(b'[') => array(path, reader, lines.first, take),
+        Some(b'{') => {
+            lines::rows(path, reader, lines, "is it one JSON object per line?", row, take)
+        }
         Some(_) => Err(refusal(
             path,
             format!(
-                "line {line} begins with no `{{` or `[`; expected one JSON object per line, an \
-                 array of objects, or a file that is named .csv, .tsv or .txt"
+                "line {} begins with no `{{` or `[`; expected one JSON object per line, an \
+                 array of objects, or a file that is named .csv, .tsv or .txt",
+                lines.first
             ),
         )),
     }

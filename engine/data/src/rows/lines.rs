@@ -8,23 +8,42 @@ use serde_json::Map;
 use super::{FileRow, Next, ROW_BYTES_MAX, Take, decode, refusal, unreadable};
 use crate::{BasicError, Result};
 
+/// How the lines of a file are told apart and counted.
+#[derive(Clone, Copy)]
+pub(super) struct Lines {
+    /// Last byte of a line.
+    pub(super) end: u8,
+    /// Number of the next line.
+    pub(super) first: u64,
+}
+
+impl Lines {
+    /// Lines end with LF, unless the beginning of the file has only CR.
+    pub(super) fn of(head: &[u8]) -> Self {
+        let only_cr = !head.contains(&b'\n') && head.contains(&b'\r');
+        Self { end: if only_cr { b'\r' } else { b'\n' }, first: 1 }
+    }
+}
+
 /// Makes a row of each line that is not blank. `parse` gets the line with its line break.
 /// `if_too_long` is the advice for a line above the limit, which ends the reading.
 pub(super) fn rows(
     path: &Path,
     mut reader: impl BufRead,
-    first_line: u64,
+    lines: Lines,
     if_too_long: &str,
     parse: impl Fn(&str, &mut FileRow) -> Result<(), String>,
     take: &mut Take<'_>,
 ) -> Result<Next> {
     let name = path.display().to_string();
     let mut bytes = Vec::new();
-    for number in first_line.. {
+    for number in lines.first.. {
         bytes.clear();
         let mut bounded = reader.by_ref().take(ROW_BYTES_MAX + 1);
-        match bounded.read_until(b'\n', &mut bytes).map_err(|e| unreadable(path, e))? {
+        match bounded.read_until(lines.end, &mut bytes).map_err(|e| unreadable(path, e))? {
             0 => break,
+            // Keeps files with millions of empty lines fast.
+            1 if bytes[0] == lines.end => continue,
             count if count as u64 > ROW_BYTES_MAX => {
                 let limit = ROW_BYTES_MAX >> 20;
                 let why = format!("line {number}: longer than {limit} MiB; {if_too_long}");
@@ -60,10 +79,15 @@ fn text_of(line: &[u8]) -> Result<&str, String> {
 }
 
 /// Reads each line as the column `text`, as Hugging Face's `datasets` does.
-pub(super) fn plain_text(path: &Path, reader: impl BufRead, take: &mut Take<'_>) -> Result<Next> {
+pub(super) fn plain_text(
+    path: &Path,
+    reader: impl BufRead,
+    lines: Lines,
+    take: &mut Take<'_>,
+) -> Result<Next> {
     let parse = |line: &str, row: &mut FileRow| {
         row.columns.insert("text".into(), line.trim_end_matches(['\r', '\n']).into());
         Ok(())
     };
-    rows(path, reader, 1, "each line is a row, so break it into several", parse, take)
+    rows(path, reader, lines, "each line is a row, so break it into several", parse, take)
 }

@@ -28,6 +28,7 @@ use std::path::Path;
 
 use serde_json::{Map, Value};
 
+use self::lines::Lines;
 use crate::compat::{self, RowRules};
 use crate::{BasicError, Result, file};
 
@@ -117,9 +118,9 @@ fn text_rows(
         "txt" if !json::begins(&head) => match csv::Dialect::of(&head, b'\t') {
             // Excel saves tables as `.txt` too.
             dialect if dialect.known_names >= 2 => csv::rows(path, reader, dialect, take),
-            _ => lines::plain_text(path, reader, take),
+            _ => lines::plain_text(path, reader, Lines::of(&head), take),
         },
-        _ => json::rows(path, reader, take),
+        _ => json::rows(path, reader, Lines::of(&head), take),
     }
 }
 

@@ -15,9 +15,15 @@ fn files_that_are_no_rows_are_refused_by_name() {
             vec![0x1F, 0x8B, 8, 0],
             ": the compressed data is truncated; is the file complete?",
         ),
-        ("zip", b"PK\x03\x04aaaa".to_vec(), ": the file has an unsupported compression format"),
+        ("zip", b"PK\x03\x04aaaa".to_vec(), ": no sound Excel workbook or ZIP archive"),
         ("parquet", b"PAR1aaaa".to_vec(), ": no sound Parquet file: "),
-        ("UTF-16", vec![0xFF, 0xFE, b'{', 0], ": the file is UTF-16; save it as UTF-8"),
+        (
+            "UTF-16, cut",
+            vec![0xFF, 0xFE, b'{', 0, b'"'],
+            ": half a character of UTF-16 near byte 5",
+        ),
+        ("xls", vec![0xD0, 0xCF, 0x11, 0xE0], ": an Excel workbook in the old format"),
+        ("LFS", b"version https://git-lfs.github.com/spec/v1\n".to_vec(), ": a pointer of Git LFS"),
         ("text", b"instruction,output\na,b\n".to_vec(), ": line 1 begins with no `{` or `[`"),
     ];
     let line = |bad: &[u8]| [GOOD.as_bytes(), b"\n", bad].concat();
@@ -26,9 +32,10 @@ fn files_that_are_no_rows_are_refused_by_name() {
         ("NUL", line(b"{\"output\": \"\0\"}\n"), ": line 2: column 13: a NUL byte"),
         ("cut last line", line(b"{\"output\": \"a"), ": line 2: column 13: EOF while parsing a string; the last line is cut off"),
         ("pretty-printed", b"{\n\"output\": 1}\n".to_vec(), ": line 1: column 1: EOF while parsing an object; expected a whole JSON object on every line"),
-        ("bad JSON", line(b"{'output': 1}\n"), ": line 2: column 2: key must be a string"),
+        ("bad JSON", line(b"{'output': 1}\n"), ": line 2: column 2: key must be a string; this is Python's notation"),
+        ("NaN", line(b"{\"output\": NaN}\n"), ": line 2: column 12: expected value; JSON has no NaN"),
         ("no object", line(b"[1, 2]\n"), ": line 2: found `[1,2]`, expected a JSON object"),
-        ("deeply nested", line(format!("{{\"a\": {}", "[".repeat(100_000)).as_bytes()), ": line 2: column 133: recursion limit exceeded"),
+        ("deeply nested", line(format!("{{\"a\": {}", "[".repeat(100_000)).as_bytes()), ": line 2: column 133: 128 or more levels"),
         ("array cut", format!("[{GOOD},\n{GOOD}").into_bytes(), ": row 3 (line 2 column 41): EOF while parsing a list; the array is cut off"),
         ("array of numbers", format!("[{GOOD}, 7]").into_bytes(), ": row 2: found `7`, expected a JSON object"),
         ("array and more", format!("[{GOOD}] x").into_bytes(), ": row 2 (line 1 column 45): trailing characters"),
@@ -47,10 +54,11 @@ fn rows_that_teach_nothing_right_are_refused_by_line() {
     for (row, keys, expected) in [
         // columns
         (r#"{"body": "a", "label": 1}"#, "", "columns are `body`, `label`, expected `messages`"),
-        (r#"{}"#, "", "columns are none, expected"),
+        (r#"{"body": "a"}"#, "", "set `dataset_text_field: body`"),
+        (r#"{"text": {"0": "a"}}"#, "", "pandas wrote it by columns"),
         (r#"{"prompt": "a", "chosen": "b", "rejected": "c"}"#, "", "are preference pairs"),
         (r#"{"instruction": "a", "output": 5}"#, "", "column `output` is `5`, expected text"),
-        (r#"{"instruction": "a", "output": null}"#, "", "column `output` is missing"),
+        (r#"{"instruction": "a", "output": null}"#, "", "column `output` is null"),
         (r#"{"instruction": "a", "input": [], "output": "b"}"#, "", "column `input` is `[]`"),
         (
             r#"{"prompt": "a", "output": "b"}"#,

@@ -62,11 +62,10 @@ fn csv_that_cannot_be_right_is_refused_by_line() {
     for (bytes, expected) in [
         (&b"prompt,completion\na,b\na,b,c\n"[..], ": line 3: 3 cells, expected 2 as in line 1"),
         (b"prompt,prompt\na,b\n", ": line 1 names columns, and `prompt` twice"),
-        (b"prompt,\na,b\n", ": line 1 names columns, and one without a name"),
         (b"prompt,completion\na,\xC3\x28\n", ": line 2: cell 2 is not UTF-8"),
-        (b"prompt,completion\na,\0\n", ": line 2: column `completion`: a NUL byte"),
-        (b"messages\n[oops\n", ": line 2: column `messages`: expected value"),
-        (b"a;b\n1;2\n", ": line 2: columns are `a;b`, expected `messages`"),
+        (b"prompt,completion\na,\0\n", ": line 2: cell 2 has a NUL byte"),
+        (b"messages\n[oops\n", ": line 2: column `messages` is `\"[oops\"`, expected a list"),
+        (b"a;b\n1;2\n", ": line 2: columns are `a`, `b`, expected `messages`"),
         (b"prompt,completion\n", ": no row is left to train on (0 read"),
     ] {
         let found = refused(bytes);

@@ -81,7 +81,8 @@ pub(super) fn task(mut row: Row) -> Result<Task, String> {
         ));
     };
     if let Some(choices) = cell(&row, "choices") {
-        let (choices, answer) = choice(choices, cell(&row, "answer").unwrap_or(&Value::Null))?;
+        let (choices, answer) =
+            choice(choices, cell(&row, "answer").ok_or("`answer` is missing or empty")?)?;
         return Ok(Task::Choice { question, choices, answer });
     }
     if let Some(pattern) = text(&row, "pattern")? {

@@ -11,6 +11,7 @@ mod memory_savers;
 mod preference;
 mod run;
 mod smollm2;
+mod tasks;
 
 use std::path::{Path, PathBuf};
 

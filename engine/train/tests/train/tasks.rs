@@ -1,0 +1,102 @@
+//! `fleetune eval` and `fleetune data check` on files of every row format.
+
+use fleetune_data::check_data;
+use fleetune_model::generate::{Generator, Settings};
+use fleetune_train::tasks::{Scores, TaskFile};
+use serde_json::{Value, json};
+
+use crate::{Scenario, fixture};
+
+fn file(name: &str, text: &str) -> (tempfile::TempDir, std::path::PathBuf) {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join(name);
+    std::fs::write(&path, text).unwrap();
+    (folder, path)
+}
+
+fn measure(name: &str, text: &str) -> Result<Vec<(&'static str, f64)>, String> {
+    let (_folder, path) = file(name, text);
+    let mut model = Generator::load(&fixture("models/tiny-llama"), None).unwrap();
+    let settings = Settings { max_new_tokens: 2, ..Settings::default() };
+    let mut scores = Scores::default();
+    for task in TaskFile::read(&path, usize::MAX).map_err(|error| error.to_string())?.tasks {
+        scores.add(&mut model, &task, &settings).map_err(|error| error.to_string())?;
+    }
+    Ok(scores.values())
+}
+
+fn loss(rows: &[Value]) -> f64 {
+    let text: String = rows.iter().map(|row| format!("{row}\n")).collect();
+    measure("rows.jsonl", &text).unwrap()[0].1
+}
+
+#[test]
+fn the_loss_of_a_row_is_that_of_the_first_step_of_training() {
+    let turn = |role: &str, content: &str| json!({"role": role, "content": content});
+    let (ask, yes) = (turn("user", "Calm?"), turn("assistant", "Yes, it is."));
+    for row in [
+        json!({"messages": [ask, yes]}),
+        json!({"conversations": [{"from": "human", "value": "Calm?"}, {"from": "gpt", "value": "No"}]}),
+        json!({"instruction": "Add", "input": "1 and 1", "output": "2"}),
+        json!({"prompt": "The sea is", "completion": " calm."}),
+        json!({"input_ids": [5, 6, 7, 8], "labels": [-100, -100, 7, 8]}),
+    ] {
+        let (_folder, path) = file("rows.jsonl", &row.to_string());
+        let keys = json!({"dataset_format": "auto", "max_steps": 1});
+        let trained = Scenario::new(&fixture("models/tiny-llama"), &path, keys).steps()[0].loss;
+        let measured = loss(std::slice::from_ref(&row));
+        assert!((measured - trained).abs() < 1e-4, "{row}: {measured} and {trained}");
+    }
+    let wanted = loss(&[json!({"prompt": "The sea is", "completion": " calm."})]);
+    let pair = json!({"prompt": "The sea is", "chosen": " calm.", "rejected": " dry."});
+    let judged = |text, label| json!({"prompt": "The sea is", "completion": text, "label": label});
+    assert_eq!(loss(&[pair]), wanted);
+    assert_eq!(loss(&[judged(" dry.", false), judged(" calm.", true)]), wanted);
+}
+
+#[test]
+fn a_table_holds_tasks_of_every_kind() {
+    let twin = r#"{"question": "The sea is", "choices": ["7", "dry", "wet"], "answer": 1}
+                  {"question": "2 + 2 = ?", "answer": "4"}
+                  {"text": "The sea is calm."}"#;
+    let table = "\u{FEFF}Question;Choices;Answer;Text\r\nThe sea is;[7, 'dry', 'wet'];1;\r\n\
+                 2 + 2 = ?;;4;\r\n;;;\r\n;;;The sea is calm.\r\n";
+    let measured = measure("twin.jsonl", twin).unwrap();
+    assert_eq!(measured.len(), 5);
+    assert_eq!(measure("table.csv", table).unwrap(), measured);
+    assert_eq!(measure("numbers.jsonl", &twin.replace("\"4\"", "4")).unwrap(), measured);
+}
+
+#[test]
+fn rows_that_cannot_be_measured_are_refused() {
+    let long = "word ".repeat(1 << 20);
+    for (row, expected) in [
+        (json!({"question": "q", "answer": ["a"]}), "line 1: `answer` is a list, expected text"),
+        (json!({"body": "a"}), "line 1: columns are `body`, expected `text` or `question`"),
+        (json!({"input_ids": [5]}), "nothing to measure"),
+        (json!({"text": long}), "a text of 5242880 bytes, the model's context is"),
+        (json!({"question": long, "answer": "a"}), "a text of 5242880 bytes"),
+        (json!({"prompt": "a", "completion": long}), "bytes of text, far longer than"),
+    ] {
+        let error = measure("rows.jsonl", &row.to_string()).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn a_check_reports_each_problem_once_and_goes_on() {
+    let model = fixture("models/tiny-llama");
+    let spec = Generator::load(&model, None).unwrap().spec().clone();
+    let check = |name: &str, text: &str| {
+        let (_folder, path) = file(name, text);
+        let run = Scenario::new(&model, &path, json!({"dataset_format": "auto"}));
+        let checked = check_data(&run.order, &spec, None, 0).unwrap();
+        (checked.stats.rows, checked.problems.len())
+    };
+    let good = "{\"text\": \"a b\"}\n";
+    assert_eq!(check("a.jsonl", &format!("{good}no JSON\n{good}[1]\n{good}")), (3, 2));
+    assert_eq!(check("a.jsonl", &format!("{good}{}", "no JSON\n".repeat(50))), (1, 21));
+    assert_eq!(check("a.jsonl", r#"{"text": 1}"#), (0, 1));
+    assert_eq!(check("a.csv", "text\na,b\nc d\n"), (1, 1));
+    assert_eq!(check("a.csv", "question,answer\na,b\nc,d\n"), (0, 1));
+}
