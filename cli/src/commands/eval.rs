@@ -13,7 +13,7 @@ use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{FollowMode, Selector, follow, result_of, upload_and_submit};
 use crate::output::{Progress, Show, Style, Table, sanitize, sanitize_line};
-use crate::recipe::{InputFile, local_path, upload};
+use crate::recipe::{DataSets, InputFile, adapter_path, local_path, upload};
 
 /// Measures a model, with and without adapters, on the rows of a data file. The columns of a row select
 /// what is measured:
@@ -35,8 +35,9 @@ pub(crate) struct Eval {
     /// An adapter's folder, or job:N; may be given several times. `base` is the model without one
     #[arg(long = "adapter", value_name = "NAME", default_value = "base")]
     adapters: Vec<String>,
-    /// The rows
-    #[arg(long, value_name = "FILE")]
+    /// The rows: a file, or a data set of a folder or of the hub; NAME#SPLIT names a split or a slice
+    /// [default split: validation, or else test]
+    #[arg(long, value_name = "NAME")]
     data: PathBuf,
     /// Use only the first rows
     #[arg(long, value_name = "COUNT")]
@@ -47,7 +48,8 @@ pub(crate) struct Eval {
 }
 
 impl Eval {
-    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+    pub(crate) fn run(mut self, context: &Context) -> Result<(), Failure> {
+        self.data = DataSets::new(Path::new(""), context.output).held_out(&self.data)?;
         let Some(model) = &self.model else {
             return block_on_to_the_end(self.run_in_fleet(context));
         };
@@ -67,7 +69,7 @@ impl Eval {
         for name in &self.adapters {
             let adapter = match name.as_str() {
                 "base" => None,
-                name => Some(local_path(context, Path::new(name))?),
+                name => Some(adapter_path(context, Path::new(name))?),
             };
             let mut generator = Generator::load(&model, adapter.as_deref())?;
             if let Some(warning) = generator.warning() {

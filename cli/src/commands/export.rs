@@ -10,8 +10,9 @@ use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::context::Context;
+use crate::hub::ModelFiles;
 use crate::output::{Show, Style, sanitize_line};
-use crate::recipe::local_path;
+use crate::recipe::{local_path, named_path};
 
 /// Writes a model, or a LoRA adapter, as a GGUF file for llama.cpp and Ollama.
 #[derive(Debug, Args)]
@@ -46,7 +47,7 @@ fn number_type(name: &str) -> Result<FileType, String> {
 
 impl Export {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
-        let what = local_path(context, &self.what)?;
+        let what = named_path(context, Path::new(""), &self.what, ModelFiles::Either)?;
         let is_adapter = what.join("adapter_config.json").exists();
         let base = match (is_adapter, &self.base) {
             (true, Some(base)) => Some(local_path(context, base)?),

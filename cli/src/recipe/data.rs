@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use fleetune_data::{
-    DataFolder, LocalFolder, Request, Selection, SplitSpec, Subset, Wanted, is_data_file,
+    DataFolder, LocalFolder, Request, Selection, SplitSpec, Subset, Wanted, is_data_file, joined,
     released_files, select,
 };
 use fleetune_hub::{HubError, Kind, Name, Snapshot};
@@ -104,11 +104,15 @@ impl DataSets {
         Ok(files)
     }
 
-    /// Returns the files of one data set for an evaluation: `NAME#SPLIT`, or else its held-out split.
-    pub(crate) fn held_out(&self, name: &str) -> Result<Vec<PathBuf>, Failure> {
-        let (name, split) = self.own_split(name);
+    /// Returns a file with the rows of one data set for an evaluation: those of `NAME#SPLIT`, or else
+    /// of its held-out split.
+    pub(crate) fn held_out(&self, name: &Path) -> Result<PathBuf, Failure> {
+        let name = name.to_string_lossy();
+        let (name, split) = self.own_split(&name);
         let usual = || Wanted::HeldOut { training: "train".into() };
-        Ok(self.find(name, None, split.map_or_else(usual, |it| Wanted::Split(it.into())))?.files)
+        let found =
+            self.find(name, None, split.map_or_else(usual, |it| Wanted::Split(it.into())))?;
+        Ok(joined(&found.files, &slices_folder())?)
     }
 
     /// Cuts `NAME#SPLIT` in two, unless a file has that whole name.
@@ -151,8 +155,7 @@ impl DataSets {
             SplitSpec::parse(split)
                 .map_err(|why| Failure::new("input", format!("{name}: {why}")))?;
         }
-        let slices =
-            cache_folder("slices").unwrap_or_else(|_| std::env::temp_dir().join("fleetune-slices"));
+        let slices = slices_folder();
         let request = Request { title: name, config, wanted: &key.2, slices: &slices };
         let (selection, is_named) = match self.place(name) {
             Place::Hub(id, within) => {
@@ -208,9 +211,13 @@ impl DataSets {
     }
 }
 
+fn slices_folder() -> PathBuf {
+    cache_folder("slices").unwrap_or_else(|_| std::env::temp_dir().join("fleetune-slices"))
+}
+
 fn require_file(path: &Path) -> Result<(), Failure> {
     let meta = std::fs::metadata(path).map_err(|error| {
-        Failure::io(path, &error).hint("`dataset_name` is relative to the recipe's folder")
+        Failure::io(path, &error).hint("a path in a recipe is relative to the recipe's folder")
     })?;
     if meta.is_file() {
         return Ok(());

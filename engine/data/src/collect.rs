@@ -37,6 +37,16 @@ pub struct DataStats {
 }
 
 impl DataStats {
+    /// Adds the statistics of other rows.
+    pub(super) fn add(&mut self, other: &Self) {
+        self.rows += other.rows;
+        self.dropped += other.dropped;
+        self.truncated += other.truncated;
+        self.tokens += other.tokens;
+        self.supervised += other.supervised;
+        self.longest = self.longest.max(other.longest);
+    }
+
     /// Counts a line of a file that is kept. A line can have several rows.
     pub(super) fn count(&mut self, rows: &[Row]) {
         self.rows += 1;

@@ -92,8 +92,9 @@ impl Datasets {
             _ => Some(all.select(&held)?),
         };
         if let Some(held_out) = &mut held_out {
-            let count = overlap::count((&train, 0..train.len()), (held_out, 0..held_out.len()))?;
-            held_out.notes.extend(overlap::note(count, held_out.len()));
+            let trained: Vec<u32> = (0..train.len() as u32).collect();
+            let note = overlap::note(&train, &trained, held_out)?;
+            held_out.notes.extend(note);
         }
         let train = train.pack(settings)?;
         Ok(Self { train, held_out })

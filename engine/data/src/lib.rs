@@ -50,7 +50,7 @@ pub use preview::{DataCheck, Preview, RowPreview, Segment, check_data, preview, 
 pub use rows::{FileRow, Next, PLACE_KEY, for_each_row};
 pub use sources::{
     DataFolder, LocalFolder, Request, Selection, SplitSpec, Subset, Wanted, files_of,
-    files_of_split, is_data_file, released_files, select,
+    files_of_split, is_data_file, joined, released_files, select,
 };
 pub use template::ChatTemplate;
 pub use tokenizer::{GGUF_LLAMA3, GGUF_QWEN2, SpecialToken, TOOL_TEMPLATE, Tokenizer};

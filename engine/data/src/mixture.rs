@@ -18,7 +18,7 @@ fn rng(seed: u64, stream: u64) -> ChaCha12Rng {
 ///
 /// # Errors
 /// If none is left to train on.
-pub(super) fn held_out_rows(held_out: &HeldOut, rows: usize) -> Result<usize, String> {
+fn held_out_rows(held_out: &HeldOut, rows: usize) -> Result<usize, String> {
     let count = match held_out {
         HeldOut::None | HeldOut::Sets(_) => return Ok(0),
         // Rounded up, as scikit-learn and `datasets` do.

@@ -5,22 +5,26 @@ use std::collections::{HashMap, HashSet};
 use super::dataset::Dataset;
 use crate::Result;
 
-/// Counts the sequences of `held_out` whose tokens equal those of a sequence of `train`. Both are
-/// lists of indices into an unpacked data set.
-pub(super) fn count(
-    (train, trained): (&Dataset, impl Iterator<Item = usize>),
-    (held_out, held): (&Dataset, impl Iterator<Item = usize>),
-) -> Result<u64> {
+/// Returns a warning with the number of sequences of `held_out` whose tokens equal those of one of
+/// the sequences `trained` of `train`; `None` if there is none. Neither data set is packed.
+pub(super) fn note(train: &Dataset, trained: &[u32], held_out: &Dataset) -> Result<Option<String>> {
     let (mut lengths, mut copies) = (HashSet::new(), HashMap::new());
-    for i in held {
+    for i in 0..held_out.len() {
         lengths.insert(held_out.tokens_of(i));
-        *copies.entry(hash(held_out, i)?).or_insert(0) += 1;
+        *copies.entry(hash(held_out, i)?).or_insert(0_u64) += 1;
     }
     let mut count = 0;
-    for i in trained.filter(|i| lengths.contains(&train.tokens_of(*i))) {
+    for i in trained.iter().map(|i| *i as usize).filter(|i| lengths.contains(&train.tokens_of(*i)))
+    {
         count += copies.remove(&hash(train, i)?).unwrap_or(0);
     }
-    Ok(count)
+    let rows = held_out.len();
+    Ok((count > 0).then(|| {
+        format!(
+            "{count} of {rows} held-out rows also occur in the training rows, so the held-out loss is too good; \
+             remove them from one side"
+        )
+    }))
 }
 
 fn hash(dataset: &Dataset, sequence: usize) -> Result<blake3::Hash> {
@@ -30,14 +34,4 @@ fn hash(dataset: &Dataset, sequence: usize) -> Result<blake3::Hash> {
         bytes.extend(row.input_ids.iter().flat_map(|id| id.to_le_bytes()));
     }
     Ok(blake3::hash(&bytes))
-}
-
-/// Returns the warning for the user; `None` if no row occurs twice.
-pub(super) fn note(count: u64, held: usize) -> Option<String> {
-    (count > 0).then(|| {
-        format!(
-            "{count} of {held} held-out rows also occur in the training rows, so the held-out loss is too good; \
-             remove them from one side"
-        )
-    })
 }

@@ -1,13 +1,16 @@
 //! Check and preview of a dataset before training: unusable rows, lengths, and the text of rows in
 //! segments that are trained on or not.
 
+use std::path::PathBuf;
+
 use fleetune_shared::recipe::DataSettings;
 use fleetune_shared::{ModelSpec, TrainOrder};
 
 use super::batch::{IGNORED, Row};
 use super::collect::DataStats;
 use super::dataset::Dataset;
-use super::mixture::held_out_rows;
+use super::mixture::hold_out;
+use super::overlap;
 use super::tokenizer::Tokenizer;
 use crate::{BasicError, Result};
 
@@ -78,29 +81,42 @@ pub fn check_data(
     shown: usize,
 ) -> Result<DataCheck> {
     let (settings, tokenizer) = open(order, spec, rows_max)?;
-    let mut sets = order.data.sets.clone();
-    sets.extend(Some(order.data.held_out.clone()).filter(|files| !files.is_empty()));
     let mut problems = Vec::new();
-    let dataset =
-        match Dataset::load_unpacked(&sets, &settings, Some(&tokenizer), spec, &mut problems) {
-            Ok(dataset) => dataset,
+    let mut load = |sets: &[Vec<PathBuf>], settings: &DataSettings| {
+        let before = problems.len();
+        match Dataset::load_unpacked(sets, settings, Some(&tokenizer), spec, &mut problems) {
             // The problems say why no row is left.
-            Err(BasicError::Input(_)) if !problems.is_empty() => {
-                let preview = Preview { sequences: Vec::new(), notes: Vec::new() };
-                let stats = DataStats::default();
-                return Ok(DataCheck { stats, lengths: Vec::new(), problems, preview });
-            }
-            Err(error) => return Err(error),
-        };
-    if rows_max.is_none() && problems.is_empty() {
-        held_out_rows(&settings.held_out, dataset.len()).map_err(BasicError::input)?;
+            Err(BasicError::Input(_)) if problems.len() > before => Ok(None),
+            dataset => dataset.map(Some),
+        }
+    };
+    let train = load(&order.data.sets, &settings)?;
+    let held_out = match (&train, order.data.held_out.as_slice()) {
+        (None, _) | (_, []) => None,
+        // `max_samples` limits the training rows only.
+        (_, files) => load(&[files.to_vec()], &DataSettings { rows_max, ..settings.clone() })?,
+    };
+    let mut preview = Preview { sequences: Vec::new(), notes: Vec::new() };
+    let (mut stats, mut lengths) = (DataStats::default(), Vec::new());
+    for dataset in train.iter().chain(&held_out) {
+        stats.add(&dataset.stats);
+        lengths.extend((0..dataset.len()).map(|i| dataset.tokens_of(i)));
+        for rows in dataset.iter().take(shown - preview.sequences.len()) {
+            preview.sequences.push(previews(&rows?, &tokenizer)?);
+        }
+        preview.notes.extend(dataset.notes.iter().cloned());
     }
-    let mut lengths: Vec<usize> = (0..dataset.len()).map(|i| dataset.tokens_of(i)).collect();
     lengths.sort_unstable();
-    let sequences = dataset.iter().take(shown).map(|rows| previews(&rows?, &tokenizer));
-    let sequences = sequences.collect::<Result<_>>()?;
-    let preview = Preview { sequences, notes: dataset.notes };
-    Ok(DataCheck { stats: dataset.stats, lengths, problems, preview })
+    if let Some(train) = &train
+        && (held_out.is_some() || rows_max.is_none() && problems.is_empty())
+    {
+        let mut trained = [(0..train.len() as u32).collect::<Vec<_>>()];
+        let held = hold_out(&mut trained, &settings.held_out, order.recipe.seed);
+        let held = held.map_err(BasicError::input)?;
+        let held_out = held_out.map_or_else(|| train.select(&held), Ok)?;
+        preview.notes.extend(overlap::note(train, &trained[0], &held_out)?);
+    }
+    Ok(DataCheck { stats, lengths, problems, preview })
 }
 
 /// Returns the settings of an order, limited to `rows_max` rows, and the tokenizer.

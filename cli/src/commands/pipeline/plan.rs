@@ -18,7 +18,7 @@ use crate::commands::sweep;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::Output;
-use crate::recipe::{InputFile, ModelSource, RecipeOnDisk, ResolvedRecipe, upload};
+use crate::recipe::{DataSets, InputFile, ModelSource, RecipeOnDisk, ResolvedRecipe, upload};
 
 /// Default limit of a generated answer, in tokens.
 const MAX_NEW_TOKENS: u32 = 64;
@@ -69,11 +69,12 @@ pub(super) async fn plan(
         let named = [&stage.merge, &stage.of].into_iter().flatten().cloned();
         named.chain(used).chain(stage.needs()).collect::<Vec<_>>()
     };
+    let data = DataSets::new(&file.folder, context.output);
     let mut planned: Vec<PlannedStage> = Vec::new();
     for (name, (stage, recipe)) in sorted(read, needs)? {
         let next = match recipe {
             Some(recipe) => plan_recipe(context, &planned, &name, &stage, recipe).await?,
-            None => plan_other(&planned, &name, &stage, &file.folder)?,
+            None => plan_other(&planned, &name, &stage, &data)?,
         };
         planned.push(next);
     }
@@ -189,7 +190,7 @@ fn plan_other(
     planned: &[PlannedStage],
     name: &str,
     stage: &StageFile,
-    folder: &Path,
+    data: &DataSets,
 ) -> Result<PlannedStage, Failure> {
     let mut needs = order_only(planned, stage)?;
     let parent_name = stage.merge.as_ref().or(stage.of.as_ref()).cloned().unwrap_or_default();
@@ -212,7 +213,7 @@ fn plan_other(
     }
     let (work, kind) = match &stage.eval {
         Some(rows) => {
-            let rows = folder.join(rows);
+            let rows = data.held_out(rows.as_ref())?;
             // A row that cannot be read is reported before anything is computed.
             let task_tokens = Some(Task::tokens_of_longest(&Task::read_file(&rows, usize::MAX)?));
             let max_new_tokens = stage.max_new_tokens.unwrap_or(MAX_NEW_TOKENS);

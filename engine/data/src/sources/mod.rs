@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 pub use folder::{DataFolder, LocalFolder};
 pub use formats::is_data_file;
 pub use released::released_files;
+pub use slice::joined;
 pub use split_spec::SplitSpec;
 use splits::Splits;
 pub use subset::Subset;

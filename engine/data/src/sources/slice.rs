@@ -9,7 +9,7 @@ use fleetune_shared::progress;
 
 use super::split_spec::Part;
 use super::{DataFolder, Request};
-use crate::rows::{self, FileRow, Next};
+use crate::rows::{FileRow, Next, PLACE_KEY, for_each_row};
 use crate::{BasicError, Result, cache};
 
 /// Returns the name and the path of each file with rows of the slice. Files beyond a slice with a
@@ -42,7 +42,7 @@ pub(super) fn cut<F: DataFolder>(
             files.push((name.clone(), path));
         } else if !shared.is_empty() {
             let within = shared.start - own.start..shared.end - own.start;
-            files.push((name.clone(), write(&path, within, request.slices)?));
+            files.push((name.clone(), write(&[path], within, request.slices)?));
         }
     }
     Ok(files)
@@ -50,7 +50,7 @@ pub(super) fn cut<F: DataFolder>(
 
 fn count(path: &Path, rows_max: u64) -> Result<u64> {
     let mut count = 0;
-    rows::for_each(path, |_| {
+    for_each_row(path, |_| {
         count += 1;
         progress::advance();
         Ok(if count == rows_max { Next::Stop } else { Next::Row })
@@ -58,26 +58,41 @@ fn count(path: &Path, rows_max: u64) -> Result<u64> {
     Ok(count)
 }
 
-/// Writes rows of a file as JSON Lines, each with its place in that file. The name of the result
-/// depends on its content only.
-fn write(source: &Path, range: Range<u64>, folder: &Path) -> Result<PathBuf> {
+/// Returns one file with the rows of all `files`: the only one, or a new one in `folder`.
+///
+/// # Errors
+/// If a row cannot be read or written.
+pub fn joined(files: &[PathBuf], folder: &Path) -> Result<PathBuf> {
+    match files {
+        [file] => Ok(file.clone()),
+        files => write(files, 0..u64::MAX, folder),
+    }
+}
+
+/// Writes a range of the rows of `sources` as JSON Lines, each with its place in its file. The same
+/// rows give the same name.
+fn write(sources: &[PathBuf], range: Range<u64>, folder: &Path) -> Result<PathBuf> {
     let io = |error| BasicError::io(folder, error);
     std::fs::create_dir_all(folder).map_err(io)?;
     let mut file = BufWriter::new(tempfile::NamedTempFile::new_in(folder).map_err(io)?);
     let (mut hasher, mut row) = (blake3::Hasher::new(), 0);
-    let (full, name) =
-        (source.to_string_lossy(), source.file_name().unwrap_or_default().to_string_lossy());
-    rows::for_each(source, |FileRow { place, mut columns }| {
-        if row >= range.start {
-            columns.insert("__place__".into(), place.replacen(&*full, &name, 1).into());
-            let line = format!("{}\n", serde_json::Value::Object(columns));
-            hasher.update(line.as_bytes());
-            file.write_all(line.as_bytes()).map_err(io)?;
-        }
-        row += 1;
-        progress::advance();
-        Ok(if row == range.end { Next::Stop } else { Next::Row })
-    })?;
+    let name_of =
+        |path: &PathBuf| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    for source in sources {
+        let (full, name) = (source.to_string_lossy(), name_of(source));
+        for_each_row(source, |FileRow { place, mut columns }| {
+            if range.contains(&row) {
+                columns.insert(PLACE_KEY.into(), place.replacen(&*full, &name, 1).into());
+                let line = format!("{}\n", serde_json::Value::Object(columns));
+                hasher.update(line.as_bytes());
+                file.write_all(line.as_bytes()).map_err(io)?;
+            }
+            row += 1;
+            progress::advance();
+            Ok(if row >= range.end { Next::Stop } else { Next::Row })
+        })?;
+    }
+    let name = sources.first().map(name_of).unwrap_or_default();
     let stem: String = name.chars().take_while(|c| *c != '.').take(40).collect();
     let path = folder.join(format!("{stem}-{}.jsonl", &hasher.finalize().to_hex()[..32]));
     let file = file.into_inner().map_err(|error| io(error.into_error()))?;
