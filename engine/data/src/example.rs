@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use fleetune_shared::recipe::{DataFormat, DataSettings};
+use fleetune_shared::recipe::{DataFormat, DataSettings, OverLength};
 use fleetune_shared::{ModelSpec, Recipe};
 use serde_json::{Map, Value};
 
@@ -51,13 +51,15 @@ impl Example {
         self.columns.values().map(|value| value.to_string().len()).sum()
     }
 
-    /// Returns the tokens and labels that training with default settings makes of the row.
+    /// Returns the tokens and labels that training with default settings makes of the row. Of a
+    /// row that is longer than the model's context, the end can be missing.
     ///
     /// # Errors
     /// If the row is left out, or the tokenizer or its chat template refuses it.
     pub fn encode(&self, tokenizer: &Tokenizer, spec: &ModelSpec) -> Result<Row> {
-        let settings =
-            DataSettings { max_length: spec.max_position_embeddings, ..DEFAULTS.clone() };
+        // A text far beyond the context is then not tokenised to its end. The caller refuses it.
+        let (max_length, over_length) = (spec.max_position_embeddings, OverLength::Drop);
+        let settings = DataSettings { max_length, over_length, ..DEFAULTS.clone() };
         let encoder = Encoder::new(tokenizer, spec, &settings)?;
         let sample = self.sample(encoder.template.is_some(), spec.vocab_size);
         let sample = sample.and_then(|sample| sample.map_err(|why| format!("the row has {why}")));

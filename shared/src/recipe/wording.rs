@@ -61,7 +61,7 @@ pub(super) fn mistyped(
     }
     let error = error.to_string();
     if error.contains("untagged enum") {
-        return "not a value of this key; `fleetune schema` shows its forms".into();
+        return "none of the forms that this key takes".into();
     }
     let Some((found, expected)) = error.rsplit_once(", expected ") else { return error };
     let expected = match expected {

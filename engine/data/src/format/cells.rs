@@ -6,6 +6,7 @@ use serde_json::{Map, Value};
 
 use super::chats::ARGUMENTS;
 use super::literal::parse_literal;
+use super::names::MESSAGES;
 
 /// Columns that are always lists.
 const LISTS: [&str; 12] = [
@@ -29,7 +30,7 @@ pub(super) fn parse_lists(row: &mut Map<String, Value>, format: DataFormat) {
     if format == DataFormat::Text {
         return;
     }
-    for (name, value) in row {
+    for (name, value) in row.iter_mut() {
         let Value::String(text) = value else { continue };
         let parsed = match name.as_str() {
             name if LISTS.contains(&name) && text.trim().is_empty() => Some(Value::Null),
@@ -43,6 +44,18 @@ pub(super) fn parse_lists(row: &mut Map<String, Value>, format: DataFormat) {
         };
         if let Some(parsed) = parsed {
             *value = parsed;
+        }
+    }
+    let messages = row.iter_mut().filter(|(name, _)| MESSAGES.contains(&name.as_str()));
+    messages.for_each(|(_, list)| parse_items(list));
+}
+
+/// Parses the items of a list of messages that are JSON text. `datasets` writes them so to CSV if
+/// the messages differ in their keys.
+fn parse_items(list: &mut Value) {
+    for item in list.as_array_mut().into_iter().flatten() {
+        if let Some(Ok(message @ Value::Object(_))) = item.as_str().map(serde_json::from_str) {
+            *item = message;
         }
     }
 }
@@ -95,14 +108,17 @@ pub(super) fn parse_messages(
 /// Parses a text that is a message or a list of them. Returns `None` for any other text.
 fn messages(text: &str, role_key: Option<&str>) -> Option<Result<Value, String>> {
     let text = text.trim_start();
-    let first = text.strip_prefix('[').unwrap_or(text).trim_start().strip_prefix('{')?;
+    let first = text.strip_prefix('[').unwrap_or(text).trim_start();
+    let first = first.strip_prefix('\'').unwrap_or(first).strip_prefix('{')?;
     let is_message = |value: &Value| {
         let has = |key: &str| value.get(key).is_some();
         (has("role") && (has("content") || has("tool_calls")))
             || (has("from") && has("value"))
             || role_key.is_some_and(has)
     };
-    match parse_literal(text) {
+    let mut parsed = parse_literal(text);
+    parsed.iter_mut().for_each(parse_items);
+    match parsed {
         Ok(Value::Array(items)) => items.iter().all(is_message).then(|| Ok(items.into())),
         Ok(one) => is_message(&one).then_some(Ok(one)),
         Err(why) => {

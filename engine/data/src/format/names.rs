@@ -41,7 +41,7 @@ const KNOWN: [&str; 30] = [
     "tools",
 ];
 /// Columns that contain messages.
-const MESSAGES: [&str; 7] =
+pub(super) const MESSAGES: [&str; 7] =
     ["messages", "conversations", "prompt", "completion", "chosen", "rejected", "history"];
 /// Columns that a row can lack.
 const OPTIONAL: [&str; 5] = ["input", "system", "history", "tools", "labels"];

@@ -31,7 +31,7 @@ fn chats_of_pandas_pyarrow_and_datasets_train_as_their_twin() {
     let names = std::fs::read_dir(saved("")).unwrap().map(|entry| entry.unwrap().file_name());
     let names: Vec<String> = names.map(|name| name.into_string().unwrap()).collect();
     let names: Vec<&String> = names.iter().filter(|name| name.starts_with("chats-")).collect();
-    assert_eq!((twin.len(), names.len()), (2, 10));
+    assert_eq!((twin.len(), names.len()), (2, 11));
     for name in names {
         assert_eq!(bench.preview_file(saved(name), ""), twin, "{name}");
     }
@@ -121,6 +121,9 @@ fn the_format_decides_what_a_cell_is() {
         let row = json!({"prompt": "List:", "completion": answer.to_string()});
         assert!(show(row, "")[0].contains(&answer.to_string()[2..]));
     }
+    let quoted = |list: &Value| format!("['{}']", list[0]);
+    let cells = json!({"prompt": quoted(&ask), "completion": quoted(&no)});
+    assert_eq!(show(cells, ""), show(json!({"prompt": ask, "completion": no}), ""));
     let cut = json!({"prompt": ask.to_string(), "completion": "[{'role': 'assistant', 'con"});
     let error = bench.refusal(cut.to_string(), "");
     assert!(error.contains("`completion` begins as a list of messages, but at char"), "{error}");

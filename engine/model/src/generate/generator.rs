@@ -183,7 +183,7 @@ impl Generator {
         let (found, limit) = (row.input_ids.len(), self.model.spec().max_position_embeddings);
         if found > limit {
             return Err(EngineError::input(format!(
-                "a text of {found} tokens, the model's context is {limit}; shorten it"
+                "a text of {found} tokens or more, the model's context is {limit}; shorten it"
             )));
         }
         if row.supervised() == 0 {

@@ -76,7 +76,7 @@ fn rows_that_cannot_be_measured_are_refused() {
         (json!({"input_ids": [5]}), "nothing to measure"),
         (json!({"text": long}), "a text of 5242880 bytes, the model's context is"),
         (json!({"question": long, "answer": "a"}), "a text of 5242880 bytes"),
-        (json!({"prompt": "a", "completion": long}), "bytes of text, far longer than"),
+        (json!({"prompt": "a", "completion": long}), "tokens or more, the model's context is"),
     ] {
         let error = measure("rows.jsonl", &row.to_string()).unwrap_err();
         assert!(error.contains(expected), "{error}");

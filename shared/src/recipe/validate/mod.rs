@@ -173,7 +173,7 @@ mod tests {
         for (text, part) in [
             ("learning_rate: 0", "`learning_rate` is 0, expected"),
             ("learning_rate: -1", "`learning_rate` is -1"),
-            ("learning_rate: .nan", "line 3 column 16: non-finite float"),
+            ("learning_rate: .nan", "line 3 column 16: value `.nan` is not a finite"),
             ("learning_rate: 1e9", "`learning_rate` is 1000000000"),
             ("per_device_train_batch_size: 0", "`per_device_train_batch_size` is 0, expected 1 to"),
             (
