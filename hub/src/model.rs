@@ -100,7 +100,7 @@ impl Hub {
                     for name in weights(snapshot)? {
                         match snapshot.listed(&name)? {
                             Some(file) if files == ModelFiles::ListedWeights => {
-                                model.weights.push(file)
+                                model.weights.push(file);
                             }
                             _ => names.push(name),
                         }

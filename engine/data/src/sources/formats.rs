@@ -1,7 +1,7 @@
 //! Formats of data files by their names.
 
 /// Endings of data files with their format. Of formats with equally many files, the first is read.
-const ENDINGS: [(&str, &str); 9] = [
+const ENDINGS: [(&str, &str); 10] = [
     ("parquet", "parquet"),
     ("arrow", "arrow"),
     ("jsonl", "json"),
@@ -9,11 +9,12 @@ const ENDINGS: [(&str, &str); 9] = [
     ("csv", "csv"),
     ("tsv", "csv"),
     ("ndjson", "json"),
+    ("feather", "arrow"),
     ("txt", "text"),
     ("xlsx", "workbook"),
 ];
 /// Number of the first [`ENDINGS`] that are data for sure. The others can be notes beside the data.
-const SURE: usize = 7;
+const SURE: usize = 8;
 /// JSON files that accompany data sets and contain no rows.
 const OTHER_JSON: [&str; 5] =
     ["dataset_info.json", "dataset_infos.json", "dataset_dict.json", "state.json", "config.json"];
