@@ -1,16 +1,19 @@
 //! Conversion of parsed lines to stored rows: tokens, `max_length` and statistics.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use fleetune_shared::progress;
-use fleetune_shared::recipe::{DataFormat, DataSettings, OverLength};
-use rayon::prelude::*;
+use fleetune_shared::recipe::{DataFormat, DataSettings, OverLength, TruncationMode};
 use serde::{Deserialize, Serialize};
 
 use super::batch::Row;
-use super::encode::{EncodedSample, Encoder};
-use super::format::{Line, Sample};
+use super::compat::RowRules;
+use super::encode::Encoder;
+use super::format::Line;
+use super::remarks::{Remark, Remarks};
 use super::store::RowWriter;
+use super::tokenised::{Pending, Tokenised};
+use super::truncation::truncated;
 use crate::{BasicError, Result};
 
 /// Maximum number of unusable rows that are reported.
@@ -65,55 +68,18 @@ pub(super) fn at(place: &str, why: impl std::fmt::Display) -> BasicError {
 /// Tokenises lines, applies `max_length` and stores the rows.
 pub(super) struct RowCollector<'a> {
     settings: &'a DataSettings,
-    encoder: Option<&'a Encoder<'a>>,
+    rules: RowRules,
+    encoder: Option<Arc<Encoder>>,
+    /// Lines that are being tokenised while the caller reads on.
+    pending: Option<Pending>,
     pub(super) writer: RowWriter,
     pub(super) stats: DataStats,
     pub(super) lost: RewrittenTurns,
     pub(super) unread: Unread,
+    pub(super) remarks: Remarks,
     pub(super) verdicts: Vec<bool>,
     /// Unusable rows. `None` ends the reading at the first one.
     problems: Option<&'a mut Vec<String>>,
-}
-
-/// Tokens of one line of a file.
-struct Tokenised {
-    /// One sample, or two for a pair.
-    samples: Vec<EncodedSample>,
-    verdict: Option<bool>,
-}
-
-/// Tokenises a line. Text requires an `encoder`.
-fn tokenised(line: Line, encoder: Option<&Encoder<'_>>) -> Result<Tokenised> {
-    let answer = |sample: Sample| -> Result<EncodedSample> {
-        let mut answer = encoded(sample, encoder)?;
-        if answer.row.supervised() == 0 {
-            return Err(BasicError::input(
-                "an answer has no supervised token; inspect it with `fleetune train --preview`",
-            ));
-        }
-        answer.row.label_completion();
-        // The last turn is always learned.
-        answer.lost.clear();
-        Ok(answer)
-    };
-    Ok(match line {
-        Line::One(sample) => Tokenised { samples: vec![encoded(sample, encoder)?], verdict: None },
-        Line::Pair(pair) => {
-            let [chosen, rejected] = *pair;
-            Tokenised { samples: vec![answer(chosen)?, answer(rejected)?], verdict: None }
-        }
-        Line::Labelled(sample, verdict) => {
-            Tokenised { samples: vec![answer(sample)?], verdict: Some(verdict) }
-        }
-    })
-}
-
-fn encoded(sample: Sample, encoder: Option<&Encoder<'_>>) -> Result<EncodedSample> {
-    match (sample, encoder) {
-        (Sample::Tokens(row), _) => Ok(row.into()),
-        (sample, Some(encoder)) => encoder.encode_sample(sample),
-        (_, None) => Err(BasicError::input("text needs a tokenizer, and the model has none")),
-    }
 }
 
 /// Names of columns and other parts of rows that are missing from the prompts, each with the first row that has it.
@@ -164,26 +130,47 @@ impl RewrittenTurns {
 impl<'a> RowCollector<'a> {
     pub(super) fn new(
         settings: &'a DataSettings,
-        encoder: Option<&'a Encoder<'a>>,
+        encoder: Option<&Encoder>,
+        rules: RowRules,
         writer: RowWriter,
         problems: Option<&'a mut Vec<String>>,
     ) -> Self {
-        let (stats, lost, unread, verdicts) = Default::default();
-        Self { settings, encoder, writer, stats, lost, unread, verdicts, problems }
+        let encoder = encoder.map(|encoder| Arc::new(encoder.with_rules(rules)));
+        let (pending, stats, lost, unread, remarks, verdicts) = Default::default();
+        Self {
+            settings,
+            rules,
+            encoder,
+            pending,
+            writer,
+            stats,
+            lost,
+            unread,
+            remarks,
+            verdicts,
+            problems,
+        }
     }
 
-    /// Tokenises the waiting lines on all cores and stores them in order.
+    /// Starts to tokenise the waiting lines on all cores, and stores those of the call before.
+    /// [`Self::encode`] must follow the last call.
+    pub(super) fn begin(&mut self, waiting: &mut Vec<(String, Result<Line>)>) -> Result<()> {
+        let lines = std::mem::replace(waiting, Vec::with_capacity(waiting.len()));
+        let begun = Pending::begin(lines, self.encoder.clone())?;
+        // After an error the later lines are not stored, so that it stays the first one.
+        self.store_pending()?;
+        self.pending = Some(begun);
+        Ok(())
+    }
+
+    /// Tokenises the waiting lines on all cores, and stores all lines so far in order.
     pub(super) fn encode(&mut self, waiting: &mut Vec<(String, Result<Line>)>) -> Result<()> {
-        let encoder = self.encoder;
-        let rows: Vec<(String, Result<Tokenised>)> = waiting
-            .par_drain(..)
-            .map(|(place, line)| {
-                let tokenised =
-                    line.and_then(|line| tokenised(line, encoder).map_err(|why| at(&place, why)));
-                progress::advance();
-                (place, tokenised)
-            })
-            .collect();
+        self.begin(waiting)?;
+        self.store_pending()
+    }
+
+    fn store_pending(&mut self) -> Result<()> {
+        let rows = self.pending.take().map(Pending::wait).unwrap_or_default();
         for (place, tokenised) in rows {
             let stored = tokenised.and_then(|line| self.store(line, &place));
             match (stored, &mut self.problems) {
@@ -197,31 +184,43 @@ impl<'a> RowCollector<'a> {
     }
 
     fn store(&mut self, line: Tokenised, place: &str) -> Result<()> {
-        let mut lost = Vec::new();
+        let (mut lost, mut remarks) = (Vec::new(), Vec::new());
         let mut rows = Vec::with_capacity(line.samples.len());
         for sample in line.samples {
+            if sample.is_cut && sample.row.supervised() == 0 {
+                // Its answer is far from the tokens that stay.
+                self.stats.dropped += 1;
+                return Ok(());
+            }
             lost.extend(sample.lost);
+            remarks.extend(sample.remarks);
             sample.unread.into_iter().for_each(|name| self.unread.add(name, place));
             rows.push(sample.row);
         }
-        if let Some(rows) = self.admit(rows).map_err(|why| at(place, why))? {
-            self.lost.count(place, &lost);
-            self.stats.count(&rows);
-            self.verdicts.extend(line.verdict);
-            rows.iter().try_for_each(|row| self.writer.push(row))?;
-        }
-        Ok(())
+        let Some(rows) = self.admit(rows, &mut remarks).map_err(|why| at(place, why))? else {
+            self.stats.dropped += 1;
+            return Ok(());
+        };
+        self.lost.count(place, &lost);
+        self.remarks.count(&remarks, place);
+        self.stats.count(&rows);
+        self.verdicts.extend(line.verdict);
+        rows.iter().try_for_each(|row| self.writer.push(row))
     }
 
     /// Keeps, truncates, drops or refuses the rows of a line.
-    fn admit(&mut self, mut rows: Vec<Row>) -> Result<Option<Vec<Row>>, String> {
+    fn admit(
+        &mut self,
+        rows: Vec<Row>,
+        remarks: &mut Vec<Remark>,
+    ) -> Result<Option<Vec<Row>>, String> {
         if rows.iter().any(|row| row.supervised() == 0) {
             return Err("nothing to learn: no token carries a label; \
                         leave the row out, or inspect it with `fleetune train --preview`"
                 .into());
         }
         let length = rows.iter().map(|row| row.input_ids.len()).max().unwrap_or_default();
-        let max_length = self.settings.max_length;
+        let DataSettings { max_length, truncation, format, .. } = *self.settings;
         if length <= max_length || self.settings.packing.splits() {
             return Ok(Some(rows));
         }
@@ -230,23 +229,19 @@ impl<'a> RowCollector<'a> {
                 "{length} tokens, longer than `max_length` {max_length}; raise `max_length`, or choose \
                  `over_length: truncate` or `drop`"
             )),
-            OverLength::Drop => {
-                self.stats.dropped += 1;
-                Ok(None)
-            }
+            OverLength::Drop => Ok(None),
             OverLength::Truncate => {
-                let whole = rows.clone();
-                rows.iter_mut().for_each(|row| row.truncate(max_length, self.settings.truncation));
-                let same = rows.len() == 2 && rows[0] == rows[1];
-                if same || rows.iter().any(|row| row.supervised() == 0) {
-                    self.stats.dropped += 1;
-                    return Ok(None);
-                }
+                let is_preference = matches!(format, DataFormat::Preference | DataFormat::Kto);
+                let cut = truncated(&rows, is_preference, max_length, truncation, self.rules);
+                let Some(cut) = cut else { return Ok(None) };
                 self.stats.truncated += 1;
+                remarks.extend(is_preference.then_some(match truncation {
+                    TruncationMode::KeepStart => Remark::AnswerCut,
+                    TruncationMode::KeepEnd => Remark::PromptCut,
+                }));
                 // A completion with a label is truncated where it is used, because more of it can
                 // fit after another prompt.
-                let judged = self.settings.format == DataFormat::Kto;
-                Ok(Some(if judged { whole } else { rows }))
+                Ok(Some(if format == DataFormat::Kto { rows } else { cut }))
             }
         }
     }

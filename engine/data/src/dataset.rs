@@ -228,6 +228,12 @@ impl Dataset {
         Ok(false)
     }
 
+    /// Returns whether some row of the loaded files is trained on the token `id`.
+    #[must_use]
+    pub fn teaches(&self, id: u32) -> bool {
+        self.store.teaches(id)
+    }
+
     /// Returns the number of sequences.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -1,168 +1,230 @@
 //! Conversion of a [`Sample`] to a [`Row`] with token ids and labels.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use fleetune_shared::ModelSpec;
 use fleetune_shared::recipe::{DataSettings, OverLength, TruncationMode};
 
 use super::batch::{IGNORED, Row};
+use super::compat::RowRules;
 use super::format::Sample;
 use super::guard::{Guard, Guarded};
+use super::remarks::Remark;
 use super::template::{ChatTemplate, Rendered};
-use super::tokenizer::{Encoded, Tokenizer};
+use super::tokenizer::{Encoded, Tokenizer, WordCache};
+use super::truncation::kept_bytes;
 use crate::{BasicError, Result};
 
 /// Text of up to this size is always tokenised.
 const TEXT_BYTES_ALWAYS: usize = 1 << 20;
 
 /// Tokens of a sample, with what could not be used.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct EncodedSample {
     pub(super) row: Row,
+    /// `true` if text far beyond `max_length` was left out before it was tokenised.
+    pub(super) is_cut: bool,
     /// Assistant messages, counted from 1, that cannot be learned.
     pub(super) lost: Vec<usize>,
     /// Names of parts of the row that are missing from the prompt.
     pub(super) unread: Vec<String>,
+    pub(super) remarks: Vec<Remark>,
 }
 
 impl From<Row> for EncodedSample {
     fn from(row: Row) -> Self {
-        Self { row, lost: Vec::new(), unread: Vec::new() }
+        Self { row, ..Self::default() }
     }
 }
 
-/// Tokenizer, chat template and settings that convert samples to tokens.
-pub(super) struct Encoder<'a> {
-    pub(super) tokenizer: &'a Tokenizer,
-    pub(super) template: Option<ChatTemplate>,
-    eos_id: Result<u32, String>,
-    settings: &'a DataSettings,
+/// Tokens of a text, or of a part of it. Their ranges are positions in the whole text.
+struct Part {
+    encoded: Encoded,
+    /// Bytes of the text that were tokenised.
+    kept: Range<usize>,
+    is_cut: bool,
 }
 
-impl<'a> Encoder<'a> {
+/// Tokenizer, chat template and settings that convert samples to tokens. Clones share what is
+/// large.
+#[derive(Clone)]
+pub(super) struct Encoder {
+    tokenizer: Tokenizer,
+    pub(super) template: Option<ChatTemplate>,
+    words: Option<Arc<WordCache>>,
+    eos_id: Result<u32, String>,
+    settings: DataSettings,
+    rules: RowRules,
+}
+
+impl Encoder {
     pub(super) fn new(
-        tokenizer: &'a Tokenizer,
+        tokenizer: &Tokenizer,
         spec: &ModelSpec,
-        settings: &'a DataSettings,
+        settings: &DataSettings,
     ) -> Result<Self> {
         tokenizer.check_fits(spec)?;
         Ok(Self {
-            tokenizer,
+            tokenizer: tokenizer.clone(),
             template: ChatTemplate::of(tokenizer)?,
+            words: tokenizer.word_cache().map(Arc::new),
             // Only texts without a template need it, so a missing token is an error there and not
             // here.
             eos_id: tokenizer.eos_id(spec).map_err(|e| e.to_string()),
-            settings,
+            settings: settings.clone(),
+            rules: RowRules::Current,
         })
+    }
+
+    /// Returns an encoder that gives the tokens of `rules` instead of the current ones.
+    pub(super) fn with_rules(&self, rules: RowRules) -> Self {
+        Self { rules, ..self.clone() }
     }
 
     pub(super) fn encode_sample(&self, sample: Sample) -> Result<EncodedSample> {
         match sample {
             Sample::Tokens(row) => Ok(row.into()),
-            Sample::Text { prompt, completion } => Ok(self.text(&prompt, &completion)?.into()),
-            Sample::Plain(text) => Ok(self.plain(text)?.into()),
-            Sample::Chat { conversation, completion_from } => {
-                let template = self.template.as_ref().ok_or_else(|| {
-                    BasicError::input(format!(
-                        "a conversation needs a chat template, and {} has none; \
-                         name one as `chat_template`, or give one as `chat_template_path`",
-                        self.tokenizer.path().display()
-                    ))
-                })?;
-                let (only_answers, from) = match completion_from {
-                    Some(from) => (self.settings.completion_only_loss, from),
-                    None => (self.settings.assistant_only_loss, 0),
-                };
-                let Rendered { guarded, spans, lost, unread } = if only_answers {
-                    template.spans(&conversation, self.tokenizer, from)?
-                } else {
-                    template.text(&conversation, self.tokenizer)?
-                };
-                let whole = guarded.text.len();
-                let encoded = self.encode(guarded)?;
-                let mask = if only_answers {
-                    self.mask(&spans, &encoded, whole)?
-                } else {
-                    vec![true; encoded.ids.len()]
-                };
-                Ok(EncodedSample { row: labelled(encoded.ids, &mask), lost, unread })
+            Sample::Text { prompt, completion } => self.completion(prompt, &completion),
+            Sample::Plain(text) => self.text(Guarded { text, pairs: Vec::new() }, None, true),
+            Sample::Chat { .. } if self.template.is_some() => {
+                self.encode_all(vec![sample]).remove(0)
             }
+            Sample::Chat { .. } => Err(BasicError::input(format!(
+                "a conversation needs a chat template, and {} has none; \
+                 name one as `chat_template`, or give one as `chat_template_path`",
+                self.tokenizer.path().display()
+            ))),
         }
     }
 
-    /// Tokenises a text. Text far beyond `max_length` is refused, or cut off if the settings keep
-    /// the start or drop the row. Otherwise a word of many megabytes would cost minutes and
-    /// gigabytes.
-    fn encode(&self, mut guarded: Guarded) -> Result<Encoded> {
-        let DataSettings { max_length, over_length, truncation, packing, .. } = self.settings;
+    /// Returns a result for each sample. Conversations are rendered together, which is faster.
+    pub(super) fn encode_all(&self, samples: Vec<Sample>) -> Vec<Result<EncodedSample>> {
+        let mut conversations = Vec::new();
+        let unless_rendered = |sample| match sample {
+            Sample::Chat { conversation, completion_from } if self.template.is_some() => {
+                let from = match completion_from {
+                    Some(from) => self.settings.completion_only_loss.then_some(from),
+                    None => self.settings.assistant_only_loss.then_some(0),
+                };
+                conversations.push((conversation, from));
+                None
+            }
+            other => Some(self.encode_sample(other)),
+        };
+        let others: Vec<_> = samples.into_iter().map(unless_rendered).collect();
+        let template = self.template.as_ref().filter(|_| !conversations.is_empty());
+        let texts = template.map(|template| template.render_all(conversations, &self.tokenizer));
+        let mut chats = texts.into_iter().flatten().map(|text| self.chat(text?));
+        others.into_iter().filter_map(|other| other.or_else(|| chats.next())).collect()
+    }
+
+    /// Tokenises a rendered conversation. Only its template writes BOS and EOS.
+    fn chat(&self, rendered: Rendered) -> Result<EncodedSample> {
+        let Rendered { guarded, spans, lost, unread, spelled } = rendered;
+        let answer = spans.iter().flatten().next().map_or(0, |span| span.start);
+        let part = self.encode(guarded, answer)?;
+        let mask = match &spans {
+            Some(spans) => self.mask(spans, &part)?,
+            None => vec![true; part.encoded.ids.len()],
+        };
+        let mut remarks = Vec::from_iter(spelled.map(Remark::Spelled));
+        let prefix = self.tokenizer.prefix_ids();
+        if part.kept.start == 0 && !part.encoded.ids.starts_with(prefix) {
+            let names = prefix.iter().filter_map(|id| self.tokenizer.token(*id));
+            remarks.push(Remark::WithoutBos(names.collect()));
+        }
+        let row = labelled(part.encoded.ids, &mask);
+        Ok(EncodedSample { row, is_cut: part.is_cut, lost, unread, remarks })
+    }
+
+    /// Tokenises a text whose trained part begins at the byte `answer`. Text far beyond
+    /// `max_length` is refused, or cut off if the settings truncate or drop the row. Otherwise many
+    /// megabytes would cost minutes and gigabytes.
+    fn encode(&self, mut guarded: Guarded, answer: usize) -> Result<Part> {
+        let DataSettings { max_length, over_length, truncation, packing, .. } = &self.settings;
         // Normalisation can shrink a text, but never to less than a quarter.
         let most = max_length * self.tokenizer.token_bytes_max() * 4 + TEXT_BYTES_ALWAYS;
         let bytes = guarded.text.len();
-        if bytes > most && !packing.splits() {
-            match (over_length, truncation) {
-                (OverLength::Error, _) => {
-                    return Err(BasicError::input(format!(
-                        "{bytes} bytes of text, far longer than `max_length` {max_length}; raise `max_length`, or \
-                         choose `over_length: truncate` or `drop`"
-                    )));
-                }
-                (OverLength::Truncate, TruncationMode::KeepEnd) => {}
-                _ => {
-                    let end = (0..=most).rev().find(|at| guarded.text.is_char_boundary(*at));
-                    guarded.text.truncate(end.unwrap_or_default());
-                }
+        let kept = match (over_length, truncation) {
+            _ if bytes <= most || packing.splits() => 0..bytes,
+            (OverLength::Error, _) => {
+                return Err(BasicError::input(format!(
+                    "{bytes} bytes of text, far longer than `max_length` {max_length}; raise `max_length`, or \
+                     choose `over_length: truncate` or `drop`"
+                )));
             }
+            // The tokens of one very long word depend on where it is cut.
+            (OverLength::Truncate, TruncationMode::KeepEnd) if self.rules != RowRules::Current => {
+                0..bytes
+            }
+            (OverLength::Truncate, mode) => kept_bytes(&guarded.text, answer, most, *mode),
+            (OverLength::Drop, _) => {
+                kept_bytes(&guarded.text, answer, most, TruncationMode::KeepStart)
+            }
+        };
+        guarded.text.truncate(kept.end);
+        guarded.text.drain(..kept.start);
+        let mut encoded = self.tokenizer.encode_with(&guarded, self.words.as_deref())?;
+        for range in &mut encoded.ranges {
+            *range = range.start + kept.start..range.end + kept.start;
         }
-        self.tokenizer.encode_guarded(&guarded)
+        Ok(Part { encoded, is_cut: kept.len() < bytes, kept })
     }
 
-    /// Tokenises a text and its continuation, and appends EOS.
-    fn text(&self, prompt: &str, completion: &str) -> Result<Row> {
+    /// Tokenises a prompt and its completion as one text.
+    fn completion(&self, prompt: String, completion: &str) -> Result<EncodedSample> {
+        let only_completion = self.settings.completion_only_loss;
+        if self.rules == RowRules::Current {
+            let answer = only_completion.then_some(prompt.len());
+            return self.text(
+                Guarded { text: prompt + completion, pairs: Vec::new() },
+                answer,
+                true,
+            );
+        }
+        // The releases spelled special tokens out. Placeholders are longer than the characters they
+        // replace, so the prompt is counted in characters.
         let guarded = Guard::text(self.tokenizer.specials(), &format!("{prompt}{completion}"));
-        // Placeholders are longer than the characters they replace, so the boundary is counted in
-        // characters.
-        let boundary = guarded.text.char_indices().nth(prompt.chars().count());
-        let boundary = boundary.map_or(guarded.text.len(), |(at, _)| at);
-        let encoded = self.encode(guarded)?;
-        let mut ids = self.tokenizer.prefix_ids().to_vec();
-        let mut mask = vec![!self.settings.completion_only_loss; ids.len()];
-        let learned =
-            |range: &Range<usize>| !self.settings.completion_only_loss || range.end > boundary;
-        mask.extend(encoded.ranges.iter().map(learned));
-        ids.extend(encoded.ids);
-        ids.push(self.eos_id.clone().map_err(BasicError::Input)?);
-        mask.push(true);
-        Ok(labelled(ids, &mask))
+        let answer = guarded.text.char_indices().nth(prompt.chars().count());
+        let answer = answer.map_or(guarded.text.len(), |(at, _)| at);
+        self.text(guarded, only_completion.then_some(answer), false)
     }
 
-    /// Tokenises a text that can contain special tokens. BOS and EOS are added unless the text has
-    /// them.
-    fn plain(&self, text: String) -> Result<Row> {
-        let encoded = self.encode(Guarded { text, pairs: Vec::new() })?;
+    /// Tokenises a text without a template, between BOS and EOS. It is trained on from the byte
+    /// `answer`, or else whole. A text that `may_be_rendered` gets no second BOS or EOS.
+    fn text(
+        &self,
+        guarded: Guarded,
+        answer: Option<usize>,
+        may_be_rendered: bool,
+    ) -> Result<EncodedSample> {
+        let Part { encoded, is_cut, .. } = self.encode(guarded, answer.unwrap_or_default())?;
         let prefix = self.tokenizer.prefix_ids();
-        let mut ids = if encoded.ids.starts_with(prefix) { Vec::new() } else { prefix.to_vec() };
+        let has_bos = may_be_rendered && encoded.ids.starts_with(prefix);
+        let mut ids = if has_bos { Vec::new() } else { prefix.to_vec() };
+        let mut mask = vec![answer.is_none(); ids.len()];
+        mask.extend(encoded.ranges.iter().map(|range| answer.is_none_or(|at| range.end > at)));
         ids.extend(encoded.ids);
         let eos = self.eos_id.clone().map_err(BasicError::Input)?;
-        if ids.last() != Some(&eos) {
+        if !(may_be_rendered && ids.last() == Some(&eos) && mask.last() == Some(&true)) {
             ids.push(eos);
+            mask.push(true);
         }
-        let all = vec![true; ids.len()];
-        Ok(labelled(ids, &all))
+        Ok(EncodedSample { is_cut, ..labelled(ids, &mask).into() })
     }
 
     /// Returns the mask of the tokens in the assistant's spans. Each span is extended by the
     /// special token that ends it, unless it already contains one.
-    ///
-    /// `whole` is the length of the text. `encoded` can cover only its beginning.
-    fn mask(&self, spans: &[Range<usize>], encoded: &Encoded, whole: usize) -> Result<Vec<bool>> {
+    fn mask(&self, spans: &[Range<usize>], part: &Part) -> Result<Vec<bool>> {
+        let Part { encoded, kept, is_cut } = part;
         let mut mask = vec![false; encoded.ids.len()];
-        let read = encoded.ranges.last().map_or(0, |last| last.end);
         for (i, span) in spans.iter().enumerate() {
             let tokens = tokens_of(encoded, span);
             mask[tokens.clone()].fill(true);
-            if tokens.end == mask.len() && span.end > read && read < whole {
-                // The rest of the span was cut off before tokenisation.
-                break;
+            if *is_cut && (span.start < kept.start || span.end > kept.end) {
+                // The span reaches text that was not tokenised, far from the tokens that stay.
+                continue;
             }
             let ends =
                 |at: usize| encoded.ids.get(at).is_some_and(|id| self.tokenizer.is_special(*id));

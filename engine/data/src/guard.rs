@@ -15,30 +15,35 @@ use serde_json::{Map, Value};
 /// Placeholders: Supplementary Private Use Area-A, which has no characters of any language.
 const PLACEHOLDERS: Range<u32> = 0xF_0000..0xF_FFFE;
 
-/// The special tokens of a tokenizer, by their first character.
+/// The special tokens of a tokenizer.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Specials(BTreeMap<char, Vec<String>>);
+pub(crate) struct Specials {
+    /// Tokens by their first character.
+    tokens: BTreeMap<char, Vec<String>>,
+    /// First bytes of all tokens, each once, which rule out most text quickly.
+    first_bytes: Vec<u8>,
+}
 
 impl Specials {
     pub(crate) fn of(contents: impl IntoIterator<Item = String>) -> Self {
         let mut specials = Self::default();
         for content in contents {
             if let Some(first) = content.chars().next() {
-                specials.0.entry(first).or_default().push(content);
+                specials.first_bytes.push(content.as_bytes()[0]);
+                specials.tokens.entry(first).or_default().push(content);
             }
         }
+        specials.first_bytes.sort_unstable();
+        specials.first_bytes.dedup();
         specials
     }
 
-    /// Returns whether `rest` begins with a special token, or is the beginning of one that
-    /// following text could complete.
-    fn begins(&self, rest: &str) -> bool {
-        let tokens = rest.chars().next().and_then(|first| self.0.get(&first));
-        tokens.is_some_and(|tokens| {
-            let open_end = rest.trim_end();
-            tokens.iter().any(|token| {
-                rest.starts_with(token) || (!open_end.is_empty() && token.starts_with(open_end))
-            })
+    /// Returns the special token that `rest` begins with, or that following text could complete.
+    /// `open_end` is `rest` without the white space at its end.
+    fn at_start(&self, rest: &str, open_end: &str) -> Option<&str> {
+        let mut tokens = self.tokens.get(&rest.chars().next()?)?.iter().map(String::as_str);
+        tokens.find(|token| {
+            rest.starts_with(token) || (!open_end.is_empty() && token.starts_with(open_end))
         })
     }
 }
@@ -66,6 +71,8 @@ pub(crate) struct Guard<'a> {
     specials: &'a Specials,
     taken: BTreeSet<char>,
     pub(crate) pairs: Vec<(char, char)>,
+    /// The first special token that a text contained.
+    pub(crate) spelled: Option<&'a str>,
 }
 
 impl<'a> Guard<'a> {
@@ -78,13 +85,13 @@ impl<'a> Guard<'a> {
         for text in texts {
             collect_placeholders(text, &mut taken);
         }
-        Self { specials, taken, pairs: Vec::new() }
+        Self { specials, taken, pairs: Vec::new(), spelled: None }
     }
 
     /// Protects a single text.
     pub(crate) fn text(specials: &'a Specials, text: &str) -> Guarded {
-        let taken = text.chars().filter(|c| PLACEHOLDERS.contains(&u32::from(*c))).collect();
-        let mut guard = Self { specials, taken, pairs: Vec::new() };
+        let taken = placeholders(text).collect();
+        let mut guard = Self { specials, taken, pairs: Vec::new(), spelled: None };
         let text = guard.escape(text);
         Guarded { text, pairs: guard.pairs }
     }
@@ -100,9 +107,16 @@ impl<'a> Guard<'a> {
 
     /// Replaces the first character of every special token in the text.
     pub(crate) fn escape(&mut self, text: &str) -> String {
+        let specials = self.specials;
+        if !specials.first_bytes.iter().any(|byte| text.as_bytes().contains(byte)) {
+            return text.to_owned();
+        }
+        let trimmed = text.trim_end();
         let mut out = String::with_capacity(text.len());
         for (at, c) in text.char_indices() {
-            if self.specials.begins(&text[at..]) {
+            let rest = &text[at..];
+            if let Some(token) = specials.at_start(rest, trimmed.get(at..).unwrap_or_default()) {
+                self.spelled = self.spelled.or(rest.starts_with(token).then_some(token));
                 let known = self.pairs.iter().find(|(_, real)| *real == c).map(|pair| pair.0);
                 out.push(known.unwrap_or_else(|| {
                     let stand_in = self.unused();
@@ -134,9 +148,14 @@ impl<'a> Guard<'a> {
     }
 }
 
+/// Iterates over the characters of a text that could be placeholders.
+fn placeholders(text: &str) -> impl Iterator<Item = char> {
+    let text = if text.is_ascii() { "" } else { text };
+    text.chars().filter(|c| PLACEHOLDERS.contains(&u32::from(*c)))
+}
+
 fn collect_placeholders(value: &Value, taken: &mut BTreeSet<char>) {
-    let mut collect =
-        |text: &str| taken.extend(text.chars().filter(|c| PLACEHOLDERS.contains(&u32::from(*c))));
+    let mut collect = |text: &str| taken.extend(placeholders(text));
     match value {
         Value::String(text) => collect(text),
         Value::Array(items) => items.iter().for_each(|item| collect_placeholders(item, taken)),

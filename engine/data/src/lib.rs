@@ -6,6 +6,7 @@
 //! ```
 
 mod batch;
+mod boundaries;
 mod builtin_templates;
 mod cache;
 mod collect;
@@ -26,15 +27,19 @@ mod overlap;
 mod pack;
 mod prefetch;
 mod preview;
+mod remarks;
 mod rows;
 mod sequences;
 mod sources;
 mod store;
 mod sub_batch;
 mod template;
+mod tokenised;
 mod tokenizer;
+mod truncation;
 
 pub use batch::{IGNORED, MicroBatch, Row};
+pub use boundaries::Boundaries;
 pub use collect::DataStats;
 pub use compat::RowRules;
 pub use conversation::{Conversation, Message, Role};

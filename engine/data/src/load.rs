@@ -96,7 +96,8 @@ fn tokenise(
     let encoder = encoder.as_ref();
     let has_template = encoder.is_some_and(|e| e.template.is_some());
     let writer = RowWriter::new(kept_as.and_then(Path::parent))?;
-    let mut collector = RowCollector::new(settings, encoder, writer, problems.as_deref_mut());
+    let mut collector =
+        RowCollector::new(settings, encoder, rules, writer, problems.as_deref_mut());
     let (mut read, mut empty, mut ended) = (0, EmptyAnswers::default(), Ok(Next::Row));
     let mut waiting = Vec::with_capacity(ROWS_AT_ONCE);
     let mut bytes_waiting = 0;
@@ -139,7 +140,7 @@ fn tokenise(
             let failed = matches!(entry, Some((_, Err(_))));
             waiting.extend(entry);
             if failed || waiting.len() == ROWS_AT_ONCE || bytes_waiting > BYTES_AT_ONCE {
-                collector.encode(&mut waiting)?;
+                collector.begin(&mut waiting)?;
                 bytes_waiting = 0;
             }
             Ok(if settings.rows_max == Some(read) { Next::Stop } else { Next::Row })
@@ -151,7 +152,7 @@ fn tokenise(
             break;
         }
     }
-    let RowCollector { writer, stats, lost, unread, verdicts, .. } = collector;
+    let RowCollector { writer, stats, lost, unread, remarks, verdicts, .. } = collector;
     match (ended, problems) {
         (Ok(_), _) => {}
         (Err(BasicError::Input(why)), Some(problems)) if !problems.is_empty() => problems.push(why),
@@ -166,7 +167,11 @@ fn tokenise(
         };
         return Err(at(&names.join(", "), format!("no row is left to train on ({read} read{why}")));
     }
-    let notes = [unread.note(), lost.note(), empty.note()].into_iter().flatten().collect();
+    let notes = [unread.note(), lost.note(), empty.note()]
+        .into_iter()
+        .flatten()
+        .chain(remarks.notes())
+        .collect();
     let note = Note { stats, notes, sets: rows_of_sets, verdicts };
     Ok(Loaded { store: writer.finish(kept_as, &note)?, note })
 }

@@ -33,6 +33,26 @@ fn encoded(row: &Row) -> impl Iterator<Item = u8> {
     row.input_ids.iter().zip(&row.labels).map(token).flat_map(u32::to_le_bytes)
 }
 
+/// Set of the token ids that are trained on, with one bit for each id.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Taught(Vec<u64>);
+
+impl Taught {
+    fn add(&mut self, row: &Row) {
+        // Nothing predicts the first token.
+        for id in row.labels.iter().skip(1).filter_map(|label| usize::try_from(*label).ok()) {
+            if self.0.len() <= id / 64 {
+                self.0.resize(id / 64 + 1, 0);
+            }
+            self.0[id / 64] |= 1 << (id % 64);
+        }
+    }
+
+    fn contains(&self, id: u32) -> bool {
+        self.0.get(id as usize / 64).is_some_and(|bits| bits & (1 << (id % 64)) != 0)
+    }
+}
+
 /// Rows with access by index.
 #[derive(Debug)]
 pub(super) struct RowStore {
@@ -40,6 +60,7 @@ pub(super) struct RowStore {
     /// End offset of each row, in tokens.
     ends: Vec<u64>,
     hash: BlobHash,
+    taught: Taught,
 }
 
 #[derive(Debug)]
@@ -53,14 +74,16 @@ impl RowStore {
     pub(super) fn of(rows: &[Row]) -> Self {
         let mut bytes = Vec::new();
         let mut ends = Vec::with_capacity(rows.len());
+        let mut taught = Taught::default();
         for row in rows {
+            taught.add(row);
             bytes.extend(encoded(row));
             ends.push(bytes.len() as u64 / TOKEN_BYTES);
         }
         let mut hasher = blake3::Hasher::new();
         hasher.update(&bytes);
         let hash = checksum(hasher, &ends);
-        Self { tokens: Tokens::Memory(bytes), ends, hash }
+        Self { tokens: Tokens::Memory(bytes), ends, hash, taught }
     }
 
     /// Opens a file written by [`RowWriter::finish`] and returns its rows and its note. Returns
@@ -95,7 +118,7 @@ impl RowStore {
         let hash = checksum(hasher, &ends);
         let valid = hash == tail.hash && ends.last().map_or(0, |end| end * TOKEN_BYTES) == ends_at;
         let tokens = Tokens::File { file, path: path.to_owned() };
-        valid.then_some((Self { tokens, ends, hash }, tail.note))
+        valid.then_some((Self { tokens, ends, hash, taught: tail.taught }, tail.note))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -105,6 +128,11 @@ impl RowStore {
     /// Returns a hash that identifies the rows and their order.
     pub(super) fn hash(&self) -> BlobHash {
         self.hash
+    }
+
+    /// Returns whether some row is trained on the token `id`.
+    pub(super) fn teaches(&self, id: u32) -> bool {
+        self.taught.contains(id)
     }
 
     /// Returns the start and end offset of row `row`, in tokens.
@@ -154,6 +182,7 @@ fn checksum(mut hasher: blake3::Hasher, ends: &[u64]) -> BlobHash {
 struct Tail<T> {
     rows: u64,
     hash: BlobHash,
+    taught: Taught,
     note: T,
 }
 
@@ -163,6 +192,7 @@ pub(super) struct RowWriter {
     file: BufWriter<tempfile::NamedTempFile>,
     ends: Vec<u64>,
     hasher: blake3::Hasher,
+    taught: Taught,
 }
 
 impl RowWriter {
@@ -177,12 +207,18 @@ impl RowWriter {
         let place = || folder.map_or_else(std::env::temp_dir, Path::to_owned);
         let file = made.map_err(|e| BasicError::io(&place(), e))?;
         let file = BufWriter::with_capacity(1 << 20, file);
-        Ok(Self { file, ends: Vec::new(), hasher: blake3::Hasher::new() })
+        Ok(Self {
+            file,
+            ends: Vec::new(),
+            hasher: blake3::Hasher::new(),
+            taught: Taught::default(),
+        })
     }
 
     pub(super) fn push(&mut self, row: &Row) -> Result<()> {
         let bytes: Vec<u8> = encoded(row).collect();
         self.hasher.update(&bytes);
+        self.taught.add(row);
         self.file.write_all(&bytes).map_err(|e| self.to_error(e))?;
         let end = self.ends.last().copied().unwrap_or_default() + row.input_ids.len() as u64;
         self.ends.push(end);
@@ -193,7 +229,7 @@ impl RowWriter {
     /// returns `note`. An existing file of this name has the same source and is replaced.
     pub(super) fn finish(mut self, name: Option<&Path>, note: &impl Serialize) -> Result<RowStore> {
         let hash = checksum(self.hasher.clone(), &self.ends);
-        let tail = Tail { rows: self.ends.len() as u64, hash, note };
+        let tail = Tail { rows: self.ends.len() as u64, hash, taught: self.taught.clone(), note };
         let place = self.file.get_ref().path().to_owned();
         let mut write = || -> io::Result<()> {
             let tail = serde_json::to_vec(&tail)?;
@@ -215,7 +251,12 @@ impl RowWriter {
                 (kept, name.to_owned())
             }
         };
-        Ok(RowStore { tokens: Tokens::File { file, path }, ends: self.ends, hash })
+        Ok(RowStore {
+            tokens: Tokens::File { file, path },
+            ends: self.ends,
+            hash,
+            taught: self.taught,
+        })
     }
 
     fn to_error(&self, error: io::Error) -> BasicError {
@@ -255,6 +296,7 @@ mod tests {
         for store in [&memory, &file, &opened] {
             assert_eq!(all(store), rows());
             assert_eq!(store.hash(), memory.hash());
+            assert_eq!((0..99).filter(|id| store.teaches(*id)).collect::<Vec<_>>(), [2, 3]);
         }
         let piece = opened.read(0, 1, 2).unwrap();
         assert_eq!((piece.input_ids, piece.labels), (vec![2, 3], vec![2, 3]));

@@ -30,6 +30,8 @@ pub(super) struct EscapedConversation {
     /// Names and text arguments of the functions that each message calls.
     pub(super) calls: Vec<Vec<String>>,
     pub(super) pairs: Vec<(char, char)>,
+    /// The first special token whose text a message has.
+    pub(super) spelled: Option<String>,
     open: char,
     close: char,
     /// Replaces the `<` of the last answer's `</think>` to hide it from templates that cut there.
@@ -56,6 +58,7 @@ impl EscapedConversation {
             reasoning: Vec::with_capacity(objects.len()),
             calls: Vec::with_capacity(objects.len()),
             pairs: Vec::new(),
+            spelled: None,
             open,
             close,
             hidden,
@@ -85,6 +88,7 @@ impl EscapedConversation {
             }
             escaped.messages.push(Value::from(Serde(object)));
         }
+        escaped.spelled = guard.spelled.map(str::to_owned);
         if let Some(tools) = &conversation.tools {
             escaped.tools = Value::from(Serde(guard.escape_value(tools)));
         }
@@ -116,7 +120,10 @@ impl EscapedConversation {
     }
 
     /// Removes the marks from a rendered text and returns the spans between them.
-    pub(super) fn take_marks(&self, marked: &str) -> (String, Vec<Range<usize>>) {
+    pub(super) fn take_marks(&self, marked: String) -> (String, Vec<Range<usize>>) {
+        if ![self.open, self.close, self.hidden].into_iter().any(|mark| marked.contains(mark)) {
+            return (marked, Vec::new());
+        }
         let mut text = String::with_capacity(marked.len());
         let mut spans: Vec<Range<usize>> = Vec::new();
         let mut begun = None;

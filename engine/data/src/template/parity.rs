@@ -3,11 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::ChatTemplate;
+use super::escaped::EscapedConversation;
+use super::renderer::Renderer;
 use crate::conversation::{Conversation, Message};
 use crate::encode::tokens_of;
 use crate::tokenizer::{Encoded, Tokenizer};
@@ -41,6 +43,10 @@ fn chat() -> Chat {
     serde_json::from_str(&std::fs::read_to_string(fixtures().join("chat.json")).unwrap()).unwrap()
 }
 
+fn compile(source: &str, names: &[(String, String)]) -> Renderer {
+    Renderer::compile(source, "test".into(), names, Arc::default()).unwrap()
+}
+
 struct Bench {
     chat: Chat,
     tokenizers: BTreeMap<String, Tokenizer>,
@@ -56,12 +62,12 @@ impl Bench {
         &self.tokenizers[&self.chat.tokenizer[template]]
     }
 
-    fn template(&self, name: &str) -> ChatTemplate {
+    fn template(&self, name: &str) -> Renderer {
         // The reference was created on this date. Here `strftime_now` returns another one.
         let today = "{%- set date_string = \"24 Nov 2026\" %}";
         let source = today.to_owned() + &self.chat.templates[name];
         let names = self.tokenizer(name).template_names();
-        ChatTemplate::compile(&source, Path::new(name), names).unwrap()
+        compile(&source, names)
     }
 
     fn conversation(&self, name: &str) -> Conversation {
@@ -72,6 +78,10 @@ impl Bench {
         let messages = values.iter().map(|value| Message::read(value).unwrap()).collect();
         Conversation { tools, ..Conversation::new(messages).unwrap() }
     }
+}
+
+fn spans_of(rendered: &super::Rendered) -> &[std::ops::Range<usize>] {
+    rendered.spans.as_deref().unwrap()
 }
 
 fn mask(encoded: &Encoded, spans: &[std::ops::Range<usize>]) -> Vec<u8> {
@@ -92,7 +102,7 @@ fn text_ids_and_masks_are_those_of_transformers() {
         let template = bench.template(&case.template);
         let conversation = bench.conversation(&case.conversation);
         let escaped =
-            super::EscapedConversation::new(&conversation, tokenizer.specials(), template.traits);
+            EscapedConversation::new(&conversation, tokenizer.specials(), template.traits);
         let rendered = template.render(&escaped, escaped.len(), case.add_generation_prompt);
         if let Some(error) = &case.error {
             let ours = rendered.unwrap_err().to_string();
@@ -133,12 +143,13 @@ fn turns_are_located_where_the_generation_tag_would_put_them() {
         for name in bench.chat.conversations.keys() {
             let conversation = bench.conversation(name);
             let tokenizer = bench.tokenizer(plain);
-            let spans =
-                |template: &str| bench.template(template).spans(&conversation, tokenizer, 0);
+            let spans = |template: &str| {
+                bench.template(template).spans(&conversation, tokenizer.specials(), 0)
+            };
             let (ours, theirs) = (spans(plain).unwrap(), spans(marked).unwrap());
             assert_eq!(ours.guarded, theirs.guarded);
-            assert_eq!(ours.spans.len(), theirs.spans.len(), "{plain} × {name}");
-            for (ours, theirs) in ours.spans.iter().zip(&theirs.spans) {
+            assert_eq!(spans_of(&ours).len(), spans_of(&theirs).len(), "{plain} × {name}");
+            for (ours, theirs) in spans_of(&ours).iter().zip(spans_of(&theirs)) {
                 assert_eq!(ours.start, theirs.start, "{plain} × {name}");
                 assert!(ours.end >= theirs.end, "{plain} × {name}");
                 located += 1;
@@ -154,16 +165,16 @@ fn a_template_that_rewrites_history_is_found_out() {
     let bench = Bench::new();
     let spans = |name: &str| {
         let (conversation, tokenizer) = (bench.conversation(name), bench.tokenizer("qwen3"));
-        bench.template("qwen3").spans(&conversation, tokenizer, 0)
+        bench.template("qwen3").spans(&conversation, tokenizer.specials(), 0)
     };
     let one = spans("single").unwrap();
     assert_eq!(
-        &one.guarded.text[one.spans[0].clone()],
+        &one.guarded.text[spans_of(&one)[0].clone()],
         "<think>\n\n</think>\n\nParis.<|im_end|>\n"
     );
     let several = spans("multi").unwrap();
     let learned: Vec<_> =
-        several.spans.iter().map(|span| &several.guarded.text[span.clone()]).collect();
+        spans_of(&several).iter().map(|span| &several.guarded.text[span.clone()]).collect();
     assert_eq!(learned.len(), 1);
     assert!(learned[0].starts_with("<think>\n\n</think>\n\nYou're welcome."), "{learned:?}");
     assert_eq!(several.lost, [2, 4]);
@@ -183,8 +194,7 @@ fn built_in_templates_render_as_their_families_do() {
     ] {
         let tokenizer = bench.tokenizer(theirs);
         let source = crate::builtin_templates::named(ours).unwrap();
-        let template =
-            ChatTemplate::compile(source, Path::new(ours), tokenizer.template_names()).unwrap();
+        let template = compile(source, tokenizer.template_names());
         let cases = bench.chat.cases.iter().filter(|case| case.template == theirs);
         for case in cases {
             // The templates of Gemma and Phi-3 do not support tools. The reference drops the call
@@ -193,11 +203,8 @@ fn built_in_templates_render_as_their_families_do() {
                 continue;
             }
             let conversation = bench.conversation(&case.conversation);
-            let escaped = super::EscapedConversation::new(
-                &conversation,
-                tokenizer.specials(),
-                template.traits,
-            );
+            let escaped =
+                EscapedConversation::new(&conversation, tokenizer.specials(), template.traits);
             let (text, _) =
                 template.render(&escaped, escaped.len(), case.add_generation_prompt).unwrap();
             let guarded = super::Guarded { text, pairs: escaped.pairs };
@@ -206,10 +213,11 @@ fn built_in_templates_render_as_their_families_do() {
         }
         for name in ["single", "system", "multi", "unicode", "whitespace", "code"] {
             let conversation = bench.conversation(name);
-            let ours = template.spans(&conversation, tokenizer, 0).unwrap();
-            let theirs = bench.template(marked).spans(&conversation, tokenizer, 0).unwrap();
-            assert_eq!(ours.spans.len(), theirs.spans.len());
-            for (ours, theirs) in ours.spans.iter().zip(&theirs.spans) {
+            let ours = template.spans(&conversation, tokenizer.specials(), 0).unwrap();
+            let theirs =
+                bench.template(marked).spans(&conversation, tokenizer.specials(), 0).unwrap();
+            assert_eq!(spans_of(&ours).len(), spans_of(&theirs).len());
+            for (ours, theirs) in spans_of(&ours).iter().zip(spans_of(&theirs)) {
                 assert!(ours.start == theirs.start && ours.end >= theirs.end, "{name}");
             }
         }
@@ -252,11 +260,11 @@ fn built_in_templates_without_a_reference_render_as_documented() {
         ),
     ] {
         let source = crate::builtin_templates::named(name).unwrap();
-        let template = ChatTemplate::compile(source, Path::new(name), &names).unwrap();
-        let rendered = template.spans(&conversation, tokenizer, 0).unwrap();
+        let template = compile(source, &names);
+        let rendered = template.spans(&conversation, tokenizer.specials(), 0).unwrap();
         assert_eq!(rendered.guarded.unescaped(), expected);
         let spans: Vec<_> =
-            rendered.spans.iter().map(|s| &rendered.guarded.text[s.clone()]).collect();
+            spans_of(&rendered).iter().map(|s| &rendered.guarded.text[s.clone()]).collect();
         assert_eq!(spans, learned, "{name}");
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use minijinja::value::Value;
 use minijinja::{AutoEscape, Environment, Error, ErrorKind};
 
-use super::sandbox::Sandbox;
+use super::sandbox::Watch;
 use super::{generation, limits, python};
 use crate::{BasicError, Result};
 
@@ -21,50 +21,40 @@ const OUTPUT_BYTES_MAX: usize = 8 << 20;
 const FUEL: u64 = 5_000_000;
 const NAME: &str = "chat";
 
-/// Compiled template with the threads that run it.
+/// Compiled template. It is compiled and rendered only on the threads of a [`super::sandbox`].
 #[derive(Debug)]
 pub(super) struct Program {
-    env: Arc<Environment<'static>>,
+    env: Environment<'static>,
     /// File of the template, for error messages.
     pub(super) place: String,
     pub(super) marks_generation: bool,
-    sandbox: Sandbox,
+    watch: Arc<Watch>,
 }
 
 impl Program {
     /// Compiles `source`. `names` are the special tokens that it can print.
-    pub(super) fn compile(source: &str, place: String, names: &[(String, String)]) -> Result<Self> {
+    pub(super) fn compile(
+        source: &str,
+        place: String,
+        names: &[(String, String)],
+        watch: Arc<Watch>,
+    ) -> Result<Self> {
         let refuse = |why: String| BasicError::input(format!("{place} {why}"));
         let (source, marks_generation) = generation::rewrite(source).map_err(refuse)?;
-        let names = names.to_vec();
-        let sandbox = Sandbox::new().map_err(|why| {
-            BasicError::io(place.as_ref(), io::Error::new(io::ErrorKind::OutOfMemory, why))
-        })?;
-        let env = sandbox.run(move || environment(source, names));
-        let env = env.map_err(|why| refuse(why.to_owned()))?.map_err(|e| to_error(&place, &e))?;
-        Ok(Self { env: Arc::new(env), place, marks_generation, sandbox })
+        let env = watch.time(|| environment(source, names.to_vec()));
+        let env = env.map_err(|e| to_error(&place, &e))?;
+        Ok(Self { env, place, marks_generation, watch })
     }
 
-    /// Renders the template with each of the contexts.
-    ///
-    /// # Errors
-    /// A template that does not end. Errors of the template itself are returned for each context.
-    pub(super) fn render<const N: usize>(
-        &self,
-        contexts: [Value; N],
-    ) -> Result<[Result<String>; N]> {
-        let env = Arc::clone(&self.env);
-        let texts = self.sandbox.run(move || contexts.map(|context| render(&env, context)));
-        let texts = texts.map_err(|why| self.refuse(why))?;
-        Ok(texts.map(|text| {
-            text.map_err(|stop| match stop {
-                Stop::TooLong => self.refuse(format!(
-                    "writes more than {} MiB for one conversation; it repeats itself, use another template",
-                    OUTPUT_BYTES_MAX >> 20
-                )),
-                Stop::Fault(error) => to_error(&self.place, &error),
-            })
-        }))
+    /// Renders the template with a context.
+    pub(super) fn render(&self, context: Value) -> Result<String> {
+        self.watch.time(|| render(&self.env, context)).map_err(|stop| match stop {
+            Stop::TooLong => self.refuse(format!(
+                "writes more than {} MiB for one conversation; it repeats itself, use another template",
+                OUTPUT_BYTES_MAX >> 20
+            )),
+            Stop::Fault(error) => to_error(&self.place, &error),
+        })
     }
 
     pub(super) fn refuse(&self, why: impl std::fmt::Display) -> BasicError {
@@ -155,12 +145,14 @@ impl io::Write for Bounded {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::template::sandbox::Sandbox;
 
     /// A stack overflow would end the process of this test.
     #[test]
     fn the_deepest_templates_within_the_limits_fit_the_stack() {
         let chain = |part: &str| part.repeat(4000 / part.len());
         let nested = |open: &str, close: &str, count| open.repeat(count) + &close.repeat(count);
+        let sandbox = Sandbox::new().unwrap();
         for source in [
             format!("{{{{ {}1 }}}}", chain("-")),
             format!("{{{{ {}1 }}}}", chain("not ")),
@@ -177,8 +169,10 @@ mod tests {
             "{% for x in [[1]] recursive %}{{ loop([x]) }}{% endfor %}".into(),
             "{% include 'chat' %}".into(),
         ] {
-            let program = Program::compile(&source, "test".into(), &[]);
-            let _ = program.map(|program| program.render([Value::from(())]));
+            let watch = sandbox.watch();
+            let _ = sandbox.run(move || {
+                Program::compile(&source, "test".into(), &[], watch)?.render(Value::from(()))
+            });
         }
     }
 }

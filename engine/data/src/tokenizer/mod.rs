@@ -8,16 +8,21 @@
 mod folder;
 mod gguf;
 mod save;
+mod words;
 
 pub use folder::TOOL_TEMPLATE;
 pub use gguf::{LLAMA3 as GGUF_LLAMA3, QWEN2 as GGUF_QWEN2};
+pub(crate) use words::WordCache;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use fleetune_shared::recipe::{DataFormat, DataSettings};
 use fleetune_shared::{BlobHash, ModelSpec};
-use tokenizers::{AddedToken, Model as _, OffsetType, PreTokenizer as _};
+use tokenizers::{
+    AddedToken, Encoding, Model as _, OffsetType, PreTokenizedString, PreTokenizer as _,
+};
 
 use super::builtin_templates;
 use super::conversation::THINK;
@@ -45,9 +50,10 @@ pub(crate) struct Encoded {
 /// A model's tokenizer with its special tokens and chat template.
 #[derive(Clone, Debug)]
 pub struct Tokenizer {
-    inner: tokenizers::Tokenizer,
+    /// Shared between clones, which threads own.
+    inner: Arc<tokenizers::Tokenizer>,
     path: PathBuf,
-    specials: Specials,
+    specials: Arc<Specials>,
     bos: Option<SpecialToken>,
     eos: Option<SpecialToken>,
     /// Ids that end a generation, from the tokenizer and from `generation_config.json`.
@@ -92,14 +98,21 @@ impl Tokenizer {
         gguf::load(model_path)
     }
 
+    /// Loads a tokenizer like [`Self::load`], or returns `None` for a folder without one.
+    ///
+    /// # Errors
+    /// Those of [`Self::load`].
+    pub fn load_if_any(model_path: &Path) -> Result<Option<Self>> {
+        if is_missing(model_path) { Ok(None) } else { Self::load(model_path).map(Some) }
+    }
+
     /// Loads the tokenizer that a recipe's rows need, with the chat template of the recipe. Returns
     /// `None` if the rows are already tokenised or the model has no tokenizer.
     ///
     /// # Errors
     /// Those of [`Self::load`] and [`Self::use_chat_template`].
     pub fn for_rows(model_path: &Path, settings: &DataSettings) -> Result<Option<Self>> {
-        let missing = model_path.is_dir() && !model_path.join("tokenizer.json").exists();
-        if settings.format == DataFormat::Tokenized || missing {
+        if settings.format == DataFormat::Tokenized || is_missing(model_path) {
             return Ok(None);
         }
         Self::with_template(model_path, settings).map(Some)
@@ -147,9 +160,9 @@ impl Tokenizer {
             prefix_ids.extend(bos.as_ref().map(|token| token.id));
         }
         let mut tokenizer = Self {
-            inner,
+            inner: Arc::new(inner),
             path: path.to_owned(),
-            specials: Specials::default(),
+            specials: Arc::default(),
             bos,
             eos,
             stop_ids,
@@ -177,11 +190,12 @@ impl Tokenizer {
         };
         let added = self.inner.get_added_tokens_decoder().into_values().map(|token| token.content);
         let delimiters: Vec<String> = added.filter(|t| delimits(t) && written(t)).collect();
-        make_special(&mut self.inner, &delimiters).map_err(|e| to_error(&self.path, e))?;
+        let made = make_special(Arc::make_mut(&mut self.inner), &delimiters);
+        made.map_err(|e| to_error(&self.path, e))?;
         let added = self.inner.get_added_tokens_decoder().into_values();
         // Marks of reasoning are part of a message's text.
         let specials = added.filter(|t| t.special && !THINK.contains(&&*t.content));
-        self.specials = Specials::of(specials.map(|token| token.content));
+        self.specials = Arc::new(Specials::of(specials.map(|token| token.content)));
         Ok(())
     }
 
@@ -197,9 +211,10 @@ impl Tokenizer {
         let tokens = |texts: &[String], special: bool| -> Vec<AddedToken> {
             texts.iter().map(|text| AddedToken::from(text.clone(), special)).collect()
         };
-        let added = self.inner.add_tokens(tokens(plain, false));
+        let inner = Arc::make_mut(&mut self.inner);
+        let added = inner.add_tokens(tokens(plain, false));
         added.map_err(|e| to_error(&self.path, e))?;
-        let added = self.inner.add_special_tokens(tokens(special, true));
+        let added = inner.add_special_tokens(tokens(special, true));
         added.map_err(|e| to_error(&self.path, e))?;
         (self.vocab_size, self.token_bytes_max) = measure(&self.inner);
         self.find_specials()
@@ -273,7 +288,7 @@ impl Tokenizer {
         serde_json::from_str(&text).map_err(|e| to_error(&self.path, e))
     }
 
-    pub(crate) fn specials(&self) -> &Specials {
+    pub(crate) fn specials(&self) -> &Arc<Specials> {
         &self.specials
     }
 
@@ -300,14 +315,17 @@ impl Tokenizer {
     /// # Errors
     /// If neither has one, because a model trained without it would never stop.
     pub fn eos_id(&self, spec: &ModelSpec) -> Result<u32> {
-        let own = self.eos.as_ref().map(|token| token.id);
-        own.or_else(|| spec.eos_token_ids.first().copied()).ok_or_else(|| {
+        self.text_end(spec).ok_or_else(|| {
             BasicError::input(format!(
                 "{}: no end-of-sequence token, so a model trained on it would never stop; \
                  set `eos_token` in tokenizer_config.json or `eos_token_id` in config.json",
                 self.path.display()
             ))
         })
+    }
+
+    pub(crate) fn text_end(&self, spec: &ModelSpec) -> Option<u32> {
+        self.eos.as_ref().map(|token| token.id).or_else(|| spec.eos_token_ids.first().copied())
     }
 
     /// Returns all ids that end a generation.
@@ -367,7 +385,21 @@ impl Tokenizer {
     /// characters are restored, and the text between special tokens is split as usual. Except for
     /// the restoring, the steps are those of `encode` in the `tokenizers` crate.
     pub(crate) fn encode_guarded(&self, guarded: &Guarded) -> Result<Encoded> {
-        let encode = || -> tokenizers::Result<tokenizers::Encoding> {
+        self.encode_with(guarded, None)
+    }
+
+    /// Returns an empty cache for [`Self::encode_with`], if this tokenizer can use one.
+    pub(crate) fn word_cache(&self) -> Option<WordCache> {
+        WordCache::of(&self.inner)
+    }
+
+    /// Tokenises like [`Self::encode_guarded`], and takes known words from a cache of this tokenizer.
+    pub(crate) fn encode_with(
+        &self,
+        guarded: &Guarded,
+        words: Option<&WordCache>,
+    ) -> Result<Encoded> {
+        let encode = || -> tokenizers::Result<Encoding> {
             let inner = &self.inner;
             let mut split = inner
                 .get_added_vocabulary()
@@ -376,10 +408,8 @@ impl Tokenizer {
                 let real = real.to_string();
                 split.normalize(|text| text.replace(*stand_in, &real))?;
             }
-            if let Some(pre_tokenizer) = inner.get_pre_tokenizer() {
-                pre_tokenizer.pre_tokenize(&mut split)?;
-            }
-            inner.get_model().tokenize_in_pretokenized(&mut split, None)?;
+            let Some(words) = words else { return tokenise(inner, split) };
+            split.tokenize(|part| words.tokens(part.get(), |word| tokenise(inner, word.into())))?;
             split.into_encoding(None, 0, OffsetType::Byte)
         };
         let encoding = encode().map_err(|e| to_error(&self.path, e))?;
@@ -405,12 +435,42 @@ impl Tokenizer {
         self.inner.decode(ids, true).map_err(|e| to_error(&self.path, e))
     }
 
+    /// Returns a token as the vocabulary spells it.
+    #[must_use]
+    pub fn token(&self, id: u32) -> Option<String> {
+        self.inner.id_to_token(id)
+    }
+
+    /// Returns the ids of the added tokens, special or not, in ascending order.
+    #[must_use]
+    pub fn added_ids(&self) -> Vec<u32> {
+        let mut ids: Vec<u32> = self.inner.get_added_tokens_decoder().into_keys().collect();
+        ids.sort_unstable();
+        ids
+    }
+
     /// Returns whether `id` is a special token.
     #[must_use]
     pub fn is_special(&self, id: u32) -> bool {
         let added = self.inner.get_added_vocabulary();
         added.get_added_tokens_decoder().get(&id).is_some_and(|token| token.special)
     }
+}
+
+fn is_missing(model_path: &Path) -> bool {
+    model_path.is_dir() && matches!(model_path.join("tokenizer.json").try_exists(), Ok(false))
+}
+
+/// Splits the parts of a text between added tokens into words, and those into tokens.
+fn tokenise(
+    inner: &tokenizers::Tokenizer,
+    mut split: PreTokenizedString,
+) -> tokenizers::Result<Encoding> {
+    if let Some(pre_tokenizer) = inner.get_pre_tokenizer() {
+        pre_tokenizer.pre_tokenize(&mut split)?;
+    }
+    inner.get_model().tokenize_in_pretokenized(&mut split, None)?;
+    split.into_encoding(None, 0, OffsetType::Byte)
 }
 
 /// Returns the largest id plus one, and the length of the longest token in bytes.

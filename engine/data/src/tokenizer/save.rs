@@ -18,7 +18,7 @@ impl Tokenizer {
     /// [`BasicError::Io`].
     pub fn save(&self, folder: &Path) -> Result<()> {
         let path = folder.join("tokenizer.json");
-        let mut inner = self.inner.clone();
+        let mut inner = tokenizers::Tokenizer::clone(&self.inner);
         if let (None, Some(bos), [_]) = (inner.get_post_processor(), &self.bos, &*self.prefix_ids) {
             // A GGUF file stores BOS as a flag, a `tokenizer.json` as a template.
             let template = TemplateProcessing::builder()

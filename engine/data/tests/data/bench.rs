@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_data::{Dataset, Result, Row, Tokenizer, preview};
+use fleetune_data::{Dataset, Datasets, Result, Row, RowRules, Tokenizer, preview};
+use fleetune_shared::recipe::DataSettings;
 use fleetune_shared::{ModelSpec, Recipe};
 use tempfile::TempDir;
 
@@ -20,6 +21,11 @@ pub(crate) fn spec() -> ModelSpec {
     let config = r#"{"model_type":"llama","hidden_size":64,"intermediate_size":160,"num_hidden_layers":2,
         "num_attention_heads":4,"vocab_size":49152,"max_position_embeddings":8192,"rms_norm_eps":1e-5}"#;
     ModelSpec::from_hf_config(config).unwrap()
+}
+
+fn settings(keys: &str) -> DataSettings {
+    let recipe = format!("model_name_or_path: base\ndataset_name: rows.jsonl\n{keys}");
+    Recipe::read(&recipe).unwrap().data
 }
 
 /// Returns all rows, packed or not.
@@ -54,9 +60,13 @@ impl Bench {
     }
 
     pub(crate) fn load_files(&self, paths: &[PathBuf], keys: &str) -> Result<Dataset> {
-        let recipe = format!("model_name_or_path: base\ndataset_name: rows.jsonl\n{keys}");
-        let data = Recipe::read(&recipe).unwrap().data;
-        Dataset::load(paths, &data, Some(&self.tokenizer), &spec())
+        Dataset::load(paths, &settings(keys), Some(&self.tokenizer), &spec())
+    }
+
+    /// Loads `text` like [`Self::load`], by the rules of a release.
+    pub(crate) fn load_by(&self, rules: RowRules, text: &str, keys: &str) -> Dataset {
+        let (files, tokenizer) = (self.file("rows.jsonl", text).into(), Some(&self.tokenizer));
+        Datasets::load_by(rules, &files, &settings(keys), tokenizer, &spec(), 0).unwrap().train
     }
 
     /// Returns the preview of each row of the file at `path`, with supervised text in `[brackets]`.

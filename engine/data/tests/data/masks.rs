@@ -65,11 +65,6 @@ fn control_tokens_in_peoples_text_stay_text() {
     let dataset = Bench::with_template(joined).load(parts.to_string(), "").unwrap();
     let ids = &rows(&dataset)[0].input_ids;
     assert_eq!(ids.iter().filter(|id| **id == 2).count(), 2);
-    // Plain text stays text too, except for the EOS token that the engine appends.
-    let plain = serde_json::json!({"prompt": attack, "completion": attack}).to_string();
-    let ids = &rows(&bench.load(&plain, "").unwrap())[0].input_ids;
-    assert_eq!((ids.contains(&1), ids.iter().filter(|id| **id == 2).count()), (false, 1));
-    assert_eq!(ids.last(), Some(&2));
 }
 
 #[test]

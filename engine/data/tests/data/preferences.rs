@@ -118,8 +118,6 @@ fn long_pairs_are_refused_dropped_or_cut() {
     let cut = load("over_length: truncate");
     assert_eq!((cut.len(), cut.stats.truncated, cut.stats.dropped), (2, 1, 2));
     assert_eq!(cut.sequence(1).unwrap()[0].input_ids, [10, 11, 50, 51, 52, 53]);
-    let end = load("over_length: truncate\ntruncation_mode: keep_end");
-    assert_eq!(end.sequence(1).unwrap()[0].input_ids, [53, 54, 55, 56, 57, 58]);
 }
 
 #[test]

@@ -1,0 +1,275 @@
+//! Renders conversations with one template and locates the assistant's turns.
+//!
+//! `{% generation %}` blocks mark the assistant's spans. Without them, turn `i` is the text between
+//! `render(messages[..i], add_generation_prompt)` and `render(messages[..=i])`, provided that the whole text begins
+//! with both. Some templates change earlier turns once later ones follow (Qwen3's drops their reasoning); such turns
+//! are not learned, and are reported.
+
+use std::borrow::Cow;
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
+
+use super::escaped::{EscapedConversation, TemplateTraits};
+use super::program::Program;
+use super::sandbox::Watch;
+use super::{ANSWER, QUESTION, Rendered, dropped};
+use crate::Result;
+use crate::conversation::{Conversation, Message, Role, THINK};
+use crate::guard::{Guarded, Specials};
+
+const THOUGHT: &str = "thought";
+
+/// Reason not to learn a turn that was located.
+const WITHOUT_REASONING: &str = "the template removes its reasoning";
+
+/// A compiled template with its traits. Like its [`Program`], it belongs on the threads of a sandbox.
+#[derive(Debug)]
+pub(super) struct Renderer {
+    pub(super) program: Program,
+    source: String,
+    pub(super) traits: TemplateTraits,
+    eos_token: Option<String>,
+    /// Text that opens an assistant's turn; computed at the first conversation that begins with the assistant.
+    opening: OnceLock<String>,
+}
+
+/// Spans to learn, and messages (counted from 0) that cannot be learned, each with the reason.
+type Located = (Vec<Range<usize>>, Vec<(usize, &'static str)>);
+
+impl Renderer {
+    /// Compiles `source`. `place` names it in errors, and `names` are the special tokens that it can print.
+    pub(super) fn compile(
+        source: &str,
+        place: String,
+        names: &[(String, String)],
+        watch: Arc<Watch>,
+    ) -> Result<Self> {
+        let program = Program::compile(source, place, names, watch)?;
+        let eos_token = names.iter().find(|(name, _)| name == "eos_token");
+        Ok(Self {
+            traits: traits(&program),
+            program,
+            source: source.to_owned(),
+            eos_token: eos_token.map(|(_, text)| text.clone()),
+            opening: OnceLock::new(),
+        })
+    }
+
+    /// Renders the conversation and the opening of the assistant's turn.
+    pub(super) fn prompt(
+        &self,
+        conversation: &Conversation,
+        specials: &Specials,
+    ) -> Result<Guarded> {
+        let escaped = EscapedConversation::new(conversation, specials, self.traits);
+        let (text, _) = self.render(&escaped, escaped.len(), true)?;
+        Ok(Guarded { text, pairs: escaped.pairs })
+    }
+
+    /// Renders the whole conversation without locating the assistant's spans.
+    ///
+    /// # Errors
+    /// A conversation that the template refuses, or of which it drops a part.
+    pub(super) fn text(
+        &self,
+        conversation: &Conversation,
+        specials: &Specials,
+    ) -> Result<Rendered> {
+        let escaped = EscapedConversation::new(conversation, specials, self.traits);
+        let (text, _) = self.render(&escaped, escaped.len(), false)?;
+        let refuse = |why| self.program.refuse(why);
+        let turns: Vec<usize> = conversation.assistant_turns().collect();
+        dropped::check_answers(&escaped, &turns, &text).map_err(refuse)?;
+        dropped::check_rest(conversation, &escaped, &text).map_err(refuse)?;
+        let unread = dropped::unread(conversation, &escaped, &self.source, &text);
+        let guarded = Guarded { text, pairs: escaped.pairs };
+        Ok(Rendered { guarded, spans: None, lost: Vec::new(), unread, spelled: escaped.spelled })
+    }
+
+    /// Renders the whole conversation and locates its assistant turns from message `from` on, except those that the row
+    /// excludes from learning.
+    ///
+    /// # Errors
+    /// A conversation that the template refuses, or of which it drops a part, or none of whose turns can be located.
+    pub(super) fn spans(
+        &self,
+        conversation: &Conversation,
+        specials: &Specials,
+        from: usize,
+    ) -> Result<Rendered> {
+        let escaped = EscapedConversation::new(conversation, specials, self.traits);
+        let (text, marked) = self.render(&escaped, escaped.len(), false)?;
+        let refuse = |why| self.program.refuse(why);
+        dropped::check_rest(conversation, &escaped, &text).map_err(refuse)?;
+        let wanted: Vec<usize> = conversation
+            .assistant_turns()
+            .filter(|i| *i >= from && conversation.messages[*i].learned)
+            .collect();
+        let (spans, lost) = if self.program.marks_generation {
+            let turns: Vec<usize> = conversation.assistant_turns().collect();
+            self.marked(&escaped, &text, &turns, &wanted, marked)?
+        } else {
+            self.located(&escaped, &text, &wanted)?
+        };
+        if let (Some((i, why)), []) = (lost.first(), &*spans) {
+            return Err(refuse(format!(
+                "message {}, by the assistant, cannot be located: {why}; give a template with {{% generation %}} \
+                 blocks as `chat_template_path`, use conversations with one reply, or set \
+                 `assistant_only_loss: false`",
+                i + 1
+            )));
+        }
+        let lost: Vec<usize> = lost.into_iter().map(|(i, _)| i + 1).collect();
+        let found: Vec<usize> = wanted.into_iter().filter(|i| !lost.contains(&(i + 1))).collect();
+        let written: String = spans.iter().map(|span| &text[span.clone()]).collect();
+        dropped::check_answers(&escaped, &found, &written).map_err(refuse)?;
+        let unread = dropped::unread(conversation, &escaped, &self.source, &text);
+        let guarded = Guarded { text, pairs: escaped.pairs };
+        Ok(Rendered { guarded, spans: Some(spans), lost, unread, spelled: escaped.spelled })
+    }
+
+    /// Selects the spans of the messages `wanted` from those that `{% generation %}` marked around the assistant's
+    /// `turns`.
+    fn marked(
+        &self,
+        escaped: &EscapedConversation,
+        whole: &str,
+        turns: &[usize],
+        wanted: &[usize],
+        marked: Vec<Range<usize>>,
+    ) -> Result<Located> {
+        if marked.len() < turns.len() {
+            return Err(self.program.refuse(format!(
+                "writes {} {{% generation %}} blocks for {} assistant turns; put one around every assistant turn",
+                marked.len(),
+                turns.len()
+            )));
+        }
+        if marked.len() > turns.len() {
+            if wanted == turns {
+                return Ok((marked, Vec::new()));
+            }
+            return Err(self.program.refuse(format!(
+                "writes {} {{% generation %}} blocks for {} assistant turns, so they cannot be matched to turns when only \
+                 some turns are trained on; put one around every assistant turn",
+                marked.len(),
+                turns.len()
+            )));
+        }
+        let (mut spans, mut lost) = (Vec::new(), Vec::new());
+        for (i, span) in turns.iter().zip(marked).filter(|(i, _)| wanted.contains(i)) {
+            if whole[span.clone()].contains(&escaped.reasoning[*i]) {
+                spans.push(span);
+            } else {
+                lost.push((*i, WITHOUT_REASONING));
+            }
+        }
+        Ok((spans, lost))
+    }
+
+    /// Locates the messages `wanted` by comparing renderings of the conversation's beginnings with the whole.
+    fn located(
+        &self,
+        escaped: &EscapedConversation,
+        whole: &str,
+        wanted: &[usize],
+    ) -> Result<Located> {
+        let (mut spans, mut lost) = (Vec::new(), Vec::new());
+        for i in wanted {
+            match self.turn(escaped, whole, *i)? {
+                Ok(span) => spans.push(span),
+                Err(why) => lost.push((*i, why)),
+            }
+        }
+        Ok((spans, lost))
+    }
+
+    /// Returns the span of message `i` in the whole, or why it cannot be located.
+    fn turn(
+        &self,
+        escaped: &EscapedConversation,
+        whole: &str,
+        i: usize,
+    ) -> Result<Result<Range<usize>, &'static str>> {
+        let prompt = (i > 0).then(|| self.render(escaped, i, true)).transpose()?;
+        if prompt.as_ref().is_some_and(|(prompt, _)| !whole.starts_with(prompt)) {
+            return Ok(Err("the text before it is rendered differently in a prompt"));
+        }
+        let upto = if i + 1 == escaped.len() {
+            Cow::Borrowed(whole)
+        } else {
+            Cow::Owned(self.render(escaped, i + 1, false)?.0)
+        };
+        let start =
+            prompt.map_or_else(|| self.first_start(escaped, &upto), |(prompt, _)| prompt.len());
+        // Some templates end every text with EOS instead of every turn.
+        let upto = if i + 1 < escaped.len() && !whole.starts_with(&*upto) {
+            self.eos_token.as_deref().and_then(|eos| upto.strip_suffix(eos)).unwrap_or(&upto)
+        } else {
+            &upto
+        };
+        if !whole.starts_with(upto) {
+            return Ok(Err("it is rendered differently once later messages follow"));
+        }
+        if upto.len() <= start {
+            return Ok(Err("the template drops it"));
+        }
+        if !whole[start..upto.len()].contains(&escaped.reasoning[i]) {
+            return Ok(Err(WITHOUT_REASONING));
+        }
+        Ok(Ok(start..upto.len()))
+    }
+
+    /// Returns where the first message begins in `text`, which ends with that message. No prompt can be rendered before
+    /// it, because templates read `messages[0]`.
+    fn first_start(&self, escaped: &EscapedConversation, text: &str) -> usize {
+        let content_at = text.rfind(&escaped.contents[0]).unwrap_or(text.len());
+        let opening = self.opening.get_or_init(|| self.find_opening().unwrap_or_default());
+        let after = text[..content_at].rfind(opening).map(|at| at + opening.len());
+        after.filter(|_| !opening.is_empty()).unwrap_or(content_at)
+    }
+
+    /// Returns the text that `add_generation_prompt` adds to a prompt.
+    fn find_opening(&self) -> Option<String> {
+        let question = Conversation::question(QUESTION);
+        let escaped = EscapedConversation::new(&question, &Specials::default(), self.traits);
+        let [opened, plain] =
+            [true, false].map(|opened| self.program.render(escaped.context(1, opened)));
+        Some(opened.ok()?.strip_prefix(plain.ok()?.as_str())?.to_owned())
+    }
+
+    /// Renders the first `count` messages and returns the text and the spans marked in it.
+    pub(super) fn render(
+        &self,
+        escaped: &EscapedConversation,
+        count: usize,
+        add_generation_prompt: bool,
+    ) -> Result<(String, Vec<Range<usize>>)> {
+        let text = self.program.render(escaped.context(count, add_generation_prompt))?;
+        Ok(escaped.take_marks(text))
+    }
+}
+
+/// Finds out a template's traits by rendering a question, a thought and an answer. The defaults apply to a template that
+/// refuses these.
+fn traits(program: &Program) -> TemplateTraits {
+    let answer = format!("{}\n{THOUGHT}\n{}\n\n{ANSWER}", THINK[0], THINK[1]);
+    let mut conversation = Conversation::question(QUESTION);
+    conversation.messages.push(Message::new(Role::Assistant, answer));
+    let rendered = |traits| -> Option<String> {
+        let escaped = EscapedConversation::new(&conversation, &Specials::default(), traits);
+        program.render(escaped.context(2, false)).ok()
+    };
+    let says = |text: &Option<String>, part| text.as_ref().is_some_and(|text| text.contains(part));
+    let mut traits = TemplateTraits::default();
+    let mut text = rendered(traits);
+    if !says(&text, QUESTION) {
+        let parts = TemplateTraits { reads_parts: true, ..traits };
+        let of_parts = rendered(parts);
+        if says(&of_parts, QUESTION) {
+            (traits, text) = (parts, of_parts);
+        }
+    }
+    traits.cuts_reasoning = says(&text, ANSWER) && !says(&text, THOUGHT);
+    traits
+}
