@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_compute::tensor::Tensor;
-use fleetune_shared::peft::{Expression, TargetError};
+use fleetune_shared::peft::{Expression, TargetError, UnmatchedName};
 use fleetune_shared::recipe::{Freeze, LoraBias};
 use fleetune_shared::{AdapterConfig, ModelSpec};
 
@@ -15,11 +15,13 @@ use crate::layers::block::Block;
 use crate::layers::embedding::EmbeddingLora;
 use crate::layers::linear::{AdapterLayer, Linear};
 use crate::trainable::{Role, Trainable};
-use crate::weights::source::{HEAD, expected_tensors};
+use crate::weights::source::{EMBEDDING, HEAD, expected_tensors};
 use crate::{EngineError, Result};
 
 /// Modules whose weight has one row per token of the vocabulary.
 const TABLES: [&str; 2] = ["model.embed_tokens", "lm_head"];
+
+const UNFROZEN: &str = "unfrozen_parameters";
 
 /// Side effects of attaching an adapter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,9 +50,7 @@ pub fn selected_tensors(spec: &ModelSpec, freeze: &Freeze) -> Result<Vec<(String
     let blocks = spec.num_hidden_layers;
     let count = (freeze.layers.unsigned_abs() as usize).min(blocks);
     let learning = if freeze.layers < 0 { 0..count } else { blocks - count..blocks };
-    let refused = |error: TargetError| EngineError::input(format!("recipe: {error}"));
-    let patterns = freeze.patterns.iter().map(|p| Expression::new("unfrozen_parameters", p));
-    let patterns = patterns.collect::<Result<Vec<_>, _>>().map_err(refused)?;
+    let patterns = patterns(freeze)?;
     let mut selected = Vec::new();
     for (name, shape) in expected_tensors(spec) {
         let mut is_trainable =
@@ -63,6 +63,35 @@ pub fn selected_tensors(spec: &ModelSpec, freeze: &Freeze) -> Result<Vec<(String
         }
     }
     Ok(selected)
+}
+
+/// Returns the patterns of partial fine-tuning that match no tensor.
+///
+/// # Errors
+/// If a pattern is invalid.
+pub fn unmatched_patterns(spec: &ModelSpec, freeze: &Freeze) -> Result<Vec<UnmatchedName>> {
+    let tensors = expected_tensors(spec);
+    let mut unmatched = Vec::new();
+    for (written, pattern) in freeze.patterns.iter().zip(patterns(freeze)?) {
+        let mut matches = false;
+        for (name, _) in &tensors {
+            matches = matches || pattern.is_match(name).map_err(refused)?;
+        }
+        if !matches {
+            let (name, example) = (written.clone(), EMBEDDING.to_owned());
+            unmatched.push(UnmatchedName { key: UNFROZEN, name, among: "tensor", example });
+        }
+    }
+    Ok(unmatched)
+}
+
+fn patterns(freeze: &Freeze) -> Result<Vec<Expression>> {
+    let compile = |pattern: &String| Expression::new(UNFROZEN, pattern).map_err(refused);
+    freeze.patterns.iter().map(compile).collect()
+}
+
+fn refused(error: TargetError) -> EngineError {
+    EngineError::input(format!("recipe: {error}"))
 }
 
 impl Model {

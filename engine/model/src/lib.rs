@@ -34,9 +34,10 @@ pub mod reference;
 mod save;
 mod score;
 mod trainable;
+mod untrained;
 mod weights;
 
-pub use attach::{Attached, attach_reads, selected_tensors};
+pub use attach::{Attached, attach_reads, selected_tensors, unmatched_patterns};
 pub use decoder::Model;
 pub use fleetune_compute::quant::{QuantizedMatrix, Weight};
 pub use fleetune_compute::{EngineError, Result};

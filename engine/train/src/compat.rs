@@ -1,4 +1,4 @@
-//! Resuming from checkpoints of release 7ebb097. A run ends by the rules that it began with.
+//! Resuming from checkpoints of the releases. A run ends by the rules that it began with.
 
 use fleetune_data::{Datasets, RowRules};
 use fleetune_shared::{FailureKind, Recipe, TrainerEvent};

@@ -13,6 +13,7 @@ pub mod bench;
 mod best;
 pub mod checkpoint;
 mod compat;
+mod ends;
 mod evaluate;
 mod largest_batch;
 mod metrics;

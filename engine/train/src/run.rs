@@ -61,13 +61,14 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
         dataset,
         held_out,
         template,
-        turn_end,
+        ends,
         mut model,
         adapter,
         model_hash,
         data_hash,
     } = Setup::of(order, &ops, earlier.as_ref(), observer)?;
     model.move_to_device(ops.clone())?;
+    ends.check_learnable(&model, &recipe.method, observer)?;
     let estimate = fleetune_estimate::estimate_with_plan(
         model.spec(),
         &recipe,
@@ -227,8 +228,8 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
             result::save_tokenizer(folder, &order.model)?;
         }
         result::save_template(folder, template.as_deref())?;
-        if let (Some(end), None) = (turn_end, adapter) {
-            write_stop_tokens(folder, &[end])?;
+        if adapter.is_none() {
+            write_stop_tokens(folder, &ends.ids())?;
         }
         Ok(summary)
     })?;

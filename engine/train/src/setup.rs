@@ -11,7 +11,8 @@ use fleetune_compute::tensor::Tensor;
 use fleetune_data::{Dataset, Datasets, Tokenizer};
 use fleetune_model::adapter;
 use fleetune_model::adapter::Adapter;
-use fleetune_model::{Model, ModelFingerprint, attach_reads};
+use fleetune_model::{Model, ModelFingerprint, attach_reads, unmatched_patterns};
+use fleetune_shared::peft::UnmatchedName;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{
     CheckpointingLevel, Method, Objective, PeftType, Quantization, RecipeFile,
@@ -20,6 +21,7 @@ use fleetune_shared::{
     AdapterConfig, BlobHash, Device, MemoryPlan, ModelSpec, Recipe, TrainOrder, TrainerEvent,
 };
 
+use super::ends::Ends;
 use super::{Observer, compat, unsupported};
 use crate::checkpoint::State;
 use crate::{EngineError, Result};
@@ -38,8 +40,8 @@ pub(super) struct Setup {
     pub(super) adapter: Option<AdapterConfig>,
     /// The chat template to store beside the result.
     pub(super) template: Option<String>,
-    /// The token that ends a turn in the chat template, where the rows teach it.
-    pub(super) turn_end: Option<u32>,
+    /// Tokens that end the answers.
+    pub(super) ends: Ends,
     /// Tells this base from another.
     pub(super) model_hash: BlobHash,
     /// BLAKE3 hash of all rows.
@@ -79,12 +81,11 @@ impl Setup {
             held_out = held_out.map(|held_out| held_out.mismatched(rows, &recipe.data));
         }
         let rewards = matches!(recipe.objective, Objective::Reward(_));
-        let turn_end = tokenizer.as_ref().and_then(fleetune_model::turn_end);
-        let turn_end = turn_end.filter(|end| !rewards && has_label(&dataset, *end));
+        let ends = Ends::of(&dataset, tokenizer.as_ref(), &order.model, &spec, &recipe, observer)?;
         // In a fleet the recipe's template arrives as the model's own, which the adapter's later base may not have.
         let kept = recipe.data.chat_template.is_some()
             || recipe.data.chat_template_path.is_some()
-            || (turn_end.is_some() && recipe.method.makes_adapter());
+            || (ends.has_turns && recipe.method.makes_adapter());
         let template = tokenizer.as_ref().filter(|_| kept).and_then(Tokenizer::chat_template);
         let template = template.map(|(source, _)| source.to_owned());
         let stats = dataset.stats;
@@ -116,18 +117,6 @@ impl Setup {
         if let Some(message) = fleetune_model::head_warning(&order.model, &spec)? {
             observer.event(TrainerEvent::Log { message });
         }
-        if let (Some(end), Some(tokenizer), true) =
-            (turn_end, &tokenizer, recipe.method.makes_adapter())
-            && !fleetune_model::missing_stop_tokens(&order.model, &[end])?.is_empty()
-        {
-            observer.event(TrainerEvent::Log {
-                message: format!(
-                    "answers will end with `{}`, which the base's configuration does not name as an end: merge the \
-                     adapter, or give that token as a stop token to a server that loads the adapter beside the base",
-                    tokenizer.decode(&[end])?
-                ),
-            });
-        }
         let mut model = base(order, &recipe, weights, observer)?;
         model.memory_plan = memory_plan;
         model.neftune_noise_alpha = recipe.neftune_noise_alpha;
@@ -144,6 +133,7 @@ impl Setup {
             }
             Method::Freeze(freeze) => {
                 model.unfreeze_selected(freeze)?;
+                warn_of_names(unmatched_patterns(&spec, freeze)?, observer);
                 None
             }
             Method::Lora(_) | Method::Ia3(_) => {
@@ -156,6 +146,9 @@ impl Setup {
                     base_model_name_or_path: Some(recipe.model.clone()),
                     ..adapter.config().clone()
                 };
+                let unmatched = config.unmatched_names(&spec);
+                let unmatched = unmatched.map_err(|e| EngineError::input(format!("adapter: {e}")));
+                warn_of_names(unmatched?, observer);
                 if rewards {
                     config.task_type = Some("SEQ_CLS".into());
                     config.modules_to_save.get_or_insert_default().push(SCORE.into());
@@ -179,17 +172,18 @@ impl Setup {
             dataset,
             held_out,
             template,
-            turn_end,
+            ends,
             model,
             adapter,
         })
     }
 }
 
-/// Whether the first rows have a label `token`.
-fn has_label(dataset: &Dataset, token: u32) -> bool {
-    let rows = dataset.iter().take(16).flatten().flatten();
-    rows.flat_map(|row| row.labels).any(|label| label == i64::from(token))
+/// Warns of the names of modules and tensors that match nothing.
+fn warn_of_names(unmatched: Vec<UnmatchedName>, observer: &mut dyn Observer) {
+    for name in unmatched {
+        observer.event(TrainerEvent::Log { message: format!("warning: {name}") });
+    }
 }
 
 /// Plans activation checkpointing for the order's memory, or else for the free memory of the GPU.

@@ -166,7 +166,7 @@ fn known_modules(model: &ModelSpec) -> String {
 }
 
 /// Returns all modules that can be adapted, in order. The caller sets their shapes.
-fn modules_of(model: &ModelSpec) -> Vec<AdaptedModule> {
+pub(super) fn modules_of(model: &ModelSpec) -> Vec<AdaptedModule> {
     let (h, v) = (model.hidden_size, model.vocab_size);
     let of = |name: String, kind, out_features, in_features| AdaptedModule {
         name,

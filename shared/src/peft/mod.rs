@@ -10,10 +10,12 @@ mod layout;
 mod lint;
 mod recipe;
 mod targets;
+mod unmatched;
 
 pub use config::AdapterConfig;
 pub use layout::{AdaptedModule, AdapterLayout};
 pub use lint::{Lint, Reader};
 pub use targets::{AdapterShape, AdapterTargets, ModuleKind, Pattern};
+pub use unmatched::UnmatchedName;
 
 pub use crate::expression::{Expression, TargetError};

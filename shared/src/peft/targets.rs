@@ -214,11 +214,13 @@ fn patterns<T: Copy>(
     key: &'static str,
     patterns: &IndexMap<String, T>,
 ) -> Result<Patterns<T>, TargetError> {
-    let compile = |(pattern, value): (&String, &T)| {
-        let text = format!(r"^(?:.*\.)?(?:{pattern})$");
-        Ok((Expression::within(key, pattern, &text)?, *value))
-    };
+    let compile = |(pattern, value): (&String, &T)| Ok((last_parts(key, pattern)?, *value));
     patterns.iter().map(compile).collect()
+}
+
+/// Compiles a pattern of `key` that matches the last parts of a name.
+pub(super) fn last_parts(key: &'static str, pattern: &str) -> Result<Expression, TargetError> {
+    Expression::within(key, pattern, &format!(r"^(?:.*\.)?(?:{pattern})$"))
 }
 
 /// Returns the value of the first pattern that matches the end of `module`, like PEFT's

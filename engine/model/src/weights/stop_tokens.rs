@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_data::{ChatTemplate, Tokenizer};
+use fleetune_data::{Boundaries, ChatTemplate, Tokenizer};
 use fleetune_shared::ModelSpec;
 use serde_json::{Value, json};
 
@@ -24,7 +24,7 @@ pub fn turn_end(tokenizer: &Tokenizer) -> Option<u32> {
 /// Returns the stop tokens of the model at `path`. The end of a turn comes first.
 pub fn stop_tokens_of(path: &Path, spec: &ModelSpec) -> Vec<u32> {
     let Ok(tokenizer) = Tokenizer::load(path) else { return spec.eos_token_ids.clone() };
-    turn_end(&tokenizer).into_iter().chain(tokenizer.stop_ids(spec)).collect()
+    Boundaries::of(&tokenizer, spec).ends
 }
 
 /// Returns the tokens of `ends` that are missing in the configuration in `folder`.

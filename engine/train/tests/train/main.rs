@@ -3,11 +3,13 @@
 
 mod bf16;
 mod curves;
+mod ends;
 mod evaluation;
 mod full_size;
 mod gpus;
 mod interruption;
 mod memory_savers;
+mod names;
 mod preference;
 mod run;
 mod smollm2;

@@ -1,0 +1,109 @@
+//! Checks that the result of a run can stop: the rows teach a token that ends an answer, the model
+//! can learn it, and the result's configuration names it.
+//!
+//! [`Boundaries`] has the tokens that can end an answer. The labels of the rows decide which of
+//! them count, so the checks are the same for every format and objective.
+
+use std::path::Path;
+
+use fleetune_data::{Boundaries, Dataset, Tokenizer};
+use fleetune_model::{Model, missing_stop_tokens};
+use fleetune_shared::recipe::{Method, Objective};
+use fleetune_shared::{ModelSpec, Recipe, TrainerEvent};
+
+use crate::{Observer, Result};
+
+/// Tokens that end the answers of a run.
+#[derive(Debug, Default)]
+pub(super) struct Ends {
+    /// Ends that the rows teach, each with its name for messages. That of a turn comes first.
+    taught: Vec<(u32, String)>,
+    /// `true` if the rows teach the end of a turn in the chat template.
+    pub(super) has_turns: bool,
+    /// Added tokens of the tokenizer, among which models reserve unused ones.
+    reserved: Vec<u32>,
+}
+
+impl Ends {
+    /// Finds the ends that `dataset` teaches, and warns if there is none. `tokenizer` is that of
+    /// the rows. A reward model has no ends, because it writes no text.
+    pub(super) fn of(
+        dataset: &Dataset,
+        tokenizer: Option<&Tokenizer>,
+        base: &Path,
+        spec: &ModelSpec,
+        recipe: &Recipe,
+        observer: &mut dyn Observer,
+    ) -> Result<Self> {
+        if matches!(recipe.objective, Objective::Reward(_)) {
+            return Ok(Self::default());
+        }
+        let mut log = |message| observer.event(TrainerEvent::Log { message });
+        // Rows that are already tokenised train without a usable tokenizer.
+        let of_base = tokenizer.map_or_else(|| Tokenizer::load_if_any(base), |_| Ok(None));
+        let of_base = of_base.unwrap_or_else(|error| {
+            log(format!("warning: only the configuration says which tokens end answers: {error}"));
+            None
+        });
+        let tokenizer = tokenizer.or(of_base.as_ref());
+        let (turn_end, ends) = match tokenizer.map(|tokenizer| Boundaries::of(tokenizer, spec)) {
+            Some(Boundaries { turn_end, ends, .. }) => (turn_end, ends),
+            None => (None, spec.eos_token_ids.clone()),
+        };
+        let named = |id: u32| {
+            let text = tokenizer.and_then(|tokenizer| tokenizer.token(id));
+            (id, text.map_or_else(|| format!("token {id}"), |text| format!("`{text}`")))
+        };
+        let (taught, others): (Vec<_>, Vec<_>) =
+            ends.into_iter().map(named).partition(|(id, _)| dataset.teaches(*id));
+        if let ([], Some((_, name))) = (&*taught, others.first()) {
+            log(format!(
+                "warning: no row is trained on {name}, so the model does not learn to stop; \
+                 end answers with it, and make `max_length` large enough for them"
+            ));
+        }
+        for (id, name) in taught.iter().filter(|_| recipe.method.makes_adapter()) {
+            if !missing_stop_tokens(base, &[*id])?.is_empty() {
+                log(format!(
+                    "answers will end with {name}, which the base's configuration does not name as an end: merge the \
+                     adapter, or give that token as a stop token to a server that loads the adapter beside the base"
+                ));
+            }
+        }
+        Ok(Self {
+            taught,
+            has_turns: turn_end.is_some_and(|end| dataset.teaches(end)),
+            reserved: tokenizer.map(Tokenizer::added_ids).unwrap_or_default(),
+        })
+    }
+
+    /// Returns the tokens at which the result must stop.
+    pub(super) fn ids(&self) -> Vec<u32> {
+        self.taught.iter().map(|(id, _)| *id).collect()
+    }
+
+    /// Warns of each end that `model` cannot learn with its trainable tensors.
+    pub(super) fn check_learnable(
+        &self,
+        model: &Model,
+        method: &Method,
+        observer: &mut dyn Observer,
+    ) -> Result<()> {
+        let remedy = match method {
+            Method::Lora(_) | Method::Ia3(_) => "set `modules_to_save: [embed_tokens, lm_head]`",
+            _ if model.spec().tie_word_embeddings => "add embed_tokens to `unfrozen_parameters`",
+            _ => "add embed_tokens and lm_head to `unfrozen_parameters`",
+        };
+        for (id, name) in &self.taught {
+            if model.cannot_learn(*id, &self.reserved)? {
+                observer.event(TrainerEvent::Log {
+                    message: format!(
+                        "warning: answers end with {name}, which the base was never trained to write, and its head \
+                         is frozen, so the model may not learn to stop; {remedy}, or start from an instruction-tuned model"
+                    ),
+                });
+            }
+        }
+        Ok(())
+    }
+}
