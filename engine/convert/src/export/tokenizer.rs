@@ -3,8 +3,7 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use fleetune_data::Tokenizer;
-use fleetune_model::turn_end;
+use fleetune_data::{Boundaries, Tokenizer};
 use fleetune_shared::ModelSpec;
 use serde_json::Value as Json;
 
@@ -43,13 +42,18 @@ pub(super) fn for_model(path: &Path, spec: &ModelSpec) -> Result<Metadata> {
             return Err(wrong(format!("{why}; {other}")));
         }
     };
+    let Boundaries { begin, text_end, turn_end, .. } = Boundaries::of(&tokenizer, spec);
+    if begin.len() > 1 {
+        let why = format!("begins texts with {} tokens, but GGUF can name only one", begin.len());
+        return Err(wrong(format!("{why}; {other}")));
+    }
     let id = |name: &str| tokenizer.named(name);
-    let eos = tokenizer.eos_id(spec).ok();
+    let bos = begin.first().copied().or(id("bos_token")).or(spec.bos_token_id);
     for (key, id) in [
-        ("bos_token_id", tokenizer.bos().map(|token| token.id).or(spec.bos_token_id)),
-        ("eos_token_id", eos),
+        ("bos_token_id", bos),
+        ("eos_token_id", text_end),
         // llama.cpp stops at either.
-        ("eot_token_id", turn_end(&tokenizer).filter(|end| Some(*end) != eos)),
+        ("eot_token_id", turn_end.filter(|end| Some(*end) != text_end)),
         ("padding_token_id", id("pad_token").or(spec.pad_token_id)),
         ("unknown_token_id", id("unk_token")),
     ] {
@@ -57,18 +61,29 @@ pub(super) fn for_model(path: &Path, spec: &ModelSpec) -> Result<Metadata> {
             keys.push((format!("tokenizer.ggml.{key}"), Value::U32(id)));
         }
     }
-    let begins = tokenizer.bos().is_some_and(|bos| tokenizer.prefix_ids().contains(&bos.id));
-    keys.push(("tokenizer.ggml.add_bos_token".into(), Value::Bool(begins)));
+    keys.push(("tokenizer.ggml.add_bos_token".into(), Value::Bool(!begin.is_empty())));
     if let Some((template, _)) = tokenizer.chat_template() {
-        keys.push(("tokenizer.chat_template".into(), Value::Text(template.to_owned())));
+        keys.push(("tokenizer.chat_template".into(), as_trained(template, &tokenizer, bos)));
     }
     if let Some((template, _)) = tokenizer.tool_template() {
         let names = Value::Texts(vec!["tool_use".into()]);
         keys.push(("tokenizer.chat_templates".into(), names));
         let key = "tokenizer.chat_template.tool_use";
-        keys.push((key.into(), Value::Text(template.to_owned())));
+        keys.push((key.into(), as_trained(template, &tokenizer, bos)));
     }
     Ok(keys)
+}
+
+/// Returns a template that writes the same `bos_token` as in training. Readers of the file take
+/// that variable from its id `bos`, which can differ from the token that the tokenizer names.
+fn as_trained(template: &str, tokenizer: &Tokenizer, bos: Option<u32>) -> Value {
+    let named = tokenizer.bos();
+    if named.map(|token| token.id) == bos || !template.contains("bos_token") {
+        return Value::Text(template.to_owned());
+    }
+    let text = Json::from(named.map_or("", |token| &token.text));
+    // Chat templates drop the line break after a tag.
+    Value::Text(format!("{{% set bos_token = {text} %}}\n{template}"))
 }
 
 fn byte_level_keys(json: &Json, pre: &str, rows: usize) -> Metadata {
