@@ -63,7 +63,7 @@ test-gpu *TESTS:
 barriers:
     scripts/remove-barriers
 
-# Opens an adapter of ours in Python's PEFT.
+# Opens our adapters in PEFT, and our exports in llama.cpp and Ollama.
 interop:
     tests/interop/run
 
