@@ -57,7 +57,7 @@ pub(super) fn for_model(path: &Path, spec: &ModelSpec) -> Result<Metadata> {
         ("padding_token_id", id("pad_token").or(spec.pad_token_id)),
         ("unknown_token_id", id("unk_token")),
     ] {
-        if let Some(id) = id {
+        if let Some(id) = id.filter(|id| (*id as usize) < spec.vocab_size) {
             keys.push((format!("tokenizer.ggml.{key}"), Value::U32(id)));
         }
     }
@@ -133,7 +133,7 @@ fn sentence_piece_keys(json: &Json, rows: usize) -> Metadata {
     ]
 }
 
-/// Returns tokens and token types by id, padded to the `rows` of the embedding.
+/// Returns tokens and token types by id, one for each of the `rows` of the embedding.
 fn vocabulary(json: &Json, rows: usize) -> (Vec<String>, Vec<i32>) {
     let id = |value: &Json| value.as_u64().map(|id| id as usize);
     let mut named = Vec::new();
@@ -144,9 +144,9 @@ fn vocabulary(json: &Json, rows: usize) -> (Vec<String>, Vec<i32>) {
         let kind = if token["special"] == true { CONTROL } else { USER_DEFINED };
         named.extend(id(&token["id"]).zip(token["content"].as_str()).map(|(i, t)| (i, t, kind)));
     }
-    let count = named.iter().map(|(id, ..)| id + 1).max().unwrap_or(0).max(rows);
-    let mut tokens: Vec<String> = (0..count).map(|id| format!("[PAD{id}]")).collect();
-    let mut kinds = vec![UNUSED; count];
+    named.retain(|(id, ..)| *id < rows);
+    let mut tokens: Vec<String> = (0..rows).map(|id| format!("[PAD{id}]")).collect();
+    let mut kinds = vec![UNUSED; rows];
     // Added tokens come last, so that they set the type of tokens that are also in the vocabulary.
     for (id, token, kind) in named {
         tokens[id] = token.to_owned();

@@ -349,12 +349,20 @@ impl Tokenizer {
         self.token_bytes_max
     }
 
-    /// Checks that every token has a row in the model's embedding.
+    /// Checks that every token of a text has a row in the model's embedding. Control tokens without a
+    /// role may lack one, as `<image_soft_token>` of Gemma 3 1B does; the model refuses such an id.
     ///
     /// # Errors
     /// If there are more tokens than rows. The message contains both numbers.
     pub fn check_fits(&self, spec: &ModelSpec) -> Result<()> {
-        if self.vocab_size > spec.vocab_size {
+        let added =
+            (self.vocab_size > spec.vocab_size).then(|| self.inner.get_added_tokens_decoder());
+        let is_idle = |id: u32| {
+            added.as_ref().and_then(|added| added.get(&id)).is_some_and(|token| token.special)
+                && !self.stop_ids.contains(&id)
+                && !self.prefix_ids.contains(&id)
+        };
+        if !(spec.vocab_size..self.vocab_size).all(|id| is_idle(id as u32)) {
             return Err(BasicError::input(format!(
                 "{}: the tokenizer has {} tokens but the model's embedding has {} rows (`vocab_size`); \
                  use the tokenizer the model was trained with",

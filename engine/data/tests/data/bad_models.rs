@@ -43,6 +43,23 @@ fn a_vocabulary_larger_than_the_embedding_is_refused() {
     assert!(message.contains("49153 tokens but the model's embedding has 49152 rows"), "{message}");
 }
 
+/// Gemma 3 1B has the token for images of its larger siblings, and no row for it.
+#[test]
+fn a_control_token_without_a_role_needs_no_row() {
+    for (special, fits) in [(true, true), (false, false)] {
+        let folder = tempfile::tempdir().unwrap();
+        let tokenizer = changed(folder.path(), |json| {
+            let added = json["added_tokens"].as_array_mut().unwrap();
+            let mut token = added[0].clone();
+            (token["id"], token["content"]) = (json!(49_152), json!("<image_soft_token>"));
+            token["special"] = json!(special);
+            added.push(token);
+            json["model"]["vocab"]["<image_soft_token>"] = json!(49_152);
+        });
+        assert_eq!(tokenizer.unwrap().check_fits(&spec()).is_ok(), fits);
+    }
+}
+
 /// A backtracking regex engine would not finish with this expression.
 #[test]
 fn a_catastrophic_expression_ends_in_bounded_time() {
