@@ -14,7 +14,6 @@ mod limits;
 #[cfg(test)]
 mod parity;
 mod program;
-mod prompt_text;
 mod python;
 mod renderer;
 mod sandbox;
@@ -95,6 +94,15 @@ impl ChatTemplate {
     pub fn prompt(&self, conversation: &Conversation, tokenizer: &Tokenizer) -> Result<Vec<u32>> {
         let guarded = self.render_prompt(conversation, Arc::clone(tokenizer.specials()))?;
         Ok(tokenizer.encode_guarded(&guarded)?.ids)
+    }
+
+    /// Returns the text of [`Self::prompt`], for programs that tokenize by themselves. Special tokens
+    /// in messages cannot be told from those of the template in it.
+    ///
+    /// # Errors
+    /// A conversation that the template refuses, by line.
+    pub fn prompt_text(&self, conversation: &Conversation) -> Result<String> {
+        Ok(self.render_prompt(conversation, Arc::default())?.text)
     }
 
     fn render_prompt(
