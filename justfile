@@ -47,6 +47,12 @@ bench-peers *ARGS:
     bench/peers/setup
     bench/peers/compare {{ARGS}}
 
+# CPU time of `data check` beside the `tokenizers` library; MODEL is the folder of SmolLM2-135M-Instruct.
+bench-data MODEL *ARGS:
+    cargo build --release
+    bench/peers/setup
+    "${FLEETUNE_PEERS:-$HOME/.cache/fleetune-peers}/venv/bin/python" bench/data-check {{MODEL}} target/release/fleetune {{ARGS}}
+
 # Kills coordinator, agent and trainer at random moments, RUNS times each.
 chaos RUNS="20":
     FLEETUNE_CHAOS_RUNS={{RUNS}} cargo test --workspace --test chaos -- --nocapture
