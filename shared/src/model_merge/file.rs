@@ -7,6 +7,7 @@ use serde_json::Value;
 use thiserror::Error;
 
 use super::{MergeDtype, MergedModel, ModelMerge, ModelMergeMethod, Setting};
+use crate::recipe::wording::YamlWording;
 
 /// Error for an invalid merge file.
 #[derive(Debug, Error, PartialEq)]
@@ -47,7 +48,8 @@ impl ModelMerge {
             return fail(format!("{} KiB of text, expected at most 1024", text.len() / 1024));
         }
         let value: Value = serde_saphyr::from_str(text)
-            .map_err(|e| ModelMergeError(format!("not readable as YAML: {e}")))?;
+            .map_err(|e| e.render_with_formatter(&YamlWording))
+            .map_err(|why| ModelMergeError(format!("not readable as YAML: {why}")))?;
         if value.get("slices").is_some() {
             return fail("`slices` is not supported, name whole models under `models`".into());
         }

@@ -19,7 +19,7 @@ mod received;
 mod settings;
 mod sweep;
 mod validate;
-mod wording;
+pub(crate) mod wording;
 
 pub use enums::{
     CheckpointingChoice, CheckpointingLevel, DataFormat, Dtype, EvalStrategy, FDivergence,

@@ -117,8 +117,8 @@ pub(super) fn translate(t: &mut Translation<'_>, text: &str) -> Result<(), Failu
         t.move_if_any(from, to);
     }
     // An argument that is not known may change anything.
-    let is_argument = |key: &String| key.contains('.') || key == "collate_fn";
-    for key in t.left.keys().cloned().filter(is_argument).collect::<Vec<_>>() {
+    let is_argument = |key: &&String| key.contains('.') || *key == "collate_fn";
+    for key in t.left.keys().filter(is_argument).cloned().collect::<Vec<_>>() {
         if let Some(value) = t.take(&key).filter(|value| !is_off(value)) {
             t.refuse(&key, &value);
         }

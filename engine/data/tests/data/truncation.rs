@@ -49,7 +49,8 @@ fn a_labelled_answer_keeps_its_beginning() {
 #[test]
 fn the_end_of_a_very_long_row_is_that_of_a_short_one() {
     let bench = Bench::new();
-    let formats: [(&str, fn(&str) -> serde_json::Value); 3] = [
+    type RowOf = fn(&str) -> serde_json::Value;
+    let formats: [(&str, RowOf); 3] = [
         ("sft", |long| json!({"text": long})),
         ("sft", |long| json!({"instruction": "Say it", "output": long})),
         (
