@@ -93,7 +93,11 @@ fn a_model_on_the_hub_works_in_every_command() {
     user.recipe("lab/tiny", "dataset_name: lab/talks\nsweep: {parameters: {r: [2, 4]}}");
     user.write("rows.jsonl", rows("a"));
     user.says("estimate recipe.yaml", true);
-    user.says("data check recipe.yaml", true);
+    user.write(
+        "names.yaml",
+        "model_name_or_path: lab/tiny\ndataset_name: rows.jsonl\nrank_pattern: {x: 2}",
+    );
+    assert!(user.says("data check names.yaml", true).contains("`x` in `rank_pattern`"));
     assert_eq!(user.hub.bytes_sent(WEIGHTS), 0);
     user.says("train recipe.yaml --out out", true);
     user.hub.put("lab/adapter", &hub_files(&user.home.path().join("out")));

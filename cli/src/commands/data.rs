@@ -60,6 +60,7 @@ impl Check {
         };
         block_on_to_the_end(disk.fetch(context, ModelFiles::Tokenizer))?;
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
+        planned.warn_of_names(&context.output);
         let DataCheck { stats, lengths, problems, preview } = check(&planned, None, self.rows)?;
         let (rows, max_length) = (Shown(preview), planned.recipe.data.max_length);
         let report = Report { stats, lengths, problems, rows, max_length };
@@ -107,6 +108,7 @@ pub(super) fn check_before_submit(
     planned: &ResolvedRecipe,
     output: &Output,
 ) -> Result<(), Failure> {
+    planned.warn_of_names(output);
     let size = |path: &PathBuf| std::fs::metadata(path).map_or(0, |meta| meta.len());
     let bytes: u64 = planned.data.iter().map(size).sum();
     let rows_max = (bytes > FULL_CHECK_BYTES_MAX).then_some(FIRST_ROWS);

@@ -67,6 +67,16 @@ impl ResolvedRecipe {
         );
     }
 
+    /// Prints the warnings about names that the run's log will have too.
+    pub(crate) fn warn_of_names(&self, output: &Output) {
+        let part = TrainedPart::of(&self.recipe, &self.spec, self.init_adapter.as_deref());
+        // `announce` and the trainer report an adapter that does not fit.
+        let names = part.and_then(|part| part.unmatched_names(&self.recipe, &self.spec));
+        for name in names.into_iter().flatten() {
+            output.note(&sanitize_line(&format!("warning: {name}")));
+        }
+    }
+
     /// Estimates the memory of the run on `device`.
     pub(crate) fn estimate(&self, device: Device) -> Estimate {
         fleetune_estimate::estimate_training(&self.spec, &self.recipe, device)

@@ -407,6 +407,17 @@ fn merged_model_lists_its_end_of_turn_token() {
 }
 
 #[test]
+fn a_tokenizer_that_cannot_name_the_end_is_reported() {
+    let (base, tiny) = (tempfile::tempdir().unwrap(), fixture("models/tiny-llama"));
+    assert_eq!(fleetune_model::stop_tokens_warning(&tiny), None);
+    for (file, key) in [("tokenizer.json", "model"), ("tokenizer_config.json", "chat_template")] {
+        copied(&tiny, base.path(), file, &[(key, "{% if".into())]);
+        let _ = std::fs::remove_file(base.path().join("chat_template.jinja"));
+        assert!(fleetune_model::stop_tokens_warning(base.path()).unwrap().contains(file));
+    }
+}
+
+#[test]
 fn the_file_of_sentence_piece_is_copied() {
     let (base, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     for name in ["config.json", "model.safetensors"] {

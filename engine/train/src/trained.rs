@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use fleetune_model::{HEAD, adapter, expected_tensors, selected_tensors};
+use fleetune_model::{HEAD, adapter, expected_tensors, selected_tensors, unmatched_patterns};
+use fleetune_shared::peft::UnmatchedName;
 use fleetune_shared::recipe::{LoraBias, Method, Objective};
 use fleetune_shared::{AdapterConfig, ModelSpec, Recipe};
 
@@ -40,6 +41,20 @@ impl TrainedPart {
             (None, _) => in_place(expected_tensors(spec)),
         };
         Ok(Self { adapter, parameters: parameters + score })
+    }
+
+    /// Returns the names of modules and tensors in the part's settings that match nothing.
+    ///
+    /// # Errors
+    /// As [`Self::of`].
+    pub fn unmatched_names(&self, recipe: &Recipe, spec: &ModelSpec) -> Result<Vec<UnmatchedName>> {
+        match (&self.adapter, &recipe.method) {
+            (Some(config), _) => {
+                config.unmatched_names(spec).map_err(|error| EngineError::input(error.to_string()))
+            }
+            (None, Method::Freeze(freeze)) => unmatched_patterns(spec, freeze),
+            (None, _) => Ok(Vec::new()),
+        }
     }
 }
 

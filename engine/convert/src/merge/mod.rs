@@ -63,6 +63,7 @@ pub fn merge(order: &MergeOrder, observer: &mut dyn Observer) -> Result<TrainSum
     let mut log = |message| observer.event(TrainerEvent::Log { message });
     mismatch.map(&mut log);
     head_warning(&order.model, base.spec())?.map(&mut log);
+    fleetune_model::stop_tokens_warning(&order.model).map(&mut log);
     if spec.vocab_size != base.spec().vocab_size {
         let tokenizer = if order.adapter.join("tokenizer.json").is_file() {
             "the tokenizer is the adapter's"

@@ -30,7 +30,7 @@ pub(super) enum Sample {
     /// A conversation. `completion_from` is the index of the first message of the completion, if
     /// the layout has one.
     Chat { conversation: Conversation, completion_from: Option<usize> },
-    /// A text and its continuation. Text that looks like a special token stays text.
+    /// A text and its continuation. Both can contain special tokens.
     Text { prompt: String, completion: String },
     /// A text that can contain special tokens.
     Plain(String),

@@ -27,6 +27,14 @@ pub fn stop_tokens_of(path: &Path, spec: &ModelSpec) -> Vec<u32> {
     Boundaries::of(&tokenizer, spec).ends
 }
 
+/// Returns a warning if the model has a tokenizer that [`stop_tokens_of`] cannot use.
+pub fn stop_tokens_warning(path: &Path) -> Option<String> {
+    let template =
+        |tokenizer: Option<Tokenizer>| tokenizer.as_ref().map(ChatTemplate::of).transpose();
+    let error = Tokenizer::load_if_any(path).and_then(template).err()?;
+    Some(format!("warning: the result may not know the token that ends its answers: {error}"))
+}
+
 /// Returns the tokens of `ends` that are missing in the configuration in `folder`.
 ///
 /// # Errors

@@ -149,6 +149,7 @@ pub fn merge_models(
     let paths = || merge.base.iter().chain(merge.models.iter().map(|m| &m.path)).map(Path::new);
     let files = merge.base.iter().map(|_| &sources.first).chain(&sources.models);
     for (path, files) in paths().zip(files) {
+        fleetune_model::stop_tokens_warning(path).map(&mut log);
         head_warning(path, files.spec())?.map(&mut log);
         if files.spec().tie_word_embeddings && !sources.spec.tie_word_embeddings {
             let path = path.display();
