@@ -5,6 +5,7 @@
 //!                    /trees/COMMIT.json      names, sizes and hashes of its files
 //!                    /blobs/HASH             content; HASH.incomplete while it is downloaded
 //!                    /snapshots/COMMIT/FILE  link to a blob
+//!                    /.no_exist/COMMIT/FILE  empty, for a file that the commit does not have
 //!   .locks/models--ORG--NAME/HASH.lock       held by whoever downloads the blob
 //! ```
 
@@ -35,6 +36,10 @@ impl Cache {
 
     pub(crate) fn snapshot(&self, commit: &str) -> PathBuf {
         self.folder.join("snapshots").join(commit)
+    }
+
+    pub(crate) fn absence(&self, commit: &str, name: &str) -> PathBuf {
+        self.folder.join(".no_exist").join(commit).join(name)
     }
 
     pub(crate) fn blob(&self, digest: &Digest) -> PathBuf {

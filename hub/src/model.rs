@@ -11,6 +11,7 @@ use crate::snapshot::not_cached;
 use crate::{Hub, HubError, Name, Observer, RemoteFile, Result, Snapshot};
 
 const CONFIG: &str = "config.json";
+const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
 const SINGLE: &str = "model.safetensors";
 const INDEX: &str = "model.safetensors.index.json";
 const ADAPTER: [&str; 2] = ["adapter_config.json", "adapter_model.safetensors"];
@@ -22,7 +23,7 @@ const COMPANIONS: [&str; 8] = [
     "special_tokens_map.json",
     "tokenizer.json",
     "tokenizer.model",
-    "tokenizer_config.json",
+    TOKENIZER_CONFIG,
     "vocab.json",
 ];
 /// Maximum size of a file that is read into memory.
@@ -108,12 +109,38 @@ impl Hub {
                     names
                 }
             };
+            if name.gguf.is_none()
+                && !matches!(files, ModelFiles::Configuration | ModelFiles::Adapter)
+                && !is_adapter
+            {
+                check_unlisted(snapshot)?;
+            }
             // A missing file is reported before the others are downloaded.
             model.present.iter().try_for_each(|name| snapshot.listed(name).map(drop))?;
             model.present.iter().try_for_each(|name| snapshot.file(name).map(drop))?;
             Ok(model)
         })
     }
+}
+
+/// Without the hub's listing, a file that is not cached may still exist. Refuses a model without
+/// the file that nearly all have, and notes others that would change its prompts or its ends.
+fn check_unlisted(snapshot: &mut Snapshot<'_>) -> Result<()> {
+    // The releases of Fleetune stored all these files at once, and not as links.
+    if snapshot.is_listed() || !snapshot.folder().join(CONFIG).is_symlink() {
+        return Ok(());
+    }
+    for name in [TOKENIZER_CONFIG, "chat_template.jinja", "generation_config.json"] {
+        if snapshot.has(name) || snapshot.is_known_absent(name)? {
+            continue;
+        }
+        if name == TOKENIZER_CONFIG {
+            return Err(not_cached(snapshot.repo, name));
+        }
+        let repo = snapshot.repo;
+        snapshot.note(&format!("warning: {repo}: {name} is not downloaded, if the model has one"));
+    }
+    Ok(())
 }
 
 fn adapter(snapshot: &Snapshot<'_>) -> Result<Vec<String>> {

@@ -332,6 +332,7 @@ fn refusal(status: u16, subject: &str, kind: Kind, host: &str, has_token: bool) 
         403 => denied(format!("{answers}; the token has no access to it"))
             .hint("accept the licence on its page of the hub, or set another HF_TOKEN"),
         404 => {
+            let noun = if subject.contains('@') { &format!("revision of a {noun}") } else { noun };
             let message = format!("{subject}: neither a path here nor a {noun} on {host}");
             HubError::new(HubErrorKind::NotFound, message)
                 .hint("a path is relative to the recipe's folder; a name on the hub is org/name")

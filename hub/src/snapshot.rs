@@ -165,6 +165,15 @@ impl Snapshot<'_> {
         self.tree.is_some()
     }
 
+    /// Returns whether Python found that the commit has no such file.
+    pub(crate) fn is_known_absent(&self, name: &str) -> Result<bool> {
+        Ok(bytes_of(&self.cache.absence(&self.commit, name))?.is_some())
+    }
+
+    pub(crate) fn note(&mut self, text: &str) {
+        self.observer.note(text);
+    }
+
     pub(crate) fn folder(&self) -> PathBuf {
         self.cache.snapshot(&self.commit)
     }

@@ -23,6 +23,7 @@ fn model_files() -> HubFiles {
         ("config.json", "{}"),
         ("consolidated.safetensors", "a copy"),
         ("tokenizer.json", "{ }"),
+        ("tokenizer_config.json", "{  }"),
         ("../../escape.jinja", "x"),
     ]);
     files.insert(WEIGHTS.into(), (0..BYTES).map(|i| (i % 251) as u8).collect());
@@ -84,7 +85,7 @@ impl Lab {
 fn a_model_is_stored_as_python_stores_it() {
     let lab = Lab::new();
     let model = lab.get("lab/tiny", ModelFiles::All).unwrap();
-    assert_eq!(model.present, ["config.json", "tokenizer.json", WEIGHTS]);
+    assert_eq!(model.present, ["config.json", "tokenizer.json", "tokenizer_config.json", WEIGHTS]);
     let folder = lab.cache.path().join("models--lab--tiny");
     assert_eq!(model.path, folder.join("snapshots").join(&lab.commit));
     assert_eq!(fs::read_to_string(folder.join("refs/main")).unwrap(), lab.commit);
@@ -200,6 +201,24 @@ fn offline_an_incomplete_model_is_refused() {
         let _ = fs::remove_dir_all(lab.cache.path().join("models--lab--tiny/trees"));
     }
     assert_eq!(lab.hub.requests().len(), requests);
+}
+
+/// `hf_hub_download` fetches single files, and leaves no listing.
+#[test]
+fn without_a_listing_a_missing_file_is_not_taken_for_one_that_does_not_exist() {
+    let (mut lab, mut notes) = (Lab::new(), Vec::new());
+    let config = lab.weights("lab/tiny").with_file_name("tokenizer_config.json");
+    let folder = lab.cache.path().join("models--lab--tiny");
+    fs::remove_dir_all(folder.join("trees")).unwrap();
+    let absent = folder.join(".no_exist").join(&lab.commit);
+    fs::create_dir_all(&absent).unwrap();
+    fs::write(absent.join("generation_config.json"), "").unwrap();
+    lab.settings.offline = true;
+    lab.noted("lab/tiny", ModelFiles::All, &mut notes).unwrap();
+    assert!(notes.len() == 1 && notes[0].contains("chat_template.jinja is not"), "{notes:?}");
+    fs::remove_file(config).unwrap();
+    let error = lab.get("lab/tiny", ModelFiles::All).unwrap_err();
+    assert_eq!(error.message, "lab/tiny: tokenizer_config.json is not downloaded");
 }
 
 #[test]
