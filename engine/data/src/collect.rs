@@ -11,10 +11,11 @@ use super::compat::RowRules;
 use super::encode::Encoder;
 use super::format::Line;
 use super::remarks::{Remark, Remarks};
+use super::rows::at;
 use super::store::RowWriter;
 use super::tokenised::{Pending, Tokenised};
 use super::truncation::truncated;
-use crate::{BasicError, Result};
+use crate::Result;
 
 /// Maximum number of unusable rows that are reported.
 const PROBLEMS_MAX: usize = 20;
@@ -59,10 +60,6 @@ impl DataStats {
             self.longest = self.longest.max(row.input_ids.len());
         }
     }
-}
-
-pub(super) fn at(place: &str, why: impl std::fmt::Display) -> BasicError {
-    BasicError::input(format!("{place}: {why}"))
 }
 
 /// Tokenises lines, applies `max_length` and stores the rows.

@@ -1,7 +1,5 @@
 //! Rows as the releases read them, for runs that resume from their checkpoints.
 
-pub(crate) mod csv;
-
 use fleetune_shared::recipe::DataFormat;
 use serde_json::{Map, Value};
 

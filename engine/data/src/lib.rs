@@ -10,6 +10,7 @@ mod boundaries;
 mod builtin_templates;
 mod cache;
 mod collect;
+mod column_names;
 mod compat;
 mod conversation;
 mod dataset;

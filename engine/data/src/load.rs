@@ -7,11 +7,11 @@ use fleetune_shared::recipe::{DataFormat, DataSettings};
 use serde::{Deserialize, Serialize};
 
 use super::cache;
-use super::collect::{DataStats, RowCollector, at};
+use super::collect::{DataStats, RowCollector};
 use super::compat::RowRules;
 use super::encode::Encoder;
 use super::format::Parser;
-use super::rows::{self, FileRow, Next, bytes_of};
+use super::rows::{self, FileRow, Next, at, bytes_of};
 use super::store::{RowStore, RowWriter};
 use super::tokenizer::Tokenizer;
 use crate::{BasicError, Result};

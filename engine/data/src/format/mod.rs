@@ -18,7 +18,6 @@ use self::columns::Columns;
 pub(super) use self::detect::format_with_preferences;
 pub use self::literal::parse_literal;
 pub use self::names::fold_column_names;
-pub(super) use self::names::is_known_column;
 use super::batch::Row;
 use super::compat::RowRules;
 use super::conversation::{Conversation, Message};

@@ -7,39 +7,8 @@ use super::chats::{ARGUMENTS, object};
 use crate::compat::RowRules;
 use crate::conversation::Role;
 
-/// Columns that a row format or an evaluation reads.
-const KNOWN: [&str; 30] = [
-    "answer",
-    "assistant_masks",
-    "attention_mask",
-    ARGUMENTS,
-    "choices",
-    "chosen",
-    "chosen_ids",
-    "completion",
-    "completion_ids",
-    "completion_mask",
-    "conversations",
-    "history",
-    "input",
-    "input_ids",
-    "instruction",
-    "kto_tag",
-    "label",
-    "labels",
-    "messages",
-    "output",
-    "pattern",
-    "prompt",
-    "prompt_ids",
-    "question",
-    "rejected",
-    "rejected_ids",
-    "system",
-    "system_prompt",
-    "text",
-    "tools",
-];
+use crate::column_names::{KNOWN, is_spelling_of};
+
 /// Columns that contain messages.
 pub(super) const MESSAGES: [&str; 7] =
     ["messages", "conversations", "prompt", "completion", "chosen", "rejected", "history"];
@@ -47,21 +16,6 @@ pub(super) const MESSAGES: [&str; 7] =
 const OPTIONAL: [&str; 5] = ["input", "system", "history", "tools", "labels"];
 /// Keys of a message that contain the role.
 const ROLE_KEYS: [&str; 2] = ["role", "from"];
-
-/// Returns whether a name is that of a known column, in any letter case.
-pub(crate) fn is_known_column(name: &str) -> bool {
-    KNOWN.iter().any(|known| is_spelling_of(name, known))
-}
-
-/// Compares names without regard to letter case and to space around them. A space or a hyphen can
-/// stand for an underscore.
-fn is_spelling_of(found: &str, name: &str) -> bool {
-    fn letters(name: &str) -> impl Iterator<Item = char> {
-        let letters = name.trim().chars().flat_map(char::to_lowercase);
-        letters.map(|c| if matches!(c, ' ' | '-') { '_' } else { c })
-    }
-    letters(found).eq(letters(name))
-}
 
 /// Gives known columns their usual spelling, such as `output` for `Output`.
 ///

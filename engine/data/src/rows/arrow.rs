@@ -15,9 +15,9 @@ use arrow_ipc::reader::{FileReader, StreamReader, read_footer_length};
 use arrow_schema::{ArrowError, DataType, Field, Fields};
 use serde_json::{Map, Value};
 
+use super::at;
 use super::budget::{Budget, check_text_bytes};
 use super::{FileRow, Next, Take, catch_panic, json, peek, refusal, unsupported};
-use crate::collect::at;
 use crate::{BasicError, Result};
 
 /// First bytes of a Feather file.

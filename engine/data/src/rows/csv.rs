@@ -25,7 +25,9 @@ pub(super) struct Dialect {
     header_line: u64,
     header_cells: usize,
     /// Number of names in the header that a row format knows.
-    pub(super) known_names: usize,
+    known_names: usize,
+    /// `true` if the header has several names, and the next lines have as many cells.
+    is_regular: bool,
 }
 
 impl Dialect {
@@ -53,7 +55,15 @@ impl Dialect {
             header_line: header.line,
             header_cells: header.cells.len(),
             known_names: header.known_names(),
+            is_regular: header.filled() >= 2
+                && records.len() >= 2
+                && records.iter().all(|record| record.cells.len() == header.cells.len()),
         }
+    }
+
+    /// Returns whether a file that could be plain text is a table.
+    pub(super) fn is_table(&self) -> bool {
+        self.known_names >= 2 || (self.delimiter == b'\t' && self.is_regular)
     }
 }
 

@@ -19,6 +19,7 @@ mod decompress;
 mod json;
 mod lines;
 mod parquet;
+mod released_csv;
 mod table;
 mod workbook;
 
@@ -29,7 +30,7 @@ use std::path::Path;
 use serde_json::{Map, Value};
 
 use self::lines::Lines;
-use crate::compat::{self, RowRules};
+use crate::compat::RowRules;
 use crate::{BasicError, Result, file};
 
 /// Maximum size of the text of a row. A parsed row can need a hundred times the memory of its text.
@@ -112,12 +113,12 @@ fn text_rows(
             if rules.is_current() {
                 csv::rows(path, reader, csv::Dialect::of(&head, delimiter), take)
             } else {
-                compat::csv::rows(path, reader, delimiter, take)
+                released_csv::rows(path, reader, delimiter, take)
             }
         }
         "txt" if !json::begins(&head) => match csv::Dialect::of(&head, b'\t') {
             // Excel saves tables as `.txt` too.
-            dialect if dialect.known_names >= 2 => csv::rows(path, reader, dialect, take),
+            dialect if dialect.is_table() => csv::rows(path, reader, dialect, take),
             _ => lines::plain_text(path, reader, Lines::of(&head), take),
         },
         _ => json::rows(path, reader, Lines::of(&head), take),
@@ -155,6 +156,11 @@ fn extension(path: &Path) -> String {
     let name = path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
     let name = name.strip_suffix(".gz").or_else(|| name.strip_suffix(".zst")).unwrap_or(&name);
     name.rsplit_once('.').map_or("", |(_, extension)| extension).to_owned()
+}
+
+/// Returns the error of a row.
+pub(crate) fn at(place: &str, why: impl std::fmt::Display) -> BasicError {
+    BasicError::input(format!("{place}: {why}"))
 }
 
 /// Returns whether a value is null or only white space.

@@ -9,10 +9,10 @@ use parquet::record::{Field, Row};
 use parquet::schema::types::Type;
 use serde_json::{Map, Value};
 
+use super::at;
 use super::budget::{Budget, check_length};
 use super::{FileRow, Next, Take, catch_panic, refusal, unsupported};
 use crate::Result;
-use crate::collect::at;
 use crate::compat::RowRules;
 
 /// Days from 1970 within which the `parquet` crate can print a date.

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use serde_json::{Map, Value};
 
 use super::is_blank;
-use crate::format::is_known_column;
+use crate::column_names::is_known_column;
 
 /// Number of records at the top among which the header is searched.
 pub(super) const HEAD_RECORDS: usize = 20;
@@ -29,7 +29,7 @@ impl Record {
         self.cells.iter().filter_map(Value::as_str).filter(|name| is_known_column(name)).count()
     }
 
-    fn filled(&self) -> usize {
+    pub(super) fn filled(&self) -> usize {
         self.cells.iter().filter(|cell| !is_blank(cell)).count()
     }
 }

@@ -83,6 +83,10 @@ pub(super) fn splits(
     for (split, patterns) in patterns(&config["data_files"])? {
         let mut files = Vec::new();
         for pattern in patterns {
+            let path = plain(&format!("{prefix}{pattern}"));
+            if !pattern.contains(['*', '?', '[']) && !names.contains(&path) {
+                return Err(format!("the card names {path}, which is missing"));
+            }
             files.extend(matching(
                 names,
                 &plain(&format!("{}{pattern}", glob::Pattern::escape(&prefix))),

@@ -71,6 +71,8 @@ fn tables_typed_by_hand_are_read() {
         ("a.csv", "body\na; b\n", 2, json!({"body": "a; b"})),
         ("a.csv", "text,\na,b\n", 2, json!({"text": "a", "Unnamed: 1": "b"})),
         ("a.txt", "\u{FEFF}\r\n[Act 1] \"a\", b \r\n", 2, json!({"text": "[Act 1] \"a\", b "})),
+        ("a.txt", "id\ttext\n1\tok\n", 2, json!({"id": "1", "text": "ok"})),
+        ("a.txt", "Frage\tAntwort\na\tb\n", 2, json!({"Frage": "a", "Antwort": "b"})),
         ("a.txt", "\r\ra\r", 3, json!({"text": "a"})),
         ("a.jsonl", r#"{"__place__": "line 7", "text": "a"}"#, 7, json!({"text": "a"})),
     ] {

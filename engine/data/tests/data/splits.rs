@@ -141,12 +141,14 @@ fn a_card_with_several_configurations_needs_a_choice() {
     let card = json!([
         {"config_name": "a", "data_files": "a.jsonl", "field": "data"},
         {"config_name": "b", "data_files": "none/*"},
+        {"config_name": "d", "data_files": ["a.jsonl", "gone.jsonl"]},
     ]);
     let root = laid_out(&["a.jsonl"], &card);
     let found = |config| selected(&root, "set", config, &split("train"));
     assert!(found(None).unwrap_err().contains("several configurations: a, b"));
     assert!(found(Some("c")).unwrap_err().contains("expected one of a, b"));
     assert!(found(Some("b")).unwrap_err().contains("the split `train` has no file"));
+    assert!(found(Some("d")).unwrap_err().contains("gone.jsonl, which is missing"));
     assert!(found(Some("a")).unwrap().notes[0].contains("`field` is ignored"));
 }
 
