@@ -91,10 +91,7 @@ impl State {
     /// Returns the state of a run before its first step.
     #[must_use]
     pub fn new(recipe: &RecipeFile, steps_total: u64, model: BlobHash, data: BlobHash) -> Self {
-        let mut recipe = RecipeFile { notify: None, ..recipe.clone() };
-        if let Some(sweep) = &mut recipe.sweep {
-            sweep.parameters.remove("notify");
-        }
+        let recipe = without_secrets(recipe.clone());
         Self {
             format: FORMAT,
             engine: env!("CARGO_PKG_VERSION").into(),
@@ -131,7 +128,9 @@ impl State {
                 "written in format {format} by engine {engine}, expected format {FORMAT}; resume with that version"
             )));
         }
-        serde_json::from_value(value).map_err(|e| bad(e.to_string()))
+        let state: Self = serde_json::from_value(value).map_err(|e| bad(e.to_string()))?;
+        // The releases stored them.
+        Ok(Self { recipe: without_secrets(state.recipe), ..state })
     }
 
     /// Checks that the run `self` can continue from the state `earlier`, read from `folder`.
@@ -176,6 +175,13 @@ impl State {
     }
 }
 
+fn without_secrets(mut recipe: RecipeFile) -> RecipeFile {
+    if let Some(sweep) = &mut recipe.sweep {
+        sweep.parameters.remove("notify");
+    }
+    RecipeFile { notify: None, ..recipe }
+}
+
 /// Returns the number of rows of an optimizer step.
 fn step_rows(recipe: &RecipeFile) -> Option<usize> {
     let batching = Recipe::try_from(recipe.clone()).ok()?.batching;
@@ -205,6 +211,15 @@ pub(super) fn test_state(step: u64) -> State {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_receivers_in_a_checkpoint_of_a_release_are_not_passed_on() {
+        let folder = tempfile::tempdir().unwrap();
+        let recipe = RecipeFile::read("notify: https://chat.example/secret").unwrap();
+        let state = State::new(&recipe, 9, BlobHash([1; 32]), BlobHash([2; 32]));
+        State { recipe, ..state }.write(folder.path()).unwrap();
+        assert_eq!(State::read(folder.path()).unwrap().recipe.notify, None);
+    }
 
     #[test]
     fn a_state_reads_as_it_was_written() {
