@@ -284,16 +284,21 @@ impl AdapterConfig {
     /// left out, because older versions refuse them.
     #[must_use]
     pub fn to_json(&self) -> Value {
+        // PEFT takes the revision of `ORG/NAME@REVISION` from a key of its own.
+        let name = self.base_model_name_or_path.as_deref();
+        let is_id = |id: &str| id.matches('/').count() == 1 && !id.starts_with(['.', '/', '~']);
+        let (id, revision) =
+            name.and_then(|it| it.split_once('@')).filter(|it| is_id(it.0)).unzip();
         let common = json!({
             "auto_mapping": null,
-            "base_model_name_or_path": self.base_model_name_or_path,
+            "base_model_name_or_path": id.or(name),
             "exclude_modules": self.exclude_modules,
             "fan_in_fan_out": self.fan_in_fan_out,
             "inference_mode": self.inference_mode,
             "modules_to_save": self.modules_to_save,
             "peft_type": self.peft_type,
             "peft_version": null,
-            "revision": null,
+            "revision": revision,
             "target_modules": self.target_modules,
             "task_type": self.task_type,
         });
