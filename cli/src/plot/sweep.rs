@@ -165,7 +165,7 @@ impl SweepPicture {
         let (origin, _) = area.get_pixel_range();
         let top = area.get_pixel_range().1.start;
         for (place, _) in &parameter.labels {
-            let (x, _) = plot.map_coordinate(&(*place, 0.0));
+            let (x, _) = plot.map_coordinate(&(*place, plot.get_y_range().start));
             let style =
                 TextStyle::from((FONT, TEXT - 1)).pos(plotters::style::text_anchor::Pos::new(
                     plotters::style::text_anchor::HPos::Center,
@@ -254,5 +254,31 @@ impl Picture for SweepPicture {
             }
         }
         self.parallel(&rows[rows.len() - 1])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_that_are_nearly_equal_are_drawn() {
+        let places = BTreeMap::from([(0, 0.0), (1, 1.0)]);
+        let picture = SweepPicture {
+            title: "rates".into(),
+            metric: "eval_loss".into(),
+            maximizes: false,
+            parameters: vec![Parameter {
+                key: "r".into(),
+                places,
+                labels: vec![(0.0, "4".into())],
+            }],
+            results: vec![(0, 9.714_464_37), (1, 9.714_464_75)],
+            learning: Vec::new(),
+        };
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("sweep.svg");
+        super::super::write(&picture, &path).unwrap();
+        assert!(std::fs::read_to_string(path).unwrap().contains("best so far"));
     }
 }
