@@ -63,7 +63,7 @@ pub(crate) struct CoordinatorArgs {
     notify: Vec<NotifyTarget>,
     /// Download the weights of hub models from this address, such as https://huggingface.co [default:
     /// users upload them]
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", env = "FLEETUNE_HUB", hide_env_values = true)]
     hub: Option<String>,
     /// File with a token of that hub, for gated models; every submitter can then train them
     #[arg(long, value_name = "FILE", requires = "hub")]

@@ -22,8 +22,11 @@ const SECRETS: &str = "/etc/fleetune";
 const GPU_CONTROL: &str = "/dev/nvidiactl";
 /// Options with secrets, each with the variable that replaces it. Every user can read unit files
 /// and command lines.
-const SECRET_OPTIONS: [(&str, &str); 2] =
-    [("--token", "FLEETUNE_JOIN_TOKEN"), ("--notify", "FLEETUNE_NOTIFY")];
+const SECRET_OPTIONS: [(&str, &str); 3] = [
+    ("--token", "FLEETUNE_JOIN_TOKEN"),
+    ("--notify", "FLEETUNE_NOTIFY"),
+    ("--hub", "FLEETUNE_HUB"),
+];
 /// Option of a coordinator that names a private file, which the service's user could not read.
 const HUB_TOKEN_FILE: &str = "--hub-token-file";
 
@@ -184,6 +187,10 @@ impl Unit {
             Part::Coordinator => "coordinator",
             Part::Agent => "agent",
         };
+        let agent = match Options::of_service(word, &options)? {
+            Options::Agent(agent) => agent.name().map(ToString::to_string),
+            Options::Coordinator(_) => None,
+        };
         let mut hub_token_file = None;
         if part == Part::Coordinator
             && let Some(path) = take_values(&mut options, HUB_TOKEN_FILE).pop()
@@ -191,10 +198,6 @@ impl Unit {
             let absolute = std::path::absolute(&path);
             hub_token_file = Some(absolute.map_err(|error| Failure::io(path.as_ref(), &error))?);
         }
-        let agent = match Options::of_service(word, &options)? {
-            Options::Agent(agent) => agent.name().map(ToString::to_string),
-            Options::Coordinator(_) => None,
-        };
         let secrets = take_secrets(&mut options);
         let name = unit_name(part, agent.as_deref());
         let state = format!("fleetune/{}", name.trim_start_matches("fleetune-"));
@@ -487,7 +490,10 @@ mod tests {
 
     #[test]
     fn systemd_reads_the_token_of_the_hub_for_the_service() {
-        let text = unit(Part::Coordinator, "--hub-token-file /root/t").unwrap().text(None, None);
+        assert!(unit(Part::Coordinator, "--hub-token-file /root/t").is_err());
+        let options = "--hub https://ann:secret@mirror.example --hub-token-file /root/t";
+        let text = unit(Part::Coordinator, options).unwrap().text(None, None);
+        assert!(!text.contains("secret"), "{text}");
         let expected = " --hub-token-file ${CREDENTIALS_DIRECTORY}/hub-token\n\
                         LoadCredential=hub-token:/root/t\n";
         assert!(text.contains(expected), "{text}");
