@@ -107,7 +107,8 @@ fn a_model_on_the_hub_works_in_every_command() {
         "chat --model lab/tiny --adapter lab/adapter --max-new-tokens 4",
         "eval --model lab/tiny --adapter base --adapter lab/adapter --data rows.jsonl",
         "merge --base lab/tiny --adapter lab/adapter --out merged",
-        "combine lab/adapter out --out combined",
+        "adapters combine lab/adapter out --out combined",
+        "adapters show lab/adapter",
         "export lab/adapter --base lab/tiny --gguf adapter.gguf",
         "export lab/tiny --gguf tiny.gguf",
         "submit --dry-run recipe.yaml",
@@ -116,6 +117,11 @@ fn a_model_on_the_hub_works_in_every_command() {
         user.says(line, true);
     }
     assert_eq!(user.hub.bytes_sent(WEIGHTS) - user.hub.bytes_sent("adapter_model"), size);
+    for line in
+        ["export out --base tiny.gguf --gguf ./tiny.gguf", "export lab/tiny --gguf a --modelfile a"]
+    {
+        assert!(user.says(line, false).contains("needs that file as it is"));
+    }
     let gguf = fs::read(user.home.path().join("tiny.gguf")).expect("the export");
     user.hub.put("lab/quants", &HubFiles::from([("tiny.gguf".into(), gguf)]));
     user.says("generate --model lab/quants/tiny.gguf --max-new-tokens 4 Hello", true);
@@ -200,9 +206,29 @@ fn splits_are_printed_sliced_and_kept_apart() {
     assert!(user.says("data check recipe.yaml", false).contains("has no split for evaluation"));
     let apart = "dataset_name: ['lab/plain#train[:-1]', 'lab/talks#test[:1]']\n\
                  eval_dataset: lab/plain\neval_dataset_split: train[-1:]";
-    user.recipe("lab/tiny", apart);
+    user.recipe("lab/tiny@main", apart);
     let text = user.says("train recipe.yaml --out apart", true);
     assert!(text.contains("4 rows") && !text.contains("also occur"), "{text}");
+    let config = fs::read(user.home.path().join("apart/adapter_config.json")).expect("a result");
+    let config: Value = serde_json::from_slice(&config).expect("JSON");
+    assert_eq!([&config["base_model_name_or_path"], &config["revision"]], ["lab/tiny", "main"]);
+
+    let files = [("train_sft.jsonl", "a"), ("test_gen.jsonl", "b"), ("test_sft.jsonl", "c")];
+    user.hub.put("datasets/lab/sft", &data_files(&files));
+    user.recipe("lab/tiny", "dataset_name: lab/sft#train_sft\neval_dataset: lab/sft");
+    assert!(user.says("data check recipe.yaml", true).contains("test_sft: test_sft.jsonl;"));
+}
+
+#[test]
+fn an_imported_recipe_finds_its_files_from_another_folder() {
+    let user = User::new();
+    let sets = "datasets: [{path: rows.jsonl, type: completion, split: 'train[:2]'}]";
+    user.write("theirs/config.yml", format!("base_model: lab/tiny\nadapter: lora\n{sets}"));
+    user.write("theirs/rows.jsonl", rows("a b c"));
+    let text = user.says("import theirs/config.yml --out theirs/config.yml", false);
+    assert!(text.contains("needs that file as it is"), "{text}");
+    user.says("import theirs/config.yml --out recipe.yaml", true);
+    assert_eq!(user.json("data check recipe.yaml")["stats"]["rows"], 2);
 }
 
 #[test]

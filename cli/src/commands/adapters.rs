@@ -18,6 +18,7 @@ use crate::Failure;
 use crate::context::Context;
 use crate::fleet::{Selector, pull, result_of};
 use crate::output::{AdapterCard, AdapterList, Show, Style, sanitize_line};
+use crate::recipe::fetch_adapter;
 
 /// Lists, downloads, inspects and combines adapters and models.
 #[derive(Debug, Args)]
@@ -43,7 +44,7 @@ enum Action {
     /// Show an adapter's rank, modules, size and origin, and its compatibility with PEFT, vLLM and
     /// llama.cpp
     Show {
-        /// A job (7, last), or a folder with adapter_config.json
+        /// A job (7, last), a folder with adapter_config.json, or an adapter of the hub
         #[arg(value_name = "JOB|DIR")]
         what: String,
     },
@@ -95,7 +96,7 @@ impl Adapters {
                     replaced,
                 })
             }
-            Action::Combine(combine) => combine.run(context),
+            Action::Combine(combine) => combine.run(context).await,
             Action::Remove(remove) => remove.files(context).await,
             Action::Show { what } => {
                 let folder = Path::new(&what);
@@ -103,7 +104,7 @@ impl Adapters {
                     Ok(selector) if !folder.is_dir() => {
                         from_fleet(&context.client()?, selector).await?
                     }
-                    _ => from_disk(folder)?,
+                    _ => from_disk(&fetch_adapter(context, folder).await?)?,
                 };
                 context.output.show(&gpu)
             }

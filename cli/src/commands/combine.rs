@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::Failure;
 use crate::context::Context;
 use crate::output::{Show, Style, seconds};
-use crate::recipe::adapter_path;
+use crate::recipe::fetch_adapter;
 
 #[derive(Debug, Args)]
 pub(crate) struct Combine {
@@ -59,13 +59,16 @@ fn majority_sign(name: &str) -> Result<MajoritySign, String> {
 }
 
 impl Combine {
-    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let count = self.adapters.len();
         let weights =
             if self.weights.is_empty() { vec![1.0 / count as f64; count] } else { self.weights };
-        let adapters = self.adapters.iter().map(|name| adapter_path(context, name));
+        let mut adapters = Vec::new();
+        for name in &self.adapters {
+            adapters.push(fetch_adapter(context, name).await?);
+        }
         let order = CombineOrder {
-            adapters: adapters.collect::<Result<_, _>>()?,
+            adapters,
             combination: Combination {
                 method: self.method,
                 weights,

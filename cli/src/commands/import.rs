@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fleetune_shared::ModelSpec;
-use fleetune_shared::recipe::read_values;
+use fleetune_shared::recipe::{OneOrMany, RecipeFile, read_values};
 use serde_json::{Value, json};
 
+use super::overwrite;
 use crate::Failure;
 use crate::context::Context;
 use crate::hub::ModelFiles;
@@ -21,7 +22,7 @@ use crate::recipe::named_path;
 pub(crate) struct Import {
     /// The config
     config: PathBuf,
-    /// File for the recipe, in the folder of the config [default: print it]
+    /// File for the recipe; in another folder than the config's, it gets absolute paths [default: print it]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     /// Leave out keys without a counterpart, although the result will differ
@@ -49,6 +50,13 @@ impl Import {
             }
         }
         checked?;
+        if let Some(out) = &self.out {
+            overwrite::refuse("--out", out, [self.config.as_path()])?;
+            let (from, to) = (folder_of(&self.config)?, folder_of(out)?);
+            if from != to {
+                make_paths_absolute(&mut imported.recipe, &from);
+            }
+        }
         let result = Translated(&imported);
         if let Some(out) = &self.out {
             let text = result.table(Style::PLAIN) + "\n";
@@ -74,6 +82,29 @@ impl Import {
         let Some(model) = model_of(context, folder, imported)? else { return Ok(()) };
         imported.limit_length(&model);
         imported.validate(Some(&model)).map_err(invalid)
+    }
+}
+
+fn folder_of(file: &Path) -> Result<PathBuf, Failure> {
+    let folder = Path::new(".").join(file.parent().unwrap_or(Path::new("")));
+    folder.canonicalize().map_err(|error| Failure::io(&folder, &error))
+}
+
+/// Makes those names absolute that lead into `folder`, and so are no names of the hub.
+fn make_paths_absolute(recipe: &mut RecipeFile, folder: &Path) {
+    let files =
+        [&mut recipe.model_name_or_path, &mut recipe.init_adapter, &mut recipe.chat_template_path];
+    let sets = [&mut recipe.dataset_name, &mut recipe.eval_dataset].into_iter().flatten();
+    let sets = sets.flat_map(|names| match names {
+        OneOrMany::One(name) => std::slice::from_mut(name),
+        OneOrMany::Many(names) => names.as_mut_slice(),
+    });
+    for name in files.into_iter().flatten().chain(sets) {
+        let path = name.split('#').next().unwrap_or_default();
+        let is_pattern = path.contains(['*', '?', '[']) && !path.starts_with("hf://");
+        if is_pattern || folder.join(path).exists() {
+            *name = folder.join(&*name).to_string_lossy().into_owned();
+        }
     }
 }
 

@@ -25,6 +25,7 @@ mod login;
 mod merge;
 mod merge_models;
 mod method;
+mod overwrite;
 mod owner;
 mod pipeline;
 mod preview;
@@ -108,7 +109,7 @@ pub(crate) enum Command {
     Bench(bench::Bench),
     /// Compare every operation of the engine with its reference implementation, and time it
     Selftest(selftest::Selftest),
-    /// Translate a config of Axolotl, LLaMA-Factory or TRL to a recipe
+    /// Translate a config of Axolotl, LLaMA-Factory, TRL or torchtune to a recipe
     Import(import::Import),
     /// Print the recipe's JSON Schema
     Schema(schema::Schema),

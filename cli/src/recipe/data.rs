@@ -86,7 +86,11 @@ impl DataSets {
             let (name, split) = self.own_split(name);
             let wanted = match split.or(recipe.file().eval_dataset_split.as_deref()) {
                 Some(split) => Wanted::Split(split.to_owned()),
-                None => Wanted::HeldOut { training: settings.split.clone() },
+                None => {
+                    let mut sets = settings.paths.iter().map(|set| self.own_split(set));
+                    let own = sets.find(|(set, _)| *set == name).and_then(|(_, split)| split);
+                    Wanted::HeldOut { training: own.unwrap_or(&settings.split).to_owned() }
+                }
             };
             let found = self.find(name, config, wanted)?;
             let is_trained =

@@ -31,6 +31,10 @@ pub(super) async fn source_of(
     if let Some(name) = Name::parse(Kind::Model, name).filter(|_| !is_there(&path)) {
         return hub_model::download(context, &name, files).await;
     }
+    if name.starts_with("https://") || name.starts_with("http://") {
+        return Err(Failure::new("input", "a model or adapter is named by an address")
+            .hint("name one of the hub as ORG/NAME, and another hub as HF_ENDPOINT"));
+    }
     if matches!(files, ModelFiles::All | ModelFiles::ListedWeights) {
         hub_model::require_weights_of_snapshot(&path)?;
     }
@@ -55,7 +59,13 @@ pub(crate) fn local_path(context: &Context, name: &Path) -> Result<PathBuf, Fail
 
 /// Returns the local path of an adapter that the command line names.
 pub(crate) fn adapter_path(context: &Context, name: &Path) -> Result<PathBuf, Failure> {
-    named_path(context, Path::new(""), name, ModelFiles::Adapter)
+    block_on_to_the_end(fetch_adapter(context, name))
+}
+
+/// As [`adapter_path`], for a command that has a runtime.
+pub(crate) async fn fetch_adapter(context: &Context, name: &Path) -> Result<PathBuf, Failure> {
+    let name = name.to_string_lossy();
+    Ok(source_of(context, Path::new(""), &name, ModelFiles::Adapter).await?.path)
 }
 
 /// Downloads a job's result to the cache folder, once for each result.
