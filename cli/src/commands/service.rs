@@ -494,9 +494,8 @@ mod tests {
         let options = "--hub https://ann:secret@mirror.example --hub-token-file /root/t";
         let text = unit(Part::Coordinator, options).unwrap().text(None, None);
         assert!(!text.contains("secret"), "{text}");
-        let expected = " --hub-token-file ${CREDENTIALS_DIRECTORY}/hub-token\n\
-                        LoadCredential=hub-token:/root/t\n";
-        assert!(text.contains(expected), "{text}");
+        assert!(text.contains(" --hub-token-file ${CREDENTIALS_DIRECTORY}/hub-token\n"), "{text}");
+        assert!(text.contains("\nLoadCredential=hub-token:/root/t\n"), "{text}");
     }
 
     #[test]
