@@ -117,11 +117,8 @@ fn a_model_on_the_hub_works_in_every_command() {
         user.says(line, true);
     }
     assert_eq!(user.hub.bytes_sent(WEIGHTS) - user.hub.bytes_sent("adapter_model"), size);
-    for line in
-        ["export out --base tiny.gguf --gguf ./tiny.gguf", "export lab/tiny --gguf a --modelfile a"]
-    {
-        assert!(user.says(line, false).contains("needs that file as it is"));
-    }
+    let text = user.says("export out --base tiny.gguf --gguf ./tiny.gguf", false);
+    assert!(text.contains("needs that file as it is"), "{text}");
     let gguf = fs::read(user.home.path().join("tiny.gguf")).expect("the export");
     user.hub.put("lab/quants", &HubFiles::from([("tiny.gguf".into(), gguf)]));
     user.says("generate --model lab/quants/tiny.gguf --max-new-tokens 4 Hello", true);

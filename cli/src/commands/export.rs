@@ -65,15 +65,8 @@ impl Export {
             }
             (false, None) => None,
         };
-        let inputs = || [Some(&what), base.as_ref(), self.base_gguf.as_ref()].into_iter().flatten();
-        overwrite::refuse("--gguf", &self.gguf, inputs().map(PathBuf::as_path))?;
-        if let Some(out) = &self.modelfile {
-            overwrite::refuse(
-                "--modelfile",
-                out,
-                inputs().chain([&self.gguf]).map(PathBuf::as_path),
-            )?;
-        }
+        let inputs = [Some(&what), base.as_ref(), self.base_gguf.as_ref()].into_iter().flatten();
+        overwrite::refuse("--gguf", &self.gguf, inputs.map(PathBuf::as_path))?;
         // What is wrong with a Modelfile shows before the weights are converted.
         let modelfile = self.modelfile(context, &what, base.as_deref())?;
         let mut summary = match &base {
