@@ -70,9 +70,8 @@ impl DataSets {
             let split = split.unwrap_or(&settings.split);
             match (self.find(name, config, Wanted::Split(split.to_owned())), &released) {
                 (Ok(found), _) => {
-                    trained.extend(
-                        found.chosen.iter().map(|file| (self.canonical(name), file.clone())),
-                    );
+                    let set = self.canonical(name);
+                    trained.extend(found.chosen.into_iter().map(|file| (set.clone(), file)));
                     files.sets.push(found.files);
                 }
                 // The checkpoint says whether these are its rows.
@@ -93,8 +92,8 @@ impl DataSets {
                 }
             };
             let found = self.find(name, config, wanted)?;
-            let is_trained =
-                |file: &String| trained.contains(&(self.canonical(name), file.clone()));
+            let set = self.canonical(name);
+            let is_trained = |file: &String| trained.contains(&(set.clone(), file.clone()));
             // A run that began so goes on, and its log counts the rows that are on both sides.
             if found.lacks_held_out && !resumes && found.chosen.iter().any(is_trained) {
                 let why =
