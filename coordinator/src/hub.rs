@@ -4,7 +4,7 @@
 //!   hub ─▶ partial/incoming-DIGEST ─▶ verified ─▶ blob        hub/DIGEST: the blob's hash
 //! ```
 //!
-//! Nothing of this is in the log: a job names blobs, however they came.
+//! The log has no entry for a download: a job names blobs, however they came.
 
 use std::collections::HashMap;
 use std::io::ErrorKind;

@@ -6,7 +6,7 @@
 //!                    /blobs/HASH             content; HASH.incomplete while it is downloaded
 //!                    /snapshots/COMMIT/FILE  link to a blob
 //!                    /.no_exist/COMMIT/FILE  empty, for a file that the commit does not have
-//!   .locks/models--ORG--NAME/HASH.lock       held by whoever downloads the blob
+//!   .locks/models--ORG--NAME/HASH.lock       held by the process that downloads the blob
 //! ```
 
 use std::fs::{self, File, TryLockError};

@@ -9,7 +9,7 @@ use sha1::Sha1;
 use sha2::{Digest as _, Sha256};
 
 use crate::remote::Failed;
-use crate::retry::{Patience, Setback};
+use crate::retry::{RetryPolicy, Transient};
 use crate::{HubError, HubErrorKind, Observer, Remote, RemoteFile, Result};
 
 enum Hasher {
@@ -103,7 +103,7 @@ impl Remote {
                 // A server without ranges starts again, so only a new best counts as progress.
                 failures = if part.bytes > bytes_best { 1 } else { failures + 1 };
                 bytes_best = bytes_best.max(part.bytes);
-                failed.wait(failures, Patience::Full, observer)?;
+                failed.wait(failures, RetryPolicy::Full, observer)?;
                 continue;
             }
             if part.bytes == file.bytes && part.hasher.hex() == file.digest.as_str() {
@@ -144,7 +144,7 @@ impl Remote {
             let next = async { body.next().await.transpose() };
             let Some(chunk) = self.answer(&file.repo, &title, next)? else {
                 let why = format!("the answer ends after {} of {} bytes", part.bytes, file.bytes);
-                return Err(self.unreachable(&title, &why, Setback::Fault));
+                return Err(self.unreachable(&title, &why, Transient::Fault));
             };
             part.append(&chunk).map_err(&io)?;
         }

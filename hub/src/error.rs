@@ -34,7 +34,7 @@ pub enum HubErrorKind {
 pub struct HubError {
     pub kind: HubErrorKind,
     pub message: String,
-    /// What the user can do.
+    /// Advice for the user.
     pub hint: Option<String>,
 }
 

@@ -9,7 +9,7 @@ use reqwest::{Method, Response};
 use serde::Deserialize;
 
 use crate::remote::{Failed, pause_of, retried};
-use crate::retry::Patience;
+use crate::retry::RetryPolicy;
 use crate::tree::{Entry, Tree};
 use crate::{HubError, Observer, Remote, RepoId, Result};
 
@@ -41,13 +41,13 @@ impl Remote {
         &self,
         repo: &RepoId,
         commit: &str,
-        patience: Patience,
+        policy: RetryPolicy,
         observer: &mut dyn Observer,
     ) -> Result<Tree> {
         let mut url = self.api(repo, &format!("tree/{commit}?recursive=true&expand=false"));
         let mut files = BTreeMap::new();
         for _ in 0..PAGES_MAX {
-            let (page, next) = retried(patience, observer, || self.page(repo, &url))?;
+            let (page, next) = retried(policy, observer, || self.page(repo, &url))?;
             for Listed { kind, path, oid, size, lfs, xet_hash } in page {
                 if kind == "file" {
                     let (lfs_sha256, lfs_size) = lfs.map(|lfs| (lfs.oid, lfs.size)).unzip();

@@ -79,7 +79,7 @@ impl Hub {
                 present: Vec::new(),
                 weights: Vec::new(),
             };
-            snapshot.is_glance = name.gguf.is_none()
+            snapshot.is_partial = name.gguf.is_none()
                 && !matches!(files, ModelFiles::All | ModelFiles::Adapter | ModelFiles::Either);
             let has_weights = snapshot.has(SINGLE) || snapshot.has(INDEX);
             let is_adapter = !has_weights && snapshot.has(ADAPTER[0]);

@@ -9,7 +9,7 @@ use reqwest::{Method, Response, Url};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::name::{is_commit, is_plain};
-use crate::retry::{Patience, Setback, asked_pause, pause};
+use crate::retry::{RetryPolicy, Transient, asked_pause, pause};
 use crate::{Access, Digest, HubError, HubErrorKind, Kind, Observer, RepoId, Result};
 
 /// Pauses from this length on are announced.
@@ -41,15 +41,15 @@ impl RemoteFile {
     }
 }
 
-/// Failure of one try. Without a setback, it is final.
+/// Failure of one try. Unless it is transient, it is final.
 pub(crate) struct Failed {
     pub(crate) error: HubError,
-    pub(crate) setback: Option<Setback>,
+    pub(crate) transient: Option<Transient>,
 }
 
 impl From<HubError> for Failed {
     fn from(error: HubError) -> Self {
-        Self { error, setback: None }
+        Self { error, transient: None }
     }
 }
 
@@ -58,10 +58,10 @@ impl Failed {
     pub(crate) fn wait(
         self,
         failures: u32,
-        patience: Patience,
+        policy: RetryPolicy,
         observer: &mut dyn Observer,
     ) -> Result<()> {
-        let Some(pause) = self.setback.and_then(|it| pause(it, failures, patience)) else {
+        let Some(pause) = self.transient.and_then(|it| pause(it, failures, policy)) else {
             return Err(self.error);
         };
         if pause >= PAUSE_NOTED_MIN {
@@ -132,7 +132,7 @@ impl Remote {
         &self,
         repo: &RepoId,
         revision: &str,
-        patience: Patience,
+        policy: RetryPolicy,
         observer: &mut dyn Observer,
     ) -> Result<String> {
         let (owner, name) = (&repo.owner, &repo.name);
@@ -150,7 +150,7 @@ impl Remote {
             "main" => repo.to_string(),
             _ => format!("{repo}@{revision}"),
         };
-        let sha = retried(patience, observer, || self.answer(repo, &subject, ask()))?;
+        let sha = retried(policy, observer, || self.answer(repo, &subject, ask()))?;
         sha.filter(|sha| is_commit(sha))
             .ok_or_else(|| self.no_hub(&subject, "the answer names no commit"))
     }
@@ -161,8 +161,8 @@ impl Remote {
     /// If not, or if the hub does not answer after one more try.
     pub fn offers(&self, file: &RemoteFile, observer: &mut dyn Observer) -> Result<()> {
         // A gated repository is listed to everybody, so one byte is asked for.
-        retried(Patience::Short, observer, || self.open(file, Some(0..1)).map(drop))?;
-        let tree = self.tree(&file.repo, &file.commit, Patience::Short, observer)?;
+        retried(RetryPolicy::Short, observer, || self.open(file, Some(0..1)).map(drop))?;
+        let tree = self.tree(&file.repo, &file.commit, RetryPolicy::Short, observer)?;
         let listed = tree.files.get(&file.name).map(|entry| (entry.size, entry.digest()));
         if listed == Some((file.bytes, Some(file.digest.clone()))) {
             return Ok(());
@@ -222,7 +222,7 @@ impl Remote {
             Some(answer) => answer.map_err(|error| self.failed(repo, subject, error)),
             None => {
                 let why = format!("nothing came for {} s", self.access.silence_max.as_secs());
-                Err(self.unreachable(subject, &why, Setback::Fault))
+                Err(self.unreachable(subject, &why, Transient::Fault))
             }
         }
     }
@@ -234,12 +234,12 @@ impl Remote {
         futures::executor::block_on(tokio::task::unconstrained(timed)).ok()
     }
 
-    pub(crate) fn unreachable(&self, subject: &str, why: &str, setback: Setback) -> Failed {
+    pub(crate) fn unreachable(&self, subject: &str, why: &str, transient: Transient) -> Failed {
         let message = format!("{subject}: {}: {why}", self.host);
         let error = HubError::new(HubErrorKind::Unreachable, message).hint(
             "is there a network? a download resumes where it stopped; a local folder with the files works without one",
         );
-        Failed { error, setback: Some(setback) }
+        Failed { error, transient: Some(transient) }
     }
 
     fn no_hub(&self, subject: &str, why: &str) -> HubError {
@@ -253,12 +253,12 @@ impl Remote {
                 return self.no_hub(subject, "the answer is not the expected JSON").into();
             }
             HFError::Request { source, .. } => {
-                let setback =
-                    if source.is_connect() { Setback::NoConnection } else { Setback::Fault };
-                return self.unreachable(subject, &cause(&source.without_url()), setback);
+                let transient =
+                    if source.is_connect() { Transient::NoConnection } else { Transient::Fault };
+                return self.unreachable(subject, &cause(&source.without_url()), transient);
             }
             HFError::Xet { .. } => {
-                return self.unreachable(subject, "the transfer failed", Setback::Fault);
+                return self.unreachable(subject, "the transfer failed", Transient::Fault);
             }
             HFError::RepoNotFound { .. }
             | HFError::RevisionNotFound { .. }
@@ -285,8 +285,8 @@ impl Remote {
         asked: Option<Duration>,
     ) -> Failed {
         let error = refusal(status, subject, repo.kind, &self.host, self.access.token.is_some());
-        let setback = asked.map_or(Setback::Fault, Setback::Limited);
-        Failed { setback: (error.kind == HubErrorKind::Busy).then_some(setback), error }
+        let transient = asked.map_or(Transient::Fault, Transient::Limited);
+        Failed { transient: (error.kind == HubErrorKind::Busy).then_some(transient), error }
     }
 
     /// Asks a limited address for the time to wait, because `hf-hub` drops `RateLimit`.
@@ -303,7 +303,7 @@ pub(crate) fn pause_of(response: &Response) -> Option<Duration> {
 
 /// Repeats a request while it fails for a passing reason.
 pub(crate) fn retried<T>(
-    patience: Patience,
+    policy: RetryPolicy,
     observer: &mut dyn Observer,
     mut request: impl FnMut() -> Result<T, Failed>,
 ) -> Result<T> {
@@ -312,7 +312,7 @@ pub(crate) fn retried<T>(
         failures += 1;
         match request() {
             Ok(value) => return Ok(value),
-            Err(failed) => failed.wait(failures, patience, observer)?,
+            Err(failed) => failed.wait(failures, policy, observer)?,
         }
     }
 }

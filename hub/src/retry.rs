@@ -8,7 +8,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(500);
 
 /// Failure that can end by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Setback {
+pub(crate) enum Transient {
     /// No connection was made, as on a machine without a network.
     NoConnection,
     /// An error of the server, a time-out, a cut connection or damaged bytes.
@@ -17,28 +17,28 @@ pub(crate) enum Setback {
     Limited(Duration),
 }
 
-/// How long a caller is willing to wait.
+/// Number of retries and length of pauses that a caller accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Patience {
+pub(crate) enum RetryPolicy {
     /// The caller has another way, such as cached files.
     Short,
     Full,
 }
 
 /// Returns the pause before the next try after `failures` failures in a row; `None` to give up.
-pub(crate) fn pause(setback: Setback, failures: u32, patience: Patience) -> Option<Duration> {
-    let (retries, asked_max) = match (patience, setback) {
-        (Patience::Short, _) => (1, Duration::from_secs(3)),
-        (Patience::Full, Setback::NoConnection) => (2, ASKED_MAX),
-        (Patience::Full, _) => (5, ASKED_MAX),
+pub(crate) fn pause(transient: Transient, failures: u32, policy: RetryPolicy) -> Option<Duration> {
+    let (retries, asked_max) = match (policy, transient) {
+        (RetryPolicy::Short, _) => (1, Duration::from_secs(3)),
+        (RetryPolicy::Full, Transient::NoConnection) => (2, ASKED_MAX),
+        (RetryPolicy::Full, _) => (5, ASKED_MAX),
     };
     if failures > retries {
         return None;
     }
     let backoff = FIRST_PAUSE * 2_u32.pow(failures.saturating_sub(1));
-    match setback {
-        Setback::Limited(asked) => (asked <= asked_max).then(|| asked.max(backoff)),
-        Setback::NoConnection | Setback::Fault => Some(backoff),
+    match transient {
+        Transient::Limited(asked) => (asked <= asked_max).then(|| asked.max(backoff)),
+        Transient::NoConnection | Transient::Fault => Some(backoff),
     }
 }
 
@@ -53,23 +53,23 @@ pub(crate) fn asked_pause(retry_after: Option<&str>, rate_limit: Option<&str>) -
 mod tests {
     use super::*;
 
-    fn pauses_ms(setback: Setback, patience: Patience) -> Vec<u128> {
-        (1..).map_while(|n| pause(setback, n, patience)).map(|it| it.as_millis()).collect()
+    fn pauses_ms(transient: Transient, policy: RetryPolicy) -> Vec<u128> {
+        (1..).map_while(|n| pause(transient, n, policy)).map(|it| it.as_millis()).collect()
     }
 
     #[test]
     fn pauses_double_and_end() {
-        assert_eq!(pauses_ms(Setback::Fault, Patience::Full), [500, 1000, 2000, 4000, 8000]);
-        assert_eq!(pauses_ms(Setback::NoConnection, Patience::Full), [500, 1000]);
-        assert_eq!(pauses_ms(Setback::Fault, Patience::Short), [500]);
+        assert_eq!(pauses_ms(Transient::Fault, RetryPolicy::Full), [500, 1000, 2000, 4000, 8000]);
+        assert_eq!(pauses_ms(Transient::NoConnection, RetryPolicy::Full), [500, 1000]);
+        assert_eq!(pauses_ms(Transient::Fault, RetryPolicy::Short), [500]);
     }
 
     #[test]
     fn the_hub_sets_the_pause_within_a_limit() {
-        let asked = |seconds| Setback::Limited(Duration::from_secs(seconds));
-        assert_eq!(pauses_ms(asked(3), Patience::Full), [3000, 3000, 3000, 4000, 8000]);
-        assert_eq!(pauses_ms(asked(60), Patience::Short), []);
-        assert_eq!(pauses_ms(asked(86_400), Patience::Full), []);
+        let asked = |seconds| Transient::Limited(Duration::from_secs(seconds));
+        assert_eq!(pauses_ms(asked(3), RetryPolicy::Full), [3000, 3000, 3000, 4000, 8000]);
+        assert_eq!(pauses_ms(asked(60), RetryPolicy::Short), []);
+        assert_eq!(pauses_ms(asked(86_400), RetryPolicy::Full), []);
         let limit = Some("\"api\";r=0;t=55");
         assert_eq!(asked_pause(None, limit), Some(Duration::from_secs(55)));
         assert_eq!(asked_pause(Some("7"), limit), Some(Duration::from_secs(7)));

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::cache::{Cache, bytes_of};
 use crate::name::is_commit;
-use crate::retry::Patience;
+use crate::retry::RetryPolicy;
 use crate::tree::Tree;
 use crate::{
     HubError, HubErrorKind, Kind, Name, Observer, Remote, RemoteFile, RepoId, Result, Settings,
@@ -54,20 +54,20 @@ impl Hub {
             };
         };
         let is_listed = Cell::new(false);
-        let current = |patience, observer: &mut dyn Observer, read: &mut Reader<'_, T>| {
+        let current = |policy, observer: &mut dyn Observer, read: &mut Reader<'_, T>| {
             let commit = match &known {
                 Some(commit) if is_commit(revision) => commit.clone(),
-                _ => remote.commit(repo, revision, patience, observer)?,
+                _ => remote.commit(repo, revision, policy, observer)?,
             };
             let (tree, is_new) = match cache.tree(&commit)? {
                 Some(tree) => (tree, false),
-                None => (remote.tree(repo, &commit, patience, observer)?, true),
+                None => (remote.tree(repo, &commit, policy, observer)?, true),
             };
             is_listed.set(true);
             let names = tree.files.keys().cloned().collect();
             let (cache, tree, remote) = (cache.clone(), Some(tree), Some(remote));
             let mut snapshot =
-                Snapshot { repo, commit, names, tree, cache, remote, observer, is_glance: false };
+                Snapshot { repo, commit, names, tree, cache, remote, observer, is_partial: false };
             let value = read(&mut snapshot)?;
             match snapshot.record(revision, known.as_deref(), is_new) {
                 // A lab's cache that only its admin can write to has all that was asked for.
@@ -76,10 +76,10 @@ impl Hub {
             }
         };
         if known.is_none() {
-            return current(Patience::Full, observer, &mut read);
+            return current(RetryPolicy::Full, observer, &mut read);
         }
-        let error = match current(Patience::Short, observer, &mut read) {
-            Err(error) if is_passing(&error) => error,
+        let error = match current(RetryPolicy::Short, observer, &mut read) {
+            Err(error) if is_transient(&error) => error,
             result => return result,
         };
         if let Ok(value) = self.read_cached(repo, known.as_deref(), observer, &mut read) {
@@ -87,7 +87,7 @@ impl Hub {
             return Ok(value);
         }
         // Downloads have had all their tries, the listing has not.
-        if is_listed.get() { Err(error) } else { current(Patience::Full, observer, &mut read) }
+        if is_listed.get() { Err(error) } else { current(RetryPolicy::Full, observer, &mut read) }
     }
 
     fn read_cached<T>(
@@ -118,7 +118,7 @@ impl Hub {
             cache,
             remote: None,
             observer,
-            is_glance: false,
+            is_partial: false,
         })
     }
 
@@ -131,7 +131,7 @@ impl Hub {
     }
 }
 
-fn is_passing(error: &HubError) -> bool {
+fn is_transient(error: &HubError) -> bool {
     matches!(error.kind, HubErrorKind::Unreachable | HubErrorKind::Busy | HubErrorKind::ReadOnly)
 }
 
@@ -146,7 +146,7 @@ pub struct Snapshot<'a> {
     remote: Option<&'a Remote>,
     observer: &'a mut dyn Observer,
     /// Whether the reader takes less than a run needs, such as a model without its weights.
-    pub(crate) is_glance: bool,
+    pub(crate) is_partial: bool,
 }
 
 impl Snapshot<'_> {
@@ -205,7 +205,7 @@ impl Snapshot<'_> {
         Ok(Some(RemoteFile { repo, commit, name, bytes: entry.size, digest }))
     }
 
-    /// Stores the tree, and makes `revision` name this commit unless a glance would so lose
+    /// Stores the tree, and makes `revision` name this commit unless a partial read would so lose
     /// the offline use of a file of the commit `before`.
     fn record(&self, revision: &str, before: Option<&str>, is_new: bool) -> Result<()> {
         if bytes_of(&self.folder())?.is_none() {
@@ -224,7 +224,11 @@ impl Snapshot<'_> {
             let Some(file) = self.listed(name)? else { continue };
             kept &= link_if_stored(&self.cache, &file)?.is_some() || name.ends_with(".md");
         }
-        if kept || !self.is_glance { self.cache.set_commit(revision, &self.commit) } else { Ok(()) }
+        if kept || !self.is_partial {
+            self.cache.set_commit(revision, &self.commit)
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -45,9 +45,9 @@ pub(super) async fn download(
     let get = |files| with_hub(output, |hub, shown| hub.model(name, files, &accept, shown));
     let model = get(files)?;
     let Some(largest) = model.weights.iter().max_by_key(|file| file.bytes) else {
-        let is_glance = matches!(files, ModelFiles::Configuration | ModelFiles::Tokenizer);
+        let is_partial = matches!(files, ModelFiles::Configuration | ModelFiles::Tokenizer);
         let is_torn =
-            is_glance && model.path.is_dir() && fleetune_model::has_weights(&model.path).is_err();
+            is_partial && model.path.is_dir() && fleetune_model::has_weights(&model.path).is_err();
         let path = if is_torn { without_weights(&model)? } else { model.path };
         return Ok(path.into());
     };

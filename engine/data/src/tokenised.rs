@@ -47,7 +47,7 @@ impl Pending {
     }
 }
 
-/// What a line is, apart from its samples.
+/// Kind of a line, apart from its samples.
 #[derive(Clone, Copy)]
 enum Kind {
     One,

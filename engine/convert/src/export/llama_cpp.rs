@@ -1,4 +1,4 @@
-//! What llama.cpp does with a model beyond the GGUF format: the models that it refuses, and those
+//! Rules of llama.cpp beyond the GGUF format: the models that it refuses, and those
 //! that it runs differently. `tests/interop` checks these rules against the program.
 
 use fleetune_shared::{ModelSpec, RopeScaling};

@@ -38,7 +38,7 @@ pub enum Wanted {
     HeldOut { training: String },
 }
 
-/// What is asked of a data set.
+/// Request for rows of a data set.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
     /// Name of the data set in messages.

@@ -22,7 +22,7 @@ fn both_answers_of_a_pair_keep_the_same_prompt() {
     assert_eq!(
         (cut.stats.truncated, cut.stats.dropped),
         (1, 1),
-        "the second has no room for a prompt"
+        "the second answer leaves no token for a prompt"
     );
     assert!(cut.notes[0].contains("without the beginning of its prompt"), "{:?}", cut.notes);
     // The releases cut each row by itself.
