@@ -1,0 +1,1 @@
+//! Many adapters over one base, behind OpenAI's routes.
