@@ -16,6 +16,7 @@ mod availability;
 mod batch_change;
 mod bytes;
 pub mod compat;
+mod decode_limits;
 mod default_dtype;
 mod error;
 mod estimate;
@@ -53,6 +54,7 @@ pub use artifact::{
 pub use availability::{Availability, OwnerActivity, format_duration};
 pub use batch_change::BatchChange;
 pub use bytes::{ByteSize, ByteSizeError};
+pub use decode_limits::{DecodeLimits, KV_BLOCK_TOKENS};
 pub use error::BasicError;
 pub use estimate::{
     CHUNK_ELEMENTS, Estimate, EstimatePart, MERGE_PROMPT_TOKENS, PAGED_ELEMENTS, SLAB_ROWS,

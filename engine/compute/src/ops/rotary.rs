@@ -67,6 +67,12 @@ impl Frequencies {
         Some(Self { inverse, long_context: None, amplitude: 1.0, head_dim: spec.head_dim })
     }
 
+    /// Returns whether a sequence of `tokens` tokens has other frequencies than a short one.
+    #[must_use]
+    pub fn is_long(&self, tokens: usize) -> bool {
+        self.long_context.as_ref().is_some_and(|(original, _)| tokens > *original)
+    }
+
     /// Returns the frequencies for a sequence of `tokens` tokens.
     fn for_length(&self, tokens: usize) -> &[f32] {
         match &self.long_context {
@@ -122,9 +128,18 @@ impl Rotary {
     /// the longest example of the batch instead. Here an example does not depend on the others it
     /// is packed with.
     pub fn new(frequencies: &Frequencies, examples: impl Iterator<Item = Range<usize>>) -> Self {
+        Self::of_parts(frequencies, examples.map(|positions| (positions.clone(), positions.end)))
+    }
+
+    /// Computes the angles as [`Self::new`] does, for parts of sequences: the positions of each
+    /// part, and the length of its sequence.
+    pub fn of_parts(
+        frequencies: &Frequencies,
+        parts: impl Iterator<Item = (Range<usize>, usize)>,
+    ) -> Self {
         let (mut cos, mut sin) = (Vec::new(), Vec::new());
-        for positions in examples {
-            let inverse = frequencies.for_length(positions.end);
+        for (positions, length) in parts {
+            let inverse = frequencies.for_length(length);
             for position in positions {
                 for frequency in inverse {
                     let (s, c) = f64::from(position as f32 * frequency).sin_cos();

@@ -1,0 +1,130 @@
+//! The operations of batched decoding, in which each row belongs to another answer.
+//!
+//! ```text
+//!   rows of x   0 1 2 │ 3 │ 4 5        one product with the base for all rows,
+//!   adapter       a   │ – │  b         and the terms of each adapter for its own
+//! ```
+//!
+//! On the CPU every row is summed in one order, whatever the other rows are, so an answer does not
+//! depend on its batch. Training uses the GEMMs of [`Backend`](super::Backend), which are faster
+//! for thousands of rows and make no such promise.
+
+use std::fmt::Debug;
+use std::ops::Range;
+
+use fleetune_shared::{Activation, KV_BLOCK_TOKENS};
+
+use crate::Result;
+use crate::quant::Weight;
+use crate::tensor::{DType, Tensor};
+
+/// What an adapter changes in a linear layer: `y = output_scale ⊙ ((input_scale ⊙ x) · Wᵀ +
+/// x · aᵀ · b) + bias`. Made once, when the adapter is loaded. All tensors are contiguous and on the
+/// device of the weight.
+#[derive(Clone, Debug, Default)]
+pub struct LinearTerms {
+    /// `a` (`[r, in]`) and `b` (`[r, out]`), which is LoRA's B transposed and scaled. Both have the
+    /// dtype [`DecodeOps::storage`] or both f32. Never together with `input_scale`.
+    pub low_rank: Option<[Tensor; 2]>,
+    /// `[in]`, f32.
+    pub input_scale: Option<Tensor>,
+    /// `[out]`, f32.
+    pub output_scale: Option<Tensor>,
+    /// `[out]`, f32. Replaces the bias of the layer.
+    pub bias: Option<Tensor>,
+}
+
+/// A linear layer whose rows have different adapters.
+#[derive(Clone, Debug)]
+pub struct BatchedLinear<'a> {
+    /// `[out, in]`, in any format that the device stores.
+    pub weight: &'a Weight,
+    /// `[out]`, f32.
+    pub bias: Option<&'a Tensor>,
+    /// Rows and the terms of their adapter, in ascending order and without overlap. Other rows get
+    /// `x · Wᵀ + bias`.
+    pub adapters: Vec<(Range<usize>, &'a LinearTerms)>,
+}
+
+/// Keys and values of one layer, in blocks of [`KV_BLOCK_TOKENS`] tokens. The backend that created
+/// them chooses the order of the elements in a block.
+#[derive(Clone, Debug)]
+pub struct KvBlocks {
+    /// `[blocks, KV_BLOCK_TOKENS · kv_heads · head_dim]` in the dtype [`DecodeOps::storage`].
+    pub keys: Tensor,
+    /// As `keys`.
+    pub values: Tensor,
+}
+
+/// The tokens of one sequence in a pass, and the blocks of its keys and values.
+#[derive(Clone, Debug)]
+pub struct PagedSpan<'a> {
+    /// Rows of `q`, `k` and `v`: one while decoding, a chunk of the prompt before.
+    pub rows: Range<usize>,
+    /// Position of the first row in the sequence.
+    pub position: usize,
+    /// Position `p` is in the block `blocks[p / KV_BLOCK_TOKENS]`. Entries that lie before the
+    /// window of all rows are not read and may be anything. A block may hold stale numbers beyond
+    /// the last row, even NaN.
+    pub blocks: &'a [u32],
+}
+
+impl PagedSpan<'_> {
+    /// Returns the block that holds `position`, and its place in that block.
+    #[must_use]
+    pub fn locate(&self, position: usize) -> (usize, usize) {
+        (self.blocks[position / KV_BLOCK_TOKENS] as usize, position % KV_BLOCK_TOKENS)
+    }
+}
+
+/// Heads, sequences and score settings of attention over [`KvBlocks`]. The fields mean what they
+/// mean in [`AttentionShape`](super::AttentionShape).
+#[derive(Clone, Debug)]
+pub struct PagedShape<'a> {
+    pub heads: usize,
+    pub kv_heads: usize,
+    pub head_dim: usize,
+    /// Sequences in the order of their rows, which they cover.
+    pub spans: &'a [PagedSpan<'a>],
+    pub window: Option<usize>,
+    pub scale: f64,
+    pub soft_cap: Option<f64>,
+}
+
+/// The operations of a decoding pass. Activations are f32, contiguous, and have one row per token.
+///
+/// # Errors
+/// Every method fails for other shapes or dtypes than stated, and if the device fails.
+pub trait DecodeOps: Debug + Send + Sync {
+    /// Returns the dtype of cached keys and values and of low-rank terms: f32 or bf16.
+    fn storage(&self) -> DType;
+
+    /// Converts a matrix of a model that only generates to the form that [`Self::linears`] multiplies
+    /// fastest. Products with blocks of a GGUF file may then round their inputs to 8 bits, as in
+    /// llama.cpp. The result still works with all other operations.
+    fn repack(&self, weight: Weight) -> Result<Weight> {
+        Ok(weight)
+    }
+
+    /// Computes each of `layers` for the same `x` (`[T, in]`): `[T, out]`.
+    fn linears(&self, x: &Tensor, layers: &[BatchedLinear<'_>]) -> Result<Vec<Tensor>>;
+
+    /// Computes `activation(gate) · up`, all `[T, F]`.
+    fn gated_rows(&self, activation: Activation, gate: &Tensor, up: &Tensor) -> Result<Tensor>;
+
+    /// Computes the RMSNorm of each row of `x` (`[T, n]`) with `weight` (`[n]`).
+    fn norm_rows(&self, x: &Tensor, weight: &Tensor, eps: f64) -> Result<Tensor>;
+
+    /// Allocates `blocks` blocks for one layer.
+    fn kv_blocks(&self, blocks: usize, kv_heads: usize, head_dim: usize) -> Result<KvBlocks>;
+
+    /// Writes `k` and `v` (`[T, kv_heads · head_dim]`) to `cache`, then computes causal attention of
+    /// `q` (`[T, heads · head_dim]`) over the cached keys of each span, in place (PagedAttention,
+    /// arXiv 2309.06180). Returns `[T, heads · head_dim]`. No two spans write the same block.
+    fn paged_attention(
+        &self,
+        qkv: [&Tensor; 3],
+        cache: &KvBlocks,
+        shape: &PagedShape<'_>,
+    ) -> Result<Tensor>;
+}

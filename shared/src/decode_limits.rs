@@ -1,0 +1,42 @@
+//! Sizes of a batched decoder, which the engine allocates and the estimates count.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Device, ModelSpec};
+
+/// Tokens in a block of the KV cache.
+pub const KV_BLOCK_TOKENS: usize = 16;
+
+/// Limits of a batched decoder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DecodeLimits {
+    /// Tokens of one prompt with its answer (vLLM's `max_model_len`).
+    pub context_tokens: usize,
+    /// Tokens whose keys and values the cache holds, for all sequences together. At least
+    /// `context_tokens`.
+    pub cache_tokens: usize,
+    /// Tokens in one pass (`max_num_batched_tokens`). A long prompt delays other answers by the
+    /// time of this many.
+    pub batch_tokens: usize,
+    /// Answers under way at a time (`max_num_seqs`). A pass holds logits for this many rows.
+    pub sequences: usize,
+}
+
+impl DecodeLimits {
+    /// Returns the defaults of a server.
+    #[must_use]
+    pub fn for_serving(model: &ModelSpec, device: Device) -> Self {
+        let context_tokens = model.max_position_embeddings.min(8192);
+        let (batch_tokens, sequences) = match device {
+            Device::Cpu => (128, 32),
+            Device::Cuda => (512, 64),
+        };
+        Self { context_tokens, cache_tokens: context_tokens.max(8192), batch_tokens, sequences }
+    }
+
+    /// Returns the number of blocks in the cache.
+    #[must_use]
+    pub fn cache_blocks(&self) -> usize {
+        self.cache_tokens.max(self.context_tokens).div_ceil(KV_BLOCK_TOKENS)
+    }
+}
