@@ -33,9 +33,11 @@ mod security;
 mod serve;
 mod sessions;
 mod settings;
+mod tls;
 mod uploads;
 mod watchers;
 mod web;
 
 pub use serve::{ServeError, serve};
 pub use settings::{LISTEN_DEFAULT, Settings};
+pub use tls::TlsSettings;

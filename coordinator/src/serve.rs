@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_proto::tls::{Authority, TlsError};
+use fleetune_proto::tls::{Acceptor, Authority, ServerTls, TlsError};
 use fleetune_proto::{ConnectionLimits, Incoming};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use thiserror::Error;
@@ -120,6 +120,7 @@ async fn run(
         let io = |source| Fault::Io { action: "write to", path, source };
         Some(Security::new(Authority::open(folder)?, folder).map_err(io)?)
     };
+    settings.tls.warn_if_out_of_date();
     let hub = settings.hub.map(|access| HubFiles::new(access, folder).map(Arc::new)).transpose()?;
     let log = open_log(folder)?;
     let identity = log.identity().clone();
@@ -163,15 +164,18 @@ async fn run(
         record_authority(&coordinator, security).await?;
         create_local_admin(&coordinator, security, address).await?;
     }
-    let tls = coordinator.security.as_ref().map(|security| security.authority.server_config());
+    let tls = coordinator.security.as_ref().map(|security| {
+        let names = settings.tls.all_names(address.ip());
+        ServerTls::new(&security.authority, &names, settings.tls.certificate.clone())
+    });
     let tls = tls.transpose()?;
     let records = Arc::clone(&coordinator);
     tokio::task::spawn_blocking(move || records.write_missing_results());
     let notifier = Notifier::new(settings.notify, folder);
     let dispatcher = Dispatcher::new(Arc::clone(&coordinator), events, notifier);
-    let incoming = Incoming::new(listener, connections).redirecting_to_https(tls.is_some());
+    let incoming = Acceptor::new(Incoming::new(listener, connections), tls);
     let mut dispatcher = tokio::spawn(dispatcher.run());
-    let mut server = tokio::spawn(grpc::serve(Arc::clone(&coordinator), tls, incoming));
+    let mut server = tokio::spawn(grpc::serve(Arc::clone(&coordinator), incoming));
     tracing::info!(%address, cluster = coordinator.cluster, node = identity.node, "coordinator is up");
     ready(address);
 

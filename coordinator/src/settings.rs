@@ -7,6 +7,8 @@ use std::time::Duration;
 use fleetune_hub::Access;
 use fleetune_shared::NotifyTarget;
 
+use crate::tls::TlsSettings;
+
 /// Default address. Only this machine can connect to it, because clients are not authenticated.
 pub const LISTEN_DEFAULT: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7070);
@@ -18,6 +20,8 @@ pub struct Settings {
     pub data_dir: PathBuf,
     /// Address for users and agents; port 0 selects a free port.
     pub listen: SocketAddr,
+    /// Names and certificates, unless `listen` is a loopback address.
+    pub tls: TlsSettings,
     /// Time between two heartbeats of an agent.
     pub heartbeat: Duration,
     /// Time that an agent may be silent before its jobs return to the queue.
@@ -40,6 +44,7 @@ impl Settings {
         Self {
             data_dir: data_dir.into(),
             listen: LISTEN_DEFAULT,
+            tls: TlsSettings::default(),
             heartbeat: Duration::from_secs(1),
             lease: Duration::from_secs(10),
             snapshot_entries: 8192,

@@ -10,6 +10,7 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::net::{IpAddr, Ipv6Addr};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -211,6 +212,31 @@ fn peer_of(address: IpAddr) -> IpAddr {
     }
 }
 
+/// Number of answers that a server owes on one connection.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PendingAnswers(Arc<AtomicUsize>);
+
+impl PendingAnswers {
+    pub(crate) fn add(&self) -> PendingAnswer {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        PendingAnswer(self.clone())
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.load(Ordering::Relaxed) == 0
+    }
+}
+
+/// Answer that the server still works on. Until it is dropped, silence does not end the connection.
+#[derive(Debug)]
+pub struct PendingAnswer(PendingAnswers);
+
+impl Drop for PendingAnswer {
+    fn drop(&mut self) {
+        self.0.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 /// Accepted connection. Reads and writes fail after the peer has been silent for too long.
 #[derive(Debug)]
 pub struct Connection {
@@ -224,6 +250,7 @@ pub struct Connection {
     /// Time of the last transfer in either direction.
     active: Instant,
     silence_max: Duration,
+    pending: PendingAnswers,
     /// Wakes the task that serves the connection.
     timer: Pin<Box<Sleep>>,
     slot: Slot,
@@ -246,10 +273,15 @@ impl Connection {
             handshake_until,
             active,
             silence_max: limits.silence_max,
+            pending: PendingAnswers::default(),
             timer: Box::pin(sleep_until(handshake_until)),
             slot,
             redirects: false,
         }
+    }
+
+    pub(crate) fn pending_answers(&self) -> PendingAnswers {
+        self.pending.clone()
     }
 
     /// Returns an error if the connection must be closed.
@@ -261,6 +293,9 @@ impl Connection {
             return Err(io::Error::new(ErrorKind::ConnectionAborted, why));
         }
         while self.timer.as_mut().poll(cx).is_ready() {
+            if !self.pending.is_empty() {
+                self.active = Instant::now();
+            }
             let until = match self.preface_left {
                 0 => self.active + self.silence_max,
                 _ => self.handshake_until,
@@ -419,6 +454,20 @@ mod tests {
         connection.read_exact(&mut [0; PREFACE_BYTES]).await.unwrap();
         // Replaces the handshake limit of an hour in this test.
         connection.timer.as_mut().reset(Instant::now());
+        fails_in_time(&mut connection).await;
+    }
+
+    #[tokio::test]
+    async fn peer_that_waits_for_an_answer_may_be_silent() {
+        let (mut incoming, address) = incoming(limits(LATE, SOON)).await;
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let mut connection = incoming.next().await.unwrap().unwrap();
+        client.write_all(&[0; PREFACE_BYTES]).await.unwrap();
+        connection.read_exact(&mut [0; PREFACE_BYTES]).await.unwrap();
+        connection.timer.as_mut().reset(Instant::now());
+        let answer = connection.pending_answers().add();
+        assert!(tokio::time::timeout(SOON * 4, connection.read_u8()).await.is_err(), "still open");
+        drop(answer);
         fails_in_time(&mut connection).await;
     }
 

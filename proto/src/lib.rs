@@ -14,7 +14,7 @@ mod login;
 pub mod tls;
 
 pub use client::{Client, ClientError, ErrorCode, uses_tls};
-pub use connections::{Connection, ConnectionLimits, Incoming};
+pub use connections::{Connection, ConnectionLimits, Incoming, PendingAnswer};
 pub use convert::{ConvertError, peak};
 pub use login::Login;
 

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use fleetune_coordinator::{LISTEN_DEFAULT, ServeError, Settings, serve};
+use fleetune_coordinator::{LISTEN_DEFAULT, ServeError, Settings, TlsSettings, serve};
 use fleetune_hub::Access;
+use fleetune_proto::tls::{HostCertificate, HostName};
 use fleetune_shared::{ByteSize, NotifyTarget};
 use serde_json::{Value, json};
 
@@ -28,7 +29,7 @@ pub(crate) struct Coordinator {
     #[command(subcommand)]
     what: Option<Action>,
     #[command(flatten)]
-    args: CoordinatorArgs,
+    pub(super) args: CoordinatorArgs,
     /// Folder for jobs, adapters and the log
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -51,6 +52,16 @@ pub(crate) struct CoordinatorArgs {
     /// Address to listen on, such as 0.0.0.0:7070 for all networks; port 0 selects a free port
     #[arg(long, value_name = "ADDRESS", default_value_t = LISTEN_DEFAULT, value_parser = listen_address)]
     pub(crate) listen: SocketAddr,
+    /// Further host name or IP address under which Python, curl and browsers reach this machine; may
+    /// be given several times
+    #[arg(long, value_name = "NAME")]
+    tls_name: Vec<HostName>,
+    /// Certificate chain of your own as PEM, for clients that use one of its host names
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    tls_cert: Option<PathBuf>,
+    /// Private key of that certificate as PEM
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
     /// Remove the files of jobs that ended longer ago than this, such as 30d. Files that another job
     /// needs stay [default: keep everything]
     #[arg(long, value_name = "AGE", value_parser = positive_duration)]
@@ -76,7 +87,21 @@ impl CoordinatorArgs {
         let token = self.hub_token_file.as_deref().map(hub_token).transpose()?;
         let hub =
             self.hub.as_deref().map(|endpoint| Access { token, ..Access::anonymous(endpoint) });
-        Ok(Settings { listen: self.listen, keep_results, notify, hub, ..Settings::new(folder) })
+        let (listen, tls) = (self.listen, self.tls()?);
+        Ok(Settings { listen, tls, keep_results, notify, hub, ..Settings::new(folder) })
+    }
+
+    /// Reads the files that the options of TLS name.
+    pub(super) fn tls(&self) -> Result<TlsSettings, Failure> {
+        let files = self.tls_cert.as_deref().zip(self.tls_key.as_deref());
+        if self.listen.ip().is_loopback() && (files.is_some() || !self.tls_name.is_empty()) {
+            let why = format!("a coordinator at {} has no TLS", self.listen);
+            return Err(Failure::usage(&why)
+                .hint("add --listen 0.0.0.0:7070, or leave out --tls-name and --tls-cert"));
+        }
+        let certificate = files.map(|(chain, key)| HostCertificate::read(chain, key)).transpose();
+        let certificate = certificate.map_err(|error| Failure::usage(&error.to_string()))?;
+        Ok(TlsSettings { names: self.tls_name.clone(), certificate })
     }
 }
 

@@ -27,8 +27,10 @@ const SECRET_OPTIONS: [(&str, &str); 3] = [
     ("--notify", "FLEETUNE_NOTIFY"),
     ("--hub", "FLEETUNE_HUB"),
 ];
-/// Option of a coordinator that names a private file, which the service's user could not read.
-const HUB_TOKEN_FILE: &str = "--hub-token-file";
+/// Options of a coordinator that name private files, which the service's user could not read. Each
+/// has the name of a credential of systemd.
+const FILE_OPTIONS: [(&str, &str); 3] =
+    [("--hub-token-file", "hub-token"), ("--tls-cert", "tls-cert"), ("--tls-key", "tls-key")];
 
 /// Runs a coordinator or agents as systemd services, which start with the machine.
 #[derive(Debug, Subcommand)]
@@ -84,8 +86,8 @@ struct Unit {
     command: Vec<String>,
     /// Content of the file with secret variables; empty if there are none.
     secrets: String,
-    /// File that systemd reads for the service.
-    hub_token_file: Option<PathBuf>,
+    /// Files that systemd reads for the service, each after its option and its credential's name.
+    files: Vec<(&'static str, &'static str, PathBuf)>,
     /// Time to stop: an agent's trainers write checkpoints.
     stop_seconds: u32,
     part: Part,
@@ -189,14 +191,15 @@ impl Unit {
         };
         let agent = match Options::of_service(word, &options)? {
             Options::Agent(agent) => agent.name().map(ToString::to_string),
-            Options::Coordinator(_) => None,
+            Options::Coordinator(coordinator) => coordinator.args.tls().map(|_| None)?,
         };
-        let mut hub_token_file = None;
-        if part == Part::Coordinator
-            && let Some(path) = take_values(&mut options, HUB_TOKEN_FILE).pop()
-        {
-            let absolute = std::path::absolute(&path);
-            hub_token_file = Some(absolute.map_err(|error| Failure::io(path.as_ref(), &error))?);
+        let mut files = Vec::new();
+        for (option, credential) in FILE_OPTIONS.into_iter().filter(|_| part == Part::Coordinator) {
+            if let Some(path) = take_values(&mut options, option).pop() {
+                let absolute = std::path::absolute(&path);
+                let absolute = absolute.map_err(|error| Failure::io(path.as_ref(), &error))?;
+                files.push((option, credential, absolute));
+            }
         }
         let secrets = take_secrets(&mut options);
         let name = unit_name(part, agent.as_deref());
@@ -222,7 +225,7 @@ impl Unit {
             state,
             command,
             secrets,
-            hub_token_file,
+            files,
             part,
         })
     }
@@ -237,10 +240,10 @@ impl Unit {
         if !self.secrets.is_empty() {
             secret = format!("EnvironmentFile=-{}\n", secret_path(name).display());
         }
-        if let Some(path) = &self.hub_token_file {
-            command += &format!(" {HUB_TOKEN_FILE} ${{CREDENTIALS_DIRECTORY}}/hub-token");
+        for (option, credential, path) in &self.files {
+            command += &format!(" {option} ${{CREDENTIALS_DIRECTORY}}/{credential}");
             let path = path.display().to_string().replace('%', "%%");
-            secret += &format!("LoadCredential=hub-token:{path}\n");
+            secret += &format!("LoadCredential={credential}:{path}\n");
         }
         let gpu =
             if self.part == Part::Agent { gpu_access(gpu_group, visible) } else { String::new() };

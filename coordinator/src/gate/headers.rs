@@ -2,8 +2,7 @@
 
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, header};
-use fleetune_proto::tls::{admission_of, agent_of, hash_secret};
-use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
+use fleetune_proto::tls::{Remote, admission_of, agent_of, hash_secret};
 
 use crate::error::Error;
 use crate::requests::Proof;
@@ -11,9 +10,7 @@ use crate::web::COOKIE;
 
 /// Returns the proof of a request to a coordinator with TLS.
 pub(super) fn proof(parts: &Parts) -> Proof {
-    let connection = parts.extensions.get::<TlsConnectInfo<TcpConnectInfo>>();
-    let chain = connection.and_then(TlsConnectInfo::peer_certs);
-    match chain.as_deref().and_then(|chain| chain.first()) {
+    match parts.extensions.get::<Remote>().and_then(|remote| remote.certificate.as_ref()) {
         Some(certificate) => agent_of(certificate).map_or(Proof::None, |agent| {
             Proof::Certificate { agent, admission: admission_of(certificate) }
         }),
@@ -23,8 +20,7 @@ pub(super) fn proof(parts: &Parts) -> Proof {
 
 /// Returns the address that a request came from, for the audit log.
 pub(super) fn address(parts: &Parts) -> Option<std::net::IpAddr> {
-    let connection = parts.extensions.get::<TlsConnectInfo<TcpConnectInfo>>()?;
-    Some(connection.get_ref().remote_addr()?.ip())
+    parts.extensions.get::<Remote>()?.address
 }
 
 /// Returns an error if a browser sent the request for another page. Programs send no origin, and

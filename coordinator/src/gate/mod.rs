@@ -22,6 +22,7 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
+use fleetune_proto::tls::Remote;
 use fleetune_proto::v1;
 use prost::Message as _;
 use tonic::{Code, Status};
@@ -85,7 +86,10 @@ async fn pass(
     let is_guarded = passage.proof != Proof::Local && rule.open != Open::All;
     let passage = Arc::new(passage);
     let body = if is_guarded { guard(body, &passage, Ending::Error) } else { body };
+    let remote = parts.extensions.get::<Remote>().filter(|_| rule.open != Open::All);
+    let pending = remote.map(Remote::await_answer);
     let handle = async move {
+        let _pending = pending;
         let response = next.run(Request::from_parts(parts, body)).await;
         passage.audit(failure_of(&response).as_ref());
         // The reply to a change has no stream, and a user may revoke their own token.

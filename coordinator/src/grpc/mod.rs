@@ -12,7 +12,7 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_proto::Incoming;
+use fleetune_proto::tls::Acceptor;
 use fleetune_proto::v1::access_server::AccessServer;
 use fleetune_proto::v1::agents_server::AgentsServer;
 use fleetune_proto::v1::blobs_server::BlobsServer;
@@ -21,7 +21,7 @@ use fleetune_proto::v1::hub_server::HubServer;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::service::Routes;
-use tonic::transport::{Server, ServerTlsConfig};
+use tonic::transport::Server;
 
 use crate::coordinator::Coordinator;
 use fleetune_blobs::CHUNK_BYTES_MAX;
@@ -44,16 +44,11 @@ const ANSWERS_WAITING_MAX: usize = 64;
 /// Serves requests until the coordinator stops and all open requests are answered.
 pub(crate) async fn serve(
     coordinator: Arc<Coordinator>,
-    tls: Option<ServerTlsConfig>,
-    incoming: Incoming,
+    incoming: Acceptor,
 ) -> Result<(), tonic::transport::Error> {
     let stopping = coordinator.stopping.clone();
-    // Browsers use the same port. Without TLS they speak HTTP/1.1.
+    // Browsers and other clients of HTTP/1.1 use the same port.
     let page = crate::web::router(Arc::clone(&coordinator));
-    let mut server = match tls {
-        Some(tls) => Server::builder().tls_config(tls)?,
-        None => Server::builder(),
-    };
     let access = AccessServer::new(access::Access::new(Arc::clone(&coordinator)));
     let fleet = FleetServer::new(fleet::Fleet::new(Arc::clone(&coordinator)))
         .max_decoding_message_size(FLEET_REQUEST_BYTES_MAX);
@@ -68,7 +63,7 @@ pub(crate) async fn serve(
         .add_service(HubServer::new(hub::Hub(Arc::clone(&coordinator))))
         .add_service(agents);
     let routes = Routes::from(crate::gate::protect(routes.into_axum_router(), coordinator));
-    server = server
+    let mut server = Server::builder()
         .accept_http1(true)
         .concurrency_limit_per_connection(REQUESTS_PER_CONNECTION_MAX)
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)

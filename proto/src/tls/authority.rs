@@ -17,14 +17,16 @@ use rustls::pki_types::pem::PemObject;
 use thiserror::Error;
 use tonic::transport::{Certificate, Identity, ServerTlsConfig};
 
-use super::{AGENT, COORDINATOR, Fingerprint};
+use super::{AGENT, COORDINATOR, Fingerprint, HostName};
 
 /// Validity of an agent's certificate.
 pub const AGENT_CERTIFICATE: Duration = Duration::from_secs(24 * 3600);
 /// Start of the validity before the time of issue, for clocks that were set back.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(3600);
 /// Time for a TLS handshake.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+pub(super) const HANDSHAKE: Duration = Duration::from_secs(10);
+/// Common name of the authority of every fleet.
+pub(super) const AUTHORITY_NAME: &str = "Fleetune certificate authority";
 /// Start of the URI in a certificate that contains the agent's name.
 const AGENT_URI: &str = "fleetune:agent:";
 /// Start of the URI that contains the id of the agent's admission.
@@ -39,6 +41,8 @@ pub enum TlsError {
     Certificate(PathBuf),
     #[error("cannot issue a certificate: {0}")]
     Issue(#[from] rcgen::Error),
+    #[error("cannot use the certificate: {0}")]
+    Use(#[from] rustls::Error),
 }
 
 /// Certificate authority of a fleet.
@@ -46,6 +50,7 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     /// The authority's certificate as PEM.
     pem: String,
+    der: CertificateDer<'static>,
     fingerprint: Fingerprint,
     is_new: bool,
 }
@@ -84,7 +89,7 @@ impl Authority {
         let der = CertificateDer::from_pem_slice(pem.as_bytes());
         let der = der.map_err(|_| TlsError::Certificate(pem_path))?;
         let issuer = Issuer::new(authority_params(), key);
-        Ok(Self { issuer, fingerprint: Fingerprint::of(&der), pem, is_new })
+        Ok(Self { issuer, fingerprint: Fingerprint::of(&der), pem, der, is_new })
     }
 
     /// Returns whether [`Self::open`] has just created the authority.
@@ -99,20 +104,30 @@ impl Authority {
         self.fingerprint
     }
 
-    /// Returns the TLS settings of the coordinator's server, with a new certificate. Clients may
-    /// have a certificate of this authority.
-    ///
-    /// # Errors
-    /// The certificate cannot be issued.
-    pub fn server_config(&self) -> Result<ServerTlsConfig, TlsError> {
+    /// Returns the authority's certificate.
+    pub(super) fn der(&self) -> &CertificateDer<'static> {
+        &self.der
+    }
+
+    /// Returns the authority's certificate as PEM.
+    pub(super) fn pem(&self) -> &str {
+        &self.pem
+    }
+
+    /// Issues a certificate with a new key for a coordinator that also has these names.
+    pub(super) fn certify_coordinator(
+        &self,
+        names: &[HostName],
+    ) -> Result<(rcgen::Certificate, KeyPair), TlsError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let mut params = CertificateParams::new([COORDINATOR.to_owned()])?;
+        let names = names.iter().map(ToString::to_string);
+        let names: Vec<_> = std::iter::once(COORDINATOR.to_owned()).chain(names).collect();
+        let mut params = CertificateParams::new(names)?;
         params.distinguished_name = name(COORDINATOR);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        let certificate = params.signed_by(&key, &self.issuer)?.pem();
-        let identity =
-            Identity::from_pem(format!("{certificate}{}", self.pem), key.serialize_pem());
-        Ok(server(identity, &self.pem).client_auth_optional(true))
+        // RFC 5280 4.2.1.1 requires it, and Python checks that since 3.13.
+        params.use_authority_key_identifier_extension = true;
+        Ok((params.signed_by(&key, &self.issuer)?, key))
     }
 
     /// Issues a certificate for an agent, valid for [`AGENT_CERTIFICATE`]. `public_key` is the
@@ -160,7 +175,7 @@ impl Authority {
 /// have the same name.
 fn authority_params() -> CertificateParams {
     let mut params = CertificateParams::default();
-    params.distinguished_name = name("Fleetune certificate authority");
+    params.distinguished_name = name(AUTHORITY_NAME);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
     params
@@ -172,7 +187,7 @@ fn name(common: &str) -> DistinguishedName {
     name
 }
 
-fn server(identity: Identity, authority: &str) -> ServerTlsConfig {
+pub(super) fn server(identity: Identity, authority: &str) -> ServerTlsConfig {
     // tonic's server takes the default of the process, and the hub's client links a second
     // provider. An error says that a default is set already.
     let _ = rustls::crypto::ring::default_provider().install_default();

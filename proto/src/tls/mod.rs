@@ -7,10 +7,16 @@
 //!
 //! A fleet has its own certificate authority. Clients do not compare host names: they accept a
 //! server if the authority whose fingerprint they know issued its certificate. Addresses can
-//! therefore change, and port forwarding works.
+//! therefore change, and port forwarding works. Other programs do compare them: they get a [`Bundle`],
+//! or the lab brings a [`HostCertificate`].
 
+mod acceptor;
 mod authority;
+mod bundle;
+mod compat;
 mod fingerprint;
+mod host_certificate;
+mod name;
 mod token;
 mod verifier;
 
@@ -18,15 +24,19 @@ use std::sync::Arc;
 
 use tonic::transport::{ClientTlsConfig, Identity};
 
+pub use acceptor::{Accepted, Acceptor, Remote, ServerTls};
 pub use authority::{
     AGENT_CERTIFICATE, AgentKey, Authority, TlsError, admission_of, agent_of, agent_server_config,
 };
+pub use bundle::{Bundle, BundleError};
 pub use fingerprint::Fingerprint;
+pub use host_certificate::{HostCertificate, HostCertificateError};
+pub use name::{HostName, HostNameError};
 pub use token::{Token, TokenError, TokenKind, hash_secret};
 
 use verifier::PinnedAuthority;
 
-/// Name in the coordinator's certificate.
+/// Name in the coordinator's certificate that agents and commands ask for.
 const COORDINATOR: &str = "coordinator.fleet";
 /// Name in the certificates of all agents, with which they serve blobs to each other.
 const AGENT: &str = "agent.fleet";
