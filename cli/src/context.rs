@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use fleetune_proto::tls::Credentials;
+use fleetune_proto::tls::{Credentials, Proof, Token, TokenKind};
 use fleetune_proto::{Client, Login, uses_tls};
 use tokio::runtime::Runtime;
 
@@ -77,6 +77,15 @@ impl Context {
             }
             _ => failure,
         }
+    }
+
+    /// Returns the user's token for the coordinator, if there is one.
+    pub(crate) fn token(&self) -> Option<Token> {
+        let Credentials { authority, proof: Proof::Secret(secret) } = self.credentials.clone()?
+        else {
+            return None;
+        };
+        Some(Token { kind: TokenKind::User, authority, secret })
     }
 
     pub(crate) fn client(&self) -> Result<Client, Failure> {

@@ -32,9 +32,13 @@ impl Home {
     }
 
     fn restart(&mut self) {
+        self.restart_with("");
+    }
+
+    fn restart_with(&mut self, options: &str) {
         self.coordinator = None;
         let listen = self.address.replace("127.0.0.1", "0.0.0.0");
-        let line = format!("coordinator --listen {listen} --data-dir big-disk");
+        let line = format!("coordinator --listen {listen} --data-dir big-disk {options}");
         self.coordinator = Some(self.start("coordinator", &line));
         wait_for("the coordinator", || self.run("agents").status.success());
     }
@@ -46,7 +50,7 @@ impl Home {
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new(PROGRAM);
         command
-            .args(line.split(' '))
+            .args(line.split_whitespace())
             .current_dir(self.folder.path())
             .env("HOME", self.folder.path());
         for name in ["XDG_DATA_HOME", "XDG_CONFIG_HOME", "FLEETUNE_COORDINATOR", "FLEETUNE_TOKEN"] {
@@ -80,6 +84,41 @@ impl Home {
         let process = self.start("desk", &format!("agent --join {} {gpu} {options}", self.address));
         wait_for("the agent", || process.output().contains("is connected"));
         process
+    }
+
+    /// Runs a shell script after `eval "$(fleetune env)"`, and returns what it prints. `$PORT` is
+    /// the coordinator's port.
+    fn shell(&self, script: &str) -> String {
+        let output = Command::new("sh")
+            .args(["-c", &format!("exec 2>&1; eval \"$(\"$0\" env)\"; {script}"), PROGRAM])
+            .current_dir(self.folder.path())
+            .env_clear()
+            .envs(std::env::vars_os().filter(|(name, _)| name == "PATH"))
+            .env("HOME", self.folder.path())
+            .env("XDG_CONFIG_HOME", self.path("ann's $files"))
+            .env("CURL_CA_BUNDLE", "of-another-site.pem")
+            .env("PORT", self.address.rsplit(':').next().unwrap())
+            .output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    }
+
+    /// Returns the status and the HTTP version with which curl gets the jobs under a name that
+    /// leads to this machine, or curl's exit status.
+    fn curl(&self, name: &str, options: &str) -> String {
+        self.shell(&format!(
+            "curl {options} --silent --output /dev/null --write-out '%{{http_code}} %{{http_version}}' \
+             --header \"Authorization: Bearer $OPENAI_API_KEY\" --connect-to ::127.0.0.1: \
+             https://{name}:$PORT/api/jobs || echo \" exit $?\""
+        ))
+    }
+
+    /// Writes NAME.pem and NAME.key: a self-signed certificate with these options of OpenSSL.
+    fn certificate(&self, name: &str, options: &str) {
+        let said = self.shell(&format!(
+            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=lab \
+             -out {name}.pem -keyout {name}.key {options} && echo done"
+        ));
+        assert!(said.ends_with("done\n"), "{said}");
     }
 
     fn recipe(&self, name: &str, more: Value) {
@@ -199,4 +238,120 @@ async fn an_agent_shares_nothing_with_a_revoked_one() {
     home.json("token revoke --agent rack");
     let (has_succeeded, failures) = download("after").await;
     assert!(!has_succeeded && failures[0].contains("`rack` has no access"), "{failures:?}");
+}
+
+/// Exit status of curl for a certificate that it refuses.
+const CURL_REFUSES: &str = "000 0 exit 60\n";
+
+#[test]
+#[ignore = "needs curl and Python"]
+fn curl_and_python_accept_the_fleets_certificate() {
+    let mut home = Home::new();
+    home.restart_with("--tls-name GPU-box.example --tls-name 192.0.2.7");
+    for name in ["localhost", "127.0.0.1", "gpu-box.example", "192.0.2.7", "$(uname -n)"] {
+        assert_eq!(home.curl(name, "--http1.1"), "200 1.1", "{name}");
+    }
+    assert_eq!(home.curl("localhost", "--http2"), "200 2");
+    assert_eq!(home.curl("localhost", "--no-alpn --tls-max 1.2"), "200 1.1");
+    assert_eq!(home.curl("other.example", ""), CURL_REFUSES);
+
+    // Python sets the flag by itself since 3.13.
+    let python = r#"
+import json, os, ssl, urllib.request
+context = ssl.create_default_context()
+context.verify_flags |= ssl.VERIFY_X509_STRICT
+url = os.environ["OPENAI_BASE_URL"].removesuffix("/v1") + "/api/jobs"
+request = urllib.request.Request(url, headers={"Authorization": "Bearer " + os.environ["OPENAI_API_KEY"]})
+print(urllib.request.urlopen(request, context=context).status)
+"#;
+    assert_eq!(home.shell(&format!("python3 -c '{python}'")), "200\n");
+}
+
+#[test]
+#[ignore = "needs curl and OpenSSL"]
+fn a_labs_certificate_serves_its_names_and_agents_keep_the_fleets() {
+    let mut home = Home::new();
+    home.certificate(
+        "lab",
+        "-nodes -addext subjectAltName=DNS:*.lab.example,DNS:coordinator.fleet",
+    );
+    home.restart_with("--tls-cert lab.pem --tls-key lab.key");
+    assert_eq!(home.curl("gpu.lab.example", "--http1.1 --cacert lab.pem"), "200 1.1");
+    assert_eq!(home.curl("gpu.lab.example", ""), CURL_REFUSES);
+    assert_eq!(home.curl("localhost", "--http1.1"), "200 1.1");
+    drop(home.agent(&format!("--token {}", home.token("--agent"))));
+}
+
+#[test]
+#[ignore = "needs OpenSSL"]
+fn a_bad_certificate_or_key_is_named() {
+    let home = Home::new();
+    home.certificate("lab", "-nodes -addext subjectAltName=DNS:lab.example");
+    home.certificate("nameless", "-nodes");
+    home.certificate("locked", "-passout pass:secret");
+    let whole = fs::read_to_string(home.path("lab.pem")).unwrap();
+    fs::write(home.path("cut.pem"), &whole[..200]).unwrap();
+    for (certificate, key, expected) in [
+        ("missing.pem", "lab.key", "missing.pem: No such file"),
+        ("lab.key", "lab.pem", "lab.key: no certificate"),
+        ("cut.pem", "lab.key", "cut.pem: damaged PEM"),
+        ("/dev/zero", "lab.key", "/dev/zero: larger than 1 MiB"),
+        ("nameless.pem", "nameless.key", "nameless.pem: the first certificate has no host name"),
+        ("lab.pem", "lab.pem", "lab.pem: no key"),
+        ("lab.pem", "locked.key", "locked.key: the key has a password"),
+        (
+            "lab.pem",
+            "nameless.key",
+            "nameless.key: not the key of the first certificate in lab.pem",
+        ),
+    ] {
+        let options = format!("--listen 0.0.0.0:0 --tls-cert {certificate} --tls-key {key}");
+        let output = home.run(&format!("service install --dry-run coordinator {options}"));
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.code() == Some(2) && said.contains(expected), "{said}");
+    }
+    let options = "--listen 0.0.0.0:0 --tls-cert lab.pem --tls-key lab.key";
+    let unit = home.run(&format!("service install --dry-run coordinator {options}")).stdout;
+    let unit = String::from_utf8(unit).unwrap();
+    assert!(unit.contains(" --tls-key ${CREDENTIALS_DIRECTORY}/tls-key\n"), "{unit}");
+    assert!(unit.contains("\nLoadCredential=tls-cert:/"), "{unit}");
+    let plain = home.run("coordinator --listen 127.0.0.1:0 --tls-name lab.example").stderr;
+    assert!(String::from_utf8(plain).unwrap().contains("has no TLS"));
+}
+
+#[test]
+fn env_trusts_the_system_and_only_the_fleet_of_its_token() {
+    let (home, other) = (Home::new(), Home::new());
+    let authority = |home: &Home| fs::read_to_string(home.path("big-disk/authority.pem")).unwrap();
+    let public = include_str!("../fixtures/tls/public-root.pem");
+    fs::write(home.path("system.pem"), authority(&other) + public).unwrap();
+    let mut command = home.command("env --output json");
+    let output = command.env("SSL_CERT_FILE", "system.pem").env_remove("SSL_CERT_DIR").output();
+    let variables: Value = serde_json::from_slice(&output.unwrap().stdout).unwrap();
+    let bundle = fs::read_to_string(variables["SSL_CERT_FILE"].as_str().unwrap()).unwrap();
+    assert_eq!(bundle, authority(&home) + "\n" + public);
+    assert_eq!(variables["REQUESTS_CA_BUNDLE"], variables["SSL_CERT_FILE"]);
+    assert_eq!(variables["OPENAI_BASE_URL"], format!("https://{}/v1", home.address));
+
+    let refusal = |address: &str, token: String| {
+        let mut command = home.command(&format!("env --coordinator https://{address}"));
+        let output = command.env("FLEETUNE_TOKEN", token).output().unwrap();
+        assert!(output.stdout.is_empty());
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let foreign = refusal(&home.address, other.token("--user ann"));
+    assert!(foreign.contains("another fleet"), "{foreign}");
+    // This address leads to the machine, but no interface has it.
+    let unnamed = refusal(&home.address.replace(".1:", ".2:"), home.token("--user ann"));
+    assert!(unnamed.contains("`--tls-name 127.0.0.2`"), "{unnamed}");
+}
+
+#[test]
+fn env_needs_no_bundle_without_tls() {
+    let home = Home { address: free_address(), coordinator: None, folder: TempDir::new().unwrap() };
+    let _coordinator = home.start("coordinator", &format!("coordinator --listen {}", home.address));
+    let line = format!("env --coordinator {}", home.address);
+    wait_for("the coordinator", || home.run(&line).status.success());
+    let url = format!("http://{}/v1", home.address);
+    assert_eq!(home.json(&line), json!({"OPENAI_BASE_URL": url, "OPENAI_API_KEY": "unused"}));
 }

@@ -12,6 +12,7 @@ mod coordinator;
 mod data;
 mod demo;
 mod device;
+mod env;
 mod estimate;
 mod eval;
 mod export;
@@ -66,6 +67,8 @@ pub(crate) enum Command {
     Login(login::Login),
     /// Remove the login
     Logout(login::Logout),
+    /// Print the variables with which Python, curl and OpenAI's clients reach the fleet
+    Env(env::Env),
     /// Admit users and agents to a fleet, or revoke their access
     #[command(subcommand)]
     Token(token::Token),
@@ -171,6 +174,7 @@ pub(crate) fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Service(verb) => verb.run(context),
         Command::Login(verb) => block_on(verb.run(context)),
         Command::Logout(verb) => verb.run(context),
+        Command::Env(verb) => block_on(verb.run(context)),
         Command::Token(verb) => block_on(verb.run(context)),
         Command::Train(verb) => verb.run(context),
         Command::Submit(verb) => block_on_to_the_end(verb.run(context)),

@@ -1,0 +1,96 @@
+//! `fleetune env`.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use fleetune_agent::create_private;
+use fleetune_proto::tls::{Bundle, BundleError, Token};
+use serde_json::Value;
+
+use crate::Failure;
+use crate::context::Context;
+use crate::fleet::config_folder;
+use crate::output::{Show, Style};
+
+/// Variables that name a CA bundle. requests and curl prefer their own, which may be set already.
+const BUNDLE_VARIABLES: [&str; 3] = ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"];
+/// Key for a coordinator without tokens. OpenAI's clients do not start without one.
+const NO_KEY: &str = "unused";
+
+/// Prints the variables with which Python, curl and OpenAI's clients reach the fleet.
+///
+/// Use it as `eval "$(fleetune env)"`. The output contains your token.
+#[derive(Debug, Args)]
+pub(crate) struct Env {}
+
+impl Env {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let client = context.client()?;
+        client.who_am_i().await?;
+        let url = client.address().trim_end_matches('/');
+        let token = context.token();
+        let mut variables = Vec::new();
+        if let Some(token) = &token {
+            let path = write_bundle(url, token, context).await?;
+            let text = path.to_str().ok_or_else(|| {
+                Failure::new("io", format!("{}: the path is not UTF-8", path.display()))
+            })?;
+            variables.extend(BUNDLE_VARIABLES.map(|key| (key, text.into())));
+        }
+        variables.push(("OPENAI_BASE_URL", format!("{url}/v1")));
+        variables
+            .push(("OPENAI_API_KEY", token.map_or_else(|| NO_KEY.into(), |it| it.to_string())));
+        context.output.show(&Variables(variables))
+    }
+}
+
+/// Writes the CA bundle of the token's fleet, and returns its absolute path.
+async fn write_bundle(url: &str, token: &Token, context: &Context) -> Result<PathBuf, Failure> {
+    let failure = |error: BundleError| Failure::new("tls", error.to_string());
+    let bundle = Bundle::fetch(url, token.authority).await.map_err(failure)?;
+    match bundle.verify(url).await {
+        Ok(()) => {}
+        Err(BundleError::Name(name)) => {
+            let hint = format!(
+                "ask an admin to start it with `--tls-name {name}`, or log in with the IP address \
+                 of its machine"
+            );
+            return Err(failure(BundleError::Name(name)).hint(hint));
+        }
+        // Programs differ in what they accept of a certificate that the lab has brought.
+        Err(error) => context.output.note(&format!("warning: {error}")),
+    }
+    let folder = config_folder()?.join("bundles");
+    let path = folder.join(format!("{}.pem", token.authority));
+    replace(&folder, &path, &bundle.to_pem()).map_err(|error| Failure::io(&path, &error))
+}
+
+/// Replaces a file at once, since running programs may read it. Returns its absolute path.
+fn replace(folder: &Path, path: &Path, text: &str) -> std::io::Result<PathBuf> {
+    create_private(folder)?;
+    let mut file = tempfile::NamedTempFile::new_in(folder)?;
+    file.write_all(text.as_bytes())?;
+    file.persist(path)?;
+    std::path::absolute(path)
+}
+
+/// Names and values of environment variables.
+struct Variables(Vec<(&'static str, String)>);
+
+impl Show for Variables {
+    fn table(&self, _style: Style) -> String {
+        self.quiet()
+    }
+
+    fn json(&self) -> Value {
+        self.0.iter().map(|(name, value)| (*name, value.as_str())).collect()
+    }
+
+    fn quiet(&self) -> String {
+        let line = |(name, value): &(&str, String)| {
+            format!("export {name}='{}'", value.replace('\'', r"'\''"))
+        };
+        self.0.iter().map(line).collect::<Vec<_>>().join("\n")
+    }
+}
