@@ -7,6 +7,7 @@
 
 mod backend;
 mod cpu_bf16;
+mod cpu_decode;
 mod cpu_f32;
 mod cuda;
 mod decode;
@@ -17,6 +18,7 @@ mod rotary;
 
 pub use backend::{AttentionShape, Backend, LowRank, Output, Span};
 pub use cpu_bf16::{Bf16Cpu, has_amx};
+pub use cpu_decode::CpuDecode;
 pub use cpu_f32::F32Cpu;
 pub use cuda::Cuda;
 pub use decode::{BatchedLinear, DecodeOps, KvBlocks, LinearTerms, PagedShape, PagedSpan};

@@ -56,7 +56,7 @@ simd_dispatch! {
 
 /// Reads an IEEE half. Unlike `half::f16::to_f32`, it can be vectorised.
 #[inline(always)]
-fn f16_at(bytes: &[u8], at: usize) -> f32 {
+pub(crate) fn f16_at(bytes: &[u8], at: usize) -> f32 {
     let bits = u32::from(u16::from_le_bytes([bytes[at], bytes[at + 1]]));
     let magnitude = match bits & 0x7fff {
         subnormal @ ..0x400 => (subnormal as f32 / (1 << 24) as f32).to_bits(),
@@ -68,7 +68,7 @@ fn f16_at(bytes: &[u8], at: usize) -> f32 {
 }
 
 #[inline(always)]
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
+pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
@@ -148,7 +148,7 @@ fn q8_k(block: &[u8; 292], out: &mut [f32; 256]) {
 /// Returns the bytes and the shift of a group of 16 in a plane of 2-bit fields. Each half of a block
 /// has 32 bytes, whose lowest two bits belong to its first 32 elements.
 #[inline(always)]
-fn two_bit_group(plane: &[u8], group: usize) -> (&[u8], usize) {
+pub(super) fn two_bit_group(plane: &[u8], group: usize) -> (&[u8], usize) {
     (&plane[group / 8 * 32 + group % 2 * 16..][..16], group / 2 % 4 * 2)
 }
 
@@ -166,14 +166,20 @@ fn q2_k(block: &[u8; 84], out: &mut [f32; 256]) {
     }
 }
 
+/// Returns the scale of a group of 16 from the 12 bytes of a Q3_K block.
+#[inline(always)]
+pub(super) fn q3_k_scale(scales: &[u8], group: usize) -> i8 {
+    let low = scales[group % 8] >> (group / 8 * 4) & 15;
+    let high = scales[8 + group % 4] >> (group / 4 * 2) & 3;
+    (low | high << 4) as i8 - 32
+}
+
 /// Layout: third bits, low two bits, 6-bit scales of 16 groups, factor of scales.
 #[inline(always)]
 fn q3_k(block: &[u8; 110], out: &mut [f32; 256]) {
     let (scales, factor) = (&block[96..], f16_at(block, 108));
     for (group, out) in out.as_chunks_mut::<16>().0.iter_mut().enumerate() {
-        let scale_low = scales[group % 8] >> (group / 8 * 4) & 15;
-        let scale_high = scales[8 + group % 4] >> (group / 4 * 2) & 3;
-        let scale = factor * (f32::from(scale_low | scale_high << 4) - 32.0);
+        let scale = factor * f32::from(q3_k_scale(scales, group));
         let (low, shift) = two_bit_group(&block[32..], group);
         let high = &block[group % 2 * 16..][..16];
         for i in 0..16 {
@@ -183,18 +189,23 @@ fn q3_k(block: &[u8; 110], out: &mut [f32; 256]) {
     }
 }
 
+/// Returns the scale and the minimum of a group of 32 from the 12 bytes of a Q4_K or Q5_K block.
+#[inline(always)]
+pub(super) fn q4_k_scales(packed: &[u8], group: usize) -> [u8; 2] {
+    if group < 4 {
+        return [packed[group] & 63, packed[group + 4] & 63];
+    }
+    let low = packed[group + 4];
+    [low & 15 | packed[group - 4] >> 6 << 4, low >> 4 | packed[group] >> 6 << 4]
+}
+
 /// Decodes a Q4_K or Q5_K block. Its header has the factors of scales and of minima, then the 6-bit
 /// scales and minima of eight groups.
 #[inline(always)]
 fn decode_256(header: &[u8], fifth_bits: &[u8], nibbles: &[u8], out: &mut [f32; 256]) {
     let (factors, packed) = ([f16_at(header, 0), f16_at(header, 2)], &header[4..]);
     for (group, out) in out.as_chunks_mut::<32>().0.iter_mut().enumerate() {
-        let (scale, minimum) = if group < 4 {
-            (packed[group] & 63, packed[group + 4] & 63)
-        } else {
-            let low = packed[group + 4];
-            (low & 15 | packed[group - 4] >> 6 << 4, low >> 4 | packed[group] >> 6 << 4)
-        };
+        let [scale, minimum] = q4_k_scales(packed, group);
         let (scale, minimum) = (factors[0] * f32::from(scale), factors[1] * f32::from(minimum));
         let low = &nibbles[group / 2 * 32..][..32];
         for i in 0..32 {

@@ -48,6 +48,11 @@ impl GgufBlocks {
         Ok(self.blocks.matmul_t((tokens, self.width, self.rows), x, out)?)
     }
 
+    /// Returns the number of rows and their width.
+    pub(crate) fn dims2(&self) -> (usize, usize) {
+        (self.rows, self.width)
+    }
+
     /// Returns the block format.
     pub fn kind(&self) -> GgmlDType {
         self.blocks.dtype()

@@ -17,10 +17,12 @@ mod gguf;
 mod int8;
 mod mean;
 mod nibbles;
+pub(crate) mod panels;
 #[cfg(test)]
 mod parity;
 mod weight;
 
+use std::any::Any;
 use std::fmt::Debug;
 
 pub use bf16::{Bf16, Bf16Tensor};
@@ -28,8 +30,10 @@ pub use blockwise8::Blockwise8;
 pub use codebook::{Codebook, dynamic8, dynamic8_unsigned, fp4, nf4};
 pub use four_bit::{Absmax, FourBit, FourBitKind};
 pub use ggml::dequantize_blocks;
+pub(crate) use ggml::f16_at;
 pub use gguf::GgufBlocks;
 pub use int8::Int8;
+pub use panels::Panels;
 pub use weight::{QuantizedMatrix, Weight};
 
 use rayon::prelude::*;
@@ -40,7 +44,7 @@ use crate::tensor::{DType, GpuTensor, Tensor};
 use crate::{EngineError, Result};
 
 /// Elements stored in fewer bits than f32.
-pub trait QuantizedStorage: Debug + Send + Sync {
+pub trait QuantizedStorage: Any + Debug + Send + Sync {
     /// Returns the number of elements.
     fn count(&self) -> usize;
 
@@ -87,6 +91,11 @@ pub trait QuantizedStorage: Debug + Send + Sync {
 
     /// Returns `self` if it is [`GgufBlocks`].
     fn as_gguf(&self) -> Option<&GgufBlocks> {
+        None
+    }
+
+    /// Returns `self` if it is [`Panels`].
+    fn as_panels(&self) -> Option<&Panels> {
         None
     }
 

@@ -20,7 +20,10 @@ use parking_lot::Mutex;
 
 use self::gemm::{Left, Matrix, Right, Scratch, multiply};
 use super::cpu_f32::{GEMM_TOKENS_MIN, gated, norm, rope, rows};
-use super::{AttentionShape, Backend, DropoutMask, F32Cpu, LowRank, Output, RopeDirection, Rotary};
+use super::{
+    AttentionShape, Backend, CpuDecode, DecodeOps, DropoutMask, F32Cpu, LowRank, Output,
+    RopeDirection, Rotary,
+};
 use crate::Result;
 use crate::quant::Weight;
 use crate::tensor::element::Element;
@@ -240,6 +243,10 @@ impl Bf16Cpu {
 }
 
 impl Backend for Bf16Cpu {
+    fn decoding(&self) -> &dyn DecodeOps {
+        CpuDecode::shared()
+    }
+
     fn activations(&self) -> DType {
         DType::BF16
     }

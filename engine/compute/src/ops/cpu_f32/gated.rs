@@ -79,6 +79,14 @@ simd_dispatch! {
     }
 }
 
+/// Computes the elements of `y` on the calling thread.
+pub(crate) fn forward_slice<N: Element>(activation: Activation, y: &mut [N], gate: &[N], up: &[N]) {
+    match activation {
+        Activation::Silu => forward_with(silu, y, gate, up),
+        Activation::GeluTanh => forward_with(gelu, y, gate, up),
+    }
+}
+
 pub(crate) fn forward<N: Element>(
     activation: Activation,
     gate: &Tensor,
@@ -88,10 +96,7 @@ pub(crate) fn forward<N: Element>(
     let (gate, up) = (view_as::<N>(gate)?, view_as::<N>(up)?);
     let task = parallel::rows_per_task(width) * width;
     let inps = gate.par_chunks(task).zip(up.par_chunks(task));
-    let each = |(y, (gate, up)): (&mut [N], (&[N], &[N]))| match activation {
-        Activation::Silu => forward_with(silu, y, gate, up),
-        Activation::GeluTanh => forward_with(gelu, y, gate, up),
-    };
+    let each = |(y, (gate, up)): (&mut [N], (&[N], &[N]))| forward_slice(activation, y, gate, up);
     let write = |y: &mut [N]| y.par_chunks_mut(task).zip(inps).for_each(each);
     let (y, ()) = allocate_with(gate.len(), write);
     tensor(y, &[tokens, width])

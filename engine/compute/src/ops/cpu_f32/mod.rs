@@ -19,7 +19,10 @@ use fleetune_shared::Activation;
 use half::bf16;
 
 use self::matmul::Cores;
-use super::{AttentionShape, Backend, DropoutMask, LowRank, Output, RopeDirection, Rotary};
+use super::{
+    AttentionShape, Backend, CpuDecode, DecodeOps, DropoutMask, LowRank, Output, RopeDirection,
+    Rotary,
+};
 use crate::Result;
 use crate::quant::Weight;
 use crate::tensor::slices::parallel_copy;
@@ -38,6 +41,10 @@ fn zeros(x: &Tensor, width: usize) -> Result<Tensor> {
 }
 
 impl Backend for F32Cpu {
+    fn decoding(&self) -> &dyn DecodeOps {
+        CpuDecode::shared()
+    }
+
     fn copy_residual(&self, x: &Tensor) -> Result<Tensor> {
         parallel_copy(x)
     }

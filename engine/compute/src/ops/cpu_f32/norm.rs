@@ -13,7 +13,7 @@ use crate::tensor::slices::{allocate_with, edit_as, tensor, view, view_as};
 
 simd_dispatch! {
     /// Normalises one row and returns its `rstd`.
-    fn forward_row[X: Element, Y: Element](y: &mut [Y], x: &[X], weight: &[f32], eps: f64) -> f32 {
+    pub(crate) fn forward_row[X: Element, Y: Element](y: &mut [Y], x: &[X], weight: &[f32], eps: f64) -> f32 {
         let mean = dot(x, x) / x.len() as f32;
         let rstd = (1.0 / (f64::from(mean) + eps).sqrt()) as f32;
         for ((y, x), weight) in y.iter_mut().zip(x).zip(weight) {

@@ -1,0 +1,78 @@
+//! The kernels, compiled for each instruction set.
+
+use half::bf16;
+
+use super::dots;
+use super::grid::Grid;
+use super::integer::{self, Sums};
+use super::lanes;
+use super::mix::{self, Mix};
+use super::rounded::Rounded;
+
+/// The kernels of an instruction set that this CPU has. Calls must keep the other safety rules of
+/// the functions named here.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Kernels {
+    pub(super) name: &'static str,
+    /// [`integer::multiply`].
+    pub(super) integer: unsafe fn(usize, &[u8], &[Rounded], &mut [Sums]),
+    /// [`dots::multiply`].
+    pub(super) dots_f32: unsafe fn(&[f32], &[f32], usize, Grid<'_>),
+    pub(super) dots_bf16: unsafe fn(&[f32], &[bf16], usize, Grid<'_>),
+    /// [`mix::add`].
+    pub(super) mix: unsafe fn(&Mix<'_>, Grid<'_>),
+}
+
+/// Compiles the kernels for an implementation of `Lanes`, with the given features of the CPU.
+macro_rules! compile {
+    ($name:literal, $lanes:ty $(, $feature:tt)*) => {{
+        $(#[target_feature(enable = $feature)])*
+        unsafe fn integer(format: usize, panel: &[u8], x: &[Rounded], sums: &mut [Sums]) {
+            // SAFETY: guaranteed by the caller.
+            unsafe { integer::multiply::<$lanes>(format, panel, x, sums) }
+        }
+        $(#[target_feature(enable = $feature)])*
+        unsafe fn dots<N: dots::Stored>(x: &[f32], w: &[N], width: usize, y: Grid<'_>) {
+            // SAFETY: guaranteed by the caller.
+            unsafe { dots::multiply::<$lanes, N>(x, w, width, y) }
+        }
+        $(#[target_feature(enable = $feature)])*
+        unsafe fn mix(mix: &Mix<'_>, y: Grid<'_>) {
+            // SAFETY: guaranteed by the caller.
+            unsafe { mix::add::<$lanes>(mix, y) }
+        }
+        Kernels { name: $name, integer, dots_f32: dots::<f32>, dots_bf16: dots::<bf16>, mix }
+    }};
+}
+
+/// Returns the kernels for an x86 CPU with the given features, if this CPU has them.
+#[cfg(target_arch = "x86_64")]
+macro_rules! detect {
+    ($name:literal, $lanes:ty, $($feature:tt),*) => {
+        ($(is_x86_feature_detected!($feature))&&*).then_some(compile!($name, $lanes $(, $feature)*))
+    };
+}
+
+impl Kernels {
+    pub(super) const PORTABLE: Self = compile!("portable", lanes::Portable);
+
+    /// Returns the kernels with vector instructions that this CPU can run, the fastest first.
+    pub(super) fn vectorized() -> Vec<Self> {
+        #[cfg(target_arch = "x86_64")]
+        let sets = [
+            detect!(
+                "AVX-512",
+                lanes::Avx512,
+                "avx512f",
+                "avx512bw",
+                "avx512dq",
+                "avx512vl",
+                "avx512vnni"
+            ),
+            detect!("AVX2", lanes::Avx2, "avx2", "fma", "f16c"),
+        ];
+        #[cfg(not(target_arch = "x86_64"))]
+        let sets: [Option<Self>; 0] = [];
+        sets.into_iter().flatten().collect()
+    }
+}

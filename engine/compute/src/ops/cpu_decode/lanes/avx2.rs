@@ -1,0 +1,66 @@
+//! AVX2 with FMA and F16C: 8 lanes.
+
+use std::arch::x86_64::*;
+
+use half::bf16;
+
+use super::{Lanes, primitives};
+
+pub(crate) struct Avx2;
+
+impl Lanes for Avx2 {
+    const LANES: usize = 8;
+    const WIDE_SUMS: bool = false;
+    type Floats = __m256;
+    type Words = __m256i;
+
+    primitives! {
+        fn splat(value: f32) -> __m256 { _mm256_set1_ps(value) }
+        fn load(from: *const f32) -> __m256 { _mm256_loadu_ps(from) }
+        fn load_f16(from: *const u8) -> __m256 { _mm256_cvtph_ps(_mm_loadu_si128(from.cast())) }
+        fn store(to: *mut f32, values: __m256) { _mm256_storeu_ps(to, values) }
+        fn mul(a: __m256, b: __m256) -> __m256 { _mm256_mul_ps(a, b) }
+        fn mul_add(a: __m256, b: __m256, c: __m256) -> __m256 { _mm256_fmadd_ps(a, b, c) }
+
+        fn load_rows(rows: [*const f32; 2], at: usize) -> __m256 { Self::load(rows[0].add(at)) }
+        fn load_rows_bf16(rows: [*const bf16; 2], at: usize) -> __m256 {
+            // One shuffle moves each element to the upper half of its lane and clears the lower.
+            let order = _mm256_setr_epi16(
+                -1, 0x100, -1, 0x302, -1, 0x504, -1, 0x706,
+                -1, 0x908, -1, 0xb0a, -1, 0xd0c, -1, 0xf0e,
+            );
+            let twice = _mm256_broadcastsi128_si256(_mm_loadu_si128(rows[0].add(at).cast()));
+            _mm256_castsi256_ps(_mm256_shuffle_epi8(twice, order))
+        }
+        fn load_repeated(from: *const f32) -> __m256 { Self::load(from) }
+        fn totals(sums: __m256) -> [f32; 2] {
+            let four = _mm_add_ps(_mm256_castps256_ps128(sums), _mm256_extractf128_ps::<1>(sums));
+            let two = _mm_add_ps(four, _mm_movehl_ps(four, four));
+            [_mm_cvtss_f32(_mm_add_ss(two, _mm_movehdup_ps(two))), 0.0]
+        }
+
+        fn splat_word(word: u32) -> __m256i { _mm256_set1_epi32(word as i32) }
+        fn load_words(from: *const u8) -> __m256i { _mm256_loadu_si256(from.cast()) }
+        fn load_bytes(from: *const u8) -> __m256i {
+            _mm256_cvtepi8_epi32(_mm_loadl_epi64(from.cast()))
+        }
+        fn and(a: __m256i, b: __m256i) -> __m256i { _mm256_and_si256(a, b) }
+        fn or(a: __m256i, b: __m256i) -> __m256i { _mm256_or_si256(a, b) }
+        fn add(a: __m256i, b: __m256i) -> __m256i { _mm256_add_epi32(a, b) }
+        fn shift_left(words: __m256i, bits: u32) -> __m256i {
+            _mm256_sll_epi32(words, _mm_cvtsi32_si128(bits as i32))
+        }
+        fn shift_right(words: __m256i, bits: u32) -> __m256i {
+            _mm256_srl_epi32(words, _mm_cvtsi32_si128(bits as i32))
+        }
+        fn to_floats(words: __m256i) -> __m256 { _mm256_cvtepi32_ps(words) }
+
+        fn start_sum(halves: u32) -> __m256i { Self::splat_word(halves) }
+        fn dot(sum: __m256i, codes: __m256i, inputs: __m256i) -> __m256i {
+            _mm256_add_epi16(sum, _mm256_maddubs_epi16(codes, inputs))
+        }
+        fn end_sum(sum: __m256i, bits: u32) -> __m256i {
+            _mm256_madd_epi16(sum, _mm256_set1_epi16(1 << bits))
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! The vector instructions that the kernels are written in, once for each instruction set.
+//!
+//! Integer sums are exact and floats are added in an order that does not depend on the number of
+//! lanes, so all sets compute the same bits. Kernels must be inlined into a function that enables
+//! the instructions (`kernels.rs`), and therefore use no closures.
+
+#[cfg(target_arch = "x86_64")]
+mod avx2;
+#[cfg(target_arch = "x86_64")]
+mod avx512;
+mod portable;
+
+use half::bf16;
+
+pub(super) use self::portable::Portable;
+#[cfg(target_arch = "x86_64")]
+pub(super) use self::{avx2::Avx2, avx512::Avx512};
+
+/// Partial sums of a dot product. A register of 16 lanes holds those of two rows.
+pub(super) const PARTIAL_SUMS: usize = 8;
+
+/// Registers of 32-bit lanes.
+///
+/// # Safety
+/// All functions need a CPU with the instructions. Pointers must be valid for the elements that are
+/// read or written, one per lane unless stated, and need no alignment.
+pub(super) trait Lanes {
+    /// 8 or 16.
+    const LANES: usize;
+    /// Whether [`Self::dot`] adds in 32 bits. If not, each half of a lane adds two of the four
+    /// products in 16 bits, and wraps around.
+    const WIDE_SUMS: bool;
+    type Floats: Copy;
+    type Words: Copy;
+
+    unsafe fn splat(value: f32) -> Self::Floats;
+    unsafe fn load(from: *const f32) -> Self::Floats;
+    unsafe fn load_f16(from: *const u8) -> Self::Floats;
+    unsafe fn store(to: *mut f32, values: Self::Floats);
+    unsafe fn mul(a: Self::Floats, b: Self::Floats) -> Self::Floats;
+    /// Returns `a · b + c`, rounded once.
+    unsafe fn mul_add(a: Self::Floats, b: Self::Floats, c: Self::Floats) -> Self::Floats;
+
+    /// Does the same as [`Self::mul_add`] for one number.
+    #[inline(always)]
+    fn mul_add_one(a: f32, b: f32, c: f32) -> f32 {
+        a.mul_add(b, c)
+    }
+
+    /// Loads [`PARTIAL_SUMS`] elements at `at` from the first row, and from the second if they fit.
+    unsafe fn load_rows(rows: [*const f32; 2], at: usize) -> Self::Floats;
+    /// Does the same as [`Self::load_rows`] for bf16.
+    unsafe fn load_rows_bf16(rows: [*const bf16; 2], at: usize) -> Self::Floats;
+    /// Loads [`PARTIAL_SUMS`] elements, and repeats them to fill the register.
+    unsafe fn load_repeated(from: *const f32) -> Self::Floats;
+    /// Adds the partial sums of each row as `((0 + 4) + (2 + 6)) + ((1 + 5) + (3 + 7))`.
+    unsafe fn totals(sums: Self::Floats) -> [f32; 2];
+
+    unsafe fn splat_word(word: u32) -> Self::Words;
+    unsafe fn load_words(from: *const u8) -> Self::Words;
+    /// Loads one signed byte per lane.
+    unsafe fn load_bytes(from: *const u8) -> Self::Words;
+    unsafe fn and(a: Self::Words, b: Self::Words) -> Self::Words;
+    unsafe fn or(a: Self::Words, b: Self::Words) -> Self::Words;
+    unsafe fn add(a: Self::Words, b: Self::Words) -> Self::Words;
+    unsafe fn shift_left(words: Self::Words, bits: u32) -> Self::Words;
+    unsafe fn shift_right(words: Self::Words, bits: u32) -> Self::Words;
+    /// Converts signed integers.
+    unsafe fn to_floats(words: Self::Words) -> Self::Floats;
+
+    /// Starts a sum of [`Self::dot`] with a signed 16-bit number in each half of `halves`.
+    unsafe fn start_sum(halves: u32) -> Self::Words;
+    /// Adds the products of four unsigned `codes` and four signed `inputs` in each lane. Without
+    /// [`Self::WIDE_SUMS`] codes must be below 128.
+    unsafe fn dot(sum: Self::Words, codes: Self::Words, inputs: Self::Words) -> Self::Words;
+    /// Returns a sum of [`Self::dot`] in 32 bits, shifted left by `bits`.
+    unsafe fn end_sum(sum: Self::Words, bits: u32) -> Self::Words;
+}
+
+/// Asks the CPU to load the cache line at `address`, which need not be valid.
+#[inline(always)]
+pub(super) fn prefetch(address: *const u8) {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: every x86-64 CPU has the instruction, and it never faults.
+    unsafe {
+        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+        _mm_prefetch::<_MM_HINT_T0>(address.cast());
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = address;
+}
+
+/// Implements functions of [`Lanes`], each as one expression.
+macro_rules! primitives {
+    ($(fn $name:ident($($arg:ident: $ty:ty),*) $(-> $ret:ty)? $body:block)*) => {$(
+        #[inline(always)]
+        #[allow(unused_unsafe, reason = "some of the portable functions are safe")]
+        unsafe fn $name($($arg: $ty),*) $(-> $ret)? {
+            // SAFETY: the caller keeps the rules of `Lanes`.
+            unsafe { $body }
+        }
+    )*};
+}
+use primitives;

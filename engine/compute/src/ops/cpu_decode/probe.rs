@@ -1,0 +1,51 @@
+//! A small case for every kernel, by which an instruction set is compared with the portable one.
+
+use half::{bf16, f16};
+
+use super::grid::Grid;
+use super::integer::Sums;
+use super::kernels::Kernels;
+use super::mix::Mix;
+use super::rounded::{Rounded, round};
+use crate::quant::panels::format::{FORMATS, GROUP};
+
+/// Returns the bits of the results of all `kernels`.
+pub(super) fn results(kernels: &Kernels) -> Vec<u32> {
+    const WIDTH: usize = 256;
+    const ROWS: usize = 12;
+    const OUTS: usize = 19;
+    let noise = |i: usize| ((i * i + 1) as u32).wrapping_mul(0x9e37_79b9);
+    let numbers: Vec<f32> = (0..OUTS * WIDTH).map(|i| noise(i) as i32 as f32 * 1e-9).collect();
+    let halves: Vec<bf16> = numbers.iter().copied().map(bf16::from_f32).collect();
+    let mut results = Vec::new();
+
+    let mut x = [Rounded::default(); 2 * WIDTH / GROUP];
+    round(&mut x, &numbers[..2 * WIDTH], WIDTH, 0);
+    for (index, format) in FORMATS.iter().enumerate() {
+        let mut block: Vec<u8> =
+            (0..format.block_bytes()).map(|i| (noise(i) >> 24) as u8).collect();
+        for (to, factor) in block[..format.factor_bytes()].chunks_exact_mut(2).zip(&numbers) {
+            to.copy_from_slice(&f16::from_f32(*factor).to_le_bytes());
+        }
+        let mut sums = [Sums::default(); 2];
+        // SAFETY: `Kernels` exist only for instructions that the CPU has.
+        unsafe { (kernels.integer)(index, &block, &x, &mut sums) };
+        results.extend(sums.iter().flat_map(|sums| sums.0));
+    }
+
+    // Every size of tile, with rows and columns left over.
+    for rows in [4, 11] {
+        let mut y = [[0.0; ROWS * OUTS]; 2];
+        let (x, w) = (&numbers[WIDTH..][..rows * OUTS], ..OUTS * OUTS);
+        let m = &numbers[w];
+        let mix = Mix { c: x, c_stride: OUTS, m, rows, columns: OUTS, next: m.as_ptr() };
+        // SAFETY: `y` has `rows` rows of `OUTS` elements.
+        unsafe {
+            (kernels.dots_f32)(x, m, OUTS, Grid::new(&mut y[0], OUTS));
+            (kernels.dots_bf16)(x, &halves[w], OUTS, Grid::new(&mut y[1], OUTS));
+            (kernels.mix)(&mix, Grid::new(&mut y[0], OUTS));
+        }
+        results.extend(y.as_flattened());
+    }
+    results.into_iter().map(f32::to_bits).collect()
+}

@@ -1,0 +1,107 @@
+//! The block formats of ggml as data: widths of codes, kinds of scales, and offsets in a panel.
+
+use candle_core::quantized::GgmlDType;
+
+/// Rows of a matrix that a panel interleaves.
+pub(crate) const PANEL_ROWS: usize = 16;
+/// Consecutive weights of a row that are unpacked together.
+pub(crate) const GROUP: usize = 32;
+/// Words of four codes in a group.
+pub(crate) const STEPS: usize = GROUP / 4;
+/// Bytes of a line: one 32-bit word for each row of a panel.
+pub(crate) const LINE: usize = 4 * PANEL_ROWS;
+
+/// How the factors of a block, which are f16, give the scale and the minimum of a weight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scales {
+    /// A block is one group, and its factors are the scale and the minimum.
+    Block,
+    /// Each of eight groups has a byte for the scale and one for the negated minimum.
+    Groups,
+    /// Each half of a group has a signed byte for the scale.
+    Halves,
+    /// Each half of a group has a nibble for the scale and one for the negated minimum.
+    HalfNibbles,
+}
+
+/// A block format, in which a weight is `scale · (code − zero) + minimum`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Format {
+    pub(crate) kind: GgmlDType,
+    /// Bits of a code in its lower and its upper plane. A plane of `n` bits takes `n` lines.
+    pub(crate) planes: [usize; 2],
+    /// The code of zero. Formats in which it is 0 have a minimum.
+    pub(crate) zero: u8,
+    pub(crate) scales: Scales,
+}
+
+pub(crate) const FORMATS: [Format; 10] = [
+    Format { kind: GgmlDType::Q4_0, planes: [4, 0], zero: 8, scales: Scales::Block },
+    Format { kind: GgmlDType::Q4_1, planes: [4, 0], zero: 0, scales: Scales::Block },
+    Format { kind: GgmlDType::Q5_0, planes: [4, 1], zero: 16, scales: Scales::Block },
+    Format { kind: GgmlDType::Q5_1, planes: [4, 1], zero: 0, scales: Scales::Block },
+    Format { kind: GgmlDType::Q8_0, planes: [8, 0], zero: 128, scales: Scales::Block },
+    Format { kind: GgmlDType::Q2K, planes: [2, 0], zero: 0, scales: Scales::HalfNibbles },
+    Format { kind: GgmlDType::Q3K, planes: [2, 1], zero: 4, scales: Scales::Halves },
+    Format { kind: GgmlDType::Q4K, planes: [4, 0], zero: 0, scales: Scales::Groups },
+    Format { kind: GgmlDType::Q5K, planes: [4, 1], zero: 0, scales: Scales::Groups },
+    Format { kind: GgmlDType::Q6K, planes: [4, 2], zero: 32, scales: Scales::Halves },
+];
+
+/// Evaluates an expression with an index of [`FORMATS`] as a constant.
+macro_rules! with_format {
+    ($index:expr, $F:ident => $call:expr) => {
+        with_format!($index, $F => $call, 0 1 2 3 4 5 6 7 8 9)
+    };
+    ($index:expr, $F:ident => $call:expr, $($each:literal)*) => {
+        match $index {
+            $($each => {
+                const $F: usize = $each;
+                $call
+            })*
+            _ => unreachable!("an index of FORMATS"),
+        }
+    };
+}
+pub(crate) use with_format;
+
+impl Format {
+    pub(crate) const fn bits(self) -> usize {
+        self.planes[0] + self.planes[1]
+    }
+
+    pub(crate) const fn has_minimum(self) -> bool {
+        self.zero == 0
+    }
+
+    /// Returns the number of groups in a block.
+    pub(crate) const fn groups(self) -> usize {
+        if matches!(self.scales, Scales::Block) { 1 } else { 8 }
+    }
+
+    /// Returns the bytes of the factors at the start of a panel's block.
+    pub(crate) const fn factor_bytes(self) -> usize {
+        if self.has_minimum() { 4 * PANEL_ROWS } else { 2 * PANEL_ROWS }
+    }
+
+    /// Returns the bytes of the scales at the start of a panel's group.
+    pub(crate) const fn scale_bytes(self) -> usize {
+        if matches!(self.scales, Scales::Block) { 0 } else { 2 * PANEL_ROWS }
+    }
+
+    pub(crate) const fn group_bytes(self) -> usize {
+        self.scale_bytes() + self.bits() * LINE
+    }
+
+    pub(crate) const fn block_bytes(self) -> usize {
+        self.factor_bytes() + self.groups() * self.group_bytes()
+    }
+
+    /// Returns where a plane has the codes of a step: the line in the group, the shift in each
+    /// byte, and the mask of the bits after that shift.
+    pub(crate) const fn place(self, plane: usize, step: usize) -> (usize, u32, u32) {
+        let bits = self.planes[plane];
+        let line = plane * self.planes[0] + step * bits / 8;
+        (line, (step * bits % 8) as u32, 0x0101_0101 * ((1 << bits) - 1))
+    }
+}
