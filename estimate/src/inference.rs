@@ -77,6 +77,6 @@ pub(crate) fn estimate_eval(model: &ModelSpec, eval: &EvalSpec, device: Device) 
 }
 
 /// Returns the bytes allowed for an adapter, whose rank is not part of the job.
-fn adapter_allowance(model: &ModelSpec) -> u64 {
+pub(crate) fn adapter_allowance(model: &ModelSpec) -> u64 {
     4 * (model.hidden_size * model.intermediate_size) as u64 * F32
 }

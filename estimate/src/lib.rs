@@ -19,6 +19,7 @@ mod inference;
 mod interval;
 mod model_shape;
 mod plan;
+mod serving;
 mod sizer;
 mod stored;
 mod torch;
@@ -40,10 +41,12 @@ pub use inference::{estimate_merge, whole_model};
 pub use interval::EstimateInterval;
 pub use model_shape::{SizingSpec, known_config, known_models};
 pub use plan::plan_within;
+pub use serving::estimate_serving;
 pub use sizer::Sizer;
 pub use torch::{Attention, GpuClass, TorchSetting};
 
 const F32: u64 = 4;
+const BF16: u64 = 2;
 
 /// Estimates a training run of `recipe` on `model`: the peak of the run with the longest
 /// micro-batch that the recipe allows. For `gradient_checkpointing: auto`, this is the minimum that

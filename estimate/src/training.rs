@@ -20,14 +20,13 @@ use fleetune_shared::{
     logits_chunk_rows, sub_batch_tokens,
 };
 
-use super::F32;
+use super::{BF16, F32};
 use crate::stored;
 
-const BF16: u64 = 2;
 /// Bytes read from a file at a time.
 const READ_BYTES: u64 = 1 << 20;
 /// Bytes of tokenizer memory per vocabulary token.
-const TOKENIZER: u64 = 512;
+pub(crate) const TOKENIZER: u64 = 512;
 
 /// Training run to be estimated.
 pub(super) struct Training<'a> {
