@@ -4,22 +4,15 @@ use std::collections::BTreeMap;
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_shared::peft::{Expression, TargetError, UnmatchedName};
-use fleetune_shared::recipe::{Freeze, LoraBias};
+use fleetune_shared::recipe::Freeze;
 use fleetune_shared::{AdapterConfig, ModelSpec};
 
 use crate::Model;
-use crate::adapter::ia3::Scale;
-use crate::adapter::lora::Lora;
-use crate::adapter::{Adapter, AdapterParts, Layer, ScaleLayer, TensorKind, key, saved_module_key};
-use crate::layers::block::Block;
-use crate::layers::embedding::EmbeddingLora;
-use crate::layers::linear::{AdapterLayer, Linear};
-use crate::trainable::{Role, Trainable};
+use crate::adapter::set::{AdapterLayer, AdapterSet, TABLES};
+use crate::adapter::{Adapter, Layer};
+use crate::base::{InitialLora, Module, ModuleId, ModuleKind};
 use crate::weights::source::{EMBEDDING, HEAD, expected_tensors};
 use crate::{EngineError, Result};
-
-/// Modules whose weight has one row per token of the vocabulary.
-const TABLES: [&str; 2] = ["model.embed_tokens", "lm_head"];
 
 const UNFROZEN: &str = "unfrozen_parameters";
 
@@ -108,42 +101,32 @@ impl Model {
         }
         let spec = adapter.resize(&self.spec)?;
         adapter.check_compatible(&spec)?;
-        let AdapterParts { config, mut layers, saved_modules, mut tables } = adapter.into_parts();
-        let touches = |module: &str| layers.contains_key(module) || config.saves_module(module);
-        let unties_head = self.head.is_none() && TABLES.into_iter().any(touches);
+        let mut parts = adapter.into_parts();
+        let touches =
+            |module: &str| parts.layers.contains_key(module) || parts.config.saves_module(module);
+        let base = &mut self.parameters.base;
+        let unties_head = base.is_tied(self.head.0) && TABLES.into_iter().any(touches);
         if unties_head {
-            self.head = Some(Linear::new(self.embed.table.untied_copy(HEAD), None));
+            let weight = base.get(ModuleId::EMBEDDING).weight.frozen_as(HEAD);
+            base.push(Module::new(ModuleKind::Linear, weight, None));
         }
-        self.spec.vocab_size = spec.vocab_size;
-        for parameter in self.parameters_mut() {
-            if let Some(table) = tables.remove(parameter.name()) {
-                parameter.replace(table);
+        // Training owns its base, so it changes these weights in place and keeps no second copy.
+        let (init, fresh) = (parts.config.init_lora_weights, parts.saved_modules.is_none());
+        for module in &mut base.modules {
+            fleetune_compute::memory::check()?;
+            if let Some(table) = parts.tables.remove(module.weight.name()) {
+                module.replace(table);
+            }
+            if let Some(Layer::Lora(layer)) = parts.layers.get_mut(module.name())
+                && init.changes_base()
+                && module.kind == ModuleKind::Linear
+            {
+                InitialLora::extract(init, module, layer, fresh)?;
             }
         }
-        let fresh = saved_modules.is_none();
-        self.copy_saved_modules(&config, &layers, saved_modules)?;
-        let [embedding, _] = TABLES;
-        if let Some(Layer::Lora(layer)) = layers.remove(embedding) {
-            self.embed.lora = Some(EmbeddingLora::new(embedding, layer));
-        }
-        let ops = self.ops.clone();
-        let linears = self.blocks.iter_mut().flat_map(Block::linears_mut);
-        for (stream, linear) in (0..).zip(linears.chain(&mut self.head)) {
-            fleetune_compute::memory::check()?;
-            let module = linear.module().to_owned();
-            linear.adapter = match layers.remove(&module) {
-                None => None,
-                Some(Layer::Scale(ScaleLayer { scale, feedforward })) => {
-                    let scale = Trainable::of(Role::Scale, key(&module, TensorKind::Scale), scale);
-                    Some(AdapterLayer::Scale(Scale { scale, feedforward }))
-                }
-                Some(Layer::Lora(layer)) => {
-                    let (ops, weight, place) = (ops.as_ref(), &mut linear.weight, (stream, fresh));
-                    let lora = Lora::new(ops, weight, &module, layer, &config, place)?;
-                    Some(AdapterLayer::Lora(Box::new(lora)))
-                }
-            };
-        }
+        self.parameters.adapter =
+            AdapterSet::new(self.ops.as_ref(), (base, self.head.0), parts, spec.vocab_size)?;
+        self.spec.vocab_size = spec.vocab_size;
         Ok(Attached { unties_head })
     }
 
@@ -155,7 +138,7 @@ impl Model {
     /// [`EngineError::input`] if no tensor is selected or a pattern is invalid.
     pub fn unfreeze_selected(&mut self, freeze: &Freeze) -> Result<()> {
         let selected: BTreeMap<_, _> = selected_tensors(&self.spec, freeze)?.into_iter().collect();
-        for parameter in self.parameters_mut() {
+        for parameter in self.parameters.base.parameters_mut() {
             if selected.contains_key(parameter.name()) {
                 parameter.unfreeze_as_stored()?;
             }
@@ -171,61 +154,10 @@ impl Model {
         )))
     }
 
-    /// Replaces modules of `modules_to_save`, and biases if configured, by trainable copies.
-    fn copy_saved_modules(
-        &mut self,
-        config: &AdapterConfig,
-        layers: &BTreeMap<String, Layer>,
-        mut whole: Option<BTreeMap<String, Tensor>>,
-    ) -> Result<()> {
-        let wrong = |why: String| Err(EngineError::input(format!("adapter: {why}")));
-        let (vocab_size, hidden_size) = (self.spec.vocab_size, self.spec.hidden_size);
-        for parameter in self.parameters_mut() {
-            let name = parameter.name().to_owned();
-            let Some((module, tensor)) = name.rsplit_once('.') else { continue };
-            let adapted = layers.contains_key(module);
-            let saved = config.saves_module(module);
-            if saved && adapted {
-                return wrong(format!("`{module}` is in both target_modules and modules_to_save"));
-            }
-            let biased = tensor == "bias"
-                && (config.bias == LoraBias::All || config.bias == LoraBias::LoraOnly && adapted);
-            if !saved && !biased {
-                continue;
-            }
-            let value = whole.as_mut().map(|whole| whole.remove(&name));
-            if let Some(None) = value {
-                let key = if saved { "modules_to_save" } else { "bias" };
-                return wrong(format!("{key} asks for `{name}`, which has no tensor"));
-            }
-            let value = value.flatten();
-            if let Some(value) = &value {
-                // An embedding or head with another vocabulary replaces that of the base.
-                let table = [vocab_size, hidden_size];
-                let expected = if TABLES.contains(&module) { &table[..] } else { parameter.dims() };
-                let found = value.dims();
-                if found != expected {
-                    return wrong(format!(
-                        "`{name}` is {found:?}, the model's is {expected:?}; was it trained on another base?"
-                    ));
-                }
-            }
-            parameter.copy(saved_module_key(&name, adapted), value)?;
-        }
-        match whole.iter().flatten().next() {
-            None => Ok(()),
-            Some((name, _)) => wrong(format!(
-                "the model has no tensor `{}` for it; was it trained on another base?",
-                name.escape_debug()
-            )),
-        }
-    }
-
     /// Switches the adapter on or off. Without it the model computes the base, which is the
-    /// reference of preference tuning. Gradients require the adapter to be on.
+    /// reference of preference tuning. Passes that compute gradients always use the adapter.
     pub fn set_adapters(&mut self, on: bool) {
         self.adapters = on;
-        self.parameters_mut().for_each(|parameter| parameter.select_copy(on));
     }
 
     /// Returns [`Self::adapter_tensors`] in a form that applies to the base as it was loaded. LoRA
@@ -233,9 +165,12 @@ impl Model {
     pub(crate) fn plain_adapter_tensors(&self) -> Result<Vec<(String, Tensor)>> {
         let mut tensors: BTreeMap<String, Tensor> =
             self.adapter_tensors().map(|(key, value)| (key.to_owned(), value.clone())).collect();
-        for linear in self.blocks.iter().flat_map(Block::linears).chain(&self.head) {
-            let Some(AdapterLayer::Lora(lora)) = &linear.adapter else { continue };
-            let pair = lora.for_original_base()?.into_iter().flatten();
+        for module in self.parameters.all().map(|id| self.parameters.weights().get(ModuleId(id))) {
+            let (Some(AdapterLayer::Lora(lora)), Some(initial)) = (module.layer, module.removed)
+            else {
+                continue;
+            };
+            let pair = lora.for_original_base(initial)?;
             tensors.extend(pair.map(|(key, value)| (key.to_owned(), value)));
         }
         Ok(tensors.into_iter().collect())

@@ -9,9 +9,6 @@ use crate::noise::DropoutState;
 pub(crate) struct ForwardContext<'a> {
     pub(crate) ops: &'a dyn Backend,
     pub(crate) spec: &'a ModelSpec,
-    /// Whether adapters are applied; without them the pass computes the base, which is the
-    /// reference of preference tuning.
-    pub(crate) adapters: bool,
     /// Seed of dropout; `None` disables dropout.
     pub(crate) noise: Option<DropoutState>,
     pub(crate) rotary: Rotary,

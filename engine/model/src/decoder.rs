@@ -9,12 +9,14 @@ use fleetune_shared::{MemoryPlan, ModelSpec, SavedActivations};
 
 use super::labelled::Labelled;
 use super::noise::DropoutState;
+use crate::base::ModuleId;
 use crate::context::ForwardContext;
 use crate::layers::block::{Block, Saved};
 use crate::layers::cache::KvCache;
-use crate::layers::embedding::Embedding;
+use crate::layers::embedding;
 use crate::layers::linear::Linear;
 use crate::layers::norm::Norm;
+use crate::parameters::{Parameters, Weights};
 use crate::trainable::{Parameter, Trainable};
 use crate::weights::fingerprint::ModelFingerprint;
 use crate::weights::stored::Stored;
@@ -26,14 +28,10 @@ use crate::{EngineError, Result};
 pub struct Model {
     pub(super) spec: ModelSpec,
     pub(super) ops: Arc<dyn Backend>,
-    pub(super) embed: Embedding,
+    pub(super) parameters: Parameters,
     pub(super) blocks: Vec<Block>,
-    /// `[H]`.
     pub(super) norm: Norm,
-    /// `[V, H]`; `None` if it is tied to the embedding.
-    pub(super) head: Option<Linear>,
-    /// `[1, H]`: head of a reward model.
-    pub(super) score: Option<Trainable>,
+    pub(super) head: Linear,
     pub(super) frequencies: Frequencies,
     /// RoPE frequencies of sliding-window layers, if different.
     pub(super) local_frequencies: Option<Frequencies>,
@@ -68,7 +66,7 @@ impl Model {
     /// Makes all weights stored as f32 trainable. Other weights, see [`Self::quantized_names`], cannot be
     /// trained.
     pub fn train_full(&mut self) {
-        self.parameters_mut().for_each(Parameter::unfreeze);
+        self.parameters.base.parameters_mut().for_each(Parameter::unfreeze);
     }
 
     /// Makes the model trainable as [`Self::train_full`] does, with matrices in bf16, as after
@@ -78,24 +76,17 @@ impl Model {
     /// # Errors
     /// If the device fails.
     pub fn train_full_bf16(&mut self) -> Result<()> {
-        self.parameters_mut().try_for_each(Parameter::unfreeze_bf16)
+        self.parameters.base.parameters_mut().try_for_each(Parameter::unfreeze_bf16)
     }
 
     /// Iterates over the trainable parameters in a fixed order.
     pub fn trainables(&self) -> impl Iterator<Item = &Trainable> {
-        let blocks = self.blocks.iter().flat_map(Block::trainables);
-        let head = self.head.iter().flat_map(Linear::trainables);
-        let end = self.norm.weight.trainable().into_iter().chain(head).chain(&self.score);
-        self.embed.trainables().chain(blocks).chain(end)
+        self.parameters.trainables()
     }
 
     /// Iterates mutably over [`Self::trainables`].
     pub fn trainables_mut(&mut self) -> impl Iterator<Item = &mut Trainable> {
-        let blocks = self.blocks.iter_mut().flat_map(Block::trainables_mut);
-        let head = self.head.iter_mut().flat_map(Linear::trainables_mut);
-        let norm = self.norm.weight.trained_mut();
-        let end = norm.into_iter().chain(head).chain(&mut self.score);
-        self.embed.trainables_mut().chain(blocks).chain(end)
+        self.parameters.trainables_mut()
     }
 
     /// Frees all gradient buffers.
@@ -106,39 +97,41 @@ impl Model {
     /// Iterates over weights of the base by Hugging Face's names, in a fixed order: those stored as
     /// f32 (all weights unless the model was loaded in fewer bits) and trainable ones in bf16.
     pub fn weights(&self) -> impl Iterator<Item = (&str, &Tensor)> {
-        let score = self.score.iter().map(|score| (score.name.as_str(), &score.value));
-        let base = self.parameters();
-        base.filter_map(|parameter| Some((parameter.name(), parameter.tensor()?))).chain(score)
+        let score = self.parameters.adapter.score.iter();
+        let score = score.map(|score| (score.name.as_str(), &score.value));
+        self.named().filter_map(|(name, parameter)| Some((name, parameter.tensor()?))).chain(score)
     }
 
     /// Iterates over [`Self::weights`] and frozen weights in bf16, which is all but
     /// [`Self::quantized_names`].
     pub(super) fn stored(&self) -> impl Iterator<Item = (&str, Stored<'_>)> {
-        let score =
-            self.score.iter().map(|score| (score.name.as_str(), Stored::from(&score.value)));
-        let base = self.parameters();
-        base.filter_map(|parameter| Some((parameter.name(), parameter.stored()?))).chain(score)
+        let score = self.parameters.adapter.score.iter();
+        let score = score.map(|score| (score.name.as_str(), Stored::from(&score.value)));
+        self.named().filter_map(|(name, parameter)| Some((name, parameter.stored()?))).chain(score)
     }
 
     /// Iterates over the names of weights with fewer bits than bf16. These can be neither trained
     /// nor saved.
     pub fn quantized_names(&self) -> impl Iterator<Item = &str> {
-        self.parameters().filter(|parameter| parameter.stored().is_none()).map(Parameter::name)
+        self.named().filter(|(_, parameter)| parameter.stored().is_none()).map(|(name, _)| name)
     }
 
-    fn parameters(&self) -> impl Iterator<Item = &Parameter> {
-        let blocks = self.blocks.iter().flat_map(Block::parameters);
-        let head = self.head.iter().map(|head| &head.weight);
-        let all = std::iter::once(&self.embed.table).chain(blocks).chain([&self.norm.weight]);
+    /// Iterates over the names of the base's tensors, each with the parameter that passes use for it.
+    fn named(&self) -> impl Iterator<Item = (&str, &Parameter)> {
+        let modules = (0..).map(ModuleId).zip(&self.parameters.base.modules);
         // A reward model has a score instead of a head.
-        all.chain(head.filter(|_| self.score.is_none()))
+        let used = modules.filter(|(id, _)| *id != self.head.0 || !self.has_score_head());
+        used.flat_map(|(id, module)| {
+            let active = self.active().get(id);
+            let bias = module.bias.as_ref().map(Parameter::name).zip(active.bias);
+            std::iter::once((module.weight.name(), active.weight)).chain(bias)
+        })
     }
 
-    pub(super) fn parameters_mut(&mut self) -> impl Iterator<Item = &mut Parameter> {
-        let blocks = self.blocks.iter_mut().flat_map(Block::parameters_mut);
-        let head = self.head.iter_mut().map(|head| &mut head.weight);
-        let embed = std::iter::once(&mut self.embed.table);
-        embed.chain(blocks).chain([&mut self.norm.weight]).chain(head)
+    /// Returns the base, with the adapter unless that is switched off.
+    pub(super) fn active(&self) -> Weights<'_> {
+        let weights = self.parameters.weights();
+        Weights { adapter: weights.adapter.filter(|_| self.adapters), ..weights }
     }
 
     /// Adds `grad_scale` · d(summed loss)/dθ to the gradients of all trainable parameters. Returns
@@ -198,7 +191,7 @@ impl Model {
         let pass = ForwardContext { noise: self.noise.filter(|_| !self.disable_dropout), ..pass };
         let lowest = self.lowest_trained();
 
-        let mut x = self.embedded(&pass, &batch.input_ids)?;
+        let mut x = self.embedded(self.parameters.weights(), &batch.input_ids)?;
         if let (Some(alpha), Some(noise)) = (self.neftune_noise_alpha, self.noise) {
             noise.on_embeddings(pass.ops, alpha, &x, &pass.spans)?;
         }
@@ -206,7 +199,7 @@ impl Model {
         for (index, block) in self.blocks.iter().enumerate() {
             fleetune_compute::memory::check()?;
             let input = x.clone();
-            let (y, mut saved) = block.forward(&pass, x, None)?;
+            let (y, mut saved) = block.forward(&pass, self.parameters.weights(), x, None)?;
             x = y;
             if index >= lowest {
                 kept.push(match self.memory_plan.for_block(index, self.blocks.len()) {
@@ -222,19 +215,21 @@ impl Model {
 
         let (loss, mut dx) = head(self, &pass, &x)?;
         drop(x);
-        let head = self.head.iter_mut().flat_map(Linear::trainables_mut);
-        self.norm.weight.trained_mut().into_iter().chain(head).try_for_each(&mut *each)?;
-        let embed_is_trainable = self.embed.trained();
-        for (index, block) in self.blocks.iter_mut().enumerate().skip(lowest).rev() {
+        let parameters = &mut self.parameters;
+        parameters.trainables_of(self.norm.module.0..self.head.0.0 + 1).try_for_each(&mut *each)?;
+        let embed_is_trainable = parameters.trained(ModuleId::EMBEDDING);
+        for (index, block) in self.blocks.iter().enumerate().skip(lowest).rev() {
             fleetune_compute::memory::check()?;
             let saved = match kept.pop() {
                 None => break,
                 Some(BlockActivations::All(saved)) => *saved,
-                Some(BlockActivations::Input(x)) => block.forward(&pass, x, None)?.1,
+                Some(BlockActivations::Input(x)) => {
+                    block.forward(&pass, parameters.weights(), x, None)?.1
+                }
             };
             let want_dx = index > lowest || embed_is_trainable;
-            let below = block.backward(&pass, dx, saved, want_dx)?;
-            block.trainables_mut().try_for_each(&mut *each)?;
+            let below = block.backward(&pass, parameters, dx, saved, want_dx)?;
+            parameters.trainables_of(block.modules.clone()).try_for_each(&mut *each)?;
             match below {
                 Some(next) => dx = next,
                 None => return Ok(loss),
@@ -247,8 +242,8 @@ impl Model {
                 ids.filter(|(id, _)| Some(*id) != spec.pad_token_id).unzip();
             let dx = if ids.len() < batch.tokens_computed() { ops.gather(&dx, &rows)? } else { dx };
             let dx = scaled(dx, spec.embedding_scale())?;
-            self.embed.backward(ops.as_ref(), &ids, &dx)?;
-            self.embed.trainables_mut().try_for_each(each)?;
+            embedding::backward(ops.as_ref(), parameters, &ids, &dx)?;
+            parameters.trainables_of(0..1).try_for_each(each)?;
         }
         Ok(loss)
     }
@@ -269,7 +264,7 @@ impl Model {
     /// As [`Self::forward_backward`].
     pub fn smoothed_loss(&self, batch: &MicroBatch, smoothing: f64) -> Result<f64> {
         self.check(batch)?;
-        let x = self.hidden(batch)?;
+        let x = self.hidden(self.active(), batch)?;
         self.head_loss(&x, &Labelled::of(batch), smoothing)
     }
 
@@ -294,7 +289,7 @@ impl Model {
             prefixes: vec![0..0; cu_seqlens.len().saturating_sub(1)],
             ..MicroBatch::default()
         };
-        self.head_logits(&self.hidden(&batch)?)
+        self.head_logits(self.active(), &self.hidden(self.active(), &batch)?)
     }
 
     /// Processes `tokens` after those in `cache` and returns the logits of the next token, `[V]`,
@@ -306,27 +301,27 @@ impl Model {
         self.check_ids(tokens)?;
         let span = Span { k: 0..cache.len() + tokens.len(), ..Span::causal(0..tokens.len()) };
         let pass = self.forward_context(self.ops.as_ref(), &self.spec, vec![span]);
-        let mut x = self.embedded(&pass, tokens)?;
+        let mut x = self.embedded(self.active(), tokens)?;
         for (index, block) in self.blocks.iter().enumerate() {
-            x = block.forward(&pass, x, Some((index, cache)))?.0;
+            x = block.forward(&pass, self.active(), x, Some((index, cache)))?.0;
         }
         cache.advance(tokens.len());
         let last = x.narrow(0, tokens.len() - 1, 1)?;
-        self.head_logits(&last)?.flatten_all()?.to_device(&Device::Cpu)
+        self.head_logits(self.active(), &last)?.flatten_all()?.to_device(&Device::Cpu)
     }
 
     /// Returns the scaled embeddings, `[ids, H]`: the input of the first block.
-    fn embedded(&self, pass: &ForwardContext<'_>, ids: &[u32]) -> Result<Tensor> {
-        scaled(self.embed.forward(pass, ids)?, self.spec.embedding_scale())
+    fn embedded(&self, weights: Weights<'_>, ids: &[u32]) -> Result<Tensor> {
+        scaled(embedding::forward(self.ops.as_ref(), weights, ids)?, self.spec.embedding_scale())
     }
 
     /// Returns the residual stream before the final norm, `[tokens, H]`.
-    pub(super) fn hidden(&self, batch: &MicroBatch) -> Result<Tensor> {
+    pub(super) fn hidden(&self, weights: Weights<'_>, batch: &MicroBatch) -> Result<Tensor> {
         let pass = self.forward_context(self.ops.as_ref(), &self.spec, spans(batch));
-        let mut x = self.embedded(&pass, &batch.input_ids)?;
+        let mut x = self.embedded(weights, &batch.input_ids)?;
         for block in &self.blocks {
             fleetune_compute::memory::check()?;
-            x = block.forward(&pass, x, None)?.0;
+            x = block.forward(&pass, weights, x, None)?.0;
         }
         Ok(x)
     }
@@ -343,7 +338,6 @@ impl Model {
         ForwardContext {
             ops,
             spec,
-            adapters: self.adapters,
             noise: None,
             rotary: Rotary::new(&self.frequencies, positions.clone()),
             local_rotary: local.map(|frequencies| Rotary::new(frequencies, positions)),
@@ -354,10 +348,11 @@ impl Model {
     /// Returns the index of the lowest block that needs a backward pass: 0 if the embedding is
     /// trainable, the number of blocks if neither the embedding nor any block is.
     fn lowest_trained(&self) -> usize {
-        if self.embed.trained() {
+        if self.parameters.trained(ModuleId::EMBEDDING) {
             return 0;
         }
-        self.blocks.iter().position(Block::trained).unwrap_or(self.blocks.len())
+        let trained = |block: &Block| block.trained(&self.parameters);
+        self.blocks.iter().position(trained).unwrap_or(self.blocks.len())
     }
 
     pub(super) fn check(&self, batch: &MicroBatch) -> Result<()> {

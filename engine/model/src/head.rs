@@ -11,29 +11,26 @@ use fleetune_compute::tensor::Tensor;
 
 use super::Model;
 use crate::Result;
-use crate::adapter::base::LinearSaved;
 use crate::context::ForwardContext;
 use crate::labelled::Labelled;
+use crate::parameters::Weights;
 
 impl Model {
     /// Returns the sum of the negative log-likelihood in nats.
     pub(super) fn head_loss(&self, x: &Tensor, labelled: &Labelled, smoothing: f64) -> Result<f64> {
         let mut loss = 0.0;
         for (rows, targets) in labelled.chunks(self.ops.as_ref()) {
-            let logits = self.head_logits(&self.ops.gather(x, rows)?)?;
+            let logits = self.head_logits(self.active(), &self.ops.gather(x, rows)?)?;
             loss += self.ops.cross_entropy(&logits, targets, smoothing)?;
         }
         Ok(loss)
     }
 
     /// Computes the logits of rows of the residual stream: `[rows, V]` from `[rows, H]`.
-    pub(super) fn head_logits(&self, x: &Tensor) -> Result<Tensor> {
-        self.head_logits_in(&self.forward_context(self.ops.as_ref(), &self.spec, Vec::new()), x)
-    }
-
-    fn head_logits_in(&self, pass: &ForwardContext<'_>, x: &Tensor) -> Result<Tensor> {
-        let (normed, _) = self.norm.forward(pass.ops, x)?;
-        let (logits, _) = self.head_project(pass, &normed)?;
+    pub(super) fn head_logits(&self, weights: Weights<'_>, x: &Tensor) -> Result<Tensor> {
+        let pass = self.forward_context(self.ops.as_ref(), &self.spec, Vec::new());
+        let (normed, _) = self.norm.forward(pass.ops, weights, x)?;
+        let (logits, _) = self.head.forward(&pass, weights, &normed, Output::F32)?;
         if let Some(cap) = self.spec.final_logit_softcapping {
             pass.ops.soft_cap(&logits, cap)?;
         }
@@ -46,14 +43,14 @@ impl Model {
     /// [`Backend::log_collisions`]: fleetune_compute::ops::Backend::log_collisions
     pub(super) fn head_logps(
         &self,
-        pass: &ForwardContext<'_>,
+        weights: Weights<'_>,
         x: &Tensor,
         labelled: &Labelled,
         collisions: bool,
     ) -> Result<(Vec<f64>, Vec<f64>)> {
         let (mut logps, mut agree) = (Vec::with_capacity(labelled.rows.len()), Vec::new());
         for (rows, targets) in labelled.chunks(self.ops.as_ref()) {
-            let logits = self.head_logits_in(pass, &self.ops.gather(x, rows)?)?;
+            let logits = self.head_logits(weights, &self.ops.gather(x, rows)?)?;
             logps.extend(self.ops.log_probs(&logits, targets)?);
             if collisions {
                 agree.extend(self.ops.log_collisions(&logits)?);
@@ -77,9 +74,10 @@ impl Model {
         let mut done = 0;
         for (rows, targets) in labelled.chunks(ops) {
             let x = ops.gather(x, rows)?;
-            let (normed, rstd) = self.norm.forward(ops, &x)?;
+            let (normed, rstd) = self.norm.forward(ops, self.parameters.weights(), &x)?;
             let cap = self.spec.final_logit_softcapping;
-            let (logits, saved) = self.head_project(pass, &normed)?;
+            let (logits, saved) =
+                self.head.forward(pass, self.parameters.weights(), &normed, Output::F32)?;
             if let Some(cap) = cap {
                 ops.soft_cap(&logits, cap)?;
             }
@@ -89,50 +87,15 @@ impl Model {
             if let (Some(cap), Some(capped)) = (cap, capped) {
                 ops.soft_cap_backward(&logits, &capped, cap)?;
             }
-            let dnormed = self.head_project_backward(pass, &logits, &normed, &saved)?;
-            drop(logits);
+            let (dlogits, output) = (ops.as_activation(&logits)?, Some(Output::F32));
+            let parameters = &mut self.parameters;
+            let dnormed =
+                self.head.backward(pass, parameters, &dlogits, &normed, &saved, output)?;
+            drop((logits, dlogits));
             let dx_rows = x.zeros_like()?;
-            self.norm.backward(ops, Some(&dnormed), &x, &rstd, &dx_rows)?;
+            self.norm.backward(ops, parameters, dnormed.as_ref(), &x, &rstd, &dx_rows)?;
             ops.scatter_add(&dx, rows, &dx_rows)?;
         }
         Ok(dx)
-    }
-
-    /// Multiplies by the weight of the head, or of the embedding if it is tied: `[rows, V]` from
-    /// `[rows, H]`.
-    fn head_project(
-        &self,
-        pass: &ForwardContext<'_>,
-        normed: &Tensor,
-    ) -> Result<(Tensor, LinearSaved)> {
-        match &self.head {
-            Some(head) => head.forward(pass, normed, Output::F32),
-            None => {
-                let logits = self.embed.table.project(pass.ops, normed, None, Output::F32)?;
-                Ok((logits, LinearSaved::default()))
-            }
-        }
-    }
-
-    /// Returns the gradient of [`Self::head_project`] for its input, and adds to the gradients of
-    /// its trainable parameters.
-    fn head_project_backward(
-        &mut self,
-        pass: &ForwardContext<'_>,
-        dlogits: &Tensor,
-        normed: &Tensor,
-        saved: &LinearSaved,
-    ) -> Result<Tensor> {
-        let dlogits = pass.ops.as_activation(dlogits)?;
-        if let Some(head) = &mut self.head {
-            let dnormed = head.backward(pass, &dlogits, normed, saved, Some(Output::F32))?;
-            return Ok(dnormed.expect("the gradient was requested"));
-        }
-        let table = &mut self.embed.table;
-        let dnormed = table.project_dx(pass.ops, &dlogits, None, Output::F32)?;
-        if let Some(table) = table.trained_mut() {
-            table.accumulate_product(pass.ops, &dlogits, normed)?;
-        }
-        Ok(dnormed)
     }
 }

@@ -1,7 +1,7 @@
 //! Decoder-only transformers: loading, the forward pass and a hand-written backward pass.
 //!
 //! ```text
-//!   files ─▶ weights ─▶ Model { embed, blocks, norm, head }
+//!   files ─▶ weights ─▶ Model { base, adapter, blocks }
 //!                         │ forward_backward: one block at a time; each block keeps only the
 //!                         ▼ activations that its backward pass needs
 //!                      Trainable { value, grad } ─▶ optim, checkpoint
@@ -13,12 +13,14 @@
 //! |---|---|
 //! | `weights` | files of a base model: reading, conversion, identity, saving |
 //! | [`adapter`] | files of an adapter, and its computation in a linear layer |
+//! | `base`, `parameters` | the tensors of each module, and those of an adapter in their place |
 //! | `layers` | embedding, attention, MLP and norms, with their backward passes |
 //! | [`generate`] | sampling |
 //! | [`reference`] | logits by candle-transformers, for comparison |
 
 pub mod adapter;
 mod attach;
+mod base;
 mod context;
 mod decoder;
 pub mod generate;
@@ -29,6 +31,7 @@ mod load;
 mod log_probs;
 mod move_to_device;
 mod noise;
+mod parameters;
 mod random;
 pub mod reference;
 mod save;

@@ -12,13 +12,15 @@ use fleetune_shared::{Device, MemoryPlan, ModelSpec, NormPlacement};
 
 use super::decoder::Model;
 use crate::Result;
+use crate::adapter::set::{AdapterSet, TABLES};
+use crate::base::{Base, Module, ModuleId, ModuleKind};
 use crate::layers::attention::Attention;
 use crate::layers::block::Block;
-use crate::layers::embedding::Embedding;
 use crate::layers::linear::Linear;
 use crate::layers::mlp::Mlp;
 use crate::layers::norm::{Norm, OutNorm};
 use crate::layers::projections::Projections;
+use crate::parameters::Parameters;
 use crate::trainable::Parameter;
 use crate::weights::quantize;
 use crate::weights::source::{self, WeightFiles};
@@ -135,62 +137,26 @@ pub(super) fn assemble(
         phase.advance();
         Ok(Parameter::Frozen(name, weight))
     };
-    let linear = |block: usize, name: &str| -> Result<Linear> {
-        let module = ModelSpec::module(block, name);
-        let bias = spec.has_bias(name).then(|| read(format!("{module}.bias"))).transpose()?;
-        Ok(Linear::new(read(format!("{module}.weight"))?, bias))
+    let mut base = Base::default();
+    let mut add = |kind, module: &str, has_bias: bool| -> Result<ModuleId> {
+        let bias = has_bias.then(|| read(format!("{module}.bias"))).transpose()?;
+        Ok(base.push(Module::new(kind, read(format!("{module}.weight"))?, bias)))
     };
-    let linears = |block: usize, names: &[&str]| -> Result<Vec<Linear>> {
-        names.iter().map(|name| linear(block, name)).collect()
+    let [embedding, head] = TABLES;
+    add(ModuleKind::Embedding, embedding, false)?;
+    let blocks = (0..spec.num_hidden_layers).map(|index| block(&spec, index, &mut add));
+    let blocks = blocks.collect::<Result<_>>()?;
+    let norm = Norm::new(add(ModuleKind::Norm, "model.norm", false)?, &spec);
+    let head = if spec.tie_word_embeddings {
+        base.next_id()
+    } else {
+        add(ModuleKind::Linear, head, false)?
     };
-    let norm = |block: usize, name: &str| -> Result<Norm> {
-        Ok(Norm::new(read(format!("{}.weight", source::norm(block, name)))?, &spec))
-    };
-    let block = |index: usize| -> Result<Block> {
-        let (q, kv, f) = (spec.query_width(), spec.key_value_width(), spec.intermediate_size);
-        let (qkv, gate_up): (&[&str], &[&str]) = if spec.fused_projections {
-            (&["qkv_proj"], &["gate_up_proj"])
-        } else {
-            (&["q_proj", "k_proj", "v_proj"], &["gate_proj", "up_proj"])
-        };
-        let (before_mlp, after_attention, after_mlp) = match spec.norm_placement {
-            NormPlacement::Pre => ("post_attention_layernorm", None, None),
-            NormPlacement::Sandwich => (
-                "pre_feedforward_layernorm",
-                Some("post_attention_layernorm"),
-                Some("post_feedforward_layernorm"),
-            ),
-        };
-        let out_norm = |name: Option<&str>| -> Result<OutNorm> {
-            Ok(OutNorm(name.map(|name| norm(index, name)).transpose()?))
-        };
-        let head_norms = || -> Result<[Norm; 2]> {
-            Ok([norm(index, "self_attn.q_norm")?, norm(index, "self_attn.k_norm")?])
-        };
-        let attention = Attention {
-            norm: norm(index, "input_layernorm")?,
-            qkv: Projections::new(linears(index, qkv)?, [q, kv, kv]),
-            head_norms: spec.qk_norm.then(head_norms).transpose()?,
-            o: linear(index, "o_proj")?,
-            out_norm: out_norm(after_attention)?,
-            window: spec.window(index),
-            local_rope: spec.has_local_rope(index),
-        };
-        let mlp = Mlp {
-            norm: norm(index, before_mlp)?,
-            gate_up: Projections::new(linears(index, gate_up)?, [f, f]),
-            down: linear(index, "down_proj")?,
-            out_norm: out_norm(after_mlp)?,
-        };
-        Ok(Block { attention, mlp })
-    };
-    let head = || -> Result<Linear> { Ok(Linear::new(read(source::HEAD.into())?, None)) };
     Ok(Model {
-        score: None,
-        embed: Embedding::new(read(source::EMBEDDING.into())?),
-        blocks: (0..spec.num_hidden_layers).map(block).collect::<Result<_>>()?,
-        norm: Norm::new(read("model.norm.weight".into())?, &spec),
-        head: (!spec.tie_word_embeddings).then(head).transpose()?,
+        parameters: Parameters { base, adapter: AdapterSet::empty(head) },
+        blocks,
+        norm,
+        head: Linear(head),
         frequencies: Frequencies::of(&spec),
         local_frequencies: Frequencies::local(&spec),
         adapters: true,
@@ -202,4 +168,61 @@ pub(super) fn assemble(
         ops,
         spec,
     })
+}
+
+/// Creates the block `index`; `add` reads a module of this kind and name, with its bias or without.
+/// The order of the modules is that of their trainable parameters.
+fn block(
+    spec: &ModelSpec,
+    index: usize,
+    add: &mut dyn FnMut(ModuleKind, &str, bool) -> Result<ModuleId>,
+) -> Result<Block> {
+    let (before_mlp, after_attention, after_mlp) = match spec.norm_placement {
+        NormPlacement::Pre => ("post_attention_layernorm", None, None),
+        NormPlacement::Sandwich => (
+            "pre_feedforward_layernorm",
+            Some("post_attention_layernorm"),
+            Some("post_feedforward_layernorm"),
+        ),
+    };
+    let mut norm = |name: &str| -> Result<Norm> {
+        Ok(Norm::new(add(ModuleKind::Norm, &source::norm(index, name), false)?, spec))
+    };
+    let attention_norm = norm("input_layernorm")?;
+    let attention_out_norm = OutNorm(after_attention.map(&mut norm).transpose()?);
+    let mlp_norm = norm(before_mlp)?;
+    let mlp_out_norm = OutNorm(after_mlp.map(&mut norm).transpose()?);
+    let head_norms = if spec.qk_norm {
+        Some([norm("self_attn.q_norm")?, norm("self_attn.k_norm")?])
+    } else {
+        None
+    };
+
+    let (q, kv, f) = (spec.query_width(), spec.key_value_width(), spec.intermediate_size);
+    let (qkv, gate_up): (&[&str], &[&str]) = if spec.fused_projections {
+        (&["qkv_proj"], &["gate_up_proj"])
+    } else {
+        (&["q_proj", "k_proj", "v_proj"], &["gate_proj", "up_proj"])
+    };
+    let mut linear = |name: &str| {
+        add(ModuleKind::Linear, &ModelSpec::module(index, name), spec.has_bias(name)).map(Linear)
+    };
+    let qkv = qkv.iter().copied().map(&mut linear).collect::<Result<_>>()?;
+    let o = linear("o_proj")?;
+    let gate_up = gate_up.iter().copied().map(&mut linear).collect::<Result<_>>()?;
+    let down = linear("down_proj")?;
+
+    let modules = attention_norm.module.0..down.0.0 + 1;
+    let attention = Attention {
+        norm: attention_norm,
+        qkv: Projections::new(qkv, [q, kv, kv]),
+        head_norms,
+        o,
+        out_norm: attention_out_norm,
+        window: spec.window(index),
+        local_rope: spec.has_local_rope(index),
+    };
+    let gate_up = Projections::new(gate_up, [f, f]);
+    let mlp = Mlp { norm: mlp_norm, gate_up, down, out_norm: mlp_out_norm };
+    Ok(Block { attention, mlp, modules })
 }

@@ -7,6 +7,7 @@ use super::Model;
 use super::labelled::Labelled;
 use crate::Result;
 use crate::context::ForwardContext;
+use crate::parameters::{Parameters, Weights};
 
 /// Model that computes log-probabilities.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,22 +34,26 @@ impl Model {
     /// # Errors
     /// As [`Model::forward_backward`].
     pub fn token_logps(
-        &mut self,
+        &self,
         batch: &MicroBatch,
         policy: Policy,
         collisions: bool,
     ) -> Result<TokenLogps> {
         self.check(batch)?;
-        self.set_adapters(policy == Policy::Learning);
-        let logps = self.logps(batch, collisions);
-        self.set_adapters(true);
-        logps
+        let Parameters { base, adapter } = &self.parameters;
+        let adapter = Some(adapter).filter(|_| policy == Policy::Learning);
+        self.logps(Weights { base, adapter }, batch, collisions)
     }
 
-    fn logps(&self, batch: &MicroBatch, collisions: bool) -> Result<TokenLogps> {
-        let x = self.hidden(batch)?;
-        let pass = self.forward_context(self.ops.as_ref(), &self.spec, Vec::new());
-        let (logps, collisions) = self.head_logps(&pass, &x, &Labelled::of(batch), collisions)?;
+    /// Computes [`Self::token_logps`] of a checked batch with these weights.
+    pub(crate) fn logps(
+        &self,
+        weights: Weights<'_>,
+        batch: &MicroBatch,
+        collisions: bool,
+    ) -> Result<TokenLogps> {
+        let x = self.hidden(weights, batch)?;
+        let (logps, collisions) = self.head_logps(weights, &x, &Labelled::of(batch), collisions)?;
         Ok(TokenLogps { logps, collisions })
     }
 
@@ -69,7 +74,8 @@ impl Model {
     ) -> Result<T> {
         let labelled = Labelled::of(batch);
         let head = |model: &mut Self, pass: &ForwardContext<'_>, x: &Tensor| {
-            let (logps, collisions) = model.head_logps(pass, x, &labelled, collisions)?;
+            let (logps, collisions) =
+                model.head_logps(model.parameters.weights(), x, &labelled, collisions)?;
             let (answer, dlogps) = objective(TokenLogps { logps, collisions })?;
             let dx = model.head_backward(pass, x, &labelled, |logits, targets, at| {
                 pass.ops.log_probs_backward(logits, targets, &dlogps[at])

@@ -6,8 +6,6 @@ use fleetune_compute::ops::Backend;
 
 use super::Model;
 use crate::Result;
-use crate::layers::block::Block;
-use crate::layers::linear::Linear;
 
 impl Model {
     /// Makes `ops` the backend and moves all tensors to its device.
@@ -15,10 +13,8 @@ impl Model {
     /// # Errors
     /// If the device fails or is out of memory.
     pub fn move_to_device(&mut self, ops: Arc<dyn Backend>) -> Result<()> {
-        self.parameters_mut().try_for_each(|parameter| parameter.move_to_device(&*ops))?;
-        self.trainables_mut().try_for_each(|trainable| trainable.move_to_device(&*ops))?;
-        let linears = self.blocks.iter_mut().flat_map(Block::linears_mut).chain(&mut self.head);
-        linears.filter_map(Linear::lora_mut).try_for_each(|lora| lora.move_to_device(&*ops))?;
+        self.parameters.base.move_to_device(&*ops)?;
+        self.parameters.adapter.move_to_device(&*ops)?;
         self.ops = ops;
         Ok(())
     }
@@ -121,8 +117,8 @@ mod tests {
             let difference = difference(found, expected);
             assert!(difference < off, "{name}: the gradient of {key} is off by {difference:e}");
         }
-        let base = |model: &mut Model| model.token_logps(&batch(), Policy::Base, true).unwrap();
-        let (expected, found) = (base(&mut here), base(&mut there));
+        let base = |model: &Model| model.token_logps(&batch(), Policy::Base, true).unwrap();
+        let (expected, found) = (base(&here), base(&there));
         for (expected, found) in expected.logps.iter().zip(&found.logps) {
             assert!((expected - found).abs() < off * 10.0, "{name}: {found}, {expected}");
         }

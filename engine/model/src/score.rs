@@ -45,17 +45,17 @@ impl Model {
         };
         let has_adapter = self.trainables().any(|t| t.name.starts_with("base_model."));
         let name = if has_adapter { "base_model.model.score.weight" } else { "score.weight" };
-        if let Some(head) = &mut self.head {
-            head.weight.freeze();
+        if !self.parameters.base.is_tied(self.head.0) {
+            self.parameters.base.get_mut(self.head.0).weight.freeze();
         }
-        self.score = Some(Trainable::new(name, weight));
+        self.parameters.adapter.score = Some(Trainable::new(name, weight));
         Ok(())
     }
 
     /// Returns whether the model has a score.
     #[must_use]
     pub fn has_score_head(&self) -> bool {
-        self.score.is_some()
+        self.parameters.adapter.score.is_some()
     }
 
     /// Returns the score of each example.
@@ -64,9 +64,9 @@ impl Model {
     /// As [`Model::forward_backward`]; [`EngineError::internal`] for a model without a score.
     pub fn scores(&self, batch: &MicroBatch) -> Result<Vec<f64>> {
         self.check(batch)?;
-        let x = self.hidden(batch)?;
+        let x = self.hidden(self.active(), batch)?;
         let x = self.ops.gather(&x, &last_tokens(batch))?;
-        let (normed, _) = self.norm.forward(self.ops.as_ref(), &x)?;
+        let (normed, _) = self.norm.forward(self.ops.as_ref(), self.active(), &x)?;
         self.scored(&normed)
     }
 
@@ -86,15 +86,16 @@ impl Model {
             let ForwardContext { ops, .. } = *pass;
             let dx = x.zeros_like()?;
             let x = ops.gather(x, &rows)?;
-            let (normed, rstd) = model.norm.forward(ops, &x)?;
+            let (normed, rstd) = model.norm.forward(ops, model.parameters.weights(), &x)?;
             let (answer, dscores) = objective(&model.scored(&normed)?)?;
             let dscores: Vec<f32> = dscores.into_iter().map(|d| d as f32).collect();
             let dscores = Tensor::from_vec(dscores, (rows.len(), 1), &x.device())?;
-            if let Some(score) = &mut model.score {
+            if let Some(score) = &mut model.parameters.adapter.score {
                 let dnormed = ops.project_dx(&dscores, &score.value)?;
                 score.accumulate(ops, ops.project_dw(&dscores, &normed)?)?;
                 let dx_rows = x.zeros_like()?;
-                model.norm.backward(ops, Some(&dnormed), &x, &rstd, &dx_rows)?;
+                let parameters = &mut model.parameters;
+                model.norm.backward(ops, parameters, Some(&dnormed), &x, &rstd, &dx_rows)?;
                 ops.scatter_add(&dx, &rows, &dx_rows)?;
             }
             Ok((answer, dx))
@@ -103,7 +104,7 @@ impl Model {
     }
 
     fn scored(&self, normed: &Tensor) -> Result<Vec<f64>> {
-        let Some(score) = &self.score else {
+        let Some(score) = &self.parameters.adapter.score else {
             return Err(EngineError::internal("the model has no score"));
         };
         let weight = Weight::F32(score.value.clone());

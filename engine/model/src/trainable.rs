@@ -1,5 +1,6 @@
 //! Trainable tensors, and parameters of the base that can become trainable.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use fleetune_compute::ops::{Backend, LowRank, Output};
@@ -121,30 +122,13 @@ impl Trainable {
     }
 }
 
-/// Tensor of a base model. It is frozen, trained by full fine-tuning, or replaced by a copy that an
-/// adapter trains. Only trainable tensors have a gradient.
+/// Weight or bias of a module. Only trainable tensors have a gradient.
 #[derive(Debug)]
 pub(crate) enum Parameter {
     /// Hugging Face's name and the frozen weight.
     Frozen(String, Weight),
-    /// Trained by full fine-tuning.
+    /// Trained by full fine-tuning, or an adapter's copy.
     Trained(Trainable),
-    /// Frozen, with a trainable copy that replaces it while adapters are on.
-    Copied(Box<Copied>),
-}
-
-#[derive(Debug)]
-pub(crate) struct Copied {
-    name: String,
-    base: Weight,
-    copy: Trainable,
-    on: bool,
-}
-
-/// Value of a parameter that is currently used.
-enum ActiveValue<'a> {
-    Frozen(&'a Weight),
-    Trainable(&'a Trainable),
 }
 
 impl Parameter {
@@ -152,16 +136,14 @@ impl Parameter {
         match self {
             Self::Frozen(name, _) => name,
             Self::Trained(trainable) => &trainable.name,
-            Self::Copied(copied) => &copied.name,
         }
     }
 
-    fn active_value(&self) -> ActiveValue<'_> {
+    /// Returns the value in the form that GEMMs use.
+    pub(crate) fn weight(&self) -> Cow<'_, Weight> {
         match self {
-            Self::Frozen(_, weight) => ActiveValue::Frozen(weight),
-            Self::Trained(trainable) => ActiveValue::Trainable(trainable),
-            Self::Copied(copied) if copied.on => ActiveValue::Trainable(&copied.copy),
-            Self::Copied(copied) => ActiveValue::Frozen(&copied.base),
+            Self::Frozen(_, weight) => Cow::Borrowed(weight),
+            Self::Trained(trainable) => Cow::Owned(trainable.weight()),
         }
     }
 
@@ -173,10 +155,7 @@ impl Parameter {
         low: Option<LowRank<'_>>,
         output: Output,
     ) -> Result<Tensor> {
-        match self.active_value() {
-            ActiveValue::Frozen(weight) => ops.linear(x, weight, low, output),
-            ActiveValue::Trainable(trainable) => ops.linear(x, &trainable.weight(), low, output),
-        }
+        ops.linear(x, &self.weight(), low, output)
     }
 
     /// Computes `dy · W + low`, see [`Backend::linear_dx`].
@@ -187,52 +166,39 @@ impl Parameter {
         low: Option<LowRank<'_>>,
         output: Output,
     ) -> Result<Tensor> {
-        match self.active_value() {
-            ActiveValue::Frozen(weight) => ops.linear_dx(dy, weight, low, output),
-            ActiveValue::Trainable(trainable) => {
-                ops.linear_dx(dy, &trainable.weight(), low, output)
-            }
-        }
+        ops.linear_dx(dy, &self.weight(), low, output)
     }
 
     /// Returns the rows `ids`, see [`Backend::gather`].
     pub(crate) fn gather(&self, ops: &dyn Backend, ids: &[u32]) -> Result<Tensor> {
-        match self.active_value() {
-            ActiveValue::Frozen(weight) => ops.embedding(weight, ids),
-            ActiveValue::Trainable(trainable) => ops.embedding(&trainable.weight(), ids),
-        }
+        ops.embedding(&self.weight(), ids)
     }
 
     /// Returns the shape.
     pub(crate) fn dims(&self) -> &[usize] {
-        match self.active_value() {
-            ActiveValue::Frozen(weight) => weight.dims(),
-            ActiveValue::Trainable(trainable) => trainable.value.dims(),
+        match self {
+            Self::Frozen(_, weight) => weight.dims(),
+            Self::Trained(trainable) => trainable.value.dims(),
         }
     }
 
     /// Returns the values if they are stored as f32.
     pub(crate) fn as_dense(&self) -> Option<&Tensor> {
-        match self.active_value() {
-            ActiveValue::Frozen(weight) => weight.as_dense(),
-            ActiveValue::Trainable(trainable) => {
-                Some(&trainable.value).filter(|value| value.dtype() == DType::F32)
-            }
-        }
+        self.tensor().filter(|value| value.dtype() == DType::F32)
     }
 
     /// Returns the values if they are stored as a tensor: f32, or trainable bf16.
     pub(crate) fn tensor(&self) -> Option<&Tensor> {
-        match self.active_value() {
-            ActiveValue::Frozen(weight) => weight.as_dense(),
-            ActiveValue::Trainable(trainable) => Some(&trainable.value),
+        match self {
+            Self::Frozen(_, weight) => weight.as_dense(),
+            Self::Trained(trainable) => Some(&trainable.value),
         }
     }
 
     /// Returns the values if they can be saved without conversion: f32 or bf16.
     pub(crate) fn stored(&self) -> Option<Stored<'_>> {
-        match self.active_value() {
-            ActiveValue::Frozen(Weight::Quantized(matrix)) => Stored::matrix(matrix),
+        match self {
+            Self::Frozen(_, Weight::Quantized(matrix)) => Stored::matrix(matrix),
             _ => self.tensor().map(Stored::from),
         }
     }
@@ -250,7 +216,6 @@ impl Parameter {
         match self {
             Self::Frozen(..) => None,
             Self::Trained(trainable) => Some(trainable),
-            Self::Copied(copied) => Some(&copied.copy),
         }
     }
 
@@ -258,7 +223,6 @@ impl Parameter {
         match self {
             Self::Frozen(..) => None,
             Self::Trained(trainable) => Some(trainable),
-            Self::Copied(copied) => Some(&mut copied.copy),
         }
     }
 
@@ -314,48 +278,25 @@ impl Parameter {
         }
     }
 
-    /// Returns a frozen parameter with the base's weight and another name, to untie a head.
-    pub(crate) fn untied_copy(&self, name: &str) -> Self {
-        let weight = match self {
-            Self::Frozen(_, weight) => weight.clone(),
-            Self::Trained(trainable) => trainable.weight(),
-            Self::Copied(copied) => copied.base.clone(),
-        };
-        Self::Frozen(name.to_owned(), weight)
+    /// Returns a frozen parameter that shares the values and has another name.
+    pub(crate) fn frozen_as(&self, name: &str) -> Self {
+        Self::Frozen(name.to_owned(), self.weight().into_owned())
     }
 
-    /// Moves frozen weights to the device of `ops`. [`Trainable::move_to_device`] moves trainable ones.
+    /// Moves the values to the device of `ops`.
     pub(crate) fn move_to_device(&mut self, ops: &dyn Backend) -> Result<()> {
         match self {
             Self::Frozen(_, weight) => *weight = ops.on_device(weight)?,
-            Self::Copied(copied) => copied.base = ops.on_device(&copied.base)?,
-            Self::Trained(_) => {}
+            Self::Trained(trainable) => trainable.move_to_device(ops)?,
         }
         Ok(())
     }
 
-    /// Replaces a frozen parameter by a trainable copy with `value`, or with its own value if that
-    /// is `None`. The copy is saved as `key`.
-    pub(crate) fn copy(&mut self, key: String, value: Option<Tensor>) -> Result<()> {
-        let Self::Frozen(name, base) = self else { return Ok(()) };
-        let value = match (value, &*base) {
-            (Some(value), _) => value,
-            (None, Weight::F32(value)) => value.copy()?,
-            (None, Weight::Quantized(_)) => base.to_f32()?,
-        };
-        *self = Self::Copied(Box::new(Copied {
-            name: std::mem::take(name),
-            base: base.clone(),
-            copy: Trainable::new(key, value),
-            on: true,
-        }));
-        Ok(())
-    }
-
-    /// Selects the trainable copy or the base weight, if there is a copy.
-    pub(crate) fn select_copy(&mut self, on: bool) {
-        if let Self::Copied(copied) = self {
-            copied.on = on;
+    /// Returns the values in f32, in memory of their own.
+    pub(crate) fn copy_as_f32(&self) -> Result<Tensor> {
+        match &*self.weight() {
+            Weight::F32(value) => value.copy(),
+            quantized => quantized.to_f32(),
         }
     }
 

@@ -22,10 +22,9 @@ impl Model {
     /// # Errors
     /// If the device fails.
     pub fn cannot_learn(&self, token: u32, reserved: &[u32]) -> Result<bool> {
-        let head = self.head.as_ref();
-        let table = head.map_or(&self.embed.table, |head| &head.weight);
+        let table = self.active().get(self.head.0).weight;
         let rows = self.spec.vocab_size as u32;
-        if table.trained() || head.is_some_and(|head| head.adapter.is_some()) || token >= rows {
+        if self.parameters.trained(self.head.0) || token >= rows {
             return Ok(false);
         }
         let read = |ids: &[u32]| -> Result<Vec<f32>> {

@@ -6,40 +6,14 @@ use fleetune_compute::tensor::Tensor;
 use fleetune_shared::recipe::LoraInit;
 
 use crate::adapter::LoraLayer;
-use crate::trainable::Parameter;
+use crate::base::{InitialLora, Module};
 use crate::{EngineError, Result};
 
-/// Initial LoRA pair. The reduced base weight and this pair add up to the original base weight.
-#[derive(Debug)]
-pub(crate) struct InitialLora {
-    /// `[r, in]`.
-    pub(crate) a: Tensor,
-    /// `[out, r]`.
-    pub(crate) b: Tensor,
-}
-
 impl InitialLora {
-    /// Computes the initial pair with the method `init` and subtracts it from `weight`, which
-    /// becomes `W − s·B·A`. A `fresh` layer is initialised with that pair; a loaded one keeps its
-    /// own.
-    ///
-    /// # Errors
-    /// [`EngineError::input`] if the base has fewer bits than f32, because the remainder would have
-    /// to be rounded again.
-    pub(crate) fn extract(
-        init: LoraInit,
-        weight: &mut Parameter,
-        layer: &mut LoraLayer,
-        fresh: bool,
-    ) -> Result<Self> {
-        let Some(whole) = weight.as_dense() else {
-            return Err(EngineError::input(format!(
-                "init_lora_weights changes the weight `{}`, which is stored in lower precision than float32; set \
-                 `dtype: float32` without load_in_4bit and load_in_8bit, or set `init_lora_weights: true`",
-                weight.name()
-            )));
-        };
-        let (whole, r, s) = (whole.on_cpu()?, layer.a.dim(0)?, layer.scaling);
+    /// Computes the pair that `layer` began with from `weight` (f32 on the CPU), with the method
+    /// `init`.
+    pub(crate) fn of(init: LoraInit, weight: &Tensor, layer: &LoraLayer) -> Result<Self> {
+        let (whole, r, scaling) = (weight.on_cpu()?, layer.a.dim(0)?, layer.scaling);
         let (a, b) = match init {
             LoraInit::Olora => {
                 let parts = qr(whole, r)?;
@@ -47,18 +21,48 @@ impl InitialLora {
             }
             _ => {
                 let parts = svd(whole, r)?;
-                let root = (parts.s / s)?.sqrt()?;
+                let root = (parts.s / scaling)?.sqrt()?;
                 let a = parts.vt.broadcast_mul(&root.reshape((r, 1))?)?;
                 (a, parts.u.broadcast_mul(&root)?)
             }
         };
-        let (a, b) = (a.contiguous()?, b.contiguous()?);
-        let rest = (whole - (b.matmul(&a)? * s)?)?;
+        Ok(Self { a: a.contiguous()?.into(), b: b.contiguous()?.into(), scaling })
+    }
+
+    /// Subtracts the initial pair from the weight of `module`, which becomes `W − s·B·A`. A `fresh`
+    /// layer is initialised with that pair; a loaded one keeps its own.
+    ///
+    /// # Errors
+    /// [`EngineError::input`] if the base has fewer bits than f32, because the remainder would have
+    /// to be rounded again.
+    pub(crate) fn extract(
+        init: LoraInit,
+        module: &mut Module,
+        layer: &mut LoraLayer,
+        fresh: bool,
+    ) -> Result<()> {
+        let Some(whole) = module.weight.as_dense() else {
+            return Err(EngineError::input(format!(
+                "init_lora_weights changes the weight `{}`, which is stored in lower precision than float32; set \
+                 `dtype: float32` without load_in_4bit and load_in_8bit, or set `init_lora_weights: true`",
+                module.weight.name()
+            )));
+        };
+        let pair = Self::of(init, whole, layer)?;
+        let part = (pair.b.on_cpu()?.matmul(pair.a.on_cpu()?)? * pair.scaling)?;
+        let rest = (whole.on_cpu()? - part)?;
         if fresh {
             // Trainable tensors are modified in place, so they are copied.
-            (layer.a, layer.b) = (a.copy()?.into(), b.copy()?.into());
+            (layer.a, layer.b) = (pair.a.copy()?, pair.b.copy()?);
         }
-        weight.replace(rest.into());
-        Ok(Self { a: a.into(), b: b.into() })
+        module.replace(rest.into());
+        module.removed = Some(pair);
+        Ok(())
+    }
+
+    /// Returns a pair that has the same effect on the original weight as `a` and `b` have on the
+    /// reduced one: `[A; A₀]` and `[B, −B₀]`, with twice the rank.
+    pub(crate) fn joined_with(&self, a: &Tensor, b: &Tensor) -> Result<[Tensor; 2]> {
+        Ok([Tensor::cat(&[a, &self.a], 0)?, Tensor::cat(&[b, &(&self.b * -1.0)?], 1)?])
     }
 }

@@ -9,13 +9,13 @@ use std::sync::OnceLock;
 
 use fleetune_compute::ops::{Backend, DropoutMask, F32Cpu, LowRank, Output};
 use fleetune_compute::quant::Weight;
-use fleetune_compute::tensor::{Device, Tensor};
+use fleetune_compute::tensor::Tensor;
 use fleetune_shared::AdapterConfig;
 
 use crate::Result;
 use crate::adapter::base::{BaseLinear, LinearSaved};
-use crate::adapter::initial_lora::InitialLora;
 use crate::adapter::{LoraLayer, TensorKind, key};
+use crate::base::{InitialLora, Module};
 use crate::context::ForwardContext;
 use crate::trainable::{Parameter, Role, Trainable};
 
@@ -35,8 +35,6 @@ pub(crate) struct Lora {
     dropout: f64,
     /// Number of the layer, which selects the random stream of its dropout.
     stream: u64,
-    /// Initial pair, if it was subtracted from the base weight.
-    initial: Option<InitialLora>,
 }
 
 /// DoRA's magnitudes and values needed to compute the norms of the rows.
@@ -59,25 +57,18 @@ struct DoraScale {
 }
 
 impl Lora {
-    /// Attaches `layer` to `weight`. Depending on its initialisation, a part of `weight` is
-    /// subtracted from it, see [`InitialLora::extract`]. DoRA's magnitudes are initialised with the
-    /// norms of the rows unless `layer` has them.
+    /// Creates the pair of the module `name` from `layer`. DoRA's magnitudes are initialised with
+    /// the norms of the rows unless `layer` has them.
     pub(crate) fn new(
         ops: &dyn Backend,
-        weight: &mut Parameter,
-        module: &str,
-        mut layer: LoraLayer,
+        module: &Module,
+        name: &str,
+        layer: LoraLayer,
         config: &AdapterConfig,
-        (stream, fresh): (u64, bool),
+        stream: u64,
     ) -> Result<Self> {
-        let init = config.init_lora_weights;
-        let initial = if init.changes_base() {
-            Some(InitialLora::extract(init, weight, &mut layer, fresh)?)
-        } else {
-            None
-        };
         let LoraLayer { a, b, bias, magnitude, scaling, embedding: _ } = layer;
-        let of = |role, half, value| Trainable::of(role, key(module, half), value);
+        let of = |role, half, value| Trainable::of(role, key(name, half), value);
         let mut lora = Self {
             a: of(Role::LoraA, TensorKind::A, a),
             b: of(Role::LoraB, TensorKind::B, b),
@@ -86,15 +77,13 @@ impl Lora {
             scaling,
             dropout: config.lora_dropout,
             stream,
-            initial,
         };
         if config.use_dora {
-            let squares = weight.row_squares(ops)?;
-            let squares = Tensor::from_slice(&squares, squares.len(), &Device::Cpu)?;
+            let squares = module.row_squares(ops)?;
             let value = match magnitude {
                 Some(value) => value,
                 None => {
-                    let [norms, _] = lora.norms(ops, weight, &squares)?;
+                    let [norms, _] = lora.norms(ops, &module.weight, &squares)?;
                     norms
                 }
             };
@@ -215,42 +204,18 @@ impl Lora {
         self.a.accumulate(ops, gradient)
     }
 
-    /// Computes the output of the original base layer, `x·Wᵀ + b`, including the initial pair that
-    /// was subtracted from its weight.
-    pub(crate) fn forward_base(
-        &self,
-        ops: &dyn Backend,
-        linear: BaseLinear<'_>,
-        x: &Tensor,
-        output: Output,
-    ) -> Result<Tensor> {
-        let Some(InitialLora { a, b }) = &self.initial else {
-            return linear.forward(ops, x, None, output);
-        };
-        let low = LowRank { c: &ops.project(x, a)?, m: b, scale: self.scaling };
-        linear.forward(ops, x, Some(low), output)
-    }
-
     /// Moves frozen tensors to the device of `ops`.
     pub(crate) fn move_to_device(&mut self, ops: &dyn Backend) -> Result<()> {
-        if let Some(InitialLora { a, b }) = &mut self.initial {
-            *a = a.to_device(&ops.device())?;
-            *b = b.to_device(&ops.device())?;
-        }
         if let Some(magnitude) = &mut self.magnitude {
             magnitude.squares = magnitude.squares.to_device(&ops.device())?;
         }
         Ok(())
     }
 
-    /// Returns a pair that has the same effect on the original base as this pair has on the reduced
-    /// base: `[A; A₀]` and `[B, −B₀]`, with twice the rank. Returns `None` if the base was not
-    /// changed.
-    pub(crate) fn for_original_base(&self) -> Result<Option<[(&str, Tensor); 2]>> {
-        let Some(InitialLora { a, b }) = &self.initial else { return Ok(None) };
-        let a = Tensor::cat(&[&self.a.value, a], 0)?;
-        let b = Tensor::cat(&[&self.b.value, &(b * -1.0)?], 1)?;
-        Ok(Some([(&self.a.name, a), (&self.b.name, b)]))
+    /// Returns the keys of A and B with the values of [`InitialLora::joined_with`].
+    pub(crate) fn for_original_base(&self, initial: &InitialLora) -> Result<[(&str, Tensor); 2]> {
+        let [a, b] = initial.joined_with(&self.a.value, &self.b.value)?;
+        Ok([(&self.a.name, a), (&self.b.name, b)])
     }
 
     pub(crate) fn trainables(&self) -> Vec<&Trainable> {

@@ -6,18 +6,20 @@
 //!                             └───────load─── PEFT folder ◀──┘
 //! ```
 //!
-//! This module creates, reads and writes adapters. `model` has the tensors during training.
+//! This module creates, reads and writes adapters. An `AdapterSet` has their tensors by module.
 //! `shared` determines which modules a configuration selects, and their sizes.
 
 #[expect(clippy::module_inception, reason = "the file is named for the type it holds")]
 mod adapter;
 pub(crate) mod base;
 pub(crate) mod disk;
+pub(crate) mod embedding;
 pub(crate) mod ia3;
 mod init;
-pub(crate) mod initial_lora;
+mod initial_lora;
 mod keys;
 pub(crate) mod lora;
+pub(crate) mod set;
 
 pub(crate) use adapter::AdapterParts;
 pub use adapter::{Adapter, Layer, LoraLayer, ScaleLayer};

@@ -19,6 +19,7 @@ use crate::layers::cache::KvCache;
 use crate::layers::linear::Linear;
 use crate::layers::norm::{Norm, OutNorm, OutNormSaved};
 use crate::layers::projections::Projections;
+use crate::parameters::{Parameters, Weights};
 
 #[derive(Debug)]
 pub(crate) struct Attention {
@@ -61,14 +62,15 @@ impl Attention {
     pub(crate) fn forward(
         &self,
         pass: &ForwardContext<'_>,
+        weights: Weights<'_>,
         x: Tensor,
         cache: Option<(usize, &mut KvCache)>,
     ) -> Result<(Tensor, AttentionSaved)> {
         let ops = pass.ops;
-        let (normed, rstd) = self.norm.forward(ops, &x)?;
-        let ([q, k, v], qkv) = self.qkv.forward(pass, &normed)?;
+        let (normed, rstd) = self.norm.forward(ops, weights, &x)?;
+        let ([q, k, v], qkv) = self.qkv.forward(pass, weights, &normed)?;
         drop(normed);
-        let (turned_q, turned_k, head_rstd) = self.rotated_qk(pass, &q, &k)?;
+        let (turned_q, turned_k, head_rstd) = self.rotated_qk(pass, weights, &q, &k)?;
         let (out, lse) = match cache {
             None => ops.attention(&turned_q, &turned_k, &v, &self.shape(pass, &pass.spans))?,
             Some((index, cache)) => {
@@ -78,7 +80,7 @@ impl Attention {
             }
         };
         drop(turned_q);
-        let (y, o, out_norm) = self.out_norm.forward(pass, &self.o, &out, &x)?;
+        let (y, o, out_norm) = self.out_norm.forward(pass, weights, self.o, &out, &x)?;
         let saved = AttentionSaved { x, rstd, qkv, q, k, v, head_rstd, out, lse, o, out_norm };
         Ok((y, saved))
     }
@@ -86,34 +88,42 @@ impl Attention {
     /// Computes the gradient of the input from `dy` (`[T, H]`) if `want_dx` is set, and adds to the
     /// gradients of trainable parameters. Stops at the lowest operation whose gradient is needed.
     pub(crate) fn backward(
-        &mut self,
+        &self,
         pass: &ForwardContext<'_>,
+        parameters: &mut Parameters,
         dy: Tensor,
         saved: AttentionSaved,
         want_dx: bool,
     ) -> Result<Option<Tensor>> {
         let ops = pass.ops;
-        let want_normed = want_dx || self.norm.weight.trained();
-        let want_heads = want_normed || self.qkv.trained();
-        let want_out = want_heads || self.head_norms_trained();
-        let want_o = want_out || self.o.trained();
-        if !want_o && !self.out_norm.trained() {
+        let want_normed = want_dx || parameters.trained(self.norm.module);
+        let want_heads = want_normed || self.qkv.trained(parameters);
+        let want_out = want_heads || self.head_norms_trained(parameters);
+        let want_o = want_out || parameters.trained(self.o.0);
+        if !want_o && !self.out_norm.trained(parameters) {
             return Ok(None);
         }
 
         let AttentionSaved { x, rstd, qkv, q, k, v, head_rstd, out, lse, o, out_norm } = saved;
-        let do_proj = self.out_norm.backward(ops, &dy, out_norm)?;
+        let do_proj = self.out_norm.backward(ops, parameters, &dy, out_norm)?;
         if !want_o {
             return Ok(None);
         }
-        let dout = self.o.backward(pass, &do_proj, &out, &o, want_out.then_some(Output::New))?;
+        let dout = self.o.backward(
+            pass,
+            parameters,
+            &do_proj,
+            &out,
+            &o,
+            want_out.then_some(Output::New),
+        )?;
         drop(do_proj);
         let Some(dout) = dout else { return Ok(None) };
         let (dq, dk, dv) = {
             let (q, k) = match &head_rstd {
                 None => (q.clone(), k.clone()),
                 Some(_) => {
-                    let (q, k, _) = self.rotated_qk(pass, &q, &k)?;
+                    let (q, k, _) = self.rotated_qk(pass, parameters.weights(), &q, &k)?;
                     (q, k)
                 }
             };
@@ -124,10 +134,10 @@ impl Attention {
         let rotary = pass.rotary(self.local_rope);
         ops.rotate(&dq, rotary, RopeDirection::Inverse)?;
         ops.rotate(&dk, rotary, RopeDirection::Inverse)?;
-        let (dq, dk) = match (&mut self.head_norms, head_rstd) {
+        let (dq, dk) = match (&self.head_norms, head_rstd) {
             (Some([q_norm, k_norm]), Some([q_rstd, k_rstd])) => (
-                q_norm.backward_heads(ops, &dq, &q, &q_rstd)?,
-                k_norm.backward_heads(ops, &dk, &k, &k_rstd)?,
+                q_norm.backward_heads(ops, parameters, &dq, &q, &q_rstd)?,
+                k_norm.backward_heads(ops, parameters, &dk, &k, &k_rstd)?,
             ),
             _ => (dq, dk),
         };
@@ -135,10 +145,11 @@ impl Attention {
         if !want_heads {
             return Ok(None);
         }
-        let (normed, _) = self.norm.forward(ops, &x)?;
-        let dnormed = self.qkv.backward(pass, [dq, dk, dv], &normed, &qkv, want_normed)?;
+        let (normed, _) = self.norm.forward(ops, parameters.weights(), &x)?;
+        let dnormed =
+            self.qkv.backward(pass, parameters, [dq, dk, dv], &normed, &qkv, want_normed)?;
         drop(normed);
-        self.norm.backward(ops, dnormed.as_ref(), &x, &rstd, &dy)?;
+        self.norm.backward(ops, parameters, dnormed.as_ref(), &x, &rstd, &dy)?;
         Ok(want_dx.then_some(dy))
     }
 
@@ -147,14 +158,15 @@ impl Attention {
     fn rotated_qk(
         &self,
         pass: &ForwardContext<'_>,
+        weights: Weights<'_>,
         q: &Tensor,
         k: &Tensor,
     ) -> Result<(Tensor, Tensor, Option<[Tensor; 2]>)> {
         let (q, k, rstd) = match &self.head_norms {
             None => (q.clone(), k.clone(), None),
             Some([q_norm, k_norm]) => {
-                let (q, q_rstd) = q_norm.forward_heads(pass.ops, q)?;
-                let (k, k_rstd) = k_norm.forward_heads(pass.ops, k)?;
+                let (q, q_rstd) = q_norm.forward_heads(pass.ops, weights, q)?;
+                let (k, k_rstd) = k_norm.forward_heads(pass.ops, weights, k)?;
                 (q, k, Some([q_rstd, k_rstd]))
             }
         };
@@ -177,16 +189,16 @@ impl Attention {
         }
     }
 
-    fn head_norms_trained(&self) -> bool {
-        self.head_norms.iter().flatten().any(|norm| norm.weight.trained())
+    fn head_norms_trained(&self, parameters: &Parameters) -> bool {
+        self.head_norms.iter().flatten().any(|norm| parameters.trained(norm.module))
     }
 
     /// Returns whether any parameter is trainable.
-    pub(crate) fn trained(&self) -> bool {
-        self.norm.weight.trained()
-            || self.qkv.trained()
-            || self.head_norms_trained()
-            || self.o.trained()
-            || self.out_norm.trained()
+    pub(crate) fn trained(&self, parameters: &Parameters) -> bool {
+        parameters.trained(self.norm.module)
+            || self.qkv.trained(parameters)
+            || self.head_norms_trained(parameters)
+            || parameters.trained(self.o.0)
+            || self.out_norm.trained(parameters)
     }
 }

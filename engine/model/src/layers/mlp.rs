@@ -17,6 +17,7 @@ use crate::context::ForwardContext;
 use crate::layers::linear::Linear;
 use crate::layers::norm::{Norm, OutNorm, OutNormSaved};
 use crate::layers::projections::Projections;
+use crate::parameters::{Parameters, Weights};
 
 #[derive(Debug)]
 pub(crate) struct Mlp {
@@ -52,15 +53,17 @@ impl Mlp {
     pub(crate) fn forward(
         &self,
         pass: &ForwardContext<'_>,
+        weights: Weights<'_>,
         x: Tensor,
     ) -> Result<(Tensor, MlpSaved)> {
         let ops = pass.ops;
-        let (normed, rstd) = self.norm.forward(ops, &x)?;
-        let gates = self.gate_up.forward(pass, &normed)?;
+        let (normed, rstd) = self.norm.forward(ops, weights, &x)?;
+        let gates = self.gate_up.forward(pass, weights, &normed)?;
         drop(normed);
         let [gate, up] = &gates.0;
         let activation = ops.gated(pass.spec.hidden_act, gate, up)?;
-        let (y, down, out_norm) = self.out_norm.forward(pass, &self.down, &activation, &x)?;
+        let (y, down, out_norm) =
+            self.out_norm.forward(pass, weights, self.down, &activation, &x)?;
         drop(activation);
         Ok((y, MlpSaved { x, rstd, gates: Some(gates), down, out_norm }))
     }
@@ -68,49 +71,62 @@ impl Mlp {
     /// Computes the gradient of the input from `dy` (`[T, H]`) if `want_dx` is set, and adds to the
     /// gradients of trainable parameters. Stops at the lowest operation whose gradient is needed.
     pub(crate) fn backward(
-        &mut self,
+        &self,
         pass: &ForwardContext<'_>,
+        parameters: &mut Parameters,
         dy: Tensor,
         saved: MlpSaved,
         want_dx: bool,
     ) -> Result<Option<Tensor>> {
         let ops = pass.ops;
         let act = pass.spec.hidden_act;
-        let want_normed = want_dx || self.norm.weight.trained();
-        let want_gate = want_normed || self.gate_up.trained();
-        let want_down = want_gate || self.down.trained();
-        if !want_down && !self.out_norm.trained() {
+        let want_normed = want_dx || parameters.trained(self.norm.module);
+        let want_gate = want_normed || self.gate_up.trained(parameters);
+        let want_down = want_gate || parameters.trained(self.down.0);
+        if !want_down && !self.out_norm.trained(parameters) {
             return Ok(None);
         }
 
         let MlpSaved { x, rstd, gates, down, out_norm } = saved;
-        let ddown = self.out_norm.backward(ops, &dy, out_norm)?;
+        let ddown = self.out_norm.backward(ops, parameters, &dy, out_norm)?;
         if !want_down {
             return Ok(None);
         }
         let ([gate, up], gate_up) = match gates {
             Some(gates) => gates,
-            None => self.gate_up.forward(pass, &self.norm.forward(ops, &x)?.0)?,
+            None => self.gate_up.forward(
+                pass,
+                parameters.weights(),
+                &self.norm.forward(ops, parameters.weights(), &x)?.0,
+            )?,
         };
         let activation = ops.gated(act, &gate, &up)?;
         let output = want_gate.then_some(Output::New);
-        let dactivation = self.down.backward(pass, &ddown, &activation, &down, output)?;
+        let dactivation =
+            self.down.backward(pass, parameters, &ddown, &activation, &down, output)?;
         drop((activation, ddown));
         let Some(dactivation) = dactivation else { return Ok(None) };
         let (dgate, dup) = ops.gated_backward(act, &gate, &up, &dactivation)?;
         drop((gate, up, dactivation));
-        let (normed, _) = self.norm.forward(ops, &x)?;
-        let dnormed = self.gate_up.backward(pass, [dgate, dup], &normed, &gate_up, want_normed)?;
+        let (normed, _) = self.norm.forward(ops, parameters.weights(), &x)?;
+        let dnormed = self.gate_up.backward(
+            pass,
+            parameters,
+            [dgate, dup],
+            &normed,
+            &gate_up,
+            want_normed,
+        )?;
         drop(normed);
-        self.norm.backward(ops, dnormed.as_ref(), &x, &rstd, &dy)?;
+        self.norm.backward(ops, parameters, dnormed.as_ref(), &x, &rstd, &dy)?;
         Ok(want_dx.then_some(dy))
     }
 
     /// Returns whether any parameter is trainable.
-    pub(crate) fn trained(&self) -> bool {
-        self.norm.weight.trained()
-            || self.gate_up.trained()
-            || self.down.trained()
-            || self.out_norm.trained()
+    pub(crate) fn trained(&self, parameters: &Parameters) -> bool {
+        parameters.trained(self.norm.module)
+            || self.gate_up.trained(parameters)
+            || parameters.trained(self.down.0)
+            || self.out_norm.trained(parameters)
     }
 }

@@ -8,6 +8,7 @@ use crate::Result;
 use crate::adapter::base::LinearSaved;
 use crate::context::ForwardContext;
 use crate::layers::linear::{Linear, accumulate_lora_a, lora_a_forward};
+use crate::parameters::{Parameters, Weights};
 
 /// `N` projections of one input: one linear layer each, or one fused layer whose output is split
 /// (Phi-3's `qkv_proj` and `gate_up_proj`). Weights keep the layout of the files, so that adapters,
@@ -30,12 +31,13 @@ impl<const N: usize> Projections<N> {
     pub(crate) fn forward(
         &self,
         pass: &ForwardContext<'_>,
+        weights: Weights<'_>,
         x: &Tensor,
     ) -> Result<([Tensor; N], Vec<LinearSaved>)> {
         let (mut outs, mut saved) = (Vec::new(), Vec::new());
-        let xas = lora_a_forward(pass, &self.linears, x)?;
+        let xas = lora_a_forward(pass, weights, &self.linears, x)?;
         for (linear, low) in self.linears.iter().zip(xas) {
-            let (y, kept) = linear.forward_with(pass, x, low, Output::New)?;
+            let (y, kept) = linear.forward_with(pass, weights, x, low, Output::New)?;
             outs.push(y);
             saved.push(kept);
         }
@@ -56,30 +58,39 @@ impl<const N: usize> Projections<N> {
     /// Returns the gradient of the input in f32, summed over all projections, if `want_dx` is set.
     /// Adds to the gradients of trainable parameters.
     pub(crate) fn backward(
-        &mut self,
+        &self,
         pass: &ForwardContext<'_>,
+        parameters: &mut Parameters,
         dys: [Tensor; N],
         x: &Tensor,
         saved: &[LinearSaved],
         want_dx: bool,
     ) -> Result<Option<Tensor>> {
-        if let ([linear], [saved]) = (self.linears.as_mut_slice(), saved) {
+        if let ([linear], [saved]) = (self.linears.as_slice(), saved) {
             let dy = Tensor::cat(&dys, 1)?;
             drop(dys);
-            return linear.backward(pass, &dy, x, saved, want_dx.then_some(Output::F32));
+            return linear.backward(
+                pass,
+                parameters,
+                &dy,
+                x,
+                saved,
+                want_dx.then_some(Output::F32),
+            );
         }
         let (mut sum, mut dlows) = (None, Vec::new());
-        for ((linear, dy), saved) in self.linears.iter_mut().zip(dys).zip(saved) {
+        for ((linear, dy), saved) in self.linears.iter().zip(dys).zip(saved) {
             let output = want_dx.then(|| sum.take().map_or(Output::F32, Output::Accumulate));
-            let (dx, dlow) = linear.backward_except_lora_a(pass, &dy, x, saved, output)?;
+            let (dx, dlow) =
+                linear.backward_except_lora_a(pass, parameters, &dy, x, saved, output)?;
             sum = dx;
             dlows.push(dlow);
         }
-        accumulate_lora_a(pass.ops, self.linears.iter_mut().zip(dlows), x)?;
+        accumulate_lora_a(pass.ops, parameters, self.linears.iter().copied().zip(dlows), x)?;
         Ok(sum)
     }
 
-    pub(crate) fn trained(&self) -> bool {
-        self.linears.iter().any(Linear::trained)
+    pub(crate) fn trained(&self, parameters: &Parameters) -> bool {
+        self.linears.iter().any(|linear| parameters.trained(linear.0))
     }
 }

@@ -80,8 +80,8 @@ fn log_probabilities_and_collisions_are_those_of_the_logits() {
 
 #[test]
 fn the_base_model_answers_as_without_adapters() {
-    let mut adapted = adapted("tiny-llama", &lora(&[]));
-    let mut plain = Model::load(&fixture("models/tiny-llama")).unwrap();
+    let adapted = adapted("tiny-llama", &lora(&[]));
+    let plain = Model::load(&fixture("models/tiny-llama")).unwrap();
     let batch = examples();
     let base = adapted.token_logps(&batch, Policy::Base, false).unwrap();
     assert_eq!(base, plain.token_logps(&batch, Policy::Learning, false).unwrap());

@@ -1,0 +1,193 @@
+//! Tensors of one adapter by module, apart from the base that they apply to.
+
+use std::collections::BTreeMap;
+
+use fleetune_compute::ops::Backend;
+use fleetune_compute::quant::Weight;
+use fleetune_compute::tensor::Tensor;
+use fleetune_shared::AdapterConfig;
+use fleetune_shared::recipe::LoraBias;
+
+use super::embedding::EmbeddingLora;
+use super::ia3::Scale;
+use super::lora::Lora;
+use super::{AdapterParts, Layer, ScaleLayer, TensorKind, key, saved_module_key};
+use crate::base::{Base, Module, ModuleId, ModuleKind};
+use crate::trainable::{Parameter, Role, Trainable};
+use crate::weights::source::HEAD;
+use crate::{EngineError, Result};
+
+/// Modules whose weight has one row per token of the vocabulary.
+pub(crate) const TABLES: [&str; 2] = ["model.embed_tokens", "lm_head"];
+
+/// What an adapter adds to a base, or uses in its place.
+#[derive(Debug)]
+pub(crate) struct AdapterSet {
+    /// By [`ModuleId`], the head included.
+    pub(crate) modules: Vec<ModuleAdapter>,
+    /// `[1, H]`: head of a reward model.
+    pub(crate) score: Option<Trainable>,
+}
+
+/// What an adapter has for one module.
+#[derive(Debug, Default)]
+pub(crate) struct ModuleAdapter {
+    /// Replaces the weight: a module of `modules_to_save`, or a table of another vocabulary.
+    pub(crate) weight: Option<Parameter>,
+    /// Replaces the bias.
+    pub(crate) bias: Option<Parameter>,
+    pub(crate) layer: Option<AdapterLayer>,
+}
+
+/// Parameter-efficient layer of a module.
+#[derive(Debug)]
+pub(crate) enum AdapterLayer {
+    Lora(Box<Lora>),
+    Scale(Scale),
+    Embedding(Box<EmbeddingLora>),
+}
+
+impl AdapterLayer {
+    pub(crate) fn trainables(&self) -> Vec<&Trainable> {
+        match self {
+            Self::Lora(lora) => lora.trainables(),
+            Self::Scale(scale) => vec![&scale.scale],
+            Self::Embedding(lora) => vec![&lora.a, &lora.b],
+        }
+    }
+
+    pub(crate) fn trainables_mut(&mut self) -> Vec<&mut Trainable> {
+        match self {
+            Self::Lora(lora) => lora.trainables_mut(),
+            Self::Scale(scale) => vec![&mut scale.scale],
+            Self::Embedding(lora) => vec![&mut lora.a, &mut lora.b],
+        }
+    }
+}
+
+fn wrong<T>(why: &str) -> Result<T> {
+    Err(EngineError::input(format!("adapter: {why}")))
+}
+
+impl AdapterSet {
+    /// Creates a set that changes nothing, for a base whose head has the id `head`.
+    pub(crate) fn empty(head: ModuleId) -> Self {
+        Self { modules: (0..=head.0).map(|_| ModuleAdapter::default()).collect(), score: None }
+    }
+
+    /// Creates the set of an adapter whose layers were checked against `base`. Its embedding and
+    /// head have `vocab_size` rows.
+    ///
+    /// # Errors
+    /// If a tensor that the configuration asks for is missing, or one does not fit the base.
+    pub(crate) fn new(
+        ops: &dyn Backend,
+        (base, head): (&Base, ModuleId),
+        parts: AdapterParts,
+        vocab_size: usize,
+    ) -> Result<Self> {
+        let AdapterParts { config, mut layers, saved_modules, tables } = parts;
+        let mut copies = Copies { config: &config, saved_modules, vocab_size };
+        let (mut set, mut linears) = (Self::empty(head), 0..);
+        for (id, own) in (0..).map(ModuleId).zip(&mut set.modules) {
+            fleetune_compute::memory::check()?;
+            let module = base.get(id);
+            let (name, weight_name) =
+                if id == head { (TABLES[1], HEAD) } else { (module.name(), module.weight.name()) };
+            let layer = layers.remove(name);
+            let adapted = layer.is_some();
+            let table = tables.get(weight_name).or_else(|| tables.get(module.weight.name()));
+            let table = table
+                .map(|table| Parameter::Frozen(weight_name.to_owned(), Weight::F32(table.clone())));
+            own.weight = copies.of(weight_name, &module.weight, adapted)?.or(table);
+            if let Some(bias) = &module.bias {
+                own.bias = copies.of(bias.name(), bias, adapted)?;
+            }
+            let is_linear = id == head || module.kind == ModuleKind::Linear;
+            let stream = if is_linear { linears.next() } else { None };
+            own.layer = match (layer, stream) {
+                (None, _) => None,
+                (Some(Layer::Scale(ScaleLayer { scale, feedforward })), _) => {
+                    let scale = Trainable::of(Role::Scale, key(name, TensorKind::Scale), scale);
+                    Some(AdapterLayer::Scale(Scale { scale, feedforward }))
+                }
+                (Some(Layer::Lora(layer)), None) => {
+                    Some(AdapterLayer::Embedding(Box::new(EmbeddingLora::new(name, layer))))
+                }
+                (Some(Layer::Lora(layer)), Some(stream)) => {
+                    let resized = own.weight.as_ref().map(|weight| {
+                        Module::new(ModuleKind::Linear, weight.frozen_as(weight_name), None)
+                    });
+                    let module = resized.as_ref().unwrap_or(module);
+                    let lora = Lora::new(ops, module, name, layer, &config, stream)?;
+                    Some(AdapterLayer::Lora(Box::new(lora)))
+                }
+            };
+        }
+        match copies.saved_modules.iter().flatten().next() {
+            None => Ok(set),
+            Some((name, _)) => wrong(&format!(
+                "the model has no tensor `{}` for it; was it trained on another base?",
+                name.escape_debug()
+            )),
+        }
+    }
+
+    /// Moves all tensors to the device of `ops`.
+    pub(crate) fn move_to_device(&mut self, ops: &dyn Backend) -> Result<()> {
+        for module in &mut self.modules {
+            let mut whole = module.weight.iter_mut().chain(&mut module.bias);
+            whole.try_for_each(|parameter| parameter.move_to_device(ops))?;
+            let mut layer = module.layer.iter_mut().flat_map(AdapterLayer::trainables_mut);
+            layer.try_for_each(|trainable| trainable.move_to_device(ops))?;
+            if let Some(AdapterLayer::Lora(lora)) = &mut module.layer {
+                lora.move_to_device(ops)?;
+            }
+        }
+        self.score.iter_mut().try_for_each(|score| score.move_to_device(ops))
+    }
+}
+
+/// Source of the trainable copies of `modules_to_save`, and of biases if configured.
+struct Copies<'a> {
+    config: &'a AdapterConfig,
+    /// Values that are not taken yet; `None` for a new adapter, which starts with those of the base.
+    saved_modules: Option<BTreeMap<String, Tensor>>,
+    vocab_size: usize,
+}
+
+impl Copies<'_> {
+    /// Returns the copy of the tensor `name`, if the adapter trains one. `adapted` tells whether its
+    /// module has a layer of the adapter.
+    fn of(&mut self, name: &str, base: &Parameter, adapted: bool) -> Result<Option<Parameter>> {
+        let (module, tensor) = name.rsplit_once('.').unwrap_or((name, ""));
+        let saved = self.config.saves_module(module);
+        if saved && adapted {
+            return wrong(&format!("`{module}` is in both target_modules and modules_to_save"));
+        }
+        let bias = self.config.bias;
+        let biased =
+            tensor == "bias" && (bias == LoraBias::All || bias == LoraBias::LoraOnly && adapted);
+        if !saved && !biased {
+            return Ok(None);
+        }
+        let value = match self.saved_modules.as_mut().map(|values| values.remove(name)) {
+            None => base.copy_as_f32()?,
+            Some(Some(value)) => value,
+            Some(None) => {
+                let key = if saved { "modules_to_save" } else { "bias" };
+                return wrong(&format!("{key} asks for `{name}`, which has no tensor"));
+            }
+        };
+        let (found, mut expected) = (value.dims(), base.dims().to_vec());
+        if TABLES.contains(&module) {
+            expected[0] = self.vocab_size;
+        }
+        if found != expected {
+            return wrong(&format!(
+                "`{name}` is {found:?}, the model's is {expected:?}; was it trained on another base?"
+            ));
+        }
+        Ok(Some(Parameter::Trained(Trainable::new(saved_module_key(name, adapted), value))))
+    }
+}
