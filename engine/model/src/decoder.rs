@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use fleetune_compute::ops::{Backend, Frequencies, Rotary, Span};
-use fleetune_compute::tensor::{Device, Tensor};
+use fleetune_compute::tensor::Tensor;
 use fleetune_data::MicroBatch;
 use fleetune_shared::{MemoryPlan, ModelSpec, SavedActivations};
 
@@ -12,7 +12,6 @@ use super::noise::DropoutState;
 use crate::base::ModuleId;
 use crate::context::ForwardContext;
 use crate::layers::block::{Block, Saved};
-use crate::layers::cache::KvCache;
 use crate::layers::embedding;
 use crate::layers::linear::Linear;
 use crate::layers::norm::Norm;
@@ -199,7 +198,7 @@ impl Model {
         for (index, block) in self.blocks.iter().enumerate() {
             fleetune_compute::memory::check()?;
             let input = x.clone();
-            let (y, mut saved) = block.forward(&pass, self.parameters.weights(), x, None)?;
+            let (y, mut saved) = block.forward(&pass, self.parameters.weights(), x)?;
             x = y;
             if index >= lowest {
                 kept.push(match self.memory_plan.for_block(index, self.blocks.len()) {
@@ -224,7 +223,7 @@ impl Model {
                 None => break,
                 Some(BlockActivations::All(saved)) => *saved,
                 Some(BlockActivations::Input(x)) => {
-                    block.forward(&pass, parameters.weights(), x, None)?.1
+                    block.forward(&pass, parameters.weights(), x)?.1
                 }
             };
             let want_dx = index > lowest || embed_is_trainable;
@@ -282,7 +281,7 @@ impl Model {
     /// # Errors
     /// As [`Self::logits`].
     pub fn packed_logits(&self, input_ids: &[u32], cu_seqlens: &[usize]) -> Result<Tensor> {
-        self.check_ids(input_ids)?;
+        check_ids(input_ids, self.spec.vocab_size)?;
         let batch = MicroBatch {
             input_ids: input_ids.to_vec(),
             cu_seqlens: cu_seqlens.to_vec(),
@@ -290,24 +289,6 @@ impl Model {
             ..MicroBatch::default()
         };
         self.head_logits(self.active(), &self.hidden(self.active(), &batch)?)
-    }
-
-    /// Processes `tokens` after those in `cache` and returns the logits of the next token, `[V]`,
-    /// on the CPU.
-    ///
-    /// # Errors
-    /// As [`Self::logits`]; the cache is then unusable.
-    pub fn step(&self, tokens: &[u32], cache: &mut KvCache) -> Result<Tensor> {
-        self.check_ids(tokens)?;
-        let span = Span { k: 0..cache.len() + tokens.len(), ..Span::causal(0..tokens.len()) };
-        let pass = self.forward_context(self.ops.as_ref(), &self.spec, vec![span]);
-        let mut x = self.embedded(self.active(), tokens)?;
-        for (index, block) in self.blocks.iter().enumerate() {
-            x = block.forward(&pass, self.active(), x, Some((index, cache)))?.0;
-        }
-        cache.advance(tokens.len());
-        let last = x.narrow(0, tokens.len() - 1, 1)?;
-        self.head_logits(self.active(), &last)?.flatten_all()?.to_device(&Device::Cpu)
     }
 
     /// Returns the scaled embeddings, `[ids, H]`: the input of the first block.
@@ -321,7 +302,7 @@ impl Model {
         let mut x = self.embedded(weights, &batch.input_ids)?;
         for block in &self.blocks {
             fleetune_compute::memory::check()?;
-            x = block.forward(&pass, weights, x, None)?.0;
+            x = block.forward(&pass, weights, x)?.0;
         }
         Ok(x)
     }
@@ -356,45 +337,48 @@ impl Model {
     }
 
     pub(super) fn check(&self, batch: &MicroBatch) -> Result<()> {
-        let tokens = batch.tokens_computed();
-        let ends = batch.cu_seqlens.first() == Some(&0) && batch.cu_seqlens.last() == Some(&tokens);
-        let earlier = batch.prefixes.len() + 1 == batch.cu_seqlens.len()
-            && batch.prefixes.iter().zip(&batch.cu_seqlens).all(|(prefix, own)| prefix.end <= *own);
-        if !ends || !earlier || !batch.cu_seqlens.is_sorted() || batch.targets.len() != tokens {
-            return Err(EngineError::internal(format!(
-                "a micro-batch of {tokens} tokens has {} targets, cu_seqlens {:?} and prefixes {:?}",
-                batch.targets.len(),
-                batch.cu_seqlens,
-                batch.prefixes
-            )));
-        }
-        self.check_ids(&batch.input_ids)?;
-        let vocab = self.spec.vocab_size;
-        let bad = |target: &&i64| {
-            **target != fleetune_data::IGNORED && !(0..vocab as i64).contains(*target)
-        };
-        match batch.targets.iter().find(bad) {
-            None => Ok(()),
-            Some(target) => Err(EngineError::input(format!(
-                "label {target} is outside the model's vocabulary of {vocab}; \
-                 is this the tokenizer of another model?"
-            ))),
-        }
+        check_batch(batch, self.spec.vocab_size)
     }
+}
 
-    fn check_ids(&self, ids: &[u32]) -> Result<()> {
-        let vocab = self.spec.vocab_size;
-        if ids.is_empty() {
-            return Err(EngineError::internal("no tokens, expected at least one"));
-        }
-        match ids.iter().position(|id| *id as usize >= vocab) {
-            None => Ok(()),
-            Some(at) => Err(EngineError::input(format!(
-                "token {at} is {}, outside the model's vocabulary of {vocab}; \
+/// Checks the layout of a batch, and that its tokens are among the first `vocab`.
+pub(crate) fn check_batch(batch: &MicroBatch, vocab: usize) -> Result<()> {
+    let tokens = batch.tokens_computed();
+    let ends = batch.cu_seqlens.first() == Some(&0) && batch.cu_seqlens.last() == Some(&tokens);
+    let earlier = batch.prefixes.len() + 1 == batch.cu_seqlens.len()
+        && batch.prefixes.iter().zip(&batch.cu_seqlens).all(|(prefix, own)| prefix.end <= *own);
+    if !ends || !earlier || !batch.cu_seqlens.is_sorted() || batch.targets.len() != tokens {
+        return Err(EngineError::internal(format!(
+            "a micro-batch of {tokens} tokens has {} targets, cu_seqlens {:?} and prefixes {:?}",
+            batch.targets.len(),
+            batch.cu_seqlens,
+            batch.prefixes
+        )));
+    }
+    check_ids(&batch.input_ids, vocab)?;
+    let bad =
+        |target: &&i64| **target != fleetune_data::IGNORED && !(0..vocab as i64).contains(*target);
+    match batch.targets.iter().find(bad) {
+        None => Ok(()),
+        Some(target) => Err(EngineError::input(format!(
+            "label {target} is outside the model's vocabulary of {vocab}; \
+                 is this the tokenizer of another model?"
+        ))),
+    }
+}
+
+/// Checks that there are tokens, and that they are among the first `vocab`.
+pub(crate) fn check_ids(ids: &[u32], vocab: usize) -> Result<()> {
+    if ids.is_empty() {
+        return Err(EngineError::internal("no tokens, expected at least one"));
+    }
+    match ids.iter().position(|id| *id as usize >= vocab) {
+        None => Ok(()),
+        Some(at) => Err(EngineError::input(format!(
+            "token {at} is {}, outside the model's vocabulary of {vocab}; \
                  is this the tokenizer of another model?",
-                ids[at]
-            ))),
-        }
+            ids[at]
+        ))),
     }
 }
 
@@ -404,6 +388,6 @@ fn spans(batch: &MicroBatch) -> Vec<Span> {
     examples.map(|(own, prefix)| Span { prefix: prefix.clone(), ..Span::causal(own) }).collect()
 }
 
-fn scaled(x: Tensor, scale: f64) -> Result<Tensor> {
+pub(crate) fn scaled(x: Tensor, scale: f64) -> Result<Tensor> {
     if scale == 1.0 { Ok(x) } else { x * scale }
 }

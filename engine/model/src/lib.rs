@@ -15,13 +15,17 @@
 //! | [`adapter`] | files of an adapter, and its computation in a linear layer |
 //! | `base`, `parameters` | the tensors of each module, and those of an adapter in their place |
 //! | `layers` | embedding, attention, MLP and norms, with their backward passes |
-//! | [`generate`] | sampling |
+//! | [`decode`] | batched decoding: queue, paged KV cache, sampling |
+//! | [`generate`] | texts and conversations on top of it |
 //! | [`reference`] | logits by candle-transformers, for comparison |
 
 pub mod adapter;
 mod attach;
 mod base;
+mod batch;
+mod compat;
 mod context;
+pub mod decode;
 mod decoder;
 pub mod generate;
 mod head;
@@ -34,17 +38,19 @@ mod noise;
 mod parameters;
 mod random;
 pub mod reference;
+mod resident;
 mod save;
 mod score;
+mod terms;
 mod trainable;
 mod untrained;
 mod weights;
 
 pub use attach::{Attached, attach_reads, selected_tensors, unmatched_patterns};
+pub use compat::KvCache;
 pub use decoder::Model;
 pub use fleetune_compute::quant::{QuantizedMatrix, Weight};
 pub use fleetune_compute::{EngineError, Result};
-pub use layers::cache::KvCache;
 pub use log_probs::{Policy, TokenLogps};
 pub use noise::DropoutState;
 pub use save::{save, save_adapter, save_plain_adapter};

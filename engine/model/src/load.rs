@@ -4,8 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use fleetune_compute::open_backend;
-use fleetune_compute::ops::{Backend, Frequencies};
-use fleetune_compute::quant::{GgufBlocks, QuantizedMatrix, Weight};
+use fleetune_compute::ops::{Backend, F32Cpu, Frequencies};
+use fleetune_compute::quant::Weight;
+use fleetune_compute::tensor::DType;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{Device, MemoryPlan, ModelSpec, NormPlacement};
@@ -25,9 +26,6 @@ use crate::trainable::Parameter;
 use crate::weights::quantize;
 use crate::weights::source::{self, WeightFiles};
 
-/// Maximum size in f32 of a quantised model that is dequantised for generation.
-const DEQUANTISED_BYTES_MAX: usize = 4 << 30;
-
 impl Model {
     /// Loads a safetensors folder or a GGUF file. All weights are frozen.
     ///
@@ -38,42 +36,37 @@ impl Model {
         Self::load_as(path, Quantization::Float32)
     }
 
-    /// Loads a model as [`Self::load`] does, but keeps matrices as stored if that is faster, because
-    /// generating a token reads every weight once. bf16 gives the same results. For linear layers in
-    /// blocks of a GGUF file, inputs are rounded to 8 bits, as in llama.cpp. Other quantised weights
-    /// are dequantised now if they fit in 4 GiB, and otherwise for every token.
+    /// Loads a model for decoding on the CPU, with its weights as the files store them.
     ///
     /// # Errors
     /// As [`Self::load`].
     pub fn load_for_generation(path: &Path) -> Result<Self> {
+        Self::load_for_decoding(path, None, Arc::new(F32Cpu))
+    }
+
+    /// Loads a model that only generates onto the device of `ops`, with weights in the format `how`.
+    /// With `None` they keep the size that they have in the files, because generating a token reads
+    /// every weight once. Products with blocks of a GGUF file may round their inputs to 8 bits, see
+    /// [`DecodeOps::repack`](fleetune_compute::ops::DecodeOps::repack).
+    ///
+    /// # Errors
+    /// As [`Self::load`]; also if the device fails or is out of memory.
+    pub fn load_for_decoding(
+        path: &Path,
+        how: Option<Quantization>,
+        ops: Arc<dyn Backend>,
+    ) -> Result<Self> {
         let files = WeightFiles::open(path)?;
-        let ops = open_backend(Device::Cpu, 0, Quantization::Float32.activations())?;
-        let sizes = files.tensors().into_iter().map(|(_, shape)| shape.iter().product::<usize>());
-        let is_small = sizes.sum::<usize>() * size_of::<f32>() <= DEQUANTISED_BYTES_MAX;
-        let how = if is_small {
-            Quantization::Float32
-        } else {
-            Quantization::AsStored { bfloat16: false }
-        };
+        let as_stored = Quantization::AsStored { bfloat16: ops.activations() == DType::BF16 };
         let weight = |name: &str| {
-            if let Some(matrix) = files.mapped(name)? {
-                return Ok(Weight::Quantized(matrix));
-            }
-            let is_fast = |matrix: &QuantizedMatrix| {
-                matrix.storage().as_gguf().is_some_and(GgufBlocks::multiplies_fast)
+            let mapped = if how.is_none() { files.mapped(name)? } else { None };
+            let weight = match mapped.filter(|_| ops.device().is_cpu()) {
+                Some(matrix) => Weight::Quantized(matrix),
+                None => quantize::read_weight(&files, name, how.unwrap_or(as_stored))?,
             };
-            // Small differences between logits decide about a token, so the head is more exact.
-            if [source::EMBEDDING, source::HEAD].contains(&name) {
-                let how = if is_small { how } else { Quantization::Bfloat16 };
-                return quantize::read_weight(&files, name, how);
-            }
-            match files.read_quantized(name)? {
-                Some(matrix) if is_fast(&matrix) => Ok(Weight::Quantized(matrix.rounding_inputs())),
-                Some(matrix) if !is_small => Ok(Weight::Quantized(matrix)),
-                _ => quantize::read_weight(&files, name, how),
-            }
+            ops.decoding().repack(ops.on_device(&weight)?)
         };
-        assemble(files.spec().clone(), ops, &weight)
+        assemble(files.spec().clone(), ops.clone(), &weight)
     }
 
     /// Loads a model as [`Self::load`] does, with weights in the format `how`. Weights are

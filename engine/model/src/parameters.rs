@@ -51,6 +51,11 @@ impl<'a> Weights<'a> {
             removed: base.removed.as_ref(),
         }
     }
+
+    /// Returns the number of tokens that the embedding has.
+    pub(crate) fn vocab_size(self) -> usize {
+        self.get(ModuleId::EMBEDDING).weight.dims()[0]
+    }
 }
 
 impl<'a> ModuleRef<'a> {

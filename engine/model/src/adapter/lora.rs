@@ -25,13 +25,13 @@ use crate::trainable::{Parameter, Role, Trainable};
 #[derive(Debug)]
 pub(crate) struct Lora {
     /// `[r, in]`.
-    a: Trainable,
+    pub(crate) a: Trainable,
     /// `[out, r]`.
-    b: Trainable,
+    pub(crate) b: Trainable,
     /// `[out]`, added to the output of B.
-    bias: Option<Trainable>,
+    pub(crate) bias: Option<Trainable>,
     magnitude: Option<Magnitude>,
-    scaling: f64,
+    pub(crate) scaling: f64,
     dropout: f64,
     /// Number of the layer, which selects the random stream of its dropout.
     stream: u64,
@@ -237,6 +237,17 @@ impl Lora {
         all.into_iter().flatten().collect()
     }
 
+    /// Returns DoRA's `m / ‖W + s·B·A‖` on the device of `ops`, `[out]`, or `None` for plain LoRA.
+    pub(crate) fn dora_factor(
+        &self,
+        ops: &dyn Backend,
+        weight: &Parameter,
+    ) -> Result<Option<Tensor>> {
+        let Some(magnitude) = &self.magnitude else { return Ok(None) };
+        let [_, inverse] = self.norms(ops, weight, &magnitude.squares)?;
+        Ok(Some((magnitude.value.value.to_device(&ops.device())? * inverse)?))
+    }
+
     fn mask(&self, pass: &ForwardContext<'_>) -> Option<DropoutMask> {
         let noise = pass.noise.filter(|_| self.dropout > 0.0)?;
         Some(noise.dropout(self.stream, self.dropout))
@@ -269,7 +280,10 @@ impl Lora {
         squares: &Tensor,
     ) -> Result<[Tensor; 2]> {
         let ops = if ops.device().is_cpu() { &F32Cpu } else { ops };
-        let (a, b) = (&self.a.value, &self.b.value);
+        let device = ops.device();
+        let [a, b, squares] =
+            [&self.a.value, &self.b.value, squares].map(|it| it.to_device(&device));
+        let (a, b, squares) = (&a?, &b?, &squares?);
         let project =
             |x: &Tensor, w: &Tensor| ops.linear(x, &Weight::F32(w.clone()), None, Output::F32);
         let across = weight.project(ops, a, None, Output::F32)?;

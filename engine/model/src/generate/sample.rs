@@ -1,9 +1,9 @@
-//! Sampling loop: computes logits, selects a token, and repeats.
+//! Settings of a generation, and the sampling loop for any source of logits.
 
 use fleetune_compute::tensor::{DType, Tensor};
-use rand::{RngExt, SeedableRng};
-use rand_chacha::ChaCha12Rng;
 
+use crate::decode::answer::check_finite;
+use crate::decode::{End, Sampling};
 use crate::{EngineError, Result};
 
 /// Sampling and stop settings. Names and defaults follow transformers' `GenerationConfig`, except
@@ -39,84 +39,9 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Returns an error for values out of range.
-    fn check(&self) -> Result<()> {
-        let refuse = |key: &str, found: &dyn std::fmt::Display, expected: &str| {
-            Err(EngineError::input(format!("`{key}` is {found}, expected {expected}")))
-        };
-        let temperature = self.temperature;
-        if !(0.0..=100.0).contains(&temperature) {
-            return refuse("temperature", &temperature, "0 to 100");
-        }
-        let in_range = |p: &f64| *p > 0.0 && *p <= 1.0;
-        if let Some(p) = self.top_p.filter(|p| !in_range(p)) {
-            return refuse("top_p", &p, "more than 0, at most 1");
-        }
-        if self.top_k == Some(0) {
-            return refuse("top_k", &0, "1 or more; leave it out to choose among all tokens");
-        }
-        Ok(())
-    }
-}
-
-/// Selects tokens by their logits. Temperature, `top_k` and `top_p` apply in this order, as in
-/// transformers.
-struct Sampler {
-    temperature: f32,
-    top_k: Option<usize>,
-    top_p: Option<f64>,
-    rng: ChaCha12Rng,
-}
-
-impl Sampler {
-    fn new(settings: &Settings) -> Self {
-        Self {
-            temperature: settings.temperature as f32,
-            top_k: settings.top_k,
-            top_p: settings.top_p,
-            rng: ChaCha12Rng::seed_from_u64(settings.seed),
-        }
-    }
-
-    /// Returns the id of the next token. The logits must be finite.
-    fn sample(&mut self, logits: &[f32]) -> u32 {
-        let descending =
-            |a: &u32, b: &u32| logits[*b as usize].total_cmp(&logits[*a as usize]).then(a.cmp(b));
-        let all = 0..logits.len() as u32;
-        let best = all.clone().min_by(descending).unwrap_or_default();
-        // A division by less would overflow.
-        if self.temperature < 1e-7 {
-            return best;
-        }
-        let mut ids: Vec<u32> = all.collect();
-        if let Some(k) = self.top_k.filter(|k| *k < ids.len()) {
-            ids.select_nth_unstable_by(k - 1, descending);
-            ids.truncate(k);
-        }
-        // Only `top_p` depends on the order, and a vocabulary takes milliseconds to sort.
-        if self.top_p.is_some() {
-            ids.sort_unstable_by(descending);
-        }
-        let most = logits[best as usize];
-        let weight = |id: &u32| f64::from((logits[*id as usize] - most) / self.temperature).exp();
-        let mut weights: Vec<f64> = ids.iter().map(weight).collect();
-        if let Some(p) = self.top_p {
-            let enough = p * weights.iter().sum::<f64>();
-            let mut sum = 0.0;
-            let before = |weight: &&f64| {
-                let missing = sum < enough;
-                sum += **weight;
-                missing
-            };
-            let kept = weights.iter().take_while(before).count();
-            weights.truncate(kept.max(1));
-        }
-        let mut left = self.rng.random::<f64>() * weights.iter().sum::<f64>();
-        let drawn = weights.iter().position(|weight| {
-            left -= weight;
-            left < 0.0
-        });
-        ids[drawn.unwrap_or(weights.len() - 1)]
+    pub(super) fn sampling(&self) -> Sampling {
+        let Self { temperature, top_k, top_p, seed, .. } = *self;
+        Sampling { temperature, top_k, top_p, seed, ..Sampling::default() }
     }
 }
 
@@ -127,15 +52,6 @@ pub trait NextLogits {
     /// # Errors
     /// Tokens outside the vocabulary, or a device error.
     fn next_logits(&mut self, tokens: &[u32]) -> Result<Tensor>;
-}
-
-/// Reason for the end of a generation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
-    /// A stop id was generated.
-    Stop,
-    /// `max_new_tokens` were generated.
-    Length,
 }
 
 /// Generated tokens.
@@ -157,8 +73,8 @@ pub fn generate(
     settings: &Settings,
     mut each: impl FnMut(u32) -> Result<()>,
 ) -> Result<Generation> {
-    settings.check()?;
-    let mut sampler = Sampler::new(settings);
+    let sampling = settings.sampling();
+    sampling.check()?;
     if prompt.is_empty() {
         return Err(EngineError::input("the prompt is empty, expected at least one token"));
     }
@@ -166,13 +82,9 @@ pub fn generate(
     while ids.len() < settings.max_new_tokens {
         let taken = ids.last().map_or(prompt, std::slice::from_ref);
         let logits: Vec<f32> = model.next_logits(taken)?.to_dtype(DType::F32)?.to_vec1()?;
-        if !logits.iter().all(|logit| logit.is_finite()) {
-            return Err(EngineError::input(format!(
-                "the model's logits are not finite after {} tokens; its weights or adapter are damaged",
-                prompt.len() + ids.len()
-            )));
-        }
-        let id = sampler.sample(&logits);
+        check_finite(&logits, prompt.len() + ids.len())?;
+        let id = sampling.draw(&logits, ids.len());
+        let id = id.ok_or_else(|| EngineError::internal("the model returned no logits"))?;
         ids.push(id);
         each(id)?;
         if settings.stop_ids.contains(&id) {
@@ -271,11 +183,12 @@ mod tests {
             (Sampling::TopP { p: 0.8, temperature }, None, Some(0.8)),
         ] {
             let settings = Settings { temperature, top_k, top_p, ..Settings::default() };
-            let mut ours = Sampler::new(&settings);
+            let (ours, mut position) = (settings.sampling(), 0..);
             let mut shares = [[0.0; 8]; 2];
             let mut candle = LogitsProcessor::from_sampling(3, sampling.clone());
             for _ in 0..draws {
-                shares[0][ours.sample(&logits) as usize] += 1.0 / f64::from(draws);
+                shares[0][ours.draw(&logits, position.next().unwrap()).unwrap() as usize] +=
+                    1.0 / f64::from(draws);
                 shares[1][candle.sample(&tensor).unwrap() as usize] += 1.0 / f64::from(draws);
             }
             for (found, expected) in shares[0].iter().zip(shares[1]) {

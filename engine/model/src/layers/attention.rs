@@ -9,13 +9,13 @@
 //! The backward pass recomputes the normalised input and the normalised and rotated heads, each in
 //! one pass over memory. Results of GEMMs are kept (see [`AttentionSaved`]).
 
-use fleetune_compute::ops::{AttentionShape, Output, RopeDirection, Span};
+use fleetune_compute::ops::{AttentionShape, KvBlocks, Output, PagedShape, RopeDirection};
 use fleetune_compute::tensor::Tensor;
 
 use crate::Result;
 use crate::adapter::base::LinearSaved;
+use crate::batch::DecodeContext;
 use crate::context::ForwardContext;
-use crate::layers::cache::KvCache;
 use crate::layers::linear::Linear;
 use crate::layers::norm::{Norm, OutNorm, OutNormSaved};
 use crate::layers::projections::Projections;
@@ -56,33 +56,53 @@ pub(crate) struct AttentionSaved {
 }
 
 impl Attention {
-    /// Computes `[T, H]` from `[T, H]` and returns the tensors needed by the backward pass. With a
-    /// cache, the keys and values of `x` are appended to those of earlier tokens; `index` is the
-    /// number of this block in the cache.
+    /// Computes `[T, H]` from `[T, H]` and returns the tensors needed by the backward pass.
     pub(crate) fn forward(
         &self,
         pass: &ForwardContext<'_>,
         weights: Weights<'_>,
         x: Tensor,
-        cache: Option<(usize, &mut KvCache)>,
     ) -> Result<(Tensor, AttentionSaved)> {
         let ops = pass.ops;
         let (normed, rstd) = self.norm.forward(ops, weights, &x)?;
         let ([q, k, v], qkv) = self.qkv.forward(pass, weights, &normed)?;
         drop(normed);
         let (turned_q, turned_k, head_rstd) = self.rotated_qk(pass, weights, &q, &k)?;
-        let (out, lse) = match cache {
-            None => ops.attention(&turned_q, &turned_k, &v, &self.shape(pass, &pass.spans))?,
-            Some((index, cache)) => {
-                let (keys, values) = cache.append(index, &turned_k, &v, self.window)?;
-                let span = Span { k: 0..keys.dim(0)?, ..Span::causal(0..q.dim(0)?) };
-                ops.attention(&turned_q, &keys, &values, &self.shape(pass, &[span]))?
-            }
-        };
+        let (out, lse) = ops.attention(&turned_q, &turned_k, &v, &self.shape(pass))?;
         drop(turned_q);
         let (y, o, out_norm) = self.out_norm.forward(pass, weights, self.o, &out, &x)?;
         let saved = AttentionSaved { x, rstd, qkv, q, k, v, head_rstd, out, lse, o, out_norm };
         Ok((y, saved))
+    }
+
+    /// Adds its output to `x` (`[T, H]`) in place, for rows with different adapters. Their keys and
+    /// values join those of earlier tokens in `cache`.
+    pub(crate) fn decode(
+        &self,
+        pass: &DecodeContext<'_>,
+        x: &Tensor,
+        cache: &KvBlocks,
+    ) -> Result<()> {
+        let (batch, spec) = (&pass.batch, pass.spec);
+        let [mut q, mut k, v] = self.qkv.decode(batch, &self.norm.decode(batch, x)?)?;
+        if let Some([q_norm, k_norm]) = &self.head_norms {
+            (q, k) = (q_norm.decode(batch, &q)?, k_norm.decode(batch, &k)?);
+        }
+        let rotary = pass.local_rotary.as_ref().filter(|_| self.local_rope).unwrap_or(&pass.rotary);
+        batch.ops.rotate(&q, rotary, RopeDirection::Forward)?;
+        batch.ops.rotate(&k, rotary, RopeDirection::Forward)?;
+        let shape = PagedShape {
+            heads: spec.num_attention_heads,
+            kv_heads: spec.num_key_value_heads,
+            head_dim: spec.head_dim,
+            spans: &pass.spans,
+            window: self.window,
+            scale: spec.attention_scale(),
+            soft_cap: spec.attn_logit_softcapping,
+        };
+        let out = batch.ops.decoding().paged_attention([&q, &k, &v], cache, &shape)?;
+        drop((q, k, v));
+        self.out_norm.decode(batch, self.o, &out, x)
     }
 
     /// Computes the gradient of the input from `dy` (`[T, H]`) if `want_dx` is set, and adds to the
@@ -127,7 +147,7 @@ impl Attention {
                     (q, k)
                 }
             };
-            let shape = self.shape(pass, &pass.spans);
+            let shape = self.shape(pass);
             ops.attention_backward(&dout, &q, &k, &v, &out, &lse, &shape)?
         };
         drop((dout, v, out, lse));
@@ -176,13 +196,13 @@ impl Attention {
         Ok((q, k, rstd))
     }
 
-    fn shape<'a>(&self, pass: &ForwardContext<'_>, spans: &'a [Span]) -> AttentionShape<'a> {
+    fn shape<'a>(&self, pass: &'a ForwardContext<'_>) -> AttentionShape<'a> {
         let spec = pass.spec;
         AttentionShape {
             heads: spec.num_attention_heads,
             kv_heads: spec.num_key_value_heads,
             head_dim: spec.head_dim,
-            spans,
+            spans: &pass.spans,
             window: self.window,
             scale: spec.attention_scale(),
             soft_cap: spec.attn_logit_softcapping,

@@ -4,13 +4,14 @@
 
 use std::ops::Range;
 
+use fleetune_compute::ops::KvBlocks;
 use fleetune_compute::tensor::Tensor;
 use fleetune_shared::progress;
 
 use crate::Result;
+use crate::batch::DecodeContext;
 use crate::context::ForwardContext;
 use crate::layers::attention::{Attention, AttentionSaved};
-use crate::layers::cache::KvCache;
 use crate::layers::mlp::{Mlp, MlpSaved};
 use crate::parameters::{Parameters, Weights};
 
@@ -37,20 +38,30 @@ impl Saved {
 }
 
 impl Block {
-    /// Computes `[T, H]` from `[T, H]` and returns the tensors needed by the backward pass. With a
-    /// cache, the keys and values of `x` are appended to those of earlier tokens; `index` is the
-    /// number of this block in the cache.
+    /// Computes `[T, H]` from `[T, H]` and returns the tensors needed by the backward pass.
     pub(crate) fn forward(
         &self,
         pass: &ForwardContext<'_>,
         weights: Weights<'_>,
         x: Tensor,
-        cache: Option<(usize, &mut KvCache)>,
     ) -> Result<(Tensor, Saved)> {
-        let (middle, attention) = self.attention.forward(pass, weights, x, cache)?;
+        let (middle, attention) = self.attention.forward(pass, weights, x)?;
         let (y, mlp) = self.mlp.forward(pass, weights, middle)?;
         progress::advance();
         Ok((y, Saved { attention, mlp }))
+    }
+
+    /// Advances the residual stream `x` (`[T, H]`) in place, for rows with different adapters.
+    pub(crate) fn decode(
+        &self,
+        pass: &DecodeContext<'_>,
+        x: &Tensor,
+        cache: &KvBlocks,
+    ) -> Result<()> {
+        self.attention.decode(pass, x, cache)?;
+        self.mlp.decode(pass, x)?;
+        progress::advance();
+        Ok(())
     }
 
     /// Computes the gradient of the input from `dy` (`[T, H]`) if `want_dx` is set, and adds to the

@@ -13,6 +13,7 @@ use fleetune_compute::tensor::Tensor;
 
 use crate::Result;
 use crate::adapter::base::LinearSaved;
+use crate::batch::DecodeContext;
 use crate::context::ForwardContext;
 use crate::layers::linear::Linear;
 use crate::layers::norm::{Norm, OutNorm, OutNormSaved};
@@ -66,6 +67,15 @@ impl Mlp {
             self.out_norm.forward(pass, weights, self.down, &activation, &x)?;
         drop(activation);
         Ok((y, MlpSaved { x, rstd, gates: Some(gates), down, out_norm }))
+    }
+
+    /// Adds its output to `x` (`[T, H]`) in place, for rows with different adapters.
+    pub(crate) fn decode(&self, pass: &DecodeContext<'_>, x: &Tensor) -> Result<()> {
+        let batch = &pass.batch;
+        let [gate, up] = self.gate_up.decode(batch, &self.norm.decode(batch, x)?)?;
+        let activation = batch.ops.decoding().gated_rows(pass.spec.hidden_act, &gate, &up)?;
+        drop((gate, up));
+        self.out_norm.decode(batch, self.down, &activation, x)
     }
 
     /// Computes the gradient of the input from `dy` (`[T, H]`) if `want_dx` is set, and adds to the

@@ -1,8 +1,7 @@
-//! Layers of a decoder, each with its forward and backward pass.
+//! Layers of a decoder, each with its forward and backward pass, and its pass for decoding.
 
 pub(crate) mod attention;
 pub(crate) mod block;
-pub(crate) mod cache;
 pub(crate) mod embedding;
 pub(crate) mod linear;
 pub(crate) mod mlp;

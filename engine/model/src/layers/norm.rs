@@ -7,6 +7,7 @@ use fleetune_shared::ModelSpec;
 use crate::Result;
 use crate::adapter::base::LinearSaved;
 use crate::base::ModuleId;
+use crate::batch::Batch;
 use crate::context::ForwardContext;
 use crate::layers::linear::Linear;
 use crate::parameters::{Parameters, Weights};
@@ -83,6 +84,14 @@ impl Norm {
         Ok(dx)
     }
 
+    /// Normalises the rows of `x`, or each of their heads if they are wider than the weight.
+    pub(crate) fn decode(&self, batch: &Batch<'_>, x: &Tensor) -> Result<Tensor> {
+        batch.with_weight(self.module, x, |x, weight| {
+            let (ops, factor) = (batch.ops.decoding(), self.factor(weight)?);
+            ops.norm_rows(&heads(x, weight)?, &factor, self.eps)?.reshape(x.shape())
+        })
+    }
+
     /// Returns the weight, `[n]`.
     fn weight<'a>(&self, weights: Weights<'a>) -> &'a Tensor {
         weights.get(self.module).weight.value()
@@ -125,6 +134,21 @@ impl OutNorm {
         let (out, saved) = linear.forward(pass, weights, x, Output::New)?;
         let (y, rstd) = norm.forward(pass.ops, weights, &out)?;
         Ok((pass.ops.write_output(y, sum)?, saved, OutNormSaved(Some((out, rstd)))))
+    }
+
+    /// Applies `linear` and then the norm, if there is one, to `x`, and adds the result to
+    /// `residual` in place.
+    pub(crate) fn decode(
+        &self,
+        batch: &Batch<'_>,
+        linear: Linear,
+        x: &Tensor,
+        residual: &Tensor,
+    ) -> Result<()> {
+        batch.linears(&[linear.0], x)?.iter().try_for_each(|y| match &self.0 {
+            None => batch.ops.add(residual, y),
+            Some(norm) => batch.ops.add(residual, &norm.decode(batch, y)?),
+        })
     }
 
     /// Returns the gradient of the sub-layer's output, in the dtype of activations.

@@ -6,6 +6,7 @@ use fleetune_compute::tensor::Tensor;
 
 use crate::Result;
 use crate::adapter::base::LinearSaved;
+use crate::batch::Batch;
 use crate::context::ForwardContext;
 use crate::layers::linear::{Linear, accumulate_lora_a, lora_a_forward};
 use crate::parameters::{Parameters, Weights};
@@ -41,6 +42,17 @@ impl<const N: usize> Projections<N> {
             outs.push(y);
             saved.push(kept);
         }
+        Ok((self.split(outs)?, saved))
+    }
+
+    /// Computes the outputs of [`Self::forward`] for rows with different adapters.
+    pub(crate) fn decode(&self, batch: &Batch<'_>, x: &Tensor) -> Result<[Tensor; N]> {
+        let ids: Vec<_> = self.linears.iter().map(|linear| linear.0).collect();
+        self.split(batch.linears(&ids, x)?)
+    }
+
+    /// Returns the projections, given the output of each linear layer.
+    fn split(&self, mut outs: Vec<Tensor>) -> Result<[Tensor; N]> {
         if let ([all], true) = (outs.as_slice(), N > 1) {
             let mut from = 0;
             let mut cut = |width: usize| {
@@ -52,7 +64,7 @@ impl<const N: usize> Projections<N> {
         let outs = outs.try_into().map_err(|outs: Vec<_>| {
             Error::Msg(format!("{} projections of one input, expected {N}", outs.len()))
         })?;
-        Ok((outs, saved))
+        Ok(outs)
     }
 
     /// Returns the gradient of the input in f32, summed over all projections, if `want_dx` is set.

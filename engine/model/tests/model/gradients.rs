@@ -87,7 +87,7 @@ pub(crate) fn adapted(name: &str, config: &AdapterConfig) -> Model {
 
 /// Returns a model of tiny Llama's shape with biases, in which all parameters are trainable, and
 /// the folder of its configuration.
-fn biased() -> (Model, tempfile::TempDir) {
+pub(crate) fn biased() -> (Model, tempfile::TempDir) {
     let config = std::fs::read_to_string(fixture("models/tiny-llama/config.json")).unwrap();
     let mut config: serde_json::Value = serde_json::from_str(&config).unwrap();
     config["attention_bias"] = true.into();
@@ -192,7 +192,7 @@ fn adapter_gradients_match_autograd_for_all_targets() {
 }
 
 /// Returns a configuration for every adapter type, by name.
-fn kinds() -> Vec<(&'static str, AdapterConfig)> {
+pub(crate) fn kinds() -> Vec<(&'static str, AdapterConfig)> {
     let all = || lora(&[]);
     let dora = || AdapterConfig { use_dora: true, ..all() };
     let begun = |init_lora_weights| AdapterConfig { init_lora_weights, ..all() };

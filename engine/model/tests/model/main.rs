@@ -2,6 +2,7 @@
 
 mod adapter;
 mod candle;
+mod decoding;
 mod dropout;
 mod generation;
 mod gguf;

@@ -1,0 +1,152 @@
+//! The rows of a decoding pass, and the modules of the model as each row's adapter changes them.
+
+use std::ops::Range;
+
+use fleetune_compute::ops::{Backend, BatchedLinear, PagedSpan, Rotary};
+use fleetune_compute::quant::Weight;
+use fleetune_compute::tensor::Tensor;
+use fleetune_shared::ModelSpec;
+
+use crate::Result;
+use crate::base::{Base, ModuleId};
+use crate::terms::{ModuleTerms, Terms};
+use crate::trainable::Parameter;
+
+/// Parameters of a decoding pass, shared by all blocks.
+pub(crate) struct DecodeContext<'a> {
+    pub(crate) batch: Batch<'a>,
+    pub(crate) spec: &'a ModelSpec,
+    pub(crate) rotary: Rotary,
+    /// RoPE angles of sliding-window layers, if different.
+    pub(crate) local_rotary: Option<Rotary>,
+    pub(crate) spans: Vec<PagedSpan<'a>>,
+}
+
+/// Neighbouring rows with one adapter.
+struct Segment<'a> {
+    rows: Range<usize>,
+    adapter: &'a Terms,
+}
+
+impl Segment<'_> {
+    fn module(&self, id: ModuleId) -> &ModuleTerms {
+        &self.adapter.modules[id.0]
+    }
+}
+
+/// Rows over one base, each with its adapter. Activations are f32.
+pub(crate) struct Batch<'a> {
+    pub(crate) ops: &'a dyn Backend,
+    base: &'a Base,
+    segments: Vec<Segment<'a>>,
+}
+
+/// Neighbouring segments that use the same weights for some modules.
+struct Part<'p> {
+    rows: Range<usize>,
+    segments: &'p [Segment<'p>],
+}
+
+impl<'a> Batch<'a> {
+    /// Creates a batch from runs of rows: their number and their adapter.
+    pub(crate) fn new(
+        ops: &'a dyn Backend,
+        base: &'a Base,
+        runs: impl Iterator<Item = (usize, &'a Terms)>,
+    ) -> Self {
+        let (mut segments, mut end) = (Vec::<Segment<'_>>::new(), 0);
+        for (count, adapter) in runs {
+            end += count;
+            match segments.last_mut().filter(|last| std::ptr::eq(last.adapter, adapter)) {
+                Some(last) => last.rows.end = end,
+                None => segments.push(Segment { rows: end - count..end, adapter }),
+            }
+        }
+        Self { ops, base, segments }
+    }
+
+    /// Splits the rows where an adapter has its own weight for one of the modules `ids`. Usually
+    /// there is one part.
+    fn parts(&self, ids: &[ModuleId]) -> impl Iterator<Item = Part<'_>> {
+        let shares = |it: &Segment<'_>| ids.iter().all(|id| it.module(*id).weight.is_none());
+        self.segments.chunk_by(move |a, b| shares(a) && shares(b)).map(|segments| Part {
+            rows: segments[0].rows.start..segments[segments.len() - 1].rows.end,
+            segments,
+        })
+    }
+
+    fn weight(&self, part: &Part<'_>, id: ModuleId) -> Weight {
+        let own = part.segments[0].module(id).weight.clone();
+        own.unwrap_or_else(|| self.base.get(id).weight.weight().into_owned())
+    }
+
+    /// Returns the embeddings of `ids`, `[T, H]`.
+    pub(crate) fn embed(&self, ids: &[u32]) -> Result<Tensor> {
+        let id = ModuleId::EMBEDDING;
+        let rows = |part: Part<'_>| self.ops.embedding(&self.weight(&part, id), &ids[part.rows]);
+        let y = joined(self.parts(&[id]).map(rows).collect::<Result<_>>()?)?;
+        for segment in &self.segments {
+            let Some(lora) = &segment.module(id).embedding else { continue };
+            let low = self.ops.gather(&lora.table, &ids[segment.rows.clone()])?;
+            let layer =
+                BatchedLinear { weight: &lora.projection, bias: None, adapters: Vec::new() };
+            for term in self.ops.decoding().linears(&low, &[layer])? {
+                self.ops.add(&y.narrow(0, segment.rows.start, segment.rows.len())?, &term)?;
+            }
+        }
+        Ok(y)
+    }
+
+    /// Calls `compute` with rows of `x` and the weight that the module `id` has for them, and joins
+    /// the results.
+    pub(crate) fn with_weight(
+        &self,
+        id: ModuleId,
+        x: &Tensor,
+        compute: impl Fn(&Tensor, &Tensor) -> Result<Tensor>,
+    ) -> Result<Tensor> {
+        let each = |part: Part<'_>| {
+            let rows = x.narrow(0, part.rows.start, part.rows.len())?;
+            compute(&rows, &self.weight(&part, id).to_f32()?)
+        };
+        joined(self.parts(&[id]).map(each).collect::<Result<_>>()?)
+    }
+
+    /// Computes the linear layers `ids` of one input: `[T, out]` each from `[T, in]`.
+    pub(crate) fn linears(&self, ids: &[ModuleId], x: &Tensor) -> Result<Vec<Tensor>> {
+        let parts = self.linears_in_parts(ids, x)?;
+        let layer = |index: usize| joined(parts.iter().map(|part| part[index].clone()).collect());
+        (0..ids.len()).map(layer).collect()
+    }
+
+    /// Computes [`Self::linears`] for each part of the rows, in their order.
+    pub(crate) fn linears_in_parts(
+        &self,
+        ids: &[ModuleId],
+        x: &Tensor,
+    ) -> Result<Vec<Vec<Tensor>>> {
+        let each = |part: Part<'_>| {
+            let weights: Vec<Weight> = ids.iter().map(|id| self.weight(&part, *id)).collect();
+            let layer = |(id, weight): (&ModuleId, _)| {
+                let adapters = part.segments.iter().filter_map(|segment| {
+                    let Range { start, end } = segment.rows;
+                    let terms = segment.module(*id).linear.as_ref()?;
+                    Some((start - part.rows.start..end - part.rows.start, terms))
+                });
+                let bias = self.base.get(*id).bias.as_ref().map(Parameter::value);
+                BatchedLinear { weight, bias, adapters: adapters.collect() }
+            };
+            let layers: Vec<_> = ids.iter().zip(&weights).map(layer).collect();
+            self.ops.decoding().linears(&x.narrow(0, part.rows.start, part.rows.len())?, &layers)
+        };
+        self.parts(ids).map(each).collect()
+    }
+}
+
+/// Joins the rows of `parts`; a single part is not copied.
+fn joined(parts: Vec<Tensor>) -> Result<Tensor> {
+    match <[Tensor; 1]>::try_from(parts) {
+        Ok([whole]) => Ok(whole),
+        Err(parts) => Tensor::cat(&parts, 0),
+    }
+}

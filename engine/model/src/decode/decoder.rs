@@ -1,0 +1,229 @@
+//! The decoder: takes requests, and runs one pass for all of them at each step.
+
+use std::collections::BTreeMap;
+
+use fleetune_shared::{DecodeLimits, ModelSpec, RopeScaling};
+
+use super::answer::{Answer, Next};
+use super::cache::PagedCache;
+use super::pass::Run;
+use super::queue::{Planned, Queue, SequenceId, Shape};
+use super::request::{Event, Request};
+use crate::resident::ResidentAdapter;
+use crate::{EngineError, Model, Result};
+
+/// State of a decoder, and its work since it was created.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stats {
+    /// Answers under way.
+    pub running: usize,
+    /// Requests that wait for a place or for blocks.
+    pub waiting: usize,
+    /// Blocks of the cache that answers hold.
+    pub blocks_used: usize,
+    /// Blocks that the cache may have.
+    pub blocks_total: usize,
+    pub passes: u64,
+    /// Tokens in the prompts of all requests that started.
+    pub prompt_tokens: u64,
+    /// Those of them that were in the cache.
+    pub cached_tokens: u64,
+    pub generated_tokens: u64,
+    /// Times that an answer gave up its blocks for an older one.
+    pub preemptions: u64,
+}
+
+/// Queue and KV cache of the answers of one model. Every method must get the model that
+/// [`Self::new`] got, with unchanged weights.
+pub struct Decoder {
+    limits: DecodeLimits,
+    queue: Queue,
+    cache: PagedCache,
+    answers: BTreeMap<SequenceId, Answer>,
+    /// The adapter that is attached to the model; usually empty.
+    attached: ResidentAdapter,
+    totals: Stats,
+}
+
+impl std::fmt::Debug for Decoder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Decoder").field(&self.stats()).finish()
+    }
+}
+
+impl Decoder {
+    /// Creates a decoder whose cache grows on demand.
+    ///
+    /// # Errors
+    /// [`EngineError::input`] for a limit of 0 or a context beyond the model's; also if the device
+    /// fails.
+    pub fn new(model: &Model, limits: DecodeLimits) -> Result<Self> {
+        let DecodeLimits { context_tokens, batch_tokens, sequences, .. } = limits;
+        let longest = model.spec().max_position_embeddings;
+        if !(1..=longest).contains(&context_tokens) {
+            return Err(EngineError::input(format!(
+                "a context of {context_tokens} tokens, expected 1 to the model's {longest}"
+            )));
+        }
+        if batch_tokens == 0 || sequences == 0 {
+            return Err(EngineError::input(format!(
+                "passes of {batch_tokens} tokens for {sequences} sequences, expected at least 1 of each"
+            )));
+        }
+        Ok(Self {
+            limits,
+            queue: Queue::new(limits, shape(model.spec())),
+            cache: PagedCache::default(),
+            answers: BTreeMap::new(),
+            attached: model.attached()?,
+            totals: Stats::default(),
+        })
+    }
+
+    /// Allocates the whole cache now, so that no request fails for lack of memory and prefixes stay
+    /// cached as long as possible.
+    ///
+    /// # Errors
+    /// If the device fails or is out of memory.
+    pub fn allocate_cache(&mut self, model: &Model) -> Result<()> {
+        self.cache.grow(model.ops.decoding(), model.spec(), self.queue.pool.limit())?;
+        self.queue.pool.grow(usize::MAX);
+        Ok(())
+    }
+
+    /// Queues a request.
+    ///
+    /// # Errors
+    /// As [`Request::check`].
+    pub fn submit(&mut self, model: &Model, mut request: Request) -> Result<SequenceId> {
+        request.check(model, &self.limits)?;
+        let prompt = std::mem::take(&mut request.prompt);
+        let tokens = prompt.len();
+        request.max_new_tokens = request.max_new_tokens.min(self.limits.context_tokens - tokens);
+        let adapter = request.adapter.as_deref().unwrap_or(&self.attached).id;
+        let id = self.queue.submit(prompt, adapter, request.prompt_logprobs.is_none());
+        self.answers.insert(id, Answer::new(request, tokens));
+        Ok(id)
+    }
+
+    /// Ends an answer without an event, and frees its blocks. Does nothing if it has ended.
+    pub fn cancel(&mut self, id: SequenceId) {
+        self.queue.remove(id);
+        self.answers.remove(&id);
+    }
+
+    /// Returns whether all requests have ended.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.answers.is_empty()
+    }
+
+    #[must_use]
+    pub fn stats(&self) -> Stats {
+        let ((running, waiting), pool) = (self.queue.counts(), &self.queue.pool);
+        let (blocks_used, blocks_total) = (pool.used(), pool.limit());
+        let preemptions = self.queue.preemptions;
+        Stats { running, waiting, blocks_used, blocks_total, preemptions, ..self.totals }
+    }
+
+    /// Runs one pass and returns its events. If the pass fails, so do all answers in it; the decoder
+    /// stays usable.
+    pub fn step(&mut self, model: &Model) -> Vec<(SequenceId, Event)> {
+        let plan = self.queue.plan();
+        let mut events = self.start(&plan);
+        match self.pass(model, &plan, &mut events) {
+            Ok(outcomes) => {
+                for (planned, next) in plan.iter().zip(outcomes) {
+                    self.queue.advance(planned);
+                    match next {
+                        Ok(Next::Prompt) => {}
+                        Ok(Next::Token(token)) => self.queue.push(planned.id, token),
+                        Ok(Next::End(end)) => events.push((planned.id, Event::Finished(end))),
+                        Err(error) => events.push((planned.id, Event::Failed(error))),
+                    }
+                }
+            }
+            Err(error) => {
+                let copies: Vec<_> = plan.iter().skip(1).map(|_| copy_of(&error)).collect();
+                let errors = std::iter::once(error).chain(copies).map(Event::Failed);
+                events.extend(plan.iter().map(|planned| planned.id).zip(errors));
+            }
+        }
+        for (id, event) in &events {
+            match event {
+                Event::Token(_) => self.totals.generated_tokens += 1,
+                Event::Finished(_) | Event::Failed(_) => self.cancel(*id),
+                Event::Started { .. } | Event::Prompt(_) => {}
+            }
+        }
+        events
+    }
+
+    /// Returns the events of the answers that are in a pass for the first time.
+    fn start(&mut self, plan: &[Planned]) -> Vec<(SequenceId, Event)> {
+        let mut events = Vec::new();
+        for Planned { id, positions } in plan {
+            let Some(answer) = self.answers.get_mut(id).filter(|it| !it.started) else { continue };
+            answer.started = true;
+            self.totals.prompt_tokens += answer.prompt_tokens as u64;
+            self.totals.cached_tokens += positions.start as u64;
+            events.push((*id, Event::Started { cached_tokens: positions.start }));
+        }
+        events
+    }
+
+    /// Computes `plan`, and returns what follows for each of its sequences.
+    fn pass(
+        &mut self,
+        model: &Model,
+        plan: &[Planned],
+        events: &mut Vec<(SequenceId, Event)>,
+    ) -> Result<Vec<Result<Next>>> {
+        let mut outcomes: Vec<_> = plan.iter().map(|_| Ok(Next::Prompt)).collect();
+        if plan.is_empty() {
+            return Ok(outcomes);
+        }
+        let Self { queue, cache, answers, attached, .. } = self;
+        cache.grow(model.ops.decoding(), model.spec(), queue.pool.capacity())?;
+        let adapters: Vec<_> =
+            plan.iter().map(|it| answers[&it.id].request.adapter.clone()).collect();
+        let mut runs = Vec::with_capacity(plan.len());
+        for (Planned { id, positions }, adapter) in plan.iter().zip(&adapters) {
+            let sequence = queue.get(*id);
+            runs.push(Run {
+                ids: &sequence.tokens[positions.clone()],
+                position: positions.start,
+                length: sequence.tokens.len(),
+                blocks: &sequence.blocks,
+                adapter: adapter.as_deref().unwrap_or(attached),
+                logits: answers[id].wanted(positions, sequence.tokens.len()).len(),
+            });
+        }
+        model.decode(&runs, cache, self.limits.sequences, &mut |run, position, logits| {
+            let id = plan[run].id;
+            if let (Ok(_), Some(answer)) = (&outcomes[run], answers.get_mut(&id)) {
+                let emit = &mut |event| events.push((id, event));
+                outcomes[run] = answer.take(&queue.get(id).tokens, position, logits, emit);
+            }
+        })?;
+        self.totals.passes += 1;
+        Ok(outcomes)
+    }
+}
+
+fn shape(spec: &ModelSpec) -> Shape {
+    let windows: Option<Vec<usize>> =
+        (0..spec.num_hidden_layers).map(|it| spec.window(it)).collect();
+    let short_rope_tokens = match &spec.rope_scaling {
+        Some(RopeScaling::LongRope { original_max_position_embeddings, .. }) => {
+            Some(*original_max_position_embeddings)
+        }
+        _ => None,
+    };
+    Shape { window: windows.and_then(|windows| windows.into_iter().max()), short_rope_tokens }
+}
+
+/// Returns an error with the text of `error`, for the other answers of a failed pass.
+fn copy_of(error: &EngineError) -> EngineError {
+    EngineError::machine(error.to_string())
+}

@@ -1,0 +1,27 @@
+//! Batched decoding: many answers, with different adapters, in each pass over one base.
+//!
+//! ```text
+//!   Request ─▶ Queue ─plan─▶ runs, sorted by adapter ─▶ pass ─▶ logits ─▶ Answer ─▶ Event
+//!                │ BlockPool                             │ PagedCache                 │
+//!                └──────────────────────── next token ◀──┴────────────────────────────┘
+//! ```
+//!
+//! `queue` and `blocks` decide and know no model. On the CPU the tokens and log-probabilities of an
+//! answer are the same bit for bit in any batch, with any chunks, with or without shared blocks, and
+//! after a preemption.
+
+pub(crate) mod answer;
+mod blocks;
+pub(crate) mod cache;
+mod decoder;
+pub(crate) mod pass;
+mod queue;
+mod request;
+pub(crate) mod sampling;
+
+pub use decoder::{Decoder, Stats};
+pub use queue::SequenceId;
+pub use request::{Constraint, End, Event, Request, Token};
+pub use sampling::Sampling;
+
+pub use crate::resident::ResidentAdapter;

@@ -1,0 +1,128 @@
+//! The tokens of one answer and the blocks that hold their keys and values.
+
+use std::ops::Range;
+
+use fleetune_shared::KV_BLOCK_TOKENS as BLOCK;
+
+use crate::decode::blocks::{BlockPool, Prefix};
+
+/// Entry of a block table for a block that the window has left behind.
+const BEHIND: u32 = u32::MAX;
+
+/// A prompt with the tokens generated so far.
+#[derive(Debug)]
+pub(in crate::decode) struct Sequence {
+    pub(in crate::decode) tokens: Vec<u32>,
+    /// Block of every [`BLOCK`] tokens; empty while the sequence waits.
+    pub(in crate::decode) blocks: Vec<u32>,
+    /// Identity of its adapter, which is the unit of fairness too.
+    pub(super) adapter: u64,
+    /// Tokens whose keys and values are in the cache.
+    pub(super) computed: usize,
+    /// Whether it may begin with the blocks of others. Not while it needs the logits of its prompt.
+    pub(super) shares: bool,
+    /// Whether it is computed with the frequencies of a long sequence (LongRoPE).
+    pub(super) long_rope: bool,
+    /// Names of the full blocks of `tokens`.
+    prefixes: Vec<Prefix>,
+    /// See [`super::Shape::window`].
+    window: Option<usize>,
+}
+
+impl Sequence {
+    pub(super) fn new(tokens: Vec<u32>, adapter: u64, window: Option<usize>, shares: bool) -> Self {
+        let (blocks, prefixes) = Default::default();
+        Self { tokens, blocks, adapter, computed: 0, shares, long_rope: false, prefixes, window }
+    }
+
+    /// Returns the number of tokens that still need a pass.
+    pub(super) fn pending(&self) -> usize {
+        self.tokens.len() - self.computed
+    }
+
+    /// Names the blocks that have become full, and all of them anew if `long_rope` has changed.
+    pub(super) fn name_blocks(&mut self, long_rope: bool) {
+        if long_rope != self.long_rope {
+            self.long_rope = long_rope;
+            self.prefixes.clear();
+        }
+        for tokens in self.tokens.chunks_exact(BLOCK).skip(self.prefixes.len()) {
+            let before = self.prefixes.last().copied();
+            let before = before.unwrap_or(Prefix::root(self.adapter, long_rope));
+            self.prefixes.push(before.followed_by(tokens));
+        }
+    }
+
+    /// Returns the first block that the token at `position` attends to.
+    fn first_block(&self, position: usize) -> usize {
+        self.window.map_or(0, |window| (position + 1).saturating_sub(window) / BLOCK)
+    }
+
+    /// Returns the names of the blocks that it may take from others. The last token is always
+    /// computed, for its logits.
+    fn sharable(&self) -> &[Prefix] {
+        &self.prefixes[..if self.shares { (self.tokens.len() - 1) / BLOCK } else { 0 }]
+    }
+
+    /// Returns the blocks of the cache that let it skip the most tokens, and their places in its
+    /// table.
+    pub(super) fn find_cached(&self, pool: &BlockPool) -> (Range<usize>, Vec<u32>) {
+        let found: Vec<_> = self.sharable().iter().map(|prefix| pool.find(*prefix)).collect();
+        let (mut best, mut after_gap) = (0..0, 0);
+        for (end, block) in (1..).zip(&found) {
+            let first = self.first_block(end * BLOCK);
+            if block.is_none() {
+                after_gap = end;
+            } else if after_gap <= first {
+                best = first..end;
+            }
+        }
+        (best.clone(), found[best].iter().flatten().copied().collect())
+    }
+
+    /// Returns whether `other` is about to compute the block `index` of this sequence.
+    pub(super) fn can_wait_for(&self, other: &Self, index: usize) -> bool {
+        let own = self.sharable().get(index);
+        own.is_some() && own == other.prefixes.get(index) && other.computed < (index + 1) * BLOCK
+    }
+
+    /// Begins with the result of [`Self::find_cached`].
+    pub(super) fn begin(
+        &mut self,
+        pool: &mut BlockPool,
+        (places, cached): (Range<usize>, Vec<u32>),
+    ) {
+        cached.iter().for_each(|block| pool.share(*block));
+        self.blocks = std::iter::repeat_n(BEHIND, places.start).chain(cached).collect();
+        self.computed = places.end * BLOCK;
+    }
+
+    /// Allocates blocks for all tokens. Returns `false` if the pool has too few.
+    pub(super) fn allocate(&mut self, pool: &mut BlockPool) -> bool {
+        while self.blocks.len() * BLOCK < self.tokens.len() {
+            let Some(block) = pool.allocate() else { return false };
+            self.blocks.push(block);
+        }
+        true
+    }
+
+    /// Notes that a pass computed `count` more tokens: publishes the blocks that it filled, and
+    /// releases those behind the window.
+    pub(super) fn advance(&mut self, pool: &mut BlockPool, count: usize) {
+        let (from, to) = (self.computed, self.computed + count);
+        for index in from / BLOCK..to / BLOCK {
+            pool.publish(self.blocks[index], self.prefixes[index]);
+        }
+        for index in self.first_block(from)..self.first_block(to) {
+            pool.release(std::mem::replace(&mut self.blocks[index], BEHIND));
+        }
+        self.computed = to;
+    }
+
+    /// Releases all blocks, the last first, so that the beginning stays cached longest.
+    pub(super) fn release(&mut self, pool: &mut BlockPool) {
+        let blocks = self.blocks.drain(..).rev().filter(|block| *block != BEHIND);
+        blocks.for_each(|block| pool.release(block));
+        self.computed = 0;
+    }
+}

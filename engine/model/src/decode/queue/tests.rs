@@ -1,0 +1,146 @@
+use std::collections::HashMap;
+
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+use super::*;
+
+const BLOCK: usize = KV_BLOCK_TOKENS;
+
+fn queue(blocks: usize, batch_tokens: usize, sequences: usize, shape: Shape) -> Queue {
+    let tokens = blocks * BLOCK;
+    let limits =
+        DecodeLimits { context_tokens: tokens, cache_tokens: tokens, batch_tokens, sequences };
+    Queue::new(limits, shape)
+}
+
+/// Runs a pass. Returns its plan and the sequences that get a token.
+fn pass(queue: &mut Queue) -> (Vec<Planned>, Vec<SequenceId>) {
+    let plan = queue.plan();
+    plan.iter().for_each(|planned| queue.advance(planned));
+    let ids = plan.iter().map(|planned| planned.id);
+    let ready = ids.filter(|id| queue.get(*id).pending() == 0).collect();
+    (plan, ready)
+}
+
+#[test]
+fn a_long_prompt_does_not_hold_up_running_answers() {
+    let mut queue = queue(20, 10, 4, Shape::default());
+    let short = queue.submit(vec![1; 3], 0, true);
+    pass(&mut queue);
+    let long = queue.submit(vec![2; 20], 0, true);
+    for (own, other) in [(3..4, 0..9), (4..5, 9..18), (5..6, 18..20)] {
+        queue.push(short, 7);
+        let expected =
+            [Planned { id: short, positions: own }, Planned { id: long, positions: other }];
+        assert_eq!(pass(&mut queue).0, expected);
+    }
+}
+
+#[test]
+fn choices_compute_their_prompt_once_and_other_adapters_do_not_share_it() {
+    let mut queue = queue(40, 500, 8, Shape::default());
+    let [first, second, other] = [1, 1, 2].map(|adapter| queue.submit(vec![5; 70], adapter, true));
+    let whole = |id| Planned { id, positions: 0..70 };
+    assert_eq!(pass(&mut queue).0, [whole(first), whole(other)]);
+    [first, other].into_iter().for_each(|id| queue.push(id, 1));
+    assert!(pass(&mut queue).0.contains(&Planned { id: second, positions: 64..70 }));
+    assert_eq!(queue.pool.used(), 5 + 1 + 5);
+}
+
+#[test]
+fn a_rare_adapter_waits_for_one_round_and_not_for_the_popular_ones() {
+    let mut queue = queue(100, 64, 2, Shape::default());
+    for number in 0..200 {
+        queue.submit(vec![number; 4], u64::from(number % 2), true);
+    }
+    let mut rare = None;
+    for round in 0..100 {
+        if round == 50 {
+            rare = Some(queue.submit(vec![9; 4], 2, true));
+        }
+        for id in pass(&mut queue).1 {
+            if Some(id) == rare {
+                assert!(round <= 50 + 2 * 8, "{round}");
+                return;
+            }
+            if queue.get(id).tokens.len() == 11 { queue.remove(id) } else { queue.push(id, 1) }
+        }
+    }
+    panic!("the rare adapter was never served");
+}
+
+#[test]
+fn a_window_keeps_few_blocks_and_the_next_turn_continues_from_them() {
+    let mut queue = queue(100, 64, 1, Shape { window: Some(20), ..Shape::default() });
+    let id = queue.submit(vec![1], 0, true);
+    for token in 0..500 {
+        pass(&mut queue);
+        queue.push(id, token);
+    }
+    assert_eq!(queue.pool.capacity(), 4);
+    let tokens = queue.get(id).tokens.clone();
+    queue.remove(id);
+    let id = queue.submit(tokens, 0, true);
+    assert_eq!(queue.plan(), [Planned { id, positions: 496..501 }]);
+}
+
+/// Drives random requests through a small cache that records what each place was computed from.
+#[test]
+fn every_token_reads_its_own_keys_and_no_block_is_lost() {
+    let (mut preemptions, mut skipped) = (0, 0);
+    for seed in 0..40 {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let window = [None, Some(1), Some(16), Some(25)][seed as usize % 4];
+        let short_rope_tokens = [None, Some(30), None][seed as usize % 3];
+        let batch_tokens = rng.random_range(1..40);
+        let mut queue = queue(7, batch_tokens, 5, Shape { window, short_rope_tokens });
+        let (mut cache, mut lengths) = (HashMap::new(), BTreeMap::new());
+        for round in 0.. {
+            if round < 300 && rng.random_bool(0.1) {
+                let length = rng.random_range(1..60);
+                let prompt = (0..length).map(|_| u32::from(rng.random_bool(0.02))).collect();
+                let id = queue.submit(prompt, rng.random_range(0..2), rng.random_bool(0.9));
+                lengths.insert(id, length + rng.random_range(0..50));
+            }
+            if let Some(id) = lengths.keys().next().copied().filter(|_| rng.random_bool(0.01)) {
+                lengths.remove(&id);
+                queue.remove(id);
+            }
+            let plan = queue.plan();
+            assert_eq!(plan.is_empty(), lengths.is_empty(), "seed {seed}");
+            assert!(plan.iter().map(|it| it.positions.len()).sum::<usize>() <= batch_tokens);
+            for planned in &plan {
+                let (sequence, Range { start, end }) =
+                    (queue.get(planned.id), planned.positions.clone());
+                let place = |at: usize| (sequence.blocks[at / BLOCK], at % BLOCK);
+                let long = short_rope_tokens.is_some_and(|short| sequence.tokens.len() > short);
+                let source = |at: usize| (sequence.adapter, long, sequence.tokens[..=at].to_vec());
+                let first = window.map_or(0, |window| (start + 1).saturating_sub(window));
+                for at in first..start {
+                    assert_eq!(cache[&place(at)].0, source(at), "seed {seed}");
+                    skipped += usize::from(cache[&place(at)].1 != planned.id);
+                }
+                cache.extend((start..end).map(|at| (place(at), (source(at), planned.id))));
+            }
+            for planned in &plan {
+                let id = planned.id;
+                queue.advance(planned);
+                if queue.get(id).pending() > 0 {
+                } else if queue.get(id).tokens.len() < lengths[&id] {
+                    queue.push(id, 0);
+                } else {
+                    lengths.remove(&id);
+                    queue.remove(id);
+                }
+            }
+            assert!(round < 20_000, "seed {seed} does not end");
+            if round >= 300 && lengths.is_empty() {
+                break;
+            }
+        }
+        assert_eq!((queue.pool.used(), queue.groups.len()), (0, 0), "seed {seed}");
+        preemptions += queue.preemptions;
+    }
+    assert!(preemptions > 0 && skipped > 0);
+}

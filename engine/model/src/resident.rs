@@ -1,0 +1,141 @@
+//! Adapters that apply to a loaded base without changing it, so that many can share it.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use fleetune_compute::quant::Weight;
+use fleetune_compute::tensor::{DType, Device};
+
+use crate::adapter::set::AdapterSet;
+use crate::adapter::{Adapter, AdapterParts, Layer};
+use crate::base::{InitialLora, ModuleId};
+use crate::parameters::Weights;
+use crate::terms::{Terms, bytes};
+use crate::weights::source::HEAD;
+use crate::weights::stored::Stored;
+use crate::{EngineError, Model, Result};
+
+/// An adapter that is ready for decoding, on the device of its base. Passes only read it.
+#[derive(Debug)]
+pub struct ResidentAdapter {
+    /// Unique in the process, so that cached keys are found only by the adapter that computed them.
+    pub(crate) id: u64,
+    pub(crate) terms: Terms,
+    vocab_size: usize,
+}
+
+impl ResidentAdapter {
+    /// Prepares `adapter` for `model`. It may run on any thread while the model decodes.
+    ///
+    /// # Errors
+    /// [`EngineError::input`] if the adapter does not fit the model or is a reward model; also if the
+    /// device fails or is out of memory.
+    pub fn new(model: &Model, adapter: Adapter) -> Result<Self> {
+        Self::of(model, &model.detached(adapter)?)
+    }
+
+    /// Prepares the present values of `set`.
+    pub(crate) fn of(model: &Model, set: &AdapterSet) -> Result<Self> {
+        static CREATED: AtomicU64 = AtomicU64::new(0);
+        let base = &model.parameters.base;
+        let reduced = base.modules.iter().any(|module| module.removed.is_some());
+        if reduced && !std::ptr::eq(set, &model.parameters.adapter) {
+            return Err(EngineError::internal("the base was changed for its attached adapter"));
+        }
+        Ok(Self {
+            id: CREATED.fetch_add(1, Ordering::Relaxed),
+            terms: Terms::of(model.ops.as_ref(), base, set)?,
+            vocab_size: Weights { base, adapter: Some(set) }.vocab_size(),
+        })
+    }
+
+    /// Returns an upper bound of [`Self::bytes`] before `adapter` is prepared.
+    #[must_use]
+    pub fn bytes_of(model: &Model, adapter: &Adapter) -> u64 {
+        let storage = model.ops.decoding().storage();
+        let pairs = if adapter.config().init_lora_weights.changes_base() { 2 } else { 1 };
+        let spec = model.spec();
+        let layer = |(module, layer): (&str, &Layer)| {
+            let has_bias = module.rsplit('.').next().is_some_and(|name| spec.has_bias(name));
+            match layer {
+                Layer::Scale(layer) => {
+                    let outputs = if layer.feedforward { spec.hidden_size } else { 0 };
+                    let bias = layer.scale.elem_count().max(outputs) * usize::from(has_bias);
+                    bytes(&layer.scale, DType::F32) + 4 * bias as u64
+                }
+                Layer::Lora(lora) => {
+                    let dtype = if lora.embedding { DType::F32 } else { storage };
+                    let vectors = u64::from(adapter.config().use_dora)
+                        + u64::from(has_bias || lora.bias.is_some());
+                    pairs * (bytes(&lora.a, dtype) + bytes(&lora.b, dtype))
+                        + 4 * vectors * lora.b.dims()[0] as u64
+                }
+            }
+        };
+        let saved = adapter.saved_modules().map(|(_, tensor)| bytes(tensor, DType::F32));
+        // One table serves as the embedding and as the head of a tied model.
+        let uses = if adapter.tables().contains_key(HEAD) { 1 } else { 2 };
+        let tables = adapter.tables().values().filter(|table| table.dims()[0] != spec.vocab_size);
+        let tables = tables.map(|table| uses * bytes(table, DType::F32));
+        adapter.layers().map(layer).chain(saved).chain(tables).sum()
+    }
+
+    /// Returns the memory that it takes on the device.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.terms.bytes()
+    }
+
+    /// Returns the size of its vocabulary, which is the base's unless tokens were added.
+    #[must_use]
+    pub fn vocab_size(&self) -> usize {
+        self.vocab_size
+    }
+}
+
+impl Model {
+    /// Prepares the adapter that is attached, which may be empty or switched off.
+    pub(crate) fn attached(&self) -> Result<ResidentAdapter> {
+        ResidentAdapter::of(self, self.active().adapter.unwrap_or(&AdapterSet::empty(self.head.0)))
+    }
+
+    /// Returns the tensors of `adapter` by module, on the CPU, and leaves the model as it is.
+    pub(crate) fn detached(&self, mut adapter: Adapter) -> Result<AdapterSet> {
+        let base = &self.parameters.base;
+        if adapter.saved_modules().any(|(name, _)| name == "score.weight") {
+            return Err(EngineError::input(
+                "adapter: it is a reward model, which scores texts and writes none; name another adapter",
+            ));
+        }
+        let spec = adapter.resize(&self.spec)?;
+        adapter.check_compatible(&spec)?;
+        let mut parts = adapter.into_parts();
+        if parts.config.init_lora_weights.changes_base() {
+            self.add_initial_pairs(&mut parts)?;
+        }
+        AdapterSet::new(self.ops.as_ref(), (base, self.head.0), parts, spec.vocab_size)
+    }
+
+    /// Turns the layers of PiSSA or OLoRA, which expect a reduced base, into LoRA of twice the rank.
+    fn add_initial_pairs(&self, parts: &mut AdapterParts) -> Result<()> {
+        for id in (1..=self.head.0.0).map(ModuleId) {
+            let module = self.parameters.base.get(id);
+            let name = if id == self.head.0 { "lm_head" } else { module.name() };
+            let Some(Layer::Lora(layer)) = parts.layers.get_mut(name) else { continue };
+            let weight = match &*module.weight.weight() {
+                Weight::Quantized(matrix) if Stored::matrix(matrix).is_none() => {
+                    return Err(EngineError::input(format!(
+                        "adapter: its `init_lora_weights` needs the exact weight of `{name}`, which is quantised; \
+                         use the base without quantisation, or convert the adapter to plain LoRA with PEFT"
+                    )));
+                }
+                weight => {
+                    let rows: Vec<u32> = (0..weight.dims()[0] as u32).collect();
+                    self.ops.embedding(weight, &rows)?.to_device(&Device::Cpu)?
+                }
+            };
+            let initial = InitialLora::of(parts.config.init_lora_weights, &weight, layer)?;
+            [layer.a, layer.b] = initial.joined_with(&layer.a, &layer.b)?;
+        }
+        Ok(())
+    }
+}
