@@ -19,6 +19,7 @@ mod blocking;
 mod cache;
 mod error;
 mod folder;
+mod frames;
 mod gpu_choice;
 mod host_memory;
 mod isolation;

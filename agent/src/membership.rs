@@ -180,7 +180,7 @@ impl Membership {
 
     /// Renews the certificate before it expires and whenever the coordinator refuses it, and gives
     /// it to `clients`. Returns the reason when the admission has ended.
-    pub(crate) async fn renew_periodically(mut self, clients: [Client; 2]) -> String {
+    pub(crate) async fn renew_periodically(mut self, clients: [Client; 3]) -> String {
         let mut logged = false;
         loop {
             let left_ms = self.stored.renew_ms.saturating_sub(now_ms());
@@ -190,6 +190,7 @@ impl Membership {
                     () = sleep(Duration::from_millis(left_ms).min(Duration::from_secs(60))) => continue,
                     () = clients[0].certificate_refused() => self.stored.renew_ms = 0,
                     () = clients[1].certificate_refused() => self.stored.renew_ms = 0,
+                    () = clients[2].certificate_refused() => self.stored.renew_ms = 0,
                 }
             }
             match self.renew().await {

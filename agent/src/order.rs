@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use fleetune_shared::recipe::Quantization;
-use fleetune_shared::{ByteSize, EvalOrder, MergeOrder, TrainOrder};
+use fleetune_shared::{ByteSize, DecodeLimits, Device, EvalOrder, MergeOrder, TrainOrder};
 use serde::{Deserialize, Serialize};
 
 /// Order for a trainer. The path of its JSON file is the trainer's only argument.
@@ -36,12 +36,28 @@ pub(crate) enum OrderedWork {
     Train(Box<TrainOrder>),
     Merge(MergeOrder),
     Eval(EvalOrder),
+    Serve(ServeOrder),
     /// Writes the weights of `model` to the file `out`, with the linear layers quantised.
     Quantize {
         model: PathBuf,
         how: Quantization,
         out: PathBuf,
     },
+}
+
+/// Order for a server. Its stdin is a socket with the messages of `crate::frames`, and it ends when
+/// that closes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ServeOrder {
+    /// Model folder or GGUF file.
+    pub(crate) model: PathBuf,
+    pub(crate) device: Device,
+    /// Storage of the base; `None` for that of its files.
+    pub(crate) quantization: Option<Quantization>,
+    pub(crate) limits: DecodeLimits,
+    /// Memory for resident adapters.
+    pub(crate) adapter_bytes: ByteSize,
+    pub(crate) memory_bytes_limit: ByteSize,
 }
 
 /// Line on stdin that asks the trainer to write a checkpoint and exit. The end of stdin has the

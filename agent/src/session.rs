@@ -72,12 +72,13 @@ pub(crate) async fn run(
         Some(credentials) => Client::connect_with(&settings.join, credentials.borrow().clone()),
         None => Client::connect(&settings.join),
     };
-    // Uploads use a separate connection. Otherwise heartbeats would wait for them on a slow
-    // network.
-    let (client, transfers) = (connect()?, connect()?);
+    // Uploads and the answers of servers use separate connections. Otherwise heartbeats would wait
+    // for them on a slow network.
+    let (client, transfers, tunnels) = (connect()?, connect()?, connect()?);
     let (events, link_events) = mpsc::channel(64);
     let _renewal = membership.map(|membership| {
-        let (clients, events) = ([client.clone(), transfers.clone()], events.clone());
+        let (clients, events) =
+            ([client.clone(), transfers.clone(), tunnels.clone()], events.clone());
         AbortOnDropHandle::new(tokio::spawn(async move {
             events.send(LinkEvent::Refused(membership.renew_periodically(clients).await)).await
         }))
@@ -94,6 +95,7 @@ pub(crate) async fn run(
         silence_max: settings.silence_max,
         cache,
         client: transfers,
+        tunnels,
         device: probe.device(),
         gpu_uuid: probe.gpu_uuid().map(str::to_owned),
         pids: pids.clone(),

@@ -128,6 +128,7 @@ fn execute(order: &Order, observer: &mut StdoutObserver) -> fleetune_compute::Re
     match &order.work {
         OrderedWork::Train(order) => train(order, observer),
         OrderedWork::Eval(order) => evaluate(order, observer),
+        OrderedWork::Serve(_) => Err(EngineError::input("this version runs no servers")),
         OrderedWork::Quantize { model, how, out } => {
             let _retain_blocks = memory::RetainBlocks::begin();
             write_quantized_base(model, *how, out).map(|()| TrainSummary::default())

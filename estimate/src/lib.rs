@@ -74,6 +74,7 @@ pub fn estimate_work(work: &Work, model: &ModelSpec) -> BTreeMap<Device, Estimat
         Work::Train { recipe } => estimate_training(model, recipe, device),
         Work::Merge(_) => estimate_merge(model, device),
         Work::Eval(eval) => inference::estimate_eval(model, eval, device),
+        Work::Serve(_) => whole_model(model),
     };
     [Device::Cpu, Device::Cuda].map(|device| (device, of(device))).into()
 }
@@ -88,7 +89,7 @@ pub fn useful_bytes(spec: &JobSpec, device: Device) -> Option<ByteSize> {
             let most = estimate_with_plan(&spec.model, recipe, device, &MemoryPlan::default());
             Some(most.total().max(needed))
         }
-        Work::Train { .. } | Work::Merge(_) | Work::Eval(_) => Some(needed),
+        Work::Train { .. } | Work::Merge(_) | Work::Eval(_) | Work::Serve(_) => Some(needed),
     }
 }
 

@@ -157,6 +157,9 @@ impl<'a> ExplainContext<'a> {
     fn summary(&self, job: &Job, gpus: &[GpuVerdict], ahead: &[JobId]) -> String {
         match &job.phase {
             Phase::Queued => self.waiting_reason(job, gpus, ahead),
+            Phase::Assigned(lease) if job.spec.server().is_some() => {
+                format!("assigned to `{}`, which loads the model", lease.agent)
+            }
             Phase::Assigned(lease) => {
                 format!("assigned to `{}`, its trainer is starting", lease.agent)
             }
@@ -168,6 +171,9 @@ impl<'a> ExplainContext<'a> {
             Phase::Paused { .. } => "paused until more trials of its sweep have results".into(),
             Phase::Pruned { .. } => {
                 "ended early, because other trials of its sweep were better".into()
+            }
+            Phase::Cancelled if job.spec.server().is_some() => {
+                "ended; the next request for its model starts another server".into()
             }
             Phase::Cancelled => "cancelled by a user".into(),
         }
@@ -192,9 +198,12 @@ impl<'a> ExplainContext<'a> {
             Start::Behind { job, agent } => {
                 let placed = self.state.job(job).is_some_and(|job| job.lease().is_some());
                 let why = if placed { "runs" } else { "goes first" };
+                let cause = match self.state.job(job).and_then(|job| job.spec.server()) {
+                    Some(_) => "it is a server, which leaves after a pause of its requests",
+                    None => "its recipe has no max_steps, or nothing was measured there",
+                };
                 let note = format!(
-                    "job {job} {why} on `{agent}` and it is not known yet when it ends: its recipe has no max_steps, or \
-                     nothing was measured there"
+                    "job {job} {why} on `{agent}` and it is not known yet when it ends: {cause}"
                 );
                 (None, Some(note))
             }

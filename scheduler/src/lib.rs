@@ -5,6 +5,7 @@
 //!   Entry ──▶ apply_entry ──▶ Applied { reply, effects }      replicated: same log, same state
 //!   State + Liveness + now ──▶ plan ──▶ Commands              proposed by the leader to the log
 //!   State + now ──▶ sweep, pipeline ──▶ Commands              the same, for trials and stages
+//!   State + name, use ──▶ serving                             servers to use, start and end
 //!   State + Liveness ──▶ view, list, explain                  views for clients
 //!   State + Liveness + job ──▶ sources                        agents that share the job's inputs
 //! ```
@@ -20,6 +21,7 @@ mod liveness;
 pub mod oom_retry;
 pub mod pipeline;
 pub mod placement;
+pub mod serving;
 mod sources;
 pub mod state;
 pub mod sweep;

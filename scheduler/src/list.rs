@@ -100,10 +100,14 @@ fn newest(state: &State, filter: &JobFilter, count: usize) -> (Vec<JobId>, u64) 
             JobPhase::ALL.into_iter().filter(named).map(jobs).collect()
         }
     };
-    let sets = match &filter.user {
-        None => sets,
-        Some(user) => {
-            let is_own = |id: &JobId| state.job(*id).is_some_and(|job| job.spec.user == *user);
+    let sets = match (&filter.user, filter.own) {
+        (None, false) => sets,
+        (user, _) => {
+            // A server is nobody's own, also where callers are not identified.
+            let owned = |job: &Job| {
+                user.as_ref().is_none_or(|it| job.spec.user == *it) && job.spec.server().is_none()
+            };
+            let is_own = |id: &JobId| state.job(*id).is_some_and(owned);
             let own = |jobs: OrdSet<JobId>| jobs.into_iter().filter(is_own).collect();
             sets.into_iter().map(own).collect()
         }

@@ -147,7 +147,7 @@ pub(crate) fn next_with(
         Work::Train { recipe } => {
             SmallerRuns { estimator, model: &spec.model, recipe }.smaller_than(oom_retry, tried)
         }
-        Work::Merge(_) | Work::Eval(_) => None,
+        Work::Merge(_) | Work::Eval(_) | Work::Serve(_) => None,
     };
     let larger_gpu = || request_larger_gpu(estimator, spec, oom_retry, tried, largest);
     smaller.map_or_else(larger_gpu, RetryDecision::Try)
@@ -242,7 +242,7 @@ fn request_larger_gpu(
             let estimate = |device| (device, estimator(&spec.model, &changed, device));
             (Some(change), [Device::Cpu, Device::Cuda].map(estimate).into())
         }
-        Work::Merge(_) | Work::Eval(_) => (None, spec.estimates.clone()),
+        Work::Merge(_) | Work::Eval(_) | Work::Serve(_) => (None, spec.estimates.clone()),
     };
     if largest.is_some_and(|largest| raised <= largest.gpu.usable()) {
         let (vram_bytes_min, tried_on) = (raised, tried.device);

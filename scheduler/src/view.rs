@@ -123,7 +123,7 @@ pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
         waiting: waiting(context, job),
         recipe_json: match &job.spec.work {
             Work::Train { recipe } => recipe.canonical_json(),
-            Work::Merge(_) | Work::Eval(_) => String::new(),
+            Work::Merge(_) | Work::Eval(_) | Work::Serve(_) => String::new(),
         },
         inputs: job.spec.inputs.clone(),
         model: job.spec.model.clone(),

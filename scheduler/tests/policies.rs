@@ -1,6 +1,7 @@
 //! Order of jobs, anti-affinity and preemption.
 
 mod scenario;
+mod servers;
 
 use fleetune_scheduler::state::{Command, Effect, Refusal, State, StopReason, Submitted};
 use fleetune_shared::view::Verdict;

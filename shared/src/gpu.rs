@@ -83,6 +83,9 @@ pub struct Offer {
     /// Memory of the agent's machine; `None` for agents of releases 7ebb097 and 1ada988.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_memory_bytes: Option<ByteSize>,
+    /// Whether the agent's version runs servers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub serves: bool,
 }
 
 impl Offer {
@@ -98,6 +101,7 @@ impl Offer {
             share: None,
             availability: Availability::Available,
             host_memory_bytes: None,
+            serves: false,
         }
     }
 

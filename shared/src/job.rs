@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::recipe::{Duration, Quantization};
 use crate::{
-    BlobHash, ByteSize, Device, Estimate, Input, InputRole, JobId, ModelSpec, Recipe, Requirements,
+    BlobHash, ByteSize, DecodeLimits, Device, Estimate, Input, InputRole, JobId, ModelSpec, Recipe,
+    Requirements,
 };
 
 /// Merge of an adapter into its base model. The adapter is uploaded or comes from a finished job.
@@ -47,6 +48,27 @@ impl EvalSpec {
     }
 }
 
+/// Server of a base model, which answers for all its adapters. The model's files are the only inputs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServeSpec {
+    /// Storage of the base, if training quantised it.
+    pub quantization: Option<Quantization>,
+    /// Sizes of the decoder.
+    pub limits: DecodeLimits,
+    /// Memory for resident adapters.
+    pub adapter_bytes: ByteSize,
+    /// Part of `adapter_bytes` that the request which started the server needs.
+    pub adapter_bytes_min: ByteSize,
+}
+
+impl ServeSpec {
+    /// Returns the storage of `model` on `device`, as [`EvalSpec::storage`].
+    #[must_use]
+    pub fn storage(&self, model: &ModelSpec, device: Device) -> Option<Quantization> {
+        EvalSpec { quantization: self.quantization, ..EvalSpec::default() }.storage(model, device)
+    }
+}
+
 /// Work of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
@@ -60,16 +82,19 @@ pub enum Work {
     Merge(MergeSpec),
     /// Evaluation of a model on tasks.
     Eval(EvalSpec),
+    /// Server. Only the coordinator creates such jobs.
+    Serve(ServeSpec),
 }
 
 impl Work {
-    /// Returns `train`, `merge` or `eval`.
+    /// Returns `train`, `merge`, `eval` or `serve`.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Train { .. } => "train",
             Self::Merge(_) => "merge",
             Self::Eval(_) => "eval",
+            Self::Serve(_) => "serve",
         }
     }
 }
@@ -100,12 +125,21 @@ pub struct JobSpec {
 }
 
 impl JobSpec {
+    /// Returns the settings of a server; `None` for other work.
+    #[must_use]
+    pub fn server(&self) -> Option<&ServeSpec> {
+        match &self.work {
+            Work::Serve(server) => Some(server),
+            Work::Train { .. } | Work::Merge(_) | Work::Eval(_) => None,
+        }
+    }
+
     /// Returns the GPU requirements other than memory.
     #[must_use]
     pub fn requirements(&self) -> Option<&Requirements> {
         match &self.work {
             Work::Train { recipe } => Some(&recipe.requirements),
-            Work::Merge(_) | Work::Eval(_) => None,
+            Work::Merge(_) | Work::Eval(_) | Work::Serve(_) => None,
         }
     }
 
@@ -131,7 +165,7 @@ impl JobSpec {
                 Duration::Steps(steps) => Some(steps),
                 Duration::Epochs(_) => None,
             },
-            Work::Merge(_) | Work::Eval(_) => None,
+            Work::Merge(_) | Work::Eval(_) | Work::Serve(_) => None,
         }
     }
 
@@ -149,7 +183,7 @@ impl JobSpec {
     pub fn host_bytes_needed(&self) -> ByteSize {
         match self.work {
             Work::Merge(_) => self.vram_bytes_needed(Device::Cpu).unwrap_or_default(),
-            Work::Train { .. } | Work::Eval(_) => ByteSize(0),
+            Work::Train { .. } | Work::Eval(_) | Work::Serve(_) => ByteSize(0),
         }
     }
 

@@ -68,7 +68,7 @@ pub use history::{
     Accuracy, AttemptEnd, AttemptRecord, AttemptStats, MeasuredBatch, Peak, PeakSource, quantile,
 };
 pub use id::{AgentName, Attempt, BlobHash, IdError, JobId, RequestId};
-pub use job::{EvalSpec, JobSpec, MergeSpec, Work};
+pub use job::{EvalSpec, JobSpec, MergeSpec, ServeSpec, Work};
 pub use memory_plan::{MemoryPlan, SavedActivations, logits_chunk_rows, sub_batch_tokens};
 pub use model_merge::{
     MergeDtype, MergedModel, ModelMerge, ModelMergeError, ModelMergeMethod, Setting,

@@ -76,7 +76,7 @@ pub struct JobView {
     pub id: JobId,
     /// Display name.
     pub name: String,
-    /// `train` or `merge`.
+    /// `train`, `merge`, `eval` or `serve`.
     pub kind: String,
     /// Owner of the job; empty if unknown.
     #[serde(default)]
@@ -145,7 +145,7 @@ pub struct JobSummary {
     pub id: JobId,
     /// Its name.
     pub name: String,
-    /// `train` or `merge`.
+    /// `train`, `merge`, `eval` or `serve`.
     pub kind: String,
     /// Its owner; empty if unknown.
     #[serde(default)]

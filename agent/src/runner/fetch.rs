@@ -16,7 +16,7 @@ use super::workspace::Workspace;
 use super::{AttemptReporter, RunnerContext};
 use crate::cache::{Cache, CacheError};
 use crate::host_memory::host_memory;
-use crate::order::{Order, OrderedWork};
+use crate::order::{Order, OrderedWork, ServeOrder};
 
 /// Request of the coordinator to start an attempt.
 #[derive(Clone, Debug)]
@@ -41,7 +41,7 @@ impl Start {
         match &self.spec.work {
             Work::Train { recipe } if recipe.method.makes_adapter() => ArtifactKind::Adapter,
             Work::Train { .. } | Work::Merge(_) => ArtifactKind::Model,
-            Work::Eval(_) => ArtifactKind::Report,
+            Work::Eval(_) | Work::Serve(_) => ArtifactKind::Report,
         }
     }
 
@@ -97,7 +97,10 @@ pub(super) async fn fetch(
             (Work::Merge(_), Device::Cuda) => host_memory().unwrap_or(ByteSize(u64::MAX)),
             _ => start.vram_bytes_limit,
         },
-        folders: Some(vec![workspace.out(), cache.tokens()]),
+        folders: Some(match start.spec.server() {
+            Some(_) => Vec::new(),
+            None => vec![workspace.out(), cache.tokens()],
+        }),
         inputs: Some(workspace.root().to_owned()),
         work: work(start, workspace, cache, device),
     };
@@ -261,6 +264,14 @@ fn work(start: &Start, workspace: &Workspace, cache: &Cache, device: Device) -> 
             memory_bytes_budget: start.vram_bytes_budget,
             pause_at: start.pause_at,
         })),
+        Work::Serve(server) => OrderedWork::Serve(ServeOrder {
+            model,
+            device,
+            quantization: server.storage(&start.spec.model, device),
+            limits: server.limits,
+            adapter_bytes: server.adapter_bytes,
+            memory_bytes_limit: start.vram_bytes_limit,
+        }),
         Work::Merge(_) => OrderedWork::Merge(MergeOrder {
             model,
             adapter,

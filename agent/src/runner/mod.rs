@@ -9,19 +9,23 @@
 //! ```
 //!
 //! The session (`crate::session`) starts and stops attempts and sends their messages. [`process`]
-//! manages the trainer's process.
+//! manages the trainer's process. A server is a trainer that never finishes; [`relay`] carries its
+//! requests.
 
+mod adapter_folders;
 mod fetch;
 mod lines;
 mod outcome;
 mod process;
 mod progress;
 mod quantized_base;
+mod relay;
 mod reporter;
 mod uploader;
 mod workspace;
 
 use std::path::PathBuf;
+use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -36,6 +40,7 @@ use tracing::{info, warn};
 use crate::attempt::AttemptId;
 use crate::blocking::blocking;
 use crate::cache::Cache;
+use adapter_folders::AdapterFolders;
 use lines::Throttle;
 use progress::{shows_progress, with_progress};
 use reporter::{AttemptReporter, DeliveryError};
@@ -56,6 +61,8 @@ pub(crate) struct RunnerContext {
     pub(crate) silence_max: Duration,
     pub(crate) cache: Arc<Cache>,
     pub(crate) client: fleetune_proto::client::Client,
+    /// Connection for the tunnels of servers, whose answers must not wait for transfers.
+    pub(crate) tunnels: fleetune_proto::client::Client,
     pub(crate) device: Device,
     pub(crate) gpu_uuid: Option<String>,
     pub(crate) pids: TrainerPids,
@@ -213,7 +220,24 @@ impl Attempt {
             folder: self.workspace.root(),
             gpu_uuid: self.context.gpu_uuid.as_deref(),
         };
-        let process = match Process::start(&launch, &self.context.pids).await {
+        let relayed = start.spec.server().map(|server| {
+            let (context, reporter) = (Arc::clone(&self.context), Arc::clone(&self.reporter));
+            let root = self.workspace.root().to_owned();
+            let adapters = AdapterFolders::new(root, server.adapter_bytes, context, reporter);
+            let client = self.context.tunnels.clone();
+            relay::start(self.reporter.id, client, adapters, self.control.clone())
+        });
+        let (stdin, _relay) = match relayed.transpose() {
+            Ok(Some((socket, relay))) => (socket, Some(relay)),
+            Ok(None) => (Stdio::piped(), None),
+            Err(error) => {
+                return Stage::Failing(
+                    FailureKind::Machine,
+                    format!("the server's socket: {error}"),
+                );
+            }
+        };
+        let process = match Process::start_with(&launch, &self.context.pids, stdin).await {
             Ok(process) => self.process.insert(process),
             Err(error) => {
                 let message = format!("starting {}: {error}", self.context.program.display());

@@ -86,12 +86,22 @@ pub(crate) struct Process {
 
 impl Process {
     pub(crate) async fn start(launch: &Launch<'_>, pids: &TrainerPids) -> io::Result<Self> {
+        Self::start_with(launch, pids, Stdio::piped()).await
+    }
+
+    /// Starts a trainer with its own `stdin`. Unless that is a pipe, [`Self::request_stop`] does
+    /// nothing.
+    pub(super) async fn start_with(
+        launch: &Launch<'_>,
+        pids: &TrainerPids,
+        stdin: Stdio,
+    ) -> io::Result<Self> {
         let mut command = Command::new(launch.program);
         command
             .arg("trainer")
             .arg(launch.order)
             .current_dir(launch.folder)
-            .stdin(Stdio::piped())
+            .stdin(stdin)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .envs(thread_limit())

@@ -48,6 +48,7 @@ impl<'a> QuantizedBase<'a> {
         let how = match &spec.work {
             Work::Train { recipe } => recipe.quantization,
             Work::Eval(eval) => eval.storage(&spec.model, device)?,
+            Work::Serve(server) => server.storage(&spec.model, device)?,
             Work::Merge(_) => return None,
         };
         // The other weights are copied as they are stored, so the data type makes no difference.

@@ -94,6 +94,9 @@ impl Show for JobCard<'_> {
         if job.kind == "train" {
             line("steps", jobs::steps(&summary));
         }
+        if job.kind == "serve" {
+            line("serves", "all adapters of its base, from a request until it is idle".into());
+        }
         if let Some(loss) = summary.loss {
             let first = self.losses.first().map_or_else(String::new, |l| format!("{l:.4} → "));
             let curve = sparkline(self.losses, 40);

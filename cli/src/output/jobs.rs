@@ -57,6 +57,8 @@ fn remark(job: &JobSummary, now_ms: u64) -> String {
             }
         }
         JobPhase::Failed => job.failure.as_ref().map(|f| f.message.clone()).unwrap_or_default(),
+        JobPhase::Running if job.kind == "serve" => "answers requests".into(),
+        JobPhase::Cancelled if job.kind == "serve" => "a request starts another".into(),
         _ => job.sweep_keys.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" "),
     }
 }

@@ -79,6 +79,8 @@ impl Notifier {
                     recipe.notify.clone().filter(|_| !state.access().is_revoked(&job.spec.user)),
                 ),
                 Work::Merge(_) | Work::Eval(_) => Some(None),
+                // Servers start and end all day.
+                Work::Serve(_) => None,
             }
         });
         let Some(own) = own else { return };

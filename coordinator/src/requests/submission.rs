@@ -88,6 +88,10 @@ pub(crate) fn owner_of(caller: &Caller, user: String) -> Result<String, Error> {
 /// Validates a job again, and decides its defaults and estimates. Those of the client are not
 /// trusted.
 pub(crate) fn check(coordinator: &Coordinator, spec: JobSpec) -> Result<JobSpec, Error> {
+    if spec.server().is_some() {
+        let message = "a server is not submitted; a request to /v1/chat/completions starts one";
+        return Err(Error::Invalid(message.into()));
+    }
     check_inputs(&spec)?;
     let name = spec.name.clone();
     let checked = coordinator.state(|state| state.with_defaults(spec));

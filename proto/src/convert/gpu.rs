@@ -45,6 +45,7 @@ impl From<Offer> for v1::Offer {
             availability: Some(offer.availability.into()),
             share: offer.share,
             host_memory_bytes: offer.host_memory_bytes.map(|bytes| bytes.0),
+            serves: offer.serves,
         }
     }
 }
@@ -64,6 +65,7 @@ impl TryFrom<v1::Offer> for Offer {
             blobs_cached: hashes("blobs_cached", &offer.blobs_cached)?.into_iter().collect(),
             share: offer.share.map(|address| text("share", address)).transpose()?,
             host_memory_bytes: offer.host_memory_bytes.map(ByteSize),
+            serves: offer.serves,
             availability: optional("availability", offer.availability)?.unwrap_or_default(),
         })
     }

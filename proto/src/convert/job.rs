@@ -39,6 +39,9 @@ impl From<JobSpec> for v1::JobSpec {
                 Work::Train { recipe } => v1::job_spec::Work::RecipeJson(recipe.canonical_json()),
                 Work::Merge(merge) => v1::job_spec::Work::Merge(merge.into()),
                 Work::Eval(eval) => v1::job_spec::Work::Eval(eval.into()),
+                Work::Serve(server) => {
+                    v1::job_spec::Work::ServeJson(serde_json::json!(server).to_string())
+                }
             }),
             inputs: spec.inputs.into_iter().map(Into::into).collect(),
             model_json: model_to_json(&spec.model),
@@ -70,6 +73,11 @@ impl TryFrom<v1::JobSpec> for JobSpec {
             }
             Some(v1::job_spec::Work::Merge(merge)) => Work::Merge(merge.into()),
             Some(v1::job_spec::Work::Eval(eval)) => Work::Eval(eval.try_into().field("eval")?),
+            Some(v1::job_spec::Work::ServeJson(json)) => {
+                let read =
+                    serde_json::from_str(&json).map_err(|it| ConvertError::new(it.to_string()));
+                Work::Serve(read.field("serve_json")?)
+            }
             None => return Err(ConvertError::new("is missing")).field("work"),
         };
         let model = model_from_json(&spec.model_json).field("model_json")?;

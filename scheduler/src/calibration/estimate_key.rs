@@ -26,7 +26,9 @@ impl EstimateKey {
     pub fn of(spec: &JobSpec) -> Self {
         match &spec.work {
             Work::Train { recipe } => Self::for_training(recipe, &spec.model),
-            Work::Merge(_) => Self::for_inference(&EvalSpec::default(), &spec.model),
+            Work::Merge(_) | Work::Serve(_) => {
+                Self::for_inference(&EvalSpec::default(), &spec.model)
+            }
             Work::Eval(eval) => Self::for_inference(eval, &spec.model),
         }
     }

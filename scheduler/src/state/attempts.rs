@@ -133,7 +133,12 @@ impl State {
         let here = self.agents.get_mut(agent);
         let mut unreadable = None;
         match &report {
-            Report::Started { .. } => {}
+            // A server has no checkpoint or result that would show the machine's health.
+            Report::Started { .. } => {
+                if let Some(here) = here.filter(|_| job.spec.server().is_some()) {
+                    here.health = Health::default();
+                }
+            }
             Report::Checkpoint { artifact } => {
                 if let Some(here) = here.filter(|_| job.is_progress(artifact)) {
                     here.health = Health::default();

@@ -31,7 +31,7 @@ impl State {
                 let (eval, model) = self.as_trained(eval, model);
                 (Work::Eval(eval), model)
             }
-            Work::Merge(_) => (work, model),
+            Work::Merge(_) | Work::Serve(_) => (work, model),
         };
         let estimates = fleetune_estimate::estimate_work(&work, &model);
         Ok(JobSpec { work, model, estimates, ..spec })

@@ -29,6 +29,8 @@ pub(crate) struct Index {
     pub(crate) phases: OrdMap<JobPhase, OrdSet<JobId>>,
     /// Jobs with a stored result.
     pub(crate) results: OrdSet<JobId>,
+    /// Servers, also those that have ended.
+    pub(crate) servers: OrdSet<JobId>,
     /// Jobs by sweep.
     pub(crate) sweeps: OrdMap<String, OrdSet<JobId>>,
     /// Statistics of ended attempts, by agent.
@@ -52,21 +54,25 @@ pub(crate) struct ResourceRequest {
     pub(crate) needs: Vec<(Device, u64)>,
     /// Memory needed on the agent's machine.
     pub(crate) host_bytes: ByteSize,
-    /// Calibration key; `None` after an out-of-memory retry.
+    /// Calibration key; `None` for servers, and after an out-of-memory retry.
     pub(crate) estimate_key: Option<EstimateKey>,
     /// Maximum work of the job, rounded up to limit the number of distinct requests.
     pub(crate) work: Option<u64>,
     pub(crate) requirements: Option<Requirements>,
+    /// Whether the job is a server, which earlier versions cannot read.
+    pub(crate) is_server: bool,
     /// Agents to avoid after earlier attempts.
     pub(crate) avoids: BTreeMap<AgentName, Avoid>,
 }
 
 impl ResourceRequest {
     pub(crate) fn of(spec: &JobSpec) -> Self {
+        let is_server = spec.server().is_some();
         Self {
+            is_server,
             needs: spec.estimates.iter().map(|(device, e)| (*device, e.total().0)).collect(),
             host_bytes: spec.host_bytes_needed(),
-            estimate_key: Some(EstimateKey::of(spec)),
+            estimate_key: (!is_server).then(|| EstimateKey::of(spec)),
             work: spec.work_max().and_then(u64::checked_next_power_of_two),
             requirements: spec.requirements().filter(|r| **r != Requirements::default()).cloned(),
             avoids: BTreeMap::new(),
@@ -102,9 +108,12 @@ impl ResourceRequest {
         agent.offer.host_memory_bytes.filter(|bytes| *bytes < self.host_bytes)
     }
 
-    /// Returns whether an agent could not read the job and has not joined again since.
+    /// Returns whether an agent's version does not know the kind of job, or the agent could not
+    /// read the job and has not joined again since.
     pub(crate) fn is_unreadable_for(&self, agent: &Agent) -> bool {
-        self.avoids.get(&agent.name) == Some(&Avoid::Unreadable { joined_ms: agent.joined_ms })
+        (self.is_server && !agent.offer.serves)
+            || self.avoids.get(&agent.name)
+                == Some(&Avoid::Unreadable { joined_ms: agent.joined_ms })
     }
 
     /// Returns until when other agents are preferred to this one, after a recent failed attempt.
@@ -143,6 +152,9 @@ impl Index {
         if job.has_result() {
             self.results.insert(job.id);
         }
+        if job.spec.server().is_some() {
+            self.servers.insert(job.id);
+        }
         if let Some(sweep) = &job.spec.sweep {
             self.sweeps.entry(sweep.clone()).or_default().insert(job.id);
         }
@@ -165,6 +177,7 @@ impl Index {
     pub(super) fn remove(&mut self, job: &Job) {
         remove_from_set(&mut self.phases, &job.phase.kind(), &job.id);
         self.results.remove(&job.id);
+        self.servers.remove(&job.id);
         if let Some(sweep) = &job.spec.sweep {
             remove_from_set(&mut self.sweeps, sweep, &job.id);
         }

@@ -124,7 +124,7 @@ pub enum Phase {
     },
     /// Failed for good; see [`Job::failure`].
     Failed,
-    /// Cancelled by a user.
+    /// Cancelled by a user, or a server that was ended.
     Cancelled,
 }
 
@@ -186,6 +186,7 @@ pub struct Failure {
 impl Job {
     /// Returns the stored files of the job: its inputs, its result, and its checkpoint until it
     /// ends. Failed and cancelled jobs cannot be resumed, so their checkpoints are not included.
+    /// A server keeps no file beyond its end.
     pub fn files(&self) -> impl Iterator<Item = &ArtifactFile> {
         let made = match &self.phase {
             Phase::Queued | Phase::Assigned(_) | Phase::Running(_) | Phase::Paused { .. } => {
@@ -196,7 +197,8 @@ impl Job {
         };
         let inputs = self.spec.inputs.iter().map(|input| &input.file);
         let files = inputs.chain(made.into_iter().flat_map(|artifact| &artifact.files));
-        files.filter(move |_| self.files_removed_ms.is_none())
+        let is_ended_server = self.spec.server().is_some() && self.is_final();
+        files.filter(move |_| self.files_removed_ms.is_none() && !is_ended_server)
     }
 
     /// Returns whether a result of the job is stored.

@@ -195,7 +195,7 @@ impl Job {
         };
         let parents = match &self.spec.work {
             Work::Merge(merge) => merge.adapter_of.into_iter().collect(),
-            Work::Train { .. } | Work::Eval(_) => Vec::new(),
+            Work::Train { .. } | Work::Eval(_) | Work::Serve(_) => Vec::new(),
         };
         Lineage {
             job: self.id,

@@ -272,6 +272,11 @@ impl State {
         self.index.results.clone()
     }
 
+    /// Returns the servers, also those that have ended, newest first.
+    pub fn servers(&self) -> impl Iterator<Item = &Job> {
+        self.index.servers.iter().rev().filter_map(|id| self.job(*id))
+    }
+
     /// Returns the jobs of a sweep.
     pub(crate) fn in_sweep(&self, sweep: &str) -> OrdSet<JobId> {
         self.index.sweeps.get(sweep).cloned().unwrap_or_default()
@@ -290,6 +295,12 @@ impl State {
     /// Returns the groups of equivalent waiting jobs.
     pub(crate) fn classes(&self) -> impl Iterator<Item = &JobClass> {
         self.index.classes.keys()
+    }
+
+    /// Returns the same groups, each with its oldest job.
+    pub(crate) fn oldest_of_classes(&self) -> impl Iterator<Item = (&JobClass, &Job)> {
+        let classes = self.index.classes.iter();
+        classes.filter_map(|(class, jobs)| Some((class, self.job(*jobs.keys().next()?)?)))
     }
 
     /// Returns the agents that cache each blob.

@@ -89,6 +89,10 @@ impl Job {
 
     /// Returns the calibration sample of the current attempt, if it has one.
     pub(super) fn sample(&self, end: AttemptEnd, measured: Measured) -> Option<(Key, Sample)> {
+        // The peak of a server follows its requests, and says nothing about other work.
+        if self.spec.server().is_some() {
+            return None;
+        }
         // Reservations in old logs have no basis, so their GPU family is unknown.
         let lease = self.lease().filter(|lease| lease.basis != ReservationBasis::default())?;
         let Peak { bytes: peak, source } = measured.peak?;
@@ -129,7 +133,7 @@ impl Job {
             {
                 estimated.max(lease.vram_bytes_budget())
             }
-            Work::Train { .. } | Work::Merge(_) | Work::Eval(_) => estimated,
+            Work::Train { .. } | Work::Merge(_) | Work::Eval(_) | Work::Serve(_) => estimated,
         }
     }
 }

@@ -39,7 +39,7 @@ impl State {
     }
 
     /// Returns whether some GPU of the fleet could run the job if it were otherwise empty.
-    pub(super) fn fits_any_gpu(&self, spec: &JobSpec) -> bool {
+    pub(crate) fn fits_any_gpu(&self, spec: &JobSpec) -> bool {
         let request = ResourceRequest::of(spec);
         self.agents.values().any(|agent| {
             let usable = agent.offer.gpu.usable();

@@ -304,7 +304,7 @@ impl PlannedStage {
     fn job(&self, pipeline: &str, work: Work, inputs: Vec<Input>) -> JobSpec {
         let priority = match &work {
             Work::Train { recipe } => recipe.priority,
-            Work::Merge(_) | Work::Eval(_) => 0,
+            Work::Merge(_) | Work::Eval(_) | Work::Serve(_) => 0,
         };
         JobSpec {
             name: format!("{pipeline}-{}", self.name).chars().take(100).collect(),

@@ -94,6 +94,10 @@ fn draw_job(frame: &mut Frame<'_>, top: &Top, job: &JobSummary, area: Rect, is_p
 fn facts(top: &Top, job: &JobSummary) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
     match job.phase {
+        JobPhase::Assigned if job.kind == "serve" => lines.push("loads its model".into()),
+        JobPhase::Running if job.kind == "serve" => {
+            lines.push("answers requests, and ends when it is idle".into());
+        }
         JobPhase::Running | JobPhase::Assigned => {
             let mut line = progress_bar(completed_fraction(job), 12);
             let left = job.expected_end_ms.map_or_else(String::new, |end| {

@@ -263,7 +263,7 @@ fn eval_loss_rose(job: &JobSummary) -> bool {
 }
 
 fn running_job(top: &Top, job: &JobSummary) -> [Line<'static>; 13] {
-    let part = completed_fraction(job);
+    let (part, is_server) = (completed_fraction(job), job.kind == "serve");
     let mut bar = progress_bar(part, 8);
     bar.push(format!(" {:>3.0}%", part * 100.0).into());
     let left = job.expected_end_ms.map(|end| end.saturating_sub(top.now_ms));
@@ -279,9 +279,10 @@ fn running_job(top: &Top, job: &JobSummary) -> [Line<'static>; 13] {
         job.agent.as_ref().map_or_else(String::new, ToString::to_string).into(),
         match job.phase {
             JobPhase::Assigned => "starts".fg(ACTIVE).into(),
+            _ if is_server => "serves".fg(ACTIVE).into(),
             _ => bar.into(),
         },
-        format!("{}/{}", steps.0, steps.1).into(),
+        if is_server { "–".into() } else { format!("{}/{}", steps.0, steps.1).into() },
         own(top, job, left.map_or_else(|| "–".into(), short_time)),
         job.expected_end_ms.map_or_else(|| "–".into(), |end| at(end, top.now_ms)).into(),
         number(job.loss).into(),

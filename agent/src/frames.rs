@@ -1,0 +1,64 @@
+//! Protocol between an agent and its server: the messages of `serving.proto` on a socket, each
+//! after its length, and the folders of adapters.
+
+use std::io;
+use std::path::PathBuf;
+
+use fleetune_proto::v1;
+use prost::Message;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
+use tokio::sync::mpsc;
+
+/// Maximum size of a message: a request's body with the list of its adapter's files.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 8 << 20;
+
+/// Returns the folder of an adapter, relative to that of the attempt. Its name identifies the
+/// content.
+pub(crate) fn adapter_folder(adapter: &v1::Artifact) -> PathBuf {
+    PathBuf::from("adapters").join(&blake3::hash(&adapter.encode_to_vec()).to_hex()[..32])
+}
+
+/// Reads messages until the socket or the channel closes. An invalid message is an error.
+pub(crate) async fn read_all<T: Message + Default>(
+    socket: impl AsyncRead + Unpin,
+    messages: mpsc::Sender<T>,
+) -> io::Result<()> {
+    let mut socket = BufReader::new(socket);
+    loop {
+        let bytes = match socket.read_u32().await {
+            Err(error) if is_closed(&error) => return Ok(()),
+            read => read? as usize,
+        };
+        if bytes > MESSAGE_BYTES_MAX {
+            let message =
+                format!("a message of {bytes} bytes, expected at most {MESSAGE_BYTES_MAX}");
+            return Err(io::Error::other(message));
+        }
+        let mut frame = vec![0; bytes];
+        socket.read_exact(&mut frame).await?;
+        if messages.send(T::decode(&*frame)?).await.is_err() {
+            return Ok(());
+        }
+    }
+}
+
+/// Writes messages until the socket or the channel closes.
+pub(crate) async fn write_all<T: Message>(
+    socket: impl AsyncWrite + Unpin,
+    mut messages: mpsc::UnboundedReceiver<T>,
+) -> io::Result<()> {
+    let mut socket = BufWriter::new(socket);
+    while let Some(message) = messages.recv().await {
+        let frame = message.encode_to_vec();
+        socket.write_u32(u32::try_from(frame.len()).map_err(io::Error::other)?).await?;
+        socket.write_all(&frame).await?;
+        if messages.is_empty() {
+            socket.flush().await?;
+        }
+    }
+    Ok(())
+}
+
+fn is_closed(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
+}

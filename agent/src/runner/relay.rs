@@ -1,0 +1,205 @@
+//! Relay of requests between the coordinator and a server, which has no network.
+//!
+//! ```text
+//!   coordinator ◀══ tunnel, opened from here ══▶ relay ◀══ socket ══▶ server (`crate::server`)
+//!                                                  └─▶ adapters on disk, before their requests
+//! ```
+//!
+//! The coordinator limits the open requests, and its credit limits their answers. So neither
+//! direction needs a limit here.
+
+use std::collections::HashMap;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use fleetune_proto::client::Client;
+use fleetune_proto::v1::serving_client::ServingClient;
+use fleetune_proto::v1::{self, FromServer, ToServer, from_server, to_server};
+use tokio::net::UnixStream;
+use tokio::sync::{mpsc, watch};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::sleep;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::Status;
+use tracing::{debug, warn};
+
+use super::adapter_folders::{AdapterFolder, AdapterFolders};
+use super::{Control, release_requested};
+use crate::attempt::AttemptId;
+use crate::frames;
+
+/// Pause before a tunnel is opened again.
+const PAUSE: Duration = Duration::from_millis(300);
+/// Longest time for open requests after the server was asked to leave.
+const DRAIN_MAX: Duration = Duration::from_secs(10);
+/// Messages that wait for the tunnel.
+const MESSAGES_WAITING_MAX: usize = 64;
+
+/// Starts the relay of an attempt, and returns the server's stdin. The relay closes that after a
+/// request to release the job, when the open requests are answered.
+pub(super) fn start(
+    id: AttemptId,
+    client: Client,
+    adapters: AdapterFolders,
+    control: watch::Receiver<Control>,
+) -> io::Result<(Stdio, AbortOnDropHandle<()>)> {
+    let (own, theirs) = std::os::unix::net::UnixStream::pair()?;
+    own.set_nonblocking(true)?;
+    let (reader, writer) = UnixStream::from_std(own)?.into_split();
+    let (to_server, unwritten) = mpsc::unbounded_channel();
+    let (read, from_server) = mpsc::channel(MESSAGES_WAITING_MAX);
+    let (adapters, mut released) = (Arc::new(adapters), control.clone());
+    let (open, fetches) = (HashMap::new(), JoinSet::new());
+    let relay = Relay { id, client, adapters, control, to_server, from_server, open, fetches };
+    let drained = async move {
+        let deadline = release_requested(&mut released).await.deadline;
+        sleep(DRAIN_MAX.min(deadline.saturating_duration_since(Instant::now()) / 2)).await;
+    };
+    let task = tokio::spawn(async move {
+        tokio::select! {
+            () = relay.run() => {}
+            () = drained => {}
+            _ = frames::write_all(writer, unwritten) => {}
+            Err(error) = frames::read_all(reader, read) => warn!("attempt {id}: {error}"),
+        }
+    });
+    Ok((OwnedFd::from(theirs).into(), AbortOnDropHandle::new(task)))
+}
+
+/// Request whose answer has not ended.
+enum Open {
+    Fetching(AbortHandle),
+    /// The server has it, and may read its adapter.
+    Asked {
+        _adapter: Option<Arc<AdapterFolder>>,
+    },
+}
+
+/// Number of a request, the request, and its adapter on disk.
+type Fetched = (u64, v1::Ask, Result<Option<Arc<AdapterFolder>>, String>);
+
+struct Relay {
+    id: AttemptId,
+    client: Client,
+    adapters: Arc<AdapterFolders>,
+    control: watch::Receiver<Control>,
+    to_server: mpsc::UnboundedSender<ToServer>,
+    from_server: mpsc::Receiver<FromServer>,
+    open: HashMap<u64, Open>,
+    fetches: JoinSet<Fetched>,
+}
+
+impl Relay {
+    async fn run(mut self) {
+        // The server's first message says that the model is loaded.
+        tokio::select! {
+            _ = release_requested(&mut self.control) => return,
+            loaded = self.from_server.recv() => if loaded.is_none() { return },
+        }
+        while let Err(status) = self.tunnel().await {
+            debug!("attempt {}: no tunnel: {}", self.id, status.message());
+            self.client.note_failure(&status);
+            for request in self.open.keys().copied().collect::<Vec<_>>() {
+                self.hang_up(request);
+            }
+            tokio::select! {
+                _ = release_requested(&mut self.control) => return,
+                () = sleep(PAUSE) => {}
+            }
+        }
+    }
+
+    /// Relays over one tunnel. Returns `Ok` when the server has ended or is drained.
+    async fn tunnel(&mut self) -> Result<(), Status> {
+        let (up, outbound) = mpsc::channel(MESSAGES_WAITING_MAX);
+        let closed = || Status::unavailable("the coordinator closed the tunnel");
+        let hello = v1::TunnelHello { job: self.id.job.0, attempt: self.id.attempt.0 };
+        up.send(FromServer::of(0, from_server::Message::Hello(hello)))
+            .await
+            .map_err(|_| closed())?;
+        let mut serving = ServingClient::new(self.client.channel())
+            .max_decoding_message_size(frames::MESSAGE_BYTES_MAX);
+        let mut down = serving.tunnel(ReceiverStream::new(outbound)).await?.into_inner();
+        let mut is_draining = false;
+        while !(is_draining && self.open.is_empty()) {
+            let message = tokio::select! {
+                message = down.message() => {
+                    self.on_order(message?.ok_or_else(closed)?);
+                    None
+                }
+                message = self.from_server.recv() => match message {
+                    Some(message) => self.on_answer(message),
+                    None => break,
+                },
+                Some(Ok(fetched)) = self.fetches.join_next() => self.on_fetched(fetched),
+                _ = release_requested(&mut self.control), if !is_draining => {
+                    is_draining = true;
+                    Some(FromServer::of(0, from_server::Message::Draining(v1::Draining {})))
+                }
+            };
+            if let Some(message) = message {
+                up.send(message).await.map_err(|_| closed())?;
+            }
+        }
+        // The coordinator closes its side after it has read everything.
+        drop(up);
+        while let Ok(Some(_)) = down.message().await {}
+        Ok(())
+    }
+
+    fn on_order(&mut self, order: ToServer) {
+        let request = order.request;
+        match order.message {
+            Some(to_server::Message::Ask(ask)) => {
+                let adapters = Arc::clone(&self.adapters);
+                let fetch = self.fetches.spawn(async move {
+                    let folder = match &ask.adapter {
+                        Some(adapter) => Box::pin(adapters.provide(adapter)).await.map(Some),
+                        None => Ok(None),
+                    };
+                    (request, ask, folder)
+                });
+                self.open.insert(request, Open::Fetching(fetch));
+            }
+            Some(to_server::Message::HangUp(_)) => self.hang_up(request),
+            Some(to_server::Message::Credit(_)) => _ = self.to_server.send(order),
+            None => {}
+        }
+    }
+
+    fn hang_up(&mut self, request: u64) {
+        match self.open.remove(&request) {
+            Some(Open::Fetching(fetch)) => fetch.abort(),
+            Some(Open::Asked { .. }) => _ = self.to_server.send(ToServer::hang_up(request)),
+            None => {}
+        }
+    }
+
+    /// Passes a request on. Returns its end if its adapter is missing.
+    fn on_fetched(&mut self, (request, ask, folder): Fetched) -> Option<FromServer> {
+        self.open.remove(&request)?;
+        match folder {
+            Ok(folder) => {
+                self.open.insert(request, Open::Asked { _adapter: folder });
+                let _ = self.to_server.send(ToServer::of(request, to_server::Message::Ask(ask)));
+                None
+            }
+            Err(error) => {
+                Some(FromServer::end(request, format!("the adapter is missing: {error}")))
+            }
+        }
+    }
+
+    /// Returns a message of the server if its request is open.
+    fn on_answer(&mut self, message: FromServer) -> Option<FromServer> {
+        let is_open = match message.message {
+            Some(from_server::Message::End(_)) => self.open.remove(&message.request).is_some(),
+            _ => self.open.contains_key(&message.request),
+        };
+        is_open.then_some(message)
+    }
+}

@@ -1,0 +1,105 @@
+//! End of servers: when they are idle, and when other jobs need their GPU.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use fleetune_shared::{JobId, format_duration};
+
+use super::sizing::is_oversized;
+use crate::Liveness;
+use crate::placement::Policy;
+use crate::state::{Job, Lease, Phase, State};
+
+/// Pause of requests after which a server leaves its GPU to a waiting job.
+const PAUSE_MS: u64 = 10_000;
+
+/// Use of a server, which only the leader knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ServerUse {
+    /// Time since the end of its last request; 0 while one is open or waits for it.
+    pub idle_ms: u64,
+    /// Idle time after which it ends.
+    pub idle_ms_max: u64,
+}
+
+/// Reason to end a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// It had no request for this time, in milliseconds.
+    Idle(u64),
+    /// This job waits for its GPU.
+    Yield(JobId),
+    /// It waits, and a smaller one would not.
+    Oversized,
+}
+
+impl fmt::Display for Ending {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Idle(ms) => write!(f, "no request for {}", format_duration(*ms)),
+            Self::Yield(job) => write!(f, "job {job} waits for its GPU"),
+            Self::Oversized => f.write_str("a smaller server can start sooner"),
+        }
+    }
+}
+
+/// Returns why a server should end now, after the placement of all jobs that can start.
+///
+/// A server leaves its GPU to a waiting job in a pause of its requests. Without a pause it leaves
+/// after both its attempt and the wait have lasted [`Policy::RUN_MS_MIN`].
+#[must_use]
+pub fn ending(
+    state: &State,
+    liveness: &Liveness,
+    server: &Job,
+    used: ServerUse,
+    now_ms: u64,
+) -> Option<Ending> {
+    let idle = |idle_ms| (idle_ms >= used.idle_ms_max).then_some(Ending::Idle(used.idle_ms_max));
+    match &server.phase {
+        Phase::Queued => idle(used.idle_ms)
+            .or_else(|| is_oversized(state, liveness, server, now_ms).then_some(Ending::Oversized)),
+        Phase::Running(lease) => {
+            // The clients may have given up while it loaded, and come back.
+            let running_ms = now_ms.saturating_sub(server.progress?.began.1);
+            let idle_ms = used.idle_ms.min(running_ms);
+            let is_due = |job: &&Job| {
+                let waited_ms = now_ms.saturating_sub(job.submitted_ms).min(running_ms);
+                let is_as_urgent = job.spec.priority >= server.spec.priority;
+                idle_ms >= PAUSE_MS || (is_as_urgent && waited_ms >= Policy::RUN_MS_MIN)
+            };
+            let waiting = || blocked_jobs(state, lease, now_ms).into_iter().find(is_due);
+            idle(idle_ms).or_else(|| Some(Ending::Yield(waiting()?.id)))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the servers that ended before a time.
+#[must_use]
+pub fn ended_before(state: &State, before_ms: u64) -> BTreeSet<JobId> {
+    let old = state.servers().filter(|job| job.ended_ms.is_some_and(|ms| ms < before_ms));
+    old.map(|job| job.id).collect()
+}
+
+/// Returns waiting jobs that could start on the GPU of `lease` if it had no servers, and not now.
+fn blocked_jobs<'a>(state: &'a State, lease: &Lease, now_ms: u64) -> Vec<&'a Job> {
+    let Some(agent) = state.agent(&lease.agent).filter(|agent| agent.accepts_jobs(now_ms)) else {
+        return Vec::new();
+    };
+    let others = state.jobs_on(&agent.name).filter(|job| job.spec.server().is_none());
+    let others: Vec<u64> = others.filter_map(Job::lease).map(|it| it.vram_bytes.0).collect();
+    let fits_beside = |need: u64, bytes: u64, jobs: u32| {
+        need <= agent.offer.usable().0.saturating_sub(bytes) && jobs < agent.jobs_max()
+    };
+    let is_blocked = |need: u64| {
+        fits_beside(need, others.iter().sum(), others.len() as u32)
+            && !fits_beside(need, agent.allocations.vram_bytes, agent.allocations.jobs())
+    };
+    let waiting = state.oldest_of_classes().filter(|(class, _)| {
+        class.retry_ms <= now_ms
+            && class.request.suits(agent)
+            && state.need(&class.request, agent.family).is_some_and(|need| is_blocked(need.0))
+    });
+    waiting.map(|(_, job)| job).collect()
+}

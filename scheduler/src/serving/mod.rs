@@ -1,0 +1,18 @@
+//! Rules for servers: jobs that answer requests for one base model and all its adapters.
+//!
+//! ```text
+//!   name + reader ──resolve──▶ Target { base, adapter } ──▶ server_for ──▶ a job, or
+//!                                                       └─▶ new_server ──▶ a job to submit
+//!   use of each server + queue ──▶ ending ──▶ a reason to cancel it
+//! ```
+//!
+//! A server belongs to no user, because users share it. The log has its submission and its
+//! cancellation, and nothing about requests.
+
+mod ending;
+mod sizing;
+mod target;
+
+pub use ending::{Ending, ServerUse, ended_before, ending};
+pub use sizing::{new_server, server_for};
+pub use target::{Base, NameError, Reader, Target, is_adapter_served_by, names, resolve};

@@ -1,0 +1,217 @@
+//! Servers: names, sizes, sharing and ends.
+
+use fleetune_scheduler::placement::Policy;
+use fleetune_scheduler::serving::{
+    self, Ending, NameError, Reader, ServerUse, Target, is_adapter_served_by,
+};
+use fleetune_scheduler::state::{Command, Job, Report, State};
+use fleetune_scheduler::{list, view};
+use fleetune_shared::view::JobFilter;
+use fleetune_shared::{
+    Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, Input, InputRole, JobId, JobSpec,
+    Offer, Peak, PeakSource, ServeSpec,
+};
+
+use crate::scenario::{Fleet, GIB, asks, gpu, name, needs, of, urgent};
+
+const IDLE_MS: u64 = 3_600_000;
+
+struct User(&'static str);
+
+impl Reader for User {
+    fn name(&self) -> Option<&str> {
+        Some(self.0)
+    }
+
+    fn may_read(&self, job: &Job) -> bool {
+        job.spec.user == self.0
+    }
+}
+
+fn file(blob: u8, bytes: u64) -> ArtifactFile {
+    let name = "weights".to_owned().try_into().unwrap();
+    ArtifactFile { name, blob: BlobHash([blob; 32]), bytes: ByteSize(bytes) }
+}
+
+fn adapter(blob: u8, bytes: u64) -> Artifact {
+    Artifact { kind: ArtifactKind::Adapter, step: 1, files: vec![file(blob, bytes)] }
+}
+
+fn serving_gpu(gib: f64) -> Offer {
+    Offer { serves: true, ..gpu(gib) }
+}
+
+impl Fleet {
+    fn of_one(offer: Offer) -> Self {
+        let mut fleet = Self::new();
+        fleet.join_with("one", offer, &[]);
+        fleet
+    }
+
+    /// Trains on the base with the blob 1, and returns the name of the result.
+    fn train(&mut self, user: &str, keys: &str, artifact: Artifact) -> String {
+        let inputs = vec![Input { role: InputRole::Model, file: file(1, GIB) }];
+        let id = self.submit(JobSpec { inputs, ..of(user, asks(0.1, keys)) });
+        self.settle();
+        let agent = self.place(id).unwrap().to_owned();
+        self.report(id, 1, &agent, Report::Finished { artifact, summary: Box::default() });
+        format!("job:{id}")
+    }
+
+    fn target(&mut self) -> Target {
+        let name = self.train("ann", "", adapter(2, 1 << 20));
+        serving::resolve(&self.state, &User("ann"), &name).unwrap()
+    }
+
+    fn new_server(&self, target: &Target) -> Result<JobSpec, String> {
+        serving::new_server(&self.state, &self.liveness, target, self.now_ms)
+    }
+
+    fn serve(&mut self, target: &Target) -> JobId {
+        let id = self.submit(self.new_server(target).unwrap());
+        self.settle();
+        self.start(id);
+        id
+    }
+
+    fn ending(&self, id: JobId, idle_ms: u64) -> Option<Ending> {
+        let used = ServerUse { idle_ms, idle_ms_max: IDLE_MS };
+        serving::ending(&self.state, &self.liveness, self.job(id), used, self.now_ms)
+    }
+}
+
+#[test]
+fn the_results_of_others_are_as_unknown_as_those_that_do_not_exist() {
+    let mut fleet = Fleet::of_one(serving_gpu(24.0));
+    fleet.train("ann", "", adapter(2, 1));
+    fleet.train("bob", "", adapter(3, 1));
+    let job_of = |fleet: &Fleet, name| Ok(serving::resolve(&fleet.state, &User("ann"), name)?.job);
+    for name in ["job:1", "job:last", "base:1"] {
+        assert_eq!(job_of(&fleet, name), Ok(JobId(1)), "{name}");
+    }
+    for name in ["job:2", "base:2", "job:3", "sweep:s", "job:+1", "job:", "1", "", "job:1:1"] {
+        assert_eq!(job_of(&fleet, name), Err(NameError::Unknown), "{name}");
+    }
+    let listed: Vec<_> = serving::names(&fleet.state, &User("ann")).map(|it| it.0).collect();
+    assert_eq!(listed, ["job:1"]);
+    fleet.submit(of("ann", needs(1.0)));
+    assert!(matches!(job_of(&fleet, "job:last"), Err(NameError::NoResult(JobId(3), _))));
+    fleet.apply(Command::RemoveFiles { jobs: [JobId(1)].into(), now_ms: fleet.now_ms });
+    assert!(matches!(job_of(&fleet, "base:1"), Err(NameError::NoResult(JobId(1), _))));
+}
+
+#[test]
+fn adapters_share_a_server_if_their_base_is_stored_alike_and_they_fit() {
+    let mut fleet = Fleet::of_one(serving_gpu(24.0));
+    let whole = Artifact { kind: ArtifactKind::Model, ..adapter(5, GIB) };
+    let others = [
+        (fleet.train("bob", "r: 64", adapter(3, 1 << 26)), true),
+        ("base:1".into(), true),
+        (fleet.train("bob", "load_in_4bit: true", adapter(4, 1)), false),
+        (fleet.train("bob", "use_peft: false", whole), false),
+        (fleet.train("bob", "", adapter(6, 2 * GIB)), false),
+    ];
+    let target = fleet.target();
+    let server = fleet.serve(&target);
+    for (name, shares) in others {
+        let target = serving::resolve(&fleet.state, &User("bob"), &name).unwrap();
+        let found = serving::server_for(&fleet.state, &target).map(|job| job.id);
+        assert_eq!(found, shares.then_some(server), "{name}");
+    }
+    let may_fetch = |blob| is_adapter_served_by(&fleet.state, &name("one"), BlobHash([blob; 32]));
+    assert_eq!([2, 3, 4, 5].map(may_fetch), [true, true, false, false]);
+}
+
+#[test]
+fn a_server_shrinks_before_it_is_refused() {
+    let sizes = |gib| {
+        let mut fleet = Fleet::of_one(serving_gpu(gib));
+        let target = fleet.target();
+        fleet.new_server(&target).map(|spec| *spec.server().unwrap())
+    };
+    let all: Vec<ServeSpec> =
+        (0..200).map_while(|it| sizes(8.0 - 0.03 * f64::from(it)).ok()).collect();
+    let (largest, smallest) = (all[0], all[all.len() - 1]);
+    assert_eq!((largest.limits.context_tokens, largest.adapter_bytes.0), (8192, 2 * GIB));
+    assert!(smallest.limits.context_tokens <= 512 && smallest.adapter_bytes.0 >= 2 << 20);
+    assert!(all.is_sorted_by(|a, b| a.limits.cache_tokens >= b.limits.cache_tokens));
+    assert!(sizes(2.0).unwrap_err().contains("fits no GPU of the fleet: it needs"));
+}
+
+#[test]
+fn an_agent_of_a_release_gets_no_server() {
+    let mut fleet = Fleet::of_one(gpu(24.0));
+    let target = fleet.target();
+    assert!(fleet.new_server(&target).unwrap_err().contains("upgrade it"));
+    fleet.join_with("two", serving_gpu(48.0), &[]);
+    let server = fleet.serve(&target);
+    assert_eq!(fleet.place(server), Some("two"));
+}
+
+#[test]
+fn a_server_leaves_when_it_is_idle_and_sooner_for_a_waiting_job() {
+    let mut fleet = Fleet::of_one(serving_gpu(24.0));
+    let target = fleet.target();
+    let server = fleet.serve(&target);
+    assert_eq!(fleet.ending(server, IDLE_MS), None, "it has only just loaded");
+    fleet.wait(IDLE_MS);
+    assert_eq!(fleet.ending(server, IDLE_MS - 1), None);
+    assert_eq!(fleet.ending(server, IDLE_MS), Some(Ending::Idle(IDLE_MS)));
+
+    let unhurried = fleet.submit(urgent(1.0, -1));
+    fleet.wait(Policy::RUN_MS_MIN);
+    assert_eq!(fleet.ending(server, 9_000), None);
+    assert_eq!(fleet.ending(server, 10_000), Some(Ending::Yield(unhurried)));
+    let waiting = fleet.submit(needs(1.0));
+    fleet.wait(Policy::RUN_MS_MIN - 1);
+    assert_eq!(fleet.ending(server, 0), None);
+    fleet.wait(1);
+    assert_eq!(fleet.ending(server, 0), Some(Ending::Yield(waiting)));
+}
+
+#[test]
+fn a_server_stays_if_its_gpu_would_not_help_the_waiting_job() {
+    let mut fleet = Fleet::of_one(serving_gpu(8.0));
+    let target = fleet.target();
+    let server = fleet.serve(&target);
+    fleet.join_with("two", gpu(24.0), &[]);
+    fleet.submit(needs(20.0));
+    fleet.submit(needs(20.0));
+    fleet.settle();
+    fleet.wait(Policy::RUN_MS_MIN);
+    assert_eq!(fleet.ending(server, 60_000), None);
+}
+
+#[test]
+fn a_server_that_loses_its_gpu_is_replaced_by_one_that_fits_another() {
+    let mut fleet = Fleet::of_one(serving_gpu(24.0));
+    let target = fleet.target();
+    let server = fleet.serve(&target);
+    fleet.apply(Command::Pause { agent: name("one"), paused: true });
+    fleet.release(server);
+    assert_eq!(fleet.ending(server, 0), None);
+    fleet.join_with("two", serving_gpu(5.0), &[]);
+    assert_eq!(fleet.ending(server, 0), Some(Ending::Oversized));
+    fleet.apply(Command::Cancel { job: server, now_ms: fleet.now_ms });
+    let smaller = fleet.serve(&target);
+    assert_eq!(fleet.place(smaller), Some("two"));
+}
+
+#[test]
+fn an_ended_server_keeps_no_file_teaches_no_correction_and_is_nobodys_last_job() {
+    let mut fleet = Fleet::of_one(serving_gpu(24.0));
+    let target = fleet.target();
+    let server = fleet.serve(&target);
+    let peak = Some(Peak { bytes: ByteSize(20 * GIB), source: PeakSource::Trainer });
+    fleet.report(server, 1, "one", Report::Released { message: "".into(), vram_bytes_peak: peak });
+    assert_eq!(view::history(&fleet.state).corrections, []);
+    assert!(fleet.state.corrections() == State::default().corrections());
+    assert_eq!(fleet.job(server).files().count(), 1);
+    fleet.apply(Command::Cancel { job: server, now_ms: fleet.now_ms });
+    assert_eq!(fleet.job(server).files().count(), 0);
+    assert_eq!(serving::ended_before(&fleet.state, fleet.now_ms + 1), [server].into());
+    let own = JobFilter { own: true, ..JobFilter::default() };
+    assert_eq!(list::page(&fleet.state, &fleet.liveness, &own).jobs[0].id, target.job);
+    let read: State = serde_json::from_slice(&serde_json::to_vec(&fleet.state).unwrap()).unwrap();
+    assert_eq!(read, fleet.state);
+}
