@@ -20,6 +20,7 @@ use crate::journal::Journal;
 use crate::raft::storage::{Disk, DiskSpace};
 use crate::raft::{Node, Proposal};
 use crate::security::Security;
+use crate::servers::Servers;
 use crate::sessions::Sessions;
 use crate::uploads::PendingUploads;
 use crate::watchers::Watchers;
@@ -35,6 +36,7 @@ pub(crate) struct Coordinator {
     pub(crate) blobs: BlobStore,
     pub(crate) journal: Journal,
     pub(crate) sessions: Sessions,
+    pub(crate) servers: Arc<Servers>,
     pub(crate) watchers: Arc<Watchers>,
     pub(crate) disk: Disk,
     pub(crate) uploads: PendingUploads,

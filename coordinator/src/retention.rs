@@ -3,10 +3,14 @@
 use std::collections::{BTreeSet, HashSet};
 use std::time::Instant;
 
+use fleetune_scheduler::serving;
 use fleetune_scheduler::state::{Command, Job};
 use fleetune_shared::{BlobHash, JobId};
 
 use crate::coordinator::Coordinator;
+
+/// Time for which a server is listed after its end.
+const SERVER_KEPT_MS: u64 = 24 * 3_600_000;
 
 impl Coordinator {
     /// Removes logs and metrics of removed jobs.
@@ -41,6 +45,17 @@ impl Coordinator {
         match self.propose(&Command::RemoveFiles { jobs, now_ms }).await {
             Ok(_) => tracing::info!(count, "removed the files of jobs that ended long ago"),
             Err(error) => tracing::warn!(%error, "cannot remove the files of old jobs"),
+        }
+    }
+
+    /// Removes servers that ended long ago. They have no result, and no user who would remove them.
+    pub(crate) async fn remove_old_servers(&self) {
+        let before_ms = self.clock.now_ms().saturating_sub(SERVER_KEPT_MS);
+        let jobs = self.state(|state| serving::ended_before(state, before_ms));
+        if !jobs.is_empty()
+            && let Err(error) = self.propose(&Command::RemoveJobs { jobs }).await
+        {
+            tracing::warn!(%error, "cannot remove old servers");
         }
     }
 

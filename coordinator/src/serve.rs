@@ -27,6 +27,7 @@ use crate::raft::storage::{Database, Disk, Identity, Log};
 use crate::raft::{Machine as _, Node, NodeSettings, SingleNode};
 use crate::recovery::Mark;
 use crate::security::Security;
+use crate::servers::Servers;
 use crate::sessions::Sessions;
 use crate::uploads::PendingUploads;
 use crate::{Settings, compat, grpc, recovery};
@@ -137,6 +138,7 @@ async fn run(
         blobs: BlobStore::open(folder)?,
         journal: Journal::new(&folder.join("jobs"), Limits::default()),
         sessions: Sessions::default(),
+        servers: Servers::new(settings.server_idle, settings.server_wait),
         watchers: Arc::default(),
         disk: Disk::under(folder),
         uploads: PendingUploads::default(),

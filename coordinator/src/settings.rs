@@ -32,6 +32,10 @@ pub struct Settings {
     pub blob_age_min: Duration,
     /// Time that the files of ended jobs are kept. `None` keeps them until a user removes them.
     pub keep_results: Option<Duration>,
+    /// Time without a request after which a server ends.
+    pub server_idle: Duration,
+    /// Time that a request waits for its server.
+    pub server_wait: Duration,
     /// Receivers of messages about all jobs and sweeps that end.
     pub notify: Vec<NotifyTarget>,
     /// The only hub from which models are downloaded. Without one, users upload them.
@@ -50,6 +54,8 @@ impl Settings {
             snapshot_entries: 8192,
             blob_age_min: Duration::from_secs(600),
             keep_results: None,
+            server_idle: Duration::from_secs(600),
+            server_wait: Duration::from_secs(60),
             notify: Vec::new(),
             hub: None,
         }

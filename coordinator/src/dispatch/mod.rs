@@ -15,12 +15,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fleetune_scheduler::placement::{Policy, plan};
-use fleetune_scheduler::state::{Command, Effect};
+use fleetune_scheduler::serving::Ending;
+use fleetune_scheduler::state::{Command, Effect, Job};
 use fleetune_scheduler::{pipeline, sweep};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::journal::LogLine;
 use crate::notify::Notifier;
 use crate::raft::Event;
 use crate::recovery::Mark;
@@ -169,23 +171,46 @@ impl Dispatcher {
             return;
         }
         sessions.expire(clock, lease_ms);
-        let liveness = sessions.liveness();
         self.propose(&coordinator.state(|state| pipeline::decide(state, now_ms))).await;
         self.propose(&coordinator.state(|state| sweep::decide(state, now_ms))).await;
         self.notifier.check_sweeps(&coordinator);
-        let commands =
-            coordinator.state(|state| plan(state, &liveness, Policy { lease_ms }, now_ms));
+        self.place(Policy { lease_ms }, now_ms).await;
+        self.end_servers(Policy { lease_ms }, now_ms).await;
+        if self.repeated_at.elapsed() >= coordinator.lease {
+            self.repeated_at = Instant::now();
+            effects::repeat_starts(&coordinator, now_ms.saturating_sub(lease_ms));
+        }
+        self.awake_at = Instant::now();
+    }
+
+    async fn place(&self, policy: Policy, now_ms: u64) {
+        let liveness = self.coordinator.sessions.liveness();
+        let commands = self.coordinator.state(|state| plan(state, &liveness, policy, now_ms));
         for command in &commands {
             if let Command::AgentLost { agent, .. } = command {
                 tracing::warn!(%agent, "silent for too long, its jobs go back to the queue");
             }
         }
         self.propose(&commands).await;
-        if self.repeated_at.elapsed() >= coordinator.lease {
-            self.repeated_at = Instant::now();
-            effects::repeat_starts(&coordinator, now_ms.saturating_sub(lease_ms));
+    }
+
+    /// Ends the servers that are idle or in the way of other jobs.
+    async fn end_servers(&self, policy: Policy, now_ms: u64) {
+        let Coordinator { servers, sessions, journal, .. } = &*self.coordinator;
+        let cancel = |(job, why): (&Job, Ending)| {
+            let text = format!("the server ends: {why}");
+            journal.log(job.id, &LogLine { attempt: job.attempt, at_ms: now_ms, text });
+            Command::Cancel { job: job.id, now_ms }
+        };
+        let commands: Vec<_> = self.coordinator.state(|state| {
+            servers.ends(state, &sessions.liveness(), now_ms).into_iter().map(cancel).collect()
+        });
+        if !commands.is_empty() {
+            // The jobs that waited get the GPUs before requests can start the next servers.
+            let _turn = servers.starts.lock().await;
+            self.propose(&commands).await;
+            self.place(policy, now_ms).await;
         }
-        self.awake_at = Instant::now();
     }
 
     /// Proposes planned commands in their order, because a later placement may need memory that an
@@ -217,6 +242,7 @@ impl Dispatcher {
             let coordinator = Arc::clone(&self.coordinator);
             tokio::spawn(async move {
                 coordinator.remove_expired_results().await;
+                coordinator.remove_old_servers().await;
                 tokio::task::spawn_blocking(move || {
                     coordinator.sweep_journals();
                     coordinator.sweep_blobs(&BTreeSet::new());

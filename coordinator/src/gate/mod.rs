@@ -31,6 +31,7 @@ use crate::audit::AuditLine;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::requests::{Caller, Identity, Proof};
+use crate::serving::{self, ApiError};
 use crate::web::error_response;
 use guard::{Ending, guard};
 use routes::{Open, Rule};
@@ -72,15 +73,16 @@ async fn pass(
         Some(method) => routes::grpc(method),
         None => pattern.and_then(|pattern| routes::http(&parts.method, pattern)),
     };
+    let is_openai = parts.uri.path().starts_with(serving::PREFIX);
     let (rule, is_grpc) = match (rule, method, pattern) {
         (Some(rule), ..) => (rule, method.is_some()),
         (None, Some(_), _) => return Status::unimplemented("").into_http::<Body>(),
-        (None, None, Some(_)) => return StatusCode::METHOD_NOT_ALLOWED.into_response(),
-        (None, None, None) => return StatusCode::NOT_FOUND.into_response(),
+        (None, None, Some(_)) => return no_route(StatusCode::METHOD_NOT_ALLOWED, is_openai),
+        (None, None, None) => return no_route(StatusCode::NOT_FOUND, is_openai),
     };
     let (passage, identified) = Passage::begin(coordinator, rule, is_grpc, &parts);
     if let Err(error) = passage.admit(&parts, identified) {
-        return passage.refuse(error, body).await;
+        return passage.refuse(error, body, is_openai).await;
     }
     parts.extensions.insert(passage.caller.clone());
     let is_guarded = passage.proof != Proof::Local && rule.open != Open::All;
@@ -159,16 +161,19 @@ impl Passage {
         }
     }
 
-    async fn refuse(self, error: Error, body: Body) -> Response {
+    async fn refuse(self, error: Error, body: Body, is_openai: bool) -> Response {
         if self.is_grpc && self.rule.is_named {
             let read = axum::body::to_bytes(body, NAMED_BYTES_MAX);
             if let Ok(Ok(frame)) = tokio::time::timeout(NAMED_WITHIN, read).await {
                 self.caller.set_subject(subject_of(&frame));
             }
         }
-        let status = Status::from(error);
-        self.record(Some(&status));
-        respond(self.is_grpc, status)
+        self.record(Some(&Status::unknown(error.to_string())));
+        if is_openai {
+            ApiError::from(error).into_response()
+        } else {
+            respond(self.is_grpc, error.into())
+        }
     }
 
     /// Returns an error if a change since `checked` took away what the request has relied on.
@@ -214,6 +219,14 @@ impl Passage {
             from: self.address,
         };
         security.record(&self.caller.to_string(), line, Instant::now());
+    }
+}
+
+fn no_route(status: StatusCode, is_openai: bool) -> Response {
+    let expected = "expected GET /v1/models, POST /v1/completions or POST /v1/chat/completions";
+    match is_openai {
+        true => ApiError::new(status, "unknown_route", expected).into_response(),
+        false => status.into_response(),
     }
 }
 

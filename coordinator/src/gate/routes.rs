@@ -66,6 +66,7 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Access/Revoke" => change(Admin, "revoke", "revoke access").named(),
 
         "Agents/Session" => allow(Open::Agents, "connect as an agent"),
+        "Serving/Tunnel" => allow(Open::Agents, "run servers"),
 
         "Blobs/Stat" | "Blobs/Put" | "Blobs/PutSmall" => {
             allow(Open::AgentsAnd(Submitter), "upload files")
@@ -123,12 +124,17 @@ pub(super) fn http(method: &Method, pattern: &str) -> Option<Rule> {
             "/api/fleet" | "/events/fleet" => read("see the fleet"),
             "/api/jobs" => read("list jobs"),
             "/api/results" => read("list results"),
+            "/v1/models" | "/v1/models/{*id}" => read("list models"),
             "/api/sweeps" | "/api/sweeps/{name}" => read("see sweeps"),
             "/api/jobs/{id}" | "/api/jobs/{id}/files/{*name}" | "/events/jobs/{id}" => READ_JOB,
             _ => return None,
         },
         ("POST", "/api/login") => allow(Open::All, "log in"),
         ("POST", "/api/logout") => allow(Open::All, "log out"),
+        // No change, so that the handler ends when its client hangs up.
+        ("POST", "/v1/completions" | "/v1/chat/completions") => {
+            allow(Open::Users(Submitter), "use models")
+        }
         ("POST", "/api/plan") => read("plan jobs"),
         ("POST", "/api/jobs" | "/api/answers") => SUBMIT,
         ("POST", "/api/jobs/{id}/cancel") => CANCEL,

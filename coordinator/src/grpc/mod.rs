@@ -7,6 +7,7 @@ mod blobs;
 mod fleet;
 mod hub;
 mod removal;
+mod serving;
 mod watch;
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use fleetune_proto::v1::agents_server::AgentsServer;
 use fleetune_proto::v1::blobs_server::BlobsServer;
 use fleetune_proto::v1::fleet_server::FleetServer;
 use fleetune_proto::v1::hub_server::HubServer;
+use fleetune_proto::v1::serving_server::ServingServer;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::service::Routes;
@@ -56,7 +58,8 @@ pub(crate) async fn serve(
         .max_decoding_message_size(BLOB_MESSAGE_BYTES_MAX);
     let agents = AgentsServer::new(agents::Agents::new(Arc::clone(&coordinator)))
         .max_decoding_message_size(AGENT_MESSAGE_BYTES_MAX);
-    let routes = Routes::from(page)
+    let routes = Routes::from(page.merge(crate::serving::router(Arc::clone(&coordinator))))
+        .add_service(ServingServer::new(serving::Serving(Arc::clone(&coordinator))))
         .add_service(access)
         .add_service(fleet)
         .add_service(blobs)

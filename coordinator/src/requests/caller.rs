@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use fleetune_scheduler::serving::{Reader, is_adapter_served_by};
 use fleetune_scheduler::state::{Job, Refusal, State};
 use fleetune_shared::{AgentName, BlobHash, JobId, Role, UserName};
 use parking_lot::Mutex;
@@ -37,6 +38,16 @@ pub(crate) struct Notes {
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.identity.fmt(f)
+    }
+}
+
+impl Reader for Caller {
+    fn name(&self) -> Option<&str> {
+        self.user().map(UserName::as_str)
+    }
+
+    fn may_read(&self, job: &Job) -> bool {
+        self.can_read(job)
     }
 }
 
@@ -138,15 +149,17 @@ impl Caller {
         )))
     }
 
-    /// Returns an error unless the caller may download a blob: an agent those of its attempts, a
-    /// user those of the jobs that the user may read.
+    /// Returns an error unless the caller may download a blob: an agent those of its attempts and
+    /// of the adapters of its servers, a user those of the jobs that the user may read.
     pub(crate) fn require_blob(&self, state: &State, blob: BlobHash) -> Result<(), Error> {
         self.set_subject(format!("blob {}", blob.short()));
         self.notes.lock().blob = Some(blob);
         let has = |job: &Job| job.files().any(|file| file.blob == blob);
         let allowed = match &self.identity {
             _ if self.is_admin() => true,
-            Identity::Agent(agent) => state.jobs_on(agent).any(has),
+            Identity::Agent(agent) => {
+                state.jobs_on(agent).any(has) || is_adapter_served_by(state, agent, blob)
+            }
             _ => state.jobs().rev().any(|job| self.can_read(job) && has(job)),
         };
         if allowed {

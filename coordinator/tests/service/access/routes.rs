@@ -40,6 +40,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Access/ListIdentities", none(), "a", false),
         ("Access/Revoke", none(), "a", true),
         ("Agents/Session", none(), "g", false),
+        ("Serving/Tunnel", none(), "g", false),
         ("Blobs/Stat", none(), "soag", false),
         ("Blobs/Put", none(), "soag", false),
         ("Blobs/PutSmall", none(), "soag", false),
@@ -99,6 +100,10 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("GET /api/jobs/{id}", none(), READERS, false),
         ("GET /api/jobs/{id}/files/{*name}", none(), READERS, false),
         ("GET /events/jobs/{id}", none(), READERS, false),
+        ("GET /v1/models", none(), USERS, false),
+        ("GET /v1/models/{*id}", none(), USERS, false),
+        ("POST /v1/completions", none(), "soa", false),
+        ("POST /v1/chat/completions", none(), "soa", false),
         ("POST /api/plan", new_job(), READERS, false),
         ("POST /api/jobs", new_job(), "oa", true),
         ("POST /api/answers", json(r#"{"jobs": [1], "question": "?"}"#), "oa", true),
@@ -125,7 +130,7 @@ fn declared() -> BTreeSet<String> {
         }
     }
     // A path is the first argument of `route`, or the first field in the list of pages.
-    let page = files("src/web");
+    let page = files("src/web") + &files("src/serving");
     for (at, _) in page.match_indices("(\"/") {
         let (path, rest) = page[at + 2..].split_once('"').unwrap();
         let rest = rest.lines().next().unwrap();
@@ -166,7 +171,8 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
     assert_eq!(table.iter().map(|row| row.0.to_owned()).collect::<BTreeSet<_>>(), declared());
     for (pattern, body, allowed, is_change) in table {
         let route = pattern.replace("{version}/{name}", "1/style.css").replace("{id}", "1");
-        let route = route.replace("{name}", "sweep").replace("{*name}", "file");
+        let route =
+            route.replace("{name}", "sweep").replace("{*name}", "file").replace("{*id}", "base:1");
         let route = if route.contains("/events/") { route + "?step=0&lines=0" } else { route };
         for (letter, sender) in ALL.chars().zip(&senders) {
             let before = rig.audit().len();
@@ -174,7 +180,12 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
             let is_allowed = allowed.contains(letter);
             assert_eq!(!reply.is_refusal(), is_allowed, "{route} by {letter}: {:?}", reply.headers);
             let is_unknown = reply.headers.get("grpc-status").is_some_and(|code| code == "12");
-            assert!(!is_unknown && ![404, 405].contains(&reply.status), "{route} has no rule");
+            // The models of others are unknown.
+            let is_hidden = route.contains("base:1") && is_allowed && !READERS.contains(letter);
+            assert!(
+                !is_unknown && [404, 405].contains(&reply.status) == is_hidden,
+                "{route} by {letter}"
+            );
             let lines = &rig.audit()[before..];
             assert_eq!(lines.len(), usize::from(is_change || !is_allowed), "{route} by {letter}");
             assert!(is_allowed || lines[0]["error"].is_string(), "{route} by {letter}");

@@ -1,0 +1,72 @@
+//! Tunnels that agents open for their servers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use fleetune_proto::v1::{self, from_server::Message, serving_server};
+use fleetune_scheduler::state::State;
+use fleetune_shared::{AgentName, Attempt, JobId};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::Stream;
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::requests::{Caller, Identity};
+use crate::tunnel::Tunnel;
+
+const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) struct Serving(pub(super) Arc<Coordinator>);
+
+#[tonic::async_trait]
+impl serving_server::Serving for Serving {
+    type TunnelStream = Stream<v1::ToServer>;
+
+    async fn tunnel(
+        &self,
+        request: Request<Streaming<v1::FromServer>>,
+    ) -> Result<Response<Self::TunnelStream>, Status> {
+        let (caller, mut stream) = Caller::of(request)?;
+        let first = tokio::time::timeout(HELLO_TIMEOUT, stream.message()).await;
+        let Ok(Ok(Some(v1::FromServer { message: Some(Message::Hello(hello)), .. }))) = first
+        else {
+            return Err(Error::Invalid("a tunnel begins with a hello".into()).into());
+        };
+        let (job, attempt) = (JobId(hello.job), Attempt(hello.attempt));
+        let coordinator = Arc::clone(&self.0);
+        let changes = coordinator.watchers.subscribe([job].into());
+        let is_live = move |state: &State| match (agent_of(state, job, attempt), caller.identity())
+        {
+            (Some(agent), Identity::Agent(own)) => agent == own,
+            (agent, identity) => agent.is_some() && *identity == Identity::Local,
+        };
+        if !coordinator.state(&is_live) {
+            let why = format!("job {job}: attempt {attempt} is no live server of this agent");
+            return Err(Error::Superseded(why).into());
+        }
+        let (tunnel, to_server) = Tunnel::open();
+        coordinator.servers.attach(job, Arc::clone(&tunnel));
+        tokio::spawn(async move {
+            loop {
+                let goes_on = tokio::select! {
+                    message = stream.message() => message.ok().flatten().is_some_and(|it| tunnel.receive(it)),
+                    () = changes.wait_for_change() => {
+                        changes.take();
+                        coordinator.state(&is_live)
+                    }
+                    () = coordinator.stopping.cancelled() => false,
+                };
+                if !goes_on {
+                    break tunnel.close();
+                }
+            }
+        });
+        Ok(Response::new(Stream::new(to_server)))
+    }
+}
+
+/// Returns the agent of a server's attempt, if that is the live one.
+fn agent_of(state: &State, job: JobId, attempt: Attempt) -> Option<&AgentName> {
+    let job = state.job(job).filter(|job| job.attempt == attempt && job.spec.server().is_some())?;
+    Some(&job.lease()?.agent)
+}

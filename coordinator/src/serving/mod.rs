@@ -1,0 +1,18 @@
+//! OpenAI's routes, answered by servers that run as jobs. `fleetune_scheduler::serving` has the
+//! rules.
+//!
+//! ```text
+//!   client ──▶ routes ──▶ quota ──▶ name ──▶ start: find, submit, wait ──▶ tunnel ══▶ agent
+//!          ◀── reply ◀────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! Nothing here is in the log: after a restart, agents open their tunnels again.
+
+mod api_error;
+mod quota;
+mod reply;
+mod routes;
+mod start;
+
+pub(crate) use api_error::ApiError;
+pub(crate) use routes::{PREFIX, router};

@@ -1,0 +1,63 @@
+//! Limits of open requests, by the memory that they may take.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use fleetune_proto::serving::WINDOW_BYTES;
+use parking_lot::Mutex;
+
+/// Limit of one caller: 256 requests with short bodies.
+const CALLER_BYTES_MAX: usize = 256 * WINDOW_BYTES;
+const BYTES_MAX: usize = 4 * CALLER_BYTES_MAX;
+
+/// Memory of open requests by caller.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Quota(Arc<Mutex<HashMap<String, usize>>>);
+
+/// Part of the quota, until it is dropped.
+#[derive(Debug)]
+pub(super) struct Permit {
+    quota: Quota,
+    caller: String,
+    bytes: usize,
+}
+
+impl Quota {
+    /// Admits a request with a body of this size, unless its caller or all callers have too many.
+    pub(super) fn admit(&self, caller: String, body_bytes: usize) -> Option<Permit> {
+        let (mut open, bytes) = (self.0.lock(), body_bytes.max(WINDOW_BYTES));
+        let own = open.get(&caller).copied().unwrap_or(0) + bytes;
+        if own > CALLER_BYTES_MAX || open.values().sum::<usize>() + bytes > BYTES_MAX {
+            return None;
+        }
+        open.insert(caller.clone(), own);
+        Some(Permit { quota: self.clone(), caller, bytes })
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut open = self.quota.0.lock();
+        let left = open.remove(&self.caller).unwrap_or(0).saturating_sub(self.bytes);
+        if left > 0 {
+            open.insert(std::mem::take(&mut self.caller), left);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_caller_cannot_use_up_the_quota_of_all() {
+        let quota = Quota::default();
+        let fill = |caller: &str, bytes| -> Vec<_> {
+            std::iter::from_fn(|| quota.admit(caller.into(), bytes)).collect()
+        };
+        let open = [fill("a", 10), fill("b", 2 << 20), fill("c", 0), fill("d", 0), fill("e", 0)];
+        assert_eq!(open.each_ref().map(Vec::len), [256, 32, 256, 256, 0]);
+        drop(open);
+        assert!(quota.0.lock().is_empty());
+    }
+}

@@ -1,0 +1,71 @@
+//! HTTP replies with the answers of servers.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use axum::body::{Body, Bytes};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use fleetune_proto::v1;
+use http_body::Frame;
+
+use super::api_error::{ApiError, with_retry_after};
+use super::quota::Permit;
+use crate::tunnel::{Answer, Begun};
+
+/// Returns the reply with an answer. Its headers never come from an agent.
+pub(super) fn reply(answer: Begun, permit: Permit) -> Response {
+    let Begun { head: v1::Head { status, is_stream }, first, rest } = answer;
+    let status = u16::try_from(status).ok().filter(|status| matches!(status, 200 | 400..600));
+    let status = status.and_then(|it| it.try_into().ok()).unwrap_or(StatusCode::BAD_GATEWAY);
+    let kind = if is_stream { "text/event-stream" } else { "application/json" };
+    let body = match rest {
+        None => Body::from(first),
+        rest => {
+            let (first, is_between_events) = (Some(first), false);
+            Body::new(AnswerBody { first, rest, is_stream, is_between_events, _permit: permit })
+        }
+    };
+    let headers = [(header::CONTENT_TYPE, kind), (header::CACHE_CONTROL, "no-store")];
+    with_retry_after((status, headers, body).into_response())
+}
+
+/// Body that ends with an error event if its answer breaks off between events, and else fails.
+struct AnswerBody {
+    first: Option<Vec<u8>>,
+    /// `None` after the end.
+    rest: Option<Answer>,
+    is_stream: bool,
+    is_between_events: bool,
+    _permit: Permit,
+}
+
+impl http_body::Body for AnswerBody {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        let part = match (self.first.take(), &mut self.rest) {
+            (_, None) => Ok(None),
+            (None, Some(answer)) => ready!(answer.poll_part(context)),
+            (first, _) => Ok(first),
+        };
+        if !matches!(part, Ok(Some(_))) {
+            self.rest = None;
+        }
+        let data = match part {
+            Ok(None) => return Poll::Ready(None),
+            Ok(Some(data)) => data,
+            Err(why) if self.is_between_events => {
+                format!("data: {}\n\n", ApiError::unavailable(why).json()).into_bytes()
+            }
+            Err(why) => return Poll::Ready(Some(Err(io::Error::other(why)))),
+        };
+        self.is_between_events = self.is_stream && data.ends_with(b"\n\n");
+        Poll::Ready(Some(Ok(Frame::data(data.into()))))
+    }
+}

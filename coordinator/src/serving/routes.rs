@@ -1,0 +1,167 @@
+//! Handlers of `/v1`. The gate has checked their roles.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes, HttpBody as _};
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, Request, State};
+use axum::http::{HeaderValue, StatusCode};
+use axum::middleware::{self, Next};
+use axum::response::Response;
+use axum::routing::{get, post};
+use axum::{Extension, Json, Router};
+use fleetune_proto::v1;
+use fleetune_scheduler::serving::{self, NameError, Target};
+use fleetune_scheduler::state::Job;
+use fleetune_shared::ByteSize;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::api_error::ApiError;
+use super::quota::{Permit, Quota};
+use super::reply::reply;
+use crate::coordinator::Coordinator;
+use crate::requests::Caller;
+use crate::tunnel::Unanswered;
+
+/// Start of the paths of all these routes.
+pub(crate) const PREFIX: &str = "/v1/";
+
+const BODY_BYTES_MAX: usize = 4 << 20;
+const BODY_WITHIN: Duration = Duration::from_secs(60);
+/// Maximum number of servers that get one request, which may be what ends them.
+const SERVERS_MAX: usize = 3;
+const LISTED_MODELS_MAX: usize = 10_000;
+
+#[derive(Clone)]
+struct Api {
+    coordinator: Arc<Coordinator>,
+    quota: Quota,
+}
+
+/// Returns OpenAI's routes.
+pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
+    Router::new()
+        .route("/v1/models", get(models))
+        .route("/v1/models/{*id}", get(model))
+        .route("/v1/completions", post(|api, caller, body| complete(api, caller, body, false)))
+        .route("/v1/chat/completions", post(|api, caller, body| complete(api, caller, body, true)))
+        .layer(middleware::from_fn(add_headers))
+        .with_state(Api { coordinator, quota: Quota::default() })
+}
+
+/// Repeats or creates the id of a request, and keeps browsers from guessing a type.
+async fn add_headers(request: Request, next: Next) -> Response {
+    const ID: &str = "x-request-id";
+    let new = || HeaderValue::from_str(&uuid::Uuid::new_v4().to_string()).ok();
+    let id = request.headers().get(ID).cloned().or_else(new);
+    let mut response = next.run(request).await;
+    response.headers_mut().insert("x-content-type-options", HeaderValue::from_static("nosniff"));
+    if let Some(id) = id {
+        response.headers_mut().insert(ID, id);
+    }
+    response
+}
+
+async fn models(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+) -> Result<Json<Value>, ApiError> {
+    let list = move |state: &fleetune_scheduler::state::State| -> Vec<_> {
+        let names = serving::names(state, &caller).take(LISTED_MODELS_MAX);
+        names.map(|(id, job)| card(&id, job)).collect()
+    };
+    let data = api.coordinator.read_consistent(|coordinator| coordinator.state(list)).await?;
+    Ok(Json(json!({"object": "list", "data": data})))
+}
+
+async fn model(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    id: Result<Path<String>, PathRejection>,
+) -> Result<Json<Value>, ApiError> {
+    let Path(id) = id.map_err(|_| NameError::Unknown)?;
+    api.coordinator.state(|state| {
+        let target = serving::resolve(state, &caller, &id)?;
+        Ok(Json(card(&id, state.job(target.job).ok_or(NameError::Unknown)?)))
+    })
+}
+
+/// Returns OpenAI's description of a model, with the number and name of its job.
+fn card(id: &str, job: &Job) -> Value {
+    json!({
+        "id": id, "object": "model", "created": job.ended_ms.unwrap_or(job.submitted_ms) / 1000,
+        "owned_by": job.spec.user, "job": job.id, "name": job.spec.name,
+    })
+}
+
+async fn complete(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    body: Body,
+    is_chat: bool,
+) -> Result<Response, ApiError> {
+    let coordinator = &api.coordinator;
+    let (body, permit) = read_body(&api.quota, &caller, body).await?;
+    let name = model_of(&body)?;
+    let target = coordinator.state(|state| -> Result<Target, ApiError> {
+        let target = serving::resolve(state, &caller, &name)?;
+        // The gate then ends the answer with the permission to read this job.
+        caller.require_read(state, target.job, "use it")?;
+        Ok(target)
+    })?;
+    // Otherwise the number of cached tokens would tell a user what others have asked.
+    let salt = blake3::hash(caller.to_string().as_bytes());
+    let cache_salt = u64::from_le_bytes(std::array::from_fn(|at| salt.as_bytes()[at]));
+    for _ in 0..SERVERS_MAX {
+        let (tunnel, visit) = coordinator.reach_server(&caller, &target).await?;
+        let adapter = target.adapter.clone().map(Into::into);
+        let ask = v1::Ask { is_chat, body: body.to_vec(), adapter, cache_salt };
+        match tunnel.ask(ask, visit).begin().await {
+            Ok(answer) => return Ok(reply(answer, permit)),
+            Err(Unanswered::Failed(why)) => return Err(ApiError::unavailable(why)),
+            Err(Unanswered::Lost) => {}
+        }
+    }
+    Err(ApiError::unavailable(format!("{SERVERS_MAX} servers ended before they had answered")))
+}
+
+async fn read_body(
+    quota: &Quota,
+    caller: &Caller,
+    body: Body,
+) -> Result<(Bytes, Permit), ApiError> {
+    let too_large = || {
+        let most = ByteSize(BODY_BYTES_MAX as u64);
+        let message = format!("expected a complete body of at most {most}");
+        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", message)
+    };
+    let bytes = body.size_hint().upper().unwrap_or(BODY_BYTES_MAX as u64);
+    let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= BODY_BYTES_MAX);
+    let permit =
+        quota.admit(caller.to_string(), bytes.ok_or_else(too_large)?).ok_or_else(|| {
+            let message = "too many requests are open; send this one again when others have ended";
+            ApiError::new(StatusCode::TOO_MANY_REQUESTS, "queue_full", message)
+        })?;
+    let read = timeout(BODY_WITHIN, axum::body::to_bytes(body, BODY_BYTES_MAX)).await;
+    let read = read.map_err(|_| {
+        let message = format!("the body did not arrive within {} s", BODY_WITHIN.as_secs());
+        ApiError::new(StatusCode::REQUEST_TIMEOUT, "timeout", message)
+    })?;
+    Ok((read.map_err(|_| too_large())?, permit))
+}
+
+/// Returns the field `model` of a body. The server reads the other fields.
+fn model_of(body: &[u8]) -> Result<String, ApiError> {
+    #[derive(Deserialize)]
+    struct Named {
+        model: String,
+    }
+    serde_json::from_slice(body).map(|Named { model }| model).map_err(|error| {
+        let message = format!("expected JSON with a model such as \"job:12\": {error}");
+        let invalid = ApiError::new(StatusCode::BAD_REQUEST, "invalid_value", message);
+        if error.is_data() { invalid.about("model") } else { invalid }
+    })
+}
