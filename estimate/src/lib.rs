@@ -74,7 +74,10 @@ pub fn estimate_work(work: &Work, model: &ModelSpec) -> BTreeMap<Device, Estimat
         Work::Train { recipe } => estimate_training(model, recipe, device),
         Work::Merge(_) => estimate_merge(model, device),
         Work::Eval(eval) => inference::estimate_eval(model, eval, device),
-        Work::Serve(_) => whole_model(model),
+        Work::Serve(server) => {
+            let storage = server.storage(model, device);
+            estimate_serving(model, storage, &server.limits, server.adapter_bytes.0, device)
+        }
     };
     [Device::Cpu, Device::Cuda].map(|device| (device, of(device))).into()
 }
