@@ -9,6 +9,7 @@ mod backend;
 mod cpu_bf16;
 mod cpu_decode;
 mod cpu_f32;
+mod cpu_math;
 mod cuda;
 mod decode;
 mod decode_reference;

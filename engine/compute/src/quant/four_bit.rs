@@ -68,6 +68,7 @@ impl Absmax {
         }
     }
 
+    #[inline]
     fn get(&self, block: usize) -> f32 {
         match self {
             Self::Plain(all) => all[block],
@@ -167,7 +168,14 @@ impl QuantizedStorage for FourBit {
     }
 
     fn dequantize_into(&self, from: usize, out: &mut [f32]) -> Result<()> {
-        self.dequantize_as(from, out, nibbles::scalar)
+        check_range(self.count, from, out.len())?;
+        let mut done = 0;
+        if from.is_multiple_of(self.block) {
+            let scales = (from / self.block..).map(|block| self.absmax.get(block));
+            let (codebook, codes) = (self.kind.codebook().values(), &self.codes[from / 2..]);
+            done = nibbles::whole_blocks(codebook, (self.block, scales), codes, out);
+        }
+        self.dequantize_as(from + done, &mut out[done..], nibbles::scalar)
     }
 
     fn dequantize_into_bf16(&self, from: usize, out: &mut [bf16]) -> Result<()> {

@@ -5,6 +5,7 @@
 //! weights.
 
 use super::{QuantizedStorage, check_range, encode_blocks};
+use crate::tensor::simd::simd_dispatch;
 use crate::{EngineError, Result};
 
 /// 8 bits per element and an f32 per row.
@@ -62,6 +63,12 @@ impl Int8 {
     }
 }
 
+simd_dispatch! {
+    fn dequantize_row(out: &mut [f32], codes: &[i8], scale: f32) {
+        out.iter_mut().zip(codes).for_each(|(out, code)| *out = f32::from(*code) * scale);
+    }
+}
+
 impl QuantizedStorage for Int8 {
     fn as_int8(&self) -> Option<&Self> {
         Some(self)
@@ -82,8 +89,7 @@ impl QuantizedStorage for Int8 {
         }
         let rows = self.codes[from..].chunks(self.width).zip(&self.absmax[from / self.width..]);
         for (out, (codes, absmax)) in out.chunks_mut(self.width).zip(rows) {
-            let scale = absmax / LARGEST;
-            out.iter_mut().zip(codes).for_each(|(out, code)| *out = f32::from(*code) * scale);
+            dequantize_row(out, codes, absmax / LARGEST);
         }
         Ok(())
     }

@@ -21,6 +21,76 @@ pub(super) fn to_bf16(codebook: &[f32; 16], scale: f32, codes: &[u8], out: &mut 
     scalar(codebook, scale, &codes[16 * done..], &mut out[32 * done..]);
 }
 
+/// Does the same as [`scalar`] for whole blocks of `size` elements, each with the next of `scales`.
+/// Returns the number of elements that it wrote: none if the CPU or the size does not allow it.
+pub(super) fn whole_blocks(
+    codebook: &[f32; 16],
+    (size, scales): (usize, impl Iterator<Item = f32>),
+    codes: &[u8],
+    out: &mut [f32],
+) -> usize {
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("avx2") && size.is_multiple_of(32) {
+        #[expect(unsafe_code, reason = "only a machine that has the instructions runs them")]
+        // SAFETY: the CPU has AVX2, as checked above.
+        unsafe {
+            shuffled(codebook, (size, scales), codes, out);
+        }
+        return out.len() - out.len() % size;
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = (codebook, size, scales, codes, out);
+    0
+}
+
+/// Dequantises 16 bytes at a time. Each of the four bytes of a value is looked up by a shuffle.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx2")]
+#[expect(unsafe_code, reason = "loads and stores have no safe form")]
+fn shuffled(
+    codebook: &[f32; 16],
+    (size, scales): (usize, impl Iterator<Item = f32>),
+    codes: &[u8],
+    out: &mut [f32],
+) {
+    use std::arch::x86_64::*;
+
+    // SAFETY: `bytes` are as long as the load.
+    let twice = |bytes: &[u8; 16]| unsafe {
+        _mm256_broadcastsi128_si256(_mm_loadu_si128(bytes.as_ptr().cast()))
+    };
+    let table = |byte: usize| twice(&codebook.map(|value| value.to_le_bytes()[byte]));
+    let tables = [table(0), table(1), table(2), table(3)];
+    // Gives each byte a 16-bit lane, in the order that the interleaving below turns into the natural.
+    let spread = _mm256_setr_epi16(0, 1, 4, 5, 8, 9, 12, 13, 2, 3, 6, 7, 10, 11, 14, 15);
+    let spread = _mm256_or_si256(spread, _mm256_set1_epi16(i16::MIN));
+    let blocks = out.chunks_exact_mut(size).zip(codes.chunks_exact(size / 2));
+    for ((out, codes), scale) in blocks.zip(scales) {
+        let scale = _mm256_set1_ps(scale);
+        for (out, codes) in out.as_chunks_mut::<32>().0.iter_mut().zip(codes.as_chunks().0) {
+            let pairs = _mm256_shuffle_epi8(twice(codes), spread);
+            let codes =
+                _mm256_or_si256(_mm256_srli_epi16::<4>(pairs), _mm256_slli_epi16::<8>(pairs));
+            let codes = _mm256_and_si256(codes, _mm256_set1_epi8(15));
+            let byte = |index: usize| _mm256_shuffle_epi8(tables[index], codes);
+            let (a, b, c, d) = (byte(0), byte(1), byte(2), byte(3));
+            let low = [_mm256_unpacklo_epi8(a, b), _mm256_unpackhi_epi8(a, b)];
+            let high = [_mm256_unpacklo_epi8(c, d), _mm256_unpackhi_epi8(c, d)];
+            let values = [
+                _mm256_unpacklo_epi16(low[0], high[0]),
+                _mm256_unpackhi_epi16(low[0], high[0]),
+                _mm256_unpacklo_epi16(low[1], high[1]),
+                _mm256_unpackhi_epi16(low[1], high[1]),
+            ];
+            for (out, values) in out.as_chunks_mut::<8>().0.iter_mut().zip(values) {
+                let values = _mm256_mul_ps(_mm256_castsi256_ps(values), scale);
+                // SAFETY: `out` has 8 elements.
+                unsafe { _mm256_storeu_ps(out.as_mut_ptr(), values) };
+            }
+        }
+    }
+}
+
 simd_dispatch! {
     /// Computes the values of `codes` in `codebook`, times `scale`. A byte has two codes, the first in
     /// the upper half.

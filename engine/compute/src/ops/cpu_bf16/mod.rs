@@ -19,7 +19,8 @@ use half::bf16;
 use parking_lot::Mutex;
 
 use self::gemm::{Left, Matrix, Right, Scratch, multiply};
-use super::cpu_f32::{GEMM_TOKENS_MIN, gated, norm, rope, rows};
+use super::cpu_f32::{GEMM_TOKENS_MIN, norm, rope, rows};
+use super::cpu_math::gated;
 use super::{
     AttentionShape, Backend, CpuDecode, DecodeOps, DropoutMask, F32Cpu, LowRank, Output,
     RopeDirection, Rotary,

@@ -11,9 +11,7 @@ use crate::quant::panels::format::{FORMATS, Format, LINE, PANEL_ROWS, STEPS, Sca
 const AHEAD: usize = 2048;
 
 /// The outputs of a panel for one row of inputs.
-#[derive(Clone, Copy, Default)]
-#[repr(C, align(64))]
-pub(super) struct Sums(pub(super) [f32; PANEL_ROWS]);
+pub(super) type Sums = [f32; PANEL_ROWS];
 
 /// Adds the product of `x` (`[groups, rows]`) and a `panel` in `FORMATS[format]` to `sums` (`[rows]`).
 ///
@@ -51,7 +49,7 @@ unsafe fn multiply_as<L: Lanes, const F: usize>(
                 unsafe {
                     let weights = Group::<L, F>::unpack(factors.as_ptr(), group.as_ptr(), lane);
                     for (x, sums) in inputs.iter().zip(&mut *sums) {
-                        let sums = sums.0.as_mut_ptr().add(lane);
+                        let sums = sums.as_mut_ptr().add(lane);
                         L::store(sums, weights.add_product(x, L::load(sums)));
                     }
                 }

@@ -11,10 +11,10 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
+use half::bf16;
 use parking_lot::Mutex;
 
 use super::grid::Grid;
-use super::integer::Sums;
 use super::kernels::Kernels;
 use super::mix::Mix;
 use super::operands::{Layer, Matrix};
@@ -24,6 +24,7 @@ use super::team::Team;
 use crate::Result;
 use crate::ops::BatchedLinear;
 use crate::quant::panels::format::{GROUP, PANEL_ROWS};
+use crate::quant::{Panels, QuantizedStorage};
 use crate::tensor::Tensor;
 use crate::tensor::simd::simd_dispatch;
 use crate::tensor::slices::{allocate_with, tensor, view};
@@ -82,10 +83,10 @@ enum Task<'a> {
 /// A [`Matrix`] that threads can share.
 #[derive(Clone, Copy)]
 enum Rows<'a> {
-    Panels(&'a crate::quant::Panels),
+    Panels(&'a Panels),
     F32(&'a [f32]),
-    Bf16(&'a [half::bf16]),
-    Other(&'a dyn crate::quant::QuantizedStorage),
+    Bf16(&'a [bf16]),
+    Other(&'a dyn QuantizedStorage),
 }
 
 impl<'a> Rows<'a> {
@@ -123,19 +124,19 @@ impl<'a> Rows<'a> {
                 })?,
                 Self::Panels(panels) => {
                     let panel = panels.panel_of(outs.start);
-                    let mut sums = [const { std::mem::MaybeUninit::uninit() }; TILE_ROWS];
                     for (tile, x) in inputs.rounded.iter().enumerate() {
-                        let sums = &mut sums[..x.len() / (width / GROUP)];
-                        sums.fill(std::mem::MaybeUninit::new(Sums::default()));
-                        let sums = &mut *(std::ptr::from_mut(sums) as *mut [Sums]);
-                        (kernels.integer)(panels.format(), panel, x, sums);
-                        for (row, Sums(sums)) in (tile * TILE_ROWS..).zip(sums) {
-                            let y = y.slice(row, 0, outs.len());
-                            match y.as_chunks_mut().0 {
-                                [whole] => *whole = *sums,
-                                _ => y.copy_from_slice(&sums[..outs.len()]),
+                        with_scratch(x.len() / (width / GROUP) * PANEL_ROWS, |sums| {
+                            sums.fill(0.0);
+                            let sums = sums.as_chunks_mut().0;
+                            (kernels.integer)(panels.format(), panel, x, sums);
+                            for (row, sums) in (tile * TILE_ROWS..).zip(sums) {
+                                let y = y.slice(row, 0, outs.len());
+                                match y.as_chunks_mut().0 {
+                                    [whole] => *whole = *sums,
+                                    _ => y.copy_from_slice(&sums[..outs.len()]),
+                                }
                             }
-                        }
+                        });
                     }
                 }
             }

@@ -32,7 +32,7 @@ use fleetune_shared::{Activation, KV_BLOCK_TOKENS};
 use self::kernels::Kernels;
 use self::operands::shaped;
 use self::team::Team;
-use super::cpu_f32::{gated, norm};
+use super::cpu_math::{gated, rms};
 use super::{BatchedLinear, DecodeOps, KvBlocks, PagedShape};
 use crate::quant::{Panels, QuantizedMatrix, Weight};
 use crate::tensor::slices::{allocate_with, tensor, view};
@@ -123,7 +123,7 @@ impl DecodeOps for CpuDecode {
         let (x, weight) = (&*x, &*weight);
         let task = |at, y: &mut [f32]| {
             for (y, x) in y.chunks_exact_mut(width).zip(x[at..].chunks_exact(width)) {
-                norm::forward_row(y, x, weight, eps);
+                rms::forward_row(y, x, weight, eps);
             }
         };
         let size = NORM_GRAIN.next_multiple_of(width.max(1));

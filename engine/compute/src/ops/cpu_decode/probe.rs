@@ -30,7 +30,7 @@ pub(super) fn results(kernels: &Kernels) -> Vec<u32> {
         let mut sums = [Sums::default(); 2];
         // SAFETY: `Kernels` exist only for instructions that the CPU has.
         unsafe { (kernels.integer)(index, &block, &x, &mut sums) };
-        results.extend(sums.iter().flat_map(|sums| sums.0));
+        results.extend(sums.as_flattened());
     }
 
     // Every size of tile, with rows and columns left over.

@@ -11,11 +11,11 @@ use std::ops::Range;
 use crate::tensor::Tensor;
 use rayon::prelude::*;
 
-use super::exp::exp;
 use super::matmul::{Cores, matmul};
 use super::rows::add_assign;
-use super::tanh::{capped, derivative};
 use crate::Result;
+use crate::ops::cpu_math::exp::exp;
+use crate::ops::cpu_math::tanh::{capped, derivative};
 use crate::ops::reduce::max;
 use crate::ops::{AttentionShape, Span};
 use crate::tensor::element::Element;

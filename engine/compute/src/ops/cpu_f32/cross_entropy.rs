@@ -3,8 +3,8 @@
 use crate::tensor::Tensor;
 use rayon::prelude::*;
 
-use super::exp::exp;
 use crate::Result;
+use crate::ops::cpu_math::exp::exp;
 use crate::ops::reduce::max;
 use crate::tensor::simd::simd_dispatch;
 use crate::tensor::slices::{edit, view};

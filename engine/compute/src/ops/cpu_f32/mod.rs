@@ -6,19 +6,17 @@
 
 pub(super) mod attention;
 mod cross_entropy;
-pub(super) mod exp;
-pub(super) mod gated;
 mod matmul;
 pub(super) mod norm;
 pub(super) mod rope;
 pub(super) mod rows;
-pub(super) mod tanh;
 
 use crate::tensor::{DType, Device, Tensor};
 use fleetune_shared::Activation;
 use half::bf16;
 
 use self::matmul::Cores;
+use super::cpu_math::{gated, tanh};
 use super::{
     AttentionShape, Backend, CpuDecode, DecodeOps, DropoutMask, LowRank, Output, RopeDirection,
     Rotary,

@@ -5,23 +5,12 @@ use rayon::prelude::*;
 
 use super::rows;
 use crate::Result;
-use crate::ops::reduce::{dot, dot3};
+use crate::ops::cpu_math::rms::forward_row;
+use crate::ops::reduce::dot3;
 use crate::tensor::element::Element;
 use crate::tensor::parallel;
 use crate::tensor::simd::simd_dispatch;
 use crate::tensor::slices::{allocate_with, edit_as, tensor, view, view_as};
-
-simd_dispatch! {
-    /// Normalises one row and returns its `rstd`.
-    pub(crate) fn forward_row[X: Element, Y: Element](y: &mut [Y], x: &[X], weight: &[f32], eps: f64) -> f32 {
-        let mean = dot(x, x) / x.len() as f32;
-        let rstd = (1.0 / (f64::from(mean) + eps).sqrt()) as f32;
-        for ((y, x), weight) in y.iter_mut().zip(x).zip(weight) {
-            *y = Y::downcast(x.upcast() * rstd * weight);
-        }
-        rstd
-    }
-}
 
 pub(crate) fn forward<X: Element, Y: Element>(
     x: &Tensor,

@@ -99,6 +99,7 @@ impl Format {
 
     /// Returns where a plane has the codes of a step: the line in the group, the shift in each
     /// byte, and the mask of the bits after that shift.
+    #[inline(always)]
     pub(crate) const fn place(self, plane: usize, step: usize) -> (usize, u32, u32) {
         let bits = self.planes[plane];
         let line = plane * self.planes[0] + step * bits / 8;
