@@ -133,6 +133,25 @@ impl Sandbox {
         }
     }
 
+    /// Returns the process id of the coordinator.
+    ///
+    /// # Panics
+    /// If it was killed.
+    #[must_use]
+    pub fn coordinator_pid(&self) -> u32 {
+        let coordinator = self.coordinator.lock().unwrap_or_else(PoisonError::into_inner);
+        coordinator.as_ref().expect("a coordinator").id()
+    }
+
+    /// Returns the process id of an agent.
+    ///
+    /// # Panics
+    /// If it was killed or never started.
+    #[must_use]
+    pub fn agent_pid(&self, name: &str) -> u32 {
+        self.agents[name].id()
+    }
+
     /// Kills one running trainer with SIGKILL. Returns `false` if there is none.
     pub fn kill_trainer(&self) -> bool {
         let trainers = self.trainers();

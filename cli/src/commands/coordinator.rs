@@ -62,6 +62,12 @@ pub(crate) struct CoordinatorArgs {
     /// Private key of that certificate as PEM
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
+    /// End a server of the fleet after this time without a request
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = positive_duration)]
+    server_idle: Duration,
+    /// Time that a request waits for its server to start, before it gets the status 503
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = positive_duration)]
+    server_wait: Duration,
     /// Remove the files of jobs that ended longer ago than this, such as 30d. Files that another job
     /// needs stay [default: keep everything]
     #[arg(long, value_name = "AGE", value_parser = positive_duration)]
@@ -88,7 +94,17 @@ impl CoordinatorArgs {
         let hub =
             self.hub.as_deref().map(|endpoint| Access { token, ..Access::anonymous(endpoint) });
         let (listen, tls) = (self.listen, self.tls()?);
-        Ok(Settings { listen, tls, keep_results, notify, hub, ..Settings::new(folder) })
+        let Self { server_idle, server_wait, .. } = *self;
+        Ok(Settings {
+            listen,
+            tls,
+            keep_results,
+            server_idle,
+            server_wait,
+            notify,
+            hub,
+            ..Settings::new(folder)
+        })
     }
 
     /// Reads the files that the options of TLS name.

@@ -3,16 +3,21 @@
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use fleetune_proto::v1;
 use http_body::Frame;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use super::api_error::{ApiError, with_retry_after};
 use super::quota::Permit;
 use crate::tunnel::{Answer, Begun};
+
+/// Interval of the comments in a stream, whose connection would be closed after a minute of silence.
+const COMMENT_EVERY: Duration = Duration::from_secs(20);
 
 /// Returns the reply with an answer. Its headers never come from an agent.
 pub(super) fn reply(answer: Begun, permit: Permit) -> Response {
@@ -24,7 +29,16 @@ pub(super) fn reply(answer: Begun, permit: Permit) -> Response {
         None => Body::from(first),
         rest => {
             let (first, is_between_events) = (Some(first), false);
-            Body::new(AnswerBody { first, rest, is_stream, is_between_events, _permit: permit })
+            let mut comments = interval_at(Instant::now() + COMMENT_EVERY, COMMENT_EVERY);
+            comments.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            Body::new(AnswerBody {
+                first,
+                rest,
+                is_stream,
+                is_between_events,
+                comments,
+                _permit: permit,
+            })
         }
     };
     let headers = [(header::CONTENT_TYPE, kind), (header::CACHE_CONTROL, "no-store")];
@@ -38,6 +52,7 @@ struct AnswerBody {
     rest: Option<Answer>,
     is_stream: bool,
     is_between_events: bool,
+    comments: Interval,
     _permit: Permit,
 }
 
@@ -51,7 +66,14 @@ impl http_body::Body for AnswerBody {
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let part = match (self.first.take(), &mut self.rest) {
             (_, None) => Ok(None),
-            (None, Some(answer)) => ready!(answer.poll_part(context)),
+            (None, Some(answer)) => match answer.poll_part(context) {
+                Poll::Ready(part) => part,
+                Poll::Pending if self.is_between_events => {
+                    ready!(self.comments.poll_tick(context));
+                    Ok(Some(b":\n\n".to_vec()))
+                }
+                Poll::Pending => return Poll::Pending,
+            },
             (first, _) => Ok(first),
         };
         if !matches!(part, Ok(Some(_))) {
