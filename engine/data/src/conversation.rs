@@ -221,6 +221,22 @@ impl Conversation {
         Ok(Self { messages, tools: None, arguments: Map::new() })
     }
 
+    /// Parses the `messages` and `tools` of OpenAI's chat API. `arguments` are further variables of
+    /// the chat template; they cannot replace those that rendering sets.
+    ///
+    /// # Errors
+    /// If there is no message or one is invalid. The text names it by its index.
+    pub fn read(
+        messages: &[Value],
+        tools: &[Value],
+        arguments: Map<String, Value>,
+    ) -> Result<Self, String> {
+        let read = |(i, item)| Message::read(item).map_err(|why| format!("`messages[{i}]` {why}"));
+        let messages = messages.iter().enumerate().map(read).collect::<Result<_, _>>()?;
+        let tools = (!tools.is_empty()).then(|| tools.into());
+        Ok(Self { tools, arguments, ..Self::new(messages)? })
+    }
+
     /// Returns the indices of the assistant's messages.
     pub(crate) fn assistant_turns(&self) -> impl Iterator<Item = usize> {
         let roles = self.messages.iter().map(|message| message.role).enumerate();

@@ -58,7 +58,7 @@ pub use sources::{
     DataFolder, LocalFolder, Request, Selection, SplitSpec, Subset, Wanted, files_of,
     files_of_split, is_data_file, joined, released_files, select,
 };
-pub use template::ChatTemplate;
+pub use template::{ChatTemplate, PromptEnd};
 pub use tokenizer::{GGUF_LLAMA3, GGUF_QWEN2, SpecialToken, TOOL_TEMPLATE, Tokenizer};
 
 /// The result type of this crate.

@@ -44,6 +44,17 @@ pub struct ChatTemplate {
     sandbox: Arc<Sandbox>,
 }
 
+/// Place at which a prompt ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PromptEnd {
+    /// After the opening of the assistant's turn (`add_generation_prompt` in transformers).
+    NewTurn,
+    /// After the last turn.
+    LastTurn,
+    /// After the text of the last message, before its turn ends (`continue_final_message`).
+    InLastMessage,
+}
+
 /// A conversation as text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rendered {
@@ -92,7 +103,20 @@ impl ChatTemplate {
     /// # Errors
     /// A conversation that the template refuses, by line.
     pub fn prompt(&self, conversation: &Conversation, tokenizer: &Tokenizer) -> Result<Vec<u32>> {
-        let guarded = self.render_prompt(conversation, Arc::clone(tokenizer.specials()))?;
+        self.prompt_until(conversation, tokenizer, PromptEnd::NewTurn)
+    }
+
+    /// Returns the token ids of a prompt that ends at `end`.
+    ///
+    /// # Errors
+    /// A conversation that the template refuses, by line.
+    pub fn prompt_until(
+        &self,
+        conversation: &Conversation,
+        tokenizer: &Tokenizer,
+        end: PromptEnd,
+    ) -> Result<Vec<u32>> {
+        let guarded = self.render_prompt(conversation, Arc::clone(tokenizer.specials()), end)?;
         Ok(tokenizer.encode_guarded(&guarded)?.ids)
     }
 
@@ -102,17 +126,18 @@ impl ChatTemplate {
     /// # Errors
     /// A conversation that the template refuses, by line.
     pub fn prompt_text(&self, conversation: &Conversation) -> Result<String> {
-        Ok(self.render_prompt(conversation, Arc::default())?.text)
+        Ok(self.render_prompt(conversation, Arc::default(), PromptEnd::NewTurn)?.text)
     }
 
     fn render_prompt(
         &self,
         conversation: &Conversation,
         specials: Arc<Specials>,
+        end: PromptEnd,
     ) -> Result<Guarded> {
         let renderer = self.renderer_for(conversation);
         let (own, conversation) = (Arc::clone(renderer), conversation.clone());
-        let guarded = self.sandbox.run(move || own.prompt(&conversation, &specials));
+        let guarded = self.sandbox.run(move || own.prompt(&conversation, &specials, end));
         guarded.map_err(|why| renderer.program.refuse(why))?
     }
 

@@ -12,12 +12,14 @@ use std::sync::{Arc, OnceLock};
 use super::escaped::{EscapedConversation, TemplateTraits};
 use super::program::Program;
 use super::sandbox::Watch;
-use super::{ANSWER, QUESTION, Rendered, dropped};
+use super::{ANSWER, PromptEnd, QUESTION, Rendered, dropped};
 use crate::Result;
 use crate::conversation::{Conversation, Message, Role, THINK};
 use crate::guard::{Guarded, Specials};
 
 const THOUGHT: &str = "thought";
+/// Text that is added to a message to find its end.
+const CONTINUATION: &str = "CONTINUATION";
 
 /// Reason not to learn a turn that was located.
 const WITHOUT_REASONING: &str = "the template removes its reasoning";
@@ -55,14 +57,26 @@ impl Renderer {
         })
     }
 
-    /// Renders the conversation and the opening of the assistant's turn.
+    /// Renders the conversation as a prompt.
     pub(super) fn prompt(
         &self,
         conversation: &Conversation,
         specials: &Specials,
+        end: PromptEnd,
     ) -> Result<Guarded> {
-        let escaped = EscapedConversation::new(conversation, specials, self.traits);
-        let (text, _) = self.render(&escaped, escaped.len(), true)?;
+        let mut conversation = Cow::Borrowed(conversation);
+        if end == PromptEnd::InLastMessage {
+            let content = format!("{}{CONTINUATION}", conversation.last_text());
+            if let Some(last) = conversation.to_mut().messages.last_mut() {
+                last.value.insert("content".into(), content.into());
+            }
+        }
+        let escaped = EscapedConversation::new(&conversation, specials, self.traits);
+        let (mut text, _) = self.render(&escaped, escaped.len(), end == PromptEnd::NewTurn)?;
+        if end == PromptEnd::InLastMessage {
+            let dropped = || self.program.refuse("it drops the message that is to be continued");
+            text.truncate(text.rfind(CONTINUATION).ok_or_else(dropped)?);
+        }
         Ok(Guarded { text, pairs: escaped.pairs })
     }
 

@@ -5,6 +5,7 @@
 //! tokens, the position of each token in the text, and protection of user text (see
 //! [`super::guard`]).
 
+mod bytes;
 mod folder;
 mod gguf;
 mod save;
@@ -188,10 +189,14 @@ impl Tokenizer {
             ["<|", "<｜"].iter().any(|open| text.starts_with(open))
                 && ["|>", "｜>"].iter().any(|close| text.ends_with(close))
         };
-        let added = self.inner.get_added_tokens_decoder().into_values().map(|token| token.content);
-        let delimiters: Vec<String> = added.filter(|t| delimits(t) && written(t)).collect();
-        let made = make_special(Arc::make_mut(&mut self.inner), &delimiters);
-        made.map_err(|e| to_error(&self.path, e))?;
+        let added = self.inner.get_added_tokens_decoder().into_values();
+        let ordinary = added.filter(|token| !token.special).map(|token| token.content);
+        let delimiters: Vec<String> = ordinary.filter(|t| delimits(t) && written(t)).collect();
+        // Clones with different templates share the vocabulary unless it changes.
+        if !delimiters.is_empty() {
+            let made = make_special(Arc::make_mut(&mut self.inner), &delimiters);
+            made.map_err(|e| to_error(&self.path, e))?;
+        }
         let added = self.inner.get_added_tokens_decoder().into_values();
         // Marks of reasoning are part of a message's text.
         let specials = added.filter(|t| t.special && !THINK.contains(&&*t.content));
@@ -381,6 +386,15 @@ impl Tokenizer {
     /// If the vocabulary cannot represent the text.
     pub fn encode(&self, text: &str) -> Result<Vec<u32>> {
         Ok(self.encode_guarded(&Guard::text(&self.specials, text))?.ids)
+    }
+
+    /// Returns the token ids of a text in which special tokens count as such, as in a prompt that a
+    /// client has rendered with a chat template. Adds no BOS and no EOS.
+    ///
+    /// # Errors
+    /// If the vocabulary cannot represent the text.
+    pub fn encode_with_specials(&self, text: &str) -> Result<Vec<u32>> {
+        Ok(self.encode_guarded(&Guarded { text: text.to_owned(), pairs: Vec::new() })?.ids)
     }
 
     /// Returns the tokens at the beginning of plain text: BOS for some models, none for others.
