@@ -29,21 +29,12 @@ impl TextCodec {
     }
 
     /// Loads those of an adapter with `vocab_size` tokens, whose base has `spec`. Returns `None` if
-    /// its folder has neither a chat template nor the tokenizer of another vocabulary.
+    /// its folder has neither a chat template nor the tokenizer of another vocabulary. `of_base`
+    /// returns the tokenizer of the base, whose clones share its vocabulary.
     ///
     /// # Errors
     /// As [`Self::load`].
-    pub fn of_adapter(
-        model_path: &Path,
-        spec: &ModelSpec,
-        adapter_path: &Path,
-        vocab_size: usize,
-    ) -> Result<Option<Self>> {
-        Self::of_folder(|| Ok(Tokenizer::load(model_path)?), spec, adapter_path, vocab_size)
-    }
-
-    /// Does the same as [`Self::of_adapter`]; `of_base` returns the tokenizer of the base.
-    pub(super) fn of_folder(
+    pub fn of_folder(
         of_base: impl FnOnce() -> Result<Tokenizer>,
         spec: &ModelSpec,
         adapter_path: &Path,
