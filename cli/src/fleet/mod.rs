@@ -18,7 +18,7 @@ pub(crate) use follow::{FollowMode, MultiJobWatch, follow, format_evaluation, fo
 pub(crate) use links::{FolderLink, coordinator_folder, local_rosters};
 pub(crate) use local::{LocalAgent, LocalCoordinator, init_logging, init_service, shutdown_signal};
 pub(crate) use logins::{Logins, Origin, RunningCoordinator, login_of, same_server};
-pub(crate) use pull::{pull, result_of};
+pub(crate) use pull::{best_job, pull, result_of};
 pub(crate) use selector::Selector;
 pub(crate) use submission::{
     fleet_device, note_empty_fleet, submit, upload_and_submit, with_uploads, with_user,

@@ -1,10 +1,10 @@
-//! Download of artifacts.
+//! Results of jobs and sweeps, and their download.
 
 use std::path::{Path, PathBuf};
 
-use fleetune_proto::Client;
+use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::view::JobView;
-use fleetune_shared::{Artifact, JobId};
+use fleetune_shared::{Artifact, JobId, SweepView};
 
 use crate::Failure;
 use crate::output::{Output, Progress, iso};
@@ -23,6 +23,27 @@ pub(crate) async fn result_of(client: &Client, id: JobId) -> Result<(JobView, Ar
             Err(failure.hint("`fleetune adapters` lists stored results"))
         }
     }
+}
+
+/// Returns the job of a sweep's best trial so far.
+pub(crate) async fn best_job(client: &Client, sweep: &SweepView) -> Result<JobView, Failure> {
+    let name = &sweep.name;
+    let missing = |message: String| {
+        Failure::new("not_found", message)
+            .hint(format!("`fleetune sweep show {name}` shows its trials"))
+    };
+    // Trials that were shared are not all trials.
+    if sweep.is_private() {
+        let message =
+            format!("sweep `{name}` belongs to `{}`; {}", sweep.user, SweepView::PRIVATE_NOTE);
+        return Err(Failure::new("denied", message));
+    }
+    let best = sweep.best().and_then(|best| best.job);
+    let best = best.ok_or_else(|| missing(format!("no trial of `{name}` is complete")))?;
+    client.job(best).await.map_err(|error| match error.code {
+        ErrorCode::NotFound => missing(format!("job {best}, the best of `{name}`, was removed")),
+        _ => error.into(),
+    })
 }
 
 /// Downloads every file of an artifact to `folder` and verifies its hash. Returns the files' paths.

@@ -18,5 +18,8 @@ pub(crate) use data::DataSets;
 pub(crate) use disk::RecipeOnDisk;
 pub(crate) use hub_model::ModelSource;
 pub(crate) use inputs::{InputFile, upload};
-pub(crate) use names::{adapter_path, fetch_adapter, local_path, named_path};
+pub(crate) use names::{
+    ResultName, adapter_path, fetch_adapter, fetch_result, is_fetched, local_path, named_path,
+    result_folder,
+};
 pub(crate) use resolved::ResolvedRecipe;

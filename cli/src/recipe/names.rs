@@ -1,20 +1,50 @@
-//! Models and adapters by name: a path, a model of the Hugging Face hub, or the result of a job.
+//! Models and adapters by name: a path, a model of the Hugging Face hub, or a result in the fleet.
 
 use std::path::{Path, PathBuf};
 
 use fleetune_hub::{Kind, ModelFiles, Name};
 use fleetune_proto::Client;
+use fleetune_shared::Artifact;
 use fleetune_shared::recipe::RecipeFile;
 
 use super::folders::{cache_folder, is_there, path_in};
 use super::hub_model::{self, ModelSource};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{Selector, pull, result_of};
+use crate::fleet::{Selector, best_job, pull, result_of};
 use crate::output::Output;
 
 /// Start of a name that refers to a job's result, such as `job:12` or `job:last`.
 const JOB: &str = "job:";
+/// Start of a name that refers to the result of a sweep's best trial, such as `sweep:tone`.
+const SWEEP: &str = "sweep:";
+
+/// Result in the fleet, as a name refers to it.
+#[derive(Debug)]
+pub(crate) enum ResultName {
+    Job(Selector),
+    BestOfSweep(String),
+}
+
+impl ResultName {
+    /// Parses a name; `None` if it is of another kind.
+    pub(crate) fn parse(name: &str) -> Option<Result<Self, Failure>> {
+        if let Some(sweep) = name.strip_prefix(SWEEP) {
+            return Some(Ok(Self::BestOfSweep(sweep.to_owned())));
+        }
+        let job = name.strip_prefix(JOB)?.parse();
+        Some(job.map(Self::Job).map_err(|why: String| Failure::usage(&why)))
+    }
+
+    /// Asks the coordinator for the result's files.
+    pub(crate) async fn artifact(self, client: &Client) -> Result<Artifact, Failure> {
+        let id = match self {
+            Self::Job(job) => job.resolve_one(client).await?,
+            Self::BestOfSweep(name) => best_job(client, &client.sweep(&name).await?).await?.id,
+        };
+        Ok(result_of(client, id).await?.1)
+    }
+}
 
 /// Finds the model or adapter of a name in `folder`. Downloads one of the hub, or a job's result.
 pub(super) async fn source_of(
@@ -23,9 +53,10 @@ pub(super) async fn source_of(
     name: &str,
     files: ModelFiles,
 ) -> Result<ModelSource, Failure> {
-    if let Some(job) = name.strip_prefix(JOB) {
-        let selector: Selector = job.parse().map_err(|why: String| Failure::usage(&why))?;
-        return Ok(result(&context.client()?, selector, &context.output).await?.into());
+    if let Some(result) = ResultName::parse(name).transpose()? {
+        let client = context.client()?;
+        let artifact = result.artifact(&client).await?;
+        return Ok(fetch_result(&client, &artifact, &context.output).await?.into());
     }
     let path = path_in(folder, name);
     if let Some(name) = Name::parse(Kind::Model, name).filter(|_| !is_there(&path)) {
@@ -68,19 +99,32 @@ pub(crate) async fn fetch_adapter(context: &Context, name: &Path) -> Result<Path
     Ok(source_of(context, Path::new(""), &name, ModelFiles::Adapter).await?.path)
 }
 
-/// Downloads a job's result to the cache folder, once for each result.
-async fn result(client: &Client, job: Selector, output: &Output) -> Result<PathBuf, Failure> {
-    let id = job.resolve_one(client).await?;
-    let (_, artifact) = result_of(client, id).await?;
-    // The hash of the largest file identifies the result in every fleet.
-    let largest = artifact.files.iter().max_by_key(|file| file.bytes);
-    let hash = largest.map(|file| file.blob.to_string()).unwrap_or_default();
-    let folder = cache_folder("results")?.join(hash);
-    if artifact.files.iter().all(|file| folder.join(file.name.as_str()).is_file()) {
-        return Ok(folder);
+/// Downloads a result to the cache folder, unless it is there.
+pub(crate) async fn fetch_result(
+    client: &Client,
+    artifact: &Artifact,
+    output: &Output,
+) -> Result<PathBuf, Failure> {
+    let folder = result_folder(artifact)?;
+    if !is_fetched(artifact, &folder) {
+        pull(client, artifact, &folder, output).await?;
     }
-    pull(client, &artifact, &folder, output).await?;
     Ok(folder)
+}
+
+/// Returns the place of a result in the cache folder. It is named for all files, because two
+/// results may share any one of them, even the largest.
+pub(crate) fn result_folder(artifact: &Artifact) -> Result<PathBuf, Failure> {
+    let mut hasher = blake3::Hasher::new();
+    for file in &artifact.files {
+        hasher.update(format!("{} {}\n", file.blob, file.name).as_bytes());
+    }
+    Ok(cache_folder("results")?.join(hasher.finalize().to_string()))
+}
+
+/// Returns whether `folder` has all files of a result. A file appears only when it is verified.
+pub(crate) fn is_fetched(artifact: &Artifact, folder: &Path) -> bool {
+    artifact.files.iter().all(|file| folder.join(file.name.as_str()).is_file())
 }
 
 /// Returns a copy of a model with the additional tokens of a recipe. It is made once, in the cache

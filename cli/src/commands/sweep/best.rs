@@ -10,7 +10,7 @@ use fleetune_shared::{Input, InputRole, JobId, JobSpec, Recipe, SweepView, Work}
 use serde_json::{Map, Value, json};
 
 use crate::Failure;
-use crate::fleet::submit;
+use crate::fleet::{best_job, submit};
 use crate::output::{Output, Show, Style, sanitize_line};
 
 /// Keys of the evaluation, without meaning for a run on all rows.
@@ -63,26 +63,6 @@ pub(super) async fn best(
         true => train_again(client, job, recipe, output).await,
         false => output.show(&BestRecipe { job: job.id, recipe }),
     }
-}
-
-async fn best_job(client: &Client, sweep: &SweepView) -> Result<JobView, Failure> {
-    let name = &sweep.name;
-    let missing = |message: String| {
-        Failure::new("not_found", message)
-            .hint(format!("`fleetune sweep show {name}` shows its trials"))
-    };
-    // Trials that were shared are not all trials.
-    if sweep.is_private() {
-        let message =
-            format!("sweep `{name}` belongs to `{}`; {}", sweep.user, SweepView::PRIVATE_NOTE);
-        return Err(Failure::new("denied", message));
-    }
-    let best = sweep.best().and_then(|best| best.job);
-    let best = best.ok_or_else(|| missing(format!("no trial of `{name}` is complete")))?;
-    client.job(best).await.map_err(|error| match error.code {
-        ErrorCode::NotFound => missing(format!("job {best}, the best of `{name}`, was removed")),
-        _ => error.into(),
-    })
 }
 
 /// Makes `eval_dataset` the last training set. Returns whether that adds any file.
