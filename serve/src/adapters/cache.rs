@@ -1,0 +1,195 @@
+//! Resident adapters, within a limit of bytes.
+//!
+//! An adapter owns its room and returns it when its last user drops it. Evicting only takes it off
+//! the list, so answers under way keep it. If all adapters are in use, a load waits for the ones it
+//! evicted; new requests for these queue behind it, so that popular adapters cannot starve a rare one.
+
+use std::collections::{HashMap, VecDeque};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use fleetune_model::decode::ResidentAdapter;
+use fleetune_shared::ByteSize;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+use super::files::AdapterFiles;
+use super::loader::Loader;
+use super::lru::Lru;
+use crate::error::{ApiError, blocking, quoted};
+use crate::metrics::Metrics;
+use crate::text::Codec;
+
+/// Unit of room, because a semaphore hands out at most `u32::MAX` at once.
+const UNIT_BYTES: u64 = 1 << 10;
+/// Loads of one adapter within [`THRASHING_TIME`] that show a cache smaller than the working set.
+const THRASHING_LOADS: usize = 3;
+const THRASHING_TIME: Duration = Duration::from_secs(60);
+
+/// Adapter in memory.
+pub(crate) struct Resident {
+    pub(crate) adapter: Arc<ResidentAdapter>,
+    pub(crate) codec: Arc<Codec>,
+    folder: PathBuf,
+    metrics: Arc<Metrics>,
+    /// The last field, so that the memory is free before the room is.
+    room: OwnedSemaphorePermit,
+}
+
+impl Drop for Resident {
+    fn drop(&mut self) {
+        self.metrics.adapter_bytes.dec_by(self.adapter.bytes().cast_signed());
+        self.metrics.adapters_resident.dec();
+    }
+}
+
+type Loaded = Result<Arc<Resident>, ApiError>;
+
+pub(crate) struct AdapterCache {
+    loader: Loader,
+    metrics: Arc<Metrics>,
+    units: u32,
+    room: Arc<Semaphore>,
+    /// Held during a load. Loads take turns in the order of their requests, so that they take one
+    /// core from the passes at most, and only one adapter is in memory without room.
+    turn: tokio::sync::Mutex<RecentLoads>,
+    state: Mutex<State>,
+}
+
+struct State {
+    resident: Lru<Arc<Resident>>,
+    /// Loads under way or waiting, by key. Each request for one holds a receiver.
+    loading: HashMap<String, watch::Sender<Option<Loaded>>>,
+}
+
+impl AdapterCache {
+    pub(crate) fn new(loader: Loader, bytes: u64, metrics: Arc<Metrics>) -> Self {
+        let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX);
+        Self {
+            loader,
+            metrics,
+            units,
+            room: Arc::new(Semaphore::new(units as usize)),
+            turn: tokio::sync::Mutex::default(),
+            state: Mutex::new(State { resident: Lru::new(), loading: HashMap::new() }),
+        }
+    }
+
+    /// Returns an adapter, and loads it if it is not resident. Errors call it `name`.
+    pub(crate) async fn get(self: &Arc<Self>, files: AdapterFiles, name: &str) -> Loaded {
+        let folder = files.folder.clone();
+        let mut load = {
+            let mut state = self.state.lock();
+            if let Some(resident) = state.resident.get(&files.key) {
+                self.metrics.adapter_hits.inc();
+                return Ok(resident.clone());
+            }
+            let start = || {
+                // A task of its own, because the request that starts a load may hang up.
+                tokio::spawn(self.clone().load_in_turn(files.clone()));
+                watch::Sender::new(None)
+            };
+            state.loading.entry(files.key.clone()).or_insert_with(start).subscribe()
+        };
+        let loaded = load.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+        let loaded = loaded.unwrap_or_else(|| Err(ApiError::shutting_down()));
+        loaded.map_err(|error| {
+            error.naming(&folder, name).about(&format!("the adapter {}", quoted(name)))
+        })
+    }
+
+    /// Takes the adapter of a folder off the list. Answers under way keep it.
+    pub(crate) fn unload(&self, folder: &Path) {
+        let removed = self.state.lock().resident.remove_where(|it| it.folder == folder);
+        // Freeing takes time, so the lock is released first.
+        drop(removed);
+    }
+
+    async fn load_in_turn(self: Arc<Self>, files: AdapterFiles) {
+        let mut recent = self.turn.lock().await;
+        {
+            let loading = &mut self.state.lock().loading;
+            if loading.get(&files.key).is_none_or(watch::Sender::is_closed) {
+                loading.remove(&files.key);
+                return;
+            }
+        }
+        let loaded = self.load(&files).await;
+        match &loaded {
+            Ok(_) if recent.shows_thrashing(&files.key, Instant::now()) => tracing::warn!(
+                "{} was loaded {THRASHING_LOADS} times in a minute: the memory for adapters, {}, holds \
+                 fewer than are in use",
+                files.folder.display(),
+                self.bytes()
+            ),
+            Ok(_) => {}
+            Err(error) => tracing::warn!("{} was not loaded: {error}", files.folder.display()),
+        }
+        let mut state = self.state.lock();
+        if let Ok(resident) = &loaded {
+            let units = resident.room.num_permits() as u64;
+            state.resident.insert(files.key.clone(), resident.clone(), units);
+        }
+        if let Some(requests) = state.loading.remove(&files.key) {
+            requests.send_replace(Some(loaded));
+        }
+    }
+
+    async fn load(self: &Arc<Self>, files: &AdapterFiles) -> Loaded {
+        // An earlier content of the folder is never asked for again.
+        self.unload(&files.folder);
+        let (cache, folder, begun) = (self.clone(), files.folder.clone(), Instant::now());
+        let (adapter, bytes) = blocking(move || cache.loader.read(&folder)).await?;
+        let reading = begun.elapsed();
+        let room = self.make_room(bytes).await?;
+        let (cache, folder, begun) = (self.clone(), files.folder.clone(), Instant::now());
+        let (adapter, codec) = blocking(move || cache.loader.place(adapter, &folder)).await?;
+        let (metrics, time) = (self.metrics.clone(), reading + begun.elapsed());
+        tracing::debug!("loaded {}, {}, in {time:.1?}", files.folder.display(), ByteSize(bytes));
+        metrics.adapter_loads.inc();
+        metrics.adapter_load_seconds.observe(time.as_secs_f64());
+        metrics.adapter_bytes.inc_by(adapter.bytes().cast_signed());
+        metrics.adapters_resident.inc();
+        let (adapter, folder) = (Arc::new(adapter), files.folder.clone());
+        Ok(Arc::new(Resident { adapter, codec, folder, metrics, room }))
+    }
+
+    /// Evicts adapters until `bytes` fit, and waits until their last answers have ended.
+    async fn make_room(&self, bytes: u64) -> Result<OwnedSemaphorePermit, ApiError> {
+        let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).ok().filter(|it| *it <= self.units);
+        let units = units.ok_or_else(|| {
+            ApiError::invalid_adapter(format!(
+                "it needs {}, and the server has {} for all adapters; start it with more",
+                ByteSize(bytes),
+                self.bytes()
+            ))
+        })?;
+        let is_busy = |resident: &Arc<Resident>| Arc::strong_count(resident) > 1;
+        let evicted = self.state.lock().resident.shrink_to(u64::from(self.units - units), is_busy);
+        self.metrics.adapter_evictions.inc_by(evicted.len() as u64);
+        drop(evicted);
+        self.room.clone().acquire_many_owned(units).await.map_err(ApiError::internal)
+    }
+
+    fn bytes(&self) -> ByteSize {
+        ByteSize(u64::from(self.units) * UNIT_BYTES)
+    }
+}
+
+/// Keys and times of the loads within [`THRASHING_TIME`].
+#[derive(Debug, Default)]
+struct RecentLoads(VecDeque<(String, Instant)>);
+
+impl RecentLoads {
+    /// Notes a load. Returns whether to warn, which also starts the count anew.
+    fn shows_thrashing(&mut self, key: &str, now: Instant) -> bool {
+        self.0.retain(|(_, time)| now - *time < THRASHING_TIME);
+        self.0.push_back((key.to_owned(), now));
+        let thrashes = self.0.iter().filter(|(other, _)| other == key).count() >= THRASHING_LOADS;
+        if thrashes {
+            self.0.clear();
+        }
+        thrashes
+    }
+}

@@ -1,0 +1,128 @@
+//! Reads adapters and puts them on the base's device. What many adapters have in common, the
+//! identity of the base and their tokenizers, is read once.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use fleetune_model::adapter::{self, Adapter};
+use fleetune_model::decode::ResidentAdapter;
+use fleetune_model::generate::TextCodec;
+use fleetune_model::{EngineError, Model, ModelFingerprint};
+use fleetune_shared::BasicError;
+use parking_lot::Mutex;
+
+use super::files::{TEMPLATE, TOKENIZER, if_present};
+use crate::error::ApiError;
+use crate::text::Codec;
+
+/// Number of codecs from which on those that no adapter uses are dropped.
+const CODECS_KEPT: usize = 8;
+
+pub(crate) struct Loader {
+    model: Arc<Model>,
+    model_path: PathBuf,
+    /// Computed for the first adapter that knows its base.
+    fingerprint: Mutex<Option<ModelFingerprint>>,
+    base_codec: Arc<Codec>,
+    codecs: Mutex<HashMap<CodecKey, Arc<Codec>>>,
+}
+
+/// Hashes of the files in which an adapter's codec differs from the base's.
+#[derive(Debug, Default, PartialEq, Eq, Hash)]
+struct CodecKey {
+    template: Option<blake3::Hash>,
+    /// Only of adapters with another vocabulary, with its size.
+    tokenizer: Option<(usize, Vec<Option<blake3::Hash>>)>,
+}
+
+impl Loader {
+    pub(crate) fn new(model: Arc<Model>, model_path: PathBuf, base_codec: Arc<Codec>) -> Self {
+        Self {
+            model,
+            model_path,
+            fingerprint: Mutex::default(),
+            base_codec,
+            codecs: Mutex::default(),
+        }
+    }
+
+    /// Reads an adapter into host memory. Returns it with the bytes that it will hold when placed.
+    pub(super) fn read(&self, folder: &Path) -> Result<(Adapter, u64), ApiError> {
+        let adapter = adapter::load(folder).map_err(refusal)?;
+        if let Some(trained_on) = adapter.base()
+            && !self.is_base(trained_on).map_err(ApiError::internal)?
+        {
+            return Err(ApiError::invalid_adapter(
+                "it was trained on another base; start a server of that model",
+            ));
+        }
+        let bytes = ResidentAdapter::bytes_of(&self.model, &adapter);
+        Ok((adapter, bytes))
+    }
+
+    /// Puts an adapter on the device, and finds its codec.
+    pub(super) fn place(
+        &self,
+        adapter: Adapter,
+        folder: &Path,
+    ) -> Result<(ResidentAdapter, Arc<Codec>), ApiError> {
+        let adapter = ResidentAdapter::new(&self.model, adapter).map_err(refusal)?;
+        let codec = self.codec(folder, adapter.vocab_size()).map_err(refusal)?;
+        Ok((adapter, codec))
+    }
+
+    fn is_base(&self, other: &ModelFingerprint) -> Result<bool, EngineError> {
+        let mut own = self.fingerprint.lock();
+        if own.is_none() {
+            *own = Some(ModelFingerprint::of(&self.model_path)?);
+        }
+        Ok(own.as_ref().is_some_and(|own| own.matches(other)))
+    }
+
+    fn codec(&self, folder: &Path, vocab_size: usize) -> Result<Arc<Codec>, EngineError> {
+        let hash = |name: &str| hash_of(&folder.join(name));
+        let mut key = CodecKey { template: hash(TEMPLATE)?, tokenizer: None };
+        if vocab_size == self.model.spec().vocab_size {
+            let own = self.base_codec.text.tokenizer().chat_template();
+            let own = own.map(|(source, _)| blake3::hash(source.as_bytes()));
+            if key.template.is_none() || key.template == own {
+                return Ok(self.base_codec.clone());
+            }
+        } else {
+            let hashes = TOKENIZER.into_iter().map(hash).collect::<Result<_, _>>()?;
+            key.tokenizer = Some((vocab_size, hashes));
+        }
+        let mut codecs = self.codecs.lock();
+        if let Some(codec) = codecs.get(&key) {
+            return Ok(codec.clone());
+        }
+        let of_base = || Ok(self.base_codec.text.tokenizer().clone());
+        let text = TextCodec::of_folder(of_base, self.model.spec(), folder, vocab_size)?;
+        let codec = text.map_or_else(|| self.base_codec.clone(), |text| Arc::new(Codec::new(text)));
+        if codecs.len() >= CODECS_KEPT {
+            codecs.retain(|_, codec| Arc::strong_count(codec) > 1);
+        }
+        codecs.insert(key, codec.clone());
+        Ok(codec)
+    }
+}
+
+/// Returns the hash of a file, if it exists.
+fn hash_of(path: &Path) -> Result<Option<blake3::Hash>, EngineError> {
+    let hash = |file| Ok(blake3::Hasher::new().update_reader(file)?.finalize());
+    if_present(File::open(path).and_then(hash)).map_err(|error| EngineError::io(path, error))
+}
+
+fn refusal(error: EngineError) -> ApiError {
+    match error {
+        EngineError::Basic(BasicError::Input(why)) => ApiError::invalid_adapter(why),
+        EngineError::Basic(BasicError::Io { source, .. })
+            if source.kind() == std::io::ErrorKind::NotFound =>
+        {
+            ApiError::adapter_gone()
+        }
+        other => ApiError::internal(other),
+    }
+}

@@ -1,0 +1,191 @@
+//! One choice: events of the decoder become text, tool calls and a reason for the end.
+
+use fleetune_model::decode::Token;
+use fleetune_model::generate::End;
+use serde_json::Value;
+
+use crate::error::ApiError;
+use crate::prompt::{Plan, Tokenised};
+use crate::request::{Format, Route};
+use crate::text::{Characters, Codec, Parsed, StopMatcher, ToolCall, ToolCallParser, is_call_tag};
+
+/// What all choices of a request have in common.
+#[derive(Clone, Copy)]
+pub(super) struct Setting<'a> {
+    pub(super) codec: &'a Codec,
+    pub(super) format: &'a Format,
+    pub(super) plan: &'a Plan,
+}
+
+/// Part of a choice that was not sent yet. Without a stream it grows to the whole choice.
+#[derive(Debug, Default)]
+pub(super) struct Piece {
+    pub(super) text: String,
+    /// Calls with their indices.
+    pub(super) calls: Vec<(usize, ToolCall)>,
+    /// Tokens of an echoed prompt, each with the offset of its text in characters.
+    pub(super) echoed: Vec<(Token, usize)>,
+    /// Generated tokens with their offsets, which count the prompt too.
+    pub(super) tokens: Vec<(Token, usize)>,
+    pub(super) finish: Option<Finish>,
+}
+
+#[derive(Debug)]
+pub(super) struct Finish {
+    pub(super) reason: &'static str,
+    /// The client's stop string or stop token, or null.
+    pub(super) stop: Value,
+}
+
+#[derive(Debug)]
+pub(super) struct Choice {
+    /// Index of its prompt.
+    pub(super) prompt: usize,
+    /// Log-probabilities of the prompt from its second token on, if they were asked for.
+    pub(super) prompt_tokens: Vec<Token>,
+    pub(super) cached_tokens: usize,
+    pub(super) generated_tokens: usize,
+    /// Set once the choice has ended.
+    pub(super) finish_reason: Option<&'static str>,
+    pub(super) piece: Piece,
+    characters: Characters,
+    stops: StopMatcher,
+    tools: Option<ToolCallParser>,
+    calls: usize,
+    /// Characters of the prompt and the answer so far; `None` before the answer begins.
+    offset: Option<usize>,
+    /// Stop token that was generated last.
+    stop_id: Option<u32>,
+}
+
+impl Choice {
+    pub(super) fn new(prompt: usize, Setting { codec, format, plan }: Setting<'_>) -> Self {
+        Self {
+            prompt,
+            prompt_tokens: Vec::new(),
+            cached_tokens: 0,
+            generated_tokens: 0,
+            finish_reason: None,
+            piece: Piece::default(),
+            characters: Characters::new(
+                !plan.continues && codec.text.tokenizer().strips_first_space(),
+            ),
+            stops: StopMatcher::new(format.stop.clone()),
+            tools: (!plan.functions.is_empty())
+                .then(|| ToolCallParser::new(plan.functions.clone())),
+            calls: 0,
+            offset: None,
+            stop_id: None,
+        }
+    }
+
+    /// Adds a generated token. A stop string or the only permitted call ends the choice.
+    pub(super) fn push(&mut self, token: Token, setting: Setting<'_>) -> Result<(), ApiError> {
+        let Setting { codec, format, plan } = setting;
+        let (id, offset) = (token.id, self.begin(setting)?);
+        self.generated_tokens += 1;
+        self.piece.tokens.push((token, offset));
+        self.stop_id = plan.stop_ids.contains(&id).then_some(id);
+        let bytes = codec.bytes(id)?;
+        let is_tag = self.tools.is_some() && is_call_tag(&bytes);
+        let is_skipped =
+            format.skip_special_tokens && codec.text.tokenizer().is_special(id) && !is_tag;
+        if is_skipped || (self.stop_id.is_some() && !format.include_stop) {
+            return Ok(());
+        }
+        let text = self.characters.push(&bytes);
+        self.offset = Some(offset + text.chars().count());
+        self.scan(text, setting);
+        Ok(())
+    }
+
+    /// Ends the choice after its last token.
+    pub(super) fn end(&mut self, end: End, setting: Setting<'_>) -> Result<(), ApiError> {
+        self.begin(setting)?;
+        let rest = self.characters.finish();
+        self.scan(rest, setting);
+        if self.finish_reason.is_none() {
+            let held = self.stops.finish();
+            self.add_text(&held, setting);
+            let of_client = self.stop_id.filter(|id| !setting.codec.text.stop_ids().contains(id));
+            self.finish(end, of_client.into(), setting);
+        }
+        Ok(())
+    }
+
+    /// Echoes the prompt, once. Returns the offset of the next token.
+    fn begin(&mut self, Setting { codec, format, plan }: Setting<'_>) -> Result<usize, ApiError> {
+        if let Some(offset) = self.offset {
+            return Ok(offset);
+        }
+        if format.route != Route::Completions || !(format.echo || format.logprobs.is_some()) {
+            return Ok(*self.offset.insert(0));
+        }
+        let prompt = &plan.prompts[self.prompt];
+        let (text, offsets) = spell(prompt, codec)?;
+        if format.echo {
+            let first = Token { id: prompt.ids[0], logprob: None, top: Vec::new() };
+            let tokens = [first].into_iter().chain(self.prompt_tokens.iter().cloned());
+            self.piece.echoed = tokens.zip(offsets).collect();
+            self.piece.text.push_str(&text);
+        }
+        Ok(*self.offset.insert(text.chars().count()))
+    }
+
+    /// Passes new text through the stop strings.
+    fn scan(&mut self, text: String, setting: Setting<'_>) {
+        let (mut text, stop) = match self.generated_tokens > setting.format.min_tokens {
+            true => self.stops.push(&text),
+            false => (text, None),
+        };
+        let stop = stop.map(str::to_owned);
+        text.extend(stop.as_deref().filter(|_| setting.format.include_stop));
+        self.add_text(&text, setting);
+        if stop.is_some() || (self.calls > 0 && !setting.plan.several_calls) {
+            self.finish(End::Stop, stop.into(), setting);
+        }
+    }
+
+    fn add_text(&mut self, text: &str, setting: Setting<'_>) {
+        match self.tools.as_mut().map(|tools| tools.push(text)) {
+            Some(parsed) => self.add(parsed, setting),
+            None => self.piece.text.push_str(text),
+        }
+    }
+
+    fn add(&mut self, Parsed { content, calls }: Parsed, setting: Setting<'_>) {
+        self.piece.text.push_str(&content);
+        for call in calls {
+            if self.calls == 0 || setting.plan.several_calls {
+                self.piece.calls.push((self.calls, call));
+                self.calls += 1;
+            }
+        }
+    }
+
+    fn finish(&mut self, end: End, stop: Value, setting: Setting<'_>) {
+        if let Some(rest) = self.tools.as_mut().map(ToolCallParser::finish) {
+            self.add(rest, setting);
+        }
+        let reason = match end {
+            End::Length => "length",
+            End::Stop if self.calls > 0 => "tool_calls",
+            End::Stop => "stop",
+        };
+        self.finish_reason = Some(reason);
+        self.piece.finish = Some(Finish { reason, stop });
+    }
+}
+
+/// Returns the text of a prompt, and the offset of each token in it in characters.
+fn spell(prompt: &Tokenised, codec: &Codec) -> Result<(String, Vec<usize>), ApiError> {
+    let mut characters = Characters::new(codec.text.tokenizer().strips_first_space());
+    let (mut text, mut offsets, mut offset) = (String::new(), vec![0; prompt.added], 0);
+    for id in &prompt.ids[prompt.added..] {
+        offsets.push(offset);
+        let part = characters.push(&codec.bytes(*id)?);
+        offset += part.chars().count();
+        text.push_str(&part);
+    }
+    Ok((prompt.text.clone().unwrap_or(text + &characters.finish()), offsets))
+}

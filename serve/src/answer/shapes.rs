@@ -1,0 +1,116 @@
+//! A choice as JSON: whole, or as chunks of a stream.
+
+use serde_json::{Value, json};
+
+use super::choice::{Choice, Piece, Setting};
+use super::logprobs;
+use crate::error::ApiError;
+use crate::request::Route;
+use crate::text::ToolCall;
+
+/// Returns a whole choice.
+pub(super) fn whole(
+    index: usize,
+    choice: &Choice,
+    setting: Setting<'_>,
+) -> Result<Value, ApiError> {
+    let Setting { codec, format, plan } = setting;
+    let piece = &choice.piece;
+    if format.route == Route::ChatCompletions {
+        let mut message = json!({"role": "assistant", "content": piece.text});
+        if !piece.calls.is_empty() {
+            message["content"] = Some(&*piece.text).filter(|text| !text.is_empty()).into();
+            message["tool_calls"] =
+                piece.calls.iter().map(|(_, it)| call(it, &it.arguments)).collect();
+        }
+        return with_piece(index, ("message", message), piece, setting);
+    }
+    let mut whole = with_piece(index, ("text", piece.text.as_str().into()), piece, setting)?;
+    if let Some(count) = format.prompt_logprobs {
+        whole["prompt_logprobs"] = logprobs::of_prompt(&choice.prompt_tokens, count, codec)?;
+    }
+    if format.return_token_ids {
+        whole["prompt_token_ids"] = plan.prompts[choice.prompt].ids.as_slice().into();
+    }
+    Ok(whole)
+}
+
+/// Returns the first chunk of a choice of the chat route.
+pub(super) fn opening(index: usize) -> Value {
+    bare(index, ("delta", json!({"role": "assistant", "content": ""})))
+}
+
+/// Returns the chunks of a piece; none if it shows nothing yet. On the chat route, text, the name
+/// of a call, its arguments and the end each have a chunk of their own.
+pub(super) fn chunks(
+    index: usize,
+    mut piece: Piece,
+    setting: Setting<'_>,
+) -> Result<Vec<Value>, ApiError> {
+    let format = setting.format;
+    let shows_tokens = format.logprobs.is_some() || format.return_token_ids;
+    let has_content = !piece.text.is_empty() || (shows_tokens && !piece.tokens.is_empty());
+    let mut chunks = Vec::new();
+    if format.route == Route::Completions {
+        if has_content || piece.finish.is_some() {
+            chunks.push(with_piece(index, ("text", piece.text.as_str().into()), &piece, setting)?);
+        }
+        return Ok(chunks);
+    }
+    let finish = piece.finish.take();
+    if has_content {
+        chunks.push(with_piece(index, ("delta", json!({"content": piece.text})), &piece, setting)?);
+    }
+    for (number, whole) in &piece.calls {
+        let arguments = json!({"function": {"arguments": whole.arguments}});
+        for mut part in [call(whole, ""), arguments] {
+            part["index"] = (*number).into();
+            chunks.push(bare(index, ("delta", json!({"tool_calls": [part]}))));
+        }
+    }
+    if let Some(finish) = finish {
+        let mut last = bare(index, ("delta", json!({})));
+        (last["finish_reason"], last["stop_reason"]) = (finish.reason.into(), finish.stop);
+        chunks.push(last);
+    }
+    Ok(chunks)
+}
+
+fn bare(index: usize, (name, content): (&str, Value)) -> Value {
+    let (index, null) = (Value::from(index), || Value::Null);
+    Value::from_iter([
+        ("index", index),
+        (name, content),
+        ("logprobs", null()),
+        ("finish_reason", null()),
+    ])
+}
+
+/// Returns a choice with its content, and the tokens and the end of a piece.
+fn with_piece(
+    index: usize,
+    content: (&str, Value),
+    piece: &Piece,
+    Setting { codec, format, .. }: Setting<'_>,
+) -> Result<Value, ApiError> {
+    let mut choice = bare(index, content);
+    if let Some(count) = format.logprobs {
+        choice["logprobs"] = match format.route {
+            Route::Completions => logprobs::of_completion(piece, count, codec)?,
+            Route::ChatCompletions => logprobs::of_chat(piece, codec)?,
+        };
+    }
+    if let Some(finish) = &piece.finish {
+        (choice["finish_reason"], choice["stop_reason"]) =
+            (finish.reason.into(), finish.stop.clone());
+    }
+    if format.return_token_ids {
+        choice["token_ids"] = piece.tokens.iter().map(|(token, _)| token.id).collect();
+    }
+    Ok(choice)
+}
+
+fn call(call: &ToolCall, arguments: &str) -> Value {
+    let id = format!("call_{}", uuid::Uuid::new_v4().simple());
+    json!({"id": id, "type": "function", "function": {"name": call.name, "arguments": arguments}})
+}

@@ -1,0 +1,218 @@
+//! A request as sequences of the decoder: its prompts as tokens, and its grammar.
+
+use std::sync::Arc;
+
+use fleetune_data::{Conversation, PromptEnd};
+use fleetune_model::Model;
+use fleetune_model::decode::{Constraint, Request, ResidentAdapter, Sampling};
+use fleetune_shared::DecodeLimits;
+use serde_json::{Map, Value};
+
+use crate::error::ApiError;
+use crate::request::{ApiRequest, Chat, Completion, Input, Prompt};
+use crate::text::{Calls, Codec, Grammar};
+
+/// Model that answers a request.
+pub(crate) struct Target<'a> {
+    pub(crate) model: &'a Model,
+    pub(crate) limits: &'a DecodeLimits,
+    pub(crate) codec: &'a Codec,
+    pub(crate) adapter: Option<&'a Arc<ResidentAdapter>>,
+}
+
+/// Prompt as tokens.
+#[derive(Debug)]
+pub(crate) struct Tokenised {
+    pub(crate) ids: Vec<u32>,
+    /// Text of a completion's prompt, unless the client sent ids.
+    pub(crate) text: Option<String>,
+    /// Number of tokens at the start that are not part of the text, such as BOS.
+    pub(crate) added: usize,
+}
+
+/// What the response needs to know of a request's input.
+#[derive(Debug)]
+pub(crate) struct Plan {
+    pub(crate) prompts: Vec<Tokenised>,
+    pub(crate) stop_ids: Vec<u32>,
+    /// Names of the functions whose calls are looked for.
+    pub(crate) functions: Arc<[String]>,
+    pub(crate) several_calls: bool,
+    /// Whether the answer continues a text, so that a space at its start is part of it.
+    pub(crate) continues: bool,
+}
+
+/// Returns the plan of a request and a sequence for each choice, in the order of the response.
+/// Blocks while it renders, tokenises and compiles.
+pub(crate) fn plan(
+    mut request: ApiRequest,
+    target: &Target<'_>,
+) -> Result<(Plan, Vec<Request>), ApiError> {
+    let codec = target.codec;
+    let (prompts, chat) = match &mut request.input {
+        Input::Completion(completion) => (completion_prompts(completion, codec)?, None),
+        Input::Chat(chat) => (vec![chat_prompt(chat, target)?], Some(&*chat)),
+    };
+    let mut stop_ids = request.stop_token_ids;
+    stop_ids.extend(codec.text.stop_ids().iter().filter(|_| !request.ignore_eos));
+    let functions = chat.iter().flat_map(|chat| &chat.functions);
+    let mut plan = Plan {
+        prompts,
+        stop_ids,
+        functions: functions.map(|function| function.name.clone()).collect(),
+        several_calls: chat.is_some_and(|chat| chat.several_calls),
+        continues: chat.is_none_or(|chat| chat.end == PromptEnd::InLastMessage),
+    };
+    let (format, field) = (&request.format, request.format.route.prompt_field());
+    for prompt in &mut plan.prompts {
+        prompt.keep_last(request.truncate_prompt_tokens.unwrap_or(usize::MAX));
+        check_length(prompt.ids.len(), request.max_tokens, target.limits, field)?;
+    }
+    check_biases(&request.sampling, target)?;
+    let grammar = grammar(codec, request.schema.as_ref(), chat)?;
+    let mut sequences = Vec::with_capacity(plan.prompts.len() * request.n);
+    for prompt in &plan.prompts {
+        for choice in 0..request.n as u64 {
+            let sequence = Request {
+                prompt: prompt.ids.clone(),
+                adapter: target.adapter.cloned(),
+                sampling: Sampling { choice, ..request.sampling.clone() },
+                max_new_tokens: request.max_tokens.min(target.limits.context_tokens),
+                min_new_tokens: format.min_tokens,
+                stop_ids: plan.stop_ids.clone(),
+                logprobs: format.logprobs,
+                prompt_logprobs: format
+                    .prompt_logprobs
+                    .max(format.logprobs.filter(|_| format.echo)),
+                constraint: grammar.clone().map(|it| Box::new(it) as Box<dyn Constraint>),
+            };
+            sequence
+                .check(target.model, target.limits)
+                .map_err(|e| ApiError::of_engine(field, e))?;
+            sequences.push(sequence);
+        }
+    }
+    Ok((plan, sequences))
+}
+
+impl Tokenised {
+    fn keep_last(&mut self, tokens: usize) {
+        if self.ids.len() > tokens {
+            self.ids.drain(..self.ids.len() - tokens);
+            (self.text, self.added) = (None, 0);
+        }
+    }
+}
+
+fn completion_prompts(input: &mut Completion, codec: &Codec) -> Result<Vec<Tokenised>, ApiError> {
+    let tokenizer = codec.text.tokenizer();
+    let prefix = if input.add_special_tokens { tokenizer.prefix_ids() } else { &[] };
+    let tokenise = |prompt| match prompt {
+        Prompt::Ids(ids) => Ok(Tokenised { ids, text: None, added: 0 }),
+        Prompt::Text(text) => {
+            codec.text.check_length(&text).map_err(|error| ApiError::too_long("prompt", error))?;
+            let ids = tokenizer.encode_with_specials(&text);
+            let ids = ids.map_err(|error| ApiError::of_engine("prompt", error))?;
+            // A client that applies the chat template by itself has written BOS already.
+            let prefix = if ids.starts_with(prefix) { &[] } else { prefix };
+            Ok(Tokenised { ids: [prefix, &ids].concat(), text: Some(text), added: prefix.len() })
+        }
+    };
+    input.prompts.drain(..).map(tokenise).collect()
+}
+
+fn chat_prompt(chat: &mut Chat, target: &Target<'_>) -> Result<Tokenised, ApiError> {
+    const FIELD: &str = "messages";
+    let (text, context) = (&target.codec.text, target.limits.context_tokens);
+    if chat.messages.len() > context {
+        let count = chat.messages.len();
+        let why = format!("{count} messages, the context has {context} tokens; send fewer");
+        return Err(ApiError::too_long(FIELD, why));
+    }
+    target.codec.tools.complete(&mut chat.messages, &chat.tools);
+    let mut all = String::new();
+    let values = chat.messages.iter().chain(&chat.tools).chain(chat.arguments.values());
+    values.for_each(|value| append_texts(value, &mut all));
+    text.check_length(&all).map_err(|error| ApiError::too_long(FIELD, error))?;
+    let arguments = std::mem::take(&mut chat.arguments);
+    let conversation = Conversation::read(&chat.messages, &chat.tools, arguments);
+    let conversation = conversation.map_err(|why| ApiError::invalid(FIELD, why))?;
+    let ids = match text.template() {
+        Some(template) => {
+            template.prompt_until(&conversation, text.tokenizer(), chat.end).map_err(Into::into)
+        }
+        None => text.chat_prompt(&conversation),
+    };
+    let ids = ids.map_err(|error| {
+        let error = ApiError::of_engine(FIELD, error);
+        // An adapter may share the template of another one, whose name must not show.
+        let templates =
+            text.tokenizer().chat_template().into_iter().chain(text.tokenizer().tool_template());
+        templates.fold(error, |error, (_, path)| error.naming(path, "the model"))
+    });
+    Ok(Tokenised { ids: ids?, text: None, added: 0 })
+}
+
+/// Appends everything that a template could print of a value.
+fn append_texts(value: &Value, all: &mut String) {
+    match value {
+        Value::String(text) => all.push_str(text),
+        Value::Array(items) => items.iter().for_each(|item| append_texts(item, all)),
+        Value::Object(fields) => fields.iter().for_each(|(name, value)| {
+            all.push_str(name);
+            append_texts(value, all);
+        }),
+        other => all.push_str(&other.to_string()),
+    }
+}
+
+fn check_length(
+    tokens: usize,
+    max_tokens: usize,
+    limits: &DecodeLimits,
+    field: &'static str,
+) -> Result<(), ApiError> {
+    let context = limits.context_tokens;
+    if tokens == 0 {
+        return Err(ApiError::invalid(field, "the prompt is empty"));
+    }
+    if tokens + max_tokens.min(1) > context {
+        let why =
+            format!("the prompt has {tokens} tokens, the context {context}; shorten the prompt");
+        return Err(ApiError::too_long(field, why));
+    }
+    Ok(())
+}
+
+fn check_biases(sampling: &Sampling, target: &Target<'_>) -> Result<(), ApiError> {
+    let tokens = target.adapter.map_or(target.model.spec().vocab_size, |it| it.vocab_size());
+    match sampling.logit_bias.iter().find(|(id, _)| *id as usize >= tokens) {
+        Some((id, _)) => {
+            let why = format!("`logit_bias` has the token {id}, expected one below {tokens}");
+            Err(ApiError::invalid("logit_bias", why))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Returns the grammar of a request. With a schema and optional tools, an answer either follows the
+/// schema or calls a tool.
+fn grammar(
+    codec: &Codec,
+    schema: Option<&Map<String, Value>>,
+    chat: Option<&Chat>,
+) -> Result<Option<Grammar>, ApiError> {
+    let must_call = chat.is_some_and(|chat| chat.must_call);
+    if !must_call && schema.is_none() {
+        return Ok(None);
+    }
+    let calls = chat.filter(|chat| !chat.functions.is_empty()).map(|chat| Calls {
+        functions: &chat.functions,
+        format: codec.tools.format,
+        several: chat.several_calls,
+    });
+    let field = if must_call { "tools" } else { "response_format" };
+    let grammar = Grammar::compile(codec.grammars()?, schema.filter(|_| !must_call), calls);
+    let refuse = |why| ApiError::invalid(field, format!("a JSON Schema cannot be enforced: {why}"));
+    grammar.map(Some).map_err(refuse)
+}

@@ -1,0 +1,136 @@
+//! Answers that follow a JSON Schema or call a tool, by llguidance's masks of tokens.
+
+use std::sync::Arc;
+
+use fleetune_model::EngineError;
+use fleetune_model::decode::Constraint;
+use fleetune_model::generate::TextCodec;
+use llguidance::api::TopLevelGrammar;
+use llguidance::toktrie::{ApproximateTokEnv, TokEnv, TokRxInfo, TokTrie};
+use llguidance::{Matcher, ParserFactory};
+use serde_json::{Map, Value, json};
+
+use super::tool_calls::{CLOSE, OPEN, is_call_tag};
+use super::tool_prompt::CallFormat;
+use crate::error::ApiError;
+use crate::request::Function;
+
+/// Calls that a grammar allows.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Calls<'a> {
+    pub(crate) functions: &'a [Function],
+    pub(crate) format: CallFormat,
+    pub(crate) several: bool,
+}
+
+/// Position of one answer in its grammar.
+#[derive(Clone)]
+pub(crate) struct Grammar(Matcher);
+
+impl Grammar {
+    /// Compiles the grammar of answers that either follow `schema` or are `calls`. Returns the reason
+    /// if it is invalid or too large.
+    pub(crate) fn compile(
+        factory: &ParserFactory,
+        schema: Option<&Map<String, Value>>,
+        calls: Option<Calls<'_>>,
+    ) -> Result<Self, String> {
+        let grammar = match (schema, calls) {
+            // Errors of a schema alone do not quote a grammar that the client never wrote.
+            (Some(schema), None) => TopLevelGrammar::from_json_schema(with_fixed_spaces(schema)),
+            _ => TopLevelGrammar::from_lark(lark(schema, calls)),
+        };
+        let mut matcher = Matcher::new(factory.create_parser(grammar));
+        // The first mask shows a grammar that no text satisfies, before the answer takes a place.
+        matcher.compute_mask().map_err(|error| first_line(&error))?;
+        Ok(Self(matcher))
+    }
+}
+
+impl Constraint for Grammar {
+    fn mask(&mut self, logits: &mut [f32]) -> fleetune_model::Result<()> {
+        let allowed = self.0.compute_mask_or_eos().map_err(|error| failed(&error))?;
+        // The head may have more rows than the tokenizer has tokens.
+        let words = allowed.as_slice().iter().chain(std::iter::repeat(&0));
+        for (logits, word) in logits.chunks_mut(u32::BITS as usize).zip(words) {
+            for (bit, logit) in logits.iter_mut().enumerate() {
+                if word >> bit & 1 == 0 {
+                    *logit = f32::NEG_INFINITY;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn accept(&mut self, token: u32) -> fleetune_model::Result<bool> {
+        self.0.consume_token(token).map_err(|error| failed(&error))?;
+        Ok(self.0.is_stopped())
+    }
+}
+
+/// Builds the trie of a vocabulary, which all grammars of a tokenizer share.
+pub(super) fn parser_factory(codec: &TextCodec) -> Result<ParserFactory, ApiError> {
+    let tokenizer = codec.tokenizer();
+    let count = tokenizer.vocab_size() as u32;
+    let ends: Vec<u32> = codec.stop_ids().iter().copied().filter(|id| *id < count).collect();
+    let Some(end) = ends.first() else {
+        let why = "the model has no token that ends an answer, so it cannot follow a grammar";
+        return Err(ApiError::invalid("response_format", why));
+    };
+    let word = |id| {
+        let mut bytes = tokenizer.token_bytes(id).map_err(ApiError::internal)?;
+        if ends.contains(&id) || (tokenizer.is_special(id) && !is_call_tag(&bytes)) {
+            bytes.insert(0, TokTrie::SPECIAL_TOKEN_MARKER);
+        }
+        Ok(bytes)
+    };
+    let words = (0..count).map(word).collect::<Result<Vec<_>, ApiError>>()?;
+    let trie = TokTrie::from(&TokRxInfo::new(count, *end), &words).with_eos_tokens(&ends);
+    let tokens: TokEnv = Arc::new(ApproximateTokEnv::new(trie));
+    let mut factory = ParserFactory::new_simple(&tokens).map_err(ApiError::internal)?;
+    factory.quiet().limits_mut().verbose_errors = false;
+    Ok(factory)
+}
+
+/// Writes a grammar in llguidance's dialect of Lark. Names and schemas enter it as JSON, which
+/// keeps them apart from its syntax.
+fn lark(schema: Option<&Map<String, Value>>, calls: Option<Calls<'_>>) -> String {
+    let (mut starts, mut rules) = (Vec::new(), Vec::new());
+    if let Some(schema) = schema {
+        starts.push("answer".to_owned());
+        rules.push(format!("answer: %json {}", with_fixed_spaces(schema)));
+    }
+    if let Some(Calls { functions, format, several }) = calls {
+        let (open, key, close, gap) = match format {
+            CallFormat::Tagged => (format!("{OPEN}\n"), "arguments", format!("}}\n{CLOSE}"), "\n"),
+            CallFormat::Bare => (String::new(), "parameters", "}".to_owned(), "; "),
+        };
+        let mut alternatives = Vec::new();
+        for (i, Function { name, parameters }) in functions.iter().enumerate() {
+            let head = format!("{open}{{\"name\": {}, \"{key}\": ", json!(name));
+            alternatives.push(format!("{} arguments_{i} {}", json!(head), json!(close)));
+            rules.push(format!("arguments_{i}: %json {}", with_fixed_spaces(parameters)));
+        }
+        rules.push(format!("call: {}", alternatives.join(" | ")));
+        starts.push(if several { format!("call ({} call)*", json!(gap)) } else { "call".into() });
+    }
+    format!("start: {}\n{}\n", starts.join(" | "), rules.join("\n"))
+}
+
+/// Allows one space after `,` and `:`, and no other white space. Small models write it without end.
+fn with_fixed_spaces(schema: &Map<String, Value>) -> Value {
+    let mut schema = schema.clone();
+    let options =
+        json!({"whitespace_flexible": false, "item_separator": ", ", "key_separator": ": "});
+    schema.insert("x-guidance".into(), options);
+    schema.into()
+}
+
+fn failed(error: &impl ToString) -> EngineError {
+    EngineError::input(format!("the answer cannot follow its grammar: {}", first_line(error)))
+}
+
+/// Cuts off the excerpt of the grammar.
+fn first_line(error: &impl ToString) -> String {
+    error.to_string().lines().next().unwrap_or_default().chars().take(400).collect()
+}

@@ -1,0 +1,10 @@
+//! The server through its routes, with the tiny Llama of the fixtures and adapters from PEFT.
+
+mod access;
+mod adapters;
+mod answers;
+mod grammars;
+mod lab;
+mod limits;
+mod parsers;
+mod wire;
