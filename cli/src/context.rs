@@ -10,6 +10,7 @@ use crate::Failure;
 use crate::fleet::{Logins, Origin, same_server};
 use crate::output::Output;
 
+#[derive(Clone)]
 pub(crate) struct Context {
     /// Start of the process.
     pub(crate) begun: Instant,

@@ -107,6 +107,7 @@ mod tests {
             "export model --gguf model.gguf --type q8_0",
             "export adapter --base model --gguf adapter.gguf",
             "generate --model m What is this?",
+            "serve m --adapters runs --listen 127.0.0.1:0 --quantization nf4-dq --adapter-memory 4GiB",
             "bench --model m --method dpo --seq 512 --micro-batch 2 --dtype bfloat16 --set beta=0.2",
         ] {
             let words = std::iter::once("fleetune").chain(line.split(' '));
@@ -138,6 +139,7 @@ mod tests {
             "agent drain ../x",
             "agent --join 10.0.0.5:7070 --max-jobs-per-gpu 0",
             "generate --model m",
+            "serve m --max-num-seqs 0",
             "bench --method lora",
             "bench --model m --steps 0",
             "up --vram 10",

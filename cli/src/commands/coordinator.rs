@@ -181,7 +181,7 @@ impl Coordinator {
 }
 
 /// Parses an address. Looks up host names such as `localhost`.
-fn listen_address(text: &str) -> Result<SocketAddr, String> {
+pub(super) fn listen_address(text: &str) -> Result<SocketAddr, String> {
     let expected = "expected ADDRESS:PORT, such as 127.0.0.1:7070 or 0.0.0.0:7070";
     let found = text.to_socket_addrs().map_err(|error| format!("{error}; {expected}"))?.next();
     found.ok_or_else(|| expected.into())

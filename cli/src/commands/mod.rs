@@ -33,6 +33,7 @@ mod preview;
 mod remove;
 mod schema;
 mod selftest;
+mod serve;
 mod service;
 mod submit;
 mod sweep;
@@ -106,6 +107,8 @@ pub(crate) enum Command {
     Generate(generate::Generate),
     /// Chat with a model, with one adapter or several
     Chat(chat::Chat),
+    /// Serve a model and its adapters behind OpenAI's API
+    Serve(serve::Serve),
     /// Measure a model and its adapters on rows of your own
     Eval(eval::Eval),
     /// Measure the speed of whole training steps
@@ -143,6 +146,7 @@ impl Command {
                 | Self::Export(_)
                 | Self::Generate(_)
                 | Self::Chat(_)
+                | Self::Serve(_)
                 | Self::Eval(_)
                 | Self::Import(_)
         )
@@ -158,6 +162,7 @@ impl Command {
                 | Self::Export(_)
                 | Self::Generate(_)
                 | Self::Chat(_)
+                | Self::Serve(_)
                 | Self::Eval(_)
                 | Self::Selftest(_)
         )
@@ -192,6 +197,7 @@ pub(crate) fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Export(verb) => verb.run(context),
         Command::Generate(verb) => verb.run(context),
         Command::Chat(verb) => verb.run(context),
+        Command::Serve(verb) => verb.run(context),
         Command::Eval(verb) => verb.run(context),
         Command::Bench(verb) => verb.run(context),
         Command::Selftest(verb) => verb.run(context),

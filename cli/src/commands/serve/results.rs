@@ -1,0 +1,99 @@
+//! Results of the fleet as adapters of a server, read with the user's login.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use fleetune_proto::Client;
+use fleetune_serve::{AdapterFiles, AdapterSource, ApiError, Lookup};
+use fleetune_shared::ArtifactKind;
+use tokio::sync::OnceCell;
+
+use crate::Failure;
+use crate::context::Context;
+use crate::recipe::{ResultName, fetch_result, is_fetched, result_folder};
+
+/// Time for which the coordinator's answer to a name is reused. `job:last` and a sweep's best change.
+const ANSWER_LIFE: Duration = Duration::from_secs(2);
+
+/// Result of a search, with the time at which it ended.
+type Found = (Result<AdapterFiles, ApiError>, Instant);
+
+pub(super) struct FleetResults {
+    fleet: Arc<Fleet>,
+    /// Searches that run or have just ended. Requests for one name share a search.
+    searches: Mutex<HashMap<String, Arc<OnceCell<Found>>>>,
+}
+
+struct Fleet {
+    context: Context,
+    /// Connected for the first name, because a server needs no fleet otherwise.
+    client: OnceCell<Client>,
+    /// Held during a download, because two names may mean one result.
+    download: tokio::sync::Mutex<()>,
+}
+
+impl FleetResults {
+    pub(super) fn new(context: Context) -> Self {
+        let fleet =
+            Fleet { context, client: OnceCell::new(), download: tokio::sync::Mutex::default() };
+        Self { fleet: Arc::new(fleet), searches: Mutex::default() }
+    }
+
+    fn search(&self, name: &str) -> Arc<OnceCell<Found>> {
+        let mut searches = self.searches.lock().unwrap_or_else(PoisonError::into_inner);
+        searches.retain(|_, search| match search.get() {
+            Some((_, ended)) => ended.elapsed() < ANSWER_LIFE,
+            None => Arc::strong_count(search) > 1,
+        });
+        searches.entry(name.to_owned()).or_default().clone()
+    }
+}
+
+impl AdapterSource for FleetResults {
+    fn find(&self, name: &str) -> Option<Lookup> {
+        let result = ResultName::parse(name)?;
+        let (fleet, search, name) = (self.fleet.clone(), self.search(name), name.to_owned());
+        // If this request hangs up, the next one for the name resumes the download.
+        let run = async move { (fleet.files(&name, result).await, Instant::now()) };
+        Some(Box::pin(async move { search.get_or_init(|| Box::pin(run)).await.0.clone() }))
+    }
+}
+
+impl Fleet {
+    async fn files(
+        &self,
+        name: &str,
+        result: Result<ResultName, Failure>,
+    ) -> Result<AdapterFiles, ApiError> {
+        let failed = |failure| to_api_error(name, failure);
+        let result = result.map_err(failed)?;
+        let client =
+            self.client.get_or_try_init(async || self.context.client()).await.map_err(failed)?;
+        let artifact = result.artifact(client).await.map_err(failed)?;
+        if artifact.kind != ArtifactKind::Adapter {
+            return Err(ApiError::invalid_adapter(format!("the result of `{name}` is no adapter")));
+        }
+        let folder = result_folder(&artifact).map_err(failed)?;
+        if !is_fetched(&artifact, &folder) {
+            let _turn = self.download.lock().await;
+            fetch_result(client, &artifact, &self.context.output).await.map_err(failed)?;
+        }
+        // The folder is named for its content.
+        Ok(AdapterFiles { key: folder.to_string_lossy().into_owned(), folder })
+    }
+}
+
+fn to_api_error(name: &str, failure: Failure) -> ApiError {
+    match failure {
+        Failure::Error(report)
+            if ["not_found", "usage", "invalid", "denied"].contains(&report.code) =>
+        {
+            ApiError::model_not_found(name, report.message)
+        }
+        Failure::Error(report) => {
+            ApiError::unavailable(format!("fetching `{name}`: {}", report.message))
+        }
+        _ => ApiError::unavailable(format!("fetching `{name}` was interrupted")),
+    }
+}
