@@ -1,0 +1,73 @@
+"""Runs `fleetune serve` under the official `openai` client.
+
+    python3 run_serve.py PEFT WORK
+
+PEFT is the folder that `make_in_peft.py` wrote, WORK a new folder. Exits 1 when a check of `with_openai.py` fails, or
+log-probabilities differ from those of PEFT.
+"""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+
+import numpy as np
+import openai
+import with_openai
+from programs import TIMEOUT_SECONDS
+from safetensors.numpy import load_file
+
+MODELS = Path(__file__).parent.parent / "fixtures/models"
+KEY = "key-of-the-test"
+TOLERANCE = 1e-4
+
+
+@contextmanager
+def served(*arguments: object) -> Iterator[openai.OpenAI]:
+    """Runs a server on a free port while the block lasts. It must end well at SIGTERM."""
+    command = ["fleetune-under-test", "--output", "json", "serve", *map(str, arguments), "--listen", "127.0.0.1:0", "--device", "cpu", "--no-fleet"]
+    with subprocess.Popen(command, env=os.environ | {"FLEETUNE_API_KEY": KEY}, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            line = process.stdout.readline()
+            assert '"url"' in line, line + process.stdout.read()
+            without_proxy = openai.DefaultHttpxClient(trust_env=False)
+            yield openai.OpenAI(base_url=json.loads(line)["url"], api_key=KEY, max_retries=0, timeout=TIMEOUT_SECONDS, http_client=without_proxy)
+        finally:
+            process.send_signal(signal.SIGTERM)
+        assert process.wait(TIMEOUT_SECONDS) == 0, process.returncode
+
+
+def check_kind(client: openai.OpenAI, folder: Path) -> None:
+    reference = load_file(folder / "logits.safetensors")
+    ids, logits = reference["input_ids"], reference["logits"].astype(np.float64)
+    expected = (logits - np.log(np.exp(logits).sum(-1, keepdims=True)))[np.arange(len(ids) - 1), ids[1:]]
+    answer = client.completions.create(model=folder.name, prompt=ids.tolist(), echo=True, logprobs=0, max_tokens=0)
+    difference = np.abs(expected - answer.choices[0].logprobs.token_logprobs[1:]).max()
+    assert difference < TOLERANCE, (folder.name, difference)
+
+
+def main(peft: Path, work: Path) -> None:
+    work.mkdir()
+    kinds = sorted(peft.iterdir())
+    for kind in kinds:
+        (work / kind.name).symlink_to((kind / "adapter").resolve())
+    for base, tied in [("tiny-llama", False), ("tiny-llama-tied", True)]:
+        own = [kind for kind in kinds if kind.name.startswith("tied_") == tied]
+        with served(MODELS / base, "--adapters", work) as client, ThreadPoolExecutor(len(own)) as threads:
+            list(threads.map(check_kind, [client] * len(own), own))
+            print(f"{base}: {len(own)} kinds of adapters at once have PEFT's log-probabilities")
+
+    name = "HuggingFaceTB/SmolLM2-135M-Instruct"
+    with served(name) as client:
+        with_openai.check(client, name)
+        answer = client.chat.completions.create(model=name, messages=[{"role": "user", "content": "What is the capital of France?"}], temperature=0)
+        assert answer.choices[0].message.content == "The capital of France is Paris.", answer
+
+
+if __name__ == "__main__":
+    main(*map(Path, sys.argv[1:]))
