@@ -17,7 +17,7 @@ use fleetune_shared::recipe::Quantization;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::adapters::{AdapterCache, AdapterFiles, Loader, if_present};
+use crate::adapters::{AdapterCache, AdapterFiles, LoadThread, Loader, if_present};
 use crate::answer::{Answer, Frame, respond, unix_seconds};
 use crate::decoding::{Decoding, Submission};
 use crate::error::{ApiError, blocking, quoted};
@@ -108,7 +108,9 @@ impl Server {
             decoder.allocate_cache(&model)?;
         }
         let metrics = Arc::new(Metrics::new(&name));
-        let loader = Loader::new(model.clone(), path, codec.clone());
+        let loader = LoadThread::start(Loader::new(model.clone(), path, codec.clone()));
+        let loader =
+            loader.map_err(|error| EngineError::machine(format!("starting a thread: {error}")))?;
         let places_total = limits.sequences.saturating_add(queue).min(u32::MAX as usize);
         Ok(Self(Arc::new(Parts {
             name,

@@ -15,9 +15,9 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::files::AdapterFiles;
-use super::loader::Loader;
+use super::load_thread::LoadThread;
 use super::lru::Lru;
-use crate::error::{ApiError, blocking, quoted};
+use crate::error::{ApiError, quoted};
 use crate::metrics::Metrics;
 use crate::text::Codec;
 
@@ -47,7 +47,7 @@ impl Drop for Resident {
 type Loaded = Result<Arc<Resident>, ApiError>;
 
 pub(crate) struct AdapterCache {
-    loader: Loader,
+    loader: LoadThread,
     metrics: Arc<Metrics>,
     units: u32,
     room: Arc<Semaphore>,
@@ -64,7 +64,7 @@ struct State {
 }
 
 impl AdapterCache {
-    pub(crate) fn new(loader: Loader, bytes: u64, metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(loader: LoadThread, bytes: u64, metrics: Arc<Metrics>) -> Self {
         let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX);
         Self {
             loader,
@@ -136,15 +136,16 @@ impl AdapterCache {
         }
     }
 
-    async fn load(self: &Arc<Self>, files: &AdapterFiles) -> Loaded {
+    async fn load(&self, files: &AdapterFiles) -> Loaded {
         // An earlier content of the folder is never asked for again.
         self.unload(&files.folder);
-        let (cache, folder, begun) = (self.clone(), files.folder.clone(), Instant::now());
-        let (adapter, bytes) = blocking(move || cache.loader.read(&folder)).await?;
+        let (folder, begun) = (files.folder.clone(), Instant::now());
+        let (adapter, bytes) = self.loader.run(move |loader| loader.read(&folder)).await?;
         let reading = begun.elapsed();
         let room = self.make_room(bytes).await?;
-        let (cache, folder, begun) = (self.clone(), files.folder.clone(), Instant::now());
-        let (adapter, codec) = blocking(move || cache.loader.place(adapter, &folder)).await?;
+        let (folder, begun) = (files.folder.clone(), Instant::now());
+        let (adapter, codec) =
+            self.loader.run(move |loader| loader.place(adapter, &folder)).await?;
         let (metrics, time) = (self.metrics.clone(), reading + begun.elapsed());
         tracing::debug!("loaded {}, {}, in {time:.1?}", files.folder.display(), ByteSize(bytes));
         metrics.adapter_loads.inc();

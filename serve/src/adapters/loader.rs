@@ -11,7 +11,6 @@ use fleetune_model::decode::ResidentAdapter;
 use fleetune_model::generate::TextCodec;
 use fleetune_model::{EngineError, Model, ModelFingerprint};
 use fleetune_shared::BasicError;
-use parking_lot::Mutex;
 
 use super::files::{TEMPLATE, TOKENIZER, if_present};
 use crate::error::ApiError;
@@ -24,9 +23,9 @@ pub(crate) struct Loader {
     model: Arc<Model>,
     model_path: PathBuf,
     /// Computed for the first adapter that knows its base.
-    fingerprint: Mutex<Option<ModelFingerprint>>,
+    fingerprint: Option<ModelFingerprint>,
     base_codec: Arc<Codec>,
-    codecs: Mutex<HashMap<CodecKey, Arc<Codec>>>,
+    codecs: HashMap<CodecKey, Arc<Codec>>,
 }
 
 /// Hashes of the files in which an adapter's codec differs from the base's.
@@ -39,17 +38,11 @@ struct CodecKey {
 
 impl Loader {
     pub(crate) fn new(model: Arc<Model>, model_path: PathBuf, base_codec: Arc<Codec>) -> Self {
-        Self {
-            model,
-            model_path,
-            fingerprint: Mutex::default(),
-            base_codec,
-            codecs: Mutex::default(),
-        }
+        Self { model, model_path, fingerprint: None, base_codec, codecs: HashMap::new() }
     }
 
     /// Reads an adapter into host memory. Returns it with the bytes that it will hold when placed.
-    pub(super) fn read(&self, folder: &Path) -> Result<(Adapter, u64), ApiError> {
+    pub(super) fn read(&mut self, folder: &Path) -> Result<(Adapter, u64), ApiError> {
         let adapter = adapter::load(folder).map_err(refusal)?;
         if let Some(trained_on) = adapter.base()
             && !self.is_base(trained_on).map_err(ApiError::internal)?
@@ -64,7 +57,7 @@ impl Loader {
 
     /// Puts an adapter on the device, and finds its codec.
     pub(super) fn place(
-        &self,
+        &mut self,
         adapter: Adapter,
         folder: &Path,
     ) -> Result<(ResidentAdapter, Arc<Codec>), ApiError> {
@@ -73,15 +66,15 @@ impl Loader {
         Ok((adapter, codec))
     }
 
-    fn is_base(&self, other: &ModelFingerprint) -> Result<bool, EngineError> {
-        let mut own = self.fingerprint.lock();
+    fn is_base(&mut self, other: &ModelFingerprint) -> Result<bool, EngineError> {
+        let own = &mut self.fingerprint;
         if own.is_none() {
             *own = Some(ModelFingerprint::of(&self.model_path)?);
         }
         Ok(own.as_ref().is_some_and(|own| own.matches(other)))
     }
 
-    fn codec(&self, folder: &Path, vocab_size: usize) -> Result<Arc<Codec>, EngineError> {
+    fn codec(&mut self, folder: &Path, vocab_size: usize) -> Result<Arc<Codec>, EngineError> {
         let hash = |name: &str| hash_of(&folder.join(name));
         let mut key = CodecKey { template: hash(TEMPLATE)?, tokenizer: None };
         if vocab_size == self.model.spec().vocab_size {
@@ -94,7 +87,7 @@ impl Loader {
             let hashes = TOKENIZER.into_iter().map(hash).collect::<Result<_, _>>()?;
             key.tokenizer = Some((vocab_size, hashes));
         }
-        let mut codecs = self.codecs.lock();
+        let codecs = &mut self.codecs;
         if let Some(codec) = codecs.get(&key) {
             return Ok(codec.clone());
         }

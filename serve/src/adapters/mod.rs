@@ -8,6 +8,7 @@
 mod cache;
 mod catalog;
 mod files;
+mod load_thread;
 mod loader;
 mod lru;
 
@@ -15,4 +16,5 @@ pub(crate) use cache::{AdapterCache, Resident};
 pub use catalog::{AdapterSource, Catalog, Lookup};
 pub use files::AdapterFiles;
 pub(crate) use files::if_present;
+pub(crate) use load_thread::LoadThread;
 pub(crate) use loader::Loader;
