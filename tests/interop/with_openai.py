@@ -39,7 +39,8 @@ def check_chat(client: openai.OpenAI, model: str) -> None:
     assert all(len(token.top_logprobs) == 2 and token.logprob <= token.top_logprobs[0].logprob <= 0 for token in tokens), whole
 
     with client.chat.completions.stream(**request, stream_options={"include_usage": True}) as stream:
-        streamed = stream.get_final_completion()
+        # `get_final_completion` refuses an answer that was cut.
+        streamed = stream.until_done().current_completion_snapshot
     ends = [[(choice.message.content, choice.finish_reason) for choice in answer.choices] for answer in (whole, streamed)]
     assert ends[0] == ends[1] and streamed.usage.total_tokens == whole.usage.total_tokens, (whole, streamed)
 
