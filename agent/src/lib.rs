@@ -34,6 +34,7 @@ pub mod probe;
 mod rlimits;
 mod roster;
 mod runner;
+mod server;
 mod session;
 mod settings;
 mod share;

@@ -25,6 +25,7 @@ use nix::sys::signal::{SigSet, Signal};
 use crate::isolation::isolate;
 use crate::order::{Order, OrderedWork, STOP, STOPPED};
 use crate::rlimits::{exit_with_parent, set_limits};
+use crate::server::serve;
 
 /// Interval at which the phases of the engine are looked at.
 const TICK: Duration = Duration::from_millis(500);
@@ -59,9 +60,12 @@ pub fn run_child(order_file: &Path) -> ExitCode {
         }
         Some(Err(message)) => return observer.fail(FailureKind::Machine, message),
     }
-    thread::spawn(move || listen_for_stop(&stop));
     thread::spawn(report_progress);
-    threads::join_pool();
+    // A server reads stdin itself, and computes on a thread of its own.
+    if !matches!(order.work, OrderedWork::Serve(_)) {
+        thread::spawn(move || listen_for_stop(&stop));
+        threads::join_pool();
+    }
     // The panic hook writes to stderr, which the agent adds to the job's log.
     match panic::catch_unwind(AssertUnwindSafe(|| execute(&order, &mut observer))) {
         Ok(Ok(summary)) => observer.finish(summary),
@@ -128,7 +132,7 @@ fn execute(order: &Order, observer: &mut StdoutObserver) -> fleetune_compute::Re
     match &order.work {
         OrderedWork::Train(order) => train(order, observer),
         OrderedWork::Eval(order) => evaluate(order, observer),
-        OrderedWork::Serve(_) => Err(EngineError::input("this version runs no servers")),
+        OrderedWork::Serve(order) => serve(order, observer),
         OrderedWork::Quantize { model, how, out } => {
             let _retain_blocks = memory::RetainBlocks::begin();
             write_quantized_base(model, *how, out).map(|()| TrainSummary::default())

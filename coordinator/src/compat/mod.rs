@@ -16,7 +16,8 @@ pub(crate) fn overview(views: &Views<'_>) -> v1::Overview {
     let (mut ids, mut filter) = (Vec::new(), JobFilter::default());
     loop {
         let page = views.page(&filter);
-        ids.extend(page.jobs.iter().map(|job| job.id));
+        // The release would take a server for the user's last job.
+        ids.extend(page.jobs.iter().filter(|job| job.kind != "serve").map(|job| job.id));
         filter.after = page.next;
         if page.next.is_none() {
             break;

@@ -29,6 +29,8 @@ pub enum Ending {
     Idle(u64),
     /// This job waits for its GPU.
     Yield(JobId),
+    /// Its agent is draining.
+    Drained,
     /// It waits, and a smaller one would not.
     Oversized,
 }
@@ -38,6 +40,7 @@ impl fmt::Display for Ending {
         match self {
             Self::Idle(ms) => write!(f, "no request for {}", format_duration(*ms)),
             Self::Yield(job) => write!(f, "job {job} waits for its GPU"),
+            Self::Drained => f.write_str("its agent is draining"),
             Self::Oversized => f.write_str("a smaller server can start sooner"),
         }
     }
@@ -59,6 +62,7 @@ pub fn ending(
     match &server.phase {
         Phase::Queued => idle(used.idle_ms)
             .or_else(|| is_oversized(state, liveness, server, now_ms).then_some(Ending::Oversized)),
+        Phase::Running(lease) if state.agent(&lease.agent)?.draining => Some(Ending::Drained),
         Phase::Running(lease) => {
             // The clients may have given up while it loaded, and come back.
             let running_ms = now_ms.saturating_sub(server.progress?.began.1);

@@ -1,11 +1,11 @@
 //! Servers: names, sizes, sharing and ends.
 
+use fleetune_scheduler::list;
 use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::serving::{
     self, Ending, NameError, Reader, ServerUse, Target, is_adapter_served_by,
 };
 use fleetune_scheduler::state::{Command, Job, Report, State};
-use fleetune_scheduler::{list, view};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, Input, InputRole, JobId, JobSpec,
@@ -167,6 +167,8 @@ fn a_server_leaves_when_it_is_idle_and_sooner_for_a_waiting_job() {
     assert_eq!(fleet.ending(server, 0), None);
     fleet.wait(1);
     assert_eq!(fleet.ending(server, 0), Some(Ending::Yield(waiting)));
+    fleet.apply(Command::Drain { agent: name("one"), draining: true });
+    assert_eq!(fleet.ending(server, 0), Some(Ending::Drained));
 }
 
 #[test]
@@ -204,7 +206,6 @@ fn an_ended_server_keeps_no_file_teaches_no_correction_and_is_nobodys_last_job()
     let server = fleet.serve(&target);
     let peak = Some(Peak { bytes: ByteSize(20 * GIB), source: PeakSource::Trainer });
     fleet.report(server, 1, "one", Report::Released { message: "".into(), vram_bytes_peak: peak });
-    assert_eq!(view::history(&fleet.state).corrections, []);
     assert!(fleet.state.corrections() == State::default().corrections());
     assert_eq!(fleet.job(server).files().count(), 1);
     fleet.apply(Command::Cancel { job: server, now_ms: fleet.now_ms });

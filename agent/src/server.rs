@@ -1,0 +1,170 @@
+//! Server in a trainer's process: answers the requests that its agent relays (`crate::runner`).
+
+use std::collections::HashMap;
+use std::io;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::header::CONTENT_TYPE;
+use fleetune_compute::memory::MemoryLimit;
+use fleetune_compute::{EngineError, Result, open_backend};
+use fleetune_proto::serving::{PART_BYTES, WINDOW_BYTES};
+use fleetune_proto::v1::{self, FromServer, ToServer, from_server, to_server};
+use fleetune_serve::{AdapterFiles, Route, Server, ServerOptions};
+use fleetune_shared::recipe::Quantization;
+use fleetune_shared::{ByteSize, TrainSummary, TrainerEvent, progress};
+use fleetune_train::Observer;
+use tokio::net::UnixStream;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tokio_stream::StreamExt;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::frames;
+use crate::order::ServeOrder;
+
+/// Answers that may wait for the decoder: as many as the coordinator admits requests.
+const QUEUE: usize = 1024;
+/// Time after which an answer that its client does not read is dropped.
+const UNREAD_MAX: Duration = Duration::from_secs(60);
+
+/// Serves until the agent closes the socket on stdin, and then returns [`EngineError::Stopped`].
+pub(crate) fn serve(order: &ServeOrder, observer: &mut dyn Observer) -> Result<TrainSummary> {
+    let activations = order.quantization.map(Quantization::activations).unwrap_or_default();
+    let ops = open_backend(order.device, 0, activations)?;
+    ops.reserve(order.memory_bytes_limit.0)?;
+    // One excess of a limit on the heap would fail every later pass, and requests use the heap too.
+    // The reservation limits a GPU, and `crate::rlimits` the CPU.
+    let _counted = MemoryLimit::set(None, ops.counter());
+    let options = ServerOptions {
+        model: order.model.clone(),
+        name: "base".into(),
+        ops,
+        quantization: order.quantization,
+        limits: order.limits,
+        adapter_bytes: order.adapter_bytes.0,
+        queue: QUEUE,
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(fault)?;
+    let served = runtime.block_on(async {
+        let (reader, writer) = socket().map_err(fault)?.into_split();
+        let (read, orders) = mpsc::channel(64);
+        let (answers, unwritten) = mpsc::unbounded_channel();
+        tokio::select! {
+            read = frames::read_all(reader, read) => read.map_err(fault),
+            // Writing fails only if the agent has closed the socket.
+            _ = frames::write_all(writer, unwritten) => Ok(()),
+            ran = run(options, orders, answers, observer) => ran,
+        }
+    });
+    // The model may still be loading.
+    runtime.shutdown_background();
+    served.and(Err(EngineError::Stopped { step: 0 }))
+}
+
+fn fault(error: impl std::fmt::Display) -> EngineError {
+    EngineError::machine(format!("the server: {error}"))
+}
+
+fn socket() -> io::Result<UnixStream> {
+    let socket = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    socket.set_nonblocking(true)?;
+    UnixStream::from_std(socket)
+}
+
+async fn run(
+    options: ServerOptions,
+    mut orders: mpsc::Receiver<ToServer>,
+    answers: mpsc::UnboundedSender<FromServer>,
+    observer: &mut dyn Observer,
+) -> Result<()> {
+    let (limits, adapter_bytes) = (options.limits, ByteSize(options.adapter_bytes));
+    let server = spawn_blocking(|| Server::start(options)).await.map_err(fault)??;
+    let message = format!(
+        "serving with a context of {} tokens, a cache of {}, and {adapter_bytes} for adapters",
+        limits.context_tokens, limits.cache_tokens
+    );
+    observer.event(TrainerEvent::Log { message });
+    observer.event(TrainerEvent::Started { step: 0, steps_total: 0 });
+    let _ = answers.send(FromServer::default());
+    let mut open = HashMap::<u64, (Arc<Semaphore>, AbortOnDropHandle<()>)>::new();
+    let (mut tick, mut passes) = (tokio::time::interval(Duration::from_secs(1)), 0);
+    loop {
+        let order = tokio::select! {
+            order = orders.recv() => order,
+            () = server.ended() => return Err(fault("its decoder has ended")),
+            _ = tick.tick() => {
+                open.retain(|_, (_, task)| !task.is_finished());
+                // For the agent's watchdog, a server hangs only if it has requests and no passes.
+                let now = server.stats().passes;
+                if std::mem::replace(&mut passes, now) != now || open.is_empty() {
+                    progress::advance();
+                }
+                continue;
+            }
+        };
+        let Some(ToServer { request, message }) = order else { return Ok(()) };
+        match message {
+            Some(to_server::Message::Ask(ask)) => {
+                let window = Arc::new(Semaphore::new(WINDOW_BYTES));
+                let answer = Answer { request, window: Arc::clone(&window), to: answers.clone() };
+                let task = tokio::spawn(answer.send(server.clone(), ask));
+                open.insert(request, (window, AbortOnDropHandle::new(task)));
+            }
+            Some(to_server::Message::Credit(bytes)) => {
+                if let Some((window, _)) = open.get(&request) {
+                    window.add_permits(bytes as usize);
+                }
+            }
+            Some(to_server::Message::HangUp(_)) => drop(open.remove(&request)),
+            None => {}
+        }
+    }
+}
+
+/// Answer to one request.
+#[derive(Clone)]
+struct Answer {
+    request: u64,
+    /// Bytes that may be sent.
+    window: Arc<Semaphore>,
+    to: mpsc::UnboundedSender<FromServer>,
+}
+
+impl Answer {
+    /// Sends the whole answer, and an end even after a panic.
+    async fn send(self, server: Server, ask: v1::Ask) {
+        let parts = AbortOnDropHandle::new(tokio::spawn(self.clone().send_parts(server, ask)));
+        let sent = parts.await.unwrap_or_else(|_| Err("a defect in the server".into()));
+        let _ = self.to.send(FromServer::end(self.request, sent.err().unwrap_or_default()));
+    }
+
+    async fn send_parts(self, server: Server, ask: v1::Ask) -> Result<(), String> {
+        let send = |message| _ = self.to.send(FromServer::of(self.request, message));
+        let route = if ask.is_chat { Route::ChatCompletions } else { Route::Completions };
+        // The process runs in the attempt's folder.
+        let folder = ask.adapter.as_ref().map(frames::adapter_folder);
+        let adapter =
+            folder.map(|folder| AdapterFiles { key: folder.display().to_string(), folder });
+        let response = server.answer(route, ask.body.into(), adapter).await;
+        let kind = response.headers().get(CONTENT_TYPE).map(|kind| kind.as_bytes());
+        let is_stream = kind.is_some_and(|kind| kind.starts_with(b"text/event-stream"));
+        let status = response.status().as_u16().into();
+        send(from_server::Message::Head(v1::Head { status, is_stream }));
+        let mut body = response.into_body().into_data_stream();
+        while let Some(data) = body.next().await {
+            for part in data.map_err(|error| error.to_string())?.chunks(PART_BYTES) {
+                let room = timeout(UNREAD_MAX, self.window.acquire_many(part.len() as u32)).await;
+                let Ok(Ok(room)) = room else {
+                    return Err(format!("the client read nothing for {} s", UNREAD_MAX.as_secs()));
+                };
+                room.forget();
+                send(from_server::Message::Data(part.to_vec()));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,402 @@
+//! Servers as jobs of the fleet, with real processes and the demo's model.
+//!
+//! `FLEETUNE_SERVING_REQUESTS=10000` makes the test under load a long one, which prints its figures.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::process::Command;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+use std::{env, fs, thread};
+
+use fleetune_stub_nvml::{ANSWERS, Answers, GpuAnswer, Stub};
+use fleetune_tests::{Process, Sandbox, demo_asset, free_address};
+use serde_json::{Value, json};
+use ureq::http::Response;
+use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
+use ureq::{Agent, Body};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
+const LIMIT: Duration = Duration::from_secs(120);
+const CHAT: &str = "/chat/completions";
+const QUESTION: &str = "What is Fleetune?";
+
+/// Client of OpenAI's routes.
+struct Api {
+    agent: Agent,
+    url: String,
+    authorization: String,
+}
+
+impl Api {
+    fn new(url: String, key: &str, tls: TlsConfig) -> Self {
+        let config = Agent::config_builder().http_status_as_error(false).proxy(None);
+        let agent = config.timeout_global(Some(LIMIT)).tls_config(tls).build().into();
+        Self { agent, url, authorization: format!("Bearer {key}") }
+    }
+
+    fn of(sandbox: &Sandbox) -> Self {
+        Self::new(format!("{}/v1", sandbox.url()), "unused", TlsConfig::default())
+    }
+
+    fn get(&self, path: &str) -> (u16, Value) {
+        let request = self.agent.get(format!("{}{path}", self.url));
+        read(request.header("authorization", &self.authorization).call().unwrap())
+    }
+
+    fn send(&self, path: &str, body: &Value) -> Response<Body> {
+        let request = self.agent.post(format!("{}{path}", self.url));
+        let request = request.header("authorization", &self.authorization);
+        request.content_type("application/json").send(body.to_string()).unwrap()
+    }
+
+    fn chat(&self, model: &str) -> (u16, Value) {
+        read(self.send(CHAT, &question(model, &json!({}))))
+    }
+
+    fn answer(&self, model: &str) -> String {
+        let (status, reply) = self.chat(model);
+        assert_eq!((status, &reply["model"]), (200, &json!(model)), "{reply}");
+        reply["choices"][0]["message"]["content"].as_str().unwrap().to_owned()
+    }
+
+    /// Returns the events of a stream.
+    fn stream(&self, body: &Value) -> impl Iterator<Item = String> + use<> {
+        let response = self.send(CHAT, body);
+        assert_eq!(response.status(), 200);
+        events(response)
+    }
+}
+
+fn read(response: Response<Body>) -> (u16, Value) {
+    let status = response.status().as_u16();
+    (status, serde_json::from_reader(BufReader::new(response.into_body().into_reader())).unwrap())
+}
+
+fn events(response: Response<Body>) -> impl Iterator<Item = String> {
+    let lines = BufReader::new(response.into_body().into_reader()).lines();
+    lines.filter_map(|line| Some(line.unwrap().strip_prefix("data: ")?.to_owned()))
+}
+
+/// Returns the status and the code of an error, which must have OpenAI's shape.
+fn error((status, reply): &(u16, Value)) -> (u16, &str) {
+    let error = &reply["error"];
+    assert!(error["message"].is_string() && error["type"].is_string(), "{reply}");
+    assert!(error.get("param").is_some(), "{reply}");
+    (*status, error["code"].as_str().unwrap())
+}
+
+fn with(mut object: Value, more: &Value) -> Value {
+    object.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    object
+}
+
+fn question(model: &str, more: &Value) -> Value {
+    let messages = json!([{"role": "user", "content": QUESTION}]);
+    with(json!({"model": model, "messages": messages, "temperature": 0, "max_tokens": 8}), more)
+}
+
+/// Returns a request whose answer is larger than all buffers on its way.
+fn endless(model: &str) -> Value {
+    let more = json!({
+        "stream": true, "n": 64, "max_tokens": 220, "ignore_eos": true, "logprobs": true,
+        "top_logprobs": 20,
+    });
+    question(model, &more)
+}
+
+fn recipe(more: &Value) -> String {
+    let recipe = json!({
+        "name": "secret-project", "model_name_or_path": demo_asset("model"), "max_length": 64,
+        "dataset_name": demo_asset("data.jsonl"), "max_steps": 4, "learning_rate": 0.01,
+        "per_device_train_batch_size": 2,
+    });
+    with(recipe, more).to_string()
+}
+
+fn train(sandbox: &Sandbox, more: &Value) -> String {
+    let path = sandbox.folder().join("recipe.json");
+    fs::write(&path, recipe(more)).unwrap();
+    let id = sandbox.submit(&path);
+    assert_eq!(sandbox.wait_job(id, LIMIT)["phase"], "succeeded");
+    format!("job:{id}")
+}
+
+/// Returns the answer of `fleetune generate` with these options.
+fn generated(sandbox: &Sandbox, options: &[&str]) -> String {
+    let line = [&["generate", "--max-new-tokens", "8"], options, &[QUESTION]].concat();
+    sandbox.json(&line).unwrap()["answer"].as_str().unwrap().to_owned()
+}
+
+/// Returns all servers, newest first.
+fn servers(sandbox: &Sandbox) -> Vec<Value> {
+    let jobs = sandbox.json(&["jobs", "--all"]).unwrap();
+    jobs.as_array().unwrap().iter().filter(|job| job["kind"] == "serve").cloned().collect()
+}
+
+fn restart_coordinator(sandbox: &Sandbox, options: &[&str]) {
+    sandbox.kill_coordinator();
+    sandbox.start_coordinator_with(options, &[]);
+}
+
+fn wait_until_no_server_runs(sandbox: &Sandbox) {
+    sandbox.wait_for("the servers to end", LIMIT, |it| it.trainers().is_empty().then_some(()));
+}
+
+#[test]
+fn one_server_answers_for_all_adapters_of_a_base_as_generate_does() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("desk", "2GiB");
+    let (api, base) = (Api::of(&sandbox), demo_asset("model").display().to_string());
+    let lora = train(&sandbox, &json!({}));
+    let dora = train(&sandbox, &json!({"use_dora": true, "r": 4, "learning_rate": 0.05}));
+    let names = [&*lora, &dora, "base:1", "job:last"];
+    let answers = thread::scope(|scope| {
+        names.map(|name| scope.spawn(|| api.answer(name))).map(|it| it.join().unwrap())
+    });
+    let with_adapter = |name| generated(&sandbox, &["--model", &base, "--adapter", name]);
+    let plain = generated(&sandbox, &["--model", &base]);
+    assert_eq!(answers[..3], [with_adapter(&lora), with_adapter(&dora), plain]);
+    assert!(answers[0] != answers[1] && answers[0] != answers[2] && answers[1] == answers[3]);
+    let [server] = &servers(&sandbox)[..] else { panic!("expected one server") };
+    assert_eq!(sandbox.json(&["job", "show", "last"]).unwrap()["id"], 2);
+
+    // A client that reads nothing holds up nobody, and an answer may exceed the window.
+    let unread = api.stream(&endless(&lora));
+    let long = with(endless(&dora), &json!({"stream": false, "n": 2}));
+    let (status, long) = read(api.send(CHAT, &long));
+    assert_eq!((status, &long["usage"]["completion_tokens"]), (200, &json!(440)));
+    assert!(long.to_string().len() > 512 << 10);
+    let text = json!({"model": lora, "prompt": "A ship", "max_tokens": 3, "ignore_eos": true});
+    assert_eq!(read(api.send("/completions", &text)).1["usage"]["completion_tokens"], 3);
+    assert_eq!(api.get("/models").1["data"][1]["id"], lora);
+    assert_eq!(api.get("/models/job%3A1").1["name"], "secret-project");
+    assert_eq!(error(&api.chat("job:99")), (404, "model_not_found"));
+    assert_eq!(error(&api.get("/embeddings")), (404, "unknown_route"));
+    assert_eq!(error(&read(api.send(CHAT, &json!({"model": 1})))), (400, "invalid_value"));
+    assert_eq!(error(&read(api.send(CHAT, &json!({"model": lora})))).0, 400);
+
+    // Cancelling ends a stream with an error event.
+    sandbox.json(&["job", "cancel", &server["id"].to_string()]).unwrap();
+    let last: Value = serde_json::from_str(&unread.last().unwrap()).unwrap();
+    assert_eq!(error(&(200, last)).1, "server_unavailable");
+    wait_until_no_server_runs(&sandbox);
+
+    // A whole model is a base of its own. Its server outlasts the coordinator, and ends when idle.
+    let whole = train(&sandbox, &json!({"use_peft": false, "learning_rate": 0.001}));
+    let expected = generated(&sandbox, &["--model", &whole]);
+    assert_eq!(api.answer(&whole), expected);
+    let process = sandbox.trainers();
+    restart_coordinator(&sandbox, &[]);
+    assert_eq!((Api::of(&sandbox).answer(&whole), sandbox.trainers()), (expected, process));
+    restart_coordinator(&sandbox, &["--server-idle", "1s"]);
+    wait_until_no_server_runs(&sandbox);
+    let id = servers(&sandbox)[0]["id"].to_string();
+    let log = String::from_utf8(sandbox.cli(&["job", "logs", &id]).stdout).unwrap();
+    assert!(log.contains("the server ends: no request for 1"), "{log}");
+}
+
+#[test]
+fn a_server_moves_when_the_owner_returns() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    let machine = |gpu| Answers { gpus: vec![gpu], ..Answers::default() };
+    let desk = Stub::write(sandbox.folder(), &machine(GpuAnswer::rtx_3080())).unwrap();
+    let library = fleetune_stub_nvml::library().unwrap().display().to_string();
+    let answers = desk.answers().display().to_string();
+    let driver = [("FLEETUNE_NVML", &*library), (ANSWERS, &answers)];
+    sandbox.start_agent_with("desk", &["--idle-after", "1h", "--yield-within", "600s"], &driver);
+    let name = train(&sandbox, &json!({"load_in_4bit": true}));
+    let expected = Api::of(&sandbox).answer(&name);
+    restart_coordinator(&sandbox, &["--server-wait", "1s"]);
+    let api = Api::of(&sandbox);
+
+    desk.answer(&machine(GpuAnswer::rtx_3080().with("/usr/bin/blender", 4_190_000, 6 << 30)))
+        .unwrap();
+    wait_until_no_server_runs(&sandbox);
+    sandbox.wait_for("the reason", LIMIT, |_| {
+        let response = api.send(CHAT, &question(&name, &json!({})));
+        assert!(response.headers().contains_key("retry-after"));
+        let reply = read(response);
+        assert_eq!(error(&reply), (503, "server_unavailable"));
+        reply.1.to_string().contains("its owner uses it: blender").then_some(())
+    });
+    sandbox.start_agent("rack", "2GiB");
+    sandbox.wait_for("an answer", LIMIT, |_| (api.chat(&name).0 == 200).then_some(()));
+    assert_eq!(api.answer(&name), expected);
+    let [server] = &servers(&sandbox)[..] else { panic!("expected one server") };
+    assert_eq!((&server["agent"], &server["attempt"]), (&json!("rack"), &json!(2)));
+}
+
+/// Sends one request of the test under load, and returns how it ended.
+fn load_request(api: &Api, number: usize, name: &str, expected: &str) -> &'static str {
+    if number % 10 == 0 {
+        let body = question(name, &json!({"max_tokens": 200, "ignore_eos": true})).to_string();
+        let address = api.url.split('/').nth(2).unwrap();
+        let mut socket = TcpStream::connect(address).unwrap();
+        let head = format!("POST /v1{CHAT} HTTP/1.1\r\nhost: {address}\r\ncontent-length");
+        write!(socket, "{head}: {}\r\n\r\n{body}", body.len()).unwrap();
+        socket.set_read_timeout(Some(Duration::from_millis(1 + number as u64 % 7))).unwrap();
+        let _ = socket.read(&mut [0]);
+        return "hung up before the answer";
+    }
+    if number % 10 == 5 {
+        let more = json!({"stream": true, "max_tokens": 200, "ignore_eos": true});
+        assert_eq!(api.stream(&question(name, &more)).take(2).count(), 2);
+        return "hung up in the stream";
+    }
+    if number % 2 == 0 {
+        assert_eq!(api.answer(name), expected);
+        return "answered";
+    }
+    let mut text = String::new();
+    for event in api.stream(&question(name, &json!({"stream": true}))) {
+        if event == "[DONE]" {
+            assert_eq!(text, expected);
+            return "streamed";
+        }
+        let event: Value = serde_json::from_str(&event).unwrap();
+        if event.get("error").is_some() {
+            assert_eq!(error(&(200, event)).1, "server_unavailable");
+            return "got an error event";
+        }
+        text += event["choices"][0]["delta"]["content"].as_str().unwrap_or_default();
+    }
+    panic!("a stream ended without a reason");
+}
+
+/// Returns the resident memory of a process without mapped files, in MiB.
+fn resident_mib(pid: u32) -> f64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+    line.trim_end_matches("kB").trim().parse::<f64>().unwrap() / 1024.0
+}
+
+#[test]
+fn under_hang_ups_and_a_killed_agent_every_request_ends_clearly_and_memory_stays_flat() {
+    let count = env::var("FLEETUNE_SERVING_REQUESTS").map_or(100, |it| it.parse().unwrap());
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("desk", "2GiB");
+    let api = Api::of(&sandbox);
+    let names = [train(&sandbox, &json!({})), train(&sandbox, &json!({"r": 2})), "base:1".into()];
+    let expected = names.each_ref().map(|name| api.answer(name));
+    sandbox.start_agent("rack", "2GiB");
+    let (begun, ends) = (Instant::now(), Mutex::new(BTreeMap::new()));
+    let run = |from: usize, to: usize, meanwhile: &mut dyn FnMut(&AtomicUsize)| {
+        let next = AtomicUsize::new(from);
+        let client = || {
+            let numbers = std::iter::repeat_with(|| next.fetch_add(1, Relaxed));
+            for at in numbers.take_while(|at| *at < to) {
+                let end = load_request(&api, at, &names[at % 3], &expected[at % 3]);
+                *ends.lock().unwrap().entry(end).or_insert(0) += 1;
+            }
+        };
+        thread::scope(|scope| {
+            (0..8).for_each(|_| drop(scope.spawn(client)));
+            meanwhile(&next);
+        });
+    };
+    let fifth = count / 5;
+    run(0, fifth, &mut |next| {
+        sandbox
+            .wait_for("requests", 10 * LIMIT, |_| (next.load(Relaxed) > fifth / 2).then_some(()));
+        sandbox.kill_agent("desk");
+    });
+    let memory = [1, 2, 3, 4].map(|part| {
+        run(part * fifth, (part + 1) * fifth, &mut |_| {});
+        let server = sandbox.trainers_of("rack")[0].unsigned_abs();
+        [sandbox.coordinator_pid(), sandbox.agent_pid("rack"), server].map(resident_mib)
+    });
+    eprintln!("{count} requests in {:?}: {:?}", begun.elapsed(), ends.lock().unwrap());
+    eprintln!("MiB of coordinator, agent and server after 2/5 to 5/5 of them: {memory:.1?}");
+    assert!((0..3).all(|process| memory[3][process] < memory[0][process] + 8.0));
+    assert_eq!(servers(&sandbox).len(), 1);
+
+    // No request that hung up keeps the server in use: it leaves its GPU to the next job.
+    restart_coordinator(&sandbox, &["--server-idle", "1s"]);
+    wait_until_no_server_runs(&sandbox);
+}
+
+#[test]
+fn no_user_reaches_the_adapter_of_another() {
+    let (home, address) = (tempfile::tempdir().unwrap(), free_address());
+    let command = |line: &str| {
+        let mut command = Command::new(PROGRAM);
+        command.args(line.split(' ')).current_dir(&home).env("HOME", home.path());
+        for name in ["XDG_DATA_HOME", "XDG_CONFIG_HOME", "FLEETUNE_COORDINATOR", "FLEETUNE_TOKEN"] {
+            command.env_remove(name);
+        }
+        command
+    };
+    let start = |name: &str, line: &str| {
+        let path = home.path().join(name);
+        Process::of(command(line).stderr(fs::File::create(&path).unwrap()).spawn().unwrap(), path)
+    };
+    let run = |token: Option<&str>, line: &str| {
+        let mut command = command(&format!("{line} --output json"));
+        if let Some(token) = token {
+            command
+                .env("FLEETUNE_TOKEN", token)
+                .env("FLEETUNE_COORDINATOR", format!("https://{address}"));
+        }
+        let output = command.output().unwrap();
+        let printed = serde_json::from_slice::<Value>(&output.stdout).unwrap_or_default();
+        if output.status.success() { Ok(printed) } else { Err(output) }
+    };
+    let listen = address.replace("127.0.0.1", "0.0.0.0");
+    let _coordinator = start("coordinator.log", &format!("coordinator --listen {listen}"));
+    let begun = Instant::now();
+    while run(None, "token list").is_err() {
+        assert!(begun.elapsed() < LIMIT);
+        thread::sleep(Duration::from_millis(50));
+    }
+    let token = |options: &str| {
+        run(None, &format!("token create {options}")).unwrap()["token"].as_str().unwrap().to_owned()
+    };
+    let options = format!("--data-dir desk --device cpu --vram 2GiB --token {}", token("--agent"));
+    let _agent = start("agent.log", &format!("agent --join {address} {options}"));
+    let tokens = ["ann --role submitter", "bob --role submitter", "vic --role viewer"]
+        .map(|user| token(&format!("--user {user}")));
+    for (token, rank) in tokens.iter().zip([2, 4]) {
+        fs::write(home.path().join("r.json"), recipe(&json!({"r": rank}))).unwrap();
+        run(Some(token), "submit r.json --wait").unwrap();
+    }
+    let variables = run(Some(&tokens[0]), "env").unwrap();
+    let bundle = fs::read(variables["SSL_CERT_FILE"].as_str().unwrap()).unwrap();
+    let roots = parse_pem(&bundle).filter_map(|item| match item.unwrap() {
+        PemItem::Certificate(root) => Some(root),
+        _ => None,
+    });
+    let tls = TlsConfig::builder().root_certs(RootCerts::from(roots)).build();
+    let api = |key: &str| Api::new(format!("https://{address}/v1"), key, tls.clone());
+    let [ann, bob, vic] = tokens.each_ref().map(|token| api(token));
+
+    let anns = ann.answer("job:last");
+    assert_ne!(bob.answer("job:last"), anns);
+    for (private, missing) in [("job:1", "job:99"), ("base:1", "base:99"), ("job:3", "job:99")] {
+        assert_eq!(bob.chat(private), bob.chat(missing));
+        assert_eq!(error(&bob.get(&format!("/models/{private}"))), (404, "model_not_found"));
+    }
+    assert_eq!(bob.get("/models").1["data"].as_array().unwrap().len(), 1);
+    assert_eq!(error(&vic.chat("job:1")), (403, "permission_denied"));
+    assert_eq!(error(&api("wrong").chat("job:1")), (401, "invalid_api_key"));
+
+    // Both use job 3. Neither reads it, and neither sees what the other has asked.
+    assert_eq!(run(None, "jobs --all").unwrap().as_array().unwrap().len(), 3);
+    for line in ["job show 3", "job logs 3", "job cancel 3"] {
+        assert!(run(Some(&tokens[0]), line).is_err(), "{line}");
+    }
+    let cached = |api: &Api, model| {
+        let body = json!({"model": model, "prompt": QUESTION.repeat(8), "max_tokens": 1});
+        let (_, reply) = read(api.send("/completions", &body));
+        reply["usage"]["prompt_tokens_details"]["cached_tokens"].as_u64().unwrap() > 0
+    };
+    let asked = [cached(&ann, "base:1"), cached(&ann, "base:1"), cached(&bob, "base:2")];
+    assert_eq!(asked, [false, true, false]);
+
+    run(Some(&tokens[0]), "job share 1 --with bob").unwrap();
+    assert_eq!(bob.answer("job:1"), anns);
+    run(Some(&tokens[0]), "job share 1 --with bob --undo").unwrap();
+    assert_eq!(bob.chat("job:1").0, 404);
+}
