@@ -1,9 +1,12 @@
 // All kernels as one module.
+#include "adapters.cu"
 #include "attention.cu"
 #include "cross_entropy.cu"
 #include "elementwise.cu"
 #include "gemm.cu"
 #include "optimizer.cu"
+#include "packed.cu"
+#include "paged.cu"
 #include "quantized.cu"
 #include "rows.cu"
 

@@ -1,20 +1,18 @@
 // Dequantisation of weights. One thread per element unless stated otherwise.
-#include "device.cuh"
+#include "formats.cuh"
 
 namespace quantized {
 
+using namespace formats;
+
 // NF4 and FP4 in the format of bitsandbytes (QLoRA, arXiv 2305.14314): two codes per byte, the first in the upper half,
-// and an absolute maximum for each block. With `map`, the maxima are codes themselves: map[code] · absmax2 + offset, with
-// one absmax2 for 256 of them. One thread per byte.
+// and an absolute maximum for each block. One thread per byte.
 extern "C" __global__ void four_bit(
     Array codes, Array book, Array absmax, Array map, Array absmax2, float offset, Array out, size_t count, unsigned block
 ) {
     size_t byte = thread_index(), at = 2 * byte;
     if (at >= count) return;
-    size_t group = at / block;
-    float scale = map.exists()
-        ? map.as<float>()[absmax.as<unsigned char>()[group]] * absmax2.as<float>()[group / 256] + offset
-        : absmax.as<float>()[group];
+    float scale = four_bit_scale(absmax, map, absmax2, offset, at / block);
     unsigned both = codes.as<unsigned char>()[byte];
     out.store(at, book.as<float>()[both >> 4] * scale);
     if (at + 1 < count) out.store(at + 1, book.as<float>()[both & 15] * scale);
@@ -25,11 +23,6 @@ extern "C" __global__ void int8(Array codes, Array absmax, Array out, size_t cou
     size_t at = thread_index();
     if (at < count) out.store(at, codes.as<signed char>()[at] * (absmax.as<float>()[at / width] / 127.0f));
 }
-
-// Formats of ggml, as in src/quant/gguf.rs.
-enum Format : unsigned { F16, Q4_0, Q4_1, Q5_0, Q5_1, Q8_0, Q2_K, Q3_K, Q4_K, Q5_K, Q6_K, Q8_K };
-
-typedef const unsigned char* Bytes;
 
 __device__ float half_at(Bytes from) { return half_value(static_cast<unsigned short>(from[0] | from[1] << 8)); }
 

@@ -8,6 +8,7 @@
 
 #define __global__
 #define __device__
+#define __forceinline__ inline
 #define __launch_bounds__(...)
 // One block runs at a time, so shared memory can be a static object.
 #define __shared__ static
@@ -37,7 +38,7 @@ template <class T> struct Pointer {
     operator T*() const { return address; }
 
     template <class I> T& operator[](I i) const {
-        static T nowhere;
+        static T nowhere{};
         const char* problem = access_problem(address + i, sizeof(T), alignof(T));
         return problem == nullptr ? address[i] : (fail_launch(problem), nowhere);
     }
@@ -74,3 +75,10 @@ template <class To, class From> To bits_of(From from) {
 
 inline float __int_as_float(int bits) { return bits_of<float>(bits); }
 inline unsigned __float_as_uint(float x) { return bits_of<unsigned>(x); }
+
+// Returns four of the eight bytes of `low` and `high`; each hexadecimal digit of `order` selects one.
+inline unsigned __byte_perm(unsigned low, unsigned high, unsigned order) {
+    std::uint64_t bytes = low | std::uint64_t{high} << 32;
+    auto byte = [&](unsigned i) { return static_cast<unsigned>(bytes >> (order >> 4 * i & 7) * 8 & 255) << 8 * i; };
+    return byte(0) | byte(1) | byte(2) | byte(3);
+}

@@ -24,7 +24,9 @@
 namespace {
 
 // Errors of cuda.h.
-enum Result { SUCCESS = 0, INVALID_VALUE = 1, OUT_OF_MEMORY = 2, NO_DEVICE = 100, NOT_FOUND = 500, LAUNCH_FAILED = 719 };
+enum Result {
+    SUCCESS = 0, INVALID_VALUE = 1, OUT_OF_MEMORY = 2, NO_DEVICE = 100, INVALID_CONTEXT = 201, NOT_FOUND = 500, LAUNCH_FAILED = 719
+};
 
 using Guard = std::lock_guard<std::mutex>;
 using stand_in::dry;
@@ -56,6 +58,19 @@ const char* problem_of(const Array& array) {
     return array.exists() ? access_problem(array.data, 0, sizes[array.dtype]) : nullptr;
 }
 
+const char* problem_of(const chunks::Matrix& matrix) { return access_problem(matrix.codes.data, 0, 16); }
+
+const char* problem_of(const adapters::Table& table) {
+    for (unsigned i = 0; i < table.count; i++) {
+        const adapters::Entry& entry = table.entries[i];
+        for (const void* address : std::initializer_list<const void*>{entry.a, entry.b, entry.input_scale, entry.output_scale, entry.bias}) {
+            const char* problem = address == nullptr ? nullptr : access_problem(address, 0, 2);
+            if (problem != nullptr) return problem;
+        }
+    }
+    return nullptr;
+}
+
 template <class... Parameters> const char* check_arguments(void* const* arguments) {
     for (const char* problem : {problem_of(*static_cast<Parameters*>(*arguments++))...}) {
         if (problem != nullptr) return problem;
@@ -69,6 +84,7 @@ void call(void (*kernel)(Parameters...), void* const* arguments, std::index_sequ
 }
 
 template <class... Parameters> Kernel describe(void (*kernel)(Parameters...), bool independent, int capability_min = 0) {
+    static_assert((sizeof(Parameters) + ...) <= 4096 - 64, "a launch has 4 KiB for its arguments and their padding");
     auto thread = [=](void* const* arguments) { call(kernel, arguments, std::index_sequence_for<Parameters...>()); };
     return {{sizeof(Parameters)...}, independent, thread, check_arguments<Parameters...>, capability_min};
 }
@@ -88,6 +104,7 @@ void read_at(Array from, std::size_t offset) { Array{static_cast<char*>(from.dat
 std::map<std::string, Kernel> kernels = {
     {"half_a_barrier", describe(half_a_barrier, false)},
     {"read_at", describe(read_at, true)},
+    COOPERATING(adapters, shrink),
     COOPERATING(attention_f32, attention),
     COOPERATING(attention_f32, attention_backward_keys),
     COOPERATING(attention_f32, attention_backward_queries),
@@ -107,6 +124,7 @@ std::map<std::string, Kernel> kernels = {
     TENSOR_CORES(gemm_bf16, gemm_tn),
     TENSOR_CORES(gemm_bf16, gemm_tn_flat),
     TENSOR_CORES(gemm_bf16, gemm_tn_narrow),
+    TENSOR_CORES(packed_product, packed_bf16),
     COOPERATING(elementwise, add_noise),
     COOPERATING(elementwise, dropout),
     COOPERATING(gemm_f32, gemm),
@@ -123,14 +141,21 @@ std::map<std::string, Kernel> kernels = {
     COOPERATING(optimizer, adafactor_squares),
     COOPERATING(optimizer, adamw),
     COOPERATING(optimizer, lion),
+    COOPERATING(packed_product, packed_f32),
+    COOPERATING(paged, paged_attention_1),
+    COOPERATING(paged, paged_attention_4),
+    COOPERATING(paged, paged_attention_8),
     COOPERATING(rows, dot_each_row),
     COOPERATING(rows, dot_rows),
+    COOPERATING(rows, norm_rows),
     COOPERATING(rows, rms_norm),
     COOPERATING(rows, rms_norm_backward),
     COOPERATING(rows, rms_norm_backward_weight),
     COOPERATING(rows, scatter_add),
     COOPERATING(rows, squares),
     COOPERATING(rows, sum_rows),
+    INDEPENDENT(adapters, expand),
+    INDEPENDENT(adapters, scale_inputs),
     INDEPENDENT(elementwise, add),
     INDEPENDENT(elementwise, add_bias),
     INDEPENDENT(elementwise, combine),
@@ -145,6 +170,9 @@ std::map<std::string, Kernel> kernels = {
     INDEPENDENT(gemm_f32, sum_parts),
     INDEPENDENT(optimizer, adafactor_apply),
     INDEPENDENT(optimizer, sgd),
+    INDEPENDENT(packed_product, arrange_inputs),
+    INDEPENDENT(paged, cache_rows),
+    INDEPENDENT(paged, join_parts),
     INDEPENDENT(quantized, four_bit),
     INDEPENDENT(quantized, gguf),
     INDEPENDENT(quantized, int8),
@@ -154,6 +182,8 @@ std::map<std::string, Kernel> kernels = {
 
 std::deque<Function> functions;
 unsigned context_flags = 0;
+// Each thread must make the context current before it uses the GPU.
+thread_local bool has_context = false;
 
 bool variable_is(const char* name, const char* value) {
     const char* found = std::getenv(name);
@@ -175,6 +205,7 @@ int shared_bytes_limit() { return (capability() >= 80 ? 99 : capability() == 75 
 // adjacent allocation.
 template <class Operation> int transfer(std::initializer_list<std::uint64_t> starts, std::size_t bytes, Operation operation) {
     Guard guard(lock);
+    if (!has_context) return INVALID_CONTEXT;
     if (bytes == 0) return SUCCESS;
     for (std::uint64_t start : starts) {
         if (!memory::holds(start, bytes)) return INVALID_VALUE;
@@ -188,6 +219,7 @@ int describe_error(int error, const char** text, bool name) {
     switch (error) {
         case OUT_OF_MEMORY: *text = name ? "CUDA_ERROR_OUT_OF_MEMORY" : "out of memory"; break;
         case NO_DEVICE: *text = name ? "CUDA_ERROR_NO_DEVICE" : "no CUDA-capable device is detected"; break;
+        case INVALID_CONTEXT: *text = name ? "CUDA_ERROR_INVALID_CONTEXT" : "invalid device context"; break;
         case NOT_FOUND: *text = name ? "CUDA_ERROR_NOT_FOUND" : "named symbol not found"; break;
         case LAUNCH_FAILED: *text = name ? "CUDA_ERROR_LAUNCH_FAILED" : "unspecified launch failure"; break;
         default: *text = name ? "CUDA_ERROR_INVALID_VALUE" : "invalid argument";
@@ -245,8 +277,8 @@ int cuCtxGetFlags(unsigned* flags) {
 }
 
 int cuDevicePrimaryCtxRelease_v2(int) { return SUCCESS; }
-int cuCtxSetCurrent(void*) { return SUCCESS; }
-int cuCtxSynchronize() { return SUCCESS; }
+int cuCtxSetCurrent(void* context) { return has_context = context != nullptr, SUCCESS; }
+int cuCtxSynchronize() { return has_context ? SUCCESS : INVALID_CONTEXT; }
 
 int cuMemGetInfo_v2(std::size_t* free, std::size_t* total) {
     Guard guard(lock);
@@ -255,6 +287,7 @@ int cuMemGetInfo_v2(std::size_t* free, std::size_t* total) {
 
 int cuMemAlloc_v2(std::uint64_t* address, std::size_t bytes) {
     Guard guard(lock);
+    if (!has_context) return INVALID_CONTEXT;
     if (bytes == 0) return INVALID_VALUE;
     *address = memory::allocate(bytes);
     return *address == 0 ? OUT_OF_MEMORY : SUCCESS;
@@ -323,6 +356,7 @@ int cuLaunchKernel(
     void** arguments, void**
 ) {
     Guard guard(lock);
+    if (!has_context) return INVALID_CONTEXT;
     const Function& function = *static_cast<Function*>(handle);
     const Kernel& kernel = *function.kernel;
     if (blocks == 0 || blocks >> 31 != 0 || threads > 1024 || shared_bytes > function.shared_bytes_max) return INVALID_VALUE;

@@ -114,7 +114,7 @@ void run_warp(unsigned warp) {
 }
 
 void run_block() {
-    unsigned count = static_cast<unsigned>(threads.size()), warps = count / WARP;
+    unsigned count = blockDim.x, warps = count / WARP;
     release(0, count);
     while (problem == nullptr) {
         for (unsigned turn = 0; turn < warps; turn++) run_warp(blockIdx.x % 2 == 0 ? turn : warps - 1 - turn);
@@ -160,7 +160,7 @@ const char* run(const Launch& launch, const std::function<void()>& thread) {
     body = &thread;
     blockDim = {launch.threads, 1, 1};
     gridDim = {launch.blocks, 1, 1};
-    if (!independent && threads.size() != launch.threads) {
+    if (!independent && threads.size() < launch.threads) {
         threads = std::vector<Thread>(launch.threads);
         for (Thread& thread : threads) create(thread);
     }

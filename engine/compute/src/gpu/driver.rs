@@ -266,7 +266,7 @@ impl Driver {
             name: "invalid launch".into(),
             text,
         };
-        let mut words: Vec<([u64; 4], usize)> = launch.args.iter().map(|arg| arg.words()).collect();
+        let words: Vec<_> = launch.args.iter().map(|arg| arg.words()).collect();
         if let Some(sizes) = &function.sizes
             && !words.iter().map(|(_, size)| size).eq(sizes)
         {
@@ -288,9 +288,9 @@ impl Driver {
         }
         drop(granted);
         let mut arguments: Vec<*mut c_void> =
-            words.iter_mut().map(|(words, _)| words.as_mut_ptr().cast()).collect();
+            words.iter().map(|(words, _)| words.as_ptr().cast_mut().cast()).collect();
         // SAFETY: the arguments have the sizes that the kernel expects, and callers check the
-        // shapes of tensors. The driver copies the arguments before it returns.
+        // shapes of tensors. The driver only reads the arguments, before it returns.
         let status = unsafe {
             (f.launch)(
                 function.handle,

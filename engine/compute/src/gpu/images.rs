@@ -51,8 +51,9 @@ mod tests {
         for (major, minor) in [(6, 1), (7, 5), (9, 0)] {
             let code = String::from_utf8_lossy(&image(major, minor)).into_owned();
             for kernel in kernels() {
-                let tensor_cores =
-                    ["flash", "gemm_n", "gemm_t"].iter().any(|k| kernel.starts_with(k));
+                let tensor_cores = ["flash", "gemm_n", "gemm_t", "packed_bf16"]
+                    .iter()
+                    .any(|k| kernel.starts_with(k));
                 let found = code.contains(&format!(".text.{kernel}\0"));
                 assert_eq!(found, major >= 8 || !tensor_cores, "{kernel} for {major}.{minor}");
             }

@@ -1,6 +1,7 @@
 //! Launches of kernels and their arguments.
 
 use std::fmt::Debug;
+use std::ops::Deref;
 
 use super::account::{Tiles, Work};
 use crate::{EngineError, Result};
@@ -29,6 +30,8 @@ pub(crate) enum Arg<'a> {
     Out(&'a dyn DeviceArray),
     /// A tensor that is read and written.
     InOut(&'a dyn DeviceArray),
+    /// A tensor of which only a part is read or written. [`Launch::bytes`] counts that part.
+    Part(&'a dyn DeviceArray),
     /// An absent tensor.
     Absent,
     U32(u32),
@@ -37,6 +40,8 @@ pub(crate) enum Arg<'a> {
     F64(f64),
     /// The key of a random number generator.
     Key([u32; 8]),
+    /// A C structure.
+    Struct(&'a [u64]),
 }
 
 impl<'a> Arg<'a> {
@@ -59,26 +64,36 @@ impl<'a> Arg<'a> {
     pub(crate) fn append_to(&self, fields: &mut Vec<u8>) {
         let (words, size) = self.words();
         fields.resize(fields.len().next_multiple_of(size.min(8)), 0);
-        fields.extend(&words.map(u64::to_le_bytes).as_flattened()[..size]);
+        fields.extend(words.iter().flat_map(|word| word.to_le_bytes()).take(size));
+    }
+
+    /// Returns the words of a C structure with these fields, for [`Self::Struct`].
+    pub(crate) fn fields(fields: &[Self]) -> Vec<u64> {
+        let mut bytes = Vec::new();
+        for field in fields {
+            field.append_to(&mut bytes);
+        }
+        bytes.resize(bytes.len().next_multiple_of(8), 0);
+        bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect()
     }
 
     /// Returns the bytes that the kernel receives, and their number.
-    pub(super) fn words(&self) -> ([u64; 4], usize) {
-        let small = |word: u32| ([u64::from(word), 0, 0, 0], 4);
-        let array = |tensor: &dyn DeviceArray| {
-            ([tensor.address(), u64::from(tensor.dtype_code()), 0, 0], 16)
-        };
-        match self {
-            Self::In(tensor) | Self::Out(tensor) | Self::InOut(tensor) => array(*tensor),
-            Self::Absent => ([0; 4], 16),
-            Self::U32(number) => small(*number),
-            Self::F32(number) => small(number.to_bits()),
-            Self::U64(number) => ([*number, 0, 0, 0], 8),
-            Self::F64(number) => ([number.to_bits(), 0, 0, 0], 8),
+    pub(super) fn words(&self) -> (Words<'a>, usize) {
+        let first = |low: u64, high: u64, size: usize| (Words::Few([low, high, 0, 0]), size);
+        match *self {
+            Self::In(tensor) | Self::Out(tensor) | Self::InOut(tensor) | Self::Part(tensor) => {
+                first(tensor.address(), tensor.dtype_code().into(), 16)
+            }
+            Self::Absent => first(0, 0, 16),
+            Self::U32(number) => first(number.into(), 0, 4),
+            Self::F32(number) => first(number.to_bits().into(), 0, 4),
+            Self::U64(number) => first(number, 0, 8),
+            Self::F64(number) => first(number.to_bits(), 0, 8),
             Self::Key(key) => {
                 let pair = |i: usize| u64::from(key[2 * i]) | u64::from(key[2 * i + 1]) << 32;
-                ([pair(0), pair(1), pair(2), pair(3)], 32)
+                (Words::Few([pair(0), pair(1), pair(2), pair(3)]), 32)
             }
+            Self::Struct(words) => (Words::Many(words), size_of_val(words)),
         }
     }
 
@@ -88,6 +103,23 @@ impl<'a> Arg<'a> {
             Self::In(tensor) | Self::Out(tensor) => tensor.bytes(),
             Self::InOut(tensor) => 2 * tensor.bytes(),
             _ => 0,
+        }
+    }
+}
+
+/// The bytes of an argument, aligned for any type.
+pub(super) enum Words<'a> {
+    Few([u64; 4]),
+    Many(&'a [u64]),
+}
+
+impl Deref for Words<'_> {
+    type Target = [u64];
+
+    fn deref(&self) -> &[u64] {
+        match self {
+            Self::Few(words) => words,
+            Self::Many(words) => words,
         }
     }
 }
@@ -103,7 +135,7 @@ pub(crate) struct Launch<'a> {
     pub(crate) args: &'a [Arg<'a>],
     /// Floating-point operations, if they may limit the speed.
     pub(crate) flops: u64,
-    /// Bytes read and written in tensors that are not arguments, but entries of a table.
+    /// Bytes read and written in tensors that are entries of a table or an [`Arg::Part`].
     pub(crate) bytes: u64,
     /// The blocks of a matrix product.
     pub(crate) tiles: Option<Tiles>,

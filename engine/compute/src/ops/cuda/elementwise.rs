@@ -89,12 +89,12 @@ fn code(activation: Activation) -> Arg<'static> {
 pub(super) fn gated(
     cuda: &Cuda,
     activation: Activation,
-    gate: &GpuTensor,
-    up: &GpuTensor,
+    [gate, up]: [&GpuTensor; 2],
+    result: DType,
 ) -> Result<Tensor> {
     require_tensor(gate, gate.dims(), &FLOATS)?;
     require_tensor(up, gate.dims(), &FLOATS)?;
-    let y = cuda.new_tensor(gate.dims(), cuda.activations)?;
+    let y = cuda.new_tensor(gate.dims(), result)?;
     let count = gate.count();
     let args = [Arg::In(gate), Arg::In(up), Arg::Out(&y), Arg::U64(count as u64), code(activation)];
     cuda.gpu.launch(&Launch::each("gated", count, &args))?;

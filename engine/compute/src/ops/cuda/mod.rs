@@ -7,6 +7,7 @@
 //!                    ├─ attention    fused, forward and backward
 //!                    ├─ rows, losses, elementwise
 //!                    ├─ quantized    weights in 4 and 8 bits, dequantised for a product
+//!                    ├─ decode       the operations of batched decoding
 //!                    └─ optimizer
 //! ```
 //!
@@ -15,6 +16,7 @@
 
 mod attention;
 mod cublas;
+mod decode;
 mod elementwise;
 mod gemm;
 mod losses;
@@ -31,10 +33,13 @@ use fleetune_shared::{Activation, ByteSize};
 use parking_lot::Mutex;
 
 use self::attention::Examples;
+use self::decode::PagedTables;
 use self::gemm::Operand;
 use self::optimizer::CodeTables;
 use self::tiling::GemmLayout;
-use super::{AttentionShape, Backend, DropoutMask, LowRank, Output, RopeDirection, Rotary};
+use super::{
+    AttentionShape, Backend, DecodeOps, DropoutMask, LowRank, Output, RopeDirection, Rotary,
+};
 use crate::gpu::{Cublas, Gpu};
 use crate::memory::Counter;
 use crate::optim::{Adafactor, Rounding, Step, TensorUpdate};
@@ -52,6 +57,7 @@ pub struct Cuda {
     activations: DType,
     /// The examples of the last attention operation; those of all layers of a pass are the same.
     examples: Mutex<Option<Arc<Examples>>>,
+    paged: PagedTables,
     /// Code tables of 8-bit moments, copied to the GPU at first use.
     code_tables: OnceLock<[CodeTables; 2]>,
 }
@@ -61,7 +67,8 @@ impl Cuda {
     #[must_use]
     pub fn new(gpu: Arc<Gpu>, activations: DType) -> Self {
         let (code_tables, cublas) = (OnceLock::new(), OnceLock::new());
-        Self { gpu, activations, examples: Mutex::default(), code_tables, cublas }
+        let (examples, paged) = (Mutex::default(), PagedTables::default());
+        Self { gpu, activations, examples, paged, code_tables, cublas }
     }
 
     /// Returns the GPU.
@@ -78,6 +85,7 @@ impl Cuda {
     /// Drops the tables that operations keep on the GPU.
     pub(crate) fn clear_caches(&mut self) {
         self.examples.get_mut().take();
+        self.paged = PagedTables::default();
         self.code_tables.take();
     }
 
@@ -176,6 +184,10 @@ impl Backend for Cuda {
 
     fn free_memory(&self) -> Result<Option<ByteSize>> {
         self.gpu.free().map(Some)
+    }
+
+    fn decoding(&self) -> &dyn DecodeOps {
+        self
     }
 
     fn on_device(&self, weight: &Weight) -> Result<Weight> {
@@ -306,7 +318,7 @@ impl Backend for Cuda {
     }
 
     fn gated(&self, activation: Activation, gate: &Tensor, up: &Tensor) -> Result<Tensor> {
-        elementwise::gated(self, activation, gate.on_gpu()?, up.on_gpu()?)
+        elementwise::gated(self, activation, [gate.on_gpu()?, up.on_gpu()?], self.activations)
     }
 
     fn gated_backward(

@@ -1,11 +1,13 @@
-//! Weights of the base model on a GPU. Quantised ones are dequantised as a whole for each product.
+//! Weights of the base model on a GPU. For a GEMM a quantised one is dequantised as a whole; the
+//! products of decoding read it in chunks.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use candle_core::quantized::GgmlDType;
 
-use super::Cuda;
-use crate::gpu::{Arg, Launch};
+use super::{Cuda, FLOATS};
+use crate::gpu::{Arg, DeviceArray, Launch};
 use crate::quant::{
     Absmax, Bf16Tensor, FourBit, GgufBlocks, Int8, QuantizedMatrix, QuantizedStorage, Weight,
     dynamic8,
@@ -39,13 +41,13 @@ enum Format {
     },
     /// Blocks of ggml.
     Gguf {
-        /// Number of the format in `kernels/quantized.cu`.
+        /// Number of the format in `kernels/formats.cuh`.
         format: u32,
         block_bytes: usize,
     },
 }
 
-/// Formats of ggml in the order of `kernels/quantized.cu`.
+/// Formats of ggml in the order of `kernels/formats.cuh`.
 const GGUF_FORMATS: [GgmlDType; 12] = [
     GgmlDType::F16,
     GgmlDType::Q4_0,
@@ -60,6 +62,14 @@ const GGUF_FORMATS: [GgmlDType; 12] = [
     GgmlDType::Q6K,
     GgmlDType::Q8K,
 ];
+
+/// Numbers of the other formats in `kernels/formats.cuh`.
+const FOUR_BIT: u32 = 12;
+const INT8: u32 = 13;
+const DENSE: u32 = 14;
+
+/// Elements of a row that a thread of `kernels/chunks.cuh` dequantises at a time.
+pub(super) const CHUNK: usize = 32;
 
 impl QuantizedStorage for OnGpu {
     fn count(&self) -> usize {
@@ -155,7 +165,7 @@ impl OnGpu {
     ) -> Result<()> {
         let width = out.dims().last().copied().unwrap_or(1);
         let args = [
-            Arg::In(&self.codes),
+            Arg::Part(&self.codes),
             Arg::U32(format),
             Arg::size(block_bytes)?,
             Arg::optional(ids),
@@ -164,7 +174,8 @@ impl OnGpu {
             // Without ids the kernel does not use the width.
             Arg::size(if ids.is_some() { width } else { 1 })?,
         ];
-        out.gpu().launch(&Launch::each("gguf", out.count(), &args))
+        let bytes = (out.count() / GGUF_FORMATS[format as usize].block_size() * block_bytes) as u64;
+        out.gpu().launch(&Launch { bytes, ..Launch::each("gguf", out.count(), &args) })
     }
 
     /// Dequantises all elements to f32 or bf16: `[count]`. Results in f32 are bit-identical to those
@@ -210,6 +221,80 @@ impl OnGpu {
     }
 }
 
+/// A weight as the structure `Matrix` of `kernels/chunks.cuh`. The weight must live until the kernel
+/// that gets it is queued.
+#[derive(Debug)]
+pub(super) struct ChunkedMatrix {
+    words: Vec<u64>,
+    format: u32,
+    /// Size of the weight.
+    pub(super) bytes: u64,
+}
+
+impl ChunkedMatrix {
+    /// Describes a matrix; `None` unless its rows and blocks are whole, aligned chunks.
+    ///
+    /// # Errors
+    /// If the weight is not on a GPU.
+    pub(super) fn of(weight: &Weight) -> Result<Option<Self>> {
+        let storage = match weight {
+            Weight::F32(value) => return Self::dense(value.on_gpu()?),
+            Weight::Quantized(matrix) => matrix.storage(),
+        };
+        if let Some(value) = storage.as_tensor() {
+            return Self::dense(value.on_gpu()?);
+        }
+        let OnGpu { codes, format, bytes, .. } =
+            (storage as &dyn Any).downcast_ref().ok_or_else(on_the_cpu)?;
+        let (format, constants, offset, block) = match format {
+            Format::FourBit { block, .. } if *block < CHUNK || !block.is_power_of_two() => {
+                return Ok(None);
+            }
+            Format::FourBit { codebook, absmax, second: Some((map, absmax2, offset)), block } => {
+                (FOUR_BIT, [codebook, absmax, map, absmax2].map(Some), *offset, *block)
+            }
+            Format::FourBit { codebook, absmax, second: None, block } => {
+                (FOUR_BIT, [Some(codebook), Some(absmax), None, None], 0.0, *block)
+            }
+            Format::Int8 { absmax, .. } => (INT8, [None, Some(absmax), None, None], 0.0, 1),
+            Format::Gguf { format, .. } => (*format, [None; 4], 0.0, 1),
+        };
+        let mut fields = vec![Arg::In(codes)];
+        fields.extend(constants.map(Arg::optional));
+        fields.extend([Arg::F32(offset), Arg::U32(block.ilog2())]);
+        Self::new(&fields, format, weight.dims(), *bytes as u64)
+    }
+
+    fn dense(value: &GpuTensor) -> Result<Option<Self>> {
+        let aligned = value.layout().is_contiguous() && value.address().is_multiple_of(16);
+        if !aligned || !FLOATS.contains(&value.dtype()) {
+            return Ok(None);
+        }
+        let fields = [&[Arg::In(value)], &[Arg::Absent; 4][..], &[Arg::F32(0.0), Arg::U32(0)]];
+        Self::new(&fields.concat(), DENSE, value.dims(), value.bytes())
+    }
+
+    /// `fields` are those before the format.
+    fn new(fields: &[Arg<'_>], format: u32, dims: &[usize], bytes: u64) -> Result<Option<Self>> {
+        let &[rows, width] = dims else { return Ok(None) };
+        let rest = [Arg::U32(format), Arg::size(rows)?, Arg::size(width)?];
+        let words = Arg::fields(&[fields, &rest].concat());
+        Ok(width.is_multiple_of(CHUNK).then_some(Self { words, format, bytes }))
+    }
+
+    pub(super) fn is_dense(&self) -> bool {
+        self.format == DENSE
+    }
+
+    pub(super) fn arg(&self) -> Arg<'_> {
+        Arg::Struct(&self.words)
+    }
+}
+
+fn on_the_cpu() -> EngineError {
+    EngineError::internal("a weight on the CPU, expected on a GPU")
+}
+
 /// Implements [`Backend::on_device`](crate::ops::Backend::on_device).
 pub(super) fn on_device(cuda: &Cuda, weight: &Weight) -> Result<Weight> {
     let device = crate::tensor::Device::Gpu(cuda.gpu.clone());
@@ -252,7 +337,7 @@ impl Cuda {
         }
         match matrix.storage().dequantized_on_gpu(self.activations)? {
             Some(value) => value.reshape(matrix.dims2()),
-            None => Err(EngineError::internal("a weight on the CPU, expected on a GPU")),
+            None => Err(on_the_cpu()),
         }
     }
 }

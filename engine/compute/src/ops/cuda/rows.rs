@@ -78,8 +78,9 @@ pub(super) fn gather(cuda: &Cuda, table: &GpuTensor, ids: &[u32]) -> Result<Tens
     ids_within(ids, ids.len(), rows)?;
     let out = cuda.new_tensor(&[ids.len(), width], DType::F32)?;
     let ids = GpuTensor::upload(&cuda.gpu, ids, ids.len())?;
-    let args = [Arg::In(table), Arg::In(&ids), Arg::Out(&out), Arg::size(width)?];
-    cuda.gpu.launch(&Launch::new("gather", ids.count(), &args))?;
+    let args = [Arg::Part(table), Arg::In(&ids), Arg::Out(&out), Arg::size(width)?];
+    let bytes = (out.count() * table.dtype().size_in_bytes()) as u64;
+    cuda.gpu.launch(&Launch { bytes, ..Launch::new("gather", ids.count(), &args) })?;
     Ok(out.into())
 }
 

@@ -4,6 +4,7 @@
 //! library function or in the order of long sums.
 
 mod attention;
+mod decode;
 mod elementwise;
 mod gemm;
 mod logits;
@@ -31,6 +32,7 @@ pub(crate) fn all(size: &Size) -> Result<Vec<Case>> {
     cases.extend(attention::cases(size)?);
     cases.extend(logits::cases(size)?);
     cases.extend(storage::cases(size)?);
+    cases.extend(decode::cases(size)?);
     Ok(cases)
 }
 
@@ -38,5 +40,6 @@ pub(crate) fn all(size: &Size) -> Result<Vec<Case>> {
 pub(crate) fn special_shapes() -> Result<Vec<Case>> {
     let mut cases = gemm::narrow_and_split()?;
     cases.extend(attention::other_heads()?);
+    cases.extend(decode::other_kernels()?);
     Ok(cases)
 }
