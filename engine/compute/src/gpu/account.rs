@@ -8,8 +8,18 @@ pub struct Work {
     pub launches: u64,
     /// Bytes read and written, each tensor once per launch.
     pub bytes: u64,
+    /// Those of `bytes` that are written to whole tensors.
+    pub bytes_written: u64,
     /// Floating-point operations of matrix products.
     pub flops: u64,
+}
+
+impl Work {
+    /// Returns the work of one launch; `read` and `written` are bytes.
+    pub(super) fn of_launch(read: usize, written: usize, flops: usize) -> Self {
+        let (bytes, bytes_written) = ((read + written) as u64, written as u64);
+        Self { launches: 1, bytes, bytes_written, flops: flops as u64 }
+    }
 }
 
 /// The blocks of a matrix product. Each computes a whole tile, even if the result ends within it.
@@ -43,6 +53,7 @@ impl Account {
         let sum = self.kernels.entry(kernel).or_default();
         sum.launches += work.launches;
         sum.bytes += work.bytes;
+        sum.bytes_written += work.bytes_written;
         sum.flops += work.flops;
         self.launches.push((kernel, work, tiles));
     }
@@ -96,7 +107,7 @@ mod tests {
         for (kernel, count, bytes) in
             [("one", 1, 0), ("four", 4, 0), ("five", 5, 0), ("wide", 1, 30)]
         {
-            let work = Work { launches: 1, bytes, flops: 50 * count };
+            let work = Work { launches: 1, bytes, bytes_written: 0, flops: 50 * count };
             account.add(kernel, work, Some(Tiles { count, flops_each: 100 }));
         }
         account.add("empty", Work::default(), None);

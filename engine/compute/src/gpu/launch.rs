@@ -163,6 +163,11 @@ impl<'a> Launch<'a> {
 
     pub(super) fn work(&self) -> Work {
         let bytes = self.args.iter().map(Arg::traffic).sum::<u64>() + self.bytes;
-        Work { launches: 1, bytes, flops: self.flops }
+        let written = |arg: &Arg<'_>| match arg {
+            Arg::Out(tensor) | Arg::InOut(tensor) => tensor.bytes(),
+            _ => 0,
+        };
+        let bytes_written = self.args.iter().map(written).sum();
+        Work { launches: 1, bytes, bytes_written, flops: self.flops }
     }
 }

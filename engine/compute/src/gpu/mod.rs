@@ -244,13 +244,13 @@ impl Gpu {
 
     /// Copies `bytes` within the GPU.
     pub(crate) fn copy(&self, to: u64, from: u64, bytes: usize) -> Result<()> {
-        self.record("copy", || Work { launches: 1, bytes: 2 * bytes as u64, flops: 0 });
+        self.record("copy", || Work::of_launch(bytes, bytes, 0));
         Ok(self.driver.copy(to, from, bytes)?)
     }
 
     /// Sets `bytes` from `address` on to zero.
     pub(crate) fn clear(&self, address: u64, bytes: usize) -> Result<()> {
-        self.record("clear", || Work { launches: 1, bytes: bytes as u64, flops: 0 });
+        self.record("clear", || Work::of_launch(0, bytes, 0));
         Ok(self.driver.clear(address, bytes)?)
     }
 
@@ -302,9 +302,10 @@ impl Gpu {
     ) -> Result<()> {
         self.record("cublas", || {
             let size = out.rows * out.columns;
-            let read = 2 * depth * (out.rows + out.columns);
-            let written = size * if out.bf16 { 2 } else { 4 } * if out.accumulate { 2 } else { 1 };
-            Work { launches: 1, bytes: (read + written) as u64, flops: 2 * (size * depth) as u64 }
+            let written = size * if out.bf16 { 2 } else { 4 };
+            let factors = 2 * depth * (out.rows + out.columns);
+            let read = factors + if out.accumulate { written } else { 0 };
+            Work::of_launch(read, written, 2 * size * depth)
         });
         self.driver.make_current()?;
         Ok(cublas.multiply(factors, depth, scale, out)?)
