@@ -9,10 +9,11 @@ pub(super) struct Prefix([u8; 32]);
 
 impl Prefix {
     /// Returns the empty prefix of the sequences that have the same keys for the same tokens.
-    pub(super) fn root(adapter: u64, long_rope: bool) -> Self {
+    pub(super) fn root(adapter: u64, salt: u64, long_rope: bool) -> Self {
         let mut bytes = [0; 32];
         bytes[..8].copy_from_slice(&adapter.to_le_bytes());
-        bytes[8] = u8::from(long_rope);
+        bytes[8..16].copy_from_slice(&salt.to_le_bytes());
+        bytes[16] = u8::from(long_rope);
         Self(bytes)
     }
 
@@ -145,7 +146,7 @@ mod tests {
     #[test]
     fn the_least_recently_used_prefix_is_forgotten_first() {
         let mut pool = BlockPool::new(3);
-        let prefixes = [1, 2, 3].map(|token| Prefix::root(0, false).followed_by(&[token]));
+        let prefixes = [1, 2, 3].map(|token| Prefix::root(0, 0, false).followed_by(&[token]));
         let blocks = prefixes.map(|prefix| {
             let block = pool.allocate().unwrap();
             pool.publish(block, prefix);
@@ -161,8 +162,9 @@ mod tests {
 
     #[test]
     fn adapters_and_earlier_tokens_are_part_of_a_prefix() {
-        let of =
-            |adapter, first| Prefix::root(adapter, false).followed_by(&[first]).followed_by(&[9]);
+        let of = |adapter, first| {
+            Prefix::root(adapter, 0, false).followed_by(&[first]).followed_by(&[9])
+        };
         assert_eq!(of(1, 5), of(1, 5));
         assert_ne!(of(1, 5), of(2, 5));
         assert_ne!(of(1, 5), of(1, 6));

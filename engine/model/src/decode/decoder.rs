@@ -101,7 +101,8 @@ impl Decoder {
         let tokens = prompt.len();
         request.max_new_tokens = request.max_new_tokens.min(self.limits.context_tokens - tokens);
         let adapter = request.adapter.as_deref().unwrap_or(&self.attached).id;
-        let id = self.queue.submit(prompt, adapter, request.prompt_logprobs.is_none());
+        let shares = request.prompt_logprobs.is_none();
+        let id = self.queue.submit(prompt, (adapter, request.cache_salt), shares);
         self.answers.insert(id, Answer::new(request, tokens));
         Ok(id)
     }

@@ -33,6 +33,9 @@ pub struct Request {
     pub prompt: Vec<u32>,
     /// `None` for the model as it is, with an adapter that is attached to it.
     pub adapter: Option<Arc<ResidentAdapter>>,
+    /// Only requests with the same salt share cached prefixes. Otherwise the number of cached tokens
+    /// and the time to the first token would tell one user what another has asked.
+    pub cache_salt: u64,
     pub sampling: Sampling,
     /// The answer also ends with the context. With 0 only the prompt is computed.
     pub max_new_tokens: usize,

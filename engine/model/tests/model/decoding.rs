@@ -338,3 +338,11 @@ fn cancelled_answers_leave_no_block_and_no_adapter_behind() {
     assert!(decoder.is_idle() && decoder.step(&model).is_empty());
     assert_eq!((decoder.stats().blocks_used, Arc::strong_count(&adapter)), (0, 1));
 }
+
+#[test]
+fn a_prefix_is_shared_only_under_the_same_salt() {
+    let model = load("tiny-llama");
+    let salted = |cache_salt| Request { cache_salt, ..request(prompt(40), None, 1) };
+    let cached = |salts: [u64; 2]| decode(&model, ROOMY, salts.map(salted).into()).1.cached_tokens;
+    assert_eq!((cached([1, 1]), cached([1, 2])), (32, 0));
+}

@@ -78,11 +78,16 @@ impl Queue {
 
     /// Adds a prompt that is not empty and fits the context. Unless it `shares` blocks, all its
     /// tokens are computed.
-    pub(super) fn submit(&mut self, prompt: Vec<u32>, adapter: u64, shares: bool) -> SequenceId {
+    pub(super) fn submit(
+        &mut self,
+        prompt: Vec<u32>,
+        (adapter, salt): (u64, u64),
+        shares: bool,
+    ) -> SequenceId {
         self.submitted += 1;
         let id = SequenceId(self.submitted);
         let long_rope = self.is_long(prompt.len());
-        let mut sequence = Sequence::new(prompt, adapter, self.shape.window, shares);
+        let mut sequence = Sequence::new(prompt, (adapter, salt), self.shape.window, shares);
         sequence.name_blocks(long_rope);
         self.sequences.insert(id, sequence);
         // An adapter gains no credit while it has no request.

@@ -17,6 +17,8 @@ pub(in crate::decode) struct Sequence {
     pub(in crate::decode) blocks: Vec<u32>,
     /// Identity of its adapter, which is the unit of fairness too.
     pub(super) adapter: u64,
+    /// It shares blocks only with sequences of the same salt.
+    salt: u64,
     /// Tokens whose keys and values are in the cache.
     pub(super) computed: usize,
     /// Whether it may begin with the blocks of others. Not while it needs the logits of its prompt.
@@ -30,9 +32,24 @@ pub(in crate::decode) struct Sequence {
 }
 
 impl Sequence {
-    pub(super) fn new(tokens: Vec<u32>, adapter: u64, window: Option<usize>, shares: bool) -> Self {
+    pub(super) fn new(
+        tokens: Vec<u32>,
+        (adapter, salt): (u64, u64),
+        window: Option<usize>,
+        shares: bool,
+    ) -> Self {
         let (blocks, prefixes) = Default::default();
-        Self { tokens, blocks, adapter, computed: 0, shares, long_rope: false, prefixes, window }
+        Self {
+            tokens,
+            blocks,
+            adapter,
+            salt,
+            computed: 0,
+            shares,
+            long_rope: false,
+            prefixes,
+            window,
+        }
     }
 
     /// Returns the number of tokens that still need a pass.
@@ -48,7 +65,7 @@ impl Sequence {
         }
         for tokens in self.tokens.chunks_exact(BLOCK).skip(self.prefixes.len()) {
             let before = self.prefixes.last().copied();
-            let before = before.unwrap_or(Prefix::root(self.adapter, long_rope));
+            let before = before.unwrap_or(Prefix::root(self.adapter, self.salt, long_rope));
             self.prefixes.push(before.followed_by(tokens));
         }
     }

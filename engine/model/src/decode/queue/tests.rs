@@ -26,9 +26,9 @@ fn pass(queue: &mut Queue) -> (Vec<Planned>, Vec<SequenceId>) {
 #[test]
 fn a_long_prompt_does_not_hold_up_running_answers() {
     let mut queue = queue(20, 10, 4, Shape::default());
-    let short = queue.submit(vec![1; 3], 0, true);
+    let short = queue.submit(vec![1; 3], (0, 0), true);
     pass(&mut queue);
-    let long = queue.submit(vec![2; 20], 0, true);
+    let long = queue.submit(vec![2; 20], (0, 0), true);
     for (own, other) in [(3..4, 0..9), (4..5, 9..18), (5..6, 18..20)] {
         queue.push(short, 7);
         let expected =
@@ -40,7 +40,8 @@ fn a_long_prompt_does_not_hold_up_running_answers() {
 #[test]
 fn choices_compute_their_prompt_once_and_other_adapters_do_not_share_it() {
     let mut queue = queue(40, 500, 8, Shape::default());
-    let [first, second, other] = [1, 1, 2].map(|adapter| queue.submit(vec![5; 70], adapter, true));
+    let [first, second, other] =
+        [1, 1, 2].map(|adapter| queue.submit(vec![5; 70], (adapter, 0), true));
     let whole = |id| Planned { id, positions: 0..70 };
     assert_eq!(pass(&mut queue).0, [whole(first), whole(other)]);
     [first, other].into_iter().for_each(|id| queue.push(id, 1));
@@ -52,12 +53,12 @@ fn choices_compute_their_prompt_once_and_other_adapters_do_not_share_it() {
 fn a_rare_adapter_waits_for_one_round_and_not_for_the_popular_ones() {
     let mut queue = queue(100, 64, 2, Shape::default());
     for number in 0..200 {
-        queue.submit(vec![number; 4], u64::from(number % 2), true);
+        queue.submit(vec![number; 4], (u64::from(number % 2), 0), true);
     }
     let mut rare = None;
     for round in 0..100 {
         if round == 50 {
-            rare = Some(queue.submit(vec![9; 4], 2, true));
+            rare = Some(queue.submit(vec![9; 4], (2, 0), true));
         }
         for id in pass(&mut queue).1 {
             if Some(id) == rare {
@@ -73,7 +74,7 @@ fn a_rare_adapter_waits_for_one_round_and_not_for_the_popular_ones() {
 #[test]
 fn a_window_keeps_few_blocks_and_the_next_turn_continues_from_them() {
     let mut queue = queue(100, 64, 1, Shape { window: Some(20), ..Shape::default() });
-    let id = queue.submit(vec![1], 0, true);
+    let id = queue.submit(vec![1], (0, 0), true);
     for token in 0..500 {
         pass(&mut queue);
         queue.push(id, token);
@@ -81,7 +82,7 @@ fn a_window_keeps_few_blocks_and_the_next_turn_continues_from_them() {
     assert_eq!(queue.pool.capacity(), 4);
     let tokens = queue.get(id).tokens.clone();
     queue.remove(id);
-    let id = queue.submit(tokens, 0, true);
+    let id = queue.submit(tokens, (0, 0), true);
     assert_eq!(queue.plan(), [Planned { id, positions: 496..501 }]);
 }
 
@@ -100,7 +101,7 @@ fn every_token_reads_its_own_keys_and_no_block_is_lost() {
             if round < 300 && rng.random_bool(0.1) {
                 let length = rng.random_range(1..60);
                 let prompt = (0..length).map(|_| u32::from(rng.random_bool(0.02))).collect();
-                let id = queue.submit(prompt, rng.random_range(0..2), rng.random_bool(0.9));
+                let id = queue.submit(prompt, (rng.random_range(0..2), 0), rng.random_bool(0.9));
                 lengths.insert(id, length + rng.random_range(0..50));
             }
             if let Some(id) = lengths.keys().next().copied().filter(|_| rng.random_bool(0.01)) {
