@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use fleetune_compute::memory::RetainBlocks;
 use fleetune_compute::ops::Backend;
 use fleetune_data::{Conversation, IGNORED, MicroBatch, Row, Tokenizer};
 use fleetune_shared::recipe::Quantization;
@@ -264,7 +265,7 @@ impl Generator {
         memory: &mut ConversationCache,
         mut on_text: impl FnMut(&str),
     ) -> Result<Answer> {
-        let model = &self.base.model;
+        let (model, _retain_blocks) = (&self.base.model, RetainBlocks::begin());
         // After an error the decoder is dropped, with what it was computing.
         let mut decoder =
             memory.decoder.take().map_or_else(|| Decoder::new(model, self.limits()), Ok)?;

@@ -60,7 +60,7 @@ impl<'a> CompletionObjective<'a> {
     /// without a reference.
     pub(super) fn compute_reference(
         &mut self,
-        model: &mut Model,
+        model: &Model,
         micro_batch: usize,
         observer: &mut dyn Observer,
     ) -> Result<Option<usize>> {
@@ -109,11 +109,7 @@ impl<'a> CompletionObjective<'a> {
         Ok(MicroBatchResult { loss, metrics })
     }
 
-    pub(super) fn evaluate(
-        &self,
-        model: &mut Model,
-        batch: &MicroBatch,
-    ) -> Result<MicroBatchResult> {
+    pub(super) fn evaluate(&self, model: &Model, batch: &MicroBatch) -> Result<MicroBatchResult> {
         let question = self.completion_group(model, batch)?;
         let tokens = model.token_logps(&question.batch, Policy::Learning, self.uses_weighting())?;
         let CompletionLoss { loss, metrics, .. } = self.loss(&question, &tokens);
@@ -124,7 +120,7 @@ impl<'a> CompletionObjective<'a> {
         matches!(&self.scoring, CompletionScoring::Dpo(dpo) if dpo.use_weighting)
     }
 
-    fn completion_group(&self, model: &mut Model, batch: &MicroBatch) -> Result<CompletionGroup> {
+    fn completion_group(&self, model: &Model, batch: &MicroBatch) -> Result<CompletionGroup> {
         let mut question = CompletionGroup {
             batch: batch.clone(),
             prompts: Vec::new(),
@@ -161,12 +157,7 @@ impl<'a> CompletionObjective<'a> {
     }
 
     /// Returns the reference log-probabilities of one of the two examples of each sequence.
-    fn half_references(
-        &self,
-        model: &mut Model,
-        half: &MicroBatch,
-        which: usize,
-    ) -> Result<Vec<f64>> {
+    fn half_references(&self, model: &Model, half: &MicroBatch, which: usize) -> Result<Vec<f64>> {
         match &self.reference {
             Reference::Base => {
                 let tokens = model.token_logps(half, Policy::Base, false)?;
