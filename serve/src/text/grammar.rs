@@ -37,7 +37,7 @@ impl Grammar {
     ) -> Result<Self, String> {
         let grammar = match (schema, calls) {
             // Errors of a schema alone do not quote a grammar that the client never wrote.
-            (Some(schema), None) => TopLevelGrammar::from_json_schema(with_fixed_spaces(schema)),
+            (Some(schema), None) => TopLevelGrammar::from_json_schema(with_short_gaps(schema)),
             _ => TopLevelGrammar::from_lark(lark(schema, calls)),
         };
         let mut matcher = Matcher::new(factory.create_parser(grammar));
@@ -98,7 +98,7 @@ fn lark(schema: Option<&Map<String, Value>>, calls: Option<Calls<'_>>) -> String
     let (mut starts, mut rules) = (Vec::new(), Vec::new());
     if let Some(schema) = schema {
         starts.push("answer".to_owned());
-        rules.push(format!("answer: %json {}", with_fixed_spaces(schema)));
+        rules.push(format!("answer: %json {}", with_short_gaps(schema)));
     }
     if let Some(Calls { functions, format, several }) = calls {
         let (open, key, close, gap) = match format {
@@ -109,7 +109,7 @@ fn lark(schema: Option<&Map<String, Value>>, calls: Option<Calls<'_>>) -> String
         for (i, Function { name, parameters }) in functions.iter().enumerate() {
             let head = format!("{open}{{\"name\": {}, \"{key}\": ", json!(name));
             alternatives.push(format!("{} arguments_{i} {}", json!(head), json!(close)));
-            rules.push(format!("arguments_{i}: %json {}", with_fixed_spaces(parameters)));
+            rules.push(format!("arguments_{i}: %json {}", with_short_gaps(parameters)));
         }
         rules.push(format!("call: {}", alternatives.join(" | ")));
         starts.push(if several { format!("call ({} call)*", json!(gap)) } else { "call".into() });
@@ -117,11 +117,11 @@ fn lark(schema: Option<&Map<String, Value>>, calls: Option<Calls<'_>>) -> String
     format!("start: {}\n{}\n", starts.join(" | "), rules.join("\n"))
 }
 
-/// Allows one space after `,` and `:`, and no other white space. Small models write it without end.
-fn with_fixed_spaces(schema: &Map<String, Value>) -> Value {
+/// Limits white space to a space or an indented line break. Without a limit, small models write it
+/// without end; without line breaks, models that indent are forced to unlikely tokens.
+fn with_short_gaps(schema: &Map<String, Value>) -> Value {
     let mut schema = schema.clone();
-    let options =
-        json!({"whitespace_flexible": false, "item_separator": ", ", "key_separator": ": "});
+    let options = json!({"whitespace_pattern": r"\x20|\n[\x20\t]{0,24}"});
     schema.insert("x-guidance".into(), options);
     schema.into()
 }

@@ -42,7 +42,8 @@ impl ToolSupport {
         let lines: Vec<String> = tools.iter().map(|tool| tool["function"].to_string()).collect();
         let text = format!(
             "You can call these functions:\n<tools>\n{}\n</tools>\nTo call one, answer with:\n\
-             {OPEN}\n{{\"name\": \"function name\", \"arguments\": {{\"argument name\": \"value\"}}}}\n{CLOSE}",
+             {OPEN}\n{{\"name\": \"function name\", \"arguments\": {{\"argument name\": \"value\"}}}}\n{CLOSE}\n\
+             The result comes in <tool_response> tags. Then answer the question in plain text.",
             lines.join("\n")
         );
         match messages.first_mut().filter(|it| it["role"] == "system" || it["role"] == "developer")
