@@ -2,6 +2,7 @@
 
 mod commands;
 mod requests;
+mod served;
 
 use std::fs;
 use std::path::PathBuf;
