@@ -91,7 +91,7 @@ async fn run(
     observer.event(TrainerEvent::Started { step: 0, steps_total: 0 });
     let _ = answers.send(FromServer::default());
     let mut open = HashMap::<u64, (Arc<Semaphore>, AbortOnDropHandle<()>)>::new();
-    let (mut tick, mut passes) = (tokio::time::interval(Duration::from_secs(1)), 0);
+    let mut tick = tokio::time::interval(Duration::from_secs(1));
     loop {
         let order = tokio::select! {
             order = orders.recv() => order,
@@ -99,8 +99,7 @@ async fn run(
             _ = tick.tick() => {
                 open.retain(|_, (_, task)| !task.is_finished());
                 // For the agent's watchdog, a server hangs only if it has requests and no passes.
-                let now = server.stats().passes;
-                if std::mem::replace(&mut passes, now) != now || open.is_empty() {
+                if open.is_empty() {
                     progress::advance();
                 }
                 continue;
@@ -149,7 +148,7 @@ impl Answer {
         let folder = ask.adapter.as_ref().map(frames::adapter_folder);
         let adapter =
             folder.map(|folder| AdapterFiles { key: folder.display().to_string(), folder });
-        let response = server.answer(route, ask.body.into(), adapter).await;
+        let response = server.answer_salted(ask.cache_salt, route, ask.body.into(), adapter).await;
         let kind = response.headers().get(CONTENT_TYPE).map(|kind| kind.as_bytes());
         let is_stream = kind.is_some_and(|kind| kind.starts_with(b"text/event-stream"));
         let status = response.status().as_u16().into();

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
+use fleetune_compute::memory::RetainBlocks;
 use fleetune_model::decode::{Decoder, Event, Request, SequenceId, Stats};
 use fleetune_model::{EngineError, Model};
 use parking_lot::Mutex;
@@ -140,6 +141,7 @@ struct Worker {
 
 impl Worker {
     fn run(mut self, mut commands: UnboundedReceiver<Command>) {
+        let _retain_blocks = RetainBlocks::begin();
         loop {
             let waited = self.sequences.is_empty().then(|| commands.blocking_recv());
             let first = waited.map(|command| command.unwrap_or(Command::Stop));

@@ -18,6 +18,7 @@ pub(crate) struct Target<'a> {
     pub(crate) limits: &'a DecodeLimits,
     pub(crate) codec: &'a Codec,
     pub(crate) adapter: Option<&'a Arc<ResidentAdapter>>,
+    pub(crate) cache_salt: u64,
 }
 
 /// Prompt as tokens.
@@ -85,6 +86,7 @@ pub(crate) fn plan(
                     .prompt_logprobs
                     .max(format.logprobs.filter(|_| format.echo)),
                 constraint: grammar.clone().map(|it| Box::new(it) as Box<dyn Constraint>),
+                cache_salt: salt(target.cache_salt, request.cache_salt.as_deref()),
             };
             sequence
                 .check(target.model, target.limits)
@@ -215,4 +217,13 @@ fn grammar(
     let grammar = Grammar::compile(codec.grammars()?, schema.filter(|_| !must_call), calls);
     let refuse = |why| ApiError::invalid(field, format!("a JSON Schema cannot be enforced: {why}"));
     grammar.map(Some).map_err(refuse)
+}
+
+/// Combines the caller's salt with the client's, so that no client can select that of another caller.
+fn salt(of_caller: u64, of_client: Option<&str>) -> u64 {
+    let Some(text) = of_client else { return of_caller };
+    let mut hasher = blake3::Hasher::new();
+    let mut salt = [0; 8];
+    hasher.update(&of_caller.to_le_bytes()).update(text.as_bytes()).finalize_xof().fill(&mut salt);
+    u64::from_le_bytes(salt)
 }

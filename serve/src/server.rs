@@ -96,17 +96,14 @@ impl Server {
         let ServerOptions { model: path, name, ops, quantization, limits, adapter_bytes, queue } =
             options;
         let sampling = sampling_of(&path)?;
-        let is_cpu = ops.device().is_cpu();
         let model = Arc::new(Model::load_for_decoding(&path, quantization, ops)?);
         if let Some(warning) = head_warning(&path, model.spec())? {
             tracing::warn!("{warning}");
         }
         let codec = Arc::new(Codec::new(TextCodec::load(&path, model.spec())?));
         let mut decoder = Decoder::new(&model, limits)?;
-        // A GPU that is too small must fail now. Host memory is taken as it is needed.
-        if !is_cpu {
-            decoder.allocate_cache(&model)?;
-        }
+        // A cache that grows on demand would forget prefixes while it has room.
+        decoder.allocate_cache(&model)?;
         let metrics = Arc::new(Metrics::new(&name));
         let loader = LoadThread::start(Loader::new(model.clone(), path, codec.clone()));
         let loader =
@@ -139,7 +136,20 @@ impl Server {
         body: Bytes,
         adapter: Option<AdapterFiles>,
     ) -> Response {
-        let response = async { self.run(self.admit(route, body).await?, adapter).await };
+        self.answer_salted(0, route, body, adapter).await
+    }
+
+    /// Answers as [`Self::answer`] does, and shares prefixes in the KV cache only among requests with
+    /// the same `cache_salt`. With a salt for each user, none can tell what another has asked.
+    pub async fn answer_salted(
+        &self,
+        cache_salt: u64,
+        route: Route,
+        body: Bytes,
+        adapter: Option<AdapterFiles>,
+    ) -> Response {
+        let response =
+            async { self.run(self.admit(route, body).await?, adapter, cache_salt).await };
         Box::pin(response).await.unwrap_or_else(|error| self.refuse(error))
     }
 
@@ -241,6 +251,7 @@ impl Server {
         &self,
         admitted: Admitted,
         files: Option<AdapterFiles>,
+        cache_salt: u64,
     ) -> Result<Response, ApiError> {
         let Admitted { request, arrived, places, parsed_bytes } = admitted;
         let parts = self.0.clone();
@@ -259,6 +270,7 @@ impl Server {
                 limits: &parts.limits,
                 codec: &codec,
                 adapter: adapter.as_ref().map(|resident| &resident.adapter),
+                cache_salt,
             };
             let (plan, requests) = plan(request, &target)?;
             drop(parsed_bytes);

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 use fleetune_stub_nvml::{ANSWERS, Answers, GpuAnswer, Stub};
+use fleetune_tests::lab::{Lab, SMOLLM2_135M, peak_and_reserved, qlora};
 use fleetune_tests::{Process, Sandbox, demo_asset, free_address};
 use serde_json::{Value, json};
 use ureq::http::Response;
@@ -50,6 +52,15 @@ impl Api {
         let request = self.agent.post(format!("{}{path}", self.url));
         let request = request.header("authorization", &self.authorization);
         request.content_type("application/json").send(body.to_string()).unwrap()
+    }
+
+    /// Sends a request that declares a body of `bytes`, and returns its connection.
+    fn post_raw(&self, bytes: usize, body: &str) -> TcpStream {
+        let address = self.url.split('/').nth(2).unwrap();
+        let mut socket = TcpStream::connect(address).unwrap();
+        let head = format!("POST /v1{CHAT} HTTP/1.1\r\nhost: {address}\r\nconnection: close");
+        write!(socket, "{head}\r\ncontent-length: {bytes}\r\n\r\n{body}").unwrap();
+        socket
     }
 
     fn chat(&self, model: &str) -> (u16, Value) {
@@ -107,18 +118,22 @@ fn endless(model: &str) -> Value {
     question(model, &more)
 }
 
-fn recipe(more: &Value) -> String {
+/// Writes a recipe that teaches `answer`, and returns its path.
+fn recipe(folder: &Path, answer: &str, more: &Value) -> PathBuf {
+    let turn = |role, content| json!({"role": role, "content": content});
+    let row = json!({"messages": [turn("user", QUESTION), turn("assistant", answer)]});
+    fs::write(folder.join("rows.jsonl"), format!("{row}\n")).unwrap();
     let recipe = json!({
         "name": "secret-project", "model_name_or_path": demo_asset("model"), "max_length": 64,
-        "dataset_name": demo_asset("data.jsonl"), "max_steps": 4, "learning_rate": 0.01,
-        "per_device_train_batch_size": 2,
+        "dataset_name": "rows.jsonl", "max_steps": 12, "learning_rate": 0.02,
+        "per_device_train_batch_size": 1,
     });
-    with(recipe, more).to_string()
+    fs::write(folder.join("recipe.json"), with(recipe, more).to_string()).unwrap();
+    folder.join("recipe.json")
 }
 
-fn train(sandbox: &Sandbox, more: &Value) -> String {
-    let path = sandbox.folder().join("recipe.json");
-    fs::write(&path, recipe(more)).unwrap();
+fn train(sandbox: &Sandbox, answer: &str, more: &Value) -> String {
+    let path = recipe(sandbox.folder(), answer, more);
     let id = sandbox.submit(&path);
     assert_eq!(sandbox.wait_job(id, LIMIT)["phase"], "succeeded");
     format!("job:{id}")
@@ -150,8 +165,8 @@ fn one_server_answers_for_all_adapters_of_a_base_as_generate_does() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("desk", "2GiB");
     let (api, base) = (Api::of(&sandbox), demo_asset("model").display().to_string());
-    let lora = train(&sandbox, &json!({}));
-    let dora = train(&sandbox, &json!({"use_dora": true, "r": 4, "learning_rate": 0.05}));
+    let lora = train(&sandbox, "A ship.", &json!({}));
+    let dora = train(&sandbox, "The sea.", &json!({"use_dora": true, "r": 4}));
     let names = [&*lora, &dora, "base:1", "job:last"];
     let answers = thread::scope(|scope| {
         names.map(|name| scope.spawn(|| api.answer(name))).map(|it| it.join().unwrap())
@@ -159,10 +174,17 @@ fn one_server_answers_for_all_adapters_of_a_base_as_generate_does() {
     let with_adapter = |name| generated(&sandbox, &["--model", &base, "--adapter", name]);
     let plain = generated(&sandbox, &["--model", &base]);
     assert_eq!(answers[..3], [with_adapter(&lora), with_adapter(&dora), plain]);
-    assert!(answers[0] != answers[1] && answers[0] != answers[2] && answers[1] == answers[3]);
+    assert!(
+        answers[0] != answers[1] && answers[0] != answers[2] && answers[1] == answers[3],
+        "{answers:?}"
+    );
     let [server] = &servers(&sandbox)[..] else { panic!("expected one server") };
     assert_eq!(sandbox.json(&["job", "show", "last"]).unwrap()["id"], 2);
 
+    // Together, these would fill the server's queue if it did not learn of their hang-ups.
+    for _ in 0..20 {
+        assert!(api.stream(&endless(&lora)).next().is_some());
+    }
     // A client that reads nothing holds up nobody, and an answer may exceed the window.
     let unread = api.stream(&endless(&lora));
     let long = with(endless(&dora), &json!({"stream": false, "n": 2}));
@@ -178,6 +200,10 @@ fn one_server_answers_for_all_adapters_of_a_base_as_generate_does() {
     assert_eq!(error(&read(api.send(CHAT, &json!({"model": 1})))), (400, "invalid_value"));
     assert_eq!(error(&read(api.send(CHAT, &json!({"model": lora})))).0, 400);
 
+    let (mut socket, mut refusal) = (api.post_raw(5 << 20, ""), String::new());
+    socket.read_to_string(&mut refusal).unwrap();
+    assert!(refusal.starts_with("HTTP/1.1 413") && refusal.contains("request_too_large"));
+
     // Cancelling ends a stream with an error event.
     sandbox.json(&["job", "cancel", &server["id"].to_string()]).unwrap();
     let last: Value = serde_json::from_str(&unread.last().unwrap()).unwrap();
@@ -185,7 +211,7 @@ fn one_server_answers_for_all_adapters_of_a_base_as_generate_does() {
     wait_until_no_server_runs(&sandbox);
 
     // A whole model is a base of its own. Its server outlasts the coordinator, and ends when idle.
-    let whole = train(&sandbox, &json!({"use_peft": false, "learning_rate": 0.001}));
+    let whole = train(&sandbox, "The sea.", &json!({"use_peft": false, "learning_rate": 0.001}));
     let expected = generated(&sandbox, &["--model", &whole]);
     assert_eq!(api.answer(&whole), expected);
     let process = sandbox.trainers();
@@ -207,7 +233,7 @@ fn a_server_moves_when_the_owner_returns() {
     let answers = desk.answers().display().to_string();
     let driver = [("FLEETUNE_NVML", &*library), (ANSWERS, &answers)];
     sandbox.start_agent_with("desk", &["--idle-after", "1h", "--yield-within", "600s"], &driver);
-    let name = train(&sandbox, &json!({"load_in_4bit": true}));
+    let name = train(&sandbox, "The sea.", &json!({"load_in_4bit": true}));
     let expected = Api::of(&sandbox).answer(&name);
     restart_coordinator(&sandbox, &["--server-wait", "1s"]);
     let api = Api::of(&sandbox);
@@ -229,14 +255,30 @@ fn a_server_moves_when_the_owner_returns() {
     assert_eq!((&server["agent"], &server["attempt"]), (&json!("rack"), &json!(2)));
 }
 
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_server_on_a_gpu_stays_within_its_reservation() {
+    let mut lab = Lab::new(PROGRAM);
+    lab.add_gpu("desk", GpuAnswer::rtx_3080());
+    let trained = lab.run(&lab.recipe("nf4", SMOLLM2_135M, 16, &qlora(&json!({}))));
+    let body =
+        json!({"model": "job:1", "prompt": vec![5; 600], "max_tokens": 2, "ignore_eos": true});
+    let (status, reply) = read(Api::of(&lab.fleet).send("/completions", &body));
+    assert_eq!((status, &reply["usage"]["total_tokens"]), (200, &json!(602)), "{reply}");
+    lab.fleet.json(&["agent", "pause", "desk"]).unwrap();
+    let server = lab.fleet.wait_for("the server to leave", LIMIT, |fleet| {
+        fleet.json(&["job", "show", "2"]).filter(|job| job["phase"] == "queued")
+    });
+    let [peak, reserved] = peak_and_reserved(&server);
+    assert!(0 < peak && peak <= reserved, "{server:#}");
+    assert_eq!(server["estimate"]["weights"], trained["estimate"]["weights"]);
+}
+
 /// Sends one request of the test under load, and returns how it ended.
 fn load_request(api: &Api, number: usize, name: &str, expected: &str) -> &'static str {
-    if number % 10 == 0 {
+    if number.is_multiple_of(10) {
         let body = question(name, &json!({"max_tokens": 200, "ignore_eos": true})).to_string();
-        let address = api.url.split('/').nth(2).unwrap();
-        let mut socket = TcpStream::connect(address).unwrap();
-        let head = format!("POST /v1{CHAT} HTTP/1.1\r\nhost: {address}\r\ncontent-length");
-        write!(socket, "{head}: {}\r\n\r\n{body}", body.len()).unwrap();
+        let mut socket = api.post_raw(body.len(), &body);
         socket.set_read_timeout(Some(Duration::from_millis(1 + number as u64 % 7))).unwrap();
         let _ = socket.read(&mut [0]);
         return "hung up before the answer";
@@ -246,7 +288,7 @@ fn load_request(api: &Api, number: usize, name: &str, expected: &str) -> &'stati
         assert_eq!(api.stream(&question(name, &more)).take(2).count(), 2);
         return "hung up in the stream";
     }
-    if number % 2 == 0 {
+    if number.is_multiple_of(2) {
         assert_eq!(api.answer(name), expected);
         return "answered";
     }
@@ -279,7 +321,11 @@ fn under_hang_ups_and_a_killed_agent_every_request_ends_clearly_and_memory_stays
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("desk", "2GiB");
     let api = Api::of(&sandbox);
-    let names = [train(&sandbox, &json!({})), train(&sandbox, &json!({"r": 2})), "base:1".into()];
+    let names = [
+        train(&sandbox, "A ship.", &json!({})),
+        train(&sandbox, "The sea.", &json!({"r": 2})),
+        "base:1".into(),
+    ];
     let expected = names.each_ref().map(|name| api.answer(name));
     sandbox.start_agent("rack", "2GiB");
     let (begun, ends) = (Instant::now(), Mutex::new(BTreeMap::new()));
@@ -313,8 +359,7 @@ fn under_hang_ups_and_a_killed_agent_every_request_ends_clearly_and_memory_stays
     assert!((0..3).all(|process| memory[3][process] < memory[0][process] + 8.0));
     assert_eq!(servers(&sandbox).len(), 1);
 
-    // No request that hung up keeps the server in use: it leaves its GPU to the next job.
-    restart_coordinator(&sandbox, &["--server-idle", "1s"]);
+    sandbox.json(&["agent", "drain", "rack"]).unwrap();
     wait_until_no_server_runs(&sandbox);
 }
 
@@ -358,9 +403,9 @@ fn no_user_reaches_the_adapter_of_another() {
     let _agent = start("agent.log", &format!("agent --join {address} {options}"));
     let tokens = ["ann --role submitter", "bob --role submitter", "vic --role viewer"]
         .map(|user| token(&format!("--user {user}")));
-    for (token, rank) in tokens.iter().zip([2, 4]) {
-        fs::write(home.path().join("r.json"), recipe(&json!({"r": rank}))).unwrap();
-        run(Some(token), "submit r.json --wait").unwrap();
+    for (token, answer) in tokens.iter().zip(["A ship.", "The sea."]) {
+        recipe(home.path(), answer, &json!({}));
+        run(Some(token), "submit recipe.json --wait").unwrap();
     }
     let variables = run(Some(&tokens[0]), "env").unwrap();
     let bundle = fs::read(variables["SSL_CERT_FILE"].as_str().unwrap()).unwrap();

@@ -116,7 +116,7 @@ async fn generate(site: Site, route: Route, body: Body) -> Result<Response, ApiE
         let admitted = server.admit(route, read(body, BODY_BYTES_MAX).await?).await?;
         let name = admitted.model().unwrap_or(server.name());
         let files = site.0.catalog.find(server.name(), name).await?;
-        server.run(admitted, files).await
+        server.run(admitted, files, 0).await
     };
     Ok(Box::pin(response).await.unwrap_or_else(|error| server.refuse(error)))
 }

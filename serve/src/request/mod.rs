@@ -81,6 +81,8 @@ pub(crate) struct ApiRequest {
     pub(crate) truncate_prompt_tokens: Option<usize>,
     /// JSON Schema of the answer.
     pub(crate) schema: Option<Map<String, Value>>,
+    /// Only requests with the same salt share prefixes in the KV cache.
+    pub(crate) cache_salt: Option<String>,
     pub(crate) format: Format,
     /// Names of the fields that were not read.
     pub(crate) ignored: Vec<String>,
@@ -152,6 +154,7 @@ impl ApiRequest {
             truncate_prompt_tokens: fields
                 .within("truncate_prompt_tokens", 1..=u32::MAX as usize)?,
             schema: schema(fields)?,
+            cache_salt: fields.take("cache_salt", "a text")?,
             format,
             ignored: fields.names().map(str::to_owned).collect(),
         })

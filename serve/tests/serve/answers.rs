@@ -3,11 +3,11 @@
 use std::fs;
 
 use fleetune_data::Tokenizer;
-use fleetune_serve::ServerOptions;
+use fleetune_serve::{Route, ServerOptions};
 use serde_json::{Value, json};
 
 use crate::lab::{
-    CHAT, CONTEXT, Lab, TEXT, chat, copy_folder, fixture, joined, options, text, with,
+    CHAT, CONTEXT, Lab, Reply, TEXT, chat, copy_folder, fixture, joined, options, text, with,
 };
 
 fn tokenizer() -> Tokenizer {
@@ -217,4 +217,18 @@ async fn the_model_s_generation_config_gives_the_defaults() {
     fs::write(&config, r#"{"top_p": 7}"#).unwrap();
     let error = fleetune_serve::Server::start(options).err().unwrap().to_string();
     assert!(error.contains("generation_config.json: `top_p` is `7`"), "{error}");
+}
+
+#[tokio::test]
+async fn prefixes_are_shared_only_under_one_salt() {
+    let lab = Lab::new();
+    let cached = async |salt, more| {
+        let body = text(with(json!({"prompt": vec![9; 40], "max_tokens": 1}), more)).to_string();
+        let response = lab.server.answer_salted(salt, Route::Completions, body.into(), None).await;
+        Reply::of(response).await.json()["usage"]["prompt_tokens_details"]["cached_tokens"].take()
+    };
+    assert_eq!(cached(1, json!({})).await, 0);
+    assert_eq!(cached(1, json!({})).await, 32);
+    assert_eq!(cached(2, json!({})).await, 0);
+    assert_eq!(cached(1, json!({"cache_salt": "ann"})).await, 0);
 }
