@@ -207,7 +207,7 @@ impl FreeList {
     }
 }
 
-fn map(bytes: usize) -> Option<NonNull<u8>> {
+pub(super) fn map(bytes: usize) -> Option<NonNull<u8>> {
     let (access, flags) =
         (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
     #[expect(unsafe_code, reason = "a system call without a safe form")]
@@ -228,7 +228,7 @@ fn map(bytes: usize) -> Option<NonNull<u8>> {
     NonNull::new(block.cast())
 }
 
-fn unmap(address: usize, bytes: usize) {
+pub(super) fn unmap(address: usize, bytes: usize) {
     #[expect(unsafe_code, reason = "a system call without a safe form")]
     // SAFETY: these pages were mapped by this module and are no longer in use.
     unsafe {

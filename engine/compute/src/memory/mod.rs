@@ -15,6 +15,7 @@
 
 mod blocks;
 mod gpu;
+mod huge;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ptr::{self, NonNull};
@@ -24,6 +25,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use fleetune_shared::ByteSize;
 
 pub use self::gpu::{Counter, set_counter};
+pub(crate) use self::huge::HugeBytes;
 use crate::{EngineError, Result};
 
 static CURRENT: AtomicUsize = AtomicUsize::new(0);

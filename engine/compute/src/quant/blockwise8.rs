@@ -56,6 +56,7 @@ impl Blockwise8 {
 
     /// Returns element `index` as f32.
     #[must_use]
+    #[inline(always)]
     pub fn get(&self, index: usize) -> f32 {
         dynamic8().values()[usize::from(self.codes[index])] * self.absmax[index / self.block]
     }

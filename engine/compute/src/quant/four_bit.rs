@@ -68,7 +68,7 @@ impl Absmax {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn get(&self, block: usize) -> f32 {
         match self {
             Self::Plain(all) => all[block],

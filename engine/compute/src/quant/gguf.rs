@@ -58,6 +58,15 @@ impl GgufBlocks {
         self.blocks.dtype()
     }
 
+    /// Returns all elements if the format is F16.
+    pub(crate) fn as_f16(&self) -> Option<&[half::f16]> {
+        #[expect(unsafe_code, reason = "candle gives no other access to the blocks")]
+        // SAFETY: the blocks of this format are single elements of that type.
+        let elements =
+            || unsafe { std::slice::from_raw_parts(self.blocks.as_ptr().cast(), self.count()) };
+        (self.kind() == GgmlDType::F16).then(elements)
+    }
+
     /// Returns the bytes of all blocks, as in the file.
     pub fn as_bytes(&self) -> &[u8] {
         #[expect(unsafe_code, reason = "candle gives no other access to the blocks")]

@@ -13,7 +13,7 @@ use super::kernels::Kernels;
 use super::mix::Mix;
 use super::operands::shaped;
 use super::scratch::with_scratch;
-use super::team::Team;
+use super::team::{Team, parts};
 use crate::ops::cpu_math::exp::exp;
 use crate::ops::cpu_math::tanh::capped;
 use crate::ops::{KvBlocks, PagedShape, PagedSpan};
@@ -38,6 +38,11 @@ fn visible_blocks(shape: &PagedShape<'_>, position: usize, count: usize) -> Rang
 /// Returns the offset of a head of a block in the cache.
 fn head_start(shape: &PagedShape<'_>, block: usize, head: usize) -> usize {
     (block * shape.kv_heads + head) * KV_BLOCK_TOKENS * shape.head_dim
+}
+
+/// Returns the bytes from the start of one slice to that of another.
+fn distance(from: &[f32], to: &[f32]) -> isize {
+    to.as_ptr().addr().wrapping_sub(from.as_ptr().addr()) as isize
 }
 
 /// Checks that the spans cover `rows` rows and use only the `blocks` blocks of the cache.
@@ -176,14 +181,17 @@ impl Attention<'_> {
 
             // Stale keys give scores in columns that no row reads.
             for index in 0..blocks.len() {
-                let following = if index + 1 < blocks.len() { self.keys } else { self.values };
+                let m = &self.keys[start(index)..][..block_size];
                 let mix = Mix {
                     c: queries,
                     c_stride: size,
-                    m: &self.keys[start(index)..][..block_size],
+                    m,
                     rows: count,
                     columns: KV_BLOCK_TOKENS,
-                    next: following[start(index + 1)..].as_ptr(),
+                    ahead: [
+                        distance(m, &self.keys[start(index + 1)..]),
+                        distance(m, &self.values[start(index)..]),
+                    ],
                 };
                 let to = Grid::new(scores, stride).part(0, index * KV_BLOCK_TOKENS);
                 // SAFETY: `scores` has `count` rows with columns for all blocks.
@@ -196,6 +204,7 @@ impl Attention<'_> {
 
             for index in 0..blocks.len() {
                 let first = index * KV_BLOCK_TOKENS;
+                let next = distance(&self.values[start(index)..], &self.values[start(index + 1)..]);
                 let tokens = |row: usize| {
                     let clamp = |column: usize| column.saturating_sub(first).min(KV_BLOCK_TOKENS);
                     clamp(columns(row).start)..clamp(columns(row).end)
@@ -210,7 +219,7 @@ impl Attention<'_> {
                         m: &self.values[start(index)..][tokens.start * size..tokens.end * size],
                         rows: together * group,
                         columns: size,
-                        next: self.values[start(index + 1)..].as_ptr(),
+                        ahead: [next; 2],
                     };
                     // SAFETY: `sums` has a row for each query.
                     unsafe { (self.kernels.mix)(&mix, Grid::new(sums, size).part(row * group, 0)) };
@@ -249,8 +258,7 @@ pub(super) fn paged_attention(
     let mut tasks = Vec::new();
     for head in 0..shape.kv_heads {
         for span in shape.spans {
-            let firsts = span.rows.clone().step_by(task_rows);
-            let rows = firsts.map(|first| first..span.rows.end.min(first + task_rows));
+            let rows = parts(span.rows.clone(), task_rows);
             tasks.extend(rows.map(|rows| Task { span, rows, head }));
         }
     }

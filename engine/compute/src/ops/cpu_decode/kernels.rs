@@ -1,13 +1,14 @@
 //! The kernels, compiled for each instruction set.
 
-use half::bf16;
+use half::{bf16, f16};
 
-use super::dots;
+use super::dots::{self, Dots};
 use super::grid::Grid;
-use super::integer::{self, Sums};
+use super::integer::{self, Lookahead, Sums};
 use super::lanes;
 use super::mix::{self, Mix};
 use super::rounded::Rounded;
+use crate::quant::panels::format::Panel;
 
 /// The kernels of an instruction set that this CPU has. Calls must keep the other safety rules of
 /// the functions named here.
@@ -15,10 +16,12 @@ use super::rounded::Rounded;
 pub(super) struct Kernels {
     pub(super) name: &'static str,
     /// [`integer::multiply`].
-    pub(super) integer: unsafe fn(usize, &[u8], &[Rounded], &mut [Sums]),
+    pub(super) integer:
+        unsafe fn(usize, &Panel<&[u8]>, &[Rounded], &mut [Sums], &mut [Lookahead; 2]),
     /// [`dots::multiply`].
-    pub(super) dots_f32: unsafe fn(&[f32], &[f32], usize, Grid<'_>),
-    pub(super) dots_bf16: unsafe fn(&[f32], &[bf16], usize, Grid<'_>),
+    pub(super) dots_f32: unsafe fn(&Dots<'_, f32>, Grid<'_>),
+    pub(super) dots_bf16: unsafe fn(&Dots<'_, bf16>, Grid<'_>),
+    pub(super) dots_f16: unsafe fn(&Dots<'_, f16>, Grid<'_>),
     /// [`mix::add`].
     pub(super) mix: unsafe fn(&Mix<'_>, Grid<'_>),
 }
@@ -27,21 +30,22 @@ pub(super) struct Kernels {
 macro_rules! compile {
     ($name:literal, $lanes:ty $(, $feature:tt)*) => {{
         $(#[target_feature(enable = $feature)])*
-        unsafe fn integer(format: usize, panel: &[u8], x: &[Rounded], sums: &mut [Sums]) {
+        unsafe fn integer(format: usize, panel: &Panel<&[u8]>, x: &[Rounded], sums: &mut [Sums], others: &mut [Lookahead; 2]) {
             // SAFETY: guaranteed by the caller.
-            unsafe { integer::multiply::<$lanes>(format, panel, x, sums) }
+            unsafe { integer::multiply::<$lanes>(format, panel, x, sums, others) }
         }
         $(#[target_feature(enable = $feature)])*
-        unsafe fn dots<N: dots::Stored>(x: &[f32], w: &[N], width: usize, y: Grid<'_>) {
+        unsafe fn dots<N: dots::Stored>(dots: &Dots<'_, N>, y: Grid<'_>) {
             // SAFETY: guaranteed by the caller.
-            unsafe { dots::multiply::<$lanes, N>(x, w, width, y) }
+            unsafe { dots::multiply::<$lanes, N>(dots, y) }
         }
         $(#[target_feature(enable = $feature)])*
         unsafe fn mix(mix: &Mix<'_>, y: Grid<'_>) {
             // SAFETY: guaranteed by the caller.
             unsafe { mix::add::<$lanes>(mix, y) }
         }
-        Kernels { name: $name, integer, dots_f32: dots::<f32>, dots_bf16: dots::<bf16>, mix }
+        let (dots_f32, dots_bf16, dots_f16) = (dots::<f32>, dots::<bf16>, dots::<f16>);
+        Kernels { name: $name, integer, dots_f32, dots_bf16, dots_f16, mix }
     }};
 }
 

@@ -6,60 +6,34 @@
 //! ```
 //!
 //! All layers and adapters of a call share one region. An adapter's task computes its whole term, so
-//! that it reads A and B in order and waits for no other task.
+//! that it waits for no other task. The tasks of the base before it prefetch its A and B.
 
 use std::borrow::Cow;
 use std::ops::Range;
 
-use half::bf16;
 use parking_lot::Mutex;
 
+use super::base::{Inputs, Matrix};
+use super::dots::Dots;
 use super::grid::Grid;
 use super::kernels::Kernels;
 use super::mix::Mix;
-use super::operands::{Layer, Matrix};
-use super::rounded::{Rounded, round};
+use super::operands::Layer;
 use super::scratch::with_scratch;
-use super::team::Team;
+use super::team::{Team, parts};
 use crate::Result;
 use crate::ops::BatchedLinear;
-use crate::quant::panels::format::{GROUP, PANEL_ROWS};
-use crate::quant::{Panels, QuantizedStorage};
 use crate::tensor::Tensor;
 use crate::tensor::simd::simd_dispatch;
 use crate::tensor::slices::{allocate_with, tensor, view};
 
-/// Rows of inputs that pass by a panel together. Their sums take 4 KiB.
-const TILE_ROWS: usize = 64;
 /// Rows of a task of an adapter.
 const TERM_ROWS: usize = 12;
-/// Rows of B that are added together: few enough streams for the prefetcher.
+/// Rows of B that are read side by side, and the distances at which they are prefetched.
 const TERM_DEPTH: usize = 8;
-/// Bytes of weights in a task of the base, which then takes a few microseconds.
-const TASK_BYTES: usize = 32 << 10;
-/// Elements in a task that rounds inputs or finishes outputs.
+const TERM_AHEAD: [isize; 2] = [256, 256];
+/// Elements in a task that finishes outputs.
 const GRAIN: usize = 1 << 12;
-
-/// The inputs of the base's product.
-struct Inputs<'a> {
-    x: Cow<'a, [f32]>,
-    /// `[groups, rows]` for each tile of rows, if a layer has panels.
-    rounded: Vec<Vec<Rounded>>,
-}
-
-impl<'a> Inputs<'a> {
-    fn new(team: &Team, x: Cow<'a, [f32]>, width: usize, rounds: bool) -> Self {
-        let round_tile = |x: &[f32]| {
-            let rows = x.len() / width;
-            let mut tile = vec![Rounded::default(); x.len() / GROUP];
-            let size = (GRAIN / GROUP).next_multiple_of(rows);
-            team.chunks(&mut tile, size, |at, to| round(to, x, width, at / rows));
-            tile
-        };
-        let tiles = || x.chunks(TILE_ROWS * width).map(round_tile).collect();
-        Self { rounded: if rounds { tiles() } else { Vec::new() }, x }
-    }
-}
 
 /// Returns `x` with the input scales of `layer`, if it has any.
 fn scaled_inputs(x: &[f32], width: usize, layer: &Layer<'_>) -> Option<Vec<f32>> {
@@ -74,75 +48,28 @@ fn scaled_inputs(x: &[f32], width: usize, layer: &Layer<'_>) -> Option<Vec<f32>>
     scaled
 }
 
+/// Returns the part `index` of `count` nearly equal ones.
+fn share<T>(all: &[T], index: usize, count: usize) -> &[T] {
+    &all[index * all.len() / count..(index + 1) * all.len() / count]
+}
+
 /// A part of the work, with its place in the output.
 enum Task<'a> {
-    Base { matrix: Rows<'a>, inputs: &'a Inputs<'a>, outs: Range<usize>, y: Grid<'a> },
-    Term { x: &'a [f32], a: &'a [f32], b: &'a [f32], outs: usize, term: Grid<'a> },
-}
-
-/// A [`Matrix`] that threads can share.
-#[derive(Clone, Copy)]
-enum Rows<'a> {
-    Panels(&'a Panels),
-    F32(&'a [f32]),
-    Bf16(&'a [bf16]),
-    Other(&'a dyn QuantizedStorage),
-}
-
-impl<'a> Rows<'a> {
-    fn new(matrix: &'a Matrix<'_>) -> Self {
-        match matrix {
-            Matrix::Panels(panels) => Self::Panels(panels),
-            Matrix::F32(elements) => Self::F32(elements),
-            Matrix::Bf16(elements) => Self::Bf16(elements),
-            Matrix::TrainedBf16(elements) => Self::Bf16(elements),
-            Matrix::Other(storage) => Self::Other(*storage),
-        }
-    }
-
-    /// Computes at most a panel's number of columns of `y`.
-    ///
-    /// # Safety
-    /// These columns of `y` must be this task's, for all rows of `inputs`.
-    unsafe fn multiply(
-        self,
-        kernels: &Kernels,
-        (inputs, width): (&Inputs<'_>, usize),
-        outs: Range<usize>,
-        y: Grid<'_>,
-    ) -> Result<()> {
-        let (x, y) = (&*inputs.x, y.part(0, outs.start));
-        let elements = outs.start * width..outs.end * width;
-        // SAFETY: guaranteed by the caller.
-        unsafe {
-            match self {
-                Self::F32(w) => (kernels.dots_f32)(x, &w[elements], width, y),
-                Self::Bf16(w) => (kernels.dots_bf16)(x, &w[elements], width, y),
-                Self::Other(storage) => with_scratch(elements.len(), |w| {
-                    let dequantized = storage.dequantize_into(elements.start, w);
-                    dequantized.map(|()| (kernels.dots_f32)(x, w, width, y))
-                })?,
-                Self::Panels(panels) => {
-                    let panel = panels.panel_of(outs.start);
-                    for (tile, x) in inputs.rounded.iter().enumerate() {
-                        with_scratch(x.len() / (width / GROUP) * PANEL_ROWS, |sums| {
-                            sums.fill(0.0);
-                            let sums = sums.as_chunks_mut().0;
-                            (kernels.integer)(panels.format(), panel, x, sums);
-                            for (row, sums) in (tile * TILE_ROWS..).zip(sums) {
-                                let y = y.slice(row, 0, outs.len());
-                                match y.as_chunks_mut().0 {
-                                    [whole] => *whole = *sums,
-                                    _ => y.copy_from_slice(&sums[..outs.len()]),
-                                }
-                            }
-                        });
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
+    /// `next` is a part of A and of B of the term that follows.
+    Base {
+        matrix: Matrix<'a>,
+        inputs: &'a Inputs<'a>,
+        steps: Range<usize>,
+        y: Grid<'a>,
+        next: [&'a [f32]; 2],
+    },
+    Term {
+        x: &'a [f32],
+        a: &'a [f32],
+        b: &'a [f32],
+        outs: usize,
+        term: Grid<'a>,
+    },
 }
 
 impl Task<'_> {
@@ -150,25 +77,20 @@ impl Task<'_> {
     /// No other task may have the same place in the output.
     unsafe fn run(&self, kernels: &Kernels, width: usize) -> Result<()> {
         match *self {
-            Self::Base { matrix, inputs, ref outs, y } => {
-                outs.clone().step_by(PANEL_ROWS).try_for_each(|first| {
-                    let outs = first..outs.end.min(first + PANEL_ROWS);
-                    // SAFETY: guaranteed by the caller.
-                    unsafe { matrix.multiply(kernels, (inputs, width), outs, y) }
-                })
-            }
+            // SAFETY: guaranteed by the caller.
+            Self::Base { matrix, inputs, ref steps, y, next } => unsafe {
+                matrix.multiply(kernels, inputs, steps.clone(), y, next)
+            },
             Self::Term { x, a, b, outs, term } => {
                 let (rows, rank) = (x.len() / width, a.len() / width);
                 // SAFETY: `c` is `[rows, rank]`, and the rows of `term` are this task's.
                 with_scratch(rows * rank, |c| unsafe {
-                    (kernels.dots_f32)(x, a, width, Grid::new(c, rank));
+                    (kernels.dots_f32)(&Dots::whole(x, a, width), Grid::new(c, rank));
                     term.slice(0, 0, rows * outs).fill(0.0);
                     for (part, m) in b.chunks(TERM_DEPTH * outs).enumerate() {
-                        let (c, next) = (&c[part * TERM_DEPTH..], m.as_ptr_range().end);
-                        (kernels.mix)(
-                            &Mix { c, c_stride: rank, m, rows, columns: outs, next },
-                            term,
-                        );
+                        let (c, ahead) = (&c[part * TERM_DEPTH..], TERM_AHEAD);
+                        let mix = Mix { c, c_stride: rank, m, rows, columns: outs, ahead };
+                        (kernels.mix)(&mix, term);
                     }
                 });
                 Ok(())
@@ -229,7 +151,7 @@ pub(super) fn linears(
     let ((rows, width), x) = (x.dims2()?, view(x)?);
     let layers = layers.iter().map(|layer| Layer::new(layer, rows, width));
     let layers = layers.collect::<Result<Vec<_>>>()?;
-    let rounds = |layer: &Layer<'_>| matches!(layer.matrix, Matrix::Panels(_));
+    let rounds = |layer: &Layer<'_>| matches!(layer.matrix(rows), Matrix::Panels(_));
     let shared = Inputs::new(team, Cow::Borrowed(&x), width, layers.iter().any(rounds));
     let own_inputs = |layer| {
         scaled_inputs(&x, width, layer).map(|x| Inputs::new(team, x.into(), width, rounds(layer)))
@@ -245,21 +167,31 @@ pub(super) fn linears(
     let mut tasks = Vec::new();
     for ((layer, own), [y, terms]) in layers.iter().zip(&own).zip(&mut outputs) {
         let (y, terms) = (Grid::new(y, layer.outs), Grid::new(terms, layer.outs));
+        let mut term_tasks = Vec::new();
         for run in &layer.runs {
             let Some([a, b]) = &run.low_rank else { continue };
-            tasks.extend(run.rows.clone().step_by(TERM_ROWS).map(|first| {
-                let x = &x[first * width..run.rows.end.min(first + TERM_ROWS) * width];
-                Task::Term { x, a, b, outs: layer.outs, term: terms.part(first, 0) }
-            }));
+            term_tasks.extend(parts(run.rows.clone(), TERM_ROWS).map(|rows| (rows, [&**a, &**b])));
         }
-        let (matrix, inputs) = (Rows::new(&layer.matrix), own.as_ref().unwrap_or(&shared));
-        let size = TASK_BYTES.div_ceil(layer.row_bytes.max(1)).next_multiple_of(PANEL_ROWS);
-        tasks.extend((0..layer.outs).step_by(size).map(|first| Task::Base {
-            matrix,
-            inputs,
-            outs: first..layer.outs.min(first + size),
-            y,
-        }));
+        let (matrix, inputs) = (layer.matrix(rows), own.as_ref().unwrap_or(&shared));
+        let base_tasks = matrix.tasks(layer.outs, layer.row_bytes, term_tasks.len());
+        for turn in 0..term_tasks.len().max(1) {
+            let before = share(&base_tasks, turn, term_tasks.len().max(1));
+            let next = term_tasks.get(turn).map_or([&[][..]; 2], |(_, matrices)| *matrices);
+            tasks.extend(before.iter().enumerate().map(|(index, steps)| {
+                let next = next.map(|matrix| share(matrix, index, before.len()));
+                Task::Base { matrix, inputs, steps: steps.clone(), y, next }
+            }));
+            if let Some((rows, [a, b])) = term_tasks.get(turn) {
+                let x = &x[rows.start * width..rows.end * width];
+                tasks.push(Task::Term {
+                    x,
+                    a,
+                    b,
+                    outs: layer.outs,
+                    term: terms.part(rows.start, 0),
+                });
+            }
+        }
     }
     let outcome = Mutex::new(Ok(()));
     team.run(tasks.len(), &|task| {

@@ -19,8 +19,9 @@ pub(super) struct Mix<'a> {
     pub(super) m: &'a [f32],
     pub(super) rows: usize,
     pub(super) columns: usize,
-    /// Memory of the size of `m` that is needed next. It is only prefetched.
-    pub(super) next: *const f32,
+    /// Memory that is needed soon, by its distances in bytes from the elements of `m`. With many
+    /// rows, which are not bound by memory, only the first is prefetched.
+    pub(super) ahead: [isize; 2],
 }
 
 /// Adds `c · m` to `y`.
@@ -32,7 +33,6 @@ pub(super) unsafe fn add<L: Lanes>(mix: &Mix<'_>, y: Grid<'_>) {
     let Mix { c, c_stride, m, rows, columns, .. } = *mix;
     let (depth, whole) = (m.len() / columns, columns - columns % COLUMNS);
     assert!(rows == 0 || (rows - 1) * c_stride + depth <= c.len(), "too few factors");
-    let mut next = mix.next;
     let mut row = 0;
     while row < rows {
         let count = match rows - row {
@@ -41,15 +41,13 @@ pub(super) unsafe fn add<L: Lanes>(mix: &Mix<'_>, y: Grid<'_>) {
             few => few,
         };
         let (c, y) = (c[row * c_stride..].as_ptr(), y.part(row, 0));
-        // Only the first rows prefetch anything new.
-        let next = (&mut next, if row == 0 { COLUMNS } else { 0 });
         // SAFETY: `c` and `y` have `count` more rows.
         unsafe {
             match count {
-                6 => tiles::<L, 6>(mix, c, depth, y, next),
-                3 => tiles::<L, 3>(mix, c, depth, y, next),
-                2 => tiles::<L, 2>(mix, c, depth, y, next),
-                _ => tiles::<L, 1>(mix, c, depth, y, next),
+                6 => tiles::<L, 6>(mix, c, depth, y),
+                3 => tiles::<L, 3>(mix, c, depth, y),
+                2 => tiles::<L, 2>(mix, c, depth, y),
+                _ => tiles::<L, 1>(mix, c, depth, y),
             }
         }
         row += count;
@@ -71,7 +69,6 @@ unsafe fn tiles<L: Lanes, const ROWS: usize>(
     c: *const f32,
     depth: usize,
     y: Grid<'_>,
-    (next, pace): (&mut *const f32, usize),
 ) {
     let parts = COLUMNS / L::LANES;
     for tile in 0..mix.columns / COLUMNS {
@@ -85,9 +82,10 @@ unsafe fn tiles<L: Lanes, const ROWS: usize>(
                 }
             }
             for k in 0..depth {
-                prefetch(next.cast());
-                *next = next.wrapping_add(pace);
                 let m = mix.m.as_ptr().add(k * mix.columns + column);
+                for ahead in &mix.ahead[..if ROWS < 6 { 2 } else { 1 }] {
+                    prefetch(m.wrapping_byte_offset(*ahead).cast());
+                }
                 let m = [L::load(m), L::load(m.add(COLUMNS - L::LANES))];
                 for (row, sums) in sums.iter_mut().enumerate() {
                     let factor = L::splat(*c.add(row * mix.c_stride + k));

@@ -12,6 +12,7 @@
 #![expect(unsafe_code, reason = "vector instructions, and outputs that threads share")]
 
 mod attention;
+mod base;
 mod dots;
 mod grid;
 mod integer;

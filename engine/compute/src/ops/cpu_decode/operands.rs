@@ -4,8 +4,9 @@ use std::ops::Range;
 
 use half::bf16;
 
+use super::base::Matrix;
 use crate::ops::{BatchedLinear, LinearTerms};
-use crate::quant::{Panels, QuantizedStorage, Weight};
+use crate::quant::{QuantizedStorage, Weight};
 use crate::tensor::Tensor;
 use crate::tensor::slices::{View, view, view_as};
 use crate::{EngineError, Result};
@@ -19,14 +20,11 @@ pub(super) fn shaped<'a>(what: &str, tensor: &'a Tensor, dims: &[usize]) -> Resu
     view(tensor)
 }
 
-/// A weight, by the way in which it is multiplied.
-pub(super) enum Matrix<'a> {
-    Panels(&'a Panels),
+/// A weight, with the lock of its tensor if it has one.
+enum Held<'a> {
     F32(View<'a>),
-    Bf16(&'a [bf16]),
-    TrainedBf16(View<'a, bf16>),
-    /// Dequantised to f32, a few rows at a time.
-    Other(&'a dyn QuantizedStorage),
+    Bf16(View<'a, bf16>),
+    Stored(&'a dyn QuantizedStorage),
 }
 
 /// [`LinearTerms`] and the rows that they apply to.
@@ -40,7 +38,7 @@ pub(super) struct Run<'a> {
 
 /// A [`BatchedLinear`].
 pub(super) struct Layer<'a> {
-    pub(super) matrix: Matrix<'a>,
+    weight: Held<'a>,
     pub(super) outs: usize,
     /// Size of a row of the weight.
     pub(super) row_bytes: usize,
@@ -78,9 +76,12 @@ impl<'a> Layer<'a> {
                 return Err(EngineError::internal(why));
             }
         };
-        let (matrix, bytes) = match layer.weight {
-            Weight::F32(weight) => (Matrix::F32(view(weight)?), 4 * outs * width),
-            Weight::Quantized(weight) => (Matrix::new(weight.storage())?, weight.bytes()),
+        let (weight, bytes) = match layer.weight {
+            Weight::F32(weight) => (Held::F32(view(weight)?), 4 * outs * width),
+            Weight::Quantized(weight) => match weight.storage().as_tensor() {
+                Some(tensor) => (Held::Bf16(view_as(tensor)?), weight.bytes()),
+                None => (Held::Stored(weight.storage()), weight.bytes()),
+            },
         };
         let mut runs = Vec::with_capacity(layer.adapters.len());
         let mut free = 0;
@@ -93,20 +94,15 @@ impl<'a> Layer<'a> {
             runs.push(Run::new(range.clone(), terms, [outs, width])?);
         }
         let bias = vector("a bias", layer.bias, outs)?;
-        Ok(Self { matrix, outs, row_bytes: bytes.div_ceil(outs), bias, runs })
+        Ok(Self { weight, outs, row_bytes: bytes.div_ceil(outs), bias, runs })
     }
-}
 
-impl<'a> Matrix<'a> {
-    fn new(storage: &'a dyn QuantizedStorage) -> Result<Self> {
-        Ok(if let Some(panels) = storage.as_panels() {
-            Self::Panels(panels)
-        } else if let Some(elements) = storage.as_bf16() {
-            Self::Bf16(elements)
-        } else if let Some(tensor) = storage.as_tensor() {
-            Self::TrainedBf16(view_as(tensor)?)
-        } else {
-            Self::Other(storage)
-        })
+    /// Returns the weight for a product with `rows` rows.
+    pub(super) fn matrix(&self, rows: usize) -> Matrix<'_> {
+        match &self.weight {
+            Held::F32(elements) => Matrix::F32(elements),
+            Held::Bf16(elements) => Matrix::bf16(elements, rows),
+            Held::Stored(storage) => Matrix::new(*storage, rows),
+        }
     }
 }

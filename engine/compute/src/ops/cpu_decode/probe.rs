@@ -2,12 +2,13 @@
 
 use half::{bf16, f16};
 
+use super::dots::Dots;
 use super::grid::Grid;
-use super::integer::Sums;
+use super::integer::{Lookahead, Sums};
 use super::kernels::Kernels;
 use super::mix::Mix;
 use super::rounded::{Rounded, round};
-use crate::quant::panels::format::{FORMATS, GROUP};
+use crate::quant::panels::format::{FACTORS, FORMATS, GROUP, Panel};
 
 /// Returns the bits of the results of all `kernels`.
 pub(super) fn results(kernels: &Kernels) -> Vec<u32> {
@@ -16,33 +17,39 @@ pub(super) fn results(kernels: &Kernels) -> Vec<u32> {
     const OUTS: usize = 19;
     let noise = |i: usize| ((i * i + 1) as u32).wrapping_mul(0x9e37_79b9);
     let numbers: Vec<f32> = (0..OUTS * WIDTH).map(|i| noise(i) as i32 as f32 * 1e-9).collect();
-    let halves: Vec<bf16> = numbers.iter().copied().map(bf16::from_f32).collect();
+    let f16s: Vec<f16> = numbers.iter().copied().map(f16::from_f32).collect();
+    let bf16s: Vec<bf16> = numbers.iter().copied().map(bf16::from_f32).collect();
     let mut results = Vec::new();
 
     let mut x = [Rounded::default(); 2 * WIDTH / GROUP];
     round(&mut x, &numbers[..2 * WIDTH], WIDTH, 0);
     for (index, format) in FORMATS.iter().enumerate() {
-        let mut block: Vec<u8> =
-            (0..format.block_bytes()).map(|i| (noise(i) >> 24) as u8).collect();
-        for (to, factor) in block[..format.factor_bytes()].chunks_exact_mut(2).zip(&numbers) {
-            to.copy_from_slice(&f16::from_f32(*factor).to_le_bytes());
+        let mut bytes = (0..).map(|i| (noise(i) >> 24) as u8);
+        let mut sections =
+            format.section_bytes(WIDTH).map(|size| Vec::from_iter(bytes.by_ref().take(size)));
+        for (to, factor) in sections[FACTORS].chunks_exact_mut(2).zip(&f16s) {
+            to.copy_from_slice(&factor.to_le_bytes());
         }
+        let panel = Panel(sections.each_ref().map(Vec::as_slice));
         let mut sums = [Sums::default(); 2];
         // SAFETY: `Kernels` exist only for instructions that the CPU has.
-        unsafe { (kernels.integer)(index, &block, &x, &mut sums) };
+        unsafe {
+            (kernels.integer)(index, &panel, &x, &mut sums, &mut [Lookahead::new(&[], 1); 2])
+        };
         results.extend(sums.as_flattened());
     }
 
     // Every size of tile, with rows and columns left over.
     for rows in [4, 11] {
-        let mut y = [[0.0; ROWS * OUTS]; 2];
+        let mut y = [[0.0; ROWS * OUTS]; 3];
         let (x, w) = (&numbers[WIDTH..][..rows * OUTS], ..OUTS * OUTS);
         let m = &numbers[w];
-        let mix = Mix { c: x, c_stride: OUTS, m, rows, columns: OUTS, next: m.as_ptr() };
+        let mix = Mix { c: x, c_stride: OUTS, m, rows, columns: OUTS, ahead: [0; 2] };
         // SAFETY: `y` has `rows` rows of `OUTS` elements.
         unsafe {
-            (kernels.dots_f32)(x, m, OUTS, Grid::new(&mut y[0], OUTS));
-            (kernels.dots_bf16)(x, &halves[w], OUTS, Grid::new(&mut y[1], OUTS));
+            (kernels.dots_f32)(&Dots::whole(x, m, OUTS), Grid::new(&mut y[0], OUTS));
+            (kernels.dots_f16)(&Dots::whole(x, &f16s[w], OUTS), Grid::new(&mut y[2], OUTS));
+            (kernels.dots_bf16)(&Dots::whole(x, &bf16s[w], OUTS), Grid::new(&mut y[1], OUTS));
             (kernels.mix)(&mix, Grid::new(&mut y[0], OUTS));
         }
         results.extend(y.as_flattened());

@@ -5,6 +5,7 @@
 //! tasks that no worker has started, so it does not wait for a worker that has no core.
 
 use std::any::Any;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -57,6 +58,12 @@ pub(super) struct Team {
     workers: Vec<JoinHandle<()>>,
     /// Held by the caller whose region is open.
     turn: Mutex<()>,
+}
+
+/// Divides `range` into parts of at most `size`.
+pub(super) fn parts(range: Range<usize>, size: usize) -> impl Iterator<Item = Range<usize>> {
+    let end = range.end;
+    range.step_by(size).map(move |first| first..end.min(first + size))
 }
 
 /// Polls until `done` or for `limit`, and returns `done`.

@@ -2,7 +2,9 @@
 
 use candle_core::quantized::GgmlDType;
 
-use super::format::{Format, GROUP, LINE, PANEL_ROWS, STEPS, Scales};
+use super::format::{
+    FACTORS, Format, GROUP, LINE, LINES, PANEL_ROWS, Panel, SCALES, STEPS, Scales,
+};
 use crate::quant::ggml::{f16_at, q3_k_scale, q4_k_scales, two_bit_group, u32_at};
 
 /// The fields of a block. Formats with one group use the first entries only.
@@ -98,15 +100,22 @@ impl Block {
         }
     }
 
-    /// Writes the block as the row `row` of a panel's block.
+    /// Writes the block as the row `row` of the block `index` of a panel.
     #[inline(always)]
-    pub(super) fn store(&self, format: Format, row: usize, to: &mut [u8]) {
-        let (factors, groups) = to.split_at_mut(format.factor_bytes());
+    pub(super) fn store(
+        &self,
+        format: Format,
+        to: &mut Panel<&mut [u8]>,
+        index: usize,
+        row: usize,
+    ) {
+        let factors = &mut to.0[FACTORS][index * format.factor_bytes()..][..format.factor_bytes()];
         for (to, factor) in factors.chunks_exact_mut(2 * PANEL_ROWS).zip(&self.factors) {
             to[2 * row..][..2].copy_from_slice(factor);
         }
-        for (group, to) in groups.chunks_exact_mut(format.group_bytes()).enumerate() {
-            let (scales, lines) = to.split_at_mut(format.scale_bytes());
+        for group in 0..format.groups() {
+            let at = index * format.groups() + group;
+            let scales = &mut to.0[SCALES][at * format.scale_bytes()..][..format.scale_bytes()];
             for (to, scale) in scales.chunks_exact_mut(PANEL_ROWS).zip(self.scales[group]) {
                 to[row] = scale;
             }
@@ -118,21 +127,22 @@ impl Block {
                     words[line % 8] |= (codes >> (plane * format.planes[0]) & mask) << shift;
                 }
             }
-            for (line, word) in lines.chunks_exact_mut(LINE).zip(words) {
-                line[4 * row..][..4].copy_from_slice(&word.to_le_bytes());
+            for (lines, word) in to.0[LINES..][..format.bits()].iter_mut().zip(words) {
+                lines[at * LINE + 4 * row..][..4].copy_from_slice(&word.to_le_bytes());
             }
         }
     }
 
-    /// Reads the row `row` of a panel's block.
+    /// Reads the row `row` of the block `index` of a panel.
     #[inline(always)]
-    pub(super) fn load(&mut self, format: Format, row: usize, from: &[u8]) {
-        let (factors, groups) = from.split_at(format.factor_bytes());
+    pub(super) fn load(&mut self, format: Format, from: &Panel<&[u8]>, index: usize, row: usize) {
+        let factors = &from.0[FACTORS][index * format.factor_bytes()..][..format.factor_bytes()];
         for (from, factor) in factors.chunks_exact(2 * PANEL_ROWS).zip(&mut self.factors) {
             factor.copy_from_slice(&from[2 * row..][..2]);
         }
-        for (group, from) in groups.chunks_exact(format.group_bytes()).enumerate() {
-            let (scales, lines) = from.split_at(format.scale_bytes());
+        for group in 0..format.groups() {
+            let at = index * format.groups() + group;
+            let scales = &from.0[SCALES][at * format.scale_bytes()..][..format.scale_bytes()];
             for (from, scale) in scales.chunks_exact(PANEL_ROWS).zip(&mut self.scales[group]) {
                 *scale = from[row];
             }
@@ -141,7 +151,7 @@ impl Block {
                 for plane in 0..2 {
                     let (line, shift, mask) = format.place(plane, step);
                     if mask != 0 {
-                        let word = u32_at(lines, line * LINE + 4 * row);
+                        let word = u32_at(from.0[LINES + line], at * LINE + 4 * row);
                         codes |= (word >> shift & mask) << (plane * format.planes[0]);
                     }
                 }

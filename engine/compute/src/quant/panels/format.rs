@@ -11,6 +11,15 @@ pub(crate) const STEPS: usize = GROUP / 4;
 /// Bytes of a line: one 32-bit word for each row of a panel.
 pub(crate) const LINE: usize = 4 * PANEL_ROWS;
 
+/// Indexes of the sections; there are up to eight of lines.
+pub(crate) const FACTORS: usize = 0;
+pub(crate) const SCALES: usize = 1;
+pub(crate) const LINES: usize = 2;
+pub(crate) const SECTIONS: usize = LINES + 8;
+
+/// The bytes of one panel in each section.
+pub(crate) struct Panel<Bytes>(pub(crate) [Bytes; SECTIONS]);
+
 /// How the factors of a block, which are f16, give the scale and the minimum of a weight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scales {
@@ -79,22 +88,25 @@ impl Format {
         if matches!(self.scales, Scales::Block) { 1 } else { 8 }
     }
 
-    /// Returns the bytes of the factors at the start of a panel's block.
+    /// Returns the bytes of the factors of a panel's block.
     pub(crate) const fn factor_bytes(self) -> usize {
         if self.has_minimum() { 4 * PANEL_ROWS } else { 2 * PANEL_ROWS }
     }
 
-    /// Returns the bytes of the scales at the start of a panel's group.
+    /// Returns the bytes of the scales of a panel's group.
     pub(crate) const fn scale_bytes(self) -> usize {
         if matches!(self.scales, Scales::Block) { 0 } else { 2 * PANEL_ROWS }
     }
 
-    pub(crate) const fn group_bytes(self) -> usize {
-        self.scale_bytes() + self.bits() * LINE
-    }
-
-    pub(crate) const fn block_bytes(self) -> usize {
-        self.factor_bytes() + self.groups() * self.group_bytes()
+    /// Returns the bytes that a panel of `width` columns has in each section.
+    pub(crate) fn section_bytes(self, width: usize) -> [usize; SECTIONS] {
+        let groups = width / GROUP;
+        std::array::from_fn(|section| match section {
+            FACTORS => groups / self.groups() * self.factor_bytes(),
+            SCALES => groups * self.scale_bytes(),
+            _ if section - LINES < self.bits() => groups * LINE,
+            _ => 0,
+        })
     }
 
     /// Returns where a plane has the codes of a step: the line in the group, the shift in each

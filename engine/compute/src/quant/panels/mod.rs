@@ -1,26 +1,31 @@
 //! Blocks of ggml, rearranged so that each lane of a vector register belongs to another row.
 //!
+//! A panel is 16 rows, a group 32 of its columns, and a block one or eight groups. The matrix is
+//! stored in sections, each with its part of all groups, panel by panel:
+//!
 //! ```text
-//!   matrix   panel of rows 0–15 │ panel of rows 16–31 │ …
-//!   panel    block │ block │ …                       along the rows
-//!   block    16 × f16 │ 16 × f16 │ group │ …         factors of scales and minima; 1 or 8 groups
-//!   group    16 × u8 │ 16 × u8 │ line │ …            scales (k-quants only); one line per bit
-//!   line     16 × 4 bytes                            each byte has bits of several codes
+//!   factors   for a block  16 × f16 │ 16 × f16     of scales and, in some formats, of minima
+//!   scales    for a group  16 × u8  │ 16 × u8      k-quants only
+//!   line 0    for a group  16 × 4 bytes            each byte has bits of several codes
+//!   line 1, …                                      one line for each bit of a code
 //! ```
 //!
-//! A product in `ops/cpu_decode` then reads memory in order and never adds across lanes. Codes and
-//! scales keep their values, and take at most 4 % more memory than in the file.
+//! A product in `ops/cpu_decode` never adds across lanes, and reads all sections side by side, which
+//! a core does about 1.5 times as fast as one stream. Codes and scales keep their values, and take at
+//! most 4 % more memory than in the file.
 
 mod block;
 pub(crate) mod format;
 
+use std::array::from_fn;
 use std::fmt;
 
 use rayon::prelude::*;
 
 use self::block::Block;
-use self::format::{FORMATS, GROUP, PANEL_ROWS, with_format};
+use self::format::{FORMATS, Format, GROUP, LINE, PANEL_ROWS, Panel, SECTIONS, with_format};
 use super::{GgufBlocks, QuantizedStorage, check_range};
+use crate::memory::HugeBytes;
 use crate::tensor::simd::simd_dispatch;
 use crate::{EngineError, Result};
 
@@ -28,25 +33,38 @@ use crate::{EngineError, Result};
 pub struct Panels {
     /// Index in [`FORMATS`].
     format: usize,
-    bytes: Vec<u8>,
+    bytes: HugeBytes,
+    /// Where each section starts, and the bytes of a panel in it.
+    starts: [usize; SECTIONS],
+    sizes: [usize; SECTIONS],
     rows: usize,
     width: usize,
 }
 
+/// Returns the bytes of a section with `panels` parts of `size` bytes. It has an odd number of cache
+/// lines, so that the streams do not compete for one set of the cache.
+fn section_bytes(panels: usize, size: usize) -> usize {
+    if size == 0 { 0 } else { ((panels * size).div_ceil(LINE) | 1) * LINE }
+}
+
 impl Panels {
-    /// Rearranges `blocks` in parallel. Returns `None` for an empty
-    /// matrix and for formats without panels, such as F16.
+    /// Rearranges `blocks` in parallel. Returns `None` for an empty matrix and for formats without
+    /// panels, such as F16.
     pub(crate) fn new(blocks: &GgufBlocks) -> Option<Self> {
         let format = FORMATS.iter().position(|format| format.kind == blocks.kind())?;
         let (rows, width) = Some(blocks.dims2()).filter(|_| blocks.count() > 0)?;
-        let mut panels = Self { format, bytes: Vec::new(), rows, width };
-        let panel_bytes = panels.panel_bytes();
-        panels.bytes = vec![0; rows.div_ceil(PANEL_ROWS) * panel_bytes];
+        let (count, sizes) = (rows.div_ceil(PANEL_ROWS), FORMATS[format].section_bytes(width));
+        let sections = sizes.map(|size| section_bytes(count, size));
+        let starts = from_fn(|section| sections[..section].iter().sum());
+        let mut bytes = HugeBytes::zeros(sections.iter().sum());
+        let mut rest = &mut *bytes;
+        let mut sections = sections.map(|bytes| cut(&mut rest, bytes));
+        let panels = (0..count).map(|_| Panel(from_fn(|at| cut(&mut sections[at], sizes[at]))));
         let row_bytes = blocks.bytes() / rows;
         let sources = blocks.as_bytes().par_chunks(PANEL_ROWS * row_bytes);
-        let pairs = panels.bytes.par_chunks_mut(panel_bytes).zip(sources);
-        pairs.for_each(|(panel, rows)| fill(format, panel, rows, row_bytes));
-        Some(panels)
+        let pairs = sources.zip(panels.collect::<Vec<_>>());
+        pairs.for_each(|(rows, mut panel)| fill(format, &mut panel, rows, row_bytes));
+        Some(Self { format, bytes, starts, sizes, rows, width })
     }
 
     /// Returns the index of the format in [`FORMATS`].
@@ -54,39 +72,40 @@ impl Panels {
         self.format
     }
 
-    fn panel_bytes(&self) -> usize {
-        let format = FORMATS[self.format];
-        self.width / (format.groups() * GROUP) * format.block_bytes()
-    }
-
     /// Returns the panel that has the row `row`.
-    pub(crate) fn panel_of(&self, row: usize) -> &[u8] {
-        let bytes = self.panel_bytes();
-        &self.bytes[row / PANEL_ROWS * bytes..][..bytes]
+    pub(crate) fn panel_of(&self, row: usize) -> Panel<&[u8]> {
+        let start = |section: usize| self.starts[section] + row / PANEL_ROWS * self.sizes[section];
+        Panel(from_fn(|section| &self.bytes[start(section)..][..self.sizes[section]]))
     }
 }
 
+/// Removes the first `count` of `bytes` and returns them.
+fn cut<'a>(bytes: &mut &'a mut [u8], count: usize) -> &'a mut [u8] {
+    let (first, rest) = std::mem::take(bytes).split_at_mut(count);
+    *bytes = rest;
+    first
+}
+
 simd_dispatch! {
-    fn fill(format: usize, panel: &mut [u8], rows: &[u8], row_bytes: usize) {
+    fn fill(format: usize, panel: &mut Panel<&mut [u8]>, rows: &[u8], row_bytes: usize) {
         let mut block = Block::default();
         with_format!(format, F => {
-            let format = const { FORMATS[F] };
+            let format: Format = const { FORMATS[F] };
             let size = format.kind.type_size();
-            for (index, to) in panel.chunks_exact_mut(format.block_bytes()).enumerate() {
+            for index in 0..row_bytes / size {
                 for (row, bytes) in rows.chunks_exact(row_bytes).enumerate() {
                     block.parse(format, &bytes[index * size..][..size]);
-                    block.store(format, row, to);
+                    block.store(format, panel, index, row);
                 }
             }
         });
     }
 }
 
-fn dequantize_row<const F: usize>(panel: &[u8], row: usize, out: &mut [f32]) {
+fn dequantize_row<const F: usize>(panel: &Panel<&[u8]>, row: usize, out: &mut [f32]) {
     let (format, mut block) = (const { FORMATS[F] }, Block::default());
-    let outs = out.chunks_exact_mut(format.groups() * GROUP);
-    for (from, out) in panel.chunks_exact(format.block_bytes()).zip(outs) {
-        block.load(format, row, from);
+    for (index, out) in out.chunks_exact_mut(format.groups() * GROUP).enumerate() {
+        block.load(format, panel, index, row);
         block.dequantize(format, out);
     }
 }
@@ -107,7 +126,7 @@ impl QuantizedStorage for Panels {
         }
         for (row, out) in (from / self.width..).zip(out.chunks_exact_mut(self.width)) {
             let panel = self.panel_of(row);
-            with_format!(self.format, F => dequantize_row::<F>(panel, row % PANEL_ROWS, out));
+            with_format!(self.format, F => dequantize_row::<F>(&panel, row % PANEL_ROWS, out));
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::arch::x86_64::*;
 
-use half::bf16;
+use half::{bf16, f16};
 
 use super::{Lanes, primitives};
 
@@ -10,7 +10,6 @@ pub(crate) struct Avx2;
 
 impl Lanes for Avx2 {
     const LANES: usize = 8;
-    const WIDE_SUMS: bool = false;
     type Floats = __m256;
     type Words = __m256i;
 
@@ -32,6 +31,9 @@ impl Lanes for Avx2 {
             let twice = _mm256_broadcastsi128_si256(_mm_loadu_si128(rows[0].add(at).cast()));
             _mm256_castsi256_ps(_mm256_shuffle_epi8(twice, order))
         }
+        fn load_rows_f16(rows: [*const f16; 2], at: usize) -> __m256 {
+            Self::load_f16(rows[0].add(at).cast())
+        }
         fn load_repeated(from: *const f32) -> __m256 { Self::load(from) }
         fn totals(sums: __m256) -> [f32; 2] {
             let four = _mm_add_ps(_mm256_castps256_ps128(sums), _mm256_extractf128_ps::<1>(sums));
@@ -46,7 +48,6 @@ impl Lanes for Avx2 {
         }
         fn and(a: __m256i, b: __m256i) -> __m256i { _mm256_and_si256(a, b) }
         fn or(a: __m256i, b: __m256i) -> __m256i { _mm256_or_si256(a, b) }
-        fn add(a: __m256i, b: __m256i) -> __m256i { _mm256_add_epi32(a, b) }
         fn shift_left(words: __m256i, bits: u32) -> __m256i {
             _mm256_sll_epi32(words, _mm_cvtsi32_si128(bits as i32))
         }
@@ -59,8 +60,14 @@ impl Lanes for Avx2 {
         fn dot(sum: __m256i, codes: __m256i, inputs: __m256i) -> __m256i {
             _mm256_add_epi16(sum, _mm256_maddubs_epi16(codes, inputs))
         }
-        fn end_sum(sum: __m256i, bits: u32) -> __m256i {
-            _mm256_madd_epi16(sum, _mm256_set1_epi16(1 << bits))
+        fn end_sum(sum: __m256i) -> __m256i { _mm256_madd_epi16(sum, _mm256_set1_epi16(1)) }
+
+        fn start_byte_sum(_minus_8: u32) -> __m256i { _mm256_setzero_si256() }
+        fn dot_bytes(sum: __m256i, codes: __m256i, inputs: __m256i) -> __m256i {
+            // With the signs moved to the inputs, two products fit in 16 bits.
+            let codes = _mm256_xor_si256(codes, _mm256_set1_epi8(i8::MIN));
+            let (sizes, inputs) = (_mm256_abs_epi8(codes), _mm256_sign_epi8(inputs, codes));
+            _mm256_add_epi32(sum, Self::end_sum(_mm256_maddubs_epi16(sizes, inputs)))
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::arch::x86_64::*;
 
-use half::bf16;
+use half::{bf16, f16};
 
 use super::{Avx2, Lanes, primitives};
 
@@ -10,7 +10,6 @@ pub(crate) struct Avx512;
 
 impl Lanes for Avx512 {
     const LANES: usize = 16;
-    const WIDE_SUMS: bool = true;
     type Floats = __m512;
     type Words = __m512i;
 
@@ -30,6 +29,9 @@ impl Lanes for Avx512 {
             let both = _mm256_loadu2_m128i(rows[1].add(at).cast(), rows[0].add(at).cast());
             _mm512_castsi512_ps(_mm512_slli_epi32::<16>(_mm512_cvtepu16_epi32(both)))
         }
+        fn load_rows_f16(rows: [*const f16; 2], at: usize) -> __m512 {
+            _mm512_cvtph_ps(_mm256_loadu2_m128i(rows[1].add(at).cast(), rows[0].add(at).cast()))
+        }
         fn load_repeated(from: *const f32) -> __m512 {
             _mm512_broadcast_f32x8(_mm256_loadu_ps(from))
         }
@@ -45,7 +47,6 @@ impl Lanes for Avx512 {
         }
         fn and(a: __m512i, b: __m512i) -> __m512i { _mm512_and_si512(a, b) }
         fn or(a: __m512i, b: __m512i) -> __m512i { _mm512_or_si512(a, b) }
-        fn add(a: __m512i, b: __m512i) -> __m512i { _mm512_add_epi32(a, b) }
         fn shift_left(words: __m512i, bits: u32) -> __m512i {
             _mm512_sll_epi32(words, _mm_cvtsi32_si128(bits as i32))
         }
@@ -60,6 +61,6 @@ impl Lanes for Avx512 {
         fn dot(sum: __m512i, codes: __m512i, inputs: __m512i) -> __m512i {
             _mm512_dpbusd_epi32(sum, codes, inputs)
         }
-        fn end_sum(sum: __m512i, bits: u32) -> __m512i { Self::shift_left(sum, bits) }
+        fn end_sum(sum: __m512i) -> __m512i { sum }
     }
 }

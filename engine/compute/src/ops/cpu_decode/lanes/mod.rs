@@ -10,7 +10,7 @@ mod avx2;
 mod avx512;
 mod portable;
 
-use half::bf16;
+use half::{bf16, f16};
 
 pub(super) use self::portable::Portable;
 #[cfg(target_arch = "x86_64")]
@@ -18,6 +18,10 @@ pub(super) use self::{avx2::Avx2, avx512::Avx512};
 
 /// Partial sums of a dot product. A register of 16 lanes holds those of two rows.
 pub(super) const PARTIAL_SUMS: usize = 8;
+
+/// Distance at which a stream of weights is prefetched, in bytes.
+pub(super) const AHEAD: usize = 512;
+pub(super) const CACHE_LINE: usize = 64;
 
 /// Registers of 32-bit lanes.
 ///
@@ -27,9 +31,6 @@ pub(super) const PARTIAL_SUMS: usize = 8;
 pub(super) trait Lanes {
     /// 8 or 16.
     const LANES: usize;
-    /// Whether [`Self::dot`] adds in 32 bits. If not, each half of a lane adds two of the four
-    /// products in 16 bits, and wraps around.
-    const WIDE_SUMS: bool;
     type Floats: Copy;
     type Words: Copy;
 
@@ -51,6 +52,8 @@ pub(super) trait Lanes {
     unsafe fn load_rows(rows: [*const f32; 2], at: usize) -> Self::Floats;
     /// Does the same as [`Self::load_rows`] for bf16.
     unsafe fn load_rows_bf16(rows: [*const bf16; 2], at: usize) -> Self::Floats;
+    /// Does the same as [`Self::load_rows`] for f16.
+    unsafe fn load_rows_f16(rows: [*const f16; 2], at: usize) -> Self::Floats;
     /// Loads [`PARTIAL_SUMS`] elements, and repeats them to fill the register.
     unsafe fn load_repeated(from: *const f32) -> Self::Floats;
     /// Adds the partial sums of each row as `((0 + 4) + (2 + 6)) + ((1 + 5) + (3 + 7))`.
@@ -62,7 +65,6 @@ pub(super) trait Lanes {
     unsafe fn load_bytes(from: *const u8) -> Self::Words;
     unsafe fn and(a: Self::Words, b: Self::Words) -> Self::Words;
     unsafe fn or(a: Self::Words, b: Self::Words) -> Self::Words;
-    unsafe fn add(a: Self::Words, b: Self::Words) -> Self::Words;
     unsafe fn shift_left(words: Self::Words, bits: u32) -> Self::Words;
     unsafe fn shift_right(words: Self::Words, bits: u32) -> Self::Words;
     /// Converts signed integers.
@@ -70,11 +72,27 @@ pub(super) trait Lanes {
 
     /// Starts a sum of [`Self::dot`] with a signed 16-bit number in each half of `halves`.
     unsafe fn start_sum(halves: u32) -> Self::Words;
-    /// Adds the products of four unsigned `codes` and four signed `inputs` in each lane. Without
-    /// [`Self::WIDE_SUMS`] codes must be below 128.
+    /// Adds the products of four `codes` below 128 and four signed `inputs` in each lane. Each half of
+    /// a lane may add two of them in 16 bits and wrap around, so its final sum must fit in those.
     unsafe fn dot(sum: Self::Words, codes: Self::Words, inputs: Self::Words) -> Self::Words;
-    /// Returns a sum of [`Self::dot`] in 32 bits, shifted left by `bits`.
-    unsafe fn end_sum(sum: Self::Words, bits: u32) -> Self::Words;
+    /// Returns a sum of [`Self::dot`] in 32 bits.
+    unsafe fn end_sum(sum: Self::Words) -> Self::Words;
+
+    /// Starts a sum of [`Self::dot_bytes`]. The halves of `minus_8` add up to −8 times the sum of all
+    /// inputs that will follow.
+    #[inline(always)]
+    unsafe fn start_byte_sum(minus_8: u32) -> Self::Words {
+        // SAFETY: guaranteed by the caller.
+        unsafe { Self::shift_left(Self::start_sum(minus_8), 4) }
+    }
+
+    /// Continues a sum of `(code − 128) · input` in 32 bits, for codes of 8 bits. Sets whose
+    /// [`Self::dot`] adds in 16 bits replace this function and the one above.
+    #[inline(always)]
+    unsafe fn dot_bytes(sum: Self::Words, codes: Self::Words, inputs: Self::Words) -> Self::Words {
+        // SAFETY: guaranteed by the caller.
+        unsafe { Self::dot(sum, codes, inputs) }
+    }
 }
 
 /// Asks the CPU to load the cache line at `address`, which need not be valid.

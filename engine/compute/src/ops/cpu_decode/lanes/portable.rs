@@ -3,7 +3,7 @@
 
 use std::array::from_fn;
 
-use half::bf16;
+use half::{bf16, f16};
 
 use super::{Lanes, PARTIAL_SUMS, primitives};
 use crate::quant::f16_at;
@@ -27,7 +27,6 @@ fn dot(codes: u32, inputs: u32) -> i32 {
 
 impl Lanes for Portable {
     const LANES: usize = 16;
-    const WIDE_SUMS: bool = true;
     type Floats = Floats;
     type Words = Words;
 
@@ -58,6 +57,9 @@ impl Lanes for Portable {
         fn load_rows_bf16(rows: [*const bf16; 2], at: usize) -> Floats {
             from_fn(|i| rows[i / PARTIAL_SUMS].add(at + i % PARTIAL_SUMS).read().upcast())
         }
+        fn load_rows_f16(rows: [*const f16; 2], at: usize) -> Floats {
+            from_fn(|i| rows[i / PARTIAL_SUMS].add(at + i % PARTIAL_SUMS).read().to_f32_const())
+        }
         fn load_repeated(from: *const f32) -> Floats { Self::load_rows([from; 2], 0) }
         fn totals(sums: Floats) -> [f32; 2] { [total(&sums), total(&sums[PARTIAL_SUMS..])] }
 
@@ -68,7 +70,6 @@ impl Lanes for Portable {
         fn load_bytes(from: *const u8) -> Words { from_fn(|i| from.add(i).read() as i8 as u32) }
         fn and(a: Words, b: Words) -> Words { from_fn(|i| a[i] & b[i]) }
         fn or(a: Words, b: Words) -> Words { from_fn(|i| a[i] | b[i]) }
-        fn add(a: Words, b: Words) -> Words { from_fn(|i| a[i].wrapping_add(b[i])) }
         fn shift_left(words: Words, bits: u32) -> Words { from_fn(|i| words[i] << bits) }
         fn shift_right(words: Words, bits: u32) -> Words { from_fn(|i| words[i] >> bits) }
         fn to_floats(words: Words) -> Floats { from_fn(|i| words[i] as i32 as f32) }
@@ -79,6 +80,6 @@ impl Lanes for Portable {
         fn dot(sum: Words, codes: Words, inputs: Words) -> Words {
             from_fn(|i| sum[i].wrapping_add_signed(dot(codes[i], inputs[i])))
         }
-        fn end_sum(sum: Words, bits: u32) -> Words { Self::shift_left(sum, bits) }
+        fn end_sum(sum: Words) -> Words { sum }
     }
 }
