@@ -133,8 +133,9 @@ fn repacked_blocks_dequantize_to_the_same_bits() {
         let weight = random_blocks(kind, [37, 512]);
         let Weight::Quantized(panels) = repacked(&weight) else { panic!("{kind:?} became f32") };
         assert!(panels.storage().as_panels().is_some(), "{kind:?}");
-        let padded_file_bytes = 48 * 512 / kind.block_size() * kind.type_size();
-        assert!(panels.bytes() * 100 <= padded_file_bytes * 104, "{kind:?}");
+        // Three panels, and up to a cache line between sections.
+        let file_bytes = 48 * 512 / kind.block_size() * kind.type_size();
+        assert!(panels.bytes() <= file_bytes * 104 / 100 + 9 * 64, "{kind:?}");
         let panels = Weight::Quantized(panels);
         assert_eq!(bits(&panels.to_f32().unwrap()), bits(&weight.to_f32().unwrap()), "{kind:?}");
         let gather = |weight| bits(&F32Cpu.embedding(weight, &[36, 0, 17]).unwrap());

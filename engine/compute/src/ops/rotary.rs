@@ -67,12 +67,6 @@ impl Frequencies {
         Some(Self { inverse, long_context: None, amplitude: 1.0, head_dim: spec.head_dim })
     }
 
-    /// Returns whether a sequence of `tokens` tokens has other frequencies than a short one.
-    #[must_use]
-    pub fn is_long(&self, tokens: usize) -> bool {
-        self.long_context.as_ref().is_some_and(|(original, _)| tokens > *original)
-    }
-
     /// Returns the frequencies for a sequence of `tokens` tokens.
     fn for_length(&self, tokens: usize) -> &[f32] {
         match &self.long_context {

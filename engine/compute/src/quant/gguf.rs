@@ -31,23 +31,6 @@ impl GgufBlocks {
         Ok(Self { blocks: kind.from_data(Cow::Borrowed(bytes)), rows, width })
     }
 
-    /// Returns whether [`Self::multiply_rounded`] is fast: candle has vector instructions for the
-    /// format.
-    pub fn multiplies_fast(&self) -> bool {
-        use GgmlDType::{Q2K, Q3K, Q4_0, Q4K, Q5K, Q6K, Q8_0};
-        matches!(self.kind(), Q4_0 | Q8_0 | Q2K | Q3K | Q4K | Q5K | Q6K)
-    }
-
-    /// Computes `x · wᵀ`: `[tokens, width]` and `[rows, width]` give `[tokens, rows]`. `x` is rounded
-    /// to 8 bits in blocks, as in llama.cpp, so that the blocks of `w` are not dequantised.
-    ///
-    /// # Errors
-    /// If the lengths do not match.
-    pub fn multiply_rounded(&self, x: &[f32], out: &mut [f32]) -> Result<()> {
-        let tokens = x.len() / self.width.max(1);
-        Ok(self.blocks.matmul_t((tokens, self.width, self.rows), x, out)?)
-    }
-
     /// Returns the number of rows and their width.
     pub(crate) fn dims2(&self) -> (usize, usize) {
         (self.rows, self.width)
@@ -117,42 +100,5 @@ impl QuantizedStorage for GgufBlocks {
 impl fmt::Debug for GgufBlocks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "GgufBlocks({:?}, {} × {})", self.blocks.dtype(), self.rows, self.width)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use candle_core::Device;
-    use candle_core::quantized::QTensor;
-
-    use super::*;
-
-    #[test]
-    fn products_with_rounded_inputs_are_close() {
-        use GgmlDType::{Q2K, Q3K, Q4_0, Q4K, Q5K, Q6K, Q8_0};
-        let (rows, tokens) = (70, 3);
-        let wave = |count: usize, phase: f32| -> Vec<f32> {
-            (0..count).map(|i| ((i * i % 7919) as f32 * 0.37 + phase).sin()).collect()
-        };
-        for (kind, width) in
-            [(Q4_0, 576), (Q8_0, 576), (Q2K, 512), (Q3K, 512), (Q4K, 768), (Q5K, 768), (Q6K, 256)]
-        {
-            let x = wave(tokens * width, 0.5);
-            let values =
-                candle_core::Tensor::from_vec(wave(rows * width, 0.0), (rows, width), &Device::Cpu);
-            let bytes =
-                QTensor::quantize(&values.unwrap(), kind).unwrap().data().unwrap().into_owned();
-            let blocks = GgufBlocks::from_bytes(kind, &bytes, rows, width).unwrap();
-            assert!(blocks.multiplies_fast());
-            let (mut w, mut found) = (vec![0.0; rows * width], vec![0.0; tokens * rows]);
-            blocks.dequantize_into(0, &mut w).unwrap();
-            blocks.multiply_rounded(&x, &mut found).unwrap();
-            for (at, found) in found.iter().enumerate() {
-                let (x, w) = (&x[at / rows * width..][..width], &w[at % rows * width..][..width]);
-                let expected: f32 = x.iter().zip(w).map(|(x, w)| x * w).sum();
-                // Rounding errors of 512 inputs of up to 1/254 each, which partly cancel.
-                assert!((found - expected).abs() < 0.3, "{kind:?} {at}: {found} {expected}");
-            }
-        }
     }
 }

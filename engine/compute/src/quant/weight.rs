@@ -6,7 +6,7 @@ use fleetune_shared::TILE_ELEMENTS;
 use half::bf16;
 use rayon::prelude::*;
 
-use super::{GgufBlocks, QuantizedStorage};
+use super::QuantizedStorage;
 use crate::Result;
 use crate::tensor::slices::edit;
 use crate::tensor::{DType, Device, Tensor};
@@ -25,8 +25,6 @@ pub enum Weight {
 pub struct QuantizedMatrix {
     storage: Arc<dyn QuantizedStorage>,
     dims: [usize; 2],
-    /// Whether inputs may be rounded to 8 bits.
-    rounds_inputs: bool,
 }
 
 /// Elements that a core dequantises at a time.
@@ -37,20 +35,7 @@ impl QuantizedMatrix {
     #[must_use]
     pub fn new(elements: Arc<dyn QuantizedStorage>, width: usize) -> Self {
         let dims = [elements.count() / width.max(1), width];
-        Self { storage: elements, dims, rounds_inputs: false }
-    }
-
-    /// Allows products to round a few rows of inputs to 8 bits, if that is faster. This is for
-    /// generation: a token then reads the quantised weights only.
-    #[must_use]
-    pub fn rounding_inputs(mut self) -> Self {
-        self.rounds_inputs = true;
-        self
-    }
-
-    /// Returns the blocks for products with rounded inputs, if they are allowed and faster.
-    pub(crate) fn for_rounded_inputs(&self) -> Option<&GgufBlocks> {
-        self.storage.as_gguf().filter(|blocks| self.rounds_inputs && blocks.multiplies_fast())
+        Self { storage: elements, dims }
     }
 
     /// Returns the number of rows and their width.

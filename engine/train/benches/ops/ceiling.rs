@@ -1,4 +1,5 @@
-//! Peak performance of this machine: multiply-adds in registers and a copy in memory, on all cores.
+//! Peak performance of this machine: multiply-adds in registers, and copying and reading memory,
+//! on all cores.
 
 use std::hint::black_box;
 use std::time::Instant;
@@ -25,13 +26,20 @@ pub(crate) struct Ceiling {
     pub(crate) flops_bf16: Option<f64>,
     /// Bytes read and written by a copy.
     pub(crate) bytes: f64,
+    /// Bytes read by a loop that writes nothing.
+    pub(crate) bytes_read: f64,
 }
 
 impl Ceiling {
     /// Measures all rates, in about a second.
     pub(crate) fn measure() -> Self {
         let (f32, bf16) = loops();
-        Self { flops_f32: flops(f32), flops_bf16: bf16.map(flops), bytes: copied_bytes() }
+        Self {
+            flops_f32: flops(f32),
+            flops_bf16: bf16.map(flops),
+            bytes: copied_bytes(),
+            bytes_read: read_bytes(),
+        }
     }
 }
 
@@ -56,6 +64,24 @@ fn copied_bytes() -> f64 {
         bytes as f64 / begun.elapsed().as_secs_f64()
     };
     (0..TRIES).map(&mut rate).fold(0.0, f64::max)
+}
+
+/// Each core reads several streams side by side, which is faster than one.
+fn read_bytes() -> f64 {
+    const STREAMS: usize = 6;
+    let lines = vec![[1u64; 8]; COPIED / 16];
+    let read = |share: &[[u64; 8]]| {
+        let length = share.len() / STREAMS;
+        let step = |at: usize| (0..STREAMS).map(move |stream| share[stream * length + at][0]);
+        (0..length).map(|at| step(at).sum::<u64>()).sum::<u64>()
+    };
+    let rate = |_| {
+        let begun = Instant::now();
+        let shares =
+            black_box(&lines).par_chunks(lines.len().div_ceil(rayon::current_num_threads()));
+        64.0 * shares.map(read).sum::<u64>() as f64 / begun.elapsed().as_secs_f64()
+    };
+    (0..TRIES).map(rate).fold(0.0, f64::max)
 }
 
 /// Returns the widest loops the CPU supports: f32, and bf16 if available.

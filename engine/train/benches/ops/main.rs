@@ -12,6 +12,7 @@
 
 mod attention;
 mod ceiling;
+mod decoding;
 mod head;
 mod optimizer;
 mod products;

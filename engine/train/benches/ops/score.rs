@@ -18,6 +18,8 @@ pub(crate) enum Work {
     Flops(usize),
     /// Bytes read and written, each tensor once.
     Bytes(usize),
+    /// Bytes of weights, which are only read.
+    Read(usize),
 }
 
 struct Score {
@@ -45,7 +47,9 @@ pub(crate) fn time<T>(
     };
     match work {
         Work::Flops(flops) => bencher.counter(ItemsCount::new(flops)).bench_local(timed),
-        Work::Bytes(bytes) => bencher.counter(BytesCount::new(bytes)).bench_local(timed),
+        Work::Bytes(bytes) | Work::Read(bytes) => {
+            bencher.counter(BytesCount::new(bytes)).bench_local(timed)
+        }
     }
     if seconds_best.is_finite() {
         let score = Score { operation: format!("{operation} {case}"), work, seconds_best };
@@ -64,6 +68,7 @@ pub(crate) fn print(ceiling: Ceiling) -> std::io::Result<()> {
         writeln!(out, "  bf16 dot products   {:8.1} GFLOP/s", flops / GIGA)?;
     }
     writeln!(out, "  copy in memory      {:8.1} GB/s", ceiling.bytes / GIGA)?;
+    writeln!(out, "  read from memory    {:8.1} GB/s", ceiling.bytes_read / GIGA)?;
     let bf16 = if ceiling.flops_bf16.is_some() { "of bf16" } else { "" };
     writeln!(out, "\n{:<52}{:>18}{:>9}{bf16:>9}", "best", "", "of f32")?;
     for Score { operation, work, seconds_best } in scores.iter() {
@@ -73,6 +78,10 @@ pub(crate) fn print(ceiling: Ceiling) -> std::io::Result<()> {
                 let rate = *flops as f64 / seconds_best;
                 let of_bf16 = ceiling.flops_bf16.map(|most| part(rate, most));
                 (rate, "GFLOP/s", part(rate, ceiling.flops_f32), of_bf16.unwrap_or_default())
+            }
+            Work::Read(bytes) => {
+                let rate = *bytes as f64 / seconds_best;
+                (rate, "GB/s", part(rate, ceiling.bytes_read), String::new())
             }
             Work::Bytes(bytes) => {
                 let rate = *bytes as f64 / seconds_best;

@@ -15,7 +15,6 @@ use super::team::{Team, parts};
 use crate::Result;
 use crate::quant::panels::format::{GROUP, PANEL_ROWS};
 use crate::quant::{GgufBlocks, Panels, QuantizedStorage};
-use crate::tensor::slices::upcast;
 
 /// Rows of inputs that pass by a panel together. Their sums take 4 KiB.
 const TILE_ROWS: usize = 64;
@@ -25,7 +24,7 @@ const TASK_BYTES: usize = 32 << 10;
 const ROUNDED_GRAIN: usize = 128;
 /// Rows of floats that all inputs pass before the next ones are read.
 const STRIP_ROWS: usize = 16;
-/// Most rows of inputs for which reading and converting weights takes much of the time.
+/// Most rows of inputs for which dequantising weights takes much of the time.
 const FEW_ROWS: usize = 16;
 
 /// The inputs of the product.
@@ -58,27 +57,21 @@ pub(super) enum Matrix<'a> {
     F32(&'a [f32]),
     F16(&'a [f16]),
     Bf16(&'a [bf16]),
-    /// These are converted to f32, a strip at a time.
-    ConvertedBf16(&'a [bf16]),
+    /// Converted to f32, a strip at a time.
     Dequantized(&'a dyn QuantizedStorage),
 }
 
 impl<'a> Matrix<'a> {
-    /// Chooses the way for `rows` rows of inputs. All ways but panels give the same bits.
-    pub(super) fn new(storage: &'a dyn QuantizedStorage, rows: usize) -> Self {
+    pub(super) fn new(storage: &'a dyn QuantizedStorage) -> Self {
         if let Some(panels) = storage.as_panels() {
             Self::Panels(panels)
         } else if let Some(elements) = storage.as_bf16() {
-            Self::bf16(elements, rows)
+            Self::Bf16(elements)
         } else if let Some(elements) = storage.as_gguf().and_then(GgufBlocks::as_f16) {
             Self::F16(elements)
         } else {
             Self::Dequantized(storage)
         }
-    }
-
-    pub(super) fn bf16(elements: &'a [bf16], rows: usize) -> Self {
-        if rows <= FEW_ROWS { Self::Bf16(elements) } else { Self::ConvertedBf16(elements) }
     }
 
     /// Returns the number of streams in which the rows are read.
@@ -122,7 +115,6 @@ impl<'a> Matrix<'a> {
             let part = y.part(0, steps.start);
             // SAFETY: guaranteed by the caller.
             unsafe {
-                let converted = |w: &[f32]| (kernels.dots_f32)(&Dots::whole(x, w, width), part);
                 match self {
                     Self::Panels(panels) => {
                         multiply_panel(kernels, panels, inputs, steps, part, &mut others)
@@ -130,12 +122,9 @@ impl<'a> Matrix<'a> {
                     Self::F32(w) => (kernels.dots_f32)(&Dots { x, w, width, steps }, y),
                     Self::F16(w) => (kernels.dots_f16)(&Dots { x, w, width, steps }, y),
                     Self::Bf16(w) => (kernels.dots_bf16)(&Dots { x, w, width, steps }, y),
-                    Self::ConvertedBf16(elements) => with_scratch(count, |w| {
-                        upcast(w, &elements[first..]);
-                        converted(w);
-                    }),
                     Self::Dequantized(storage) => with_scratch(count, |w| {
-                        storage.dequantize_into(first, w).map(|()| converted(w))
+                        let dequantized = storage.dequantize_into(first, w);
+                        dequantized.map(|()| (kernels.dots_f32)(&Dots::whole(x, w, width), part))
                     })?,
                 }
             }

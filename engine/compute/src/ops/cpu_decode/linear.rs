@@ -151,7 +151,7 @@ pub(super) fn linears(
     let ((rows, width), x) = (x.dims2()?, view(x)?);
     let layers = layers.iter().map(|layer| Layer::new(layer, rows, width));
     let layers = layers.collect::<Result<Vec<_>>>()?;
-    let rounds = |layer: &Layer<'_>| matches!(layer.matrix(rows), Matrix::Panels(_));
+    let rounds = |layer: &Layer<'_>| matches!(layer.matrix(), Matrix::Panels(_));
     let shared = Inputs::new(team, Cow::Borrowed(&x), width, layers.iter().any(rounds));
     let own_inputs = |layer| {
         scaled_inputs(&x, width, layer).map(|x| Inputs::new(team, x.into(), width, rounds(layer)))
@@ -172,7 +172,7 @@ pub(super) fn linears(
             let Some([a, b]) = &run.low_rank else { continue };
             term_tasks.extend(parts(run.rows.clone(), TERM_ROWS).map(|rows| (rows, [&**a, &**b])));
         }
-        let (matrix, inputs) = (layer.matrix(rows), own.as_ref().unwrap_or(&shared));
+        let (matrix, inputs) = (layer.matrix(), own.as_ref().unwrap_or(&shared));
         let base_tasks = matrix.tasks(layer.outs, layer.row_bytes, term_tasks.len());
         for turn in 0..term_tasks.len().max(1) {
             let before = share(&base_tasks, turn, term_tasks.len().max(1));

@@ -97,12 +97,11 @@ impl<'a> Layer<'a> {
         Ok(Self { weight, outs, row_bytes: bytes.div_ceil(outs), bias, runs })
     }
 
-    /// Returns the weight for a product with `rows` rows.
-    pub(super) fn matrix(&self, rows: usize) -> Matrix<'_> {
+    pub(super) fn matrix(&self) -> Matrix<'_> {
         match &self.weight {
             Held::F32(elements) => Matrix::F32(elements),
-            Held::Bf16(elements) => Matrix::bf16(elements, rows),
-            Held::Stored(storage) => Matrix::new(*storage, rows),
+            Held::Bf16(elements) => Matrix::Bf16(elements),
+            Held::Stored(storage) => Matrix::new(*storage),
         }
     }
 }

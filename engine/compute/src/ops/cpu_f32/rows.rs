@@ -149,11 +149,6 @@ pub(super) fn project_few_quantized(x: &Tensor, w: &QuantizedMatrix) -> Result<T
     if let Some(w) = w.as_bf16() {
         return tensor(project_rows(&x, w, width, outs), &[tokens, outs]);
     }
-    if let Some(blocks) = w.for_rounded_inputs() {
-        let mut y = vec![0.0; tokens * outs];
-        blocks.multiply_rounded(&x, &mut y)?;
-        return tensor(y, &[tokens, outs]);
-    }
     let x = &*x;
     let per_task = parallel::rows_per_task(width);
     // `[outs, tokens]`, so that each task writes to one part.
