@@ -240,6 +240,35 @@ async fn an_agent_shares_nothing_with_a_revoked_one() {
     assert!(!has_succeeded && failures[0].contains("`rack` has no access"), "{failures:?}");
 }
 
+#[test]
+fn a_chat_through_the_fleet_downloads_nothing_and_answers_as_a_local_one() {
+    let home = Home::new();
+    let _agent = home.agent(&format!("--token {}", home.token("--agent")));
+    home.recipe("tuned", json!({"max_steps": 8, "learning_rate": 0.03}));
+    home.json("submit r.json --wait");
+    fs::write(home.path("said.txt"), "Who are you?\nAnd then?\n/adapter\nWhy?\n").unwrap();
+    let chat = |options: &str| {
+        let line = format!("chat {options} --temperature 0 --max-new-tokens 6");
+        let said = fs::File::open(home.path("said.txt")).unwrap();
+        let mut command = home.command(&line);
+        let output =
+            command.env("XDG_CACHE_HOME", home.path("cache")).stdin(said).output().unwrap();
+        [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap())
+    };
+    let [fleet, notes] = chat("--fleet --compare base job:1");
+    assert!(!home.path("cache").exists());
+    let [local, _] =
+        chat(&format!("--model {} --compare base job:1", demo_asset("model").display()));
+    assert!(home.path("cache").exists());
+    assert_eq!(fleet, local, "{notes}");
+    let answers: Vec<_> = fleet.split("── ").filter_map(|it| it.split_once('\n')).collect();
+    assert!(answers.len() == 4 && answers[0].1 != answers[1].1, "{fleet}");
+
+    let [nothing, refusal] = chat("--fleet --adapter job:99");
+    assert!(nothing.is_empty() && refusal.contains("job:99"), "{refusal}");
+    assert!(chat("--fleet")[1].contains("name a result such as job:12"));
+}
+
 /// Exit status of curl for a certificate that it refuses.
 const CURL_REFUSES: &str = "000 0 exit 60\n";
 

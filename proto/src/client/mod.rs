@@ -7,6 +7,7 @@
 mod access;
 mod blobs;
 mod blocking;
+mod chat;
 mod download;
 mod error;
 #[cfg(test)]
@@ -38,6 +39,7 @@ use crate::v1::fleet_client::FleetClient;
 
 pub use access::{AgentCertificate, Identities};
 pub use blobs::hash_file;
+pub use chat::ChatEvent;
 pub use download::{BlobSources, Peer};
 pub use error::{ClientError, ErrorCode};
 pub use fleet::Outcome;

@@ -1,16 +1,19 @@
 //! `fleetune chat`.
 
+mod speaker;
+
 use std::io::{BufRead, IsTerminal};
 use std::path::PathBuf;
 
 use clap::Args;
-use fleetune_data::{Conversation, Message, Role};
-use fleetune_model::generate::{ConversationCache, Generator, Settings};
+use fleetune_data::Role;
+use fleetune_model::generate::{Generator, Settings};
 
 use crate::Failure;
 use crate::context::Context;
-use crate::output::{Colour, Output, sanitize};
-use crate::recipe::{adapter_path, local_path};
+use crate::output::{Colour, sanitize};
+use crate::recipe::local_path;
+use speaker::{BASE, Base, Speaker, Turn};
 
 /// Chats with a model. Each line is a message; the model sees the whole conversation.
 ///
@@ -20,14 +23,18 @@ use crate::recipe::{adapter_path, local_path};
 pub(crate) struct Chat {
     /// A model folder, a GGUF file, a model of the Hugging Face hub such as Qwen/Qwen2.5-0.5B, or
     /// the result of a job such as job:12
-    #[arg(long, value_name = "NAME")]
-    model: PathBuf,
+    #[arg(long, value_name = "NAME", required_unless_present = "fleet")]
+    model: Option<PathBuf>,
     /// An adapter's folder, or the result of a job such as job:last
     #[arg(long, value_name = "NAME")]
     adapter: Option<PathBuf>,
     /// Print the answers of several adapters to each message; `base` is the model without an adapter
     #[arg(long, value_name = "NAME", num_args = 2.., conflicts_with = "adapter")]
     compare: Vec<String>,
+    /// Let a GPU of the fleet answer, and download nothing. Names are job:12, job:last, sweep:NAME
+    /// and base:12; --model is not needed
+    #[arg(long)]
+    fleet: bool,
     /// System message
     #[arg(long, value_name = "TEXT")]
     system: Option<String>,
@@ -45,61 +52,63 @@ pub(crate) struct Chat {
 /// Model with one adapter, and its conversation.
 struct ChatSession {
     name: String,
-    generator: Generator,
-    messages: Vec<Message>,
-    memory: ConversationCache,
+    speaker: Speaker,
+    turns: Vec<Turn>,
 }
 
 impl ChatSession {
-    fn load(context: &Context, model: &std::path::Path, adapter: &str) -> Result<Self, Failure> {
-        let path = match adapter {
-            "" | "base" => None,
-            name => Some(adapter_path(context, name.as_ref())?),
-        };
-        let generator = Generator::load(model, path.as_deref())?;
-        if let Some(warning) = generator.warning() {
-            context.output.note(&format!("warning: {}", sanitize(warning)));
-        }
-        let name = if adapter.is_empty() { "base" } else { adapter };
-        Ok(Self {
-            name: name.into(),
-            generator,
-            messages: Vec::new(),
-            memory: ConversationCache::default(),
-        })
+    fn new(context: &Context, base: &Base, adapter: &str) -> Result<Self, Failure> {
+        let name = if adapter.is_empty() { BASE } else { adapter };
+        Ok(Self { name: name.into(), speaker: base.speaker(context, name)?, turns: Vec::new() })
     }
 
     fn begin(&mut self, system: Option<&str>) {
-        self.messages = system.iter().map(|text| Message::new(Role::System, *text)).collect();
+        self.turns = system.iter().map(|text| (Role::System, (*text).into())).collect();
     }
 
-    /// Answers a message and prints the answer as it is generated.
-    fn answer(&mut self, text: &str, settings: &Settings, output: &Output) -> Result<(), Failure> {
-        self.messages.push(Message::new(Role::User, text));
-        let conversation = Conversation::new(self.messages.clone())
-            .map_err(|error| Failure::new("input", error))?;
+    /// Answers a message and prints the answer as it is generated. A message without an answer is
+    /// left out of the conversation.
+    fn answer(
+        &mut self,
+        context: &Context,
+        text: &str,
+        settings: &Settings,
+    ) -> Result<(), Failure> {
+        let mut turns = self.turns.clone();
+        turns.push((Role::User, text.into()));
         let mut printed = Ok(());
-        let answer =
-            self.generator.answer_next(&conversation, settings, &mut self.memory, |fragment| {
-                if printed.is_ok() {
-                    printed = output.raw(&sanitize(fragment));
-                }
-            })?;
+        let answer = self.speaker.answer(context, &turns, settings, |fragment| {
+            if printed.is_ok() {
+                printed = context.output.raw(&sanitize(fragment));
+            }
+        })?;
         printed?;
-        self.messages.push(Message::new(Role::Assistant, answer.text));
-        output.raw("\n")
+        turns.push((Role::Assistant, answer));
+        self.turns = turns;
+        context.output.raw("\n")
     }
 }
 
 impl Chat {
+    /// Loads the base model, or finds its name in the fleet.
+    fn base(&self, context: &Context, adapters: &[String]) -> Result<Base, Failure> {
+        if let Some(model) = self.model.as_ref().filter(|_| !self.fleet) {
+            let generator = Generator::load(&local_path(context, model)?, None)?;
+            return Ok(Base::Local(Box::new(generator)));
+        }
+        let job = adapters.iter().find_map(|name| name.strip_prefix("job:"));
+        let model = || self.model.as_ref().map(|name| name.display().to_string());
+        Ok(Base::Fleet(job.map(|job| format!("base:{job}")).or_else(model)))
+    }
+
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let output = &context.output;
-        let model = local_path(context, &self.model)?;
         let adapters = match self.compare.as_slice() {
-            [] => vec![self.adapter.map(|name| name.display().to_string()).unwrap_or_default()],
+            [] => vec![self.adapter.iter().map(|name| name.display().to_string()).collect()],
             several => several.to_vec(),
         };
-        let load = |name: &String| ChatSession::load(context, &model, name);
+        let base = self.base(context, &adapters)?;
+        let load = |name: &String| ChatSession::new(context, &base, name);
         let mut speakers = adapters.iter().map(load).collect::<Result<Vec<_>, _>>()?;
         let mut system = self.system;
         speakers.iter_mut().for_each(|speaker| speaker.begin(system.as_deref()));
@@ -123,10 +132,10 @@ impl Chat {
                     system = Some(rest.to_owned()).filter(|text| !text.is_empty());
                     speakers.iter_mut().for_each(|one| one.begin(system.as_deref()));
                 }
-                "/adapter" => match ChatSession::load(context, &model, rest) {
+                "/adapter" => match ChatSession::new(context, &base, rest) {
                     Ok(mut speaker) => {
                         // The conversation continues with the other adapter.
-                        speaker.messages = std::mem::take(&mut speakers[0].messages);
+                        speaker.turns = std::mem::take(&mut speakers[0].turns);
                         output.note(&format!("now answering: {}", speaker.name));
                         speakers = vec![speaker];
                     }
@@ -142,7 +151,13 @@ impl Chat {
                             let name = output.style().paint(Colour::Strong, &speaker.name);
                             output.line(&format!("── {name}"))?;
                         }
-                        speaker.answer(&line, &settings, output)?;
+                        match speaker.answer(context, &line, &settings) {
+                            // A person can ask again, or choose another adapter.
+                            Err(failure @ Failure::Error(_)) if is_terminal => {
+                                output.fail(&failure);
+                            }
+                            answered => answered?,
+                        }
                     }
                     settings.seed = settings.seed.wrapping_add(1);
                 }

@@ -1,0 +1,157 @@
+//! Answers from the coordinator's route `/v1/chat/completions`, over the client's own connection.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{self, StatusCode, header};
+use tonic::codegen::{Body as _, Bytes, Service};
+
+use super::{Client, ClientError, ErrorCode};
+
+/// Time after which a request without a reply is reported as waiting.
+const WAITING_AFTER: Duration = Duration::from_secs(2);
+/// Time for which a request is repeated while the coordinator asks for that.
+const RETRY_FOR: Duration = Duration::from_secs(600);
+/// Maximum size of an error, and of one line of a stream.
+const MESSAGE_BYTES_MAX: usize = 1 << 20;
+
+/// Progress of an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChatEvent<'a> {
+    /// Why the answer has not begun.
+    Waiting(&'a str),
+    /// Next part of the answer.
+    Text(&'a str),
+}
+
+impl Client {
+    /// Sends a chat request in OpenAI's format, which must have `"stream": true`, and returns the
+    /// whole answer. Repeats the request for ten minutes while no server is ready.
+    ///
+    /// # Errors
+    /// Any [`ClientError`], also if the stream ends before the answer does.
+    pub async fn chat(
+        &self,
+        request: &Value,
+        mut report: impl FnMut(ChatEvent<'_>),
+    ) -> Result<String, ClientError> {
+        let begun = Instant::now();
+        loop {
+            let mut sent = pin!(self.post("/v1/chat/completions", request));
+            let response = match tokio::time::timeout(WAITING_AFTER, &mut sent).await {
+                Ok(response) => response,
+                Err(_) => {
+                    report(ChatEvent::Waiting("waiting for a server of the fleet"));
+                    sent.await
+                }
+            };
+            let (head, body) = response?.into_parts();
+            if head.status.is_success() {
+                return read_answer(body, report).await;
+            }
+            let error = self.read_error(head.status, body).await?;
+            let pause = head.headers.get(header::RETRY_AFTER);
+            let pause = pause.and_then(|it| it.to_str().ok()?.parse::<u32>().ok());
+            let pause = pause.map(|seconds| Duration::from_secs(seconds.max(1).into()));
+            let Some(pause) = pause.filter(|pause| begun.elapsed() + *pause < RETRY_FOR) else {
+                return Err(error);
+            };
+            report(ChatEvent::Waiting(&error.message));
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    async fn post(&self, path: &str, body: &Value) -> Result<http::Response<Body>, ClientError> {
+        let request = http::Request::post(path).header(header::CONTENT_TYPE, "application/json");
+        let request = request.body(Body::new(body.to_string()));
+        let request =
+            request.map_err(|it| ClientError::new(ErrorCode::Internal, it.to_string()))?;
+        let mut channel = self.authorized();
+        let sent = async {
+            poll_fn(|cx| Service::<http::Request<Body>>::poll_ready(&mut channel, cx)).await?;
+            channel.call(request).await
+        };
+        let failed =
+            |error| ClientError::from_status(&Status::from_error(Box::new(error)), self.address());
+        Ok(sent.await.map_err(failed)?.map(Body::new))
+    }
+
+    async fn read_error(
+        &self,
+        status: StatusCode,
+        mut body: Body,
+    ) -> Result<ClientError, ClientError> {
+        let mut text = Vec::new();
+        while text.len() < MESSAGE_BYTES_MAX
+            && let Some(bytes) = read(&mut body).await?
+        {
+            text.extend(bytes);
+        }
+        let code = match status.as_u16() {
+            400 | 413 => ErrorCode::Invalid,
+            401 | 403 => ErrorCode::Denied,
+            404 => ErrorCode::NotFound,
+            409 => ErrorCode::Refused,
+            429 => ErrorCode::Exhausted,
+            502..=504 => ErrorCode::Unavailable,
+            _ => ErrorCode::Internal,
+        };
+        let error: Value = serde_json::from_slice(&text).unwrap_or_default();
+        Ok(match error["error"]["message"].as_str() {
+            Some(message) => ClientError::new(code, message),
+            None => ClientError::new(code, format!("{} answered {status}", self.address()))
+                .with_hint("is the coordinator of the same version?"),
+        })
+    }
+}
+
+/// Returns the next bytes of a body, or `None` at its end.
+async fn read(body: &mut Body) -> Result<Option<Bytes>, ClientError> {
+    let frame = poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await.transpose();
+    let frame = frame.map_err(|status| broken_off(status.message()))?;
+    Ok(frame.and_then(|frame| frame.into_data().ok()))
+}
+
+async fn read_answer(
+    mut body: Body,
+    mut report: impl FnMut(ChatEvent<'_>),
+) -> Result<String, ClientError> {
+    let (mut unread, mut answer) = (Vec::new(), String::new());
+    while let Some(bytes) = read(&mut body).await? {
+        unread.extend(bytes);
+        while let Some(end) = unread.iter().position(|byte| *byte == b'\n') {
+            let Some(text) = text_of(&unread[..end])? else { return Ok(answer) };
+            report(ChatEvent::Text(&text));
+            answer += &text;
+            unread.drain(..=end);
+        }
+        if unread.len() > MESSAGE_BYTES_MAX {
+            return Err(broken_off("an event is larger than 1 MiB"));
+        }
+    }
+    Err(broken_off("the stream ended early"))
+}
+
+/// Returns the text that a line of server-sent events adds to the answer, or `None` at its end.
+fn text_of(line: &[u8]) -> Result<Option<String>, ClientError> {
+    let data = match line.strip_prefix(b"data:").map(<[u8]>::trim_ascii) {
+        None => return Ok(Some(String::new())),
+        Some(b"[DONE]") => return Ok(None),
+        Some(data) => data,
+    };
+    let event: Value = serde_json::from_slice(data)
+        .map_err(|error| broken_off(&format!("an event is not JSON: {error}")))?;
+    match event.get("error") {
+        Some(error) => Err(broken_off(error["message"].as_str().unwrap_or("no reason given"))),
+        None => Ok(Some(event["choices"][0]["delta"]["content"].as_str().unwrap_or("").into())),
+    }
+}
+
+fn broken_off(why: &str) -> ClientError {
+    ClientError::new(ErrorCode::Unavailable, format!("the answer broke off: {why}"))
+        .with_hint("ask again")
+}
