@@ -201,12 +201,41 @@ async function main() {
   const bytes = await page.evaluate(async () => (await (await fetch(document.querySelector("a[download]").href)).arrayBuffer()).byteLength);
   check("files can be downloaded", bytes > 100, `${bytes} bytes`);
 
-  // Two results answer a question side by side.
+  // Two results and their base answer a question side by side.
+  expected = "503";
   await page.goto(`${base}/results`);
-  await page.type("#prompt", "What is <b>this</b>?");
-  await page.click("#ask");
-  await wait("two answers", () => page.$$eval(".answers p", (all) => all.length === 2 && !document.querySelector(".answers [role=status]")));
-  check("two results answer", await text(page, ".answers h3") === "What is <b>this</b>?", JSON.stringify((await text(page, ".answers p")).slice(0, 60)));
+  const ask = async (question) => {
+    await page.type("#prompt", question);
+    await page.click("#ask");
+    await page.waitForFunction(() => $(".answers") && !$(".answers [aria-busy]"));
+    return page.$$eval(".answers:first-child .columns > div", (all) => all.map((column) =>
+      ({ title: $("b", column).textContent, said: $(".said", column).textContent, error: $(".bad", column)?.textContent, top: column.offsetTop })));
+  };
+  await page.waitForSelector("#prompt");
+  const question = "What is <b>this</b>?", columns = await ask(question);
+  check("two results and their base answer", columns.length === 3 && columns.every((it) => it.said && !it.error && it.top === columns[0].top)
+    && columns[0].title.startsWith("Base of") && await text(page, ".answers h3") === question, JSON.stringify(columns).slice(0, 300));
+  const whole = await page.evaluate(async (content, id) => (await api("/v1/chat/completions", { model: `job:${id}`, messages: [{ role: "user", content }], max_tokens: 256, temperature: 0 })).choices[0].message.content,
+    question, Number.parseInt(columns[1].title));
+  check("a column has the answer of its result", columns[1].said === whole);
+
+  // Replies that a small model does not give: a wait, markup in pieces that split a character, and errors.
+  await page.click("#bases");
+  await page.evaluate(() => {
+    const event = (data) => `data: ${JSON.stringify(data)}\n\n`, said = (content) => event({ choices: [{ delta: { content } }] });
+    const stream = (text) => new Response(new ReadableStream({ start(out) { for (const byte of new TextEncoder().encode(text)) out.enqueue(Uint8Array.of(byte)); out.close(); } }));
+    const replies = [
+      Response.json({ error: { message: "starting" } }, { status: 503, headers: { "retry-after": "1" } }),
+      stream(said("half") + event({ error: { message: "<i>gone</i>" } })),
+      stream(`: ping\n\n${said("<img src=x>")}${said(" é\n")}data: [DONE]\n\n`),
+      stream(said("cut")),
+      Response.json({ error: { message: "no such model" } }, { status: 404 }),
+    ];
+    window.fetch = async () => replies.shift();
+  });
+  const odd = [...await ask("One"), ...await ask("Two")].map((it) => `${it.said}|${it.error ?? ""}`);
+  check("answers stay text, and errors are shown", odd.join() === "<img src=x> é\n|,half|<i>gone</i>,cut|the answer broke off; ask again,|no such model", JSON.stringify(odd));
+  expected = null;
 
   // The memory follows the recipe, and a bad recipe gets its reason.
   await page.goto(`${base}/new?from=${done}`);

@@ -28,11 +28,12 @@ macro_rules! assets {
     };
 }
 
-const ASSETS: [(&str, &str); 12] = assets![
+const ASSETS: [(&str, &str); 13] = assets![
     "style.css",
     "icon.svg",
     "common.js",
     "charts.js",
+    "answers.js",
     "fleet.js",
     "jobs.js",
     "job.js",
@@ -71,6 +72,7 @@ fn page(title: &str, script: &str) -> String {
 <link rel="stylesheet" href="{assets}/style.css">
 <script src="{assets}/common.js"></script>
 <script src="{assets}/charts.js" defer></script>
+<script src="{assets}/answers.js" defer></script>
 <script src="{assets}/{script}" defer></script>
 <body>
 <main id="main"><p class="muted">Loading…</p><noscript><p>This page needs JavaScript. `fleetune jobs` shows the same in a terminal.</p></noscript></main>

@@ -5,8 +5,8 @@ const timeLeft = (job) => job.expected_end_ms ? Math.max(0, job.expected_end_ms 
 
 function running(job) {
   const left = timeLeft(job), part = job.steps_total ? (job.steps || 0) / job.steps_total : 0;
-  return html`<div class="run"><div class="line">${jobLink(job)}<span class="nowrap">${job.phase === "assigned" ? "starting" : left === null ? percent(part) : `${duration(left)} left`}</span></div>
-    ${job.steps_total && meter(part)}
+  return html`<div class="run"><div class="line">${jobLink(job)}<span class="nowrap">${job.phase === "assigned" ? "starting" : job.kind === "serve" ? "serving" : left === null ? percent(part) : `${duration(left)} left`}</span></div>
+    ${job.steps_total > 0 && meter(part)}
     <div class="facts small">${job.loss !== null && html`<span>loss ${loss(job.loss)}</span>`}${job.eval_loss !== null && html`<span>held-out ${loss(job.eval_loss)}</span>`}${job.tokens_per_second && html`<span>${number(job.tokens_per_second)} tokens/s</span>`}<span>${job.user}</span></div></div>`;
 }
 function gpu(agent, jobs, scale) {

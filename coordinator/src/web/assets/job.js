@@ -8,9 +8,9 @@ function figures() {
   const { job } = data, last = steps.at(-1), step = job.latest?.step ?? job.summary?.steps ?? last?.step;
   const left = data.expected_end_ms && job.phase === "running" ? data.expected_end_ms - now : null;
   const peak = job.summary?.memory_bytes_peak;
-  return html`${job.phase === "running" ? html`<div><dt>Time left</dt><dd>${left === null ? "–" : duration(left)}<small>${left !== null && `ends at ${clock(now + left)}`}</small></dd></div>` : job.ended_ms && job.started_ms && html`<div><dt>Took</dt><dd>${duration(job.ended_ms - job.started_ms)}<small>ended ${ago(job.ended_ms)}</small></dd></div>`}
+  return html`${job.phase === "running" ? job.kind !== "serve" && html`<div><dt>Time left</dt><dd>${left === null ? "–" : duration(left)}<small>${left !== null && `ends at ${clock(now + left)}`}</small></dd></div>` : job.ended_ms && job.started_ms && html`<div><dt>Took</dt><dd>${duration(job.ended_ms - job.started_ms)}<small>ended ${ago(job.ended_ms)}</small></dd></div>`}
     ${step !== undefined && html`<div><dt>Step</dt><dd>${number(step)}<small>${job.steps_total && `of ${number(job.steps_total)}, ${percent(step / job.steps_total)}`}${job.checkpoint_step && job.phase === "running" && `; checkpoint ${number(job.checkpoint_step)}`}</small></dd></div>`}
-    <div><dt>Held-out loss</dt><dd>${loss(data.eval_loss)}<small>${data.eval_loss === null ? "not evaluated" : `best ${loss(data.eval_loss_best)}`}</small></dd></div>
+    ${job.kind !== "serve" && html`<div><dt>Held-out loss</dt><dd>${loss(data.eval_loss)}<small>${data.eval_loss === null ? "not evaluated" : `best ${loss(data.eval_loss_best)}`}</small></dd></div>`}
     ${last && html`<div><dt>Training loss</dt><dd>${loss(smooth(steps.map((s) => [s.step, s.loss])).at(-1)[1])}<small>mean of the last steps</small></dd></div>
     <div><dt>Tokens/s</dt><dd>${number(last.tokens_per_second)}<small>${job.agent && `on ${job.agent}`}</small></dd></div>`}
     <div><dt>Memory</dt><dd>${size(peak || sum(job.estimate))}<small>${peak ? `measured; estimated ${size(sum(job.estimate))}` : "estimated"}</small></dd></div>`;

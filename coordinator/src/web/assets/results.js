@@ -1,42 +1,28 @@
-// Adapters and models: what each was made from, its size and its loss, and how two of them answer.
+// Adapters and models: what each was made from, its size and its loss, and how they answer.
 "use strict";
 const last = (path) => path.split("/").pop();
-const HEADINGS = ["Result", "Kind", "Held-out loss", "Steps", "Size", "Made from", "Ended"], NUMBERS = [2, 3, 4];
-let results = [], picked = [], questions = [];
+const HEADINGS = ["Result", "Kind", "Held-out loss", "Steps", "Size", "Made from", "Ended"], NUMBERS = [2, 3, 4], PICKED_MAX = 4;
+let results = [], picked = [];
 
 function origin({ lineage }, names) {
   const data = (names?.data || []).map(last).join(", ") || (lineage.data.length > 0 && `data ${lineage.data[0].slice(0, 12)}`);
   return html`${lineage.parents.map((parent) => html`<a href="/jobs/${parent}">job ${parent}</a> `)}<span class="muted" title="${lineage.data.join(" ")}">${data}</span>`;
 }
-const nameOf = (id) => `${id} ${results.find((job) => job.id === id)?.name}`;
 
-// The answers. Each one is a job of the fleet, so it may have to wait for a GPU.
-function drawAnswers() {
-  for (const box of $$(".pick input")) box.checked = picked.includes(Number(box.value));
-  const ready = picked.length === 2;
-  $("#ask").disabled = !ready;
-  $("#prompt").placeholder = ready ? "Ask both" : "Choose two results above";
-  fill("#answers", questions.map(({ question, jobs, answers }) => html`<article class="answers"><h3>${question}</h3>${jobs.map((id, i) => html`<p><b>${nameOf(id)}</b><br>${answers[i] ?? html`<span class="muted" role="status">Waiting for a GPU…</span>`}</p>`)}</article>`));
+// The chosen results. With `withBases`, the base of adapters stands before the first of them.
+function columns(withBases) {
+  const bases = new Set();
+  return picked.map((id) => results.find((job) => job.id === id)).flatMap(({ id, name, artifact, lineage }) => {
+    const own = { title: `${id} ${name}`, model: `job:${id}` }, base = lineage.base.join(" ");
+    if (!withBases || artifact.kind !== "adapter" || bases.has(base)) return [own];
+    bases.add(base);
+    return [{ title: `Base of ${id}`, model: `base:${id}` }, own];
+  });
 }
-async function ask(question) {
-  const entry = { question, jobs: [...picked], answers: [] };
-  questions = [entry, ...questions];
-  drawAnswers();
-  const show = (i, text) => { entry.answers[i] = text; drawAnswers(); };
-  try {
-    const { ids } = await api("/api/answers", { jobs: entry.jobs, question });
-    await Promise.all(ids.map(async (id, i) => {
-      for (;;) {
-        const { job } = await api(`/api/jobs/${id}`);
-        if (job.phase === "succeeded") {
-          const lines = await (await fetch(`/api/jobs/${id}/files/answers.jsonl`)).text();
-          return show(i, JSON.parse(lines.split("\n")[0]).answer);
-        }
-        if (["failed", "cancelled"].includes(job.phase)) return show(i, job.failure?.message || job.phase);
-        await new Promise((done) => setTimeout(done, 1000));
-      }
-    }));
-  } catch (error) { entry.jobs.forEach((_, i) => show(i, error.message)); }
+function drawPicked() {
+  for (const box of $$("td .pick input")) box.checked = picked.includes(Number(box.value));
+  $("#ask").disabled = picked.length === 0;
+  $("#prompt").placeholder = picked.length ? `Ask ${many(picked.length, "result")}` : `Choose up to ${PICKED_MAX} results above`;
 }
 
 start("Adapters", "/api/results", ({ jobs, names }) => {
@@ -55,16 +41,16 @@ start("Adapters", "/api/results", ({ jobs, names }) => {
   };
   fill("#main", html`<div class="head"><div><h1>${many(results.length, "result")}</h1>${results.length > 0 && html`<p class="muted"><code>fleetune adapters pull JOB --out DIR</code> downloads all files of one and verifies them.</p>`}</div></div>
     ${results.length ? html`<section><table role="table" class="stack"><thead><tr role="row">${HEADINGS.map((heading, i) => html`<th role="columnheader" class="${NUMBERS.includes(i) && "n"}">${heading}</th>`)}</tr></thead><tbody>${[...bases].map(group)}</tbody></table></section>` : html`<div class="empty"><strong>No result yet</strong>A job that succeeds leaves its adapter here.</div>`}
-    ${results.length > 1 && may() && html`<section aria-labelledby="compare"><div class="title"><h2 id="compare">Answers side by side</h2></div>
-      <form class="ask"><label class="hidden" for="prompt">Question</label><input id="prompt" autocomplete="off" required><button id="ask">Ask</button></form><div id="answers"></div></section>`}`);
+    ${results.length > 0 && may() && html`<section aria-labelledby="compare"><div class="title"><h2 id="compare">Answers side by side</h2></div>
+      <form class="ask"><label class="hidden" for="prompt">Question</label><input id="prompt" autocomplete="off" required><label class="pick"><input type="checkbox" id="bases" checked> Base too</label><button id="ask">Ask</button></form><div id="answers"></div></section>`}`);
   if (!$(".ask")) return;
   picked = results.slice(0, 2).map((job) => job.id);
-  // A third one takes the place of the first.
-  for (const box of $$(".pick input")) box.onchange = () => {
+  // One too many takes the place of the first.
+  for (const box of $$("td .pick input")) box.onchange = () => {
     const id = Number(box.value);
-    picked = (box.checked ? [...picked, id] : picked.filter((other) => other !== id)).slice(-2);
-    drawAnswers();
+    picked = (box.checked ? [...picked, id] : picked.filter((other) => other !== id)).slice(-PICKED_MAX);
+    drawPicked();
   };
-  $(".ask").onsubmit = (e) => { e.preventDefault(); ask($("#prompt").value.trim()); $("#prompt").value = ""; };
-  drawAnswers();
+  $(".ask").onsubmit = (e) => { e.preventDefault(); askAll($("#prompt").value.trim(), columns($("#bases").checked)); $("#prompt").value = ""; };
+  drawPicked();
 });
