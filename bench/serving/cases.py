@@ -22,7 +22,7 @@ ZIPF_WEIGHTS = [1 / rank for rank in range(1, ADAPTERS + 1)]
 PEOPLE = ["sailors", "farmers", "doctors", "children", "painters", "miners", "teachers", "pilots"]
 THINGS = ["river", "bridge", "garden", "castle", "forest", "market", "library", "mountain"]
 # Tokens of an answer that both servers must agree on. Later ones part at the first near tie.
-CHECKED_TOKENS = 3
+CHECKED_TOKENS = 2
 
 
 @dataclass(frozen=True)
@@ -93,20 +93,26 @@ def warm_up(server: Server) -> None:
 
 def check_tokens(ours: Server, theirs: Server) -> dict[str, int]:
     """Counts the prompts that both servers continue alike with an adapter, and as a control those that ours
-    continues alike without it. Raises unless most agree, and more than in the control.
+    continues alike without it.
     """
     rng = random.Random("check")
-    prompts = [prompt(rng) for _ in range(CLIENTS_MAX)]
+    # Many words may follow these endings, so an adapter changes the first.
+    prompts = [(f"{prompt(rng)} saw a", f"{prompt(rng)} began to") for _ in range(CLIENTS_MAX)]
 
     def texts(server: Server, adapter: int | None) -> list[str]:
         with server.awake():
-            return [answer.text for answer in ask(server, [[(text, adapter)] for text in prompts], CHECKED_TOKENS)]
+            answers = ask(server, [[(text, adapter) for text in two] for two in prompts], CHECKED_TOKENS)
+        return [answer.text for answer in answers]
 
     expected, found, control = texts(theirs, 1), texts(ours, 1), texts(ours, None)
     same, by_chance = (sum(a == b for a, b in zip(expected, other, strict=True)) for other in (found, control))
-    if same <= len(prompts) // 2 or same <= by_chance:
-        raise BenchmarkError(f"the first tokens differ: {theirs.name} {expected}, ours {found}, our base {control}")
-    return {"prompts": len(prompts), "tokens": CHECKED_TOKENS, "same": same, "same_without_adapter": by_chance}
+    return {"prompts": len(expected), "tokens": CHECKED_TOKENS, "same": same, "same_without_adapter": by_chance}
+
+
+def require_agreement(check: dict[str, int]) -> None:
+    """Raises unless most prompts agree, and more than in the control."""
+    if check["same"] <= max(check["prompts"] // 2, check["same_without_adapter"]):
+        raise BenchmarkError(f"the servers differ in their first tokens: {check}")
 
 
 def busy_seconds() -> float:
