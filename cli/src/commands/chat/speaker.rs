@@ -2,7 +2,7 @@
 
 use fleetune_data::{Conversation, Message, Role};
 use fleetune_model::generate::{ConversationCache, Generator, Settings};
-use fleetune_proto::client::ChatEvent;
+use fleetune_proto::client::{ChatEvent, ClientError};
 use serde_json::{Value, json};
 
 use crate::Failure;
@@ -79,7 +79,12 @@ impl Speaker {
                         told.push(why.to_owned());
                     }
                 };
-                Ok(context.client()?.chat(&request(model, turns, settings), report).await?)
+                let answer = context.client()?.chat(&request(model, turns, settings), report).await;
+                let named = |error: ClientError| ClientError {
+                    message: format!("{model}: {error}"),
+                    ..error
+                };
+                Ok(answer.map_err(named)?)
             }),
         }
     }
