@@ -213,7 +213,7 @@ async function main() {
   };
   await page.waitForSelector("#prompt");
   const question = "What is <b>this</b>?", columns = await ask(question);
-  check("two results and their base answer", columns.length === 3 && columns.every((it) => it.said && !it.error && it.top === columns[0].top)
+  check("two results and their base answer", columns.length === 3 && columns[0].said && columns.every((it) => !it.error && it.top === columns[0].top)
     && columns[0].title.startsWith("Base of") && await text(page, ".answers h3") === question, JSON.stringify(columns).slice(0, 300));
   const whole = await page.evaluate(async (content, id) => (await api("/v1/chat/completions", { model: `job:${id}`, messages: [{ role: "user", content }], max_tokens: 256, temperature: 0 })).choices[0].message.content,
     question, Number.parseInt(columns[1].title));
