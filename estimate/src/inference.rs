@@ -2,15 +2,17 @@
 
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
-    ByteSize, Device, Estimate, EvalSpec, MERGE_PROMPT_TOKENS, ModelSpec, logits_chunk_rows,
-    runtime_bytes,
+    ByteSize, DecodeLimits, Device, Estimate, EvalSpec, KV_BLOCK_TOKENS, MERGE_PROMPT_TOKENS,
+    ModelSpec, logits_chunk_rows, runtime_bytes,
 };
 
-use crate::F32;
 use crate::stored::{self, largest, table};
+use crate::{F32, serving};
 
 /// Tokens of a task if the evaluation does not tell them.
 const TASK_TOKENS: u32 = 1024;
+/// Blocks of the KV cache before it first doubles.
+const BLOCKS_MIN: u64 = 4;
 
 /// Estimates a merge. The CPU computes it, so it needs no memory of a GPU.
 ///
@@ -55,7 +57,14 @@ pub(crate) fn estimate_eval(model: &ModelSpec, eval: &EvalSpec, device: Device) 
             .map(|width| width as u64);
     // The forward pass of one block: residual streams, q, k, v, gate, up and their product.
     let block = tokens * (4 * h * F32 + (2 * h + 2 * q + 2 * kv + 3 * f) * number);
-    let cache = tokens.next_power_of_two() * 2 * kv * number * model.num_hidden_layers as u64;
+    // The cache doubles on demand up to the context, and one layer at a time then exists twice. It
+    // stays while the next task is scored. A prompt is decoded in chunks.
+    let blocks_of = |tokens: u64| tokens.div_ceil(KV_BLOCK_TOKENS as u64);
+    let blocks = blocks_of(tokens).next_power_of_two().max(BLOCKS_MIN);
+    let blocks = blocks.min(blocks_of(model.max_position_embeddings as u64));
+    let cache = serving::cache(model, how, blocks, device);
+    let chunk = tokens.min(DecodeLimits::for_serving(model, device).batch_tokens as u64);
+    let decoding = serving::pass(model, chunk).max(cache / model.num_hidden_layers as u64);
     let rows = tokens.min(logits_chunk_rows(number == 2) as u64);
     // The CPU reads a tensor as f32 before it converts it. A GPU dequantises a whole weight, which
     // in a GGUF file may be the head.
@@ -68,7 +77,7 @@ pub(crate) fn estimate_eval(model: &ModelSpec, eval: &EvalSpec, device: Device) 
     Estimate {
         weights: ByteSize(stored::weights(model, how)),
         adapter: ByteSize(adapter_allowance(model)),
-        activations: ByteSize(block + cache),
+        activations: ByteSize(block.max(decoding) + cache),
         logits: ByteSize(rows * model.vocab_size as u64 * F32),
         workspace: ByteSize(weight),
         runtime: runtime_bytes(device),
