@@ -144,6 +144,21 @@ fn repacked_blocks_dequantize_to_the_same_bits() {
 }
 
 #[test]
+fn four_bit_codes_dequantize_in_whole_blocks_as_one_by_one() {
+    let values = random(&[5 * FourBit::BLOCK + 9], 1);
+    for (kind, double) in [(FourBitKind::Nf4, true), (FourBitKind::Fp4, false)] {
+        let codes = FourBit::encode(&view(&values).unwrap(), kind, double);
+        let mut whole = vec![0.0; codes.count() - FourBit::BLOCK];
+        codes.dequantize_into(FourBit::BLOCK, &mut whole).unwrap();
+        for (at, found) in (FourBit::BLOCK..).zip(whole) {
+            let mut one = [0.0];
+            codes.dequantize_into(at, &mut one).unwrap();
+            assert_eq!(found.to_bits(), one[0].to_bits(), "{kind:?}, element {at}");
+        }
+    }
+}
+
+#[test]
 fn integer_products_are_exact_for_inputs_of_8_bits_even_with_extreme_codes() {
     let dims = [19, 512];
     let x = random(&[4, 512], 1);

@@ -8,7 +8,7 @@ use fleetune_shared::{Activation, ByteSize, SLAB_ROWS};
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
-use super::{DecodeOps, DecodeReference, DropoutMask, RopeDirection, Rotary};
+use super::{DecodeOps, DropoutMask, RopeDirection, Rotary};
 use crate::memory::Counter;
 use crate::ops::reduce::parallel_sum_of_squares;
 use crate::optim::{Adafactor, Rounding, Step, TensorUpdate};
@@ -161,9 +161,7 @@ pub trait Backend: Debug + Send + Sync {
     }
 
     /// Returns the operations of batched decoding on this device.
-    fn decoding(&self) -> &dyn DecodeOps {
-        &DecodeReference
-    }
+    fn decoding(&self) -> &dyn DecodeOps;
 
     /// Converts `weight`, stored on the CPU, to the form this backend multiplies by, on its device.
     fn on_device(&self, weight: &Weight) -> Result<Weight> {

@@ -8,6 +8,7 @@ use rayon::prelude::*;
 
 use super::QuantizedStorage;
 use crate::Result;
+use crate::tensor::parallel::LIGHT_ELEMENTS_MAX;
 use crate::tensor::slices::edit;
 use crate::tensor::{DType, Device, Tensor};
 
@@ -82,7 +83,7 @@ impl QuantizedMatrix {
         let rows = zeros(ids.len(), width)?;
         let mut dequantized = Ok(());
         edit(&rows, |rows| {
-            let rows = rows.par_chunks_mut(width).zip(ids);
+            let rows = rows.par_chunks_mut(width).zip(ids).with_min_len(LIGHT_ELEMENTS_MAX / width);
             dequantized = rows
                 .try_for_each(|(row, id)| self.storage.dequantize_into(*id as usize * width, row));
         })?;

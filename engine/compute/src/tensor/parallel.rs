@@ -9,6 +9,10 @@ use rayon::prelude::*;
 /// Smallest number of elements that is worth a task.
 const GRAIN: usize = 1 << 14;
 
+/// Most elements of a light loop, such as a sum, that its caller computes alone: other threads would
+/// take as long to wake. This also keeps rayon out of a decoding pass, whose own threads hold the cores.
+pub(crate) const LIGHT_ELEMENTS_MAX: usize = 1 << 18;
+
 /// Returns the number of rows of `width` elements per task.
 pub(crate) fn rows_per_task(width: usize) -> usize {
     (GRAIN / width.max(1)).max(1)
@@ -22,6 +26,18 @@ pub(crate) fn rows<N: Send>(out: &mut [N], width: usize, each: impl Fn(usize, &m
             each(task * per_task + i, row);
         }
     });
+}
+
+/// Does the same as [`rows`] for a light loop, see [`LIGHT_ELEMENTS_MAX`].
+pub(crate) fn light_rows<N: Send>(
+    out: &mut [N],
+    width: usize,
+    each: impl Fn(usize, &mut [N]) + Sync,
+) {
+    if out.len() > LIGHT_ELEMENTS_MAX {
+        return rows(out, width, each);
+    }
+    out.chunks_exact_mut(width).enumerate().for_each(|(index, row)| each(index, row));
 }
 
 /// Calls `each` with corresponding slices of `out` and `inp`, which have the same length.

@@ -10,14 +10,15 @@ use super::mix::{self, Mix};
 use super::rounded::Rounded;
 use crate::quant::panels::format::Panel;
 
+type Integer = unsafe fn(usize, &Panel<&[u8]>, &[Rounded], &mut [Sums], &mut [Lookahead; 2]);
+
 /// The kernels of an instruction set that this CPU has. Calls must keep the other safety rules of
 /// the functions named here.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Kernels {
     pub(super) name: &'static str,
     /// [`integer::multiply`].
-    pub(super) integer:
-        unsafe fn(usize, &Panel<&[u8]>, &[Rounded], &mut [Sums], &mut [Lookahead; 2]),
+    pub(super) integer: Integer,
     /// [`dots::multiply`].
     pub(super) dots_f32: unsafe fn(&Dots<'_, f32>, Grid<'_>),
     pub(super) dots_bf16: unsafe fn(&Dots<'_, bf16>, Grid<'_>),
@@ -30,7 +31,13 @@ pub(super) struct Kernels {
 macro_rules! compile {
     ($name:literal, $lanes:ty $(, $feature:tt)*) => {{
         $(#[target_feature(enable = $feature)])*
-        unsafe fn integer(format: usize, panel: &Panel<&[u8]>, x: &[Rounded], sums: &mut [Sums], others: &mut [Lookahead; 2]) {
+        unsafe fn integer(
+            format: usize,
+            panel: &Panel<&[u8]>,
+            x: &[Rounded],
+            sums: &mut [Sums],
+            others: &mut [Lookahead; 2],
+        ) {
             // SAFETY: guaranteed by the caller.
             unsafe { integer::multiply::<$lanes>(format, panel, x, sums, others) }
         }

@@ -1,9 +1,9 @@
 //! The operations of decoding on the CPU (`docs/adr/0031`).
 //!
 //! ```text
-//!   linear ────▶ integer   panels × inputs rounded to 8 bits
-//!      ├───────▶ dots      all other weights, and LoRA's A      ─▶ lanes: AVX-512, AVX2, portable
-//!   attention ─▶ mix       scores, values, and LoRA's B
+//!   linear ─▶ base ─▶ integer   panels × inputs rounded to 8 bits
+//!      │        └───▶ dots      all other weights, and LoRA's A   ─▶ lanes: AVX-512, AVX2, portable
+//!   attention ──────▶ mix       scores, values, and LoRA's B
 //! ```
 //!
 //! Every output is computed by one task of the `team`, in an order that depends only on the sizes of

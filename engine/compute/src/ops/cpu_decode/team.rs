@@ -91,7 +91,9 @@ impl Board {
         let work = || {
             for share in (own..region.shares).chain(0..own) {
                 let end = (share + 1) * region.tasks / region.shares;
-                let claim = || Some(self.next[share].0.fetch_add(1, Relaxed)).filter(|n| *n < end);
+                // A finished share is only read, so that threads do not pass its counter around.
+                let next = |task: usize| (task < end).then_some(task + 1);
+                let claim = || self.next[share].0.fetch_update(Relaxed, Relaxed, next).ok();
                 std::iter::from_fn(claim).for_each(region.task);
             }
         };

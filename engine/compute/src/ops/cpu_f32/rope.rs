@@ -37,7 +37,7 @@ pub(crate) fn rotate<N: Element>(
         RopeDirection::Inverse => -1.0,
     };
     edit_as(x, |x: &mut [N]| {
-        parallel::rows(x, width, |t, row| {
+        parallel::light_rows(x, width, |t, row| {
             let cos = &rotary.cos[t * half..][..half];
             let sin = &rotary.sin[t * half..][..half];
             rotate_row(row, rotary.head_dim, cos, sin, sign);

@@ -43,6 +43,9 @@ simd_dispatch! {
 pub(crate) fn add<N: Element, M: Element>(sum: &Tensor, term: &Tensor) -> Result<()> {
     let term = view_as::<M>(term)?;
     let term = &*term;
+    if term.len() <= parallel::LIGHT_ELEMENTS_MAX {
+        return edit_as(sum, |sum: &mut [N]| add_assign(sum, term));
+    }
     edit_as(sum, |sum: &mut [N]| parallel::zip_chunks(sum, term, add_assign))
 }
 

@@ -73,6 +73,7 @@ impl Panels {
     }
 
     /// Returns the panel that has the row `row`.
+    #[inline]
     pub(crate) fn panel_of(&self, row: usize) -> Panel<&[u8]> {
         let start = |section: usize| self.starts[section] + row / PANEL_ROWS * self.sizes[section];
         Panel(from_fn(|section| &self.bytes[start(section)..][..self.sizes[section]]))

@@ -1,4 +1,4 @@
-//! Plain Rust for any CPU. It has the 16 lanes and the wide sums of AVX-512, so that every machine
+//! Plain Rust for any CPU. It has the 16 lanes and the 32-bit sums of AVX-512, so that every machine
 //! tests those paths of the kernels.
 
 use std::array::from_fn;
