@@ -17,6 +17,21 @@ pub(super) struct Block {
     codes: [[u8; GROUP]; 8],
 }
 
+/// Writes one bit of `codes` for each of `lines`, from the bit `lowest` on, to the words at `at`. The
+/// order is that of [`Format::place`].
+#[inline(always)]
+fn store_plane(lines: &mut [&mut [u8]], at: usize, codes: &[u8; GROUP], lowest: usize) {
+    let bits = lines.len();
+    let mask = 0x0101_0101 * ((1 << bits) - 1);
+    for (index, line) in lines.iter_mut().enumerate() {
+        let (steps, mut word) = (STEPS / bits, 0);
+        for step in 0..steps {
+            word |= (u32_at(codes, 4 * (index * steps + step)) >> lowest & mask) << (step * bits);
+        }
+        line[at..at + 4].copy_from_slice(&word.to_le_bytes());
+    }
+}
+
 impl Block {
     /// Reads a block of a GGUF file. `quant/ggml.rs` describes the layouts.
     #[inline(always)]
@@ -119,17 +134,10 @@ impl Block {
             for (to, scale) in scales.chunks_exact_mut(PANEL_ROWS).zip(self.scales[group]) {
                 to[row] = scale;
             }
-            let mut words = [0u32; 8];
-            for step in 0..STEPS {
-                let codes = u32_at(&self.codes[group], 4 * step);
-                for plane in 0..2 {
-                    let (line, shift, mask) = format.place(plane, step);
-                    words[line % 8] |= (codes >> (plane * format.planes[0]) & mask) << shift;
-                }
-            }
-            for (lines, word) in to.0[LINES..][..format.bits()].iter_mut().zip(words) {
-                lines[at * LINE + 4 * row..][..4].copy_from_slice(&word.to_le_bytes());
-            }
+            let [low, high] = format.planes;
+            let (codes, at) = (&self.codes[group], at * LINE + 4 * row);
+            store_plane(&mut to.0[LINES..][..low], at, codes, 0);
+            store_plane(&mut to.0[LINES + low..][..high], at, codes, low);
         }
     }
 

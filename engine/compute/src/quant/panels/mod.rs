@@ -93,9 +93,9 @@ simd_dispatch! {
         with_format!(format, F => {
             let format: Format = const { FORMATS[F] };
             let size = format.kind.type_size();
-            for index in 0..row_bytes / size {
-                for (row, bytes) in rows.chunks_exact(row_bytes).enumerate() {
-                    block.parse(format, &bytes[index * size..][..size]);
+            for (row, bytes) in rows.chunks_exact(row_bytes).enumerate() {
+                for (index, bytes) in bytes.chunks_exact(size).enumerate() {
+                    block.parse(format, bytes);
                     block.store(format, panel, index, row);
                 }
             }
