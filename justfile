@@ -47,6 +47,12 @@ bench-peers *ARGS:
     bench/peers/setup
     bench/peers/compare {{ARGS}}
 
+# `fleetune serve` beside llama.cpp's server; docs/benchmarks/how-to-measure.md has the flags.
+bench-serving *ARGS:
+    cargo build --release
+    bench/serving/setup
+    bench/serving/compare {{ARGS}}
+
 # CPU time of `data check` beside the `tokenizers` library; MODEL is the folder of SmolLM2-135M-Instruct.
 bench-data MODEL *ARGS:
     cargo build --release
