@@ -6,7 +6,7 @@ use fleetune_shared::{
     ModelSpec, logits_chunk_rows, runtime_bytes,
 };
 
-use crate::stored::{self, largest, table};
+use crate::stored::{self, adapter_allowance, largest, table};
 use crate::{F32, serving};
 
 /// Tokens of a task if the evaluation does not tell them.
@@ -83,9 +83,4 @@ pub(crate) fn estimate_eval(model: &ModelSpec, eval: &EvalSpec, device: Device) 
         runtime: runtime_bytes(device),
         ..Estimate::default()
     }
-}
-
-/// Returns the bytes allowed for an adapter, whose rank is not part of the job.
-pub(crate) fn adapter_allowance(model: &ModelSpec) -> u64 {
-    4 * (model.hidden_size * model.intermediate_size) as u64 * F32
 }

@@ -5,8 +5,7 @@ use fleetune_shared::{
     ByteSize, DecodeLimits, Device, Estimate, KV_BLOCK_TOKENS, ModelSpec, runtime_bytes,
 };
 
-use crate::inference::adapter_allowance;
-use crate::stored::{self, largest, table};
+use crate::stored::{self, adapter_allowance, largest, table};
 use crate::training::TOKENIZER;
 use crate::{BF16, F32};
 

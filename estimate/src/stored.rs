@@ -58,6 +58,11 @@ pub(crate) fn largest(model: &ModelSpec) -> u64 {
     model.linears().iter().map(|(_, out, inp)| out * inp).max().unwrap_or(0) as u64
 }
 
+/// Returns the bytes allowed for an adapter, whose rank is not part of the job.
+pub(crate) fn adapter_allowance(model: &ModelSpec) -> u64 {
+    4 * (model.hidden_size * model.intermediate_size) as u64 * F32
+}
+
 /// Returns the size of one 4-bit weight in bytes, codes and constants.
 fn four_bits(numbers: u64, double: bool) -> u64 {
     let blocks = numbers.div_ceil(BLOCK);
