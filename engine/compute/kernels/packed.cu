@@ -84,8 +84,8 @@ template <unsigned TOKENS> __device__ __forceinline__ void store(
     }
 }
 
-// Blocks of packed_f32 on a multiprocessor. Two would spill registers on compute capability 12.0.
-#if defined(__CUDA_ARCH__) && __CUDA_ARCH__ >= 1200
+// Blocks of packed_f32 on a multiprocessor. Two would spill registers from compute capability 9.0 on.
+#if defined(__CUDA_ARCH__) && __CUDA_ARCH__ >= 900
 #define RESIDENT 1
 #else
 #define RESIDENT 2
