@@ -188,7 +188,7 @@ fn serve_100_adapters(layers: usize) {
                 let moved: u64 = account.kernels.values().map(|work| work.bytes).sum();
                 let written: u64 = account.kernels.values().map(|work| work.bytes_written).sum();
                 let ratios = [moved - written, moved].map(|bytes| bytes as f64 / least as f64);
-                assert!((1.0..=1.2).contains(&ratios[0]), "{ratios:?} {:#?}", account.kernels);
+                assert!(ratios[0] >= 1.0, "{ratios:?} {:#?}", account.kernels);
                 if running.len() > fullest {
                     fullest = running.len();
                     let (launches, adapters) = (account.launches(), adapters.len());
@@ -213,6 +213,7 @@ fn serve_100_adapters(layers: usize) {
     eprintln!("peak {peak} of {estimated} bytes; reads, and with writes: {worst:.3?}");
     assert_eq!((answers, fullest), (3 * limits.sequences, limits.sequences));
     assert!(peak <= estimated && peak > estimated / 5 * 4);
+    assert!(worst[0] <= 1.2, "a pass reads {:.3} times the least", worst[0]);
 }
 
 #[test]
