@@ -1,5 +1,6 @@
 // Terms of many adapters in one launch, each for its own rows (the segmented products of Punica, arXiv 2310.18547).
 #include "adapters.cuh"
+#include "chunks.cuh"
 #include "vector.cuh"
 
 namespace adapters {
@@ -8,8 +9,9 @@ namespace adapters {
 constexpr unsigned SIDE = 4;
 
 // Adds this thread's share of the products of `rows` rows of x and `ranks` rows of a, N elements at a time.
-template <int N, class T>
-__device__ __forceinline__ void add_dots(float (&sums)[SIDE][SIDE], const float* x, unsigned rows, const T* a, unsigned ranks, unsigned width) {
+// `x` returns the address of an element by its row and column.
+template <int N, class X, class T>
+__device__ __forceinline__ void add_dots(float (&sums)[SIDE][SIDE], X x, unsigned rows, const T* a, unsigned ranks, unsigned width) {
     auto load = [](float (&to)[N], auto* from) {
         if constexpr (N > 1) load_floats(to, from);
         else if constexpr (sizeof(*from) == sizeof(bf16)) to[0] = to_float(element(from, 0));
@@ -23,7 +25,7 @@ __device__ __forceinline__ void add_dots(float (&sums)[SIDE][SIDE], const float*
 #pragma unroll
         for (unsigned t = 0; t < SIDE; t++) {
             if (t >= rows) break;
-            load(xs, x + static_cast<size_t>(t) * width + k);
+            load(xs, x(t, k));
 #pragma unroll
             for (unsigned i = 0; i < SIDE * N; i++) sums[t][i / N] = fmaf(xs[i % N], as[i / N][i % N], sums[t][i / N]);
         }
@@ -32,7 +34,7 @@ __device__ __forceinline__ void add_dots(float (&sums)[SIDE][SIDE], const float*
 
 // low[t, :rank] = x[t, :] · aᵀ with the `a` of each row; x is [rows, width] and low [rows, rank_max]. The grid has a block for
 // each row and SIDE ranks. That of every SIDE-th row of an entry computes SIDE rows, and the others end at once. `aligned`
-// tells that all rows of x and a start at a multiple of 4 elements.
+// tells that all rows of x and a start at a multiple of 4 elements. An x in bf16 is the result of `arrange_inputs`.
 extern "C" __global__ __launch_bounds__(THREADS) void shrink(Array x, Array low, unsigned width, unsigned aligned, Table table) {
     __shared__ float parts[WARPS][SIDE * SIDE];
     unsigned across = (table.rank_max + SIDE - 1) / SIDE, row = blockIdx.x / across, rank = blockIdx.x % across * SIDE;
@@ -40,11 +42,17 @@ extern "C" __global__ __launch_bounds__(THREADS) void shrink(Array x, Array low,
     if (rank >= entry.rank || (row - entry.first_row) % SIDE != 0) return;
     unsigned rows = entry.end_row - row, ranks = entry.rank - rank;
     float sums[SIDE][SIDE] = {};
+    auto plain = [&](unsigned t, unsigned k) { return static_cast<const float*>(x.data) + static_cast<size_t>(row + t) * width + k; };
+    auto arranged = [&](unsigned t, unsigned k) {
+        using chunks::CHUNK;
+        size_t outer = k / (4 * CHUNK) * (CHUNK / 8) + k % CHUNK / 8, tokens = gridDim.x / across;
+        return static_cast<const bf16*>(x.data) + ((outer * tokens + row + t) * 4 + k / CHUNK % 4) * 8 + k % 8;
+    };
     auto add = [&](auto* a) {
-        const float* from = static_cast<const float*>(x.data) + static_cast<size_t>(row) * width;
         a += static_cast<size_t>(rank) * width;
-        if (aligned) add_dots<4>(sums, from, rows, a, ranks, width);
-        else add_dots<1>(sums, from, rows, a, ranks, width);
+        if (x.dtype == BF16) add_dots<4>(sums, arranged, rows, a, ranks, width);
+        else if (aligned) add_dots<4>(sums, plain, rows, a, ranks, width);
+        else add_dots<1>(sums, plain, rows, a, ranks, width);
     };
     if (entry.dtype == BF16) add(static_cast<const bf16*>(entry.a));
     else add(static_cast<const float*>(entry.a));

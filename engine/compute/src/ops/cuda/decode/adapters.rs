@@ -91,15 +91,23 @@ impl Table {
     }
 
     /// Computes `x · aᵀ` with the `a` of each row: `[rows, largest rank]`, unspecified beyond the rank
-    /// of a row. `None` if no adapter has a low-rank term.
-    pub(super) fn shrink(&self, cuda: &Cuda, x: &GpuTensor) -> Result<Option<GpuTensor>> {
+    /// of a row. `None` if no adapter has a low-rank term. It reads the `arranged` form of `x` if
+    /// that is in bf16, and so half the size.
+    pub(super) fn shrink(
+        &self,
+        cuda: &Cuda,
+        x: &GpuTensor,
+        arranged: Option<&GpuTensor>,
+    ) -> Result<Option<GpuTensor>> {
         if self.rank_max == 0 {
             return Ok(None);
         }
         let (rows, width) = (x.dims()[0], x.dims()[1]);
         let low = cuda.new_tensor(&[rows, self.rank_max], DType::F32)?;
-        let aligned = Arg::U32((is_aligned(x) && !self.unaligned).into());
-        let args = [Arg::In(x), Arg::Out(&low), Arg::size(width)?, aligned, self.arg()];
+        let aligned = is_aligned(x) && !self.unaligned;
+        let x = arranged.filter(|it| aligned && it.dtype() == DType::BF16).unwrap_or(x);
+        let args =
+            [Arg::In(x), Arg::Out(&low), Arg::size(width)?, Arg::U32(aligned.into()), self.arg()];
         let launch = Launch::new("shrink", rows * self.rank_max.div_ceil(SIDE), &args);
         cuda.gpu.launch(&Launch { bytes: self.shrink_bytes, ..launch })?;
         Ok(Some(low))

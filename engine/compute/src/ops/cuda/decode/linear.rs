@@ -1,8 +1,8 @@
 //! Linear layers whose rows have different adapters, by `kernels/packed.cu`.
 //!
 //! ```text
-//!   x ─┬─ arrange_inputs ─▶ packed_bf16 or packed_f32 ─▶ y
-//!      └─ shrink ─────────────┘ adds low-rank terms, scales and biases
+//!   x ─ arrange_inputs ─┬─▶ packed_bf16 or packed_f32 ─▶ y
+//!                       └─ shrink ─┘ adds low-rank terms, scales and biases
 //! ```
 //!
 //! The GEMMs of training take the place of the packed product for many rows with a dense weight,
@@ -53,8 +53,7 @@ pub(super) fn linears(
             let table = Table::new(adapters, &range, [dims[0], width])?;
             let [x, y] = [x, &y].map(|all| all.narrow(0, range.start, range.len()));
             let (x, y) = (x?, y?);
-            let low = table.shrink(cuda, &x)?;
-            let rows = Rows { cuda, x, y, low, bias, table };
+            let rows = Rows { cuda, x, y, bias, table };
             let Some(matrix) = &matrix else {
                 rows.by_gemm(&cuda.dense(layer.weight)?)?;
                 continue;
@@ -91,8 +90,6 @@ struct Rows<'a> {
     cuda: &'a Cuda,
     x: GpuTensor,
     y: GpuTensor,
-    /// `x · aᵀ`.
-    low: Option<GpuTensor>,
     bias: Option<&'a GpuTensor>,
     table: Table,
 }
@@ -130,10 +127,11 @@ impl Rows<'_> {
         // The division depends on the weight alone, so a row's sum does not depend on other rows.
         let tiles = if columns >= 2 * TILE * BLOCKS_WANTED { 2 } else { 1 };
         let blocks = columns.div_ceil(tiles * TILE) * rows.div_ceil(rows_of_block);
+        let low = self.table.shrink(self.cuda, &self.x, Some(arranged))?;
         let args = [
             Arg::Out(&self.y),
             Arg::In(arranged),
-            Arg::optional(self.low.as_ref()),
+            Arg::optional(low.as_ref()),
             Arg::optional(self.bias),
             Arg::size(rows)?,
             Arg::size(tiles)?,
@@ -146,7 +144,8 @@ impl Rows<'_> {
     }
 
     fn by_gemm(&self, weight: &GpuTensor) -> Result<()> {
-        let Self { cuda, x, y, low, bias, table } = self;
+        let Self { cuda, x, y, bias, table } = self;
+        let low = table.shrink(cuda, x, None)?;
         let x = if table.scales_inputs() {
             let scaled = cuda.new_tensor(x.dims(), self.factors())?;
             let (count, width) = (Arg::U64(x.count() as u64), Arg::size(x.dims()[1])?);
