@@ -160,7 +160,6 @@ impl Install {
 /// Options of a service, parsed only to check them.
 #[derive(Debug, Parser)]
 #[command(name = "fleetune service install", no_binary_name = true)]
-#[expect(clippy::large_enum_variant, reason = "there is one, and it is dropped at once")]
 enum Options {
     Coordinator(Coordinator),
     Agent(Agent),

@@ -48,7 +48,7 @@ pub(crate) fn time<T>(
     match work {
         Work::Flops(flops) => bencher.counter(ItemsCount::new(flops)).bench_local(timed),
         Work::Bytes(bytes) | Work::Read(bytes) => {
-            bencher.counter(BytesCount::new(bytes)).bench_local(timed)
+            bencher.counter(BytesCount::new(bytes)).bench_local(timed);
         }
     }
     if seconds_best.is_finite() {

@@ -117,7 +117,7 @@ impl<'a> Matrix<'a> {
             unsafe {
                 match self {
                     Self::Panels(panels) => {
-                        multiply_panel(kernels, panels, inputs, steps, part, &mut others)
+                        multiply_panel(kernels, panels, inputs, steps, part, &mut others);
                     }
                     Self::F32(w) => (kernels.dots_f32)(&Dots { x, w, width, steps }, y),
                     Self::F16(w) => (kernels.dots_f16)(&Dots { x, w, width, steps }, y),

@@ -34,7 +34,7 @@ pub(super) fn results(kernels: &Kernels) -> Vec<u32> {
         let mut sums = [Sums::default(); 2];
         // SAFETY: `Kernels` exist only for instructions that the CPU has.
         unsafe {
-            (kernels.integer)(index, &panel, &x, &mut sums, &mut [Lookahead::new(&[], 1); 2])
+            (kernels.integer)(index, &panel, &x, &mut sums, &mut [Lookahead::new(&[], 1); 2]);
         };
         results.extend(sums.as_flattened());
     }
