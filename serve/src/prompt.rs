@@ -39,6 +39,8 @@ pub(crate) struct Plan {
     /// Names of the functions whose calls are looked for.
     pub(crate) functions: Arc<[String]>,
     pub(crate) several_calls: bool,
+    /// Whether the answer consists of calls, so that any other text is a call that was cut off.
+    pub(crate) must_call: bool,
     /// Whether the answer continues a text, so that a space at its start is part of it.
     pub(crate) continues: bool,
 }
@@ -62,6 +64,7 @@ pub(crate) fn plan(
         stop_ids,
         functions: functions.map(|function| function.name.clone()).collect(),
         several_calls: chat.is_some_and(|chat| chat.several_calls),
+        must_call: chat.is_some_and(|chat| chat.must_call),
         continues: chat.is_none_or(|chat| chat.end == PromptEnd::InLastMessage),
     };
     let (format, field) = (&request.format, request.format.route.prompt_field());

@@ -258,7 +258,8 @@ impl Server {
         let model = request.model.clone().unwrap_or_else(|| parts.name.clone());
         let (adapter, label) = match files {
             Some(files) => {
-                (Some(parts.adapters.get(files, &model).await?), parts.metrics.label(&model))
+                let name = model.strip_prefix(&format!("{}:", parts.name)).unwrap_or(&model);
+                (Some(parts.adapters.get(files, &model).await?), parts.metrics.label(name))
             }
             None => (None, AdapterLabel::default()),
         };

@@ -73,7 +73,7 @@ impl Selector {
                 }
                 Ok(found)
             }
-            Self::Last => Ok(vec![last(client).await?.id]),
+            Self::Last => Ok(vec![last(client, |_| true).await?.id]),
         }
     }
 
@@ -97,7 +97,7 @@ impl Selector {
     ) -> Result<Vec<JobId>, Failure> {
         let mut selectors = selectors.to_vec();
         for selector in selectors.iter_mut().filter(|it| **it == Self::Last) {
-            let JobSummary { id, user, .. } = last(client).await?;
+            let JobSummary { id, user, .. } = last(client, |_| true).await?;
             if !client.is_identified() && !user.is_empty() && user != own_user() {
                 let message = format!("the last job, {id}, belongs to `{user}`");
                 return Err(Failure::new("refused", message).hint("name the job by its number"));
@@ -105,6 +105,15 @@ impl Selector {
             *selector = Self::Range(id.0, id.0);
         }
         Self::resolve_all(&selectors, client).await
+    }
+
+    /// Returns the job that the name of a model or adapter selects. Only trainings and merges count
+    /// as the last one.
+    pub(crate) async fn resolve_model(self, client: &Client) -> Result<JobId, Failure> {
+        match self {
+            Self::Last => Ok(last(client, |job| matches!(&*job.kind, "train" | "merge")).await?.id),
+            Self::Range(..) => self.resolve_one(client).await,
+        }
     }
 
     /// Returns the number of the selected job. Fails if several are selected.
@@ -120,9 +129,9 @@ impl Selector {
     }
 }
 
-/// Returns the job for [`Selector::Last`]. It need not have the highest number: an earlier sweep or
-/// pipeline may have created jobs since.
-async fn last(client: &Client) -> Result<JobSummary, Failure> {
+/// Returns the job for [`Selector::Last`] among those that `counts` accepts. It need not have the
+/// highest number: an earlier sweep or pipeline may have created jobs since.
+async fn last(client: &Client, counts: fn(&JobSummary) -> bool) -> Result<JobSummary, Failure> {
     let mut filter = JobFilter { limit: Some(100), own: true, ..JobFilter::default() };
     let mut page = client.jobs(filter.clone()).await?;
     let sweeps = client.sweeps().await?.into_iter();
@@ -141,7 +150,7 @@ async fn last(client: &Client) -> Result<JobSummary, Failure> {
     let time = |job: &JobSummary| requested_ms(job).unwrap_or(job.submitted_ms);
     let mut last: Option<JobSummary> = None;
     'pages: loop {
-        for job in page.jobs {
+        for job in page.jobs.into_iter().filter(counts) {
             // Jobs come newest first, so no later one was requested after this one was created.
             let is_settled = requested_ms(&job).is_none()
                 || last.as_ref().is_some_and(|last| job.submitted_ms < time(last));

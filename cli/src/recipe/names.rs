@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use fleetune_hub::{Kind, ModelFiles, Name};
 use fleetune_proto::Client;
-use fleetune_shared::Artifact;
 use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::{Artifact, ArtifactKind, JobId};
 
 use super::folders::{cache_folder, is_there, path_in};
 use super::hub_model::{self, ModelSource};
@@ -36,13 +36,23 @@ impl ResultName {
         Some(job.map(Self::Job).map_err(|why: String| Failure::usage(&why)))
     }
 
+    /// Asks the coordinator for the job that it names.
+    pub(crate) async fn job(self, client: &Client) -> Result<JobId, Failure> {
+        match self {
+            Self::Job(job) => job.resolve_model(client).await,
+            Self::BestOfSweep(name) => Ok(best_job(client, &client.sweep(&name).await?).await?.id),
+        }
+    }
+
     /// Asks the coordinator for the result's files.
     pub(crate) async fn artifact(self, client: &Client) -> Result<Artifact, Failure> {
-        let id = match self {
-            Self::Job(job) => job.resolve_one(client).await?,
-            Self::BestOfSweep(name) => best_job(client, &client.sweep(&name).await?).await?.id,
-        };
-        Ok(result_of(client, id).await?.1)
+        let id = self.job(client).await?;
+        let (_, artifact) = result_of(client, id).await?;
+        if artifact.kind == ArtifactKind::Report {
+            let message = format!("job {id} is an evaluation, and has no model or adapter");
+            return Err(Failure::new("not_found", message).hint("name the job that it evaluated"));
+        }
+        Ok(artifact)
     }
 }
 

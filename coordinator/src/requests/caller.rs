@@ -144,9 +144,10 @@ impl Caller {
         if self.owns(owner) {
             return Ok(());
         }
-        Err(Error::Denied(format!(
-            "{what} belongs to `{owner}`; only `{owner}` and admins can {action}"
-        )))
+        Err(Error::Denied(match owner {
+            "" => format!("{what} belongs to no user; only admins can {action}"),
+            _ => format!("{what} belongs to `{owner}`; only `{owner}` and admins can {action}"),
+        }))
     }
 
     /// Returns an error unless the caller may download a blob: an agent those of its attempts and

@@ -67,8 +67,8 @@ impl Proof {
             Self::Token(hash) => match access.user_of(hash) {
                 Some((name, role)) => Ok(Identity::User { name: name.clone(), role }),
                 None => Err(Error::Unauthenticated(
-                    "the token was revoked or replaced; ask an admin for a new one, then run \
-                     `fleetune login`"
+                    "the token was revoked or replaced, or is not one of this fleet; `fleetune env` \
+                     prints yours, or ask an admin for a new one and run `fleetune login`"
                         .into(),
                 )),
             },

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::iter::successors;
 
+use fleetune_shared::recipe::Quantization;
 use fleetune_shared::view::Verdict;
 use fleetune_shared::{ByteSize, DecodeLimits, JobSpec, Requirements, ServeSpec, Work};
 
@@ -105,15 +106,21 @@ fn halved(server: &ServeSpec) -> Option<ServeSpec> {
     (adapter_bytes < server.adapter_bytes).then_some(ServeSpec { adapter_bytes, ..*server })
 }
 
-/// Returns the job of a server. Its name is public, so it tells only the base's family and size.
+/// Returns the job of a server. Its name is public, so it tells only the base's family, size and
+/// storage.
 fn job_of(base: &Base, server: ServeSpec) -> JobSpec {
     let work = Work::Serve(server);
     let size = match base.model.parameters() as f64 {
         count if count < 1e9 => format!("{:.0}M", (count / 1e6).max(1.0)),
         count => format!("{:.1}B", count / 1e9),
     };
+    let storage = match base.quantization {
+        Some(Quantization::FourBit(_)) => " in 4 bits",
+        Some(Quantization::EightBit { .. }) => " in 8 bits",
+        _ => "",
+    };
     JobSpec {
-        name: format!("server of {:.40} {size}", base.model.model_type),
+        name: format!("server of {:.40} {size}{storage}", base.model.model_type),
         priority: 0,
         user: String::new(),
         sweep: None,

@@ -154,7 +154,9 @@ impl Choice {
     }
 
     fn add(&mut self, Parsed { content, calls }: Parsed, setting: Setting<'_>) {
-        self.piece.text.push_str(&content);
+        if !setting.plan.must_call {
+            self.piece.text.push_str(&content);
+        }
         for call in calls {
             if self.calls == 0 || setting.plan.several_calls {
                 self.piece.calls.push((self.calls, call));

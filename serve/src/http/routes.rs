@@ -156,7 +156,7 @@ async fn named_adapter(site: &Site, body: Body) -> Result<(String, AdapterFiles)
 
 async fn unknown_route(uri: Uri) -> ApiError {
     let why = format!(
-        "there is no route {}; clients need a base URL that ends with /v1",
+        "there is no route {}; expected /v1/chat/completions, /v1/completions or /v1/models",
         quoted(uri.path())
     );
     ApiError::new(StatusCode::NOT_FOUND, "unknown_route", why)

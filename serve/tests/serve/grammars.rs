@@ -111,6 +111,10 @@ async fn required_and_named_functions_are_called_in_both_formats() {
             first_calls(named(hostile)).await[0],
             json!({"name": hostile, "arguments": "{}"})
         );
+        let cut = sampled(json!({"tools": tools, "tool_choice": "required", "max_tokens": 4}));
+        let cut = &lab.post(CHAT, cut).await.json()["choices"][0];
+        assert_eq!(cut["finish_reason"], "length");
+        assert_eq!(cut["message"]["content"].as_str().unwrap_or_default(), "", "{cut}");
         // The bias ends the answer where the grammar first allows it.
         first_calls(json!({"tool_choice": "required", "logit_bias": {"2": 100}})).await;
     }

@@ -67,6 +67,15 @@ fn a_local_server_finds_jobs_and_the_best_of_a_sweep() {
     for absent in ["job:3", "job:1-2", "job:../1", "sweep:tone", "sweep:"] {
         assert_eq!(ask(absent), (404, json!("model_not_found")), "{absent}");
     }
+    // An evaluation is the last job now, but not the last result.
+    let rows = demo_asset("held_out.jsonl").display().to_string();
+    sandbox.json(&["eval", "--job", "1", "--data", &rows]).unwrap();
+    let base = demo_asset("model").display().to_string();
+    let generate =
+        ["generate", "--model", &base, "--max-new-tokens", "1", "--adapter", "job:last", "Hi"];
+    let mut generate =
+        Process::start_with(Path::new(PROGRAM), &generate, &variables, folder.join("generate.log"));
+    assert!(generate.wait(LIMIT).success(), "{}", generate.output());
     kill(Pid::from_raw(server.id().cast_signed()), Signal::SIGINT).unwrap();
     assert!(server.wait(LIMIT).success(), "{}", server.output());
 }

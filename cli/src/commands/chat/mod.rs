@@ -10,9 +10,9 @@ use fleetune_data::Role;
 use fleetune_model::generate::{Generator, Settings};
 
 use crate::Failure;
-use crate::context::Context;
+use crate::context::{Context, block_on_one_thread};
 use crate::output::{Colour, sanitize};
-use crate::recipe::local_path;
+use crate::recipe::{ResultName, local_path};
 use speaker::{BASE, Base, Speaker, Turn};
 
 /// Chats with a model. Each line is a message; the model sees the whole conversation.
@@ -96,7 +96,12 @@ impl Chat {
             let generator = Generator::load(&local_path(context, model)?, None)?;
             return Ok(Base::Local(Box::new(generator)));
         }
-        let job = adapters.iter().find_map(|name| name.strip_prefix("job:"));
+        let job = match adapters.iter().find_map(|name| ResultName::parse(name)).transpose()? {
+            Some(result) => {
+                Some(block_on_one_thread(async { result.job(&context.client()?).await })?)
+            }
+            None => None,
+        };
         let model = || self.model.as_ref().map(|name| name.display().to_string());
         Ok(Base::Fleet(job.map(|job| format!("base:{job}")).or_else(model)))
     }
