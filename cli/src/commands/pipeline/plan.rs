@@ -73,7 +73,7 @@ pub(super) async fn plan(
     let mut planned: Vec<PlannedStage> = Vec::new();
     for (name, (stage, recipe)) in sorted(read, needs)? {
         let next = match recipe {
-            Some(recipe) => plan_recipe(context, &planned, &name, &stage, recipe).await?,
+            Some(recipe) => Box::pin(plan_recipe(context, &planned, &name, &stage, recipe)).await?,
             None => plan_other(&planned, &name, &stage, &data)?,
         };
         planned.push(next);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use fleetune_compute::open_backend;
 use fleetune_compute::tensor::{DType, Device, Tensor};
 use fleetune_data::{MicroBatch, Row};
 use fleetune_model::adapter::{self, Adapter, Layer};
@@ -10,6 +11,7 @@ use fleetune_model::decode::{
     Constraint, Decoder, End, Event, Request, ResidentAdapter, Sampling, Stats, Token,
 };
 use fleetune_model::{EMBEDDING, HEAD, Model, Policy, Result, save_adapter};
+use fleetune_shared::recipe::{Dtype, FourBit, FourBitType, Quantization};
 use fleetune_shared::{AdapterConfig, DecodeLimits};
 use serde::Deserialize;
 
@@ -345,4 +347,21 @@ fn a_prefix_is_shared_only_under_the_same_salt() {
     let salted = |cache_salt| Request { cache_salt, ..request(prompt(40), None, 1) };
     let cached = |salts: [u64; 2]| decode(&model, ROOMY, salts.map(salted).into()).1.cached_tokens;
     assert_eq!((cached([1, 1]), cached([1, 2])), (32, 0));
+}
+
+#[test]
+fn a_base_decodes_in_every_format_of_training_with_either_backend() {
+    let four = FourBit { kind: FourBitType::Nf4, double: true, bfloat16: true };
+    let eight = Quantization::EightBit { bfloat16: true };
+    for how in [Quantization::Bfloat16, Quantization::FourBit(four), eight] {
+        let answer = |activations| {
+            let ops = open_backend(fleetune_shared::Device::Cpu, 0, activations).unwrap();
+            let model = Model::load_for_decoding(&fixture("models/tiny-llama"), Some(how), ops);
+            let model = model.unwrap();
+            alone(&model, request(prompt(20), Some(&resident(&model, "dora")), 4))
+        };
+        let heard = answer(Dtype::Bfloat16);
+        assert_eq!(heard.end, Some(Ok(End::Length)), "{how:?}");
+        assert_eq!(heard, answer(Dtype::Float32), "{how:?}");
+    }
 }

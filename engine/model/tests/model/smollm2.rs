@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_data::Conversation;
-use fleetune_model::Model;
+use fleetune_data::{Conversation, Tokenizer};
 use fleetune_model::generate::{End, Generator, Settings};
+use fleetune_model::{KvCache, Model};
 use fleetune_test_support::smollm2;
 use serde::Deserialize;
 
@@ -48,7 +48,8 @@ fn smollm2_gives_the_logits_of_transformers() {
 #[ignore = "needs scripts/fetch-smollm2"]
 fn the_model_answers_as_in_transformers() {
     let path = smollm2();
-    let generator = Generator::load(&path, None).unwrap();
+    let exact = Model::load(&path).unwrap();
+    let generator = Generator::new(exact, Tokenizer::load(&path).unwrap()).unwrap();
     assert_eq!(generator.stop_ids(), [2]);
     let mut told = String::new();
     let question = Conversation::question("What is the capital of France?");
@@ -57,4 +58,23 @@ fn the_model_answers_as_in_transformers() {
     assert_eq!(answer.text, "The capital of France is Paris.");
     assert_eq!(answer.ids, [504, 3575, 282, 4649, 314, 7042, 30, 2]);
     assert_eq!((told, answer.end), (answer.text, End::Stop));
+}
+
+#[test]
+#[ignore = "needs scripts/fetch-smollm2"]
+fn rounded_inputs_keep_the_logits_near_those_of_transformers() {
+    let model = Model::load_for_generation(&smollm2()).unwrap();
+    let text = std::fs::read_to_string(fixture("logits/smollm2.json")).unwrap();
+    let mut errors = Vec::new();
+    for expected in serde_json::from_str::<BTreeMap<String, Reference>>(&text).unwrap().values() {
+        let mut cache = KvCache::new();
+        for (id, logits) in expected.ids.iter().zip(&expected.logits) {
+            let found: Vec<f32> = model.step(&[*id], &mut cache).unwrap().to_vec1().unwrap();
+            let found = found.iter().step_by(768).map(|logit| f64::from(*logit));
+            errors.extend(found.zip(logits).map(|(found, expected)| (found - expected).abs()));
+        }
+    }
+    let mean = errors.iter().sum::<f64>() / errors.len() as f64;
+    eprintln!("mean difference of a logit: {mean}");
+    assert!(mean < 0.3, "logits are off by {mean} on average");
 }
