@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from client import Answer, BenchmarkError, complete
-from models import ADAPTERS, SHARED, Model
+from model_files import ADAPTERS, SHARED, Model
 from servers import CLIENTS_MAX, FLEETUNE, LLAMA_CPP, Server
 
 # Returns the adapter of a client's next request, or None for the base.

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from client import BenchmarkError
-from models import HOME, SHARED, Model, adapter_name
+from model_files import HOME, SHARED, Model, adapter_name
 
 FLEETUNE, LLAMA_CPP = "Fleetune", "llama.cpp"
 CLIENTS_MAX, CONTEXT_TOKENS = 8, 256
