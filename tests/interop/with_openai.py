@@ -60,7 +60,8 @@ def check_completions(client: openai.OpenAI, model: str) -> None:
 
 
 def check_grammars(client: openai.OpenAI, model: str) -> None:
-    request: dict[str, Any] = {"model": model, "messages": QUESTION, "max_tokens": 100, "temperature": 0}
+    # A model with random weights may fill every gap of the JSON with the longest indentation.
+    request: dict[str, Any] = {"model": model, "messages": QUESTION, "max_tokens": 400, "temperature": 0}
     parsed = client.chat.completions.parse(**request, response_format=Forecast).choices[0].message.parsed
     assert isinstance(parsed, Forecast), parsed
 
