@@ -156,11 +156,11 @@ impl Answer {
         let mut body = response.into_body().into_data_stream();
         while let Some(data) = body.next().await {
             for part in data.map_err(|error| error.to_string())?.chunks(PART_BYTES) {
-                let room = timeout(UNREAD_MAX, self.window.acquire_many(part.len() as u32)).await;
-                let Ok(Ok(room)) = room else {
+                let permit = timeout(UNREAD_MAX, self.window.acquire_many(part.len() as u32)).await;
+                let Ok(Ok(permit)) = permit else {
                     return Err(format!("the client read nothing for {} s", UNREAD_MAX.as_secs()));
                 };
-                room.forget();
+                permit.forget();
                 send(from_server::Message::Data(part.to_vec()));
             }
         }

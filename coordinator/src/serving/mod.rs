@@ -6,7 +6,7 @@
 //!          ◀── reply ◀────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Nothing here is in the log: after a restart, agents open their tunnels again.
+//! Tunnels and requests stay out of the log: after a restart, agents open their tunnels again.
 
 mod api_error;
 mod quota;

@@ -58,7 +58,7 @@ struct FourBit {
     __device__ __forceinline__ float value(unsigned i) const { return book[words[i / 8] >> (i % 8 ^ 1) * 4 & 15] * scale; }
 };
 
-// The formats of integers, widened to one byte for each element: (code − zero) · scale − minimum, with a scale and a
+// The formats of integers, converted to one byte for each element: (code − zero) · scale − minimum, with a scale and a
 // minimum for each half of the chunk.
 struct Integers {
     unsigned codes[CHUNK / 4];

@@ -18,7 +18,7 @@ use crate::Result;
 use crate::quant::Weight;
 use crate::tensor::{DType, Tensor};
 
-/// What an adapter changes in a linear layer: `y = output_scale ⊙ ((input_scale ⊙ x) · Wᵀ +
+/// An adapter's terms in a linear layer: `y = output_scale ⊙ ((input_scale ⊙ x) · Wᵀ +
 /// x · aᵀ · b) + bias`. Made once, when the adapter is loaded. All tensors are contiguous and on the
 /// device of the weight.
 #[derive(Clone, Debug, Default)]

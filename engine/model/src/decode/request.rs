@@ -55,7 +55,7 @@ impl Request {
     /// Checks what [`Decoder::submit`](super::Decoder::submit) checks.
     ///
     /// # Errors
-    /// [`EngineError::input`] for settings out of range, a prompt that is empty or leaves no room in
+    /// [`EngineError::input`] for settings out of range, a prompt that is empty or fills
     /// the context, and ids outside the vocabulary.
     pub fn check(&self, model: &Model, limits: &DecodeLimits) -> Result<()> {
         self.sampling.check()?;

@@ -99,7 +99,7 @@ impl Task<'_> {
     }
 }
 
-/// What is left to do for a row after the products.
+/// Low-rank term, scale and bias that a row gets after the products.
 #[derive(Clone, Copy, Default)]
 struct Finish<'a> {
     term: Option<&'a [f32]>,

@@ -38,7 +38,7 @@ struct Region<'a> {
 }
 
 #[derive(Default)]
-struct Board {
+struct SharedState {
     /// The open region, or null. A worker may use it only while it is counted in `inside`.
     region: AtomicPtr<Region<'static>>,
     /// Number of regions so far.
@@ -54,7 +54,7 @@ struct Board {
 
 /// The calling thread and its workers.
 pub(super) struct Team {
-    board: Arc<Board>,
+    shared: Arc<SharedState>,
     workers: Vec<JoinHandle<()>>,
     /// Held by the caller whose region is open.
     turn: Mutex<()>,
@@ -85,7 +85,7 @@ fn poll(limit: Duration, done: impl Fn() -> bool) -> bool {
     }
 }
 
-impl Board {
+impl SharedState {
     /// Runs the tasks of the share `own`, then those that are left of the others.
     fn work(&self, region: &Region<'_>, own: usize) {
         let work = || {
@@ -141,34 +141,34 @@ impl Team {
     /// Starts `threads − 1` workers, or as many as the system allows.
     pub(super) fn new(threads: usize) -> Self {
         let next = (0..threads).map(|_| Padded::default()).collect();
-        let board = Arc::new(Board { next, ..Board::default() });
+        let shared = Arc::new(SharedState { next, ..SharedState::default() });
         let start = |own: usize| {
-            let board = board.clone();
+            let shared = shared.clone();
             let started =
-                thread::Builder::new().name("decode".into()).spawn(move || board.serve(own));
+                thread::Builder::new().name("decode".into()).spawn(move || shared.serve(own));
             started.inspect_err(|error| tracing::warn!(%error, "decoding on {own} threads")).ok()
         };
         let workers = (1..threads).map_while(start).collect();
-        Self { board, workers, turn: Mutex::new(()) }
+        Self { shared, workers, turn: Mutex::new(()) }
     }
 
     /// Calls `task` with every index below `tasks`, and returns when all calls have ended. While the
     /// team works for another caller, this one runs its tasks alone. A panic reaches the caller.
     pub(super) fn run(&self, tasks: usize, task: &(dyn Fn(usize) + Sync)) {
-        let (board, shares) = (&*self.board, tasks.min(self.workers.len() + 1));
+        let (shared, shares) = (&*self.shared, tasks.min(self.workers.len() + 1));
         let Some(_turn) = (shares > 1).then(|| self.turn.try_lock()).flatten() else {
             return (0..tasks).for_each(task);
         };
         let region = Region { task, tasks, shares, panic: Mutex::new(None) };
-        for (share, next) in board.next[..shares].iter().enumerate() {
+        for (share, next) in shared.next[..shares].iter().enumerate() {
             next.0.store(share * tasks / shares, Relaxed);
         }
-        board.region.store(ptr::from_ref(&region).cast_mut().cast(), SeqCst);
-        board.opened.fetch_add(1, SeqCst);
+        shared.region.store(ptr::from_ref(&region).cast_mut().cast(), SeqCst);
+        shared.opened.fetch_add(1, SeqCst);
         self.workers[..shares - 1].iter().for_each(|worker| worker.thread().unpark());
-        board.work(&region, 0);
-        board.region.store(ptr::null_mut(), SeqCst);
-        board.wait_until_empty();
+        shared.work(&region, 0);
+        shared.region.store(ptr::null_mut(), SeqCst);
+        shared.wait_until_empty();
         if let Some(panic) = region.panic.into_inner() {
             resume_unwind(panic);
         }
@@ -188,7 +188,7 @@ impl Team {
 
 impl Drop for Team {
     fn drop(&mut self) {
-        self.board.stopped.store(true, SeqCst);
+        self.shared.stopped.store(true, SeqCst);
         for worker in self.workers.drain(..) {
             worker.thread().unpark();
             // A worker catches the panics of its tasks.

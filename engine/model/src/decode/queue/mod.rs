@@ -3,7 +3,7 @@
 //! 1. Every running answer gets its next token. If blocks run out, the youngest gives up its own
 //!    and is computed again later.
 //! 2. Prompts get the rest of the pass, in chunks.
-//! 3. Waiting requests enter while there is room, those of the adapter with the fewest tokens served
+//! 3. Waiting requests enter within the token budget, those of the adapter with the fewest tokens served
 //!    first (virtual token counters, arXiv 2401.00588).
 
 mod sequence;
@@ -132,11 +132,11 @@ impl Queue {
         }
         let mut order = self.running.clone();
         order.sort_by_key(|id| self.get(*id).pending() > 1);
-        let (mut plan, mut room) = (Vec::new(), self.limits.batch_tokens);
+        let (mut plan, mut budget) = (Vec::new(), self.limits.batch_tokens);
         for id in order {
             let sequence = self.get(id);
-            let count = sequence.pending().min(room);
-            room -= count;
+            let count = sequence.pending().min(budget);
+            budget -= count;
             if count > 0 {
                 plan.push(Planned { id, positions: sequence.computed..sequence.computed + count });
             }
@@ -198,10 +198,10 @@ impl Queue {
         self.preemptions += 1;
     }
 
-    /// Lets waiting sequences enter until they fill `room` tokens of the pass.
-    fn admit(&mut self, mut room: usize) {
+    /// Lets waiting sequences enter until they fill `budget` tokens of the pass.
+    fn admit(&mut self, mut budget: usize) {
         let mut later = BTreeSet::new();
-        while room > 0 && self.running.len() < self.limits.sequences {
+        while budget > 0 && self.running.len() < self.limits.sequences {
             let groups = self.groups.iter().filter(|(adapter, _)| !later.contains(*adapter));
             let first =
                 groups.filter_map(|(_, group)| Some((group.served, *group.waiting.front()?)));
@@ -213,7 +213,7 @@ impl Queue {
                 Entry::Later => drop(later.insert(adapter)),
                 Entry::Entered => {
                     let pending = self.get(id).pending();
-                    room = room.saturating_sub(pending);
+                    budget = budget.saturating_sub(pending);
                     let group = self.group(adapter);
                     group.served += pending as u64;
                     group.waiting.pop_front();

@@ -29,7 +29,7 @@ pub(super) struct Tasks {
     pub(super) divided: Vec<[u32; 3]>,
     /// The lists of blocks of all sequences.
     pub(super) blocks: Vec<u32>,
-    /// Of each row: its token in the cache, counted over all blocks.
+    /// The position of each row's token in the cache, counted over all blocks.
     pub(super) slots: Vec<u32>,
     /// Number of partial results.
     pub(super) parts: usize,
