@@ -1,6 +1,6 @@
 //! One pass of the model over the tokens of many sequences.
 
-use fleetune_compute::ops::{F32Cpu, Frequencies, PagedSpan, Rotary};
+use fleetune_compute::ops::{Frequencies, PagedSpan, Rotary};
 use fleetune_compute::tensor::slices::view;
 
 use super::cache::{LayerCache, PagedCache};
@@ -43,9 +43,7 @@ impl Model {
             spans.push(PagedSpan { rows, position: run.position, blocks: run.blocks });
             ids.extend(run.ids);
         }
-        // Activations are f32 here, whatever those of training are.
-        let ops = if self.ops.device().is_cpu() { &F32Cpu } else { self.ops.as_ref() };
-        let base = &self.parameters.base;
+        let (ops, base) = (self.ops.as_ref(), &self.parameters.base);
         let rotary = |frequencies: &Frequencies| {
             let parts = runs.iter().map(|it| (it.position..it.position + it.ids.len(), it.length));
             Rotary::of_parts(frequencies, parts)

@@ -395,7 +395,7 @@ impl Backend for Bf16Cpu {
     }
 
     fn rotate(&self, x: &Tensor, rotary: &Rotary, direction: RopeDirection) -> Result<()> {
-        rope::rotate::<bf16>(x, rotary, direction)
+        dispatch_dtype!(x, N => rope::rotate::<N>(x, rotary, direction))
     }
 
     fn gated(&self, activation: Activation, gate: &Tensor, up: &Tensor) -> Result<Tensor> {
