@@ -1,5 +1,7 @@
 //! Names of earlier releases in recipes and in JSON output.
 
+use fleetune_spec::recipe::RENAMED_KEY;
+pub use fleetune_spec::recipe::rename_recipe_keys;
 use serde_json::{Map, Value};
 
 /// Release whose stored data this version opens.
@@ -19,12 +21,11 @@ pub const SUMMARY: &str = "summary";
 pub const SWEEP: &str = "sweep";
 /// Metric of the sweeps of release 7ebb097, which are lists of jobs. No other sweep has it.
 pub const LISTED_SWEEP_METRIC: &str = "train_loss";
-const RECIPE: &str = "recipe";
 
 /// Renamed keys: the objects that have the key, its name, and its name in release 7ebb097. An
 /// object is named by the key that holds it or its list.
 const RENAMED_KEYS: [(&[&str], &str, &str); 15] = [
-    (&[RECIPE, "offer", "gpus", "corrections"], "gpu", "card"),
+    (&["recipe", "offer", "gpus", "corrections"], RENAMED_KEY.0, RENAMED_KEY.1),
     (&[ROOT, "fleet", "refused"], "gpus", "cards"),
     (&[ROOT, "fleet", "refused", "job", "jobs"], "oom_retry", "rung"),
     (&[ROOT, "gpus"], "vram_bytes_available", "vram_bytes_open"),
@@ -86,17 +87,6 @@ fn objects(value: &mut Value) -> impl Iterator<Item = &mut Map<String, Value>> {
         one => std::slice::from_mut(one),
     };
     values.iter_mut().filter_map(Value::as_object_mut)
-}
-
-/// Gives the keys of a recipe their current names. Of two names of a key, the later one counts, as
-/// when a sweep sets a key of its recipe.
-pub fn rename_recipe_keys(recipe: &mut Map<String, Value>) {
-    for &(objects, new, old) in &RENAMED_KEYS {
-        if objects.contains(&RECIPE) && recipe.contains_key(old) {
-            let rename = |(key, value)| (if key == old { new.to_owned() } else { key }, value);
-            *recipe = std::mem::take(recipe).into_iter().map(rename).collect();
-        }
-    }
 }
 
 /// Flattened field that is read under its old name, its new one or both. An alias refuses both.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ByteSize, Estimate, MeasuredBatch, PeakSource};
+use crate::{ByteSize, Estimate, FailureKind, MeasuredBatch, PeakSource};
 
 /// Metrics of one optimizer step, as written to `metrics.jsonl`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -41,22 +41,6 @@ pub struct BestEvaluation {
     pub metric: String,
     /// Value of the metric.
     pub value: f64,
-}
-
-/// Cause of a failed attempt. It decides whether the job is tried again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum FailureKind {
-    /// The recipe, data, model or template is invalid. Another attempt would fail in the same way.
-    Input,
-    /// The job needs more memory than the GPU, or its declared size, provides.
-    OutOfMemory,
-    /// The loss was NaN or infinite.
-    Diverged,
-    /// The agent's machine failed (disk, process, driver), or the trainer has a defect.
-    Machine,
-    /// The trainer made no progress and was stopped.
-    Hung,
 }
 
 /// Totals of a finished run, also written to `report.json`.

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use fleetune_shared::recipe::Dtype;
-use fleetune_shared::{ByteSize, Device};
+use fleetune_basics::Dtype;
+use fleetune_basics::{ByteSize, Device};
 
 use crate::gpu::{DriverError, Gpu};
 use crate::ops::{Backend, Bf16Cpu, Cuda, F32Cpu};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use fleetune_shared::{BasicError, ByteSize, FailureKind};
+use fleetune_basics::{BasicError, ByteSize, FailureKind};
 use thiserror::Error;
 
 /// The result type of the engine.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use candle_core::quantized::GgmlDType::{
     self, F16, Q2K, Q3K, Q4_0, Q4_1, Q4K, Q5_0, Q5_1, Q5K, Q6K, Q8_0,
 };
+use fleetune_basics::{Activation, KV_BLOCK_TOKENS};
 use fleetune_compute::ops::{
     Backend, BatchedLinear, Bf16Cpu, CpuDecode, DecodeOps, DecodeReference, F32Cpu, KvBlocks,
     LinearTerms, PagedShape, PagedSpan,
@@ -18,7 +19,6 @@ use fleetune_compute::quant::{
 use fleetune_compute::tensor::slices::{edit, tensor, view};
 use fleetune_compute::tensor::{DType, Tensor};
 use fleetune_compute::{EngineError, Result};
-use fleetune_shared::{Activation, KV_BLOCK_TOKENS};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 

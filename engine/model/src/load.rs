@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use fleetune_compute::open_backend;
-use fleetune_compute::ops::{Backend, F32Cpu, Frequencies};
+use fleetune_compute::ops::{Backend, F32Cpu};
 use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::DType;
 use fleetune_shared::phase::Phase;
@@ -150,8 +150,8 @@ pub(super) fn assemble(
         blocks,
         norm,
         head: Linear(head),
-        frequencies: Frequencies::of(&spec),
-        local_frequencies: Frequencies::local(&spec),
+        frequencies: spec.frequencies(),
+        local_frequencies: spec.local_frequencies(),
         adapters: true,
         noise: None,
         disable_dropout: false,

@@ -43,7 +43,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use fleetune_shared::{ByteSize, Device, GpuTier, runtime_bytes};
+use fleetune_basics::{ByteSize, Device, GpuTier, runtime_bytes};
 use parking_lot::Mutex;
 
 pub(crate) use self::account::Tiles;

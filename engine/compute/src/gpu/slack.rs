@@ -3,7 +3,7 @@
 //! Estimates count tensors without gaps, and [`runtime_bytes`] for the driver. The driver needs
 //! less than that on most GPUs, so the arena gets the rest.
 
-use fleetune_shared::{Device, runtime_bytes};
+use fleetune_basics::{Device, runtime_bytes};
 
 use super::Properties;
 

@@ -89,7 +89,7 @@ fn a_full_reservation_is_named_with_the_failed_size() {
         "a tensor of {requested} does not fit in the reservation of {reserved}, of which {held} are"
     );
     assert!(error.to_string().contains(&expected), "{error}");
-    assert_eq!(error.kind(), fleetune_shared::FailureKind::OutOfMemory);
+    assert_eq!(error.kind(), fleetune_basics::FailureKind::OutOfMemory);
 }
 
 #[test]

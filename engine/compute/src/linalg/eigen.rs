@@ -4,7 +4,7 @@
 //! shifts then make it diagonal (Golub and Van Loan, Matrix Computations, §8.3; Bowdler, Martin,
 //! Reinsch and Wilkinson, 1968).
 
-use fleetune_shared::progress;
+use fleetune_basics::progress;
 use rayon::prelude::*;
 
 use crate::{EngineError, Result};

@@ -1,7 +1,7 @@
 //! QR decomposition.
 
 use candle_core::{DType, Device, Tensor};
-use fleetune_shared::progress;
+use fleetune_basics::progress;
 
 use super::eigen::dot;
 use crate::Result;

@@ -22,7 +22,7 @@ use std::ptr::{self, NonNull};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use fleetune_shared::ByteSize;
+use fleetune_basics::ByteSize;
 
 pub use self::gpu::{Counter, set_counter};
 pub(crate) use self::huge::HugeBytes;

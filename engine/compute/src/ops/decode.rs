@@ -12,7 +12,7 @@
 use std::fmt::Debug;
 use std::ops::Range;
 
-use fleetune_shared::{Activation, KV_BLOCK_TOKENS};
+use fleetune_basics::{Activation, KV_BLOCK_TOKENS};
 
 use crate::Result;
 use crate::quant::Weight;

@@ -1,7 +1,7 @@
 //! The operations of decoding as plain loops in f64, which the kernels of all devices are compared
 //! with.
 
-use fleetune_shared::{Activation, KV_BLOCK_TOKENS};
+use fleetune_basics::{Activation, KV_BLOCK_TOKENS};
 
 use super::{Backend, BatchedLinear, DecodeOps, F32Cpu, KvBlocks, LinearTerms, PagedShape};
 use crate::Result;

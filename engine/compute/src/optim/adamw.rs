@@ -1,8 +1,6 @@
 //! AdamW (arXiv 1711.05101) with the same operations as `torch.optim.AdamW`
 //! (`_single_tensor_adam`).
 
-use fleetune_shared::recipe;
-
 use super::step::{Rule, Step};
 
 /// The constants of a step, in f32 where torch multiplies in f32.
@@ -25,8 +23,8 @@ pub struct AdamW {
 }
 
 impl AdamW {
-    pub fn new(settings: recipe::AdamW, step: &Step) -> Self {
-        let recipe::AdamW { beta1, beta2, epsilon, .. } = settings;
+    pub fn new(settings: fleetune_basics::AdamW, step: &Step) -> Self {
+        let fleetune_basics::AdamW { beta1, beta2, epsilon, .. } = settings;
         let t = step.number as f64;
         Self {
             grad_factor: step.grad_factor as f32,

@@ -1,8 +1,6 @@
 //! Lion (arXiv 2302.06675, algorithm 2): the sign of an interpolated momentum, as in
 //! `bitsandbytes.optim.Lion`.
 
-use fleetune_shared::recipe;
-
 use super::step::{Rule, Step};
 
 /// The constants of a step.
@@ -19,8 +17,8 @@ pub struct Lion {
 }
 
 impl Lion {
-    pub fn new(settings: recipe::AdamW, step: &Step) -> Self {
-        let recipe::AdamW { beta1, beta2, .. } = settings;
+    pub fn new(settings: fleetune_basics::AdamW, step: &Step) -> Self {
+        let fleetune_basics::AdamW { beta1, beta2, .. } = settings;
         Self {
             grad_factor: step.grad_factor as f32,
             decay: (1.0 - step.learning_rate * step.weight_decay) as f32,

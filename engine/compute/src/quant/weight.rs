@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fleetune_shared::TILE_ELEMENTS;
+use fleetune_basics::TILE_ELEMENTS;
 use half::bf16;
 use rayon::prelude::*;
 

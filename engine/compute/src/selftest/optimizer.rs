@@ -2,8 +2,6 @@
 
 use std::time::Instant;
 
-use fleetune_shared::recipe;
-
 use super::report::{Measured, Report, Unit};
 use crate::Result;
 use crate::ops::{Backend, F32Cpu};
@@ -19,7 +17,8 @@ const COUNT: usize = 300;
 /// Compares the optimizers of a GPU with those of the CPU. Speeds are those of the whole comparison
 /// on a tiny tensor.
 pub(crate) fn reports(ops: &dyn Backend) -> Vec<Report> {
-    let settings = recipe::AdamW { beta1: 0.9, beta2: 0.999, epsilon: 1e-8, weight_decay: 0.01 };
+    let settings =
+        fleetune_basics::AdamW { beta1: 0.9, beta2: 0.999, epsilon: 1e-8, weight_decay: 0.01 };
     let adamw = |formats, pinned| {
         difference(ops, formats, pinned, |step| AdamW::new(settings, step), ElementRule::AdamW)
     };

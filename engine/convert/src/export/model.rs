@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use fleetune_compute::memory;
-use fleetune_compute::ops::Frequencies;
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
 use fleetune_data::{Tokenizer, gguf_header};
@@ -156,7 +155,7 @@ fn rotary_factors(spec: &ModelSpec) -> Result<Vec<(&'static str, Tensor)>> {
     Ok(match &spec.rope_scaling {
         Some(RopeScaling::Llama3 { .. }) => {
             let plain = ModelSpec { rope_scaling: None, ..spec.clone() };
-            let (plain, scaled) = (Frequencies::of(&plain), Frequencies::of(spec));
+            let (plain, scaled) = (plain.frequencies(), spec.frequencies());
             let factors = plain.inverse.iter().zip(&scaled.inverse).map(|(p, s)| p / s);
             vec![("rope_freqs.weight", of(factors.collect())?)]
         }

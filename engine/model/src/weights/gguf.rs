@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use candle_core::quantized::GgmlDType;
-use fleetune_compute::ops::Frequencies;
 use fleetune_compute::quant::{GgufBlocks, QuantizedMatrix};
 use fleetune_compute::tensor::{Tensor, slices};
 use fleetune_data::gguf_header;
@@ -182,8 +181,8 @@ impl GgufFile {
         };
         let plain = ModelSpec { rope_scaling: None, ..self.spec.clone() };
         let scaled = ModelSpec { rope_scaling: Some(scaling.clone()), ..plain.clone() };
-        let expected = Frequencies::of(&plain).inverse;
-        let found = Frequencies::of(&scaled).inverse;
+        let expected = plain.frequencies().inverse;
+        let found = scaled.frequencies().inverse;
         let agrees = expected.len() == factors.len()
             && expected
                 .iter()

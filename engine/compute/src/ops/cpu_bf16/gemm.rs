@@ -11,7 +11,7 @@
 
 use std::ops::Range;
 
-use fleetune_shared::CHUNK_ELEMENTS;
+use fleetune_basics::CHUNK_ELEMENTS;
 use half::bf16;
 use parking_lot::Mutex;
 use rayon::prelude::*;

@@ -14,7 +14,7 @@ mod panels;
 mod transpose;
 
 use crate::tensor::{DType, Tensor};
-use fleetune_shared::{Activation, SLAB_ROWS};
+use fleetune_basics::{Activation, SLAB_ROWS};
 use half::bf16;
 use parking_lot::Mutex;
 

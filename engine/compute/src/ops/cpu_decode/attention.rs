@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use fleetune_shared::KV_BLOCK_TOKENS;
+use fleetune_basics::KV_BLOCK_TOKENS;
 
 use super::grid::Grid;
 use super::kernels::Kernels;

@@ -28,7 +28,7 @@ mod team;
 
 use std::sync::{Arc, LazyLock};
 
-use fleetune_shared::{Activation, KV_BLOCK_TOKENS};
+use fleetune_basics::{Activation, KV_BLOCK_TOKENS};
 
 use self::kernels::Kernels;
 use self::operands::shaped;

@@ -12,7 +12,7 @@ pub(super) mod rope;
 pub(super) mod rows;
 
 use crate::tensor::{DType, Device, Tensor};
-use fleetune_shared::Activation;
+use fleetune_basics::Activation;
 use half::bf16;
 
 use self::matmul::Cores;

@@ -1,7 +1,7 @@
 //! Gated activations (arXiv 2002.05202): `act(gate) · up`, with SiLU for SwiGLU and GELU for GeGLU.
 
 use crate::tensor::Tensor;
-use fleetune_shared::Activation;
+use fleetune_basics::Activation;
 use rayon::prelude::*;
 
 use super::exp::exp;

@@ -1,6 +1,6 @@
 //! Functions of single elements.
 
-use fleetune_shared::Activation;
+use fleetune_basics::Activation;
 
 use super::{Cuda, FLOATS, require, require_tensor};
 use crate::Result;

@@ -29,7 +29,7 @@ mod tiling;
 
 use std::sync::{Arc, OnceLock};
 
-use fleetune_shared::{Activation, ByteSize};
+use fleetune_basics::{Activation, ByteSize};
 use parking_lot::Mutex;
 
 use self::attention::Examples;

@@ -428,8 +428,8 @@ fn same_steps(
 #[ignore = "needs a C++ compiler"]
 fn optimizers_have_the_same_bits_as_on_the_cpu() {
     use crate::optim::CodeMap;
-    use fleetune_shared::recipe;
-    let settings = recipe::AdamW { beta1: 0.9, beta2: 0.999, epsilon: 1e-8, weight_decay: 0.01 };
+    let settings =
+        fleetune_basics::AdamW { beta1: 0.9, beta2: 0.999, epsilon: 1e-8, weight_decay: 0.01 };
     let (signed, unsigned) = (CodeMap::signed(), CodeMap::unsigned());
     for formats in [
         [MomentFormat::Full, MomentFormat::Full],

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use candle_core::quantized::{GgmlDType, QTensor};
-use fleetune_shared::{Activation, KV_BLOCK_TOKENS};
+use fleetune_basics::{Activation, KV_BLOCK_TOKENS};
 
 use super::super::case::{Case, Work};
 use super::super::random::TensorRng;

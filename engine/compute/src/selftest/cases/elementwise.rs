@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fleetune_shared::Activation;
+use fleetune_basics::Activation;
 
 use super::super::case::{Case, Work};
 use super::super::random::TensorRng;

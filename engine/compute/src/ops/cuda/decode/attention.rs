@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use fleetune_shared::KV_BLOCK_TOKENS;
+use fleetune_basics::KV_BLOCK_TOKENS;
 use parking_lot::Mutex;
 
 use super::super::{Cuda, require, require_tensor};

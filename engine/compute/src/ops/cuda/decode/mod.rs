@@ -19,7 +19,7 @@ mod attention;
 mod linear;
 mod tasks;
 
-use fleetune_shared::Activation;
+use fleetune_basics::Activation;
 
 pub(super) use self::attention::PagedTables;
 use super::{Cuda, FLOATS, elementwise, require_tensor};

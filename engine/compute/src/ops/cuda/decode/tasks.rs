@@ -2,7 +2,7 @@
 //!
 //! A sequence's share depends on that sequence alone, so its sums have one order in every batch.
 
-use fleetune_shared::KV_BLOCK_TOKENS;
+use fleetune_basics::KV_BLOCK_TOKENS;
 
 use super::super::require;
 use crate::Result;

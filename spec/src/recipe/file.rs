@@ -420,11 +420,14 @@ pub struct RecipeFile {
 impl RecipeFile {
     /// Deserialises a recipe inside another value. The derived code is large; with a JSON value in
     /// between it is compiled once instead of for every deserialiser in every crate.
-    pub(crate) fn deserialize_nested<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+    ///
+    /// # Errors
+    /// If the value is no recipe.
+    pub fn deserialize_nested<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         #[inline(never)]
         fn from_json(mut value: Value) -> serde_json::Result<RecipeFile> {
             if let Value::Object(keys) = &mut value {
-                crate::compat::rename_recipe_keys(keys);
+                super::rename_recipe_keys(keys);
             }
             RecipeFile::deserialize(&value)
         }

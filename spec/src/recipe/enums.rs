@@ -1,5 +1,6 @@
 //! Enums of recipe values, named as in transformers, TRL and PEFT.
 
+pub use fleetune_basics::Dtype;
 use schemars::JsonSchema;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -92,17 +93,6 @@ pub enum Sampling {
     Random,
     /// Order of the file.
     Sequential,
-}
-
-/// Data type of the base model's weights.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Dtype {
-    /// 32-bit float.
-    #[default]
-    Float32,
-    /// bfloat16, with sums in f32.
-    Bfloat16,
 }
 
 /// Learning rate schedule.

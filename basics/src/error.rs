@@ -4,9 +4,24 @@ use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::FailureKind;
+/// Cause of a failed attempt. It decides whether the job is tried again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FailureKind {
+    /// The recipe, data, model or template is invalid. Another attempt would fail in the same way.
+    Input,
+    /// The job needs more memory than the GPU, or its declared size, provides.
+    OutOfMemory,
+    /// The loss was NaN or infinite.
+    Diverged,
+    /// The agent's machine failed (disk, process, driver), or the trainer has a defect.
+    Machine,
+    /// The trainer made no progress and was stopped.
+    Hung,
+}
 
 /// An invalid input, a failed file operation, a fault of the machine or a defect.
 #[derive(Debug, Error)]

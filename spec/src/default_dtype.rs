@@ -3,8 +3,10 @@
 //! The choice is written into the recipe before a run begins. A run therefore keeps its data type
 //! when it resumes on another device, and a stored recipe without one always means f32.
 
+use fleetune_basics::Device;
+
 use crate::recipe::{Dtype, Method, Quantization, Recipe, RecipeError, RecipeFile};
-use crate::{Device, ModelSpec, Offer, Requirements};
+use crate::{GpuOffer, ModelSpec, Requirements};
 
 impl RecipeFile {
     /// Returns whether the recipe sets its data type.
@@ -44,17 +46,22 @@ impl Requirements {
     /// Returns the device whose data type a job with these requirements gets in a fleet: a GPU if
     /// one of the offers that meet them is one.
     #[must_use]
-    pub fn device_among<'a>(&self, offers: impl IntoIterator<Item = &'a Offer>) -> Device {
-        let is_gpu =
-            |offer: &Offer| offer.gpu.device == Device::Cuda && self.unmet(offer).is_none();
+    pub fn device_among<'a, O: GpuOffer + 'a>(
+        &self,
+        offers: impl IntoIterator<Item = &'a O>,
+    ) -> Device {
+        let is_gpu = |offer: &O| offer.gpu().device == Device::Cuda && self.unmet(offer).is_none();
         if offers.into_iter().any(is_gpu) { Device::Cuda } else { Device::Cpu }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use fleetune_basics::{ByteSize, Gpu};
+
     use super::*;
-    use crate::{ByteSize, Gpu, StoredWeights};
+    use crate::StoredWeights;
+    use crate::requirements::Labelled;
 
     fn chosen(keys: &str, stored: Option<StoredWeights>, device: Device) -> Recipe {
         let config = r#"{"model_type": "llama", "hidden_size": 64, "intermediate_size": 128,
@@ -91,7 +98,7 @@ mod tests {
     fn only_gpus_that_meet_the_requirements_count() {
         let offer = |name: &str, device| {
             let (name, vram_bytes_total) = (name.into(), ByteSize(1 << 30));
-            Offer::of(Gpu { name, vram_bytes_total, compute_capability: None, device })
+            Labelled(Gpu { name, vram_bytes_total, compute_capability: None, device }, [].into())
         };
         let offers = [offer("declared", Device::Cpu), offer("RTX 3080", Device::Cuda)];
         assert_eq!(Requirements::default().device_among(&offers), Device::Cuda);

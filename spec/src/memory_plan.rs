@@ -13,8 +13,10 @@
 
 use std::fmt::{self, Display};
 
+use fleetune_basics::Device;
+
+use crate::Recipe;
 use crate::recipe::CheckpointingLevel;
-use crate::{Device, Recipe};
 
 /// Activations that one block keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

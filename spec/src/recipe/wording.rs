@@ -7,7 +7,8 @@ use serde_saphyr::budget::BudgetBreach;
 use serde_saphyr::{Budget, Error, MessageFormatter, UserMessageFormatter};
 
 /// Words errors of YAML. The parser adds the line.
-pub(crate) struct YamlWording;
+#[derive(Debug)]
+pub struct YamlWording;
 
 impl MessageFormatter for YamlWording {
     fn format_message<'a>(&self, error: &'a Error) -> Cow<'a, str> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+pub use fleetune_basics::Activation;
 use serde::{Deserialize, Serialize};
 
 use super::{ModelSpecError, RopeScaling, StoredWeights};
@@ -105,16 +106,6 @@ pub struct ModelSpec {
 
 fn full_rotary() -> f64 {
     1.0
-}
-
-/// Activation function of the MLP's gate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Activation {
-    /// `x · sigmoid(x)`, used by SwiGLU.
-    Silu,
-    /// `x · (1 + tanh(√(2/π) · (x + 0.044715 · x³))) / 2`, used by Gemma's GeGLU.
-    GeluTanh,
 }
 
 /// Positions of the norms in a block.

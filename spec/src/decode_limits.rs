@@ -2,10 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Device, ModelSpec};
+use fleetune_basics::{Device, KV_BLOCK_TOKENS};
 
-/// Tokens in a block of the KV cache.
-pub const KV_BLOCK_TOKENS: usize = 16;
+use crate::ModelSpec;
 
 /// Limits of a batched decoder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,6 +1,8 @@
 //! Settings of the training loop: batches, length, learning rate, optimizer, checkpoints and
 //! evaluation.
 
+pub use fleetune_basics::AdamW;
+
 use super::super::enums::{EvalStrategy, OptimName, ScheduleArgs, ScheduleName};
 
 /// Rows per micro-batch and micro-batches per optimizer step.
@@ -95,19 +97,6 @@ impl MomentDtype {
             Self::Bfloat16 => 2,
         }
     }
-}
-
-/// Hyperparameters of AdamW.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct AdamW {
-    /// Decay rate of the first moment.
-    pub beta1: f64,
-    /// Decay rate of the second moment.
-    pub beta2: f64,
-    /// Term added to the square root of the second moment.
-    pub epsilon: f64,
-    /// Decoupled weight decay, applied to tensors with two dimensions.
-    pub weight_decay: f64,
 }
 
 /// Maximum L2 norm of all gradients; `None` disables clipping.

@@ -16,10 +16,11 @@ mod file;
 mod metric;
 mod read;
 mod received;
+mod renamed;
 mod settings;
 mod sweep;
 mod validate;
-pub(crate) mod wording;
+pub mod wording;
 
 pub use enums::{
     CheckpointingChoice, CheckpointingLevel, DataFormat, Dtype, EvalStrategy, FDivergence,
@@ -30,6 +31,7 @@ pub use enums::{
 pub use file::RecipeFile;
 pub use metric::{Ranking, eval_metric_name};
 pub use read::{RecipeError, nearest_key, read_values, schema, synonym};
+pub use renamed::{RENAMED_KEY, rename_recipe_keys};
 pub use settings::{
     AdamW, Batching, BestModel, Checkpointing, Clip, Cpo, CpoLoss, DataNames, DataSettings, Dpo,
     DpoLoss, Duration, EarlyStopping, Evaluation, FourBit, Freeze, HeldOut, Ia3, Kto, KtoLoss,

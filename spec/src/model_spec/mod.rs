@@ -11,6 +11,7 @@
 
 mod error;
 mod family;
+mod frequencies;
 mod gguf_config;
 mod hf_config;
 mod hf_rope;

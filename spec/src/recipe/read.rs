@@ -100,7 +100,7 @@ impl RecipeFile {
     /// [`RecipeError::UnknownKeys`] or [`RecipeError::Type`].
     pub fn from_value(mut value: Value) -> Result<Self, RecipeError> {
         if let Value::Object(keys) = &mut value {
-            crate::compat::rename_recipe_keys(keys);
+            super::rename_recipe_keys(keys);
             read_warmup_fraction(keys);
         }
         let Value::Object(map) = &value else {

@@ -3,9 +3,17 @@
 
 use std::collections::BTreeSet;
 
+use fleetune_basics::Gpu;
 use serde::{Deserialize, Serialize};
 
-use crate::Offer;
+/// The parts of an agent's offer that [`Requirements`] read.
+pub trait GpuOffer {
+    /// Returns the offered GPU.
+    fn gpu(&self) -> &Gpu;
+
+    /// Returns the labels that its owner gave it.
+    fn labels(&self) -> &BTreeSet<String>;
+}
 
 /// Requirements on a GPU and its agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -26,9 +34,9 @@ impl Requirements {
     /// Describes the first requirement that an offer does not meet, or returns `None`.
     /// Anti-affinity is not checked, because it depends on the jobs on the GPU.
     #[must_use]
-    pub fn unmet(&self, offer: &Offer) -> Option<String> {
+    pub fn unmet(&self, offer: &impl GpuOffer) -> Option<String> {
         if let Some((major, minor)) = self.min_compute_capability {
-            match offer.gpu.compute_capability {
+            match offer.gpu().compute_capability {
                 Some(found) if found >= (major, minor) => {}
                 Some((a, b)) => {
                     return Some(format!(
@@ -43,31 +51,45 @@ impl Requirements {
             }
         }
         if let Some(word) = &self.gpu {
-            let name = offer.gpu.name.to_lowercase();
+            let name = offer.gpu().name.to_lowercase();
             if !name.contains(&word.to_lowercase()) {
-                return Some(format!("is a {}, the job asks for `{word}`", offer.gpu.name));
+                return Some(format!("is a {}, the job asks for `{word}`", offer.gpu().name));
             }
         }
-        let missing: Vec<_> = self.labels.difference(&offer.labels).cloned().collect();
+        let missing: Vec<_> = self.labels.difference(offer.labels()).cloned().collect();
         (!missing.is_empty()).then(|| format!("lacks the label {}", missing.join(", ")))
+    }
+}
+
+/// Offer of a GPU with labels, for tests.
+#[cfg(test)]
+pub(crate) struct Labelled(pub(crate) Gpu, pub(crate) BTreeSet<String>);
+
+#[cfg(test)]
+impl GpuOffer for Labelled {
+    fn gpu(&self) -> &Gpu {
+        &self.0
+    }
+
+    fn labels(&self) -> &BTreeSet<String> {
+        &self.1
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::{ByteSize, Device, Gpu};
+    use fleetune_basics::{ByteSize, Device};
 
-    fn offer() -> Offer {
-        Offer {
-            labels: ["office".to_owned(), "nvme".to_owned()].into(),
-            ..Offer::of(Gpu {
-                name: "NVIDIA RTX 4000 Ada".into(),
-                vram_bytes_total: ByteSize(20 << 30),
-                compute_capability: Some((8, 9)),
-                device: Device::Cuda,
-            })
-        }
+    use super::*;
+
+    fn offer() -> Labelled {
+        let gpu = Gpu {
+            name: "NVIDIA RTX 4000 Ada".into(),
+            vram_bytes_total: ByteSize(20 << 30),
+            compute_capability: Some((8, 9)),
+            device: Device::Cuda,
+        };
+        Labelled(gpu, ["office".to_owned(), "nvme".to_owned()].into())
     }
 
     #[test]
@@ -90,7 +112,7 @@ mod tests {
     #[test]
     fn unknown_capability_meets_no_minimum() {
         let mut silent = offer();
-        silent.gpu.compute_capability = None;
+        silent.0.compute_capability = None;
         let ask = Requirements { min_compute_capability: Some((7, 0)), ..Default::default() };
         assert!(ask.unmet(&silent).unwrap().contains("reports no compute capability"));
     }
