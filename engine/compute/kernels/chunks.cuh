@@ -10,7 +10,7 @@ using namespace formats;
 
 constexpr unsigned CHUNK = 32;
 
-// A matrix [rows, width] whose width is a multiple of CHUNK, as in src/ops/cuda/quantized.rs.
+// A matrix [rows, width], as in src/ops/cuda/quantized.rs. To be read in chunks, its width must be a multiple of CHUNK.
 struct Matrix {
     Array codes;
     // Of FOUR_BIT, as the arguments of quantized::four_bit; blocks have 1 << block_shift elements. INT8 has `absmax`.
@@ -18,6 +18,22 @@ struct Matrix {
     float offset;
     unsigned block_shift, format, rows, width;
 };
+
+// Returns the values of the codes of a FOUR_BIT weight in shared memory.
+__device__ __forceinline__ const float* shared_book(const Matrix& w) {
+    __shared__ float book[16];
+    if (w.book.exists() && threadIdx.x < 16) book[threadIdx.x] = w.book.as<float>()[threadIdx.x];
+    __syncthreads();
+    return book;
+}
+
+// Returns element `at` of a matrix of any width in FOUR_BIT, INT8 or F16. The blocks of the other formats are whole chunks.
+__device__ __forceinline__ float element(const Matrix& w, size_t at) {
+    if (w.format == F16) return half_value(w.codes.as<unsigned short>()[at]);
+    if (w.format == INT8) return w.codes.as<signed char>()[at] * (w.absmax.as<float>()[at / w.width] / 127.0f);
+    unsigned code = w.codes.as<unsigned char>()[at / 2] >> (at % 2 == 0 ? 4 : 0) & 15;
+    return w.book.as<float>()[code] * four_bit_scale(w.absmax, w.map, w.absmax2, w.offset, at >> w.block_shift);
+}
 
 // Each of the following structures loads a chunk when it is created, and `value(i)` returns its element i.
 

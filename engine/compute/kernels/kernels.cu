@@ -3,6 +3,7 @@
 #include "attention.cu"
 #include "cross_entropy.cu"
 #include "elementwise.cu"
+#include "experts.cu"
 #include "gemm.cu"
 #include "optimizer.cu"
 #include "packed.cu"
@@ -12,6 +13,7 @@
 
 // Tensor cores multiply bf16 from compute capability 8.0 on.
 #if !defined(__CUDA_ARCH__) || __CUDA_ARCH__ >= 800
+#include "experts_bf16.cu"
 #include "flash.cu"
 #include "gemm_bf16.cu"
 #endif

@@ -15,6 +15,7 @@ namespace packed_product {
 using adapters::Table;
 using chunks::CHUNK;
 using chunks::Matrix;
+using chunks::shared_book;
 
 // As in src/ops/cuda/decode/linear.rs.
 constexpr unsigned TILE = 16, STEP = 4 * CHUNK;
@@ -60,14 +61,6 @@ template <unsigned TOKENS> struct Share {
 
 // Sums of each warp by token and row of its tile.
 typedef float Parts[WARPS][ROUND][TILE];
-
-// Returns the values of the codes of a FOUR_BIT weight in shared memory.
-__device__ __forceinline__ const float* shared_book(const Matrix& w) {
-    __shared__ float book[16];
-    if (w.book.exists() && threadIdx.x < 16) book[threadIdx.x] = w.book.as<float>()[threadIdx.x];
-    __syncthreads();
-    return book;
-}
 
 // Adds the parts of ROUND tokens of the block from `from` on, and stores the results of the layer.
 template <unsigned TOKENS> __device__ __forceinline__ void store(

@@ -1,5 +1,5 @@
 // Dequantisation of weights. One thread per element unless stated otherwise.
-#include "formats.cuh"
+#include "chunks.cuh"
 
 namespace quantized {
 
@@ -22,6 +22,13 @@ extern "C" __global__ void four_bit(
 extern "C" __global__ void int8(Array codes, Array absmax, Array out, size_t count, unsigned width) {
     size_t at = thread_index();
     if (at < count) out.store(at, codes.as<signed char>()[at] * (absmax.as<float>()[at / width] / 127.0f));
+}
+
+// out[i, :] = w[ids[i], :] for a matrix that chunks::element reads.
+extern "C" __global__ void quantized_rows(Array ids, Array out, size_t count, chunks::Matrix w) {
+    size_t at = thread_index();
+    if (at >= count) return;
+    out.store(at, chunks::element(w, ids.as<unsigned>()[at / w.width] * static_cast<size_t>(w.width) + at % w.width));
 }
 
 __device__ float half_at(Bytes from) { return half_value(static_cast<unsigned short>(from[0] | from[1] << 8)); }

@@ -58,7 +58,7 @@ const char* problem_of(const Array& array) {
     return array.exists() ? access_problem(array.data, 0, sizes[array.dtype]) : nullptr;
 }
 
-const char* problem_of(const chunks::Matrix& matrix) { return access_problem(matrix.codes.data, 0, 16); }
+const char* problem_of(const chunks::Matrix& matrix) { return problem_of(matrix.codes); }
 
 const char* problem_of(const adapters::Table& table) {
     for (unsigned i = 0; i < table.count; i++) {
@@ -119,6 +119,8 @@ std::map<std::string, Kernel> kernels = {
     TENSOR_CORES(flash, flash_backward_queries_256),
     TENSOR_CORES(gemm_bf16, gemm_nn),
     TENSOR_CORES(gemm_bf16, gemm_nn_narrow),
+    TENSOR_CORES(experts, grouped_bf16),
+    TENSOR_CORES(experts, grouped_bf16_dw),
     TENSOR_CORES(gemm_bf16, gemm_nt),
     TENSOR_CORES(gemm_bf16, gemm_nt_narrow),
     TENSOR_CORES(gemm_bf16, gemm_tn),
@@ -142,6 +144,8 @@ std::map<std::string, Kernel> kernels = {
     COOPERATING(optimizer, adamw),
     COOPERATING(optimizer, lion),
     COOPERATING(packed_product, packed_f32),
+    COOPERATING(experts, grouped_f32),
+    COOPERATING(experts, grouped_f32_dw),
     COOPERATING(paged, paged_attention_1),
     COOPERATING(paged, paged_attention_4),
     COOPERATING(paged, paged_attention_8),
@@ -171,6 +175,9 @@ std::map<std::string, Kernel> kernels = {
     INDEPENDENT(optimizer, adafactor_apply),
     INDEPENDENT(optimizer, sgd),
     INDEPENDENT(packed_product, arrange_inputs),
+    INDEPENDENT(experts, combine_routed),
+    INDEPENDENT(experts, sum_groups),
+    INDEPENDENT(quantized, quantized_rows),
     INDEPENDENT(paged, cache_rows),
     INDEPENDENT(paged, join_parts),
     INDEPENDENT(quantized, four_bit),

@@ -51,7 +51,7 @@ mod tests {
         for (major, minor) in [(6, 1), (7, 5), (9, 0)] {
             let code = String::from_utf8_lossy(&image(major, minor)).into_owned();
             for kernel in kernels() {
-                let tensor_cores = ["flash", "gemm_n", "gemm_t", "packed_bf16"]
+                let tensor_cores = ["flash", "gemm_n", "gemm_t", "grouped_bf16", "packed_bf16"]
                     .iter()
                     .any(|k| kernel.starts_with(k));
                 let found = code.contains(&format!(".text.{kernel}\0"));

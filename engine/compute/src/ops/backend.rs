@@ -163,6 +163,9 @@ pub trait Backend: Debug + Send + Sync {
     /// Returns the operations of batched decoding on this device.
     fn decoding(&self) -> &dyn DecodeOps;
 
+    /// Returns the operations of mixtures of experts on this device.
+    fn experts(&self) -> &dyn super::ExpertOps;
+
     /// Converts `weight`, stored on the CPU, to the form this backend multiplies by, on its device.
     fn on_device(&self, weight: &Weight) -> Result<Weight> {
         Ok(weight.clone())

@@ -8,14 +8,18 @@
 mod backend;
 mod cpu_bf16;
 mod cpu_decode;
+mod cpu_experts;
 mod cpu_f32;
 mod cpu_math;
 mod cuda;
 mod decode;
 mod decode_reference;
 mod dropout;
+mod experts;
+mod experts_reference;
 mod reduce;
 mod rotary;
+mod routing;
 
 pub use backend::{AttentionShape, Backend, LowRank, Output, Span};
 pub use cpu_bf16::{Bf16Cpu, has_amx};
@@ -25,4 +29,7 @@ pub use cuda::Cuda;
 pub use decode::{BatchedLinear, DecodeOps, KvBlocks, LinearTerms, PagedShape, PagedSpan};
 pub use decode_reference::DecodeReference;
 pub use dropout::DropoutMask;
+pub use experts::{ExpertOps, GroupedLinear};
+pub use experts_reference::ExpertsReference;
 pub use rotary::{Frequencies, RopeDirection, Rotary};
+pub use routing::Routing;

@@ -1,4 +1,4 @@
-//! Quantised weights: the formats of bitsandbytes and ggml, and bf16.
+//! Quantised weights: the formats of bitsandbytes and ggml, MXFP4 and bf16.
 //!
 //! ```text
 //!   f32 ── encode ─▶ FourBit (NF4, FP4) │ Blockwise8 │ Int8 │ Bf16 │ GgufBlocks ◀── GGUF file
@@ -16,10 +16,12 @@ mod ggml;
 mod gguf;
 mod int8;
 mod mean;
+mod mxfp4;
 mod nibbles;
 pub(crate) mod panels;
 #[cfg(test)]
 mod parity;
+mod view;
 mod weight;
 
 use std::any::Any;
@@ -33,7 +35,9 @@ pub use ggml::dequantize_blocks;
 pub(crate) use ggml::f16_at;
 pub use gguf::GgufBlocks;
 pub use int8::Int8;
+pub use mxfp4::Mxfp4;
 pub use panels::Panels;
+pub(crate) use view::{Elements, WeightView};
 pub use weight::{QuantizedMatrix, Weight};
 
 use rayon::prelude::*;
@@ -79,8 +83,13 @@ pub trait QuantizedStorage: Any + Debug + Send + Sync {
         None
     }
 
-    /// Returns `self` if it is a 4-bit format.
+    /// Returns `self` if it is NF4 or FP4.
     fn as_four_bit(&self) -> Option<&FourBit> {
+        None
+    }
+
+    /// Returns `self` if it is [`Mxfp4`].
+    fn as_mxfp4(&self) -> Option<&Mxfp4> {
         None
     }
 

@@ -21,7 +21,7 @@ pub enum Weight {
     Quantized(QuantizedMatrix),
 }
 
-/// A matrix in bf16, NF4, FP4, int8 or a block format of ggml.
+/// A matrix in bf16, NF4, FP4, MXFP4, int8 or a block format of ggml.
 #[derive(Clone, Debug)]
 pub struct QuantizedMatrix {
     storage: Arc<dyn QuantizedStorage>,

@@ -19,7 +19,7 @@ use rayon::prelude::*;
 use super::kernel::{COLUMNS, LeftRows, MicroKernel, ROWS, SharedOutput};
 use super::panels::{Panels, scratch};
 use crate::Result;
-use crate::quant::QuantizedStorage;
+use crate::quant::Elements;
 use crate::tensor::element::Element;
 
 /// Elements of the right factor (1 MiB) that fit in the L2 cache of a core together with the other
@@ -40,14 +40,6 @@ impl<'a> Left<'a> {
         let elements = &self.elements[row * self.depth + depths.start..];
         LeftRows { elements, stride: self.depth, pairs: depths.len() / 2 }
     }
-}
-
-/// A matrix in any format; `QuantizedStorage` has to be dequantised.
-#[derive(Clone, Copy)]
-pub(super) enum Matrix<'a> {
-    F32(&'a [f32]),
-    Bf16(&'a [bf16]),
-    QuantizedStorage(&'a dyn QuantizedStorage),
 }
 
 /// The right factor `[k, n]`.
@@ -74,7 +66,7 @@ pub(super) fn multiply<N: Element>(
     scratch: &mut Scratch,
     out: &mut [N],
     columns: usize,
-    main: (Left<'_>, Right<Matrix<'_>>),
+    main: (Left<'_>, Right<Elements<'_>>),
     low: Option<(Left<'_>, &[f32])>,
     add: bool,
 ) -> Result<()> {
@@ -82,7 +74,7 @@ pub(super) fn multiply<N: Element>(
     let rows = out.len() / columns.max(1);
     let (mut band, mut slice) = (columns, depth);
     match main.1 {
-        Right::Columns(Matrix::QuantizedStorage(_)) => {
+        Right::Columns(Elements::Stored(_)) => {
             band = (CHUNK_ELEMENTS / depth.max(1)).next_multiple_of(COLUMNS).min(columns);
         }
         // Panels with the whole depth of an LM head would fit in no cache, and quantised weights
@@ -241,16 +233,16 @@ enum DenseSlice<'a> {
 /// Returns the elements `from..from + count` of a matrix with rows of `width` elements. Quantised
 /// elements are dequantised into `buffer`.
 fn dense_slice<'a>(
-    matrix: Matrix<'a>,
+    matrix: Elements<'a>,
     buffer: &'a mut Vec<bf16>,
     from: usize,
     count: usize,
     width: usize,
 ) -> Result<DenseSlice<'a>> {
     Ok(match matrix {
-        Matrix::F32(all) => DenseSlice::F32(part(all, from, count)),
-        Matrix::Bf16(all) => DenseSlice::Bf16(part(all, from, count)),
-        Matrix::QuantizedStorage(packed) => {
+        Elements::F32(all) => DenseSlice::F32(part(all, from, count)),
+        Elements::Bf16(all) => DenseSlice::Bf16(part(all, from, count)),
+        Elements::Stored(packed) => {
             let buffer = scratch(buffer, count);
             let task = width * (1usize << 13).div_ceil(width.max(1));
             buffer

@@ -6,6 +6,7 @@
 //! [`F32Cpu`] on bf16 values.
 
 mod attention;
+mod experts;
 mod gemm;
 mod kernel;
 mod outer;
@@ -18,7 +19,7 @@ use fleetune_basics::{Activation, SLAB_ROWS};
 use half::bf16;
 use parking_lot::Mutex;
 
-use self::gemm::{Left, Matrix, Right, Scratch, multiply};
+use self::gemm::{Left, Right, Scratch, multiply};
 use super::cpu_f32::{GEMM_TOKENS_MIN, norm, rope, rows};
 use super::cpu_math::gated;
 use super::{
@@ -26,7 +27,7 @@ use super::{
     RopeDirection, Rotary,
 };
 use crate::Result;
-use crate::quant::Weight;
+use crate::quant::{Elements, Weight, WeightView};
 use crate::tensor::element::Element;
 use crate::tensor::parallel::zip_chunks;
 use crate::tensor::slices::{
@@ -115,7 +116,7 @@ enum WeightOrientation {
 fn into_tensor<N: Element>(
     scratch: &mut Scratch,
     (tokens, columns): (usize, usize),
-    main: (Left<'_>, Right<Matrix<'_>>),
+    main: (Left<'_>, Right<Elements<'_>>),
     low: Option<(Left<'_>, &[f32])>,
 ) -> Result<Tensor> {
     let multiply = |out: &mut [N]| multiply(scratch, out, columns, main, low, false);
@@ -167,23 +168,8 @@ impl Bf16Cpu {
         let m = m.as_ref().map(view).transpose()?;
         let low = c.as_deref().zip(m.as_deref());
         let low = low.map(|(c, m)| (Left { elements: c, depth: c.len() / tokens }, m));
-        let (exact, rounded);
-        let matrix = match w {
-            Weight::F32(value) => {
-                exact = view(value)?;
-                Matrix::F32(&exact)
-            }
-            Weight::Quantized(matrix) => match matrix.storage().as_tensor() {
-                Some(value) => {
-                    rounded = view_as::<bf16>(value)?;
-                    Matrix::Bf16(&rounded)
-                }
-                None => {
-                    let elements = matrix.storage();
-                    elements.as_bf16().map_or(Matrix::QuantizedStorage(elements), Matrix::Bf16)
-                }
-            },
-        };
+        let weight = WeightView::new(w)?;
+        let matrix = weight.elements();
         let right = match way {
             WeightOrientation::Forward => Right::Columns(matrix),
             WeightOrientation::Inverse => Right::Rows(matrix),
@@ -238,7 +224,7 @@ impl Bf16Cpu {
         columns: usize,
         add: bool,
     ) -> Result<()> {
-        let right = Right::Rows(Matrix::Bf16(right));
+        let right = Right::Rows(Elements::Bf16(right));
         self.with_scratch(|scratch| multiply(scratch, out, columns, (left, right), None, add))
     }
 }
@@ -258,6 +244,10 @@ impl Backend for Bf16Cpu {
 
     fn copy_residual(&self, x: &Tensor) -> Result<Tensor> {
         parallel_copy(x)
+    }
+
+    fn experts(&self) -> &dyn super::ExpertOps {
+        &super::cpu_experts::CpuExperts::<experts::Bf16Products>::OPS
     }
 
     fn linear(

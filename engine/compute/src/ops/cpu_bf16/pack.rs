@@ -141,8 +141,20 @@ pub(super) fn transposed(
     (stride, columns): (usize, Range<usize>),
     depth: usize,
 ) {
-    let rows = x.len() / stride.max(1);
     out.par_chunks_mut(SIDE * depth.max(1)).enumerate().for_each(|(band, out)| {
+        transposed_on_one_core(out, x, (stride, columns.start + band * SIDE..columns.end), depth);
+    });
+}
+
+/// Does the same as [`transposed`] without a parallel loop, for as many columns as `out` has rows.
+pub(super) fn transposed_on_one_core(
+    out: &mut [bf16],
+    x: &[bf16],
+    (stride, columns): (usize, Range<usize>),
+    depth: usize,
+) {
+    let rows = x.len() / stride.max(1);
+    for (band, out) in out.chunks_mut(SIDE * depth.max(1)).enumerate() {
         let first = columns.start + band * SIDE;
         let width = SIDE.min(columns.end - first);
         for from in (0..depth).step_by(2 * SIDE) {
@@ -169,7 +181,7 @@ pub(super) fn transposed(
                 deinterleave(&mut out[from..from + here], words);
             }
         }
-    });
+    }
 }
 
 /// Copies `width` elements from each of `places` on.

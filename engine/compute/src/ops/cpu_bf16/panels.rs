@@ -81,6 +81,28 @@ impl Panels {
             }
         }
     }
+
+    /// Does the same as [`Self::matmul`] for all columns and rows. Each block of rows of `left` passes
+    /// all panels, so it is loaded once.
+    pub(super) fn matmul_whole<N: Element>(
+        &self,
+        left: Rows<'_>,
+        (out, stride): (&mut [N], usize),
+        add: bool,
+    ) {
+        let (mut work, pairs) = (MicroKernel::begin(), self.depth.div_ceil(2));
+        for row in (0..left.count).step_by(ROWS) {
+            let elements = &left.elements[row * left.stride..];
+            let rows = LeftRows { elements, stride: left.stride, pairs };
+            work.load_rows(ROWS.min(left.count - row), [Some(rows), None]);
+            for from in (0..self.columns).step_by(COLUMNS) {
+                let (panel, filled) = self.panel(from / COLUMNS);
+                let (out, width) =
+                    (&mut out[row * stride + from..], COLUMNS.min(self.columns - from));
+                work.tile(filled, [panel, &[]], &mut Target::of(out, stride, width, add));
+            }
+        }
+    }
 }
 
 /// Returns `count` elements of `buffer`, with unspecified values. A buffer that is too small is

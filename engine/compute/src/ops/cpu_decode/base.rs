@@ -14,7 +14,7 @@ use super::scratch::with_scratch;
 use super::team::{Team, parts};
 use crate::Result;
 use crate::quant::panels::format::{GROUP, PANEL_ROWS};
-use crate::quant::{GgufBlocks, Panels, QuantizedStorage};
+use crate::quant::{Elements, GgufBlocks, Panels, QuantizedStorage};
 
 /// Rows of inputs that pass by a panel together. Their sums take 4 KiB.
 const TILE_ROWS: usize = 64;
@@ -53,25 +53,46 @@ impl<'a> Inputs<'a> {
 /// A weight, by the way in which it is multiplied.
 #[derive(Clone, Copy)]
 pub(super) enum Matrix<'a> {
-    Panels(&'a Panels),
+    /// The rows from this one on.
+    Panels(&'a Panels, usize),
     F32(&'a [f32]),
     F16(&'a [f16]),
     Bf16(&'a [bf16]),
-    /// Converted to f32, a strip at a time.
-    Dequantized(&'a dyn QuantizedStorage),
+    /// The rows from this one on, converted to f32 a strip at a time.
+    Dequantized(&'a dyn QuantizedStorage, usize),
 }
 
 impl<'a> Matrix<'a> {
-    pub(super) fn new(storage: &'a dyn QuantizedStorage) -> Self {
+    pub(super) fn new(elements: Elements<'a>) -> Self {
+        let storage = match elements {
+            Elements::F32(elements) => return Self::F32(elements),
+            Elements::Bf16(elements) => return Self::Bf16(elements),
+            Elements::Stored(storage) => storage,
+        };
         if let Some(panels) = storage.as_panels() {
-            Self::Panels(panels)
-        } else if let Some(elements) = storage.as_bf16() {
-            Self::Bf16(elements)
+            Self::Panels(panels, 0)
         } else if let Some(elements) = storage.as_gguf().and_then(GgufBlocks::as_f16) {
             Self::F16(elements)
         } else {
-            Self::Dequantized(storage)
+            Self::Dequantized(storage, 0)
         }
+    }
+
+    /// Returns the matrix of `rows`, which have `width` elements.
+    pub(super) fn rows(self, rows: Range<usize>, width: usize) -> Self {
+        let elements = rows.start * width..rows.end * width;
+        match self {
+            Self::Panels(panels, first) => Self::Panels(panels, first + rows.start),
+            Self::F32(w) => Self::F32(&w[elements]),
+            Self::F16(w) => Self::F16(&w[elements]),
+            Self::Bf16(w) => Self::Bf16(&w[elements]),
+            Self::Dequantized(storage, first) => Self::Dequantized(storage, first + rows.start),
+        }
+    }
+
+    /// Returns whether the product needs inputs that are rounded to 8 bits.
+    pub(super) fn rounds_inputs(self) -> bool {
+        matches!(self, Self::Panels(..))
     }
 
     /// Returns the number of streams in which the rows are read.
@@ -107,23 +128,31 @@ impl<'a> Matrix<'a> {
         let mut others = others.map(|elements| Lookahead::new(elements, groups));
         let strip = match self {
             // Few enough to stay in the first cache.
-            Self::Dequantized(_) if x.len() <= FEW_ROWS * width => STREAMS,
+            Self::Dequantized(..) if x.len() <= FEW_ROWS * width => STREAMS,
             _ => STRIP_ROWS / self.streams(),
         };
         for steps in parts(task, strip) {
-            let (first, count) = (steps.start * width, steps.len() * width);
+            let count = steps.len() * width;
             let part = y.part(0, steps.start);
             // SAFETY: guaranteed by the caller.
             unsafe {
                 match self {
-                    Self::Panels(panels) => {
-                        multiply_panel(kernels, panels, inputs, steps, part, &mut others);
+                    Self::Panels(panels, first) => {
+                        // The rows of an expert may start within a panel.
+                        let (start, end) = (first + steps.start, first + steps.end);
+                        let cut = end.min((start + 1).next_multiple_of(PANEL_ROWS));
+                        for outs in
+                            [start..cut, cut..end].into_iter().filter(|outs| !outs.is_empty())
+                        {
+                            let part = part.part(0, outs.start - start);
+                            multiply_panel(kernels, panels, inputs, outs, part, &mut others);
+                        }
                     }
                     Self::F32(w) => (kernels.dots_f32)(&Dots { x, w, width, steps }, y),
                     Self::F16(w) => (kernels.dots_f16)(&Dots { x, w, width, steps }, y),
                     Self::Bf16(w) => (kernels.dots_bf16)(&Dots { x, w, width, steps }, y),
-                    Self::Dequantized(storage) => with_scratch(count, |w| {
-                        let dequantized = storage.dequantize_into(first, w);
+                    Self::Dequantized(storage, first) => with_scratch(count, |w| {
+                        let dequantized = storage.dequantize_into((first + steps.start) * width, w);
                         dequantized.map(|()| (kernels.dots_f32)(&Dots::whole(x, w, width), part))
                     })?,
                 }
@@ -133,7 +162,7 @@ impl<'a> Matrix<'a> {
     }
 }
 
-/// Writes the outputs `outs`, which are those of one panel, to the first columns of `y`.
+/// Writes the outputs `outs`, which are within one panel, to the first columns of `y`.
 unsafe fn multiply_panel(
     kernels: &Kernels,
     panels: &Panels,
@@ -153,7 +182,7 @@ unsafe fn multiply_panel(
                 let y = y.slice(row, 0, outs.len());
                 match y.as_chunks_mut().0 {
                     [whole] => *whole = *sums,
-                    _ => y.copy_from_slice(&sums[..outs.len()]),
+                    _ => y.copy_from_slice(&sums[outs.start % PANEL_ROWS..][..outs.len()]),
                 }
             }
         });

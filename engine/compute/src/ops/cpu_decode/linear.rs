@@ -151,7 +151,7 @@ pub(super) fn linears(
     let ((rows, width), x) = (x.dims2()?, view(x)?);
     let layers = layers.iter().map(|layer| Layer::new(layer, rows, width));
     let layers = layers.collect::<Result<Vec<_>>>()?;
-    let rounds = |layer: &Layer<'_>| matches!(layer.matrix(), Matrix::Panels(_));
+    let rounds = |layer: &Layer<'_>| layer.matrix().rounds_inputs();
     let shared = Inputs::new(team, Cow::Borrowed(&x), width, layers.iter().any(rounds));
     let own_inputs = |layer| {
         scaled_inputs(&x, width, layer).map(|x| Inputs::new(team, x.into(), width, rounds(layer)))

@@ -14,6 +14,7 @@
 mod attention;
 mod base;
 mod dots;
+mod experts;
 mod grid;
 mod integer;
 mod kernels;

@@ -2,13 +2,11 @@
 
 use std::ops::Range;
 
-use half::bf16;
-
 use super::base::Matrix;
 use crate::ops::{BatchedLinear, LinearTerms};
-use crate::quant::{QuantizedStorage, Weight};
+use crate::quant::{Weight, WeightView};
 use crate::tensor::Tensor;
-use crate::tensor::slices::{View, view, view_as};
+use crate::tensor::slices::{View, view};
 use crate::{EngineError, Result};
 
 /// Returns the elements of `tensor`, which must be f32 of the shape `dims`.
@@ -18,13 +16,6 @@ pub(super) fn shaped<'a>(what: &str, tensor: &'a Tensor, dims: &[usize]) -> Resu
         return Err(EngineError::internal(format!("{what} of shape {found:?}, expected {dims:?}")));
     }
     view(tensor)
-}
-
-/// A weight, with the lock of its tensor if it has one.
-enum Held<'a> {
-    F32(View<'a>),
-    Bf16(View<'a, bf16>),
-    Stored(&'a dyn QuantizedStorage),
 }
 
 /// [`LinearTerms`] and the rows that they apply to.
@@ -38,7 +29,7 @@ pub(super) struct Run<'a> {
 
 /// A [`BatchedLinear`].
 pub(super) struct Layer<'a> {
-    weight: Held<'a>,
+    weight: WeightView<'a>,
     pub(super) outs: usize,
     /// Size of a row of the weight.
     pub(super) row_bytes: usize,
@@ -76,13 +67,11 @@ impl<'a> Layer<'a> {
                 return Err(EngineError::internal(why));
             }
         };
-        let (weight, bytes) = match layer.weight {
-            Weight::F32(weight) => (Held::F32(view(weight)?), 4 * outs * width),
-            Weight::Quantized(weight) => match weight.storage().as_tensor() {
-                Some(tensor) => (Held::Bf16(view_as(tensor)?), weight.bytes()),
-                None => (Held::Stored(weight.storage()), weight.bytes()),
-            },
+        let bytes = match layer.weight {
+            Weight::F32(_) => 4 * outs * width,
+            Weight::Quantized(weight) => weight.bytes(),
         };
+        let weight = WeightView::new(layer.weight)?;
         let mut runs = Vec::with_capacity(layer.adapters.len());
         let mut free = 0;
         for (range, terms) in &layer.adapters {
@@ -98,10 +87,6 @@ impl<'a> Layer<'a> {
     }
 
     pub(super) fn matrix(&self) -> Matrix<'_> {
-        match &self.weight {
-            Held::F32(elements) => Matrix::F32(elements),
-            Held::Bf16(elements) => Matrix::Bf16(elements),
-            Held::Stored(storage) => Matrix::new(*storage),
-        }
+        Matrix::new(self.weight.elements())
     }
 }

@@ -18,18 +18,18 @@ use crate::{EngineError, Result};
 
 /// Distance in elements between rows and between columns of a matrix.
 #[derive(Clone, Copy)]
-struct Strides {
+pub(super) struct Strides {
     row: usize,
     column: usize,
 }
 
 impl Strides {
     /// Converts the strides returned by [`view_matrix`].
-    const fn of([row, column]: [usize; 2]) -> Self {
+    pub(super) const fn of([row, column]: [usize; 2]) -> Self {
         Self { row, column }
     }
 
-    const fn rows_of(width: usize) -> Self {
+    pub(super) const fn rows_of(width: usize) -> Self {
         Self { row: width, column: 1 }
     }
 
@@ -154,7 +154,7 @@ fn threads() -> usize {
 
 /// Computes `out = lhs · rhs` or `out += lhs · rhs` for `[m, k]` and `[k, n]`. The number of
 /// threads and the order of the sums are those of candle.
-fn sgemm(
+pub(super) fn sgemm(
     (m, n, k): (usize, usize, usize),
     (out, out_strides): (&mut [f32], Strides),
     (lhs, lhs_strides): (&[f32], Strides),

@@ -6,6 +6,7 @@
 
 pub(super) mod attention;
 mod cross_entropy;
+mod experts;
 mod matmul;
 pub(super) mod norm;
 pub(super) mod rope;
@@ -45,6 +46,10 @@ impl Backend for F32Cpu {
 
     fn copy_residual(&self, x: &Tensor) -> Result<Tensor> {
         parallel_copy(x)
+    }
+
+    fn experts(&self) -> &dyn super::ExpertOps {
+        &super::cpu_experts::CpuExperts::<experts::F32Products>::OPS
     }
 
     fn linear(

@@ -8,6 +8,7 @@
 //!                    ├─ rows, losses, elementwise
 //!                    ├─ quantized    weights in 4 and 8 bits, dequantised for a product
 //!                    ├─ decode       the operations of batched decoding
+//!                    ├─ experts      grouped products of a mixture of experts
 //!                    └─ optimizer
 //! ```
 //!
@@ -18,6 +19,7 @@ mod attention;
 mod cublas;
 mod decode;
 mod elementwise;
+mod experts;
 mod gemm;
 mod losses;
 mod optimizer;
@@ -34,6 +36,7 @@ use parking_lot::Mutex;
 
 use self::attention::Examples;
 use self::decode::PagedTables;
+use self::experts::LastGroups;
 use self::gemm::Operand;
 use self::optimizer::CodeTables;
 use self::tiling::GemmLayout;
@@ -58,6 +61,7 @@ pub struct Cuda {
     /// The examples of the last attention operation; those of all layers of a pass are the same.
     examples: Mutex<Option<Arc<Examples>>>,
     paged: PagedTables,
+    groups: LastGroups,
     /// Code tables of 8-bit moments, copied to the GPU at first use.
     code_tables: OnceLock<[CodeTables; 2]>,
 }
@@ -68,7 +72,15 @@ impl Cuda {
     pub fn new(gpu: Arc<Gpu>, activations: DType) -> Self {
         let (code_tables, cublas) = (OnceLock::new(), OnceLock::new());
         let (examples, paged) = (Mutex::default(), PagedTables::default());
-        Self { gpu, activations, examples, paged, code_tables, cublas }
+        Self {
+            gpu,
+            activations,
+            examples,
+            paged,
+            groups: LastGroups::default(),
+            code_tables,
+            cublas,
+        }
     }
 
     /// Returns the GPU.
@@ -86,6 +98,7 @@ impl Cuda {
     pub(crate) fn clear_caches(&mut self) {
         self.examples.get_mut().take();
         self.paged = PagedTables::default();
+        self.groups = LastGroups::default();
         self.code_tables.take();
     }
 
@@ -194,6 +207,10 @@ impl Backend for Cuda {
         quantized::on_device(self, weight)
     }
 
+    fn experts(&self) -> &dyn super::ExpertOps {
+        self
+    }
+
     fn linear(
         &self,
         x: &Tensor,
@@ -288,7 +305,7 @@ impl Backend for Cuda {
     }
 
     fn gather(&self, table: &Tensor, ids: &[u32]) -> Result<Tensor> {
-        rows::gather(self, table.on_gpu()?, ids)
+        rows::gather(self, table.on_gpu()?, ids, DType::F32)
     }
 
     fn scatter_add(&self, dtable: &Tensor, ids: &[u32], dy: &Tensor) -> Result<()> {

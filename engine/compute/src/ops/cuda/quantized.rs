@@ -1,5 +1,5 @@
 //! Weights of the base model on a GPU. For a GEMM a quantised one is dequantised as a whole; the
-//! products of decoding read it in chunks.
+//! products of decoding and of experts read it in chunks.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use candle_core::quantized::GgmlDType;
 use super::{Cuda, FLOATS};
 use crate::gpu::{Arg, DeviceArray, Launch};
 use crate::quant::{
-    Absmax, Bf16Tensor, FourBit, GgufBlocks, Int8, QuantizedMatrix, QuantizedStorage, Weight,
-    dynamic8,
+    Absmax, Bf16Tensor, FourBit, GgufBlocks, Int8, Mxfp4, QuantizedMatrix, QuantizedStorage,
+    Weight, dynamic8,
 };
 use crate::tensor::{DType, GpuTensor, Tensor};
 use crate::{EngineError, Result};
@@ -21,6 +21,8 @@ struct OnGpu {
     codes: GpuTensor,
     format: Format,
     count: usize,
+    /// Elements of a row.
+    width: usize,
     bytes: usize,
 }
 
@@ -82,8 +84,14 @@ impl QuantizedStorage for OnGpu {
 
     fn dequantize_into(&self, from: usize, out: &mut [f32]) -> Result<()> {
         crate::quant::check_range(self.count, from, out.len())?;
-        let all: Vec<f32> = Tensor::from(self.dequantized(DType::F32)?).to_vec1()?;
-        out.copy_from_slice(&all[from..from + out.len()]);
+        let rows = from / self.width..(from + out.len()).div_ceil(self.width);
+        let ids: Vec<u32> = rows.clone().map(|row| row as u32).collect();
+        let (found, first) = match self.rows_on_gpu(&ids, self.width)? {
+            Some(found) => (found, rows.start * self.width),
+            None => (self.dequantized(DType::F32)?, 0),
+        };
+        let found = Tensor::from(found).flatten_all()?.narrow(0, from - first, out.len())?;
+        out.copy_from_slice(&found.to_vec1()?);
         Ok(())
     }
 
@@ -96,17 +104,25 @@ impl QuantizedStorage for OnGpu {
     }
 
     fn rows_on_gpu(&self, ids: &[u32], width: usize) -> Result<Option<GpuTensor>> {
-        let Format::Gguf { format, block_bytes } = self.format else { return Ok(None) };
-        super::ids_within(ids, ids.len(), self.count / width.max(1))?;
+        let dims = [self.count / width.max(1), width];
+        let Some(matrix) = ChunkedMatrix::quantized(self, &dims)? else { return Ok(None) };
+        super::ids_within(ids, ids.len(), dims[0])?;
         let out = GpuTensor::uninitialized(self.codes.gpu(), (ids.len(), width), DType::F32)?;
         let ids = GpuTensor::upload(self.codes.gpu(), ids, ids.len())?;
-        self.dequantize_gguf(format, block_bytes, Some(&ids), &out)?;
+        if let Format::Gguf { format, block_bytes } = self.format {
+            self.dequantize_gguf(format, block_bytes, Some(&ids), &out)?;
+        } else {
+            let args = [Arg::In(&ids), Arg::Out(&out), Arg::U64(out.count() as u64), matrix.arg()];
+            let bytes = (self.bytes / dims[0].max(1) * ids.count()) as u64;
+            out.gpu()
+                .launch(&Launch { bytes, ..Launch::each("quantized_rows", out.count(), &args) })?;
+        }
         Ok(Some(out))
     }
 }
 
 impl OnGpu {
-    fn four_bit(cuda: &Cuda, weight: &FourBit) -> Result<Self> {
+    fn four_bit(cuda: &Cuda, weight: &FourBit, width: usize) -> Result<Self> {
         let gpu = &cuda.gpu;
         let (absmax, second) = match weight.absmax() {
             Absmax::Plain(all) => (GpuTensor::upload(gpu, all, all.len())?, None),
@@ -125,11 +141,35 @@ impl OnGpu {
             codes: GpuTensor::upload(gpu, weight.codes(), weight.codes().len())?,
             format: Format::FourBit { codebook, absmax, second, block: weight.block() },
             count: weight.count(),
+            width,
             bytes: weight.bytes(),
         })
     }
 
-    fn int8(cuda: &Cuda, weight: &Int8) -> Result<Self> {
+    /// Uploads MXFP4 as a 4-bit format with quantised maxima: the values of their codes are the
+    /// powers of two, and the second-level maxima are 1.
+    fn mxfp4(cuda: &Cuda, weight: &Mxfp4, width: usize) -> Result<Self> {
+        let (gpu, scales) = (&cuda.gpu, weight.scales());
+        let powers: Vec<f32> = (0..=u8::MAX).map(Mxfp4::factor).collect();
+        let ones = vec![1f32; scales.len().div_ceil(Absmax::BLOCK)];
+        let upload = |values: &[f32]| GpuTensor::upload(gpu, values, values.len());
+        let format = Format::FourBit {
+            codebook: upload(&Mxfp4::VALUES)?,
+            absmax: GpuTensor::upload(gpu, scales, scales.len())?,
+            second: Some((upload(&powers)?, upload(&ones)?, 0.0)),
+            block: Mxfp4::BLOCK,
+        };
+        let codes = GpuTensor::upload(gpu, weight.codes(), weight.codes().len())?;
+        Ok(Self {
+            codes,
+            format,
+            count: weight.count(),
+            width,
+            bytes: weight.bytes() + 4 * ones.len(),
+        })
+    }
+
+    fn int8(cuda: &Cuda, weight: &Int8, width: usize) -> Result<Self> {
         let absmax = GpuTensor::upload(&cuda.gpu, weight.absmax(), weight.absmax().len())?;
         // The same bits as unsigned numbers.
         let codes: Vec<u8> = weight.codes().iter().map(|code| *code as u8).collect();
@@ -137,12 +177,13 @@ impl OnGpu {
             codes: GpuTensor::upload(&cuda.gpu, &codes, codes.len())?,
             format: Format::Int8 { absmax, width: weight.width() },
             count: weight.count(),
+            width,
             bytes: weight.bytes(),
         })
     }
 
     /// Uploads blocks of ggml; `None` if there is no kernel for their format.
-    fn gguf(cuda: &Cuda, weight: &GgufBlocks) -> Result<Option<Self>> {
+    fn gguf(cuda: &Cuda, weight: &GgufBlocks, width: usize) -> Result<Option<Self>> {
         let (kind, bytes) = (weight.kind(), weight.as_bytes());
         let Some(format) = GGUF_FORMATS.iter().position(|format| *format == kind) else {
             return Ok(None);
@@ -151,6 +192,7 @@ impl OnGpu {
             codes: GpuTensor::upload(&cuda.gpu, bytes, bytes.len())?,
             format: Format::Gguf { format: format as u32, block_bytes: kind.type_size() },
             count: weight.count(),
+            width,
             bytes: weight.bytes(),
         }))
     }
@@ -227,6 +269,8 @@ impl OnGpu {
 pub(super) struct ChunkedMatrix {
     words: Vec<u64>,
     format: u32,
+    /// Whether the rows and blocks are whole, aligned chunks.
+    pub(super) has_whole_chunks: bool,
     /// Size of the weight.
     pub(super) bytes: u64,
 }
@@ -237,6 +281,12 @@ impl ChunkedMatrix {
     /// # Errors
     /// If the weight is not on a GPU.
     pub(super) fn of(weight: &Weight) -> Result<Option<Self>> {
+        Ok(Self::of_any_width(weight)?.filter(|matrix| matrix.has_whole_chunks))
+    }
+
+    /// Does the same as [`Self::of`] for kernels that also read single elements; `None` only for a
+    /// tensor that is no contiguous matrix, and for 4-bit blocks whose size is no power of two.
+    pub(super) fn of_any_width(weight: &Weight) -> Result<Option<Self>> {
         let storage = match weight {
             Weight::F32(value) => return Self::dense(value.on_gpu()?),
             Weight::Quantized(matrix) => matrix.storage(),
@@ -244,12 +294,15 @@ impl ChunkedMatrix {
         if let Some(value) = storage.as_tensor() {
             return Self::dense(value.on_gpu()?);
         }
-        let OnGpu { codes, format, bytes, .. } =
-            (storage as &dyn Any).downcast_ref().ok_or_else(on_the_cpu)?;
+        Self::quantized((storage as &dyn Any).downcast_ref().ok_or_else(on_the_cpu)?, weight.dims())
+    }
+
+    fn quantized(
+        OnGpu { codes, format, bytes, .. }: &OnGpu,
+        dims: &[usize],
+    ) -> Result<Option<Self>> {
         let (format, constants, offset, block) = match format {
-            Format::FourBit { block, .. } if *block < CHUNK || !block.is_power_of_two() => {
-                return Ok(None);
-            }
+            Format::FourBit { block, .. } if !block.is_power_of_two() => return Ok(None),
             Format::FourBit { codebook, absmax, second: Some((map, absmax2, offset)), block } => {
                 (FOUR_BIT, [codebook, absmax, map, absmax2].map(Some), *offset, *block)
             }
@@ -262,24 +315,31 @@ impl ChunkedMatrix {
         let mut fields = vec![Arg::In(codes)];
         fields.extend(constants.map(Arg::optional));
         fields.extend([Arg::F32(offset), Arg::U32(block.ilog2())]);
-        Self::new(&fields, format, weight.dims(), *bytes as u64)
+        let aligned = format != FOUR_BIT || block >= CHUNK;
+        Self::new(&fields, (format, aligned), dims, *bytes as u64)
     }
 
     fn dense(value: &GpuTensor) -> Result<Option<Self>> {
-        let aligned = value.layout().is_contiguous() && value.address().is_multiple_of(16);
-        if !aligned || !FLOATS.contains(&value.dtype()) {
+        if !value.layout().is_contiguous() || !FLOATS.contains(&value.dtype()) {
             return Ok(None);
         }
         let fields = [&[Arg::In(value)], &[Arg::Absent; 4][..], &[Arg::F32(0.0), Arg::U32(0)]];
-        Self::new(&fields.concat(), DENSE, value.dims(), value.bytes())
+        let aligned = value.address().is_multiple_of(16);
+        Self::new(&fields.concat(), (DENSE, aligned), value.dims(), value.bytes())
     }
 
     /// `fields` are those before the format.
-    fn new(fields: &[Arg<'_>], format: u32, dims: &[usize], bytes: u64) -> Result<Option<Self>> {
+    fn new(
+        fields: &[Arg<'_>],
+        (format, aligned): (u32, bool),
+        dims: &[usize],
+        bytes: u64,
+    ) -> Result<Option<Self>> {
         let &[rows, width] = dims else { return Ok(None) };
         let rest = [Arg::U32(format), Arg::size(rows)?, Arg::size(width)?];
         let words = Arg::fields(&[fields, &rest].concat());
-        Ok(width.is_multiple_of(CHUNK).then_some(Self { words, format, bytes }))
+        let has_whole_chunks = aligned && width.is_multiple_of(CHUNK);
+        Ok(Some(Self { words, format, has_whole_chunks, bytes }))
     }
 
     pub(super) fn is_dense(&self) -> bool {
@@ -311,11 +371,13 @@ pub(super) fn on_device(cuda: &Cuda, weight: &Weight) -> Result<Weight> {
     } else if let Some(value) = elements.as_bf16() {
         bf16(GpuTensor::upload(&cuda.gpu, value, (rows, width))?.into())
     } else if let Some(weight) = elements.as_four_bit() {
-        Arc::new(OnGpu::four_bit(cuda, weight)?)
+        Arc::new(OnGpu::four_bit(cuda, weight, width)?)
+    } else if let Some(weight) = elements.as_mxfp4() {
+        Arc::new(OnGpu::mxfp4(cuda, weight, width)?)
     } else if let Some(weight) = elements.as_int8() {
-        Arc::new(OnGpu::int8(cuda, weight)?)
+        Arc::new(OnGpu::int8(cuda, weight, width)?)
     } else if let Some(weight) =
-        elements.as_gguf().map(|w| OnGpu::gguf(cuda, w)).transpose()?.flatten()
+        elements.as_gguf().map(|w| OnGpu::gguf(cuda, w, width)).transpose()?.flatten()
     {
         Arc::new(weight)
     } else {

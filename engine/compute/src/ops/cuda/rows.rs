@@ -72,11 +72,11 @@ pub(super) fn dora_norms(
     Ok([norms.into(), inverses.into()])
 }
 
-pub(super) fn gather(cuda: &Cuda, table: &GpuTensor, ids: &[u32]) -> Result<Tensor> {
+pub(super) fn gather(cuda: &Cuda, table: &GpuTensor, ids: &[u32], dtype: DType) -> Result<Tensor> {
     let (rows, width) = matrix(table)?;
     require_tensor(table, &[rows, width], &FLOATS)?;
     ids_within(ids, ids.len(), rows)?;
-    let out = cuda.new_tensor(&[ids.len(), width], DType::F32)?;
+    let out = cuda.new_tensor(&[ids.len(), width], dtype)?;
     let ids = GpuTensor::upload(&cuda.gpu, ids, ids.len())?;
     let args = [Arg::Part(table), Arg::In(&ids), Arg::Out(&out), Arg::size(width)?];
     let bytes = (out.count() * table.dtype().size_in_bytes()) as u64;

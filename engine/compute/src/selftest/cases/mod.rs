@@ -6,6 +6,7 @@
 mod attention;
 mod decode;
 mod elementwise;
+mod experts;
 mod gemm;
 mod logits;
 mod norm;
@@ -33,6 +34,7 @@ pub(crate) fn all(size: &Size) -> Result<Vec<Case>> {
     cases.extend(logits::cases(size)?);
     cases.extend(storage::cases(size)?);
     cases.extend(decode::cases(size)?);
+    cases.extend(experts::cases(size)?);
     Ok(cases)
 }
 

@@ -1,0 +1,118 @@
+// The grouped products of experts.cu on tensor cores: factors are rounded to bf16, and sums are in f32.
+#include "experts.cuh"
+#include "tensor_core.cuh"
+
+namespace experts {
+
+// Columns of the result in a block, and terms of a step.
+constexpr unsigned SIDE = 128;
+
+template <int COLUMNS> __device__ __forceinline__ void put_rounded(Tile<COLUMNS> tile, unsigned row, unsigned column, float x) {
+    tile.chunk(row, column / 8)[column % 8] = to_bf16(x);
+}
+
+// Loads a window of a dense matrix. Aligned rows of bf16 are copied asynchronously.
+template <int COLUMNS> __device__ __forceinline__ void load_dense(Tile<COLUMNS> tile, Window window, Array from, unsigned width) {
+    if (from.dtype != BF16 || width % 8 != 0 || reinterpret_cast<size_t>(from.data) % 16 != 0) {
+        auto store = [&](unsigned row, unsigned column, float x) { put_rounded(tile, row, column, x); };
+        return load_elements(window, width, [&](size_t at) { return from.load(at); }, store);
+    }
+    constexpr unsigned UNITS = COLUMNS / 8;
+    unsigned column = threadIdx.x % UNITS * 8;
+    if (column >= padded(window.columns)) return;
+    for (unsigned row = threadIdx.x / UNITS; row < padded(window.rows); row += THREADS / UNITS) {
+        bool inside = row < window.rows && column < window.columns;
+        size_t at = inside ? static_cast<size_t>(window.row + row) * width + window.column + column : 0;
+        copy_async(tile.chunk(row, column / 8), static_cast<const bf16*>(from.data) + at, inside);
+    }
+}
+
+// A warp computes 32 × 32 elements, and skips the parts beyond the result. `load(left, right, k)` loads the step from term k
+// on. Two blocks share a multiprocessor, so that one multiplies while the other loads.
+template <bool LEFT_TRANSPOSED, class Load>
+__device__ __forceinline__ void multiply_bf16(const Share<SIDE>& share, Array out, Array bias, Load load) {
+    DYNAMIC_SHARED(shared, (HEIGHT + SIDE) * SIDE * sizeof(bf16));
+    Tile<LEFT_TRANSPOSED ? HEIGHT : SIDE> left{reinterpret_cast<bf16*>(shared)};
+    Tile<SIDE> right{left.data + HEIGHT * SIDE};
+    unsigned warp = threadIdx.x / WARP, lane = threadIdx.x % WARP, top = warp / 4 * 32, side = warp % 4 * 32;
+    unsigned rows = share.result.rows, columns = share.result.columns;
+    float sums[2][4][4] = {};
+    for (unsigned k = 0; k < share.depth; k += SIDE) {
+        load(left, right, k);
+        commit_copies();
+        wait_for_copies<0>();
+        __syncthreads();
+        unsigned terms = top < rows && side < columns ? share.terms(k) : 0;
+#pragma unroll 2
+        for (unsigned term = 0; term < terms; term += 16) {
+            unsigned bs[2][4];
+#pragma unroll
+            for (unsigned j = 0; j < 2; j++) {
+                if (share.product == FORWARD) right.template right<false>(bs[j], term, side + 16 * j);
+                else right.template right<true>(bs[j], term, side + 16 * j);
+            }
+#pragma unroll
+            for (unsigned i = 0; i < 2; i++) {
+                if (top + 16 * i >= rows) break;
+                unsigned as[4];
+                left.template left<LEFT_TRANSPOSED>(as, top + 16 * i, term);
+#pragma unroll
+                for (unsigned j = 0; j < 4; j++) mma(sums[i][j], as, bs[j / 2][j % 2 * 2], bs[j / 2][j % 2 * 2 + 1]);
+            }
+        }
+        __syncthreads();
+    }
+    auto store = [&](unsigned row, unsigned column, float x, float y) {
+        if (row >= rows || column >= columns) return;
+        size_t at = share.index(row, column);
+        bool pair = column + 1 < columns;
+        x += share.bias_of(bias, column), y += pair ? share.bias_of(bias, column + 1) : 0.0f;
+        if (out.dtype == BF16 && share.width % 2 == 0) return out.store_pair(at, packed(x, y));
+        out.put(at, x, LEFT_TRANSPOSED);
+        if (pair) out.put(at + 1, y, LEFT_TRANSPOSED);
+    };
+#pragma unroll
+    for (unsigned i = 0; i < 8; i++) {
+        unsigned row = top + i / 4 * 16 + lane / 4, column = side + i % 4 * 8 + lane % 4 * 2;
+        store(row, column, sums[i / 4][i % 4][0], sums[i / 4][i % 4][1]);
+        store(row + 8, column, sums[i / 4][i % 4][2], sums[i / 4][i % 4][3]);
+    }
+}
+
+// As grouped_f32.
+extern "C" __global__ __launch_bounds__(THREADS, 2) void grouped_bf16(
+    Array out, Array x, Array groups, unsigned outs, Array bias, unsigned product, unsigned chunked, Matrix w
+) {
+    const float* book = chunks::shared_book(w);
+    Share<SIDE> share(product == FORWARD ? FORWARD : INPUT_GRADIENT, groups, outs, w.width);
+    multiply_bf16<false>(share, out, bias, [&](Tile<SIDE> left, Tile<SIDE> right, unsigned k) {
+        load_dense(left, share.left(k), x, share.depth);
+        if (w.format == chunks::DENSE) return load_dense(right, share.right(k), w.codes, w.width);
+        auto store = [&](unsigned row, unsigned column, float value) { put_rounded(right, row, column, value); };
+        if (chunked == 0) return load_elements(share.right(k), w.width, [&](size_t at) { return chunks::element(w, at); }, store);
+        load_chunks<SIDE>(share.right(k), w, book, [&](unsigned row, unsigned column, const auto& chunk, bool inside) {
+#pragma unroll
+            for (unsigned unit = 0; unit < CHUNK; unit += 8) {
+                Vector<unsigned, 4> words;
+#pragma unroll
+                for (unsigned i = 0; i < 4; i++) {
+                    words.at[i] = inside ? packed(chunk.value(unit + 2 * i), chunk.value(unit + 2 * i + 1)) : 0;
+                }
+                *reinterpret_cast<Vector<unsigned, 4>*>(right.chunk(row, (column + unit) / 8)) = words;
+            }
+        });
+    });
+}
+
+// As grouped_f32_dw.
+extern "C" __global__ __launch_bounds__(THREADS, 2) void grouped_bf16_dw(
+    Array sum, Array dy, Array groups, unsigned outs, Array x, unsigned ins
+) {
+    Share<SIDE> share(WEIGHT_GRADIENT, groups, outs, ins);
+    multiply_bf16<true>(share, sum, Array{}, [&](Tile<HEIGHT> left, Tile<SIDE> right, unsigned k) {
+        load_dense(left, share.left(k), dy, outs);
+        load_dense(right, share.right(k), x, ins);
+    });
+}
+
+}  // namespace experts
