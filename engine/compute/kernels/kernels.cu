@@ -1,6 +1,7 @@
 // All kernels as one module.
 #include "adapters.cu"
 #include "attention.cu"
+#include "convolution.cu"
 #include "cross_entropy.cu"
 #include "elementwise.cu"
 #include "experts.cu"
@@ -9,6 +10,7 @@
 #include "packed.cu"
 #include "paged.cu"
 #include "quantized.cu"
+#include "recurrence.cu"
 #include "rows.cu"
 
 // Tensor cores multiply bf16 from compute capability 8.0 on.

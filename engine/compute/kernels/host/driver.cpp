@@ -58,6 +58,17 @@ const char* problem_of(const Array& array) {
     return array.exists() ? access_problem(array.data, 0, sizes[array.dtype]) : nullptr;
 }
 
+const char* problem_of(std::initializer_list<Array> arrays) {
+    for (const Array& array : arrays) {
+        if (const char* problem = problem_of(array)) return problem;
+    }
+    return nullptr;
+}
+
+const char* problem_of(const recurrent::Filter& it) { return problem_of({it.x, it.weights, it.bias, it.spans, it.states}); }
+const char* problem_of(const recurrent::Heads& it) { return problem_of({it.x, it.steps, it.b, it.a_log, it.step_bias, it.skip, it.spans}); }
+const char* problem_of(const recurrent::Round& it) { return problem_of({it.errors, it.du, it.s_dy, it.s_de, it.ds_u}); }
+
 const char* problem_of(const chunks::Matrix& matrix) { return problem_of(matrix.codes); }
 
 const char* problem_of(const adapters::Table& table) {
@@ -149,6 +160,12 @@ std::map<std::string, Kernel> kernels = {
     COOPERATING(paged, paged_attention_1),
     COOPERATING(paged, paged_attention_4),
     COOPERATING(paged, paged_attention_8),
+    COOPERATING(recurrent, convolution_backward_weights),
+    COOPERATING(recurrent, recurrence),
+    COOPERATING(recurrent, recurrence_columns),
+    COOPERATING(recurrent, recurrence_decays),
+    COOPERATING(recurrent, recurrence_rows),
+    COOPERATING(recurrent, recurrence_tokens),
     COOPERATING(rows, dot_each_row),
     COOPERATING(rows, dot_rows),
     COOPERATING(rows, norm_rows),
@@ -183,6 +200,9 @@ std::map<std::string, Kernel> kernels = {
     INDEPENDENT(quantized, four_bit),
     INDEPENDENT(quantized, gguf),
     INDEPENDENT(quantized, int8),
+    INDEPENDENT(recurrent, convolution),
+    INDEPENDENT(recurrent, convolution_backward),
+    INDEPENDENT(recurrent, convolution_states),
     INDEPENDENT(rows, dora_norms),
     INDEPENDENT(rows, gather),
 };

@@ -8,7 +8,8 @@ use fleetune_basics::{Activation, ByteSize, SLAB_ROWS};
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
-use super::{DecodeOps, DropoutMask, RopeDirection, Rotary};
+use super::cpu_recurrent::CpuRecurrent;
+use super::{DecodeOps, DropoutMask, RecurrentOps, RopeDirection, Rotary};
 use crate::memory::Counter;
 use crate::ops::reduce::parallel_sum_of_squares;
 use crate::optim::{Adafactor, Rounding, Step, TensorUpdate};
@@ -165,6 +166,11 @@ pub trait Backend: Debug + Send + Sync {
 
     /// Returns the operations of mixtures of experts on this device.
     fn experts(&self) -> &dyn super::ExpertOps;
+
+    /// Returns the operations of layers with a state on this device.
+    fn recurrent(&self) -> &dyn RecurrentOps {
+        &CpuRecurrent
+    }
 
     /// Converts `weight`, stored on the CPU, to the form this backend multiplies by, on its device.
     fn on_device(&self, weight: &Weight) -> Result<Weight> {

@@ -12,7 +12,7 @@ mod kernel;
 mod outer;
 mod pack;
 mod panels;
-mod transpose;
+pub(super) mod transpose;
 
 use crate::tensor::{DType, Tensor};
 use fleetune_basics::{Activation, SLAB_ROWS};

@@ -5,14 +5,14 @@ use half::bf16;
 use crate::tensor::simd::simd_dispatch;
 
 /// Words per side of a square; a word is a pair of bf16.
-pub(super) const SIDE: usize = 16;
+pub(crate) const SIDE: usize = 16;
 
 /// Words in row-major order.
-pub(super) type Square = [[u32; SIDE]; SIDE];
+pub(crate) type Square = [[u32; SIDE]; SIDE];
 
 /// Transposes the square in place.
 #[inline]
-pub(super) fn transpose(square: &mut Square) {
+pub(crate) fn transpose(square: &mut Square) {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx512f") {
         #[expect(unsafe_code, reason = "only a machine that has the instructions runs them")]

@@ -18,14 +18,14 @@ mod experts;
 mod grid;
 mod integer;
 mod kernels;
-mod lanes;
+pub(super) mod lanes;
 mod linear;
 mod mix;
 mod operands;
 mod probe;
 mod rounded;
 mod scratch;
-mod team;
+pub(super) mod team;
 
 use std::sync::{Arc, LazyLock};
 
@@ -82,6 +82,11 @@ impl CpuDecode {
     pub fn for_each_instruction_set(threads: usize) -> Vec<Self> {
         let sets = Kernels::vectorized().into_iter().chain([Kernels::PORTABLE]);
         sets.map(|kernels| Self { kernels, team: Team::new(threads) }).collect()
+    }
+
+    /// Calls `task` with every index below `tasks`, on the threads of decoding.
+    pub(super) fn run(&self, tasks: usize, task: &(dyn Fn(usize) + Sync)) {
+        self.team.run(tasks, task);
     }
 
     /// Returns the name of the instruction set.

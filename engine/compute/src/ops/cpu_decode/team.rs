@@ -61,7 +61,7 @@ pub(super) struct Team {
 }
 
 /// Divides `range` into parts of at most `size`.
-pub(super) fn parts(range: Range<usize>, size: usize) -> impl Iterator<Item = Range<usize>> {
+pub(crate) fn parts(range: Range<usize>, size: usize) -> impl Iterator<Item = Range<usize>> {
     let end = range.end;
     range.step_by(size).map(move |first| first..end.min(first + size))
 }

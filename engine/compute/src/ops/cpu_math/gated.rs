@@ -13,7 +13,7 @@ use crate::tensor::simd::simd_dispatch;
 use crate::tensor::slices::{allocate_with, tensor, view_as};
 
 #[inline(always)]
-fn sigmoid(x: f32) -> f32 {
+pub(crate) fn sigmoid(x: f32) -> f32 {
     1.0 / (1.0 + exp(-x))
 }
 
@@ -24,7 +24,7 @@ fn silu(x: f32) -> f32 {
 
 /// Returns `silu(x)` and its derivative.
 #[inline(always)]
-fn silu_with_derivative(x: f32) -> (f32, f32) {
+pub(crate) fn silu_with_derivative(x: f32) -> (f32, f32) {
     let sigma = sigmoid(x);
     (x * sigma, sigma * (1.0 + x * (1.0 - sigma)))
 }

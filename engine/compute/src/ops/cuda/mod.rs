@@ -9,6 +9,7 @@
 //!                    ├─ quantized    weights in 4 and 8 bits, dequantised for a product
 //!                    ├─ decode       the operations of batched decoding
 //!                    ├─ experts      grouped products of a mixture of experts
+//!                    ├─ recurrent    convolutions, the delta rule, state spaces
 //!                    └─ optimizer
 //! ```
 //!
@@ -24,6 +25,7 @@ mod gemm;
 mod losses;
 mod optimizer;
 mod quantized;
+mod recurrent;
 mod rows;
 #[cfg(test)]
 mod tests;
@@ -39,9 +41,11 @@ use self::decode::PagedTables;
 use self::experts::LastGroups;
 use self::gemm::Operand;
 use self::optimizer::CodeTables;
+use self::recurrent::SpanTable;
 use self::tiling::GemmLayout;
 use super::{
-    AttentionShape, Backend, DecodeOps, DropoutMask, LowRank, Output, RopeDirection, Rotary,
+    AttentionShape, Backend, DecodeOps, DropoutMask, LowRank, Output, RecurrentOps, RopeDirection,
+    Rotary,
 };
 use crate::gpu::{Cublas, Gpu};
 use crate::memory::Counter;
@@ -62,6 +66,7 @@ pub struct Cuda {
     examples: Mutex<Option<Arc<Examples>>>,
     paged: PagedTables,
     groups: LastGroups,
+    spans: SpanTable,
     /// Code tables of 8-bit moments, copied to the GPU at first use.
     code_tables: OnceLock<[CodeTables; 2]>,
 }
@@ -71,16 +76,8 @@ impl Cuda {
     #[must_use]
     pub fn new(gpu: Arc<Gpu>, activations: DType) -> Self {
         let (code_tables, cublas) = (OnceLock::new(), OnceLock::new());
-        let (examples, paged) = (Mutex::default(), PagedTables::default());
-        Self {
-            gpu,
-            activations,
-            examples,
-            paged,
-            groups: LastGroups::default(),
-            code_tables,
-            cublas,
-        }
+        let (examples, paged, groups, spans) = Default::default();
+        Self { gpu, activations, examples, paged, groups, spans, code_tables, cublas }
     }
 
     /// Returns the GPU.
@@ -99,6 +96,7 @@ impl Cuda {
         self.examples.get_mut().take();
         self.paged = PagedTables::default();
         self.groups = LastGroups::default();
+        self.spans = SpanTable::default();
         self.code_tables.take();
     }
 
@@ -193,6 +191,10 @@ impl Backend for Cuda {
 
     fn preallocate(&self, bytes: u64) -> Result<()> {
         self.gpu.preallocate(bytes)
+    }
+
+    fn recurrent(&self) -> &dyn RecurrentOps {
+        self
     }
 
     fn free_memory(&self) -> Result<Option<ByteSize>> {

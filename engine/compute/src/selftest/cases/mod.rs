@@ -10,6 +10,7 @@ mod experts;
 mod gemm;
 mod logits;
 mod norm;
+mod recurrent;
 mod rows;
 mod storage;
 
@@ -31,6 +32,7 @@ pub(crate) fn all(size: &Size) -> Result<Vec<Case>> {
     cases.extend(norm::cases(size)?);
     cases.extend(elementwise::cases(size)?);
     cases.extend(attention::cases(size)?);
+    cases.extend(recurrent::cases(size)?);
     cases.extend(logits::cases(size)?);
     cases.extend(storage::cases(size)?);
     cases.extend(decode::cases(size)?);

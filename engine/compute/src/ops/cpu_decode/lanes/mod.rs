@@ -12,9 +12,9 @@ mod portable;
 
 use half::{bf16, f16};
 
-pub(super) use self::portable::Portable;
+pub(crate) use self::portable::Portable;
 #[cfg(target_arch = "x86_64")]
-pub(super) use self::{avx2::Avx2, avx512::Avx512};
+pub(crate) use self::{avx2::Avx2, avx512::Avx512};
 
 /// Partial sums of a dot product. A register of 16 lanes holds those of two rows.
 pub(super) const PARTIAL_SUMS: usize = 8;
@@ -28,7 +28,7 @@ pub(super) const CACHE_LINE: usize = 64;
 /// # Safety
 /// All functions need a CPU with the instructions. Pointers must be valid for the elements that are
 /// read or written, one per lane unless stated, and need no alignment.
-pub(super) trait Lanes {
+pub(crate) trait Lanes {
     /// 8 or 16.
     const LANES: usize;
     type Floats: Copy;

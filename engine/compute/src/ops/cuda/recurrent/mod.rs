@@ -1,0 +1,124 @@
+//! Convolutions, the delta rule and state spaces.
+
+mod convolution;
+mod heads;
+
+use std::ops::Range;
+
+use parking_lot::Mutex;
+
+use super::Cuda;
+use crate::Result;
+use crate::gpu::{Arg, DeviceArray};
+use crate::ops::recurrent::Heads;
+use crate::ops::{Recurrent, RecurrentGradients, RecurrentOps, StateSpan};
+use crate::tensor::{GpuTensor, Tensor};
+
+/// The spans of the last recurrence and their copy on the GPU. All layers of a pass have the same.
+#[derive(Debug, Default)]
+pub(super) struct SpanTable(Mutex<Option<(Vec<StateSpan>, GpuTensor)>>);
+
+impl SpanTable {
+    /// Returns `spans` on the GPU, as `Span` of `kernels/recurrent.cuh`.
+    fn of(&self, cuda: &Cuda, spans: &[StateSpan]) -> Result<GpuTensor> {
+        let mut last = self.0.lock();
+        if let Some((_, table)) = last.as_ref().filter(|(known, _)| known == spans) {
+            return Ok(table.clone());
+        }
+        let fields = |it: &StateSpan| [it.rows.start, it.rows.end, it.slot, it.starts.into()];
+        let words: Vec<u32> = spans.iter().flat_map(fields).map(|word| word as u32).collect();
+        let table = GpuTensor::upload(&cuda.gpu, &words, (spans.len(), 4))?;
+        *last = Some((spans.to_vec(), table.clone()));
+        Ok(table)
+    }
+}
+
+/// The checked operands of a recurrence, on the GPU.
+struct Operands<'a> {
+    cuda: &'a Cuda,
+    op: Recurrent<'a>,
+    inputs: Vec<&'a GpuTensor>,
+    parameters: Vec<&'a GpuTensor>,
+    spans: GpuTensor,
+    tokens: usize,
+}
+
+impl<'a> Operands<'a> {
+    fn new(cuda: &'a Cuda, op: Recurrent<'a>, spans: &[StateSpan], tokens: usize) -> Result<Self> {
+        let on_gpu = |all: &'a [Tensor]| all.iter().map(Tensor::on_gpu).collect::<Result<_>>();
+        let (inputs, parameters) = (on_gpu(op.inputs)?, on_gpu(op.parameters)?);
+        Ok(Self { cuda, op, inputs, parameters, spans: cuda.spans.of(cuda, spans)?, tokens })
+    }
+
+    fn span_count(&self) -> usize {
+        self.spans.dims()[0]
+    }
+
+    fn input_bytes(&self) -> u64 {
+        self.inputs.iter().map(|input| input.bytes()).sum()
+    }
+
+    /// Computes the output. `states` exist in decoding.
+    fn forward(&self, states: Option<&GpuTensor>) -> Result<Tensor> {
+        let y =
+            self.cuda.new_tensor(&[self.tokens, self.op.kind.output_width()], self.op.dtype())?;
+        match Heads::of(self.op.kind) {
+            None => convolution::forward(self, states, &y)?,
+            Some(heads) => heads::forward(self, heads, states, &y)?,
+        }
+        Ok(y.into())
+    }
+
+    /// Returns tensors of unspecified elements for the gradients of `tensors`.
+    fn gradients_of(&self, tensors: &[&GpuTensor]) -> Result<Vec<GpuTensor>> {
+        tensors.iter().map(|like| self.cuda.new_tensor(like.dims(), like.dtype())).collect()
+    }
+
+    /// Returns the bytes that decoding reads and writes in the states.
+    fn state_bytes(&self, states: Option<&GpuTensor>) -> u64 {
+        let elements = 2 * self.span_count() * self.op.kind.state_elements();
+        states.map_or(0, |_| (elements * size_of::<f32>()) as u64)
+    }
+}
+
+/// Returns the argument for a tensor that is written, if it exists.
+fn optional_output(tensor: Option<&GpuTensor>) -> Arg<'_> {
+    tensor.map_or(Arg::Absent, |tensor| Arg::Out(tensor))
+}
+
+fn from_zero(sequences: &[Range<usize>]) -> Vec<StateSpan> {
+    sequences.iter().map(|rows| StateSpan { rows: rows.clone(), slot: 0, starts: true }).collect()
+}
+
+impl RecurrentOps for Cuda {
+    fn forward(&self, op: Recurrent<'_>, sequences: &[Range<usize>]) -> Result<Tensor> {
+        Operands::new(self, op, &from_zero(sequences), op.check_forward(sequences)?)?.forward(None)
+    }
+
+    fn backward(
+        &self,
+        op: Recurrent<'_>,
+        sequences: &[Range<usize>],
+        dy: &Tensor,
+        want_parameters: bool,
+    ) -> Result<RecurrentGradients> {
+        let tokens = op.check_backward(sequences, dy)?;
+        let (operands, dy) =
+            (Operands::new(self, op, &from_zero(sequences), tokens)?, dy.on_gpu()?);
+        let inputs = operands.gradients_of(&operands.inputs)?;
+        let parameters = match Heads::of(op.kind) {
+            None => convolution::backward(&operands, dy, &inputs[0], want_parameters)?,
+            Some(heads) => heads::backward(&operands, heads, dy, &inputs)?,
+        };
+        let parameters = parameters.into_iter().filter(|_| want_parameters);
+        Ok(RecurrentGradients {
+            inputs: inputs.into_iter().map(Tensor::from).collect(),
+            parameters: parameters.map(Tensor::from).collect(),
+        })
+    }
+
+    fn decode(&self, op: Recurrent<'_>, spans: &[StateSpan], states: &Tensor) -> Result<Tensor> {
+        Operands::new(self, op, spans, op.check_decode(spans, states)?)?
+            .forward(Some(states.on_gpu()?))
+    }
+}
