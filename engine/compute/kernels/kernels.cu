@@ -5,6 +5,7 @@
 #include "cross_entropy.cu"
 #include "elementwise.cu"
 #include "experts.cu"
+#include "gates.cu"
 #include "gemm.cu"
 #include "optimizer.cu"
 #include "packed.cu"

@@ -42,12 +42,17 @@ extern "C" __global__ void cache_rows(Array k, Array v, Array keys, Array values
 }
 
 struct Problem {
-    Array q, keys, values, out, partial, tasks, blocks;
+    Array q, keys, values, out, partial, tasks, blocks, sinks;
     Heads h;
     // A window or cap of 0 is none.
     unsigned window;
     float scale, cap;
 };
+
+// Returns the weight of the sink of a head, a score without a value, beside the score `largest` of weight 1.
+__device__ inline float sink_weight(Array sinks, unsigned head, float largest) {
+    return sinks.exists() ? expf(sinks.as<float>()[head] - largest) : 0.0f;
+}
 
 template <unsigned QUERIES> struct Shared {
     // The queries, and in the end the sums of all threads.
@@ -140,7 +145,7 @@ template <unsigned QUERIES, class T> __device__ __forceinline__ void attend(cons
         float sum = 0;
         for (unsigned j = 0; j < down; j++) sum += shared.vectors[query][j * h.padded + i];
         if (task.part == WHOLE) {
-            p.out.as<float>()[start_of(query) + i] = sum / shared.total[query];
+            p.out.as<float>()[start_of(query) + i] = sum / (shared.total[query] + sink_weight(p.sinks, head_of(query), shared.largest[query]));
         } else {
             size_t to = (static_cast<size_t>(task.part) * h.heads + head_of(query)) * (h.size + 2);
             p.partial.as<float>()[to + i] = sum;
@@ -155,11 +160,11 @@ template <unsigned QUERIES, class T> __device__ __forceinline__ void attend(cons
 // the largest score and the sum of the weights.
 #define PAGED_ATTENTION(name, queries, blocks_resident)                                                                    \
     extern "C" __global__ __launch_bounds__(KEYS, blocks_resident) void name(                                              \
-        Array q, Array keys, Array values, Array out, Array partial, Array tasks, Array blocks, Heads h, unsigned window,  \
-        float scale, float cap                                                                                             \
+        Array q, Array keys, Array values, Array out, Array partial, Array tasks, Array blocks, Array sinks, Heads h,      \
+        unsigned window, float scale, float cap                                                                            \
     ) {                                                                                                                    \
         __shared__ Shared<queries> shared;                                                                                 \
-        Problem problem{q, keys, values, out, partial, tasks, blocks, h, window, scale, cap};                              \
+        Problem problem{q, keys, values, out, partial, tasks, blocks, sinks, h, window, scale, cap};                       \
         if (keys.dtype == BF16) attend<queries, bf16>(problem, shared);                                                    \
         else attend<queries, float>(problem, shared);                                                                      \
     }
@@ -169,7 +174,7 @@ PAGED_ATTENTION(paged_attention_4, 4, 4)
 PAGED_ATTENTION(paged_attention_8, 8, 3)
 
 // Completes the rows whose keys were divided, adding their parts in order. One thread per element of these rows.
-extern "C" __global__ void join_parts(Array partial, Array divided, Array out, size_t count, Heads h) {
+extern "C" __global__ void join_parts(Array partial, Array divided, Array sinks, Array out, size_t count, Heads h) {
     size_t at = thread_index();
     if (at >= count) return;
     unsigned width = h.heads * h.size, head = at % width / h.size;
@@ -183,7 +188,7 @@ extern "C" __global__ void join_parts(Array partial, Array divided, Array out, s
         float factor = expf(of_part(part, h.size) - largest);
         sum = fmaf(of_part(part, at % h.size), factor, sum), total = fmaf(of_part(part, h.size + 1), factor, total);
     }
-    out.as<float>()[static_cast<size_t>(row.row) * width + at % width] = sum / total;
+    out.as<float>()[static_cast<size_t>(row.row) * width + at % width] = sum / (total + sink_weight(sinks, head, largest));
 }
 
 }  // namespace paged

@@ -280,14 +280,24 @@ fn attend(ops: &dyn DecodeOps, shape: &PagedShape<'_>, chunk: usize, blocks: [u3
 #[test]
 fn attention_matches_the_reference_with_the_same_bits_for_any_chunks_and_blocks() {
     let sets: Vec<_> = [1, 3].into_iter().flat_map(CpuDecode::for_each_instruction_set).collect();
-    for (heads, kv_heads, head_dim, window, soft_cap) in [
-        (9, 3, 64, None, None),
-        (2, 2, 40, Some(20), Some(1.5)),
-        (4, 2, 6, Some(1), None),
-        (26, 1, 16, Some(16), None),
+    for (heads, kv_heads, head_dim, window, soft_cap, sinks) in [
+        (9, 3, 64, None, None, None),
+        (2, 2, 40, Some(20), Some(1.5), None),
+        (4, 2, 6, Some(1), None, None),
+        (26, 1, 16, Some(16), None, None),
+        (6, 2, 12, Some(20), None, Some(&random(&[6], 4))),
+        (2, 1, 512, None, None, None),
     ] {
-        let shape =
-            PagedShape { heads, kv_heads, head_dim, spans: &[], window, scale: 0.7, soft_cap };
+        let shape = PagedShape {
+            heads,
+            kv_heads,
+            head_dim,
+            spans: &[],
+            window,
+            scale: 0.7,
+            soft_cap,
+            sinks,
+        };
         let whole = attend(F32Cpu.decoding(), &shape, TOKENS, [0, 1, 2, 3]);
         let expected = attend(&DecodeReference, &shape, TOKENS, [0, 1, 2, 3]);
         assert_close(&whole, &expected, 1e-5, &format!("{shape:?}"));
@@ -316,9 +326,17 @@ fn wrong_shapes_are_refused() {
     let cache = ops.kv_blocks(2, 1, 8).unwrap();
     let attend = |rows, position, blocks| {
         let spans = &[PagedSpan { rows, position, blocks }];
-        let (window, soft_cap) = (None, None);
-        let shape =
-            PagedShape { heads: 1, kv_heads: 1, head_dim: 8, spans, window, scale: 1.0, soft_cap };
+        let (window, soft_cap, sinks) = (None, None, None);
+        let shape = PagedShape {
+            heads: 1,
+            kv_heads: 1,
+            head_dim: 8,
+            spans,
+            window,
+            scale: 1.0,
+            soft_cap,
+            sinks,
+        };
         ops.paged_attention([&x, &x, &x], &cache, &shape)
     };
     assert!(attend(0..2, 0, &[1]).is_ok());

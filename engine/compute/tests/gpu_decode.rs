@@ -220,14 +220,25 @@ fn attend(
         }
         let [q, k, v] = [(shape.heads, 0), (shape.kv_heads, 1), (shape.kv_heads, 2)]
             .map(|(n, i)| on(backend, &random(&[rows, n * shape.head_dim], 3 * seed as u64 + i)));
-        ops.paged_attention([&q, &k, &v], &cache, &PagedShape { spans: &spans, ..*shape })
+        let sinks = shape.sinks.map(|sinks| on(backend, sinks));
+        let shape = PagedShape { spans: &spans, sinks: sinks.as_ref(), ..*shape };
+        ops.paged_attention([&q, &k, &v], &cache, &shape)
     };
     passes.iter().enumerate().map(pass).collect()
 }
 
 fn heads(heads: usize, kv_heads: usize, head_dim: usize) -> PagedShape<'static> {
     let scale = 3.0 / (head_dim as f64).sqrt();
-    PagedShape { heads, kv_heads, head_dim, spans: &[], window: None, scale, soft_cap: None }
+    PagedShape {
+        heads,
+        kv_heads,
+        head_dim,
+        spans: &[],
+        window: None,
+        scale,
+        soft_cap: None,
+        sinks: None,
+    }
 }
 
 #[test]
@@ -241,7 +252,8 @@ fn paged_attention_matches_the_reference() {
         (heads(12, 1, 96), short),
         (heads(4, 2, 10), short),
         (PagedShape { window: Some(2), soft_cap: Some(1.5), ..heads(2, 1, 256) }, short),
-        (heads(4, 2, 16), long),
+        (heads(8, 1, 512), short),
+        (PagedShape { sinks: Some(&random(&[4], 9)), ..heads(4, 2, 16) }, long),
         (PagedShape { window: Some(270), ..heads(1, 1, 8) }, long),
     ] {
         let expected = attend((&F32Cpu, &DecodeReference), &shape, passes).unwrap();

@@ -8,8 +8,9 @@ use fleetune_basics::{Activation, ByteSize, SLAB_ROWS};
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
+use super::cpu_gates::CpuGates;
 use super::cpu_recurrent::CpuRecurrent;
-use super::{DecodeOps, DropoutMask, RecurrentOps, RopeDirection, Rotary};
+use super::{DecodeOps, DropoutMask, GateOps, RecurrentOps, RopeDirection, Rotary};
 use crate::memory::Counter;
 use crate::ops::reduce::parallel_sum_of_squares;
 use crate::optim::{Adafactor, Rounding, Step, TensorUpdate};
@@ -170,6 +171,11 @@ pub trait Backend: Debug + Send + Sync {
     /// Returns the operations of layers with a state on this device.
     fn recurrent(&self) -> &dyn RecurrentOps {
         &CpuRecurrent
+    }
+
+    /// Returns the operations of gates and attention sinks on this device.
+    fn gates(&self) -> &dyn GateOps {
+        &CpuGates
     }
 
     /// Converts `weight`, stored on the CPU, to the form this backend multiplies by, on its device.

@@ -89,6 +89,9 @@ pub struct PagedShape<'a> {
     pub window: Option<usize>,
     pub scale: f64,
     pub soft_cap: Option<f64>,
+    /// A score without a value in the softmax of each head: f32 `[heads]`, on the device. It is
+    /// neither scaled nor capped.
+    pub sinks: Option<&'a Tensor>,
 }
 
 /// The operations of a decoding pass. Activations are f32, contiguous, and have one row per token.

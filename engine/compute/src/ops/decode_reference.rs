@@ -48,7 +48,7 @@ fn linear_row(
     Ok(y)
 }
 
-/// Returns the softmax-weighted sum of `values`.
+/// Returns the softmax-weighted sum of `values`. Scores beyond the last value are sinks.
 fn attend(scores: &[f64], values: impl Iterator<Item: AsRef<[f32]>>, width: usize) -> Vec<f64> {
     let most = scores.iter().copied().fold(f64::NEG_INFINITY, f64::max);
     let total: f64 = scores.iter().map(|score| (score - most).exp()).sum();
@@ -115,6 +115,7 @@ impl DecodeOps for DecodeReference {
             })?;
         }
         let (queries, keys, values) = (elements(q)?, view(&cache.keys)?, view(&cache.values)?);
+        let sinks = shape.sinks.map(elements).transpose()?;
         let mut out = Vec::with_capacity(queries.len());
         for span in shape.spans {
             for (row, position) in span.rows.clone().zip(span.position..) {
@@ -127,7 +128,8 @@ impl DecodeOps for DecodeReference {
                         let score = dot(query, &keys[at..][..size]) * shape.scale;
                         shape.soft_cap.map_or(score, |cap| cap * (score / cap).tanh())
                     };
-                    let scores: Vec<f64> = starts.clone().map(score).collect();
+                    let sink = sinks.as_ref().map(|sinks| sinks[head]);
+                    let scores: Vec<f64> = starts.clone().map(score).chain(sink).collect();
                     let sum = attend(&scores, starts.map(|at| &values[at..][..size]), size);
                     out.extend(sum.iter().map(|sum| *sum as f32));
                 }

@@ -70,6 +70,23 @@ impl Element for bf16 {
     }
 }
 
+/// Evaluates an expression with the element type of a tensor as a type parameter.
+macro_rules! dispatch_dtype {
+    ($tensor:expr, $N:ident => $call:expr) => {
+        match $tensor.dtype() {
+            $crate::tensor::DType::BF16 => {
+                type $N = half::bf16;
+                $call
+            }
+            _ => {
+                type $N = f32;
+                $call
+            }
+        }
+    };
+}
+pub(crate) use dispatch_dtype;
+
 #[cfg(test)]
 mod tests {
     use super::*;

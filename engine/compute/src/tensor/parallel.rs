@@ -18,6 +18,12 @@ pub(crate) fn rows_per_task(width: usize) -> usize {
     (GRAIN / width.max(1)).max(1)
 }
 
+/// Returns the argument of rayon's `with_min_len` that keeps a light loop over `elements` numbers on
+/// the calling thread, see [`LIGHT_ELEMENTS_MAX`].
+pub(crate) fn light_min_len(elements: usize) -> usize {
+    if elements > LIGHT_ELEMENTS_MAX { 1 } else { usize::MAX }
+}
+
 /// Calls `each` with the index and the elements of every row of `out`.
 pub(crate) fn rows<N: Send>(out: &mut [N], width: usize, each: impl Fn(usize, &mut [N]) + Sync) {
     let per_task = rows_per_task(width);

@@ -99,6 +99,7 @@ impl Attention {
             window: self.window,
             scale: spec.attention_scale(),
             soft_cap: spec.attn_logit_softcapping,
+            sinks: None,
         };
         let out = batch.ops.decoding().paged_attention([&q, &k, &v], cache, &shape)?;
         drop((q, k, v));

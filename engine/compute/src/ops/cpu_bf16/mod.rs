@@ -28,7 +28,7 @@ use super::{
 };
 use crate::Result;
 use crate::quant::{Elements, Weight, WeightView};
-use crate::tensor::element::Element;
+use crate::tensor::element::{Element, dispatch_dtype};
 use crate::tensor::parallel::zip_chunks;
 use crate::tensor::slices::{
     allocate_with, downcast, edit_as, parallel_copy, tensor, upcast, view, view_as,
@@ -47,22 +47,6 @@ pub struct Bf16Cpu {
 #[must_use]
 pub fn has_amx() -> bool {
     kernel::has_amx()
-}
-
-/// Evaluates an expression with the element type of a tensor as a type parameter.
-macro_rules! dispatch_dtype {
-    ($tensor:expr, $N:ident => $call:expr) => {
-        match $tensor.dtype() {
-            DType::BF16 => {
-                type $N = bf16;
-                $call
-            }
-            _ => {
-                type $N = f32;
-                $call
-            }
-        }
-    };
 }
 
 fn to_bf16(x: &Tensor) -> Result<Tensor> {

@@ -96,7 +96,7 @@ fn append(
 
 simd_dispatch! {
     /// Replaces dot products by the numerators of their softmax, and returns the denominator.
-    fn exponentiate(scores: &mut [f32], scale: f32, cap: Option<f32>) -> f32 {
+    fn exponentiate(scores: &mut [f32], scale: f32, cap: Option<f32>, sink: Option<f32>) -> f32 {
         const LANES: usize = 16;
         for score in &mut *scores {
             *score *= scale;
@@ -129,7 +129,7 @@ simd_dispatch! {
             }
         }
         rest.copy_from_slice(&last[0][..rest.len()]);
-        sums.iter().sum()
+        sums.iter().sum::<f32>() + sink.map_or(0.0, |sink| exp(sink - most))
     }
 }
 
@@ -147,6 +147,7 @@ struct Attention<'a> {
     q: &'a [f32],
     keys: &'a [f32],
     values: &'a [f32],
+    sinks: Option<&'a [f32]>,
     out: Grid<'a>,
 }
 
@@ -199,7 +200,8 @@ impl Attention<'_> {
             }
             let (scale, cap) = (shape.scale as f32, shape.soft_cap.map(|cap| cap as f32));
             for (query, scores) in scores.chunks_exact_mut(stride).enumerate() {
-                totals[query] = exponentiate(&mut scores[columns(query / group)], scale, cap);
+                let sink = self.sinks.map(|sinks| sinks[head * group + query % group]);
+                totals[query] = exponentiate(&mut scores[columns(query / group)], scale, cap, sink);
             }
 
             for index in 0..blocks.len() {
@@ -247,6 +249,7 @@ pub(super) fn paged_attention(
     check(shape, rows, blocks)?;
     let [width, kv_width] = [shape.heads, shape.kv_heads].map(|heads| heads * shape.head_dim);
     let q = shaped("queries", q, &[rows, width])?;
+    let sinks = shape.sinks.map(|sinks| shaped("sinks", sinks, &[shape.heads])).transpose()?;
     let layouts = [[1, KV_BLOCK_TOKENS], [shape.head_dim, 1]];
     for ((new, cache), strides) in [(k, &cache.keys), (v, &cache.values)].into_iter().zip(layouts) {
         let new = shaped("keys or values", new, &[rows, kv_width])?;
@@ -265,7 +268,8 @@ pub(super) fn paged_attention(
     let (keys, values) = (view(&cache.keys)?, view(&cache.values)?);
     let (out, ()) = allocate_with(rows * width, |out| {
         let out = Grid::new(out, width);
-        let attention = Attention { kernels, shape, q: &q, keys: &keys, values: &values, out };
+        let (keys, values, sinks) = (&*keys, &*values, sinks.as_deref());
+        let attention = Attention { kernels, shape, q: &q, keys, values, sinks, out };
         // SAFETY: the spans do not overlap, so the tasks differ in their rows or their head.
         team.run(tasks.len(), &|task| unsafe { attention.run(&tasks[task]) });
     });

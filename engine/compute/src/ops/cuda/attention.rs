@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Cuda, FLOATS, require, require_tensor};
 use crate::Result;
-use crate::gpu::launch::{THREADS, WARP};
+use crate::gpu::launch::THREADS;
 use crate::gpu::{Arg, Gpu, Launch};
 use crate::ops::{AttentionShape, Span};
 use crate::tensor::{DType, GpuTensor, Tensor};
@@ -209,16 +209,7 @@ pub(super) fn backward(
     require_tensor(dout, q.dims(), &[q.dtype()])?;
     require_tensor(out, q.dims(), &[q.dtype()])?;
     require_tensor(lse, &[q.dims()[0], shape.heads], &[DType::F32])?;
-    let delta = cuda.new_tensor(lse.dims(), DType::F32)?;
-    let rows = lse.count();
-    let args = [
-        Arg::In(dout),
-        Arg::In(out),
-        Arg::Out(&delta),
-        Arg::size(rows)?,
-        Arg::size(shape.head_dim)?,
-    ];
-    cuda.gpu.launch(&Launch::new("dot_each_row", rows.div_ceil(THREADS / WARP), &args))?;
+    let delta = cuda.dot_parts(dout, out, shape.heads)?;
 
     let Operation { kernels, examples, .. } = &operation;
     let inputs = [q, k, v, dout, lse, &delta].map(|tensor| Arg::In(tensor));

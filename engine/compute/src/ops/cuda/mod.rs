@@ -5,7 +5,7 @@
 //!                    ├─ tiling       the blocks of a product
 //!                    ├─ cublas       products by NVIDIA's library, if the machine has it
 //!                    ├─ attention    fused, forward and backward
-//!                    ├─ rows, losses, elementwise
+//!                    ├─ rows, losses, elementwise, gates
 //!                    ├─ quantized    weights in 4 and 8 bits, dequantised for a product
 //!                    ├─ decode       the operations of batched decoding
 //!                    ├─ experts      grouped products of a mixture of experts
@@ -21,6 +21,7 @@ mod cublas;
 mod decode;
 mod elementwise;
 mod experts;
+mod gates;
 mod gemm;
 mod losses;
 mod optimizer;
@@ -202,6 +203,10 @@ impl Backend for Cuda {
     }
 
     fn decoding(&self) -> &dyn DecodeOps {
+        self
+    }
+
+    fn gates(&self) -> &dyn super::GateOps {
         self
     }
 

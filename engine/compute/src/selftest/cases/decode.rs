@@ -24,8 +24,7 @@ pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
     let nf4 = matrix(FourBit::encode(&w, FourBitKind::Nf4, true), hidden);
     let rows = tokens.min(20);
     let (x, weight) = (elements.tensor(&[rows, hidden], 2.0)?, elements.tensor(&[hidden], 1.5)?);
-    let attention =
-        Attention { heads, kv_heads, head_dim, prompt: tokens / 4, window: None, soft_cap: None };
+    let attention = Attention { heads, kv_heads, head_dim, prompt: tokens / 4, ..Attention::LONG };
     Ok(vec![
         products("decode, one token", vec![nf4.clone()], 1)?,
         adapted("decode, adapters", nf4, rows, rank)?,
@@ -61,14 +60,14 @@ pub(super) fn other_kernels() -> Result<Vec<Case>> {
         let blocks = QTensor::quantize(&values, kind)?;
         formats.push(matrix(GgufBlocks::from_bytes(kind, &blocks.data()?, rows, width)?, width));
     }
-    let long =
-        Attention { heads: 1, kv_heads: 1, head_dim: 8, prompt: 260, window: None, soft_cap: None };
+    let long = Attention::LONG;
     let windowed = Attention { heads: 3, prompt: 20, window: Some(5), soft_cap: Some(2.0), ..long };
     Ok(vec![
         products("decode, all formats", formats, 2)?,
         adapted("decode, many rows", bf16, 66, 3)?,
         long.case("paged attention, long")?,
         windowed.case("paged attention, window")?,
+        Attention { heads: 2, sinks: true, ..long }.case("paged attention, sinks")?,
     ])
 }
 
@@ -131,24 +130,37 @@ struct Attention {
     prompt: usize,
     window: Option<usize>,
     soft_cap: Option<f64>,
+    sinks: bool,
 }
 
 impl Attention {
+    /// So many keys that a GPU divides them among thread blocks.
+    const LONG: Self = Self {
+        heads: 1,
+        kv_heads: 1,
+        head_dim: 8,
+        prompt: 260,
+        window: None,
+        soft_cap: None,
+        sinks: false,
+    };
+
     fn case(self, op: &'static str) -> Result<Case> {
-        let Self { heads, kv_heads, head_dim, prompt, window, soft_cap } = self;
+        let Self { heads, kv_heads, head_dim, prompt, window, soft_cap, sinks } = self;
         let mut elements = TensorRng::default();
         let inputs =
             [heads, kv_heads, kv_heads].map(|n| elements.tensor(&[prompt + 2, n * head_dim], 1.0));
-        let inputs = inputs.into_iter().collect::<Result<_>>()?;
+        let scores = sinks.then(|| elements.tensor(&[heads], 6.0));
+        let inputs = inputs.into_iter().chain(scores).collect::<Result<_>>()?;
         let work = Work::Flops(2 * prompt * prompt * heads * head_dim);
         let blocks: Vec<u32> = (1..=(prompt / KV_BLOCK_TOKENS + 1) as u32).rev().collect();
         Ok(Case::new(op, SUM, work, inputs, move |ops, t| {
             let cache = ops.decoding().kv_blocks(blocks.len() + 1, kv_heads, head_dim)?;
             let pass = |from: usize, rows: usize, spans: &[PagedSpan<'_>]| {
                 let [q, k, v] = [0, 1, 2].map(|i| t[i].narrow(0, from, rows));
-                let scale = (head_dim as f64).powf(-0.5);
+                let (scale, sinks) = ((head_dim as f64).powf(-0.5), t.get(3));
                 let shape =
-                    PagedShape { heads, kv_heads, head_dim, spans, window, scale, soft_cap };
+                    PagedShape { heads, kv_heads, head_dim, spans, window, scale, soft_cap, sinks };
                 ops.decoding().paged_attention([&q?, &k?, &v?], &cache, &shape)
             };
             let first = [PagedSpan { rows: 0..prompt, position: 0, blocks: &blocks }];

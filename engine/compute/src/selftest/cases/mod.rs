@@ -7,6 +7,7 @@ mod attention;
 mod decode;
 mod elementwise;
 mod experts;
+mod gates;
 mod gemm;
 mod logits;
 mod norm;
@@ -31,6 +32,7 @@ pub(crate) fn all(size: &Size) -> Result<Vec<Case>> {
     cases.extend(rows::cases(size)?);
     cases.extend(norm::cases(size)?);
     cases.extend(elementwise::cases(size)?);
+    cases.extend(gates::cases(size)?);
     cases.extend(attention::cases(size)?);
     cases.extend(recurrent::cases(size)?);
     cases.extend(logits::cases(size)?);

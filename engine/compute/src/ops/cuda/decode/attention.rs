@@ -101,6 +101,8 @@ pub(super) fn paged(
         require_tensor(new, &[rows, kv_heads * head_dim], &[DType::F32])?;
         require_tensor(cached, &[capacity, KV_BLOCK_TOKENS * width], &[cuda.activations])?;
     }
+    let sinks = shape.sinks.map(Tensor::on_gpu).transpose()?;
+    sinks.map_or(Ok(()), |sinks| require_tensor(sinks, &[heads], &[DType::F32]))?;
     let tables = cuda.paged.of(cuda, Tasks::plan(shape, rows, capacity)?)?;
     let plan = &tables.plan;
     let sizes = [heads, kv_heads, head_dim, width / kv_heads].map(|size| Arg::U32(size as u32));
@@ -129,6 +131,7 @@ pub(super) fn paged(
         Arg::Out(&partial),
         Arg::In(&tables.tasks),
         Arg::In(&tables.blocks),
+        Arg::optional(sinks),
         Arg::Struct(&sizes),
         Arg::size(window.unwrap_or(0))?,
         Arg::F32(scale as f32),
@@ -149,6 +152,7 @@ pub(super) fn paged(
     let args = [
         Arg::In(&partial),
         Arg::In(&tables.divided),
+        Arg::optional(sinks),
         Arg::Part(&out),
         Arg::U64(count as u64),
         Arg::Struct(&sizes),

@@ -1,0 +1,122 @@
+//! Gates and attention sinks, by `kernels/gates.cu`.
+
+use fleetune_basics::Gate;
+
+use super::Cuda;
+use crate::Result;
+use crate::gpu::launch::WARP;
+use crate::gpu::{Arg, Launch};
+use crate::ops::GateOps;
+use crate::ops::cpu_math::gate::Clamp;
+use crate::ops::gates::{dot_width, head_width, values_per_gate};
+use crate::tensor::{DType, GpuTensor, Tensor};
+
+/// Returns the kernels' `Function`.
+fn function(f: Gate) -> Vec<u64> {
+    let (kind, alpha) = match f {
+        Gate::Identity => (0, 1.0),
+        Gate::Sigmoid => (1, 1.0),
+        Gate::Silu => (2, 1.0),
+        Gate::SquaredRelu => (3, 1.0),
+        Gate::SigmoidOfRoot => (4, 1.0),
+        Gate::ClampedSwiglu { alpha, .. } => (5, alpha as f32),
+    };
+    let Clamp { limit, shift } = Clamp::of(f);
+    Arg::fields(&[Arg::U32(kind), Arg::F32(alpha), Arg::F32(limit), Arg::F32(shift)])
+}
+
+impl Cuda {
+    /// Returns the dot products of `m` parts of each row of `a` and `b`, which the caller has checked.
+    pub(super) fn dot_parts(&self, a: &GpuTensor, b: &GpuTensor, m: usize) -> Result<GpuTensor> {
+        let dots = self.new_tensor(&[a.dims()[0], m], DType::F32)?;
+        let (count, n) = (dots.count(), a.dims()[1] / m);
+        let args = [Arg::In(a), Arg::In(b), Arg::Out(&dots), Arg::size(count)?, Arg::size(n)?];
+        self.gpu.launch(&Launch::each("dot_each_row", count * WARP, &args))?;
+        Ok(dots)
+    }
+}
+
+impl GateOps for Cuda {
+    fn gate(&self, f: Gate, g: &Tensor, x: Option<&Tensor>) -> Result<Tensor> {
+        let (n, like, f) = (values_per_gate(g, x, None)?, x.unwrap_or(g), function(f));
+        let y = self.new_tensor(like.dims(), like.dtype())?;
+        let args = [
+            Arg::In(g.on_gpu()?),
+            Arg::optional(x.map(Tensor::on_gpu).transpose()?),
+            Arg::Out(&y),
+            Arg::U64(y.count() as u64),
+            Arg::size(n)?,
+            Arg::Struct(&f),
+        ];
+        self.gpu.launch(&Launch::each("gate", y.count(), &args))?;
+        Ok(y.into())
+    }
+
+    fn gate_backward(
+        &self,
+        f: Gate,
+        g: &Tensor,
+        x: Option<&Tensor>,
+        dy: &Tensor,
+    ) -> Result<(Tensor, Option<Tensor>)> {
+        let (n, f) = (values_per_gate(g, x, Some(dy))?, function(f));
+        let like = |tensor: &Tensor| self.new_tensor(tensor.dims(), tensor.dtype());
+        let (dg, dx) = (like(g)?, x.map(like).transpose()?);
+        let args = [
+            Arg::In(g.on_gpu()?),
+            Arg::optional(x.map(Tensor::on_gpu).transpose()?),
+            Arg::In(dy.on_gpu()?),
+            Arg::Out(&dg),
+            dx.as_ref().map_or(Arg::Absent, |dx| Arg::Out(dx)),
+            Arg::U64(dg.count() as u64),
+            Arg::Struct(&f),
+            Arg::size(n)?,
+        ];
+        self.gpu.launch(&match n {
+            1 => Launch::each("gate_backward", dg.count(), &args[..args.len() - 1]),
+            _ => Launch::each("shared_gate_backward", dg.count() * WARP, &args),
+        })?;
+        Ok((dg.into(), dx.map(Tensor::from)))
+    }
+
+    fn dots(&self, a: &Tensor, b: &Tensor, m: usize) -> Result<Tensor> {
+        dot_width(a, b, m)?;
+        Ok(self.dot_parts(a.on_gpu()?, b.on_gpu()?, m)?.into())
+    }
+
+    fn add_sinks(&self, out: &Tensor, lse: &Tensor, sinks: &Tensor) -> Result<()> {
+        let (width, count) = (head_width(out, lse, sinks)?, lse.elem_count());
+        let args = [
+            Arg::InOut(out.on_gpu()?),
+            Arg::InOut(lse.on_gpu()?),
+            Arg::In(sinks.on_gpu()?),
+            Arg::U64(count as u64),
+            Arg::size(sinks.elem_count())?,
+            Arg::size(width)?,
+        ];
+        self.gpu.launch(&Launch::each("add_sinks", count * WARP, &args))
+    }
+
+    fn sinks_backward(
+        &self,
+        dout: &Tensor,
+        out: &Tensor,
+        lse: &Tensor,
+        sinks: &Tensor,
+    ) -> Result<Tensor> {
+        head_width(out, lse, sinks)?;
+        let (rows, heads) = lse.dims2()?;
+        let delta = self.dots(dout, out, heads)?;
+        let dsinks = self.new_tensor(&[heads], DType::F32)?;
+        let args = [
+            Arg::In(delta.on_gpu()?),
+            Arg::In(lse.on_gpu()?),
+            Arg::In(sinks.on_gpu()?),
+            Arg::Out(&dsinks),
+            Arg::size(rows)?,
+            Arg::size(heads)?,
+        ];
+        self.gpu.launch(&Launch::new("sinks_backward", heads.div_ceil(WARP), &args))?;
+        Ok(dsinks.into())
+    }
+}
