@@ -1,4 +1,4 @@
-// Causal attention over concatenated examples (FlashAttention-2, arXiv 2307.08691) in f32, for any head width up to 256
+// Causal attention over concatenated examples (FlashAttention-2, arXiv 2307.08691) in f32, for any head width up to 512
 // and any type. flash.cu has the faster kernels for tensor cores.
 //
 // A block processes ROWS queries (or keys) of one head in steps of ROWS keys (or queries). Thread (i, j) computes the
@@ -7,10 +7,12 @@
 
 namespace attention_f32 {
 
-constexpr unsigned ROWS = 16, WIDEST = 256;
+constexpr unsigned ROWS = 16;
 // Up to this width a backward pass keeps its own rows in shared memory too. Wider ones would exceed 48 KiB, which is all that
 // older GPUs have.
 constexpr unsigned WIDEST_KEPT = 128;
+// Above this width shared memory holds one tile only, which keys and values (or queries and dO) use in turn.
+constexpr unsigned WIDEST_PAIRED = 256;
 static_assert(ROWS * ROWS == THREADS, "one thread per score");
 
 // ROWS rows of one head in shared memory, with an element between them against bank conflicts.
@@ -28,6 +30,13 @@ struct Rows {
         return sum;
     }
 
+    // Returns row `index` of `from`, counted over all rows and heads, · row.
+    __device__ float dot_with(Array from, size_t index, unsigned row) const {
+        float sum = 0;
+        for (unsigned i = 0; i < width; i++) sum = fmaf(from.load(index * width + i), (*this)[row][i], sum);
+        return sum;
+    }
+
     // Loads head `head` of the matrix rows that `row_of` returns; zeros where it returns NONE.
     template <class RowOf> __device__ void load(Array from, unsigned heads, unsigned head, RowOf row_of) const {
         for (unsigned i = threadIdx.x; i < ROWS * width; i += THREADS) {
@@ -35,6 +44,13 @@ struct Rows {
             size_t at = static_cast<size_t>((row == NONE ? 0 : row) * heads + head) * width + i % width;
             (*this)[i / width][i % width] = row == NONE ? 0.0f : from.load(at);
         }
+    }
+
+    // Does the same as `load` between two barriers.
+    template <class RowOf> __device__ void replace(Array from, unsigned heads, unsigned head, RowOf row_of) const {
+        __syncthreads();
+        load(from, heads, head, row_of);
+        __syncthreads();
     }
 };
 
@@ -49,28 +65,25 @@ struct OwnRows {
 
     // Returns row · other row. `index` is that of the row among all rows and heads.
     __device__ float dot(unsigned row, size_t index, const Rows& other, unsigned column) const {
-        if (kept.width <= WIDEST_KEPT) return kept.dot(row, other, column);
-        float sum = 0;
-        for (unsigned i = 0; i < kept.width; i++) sum = fmaf(from.load(index * kept.width + i), other[column][i], sum);
-        return sum;
+        return kept.width <= WIDEST_KEPT ? kept.dot(row, other, column) : other.dot_with(from, index, column);
     }
 };
 
 // sums[c] += Σ weights[row][k] · rows[k][column + c · ROWS].
-__device__ void add_weighted(float (&sums)[WIDEST / ROWS], const float (&weights)[ROWS][ROWS + 1], const Rows& rows) {
+template <unsigned N> __device__ void add_weighted(float (&sums)[N], const float (&weights)[ROWS][ROWS + 1], const Rows& rows) {
     unsigned row = threadIdx.x / ROWS, column = threadIdx.x % ROWS;
 #pragma unroll
-    for (unsigned c = 0; c < WIDEST / ROWS; c++) {
+    for (unsigned c = 0; c < N; c++) {
         if (column + c * ROWS >= rows.width) break;
         for (unsigned k = 0; k < ROWS; k++) sums[c] = fmaf(weights[row][k], rows[k][column + c * ROWS], sums[c]);
     }
 }
 
 // Stores the sums of this thread's row.
-__device__ void store_row(const float (&sums)[WIDEST / ROWS], float factor, Array to, size_t at, unsigned width) {
+template <unsigned N> __device__ void store_row(const float (&sums)[N], float factor, Array to, size_t at, unsigned width) {
     unsigned column = threadIdx.x % ROWS;
 #pragma unroll
-    for (unsigned c = 0; c < WIDEST / ROWS; c++) {
+    for (unsigned c = 0; c < N; c++) {
         if (column + c * ROWS < width) to.store(at + column + c * ROWS, sums[c] * factor);
     }
 }
@@ -90,19 +103,21 @@ __device__ unsigned bytes_of_rows(unsigned count, unsigned width) { return count
 
 // Computes `out` and the log-sum-exp of each query's scores. `tiles` has example and first query of each tile; a block
 // processes one tile and head.
-extern "C" __global__ void attention(
+template <unsigned WIDEST> __device__ __forceinline__ void forward(
     Array out, Array lse, Array q, Array k, Array v, Array examples, Array tiles, unsigned heads, unsigned group,
     unsigned width, unsigned window, float scale, float cap
 ) {
-    DYNAMIC_SHARED(shared, bytes_of_rows(2, width));
+    constexpr bool PAIRED = WIDEST <= WIDEST_PAIRED;
+    DYNAMIC_SHARED(shared, bytes_of_rows(PAIRED ? 2 : 1, width));
     __shared__ float weights[ROWS][ROWS + 1];
     float* data = reinterpret_cast<float*>(shared);
-    Rows queries{data, width}, keys{data + ROWS * (width + 1), width};
+    Rows keys{data, width}, queries{data + ROWS * (width + 1), width};
     const unsigned* tile = tiles.as<unsigned>() + blockIdx.x / heads * 2;
     Example e = examples.as<Example>()[tile[0]];
     unsigned head = blockIdx.x % heads, first = tile[1], row = threadIdx.x / ROWS, column = threadIdx.x % ROWS;
     Score score{scale, cap};
-    queries.load(q, heads, head, [&](unsigned i) { return first + i < e.queries ? e.query + first + i : NONE; });
+    if (PAIRED) queries.load(q, heads, head, [&](unsigned i) { return first + i < e.queries ? e.query + first + i : NONE; });
+    size_t at = static_cast<size_t>(e.query + first + row) * heads + head;
 
     unsigned last = first + ROWS < e.queries ? first + ROWS : e.queries;
     float sums[WIDEST / ROWS] = {}, largest = negative_infinity(), total = 0;
@@ -112,7 +127,8 @@ extern "C" __global__ void attention(
         keys.load(k, heads / group, head / group, key_row);
         __syncthreads();
         bool attends = e.attends(window, first + row, key + column);
-        float x = attends ? score.value(queries.dot(row, keys, column)) : negative_infinity();
+        float x = negative_infinity();
+        if (attends) x = score.value(PAIRED ? queries.dot(row, keys, column) : keys.dot_with(q, at, column));
         float most = fmaxf(largest, row_max(x)), base = most == negative_infinity() ? 0.0f : most;
         float weight = expf(x - base), shrink = expf(largest - base);
         largest = most;
@@ -125,21 +141,21 @@ extern "C" __global__ void attention(
         add_weighted(sums, weights, keys);
     }
     if (first + row >= e.queries) return;
-    size_t at = static_cast<size_t>(e.query + first + row) * heads + head;
     store_row(sums, 1.0f / total, out, at * width, width);
     if (column == 0) lse.store(at, largest + logf(total));
 }
 
-// Computes dQ. `delta` is rowsum(dO ∘ O). Tiles are as in `attention`.
-extern "C" __global__ void attention_backward_queries(
+// Computes dQ. `delta` is rowsum(dO ∘ O). Tiles are as in `forward`.
+template <unsigned WIDEST> __device__ __forceinline__ void backward_queries(
     Array dq, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles, unsigned heads,
     unsigned group, unsigned width, unsigned window, float scale, float cap
 ) {
-    DYNAMIC_SHARED(shared, bytes_of_rows(width <= WIDEST_KEPT ? 4 : 2, width));
+    constexpr bool PAIRED = WIDEST <= WIDEST_PAIRED;
+    DYNAMIC_SHARED(shared, bytes_of_rows(width <= WIDEST_KEPT ? 4 : PAIRED ? 2 : 1, width));
     __shared__ float derivatives[ROWS][ROWS + 1];
     float* data = reinterpret_cast<float*>(shared);
     unsigned size = ROWS * (width + 1);
-    Rows keys{data, width}, values{data + size, width};
+    Rows keys{data, width}, values{data + (PAIRED ? size : 0), width};
     OwnRows queries{{data + 2 * size, width}, q}, douts{{data + 3 * size, width}, dout};
     const unsigned* tile = tiles.as<unsigned>() + blockIdx.x / heads * 2;
     Example e = examples.as<Example>()[tile[0]];
@@ -155,13 +171,15 @@ extern "C" __global__ void attention_backward_queries(
     for (unsigned key = e.first_key(window, first) / ROWS * ROWS; key < e.end(last - 1); key += ROWS) {
         auto key_row = [&](unsigned i) { return key + i < e.keys ? e.key_row(key + i) : NONE; };
         __syncthreads();  // All threads have used the keys and derivatives of the previous step.
-        keys.load(k, heads / group, head / group, key_row);
+        if (PAIRED) keys.load(k, heads / group, head / group, key_row);
         values.load(v, heads / group, head / group, key_row);
         __syncthreads();
-        float derivative = 0;
-        if (e.attends(window, first + row, key + column)) {
+        bool attends = e.attends(window, first + row, key + column);
+        float derivative = 0, dweight = attends ? douts.dot(row, at, values, column) : 0.0f;
+        if (!PAIRED) keys.replace(k, heads / group, head / group, key_row);
+        if (attends) {
             float x = score.value(queries.dot(row, at, keys, column));
-            derivative = expf(x - own_lse) * (douts.dot(row, at, values, column) - own_delta) * score.derivative(x);
+            derivative = expf(x - own_lse) * (dweight - own_delta) * score.derivative(x);
         }
         derivatives[row][column] = derivative;
         __syncthreads();
@@ -172,15 +190,16 @@ extern "C" __global__ void attention_backward_queries(
 
 // Computes dK and dV. Block b processes rows (b / kv_heads) · ROWS and following of the keys. `readers` has the examples
 // that attend to them: for tile i those from `tiles[i]` to `tiles[i + 1]`.
-extern "C" __global__ void attention_backward_keys(
+template <unsigned WIDEST> __device__ __forceinline__ void backward_keys(
     Array dk, Array dv, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,
     Array readers, unsigned rows, unsigned heads, unsigned group, unsigned width, unsigned window, float scale, float cap
 ) {
-    DYNAMIC_SHARED(shared, bytes_of_rows(width <= WIDEST_KEPT ? 4 : 2, width));
+    constexpr bool PAIRED = WIDEST <= WIDEST_PAIRED;
+    DYNAMIC_SHARED(shared, bytes_of_rows(width <= WIDEST_KEPT ? 4 : PAIRED ? 2 : 1, width));
     __shared__ float weights[ROWS][ROWS + 1], derivatives[ROWS][ROWS + 1];
     float* data = reinterpret_cast<float*>(shared);
     unsigned size = ROWS * (width + 1), kv_heads = heads / group;
-    Rows queries{data, width}, douts{data + size, width};
+    Rows queries{data, width}, douts{data + (PAIRED ? size : 0), width};
     OwnRows keys{{data + 2 * size, width}, k}, values{{data + 3 * size, width}, v};
     unsigned tile = blockIdx.x / kv_heads, kv_head = blockIdx.x % kv_heads, first = tile * ROWS;
     unsigned row = threadIdx.x / ROWS, column = threadIdx.x % ROWS;
@@ -201,20 +220,23 @@ extern "C" __global__ void attention_backward_keys(
                     return query + i < e.queries ? e.query + query + i : NONE;
                 };
                 __syncthreads();  // All threads have used the queries of the previous step.
-                queries.load(q, heads, head, query_row);
+                if (PAIRED) queries.load(q, heads, head, query_row);
                 douts.load(dout, heads, head, query_row);
                 __syncthreads();
-                float weight = 0, derivative = 0;
-                if (e.attends(window, query + column, position)) {
+                bool attends = e.attends(window, query + column, position);
+                float weight = 0, derivative = 0, dweight = attends ? values.dot(row, own, douts, column) : 0.0f;
+                if (!PAIRED) queries.replace(q, heads, head, query_row);
+                if (attends) {
                     size_t at = static_cast<size_t>(e.query + query + column) * heads + head;
                     float x = score.value(keys.dot(row, own, queries, column));
                     weight = expf(x - lse.load(at));
-                    derivative = weight * (values.dot(row, own, douts, column) - delta.load(at)) * score.derivative(x);
+                    derivative = weight * (dweight - delta.load(at)) * score.derivative(x);
                 }
                 weights[row][column] = weight;
                 derivatives[row][column] = derivative;
                 __syncthreads();
                 add_weighted(dk_sums, derivatives, queries);
+                if (!PAIRED) douts.replace(dout, heads, head, query_row);
                 add_weighted(dv_sums, weights, douts);
             }
         }
@@ -223,5 +245,31 @@ extern "C" __global__ void attention_backward_keys(
     store_row(dk_sums, 1.0f, dk, own * width, width);
     store_row(dv_sums, 1.0f, dv, own * width, width);
 }
+
+// The kernels for heads of up to WIDEST elements.
+#define ATTENTION(name, WIDEST)                                                                                            \
+    extern "C" __global__ void name(                                                                                       \
+        Array out, Array lse, Array q, Array k, Array v, Array examples, Array tiles, unsigned heads, unsigned group,      \
+        unsigned width, unsigned window, float scale, float cap                                                            \
+    ) {                                                                                                                    \
+        forward<WIDEST>(out, lse, q, k, v, examples, tiles, heads, group, width, window, scale, cap);                      \
+    }                                                                                                                      \
+    extern "C" __global__ void name##_backward_queries(                                                                    \
+        Array dq, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,              \
+        unsigned heads, unsigned group, unsigned width, unsigned window, float scale, float cap                            \
+    ) {                                                                                                                    \
+        backward_queries<WIDEST>(                                                                                          \
+            dq, q, k, v, dout, lse, delta, examples, tiles, heads, group, width, window, scale, cap);                      \
+    }                                                                                                                      \
+    extern "C" __global__ void name##_backward_keys(                                                                       \
+        Array dk, Array dv, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,    \
+        Array readers, unsigned rows, unsigned heads, unsigned group, unsigned width, unsigned window, float scale,        \
+        float cap                                                                                                          \
+    ) {                                                                                                                    \
+        backward_keys<WIDEST>(                                                                                             \
+            dk, dv, q, k, v, dout, lse, delta, examples, tiles, readers, rows, heads, group, width, window, scale, cap);   \
+    }
+ATTENTION(attention, 256)
+ATTENTION(wide_attention, 512)
 
 }  // namespace attention_f32

@@ -9,7 +9,8 @@
 
 namespace flash {
 
-constexpr unsigned ROWS = 64;
+// ROWS for tiles of D columns. Consumer GPUs give a block at most 99 KiB.
+template <int D> constexpr unsigned ROWS_OF = D > 256 ? 32 : 64;
 constexpr float LOG2E = 1.4426950408889634f;
 
 // A tensor [rows, heads, width].
@@ -65,7 +66,8 @@ __device__ void forward(
     Array out, Array lse, Array q, Array k, Array v, Array examples, Array tiles, unsigned heads, unsigned group,
     unsigned width, unsigned window, Score score
 ) {
-    constexpr unsigned WORKERS = 128;
+    // A warp has 16 rows and COLUMNS columns of the output. Warps with the same rows compute the same scores.
+    constexpr unsigned WORKERS = 128, ROWS = ROWS_OF<D>, STRIPS = ROWS / 16, COLUMNS = D * STRIPS / (WORKERS / WARP);
     DYNAMIC_SHARED(shared, 3 * ROWS * D * sizeof(bf16));
     Tile<D> queries{reinterpret_cast<bf16*>(shared)}, keys{queries.data + ROWS * D}, values{keys.data + ROWS * D};
     const unsigned* tile = tiles.as<unsigned>() + blockIdx.x / heads * 2;
@@ -86,11 +88,12 @@ __device__ void forward(
     copy_keys(keys, k, from);
     copy_keys(values, v, from);
 
-    unsigned row = threadIdx.x / WARP * 16, lane = threadIdx.x % WARP;
+    unsigned warp = threadIdx.x / WARP, lane = threadIdx.x % WARP;
+    unsigned row = (COLUMNS == D ? warp : warp % STRIPS) * 16, column = COLUMNS == D ? 0 : warp / STRIPS * COLUMNS;
     // Two rows per thread: row + lane / 4 and the eighth after it.
-    float sums[D / 8][4] = {}, largest[2] = {negative_infinity(), negative_infinity()}, total[2] = {};
+    float sums[COLUMNS / 8][4] = {}, largest[2] = {negative_infinity(), negative_infinity()}, total[2] = {};
     for (unsigned key = from; key < to; key += ROWS) {
-        float p[8][4] = {};
+        float p[ROWS / 8][4] = {};
         wait_for_copies<1>();
         __syncthreads();
         add_product<D, D, false>(p, queries, row, keys, 0);
@@ -102,7 +105,7 @@ __device__ void forward(
             unsigned query = first + row + lane / 4 + 8 * half;
             float most = largest[half];
 #pragma unroll
-            for (unsigned j = 0; j < 8; j++) {
+            for (unsigned j = 0; j < ROWS / 8; j++) {
 #pragma unroll
                 for (unsigned i = 2 * half; i < 2 * half + 2; i++) {
                     bool attends = e.attends(window, query, key + 8 * j + lane % 4 * 2 + i % 2);
@@ -115,9 +118,9 @@ __device__ void forward(
             largest[half] = most;
             total[half] *= shrink;
 #pragma unroll
-            for (unsigned j = 0; j < D / 8; j++) sums[j][2 * half] *= shrink, sums[j][2 * half + 1] *= shrink;
+            for (unsigned j = 0; j < COLUMNS / 8; j++) sums[j][2 * half] *= shrink, sums[j][2 * half + 1] *= shrink;
 #pragma unroll
-            for (unsigned j = 0; j < 8; j++) {
+            for (unsigned j = 0; j < ROWS / 8; j++) {
 #pragma unroll
                 for (unsigned i = 2 * half; i < 2 * half + 2; i++) {
                     p[j][i] = exp2f(p[j][i] - base);
@@ -128,15 +131,15 @@ __device__ void forward(
         wait_for_copies<1>();
         __syncthreads();
 #pragma unroll
-        for (unsigned t = 0; t < 4; t++) {
+        for (unsigned t = 0; t < ROWS / 16; t++) {
             unsigned as[4] = {
                 packed(p[2 * t][0], p[2 * t][1]), packed(p[2 * t][2], p[2 * t][3]),
                 packed(p[2 * t + 1][0], p[2 * t + 1][1]), packed(p[2 * t + 1][2], p[2 * t + 1][3]),
             };
 #pragma unroll
-            for (unsigned j = 0; j < D / 8; j += 2) {
+            for (unsigned j = 0; j < COLUMNS / 8; j += 2) {
                 unsigned bs[4];
-                values.template right<true>(bs, 16 * t, 8 * j);
+                values.template right<true>(bs, 16 * t, column + 8 * j);
                 mma(sums[j], as, bs[0], bs[1]);
                 mma(sums[j + 1], as, bs[2], bs[3]);
             }
@@ -152,11 +155,11 @@ __device__ void forward(
         size_t at = static_cast<size_t>(e.query + query) * heads + head;
         float inverse = 1.0f / total[half];
 #pragma unroll
-        for (unsigned j = 0; j < D / 8; j++) {
+        for (unsigned j = 0; j < COLUMNS / 8; j++) {
             unsigned pair = packed(sums[j][2 * half] * inverse, sums[j][2 * half + 1] * inverse);
-            if (8 * j < width) out.store_pair(at * width + 8 * j + lane % 4 * 2, pair);
+            if (column + 8 * j < width) out.store_pair(at * width + column + 8 * j + lane % 4 * 2, pair);
         }
-        if (lane % 4 == 0) lse.as<float>()[at] = (largest[half] + log2f(total[half])) / LOG2E;
+        if (lane % 4 == 0 && column == 0) lse.as<float>()[at] = (largest[half] + log2f(total[half])) / LOG2E;
     }
 }
 
@@ -170,7 +173,8 @@ struct Inputs {
 // Shared memory of a backward pass, with 8 warps. `own` are the block's ROWS queries (or keys), `other` the STEP keys (or
 // queries) of a step. Each is paired with its factor in the product with dO: q with dO, k with v.
 template <int D> struct Tiles {
-    // Consumer GPUs give a block at most 99 KiB.
+    // A warp has one of STRIPS strips of 16 rows, and COLUMNS columns of a gradient.
+    static constexpr unsigned ROWS = ROWS_OF<D>, STRIPS = ROWS / 16, COLUMNS = D * STRIPS / WARPS;
     static constexpr int STEP = D > 128 ? 16 : ROWS;
     static constexpr unsigned BYTES = 2 * ((ROWS + STEP) * D + ROWS * STEP) * sizeof(bf16);
     Tile<D> own, own_pair, other, other_pair;
@@ -187,7 +191,7 @@ template <int D> struct Tiles {
     __device__ void compute(const Inputs& in, bool store_weights, Attends attends, PlaceOf place_of) const {
         // A warp has 16 rows and N groups of 8 columns.
         constexpr unsigned N = STEP < 32 ? 2 : 4;
-        unsigned warp = threadIdx.x / WARP, lane = threadIdx.x % WARP, row = warp % 4 * 16, column = warp / 4 * 8 * N;
+        unsigned warp = threadIdx.x / WARP, lane = threadIdx.x % WARP, row = warp % STRIPS * 16, column = warp / STRIPS * 8 * N;
         if (STEP < 16 * N && column >= STEP) return;
         float p[N][4] = {}, d[N][4] = {};
         add_product<D, D, false>(p, own, row, other, column);
@@ -218,17 +222,18 @@ template <int D> struct Tiles {
     }
 };
 
-// Stores a warp's 16 rows and D / 2 columns. `index_of(row)` returns the index of a row of the result, or NONE.
+// Stores a warp's 16 rows and its columns. `index_of(row)` returns the index of a row of the result, or NONE.
 template <int D, class IndexOf>
-__device__ void store_rows(const float (&sums)[D / 16][4], Array to, unsigned width, IndexOf index_of) {
-    unsigned warp = threadIdx.x / WARP, lane = threadIdx.x % WARP, row = warp % 4 * 16, side = warp / 4;
+__device__ void store_rows(const float (&sums)[Tiles<D>::COLUMNS / 8][4], Array to, unsigned width, IndexOf index_of) {
+    constexpr unsigned STRIPS = Tiles<D>::STRIPS, COLUMNS = Tiles<D>::COLUMNS;
+    unsigned warp = threadIdx.x / WARP, lane = threadIdx.x % WARP, row = warp % STRIPS * 16, side = warp / STRIPS;
 #pragma unroll
     for (unsigned half = 0; half < 2; half++) {
         unsigned index = index_of(row + lane / 4 + 8 * half);
         if (index == NONE) continue;
 #pragma unroll
-        for (unsigned j = 0; j < D / 16; j++) {
-            unsigned column = D / 2 * side + 8 * j + lane % 4 * 2, pair = packed(sums[j][2 * half], sums[j][2 * half + 1]);
+        for (unsigned j = 0; j < COLUMNS / 8; j++) {
+            unsigned column = COLUMNS * side + 8 * j + lane % 4 * 2, pair = packed(sums[j][2 * half], sums[j][2 * half + 1]);
             if (column < width) to.store_pair(static_cast<size_t>(index) * width + column, pair);
         }
     }
@@ -238,15 +243,16 @@ template <int D> __device__ void backward_queries(Array dq, const Inputs& in, Ar
     DYNAMIC_SHARED(shared, Tiles<D>::BYTES);
     Tiles<D> t(shared);
     constexpr int STEP = Tiles<D>::STEP;
+    constexpr unsigned ROWS = Tiles<D>::ROWS, STRIPS = Tiles<D>::STRIPS, COLUMNS = Tiles<D>::COLUMNS;
     const unsigned* tile = tiles.as<unsigned>() + blockIdx.x / in.heads * 2;
     Example e = examples.as<Example>()[tile[0]];
     unsigned head = blockIdx.x % in.heads, kv_heads = in.heads / in.group, first = tile[1];
     unsigned last = first + ROWS < e.queries ? first + ROWS : e.queries;
-    unsigned row = threadIdx.x / WARP % 4 * 16, side = threadIdx.x / WARP / 4;
+    unsigned row = threadIdx.x / WARP % STRIPS * 16, side = threadIdx.x / WARP / STRIPS;
     auto query_row = [&](unsigned i) { return first + i < e.queries ? e.query + first + i : NONE; };
     copy_rows<ROWS, THREADS>(t.own, Heads{in.q, in.heads, in.width}, head, query_row);
     copy_rows<ROWS, THREADS>(t.own_pair, Heads{in.dout, in.heads, in.width}, head, query_row);
-    float sums[D / 16][4] = {};
+    float sums[COLUMNS / 8][4] = {};
     for (unsigned key = e.first_key(in.window, first) / STEP * STEP; key < e.end(last - 1); key += STEP) {
         auto key_row = [&](unsigned i) { return key + i < e.keys ? e.key_row(key + i) : NONE; };
         copy_rows<STEP, THREADS>(t.other, Heads{in.k, kv_heads, in.width}, head / in.group, key_row);
@@ -259,7 +265,7 @@ template <int D> __device__ void backward_queries(Array dq, const Inputs& in, Ar
             return first + r < e.queries ? (e.query + first + r) * in.heads + head : 0;
         });
         __syncthreads();
-        add_product<STEP, D, true>(sums, t.derivatives, row, t.other, D / 2 * side);
+        add_product<STEP, D, true>(sums, t.derivatives, row, t.other, COLUMNS * side);
         __syncthreads();
     }
     store_rows<D>(sums, dq, in.width, [&](unsigned r) {
@@ -274,15 +280,16 @@ __device__ void backward_keys(
     DYNAMIC_SHARED(shared, Tiles<D>::BYTES);
     Tiles<D> t(shared);
     constexpr int STEP = Tiles<D>::STEP;
+    constexpr unsigned ROWS = Tiles<D>::ROWS, STRIPS = Tiles<D>::STRIPS, COLUMNS = Tiles<D>::COLUMNS;
     unsigned kv_heads = in.heads / in.group, tile = blockIdx.x / kv_heads, kv_head = blockIdx.x % kv_heads;
-    unsigned first = tile * ROWS, row = threadIdx.x / WARP % 4 * 16, side = threadIdx.x / WARP / 4;
+    unsigned first = tile * ROWS, row = threadIdx.x / WARP % STRIPS * 16, side = threadIdx.x / WARP / STRIPS;
     auto key_row = [&](unsigned i) { return first + i < rows ? first + i : NONE; };
     unsigned first_reader = tiles.as<unsigned>()[tile], end_of_readers = tiles.as<unsigned>()[tile + 1];
     if (first_reader < end_of_readers) {
         copy_rows<ROWS, THREADS>(t.own, Heads{in.k, kv_heads, in.width}, kv_head, key_row);
         copy_rows<ROWS, THREADS>(t.own_pair, Heads{in.v, kv_heads, in.width}, kv_head, key_row);
     }
-    float dk_sums[D / 16][4] = {}, dv_sums[D / 16][4] = {};
+    float dk_sums[COLUMNS / 8][4] = {}, dv_sums[COLUMNS / 8][4] = {};
     for (unsigned r = first_reader; r < end_of_readers; r++) {
         Reader reader = readers.as<Reader>()[r];
         Example e = examples.as<Example>()[reader.example];
@@ -302,8 +309,8 @@ __device__ void backward_keys(
                     return query + c < e.queries ? (e.query + query + c) * in.heads + head : 0;
                 });
                 __syncthreads();
-                add_product<STEP, D, true>(dk_sums, t.derivatives, row, t.other, D / 2 * side);
-                add_product<STEP, D, true>(dv_sums, t.weights, row, t.other_pair, D / 2 * side);
+                add_product<STEP, D, true>(dk_sums, t.derivatives, row, t.other, COLUMNS * side);
+                add_product<STEP, D, true>(dv_sums, t.weights, row, t.other_pair, COLUMNS * side);
                 __syncthreads();
             }
         }
@@ -345,5 +352,6 @@ FLASH(64, 2, 2)
 #endif
 FLASH(128, 1, 1)
 FLASH(256, 1, 1)
+FLASH(512, 1, 1)
 
 }  // namespace flash

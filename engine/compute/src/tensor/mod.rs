@@ -4,6 +4,7 @@
 //! of this module are kernels there. All others are methods of [`Backend`](crate::ops::Backend).
 
 mod arithmetic;
+mod columns;
 pub mod element;
 mod gpu;
 pub(crate) mod parallel;
@@ -267,7 +268,7 @@ impl Tensor {
     /// `()`.
     pub fn reshape(&self, shape: impl ShapeWithOneHole) -> Result<Self> {
         let shape = shape.into_shape(self.elem_count())?;
-        Ok(either!(self, t => t.reshape(shape)))
+        Ok(either!(self.contiguous()?, t => t.reshape(shape)))
     }
 
     /// Returns the tensor with one dimension.
@@ -277,11 +278,17 @@ impl Tensor {
 
     /// Returns the tensor in row-major order; a copy if it is in another one.
     pub fn contiguous(&self) -> Result<Self> {
+        if !self.is_contiguous() && columns::can_join(&[self]) {
+            return columns::join(&[self]);
+        }
         Ok(either!(self, t => t.contiguous()))
     }
 
     /// Returns a contiguous copy.
     pub fn copy(&self) -> Result<Self> {
+        if columns::can_join(&[self]) {
+            return columns::join(&[self]);
+        }
         Ok(either!(self, t => t.copy()))
     }
 
@@ -312,6 +319,10 @@ impl Tensor {
             return one.as_ref().contiguous();
         }
         let Some(first) = all.first() else { return Err(EngineError::internal("no tensors")) };
+        let parts: Vec<&Self> = all.iter().map(AsRef::as_ref).collect();
+        if dimension == 1 && columns::can_join(&parts) {
+            return columns::join(&parts);
+        }
         Ok(match &first.as_ref().0 {
             Data::Cpu(_) => {
                 let all = all.iter().map(|t| t.as_ref().on_cpu()).collect::<Result<Vec<_>>>()?;

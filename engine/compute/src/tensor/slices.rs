@@ -66,6 +66,11 @@ pub fn view_as<N: Element>(tensor: &Tensor) -> Result<View<'_, N>> {
 /// between its rows and between its columns. The matrix may be a slice or the transpose of another
 /// tensor.
 pub(crate) fn view_matrix(tensor: &Tensor) -> Result<(View<'_>, [usize; 2])> {
+    view_matrix_as(tensor)
+}
+
+/// Does the same as [`view_matrix`] for a matrix with element type `N`.
+pub(super) fn view_matrix_as<N: Element>(tensor: &Tensor) -> Result<(View<'_, N>, [usize; 2])> {
     let (guard, layout) = tensor.on_cpu()?.storage_and_layout();
     let (rows, columns) = layout.shape().dims2()?;
     let strides = [layout.stride()[0], layout.stride()[1]];
@@ -73,8 +78,10 @@ pub(crate) fn view_matrix(tensor: &Tensor) -> Result<(View<'_>, [usize; 2])> {
     let reach = if rows == 0 || columns == 0 { 0 } else { last + 1 };
     let range = layout.start_offset()..layout.start_offset() + reach;
     match &*guard {
-        Storage::Cpu(CpuStorage::F32(_)) => Ok((View::Borrowed(guard, range), strides)),
-        _ => Err(layout_error("f32 on the cpu", layout).into()),
+        Storage::Cpu(all) if N::cpu_storage_as_slice(all).is_ok() => {
+            Ok((View::Borrowed(guard, range), strides))
+        }
+        _ => Err(layout_error(N::DTYPE.as_str(), layout).into()),
     }
 }
 

@@ -1,5 +1,5 @@
 //! Attention by fused kernels, which never store the scores: `flash` on tensor cores for bf16 heads
-//! of 40 to 256 elements in steps of 8, otherwise `attention` in f32.
+//! of 40 to 512 elements in steps of 8, otherwise `attention` in f32.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ struct Kernels {
 
 impl Kernels {
     fn of(width: usize, tensor_cores: bool) -> Result<Self> {
-        require(width <= 256, || format!("heads of {width} elements, expected at most 256"))?;
+        require(width <= 512, || format!("heads of {width} elements, expected at most 512"))?;
         // Smaller heads would leave most of a tile empty.
         let flash = tensor_cores && width > 32 && width.is_multiple_of(8);
         Ok(if flash { Self::flash(width) } else { Self::in_f32(width) })
@@ -37,9 +37,12 @@ impl Kernels {
             65..=128 => {
                 (128, 64, ["flash_128", "flash_backward_queries_128", "flash_backward_keys_128"])
             }
-            _ => (256, 16, ["flash_256", "flash_backward_queries_256", "flash_backward_keys_256"]),
+            129..=256 => {
+                (256, 16, ["flash_256", "flash_backward_queries_256", "flash_backward_keys_256"])
+            }
+            _ => (512, 16, ["flash_512", "flash_backward_queries_512", "flash_backward_keys_512"]),
         };
-        let (rows, forward_threads) = (64, 128);
+        let (rows, forward_threads) = (if columns > 256 { 32 } else { 64 }, 128);
         let elements = [3 * rows * columns, 2 * ((rows + step) * columns + rows * step)];
         let shared_bytes = elements.map(|count| count * size_of::<half::bf16>());
         Self { forward, backward_queries, backward_keys, rows, forward_threads, shared_bytes }
@@ -47,11 +50,19 @@ impl Kernels {
 
     /// Returns the kernels of `kernels/attention.cu`.
     fn in_f32(width: usize) -> Self {
-        let (rows, tiles) = (16, [2, if width <= 128 { 4 } else { 2 }]);
+        let narrow = ["attention", "attention_backward_queries", "attention_backward_keys"];
+        let wide =
+            ["wide_attention", "wide_attention_backward_queries", "wide_attention_backward_keys"];
+        let (tiles, [forward, backward_queries, backward_keys]) = match width {
+            ..=128 => ([2, 4], narrow),
+            129..=256 => ([2, 2], narrow),
+            _ => ([1, 1], wide),
+        };
+        let rows = 16;
         Self {
-            forward: "attention",
-            backward_queries: "attention_backward_queries",
-            backward_keys: "attention_backward_keys",
+            forward,
+            backward_queries,
+            backward_keys,
             rows,
             forward_threads: THREADS,
             shared_bytes: tiles.map(|tiles| tiles * rows * (width + 1) * size_of::<f32>()),
@@ -134,15 +145,17 @@ impl<'a> Operation<'a> {
             })?;
         }
         let kernels = Kernels::of(head_dim, cuda.uses_tensor_cores(q.dtype()))?;
-        let mut last = cuda.examples.lock();
-        let same = |examples: &&Arc<Examples>| {
-            (examples.rows, examples.keys) == (kernels.rows, keys) && examples.spans == spans
+        let mut recent = cuda.examples.lock();
+        recent.retain(|examples| examples.keys == keys && examples.spans == spans);
+        let known = recent.iter().find(|examples| examples.rows == kernels.rows).cloned();
+        let examples = match known {
+            Some(examples) => examples,
+            None => {
+                let examples = Arc::new(Examples::new(&cuda.gpu, spans, kernels.rows, keys)?);
+                recent.push(examples.clone());
+                examples
+            }
         };
-        let examples = match last.as_ref().filter(same) {
-            Some(examples) => examples.clone(),
-            None => Arc::new(Examples::new(&cuda.gpu, spans, kernels.rows, keys)?),
-        };
-        *last = Some(examples.clone());
         Ok(Self { kernels, examples, shape })
     }
 

@@ -63,8 +63,9 @@ pub struct Cuda {
     gpu: Arc<Gpu>,
     /// Dtype of activations: f32 or bf16.
     activations: DType,
-    /// The examples of the last attention operation; those of all layers of a pass are the same.
-    examples: Mutex<Option<Arc<Examples>>>,
+    /// The examples of the last attention operation, for each height of tiles; those of all layers of
+    /// a pass are the same.
+    examples: Mutex<Vec<Arc<Examples>>>,
     paged: PagedTables,
     groups: LastGroups,
     spans: SpanTable,
@@ -94,7 +95,7 @@ impl Cuda {
 
     /// Drops the tables that operations keep on the GPU.
     pub(crate) fn clear_caches(&mut self) {
-        self.examples.get_mut().take();
+        self.examples.get_mut().clear();
         self.paged = PagedTables::default();
         self.groups = LastGroups::default();
         self.spans = SpanTable::default();

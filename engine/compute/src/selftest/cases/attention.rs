@@ -104,6 +104,7 @@ pub(super) fn other_heads() -> Result<Vec<Case>> {
         ("attention, heads of 96", "attention_backward, heads of 96", 96),
         ("attention, heads of 128", "attention_backward, heads of 128", 128),
         ("attention, heads of 256", "attention_backward, heads of 256", 256),
+        ("attention, heads of 512", "attention_backward, heads of 512", 512),
     ] {
         // More than one tile of keys.
         let spans = vec![Span { q: 0..18, prefix: 0..0, k: 0..66 }];
