@@ -105,7 +105,7 @@ __device__ unsigned bytes_of_rows(unsigned count, unsigned width) { return count
 // processes one tile and head.
 template <unsigned WIDEST> __device__ __forceinline__ void forward(
     Array out, Array lse, Array q, Array k, Array v, Array examples, Array tiles, unsigned heads, unsigned group,
-    unsigned width, unsigned window, float scale, float cap
+    unsigned width, unsigned window, Score score, Mask mask
 ) {
     constexpr bool PAIRED = WIDEST <= WIDEST_PAIRED;
     DYNAMIC_SHARED(shared, bytes_of_rows(PAIRED ? 2 : 1, width));
@@ -115,7 +115,6 @@ template <unsigned WIDEST> __device__ __forceinline__ void forward(
     const unsigned* tile = tiles.as<unsigned>() + blockIdx.x / heads * 2;
     Example e = examples.as<Example>()[tile[0]];
     unsigned head = blockIdx.x % heads, first = tile[1], row = threadIdx.x / ROWS, column = threadIdx.x % ROWS;
-    Score score{scale, cap};
     if (PAIRED) queries.load(q, heads, head, [&](unsigned i) { return first + i < e.queries ? e.query + first + i : NONE; });
     size_t at = static_cast<size_t>(e.query + first + row) * heads + head;
 
@@ -126,7 +125,7 @@ template <unsigned WIDEST> __device__ __forceinline__ void forward(
         __syncthreads();  // All threads have used the values of the previous step.
         keys.load(k, heads / group, head / group, key_row);
         __syncthreads();
-        bool attends = e.attends(window, first + row, key + column);
+        bool attends = e.attends(window, first + row, key + column) && mask.allows(e.query + first + row, key + column);
         float x = negative_infinity();
         if (attends) x = score.value(PAIRED ? queries.dot(row, keys, column) : keys.dot_with(q, at, column));
         float most = fmaxf(largest, row_max(x)), base = most == negative_infinity() ? 0.0f : most;
@@ -148,7 +147,7 @@ template <unsigned WIDEST> __device__ __forceinline__ void forward(
 // Computes dQ. `delta` is rowsum(dO ∘ O). Tiles are as in `forward`.
 template <unsigned WIDEST> __device__ __forceinline__ void backward_queries(
     Array dq, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles, unsigned heads,
-    unsigned group, unsigned width, unsigned window, float scale, float cap
+    unsigned group, unsigned width, unsigned window, Score score, Mask mask
 ) {
     constexpr bool PAIRED = WIDEST <= WIDEST_PAIRED;
     DYNAMIC_SHARED(shared, bytes_of_rows(width <= WIDEST_KEPT ? 4 : PAIRED ? 2 : 1, width));
@@ -160,7 +159,6 @@ template <unsigned WIDEST> __device__ __forceinline__ void backward_queries(
     const unsigned* tile = tiles.as<unsigned>() + blockIdx.x / heads * 2;
     Example e = examples.as<Example>()[tile[0]];
     unsigned head = blockIdx.x % heads, first = tile[1], row = threadIdx.x / ROWS, column = threadIdx.x % ROWS;
-    Score score{scale, cap};
     auto query_row = [&](unsigned i) { return first + i < e.queries ? e.query + first + i : NONE; };
     queries.load(heads, head, query_row);
     douts.load(heads, head, query_row);
@@ -174,7 +172,7 @@ template <unsigned WIDEST> __device__ __forceinline__ void backward_queries(
         if (PAIRED) keys.load(k, heads / group, head / group, key_row);
         values.load(v, heads / group, head / group, key_row);
         __syncthreads();
-        bool attends = e.attends(window, first + row, key + column);
+        bool attends = e.attends(window, first + row, key + column) && mask.allows(e.query + first + row, key + column);
         float derivative = 0, dweight = attends ? douts.dot(row, at, values, column) : 0.0f;
         if (!PAIRED) keys.replace(k, heads / group, head / group, key_row);
         if (attends) {
@@ -192,7 +190,7 @@ template <unsigned WIDEST> __device__ __forceinline__ void backward_queries(
 // that attend to them: for tile i those from `tiles[i]` to `tiles[i + 1]`.
 template <unsigned WIDEST> __device__ __forceinline__ void backward_keys(
     Array dk, Array dv, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,
-    Array readers, unsigned rows, unsigned heads, unsigned group, unsigned width, unsigned window, float scale, float cap
+    Array readers, unsigned rows, unsigned heads, unsigned group, unsigned width, unsigned window, Score score, Mask mask
 ) {
     constexpr bool PAIRED = WIDEST <= WIDEST_PAIRED;
     DYNAMIC_SHARED(shared, bytes_of_rows(width <= WIDEST_KEPT ? 4 : PAIRED ? 2 : 1, width));
@@ -203,7 +201,6 @@ template <unsigned WIDEST> __device__ __forceinline__ void backward_keys(
     OwnRows keys{{data + 2 * size, width}, k}, values{{data + 3 * size, width}, v};
     unsigned tile = blockIdx.x / kv_heads, kv_head = blockIdx.x % kv_heads, first = tile * ROWS;
     unsigned row = threadIdx.x / ROWS, column = threadIdx.x % ROWS;
-    Score score{scale, cap};
     auto key_row = [&](unsigned i) { return first + i < rows ? first + i : NONE; };
     keys.load(kv_heads, kv_head, key_row);
     values.load(kv_heads, kv_head, key_row);
@@ -223,7 +220,7 @@ template <unsigned WIDEST> __device__ __forceinline__ void backward_keys(
                 if (PAIRED) queries.load(q, heads, head, query_row);
                 douts.load(dout, heads, head, query_row);
                 __syncthreads();
-                bool attends = e.attends(window, query + column, position);
+                bool attends = e.attends(window, query + column, position) && mask.allows(e.query + query + column, position);
                 float weight = 0, derivative = 0, dweight = attends ? values.dot(row, own, douts, column) : 0.0f;
                 if (!PAIRED) queries.replace(q, heads, head, query_row);
                 if (attends) {
@@ -250,24 +247,25 @@ template <unsigned WIDEST> __device__ __forceinline__ void backward_keys(
 #define ATTENTION(name, WIDEST)                                                                                            \
     extern "C" __global__ void name(                                                                                       \
         Array out, Array lse, Array q, Array k, Array v, Array examples, Array tiles, unsigned heads, unsigned group,      \
-        unsigned width, unsigned window, float scale, float cap                                                            \
+        unsigned width, unsigned window, float scale, float cap, Array mask, unsigned words                                \
     ) {                                                                                                                    \
-        forward<WIDEST>(out, lse, q, k, v, examples, tiles, heads, group, width, window, scale, cap);                      \
+        forward<WIDEST>(out, lse, q, k, v, examples, tiles, heads, group, width, window, {scale, cap}, {mask, words});     \
     }                                                                                                                      \
     extern "C" __global__ void name##_backward_queries(                                                                    \
         Array dq, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,              \
-        unsigned heads, unsigned group, unsigned width, unsigned window, float scale, float cap                            \
+        unsigned heads, unsigned group, unsigned width, unsigned window, float scale, float cap, Array mask, unsigned words \
     ) {                                                                                                                    \
         backward_queries<WIDEST>(                                                                                          \
-            dq, q, k, v, dout, lse, delta, examples, tiles, heads, group, width, window, scale, cap);                      \
+            dq, q, k, v, dout, lse, delta, examples, tiles, heads, group, width, window, {scale, cap}, {mask, words});     \
     }                                                                                                                      \
     extern "C" __global__ void name##_backward_keys(                                                                       \
         Array dk, Array dv, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,    \
         Array readers, unsigned rows, unsigned heads, unsigned group, unsigned width, unsigned window, float scale,        \
-        float cap                                                                                                          \
+        float cap, Array mask, unsigned words                                                                              \
     ) {                                                                                                                    \
         backward_keys<WIDEST>(                                                                                             \
-            dk, dv, q, k, v, dout, lse, delta, examples, tiles, readers, rows, heads, group, width, window, scale, cap);   \
+            dk, dv, q, k, v, dout, lse, delta, examples, tiles, readers, rows, heads, group, width, window,                \
+            {scale, cap}, {mask, words});                                                                                  \
     }
 ATTENTION(attention, 256)
 ATTENTION(wide_attention, 512)

@@ -1,6 +1,6 @@
 // The examples of an attention operation, as the host describes them (src/ops/cuda/attention.rs).
 #pragma once
-#include "device.cuh"
+#include "mask.cuh"
 
 // Stands for a row or element that does not exist.
 constexpr unsigned NONE = 0xffffffffu;

@@ -44,6 +44,12 @@ template <int N> __device__ void to_scores(float (&dots)[N][4], Score score) {
     }
 }
 
+// Returns whether query i of an example attends to a key. Only MASKED kernels read the mask.
+template <bool MASKED> __device__ bool attends_to(const Example& e, unsigned window, Mask mask, unsigned i, unsigned key) {
+    if constexpr (MASKED) return e.attends(window, i, key) && mask.has(e.query + i, key);
+    else return e.attends(window, i, key);
+}
+
 // sums += 16 rows of `a` from `row` · b, summed over DEPTH columns of `a`.
 template <int DEPTH, int COLUMNS, bool TRANSPOSED, int N>
 __device__ void add_product(float (&sums)[N][4], Tile<DEPTH> a, unsigned row, Tile<COLUMNS> b, unsigned column) {
@@ -61,10 +67,10 @@ __device__ void add_product(float (&sums)[N][4], Tile<DEPTH> a, unsigned row, Ti
     }
 }
 
-template <int D>
+template <int D, bool MASKED>
 __device__ void forward(
     Array out, Array lse, Array q, Array k, Array v, Array examples, Array tiles, unsigned heads, unsigned group,
-    unsigned width, unsigned window, Score score
+    unsigned width, unsigned window, Score score, Mask mask
 ) {
     // A warp has 16 rows and COLUMNS columns of the output. Warps with the same rows compute the same scores.
     constexpr unsigned WORKERS = 128, ROWS = ROWS_OF<D>, STRIPS = ROWS / 16, COLUMNS = D * STRIPS / (WORKERS / WARP);
@@ -108,7 +114,7 @@ __device__ void forward(
             for (unsigned j = 0; j < ROWS / 8; j++) {
 #pragma unroll
                 for (unsigned i = 2 * half; i < 2 * half + 2; i++) {
-                    bool attends = e.attends(window, query, key + 8 * j + lane % 4 * 2 + i % 2);
+                    bool attends = attends_to<MASKED>(e, window, mask, query, key + 8 * j + lane % 4 * 2 + i % 2);
                     p[j][i] = attends ? p[j][i] * LOG2E : negative_infinity();
                     most = fmaxf(most, p[j][i]);
                 }
@@ -168,6 +174,7 @@ struct Inputs {
     Array q, k, v, dout, lse, delta;
     unsigned heads, group, width, window;
     Score score;
+    Mask mask;
 };
 
 // Shared memory of a backward pass, with 8 warps. `own` are the block's ROWS queries (or keys), `other` the STEP keys (or
@@ -239,7 +246,7 @@ __device__ void store_rows(const float (&sums)[Tiles<D>::COLUMNS / 8][4], Array 
     }
 }
 
-template <int D> __device__ void backward_queries(Array dq, const Inputs& in, Array examples, Array tiles) {
+template <int D, bool MASKED> __device__ void backward_queries(Array dq, const Inputs& in, Array examples, Array tiles) {
     DYNAMIC_SHARED(shared, Tiles<D>::BYTES);
     Tiles<D> t(shared);
     constexpr int STEP = Tiles<D>::STEP;
@@ -260,7 +267,7 @@ template <int D> __device__ void backward_queries(Array dq, const Inputs& in, Ar
         commit_copies();
         wait_for_copies<0>();
         __syncthreads();
-        auto attends = [&](unsigned r, unsigned c) { return e.attends(in.window, first + r, key + c); };
+        auto attends = [&](unsigned r, unsigned c) { return attends_to<MASKED>(e, in.window, in.mask, first + r, key + c); };
         t.compute(in, false, attends, [&](unsigned r, unsigned) {
             return first + r < e.queries ? (e.query + first + r) * in.heads + head : 0;
         });
@@ -273,7 +280,7 @@ template <int D> __device__ void backward_queries(Array dq, const Inputs& in, Ar
     });
 }
 
-template <int D>
+template <int D, bool MASKED>
 __device__ void backward_keys(
     Array dk, Array dv, const Inputs& in, Array examples, Array tiles, Array readers, unsigned rows
 ) {
@@ -304,7 +311,9 @@ __device__ void backward_keys(
                 commit_copies();
                 wait_for_copies<0>();
                 __syncthreads();
-                auto attends = [&](unsigned r, unsigned c) { return e.attends(in.window, query + c, reader.position(r)); };
+                auto attends = [&](unsigned r, unsigned c) {
+                    return attends_to<MASKED>(e, in.window, in.mask, query + c, reader.position(r));
+                };
                 t.compute(in, true, attends, [&](unsigned, unsigned c) {
                     return query + c < e.queries ? (e.query + query + c) * in.heads + head : 0;
                 });
@@ -323,35 +332,37 @@ __device__ void backward_keys(
 }
 
 // The operations of attention.cu for heads of up to D elements, a multiple of 8. All tensors except lse and delta are bf16.
-#define FLASH(D, query_blocks, key_blocks)                                                                                  \
-    extern "C" __global__ __launch_bounds__(128, 2) void flash_##D(                                                         \
-        Array out, Array lse, Array q, Array k, Array v, Array examples, Array tiles, unsigned heads, unsigned group,       \
-        unsigned width, unsigned window, float scale, float cap                                                             \
-    ) {                                                                                                                     \
-        forward<D>(out, lse, q, k, v, examples, tiles, heads, group, width, window, Score{scale, cap});                     \
-    }                                                                                                                       \
-    extern "C" __global__ __launch_bounds__(256, query_blocks) void flash_backward_queries_##D(                             \
-        Array dq, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,               \
-        unsigned heads, unsigned group, unsigned width, unsigned window, float scale, float cap                             \
-    ) {                                                                                                                     \
-        Inputs in{q, k, v, dout, lse, delta, heads, group, width, window, Score{scale, cap}};                               \
-        backward_queries<D>(dq, in, examples, tiles);                                                                       \
-    }                                                                                                                       \
-    extern "C" __global__ __launch_bounds__(256, key_blocks) void flash_backward_keys_##D(                                  \
-        Array dk, Array dv, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,     \
-        Array readers, unsigned rows, unsigned heads, unsigned group, unsigned width, unsigned window, float scale, float cap \
-    ) {                                                                                                                     \
-        Inputs in{q, k, v, dout, lse, delta, heads, group, width, window, Score{scale, cap}};                               \
-        backward_keys<D>(dk, dv, in, examples, tiles, readers, rows);                                                       \
+#define FLASH(name, D, MASKED, query_blocks, key_blocks)                                                                   \
+    extern "C" __global__ __launch_bounds__(128, 2) void flash_##name(                                                     \
+        Array out, Array lse, Array q, Array k, Array v, Array examples, Array tiles, unsigned heads, unsigned group,      \
+        unsigned width, unsigned window, float scale, float cap, Array mask, unsigned words                                \
+    ) {                                                                                                                    \
+        forward<D, MASKED>(out, lse, q, k, v, examples, tiles, heads, group, width, window, {scale, cap}, {mask, words});  \
+    }                                                                                                                      \
+    extern "C" __global__ __launch_bounds__(256, query_blocks) void flash_backward_queries_##name(                         \
+        Array dq, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,              \
+        unsigned heads, unsigned group, unsigned width, unsigned window, float scale, float cap, Array mask, unsigned words \
+    ) {                                                                                                                    \
+        Inputs in{q, k, v, dout, lse, delta, heads, group, width, window, {scale, cap}, {mask, words}};                    \
+        backward_queries<D, MASKED>(dq, in, examples, tiles);                                                              \
+    }                                                                                                                      \
+    extern "C" __global__ __launch_bounds__(256, key_blocks) void flash_backward_keys_##name(                              \
+        Array dk, Array dv, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,    \
+        Array readers, unsigned rows, unsigned heads, unsigned group, unsigned width, unsigned window, float scale,        \
+        float cap, Array mask, unsigned words                                                                              \
+    ) {                                                                                                                    \
+        Inputs in{q, k, v, dout, lse, delta, heads, group, width, window, {scale, cap}, {mask, words}};                    \
+        backward_keys<D, MASKED>(dk, dv, in, examples, tiles, readers, rows);                                              \
     }
 // With the registers of two blocks for each multiprocessor, the code for compute capability 9.0 and later would spill.
 #if defined(__CUDA_ARCH__) && __CUDA_ARCH__ >= 900
-FLASH(64, 2, 1)
+FLASH(64, 64, false, 2, 1)
 #else
-FLASH(64, 2, 2)
+FLASH(64, 64, false, 2, 2)
 #endif
-FLASH(128, 1, 1)
-FLASH(256, 1, 1)
-FLASH(512, 1, 1)
+FLASH(128, 128, false, 1, 1)
+FLASH(256, 256, false, 1, 1)
+FLASH(512, 512, false, 1, 1)
+FLASH(masked, 256, true, 1, 1)
 
 }  // namespace flash

@@ -7,6 +7,7 @@
 #include "experts.cu"
 #include "gates.cu"
 #include "gemm.cu"
+#include "index.cu"
 #include "optimizer.cu"
 #include "packed.cu"
 #include "paged.cu"

@@ -3,6 +3,7 @@
 // Heads are padded with zeros to `padded` elements, a multiple of 8 up to 4 · KEYS. A block of the cache holds values as
 // [kv_heads, BLOCK, padded] and keys as [kv_heads, padded / 8, BLOCK, 8]. A thread scores one key and sums 4 elements of the
 // values, so in both steps neighbouring threads read neighbouring bytes, and no product needs a shuffle.
+#include "mask.cuh"
 #include "vector.cuh"
 
 namespace paged {
@@ -47,6 +48,7 @@ struct Problem {
     // A window or cap of 0 is none.
     unsigned window;
     float scale, cap;
+    Mask mask;
 };
 
 // Returns the weight of the sink of a head, a score without a value, beside the score `largest` of weight 1.
@@ -59,7 +61,7 @@ template <unsigned QUERIES> struct Shared {
     alignas(16) float vectors[QUERIES][4 * KEYS];
     // Scores of KEYS keys, then their weights.
     alignas(16) float weights[KEYS][QUERIES];
-    // Where the head begins in the block of each key.
+    // Where the head of each key begins among the values.
     size_t starts[KEYS];
     // Of each query: the largest score so far, the sum of the weights, and the factor by which earlier weights shrink.
     float largest[QUERIES], total[QUERIES], factor[QUERIES];
@@ -86,10 +88,21 @@ template <unsigned QUERIES, class T> __device__ __forceinline__ void attend(cons
         __syncthreads();  // The queries are written, and the previous weights read.
         unsigned key = first + threadIdx.x, count = task.end_key - first < KEYS ? task.end_key - first : KEYS;
         float dots[QUERIES] = {};
+        // One bit for each query whose mask has the key.
+        unsigned allowed = ~0u;
         if (threadIdx.x < count) {
-            size_t block = p.blocks.as<unsigned>()[task.blocks + key / BLOCK];
-            size_t start = shared.starts[threadIdx.x] = (block * h.kv_heads + kv_head) * BLOCK * h.padded;
-            const T* from = static_cast<const T*>(p.keys.data) + start + key % BLOCK * 8;
+            if (p.mask.bits.exists()) {
+                allowed = 0;
+                for (unsigned query = 0; query < task.queries; query++) {
+                    allowed |= static_cast<unsigned>(p.mask.has(task.row + row_of(query), key)) << query;
+                }
+            }
+            // In place of a key that has no weight the first one is read, which stays in the GPU's caches.
+            unsigned read = allowed != 0 ? key : task.first_key;
+            size_t block = p.blocks.as<unsigned>()[task.blocks + read / BLOCK];
+            size_t start = (block * h.kv_heads + kv_head) * BLOCK * h.padded;
+            shared.starts[threadIdx.x] = start + read % BLOCK * h.padded;
+            const T* from = static_cast<const T*>(p.keys.data) + start + read % BLOCK * 8;
 #pragma unroll 4
             for (unsigned i = 0; i < h.padded; i += 8) {
                 float k[8];
@@ -106,6 +119,7 @@ template <unsigned QUERIES, class T> __device__ __forceinline__ void attend(cons
         for (unsigned query = 0; query < QUERIES; query++) {
             unsigned position = task.position + row_of(query);
             bool visible = threadIdx.x < count && key <= position && (p.window == 0 || position - key < p.window);
+            visible = visible && (allowed >> query & 1) != 0;
             float score = dots[query] * p.scale;
             shared.weights[threadIdx.x][query] = !visible ? negative_infinity() : p.cap > 0 ? capped(score, p.cap) : score;
         }
@@ -131,8 +145,7 @@ template <unsigned QUERIES, class T> __device__ __forceinline__ void attend(cons
 #pragma unroll 4
         for (unsigned j = threadIdx.x / across; j < count; j += down) {
             float v[4];
-            size_t within = (first + j) % BLOCK * h.padded + threadIdx.x % across * 4;
-            load_floats(v, static_cast<const T*>(p.values.data) + shared.starts[j] + within);
+            load_floats(v, static_cast<const T*>(p.values.data) + shared.starts[j] + threadIdx.x % across * 4);
 #pragma unroll
             for (unsigned i = 0; i < 4 * QUERIES; i++) sums[i / 4][i % 4] = fmaf(shared.weights[j][i / 4], v[i % 4], sums[i / 4][i % 4]);
         }
@@ -161,10 +174,10 @@ template <unsigned QUERIES, class T> __device__ __forceinline__ void attend(cons
 #define PAGED_ATTENTION(name, queries, blocks_resident)                                                                    \
     extern "C" __global__ __launch_bounds__(KEYS, blocks_resident) void name(                                              \
         Array q, Array keys, Array values, Array out, Array partial, Array tasks, Array blocks, Array sinks, Heads h,      \
-        unsigned window, float scale, float cap                                                                            \
+        unsigned window, float scale, float cap, Array mask, unsigned words                                                \
     ) {                                                                                                                    \
         __shared__ Shared<queries> shared;                                                                                 \
-        Problem problem{q, keys, values, out, partial, tasks, blocks, sinks, h, window, scale, cap};                       \
+        Problem problem{q, keys, values, out, partial, tasks, blocks, sinks, h, window, scale, cap, {mask, words}};        \
         if (keys.dtype == BF16) attend<queries, bf16>(problem, shared);                                                    \
         else attend<queries, float>(problem, shared);                                                                      \
     }

@@ -297,6 +297,7 @@ fn attention_matches_the_reference_with_the_same_bits_for_any_chunks_and_blocks(
             scale: 0.7,
             soft_cap,
             sinks,
+            mask: None,
         };
         let whole = attend(F32Cpu.decoding(), &shape, TOKENS, [0, 1, 2, 3]);
         let expected = attend(&DecodeReference, &shape, TOKENS, [0, 1, 2, 3]);
@@ -336,6 +337,7 @@ fn wrong_shapes_are_refused() {
             scale: 1.0,
             soft_cap,
             sinks,
+            mask: None,
         };
         ops.paged_attention([&x, &x, &x], &cache, &shape)
     };

@@ -238,6 +238,7 @@ fn heads(heads: usize, kv_heads: usize, head_dim: usize) -> PagedShape<'static> 
         scale,
         soft_cap: None,
         sinks: None,
+        mask: None,
     }
 }
 

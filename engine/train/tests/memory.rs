@@ -208,6 +208,7 @@ fn attention_peak(tokens: usize, window: Option<usize>) -> u64 {
         window,
         scale: 0.25,
         soft_cap: Some(30.0),
+        mask: None,
     };
     let (out, lse) = F32Cpu.attention(&q, &k, &v, &shape).unwrap();
     F32Cpu.attention_backward(&out, &q, &k, &v, &out, &lse, &shape).unwrap();

@@ -80,6 +80,9 @@ pub struct AttentionShape<'a> {
     /// `c` of the soft cap `c · tanh(score / c)` applied to scaled scores (Gemma 2, arXiv
     /// 2408.00118), if any.
     pub soft_cap: Option<f64>,
+    /// Further limits the keys: u32 `[Tq, words]` on the device. A query attends to key `j` of its
+    /// span only if bit `j % 32` of word `j / 32` of its row is set. It must keep at least one key.
+    pub mask: Option<&'a Tensor>,
 }
 
 /// A low-rank term to add to the result of a GEMM, with a small `r`.

@@ -14,6 +14,8 @@ use std::ops::Range;
 
 use fleetune_basics::{Activation, KV_BLOCK_TOKENS};
 
+use super::IndexOps;
+use super::mask::KeyMask;
 use crate::Result;
 use crate::quant::Weight;
 use crate::tensor::{DType, Tensor};
@@ -75,6 +77,17 @@ impl PagedSpan<'_> {
     pub fn locate(&self, position: usize) -> (usize, usize) {
         (self.blocks[position / KV_BLOCK_TOKENS] as usize, position % KV_BLOCK_TOKENS)
     }
+
+    /// Returns the place of `position` in the cache, counted over all blocks.
+    pub(crate) fn slot(&self, position: usize) -> usize {
+        let (block, place) = self.locate(position);
+        block * KV_BLOCK_TOKENS + place
+    }
+
+    /// Returns the length of the sequence after the pass.
+    pub(crate) fn keys(&self) -> usize {
+        self.position + self.rows.len()
+    }
 }
 
 /// Heads, sequences and score settings of attention over [`KvBlocks`]. The fields mean what they
@@ -92,13 +105,23 @@ pub struct PagedShape<'a> {
     /// A score without a value in the softmax of each head: f32 `[heads]`, on the device. It is
     /// neither scaled nor capped.
     pub sinks: Option<&'a Tensor>,
+    /// Bit `j` of a row stands for position `j` of its sequence.
+    pub mask: Option<&'a Tensor>,
+}
+
+impl PagedShape<'_> {
+    /// Copies the mask of `rows` rows to the CPU.
+    pub(super) fn read_mask(&self, rows: usize) -> Result<Option<KeyMask>> {
+        let read = |mask| KeyMask::read(mask, rows, self.spans.iter().map(PagedSpan::keys));
+        self.mask.map(read).transpose()
+    }
 }
 
 /// The operations of a decoding pass. Activations are f32, contiguous, and have one row per token.
 ///
 /// # Errors
 /// Every method fails for other shapes or dtypes than stated, and if the device fails.
-pub trait DecodeOps: Debug + Send + Sync {
+pub trait DecodeOps: IndexOps + Debug + Send + Sync {
     /// Returns the dtype of cached keys and values and of low-rank terms: f32 or bf16.
     fn storage(&self) -> DType;
 

@@ -3,6 +3,7 @@
 
 use fleetune_basics::{Activation, KV_BLOCK_TOKENS};
 
+use super::mask::allows;
 use super::{Backend, BatchedLinear, DecodeOps, F32Cpu, KvBlocks, LinearTerms, PagedShape};
 use crate::Result;
 use crate::tensor::slices::{edit, tensor, view};
@@ -115,6 +116,7 @@ impl DecodeOps for DecodeReference {
             })?;
         }
         let (queries, keys, values) = (elements(q)?, view(&cache.keys)?, view(&cache.values)?);
+        let mask = shape.read_mask(q.dim(0)?)?;
         let sinks = shape.sinks.map(elements).transpose()?;
         let mut out = Vec::with_capacity(queries.len());
         for span in shape.spans {
@@ -123,7 +125,11 @@ impl DecodeOps for DecodeReference {
                 for head in 0..shape.heads {
                     let query = &queries[(row * shape.heads + head) * size..][..size];
                     let offset = head / (shape.heads / shape.kv_heads) * size;
-                    let starts = (first..=position).map(|at| start(span.locate(at)) + offset);
+                    let allowed =
+                        |at: &usize| mask.as_ref().is_none_or(|it| allows(it.row(row), *at));
+                    let starts = (first..=position)
+                        .filter(allowed)
+                        .map(|at| start(span.locate(at)) + offset);
                     let score = |at: usize| {
                         let score = dot(query, &keys[at..][..size]) * shape.scale;
                         shape.soft_cap.map_or(score, |cap| cap * (score / cap).tanh())

@@ -5,6 +5,8 @@
 //! implemented here. All tensors are contiguous and two-dimensional, one row per token, unless a
 //! method specifies otherwise.
 
+#[cfg(test)]
+mod attention_tests;
 mod backend;
 mod cpu_bf16;
 mod cpu_decode;
@@ -20,6 +22,9 @@ mod dropout;
 mod experts;
 mod experts_reference;
 mod gates;
+mod index;
+mod index_reference;
+pub(crate) mod mask;
 mod recurrent;
 mod reduce;
 mod rotary;
@@ -36,6 +41,7 @@ pub use dropout::DropoutMask;
 pub use experts::{ExpertOps, GroupedLinear};
 pub use experts_reference::ExpertsReference;
 pub use gates::GateOps;
+pub use index::{IndexOps, IndexShape};
 pub use recurrent::{Recurrent, RecurrentGradients, RecurrentOps, RecurrentReference, StateSpan};
 pub use rotary::{Frequencies, RopeDirection, Rotary};
 pub use routing::Routing;

@@ -102,6 +102,9 @@ impl GpuTensor {
             DType::BF16 => upload!(half::bf16),
             DType::F32 => upload!(f32),
             DType::U8 => Self::upload(gpu, &tensor.flatten_all()?.to_vec1::<u8>()?, tensor.shape()),
+            DType::U32 => {
+                Self::upload(gpu, &tensor.flatten_all()?.to_vec1::<u32>()?, tensor.shape())
+            }
             DType::F64 => {
                 Self::upload(gpu, &tensor.flatten_all()?.to_vec1::<f64>()?, tensor.shape())
             }

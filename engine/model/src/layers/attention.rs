@@ -100,6 +100,7 @@ impl Attention {
             scale: spec.attention_scale(),
             soft_cap: spec.attn_logit_softcapping,
             sinks: None,
+            mask: None,
         };
         let out = batch.ops.decoding().paged_attention([&q, &k, &v], cache, &shape)?;
         drop((q, k, v));
@@ -207,6 +208,7 @@ impl Attention {
             window: self.window,
             scale: spec.attention_scale(),
             soft_cap: spec.attn_logit_softcapping,
+            mask: None,
         }
     }
 

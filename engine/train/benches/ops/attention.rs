@@ -54,6 +54,7 @@ fn shape(spans: &[Span]) -> AttentionShape<'_> {
         window: None,
         scale: 0.125,
         soft_cap: None,
+        mask: None,
     }
 }
 

@@ -188,7 +188,13 @@ fn forward_one(
                 if let Some(cap) = shape.soft_cap {
                     cap_all(scores, scale, cap as f32);
                 }
+                let t = tile.tokens.start + row / task.group;
+                task.hide(t, tile.keys.start + seen.start, scores, f32::NEG_INFINITY);
                 let larger = most[row].max(max(scores) * scale);
+                // The mask has left no key so far.
+                if shape.mask.is_some() && larger == f32::NEG_INFINITY {
+                    continue;
+                }
                 let factor = (most[row] - larger).exp();
                 if !first && factor < 1.0 {
                     let so_far = &mut rows_out[row * dim..(row + 1) * dim];
@@ -343,8 +349,11 @@ fn backward_part(task: &Task, given: &BackwardInputs<'_>, shape: &AttentionShape
             }
             let elements = row * dim..(row + 1) * dim;
             let (dout, out) = (&dout[elements.clone()], &out[elements]);
+            let first = tile.keys.start + seen.start;
             let (scores, dp) = (&mut scores[seen.clone()], &mut dp[seen]);
             softmax_backward(scores, dp, dout, out, given.lse[at], scale, cap);
+            task.hide(t, first, scores, 0.0);
+            task.hide(t, first, dp, 0.0);
         }
         ds.resize(rows * width, bf16::ZERO);
         downcast(&mut ds, &dp);
@@ -414,8 +423,16 @@ mod tests {
             let (queries, keys) = (spans.last().unwrap().q.end, spans.last().unwrap().k.end);
             let (heads, kv_heads) = (6, 2);
             let scale = 1.0 / (head_dim as f64).sqrt();
-            let shape =
-                AttentionShape { heads, kv_heads, head_dim, spans, window, scale, soft_cap };
+            let shape = AttentionShape {
+                heads,
+                kv_heads,
+                head_dim,
+                spans,
+                window,
+                scale,
+                soft_cap,
+                mask: None,
+            };
             let q = waves(queries, heads * head_dim, 0.0);
             let k = waves(keys, kv_heads * head_dim, 1.0);
             let v = waves(keys, kv_heads * head_dim, 2.0);

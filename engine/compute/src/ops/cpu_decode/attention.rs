@@ -16,6 +16,7 @@ use super::scratch::with_scratch;
 use super::team::{Team, parts};
 use crate::ops::cpu_math::exp::exp;
 use crate::ops::cpu_math::tanh::capped;
+use crate::ops::mask::{KeyMask, allows, hide};
 use crate::ops::{KvBlocks, PagedShape, PagedSpan};
 use crate::tensor::Tensor;
 use crate::tensor::simd::simd_dispatch;
@@ -96,7 +97,14 @@ fn append(
 
 simd_dispatch! {
     /// Replaces dot products by the numerators of their softmax, and returns the denominator.
-    fn exponentiate(scores: &mut [f32], scale: f32, cap: Option<f32>, sink: Option<f32>) -> f32 {
+    /// `mask` has a row of a mask and the key of the first score.
+    fn exponentiate(
+        scores: &mut [f32],
+        scale: f32,
+        cap: Option<f32>,
+        sink: Option<f32>,
+        mask: Option<(&[u32], usize)>,
+    ) -> f32 {
         const LANES: usize = 16;
         for score in &mut *scores {
             *score *= scale;
@@ -105,6 +113,9 @@ simd_dispatch! {
             for score in &mut *scores {
                 *score = capped(*score, cap);
             }
+        }
+        if let Some((row, first)) = mask {
+            hide(scores, row, first, f32::NEG_INFINITY);
         }
         // The last lanes are filled with scores that count for nothing.
         let (whole, rest) = scores.as_chunks_mut::<LANES>();
@@ -148,6 +159,7 @@ struct Attention<'a> {
     keys: &'a [f32],
     values: &'a [f32],
     sinks: Option<&'a [f32]>,
+    mask: Option<KeyMask>,
     out: Grid<'a>,
 }
 
@@ -167,6 +179,13 @@ impl Attention<'_> {
             positions.start - origin..positions.end - origin
         };
         let start = |index: usize| head_start(shape, blocks[index % blocks.len()] as usize, *head);
+        // Blocks of which the mask leaves no key to any row are not read.
+        let is_read = |index: &usize| {
+            let Some(mask) = &self.mask else { return true };
+            let keys =
+                (origin + index * KV_BLOCK_TOKENS..position + rows.len()).take(KV_BLOCK_TOKENS);
+            rows.clone().any(|row| keys.clone().any(|key| allows(mask.row(row), key)))
+        };
         let block_size = KV_BLOCK_TOKENS * size;
         with_scratch(count * (stride + 2 * size + 1), |scratch| {
             let (scores, scratch) = scratch.split_at_mut(count * stride);
@@ -181,7 +200,7 @@ impl Attention<'_> {
             sums.fill(0.0);
 
             // Stale keys give scores in columns that no row reads.
-            for index in 0..blocks.len() {
+            for index in (0..blocks.len()).filter(is_read) {
                 let m = &self.keys[start(index)..][..block_size];
                 let mix = Mix {
                     c: queries,
@@ -201,10 +220,12 @@ impl Attention<'_> {
             let (scale, cap) = (shape.scale as f32, shape.soft_cap.map(|cap| cap as f32));
             for (query, scores) in scores.chunks_exact_mut(stride).enumerate() {
                 let sink = self.sinks.map(|sinks| sinks[head * group + query % group]);
-                totals[query] = exponentiate(&mut scores[columns(query / group)], scale, cap, sink);
+                let (row, columns) = (rows.start + query / group, columns(query / group));
+                let mask = self.mask.as_ref().map(|mask| (mask.row(row), origin + columns.start));
+                totals[query] = exponentiate(&mut scores[columns], scale, cap, sink, mask);
             }
 
-            for index in 0..blocks.len() {
+            for index in (0..blocks.len()).filter(is_read) {
                 let first = index * KV_BLOCK_TOKENS;
                 let next = distance(&self.values[start(index)..], &self.values[start(index + 1)..]);
                 let tokens = |row: usize| {
@@ -250,6 +271,7 @@ pub(super) fn paged_attention(
     let [width, kv_width] = [shape.heads, shape.kv_heads].map(|heads| heads * shape.head_dim);
     let q = shaped("queries", q, &[rows, width])?;
     let sinks = shape.sinks.map(|sinks| shaped("sinks", sinks, &[shape.heads])).transpose()?;
+    let mask = shape.read_mask(rows)?;
     let layouts = [[1, KV_BLOCK_TOKENS], [shape.head_dim, 1]];
     for ((new, cache), strides) in [(k, &cache.keys), (v, &cache.values)].into_iter().zip(layouts) {
         let new = shaped("keys or values", new, &[rows, kv_width])?;
@@ -269,7 +291,7 @@ pub(super) fn paged_attention(
     let (out, ()) = allocate_with(rows * width, |out| {
         let out = Grid::new(out, width);
         let (keys, values, sinks) = (&*keys, &*values, sinks.as_deref());
-        let attention = Attention { kernels, shape, q: &q, keys, values, sinks, out };
+        let attention = Attention { kernels, shape, q: &q, keys, values, sinks, mask, out };
         // SAFETY: the spans do not overlap, so the tasks differ in their rows or their head.
         team.run(tasks.len(), &|task| unsafe { attention.run(&tasks[task]) });
     });

@@ -16,6 +16,7 @@ mod base;
 mod dots;
 mod experts;
 mod grid;
+mod index;
 mod integer;
 mod kernels;
 pub(super) mod lanes;

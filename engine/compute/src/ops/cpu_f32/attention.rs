@@ -7,6 +7,7 @@
 //! the order of the tensors.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use crate::tensor::Tensor;
 use rayon::prelude::*;
@@ -16,6 +17,7 @@ use super::rows::add_assign;
 use crate::Result;
 use crate::ops::cpu_math::exp::exp;
 use crate::ops::cpu_math::tanh::{capped, derivative};
+use crate::ops::mask::{KeyMask, hide};
 use crate::ops::reduce::max;
 use crate::ops::{AttentionShape, Span};
 use crate::tensor::element::Element;
@@ -37,10 +39,13 @@ pub(crate) struct Task {
     pub(crate) group: usize,
     pub(crate) head_dim: usize,
     pub(crate) window: usize,
+    mask: Option<Arc<KeyMask>>,
 }
 
 impl Task {
-    fn all(shape: &AttentionShape<'_>) -> Vec<Self> {
+    fn all(shape: &AttentionShape<'_>, queries: usize) -> Result<Vec<Self>> {
+        let read = |mask| KeyMask::read(mask, queries, shape.spans.iter().map(Span::keys));
+        let mask = &shape.mask.map(read).transpose()?.map(Arc::new);
         let group = shape.heads / shape.kv_heads;
         let tasks = |span| {
             (0..shape.kv_heads).map(move |kv_head| Self {
@@ -49,9 +54,10 @@ impl Task {
                 group,
                 head_dim: shape.head_dim,
                 window: shape.window.unwrap_or(usize::MAX),
+                mask: mask.clone(),
             })
         };
-        shape.spans.iter().flat_map(tasks).collect()
+        Ok(shape.spans.iter().flat_map(tasks).collect())
     }
 
     /// Divides the task into ranges of queries, each with the keys it attends to. The division does
@@ -66,7 +72,7 @@ impl Task {
                 prefix: prefix.clone(),
                 k: k.start..k.end - (q.len() - to),
             };
-            Self { span, ..*self }
+            Self { span, mask: self.mask.clone(), ..*self }
         };
         (0..q.len()).step_by(queries).map(part).collect()
     }
@@ -84,6 +90,14 @@ impl Task {
     pub(crate) fn visible_keys(&self, t: usize) -> Range<usize> {
         let end = self.span.key_offset() + t + 1;
         end.saturating_sub(self.window)..end
+    }
+
+    /// Replaces those `scores` of query `t` by `value` whose keys the mask lacks. They start at key
+    /// `first`.
+    pub(crate) fn hide(&self, t: usize, first: usize, scores: &mut [f32], value: f32) {
+        if let Some(mask) = &self.mask {
+            hide(scores, mask.row(self.span.q.start + t), first, value);
+        }
     }
 
     /// Iterates over tiles as `(first query, end query, keys any of them attends to)`.
@@ -159,7 +173,7 @@ pub(crate) fn outputs<N: Element>(
     of: impl Fn(&Task) -> Result<(Vec<N>, Vec<f32>)> + Sync,
 ) -> Result<(Tensor, Tensor)> {
     let (tokens, width) = q.dims2()?;
-    let tasks: Vec<_> = Task::all(shape).iter().flat_map(Task::parts).collect();
+    let tasks: Vec<_> = Task::all(shape, tokens)?.iter().flat_map(Task::parts).collect();
     let done: Vec<_> = tasks.par_iter().map(&of).collect::<Result<_>>()?;
     let (mut out, mut lse) = (vec![N::default(); tokens * width], vec![0.0; tokens * shape.heads]);
     for (task, (task_out, task_lse)) in tasks.iter().zip(&done) {
@@ -186,10 +200,11 @@ fn forward_one(
         let scores = matmul(&q, &k.narrow(0, keys.start, keys.len())?.t()?, Cores::One)?;
         edit(&scores, |scores| {
             for (r, row) in scores.chunks_exact_mut(keys.len()).enumerate() {
-                let (seen, _) = task.split(r, from, keys.start, row);
+                let (seen, place) = task.split(r, from, keys.start, row);
                 if let Some(cap) = shape.soft_cap {
                     seen.iter_mut().for_each(|x| *x = capped(*x, cap as f32));
                 }
+                task.hide(from + r / task.group, keys.start + place.start, seen, f32::NEG_INFINITY);
                 lse.push(softmax(seen));
             }
         })?;
@@ -288,7 +303,7 @@ pub(crate) fn gradients<N: Element>(
     of: impl Fn(&Task) -> Result<[Vec<N>; 3]> + Sync,
 ) -> Result<(Tensor, Tensor, Tensor)> {
     let ((queries, width), (keys, kv_width)) = (q.dims2()?, k.dims2()?);
-    let tasks = Task::all(shape);
+    let tasks = Task::all(shape, queries)?;
     let done: Vec<_> = tasks.par_iter().map(&of).collect::<Result<_>>()?;
     let mut dq = vec![N::default(); queries * width];
     let [mut dk, mut dv] = [(); 2].map(|()| vec![N::default(); keys * kv_width]);
@@ -337,6 +352,7 @@ fn backward_one(
                 let (t, head) = (from + r / task.group, r % task.group);
                 let at = (task.span.q.start + t) * shape.heads + task.kv_head * task.group + head;
                 let (seen, place) = task.split(r, from, keys.start, row);
+                let first = keys.start + place.start;
                 if let (Some(cap), Some(derivatives)) = (cap, &mut derivatives) {
                     for (x, to) in seen.iter_mut().zip(&mut derivatives[r * width..][place]) {
                         *x = capped(*x, cap);
@@ -345,6 +361,7 @@ fn backward_one(
                 }
                 let lse = rows.lse[at];
                 exponentials(seen, lse);
+                task.hide(t, first, seen, 0.0);
             }
         })?;
         let reach = keys.start * task.head_dim..keys.end * task.head_dim;
@@ -383,7 +400,14 @@ mod tests {
     #[test]
     fn window_bounds_the_keys_of_a_tile() {
         let span = Span::causal(0..10_000);
-        let task = |window| Task { span: span.clone(), kv_head: 0, group: 2, head_dim: 4, window };
+        let task = |window| Task {
+            span: span.clone(),
+            kv_head: 0,
+            group: 2,
+            head_dim: 4,
+            window,
+            mask: None,
+        };
         let read = |window| -> usize { task(window).tiles().map(|(.., keys)| keys.len()).sum() };
         let tiles = task(64).tiles().count();
         assert!(read(64) <= tiles * (64 + TILE_ROWS / 2));
@@ -397,7 +421,7 @@ mod tests {
         // Only the last query, with just the keys of its window in the cache.
         let last = Span { q: 0..1, prefix: 0..0, k: 0..4 };
         let seen = |span: &Span, t| {
-            Task { span: span.clone(), kv_head: 0, group: 1, head_dim: 2, window: 4 }
+            Task { span: span.clone(), kv_head: 0, group: 1, head_dim: 2, window: 4, mask: None }
                 .visible_keys(t)
         };
         assert_eq!(seen(&all, 9), 6..10);
@@ -407,7 +431,7 @@ mod tests {
     #[test]
     fn split_tasks_attend_to_the_same_keys() {
         let span = Span { q: 5..5 + PART + 70, prefix: 2..6, k: 10..PART + 90 };
-        let whole = Task { span, kv_head: 1, group: 2, head_dim: 4, window: 500 };
+        let whole = Task { span, kv_head: 1, group: 2, head_dim: 4, window: 500, mask: None };
         let parts = whole.parts();
         let seen =
             |task: &Task| (0..task.queries()).map(|t| task.visible_keys(t)).collect::<Vec<_>>();
@@ -489,6 +513,7 @@ mod tests {
                 window,
                 scale: 0.3,
                 soft_cap,
+                mask: None,
             };
             let (out, lse) = forward(&q, &k, &v, &shape(&difference)).unwrap();
             let [once_q, once_k, once_v, once_dout] = [&q, &k, &v, &dout].map(pick);

@@ -126,8 +126,16 @@ fn attention_with_sinks_matches_its_formula_and_finite_differences() {
     let sinks = tensor(vec![-1.0f32, 2.0, 200.0], &[heads]).unwrap();
     let spans = &[Span::causal(0..tokens)];
     let (window, soft_cap) = (None, None);
-    let shape =
-        AttentionShape { heads, kv_heads: heads, head_dim: size, spans, window, scale, soft_cap };
+    let shape = AttentionShape {
+        heads,
+        kv_heads: heads,
+        head_dim: size,
+        spans,
+        window,
+        scale,
+        soft_cap,
+        mask: None,
+    };
     let (out, lse) = F32Cpu.attention(q, k, v, &shape).unwrap();
     CpuGates.add_sinks(&out, &lse, &sinks).unwrap();
     let (dq, dk, dv) = F32Cpu.attention_backward(&dout, q, k, v, &out, &lse, &shape).unwrap();

@@ -7,6 +7,7 @@ use super::{Cuda, FLOATS, require, require_tensor};
 use crate::Result;
 use crate::gpu::launch::THREADS;
 use crate::gpu::{Arg, Gpu, Launch};
+use crate::ops::mask::words_of;
 use crate::ops::{AttentionShape, Span};
 use crate::tensor::{DType, GpuTensor, Tensor};
 
@@ -23,11 +24,20 @@ struct Kernels {
 }
 
 impl Kernels {
-    fn of(width: usize, tensor_cores: bool) -> Result<Self> {
+    fn of(width: usize, tensor_cores: bool, masked: bool) -> Result<Self> {
         require(width <= 512, || format!("heads of {width} elements, expected at most 512"))?;
         // Smaller heads would leave most of a tile empty.
         let flash = tensor_cores && width > 32 && width.is_multiple_of(8);
-        Ok(if flash { Self::flash(width) } else { Self::in_f32(width) })
+        Ok(match (flash, masked) {
+            (true, false) => Self::flash(width),
+            (true, true) if width <= 256 => Self {
+                forward: "flash_masked",
+                backward_queries: "flash_backward_queries_masked",
+                backward_keys: "flash_backward_keys_masked",
+                ..Self::flash(256)
+            },
+            _ => Self::in_f32(width),
+        })
     }
 
     /// Returns the kernels of `kernels/flash.cu` with the narrowest tiles that hold a head.
@@ -121,11 +131,22 @@ impl Examples {
     }
 }
 
+/// Returns the fields of the kernels' `Mask` for `rows` queries in sequences of `lengths` keys.
+pub(super) fn mask_arguments(
+    mask: Option<&Tensor>,
+    rows: usize,
+    lengths: impl Iterator<Item = usize>,
+) -> Result<[Arg<'_>; 2]> {
+    let Some(mask) = mask else { return Ok([Arg::Absent, Arg::U32(0)]) };
+    Ok([Arg::In(mask.on_gpu()?), Arg::size(words_of(mask, rows, lengths)?)?])
+}
+
 /// An operation after the shape check.
 struct Operation<'a> {
     kernels: Kernels,
     examples: Arc<Examples>,
     shape: &'a AttentionShape<'a>,
+    mask: [Arg<'a>; 2],
 }
 
 impl<'a> Operation<'a> {
@@ -144,7 +165,9 @@ impl<'a> Operation<'a> {
                 )
             })?;
         }
-        let kernels = Kernels::of(head_dim, cuda.uses_tensor_cores(q.dtype()))?;
+        let kernels =
+            Kernels::of(head_dim, cuda.uses_tensor_cores(q.dtype()), shape.mask.is_some())?;
+        let mask = mask_arguments(shape.mask, queries, spans.iter().map(Span::keys))?;
         let mut recent = cuda.examples.lock();
         recent.retain(|examples| examples.keys == keys && examples.spans == spans);
         let known = recent.iter().find(|examples| examples.rows == kernels.rows).cloned();
@@ -156,11 +179,11 @@ impl<'a> Operation<'a> {
                 examples
             }
         };
-        Ok(Self { kernels, examples, shape })
+        Ok(Self { kernels, examples, shape, mask })
     }
 
     /// Returns the arguments that follow the tensors.
-    fn settings(&self) -> Result<[Arg<'static>; 6]> {
+    fn settings(&self) -> Result<[Arg<'a>; 8]> {
         let AttentionShape { heads, kv_heads, head_dim, window, scale, soft_cap, .. } = *self.shape;
         Ok([
             Arg::size(heads)?,
@@ -169,6 +192,8 @@ impl<'a> Operation<'a> {
             Arg::U32(window.and_then(|window| u32::try_from(window).ok()).unwrap_or(u32::MAX)),
             Arg::F32(scale as f32),
             Arg::F32(soft_cap.unwrap_or(0.0) as f32),
+            self.mask[0],
+            self.mask[1],
         ])
     }
 

@@ -38,7 +38,7 @@ use fleetune_basics::{Activation, ByteSize};
 use parking_lot::Mutex;
 
 use self::attention::Examples;
-use self::decode::PagedTables;
+use self::decode::{IndexTable, PagedTables};
 use self::experts::LastGroups;
 use self::gemm::Operand;
 use self::optimizer::CodeTables;
@@ -69,6 +69,7 @@ pub struct Cuda {
     paged: PagedTables,
     groups: LastGroups,
     spans: SpanTable,
+    index: IndexTable,
     /// Code tables of 8-bit moments, copied to the GPU at first use.
     code_tables: OnceLock<[CodeTables; 2]>,
 }
@@ -78,8 +79,8 @@ impl Cuda {
     #[must_use]
     pub fn new(gpu: Arc<Gpu>, activations: DType) -> Self {
         let (code_tables, cublas) = (OnceLock::new(), OnceLock::new());
-        let (examples, paged, groups, spans) = Default::default();
-        Self { gpu, activations, examples, paged, groups, spans, code_tables, cublas }
+        let (examples, paged, groups, spans, index) = Default::default();
+        Self { gpu, activations, examples, paged, groups, spans, index, code_tables, cublas }
     }
 
     /// Returns the GPU.
@@ -99,6 +100,7 @@ impl Cuda {
         self.paged = PagedTables::default();
         self.groups = LastGroups::default();
         self.spans = SpanTable::default();
+        self.index = IndexTable::default();
         self.code_tables.take();
     }
 

@@ -7,6 +7,7 @@ use super::super::case::{Case, Work};
 use super::super::random::TensorRng;
 use super::super::size::Size;
 use super::SUM;
+use super::index::random_mask;
 use crate::Result;
 use crate::ops::{AttentionShape, Backend, F32Cpu, Span};
 
@@ -17,10 +18,12 @@ struct Layout {
     window: Option<usize>,
     soft_cap: Option<f64>,
     heads: (usize, usize, usize),
+    /// Whether the last input is a mask.
+    masked: bool,
 }
 
 impl Layout {
-    fn shape(&self) -> AttentionShape<'_> {
+    fn shape<'a>(&'a self, inputs: &'a [Tensor]) -> AttentionShape<'a> {
         let (heads, kv_heads, head_dim) = self.heads;
         AttentionShape {
             heads,
@@ -30,6 +33,7 @@ impl Layout {
             window: self.window,
             scale: 1.0 / (head_dim as f64).sqrt(),
             soft_cap: self.soft_cap,
+            mask: inputs.last().filter(|_| self.masked),
         }
     }
 
@@ -60,6 +64,7 @@ pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
         window: None,
         soft_cap: None,
         heads,
+        masked: false,
     };
     let window = Layout {
         spans: vec![Span::causal(0..tokens)],
@@ -67,6 +72,7 @@ pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
         window: Some((tokens / 5).max(2)),
         soft_cap: Some(0.5),
         heads,
+        masked: false,
     };
     let (ends, prefix) = ([tokens / 2, tokens - 2, tokens], 0..tokens / 3);
     let shared = Layout {
@@ -104,11 +110,13 @@ pub(super) fn other_heads() -> Result<Vec<Case>> {
         ("attention, heads of 96", "attention_backward, heads of 96", 96),
         ("attention, heads of 128", "attention_backward, heads of 128", 128),
         ("attention, heads of 256", "attention_backward, heads of 256", 256),
+        ("attention, mask", "attention_backward, mask", 40),
         ("attention, heads of 512", "attention_backward, heads of 512", 512),
     ] {
         // More than one tile of keys.
         let spans = vec![Span { q: 0..18, prefix: 0..0, k: 0..66 }];
-        let layout = Layout { spans, window: None, soft_cap: None, heads: (1, 1, head_dim) };
+        let (heads, masked) = ((1, 1, head_dim), op.ends_with("mask"));
+        let layout = Layout { spans, window: None, soft_cap: None, heads, masked };
         cases.extend([forward(op, layout.clone())?, backward(op_backward, layout)?]);
     }
     Ok(cases)
@@ -117,11 +125,15 @@ pub(super) fn other_heads() -> Result<Vec<Case>> {
 fn tensors(layout: &Layout, elements: &mut TensorRng) -> Result<Vec<Tensor>> {
     let (heads, kv_heads, head_dim) = layout.heads;
     let (queries, keys) = layout.tokens();
-    Ok(vec![
+    let mut tensors = vec![
         elements.tensor(&[queries, heads * head_dim], 2.0)?,
         elements.tensor(&[keys, kv_heads * head_dim], 2.0)?,
         elements.tensor(&[keys, kv_heads * head_dim], 1.0)?,
-    ])
+    ];
+    if layout.masked {
+        tensors.push(random_mask(queries, keys)?);
+    }
+    Ok(tensors)
 }
 
 /// Returns the work of `products` GEMMs over all pairs of a query and a key.
@@ -133,7 +145,7 @@ fn work(layout: &Layout, products: usize) -> Work {
 fn forward(op: &'static str, layout: Layout) -> Result<Case> {
     let inputs = tensors(&layout, &mut TensorRng::default())?;
     Ok(Case::new(op, SUM, work(&layout, 2), inputs, move |ops, t| {
-        let (out, lse) = ops.attention(&t[0], &t[1], &t[2], &layout.shape())?;
+        let (out, lse) = ops.attention(&t[0], &t[1], &t[2], &layout.shape(t))?;
         Ok(vec![out, lse])
     })
     .with_activations(&[0, 1, 2]))
@@ -142,12 +154,13 @@ fn forward(op: &'static str, layout: Layout) -> Result<Case> {
 fn backward(op: &'static str, layout: Layout) -> Result<Case> {
     let mut elements = TensorRng::default();
     let mut inputs = tensors(&layout, &mut elements)?;
-    let (out, lse) = F32Cpu.attention(&inputs[0], &inputs[1], &inputs[2], &layout.shape())?;
+    let (out, lse) =
+        F32Cpu.attention(&inputs[0], &inputs[1], &inputs[2], &layout.shape(&inputs))?;
     let dout = elements.tensor(out.dims(), 1.0)?;
-    inputs.extend([out, lse, dout]);
+    inputs.splice(3..3, [out, lse, dout]);
     Ok(Case::new(op, SUM, work(&layout, 5), inputs, move |ops, t| {
-        let [q, k, v, out, lse, dout] = t else { return Ok(Vec::new()) };
-        let (dq, dk, dv) = ops.attention_backward(dout, q, k, v, out, lse, &layout.shape())?;
+        let [q, k, v, out, lse, dout, ..] = t else { return Ok(Vec::new()) };
+        let (dq, dk, dv) = ops.attention_backward(dout, q, k, v, out, lse, &layout.shape(t))?;
         Ok(vec![dq, dk, dv])
     })
     .with_activations(&[0, 1, 2, 3, 5]))

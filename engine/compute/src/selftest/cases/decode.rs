@@ -9,6 +9,7 @@ use super::super::case::{Case, Work};
 use super::super::random::TensorRng;
 use super::super::size::Size;
 use super::gemm::Prepared;
+use super::index::random_mask;
 use super::{FUNCTION, SUM};
 use crate::Result;
 use crate::ops::{BatchedLinear, LinearTerms, PagedShape, PagedSpan};
@@ -67,7 +68,8 @@ pub(super) fn other_kernels() -> Result<Vec<Case>> {
         adapted("decode, many rows", bf16, 66, 3)?,
         long.case("paged attention, long")?,
         windowed.case("paged attention, window")?,
-        Attention { heads: 2, sinks: true, ..long }.case("paged attention, sinks")?,
+        Attention { heads: 2, sinks: true, masked: true, ..long }
+            .case("paged attention, sinks and mask")?,
     ])
 }
 
@@ -131,6 +133,7 @@ struct Attention {
     window: Option<usize>,
     soft_cap: Option<f64>,
     sinks: bool,
+    masked: bool,
 }
 
 impl Attention {
@@ -143,10 +146,11 @@ impl Attention {
         window: None,
         soft_cap: None,
         sinks: false,
+        masked: false,
     };
 
     fn case(self, op: &'static str) -> Result<Case> {
-        let Self { heads, kv_heads, head_dim, prompt, window, soft_cap, sinks } = self;
+        let Self { heads, kv_heads, head_dim, prompt, window, soft_cap, sinks, masked } = self;
         let mut elements = TensorRng::default();
         let inputs =
             [heads, kv_heads, kv_heads].map(|n| elements.tensor(&[prompt + 2, n * head_dim], 1.0));
@@ -158,9 +162,20 @@ impl Attention {
             let cache = ops.decoding().kv_blocks(blocks.len() + 1, kv_heads, head_dim)?;
             let pass = |from: usize, rows: usize, spans: &[PagedSpan<'_>]| {
                 let [q, k, v] = [0, 1, 2].map(|i| t[i].narrow(0, from, rows));
+                let mask = masked.then(|| random_mask(rows, prompt + 1)?.to_device(&ops.device()));
+                let mask = mask.transpose()?;
                 let (scale, sinks) = ((head_dim as f64).powf(-0.5), t.get(3));
-                let shape =
-                    PagedShape { heads, kv_heads, head_dim, spans, window, scale, soft_cap, sinks };
+                let shape = PagedShape {
+                    heads,
+                    kv_heads,
+                    head_dim,
+                    spans,
+                    window,
+                    scale,
+                    soft_cap,
+                    sinks,
+                    mask: mask.as_ref(),
+                };
                 ops.decoding().paged_attention([&q?, &k?, &v?], &cache, &shape)
             };
             let first = [PagedSpan { rows: 0..prompt, position: 0, blocks: &blocks }];

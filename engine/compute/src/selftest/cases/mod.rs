@@ -9,6 +9,7 @@ mod elementwise;
 mod experts;
 mod gates;
 mod gemm;
+mod index;
 mod logits;
 mod norm;
 mod recurrent;
@@ -47,5 +48,6 @@ pub(crate) fn special_shapes() -> Result<Vec<Case>> {
     let mut cases = gemm::narrow_and_split()?;
     cases.extend(attention::other_heads()?);
     cases.extend(decode::other_kernels()?);
+    cases.push(index::case()?);
     Ok(cases)
 }

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use fleetune_basics::KV_BLOCK_TOKENS;
 use parking_lot::Mutex;
 
+use super::super::attention::mask_arguments;
 use super::super::{Cuda, require, require_tensor};
 use super::tasks::{KEYS, Tasks};
 use crate::Result;
 use crate::gpu::{Arg, Launch};
-use crate::ops::{KvBlocks, PagedShape};
+use crate::ops::{KvBlocks, PagedShape, PagedSpan};
 use crate::tensor::{DType, GpuTensor, Tensor};
 
 /// Heads in the cache are padded to a multiple of this, which real models' heads are.
@@ -103,6 +104,7 @@ pub(super) fn paged(
     }
     let sinks = shape.sinks.map(Tensor::on_gpu).transpose()?;
     sinks.map_or(Ok(()), |sinks| require_tensor(sinks, &[heads], &[DType::F32]))?;
+    let [mask, words] = mask_arguments(shape.mask, rows, shape.spans.iter().map(PagedSpan::keys))?;
     let tables = cuda.paged.of(cuda, Tasks::plan(shape, rows, capacity)?)?;
     let plan = &tables.plan;
     let sizes = [heads, kv_heads, head_dim, width / kv_heads].map(|size| Arg::U32(size as u32));
@@ -136,6 +138,8 @@ pub(super) fn paged(
         Arg::size(window.unwrap_or(0))?,
         Arg::F32(scale as f32),
         Arg::F32(soft_cap.unwrap_or(0.0) as f32),
+        mask,
+        words,
     ];
     let kernel = match plan.queries {
         0..=1 => "paged_attention_1",

@@ -4,6 +4,7 @@
 //!   DecodeOps ─▶ Cuda ─┬─ linear      products with weights as they are stored
 //!                      ├─ adapters    the table of a layer's adapters, and their low-rank terms
 //!                      ├─ attention   the KV cache and attention over it
+//!                      ├─ index       the choice of keys for indexed attention
 //!                      └─ tasks       the division of attention among thread blocks
 //! ```
 //!
@@ -16,12 +17,14 @@
 
 mod adapters;
 mod attention;
+mod index;
 mod linear;
 mod tasks;
 
 use fleetune_basics::Activation;
 
 pub(super) use self::attention::PagedTables;
+pub(super) use self::index::IndexTable;
 use super::{Cuda, FLOATS, elementwise, require_tensor};
 use crate::Result;
 use crate::gpu::{Arg, Launch};

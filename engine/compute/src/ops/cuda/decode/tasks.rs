@@ -69,8 +69,7 @@ impl Tasks {
         })?;
         let sequence = [span.rows.start, span.position, self.blocks.len()].map(|it| it as u32);
         self.blocks.extend(&span.blocks[..used.end]);
-        let slot = |(block, place): (usize, usize)| (block * KV_BLOCK_TOKENS + place) as u32;
-        self.slots.extend((span.position..end).map(|position| slot(span.locate(position))));
+        self.slots.extend((span.position..end).map(|position| span.slot(position) as u32));
         self.keys += end - first;
 
         // A chunk of a prompt has enough queries to occupy the GPU.
