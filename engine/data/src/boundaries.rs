@@ -18,8 +18,8 @@ pub struct Boundaries {
     /// Token after an assistant's turn; `None` without a template that renders a question and its
     /// answer.
     pub turn_end: Option<u32>,
-    /// All tokens that end an answer, each once: `turn_end`, `text_end`, and those of the model's
-    /// configuration files.
+    /// All tokens that end an answer, each once: `turn_end`, `text_end`, those of the model's
+    /// configuration files, and the template's end of a tool call.
     pub ends: Vec<u32>,
 }
 
@@ -29,10 +29,12 @@ impl Boundaries {
     pub fn of(tokenizer: &Tokenizer, spec: &ModelSpec) -> Self {
         // No row is trained with a template that does not compile.
         let template = ChatTemplate::of(tokenizer).ok().flatten();
-        let turn_end = template.and_then(|template| template.turn_end(tokenizer));
+        let turn_end = template.as_ref().and_then(|template| template.turn_end(tokenizer));
+        let others = template.iter().flat_map(|template| template.other_ends(tokenizer));
         let text_end = tokenizer.text_end(spec);
         let mut ends = Vec::new();
-        for id in turn_end.into_iter().chain(text_end).chain(tokenizer.stop_ids(spec)) {
+        for id in turn_end.into_iter().chain(text_end).chain(tokenizer.stop_ids(spec)).chain(others)
+        {
             if !ends.contains(&id) {
                 ends.push(id);
             }

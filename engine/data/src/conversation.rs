@@ -2,6 +2,8 @@
 
 use serde_json::{Map, Value};
 
+use crate::media;
+
 /// Role of a message's author.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -45,7 +47,7 @@ impl Role {
 const TRAIN_FLAG_KEYS: [&str; 3] = ["weight", "train", "training"];
 /// Keys under which templates look for the assistant's reasoning. A row's reasoning is stored under
 /// all of them.
-const REASONING_KEYS: [&str; 2] = ["reasoning_content", "thinking"];
+pub(crate) const REASONING_KEYS: [&str; 2] = ["reasoning_content", "thinking"];
 /// Marks around reasoning inside `content`.
 pub(crate) const THINK: [&str; 2] = ["<think>", "</think>"];
 /// Keys that every chat template reads, or that only link a call with its answer.
@@ -97,8 +99,11 @@ impl Message {
             None | Some(Value::Null) if object.contains_key("tool_calls") => {}
             None => return Err("has no `content`".into()),
             Some(content) => {
-                let text = text_of(content)?;
+                let (text, thought) = text_of(content, role)?;
                 object.insert("content".into(), text.into());
+                if !thought.is_empty() {
+                    object.insert(REASONING_KEYS[0].into(), thought.into());
+                }
             }
         }
         if role != Role::Assistant && learned == Some(true) {
@@ -134,21 +139,33 @@ impl Message {
     }
 }
 
-/// Reads a message's `content`: a string, or OpenAI's list of text parts. Parts are joined without a separator, as by
-/// templates that read such lists.
-fn text_of(content: &Value) -> Result<String, String> {
-    let part = |part: &Value| -> Option<String> {
-        let kind = part["type"].as_str().unwrap_or(TEXT_PARTS[0]);
-        let text = part.as_str().or_else(|| part["text"].as_str());
-        text.filter(|_| TEXT_PARTS.contains(&kind)).map(str::to_owned)
+/// Reads the text and the reasoning of a message's `content`: a string, or a list of OpenAI's text parts and Mistral's
+/// `thinking` parts. Parts are joined without a separator, as by templates that read such lists.
+fn text_of(content: &Value, role: Role) -> Result<(String, String), String> {
+    let parts = match content {
+        Value::String(text) => return Ok((text.clone(), String::new())),
+        Value::Array(parts) => parts,
+        other => return Err(format!("has content {}, expected text", abbreviate(other))),
     };
-    match content {
-        Value::String(text) => Ok(text.clone()),
-        Value::Array(parts) => parts.iter().map(part).collect::<Option<_>>().ok_or_else(|| {
-            "has a part of `content` that is not text; only text is supported".to_owned()
-        }),
-        other => Err(format!("has content {}, expected text", abbreviate(other))),
+    let (mut text, mut thought) = (String::new(), String::new());
+    for part in parts {
+        let kind = part["type"].as_str().unwrap_or(TEXT_PARTS[0]);
+        let medium = media::named(kind).or_else(|| media::key_of(part).map(|(_, kind)| kind));
+        match (medium, part.as_str().or_else(|| part["text"].as_str())) {
+            (None, Some(part)) if TEXT_PARTS.contains(&kind) => text.push_str(part),
+            (None, _) if kind == "thinking" && role == Role::Assistant => {
+                thought.push_str(&text_of(&part["thinking"], Role::User)?.0);
+            }
+            _ => {
+                return Err(format!(
+                    "has a part of `content` that is not text but {}; {}, so leave it out",
+                    medium.map_or_else(|| abbreviate(part), str::to_owned),
+                    media::ONLY_TEXT
+                ));
+            }
+        }
     }
+    Ok((text, thought))
 }
 
 /// Removes the [`TRAIN_FLAG_KEYS`], which templates must not see, and returns their value.
@@ -231,6 +248,7 @@ impl Conversation {
         tools: &[Value],
         arguments: Map<String, Value>,
     ) -> Result<Self, String> {
+        media::check_messages("messages", messages)?;
         let read = |(i, item)| Message::read(item).map_err(|why| format!("`messages[{i}]` {why}"));
         let messages = messages.iter().enumerate().map(read).collect::<Result<_, _>>()?;
         let tools = (!tools.is_empty()).then(|| tools.into());

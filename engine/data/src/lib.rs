@@ -23,6 +23,7 @@ mod gguf;
 mod guard;
 mod load;
 mod loader;
+mod media;
 mod mixture;
 mod overlap;
 mod pack;
@@ -48,7 +49,7 @@ pub use dataset::Dataset;
 pub use datasets::Datasets;
 pub use example::Example;
 pub use fleetune_shared::BasicError;
-pub use format::{fold_column_names, parse_literal};
+pub use format::{fold_column_names, parse_literal, split_literal};
 pub use gguf::gguf_header;
 pub use loader::{Cursor, Loader};
 pub use prefetch::{Prefetcher, Step};
@@ -58,7 +59,7 @@ pub use sources::{
     DataFolder, LocalFolder, Request, Selection, SplitSpec, Subset, Wanted, files_of,
     files_of_split, is_data_file, joined, released_files, select,
 };
-pub use template::{ChatTemplate, PromptEnd};
+pub use template::{CallSyntax, ChatTemplate, Markup, PromptEnd, ReasoningMarks};
 pub use tokenizer::{GGUF_LLAMA3, GGUF_QWEN2, SpecialToken, TOOL_TEMPLATE, Tokenizer};
 
 /// The result type of this crate.

@@ -14,6 +14,17 @@ pub fn parse_literal(text: &str) -> Result<Value, String> {
     serde_json::from_str(text).or_else(|_| python(text))
 }
 
+/// Parses the value at the start of a text like [`parse_literal`], and returns the text after it.
+#[must_use]
+pub fn split_literal(text: &str) -> Option<(Value, &str)> {
+    let mut values = serde_json::Deserializer::from_str(text).into_iter();
+    if let Some(Ok(value)) = values.next() {
+        return Some((value, &text[values.byte_offset()..]));
+    }
+    let mut parser = Parser { rest: text };
+    Some((parser.value(0).ok()?, parser.rest))
+}
+
 fn python(text: &str) -> Result<Value, String> {
     let mut parser = Parser { rest: text };
     let value = parser.value(0).and_then(|value| match parser.rest.trim_start() {

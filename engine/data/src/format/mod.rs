@@ -16,11 +16,12 @@ use serde_json::{Map, Value};
 
 use self::columns::Columns;
 pub(super) use self::detect::format_with_preferences;
-pub use self::literal::parse_literal;
+pub use self::literal::{parse_literal, split_literal};
 pub use self::names::fold_column_names;
 use super::batch::Row;
 use super::compat::RowRules;
 use super::conversation::{Conversation, Message};
+use super::media;
 use super::rows::is_blank;
 
 /// A parsed row.
@@ -106,6 +107,9 @@ impl<'a> Parser<'a> {
                 sample => Line::One(sample),
             },
         };
+        if is_current {
+            refuse_media(&row, &columns)?;
+        }
         columns.unread().for_each(unread);
         Ok(Some(line))
     }
@@ -150,6 +154,20 @@ impl<'a> Parser<'a> {
             }
         }
     }
+}
+
+/// Refuses media in the columns that the format did not read, and beside the content of messages.
+fn refuse_media(row: &Map<String, Value>, columns: &Columns<'_>) -> Result<(), String> {
+    if let Some((name, kind)) = columns.unread().find_map(|name| Some((name, media::named(name)?)))
+    {
+        return Err(format!(
+            "column `{name}` has {kind}; {}, so leave out the row, or the column if the text does not need it",
+            media::ONLY_TEXT
+        ));
+    }
+    let mut lists =
+        names::MESSAGES.iter().filter_map(|name| Some((name, row.get(*name)?.as_array()?)));
+    lists.try_for_each(|(name, messages)| media::check_messages(name, messages))
 }
 
 /// Returns whether a text that the model is to learn is empty.

@@ -6,21 +6,18 @@ use minijinja::value::{Serde, Value};
 use serde_json::json;
 
 use super::generation::{CLOSE, OPEN};
+use super::markup::CallSyntax;
+use super::reshape;
+use super::traits::TemplateTraits;
 use crate::conversation::{Conversation, Role, THINK};
 use crate::guard::{Guard, Specials};
-
-/// Differences between templates that decide how messages are passed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct TemplateTraits {
-    /// Reads `content` only as a list of parts, as templates of vision models do.
-    pub(super) reads_parts: bool,
-    /// Removes the text before `</think>` even from the last answer.
-    pub(super) cuts_reasoning: bool,
-}
 
 /// Conversation that can be rendered several times, so that the texts can be compared.
 pub(super) struct EscapedConversation {
     messages: Vec<Value>,
+    /// For each message of the assistant, its form without text if the template writes the text after the results of
+    /// its calls. That text belongs to the next turn.
+    calls_alone: Vec<(usize, Option<Value>)>,
     tools: Value,
     arguments: Vec<(String, Value)>,
     /// Text of each message, trimmed; without reasoning.
@@ -52,6 +49,7 @@ impl EscapedConversation {
         let [open, close, hidden] = [(); 3].map(|()| guard.unused());
         let mut escaped = Self {
             messages: Vec::with_capacity(objects.len()),
+            calls_alone: Vec::new(),
             tools: Value::from(()),
             arguments: Vec::new(),
             contents: Vec::with_capacity(objects.len()),
@@ -63,18 +61,30 @@ impl EscapedConversation {
             close,
             hidden,
         };
+        // A prompt leaves out earlier reasoning that the template does not read.
+        let keeps_reasoning =
+            objects.last().is_some_and(|last| last["reasoning_content"].is_string());
         for (i, (object, message)) in objects.iter().zip(&conversation.messages).enumerate() {
             let mut object = guard.escape_value(object);
-            let content = object["content"].as_str().unwrap_or_default();
-            let (thought, reply) = match content.rsplit_once(THINK[1]) {
-                Some((thought, reply)) if message.role == Role::Assistant => {
-                    (thought.trim().trim_start_matches(THINK[0]), reply)
-                }
-                _ => (object["reasoning_content"].as_str().unwrap_or_default(), content),
-            };
+            let is_answer = message.role == Role::Assistant;
+            if is_answer {
+                reshape::move_reasoning(&mut object, traits);
+            }
+            let (thought, reply) = reshape::reasoning_and_reply(&object);
             escaped.reasoning.push(thought.trim().to_owned());
             escaped.contents.push(reply.trim().to_owned());
             escaped.calls.push(called(&object["tool_calls"]));
+            if is_answer {
+                reshape::fill_content(&mut object, traits, keeps_reasoning);
+                let is_late =
+                    traits.markup.calls == CallSyntax::Gemma && object["tool_calls"].is_array();
+                let alone = is_late.then(|| {
+                    let mut alone = object.clone();
+                    alone["content"] = "".into();
+                    Value::from(Serde(alone))
+                });
+                escaped.calls_alone.push((i, alone));
+            }
             if let Some(content) = object.get_mut("content").filter(|content| content.is_string()) {
                 let mut text = content.as_str().unwrap_or_default().to_owned();
                 if traits.cuts_reasoning && i + 1 == objects.len() {
@@ -106,8 +116,14 @@ impl EscapedConversation {
 
     /// Returns the template's variables for the first `count` messages.
     pub(super) fn context(&self, count: usize, add_generation_prompt: bool) -> Value {
+        let mut messages = self.messages[..count].to_vec();
+        if let Some((i, Some(alone))) = self.calls_alone.iter().rfind(|(i, _)| *i < count)
+            && (count < self.len() || add_generation_prompt)
+        {
+            messages[*i] = alone.clone();
+        }
         let own = [
-            ("messages", self.messages[..count].to_vec().into()),
+            ("messages", messages.into()),
             ("tools", self.tools.clone()),
             ("add_generation_prompt", add_generation_prompt.into()),
             (OPEN, self.open.to_string().into()),
@@ -145,8 +161,7 @@ impl EscapedConversation {
 }
 
 fn called(calls: &serde_json::Value) -> Vec<String> {
-    let calls = calls.as_array().into_iter().flatten();
-    let calls = calls.map(|call| call.get("function").unwrap_or(call));
+    let calls = reshape::functions(calls);
     let parts = calls.flat_map(|call| texts(&call["name"]).chain(texts(&call["arguments"])));
     parts.map(str::to_owned).collect()
 }

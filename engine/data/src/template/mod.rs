@@ -5,25 +5,31 @@
 //!                                                   └─▶ renderer: text, spans ─▶ dropped (checks)
 //! ```
 //!
+//! The `traits` of a template, among them its `markup`, say how messages are passed (`reshape`) and turns located.
 //! All of this runs on the threads of the `sandbox`.
 
 mod dropped;
 mod escaped;
 mod generation;
 mod limits;
+mod markup;
 #[cfg(test)]
 mod parity;
 mod program;
 mod python;
 mod renderer;
+mod reshape;
 mod sandbox;
+mod stripped;
 mod tags;
+mod traits;
 
 use std::io;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+pub use self::markup::{CallSyntax, Markup, ReasoningMarks};
 use self::renderer::Renderer;
 use self::sandbox::Sandbox;
 use super::conversation::{Conversation, Message, Role};
@@ -96,6 +102,24 @@ impl ChatTemplate {
     /// Returns the template that renders this conversation.
     fn renderer_for(&self, conversation: &Conversation) -> &Arc<Renderer> {
         self.for_tools.as_ref().filter(|_| conversation.tools.is_some()).unwrap_or(&self.renderer)
+    }
+
+    /// Returns how the model writes reasoning and tool calls.
+    #[must_use]
+    pub fn markup(&self) -> Markup {
+        self.for_tools.as_ref().unwrap_or(&self.renderer).traits.markup
+    }
+
+    /// Returns whether `tool_calls` reach the prompt as text of their message, because the template ignores them.
+    #[must_use]
+    pub fn writes_calls_as_text(&self) -> bool {
+        self.for_tools.as_ref().unwrap_or(&self.renderer).traits.needs_calls_as_text
+    }
+
+    /// Returns the tokens that end some answers in place of [`Self::turn_end`], such as `<|call|>` of gpt-oss.
+    #[must_use]
+    pub fn other_ends(&self, tokenizer: &Tokenizer) -> Vec<u32> {
+        self.markup().ends.iter().filter_map(|token| tokenizer.id(token)).collect()
     }
 
     /// Returns the token ids of a prompt: the conversation and the opening of the assistant's turn.

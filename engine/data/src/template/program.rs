@@ -75,6 +75,7 @@ fn environment(
     env.set_fuel(Some(FUEL));
     env.add_filter("tojson", python::tojson);
     env.add_filter(limits::FILTER, limits::bounded);
+    env.add_test("iterable", python::is_iterable);
     env.add_function("strftime_now", python::strftime_now);
     env.add_function("raise_exception", |message: String| -> Result<Value, Error> {
         Err(Error::new(

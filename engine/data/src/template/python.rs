@@ -1,4 +1,4 @@
-//! Functions that transformers adds to Jinja: `tojson` and `strftime_now`.
+//! Functions that transformers adds to Jinja: `tojson` and `strftime_now`; and a test in which minijinja differs.
 
 use jiff::Timestamp;
 use jiff::fmt::strtime;
@@ -13,6 +13,11 @@ const NOW: Timestamp = Timestamp::constant(1_721_952_000, 0);
 /// Implements `strftime_now` with a fixed date, because a run must not depend on the day it starts.
 pub(super) fn strftime_now(format: &str) -> Result<String, Error> {
     strtime::format(format, NOW).map_err(|e| Error::new(ErrorKind::InvalidOperation, e.to_string()))
+}
+
+/// Implements the test `iterable`. minijinja's own is true for `none`, which templates such as Nemotron's rule out with it.
+pub(super) fn is_iterable(value: &Value) -> bool {
+    !value.is_none() && value.try_iter().is_ok()
 }
 
 /// Implements the `tojson` filter: JSON as Python's `json.dumps(…, ensure_ascii=False)` writes it, with a space after commas and
@@ -35,6 +40,13 @@ pub(super) fn tojson(
     let mut out = String::new();
     style.write(&json, 0, &mut out);
     Ok(out)
+}
+
+/// Returns a value as [`tojson`] writes it without options.
+pub(super) fn json(value: &serde_json::Value) -> String {
+    let mut out = String::new();
+    Style { indent: None, sort_keys: false }.write(value, 0, &mut out);
+    out
 }
 
 /// Returns a text as a JSON string, with quotation marks.

@@ -3,21 +3,23 @@
 //! `{% generation %}` blocks mark the assistant's spans. Without them, turn `i` is the text between
 //! `render(messages[..i], add_generation_prompt)` and `render(messages[..=i])`, provided that the whole text begins
 //! with both. Some templates change earlier turns once later ones follow (Qwen3's drops their reasoning); such turns
-//! are not learned, and are reported.
+//! are not learned, and are reported. For some templates, the texts need only agree without their reasoning
+//! ([`Stripped`]).
 
 use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use super::escaped::{EscapedConversation, TemplateTraits};
+use super::escaped::EscapedConversation;
 use super::program::Program;
 use super::sandbox::Watch;
-use super::{ANSWER, PromptEnd, QUESTION, Rendered, dropped};
+use super::stripped::Stripped;
+use super::traits::TemplateTraits;
+use super::{PromptEnd, QUESTION, Rendered, dropped};
 use crate::Result;
-use crate::conversation::{Conversation, Message, Role, THINK};
+use crate::conversation::Conversation;
 use crate::guard::{Guarded, Specials};
 
-const THOUGHT: &str = "thought";
 /// Text that is added to a message to find its end.
 const CONTINUATION: &str = "CONTINUATION";
 
@@ -49,7 +51,7 @@ impl Renderer {
         let program = Program::compile(source, place, names, watch)?;
         let eos_token = names.iter().find(|(name, _)| name == "eos_token");
         Ok(Self {
-            traits: traits(&program),
+            traits: TemplateTraits::of(&program, source),
             program,
             source: source.to_owned(),
             eos_token: eos_token.map(|(_, text)| text.clone()),
@@ -112,7 +114,16 @@ impl Renderer {
         from: usize,
     ) -> Result<Rendered> {
         let escaped = EscapedConversation::new(conversation, specials, self.traits);
-        let (text, marked) = self.render(&escaped, escaped.len(), false)?;
+        let (mut text, marked) = self.render(&escaped, escaped.len(), false)?;
+        if let Some(last) = conversation.assistant_turns().last().filter(|last| *last > 0)
+            && let Some(marks) = self.traits.ignored.filter(|_| !self.program.marks_generation)
+            && last + 1 == escaped.len()
+        {
+            // The last turn follows the prompt that a server gives the model. In it, gpt-oss has the reasoning before its
+            // calls, and the larger Gemma 4 an empty thought.
+            let (prompt, _) = self.render(&escaped, last, true)?;
+            text = Stripped::of(&text, marks).after(&Stripped::of(&prompt, marks)).unwrap_or(text);
+        }
         let refuse = |why| self.program.refuse(why);
         dropped::check_rest(conversation, &escaped, &text).map_err(refuse)?;
         let wanted: Vec<usize> = conversation
@@ -206,32 +217,43 @@ impl Renderer {
         i: usize,
     ) -> Result<Result<Range<usize>, &'static str>> {
         let prompt = (i > 0).then(|| self.render(escaped, i, true)).transpose()?;
-        if prompt.as_ref().is_some_and(|(prompt, _)| !whole.starts_with(prompt)) {
-            return Ok(Err("the text before it is rendered differently in a prompt"));
-        }
-        let upto = if i + 1 == escaped.len() {
-            Cow::Borrowed(whole)
-        } else {
-            Cow::Owned(self.render(escaped, i + 1, false)?.0)
+        let is_last = i + 1 == escaped.len();
+        let upto = match is_last {
+            true => Cow::Borrowed(whole),
+            false => Cow::Owned(self.render(escaped, i + 1, false)?.0),
         };
-        let start =
-            prompt.map_or_else(|| self.first_start(escaped, &upto), |(prompt, _)| prompt.len());
+        let prompt = match &prompt {
+            Some((prompt, _)) => prompt,
+            None => &upto[..self.first_start(escaped, &upto)],
+        };
+        let mut span = self.between(prompt, &upto, whole);
+        if let (Err(_), Some(marks)) = (&span, self.traits.ignored) {
+            let [prompt, upto, whole] =
+                [prompt, &upto, whole].map(|text| Stripped::of(text, marks));
+            let found = self.between(&prompt.text, &upto.text, &whole.text);
+            span = found.map(|span| whole.end_of(&prompt)..whole.original_offset(span.end));
+        }
+        Ok(span.and_then(|span| match whole[span.clone()].contains(&escaped.reasoning[i]) {
+            true => Ok(span),
+            false => Err(WITHOUT_REASONING),
+        }))
+    }
+
+    /// Returns the span of `whole` from the end of `prompt` to the end of `upto`, or why it has none.
+    fn between(&self, prompt: &str, upto: &str, whole: &str) -> Result<Range<usize>, &'static str> {
+        if !whole.starts_with(prompt) {
+            return Err("the text before it is rendered differently in a prompt");
+        }
         // Some templates end every text with EOS instead of every turn.
-        let upto = if i + 1 < escaped.len() && !whole.starts_with(&*upto) {
-            self.eos_token.as_deref().and_then(|eos| upto.strip_suffix(eos)).unwrap_or(&upto)
-        } else {
-            &upto
-        };
+        let without_eos = self.eos_token.as_deref().and_then(|eos| upto.strip_suffix(eos));
+        let upto = without_eos.filter(|_| !whole.starts_with(upto)).unwrap_or(upto);
         if !whole.starts_with(upto) {
-            return Ok(Err("it is rendered differently once later messages follow"));
+            return Err("it is rendered differently once later messages follow");
         }
-        if upto.len() <= start {
-            return Ok(Err("the template drops it"));
+        if upto.len() <= prompt.len() {
+            return Err("the template drops it");
         }
-        if !whole[start..upto.len()].contains(&escaped.reasoning[i]) {
-            return Ok(Err(WITHOUT_REASONING));
-        }
-        Ok(Ok(start..upto.len()))
+        Ok(prompt.len()..upto.len())
     }
 
     /// Returns where the first message begins in `text`, which ends with that message. No prompt can be rendered before
@@ -262,28 +284,4 @@ impl Renderer {
         let text = self.program.render(escaped.context(count, add_generation_prompt))?;
         Ok(escaped.take_marks(text))
     }
-}
-
-/// Finds out a template's traits by rendering a question, a thought and an answer. The defaults apply to a template that
-/// refuses these.
-fn traits(program: &Program) -> TemplateTraits {
-    let answer = format!("{}\n{THOUGHT}\n{}\n\n{ANSWER}", THINK[0], THINK[1]);
-    let mut conversation = Conversation::question(QUESTION);
-    conversation.messages.push(Message::new(Role::Assistant, answer));
-    let rendered = |traits| -> Option<String> {
-        let escaped = EscapedConversation::new(&conversation, &Specials::default(), traits);
-        program.render(escaped.context(2, false)).ok()
-    };
-    let says = |text: &Option<String>, part| text.as_ref().is_some_and(|text| text.contains(part));
-    let mut traits = TemplateTraits::default();
-    let mut text = rendered(traits);
-    if !says(&text, QUESTION) {
-        let parts = TemplateTraits { reads_parts: true, ..traits };
-        let of_parts = rendered(parts);
-        if says(&of_parts, QUESTION) {
-            (traits, text) = (parts, of_parts);
-        }
-    }
-    traits.cuts_reasoning = says(&text, ANSWER) && !says(&text, THOUGHT);
-    traits
 }

@@ -1,6 +1,6 @@
 //! A tokenizer as Hugging Face stores it: `tokenizer.json` with `tokenizer_config.json`, `special_tokens_map.json`,
 //! `generation_config.json` and `chat_template.jinja` beside it, of which only the first must exist. Of further
-//! templates, the one for tools is read.
+//! templates, the one for tools is read. Multimodal models may keep their template in the files of their processor.
 
 use std::path::Path;
 
@@ -19,6 +19,8 @@ const NAMES: [&str; 4] = ["bos_token", "eos_token", "pad_token", "unk_token"];
 const MORE_NAMES: [&str; 2] = ["additional_special_tokens", "extra_special_tokens"];
 /// Name of the template for conversations with tools in transformers.
 const TOOL_USE: &str = "tool_use";
+/// Files of a processor that can hold `chat_template`.
+const PROCESSOR_FILES: [&str; 2] = ["chat_template.json", "processor_config.json"];
 
 pub(super) fn load(folder: &Path) -> Result<Tokenizer> {
     let path = folder.join("tokenizer.json");
@@ -63,10 +65,17 @@ fn extras(folder: &Path) -> Result<Extras> {
         let text = file::text_if_any(&path, TEMPLATE_BYTES_MAX)?;
         extras.tool_template = text.map(|text| (text, path));
     } else {
-        let templates = &config["chat_template"];
-        let of_config = |text: &str| (text.to_owned(), config_path.clone());
-        extras.chat_template = template(templates).map(of_config);
-        extras.tool_template = named(templates, TOOL_USE).map(of_config);
+        let (mut file, mut path) = (config, config_path);
+        for name in PROCESSOR_FILES {
+            if template(&file["chat_template"]).is_none() {
+                path = folder.join(name);
+                file = json(&path)?;
+            }
+        }
+        let templates = &file["chat_template"];
+        let of_file = |text: &str| (text.to_owned(), path.clone());
+        extras.chat_template = template(templates).map(of_file);
+        extras.tool_template = named(templates, TOOL_USE).map(of_file);
     }
     Ok(extras)
 }

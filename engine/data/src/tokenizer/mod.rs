@@ -463,6 +463,11 @@ impl Tokenizer {
         self.inner.id_to_token(id)
     }
 
+    /// Returns the id of a token as the vocabulary spells it.
+    pub(crate) fn id(&self, token: &str) -> Option<u32> {
+        self.inner.token_to_id(token)
+    }
+
     /// Returns the ids of the added tokens, special or not, in ascending order.
     #[must_use]
     pub fn added_ids(&self) -> Vec<u32> {

@@ -64,8 +64,13 @@ impl TextCodec {
         let template = ChatTemplate::of(&tokenizer)?;
         let mut stop_ids = tokenizer.stop_ids(spec);
         // The token that ends a turn in the template is not always the EOS token.
-        let turn_end = template.as_ref().and_then(|template| template.turn_end(&tokenizer));
-        stop_ids.extend(turn_end.filter(|id| !stop_ids.contains(id)));
+        if let Some(template) = &template {
+            for id in
+                template.turn_end(&tokenizer).into_iter().chain(template.other_ends(&tokenizer))
+            {
+                stop_ids.extend((!stop_ids.contains(&id)).then_some(id));
+            }
+        }
         Ok(Self { tokenizer, template, stop_ids, context_tokens: spec.max_position_embeddings })
     }
 

@@ -1,0 +1,69 @@
+//! Folders of multimodal models, and rows with media.
+
+use std::fs;
+
+use fleetune_data::Tokenizer;
+use serde_json::{Value, json};
+
+use crate::bench::{Bench, fixtures};
+
+#[test]
+fn the_template_is_found_in_the_files_of_a_processor() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::copy(fixtures().join("smollm2/tokenizer.json"), folder.path().join("tokenizer.json"))
+        .unwrap();
+    fs::write(folder.path().join("tekken.json"), "not read").unwrap();
+    for name in ["processor_config.json", "chat_template.json", "tokenizer_config.json"] {
+        let path = folder.path().join(name);
+        fs::write(&path, json!({"chat_template": name}).to_string()).unwrap();
+        assert_eq!(Tokenizer::load(folder.path()).unwrap().chat_template(), Some((name, &*path)));
+    }
+}
+
+#[test]
+fn rows_with_media_are_refused() {
+    let bench = Bench::new();
+    let row = |question: Value| json!({"messages": [question, {"role": "assistant", "content": "A cat."}]});
+    let with = |mut object: Value, key: &str, value: Value| {
+        object[key] = value;
+        object
+    };
+    let question = json!({"role": "user", "content": "What is it?"});
+    let part = |part| {
+        row(json!({"role": "user", "content": [{"type": "text", "text": "What is it?"}, part]}))
+    };
+    for (row, expected) in [
+        (part(json!({"type": "image"})), "not text but an image"),
+        (
+            part(json!({"type": "image_url", "image_url": {"url": "a.png"}})),
+            "not text but an image",
+        ),
+        (part(json!({"text": "", "image": "a.png"})), "not text but an image"),
+        (part(json!({"type": "input_audio", "input_audio": {"data": ""}})), "not text but audio"),
+        (part(json!({"type": "video", "path": "a.mp4"})), "not text but a video"),
+        (
+            row(with(question.clone(), "images", json!(["a.png"]))),
+            "`messages[0]` has an image as `images`",
+        ),
+        (with(row(question.clone()), "images", json!(["a.png"])), "column `images` has an image"),
+        (with(row(question.clone()), "Videos", json!(["a.mp4"])), "column `Videos` has a video"),
+        (json!({"text": "A cat.", "image": {"path": "a.png"}}), "column `image` has an image"),
+        (
+            json!({"prompt": "Who?", "completion": "I.", "audio": "a.wav"}),
+            "column `audio` has audio",
+        ),
+    ] {
+        let refusal = bench.refusal(row.to_string(), "");
+        assert!(
+            refusal.contains(expected) && refusal.contains("only text is supported"),
+            "{refusal}"
+        );
+    }
+    // Column stores pad rows without media.
+    let padded =
+        with(part(json!({"type": "text", "text": "", "image": null})), "images", json!([]));
+    assert_eq!(
+        bench.preview(&padded.to_string(), ""),
+        bench.preview(&row(question).to_string(), "")
+    );
+}
