@@ -13,7 +13,7 @@
 //! | `adapters` | names, loading, and the cache of resident adapters |
 //! | `prompt` | a request as sequences of the decoder |
 //! | `decoding` | the thread that owns the decoder |
-//! | `text` | tokens to text, stop strings, tool calls, grammars |
+//! | `text` | tokens to text, stop strings, reasoning, tool calls, grammars |
 //! | `answer` | events of the decoder in OpenAI's shapes |
 
 mod adapters;
@@ -30,6 +30,6 @@ mod text;
 pub use adapters::{AdapterFiles, AdapterSource, Catalog, Lookup};
 pub use error::ApiError;
 pub use http::{ApiKey, Site};
-pub use request::{BODY_BYTES_MAX, Route};
+pub use request::{BODY_BYTES_MAX, Function, Route};
 pub use server::{QUEUE_DEFAULT, Server, ServerOptions};
-pub use text::{Parsed, StopMatcher, ToolCall, ToolCallParser};
+pub use text::{Parsed, Reply, ReplyParser, ReplyStart, StopMatcher, ToolCall, ToolCallParser};

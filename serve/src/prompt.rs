@@ -2,15 +2,18 @@
 
 use std::sync::Arc;
 
-use fleetune_data::{Conversation, PromptEnd};
+use fleetune_data::{Conversation, Markup, PromptEnd};
 use fleetune_model::Model;
 use fleetune_model::decode::{Constraint, Request, ResidentAdapter, Sampling};
 use fleetune_shared::DecodeLimits;
 use serde_json::{Map, Value};
 
 use crate::error::ApiError;
-use crate::request::{ApiRequest, Chat, Completion, Input, Prompt};
-use crate::text::{Calls, Codec, Grammar};
+use crate::request::{ApiRequest, Chat, Completion, Function, Input, Prompt};
+use crate::text::{Allowed, Codec, Grammar, ReplyStart};
+
+/// Number of tokens at the end of a prompt that hold a mark of reasoning, even if each of its bytes is a token.
+const TAIL_TOKENS: usize = 32;
 
 /// Model that answers a request.
 pub(crate) struct Target<'a> {
@@ -36,8 +39,11 @@ pub(crate) struct Tokenised {
 pub(crate) struct Plan {
     pub(crate) prompts: Vec<Tokenised>,
     pub(crate) stop_ids: Vec<u32>,
-    /// Names of the functions whose calls are looked for.
-    pub(crate) functions: Arc<[String]>,
+    /// Markup of the answer; none on the completions route.
+    pub(crate) markup: Markup,
+    pub(crate) start: ReplyStart,
+    /// Functions whose calls are looked for.
+    pub(crate) functions: Arc<[Function]>,
     pub(crate) several_calls: bool,
     /// Whether the answer consists of calls, so that any other text is a call that was cut off.
     pub(crate) must_call: bool,
@@ -52,9 +58,14 @@ pub(crate) fn plan(
     target: &Target<'_>,
 ) -> Result<(Plan, Vec<Request>), ApiError> {
     let codec = target.codec;
-    let (prompts, chat) = match &mut request.input {
-        Input::Completion(completion) => (completion_prompts(completion, codec)?, None),
-        Input::Chat(chat) => (vec![chat_prompt(chat, target)?], Some(&*chat)),
+    let (prompts, start, chat) = match &mut request.input {
+        Input::Completion(completion) => {
+            (completion_prompts(completion, codec)?, ReplyStart::Text, None)
+        }
+        Input::Chat(chat) => {
+            let (prompt, start) = chat_prompt(chat, target)?;
+            (vec![prompt], start, Some(&*chat))
+        }
     };
     let mut stop_ids = request.stop_token_ids;
     stop_ids.extend(codec.text.stop_ids().iter().filter(|_| !request.ignore_eos));
@@ -62,7 +73,9 @@ pub(crate) fn plan(
     let mut plan = Plan {
         prompts,
         stop_ids,
-        functions: functions.map(|function| function.name.clone()).collect(),
+        markup: chat.map(|_| codec.tools.markup).unwrap_or_default(),
+        start,
+        functions: functions.cloned().collect(),
         several_calls: chat.is_some_and(|chat| chat.several_calls),
         must_call: chat.is_some_and(|chat| chat.must_call),
         continues: chat.is_none_or(|chat| chat.end == PromptEnd::InLastMessage),
@@ -73,7 +86,7 @@ pub(crate) fn plan(
         check_length(prompt.ids.len(), request.max_tokens, target.limits, field)?;
     }
     check_biases(&request.sampling, target)?;
-    let grammar = grammar(codec, request.schema.as_ref(), chat)?;
+    let grammar = grammar(codec, request.schema.as_ref(), &plan)?;
     let mut sequences = Vec::with_capacity(plan.prompts.len() * request.n);
     for prompt in &plan.prompts {
         for choice in 0..request.n as u64 {
@@ -126,7 +139,8 @@ fn completion_prompts(input: &mut Completion, codec: &Codec) -> Result<Vec<Token
     input.prompts.drain(..).map(tokenise).collect()
 }
 
-fn chat_prompt(chat: &mut Chat, target: &Target<'_>) -> Result<Tokenised, ApiError> {
+/// Returns the prompt of a chat, and the place in the answer at which it ends.
+fn chat_prompt(chat: &mut Chat, target: &Target<'_>) -> Result<(Tokenised, ReplyStart), ApiError> {
     const FIELD: &str = "messages";
     let (text, context) = (&target.codec.text, target.limits.context_tokens);
     if chat.messages.len() > context {
@@ -134,7 +148,7 @@ fn chat_prompt(chat: &mut Chat, target: &Target<'_>) -> Result<Tokenised, ApiErr
         let why = format!("{count} messages, the context has {context} tokens; send fewer");
         return Err(ApiError::too_long(FIELD, why));
     }
-    target.codec.tools.complete(&mut chat.messages, &chat.tools);
+    target.codec.tools.complete(&mut chat.messages, &mut chat.tools);
     let mut all = String::new();
     let values = chat.messages.iter().chain(&chat.tools).chain(chat.arguments.values());
     values.for_each(|value| append_texts(value, &mut all));
@@ -154,8 +168,12 @@ fn chat_prompt(chat: &mut Chat, target: &Target<'_>) -> Result<Tokenised, ApiErr
         let templates =
             text.tokenizer().chat_template().into_iter().chain(text.tokenizer().tool_template());
         templates.fold(error, |error, (_, path)| error.naming(path, "the model"))
-    });
-    Ok(Tokenised { ids: ids?, text: None, added: 0 })
+    })?;
+    let tail = text.tokenizer().decode(&ids[ids.len().saturating_sub(TAIL_TOKENS)..]);
+    let continued = (chat.end == PromptEnd::InLastMessage).then(|| conversation.last_text());
+    let start =
+        ReplyStart::of(target.codec.tools.markup, &tail.map_err(ApiError::internal)?, continued);
+    Ok((Tokenised { ids, text: None, added: 0 }, start))
 }
 
 /// Appends everything that a template could print of a value.
@@ -205,19 +223,17 @@ fn check_biases(sampling: &Sampling, target: &Target<'_>) -> Result<(), ApiError
 fn grammar(
     codec: &Codec,
     schema: Option<&Map<String, Value>>,
-    chat: Option<&Chat>,
+    plan: &Plan,
 ) -> Result<Option<Grammar>, ApiError> {
-    let must_call = chat.is_some_and(|chat| chat.must_call);
+    let Plan { must_call, several_calls, markup, start, .. } = *plan;
     if !must_call && schema.is_none() {
         return Ok(None);
     }
-    let calls = chat.filter(|chat| !chat.functions.is_empty()).map(|chat| Calls {
-        functions: &chat.functions,
-        format: codec.tools.format,
-        several: chat.several_calls,
-    });
+    let (schema, is_bare) = (schema.filter(|_| !must_call), codec.tools.is_bare);
+    let allowed =
+        Allowed { schema, functions: &plan.functions, several_calls, is_bare, markup, start };
     let field = if must_call { "tools" } else { "response_format" };
-    let grammar = Grammar::compile(codec.grammars()?, schema.filter(|_| !must_call), calls);
+    let grammar = Grammar::compile(codec.grammars()?, allowed);
     let refuse = |why| ApiError::invalid(field, format!("a JSON Schema cannot be enforced: {why}"));
     grammar.map(Some).map_err(refuse)
 }

@@ -1,4 +1,4 @@
-//! One choice: events of the decoder become text, tool calls and a reason for the end.
+//! One choice: events of the decoder become reasoning, text, tool calls and a reason for the end.
 
 use fleetune_model::decode::Token;
 use fleetune_model::generate::End;
@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::error::ApiError;
 use crate::prompt::{Plan, Tokenised};
 use crate::request::{Format, Route};
-use crate::text::{Characters, Codec, Parsed, StopMatcher, ToolCall, ToolCallParser, is_call_tag};
+use crate::text::{Characters, Codec, Reply, ReplyParser, StopMatcher, ToolCall, marks};
 
 /// What all choices of a request have in common.
 #[derive(Clone, Copy)]
@@ -20,6 +20,7 @@ pub(super) struct Setting<'a> {
 /// Part of a choice that was not sent yet. Without a stream it grows to the whole choice.
 #[derive(Debug, Default)]
 pub(super) struct Piece {
+    pub(super) reasoning: String,
     pub(super) text: String,
     /// Calls with their indices.
     pub(super) calls: Vec<(usize, ToolCall)>,
@@ -50,7 +51,9 @@ pub(super) struct Choice {
     pub(super) piece: Piece,
     characters: Characters,
     stops: StopMatcher,
-    tools: Option<ToolCallParser>,
+    parser: ReplyParser,
+    /// Special tokens that the parser reads.
+    marks: Vec<&'static str>,
     calls: usize,
     /// Characters of the prompt and the answer so far; `None` before the answer begins.
     offset: Option<usize>,
@@ -71,8 +74,8 @@ impl Choice {
                 !plan.continues && codec.text.tokenizer().strips_first_space(),
             ),
             stops: StopMatcher::new(format.stop.clone()),
-            tools: (!plan.functions.is_empty())
-                .then(|| ToolCallParser::new(plan.functions.clone())),
+            parser: ReplyParser::new(plan.markup, plan.start, plan.functions.clone()),
+            marks: marks(plan.markup, !plan.functions.is_empty()),
             calls: 0,
             offset: None,
             stop_id: None,
@@ -87,9 +90,9 @@ impl Choice {
         self.piece.tokens.push((token, offset));
         self.stop_id = plan.stop_ids.contains(&id).then_some(id);
         let bytes = codec.bytes(id)?;
-        let is_tag = self.tools.is_some() && is_call_tag(&bytes);
+        let is_mark = self.marks.iter().any(|mark| mark.as_bytes() == bytes);
         let is_skipped =
-            format.skip_special_tokens && codec.text.tokenizer().is_special(id) && !is_tag;
+            format.skip_special_tokens && codec.text.tokenizer().is_special(id) && !is_mark;
         if is_skipped || (self.stop_id.is_some() && !format.include_stop) {
             return Ok(());
         }
@@ -147,13 +150,12 @@ impl Choice {
     }
 
     fn add_text(&mut self, text: &str, setting: Setting<'_>) {
-        match self.tools.as_mut().map(|tools| tools.push(text)) {
-            Some(parsed) => self.add(parsed, setting),
-            None => self.piece.text.push_str(text),
-        }
+        let reply = self.parser.push(text);
+        self.add(reply, setting);
     }
 
-    fn add(&mut self, Parsed { content, calls }: Parsed, setting: Setting<'_>) {
+    fn add(&mut self, Reply { reasoning, content, calls }: Reply, setting: Setting<'_>) {
+        self.piece.reasoning.push_str(&reasoning);
         if !setting.plan.must_call {
             self.piece.text.push_str(&content);
         }
@@ -166,9 +168,8 @@ impl Choice {
     }
 
     fn finish(&mut self, end: End, stop: Value, setting: Setting<'_>) {
-        if let Some(rest) = self.tools.as_mut().map(ToolCallParser::finish) {
-            self.add(rest, setting);
-        }
+        let rest = self.parser.finish();
+        self.add(rest, setting);
         let reason = match end {
             End::Length => "length",
             End::Stop if self.calls > 0 => "tool_calls",

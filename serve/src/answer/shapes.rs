@@ -18,6 +18,9 @@ pub(super) fn whole(
     let piece = &choice.piece;
     if format.route == Route::ChatCompletions {
         let mut message = json!({"role": "assistant", "content": piece.text});
+        if !piece.reasoning.is_empty() {
+            message["reasoning_content"] = piece.reasoning.as_str().into();
+        }
         if !piece.calls.is_empty() {
             message["content"] = Some(&*piece.text).filter(|text| !text.is_empty()).into();
             message["tool_calls"] =
@@ -40,7 +43,7 @@ pub(super) fn opening(index: usize) -> Value {
     bare(index, ("delta", json!({"role": "assistant", "content": ""})))
 }
 
-/// Returns the chunks of a piece; none if it shows nothing yet. On the chat route, text, the name
+/// Returns the chunks of a piece; none if it shows nothing yet. On the chat route, reasoning with text, the name
 /// of a call, its arguments and the end each have a chunk of their own.
 pub(super) fn chunks(
     index: usize,
@@ -58,8 +61,15 @@ pub(super) fn chunks(
         return Ok(chunks);
     }
     let finish = piece.finish.take();
-    if has_content {
-        chunks.push(with_piece(index, ("delta", json!({"content": piece.text})), &piece, setting)?);
+    if has_content || !piece.reasoning.is_empty() {
+        let mut delta = json!({});
+        if !piece.reasoning.is_empty() {
+            delta["reasoning_content"] = piece.reasoning.as_str().into();
+        }
+        if !piece.text.is_empty() || piece.reasoning.is_empty() {
+            delta["content"] = piece.text.as_str().into();
+        }
+        chunks.push(with_piece(index, ("delta", delta), &piece, setting)?);
     }
     for (number, whole) in &piece.calls {
         let arguments = json!({"function": {"arguments": whole.arguments}});

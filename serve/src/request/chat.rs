@@ -25,11 +25,12 @@ pub(crate) struct Chat {
     pub(crate) end: PromptEnd,
 }
 
-#[derive(Debug)]
-pub(crate) struct Function {
-    pub(crate) name: String,
+/// Function that an answer may call.
+#[derive(Clone, Debug)]
+pub struct Function {
+    pub name: String,
     /// JSON Schema of the arguments.
-    pub(crate) parameters: Map<String, Value>,
+    pub parameters: Map<String, Value>,
 }
 
 impl Chat {
@@ -52,6 +53,12 @@ impl Chat {
             arguments: fields.take("chat_template_kwargs", "an object")?.unwrap_or_default(),
             end: prompt_end(fields)?,
         };
+        if let Some(effort) = fields.take::<String>("reasoning_effort", "a text such as `low`")? {
+            if effort == "none" {
+                chat.arguments.entry("enable_thinking").or_insert(false.into());
+            }
+            chat.arguments.entry("reasoning_effort").or_insert(effort.into());
+        }
         if let Some(choice) = fields.value("tool_choice") {
             chat.choose_tools(&choice)?;
         }

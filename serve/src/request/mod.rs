@@ -12,7 +12,8 @@ use fleetune_model::decode::Sampling;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-pub(crate) use chat::{Chat, Function};
+pub(crate) use chat::Chat;
+pub use chat::Function;
 pub(crate) use completion::{Completion, Prompt};
 pub(crate) use fields::Fields;
 pub(crate) use sampling::default_sampling;
@@ -31,11 +32,12 @@ const COMPLETION_TOKENS_DEFAULT: usize = 16;
 
 /// Fields of OpenAI and of other servers that would change the answer, each with what to do
 /// instead.
-const UNSUPPORTED: [(&str, &str); 17] = [
+const UNSUPPORTED: [(&str, &str); 18] = [
     ("suffix", "put the model's tokens for filling in the middle into `prompt`"),
     ("functions", "use `tools`"),
     ("function_call", "use `tool_choice`"),
     ("audio", "answers are text"),
+    ("images", "only text is supported, also by multimodal models"),
     ("chat_template", "put the template into the adapter's folder as chat_template.jinja"),
     ("use_beam_search", "use `n`"),
     ("allowed_token_ids", "use `logit_bias`"),

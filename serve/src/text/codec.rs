@@ -19,12 +19,15 @@ pub(crate) struct Codec {
 
 impl Codec {
     pub(crate) fn new(text: TextCodec) -> Self {
-        Self { tools: ToolSupport::of(text.tokenizer()), text, grammars: OnceLock::new() }
+        Self { tools: ToolSupport::of(&text), text, grammars: OnceLock::new() }
     }
 
     /// Returns the compiler of grammars. The first call blocks while it reads the whole vocabulary.
     pub(crate) fn grammars(&self) -> Result<&ParserFactory, ApiError> {
-        self.grammars.get_or_init(|| parser_factory(&self.text)).as_ref().map_err(Clone::clone)
+        self.grammars
+            .get_or_init(|| parser_factory(&self.text, self.tools.markup))
+            .as_ref()
+            .map_err(Clone::clone)
     }
 
     /// Returns the bytes of a token.

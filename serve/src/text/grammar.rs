@@ -2,43 +2,29 @@
 
 use std::sync::Arc;
 
+use fleetune_data::Markup;
 use fleetune_model::EngineError;
 use fleetune_model::decode::Constraint;
 use fleetune_model::generate::TextCodec;
 use llguidance::api::TopLevelGrammar;
 use llguidance::toktrie::{ApproximateTokEnv, TokEnv, TokRxInfo, TokTrie};
 use llguidance::{Matcher, ParserFactory};
-use serde_json::{Map, Value, json};
 
-use super::tool_calls::{CLOSE, OPEN, is_call_tag};
-use super::tool_prompt::CallFormat;
+use super::lark::{Allowed, with_short_gaps};
+use super::marks;
 use crate::error::ApiError;
-use crate::request::Function;
-
-/// Calls that a grammar allows.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Calls<'a> {
-    pub(crate) functions: &'a [Function],
-    pub(crate) format: CallFormat,
-    pub(crate) several: bool,
-}
 
 /// Position of one answer in its grammar.
 #[derive(Clone)]
 pub(crate) struct Grammar(Matcher);
 
 impl Grammar {
-    /// Compiles the grammar of answers that either follow `schema` or are `calls`. Returns the reason
-    /// if it is invalid or too large.
-    pub(crate) fn compile(
-        factory: &ParserFactory,
-        schema: Option<&Map<String, Value>>,
-        calls: Option<Calls<'_>>,
-    ) -> Result<Self, String> {
-        let grammar = match (schema, calls) {
+    /// Compiles the grammar of the `allowed` answers. Returns the reason if it is invalid or too large.
+    pub(crate) fn compile(factory: &ParserFactory, allowed: Allowed<'_>) -> Result<Self, String> {
+        let grammar = match (allowed.schema, allowed.functions, allowed.reasoning()) {
             // Errors of a schema alone do not quote a grammar that the client never wrote.
-            (Some(schema), None) => TopLevelGrammar::from_json_schema(with_short_gaps(schema)),
-            _ => TopLevelGrammar::from_lark(lark(schema, calls)),
+            (Some(schema), [], None) => TopLevelGrammar::from_json_schema(with_short_gaps(schema)),
+            _ => TopLevelGrammar::from_lark(allowed.lark()),
         };
         let mut matcher = Matcher::new(factory.create_parser(grammar));
         // The first mask shows a grammar that no text satisfies, before the answer takes a place.
@@ -69,7 +55,7 @@ impl Constraint for Grammar {
 }
 
 /// Builds the trie of a vocabulary, which all grammars of a tokenizer share.
-pub(super) fn parser_factory(codec: &TextCodec) -> Result<ParserFactory, ApiError> {
+pub(super) fn parser_factory(codec: &TextCodec, markup: Markup) -> Result<ParserFactory, ApiError> {
     let tokenizer = codec.tokenizer();
     let count = tokenizer.vocab_size() as u32;
     let ends: Vec<u32> = codec.stop_ids().iter().copied().filter(|id| *id < count).collect();
@@ -77,9 +63,11 @@ pub(super) fn parser_factory(codec: &TextCodec) -> Result<ParserFactory, ApiErro
         let why = "the model has no token that ends an answer, so it cannot follow a grammar";
         return Err(ApiError::invalid("response_format", why));
     };
+    let marks = marks(markup, true);
     let word = |id| {
         let mut bytes = tokenizer.token_bytes(id).map_err(ApiError::internal)?;
-        if ends.contains(&id) || (tokenizer.is_special(id) && !is_call_tag(&bytes)) {
+        let is_mark = marks.iter().any(|mark| mark.as_bytes() == bytes);
+        if ends.contains(&id) || (tokenizer.is_special(id) && !is_mark) {
             bytes.insert(0, TokTrie::SPECIAL_TOKEN_MARKER);
         }
         Ok(bytes)
@@ -90,40 +78,6 @@ pub(super) fn parser_factory(codec: &TextCodec) -> Result<ParserFactory, ApiErro
     let mut factory = ParserFactory::new_simple(&tokens).map_err(ApiError::internal)?;
     factory.quiet().limits_mut().verbose_errors = false;
     Ok(factory)
-}
-
-/// Writes a grammar in llguidance's dialect of Lark. Names and schemas enter it as JSON, which
-/// keeps them apart from its syntax.
-fn lark(schema: Option<&Map<String, Value>>, calls: Option<Calls<'_>>) -> String {
-    let (mut starts, mut rules) = (Vec::new(), Vec::new());
-    if let Some(schema) = schema {
-        starts.push("answer".to_owned());
-        rules.push(format!("answer: %json {}", with_short_gaps(schema)));
-    }
-    if let Some(Calls { functions, format, several }) = calls {
-        let (open, key, close, gap) = match format {
-            CallFormat::Tagged => (format!("{OPEN}\n"), "arguments", format!("}}\n{CLOSE}"), "\n"),
-            CallFormat::Bare => (String::new(), "parameters", "}".to_owned(), "; "),
-        };
-        let mut alternatives = Vec::new();
-        for (i, Function { name, parameters }) in functions.iter().enumerate() {
-            let head = format!("{open}{{\"name\": {}, \"{key}\": ", json!(name));
-            alternatives.push(format!("{} arguments_{i} {}", json!(head), json!(close)));
-            rules.push(format!("arguments_{i}: %json {}", with_short_gaps(parameters)));
-        }
-        rules.push(format!("call: {}", alternatives.join(" | ")));
-        starts.push(if several { format!("call ({} call)*", json!(gap)) } else { "call".into() });
-    }
-    format!("start: {}\n{}\n", starts.join(" | "), rules.join("\n"))
-}
-
-/// Limits white space to a space or an indented line break. Without a limit, small models write it
-/// without end; without line breaks, models that indent are forced to unlikely tokens.
-fn with_short_gaps(schema: &Map<String, Value>) -> Value {
-    let mut schema = schema.clone();
-    let options = json!({"whitespace_pattern": r"\x20|\n[\x20\t]{0,24}"});
-    schema.insert("x-guidance".into(), options);
-    schema.into()
 }
 
 fn failed(error: &impl ToString) -> EngineError {

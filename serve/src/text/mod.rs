@@ -1,15 +1,23 @@
-//! Text of answers: its characters, its stop strings, its tool calls and its grammar.
+//! Text of answers: its characters, its stop strings, its reasoning, its tool calls and its grammar.
 
 mod characters;
 mod codec;
 mod grammar;
+mod harmony;
+mod held;
+mod lark;
+mod reasoning;
+mod reply;
 mod stop;
+mod syntax;
 mod tool_calls;
 mod tool_prompt;
 
 pub(crate) use characters::{Characters, token_text};
 pub(crate) use codec::Codec;
-pub(crate) use grammar::{Calls, Grammar};
+pub(crate) use grammar::Grammar;
+pub(crate) use lark::Allowed;
+pub(crate) use reply::marks;
+pub use reply::{Reply, ReplyParser, ReplyStart};
 pub use stop::StopMatcher;
-pub(crate) use tool_calls::is_call_tag;
 pub use tool_calls::{Parsed, ToolCall, ToolCallParser};

@@ -1,22 +1,25 @@
-//! Tool calls in the text of an answer, in two formats:
+//! Tool calls in the text of an answer, in three shapes:
 //!
-//! - Hermes, Qwen and SmolLM2: `<tool_call>{"name": …, "arguments": {…}}</tool_call>` anywhere, also
-//!   with a list of calls inside.
+//! - Between two marks, anywhere, such as `<tool_call>{"name": …, "arguments": {…}}</tool_call>`.
+//!   [`syntax`] reads the notations inside.
+//! - Mistral: `[TOOL_CALLS]name[ARGS]{…}`, which ends with its JSON.
 //! - Llama 3: the whole answer is `{"name": …, "parameters": {…}}`, or several with `;` between.
 //!
 //! Anything that is not a valid call of a known function stays text.
 
 use std::sync::Arc;
 
-use serde_json::{Deserializer, Value};
+use fleetune_data::CallSyntax;
+use serde_json::{Deserializer, Map, Value};
 
-pub(super) const OPEN: &str = "<tool_call>";
-pub(super) const CLOSE: &str = "</tool_call>";
+use super::held::partial_mark;
+use super::syntax;
+use crate::request::Function;
 
-/// Returns whether a token is a tag around calls. Some vocabularies mark these as special.
-pub(crate) fn is_call_tag(bytes: &[u8]) -> bool {
-    bytes == OPEN.as_bytes() || bytes == CLOSE.as_bytes()
-}
+/// Mark between the name and the arguments of Mistral's calls.
+pub(super) const ARGUMENTS: &str = "[ARGS]";
+/// Most closing marks that are tried as the end of a call. The earlier ones are then inside its texts.
+const CLOSES_MAX: usize = 8;
 
 /// Call of a function.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +40,8 @@ pub struct Parsed {
 /// the answer is divided. White space before a call and after the last one is dropped.
 #[derive(Debug)]
 pub struct ToolCallParser {
-    functions: Arc<[String]>,
+    syntax: CallSyntax,
+    functions: Arc<[Function]>,
     /// Text that may belong to a call.
     held: String,
     /// Whether anything but white space was returned.
@@ -47,10 +51,16 @@ pub struct ToolCallParser {
 }
 
 impl ToolCallParser {
-    /// Creates a parser for calls of the functions with these names.
+    /// Creates a parser for calls in JSON of the functions with these names.
     #[must_use]
     pub fn new(functions: Arc<[String]>) -> Self {
-        Self { functions, held: String::new(), has_begun: false, follows_call: false }
+        let function = |name: &String| Function { name: name.clone(), parameters: Map::new() };
+        Self::of(CallSyntax::Json, functions.iter().map(function).collect())
+    }
+
+    /// Creates a parser for any syntax but Harmony's.
+    pub(super) fn of(syntax: CallSyntax, functions: Arc<[Function]>) -> Self {
+        Self { syntax, functions, held: String::new(), has_begun: false, follows_call: false }
     }
 
     /// Adds a part, and returns what is now certain.
@@ -74,14 +84,16 @@ impl ToolCallParser {
     }
 
     fn may_be_bare(&self) -> bool {
-        !self.has_begun && self.held.trim_start().starts_with('{')
+        self.syntax == CallSyntax::Json
+            && !self.has_begun
+            && self.held.trim_start().starts_with('{')
     }
 
     fn bare_calls(&self) -> Option<Vec<ToolCall>> {
         let (mut rest, mut calls) = (self.held.as_str(), Vec::new());
         while !rest.is_empty() {
             let (value, after) = first_value(rest).ok()?;
-            calls.push(self.call(&value)?);
+            calls.push(syntax::json_call(&value, &self.functions)?);
             rest = after.trim_start_matches(|letter: char| letter == ';' || letter.is_whitespace());
         }
         Some(calls)
@@ -90,11 +102,18 @@ impl ToolCallParser {
     /// Takes the calls in tags and the text around them from the start of `held`.
     fn take_tagged(&mut self, is_last: bool) -> Parsed {
         let mut parsed = Parsed::default();
-        while let Some(at) = self.held.find(OPEN) {
+        let [open, _] = self.syntax.pair();
+        while let Some(at) = self.held.find(open) {
             let start = self.held[..at].trim_end().len();
             self.release(start, &mut parsed);
-            let inside = at - start + OPEN.len();
-            match self.tagged_calls(&self.held[inside..], is_last) {
+            let inside = at - start + open.len();
+            let text = &self.held[inside..];
+            let tagged = match self.syntax {
+                CallSyntax::Json => self.json_calls(text, is_last),
+                CallSyntax::Mistral => self.open_ended_call(text, is_last),
+                _ => self.closed_calls(text, is_last),
+            };
+            match tagged {
                 Tagged::Calls(calls, rest_bytes) => {
                     parsed.calls.extend(calls);
                     self.held.drain(..self.held.len() - rest_bytes);
@@ -104,7 +123,7 @@ impl ToolCallParser {
                 Tagged::Unfinished => return parsed,
             }
         }
-        let tag = (1..OPEN.len()).find(|bytes| self.held.ends_with(&OPEN[..*bytes])).unwrap_or(0);
+        let tag = partial_mark(&self.held, open);
         self.release(self.held[..self.held.len() - tag].trim_end().len(), &mut parsed);
         parsed
     }
@@ -117,9 +136,10 @@ impl ToolCallParser {
         }
     }
 
-    /// Reads what follows an opening tag. The answer may end in place of the closing tag.
-    fn tagged_calls(&self, text: &str, is_last: bool) -> Tagged {
-        if !is_last && !text.contains(CLOSE) {
+    /// Reads the JSON after an opening tag. The answer may end in place of the closing tag.
+    fn json_calls(&self, text: &str, is_last: bool) -> Tagged {
+        let [_, close] = self.syntax.pair();
+        if !is_last && !text.contains(close) {
             return Tagged::Unfinished;
         }
         let (value, after) = match first_value(text) {
@@ -128,25 +148,54 @@ impl ToolCallParser {
             Err(error) if error.is_eof() && !is_last => return Tagged::Unfinished,
             Err(_) => return Tagged::Text,
         };
-        let items = value.as_array().map_or(std::slice::from_ref(&value), Vec::as_slice);
-        let calls: Option<Vec<_>> = items.iter().map(|item| self.call(item)).collect();
-        let Some(calls) = calls.filter(|calls| !calls.is_empty()) else { return Tagged::Text };
+        let Some(calls) = syntax::json_calls(&value, &self.functions) else { return Tagged::Text };
         let after = after.trim_start();
-        match after.strip_prefix(CLOSE) {
+        match after.strip_prefix(close) {
             Some(rest) => Tagged::Calls(calls, rest.len()),
-            None if !CLOSE.starts_with(after) => Tagged::Text,
+            None if !close.starts_with(after) => Tagged::Text,
             None if is_last => Tagged::Calls(calls, 0),
             None => Tagged::Unfinished,
         }
     }
 
-    fn call(&self, value: &Value) -> Option<ToolCall> {
-        let name = self.functions.iter().find(|name| value["name"] == **name)?.clone();
-        let arguments = match value.get("arguments").or(value.get("parameters"))? {
-            Value::String(text) => serde_json::from_str(text).ok()?,
-            other => other.clone(),
+    /// Reads calls up to the first closing mark that completes them, or up to the end of the answer.
+    fn closed_calls(&self, text: &str, is_last: bool) -> Tagged {
+        let [_, close] = self.syntax.pair();
+        let calls = |end: usize| syntax::calls(self.syntax, &text[..end], &self.functions);
+        for (i, (at, _)) in text.match_indices(close).enumerate() {
+            match calls(at) {
+                Some(calls) => return Tagged::Calls(calls, text.len() - at - close.len()),
+                None if i + 1 == CLOSES_MAX => return Tagged::Text,
+                None => {}
+            }
+        }
+        if !is_last {
+            return Tagged::Unfinished;
+        }
+        calls(text.len()).map_or(Tagged::Text, |calls| Tagged::Calls(calls, 0))
+    }
+
+    /// Reads a name, [`ARGUMENTS`] and a JSON object.
+    fn open_ended_call(&self, text: &str, is_last: bool) -> Tagged {
+        if !is_last && !text.trim_end().ends_with('}') {
+            return Tagged::Unfinished;
+        }
+        let Some((function, arguments)) =
+            syntax::named(text.trim_start(), ARGUMENTS, &self.functions)
+        else {
+            return if is_last || text.contains(ARGUMENTS) {
+                Tagged::Text
+            } else {
+                Tagged::Unfinished
+            };
         };
-        arguments.is_object().then(|| ToolCall { name, arguments: arguments.to_string() })
+        match first_value(arguments) {
+            Ok((Value::Object(arguments), rest)) => {
+                Tagged::Calls(vec![syntax::call(function, arguments)], rest.len())
+            }
+            Err(error) if error.is_eof() && !is_last => Tagged::Unfinished,
+            _ => Tagged::Text,
+        }
     }
 }
 

@@ -1,38 +1,45 @@
 //! Tools in a prompt. Many chat templates, such as SmolLM2's, drop `tools` and `tool_calls`. For
 //! them, both are written into the text of the messages, in the Hermes format.
 
-use fleetune_data::Tokenizer;
+use fleetune_data::{CallSyntax, ChatTemplate, Markup};
+use fleetune_model::generate::TextCodec;
 use serde_json::{Value, json};
 
-use super::tool_calls::{CLOSE, OPEN};
-
-/// Format in which a grammar makes a model write calls.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CallFormat {
-    Tagged,
-    Bare,
-}
+const OPEN: &str = CallSyntax::Json.pair()[0];
+const CLOSE: &str = CallSyntax::Json.pair()[1];
 
 /// What a chat template does with tools.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ToolSupport {
     reads_tools: bool,
     reads_calls: bool,
-    pub(crate) format: CallFormat,
+    /// Whether calls in JSON have no tags, as Llama 3's.
+    pub(crate) is_bare: bool,
+    /// Markup of answers, with the notation of calls that the prompt asks for.
+    pub(crate) markup: Markup,
 }
 
 impl ToolSupport {
-    pub(crate) fn of(tokenizer: &Tokenizer) -> Self {
+    pub(crate) fn of(codec: &TextCodec) -> Self {
+        let tokenizer = codec.tokenizer();
         let template = tokenizer.tool_template().or(tokenizer.chat_template());
         let source = template.map_or("", |(source, _)| source);
         let reads_tools = source.contains("tools");
         let is_bare = reads_tools && !source.contains(OPEN);
-        let format = if is_bare { CallFormat::Bare } else { CallFormat::Tagged };
-        Self { reads_tools, reads_calls: source.contains("tool_calls"), format }
+        let mut markup = codec.template().map(ChatTemplate::markup).unwrap_or_default();
+        if !reads_tools && markup.calls != CallSyntax::Harmony {
+            markup.calls = CallSyntax::Json;
+        }
+        let reads_calls = source.contains("tool_calls")
+            || codec.template().is_some_and(ChatTemplate::writes_calls_as_text);
+        Self { reads_tools, reads_calls, is_bare, markup }
     }
 
     /// Writes into the messages what the template would drop. Their roles must have been checked.
-    pub(crate) fn complete(self, messages: &mut Vec<Value>, tools: &[Value]) {
+    pub(crate) fn complete(self, messages: &mut Vec<Value>, tools: &mut [Value]) {
+        if self.markup.calls == CallSyntax::Harmony {
+            fit_harmony(messages, tools);
+        }
         if !self.reads_calls {
             messages.iter_mut().for_each(write_calls);
         }
@@ -50,6 +57,22 @@ impl ToolSupport {
         {
             Some(system) => surround(&mut system["content"], "", &format!("\n\n{text}")),
             None => messages.insert(0, json!({"role": "system", "content": text})),
+        }
+    }
+}
+
+/// Mends what OpenAI's API allows and the template of gpt-oss refuses: a tool without a description, and a call with
+/// both reasoning and text.
+fn fit_harmony(messages: &mut [Value], tools: &mut [Value]) {
+    for tool in tools.iter_mut().filter(|tool| tool["function"]["description"].is_null()) {
+        tool["function"]["description"] = "".into();
+    }
+    for message in messages.iter_mut().filter(|message| message["tool_calls"][0].is_object()) {
+        if let (Some(reasoning), Some(text)) =
+            (message["reasoning_content"].as_str(), message["content"].as_str())
+        {
+            message["reasoning_content"] = format!("{reasoning}\n{text}").trim().into();
+            message["content"] = "".into();
         }
     }
 }

@@ -3,8 +3,10 @@
 mod access;
 mod adapters;
 mod answers;
+mod families;
 mod grammars;
 mod lab;
 mod limits;
 mod parsers;
+mod replies;
 mod wire;

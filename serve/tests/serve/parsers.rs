@@ -8,7 +8,7 @@ use proptest::test_runner::RngSeed;
 use serde_json::json;
 
 /// Divides a text into parts with these numbers of characters, in turn.
-fn divide(text: &str, lengths: &[usize]) -> Vec<String> {
+pub(crate) fn divide(text: &str, lengths: &[usize]) -> Vec<String> {
     let mut letters = text.chars();
     let parts =
         lengths.iter().cycle().map(|length| letters.by_ref().take(*length).collect::<String>());

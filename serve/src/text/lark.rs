@@ -1,0 +1,263 @@
+//! Grammars of answers in llguidance's dialect of Lark, in the markup of a model. Names and schemas enter them as JSON,
+//! which keeps them apart from Lark's syntax.
+
+use fleetune_data::{CallSyntax, Markup, ReasoningMarks};
+use serde_json::{Map, Value, json};
+
+use super::ReplyStart;
+use super::syntax::{QUOTE, is_text};
+use super::tool_calls::ARGUMENTS;
+use crate::request::Function;
+
+/// Keywords that say nothing about a value.
+const NOTES: [&str; 5] = ["description", "title", "default", "examples", "$schema"];
+/// Keywords of an object whose properties can be enforced one by one.
+const OF_OBJECTS: [&str; 4] = ["type", "properties", "required", "additionalProperties"];
+const DEFINITIONS: [&str; 2] = ["$defs", "definitions"];
+/// Most properties that are enforced one by one.
+const PROPERTIES_MAX: usize = 256;
+
+/// Answers that a grammar allows: those that follow `schema`, and calls of `functions`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Allowed<'a> {
+    pub(crate) schema: Option<&'a Map<String, Value>>,
+    pub(crate) functions: &'a [Function],
+    pub(crate) several_calls: bool,
+    /// Whether calls in JSON have no tags, as Llama 3's.
+    pub(crate) is_bare: bool,
+    pub(crate) markup: Markup,
+    pub(crate) start: ReplyStart,
+}
+
+/// Rules of a grammar, named by their numbers.
+#[derive(Default)]
+struct Rules(Vec<String>);
+
+impl Allowed<'_> {
+    /// Returns the marks of the reasoning that may come first. A model that would open `<think>` by itself answers at once.
+    pub(super) fn reasoning(&self) -> Option<ReasoningMarks> {
+        self.markup.reasoning.filter(|marks| match self.start {
+            ReplyStart::Beginning => *marks != ReasoningMarks::Think,
+            ReplyStart::Reasoning => true,
+            ReplyStart::Text => false,
+        })
+    }
+
+    pub(super) fn lark(&self) -> String {
+        let mut rules = Rules::default();
+        let reasoning = self.reasoning().map_or_else(String::new, |marks| {
+            let [open, close] = marks.pair();
+            let gap = if marks == ReasoningMarks::Think { r" /\n{1,2}/?" } else { "" };
+            match (self.start, rules.until(close)) {
+                (ReplyStart::Reasoning, rest) => format!("{rest}{gap}"),
+                (_, rest) => format!("({} {rest})?", text(open)),
+            }
+        });
+        let mut answers = Vec::new();
+        if let Some(schema) = self.schema {
+            let has_header =
+                self.markup.calls == CallSyntax::Harmony && self.start == ReplyStart::Beginning;
+            let header =
+                if has_header { text("<|channel|>final<|message|>") } else { String::new() };
+            answers.push(format!("{header} {}", rules.json(schema)));
+        }
+        if !self.functions.is_empty() {
+            answers.push(self.calls(&mut rules));
+        }
+        format!("start: {reasoning} ({})\n{}\n", answers.join(" | "), rules.0.join("\n"))
+    }
+
+    fn calls(&self, rules: &mut Rules) -> String {
+        let calls: Vec<_> = self.functions.iter().map(|it| self.call(it, rules)).collect();
+        let call = rules.add("", &calls.join(" | "));
+        let gap = match self.markup.calls {
+            // A call ends the answer.
+            CallSyntax::Harmony => return call,
+            CallSyntax::Json if self.is_bare => "; ",
+            CallSyntax::Json | CallSyntax::Xml | CallSyntax::Olmo => "\n",
+            CallSyntax::Lfm => ", ",
+            CallSyntax::Gemma | CallSyntax::Mistral => "",
+        };
+        let more =
+            if self.several_calls { format!("({} {call})*", text(gap)) } else { String::new() };
+        let [open, close] = self.markup.calls.pair();
+        match self.markup.calls {
+            CallSyntax::Lfm => format!(
+                "{} {call} {more} {}",
+                text(&format!("{open}[")),
+                text(&format!("]{close}"))
+            ),
+            CallSyntax::Olmo => format!("{} {call} {more} {}", text(open), text(close)),
+            _ => format!("{call} {more}"),
+        }
+    }
+
+    /// Returns one call. Arguments are JSON where the model's notation cannot keep to their schema.
+    fn call(&self, function: &Function, rules: &mut Rules) -> String {
+        let (syntax, name) = (self.markup.calls, &function.name);
+        let [open, close] = syntax.pair();
+        let in_json = |key| format!("{{\"name\": {}, \"{key}\": ", json!(name));
+        let own = rules.arguments(function, syntax);
+        let (head, tail) = match (syntax, own.is_some()) {
+            (CallSyntax::Json, _) if self.is_bare => (in_json("parameters"), "}".into()),
+            (CallSyntax::Xml, true) => {
+                (format!("{open}\n<function={name}>\n"), format!("</function>\n{close}"))
+            }
+            (CallSyntax::Json | CallSyntax::Xml, _) => {
+                (format!("{open}\n{}", in_json("arguments")), format!("}}\n{close}"))
+            }
+            (CallSyntax::Gemma, true) => (format!("{open}call:{name}{{"), format!("}}{close}")),
+            (CallSyntax::Gemma, false) => (format!("{open}call:{name}"), close.into()),
+            (CallSyntax::Lfm | CallSyntax::Olmo, true) => (format!("{name}("), ")".into()),
+            (CallSyntax::Lfm | CallSyntax::Olmo, false) => (format!("{name}(**"), ")".into()),
+            (CallSyntax::Mistral, _) => (format!("{open}{name}{ARGUMENTS}"), String::new()),
+            (CallSyntax::Harmony, _) => {
+                // The model writes the first header, its template the second.
+                let headers = [
+                    format!(
+                        "<|channel|>commentary to=functions.{name} <|constrain|>json<|message|>"
+                    ),
+                    format!(" to=functions.{name}<|channel|>commentary json<|message|>"),
+                ];
+                let [first, second] = headers.map(|header| text(&header));
+                return format!("({first} | {second}) {}", rules.json(&function.parameters));
+            }
+        };
+        let arguments = own.unwrap_or_else(|| rules.json(&function.parameters));
+        format!("{} {arguments} {}", text(&head), text(&tail))
+    }
+}
+
+impl Rules {
+    /// Adds a rule, and returns its name.
+    fn add(&mut self, options: &str, body: &str) -> String {
+        let name = format!("rule_{}", self.0.len());
+        self.0.push(format!("{name}{options}: {body}"));
+        name
+    }
+
+    fn json(&mut self, schema: &Map<String, Value>) -> String {
+        self.add("", &format!("%json {}", with_short_gaps(schema)))
+    }
+
+    /// Adds a rule for any text up to and with the first `end`.
+    fn until(&mut self, end: &str) -> String {
+        self.add("[lazy]", &format!("/(?s:.*)/ {}", text(end)))
+    }
+
+    /// Returns the arguments one by one in the notation `syntax`, in the order of `properties`. Returns `None` if the
+    /// notation is JSON, or if the schema says more than what each property is.
+    fn arguments(&mut self, function: &Function, syntax: CallSyntax) -> Option<String> {
+        let gap = match syntax {
+            CallSyntax::Xml => "",
+            CallSyntax::Gemma => ",",
+            CallSyntax::Lfm | CallSyntax::Olmo => ", ",
+            CallSyntax::Json | CallSyntax::Mistral | CallSyntax::Harmony => return None,
+        };
+        let (root, none) = (&function.parameters, Map::new());
+        let properties = root.get("properties").map_or(Some(&none), Value::as_object)?;
+        let required =
+            root.get("required").map_or(Some(&[][..]), |it| Some(it.as_array()?.as_slice()))?;
+        let is_known =
+            |key: &str| NOTES.iter().chain(&OF_OBJECTS).chain(&DEFINITIONS).any(|it| *it == key);
+        let is_word = |key: &String| {
+            !key.is_empty() && key.chars().all(|it| it.is_alphanumeric() || "_-".contains(it))
+        };
+        let is_closed = root
+            .get("additionalProperties")
+            .map_or(root.contains_key("properties"), |it| *it == false);
+        let is_plain = is_closed
+            && root.keys().all(|key| is_known(key))
+            && properties.len() <= PROPERTIES_MAX
+            && properties.keys().all(is_word)
+            && required
+                .iter()
+                .all(|key| key.as_str().is_some_and(|key| properties.contains_key(key)))
+            && !properties
+                .values()
+                .chain(DEFINITIONS.iter().filter_map(|key| root.get(*key)))
+                .any(refers_to_root);
+        if !is_plain {
+            return None;
+        }
+        // `first` and `later` are the remaining properties before and after one was written.
+        let (mut first, mut later) = (text(""), text(""));
+        for (key, schema) in properties.iter().rev() {
+            let one = self.argument(function, key, schema.as_object()?, syntax)?;
+            let one = self.add("", &one);
+            let (begun, again) = (format!("{one} {later}"), format!("{} {one}", text(gap)));
+            let bodies = match required.iter().any(|it| it == key) {
+                true => [begun, format!("{again} {later}")],
+                false => [format!("{begun} | {first}"), format!("({again})? {later}")],
+            };
+            [first, later] = bodies.map(|body| self.add("", &body));
+        }
+        Some(first)
+    }
+
+    fn argument(
+        &mut self,
+        function: &Function,
+        key: &str,
+        schema: &Map<String, Value>,
+        syntax: CallSyntax,
+    ) -> Option<String> {
+        let (head, quote, tail) = match syntax {
+            CallSyntax::Xml => (format!("<parameter={key}>\n"), Some(""), "\n</parameter>\n"),
+            CallSyntax::Gemma => (format!("{key}:"), Some(QUOTE), ""),
+            _ => (format!("{key}="), None, ""),
+        };
+        let is_simple = |key: &str| NOTES.contains(&key) || key == "type" || key == "enum";
+        let is_raw = schema.get("type").is_some_and(|it| it == "string")
+            && schema.keys().all(|key| is_simple(key));
+        if let Some(quote) = quote.filter(|_| is_raw) {
+            let end = format!("{quote}{tail}");
+            let value = match schema.get("enum") {
+                None => self.until(&end),
+                Some(choices) => {
+                    let choices = choices.as_array().filter(|all| !all.is_empty())?.iter();
+                    let choices = choices.map(|it| Some(text(&format!("{}{end}", it.as_str()?))));
+                    format!("({})", choices.collect::<Option<Vec<_>>>()?.join(" | "))
+                }
+            };
+            return Some(format!("{} {value}", text(&format!("{head}{quote}"))));
+        }
+        // Quotation marks would become part of the text.
+        if syntax == CallSyntax::Xml && is_text(function, key) {
+            return None;
+        }
+        let mut schema = schema.clone();
+        for key in DEFINITIONS {
+            schema.extend(function.parameters.get(key).map(|all| (key.to_owned(), all.clone())));
+        }
+        Some(format!("{} {} {}", text(&head), self.json(&schema), text(tail)))
+    }
+}
+
+/// Returns whether a schema refers to anything but a definition, which a property's schema alone lacks.
+fn refers_to_root(schema: &Value) -> bool {
+    let is_definition =
+        |target: &str| target.split('/').nth(1).is_some_and(|it| DEFINITIONS.contains(&it));
+    match schema {
+        Value::Object(keys) => {
+            schema["$ref"].as_str().is_some_and(|target| !is_definition(target))
+                || keys.values().any(refers_to_root)
+        }
+        Value::Array(items) => items.iter().any(refers_to_root),
+        _ => false,
+    }
+}
+
+/// Returns a text as a literal.
+fn text(text: &str) -> String {
+    json!(text).to_string()
+}
+
+/// Limits white space to a space or an indented line break. Without a limit, small models write it
+/// without end; without line breaks, models that indent are forced to unlikely tokens.
+pub(super) fn with_short_gaps(schema: &Map<String, Value>) -> Value {
+    let mut schema = schema.clone();
+    let options = json!({"whitespace_pattern": r"\x20|\n[\x20\t]{0,24}"});
+    schema.insert("x-guidance".into(), options);
+    schema.into()
+}

@@ -1,0 +1,130 @@
+//! Reasoning, text and tool calls of an answer on the chat route, in the markup of the model's chat template.
+
+use std::sync::Arc;
+
+use fleetune_data::{CallSyntax, Markup, ReasoningMarks};
+
+use super::harmony::{self, HarmonyParser};
+use super::reasoning::{ReasoningParser, Stage};
+use super::{Parsed, ToolCall, ToolCallParser, syntax};
+use crate::request::Function;
+
+/// Place in an answer at which its prompt ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplyStart {
+    /// At its beginning.
+    Beginning,
+    /// Inside its reasoning.
+    Reasoning,
+    /// Inside its text.
+    Text,
+}
+
+impl ReplyStart {
+    /// Returns the place of a prompt with the end `tail`. `continued` is the text of the last message, if the answer
+    /// continues it.
+    #[must_use]
+    pub fn of(markup: Markup, tail: &str, continued: Option<&str>) -> Self {
+        let Some([open, close]) = markup.reasoning.map(ReasoningMarks::pair) else {
+            return Self::Text;
+        };
+        match continued {
+            Some(text) if text.trim_start().starts_with(open) && !text.contains(close) => {
+                Self::Reasoning
+            }
+            _ if tail.trim_end().ends_with(open) => Self::Reasoning,
+            Some(_) => Self::Text,
+            None if tail.trim_end().ends_with(close) && markup.calls != CallSyntax::Harmony => {
+                Self::Text
+            }
+            None => Self::Beginning,
+        }
+    }
+}
+
+/// Parts of an answer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reply {
+    pub reasoning: String,
+    pub content: String,
+    pub calls: Vec<ToolCall>,
+}
+
+/// Takes an answer apart as it arrives. The result does not depend on how the answer is divided.
+#[derive(Debug)]
+pub struct ReplyParser(Parsers);
+
+#[derive(Debug)]
+enum Parsers {
+    Marked(Option<ReasoningParser>, Option<ToolCallParser>),
+    Harmony(HarmonyParser),
+}
+
+impl ReplyParser {
+    /// Creates a parser that finds calls of `functions`.
+    #[must_use]
+    pub fn new(markup: Markup, start: ReplyStart, functions: Arc<[Function]>) -> Self {
+        if markup.calls == CallSyntax::Harmony {
+            return Self(Parsers::Harmony(HarmonyParser::new(
+                functions,
+                start != ReplyStart::Beginning,
+            )));
+        }
+        let stage = match start {
+            ReplyStart::Beginning => Stage::Before,
+            ReplyStart::Reasoning => Stage::Inside,
+            ReplyStart::Text => Stage::Reply,
+        };
+        let reasoning = markup.reasoning.map(|marks| ReasoningParser::new(marks.pair(), stage));
+        let calls = (!functions.is_empty()).then(|| ToolCallParser::of(markup.calls, functions));
+        Self(Parsers::Marked(reasoning, calls))
+    }
+
+    /// Adds a part, and returns what is now certain.
+    pub fn push(&mut self, part: &str) -> Reply {
+        self.read(part, false)
+    }
+
+    /// Returns the rest, after the last part.
+    pub fn finish(&mut self) -> Reply {
+        self.read("", true)
+    }
+
+    fn read(&mut self, part: &str, is_last: bool) -> Reply {
+        let (reasoning, calls) = match &mut self.0 {
+            Parsers::Harmony(parser) => return parser.push(part, is_last),
+            Parsers::Marked(reasoning, calls) => (reasoning, calls),
+        };
+        let (reasoning, content) = match reasoning {
+            Some(parser) => parser.push(part, is_last),
+            None => (String::new(), part.to_owned()),
+        };
+        let Some(parser) = calls else { return Reply { reasoning, content, calls: Vec::new() } };
+        let Parsed { mut content, mut calls } = parser.push(&content);
+        if is_last {
+            let rest = parser.finish();
+            content += &rest.content;
+            calls.extend(rest.calls);
+        }
+        Reply { reasoning, content, calls }
+    }
+}
+
+/// Returns the tokens that a parser of `markup` must see, although vocabularies mark them as special.
+pub(crate) fn marks(markup: Markup, with_calls: bool) -> Vec<&'static str> {
+    let mut marks = Vec::new();
+    match markup.reasoning {
+        Some(ReasoningMarks::Harmony) => return harmony::MARKS.into(),
+        Some(ReasoningMarks::Gemma) => marks.extend(["<|channel>", "<channel|>"]),
+        other => marks.extend(other.into_iter().flat_map(ReasoningMarks::pair)),
+    }
+    if with_calls {
+        marks.extend(markup.calls.pair().into_iter().filter(|mark| !mark.is_empty()));
+        marks.extend(match markup.calls {
+            CallSyntax::Gemma => Some(syntax::QUOTE),
+            CallSyntax::Mistral => Some(super::tool_calls::ARGUMENTS),
+            _ => None,
+        });
+    }
+    marks
+}

@@ -1,0 +1,82 @@
+//! Readers of the text between the marks of calls, one for each notation. They return `None` for anything but valid
+//! calls of known functions.
+
+mod gemma;
+mod python;
+mod xml;
+
+use fleetune_data::CallSyntax;
+use serde_json::{Map, Value};
+
+pub(super) use self::gemma::QUOTE;
+pub(super) use self::xml::is_text;
+use super::ToolCall;
+use crate::request::Function;
+
+/// Reads calls in the notation `syntax`. JSON is valid in every notation.
+pub(super) fn calls(
+    syntax: CallSyntax,
+    text: &str,
+    functions: &[Function],
+) -> Option<Vec<ToolCall>> {
+    let text = text.trim();
+    let calls = match syntax {
+        CallSyntax::Xml => xml::calls(text, functions),
+        CallSyntax::Gemma => gemma::call(text, functions).map(|call| vec![call]),
+        CallSyntax::Lfm | CallSyntax::Olmo => python::calls(text, functions),
+        CallSyntax::Json | CallSyntax::Mistral | CallSyntax::Harmony => None,
+    };
+    let calls = calls.or_else(|| json_calls(&serde_json::from_str(text).ok()?, functions));
+    calls.filter(|calls| !calls.is_empty())
+}
+
+/// Reads `{"name": …, "arguments": …}`, or a list of these that is not empty.
+pub(super) fn json_calls(value: &Value, functions: &[Function]) -> Option<Vec<ToolCall>> {
+    let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    let calls: Option<Vec<_>> = items.iter().map(|item| json_call(item, functions)).collect();
+    calls.filter(|calls| !calls.is_empty())
+}
+
+/// Reads `{"name": …, "arguments": …}`.
+pub(super) fn json_call(value: &Value, functions: &[Function]) -> Option<ToolCall> {
+    let function = functions.iter().find(|function| value["name"] == function.name)?;
+    let arguments = match value.get("arguments").or(value.get("parameters"))? {
+        Value::String(text) => serde_json::from_str(text).ok()?,
+        other => other.as_object()?.clone(),
+    };
+    Some(call(function, arguments))
+}
+
+pub(super) fn call(function: &Function, arguments: Map<String, Value>) -> ToolCall {
+    ToolCall { name: function.name.clone(), arguments: Value::from(arguments).to_string() }
+}
+
+/// Returns the function whose name and then `sign` begin a text, and the text after them.
+pub(super) fn named<'f, 't>(
+    text: &'t str,
+    sign: &str,
+    functions: &'f [Function],
+) -> Option<(&'f Function, &'t str)> {
+    let after = |function: &Function| text.strip_prefix(&function.name)?.strip_prefix(sign);
+    functions.iter().find_map(|function| Some((function, after(function)?)))
+}
+
+/// Returns the text after white space and `sign`.
+fn after<'t>(text: &'t str, sign: &str) -> Option<&'t str> {
+    text.trim_start().strip_prefix(sign)
+}
+
+/// Reads items with commas between them up to `close`, and returns the text after it. `item` returns the text after its item.
+fn items<'t>(
+    mut text: &'t str,
+    close: &str,
+    mut item: impl FnMut(&'t str) -> Option<&'t str>,
+) -> Option<&'t str> {
+    loop {
+        if let Some(rest) = after(text, close) {
+            return Some(rest);
+        }
+        let rest = item(text.trim_start())?;
+        text = after(rest, ",").or_else(|| after(rest, close).map(|_| rest))?;
+    }
+}

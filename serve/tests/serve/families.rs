@@ -1,0 +1,184 @@
+//! The chat route with the templates of published models. The model has random weights, so grammars and biases make it
+//! write their markup.
+
+use fleetune_data::Tokenizer;
+use fleetune_serve::ServerOptions;
+use fleetune_shared::DecodeLimits;
+use fleetune_test_support::FamilyTemplate;
+use serde_json::{Map, Value, json};
+
+use crate::lab::{CHAT, Lab, chat, copy_folder, fixture, joined, options, with};
+
+/// Starts a server with a family's template, and a context that holds it in tokens of one byte.
+fn lab(family: &FamilyTemplate) -> (Lab, Tokenizer) {
+    let model = tempfile::tempdir().unwrap();
+    copy_folder(&fixture("models/tiny-llama"), model.path());
+    family.write_tokenizer(model.path());
+    let path = model.path().join("config.json");
+    let mut config: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    config["max_position_embeddings"] = 4096.into();
+    std::fs::write(path, config.to_string()).unwrap();
+    let limits = DecodeLimits { context_tokens: 4096, cache_tokens: 8192, ..options().limits };
+    let lab = Lab::with(ServerOptions { model: model.path().into(), limits, ..options() });
+    (lab, Tokenizer::load(model.path()).unwrap())
+}
+
+/// Returns a `logit_bias` for texts of one token each.
+fn biases(tokenizer: &Tokenizer, texts: &[(&str, i32)]) -> Map<String, Value> {
+    let bias = |(text, bias): &(&str, i32)| match tokenizer.encode_with_specials(text).unwrap()[..]
+    {
+        [id] => Some((id.to_string(), (*bias).into())),
+        _ => None,
+    };
+    texts.iter().filter_map(bias).collect()
+}
+
+async fn check_required_calls(family: FamilyTemplate, mark: &str) {
+    let (lab, tokenizer) = lab(&family);
+    let plain = json!({
+        "properties": {"city": {"type": "string", "enum": ["12", "Ås"]}, "days": {"$ref": "#/$defs/days"}, "metric": {"type": "boolean"}},
+        "required": ["city", "days"],
+        "additionalProperties": false,
+        "$defs": {"days": {"type": "integer", "minimum": 1, "maximum": 9}},
+    });
+    let indirect = json!({"allOf": [plain], "$defs": plain["$defs"]});
+    for (parameters, is_plain) in [(plain, true), (indirect, false)] {
+        let body = chat(json!({
+            "tools": [{"type": "function", "function": {"name": "f", "parameters": parameters}}],
+            "tool_choice": {"type": "function", "function": {"name": "f"}},
+            "reasoning_effort": "none",
+            "logit_bias": biases(&tokenizer, &[(" ", 50), ("<", -50), ("[", -50), ("[THINK]", -100), ("<|channel>", -100)]),
+            "max_tokens": 200,
+            "return_token_ids": true,
+        }));
+        let choice = lab.choice(CHAT, body).await;
+        let ids: Vec<u32> = serde_json::from_value(choice["token_ids"].clone()).unwrap();
+        let text = tokenizer.decode(&ids).unwrap();
+        assert_eq!(choice["finish_reason"], "tool_calls", "{text}");
+        assert!(
+            choice["message"]["content"].is_null() && (!is_plain || text.contains(mark)),
+            "{text}"
+        );
+        let arguments =
+            choice["message"]["tool_calls"][0]["function"]["arguments"].as_str().unwrap();
+        let arguments: Value = serde_json::from_str(arguments).unwrap();
+        assert!(
+            (arguments["city"] == "12" || arguments["city"] == "Ås") && arguments["days"].is_u64(),
+            "{text}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn required_calls_are_in_xml() {
+    let mut family = FamilyTemplate::named("qwen3_5_think");
+    // Its instructions would make the prompt a thousand tokens longer.
+    family.source.insert_str(0, "{% set tools = none %}");
+    check_required_calls(family, "<parameter=city>\n").await;
+}
+
+#[tokio::test]
+async fn required_calls_are_in_python() {
+    check_required_calls(FamilyTemplate::like_lfm2(), "<|tool_call_start|>[f(city=").await;
+    check_required_calls(FamilyTemplate::named("olmo3_instruct"), "<function_calls>f(city=").await;
+}
+
+#[tokio::test]
+async fn required_calls_are_between_special_tokens() {
+    check_required_calls(FamilyTemplate::named("gemma4_v10"), "call:f{city:<|\"|>").await;
+    check_required_calls(FamilyTemplate::named("mistral_v13"), "[TOOL_CALLS]f[ARGS]{").await;
+    check_required_calls(FamilyTemplate::named("gptoss"), "to=functions.f").await;
+}
+
+#[tokio::test]
+async fn reasoning_comes_apart_whole_and_streamed() {
+    let (lab, tokenizer) = lab(&FamilyTemplate::named("qwen3_5_think"));
+    let body = chat(json!({"logit_bias": biases(&tokenizer, &[("a", 100)]), "max_tokens": 3}));
+    let message = &lab.choice(CHAT, body.clone()).await["message"];
+    assert_eq!(*message, json!({"role": "assistant", "content": "", "reasoning_content": "aaa"}));
+    let chunks = lab.post(CHAT, with(body.clone(), json!({"stream": true}))).await.chunks();
+    assert_eq!(
+        ["/delta/reasoning_content", "/delta/content"].map(|at| joined(&chunks, 0, at)),
+        ["aaa", ""]
+    );
+    let message =
+        &lab.choice(CHAT, with(body, json!({"reasoning_effort": "none"}))).await["message"];
+    assert_eq!(*message, json!({"role": "assistant", "content": "aaa"}));
+}
+
+#[tokio::test]
+async fn a_schema_applies_after_the_reasoning() {
+    let mut family = FamilyTemplate::named("qwen3_5_think");
+    family.reference["specials"].as_array_mut().unwrap().push("</think>".into());
+    let format =
+        json!({"type": "json_schema", "json_schema": {"name": "s", "schema": {"const": "cold"}}});
+    for (family, mark, written) in [
+        (family, "</think>", "</think>"),
+        (FamilyTemplate::named("gptoss"), "f", "<|channel|>final<|message|>"),
+    ] {
+        let (lab, tokenizer) = lab(&family);
+        let bias = biases(&tokenizer, &[(mark, 100)]);
+        let body = chat(
+            json!({"response_format": format, "logit_bias": bias, "max_tokens": 60, "return_token_ids": true}),
+        );
+        let choice = lab.choice(CHAT, body).await;
+        let ids: Vec<u32> = serde_json::from_value(choice["token_ids"].clone()).unwrap();
+        assert!(tokenizer.decode(&ids).unwrap().starts_with(written), "{choice}");
+        assert_eq!(choice["message"]["content"], "\"cold\"", "{choice}");
+    }
+}
+
+#[tokio::test]
+async fn a_free_text_ends_with_its_quotation_mark() {
+    let (lab, tokenizer) = lab(&FamilyTemplate::named("gemma4_v10"));
+    let parameters = json!({"properties": {"a": {"type": "string"}, "b": {"type": "string"}}, "required": ["b"]});
+    let body = chat(json!({
+        "tools": [{"type": "function", "function": {"name": "f", "parameters": parameters}}],
+        "tool_choice": "required",
+        "parallel_tool_calls": false,
+        "logit_bias": biases(&tokenizer, &[("<|\"|>", 100), ("a", 50)]),
+        "max_tokens": 60,
+    }));
+    let choice = lab.choice(CHAT, body).await;
+    assert_eq!(
+        choice["message"]["tool_calls"][0]["function"]["arguments"], r#"{"a":"","b":""}"#,
+        "{choice}"
+    );
+}
+
+#[tokio::test]
+async fn gpt_oss_takes_its_own_call_back() {
+    let (lab, tokenizer) = lab(&FamilyTemplate::named("gptoss"));
+    let call = json!({"id": "a", "type": "function", "function": {"name": "f", "arguments": "{}"}});
+    let messages = json!([
+        {"role": "user", "content": "Go."},
+        {"role": "assistant", "reasoning_content": "Hm.", "content": "I look.", "tool_calls": [call]},
+        {"role": "tool", "tool_call_id": "a", "content": "3"},
+    ]);
+    let body = json!({"messages": messages, "reasoning_effort": "high", "max_tokens": 1, "return_token_ids": true});
+    let ids: Vec<u32> =
+        serde_json::from_value(lab.post(CHAT, body).await.json()["prompt_token_ids"].take())
+            .unwrap();
+    let prompt = tokenizer.decode(&ids).unwrap();
+    assert!(
+        prompt.contains("Reasoning: high")
+            && prompt.contains("analysis<|message|>Hm.\nI look.<|end|>"),
+        "{prompt}"
+    );
+}
+
+#[tokio::test]
+async fn media_are_refused() {
+    let lab = Lab::new();
+    for (message, expected) in [
+        (json!({"content": [{"type": "image_url", "image_url": {"url": "data:,"}}]}), "an image"),
+        (json!({"content": [{"type": "input_audio", "input_audio": {}}]}), "audio"),
+        (json!({"content": [{"type": "video_url", "video_url": {"url": "data:,"}}]}), "a video"),
+        (json!({"content": "What is it?", "images": ["AAAA"]}), "an image"),
+    ] {
+        let body = chat(json!({"messages": [with(message, json!({"role": "user"}))]}));
+        let error = lab.post(CHAT, body).await.error(400, "invalid_value");
+        let why = error["message"].as_str().unwrap();
+        assert!(why.contains(expected) && why.contains("only text"), "{why}");
+    }
+}
