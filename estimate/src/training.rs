@@ -250,7 +250,7 @@ impl<'a> Training<'a> {
         let heads = model.num_attention_heads as u64;
         let (normed, rstds) = match model.norm_placement {
             NormPlacement::Pre => (0, 2),
-            NormPlacement::Sandwich => (2 * h, 4),
+            NormPlacement::Sandwich | NormPlacement::Post => (2 * h, 4),
         };
         let head_norms = if model.qk_norm { heads + model.num_key_value_heads as u64 } else { 0 };
         let blocks = (model.num_hidden_layers - self.lowest()).max(1) as u64;

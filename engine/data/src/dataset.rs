@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fleetune_shared::recipe::{DataFormat, DataSettings, PackingStrategy, TruncationMode};
-use fleetune_shared::{BlobHash, ModelSpec, RopeScaling};
+use fleetune_shared::{BlobHash, ModelSpec};
 
 use super::batch::{MicroBatch, Row};
 use super::collect::DataStats;
@@ -160,9 +160,7 @@ impl Dataset {
         let (store, sequences, verdicts) =
             (Arc::new(store), Arc::new(sequences), Arc::new(verdicts));
         let pairs = settings.format == DataFormat::Preference;
-        // With LongRoPE, the rotation of the prompt depends on the length of the completion.
-        let shares_prompts =
-            pairs && !matches!(spec.rope_scaling, Some(RopeScaling::LongRope { .. }));
+        let shares_prompts = pairs && spec.shares_prefixes();
         Ok(Self { store, sequences, verdicts, mismatch: None, shares_prompts, stats, notes })
     }
 

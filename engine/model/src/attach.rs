@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_compute::tensor::Tensor;
+use fleetune_shared::model_spec::ModuleRole;
 use fleetune_shared::peft::{Expression, TargetError, UnmatchedName};
 use fleetune_shared::recipe::Freeze;
 use fleetune_shared::{AdapterConfig, ModelSpec};
@@ -10,7 +11,7 @@ use fleetune_shared::{AdapterConfig, ModelSpec};
 use crate::Model;
 use crate::adapter::set::{AdapterLayer, AdapterSet, TABLES};
 use crate::adapter::{Adapter, Layer};
-use crate::base::{InitialLora, Module, ModuleId, ModuleKind};
+use crate::base::{InitialLora, Module, ModuleId};
 use crate::weights::source::{EMBEDDING, HEAD, expected_tensors};
 use crate::{EngineError, Result};
 
@@ -45,7 +46,8 @@ pub fn selected_tensors(spec: &ModelSpec, freeze: &Freeze) -> Result<Vec<(String
     let learning = if freeze.layers < 0 { 0..count } else { blocks - count..blocks };
     let patterns = patterns(freeze)?;
     let mut selected = Vec::new();
-    for (name, shape) in expected_tensors(spec) {
+    let modules = spec.stored_modules().into_iter().filter(|it| it.role != ModuleRole::Buffer);
+    for (name, shape) in modules.flat_map(|module| module.tensors()) {
         let mut is_trainable =
             ModelSpec::block_of(&name).is_some_and(|index| learning.contains(&index));
         for pattern in &patterns {
@@ -108,7 +110,7 @@ impl Model {
         let unties_head = base.is_tied(self.head.0) && TABLES.into_iter().any(touches);
         if unties_head {
             let weight = base.get(ModuleId::EMBEDDING).weight.frozen_as(HEAD);
-            base.push(Module::new(ModuleKind::Linear, weight, None));
+            base.modules.push(Module::new(ModuleRole::Head, weight, None));
         }
         // Training owns its base, so it changes these weights in place and keeps no second copy.
         let (init, fresh) = (parts.config.init_lora_weights, parts.saved_modules.is_none());
@@ -119,7 +121,7 @@ impl Model {
             }
             if let Some(Layer::Lora(layer)) = parts.layers.get_mut(module.name())
                 && init.changes_base()
-                && module.kind == ModuleKind::Linear
+                && module.is_linear()
             {
                 InitialLora::extract(init, module, layer, fresh)?;
             }

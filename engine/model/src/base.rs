@@ -5,34 +5,16 @@ use std::sync::OnceLock;
 
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::{Device, Tensor};
+pub(crate) use fleetune_shared::model_spec::ModuleId;
+use fleetune_shared::model_spec::ModuleRole;
 
 use crate::Result;
 use crate::trainable::Parameter;
 
-/// Number of a module. The embedding comes first, then the norms and the linear layers of each
-/// block, the final norm and the head.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ModuleId(pub(crate) usize);
-
-impl ModuleId {
-    pub(crate) const EMBEDDING: Self = Self(0);
-}
-
-/// What a module computes with its weight.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ModuleKind {
-    /// `[V, H]`.
-    Embedding,
-    /// `[n]`.
-    Norm,
-    /// `[out, in]`.
-    Linear,
-}
-
 /// Tensors of one module.
 #[derive(Debug)]
 pub(crate) struct Module {
-    pub(crate) kind: ModuleKind,
+    pub(crate) role: ModuleRole,
     pub(crate) weight: Parameter,
     /// `[out]`.
     pub(crate) bias: Option<Parameter>,
@@ -54,8 +36,18 @@ pub(crate) struct InitialLora {
 }
 
 impl Module {
-    pub(crate) fn new(kind: ModuleKind, weight: Parameter, bias: Option<Parameter>) -> Self {
-        Self { kind, weight, bias, removed: None, squares: OnceLock::new() }
+    pub(crate) fn new(role: ModuleRole, weight: Parameter, bias: Option<Parameter>) -> Self {
+        Self { role, weight, bias, removed: None, squares: OnceLock::new() }
+    }
+
+    /// Returns whether it is a linear layer or the head.
+    pub(crate) fn is_linear(&self) -> bool {
+        matches!(self.role, ModuleRole::Linear | ModuleRole::Head)
+    }
+
+    /// Iterates mutably over weight and bias.
+    fn parameters_mut(&mut self) -> impl Iterator<Item = &mut Parameter> {
+        std::iter::once(&mut self.weight).chain(&mut self.bias)
     }
 
     /// Returns its name in the model, such as `model.layers.0.self_attn.q_proj`.
@@ -89,20 +81,9 @@ pub(crate) struct Base {
 }
 
 impl Base {
-    /// Returns the id that the next module gets.
-    pub(crate) fn next_id(&self) -> ModuleId {
-        ModuleId(self.modules.len())
-    }
-
-    pub(crate) fn push(&mut self, module: Module) -> ModuleId {
-        let id = self.next_id();
-        self.modules.push(module);
-        id
-    }
-
     /// Returns whether `id` is that of a tied head.
     pub(crate) fn is_tied(&self, id: ModuleId) -> bool {
-        id == self.next_id()
+        id.0 == self.modules.len()
     }
 
     /// Returns the module that computes `id`: the embedding for a tied head.
@@ -120,15 +101,18 @@ impl Base {
         if self.is_tied(id) { ModuleId::EMBEDDING } else { id }
     }
 
-    /// Iterates mutably over all weights and biases.
+    /// Iterates mutably over all weights and biases that can be trained.
     pub(crate) fn parameters_mut(&mut self) -> impl Iterator<Item = &mut Parameter> {
-        let modules = self.modules.iter_mut();
-        modules.flat_map(|module| std::iter::once(&mut module.weight).chain(&mut module.bias))
+        let modules = self.modules.iter_mut().filter(|module| module.role != ModuleRole::Buffer);
+        modules.flat_map(Module::parameters_mut)
     }
 
-    /// Moves all tensors to the device of `ops`.
+    /// Moves all tensors but frozen tables to the device of `ops`.
     pub(crate) fn move_to_device(&mut self, ops: &dyn Backend) -> Result<()> {
-        self.parameters_mut().try_for_each(|parameter| parameter.move_to_device(ops))?;
+        let moves = |it: &&mut Module| it.role != ModuleRole::Table || it.weight.trained();
+        for parameter in self.modules.iter_mut().filter(moves).flat_map(Module::parameters_mut) {
+            parameter.move_to_device(ops)?;
+        }
         for InitialLora { a, b, .. } in self.modules.iter_mut().flat_map(|it| &mut it.removed) {
             *a = a.to_device(&ops.device())?;
             *b = b.to_device(&ops.device())?;

@@ -2,24 +2,31 @@
 
 use std::ops::Range;
 
-use fleetune_compute::ops::{Backend, BatchedLinear, PagedSpan, Rotary};
+use fleetune_compute::ops::{Backend, BatchedLinear, KvBlocks, PagedSpan, Rotary, StateSpan};
 use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::Tensor;
-use fleetune_shared::ModelSpec;
 
 use crate::Result;
 use crate::base::{Base, ModuleId};
+use crate::parameters::Weights;
 use crate::terms::{ModuleTerms, Terms};
 use crate::trainable::Parameter;
 
 /// Parameters of a decoding pass, shared by all blocks.
 pub(crate) struct DecodeContext<'a> {
     pub(crate) batch: Batch<'a>,
-    pub(crate) spec: &'a ModelSpec,
-    pub(crate) rotary: Rotary,
-    /// RoPE angles of sliding-window layers, if different.
-    pub(crate) local_rotary: Option<Rotary>,
+    /// Angles of each of the graph's rotary embeddings.
+    pub(crate) rotaries: Vec<Rotary>,
+    /// Rows and cached keys of each sequence.
     pub(crate) spans: Vec<PagedSpan<'a>>,
+    /// Rows and cached states of each sequence.
+    pub(crate) slots: Vec<StateSpan>,
+    /// Tokens of each sequence, up to its last row.
+    pub(crate) texts: Vec<&'a [u32]>,
+    /// The graph's caches of keys and values.
+    pub(crate) keys: &'a [KvBlocks],
+    /// States of the graph's recurrences.
+    pub(crate) states: &'a [Tensor],
 }
 
 /// Neighbouring rows with one adapter.
@@ -37,7 +44,7 @@ impl Segment<'_> {
 /// Rows over one base, each with its adapter. Activations are f32.
 pub(crate) struct Batch<'a> {
     pub(crate) ops: &'a dyn Backend,
-    base: &'a Base,
+    pub(crate) base: &'a Base,
     segments: Vec<Segment<'a>>,
 }
 
@@ -63,6 +70,11 @@ impl<'a> Batch<'a> {
             }
         }
         Self { ops, base, segments }
+    }
+
+    /// Returns the base alone, for the modules that no adapter changes.
+    pub(crate) fn frozen(&self) -> Weights<'a> {
+        Weights { base: self.base, adapter: None }
     }
 
     /// Splits the rows where an adapter has its own weight for one of the modules `ids`. Usually

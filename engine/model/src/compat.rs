@@ -17,7 +17,9 @@ pub struct KvCache {
     cache: PagedCache,
     /// The model's adapter at the first step.
     adapter: Option<ResidentAdapter>,
-    len: usize,
+    tokens: Vec<u32>,
+    /// Whether the cache has recurrent states, which cannot be cut back.
+    is_recurrent: bool,
 }
 
 impl KvCache {
@@ -30,19 +32,22 @@ impl KvCache {
     /// Returns the number of cached tokens.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.len
+        self.tokens.len()
     }
 
     /// Returns whether the cache is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.len == 0
+        self.tokens.is_empty()
     }
 
-    /// Removes all tokens after the first `tokens`. Returns the number of tokens left.
+    /// Removes all tokens after the first `tokens`. Returns the number of tokens left, which is 0
+    /// if a recurrent model loses any.
     pub fn truncate(&mut self, tokens: usize) -> usize {
-        self.len = self.len.min(tokens);
-        self.len
+        if tokens < self.len() {
+            self.tokens.truncate(if self.is_recurrent { 0 } else { tokens });
+        }
+        self.len()
     }
 }
 
@@ -54,18 +59,20 @@ impl Model {
     /// As [`Self::logits`].
     pub fn step(&self, tokens: &[u32], cache: &mut KvCache) -> Result<Tensor> {
         check_ids(tokens, self.spec.vocab_size)?;
-        let (position, length) = (cache.len, cache.len + tokens.len());
+        let (position, length) = (cache.len(), cache.len() + tokens.len());
+        let text = [&cache.tokens, tokens].concat();
         let blocks = length.div_ceil(KV_BLOCK_TOKENS);
-        cache.cache.grow(self.ops.decoding(), &self.spec, blocks.next_power_of_two())?;
+        cache.cache.grow(self, blocks.next_power_of_two(), 1)?;
         let adapter = match cache.adapter.take().filter(|_| position > 0) {
             Some(adapter) => adapter,
             None => self.attached()?,
         };
         let (adapter, blocks) = (cache.adapter.insert(adapter), Vec::from_iter(0..blocks as u32));
-        let run = Run { ids: tokens, position, length, blocks: &blocks, adapter, logits: 1 };
+        let run =
+            Run { text: &text, slot: 0, position, length, blocks: &blocks, adapter, logits: 1 };
         let mut last = Vec::new();
         self.decode(&[run], &cache.cache, 1, &mut |_, _, logits| last = logits.to_vec())?;
-        cache.len = length;
+        (cache.tokens, cache.is_recurrent) = (text, self.spec.is_recurrent());
         let count = last.len();
         tensor(last, &[count])
     }

@@ -2,6 +2,7 @@
 
 use fleetune_compute::ops::{Backend, Rotary, Span};
 use fleetune_shared::ModelSpec;
+use fleetune_shared::model_spec::graph::Graph;
 
 use crate::noise::DropoutState;
 
@@ -11,14 +12,10 @@ pub(crate) struct ForwardContext<'a> {
     pub(crate) spec: &'a ModelSpec,
     /// Seed of dropout; `None` disables dropout.
     pub(crate) noise: Option<DropoutState>,
-    pub(crate) rotary: Rotary,
-    /// RoPE angles of sliding-window layers, if different.
-    pub(crate) local_rotary: Option<Rotary>,
+    pub(crate) graph: &'a Graph,
+    /// Angles of each entry of [`Graph::ropes`].
+    pub(crate) rotaries: Vec<Rotary>,
     pub(crate) spans: Vec<Span>,
-}
-
-impl ForwardContext<'_> {
-    pub(crate) fn rotary(&self, local: bool) -> &Rotary {
-        self.local_rotary.as_ref().filter(|_| local).unwrap_or(&self.rotary)
-    }
+    /// Token of each row.
+    pub(crate) ids: &'a [u32],
 }

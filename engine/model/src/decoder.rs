@@ -2,19 +2,21 @@
 
 use std::sync::Arc;
 
-use fleetune_compute::ops::{Backend, Frequencies, Rotary, Span};
+use fleetune_compute::ops::{Backend, Frequencies, Rotary, Routing, Span};
 use fleetune_compute::tensor::Tensor;
 use fleetune_data::MicroBatch;
-use fleetune_shared::{MemoryPlan, ModelSpec, SavedActivations};
+use fleetune_shared::model_spec::graph::Graph;
+use fleetune_shared::{MemoryPlan, ModelSpec};
 
 use super::labelled::Labelled;
 use super::noise::DropoutState;
 use crate::base::ModuleId;
 use crate::context::ForwardContext;
-use crate::layers::block::{Block, Saved};
+use crate::final_norm::FinalNorm;
+use crate::graph::tape::Tape;
 use crate::layers::embedding;
 use crate::layers::linear::Linear;
-use crate::layers::norm::Norm;
+use crate::layers::router::ExpertLoad;
 use crate::parameters::{Parameters, Weights};
 use crate::trainable::{Parameter, Trainable};
 use crate::weights::fingerprint::ModelFingerprint;
@@ -28,12 +30,11 @@ pub struct Model {
     pub(super) spec: ModelSpec,
     pub(super) ops: Arc<dyn Backend>,
     pub(super) parameters: Parameters,
-    pub(super) blocks: Vec<Block>,
-    pub(super) norm: Norm,
+    pub(super) graph: Arc<Graph>,
+    pub(super) norm: FinalNorm,
     pub(super) head: Linear,
-    pub(super) frequencies: Frequencies,
-    /// RoPE frequencies of sliding-window layers, if different.
-    pub(super) local_frequencies: Option<Frequencies>,
+    /// Frequencies of each entry of [`Graph::ropes`].
+    pub(super) frequencies: Vec<Frequencies>,
     /// Whether adapters are applied, see [`Model::set_adapters`].
     pub(super) adapters: bool,
     /// Position in the run that seeds dropout and NEFTune noise of backward passes; `None` disables
@@ -45,14 +46,11 @@ pub struct Model {
     pub memory_plan: MemoryPlan,
     /// Magnitude of the noise on embeddings during training (α of arXiv 2310.05914), if any.
     pub neftune_noise_alpha: Option<f64>,
+    /// Weight of the load-balancing loss of a mixture of experts in [`Model::forward_backward`], if any. The
+    /// default is that of the configuration, where `output_router_logits` switches it on.
+    pub router_aux_loss_coef: Option<f64>,
     /// Identity of the loaded base model, if it was computed; saved with adapters.
     pub fingerprint: Option<ModelFingerprint>,
-}
-
-/// Activations of a block kept for the backward pass.
-enum BlockActivations {
-    Input(Tensor),
-    All(Box<Saved>),
 }
 
 impl Model {
@@ -135,7 +133,7 @@ impl Model {
 
     /// Adds `grad_scale` · d(summed loss)/dθ to the gradients of all trainable parameters. Returns
     /// the unscaled sum of the negative log-likelihood over the labelled positions of the batch, in
-    /// nats. A batch without labels returns 0 and leaves the gradients unchanged.
+    /// nats, plus the weighted load-balancing loss once per such position. A batch without labels returns 0 and leaves the gradients unchanged.
     ///
     /// # Errors
     /// [`EngineError::input`] for ids outside the vocabulary; [`EngineError::OutOfMemory`] if a
@@ -171,7 +169,10 @@ impl Model {
             })?;
             Ok((loss, dx))
         };
-        self.forward_backward_with(batch, head, each)
+        let balancing = self.router_aux_loss_coef.map(|it| it * batch.supervised() as f64);
+        let (loss, load) =
+            self.train_pass(batch, balancing.map(|it| it * grad_scale), head, each)?;
+        Ok(loss + balancing.map_or(0.0, |weight| weight * load.loss()))
     }
 
     /// Runs the forward pass through the blocks, calls `head` for a result and the gradient of the
@@ -183,68 +184,58 @@ impl Model {
         head: impl FnOnce(&mut Self, &ForwardContext<'_>, &Tensor) -> Result<(T, Tensor)>,
         each: &mut dyn FnMut(&mut Trainable) -> Result<()>,
     ) -> Result<T> {
-        self.check(batch)?;
-        let ops = self.ops.clone();
-        let spec = self.spec.clone();
-        let pass = self.forward_context(ops.as_ref(), &spec, spans(batch));
-        let pass = ForwardContext { noise: self.noise.filter(|_| !self.disable_dropout), ..pass };
-        let lowest = self.lowest_trained();
+        Ok(self.train_pass(batch, None, head, each)?.0)
+    }
 
-        let mut x = self.embedded(self.parameters.weights(), &batch.input_ids)?;
+    /// Runs [`Self::forward_backward_with`]. With `balancing`, the gradients also have the load-balancing
+    /// loss with this weight, and the second result is filled.
+    fn train_pass<T>(
+        &mut self,
+        batch: &MicroBatch,
+        balancing: Option<f64>,
+        head: impl FnOnce(&mut Self, &ForwardContext<'_>, &Tensor) -> Result<(T, Tensor)>,
+        each: &mut dyn FnMut(&mut Trainable) -> Result<()>,
+    ) -> Result<(T, ExpertLoad)> {
+        self.check(batch)?;
+        let (ops, spec, graph) = (self.ops.clone(), self.spec.clone(), self.graph.clone());
+        let pass = self.forward_context(ops.as_ref(), (&spec, &graph), Some(batch));
+        let pass = ForwardContext { noise: self.noise.filter(|_| !self.disable_dropout), ..pass };
+        let wanted = graph.wanted(|id| self.parameters.trained(id));
+        let (lowest, blocks, plan) =
+            (graph.lowest_block(&wanted), graph.blocks.len(), self.memory_plan);
+
+        let x = self.embedded(self.parameters.weights(), &batch.input_ids)?;
         if let (Some(alpha), Some(noise)) = (self.neftune_noise_alpha, self.noise) {
             noise.on_embeddings(pass.ops, alpha, &x, &pass.spans)?;
         }
-        let mut kept = Vec::new();
-        for (index, block) in self.blocks.iter().enumerate() {
-            fleetune_compute::memory::check()?;
-            let input = x.clone();
-            let (y, mut saved) = block.forward(&pass, self.parameters.weights(), x)?;
-            x = y;
-            if index >= lowest {
-                kept.push(match self.memory_plan.for_block(index, self.blocks.len()) {
-                    SavedActivations::Everything => BlockActivations::All(Box::new(saved)),
-                    SavedActivations::AllButGates => {
-                        saved.drop_gate_up();
-                        BlockActivations::All(Box::new(saved))
-                    }
-                    SavedActivations::Input => BlockActivations::Input(input),
-                });
-            }
+        let (mut tape, mut load) = (Tape::new(&pass, x), ExpertLoad::default());
+        let mut routed = |logits: &Tensor, routing: &Routing| {
+            balancing.map_or(Ok(()), |_| load.add(logits, routing))
+        };
+        for block in 0..blocks {
+            let kept = (block >= lowest).then(|| plan.for_block(block, blocks));
+            tape.forward(self.parameters.weights(), block, kept, &mut routed)?;
         }
 
-        let (loss, mut dx) = head(self, &pass, &x)?;
-        drop(x);
+        let (loss, dx) = head(self, &pass, &tape.output()?)?;
         let parameters = &mut self.parameters;
-        parameters.trainables_of(self.norm.module.0..self.head.0.0 + 1).try_for_each(&mut *each)?;
-        let embed_is_trainable = parameters.trained(ModuleId::EMBEDDING);
-        for (index, block) in self.blocks.iter().enumerate().skip(lowest).rev() {
-            fleetune_compute::memory::check()?;
-            let saved = match kept.pop() {
-                None => break,
-                Some(BlockActivations::All(saved)) => *saved,
-                Some(BlockActivations::Input(x)) => {
-                    block.forward(&pass, parameters.weights(), x)?.1
-                }
-            };
-            let want_dx = index > lowest || embed_is_trainable;
-            let below = block.backward(&pass, parameters, dx, saved, want_dx)?;
-            parameters.trainables_of(block.modules.clone()).try_for_each(&mut *each)?;
-            match below {
-                Some(next) => dx = next,
-                None => return Ok(loss),
-            }
+        let after_blocks = graph.blocks.last().map_or(1, |block| block.modules.end);
+        parameters.trainables_of(after_blocks..graph.modules.len()).try_for_each(&mut *each)?;
+        let balance =
+            balancing.map(|weight| load.gradient().map(|it| (it * weight) as f32).collect());
+        let mut tape = tape.reverse(wanted, dx, balance)?;
+        for block in (lowest..blocks).rev() {
+            tape.backward(parameters, block, plan.for_block(block, blocks))?;
+            parameters
+                .trainables_of(graph.blocks[block].modules.clone())
+                .try_for_each(&mut *each)?;
         }
-        if embed_is_trainable {
-            // See `ModelSpec::pad_token_id`.
-            let ids = batch.input_ids.iter().copied().zip(0..);
-            let (ids, rows): (Vec<u32>, Vec<u32>) =
-                ids.filter(|(id, _)| Some(*id) != spec.pad_token_id).unzip();
-            let dx = if ids.len() < batch.tokens_computed() { ops.gather(&dx, &rows)? } else { dx };
-            let dx = scaled(dx, spec.embedding_scale())?;
-            embedding::backward(ops.as_ref(), parameters, &ids, &dx)?;
+        if let Some(dx) = tape.input_gradient()? {
+            let (ids, dx) = embedding::without_padding(pass.ops, pass.ids, dx, spec.pad_token_id)?;
+            embedding::backward(pass.ops, parameters, &ids, &scaled(dx, spec.embedding_scale())?)?;
             parameters.trainables_of(0..1).try_for_each(each)?;
         }
-        Ok(loss)
+        Ok((loss, load))
     }
 
     /// Returns the sum of the negative log-likelihood over the labelled positions of the batch, in
@@ -298,42 +289,26 @@ impl Model {
 
     /// Returns the residual stream before the final norm, `[tokens, H]`.
     pub(super) fn hidden(&self, weights: Weights<'_>, batch: &MicroBatch) -> Result<Tensor> {
-        let pass = self.forward_context(self.ops.as_ref(), &self.spec, spans(batch));
-        let mut x = self.embedded(weights, &batch.input_ids)?;
-        for block in &self.blocks {
-            fleetune_compute::memory::check()?;
-            x = block.forward(&pass, weights, x)?.0;
+        let pass = self.forward_context(self.ops.as_ref(), (&self.spec, &self.graph), Some(batch));
+        let mut tape = Tape::new(&pass, self.embedded(weights, &batch.input_ids)?);
+        for block in 0..self.graph.blocks.len() {
+            tape.forward(weights, block, None, &mut |_, _| Ok(()))?;
         }
-        Ok(x)
+        tape.output()
     }
 
-    /// Returns the parameters of a pass over concatenated examples with these `spans`.
+    /// Returns the parameters of a pass over `batch`; without one, of a pass through the head alone.
     pub(super) fn forward_context<'a>(
         &self,
         ops: &'a dyn Backend,
-        spec: &'a ModelSpec,
-        spans: Vec<Span>,
+        (spec, graph): (&'a ModelSpec, &'a Graph),
+        batch: Option<&'a MicroBatch>,
     ) -> ForwardContext<'a> {
+        let (spans, ids) = batch.map(|it| (spans(it), it.input_ids.as_slice())).unwrap_or_default();
         let positions = spans.iter().map(|span| span.key_offset()..span.keys());
-        let local = self.local_frequencies.as_ref();
-        ForwardContext {
-            ops,
-            spec,
-            noise: None,
-            rotary: Rotary::new(&self.frequencies, positions.clone()),
-            local_rotary: local.map(|frequencies| Rotary::new(frequencies, positions)),
-            spans,
-        }
-    }
-
-    /// Returns the index of the lowest block that needs a backward pass: 0 if the embedding is
-    /// trainable, the number of blocks if neither the embedding nor any block is.
-    fn lowest_trained(&self) -> usize {
-        if self.parameters.trained(ModuleId::EMBEDDING) {
-            return 0;
-        }
-        let trained = |block: &Block| block.trained(&self.parameters);
-        self.blocks.iter().position(trained).unwrap_or(self.blocks.len())
+        let rotaries =
+            self.frequencies.iter().map(|it| Rotary::new(it, positions.clone())).collect();
+        ForwardContext { ops, spec, noise: None, graph, rotaries, spans, ids }
     }
 
     pub(super) fn check(&self, batch: &MicroBatch) -> Result<()> {

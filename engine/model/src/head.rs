@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use fleetune_compute::ops::Output;
-use fleetune_compute::tensor::Tensor;
+use fleetune_compute::tensor::{DType, Tensor};
 
 use super::Model;
 use crate::Result;
@@ -28,13 +28,25 @@ impl Model {
 
     /// Computes the logits of rows of the residual stream: `[rows, V]` from `[rows, H]`.
     pub(super) fn head_logits(&self, weights: Weights<'_>, x: &Tensor) -> Result<Tensor> {
-        let pass = self.forward_context(self.ops.as_ref(), &self.spec, Vec::new());
+        let pass = self.forward_context(self.ops.as_ref(), (&self.spec, &self.graph), None);
         let (normed, _) = self.norm.forward(pass.ops, weights, x)?;
         let (logits, _) = self.head.forward(&pass, weights, &normed, Output::F32)?;
-        if let Some(cap) = self.spec.final_logit_softcapping {
-            pass.ops.soft_cap(&logits, cap)?;
-        }
+        self.finish_logits(&logits)?;
         Ok(logits)
+    }
+
+    /// Applies the divisor and the soft cap of the architecture to the head's output, in place.
+    pub(super) fn finish_logits(&self, logits: &Tensor) -> Result<()> {
+        self.divide_logits(logits)?;
+        self.spec.final_logit_softcapping.map_or(Ok(()), |cap| self.ops.soft_cap(logits, cap))
+    }
+
+    /// Divides logits or their gradient by the architecture's divisor, in place.
+    fn divide_logits(&self, logits: &Tensor) -> Result<()> {
+        let Some(divisor) = self.spec.features.multipliers.logits_divisor else { return Ok(()) };
+        let factors =
+            Tensor::zeros(logits.dim(1)?, DType::F32, &logits.device())? + divisor.recip();
+        self.ops.scale(logits, &factors?)
     }
 
     /// Returns the log-probabilities of the labelled tokens in nats. With `collisions`, the second
@@ -78,23 +90,23 @@ impl Model {
             let cap = self.spec.final_logit_softcapping;
             let (logits, saved) =
                 self.head.forward(pass, self.parameters.weights(), &normed, Output::F32)?;
-            if let Some(cap) = cap {
-                ops.soft_cap(&logits, cap)?;
-            }
+            self.finish_logits(&logits)?;
             let capped = cap.map(|_| logits.copy()).transpose()?;
             grade(&logits, targets, done..done + rows.len())?;
             done += rows.len();
             if let (Some(cap), Some(capped)) = (cap, capped) {
                 ops.soft_cap_backward(&logits, &capped, cap)?;
             }
+            self.divide_logits(&logits)?;
             let (dlogits, output) = (ops.as_activation(&logits)?, Some(Output::F32));
             let parameters = &mut self.parameters;
             let dnormed =
                 self.head.backward(pass, parameters, &dlogits, &normed, &saved, output)?;
             drop((logits, dlogits));
-            let dx_rows = x.zeros_like()?;
-            self.norm.backward(ops, parameters, dnormed.as_ref(), &x, &rstd, &dx_rows)?;
-            ops.scatter_add(&dx, rows, &dx_rows)?;
+            if let Some(dnormed) = dnormed {
+                let dx_rows = self.norm.backward(ops, parameters, &dnormed, &x, rstd.as_ref())?;
+                ops.scatter_add(&dx, rows, &dx_rows)?;
+            }
         }
         Ok(dx)
     }

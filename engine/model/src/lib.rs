@@ -1,7 +1,7 @@
 //! Decoder-only transformers: loading, the forward pass and a hand-written backward pass.
 //!
 //! ```text
-//!   files ─▶ weights ─▶ Model { base, adapter, blocks }
+//!   files ─▶ weights ─▶ Model { base, adapter, graph }
 //!                         │ forward_backward: one block at a time; each block keeps only the
 //!                         ▼ activations that its backward pass needs
 //!                      Trainable { value, grad } ─▶ optim, checkpoint
@@ -14,7 +14,8 @@
 //! | `weights` | files of a base model: reading, conversion, identity, saving |
 //! | [`adapter`] | files of an adapter, and its computation in a linear layer |
 //! | `base`, `parameters` | the tensors of each module, and those of an adapter in their place |
-//! | `layers` | embedding, attention, MLP and norms, with their backward passes |
+//! | `graph` | the forward, backward and decoding pass over the operations of all blocks |
+//! | `layers` | the operations that have weights or state |
 //! | [`decode`] | batched decoding: queue, paged KV cache, sampling |
 //! | [`generate`] | texts and conversations on top of it |
 //! | [`reference`] | logits by candle-transformers, for comparison |
@@ -27,7 +28,9 @@ mod compat;
 mod context;
 pub mod decode;
 mod decoder;
+mod final_norm;
 pub mod generate;
+mod graph;
 mod head;
 mod labelled;
 mod layers;

@@ -7,24 +7,22 @@ use fleetune_compute::open_backend;
 use fleetune_compute::ops::{Backend, F32Cpu};
 use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::DType;
+use fleetune_shared::model_spec::{ModuleRole, ModuleSpec, Rope};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::Quantization;
-use fleetune_shared::{Device, MemoryPlan, ModelSpec, NormPlacement};
+use fleetune_shared::{Device, MemoryPlan, ModelSpec};
 
 use super::decoder::Model;
 use crate::Result;
-use crate::adapter::set::{AdapterSet, TABLES};
-use crate::base::{Base, Module, ModuleId, ModuleKind};
-use crate::layers::attention::Attention;
-use crate::layers::block::Block;
+use crate::adapter::set::AdapterSet;
+use crate::base::{Base, Module};
+use crate::final_norm::FinalNorm;
 use crate::layers::linear::Linear;
-use crate::layers::mlp::Mlp;
-use crate::layers::norm::{Norm, OutNorm};
-use crate::layers::projections::Projections;
+use crate::layers::norm::Norm;
 use crate::parameters::Parameters;
 use crate::trainable::Parameter;
 use crate::weights::quantize;
-use crate::weights::source::{self, WeightFiles};
+use crate::weights::source::WeightFiles;
 
 impl Model {
     /// Loads a safetensors folder or a GGUF file. All weights are frozen.
@@ -58,13 +56,15 @@ impl Model {
     ) -> Result<Self> {
         let files = WeightFiles::open(path)?;
         let as_stored = Quantization::AsStored { bfloat16: ops.activations() == DType::BF16 };
-        let weight = |name: &str| {
-            let mapped = if how.is_none() { files.mapped(name)? } else { None };
-            let weight = match mapped.filter(|_| ops.device().is_cpu()) {
+        let weight = |module: &ModuleSpec, name: &str| {
+            let is_table = module.role == ModuleRole::Table;
+            let maps = how.is_none() && module.is_matrix(name);
+            let mapped = if maps { files.mapped(name)? } else { None };
+            let weight = match mapped.filter(|_| is_table || ops.device().is_cpu()) {
                 Some(matrix) => Weight::Quantized(matrix),
-                None => quantize::read_weight(&files, name, how.unwrap_or(as_stored))?,
+                None => quantize::read_tensor(&files, module, name, how.unwrap_or(as_stored))?,
             };
-            ops.decoding().repack(ops.on_device(&weight)?)
+            if is_table { Ok(weight) } else { ops.decoding().repack(ops.on_device(&weight)?) }
         };
         assemble(files.spec().clone(), ops.clone(), &weight)
     }
@@ -82,7 +82,7 @@ impl Model {
     }
 
     /// Loads a model as [`Self::load_as`] does, and moves each weight to the device of `ops` as soon
-    /// as it is read, so that host memory holds one at a time. Weights whose name `stays` accepts
+    /// as it is read, so that host memory holds one at a time. Tables and the weights whose name `stays` accepts
     /// remain on the CPU. [`Self::move_to_device`] must follow before the model computes.
     ///
     /// # Errors
@@ -94,9 +94,13 @@ impl Model {
         stays: &dyn Fn(&str) -> bool,
     ) -> Result<Self> {
         let files = WeightFiles::open(path)?;
-        let weight = |name: &str| {
-            let weight = quantize::read_weight(&files, name, how)?;
-            if stays(name) { Ok(weight) } else { ops.on_device(&weight) }
+        let weight = |module: &ModuleSpec, name: &str| {
+            let weight = quantize::read_tensor(&files, module, name, how)?;
+            if module.role == ModuleRole::Table || stays(name) {
+                Ok(weight)
+            } else {
+                ops.on_device(&weight)
+            }
         };
         assemble(files.spec().clone(), open_backend(Device::Cpu, 0, how.activations())?, &weight)
     }
@@ -109,113 +113,54 @@ impl Model {
     pub fn open_unread(path: &Path) -> Result<Self> {
         let files = WeightFiles::open(path)?;
         let how = Quantization::AsStored { bfloat16: false };
-        let weight = |name: &str| match files.dense(name).map(|it| it.unread(name)).transpose()? {
+        let weight = |module: &ModuleSpec, name: &str| match files
+            .dense(name)
+            .filter(|_| module.is_matrix(name))
+            .map(|it| it.unread(name))
+            .transpose()?
+        {
             Some(Some(matrix)) => Ok(Weight::Quantized(matrix)),
-            _ => quantize::read_weight(&files, name, how),
+            _ => quantize::read_tensor(&files, module, name, how),
         };
         assemble(files.spec().clone(), open_backend(Device::Cpu, 0, how.activations())?, &weight)
     }
 }
 
-/// Creates a frozen model; `weight` returns a weight by name.
+/// Creates a frozen model; `weight` returns a tensor of a module by its name.
 pub(super) fn assemble(
     spec: ModelSpec,
     ops: Arc<dyn Backend>,
-    weight: &dyn Fn(&str) -> Result<Weight>,
+    weight: &dyn Fn(&ModuleSpec, &str) -> Result<Weight>,
 ) -> Result<Model> {
-    let phase = Phase::begin("loading weights", source::expected_tensors(&spec).len());
-    let read = |name: String| -> Result<Parameter> {
+    let (graph, stored) = (spec.graph(), spec.stored_modules());
+    let phase =
+        Phase::begin("loading weights", stored.iter().flat_map(ModuleSpec::tensors).count());
+    let read = |module: &ModuleSpec, name: String| -> Result<Parameter> {
         fleetune_compute::memory::check()?;
-        let weight = weight(&name)?;
+        let weight = weight(module, &name)?;
         phase.advance();
         Ok(Parameter::Frozen(name, weight))
     };
-    let mut base = Base::default();
-    let mut add = |kind, module: &str, has_bias: bool| -> Result<ModuleId> {
-        let bias = has_bias.then(|| read(format!("{module}.bias"))).transpose()?;
-        Ok(base.push(Module::new(kind, read(format!("{module}.weight"))?, bias)))
+    let module = |module: &ModuleSpec| {
+        let bias = module.bias_tensor().map(|(name, _)| read(module, name)).transpose()?;
+        Ok(Module::new(module.role, read(module, module.weight_name())?, bias))
     };
-    let [embedding, head] = TABLES;
-    add(ModuleKind::Embedding, embedding, false)?;
-    let blocks = (0..spec.num_hidden_layers).map(|index| block(&spec, index, &mut add));
-    let blocks = blocks.collect::<Result<_>>()?;
-    let norm = Norm::new(add(ModuleKind::Norm, "model.norm", false)?, &spec);
-    let head = if spec.tie_word_embeddings {
-        base.next_id()
-    } else {
-        add(ModuleKind::Linear, head, false)?
-    };
+    let base = Base { modules: stored.iter().map(module).collect::<Result<_>>()? };
+    let (group, eps) = (spec.hidden_size, spec.rms_norm_eps);
     Ok(Model {
-        parameters: Parameters { base, adapter: AdapterSet::empty(head) },
-        blocks,
-        norm,
-        head: Linear(head),
-        frequencies: spec.frequencies(),
-        local_frequencies: spec.local_frequencies(),
+        parameters: Parameters { base, adapter: AdapterSet::empty(graph.head()) },
+        norm: FinalNorm(graph.final_norm.map(|id| Norm { module: Some(id), group, eps })),
+        head: Linear(graph.head()),
+        frequencies: graph.ropes.iter().map(Rope::frequencies).collect(),
+        graph: Arc::new(graph),
         adapters: true,
         noise: None,
         disable_dropout: false,
         memory_plan: MemoryPlan::default(),
         neftune_noise_alpha: None,
+        router_aux_loss_coef: spec.features.experts.as_ref().and_then(|it| it.aux_loss_coef),
         fingerprint: None,
         ops,
         spec,
     })
-}
-
-/// Creates the block `index`; `add` reads a module of this kind and name, with its bias or without.
-/// The order of the modules is that of their trainable parameters.
-fn block(
-    spec: &ModelSpec,
-    index: usize,
-    add: &mut dyn FnMut(ModuleKind, &str, bool) -> Result<ModuleId>,
-) -> Result<Block> {
-    let (before_mlp, after_attention, after_mlp) = match spec.norm_placement {
-        NormPlacement::Pre => ("post_attention_layernorm", None, None),
-        NormPlacement::Sandwich => (
-            "pre_feedforward_layernorm",
-            Some("post_attention_layernorm"),
-            Some("post_feedforward_layernorm"),
-        ),
-    };
-    let mut norm = |name: &str| -> Result<Norm> {
-        Ok(Norm::new(add(ModuleKind::Norm, &source::norm(index, name), false)?, spec))
-    };
-    let attention_norm = norm("input_layernorm")?;
-    let attention_out_norm = OutNorm(after_attention.map(&mut norm).transpose()?);
-    let mlp_norm = norm(before_mlp)?;
-    let mlp_out_norm = OutNorm(after_mlp.map(&mut norm).transpose()?);
-    let head_norms = if spec.qk_norm {
-        Some([norm("self_attn.q_norm")?, norm("self_attn.k_norm")?])
-    } else {
-        None
-    };
-
-    let (q, kv, f) = (spec.query_width(), spec.key_value_width(), spec.intermediate_size);
-    let (qkv, gate_up): (&[&str], &[&str]) = if spec.fused_projections {
-        (&["qkv_proj"], &["gate_up_proj"])
-    } else {
-        (&["q_proj", "k_proj", "v_proj"], &["gate_proj", "up_proj"])
-    };
-    let mut linear = |name: &str| {
-        add(ModuleKind::Linear, &ModelSpec::module(index, name), spec.has_bias(name)).map(Linear)
-    };
-    let qkv = qkv.iter().copied().map(&mut linear).collect::<Result<_>>()?;
-    let o = linear("o_proj")?;
-    let gate_up = gate_up.iter().copied().map(&mut linear).collect::<Result<_>>()?;
-    let down = linear("down_proj")?;
-
-    let modules = attention_norm.module.0..down.0.0 + 1;
-    let attention = Attention {
-        norm: attention_norm,
-        qkv: Projections::new(qkv, [q, kv, kv]),
-        head_norms,
-        o,
-        out_norm: attention_out_norm,
-        window: spec.window(index),
-        local_rope: spec.has_local_rope(index),
-    };
-    let gate_up = Projections::new(gate_up, [f, f]);
-    let mlp = Mlp { norm: mlp_norm, gate_up, down, out_norm: mlp_out_norm };
-    Ok(Block { attention, mlp, modules })
 }

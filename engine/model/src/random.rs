@@ -8,6 +8,7 @@ use std::sync::Arc;
 use fleetune_compute::open_backend;
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::{Device, Tensor};
+use fleetune_shared::model_spec::ModuleRole;
 use fleetune_shared::recipe::Quantization;
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
@@ -43,20 +44,17 @@ impl Model {
 fn random(path: &Path, ops: Arc<dyn Backend>, seed: u64, how: Quantization) -> Result<Model> {
     let spec = spec_of(path)?;
     let deviation = initializer_range(&path.join(CONFIG))?;
-    let shapes: BTreeMap<String, (u64, Vec<usize>)> = expected_tensors(&spec)
-        .into_iter()
-        .zip(0..)
-        .map(|((name, shape), index)| (name, (index, shape)))
-        .collect();
-    // Value that makes a norm multiply by one.
-    let neutral = if spec.norm_unit_offset { 0.0 } else { 1.0 };
-    assemble(spec, ops, &|name| {
+    let streams = expected_tensors(&spec).into_iter().zip(0..);
+    let shapes: BTreeMap<_, _> =
+        streams.map(|((name, shape), index)| (name, (index, shape))).collect();
+    assemble(spec, ops, &|module, name| {
         let (index, shape) = &shapes[name];
         let count = shape.iter().product();
         let elements = if name.ends_with("bias") {
             vec![0.0; count]
         } else if shape.len() == 1 {
-            vec![neutral; count]
+            let is_offset = module.role == ModuleRole::Norm { unit_offset: true };
+            vec![if is_offset { 0.0 } else { 1.0 }; count]
         } else {
             // Each tensor has its own random stream, so its values do not depend on the order of
             // creation.
@@ -64,7 +62,12 @@ fn random(path: &Path, ops: Arc<dyn Backend>, seed: u64, how: Quantization) -> R
             rng.set_stream(*index);
             (0..count).map(|_| (normal(&mut rng) * deviation) as f32).collect()
         };
-        quantize::convert(name, Tensor::from_vec(elements, shape.as_slice(), &Device::Cpu)?, how)
+        quantize::convert(
+            module,
+            name,
+            Tensor::from_vec(elements, shape.as_slice(), &Device::Cpu)?,
+            how,
+        )
     })
 }
 

@@ -53,9 +53,9 @@ impl ResidentAdapter {
     pub fn bytes_of(model: &Model, adapter: &Adapter) -> u64 {
         let storage = model.ops.decoding().storage();
         let pairs = if adapter.config().init_lora_weights.changes_base() { 2 } else { 1 };
-        let spec = model.spec();
+        let (spec, modules) = (model.spec(), &model.graph.modules);
         let layer = |(module, layer): (&str, &Layer)| {
-            let has_bias = module.rsplit('.').next().is_some_and(|name| spec.has_bias(name));
+            let has_bias = modules.iter().any(|it| it.bias && it.name == module);
             match layer {
                 Layer::Scale(layer) => {
                     let outputs = if layer.feedforward { spec.hidden_size } else { 0 };

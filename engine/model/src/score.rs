@@ -93,9 +93,8 @@ impl Model {
             if let Some(score) = &mut model.parameters.adapter.score {
                 let dnormed = ops.project_dx(&dscores, &score.value)?;
                 score.accumulate(ops, ops.project_dw(&dscores, &normed)?)?;
-                let dx_rows = x.zeros_like()?;
                 let parameters = &mut model.parameters;
-                model.norm.backward(ops, parameters, Some(&dnormed), &x, &rstd, &dx_rows)?;
+                let dx_rows = model.norm.backward(ops, parameters, &dnormed, &x, rstd.as_ref())?;
                 ops.scatter_add(&dx, &rows, &dx_rows)?;
             }
             Ok((answer, dx))

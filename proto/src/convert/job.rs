@@ -144,7 +144,10 @@ pub(super) fn model_from_json(json: &str) -> Result<ModelSpec, ConvertError> {
         Some((key, size, most)) => {
             Err(ConvertError::new(format!("has {key} {size}, expected 1 to {most}")))
         }
-        None => Ok(model),
+        None => match model.check() {
+            Ok(()) => Ok(model),
+            Err(why) => Err(ConvertError::new(format!("is contradictory: {why}"))),
+        },
     }
 }
 

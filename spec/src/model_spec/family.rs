@@ -4,7 +4,9 @@
 //! configuration class. These defaults are therefore part of the format. Reference:
 //! `configuration_*.py` of transformers 5.
 
-use super::{Activation, NormPlacement};
+use super::keys::Keys;
+use super::names::{LLAMA_NAMES, Names};
+use super::{Activation, ModelSpec, ModelSpecError, NormPlacement};
 
 /// Properties of one architecture.
 #[derive(Clone, Copy, Debug)]
@@ -13,6 +15,19 @@ pub(super) struct Family {
     pub(super) model_type: &'static str,
     /// Value of `general.architecture` in a GGUF file.
     pub(super) gguf: &'static str,
+    /// Whether its GGUF files can be loaded as well as written.
+    pub(super) reads_gguf: bool,
+    /// `model_type` of the multimodal model that has it as its text part, if any.
+    pub(super) wrapper: Option<&'static str>,
+    pub(super) names: &'static Names,
+    /// JSON object with the values of keys that `config.json` may leave out.
+    pub(super) defaults: &'static str,
+    /// Other spellings of keys, as `(usual, other)`. The other one counts if both are present.
+    pub(super) aliases: &'static [(&'static str, &'static str)],
+    /// JSON object with the only implemented value of keys that change the computation.
+    pub(super) fixed: &'static str,
+    /// Reads the keys that only this family has, after the common ones.
+    pub(super) read: fn(Keys<'_>, &mut ModelSpec) -> Result<(), ModelSpecError>,
     /// Value of `architectures` in `config.json`.
     pub(super) class: &'static str,
     pub(super) hidden_act: Activation,
@@ -23,19 +38,31 @@ pub(super) struct Family {
     pub(super) num_key_value_heads: Option<usize>,
     pub(super) rope_theta: f64,
     pub(super) rope_local_base_freq: Option<f64>,
-    /// Whether the architecture uses `partial_rotary_factor`.
-    pub(super) partial_rotary: bool,
+    pub(super) partial_rotary: PartialRotary,
     pub(super) biases: Biases,
     pub(super) fused_projections: bool,
     pub(super) qk_norm: bool,
     pub(super) norm_placement: NormPlacement,
-    /// Whether norms multiply by `1 + w` and embeddings by `√hidden_size`.
+    /// Whether norms multiply by `1 + w`.
+    pub(super) unit_offset: bool,
+    /// Whether embeddings are multiplied by `√hidden_size`.
     pub(super) gemma: bool,
     pub(super) query_pre_attn_scalar: Option<f64>,
     pub(super) attn_logit_softcapping: Option<f64>,
     pub(super) final_logit_softcapping: Option<f64>,
     pub(super) windows: Windows,
     pub(super) sliding_window: Option<usize>,
+}
+
+/// Meaning of `partial_rotary_factor`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PartialRotary {
+    /// It must be 1.
+    Never,
+    /// The rotation covers this fraction of a head, from its start.
+    Dimensions,
+    /// The rotation covers the whole head, and this fraction of its pairs turns.
+    Pairs,
 }
 
 /// Linear layers that have a bias.
@@ -63,133 +90,40 @@ pub(super) enum Windows {
     Pattern(usize),
 }
 
-const LLAMA: Family = Family {
-    model_type: "llama",
-    gguf: "llama",
-    class: "LlamaForCausalLM",
-    hidden_act: Activation::Silu,
-    tie_word_embeddings: false,
-    head_dim: None,
-    num_key_value_heads: None,
-    rope_theta: 10_000.0,
-    rope_local_base_freq: None,
-    partial_rotary: false,
-    biases: Biases::Both,
-    fused_projections: false,
-    qk_norm: false,
-    norm_placement: NormPlacement::Pre,
-    gemma: false,
-    query_pre_attn_scalar: None,
-    attn_logit_softcapping: None,
-    final_logit_softcapping: None,
-    windows: Windows::Never,
-    sliding_window: None,
-};
-
-const MISTRAL: Family = Family {
-    model_type: "mistral",
-    // llama.cpp has no architecture `mistral`. Such files use `llama` and are read as Llama.
-    gguf: "",
-    class: "MistralForCausalLM",
-    num_key_value_heads: Some(8),
-    biases: Biases::None,
-    windows: Windows::Always,
-    sliding_window: Some(4096),
-    ..LLAMA
-};
-
-const QWEN2: Family = Family {
-    model_type: "qwen2",
-    gguf: "qwen2",
-    class: "Qwen2ForCausalLM",
-    num_key_value_heads: Some(32),
-    biases: Biases::Qkv,
-    windows: Windows::Upper,
-    sliding_window: Some(4096),
-    ..LLAMA
-};
-
-const QWEN3: Family = Family {
-    model_type: "qwen3",
-    gguf: "qwen3",
-    class: "Qwen3ForCausalLM",
-    head_dim: Some(128),
-    biases: Biases::Attention,
-    qk_norm: true,
-    ..QWEN2
-};
-
-const PHI3: Family = Family {
-    model_type: "phi3",
-    gguf: "phi3",
-    class: "Phi3ForCausalLM",
-    partial_rotary: true,
-    biases: Biases::None,
-    fused_projections: true,
-    windows: Windows::Always,
-    ..LLAMA
-};
-
-const GEMMA: Family = Family {
-    model_type: "gemma",
-    gguf: "gemma",
-    class: "GemmaForCausalLM",
-    hidden_act: Activation::GeluTanh,
-    tie_word_embeddings: true,
-    head_dim: Some(256),
-    num_key_value_heads: Some(16),
-    biases: Biases::Attention,
-    gemma: true,
-    ..LLAMA
-};
-
-const GEMMA2: Family = Family {
-    model_type: "gemma2",
-    gguf: "gemma2",
-    class: "Gemma2ForCausalLM",
-    num_key_value_heads: Some(4),
-    norm_placement: NormPlacement::Sandwich,
-    query_pre_attn_scalar: Some(256.0),
-    attn_logit_softcapping: Some(50.0),
-    final_logit_softcapping: Some(30.0),
-    windows: Windows::Pattern(2),
-    sliding_window: Some(4096),
-    ..GEMMA
-};
-
-const GEMMA3: Family = Family {
-    model_type: "gemma3_text",
-    gguf: "gemma3",
-    class: "Gemma3ForCausalLM",
-    rope_theta: 1_000_000.0,
-    rope_local_base_freq: Some(10_000.0),
-    qk_norm: true,
-    attn_logit_softcapping: None,
-    final_logit_softcapping: None,
-    windows: Windows::Pattern(6),
-    ..GEMMA2
-};
-
-const FAMILIES: [Family; 8] = [LLAMA, MISTRAL, QWEN2, QWEN3, PHI3, GEMMA, GEMMA2, GEMMA3];
-
 impl Family {
-    /// Returns the architecture with the given `model_type` of `config.json`.
-    pub(super) fn from_hf(model_type: &str) -> Option<Self> {
-        FAMILIES.into_iter().find(|family| family.model_type == model_type)
-    }
+    /// Properties of Llama, from which the other families differ.
+    pub(super) const LLAMA: Self = Self {
+        model_type: "llama",
+        gguf: "llama",
+        class: "LlamaForCausalLM",
+        hidden_act: Activation::Silu,
+        tie_word_embeddings: false,
+        head_dim: None,
+        num_key_value_heads: None,
+        rope_theta: 10_000.0,
+        rope_local_base_freq: None,
+        partial_rotary: PartialRotary::Never,
+        biases: Biases::Both,
+        fused_projections: false,
+        qk_norm: false,
+        norm_placement: NormPlacement::Pre,
+        gemma: false,
+        unit_offset: false,
+        wrapper: None,
+        reads_gguf: true,
+        names: &LLAMA_NAMES,
+        defaults: "{}",
+        aliases: &[],
+        fixed: "{}",
+        read: |_, _| Ok(()),
+        query_pre_attn_scalar: None,
+        attn_logit_softcapping: None,
+        final_logit_softcapping: None,
+        windows: Windows::Never,
+        sliding_window: None,
+    };
 
-    /// Returns the architecture with the given `general.architecture` of a GGUF file.
-    pub(super) fn from_gguf(architecture: &str) -> Option<Self> {
-        let named = |family: &Self| !family.gguf.is_empty() && family.gguf == architecture;
-        FAMILIES.into_iter().find(named)
-    }
-
-    /// Lists the supported architectures for an error message, by their names in GGUF files or
-    /// `config.json`.
-    pub(super) fn supported(gguf: bool) -> String {
-        let name = |family: Self| if gguf { family.gguf } else { family.model_type };
-        let names: Vec<_> =
-            FAMILIES.into_iter().map(name).filter(|name| !name.is_empty()).collect();
-        names.join(", ")
-    }
+    /// Start of a family whose GGUF files are not read, and whose attention must have no dropout.
+    pub(super) const STRICT: Self =
+        Self { reads_gguf: false, fixed: r#"{"attention_dropout": 0}"#, ..Self::LLAMA };
 }

@@ -1,29 +1,54 @@
 //! Frequencies of rotary position embeddings. Reference: transformers' `modeling_rope_utils`.
 
+use std::f64::consts::TAU;
+
 use fleetune_basics::Frequencies;
 
 use super::{ModelSpec, RopeScaling};
+
+/// Rotary position embeddings of one kind of head.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Rope {
+    /// Base of the frequencies.
+    pub theta: f64,
+    /// Scaling of the frequencies, if any.
+    pub scaling: Option<RopeScaling>,
+    /// Elements per head.
+    pub head_dim: usize,
+    /// The first of them that are rotated.
+    pub rotary_dim: usize,
+    /// See [`Frequencies::growth`].
+    pub growth: Option<(f64, usize)>,
+}
 
 impl ModelSpec {
     /// Returns the frequencies of layers without a local RoPE.
     #[must_use]
     pub fn frequencies(&self) -> Frequencies {
-        self.frequencies_of(self.rope_theta, self.rope_scaling.as_ref())
+        self.rope(false, self.head_dim).frequencies()
     }
 
-    /// Returns the frequencies of layers with a local RoPE, if the model has such layers.
+    /// Returns the rotary embeddings of heads of this width, in layers with a `local` RoPE or without.
+    pub(super) fn rope(&self, local: bool, head_dim: usize) -> Rope {
+        let (theta, scaling) = match self.rope_local_base_freq.filter(|_| local) {
+            Some(theta) => (theta, None),
+            None => (self.rope_theta, self.rope_scaling.clone()),
+        };
+        let rotary_dim = (head_dim as f64 * self.partial_rotary_factor) as usize;
+        Rope { theta, scaling, head_dim, rotary_dim, growth: None }
+    }
+}
+
+impl Rope {
+    /// Computes the frequencies.
     #[must_use]
-    pub fn local_frequencies(&self) -> Option<Frequencies> {
-        Some(self.frequencies_of(self.rope_local_base_freq?, None))
-    }
-
-    fn frequencies_of(&self, theta: f64, scaling: Option<&RopeScaling>) -> Frequencies {
-        let half = self.rotary_dim() / 2;
+    pub fn frequencies(&self) -> Frequencies {
+        let (theta, half) = (self.theta, self.rotary_dim / 2);
         let plain: Vec<f64> = (0..half).map(|i| theta.powf(-(i as f64) / half as f64)).collect();
         let divided = |factors: &[f64]| {
             plain.iter().zip(factors).map(|(inverse, factor)| (inverse / factor) as f32).collect()
         };
-        let (inverse, long_context, amplitude) = match scaling {
+        let (inverse, long_context, amplitude) = match self.scaling.as_ref() {
             Some(RopeScaling::LongRope {
                 short_factor,
                 long_factor,
@@ -33,19 +58,47 @@ impl ModelSpec {
                 let long_context = Some((*original, divided(long_factor)));
                 (divided(short_factor), long_context, *attention_factor)
             }
+            Some(RopeScaling::Yarn {
+                factor,
+                original_max_position_embeddings: original,
+                beta_fast,
+                beta_slow,
+                truncate,
+                attention_factor,
+            }) => {
+                // The pair that turns this often in the original context.
+                let pair =
+                    |turns: f64| half as f64 * (*original as f64 / (TAU * turns)).ln() / theta.ln();
+                let (low, high) = (pair(*beta_fast), pair(*beta_slow));
+                let (low, high) = if *truncate { (low.floor(), high.ceil()) } else { (low, high) };
+                let (low, high) = (low.max(0.0), high.min(self.rotary_dim as f64 - 1.0));
+                let length = if low == high { 0.001 } else { high - low };
+                let ramped = |(frequency, index): (&f64, u32)| {
+                    let ramp = ((f64::from(index) - low) / length).clamp(0.0, 1.0);
+                    (frequency * (1.0 - ramp) + frequency / factor * ramp) as f32
+                };
+                (plain.iter().zip(0..).map(ramped).collect(), None, *attention_factor)
+            }
+            Some(RopeScaling::Proportional { fraction, factor }) => {
+                let turning = (fraction * self.rotary_dim as f64 / 2.0) as usize;
+                let of = |index: usize| {
+                    if index < turning { (plain[index] / factor) as f32 } else { 0.0 }
+                };
+                ((0..half).map(of).collect(), None, 1.0)
+            }
             scaling => {
                 let inverse = plain.iter().map(|f| scaled_frequency(*f, scaling) as f32);
                 (inverse.collect(), None, 1.0)
             }
         };
         let (amplitude, head_dim) = (amplitude as f32, self.head_dim);
-        Frequencies { inverse, long_context, amplitude, growth: None, head_dim }
+        let growth = self.growth.map(|(beta, every)| (beta as f32, every));
+        Frequencies { inverse, long_context, amplitude, growth, head_dim }
     }
 }
 
 fn scaled_frequency(frequency: f64, scaling: Option<&RopeScaling>) -> f64 {
     match scaling {
-        None | Some(RopeScaling::LongRope { .. }) => frequency,
         Some(RopeScaling::Linear { factor }) => frequency / factor,
         Some(RopeScaling::Llama3 {
             factor,
@@ -54,7 +107,7 @@ fn scaled_frequency(frequency: f64, scaling: Option<&RopeScaling>) -> f64 {
             original_max_position_embeddings,
         }) => {
             let original = *original_max_position_embeddings as f64;
-            let wavelength = 2.0 * std::f64::consts::PI / frequency;
+            let wavelength = TAU / frequency;
             if wavelength < original / high_freq_factor {
                 frequency
             } else if wavelength > original / low_freq_factor {
@@ -65,6 +118,7 @@ fn scaled_frequency(frequency: f64, scaling: Option<&RopeScaling>) -> f64 {
                 (1.0 - smooth) * frequency / factor + smooth * frequency
             }
         }
+        _ => frequency,
     }
 }
 

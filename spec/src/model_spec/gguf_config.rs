@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::family::{Family, Windows};
-use super::{LayerType, ModelSpec, ModelSpecError, RopeScaling, StoredWeights};
+use super::family::{Family, PartialRotary, Windows};
+use super::{Features, LayerType, ModelSpec, ModelSpecError, RopeScaling, StoredWeights};
 use crate::gguf::{GgufHeader, GgufValue};
 
 const GGUF: &str = "GGUF header";
@@ -119,7 +119,7 @@ impl ModelSpec {
                 return Err(from.missing("attention.key_length", "the width of a head"));
             }
         };
-        let (sliding_window, layer_types) = from.windows(&family, num_hidden_layers);
+        let (sliding_window, layer_types) = from.windows(family, num_hidden_layers);
         let spec = Self {
             model_type: family.model_type.into(),
             hidden_size,
@@ -138,7 +138,9 @@ impl ModelSpec {
             // GGUF files do not contain this value.
             rope_local_base_freq: family.rope_local_base_freq,
             partial_rotary_factor: match from.maybe_count("rope.dimension_count") {
-                Some(turned) if family.partial_rotary => turned as f64 / head_dim as f64,
+                Some(turned) if family.partial_rotary == PartialRotary::Dimensions => {
+                    turned as f64 / head_dim as f64
+                }
                 _ => 1.0,
             },
             hidden_act: family.hidden_act,
@@ -149,11 +151,11 @@ impl ModelSpec {
             fused_projections: family.fused_projections,
             qk_norm: family.qk_norm,
             norm_placement: family.norm_placement,
-            norm_unit_offset: family.gemma,
+            norm_unit_offset: family.unit_offset,
             scaled_embedding: family.gemma,
             query_pre_attn_scalar: family
                 .query_pre_attn_scalar
-                .map(|_| query_scalar(&family, num_hidden_layers, hidden_size, num_attention_heads))
+                .map(|_| query_scalar(family, num_hidden_layers, hidden_size, num_attention_heads))
                 .map(|scalar| scalar.unwrap_or(head_dim as f64)),
             attn_logit_softcapping: family
                 .attn_logit_softcapping
@@ -168,6 +170,7 @@ impl ModelSpec {
             pad_token_id: from.token("padding_token_id"),
             stored: StoredWeights::from_gguf(header),
             dense_linears: BTreeMap::new(),
+            features: Features::default(),
         };
         spec.validate(GGUF)
     }

@@ -6,35 +6,26 @@ use serde_json::{Value, json};
 
 use super::family::{Biases, Family, Windows};
 use super::hf_rope::rope_of;
-use super::keys::{CONFIG, COUNT, Keys, NUMBER, object, positive, positive_number, token, tokens};
+use super::keys::{CONFIG, COUNT, Keys, NUMBER, positive, positive_number, token, tokens};
 use super::skipped::dense_linears;
+use super::text_config::TextConfig;
 use super::{
-    Activation, LayerType, ModelSpec, ModelSpecError, NormPlacement, RopeScaling, StoredWeights,
+    Activation, Features, LayerType, ModelSpec, ModelSpecError, NormPlacement, RopeScaling,
+    StoredWeights,
 };
 
 impl ModelSpec {
     /// Reads a Hugging Face `config.json`. Supports the nested `rope_parameters` of transformers 5
     /// and the flat `rope_theta` / `rope_scaling` of transformers 4. Missing values take the
-    /// default of the architecture's class in transformers.
+    /// default of the architecture's class in transformers. Of a multimodal model it reads the text part.
     ///
     /// # Errors
     /// [`ModelSpecError`] if a key is missing or has an invalid value, if the architecture is not
     /// supported or if values contradict one another.
     pub fn from_hf_config(text: &str) -> Result<Self, ModelSpecError> {
-        let object = object(text)?;
-        let keys = Keys { object: &object, path: "" };
-
-        let model_type =
-            keys.required("model_type", "a string", |v| v.as_str().map(str::to_owned))?;
-        let family = Family::from_hf(&model_type).ok_or_else(|| ModelSpecError::Architecture {
-            place: CONFIG,
-            found: model_type.escape_debug().to_string(),
-            supported: Family::supported(false),
-        })?;
-        if keys.flag("use_bidirectional_attention")? == Some(true) {
-            return Err(keys.invalid("use_bidirectional_attention", "is true".into(), "false"));
-        }
-        let rope = rope_of(keys, &family)?;
+        let config = TextConfig::read(text)?;
+        let (keys, family) = (config.keys(), config.family);
+        let rope = rope_of(keys, family)?;
         let hidden_size = keys.count("hidden_size")?;
         let num_attention_heads = keys.count("num_attention_heads")?;
         let num_hidden_layers = keys.count("num_hidden_layers")?;
@@ -43,13 +34,13 @@ impl ModelSpec {
             Biases::Qkv => true,
             Biases::Attention | Biases::Both => keys.flag("attention_bias")?.unwrap_or(false),
         };
-        let (sliding_window, layer_types) = windows_of(keys, &family, num_hidden_layers)?;
-        // Only architectures with sandwich norms use these keys.
+        let (sliding_window, layer_types) = windows_of(keys, family, num_hidden_layers)?;
+        // Only Gemma 2 and later use these keys.
         let scalar = |key, default| match family.norm_placement {
-            NormPlacement::Pre => Ok(None),
             NormPlacement::Sandwich => keys.or(key, default, NUMBER, positive_number),
+            NormPlacement::Pre | NormPlacement::Post => Ok(None),
         };
-        let spec = Self {
+        let mut spec = Self {
             hidden_size,
             intermediate_size: keys.count("intermediate_size")?,
             num_hidden_layers,
@@ -57,7 +48,7 @@ impl ModelSpec {
             num_key_value_heads: keys
                 .or("num_key_value_heads", family.num_key_value_heads, COUNT, positive)?
                 .unwrap_or(num_attention_heads),
-            head_dim: head_dim_of(keys, &family, hidden_size, num_attention_heads)?,
+            head_dim: head_dim_of(keys, family, hidden_size, num_attention_heads)?,
             vocab_size: keys.count("vocab_size")?,
             max_position_embeddings: keys.count("max_position_embeddings")?,
             rms_norm_eps: keys.number("rms_norm_eps")?,
@@ -65,7 +56,7 @@ impl ModelSpec {
             rope_scaling: rope.scaling,
             rope_local_base_freq: rope.local_theta,
             partial_rotary_factor: rope.partial,
-            hidden_act: activation_of(keys, &family)?,
+            hidden_act: activation_of(keys, family)?,
             tie_word_embeddings: keys
                 .flag("tie_word_embeddings")?
                 .unwrap_or(family.tie_word_embeddings),
@@ -75,7 +66,7 @@ impl ModelSpec {
             fused_projections: family.fused_projections,
             qk_norm: family.qk_norm,
             norm_placement: family.norm_placement,
-            norm_unit_offset: family.gemma,
+            norm_unit_offset: family.unit_offset,
             scaled_embedding: family.gemma,
             query_pre_attn_scalar: scalar("query_pre_attn_scalar", family.query_pre_attn_scalar)?,
             attn_logit_softcapping: scalar(
@@ -95,8 +86,11 @@ impl ModelSpec {
             pad_token_id: keys.optional("pad_token_id", "a token id", token)?.flatten(),
             stored: StoredWeights::from_config(keys)?,
             dense_linears: BTreeMap::new(),
-            model_type,
+            features: Features { wrapper: config.wrapper.clone(), ..Features::default() },
+            model_type: family.model_type.to_owned(),
         };
+        spec.check_sizes().map_err(|why| ModelSpecError::Shape { place: CONFIG, why })?;
+        (family.read)(keys, &mut spec)?;
         let spec = spec.validate(CONFIG)?;
         Ok(Self { dense_linears: dense_linears(keys, &spec)?, ..spec })
     }

@@ -9,7 +9,7 @@
 
 use serde_json::Value;
 
-use super::family::Family;
+use super::family::{Family, PartialRotary};
 use super::keys::{Keys, positive_number};
 use super::{ModelSpecError, RopeScaling};
 
@@ -58,18 +58,30 @@ pub(super) fn rope_of(keys: Keys<'_>, family: &Family) -> Result<Rope, ModelSpec
         Some(partial) => partial,
         None => keys.optional_number("partial_rotary_factor")?.unwrap_or(1.0),
     };
-    if partial > 1.0 || (partial < 1.0 && !family.partial_rotary) {
-        let expected = if family.partial_rotary { "at most 1" } else { "1 for this architecture" };
+    let is_proportional = kind_of(full)? == "proportional";
+    let meaning = if is_proportional { PartialRotary::Pairs } else { family.partial_rotary };
+    if partial > 1.0 || (partial < 1.0 && meaning == PartialRotary::Never) {
+        let never = meaning == PartialRotary::Never;
+        let expected = if never { "1 for this architecture" } else { "at most 1" };
         return Err(full.invalid("partial_rotary_factor", format!("is {partial}"), expected));
+    }
+    if is_proportional || (meaning == PartialRotary::Pairs && kind_of(full)? == "default") {
+        let factor = full.optional_number("factor")?.unwrap_or(1.0);
+        let scaling = Some(RopeScaling::Proportional { fraction: partial, factor });
+        return Ok(Rope { theta, scaling, local_theta, partial: 1.0 });
     }
     Ok(Rope { theta, scaling: scaling_of(keys, full)?, local_theta, partial })
 }
 
+fn kind_of(rope: Keys<'_>) -> Result<String, ModelSpecError> {
+    match rope.text("rope_type")? {
+        Some(kind) => Ok(kind),
+        None => Ok(rope.text("type")?.unwrap_or_else(|| "default".into())),
+    }
+}
+
 fn scaling_of(config: Keys<'_>, rope: Keys<'_>) -> Result<Option<RopeScaling>, ModelSpecError> {
-    let kind = match rope.text("rope_type")? {
-        Some(kind) => kind,
-        None => rope.text("type")?.unwrap_or_else(|| "default".into()),
-    };
+    let kind = kind_of(rope)?;
     Ok(match kind.as_str() {
         "default" => None,
         "linear" => Some(RopeScaling::Linear { factor: rope.number("factor")? }),
@@ -79,15 +91,36 @@ fn scaling_of(config: Keys<'_>, rope: Keys<'_>) -> Result<Option<RopeScaling>, M
             high_freq_factor: rope.number("high_freq_factor")?,
             original_max_position_embeddings: rope.count("original_max_position_embeddings")?,
         }),
+        "yarn" => Some(yarn_of(config, rope)?),
         // The first Phi-3 release named it `su`.
         "longrope" | "su" => Some(long_rope_of(config, rope)?),
         _ => {
             return Err(rope.invalid(
                 "rope_type",
                 format!("is \"{}\"", kind.escape_debug()),
-                "default, linear, llama3 or longrope",
+                "default, linear, llama3, longrope, yarn or proportional",
             ));
         }
+    })
+}
+
+fn yarn_of(config: Keys<'_>, rope: Keys<'_>) -> Result<RopeScaling, ModelSpecError> {
+    let longest = config.count("max_position_embeddings")?;
+    let original = rope.optional_count("original_max_position_embeddings")?.unwrap_or(longest);
+    let factor = rope.optional_number("factor")?.unwrap_or(longest as f64 / original as f64);
+    let amplitude = |scale: f64| 0.1 * scale * factor.max(1.0).ln() + 1.0;
+    let set = |key| Ok::<_, ModelSpecError>(rope.optional_amount(key)?.filter(|it| *it > 0.0));
+    let recommended = match (set("mscale")?, set("mscale_all_dim")?) {
+        (Some(scale), Some(all)) => amplitude(scale) / amplitude(all),
+        _ => amplitude(1.0),
+    };
+    Ok(RopeScaling::Yarn {
+        factor,
+        original_max_position_embeddings: original,
+        beta_fast: set("beta_fast")?.unwrap_or(32.0),
+        beta_slow: set("beta_slow")?.unwrap_or(1.0),
+        truncate: rope.flag("truncate")?.unwrap_or(true),
+        attention_factor: rope.optional_number("attention_factor")?.unwrap_or(recommended),
     })
 }
 

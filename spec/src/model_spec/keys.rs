@@ -7,13 +7,35 @@ use super::ModelSpecError;
 /// File name of a model's configuration.
 pub const CONFIG: &str = "config.json";
 
-/// Parses the JSON object of a `config.json`.
+/// Key and value of the object with which transformers 5 writes an infinite number.
+pub(super) const INFINITY: (&str, &str) = ("__float__", "Infinity");
+
+/// Parses the JSON object of a `config.json`. Python's bare `Infinity` becomes the object that
+/// transformers 5 writes for it.
+///
+/// # Errors
+/// If the text is no JSON object.
 pub fn object(text: &str) -> Result<Map<String, Value>, ModelSpecError> {
-    match serde_json::from_str(text) {
+    match serde_json::from_str(text).or_else(|_| serde_json::from_str(&without_infinity(text))) {
         Ok(Value::Object(object)) => Ok(object),
         Ok(_) => Err(ModelSpecError::Json("it is another JSON value".into())),
         Err(error) => Err(ModelSpecError::Json(error.to_string())),
     }
+}
+
+fn without_infinity(text: &str) -> String {
+    let (key, word) = INFINITY;
+    let (mut strict, mut in_string) = (String::new(), false);
+    for part in text.split_inclusive('"') {
+        if in_string {
+            strict += part;
+        } else {
+            strict += &part.replace(word, &format!(r#"{{"{key}":"{word}"}}"#));
+        }
+        let backslashes = part.bytes().rev().skip(1).take_while(|byte| *byte == b'\\').count();
+        in_string ^= backslashes.is_multiple_of(2);
+    }
+    strict
 }
 
 /// Typed access to an object of `config.json`.
@@ -24,7 +46,18 @@ pub(super) struct Keys<'a> {
     pub(super) path: &'static str,
 }
 
-impl Keys<'_> {
+impl<'a> Keys<'a> {
+    /// Returns the keys of the object at `key`; `path` is their prefix in error messages.
+    pub(super) fn nested(
+        &self,
+        key: &str,
+        path: &'static str,
+    ) -> Result<Option<Self>, ModelSpecError> {
+        let object: &'a Map<String, Value> = self.object;
+        self.optional(key, "an object", |value| value.as_object().map(|_| ()))?;
+        Ok(object.get(key).and_then(Value::as_object).map(|object| Self { object, path }))
+    }
+
     pub(super) fn optional<T>(
         &self,
         key: &str,
@@ -73,6 +106,30 @@ impl Keys<'_> {
         self.optional(key, "true or false", Value::as_bool)
     }
 
+    /// Returns a flag that is off by default.
+    pub(super) fn is_set(&self, key: &str) -> Result<bool, ModelSpecError> {
+        Ok(self.flag(key)?.unwrap_or(false))
+    }
+
+    pub(super) fn whole_number(&self, key: &str) -> Result<usize, ModelSpecError> {
+        self.required(key, WHOLE, whole)
+    }
+
+    pub(super) fn optional_whole_number(&self, key: &str) -> Result<Option<usize>, ModelSpecError> {
+        self.optional(key, WHOLE, whole)
+    }
+
+    pub(super) fn whole_numbers(&self, key: &str) -> Result<Option<Vec<usize>>, ModelSpecError> {
+        self.optional(key, "a list of whole numbers", |it| {
+            it.as_array()?.iter().map(whole).collect()
+        })
+    }
+
+    /// Returns a number that may be 0.
+    pub(super) fn optional_amount(&self, key: &str) -> Result<Option<f64>, ModelSpecError> {
+        self.optional(key, "a number of 0 or more", |it| it.as_f64().filter(|it| *it >= 0.0))
+    }
+
     pub(super) fn number(&self, key: &str) -> Result<f64, ModelSpecError> {
         self.required(key, NUMBER, positive_number)
     }
@@ -98,8 +155,14 @@ impl Keys<'_> {
 pub(super) const COUNT: &str = "a positive whole number";
 pub(super) const NUMBER: &str = "a positive number";
 
+const WHOLE: &str = "a whole number";
+
+fn whole(value: &Value) -> Option<usize> {
+    value.as_u64().and_then(|n| usize::try_from(n).ok())
+}
+
 pub(super) fn positive(value: &Value) -> Option<usize> {
-    value.as_u64().and_then(|n| usize::try_from(n).ok()).filter(|n| *n > 0)
+    whole(value).filter(|n| *n > 0)
 }
 
 pub(super) fn positive_number(value: &Value) -> Option<f64> {

@@ -39,4 +39,28 @@ pub enum RopeScaling {
         /// `s` is the ratio of the context lengths.
         attention_factor: f64,
     },
+    /// YaRN (arXiv 2309.00071): slow pairs are divided by `factor`, fast ones are unchanged, with a ramp
+    /// between them, and queries and keys are scaled.
+    Yarn {
+        /// Ratio of the new to the original context length.
+        factor: f64,
+        /// Context length of pre-training.
+        original_max_position_embeddings: usize,
+        /// Pairs that turn more often than this in the original context are unchanged.
+        beta_fast: f64,
+        /// Pairs that turn less often than this are scaled fully.
+        beta_slow: f64,
+        /// Whether the ends of the ramp are rounded outwards to whole pairs.
+        truncate: bool,
+        /// Factor on rotated queries and keys.
+        attention_factor: f64,
+    },
+    /// Only the fastest pairs turn (p-RoPE, arXiv 2410.06205).
+    Proportional {
+        /// Fraction of the pairs that turn.
+        #[serde(rename = "partial_rotary_factor")]
+        fraction: f64,
+        /// Divisor of their frequencies.
+        factor: f64,
+    },
 }

@@ -6,7 +6,7 @@ use regex::RegexSet;
 use serde::Deserialize;
 
 use super::keys::Keys;
-use super::{ModelSpec, ModelSpecError};
+use super::{ModelSpec, ModelSpecError, ModuleRole};
 
 /// Key of the modules that bitsandbytes leaves as they are, also with 4 bits.
 const SKIPPED: &str = "llm_int8_skip_modules";
@@ -24,11 +24,9 @@ pub(super) fn dense_linears(
     let names = keys.optional(SKIPPED, expected, |value| Vec::<String>::deserialize(value).ok())?;
     let skipped = RegexSet::new(names.iter().flatten().map(|name| skip_pattern(name)))
         .map_err(|error| keys.invalid(SKIPPED, format!("is unusable ({error})"), expected))?;
-    for (name, ..) in spec.linears() {
-        let modules = (0..spec.num_hidden_layers).map(|block| ModelSpec::module(block, name));
-        let blocks = modules.filter(|module| skipped.is_match(module)).count();
-        if blocks > 0 {
-            dense.insert(name.to_owned(), blocks);
+    for module in spec.modules().into_iter().filter(|it| it.role == ModuleRole::Linear) {
+        if skipped.is_match(&module.name) {
+            *dense.entry(module.leaf.to_owned()).or_default() += 1;
         }
     }
     Ok(dense)

@@ -105,12 +105,12 @@ fn bad_values_are_named() {
         (json!({"head_dim": 15}), "head_dim is 15, expected an even number"),
         (json!({"rms_norm_eps": -1.0}), "`rms_norm_eps` is -1.0"),
         (json!({"model_type": "mamba"}), "`mamba` is not supported, expected one of: llama, m"),
-        (json!({"model_type": "gemma3"}), "`gemma3` is not supported"),
+        (json!({"model_type": "gemma3"}), "`text_config` is missing"),
         (json!({"hidden_act": "relu"}), "`hidden_act` is \"relu\""),
         (json!({"partial_rotary_factor": 0.5}), "expected 1 for this architecture"),
         (
-            json!({"rope_scaling": {"rope_type": "yarn", "factor": 4}}),
-            "`rope_scaling.rope_type` is \"yarn\", expected default, linear, llama3",
+            json!({"rope_scaling": {"rope_type": "dynamic", "factor": 4}}),
+            "`rope_scaling.rope_type` is \"dynamic\", expected default, linear, llama3",
         ),
         (
             json!({"model_type": "phi3", "original_max_position_embeddings": 64,

@@ -2,6 +2,7 @@
 
 use super::{AdapterConfig, AdapterShape, AdapterTargets, ModuleKind, TargetError};
 use crate::ModelSpec;
+use crate::model_spec::{ModuleRole, ModuleSpec};
 use crate::recipe::{LoraBias, LoraInit, PeftType, TargetModules};
 
 /// Module with an adapter.
@@ -60,7 +61,7 @@ impl AdapterConfig {
     pub fn layout(&self, model: &ModelSpec) -> Result<AdapterLayout, TargetError> {
         let all = modules_of(model);
         let targets = AdapterTargets::of(self)?;
-        let saved = self.saved_module_parameters(model, &all)?;
+        let saved = self.saved_module_parameters(model)?;
         let (mut parameters, mut saved_per_token) = (saved, 0);
         let mut modules = Vec::new();
         for module in &all {
@@ -91,7 +92,7 @@ impl AdapterConfig {
             let expected = format!("{}, of which some are left", known_modules(model));
             return Err(TargetError::new("target_modules", found, expected));
         }
-        let biases = self.biases(model, &all, &modules);
+        let biases = self.biases(model, &modules);
         Ok(AdapterLayout {
             modules,
             parameters: parameters + biases,
@@ -121,16 +122,16 @@ impl AdapterConfig {
     }
 
     /// Returns the number of parameters of fully trained modules.
-    fn saved_module_parameters(
-        &self,
-        model: &ModelSpec,
-        all: &[AdaptedModule],
-    ) -> Result<u64, TargetError> {
-        let blocks = model.num_hidden_layers;
-        let norms = model.block_norms().into_iter().map(|(name, width)| (name, blocks * width));
-        let modules = all.iter().map(|m| (m.name.as_str(), m.out_features * m.in_features));
-        let modules: Vec<(&str, usize)> =
-            modules.chain(norms).chain([("model.norm", model.hidden_size)]).collect();
+    fn saved_module_parameters(&self, model: &ModelSpec) -> Result<u64, TargetError> {
+        let savable = |it: &ModuleSpec| {
+            matches!(it.role, ModuleRole::Norm { .. } | ModuleRole::Router) || kind_of(it).is_some()
+        };
+        let modules = model.modules();
+        let modules: Vec<_> = modules
+            .iter()
+            .filter(|it| savable(it))
+            .map(|it| (it.name.as_str(), it.elements()))
+            .collect();
         for name in self.modules_to_save.iter().flatten() {
             if !modules.iter().any(|(module, _)| module.ends_with(name.as_str())) {
                 return Err(TargetError::new(
@@ -141,48 +142,46 @@ impl AdapterConfig {
             }
         }
         let whole = modules.into_iter().filter(|(module, _)| self.saves_module(module));
-        let sum: usize = whole.map(|(_, numbers)| numbers).sum();
-        Ok(sum as u64)
+        Ok(whole.map(|(_, numbers)| numbers).sum())
     }
 
     /// Returns the number of parameters of trainable biases.
-    fn biases(&self, model: &ModelSpec, all: &[AdaptedModule], adapted: &[AdaptedModule]) -> u64 {
-        let is_trainable = |module: &AdaptedModule| match self.bias {
+    fn biases(&self, model: &ModelSpec, adapted: &[AdaptedModule]) -> u64 {
+        let is_trainable = |module: &ModuleSpec| match self.bias {
             LoraBias::None => false,
             LoraBias::All => true,
             LoraBias::LoraOnly => adapted.iter().any(|other| other.name == module.name),
         };
-        let biased = all.iter().filter(|module| {
-            let linear = module.name.rsplit('.').next().unwrap_or_default();
-            module.kind == ModuleKind::Linear && model.has_bias(linear) && is_trainable(module)
-        });
-        biased.map(|module| module.out_features as u64).sum()
+        let biased = model.modules().into_iter().filter(|it| it.bias && is_trainable(it));
+        biased.map(|module| module.shape[0] as u64).sum()
     }
 }
 
 fn known_modules(model: &ModelSpec) -> String {
-    let linears = model.linears().into_iter().map(|(name, ..)| name).collect::<Vec<_>>().join(", ");
+    let linears = model.linear_names().join(", ");
     format!("names of modules ({linears}, embed_tokens, lm_head)")
+}
+
+/// Returns the kind of a module that can be adapted.
+fn kind_of(module: &ModuleSpec) -> Option<ModuleKind> {
+    match module.role {
+        ModuleRole::Embedding => Some(ModuleKind::Embedding),
+        ModuleRole::Linear => Some(ModuleKind::Linear),
+        ModuleRole::Head => Some(ModuleKind::Head),
+        _ => None,
+    }
 }
 
 /// Returns all modules that can be adapted, in order. The caller sets their shapes.
 pub(super) fn modules_of(model: &ModelSpec) -> Vec<AdaptedModule> {
-    let (h, v) = (model.hidden_size, model.vocab_size);
-    let of = |name: String, kind, out_features, in_features| AdaptedModule {
-        name,
-        kind,
-        out_features,
-        in_features,
-        shape: AdapterShape::Scale { feedforward: false },
+    let adapted = |module: ModuleSpec| {
+        let (kind, rows, columns) = (kind_of(&module)?, module.shape[0], module.shape[1]);
+        let (out_features, in_features) =
+            if kind == ModuleKind::Embedding { (columns, rows) } else { (rows, columns) };
+        let shape = AdapterShape::Scale { feedforward: false };
+        Some(AdaptedModule { name: module.name, kind, out_features, in_features, shape })
     };
-    let mut all = vec![of("model.embed_tokens".into(), ModuleKind::Embedding, h, v)];
-    for block in 0..model.num_hidden_layers {
-        for (name, out, inp) in model.linears() {
-            all.push(of(ModelSpec::module(block, name), ModuleKind::Linear, out, inp));
-        }
-    }
-    all.push(of("lm_head".into(), ModuleKind::Head, v, h));
-    all
+    model.modules().into_iter().filter_map(adapted).collect()
 }
 
 #[cfg(test)]

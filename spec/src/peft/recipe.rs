@@ -73,7 +73,7 @@ impl AdapterConfig {
 fn to_peft(targets: &Targets, model: &ModelSpec) -> TargetModules {
     match targets {
         Targets::AllLinear => {
-            let names = model.linears().into_iter().map(|(name, ..)| name.to_owned());
+            let names = model.linear_names().into_iter().map(str::to_owned);
             TargetModules::Names(names.collect())
         }
         Targets::Names(names) => TargetModules::Names(names.clone()),

@@ -6,19 +6,20 @@ use fleetune_compute::ops::Backend;
 use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::Tensor;
 use fleetune_shared::AdapterConfig;
+use fleetune_shared::model_spec::{EMBEDDING_MODULE, HEAD_MODULE, ModuleRole};
 use fleetune_shared::recipe::LoraBias;
 
 use super::embedding::EmbeddingLora;
 use super::ia3::Scale;
 use super::lora::Lora;
 use super::{AdapterParts, Layer, ScaleLayer, TensorKind, key, saved_module_key};
-use crate::base::{Base, Module, ModuleId, ModuleKind};
+use crate::base::{Base, Module, ModuleId};
 use crate::trainable::{Parameter, Role, Trainable};
 use crate::weights::source::HEAD;
 use crate::{EngineError, Result};
 
 /// Modules whose weight has one row per token of the vocabulary.
-pub(crate) const TABLES: [&str; 2] = ["model.embed_tokens", "lm_head"];
+pub(crate) const TABLES: [&str; 2] = [EMBEDDING_MODULE, HEAD_MODULE];
 
 /// What an adapter adds to a base, or uses in its place.
 #[derive(Debug)]
@@ -103,7 +104,7 @@ impl AdapterSet {
             if let Some(bias) = &module.bias {
                 own.bias = copies.of(bias.name(), bias, adapted)?;
             }
-            let is_linear = id == head || module.kind == ModuleKind::Linear;
+            let is_linear = id == head || module.is_linear();
             let stream = if is_linear { linears.next() } else { None };
             own.layer = match (layer, stream) {
                 (None, _) => None,
@@ -116,7 +117,7 @@ impl AdapterSet {
                 }
                 (Some(Layer::Lora(layer)), Some(stream)) => {
                     let resized = own.weight.as_ref().map(|weight| {
-                        Module::new(ModuleKind::Linear, weight.frozen_as(weight_name), None)
+                        Module::new(ModuleRole::Head, weight.frozen_as(weight_name), None)
                     });
                     let module = resized.as_ref().unwrap_or(module);
                     let lora = Lora::new(ops, module, name, layer, &config, stream)?;

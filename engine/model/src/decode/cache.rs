@@ -1,49 +1,58 @@
-//! What the layers of a model keep of earlier tokens, for all sequences.
+//! Keys, values and recurrent states of earlier tokens, for all sequences.
 
-use fleetune_compute::ops::{DecodeOps, KvBlocks};
-use fleetune_shared::ModelSpec;
+use fleetune_compute::ops::KvBlocks;
+use fleetune_compute::tensor::{DType, Tensor};
 
-use crate::Result;
+use crate::{Model, Result};
 
-/// State of one decoder block. Its kind follows from how the block mixes tokens.
-#[derive(Debug)]
-pub(crate) enum LayerCache {
-    /// Keys and values. A number of a block means the same tokens in every layer.
-    Attention(KvBlocks),
-}
-
-/// States of all decoder blocks, on the model's device.
+/// The caches of a model's graph, on its device.
 #[derive(Debug, Default)]
 pub(crate) struct PagedCache {
-    pub(crate) layers: Vec<LayerCache>,
+    /// Keys and values. A number of a block means the same tokens in every layer.
+    pub(crate) keys: Vec<KvBlocks>,
+    /// f32 `[slots, state_elements]` of each recurrence. A slot belongs to one sequence in every layer.
+    pub(crate) states: Vec<Tensor>,
     blocks: usize,
+    slots: usize,
 }
 
 impl PagedCache {
-    /// Grows to at least `blocks` blocks and keeps their content. One layer at a time exists twice.
-    pub(crate) fn grow(
-        &mut self,
-        ops: &dyn DecodeOps,
-        spec: &ModelSpec,
-        blocks: usize,
-    ) -> Result<()> {
-        if blocks <= self.blocks {
-            return Ok(());
-        }
-        for index in 0..spec.num_hidden_layers {
-            let new = ops.kv_blocks(blocks, spec.num_key_value_heads, spec.head_dim)?;
-            match self.layers.get_mut(index) {
-                None => self.layers.push(LayerCache::Attention(new)),
-                Some(LayerCache::Attention(old)) => {
-                    let kept = self.blocks;
-                    for (new, old) in [(&new.keys, &old.keys), (&new.values, &old.values)] {
-                        new.narrow(0, 0, kept)?.assign(&old.narrow(0, 0, kept)?)?;
-                    }
-                    *old = new;
+    /// Grows to at least `blocks` blocks and `slots` slots, and keeps their content. One layer at a time
+    /// exists twice.
+    pub(crate) fn grow(&mut self, model: &Model, blocks: usize, slots: usize) -> Result<()> {
+        let keep = |new: &Tensor, old: &Tensor, rows| {
+            new.narrow(0, 0, rows)?.assign(&old.narrow(0, 0, rows)?)
+        };
+        if blocks > self.blocks {
+            for (index, (kv_heads, head_dim)) in model.graph.caches.iter().enumerate() {
+                let new = model.ops.decoding().kv_blocks(blocks, *kv_heads, *head_dim)?;
+                if let Some(old) = self.keys.get(index) {
+                    keep(&new.keys, &old.keys, self.blocks)?;
+                    keep(&new.values, &old.values, self.blocks)?;
                 }
+                put(&mut self.keys, index, new);
             }
+            self.blocks = blocks;
         }
-        self.blocks = blocks;
+        if slots > self.slots {
+            for (index, kind) in model.graph.states.iter().enumerate() {
+                let new =
+                    Tensor::zeros((slots, kind.state_elements()), DType::F32, &model.ops.device())?;
+                if let Some(old) = self.states.get(index) {
+                    keep(&new, old, self.slots)?;
+                }
+                put(&mut self.states, index, new);
+            }
+            self.slots = slots;
+        }
         Ok(())
+    }
+}
+
+/// Replaces the entry `index`, or appends it.
+fn put<T>(layers: &mut Vec<T>, index: usize, layer: T) {
+    match layers.get_mut(index) {
+        Some(old) => *old = layer,
+        None => layers.push(layer),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::model_spec::Mixer;
 use fleetune_shared::{DecodeLimits, ModelSpec, RopeScaling};
 
 use super::answer::{Answer, Next};
@@ -9,6 +10,7 @@ use super::cache::PagedCache;
 use super::pass::Run;
 use super::queue::{Planned, Queue, SequenceId, Shape};
 use super::request::{Event, Request};
+use super::slots::Slots;
 use crate::resident::ResidentAdapter;
 use crate::{EngineError, Model, Result};
 
@@ -39,6 +41,7 @@ pub struct Decoder {
     limits: DecodeLimits,
     queue: Queue,
     cache: PagedCache,
+    slots: Slots,
     answers: BTreeMap<SequenceId, Answer>,
     /// The adapter that is attached to the model; usually empty.
     attached: ResidentAdapter,
@@ -74,6 +77,7 @@ impl Decoder {
             limits,
             queue: Queue::new(limits, shape(model.spec())),
             cache: PagedCache::default(),
+            slots: Slots::default(),
             answers: BTreeMap::new(),
             attached: model.attached()?,
             totals: Stats::default(),
@@ -86,7 +90,7 @@ impl Decoder {
     /// # Errors
     /// If the device fails or is out of memory.
     pub fn allocate_cache(&mut self, model: &Model) -> Result<()> {
-        self.cache.grow(model.ops.decoding(), model.spec(), self.queue.pool.limit())?;
+        self.cache.grow(model, self.queue.pool.limit(), self.limits.sequences)?;
         self.queue.pool.grow(usize::MAX);
         Ok(())
     }
@@ -184,15 +188,22 @@ impl Decoder {
         if plan.is_empty() {
             return Ok(outcomes);
         }
-        let Self { queue, cache, answers, attached, .. } = self;
-        cache.grow(model.ops.decoding(), model.spec(), queue.pool.capacity())?;
+        let Self { queue, cache, answers, attached, slots, limits, .. } = self;
+        let own: Vec<_> =
+            plan.iter().map(|it| slots.of(it.id, |id| queue.is_running(id))).collect();
+        cache.grow(
+            model,
+            queue.pool.capacity(),
+            slots.len().next_power_of_two().min(limits.sequences),
+        )?;
         let adapters: Vec<_> =
             plan.iter().map(|it| answers[&it.id].request.adapter.clone()).collect();
         let mut runs = Vec::with_capacity(plan.len());
-        for (Planned { id, positions }, adapter) in plan.iter().zip(&adapters) {
+        for ((Planned { id, positions }, adapter), slot) in plan.iter().zip(&adapters).zip(own) {
             let sequence = queue.get(*id);
             runs.push(Run {
-                ids: &sequence.tokens[positions.clone()],
+                text: &sequence.tokens[..positions.end],
+                slot,
                 position: positions.start,
                 length: sequence.tokens.len(),
                 blocks: &sequence.blocks,
@@ -213,15 +224,17 @@ impl Decoder {
 }
 
 fn shape(spec: &ModelSpec) -> Shape {
+    let attends = |layer: &usize| matches!(spec.block(*layer).mixer, Some(Mixer::Attention(_)));
     let windows: Option<Vec<usize>> =
-        (0..spec.num_hidden_layers).map(|it| spec.window(it)).collect();
+        (0..spec.num_hidden_layers).filter(attends).map(|it| spec.window(it)).collect();
     let short_rope_tokens = match &spec.rope_scaling {
         Some(RopeScaling::LongRope { original_max_position_embeddings, .. }) => {
             Some(*original_max_position_embeddings)
         }
         _ => None,
     };
-    Shape { window: windows.and_then(|windows| windows.into_iter().max()), short_rope_tokens }
+    let window = windows.and_then(|windows| windows.into_iter().max());
+    Shape { window, short_rope_tokens, recurrent: spec.is_recurrent() }
 }
 
 /// Returns an error with the text of `error`, for the other answers of a failed pass.

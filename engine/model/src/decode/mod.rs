@@ -18,6 +18,7 @@ pub(crate) mod pass;
 mod queue;
 mod request;
 pub(crate) mod sampling;
+mod slots;
 
 pub use decoder::{Decoder, Stats};
 pub use queue::SequenceId;

@@ -1,32 +1,41 @@
 //! One pass of the model over the tokens of many sequences.
 
-use fleetune_compute::ops::{Frequencies, PagedSpan, Rotary};
+use fleetune_compute::ops::{Frequencies, PagedSpan, Rotary, StateSpan};
 use fleetune_compute::tensor::slices::view;
 
-use super::cache::{LayerCache, PagedCache};
+use super::cache::PagedCache;
 use crate::batch::{Batch, DecodeContext};
 use crate::decoder::scaled;
+use crate::graph::decode::hidden;
 use crate::resident::ResidentAdapter;
 use crate::{Model, Result};
 
 /// Tokens of one sequence in a pass.
 pub(crate) struct Run<'a> {
-    /// The next token of an answer, or a chunk of a prompt.
-    pub(crate) ids: &'a [u32],
-    /// Position of the first of them.
+    /// Tokens of the sequence up to the last one of this pass.
+    pub(crate) text: &'a [u32],
+    /// Position of the first new one: the next token of an answer, or a chunk of a prompt.
     pub(crate) position: usize,
     /// Tokens of the whole sequence so far, which select the frequencies of LongRoPE.
     pub(crate) length: usize,
     /// See [`PagedSpan::blocks`].
     pub(crate) blocks: &'a [u32],
+    /// See [`StateSpan::slot`].
+    pub(crate) slot: usize,
     pub(crate) adapter: &'a ResidentAdapter,
     /// Number of the last tokens whose logits are wanted.
     pub(crate) logits: usize,
 }
 
+impl Run<'_> {
+    fn ids(&self) -> &[u32] {
+        &self.text[self.position..]
+    }
+}
+
 impl Model {
-    /// Computes `runs`, in which those of one adapter should be neighbours, and writes their keys and
-    /// values to `cache`. Calls `each` with the number of a run, a position and its logits (`[V]`),
+    /// Computes `runs`, in which those of one adapter should be neighbours, and writes their keys,
+    /// values and states to `cache`. Calls `each` with the number of a run, a position and its logits (`[V]`),
     /// in order. Logits exist for `rows_max` positions at a time.
     pub(crate) fn decode(
         &self,
@@ -37,33 +46,37 @@ impl Model {
     ) -> Result<()> {
         let (mut spans, mut wanted, mut ids) = (Vec::new(), Vec::new(), Vec::new());
         for (number, run) in runs.iter().enumerate() {
-            let rows = ids.len()..ids.len() + run.ids.len();
+            let rows = ids.len()..ids.len() + run.ids().len();
             let last = rows.clone().zip(run.position..).skip(rows.len() - run.logits);
             wanted.extend(last.map(|(row, position)| (row as u32, number, position)));
             spans.push(PagedSpan { rows, position: run.position, blocks: run.blocks });
-            ids.extend(run.ids);
+            ids.extend(run.ids());
         }
         let (ops, base) = (self.ops.as_ref(), &self.parameters.base);
         let rotary = |frequencies: &Frequencies| {
-            let parts = runs.iter().map(|it| (it.position..it.position + it.ids.len(), it.length));
+            let parts = runs.iter().map(|it| (it.position..it.text.len(), it.length));
             Rotary::of_parts(frequencies, parts)
+        };
+        let slot = |(span, run): (&PagedSpan<'_>, &Run<'_>)| StateSpan {
+            rows: span.rows.clone(),
+            slot: run.slot,
+            starts: run.position == 0,
         };
         let pass = DecodeContext {
             batch: Batch::new(
                 ops,
                 base,
-                runs.iter().map(|run| (run.ids.len(), &run.adapter.terms)),
+                runs.iter().map(|run| (run.ids().len(), &run.adapter.terms)),
             ),
-            spec: &self.spec,
-            rotary: rotary(&self.frequencies),
-            local_rotary: self.local_frequencies.as_ref().map(rotary),
+            rotaries: self.frequencies.iter().map(rotary).collect(),
+            slots: spans.iter().zip(runs).map(slot).collect(),
             spans,
+            texts: runs.iter().map(|run| run.text).collect(),
+            keys: &cache.keys,
+            states: &cache.states,
         };
         let x = scaled(pass.batch.embed(&ids)?, self.spec.embedding_scale())?;
-        for (block, LayerCache::Attention(blocks)) in self.blocks.iter().zip(&cache.layers) {
-            fleetune_compute::memory::check()?;
-            block.decode(&pass, &x, blocks)?;
-        }
+        let x = hidden(&pass, &self.graph, x)?;
 
         for wanted in wanted.chunks(rows_max) {
             let batch = Batch::new(
@@ -76,9 +89,7 @@ impl Model {
             let mut wanted = wanted.iter();
             // Parts differ in width if an adapter has its own vocabulary.
             for logits in batch.linears_in_parts(&[self.head.0], &normed)?.iter().flatten() {
-                if let Some(cap) = self.spec.final_logit_softcapping {
-                    ops.soft_cap(logits, cap)?;
-                }
+                self.finish_logits(logits)?;
                 let (width, logits) = (logits.dim(1)?, view(logits)?);
                 for (logits, (_, run, position)) in logits.chunks_exact(width).zip(&mut wanted) {
                     each(*run, *position, logits);

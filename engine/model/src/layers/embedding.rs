@@ -34,3 +34,17 @@ pub(crate) fn backward(
         _ => Ok(()),
     }
 }
+
+/// Removes the token `padding` from `ids` and its rows from `dy`, see
+/// [`ModelSpec::pad_token_id`](fleetune_shared::ModelSpec::pad_token_id).
+pub(crate) fn without_padding(
+    ops: &dyn Backend,
+    ids: &[u32],
+    dy: Tensor,
+    padding: Option<u32>,
+) -> Result<(Vec<u32>, Tensor)> {
+    let kept = ids.iter().copied().zip(0..).filter(|(id, _)| Some(*id) != padding);
+    let (kept, rows): (Vec<u32>, Vec<u32>) = kept.unzip();
+    let dy = if kept.len() < ids.len() { ops.gather(&dy, &rows)? } else { dy };
+    Ok((kept, dy))
+}

@@ -1,9 +1,13 @@
-//! Layers of a decoder, each with its forward and backward pass, and its pass for decoding.
+//! The operations that have weights or state, each with its forward and backward pass, and its pass for
+//! decoding.
 
 pub(crate) mod attention;
-pub(crate) mod block;
 pub(crate) mod embedding;
+pub(crate) mod experts;
 pub(crate) mod linear;
-pub(crate) mod mlp;
+pub(crate) mod lookup;
 pub(crate) mod norm;
 pub(crate) mod projections;
+pub(crate) mod recurrent;
+pub(crate) mod router;
+pub(crate) mod scale;

@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use fleetune_compute::tensor::slices;
+use fleetune_shared::BlobHash;
+use fleetune_shared::model_spec::ModuleRole;
 use fleetune_shared::phase::Phase;
-use fleetune_shared::{BlobHash, ModelSpec};
 use safetensors::tensor::Dtype;
 use serde::{Deserialize, Serialize};
 
@@ -54,9 +55,10 @@ impl ModelFingerprint {
         let mut hasher = blake3::Hasher::new();
         let mut dtypes = BTreeSet::new();
         let mut sample = Vec::new();
-        for block in BTreeSet::from([0, last / 2, last]) {
-            for (linear, ..) in spec.linears() {
-                let name = format!("{}.weight", ModelSpec::module(block, linear));
+        let blocks = [0, last / 2, last].map(Some);
+        for module in spec.modules() {
+            if module.role == ModuleRole::Linear && blocks.contains(&module.block) {
+                let name = module.weight_name();
                 let matrix = files.read(&name)?;
                 let elements = slices::view(&matrix)?;
                 let mut bytes = Vec::new();

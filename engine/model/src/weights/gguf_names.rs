@@ -25,7 +25,7 @@ const BLOCK_NAMES: [(&str, &str); 11] = [
 /// Returns names inside a block that depend on the architecture.
 fn architecture_names(spec: &ModelSpec) -> [(&'static str, &'static str); 3] {
     let before_mlp = match spec.norm_placement {
-        NormPlacement::Pre => "post_attention_layernorm",
+        NormPlacement::Pre | NormPlacement::Post => "post_attention_layernorm",
         NormPlacement::Sandwich => "pre_feedforward_layernorm",
     };
     let up = if spec.fused_projections { "mlp.gate_up_proj" } else { "mlp.up_proj" };

@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use fleetune_compute::quant::{Absmax, FourBit, Int8, Weight, dynamic8};
+use fleetune_shared::model_spec::ModuleSpec;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{self, FourBitType, Quantization};
 use safetensors::tensor::Dtype;
@@ -16,7 +17,7 @@ use crate::weights::bitsandbytes::STATE;
 use crate::weights::files::invalid_file;
 use crate::weights::fingerprint::ModelFingerprint;
 use crate::weights::origin::{self, Origin, weight_file_sizes};
-use crate::weights::quantize::{in_block, read_weight};
+use crate::weights::quantize::read_weight;
 use crate::weights::source::WeightFiles;
 use crate::weights::tensor_file::{TensorEntry, TensorFile};
 use crate::{EngineError, Result};
@@ -32,7 +33,9 @@ const STATE_BYTES: usize = 256;
 /// As [`Model::load`](crate::Model::load); also if the model is a GGUF file or quantised already.
 pub fn write_quantized_base(model: &Path, how: Quantization, out: &Path) -> Result<()> {
     let files = WeightFiles::open(model)?;
-    let is_linear = |(name, shape): &(String, Vec<usize>)| in_block(name) && shape.len() == 2;
+    let modules = files.spec().modules().into_iter().filter(ModuleSpec::quantizes);
+    let quantized: Vec<_> = modules.map(|module| module.weight_name()).collect();
+    let is_linear = |(name, _): &(String, Vec<usize>)| quantized.contains(name);
     let (linears, others): (Vec<_>, Vec<_>) = files.tensors().into_iter().partition(is_linear);
     let source = |name: &str| {
         files

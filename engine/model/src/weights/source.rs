@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use fleetune_compute::quant::QuantizedMatrix;
 use fleetune_compute::tensor::Tensor;
 use fleetune_shared::ModelSpec;
+use fleetune_shared::model_spec::ModuleSpec;
 use safetensors::tensor::Dtype;
 
 use crate::weights::bitsandbytes::Checkpoint;
@@ -87,6 +88,7 @@ fn read_config(config: &Path) -> Result<ModelSpec> {
 #[derive(Debug)]
 pub struct WeightFiles {
     spec: ModelSpec,
+    modules: Vec<ModuleSpec>,
     kind: Kind,
 }
 
@@ -103,10 +105,10 @@ impl WeightFiles {
     /// # Errors
     /// [`EngineError::input`] naming the file and tensor, and the value found and expected.
     pub fn open(path: &Path) -> Result<Self> {
-        let files = match Layout::of(path)? {
+        let (spec, kind) = match Layout::of(path)? {
             Layout::Gguf(file) => {
                 let gguf = GgufFile::open(&file)?;
-                Self { spec: gguf.spec.clone(), kind: Kind::Gguf(Box::new(gguf)) }
+                (gguf.spec.clone(), Kind::Gguf(Box::new(gguf)))
             }
             Layout::Folder { shards, .. } if shards.is_empty() => {
                 let why = "has no model.safetensors and no model.safetensors.index.json";
@@ -115,9 +117,10 @@ impl WeightFiles {
             Layout::Folder { config, shards } => {
                 let checkpoint = Checkpoint::open(&shards)?;
                 let spec = with_own_head(read_config(&config)?, &checkpoint)?;
-                Self { spec, kind: Kind::Checkpoint(checkpoint) }
+                (spec, Kind::Checkpoint(checkpoint))
             }
         };
+        let files = Self { modules: spec.modules(), spec, kind };
         files.check(path)?;
         Ok(files)
     }
@@ -132,6 +135,15 @@ impl WeightFiles {
     #[must_use]
     pub fn tensors(&self) -> Vec<(String, Vec<usize>)> {
         expected_tensors(&self.spec)
+    }
+
+    /// Returns the module that has the tensor `name`.
+    pub(crate) fn module_of(&self, name: &str) -> Result<&ModuleSpec> {
+        let has = |it: &&ModuleSpec| {
+            name.starts_with(&it.name) && it.tensors().any(|(own, _)| own == name)
+        };
+        let module = self.modules.iter().find(has);
+        module.ok_or_else(|| EngineError::internal(format!("the model has no tensor `{name}`")))
     }
 
     /// Returns the name of the tensor that stores the values of `name`: the embedding for a tied
@@ -260,28 +272,5 @@ impl WeightFiles {
 
 /// Returns names and shapes of all tensors of a model with this configuration.
 pub fn expected_tensors(spec: &ModelSpec) -> Vec<(String, Vec<usize>)> {
-    let (h, v) = (spec.hidden_size, spec.vocab_size);
-    let mut all = vec![(EMBEDDING.to_owned(), vec![v, h])];
-    for block in 0..spec.num_hidden_layers {
-        for (name, width) in spec.block_norms() {
-            all.push((format!("{}.weight", norm(block, name)), vec![width]));
-        }
-        for (name, out, inp) in spec.linears() {
-            let module = ModelSpec::module(block, name);
-            all.push((format!("{module}.weight"), vec![out, inp]));
-            if spec.has_bias(name) {
-                all.push((format!("{module}.bias"), vec![out]));
-            }
-        }
-    }
-    all.push(("model.norm.weight".to_owned(), vec![h]));
-    if !spec.tie_word_embeddings {
-        all.push((HEAD.to_owned(), vec![v, h]));
-    }
-    all
-}
-
-/// Returns the name of a norm: `input_layernorm` of block 3 is `model.layers.3.input_layernorm`.
-pub(crate) fn norm(block: usize, name: &str) -> String {
-    format!("model.layers.{block}.{name}")
+    spec.stored_modules().iter().flat_map(ModuleSpec::tensors).collect()
 }

@@ -4,6 +4,7 @@ mod adapter;
 mod candle;
 mod decoding;
 mod dropout;
+mod families;
 mod generation;
 mod gguf;
 mod gradients;

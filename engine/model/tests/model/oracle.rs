@@ -97,7 +97,7 @@ impl Oracle {
             let heads = self.attention(&normed, block)?;
             let mut out = self.linear(&heads, &at("self_attn.o_proj"))?;
             let before_mlp = match spec.norm_placement {
-                NormPlacement::Pre => "post_attention_layernorm",
+                NormPlacement::Pre | NormPlacement::Post => "post_attention_layernorm",
                 NormPlacement::Sandwich => {
                     out = self.norm(&out, &at("post_attention_layernorm"))?;
                     "pre_feedforward_layernorm"

@@ -29,6 +29,8 @@ pub(super) struct Shape {
     pub(super) window: Option<usize>,
     /// Length beyond which all keys of a sequence are rotated by other angles (LongRoPE).
     pub(super) short_rope_tokens: Option<usize>,
+    /// Whether sequences have states besides their blocks, so that none can start from cached blocks.
+    pub(super) recurrent: bool,
 }
 
 /// Tokens of one sequence in the next pass.
@@ -87,6 +89,7 @@ impl Queue {
         self.submitted += 1;
         let id = SequenceId(self.submitted);
         let long_rope = self.is_long(prompt.len());
+        let shares = shares && !self.shape.recurrent;
         let mut sequence = Sequence::new(prompt, (adapter, salt), self.shape.window, shares);
         sequence.name_blocks(long_rope);
         self.sequences.insert(id, sequence);
@@ -114,6 +117,10 @@ impl Queue {
     /// Returns a sequence that was submitted and not removed.
     pub(super) fn get(&self, id: SequenceId) -> &Sequence {
         &self.sequences[&id]
+    }
+
+    pub(super) fn is_running(&self, id: SequenceId) -> bool {
+        self.running.contains(&id)
     }
 
     /// Returns the number of running and of waiting sequences.
@@ -157,7 +164,7 @@ impl Queue {
         let long_rope = self.is_long(self.get(id).tokens.len() + 1);
         let Some(sequence) = self.sequences.get_mut(&id) else { return };
         sequence.tokens.push(token);
-        sequence.shares = true;
+        sequence.shares = !self.shape.recurrent;
         if long_rope != sequence.long_rope {
             // As in transformers, the whole sequence is computed again with the other angles.
             sequence.release(&mut self.pool);

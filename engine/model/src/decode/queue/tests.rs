@@ -95,7 +95,8 @@ fn every_token_reads_its_own_keys_and_no_block_is_lost() {
         let window = [None, Some(1), Some(16), Some(25)][seed as usize % 4];
         let short_rope_tokens = [None, Some(30), None][seed as usize % 3];
         let batch_tokens = rng.random_range(1..40);
-        let mut queue = queue(7, batch_tokens, 5, Shape { window, short_rope_tokens });
+        let mut queue =
+            queue(7, batch_tokens, 5, Shape { window, short_rope_tokens, recurrent: false });
         let (mut cache, mut lengths) = (HashMap::<_, (_, SequenceId)>::new(), BTreeMap::new());
         for round in 0.. {
             if round < 300 && rng.random_bool(0.1) {

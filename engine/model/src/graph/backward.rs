@@ -1,0 +1,160 @@
+//! Backward pass of one node.
+
+use fleetune_compute::ops::{Output, RopeDirection};
+use fleetune_compute::tensor::{DType, Tensor};
+use fleetune_shared::model_spec::graph::{Node, Op};
+
+use super::forward::Saved;
+use super::gradients::{Gradient, Gradients, owned};
+use super::plain;
+use crate::Result;
+use crate::context::ForwardContext;
+use crate::layers::linear::Linear;
+use crate::layers::norm::Norm;
+use crate::layers::router::Router;
+use crate::layers::{attention, experts, lookup, projections, recurrent, scale};
+use crate::parameters::Parameters;
+
+/// The state that the backward pass of a node reads and changes.
+pub(super) struct Backward<'a> {
+    pub(super) pass: &'a ForwardContext<'a>,
+    pub(super) parameters: &'a mut Parameters,
+    pub(super) gradients: &'a mut Gradients,
+    /// By node.
+    pub(super) saved: &'a [Saved],
+    /// See [`Routing::backward`](fleetune_compute::ops::Routing::backward).
+    pub(super) balance: Option<&'a [f32]>,
+}
+
+impl Backward<'_> {
+    /// Adds to the gradients of the inputs and the trainable parameters of the node `index`. `tensors` are
+    /// the inputs that it reads backward, then its output if it reads that; `dys` are the gradients of its
+    /// outputs.
+    pub(super) fn node(
+        &mut self,
+        index: usize,
+        tensors: &[Tensor],
+        mut dys: Vec<Gradient>,
+    ) -> Result<()> {
+        let (ops, node) = (self.pass.ops, &self.pass.graph.nodes[index]);
+        if dys.len() != node.outputs.len() {
+            return Err(plain::mismatch(node));
+        }
+        let dxs = match (&node.op, tensors, &self.saved[index]) {
+            (Op::Projections(modules), [x], Saved::Linears(saved)) => {
+                let (input, x) = (node.inputs[0], ops.as_activation(x)?);
+                let sum = self
+                    .gradients
+                    .take_owned(input)?
+                    .map(|it| it.to_dtype(DType::F32))
+                    .transpose()?;
+                let output = self
+                    .gradients
+                    .wants(input)
+                    .then(|| sum.map_or(Output::F32, Output::Accumulate));
+                let dys = dys.into_iter().map(|dy| ops.as_activation(&dy));
+                Vec::from_iter(projections::backward(
+                    self.pass,
+                    self.parameters,
+                    modules,
+                    dys.zip(saved),
+                    &x,
+                    output,
+                )?)
+            }
+            (Op::Split(_), ..) => {
+                plain::backward(ops, node, tensors, &Vec::from_iter(dys.iter().map(AsRef::as_ref)))?
+            }
+            (.., saved) => self.with_one_output(node, tensors, saved, dys.remove(0))?,
+        };
+        node.inputs.iter().zip(dxs).try_for_each(|(id, dx)| self.gradients.add(ops, *id, dx))
+    }
+
+    /// Returns gradients of the first inputs that remain to be added.
+    fn with_one_output(
+        &mut self,
+        node: &Node,
+        tensors: &[Tensor],
+        saved: &Saved,
+        dy: Gradient,
+    ) -> Result<Vec<Tensor>> {
+        let (pass, ops, parameters) = (self.pass, self.pass.ops, &mut *self.parameters);
+        let want_dx = node.inputs.first().is_some_and(|input| self.gradients.wants(*input));
+        let routing = |route: &usize| self.saved[*route].routing();
+        Ok(match (&node.op, tensors, saved) {
+            (&Op::Norm { module, group, eps }, [x], Saved::Statistics(rstd)) => {
+                let dx = self
+                    .gradients
+                    .take_owned(node.inputs[0])?
+                    .map_or_else(|| x.zeros_like(), Ok)?;
+                Norm { module, group, eps }.backward(ops, parameters, &dy, x, rstd, &dx)?;
+                vec![dx]
+            }
+            (Op::Linear(module), [x], Saved::Linears(saved)) => {
+                let (rounded, x) = (ops.as_activation(&dy)?, ops.as_activation(x)?);
+                let output = want_dx.then_some(Output::New);
+                let dx =
+                    Linear(*module).backward(pass, parameters, &rounded, &x, &saved[0], output)?;
+                node.inputs.get(1).map(|sum| self.gradients.add(ops, *sum, dy)).transpose()?;
+                Vec::from_iter(dx)
+            }
+            (Op::Add, ..) => {
+                node.inputs.iter().try_for_each(|id| self.gradients.add(ops, *id, dy.clone()))?;
+                Vec::new()
+            }
+            (Op::ScaleBy(module), ..) => {
+                vec![plain::scaled(&dy, scale::stored_number(&parameters.base, *module)?)?]
+            }
+            (Op::ScaleColumns(module), [x], _) => {
+                vec![scale::backward(ops, parameters, *module, owned(dy)?, x)?]
+            }
+            (Op::Gated(activation), [gate, up], _) => {
+                let (up, dy) = (ops.as_activation(up)?, ops.as_activation(&dy)?);
+                <[Tensor; 2]>::from(ops.gated_backward(*activation, gate, &up, &dy)?).into()
+            }
+            (Op::Rotate(rope), ..) => {
+                let dx = owned(dy)?;
+                ops.rotate(&dx, &pass.rotaries[*rope], RopeDirection::Inverse)?;
+                vec![dx]
+            }
+            (Op::Attention(op), [q, k, v, out], Saved::Statistics(lse)) => {
+                let dout = ops.as_activation(&dy)?;
+                attention::backward(pass, parameters, op, [q, k, v], [out, lse], &dout)?.into()
+            }
+            (Op::Recur { kind, modules, .. }, ..) => {
+                recurrent::backward(pass, parameters, *kind, modules, tensors, &dy)?
+            }
+            (Op::Lookup { module, hash }, ..) => {
+                lookup::backward(
+                    pass,
+                    parameters,
+                    *module,
+                    hash.as_ref(),
+                    &dy.to_dtype(DType::F32)?,
+                )?;
+                Vec::new()
+            }
+            (&Op::Route { rule, bias, scales }, [logits], Saved::Routing(routing)) => {
+                vec![Router { rule, bias, scales }.backward(
+                    ops,
+                    parameters,
+                    routing,
+                    logits,
+                    &dy,
+                    self.balance,
+                )?]
+            }
+            (Op::Dispatch(route), ..) => vec![ops.experts().combine(&dy, routing(route)?)?],
+            (Op::Experts { route, module }, [x], Saved::Linears(saved)) => {
+                let (layer, dy) = ((*module, routing(route)?), ops.as_activation(&dy)?);
+                Vec::from_iter(experts::backward(
+                    pass, parameters, layer, &dy, x, &saved[0], want_dx,
+                )?)
+            }
+            (Op::Combine(route), ..) => {
+                vec![ops.experts().dispatch(&dy, routing(route)?, ops.activations())?]
+            }
+            _ => plain::backward(ops, node, tensors, &[&dy])?,
+        })
+    }
+}

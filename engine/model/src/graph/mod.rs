@@ -1,0 +1,17 @@
+//! The passes over a model's [`Graph`](fleetune_shared::model_spec::graph::Graph).
+//!
+//! ```text
+//!   tape ─ forward ─▶ values, of which the backward pass needs some ─ backward ─▶ gradients
+//!   decode: the same nodes for rows with different adapters, over cached keys and states
+//! ```
+//!
+//! Each pass has one `match` over the operations. `plain` has those without weights or state, which all
+//! passes share.
+
+mod backward;
+pub(crate) mod decode;
+mod forward;
+mod gradients;
+mod plain;
+pub(crate) mod tape;
+mod values;

@@ -1,0 +1,158 @@
+//! Runs the blocks of a training pass, and holds what lies between its forward and backward half.
+
+use fleetune_compute::ops::Routing;
+use fleetune_compute::tensor::Tensor;
+use fleetune_shared::model_spec::graph::{Fate, Graph, Op, ValueId};
+use fleetune_shared::{SavedActivations, progress};
+
+use super::backward::Backward;
+use super::forward::{self, Saved};
+use super::gradients::{Gradients, owned};
+use super::values::Values;
+use crate::Result;
+use crate::context::ForwardContext;
+use crate::parameters::{Parameters, Weights};
+
+/// Tensors of a forward pass.
+pub(crate) struct Tape<'a> {
+    pass: &'a ForwardContext<'a>,
+    graph: &'a Graph,
+    values: Values,
+    /// By node.
+    saved: Vec<Saved>,
+}
+
+impl<'a> Tape<'a> {
+    /// Starts a pass with the scaled embeddings `x`.
+    pub(crate) fn new(pass: &'a ForwardContext<'a>, x: Tensor) -> Self {
+        let graph = pass.graph;
+        let saved = graph.nodes.iter().map(|_| Saved::Nothing).collect();
+        Self { pass, graph, values: Values::new(graph, x), saved }
+    }
+
+    /// Computes the next block, and keeps `kept` of it for a backward pass. `routed` sees the logits and the
+    /// choice of each router.
+    pub(crate) fn forward(
+        &mut self,
+        weights: Weights<'_>,
+        block: usize,
+        kept: Option<SavedActivations>,
+        routed: &mut dyn FnMut(&Tensor, &Routing) -> Result<()>,
+    ) -> Result<()> {
+        fleetune_compute::memory::check()?;
+        let graph = self.graph;
+        let nodes = graph.blocks[block].nodes.clone();
+        for index in nodes.clone() {
+            self.run(weights, index)?;
+            if let Saved::Routing(routing) = &self.saved[index] {
+                routed(&self.values.get(graph.nodes[index].inputs[0])?, routing)?;
+            }
+            self.values.free_after(graph, index, |id| kept.is_some_and(|it| graph.keeps(id, it)));
+        }
+        for index in nodes.filter(|it| !kept.is_some_and(|kept| graph.nodes[*it].is_kept(kept))) {
+            self.saved[index] = Saved::Nothing;
+        }
+        progress::advance();
+        Ok(())
+    }
+
+    /// Takes the output of the last block.
+    pub(crate) fn output(&mut self) -> Result<Tensor> {
+        self.values.take(self.graph.output())
+    }
+
+    /// Starts the backward pass with the gradient of [`Self::output`]. It computes the gradients of the
+    /// `wanted` values; `balance` is that of [`Routing::backward`].
+    pub(crate) fn reverse(
+        self,
+        wanted: Vec<bool>,
+        dy: Tensor,
+        balance: Option<Vec<f32>>,
+    ) -> Result<ReverseTape<'a>> {
+        let mut gradients = Gradients::new(wanted);
+        gradients.add(self.pass.ops, self.graph.output(), dy)?;
+        Ok(ReverseTape { tape: self, gradients, balance })
+    }
+
+    /// Computes one node, whose inputs exist.
+    fn run(&mut self, weights: Weights<'_>, index: usize) -> Result<()> {
+        let node = &self.graph.nodes[index];
+        let inputs = self.values.all(&node.inputs)?;
+        if let Op::Rotate(_) = node.op {
+            self.values.free(node.inputs[0]);
+        }
+        let (outputs, saved) = forward::node(self.pass, weights, node, &inputs, &self.saved)?;
+        self.values.set(node, outputs);
+        self.saved[index] = saved;
+        Ok(())
+    }
+
+    /// Computes a value again unless it exists.
+    fn restore(&mut self, weights: Weights<'_>, id: ValueId) -> Result<()> {
+        let Some(index) = self.graph.values[id.0].producer.filter(|_| !self.values.has(id)) else {
+            return Ok(());
+        };
+        let inputs = &self.graph.nodes[index].inputs;
+        let missing: Vec<_> = inputs.iter().copied().filter(|id| !self.values.has(*id)).collect();
+        missing.iter().try_for_each(|id| self.restore(weights, *id))?;
+        self.run(weights, index)?;
+        // Only the results of products are worth their memory until they are needed.
+        let cheap = missing.into_iter().filter(|id| self.graph.values[id.0].fate != Fate::Kept);
+        cheap.for_each(|id| self.values.free(id));
+        Ok(())
+    }
+}
+
+/// A [`Tape`] in its backward pass.
+pub(crate) struct ReverseTape<'a> {
+    tape: Tape<'a>,
+    gradients: Gradients,
+    balance: Option<Vec<f32>>,
+}
+
+impl ReverseTape<'_> {
+    /// Adds to the gradients of the trainable parameters in the next block, of which the forward pass kept
+    /// `kept`. Operations that no such gradient depends on are left out.
+    pub(crate) fn backward(
+        &mut self,
+        parameters: &mut Parameters,
+        block: usize,
+        kept: SavedActivations,
+    ) -> Result<()> {
+        fleetune_compute::memory::check()?;
+        let graph = self.tape.graph;
+        if kept == SavedActivations::Input {
+            self.tape.values.free(graph.blocks[block].output);
+            let all = Some(SavedActivations::Everything);
+            self.tape.forward(parameters.weights(), block, all, &mut |_, _| Ok(()))?;
+        }
+        for index in graph.blocks[block].nodes.clone().rev() {
+            self.node(parameters, index)?;
+        }
+        progress::advance();
+        Ok(())
+    }
+
+    /// Takes the gradient of the scaled embeddings, if it is wanted.
+    pub(crate) fn input_gradient(mut self) -> Result<Option<Tensor>> {
+        self.gradients.take(ValueId::INPUT).map(owned).transpose()
+    }
+
+    fn node(&mut self, parameters: &mut Parameters, index: usize) -> Result<()> {
+        let Self { tape, gradients, balance } = self;
+        let node = &tape.graph.nodes[index];
+        let output = node.op.reads_output_backward().then(|| tape.values.get(node.outputs[0]));
+        node.outputs.iter().for_each(|id| tape.values.free(*id));
+        let dys: Vec<_> = node.outputs.iter().filter_map(|id| gradients.take(*id)).collect();
+        if !dys.is_empty() {
+            let read = &node.inputs[..node.inputs.len().min(node.op.inputs_read_backward())];
+            read.iter().try_for_each(|id| tape.restore(parameters.weights(), *id))?;
+            let mut tensors = tape.values.all(read)?;
+            tensors.extend(output.transpose()?);
+            let (pass, saved, balance) = (tape.pass, &tape.saved, balance.as_deref());
+            Backward { pass, parameters, gradients, saved, balance }.node(index, &tensors, dys)?;
+        }
+        tape.saved[index] = Saved::Nothing;
+        Ok(())
+    }
+}

@@ -1,0 +1,65 @@
+//! The tensors of a pass that exist at the moment.
+
+use fleetune_compute::tensor::Tensor;
+use fleetune_shared::model_spec::graph::{Graph, Node, ValueId};
+
+use crate::{EngineError, Result};
+
+/// Tensors by [`ValueId`].
+#[derive(Debug)]
+pub(super) struct Values(Vec<Option<Tensor>>);
+
+impl Values {
+    /// Starts a pass with the scaled embeddings `x`.
+    pub(super) fn new(graph: &Graph, x: Tensor) -> Self {
+        let mut values = vec![None; graph.values.len()];
+        values[ValueId::INPUT.0] = Some(x);
+        Self(values)
+    }
+
+    pub(super) fn has(&self, id: ValueId) -> bool {
+        self.0[id.0].is_some()
+    }
+
+    pub(super) fn get(&self, id: ValueId) -> Result<Tensor> {
+        self.0[id.0]
+            .clone()
+            .ok_or_else(|| EngineError::internal(format!("value {} of the graph is freed", id.0)))
+    }
+
+    pub(super) fn all(&self, ids: &[ValueId]) -> Result<Vec<Tensor>> {
+        ids.iter().map(|id| self.get(*id)).collect()
+    }
+
+    pub(super) fn take(&mut self, id: ValueId) -> Result<Tensor> {
+        let value = self.get(id);
+        self.free(id);
+        value
+    }
+
+    pub(super) fn free(&mut self, id: ValueId) {
+        self.0[id.0] = None;
+    }
+
+    /// Stores the outputs of `node`.
+    pub(super) fn set(&mut self, node: &Node, outputs: Vec<Tensor>) {
+        for (id, output) in node.outputs.iter().zip(outputs) {
+            self.0[id.0] = Some(output);
+        }
+    }
+
+    /// Frees the tensors that the node `index` uses last, except those that `keeps` accepts.
+    pub(super) fn free_after(
+        &mut self,
+        graph: &Graph,
+        index: usize,
+        keeps: impl Fn(ValueId) -> bool,
+    ) {
+        let node = &graph.nodes[index];
+        for id in node.inputs.iter().chain(&node.outputs) {
+            if graph.values[id.0].last_use == index && !keeps(*id) {
+                self.free(*id);
+            }
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! One linear layer of all experts, over routed rows.
+
+use fleetune_compute::ops::{GroupedLinear, Routing};
+use fleetune_compute::tensor::Tensor;
+
+use crate::Result;
+use crate::adapter::base::LinearSaved;
+use crate::base::ModuleId;
+use crate::batch::Batch;
+use crate::context::ForwardContext;
+use crate::parameters::{ModuleMut, Parameters, Weights};
+use crate::trainable::Parameter;
+
+/// Computes `[T·k, out]` from `[T·k, in]`, and returns the tensors needed by the backward pass.
+pub(crate) fn forward(
+    pass: &ForwardContext<'_>,
+    weights: Weights<'_>,
+    id: ModuleId,
+    routing: &Routing,
+    x: &Tensor,
+) -> Result<(Tensor, LinearSaved)> {
+    let module = weights.get(id);
+    let (weight, bias) = (&*module.weight.weight(), module.bias.map(Parameter::value));
+    let y =
+        pass.ops.experts().linear(x, GroupedLinear { weight, bias, groups: &routing.groups })?;
+    Ok((y, LinearSaved::default()))
+}
+
+/// Adds to the gradients of trainable parameters. Returns the gradient of the input if `want_dx` is set.
+pub(crate) fn backward(
+    pass: &ForwardContext<'_>,
+    parameters: &mut Parameters,
+    (id, routing): (ModuleId, &Routing),
+    dy: &Tensor,
+    x: &Tensor,
+    _saved: &LinearSaved,
+    want_dx: bool,
+) -> Result<Option<Tensor>> {
+    let (ops, groups) = (pass.ops, &routing.groups);
+    let ModuleMut { weight, bias, .. } = parameters.get_mut(id);
+    if let Some(bias) = bias.and_then(Parameter::trained_mut) {
+        bias.accumulate(ops, ops.experts().sum_groups(dy, groups)?)?;
+    }
+    if let Some(weight) = weight.trained_mut() {
+        ops.experts().add_linear_dw(&weight.gradient()?, dy, x, groups)?;
+    }
+    let layer = GroupedLinear { weight: &weight.weight(), bias: None, groups };
+    want_dx.then(|| ops.experts().linear_dx(dy, layer)).transpose()
+}
+
+/// Computes the output of [`forward`] for rows with different adapters.
+pub(crate) fn decode(
+    batch: &Batch<'_>,
+    id: ModuleId,
+    routing: &Routing,
+    x: &Tensor,
+) -> Result<Tensor> {
+    let module = batch.base.get(id);
+    let (weight, bias) = (&*module.weight.weight(), module.bias.as_ref().map(Parameter::value));
+    batch.ops.experts().decode(x, GroupedLinear { weight, bias, groups: &routing.groups })
+}

@@ -1,0 +1,61 @@
+//! Products with stored factors: one for each column, or one for all.
+
+use fleetune_compute::ops::Backend;
+use fleetune_compute::tensor::Tensor;
+use fleetune_compute::tensor::slices::view;
+use fleetune_shared::model_spec::ModuleRole;
+
+use crate::Result;
+use crate::base::{Base, ModuleId};
+use crate::batch::Batch;
+use crate::parameters::{Parameters, Weights};
+
+/// Returns the factors that `weight` of the module `id` stands for: itself, or `1 + weight` if the
+/// architecture stores norms with an offset of 1.
+pub(crate) fn factor(base: &Base, id: ModuleId, weight: &Tensor) -> Result<Tensor> {
+    match base.get(id).role {
+        ModuleRole::Norm { unit_offset: true } => weight + 1.0,
+        _ => Ok(weight.clone()),
+    }
+}
+
+/// Returns the one number of the module `id`.
+pub(crate) fn stored_number(base: &Base, id: ModuleId) -> Result<f64> {
+    Ok(f64::from(view(base.get(id).weight.value())?[0]))
+}
+
+/// Multiplies each column of `x` by its factor.
+pub(crate) fn forward(
+    ops: &dyn Backend,
+    weights: Weights<'_>,
+    id: ModuleId,
+    x: &Tensor,
+) -> Result<Tensor> {
+    scaled(ops, x.copy()?, &factor(weights.base, id, weights.get(id).weight.value())?)
+}
+
+/// Returns the gradient of the input in place of `dy`, and adds to that of a trainable weight.
+pub(crate) fn backward(
+    ops: &dyn Backend,
+    parameters: &mut Parameters,
+    id: ModuleId,
+    dy: Tensor,
+    x: &Tensor,
+) -> Result<Tensor> {
+    if let Some(weight) = parameters.get_mut(id).weight.trained_mut() {
+        weight.accumulate(ops, ops.dot_rows(&dy, x)?)?;
+    }
+    scaled(ops, dy, &factor(&parameters.base, id, parameters.weights().get(id).weight.value())?)
+}
+
+/// Computes [`forward`] for rows with different adapters.
+pub(crate) fn decode(batch: &Batch<'_>, id: ModuleId, x: &Tensor) -> Result<Tensor> {
+    let x = x.copy()?;
+    batch.with_weight(id, &x, |rows, weight| {
+        scaled(batch.ops, rows.clone(), &factor(batch.base, id, weight)?)
+    })
+}
+
+fn scaled(ops: &dyn Backend, x: Tensor, factor: &Tensor) -> Result<Tensor> {
+    ops.scale(&x, factor).map(|()| x)
+}

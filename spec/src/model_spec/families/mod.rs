@@ -1,0 +1,90 @@
+//! The supported families, a page for each publisher.
+
+mod gemma;
+mod gpt_oss;
+mod granite;
+mod lfm;
+mod llama;
+mod nemotron;
+mod qwen;
+
+use super::family::Family;
+
+const FAMILIES: &[Family] = &[
+    Family::LLAMA,
+    llama::MISTRAL,
+    qwen::QWEN2,
+    qwen::QWEN3,
+    llama::PHI3,
+    gemma::GEMMA,
+    gemma::GEMMA2,
+    gemma::GEMMA3,
+    gemma::GEMMA4,
+    gemma::GEMMA4_UNIFIED,
+    gpt_oss::GPT_OSS,
+    granite::GRANITE,
+    granite::GRANITE_HYBRID,
+    lfm::LFM2,
+    lfm::LFM2_MOE,
+    lfm::LFM3,
+    llama::MINISTRAL3,
+    nemotron::NEMOTRON_H,
+    llama::OLMO3,
+    qwen::QWEN3_MOE,
+    qwen::QWEN3_5,
+    qwen::QWEN3_5_MOE,
+    qwen::QWEN4_MOE,
+    llama::SMOLLM3,
+];
+
+impl Family {
+    /// Returns the architecture with the given `model_type` of a text model.
+    pub(super) fn from_hf(model_type: &str) -> Option<&'static Self> {
+        FAMILIES.iter().find(|family| family.model_type == model_type)
+    }
+
+    /// Returns the usual text part of the multimodal model with the given `model_type`.
+    pub(super) fn from_wrapper(model_type: &str) -> Option<&'static Self> {
+        FAMILIES.iter().find(|family| family.wrapper == Some(model_type))
+    }
+
+    /// Returns the architecture with the given `general.architecture` of a GGUF file.
+    pub(super) fn from_gguf(architecture: &str) -> Option<&'static Self> {
+        Self::readable().find(|family| family.gguf == architecture)
+    }
+
+    /// Lists the supported architectures for an error message, by their names in GGUF files or
+    /// `config.json`.
+    pub(super) fn supported(gguf: bool) -> String {
+        let names: Vec<_> = if gguf {
+            Self::readable().map(|family| family.gguf).collect()
+        } else {
+            FAMILIES
+                .iter()
+                .flat_map(|it| std::iter::once(it.model_type).chain(it.wrapper))
+                .collect()
+        };
+        names.join(", ")
+    }
+
+    fn readable() -> impl Iterator<Item = &'static Self> {
+        FAMILIES.iter().filter(|family| family.reads_gguf && !family.gguf.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::FAMILIES;
+    use crate::model_spec::object;
+
+    #[test]
+    fn defaults_and_fixed_values_are_json_objects() {
+        for family in FAMILIES {
+            assert!(
+                object(family.defaults).is_ok() && object(family.fixed).is_ok(),
+                "{}",
+                family.model_type
+            );
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Joins the layers of all blocks by their norms and residual connections.
+//!
+//! ```text
+//!   x ─┬─ (norm) ─ layer ─ (norm) ─ (factor) ─(+)─▶
+//!      └───────────────────────────────────────┘
+//! ```
+
+use super::builder::{BLOCK, Builder, LayerOutput, MODEL};
+use super::{Graph, GraphBlock, Op, ValueId};
+use crate::model_spec::names::Name;
+use crate::model_spec::{
+    BlockSpec, FeedForward, HEAD_MODULE, Mixer, ModelSpec, ModuleId, ModuleRole, NormPlacement,
+};
+
+/// Connection of a layer to the residual stream.
+enum Residual {
+    /// Norms before and after the layer.
+    Norms([Option<ModuleId>; 2]),
+    /// The hyper-connection at this path.
+    Streams(&'static str),
+}
+
+impl ModelSpec {
+    /// Returns the modules and the operations of the model.
+    #[must_use]
+    pub fn graph(&self) -> Graph {
+        let mut builder = Builder::new(self);
+        let table = [self.vocab_size, self.hidden_size];
+        builder.module(MODEL, ("embed_tokens", "token_embd"), ModuleRole::Embedding, &table, false);
+        let (mut nodes, mut modules) = (0, 1);
+        let per_layer = builder.per_layer_inputs();
+        let mut x = builder.open_streams(ValueId::INPUT);
+        for index in 0..self.num_hidden_layers {
+            x = builder.layers(&self.block(index), per_layer.get(index).copied(), x);
+            if index + 1 == self.num_hidden_layers {
+                x = builder.close_streams(x);
+            }
+            let graph = &mut builder.graph;
+            let block = GraphBlock {
+                nodes: nodes..graph.nodes.len(),
+                modules: modules..graph.modules.len(),
+                output: x,
+            };
+            (nodes, modules) = (block.nodes.end, block.modules.end);
+            graph.blocks.push(block);
+        }
+        if self.features.streams.is_none() {
+            let norm = builder.norm_module(MODEL, builder.names.final_norm, self.hidden_size);
+            builder.graph.final_norm = Some(norm);
+        }
+        builder.module(MODEL, (HEAD_MODULE, "output"), ModuleRole::Head, &table, false);
+        builder.graph.plan_lifetimes();
+        builder.graph
+    }
+}
+
+impl Builder<'_> {
+    /// Adds the layers of one block.
+    fn layers(&mut self, block: &BlockSpec<'_>, per_layer: Option<ValueId>, x: ValueId) -> ValueId {
+        let names = self.names;
+        // Checkpoints have the norms of a block before its other modules.
+        let mixer = block
+            .mixer
+            .as_ref()
+            .map(|it| (it, self.residual(names.mixer_norms, "attn_hyper_connection")));
+        let feed_forward = block
+            .feed_forward
+            .map(|it| (it, self.residual(names.feed_forward_norms, "mlp_hyper_connection")));
+        let mut x = self.add_ngrams(x);
+        if let Some((mixer, residual)) = mixer {
+            x = self.connect(&residual, x, |builder, input| match mixer {
+                Mixer::Attention(attention) => builder.attention(attention, input),
+                Mixer::Recurrent(mixer) => builder.recurrent_mixer(mixer, input),
+            });
+        }
+        if let Some((layer, residual)) = feed_forward {
+            x = self.connect(&residual, x, |builder, input| match layer {
+                FeedForward::Mlp(width) => builder.dense_mlp(width, input),
+                FeedForward::Experts(experts) => builder.mixture(experts, input),
+                FeedForward::Parallel(width, experts) => {
+                    builder.parallel_mixture(width, experts, input, x)
+                }
+            });
+        }
+        if let Some(embedding) = per_layer {
+            x = self.add_per_layer_input(embedding, x);
+        }
+        if self.spec.features.layer_scalar {
+            let name = ("layer_scalar", "layer_output_scale");
+            let scalar = self.module(BLOCK, name, ModuleRole::Buffer, &[1], false);
+            x = self.single(Op::ScaleBy(scalar), &[x], self.value(x));
+        }
+        x
+    }
+
+    /// Declares the norms of a layer, unless the model has several streams.
+    fn residual(&mut self, [before, after]: [Name; 2], streams: &'static str) -> Residual {
+        if self.spec.features.streams.is_some() {
+            return Residual::Streams(streams);
+        }
+        let names = match self.spec.norm_placement {
+            NormPlacement::Pre => [Some(before), None],
+            NormPlacement::Sandwich => [Some(before), Some(after)],
+            NormPlacement::Post => [None, Some(after)],
+        };
+        let width = self.spec.hidden_size;
+        Residual::Norms(names.map(|name| Some(self.norm_module(BLOCK, name?, width))))
+    }
+
+    /// Adds `layer` of the residual stream `x`, and returns the stream after it.
+    fn connect(
+        &mut self,
+        residual: &Residual,
+        x: ValueId,
+        layer: impl FnOnce(&mut Self, ValueId) -> LayerOutput,
+    ) -> ValueId {
+        let [before, after] = match *residual {
+            Residual::Norms(norms) => norms,
+            Residual::Streams(path) => return self.connect_streams(path, x, layer),
+        };
+        let input = before.map_or(x, |norm| self.norm(norm, x));
+        let mut output = layer(self, input);
+        if let Some(norm) = after {
+            let y = self.finish(output);
+            output = LayerOutput::Value(self.norm(norm, y));
+        }
+        if let Some(factor) = self.spec.features.multipliers.residual.filter(|it| *it != 1.0) {
+            let y = self.finish(output);
+            output = LayerOutput::Value(self.scale(y, factor));
+        }
+        self.add_output(x, output)
+    }
+}

@@ -1,0 +1,100 @@
+//! The keys of a `config.json` that describe its text model, with the family's defaults and usual
+//! spellings.
+
+use serde_json::{Map, Value};
+
+use super::ModelSpecError;
+use super::family::Family;
+use super::keys::{CONFIG, Keys, object};
+
+/// Keys whose value in a multimodal model counts before that of its text part.
+const OUTER_KEYS: [&str; 2] = ["tie_word_embeddings", "quantization_config"];
+/// Keys of a multimodal model that count if its text part lacks them.
+const TOKEN_KEYS: [&str; 3] = ["bos_token_id", "eos_token_id", "pad_token_id"];
+
+pub(super) struct TextConfig {
+    pub(super) family: &'static Family,
+    /// `model_type` of the multimodal model around it, if any.
+    pub(super) wrapper: Option<String>,
+    object: Map<String, Value>,
+}
+
+impl TextConfig {
+    pub(super) fn read(text: &str) -> Result<Self, ModelSpecError> {
+        let outer = object(text)?;
+        let keys = Keys { object: &outer, path: "" };
+        let model_type =
+            keys.required("model_type", "a string", |v| v.as_str().map(str::to_owned))?;
+        let mut config = match Family::from_wrapper(&model_type) {
+            None => Self { family: family(&model_type)?, wrapper: None, object: outer },
+            Some(usual) => {
+                let mut object =
+                    keys.required("text_config", "an object", |v| v.as_object().cloned())?;
+                let inner = Keys { object: &object, path: "text_config." }.text("model_type")?;
+                for (key, value) in outer.iter().filter(|(_, value)| !value.is_null()) {
+                    let lacks = object.get(key).is_none_or(Value::is_null);
+                    if OUTER_KEYS.contains(&key.as_str())
+                        || lacks && TOKEN_KEYS.contains(&key.as_str())
+                    {
+                        object.insert(key.clone(), value.clone());
+                    }
+                }
+                let family = inner.map_or(Ok(usual), |inner| family(&inner))?;
+                Self { family, wrapper: Some(model_type), object }
+            }
+        };
+        config.complete()?;
+        config.check_fixed()?;
+        Ok(config)
+    }
+
+    pub(super) fn keys(&self) -> Keys<'_> {
+        Keys {
+            object: &self.object,
+            path: if self.wrapper.is_some() { "text_config." } else { "" },
+        }
+    }
+
+    fn complete(&mut self) -> Result<(), ModelSpecError> {
+        let has_rope = self.object.get("rope_scaling").is_some();
+        for (key, value) in object(self.family.defaults)? {
+            if !(has_rope && key == "rope_parameters") {
+                self.object.entry(key).or_insert(value);
+            }
+        }
+        for (usual, other) in self.family.aliases {
+            if let Some(value) = self.object.get(*other).filter(|value| !value.is_null()) {
+                self.object.insert((*usual).to_owned(), value.clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses values that change the computation in a way that is not implemented.
+    fn check_fixed(&self) -> Result<(), ModelSpecError> {
+        const BIDIRECTIONAL: &str = "use_bidirectional_attention";
+        let keys = self.keys();
+        // With `vision`, only image tokens see later ones.
+        let causal = |value: &Value| (value == false || value == "vision").then_some(());
+        keys.optional(BIDIRECTIONAL, "false", causal)?;
+        for (key, only) in object(self.family.fixed)? {
+            let Some(found) = self.object.get(&key).filter(|found| !found.is_null()) else {
+                continue;
+            };
+            if *found != only && (found.as_f64().is_none() || found.as_f64() != only.as_f64()) {
+                let why =
+                    format!("key `{}{key}` is {found}, but only {only} is implemented", keys.path);
+                return Err(ModelSpecError::Shape { place: CONFIG, why });
+            }
+        }
+        Ok(())
+    }
+}
+
+fn family(model_type: &str) -> Result<&'static Family, ModelSpecError> {
+    Family::from_hf(model_type).ok_or_else(|| ModelSpecError::Architecture {
+        place: CONFIG,
+        found: model_type.escape_debug().to_string(),
+        supported: Family::supported(false),
+    })
+}
