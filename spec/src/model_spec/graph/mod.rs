@@ -15,6 +15,7 @@ mod embeddings;
 mod feed_forward;
 mod lifetimes;
 mod op;
+mod recent;
 mod recurrent;
 mod streams;
 
