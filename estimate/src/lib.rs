@@ -1,14 +1,14 @@
 //! Memory estimates of jobs, by component.
 //!
-//! The components match the engine's allocations, tensor by tensor (see `training`). The
+//! The components match the engine's allocations, tensor by tensor (see `training` and `walk`). The
 //! component `runtime` is the remainder, fitted to measured peaks. `torch` estimates runs under
 //! PyTorch.
 //!
 //! ```text
 //!   Recipe + Sizer ──▶ Bounded ──GPU──▶ Headroom ──▶ advice: limits and changes that fit
 //!            │         estimate, low..high
-//!            ├─ Fleetune: ModelSpec  ─▶ training
-//!            └─ Torch:    ModelShape ─▶ torch
+//!            ├─ Fleetune: ModelSpec  ─▶ Graph ─▶ walk ─▶ training, inference, serving
+//!            └─ Torch:    SizingSpec ─▶ torch
 //! ```
 
 mod advice;
@@ -24,14 +24,14 @@ mod sizer;
 mod stored;
 mod torch;
 mod training;
+mod walk;
 
 use std::collections::BTreeMap;
 
 use fleetune_shared::recipe::CheckpointingLevel;
-use fleetune_shared::{
-    ByteSize, Device, Estimate, JobSpec, MemoryPlan, ModelSpec, Recipe, Work, runtime_bytes,
-};
+use fleetune_shared::{ByteSize, Device, Estimate, JobSpec, MemoryPlan, ModelSpec, Recipe, Work};
 
+use self::stored::Base;
 use self::training::Training;
 
 pub use advice::{Change, changed, changes_to_fit, longest_length, most_rows};
@@ -64,7 +64,7 @@ pub fn estimate_with_plan(
     device: Device,
     plan: &MemoryPlan,
 ) -> Estimate {
-    Training::new(model, recipe, plan, device).peak(runtime_bytes(device))
+    Training::new(&Base::of(model), recipe, device).peak(plan)
 }
 
 /// Estimates `work` on `model` for every device.

@@ -7,7 +7,8 @@
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::{ByteSize, Device, MemoryPlan, ModelSpec, Recipe};
 
-use crate::estimate_with_plan;
+use crate::stored::Base;
+use crate::training::Training;
 
 /// Returns the plan for `recipe`. With `auto`, this is the plan that keeps most activations
 /// while its estimate stays within `budget`, or the plan with the least memory if none fits.
@@ -29,8 +30,9 @@ pub fn plan_within(
         .rev()
         .map(|everything| MemoryPlan { everything, all_but_gates: blocks - everything });
     let rest = (1..=blocks).rev().map(|all_but_gates| MemoryPlan { everything: 0, all_but_gates });
-    let fits =
-        |plan: &MemoryPlan| estimate_with_plan(model, recipe, device, plan).total() <= budget;
+    let base = Base::of(model);
+    let training = Training::new(&base, recipe, device);
+    let fits = |plan: &MemoryPlan| training.peak(plan).total() <= budget;
     let least = MemoryPlan::uniform(CheckpointingLevel::Block);
     gates.chain(rest).find(fits).unwrap_or(least)
 }
@@ -38,6 +40,7 @@ pub fn plan_within(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::estimate_with_plan;
 
     fn sized(keys: &str) -> (ModelSpec, Recipe) {
         let config = r#"{"model_type":"llama","hidden_size":576,"intermediate_size":1536,"num_hidden_layers":30,

@@ -1,17 +1,19 @@
 //! Memory of the batched decoder, under a server and under an evaluation.
 
+use fleetune_shared::model_spec::graph::ValueId;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
     ByteSize, DecodeLimits, Device, Estimate, KV_BLOCK_TOKENS, ModelSpec, runtime_bytes,
 };
 
-use crate::stored::{self, adapter_allowance, largest, table};
+use crate::stored::Base;
 use crate::training::TOKENIZER;
+use crate::walk::{Pass, forward_peak};
 use crate::{BF16, F32};
 
 /// Estimates a server of `model` whose KV cache is full and whose resident adapters take
-/// `adapter_bytes`, while it computes its largest pass and loads another adapter. The KV cache
-/// counts as `activations`.
+/// `adapter_bytes`, while it computes its largest pass and loads another adapter. The KV cache and the
+/// recurrent states count as `activations`.
 ///
 /// Without `storage`, quantised weights stay as their files store them. Dense weights are then bf16
 /// on a GPU. On the CPU they count as f32, because `model` does not tell the dtype of its files;
@@ -25,23 +27,27 @@ pub fn estimate_serving(
     device: Device,
 ) -> Estimate {
     let how = storage.unwrap_or(Quantization::AsStored { bfloat16: device == Device::Cuda });
-    let cache = cache(model, how, limits.cache_blocks() as u64, device);
+    let base = Base::of(model);
+    let cache: u64 = caches(&base, how, limits.cache_blocks() as u64, device).sum();
+    let states = limits.sequences as u64 * model.state_bytes();
     let logits = (limits.sequences * model.vocab_size) as u64 * F32;
     let (logits, workspace) = match device {
         // The sampler works on a copy of the logits. A weight is read as f32 before it is converted,
         // and an adapter before it becomes resident.
         Device::Cpu => {
-            let converted = storage.map_or(0, |_| F32 * table(model).max(largest(model)));
-            let reading = converted.max(adapter_allowance(model));
+            let converted = storage.map_or(0, |_| F32 * base.converted(|_| true));
+            let reading = converted.max(base.adapter_allowance());
             (2 * logits, reading + TOKENIZER * model.vocab_size as u64)
         }
         // DoRA's norms are computed from one whole dequantised weight at a time.
-        Device::Cuda => (logits, number(how, device) * largest(model)),
+        Device::Cuda => (logits, number(how, device) * base.largest_linear()),
     };
     Estimate {
-        weights: ByteSize(stored::weights(model, how)),
+        weights: ByteSize(base.weights(how, |_| false)),
         adapter: ByteSize(adapter_bytes),
-        activations: ByteSize(cache + pass(model, limits.batch_tokens as u64)),
+        activations: ByteSize(
+            cache + states + pass(&base, device, F32, limits.batch_tokens as u64),
+        ),
         logits: ByteSize(logits),
         workspace: ByteSize(workspace),
         runtime: runtime_bytes(device),
@@ -54,29 +60,51 @@ fn number(how: Quantization, device: Device) -> u64 {
     if device == Device::Cuda && how.computes_in_bf16() { BF16 } else { F32 }
 }
 
-/// Returns the bytes of a KV cache with `blocks` blocks in each layer.
-pub(crate) fn cache(model: &ModelSpec, how: Quantization, blocks: u64, device: Device) -> u64 {
-    let per_token = 2 * model.key_value_width() * model.num_hidden_layers;
-    blocks * (KV_BLOCK_TOKENS * per_token) as u64 * number(how, device)
+/// Iterates over the bytes of each layer's KV cache of `blocks` blocks.
+pub(crate) fn caches(
+    base: &Base<'_>,
+    how: Quantization,
+    blocks: u64,
+    device: Device,
+) -> impl Iterator<Item = u64> {
+    let widths = base.graph.caches.iter().map(|(heads, head_dim)| 2 * heads * head_dim);
+    widths.map(move |width| blocks * (KV_BLOCK_TOKENS * width) as u64 * number(how, device))
 }
 
-/// Returns the bytes of the f32 activations in a pass of `rows` tokens. A block frees those of its
-/// attention before its MLP begins.
-pub(crate) fn pass(model: &ModelSpec, rows: u64) -> u64 {
-    let (h, f) = (model.hidden_size, model.intermediate_size);
-    let (q, kv) = (model.query_width(), model.key_value_width());
-    // The residual stream, its normalised copy, a result and its norm; rotary angles of two kinds.
-    let always = 4 * h + 2 * model.head_dim;
-    // A product also holds its input in the order of its kernel. The result of a fused projection
-    // and unnormalised heads exist beside their parts.
-    let attention = 2 * (q + 2 * kv) + 2 * q;
-    let mlp = if model.fused_projections { 6 * f } else { 4 * f };
-    rows * (always + attention.max(mlp)) as u64 * F32
+/// Returns the bytes of a pass over `tokens` tokens that keeps nothing, with `number` bytes per activation
+/// element.
+pub(crate) fn pass(base: &Base<'_>, device: Device, number: u64, tokens: u64) -> u64 {
+    let pass = Pass::frozen(&base.graph, device, number, tokens);
+    // A product also holds its input in the order of its kernel. The embeddings, a layer's result and its
+    // norm leave gaps.
+    let widest = (0..base.graph.values.len()).map(|id| pass.bytes(ValueId(id))).max().unwrap_or(0);
+    forward_peak(&pass) + widest + 3 * pass.bytes(ValueId::INPUT) + 2 * pass.angles()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_own_keys_are_cached_and_each_sequence_has_its_states() {
+        let growth = |name: &str, more: fn(&mut DecodeLimits)| {
+            let model = ModelSpec::from_hf_config(&crate::known_config(name).unwrap()).unwrap();
+            let mut limits = DecodeLimits::for_serving(&model, Device::Cuda);
+            let of = |limits: &DecodeLimits| {
+                estimate_serving(&model, None, limits, 0, Device::Cuda).activations.0
+            };
+            let before = of(&limits);
+            more(&mut limits);
+            (of(&limits) - before, limits.sequences)
+        };
+        let tokens = |limits: &mut DecodeLimits| limits.cache_tokens += 1024;
+        // 8 of 32 blocks have attention, with 4 heads of 256.
+        assert_eq!(growth("qwen3.5-4b", tokens), (1024 * 8 * 2 * 4 * 256 * BF16, 20));
+        // 20 blocks have 2 heads of 256 and 4 have 2 of 512; the other 18 reuse them.
+        assert_eq!(growth("gemma-4-e4b", tokens), (1024 * 2 * 2 * (20 * 256 + 4 * 512) * BF16, 64));
+        let states = 24 * (32 * 128 * 128 + 3 * 8192) * F32;
+        assert_eq!(growth("qwen3.5-4b", |limits| limits.sequences += 1).0, states);
+    }
 
     #[test]
     fn the_cache_is_bf16_only_on_a_gpu_that_computes_in_bf16() {

@@ -6,7 +6,7 @@ use fleetune_shared::{ByteSize, Device, ModelSpec, Recipe};
 use super::torch::TorchRun;
 use super::{EstimateInterval, TorchSetting};
 use crate::compat::TorchVariant;
-use crate::model_shape::{SizingSpec, slots_of};
+use crate::model_shape::SizingSpec;
 
 /// Model and runtime for which recipes are estimated.
 #[derive(Clone, Debug)]
@@ -92,11 +92,7 @@ fn fit_shape(mut recipe: Recipe, shape: &SizingSpec) -> Result<Recipe, RecipeErr
         Method::Full | Method::Freeze(_) => None,
     };
     if let Some(Targets::Names(names)) = targets {
-        let unknown = |name: &&String| {
-            let last = name.rsplit('.').next().unwrap_or(name);
-            slots_of(last, &shape.model_type).is_empty()
-        };
-        if let Some(name) = names.iter().find(unknown) {
+        if let Some(name) = names.iter().find(|name| shape.named(name).is_empty()) {
             return Err(RecipeError::Value {
                 key: "target_modules".into(),
                 found: format!("`{}`", name.escape_debug()),

@@ -3,64 +3,129 @@
 //! The sizes match the engine's storage to the byte: its `quantize` decides which tensors are
 //! quantised, and its `quant` defines the block sizes. Used by [`Estimate`](fleetune_shared::Estimate).
 
+use std::sync::Arc;
+
+use fleetune_shared::model_spec::graph::Graph;
+use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{ModelSpec, StoredWeights};
+
+use crate::{BF16, F32};
 
 /// Elements per 4-bit block.
 const BLOCK: u64 = 64;
 /// Blocks that share one second-level constant under double quantisation.
 const BLOCKS: u64 = 256;
+/// Elements of the experts of a layer that are converted at a time, unless one expert has more.
+const EXPERT_ELEMENTS: u64 = 1 << 22;
+/// Elements of a table that are converted at a time.
+const TABLE_ELEMENTS: u64 = 1 << 24;
+/// Rank that is allowed for an adapter of experts.
+const EXPERT_RANK: usize = 8;
 
-const F32: u64 = 4;
-const BF16: u64 = 2;
+/// A base model with its graph.
+pub(crate) struct Base<'a> {
+    pub(crate) model: &'a ModelSpec,
+    pub(crate) graph: Arc<Graph>,
+}
 
-/// Returns the size of all weights of `model` in bytes.
-pub(crate) fn weights(model: &ModelSpec, how: Quantization) -> u64 {
-    let layers = model.num_hidden_layers as u64;
-    let in_blocks =
-        layers * model.linears().iter().map(|(_, out, inp)| (out * inp) as u64).sum::<u64>();
-    let heads = if model.tie_word_embeddings { 1 } else { 2 };
-    let tables = heads * table(model);
-    let vectors = model.parameters() - in_blocks - tables;
+impl<'a> Base<'a> {
+    pub(crate) fn of(model: &'a ModelSpec) -> Self {
+        Self { model, graph: model.shared_graph() }
+    }
 
-    let float = if how.computes_in_bf16() { BF16 } else { F32 };
-    // `size` returns the bytes of one quantised weight from its rows and elements.
-    let quantised = |size: &dyn Fn(u64, u64) -> u64| -> u64 {
-        let of_linear = |(name, out, inp): (&str, usize, usize)| {
-            let dense = model.stored.and(model.dense_linears.get(name));
-            let dense = dense.map_or(0, |blocks| layers.min(*blocks as u64));
-            let elements = (out * inp) as u64;
-            dense * float * elements + (layers - dense) * size(out as u64, elements)
-        };
-        model.linears().into_iter().map(of_linear).sum()
-    };
-    let four_bit = |double: bool| quantised(&|_, elements| four_bits(elements, double));
-    let linears = match (how, model.stored) {
-        (Quantization::Bfloat16 | Quantization::Float32, _)
-        | (Quantization::AsStored { .. }, None) => float * in_blocks,
-        (Quantization::AsStored { .. }, Some(StoredWeights::Blocks { bytes })) => return bytes,
-        (_, Some(StoredWeights::FourBit { double })) => four_bit(double),
-        (_, Some(StoredWeights::EightBit)) | (Quantization::EightBit { .. }, _) => {
-            quantised(&|rows, elements| elements + F32 * rows)
+    /// Iterates over the modules that have tensors of their own: all but a tied head.
+    pub(crate) fn modules(&self) -> impl Iterator<Item = &ModuleSpec> {
+        let is_tied = self.model.tie_word_embeddings;
+        self.graph.modules.iter().filter(move |it| !is_tied || it.role != ModuleRole::Head)
+    }
+
+    /// Returns the bytes of the weights. A table that blocks read stays in its file unless the run `trains`
+    /// it.
+    pub(crate) fn weights(&self, how: Quantization, trains: impl Fn(&ModuleSpec) -> bool) -> u64 {
+        let stored = self.model.stored;
+        if let (Quantization::AsStored { .. }, Some(StoredWeights::Blocks { bytes })) =
+            (how, stored)
+        {
+            return bytes;
         }
-        (Quantization::FourBit(four), _) => four_bit(four.double),
-    };
-    linears + float * tables + F32 * vectors
+        let float = if how.computes_in_bf16() { BF16 } else { F32 };
+        let mut dense = self.model.dense_linears.clone();
+        let mut is_dense = |module: &ModuleSpec| {
+            let left = stored.and(dense.get_mut(module.leaf)).filter(|left| **left > 0);
+            left.map(|left| *left -= 1).is_some()
+        };
+        let bytes = |module: &ModuleSpec| {
+            let elements = module.elements();
+            let weight = match module.role {
+                ModuleRole::Table if !trains(module) => 0,
+                _ if module.shape.len() != 2 => F32 * elements,
+                _ if !module.quantizes() || is_dense(module) => float * elements,
+                _ => quantized(module, how, stored).unwrap_or(float * elements),
+            };
+            weight + F32 * (module.parameters() - elements)
+        };
+        self.modules().map(bytes).sum()
+    }
+
+    /// Returns the elements of the largest weight among the modules that `counts` accepts.
+    pub(crate) fn largest(&self, counts: impl Fn(&ModuleSpec) -> bool) -> u64 {
+        self.modules().filter(|it| counts(it)).map(ModuleSpec::elements).max().unwrap_or(0)
+    }
+
+    /// Returns the elements of the largest linear layer.
+    pub(crate) fn largest_linear(&self) -> u64 {
+        self.largest(|module| module.role == ModuleRole::Linear)
+    }
+
+    /// Returns the most elements that are f32 at a time while the modules that `counts` accepts are converted
+    /// to another format.
+    pub(crate) fn converted(&self, counts: impl Fn(&ModuleSpec) -> bool) -> u64 {
+        let at_a_time = |module: &ModuleSpec| {
+            module.elements().min(match module.role {
+                ModuleRole::Experts(count) => EXPERT_ELEMENTS.max(module.elements() / count as u64),
+                ModuleRole::Table => TABLE_ELEMENTS,
+                _ => u64::MAX,
+            })
+        };
+        self.modules().filter(|it| counts(it)).map(at_a_time).max().unwrap_or(0)
+    }
+
+    /// Returns the bytes allowed for an adapter, whose rank is not part of the job.
+    pub(crate) fn adapter_allowance(&self) -> u64 {
+        let pairs = |module: &ModuleSpec| match module.role {
+            ModuleRole::Experts(count) => EXPERT_RANK * (module.shape[0] + count * module.shape[1]),
+            _ => 0,
+        };
+        let model = self.model;
+        // The key of a mixture's MLP may give the width of one expert.
+        let width = match model.features.experts {
+            Some(_) => model.intermediate_size.max(model.hidden_size),
+            None => model.intermediate_size,
+        };
+        F32 * (4 * model.hidden_size * width + self.modules().map(pairs).sum::<usize>()) as u64
+    }
+}
+
+/// Returns the bytes of a weight that can be quantised, or `None` if it stays a matrix of floats.
+fn quantized(module: &ModuleSpec, how: Quantization, stored: Option<StoredWeights>) -> Option<u64> {
+    let (elements, is_experts) = (module.elements(), matches!(module.role, ModuleRole::Experts(_)));
+    match (how, stored) {
+        (Quantization::Bfloat16 | Quantization::Float32, _) => None,
+        // A configuration does not tell whether bitsandbytes quantised the experts.
+        (Quantization::AsStored { .. }, _) if is_experts => None,
+        (_, Some(StoredWeights::FourBit { double })) => Some(four_bits(elements, double)),
+        (_, Some(StoredWeights::EightBit)) | (Quantization::EightBit { .. }, _) => {
+            Some(elements + F32 * module.shape[0] as u64)
+        }
+        (Quantization::FourBit(four), _) => Some(four_bits(elements, four.double)),
+        (Quantization::AsStored { .. }, _) => None,
+    }
 }
 
 /// Returns the elements of the embedding table.
 pub(crate) fn table(model: &ModelSpec) -> u64 {
     (model.vocab_size * model.hidden_size) as u64
-}
-
-/// Returns the elements of a block's largest weight.
-pub(crate) fn largest(model: &ModelSpec) -> u64 {
-    model.linears().iter().map(|(_, out, inp)| out * inp).max().unwrap_or(0) as u64
-}
-
-/// Returns the bytes allowed for an adapter, whose rank is not part of the job.
-pub(crate) fn adapter_allowance(model: &ModelSpec) -> u64 {
-    4 * (model.hidden_size * model.intermediate_size) as u64 * F32
 }
 
 /// Returns the size of one 4-bit weight in bytes, codes and constants.
@@ -93,7 +158,7 @@ mod tests {
                 "quantization_config": {{"load_in_4bit": true, "llm_int8_skip_modules": ["{skipped}"]}}}}"#
             );
             let model = ModelSpec::from_hf_config(&config).unwrap();
-            weights(&model, Quantization::AsStored { bfloat16: true })
+            Base::of(&model).weights(Quantization::AsStored { bfloat16: true }, |_| false)
         };
         // Three matrices take 16 bits a weight instead of 4.5.
         let more = 3 * 64 * 128 * 23 / 16;

@@ -2,9 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use fleetune_basics::{Device, KV_BLOCK_TOKENS};
+use fleetune_basics::{Device, KV_BLOCK_TOKENS, Recurrence};
 
 use crate::ModelSpec;
+
+/// Bytes of recurrent states that a server holds by default.
+const STATE_BYTES_MAX: u64 = 1 << 30;
+/// Fewest sequences that a server gets by default.
+const SEQUENCES_MIN: usize = 4;
 
 /// Limits of a batched decoder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,12 +22,22 @@ pub struct DecodeLimits {
     /// Tokens in one pass (`max_num_batched_tokens`). A long prompt delays other answers by the
     /// time of this many.
     pub batch_tokens: usize,
-    /// Answers under way at a time (`max_num_seqs`). A pass holds logits for this many rows.
+    /// Answers under way at a time (`max_num_seqs`). A pass holds logits for this many rows, and each
+    /// has its recurrent states.
     pub sequences: usize,
 }
 
+impl ModelSpec {
+    /// Returns the bytes of the recurrent states that decoding holds for each sequence.
+    #[must_use]
+    pub fn state_bytes(&self) -> u64 {
+        let elements = |state: &Recurrence| state.state_elements() as u64;
+        size_of::<f32>() as u64 * self.shared_graph().states.iter().map(elements).sum::<u64>()
+    }
+}
+
 impl DecodeLimits {
-    /// Returns the defaults of a server.
+    /// Returns the defaults of a server. A model with large recurrent states gets fewer sequences.
     #[must_use]
     pub fn for_serving(model: &ModelSpec, device: Device) -> Self {
         let context_tokens = model.max_position_embeddings.min(8192);
@@ -30,6 +45,8 @@ impl DecodeLimits {
             Device::Cpu => (128, 32),
             Device::Cuda => (512, 64),
         };
+        let fitting = (STATE_BYTES_MAX / model.state_bytes().max(1)) as usize;
+        let sequences = fitting.clamp(SEQUENCES_MIN, sequences);
         Self { context_tokens, cache_tokens: context_tokens.max(8192), batch_tokens, sequences }
     }
 

@@ -35,7 +35,9 @@ impl Recipe {
             }
             self.data.max_length = limit;
         }
-        let width = model.hidden_size + model.query_width() + model.intermediate_size;
+        let usual = model.hidden_size + model.query_width() + model.intermediate_size;
+        let graph = model.shared_graph();
+        let width = graph.values.iter().map(|it| it.rows * it.width).fold(usual, usize::max);
         self.check_activation_size(model.num_hidden_layers as u64, width as u64)?;
         Ok(self)
     }

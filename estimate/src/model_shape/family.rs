@@ -1,5 +1,5 @@
-//! Properties of each architecture that affect memory. Source: transformers' `modeling_*.py` and
-//! `configuration_*.py`.
+//! Properties that affect memory, of architectures that the engine cannot train. Source: transformers'
+//! `modeling_*.py` and `configuration_*.py`.
 
 /// Architecture properties. Other architectures are defined by their differences from [`LLAMA`].
 #[derive(Clone, Copy)]
@@ -11,10 +11,8 @@ pub(super) struct Family {
     pub(super) qkv_bias: bool,
     pub(super) linear_bias: bool,
     pub(super) fused_qkv: bool,
-    pub(super) fused_gate_up: bool,
     pub(super) tied: bool,
     pub(super) learned_positions: bool,
-    pub(super) head_dim: Option<u64>,
     /// Whether `intermediate_size` is the sum of the widths of gate and up (first Qwen).
     pub(super) width_includes_gate: bool,
 }
@@ -27,14 +25,10 @@ pub(super) const LLAMA: Family = Family {
     qkv_bias: false,
     linear_bias: false,
     fused_qkv: false,
-    fused_gate_up: false,
     tied: false,
     learned_positions: false,
-    head_dim: None,
     width_includes_gate: false,
 };
-
-const GEMMA: Family = Family { tied: true, head_dim: Some(256), ..LLAMA };
 
 /// MLP without a gate, with LayerNorm and biases.
 const PLAIN: Family =
@@ -43,15 +37,10 @@ const PLAIN: Family =
 /// Returns the properties of a known `model_type`.
 pub(super) fn family_of(model_type: &str) -> Option<Family> {
     Some(match model_type {
-        "llama" | "mistral" | "mixtral" | "olmo" | "internlm2" => LLAMA,
+        "mixtral" | "olmo" | "internlm2" => LLAMA,
         "qwen" => Family { qkv_bias: true, fused_qkv: true, width_includes_gate: true, ..LLAMA },
-        "qwen2" | "qwen2_moe" => Family { qkv_bias: true, ..LLAMA },
-        "qwen3" | "qwen3_moe" => Family { qk_norm: true, head_dim: Some(128), ..LLAMA },
-        "olmo2" | "olmo3" => Family { qk_norm: true, ..LLAMA },
-        "phi3" => Family { fused_qkv: true, fused_gate_up: true, ..LLAMA },
-        "gemma" => GEMMA,
-        "gemma2" => Family { norms: 4, ..GEMMA },
-        "gemma3" | "gemma3_text" => Family { norms: 4, qk_norm: true, ..GEMMA },
+        "qwen2_moe" => Family { qkv_bias: true, ..LLAMA },
+        "olmo2" => Family { qk_norm: true, ..LLAMA },
         "cohere" | "cohere2" => Family { layer_norm: true, norms: 1, tied: true, ..LLAMA },
         "stablelm" => Family { layer_norm: true, ..LLAMA },
         "starcoder2" => Family { tied: true, ..PLAIN },

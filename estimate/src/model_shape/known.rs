@@ -57,12 +57,51 @@ const KNOWN: &[Row] = &[
     ("gpt2", "gpt2", 768, 3072, 12, 12, 12, 64, 50257, true, 1024),
 ];
 
+/// Text parts of models whose blocks differ from one another. Missing keys have their family's default.
+const CONFIGS: &[(&str, &str)] = &[
+    (
+        "qwen3.5-4b",
+        r#"{"model_type": "qwen3_5_text", "hidden_size": 2560, "intermediate_size": 9216, "num_hidden_layers": 32,
+        "num_attention_heads": 16, "max_position_embeddings": 262144, "tie_word_embeddings": true}"#,
+    ),
+    (
+        "qwen3.5-9b",
+        r#"{"model_type": "qwen3_5_text", "hidden_size": 4096, "intermediate_size": 12288, "num_hidden_layers": 32,
+        "num_attention_heads": 16, "max_position_embeddings": 262144}"#,
+    ),
+    (
+        "gemma-4-e2b",
+        r#"{"model_type": "gemma4_text", "hidden_size": 1536, "intermediate_size": 6144, "num_hidden_layers": 35,
+        "num_attention_heads": 8, "num_key_value_heads": 1, "num_kv_shared_layers": 20,
+        "use_double_wide_mlp": true, "sliding_window_pattern": 5, "final_logit_softcapping": 30}"#,
+    ),
+    (
+        "gemma-4-e4b",
+        r#"{"model_type": "gemma4_text", "hidden_size": 2560, "intermediate_size": 10240, "num_hidden_layers": 42,
+        "num_attention_heads": 8, "num_key_value_heads": 2, "num_kv_shared_layers": 18,
+        "final_logit_softcapping": 30}"#,
+    ),
+    (
+        "gpt-oss-20b",
+        r#"{"model_type": "gpt_oss", "hidden_size": 2880, "intermediate_size": 2880, "num_hidden_layers": 24,
+        "num_attention_heads": 64, "num_local_experts": 32}"#,
+    ),
+    (
+        "lfm3-1.7b",
+        r#"{"model_type": "lfm3", "hidden_size": 2048, "intermediate_size": 7680, "num_hidden_layers": 24,
+        "num_attention_heads": 16}"#,
+    ),
+];
+
 /// Returns the `config.json` of a published model. The name can have any common form:
 /// `meta-llama/Llama-3.2-1B-Instruct` finds `llama-3.2-1b`. `None` if the model is not in the
 /// table.
 #[must_use]
 pub fn known_config(name: &str) -> Option<String> {
     let wanted = normalize_name(name);
+    if let Some((_, config)) = CONFIGS.iter().find(|(name, _)| key(name) == wanted) {
+        return Some((*config).to_owned());
+    }
     let row = KNOWN.iter().find(|row| key(row.0) == wanted)?;
     let (_, model_type, hidden, mlp, layers, heads, kv, head_dim, vocab, tied, positions) = *row;
     let mut config = json!({
@@ -87,7 +126,7 @@ pub fn known_config(name: &str) -> Option<String> {
 
 /// Returns the names known to [`known_config`], in table order.
 pub fn known_models() -> impl Iterator<Item = &'static str> {
-    KNOWN.iter().map(|row| row.0)
+    KNOWN.iter().map(|row| row.0).chain(CONFIGS.iter().map(|(name, _)| *name))
 }
 
 /// Keeps letters, digits and dots. Dots distinguish `1.8b` from `18b`.

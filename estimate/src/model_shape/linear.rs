@@ -23,9 +23,11 @@ pub(crate) enum Slot {
     GateUp,
     /// Down projection of the MLP.
     Down,
+    /// Any other layer, which is found by its name only.
+    Other,
 }
 
-/// Linear layer with a weight of `out × inp` elements, `count` times in a block.
+/// Linear layer with a weight of `out × inp` elements, `count` times in each of `blocks` blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Linear {
     pub(crate) slot: Slot,
@@ -35,6 +37,7 @@ pub(crate) struct Linear {
     pub(crate) inp: u64,
     /// Number of copies: one for each expert.
     pub(crate) count: u64,
+    pub(crate) blocks: u64,
 }
 
 impl Linear {
@@ -43,12 +46,22 @@ impl Linear {
     pub(crate) fn elements(&self) -> u64 {
         self.out * self.inp
     }
+
+    /// Returns the number of such weights in the model.
+    #[must_use]
+    pub(crate) fn copies(&self) -> u64 {
+        self.count * self.blocks
+    }
 }
 
 impl SizingSpec {
-    /// Returns the linear layers of one block. Fused projections are listed as separate layers.
+    /// Returns the different linear layers. Without a table of modules, fused projections are listed as
+    /// separate layers.
     #[must_use]
     pub(crate) fn linears(&self) -> Vec<Linear> {
+        if let Some(counted) = &self.counted {
+            return counted.linears.iter().map(|(_, linear)| *linear).collect();
+        }
         let mut slots =
             vec![Slot::Query, Slot::Key, Slot::Value, Slot::Output, Slot::Up, Slot::Down];
         if self.gated {
@@ -57,9 +70,12 @@ impl SizingSpec {
         slots.into_iter().map(|slot| self.linear(slot)).collect()
     }
 
-    /// Returns the linear layers that PEFT's `all-linear` finds in one block.
+    /// Returns the linear layers that PEFT's `all-linear` finds.
     #[must_use]
-    pub(crate) fn all_linear(&self) -> Vec<Slot> {
+    pub(crate) fn all_linear(&self) -> Vec<Linear> {
+        if self.counted.is_some() {
+            return self.linears();
+        }
         let mut slots = match self.fused_qkv {
             true => vec![Slot::QueryKeyValue],
             false => vec![Slot::Query, Slot::Key, Slot::Value],
@@ -71,12 +87,27 @@ impl SizingSpec {
             (true, false) => vec![Slot::Gate, Slot::Up],
         });
         slots.push(Slot::Down);
-        slots
+        slots.into_iter().map(|slot| self.linear(slot)).collect()
+    }
+
+    /// Returns the linear layers that the last part of `name` selects: those that have this name, else
+    /// those in the role that it has in other architectures.
+    #[must_use]
+    pub(crate) fn named(&self, name: &str) -> Vec<Linear> {
+        let last = name.rsplit('.').next().unwrap_or(name);
+        let slots = slots_of(last, &self.model_type);
+        let counted = |accepts: &dyn Fn(&str, Slot) -> bool| -> Vec<Linear> {
+            let all = self.counted.iter().flat_map(|it| &it.linears);
+            all.filter(|(name, it)| accepts(name, it.slot)).map(|(_, it)| *it).collect()
+        };
+        let choices = [counted(&|name, _| name == last), counted(&|_, slot| slots.contains(&slot))];
+        let found = choices.into_iter().find(|layers| !layers.is_empty());
+        found.unwrap_or_else(|| slots.iter().map(|slot| self.linear(*slot)).collect())
     }
 
     /// Returns the dimensions of a linear layer.
     #[must_use]
-    pub(crate) fn linear(&self, slot: Slot) -> Linear {
+    fn linear(&self, slot: Slot) -> Linear {
         let (h, f) = (self.hidden_size, self.intermediate_size);
         let (q, kv) = (self.query_width(), self.key_value_width());
         let (out, inp) = match slot {
@@ -87,12 +118,13 @@ impl SizingSpec {
             Slot::Gate | Slot::Up => (f, h),
             Slot::GateUp => (2 * f, h),
             Slot::Down => (h, f),
+            Slot::Other => (h, h),
         };
         let count = match slot {
             Slot::Gate | Slot::Up | Slot::GateUp | Slot::Down => self.experts,
             _ => 1,
         };
-        Linear { slot, out, inp, count }
+        Linear { slot, out, inp, count, blocks: self.num_hidden_layers }
     }
 }
 

@@ -3,8 +3,8 @@
 //! of the supported ones.
 //!
 //! ```text
-//!   config.json ──read──▶ ModelShape ──▶ estimate::torch
-//!        ▲
+//!   config.json ─┬─ ModelSpec ─ trainable ─┬─▶ SizingSpec ──▶ estimate::torch
+//!        ▲       └─ read: other families ──┘
 //!   known ┘  published configurations by name
 //! ```
 
@@ -12,6 +12,7 @@ mod family;
 mod known;
 mod linear;
 mod read;
+mod trainable;
 
 use serde::{Deserialize, Serialize};
 
@@ -66,6 +67,9 @@ pub struct SizingSpec {
     pub fused_gate_up: bool,
     /// Rows of the learned position table; 0 without one.
     pub position_rows: u64,
+    /// `None` if the engine cannot train the model; all blocks then count as alike.
+    #[serde(skip)]
+    counted: Option<trainable::Counted>,
 }
 
 impl SizingSpec {
@@ -81,10 +85,15 @@ impl SizingSpec {
         self.num_key_value_heads * self.head_dim
     }
 
-    /// Returns the weight elements of one block's linear layers, without biases.
+    /// Returns the weight elements of an average block's linear layers, without biases.
     #[must_use]
     pub fn block_linears(&self) -> u64 {
-        self.linears().iter().map(|linear| linear.count * linear.elements()).sum()
+        self.linear_elements() / self.num_hidden_layers
+    }
+
+    /// Returns the weight elements of all linear layers but the head.
+    pub(crate) fn linear_elements(&self) -> u64 {
+        self.linears().iter().map(|linear| linear.copies() * linear.elements()).sum()
     }
 
     /// Returns the elements of the embedding table.
@@ -102,6 +111,9 @@ impl SizingSpec {
     /// Returns the parameters of the whole model.
     #[must_use]
     pub fn parameters(&self) -> u64 {
+        if let Some(counted) = &self.counted {
+            return counted.parameters;
+        }
         let h = self.hidden_size;
         let norm = h * if self.layer_norm { 2 } else { 1 };
         let heads = if self.qk_norm { 2 * self.head_dim } else { 0 };

@@ -1,4 +1,4 @@
-//! Reader of `config.json` for all architectures, which use different key names.
+//! Reader of `config.json` for architectures that the engine cannot train, which use different key names.
 
 use fleetune_shared::ModelSpecError;
 use fleetune_shared::model_spec::{CONFIG, object};
@@ -26,15 +26,18 @@ const EXPERTS_MAX: u64 = 1024;
 const PARAMETERS_MAX: u128 = 1 << 44;
 
 impl SizingSpec {
-    /// Reads the Hugging Face `config.json` of any decoder. If the file has a `text_config`, the
-    /// sizes are read from there. An unknown `model_type` is treated as a Llama, and
-    /// [`Self::assumed`] is set.
+    /// Reads the Hugging Face `config.json` of any decoder. The sizes of a family that the engine trains
+    /// are those of [`Self::of`]. If the file has a `text_config`, the sizes are read from there. An unknown
+    /// `model_type` is treated as a Llama, and [`Self::assumed`] is set.
     ///
     /// # Errors
     /// [`ModelSpecError`] if a size is missing, is not a positive integer, contradicts another one
     /// or is above any known model.
     pub fn from_hf_config(text: &str) -> Result<Self, ModelSpecError> {
         let object = object(text)?;
+        if let Some(shape) = Self::of_trainable(&object) {
+            return Ok(shape);
+        }
         let inner = object.get("text_config").and_then(Value::as_object);
         let sizes = Sizes { outer: &object, object: inner.unwrap_or(&object) };
         let model_type = sizes.text("model_type").unwrap_or_default();
@@ -54,7 +57,7 @@ impl SizingSpec {
             Some(heads) => heads,
             None => num_attention_heads,
         };
-        let head_dim = match sizes.optional(&["head_dim"], WIDTH_MAX)?.or(family.head_dim) {
+        let head_dim = match sizes.optional(&["head_dim"], WIDTH_MAX)? {
             Some(width) => width,
             None => (hidden_size / num_attention_heads).max(1),
         };
@@ -95,12 +98,13 @@ impl SizingSpec {
             qkv_bias: family.qkv_bias,
             linear_bias: family.linear_bias,
             fused_qkv: family.fused_qkv,
-            fused_gate_up: family.fused_gate_up,
+            fused_gate_up: false,
             position_rows: match max_position_embeddings {
                 Some(rows) if family.learned_positions => rows.min(ROWS_MAX),
                 _ => 0,
             },
             model_type,
+            counted: None,
         };
         shape.validate()
     }

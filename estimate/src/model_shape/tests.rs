@@ -39,16 +39,29 @@ fn published_models_have_their_published_number_of_parameters() {
 }
 
 #[test]
-fn parameter_counts_match_the_engine() {
-    let both = known_models().filter_map(|name| {
-        let spec = ModelSpec::from_hf_config(&known_config(name)?).ok()?;
-        Some((name, spec.parameters(), shape(name).parameters()))
-    });
-    let both: Vec<_> = both.collect();
-    assert!(both.len() > 25, "{}", both.len());
-    for (name, spec, shape) in both {
-        assert_eq!(spec, shape, "{name}");
+fn the_engines_reader_sizes_every_family_that_it_trains() {
+    for (name, billions) in [
+        ("openai/gpt-oss-20b", "20.91"),
+        ("Qwen3.5-9B", "8.95"),
+        ("LFM3-1.7B", "1.73"),
+        ("gemma-4-E2B-it", "4.63"),
+    ] {
+        let shape = shape(name);
+        assert_eq!(format!("{:.2}", shape.parameters() as f64 / 1e9), billions, "{name}");
+        assert!(!shape.assumed && !shape.simplifications().is_empty(), "{name}");
     }
+    assert!(shape("llama-2-7b").simplifications().is_empty());
+    let blocks = |name| -> u64 { shape("qwen3.5-9b").named(name).iter().map(|it| it.blocks).sum() };
+    assert_eq!(["q_proj", "in_proj_z", "out_proj", "up_proj"].map(blocks), [8, 24, 24, 32]);
+}
+
+#[test]
+fn a_value_that_only_the_engine_refuses_changes_no_size() {
+    let refused =
+        r#"{"quantization_config":{"quant_method":"gptq"},"rope_scaling":{"type":"dynamic"},"#;
+    let config = known_config("qwen2.5-7b").unwrap().replacen('{', refused, 1);
+    assert!(ModelSpec::from_hf_config(&config).is_err());
+    assert_eq!(SizingSpec::from_hf_config(&config).unwrap(), shape("qwen2.5-7b"));
 }
 
 #[test]

@@ -67,14 +67,18 @@ impl TorchRun<'_> {
         self.element_bytes() * (wide * f + inputs)
     }
 
-    /// Returns the bytes per token kept by adapters and quantised layers.
+    /// Returns the bytes per token kept by the adapters and quantised layers of an average block.
     fn adapter_activations(&self) -> u128 {
-        let adapters: u128 = match &self.recipe.method {
-            Method::Lora(_) => self.lora_layers().iter().map(|l| self.lora_activations(l)).sum(),
-            Method::Ia3(_) => self.adapted().iter().map(|l| self.ia3_activations(l)).sum(),
+        let in_all_blocks = |layers: Vec<Linear>, each: fn(&Self, &Linear) -> u128| -> u128 {
+            layers.iter().map(|layer| u128::from(layer.blocks) * each(self, layer)).sum()
+        };
+        let adapters = match &self.recipe.method {
+            Method::Lora(_) => in_all_blocks(self.lora_layers(), Self::lora_activations),
+            Method::Ia3(_) => in_all_blocks(self.adapted(), Self::ia3_activations),
             Method::Full | Method::Freeze(_) => 0,
         };
-        adapters + if self.is_quantized() { self.quantized_activations() } else { 0 }
+        let quantized = if self.is_quantized() { self.quantized_activations() } else { 0 };
+        adapters / u128::from(self.shape.num_hidden_layers) + quantized
     }
 
     /// Returns the layers with a LoRA pair. Fused projections count once.

@@ -12,9 +12,7 @@ impl TorchRun<'_> {
     /// bitsandbytes are f32 (PEFT's `prepare_model_for_kbit_training`).
     pub(super) fn weights(&self) -> u128 {
         let all = u128::from(self.shape.parameters());
-        let linears =
-            u128::from(self.shape.block_linears()) * u128::from(self.shape.num_hidden_layers);
-        let linears = linears + u128::from(self.quantized_head());
+        let linears = u128::from(self.shape.linear_elements() + self.quantized_head());
         let rest = if self.traits.upcasts_unquantized { F32 } else { HALF };
         let quantised = |packed: u128, rest: u128| packed + rest * all.saturating_sub(linears);
         if !self.recipe.method.makes_adapter() {

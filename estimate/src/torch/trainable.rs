@@ -6,29 +6,24 @@ use super::{F32, HALF, TorchRun};
 use crate::model_shape::{Linear, Slot, slots_of};
 
 impl TorchRun<'_> {
-    /// Returns the adapted layers of one block.
+    /// Returns the adapted layers.
     pub(super) fn adapted(&self) -> Vec<Linear> {
         let targets = match &self.recipe.method {
             Method::Lora(lora) => Some(&lora.target_modules),
             Method::Ia3(ia3) => ia3.target_modules.as_ref(),
             Method::Full | Method::Freeze(_) => return Vec::new(),
         };
-        let of = |slots: Vec<Slot>| slots.into_iter().map(|slot| self.shape.linear(slot)).collect();
         match targets {
             Some(Targets::Names(names)) => {
-                let slots = names.iter().flat_map(|name| {
-                    let last = name.rsplit('.').next().unwrap_or(name);
-                    slots_of(last, &self.shape.model_type)
-                });
-                let mut slots: Vec<Slot> = slots.collect();
-                slots.dedup();
-                of(slots)
+                let mut layers: Vec<_> = names.iter().flat_map(|it| self.shape.named(it)).collect();
+                layers.dedup();
+                layers
             }
             // Default of PEFT for IA³.
-            None => of(vec![Slot::Key, Slot::Value, Slot::Down]),
+            None => ["k", "v", "down"].into_iter().flat_map(|it| self.shape.named(it)).collect(),
             // A regular expression refers to module names, which are unknown here. It counts as all
             // linear layers.
-            Some(Targets::AllLinear | Targets::Regex(_)) => of(self.shape.all_linear()),
+            Some(Targets::AllLinear | Targets::Regex(_)) => self.shape.all_linear(),
         }
     }
 
@@ -68,9 +63,10 @@ impl TorchRun<'_> {
                 None if self.scales_input(linear.slot) => inp,
                 None => out,
             };
-            u128::from(linear.count) * one
+            u128::from(linear.copies()) * one
         };
-        blocks * self.adapted().into_iter().map(of).sum::<u128>()
+        let all: u128 = self.adapted().into_iter().map(of).sum();
+        blocks * all / u128::from(self.shape.num_hidden_layers)
     }
 
     /// Returns the number of parameters in embeddings and heads that PEFT copies to train them in
@@ -165,11 +161,11 @@ impl TorchRun<'_> {
     fn factored(&self) -> u128 {
         let rank = self.lora().map_or(0, |lora| 2 * lora.r as u128);
         let sides = |linear: &Linear| {
-            u128::from(linear.count) * (u128::from(linear.out + linear.inp) + rank)
+            u128::from(linear.copies()) * (u128::from(linear.out + linear.inp) + rank)
         };
-        let block: u128 = self.shape.linears().iter().map(sides).sum();
+        let blocks: u128 = self.shape.linears().iter().map(sides).sum();
         let ends = 2 * u128::from(self.shape.vocab_size + self.shape.hidden_size);
-        F32 * (u128::from(self.shape.num_hidden_layers) * block + ends)
+        F32 * (blocks + ends)
     }
 
     /// Returns the bytes of temporary memory in the optimizer step. torch's AdamW processes all

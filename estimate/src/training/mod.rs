@@ -1,0 +1,227 @@
+//! Memory of a training run in each of its phases.
+//!
+//! ```text
+//!   load ─▶ forward ─▶ head ─▶ backward, from the top block down ─▶ step
+//!                       │         │                                  │
+//!                       │         │                     all gradients, no activations
+//!                       │         activations of blocks below, gradients of blocks above
+//!                       all kept activations, logits of one chunk
+//! ```
+//!
+//! The phases do not overlap, so the peak of a run is that of its largest phase.
+
+mod blocks;
+mod trainable;
+
+use fleetune_shared::model_spec::ModuleSpec;
+use fleetune_shared::model_spec::graph::ValueId;
+use fleetune_shared::recipe::{Method, Objective, OptimName, Quantization};
+use fleetune_shared::{
+    ByteSize, CHUNK_ELEMENTS, Device, Estimate, MemoryPlan, Recipe, SLAB_ROWS, TILE_ELEMENTS,
+    logits_chunk_rows, runtime_bytes, sub_batch_tokens,
+};
+
+use self::blocks::{BlockUsage, Blocks};
+use self::trainable::{Trainable, trains_in_base};
+use crate::stored::{self, Base};
+use crate::walk::{Pass, Usage};
+use crate::{BF16, F32};
+
+/// Bytes read from a file at a time.
+const READ_BYTES: u64 = 1 << 20;
+/// Bytes of tokenizer memory per vocabulary token.
+pub(crate) const TOKENIZER: u64 = 512;
+
+/// Training run to be estimated. It holds all that does not depend on the plan.
+pub(crate) struct Training<'a> {
+    base: &'a Base<'a>,
+    recipe: &'a Recipe,
+    trainable: Trainable,
+    /// Its tokens are those processed at the same time: of a micro-batch or of a sub-batch.
+    blocks: Blocks<'a>,
+    /// Whether gradients are accumulated over several micro-batches or sub-batches.
+    accumulates: bool,
+    /// The parts that exist in all phases.
+    always: Estimate,
+    /// Bytes of buffers that exist during a whole pass.
+    buffers: u64,
+}
+
+impl<'a> Training<'a> {
+    pub(crate) fn new(base: &'a Base<'a>, recipe: &'a Recipe, device: Device) -> Self {
+        let (answers, length) = (recipe.objective.completions_per_row(), recipe.data.max_length);
+        let micro_batch = recipe.batching.micro_batch;
+        let most = sub_batch_tokens(recipe, device).unwrap_or(usize::MAX);
+        // Rows shorter than `max_length` can fill a sub-batch completely.
+        let tokens = (micro_batch * answers * length).min(most.max(answers * length));
+        let rows = tokens.div_ceil(length);
+        let (trainable, tunings) = Trainable::of(base, recipe);
+        let lora = if let Method::Lora(lora) = &recipe.method { Some(lora) } else { None };
+        let number = if recipe.quantization.computes_in_bf16() { BF16 } else { F32 };
+        let pass = Pass {
+            sequences: rows as u64,
+            tunings,
+            has_dropout: lora.is_some_and(|lora| lora.dropout > 0.0),
+            has_magnitudes: lora.is_some_and(|lora| lora.use_dora),
+            ..Pass::frozen(&base.graph, device, number, tokens as u64)
+        };
+        let trains = |module: &ModuleSpec| trains_in_base(base.model, &recipe.method, module);
+        let always = Estimate {
+            weights: ByteSize(base.weights(recipe.quantization, trains)),
+            adapter: ByteSize(trainable.adapter_bytes),
+            optimizer: ByteSize(trainable.optimizer_bytes(base, recipe, device)),
+            runtime: runtime_bytes(device),
+            ..Estimate::default()
+        };
+        Self {
+            base,
+            recipe,
+            trainable,
+            accumulates: recipe.batching.accumulation * (micro_batch * answers).div_ceil(rows) > 1,
+            always,
+            buffers: pass.angles() + dequantizing(base, recipe.quantization, &pass),
+            blocks: Blocks::new(pass),
+        }
+    }
+
+    /// Returns the estimate at the moment of peak use, with the activations that `plan` keeps.
+    pub(crate) fn peak(&self, plan: &MemoryPlan) -> Estimate {
+        let blocks = self.blocks.under(plan);
+        let earlier = if self.accumulates { self.trainable.all } else { 0 };
+        let forward = blocks.iter().map(|block| self.in_block(block.forward, earlier));
+        let others =
+            [self.loading(), self.head(blocks.last().map_or(0, |it| it.after)), self.step()];
+        let moments = forward.chain(self.backward(&blocks)).chain(others);
+        moments.max_by_key(Estimate::total).unwrap_or(self.always)
+    }
+
+    /// Returns the memory while the last tensors are loaded and rows are tokenised. The optimizer
+    /// does not exist yet.
+    fn loading(&self) -> Estimate {
+        let model = self.base.model;
+        let largest = F32 * self.base.converted(ModuleSpec::quantizes);
+        let table = F32 * stored::table(model);
+        // Weights stored in fewer bits are first read as f32, one tensor at a time. An untied head
+        // is loaded last.
+        let reading = match self.recipe.quantization {
+            _ if self.blocks.pass.device == Device::Cuda => 0,
+            Quantization::Float32 => 0,
+            Quantization::Bfloat16 if self.recipe.method == Method::Full => table + table / 2,
+            how if how.computes_in_bf16() && !model.tie_word_embeddings => table.max(largest),
+            _ => largest,
+        };
+        Estimate {
+            adapter: ByteSize(0),
+            optimizer: ByteSize(0),
+            workspace: ByteSize(reading + READ_BYTES + TOKENIZER * model.vocab_size as u64),
+            ..self.always
+        }
+    }
+
+    /// Returns the memory while the head computes the logits of one chunk, beside `kept` bytes of
+    /// activations.
+    fn head(&self, kept: u64) -> Estimate {
+        let (model, pass) = (self.base.model, &self.blocks.pass);
+        let (h, v) = (model.hidden_size as u64, model.vocab_size as u64);
+        // The last position of an example has no label. A reward model has no logits.
+        let labelled = match self.recipe.objective {
+            Objective::Reward(_) => 0,
+            _ => pass.tokens.saturating_sub(pass.sequences),
+        };
+        let rows = labelled.min(logits_chunk_rows(pass.number == BF16) as u64);
+        // Soft capping needs the capped logits beside their gradient. GEMMs in bf16 use a rounded
+        // copy of the gradient.
+        let capped = if model.final_logit_softcapping.is_some() { F32 } else { 0 };
+        let rounded = if pass.number == BF16 { BF16 } else { 0 };
+        // Input, normalised input, and the gradients of both.
+        let around = h * (3 * F32 + pass.number);
+        let logits = rows * (v * (F32 + capped + rounded) + around);
+        // In bf16 one transposed slab of a GEMM factor, in f32 the packed factors.
+        let learning = match self.trainable.head {
+            0 => 0,
+            // A GPU adds the product to the gradient.
+            _ if pass.device == Device::Cuda => 0,
+            _ if pass.number == BF16 => SLAB_ROWS as u64 * BF16 * rows,
+            _ => SLAB_ROWS as u64 * F32 * h,
+        };
+        let graded = if self.accumulates { self.trainable.all } else { self.trainable.head };
+        Estimate {
+            // The output of the last block has its gradient beside it.
+            activations: ByteSize(kept + pass.bytes(pass.graph.output())),
+            logits: ByteSize(logits + learning),
+            gradients: ByteSize(F32 * graded),
+            workspace: ByteSize(self.buffers),
+            ..self.always
+        }
+    }
+
+    /// Returns the memory during each block's backward pass, with activations of the blocks below
+    /// and gradients of the blocks above.
+    fn backward(&self, blocks: &[BlockUsage]) -> impl Iterator<Item = Estimate> {
+        let Trainable { all, head, .. } = self.trainable;
+        let evenly = (all - head).div_ceil((blocks.len() - self.blocks.lowest).max(1) as u64);
+        let mut above = head;
+        blocks.iter().enumerate().rev().filter_map(move |(index, block)| {
+            let own = self.trainable.blocks.as_ref().map_or(evenly, |counts| counts[index]);
+            above = all.min(above + own);
+            let graded = match self.recipe.optim.in_backward {
+                true => head + own,
+                false if self.accumulates => all,
+                false => above,
+            };
+            Some(self.in_block(block.backward?, graded))
+        })
+    }
+
+    /// Returns the memory at a moment in a block, at which `graded` parameters have a gradient.
+    fn in_block(&self, usage: Usage, graded: u64) -> Estimate {
+        let pass = &self.blocks.pass;
+        // The rounded copy of the stream's gradient leaves a gap that wider tensors do not fit into.
+        let gap = if pass.number == BF16 { pass.bytes(pass.graph.output()) / 2 } else { 0 };
+        Estimate {
+            activations: ByteSize(usage.activations),
+            gradients: ByteSize(F32 * graded),
+            workspace: ByteSize(usage.workspace + gap + self.buffers),
+            ..self.always
+        }
+    }
+
+    /// Returns the memory during the optimizer step: all gradients, and temporary memory for one
+    /// tensor.
+    fn step(&self) -> Estimate {
+        let (model, recipe) = (self.base.model, self.recipe);
+        let largest = self.base.largest(|module| trains_in_base(model, &recipe.method, module));
+        let graded = if recipe.optim.in_backward { largest } else { self.trainable.all };
+        let bf16 = recipe.quantization == Quantization::Bfloat16;
+        // On the CPU, Adafactor converts whole bf16 tensors to f32 and computes column sums in f64, one
+        // for every 64 rows.
+        let (converted, sums) = match recipe.optim.name {
+            _ if self.blocks.pass.device == Device::Cuda => (0, 0),
+            OptimName::Adafactor => (if bf16 { F32 * largest } else { 0 }, largest / 64 * 8),
+            _ => (0, 0),
+        };
+        // Just before, the embedding's gradient is computed from that of the stream and a copy of it.
+        let stream = if largest > 0 { 2 * self.blocks.pass.bytes(ValueId::INPUT) } else { 0 };
+        Estimate {
+            gradients: ByteSize(F32 * graded),
+            workspace: ByteSize(stream.max(converted + sums) + self.buffers),
+            ..self.always
+        }
+    }
+}
+
+/// Returns the bytes in which the weights of linear layers are packed and dequantised. Those of experts
+/// belong to their operations.
+fn dequantizing(base: &Base<'_>, how: Quantization, pass: &Pass<'_>) -> u64 {
+    let largest = base.largest_linear();
+    let panels = BF16 * CHUNK_ELEMENTS as u64;
+    let unpacks = stored::dequantizes(base.model, how);
+    match (pass.device, how) {
+        (Device::Cpu, Quantization::Bfloat16) => panels,
+        (Device::Cpu, how) if how.computes_in_bf16() => panels + BF16 * largest,
+        // A GPU dequantises a whole weight.
+        (Device::Cuda, _) if unpacks => pass.number * largest,
+        _ if unpacks => F32 * TILE_ELEMENTS as u64,
+        _ => 0,
+    }
+}

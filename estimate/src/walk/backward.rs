@@ -1,0 +1,167 @@
+//! The backward half of a walk.
+
+use fleetune_shared::SavedActivations;
+use fleetune_shared::model_spec::ModuleId;
+use fleetune_shared::model_spec::graph::{Node, Op, ValueId};
+
+use super::gradients::{Gradient, Gradients};
+use super::{Usage, Walk, kernels, linear};
+use crate::F32;
+
+/// Dtype of the gradients that a node computes for its inputs.
+#[derive(Clone, Copy)]
+enum Terms {
+    /// This many bytes per element.
+    Of(u64),
+    /// That of each input.
+    LikeInputs,
+}
+
+impl Walk<'_> {
+    /// Replaces the output by its gradient. The backward pass computes those of the `wanted` values.
+    pub(crate) fn reverse(&mut self, wanted: Vec<bool>) {
+        let output = self.pass.graph.output();
+        self.set(output, 0);
+        self.gradients = Gradients::new(wanted);
+        let dy = self.gradients.allocate(self.pass.elements(output), F32);
+        self.gradients.put(output, dy);
+    }
+
+    /// Runs the backward pass of the next block, of which the forward pass kept `kept`. Returns its peak.
+    pub(crate) fn backward(&mut self, block: usize, kept: SavedActivations) -> Usage {
+        self.peak = Usage::default();
+        let graph = self.pass.graph;
+        if kept == SavedActivations::Input {
+            self.set(graph.blocks[block].output, 0);
+            self.forward(block, Some(SavedActivations::Everything));
+        }
+        for index in graph.blocks[block].nodes.clone().rev() {
+            let node = &graph.nodes[index];
+            if !node.op.reads_output_backward() {
+                node.outputs.iter().for_each(|id| self.set(*id, 0));
+            }
+            let dys: Vec<_> =
+                node.outputs.iter().filter_map(|id| self.gradients.take(*id)).collect();
+            if !dys.is_empty() {
+                let read = node.inputs.iter().take(node.op.inputs_read_backward());
+                read.for_each(|id| self.restore(*id));
+                self.differentiate(node, dys);
+            }
+            node.outputs.iter().for_each(|id| self.set(*id, 0));
+            self.save(index, 0);
+        }
+        self.peak
+    }
+
+    /// Turns the gradients `dys` of a node's outputs into those of its inputs.
+    fn differentiate(&mut self, node: &Node, mut dys: Vec<Gradient>) {
+        let (pass, number) = (self.pass, self.pass.number);
+        let (inputs, y, given) = (&node.inputs, node.outputs[0], self.gradients.number(&dys[0]));
+        let dy_as = |to| pass.converted(y, given, to);
+        let (terms, temporary) = match &node.op {
+            Op::Projections(modules) => return self.projections(node, modules, dys),
+            Op::Linear(module) => return self.linear(node, *module, dys.remove(0), 0),
+            Op::Experts { module, .. } => {
+                return self.linear(node, *module, dys.remove(0), kernels::experts(pass, *module));
+            }
+            Op::Norm { .. } => {
+                let dx = self.sum_of(inputs[0], pass.number_of(inputs[0]));
+                self.reach(0);
+                self.gradients.release(dys.remove(0));
+                return self.gradients.put(inputs[0], dx);
+            }
+            Op::Add => {
+                for id in inputs {
+                    let term = self.gradients.share(&dys[0]);
+                    self.add(*id, term);
+                }
+                return self.gradients.release(dys.remove(0));
+            }
+            Op::ScaleColumns(_) | Op::Rotate(_) => {
+                let dx = self.gradients.owned(dys.remove(0));
+                return self.add(inputs[0], dx);
+            }
+            Op::Scale(_) | Op::ScaleBy(_) => (Terms::Of(F32), dy_as(F32)),
+            Op::Split(_) => {
+                let numbers = || dys.iter().map(|dy| self.gradients.number(dy));
+                let least = numbers().min().unwrap_or(F32);
+                let pieces = node.outputs.iter().zip(numbers());
+                (Terms::Of(least), pieces.map(|(id, own)| pass.converted(*id, own, least)).sum())
+            }
+            Op::Repeat(_) => (Terms::Of(F32), pass.elements(inputs[0]) * given),
+            Op::SumParts(_) => (Terms::Of(given), 0),
+            Op::Dots(_) => (Terms::LikeInputs, 0),
+            Op::Gated(_) => (Terms::Of(number), dy_as(number) + pass.as_activation(inputs[1])),
+            Op::Gate(_) => (Terms::LikeInputs, dy_as(pass.number_of(y))),
+            Op::Attention(op) => {
+                let sums = pass.tokens * op.heads as u64 * F32;
+                (Terms::Of(number), dy_as(number) + sums + kernels::attention(pass, inputs))
+            }
+            Op::Recur { kind, .. } => {
+                (Terms::LikeInputs, dy_as(number) + kernels::recurrence_backward(pass, *kind))
+            }
+            // The rows of padding are removed from a copy.
+            Op::Lookup { .. } => (Terms::Of(F32), dy_as(F32) + pass.bytes(y)),
+            Op::Route { .. } => (Terms::Of(F32), kernels::routing(pass, inputs[0], y).temporary),
+            Op::Dispatch(_) => (Terms::Of(F32), 0),
+            Op::Combine(_) => (Terms::Of(number), 0),
+        };
+        let allocate = |id: &ValueId| {
+            let number = if let Terms::Of(number) = terms { number } else { pass.number_of(*id) };
+            self.gradients.allocate(pass.elements(*id), number)
+        };
+        let dxs: Vec<_> = inputs.iter().map(allocate).collect();
+        self.reach(temporary);
+        dys.into_iter().for_each(|dy| self.gradients.release(dy));
+        inputs.iter().zip(dxs).for_each(|(id, dx)| self.add(*id, dx));
+    }
+
+    /// Runs the backward pass of layers with one input, whose gradient is summed in f32.
+    fn projections(&mut self, node: &Node, modules: &[ModuleId], dys: Vec<Gradient>) {
+        let (pass, x) = (self.pass, node.inputs[0]);
+        let dx = self.gradients.wants(x).then(|| {
+            let sum = self.sum_of(x, F32);
+            self.reach(pass.converted(x, self.gradients.number(&sum), F32));
+            self.gradients.release(sum);
+            self.gradients.allocate(pass.elements(x), F32)
+        });
+        for ((module, y), dy) in modules.iter().zip(&node.outputs).zip(dys) {
+            let rounded = pass.converted(*y, self.gradients.number(&dy), pass.number);
+            self.reach(rounded + linear::backward(pass, *module, x, *y));
+            self.gradients.release(dy);
+        }
+        dx.into_iter().for_each(|dx| self.gradients.put(x, dx));
+    }
+
+    /// Runs the backward pass of one layer, whose kernels need `scratch` bytes. A second input is a term
+    /// of the output.
+    fn linear(&mut self, node: &Node, module: ModuleId, dy: Gradient, scratch: u64) {
+        let (pass, x, y) = (self.pass, node.inputs[0], node.outputs[0]);
+        let rounded = pass.converted(y, self.gradients.number(&dy), pass.number);
+        let elements = if self.gradients.wants(x) { pass.elements(x) } else { 0 };
+        let dx = self.gradients.allocate(elements, pass.number);
+        self.reach(rounded + linear::backward(pass, module, x, y) + scratch);
+        match node.inputs.get(1) {
+            Some(sum) => self.add(*sum, dy),
+            None => self.gradients.release(dy),
+        }
+        self.add(x, dx);
+    }
+
+    /// Takes the gradient of `id` so far for changes in place, or zeros with `number` bytes each.
+    fn sum_of(&mut self, id: ValueId, number: u64) -> Gradient {
+        match self.gradients.take(id) {
+            Some(sum) => self.gradients.owned(sum),
+            None => self.gradients.allocate(self.pass.elements(id), number),
+        }
+    }
+
+    /// Adds `term` to the gradient of `id`.
+    fn add(&mut self, id: ValueId, term: Gradient) {
+        let Some(sum) = self.gradients.take(id) else { return self.gradients.put(id, term) };
+        let sum = self.gradients.owned(sum);
+        self.reach(0);
+        self.gradients.release(term);
+        self.gradients.put(id, sum);
+    }
+}

@@ -1,0 +1,87 @@
+//! Sizes and settings of one pass over a graph.
+
+use fleetune_shared::Device;
+use fleetune_shared::model_spec::ModuleId;
+use fleetune_shared::model_spec::graph::{Graph, ValueId};
+use fleetune_shared::peft::AdapterShape;
+
+use crate::F32;
+
+/// What a run does to one module.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Tuning {
+    /// Whether its weight or its bias is trained.
+    pub(crate) is_trained: bool,
+    pub(crate) adapter: Option<AdapterShape>,
+}
+
+/// A pass whose memory is counted.
+#[derive(Clone, Debug)]
+pub(crate) struct Pass<'a> {
+    pub(crate) graph: &'a Graph,
+    pub(crate) device: Device,
+    /// Bytes per activation element.
+    pub(crate) number: u64,
+    pub(crate) tokens: u64,
+    /// Sequences that the tokens belong to.
+    pub(crate) sequences: u64,
+    /// By [`ModuleId`]; empty if nothing is trained.
+    pub(crate) tunings: Vec<Tuning>,
+    /// Whether the inputs of LoRA pairs pass a dropout.
+    pub(crate) has_dropout: bool,
+    /// Whether LoRA pairs have DoRA's magnitudes.
+    pub(crate) has_magnitudes: bool,
+}
+
+impl<'a> Pass<'a> {
+    /// Describes a pass over one sequence that trains nothing.
+    pub(crate) fn frozen(graph: &'a Graph, device: Device, number: u64, tokens: u64) -> Self {
+        Self {
+            graph,
+            device,
+            number,
+            tokens,
+            sequences: 1,
+            tunings: Vec::new(),
+            has_dropout: false,
+            has_magnitudes: false,
+        }
+    }
+
+    pub(super) fn tuning(&self, id: ModuleId) -> Tuning {
+        self.tunings.get(id.0).copied().unwrap_or_default()
+    }
+
+    pub(super) fn rows(&self, id: ValueId) -> u64 {
+        self.tokens * self.graph.values[id.0].rows as u64
+    }
+
+    pub(super) fn elements(&self, id: ValueId) -> u64 {
+        self.rows(id) * self.graph.values[id.0].width as u64
+    }
+
+    /// Returns the bytes per element of a value.
+    pub(super) fn number_of(&self, id: ValueId) -> u64 {
+        if self.graph.values[id.0].f32 { F32 } else { self.number }
+    }
+
+    pub(crate) fn bytes(&self, id: ValueId) -> u64 {
+        self.elements(id) * self.number_of(id)
+    }
+
+    /// Returns the bytes of the copy that converts a tensor shaped like `id` between two sizes of an
+    /// element; 0 if they are equal.
+    pub(super) fn converted(&self, id: ValueId, from: u64, to: u64) -> u64 {
+        if from == to { 0 } else { self.elements(id) * to }
+    }
+
+    /// Returns the bytes of the copy that gives a value the dtype of activations.
+    pub(super) fn as_activation(&self, id: ValueId) -> u64 {
+        self.converted(id, self.number_of(id), self.number)
+    }
+
+    /// Returns the bytes of the cosines and sines of all rotary embeddings.
+    pub(crate) fn angles(&self) -> u64 {
+        self.tokens * F32 * self.graph.ropes.iter().map(|it| it.head_dim as u64).sum::<u64>()
+    }
+}
