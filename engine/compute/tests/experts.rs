@@ -258,6 +258,7 @@ fn a_layer_of_gpt_oss_takes_one_launch_and_no_temporary_memory() {
         let ([other, ops], count) = (gpus(), 32 * 5760 * 2880);
         // The stand-in stops computing when memory first returns to it.
         drop((on(&other, &random([1, 1], 1)), other));
+        let before = ops.counter().unwrap().current();
         let stored = Mxfp4::new(vec![0; count / 2], vec![0; count / 32]).unwrap();
         let weight = &ops.on_device(&matrix(stored, 2880)).unwrap();
         let groups: Vec<_> = (0..32).map(|expert| expert * 100..expert * 100 + 100).collect();
@@ -268,7 +269,7 @@ fn a_layer_of_gpt_oss_takes_one_launch_and_no_temporary_memory() {
         let kernels = ops.gpu().account(false).unwrap().kernels;
         assert_eq!((kernels.len(), kernels["grouped_bf16"].launches), (1, 2));
         let needed = (count * 17 / 32 + 3200 * (2 * 2880 + 5760) * 2) as u64;
-        let peak = ops.counter().unwrap().peak();
+        let peak = ops.counter().unwrap().peak() - before;
         assert!((needed..needed + (1 << 20)).contains(&peak), "{peak} bytes for {needed}");
     });
 }

@@ -20,6 +20,9 @@ use crate::tensor::slices::downcast;
 const STRIP_ELEMENTS: usize = TILE_ELEMENTS / 2;
 /// Elements that [`Products::linear_dx`] dequantises at a time. Each slab reads and writes all sums.
 const SLAB_ELEMENTS: usize = 2 * TILE_ELEMENTS;
+/// Most columns of a weight whose gradient is computed transposed, as that of LoRA's B. Transposing `dy`
+/// would take longer than the product.
+const NARROW: usize = 64;
 
 /// See [`Products`].
 #[derive(Debug, Default)]
@@ -29,7 +32,7 @@ pub(super) struct Bf16Products {
     tile: Vec<bf16>,
     /// A left factor that had to be transposed, or padded to an even width.
     left: Vec<bf16>,
-    /// Sums that continue from one slab to the next.
+    /// Sums that continue from one slab to the next, or a transposed gradient.
     sums: Vec<f32>,
 }
 
@@ -47,18 +50,18 @@ fn left_factor<'a>(padded: &'a mut Vec<bf16>, x: &'a [bf16], width: usize) -> Ro
     Rows { elements, stride, count }
 }
 
-/// Computes `out = left · right`, or adds it. `out` and `right` have rows of `width` elements.
+/// Computes `out = left · right[:, columns]`, or adds it. `right` has rows of `stride` elements.
 fn multiply<N: Element, M: Element>(
     panels: &mut Panels,
     (out, add): (&mut [N], bool),
     left: Rows<'_>,
-    (right, width): (&[M], usize),
+    (right, stride, columns): (&[M], usize, Range<usize>),
 ) {
-    let depth = (right.len() / width).next_multiple_of(2);
+    let depth = (right.len() / stride).next_multiple_of(2);
     let strip = (STRIP_ELEMENTS / depth / COLUMNS).max(1) * COLUMNS;
-    for from in (0..width).step_by(strip) {
-        panels.pack_rows(right, (width, depth), &(from..width.min(from + strip)));
-        panels.matmul_whole(left, (&mut out[from..], width), add);
+    for from in columns.clone().step_by(strip) {
+        panels.pack_rows(right, (stride, depth), &(from..columns.end.min(from + strip)));
+        panels.matmul_whole(left, (&mut out[from - columns.start..], columns.len()), add);
     }
 }
 
@@ -87,8 +90,12 @@ impl Products for Bf16Products {
         let Self { panels, tile, left, sums } = self;
         let (left, whole) = (left_factor(left, dy, w.outs), w.indices(&(0..w.outs)));
         match w.all {
-            Elements::F32(all) => multiply(panels, (dx, false), left, (&all[whole], w.ins)),
-            Elements::Bf16(all) => multiply(panels, (dx, false), left, (&all[whole], w.ins)),
+            Elements::F32(all) => {
+                multiply(panels, (dx, false), left, (&all[whole], w.ins, 0..w.ins))
+            }
+            Elements::Bf16(all) => {
+                multiply(panels, (dx, false), left, (&all[whole], w.ins, 0..w.ins))
+            }
             Elements::Stored(all) => {
                 let sums = buffer(sums, dx.len());
                 for rows in w.tiles(SLAB_ELEMENTS, ROWS) {
@@ -96,7 +103,7 @@ impl Products for Bf16Products {
                     let tile = buffer(tile, indices.len());
                     all.dequantize_into_bf16(indices.start, tile)?;
                     let left = Rows { elements: &left.elements[rows.start..], ..left };
-                    multiply(panels, (&mut *sums, rows.start > 0), left, (&*tile, w.ins));
+                    multiply(panels, (&mut *sums, rows.start > 0), left, (&*tile, w.ins, 0..w.ins));
                 }
                 downcast(dx, sums);
             }
@@ -111,9 +118,20 @@ impl Products for Bf16Products {
         outs: Range<usize>,
         (x, ins): (&[bf16], usize),
     ) {
-        let (count, depth) = (outs.len(), (x.len() / ins).next_multiple_of(2));
+        let depth = (x.len() / ins).next_multiple_of(2);
+        let narrow = ins <= NARROW && ins < outs.len();
+        let (count, from) =
+            if narrow { (ins, (x, ins, 0..ins)) } else { (outs.len(), (dy, stride, outs.clone())) };
         let elements = buffer(&mut self.left, count * depth);
-        pack::transposed_on_one_core(elements, dy, (stride, outs), depth);
-        multiply(&mut self.panels, (sum, true), Rows { elements, stride: depth, count }, (x, ins));
+        pack::transposed_on_one_core(elements, from.0, (from.1, from.2), depth);
+        let left = Rows { elements, stride: depth, count };
+        if !narrow {
+            return multiply(&mut self.panels, (sum, true), left, (x, ins, 0..ins));
+        }
+        let transposed = buffer(&mut self.sums, sum.len());
+        multiply(&mut self.panels, (&mut *transposed, false), left, (dy, stride, outs.clone()));
+        for (column, terms) in transposed.chunks_exact(outs.len()).enumerate() {
+            sum[column..].iter_mut().step_by(ins).zip(terms).for_each(|(sum, term)| *sum += term);
+        }
     }
 }

@@ -44,7 +44,7 @@ impl Expert<'_> {
     /// Iterates over tiles of rows with at most `elements` elements. A tile has a multiple of `step` rows,
     /// and at least that many, unless it is the last.
     pub(super) fn tiles(&self, elements: usize, step: usize) -> impl Iterator<Item = Range<usize>> {
-        let (outs, rows) = (self.outs, (elements / self.ins / step).max(1) * step);
+        let (outs, rows) = (self.outs, (elements / self.ins / step).clamp(1, self.outs) * step);
         (0..outs).step_by(rows).map(move |from| from..outs.min(from + rows))
     }
 

@@ -5,35 +5,47 @@ use std::ops::Range;
 use fleetune_basics::TILE_ELEMENTS;
 
 use super::matmul::{Cores, Strides, sgemm};
-use super::{GEMM_TOKENS_MIN, rows::dots};
+use super::streamed::{COLUMNS, DEPTH, Product};
 use crate::Result;
 use crate::ops::cpu_experts::{Expert, Products, buffer};
 use crate::quant::Elements;
-use crate::tensor::slices::upcast;
-
-/// Tiles have a multiple of this number of rows, whole groups of the GEMM kernel.
-const TILE_STEP: usize = 64;
 
 /// See [`Products`].
 #[derive(Debug, Default)]
 pub(super) struct F32Products {
-    /// Rows of a weight that is not stored in f32.
+    /// Dequantised rows of a weight.
     tile: Vec<f32>,
 }
 
 impl F32Products {
-    /// Returns `rows` of `w` in f32.
-    fn rows<'a>(&'a mut self, w: Expert<'a>, rows: &Range<usize>) -> Result<&'a [f32]> {
-        let indices = w.indices(rows);
-        let count = indices.len();
-        match w.all {
-            Elements::F32(all) => return Ok(&all[indices]),
-            Elements::Bf16(all) => upcast(buffer(&mut self.tile, count), &all[indices]),
-            Elements::Stored(all) => {
-                all.dequantize_into(indices.start, buffer(&mut self.tile, count))?
+    /// Computes `out = left · w`, or `left · wᵀ` if `transposed` is set, or adds it.
+    fn multiply(
+        &mut self,
+        (out, add): (&mut [f32], bool),
+        left: &[f32],
+        w: Expert<'_>,
+        transposed: bool,
+    ) -> Result<()> {
+        let (columns, depth) = if transposed { (w.outs, w.ins) } else { (w.ins, w.outs) };
+        let (rows, step) = (left.len() / depth, if transposed { COLUMNS } else { DEPTH });
+        let most = if matches!(w.all, Elements::Stored(_)) { TILE_ELEMENTS } else { usize::MAX };
+        for tile in w.tiles(most, step) {
+            let (column, term) = if transposed { (tile.start, 0) } else { (0, tile.start) };
+            let (out, left) = ((&mut out[column..], columns), (&left[term..], depth));
+            let (columns, add) = (if transposed { tile.len() } else { columns }, add || term > 0);
+            let (product, indices) =
+                (Product { out, left, transposed, rows, columns, add }, w.indices(&tile));
+            match w.all {
+                Elements::F32(all) => product.run(&all[indices]),
+                Elements::Bf16(all) => product.run(&all[indices]),
+                Elements::Stored(all) => {
+                    let tile = buffer(&mut self.tile, indices.len());
+                    all.dequantize_into(indices.start, tile)?;
+                    product.run(tile);
+                }
             }
         }
-        Ok(&self.tile[..count])
+        Ok(())
     }
 }
 
@@ -41,30 +53,11 @@ impl Products for F32Products {
     type N = f32;
 
     fn linear(&mut self, y: &mut [f32], x: &[f32], w: Expert<'_>, add: bool) -> Result<()> {
-        let (tokens, Expert { outs, ins, .. }) = (x.len() / w.ins, w);
-        for rows in w.tiles(TILE_ELEMENTS, TILE_STEP) {
-            let tile = self.rows(w, &rows)?;
-            if tokens < GEMM_TOKENS_MIN && !add {
-                for (y, x) in y.chunks_exact_mut(outs).zip(x.chunks_exact(ins)) {
-                    dots(&mut y[rows.clone()], x, tile);
-                }
-                continue;
-            }
-            let y = (&mut y[rows.start..], Strides::rows_of(outs));
-            let (x, tile) = ((x, Strides::rows_of(ins)), (tile, Strides::of([1, ins])));
-            sgemm((tokens, rows.len(), ins), y, x, tile, add, Cores::One);
-        }
-        Ok(())
+        self.multiply((y, add), x, w, true)
     }
 
     fn linear_dx(&mut self, dx: &mut [f32], dy: &[f32], w: Expert<'_>) -> Result<()> {
-        let (tokens, wide) = (dx.len() / w.ins, Strides::rows_of(w.ins));
-        for rows in w.tiles(TILE_ELEMENTS, TILE_STEP) {
-            let (dy, tile) = ((&dy[rows.start..], Strides::rows_of(w.outs)), self.rows(w, &rows)?);
-            let shape = (tokens, w.ins, rows.len());
-            sgemm(shape, (dx, wide), dy, (tile, wide), rows.start > 0, Cores::One);
-        }
-        Ok(())
+        self.multiply((dx, false), dy, w, false)
     }
 
     fn add_linear_dw(

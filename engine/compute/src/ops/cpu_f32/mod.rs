@@ -11,6 +11,7 @@ mod matmul;
 pub(super) mod norm;
 pub(super) mod rope;
 pub(super) mod rows;
+mod streamed;
 
 use crate::tensor::{DType, Device, Tensor};
 use fleetune_basics::Activation;

@@ -21,6 +21,22 @@ impl Lanes for Avx2 {
         fn mul(a: __m256, b: __m256) -> __m256 { _mm256_mul_ps(a, b) }
         fn mul_add(a: __m256, b: __m256, c: __m256) -> __m256 { _mm256_fmadd_ps(a, b, c) }
 
+        fn store_transposed(to: *mut f32, stride: usize, square: [[f32; 8]; 8]) {
+            // A register gets four columns of the rows i and i + 4, so that no shuffle crosses its halves.
+            for half in [0, 4] {
+                let mut r = [_mm256_setzero_ps(); 4];
+                for (i, r) in r.iter_mut().enumerate() {
+                    *r = _mm256_loadu2_m128(square[i + 4].as_ptr().add(half), square[i].as_ptr().add(half));
+                }
+                let low = [_mm256_unpacklo_ps(r[0], r[1]), _mm256_unpacklo_ps(r[2], r[3])];
+                let high = [_mm256_unpackhi_ps(r[0], r[1]), _mm256_unpackhi_ps(r[2], r[3])];
+                for (column, [a, b]) in [(half, low), (half + 2, high)] {
+                    _mm256_storeu_ps(to.add(column * stride), _mm256_shuffle_ps::<0x44>(a, b));
+                    _mm256_storeu_ps(to.add((column + 1) * stride), _mm256_shuffle_ps::<0xee>(a, b));
+                }
+            }
+        }
+
         fn load_rows(rows: [*const f32; 2], at: usize) -> __m256 { Self::load(rows[0].add(at)) }
         fn load_rows_bf16(rows: [*const bf16; 2], at: usize) -> __m256 {
             // One shuffle moves each element to the upper half of its lane and clears the lower.

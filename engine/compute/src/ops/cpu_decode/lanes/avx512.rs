@@ -21,6 +21,10 @@ impl Lanes for Avx512 {
         fn mul(a: __m512, b: __m512) -> __m512 { _mm512_mul_ps(a, b) }
         fn mul_add(a: __m512, b: __m512, c: __m512) -> __m512 { _mm512_fmadd_ps(a, b, c) }
 
+        fn store_transposed(to: *mut f32, stride: usize, square: [[f32; 8]; 8]) {
+            Avx2::store_transposed(to, stride, square)
+        }
+
         fn load_rows(rows: [*const f32; 2], at: usize) -> __m512 {
             let first = _mm512_castps256_ps512(_mm256_loadu_ps(rows[0].add(at)));
             _mm512_insertf32x8::<1>(first, _mm256_loadu_ps(rows[1].add(at)))

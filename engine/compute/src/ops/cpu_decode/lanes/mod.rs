@@ -21,7 +21,7 @@ pub(super) const PARTIAL_SUMS: usize = 8;
 
 /// Distance at which a stream of weights is prefetched, in bytes.
 pub(super) const AHEAD: usize = 512;
-pub(super) const CACHE_LINE: usize = 64;
+pub(crate) const CACHE_LINE: usize = 64;
 
 /// Registers of 32-bit lanes.
 ///
@@ -46,6 +46,15 @@ pub(crate) trait Lanes {
     #[inline(always)]
     fn mul_add_one(a: f32, b: f32, c: f32) -> f32 {
         a.mul_add(b, c)
+    }
+
+    /// Stores the columns of `square` as rows that are `stride` elements apart.
+    #[inline(always)]
+    unsafe fn store_transposed(to: *mut f32, stride: usize, square: [[f32; 8]; 8]) {
+        for at in 0..64 {
+            // SAFETY: guaranteed by the caller.
+            unsafe { *to.add(at / 8 * stride + at % 8) = square[at % 8][at / 8] };
+        }
     }
 
     /// Loads [`PARTIAL_SUMS`] elements at `at` from the first row, and from the second if they fit.
@@ -97,12 +106,25 @@ pub(crate) trait Lanes {
 
 /// Asks the CPU to load the cache line at `address`, which need not be valid.
 #[inline(always)]
-pub(super) fn prefetch(address: *const u8) {
+pub(crate) fn prefetch(address: *const u8) {
     #[cfg(target_arch = "x86_64")]
     // SAFETY: every x86-64 CPU has the instruction, and it never faults.
     unsafe {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
         _mm_prefetch::<_MM_HINT_T0>(address.cast());
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = address;
+}
+
+/// Does the same as [`prefetch`] for a line that is needed later, so it goes to the L2 cache only.
+#[inline(always)]
+pub(crate) fn prefetch_far(address: *const u8) {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: as above.
+    unsafe {
+        use std::arch::x86_64::{_MM_HINT_T1, _mm_prefetch};
+        _mm_prefetch::<_MM_HINT_T1>(address.cast());
     }
     #[cfg(not(target_arch = "x86_64"))]
     let _ = address;
