@@ -285,7 +285,8 @@ impl ChunkedMatrix {
     }
 
     /// Does the same as [`Self::of`] for kernels that also read single elements; `None` only for a
-    /// tensor that is no contiguous matrix, and for 4-bit blocks whose size is no power of two.
+    /// tensor that is no contiguous matrix, for 4-bit blocks whose size is no power of two, and for 8-bit
+    /// scales that are not those of the rows.
     pub(super) fn of_any_width(weight: &Weight) -> Result<Option<Self>> {
         let storage = match weight {
             Weight::F32(value) => return Self::dense(value.on_gpu()?),
@@ -309,6 +310,7 @@ impl ChunkedMatrix {
             Format::FourBit { codebook, absmax, second: None, block } => {
                 (FOUR_BIT, [Some(codebook), Some(absmax), None, None], 0.0, *block)
             }
+            Format::Int8 { width, .. } if dims.last() != Some(width) => return Ok(None),
             Format::Int8 { absmax, .. } => (INT8, [None, Some(absmax), None, None], 0.0, 1),
             Format::Gguf { format, .. } => (*format, [None; 4], 0.0, 1),
         };
