@@ -155,27 +155,23 @@ impl Matrix {
 
     /// Returns the dot product of each row with that of `other`.
     pub(super) fn row_dots(&self, other: &Self) -> Vec<f32> {
-        let mut dots = vec![0.0; self.rows];
-        dots_into(&mut dots, self, other);
-        dots
+        let mut lanes = vec![[0.0; LINE]; self.rows];
+        dots_into(&mut lanes, self, other);
+        lanes.iter().map(|lanes| lanes.iter().sum()).collect()
     }
 }
 
 simd_dispatch! {
     fn transpose_into(to: &mut Matrix, from: &Matrix) {
         let mut square = [[0; SIDE]; SIDE];
-        for top in (0..from.rows).step_by(SIDE) {
-            for left in (0..from.columns).step_by(SIDE) {
+        for top in 0..from.rows / SIDE {
+            for left in 0..from.columns / SIDE {
                 for (i, words) in square.iter_mut().enumerate() {
-                    for (word, x) in words.iter_mut().zip(&from.row(top + i)[left..][..SIDE]) {
-                        *word = x.to_bits();
-                    }
+                    *words = from.row(top * SIDE + i).as_chunks::<SIDE>().0[left].map(f32::to_bits);
                 }
                 transpose(&mut square);
                 for (i, words) in square.iter().enumerate() {
-                    for (x, word) in to.row_mut(left + i)[top..][..SIDE].iter_mut().zip(words) {
-                        *x = f32::from_bits(*word);
-                    }
+                    to.row_mut(left * SIDE + i).as_chunks_mut().0[top] = words.map(f32::from_bits);
                 }
             }
         }
@@ -223,9 +219,16 @@ simd_dispatch! {
 }
 
 simd_dispatch! {
-    fn dots_into(dots: &mut [f32], a: &Matrix, b: &Matrix) {
-        for (row, dot) in dots.iter_mut().enumerate() {
-            *dot = crate::ops::reduce::dot(a.row(row), b.row(row));
+    /// Writes the partial sums of each row's dot product.
+    fn dots_into(lanes: &mut [[f32; LINE]], a: &Matrix, b: &Matrix) {
+        for (row, lanes) in lanes.iter_mut().enumerate() {
+            let mut sums = [0.0; LINE];
+            for (a, b) in a.row(row).as_chunks::<LINE>().0.iter().zip(b.row(row).as_chunks::<LINE>().0) {
+                for i in 0..LINE {
+                    sums[i] += a[i] * b[i];
+                }
+            }
+            *lanes = sums;
         }
     }
 }

@@ -2,8 +2,18 @@
 
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::ops::cpu_decode::lanes::{CACHE_LINE, prefetch};
 use crate::tensor::Element;
 use crate::tensor::slices::{downcast, upcast};
+
+/// Distance at which rows are prefetched. The CPU's own prefetcher does not cross pages.
+const ROWS_AHEAD: usize = 3;
+
+/// Prefetches the columns of `part` in a later row, which need not exist.
+fn prefetch_below<N>(part: &[N], width: usize) {
+    let below = part.as_ptr().wrapping_add(ROWS_AHEAD * width).cast::<u8>();
+    (0..size_of_val(part)).step_by(CACHE_LINE).for_each(|at| prefetch(below.wrapping_add(at)));
+}
 
 /// A matrix that tasks read.
 #[derive(Clone, Copy)]
@@ -23,7 +33,9 @@ impl<'a, N: Element> Rows<'a, N> {
 
     /// Fills `to` with the elements from `column` on.
     pub(super) fn read(&self, row: usize, column: usize, to: &mut [f32]) {
-        upcast(to, &self.elements[row * self.width + column..][..to.len()]);
+        let part = &self.elements[row * self.width + column..][..to.len()];
+        prefetch_below(part, self.width);
+        upcast(to, part);
     }
 }
 
@@ -41,6 +53,8 @@ impl<'a, N: Element> SharedRows<'a, N> {
 
     /// Sets the elements from `column` on.
     pub(super) fn write(&self, row: usize, column: usize, from: &[f32]) {
-        downcast(&mut self.row(row)[column..][..from.len()], from);
+        let mut row = self.row(row);
+        prefetch_below(&row[column..][..from.len()], row.len());
+        downcast(&mut row[column..][..from.len()], from);
     }
 }
