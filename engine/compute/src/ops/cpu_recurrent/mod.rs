@@ -20,15 +20,14 @@ mod step;
 
 use std::ops::Range;
 
-use half::bf16;
-
 use self::operands::Operands;
 use self::rows::{Rows, SharedRows};
 use super::recurrent::Heads;
 use super::{Recurrent, RecurrentGradients, RecurrentOps, StateSpan};
 use crate::Result;
+use crate::tensor::element::dispatch_dtype;
 use crate::tensor::slices::{allocate_with, edit, tensor, view, view_as};
-use crate::tensor::{DType, Element, Tensor};
+use crate::tensor::{Element, Tensor};
 
 /// The implementation of [`RecurrentOps`] that both CPU backends use.
 #[derive(Clone, Copy, Debug)]
@@ -101,10 +100,7 @@ fn backward<N: Element>(
 impl RecurrentOps for CpuRecurrent {
     fn forward(&self, op: Recurrent<'_>, sequences: &[Range<usize>]) -> Result<Tensor> {
         let tokens = op.check_forward(sequences)?;
-        match op.dtype() {
-            DType::BF16 => forward::<bf16>(op, sequences, tokens),
-            _ => forward::<f32>(op, sequences, tokens),
-        }
+        dispatch_dtype!(op, N => forward::<N>(op, sequences, tokens))
     }
 
     fn backward(
@@ -115,10 +111,7 @@ impl RecurrentOps for CpuRecurrent {
         want_parameters: bool,
     ) -> Result<RecurrentGradients> {
         op.check_backward(sequences, dy)?;
-        match op.dtype() {
-            DType::BF16 => backward::<bf16>(op, sequences, dy, want_parameters),
-            _ => backward::<f32>(op, sequences, dy, want_parameters),
-        }
+        dispatch_dtype!(op, N => backward::<N>(op, sequences, dy, want_parameters))
     }
 
     fn decode(&self, op: Recurrent<'_>, spans: &[StateSpan], states: &Tensor) -> Result<Tensor> {
