@@ -112,6 +112,8 @@ fn quantized(module: &ModuleSpec, how: Quantization, stored: Option<StoredWeight
     let (elements, is_experts) = (module.elements(), matches!(module.role, ModuleRole::Experts(_)));
     match (how, stored) {
         (Quantization::Bfloat16 | Quantization::Float32, _) => None,
+        // One byte of exponent for 32 codes.
+        (_, Some(StoredWeights::Mxfp4)) if is_experts => Some(elements / 2 + elements / 32),
         // A configuration does not tell whether bitsandbytes quantised the experts.
         (Quantization::AsStored { .. }, _) if is_experts => None,
         (_, Some(StoredWeights::FourBit { double })) => Some(four_bits(elements, double)),

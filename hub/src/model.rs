@@ -15,15 +15,18 @@ const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
 const SINGLE: &str = "model.safetensors";
 const INDEX: &str = "model.safetensors.index.json";
 const ADAPTER: [&str; 2] = ["adapter_config.json", "adapter_model.safetensors"];
-/// Files of a tokenizer and of generation, beside templates.
-const COMPANIONS: [&str; 8] = [
+/// Files of a tokenizer, of a multimodal processor and of generation, beside templates.
+const COMPANIONS: [&str; 11] = [
     "added_tokens.json",
     "chat_template.json",
     "generation_config.json",
+    "preprocessor_config.json",
+    "processor_config.json",
     "special_tokens_map.json",
     "tokenizer.json",
     "tokenizer.model",
     TOKENIZER_CONFIG,
+    "video_preprocessor_config.json",
     "vocab.json",
 ];
 /// Maximum size of a file that is read into memory.

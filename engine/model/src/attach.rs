@@ -140,6 +140,7 @@ impl Model {
     /// [`EngineError::input`] if no tensor is selected or a pattern is invalid.
     pub fn unfreeze_selected(&mut self, freeze: &Freeze) -> Result<()> {
         let selected: BTreeMap<_, _> = selected_tensors(&self.spec, freeze)?.into_iter().collect();
+        self.read_tables(&|name| selected.contains_key(name))?;
         for parameter in self.parameters.base.parameters_mut() {
             if selected.contains_key(parameter.name()) {
                 parameter.unfreeze_as_stored()?;

@@ -22,7 +22,9 @@ use crate::layers::norm::Norm;
 use crate::parameters::Parameters;
 use crate::trainable::Parameter;
 use crate::weights::quantize;
+use crate::weights::slabs::{Storage, rows_of};
 use crate::weights::source::WeightFiles;
+use crate::weights::unread::Joined;
 
 impl Model {
     /// Loads a safetensors folder or a GGUF file. All weights are frozen.
@@ -58,9 +60,9 @@ impl Model {
         let as_stored = Quantization::AsStored { bfloat16: ops.activations() == DType::BF16 };
         let weight = |module: &ModuleSpec, name: &str| {
             let is_table = module.role == ModuleRole::Table;
-            let maps = how.is_none() && module.is_matrix(name);
+            let maps = how.is_none() && module.is_matrix(name) && !is_table;
             let mapped = if maps { files.mapped(name)? } else { None };
-            let weight = match mapped.filter(|_| is_table || ops.device().is_cpu()) {
+            let weight = match mapped.filter(|_| ops.device().is_cpu()) {
                 Some(matrix) => Weight::Quantized(matrix),
                 None => quantize::read_tensor(&files, module, name, how.unwrap_or(as_stored))?,
             };
@@ -78,12 +80,15 @@ impl Model {
     /// As [`Self::load`].
     pub fn load_as(path: &Path, how: Quantization) -> Result<Self> {
         let cpu = open_backend(Device::Cpu, 0, how.activations())?;
-        Self::load_onto(path, how, &*cpu, &|_| true)
+        let mut model = Self::load_onto(path, how, &*cpu, &|_| true)?;
+        model.read_tables(&|_| how == Quantization::Float32)?;
+        Ok(model)
     }
 
     /// Loads a model as [`Self::load_as`] does, and moves each weight to the device of `ops` as soon
-    /// as it is read, so that host memory holds one at a time. Tables and the weights whose name `stays` accepts
-    /// remain on the CPU. [`Self::move_to_device`] must follow before the model computes.
+    /// as it is read, so that host memory holds one at a time. The weights whose name `stays` accepts
+    /// remain on the CPU, and tables in their files, see [`Self::read_tables`].
+    /// [`Self::move_to_device`] must follow before the model computes.
     ///
     /// # Errors
     /// As [`Self::load`]; also if the device fails or is out of memory.
@@ -106,23 +111,45 @@ impl Model {
     }
 
     /// Opens a model whose matrices stay in their files and are read again by every pass, which
-    /// computes in f32. Quantised matrices are held in memory as they are stored.
+    /// computes in f32. Matrices of GGUF and bitsandbytes are held in memory as they are stored.
     ///
     /// # Errors
     /// As [`Self::load`], but values that are not finite only show in the results.
     pub fn open_unread(path: &Path) -> Result<Self> {
         let files = WeightFiles::open(path)?;
         let how = Quantization::AsStored { bfloat16: false };
-        let weight = |module: &ModuleSpec, name: &str| match files
-            .dense(name)
-            .filter(|_| module.is_matrix(name))
-            .map(|it| it.unread(name))
-            .transpose()?
-        {
-            Some(Some(matrix)) => Ok(Weight::Quantized(matrix)),
-            _ => quantize::read_tensor(&files, module, name, how),
+        let weight = |module: &ModuleSpec, name: &str| {
+            let stays = module.is_matrix(name)
+                && !(files.has_bitsandbytes() && files.float_dtype(name).is_none());
+            match if stays { files.unread(name)? } else { None } {
+                Some(matrix) => Ok(Weight::Quantized(matrix)),
+                None => quantize::read_tensor(&files, module, name, how),
+            }
         };
         assemble(files.spec().clone(), open_backend(Device::Cpu, 0, how.activations())?, &weight)
+    }
+
+    /// Reads the tables whose name `wanted` accepts from their files into memory, in the dtype of
+    /// activations, so that [`Self::train_full`] can train them.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or memory runs out.
+    pub fn read_tables(&mut self, wanted: &dyn Fn(&str) -> bool) -> Result<()> {
+        let storage =
+            if self.ops.activations() == DType::BF16 { Storage::Bf16 } else { Storage::F32 };
+        for module in
+            self.parameters.base.modules.iter_mut().filter(|it| it.role == ModuleRole::Table)
+        {
+            if let Parameter::Frozen(name, weight) = &mut module.weight
+                && let Weight::Quantized(matrix) = &*weight
+                && Joined::of(matrix).is_some()
+                && wanted(name)
+            {
+                *weight =
+                    storage.encode_slabs(matrix.dims2().into(), &|rows| rows_of(matrix, rows))?;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -7,31 +7,53 @@ use safetensors::tensor::Dtype;
 use serde_json::json;
 
 use crate::adapter::disk::{write_config, write_with_fingerprint};
-use crate::weights::files::{CONFIG, SINGLE, edit_json};
+use crate::weights::files::{CONFIG, SINGLE, edit_json, has_weights};
+use crate::weights::model_file::ModelFile;
 use crate::weights::save::{save_config_and_tokenizer, write_tensors};
-use crate::{EngineError, Model, Result};
+use crate::{EngineError, Model, Result, WeightFiles};
 
 /// Writes `model.safetensors` (f32, or bf16 if the model is stored in it) and `config.json` to the
 /// existing folder `dir`. Copies the other keys of the configuration, the tokenizer and the
 /// template from `base`, the folder the model was loaded from. If `base` is a GGUF file, writes its
 /// tokenizer and template.
 ///
+/// Tensors get the names and layouts that they have in `base`, and those of `base` that the model
+/// does not use, such as a vision tower, are copied.
+///
 /// # Errors
 /// If a file cannot be written, or if the model has weights with fewer bits than the saved dtype.
 pub fn save(dir: &Path, model: &Model, base: &Path) -> Result<()> {
-    if let Some(name) = model.quantized_names().next() {
-        return Err(EngineError::input(format!(
-            "`{name}` is quantised and would be lost by saving; load the model with `dtype: float32`"
-        )));
+    check_unquantized(model)?;
+    let source = has_weights(base)?.then(|| WeightFiles::open(base)).transpose()?;
+    let entries: Vec<_> = model.stored().map(|(name, tensor)| tensor.entry(name)).collect();
+    let mut file = ModelFile::create(dir, model.spec(), source.as_ref(), &entries)?;
+    for (_, tensor) in model.stored() {
+        tensor.for_each_f32(|part| file.put_elements(part))?;
     }
+    save_companions(dir, model, base, file.finish()?)
+}
+
+/// Writes the files of [`save`] for a checkpoint of training. It has only the tensors of the model,
+/// with the names and shapes of its [`Trainable`](crate::Trainable)s, which transformers may not know.
+///
+/// # Errors
+/// As [`save`].
+pub fn save_checkpoint(dir: &Path, model: &Model, base: &Path) -> Result<()> {
+    check_unquantized(model)?;
     write_tensors(&dir.join(SINGLE), model.stored(), None)?;
-    let narrow = model.stored().any(|(_, tensor)| tensor.dtype() == Dtype::BF16);
-    save_config_and_tokenizer(
-        dir,
-        model.spec(),
-        base,
-        if narrow { Dtype::BF16 } else { Dtype::F32 },
-    )?;
+    let dtype = model.stored().next().map_or(Dtype::F32, |(_, embedding)| embedding.dtype());
+    save_companions(dir, model, base, dtype)
+}
+
+fn check_unquantized(model: &Model) -> Result<()> {
+    let Some(name) = model.quantized_names().next() else { return Ok(()) };
+    Err(EngineError::input(format!(
+        "`{name}` is quantised and would be lost by saving; load the model with `dtype: float32`"
+    )))
+}
+
+fn save_companions(dir: &Path, model: &Model, base: &Path, dtype: Dtype) -> Result<()> {
+    save_config_and_tokenizer(dir, model.spec(), base, dtype)?;
     if model.has_score_head() { mark_as_classifier(&dir.join(CONFIG)) } else { Ok(()) }
 }
 
@@ -40,6 +62,7 @@ pub fn save(dir: &Path, model: &Model, base: &Path) -> Result<()> {
 fn mark_as_classifier(path: &Path) -> Result<()> {
     edit_json(path, |config| {
         if let Some(name) = config["architectures"][0].as_str() {
+            let name = name.replace("ForConditionalGeneration", "ForCausalLM");
             let name = name.replace("ForCausalLM", "ForSequenceClassification");
             config["architectures"] = json!([name]);
         }

@@ -29,7 +29,7 @@ pub(super) fn save(
 ) -> Result<()> {
     match adapter {
         Some(config) => save_adapter(folder, model, config),
-        None => fleetune_model::save(folder, model, base),
+        None => fleetune_model::save_checkpoint(folder, model, base),
     }
 }
 

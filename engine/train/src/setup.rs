@@ -128,6 +128,7 @@ impl Setup {
                 None
             }
             Method::Full => {
+                model.read_tables(&|_| true)?;
                 model.train_full();
                 None
             }

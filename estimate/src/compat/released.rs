@@ -262,7 +262,8 @@ impl<'a> Run<'a> {
             (sum(&|out, inp| out * inp), sum(&|out, inp| out * (inp + F32)));
         let linears = match (how, model.stored) {
             (Quantization::Bfloat16, _) => BF16 * elements,
-            (Quantization::Float32, _) | (Quantization::AsStored { .. }, None) => F32 * elements,
+            (Quantization::Float32, _)
+            | (Quantization::AsStored { .. }, None | Some(StoredWeights::Mxfp4)) => F32 * elements,
             (Quantization::AsStored { .. }, Some(StoredWeights::Blocks { bytes })) => return bytes,
             (_, Some(StoredWeights::FourBit { double })) => four_bit(double),
             (_, Some(StoredWeights::EightBit)) | (Quantization::EightBit { .. }, _) => eight_bit,

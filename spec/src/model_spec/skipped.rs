@@ -6,7 +6,7 @@ use regex::RegexSet;
 use serde::Deserialize;
 
 use super::keys::Keys;
-use super::{ModelSpec, ModelSpecError, ModuleRole};
+use super::{ModelSpec, ModelSpecError, ModuleRole, StoredWeights};
 
 /// Key of the modules that bitsandbytes leaves as they are, also with 4 bits.
 const SKIPPED: &str = "llm_int8_skip_modules";
@@ -18,14 +18,18 @@ pub(super) fn dense_linears(
 ) -> Result<BTreeMap<String, usize>, ModelSpecError> {
     let mut dense = BTreeMap::new();
     let object = keys.object.get("quantization_config").and_then(|value| value.as_object());
-    let (Some(object), Some(_)) = (object, spec.stored) else { return Ok(dense) };
+    let (Some(object), Some(StoredWeights::FourBit { .. } | StoredWeights::EightBit)) =
+        (object, spec.stored)
+    else {
+        return Ok(dense);
+    };
     let keys = Keys { object, path: "quantization_config." };
     let expected = "a list of module names or regular expressions";
     let names = keys.optional(SKIPPED, expected, |value| Vec::<String>::deserialize(value).ok())?;
     let skipped = RegexSet::new(names.iter().flatten().map(|name| skip_pattern(name)))
         .map_err(|error| keys.invalid(SKIPPED, format!("is unusable ({error})"), expected))?;
     for module in spec.modules().into_iter().filter(|it| it.role == ModuleRole::Linear) {
-        if skipped.is_match(&module.name) {
+        if spec.spellings(&module.name).iter().any(|name| skipped.is_match(name)) {
             *dense.entry(module.leaf.to_owned()).or_default() += 1;
         }
     }
@@ -70,6 +74,9 @@ mod tests {
             ("mlp", r#"{"down_proj":12,"gate_proj":12,"up_proj":12}"#),
             ("o_proj", r#"{"o_proj":12}"#),
             (r"model\.layers\.1\d\..*q_proj", r#"{"q_proj":2}"#),
+            ("model.language_model.layers.3.self_attn.o_proj", r#"{"o_proj":1}"#),
+            ("language_model.model.layers.3.self_attn.o_proj", r#"{"o_proj":1}"#),
+            ("model.visual", "{}"),
             ("*(", "{}"),
         ] {
             assert_eq!(dense([name].into()).unwrap(), expected, "{name}");

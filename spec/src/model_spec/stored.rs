@@ -3,11 +3,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::ModelSpecError;
-use super::keys::{CONFIG, Keys};
+use super::keys::Keys;
+use super::text_config::TextConfig;
 use crate::gguf::{GgufHeader, GgufType};
 
 /// Storage format of a quantised model. Adapter training keeps the weights in memory in the same
-/// format.
+/// format. FP8 files have none, because loading converts them as it does floats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StoredWeights {
@@ -23,6 +24,8 @@ pub enum StoredWeights {
     },
     /// Linear layers in bitsandbytes' 8-bit format.
     EightBit,
+    /// Experts in MXFP4, at 4.25 bits. The other weights are floats.
+    Mxfp4,
 }
 
 impl StoredWeights {
@@ -46,15 +49,15 @@ impl StoredWeights {
         let Some(object) = object else { return Ok(None) };
         let keys = Keys { object: &object, path: "quantization_config." };
         let method = keys.text("quant_method")?.unwrap_or_else(|| "bitsandbytes".into());
-        if method != "bitsandbytes" {
-            let found = format!("is \"{}\"", method.escape_debug());
-            let expected = "\"bitsandbytes\"; other quantised weights cannot be read, use the model they were made from";
-            return Err(ModelSpecError::Key {
-                place: CONFIG,
-                key: "quantization_config.quant_method".into(),
-                found,
-                expected,
-            });
+        match method.as_str() {
+            "bitsandbytes" => {}
+            "mxfp4" => return Ok(Some(Self::Mxfp4)),
+            "fp8" => return fp8_block(keys).map(|_| None),
+            _ => {
+                let found = format!("is \"{}\"", method.escape_debug());
+                let expected = "\"bitsandbytes\", \"fp8\" or \"mxfp4\"; other quantised weights cannot be read, use the model they were made from";
+                return Err(keys.invalid("quant_method", found, expected));
+            }
         }
         let set = |key| Ok::<_, ModelSpecError>(keys.flag(key)?.unwrap_or(false));
         Ok(match (set("load_in_4bit")?, set("load_in_8bit")?) {
@@ -63,6 +66,24 @@ impl StoredWeights {
             _ => None,
         })
     }
+
+    /// Returns the rows and the width of the blocks of FP8 weights that share a scale, from the text
+    /// of a `config.json`. `None` if it names no blocks.
+    ///
+    /// # Errors
+    /// If the configuration is invalid.
+    pub fn fp8_block_of(config: &str) -> Result<Option<[usize; 2]>, ModelSpecError> {
+        let config = TextConfig::read(config)?;
+        let keys = config.keys().nested("quantization_config", "quantization_config.")?;
+        keys.map_or(Ok(None), fp8_block)
+    }
+}
+
+fn fp8_block(keys: Keys<'_>) -> Result<Option<[usize; 2]>, ModelSpecError> {
+    keys.optional("fmt", "\"e4m3\"", |value| (value == "e4m3").then_some(()))?;
+    keys.optional("weight_block_size", "two positive whole numbers", |value| {
+        <[usize; 2]>::deserialize(value).ok().filter(|block| !block.contains(&0))
+    })
 }
 
 #[cfg(test)]
@@ -89,6 +110,10 @@ mod tests {
         assert_eq!(four, Ok(Some(StoredWeights::FourBit { double: true })));
         let eight = bits(r#"{"load_in_8bit":true,"quant_method":"bitsandbytes"}"#);
         assert_eq!(eight, Ok(Some(StoredWeights::EightBit)));
+        assert_eq!(bits(r#"{"quant_method":"mxfp4"}"#), Ok(Some(StoredWeights::Mxfp4)));
+        assert_eq!(bits(r#"{"quant_method":"fp8","weight_block_size":[128,128]}"#), Ok(None));
+        assert!(bits(r#"{"quant_method":"fp8","weight_block_size":[128,0]}"#).is_err());
+        assert!(bits(r#"{"quant_method":"fp8","fmt":"e5m2"}"#).is_err());
         let refused = bits(r#"{"quant_method":"gptq"}"#).unwrap_err().to_string();
         assert!(refused.contains("`quantization_config.quant_method` is \"gptq\""), "{refused}");
     }

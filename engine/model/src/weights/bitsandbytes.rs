@@ -14,39 +14,28 @@
 //! Reference: `QuantState.as_dict` in bitsandbytes' `functional.py`, `Linear8bitLt` in its
 //! `nn/modules.py`.
 
-use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 
 use fleetune_compute::quant::{
-    Absmax, Blockwise8, FourBit, FourBitKind, Int8, QuantizedMatrix, Weight, dynamic8,
+    Absmax, Blockwise8, FourBit, FourBitKind, Int8, QuantizedMatrix, QuantizedStorage, dynamic8,
 };
-use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::view;
 use safetensors::tensor::Dtype;
 use serde::Deserialize;
 
-use crate::weights::files::Shard;
 use crate::weights::shards::Shards;
 use crate::{EngineError, Result};
 
-/// Tensors of a model folder, quantised or not.
+/// Format of one quantised weight.
 #[derive(Debug)]
-pub(crate) struct Checkpoint {
-    shards: Shards,
-    /// Quantised weights by name.
-    quantised: BTreeMap<String, Stored>,
-}
-
-#[derive(Debug)]
-enum Stored {
+pub(crate) enum Bitsandbytes {
     FourBit(FourBitKind, State),
     Int8,
 }
 
 /// JSON metadata of a 4-bit weight.
 #[derive(Debug, Deserialize)]
-struct State {
+pub(crate) struct State {
     quant_type: String,
     blocksize: usize,
     dtype: String,
@@ -59,151 +48,164 @@ pub(crate) const STATE: &str = ".quant_state.bitsandbytes__";
 /// Maximum size of [`State`] as JSON.
 const STATE_BYTES_MAX: usize = 1 << 12;
 
-impl Checkpoint {
-    pub(crate) fn open(shards: &[Shard]) -> Result<Self> {
-        let shards = Shards::open(shards)?;
-        let mut quantised = BTreeMap::new();
-        for (name, _, _) in shards.shapes() {
-            if let Some((weight, kind)) = name.split_once(STATE) {
-                let (kind, state) = state(&shards, name, kind)?;
-                quantised.insert(weight.to_owned(), Stored::FourBit(kind, state));
-            } else if let Some(module) = name.strip_suffix(".SCB") {
-                quantised.insert(format!("{module}.weight"), Stored::Int8);
-            }
+/// Returns the weight that the tensor `name` would belong to if it had its scales or metadata.
+pub(crate) fn owner(shards: &Shards, name: &str) -> Option<String> {
+    if let Some((weight, _)) = name.split_once(STATE) {
+        return Some(weight.to_owned());
+    }
+    match name.rsplit_once('.')? {
+        (weight, "absmax" | "quant_map" | "nested_absmax" | "nested_quant_map") => {
+            Some(weight.to_owned())
         }
-        Ok(Self { shards, quantised })
+        // The name of stacked experts has no `.weight`.
+        (module, "SCB" | "weight_format") if shards.has(module) => Some(module.to_owned()),
+        (module, "SCB" | "weight_format") => Some(format!("{module}.weight")),
+        _ => None,
     }
+}
 
-    /// Iterates over names and shapes of the model's tensors. Tensors with metadata of a quantised
-    /// weight are left out.
-    pub(crate) fn shapes(&self) -> impl Iterator<Item = (&str, &[usize], &Path)> {
-        self.shards.shapes().filter(|(name, ..)| !self.is_companion(name)).map(
-            |(name, shape, file)| match self.quantised.get(name) {
-                Some(Stored::FourBit(_, state)) => (name, state.shape.as_slice(), file),
-                _ => (name, shape, file),
-            },
-        )
-    }
-
-    fn is_companion(&self, name: &str) -> bool {
-        let of_weight = || {
-            let (weight, rest) = name.split_once(".weight.")?;
-            let four =
-                matches!(rest, "absmax" | "quant_map" | "nested_absmax" | "nested_quant_map")
-                    || rest.starts_with(&STATE[1..]);
-            four.then(|| format!("{weight}.weight"))
+impl Bitsandbytes {
+    /// Returns the name and the format of the weight that the tensor `name` marks as quantised.
+    pub(crate) fn described_by(shards: &Shards, name: &str) -> Result<Option<(String, Self)>> {
+        let format = match name.split_once(STATE) {
+            Some((_, kind)) => {
+                state(shards, name, kind).map(|(kind, it)| Self::FourBit(kind, it))?
+            }
+            None if name.ends_with(".SCB") => Self::Int8,
+            None => return Ok(None),
         };
-        let of_module = || {
-            let module = name.strip_suffix(".SCB").or(name.strip_suffix(".weight_format"))?;
-            Some(format!("{module}.weight"))
-        };
-        of_weight().or_else(of_module).is_some_and(|weight| self.quantised.contains_key(&weight))
+        Ok(owner(shards, name).map(|weight| (weight, format)))
     }
 
-    /// Returns the dtype of `name`; for a quantised weight, its dtype before quantization.
-    pub(crate) fn dtype(&self, name: &str) -> Option<Dtype> {
-        match self.quantised.get(name) {
-            None => self.shards.dtype(name),
-            Some(Stored::FourBit(_, state)) => Some(match state.dtype.as_str() {
+    /// Returns the shape of the weight if its codes have another.
+    pub(crate) fn shape(&self) -> Option<&[usize]> {
+        match self {
+            Self::FourBit(_, state) => Some(&state.shape),
+            Self::Int8 => None,
+        }
+    }
+
+    /// Returns the dtype before quantization.
+    pub(crate) fn dtype(&self) -> Dtype {
+        match self {
+            Self::FourBit(_, state) => match state.dtype.as_str() {
                 "bfloat16" => Dtype::BF16,
                 "float16" => Dtype::F16,
                 _ => Dtype::F32,
-            }),
-            Some(Stored::Int8) => Some(Dtype::F16),
+            },
+            Self::Int8 => Dtype::F16,
         }
     }
 
-    /// Returns whether any weight is quantised.
-    pub(crate) fn is_quantized(&self) -> bool {
-        !self.quantised.is_empty()
+    /// Reads the matrix `name` without dequantising it.
+    pub(crate) fn read(&self, shards: &Shards, name: &str) -> Result<QuantizedMatrix> {
+        Ok(QuantizedMatrix::new(self.read_storage(shards, name)?, self.dims(shards, name)?[1]))
     }
 
-    /// Returns whether the files contain `name`.
-    pub(crate) fn has(&self, name: &str) -> bool {
-        self.shards.has(name)
-    }
-
-    /// See [`Shards::same`].
-    pub(crate) fn same(&self, a: &str, b: &str) -> Result<bool> {
-        self.shards.same(a, b)
-    }
-
-    /// Reads the tensor as f32.
-    pub(crate) fn read(&self, name: &str) -> Result<Tensor> {
-        match self.read_quantized(name)? {
-            Some(matrix) => Weight::Quantized(matrix).to_f32(),
-            None => self.shards.read(name),
-        }
-    }
-
-    /// Maps the matrix into memory if it is stored as bf16.
-    pub(crate) fn map(&self, name: &str) -> Result<Option<QuantizedMatrix>> {
-        if self.quantised.contains_key(name) { Ok(None) } else { self.shards.map(name) }
-    }
-
-    /// Returns the files of the tensor `name`, unless it is quantised.
-    pub(crate) fn dense(&self, name: &str) -> Option<&Shards> {
-        (!self.quantised.contains_key(name)).then_some(&self.shards)
-    }
-
-    /// Reads the weight without dequantising it; `None` if it is not quantised.
-    pub(crate) fn read_quantized(&self, name: &str) -> Result<Option<QuantizedMatrix>> {
-        let Some(stored) = self.quantised.get(name) else { return Ok(None) };
-        let matrix = match stored {
-            Stored::FourBit(kind, state) => self.four_bit(name, *kind, state),
-            Stored::Int8 => self.int8(name),
-        };
-        matrix.map(Some).map_err(|error| error.at(format_args!("tensor `{name}`")))
-    }
-
-    fn four_bit(&self, name: &str, kind: FourBitKind, state: &State) -> Result<QuantizedMatrix> {
-        let [rows, width] = state.shape[..] else {
-            let shape = &state.shape;
-            return Err(EngineError::input(format!(
-                "4 bits in shape {shape:?}, expected a matrix"
-            )));
-        };
-        self.check_codebook(&format!("{name}.quant_map"), kind.codebook().values())?;
-        let absmax = format!("{name}.absmax");
-        let absmax = match (state.nested_offset, state.nested_blocksize) {
-            (Some(offset), Some(block)) => {
-                self.check_codebook(&format!("{name}.nested_quant_map"), dynamic8().values())?;
-                let codes = self.shards.bytes(&absmax, Dtype::U8)?;
-                let nested = self.floats(&format!("{name}.nested_absmax"))?;
-                let rest = Blockwise8::from_parts(codes, nested, block)?;
-                Absmax::Double { rest, offset: offset as f32 }
+    /// Reads the elements of [`Self::read`].
+    pub(crate) fn read_storage(
+        &self,
+        shards: &Shards,
+        name: &str,
+    ) -> Result<Arc<dyn QuantizedStorage>> {
+        let [rows, width] = self.dims(shards, name)?;
+        let storage = match self {
+            Self::FourBit(kind, state) => {
+                four_bit(shards, name, *kind, state, rows.saturating_mul(width))
             }
-            _ => Absmax::Plain(self.floats(&absmax)?),
+            Self::Int8 => int8(shards, name, width),
         };
-        // `bnb_4bit_quant_storage` gives the same bytes another dtype.
-        let codes = self.shards.bytes_of_any_dtype(name)?;
-        let count = rows.saturating_mul(width);
-        let held = FourBit::from_parts(kind, state.blocksize, count, codes, absmax)?;
-        Ok(QuantizedMatrix::new(Arc::new(held), width))
+        storage.map_err(|error| error.at(format_args!("tensor `{name}`")))
     }
 
-    fn int8(&self, name: &str) -> Result<QuantizedMatrix> {
-        let module = name.trim_end_matches(".weight");
-        let format = format!("{module}.weight_format");
-        if self.shards.has(&format) && self.shards.bytes(&format, Dtype::U8)? != [0] {
-            return Err(EngineError::input("8 bits in a tiled order, expected `weight_format` 0"));
+    fn dims(&self, shards: &Shards, name: &str) -> Result<[usize; 2]> {
+        let shape = self.shape().map_or_else(|| shards.shape(name), Ok)?;
+        let why = |_| {
+            shards.invalid(name, &format!("is quantised in shape {shape:?}, expected a matrix"))
+        };
+        shape.try_into().map_err(why)
+    }
+}
+
+fn four_bit(
+    shards: &Shards,
+    name: &str,
+    kind: FourBitKind,
+    state: &State,
+    count: usize,
+) -> Result<Arc<dyn QuantizedStorage>> {
+    check_codebook(shards, &format!("{name}.quant_map"), kind.codebook().values())?;
+    let absmax = format!("{name}.absmax");
+    let absmax = match (state.nested_offset, state.nested_blocksize) {
+        (Some(offset), Some(block)) => {
+            check_codebook(shards, &format!("{name}.nested_quant_map"), dynamic8().values())?;
+            let codes = shards.bytes(&absmax, Dtype::U8)?;
+            let nested = floats(shards, &format!("{name}.nested_absmax"))?;
+            let rest = Blockwise8::from_parts(codes, nested, block)?;
+            Absmax::Double { rest, offset: offset as f32 }
         }
-        let width = self.shards.shape(name).and_then(|shape| shape.last()).copied().unwrap_or(0);
-        let codes = self.shards.bytes(name, Dtype::I8)?.into_iter().map(u8::cast_signed).collect();
-        let held = Int8::from_parts(codes, self.floats(&format!("{module}.SCB"))?, width)?;
-        Ok(QuantizedMatrix::new(Arc::new(held), width))
-    }
+        _ => Absmax::Plain(floats(shards, &absmax)?),
+    };
+    // `bnb_4bit_quant_storage` gives the same bytes another dtype.
+    let codes = shards.bytes_of_any_dtype(name)?;
+    Ok(Arc::new(FourBit::from_parts(kind, state.blocksize, count, codes, absmax)?))
+}
 
-    fn floats(&self, name: &str) -> Result<Vec<f32>> {
-        Ok(view(&self.shards.read(name)?)?.to_vec())
+fn int8(shards: &Shards, name: &str, width: usize) -> Result<Arc<dyn QuantizedStorage>> {
+    let module = name.trim_end_matches(".weight");
+    let format = format!("{module}.weight_format");
+    if shards.has(&format) && shards.bytes(&format, Dtype::U8)? != [0] {
+        return Err(EngineError::input("8 bits in a tiled order, expected `weight_format` 0"));
     }
+    let codes = shards.bytes(name, Dtype::I8)?.into_iter().map(u8::cast_signed).collect();
+    Ok(Arc::new(Int8::from_parts(codes, floats(shards, &format!("{module}.SCB"))?, width)?))
+}
 
-    fn check_codebook(&self, name: &str, expected: &[f32]) -> Result<()> {
-        if self.floats(name)? == expected {
-            return Ok(());
-        }
-        Err(EngineError::input(format!("`{name}` differs from the codebook of bitsandbytes")))
+fn floats(shards: &Shards, name: &str) -> Result<Vec<f32>> {
+    Ok(view(&shards.read(name)?)?.to_vec())
+}
+
+fn check_codebook(shards: &Shards, name: &str, expected: &[f32]) -> Result<()> {
+    if floats(shards, name)? == expected {
+        return Ok(());
     }
+    Err(EngineError::input(format!("`{name}` differs from the codebook of bitsandbytes")))
+}
+
+/// Returns one matrix with the rows and the values of all `matrices`, for experts that were
+/// quantised one by one. `None` if their formats differ or one ends within a block.
+pub(crate) fn stack(matrices: &[QuantizedMatrix]) -> Result<Option<QuantizedMatrix>> {
+    let Some((_, width)) = matrices.first().map(QuantizedMatrix::dims2) else { return Ok(None) };
+    let storages = || matrices.iter().map(QuantizedMatrix::storage);
+    if let Some(all) = storages().map(|it| it.as_int8()).collect::<Option<Vec<_>>>() {
+        let codes = all.iter().map(|it| it.codes()).collect::<Vec<_>>().concat();
+        let absmax = all.iter().map(|it| it.absmax()).collect::<Vec<_>>().concat();
+        return Ok(Some(QuantizedMatrix::new(
+            Arc::new(Int8::from_parts(codes, absmax, width)?),
+            width,
+        )));
+    }
+    let Some(all) = storages().map(|it| it.as_four_bit()).collect::<Option<Vec<_>>>() else {
+        return Ok(None);
+    };
+    let (kind, block) = (all[0].kind(), all[0].block());
+    if !all.iter().all(|it| (it.kind(), it.block(), it.count() % block) == (kind, block, 0)) {
+        return Ok(None);
+    }
+    let codes = all.iter().map(|it| it.codes()).collect::<Vec<_>>().concat();
+    // Each matrix has an offset of its own, so doubly quantised maxima are expanded.
+    let absmax = Absmax::Plain(
+        all.iter()
+            .flat_map(|it| {
+                (0..it.count() / block).map(|at| match it.absmax() {
+                    Absmax::Plain(all) => all[at],
+                    Absmax::Double { rest, offset } => rest.get(at) + offset,
+                })
+            })
+            .collect(),
+    );
+    let stacked = FourBit::from_parts(kind, block, 2 * codes.len(), codes, absmax)?;
+    Ok(Some(QuantizedMatrix::new(Arc::new(stacked), width)))
 }
 
 fn state(shards: &Shards, name: &str, kind: &str) -> Result<(FourBitKind, State)> {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use candle_core::quantized::GgmlDType;
 use fleetune_compute::quant::dequantize_blocks;
 use fleetune_data::TOOL_TEMPLATE;
+use fleetune_shared::model_spec::object;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -33,9 +34,13 @@ pub const TOKENIZER_FILES: [&str; 8] = [
     "tokenizer.model",
 ];
 
+/// Files with which transformers prepares images, video and audio.
+const PROCESSOR_FILES: [&str; 3] =
+    ["preprocessor_config.json", "processor_config.json", "video_preprocessor_config.json"];
+
 /// Returns the names of files that are copied with the weights, if they exist.
 pub(crate) fn companions() -> impl Iterator<Item = &'static str> {
-    [GENERATION].into_iter().chain(TOKENIZER_FILES)
+    [GENERATION].into_iter().chain(TOKENIZER_FILES).chain(PROCESSOR_FILES)
 }
 
 /// Copies the companion file `name` from one folder to another, if it exists.
@@ -76,16 +81,40 @@ pub fn join_templates(folder: &Path) -> Result<()> {
 
 /// Edits a file with a JSON object.
 pub(crate) fn edit_json(path: &Path, edit: impl FnOnce(&mut Value)) -> Result<()> {
-    let mut value = read_json(path)?;
+    copy_json(path, path, edit)
+}
+
+/// Writes the edited JSON object of the file `from` to `to`. Python's bare `Infinity` stays bare,
+/// because transformers 4 reads no other form.
+pub(crate) fn copy_json(from: &Path, to: &Path, edit: impl FnOnce(&mut Value)) -> Result<()> {
+    let (mut value, is_strict) = parse_json(from)?;
     edit(&mut value);
-    std::fs::write(path, format!("{value:#}\n")).map_err(|e| EngineError::io(path, e))
+    let mut text = format!("{value:#}\n");
+    // Strings have their quotes escaped, so they cannot contain this text.
+    while let Some(at) = text.find(r#""__float__": "Infinity""#).filter(|_| !is_strict) {
+        let (Some(open), Some(close)) = (text[..at].rfind('{'), text[at..].find('}')) else {
+            break;
+        };
+        text.replace_range(open..=at + close, "Infinity");
+    }
+    std::fs::write(to, text).map_err(|e| EngineError::io(to, e))
 }
 
 pub(crate) fn read_json(path: &Path) -> Result<Value> {
+    Ok(parse_json(path)?.0)
+}
+
+/// Returns the object in a file, and whether the file is strict JSON.
+fn parse_json(path: &Path) -> Result<(Value, bool)> {
     let text = std::fs::read_to_string(path).map_err(|e| EngineError::io(path, e))?;
-    let value: Value = serde_json::from_str(&text)
-        .map_err(|e| invalid_file(path, &format!("is not valid JSON: {e}")))?;
-    if value.is_object() { Ok(value) } else { Err(invalid_file(path, "is not a JSON object")) }
+    match serde_json::from_str::<Value>(&text) {
+        Ok(value) if value.is_object() => Ok((value, true)),
+        Ok(_) => Err(invalid_file(path, "is not a JSON object")),
+        Err(error) => match object(&text) {
+            Ok(object) => Ok((object.into(), false)),
+            Err(_) => Err(invalid_file(path, &format!("is not valid JSON: {error}"))),
+        },
+    }
 }
 
 /// Files with the weights of a model.

@@ -11,7 +11,6 @@ use fleetune_compute::tensor::slices;
 use fleetune_shared::BlobHash;
 use fleetune_shared::model_spec::ModuleRole;
 use fleetune_shared::phase::Phase;
-use safetensors::tensor::Dtype;
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
@@ -56,8 +55,13 @@ impl ModelFingerprint {
         let mut dtypes = BTreeSet::new();
         let mut sample = Vec::new();
         let blocks = [0, last / 2, last].map(Some);
-        for module in spec.modules() {
-            if module.role == ModuleRole::Linear && blocks.contains(&module.block) {
+        let mut modules = spec.modules();
+        modules.retain(|module| blocks.contains(&module.block));
+        // A block without a linear layer is a mixture of experts.
+        let has_linear = modules.iter().any(|module| module.role == ModuleRole::Linear);
+        let role = if has_linear { ModuleRole::Linear } else { ModuleRole::Router };
+        for module in modules {
+            if module.role == role {
                 let name = module.weight_name();
                 let matrix = files.read(&name)?;
                 let elements = slices::view(&matrix)?;
@@ -71,7 +75,7 @@ impl ModelFingerprint {
                 // first.
                 let at = |i| (i * elements.len() / SAMPLES + i * 7919) % elements.len();
                 sample.extend((0..SAMPLES).map(|i| elements[at(i)]));
-                dtypes.insert(dense_dtype(&files, &name));
+                dtypes.insert(files.float_dtype(&name).map(|dtype| dtype.to_string()));
             }
         }
         let dtype = dtypes.pop_first().filter(|_| dtypes.is_empty()).flatten();
@@ -92,13 +96,6 @@ impl ModelFingerprint {
         let one_type = self.dtype.is_some() && self.dtype == other.dtype;
         !one_type && correlation(&self.sample, &other.sample) >= CORRELATION_MIN
     }
-}
-
-/// Returns the dtype of `name` if it is not quantised.
-fn dense_dtype(files: &WeightFiles, name: &str) -> Option<String> {
-    let dtype = files.dtype(name);
-    let plain = files.is_checkpoint() && matches!(dtype, Dtype::F32 | Dtype::F16 | Dtype::BF16);
-    plain.then(|| dtype.to_string())
 }
 
 /// Returns the Pearson correlation, assuming that the mean is zero, as it is for weights.

@@ -47,10 +47,6 @@ impl GgufFile {
         Ok(file)
     }
 
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-
     fn find(&self, gguf_name: &str) -> Option<&GgufTensor> {
         self.header.tensors.iter().find(|tensor| tensor.name == gguf_name)
     }

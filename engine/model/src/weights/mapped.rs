@@ -30,6 +30,16 @@ impl Mapped {
     /// Maps `bytes` bytes of `file` from `offset` on. Returns `None` if they cannot be read in
     /// place: the machine is big-endian, or they are empty, not aligned or of odd size.
     pub(crate) fn open(file: &File, offset: u64, bytes: u64) -> io::Result<Option<Self>> {
+        Ok(Self::open_unread(file, offset, bytes)?.map(|Self { bytes, .. }| {
+            // All pages are needed soon. The advice is optional, so errors are ignored.
+            let _ = bytes.advise(Advice::WillNeed);
+            Self { _held: TrackedBytes::of(bytes.len()), bytes }
+        }))
+    }
+
+    /// Maps bytes as [`Self::open`] does, for a tensor of which only a few pages are needed at a
+    /// time. They do not count as memory in use.
+    pub(crate) fn open_unread(file: &File, offset: u64, bytes: u64) -> io::Result<Option<Self>> {
         let length = usize::try_from(bytes).map_err(io::Error::other)?;
         let end =
             offset.checked_add(bytes).filter(|end| file.metadata().is_ok_and(|m| *end <= m.len()));
@@ -48,15 +58,13 @@ impl Mapped {
         if map.as_ptr().align_offset(align_of::<bf16>()) != 0 {
             return Ok(None);
         }
-        // All pages are needed soon. The advice is optional, so errors are ignored.
-        let _ = map.advise(Advice::WillNeed);
-        Ok(Some(Self { bytes: map, _held: TrackedBytes::of(length) }))
+        Ok(Some(Self { bytes: map, _held: TrackedBytes::of(0) }))
     }
 
     fn elements(&self) -> &[bf16] {
         let (count, first) = (self.bytes.len() / size_of::<bf16>(), self.bytes.as_ptr());
         #[expect(unsafe_code, reason = "reinterprets bytes")]
-        // SAFETY: `open` checked the alignment, the range is within the map, which lives as long as
+        // SAFETY: `open_unread` checked the alignment, the range is within the map, which lives as long as
         // `self`, and every bit pattern is a valid bf16.
         unsafe {
             std::slice::from_raw_parts(first.cast(), count)

@@ -1,23 +1,30 @@
 //! Weights of a base model: files, formats, identity.
 //!
 //! ```text
-//!   safetensors │ GGUF ─▶ source::WeightFiles ─ quantize ─▶ Weight ─▶ layers
-//!                                                            └─ save ─▶ safetensors
+//!   shards ─ checkpoint ─┬─ placement ─▶ WeightFiles ─ quantize ─▶ Weight ─▶ layers
+//!                   gguf ─┘                                          └─ model_file ─▶ safetensors
 //! ```
 
 pub(crate) mod bitsandbytes;
+pub(crate) mod checkpoint;
 pub(crate) mod files;
 pub(crate) mod fingerprint;
+pub(crate) mod fp8;
 pub(crate) mod gguf;
 pub(crate) mod gguf_names;
 pub(crate) mod mapped;
+pub(crate) mod model_file;
+pub(crate) mod mxfp4;
 pub(crate) mod origin;
+pub(crate) mod placement;
 pub(crate) mod quantize;
 pub(crate) mod quantized_base;
 pub(crate) mod save;
 pub(crate) mod shards;
+pub(crate) mod slabs;
 pub(crate) mod source;
 pub(crate) mod stop_tokens;
 pub(crate) mod stored;
 pub mod tensor_file;
 pub(crate) mod unread;
+pub(crate) mod weight_files;

@@ -1,25 +1,23 @@
 //! Conversion of weights to the storage format of a model.
 //!
 //! Tensors are read, converted and freed one at a time, so loading needs at most the memory of the
-//! model and of one tensor. bf16 matrices that stay in bf16 are memory-mapped. As in bitsandbytes,
-//! only linear layers and experts are quantised. Embeddings, head, routers, norms and biases are not.
+//! model and of one tensor; experts are converted in [slabs](super::slabs). bf16 matrices that stay
+//! in bf16 are memory-mapped, and tables stay in their files. As in bitsandbytes, only linear layers
+//! and experts are quantised. Embeddings, head, routers, norms and biases are not.
 
-use std::sync::Arc;
-
-use fleetune_compute::quant::{
-    Bf16, FourBit, FourBitKind, Int8, QuantizedMatrix, QuantizedStorage, Weight,
-};
+use fleetune_compute::quant::{FourBitKind, Weight};
 use fleetune_compute::tensor::Tensor;
-use fleetune_compute::tensor::slices::view;
-use fleetune_shared::model_spec::ModuleSpec;
+use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_shared::recipe::{FourBitType, Quantization};
 
 use crate::Result;
+use crate::weights::slabs::Storage;
 use crate::weights::source::WeightFiles;
 
-/// Reads `name` and converts it to the format `how`. A weight that is quantised in a checkpoint
-/// keeps its format unless f32 or bf16 is requested, and the layers that such a checkpoint left out
-/// are not quantised. The blocks of a GGUF file are kept only with [`Quantization::AsStored`].
+/// Reads `name` and converts it to the format `how`. A weight that is stored in MXFP4 or by
+/// bitsandbytes keeps its format unless f32 or bf16 is requested, and the linear layers that
+/// bitsandbytes left out are not quantised. FP8 is always converted. The blocks of a GGUF file are
+/// kept only with [`Quantization::AsStored`]. A table stays in its files.
 ///
 /// # Errors
 /// If the model has no such tensor, or it cannot be read.
@@ -37,26 +35,48 @@ pub(crate) fn read_tensor(
     if !module.is_matrix(name) {
         return Ok(Weight::F32(files.read(name)?));
     }
-    let how = if how.quantizes() && files.is_quantized_checkpoint() {
+    let is_experts = matches!(module.role, ModuleRole::Experts(_));
+    let how = if how.quantizes() && !is_experts && files.has_bitsandbytes() {
         Quantization::AsStored { bfloat16: how.computes_in_bf16() }
     } else {
         how
     };
-    let keeps = matches!(how, Quantization::AsStored { .. });
-    let stored = if keeps { files.read_quantized(name)? } else { None };
+    let keeps =
+        matches!(how, Quantization::AsStored { .. }) || how.quantizes() && files.is_checkpoint();
+    let storage = storage_of(module, how);
+    let stored = match module.role {
+        ModuleRole::Table => files.unread(name)?,
+        _ if keeps => files.read_quantized(name)?,
+        _ => None,
+    };
     let stored = match stored {
-        None if stays_bf16(module, how) => files.mapped(name)?,
+        None if storage == Storage::Bf16 => files.mapped(name)?,
         stored => stored,
     };
     match stored {
         Some(matrix) => Ok(Weight::Quantized(matrix)),
-        None => convert(module, name, files.read(name)?, how),
+        None if is_experts && files.is_checkpoint() => {
+            let dims = [module.shape[0], module.shape[1]];
+            storage.encode_slabs(dims, &|rows| files.read_rows(name, rows))
+        }
+        None => storage.encode(files.read(name)?),
     }
 }
 
-/// Returns whether the matrix of `module` is stored as bf16.
-fn stays_bf16(module: &ModuleSpec, how: Quantization) -> bool {
-    how.computes_in_bf16() && !(how.quantizes() && module.quantizes())
+/// Returns the storage of the matrix of `module` in the format `how`.
+fn storage_of(module: &ModuleSpec, how: Quantization) -> Storage {
+    match how {
+        Quantization::FourBit(four) if module.quantizes() => {
+            let kind = match four.kind {
+                FourBitType::Nf4 => FourBitKind::Nf4,
+                FourBitType::Fp4 => FourBitKind::Fp4,
+            };
+            Storage::FourBit { kind, double: four.double }
+        }
+        Quantization::EightBit { .. } if module.quantizes() => Storage::Int8,
+        _ if how.computes_in_bf16() => Storage::Bf16,
+        _ => Storage::F32,
+    }
 }
 
 /// Converts `value`, the tensor `name` of `module`, to the format `how`.
@@ -66,28 +86,9 @@ pub(crate) fn convert(
     value: Tensor,
     how: Quantization,
 ) -> Result<Weight> {
-    let (true, &[_, width]) = (module.is_matrix(name), value.dims()) else {
-        return Ok(Weight::F32(value));
-    };
-    let packed: Arc<dyn QuantizedStorage> = {
-        let elements = view(&value)?;
-        match how {
-            Quantization::FourBit(four) if module.quantizes() => {
-                let kind = match four.kind {
-                    FourBitType::Nf4 => FourBitKind::Nf4,
-                    FourBitType::Fp4 => FourBitKind::Fp4,
-                };
-                Arc::new(FourBit::encode(&elements, kind, four.double))
-            }
-            Quantization::EightBit { .. } if module.quantizes() => {
-                Arc::new(Int8::encode(&elements, width))
-            }
-            _ if stays_bf16(module, how) => Arc::new(Bf16::encode(&elements)),
-            _ => {
-                drop(elements);
-                return Ok(Weight::F32(value));
-            }
-        }
-    };
-    Ok(Weight::Quantized(QuantizedMatrix::new(packed, width)))
+    if module.is_matrix(name) {
+        storage_of(module, how).encode(value)
+    } else {
+        Ok(Weight::F32(value))
+    }
 }

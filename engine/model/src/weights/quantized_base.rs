@@ -2,11 +2,13 @@
 //!
 //! The file has the format that [`bitsandbytes`](super::bitsandbytes) reads, and replaces all
 //! weight files in a copy of the model's folder. Loading it gives the same bits as loading the
-//! original with the same quantisation.
+//! original with the same quantisation. Names and shapes are canonical, and tensors that the text
+//! model does not use are left out.
 
 use std::path::Path;
 
 use fleetune_compute::quant::{Absmax, FourBit, Int8, Weight, dynamic8};
+use fleetune_compute::tensor::slices::view;
 use fleetune_shared::model_spec::ModuleSpec;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{self, FourBitType, Quantization};
@@ -18,6 +20,7 @@ use crate::weights::files::invalid_file;
 use crate::weights::fingerprint::ModelFingerprint;
 use crate::weights::origin::{self, Origin, weight_file_sizes};
 use crate::weights::quantize::read_weight;
+use crate::weights::slabs::slabs;
 use crate::weights::source::WeightFiles;
 use crate::weights::tensor_file::{TensorEntry, TensorFile};
 use crate::{EngineError, Result};
@@ -37,24 +40,24 @@ pub fn write_quantized_base(model: &Path, how: Quantization, out: &Path) -> Resu
     let quantized: Vec<_> = modules.map(|module| module.weight_name()).collect();
     let is_linear = |(name, _): &(String, Vec<usize>)| quantized.contains(name);
     let (linears, others): (Vec<_>, Vec<_>) = files.tensors().into_iter().partition(is_linear);
-    let source = |name: &str| {
-        files
-            .dense(name)
-            .ok_or_else(|| invalid_file(model, "expected weights that are not quantised"))
-    };
+    if !files.can_be_quantized() {
+        return Err(invalid_file(model, "expected weights that are not quantised"));
+    }
+    let dtype = |name: &str| files.float_dtype(name).unwrap_or(Dtype::F32);
     // Floats come first, so that they are aligned for memory mapping.
-    let dense = others.iter().map(|(name, shape)| entry(name, "", files.dtype(name), shape));
+    let dense = others.iter().map(|(name, shape)| entry(name, "", dtype(name), shape));
     let quantised = linears.iter().flat_map(|(name, shape)| entries_of(name, shape, how));
     let entries: Vec<_> = dense.chain(quantised).collect();
     let fingerprint = ModelFingerprint::of(model)?;
     let origin = json!(Origin { fingerprint, file_sizes: weight_file_sizes(model)? });
     let mut file = TensorFile::create_with(out, &entries, Some((origin::KEY, origin.to_string())))?;
     let phase = Phase::begin("quantising the base model", linears.len());
-    for (name, _) in &others {
-        source(name)?.copy(name, |bytes| file.write(bytes))?;
+    for (name, shape) in &others {
+        for rows in slabs([shape[0], shape[1..].iter().product()]) {
+            file.write_floats(&view(&files.read_rows(name, rows)?)?, dtype(name))?;
+        }
     }
     for (name, shape) in &linears {
-        source(name)?;
         let unexpected = || EngineError::internal(format!("{how:?} does not quantise `{name}`"));
         let Weight::Quantized(matrix) = read_weight(&files, name, how)? else {
             return Err(unexpected());

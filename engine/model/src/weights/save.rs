@@ -5,12 +5,13 @@ use std::path::Path;
 use fleetune_data::Tokenizer;
 use fleetune_shared::ModelSpec;
 use safetensors::tensor::Dtype;
+use serde_json::{Map, Value};
 
 use crate::weights::files::{
-    CONFIG, Layout, companions, copy_companion, join_templates, read_json,
+    CONFIG, Layout, companions, copy_companion, copy_json, join_templates,
 };
 use crate::weights::stored::Stored;
-use crate::weights::tensor_file::{TensorEntry, TensorFile};
+use crate::weights::tensor_file::TensorFile;
 use crate::{EngineError, Result};
 
 /// Writes all files of [`crate::save()`] except the weights, which have the dtype `dtype`.
@@ -28,7 +29,8 @@ pub fn save_config_and_tokenizer(
         Dtype::BF16 => "bfloat16",
         _ => "float32",
     };
-    let config = match Layout::of(base)? {
+    let path = dir.join(CONFIG);
+    match Layout::of(base)? {
         Layout::Gguf(file) => {
             // A missing tokenizer must not prevent saving the weights.
             match Tokenizer::load(&file) {
@@ -37,29 +39,41 @@ pub fn save_config_and_tokenizer(
             }
             let mut config = spec.to_hf_config();
             config["torch_dtype"] = dtype.into();
-            config
+            std::fs::write(&path, format!("{config:#}\n")).map_err(|e| EngineError::io(&path, e))
         }
         Layout::Folder { config, .. } => {
             for name in companions() {
                 copy_companion(base, dir, name)?;
             }
             join_templates(dir)?;
-            let mut value = read_json(&config)?;
-            if let Some(keys) = value.as_object_mut() {
-                // The name of the key differs between transformers 4 and 5; both read the older
-                // one.
-                keys.remove("dtype");
-                keys.insert("torch_dtype".into(), dtype.into());
-                keys.insert("tie_word_embeddings".into(), spec.tie_word_embeddings.into());
-                keys.insert("vocab_size".into(), spec.vocab_size.into());
-                // The saved weights are not quantised.
-                keys.remove("quantization_config");
-            }
-            value
+            copy_json(&config, &path, |config| update_config(config, spec, dtype))
         }
+    }
+}
+
+/// Makes the configuration of the base describe the saved weights.
+fn update_config(config: &mut Value, spec: &ModelSpec, dtype: &str) {
+    let update = |keys: &mut Map<String, Value>, is_text: bool| {
+        // The name of the key differs between transformers 4 and 5; both read the older one.
+        keys.remove("dtype");
+        keys.insert("torch_dtype".into(), dtype.into());
+        keys.insert("tie_word_embeddings".into(), spec.tie_word_embeddings.into());
+        // LFM's spelling.
+        if let Some(tied) = keys.get_mut("tie_embedding") {
+            *tied = spec.tie_word_embeddings.into();
+        }
+        if is_text || keys.contains_key("vocab_size") {
+            keys.insert("vocab_size".into(), spec.vocab_size.into());
+        }
+        // The saved weights are not quantised.
+        keys.remove("quantization_config");
     };
-    let path = dir.join(CONFIG);
-    std::fs::write(&path, format!("{config:#}\n")).map_err(|e| EngineError::io(&path, e))
+    let Some(outer) = config.as_object_mut() else { return };
+    let is_wrapper = spec.features.wrapper.is_some();
+    update(outer, !is_wrapper);
+    if let Some(Value::Object(text)) = outer.get_mut("text_config").filter(|_| is_wrapper) {
+        update(text, true);
+    }
 }
 
 /// Writes f32 and bf16 tensors in the format of transformers and PEFT. `own` is a key and text
@@ -71,12 +85,7 @@ pub(crate) fn write_tensors<'a, S: Into<Stored<'a>>>(
 ) -> Result<()> {
     let tensors: Vec<(&str, Stored<'_>)> =
         tensors.map(|(name, tensor)| (name, tensor.into())).collect();
-    let entry = |(name, tensor): &(&str, Stored<'_>)| TensorEntry {
-        name: (*name).to_owned(),
-        dtype: tensor.dtype(),
-        shape: tensor.dims().to_vec(),
-    };
-    let entries: Vec<_> = tensors.iter().map(entry).collect();
+    let entries: Vec<_> = tensors.iter().map(|(name, tensor)| tensor.entry(name)).collect();
     let mut file = TensorFile::create_with(path, &entries, own)?;
     for (_, tensor) in tensors {
         tensor.write(&mut file)?;

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
-use std::path::{Path, PathBuf};
+use std::io::{self, Read};
+use std::path::Path;
 use std::sync::Arc;
 
 use fleetune_compute::quant::{QuantizedMatrix, QuantizedStorage};
@@ -20,7 +20,8 @@ use serde::de::{MapAccess, Visitor};
 
 use crate::weights::files::{Shard, invalid_file};
 use crate::weights::mapped::Mapped;
-use crate::weights::unread::Unread;
+use crate::weights::slabs::ranges;
+use crate::weights::unread::{FileBytes, Unread};
 use crate::{EngineError, Result};
 
 /// Key of the header that is not a tensor.
@@ -30,7 +31,7 @@ const HEADER_BYTES_MAX: u64 = 100_000_000;
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Elements that one core reads and converts at a time.
-const PART: usize = 1 << 15;
+pub(crate) const PART: usize = 1 << 15;
 
 /// Tensors of all shards.
 #[derive(Debug)]
@@ -40,34 +41,27 @@ pub struct Shards {
 
 #[derive(Debug)]
 struct Entry {
-    path: PathBuf,
-    file: Arc<File>,
+    bytes: FileBytes,
     dtype: Dtype,
     shape: Vec<usize>,
-    offset: u64,
-    bytes: u64,
 }
 
 impl Entry {
-    /// Opens the file at the tensor's first byte.
-    fn open(&self) -> Result<File> {
-        let io = |e| EngineError::io(&self.path, e);
-        let mut file = File::open(&self.path).map_err(io)?;
-        file.seek(SeekFrom::Start(self.offset)).map_err(io)?;
-        Ok(file)
+    /// Iterates over the bytes in chunks.
+    fn chunks(&self) -> impl Iterator<Item = Result<Vec<u8>>> {
+        ranges(self.bytes.len, CHUNK_BYTES).map(|chunk| self.bytes.read(chunk.start, chunk.len()))
     }
 
-    fn unread(&self) -> Unread {
-        Unread::new(
-            (&self.path, self.file.clone()),
-            self.offset,
-            self.dtype,
-            self.shape.iter().product(),
-        )
-    }
-
-    fn non_finite_error(&self, name: &str, at: usize, number: f32) -> EngineError {
-        invalid_file(&self.path, &format!("tensor `{}` holds {number} at {at}", escape_name(name)))
+    /// Maps the tensor with `open` if it is bf16.
+    fn map(
+        &self,
+        open: fn(&File, u64, u64) -> io::Result<Option<Mapped>>,
+    ) -> Result<Option<Mapped>> {
+        let FileBytes { path, file, offset, len } = &self.bytes;
+        if self.dtype != Dtype::BF16 {
+            return Ok(None);
+        }
+        open(file, *offset, *len as u64).map_err(|e| EngineError::io(path, e))
     }
 }
 
@@ -92,7 +86,7 @@ impl Shards {
                     let why = format!(
                         "tensor `{}` is also in {}",
                         escape_name(&name),
-                        other.path.display()
+                        other.bytes.path.display()
                     );
                     return Err(invalid_file(path, &why));
                 }
@@ -102,7 +96,9 @@ impl Shards {
     }
 
     pub(crate) fn shapes(&self) -> impl Iterator<Item = (&str, &[usize], &Path)> {
-        self.entries.iter().map(|(name, e)| (name.as_str(), e.shape.as_slice(), e.path.as_path()))
+        self.entries
+            .iter()
+            .map(|(name, e)| (name.as_str(), e.shape.as_slice(), e.bytes.path.as_path()))
     }
 
     /// Returns the dtype of `name` in the file.
@@ -114,8 +110,21 @@ impl Shards {
         self.entries.contains_key(name)
     }
 
-    pub(crate) fn shape(&self, name: &str) -> Option<&[usize]> {
-        Some(&self.entries.get(name)?.shape)
+    pub(crate) fn shape(&self, name: &str) -> Result<&[usize]> {
+        Ok(&self.entry(name)?.shape)
+    }
+
+    /// Returns the error that the tensor `name` is as `why` says.
+    pub(crate) fn invalid(&self, name: &str, why: &str) -> EngineError {
+        let why = format!("tensor `{}` {why}", escape_name(name));
+        match self.entries.get(name) {
+            Some(entry) => invalid_file(&entry.bytes.path, &why),
+            None => EngineError::input(why),
+        }
+    }
+
+    pub(crate) fn non_finite(&self, name: &str, at: usize, number: f32) -> EngineError {
+        self.invalid(name, &format!("holds {number} at {at}"))
     }
 
     /// Returns whether two tensors have the same dtype, shape and bytes.
@@ -124,18 +133,10 @@ impl Shards {
         if a.dtype != b.dtype || a.shape != b.shape {
             return Ok(false);
         }
-        let (mut file_a, mut file_b) = (a.open()?, b.open()?);
-        let (mut chunk_a, mut chunk_b) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
-        let mut left = a.bytes as usize;
-        while left > 0 {
-            let size = left.min(CHUNK_BYTES);
-            let (chunk_a, chunk_b) = (&mut chunk_a[..size], &mut chunk_b[..size]);
-            file_a.read_exact(chunk_a).map_err(|e| EngineError::io(&a.path, e))?;
-            file_b.read_exact(chunk_b).map_err(|e| EngineError::io(&b.path, e))?;
-            if chunk_a != chunk_b {
+        for (a, b) in a.chunks().zip(b.chunks()) {
+            if a? != b? {
                 return Ok(false);
             }
-            left -= size;
         }
         Ok(true)
     }
@@ -145,86 +146,68 @@ impl Shards {
         entry.ok_or_else(|| EngineError::input(format!("no tensor `{}`", escape_name(name))))
     }
 
-    /// Reads the bytes of the tensor, which must have the dtype `dtype`.
-    pub(crate) fn bytes(&self, name: &str, dtype: Dtype) -> Result<Vec<u8>> {
+    /// Returns the bytes of the tensor, which must have the dtype `dtype`, without reading them.
+    pub(crate) fn unread_bytes(&self, name: &str, dtype: Dtype) -> Result<FileBytes> {
         let entry = self.entry(name)?;
         if entry.dtype != dtype {
-            let why = format!(
-                "tensor `{}` has dtype {}, expected {dtype}",
-                escape_name(name),
-                entry.dtype
-            );
-            return Err(invalid_file(&entry.path, &why));
+            return Err(self.invalid(name, &format!("has dtype {}, expected {dtype}", entry.dtype)));
         }
-        self.bytes_of_any_dtype(name)
+        Ok(entry.bytes.clone())
+    }
+
+    /// Reads the bytes of the tensor, which must have the dtype `dtype`.
+    pub(crate) fn bytes(&self, name: &str, dtype: Dtype) -> Result<Vec<u8>> {
+        let bytes = self.unread_bytes(name, dtype)?;
+        bytes.read(0, bytes.len)
     }
 
     /// Reads the bytes of the tensor.
     pub(crate) fn bytes_of_any_dtype(&self, name: &str) -> Result<Vec<u8>> {
-        let entry = self.entry(name)?;
-        let mut bytes = vec![0; entry.bytes as usize];
-        entry.open()?.read_exact(&mut bytes).map_err(|e| EngineError::io(&entry.path, e))?;
-        Ok(bytes)
+        self.bytes(name, self.entry(name)?.dtype)
     }
 
-    /// Maps the matrix into memory if the file stores it as bf16.
+    /// Maps the tensor into memory if the file stores it as bf16. Its last dimension is the width.
     pub(crate) fn map(&self, name: &str) -> Result<Option<QuantizedMatrix>> {
         let entry = self.entry(name)?;
-        let (&[_, width], Dtype::BF16) = (entry.shape.as_slice(), entry.dtype) else {
+        let (Some(mapped), Some(width)) = (entry.map(Mapped::open)?, entry.shape.last()) else {
             return Ok(None);
         };
-        let mapped = File::open(&entry.path)
-            .and_then(|file| Mapped::open(&file, entry.offset, entry.bytes))
-            .map_err(|e| EngineError::io(&entry.path, e))?;
-        let Some(mapped) = mapped else { return Ok(None) };
         match mapped.first_non_finite() {
-            Some((at, number)) => Err(entry.non_finite_error(name, at, number.to_f32())),
-            None => Ok(Some(QuantizedMatrix::new(Arc::new(mapped), width))),
+            Some((at, number)) => Err(self.non_finite(name, at, number.to_f32())),
+            None => Ok(Some(QuantizedMatrix::new(Arc::new(mapped), *width))),
         }
     }
 
-    /// Returns a matrix of floats that is read from its file at every use; `None` for other tensors.
-    pub(crate) fn unread(&self, name: &str) -> Result<Option<QuantizedMatrix>> {
-        let entry = self.entry(name)?;
-        let (&[_, width], Dtype::F32 | Dtype::F16 | Dtype::BF16) =
-            (entry.shape.as_slice(), entry.dtype)
-        else {
-            return Ok(None);
-        };
-        Ok(Some(QuantizedMatrix::new(Arc::new(entry.unread()), width)))
+    /// Returns a tensor of floats that is read from its file at every use.
+    pub(crate) fn unread(&self, name: &str) -> Result<Unread> {
+        let Entry { bytes, dtype, .. } = self.entry(name)?;
+        let why = || self.invalid(name, &format!("has dtype {dtype}, expected F32, F16 or BF16"));
+        Unread::new(bytes.clone(), *dtype).ok_or_else(why)
+    }
+
+    /// Returns [`Self::unread`], through a memory map if it is bf16.
+    pub(crate) fn map_unread(&self, name: &str) -> Result<Arc<dyn QuantizedStorage>> {
+        Ok(match self.entry(name)?.map(Mapped::open_unread)? {
+            Some(mapped) => Arc::new(mapped),
+            None => Arc::new(self.unread(name)?),
+        })
     }
 
     /// Calls `each` with the bytes of the tensor, part by part.
     pub(crate) fn copy(&self, name: &str, mut each: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
-        let entry = self.entry(name)?;
-        let (mut file, mut chunk) = (entry.open()?, vec![0; CHUNK_BYTES]);
-        for at in (0..entry.bytes as usize).step_by(CHUNK_BYTES) {
-            let chunk = &mut chunk[..CHUNK_BYTES.min(entry.bytes as usize - at)];
-            file.read_exact(chunk).map_err(|e| EngineError::io(&entry.path, e))?;
-            each(chunk)?;
-        }
-        Ok(())
+        self.entry(name)?.chunks().try_for_each(|chunk| each(&chunk?))
     }
 
     /// Reads the tensor as f32; `name` must be one of `Self::shapes`.
     pub fn read(&self, name: &str) -> Result<Tensor> {
-        let entry = self.entry(name)?;
-        if matches!(entry.dtype, Dtype::U8 | Dtype::I8) {
-            let found = entry.dtype;
-            let why = format!("has dtype {found}, expected F32, F16 or BF16");
-            return Err(invalid_file(
-                &entry.path,
-                &format!("tensor `{}` {why}", escape_name(name)),
-            ));
-        }
-        let unread = entry.unread();
+        let unread = self.unread(name)?;
         let mut elements = vec![0.0; unread.count()];
         let parts = elements.par_chunks_mut(PART).enumerate();
         parts.try_for_each(|(part, out)| unread.dequantize_into(part * PART, out))?;
         if let Some(at) = first_non_finite(&elements) {
-            return Err(entry.non_finite_error(name, at, elements[at]));
+            return Err(self.non_finite(name, at, elements[at]));
         }
-        Tensor::from_vec(elements, entry.shape.as_slice(), &Device::Cpu)
+        Tensor::from_vec(elements, self.shape(name)?, &Device::Cpu)
     }
 }
 
@@ -320,18 +303,13 @@ fn header(path: &Path) -> Result<BTreeMap<String, Entry>> {
             |why: String| invalid_file(path, &format!("tensor `{}` {why}", escape_name(&name)));
         let it: Place = serde_json::from_value(value)
             .map_err(|e| fail(format!("is not described by dtype, shape and data_offsets: {e}")))?;
-        // U8 and I8 are codes of quantised weights, see `bitsandbytes`.
-        let (dtype, size) = match it.dtype.as_str() {
-            "F32" => (Dtype::F32, 4),
-            "F16" => (Dtype::F16, 2),
-            "BF16" => (Dtype::BF16, 2),
-            "U8" => (Dtype::U8, 1),
-            "I8" => (Dtype::I8, 1),
-            other => {
-                let other = other.escape_debug();
-                return Err(fail(format!("has dtype {other}, expected F32, F16 or BF16")));
-            }
+        // Tensors that are never read may have any dtype of whole bytes.
+        let dtype = serde_json::from_value::<Dtype>(it.dtype.as_str().into()).ok();
+        let Some(dtype) = dtype.filter(|dtype| dtype.bitsize().is_multiple_of(8)) else {
+            let other = it.dtype.escape_debug();
+            return Err(fail(format!("has dtype {other}, expected F32, F16 or BF16")));
         };
+        let size = dtype.bitsize() as u64 / 8;
         let expected = it.shape.iter().try_fold(size, |bytes: u64, n| bytes.checked_mul(*n));
         let [begin, end] = it.data_offsets;
         let found = end.checked_sub(begin);
@@ -348,19 +326,18 @@ fn header(path: &Path) -> Result<BTreeMap<String, Entry>> {
                 file_bytes - data
             )));
         }
+        let (offset, len) = (data + begin, (end - begin) as usize);
         let entry = Entry {
-            path: path.to_owned(),
-            file: file.clone(),
+            bytes: FileBytes { path: path.to_owned(), file: file.clone(), offset, len },
             dtype,
             shape: it.shape.iter().map(|n| *n as usize).collect(),
-            offset: data + begin,
-            bytes: end - begin,
         };
         if entries.insert(name.clone(), entry).is_some() {
             return Err(fail("is listed twice".into()));
         }
     }
-    let end = entries.values().map(|entry| entry.offset + entry.bytes).max().unwrap_or(data);
+    let end =
+        entries.values().map(|it| it.bytes.offset + it.bytes.len as u64).max().unwrap_or(data);
     if end < file_bytes {
         let why = format!(
             "{} bytes follow the last tensor, so the file is damaged; delete it, and download or copy it again",

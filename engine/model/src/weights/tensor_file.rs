@@ -8,6 +8,7 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use fleetune_shared::progress;
+use half::{bf16, f16};
 use safetensors::tensor::{Dtype, Metadata, TensorInfo};
 use serde_json::Map;
 
@@ -106,6 +107,15 @@ impl TensorFile {
     /// [`EngineError::io`].
     pub fn write_f32(&mut self, values: &[f32]) -> Result<()> {
         self.write_elements(values, f32::to_le_bytes)
+    }
+
+    /// Writes the next elements, rounded to `dtype` if that is F16 or BF16.
+    pub(crate) fn write_floats(&mut self, values: &[f32], dtype: Dtype) -> Result<()> {
+        match dtype {
+            Dtype::F16 => self.write_elements(values, |x| f16::from_f32(x).to_le_bytes()),
+            Dtype::BF16 => self.write_elements(values, |x| bf16::from_f32(x).to_le_bytes()),
+            _ => self.write_f32(values),
+        }
     }
 
     /// Writes the next elements, converted by `bytes`.

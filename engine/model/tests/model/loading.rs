@@ -96,8 +96,8 @@ fn damaged_weights_are_named() {
             vec![Q, "not its size"],
         ),
         (
-            Folder::new().weights(|header, _| header[Q]["dtype"] = json!("I64")),
-            vec![Q, "I64", "expected F32, F16 or BF16"],
+            Folder::new().weights(|header, _| header[Q]["dtype"] = json!("I32")),
+            vec![Q, "I32", "expected F32, F16 or BF16"],
         ),
         (
             Folder::new().weights(|header, _| header[Q]["data_offsets"] = json!([9, 3])),
@@ -154,8 +154,8 @@ fn damaged_weights_are_named() {
         (Folder::new().config("vocab_size", json!(1_u64 << 60)), vec!["beyond any known model"]),
         (Folder::new().config("num_hidden_layers", json!(1_u64 << 60)), vec!["beyond any known"]),
         (
-            Folder::new().config("rope_parameters", json!({"rope_type": "yarn"})),
-            vec!["`rope_parameters.rope_type` is \"yarn\"", "longrope"],
+            Folder::new().config("rope_parameters", json!({"rope_type": "spiral"})),
+            vec!["`rope_parameters.rope_type` is \"spiral\"", "longrope"],
         ),
         (
             // The weights belong to another architecture.

@@ -1,0 +1,177 @@
+//! Tensors of a safetensors folder by their names in the files, whatever their number format. A
+//! quantised weight and the tensors with its scales count as one.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use fleetune_compute::quant::{QuantizedMatrix, QuantizedStorage};
+use fleetune_compute::tensor::slices::first_non_finite;
+use fleetune_shared::progress;
+use rayon::prelude::*;
+use safetensors::tensor::Dtype;
+
+use crate::Result;
+use crate::weights::bitsandbytes::{self, Bitsandbytes};
+use crate::weights::files::Shard;
+use crate::weights::fp8::{self, Fp8};
+use crate::weights::mxfp4::{BLOCKS, SCALES, UnreadMxfp4};
+use crate::weights::placement::Part;
+use crate::weights::shards::{PART, Shards};
+use crate::weights::unread::Transposed;
+
+/// Rows of transposed experts that one core reads at a time. In the file they are columns.
+const TRANSPOSED_ROWS: usize = 64;
+
+/// Tensors of a model folder, quantised or not.
+#[derive(Debug)]
+pub(crate) struct Checkpoint {
+    pub(crate) shards: Shards,
+    /// Quantised weights by name.
+    formats: BTreeMap<String, Format>,
+    /// Rows and width of the blocks of FP8 weights.
+    fp8_block: Option<[usize; 2]>,
+}
+
+#[derive(Debug)]
+enum Format {
+    Bitsandbytes(Bitsandbytes),
+    Fp8,
+    Mxfp4(Arc<UnreadMxfp4>),
+}
+
+impl Checkpoint {
+    pub(crate) fn open(shards: &[Shard], fp8_block: Option<[usize; 2]>) -> Result<Self> {
+        let shards = Shards::open(shards)?;
+        let mut formats = BTreeMap::new();
+        for (name, _, _) in shards.shapes() {
+            let dtype = shards.dtype(name);
+            if let Some((weight, format)) = Bitsandbytes::described_by(&shards, name)? {
+                formats.insert(weight, Format::Bitsandbytes(format));
+            } else if dtype == Some(Dtype::F8_E4M3) {
+                formats.insert(name.to_owned(), Format::Fp8);
+            } else if let (Some(weight), Some(Dtype::U8)) = (name.strip_suffix(BLOCKS), dtype) {
+                let format = Format::Mxfp4(Arc::new(UnreadMxfp4::open(&shards, weight)?));
+                formats.insert(weight.to_owned(), format);
+            }
+        }
+        Ok(Self { shards, formats, fp8_block })
+    }
+
+    /// Iterates over the tensors, each with its file. A quantised weight has the name and the shape
+    /// that it would have as floats.
+    pub(crate) fn tensors(&self) -> impl Iterator<Item = (Part, &Path)> {
+        let own = self.shards.shapes().filter(|(name, ..)| !self.is_companion(name));
+        own.map(|(name, shape, file)| {
+            let weight = name.strip_suffix(BLOCKS).unwrap_or(name);
+            let part = match self.formats.get(weight) {
+                Some(Format::Bitsandbytes(it)) => Part::whole(name, it.shape().unwrap_or(shape)),
+                Some(Format::Mxfp4(it)) => Part::whole(weight, &it.shape),
+                _ => Part::whole(name, shape),
+            };
+            (part, file)
+        })
+    }
+
+    /// Returns whether the tensor `name` has scales or metadata of a quantised weight.
+    fn is_companion(&self, name: &str) -> bool {
+        let format = |weight: Option<&str>| self.formats.get(weight?);
+        matches!(format(fp8::owner(name).as_deref()), Some(Format::Fp8))
+            || matches!(format(name.strip_suffix(SCALES)), Some(Format::Mxfp4(_)))
+            || matches!(
+                format(bitsandbytes::owner(&self.shards, name).as_deref()),
+                Some(Format::Bitsandbytes(_))
+            )
+    }
+
+    /// Returns the dtype of `name`; for a quantised weight, its dtype before quantization.
+    pub(crate) fn dtype(&self, name: &str) -> Option<Dtype> {
+        match self.formats.get(name) {
+            None => self.shards.dtype(name),
+            Some(Format::Bitsandbytes(format)) => Some(format.dtype()),
+            Some(Format::Fp8 | Format::Mxfp4(_)) => Some(Dtype::BF16),
+        }
+    }
+
+    /// Returns whether the tensor `name` is stored without scales.
+    pub(crate) fn is_plain(&self, name: &str) -> bool {
+        !self.formats.contains_key(name)
+    }
+
+    /// Returns whether bitsandbytes quantised any weight.
+    pub(crate) fn has_bitsandbytes(&self) -> bool {
+        self.formats.values().any(|format| matches!(format, Format::Bitsandbytes(_)))
+    }
+
+    /// Returns whether any weight has a format that operations can use without converting it.
+    pub(crate) fn has_usable_format(&self) -> bool {
+        self.formats.values().any(|format| !matches!(format, Format::Fp8))
+    }
+
+    /// Reads the matrix that consists of `parts` without dequantising it; `None` unless all have
+    /// one format that operations can use.
+    pub(crate) fn read_quantized(&self, parts: &[Part]) -> Result<Option<QuantizedMatrix>> {
+        let mut matrices = Vec::new();
+        for Part { name, .. } in parts {
+            matrices.push(match self.formats.get(name) {
+                None | Some(Format::Fp8) => return Ok(None),
+                Some(Format::Bitsandbytes(format)) => format.read(&self.shards, name)?,
+                Some(Format::Mxfp4(it)) => {
+                    QuantizedMatrix::new(Arc::new(it.read(0, it.count())?), it.shape[1])
+                }
+            });
+        }
+        if matrices.len() == 1 { Ok(matrices.pop()) } else { bitsandbytes::stack(&matrices) }
+    }
+
+    /// Returns the elements of `part` in canonical order. They stay in the file, except for the
+    /// formats of bitsandbytes.
+    pub(crate) fn unread(&self, part: &Part) -> Result<Arc<dyn QuantizedStorage>> {
+        let (shards, name) = (&self.shards, part.name.as_str());
+        let source: Arc<dyn QuantizedStorage> = match self.formats.get(name) {
+            Some(Format::Mxfp4(weight)) => return Ok(weight.clone()),
+            Some(Format::Bitsandbytes(format)) => format.read_storage(shards, name)?,
+            Some(Format::Fp8) => Arc::new(Fp8::open(shards, name, self.fp8_block)?),
+            // Transposing reads short runs, for which a system call each would be slow.
+            None if part.transposed => shards.map_unread(name)?,
+            None => Arc::new(shards.unread(name)?),
+        };
+        Ok(match part.shape[..] {
+            [_, inner, out] if part.transposed => Arc::new(Transposed { source, inner, out }),
+            _ => source,
+        })
+    }
+
+    /// Reads `rows` of the matrix that consists of `parts` as f32, `[rows, width]`.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or an element is NaN or infinite.
+    pub(crate) fn read(
+        &self,
+        parts: &[Part],
+        rows: Range<usize>,
+        width: usize,
+    ) -> Result<Vec<f32>> {
+        let (first, mut elements) = (rows.start * width, vec![0.0; rows.len() * width]);
+        let mut end = 0;
+        for part in parts {
+            let begin = end;
+            end += part.count();
+            let (from, to) = (begin.max(first), end.min(rows.end * width));
+            if from >= to {
+                continue;
+            }
+            let (source, out) = (self.unread(part)?, &mut elements[from - first..to - first]);
+            let task = width * if part.transposed { TRANSPOSED_ROWS } else { PART.div_ceil(width) };
+            let tasks = out.par_chunks_mut(task).enumerate();
+            tasks
+                .try_for_each(|(at, out)| source.dequantize_into(from - begin + at * task, out))?;
+            if let Some(at) = first_non_finite(out) {
+                return Err(self.shards.non_finite(&part.name, from - begin + at, out[at]));
+            }
+        }
+        progress::advance();
+        Ok(elements)
+    }
+}
