@@ -180,6 +180,18 @@ extern "C" __global__ void recurrence_tokens(
     store_quad(dx, heads.key_at(heads.k_start, row, first), key_dim, dk);
 }
 
+// The sum of the changes of consecutive tokens, up to the first token that ends it.
+struct Changes {
+    double sum;
+    unsigned ends;
+
+    __device__ Changes before(Changes later) const { return {ends ? sum : sum + later.sum, ends | later.ends}; }
+};
+
+// The gradient of a decay's logarithm has that decay as a factor. Where it is below the precision of f32 the sum starts
+// again at zero, which drops the rounding errors of the later tokens; strong decays would multiply them by their logarithm.
+__device__ inline Changes changes_of(Gate gate, Scalars own) { return gate.decay < 1e-7f ? Changes{0, 1} : Changes{own.change, 0}; }
+
 // One block per head, and one warp per sequence at a time, of which each lane has consecutive tokens. `dskip` may be absent.
 extern "C" __global__ void recurrence_decays(Heads heads, Array scalars, Array dsteps, Array da_log, Array dbias, Array dskip) {
     unsigned head = blockIdx.x;
@@ -187,19 +199,21 @@ extern "C" __global__ void recurrence_decays(Heads heads, Array scalars, Array d
     for (unsigned sequence = threadIdx.x / WARP; sequence < heads.span_count; sequence += WARPS) {
         Span span = heads.spans.as<Span>()[sequence];
         size_t length = span.end - span.first, from = span.first + length * lane() / WARP, to = span.first + length * (lane() + 1) / WARP;
-        double changes = 0, dlog_decay = 0;
-        for (size_t row = from; row < to; row++) changes += scalars.as<Scalars>()[row * heads.count + head].change;
+        Changes block = {}, later = {};
+        for (size_t row = to; row-- > from;) {
+            block = changes_of(heads.gate(row, head), scalars.as<Scalars>()[row * heads.count + head]).before(block);
+        }
         // Each lane starts with the sum over the later lanes.
         for (unsigned lanes = 1; lanes < WARP; lanes *= 2) {
-            double others = __shfl_xor_sync(0xffffffffu, changes, lanes);
-            changes += others;
-            if ((lane() & lanes) == 0) dlog_decay += others;
+            Changes others = {__shfl_xor_sync(0xffffffffu, block.sum, lanes), __shfl_xor_sync(0xffffffffu, block.ends, lanes)};
+            if ((lane() & lanes) == 0) later = later.before(others);
+            block = (lane() & lanes) == 0 ? block.before(others) : others.before(block);
         }
         for (size_t row = to; row-- > from;) {
             Scalars own = scalars.as<Scalars>()[row * heads.count + head];
             Gate gate = heads.gate(row, head);
-            dlog_decay += own.change;
-            float dstep = gate.rate * static_cast<float>(dlog_decay);
+            later = changes_of(gate, own).before(later);
+            float dstep = gate.rate * static_cast<float>(later.sum);
             float draw = (dstep + (heads.delta() ? 0.0f : own.dbeta)) * gate.step_slope;
             dsteps.store(row * heads.count + head, draw);
             log_sum += dstep * gate.step, bias_sum += draw, skip_sum += own.dskip;

@@ -113,13 +113,14 @@ fn check_kinds(backend: &dyn Backend, kinds: &[Recurrence], lengths: &[usize], d
     }
 }
 
-/// Checks heads that remember the whole sequence, and heads that forget nearly all at each token.
+/// Checks heads that remember the whole sequence, and heads that forget nearly all at each or at some
+/// tokens.
 fn check_decays(backend: &dyn Backend, tokens: usize) {
     let delta = Recurrence::DeltaRule { key_heads: 1, value_heads: 2, key_dim: 4, value_dim: 4 };
     for kind in [delta, state_space([2, 4, 1, 4], [0.0, f64::INFINITY])] {
-        for a_log in [-7.0, 3.0] {
+        for (a_log, spread) in [(-7.0, 1.0), (3.0, 1.0), (3.0, 8.0)] {
             let case = Case::new(kind, tokens).with(kind.input_widths().len(), |_, _| a_log);
-            check_training(backend, &case, &[tokens], 1e-3);
+            check_training(backend, &case.with(1, |_, step| spread * step), &[tokens], 1e-3);
         }
     }
 }
