@@ -43,7 +43,12 @@ mod tests {
     use fleetune_test_support::stand_in_driver;
 
     fn folder(name: &str) -> PathBuf {
-        [env!("CARGO_MANIFEST_DIR"), "../../tests/fixtures/models", name].iter().collect()
+        let path = if name.starts_with("tiny-") {
+            format!("models/{name}")
+        } else {
+            format!("families/{name}/model")
+        };
+        [env!("CARGO_MANIFEST_DIR"), "../../tests/fixtures", &path].iter().collect()
     }
 
     fn model(name: &str, how: Quantization) -> Model {
@@ -93,7 +98,7 @@ mod tests {
     fn difference(found: &[f32], expected: &[f32]) -> f64 {
         let square = |x: f32| f64::from(x) * f64::from(x);
         let difference: f64 = found.iter().zip(expected).map(|(f, e)| square(f - e)).sum();
-        (difference / expected.iter().map(|e| square(*e)).sum::<f64>()).sqrt()
+        (difference / expected.iter().map(|e| square(*e)).sum::<f64>().max(1e-12)).sqrt()
     }
 
     fn stand_in() -> Gpu {
@@ -172,6 +177,50 @@ mod tests {
             ("tiny-llama-tied", whole),
         ] {
             same(name, f32, EXACT, &|model| attach(model, config.clone()));
+        }
+    }
+
+    #[test]
+    #[ignore = "needs a C++ compiler"]
+    fn recurrent_layers_and_experts_match_on_gpu_and_cpu() {
+        let four = FourBit { kind: FourBitType::Nf4, double: true, bfloat16: true };
+        for name in
+            ["qwen4_moe-text", "gemma4-text", "gpt_oss-tied", "granite_hybrid-dense", "lfm2_moe"]
+        {
+            same(name, Quantization::Float32, 5e-4, &Model::train_full);
+            let on_gpu = |how: Quantization| {
+                let ops = Arc::new(Cuda::new(Arc::new(stand_in()), how.activations()));
+                let mut model = Model::load_onto(&folder(name), how, &*ops, &|_| false).unwrap();
+                model.move_to_device(ops).map(|()| model).unwrap()
+            };
+            let [expected, found] =
+                [model(name, Quantization::Float32), on_gpu(Quantization::Float32)].map(|model| {
+                    let mut cache = crate::KvCache::new();
+                    let next = |ids: &[u32]| {
+                        model.step(ids, &mut cache).unwrap().to_vec1::<f32>().unwrap()
+                    };
+                    [&[5, 9, 3, 7][..], &[8], &[4]].into_iter().flat_map(next).collect::<Vec<_>>()
+                });
+            assert!(difference(&found, &expected) < 1e-4, "{name} decodes differently");
+
+            // Rounding sends some tokens to other experts, so only the sum of all gradients is close.
+            let how = Quantization::FourBit(four);
+            let [expected, found] = [false, true].map(|moves| {
+                let mut model = model(name, how);
+                attach(&mut model, lora());
+                if moves {
+                    model
+                        .move_to_device(Arc::new(Cuda::new(Arc::new(stand_in()), DType::BF16)))
+                        .unwrap();
+                }
+                pass(&mut model)
+                    .1
+                    .into_iter()
+                    .flat_map(|(_, gradient)| gradient)
+                    .collect::<Vec<_>>()
+            });
+            let off = difference(&found, &expected);
+            assert!(off < 0.3, "{name}: gradients of QLoRA are off by {off}");
         }
     }
 

@@ -46,7 +46,7 @@ fn stopped_and_resumed(more: Value, file: &str) {
 }
 
 /// Compares nine steps without interruption with the same steps and three stops.
-fn resumes(begin: impl Fn() -> Scenario, file: &str) {
+pub(crate) fn resumes(begin: impl Fn() -> Scenario, file: &str) {
     let uninterrupted = begin();
     uninterrupted.steps();
 

@@ -5,6 +5,7 @@ mod bf16;
 mod curves;
 mod ends;
 mod evaluation;
+mod families;
 mod full_size;
 mod gpus;
 mod interruption;

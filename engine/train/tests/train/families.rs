@@ -1,0 +1,76 @@
+//! Whole runs on the families with recurrent layers, experts or further embeddings.
+
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+
+use crate::interruption::resumes;
+use crate::preference::{assert_follows, reference};
+use crate::{Scenario, fixture};
+
+/// One model for each kind of layer.
+const MODELS: [&str; 7] = [
+    "qwen3_5_moe-text",
+    "qwen4_moe-text",
+    "gemma4-text",
+    "gpt_oss-tied",
+    "granite_hybrid-dense",
+    "lfm2_moe",
+    "olmo3-tied",
+];
+
+fn model(name: &str) -> PathBuf {
+    fixture(&format!("families/{name}/model"))
+}
+
+/// Returns a run on twelve short rows, which lie in `folder`.
+fn scenario(name: &str, folder: &tempfile::TempDir, keys: &Value) -> Scenario {
+    let row = |row: usize| {
+        let ids: Vec<_> = (0..5 + row).map(|i| 3 + (i * i + 7 * row) % 60).collect();
+        json!({"input_ids": ids, "labels": ids}).to_string() + "\n"
+    };
+    let rows = folder.path().join("rows.jsonl");
+    std::fs::write(&rows, (0..12).map(row).collect::<String>()).unwrap();
+    let mut recipe = json!({"max_length": 32, "r": 2, "per_device_train_batch_size": 2, "max_steps": 9, "learning_rate": 3e-3, "save_steps": 2, "save_total_limit": 10});
+    recipe.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
+    Scenario::new(&model(name), &rows, recipe)
+}
+
+#[test]
+fn dpo_on_recurrent_layers_follows_trl() {
+    let (scenario, expected) = reference(&model("qwen3_5-text"), "qwen3_5-text", "dpo_sigmoid", 6);
+    assert_follows("dpo", &scenario, &expected);
+}
+
+#[test]
+fn resumed_runs_equal_uninterrupted_ones() {
+    let folder = tempfile::tempdir().unwrap();
+    for (name, keys, file) in [
+        ("qwen3_5_moe-text", json!({"packing": true}), "adapter_model.safetensors"),
+        ("qwen4_moe-text", json!({"use_peft": false}), "model.safetensors"),
+        ("gemma4-text", json!({"use_peft": false, "dtype": "bfloat16"}), "model.safetensors"),
+        ("gpt_oss-tied", json!({"use_peft": false}), "model.safetensors"),
+    ] {
+        resumes(|| scenario(name, &folder, &keys), file);
+    }
+}
+
+#[test]
+fn every_method_lowers_the_loss_of_a_repeated_batch() {
+    let folder = tempfile::tempdir().unwrap();
+    let methods = [
+        json!({"load_in_4bit": true, "compute_dtype": "bfloat16"}),
+        json!({"load_in_8bit": true, "lora_dropout": 0.1}),
+        json!({"use_dora": true, "target_modules": ["q_proj", "v_proj"]}),
+        json!({"peft_type": "IA3"}),
+        json!({"use_peft": false, "dtype": "bfloat16", "gradient_checkpointing": true}),
+    ];
+    for (name, mut keys) in
+        MODELS.into_iter().flat_map(|name| methods.clone().map(|keys| (name, keys)))
+    {
+        (keys["per_device_train_batch_size"], keys["max_steps"]) = (12.into(), 3.into());
+        eprintln!("{name} {keys}");
+        let steps = scenario(name, &folder, &keys).steps();
+        assert!(steps[2].loss < steps[0].loss, "{} to {}", steps[0].loss, steps[2].loss);
+    }
+}
