@@ -36,11 +36,13 @@ async function* choices(answer) {
 
 // Streams the answer of `model` into a column.
 async function answerIn(column, model, question) {
-  const text = $(".said", column), status = $("[role=status]", column);
+  const reasoning = $(".reasoning", column), text = $(".said", column), status = $("[role=status]", column);
   const request = { model, messages: [{ role: "user", content: question }], max_tokens: ANSWER_TOKENS, temperature: 0, stream: true };
   try {
     for await (const { delta, finish_reason } of choices(await reply(request, (why) => fill(status, prose(why))))) {
       text.append(delta.content ?? "");
+      if (delta.reasoning_content) reasoning.append(delta.reasoning_content);
+      reasoning.hidden = !reasoning.textContent;
       status.textContent = finish_reason === "length" ? "Cut at the limit of tokens." : finish_reason && !text.textContent ? "The answer is empty." : "";
     }
   } catch (error) {
@@ -52,6 +54,6 @@ async function answerIn(column, model, question) {
 // Puts a question above the earlier ones. `columns` have a `title` and a `model`.
 function askAll(question, columns) {
   $("#answers").insertAdjacentHTML("afterbegin", shown(html`<article class="answers"><h3>${question}</h3><div class="columns">${columns.map(({ title }) =>
-    html`<div aria-busy="true"><b>${title}</b><p class="said"></p><p class="muted" role="status">Waiting for a server…</p></div>`)}</div></article>`));
+    html`<div aria-busy="true"><b>${title}</b><p class="reasoning muted" hidden></p><p class="said"></p><p class="muted" role="status">Waiting for a server…</p></div>`)}</div></article>`));
   $$(".columns > div", $("#answers article")).forEach((column, i) => answerIn(column, columns[i].model, question));
 }
