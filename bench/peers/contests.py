@@ -28,6 +28,8 @@ class Contest:
     rows: str
     micro_batch: int
     runners: tuple
+    # A model of random_models.py, in place of SmolLM2.
+    model: str = ""
 
 
 def ours(name, *flags, **options):
@@ -114,5 +116,21 @@ CONTESTS = [
             theirs("TRL bf16 autocast, not packed", "--peer", "trl", "--dtype", "amp", same_work=False),
             theirs("TRL bf16 autocast, packed", "--peer", "trl", "--dtype", "amp", "--packing", "bfd", same_work=False),
         ),
+    ),
+    *(
+        Contest(
+            model,
+            f"LoRA r=16 on all linear layers, {title}",
+            "long",
+            2,
+            (
+                ours("bf16", "--method", "lora", "--dtype", "bfloat16", *ALL_TOKENS),
+                ours("f32", "--method", "lora", "--dtype", "float32", *ALL_TOKENS),
+                theirs("torch + peft f32", "--peer", "bare", "--dtype", "f32"),
+                theirs("torch + peft bf16", "--peer", "bare", "--dtype", "bf16"),
+            ),
+            model,
+        )
+        for model, title in (("delta-rule", "gated delta rule (Qwen3.5)"), ("experts", "32 experts (Qwen3-MoE)"))
     ),
 ]

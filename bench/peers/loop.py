@@ -21,7 +21,7 @@ def batches(tokenizer, args):
 def run(args):
     torch.manual_seed(0)
     watch = Stopwatch(args.steps, args.warm)
-    model, tokenizer = smollm2.load(args.dtype, quantized=args.method == "qlora")
+    model, tokenizer = smollm2.load(args.dtype, quantized=args.method == "qlora", folder=args.model)
     model.config.use_cache = False
     if args.method != "full":
         from peft import get_peft_model

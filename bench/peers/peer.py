@@ -11,6 +11,7 @@ import os
 import warnings
 
 os.environ.setdefault("HF_HUB_OFFLINE", "1")
+os.environ.setdefault("USE_HUB_KERNELS", "0")
 os.environ.setdefault("TRANSFORMERS_VERBOSITY", "error")
 os.environ.setdefault("TOKENIZERS_PARALLELISM", "false")
 os.environ.setdefault("HF_DATASETS_DISABLE_PROGRESS_BARS", "1")
@@ -25,6 +26,7 @@ def arguments():
     parser.add_argument("--dtype", choices=["f32", "amp", "bf16"], default="f32")
     parser.add_argument("--packing", choices=["bfd", "none"], default="none")
     parser.add_argument("--rows", required=True)
+    parser.add_argument("--model", default="", help="a folder, for the bare loop [SmolLM2]")
     for name, default in (("seq", 512), ("micro-batch", 4), ("rank", 16), ("steps", 5), ("warm", 1)):
         parser.add_argument(f"--{name}", type=int, default=default)
     return parser.parse_args()

@@ -8,11 +8,11 @@ import torch
 HOME = Path(os.environ.get("FLEETUNE_PEERS", Path.home() / ".cache/fleetune-peers"))
 
 
-def load(dtype, quantized=False):
+def load(dtype, quantized=False, folder=""):
     """`f32` and `amp` hold 32-bit weights, `bf16` bfloat16 ones; `quantized` keeps NF4 blocks, doubly quantised."""
     from transformers import AutoModelForCausalLM, AutoTokenizer, BitsAndBytesConfig
 
-    folder = HOME / "models" / ("bf16" if dtype == "bf16" else "f32")
+    folder = folder or HOME / "models" / ("bf16" if dtype == "bf16" else "f32")
     held = torch.bfloat16 if dtype == "bf16" else torch.float32
     more = {}
     if quantized:
