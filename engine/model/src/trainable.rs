@@ -239,10 +239,11 @@ impl Parameter {
         }
     }
 
-    /// Makes the parameter trainable. A matrix is converted to bf16.
+    /// Makes the parameter trainable. A matrix is converted to bf16, unless it is the bias of experts.
     pub(crate) fn unfreeze_bf16(&mut self) -> Result<()> {
         if let Self::Frozen(name, weight) = self
             && weight.dims().len() == 2
+            && !name.ends_with("bias")
         {
             // Only a GPU stores a frozen matrix as a tensor, which nothing else refers to.
             let value = match &*weight {
@@ -259,7 +260,12 @@ impl Parameter {
     /// Makes the parameter trainable if it is stored as f32.
     pub(crate) fn unfreeze(&mut self) {
         if let Self::Frozen(name, Weight::F32(value)) = self {
-            *self = Self::Trained(Trainable::new(std::mem::take(name), value.clone()));
+            // As in transformers' `Trainer`, all but biases and norms decay.
+            let decay = !name.contains("bias") && !name.contains("norm");
+            *self = Self::Trained(Trainable {
+                decay,
+                ..Trainable::new(std::mem::take(name), value.clone())
+            });
         }
     }
 

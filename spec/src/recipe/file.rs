@@ -282,7 +282,7 @@ pub struct RecipeFile {
     /// Learning rate of embeddings, if they are trained.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub embedding_lr: Option<f64>,
-    /// Decoupled weight decay, applied to tensors with two dimensions. Default 0.
+    /// Decoupled weight decay, applied to all but biases, norms and the magnitudes of DoRA. Default 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weight_decay: Option<f64>,
     /// Decay rate of the first moment. Default 0.9.
