@@ -7,10 +7,11 @@ use std::sync::Arc;
 use candle_core::Tensor;
 use fleetune_compute::ops::F32Cpu;
 use fleetune_compute::tensor::DType;
+use fleetune_model::adapter::Adapter;
 use fleetune_model::decode::{Decoder, Event, Request};
 use fleetune_model::{KvCache, Model};
-use fleetune_shared::recipe::{CheckpointingLevel, Quantization};
-use fleetune_shared::{DecodeLimits, MemoryPlan};
+use fleetune_shared::recipe::{CheckpointingLevel, PeftType, Quantization, TargetModules};
+use fleetune_shared::{AdapterConfig, DecodeLimits, MemoryPlan};
 
 use crate::{batch, fixture, rows, tensors};
 
@@ -148,6 +149,43 @@ impl Family {
         );
     }
 
+    /// Compares the gradient of an adapter with the slope of the loss along it. With the last block alone,
+    /// the backward pass also reads tensors of blocks that it does not reach.
+    fn trains_adapters(&self) {
+        let batch = batch(&rows(&self.reference, ""));
+        let all = AdapterConfig {
+            r: 2,
+            target_modules: TargetModules::Word("all-linear".into()),
+            ..AdapterConfig::default()
+        };
+        let last = self.load(Quantization::Float32).spec().num_hidden_layers - 1;
+        let last = TargetModules::Word(format!(
+            r".*layers\.{last}\..*(q_proj|in_proj|in_proj_a|down_proj|w2)"
+        ));
+        for config in [
+            all.clone(),
+            AdapterConfig { peft_type: PeftType::Ia3, ..all.clone() },
+            AdapterConfig { target_modules: last, ..all },
+        ] {
+            let mut model = self.load(Quantization::Float32);
+            model.attach(Adapter::initialize(model.spec(), config.clone(), 1).unwrap()).unwrap();
+            model.memory_plan = MemoryPlan::uniform(CheckpointingLevel::Block);
+            model.forward_backward(&batch, 1.0).unwrap();
+            let square: f64 =
+                gradients(&model).values().flatten().map(|it| f64::from(*it).powi(2)).sum();
+            let mut loss_after = |change: f64| {
+                for it in model.trainables_mut() {
+                    it.value = (&it.value
+                        + (it.grad.as_ref().unwrap() * (change / square)).unwrap())
+                    .unwrap();
+                }
+                model.loss(&batch).unwrap()
+            };
+            let slope = (loss_after(0.005) - loss_after(-0.01)) / 0.01;
+            assert!((slope - 1.0).abs() < 0.03, "the slope is {slope} of the gradient: {config:?}");
+        }
+    }
+
     fn decodes(&self) {
         let path = fixture(&format!("families/{}/model", self.name));
         let model = Model::load_for_decoding(&path, None, Arc::new(F32Cpu)).unwrap();
@@ -195,6 +233,7 @@ macro_rules! families {
                 let family = Family { name, reference: tensors(&format!("families/{name}/reference.safetensors")) };
                 family.trains();
                 family.trains_in_bf16();
+                family.trains_adapters();
                 family.decodes();
             }
         }

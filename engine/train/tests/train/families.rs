@@ -31,7 +31,7 @@ fn scenario(name: &str, folder: &tempfile::TempDir, keys: &Value) -> Scenario {
     };
     let rows = folder.path().join("rows.jsonl");
     std::fs::write(&rows, (0..12).map(row).collect::<String>()).unwrap();
-    let mut recipe = json!({"max_length": 32, "r": 2, "per_device_train_batch_size": 2, "max_steps": 9, "learning_rate": 3e-3, "save_steps": 2, "save_total_limit": 10});
+    let mut recipe = json!({"max_length": 32, "per_device_train_batch_size": 2, "max_steps": 9, "learning_rate": 3e-3, "save_steps": 2, "save_total_limit": 10});
     recipe.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
     Scenario::new(&model(name), &rows, recipe)
 }
@@ -59,10 +59,10 @@ fn resumed_runs_equal_uninterrupted_ones() {
 fn every_method_lowers_the_loss_of_a_repeated_batch() {
     let folder = tempfile::tempdir().unwrap();
     let methods = [
-        json!({"load_in_4bit": true, "compute_dtype": "bfloat16"}),
+        json!({"load_in_4bit": true, "dtype": "bfloat16"}),
         json!({"load_in_8bit": true, "lora_dropout": 0.1}),
         json!({"use_dora": true, "target_modules": ["q_proj", "v_proj"]}),
-        json!({"peft_type": "IA3"}),
+        json!({"peft_type": "IA3", "learning_rate": 0.05}),
         json!({"use_peft": false, "dtype": "bfloat16", "gradient_checkpointing": true}),
     ];
     for (name, mut keys) in
