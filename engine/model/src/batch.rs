@@ -25,6 +25,8 @@ pub(crate) struct DecodeContext<'a> {
     pub(crate) texts: Vec<&'a [u32]>,
     /// The graph's caches of keys and values.
     pub(crate) keys: &'a [KvBlocks],
+    /// The graph's caches of index keys.
+    pub(crate) index_keys: &'a [Tensor],
     /// States of the graph's recurrences.
     pub(crate) states: &'a [Tensor],
 }

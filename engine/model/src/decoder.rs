@@ -1,10 +1,12 @@
 //! The whole model: loading, forward and backward passes over all blocks.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use fleetune_compute::ops::{Backend, Frequencies, Rotary, Routing, Span};
 use fleetune_compute::tensor::Tensor;
 use fleetune_data::MicroBatch;
+use fleetune_shared::model_spec::Rope;
 use fleetune_shared::model_spec::graph::Graph;
 use fleetune_shared::{MemoryPlan, ModelSpec};
 
@@ -305,10 +307,27 @@ impl Model {
         batch: Option<&'a MicroBatch>,
     ) -> ForwardContext<'a> {
         let (spans, ids) = batch.map(|it| (spans(it), it.input_ids.as_slice())).unwrap_or_default();
-        let positions = spans.iter().map(|span| span.key_offset()..span.keys());
         let rotaries =
-            self.frequencies.iter().map(|it| Rotary::new(it, positions.clone())).collect();
+            self.rotaries(spans.iter().map(|it| (it.key_offset()..it.keys(), it.keys())));
         ForwardContext { ops, spec, noise: None, graph, rotaries, spans, ids }
+    }
+
+    /// Returns the angles of each of the graph's rotary embeddings; `parts` are those of
+    /// [`Rotary::of_parts`].
+    pub(crate) fn rotaries(
+        &self,
+        parts: impl Iterator<Item = (Range<usize>, usize)>,
+    ) -> Vec<Rotary> {
+        let tokens =
+            Vec::from_iter(parts.flat_map(|(all, length)| all.map(move |at| (at, length))));
+        let rotary = |(frequencies, rope): (&Frequencies, &Rope)| {
+            let first_of_group = |&(position, length): &(usize, usize)| {
+                let first = position - position % rope.group_tokens;
+                (first..first + 1, length)
+            };
+            Rotary::of_parts(frequencies, tokens.iter().map(first_of_group))
+        };
+        self.frequencies.iter().zip(&self.graph.ropes).map(rotary).collect()
     }
 
     pub(super) fn check(&self, batch: &MicroBatch) -> Result<()> {

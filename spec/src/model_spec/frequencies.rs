@@ -19,6 +19,8 @@ pub struct Rope {
     pub rotary_dim: usize,
     /// See [`Frequencies::growth`].
     pub growth: Option<(f64, usize)>,
+    /// Number of consecutive tokens that all get the position of the first of them; usually 1.
+    pub group_tokens: usize,
 }
 
 impl ModelSpec {
@@ -35,7 +37,7 @@ impl ModelSpec {
             None => (self.rope_theta, self.rope_scaling.clone()),
         };
         let rotary_dim = (head_dim as f64 * self.partial_rotary_factor) as usize;
-        Rope { theta, scaling, head_dim, rotary_dim, growth: None }
+        Rope { theta, scaling, head_dim, rotary_dim, growth: None, group_tokens: 1 }
     }
 }
 

@@ -10,6 +10,8 @@ use crate::{Model, Result};
 pub(crate) struct PagedCache {
     /// Keys and values. A number of a block means the same tokens in every layer.
     pub(crate) keys: Vec<KvBlocks>,
+    /// Keys of each indexer, in blocks with the same numbers.
+    pub(crate) index_keys: Vec<Tensor>,
     /// f32 `[slots, state_elements]` of each recurrence. A slot belongs to one sequence in every layer.
     pub(crate) states: Vec<Tensor>,
     blocks: usize,
@@ -31,6 +33,13 @@ impl PagedCache {
                     keep(&new.values, &old.values, self.blocks)?;
                 }
                 put(&mut self.keys, index, new);
+            }
+            for (index, head_dim) in model.graph.index_caches.iter().enumerate() {
+                let new = model.ops.decoding().index_blocks(blocks, *head_dim)?;
+                if let Some(old) = self.index_keys.get(index) {
+                    keep(&new, old, self.blocks)?;
+                }
+                put(&mut self.index_keys, index, new);
             }
             self.blocks = blocks;
         }

@@ -1,6 +1,6 @@
 //! One pass of the model over the tokens of many sequences.
 
-use fleetune_compute::ops::{Frequencies, PagedSpan, Rotary, StateSpan};
+use fleetune_compute::ops::{PagedSpan, StateSpan};
 use fleetune_compute::tensor::slices::view;
 
 use super::cache::PagedCache;
@@ -53,10 +53,7 @@ impl Model {
             ids.extend(run.ids());
         }
         let (ops, base) = (self.ops.as_ref(), &self.parameters.base);
-        let rotary = |frequencies: &Frequencies| {
-            let parts = runs.iter().map(|it| (it.position..it.text.len(), it.length));
-            Rotary::of_parts(frequencies, parts)
-        };
+        let parts = runs.iter().map(|it| (it.position..it.text.len(), it.length));
         let slot = |(span, run): (&PagedSpan<'_>, &Run<'_>)| StateSpan {
             rows: span.rows.clone(),
             slot: run.slot,
@@ -68,11 +65,12 @@ impl Model {
                 base,
                 runs.iter().map(|run| (run.ids().len(), &run.adapter.terms)),
             ),
-            rotaries: self.frequencies.iter().map(rotary).collect(),
+            rotaries: self.rotaries(parts),
             slots: spans.iter().zip(runs).map(slot).collect(),
             spans,
             texts: runs.iter().map(|run| run.text).collect(),
             keys: &cache.keys,
+            index_keys: &cache.index_keys,
             states: &cache.states,
         };
         let x = scaled(pass.batch.embed(&ids)?, self.spec.embedding_scale())?;

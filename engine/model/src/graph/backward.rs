@@ -117,9 +117,9 @@ impl Backward<'_> {
                 ops.rotate(&dx, &pass.rotaries[*rope], RopeDirection::Inverse)?;
                 vec![dx]
             }
-            (Op::Attention(op), [q, k, v, out], Saved::Statistics(lse)) => {
+            (Op::Attention(op), [q, k, v, out], Saved::Attention(saved)) => {
                 let dout = ops.as_activation(&dy)?;
-                attention::backward(pass, parameters, op, [q, k, v], [out, lse], &dout)?.into()
+                attention::backward(pass, parameters, op, [q, k, v], (out, saved), &dout)?.into()
             }
             (Op::Recur { kind, modules, .. }, ..) => {
                 recurrent::backward(pass, parameters, *kind, modules, tensors, &dy)?

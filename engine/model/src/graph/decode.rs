@@ -63,7 +63,9 @@ fn node(
             ops.rotate(x, &pass.rotaries[*rope], RopeDirection::Forward)?;
             x.clone()
         }
-        (Op::Attention(op), [q, k, v], _) => attention::decode(pass, op, [q, k, v])?,
+        (Op::Attention(op), [q, k, v, x @ ..], _) => {
+            attention::decode(pass, op, [q, k, v], x.first())?
+        }
         (Op::Recur { state, kind, modules }, ..) => {
             recurrent::decode(pass, *state, *kind, modules, inputs)?
         }

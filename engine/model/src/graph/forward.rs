@@ -17,8 +17,9 @@ use crate::{EngineError, Result};
 #[derive(Debug)]
 pub(super) enum Saved {
     Nothing,
-    /// `rstd` of a norm, or the log-sum-exp of attention.
+    /// `rstd` of a norm.
     Statistics(Tensor),
+    Attention(attention::AttentionSaved),
     /// One entry per linear layer.
     Linears(Vec<LinearSaved>),
     /// Also read by the nodes that work on its routed rows.
@@ -80,9 +81,9 @@ pub(super) fn node(
             ops.rotate(x, &pass.rotaries[*rope], RopeDirection::Forward)?;
             only(x.clone())
         }
-        (Op::Attention(op), [q, k, v]) => {
-            let (out, lse) = attention::forward(pass, weights, op, [q, k, v])?;
-            (out, Saved::Statistics(lse))
+        (Op::Attention(op), [q, k, v, x @ ..]) => {
+            let (out, saved) = attention::forward(pass, weights, op, [q, k, v], x.first())?;
+            (out, Saved::Attention(saved))
         }
         (Op::Recur { kind, modules, .. }, _) => {
             only(recurrent::forward(pass, weights, *kind, modules, inputs)?)

@@ -7,34 +7,41 @@ use fleetune_shared::model_spec::graph::AttentionOp;
 use crate::Result;
 use crate::batch::DecodeContext;
 use crate::context::ForwardContext;
+use crate::layers::indexer;
 use crate::parameters::{Parameters, Weights};
 
-fn shape<'a>(pass: &'a ForwardContext<'_>, op: &AttentionOp) -> AttentionShape<'a> {
-    let AttentionOp { heads, kv_heads, head_dim, window, scale, soft_cap, .. } = *op;
-    AttentionShape {
-        heads,
-        kv_heads,
-        head_dim,
-        spans: &pass.spans,
-        window,
-        scale,
-        soft_cap,
-        mask: None,
-    }
+/// Results of the forward pass that only the backward pass reads.
+#[derive(Debug)]
+pub(crate) struct AttentionSaved {
+    lse: Tensor,
+    /// The keys that an indexer chose, if it left any out.
+    mask: Option<Tensor>,
 }
 
-/// Returns the output and its log-sum-exp.
+fn shape<'a>(
+    pass: &'a ForwardContext<'_>,
+    op: &AttentionOp,
+    mask: Option<&'a Tensor>,
+) -> AttentionShape<'a> {
+    let AttentionOp { heads, kv_heads, head_dim, window, scale, soft_cap, .. } = *op;
+    AttentionShape { heads, kv_heads, head_dim, spans: &pass.spans, window, scale, soft_cap, mask }
+}
+
+/// Computes the output. `x` is the input of the indexer, if there is one.
 pub(crate) fn forward(
     pass: &ForwardContext<'_>,
     weights: Weights<'_>,
     op: &AttentionOp,
     [q, k, v]: [&Tensor; 3],
-) -> Result<(Tensor, Tensor)> {
-    let (out, lse) = pass.ops.attention(q, k, v, &shape(pass, op))?;
+    x: Option<&Tensor>,
+) -> Result<(Tensor, AttentionSaved)> {
+    let choose = |(op, x)| indexer::forward(pass, weights.base, &op, x);
+    let mask = op.indexer.zip(x).map_or(Ok(None), choose)?;
+    let (out, lse) = pass.ops.attention(q, k, v, &shape(pass, op, mask.as_ref()))?;
     if let Some(sinks) = op.sinks {
         pass.ops.gates().add_sinks(&out, &lse, weights.get(sinks).weight.value())?;
     }
-    Ok((out, lse))
+    Ok((out, AttentionSaved { lse, mask }))
 }
 
 /// Returns the gradients of q, k and v, and adds to that of trainable sinks.
@@ -43,14 +50,14 @@ pub(crate) fn backward(
     parameters: &mut Parameters,
     op: &AttentionOp,
     [q, k, v]: [&Tensor; 3],
-    [out, lse]: [&Tensor; 2],
+    (out, AttentionSaved { lse, mask }): (&Tensor, &AttentionSaved),
     dout: &Tensor,
 ) -> Result<[Tensor; 3]> {
     let ops = pass.ops;
     if let Some(sinks) = op.sinks.and_then(|id| parameters.get_mut(id).weight.trained_mut()) {
         sinks.accumulate(ops, ops.gates().sinks_backward(dout, out, lse, &sinks.value)?)?;
     }
-    Ok(ops.attention_backward(dout, q, k, v, out, lse, &shape(pass, op))?.into())
+    Ok(ops.attention_backward(dout, q, k, v, out, lse, &shape(pass, op, mask.as_ref()))?.into())
 }
 
 /// Adds keys and values to those of earlier tokens in the cache, and returns the output.
@@ -58,10 +65,13 @@ pub(crate) fn decode(
     pass: &DecodeContext<'_>,
     op: &AttentionOp,
     qkv: [&Tensor; 3],
+    x: Option<&Tensor>,
 ) -> Result<Tensor> {
-    let AttentionOp { heads, kv_heads, head_dim, window, scale, soft_cap, sinks, cache } = *op;
+    let AttentionOp { heads, kv_heads, head_dim, window, scale, soft_cap, sinks, cache, .. } = *op;
+    let mask = op.indexer.zip(x).map_or(Ok(None), |(op, x)| indexer::decode(pass, &op, x))?;
+    let mask = mask.as_ref();
     let (sinks, spans) = (sinks.map(|id| pass.batch.base.get(id).weight.value()), &pass.spans);
     let shape =
-        PagedShape { heads, kv_heads, head_dim, spans, window, scale, soft_cap, sinks, mask: None };
+        PagedShape { heads, kv_heads, head_dim, spans, window, scale, soft_cap, sinks, mask };
     pass.batch.ops.decoding().paged_attention(qkv, &pass.keys[cache], &shape)
 }

@@ -4,6 +4,7 @@
 pub(crate) mod attention;
 pub(crate) mod embedding;
 pub(crate) mod experts;
+pub(crate) mod indexer;
 pub(crate) mod linear;
 pub(crate) mod lookup;
 pub(crate) mod norm;

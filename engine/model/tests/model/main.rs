@@ -8,6 +8,7 @@ mod families;
 mod generation;
 mod gguf;
 mod gradients;
+mod indexer;
 mod layouts;
 mod loading;
 mod log_probs;

@@ -8,7 +8,7 @@ use fleetune_basics::Gate;
 
 use super::builder::{Builder, LayerOutput, Parent};
 use super::{AttentionOp, Op, ValueId};
-use crate::model_spec::{AttentionGate, AttentionSpec, KeyValues, ModuleRole, Rope};
+use crate::model_spec::{AttentionGate, AttentionSpec, KeyValues, Rope};
 
 /// Outputs of the input projections.
 struct Projected {
@@ -48,12 +48,23 @@ impl Builder<'_> {
         let Some((_, [k, v], cache)) = own.or(reused) else {
             unreachable!("a block reuses the keys of an earlier one with attention")
         };
-        self.indexer_modules();
+        let indexer = self.indexer(layer);
 
         let sinks = features.sinks.then(|| self.vector(parent, ("sinks", "attn_sinks"), heads));
         let (scale, soft_cap) = (spec.attention_scale(), spec.attn_logit_softcapping);
-        let op = AttentionOp { heads, kv_heads, head_dim, window, scale, soft_cap, sinks, cache };
-        let out = self.single(Op::Attention(op), &[q, k, v], self.value(q));
+        let op = AttentionOp {
+            heads,
+            kv_heads,
+            head_dim,
+            window,
+            scale,
+            soft_cap,
+            sinks,
+            indexer,
+            cache,
+        };
+        let inputs = Vec::from_iter([q, k, v].into_iter().chain(indexer.map(|_| x)));
+        let out = self.single(Op::Attention(op), &inputs, self.value(q));
         let out = gate.map_or(out, |gate| self.gate(Gate::Sigmoid, gate, out));
         let (name, shape) =
             ((self.names.attention_output, "attn_output"), [spec.hidden_size, heads * head_dim]);
@@ -103,22 +114,16 @@ impl Builder<'_> {
 
     pub(super) fn rotate(&mut self, rope: Option<Rope>, x: ValueId) -> ValueId {
         let Some(rope) = rope else { return x };
-        let ropes = &mut self.graph.ropes;
-        let index = ropes.iter().position(|known| *known == rope).unwrap_or_else(|| {
-            ropes.push(rope);
-            ropes.len() - 1
-        });
+        let index = self.rope_index(rope);
         self.single(Op::Rotate(index), &[x], self.value(x))
     }
 
-    /// Declares the weights of the indexer, which get no gradient.
-    fn indexer_modules(&mut self) {
-        let Some(indexer) = self.spec.features.attention.indexer else { return };
-        let (parent, role) = (Parent::Block("self_attn.indexer"), ModuleRole::Buffer);
-        let shape = [(indexer.heads + 1) * indexer.head_dim, self.spec.hidden_size];
-        self.module(parent, ("index_qk_proj.weight", ""), role, &shape, false);
-        for name in ["q_layernorm.weight", "k_layernorm.weight"] {
-            self.module(parent, (name, ""), role, &[indexer.head_dim], false);
-        }
+    /// Returns the entry of `rope` among the graph's ropes, to which a new one is added.
+    pub(super) fn rope_index(&mut self, rope: Rope) -> usize {
+        let ropes = &mut self.graph.ropes;
+        ropes.iter().position(|known| *known == rope).unwrap_or_else(|| {
+            ropes.push(rope);
+            ropes.len() - 1
+        })
     }
 }

@@ -13,6 +13,7 @@ mod blocks;
 mod builder;
 mod embeddings;
 mod feed_forward;
+mod indexer;
 mod lifetimes;
 mod op;
 mod recent;
@@ -23,6 +24,7 @@ use std::ops::Range;
 
 use fleetune_basics::Recurrence;
 
+pub use self::indexer::IndexerOp;
 pub use self::op::{AttentionOp, Op};
 use super::{ModuleId, ModuleSpec, Rope};
 use crate::SavedActivations;
@@ -44,6 +46,8 @@ pub struct Graph {
     pub ropes: Vec<Rope>,
     /// `(kv_heads, head_dim)` of each cache of keys and values that decoding needs.
     pub caches: Vec<(usize, usize)>,
+    /// Width of the keys in the cache of each indexer, which has one key per token.
+    pub index_caches: Vec<usize>,
     /// The recurrences, each of which has a state per sequence while decoding.
     pub states: Vec<Recurrence>,
 }

@@ -2,6 +2,7 @@
 
 use fleetune_basics::{Activation, Gate, Recurrence, RoutingRule};
 
+use super::IndexerOp;
 use crate::model_spec::{ModuleId, NGramHash};
 
 /// An operation. It has one input and one output unless stated otherwise.
@@ -43,7 +44,7 @@ pub enum Op {
     /// Rotates heads by this entry of [`Graph::ropes`](super::Graph::ropes), in place. No other node reads
     /// the input.
     Rotate(usize),
-    /// Attention of three inputs: queries, keys and values.
+    /// Attention of three inputs: queries, keys and values. With an indexer, that reads a fourth.
     Attention(AttentionOp),
     /// A recurrence of its inputs.
     Recur {
@@ -100,6 +101,8 @@ pub struct AttentionOp {
     pub soft_cap: Option<f64>,
     /// Learned score of each head that has no value.
     pub sinks: Option<ModuleId>,
+    /// Chooses the keys that each query sees.
+    pub indexer: Option<IndexerOp>,
     /// Its entry of [`Graph::caches`](super::Graph::caches). Blocks that share keys share it.
     pub cache: usize,
 }
@@ -115,8 +118,10 @@ impl Op {
             | Self::ScaleColumns(module)
             | Self::Lookup { module, .. }
             | Self::Experts { module, .. } => vec![*module],
-            Self::Norm { module, .. } | Self::Attention(AttentionOp { sinks: module, .. }) => {
-                Vec::from_iter(*module)
+            Self::Norm { module, .. } => Vec::from_iter(*module),
+            Self::Attention(AttentionOp { sinks, indexer, .. }) => {
+                let buffers = indexer.map(|it| [it.projection, it.norms[0], it.norms[1]]);
+                buffers.into_iter().flatten().chain(*sinks).collect()
             }
             Self::Route { bias, scales, .. } => bias.iter().chain(scales).copied().collect(),
             Self::Add
