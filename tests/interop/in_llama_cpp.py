@@ -1,6 +1,7 @@
 """Compares exports in llama.cpp with their sources in transformers and PEFT."""
 
 from pathlib import Path
+from typing import Any
 
 import torch
 import vocabularies
@@ -14,6 +15,7 @@ TOLERANCE = 1e-4
 TOLERANCE_GEMMA = 1e-2
 IDS = [7 + 37 * i % 500 for i in range(24)]
 SIX_BLOCKS = {"num_hidden_layers": 6, "layer_types": ["sliding_attention"] * 5 + ["full_attention"]}
+YARN = {"rope_type": "yarn", "rope_theta": 10000.0, "factor": 4.0, "original_max_position_embeddings": 64}
 
 # Fixture, kind of tokenizer, and the keys that make it a model that GGUF can describe.
 FAMILIES: list[tuple[str, str, dict[str, object]]] = [
@@ -23,6 +25,7 @@ FAMILIES: list[tuple[str, str, dict[str, object]]] = [
     ("tiny-mistral", "tekken", {"sliding_window": None}),
     ("tiny-qwen2", "qwen2", {}),
     ("tiny-qwen3", "qwen2", {}),
+    ("tiny-qwen3", "gpt-4o", {"rope_parameters": {**YARN, "attention_factor": 1.3}}),
     ("tiny-gemma", "gemma", {}),
     ("tiny-gemma2", "gemma", {"query_pre_attn_scalar": "head_dim"}),
     ("tiny-gemma3-scaled", "gemma", {"query_pre_attn_scalar": "head_dim", **SIX_BLOCKS}),
@@ -32,10 +35,15 @@ FAMILIES: list[tuple[str, str, dict[str, object]]] = [
 ADAPTERS = ["lora", "rslora", "patterns", "embedding", "head", "some_blocks"]
 
 
+def log_probabilities(server: Server, ids: list[int], count: int, **request: object) -> Any:
+    """Returns the `count` most likely tokens after `ids`."""
+    answer = server.post("/completion", prompt=ids, n_predict=1, n_probs=count, cache_prompt=False, grammar='root ::= "a"', **request)
+    return answer["completion_probabilities"][0]["top_logprobs"]
+
+
 def compare(name: str, server: Server, ids: list[int], logits: torch.Tensor, **request: object) -> None:
     """Checks the log-probabilities of the token after `ids`."""
-    answer = server.post("/completion", prompt=ids, n_predict=1, n_probs=len(logits), cache_prompt=False, grammar='root ::= "a"', **request)
-    found = answer["completion_probabilities"][0]["top_logprobs"]
+    found = log_probabilities(server, ids, len(logits), **request)
     assert len(found) == len(logits), name
     expected = logits.log_softmax(-1).tolist()
     difference = max(abs(token["logprob"] - expected[token["id"]]) for token in found)
@@ -61,7 +69,7 @@ def save(fixture: str, keys: dict[str, object], folder: Path) -> torch.Tensor:
 def check_families(work: Path) -> None:
     for fixture, kind, keys in FAMILIES:
         # llama.cpp reads the name of a model, so that of Phi-3's own tokenizer must not help.
-        folder = work / ("merged" if kind == "phi-3" else fixture)
+        folder = work / ("merged" if kind == "phi-3" else f"{fixture}-{kind}")
         logits = save(fixture, keys, folder)
         tokenizer = vocabularies.write(kind, folder, begins_with_bos=kind not in ["gpt-2", "qwen2", "gpt-4o"])
         file = folder / "model.gguf"

@@ -44,9 +44,12 @@ def create(ollama: Server, what: Path, folder: Path, *options: object) -> None:
     run("ollama", "create", "test", "--file", modelfile, env=ollama.env)
 
 
+def options(tokens: int) -> dict[str, int]:
+    return {"temperature": 0, "repeat_penalty": 1, "num_predict": tokens, "num_ctx": 512, "num_thread": 1}
+
+
 def ask(ollama: Server, chat: Chat, tokens: int, **request: object) -> Any:
-    options = {"temperature": 0, "repeat_penalty": 1, "num_predict": tokens, "num_ctx": 512, "num_thread": 1}
-    return ollama.post("/api/chat", model="test", messages=chat, stream=False, options=options, **request)
+    return ollama.post("/api/chat", model="test", messages=chat, stream=False, options=options(tokens), **request)
 
 
 def prompt(ollama: Server, chat: Chat) -> str:

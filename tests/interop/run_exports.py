@@ -9,6 +9,7 @@ greedy answers differ from those of transformers.
 import sys
 from pathlib import Path
 
+import family_exports
 import in_llama_cpp
 import in_ollama
 import transformers
@@ -56,6 +57,7 @@ def main(peft: Path, work: Path) -> None:
     with ollama_server(work / "ollama") as ollama:
         in_ollama.check_templates(ollama, work)
         in_ollama.check_adapter(ollama, peft / "lora/adapter", work)
+        family_exports.check_all(ollama, work)
         check_smollm2(ollama, work)
 
 

@@ -21,6 +21,8 @@ TEXTS = [
     "  two\n\n\tlines  \r\n",
     "path/to/camelCaseName();\n/ héllo wörld 文字 🦜",
 ]
+# Vowels that are combining marks.
+MARKS = "नमस्ते दुनिया"
 SPECIALS = ["<unk>", "<s>", "</s>", "<|endoftext|>", "<|user|>", "<|assistant|>", "<|end|>"]
 
 CONTRACTION = r"(?i:'s|'t|'re|'ve|'m|'ll|'d)"
@@ -30,9 +32,16 @@ SIGNS, SPACES = r" ?[^\s\p{L}\p{N}]+", r"\s*[\r\n]+|\s+(?!\S)|\s+"
 SPLITS = {
     "llama-bpe": [CONTRACTION, LEAD + r"\p{L}+", r"\p{N}{1,3}", SIGNS + r"[\r\n]*", SPACES],
     "qwen2": [CONTRACTION, LEAD + r"\p{L}+", r"\p{N}", SIGNS + r"[\r\n]*", SPACES],
+    "dbrx": [CONTRACTION, LEAD + r"\p{L}+", r"\p{N}{1,3}", SIGNS + r"[\r\n]*", SPACES],
+    "qwen35": [CONTRACTION, LEAD + r"[\p{L}\p{M}]+", r"\p{N}", r" ?[^\s\p{L}\p{M}\p{N}]+[\r\n]*", SPACES],
     "gpt-4o": [f"{LEAD}{UPPER}*{LOWER}+{CONTRACTION}?", f"{LEAD}{UPPER}+{LOWER}*{CONTRACTION}?", r"\p{N}{1,3}", SIGNS + r"[\r\n/]*", SPACES],
     "tekken": [f"{LEAD}{UPPER}*{LOWER}+", f"{LEAD}{UPPER}+{LOWER}*", r"\p{N}", SIGNS + r"[\r\n/]*", SPACES],
 }
+
+
+def texts(kind: str) -> list[str]:
+    """Returns texts that tell this kind of tokenizer from the others."""
+    return [*TEXTS, MARKS] if kind == "qwen35" else TEXTS
 
 
 def byte_level(kind: str) -> Tokenizer:
@@ -41,7 +50,7 @@ def byte_level(kind: str) -> Tokenizer:
     # Merges are learned across words, so that a wrong split gives other tokens.
     tokenizer.pre_tokenizer = unsplit
     alphabet = pre_tokenizers.ByteLevel.alphabet()
-    tokenizer.train_from_iterator(TEXTS, trainers.BpeTrainer(vocab_size=SIZE, special_tokens=SPECIALS, initial_alphabet=alphabet, show_progress=False))
+    tokenizer.train_from_iterator(texts(kind), trainers.BpeTrainer(vocab_size=SIZE, special_tokens=SPECIALS, initial_alphabet=alphabet, show_progress=False))
     if kind == "gpt-2":
         tokenizer.pre_tokenizer = pre_tokenizers.ByteLevel(add_prefix_space=False)
     else:

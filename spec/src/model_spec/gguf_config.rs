@@ -63,10 +63,25 @@ impl Metadata<'_> {
             Some("linear") => {
                 Ok(Some(RopeScaling::Linear { factor: self.number("rope.scaling.factor")? }))
             }
+            Some("yarn") => {
+                let factor = self.number("rope.scaling.factor")?;
+                let original = self.maybe_count("rope.scaling.original_context_length");
+                let correction = self.maybe_number("rope.scaling.attn_factor").unwrap_or(1.0);
+                Ok(Some(RopeScaling::Yarn {
+                    factor,
+                    original_max_position_embeddings: original
+                        .map_or_else(|| self.count("context_length"), Ok)?,
+                    // llama.cpp reads no other ramp for these architectures.
+                    beta_fast: 32.0,
+                    beta_slow: 1.0,
+                    truncate: true,
+                    attention_factor: RopeScaling::yarn_amplitude(factor) * correction,
+                }))
+            }
             Some(other) => Err(ModelSpecError::Shape {
                 place: GGUF,
                 why: format!(
-                    "rope scaling `{}` is not supported, expected none, linear or longrope",
+                    "rope scaling `{}` is not supported, expected none, linear, longrope or yarn",
                     other.escape_debug()
                 ),
             }),
@@ -75,11 +90,24 @@ impl Metadata<'_> {
 }
 
 impl ModelSpec {
-    /// Returns the architecture name used in GGUF files. llama.cpp treats Mistral as `llama`.
+    /// Returns the architecture name used in GGUF files. llama.cpp treats Mistral as `llama`, and tells
+    /// Granite 4.0 and Nemotron-H apart by their layers.
     #[must_use]
     pub fn gguf_architecture(&self) -> &'static str {
         let name = Family::from_hf(&self.model_type).map_or("", |family| family.gguf);
-        if name.is_empty() { "llama" } else { name }
+        match (name, self.features.recurrent.is_some(), self.features.experts.is_some()) {
+            ("", ..) => "llama",
+            ("granitehybrid", false, false) => "granite",
+            ("granitehybrid", false, true) => "granitemoe",
+            ("nemotron_h", _, true) => "nemotron_h_moe",
+            _ => name,
+        }
+    }
+
+    /// Returns whether GGUF files of this architecture can be loaded as well as written.
+    #[must_use]
+    pub fn reads_gguf(&self) -> bool {
+        Family::from_gguf(self.gguf_architecture()).is_some()
     }
 
     /// Reads the configuration from the metadata of a GGUF file.
@@ -97,7 +125,10 @@ impl ModelSpec {
             Family::from_gguf(architecture).ok_or_else(|| ModelSpecError::Architecture {
                 place: GGUF,
                 found: architecture.escape_debug().to_string(),
-                supported: Family::supported(true),
+                supported: format!(
+                    "{}; use the model's safetensors folder",
+                    Family::supported(true)
+                ),
             })?;
         let from = Metadata { header, architecture };
         let hidden_size = from.count("embedding_length")?;

@@ -112,7 +112,7 @@ fn yarn_of(config: Keys<'_>, rope: Keys<'_>) -> Result<RopeScaling, ModelSpecErr
     let set = |key| Ok::<_, ModelSpecError>(rope.optional_amount(key)?.filter(|it| *it > 0.0));
     let recommended = match (set("mscale")?, set("mscale_all_dim")?) {
         (Some(scale), Some(all)) => amplitude(scale) / amplitude(all),
-        _ => amplitude(1.0),
+        _ => RopeScaling::yarn_amplitude(factor),
     };
     Ok(RopeScaling::Yarn {
         factor,

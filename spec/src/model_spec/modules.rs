@@ -56,7 +56,7 @@ pub struct ModuleSpec {
     pub name: String,
     /// End of the name, such as `q_proj`.
     pub leaf: &'static str,
-    /// Name in a GGUF file, without `blk.N.` and `.weight`.
+    /// Name in a GGUF file, without `blk.N.`; empty if it has none. See [`Self::gguf_tensors`].
     pub gguf: &'static str,
     /// Block that the name belongs to, if any.
     pub block: Option<usize>,
@@ -91,6 +91,19 @@ impl ModuleSpec {
     /// Iterates over the names and shapes of weight and bias.
     pub fn tensors(&self) -> impl Iterator<Item = (String, Vec<usize>)> + use<> {
         std::iter::once((self.weight_name(), self.shape.clone())).chain(self.bias_tensor())
+    }
+
+    /// Returns the names of weight and bias in a GGUF file, if it has names for them.
+    #[must_use]
+    pub fn gguf_tensors(&self) -> Vec<String> {
+        let name =
+            self.block.map_or(self.gguf.into(), |block| format!("blk.{block}.{}", self.gguf));
+        match self.role {
+            _ if self.gguf.is_empty() => Vec::new(),
+            ModuleRole::Vector | ModuleRole::Buffer => vec![name],
+            _ if self.bias => vec![format!("{name}.weight"), format!("{name}.bias")],
+            _ => vec![format!("{name}.weight")],
+        }
     }
 
     /// Returns the elements of the weight.

@@ -50,6 +50,12 @@ pub(super) const LLAMA_NAMES: Names = Names {
     shared_expert: "mlp.shared_expert",
 };
 
+/// Names of Qwen3.5 and gpt-oss. llama.cpp calls their second norm as transformers does.
+pub(super) const POST_ATTENTION_NAMES: Names = Names {
+    feed_forward_norms: [LLAMA_NAMES.mixer_norms[1], LLAMA_NAMES.feed_forward_norms[1]],
+    ..LLAMA_NAMES
+};
+
 /// Names of Gemma 2 and later, which have four norms in a block.
 pub(super) const SANDWICH_NAMES: Names = Names {
     feed_forward_norms: [

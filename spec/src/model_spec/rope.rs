@@ -64,3 +64,11 @@ pub enum RopeScaling {
         factor: f64,
     },
 }
+
+impl RopeScaling {
+    /// Returns the factor on rotated queries and keys that YaRN recommends for its `factor`.
+    #[must_use]
+    pub fn yarn_amplitude(factor: f64) -> f64 {
+        0.1 * factor.max(1.0).ln() + 1.0
+    }
+}

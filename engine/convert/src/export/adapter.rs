@@ -1,7 +1,7 @@
 //! Export of LoRA adapters to GGUF, in the format of llama.cpp's `convert_lora_to_gguf.py`.
 //!
-//! Each module has the tensors `NAME.lora_a` `[r, in]` and `NAME.lora_b` `[out, r]`. The file has
-//! one alpha, which llama.cpp divides by the rank of each module.
+//! Each module has the tensors `NAME.lora_a` `[r, in]` and `NAME.lora_b` `[out, r]`. Experts have
+//! one more dimension before these. The file has one alpha, which llama.cpp divides by the rank of each module.
 
 use std::path::{Path, PathBuf};
 
@@ -9,12 +9,14 @@ use fleetune_compute::tensor::Tensor;
 use fleetune_data::Tokenizer;
 use fleetune_model::adapter;
 use fleetune_model::adapter::{Adapter, Layer};
-use fleetune_model::{interleave_rope_rows, spec_of};
+use fleetune_model::spec_of;
 use fleetune_shared::ModelSpec;
+use fleetune_shared::model_spec::ModuleRole;
 
 use super::file::{Entry, GgufWriter, Value};
-use super::model::{interleaved_heads, named};
-use super::{ExportSummary, FileType, write_atomically};
+use super::layout::{Order, parts};
+use super::rows::in_chunks;
+use super::{ExportSummary, FileType, limits, write_atomically};
 use crate::{EngineError, Result};
 
 /// Exports the PEFT adapter in `folder` to the GGUF file `out`. `base` is the model it was trained
@@ -31,6 +33,7 @@ pub fn export_adapter(
 ) -> Result<ExportSummary> {
     let mut adapter = adapter::load(folder)?;
     let spec = spec_of(base)?;
+    limits::check_architecture(base, &spec)?;
     let resized = adapter.resize(&spec)?;
     adapter.check_compatible(&resized)?;
     let resized = (resized.vocab_size != spec.vocab_size).then_some(
@@ -52,16 +55,16 @@ pub fn export_adapter(
         ("adapter.lora.alpha".to_owned(), Value::F32(alpha as f32)),
     ];
     let tensors = tensors(&adapter, &spec)?;
-    let entry = |(name, tensor): &(String, Tensor)| {
-        let shape = tensor.dims().to_vec();
-        let kind = kind.for_adapter(&shape);
-        Entry { name: name.clone(), shape, kind }
+    let entry = |Factor { name, shape, .. }: &Factor| Entry {
+        name: name.clone(),
+        shape: shape.clone(),
+        kind: kind.for_adapter(shape),
     };
     let entries: Vec<Entry> = tensors.iter().map(entry).collect();
     let (count, bytes) = write_atomically(out, |path| {
         let mut file = GgufWriter::create(path, &keys, entries)?;
-        for (_, tensor) in &tensors {
-            file.put(tensor)?;
+        for Factor { matrix, orders, .. } in &tensors {
+            in_chunks(matrix, *orders, |chunk| file.put(chunk))?;
         }
         file.finish()?;
         Ok(tensors.len())
@@ -126,23 +129,41 @@ fn unsupported_reason(adapter: &Adapter, base: &ModelSpec) -> Option<&'static st
     }
 }
 
-fn tensors(adapter: &Adapter, spec: &ModelSpec) -> Result<Vec<(String, Tensor)>> {
-    let mut all = Vec::new();
-    for (module, layer) in adapter.layers() {
+/// A or B of one part of a module.
+struct Factor {
+    name: String,
+    shape: Vec<usize>,
+    matrix: Tensor,
+    /// Orders of the rows and of the columns.
+    orders: (Order, Order),
+}
+
+fn tensors(adapter: &Adapter, spec: &ModelSpec) -> Result<Vec<Factor>> {
+    let (mut all, modules) = (Vec::new(), spec.modules());
+    for (name, layer) in adapter.layers() {
         let Layer::Lora(layer) = layer else { continue };
-        let weight = format!("{module}.weight");
-        let name = named(&weight, spec)?;
+        let Some(module) = modules.iter().find(|module| module.name == name) else {
+            return Err(EngineError::internal(format!("the base has no module `{name}`")));
+        };
         // llama.cpp scales every module by alpha / r. rsLoRA and `alpha_pattern` need another
         // factor.
-        let r = layer.a.dim(0)? as f64;
-        let factor = layer.scaling * r / adapter.config().lora_alpha;
+        let factor = layer.scaling * layer.b.dim(1)? as f64 / adapter.config().lora_alpha;
         let b = if factor == 1.0 { layer.b.clone() } else { (&layer.b * factor)? };
-        let b = interleaved_heads(&weight, spec)
-            .map_or(Ok(b.clone()), |h| interleave_rope_rows(&b, h))?;
         // llama.cpp looks up rows of an embedding's A by token, so A is transposed.
         let a = if layer.embedding { layer.a.t()?.contiguous()? } else { layer.a.clone() };
-        all.push((format!("{name}.lora_a"), a));
-        all.push((format!("{name}.lora_b"), b));
+        for part in parts(spec, module) {
+            for (side, matrix, orders) in
+                [("a", &a, (Order::Same, part.columns)), ("b", &b, (part.rows, Order::Same))]
+            {
+                let (count, width) = matrix.dims2()?;
+                let shape = match (module.role, orders.0.count(count)) {
+                    (ModuleRole::Experts(experts), count) => vec![experts, count / experts, width],
+                    (_, count) => vec![count, width],
+                };
+                let name = format!("{}.lora_{side}", part.module.gguf_tensors()[0]);
+                all.push(Factor { name, shape, matrix: matrix.clone(), orders });
+            }
+        }
     }
     Ok(all)
 }

@@ -4,8 +4,6 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use fleetune_compute::tensor::Tensor;
-
 use super::file_type::TensorType;
 use crate::{EngineError, Result};
 
@@ -22,6 +20,13 @@ pub(super) enum Value {
     Texts(Vec<String>),
     I32s(Vec<i32>),
     F32s(Vec<f32>),
+    Bools(Vec<bool>),
+}
+
+impl Value {
+    pub(super) fn count(count: usize) -> Self {
+        Self::U32(count as u32)
+    }
 }
 
 /// Header entry of a tensor.
@@ -39,6 +44,8 @@ pub(super) struct GgufWriter {
     file: BufWriter<File>,
     /// Tensors not written yet, in reverse order.
     left: Vec<Entry>,
+    /// Elements of the present tensor that are written.
+    written: usize,
 }
 
 impl GgufWriter {
@@ -72,19 +79,31 @@ impl GgufWriter {
         let mut file = BufWriter::with_capacity(1 << 20, File::create(path).map_err(io)?);
         file.write_all(&header).map_err(io)?;
         entries.reverse();
-        Ok(Self { path: path.to_owned(), file, left: entries })
+        Ok(Self { path: path.to_owned(), file, left: entries, written: 0 })
     }
 
-    /// Writes the next tensor. Converts it from f32 to the type in its header entry.
-    pub(super) fn put(&mut self, tensor: &Tensor) -> Result<()> {
-        let kind = self.left.pop().map_or(TensorType::F32, |entry| entry.kind);
-        let mut bytes = kind.encode(tensor)?;
-        bytes.resize(bytes.len().next_multiple_of(ALIGNMENT), 0);
+    /// Writes the next whole rows of the present tensor, in the type of its header entry.
+    pub(super) fn put(&mut self, rows: &[f32]) -> Result<()> {
+        let size = |entry: &Entry| entry.shape.iter().product::<usize>();
+        self.written += rows.len();
+        let Some(entry) = self.left.last().filter(|entry| self.written <= size(entry)) else {
+            return Err(EngineError::internal("a tensor is larger than its GGUF header says"));
+        };
+        let mut bytes = entry.kind.encode(rows)?;
+        if self.written == size(entry) {
+            let length = entry.kind.bytes(self.written);
+            bytes.resize(bytes.len() + length.next_multiple_of(ALIGNMENT) - length, 0);
+            self.left.pop();
+            self.written = 0;
+        }
         self.file.write_all(&bytes).map_err(|e| EngineError::io(&self.path, e))
     }
 
     /// Flushes the file and syncs it to disk.
     pub(super) fn finish(mut self) -> Result<()> {
+        if let Some(Entry { name, .. }) = self.left.last() {
+            return Err(EngineError::internal(format!("tensor `{name}` was not written")));
+        }
         let end = self.file.flush().and_then(|()| self.file.get_ref().sync_all());
         end.map_err(|e| EngineError::io(&self.path, e))
     }
@@ -126,6 +145,10 @@ fn put(out: &mut Vec<u8>, value: &Value) {
         Value::I32s(all) => {
             list(out, 5, all.len());
             all.iter().for_each(|n| out.extend(n.to_le_bytes()));
+        }
+        Value::Bools(all) => {
+            list(out, 7, all.len());
+            out.extend(all.iter().map(|is| u8::from(*is)));
         }
         Value::F32s(all) => {
             list(out, 6, all.len());

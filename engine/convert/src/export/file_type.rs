@@ -1,11 +1,16 @@
 //! Data types of GGUF files and of their tensors.
 
 use candle_core::quantized::{GgmlDType, QTensor};
-use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
+use fleetune_shared::model_spec::ModuleRole;
 use half::{bf16, f16};
+use rayon::prelude::*;
 
-use crate::Result;
+use super::mxfp4;
+use crate::{EngineError, Result};
+
+/// Elements that a core encodes at a time: whole blocks of every type.
+const PART: usize = 1 << 16;
 
 /// Type of a file. The types of its tensors follow from it by llama.cpp's rules
 /// (`llama_tensor_get_type` in `llama-quant.cpp`).
@@ -38,6 +43,8 @@ pub(super) enum TensorType {
     F16,
     Bf16,
     Block(GgmlDType),
+    /// Only for values that it holds exactly.
+    Mxfp4,
 }
 
 /// A tensor of a model.
@@ -45,6 +52,7 @@ pub(super) struct TensorPlace<'a> {
     /// llama.cpp's name, such as `blk.3.ffn_down.weight`.
     pub(super) name: &'a str,
     pub(super) shape: &'a [usize],
+    pub(super) role: ModuleRole,
     /// Number of blocks of the model.
     pub(super) layers: usize,
     /// `true` if the embedding is also the head.
@@ -52,8 +60,9 @@ pub(super) struct TensorPlace<'a> {
 }
 
 impl TensorPlace<'_> {
-    fn ends_with(&self, module: &str) -> bool {
-        self.name.strip_suffix(".weight").is_some_and(|name| name.ends_with(module))
+    /// Returns whether it is the layer `module`, of an MLP or of experts.
+    fn is(&self, module: &str) -> bool {
+        self.name.split('.').any(|part| part.starts_with(module))
     }
 
     /// Returns whether llama.cpp spends more bits on this tensor than on those of other blocks: in
@@ -132,24 +141,29 @@ impl FileType {
         }
     }
 
-    /// Returns the type of a model's tensor. Vectors stay in f32.
+    /// Returns the type of a model's weight. Vectors, routers and convolutions stay in f32.
     pub(super) fn for_tensor(self, place: &TensorPlace<'_>) -> TensorType {
-        let &[_, width] = place.shape else { return TensorType::F32 };
-        let is_head =
-            place.name == "output.weight" || (place.is_tied && place.name == "token_embd.weight");
-        let is_table = is_head || place.name == "token_embd.weight";
+        use ModuleRole::{Embedding, Experts, Head, Linear, Table};
+        let (&[.., _, width], Embedding | Head | Table | Linear | Experts(_)) =
+            (place.shape, place.role)
+        else {
+            return TensorType::F32;
+        };
+        let is_head = place.role == Head || (place.is_tied && place.role == Embedding);
+        let is_table = matches!(place.role, Embedding | Head | Table);
         let kind = match (self, self.for_matrices()) {
+            (_, TensorType::Block(_)) if place.is("per_layer_model_proj") => TensorType::F16,
             // The embedding and the head are the most sensitive to quantization.
             (Self::Q4_0 | Self::Q4_1, _) if is_table => TensorType::Block(GgmlDType::Q8_0),
             (Self::Q4KM | Self::Q5KM, _) if is_head => TensorType::Block(GgmlDType::Q6K),
             (Self::Q4KM | Self::Q5KM, _)
                 if place.is_in_sensitive_block()
-                    && (place.ends_with("attn_v") || place.ends_with("ffn_down")) =>
+                    && (place.is("attn_v") || place.is("ffn_down")) =>
             {
                 TensorType::Block(GgmlDType::Q6K)
             }
-            (Self::Q4KM, _) if place.ends_with("attn_qkv") => TensorType::Block(GgmlDType::Q5K),
-            (Self::Q5KM, _) if place.ends_with("attn_qkv") => TensorType::Block(GgmlDType::Q6K),
+            (Self::Q4KM, _) if place.is("attn_qkv") => TensorType::Block(GgmlDType::Q5K),
+            (Self::Q5KM, _) if place.is("attn_qkv") => TensorType::Block(GgmlDType::Q6K),
             (_, kind) => kind,
         };
         kind.for_width(width)
@@ -157,7 +171,7 @@ impl FileType {
 
     /// Returns the type of an adapter's tensor. Its rows are too short for blocks of 256.
     pub(super) fn for_adapter(self, shape: &[usize]) -> TensorType {
-        let &[_, width] = shape else { return TensorType::F32 };
+        let &[.., _, width] = shape else { return TensorType::F32 };
         let kind = match self {
             Self::Q6K | Self::Q5KM | Self::Q4KM => Self::Q8_0,
             other => other,
@@ -187,6 +201,7 @@ impl TensorType {
             Self::F32 => 0,
             Self::F16 => 1,
             Self::Bf16 => 30,
+            Self::Mxfp4 => 39,
             Self::Block(GgmlDType::Q4_0) => 2,
             Self::Block(GgmlDType::Q4_1) => 3,
             Self::Block(GgmlDType::Q5_0) => 6,
@@ -204,24 +219,32 @@ impl TensorType {
             Self::F32 => elements * 4,
             Self::F16 | Self::Bf16 => elements * 2,
             Self::Block(kind) => elements / kind.block_size() * kind.type_size(),
+            Self::Mxfp4 => elements / mxfp4::BLOCK_VALUES * mxfp4::BLOCK_BYTES,
         }
     }
 
-    /// Encodes the f32 tensor `tensor` for the file.
-    pub(super) fn encode(self, tensor: &Tensor) -> Result<Vec<u8>> {
-        if let Self::Block(kind) = self {
-            return Ok(QTensor::quantize(tensor.on_cpu()?, kind)?.data()?.into_owned());
-        }
-        let elements = slices::view(tensor)?;
-        let mut bytes = Vec::with_capacity(self.bytes(elements.len()));
-        for x in &*elements {
-            match self {
-                Self::F16 => bytes.extend(f16::from_f32(*x).to_le_bytes()),
-                Self::Bf16 => bytes.extend(bf16::from_f32(*x).to_le_bytes()),
-                _ => bytes.extend(x.to_le_bytes()),
+    /// Encodes whole rows for the file.
+    pub(super) fn encode(self, rows: &[f32]) -> Result<Vec<u8>> {
+        let parts = rows.par_chunks(PART).map(|part| self.encode_part(part));
+        Ok(parts.collect::<Result<Vec<_>>>()?.concat())
+    }
+
+    fn encode_part(self, part: &[f32]) -> Result<Vec<u8>> {
+        let elements = part.iter().copied();
+        Ok(match self {
+            Self::F32 => elements.flat_map(f32::to_le_bytes).collect(),
+            Self::F16 => elements.flat_map(|x| f16::from_f32(x).to_le_bytes()).collect(),
+            Self::Bf16 => elements.flat_map(|x| bf16::from_f32(x).to_le_bytes()).collect(),
+            Self::Block(kind) => {
+                let tensor = slices::tensor(part.to_vec(), &[part.len()])?;
+                QTensor::quantize(tensor.on_cpu()?, kind)?.data()?.into_owned()
             }
-        }
-        Ok(bytes)
+            Self::Mxfp4 => {
+                let blocks = part.chunks(mxfp4::BLOCK_VALUES).map(mxfp4::block);
+                let changed = || EngineError::input("the model's files changed during the export");
+                blocks.collect::<Option<Vec<_>>>().ok_or_else(changed)?.concat()
+            }
+        })
     }
 }
 
@@ -234,7 +257,12 @@ mod tests {
     fn sensitive_tensors_get_more_bits() {
         let kind = |file: FileType, name: &str, width: usize| {
             let shape = [1024, width];
-            let place = TensorPlace { name, shape: &shape, layers: 32, is_tied: false };
+            let role = match name {
+                "output.weight" => ModuleRole::Head,
+                "token_embd.weight" => ModuleRole::Embedding,
+                _ => ModuleRole::Linear,
+            };
+            let place = TensorPlace { name, shape: &shape, role, layers: 32, is_tied: false };
             file.for_tensor(&place)
         };
         let block = TensorType::Block;

@@ -1,9 +1,9 @@
 //! Export of models and LoRA adapters to GGUF files for llama.cpp and Ollama.
 //!
 //! ```text
-//!   model folder ─▶ metadata + tokenizer + tensors, one at a time ─▶ model.gguf
-//!   PEFT folder  ─▶ lora_a, lora_b under llama.cpp's names ─────────▶ adapter.gguf
-//!   chat template ─▶ prompt layout ─────────────────────────────────▶ Modelfile
+//!   model folder ─ limits ─▶ metadata + tokenizer + each module's layout ─▶ model.gguf
+//!   PEFT folder  ─▶ lora_a, lora_b in the layout of their module ─────────▶ adapter.gguf
+//!   chat template ─▶ prompt layout ───────────────────────────────────────▶ Modelfile
 //! ```
 //!
 //! The file format follows ggml's `docs/gguf.md`. Names and orders follow llama.cpp's
@@ -13,10 +13,15 @@
 mod adapter;
 mod file;
 mod file_type;
+mod layout;
+mod limits;
 mod llama_cpp;
 mod metadata;
 mod model;
+mod mxfp4;
 mod ollama;
+mod rope;
+mod rows;
 mod tokenizer;
 
 pub use adapter::export_adapter;

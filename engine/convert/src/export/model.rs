@@ -3,54 +3,52 @@
 use std::path::Path;
 
 use fleetune_compute::memory;
-use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
 use fleetune_data::{Tokenizer, gguf_header};
-use fleetune_model::{WeightFiles, gguf_name, interleave_rope_rows};
-use fleetune_shared::{GgufValue, ModelSpec, RopeScaling};
+use fleetune_model::WeightFiles;
+use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
+use fleetune_shared::{GgufValue, ModelSpec};
 use serde_json::Value as Json;
 
 use super::file::{Entry, GgufWriter};
 use super::file_type::{TensorPlace, TensorType};
-use super::{ExportSummary, FileType, llama_cpp, metadata, tokenizer, write_atomically};
-use crate::{EngineError, Result};
+use super::layout::{Order, parts};
+use super::rows::in_chunks;
+use super::{
+    ExportSummary, FileType, limits, llama_cpp, metadata, mxfp4, rope, tokenizer, write_atomically,
+};
+use crate::Result;
 
-/// Exports the model at `model`, a folder or GGUF file, with its tokenizer to the file `out`.
+/// Architectures that have a head even if it equals the embedding.
+const WITH_HEAD: [&str; 2] = ["gpt-oss", "olmo2"];
+
+/// Exports the model at `model`, a folder or GGUF file, with its tokenizer to the file `out`. Of a
+/// multimodal model it exports the text part.
 ///
-/// Matrices are stored as in llama.cpp's files of type `kind`, vectors as f32. Needs memory for two copies of the largest
-/// tensor.
+/// Matrices are stored as in llama.cpp's files of type `kind`, vectors as f32. Needs memory for the
+/// largest matrix in f32; experts and per-layer embeddings are read in pieces.
 ///
 /// # Errors
-/// [`EngineError::input`] if the model or its tokenizer cannot be read or represented in GGUF. No
-/// file is left in this case.
+/// [`EngineError::input`](crate::EngineError::input) if the model or its tokenizer cannot be read or
+/// represented in GGUF. No file is left in this case.
 pub fn export_model(model: &Path, out: &Path, kind: FileType) -> Result<ExportSummary> {
     let files = WeightFiles::open(model)?;
     let spec = files.spec();
-    if let Some(what) = llama_cpp::unloadable(spec) {
-        return Err(EngineError::input(format!(
-            "{}: llama.cpp cannot load a {} model with {what}; serve it with transformers",
-            model.display(),
-            spec.gguf_architecture()
-        )));
-    }
+    limits::check(model, spec)?;
     let tokenizer = Tokenizer::load(model)?;
     tokenizer.check_fits(spec)?;
     let json = tokenizer.to_json()?;
     let name = name_of(model, &json)?;
     let mut keys = metadata::for_model(spec, &name, kind);
-    keys.extend(tokenizer::for_model(model, spec)?);
+    keys.extend(tokenizer::for_model(&tokenizer, &json, spec)?);
+    let (factors, modules) = (rope::factors(spec), stored_modules(spec));
     let mut entries = Vec::new();
-    let factors = rotary_factors(spec)?;
     for (name, factors) in &factors {
-        let shape = factors.dims().to_vec();
+        let shape = vec![factors.len()];
         entries.push(Entry { name: (*name).into(), shape, kind: TensorType::F32 });
     }
-    let tensors = files.tensors();
-    for (name, shape) in &tensors {
-        let name = named(name, spec)?;
-        let (layers, is_tied) = (spec.num_hidden_layers, spec.tie_word_embeddings);
-        let kind = kind.for_tensor(&TensorPlace { name: &name, shape, layers, is_tied });
-        entries.push(Entry { name, shape: shape.clone(), kind });
+    for module in &modules {
+        entries.extend(entries_of(&files, module, kind)?);
     }
     let (count, bytes) = write_atomically(out, |path| {
         let count = entries.len();
@@ -58,20 +56,12 @@ pub fn export_model(model: &Path, out: &Path, kind: FileType) -> Result<ExportSu
         for (_, factors) in &factors {
             file.put(factors)?;
         }
-        for (name, _) in &tensors {
+        for module in &modules {
             memory::check()?;
-            file.put(&as_stored(name, files.read(name)?, spec)?)?;
+            write_module(&mut file, &files, module)?;
         }
         file.finish()?;
-        let read = ModelSpec::from_gguf(&gguf_header(path)?);
-        let read = read.map_err(|error| EngineError::internal(error.to_string()))?;
-        match first_mismatch(&read, spec) {
-            None => Ok(count),
-            Some(what) => Err(EngineError::input(format!(
-                "{}: GGUF cannot represent this model's {what}, so llama.cpp would compute something else",
-                model.display()
-            ))),
-        }
+        Ok(count)
     })?;
     Ok(ExportSummary {
         path: out.to_owned(),
@@ -81,6 +71,70 @@ pub fn export_model(model: &Path, out: &Path, kind: FileType) -> Result<ExportSu
         bytes,
         warnings: llama_cpp::differences(spec, &json, &name),
     })
+}
+
+/// Returns the modules that the file has.
+pub(super) fn stored_modules(spec: &ModelSpec) -> Vec<ModuleSpec> {
+    if WITH_HEAD.contains(&spec.gguf_architecture()) {
+        spec.modules()
+    } else {
+        spec.stored_modules()
+    }
+}
+
+/// Returns the header entries of `module`.
+fn entries_of(files: &WeightFiles, module: &ModuleSpec, kind: FileType) -> Result<Vec<Entry>> {
+    let (spec, role) = (files.spec(), module.role);
+    let (layers, is_tied) = (spec.num_hidden_layers, spec.tie_word_embeddings);
+    let is_mxfp4 = kind != FileType::F32 && is_mxfp4(files, module)?;
+    let entry = |(name, shape): (String, Vec<usize>)| {
+        let kind = if name.ends_with(".bias") {
+            TensorType::F32
+        } else if is_mxfp4 {
+            TensorType::Mxfp4
+        } else {
+            kind.for_tensor(&TensorPlace { name: &name, shape: &shape, role, layers, is_tied })
+        };
+        Entry { name, shape, kind }
+    };
+    Ok(parts(spec, module).iter().flat_map(|part| part.tensors(spec)).map(entry).collect())
+}
+
+/// Returns whether `module` is experts of gpt-oss that still have the values they were published with.
+/// The values decide, because a merged model can store them as floats.
+fn is_mxfp4(files: &WeightFiles, module: &ModuleSpec) -> Result<bool> {
+    let is_experts = matches!(module.role, ModuleRole::Experts(_));
+    if !is_experts || files.spec().gguf_architecture() != "gpt-oss" {
+        return Ok(false);
+    }
+    let name = module.weight_name();
+    for rows in files.pieces(&name)? {
+        if !mxfp4::holds(&slices::view(&files.read_rows(&name, rows)?)?, module.shape[1]) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Writes the tensors of [`entries_of`].
+fn write_module(file: &mut GgufWriter, files: &WeightFiles, module: &ModuleSpec) -> Result<()> {
+    let name = module.weight_name();
+    for part in parts(files.spec(), module) {
+        // Each expert has the same order of rows.
+        for rows in files.pieces(&name)? {
+            in_chunks(&files.read_rows(&name, rows)?, (part.rows, part.columns), |chunk| {
+                if let Some(function) = part.function() {
+                    chunk.iter_mut().for_each(|x| *x = function(*x));
+                }
+                file.put(chunk)
+            })?;
+        }
+        if let Some((name, _)) = module.bias_tensor() {
+            let bias = files.read(&name)?.flatten_all()?;
+            in_chunks(&bias, (part.rows, Order::Same), |chunk| file.put(chunk))?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns `general.name` for the model at `path`, whose `tokenizer.json` is `tokenizer`.
@@ -93,76 +147,4 @@ fn name_of(path: &Path, tokenizer: &Json) -> Result<String> {
     let header = gguf_header(path)?;
     let name = header.metadata.get("general.name").and_then(GgufValue::as_str);
     Ok(name.unwrap_or("model").to_owned())
-}
-
-/// Returns the first property of the model that a reader of the file, who finds `read`, would get
-/// wrong.
-///
-/// llama.cpp derives some properties from the architecture alone.
-fn first_mismatch(read: &ModelSpec, spec: &ModelSpec) -> Option<&'static str> {
-    let windows =
-        |spec: &ModelSpec| (0..spec.num_hidden_layers).map(|l| spec.window(l)).collect::<Vec<_>>();
-    let ignored = spec.gguf_architecture() == "llama";
-    let difference = |a: f64, b: f64| (a / b - 1.0).abs() > 1e-5;
-    if !ignored && windows(read) != windows(spec) {
-        Some("pattern of sliding windows")
-    } else if difference(read.attention_scale(), spec.attention_scale()) {
-        Some("`query_pre_attn_scalar`")
-    } else if read.rope_local_base_freq != spec.rope_local_base_freq {
-        Some("local rotary base")
-    } else if read.tie_word_embeddings != spec.tie_word_embeddings {
-        Some("tied head")
-    } else {
-        None
-    }
-}
-
-/// Returns llama.cpp's name of the tensor `name`.
-pub(super) fn named(name: &str, spec: &ModelSpec) -> Result<String> {
-    gguf_name(name, spec).ok_or_else(|| {
-        EngineError::input(format!("tensor `{name}` has no name in GGUF for this architecture"))
-    })
-}
-
-/// Converts the tensor `name` to llama.cpp's convention.
-fn as_stored(name: &str, value: Tensor, spec: &ModelSpec) -> Result<Tensor> {
-    if spec.norm_unit_offset && name.ends_with("norm.weight") {
-        return value + 1.0;
-    }
-    interleaved_heads(name, spec)
-        .map_or(Ok(value.clone()), |heads| interleave_rope_rows(&value, heads))
-}
-
-/// Returns the number of heads of a projection whose rows llama.cpp reorders, else `None`.
-pub(super) fn interleaved_heads(name: &str, spec: &ModelSpec) -> Option<usize> {
-    if spec.gguf_architecture() != "llama" {
-        return None;
-    }
-    match name.rsplit('.').nth(1) {
-        Some("q_proj") => Some(spec.num_attention_heads),
-        Some("k_proj") => Some(spec.num_key_value_heads),
-        _ => None,
-    }
-}
-
-/// Returns the tensors with which GGUF stores scaled rotary frequencies.
-fn rotary_factors(spec: &ModelSpec) -> Result<Vec<(&'static str, Tensor)>> {
-    let of = |elements: Vec<f32>| {
-        let length = elements.len();
-        slices::tensor(elements, &[length])
-    };
-    let narrow = |factors: &[f64]| of(factors.iter().map(|x| *x as f32).collect());
-    Ok(match &spec.rope_scaling {
-        Some(RopeScaling::Llama3 { .. }) => {
-            let plain = ModelSpec { rope_scaling: None, ..spec.clone() };
-            let (plain, scaled) = (plain.frequencies(), spec.frequencies());
-            let factors = plain.inverse.iter().zip(&scaled.inverse).map(|(p, s)| p / s);
-            vec![("rope_freqs.weight", of(factors.collect())?)]
-        }
-        Some(RopeScaling::LongRope { short_factor, long_factor, .. }) => vec![
-            ("rope_factors_short.weight", narrow(short_factor)?),
-            ("rope_factors_long.weight", narrow(long_factor)?),
-        ],
-        _ => Vec::new(),
-    })
 }

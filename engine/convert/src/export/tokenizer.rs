@@ -1,7 +1,6 @@
 //! Conversion of BPE tokenizers, byte-level or SentencePiece, to `tokenizer.ggml.*` keys.
 
 use std::collections::HashMap;
-use std::path::Path;
 
 use fleetune_data::{Boundaries, Tokenizer};
 use fleetune_shared::ModelSpec;
@@ -19,30 +18,37 @@ const USER_DEFINED: i32 = 4;
 const UNUSED: i32 = 5;
 const BYTE: i32 = 6;
 
-/// Returns the metadata keys of the tokenizer of the model at `path`.
-pub(super) fn for_model(path: &Path, spec: &ModelSpec) -> Result<Metadata> {
-    let tokenizer = Tokenizer::load(path)?;
-    let json = tokenizer.to_json()?;
+/// Special tokens of Gemma 4 that llama.cpp's parser of reasoning and tool calls must see in the text.
+const GEMMA4_MARKS: [&str; 7] = [
+    "<|channel>",
+    "<channel|>",
+    "<|tool_call>",
+    "<tool_call|>",
+    "<|tool_response>",
+    "<tool_response|>",
+    "<|\"|>",
+];
+
+/// Returns the metadata keys of `tokenizer`, whose `tokenizer.json` is `json`.
+pub(super) fn for_model(tokenizer: &Tokenizer, json: &Json, spec: &ModelSpec) -> Result<Metadata> {
     let wrong = |why: String| EngineError::input(format!("{}: {why}", tokenizer.path().display()));
     let other = "convert the model with llama.cpp's convert_hf_to_gguf.py";
     let byte_level = steps(&json["decoder"]).iter().any(|step| step["type"] == "ByteLevel");
     let mut keys = match json["model"]["type"].as_str() {
         Some("BPE") if byte_level => {
-            let Some(pre) = pre_tokenizer_name(&json["pre_tokenizer"]) else {
+            let Some(pre) = pre_tokenizer_name(json, spec) else {
                 let why = "has a pre-tokenizer without a known name in llama.cpp";
                 return Err(wrong(format!("{why}; {other}")));
             };
-            byte_level_keys(&json, pre, spec.vocab_size)
+            byte_level_keys(json, pre, spec.vocab_size)
         }
-        Some("BPE") if json["model"]["byte_fallback"] == true => {
-            sentence_piece_keys(&json, spec.vocab_size)
-        }
+        Some("BPE") if json["model"]["byte_fallback"] == true => sentence_piece_keys(json, spec),
         _ => {
             let why = "is neither byte-level BPE nor SentencePiece, so it cannot be exported here";
             return Err(wrong(format!("{why}; {other}")));
         }
     };
-    let Boundaries { begin, text_end, turn_end, .. } = Boundaries::of(&tokenizer, spec);
+    let Boundaries { begin, text_end, turn_end, .. } = Boundaries::of(tokenizer, spec);
     if begin.len() > 1 {
         let why = format!("begins texts with {} tokens, but GGUF can name only one", begin.len());
         return Err(wrong(format!("{why}; {other}")));
@@ -63,13 +69,13 @@ pub(super) fn for_model(path: &Path, spec: &ModelSpec) -> Result<Metadata> {
     }
     keys.push(("tokenizer.ggml.add_bos_token".into(), Value::Bool(!begin.is_empty())));
     if let Some((template, _)) = tokenizer.chat_template() {
-        keys.push(("tokenizer.chat_template".into(), as_trained(template, &tokenizer, bos)));
+        keys.push(("tokenizer.chat_template".into(), as_trained(template, tokenizer, bos)));
     }
     if let Some((template, _)) = tokenizer.tool_template() {
         let names = Value::Texts(vec!["tool_use".into()]);
         keys.push(("tokenizer.chat_templates".into(), names));
         let key = "tokenizer.chat_template.tool_use";
-        keys.push((key.into(), as_trained(template, &tokenizer, bos)));
+        keys.push((key.into(), as_trained(template, tokenizer, bos)));
     }
     Ok(keys)
 }
@@ -100,9 +106,15 @@ fn byte_level_keys(json: &Json, pre: &str, rows: usize) -> Metadata {
 /// Returns the keys of a SentencePiece tokenizer.
 ///
 /// SentencePiece merges the adjacent pair with the highest score first. The score of a token is
-/// therefore the negative rank of the first merge that produces it.
-fn sentence_piece_keys(json: &Json, rows: usize) -> Metadata {
-    let (tokens, mut kinds) = vocabulary(json, rows);
+/// therefore the negative rank of the first merge that produces it. Gemma 4's variant has the
+/// merges themselves.
+fn sentence_piece_keys(json: &Json, spec: &ModelSpec) -> Metadata {
+    let (tokens, mut kinds) = vocabulary(json, spec.vocab_size);
+    let begins = steps(&json["normalizer"]).iter().any(|step| step["type"] == "Prepend")
+        || steps(&json["pre_tokenizer"])
+            .iter()
+            .any(|step| step["type"] == "Metaspace" && step["prepend_scheme"] != "never");
+    let is_gemma4 = spec.gguf_architecture() == "gemma4" && !begins;
     let mut rank = HashMap::new();
     let merges = merges(&json["model"]["merges"]);
     for (at, merge) in merges.iter().enumerate() {
@@ -117,20 +129,23 @@ fn sentence_piece_keys(json: &Json, rows: usize) -> Metadata {
             *kind = UNKNOWN;
         } else if byte.is_some_and(|hex| hex.len() == 2 && u8::from_str_radix(hex, 16).is_ok()) {
             *kind = BYTE;
+        } else if is_gemma4 && GEMMA4_MARKS.contains(&token.as_str()) {
+            *kind = USER_DEFINED;
         }
     }
-    let begins = steps(&json["normalizer"]).iter().any(|step| step["type"] == "Prepend")
-        || steps(&json["pre_tokenizer"])
-            .iter()
-            .any(|step| step["type"] == "Metaspace" && step["prepend_scheme"] != "never");
-    vec![
-        ("tokenizer.ggml.model".to_owned(), Value::Text("llama".into())),
-        ("tokenizer.ggml.pre".to_owned(), Value::Text("default".into())),
+    let (model, pre) = if is_gemma4 { ("gemma4", "gemma4") } else { ("llama", "default") };
+    let mut keys = vec![
+        ("tokenizer.ggml.model".to_owned(), Value::Text(model.into())),
+        ("tokenizer.ggml.pre".to_owned(), Value::Text(pre.into())),
         ("tokenizer.ggml.tokens".to_owned(), Value::Texts(tokens)),
         ("tokenizer.ggml.scores".to_owned(), Value::F32s(scores)),
         ("tokenizer.ggml.token_type".to_owned(), Value::I32s(kinds)),
         ("tokenizer.ggml.add_space_prefix".to_owned(), Value::Bool(begins)),
-    ]
+    ];
+    if is_gemma4 {
+        keys.push(("tokenizer.ggml.merges".to_owned(), Value::Texts(merges)));
+    }
+    keys
 }
 
 /// Returns tokens and token types by id, one for each of the `rows` of the embedding.
@@ -172,14 +187,20 @@ fn steps(json: &Json) -> Vec<&Json> {
 }
 
 /// Returns llama.cpp's name of the pre-tokenizer.
-fn pre_tokenizer_name(pre_tokenizer: &Json) -> Option<&'static str> {
-    let steps = steps(pre_tokenizer);
+fn pre_tokenizer_name(json: &Json, spec: &ModelSpec) -> Option<&'static str> {
+    let steps = steps(&json["pre_tokenizer"]);
     let kinds: Vec<&str> = steps.iter().filter_map(|step| step["type"].as_str()).collect();
     match kinds[..] {
         ["ByteLevel"] if steps[0]["use_regex"] != false => Some("gpt-2"),
         ["Digits", "ByteLevel"] if steps[0]["individual_digits"] == true => Some("smollm"),
         ["Split", "ByteLevel"] => {
-            Tokenizer::gguf_split_name(steps[0]["pattern"]["Regex"].as_str()?)
+            let takes_whole_words = json["model"]["ignore_merges"] == true;
+            Some(match Tokenizer::gguf_split_name(steps[0]["pattern"]["Regex"].as_str()?)? {
+                // Granite and Olmo split as Llama 3 does, but reach each token by merges.
+                "llama-bpe" if !takes_whole_words && !spec.reads_gguf() => "dbrx",
+                "llama-bpe" if spec.gguf_architecture().starts_with("lfm2") => "lfm2",
+                name => name,
+            })
         }
         _ => None,
     }

@@ -34,6 +34,7 @@ const USER_DEFINED: u64 = 4;
 
 pub const LLAMA3: &str = r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}{1,3}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+";
 pub const QWEN2: &str = r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+";
+const QWEN35: &str = r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?[\p{L}\p{M}]+|\p{N}| ?[^\s\p{L}\p{M}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+";
 const GPT4O: &str = r"[^\r\n\p{L}\p{N}]?[\p{Lu}\p{Lt}\p{Lm}\p{Lo}\p{M}]*[\p{Ll}\p{Lm}\p{Lo}\p{M}]+(?i:'s|'t|'re|'ve|'m|'ll|'d)?|[^\r\n\p{L}\p{N}]?[\p{Lu}\p{Lt}\p{Lm}\p{Lo}\p{M}]+[\p{Ll}\p{Lm}\p{Lo}\p{M}]*(?i:'s|'t|'re|'ve|'m|'ll|'d)?|\p{N}{1,3}| ?[^\s\p{L}\p{N}]+[\r\n/]*|\s*[\r\n]+|\s+(?!\S)|\s+";
 const TEKKEN: &str = r"[^\r\n\p{L}\p{N}]?[\p{Lu}\p{Lt}\p{Lm}\p{Lo}\p{M}]*[\p{Ll}\p{Lm}\p{Lo}\p{M}]+|[^\r\n\p{L}\p{N}]?[\p{Lu}\p{Lt}\p{Lm}\p{Lo}\p{M}]+[\p{Ll}\p{Lm}\p{Lo}\p{M}]*|\p{N}| ?[^\s\p{L}\p{N}]+[\r\n/]*|\s*[\r\n]+|\s+(?!\S)|\s+";
 
@@ -44,6 +45,7 @@ impl Tokenizer {
         match regex {
             LLAMA3 => Some("llama-bpe"),
             QWEN2 => Some("qwen2"),
+            QWEN35 => Some("qwen35"),
             GPT4O => Some("gpt-4o"),
             TEKKEN => Some("tekken"),
             _ => None,
@@ -97,7 +99,7 @@ fn byte_level(metadata: &Metadata<'_>, tokens: &[&str]) -> Result<tokenizers::To
     let mut inner = tokenizers::Tokenizer::new(model);
     inner.with_pre_tokenizer(Some(flavour.pre_tokenizer().map_err(|e| to_error(path, e))?));
     inner.with_decoder(Some(ByteLevel::default()));
-    if let PreTokenizerKind::Qwen2 = flavour {
+    if let PreTokenizerKind::Qwen2 | PreTokenizerKind::Qwen35 = flavour {
         inner.with_normalizer(Some(NFC)).map_err(|e| to_error(path, e))?;
     }
     Ok(inner)
@@ -206,20 +208,26 @@ enum PreTokenizerKind {
     Gpt2,
     SmolLm,
     Llama3,
+    /// Llama 3's split, with all tokens reached by merges.
+    Dbrx,
     Qwen2,
+    Qwen35,
     Gpt4o,
     Tekken,
 }
 
 impl PreTokenizerKind {
-    const KNOWN: &'static str = "gpt-2, smollm, llama-bpe, qwen2, gpt-4o, tekken";
+    const KNOWN: &'static str =
+        "gpt-2, smollm, llama-bpe, lfm2, dbrx, qwen2, qwen35, gpt-4o, tekken";
 
     fn of(name: &str) -> Option<Self> {
         Some(match name {
             "gpt-2" | "phi-2" | "gigachat" | "a.x-4.0" | "mellum" => Self::Gpt2,
             "smollm" => Self::SmolLm,
-            "llama-bpe" | "llama3" | "llama-v3" | "falcon3" | "midm-2.0" => Self::Llama3,
+            "llama-bpe" | "llama3" | "llama-v3" | "falcon3" | "midm-2.0" | "lfm2" => Self::Llama3,
+            "dbrx" | "smaug-bpe" => Self::Dbrx,
             "qwen2" | "deepseek-r1-qwen" | "megrez" => Self::Qwen2,
+            "qwen35" => Self::Qwen35,
             "gpt-4o" | "llama4" => Self::Gpt4o,
             "tekken" => Self::Tekken,
             _ => return None,
@@ -236,8 +244,11 @@ impl PreTokenizerKind {
         Ok(match self {
             Self::Gpt2 => words.into(),
             Self::SmolLm => Sequence::new(vec![Digits::new(true).into(), words.into()]).into(),
-            Self::Llama3 => Sequence::new(vec![split(LLAMA3)?.into(), bytes.into()]).into(),
+            Self::Llama3 | Self::Dbrx => {
+                Sequence::new(vec![split(LLAMA3)?.into(), bytes.into()]).into()
+            }
             Self::Qwen2 => Sequence::new(vec![split(QWEN2)?.into(), bytes.into()]).into(),
+            Self::Qwen35 => Sequence::new(vec![split(QWEN35)?.into(), bytes.into()]).into(),
             Self::Gpt4o => Sequence::new(vec![split(GPT4O)?.into(), bytes.into()]).into(),
             Self::Tekken => Sequence::new(vec![split(TEKKEN)?.into(), bytes.into()]).into(),
         })

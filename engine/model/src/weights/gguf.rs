@@ -1,5 +1,6 @@
 //! Reader of GGUF files. Converts names, row order and values to Hugging Face's conventions.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -12,7 +13,7 @@ use fleetune_data::gguf_header;
 use fleetune_shared::{GgufHeader, GgufTensor, GgufType, GgufValue, ModelSpec, RopeScaling};
 
 use crate::weights::files::{invalid_file, read_as_f32};
-use crate::weights::gguf_names::hf_name;
+use crate::weights::gguf_names::hf_names;
 use crate::{EngineError, Result};
 
 /// An open GGUF file.
@@ -21,6 +22,8 @@ pub(crate) struct GgufFile {
     path: PathBuf,
     header: GgufHeader,
     pub(crate) spec: ModelSpec,
+    /// Hugging Face's names by those of the file.
+    names: BTreeMap<String, String>,
     /// Whether the rows of q and k are interleaved, see [`deinterleave_rope`]. llama.cpp reorders them only
     /// for its architecture `llama`.
     in_pairs: bool,
@@ -37,7 +40,8 @@ impl GgufFile {
         let header = gguf_header(path)?;
         let spec = ModelSpec::from_gguf(&header).map_err(|e| invalid_file(path, &e.to_string()))?;
         let in_pairs = architecture(&header) == "llama";
-        let mut file = Self { path: path.to_owned(), header, spec, in_pairs };
+        let mut file =
+            Self { path: path.to_owned(), header, names: hf_names(&spec), spec, in_pairs };
         if let Some(tensor) = file.find(ROPE_FREQS) {
             file.spec.rope_scaling = Some(file.scaling_of(&file.elements(tensor)?)?);
         }
@@ -57,13 +61,13 @@ impl GgufFile {
         let factors = |name: &str| name == ROPE_FREQS || ROPE_FACTORS.contains(&name);
         let tensors = self.header.tensors.iter().filter(move |tensor| !factors(&tensor.name));
         tensors.map(|t| {
-            let name = hf_name(&t.name, &self.spec).unwrap_or_else(|| t.name.clone());
+            let name = self.names.get(&t.name).unwrap_or(&t.name).clone();
             (name, t.shape.as_slice(), self.path.as_path())
         })
     }
 
     fn named(&self, name: &str) -> Result<&GgufTensor> {
-        let mine = |t: &&GgufTensor| hf_name(&t.name, &self.spec).as_deref() == Some(name);
+        let mine = |t: &&GgufTensor| self.names.get(&t.name).is_some_and(|it| it == name);
         self.header.tensors.iter().find(mine).ok_or_else(|| {
             invalid_file(&self.path, &format!("no tensor for `{}`", name.escape_debug()))
         })

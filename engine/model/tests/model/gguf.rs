@@ -201,7 +201,7 @@ fn unsupported_features_are_named() {
     assert!(strange.contains("rotary factors other than Llama 3's"), "{strange}");
     let extra = Tensor::zeros(8, candle_core::DType::F32, &Device::Cpu).unwrap();
     let extra = refusal(&gguf(GgmlDType::F32, &[("blk.0.attn_q_norm.weight", extra)], "llama"));
-    assert!(extra.contains("self_attn.q_norm.weight` [8] is not part"), "{extra}");
+    assert!(extra.contains("`blk.0.attn_q_norm.weight` [8] is not part"), "{extra}");
     let nan = Tensor::full(f32::NAN, (32, H), &Device::Cpu).unwrap();
     let nan = refusal(&gguf(GgmlDType::F32, &[("output.weight", nan)], "llama"));
     assert!(nan.contains("`output.weight` holds NaN"), "{nan}");

@@ -2,14 +2,14 @@
 
 use crate::model_spec::family::{Biases, Family, Windows};
 use crate::model_spec::keys::Keys;
-use crate::model_spec::names::{LLAMA_NAMES, Names};
+use crate::model_spec::names::{Names, POST_ATTENTION_NAMES};
 use crate::model_spec::{Experts, MlpKind, ModelSpec, ModelSpecError};
 
 pub(super) const GPT_OSS: Family = Family {
     model_type: "gpt_oss",
     gguf: "gpt-oss",
     class: "GptOssForCausalLM",
-    names: &Names { router: ["router", ""], ..LLAMA_NAMES },
+    names: &Names { router: ["router", ""], ..POST_ATTENTION_NAMES },
     head_dim: Some(64),
     num_key_value_heads: Some(8),
     rope_theta: 150_000.0,

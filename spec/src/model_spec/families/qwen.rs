@@ -2,6 +2,7 @@
 
 use crate::model_spec::family::{Biases, Family, PartialRotary, Windows};
 use crate::model_spec::keys::Keys;
+use crate::model_spec::names::POST_ATTENTION_NAMES;
 use crate::model_spec::{
     AttentionGate, DeltaNet, Experts, Indexer, LayerType, ModelSpec, ModelSpecError, NGrams,
     RecurrentMixer, SharedExpert, Streams,
@@ -49,6 +50,7 @@ pub(super) const QWEN3_5: Family = Family {
     gguf: "qwen35",
     class: "Qwen3_5ForCausalLM",
     wrapper: Some("qwen3_5"),
+    names: &POST_ATTENTION_NAMES,
     head_dim: Some(256),
     num_key_value_heads: Some(4),
     partial_rotary: PartialRotary::Dimensions,

@@ -50,7 +50,8 @@ impl Builder<'_> {
         };
         let indexer = self.indexer(layer);
 
-        let sinks = features.sinks.then(|| self.vector(parent, ("sinks", "attn_sinks"), heads));
+        let sinks =
+            features.sinks.then(|| self.vector(parent, ("sinks", "attn_sinks.weight"), heads));
         let (scale, soft_cap) = (spec.attention_scale(), spec.attn_logit_softcapping);
         let op = AttentionOp {
             heads,

@@ -86,7 +86,7 @@ impl Builder<'_> {
             x = self.add_per_layer_input(embedding, x);
         }
         if self.spec.features.layer_scalar {
-            let name = ("layer_scalar", "layer_output_scale");
+            let name = ("layer_scalar", "layer_output_scale.weight");
             let scalar = self.module(BLOCK, name, ModuleRole::Buffer, &[1], false);
             x = self.single(Op::ScaleBy(scalar), &[x], self.value(x));
         }

@@ -137,7 +137,7 @@ impl Builder<'_> {
     ) -> ValueId {
         let (h, parent) = (self.spec.hidden_size, Parent::Block(self.names.moe));
         let Experts { count, chosen, width, .. } = *experts;
-        let name = (self.names.router[1], "exp_probs_b");
+        let name = (self.names.router[1], "exp_probs_b.bias");
         let bias = experts
             .choice_bias
             .then(|| self.module(parent, name, ModuleRole::Buffer, &[count], false));

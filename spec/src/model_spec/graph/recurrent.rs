@@ -18,7 +18,7 @@ pub(super) struct Convolution {
 
 const CONV1D: Name = ("conv1d", "ssm_conv1d");
 const A_LOG: Name = ("A_log", "ssm_a");
-const DT_BIAS: Name = ("dt_bias", "ssm_dt");
+const DT_BIAS: Name = ("dt_bias", "ssm_dt.bias");
 const NORM: Name = ("norm", "ssm_norm");
 const OUTPUT: Name = ("out_proj", "ssm_out");
 

@@ -6,22 +6,23 @@
 //!
 //! Ollama does not run the Jinja template in a GGUF file. It guesses a similar one or uses none.
 
+mod engine;
 mod layout;
 mod syntax;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use fleetune_data::{ChatTemplate, Conversation, Message, Tokenizer, gguf_header};
-use fleetune_model::{expected_tensors, spec_of, turn_end};
-use fleetune_shared::ModelSpec;
+use fleetune_model::{spec_of, turn_end};
+use fleetune_shared::{GgufValue, ModelSpec};
 
 use self::layout::{PromptLayout, Turn};
 use super::adapter::own_template;
+use super::layout::parts;
+use super::model::stored_modules;
 use crate::{EngineError, Result};
-
-/// Architectures that Ollama 0.24 runs in its own engine, which has no adapters.
-const WITHOUT_ADAPTERS: [&str; 2] = ["gemma3", "qwen3"];
 
 /// Inputs of a Modelfile.
 #[derive(Clone, Debug)]
@@ -45,21 +46,29 @@ pub struct Modelfile {
     /// `None` for a model without a chat template.
     layout: Option<PromptLayout>,
     stop_words: Vec<String>,
-    architecture: &'static str,
+    /// Token that Ollama puts before every prompt.
+    bos: Option<String>,
+    warnings: Vec<String>,
 }
 
 impl Modelfile {
     /// Translates the chat template of the adapter, or else that of the model.
     ///
     /// # Errors
-    /// [`EngineError::input`] if Ollama cannot be given the prompts of this template, or if the
-    /// GGUF file of an adapter's base is of another model.
+    /// [`EngineError::input`] if Ollama cannot run the model or be given the prompts of this template,
+    /// or if the GGUF file of an adapter's base is of another model.
     pub fn prepare(order: ModelfileOrder) -> Result<Self> {
         check_destination(&order)?;
         let spec = spec_of(&order.model)?;
+        if let Some(why) = engine::refusal(&spec, order.adapter.is_some()) {
+            return Err(EngineError::input(format!("{}: {why}", order.model.display())));
+        }
+        let warnings = engine::warnings(&spec, order.adapter.is_some());
         let mut tokenizer = Tokenizer::load(&order.model)?;
+        let mut begin = tokenizer.prefix_ids().to_vec();
         if let Some((folder, _)) = &order.adapter {
             check_base(&order, &spec)?;
+            begin = Tokenizer::load(&order.model_gguf)?.prefix_ids().to_vec();
             if let Some(path) = own_template(folder)? {
                 tokenizer.use_chat_template(&path)?;
             }
@@ -82,7 +91,8 @@ impl Modelfile {
                 stop_words.push(word);
             }
         }
-        Ok(Self { order, layout, stop_words, architecture: spec.gguf_architecture() })
+        let bos = begin.first().and_then(|id| tokenizer.token(*id));
+        Ok(Self { order, layout, stop_words, bos, warnings })
     }
 
     /// Writes the file, and returns the ways in which Ollama's results differ from those of
@@ -91,23 +101,13 @@ impl Modelfile {
     /// # Errors
     /// If a file cannot be read or written, or if a Modelfile cannot spell a path or a stop word.
     pub fn write(self) -> Result<Vec<String>> {
-        let Self { order, mut layout, stop_words, architecture } = self;
-        let mut warnings = Vec::new();
-        if order.adapter.is_some() && WITHOUT_ADAPTERS.contains(&architecture) {
-            warnings.push(format!(
-                "Ollama 0.24 applies no adapter to a {architecture} model; merge it into its base and export that"
-            ));
-        }
-        // Ollama puts BOS before every prompt if the file says so.
-        let served = Tokenizer::load(&order.model_gguf)?;
-        let bos = served.bos().filter(|bos| served.prefix_ids().contains(&bos.id));
+        let Self { order, mut layout, stop_words, bos, mut warnings } = self;
         match (&mut layout, bos) {
             (None, _) => warnings.push(
                 "the model has no chat template, so Ollama passes prompts on unchanged".into(),
             ),
             (Some(layout), Some(bos)) => {
-                if !layout.strip_prefix(&bos.text) {
-                    let bos = &bos.text;
+                if !layout.strip_prefix(&bos) {
                     warnings.push(format!(
                         "Ollama begins prompts with {bos}, and the chat template does not"
                     ));
@@ -150,9 +150,13 @@ fn check_destination(order: &ModelfileOrder) -> Result<()> {
 /// Checks that the GGUF file of an adapter's base has the tensors of `spec`, which is that base.
 fn check_base(order: &ModelfileOrder, spec: &ModelSpec) -> Result<()> {
     let file = &order.model_gguf;
-    let found = ModelSpec::from_gguf(&gguf_header(file)?);
-    let found = found.map_err(|e| EngineError::input(format!("{}: {e}", file.display())))?;
-    if expected_tensors(&found) == expected_tensors(spec) {
+    let header = gguf_header(file)?;
+    let architecture = header.metadata.get("general.architecture").and_then(GgufValue::as_str);
+    let weights = header.tensors.iter().filter(|it| !it.name.starts_with("rope_"));
+    let found: BTreeSet<_> = weights.map(|it| (it.name.clone(), it.shape.clone())).collect();
+    let parts = stored_modules(spec).into_iter().flat_map(|module| parts(spec, &module));
+    let expected = parts.flat_map(|part| part.tensors(spec)).collect();
+    if architecture == Some(spec.gguf_architecture()) && found == expected {
         return Ok(());
     }
     Err(EngineError::input(format!(
