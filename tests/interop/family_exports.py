@@ -36,7 +36,7 @@ class Case:
 
     @property
     def name(self) -> str:
-        return f"{self.fixture} as {self.architecture}{', changed' if self.keys else ''}"
+        return f"{self.fixture} as {self.architecture}{' with other keys' if self.keys else ''}"
 
 
 YARN = {"rope_type": "yarn", "rope_theta": 150000.0, "factor": 16.0, "original_max_position_embeddings": 256, "truncate": True}
@@ -44,7 +44,7 @@ MINISTRAL = {**YARN, "original_max_position_embeddings": 2, "beta_fast": 0.1, "b
 ATTENTION = {"layer_types": ["attention"] * 3, "position_embedding_type": "rope"}
 CASES = [
     Case("gemma3", "gemma3", "gemma", {"query_pre_attn_scalar": 16, **SIX_BLOCKS}),
-    Case("gemma4", "gemma4", "gemma", modules=r".*language_model.*(_proj|per_layer_input_gate|per_layer_projection|per_layer_model_projection)"),
+    Case("gemma4", "gemma4", "gemma", modules=r".*language_model.*(_proj|per_layer_input_gate|per_layer_projection)"),
     Case("gemma4_moe", "gemma4", "gemma", modules=r".*language_model.*_proj", parameters=EXPERTS, in_ollama=True),
     Case("gemma4_unified", "gemma4", "gemma", {"final_logit_softcapping": None}),
     Case("gpt_oss", "gpt-oss", "gpt-4o", {"swiglu_limit": 7.0, "rope_parameters": YARN}, r".*_proj", EXPERTS, in_ollama=True),

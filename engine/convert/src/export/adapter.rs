@@ -120,6 +120,11 @@ fn unsupported_reason(adapter: &Adapter, base: &ModelSpec) -> Option<&'static st
             "adapts embed_tokens or lm_head of a model whose head is its embedding, which llama.cpp cannot apply; merge \
              it into its base and export that",
         )
+    } else if adapter.layer("model.per_layer_model_projection").is_some() {
+        Some(
+            "adapts per_layer_model_projection, for which llama.cpp ignores adapters; merge it into its base and export \
+             that",
+        )
     } else if config.init_lora_weights.changes_base() {
         Some("changed its base at initialisation, so it fits no stored model")
     } else if config.lora_alpha == 0.0 {
