@@ -15,10 +15,10 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::decoder::Model;
 use super::load::assemble;
-use crate::weights::files::{CONFIG, invalid_file};
+use crate::Result;
+use crate::weights::files::{CONFIG, invalid_file, read_json};
 use crate::weights::quantize;
 use crate::weights::source::{expected_tensors, spec_of};
-use crate::{EngineError, Result};
 
 impl Model {
     /// Creates a model with the shape given by `config.json` in the folder `path`. Weights are
@@ -26,7 +26,7 @@ impl Model {
     /// deviation `initializer_range` (0.02 by default); norms are 1 and biases 0.
     ///
     /// # Errors
-    /// [`EngineError::input`] if the folder does not exist or the configuration is invalid.
+    /// [`crate::EngineError::input`] if the folder does not exist or the configuration is invalid.
     pub fn random(path: &Path, seed: u64) -> Result<Self> {
         Self::random_as(path, seed, Quantization::Float32)
     }
@@ -80,9 +80,7 @@ pub(super) fn normal(rng: &mut ChaCha12Rng) -> f64 {
 
 /// Reads `initializer_range`. It is not part of `ModelSpec`, because it only matters here.
 fn initializer_range(config: &Path) -> Result<f64> {
-    let text = std::fs::read_to_string(config).map_err(|e| EngineError::io(config, e))?;
-    let value: serde_json::Value =
-        serde_json::from_str(&text).map_err(|e| invalid_file(config, &e.to_string()))?;
+    let value = read_json(config)?;
     let range = match value.get("initializer_range") {
         None => Some(0.02),
         Some(range) => range.as_f64().filter(|range| *range > 0.0 && *range < 1e3),

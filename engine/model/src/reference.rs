@@ -23,12 +23,16 @@ use crate::{EngineError, Result};
 /// configuration candle-transformers can read.
 pub fn next_logits(path: &Path, tokens: &[u32]) -> Result<Vec<f32>> {
     let spec = spec_of(path)?;
-    let (Layout::Folder { config, shards }, None) = (Layout::of(path)?, spec.stored) else {
-        let why = "is quantised or a GGUF file; the comparison needs a folder of float weights";
+    let why = "is quantised or a GGUF file; the comparison needs a folder of float weights";
+    let Layout::Folder { config, shards } = Layout::of(path)? else {
         return Err(invalid_file(path, why));
     };
+    let config = read_json(&config)?;
+    if spec.stored.is_some() || config["quantization_config"]["quant_method"] == "fp8" {
+        return Err(invalid_file(path, why));
+    }
     let _phase = Phase::begin("computing with candle-transformers", 0);
-    let mut config = in_candle_terms(read_json(&config)?, spec.head_dim);
+    let mut config = in_candle_terms(config, spec.head_dim);
     config["tie_word_embeddings"] = false.into();
     let logits = || {
         let mut tensors = HashMap::new();

@@ -24,6 +24,7 @@ use safetensors::tensor::Dtype;
 use serde::Deserialize;
 
 use crate::weights::shards::Shards;
+use crate::weights::slabs::maxima;
 use crate::{EngineError, Result};
 
 /// Format of one quantised weight.
@@ -194,16 +195,7 @@ pub(crate) fn stack(matrices: &[QuantizedMatrix]) -> Result<Option<QuantizedMatr
     }
     let codes = all.iter().map(|it| it.codes()).collect::<Vec<_>>().concat();
     // Each matrix has an offset of its own, so doubly quantised maxima are expanded.
-    let absmax = Absmax::Plain(
-        all.iter()
-            .flat_map(|it| {
-                (0..it.count() / block).map(|at| match it.absmax() {
-                    Absmax::Plain(all) => all[at],
-                    Absmax::Double { rest, offset } => rest.get(at) + offset,
-                })
-            })
-            .collect(),
-    );
+    let absmax = Absmax::Plain(all.iter().copied().flat_map(maxima).collect());
     let stacked = FourBit::from_parts(kind, block, 2 * codes.len(), codes, absmax)?;
     Ok(Some(QuantizedMatrix::new(Arc::new(stacked), width)))
 }

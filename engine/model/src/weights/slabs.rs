@@ -1,14 +1,17 @@
 //! Conversion of a matrix a few rows at a time, for experts and tables that would take several GB
-//! in f32. The result has the same bits as a conversion of the whole.
+//! in f32.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use fleetune_compute::quant::{
-    Bf16, FourBit, FourBitKind, Int8, QuantizedMatrix, QuantizedStorage, Weight,
+    Absmax, Bf16, Bf16Tensor, Blockwise8, FourBit, FourBitKind, Int8, QuantizedMatrix,
+    QuantizedStorage, Weight,
 };
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::{tensor, view};
+use half::bf16;
+use half::slice::HalfFloatSliceExt;
 
 use crate::Result;
 
@@ -60,9 +63,97 @@ impl Storage {
     /// Converts the matrix `[rows, width]` whose rows `read` returns as f32.
     pub(crate) fn encode_slabs(
         self,
-        [rows, _]: [usize; 2],
+        dims @ [rows, width]: [usize; 2],
         read: &dyn Fn(Range<usize>) -> Result<Tensor>,
     ) -> Result<Weight> {
-        self.encode(read(0..rows)?)
+        let each = |append: &mut dyn FnMut(&[f32])| {
+            slabs(dims).try_for_each(|slab| -> Result<()> {
+                fleetune_compute::memory::check()?;
+                append(&view(&read(slab)?)?);
+                Ok(())
+            })
+        };
+        let count = rows * width;
+        let packed: Arc<dyn QuantizedStorage> = match self {
+            Self::F32 => return Ok(Weight::F32(read(0..rows)?)),
+            Self::Bf16 => {
+                let (mut all, mut end) = (vec![bf16::ZERO; count], 0);
+                each(&mut |slab| {
+                    all[end..][..slab.len()].convert_from_f32_slice(slab);
+                    end += slab.len();
+                })?;
+                Arc::new(Bf16Tensor(tensor(all, &dims)?))
+            }
+            Self::Int8 => {
+                let (mut codes, mut absmax) = (Vec::with_capacity(count), Vec::with_capacity(rows));
+                each(&mut |slab| {
+                    let slab = Int8::encode(slab, width);
+                    codes.extend(slab.codes());
+                    absmax.extend(slab.absmax());
+                })?;
+                Arc::new(Int8::from_parts(codes, absmax, width)?)
+            }
+            Self::FourBit { kind, double } => {
+                let mut codes = Vec::with_capacity(count.div_ceil(2));
+                let mut absmax = Vec::with_capacity(count.div_ceil(FourBit::BLOCK));
+                each(&mut |slab| {
+                    let slab = FourBit::encode(slab, kind, false);
+                    codes.extend(slab.codes());
+                    absmax.extend(maxima(&slab));
+                })?;
+                let absmax = if double { doubly_quantised(absmax) } else { Absmax::Plain(absmax) };
+                Arc::new(FourBit::from_parts(kind, FourBit::BLOCK, count, codes, absmax)?)
+            }
+        };
+        Ok(Weight::Quantized(QuantizedMatrix::new(packed, width)))
+    }
+}
+
+/// Iterates over the largest magnitudes of the blocks of `weight`.
+pub(crate) fn maxima(weight: &FourBit) -> impl Iterator<Item = f32> {
+    (0..weight.count().div_ceil(weight.block())).map(|block| match weight.absmax() {
+        Absmax::Plain(all) => all[block],
+        Absmax::Double { rest, offset } => rest.get(block) + offset,
+    })
+}
+
+/// Quantises the maxima of blocks around their mean.
+fn doubly_quantised(mut maxima: Vec<f32>) -> Absmax {
+    let offset = (maxima.iter().copied().map(f64::from).sum::<f64>() / maxima.len() as f64) as f32;
+    maxima.iter_mut().for_each(|maximum| *maximum -= offset);
+    Absmax::Double { rest: Blockwise8::encode(&maxima, Absmax::BLOCK), offset }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slabs_give_the_values_of_the_whole() {
+        // The odd width puts the ends of most rows within a block and within a byte.
+        let dims @ [rows, width] = [4277, 1001];
+        assert_eq!(slabs(dims).count(), 2);
+        let period: Vec<f32> =
+            (0..10_007).map(|at| (at as f32).sin() * (1 + at / 700) as f32).collect();
+        let all = period.repeat(rows * width / period.len() + 1);
+        let read = |rows: Range<usize>| {
+            tensor(all[rows.start * width..rows.end * width].to_vec(), &[rows.len(), width])
+        };
+        let four = |double| Storage::FourBit { kind: FourBitKind::Nf4, double };
+        for (storage, tolerance) in
+            [(Storage::Bf16, 0.0), (Storage::Int8, 0.0), (four(false), 0.0), (four(true), 0.2)]
+        {
+            let both = [storage.encode(read(0..rows).unwrap()), storage.encode_slabs(dims, &read)];
+            let [whole, parts] = both.map(|weight| {
+                let Weight::Quantized(matrix) = weight.unwrap() else {
+                    panic!("{storage:?} is f32")
+                };
+                view(&rows_of(&matrix, 4200..rows).unwrap()).unwrap().to_vec()
+            });
+            assert!(
+                whole.iter().zip(parts).all(|(a, b)| (a - b).abs() <= tolerance),
+                "{storage:?}"
+            );
+        }
     }
 }

@@ -98,10 +98,20 @@ fn a_saved_model_has_the_tensors_and_the_configuration_of_its_base() {
         let out = saved(&Model::load(&base).unwrap(), &base);
         assert!(read(out.path()) == read(&base), "{family}");
         assert_eq!(spec_of(out.path()).unwrap(), spec_of(&base).unwrap(), "{family}");
-        assert_eq!(
-            config_text(out.path()).contains("__float__"),
-            config_text(&base).contains("__float__")
-        );
+    }
+}
+
+#[test]
+fn an_infinite_number_keeps_its_spelling() {
+    for (infinity, is_bare) in [("Infinity", true), (r#"{"__float__": "Infinity"}"#, false)] {
+        let base = edited("nemotron_h", |_| ());
+        let key = format!(r#"{{"time_step_limit": [0.0, {infinity}],"#);
+        let config = config_text(base.path()).replacen('{', &key, 1);
+        fs::write(base.path().join("config.json"), config).unwrap();
+        let out = saved(&Model::load(base.path()).unwrap(), base.path());
+        let text: String = config_text(out.path()).split_whitespace().collect();
+        assert_eq!(text.contains("[0.0,Infinity]"), is_bare, "{text}");
+        assert_eq!(spec_of(out.path()).unwrap(), spec_of(base.path()).unwrap());
     }
 }
 
