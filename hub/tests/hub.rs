@@ -98,6 +98,27 @@ fn a_model_is_stored_as_python_stores_it() {
 }
 
 #[test]
+fn a_processor_is_downloaded_and_copies_of_the_weights_are_not() {
+    let lab = Lab::new();
+    let wanted =
+        ["config.json", "chat_template.json", "preprocessor_config.json", "processor_config.json"];
+    let (index, shard) = ("model.safetensors.index.json", "model-00000-of-00001.safetensors");
+    let copies = [
+        "consolidated.safetensors",
+        "metal/model.bin",
+        "original/model.safetensors",
+        "original/config.json",
+    ];
+    let mut all =
+        files(&[(index, &format!(r#"{{"weight_map": {{"a": "{shard}"}}}}"#)), (shard, "weights")]);
+    all.extend(wanted.iter().chain(&copies).map(|name| ((*name).to_owned(), b"{}".to_vec())));
+    lab.hub.put("lab/copies", &all);
+    let model = lab.get("lab/copies", ModelFiles::All).unwrap();
+    assert_eq!(model.present, [&wanted[..], &[index, shard]].concat());
+    assert!(!copies.iter().any(|name| model.path.join(name).exists()));
+}
+
+#[test]
 fn downloads_at_once_fetch_each_byte_once() {
     let lab = Lab::new();
     lab.fail_weights(1, HubFault::Stall(Duration::from_millis(500)));
