@@ -13,7 +13,7 @@ use fleetune_model::{
 use fleetune_shared::ModelSpec;
 use safetensors::tensor::Dtype;
 
-use crate::merge::MergedFile;
+use crate::merge::create_model_file;
 use crate::{EngineError, Result};
 
 /// Writes a copy of the model `base` to the existing folder `folder`, whose tokenizer has
@@ -23,32 +23,51 @@ use crate::{EngineError, Result};
 /// transformers' `resize_token_embeddings` does. A model without weights is copied without them.
 ///
 /// # Errors
-/// If the model cannot be read or the copy cannot be written.
+/// If the model cannot be read, its vocabulary cannot grow, or the copy cannot be written.
 pub fn add_tokens(base: &Path, plain: &[String], special: &[String], folder: &Path) -> Result<()> {
     let mut tokenizer = Tokenizer::load(base)?;
     tokenizer.add_tokens(plain, special)?;
-    let larger = |spec: &ModelSpec| ModelSpec {
-        vocab_size: spec.vocab_size.max(tokenizer.vocab_size()),
-        ..spec.clone()
+    let larger = |spec: &ModelSpec| {
+        let larger =
+            ModelSpec { vocab_size: spec.vocab_size.max(tokenizer.vocab_size()), ..spec.clone() };
+        check_resizable(spec, &larger).map(|()| larger)
     };
     if has_weights(base)? {
         let files = WeightFiles::open(base)?;
-        let spec = larger(files.spec());
-        let tensors = expected_tensors(&spec);
-        let names: Vec<String> = tensors.iter().map(|(name, _)| name.clone()).collect();
-        let mut file = MergedFile::create(folder, tensors, |name| files.dtype(name))?;
-        for name in names {
-            memory::check()?;
-            let tensor = files.read(&name)?;
-            let is_table = name == EMBEDDING || name == HEAD;
-            file.put(&if is_table { with_rows(&tensor, spec.vocab_size)? } else { tensor })?;
+        let spec = larger(files.spec())?;
+        let mut file = create_model_file(folder, &spec, &files, |name| files.dtype(name))?;
+        for (name, _) in expected_tensors(&spec) {
+            for rows in files.pieces(&name)? {
+                memory::check()?;
+                let tensor = files.read_rows(&name, rows)?;
+                let grows = name == EMBEDDING || name == HEAD;
+                file.put(&if grows { with_rows(&tensor, spec.vocab_size)? } else { tensor })?;
+            }
         }
         save_config_and_tokenizer(folder, &spec, base, file.finish()?)?;
     } else {
-        save_config_and_tokenizer(folder, &larger(&spec_of(base)?), base, Dtype::F32)?;
+        save_config_and_tokenizer(folder, &larger(&spec_of(base)?)?, base, Dtype::F32)?;
     }
     let path = folder.join("tokenizer.json");
     fs::write(&path, tokenizer.to_json()?.to_string()).map_err(|e| EngineError::io(&path, e))
+}
+
+/// Refuses to give the model `old` the vocabulary of `new` if more than its embedding and its head
+/// depend on the size.
+pub(crate) fn check_resizable(old: &ModelSpec, new: &ModelSpec) -> Result<()> {
+    let why = match (&old.features.per_layer_width, &old.features.ngrams) {
+        (Some(_), _) => "its per-layer embeddings have no rows for further tokens",
+        (_, Some(_)) => "the hash of its n-grams depends on that size",
+        (None, None) => return Ok(()),
+    };
+    if old.vocab_size == new.vocab_size {
+        return Ok(());
+    }
+    Err(EngineError::input(format!(
+        "the vocabulary of this {} model cannot change from {} to {} tokens, because {why}; use tokens that its \
+         tokenizer has, such as reserved ones",
+        old.model_type, old.vocab_size, new.vocab_size
+    )))
 }
 
 /// Returns `table` with `rows` rows. New ones have the mean of the others.

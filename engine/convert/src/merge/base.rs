@@ -4,6 +4,7 @@
 //! activations.
 
 use std::fs;
+use std::ops::Range;
 use std::path::Path;
 
 use fleetune_compute::memory;
@@ -11,18 +12,21 @@ use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
 use fleetune_model::adapter::{Adapter, Layer, LoraLayer, ScaleLayer};
 use fleetune_model::{
-    EMBEDDING, HEAD, TOKENIZER_FILES, WeightFiles, copy_companion, expected_tensors,
+    EMBEDDING, HEAD, ModelFile, TOKENIZER_FILES, Weight, WeightFiles, copy_companion,
     join_templates, read_weight, save_config_and_tokenizer, stop_tokens_of, write_stop_tokens,
 };
+use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_shared::phase::Phase;
+use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{MergeOnto, MergeOrder, ModelSpec};
 use safetensors::tensor::Dtype;
 
-use super::write::MergedFile;
+use super::write::create_model_file;
 use crate::{EngineError, Result};
 
 /// Writes `model.safetensors` and its companion files to `folder`. Needs memory for one tensor of
-/// the base, the adapter's change to it in the same size, and their serialised bytes. `spec` is the
+/// the base or one expert, the adapter's change to it in the same size, and their serialised bytes.
+/// `spec` is the
 /// base's configuration with the adapter's vocabulary.
 pub(super) fn write(
     folder: &Path,
@@ -41,18 +45,15 @@ pub(super) fn write(
         tie_word_embeddings: spec.tie_word_embeddings && keeps_tie(adapter)?,
         ..spec.clone()
     };
-    let tensors = expected_tensors(&spec);
-    let names: Vec<String> = tensors.iter().map(|(name, _)| name.clone()).collect();
-    let mut file = MergedFile::create(folder, tensors, dtype_of)?;
-    let phase = Phase::begin("merging weights", names.len());
-    for name in names {
-        memory::check()?;
-        let tensor = match adapter.tables().get(&name) {
-            Some(table) => table.copy()?,
-            None => read_weight(base, &name, onto.quantization())?.to_f32()?,
-        };
-        file.put(&merged(&name, tensor, adapter)?)?;
-        phase.advance();
+    let mut file = create_model_file(folder, &spec, base, dtype_of)?;
+    let modules = spec.stored_modules();
+    let phase =
+        Phase::begin("merging weights", modules.iter().flat_map(ModuleSpec::tensors).count());
+    for module in &modules {
+        for (name, _) in module.tensors() {
+            write_tensor(&mut file, (base, onto.quantization()), adapter, module, &name)?;
+            phase.advance();
+        }
     }
     let dtype = file.finish()?;
     save_config_and_tokenizer(folder, &spec, &order.model, dtype)?;
@@ -91,21 +92,75 @@ fn copy_tokenizer(folder: &Path, adapter: &Path, resized: bool) -> Result<()> {
     join_templates(folder)
 }
 
-/// Returns the base's tensor `name` after merging the adapter.
-fn merged(name: &str, tensor: Tensor, adapter: &Adapter) -> Result<Tensor> {
-    let (module, kind) = name.rsplit_once('.').unwrap_or((name, ""));
-    let tensor = match adapter.saved_modules().find(|(whole, _)| *whole == name) {
-        Some((_, whole)) => whole.copy()?,
-        None => tensor,
+/// Merges the adapter into the tensor `name` of `module`, which the base stores as `how`, and writes
+/// it.
+fn write_tensor(
+    file: &mut ModelFile<'_>,
+    (base, how): (&WeightFiles, Quantization),
+    adapter: &Adapter,
+    module: &ModuleSpec,
+    name: &str,
+) -> Result<()> {
+    let saved = adapter.saved_modules().find(|(whole, _)| *whole == name).map(|(_, it)| it);
+    let replaced = saved.or_else(|| adapter.tables().get(name));
+    let is_quantised = how.quantizes() && module.quantizes() && module.is_matrix(name);
+    let held = match replaced {
+        Some(whole) => Some(Weight::F32(whole.clone())),
+        None => is_quantised.then(|| read_weight(base, name, how)).transpose()?,
     };
-    if let Some(layer) = adapter.layer(module) {
-        match kind {
-            "weight" => into_weight(layer, &tensor)?,
-            "bias" => into_bias(layer, &tensor)?,
-            _ => {}
+    let pieces = base.pieces(name)?;
+    for (index, rows) in pieces.iter().cloned().enumerate() {
+        memory::check()?;
+        let tensor = match &held {
+            None => base.read_rows(name, rows.clone())?,
+            // The adapter's embedding and head may have more rows than those of the base.
+            Some(Weight::F32(whole)) if pieces.len() == 1 => whole.copy()?,
+            Some(whole) => rows_of(whole, &rows)?,
+        };
+        match (adapter.layer(&module.name), module.role) {
+            (None, _) => {}
+            (Some(layer), _) if name != module.weight_name() => into_bias(layer, &tensor)?,
+            (Some(Layer::Lora(all)), ModuleRole::Experts(experts)) => {
+                into_weight(&of_expert(all, (index, experts), &rows)?, &tensor)?;
+            }
+            (Some(layer), _) => into_weight(layer, &tensor)?,
+        }
+        file.put(&tensor)?;
+    }
+    Ok(())
+}
+
+/// Returns a copy of some rows of a matrix, in f32.
+fn rows_of(matrix: &Weight, rows: &Range<usize>) -> Result<Tensor> {
+    let width = matrix.dims()[1];
+    let mut elements = vec![0.0; rows.len() * width];
+    match matrix {
+        Weight::F32(all) => {
+            elements.copy_from_slice(&slices::view(all)?[rows.start * width..rows.end * width])
+        }
+        Weight::Quantized(all) => {
+            all.storage().dequantize_into(rows.start * width, &mut elements)?
         }
     }
-    Ok(tensor)
+    slices::tensor(elements, &[rows.len(), width])
+}
+
+/// Returns the layer of one of `experts` experts, whose outputs are `rows`. `all` has A as
+/// `[E · r, in]` and B as `[E · out, r]`.
+fn of_expert(
+    all: &LoraLayer,
+    (expert, experts): (usize, usize),
+    rows: &Range<usize>,
+) -> Result<Layer> {
+    let rank = all.a.dim(0)? / experts;
+    let own = |tensor: &Tensor| tensor.narrow(0, rows.start, rows.len());
+    Ok(Layer::Lora(LoraLayer {
+        a: all.a.narrow(0, expert * rank, rank)?,
+        b: own(&all.b)?,
+        bias: None,
+        magnitude: all.magnitude.as_ref().map(own).transpose()?,
+        ..*all
+    }))
 }
 
 /// Merges `layer` into the weight `[out, in]` of its module, in f32.
@@ -175,11 +230,11 @@ pub(super) fn check_mergeable(adapter: &Adapter, spec: &ModelSpec) -> Result<()>
         ));
     }
     let layout = adapter.check_compatible(spec)?;
+    let modules = spec.modules();
     for name in layout.modules.iter().map(|module| &module.name) {
         let bias =
             matches!(adapter.layer(name), Some(Layer::Lora(LoraLayer { bias: Some(_), .. })));
-        let linear = name.rsplit('.').next().unwrap_or_default();
-        if bias && (linear == "lm_head" || !spec.has_bias(linear)) {
+        if bias && !modules.iter().any(|module| module.name == *name && module.bias) {
             return refuse(format!(
                 "`{name}` has a lora_B.bias, but the base's layer has no bias to merge it into"
             ));

@@ -44,7 +44,9 @@ pub(super) fn difference(
     let rounded = order.onto == MergeOnto::Bfloat16
         || (order.onto != MergeOnto::Float32 && base.tensors().iter().any(halved));
     let bound = if rounded { DIFFERENCE_MAX_16_BITS * largest.max(1.0) } else { DIFFERENCE_MAX };
-    if difference <= bound {
+    // Rounding may send a token to another expert, which changes its logits by more than the bound.
+    let may_reroute = rounded && base.spec().features.experts.is_some() && difference.is_finite();
+    if difference <= bound || may_reroute && median_difference(&found, &expected)? <= bound {
         return Ok(difference);
     }
     Err(EngineError::internal(format!(
@@ -66,6 +68,15 @@ pub(super) fn logit_differences(merged: &Path, others: &[&Path]) -> Result<Vec<f
         ));
     }
     others.iter().map(|other| Ok(max_difference(&found, &logits(other)?)?.0)).collect()
+}
+
+/// Returns the median over the tokens of the largest difference of their logits.
+fn median_difference(found: &Tensor, expected: &Tensor) -> Result<f64> {
+    let of_token =
+        |at| Ok(max_difference(&found.narrow(0, at, 1)?, &expected.narrow(0, at, 1)?)?.0);
+    let mut differences = (0..found.dim(0)?).map(of_token).collect::<Result<Vec<_>>>()?;
+    differences.sort_by(f64::total_cmp);
+    Ok(differences[differences.len() / 2])
 }
 
 /// Returns the fixed prompt. Its tokens are spread over the vocabulary, because the lowest ids are

@@ -1,6 +1,8 @@
 //! Merging one tensor of several models. All tensors are f32; memory is needed for at most four of
 //! them at a time.
 
+use std::ops::Range;
+
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::{edit, tensor, view};
 use fleetune_model::WeightFiles;
@@ -23,6 +25,7 @@ pub(super) struct TaskVector<'a> {
 pub(super) struct TensorMerge<'a> {
     pub(super) merge: &'a ModelMerge,
     pub(super) name: &'a str,
+    pub(super) rows: Range<usize>,
     pub(super) base: &'a WeightFiles,
     pub(super) changes: &'a [TaskVector<'a>],
     pub(super) seed: u64,
@@ -33,12 +36,12 @@ impl TensorMerge<'_> {
         match self.merge.method {
             ModelMergeMethod::Linear => self.linear(),
             ModelMergeMethod::Slerp => {
-                let base = self.base.read(self.name)?;
-                slerp(&base, &self.changes[0].files.read(self.name)?, t)?;
+                let base = self.read(self.base)?;
+                slerp(&base, &self.read(self.changes[0].files)?, t)?;
                 Ok(base)
             }
             _ => {
-                let base = self.base.read(self.name)?;
+                let base = self.read(self.base)?;
                 let cuts = self.changes.iter().map(|c| self.trim_threshold(&base, c));
                 let cuts = cuts.collect::<Result<Vec<_>>>()?;
                 if self.merge.method.elects_sign() {
@@ -51,11 +54,15 @@ impl TensorMerge<'_> {
         }
     }
 
+    fn read(&self, files: &WeightFiles) -> Result<Tensor> {
+        files.read_rows(self.name, self.rows.clone())
+    }
+
     /// Computes `Σ w·x / Σ w`.
     fn linear(&self) -> Result<Tensor> {
         let mut sum: Option<Tensor> = None;
         for change in self.changes {
-            let next = change.files.read(self.name)?;
+            let next = self.read(change.files)?;
             let weight = change.weight as f32;
             match &sum {
                 None => {
@@ -65,7 +72,7 @@ impl TensorMerge<'_> {
                 Some(sum) => add(sum, &next, weight)?,
             }
         }
-        let sum = sum.map_or_else(|| self.base.read(self.name), Ok)?;
+        let sum = sum.map_or_else(|| self.read(self.base), Ok)?;
         if self.merge.normalize {
             let total = self.total_weight();
             edit(&sum, |sum| sum.iter_mut().for_each(|x| *x /= total))?;
@@ -88,7 +95,7 @@ impl TensorMerge<'_> {
         if self.merge.method != ModelMergeMethod::Ties || change.density >= 1.0 {
             return Ok(None);
         }
-        let sizes = subtract(change.files.read(self.name)?, base)?;
+        let sizes = subtract(self.read(change.files)?, base)?;
         let mut cut = None;
         edit(&sizes, |sizes| {
             sizes.iter_mut().for_each(|x| *x = x.abs());
@@ -104,7 +111,7 @@ impl TensorMerge<'_> {
         change: &TaskVector<'_>,
         cut: Option<TrimThreshold>,
     ) -> Result<Tensor> {
-        let delta = subtract(change.files.read(self.name)?, base)?;
+        let delta = subtract(self.read(change.files)?, base)?;
         let weight = change.weight as f32;
         edit(&delta, |delta| {
             if let Some(cut) = cut {

@@ -6,10 +6,12 @@
 //!   model ┘
 //! ```
 //!
-//! Memory is needed for at most four tensors in f32, for any number of models.
+//! Memory is needed for at most four tensors in f32, for any number of models. Each expert counts as a
+//! tensor, and so does each part of a large table, see [`WeightFiles::pieces`].
 
 mod method;
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -26,7 +28,7 @@ use serde::Serialize;
 
 use super::origin::{Origin, Parent};
 use super::verify;
-use super::write::MergedFile;
+use super::write::create_model_file;
 use crate::{EngineError, Result};
 
 /// Settings of a merge of whole models.
@@ -190,12 +192,12 @@ fn write(folder: &Path, order: &ModelMergeOrder, sources: &Sources) -> Result<()
         Some(MergeDtype::Float16) => Dtype::F16,
         Some(MergeDtype::Bfloat16) => Dtype::BF16,
     };
-    let tensors = expected_tensors(spec);
-    let mut file = MergedFile::create(folder, tensors.clone(), dtype_of)?;
-    for (index, (name, _)) in tensors.into_iter().enumerate() {
-        memory::check()?;
-        let merged = tensor(order, sources, &name, index as u64)?;
-        file.put(&merged)?;
+    let mut file = create_model_file(folder, spec, first, dtype_of)?;
+    for (index, (name, _)) in (0_u64..).zip(expected_tensors(spec)) {
+        for (piece, rows) in (0_u64..).zip(first.pieces(&name)?) {
+            memory::check()?;
+            file.put(&tensor(order, sources, (&name, rows), piece << 24 | index)?)?;
+        }
     }
     let dtype = file.finish()?;
     save_config_and_tokenizer(folder, spec, Path::new(first_of(&order.merge)), dtype)?;
@@ -207,7 +209,13 @@ fn write(folder: &Path, order: &ModelMergeOrder, sources: &Sources) -> Result<()
     write_stop_tokens(folder, &ends)
 }
 
-fn tensor(order: &ModelMergeOrder, sources: &Sources, name: &str, index: u64) -> Result<Tensor> {
+/// Merges some rows of a tensor. `index` selects their random streams.
+fn tensor(
+    order: &ModelMergeOrder,
+    sources: &Sources,
+    (name, rows): (&str, Range<usize>),
+    index: u64,
+) -> Result<Tensor> {
     let depth = sources.depth(name);
     let merge = &order.merge;
     let value = |key: &str, setting: &fleetune_shared::Setting| {
@@ -227,8 +235,15 @@ fn tensor(order: &ModelMergeOrder, sources: &Sources, name: &str, index: u64) ->
         })
     });
     let changes = changes.collect::<Result<Vec<_>>>()?;
-    method::TensorMerge { merge, name, base: &sources.first, changes: &changes, seed: order.seed }
-        .run(value("t", &merge.t)?)
+    method::TensorMerge {
+        merge,
+        name,
+        rows,
+        base: &sources.first,
+        changes: &changes,
+        seed: order.seed,
+    }
+    .run(value("t", &merge.t)?)
 }
 
 fn origin_of(order: &ModelMergeOrder) -> Result<Origin> {
