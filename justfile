@@ -14,7 +14,7 @@ verify:
 test-all *FILTER:
     scripts/fetch-smollm2
     scripts/fetch-vocabularies
-    cargo test --workspace -- --include-ignored --skip raft::crash::child --skip peft_adapters_generate {{FILTER}}
+    cargo test --workspace -- --include-ignored --skip raft::crash::child --skip peft_adapters_generate --skip adapters_of_all_families {{FILTER}}
 
 # Formats, and applies what clippy can apply by itself.
 fix:

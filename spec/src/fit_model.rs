@@ -2,10 +2,14 @@
 
 use crate::ModelSpec;
 use crate::peft::{AdapterConfig, TargetError};
-use crate::recipe::{Method, Recipe, RecipeError, refuse};
+use crate::recipe::{Method, Objective, Recipe, RecipeError, refuse};
 
 /// Maximum number of activation elements of a micro-batch in all blocks.
 const ELEMENTS_MAX: u128 = 1 << 52;
+
+fn declared_balancing_weight(model: &ModelSpec) -> Option<f64> {
+    model.features.experts.as_ref()?.aux_loss_coef
+}
 
 impl Recipe {
     /// Checks the recipe against its model, and limits the default `max_length` to that of the
@@ -27,6 +31,15 @@ impl Recipe {
                 return refuse(key, found, expected);
             }
         }
+        if let Some(weight) = self.router_aux_loss_coef.filter(|it| *it > 0.0)
+            && declared_balancing_weight(model).is_none()
+        {
+            return refuse(
+                "router_aux_loss_coef",
+                weight,
+                "absent for a model without a load-balancing loss",
+            );
+        }
         let limit = model.max_position_embeddings;
         if self.data.max_length > limit {
             if self.file().max_length.is_some() {
@@ -40,6 +53,13 @@ impl Recipe {
         let width = graph.values.iter().map(|it| it.rows * it.width).fold(usual, usize::max);
         self.check_activation_size(model.num_hidden_layers as u64, width as u64)?;
         Ok(self)
+    }
+
+    /// Returns the weight of the load-balancing loss in training on `model`, if that has one.
+    #[must_use]
+    pub fn balancing_weight(&self, model: &ModelSpec) -> Option<f64> {
+        let weight = self.router_aux_loss_coef.or(declared_balancing_weight(model))?;
+        (weight > 0.0 && matches!(self.objective, Objective::Sft(_))).then_some(weight)
     }
 
     /// Refuses a micro-batch whose activations, in `blocks` blocks of width `width`, exceed the

@@ -6,6 +6,9 @@
 //!                                                  trained on; merged, same logits
 //! ```
 
+#[path = "interop/families.rs"]
+mod families;
+
 use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -9,7 +9,7 @@ use super::detect::FLEET_KEYS;
 use super::{Tool, Translation, is_off, number};
 
 /// Keys that have no effect in any tool where a recipe refuses them.
-const IDLE: [&str; 22] = [
+const IDLE: [&str; 23] = [
     "alpha_pattern",
     "assistant_only_loss",
     "bnb_4bit_quant_type",
@@ -30,6 +30,7 @@ const IDLE: [&str; 22] = [
     "r",
     "rank_pattern",
     "target_modules",
+    "target_parameters",
     "use_dora",
     "use_rslora",
 ];
@@ -49,10 +50,11 @@ const OF_TASKS: [&str; 12] = [
     "use_weighting",
 ];
 /// Keys that are left out with a warning, because their author expects an effect.
-const EXPECTED: [&str; 4] = [
+const EXPECTED: [&str; 5] = [
     "early_stopping_patience",
     "freeze_trainable_layers",
     "load_best_model_at_end",
+    "router_aux_loss_coef",
     "unfrozen_parameters",
 ];
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_shared::model_spec::ModuleRole;
-use fleetune_shared::peft::{Expression, TargetError, UnmatchedName};
+use fleetune_shared::peft::{Expression, Spelling, TargetError, UnmatchedName};
 use fleetune_shared::recipe::Freeze;
 use fleetune_shared::{AdapterConfig, ModelSpec};
 
@@ -51,7 +51,7 @@ pub fn selected_tensors(spec: &ModelSpec, freeze: &Freeze) -> Result<Vec<(String
         let mut is_trainable =
             ModelSpec::block_of(&name).is_some_and(|index| learning.contains(&index));
         for pattern in &patterns {
-            is_trainable = is_trainable || pattern.is_match(&name).map_err(refused)?;
+            is_trainable = is_trainable || is_found(pattern, spec, &name)?;
         }
         if is_trainable {
             selected.push((name, shape));
@@ -70,7 +70,7 @@ pub fn unmatched_patterns(spec: &ModelSpec, freeze: &Freeze) -> Result<Vec<Unmat
     for (written, pattern) in freeze.patterns.iter().zip(patterns(freeze)?) {
         let mut matches = false;
         for (name, _) in &tensors {
-            matches = matches || pattern.is_match(name).map_err(refused)?;
+            matches = matches || is_found(&pattern, spec, name)?;
         }
         if !matches {
             let (name, example) = (written.clone(), EMBEDDING.to_owned());
@@ -78,6 +78,12 @@ pub fn unmatched_patterns(spec: &ModelSpec, freeze: &Freeze) -> Result<Vec<Unmat
         }
     }
     Ok(unmatched)
+}
+
+/// Returns whether `pattern` is found in the name of a tensor, or in the name that transformers has for it.
+fn is_found(pattern: &Expression, spec: &ModelSpec, name: &str) -> Result<bool> {
+    let is_in = |name: &str| pattern.is_match(name).map_err(refused);
+    Ok(is_in(name)? || is_in(&Spelling::of(spec).spell(name))?)
 }
 
 fn patterns(freeze: &Freeze) -> Result<Vec<Expression>> {
@@ -121,7 +127,7 @@ impl Model {
             }
             if let Some(Layer::Lora(layer)) = parts.layers.get_mut(module.name())
                 && init.changes_base()
-                && module.is_linear()
+                && !layer.embedding
             {
                 InitialLora::extract(init, module, layer, fresh)?;
             }
@@ -165,9 +171,8 @@ impl Model {
 
     /// Returns [`Self::adapter_tensors`] in a form that applies to the base as it was loaded. LoRA
     /// pairs that were initialised from the base weight get twice the rank.
-    pub(crate) fn plain_adapter_tensors(&self) -> Result<Vec<(String, Tensor)>> {
-        let mut tensors: BTreeMap<String, Tensor> =
-            self.adapter_tensors().map(|(key, value)| (key.to_owned(), value.clone())).collect();
+    pub(crate) fn plain_adapter_tensors(&self) -> Result<BTreeMap<String, Tensor>> {
+        let mut tensors = self.adapter_tensors();
         for module in self.parameters.all().map(|id| self.parameters.weights().get(ModuleId(id))) {
             let (Some(AdapterLayer::Lora(lora)), Some(initial)) = (module.layer, module.removed)
             else {
@@ -176,11 +181,11 @@ impl Model {
             let pair = lora.for_original_base(initial)?;
             tensors.extend(pair.map(|(key, value)| (key.to_owned(), value)));
         }
-        Ok(tensors.into_iter().collect())
+        Ok(tensors)
     }
 
-    /// Iterates over the tensors of the attached adapter as `(key, value)`, with PEFT's keys.
-    pub(crate) fn adapter_tensors(&self) -> impl Iterator<Item = (&str, &Tensor)> {
-        self.trainables().map(|trainable| (trainable.name.as_str(), &trainable.value))
+    /// Returns the tensors of the attached adapter by their keys.
+    pub(crate) fn adapter_tensors(&self) -> BTreeMap<String, Tensor> {
+        self.trainables().map(|it| (it.name.clone(), it.value.clone())).collect()
     }
 }

@@ -126,6 +126,14 @@ impl<'a> Batch<'a> {
         joined(self.parts(&[id]).map(each).collect::<Result<_>>()?)
     }
 
+    /// Iterates over the rows whose adapter has pairs for the experts' layer `id`, with its A and B.
+    pub(crate) fn expert_pairs(
+        &self,
+        id: ModuleId,
+    ) -> impl Iterator<Item = (&Range<usize>, &[Weight; 2])> {
+        self.segments.iter().filter_map(move |it| Some((&it.rows, it.module(id).experts.as_ref()?)))
+    }
+
     /// Computes the linear layers `ids` of one input: `[T, out]` each from `[T, in]`.
     pub(crate) fn linears(&self, ids: &[ModuleId], x: &Tensor) -> Result<Vec<Tensor>> {
         let parts = self.linears_in_parts(ids, x)?;

@@ -48,8 +48,7 @@ pub struct Model {
     pub memory_plan: MemoryPlan,
     /// Magnitude of the noise on embeddings during training (α of arXiv 2310.05914), if any.
     pub neftune_noise_alpha: Option<f64>,
-    /// Weight of the load-balancing loss of a mixture of experts in [`Model::forward_backward`], if any. The
-    /// default is that of the configuration, where `output_router_logits` switches it on.
+    /// Weight of the load-balancing loss of a mixture of experts in [`Model::forward_backward`], if any.
     pub router_aux_loss_coef: Option<f64>,
     /// Identity of the loaded base model, if it was computed; saved with adapters.
     pub fingerprint: Option<ModelFingerprint>,

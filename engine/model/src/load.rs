@@ -185,7 +185,7 @@ pub(super) fn assemble(
         disable_dropout: false,
         memory_plan: MemoryPlan::default(),
         neftune_noise_alpha: None,
-        router_aux_loss_coef: spec.features.experts.as_ref().and_then(|it| it.aux_loss_coef),
+        router_aux_loss_coef: None,
         fingerprint: None,
         ops,
         spec,

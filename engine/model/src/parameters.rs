@@ -107,7 +107,7 @@ impl Parameters {
 
     /// Iterates mutably over [`Self::trainables`].
     pub(crate) fn trainables_mut(&mut self) -> impl Iterator<Item = &mut Trainable> {
-        let (all, AdapterSet { modules, score }) = (self.all(), &mut self.adapter);
+        let (all, AdapterSet { modules, score, .. }) = (self.all(), &mut self.adapter);
         trainables_in(&mut self.base, modules, all).chain(score)
     }
 

@@ -63,9 +63,13 @@ impl ResidentAdapter {
                     bytes(&layer.scale, DType::F32) + 4 * bias as u64
                 }
                 Layer::Lora(lora) => {
-                    let dtype = if lora.embedding { DType::F32 } else { storage };
+                    let is_stacked = module.contains(".experts.");
+                    // Stacking the pairs of single experts pads B with as many zeros.
+                    let is_single = is_stacked && lora.a.dims()[0] == lora.b.dims()[1];
+                    let pairs = if is_single { 2 } else { pairs };
+                    let dtype = if lora.embedding || is_stacked { DType::F32 } else { storage };
                     let vectors = u64::from(adapter.config().use_dora)
-                        + u64::from(has_bias || lora.bias.is_some());
+                        + u64::from(has_bias && !is_stacked || lora.bias.is_some());
                     pairs * (bytes(&lora.a, dtype) + bytes(&lora.b, dtype))
                         + 4 * vectors * lora.b.dims()[0] as u64
                 }

@@ -1,12 +1,14 @@
 //! Saving a model in the format of transformers, or its adapter in that of PEFT.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
+use fleetune_compute::tensor::Tensor;
 use fleetune_shared::AdapterConfig;
 use safetensors::tensor::Dtype;
 use serde_json::json;
 
-use crate::adapter::disk::{write_config, write_with_fingerprint};
+use crate::adapter::disk::write_files;
 use crate::weights::files::{CONFIG, SINGLE, edit_json, has_weights};
 use crate::weights::model_file::ModelFile;
 use crate::weights::save::{save_config_and_tokenizer, write_tensors};
@@ -76,11 +78,7 @@ fn mark_as_classifier(path: &Path) -> Result<()> {
 /// # Errors
 /// If the model has no adapter or a file cannot be written.
 pub fn save_adapter(dir: &Path, model: &Model, config: &AdapterConfig) -> Result<()> {
-    if model.adapter_tensors().next().is_none() {
-        return Err(EngineError::internal("the model has no adapter to save"));
-    }
-    write_with_fingerprint(dir, model.adapter_tensors(), model.fingerprint.as_ref())?;
-    write_config(dir, config)
+    write_adapter(dir, model, model.adapter_tensors(), config)
 }
 
 /// Writes the model's adapter to the existing folder `dir`, in a form that applies to the base as
@@ -93,8 +91,21 @@ pub fn save_plain_adapter(dir: &Path, model: &Model, config: &AdapterConfig) -> 
     if !config.init_lora_weights.changes_base() {
         return save_adapter(dir, model, config);
     }
-    let tensors = model.plain_adapter_tensors()?;
-    let named = tensors.iter().map(|(key, value)| (key.as_str(), value));
-    write_with_fingerprint(dir, named, model.fingerprint.as_ref())?;
-    write_config(dir, &config.with_doubled_rank())
+    write_adapter(dir, model, model.plain_adapter_tensors()?, &config.with_doubled_rank())
+}
+
+fn write_adapter(
+    dir: &Path,
+    model: &Model,
+    tensors: BTreeMap<String, Tensor>,
+    config: &AdapterConfig,
+) -> Result<()> {
+    if tensors.is_empty() {
+        return Err(EngineError::internal("the model has no adapter to save"));
+    }
+    let config = AdapterConfig { spelling: model.parameters.adapter.spelling, ..config.clone() };
+    let config = config
+        .for_peft(model.spec())
+        .map_err(|error| EngineError::input(format!("adapter: {error}")))?;
+    write_files(dir, tensors, &config, model.fingerprint.as_ref())
 }

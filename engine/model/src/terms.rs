@@ -26,6 +26,8 @@ pub(crate) struct ModuleTerms {
     pub(crate) weight: Option<Weight>,
     pub(crate) linear: Option<LinearTerms>,
     pub(crate) embedding: Option<EmbeddingTerms>,
+    /// LoRA of experts: A `[E·r, in]`, and B `[E·out, r]` with its scaling; f32.
+    pub(crate) experts: Option<[Weight; 2]>,
 }
 
 /// LoRA of the embedding, which adds `table[id] · projectionᵀ`; f32.
@@ -46,23 +48,29 @@ impl Terms {
         for (id, own) in (0..).map(ModuleId).zip(&adapter.modules) {
             let weight = own.weight.as_ref().map(|it| it.value().to_device(&device)).transpose()?;
             let weight = weight.map(Weight::F32);
-            let (linear, embedding) = match &own.layer {
-                None if own.bias.is_none() => (None, None),
+            let mut terms = ModuleTerms { weight, ..ModuleTerms::default() };
+            match &own.layer {
+                None if own.bias.is_none() => {}
                 Some(AdapterLayer::Embedding(lora)) => {
                     let table = transposed(&lora.a.value, 1.0)?.to_device(&device)?;
                     let projection =
                         Weight::F32((&lora.b.value * lora.scaling)?.to_device(&device)?);
-                    (None, Some(EmbeddingTerms { table, projection }))
+                    terms.embedding = Some(EmbeddingTerms { table, projection });
+                }
+                Some(AdapterLayer::Experts(lora)) => {
+                    let b = (&lora.b.value * lora.scaling)?.to_device(&device)?;
+                    terms.experts = Some([lora.a.value.to_device(&device)?, b].map(Weight::F32));
                 }
                 _ => {
-                    let own = weight.clone().map(|weight| Parameter::Frozen(String::new(), weight));
+                    let own =
+                        terms.weight.clone().map(|weight| Parameter::Frozen(String::new(), weight));
                     let module = weights.get(id);
                     let module =
                         ModuleRef { weight: own.as_ref().unwrap_or(module.weight), ..module };
-                    (Some(linear_terms(ops, module)?), None)
+                    terms.linear = Some(linear_terms(ops, module)?);
                 }
-            };
-            modules.push(ModuleTerms { weight, linear, embedding });
+            }
+            modules.push(terms);
         }
         Ok(Self { modules })
     }
@@ -80,7 +88,12 @@ impl ModuleTerms {
             terms.low_rank.iter().flatten().chain(vectors.into_iter().flatten())
         });
         let projection = self.embedding.iter().map(|lora| &lora.projection);
-        let whole = self.weight.iter().chain(projection).filter_map(Weight::as_dense);
+        let whole = self
+            .weight
+            .iter()
+            .chain(projection)
+            .chain(self.experts.iter().flatten())
+            .filter_map(Weight::as_dense);
         linear.chain(whole).chain(self.embedding.iter().map(|lora| &lora.table))
     }
 }

@@ -13,6 +13,7 @@ use fleetune_compute::tensor::{self, DType};
 use fleetune_estimate::estimate_serving;
 use fleetune_model::decode::{Decoder, Event, Request, ResidentAdapter, Sampling, Token};
 use fleetune_model::{Model, adapter, expected_tensors, spec_of};
+use fleetune_shared::model_spec::ModuleRole;
 use fleetune_shared::recipe::{Dtype, FourBit, FourBitType, Quantization};
 use fleetune_shared::{DecodeLimits, Device, ModelSpec};
 use fleetune_test_support::{in_child_process, stand_in_driver};
@@ -75,6 +76,7 @@ fn tiny_models_with_mixed_adapters_decode_as_on_the_cpu() {
         (("tiny-llama", None), mixed, DType::F32, 1e-4),
         (("tiny-llama", Some(Quantization::FourBit(nf4))), mixed, DType::F32, 1e-4),
         (("tiny-llama", Some(NF4)), mixed, DType::BF16, 0.05),
+        (("../families/gpt_oss/model", None), &["families/gpt_oss/adapter"], DType::F32, 2e-4),
         (("tiny-gemma2.gguf", None), &[], DType::F32, 1e-4),
         (("tiny-gemma3", None), &[], DType::F32, 1e-4),
         (("tiny-phi3", None), &[], DType::F32, 1e-4),
@@ -121,14 +123,12 @@ fn write_7b(folder: &Path, layers: usize) -> ModelSpec {
     let spec = spec_of(folder).unwrap();
     write_zeros(&folder.join("model.safetensors"), expected_tensors(&spec));
     let mut factors = Vec::new();
-    for block in 0..layers {
-        for (name, out, width) in spec.linears() {
-            let module = format!("base_model.model.{}", ModelSpec::module(block, name));
-            factors.push((format!("{module}.lora_A.weight"), vec![16, width]));
-            factors.push((format!("{module}.lora_B.weight"), vec![out, 16]));
-        }
+    for module in spec.modules().into_iter().filter(|it| it.role == ModuleRole::Linear) {
+        let name = format!("base_model.model.{}", module.name);
+        factors.push((format!("{name}.lora_A.weight"), vec![16, module.shape[1]]));
+        factors.push((format!("{name}.lora_B.weight"), vec![module.shape[0], 16]));
     }
-    let targets: Vec<_> = spec.linears().into_iter().map(|(name, ..)| name).collect();
+    let targets = spec.linear_names();
     let config = json!({"peft_type": "LORA", "r": 16, "lora_alpha": 32, "target_modules": targets});
     fs::create_dir(folder.join("adapter")).unwrap();
     fs::write(folder.join("adapter/adapter_config.json"), config.to_string()).unwrap();

@@ -15,11 +15,6 @@ const REPORT: &str = "report.json";
 const TEMPLATE: &str = "chat_template.jinja";
 const UNFINISHED: &str = ".result.tmp";
 
-/// Returns the name of the file with the trained weights.
-pub(super) fn weights_file(adapter: Option<&AdapterConfig>) -> &'static str {
-    if adapter.is_some() { "adapter_model.safetensors" } else { "model.safetensors" }
-}
-
 /// Writes the adapter, or the complete model with its configuration and tokenizer, into `folder`.
 pub(super) fn save(
     folder: &Path,

@@ -19,7 +19,7 @@ use super::evaluate::{EVAL_LOSS, Evaluator, name_of};
 use super::largest_batch::LargestBatch;
 use super::metrics::MetricsLog;
 use super::objective_runner::{MicroBatchResult, ObjectiveRunner};
-use super::resume::{checkpoint_of, restore_weights};
+use super::resume::{checkpoint_of, restore_adapter, restore_weights};
 use super::setup::Setup;
 use super::{best, result};
 use crate::checkpoint;
@@ -85,7 +85,10 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
         state.check_resumable(&earlier, folder)?;
         state = earlier;
         loader.seek(state.cursor)?;
-        restore_weights(&mut model, &folder.join(result::weights_file(adapter.as_ref())))?;
+        match adapter {
+            Some(_) => restore_adapter(&mut model, folder)?,
+            None => restore_weights(&mut model, &folder.join("model.safetensors"))?,
+        }
     }
     let peak = recipe.schedule.learning_rate;
     let mut optimizer =

@@ -120,6 +120,7 @@ impl Setup {
         let mut model = base(order, &recipe, weights, observer)?;
         model.memory_plan = memory_plan;
         model.neftune_noise_alpha = recipe.neftune_noise_alpha;
+        model.router_aux_loss_coef = recipe.balancing_weight(&spec);
         model.disable_dropout = recipe.objective.disables_dropout();
         let mut score = None;
         let adapter = match &recipe.method {
@@ -296,6 +297,7 @@ fn adapter(
             spec.vocab_size
         )));
     }
+    let asked = asked.resolved(spec).map_err(|e| EngineError::input(e.to_string()))?;
     let file = recipe.file();
     if let Some((key, asked, found)) = difference(file, &asked, adapter.config(), spec)? {
         return Err(EngineError::input(format!(
@@ -345,7 +347,7 @@ fn difference(
         }
     }
     let chosen = [&file.target_modules, &file.exclude_modules].into_iter().any(Option::is_some);
-    if !chosen && file.layers_to_transform.is_none() {
+    if !chosen && file.layers_to_transform.is_none() && file.target_parameters.is_none() {
         return Ok(None);
     }
     let names = |config: &AdapterConfig| -> Result<BTreeSet<String>> {

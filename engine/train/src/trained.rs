@@ -60,7 +60,8 @@ impl TrainedPart {
 
 /// Counts the parameters of an adapter's layers and of the tensors that it copies from the base.
 fn adapter_parameters(config: &AdapterConfig, spec: &ModelSpec) -> Result<u64> {
-    let mut config = config.clone();
+    let mut config =
+        config.resolved(spec).map_err(|error| EngineError::input(error.to_string()))?;
     if let Some(modules) = &mut config.modules_to_save {
         modules.retain(|name| name != "score" && name != "classifier");
     }

@@ -49,7 +49,7 @@ impl Keys<'_> {
             chosen: self.count("num_experts_per_tok")?,
             width: self.count(width)?,
             normalise: self.is_set("norm_topk_prob")?.then_some(0.0),
-            aux_loss_coef: self.is_set("output_router_logits")?.then_some(coefficient),
+            aux_loss_coef: Some(coefficient),
             ..Experts::default()
         })
     }

@@ -237,7 +237,7 @@ pub struct Experts {
     pub bias: bool,
     /// The MLP beside them that every token passes.
     pub shared: Option<SharedExpert>,
-    /// Weight of the load-balancing loss (arXiv 2101.03961), if the configuration asks for it.
+    /// Weight of the load-balancing loss (arXiv 2101.03961), if the family has one.
     pub aux_loss_coef: Option<f64>,
 }
 

@@ -6,7 +6,7 @@ use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::TargetError;
+use super::{Spelling, TargetError};
 use crate::recipe::{LoraBias, LoraInit, OneOrMany, OneOrManyLayers, PeftType, TargetModules};
 
 /// Configuration of an adapter, with the key names of PEFT. Unknown keys are ignored, as in PEFT.
@@ -26,6 +26,9 @@ pub struct AdapterConfig {
     pub target_modules: TargetModules,
     /// Modules that get no adapter even if `target_modules` selects them.
     pub exclude_modules: Option<TargetModules>,
+    /// LoRA: full names or last parts of names of weights that belong to no linear layer, such as those of
+    /// experts. `exclude_modules` and `layers_to_transform` do not apply to them.
+    pub target_parameters: Option<Vec<String>>,
     /// Modules trained and stored in full.
     pub modules_to_save: Option<Vec<String>>,
     /// `true` if weights are stored transposed.
@@ -62,6 +65,9 @@ pub struct AdapterConfig {
     pub feedforward_modules: Option<TargetModules>,
     /// IA³: `true` if the scales were initialised with ones.
     pub init_ia3_weights: bool,
+    /// Names that all patterns are compared with. It is no key: the names of the tensors show it.
+    #[serde(skip)]
+    pub spelling: Spelling,
 }
 
 impl Default for AdapterConfig {
@@ -73,6 +79,7 @@ impl Default for AdapterConfig {
             inference_mode: false,
             target_modules: TargetModules::Names(Vec::new()),
             exclude_modules: None,
+            target_parameters: None,
             modules_to_save: None,
             fan_in_fan_out: false,
             r: 8,
@@ -90,6 +97,7 @@ impl Default for AdapterConfig {
             ensure_weight_tying: false,
             feedforward_modules: None,
             init_ia3_weights: true,
+            spelling: Spelling::Text,
         }
     }
 }
@@ -140,13 +148,12 @@ impl TryFrom<Value> for LoraInit {
 
 /// Keys that change the result of an adapter in ways that Fleetune does not support, with the
 /// values that have no effect.
-const UNSUPPORTED: [(&str, &[Value]); 11] = [
+const UNSUPPORTED: [(&str, &[Value]); 10] = [
     ("alora_invocation_tokens", &[Value::Null]),
     ("arrow_config", &[Value::Null]),
     ("kasa_config", &[Value::Null]),
     ("layer_replication", &[Value::Null]),
     ("monteclora_config", &[Value::Null]),
-    ("target_parameters", &[Value::Null]),
     ("trainable_token_indices", &[Value::Null]),
     ("use_bdlora", &[Value::Null, Value::Bool(false)]),
     ("use_qalora", &[Value::Null, Value::Bool(false)]),
@@ -188,6 +195,10 @@ impl AdapterConfig {
         }
         // PEFT treats an absent key and `null` alike.
         keys.retain(|_, value| !value.is_null());
+        keys.retain(|key, value| key != "target_parameters" || *value != json!([]));
+        if keys.contains_key("target_parameters") {
+            keys.entry("target_modules").or_insert(json!([]));
+        }
         if !keys.contains_key("target_modules") {
             return Err("`target_modules` is missing, expected names of modules".into());
         }
@@ -213,11 +224,14 @@ impl AdapterConfig {
         }
     }
 
-    /// Returns whether `module` is trained and stored in full. As in PEFT, any suffix of the name
-    /// matches, even a part of a word.
+    /// Returns whether `module`, a name of the model's table, is trained and stored in full. Any suffix
+    /// of its spelling matches, even a part of a word.
     #[must_use]
     pub fn saves_module(&self, module: &str) -> bool {
-        self.modules_to_save.iter().flatten().any(|name| module.ends_with(name))
+        self.modules_to_save
+            .iter()
+            .flatten()
+            .any(|name| self.spelling.spell(module).ends_with(name))
     }
 
     /// Names the head where [`Self::ensure_weight_tying`] implies it. `is_adapted` and `is_saved`
@@ -330,7 +344,7 @@ impl AdapterConfig {
                 "qalora_group_size": 16,
                 "r": self.r,
                 "rank_pattern": self.rank_pattern,
-                "target_parameters": null,
+                "target_parameters": self.target_parameters,
                 "trainable_token_indices": null,
                 "use_bdlora": null,
                 "use_dora": self.use_dora,
@@ -389,6 +403,7 @@ mod tests {
             layers_to_transform: Some(OneOrManyLayers::Many(vec![1, 2])),
             init_lora_weights: LoraInit::Pissa { niter: Some(16) },
             bias: LoraBias::LoraOnly,
+            target_parameters: Some(vec!["experts.down_proj".into()]),
             ..AdapterConfig::default()
         };
         let ia3 = AdapterConfig {

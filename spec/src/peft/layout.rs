@@ -1,9 +1,11 @@
 //! Layout of an adapter on a model: adapted modules, their sizes, and fully trained modules.
 
+use super::resolve::all_linear;
+use super::targets::ends_with;
 use super::{AdapterConfig, AdapterShape, AdapterTargets, ModuleKind, TargetError};
 use crate::ModelSpec;
-use crate::model_spec::{ModuleRole, ModuleSpec};
-use crate::recipe::{LoraBias, LoraInit, PeftType, TargetModules};
+use crate::model_spec::{EMBEDDING_MODULE, ModuleRole, ModuleSpec};
+use crate::recipe::{LoraBias, TargetModules};
 
 /// Module with an adapter.
 #[derive(Clone, Debug, PartialEq)]
@@ -16,6 +18,8 @@ pub struct AdaptedModule {
     pub out_features: usize,
     /// Width of the input; for an embedding, the vocabulary size.
     pub in_features: usize,
+    /// Number of matrices of this size, each with its own adapter: the experts, or 1.
+    pub experts: usize,
     /// Shape of the adapter.
     pub shape: AdapterShape,
 }
@@ -41,15 +45,23 @@ impl AdapterConfig {
     /// # Errors
     /// [`TargetError`] with the first unknown name.
     pub fn names_fit(&self, model: &ModelSpec) -> Result<(), TargetError> {
-        let names: Vec<_> = modules_of(model).into_iter().map(|m| (m.name, m.kind)).collect();
-        let targets = AdapterTargets::of(self)?;
-        match targets.unknown(&names).next() {
+        let (config, modules) = (self.resolved(model)?, model.modules());
+        AdapterTargets::of(&config)?;
+        let unknown = |names: &[String], known: &dyn Fn(&ModuleSpec) -> Option<String>| {
+            let known: Vec<_> =
+                modules.iter().filter_map(known).map(|it| config.spelling.spell(&it)).collect();
+            let name = names.iter().find(|name| !known.iter().any(|it| ends_with(it, name)));
+            name.map(|name| name.escape_debug().to_string())
+        };
+        if let TargetModules::Names(names) = &config.target_modules
+            && let Some(name) = unknown(names, &|it| kind_of(it).map(|_| it.name.clone()))
+        {
+            return Err(TargetError::new("target_modules", name, config.known_modules(model)));
+        }
+        let parameters = config.target_parameters.as_deref().unwrap_or_default();
+        match unknown(parameters, &|it| it.is_adaptable_parameter().then(|| it.weight_name())) {
             None => Ok(()),
-            Some(name) => Err(TargetError::new(
-                "target_modules",
-                name.escape_debug().to_string(),
-                known_modules(model),
-            )),
+            Some(name) => Err(TargetError::new("target_parameters", name, known_parameters(model))),
         }
     }
 
@@ -59,15 +71,18 @@ impl AdapterConfig {
     /// [`TargetError`] with the key if no module is selected, or if a module does not support this
     /// adapter.
     pub fn layout(&self, model: &ModelSpec) -> Result<AdapterLayout, TargetError> {
-        let all = modules_of(model);
+        self.resolved(model)?.resolved_layout(model)
+    }
+
+    fn resolved_layout(&self, model: &ModelSpec) -> Result<AdapterLayout, TargetError> {
         let targets = AdapterTargets::of(self)?;
         let saved = self.saved_module_parameters(model)?;
         let (mut parameters, mut saved_per_token) = (saved, 0);
         let mut modules = Vec::new();
-        for module in &all {
-            let Some(shape) = targets.shape(&module.name, module.kind)? else { continue };
+        for spec in model.modules() {
+            let Some(module) = self.adapted(model, &targets, &spec)? else { continue };
             let (out, inp) = (module.out_features, module.in_features);
-            let (own, kept) = match shape {
+            let (own, kept) = match module.shape {
                 AdapterShape::Lora { r, .. } => {
                     let magnitudes = if self.use_dora { out } else { 0 };
                     let bias = if self.lora_bias { out } else { 0 };
@@ -76,23 +91,24 @@ impl AdapterConfig {
                 AdapterShape::Scale { feedforward: true } => (inp, 0),
                 AdapterShape::Scale { feedforward: false } => (out, out),
             };
-            parameters += own as u64;
-            if module.kind == ModuleKind::Embedding {
-                self.embedding_fits(&module.name)?;
-            } else {
-                saved_per_token += kept as u64;
-            }
-            modules.push(AdaptedModule { shape, ..module.clone() });
+            parameters += (module.experts * own) as u64;
+            let rows = match (spec.role, &model.features.experts) {
+                (ModuleRole::Embedding, _) => 0,
+                (ModuleRole::Experts(_), Some(experts)) => experts.chosen,
+                _ => 1,
+            };
+            saved_per_token += (rows * kept) as u64;
+            modules.push(module);
         }
         if modules.is_empty() && saved == 0 {
             let found = match &self.target_modules {
                 TargetModules::Word(word) => word.clone(),
                 TargetModules::Names(names) => names.join(", "),
             };
-            let expected = format!("{}, of which some are left", known_modules(model));
+            let expected = format!("{}, of which some are left", self.known_modules(model));
             return Err(TargetError::new("target_modules", found, expected));
         }
-        let biases = self.biases(model, &modules);
+        let biases = self.biases(model, &modules)?;
         Ok(AdapterLayout {
             modules,
             parameters: parameters + biases,
@@ -101,92 +117,162 @@ impl AdapterConfig {
         })
     }
 
-    /// Checks that the configuration is plain LoRA, the only adapter that embeddings support.
-    fn embedding_fits(&self, module: &str) -> Result<(), TargetError> {
-        let refuse = |key, found: &str, expected: &str| {
-            Err(TargetError::new(key, found, format!("{expected} where `{module}` is adapted")))
+    /// Returns `module` with its adapter, if it gets one.
+    fn adapted(
+        &self,
+        model: &ModelSpec,
+        targets: &AdapterTargets,
+        module: &ModuleSpec,
+    ) -> Result<Option<AdaptedModule>, TargetError> {
+        let kind = kind_of(module);
+        let as_module = kind.map(|kind| targets.shape(&module.name, kind)).transpose()?.flatten();
+        let as_parameter = if module.is_adaptable_parameter() {
+            targets.parameter_shape(&module.weight_name())?
+        } else {
+            None
         };
-        let init = self.init_lora_weights;
-        match self.peft_type {
-            PeftType::Ia3 => refuse("target_modules", module, "linear layers"),
-            PeftType::Lora if self.use_dora => refuse("use_dora", "true", "false"),
-            PeftType::Lora if self.lora_bias => refuse("lora_bias", "true", "false"),
-            PeftType::Lora
-                if !matches!(init, LoraInit::Default | LoraInit::NonZero | LoraInit::Gaussian) =>
-            {
-                let found = serde_json::Value::from(init).to_string();
-                refuse("init_lora_weights", &found, "true")
-            }
-            PeftType::Lora => Ok(()),
+        if as_module.is_some() && as_parameter.is_some() {
+            let found = format!("a match of `{}`", self.spelling.spell(&module.weight_name()));
+            return Err(TargetError::new(
+                "target_parameters",
+                found,
+                "no weight of `target_modules`",
+            ));
         }
+        let Some(shape) = as_module.or(as_parameter) else { return Ok(None) };
+        let experts = if let ModuleRole::Experts(count) = module.role { count } else { 1 };
+        let (kind, rows, columns) =
+            (kind.unwrap_or(ModuleKind::Linear), module.shape[0] / experts, module.shape[1]);
+        let (out_features, in_features) =
+            if kind == ModuleKind::Embedding { (columns, rows) } else { (rows, columns) };
+        let adapted = AdaptedModule {
+            name: module.name.clone(),
+            kind,
+            out_features,
+            in_features,
+            experts,
+            shape,
+        };
+        self.supports(model, &adapted, as_parameter.is_some())?;
+        Ok(Some(adapted))
     }
 
     /// Returns the number of parameters of fully trained modules.
     fn saved_module_parameters(&self, model: &ModelSpec) -> Result<u64, TargetError> {
-        let savable = |it: &ModuleSpec| {
-            matches!(it.role, ModuleRole::Norm { .. } | ModuleRole::Router) || kind_of(it).is_some()
+        let all = model.modules();
+        // PEFT would also save the bias of the choice, where the router has it.
+        let has_parts = |it: &ModuleSpec| {
+            it.role == ModuleRole::Router
+                && all.iter().any(|part| part.name.starts_with(&format!("{}.", it.name)))
         };
-        let modules = model.modules();
-        let modules: Vec<_> = modules
-            .iter()
-            .filter(|it| savable(it))
-            .map(|it| (it.name.as_str(), it.elements()))
-            .collect();
+        let modules: Vec<_> = all.iter().filter(|it| is_savable(it) && !has_parts(it)).collect();
         for name in self.modules_to_save.iter().flatten() {
-            if !modules.iter().any(|(module, _)| module.ends_with(name.as_str())) {
+            if !modules.iter().any(|it| self.spelling.spell(&it.name).ends_with(name.as_str())) {
                 return Err(TargetError::new(
                     "modules_to_save",
                     name.escape_debug().to_string(),
-                    "modules of the model, such as embed_tokens, lm_head or norm",
+                    format!(
+                        "modules of the model, such as {}, lm_head or norm",
+                        self.embedding_leaf()
+                    ),
                 ));
             }
         }
-        let whole = modules.into_iter().filter(|(module, _)| self.saves_module(module));
-        Ok(whole.map(|(_, numbers)| numbers).sum())
+        Ok(modules
+            .into_iter()
+            .filter(|it| self.saves_module(&it.name))
+            .map(ModuleSpec::elements)
+            .sum())
     }
 
-    /// Returns the number of parameters of trainable biases.
-    fn biases(&self, model: &ModelSpec, adapted: &[AdaptedModule]) -> u64 {
+    /// Returns the number of parameters of trainable biases. Those of experts have other names, so PEFT
+    /// never trains them.
+    fn biases(&self, model: &ModelSpec, adapted: &[AdaptedModule]) -> Result<u64, TargetError> {
         let is_trainable = |module: &ModuleSpec| match self.bias {
             LoraBias::None => false,
             LoraBias::All => true,
             LoraBias::LoraOnly => adapted.iter().any(|other| other.name == module.name),
         };
-        let biased = model.modules().into_iter().filter(|it| it.bias && is_trainable(it));
-        biased.map(|module| module.shape[0] as u64).sum()
+        let mut sum = 0;
+        for module in model.modules().iter().filter(|it| it.bias && is_trainable(it)) {
+            match module.role {
+                ModuleRole::Experts(_) => {}
+                ModuleRole::Convolution => {
+                    let name = self.spelling.spell(&module.name);
+                    let expected = format!(
+                        "none or lora_only, because the bias of the convolution `{name}` cannot be adapted"
+                    );
+                    return Err(TargetError::new("bias", "all", expected));
+                }
+                _ => sum += module.shape[0] as u64,
+            }
+        }
+        Ok(sum)
+    }
+
+    /// Returns the last part of the embedding's name.
+    pub(super) fn embedding_leaf(&self) -> String {
+        self.spelling.spell(EMBEDDING_MODULE).rsplit('.').next().unwrap_or_default().to_owned()
+    }
+
+    fn known_modules(&self, model: &ModelSpec) -> String {
+        let (linears, embedding) =
+            (all_linear(model, self.peft_type).join(", "), self.embedding_leaf());
+        let mut known = format!("names of modules ({linears}, {embedding}, lm_head)");
+        if self.spelling.is_multimodal() {
+            known += &format!(" in `{}`", self.spelling.spell("model"));
+        }
+        if model.features.experts.is_some() {
+            known += " beside the experts and routers of `target_parameters`";
+        }
+        known
     }
 }
 
-fn known_modules(model: &ModelSpec) -> String {
-    let linears = model.linear_names().join(", ");
-    format!("names of modules ({linears}, embed_tokens, lm_head)")
+fn known_parameters(model: &ModelSpec) -> String {
+    let mut names = Vec::new();
+    for module in
+        model.modules().iter().filter(|it| it.is_adaptable_parameter() && kind_of(it).is_none())
+    {
+        let name = module.weight_name().splitn(4, '.').last().unwrap_or_default().to_owned();
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    if names.is_empty() {
+        return "absent for a model without experts; use `target_modules`".into();
+    }
+    format!("names of parameters ({})", names.join(", "))
 }
 
-/// Returns the kind of a module that can be adapted.
-fn kind_of(module: &ModuleSpec) -> Option<ModuleKind> {
+impl ModuleSpec {
+    /// Returns whether `target_parameters` can select its weight.
+    fn is_adaptable_parameter(&self) -> bool {
+        matches!(self.role, ModuleRole::Linear | ModuleRole::Router | ModuleRole::Experts(_))
+    }
+}
+
+/// Returns the kind of a module that `target_modules` can select.
+pub(super) fn kind_of(module: &ModuleSpec) -> Option<ModuleKind> {
     match module.role {
         ModuleRole::Embedding => Some(ModuleKind::Embedding),
         ModuleRole::Linear => Some(ModuleKind::Linear),
+        // Only Gemma 4's router has a linear layer in transformers; the others have a bare weight.
+        ModuleRole::Router if module.leaf == "router.proj" => Some(ModuleKind::Linear),
         ModuleRole::Head => Some(ModuleKind::Head),
         _ => None,
     }
 }
 
-/// Returns all modules that can be adapted, in order. The caller sets their shapes.
-pub(super) fn modules_of(model: &ModelSpec) -> Vec<AdaptedModule> {
-    let adapted = |module: ModuleSpec| {
-        let (kind, rows, columns) = (kind_of(&module)?, module.shape[0], module.shape[1]);
-        let (out_features, in_features) =
-            if kind == ModuleKind::Embedding { (columns, rows) } else { (rows, columns) };
-        let shape = AdapterShape::Scale { feedforward: false };
-        Some(AdaptedModule { name: module.name, kind, out_features, in_features, shape })
-    };
-    model.modules().into_iter().filter_map(adapted).collect()
+/// Returns whether `modules_to_save` can select `module`.
+pub(super) fn is_savable(module: &ModuleSpec) -> bool {
+    matches!(module.role, ModuleRole::Norm { .. } | ModuleRole::Router) || kind_of(module).is_some()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recipe::PeftType;
 
     fn model() -> ModelSpec {
         let config = r#"{"model_type":"llama","hidden_size":64,"intermediate_size":160,"num_hidden_layers":2,

@@ -7,14 +7,19 @@
 
 mod config;
 mod layout;
+mod limits;
 mod lint;
 mod recipe;
+mod resolve;
+mod saved;
+mod spelling;
 mod targets;
 mod unmatched;
 
 pub use config::AdapterConfig;
 pub use layout::{AdaptedModule, AdapterLayout};
 pub use lint::{Lint, Reader};
+pub use spelling::Spelling;
 pub use targets::{AdapterShape, AdapterTargets, ModuleKind, Pattern};
 pub use unmatched::UnmatchedName;
 

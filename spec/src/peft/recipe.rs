@@ -1,6 +1,7 @@
 //! Configuration of a new adapter from the settings of a recipe.
 
-use super::AdapterConfig;
+use super::resolve::all_linear;
+use super::{AdapterConfig, Spelling};
 use crate::ModelSpec;
 use crate::recipe::{Ia3, Lora, Method, OneOrManyLayers, PeftType, TargetModules, Targets};
 
@@ -14,19 +15,27 @@ impl AdapterConfig {
             Method::Lora(lora) => Self::from_lora(lora, model),
             Method::Ia3(ia3) => Self::from_ia3(ia3, model),
         };
-        Some(Self {
+        let mut config = Self {
             task_type: Some("CAUSAL_LM".into()),
             base_model_name_or_path: Some(base.to_owned()),
             inference_mode: true,
+            spelling: Spelling::of(model),
             ..own
-        })
+        };
+        // Added tokens put this name into the list, whatever the model is.
+        let leaf = config.embedding_leaf();
+        let saved = config.modules_to_save.iter_mut().flatten();
+        saved.filter(|name| *name == "embed_tokens").for_each(|name| name.clone_from(&leaf));
+        Some(config)
     }
 
     fn from_lora(lora: &Lora, model: &ModelSpec) -> Self {
+        let selected = |targets| to_peft(targets, model, PeftType::Lora);
         let ranks = lora.rank_pattern.iter().map(|(pattern, r)| (pattern.clone(), *r as usize));
         Self {
-            target_modules: to_peft(&lora.target_modules, model),
-            exclude_modules: lora.exclude_modules.as_ref().map(|targets| to_peft(targets, model)),
+            target_modules: selected(&lora.target_modules),
+            exclude_modules: lora.exclude_modules.as_ref().map(selected),
+            target_parameters: list(&lora.target_parameters),
             modules_to_save: list(&lora.modules_to_save),
             r: lora.r,
             lora_alpha: lora.lora_alpha,
@@ -44,24 +53,31 @@ impl AdapterConfig {
     }
 
     fn from_ia3(ia3: &Ia3, model: &ModelSpec) -> Self {
-        // Defaults of PEFT, which has none for fused layers.
+        // Defaults of PEFT. For other models they are the layers with the same jobs.
         let first = match model.model_type.as_str() {
             "llama" | "mistral" => "k_proj",
             _ => "q_proj",
         };
-        let names =
-            |names: &[&str]| Targets::Names(names.iter().map(|name| (*name).to_owned()).collect());
-        let chosen: &[&str] = if model.fused_projections {
-            &["qkv_proj", "down_proj"]
-        } else {
-            &[first, "v_proj", "down_proj"]
+        let linears = model.linear_names();
+        let present = |names: &[&str]| -> Vec<String> {
+            names
+                .iter()
+                .filter(|name| linears.contains(name))
+                .map(|name| (*name).to_owned())
+                .collect()
         };
-        let targets = ia3.target_modules.clone().unwrap_or(names(chosen));
-        let feedforward = ia3.feedforward_modules.clone().unwrap_or(names(&["down_proj"]));
+        let mut down = present(&["down_proj", "w2", "output_linear"]);
+        let usual = [present(&["qkv_proj", first, "v_proj"]), down.clone()].concat();
+        let targets = ia3.target_modules.clone().unwrap_or(Targets::Names(usual));
+        // PEFT refuses feed-forward modules that are no targets.
+        if let Targets::Names(names) = &targets {
+            down.retain(|down| names.iter().any(|name| name.ends_with(down)));
+        }
+        let feedforward = ia3.feedforward_modules.clone().unwrap_or(Targets::Names(down));
         Self {
             peft_type: PeftType::Ia3,
-            target_modules: to_peft(&targets, model),
-            feedforward_modules: Some(to_peft(&feedforward, model)),
+            target_modules: to_peft(&targets, model, PeftType::Ia3),
+            feedforward_modules: Some(to_peft(&feedforward, model, PeftType::Ia3)),
             modules_to_save: list(&ia3.modules_to_save),
             ..Self::default()
         }
@@ -70,12 +86,9 @@ impl AdapterConfig {
 
 /// Converts the selection to PEFT's form. `all-linear` is expanded to names, as in PEFT, so that it
 /// can be combined with `layers_to_transform`.
-fn to_peft(targets: &Targets, model: &ModelSpec) -> TargetModules {
+fn to_peft(targets: &Targets, model: &ModelSpec, kind: PeftType) -> TargetModules {
     match targets {
-        Targets::AllLinear => {
-            let names = model.linear_names().into_iter().map(str::to_owned);
-            TargetModules::Names(names.collect())
-        }
+        Targets::AllLinear => TargetModules::Names(all_linear(model, kind)),
         Targets::Names(names) => TargetModules::Names(names.clone()),
         Targets::Regex(pattern) => TargetModules::Word(pattern.clone()),
     }

@@ -3,7 +3,7 @@
 
 use indexmap::IndexMap;
 
-use super::AdapterConfig;
+use super::{AdapterConfig, Spelling};
 use crate::expression::{Expression, TargetError};
 use crate::recipe::{PeftType, TargetModules};
 
@@ -56,10 +56,14 @@ pub(super) fn ends_with(module: &str, name: &str) -> bool {
     module.strip_suffix(name).is_some_and(|head| head.is_empty() || head.ends_with('.'))
 }
 
-/// Modules selected by a configuration, and the shapes of their adapters.
+/// Modules selected by a configuration, and the shapes of their adapters. Its methods take the names of
+/// the model's table, and compare the patterns with their spelling.
 #[derive(Clone, Debug)]
 pub struct AdapterTargets {
+    spelling: Spelling,
     include: Pattern,
+    /// Entries of `target_parameters`.
+    parameters: Vec<String>,
     exclude: Option<Pattern>,
     /// Names of fully trained modules, which get no adapter.
     saved: Vec<String>,
@@ -83,7 +87,15 @@ impl AdapterTargets {
     /// # Errors
     /// [`TargetError`] with the key.
     pub fn of(config: &AdapterConfig) -> Result<Self, TargetError> {
-        let include = Pattern::new("target_modules", &config.target_modules)?;
+        let parameters = config
+            .target_parameters
+            .clone()
+            .filter(|_| config.peft_type == PeftType::Lora)
+            .unwrap_or_default();
+        let include = match &config.target_modules {
+            TargetModules::Names(names) if !parameters.is_empty() => Pattern::Names(names.clone()),
+            modules => Pattern::new("target_modules", modules)?,
+        };
         let exclude = match &config.exclude_modules {
             None => None,
             Some(TargetModules::Names(names)) if names.is_empty() => None,
@@ -131,7 +143,7 @@ impl AdapterTargets {
                 },
             },
         };
-        Ok(Self { include, exclude, saved, layers, beside })
+        Ok(Self { spelling: config.spelling, include, parameters, exclude, saved, layers, beside })
     }
 
     /// Returns the shape of the adapter of `module`, if it gets one.
@@ -143,10 +155,25 @@ impl AdapterTargets {
         module: &str,
         kind: ModuleKind,
     ) -> Result<Option<AdapterShape>, TargetError> {
-        if !self.matches(module, kind)? {
-            return Ok(None);
-        }
-        Ok(Some(match &self.beside {
+        self.matches(module, kind)?
+            .then(|| self.shape_of(&self.spelling.spell(module), kind))
+            .transpose()
+    }
+
+    /// Returns the shape of the adapter of the tensor `weight`, if `target_parameters` selects it. The rank is
+    /// that of one expert.
+    ///
+    /// # Errors
+    /// As [`Expression::is_match`].
+    pub fn parameter_shape(&self, weight: &str) -> Result<Option<AdapterShape>, TargetError> {
+        let weight = self.spelling.spell(weight);
+        let is_selected = self.parameters.iter().any(|name| ends_with(&weight, name));
+        is_selected.then(|| self.shape_of(&weight, ModuleKind::Linear)).transpose()
+    }
+
+    /// Returns the shape for the spelled name `module`.
+    fn shape_of(&self, module: &str, kind: ModuleKind) -> Result<AdapterShape, TargetError> {
+        Ok(match &self.beside {
             AdaptedPattern::Lora { r, alpha, root, ranks, alphas } => {
                 let r = by_pattern(ranks, module)?.unwrap_or(*r);
                 let alpha = by_pattern(alphas, module)?.unwrap_or(*alpha);
@@ -157,7 +184,7 @@ impl AdapterTargets {
                 let feedforward = feedforward.as_ref().map(|set| set.matches(module, kind));
                 AdapterShape::Scale { feedforward: feedforward.transpose()?.unwrap_or(false) }
             }
-        }))
+        })
     }
 
     /// Returns whether `module` gets an adapter.
@@ -165,6 +192,8 @@ impl AdapterTargets {
     /// # Errors
     /// As [`Expression::is_match`].
     pub fn matches(&self, module: &str, kind: ModuleKind) -> Result<bool, TargetError> {
+        let module = self.spelling.spell(module);
+        let module = module.as_str();
         if self.saved.iter().any(|name| has_part(module, name)) {
             return Ok(false);
         }
@@ -189,19 +218,6 @@ impl AdapterTargets {
                 Ok(false)
             }
         }
-    }
-
-    /// Iterates over listed names that match none of `modules`.
-    pub(super) fn unknown<'a>(
-        &'a self,
-        modules: &'a [(String, ModuleKind)],
-    ) -> impl Iterator<Item = &'a str> {
-        let names = match &self.include {
-            Pattern::Names(names) => names.as_slice(),
-            _ => &[],
-        };
-        let known = |name: &str| modules.iter().any(|(module, _)| ends_with(module, name));
-        names.iter().map(String::as_str).filter(move |name| !known(name))
     }
 }
 
@@ -237,7 +253,7 @@ fn by_pattern<T: Copy>(patterns: &Patterns<T>, module: &str) -> Result<Option<T>
 /// Kind of a module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ModuleKind {
-    /// Linear layer of a block.
+    /// Linear layer of a block, of its router, or of all its experts.
     Linear,
     /// Linear layer that computes the logits.
     Head,

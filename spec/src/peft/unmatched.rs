@@ -5,9 +5,10 @@
 
 use std::fmt;
 
-use super::layout::modules_of;
+use super::layout::kind_of;
+use super::saved::passed_over_pattern;
 use super::targets::last_parts;
-use super::{AdaptedModule, AdapterConfig, Pattern, TargetError};
+use super::{AdapterConfig, AdapterTargets, ModuleKind, Pattern, TargetError};
 use crate::ModelSpec;
 use crate::recipe::TargetModules;
 
@@ -42,10 +43,21 @@ impl AdapterConfig {
     /// # Errors
     /// As [`Self::layout`].
     pub fn unmatched_names(&self, model: &ModelSpec) -> Result<Vec<UnmatchedName>, TargetError> {
-        let (all, adapted) = (modules_of(model), self.layout(model)?.modules);
-        let unmatched = |key, name: &str, among, modules: &[AdaptedModule]| {
+        let (config, modules) = (self.resolved(model)?, model.modules());
+        let spelled = |name: &str, kind| (config.spelling.spell(name), kind);
+        let all: Vec<_> =
+            modules.iter().filter_map(|it| Some(spelled(&it.name, kind_of(it)?))).collect();
+        let (targets, mut adapted) = (AdapterTargets::of(&config)?, Vec::new());
+        for module in config.layout(model)?.modules {
+            // Patterns are compared with the name of a weight that `target_parameters` selects.
+            let weight = format!("{}.weight", module.name);
+            let name =
+                if targets.parameter_shape(&weight)?.is_some() { weight } else { module.name };
+            adapted.push(spelled(&name, module.kind));
+        }
+        let unmatched = |key, name: &str, among, modules: &[Named]| {
             let example = modules.get(modules.len() / 2).or(all.first());
-            let example = example.map(|module| module.name.clone()).unwrap_or_default();
+            let example = example.map(|(name, _)| name.clone()).unwrap_or_default();
             UnmatchedName { key, name: name.to_owned(), among, example }
         };
         let mut found = Vec::new();
@@ -55,7 +67,8 @@ impl AdapterConfig {
         ] {
             for (name, alone) in modules.iter().flat_map(entries) {
                 let pattern = Pattern::new(key, &alone)?;
-                if !any(&all, |module| pattern.matches(&module.name, module.kind))? {
+                let names_towers = name.contains(&passed_over_pattern());
+                if !names_towers && !any(&all, |(module, kind)| pattern.matches(module, *kind))? {
                     found.push(unmatched(key, name, "module of the model", &all));
                 }
             }
@@ -64,7 +77,7 @@ impl AdapterConfig {
         let alphas = self.alpha_pattern.keys().map(|name| ("alpha_pattern", name));
         for (key, name) in ranks.chain(alphas) {
             let pattern = last_parts(key, name)?;
-            if !any(&adapted, |module| pattern.is_match(&module.name))? {
+            if !any(&adapted, |(module, _)| pattern.is_match(module))? {
                 found.push(unmatched(key, name, "adapted module", &adapted));
             }
         }
@@ -90,9 +103,12 @@ fn entries(modules: &TargetModules) -> Vec<(&String, TargetModules)> {
     }
 }
 
+/// Spelled name of a module, and its kind.
+type Named = (String, ModuleKind);
+
 fn any(
-    modules: &[AdaptedModule],
-    matches: impl Fn(&AdaptedModule) -> Result<bool, TargetError>,
+    modules: &[Named],
+    matches: impl Fn(&Named) -> Result<bool, TargetError>,
 ) -> Result<bool, TargetError> {
     modules.iter().map(matches).find(|found| *found != Ok(false)).unwrap_or(Ok(false))
 }

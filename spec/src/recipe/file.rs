@@ -187,6 +187,10 @@ pub struct RecipeFile {
     /// Layers of `target_modules` that get no adapter.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exclude_modules: Option<TargetModules>,
+    /// Weights of experts and routers that get an adapter, such as `mlp.experts.down_proj`, beside
+    /// `target_modules`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target_parameters: Option<Vec<String>>,
     /// Blocks that get an adapter. Default: all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub layers_to_transform: Option<OneOrManyLayers>,
@@ -308,6 +312,10 @@ pub struct RecipeFile {
     /// Fraction of each label that is spread over the vocabulary. Default 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub label_smoothing_factor: Option<f64>,
+    /// Weight of the load-balancing loss of a mixture of experts in `sft`; 0 switches it off. Default:
+    /// that of the model's `config.json`, as in TRL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub router_aux_loss_coef: Option<f64>,
     /// Random seed. Default 42.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seed: Option<u64>,

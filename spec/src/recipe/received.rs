@@ -77,7 +77,7 @@ mod tests {
         ["dataset_name", "eval_dataset", "init_adapter", "model_name_or_path"];
 
     /// Keys with free text that is never used as a path.
-    const WORD_KEYS: [&str; 28] = [
+    const WORD_KEYS: [&str; 29] = [
         "add_special_tokens",
         "add_tokens",
         "alpha_pattern",
@@ -105,6 +105,7 @@ mod tests {
         "rank_pattern",
         "sweep",
         "target_modules",
+        "target_parameters",
         "unfrozen_parameters",
     ];
 

@@ -5,7 +5,7 @@ mod data;
 use serde_json::{Value, json};
 
 use super::sets::DataSet;
-use super::{Translation, number};
+use super::{Translation, is_off, number};
 
 /// Default of `sequence_len`.
 const SEQUENCE_LEN: u32 = 512;
@@ -205,6 +205,9 @@ fn adapter(t: &mut Translation<'_>) {
         }
         (true, _) => t.set("target_modules", "all-linear"),
         (false, Some(modules)) => t.set("target_modules", modules),
+        (false, None) if t.left.get("lora_target_parameters").is_some_and(|it| !is_off(it)) => {
+            t.set("target_modules", json!([]))
+        }
         (false, None) => {}
     }
 }

@@ -326,6 +326,10 @@ fn require_plain_lora(adapter: &Adapter, index: usize) -> Result<()> {
         "changed its base before training, so its factors do not apply to another"
     } else if adapter.layers().any(|(_, layer)| matches!(layer, Layer::Scale(_))) {
         "is IA³, which has no factors to combine"
+    } else if config.target_parameters.is_some()
+        || adapter.layers().any(|(module, _)| module.contains(".experts."))
+    {
+        "adapts experts or routers, which cannot be combined; merge it into its base instead"
     } else if config.use_dora {
         "is DoRA, whose magnitudes belong to one base; merge it into its base instead"
     } else if config.lora_bias {
@@ -391,7 +395,10 @@ fn config_of(first: &AdapterConfig, r: usize, modules: Vec<String>) -> AdapterCo
         inference_mode: true,
         r,
         lora_alpha: r as f64,
-        target_modules: TargetModules::Names(modules),
+        target_modules: TargetModules::Names(
+            modules.iter().map(|it| first.spelling.spell(it)).collect(),
+        ),
+        spelling: first.spelling,
         ..AdapterConfig::default()
     }
 }

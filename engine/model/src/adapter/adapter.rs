@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use fleetune_compute::tensor::Tensor;
+use fleetune_shared::model_spec::{KeyValues, Mixer};
 use fleetune_shared::peft::{AdapterLayout, AdapterShape, ModuleKind};
 use fleetune_shared::{AdapterConfig, ModelSpec};
 
+use super::separate_experts;
 use crate::{EMBEDDING, HEAD, ModelFingerprint};
 use crate::{EngineError, Result};
 
@@ -48,9 +50,10 @@ pub enum Layer {
 /// magnitude.
 #[derive(Clone, Debug)]
 pub struct LoraLayer {
-    /// `[r, in]`; `[r, vocabulary]` for an embedding.
+    /// `[r, in]`; `[r, vocabulary]` for an embedding; `[E·r, in]` for `E` experts.
     pub a: Tensor,
-    /// `[out, r]`; `[hidden, r]` for an embedding, whose weight is the transpose of B·A.
+    /// `[out, r]`; `[hidden, r]` for an embedding, whose weight is the transpose of B·A; `[E·out, r]`
+    /// for `E` experts.
     pub b: Tensor,
     /// `[out]`, added to the output of B.
     pub bias: Option<Tensor>,
@@ -74,7 +77,7 @@ pub struct ScaleLayer {
 
 impl Layer {
     /// Returns the number of outputs and inputs of the module, as far as the tensors determine
-    /// them.
+    /// them. The outputs are those of all experts.
     pub(super) fn features(&self) -> Result<(Option<usize>, Option<usize>)> {
         Ok(match self {
             Self::Lora(LoraLayer { a, b, .. }) => (Some(b.dim(0)?), Some(a.dim(1)?)),
@@ -196,12 +199,14 @@ impl Adapter {
     }
 
     /// Returns the configuration `base` with the vocabulary that the adapter was trained with. If
-    /// the base has the same vocabulary, drops the adapter's copies of embedding and head.
+    /// the base has the same vocabulary, drops the adapter's copies of embedding and head. Also resolves the
+    /// adapter's configuration and layers for `base`.
     ///
     /// # Errors
     /// [`EngineError::input`] if the vocabulary differs and the adapter lacks an embedding or head
     /// of that size.
     pub fn resize(&mut self, base: &ModelSpec) -> Result<ModelSpec> {
+        self.resolve(base)?;
         let vocab_size = self.vocabulary()?.unwrap_or(base.vocab_size);
         if vocab_size == base.vocab_size {
             self.tables.clear();
@@ -221,6 +226,28 @@ impl Adapter {
                 base.vocab_size
             ))),
         }
+    }
+
+    /// Resolves the configuration, and converts layers of modules that older versions of transformers had.
+    fn resolve(&mut self, base: &ModelSpec) -> Result<()> {
+        self.config = self
+            .config
+            .resolved(base)
+            .map_err(|error| EngineError::input(format!("adapter: {error}")))?;
+        if let (Some(experts), Some(_)) = (&base.features.experts, &self.config.target_parameters) {
+            separate_experts::stack(&mut self.layers, experts.count)?;
+        }
+        // Gemma 4 had unused projections in the blocks that reuse keys and values.
+        for block in 0..base.num_hidden_layers {
+            if let Some(Mixer::Attention(layer)) = base.block(block).mixer
+                && matches!(layer.keys, KeyValues::Reused(_))
+            {
+                for name in ["k_proj", "v_proj"] {
+                    self.layers.remove(&format!("model.layers.{block}.self_attn.{name}"));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Returns whether the adapter changes the embedding or the head.
@@ -269,24 +296,24 @@ impl Adapter {
                 return wrong(format!("target_modules asks for `{name}`, which has no tensors"));
             };
             let (out, inp) = layer.features()?;
-            let (out, inp) =
-                (out.unwrap_or(module.out_features), inp.unwrap_or(module.in_features));
+            let outputs = module.experts * module.out_features;
+            let (out, inp) = (out.unwrap_or(outputs), inp.unwrap_or(module.in_features));
             let embedding = matches!(layer, Layer::Lora(LoraLayer { embedding: true, .. }));
-            if (out, inp) != (module.out_features, module.in_features)
+            if (out, inp) != (outputs, module.in_features)
                 || embedding != (module.kind == ModuleKind::Embedding)
             {
                 return wrong(format!(
                     "`{name}` is {inp} → {out}, the model's is {} → {}; was it trained on another base?",
-                    module.in_features, module.out_features
+                    module.in_features, outputs
                 ));
             }
             if let (Layer::Lora(LoraLayer { a, .. }), AdapterShape::Lora { r, .. }) =
                 (layer, module.shape)
-                && a.dim(0)? != r
+                && a.dim(0)? != module.experts * r
             {
                 return wrong(format!(
                     "`{name}` is of rank {}, its configuration says {r}",
-                    a.dim(0)?
+                    a.dim(0)? / module.experts
                 ));
             }
         }

@@ -5,12 +5,13 @@ use std::path::Path;
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_shared::AdapterConfig;
-use fleetune_shared::peft::{AdapterShape, AdapterTargets, ModuleKind};
+use fleetune_shared::peft::{AdapterShape, AdapterTargets, ModuleKind, Spelling};
 
-use super::keys::{ParsedKey, TensorKind, key, parse_key, saved_module_key};
+use super::file_layout::{self, Tensors, is_experts};
+use super::keys::{PREFIX, ParsedKey, TensorKind, key, parse_key, saved_module_key};
 use super::{Adapter, Layer, LoraLayer, ScaleLayer};
 use crate::weights::save::write_tensors;
-use crate::weights::shards::metadata;
+use crate::weights::shards::{Shards, metadata};
 use crate::{EngineError, Result};
 use crate::{HEAD, ModelFingerprint, read_all};
 
@@ -45,30 +46,34 @@ pub fn write(dir: &Path, adapter: &Adapter) -> Result<()> {
         let module = name.rsplit_once('.').map_or(name, |(module, _)| module);
         tensors.push((saved_module_key(name, adapter.layer(module).is_some()), tensor.clone()));
     }
-    let named = tensors.iter().map(|(name, tensor)| (name.as_str(), tensor));
-    write_with_fingerprint(dir, named, adapter.base())?;
-    write_config(dir, adapter.config())
+    let mut config = adapter.config().clone();
+    if config.spelling.is_multimodal() {
+        config.exclude_passed_over();
+    }
+    write_files(dir, tensors.into_iter().collect(), &config, adapter.base())
 }
 
-/// Writes the tensors, with the identity of their base in the file's metadata.
-pub(crate) fn write_with_fingerprint<'a>(
+/// Writes `config` and the tensors, with the identity of their base in the file's metadata.
+pub(crate) fn write_files(
     dir: &Path,
-    tensors: impl Iterator<Item = (&'a str, &'a Tensor)>,
+    tensors: Tensors,
+    config: &AdapterConfig,
     base: Option<&ModelFingerprint>,
 ) -> Result<()> {
     let path = dir.join(TENSORS);
     let text = base.map(serde_json::to_string).transpose().map_err(std::io::Error::other);
     let text = text.map_err(|e| EngineError::io(&path, e))?;
-    write_tensors(&path, tensors, text.map(|text| (BASE, text)))
-}
+    let tensors = file_layout::to_file(tensors, config.spelling)?;
+    let named = tensors.iter().map(|(key, tensor)| (key.as_str(), tensor));
+    write_tensors(&path, named, text.map(|text| (BASE, text)))?;
 
-pub(crate) fn write_config(dir: &Path, config: &AdapterConfig) -> Result<()> {
     let path = dir.join(CONFIG);
     let text = format!("{:#}\n", config.to_json());
     std::fs::write(&path, text).map_err(|e| EngineError::io(&path, e))
 }
 
-/// Reads the adapter in `dir`, written by PEFT or by Fleetune.
+/// Reads the adapter in `dir`, written by PEFT or by Fleetune. Tensors of vision and audio towers and of
+/// Qwen4's indexer are passed over.
 ///
 /// # Errors
 /// [`EngineError::input`] naming the file, key or tensor if the folder is incomplete, damaged, of
@@ -84,7 +89,7 @@ pub fn load(dir: &Path) -> Result<Adapter> {
         };
         return Err(invalid_file(dir, why));
     }
-    let tensors = read_all(&path)?;
+    let tensors = read_tensors(&path, &config)?;
     let [adapted, saved] = [key("lm_head", TensorKind::A), saved_module_key(HEAD, false)];
     config.name_tied_head(tensors.contains_key(&adapted), tensors.contains_key(&saved));
     let targets =
@@ -101,12 +106,17 @@ pub fn load(dir: &Path) -> Result<Adapter> {
                     _ if module.ends_with("lm_head") => ModuleKind::Head,
                     _ => ModuleKind::Linear,
                 };
-                let shape = targets.shape(module, kind);
+                let weight =
+                    if is_experts(module) { module.to_owned() } else { format!("{module}.weight") };
+                let shape = match targets.parameter_shape(&weight) {
+                    Ok(None) => targets.shape(module, kind),
+                    shape => shape,
+                };
                 let shape = shape.map_err(|e| invalid_file(&dir.join(CONFIG), &e.to_string()))?;
                 let Some(shape) = shape else {
                     return fail("is of a module that target_modules does not name");
                 };
-                if let Err(why) = check(half, &tensor, shape) {
+                if let Err(why) = check(half, &tensor, shape, is_experts(module)) {
                     return fail(&why);
                 }
                 let parts = parts.entry(module.to_owned()).or_insert_with(|| Parts::of(shape));
@@ -121,7 +131,7 @@ pub fn load(dir: &Path) -> Result<Adapter> {
         }
     }
     if parts.is_empty() && whole.is_empty() {
-        return Err(invalid_file(&path, "holds no tensors"));
+        return Err(invalid_file(&path, "holds no tensors of a text model"));
     }
     let mut layers = BTreeMap::new();
     for (module, parts) in parts {
@@ -133,6 +143,21 @@ pub fn load(dir: &Path) -> Result<Adapter> {
     // An identity in the format of another version is ignored.
     let base = metadata(&path, BASE)?.and_then(|text| serde_json::from_str(&text).ok());
     Ok(Adapter::of(config, layers, Some(whole)).with_tables(tables).with_base(base))
+}
+
+/// Reads the tensors of the adapter in `dir`, by the names and in the layouts of
+/// [`Model::trainables`](crate::Model::trainables).
+///
+/// # Errors
+/// If a file is missing or damaged.
+pub fn trained_tensors(dir: &Path) -> Result<BTreeMap<String, Tensor>> {
+    read_tensors(&dir.join(TENSORS), &config_of(dir)?)
+}
+
+fn read_tensors(path: &Path, config: &AdapterConfig) -> Result<Tensors> {
+    let mut tensors = file_layout::with_canonical_names(read_all(path)?, config.spelling);
+    file_layout::unwrap_experts(&mut tensors, config).map_err(|why| invalid_file(path, &why))?;
+    Ok(tensors)
 }
 
 /// Tensors of one module.
@@ -199,8 +224,13 @@ impl Parts {
     }
 }
 
-/// Checks the shape of a tensor.
-fn check(half: TensorKind, tensor: &Tensor, shape: AdapterShape) -> Result<(), String> {
+/// Checks the shape of a tensor. If `is_stacked`, A has the ranks of all experts.
+fn check(
+    half: TensorKind,
+    tensor: &Tensor,
+    shape: AdapterShape,
+    is_stacked: bool,
+) -> Result<(), String> {
     let dims = tensor.dims();
     match (half, shape) {
         (TensorKind::Scale, AdapterShape::Scale { feedforward }) => {
@@ -215,7 +245,9 @@ fn check(half: TensorKind, tensor: &Tensor, shape: AdapterShape) -> Result<(), S
         (TensorKind::BBias | TensorKind::Magnitude, AdapterShape::Lora { .. }) => Ok(()),
         (_, AdapterShape::Lora { r, .. }) if half != TensorKind::Scale => {
             let is_a = matches!(half, TensorKind::A | TensorKind::EmbeddingA);
-            if dims.len() == 2 && dims[usize::from(!is_a)] == r {
+            let fits =
+                |size: usize| size == r || is_a && is_stacked && size > r && size.is_multiple_of(r);
+            if dims.len() == 2 && fits(dims[usize::from(!is_a)]) {
                 Ok(())
             } else {
                 Err(format!("is {dims:?}, which is not of rank {r} as {CONFIG} says"))
@@ -225,12 +257,27 @@ fn check(half: TensorKind, tensor: &Tensor, shape: AdapterShape) -> Result<(), S
     }
 }
 
-/// Reads the configuration of the adapter in `dir`.
+/// Reads the configuration of the adapter in `dir`. If its tensors are there, their names give
+/// the spelling, and modules of towers leave `modules_to_save`.
 ///
 /// # Errors
 /// If the file is missing or invalid.
 pub fn config_of(dir: &Path) -> Result<AdapterConfig> {
-    read_config(&dir.join(CONFIG))
+    let (mut config, path) = (read_config(&dir.join(CONFIG))?, dir.join(TENSORS));
+    if !path.try_exists().map_err(|e| EngineError::io(&path, e))? {
+        return Ok(config);
+    }
+    let file = Shards::open_file(&path)?;
+    let names = file.shapes().filter_map(|(key, ..)| key.strip_prefix(PREFIX));
+    let (passed_over, own): (Vec<_>, Vec<_>) = names.partition(|name| Spelling::passes_over(name));
+    let has = |names: &[&str], module: &str| {
+        names.iter().any(|name| format!(".{name}").contains(&format!(".{module}.")))
+    };
+    if let Some(modules) = &mut config.modules_to_save {
+        modules.retain(|module| has(&own, module) || !has(&passed_over, module));
+    }
+    config.spelling = Spelling::of_names(own);
+    Ok(config)
 }
 
 fn read_config(path: &Path) -> Result<AdapterConfig> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::f64::consts::TAU;
 
 use fleetune_compute::tensor::{DType, Device, Tensor};
-use fleetune_shared::peft::{AdaptedModule, AdapterShape, ModuleKind};
+use fleetune_shared::peft::{AdaptedModule, AdapterShape, ModuleKind, Spelling};
 use fleetune_shared::recipe::LoraInit;
 use fleetune_shared::{AdapterConfig, ModelSpec};
 use rand_chacha::ChaCha12Rng;
@@ -22,6 +22,8 @@ impl Adapter {
     /// If the configuration selects no module of the model, or an unsupported initialisation.
     pub fn initialize(spec: &ModelSpec, config: AdapterConfig, seed: u64) -> Result<Self> {
         let wrong = |why: &dyn std::fmt::Display| EngineError::input(format!("adapter: {why}"));
+        let config = AdapterConfig { spelling: Spelling::of(spec), ..config };
+        let config = config.resolved(spec).map_err(|error| wrong(&error))?;
         config.names_fit(spec).map_err(|error| wrong(&error))?;
         let layout = config.layout(spec).map_err(|error| wrong(&error))?;
         let mut layers = BTreeMap::new();
@@ -56,6 +58,7 @@ fn lora(
     rng: &mut ChaCha12Rng,
 ) -> Result<LoraLayer> {
     let (out, inp) = (module.out_features, module.in_features);
+    let (a_shape, b_shape) = ((module.experts * r, inp), (module.experts * out, r));
     let embedding = module.kind == ModuleKind::Embedding;
     let zeros = |shape: (usize, usize)| Tensor::zeros(shape, DType::F32, &Device::Cpu);
     let draw = |shape: (usize, usize), number: &mut dyn FnMut() -> f64| {
@@ -79,9 +82,12 @@ fn lora(
         | LoraInit::Pissa { .. }
         | LoraInit::Olora
         | LoraInit::Eva
-        | LoraInit::Loftq => (uniform((r, inp), rng)?, zeros((out, r))?),
-        LoraInit::NonZero => (uniform((r, inp), rng)?, uniform((out, r), rng)?),
-        LoraInit::Gaussian => (draw((r, inp), &mut || normal(rng) / r as f64)?, zeros((out, r))?),
+        | LoraInit::Loftq => (uniform(a_shape, rng)?, zeros(b_shape)?),
+        // In PEFT the ranks of all experts are the inputs of one B.
+        LoraInit::NonZero => {
+            (uniform(a_shape, rng)?, uniform((out, module.experts * r), rng)?.reshape(b_shape)?)
+        }
+        LoraInit::Gaussian => (draw(a_shape, &mut || normal(rng) / r as f64)?, zeros(b_shape)?),
         LoraInit::Orthogonal => orthogonal(r, out, inp, rng)?,
     };
     let bias = config.lora_bias.then(|| match config.init_lora_weights {

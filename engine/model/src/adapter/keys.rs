@@ -4,7 +4,7 @@ use fleetune_shared::AdapterConfig;
 use fleetune_shared::recipe::LoraBias;
 
 /// Prefix of all keys.
-const PREFIX: &str = "base_model.model.";
+pub(super) const PREFIX: &str = "base_model.model.";
 
 /// Kind of tensor within the adapter of a module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

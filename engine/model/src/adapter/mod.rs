@@ -7,21 +7,24 @@
 //! ```
 //!
 //! This module creates, reads and writes adapters. An `AdapterSet` has their tensors by module.
-//! `shared` determines which modules a configuration selects, and their sizes.
+//! `spec` determines which modules a configuration selects, and their sizes.
 
 #[expect(clippy::module_inception, reason = "the file is named for the type it holds")]
 mod adapter;
 pub(crate) mod base;
 pub(crate) mod disk;
 pub(crate) mod embedding;
+pub(crate) mod experts;
+mod file_layout;
 pub(crate) mod ia3;
 mod init;
 mod initial_lora;
 mod keys;
 pub(crate) mod lora;
+mod separate_experts;
 pub(crate) mod set;
 
 pub(crate) use adapter::AdapterParts;
 pub use adapter::{Adapter, Layer, LoraLayer, ScaleLayer};
-pub use disk::{config_of, load, write};
+pub use disk::{config_of, load, trained_tensors, write};
 pub(crate) use keys::{TensorKind, key, saved_module_key};

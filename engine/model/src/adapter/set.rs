@@ -7,9 +7,11 @@ use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::Tensor;
 use fleetune_shared::AdapterConfig;
 use fleetune_shared::model_spec::{EMBEDDING_MODULE, HEAD_MODULE, ModuleRole};
+use fleetune_shared::peft::Spelling;
 use fleetune_shared::recipe::LoraBias;
 
 use super::embedding::EmbeddingLora;
+use super::experts::ExpertLora;
 use super::ia3::Scale;
 use super::lora::Lora;
 use super::{AdapterParts, Layer, ScaleLayer, TensorKind, key, saved_module_key};
@@ -28,6 +30,8 @@ pub(crate) struct AdapterSet {
     pub(crate) modules: Vec<ModuleAdapter>,
     /// `[1, H]`: head of a reward model.
     pub(crate) score: Option<Trainable>,
+    /// Names of the modules in its files.
+    pub(crate) spelling: Spelling,
 }
 
 /// What an adapter has for one module.
@@ -46,6 +50,7 @@ pub(crate) enum AdapterLayer {
     Lora(Box<Lora>),
     Scale(Scale),
     Embedding(Box<EmbeddingLora>),
+    Experts(Box<ExpertLora>),
 }
 
 impl AdapterLayer {
@@ -54,6 +59,7 @@ impl AdapterLayer {
             Self::Lora(lora) => lora.trainables(),
             Self::Scale(scale) => vec![&scale.scale],
             Self::Embedding(lora) => vec![&lora.a, &lora.b],
+            Self::Experts(lora) => vec![&lora.a, &lora.b],
         }
     }
 
@@ -62,6 +68,7 @@ impl AdapterLayer {
             Self::Lora(lora) => lora.trainables_mut(),
             Self::Scale(scale) => vec![&mut scale.scale],
             Self::Embedding(lora) => vec![&mut lora.a, &mut lora.b],
+            Self::Experts(lora) => vec![&mut lora.a, &mut lora.b],
         }
     }
 }
@@ -73,7 +80,11 @@ fn wrong<T>(why: &str) -> Result<T> {
 impl AdapterSet {
     /// Creates a set that changes nothing, for a base whose head has the id `head`.
     pub(crate) fn empty(head: ModuleId) -> Self {
-        Self { modules: (0..=head.0).map(|_| ModuleAdapter::default()).collect(), score: None }
+        Self {
+            modules: (0..=head.0).map(|_| ModuleAdapter::default()).collect(),
+            score: None,
+            spelling: Spelling::Text,
+        }
     }
 
     /// Creates the set of an adapter whose layers were checked against `base`. Its embedding and
@@ -89,7 +100,7 @@ impl AdapterSet {
     ) -> Result<Self> {
         let AdapterParts { config, mut layers, saved_modules, tables } = parts;
         let mut copies = Copies { config: &config, saved_modules, vocab_size };
-        let (mut set, mut linears) = (Self::empty(head), 0..);
+        let (mut set, mut linears) = (Self { spelling: config.spelling, ..Self::empty(head) }, 0..);
         for (id, own) in (0..).map(ModuleId).zip(&mut set.modules) {
             fleetune_compute::memory::check()?;
             let module = base.get(id);
@@ -104,13 +115,16 @@ impl AdapterSet {
             if let Some(bias) = &module.bias {
                 own.bias = copies.of(bias.name(), bias, adapted)?;
             }
-            let is_linear = id == head || module.is_linear();
+            let is_linear = id == head || module.is_linear() || module.role == ModuleRole::Router;
             let stream = if is_linear { linears.next() } else { None };
             own.layer = match (layer, stream) {
                 (None, _) => None,
                 (Some(Layer::Scale(ScaleLayer { scale, feedforward })), _) => {
                     let scale = Trainable::of(Role::Scale, key(name, TensorKind::Scale), scale);
                     Some(AdapterLayer::Scale(Scale { scale, feedforward }))
+                }
+                (Some(Layer::Lora(layer)), None) if !layer.embedding => {
+                    Some(AdapterLayer::Experts(Box::new(ExpertLora::new(name, layer))))
                 }
                 (Some(Layer::Lora(layer)), None) => {
                     Some(AdapterLayer::Embedding(Box::new(EmbeddingLora::new(name, layer))))

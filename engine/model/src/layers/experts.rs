@@ -1,10 +1,13 @@
 //! One linear layer of all experts, over routed rows.
 
+use std::ops::Range;
+
 use fleetune_compute::ops::{GroupedLinear, Routing};
 use fleetune_compute::tensor::Tensor;
 
 use crate::Result;
 use crate::adapter::base::LinearSaved;
+use crate::adapter::set::AdapterLayer;
 use crate::base::ModuleId;
 use crate::batch::Batch;
 use crate::context::ForwardContext;
@@ -23,7 +26,13 @@ pub(crate) fn forward(
     let (weight, bias) = (&*module.weight.weight(), module.bias.map(Parameter::value));
     let y =
         pass.ops.experts().linear(x, GroupedLinear { weight, bias, groups: &routing.groups })?;
-    Ok((y, LinearSaved::default()))
+    let low = match module.layer {
+        Some(AdapterLayer::Experts(lora)) => {
+            Some(lora.forward(pass.ops, &routing.groups, x, &y)?)
+        }
+        _ => None,
+    };
+    Ok((y, LinearSaved { low, unscaled: None }))
 }
 
 /// Adds to the gradients of trainable parameters. Returns the gradient of the input if `want_dx` is set.
@@ -33,11 +42,11 @@ pub(crate) fn backward(
     (id, routing): (ModuleId, &Routing),
     dy: &Tensor,
     x: &Tensor,
-    _saved: &LinearSaved,
+    saved: &LinearSaved,
     want_dx: bool,
 ) -> Result<Option<Tensor>> {
     let (ops, groups) = (pass.ops, &routing.groups);
-    let ModuleMut { weight, bias, .. } = parameters.get_mut(id);
+    let ModuleMut { weight, bias, layer: adapter } = parameters.get_mut(id);
     if let Some(bias) = bias.and_then(Parameter::trained_mut) {
         bias.accumulate(ops, ops.experts().sum_groups(dy, groups)?)?;
     }
@@ -45,7 +54,11 @@ pub(crate) fn backward(
         ops.experts().add_linear_dw(&weight.gradient()?, dy, x, groups)?;
     }
     let layer = GroupedLinear { weight: &weight.weight(), bias: None, groups };
-    want_dx.then(|| ops.experts().linear_dx(dy, layer)).transpose()
+    let dx = want_dx.then(|| ops.experts().linear_dx(dy, layer)).transpose()?;
+    if let (Some(AdapterLayer::Experts(lora)), Some(low)) = (adapter, &saved.low) {
+        lora.backward(ops, groups, [dy, x, low], dx.as_ref())?;
+    }
+    Ok(dx)
 }
 
 /// Computes the output of [`forward`] for rows with different adapters.
@@ -57,5 +70,24 @@ pub(crate) fn decode(
 ) -> Result<Tensor> {
     let module = batch.base.get(id);
     let (weight, bias) = (&*module.weight.weight(), module.bias.as_ref().map(Parameter::value));
-    batch.ops.experts().decode(x, GroupedLinear { weight, bias, groups: &routing.groups })
+    let experts = batch.ops.experts();
+    let y = experts.decode(x, GroupedLinear { weight, bias, groups: &routing.groups })?;
+    for (tokens, [a, b]) in batch.expert_pairs(id) {
+        let groups = &groups_of(routing, tokens);
+        let low = experts.decode(x, GroupedLinear { weight: a, bias: None, groups })?;
+        batch
+            .ops
+            .add(&y, &experts.decode(&low, GroupedLinear { weight: b, bias: None, groups })?)?;
+    }
+    Ok(y)
+}
+
+/// Returns the routed rows of `tokens` at each expert. They are neighbours, because tokens ascend in a group.
+fn groups_of(routing: &Routing, tokens: &Range<usize>) -> Vec<Range<usize>> {
+    let within = |group: &Range<usize>| {
+        let own = &routing.tokens[group.clone()];
+        let row = |token: usize| group.start + own.partition_point(|it| (*it as usize) < token);
+        row(tokens.start)..row(tokens.end)
+    };
+    routing.groups.iter().map(within).collect()
 }

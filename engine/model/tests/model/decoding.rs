@@ -18,13 +18,13 @@ use serde::Deserialize;
 use super::fixture;
 use super::gradients::{attach, biased, kinds, lora};
 
-const ROOMY: DecodeLimits =
+pub(crate) const ROOMY: DecodeLimits =
     DecodeLimits { context_tokens: 64, cache_tokens: 4096, batch_tokens: 2048, sequences: 64 };
 
 /// All that a request was told.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Heard {
-    prompt: Vec<Token>,
+pub(crate) struct Heard {
+    pub(crate) prompt: Vec<Token>,
     tokens: Vec<Token>,
     end: Option<Result<End, String>>,
 }
@@ -35,7 +35,11 @@ impl Heard {
     }
 }
 
-fn decode(model: &Model, limits: DecodeLimits, requests: Vec<Request>) -> (Vec<Heard>, Stats) {
+pub(crate) fn decode(
+    model: &Model,
+    limits: DecodeLimits,
+    requests: Vec<Request>,
+) -> (Vec<Heard>, Stats) {
     let mut decoder = Decoder::new(model, limits).unwrap();
     let submit = |request| (decoder.submit(model, request).unwrap(), Heard::default());
     let mut heard: BTreeMap<_, _> = requests.into_iter().map(submit).collect();
@@ -56,7 +60,7 @@ fn decode(model: &Model, limits: DecodeLimits, requests: Vec<Request>) -> (Vec<H
     (heard.into_values().collect(), decoder.stats())
 }
 
-fn alone(model: &Model, request: Request) -> Heard {
+pub(crate) fn alone(model: &Model, request: Request) -> Heard {
     decode(model, ROOMY, vec![request]).0.remove(0)
 }
 
@@ -70,14 +74,14 @@ fn resident(model: &Model, name: &str) -> Arc<ResidentAdapter> {
     prepare(model, adapter::load(&folder).unwrap())
 }
 
-fn prepare(model: &Model, adapter: Adapter) -> Arc<ResidentAdapter> {
+pub(crate) fn prepare(model: &Model, adapter: Adapter) -> Arc<ResidentAdapter> {
     let bound = ResidentAdapter::bytes_of(model, &adapter);
     let resident = ResidentAdapter::new(model, adapter).unwrap();
     assert!((bound / 3..=bound).contains(&resident.bytes()), "{} of {bound}", resident.bytes());
     Arc::new(resident)
 }
 
-fn prompt(tokens: u32) -> Vec<u32> {
+pub(crate) fn prompt(tokens: u32) -> Vec<u32> {
     (0..tokens).map(|i| 1 + (i * i * 7 + 3 * i) % 60).collect()
 }
 
@@ -86,12 +90,12 @@ fn request(prompt: Vec<u32>, adapter: Option<&Arc<ResidentAdapter>>, tokens: usi
     Request { prompt, adapter, max_new_tokens: tokens, logprobs: Some(5), ..Request::default() }
 }
 
-fn scoring(prompt: Vec<u32>, adapter: Option<&Arc<ResidentAdapter>>) -> Request {
+pub(crate) fn scoring(prompt: Vec<u32>, adapter: Option<&Arc<ResidentAdapter>>) -> Request {
     Request { prompt_logprobs: Some(5), ..request(prompt, adapter, 0) }
 }
 
 /// Asserts that `found`, the last tokens of `ids`, have the log-probabilities of the training pass.
-fn assert_as_in_training(model: &Model, ids: &[u32], found: &[Token], what: &str) {
+pub(crate) fn assert_as_in_training(model: &Model, ids: &[u32], found: &[Token], what: &str) {
     let row =
         Row { labels: ids.iter().map(|id| i64::from(*id)).collect(), input_ids: ids.to_vec() };
     let expected = model.token_logps(&MicroBatch::of(&[&row]), Policy::Learning, false).unwrap();

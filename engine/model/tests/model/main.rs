@@ -5,6 +5,7 @@ mod candle;
 mod decoding;
 mod dropout;
 mod families;
+mod family_adapters;
 mod generation;
 mod gguf;
 mod gradients;

@@ -12,7 +12,7 @@ use crate::preference::preferences;
 
 /// Returns a recipe with random order, accumulation, and epochs that end within a step, to test the
 /// data cursor.
-fn recipe(more: Value) -> Value {
+pub(crate) fn recipe(more: Value) -> Value {
     let mut recipe = json!({
         "train_sampling_strategy": "random",
         "per_device_train_batch_size": 3,

@@ -5,6 +5,7 @@ mod bf16;
 mod curves;
 mod ends;
 mod evaluation;
+mod experts;
 mod families;
 mod full_size;
 mod gpus;

@@ -56,6 +56,8 @@ pub struct Lora {
     pub target_modules: Targets,
     /// Layers that get no adapter even if `target_modules` selects them.
     pub exclude_modules: Option<Targets>,
+    /// Weights of experts and routers that get an adapter.
+    pub target_parameters: Vec<String>,
     /// Blocks that get an adapter; `None` for all.
     pub layers_to_transform: Option<Vec<usize>>,
     /// Ranks by module name or regular expression. The first one that matches counts.
@@ -81,6 +83,7 @@ impl Default for Lora {
             init: LoraInit::Default,
             target_modules: Targets::AllLinear,
             exclude_modules: None,
+            target_parameters: Vec::new(),
             layers_to_transform: None,
             rank_pattern: IndexMap::new(),
             alpha_pattern: IndexMap::new(),

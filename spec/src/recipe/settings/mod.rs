@@ -62,6 +62,8 @@ pub struct Recipe {
     pub gradient_checkpointing: CheckpointingLevel,
     /// NEFTune noise on embeddings during training (α of arXiv 2310.05914), if any.
     pub neftune_noise_alpha: Option<f64>,
+    /// Weight of the load-balancing loss; `None` for the model's. See [`Self::balancing_weight`].
+    pub router_aux_loss_coef: Option<f64>,
     /// Random seed.
     pub seed: u64,
     /// Frequency and number of checkpoints.

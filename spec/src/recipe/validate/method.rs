@@ -18,6 +18,7 @@ pub(super) fn method(rules: Rules, file: &RecipeFile) -> Result<Method, RecipeEr
         ("use_dora", file.use_dora.is_some()),
         ("init_lora_weights", file.init_lora_weights.is_some()),
         ("exclude_modules", file.exclude_modules.is_some()),
+        ("target_parameters", file.target_parameters.is_some()),
         ("layers_to_transform", file.layers_to_transform.is_some()),
         ("rank_pattern", file.rank_pattern.is_some()),
         ("alpha_pattern", file.alpha_pattern.is_some()),
@@ -102,6 +103,13 @@ fn lora(rules: Rules, file: &RecipeFile) -> Result<Lora, RecipeError> {
         rules.number(&format!("alpha_pattern.{module}"), Some(*alpha), 1.0, SMALLEST, 1e6)?;
         regex(rules, "alpha_pattern", module)?;
     }
+    let target_parameters = names(rules, "target_parameters", file.target_parameters.as_ref())?;
+    let target_modules = match &file.target_modules {
+        Some(TargetModules::Names(list)) if list.is_empty() && !target_parameters.is_empty() => {
+            Targets::Names(Vec::new())
+        }
+        modules => targets(rules, "target_modules", modules.as_ref())?.unwrap_or_default(),
+    };
     Ok(Lora {
         r: rules.count("r", file.r, 8, 1, 65_536)?,
         lora_alpha: rules.number("lora_alpha", file.lora_alpha, 8.0, SMALLEST, 1e6)?,
@@ -109,8 +117,8 @@ fn lora(rules: Rules, file: &RecipeFile) -> Result<Lora, RecipeError> {
         use_rslora: file.use_rslora.unwrap_or(false),
         use_dora: file.use_dora.unwrap_or(false),
         init: init(file.init_lora_weights.as_ref())?,
-        target_modules: targets(rules, "target_modules", file.target_modules.as_ref())?
-            .unwrap_or_default(),
+        target_modules,
+        target_parameters,
         exclude_modules: targets(rules, "exclude_modules", file.exclude_modules.as_ref())?,
         layers_to_transform: file.layers_to_transform.as_ref().map(OneOrManyLayers::to_vec),
         rank_pattern,

@@ -59,6 +59,10 @@ fn validate(rules: Rules, file: RecipeFile) -> Result<Recipe, RecipeError> {
             .map(|alpha| rules.number("neftune_noise_alpha", Some(alpha), 0.0, 0.0, 1e3))
             .transpose()?
             .filter(|alpha| *alpha > 0.0),
+        router_aux_loss_coef: file
+            .router_aux_loss_coef
+            .map(|it| rules.number("router_aux_loss_coef", Some(it), 0.0, 0.0, 1e3))
+            .transpose()?,
         seed: file.seed.unwrap_or(42),
         checkpointing: training::checkpointing(rules, &file)?,
         evaluation: training::evaluation(rules, &file, &data.held_out)?,

@@ -8,7 +8,7 @@ use super::super::{
 use super::range::{Rules, SMALLEST, refuse};
 
 /// Returns keys that only some tasks have: name, whether it is set, and these tasks.
-fn only_some(file: &RecipeFile) -> [(&'static str, bool, &'static [Task]); 20] {
+fn only_some(file: &RecipeFile) -> [(&'static str, bool, &'static [Task]); 21] {
     use Task::{Cpo, Dpo, Kto, Orpo, Reward, Sft, Simpo};
     [
         ("assistant_only_loss", file.assistant_only_loss.is_some(), &[Sft]),
@@ -31,6 +31,7 @@ fn only_some(file: &RecipeFile) -> [(&'static str, bool, &'static [Task]); 20] {
         ("center_rewards_coefficient", file.center_rewards_coefficient.is_some(), &[Reward]),
         ("disable_dropout", file.disable_dropout.is_some(), &[Dpo, Kto, Orpo, Cpo, Simpo, Reward]),
         ("label_smoothing_factor", file.label_smoothing_factor.is_some(), &[Sft]),
+        ("router_aux_loss_coef", file.router_aux_loss_coef.is_some_and(|it| it != 0.0), &[Sft]),
     ]
 }
 
