@@ -7,6 +7,7 @@ use fleetune_shared::{
 };
 
 use crate::stored::{Base, table};
+use crate::walk::Pass;
 use crate::{BF16, F32, serving};
 
 /// Tokens of a task if the evaluation does not tell them.
@@ -54,7 +55,7 @@ pub(crate) fn estimate_eval(model: &ModelSpec, eval: &EvalSpec, device: Device) 
         u64::from(eval.task_tokens.unwrap_or(TASK_TOKENS)) + u64::from(eval.max_new_tokens);
     let tokens = tokens.min(model.max_position_embeddings as u64);
     let base = Base::of(model);
-    let scoring = serving::pass(&base, device, number, tokens);
+    let scoring = serving::pass_bytes(&Pass::frozen(&base.graph, device, number, tokens));
     // The cache doubles on demand up to the context, and one layer at a time then exists twice. It
     // stays while the next task is scored. A prompt is decoded in chunks.
     let blocks_of = |tokens: u64| tokens.div_ceil(KV_BLOCK_TOKENS as u64);
@@ -63,7 +64,7 @@ pub(crate) fn estimate_eval(model: &ModelSpec, eval: &EvalSpec, device: Device) 
     let caches = || serving::caches(&base, how, blocks, device);
     let cache = caches().sum::<u64>() + model.state_bytes();
     let chunk = tokens.min(DecodeLimits::for_serving(model, device).batch_tokens as u64);
-    let decoding = caches().fold(serving::pass(&base, device, F32, chunk), u64::max);
+    let decoding = caches().fold(serving::decoding(&base, device, chunk, tokens), u64::max);
     let rows = tokens.min(logits_chunk_rows(number == BF16) as u64);
     // The CPU reads a tensor as f32 before it converts it. A GPU dequantises a whole weight, which
     // in a GGUF file may be the head.

@@ -30,6 +30,7 @@ pub fn estimate_serving(
     let base = Base::of(model);
     let cache: u64 = caches(&base, how, limits.cache_blocks() as u64, device).sum();
     let states = limits.sequences as u64 * model.state_bytes();
+    let pass = decoding(&base, device, limits.batch_tokens as u64, limits.context_tokens as u64);
     let logits = (limits.sequences * model.vocab_size) as u64 * F32;
     let (logits, workspace) = match device {
         // The sampler works on a copy of the logits. A weight is read as f32 before it is converted,
@@ -45,9 +46,7 @@ pub fn estimate_serving(
     Estimate {
         weights: ByteSize(base.weights(how, |_| false)),
         adapter: ByteSize(adapter_bytes),
-        activations: ByteSize(
-            cache + states + pass(&base, device, F32, limits.batch_tokens as u64),
-        ),
+        activations: ByteSize(cache + states + pass),
         logits: ByteSize(logits),
         workspace: ByteSize(workspace),
         runtime: runtime_bytes(device),
@@ -60,7 +59,7 @@ fn number(how: Quantization, device: Device) -> u64 {
     if device == Device::Cuda && how.computes_in_bf16() { BF16 } else { F32 }
 }
 
-/// Iterates over the bytes of each layer's KV cache of `blocks` blocks.
+/// Iterates over the bytes of each layer's KV cache, and of each indexer's cache, with `blocks` blocks.
 pub(crate) fn caches(
     base: &Base<'_>,
     how: Quantization,
@@ -68,17 +67,21 @@ pub(crate) fn caches(
     device: Device,
 ) -> impl Iterator<Item = u64> {
     let widths = base.graph.caches.iter().map(|(heads, head_dim)| 2 * heads * head_dim);
+    let widths = widths.chain(base.graph.index_caches.iter().copied());
     widths.map(move |width| blocks * (KV_BLOCK_TOKENS * width) as u64 * number(how, device))
 }
 
-/// Returns the bytes of a pass over `tokens` tokens that keeps nothing, with `number` bytes per activation
-/// element.
-pub(crate) fn pass(base: &Base<'_>, device: Device, number: u64, tokens: u64) -> u64 {
-    let pass = Pass::frozen(&base.graph, device, number, tokens);
+/// Returns the bytes of a decoding pass over `tokens` new tokens of sequences of up to `context` tokens.
+pub(crate) fn decoding(base: &Base<'_>, device: Device, tokens: u64, context: u64) -> u64 {
+    pass_bytes(&Pass { context: Some(context), ..Pass::frozen(&base.graph, device, F32, tokens) })
+}
+
+/// Returns the bytes of a pass that keeps nothing.
+pub(crate) fn pass_bytes(pass: &Pass<'_>) -> u64 {
     // A product also holds its input in the order of its kernel. The embeddings, a layer's result and its
     // norm leave gaps.
-    let widest = (0..base.graph.values.len()).map(|id| pass.bytes(ValueId(id))).max().unwrap_or(0);
-    forward_peak(&pass) + widest + 3 * pass.bytes(ValueId::INPUT) + 2 * pass.angles()
+    let widest = (0..pass.graph.values.len()).map(|id| pass.bytes(ValueId(id))).max().unwrap_or(0);
+    forward_peak(pass) + widest + 3 * pass.bytes(ValueId::INPUT) + 2 * pass.angles()
 }
 
 #[cfg(test)]

@@ -84,7 +84,7 @@ const CONFIGS: &[(&str, &str)] = &[
     (
         "gpt-oss-20b",
         r#"{"model_type": "gpt_oss", "hidden_size": 2880, "intermediate_size": 2880, "num_hidden_layers": 24,
-        "num_attention_heads": 64, "num_local_experts": 32}"#,
+        "num_attention_heads": 64, "num_local_experts": 32, "quantization_config": {"quant_method": "mxfp4"}}"#,
     ),
     (
         "lfm3-1.7b",

@@ -56,7 +56,9 @@ impl Walk<'_> {
     /// Turns the gradients `dys` of a node's outputs into those of its inputs.
     fn differentiate(&mut self, node: &Node, mut dys: Vec<Gradient>) {
         let (pass, number) = (self.pass, self.pass.number);
-        let (inputs, y, given) = (&node.inputs, node.outputs[0], self.gradients.number(&dys[0]));
+        // A fourth input is that of an indexer, which passes no gradient back.
+        let inputs = &node.inputs[..node.inputs.len().min(3)];
+        let (y, given) = (node.outputs[0], self.gradients.number(&dys[0]));
         let dy_as = |to| pass.converted(y, given, to);
         let (terms, temporary) = match &node.op {
             Op::Projections(modules) => return self.projections(node, modules, dys),
@@ -95,7 +97,8 @@ impl Walk<'_> {
             Op::Gate(_) => (Terms::LikeInputs, dy_as(pass.number_of(y))),
             Op::Attention(op) => {
                 let sums = pass.tokens * op.heads as u64 * F32;
-                (Terms::Of(number), dy_as(number) + sums + kernels::attention(pass, inputs))
+                let mask = kernels::mask_copy(pass, kernels::indexer(pass, op).saved);
+                (Terms::Of(number), dy_as(number) + sums + mask + kernels::attention(pass, inputs))
             }
             Op::Recur { kind, .. } => {
                 (Terms::LikeInputs, dy_as(number) + kernels::recurrence_backward(pass, *kind))

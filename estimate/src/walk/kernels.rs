@@ -1,7 +1,7 @@
 //! Temporary memory of the kernels of attention, experts and recurrences, in bytes.
 
-use fleetune_shared::model_spec::graph::ValueId;
-use fleetune_shared::model_spec::{ModuleId, ModuleRole};
+use fleetune_shared::model_spec::graph::{AttentionOp, ValueId};
+use fleetune_shared::model_spec::{Indexer, ModuleId, ModuleRole};
 use fleetune_shared::{Device, RECURRENCE_CHUNK_TOKENS, Recurrence, TILE_ELEMENTS};
 
 use super::{Extra, Pass};
@@ -25,6 +25,27 @@ pub(super) fn attention(pass: &Pass<'_>, results: &[ValueId]) -> u64 {
         Device::Cpu => results.iter().map(|id| pass.bytes(*id)).sum(),
         Device::Cuda => 0,
     }
+}
+
+/// Returns the memory of the indexer of `op`: a mask with a bit for each query and key, and the indexer's
+/// queries and keys. Without a cache, sequences within its budget need none.
+pub(super) fn indexer(pass: &Pass<'_>, op: &AttentionOp) -> Extra {
+    let Some(Indexer { heads, head_dim, budget, group }) = op.indexer.map(|it| it.sizes) else {
+        return Extra::default();
+    };
+    let keys = pass.context.unwrap_or(pass.tokens.div_ceil(pass.sequences));
+    if pass.context.is_none() && keys < (budget + group) as u64 {
+        return Extra::default();
+    }
+    let mask = 4 * pass.tokens * keys.div_ceil(32);
+    let copies = if pass.context.is_some() { 3 } else { 2 };
+    let projected = F32 * pass.tokens * (head_dim * (copies * heads + 5)) as u64;
+    Extra { saved: mask, temporary: projected + mask_copy(pass, mask) }
+}
+
+/// Returns the bytes of the copy that attention on a CPU makes of a mask.
+pub(super) fn mask_copy(pass: &Pass<'_>, mask: u64) -> u64 {
+    if pass.device == Device::Cpu { mask } else { 0 }
 }
 
 /// Returns the memory of the choice of experts, which is in host memory: indices and weights of the routed

@@ -173,10 +173,13 @@ fn extra(pass: &Pass<'_>, node: &Node) -> Extra {
         Op::Scale(_) | Op::ScaleBy(_) => temporary(pass.converted(y, pass.number_of(x()), F32)),
         Op::SumParts(_) => temporary(pass.elements(y) * pass.number_of(x())),
         Op::Gated(_) => temporary(pass.as_activation(node.inputs[1])),
-        Op::Attention(op) => Extra {
-            saved: pass.tokens * op.heads as u64 * F32,
-            temporary: kernels::attention(pass, &[y]),
-        },
+        Op::Attention(op) => {
+            let indexer = kernels::indexer(pass, op);
+            Extra {
+                saved: pass.tokens * op.heads as u64 * F32 + indexer.saved,
+                temporary: kernels::attention(pass, &[y]) + indexer.temporary,
+            }
+        }
         Op::Route { .. } => kernels::routing(pass, x(), y),
         Op::Add
         | Op::ScaleColumns(_)

@@ -25,6 +25,8 @@ pub(crate) struct Pass<'a> {
     pub(crate) tokens: u64,
     /// Sequences that the tokens belong to.
     pub(crate) sequences: u64,
+    /// Most tokens of a sequence in the cache, if the pass decodes.
+    pub(crate) context: Option<u64>,
     /// By [`ModuleId`]; empty if nothing is trained.
     pub(crate) tunings: Vec<Tuning>,
     /// Whether the inputs of LoRA pairs pass a dropout.
@@ -42,6 +44,7 @@ impl<'a> Pass<'a> {
             number,
             tokens,
             sequences: 1,
+            context: None,
             tunings: Vec::new(),
             has_dropout: false,
             has_magnitudes: false,
