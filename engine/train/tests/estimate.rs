@@ -1,10 +1,12 @@
 //! Memory estimates compared with the measured peak of a run.
 //!
 //! Some cases always run, on a small model with random weights. `FLEETUNE_ESTIMATE_CASE` selects cases by a part of their name, or `all`, and runs
-//! them on the real model (`scripts/fetch-smollm2`).
+//! them on the real model (`scripts/fetch-smollm2`). `FLEETUNE_ESTIMATE_FAMILY` does the same for the cases
+//! of other architectures, which have random weights.
 //!
 //! This test needs its own process, because the allocator counts the memory of the whole process.
 
+use std::cell::LazyCell;
 use std::path::{Path, PathBuf};
 
 use fleetune_compute::memory;
@@ -13,7 +15,7 @@ use fleetune_shared::{ByteSize, Device, Estimate, Recipe, TrainOrder, TrainerEve
 use fleetune_test_support::smollm2;
 use fleetune_train::bench::write_rows;
 use fleetune_train::{Observer, train};
-use serde_json::json;
+use serde_json::{Value, json};
 
 #[global_allocator]
 static ALLOCATOR: memory::TrackingAllocator = memory::TrackingAllocator;
@@ -72,6 +74,64 @@ const CASES: &[Case] = &[
 /// Cases that always run.
 const EVERY_TIME: [&str; 5] = ["lora bf16", "lora nf4", "full bf16", "dpo", "block f32"];
 
+/// Bytes by which the estimates of other architectures may exceed that, since they allow for the buffers of
+/// more threads than a test has.
+const THREAD_BUFFERS: u64 = 8 << 20;
+
+/// Name, and the keys in which `config.json` differs from that of [`family`].
+const FAMILIES: &[(&str, &str)] = &[
+    (
+        "delta rule",
+        r#"{"model_type": "qwen3_5_text", "num_hidden_layers": 4, "linear_num_key_heads": 2,
+        "linear_num_value_heads": 4}"#,
+    ),
+    (
+        "mamba",
+        r#"{"model_type": "nemotron_h", "hybrid_override_pattern": "M-M*-M-", "num_hidden_layers": 7,
+        "mamba_num_heads": 12, "mamba_head_dim": 64, "n_groups": 1, "ssm_state_size": 128}"#,
+    ),
+    ("convolution", r#"{"model_type": "lfm3", "num_hidden_layers": 5}"#),
+    (
+        "experts",
+        r#"{"model_type": "qwen3_moe", "num_experts": 16, "num_experts_per_tok": 4,
+        "moe_intermediate_size": 192}"#,
+    ),
+    (
+        "clamped experts",
+        r#"{"model_type": "gpt_oss", "intermediate_size": 384, "num_local_experts": 8}"#,
+    ),
+    (
+        "per-layer embeddings",
+        r#"{"model_type": "gemma4_text", "num_hidden_layers": 6, "sliding_window_pattern": 2,
+        "num_kv_shared_layers": 2, "global_head_dim": 128, "hidden_size_per_layer_input": 64,
+        "vocab_size_per_layer_input": 4096, "final_logit_softcapping": 30}"#,
+    ),
+    (
+        "streams",
+        r#"{"model_type": "qwen4_moe_text", "full_attention_interval": 3, "linear_num_key_heads": 2,
+        "linear_num_value_heads": 4, "num_experts": 16, "num_experts_per_tok": 4, "moe_intermediate_size": 128,
+        "shared_expert_intermediate_size": 128, "hc_lowrank": 64, "ple_layer_ids": [2], "eos_token_id": 2,
+        "ngram_vocab_size_base": 4096, "split_ngram_parts": 1, "indexer_head_dim": 64,
+        "indexer_budget": 512}"#,
+    ),
+];
+
+/// Cases for each of [`FAMILIES`].
+const FAMILY_CASES: &[Case] = &[
+    ("lora bf16", (1, 512), "dtype: bfloat16"),
+    ("lora f32", (2, 512), "dtype: float32"),
+    ("block nf4", (1, 1024), "gradient_checkpointing: block\nload_in_4bit: true\ndtype: bfloat16"),
+    (
+        "selective dora",
+        (1, 1024),
+        "gradient_checkpointing: selective\nuse_dora: true\ndtype: bfloat16",
+    ),
+    ("full bf16", (1, 1024), "use_peft: false\ndtype: bfloat16"),
+];
+
+/// Cases of [`FAMILIES`] that always run.
+const FAMILIES_EVERY_TIME: [&str; 2] = ["per-layer embeddings, lora bf16", "streams, lora bf16"];
+
 /// Returns the device, which scripts/test-behind-stand-in sets.
 fn device() -> Device {
     match std::env::var("FLEETUNE_TEST_DEVICE").as_deref() {
@@ -87,7 +147,21 @@ fn few_layers(folder: &Path) -> PathBuf {
         "num_attention_heads": 9, "num_key_value_heads": 3, "vocab_size": 8192,
         "max_position_embeddings": 2048, "rms_norm_eps": 1e-5, "tie_word_embeddings": true,
     });
-    let path = folder.join("model");
+    random_model(folder.join("model"), &config)
+}
+
+/// Creates a model of about 10 million parameters with random weights.
+fn family(path: PathBuf, keys: &str) -> PathBuf {
+    let mut config = json!({
+        "hidden_size": 384, "intermediate_size": 1024, "num_hidden_layers": 3, "num_attention_heads": 6,
+        "num_key_value_heads": 2, "head_dim": 64, "vocab_size": 4096, "pad_token_id": 0,
+    });
+    let Value::Object(keys) = serde_json::from_str(keys).unwrap() else { panic!("{keys}") };
+    config.as_object_mut().unwrap().extend(keys);
+    random_model(path, &config)
+}
+
+fn random_model(path: PathBuf, config: &Value) -> PathBuf {
     std::fs::create_dir(&path).unwrap();
     std::fs::write(path.join("config.json"), config.to_string()).unwrap();
     save(&path, &Model::random(&path, 1).unwrap(), &path).unwrap();
@@ -132,42 +206,55 @@ fn run(
     (summary.memory_bytes_peak, summary.estimate.unwrap())
 }
 
+/// Runs a case, and returns whether its estimate is at least its peak and its tensors are close to
+/// that. `spare` bytes of them may be unused.
+fn is_close(folder: &Path, model: &Path, name: &str, (_, size, keys): &Case, spare: u64) -> bool {
+    let (peak, estimate) = run(folder, model, *size, keys, None);
+    let total = estimate.total();
+    let tensors = total.0 - estimate.runtime.0;
+    // The peak on a GPU includes the driver's memory.
+    let driver = if device() == Device::Cuda { estimate.runtime.0 } else { 0 };
+    let difference = tensors as f64 / (peak.0 - driver) as f64 - 1.0;
+    let (rows, tokens) = size;
+    eprintln!(
+        "{name}, {rows}×{tokens}: peak {peak}, estimate {total}, {:+.1} %",
+        100.0 * difference
+    );
+    let most = APART + spare as f64 / (peak.0 - driver) as f64;
+    let is_close = peak <= total && difference <= most;
+    if !is_close {
+        estimate.parts().iter().for_each(|(part, bytes)| eprintln!("    {part} {bytes}"));
+    }
+    is_close
+}
+
 /// A single test, so that no other test allocates memory during the measurement.
 #[test]
 fn estimate_matches_measured_peak() {
     let folder = tempfile::tempdir().unwrap();
-    let only = std::env::var("FLEETUNE_ESTIMATE_CASE").ok();
-    let model = match only {
-        Some(_) => smollm2(),
-        None => few_layers(folder.path()),
+    let folder = folder.path();
+    let [case, of_family] =
+        ["FLEETUNE_ESTIMATE_CASE", "FLEETUNE_ESTIMATE_FAMILY"].map(|key| std::env::var(key).ok());
+    let asked = |name: &str, only: &Option<String>, usual: &[&str]| match only.as_deref() {
+        None => case.is_none() && of_family.is_none() && usual.contains(&name),
+        Some(part) => part == "all" || name.contains(part),
     };
-    let asked = |name: &str| match only.as_deref() {
-        None => EVERY_TIME.contains(&name),
-        Some("all") => true,
-        Some(part) => name.contains(part),
-    };
-    let cases: Vec<_> = CASES.iter().filter(|(name, ..)| asked(name)).collect();
-    assert!(!cases.is_empty(), "FLEETUNE_ESTIMATE_CASE matches no case");
-    let mut far = Vec::new();
-    for (name, size, keys) in cases {
-        let (peak, estimate) = run(folder.path(), &model, *size, keys, None);
-        let total = estimate.total();
-        let tensors = total.0 - estimate.runtime.0;
-        // The peak on a GPU includes the driver's memory.
-        let driver = if device() == Device::Cuda { estimate.runtime.0 } else { 0 };
-        let difference = tensors as f64 / (peak.0 - driver) as f64 - 1.0;
-        eprintln!(
-            "{name}, {}×{}: peak {peak}, estimate {total}, {:+.1} %",
-            size.0,
-            size.1,
-            100.0 * difference
-        );
-        if peak > total || difference > APART {
-            far.push(*name);
-            for (part, bytes) in estimate.parts() {
-                eprintln!("    {part} {bytes}");
+    let mut results = Vec::new();
+    let model = LazyCell::new(|| if case.is_some() { smollm2() } else { few_layers(folder) });
+    for it in CASES.iter().filter(|(name, ..)| asked(name, &case, &EVERY_TIME)) {
+        results.push((it.0.to_owned(), is_close(folder, &model, it.0, it, 0)));
+    }
+    for (architecture, keys) in FAMILIES {
+        let model = LazyCell::new(|| family(folder.join(architecture), keys));
+        for it in FAMILY_CASES {
+            let name = format!("{architecture}, {}", it.0);
+            if asked(&name, &of_family, &FAMILIES_EVERY_TIME) {
+                let is_close = is_close(folder, &model, &name, it, THREAD_BUFFERS);
+                results.push((name, is_close));
             }
         }
     }
-    assert!(far.is_empty(), "{far:?}");
+    assert!(!results.is_empty(), "the environment selects no case");
+    results.retain(|(_, is_close)| !is_close);
+    assert!(results.is_empty(), "{results:?}");
 }

@@ -1,14 +1,12 @@
 //! Runs of models with real shapes behind the dry stand-in, which allocates but does not compute.
 
-use std::fs::File;
-use std::io::Write;
-use std::path::Path;
-
-use fleetune_shared::{ByteSize, Device, ModelSpec};
-use serde_json::{Map, Value, json};
+use fleetune_estimate::{Headroom, Sizer, known_config};
+use fleetune_shared::{ByteSize, Device, Gpu, ModelSpec};
+use serde_json::{Value, json};
 
 use crate::Scenario;
 use crate::gpus::behind_stand_in;
+use crate::sparse_model::write_sparse_model;
 
 const DRY: &str = "FLEETUNE_STAND_IN_DRY=1";
 
@@ -17,32 +15,22 @@ type Shape = [usize; 6];
 const SMOLLM2_135M: Shape = [576, 1536, 30, 9, 3, 49_152];
 const QWEN2_5_0_5B: Shape = [896, 4864, 24, 14, 2, 151_936];
 
-/// Writes a model whose bf16 weights are zeros that take no space on disk.
-fn write_sparse_model(folder: &Path, shape: Shape) -> ModelSpec {
-    let [hidden, inner, layers, heads, kv_heads, vocab] = shape;
-    let config = json!({
+fn llama([hidden, inner, layers, heads, kv_heads, vocab]: Shape) -> Value {
+    json!({
         "model_type": "llama", "hidden_size": hidden, "intermediate_size": inner,
         "num_hidden_layers": layers, "num_attention_heads": heads, "num_key_value_heads": kv_heads,
         "vocab_size": vocab, "max_position_embeddings": 8192, "rms_norm_eps": 1e-5,
         "tie_word_embeddings": true,
-    });
-    std::fs::write(folder.join("config.json"), config.to_string()).unwrap();
-    let spec = fleetune_model::spec_of(folder).unwrap();
-    let (mut header, mut end) = (Map::new(), 0);
-    for (name, dims) in fleetune_model::expected_tensors(&spec) {
-        let start = end;
-        end += 2 * dims.iter().product::<usize>();
-        header.insert(name, json!({"dtype": "BF16", "shape": dims, "data_offsets": [start, end]}));
-    }
-    let mut header = Value::from(header).to_string().into_bytes();
-    header.resize(header.len().next_multiple_of(8), b' ');
-    let mut file = File::create(folder.join("model.safetensors")).unwrap();
-    file.write_all(&[&(header.len() as u64).to_le_bytes()[..], &header].concat()).unwrap();
-    file.set_len((8 + header.len() + end) as u64).unwrap();
-    spec
+    })
 }
 
-/// Two steps of LoRA in bf16 on batches of eight rows of 1,024 tokens.
+/// Returns `object` with the keys of `more`.
+fn with(mut object: Value, more: Value) -> Value {
+    object.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    object
+}
+
+/// Two steps of LoRA in bf16 on batches of eight rows of 1,024 tokens, unless `keys` say otherwise.
 struct FullSize {
     scenario: Scenario,
     spec: ModelSpec,
@@ -50,16 +38,16 @@ struct FullSize {
 }
 
 impl FullSize {
-    fn new(shape: Shape) -> Self {
+    fn new(config: &Value, keys: Value) -> Self {
         let tokens = 1024;
         let inputs = tempfile::tempdir().unwrap();
-        let spec = write_sparse_model(inputs.path(), shape);
+        let spec = write_sparse_model(inputs.path(), config);
         let rows = inputs.path().join("rows.jsonl");
         let recipe = json!({
             "dtype": "bfloat16", "r": 16, "max_steps": 2, "max_length": tokens, "save_steps": 0,
             "per_device_train_batch_size": 8, "gradient_checkpointing": "auto",
         });
-        let scenario = Scenario::new(inputs.path(), &rows, recipe);
+        let scenario = Scenario::new(inputs.path(), &rows, with(recipe, keys));
         let objective = &scenario.order.recipe.objective;
         fleetune_train::bench::write_rows(&rows, objective, 16, tokens, spec.vocab_size).unwrap();
         Self { scenario, spec, _inputs: inputs }
@@ -76,7 +64,7 @@ impl FullSize {
 #[ignore = "needs a C++ compiler"]
 fn gaps_between_tensors_fit_in_a_reservation_of_the_estimate() {
     behind_stand_in(&[DRY], || {
-        let mut run = FullSize::new(QWEN2_5_0_5B);
+        let mut run = FullSize::new(&llama(QWEN2_5_0_5B), json!({}));
         let least = run.estimate(Some(ByteSize(0)));
         run.scenario.order.memory_bytes_limit = Some(least);
         let peak = run.scenario.run().0.unwrap().memory_bytes_peak;
@@ -89,7 +77,7 @@ fn gaps_between_tensors_fit_in_a_reservation_of_the_estimate() {
 fn a_run_without_a_limit_plans_for_the_free_memory() {
     let memory = ByteSize(3 << 30);
     behind_stand_in(&[DRY, &format!("FLEETUNE_STAND_IN_MEMORY={}", memory.0)], || {
-        let run = FullSize::new(SMOLLM2_135M);
+        let run = FullSize::new(&llama(SMOLLM2_135M), json!({}));
         let [least, fitting, useful] =
             [Some(ByteSize(0)), Some(memory), None].map(|budget| run.estimate(budget));
         assert!(least < fitting && fitting <= memory && memory < useful);
@@ -97,4 +85,59 @@ fn a_run_without_a_limit_plans_for_the_free_memory() {
         assert_eq!(summary.unwrap().estimate.unwrap().total(), fitting);
         assert!(watch.logged(&format!("under a limit of {memory}")));
     });
+}
+
+/// Checks that QLoRA on two rows of a published model fits a GPU of `gib` GiB, and that a run takes no more
+/// than its estimate. The run has the model's widths but the few blocks and the vocabulary of `cut`;
+/// `FLEETUNE_TEST_WHOLE` runs the whole model and gives the figures of the manual: with `least` memory, or
+/// with all that is `useful` on that GPU.
+fn qlora_fits(name: &str, gib: u64, cut: Value) {
+    behind_stand_in(&[DRY, &format!("FLEETUNE_STAND_IN_MEMORY={}", gib << 30)], || {
+        // Files in 4 bits load in a fraction of the time that quantising takes.
+        let in_nf4 = json!({"load_in_4bit": true, "bnb_4bit_use_double_quant": true});
+        let published = serde_json::from_str(&known_config(name).unwrap()).unwrap();
+        let whole = with(json!({"quantization_config": in_nf4}), published);
+        let model = Box::new(ModelSpec::from_hf_config(&whole.to_string()).unwrap());
+        let size = std::env::var("FLEETUNE_TEST_WHOLE").ok();
+        let keys = with(in_nf4, json!({"per_device_train_batch_size": 2}));
+        let mut run = FullSize::new(&if size.is_some() { whole } else { with(whole, cut) }, keys);
+
+        // The driver keeps 256 MiB.
+        let vram_bytes_total = ByteSize((gib << 30) - (256 << 20));
+        let device = Device::Cuda;
+        let gpu = Gpu { name: "a GPU".into(), vram_bytes_total, compute_capability: None, device };
+        let need = Sizer::Fleetune { model, device }.size(&run.scenario.order.recipe);
+        assert_ne!(Headroom::of(&need, &gpu), Headroom::No, "{need:?}");
+
+        let budget = if size.as_deref() == Some("useful") { gpu.usable() } else { ByteSize(0) };
+        let estimate = run.estimate(Some(budget));
+        run.scenario.order.memory_bytes_limit = Some(estimate);
+        let peak = run.scenario.run().0.unwrap().memory_bytes_peak;
+        eprintln!("{name}: peak {peak} of {estimate}");
+        assert!(peak <= estimate && peak.0 > estimate.0 / 10 * 9, "{peak} of {estimate}");
+    });
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn qwen3_5_4b_fits_10_gb() {
+    let cut = json!({"num_hidden_layers": 2, "full_attention_interval": 2, "vocab_size": 8192});
+    qlora_fits("qwen3.5-4b", 10, cut);
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn gemma_4_e4b_fits_10_gb() {
+    let cut = json!({
+        "num_hidden_layers": 3, "layer_types": ["sliding_attention", "full_attention", "full_attention"],
+        "num_kv_shared_layers": 1, "vocab_size": 8192, "vocab_size_per_layer_input": 8192,
+    });
+    qlora_fits("gemma-4-e4b", 10, cut);
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn gpt_oss_20b_fits_16_gb() {
+    let cut = json!({"num_hidden_layers": 2, "num_local_experts": 8, "vocab_size": 8192});
+    qlora_fits("gpt-oss-20b", 16, cut);
 }

@@ -15,6 +15,7 @@ mod names;
 mod preference;
 mod run;
 mod smollm2;
+mod sparse_model;
 mod tasks;
 
 use std::path::{Path, PathBuf};

@@ -1,0 +1,92 @@
+//! Model files of any size whose weights are zeros, which take no space on disk.
+
+use std::fs::File;
+use std::io::{Seek, SeekFrom, Write};
+use std::path::Path;
+
+use fleetune_compute::quant::{dynamic8, nf4};
+use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
+use fleetune_shared::{BlobHash, ModelSpec, StoredWeights};
+use serde_json::{Map, Value, json};
+
+/// Name, dtype, shape and first bytes of a tensor.
+type Entry = (String, &'static str, Vec<usize>, Vec<u8>);
+
+/// Returns the tensors of a linear layer in NF4 with double quantisation, as bitsandbytes saves it.
+fn in_nf4(module: &ModuleSpec) -> Vec<Entry> {
+    let (name, count) = (module.weight_name(), module.elements() as usize);
+    let blocks = count.div_ceil(64);
+    let state = json!({
+        "quant_type": "nf4", "blocksize": 64, "dtype": "bfloat16", "shape": module.shape,
+        "nested_blocksize": 256, "nested_offset": 0.0,
+    });
+    let state = state.to_string().into_bytes();
+    let bytes = |book: &[f32]| book.iter().flat_map(|it| it.to_le_bytes()).collect();
+    vec![
+        (format!("{name}.absmax"), "U8", vec![blocks], Vec::new()),
+        (format!("{name}.nested_absmax"), "F32", vec![blocks.div_ceil(256)], Vec::new()),
+        (format!("{name}.quant_map"), "F32", vec![16], bytes(nf4().values())),
+        (format!("{name}.nested_quant_map"), "F32", vec![256], bytes(dynamic8().values())),
+        (format!("{name}.quant_state.bitsandbytes__nf4"), "U8", vec![state.len()], state),
+        (name, "U8", vec![count / 2, 1], Vec::new()),
+    ]
+}
+
+/// Returns the tensors that a file in the format `stored` has for `module`.
+fn entries(module: &ModuleSpec, stored: Option<StoredWeights>) -> Vec<Entry> {
+    let dense = |(name, shape)| (name, "BF16", shape, Vec::new());
+    let mut entries = match (module.role, stored) {
+        (ModuleRole::Linear, Some(StoredWeights::FourBit { .. })) => in_nf4(module),
+        (ModuleRole::Experts(count), Some(StoredWeights::Mxfp4)) => {
+            let scales = vec![count, module.shape[0] / count, module.shape[1] / 32];
+            vec![
+                (
+                    format!("{}_blocks", module.name),
+                    "U8",
+                    [&scales[..], &[16]].concat(),
+                    Vec::new(),
+                ),
+                (format!("{}_scales", module.name), "U8", scales, Vec::new()),
+            ]
+        }
+        _ => vec![dense((module.weight_name(), module.shape.clone()))],
+    };
+    entries.extend(module.bias_tensor().map(dense));
+    entries
+}
+
+/// Writes a model in the format that `config` names, or else in bf16. The file holds a fingerprint, as a
+/// quantised base does, so that no run has to hash its weights.
+pub(crate) fn write_sparse_model(folder: &Path, config: &Value) -> ModelSpec {
+    std::fs::write(folder.join("config.json"), config.to_string()).unwrap();
+    let spec = fleetune_model::spec_of(folder).unwrap();
+    let mut all: Vec<_> =
+        spec.stored_modules().iter().flat_map(|it| entries(it, spec.stored)).collect();
+    let size_of = |dtype| match dtype {
+        "F32" => 4,
+        "BF16" => 2,
+        _ => 1,
+    };
+    // Wider elements come first, so that all tensors are aligned.
+    all.sort_by_key(|(_, dtype, ..)| std::cmp::Reverse(size_of(dtype)));
+    let fingerprint = json!({"hash": BlobHash([0; 32]), "dtype": null, "sample": []});
+    let origin = json!({"fingerprint": fingerprint, "file_sizes": []}).to_string();
+    let mut header = Map::from_iter([("__metadata__".into(), json!({"fleetune.origin": origin}))]);
+    let (mut contents, mut end) = (Vec::new(), 0);
+    for (name, dtype, shape, bytes) in all {
+        let start = end;
+        end += size_of(dtype) * shape.iter().product::<usize>();
+        header.insert(name, json!({"dtype": dtype, "shape": shape, "data_offsets": [start, end]}));
+        contents.push((start, bytes));
+    }
+    let mut header = Value::from(header).to_string().into_bytes();
+    header.resize(header.len().next_multiple_of(8), b' ');
+    let mut file = File::create(folder.join("model.safetensors")).unwrap();
+    file.write_all(&[&(header.len() as u64).to_le_bytes()[..], &header].concat()).unwrap();
+    file.set_len((8 + header.len() + end) as u64).unwrap();
+    for (start, bytes) in contents {
+        file.seek(SeekFrom::Start((8 + header.len() + start) as u64)).unwrap();
+        file.write_all(&bytes).unwrap();
+    }
+    spec
+}
