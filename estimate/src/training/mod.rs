@@ -29,6 +29,8 @@ use crate::{BF16, F32};
 
 /// Bytes read from a file at a time.
 const READ_BYTES: u64 = 1 << 20;
+/// Bytes of kept activations for each byte that is allowed for the small gaps between them.
+const KEPT_PER_GAP: u64 = 64;
 /// Bytes of tokenizer memory per vocabulary token.
 pub(crate) const TOKENIZER: u64 = 512;
 
@@ -89,8 +91,7 @@ impl<'a> Training<'a> {
         let blocks = self.blocks.under(plan);
         let earlier = if self.accumulates { self.trainable.all } else { 0 };
         let forward = blocks.iter().map(|block| self.in_block(block.forward, earlier));
-        let others =
-            [self.loading(), self.head(blocks.last().map_or(0, |it| it.after)), self.step()];
+        let others = [self.loading(), self.head(&blocks), self.step()];
         let moments = forward.chain(self.backward(&blocks)).chain(others);
         moments.max_by_key(Estimate::total).unwrap_or(self.always)
     }
@@ -118,9 +119,9 @@ impl<'a> Training<'a> {
         }
     }
 
-    /// Returns the memory while the head computes the logits of one chunk, beside `kept` bytes of
-    /// activations.
-    fn head(&self, kept: u64) -> Estimate {
+    /// Returns the memory while the head computes the logits of one chunk. All kept activations exist.
+    fn head(&self, blocks: &[BlockUsage]) -> Estimate {
+        let kept = blocks.last().map_or(0, |block| block.after);
         let (model, pass) = (self.base.model, &self.blocks.pass);
         let (h, v) = (model.hidden_size as u64, model.vocab_size as u64);
         // The last position of an example has no label. A reward model has no logits.
@@ -150,9 +151,21 @@ impl<'a> Training<'a> {
             activations: ByteSize(kept + pass.bytes(pass.graph.output())),
             logits: ByteSize(logits + learning),
             gradients: ByteSize(F32 * graded),
-            workspace: ByteSize(self.buffers),
+            workspace: ByteSize(self.buffers + self.gaps(blocks, kept)),
             ..self.always
         }
+    }
+
+    /// Returns the bytes of a GPU that the forward pass leaves free between `kept` bytes of activations, and
+    /// that logits are too large for. Recurrent layers free tensors of many sizes, so that the
+    /// next block does not fill all gaps.
+    fn gaps(&self, blocks: &[BlockUsage], kept: u64) -> u64 {
+        let pass = &self.blocks.pass;
+        if pass.device == Device::Cpu || pass.graph.states.is_empty() {
+            return 0;
+        }
+        let freed = blocks.iter().map(|block| block.forward.total() - block.after);
+        freed.max().unwrap_or(0) + kept / KEPT_PER_GAP
     }
 
     /// Returns the memory during each block's backward pass, with activations of the blocks below
