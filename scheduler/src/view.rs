@@ -41,7 +41,7 @@ fn correction(kind: Kind) -> CalibrationView {
         family,
         method: estimate_key.method.as_str().into(),
         dtype: estimate_key.dtype.as_str().into(),
-        attention: estimate_key.attention.as_str().into(),
+        attention: estimate_key.architecture(),
         tokens_max: estimate_key.length.upper_bound(),
         peak_source: source,
         samples: samples as u64,

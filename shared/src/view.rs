@@ -393,7 +393,7 @@ pub struct CalibrationView {
     pub method: String,
     /// Storage of the base model: `bfloat16`, `4bit`, …
     pub dtype: String,
-    /// Attention type: `full` or `windowed`.
+    /// Mixer and further layers of the model, such as `full`, `windowed` or `delta rule + experts`.
     pub attention: String,
     /// Maximum row length in tokens, a power of two.
     pub tokens_max: u64,

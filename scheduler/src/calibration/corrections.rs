@@ -230,13 +230,14 @@ fn sorted(ratios: &VecDeque<Ratio>) -> Vec<Ratio> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::calibration::{AttentionKind, DtypeKind, Log2Bucket, MethodKind};
+    use crate::calibration::{AttentionKind, DtypeKind, LayerKinds, Log2Bucket, MethodKind};
 
     fn key(tokens: u64) -> Key {
         let estimate_key = EstimateKey {
             method: MethodKind::Lora,
             dtype: DtypeKind::Bfloat16,
             attention: AttentionKind::Full,
+            layers: LayerKinds::default(),
             length: Log2Bucket::of(tokens),
             parameters: Log2Bucket::of(1 << 27),
         };

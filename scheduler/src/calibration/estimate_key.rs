@@ -1,5 +1,6 @@
 //! Properties of a job that affect the error of its estimate, as a compact key.
 
+use fleetune_shared::model_spec::{LayerType, RecurrentMixer};
 use fleetune_shared::recipe::{Lora, Method, Quantization};
 use fleetune_shared::{EvalSpec, JobSpec, ModelSpec, Recipe, Work};
 use serde::{Deserialize, Serialize};
@@ -11,8 +12,11 @@ pub struct EstimateKey {
     pub method: MethodKind,
     /// Data type of the base model.
     pub dtype: DtypeKind,
-    /// Attention range.
+    /// Way in which tokens are mixed.
     pub attention: AttentionKind,
+    /// Further layers.
+    #[serde(default, skip_serializing_if = "LayerKinds::is_empty")]
+    pub layers: LayerKinds,
     /// Maximum row length in tokens.
     pub length: Log2Bucket,
     /// Number of model parameters. The fixed memory of the process dominates tiny runs and is
@@ -38,9 +42,19 @@ impl EstimateKey {
             method: MethodKind::Merge,
             dtype: eval.quantization.map_or(DtypeKind::Float32, DtypeKind::of),
             attention: AttentionKind::of(model),
+            layers: LayerKinds::of(model),
             length: Log2Bucket::of(eval.task_tokens.map_or(0, u64::from)),
             parameters: Log2Bucket::of(model.parameters()),
         }
+    }
+
+    /// Returns the display name of the model's mixer, followed by those of its further layers.
+    #[must_use]
+    pub fn architecture(&self) -> String {
+        let LayerKinds { experts, tables, streams } = self.layers;
+        let named = [(experts, " + experts"), (tables, " + tables"), (streams, " + streams")];
+        let further = named.into_iter().filter_map(|(has, name)| has.then_some(name));
+        std::iter::once(self.attention.as_str()).chain(further).collect()
     }
 
     /// Returns the key of a run of `recipe` on `model`.
@@ -49,6 +63,7 @@ impl EstimateKey {
             method: MethodKind::of(&recipe.method),
             dtype: DtypeKind::of(recipe.quantization),
             attention: AttentionKind::of(model),
+            layers: LayerKinds::of(model),
             length: Log2Bucket::of(recipe.data.max_length as u64),
             parameters: Log2Bucket::of(model.parameters()),
         }
@@ -150,7 +165,7 @@ impl DtypeKind {
     }
 }
 
-/// Attention range of a model.
+/// Way in which the blocks of a model mix tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AttentionKind {
@@ -158,11 +173,24 @@ pub enum AttentionKind {
     Full,
     /// A sliding window in some blocks.
     Windowed,
+    /// Short convolutions in some blocks.
+    Convolution,
+    /// The gated delta rule in some blocks.
+    DeltaRule,
+    /// State spaces in some blocks.
+    StateSpace,
 }
 
 impl AttentionKind {
     fn of(model: &ModelSpec) -> Self {
-        if model.sliding_window.is_some() { Self::Windowed } else { Self::Full }
+        let recurs = model.layer_types.contains(&LayerType::Recurrent);
+        match model.features.recurrent.filter(|_| recurs) {
+            Some(RecurrentMixer::ShortConv { .. }) => Self::Convolution,
+            Some(RecurrentMixer::DeltaNet(_)) => Self::DeltaRule,
+            Some(RecurrentMixer::Mamba(_)) => Self::StateSpace,
+            None if model.sliding_window.is_some() => Self::Windowed,
+            None => Self::Full,
+        }
     }
 
     /// Returns the display name.
@@ -171,7 +199,39 @@ impl AttentionKind {
         match self {
             Self::Full => "full",
             Self::Windowed => "windowed",
+            Self::Convolution => "convolution",
+            Self::DeltaRule => "delta rule",
+            Self::StateSpace => "state space",
         }
+    }
+}
+
+/// Layers beside mixers and MLPs, which change both memory and speed.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+#[serde(default)]
+pub struct LayerKinds {
+    /// Mixtures of experts.
+    pub experts: bool,
+    /// Embeddings that blocks read.
+    pub tables: bool,
+    /// Several residual streams.
+    pub streams: bool,
+}
+
+impl LayerKinds {
+    fn of(model: &ModelSpec) -> Self {
+        let features = &model.features;
+        Self {
+            experts: features.experts.is_some(),
+            tables: features.per_layer_width.is_some() || features.ngrams.is_some(),
+            streams: features.streams.is_some(),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
     }
 }
 
@@ -198,6 +258,27 @@ impl Log2Bucket {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn architectures_have_keys_of_their_own() {
+        let key = |name| {
+            let config = fleetune_estimate::known_config(name).unwrap();
+            let model = ModelSpec::from_hf_config(&config).unwrap();
+            EstimateKey::for_inference(&EvalSpec::default(), &model)
+        };
+        for (name, architecture) in [
+            ("llama-3.2-3b", "full"),
+            ("qwen3.5-4b", "delta rule"),
+            ("lfm3-1.7b", "convolution"),
+            ("gemma-4-e4b", "windowed + tables"),
+            ("gpt-oss-20b", "windowed + experts"),
+        ] {
+            assert_eq!(key(name).architecture(), architecture);
+            let stored = serde_json::to_string(&key(name)).unwrap();
+            assert_eq!(stored.contains("layers"), architecture.contains('+'), "{stored}");
+            assert_eq!(serde_json::from_str::<EstimateKey>(&stored).unwrap(), key(name));
+        }
+    }
 
     #[test]
     fn a_bucket_ends_with_its_power_of_two() {

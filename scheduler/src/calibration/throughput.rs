@@ -119,13 +119,14 @@ impl ThroughputStats {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::calibration::{AttentionKind, DtypeKind, Log2Bucket, MethodKind};
+    use crate::calibration::{AttentionKind, DtypeKind, LayerKinds, Log2Bucket, MethodKind};
 
     fn estimate_key(tokens: u64) -> EstimateKey {
         EstimateKey {
             method: MethodKind::Lora,
             dtype: DtypeKind::Bfloat16,
             attention: AttentionKind::Full,
+            layers: LayerKinds::default(),
             length: Log2Bucket::of(tokens),
             parameters: Log2Bucket::of(1 << 27),
         }
