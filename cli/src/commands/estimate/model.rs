@@ -53,7 +53,7 @@ impl Model {
         let is_config = config.extension().is_some_and(|end| end == "json") && config.exists();
         if path.exists() && !is_config {
             let spec = fleetune_model::spec_of(path)?;
-            let shape = SizingSpec::from_hf_config(&spec.to_hf_config().to_string());
+            let shape = Ok(SizingSpec::of(&spec));
             return Ok(Self { spec: Ok(spec), shape });
         }
         let text = if is_config {
@@ -74,8 +74,8 @@ impl Model {
         })
     }
 
-    /// Selects the estimator. Returns a note if the architecture is assumed or another runtime is
-    /// used.
+    /// Selects the estimator. Returns a note if the architecture is assumed or simplified, or if
+    /// another runtime is used.
     pub(super) fn sizer(
         self,
         runtime: Option<RuntimeArg>,
@@ -95,7 +95,9 @@ impl Model {
         match (runtime, self.spec) {
             (Some(RuntimeArg::Hf | RuntimeArg::Old(_)), _) => {
                 let shape = self.shape.map_err(failure)?;
-                let note = assumed(&shape);
+                let clauses = shape.simplifications().join("; it ");
+                let simplified = (!clauses.is_empty()).then(|| format!("this estimate {clauses}"));
+                let note = assumed(&shape).or(simplified);
                 Ok((torch(shape), note))
             }
             (Some(RuntimeArg::Fleetune) | None, Ok(spec)) => Ok((ours(spec), None)),

@@ -68,6 +68,16 @@ fn a_model_the_engine_does_not_train_is_sized_as_transformers_would() {
 }
 
 #[test]
+fn an_estimate_for_transformers_says_what_it_simplifies() {
+    let note = |runtime| {
+        let model = Model::read("qwen3.5-4b", Path::new("qwen3.5-4b")).unwrap();
+        model.sizer(runtime, Device::Cuda, TorchSetting::default()).unwrap().1
+    };
+    assert!(note(Some(RuntimeArg::Hf)).unwrap().contains("counts the delta rule as attention"));
+    assert_eq!(note(None), None);
+}
+
+#[test]
 fn a_folder_or_its_config_is_read_without_weights() {
     let folder = tempfile::tempdir().unwrap();
     let config = folder.path().join("config.json");
