@@ -23,6 +23,6 @@ pub struct AdamW {
     pub beta2: f64,
     /// Term added to the square root of the second moment.
     pub epsilon: f64,
-    /// Decoupled weight decay, applied to tensors with two dimensions.
+    /// Decoupled weight decay.
     pub weight_decay: f64,
 }

@@ -91,14 +91,14 @@ fn fit_shape(mut recipe: Recipe, shape: &SizingSpec) -> Result<Recipe, RecipeErr
         Method::Ia3(ia3) => ia3.target_modules.as_ref(),
         Method::Full | Method::Freeze(_) => None,
     };
-    if let Some(Targets::Names(names)) = targets {
-        if let Some(name) = names.iter().find(|name| shape.named(name).is_empty()) {
-            return Err(RecipeError::Value {
-                key: "target_modules".into(),
-                found: format!("`{}`", name.escape_debug()),
-                expected: "names of linear layers, such as q_proj, or all-linear".into(),
-            });
-        }
+    if let Some(Targets::Names(names)) = targets
+        && let Some(name) = names.iter().find(|name| shape.named(name).is_empty())
+    {
+        return Err(RecipeError::Value {
+            key: "target_modules".into(),
+            found: format!("`{}`", name.escape_debug()),
+            expected: "names of linear layers, such as q_proj, or all-linear".into(),
+        });
     }
     if recipe.file().max_length.is_none()
         && let Some(limit) = shape.max_position_embeddings

@@ -26,6 +26,7 @@ mod tests {
 
     use fleetune_compute::tensor::{DType, Device, Tensor};
     use fleetune_shared::AdapterConfig;
+    use fleetune_shared::model_spec::ModuleSpec;
     use fleetune_shared::recipe::{
         self, FourBit, FourBitType, LoraInit, PeftType, Quantization, TargetModules,
     };
@@ -274,12 +275,12 @@ mod tests {
         let shapes: std::collections::BTreeMap<_, _> =
             crate::expected_tensors(&spec).into_iter().collect();
         let place = cuda.device();
-        let weight = |name: &str| -> Result<Weight> {
+        let weight = |module: &ModuleSpec, name: &str| -> Result<Weight> {
             let &[rows, width] = &shapes[name][..] else {
                 return Ok(Weight::F32(Tensor::zeros(&shapes[name][..], DType::F32, &place)?));
             };
             let count = rows * width;
-            let elements: Arc<dyn QuantizedStorage> = if name.starts_with("model.layers.") {
+            let elements: Arc<dyn QuantizedStorage> = if module.quantizes() {
                 let absmax = Absmax::Plain(vec![0.0; count / 64]);
                 let codes = vec![0; count / 2];
                 Arc::new(quant::FourBit::from_parts(FourBitKind::Nf4, 64, count, codes, absmax)?)

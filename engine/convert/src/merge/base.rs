@@ -136,10 +136,10 @@ fn rows_of(matrix: &Weight, rows: &Range<usize>) -> Result<Tensor> {
     let mut elements = vec![0.0; rows.len() * width];
     match matrix {
         Weight::F32(all) => {
-            elements.copy_from_slice(&slices::view(all)?[rows.start * width..rows.end * width])
+            elements.copy_from_slice(&slices::view(all)?[rows.start * width..rows.end * width]);
         }
         Weight::Quantized(all) => {
-            all.storage().dequantize_into(rows.start * width, &mut elements)?
+            all.storage().dequantize_into(rows.start * width, &mut elements)?;
         }
     }
     slices::tensor(elements, &[rows.len(), width])

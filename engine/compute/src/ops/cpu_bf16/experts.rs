@@ -91,10 +91,10 @@ impl Products for Bf16Products {
         let (left, whole) = (left_factor(left, dy, w.outs), w.indices(&(0..w.outs)));
         match w.all {
             Elements::F32(all) => {
-                multiply(panels, (dx, false), left, (&all[whole], w.ins, 0..w.ins))
+                multiply(panels, (dx, false), left, (&all[whole], w.ins, 0..w.ins));
             }
             Elements::Bf16(all) => {
-                multiply(panels, (dx, false), left, (&all[whole], w.ins, 0..w.ins))
+                multiply(panels, (dx, false), left, (&all[whole], w.ins, 0..w.ins));
             }
             Elements::Stored(all) => {
                 let sums = buffer(sums, dx.len());

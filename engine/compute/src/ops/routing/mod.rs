@@ -46,7 +46,7 @@ impl Routing {
                 None if kept == groups => keys.extend(logits),
                 None => keys.extend(&scores),
                 Some(bias) => {
-                    keys.extend(scores.iter().zip(bias).map(|(score, bias)| score + bias))
+                    keys.extend(scores.iter().zip(bias).map(|(score, bias)| score + bias));
                 }
             }
             choose(rule, &keys, &mut best);

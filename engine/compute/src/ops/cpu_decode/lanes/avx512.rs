@@ -22,7 +22,7 @@ impl Lanes for Avx512 {
         fn mul_add(a: __m512, b: __m512, c: __m512) -> __m512 { _mm512_fmadd_ps(a, b, c) }
 
         fn store_transposed(to: *mut f32, stride: usize, square: [[f32; 8]; 8]) {
-            Avx2::store_transposed(to, stride, square)
+            Avx2::store_transposed(to, stride, square);
         }
 
         fn load_rows(rows: [*const f32; 2], at: usize) -> __m512 {
