@@ -3,8 +3,8 @@
 import sys
 from pathlib import Path
 
-import torch
-from transformers import AutoConfig, AutoModelForCausalLM, AutoTokenizer
+import torch  # type: ignore[import-not-found]
+from transformers import AutoConfig, AutoModelForCausalLM, AutoTokenizer  # type: ignore[import-not-found]
 
 MODELS: dict[str, dict[str, object]] = {
     # Qwen3.5-0.8B with half its blocks and a smaller vocabulary.
