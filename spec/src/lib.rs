@@ -14,11 +14,12 @@ mod notify;
 pub mod peft;
 pub mod recipe;
 mod requirements;
+mod saved_activations;
 
 pub use batch_change::BatchChange;
 pub use decode_limits::DecodeLimits;
 pub use gguf::{GgufError, GgufHeader, GgufTensor, GgufType, GgufValue};
-pub use memory_plan::{MemoryPlan, SavedActivations, logits_chunk_rows, sub_batch_tokens};
+pub use memory_plan::{MemoryPlan, logits_chunk_rows, sub_batch_tokens};
 pub use model_spec::{
     LayerType, ModelSpec, ModelSpecError, NormPlacement, RopeScaling, StoredWeights,
 };
@@ -26,3 +27,4 @@ pub use notify::{NotifyTarget, NotifyTargetError, NotifyUrl};
 pub use peft::AdapterConfig;
 pub use recipe::Recipe;
 pub use requirements::{GpuOffer, Requirements};
+pub use saved_activations::SavedActivations;

@@ -15,19 +15,8 @@ use std::fmt::{self, Display};
 
 use fleetune_basics::Device;
 
-use crate::Recipe;
 use crate::recipe::CheckpointingLevel;
-
-/// Activations that one block keeps.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SavedActivations {
-    /// All activations whose recomputation needs a GEMM.
-    Everything,
-    /// All but gate and up.
-    AllButGates,
-    /// Only the block's input (arXiv 1604.06174).
-    Input,
-}
+use crate::{Recipe, SavedActivations};
 
 /// Activations kept by each block, counted from the top. Blocks in neither group keep only their
 /// input. By default, all blocks keep everything.

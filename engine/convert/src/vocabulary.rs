@@ -13,7 +13,7 @@ use fleetune_model::{
 use fleetune_shared::ModelSpec;
 use safetensors::tensor::Dtype;
 
-use crate::merge::create_model_file;
+use crate::merge::{check_resizable, create_model_file};
 use crate::{EngineError, Result};
 
 /// Writes a copy of the model `base` to the existing folder `folder`, whose tokenizer has
@@ -50,24 +50,6 @@ pub fn add_tokens(base: &Path, plain: &[String], special: &[String], folder: &Pa
     }
     let path = folder.join("tokenizer.json");
     fs::write(&path, tokenizer.to_json()?.to_string()).map_err(|e| EngineError::io(&path, e))
-}
-
-/// Refuses to give the model `old` the vocabulary of `new` if more than its embedding and its head
-/// depend on the size.
-pub(crate) fn check_resizable(old: &ModelSpec, new: &ModelSpec) -> Result<()> {
-    let why = match (&old.features.per_layer_width, &old.features.ngrams) {
-        (Some(_), _) => "its per-layer embeddings have no rows for further tokens",
-        (_, Some(_)) => "the hash of its n-grams depends on that size",
-        (None, None) => return Ok(()),
-    };
-    if old.vocab_size == new.vocab_size {
-        return Ok(());
-    }
-    Err(EngineError::input(format!(
-        "the vocabulary of this {} model cannot change from {} to {} tokens, because {why}; use tokens that its \
-         tokenizer has, such as reserved ones",
-        old.model_type, old.vocab_size, new.vocab_size
-    )))
 }
 
 /// Returns `table` with `rows` rows. New ones have the mean of the others.

@@ -3,6 +3,7 @@
 use serde_json::{Map, Value};
 
 use crate::media;
+use crate::values::abbreviate;
 
 /// Role of a message's author.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -270,14 +271,5 @@ impl Conversation {
     #[must_use]
     pub fn question(text: &str) -> Self {
         Self { messages: vec![Message::new(Role::User, text)], tools: None, arguments: Map::new() }
-    }
-}
-
-/// Formats a JSON value for an error message, shortened to 40 characters.
-pub(crate) fn abbreviate(value: &Value) -> String {
-    let text = value.to_string();
-    match text.char_indices().nth(40) {
-        Some((at, _)) => format!("`{}…`", &text[..at]),
-        None => format!("`{text}`"),
     }
 }

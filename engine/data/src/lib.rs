@@ -39,6 +39,7 @@ mod template;
 mod tokenised;
 mod tokenizer;
 mod truncation;
+mod values;
 
 pub use batch::{IGNORED, MicroBatch, Row};
 pub use boundaries::Boundaries;

@@ -3,8 +3,6 @@
 
 use serde_json::Value;
 
-use crate::rows::is_blank;
-
 /// Advice at the end of each refusal.
 pub(crate) const ONLY_TEXT: &str = "only text is supported, also by multimodal models";
 

@@ -23,8 +23,8 @@ use crate::parameters::Parameters;
 use crate::trainable::Parameter;
 use crate::weights::quantize;
 use crate::weights::slabs::{Storage, rows_of};
-use crate::weights::source::WeightFiles;
 use crate::weights::unread::Joined;
+use crate::weights::weight_files::WeightFiles;
 
 impl Model {
     /// Loads a safetensors folder or a GGUF file. All weights are frozen.

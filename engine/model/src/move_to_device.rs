@@ -191,7 +191,7 @@ mod tests {
         {
             same(name, Quantization::Float32, 5e-4, &Model::train_full);
             let on_gpu = |how: Quantization| {
-                let ops = Arc::new(Cuda::new(Arc::new(stand_in()), how.activations()));
+                let ops = Arc::new(Cuda::new(Arc::new(stand_in()), DType::F32));
                 let mut model = Model::load_onto(&folder(name), how, &*ops, &|_| false).unwrap();
                 model.move_to_device(ops).map(|()| model).unwrap()
             };

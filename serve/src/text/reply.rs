@@ -6,7 +6,7 @@ use fleetune_data::{CallSyntax, Markup, ReasoningMarks};
 
 use super::harmony::{self, HarmonyParser};
 use super::reasoning::{ReasoningParser, Stage};
-use super::{Parsed, ToolCall, ToolCallParser, syntax};
+use super::{Parsed, Reply, ToolCallParser, syntax};
 use crate::request::Function;
 
 /// Place in an answer at which its prompt ends.
@@ -40,14 +40,6 @@ impl ReplyStart {
             None => Self::Beginning,
         }
     }
-}
-
-/// Parts of an answer.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Reply {
-    pub reasoning: String,
-    pub content: String,
-    pub calls: Vec<ToolCall>,
 }
 
 /// Takes an answer apart as it arrives. The result does not depend on how the answer is divided.

@@ -13,21 +13,13 @@ use fleetune_data::CallSyntax;
 use serde_json::{Deserializer, Map, Value};
 
 use super::held::partial_mark;
-use super::syntax;
+use super::{ToolCall, syntax};
 use crate::request::Function;
 
 /// Mark between the name and the arguments of Mistral's calls.
 pub(super) const ARGUMENTS: &str = "[ARGS]";
 /// Most closing marks that are tried as the end of a call. The earlier ones are then inside its texts.
 const CLOSES_MAX: usize = 8;
-
-/// Call of a function.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ToolCall {
-    pub name: String,
-    /// A JSON object as text.
-    pub arguments: String,
-}
 
 /// Text and complete calls of a part of an answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

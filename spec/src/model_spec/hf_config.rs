@@ -8,6 +8,7 @@ use super::family::{Biases, Family, Windows};
 use super::hf_rope::rope_of;
 use super::keys::{CONFIG, COUNT, Keys, NUMBER, positive, positive_number, token, tokens};
 use super::skipped::dense_linears;
+use super::stored::fp8_block;
 use super::text_config::TextConfig;
 use super::{
     Activation, Features, LayerType, ModelSpec, ModelSpecError, NormPlacement, RopeScaling,
@@ -250,5 +251,18 @@ fn windows_of(
         Some(window) if sliding => Ok((Some(window), types)),
         // Gemma's files always have a window. Without a window, the block types have no meaning.
         _ => Ok((None, Vec::new())),
+    }
+}
+
+impl StoredWeights {
+    /// Returns the rows and the width of the blocks of FP8 weights that share a scale, from the text
+    /// of a `config.json`. `None` if it names no blocks.
+    ///
+    /// # Errors
+    /// If the configuration is invalid.
+    pub fn fp8_block_of(config: &str) -> Result<Option<[usize; 2]>, ModelSpecError> {
+        let config = TextConfig::read(config)?;
+        let keys = config.keys().nested("quantization_config", "quantization_config.")?;
+        keys.map_or(Ok(None), fp8_block)
     }
 }

@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 pub use fleetune_basics::Activation;
 use serde::{Deserialize, Serialize};
 
-use super::family::Family;
 use super::features::is_default;
-use super::names::{LLAMA_NAMES, Names, SANDWICH_NAMES};
 use super::{Features, RopeScaling, StoredWeights};
 
 /// Configuration of a decoder-only language model: its sizes, and every property in which supported
@@ -142,16 +140,6 @@ pub enum LayerType {
 }
 
 impl ModelSpec {
-    /// Returns the names of the family's modules.
-    pub(super) fn names(&self) -> &'static Names {
-        let unknown = if self.norm_placement == NormPlacement::Sandwich {
-            &SANDWICH_NAMES
-        } else {
-            &LLAMA_NAMES
-        };
-        Family::from_hf(&self.model_type).map_or(unknown, |family| family.names)
-    }
-
     /// Returns the width of all query heads together.
     #[must_use]
     pub fn query_width(&self) -> usize {

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use super::ModelSpecError;
 use super::keys::Keys;
-use super::text_config::TextConfig;
 use crate::gguf::{GgufHeader, GgufType};
 
 /// Storage format of a quantised model. Adapter training keeps the weights in memory in the same
@@ -66,20 +65,9 @@ impl StoredWeights {
             _ => None,
         })
     }
-
-    /// Returns the rows and the width of the blocks of FP8 weights that share a scale, from the text
-    /// of a `config.json`. `None` if it names no blocks.
-    ///
-    /// # Errors
-    /// If the configuration is invalid.
-    pub fn fp8_block_of(config: &str) -> Result<Option<[usize; 2]>, ModelSpecError> {
-        let config = TextConfig::read(config)?;
-        let keys = config.keys().nested("quantization_config", "quantization_config.")?;
-        keys.map_or(Ok(None), fp8_block)
-    }
 }
 
-fn fp8_block(keys: Keys<'_>) -> Result<Option<[usize; 2]>, ModelSpecError> {
+pub(super) fn fp8_block(keys: Keys<'_>) -> Result<Option<[usize; 2]>, ModelSpecError> {
     keys.optional("fmt", "\"e4m3\"", |value| (value == "e4m3").then_some(()))?;
     keys.optional("weight_block_size", "two positive whole numbers", |value| {
         <[usize; 2]>::deserialize(value).ok().filter(|block| !block.contains(&0))

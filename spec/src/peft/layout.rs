@@ -1,5 +1,6 @@
 //! Layout of an adapter on a model: adapted modules, their sizes, and fully trained modules.
 
+use super::kinds::{is_savable, kind_of};
 use super::resolve::all_linear;
 use super::targets::ends_with;
 use super::{AdapterConfig, AdapterShape, AdapterTargets, ModuleKind, TargetError};
@@ -250,23 +251,6 @@ impl ModuleSpec {
     fn is_adaptable_parameter(&self) -> bool {
         matches!(self.role, ModuleRole::Linear | ModuleRole::Router | ModuleRole::Experts(_))
     }
-}
-
-/// Returns the kind of a module that `target_modules` can select.
-pub(super) fn kind_of(module: &ModuleSpec) -> Option<ModuleKind> {
-    match module.role {
-        ModuleRole::Embedding => Some(ModuleKind::Embedding),
-        ModuleRole::Linear => Some(ModuleKind::Linear),
-        // Only Gemma 4's router has a linear layer in transformers; the others have a bare weight.
-        ModuleRole::Router if module.leaf == "router.proj" => Some(ModuleKind::Linear),
-        ModuleRole::Head => Some(ModuleKind::Head),
-        _ => None,
-    }
-}
-
-/// Returns whether `modules_to_save` can select `module`.
-pub(super) fn is_savable(module: &ModuleSpec) -> bool {
-    matches!(module.role, ModuleRole::Norm { .. } | ModuleRole::Router) || kind_of(module).is_some()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //! ```
 
 mod config;
+mod kinds;
 mod layout;
 mod limits;
 mod lint;

@@ -1,6 +1,6 @@
 //! A configuration as PEFT 0.22 understands it on one model.
 
-use super::layout::{is_savable, kind_of};
+use super::kinds::{is_savable, kind_of};
 use super::targets::ends_with;
 use super::{AdapterConfig, AdapterTargets, ModuleKind, Spelling, TargetError};
 use crate::ModelSpec;

@@ -1,7 +1,7 @@
 //! The configuration that is saved with an adapter. PEFT knows more modules than Fleetune adapts, and must
 //! create adapters for none of them.
 
-use super::layout::kind_of;
+use super::kinds::kind_of;
 use super::spelling::PASSED_OVER;
 use super::{AdapterConfig, AdapterTargets, ModuleKind, TargetError};
 use crate::ModelSpec;

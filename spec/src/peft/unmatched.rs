@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use super::layout::kind_of;
+use super::kinds::kind_of;
 use super::saved::passed_over_pattern;
 use super::targets::last_parts;
 use super::{AdapterConfig, AdapterTargets, ModuleKind, Pattern, TargetError};

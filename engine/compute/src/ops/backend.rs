@@ -9,7 +9,6 @@ use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::cpu_gates::CpuGates;
-use super::cpu_recurrent::CpuRecurrent;
 use super::{DecodeOps, DropoutMask, GateOps, RecurrentOps, RopeDirection, Rotary};
 use crate::memory::Counter;
 use crate::ops::reduce::parallel_sum_of_squares;
@@ -172,9 +171,7 @@ pub trait Backend: Debug + Send + Sync {
     fn experts(&self) -> &dyn super::ExpertOps;
 
     /// Returns the operations of layers with a state on this device.
-    fn recurrent(&self) -> &dyn RecurrentOps {
-        &CpuRecurrent
-    }
+    fn recurrent(&self) -> &dyn RecurrentOps;
 
     /// Returns the operations of gates and attention sinks on this device.
     fn gates(&self) -> &dyn GateOps {

@@ -14,6 +14,7 @@ use fleetune_basics::KV_BLOCK_TOKENS;
 use super::PagedSpan;
 use super::gates::check;
 use super::mask::WORD_KEYS;
+use crate::tensor::slices::{edit, view};
 use crate::tensor::{DType, Tensor};
 use crate::{EngineError, Result};
 
@@ -113,4 +114,21 @@ pub trait IndexOps {
         cache: &Tensor,
         shape: &IndexShape<'_>,
     ) -> Result<Option<Tensor>>;
+}
+
+/// Writes the rows of `new` to `cache` whose position is `wanted`.
+pub(super) fn write_keys(
+    new: &Tensor,
+    cache: &Tensor,
+    shape: &IndexShape<'_>,
+    wanted: impl Fn(usize) -> bool,
+) -> Result<()> {
+    let (new, size) = (view(new)?, shape.head_dim);
+    edit(cache, |cache| {
+        for ((span, position), key) in shape.rows().zip(new.chunks_exact(size)) {
+            if wanted(position) {
+                cache[span.slot(position) * size..][..size].copy_from_slice(key);
+            }
+        }
+    })
 }

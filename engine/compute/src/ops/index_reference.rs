@@ -3,28 +3,12 @@
 
 use fleetune_basics::KV_BLOCK_TOKENS;
 
+use super::index::write_keys;
 use super::mask::WORD_KEYS;
 use super::{DecodeReference, IndexOps, IndexShape};
 use crate::Result;
-use crate::tensor::slices::{edit, tensor, view};
+use crate::tensor::slices::{tensor, view};
 use crate::tensor::{DType, Device, Tensor};
-
-/// Writes the rows of `new` to `cache` whose position is `wanted`.
-pub(super) fn write_keys(
-    new: &Tensor,
-    cache: &Tensor,
-    shape: &IndexShape<'_>,
-    wanted: impl Fn(usize) -> bool,
-) -> Result<()> {
-    let (new, size) = (view(new)?, shape.head_dim);
-    edit(cache, |cache| {
-        for ((span, position), key) in shape.rows().zip(new.chunks_exact(size)) {
-            if wanted(position) {
-                cache[span.slot(position) * size..][..size].copy_from_slice(key);
-            }
-        }
-    })
-}
 
 impl IndexOps for DecodeReference {
     fn index_blocks(&self, blocks: usize, head_dim: usize) -> Result<Tensor> {

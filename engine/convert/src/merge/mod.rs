@@ -33,7 +33,7 @@ use fleetune_shared::{Device, MergeOrder, TrainSummary, TrainerEvent};
 use fleetune_train::{Observer, publish};
 
 use self::origin::{Origin, Parent};
-pub(crate) use self::write::create_model_file;
+pub(crate) use self::write::{check_resizable, create_model_file};
 use crate::{EngineError, Result};
 
 /// Merges an adapter into its base (LoRA, arXiv 2106.09685 §4.1; also DoRA, IA³, embeddings and
@@ -52,7 +52,7 @@ pub fn merge(order: &MergeOrder, observer: &mut dyn Observer) -> Result<TrainSum
     let base = WeightFiles::open(&order.model)?;
     let mut adapter = adapter::load(&order.adapter)?;
     let spec = adapter.resize(base.spec())?;
-    crate::vocabulary::check_resizable(base.spec(), &spec)?;
+    check_resizable(base.spec(), &spec)?;
     base::check_mergeable(&adapter, &spec)?;
     let estimate = fleetune_estimate::estimate_merge(&spec, Device::Cpu);
     let mismatch = adapter.base_mismatch_warning(&order.model)?;

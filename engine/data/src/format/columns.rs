@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use serde_json::{Map, Value};
 
 use super::literal::parse_literal;
-use crate::conversation::abbreviate;
+use crate::values::abbreviate;
 
 /// Advice for the JSON that pandas writes by default.
 const BY_COLUMNS: &str = "; pandas wrote it by columns, use `to_json(orient=\"records\")`";

@@ -22,7 +22,7 @@ use super::batch::Row;
 use super::compat::RowRules;
 use super::conversation::{Conversation, Message};
 use super::media;
-use super::rows::is_blank;
+use crate::values::is_blank;
 
 /// A parsed row.
 #[derive(Clone, Debug, PartialEq)]

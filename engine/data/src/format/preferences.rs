@@ -8,7 +8,8 @@ use serde_json::Value;
 use super::columns::{Columns, list, names, optional, required, text, text_if_any};
 use super::{Line, Sample, chats};
 use crate::batch::{IGNORED, Row};
-use crate::conversation::{Message, Role, abbreviate};
+use crate::conversation::{Message, Role};
+use crate::values::abbreviate;
 
 /// Parses a pair. The columns are `prompt`, `chosen` and `rejected` as texts or messages, or
 /// `prompt_ids`, `chosen_ids` and `rejected_ids`. `prompt` is optional. `conversations`,

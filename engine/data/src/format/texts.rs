@@ -5,7 +5,8 @@ use serde_json::Value;
 use super::Sample;
 use super::chats::{conversation, history, messages, with_system, without_prompt};
 use super::columns::{Columns, required, text, text_if_any};
-use crate::conversation::{Message, Role, abbreviate};
+use crate::conversation::{Message, Role};
+use crate::values::abbreviate;
 
 /// Parses Stanford Alpaca's columns. With a chat template, a row is a question and its answer.
 /// Without one, it is the text that the Alpaca models were trained on (tatsu-lab/stanford_alpaca,

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::columns::{Columns, list, optional};
 use crate::batch::{IGNORED, Row};
-use crate::conversation::abbreviate;
+use crate::values::abbreviate;
 
 /// Parses token ids and labels in TRL's format: `labels`, or masks for `input_ids`. Padding
 /// according to `attention_mask` is removed.

@@ -10,7 +10,8 @@ use std::path::Path;
 use serde_json::Value;
 
 use super::table::{COLUMNS_MAX, HEAD_RECORDS, Header, Record, header_index};
-use super::{FileRow, Next, ROW_BYTES_MAX, Take, decode, is_blank, refusal, unreadable};
+use super::{FileRow, Next, ROW_BYTES_MAX, Take, decode, refusal, unreadable};
+use crate::values::is_blank;
 use crate::{BasicError, Result};
 
 const DELIMITERS: [u8; 4] = *b",;\t|";

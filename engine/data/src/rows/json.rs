@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use super::lines::{self, Lines};
 use super::{FileRow, HEAD_BYTES, Next, PLACE_KEY, ROW_BYTES_MAX, Take, peek, refusal, unreadable};
-use crate::conversation::abbreviate;
+use crate::values::abbreviate;
 use crate::{BasicError, Result};
 
 /// Returns whether a text begins as rows in JSON do, and not as prose in brackets.

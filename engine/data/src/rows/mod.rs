@@ -31,6 +31,7 @@ use serde_json::{Map, Value};
 
 use self::lines::Lines;
 use crate::compat::RowRules;
+use crate::values::is_blank;
 use crate::{BasicError, Result, file};
 
 /// Maximum size of the text of a row. A parsed row can need a hundred times the memory of its text.
@@ -161,11 +162,6 @@ fn extension(path: &Path) -> String {
 /// Returns the error of a row.
 pub(crate) fn at(place: &str, why: impl std::fmt::Display) -> BasicError {
     BasicError::input(format!("{place}: {why}"))
-}
-
-/// Returns whether a value is null or only white space.
-pub(crate) fn is_blank(value: &Value) -> bool {
-    value.is_null() || value.as_str().is_some_and(|text| text.trim_start().is_empty())
 }
 
 /// Estimates the memory of a value.

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 
 use serde_json::{Map, Value};
 
-use super::is_blank;
 use crate::column_names::is_known_column;
+use crate::values::is_blank;
 
 /// Number of records at the top among which the header is searched.
 pub(super) const HEAD_RECORDS: usize = 20;

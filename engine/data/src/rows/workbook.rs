@@ -11,7 +11,8 @@ use zip::ZipArchive;
 use super::budget::{Budget, check_text_bytes};
 use super::decompress::{RATIO_MAX, UNCHECKED_BYTES_MAX};
 use super::table::{COLUMNS_MAX, HEAD_RECORDS, Header, Record, header_index};
-use super::{FileRow, Next, Take, catch_panic, is_blank, refusal, unsupported};
+use super::{FileRow, Next, Take, catch_panic, refusal, unsupported};
+use crate::values::is_blank;
 use crate::{BasicError, Result};
 
 /// Largest decompressed size. All texts of a workbook are in memory while it is read.

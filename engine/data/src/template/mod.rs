@@ -15,6 +15,7 @@ mod limits;
 mod markup;
 #[cfg(test)]
 mod parity;
+mod probe;
 mod program;
 mod python;
 mod renderer;

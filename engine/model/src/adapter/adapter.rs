@@ -8,7 +8,7 @@ use fleetune_shared::model_spec::{KeyValues, Mixer};
 use fleetune_shared::peft::{AdapterLayout, AdapterShape, ModuleKind};
 use fleetune_shared::{AdapterConfig, ModelSpec};
 
-use super::separate_experts;
+use super::{Layer, LoraLayer, ScaleLayer, separate_experts};
 use crate::{EMBEDDING, HEAD, ModelFingerprint};
 use crate::{EngineError, Result};
 
@@ -34,45 +34,6 @@ pub(crate) struct AdapterParts {
     pub(crate) layers: BTreeMap<String, Layer>,
     pub(crate) saved_modules: Option<BTreeMap<String, Tensor>>,
     pub(crate) tables: BTreeMap<String, Tensor>,
-}
-
-/// Adapter of one module. All tensors are f32.
-#[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "there is one per adapted matrix")]
-pub enum Layer {
-    /// LoRA, arXiv 2106.09685.
-    Lora(LoraLayer),
-    /// IA³: a scale for each input or output, arXiv 2205.05638.
-    Scale(ScaleLayer),
-}
-
-/// `W + s·B·A`. With magnitudes (DoRA, arXiv 2402.09353), each row of the sum is scaled to its
-/// magnitude.
-#[derive(Clone, Debug)]
-pub struct LoraLayer {
-    /// `[r, in]`; `[r, vocabulary]` for an embedding; `[E·r, in]` for `E` experts.
-    pub a: Tensor,
-    /// `[out, r]`; `[hidden, r]` for an embedding, whose weight is the transpose of B·A; `[E·out, r]`
-    /// for `E` experts.
-    pub b: Tensor,
-    /// `[out]`, added to the output of B.
-    pub bias: Option<Tensor>,
-    /// `[out]`, for DoRA. A new adapter has none; attaching it sets them to the norms of the base's
-    /// rows.
-    pub magnitude: Option<Tensor>,
-    /// `s`.
-    pub scaling: f64,
-    /// `true` if the module is an embedding.
-    pub embedding: bool,
-}
-
-/// `l ⊙ (W·x + b)`, or `W·(l ⊙ x) + b` in feed-forward layers.
-#[derive(Clone, Debug)]
-pub struct ScaleLayer {
-    /// `[out, 1]`, or `[1, in]` in feed-forward layers, as in PEFT.
-    pub scale: Tensor,
-    /// `true` if the input is scaled instead of the output.
-    pub feedforward: bool,
 }
 
 impl Layer {

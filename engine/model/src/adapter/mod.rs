@@ -20,11 +20,13 @@ pub(crate) mod ia3;
 mod init;
 mod initial_lora;
 mod keys;
+mod layer;
 pub(crate) mod lora;
 mod separate_experts;
 pub(crate) mod set;
 
+pub use adapter::Adapter;
 pub(crate) use adapter::AdapterParts;
-pub use adapter::{Adapter, Layer, LoraLayer, ScaleLayer};
 pub use disk::{config_of, load, trained_tensors, write};
 pub(crate) use keys::{TensorKind, key, saved_module_key};
+pub use layer::{Layer, LoraLayer, ScaleLayer};

@@ -17,7 +17,7 @@ use crate::weights::bitsandbytes::{self, Bitsandbytes};
 use crate::weights::files::Shard;
 use crate::weights::fp8::{self, Fp8};
 use crate::weights::mxfp4::{BLOCKS, SCALES, UnreadMxfp4};
-use crate::weights::placement::Part;
+use crate::weights::part::Part;
 use crate::weights::shards::{PART, Shards};
 use crate::weights::unread::Transposed;
 

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Result;
 use crate::weights::origin::Origin;
-use crate::weights::source::WeightFiles;
+use crate::weights::weight_files::WeightFiles;
 
 /// Number of samples per matrix.
 const SAMPLES: usize = 16;

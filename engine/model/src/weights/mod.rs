@@ -16,6 +16,7 @@ pub(crate) mod mapped;
 pub(crate) mod model_file;
 pub(crate) mod mxfp4;
 pub(crate) mod origin;
+mod part;
 pub(crate) mod placement;
 pub(crate) mod quantize;
 pub(crate) mod quantized_base;

@@ -10,8 +10,8 @@ use safetensors::tensor::Dtype;
 
 use crate::weights::files::SINGLE;
 use crate::weights::placement::{Part, Placement};
-use crate::weights::source::WeightFiles;
 use crate::weights::tensor_file::{TensorEntry, TensorFile};
+use crate::weights::weight_files::WeightFiles;
 use crate::{EngineError, Result};
 
 /// Unfinished `model.safetensors`. It takes the elements of canonical tensors in their order.

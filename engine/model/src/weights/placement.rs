@@ -17,18 +17,8 @@ use fleetune_shared::model_spec::{ModuleRole, ModuleSpec, NGramHash};
 
 use crate::Result;
 use crate::weights::files::invalid_file;
+use crate::weights::part::Part;
 use crate::weights::source::{EMBEDDING, HEAD};
-
-/// Tensor of a file that holds consecutive rows of a canonical tensor.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Part {
-    /// Name in the file.
-    pub(crate) name: String,
-    /// Shape in the file.
-    pub(crate) shape: Vec<usize>,
-    /// Whether the shape is `[E, in, out]`.
-    pub(crate) transposed: bool,
-}
 
 impl Part {
     pub(crate) fn whole(name: &str, shape: &[usize]) -> Self {

@@ -12,7 +12,7 @@ use fleetune_shared::recipe::{FourBitType, Quantization};
 
 use crate::Result;
 use crate::weights::slabs::Storage;
-use crate::weights::source::WeightFiles;
+use crate::weights::weight_files::WeightFiles;
 
 /// Reads `name` and converts it to the format `how`. A weight that is stored in MXFP4 or by
 /// bitsandbytes keeps its format unless f32 or bf16 is requested, and the linear layers that

@@ -21,8 +21,8 @@ use crate::weights::fingerprint::ModelFingerprint;
 use crate::weights::origin::{self, Origin, weight_file_sizes};
 use crate::weights::quantize::read_weight;
 use crate::weights::slabs::slabs;
-use crate::weights::source::WeightFiles;
 use crate::weights::tensor_file::{TensorEntry, TensorFile};
+use crate::weights::weight_files::WeightFiles;
 use crate::{EngineError, Result};
 
 /// Size of the JSON state of a 4-bit weight. The header is written before the state is known, so

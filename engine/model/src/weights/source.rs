@@ -9,7 +9,6 @@ use fleetune_shared::{ModelSpec, ModelSpecError, StoredWeights};
 use crate::weights::checkpoint::Checkpoint;
 use crate::weights::files::{Layout, Shard, invalid_file};
 use crate::weights::gguf::GgufFile;
-pub use crate::weights::weight_files::WeightFiles;
 use crate::{EngineError, Result};
 
 /// Maximum size of a configuration.

@@ -9,6 +9,8 @@ mod nemotron;
 mod qwen;
 
 use super::family::Family;
+use super::names::{LLAMA_NAMES, Names, SANDWICH_NAMES};
+use super::{ModelSpec, NormPlacement};
 
 const FAMILIES: &[Family] = &[
     Family::LLAMA,
@@ -69,6 +71,18 @@ impl Family {
 
     fn readable() -> impl Iterator<Item = &'static Self> {
         FAMILIES.iter().filter(|family| family.reads_gguf && !family.gguf.is_empty())
+    }
+}
+
+impl ModelSpec {
+    /// Returns the names of the family's modules.
+    pub(super) fn names(&self) -> &'static Names {
+        let unknown = if self.norm_placement == NormPlacement::Sandwich {
+            &SANDWICH_NAMES
+        } else {
+            &LLAMA_NAMES
+        };
+        Family::from_hf(&self.model_type).map_or(unknown, |family| family.names)
     }
 }
 

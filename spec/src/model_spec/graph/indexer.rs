@@ -7,25 +7,9 @@
 //!
 //! It is a part of the attention node: it gets no gradient, and training skips it for short examples.
 
+use super::IndexerOp;
 use super::builder::{Builder, Parent};
-use crate::model_spec::{AttentionSpec, Indexer, ModuleId, ModuleRole, Rope};
-
-/// The indexer of an [`AttentionOp`](super::AttentionOp). Its modules are buffers.
-#[derive(Clone, Copy, Debug)]
-pub struct IndexerOp {
-    /// Heads and groups.
-    pub sizes: Indexer,
-    /// `[(heads + 1) · head_dim, H]`: the queries, then the key.
-    pub projection: ModuleId,
-    /// Norms of queries and of keys, which multiply by `1 + w`.
-    pub norms: [ModuleId; 2],
-    /// Term added to the mean square in the norms.
-    pub eps: f64,
-    /// Entries of [`Graph::ropes`](super::Graph::ropes) for queries and for keys, if they are rotated.
-    pub ropes: Option<[usize; 2]>,
-    /// Its entry of [`Graph::index_caches`](super::Graph::index_caches).
-    pub cache: usize,
-}
+use crate::model_spec::{AttentionSpec, ModuleRole, Rope};
 
 impl Builder<'_> {
     /// Declares the indexer of `layer`, if the model has one.

@@ -24,8 +24,7 @@ use std::ops::Range;
 
 use fleetune_basics::Recurrence;
 
-pub use self::indexer::IndexerOp;
-pub use self::op::{AttentionOp, Op};
+pub use self::op::{AttentionOp, IndexerOp, Op};
 use super::{ModuleId, ModuleSpec, Rope};
 use crate::SavedActivations;
 

@@ -2,8 +2,7 @@
 
 use fleetune_basics::{Activation, Gate, Recurrence, RoutingRule};
 
-use super::IndexerOp;
-use crate::model_spec::{ModuleId, NGramHash};
+use crate::model_spec::{Indexer, ModuleId, NGramHash};
 
 /// An operation. It has one input and one output unless stated otherwise.
 #[derive(Clone, Debug)]
@@ -191,4 +190,21 @@ impl Op {
     pub(super) fn expands(&self) -> bool {
         matches!(self, Self::Repeat(_) | Self::Dispatch(_))
     }
+}
+
+/// The indexer of an [`AttentionOp`]. Its modules are buffers.
+#[derive(Clone, Copy, Debug)]
+pub struct IndexerOp {
+    /// Heads and groups.
+    pub sizes: Indexer,
+    /// `[(heads + 1) · head_dim, H]`: the queries, then the key.
+    pub projection: ModuleId,
+    /// Norms of queries and of keys, which multiply by `1 + w`.
+    pub norms: [ModuleId; 2],
+    /// Term added to the mean square in the norms.
+    pub eps: f64,
+    /// Entries of [`Graph::ropes`](super::Graph::ropes) for queries and for keys, if they are rotated.
+    pub ropes: Option<[usize; 2]>,
+    /// Its entry of [`Graph::index_caches`](super::Graph::index_caches).
+    pub cache: usize,
 }

@@ -17,7 +17,7 @@ use super::panels::{Panels, Rows};
 use crate::Result;
 use crate::ops::AttentionShape;
 use crate::ops::cpu_f32::attention::{Task, gradients, outputs};
-use crate::ops::cpu_f32::rows::add_assign;
+use crate::ops::cpu_math::add::add_assign;
 use crate::ops::cpu_math::exp::exp;
 use crate::ops::cpu_math::tanh::{capped, derivative};
 use crate::ops::reduce::max;

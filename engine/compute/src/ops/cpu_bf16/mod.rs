@@ -12,7 +12,6 @@ mod kernel;
 mod outer;
 mod pack;
 mod panels;
-pub(super) mod transpose;
 
 use crate::tensor::{DType, Tensor};
 use fleetune_basics::{Activation, SLAB_ROWS};
@@ -228,6 +227,10 @@ impl Backend for Bf16Cpu {
 
     fn copy_residual(&self, x: &Tensor) -> Result<Tensor> {
         parallel_copy(x)
+    }
+
+    fn recurrent(&self) -> &dyn super::RecurrentOps {
+        &super::cpu_recurrent::CpuRecurrent
     }
 
     fn experts(&self) -> &dyn super::ExpertOps {

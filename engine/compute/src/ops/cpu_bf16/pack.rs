@@ -8,7 +8,7 @@ use half::bf16;
 use rayon::prelude::*;
 
 use super::kernel::{COLUMNS, LANES};
-use super::transpose::{SIDE, deinterleave, interleave, transpose};
+use crate::ops::transpose::{SIDE, deinterleave, interleave, transpose};
 use crate::tensor::element::Element;
 use crate::tensor::simd::simd_dispatch;
 

@@ -9,7 +9,7 @@ use super::base::Inputs;
 use super::grid::Grid;
 use super::operands::Layer;
 use crate::Result;
-use crate::ops::cpu_f32::rows::add_assign;
+use crate::ops::cpu_math::add::add_assign;
 use crate::ops::experts::{GroupedShape, active};
 use crate::ops::{BatchedLinear, GroupedLinear};
 use crate::tensor::Tensor;

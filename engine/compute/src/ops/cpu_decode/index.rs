@@ -6,7 +6,7 @@ use fleetune_basics::KV_BLOCK_TOKENS;
 
 use super::CpuDecode;
 use crate::Result;
-use crate::ops::index_reference::write_keys;
+use crate::ops::index::write_keys;
 use crate::ops::mask::WORD_KEYS;
 use crate::ops::reduce::dot;
 use crate::ops::{IndexOps, IndexShape, PagedSpan};

@@ -6,7 +6,7 @@ use half::bf16;
 
 use crate::Result;
 use crate::ops::Routing;
-use crate::ops::cpu_f32::rows::add_assign;
+use crate::ops::cpu_math::add::add_assign;
 use crate::ops::experts::{check_combine, check_dispatch, check_sum};
 use crate::tensor::parallel::light_rows;
 use crate::tensor::simd::simd_dispatch;

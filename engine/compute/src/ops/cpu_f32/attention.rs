@@ -13,8 +13,8 @@ use crate::tensor::Tensor;
 use rayon::prelude::*;
 
 use super::matmul::{Cores, matmul};
-use super::rows::add_assign;
 use crate::Result;
+use crate::ops::cpu_math::add::add_assign;
 use crate::ops::cpu_math::exp::exp;
 use crate::ops::cpu_math::tanh::{capped, derivative};
 use crate::ops::mask::{KeyMask, hide};

@@ -49,6 +49,10 @@ impl Backend for F32Cpu {
         parallel_copy(x)
     }
 
+    fn recurrent(&self) -> &dyn super::RecurrentOps {
+        &super::cpu_recurrent::CpuRecurrent
+    }
+
     fn experts(&self) -> &dyn super::ExpertOps {
         &super::cpu_experts::CpuExperts::<experts::F32Products>::OPS
     }

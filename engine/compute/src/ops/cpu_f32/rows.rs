@@ -1,5 +1,6 @@
 //! Row operations: sums, gathers, and the low-rank update of LoRA.
 
+use crate::ops::cpu_math::add::add_assign;
 use crate::tensor::Tensor;
 use rayon::prelude::*;
 
@@ -12,15 +13,6 @@ use crate::tensor::parallel;
 use crate::tensor::simd::simd_dispatch;
 use crate::tensor::slices::{edit, edit_as, tensor, view, view_as};
 use crate::tensor::transpose::scaled_transpose;
-
-simd_dispatch! {
-    /// Computes `to[i] += from[i]`.
-    pub(crate) fn add_assign[N: Element, M: Element](to: &mut [N], from: &[M]) {
-        for (to, from) in to.iter_mut().zip(from) {
-            *to = N::downcast(to.upcast() + from.upcast());
-        }
-    }
-}
 
 simd_dispatch! {
     /// Computes `to[i] *= from[i]`.

@@ -1,5 +1,6 @@
 //! Functions of single elements and rows, which training and decoding on the CPU share.
 
+pub(super) mod add;
 pub(super) mod exp;
 pub(super) mod gate;
 pub(super) mod gated;

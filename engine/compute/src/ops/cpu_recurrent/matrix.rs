@@ -1,7 +1,9 @@
 //! Small f32 matrices for the chunks of a recurrence.
 
-use super::product::{Left, multiply};
-use crate::ops::cpu_bf16::transpose::{SIDE, transpose};
+mod product;
+
+use self::product::{Left, multiply};
+use crate::ops::transpose::{SIDE, transpose};
 use crate::tensor::simd::simd_dispatch;
 use crate::tensor::slices::allocate_with;
 

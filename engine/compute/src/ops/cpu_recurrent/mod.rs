@@ -13,7 +13,6 @@ mod chunk;
 mod convolution;
 mod matrix;
 mod operands;
-mod product;
 mod rows;
 mod sequence;
 mod step;

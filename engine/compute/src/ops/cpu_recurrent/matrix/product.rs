@@ -7,12 +7,12 @@
 use std::ops::Range;
 use std::sync::LazyLock;
 
-use super::matrix::Matrix;
+use super::Matrix;
 use crate::ops::cpu_decode::lanes::{self, Lanes};
 
 /// The left factor of a product.
 #[derive(Clone, Copy)]
-pub(super) struct Left<'a> {
+pub(crate) struct Left<'a> {
     pub(super) matrix: &'a Matrix,
     pub(super) transposed: bool,
     /// Whether `matrix` has only zeros above its diagonal.

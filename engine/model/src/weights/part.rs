@@ -1,0 +1,12 @@
+//! Tensors of a file as parts of canonical ones.
+
+/// Tensor of a file that holds consecutive rows of a canonical tensor.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Part {
+    /// Name in the file.
+    pub(crate) name: String,
+    /// Shape in the file.
+    pub(crate) shape: Vec<usize>,
+    /// Whether the shape is `[E, in, out]`.
+    pub(crate) transposed: bool,
+}
