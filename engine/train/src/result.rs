@@ -67,7 +67,8 @@ pub fn publish<S: Serialize>(out: &Path, fill: impl FnOnce(&Path) -> Result<S>) 
         fs::remove_dir_all(&unfinished).map_err(|e| EngineError::io(&unfinished, e))?;
     }
     fs::create_dir_all(&unfinished).map_err(|e| EngineError::io(&unfinished, e))?;
-    let summary = fill(&unfinished)?;
+    // The error of `fill` matters more, and the next call removes what is left.
+    let summary = fill(&unfinished).inspect_err(|_| drop(fs::remove_dir_all(&unfinished)))?;
     let report = serde_json::to_value(&summary).and_then(|mut report| {
         compat::add_old_keys(compat::SUMMARY, &mut report);
         serde_json::to_vec_pretty(&report)

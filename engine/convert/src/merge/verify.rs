@@ -44,15 +44,21 @@ pub(super) fn difference(
     let rounded = order.onto == MergeOnto::Bfloat16
         || (order.onto != MergeOnto::Float32 && base.tensors().iter().any(halved));
     let bound = if rounded { DIFFERENCE_MAX_16_BITS * largest.max(1.0) } else { DIFFERENCE_MAX };
-    // Rounding may send a token to another expert, which changes its logits by more than the bound.
-    let may_reroute = rounded && base.spec().features.experts.is_some() && difference.is_finite();
-    if difference <= bound || may_reroute && median_difference(&found, &expected)? <= bound {
+    // Another expert or a recurrent state can carry rounding beyond the bound for some tokens.
+    let amplifies = base.spec().features.experts.is_some() || base.spec().is_recurrent();
+    let is_rounding = rounded && amplifies && difference.is_finite();
+    if difference <= bound || is_rounding && median_difference(&found, &expected)? <= bound {
         return Ok(difference);
     }
-    Err(EngineError::internal(format!(
+    let why = format!(
         "merged model: a logit differs from base + adapter by {difference:.3e}, expected at most {bound:.0e}; the \
          merge was discarded"
-    )))
+    );
+    if is_rounding {
+        let advice = "Rounding to 16 bits changes this model too much; merge with `--onto float32`";
+        return Err(EngineError::input(format!("{why}. {advice}")));
+    }
+    Err(EngineError::internal(why))
 }
 
 /// Returns the largest difference of a logit between the model in `merged` and each of `others`.
