@@ -30,7 +30,9 @@ impl ResolvedRecipe {
     pub(crate) fn new(disk: &RecipeOnDisk, recipe: Recipe) -> Result<Self, Failure> {
         let model = disk.source(&recipe.model);
         let spec = fleetune_model::spec_of(&model.path).map_err(|error| {
-            Failure::from(error).hint("`model_name_or_path` is relative to the recipe's folder")
+            let (failure, hint) =
+                (Failure::from(error), "`model_name_or_path` is relative to the recipe's folder");
+            if model.path.exists() { failure } else { failure.hint(hint) }
         })?;
         let recipe = recipe.fit_model(&spec)?;
         fleetune_train::unsupported::refuse(&recipe)?;

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use fleetune_model::{HEAD, adapter, expected_tensors, selected_tensors, unmatched_patterns};
+use fleetune_shared::model_spec::ModuleRole;
 use fleetune_shared::peft::UnmatchedName;
 use fleetune_shared::recipe::{LoraBias, Method, Objective};
 use fleetune_shared::{AdapterConfig, ModelSpec, Recipe};
@@ -38,7 +39,11 @@ impl TrainedPart {
         let parameters = match (&adapter, &recipe.method) {
             (Some(config), _) => adapter_parameters(config, spec)?,
             (None, Method::Freeze(freeze)) => in_place(selected_tensors(spec, freeze)?),
-            (None, _) => in_place(expected_tensors(spec)),
+            (None, _) => {
+                let modules =
+                    spec.stored_modules().into_iter().filter(|it| it.role != ModuleRole::Buffer);
+                in_place(modules.flat_map(|module| module.tensors()).collect())
+            }
         };
         Ok(Self { adapter, parameters: parameters + score })
     }

@@ -70,6 +70,11 @@ const CONFIGS: &[(&str, &str)] = &[
         "num_attention_heads": 16, "max_position_embeddings": 262144}"#,
     ),
     (
+        "qwen3-30b-a3b",
+        r#"{"model_type": "qwen3_moe", "hidden_size": 2048, "num_hidden_layers": 48, "num_attention_heads": 32,
+        "head_dim": 128, "max_position_embeddings": 40960, "norm_topk_prob": true}"#,
+    ),
+    (
         "gemma-4-e2b",
         r#"{"model_type": "gemma4_text", "hidden_size": 1536, "intermediate_size": 6144, "num_hidden_layers": 35,
         "num_attention_heads": 8, "num_key_value_heads": 1, "num_kv_shared_layers": 20,

@@ -254,7 +254,9 @@ impl Adapter {
         for module in &layout.modules {
             let name = &module.name;
             let Some(layer) = self.layer(name) else {
-                return wrong(format!("target_modules asks for `{name}`, which has no tensors"));
+                return wrong(format!(
+                    "target_modules asks for `{name}`, which has no tensors; was it trained on another base?"
+                ));
             };
             let (out, inp) = layer.features()?;
             let outputs = module.experts * module.out_features;
