@@ -3,6 +3,8 @@
 
 use serde_json::Value;
 
+use crate::values::is_blank;
+
 /// Advice at the end of each refusal.
 pub(crate) const ONLY_TEXT: &str = "only text is supported, also by multimodal models";
 

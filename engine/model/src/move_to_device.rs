@@ -176,7 +176,7 @@ mod tests {
             ("tiny-llama-tied", pissa),
             ("tiny-mistral", ia3),
             ("tiny-llama-tied", whole),
-            ("../families/qwen3_moe/model", lora()),
+            ("qwen3_moe", lora()),
         ] {
             same(name, f32, EXACT, &|model| attach(model, config.clone()));
         }

@@ -206,7 +206,7 @@ fn adapter(t: &mut Translation<'_>) {
         (true, _) => t.set("target_modules", "all-linear"),
         (false, Some(modules)) => t.set("target_modules", modules),
         (false, None) if t.left.get("lora_target_parameters").is_some_and(|it| !is_off(it)) => {
-            t.set("target_modules", json!([]))
+            t.set("target_modules", json!([]));
         }
         (false, None) => {}
     }

@@ -12,7 +12,7 @@
 use std::fmt::Debug;
 use std::ops::Range;
 
-use fleetune_basics::{Activation, KV_BLOCK_TOKENS};
+use fleetune_basics::Activation;
 
 use super::mask::KeyMask;
 use super::{IndexOps, PagedSpan};
@@ -48,7 +48,7 @@ pub struct BatchedLinear<'a> {
     pub adapters: Vec<(Range<usize>, &'a LinearTerms)>,
 }
 
-/// Keys and values of one layer, in blocks of [`KV_BLOCK_TOKENS`] tokens. The backend that created
+/// Keys and values of one layer, in blocks of [`KV_BLOCK_TOKENS`](fleetune_basics::KV_BLOCK_TOKENS) tokens. The backend that created
 /// them chooses the order of the elements in a block.
 #[derive(Clone, Debug)]
 pub struct KvBlocks {

@@ -9,7 +9,8 @@ use fleetune_shared::ModelSpec;
 use safetensors::tensor::Dtype;
 
 use crate::weights::files::SINGLE;
-use crate::weights::placement::{Part, Placement};
+use crate::weights::part::Part;
+use crate::weights::placement::Placement;
 use crate::weights::tensor_file::{TensorEntry, TensorFile};
 use crate::weights::weight_files::WeightFiles;
 use crate::{EngineError, Result};

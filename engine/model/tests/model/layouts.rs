@@ -338,7 +338,7 @@ fn damaged_files_are_refused_by_the_name_of_the_tensor() {
     }
     let folder = edited("formats/qwen3_5-fp8", |_| ());
     edit_config(folder.path(), |it| {
-        it["quantization_config"]["weight_block_size"] = json!([32, 16])
+        it["quantization_config"]["weight_block_size"] = json!([32, 16]);
     });
     assert!(Model::load(folder.path()).unwrap_err().to_string().contains("weight_block_size"));
 }

@@ -9,7 +9,7 @@
 
 use super::IndexerOp;
 use super::builder::{Builder, Parent};
-use crate::model_spec::{AttentionSpec, ModuleRole, Rope};
+use crate::model_spec::{AttentionSpec, Indexer, ModuleRole, Rope};
 
 impl Builder<'_> {
     /// Declares the indexer of `layer`, if the model has one.
