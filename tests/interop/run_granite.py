@@ -48,7 +48,7 @@ def main(work):
     command = ["fleetune-under-test", "up", "--listen", address, "--data-dir", work / "fleet", "--device", "cpu", "--vram", "6GiB"]
     with serving(Server(address, dict(os.environ)), command, "/v1/models", work / "log") as server:
         fleetune("submit", work / "recipe.json", "--wait")
-        fleetune("adapters", "pull", "job:1", "--out", work / "adapter")
+        fleetune("adapters", "pull", "1", "--out", work / "adapter")
         answer = server.post("/v1/chat/completions", model="job:1", messages=QUESTION, max_tokens=TOKENS, temperature=0, logprobs=True)
 
     first, second = (json.loads(line)["loss"] for line in (work / "adapter/metrics.jsonl").read_text().splitlines())
