@@ -107,7 +107,7 @@ fn no_recipe_is_written_that_would_not_start() {
     let folder = tempfile::tempdir().expect("a folder");
     let at = |name: &str| folder.path().join(name).display().to_string();
     fs::create_dir(at("experts")).expect("a folder");
-    fs::write(at("experts/config.json"), r#"{"model_type": "qwen3_moe"}"#).expect("a model");
+    fs::write(at("experts/config.json"), r#"{"model_type": "glm4_moe_lite"}"#).expect("a model");
     let model = fixture("imports/model").display().to_string();
     let write = |model: &str, keys: &str| {
         let data = "datasets: [{path: rows.jsonl, type: chat_template}]";
@@ -117,7 +117,7 @@ fn no_recipe_is_written_that_would_not_start() {
     let import =
         || run(&["import", &at("config.yaml"), "--out", &at("r.yaml"), "--allow-differences"]);
     for (model, keys, cause) in [
-        ("experts", "", "qwen3_moe"),
+        ("experts", "", "glm4_moe_lite"),
         (&model, "lora_r: 0", "`r` is 0"),
         (&model, "lora_target_modules: [in_proj]", "in_proj"),
         (&model, "lora_r: [", "not readable as YAML"),
