@@ -67,6 +67,10 @@ impl Shared {
     }
 
     fn keep(&mut self, hash: Vec<u8>, bytes: Vec<u8>) {
+        // The upload of a killed agent may end before it names a blob.
+        if hash.is_empty() && bytes.is_empty() {
+            return;
+        }
         assert_eq!(blake3::hash(&bytes).as_bytes()[..], hash[..]);
         self.blobs.insert(hash, bytes);
     }
