@@ -1,4 +1,4 @@
-//! Operations that carry a state of fixed size from token to token.
+//! Operations with a recurrent state of fixed size.
 
 /// Tokens between two states that the backward pass of a recurrence keeps.
 pub const RECURRENCE_CHUNK_TOKENS: usize = 64;

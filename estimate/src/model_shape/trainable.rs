@@ -23,7 +23,7 @@ const UNSIZED: [&str; 10] = [
 ];
 const POSITIONS: &str = "max_position_embeddings";
 
-/// What the table of modules tells about a model whose blocks may differ.
+/// Sizes from the table of modules, for a model whose blocks may differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Counted {
     pub(super) parameters: u64,

@@ -1,6 +1,6 @@
 //! Memory of the forward and the backward pass of each block, under any plan.
 //!
-//! What a block keeps and needs does not depend on what the others keep. So one walk for each level of
+//! A block's memory does not depend on the activations that others keep. So one walk for each level of
 //! checkpointing gives the memory of all plans.
 
 use std::cell::OnceCell;

@@ -53,7 +53,7 @@ impl Walk<'_> {
         self.peak
     }
 
-    /// Turns the gradients `dys` of a node's outputs into those of its inputs.
+    /// Derives the gradients of a node's inputs from those of its outputs, `dys`.
     fn differentiate(&mut self, node: &Node, mut dys: Vec<Gradient>) {
         let (pass, number) = (self.pass, self.pass.number);
         // A fourth input is that of an indexer, which passes no gradient back.

@@ -17,7 +17,7 @@ pub(super) struct Gradient(usize);
 #[derive(Default)]
 pub(super) struct Gradients {
     buffers: Vec<Buffer>,
-    /// By [`ValueId`].
+    /// Gradients by [`ValueId`].
     sums: Vec<Option<Gradient>>,
     wanted: Vec<bool>,
     bytes: u64,

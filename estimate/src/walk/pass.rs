@@ -7,7 +7,7 @@ use fleetune_shared::peft::AdapterShape;
 
 use crate::F32;
 
-/// What a run does to one module.
+/// Trained parts of one module.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tuning {
     /// Whether its weight or its bias is trained.
@@ -27,7 +27,7 @@ pub(crate) struct Pass<'a> {
     pub(crate) sequences: u64,
     /// Most tokens of a sequence in the cache, if the pass decodes.
     pub(crate) context: Option<u64>,
-    /// By [`ModuleId`]; empty if nothing is trained.
+    /// Entries by [`ModuleId`]; empty if nothing is trained.
     pub(crate) tunings: Vec<Tuning>,
     /// Whether the inputs of LoRA pairs pass a dropout.
     pub(crate) has_dropout: bool,

@@ -14,7 +14,7 @@ pub(super) enum Order {
     Same,
     /// The two halves of each head of this width are interleaved.
     Pairs(usize),
-    /// Of two alternating runs of this `length`, only those with this `index`.
+    /// Only the runs with this `index`, of two alternating runs of this `length`.
     Runs {
         length: usize,
         index: usize,

@@ -44,7 +44,7 @@ pub(super) fn difference(
     let rounded = order.onto == MergeOnto::Bfloat16
         || (order.onto != MergeOnto::Float32 && base.tensors().iter().any(halved));
     let bound = if rounded { DIFFERENCE_MAX_16_BITS * largest.max(1.0) } else { DIFFERENCE_MAX };
-    // Another expert or a recurrent state can carry rounding beyond the bound for some tokens.
+    // Another expert or a recurrent state can amplify rounding beyond the bound for some tokens.
     let amplifies = base.spec().features.experts.is_some() || base.spec().is_recurrent();
     let is_rounding = rounded && amplifies && difference.is_finite();
     if difference <= bound || is_rounding && median_difference(&found, &expected)? <= bound {

@@ -39,7 +39,7 @@ fn unlike_trl(family: &str, case: &str) -> Option<Result<String, &'static str>> 
     let analysis = |text| format!("<|channel|>analysis<|message|>{text}<|end|><|start|>assistant");
     let last = "<|channel|>final<|message|>";
     let learned = match (family, case) {
-        // Turns whose reasoning the template removes are not learned.
+        // Assistant messages whose reasoning the template removes are not learned.
         ("gemma4_v10", "reasoning") => {
             "<|channel>thought Still winter.<channel|>Yes.<turn|>".into()
         }

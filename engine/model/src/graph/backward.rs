@@ -20,7 +20,7 @@ pub(super) struct Backward<'a> {
     pub(super) pass: &'a ForwardContext<'a>,
     pub(super) parameters: &'a mut Parameters,
     pub(super) gradients: &'a mut Gradients,
-    /// By node.
+    /// Saved results of each node.
     pub(super) saved: &'a [Saved],
     /// See [`Routing::backward`](fleetune_compute::ops::Routing::backward).
     pub(super) balance: Option<&'a [f32]>,

@@ -18,7 +18,7 @@ pub(crate) struct Tape<'a> {
     pass: &'a ForwardContext<'a>,
     graph: &'a Graph,
     values: Values,
-    /// By node.
+    /// Saved results of each node.
     saved: Vec<Saved>,
 }
 

@@ -75,14 +75,14 @@ impl<'a> Stored<'a> {
 
     /// Calls `each` with the values as f32, part by part.
     pub(crate) fn for_each_f32(&self, mut each: impl FnMut(&[f32]) -> Result<()>) -> Result<()> {
-        let mut widened =
+        let mut converted =
             |all: &[bf16]| all.chunks(PART).try_for_each(|part| each(&part.to_f32_vec()));
         match self {
             Self::Tensor(tensor) if tensor.dtype() == DType::BF16 => {
-                widened(&view_as::<bf16>(tensor)?)
+                converted(&view_as::<bf16>(tensor)?)
             }
             Self::Tensor(tensor) => each(&view(tensor)?),
-            Self::Bf16(elements, _) => widened(elements),
+            Self::Bf16(elements, _) => converted(elements),
             Self::Unread(matrix, dims, _) => {
                 slabs(*dims).try_for_each(|rows| each(&view(&rows_of(matrix, rows)?)?))
             }

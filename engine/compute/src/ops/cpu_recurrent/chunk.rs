@@ -61,9 +61,9 @@ pub(super) struct GroupGradients {
 /// The gradients of one head.
 pub(super) struct HeadGradients {
     pub(super) v: Matrix,
-    /// Of `b` in the delta rule, and of `β` in a state space.
+    /// Gradient of `b` in the delta rule, and of `β` in a state space.
     pub(super) write: Vec<f32>,
-    /// Of the logarithm of each token's decay.
+    /// Gradient of the logarithm of each token's decay.
     pub(super) log_decay: Vec<f32>,
 }
 

@@ -78,7 +78,7 @@ impl<'a, N: Element> Operands<'a, N> {
         factor
     }
 
-    /// Turns the gradient of the delta rule's [`Q`] or [`K`] into that before its norm, given the
+    /// Converts the gradient of the delta rule's [`Q`] or [`K`] into that before its norm, given the
     /// results of [`Self::read`].
     pub(super) fn norm_backward(&self, which: usize, normed: &[f32], factor: f32, d: &mut [f32]) {
         let along = dot(normed, d) / self.length(which).powi(2);

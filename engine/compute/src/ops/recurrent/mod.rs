@@ -1,4 +1,4 @@
-//! The operations of layers that carry a state from token to token.
+//! The operations of recurrent layers.
 
 mod heads;
 mod reference;
