@@ -46,8 +46,7 @@ pub fn selected_tensors(spec: &ModelSpec, freeze: &Freeze) -> Result<Vec<(String
     let learning = if freeze.layers < 0 { 0..count } else { blocks - count..blocks };
     let patterns = patterns(freeze)?;
     let mut selected = Vec::new();
-    let modules = spec.stored_modules().into_iter().filter(|it| it.role != ModuleRole::Buffer);
-    for (name, shape) in modules.flat_map(|module| module.tensors()) {
+    for (name, shape) in spec.trainable_tensors() {
         let mut is_trainable =
             ModelSpec::block_of(&name).is_some_and(|index| learning.contains(&index));
         for pattern in &patterns {

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use fleetune_model::{HEAD, adapter, expected_tensors, selected_tensors, unmatched_patterns};
-use fleetune_shared::model_spec::ModuleRole;
 use fleetune_shared::peft::UnmatchedName;
 use fleetune_shared::recipe::{LoraBias, Method, Objective};
 use fleetune_shared::{AdapterConfig, ModelSpec, Recipe};
@@ -39,11 +38,7 @@ impl TrainedPart {
         let parameters = match (&adapter, &recipe.method) {
             (Some(config), _) => adapter_parameters(config, spec)?,
             (None, Method::Freeze(freeze)) => in_place(selected_tensors(spec, freeze)?),
-            (None, _) => {
-                let modules =
-                    spec.stored_modules().into_iter().filter(|it| it.role != ModuleRole::Buffer);
-                in_place(modules.flat_map(|module| module.tensors()).collect())
-            }
+            (None, _) => in_place(spec.trainable_tensors()),
         };
         Ok(Self { adapter, parameters: parameters + score })
     }

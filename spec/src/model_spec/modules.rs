@@ -146,6 +146,13 @@ impl ModelSpec {
         modules
     }
 
+    /// Returns the names and shapes of the tensors that full fine-tuning trains: all stored ones but buffers.
+    #[must_use]
+    pub fn trainable_tensors(&self) -> Vec<(String, Vec<usize>)> {
+        let modules = self.stored_modules().into_iter().filter(|it| it.role != ModuleRole::Buffer);
+        modules.flat_map(|module| module.tensors()).collect()
+    }
+
     /// Returns the parameters of the whole model; a tied head is counted once.
     #[must_use]
     pub fn parameters(&self) -> u64 {
