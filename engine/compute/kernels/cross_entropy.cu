@@ -106,4 +106,36 @@ extern "C" __global__ void log_collisions(
     if (threadIdx.x == 0) collisions.as<double>()[blockIdx.x] = log(of_squares) - 2 * log(of_all);
 }
 
+// −Σ p ln p of a row with the given log-sum-exp.
+__device__ double entropy(const float* row, unsigned vocab, float lse) {
+    float sum = 0;
+    for (unsigned i = threadIdx.x; i < vocab; i += blockDim.x) sum -= expf(row[i] - lse) * (row[i] - lse);
+    return block_sum(static_cast<double>(sum));
+}
+
+extern "C" __global__ void entropies(
+    Array logits,
+    Array results,
+    unsigned vocab
+) {
+    const float* row = logits.as<float>() + static_cast<size_t>(blockIdx.x) * vocab;
+    double result = entropy(row, vocab, static_cast<float>(log_sum_exp(row, vocab)));
+    if (threadIdx.x == 0) results.as<double>()[blockIdx.x] = result;
+}
+
+// Overwrites the logits with −dentropy · p · (ln p + entropy).
+extern "C" __global__ void entropies_backward(
+    Array logits,
+    Array dentropies,
+    unsigned vocab
+) {
+    float* row = logits.as<float>() + static_cast<size_t>(blockIdx.x) * vocab;
+    float dentropy = dentropies.load(blockIdx.x), lse = static_cast<float>(log_sum_exp(row, vocab));
+    float mean = static_cast<float>(entropy(row, vocab, lse));
+    for (unsigned i = threadIdx.x; i < vocab; i += blockDim.x) {
+        float logp = row[i] - lse;
+        row[i] = -dentropy * expf(logp) * (logp + mean);
+    }
+}
+
 }  // namespace losses

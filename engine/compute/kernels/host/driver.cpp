@@ -157,6 +157,8 @@ std::map<std::string, Kernel> kernels = {
     COOPERATING(indexer, select_groups),
     COOPERATING(losses, cross_entropy),
     COOPERATING(losses, cross_entropy_backward),
+    COOPERATING(losses, entropies),
+    COOPERATING(losses, entropies_backward),
     COOPERATING(losses, log_collisions),
     COOPERATING(losses, log_probs),
     COOPERATING(losses, log_probs_backward),

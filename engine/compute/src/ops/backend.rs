@@ -457,6 +457,13 @@ pub trait Backend: Debug + Send + Sync {
     /// independent samples are equal.
     fn log_collisions(&self, logits: &Tensor) -> Result<Vec<f64>>;
 
+    /// Returns the entropy of `softmax(logits)` of each row, in nats.
+    fn entropies(&self, logits: &Tensor) -> Result<Vec<f64>>;
+
+    /// Computes the gradient of [`Self::entropies`]: overwrites `logits` with
+    /// `−dentropy · p · (ln p + entropy)` of each row.
+    fn entropies_backward(&self, logits: &Tensor, dentropies: &[f64]) -> Result<()>;
+
     /// Runs one step of an optimizer for all `tensors`, which have the same kind of rule. On the CPU
     /// [`optim::update`](crate::optim::ElementRule::update) does the same for one tensor.
     fn update(&self, _tensors: &[TensorUpdate]) -> Result<()> {

@@ -30,6 +30,7 @@ mod recurrent;
 mod reduce;
 mod rotary;
 mod routing;
+mod softmax;
 mod transpose;
 
 pub use backend::{AttentionShape, Backend, LowRank, Output, Span};
@@ -48,3 +49,4 @@ pub use paged_span::PagedSpan;
 pub use recurrent::{Recurrent, RecurrentGradients, RecurrentOps, RecurrentReference, StateSpan};
 pub use rotary::{Frequencies, RopeDirection, Rotary};
 pub use routing::Routing;
+pub use softmax::Softmax;

@@ -445,6 +445,14 @@ impl Backend for Bf16Cpu {
     fn log_collisions(&self, logits: &Tensor) -> Result<Vec<f64>> {
         F32Cpu.log_collisions(logits)
     }
+
+    fn entropies(&self, logits: &Tensor) -> Result<Vec<f64>> {
+        F32Cpu.entropies(logits)
+    }
+
+    fn entropies_backward(&self, logits: &Tensor, dentropies: &[f64]) -> Result<()> {
+        F32Cpu.entropies_backward(logits, dentropies)
+    }
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 
 pub(super) mod attention;
 mod cross_entropy;
+mod entropy;
 mod experts;
 mod matmul;
 pub(super) mod norm;
@@ -240,5 +241,13 @@ impl Backend for F32Cpu {
 
     fn log_collisions(&self, logits: &Tensor) -> Result<Vec<f64>> {
         cross_entropy::log_collisions(logits)
+    }
+
+    fn entropies(&self, logits: &Tensor) -> Result<Vec<f64>> {
+        entropy::forward(logits)
+    }
+
+    fn entropies_backward(&self, logits: &Tensor, dentropies: &[f64]) -> Result<()> {
+        entropy::backward(logits, dentropies)
     }
 }

@@ -54,19 +54,35 @@ pub(super) fn log_probs_backward(
     dlogps: &[f64],
 ) -> Result<()> {
     let rows = Rows::new(cuda, logits, targets)?;
-    require(dlogps.len() == targets.len(), || {
-        format!("{} gradients for {} rows", dlogps.len(), targets.len())
-    })?;
-    let dlogps: Vec<f32> = dlogps.iter().map(|dlogp| *dlogp as f32).collect();
-    let dlogps = GpuTensor::upload(&cuda.gpu, &dlogps, dlogps.len())?;
+    let dlogps = upload_gradients(cuda, dlogps, targets.len())?;
     let args = [Arg::InOut(logits), Arg::In(&rows.targets), Arg::In(&dlogps), rows.vocab];
     cuda.gpu.launch(&Launch::new("log_probs_backward", targets.len(), &args))
 }
 
-pub(super) fn log_collisions(cuda: &Cuda, logits: &GpuTensor) -> Result<Vec<f64>> {
+/// Runs a kernel that computes one number from each row.
+pub(super) fn of_rows(cuda: &Cuda, kernel: &'static str, logits: &GpuTensor) -> Result<Vec<f64>> {
     // The targets are not used.
     let rows = Rows::new(cuda, logits, &vec![0; logits.dims()[0]])?;
-    rows.run("log_collisions", &[Arg::In(logits), Arg::Out(&rows.results), rows.vocab])
+    rows.run(kernel, &[Arg::In(logits), Arg::Out(&rows.results), rows.vocab])
+}
+
+pub(super) fn entropies_backward(
+    cuda: &Cuda,
+    logits: &GpuTensor,
+    dentropies: &[f64],
+) -> Result<()> {
+    let (count, vocab) = logits.layout().shape().dims2()?;
+    require_tensor(logits, &[count, vocab], &[DType::F32])?;
+    let dentropies = upload_gradients(cuda, dentropies, count)?;
+    let args = [Arg::InOut(logits), Arg::In(&dentropies), Arg::size(vocab)?];
+    cuda.gpu.launch(&Launch::new("entropies_backward", count, &args))
+}
+
+/// Uploads one gradient for each of `rows` rows, as f32.
+fn upload_gradients(cuda: &Cuda, gradients: &[f64], rows: usize) -> Result<GpuTensor> {
+    require(gradients.len() == rows, || format!("{} gradients for {rows} rows", gradients.len()))?;
+    let gradients: Vec<f32> = gradients.iter().map(|gradient| *gradient as f32).collect();
+    GpuTensor::upload(&cuda.gpu, &gradients, rows)
 }
 
 /// Logits after the shape check, with an f64 result for each row.

@@ -413,7 +413,15 @@ impl Backend for Cuda {
     }
 
     fn log_collisions(&self, logits: &Tensor) -> Result<Vec<f64>> {
-        losses::log_collisions(self, logits.on_gpu()?)
+        losses::of_rows(self, "log_collisions", logits.on_gpu()?)
+    }
+
+    fn entropies(&self, logits: &Tensor) -> Result<Vec<f64>> {
+        losses::of_rows(self, "entropies", logits.on_gpu()?)
+    }
+
+    fn entropies_backward(&self, logits: &Tensor, dentropies: &[f64]) -> Result<()> {
+        losses::entropies_backward(self, logits.on_gpu()?, dentropies)
     }
 
     fn update(&self, tensors: &[TensorUpdate]) -> Result<()> {

@@ -25,7 +25,7 @@ pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
     let logits = elements.tensor(&[labels, vocab], 8.0)?;
     let targets: Arc<[u32]> = elements.ids(labels, vocab).into();
     let derivatives: Vec<f64> = (0..labels).map(|row| 0.5 - row as f64 / labels as f64).collect();
-    let count = labels * vocab;
+    let (dentropies, count) = (derivatives.clone(), labels * vocab);
     // Every case has the same inputs. `backward` is set if they are overwritten and have to be
     // compared.
     let case = |op, backward: bool, run: Box<Loss>| {
@@ -76,6 +76,15 @@ pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
             }),
         ),
         case("log_collisions", false, Box::new(|ops, t| ops.log_collisions(t))),
+        case("entropies", false, Box::new(|ops, t| ops.entropies(t))),
+        case(
+            "entropies_backward",
+            true,
+            Box::new(move |ops, t| {
+                ops.entropies_backward(t, &dentropies)?;
+                Ok(Vec::new())
+            }),
+        ),
     ])
 }
 
