@@ -271,6 +271,7 @@ async fn work_between_two_events_advances_the_progress_counter() {
         memory_bytes_limit: None,
         memory_bytes_budget: None,
         pause_at: None,
+        reward_models: Vec::new(),
     };
     let (mut marks, before) = (Marks::default(), progress::units());
     train(&order, &mut marks).unwrap();

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ByteSize, Estimate, FailureKind, MeasuredBatch, PeakSource};
+use crate::{ByteSize, Estimate, FailureKind, MeasuredBatch, PeakSource, SampleAnswer};
 
 /// Metrics of one optimizer step, as written to `metrics.jsonl`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -118,6 +118,13 @@ pub enum TrainerEvent {
     },
     /// An optimizer step is complete.
     Step(StepMetrics),
+    /// Some answers of a generation, sent before the first step that trains on them.
+    Samples {
+        /// Number of that step.
+        step: u64,
+        /// Answers with shortened texts.
+        answers: Vec<SampleAnswer>,
+    },
     /// Heartbeat, sent every few seconds. If `units` does not increase, the trainer hangs.
     Progress {
         /// Completed units of work: layers, rows or tensors.

@@ -11,6 +11,7 @@
 #![warn(missing_docs)]
 
 mod access;
+mod answers;
 mod artifact;
 mod availability;
 pub mod compat;
@@ -33,6 +34,7 @@ mod telemetry;
 pub mod view;
 
 pub use access::{Role, UserName};
+pub use answers::{RewardInput, RewardRequest, SampleAnswer, Scores};
 pub use artifact::{
     Artifact, ArtifactFile, ArtifactKind, FileName, FileNameError, Input, InputRole, Lineage,
 };

@@ -18,6 +18,9 @@ pub struct TrainOrder {
     pub data: DataFiles,
     /// PEFT folder to start from instead of a new adapter.
     pub init_adapter: Option<PathBuf>,
+    /// PEFT folder of each `model` among the recipe's `rewards`, in their order.
+    #[serde(default)]
+    pub reward_models: Vec<PathBuf>,
     /// Output folder for checkpoints, metrics, the report and the result.
     pub out: PathBuf,
     /// Checkpoint folder to resume from.

@@ -52,6 +52,14 @@ impl BatchChange {
         {
             file.per_device_train_batch_size = Some(self.micro_batch);
             file.gradient_accumulation_steps = Some(self.accumulation);
+            if let Some(online) = recipe.objective.online() {
+                // A generation keeps its size, which this key counts in micro-batches.
+                if file.steps_per_generation.take().is_some() {
+                    file.generation_batch_size = Some(online.generation.batch as u64);
+                }
+                let wave = online.generation.wave as u64 * self.micro_batch;
+                file.max_num_seqs = Some(wave.div_ceil(recipe.batching.micro_batch as u64));
+            }
             // The evaluation loss is a sum over rows, so smaller micro-batches do not change it.
             if recipe.evaluation.strategy != EvalStrategy::No {
                 let rows = self.micro_batch.min(recipe.evaluation.micro_batch as u64);

@@ -48,6 +48,16 @@ impl Recipe {
             }
             self.data.max_length = limit;
         }
+        if let Some(online) = self.objective.online()
+            && online.generation.max_completion_length >= self.data.max_length
+        {
+            let expected = format!("less than the model's max_position_embeddings, {limit}");
+            return refuse(
+                "max_completion_length",
+                online.generation.max_completion_length,
+                expected,
+            );
+        }
         let usual = model.hidden_size + model.query_width() + model.intermediate_size;
         let graph = model.shared_graph();
         let width = graph.values.iter().map(|it| it.rows * it.width).fold(usual, usize::max);

@@ -263,6 +263,7 @@ fn work(start: &Start, workspace: &Workspace, cache: &Cache, device: Device) -> 
             memory_bytes_limit: Some(start.vram_bytes_limit),
             memory_bytes_budget: start.vram_bytes_budget,
             pause_at: start.pause_at,
+            reward_models: Vec::new(),
         })),
         Work::Serve(server) => OrderedWork::Serve(ServeOrder {
             model,

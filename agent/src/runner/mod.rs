@@ -440,6 +440,7 @@ impl TrainerListener<'_> {
             }
             TrainerEvent::Progress { .. }
             | TrainerEvent::Peak { .. }
+            | TrainerEvent::Samples { .. }
             | TrainerEvent::Paused { .. }
             | TrainerEvent::Finished { .. }
             | TrainerEvent::Failed { .. } => {}

@@ -137,6 +137,7 @@ impl Watcher {
             }
             TrainerEvent::Progress { .. }
             | TrainerEvent::Peak { .. }
+            | TrainerEvent::Samples { .. }
             | TrainerEvent::Paused { .. }
             | TrainerEvent::Finished { .. }
             | TrainerEvent::Failed { .. } => {}

@@ -114,6 +114,7 @@ impl ResolvedRecipe {
             memory_bytes_limit: None,
             memory_bytes_budget: None,
             pause_at: None,
+            reward_models: Vec::new(),
         })
     }
 

@@ -43,6 +43,7 @@ fn train_and_merge_smollm2() {
         memory_bytes_limit: None,
         memory_bytes_budget: None,
         pause_at: None,
+        reward_models: Vec::new(),
     };
     train(&order, &mut SilentObserver).unwrap();
     let order = MergeOrder {

@@ -199,6 +199,7 @@ fn run(
         memory_bytes_limit: limit,
         memory_bytes_budget: None,
         pause_at: None,
+        reward_models: Vec::new(),
     };
     let summary =
         train(&order, &mut SilentObserver).unwrap_or_else(|error| panic!("{keys}: {error}"));

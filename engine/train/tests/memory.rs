@@ -63,6 +63,7 @@ fn run(
         memory_bytes_limit: limit,
         memory_bytes_budget: None,
         pause_at: None,
+        reward_models: Vec::new(),
     };
     let _ = std::fs::remove_dir_all(&order.out);
     let result = train(&order, &mut SilentObserver);

@@ -57,6 +57,22 @@ pub enum FinetuningTask {
     Simpo,
     /// Reward model with Bradley–Terry loss.
     Reward,
+    /// Group relative policy optimization, arXiv 2402.03300, and related losses by `loss_type`.
+    Grpo,
+    /// REINFORCE with a leave-one-out baseline, arXiv 2402.14740.
+    Rloo,
+    /// DPO on pairs of the model's own answers, arXiv 2402.04792.
+    OnlineDpo,
+    /// Proximal policy optimization with a value head, arXiv 1707.06347.
+    Ppo,
+}
+
+impl FinetuningTask {
+    /// Returns whether the model learns from its own answers.
+    #[must_use]
+    pub fn is_online(self) -> bool {
+        matches!(self, Self::Grpo | Self::Rloo | Self::OnlineDpo | Self::Ppo)
+    }
 }
 
 /// Type of adapter, as in PEFT.

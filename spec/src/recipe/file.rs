@@ -11,6 +11,7 @@ use super::enums::{
     Sampling, ScheduleArgs, ScheduleName, StoppingStrategy, SwitchOrWord, TargetModules,
     TruncationMode, eval_strategy,
 };
+use super::policy_enums::{ImportanceSampling, KlEstimator, RewardAggregation};
 use super::sweep::SweepFile;
 
 /// Recipe file with one field per key. Unknown keys are refused.
@@ -237,11 +238,11 @@ pub struct RecipeFile {
     pub bnb_4bit_use_double_quant: Option<bool>,
 
     // ── training ─────────────────────────────────────────────────────────────────────────────────
-    /// Peak learning rate. Default 2e-5 for `sft`, 1e-5 for `reward` and 1e-6 for other tasks; ten
-    /// times as much for adapters.
+    /// Peak learning rate. Default 2e-5 for `sft`, 1e-5 for `reward`, 3e-6 for `ppo`, 5e-7 for
+    /// `online_dpo` and 1e-6 for other tasks; ten times as much for adapters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub learning_rate: Option<f64>,
-    /// Rows per micro-batch. Default 8.
+    /// Rows per micro-batch; answers for `grpo`, `rloo` and `ppo`. Default 8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub per_device_train_batch_size: Option<u64>,
     /// Micro-batches per optimizer step. Default 1.
@@ -322,13 +323,16 @@ pub struct RecipeFile {
 
     // ── preferences ──────────────────────────────────────────────────────────────────────────────
     /// Loss function. DPO: `sigmoid` (default), `hinge`, `ipo`, `robust`, `exo_pair`, …, or a list
-    /// of them. KTO: `kto` (default). CPO: `sigmoid` (default), `hinge`, `ipo`, `simpo`.
+    /// of them. KTO: `kto` (default). CPO: `sigmoid` (default), `hinge`, `ipo`, `simpo`. GRPO:
+    /// `dapo` (default), `grpo`, `bnpo`, `dr_grpo`, `luspo`, `cispo`, `sapo`, `vespo`. Online DPO:
+    /// `sigmoid` (default), `ipo`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loss_type: Option<OneOrMany>,
     /// Weights of several DPO losses. Default 1 each.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loss_weights: Option<Vec<f64>>,
-    /// Strength of the regularisation towards the reference model. Default 0.1; SimPO 2.
+    /// Strength of the regularisation towards the reference model. Default 0.1; SimPO 2; RLOO 0.05;
+    /// GRPO 0, which needs no reference.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub beta: Option<f64>,
     /// DPO, CPO: expected fraction of wrong labels. Default 0.
@@ -372,9 +376,212 @@ pub struct RecipeFile {
     /// Reward: weight of the term that moves the mean reward towards zero, arXiv 2312.09244.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub center_rewards_coefficient: Option<f64>,
-    /// Preference methods: disable dropout. Default true.
+    /// Disable dropout. Default true for all tasks but `sft`, `grpo` and `rloo`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disable_dropout: Option<bool>,
+
+    // ── generation ────────────────────────────────────────────────────────────────────────────────
+    /// Functions that score answers, for `grpo`, `rloo`, `online_dpo` and `ppo`. See
+    /// [rewards](rewards.md).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rewards: Option<Vec<Value>>,
+    /// Weight of each of `rewards`, instead of its `weight`. Default 1 each.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reward_weights: Option<Vec<f64>>,
+    /// GRPO, RLOO: answers to each prompt. Default 8; RLOO 2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub num_generations: Option<u64>,
+    /// Answers to each held-out prompt. Default: as many as in training.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub num_generations_eval: Option<u64>,
+    /// Maximum tokens of an answer. Default 512; online DPO 64; PPO 53.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_completion_length: Option<u64>,
+    /// Online DPO: TRL's name of `max_completion_length`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_new_tokens: Option<u64>,
+    /// PPO: TRL's name of `max_completion_length`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub response_length: Option<u64>,
+    /// Maximum tokens of a prompt, instead of `max_length` for prompt and answer together. Default
+    /// 512.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_prompt_length: Option<u64>,
+    /// GRPO, RLOO: answers that are sampled together, a multiple of the answers of an optimizer
+    /// step. Default: those of one step.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub generation_batch_size: Option<u64>,
+    /// GRPO, RLOO: `generation_batch_size` in micro-batches. Default `gradient_accumulation_steps`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub steps_per_generation: Option<u64>,
+    /// GRPO, RLOO: passes over the same answers. Default 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub num_iterations: Option<u64>,
+    /// Answers that are decoded at a time, named as in vLLM. It changes memory and speed only.
+    /// Default 64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_num_seqs: Option<u64>,
+    /// Divisor of the logits in sampling and in the loss. Default 1; online DPO 0.9; PPO 0.7.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub temperature: Option<f64>,
+    /// Sample from the most likely tokens that have this probability together. Default 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub top_p: Option<f64>,
+    /// Sample from this many of the most likely tokens. Default 0: all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub top_k: Option<u64>,
+    /// Sample from tokens with at least this share of the largest probability.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub min_p: Option<f64>,
+    /// Penalty in sampling for tokens of the prompt and the answer so far. Default 1: none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repetition_penalty: Option<f64>,
+    /// Shuffle the prompts in each epoch. Default true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shuffle_dataset: Option<bool>,
+    /// GRPO, RLOO: replace groups whose answers all have the same reward by answers to further
+    /// prompts, arXiv 2503.14476. Default false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dynamic_sampling: Option<bool>,
+    /// Rounds of replacements for one generation under `dynamic_sampling`. Default 3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_resample_times: Option<u64>,
+    /// Online DPO, PPO: subtracted from the reward of an answer that does not end.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missing_eos_penalty: Option<f64>,
+    /// Write all answers with their rewards to `completions.jsonl`. Default false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_completions: Option<bool>,
+    /// Sample answers that each generation reports. Default 4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub num_completions_to_print: Option<u64>,
+    /// Report sample answers to different prompts, instead of one group. Default false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_unique_prompts: Option<bool>,
+
+    // ── GRPO ──────────────────────────────────────────────────────────────────────────────────────
+    /// GRPO, RLOO: the probability ratio is clipped below `1 − epsilon`. Default 0.2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub epsilon: Option<f64>,
+    /// GRPO, RLOO: the ratio is clipped above `1 + epsilon_high`. Default `epsilon`. For `cispo` it
+    /// is the largest ratio; default 5.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub epsilon_high: Option<f64>,
+    /// Largest ratio of answers with a negative advantage, arXiv 2505.07291.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delta: Option<f64>,
+    /// Unit that has a ratio. Default `token`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub importance_sampling_level: Option<ImportanceSampling>,
+    /// Divide advantages by the deviation of the `group` (default, `true`), of the `batch`, or by
+    /// `none` (`false`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scale_rewards: Option<SwitchOrWord>,
+    /// Combination of several rewards. Default `sum_then_normalize`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub multi_objective_aggregation: Option<RewardAggregation>,
+    /// GRPO, RLOO: do not train on answers that reach `max_completion_length` without an end.
+    /// Default false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mask_truncated_completions: Option<bool>,
+    /// Train on this share of tokens with the highest entropy, arXiv 2506.01939. Default 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub top_entropy_quantile: Option<f64>,
+    /// Weight of the entropy bonus. Default 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub entropy_coef: Option<f64>,
+    /// Raise `entropy_coef` while the entropy is at most `entropy_target`, and lower it otherwise,
+    /// arXiv 2505.22312. Default false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub use_adaptive_entropy: Option<bool>,
+    /// Smallest adaptive `entropy_coef`. Default 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub entropy_coef_min: Option<f64>,
+    /// Largest adaptive `entropy_coef`. Default 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub entropy_coef_max: Option<f64>,
+    /// Change of the adaptive `entropy_coef` in a step. Default 0.005.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub entropy_coef_delta: Option<f64>,
+    /// Entropy that the adaptive bonus keeps up, in nats. Default 0.2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub entropy_target: Option<f64>,
+    /// Ignore answers with a negative advantage whose mean log-probability has fallen by more than
+    /// this since they were sampled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub off_policy_mask_threshold: Option<f64>,
+    /// Multiply the KL term by the probability ratio. Default true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub use_bias_correction_kl: Option<bool>,
+    /// GRPO, RLOO, without an adapter: move the reference towards the model, arXiv 2404.09656.
+    /// Default false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sync_ref_model: Option<bool>,
+    /// Share of the model in the new reference. Default 0.6.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ref_model_mixup_alpha: Option<f64>,
+    /// Optimizer steps between two moves of the reference. Default 512.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ref_model_sync_steps: Option<u64>,
+    /// `sapo`: temperature of the gate for positive advantages. Default 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sapo_temperature_pos: Option<f64>,
+    /// `sapo`: temperature of the gate for other advantages. Default 1.05.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sapo_temperature_neg: Option<f64>,
+    /// `vespo`: exponent of the weight for advantages from 0 up. Default 2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vespo_k_pos: Option<f64>,
+    /// `vespo`: decay of the weight for advantages from 0 up. Default 3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vespo_lambda_pos: Option<f64>,
+    /// `vespo`: exponent of the weight for negative advantages. Default 3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vespo_k_neg: Option<f64>,
+    /// `vespo`: decay of the weight for negative advantages. Default 2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vespo_lambda_neg: Option<f64>,
+    /// RLOO: standardise the advantages of a generation. Default false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub normalize_advantages: Option<bool>,
+    /// RLOO: smallest and largest reward.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reward_clip_range: Option<Vec<f64>>,
+
+    // ── PPO ───────────────────────────────────────────────────────────────────────────────────────
+    /// Passes over the same answers. Default 4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub num_ppo_epochs: Option<u64>,
+    /// Optimizer steps of one pass; a generation has answers for so many steps. Default 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub num_mini_batches: Option<u64>,
+    /// Answers of the whole run, instead of `max_steps` or `num_train_epochs`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub total_episodes: Option<u64>,
+    /// Weight of the KL penalty in the reward. Default 0.05.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kl_coef: Option<f64>,
+    /// Estimator of the KL divergence. Default `k1`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kl_estimator: Option<KlEstimator>,
+    /// The probability ratio is clipped to `1 ± cliprange`. Default 0.2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cliprange: Option<f64>,
+    /// Values are clipped to this distance from those of the generation. Default 0.2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cliprange_value: Option<f64>,
+    /// Weight of the value loss. Default 0.1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vf_coef: Option<f64>,
+    /// Discount of later rewards. Default 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gamma: Option<f64>,
+    /// The λ of generalised advantage estimation, arXiv 1506.02438. Default 0.95.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lam: Option<f64>,
+    /// Scale the rewards of a generation to a deviation of 1. Default false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub whiten_rewards: Option<bool>,
 
     // ── checkpoints ──────────────────────────────────────────────────────────────────────────────
     /// Optimizer steps between checkpoints. Default 500; 0 disables them.
@@ -406,7 +613,8 @@ pub struct RecipeFile {
     /// Return the best checkpoint instead of the last step. Default false.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub load_best_model_at_end: Option<bool>,
-    /// Metric that selects the best checkpoint. Default `eval_loss`.
+    /// Metric that selects the best checkpoint. Default `eval_loss`, or `eval_reward` for tasks
+    /// with `rewards`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metric_for_best_model: Option<String>,
     /// Whether a higher metric is better. Default false for losses.

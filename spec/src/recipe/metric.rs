@@ -7,6 +7,7 @@ use super::file::RecipeFile;
 use super::sweep::{SweepGoal, SweepValues};
 
 const EVAL_LOSS: &str = "eval_loss";
+const EVAL_REWARD: &str = "eval_reward";
 const ACCURACIES: &str = "eval_rewards/accuracies";
 const MARGINS: &str = "eval_rewards/margins";
 const CHOSEN: &str = "eval_rewards/chosen";
@@ -24,6 +25,7 @@ impl FinetuningTask {
             // An accuracy needs pairs.
             Self::Kto => &[EVAL_LOSS, MARGINS, CHOSEN, REJECTED],
             Self::Reward => &[EVAL_LOSS, "eval_accuracy", "eval_margin"],
+            Self::Grpo | Self::Rloo | Self::OnlineDpo | Self::Ppo => &[EVAL_REWARD],
         }
     }
 }
@@ -60,7 +62,9 @@ impl Ranking {
     #[must_use]
     pub fn requested(file: &RecipeFile) -> Self {
         let sweep = file.sweep.as_ref();
-        let own = eval_metric_name(file.metric_for_best_model.as_deref().unwrap_or(EVAL_LOSS));
+        let own = eval_metric_name(
+            file.metric_for_best_model.as_deref().unwrap_or(file.default_metric()),
+        );
         let metric = sweep.and_then(|sweep| sweep.metric.as_deref()).unwrap_or(&own);
         let usual = Self::by(&eval_metric_name(metric));
         let own_goal = file.greater_is_better.filter(|_| usual.metric == own).map(goal);
@@ -80,7 +84,7 @@ impl Ranking {
         } else if file.eval_metrics().contains(&requested.metric.as_str()) {
             requested
         } else {
-            Self::by(EVAL_LOSS)
+            Self::by(file.default_metric())
         }
     }
 }
@@ -90,6 +94,16 @@ fn goal(greater_is_better: bool) -> SweepGoal {
 }
 
 impl RecipeFile {
+    /// Returns the default of `metric_for_best_model`.
+    #[must_use]
+    pub fn default_metric(&self) -> &'static str {
+        if self.rewards.is_some() || self.swept("rewards").is_some() {
+            EVAL_REWARD
+        } else {
+            EVAL_LOSS
+        }
+    }
+
     /// Returns the values that the recipe's sweep gives to a key.
     #[must_use]
     pub fn swept(&self, key: &str) -> Option<&SweepValues> {

@@ -14,6 +14,7 @@
 mod enums;
 mod file;
 mod metric;
+mod policy_enums;
 mod read;
 mod received;
 mod renamed;
@@ -30,13 +31,19 @@ pub use enums::{
 };
 pub use file::RecipeFile;
 pub use metric::{Ranking, eval_metric_name};
+pub use policy_enums::{ImportanceSampling, KlEstimator, RewardAggregation};
 pub use read::{RecipeError, nearest_key, read_values, schema, synonym};
 pub use renamed::{RENAMED_KEY, rename_recipe_keys};
+pub use settings::reward;
 pub use settings::{
     AdamW, Batching, BestModel, Checkpointing, Clip, Cpo, CpoLoss, DataNames, DataSettings, Dpo,
     DpoLoss, Duration, EarlyStopping, Evaluation, FourBit, Freeze, HeldOut, Ia3, Kto, KtoLoss,
     Lora, LoraInit, Method, Mixing, MomentDtype, Objective, Optim, Packing, Quantization, Recipe,
     RewardModelling, Schedule, SupervisedFineTuning, Targets, Warmup,
+};
+pub use settings::{
+    AdaptiveEntropy, Algorithm, Generation, Grpo, GrpoLoss, Online, OnlineDpo, Ppo, ReferenceSync,
+    Reporting, RewardScaling, Rloo,
 };
 pub use sweep::{
     SweepBudget, SweepDistribution, SweepFile, SweepGoal, SweepOptions, SweepRange, SweepSampler,

@@ -127,6 +127,7 @@ mod tests {
             memory_bytes_limit: None,
             memory_bytes_budget: None,
             pause_at: None,
+            reward_models: Vec::new(),
         }
     }
 

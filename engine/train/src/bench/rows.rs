@@ -30,7 +30,7 @@ pub fn write(
             let (first, second) = (tokens(0), tokens(1));
             let (prompt, answer) = first.split_at(1);
             let line: Value = match objective {
-                Objective::Sft(_) => json!({"input_ids": first}),
+                Objective::Sft(_) | Objective::Online(_) => json!({"input_ids": first}),
                 Objective::Kto(_) => json!({
                     "prompt_ids": prompt,
                     "completion_ids": answer,

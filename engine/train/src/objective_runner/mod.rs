@@ -47,6 +47,7 @@ impl<'a> ObjectiveRunner<'a> {
         let grading = match objective {
             Objective::Sft(sft) => return Self::Text { smoothing: sft.label_smoothing },
             Objective::Reward(settings) => return Self::Reward(RewardObjective::new(*settings)),
+            Objective::Online(_) => return Self::Text { smoothing: 0.0 },
             Objective::Dpo(dpo) => CompletionScoring::Dpo(dpo.clone()),
             Objective::Kto(kto) => CompletionScoring::Kto(*kto),
             Objective::Orpo { beta, .. } => CompletionScoring::Orpo { beta: *beta },

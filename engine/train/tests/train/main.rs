@@ -116,6 +116,7 @@ impl Scenario {
             memory_bytes_limit: None,
             memory_bytes_budget: None,
             pause_at: None,
+            reward_models: Vec::new(),
         };
         Self { out, order }
     }

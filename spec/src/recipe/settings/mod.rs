@@ -5,12 +5,18 @@ use serde::Serialize;
 mod data;
 mod method;
 mod objective;
+mod online;
+pub mod reward;
 mod training;
 
 pub use data::{DataNames, DataSettings, HeldOut, Mixing, Packing};
 pub use method::{FourBit, Freeze, Ia3, Lora, LoraInit, Method, Quantization, Targets};
 pub use objective::{
     Cpo, CpoLoss, Dpo, DpoLoss, Kto, KtoLoss, Objective, RewardModelling, SupervisedFineTuning,
+};
+pub use online::{
+    AdaptiveEntropy, Algorithm, Generation, Grpo, GrpoLoss, Online, OnlineDpo, Ppo, ReferenceSync,
+    Reporting, RewardScaling, Rloo,
 };
 pub use training::{
     AdamW, Batching, BestModel, Checkpointing, Clip, Duration, EarlyStopping, Evaluation,

@@ -1,6 +1,7 @@
 //! Training objectives.
 
 use super::super::enums::FDivergence;
+use super::online::Online;
 
 /// Training objective.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,9 +23,20 @@ pub enum Objective {
     Cpo(Cpo),
     /// Scalar reward for whole completions.
     Reward(RewardModelling),
+    /// Rewards for the model's own answers.
+    Online(Box<Online>),
 }
 
 impl Objective {
+    /// Returns the settings of a task in which the model learns from its own answers.
+    #[must_use]
+    pub fn online(&self) -> Option<&Online> {
+        match self {
+            Self::Online(online) => Some(online),
+            _ => None,
+        }
+    }
+
     /// Returns whether dropout is disabled, regardless of the adapter's settings.
     #[must_use]
     pub fn disables_dropout(&self) -> bool {
@@ -35,6 +47,7 @@ impl Objective {
             Self::Orpo { disable_dropout, .. } => *disable_dropout,
             Self::Cpo(cpo) => cpo.disable_dropout,
             Self::Reward(reward) => reward.disable_dropout,
+            Self::Online(online) => online.disable_dropout,
         }
     }
 
@@ -49,6 +62,7 @@ impl Objective {
             Self::Dpo(dpo) => dpo.rpo_alpha.is_some() || dpo.losses.iter().any(of_all),
             Self::Cpo(cpo) => cpo.alpha != 0.0,
             Self::Kto(_) | Self::Orpo { .. } => true,
+            Self::Online(online) => online.couples_rows(),
         }
     }
 
@@ -58,6 +72,7 @@ impl Objective {
         match self {
             Self::Sft(_) | Self::Kto(_) => 1,
             Self::Dpo(_) | Self::Orpo { .. } | Self::Cpo(_) | Self::Reward(_) => 2,
+            Self::Online(online) => online.algorithm.answers_per_row(),
         }
     }
 }

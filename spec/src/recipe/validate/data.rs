@@ -1,9 +1,10 @@
 //! Validation of keys about data.
 
-use super::super::enums::{FinetuningTask, OneOrMany};
+use super::super::enums::{FinetuningTask, OneOrMany, Sampling};
 use super::super::{
     DataFormat, DataNames, DataSettings, HeldOut, Mixing, Packing, RecipeError, RecipeFile,
 };
+use super::generation;
 use super::range::{Rules, SMALLEST, refuse};
 
 pub(super) fn data(rules: Rules, file: &RecipeFile) -> Result<DataSettings, RecipeError> {
@@ -33,7 +34,7 @@ pub(super) fn data(rules: Rules, file: &RecipeFile) -> Result<DataSettings, Reci
             .map(|n| rules.count("max_samples", Some(n), 0, 1, 1 << 40))
             .transpose()?
             .map(|n| n as u64),
-        max_length: rules.count("max_length", file.max_length, 1024, 2, 1 << 24)?,
+        max_length: max_length(rules, file)?,
         over_length: file.over_length.unwrap_or_default(),
         truncation: file.truncation_mode.unwrap_or_default(),
         packing: packing(rules, file)?,
@@ -42,8 +43,24 @@ pub(super) fn data(rules: Rules, file: &RecipeFile) -> Result<DataSettings, Reci
         chat_template: rules.path("chat_template", file.chat_template.as_ref())?,
         chat_template_path: rules.path("chat_template_path", file.chat_template_path.as_ref())?,
         template_arguments: file.chat_template_kwargs.clone().unwrap_or_default(),
-        sampling: file.train_sampling_strategy.unwrap_or_default(),
+        sampling: sampling(rules, file)?,
     })
+}
+
+fn max_length(rules: Rules, file: &RecipeFile) -> Result<usize, RecipeError> {
+    if file.task.unwrap_or_default().is_online() {
+        return generation::max_length(rules, file);
+    }
+    rules.count("max_length", file.max_length, 1024, 2, 1 << 24)
+}
+
+fn sampling(rules: Rules, file: &RecipeFile) -> Result<Sampling, RecipeError> {
+    let Some(shuffles) = file.shuffle_dataset else {
+        return Ok(file.train_sampling_strategy.unwrap_or_default());
+    };
+    let other = [("train_sampling_strategy", file.train_sampling_strategy.is_some())];
+    rules.absent(&other, "where `shuffle_dataset` is set")?;
+    Ok(if shuffles { Sampling::Random } else { Sampling::Sequential })
 }
 
 fn paths(
@@ -165,6 +182,7 @@ fn layout(rules: Rules, file: &RecipeFile) -> Result<DataFormat, RecipeError> {
             return Ok(named);
         }
         FinetuningTask::Sft => return Ok(named),
+        task if task.is_online() => return Ok(named),
         FinetuningTask::Kto => Kto,
         _ => Preference,
     };

@@ -1,10 +1,14 @@
 //! Conversion of a [`RecipeFile`] to a [`Recipe`]: ranges, combinations and defaults.
 
 mod data;
+mod generation;
+mod losses;
 mod method;
 mod objective;
+mod online;
 mod range;
 mod requirements;
+mod rewards;
 mod training;
 
 use range::Rules;
@@ -34,6 +38,7 @@ fn validate(rules: Rules, file: RecipeFile) -> Result<Recipe, RecipeError> {
             "at most 4294967296 (rows × accumulation × max_length)",
         )?;
     }
+    let objective = objective::objective(rules, &file, batching)?;
     let recipe = Recipe {
         name: name(rules, &file)?,
         priority: file.priority.unwrap_or(0),
@@ -41,10 +46,9 @@ fn validate(rules: Rules, file: RecipeFile) -> Result<Recipe, RecipeError> {
         requirements: requirements::requirements(rules, &file)?,
         model,
         init_adapter: rules.path("init_adapter", file.init_adapter.as_ref())?,
-        objective: objective::objective(rules, &file)?,
         quantization: method::quantization(rules, &file, &method)?,
         batching,
-        duration: training::duration(rules, &file)?,
+        duration: training::duration(rules, &file, &objective)?,
         schedule: training::schedule(rules, &file, &method)?,
         optim: training::optim(rules, &file)?,
         clip: training::clip(rules, &file)?,
@@ -66,6 +70,7 @@ fn validate(rules: Rules, file: RecipeFile) -> Result<Recipe, RecipeError> {
         seed: file.seed.unwrap_or(42),
         checkpointing: training::checkpointing(rules, &file)?,
         evaluation: training::evaluation(rules, &file, &data.held_out)?,
+        objective,
         data,
         method,
         file,

@@ -2,20 +2,22 @@
 
 use super::super::enums::{FinetuningTask as Task, OneOrMany};
 use super::super::{
-    Cpo, CpoLoss, Dpo, DpoLoss, Kto, KtoLoss, Objective, RecipeError, RecipeFile, RewardModelling,
-    SupervisedFineTuning,
+    Batching, Cpo, CpoLoss, Dpo, DpoLoss, Kto, KtoLoss, Objective, RecipeError, RecipeFile,
+    RewardModelling, SupervisedFineTuning,
 };
-use super::range::{Rules, SMALLEST, refuse};
+use super::losses::{loss, one_loss};
+use super::online;
+use super::range::{Rules, SMALLEST};
 
 /// Returns keys that only some tasks have: name, whether it is set, and these tasks.
 fn only_some(file: &RecipeFile) -> [(&'static str, bool, &'static [Task]); 21] {
-    use Task::{Cpo, Dpo, Kto, Orpo, Reward, Sft, Simpo};
+    use Task::{Cpo, Dpo, Grpo, Kto, OnlineDpo, Orpo, Ppo, Reward, Rloo, Sft, Simpo};
     [
         ("assistant_only_loss", file.assistant_only_loss.is_some(), &[Sft]),
         ("completion_only_loss", file.completion_only_loss.is_some(), &[Sft]),
-        ("loss_type", file.loss_type.is_some(), &[Dpo, Kto, Cpo]),
+        ("loss_type", file.loss_type.is_some(), &[Dpo, Kto, Cpo, Grpo, OnlineDpo]),
         ("loss_weights", file.loss_weights.is_some(), &[Dpo]),
-        ("beta", file.beta.is_some(), &[Dpo, Kto, Orpo, Cpo, Simpo]),
+        ("beta", file.beta.is_some(), &[Dpo, Kto, Orpo, Cpo, Simpo, Grpo, Rloo, OnlineDpo]),
         ("label_smoothing", file.label_smoothing.is_some(), &[Dpo, Cpo, Simpo]),
         ("f_divergence_type", file.f_divergence_type.is_some(), &[Dpo]),
         ("f_alpha_divergence_coef", file.f_alpha_divergence_coef.is_some(), &[Dpo]),
@@ -29,18 +31,28 @@ fn only_some(file: &RecipeFile) -> [(&'static str, bool, &'static [Task]); 21] {
         ("cpo_alpha", file.cpo_alpha.is_some(), &[Cpo, Simpo]),
         ("simpo_gamma", file.simpo_gamma.is_some(), &[Cpo, Simpo]),
         ("center_rewards_coefficient", file.center_rewards_coefficient.is_some(), &[Reward]),
-        ("disable_dropout", file.disable_dropout.is_some(), &[Dpo, Kto, Orpo, Cpo, Simpo, Reward]),
+        (
+            "disable_dropout",
+            file.disable_dropout.is_some(),
+            &[Dpo, Kto, Orpo, Cpo, Simpo, Reward, Grpo, Rloo, OnlineDpo, Ppo],
+        ),
         ("label_smoothing_factor", file.label_smoothing_factor.is_some(), &[Sft]),
         ("router_aux_loss_coef", file.router_aux_loss_coef.is_some_and(|it| it != 0.0), &[Sft]),
     ]
 }
 
-pub(super) fn objective(rules: Rules, file: &RecipeFile) -> Result<Objective, RecipeError> {
+pub(super) fn objective(
+    rules: Rules,
+    file: &RecipeFile,
+    batching: Batching,
+) -> Result<Objective, RecipeError> {
     let task = file.task.unwrap_or_default();
     let word = serde_json::to_value(task).unwrap_or_default();
     let word = word.as_str().unwrap_or_default();
-    if let Some((key, ..)) =
-        only_some(file).into_iter().find(|(_, set, tasks)| *set && !tasks.contains(&task))
+    if let Some((key, ..)) = only_some(file)
+        .into_iter()
+        .chain(online::only_some(file))
+        .find(|(_, set, tasks)| *set && !tasks.contains(&task))
     {
         rules.refuse(key, "set", format!("absent where `task` is {word}"))?;
     }
@@ -99,6 +111,9 @@ pub(super) fn objective(rules: Rules, file: &RecipeFile) -> Result<Objective, Re
                 disable_dropout,
             })
         }
+        Task::Grpo | Task::Rloo | Task::OnlineDpo | Task::Ppo => {
+            Objective::Online(Box::new(online::online(rules, file, batching)?))
+        }
         Task::Reward => Objective::Reward(RewardModelling {
             center_rewards_coefficient: file
                 .center_rewards_coefficient
@@ -151,25 +166,4 @@ fn dpo(
         precompute_reference: file.precompute_ref_log_probs.unwrap_or(false),
         disable_dropout,
     })
-}
-
-/// Returns the single loss that the recipe names, or the first of `all` by default.
-fn one_loss<T: Copy>(file: &RecipeFile, all: &[(&str, T)]) -> Result<T, RecipeError> {
-    match &file.loss_type {
-        None => Ok(all[0].1),
-        Some(OneOrMany::One(name)) => loss(name, all),
-        Some(OneOrMany::Many(names)) => {
-            refuse("loss_type", format!("a list of {}", names.len()), "one loss for this task")
-        }
-    }
-}
-
-fn loss<T: Copy>(name: &str, all: &[(&str, T)]) -> Result<T, RecipeError> {
-    match all.iter().find(|(known, _)| *known == name) {
-        Some((_, loss)) => Ok(*loss),
-        None => {
-            let known: Vec<_> = all.iter().map(|(known, _)| *known).collect();
-            refuse("loss_type", name, format!("one of {}", known.join(", ")))
-        }
-    }
 }

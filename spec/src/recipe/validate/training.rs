@@ -4,7 +4,7 @@ use super::super::enums::{EvalStrategy, FinetuningTask, OptimName, ScheduleArgs,
 use super::super::metric::{eval_metric_name, greater_is_better};
 use super::super::{
     AdamW, Batching, BestModel, Checkpointing, Clip, Duration, EarlyStopping, Evaluation, HeldOut,
-    Method, MomentDtype, Optim, RecipeError, RecipeFile, Schedule, Warmup,
+    Method, MomentDtype, Objective, Optim, RecipeError, RecipeFile, Schedule, Warmup,
 };
 use super::range::{Rules, SMALLEST, refuse};
 
@@ -17,7 +17,21 @@ pub(super) fn batching(rules: Rules, file: &RecipeFile) -> Result<Batching, Reci
     })
 }
 
-pub(super) fn duration(rules: Rules, file: &RecipeFile) -> Result<Duration, RecipeError> {
+pub(super) fn duration(
+    rules: Rules,
+    file: &RecipeFile,
+    objective: &Objective,
+) -> Result<Duration, RecipeError> {
+    if let (Some(episodes), Some(online)) = (file.total_episodes, objective.online()) {
+        let others = [
+            ("max_steps", file.max_steps.is_some_and(|steps| steps != -1)),
+            ("num_train_epochs", file.num_train_epochs.is_some()),
+        ];
+        rules.absent(&others, "where `total_episodes` is set")?;
+        let episodes = rules.count("total_episodes", Some(episodes), 1, 1, 1 << 30)?;
+        let generations = episodes.div_ceil(online.generation.batch) as u64;
+        return Ok(Duration::Steps(generations * online.generation.steps()));
+    }
     match file.max_steps {
         None | Some(-1) => Ok(Duration::Epochs(rules.number(
             "num_train_epochs",
@@ -37,6 +51,8 @@ fn rate(file: &RecipeFile, method: &Method) -> f64 {
     let whole = match file.task.unwrap_or_default() {
         FinetuningTask::Sft => 2e-5,
         FinetuningTask::Reward => 1e-5,
+        FinetuningTask::Ppo => 3e-6,
+        FinetuningTask::OnlineDpo => 5e-7,
         _ => 1e-6,
     };
     if method.makes_adapter() { 10.0 * whole } else { whole }
@@ -222,7 +238,7 @@ pub(super) fn evaluation(
     if nothing {
         rules.absent(&keys, "without `eval_dataset` or `test_split_size`")?;
     }
-    let metric = file.metric_for_best_model.clone().unwrap_or("eval_loss".into());
+    let metric = file.metric_for_best_model.clone().unwrap_or(file.default_metric().into());
     let default = match file.eval_steps {
         _ if nothing => EvalStrategy::No,
         Some(_) => EvalStrategy::Steps,
