@@ -32,7 +32,7 @@ pub use enums::{
 pub use file::RecipeFile;
 pub use metric::{Ranking, eval_metric_name};
 pub use policy_enums::{ImportanceSampling, KlEstimator, RewardAggregation};
-pub use read::{RecipeError, nearest_key, read_values, schema, synonym};
+pub use read::{RecipeError, advice, nearest_key, read_values, schema, synonym};
 pub use renamed::{RENAMED_KEY, rename_recipe_keys};
 pub use settings::reward;
 pub use settings::{

@@ -43,9 +43,10 @@ pub enum RecipeError {
 }
 
 fn unknown(keys: &[(String, Option<String>)]) -> String {
-    let one = |(key, nearest): &(String, Option<String>)| match nearest {
-        Some(nearest) => format!("unknown key `{key}`, did you mean `{nearest}`?"),
-        None => format!("unknown key `{key}`"),
+    let one = |(key, nearest): &(String, Option<String>)| match (nearest, advice(key)) {
+        (_, Some(advice)) => format!("unknown key `{key}`: {advice}"),
+        (Some(nearest), None) => format!("unknown key `{key}`, did you mean `{nearest}`?"),
+        (None, None) => format!("unknown key `{key}`"),
     };
     keys.iter().map(one).collect::<Vec<_>>().join("\n")
 }
@@ -176,12 +177,27 @@ pub fn synonym(key: &str) -> Option<String> {
     synonyms.find(|(theirs, _)| *theirs == key).map(|(_, ours)| ours.to_owned())
 }
 
+/// Keys of other tools without a counterpart, each with what to do. A final `*` matches any end.
+const ADVICE: &str = include_str!("advice.tsv");
+
+/// Returns what to do instead of using a key of another tool that has no counterpart.
+#[must_use]
+pub fn advice(key: &str) -> Option<&'static str> {
+    let matches =
+        |theirs: &str| theirs.strip_suffix('*').map_or(theirs == key, |it| key.starts_with(it));
+    let mut lines = ADVICE.lines().filter_map(|line| line.split_once('\t'));
+    lines.find(|(theirs, _)| matches(theirs)).map(|(_, advice)| advice)
+}
+
 /// Returns the known key that is probably meant by `key`: the counterpart of another tool's key, or
-/// the most similar key if it is similar enough.
+/// the most similar key if it is similar enough. A key with [`advice`] has none.
 #[must_use]
 pub fn nearest_key(key: &str) -> Option<String> {
     if let Some(ours) = synonym(key) {
         return Some(ours);
+    }
+    if advice(key).is_some() {
+        return None;
     }
     KEYS.iter()
         .map(|known| (strsim::jaro_winkler(key, known), known))
@@ -234,6 +250,9 @@ mod tests {
             ("learning_rate: fast", "`learning_rate` is \"fast\": expected a number"),
             ("warmup_steps: 1.5", "`warmup_steps` is 1.5: expected a whole number"),
             ("optim: adam", "unknown value `adam`, expected one of"),
+            ("vllm_mode: server", "unknown key `vllm_mode`: answers are sampled from the trained"),
+            ("reward_funcs: [a]", "unknown key `reward_funcs`: list functions under `rewards`"),
+            ("group_size: 8", "did you mean `num_generations`?"),
             ("r: 4\nr: 8", "the key `r` is set twice"),
             ("---\nr: 4", "begins a second document"),
             (&format!("r: {}{}", "[".repeat(64), "]".repeat(64)), "more than 64 levels"),
