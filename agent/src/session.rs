@@ -216,6 +216,7 @@ impl Session {
         offer.blobs_cached = self.context.cache.large_blobs();
         offer.host_memory_bytes = host_memory();
         offer.serves = true;
+        offer.trains_online = true;
         offer.share = self.share.as_ref().map(|share| share.address().to_owned());
         if self.closing.is_some() {
             offer.vram_bytes_foreign = offer.gpu.vram_bytes_total;

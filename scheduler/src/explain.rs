@@ -294,7 +294,8 @@ impl<'a> ExplainContext<'a> {
             let unreadable = agent.is_some_and(|agent| request.is_unreadable_for(agent));
             unreadable && gpu.vram_bytes_needed <= gpu.gpu.usable()
         };
-        if let Some(gpu) = some(Verdict::Unsuitable).find(old) {
+        let forbidding = admission::awaiting_permission(self.state, &request, gpus);
+        if let Some(gpu) = forbidding.or_else(|| some(Verdict::Unsuitable).find(old)) {
             let why = gpu.reason.as_deref().unwrap_or_default();
             return format!("`{}` is large enough but {why}", gpu.agent);
         }

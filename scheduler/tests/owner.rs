@@ -1,5 +1,6 @@
 //! Priority of the GPU's owner: preempted jobs, placement and explanations.
 
+mod rewards;
 mod scenario;
 
 use fleetune_scheduler::state::{Command, Effect, State, StopReason};

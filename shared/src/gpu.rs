@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Availability, BlobHash, ByteSize, Device, Gpu, GpuOffer};
+use crate::{Availability, BlobHash, ByteSize, Device, Gpu, GpuOffer, RewardPermissions};
 
 /// Resources that an agent offers at the moment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -34,6 +34,12 @@ pub struct Offer {
     /// Whether the agent's version runs servers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serves: bool,
+    /// Whether the agent's version runs the tasks that learn from rewards.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trains_online: bool,
+    /// Programs and hosts that the owner allows as rewards.
+    #[serde(default, skip_serializing_if = "RewardPermissions::is_empty")]
+    pub allowed_rewards: RewardPermissions,
 }
 
 impl Offer {
@@ -50,6 +56,8 @@ impl Offer {
             availability: Availability::Available,
             host_memory_bytes: None,
             serves: false,
+            trains_online: false,
+            allowed_rewards: RewardPermissions::default(),
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::recipe::reward::Reward;
 use crate::recipe::{Duration, Quantization};
 use crate::{
     BlobHash, ByteSize, DecodeLimits, Device, Estimate, Input, InputRole, JobId, ModelSpec, Recipe,
@@ -141,6 +142,13 @@ impl JobSpec {
             Work::Train { recipe } => Some(&recipe.requirements),
             Work::Merge(_) | Work::Eval(_) | Work::Serve(_) => None,
         }
+    }
+
+    /// Returns the recipe's `rewards`; none for work that does not learn from rewards.
+    #[must_use]
+    pub fn rewards(&self) -> &[Reward] {
+        let Work::Train { recipe } = &self.work else { return &[] };
+        recipe.objective.online().map_or(&[], |online| &online.rewards)
     }
 
     /// Returns the hash of the largest file of the base model, which identifies the model.

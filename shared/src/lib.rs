@@ -27,6 +27,7 @@ mod order;
 pub mod phase;
 mod pipeline;
 mod ratio;
+mod reward_permissions;
 mod selection;
 mod source;
 mod sweep;
@@ -59,6 +60,9 @@ pub use pipeline::{
     StageWork,
 };
 pub use ratio::Ratio;
+pub use reward_permissions::{
+    AllowedCommand, AllowedHost, PermissionError, RewardPermissions, reward_targets,
+};
 pub use selection::{JobSelection, Removal, job_ranges};
 pub use source::Source;
 pub use sweep::{

@@ -111,7 +111,9 @@ impl From<PublicJob> for JobSummary {
 
 /// Returns whether the reason why a job waits may quote its recipe or the error of an attempt.
 fn has_private_reason(job: &Job) -> bool {
-    job.retry_ms > 0 || job.spec.requirements().is_some_and(|it| *it != Requirements::default())
+    job.retry_ms > 0
+        || job.spec.rewards().iter().any(|reward| reward.external().is_some())
+        || job.spec.requirements().is_some_and(|it| *it != Requirements::default())
 }
 
 /// Returns the explanation of another user's job. Hints and retries quote its recipe.

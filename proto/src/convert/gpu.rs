@@ -1,8 +1,14 @@
 //! Conversions of GPUs, offers and telemetry.
 
-use fleetune_shared::{ByteSize, Device, Gpu, Offer, Source, Telemetry, Throttle};
+use std::collections::BTreeSet;
+use std::str::FromStr;
+
+use fleetune_shared::{
+    ByteSize, Device, Gpu, Offer, PermissionError, RewardPermissions, Source, Telemetry, Throttle,
+};
 
 use super::artifact::hashes;
+use super::error::Field;
 use super::overview::agent_name;
 use super::{ConvertError, enumeration, optional, required, text};
 use crate::v1;
@@ -36,6 +42,7 @@ impl TryFrom<v1::Gpu> for Gpu {
 
 impl From<Offer> for v1::Offer {
     fn from(offer: Offer) -> Self {
+        let RewardPermissions { commands, hosts } = offer.allowed_rewards;
         Self {
             gpu: Some(offer.gpu.into()),
             vram_bytes_foreign: offer.vram_bytes_foreign.0,
@@ -46,6 +53,9 @@ impl From<Offer> for v1::Offer {
             share: offer.share,
             host_memory_bytes: offer.host_memory_bytes.map(|bytes| bytes.0),
             serves: offer.serves,
+            trains_online: offer.trains_online,
+            allowed_reward_commands: commands.into_iter().map(Into::into).collect(),
+            allowed_reward_hosts: hosts.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -66,9 +76,28 @@ impl TryFrom<v1::Offer> for Offer {
             share: offer.share.map(|address| text("share", address)).transpose()?,
             host_memory_bytes: offer.host_memory_bytes.map(ByteSize),
             serves: offer.serves,
+            trains_online: offer.trains_online,
+            allowed_rewards: RewardPermissions {
+                commands: permissions(&offer.allowed_reward_commands)
+                    .field("allowed_reward_commands")?,
+                hosts: permissions(&offer.allowed_reward_hosts).field("allowed_reward_hosts")?,
+            },
             availability: optional("availability", offer.availability)?.unwrap_or_default(),
         })
     }
+}
+
+/// Reads the commands or the hosts that an owner allows.
+fn permissions<T>(texts: &[String]) -> Result<BTreeSet<T>, ConvertError>
+where
+    T: Ord + FromStr<Err = PermissionError>,
+{
+    let most = RewardPermissions::COUNT_MAX;
+    if texts.len() > most {
+        return Err(ConvertError::new(format!("has more than {most} entries")));
+    }
+    let invalid = |error| ConvertError::new(format!("has an invalid entry: {error}"));
+    texts.iter().map(|text| text.parse().map_err(invalid)).collect()
 }
 
 impl From<Source> for v1::Source {

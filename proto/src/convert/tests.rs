@@ -180,6 +180,11 @@ fn agent() -> AgentView {
             blobs_cached: [hash(8)].into(),
             share: Some("desk-3:7071".into()),
             availability: Availability::Paused,
+            trains_online: true,
+            allowed_rewards: fleetune_shared::RewardPermissions {
+                commands: ["python3 'my score.py' *".parse().unwrap()].into(),
+                hosts: ["[::1]:9000".parse().unwrap()].into(),
+            },
             ..Offer::of(gpu())
         },
         telemetry: Some(Telemetry {

@@ -66,6 +66,11 @@ pub(crate) fn verdict(
         let (found, needed) = (request.lacks_host_memory(agent)?, request.host_bytes);
         Some(format!("has {found} of host memory, the job needs {needed}"))
     });
+    // No flag helps a GPU that is too small.
+    let unmet = unmet.or_else(|| {
+        let flags = request.missing_flags(agent).filter(|_| needed <= gpu.usable())?;
+        Some(format!("does not allow the job's rewards; its owner can start it with {flags}"))
+    });
     let unsuitable = unmet.is_some();
     let conflict =
         anti_affinity(spec).filter(|label| own == 0 && agent.allocations.has_label(label));
@@ -119,6 +124,9 @@ pub(crate) fn likely_device(state: &State) -> Device {
 pub(crate) fn hint(state: &State, spec: &JobSpec, gpus: &[GpuVerdict]) -> Option<String> {
     let Work::Train { recipe } = &spec.work else { return None };
     let near = closest(gpus).filter(|c| c.verdict == Verdict::TooSmall)?;
+    if awaiting_permission(state, &ResourceRequest::of(spec), gpus).is_some() {
+        return None;
+    }
     let (gpu, family) = (&near.gpu.name, GpuFamily::of(&near.gpu));
     let model = Box::new(spec.model.clone());
     let sizer = Sizer::Fleetune { model, device: family.device };
@@ -140,6 +148,17 @@ pub(crate) fn hint(state: &State, spec: &JobSpec, gpus: &[GpuVerdict]) -> Option
             "no change of its recipe makes it fit {gpu}: choose a smaller model or add a larger GPU"
         ),
     })
+}
+
+/// Returns a GPU that could run a job if its owner allowed the job's rewards.
+pub(crate) fn awaiting_permission<'a>(
+    state: &State,
+    request: &ResourceRequest,
+    gpus: &'a [GpuVerdict],
+) -> Option<&'a GpuVerdict> {
+    gpus.iter()
+        .filter(|gpu| gpu.verdict == Verdict::Unsuitable)
+        .find(|gpu| state.agent(&gpu.agent).is_some_and(|agent| request.is_capable(agent)))
 }
 
 /// Describes an agent whose version cannot read a job.

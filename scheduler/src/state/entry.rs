@@ -128,7 +128,9 @@ impl State {
 
     fn placement(&self, id: JobId, name: &AgentName) -> Option<Placement> {
         let (job, agent) = (self.job(id)?, self.agent(name)?);
-        if job.spec.requirements().is_some_and(|asked| asked.unmet(&agent.offer).is_some()) {
+        let unmet = job.spec.requirements().and_then(|asked| asked.unmet(&agent.offer));
+        let request = ResourceRequest::for_job(job);
+        if unmet.is_some() || request.missing_flags(agent).is_some() {
             return None;
         }
         let family = agent.family;
@@ -140,7 +142,7 @@ impl State {
             basis: ReservationBasis {
                 family,
                 vram_bytes_estimated: estimate.unwrap_or_default(),
-                correction: self.correction(ResourceRequest::for_job(job).estimate_key, family),
+                correction: self.correction(request.estimate_key, family),
             },
             duration_ms: self.ms_expected(job, agent),
             fenced: fenced.map(|it| it.attempt).max().unwrap_or_default(),

@@ -3,9 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fleetune_shared::recipe::reward::Target;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     AgentName, AttemptStats, BlobHash, ByteSize, Device, JobId, JobSpec, Offer, Requirements,
+    reward_targets,
 };
 use imbl::{OrdMap, OrdSet};
 
@@ -61,6 +63,10 @@ pub(crate) struct ResourceRequest {
     pub(crate) requirements: Option<Requirements>,
     /// Whether the job is a server, which earlier versions cannot read.
     pub(crate) is_server: bool,
+    /// Whether the job learns from rewards, which earlier versions cannot read.
+    pub(crate) is_online: bool,
+    /// Programs and URLs that the agent's owner must allow.
+    pub(crate) reward_targets: BTreeSet<Target>,
     /// Agents to avoid after earlier attempts.
     pub(crate) avoids: BTreeMap<AgentName, Avoid>,
 }
@@ -70,6 +76,8 @@ impl ResourceRequest {
         let is_server = spec.server().is_some();
         Self {
             is_server,
+            is_online: !spec.rewards().is_empty(),
+            reward_targets: reward_targets(spec.rewards()),
             needs: spec.estimates.iter().map(|(device, e)| (*device, e.total().0)).collect(),
             host_bytes: spec.host_bytes_needed(),
             estimate_key: (!is_server).then(|| EstimateKey::of(spec)),
@@ -93,9 +101,20 @@ impl ResourceRequest {
         self.needs.iter().find(|(d, _)| *d == device).map(|(_, bytes)| ByteSize(*bytes))
     }
 
+    /// Returns whether an agent is capable of the job and its owner allows the job's rewards.
+    pub(crate) fn suits(&self, agent: &Agent) -> bool {
+        self.is_capable(agent)
+            && self.reward_targets.iter().all(|target| agent.offer.allowed_rewards.allows(target))
+    }
+
+    /// Returns the flags that an agent's owner must add to allow the job's rewards, if any.
+    pub(crate) fn missing_flags(&self, agent: &Agent) -> Option<String> {
+        agent.offer.allowed_rewards.missing_flags(&self.reward_targets)
+    }
+
     /// Returns whether an agent's GPU meets the requirements, apart from its memory, its machine
     /// has enough memory, and its version can read the job.
-    pub(crate) fn suits(&self, agent: &Agent) -> bool {
+    pub(crate) fn is_capable(&self, agent: &Agent) -> bool {
         self.requirements
             .as_ref()
             .is_none_or(|requirements| requirements.unmet(&agent.offer).is_none())
@@ -112,6 +131,7 @@ impl ResourceRequest {
     /// read the job and has not joined again since.
     pub(crate) fn is_unreadable_for(&self, agent: &Agent) -> bool {
         (self.is_server && !agent.offer.serves)
+            || (self.is_online && !agent.offer.trains_online)
             || self.avoids.get(&agent.name)
                 == Some(&Avoid::Unreadable { joined_ms: agent.joined_ms })
     }

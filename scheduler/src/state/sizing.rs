@@ -38,13 +38,14 @@ impl State {
         Some(LargestGpu { agent: &largest.name, gpu: &largest.offer.gpu })
     }
 
-    /// Returns whether some GPU of the fleet could run the job if it were otherwise empty.
+    /// Returns whether some GPU of the fleet could run the job if it were otherwise empty. A job
+    /// waits for an owner to allow its rewards, so they do not count.
     pub(crate) fn fits_any_gpu(&self, spec: &JobSpec) -> bool {
         let request = ResourceRequest::of(spec);
         self.agents.values().any(|agent| {
             let usable = agent.offer.gpu.usable();
             self.need(&request, agent.family).is_some_and(|needed| needed <= usable)
-                && request.suits(agent)
+                && request.is_capable(agent)
         })
     }
 }

@@ -1,0 +1,68 @@
+//! Jobs whose rewards need the permission of an agent's owner.
+
+use fleetune_scheduler::state::{Command, Submitted};
+use fleetune_shared::view::Verdict;
+use fleetune_shared::{ByteSize, JobSpec, Offer, RewardPermissions};
+
+use crate::scenario::{Fleet, asks, name, offer};
+
+const EXTERNAL: &str = "{command: [sh, score.sh]}, {http: 'http://judge.example:9000/score'}";
+
+fn learns(gib: f64, rewards: &str) -> JobSpec {
+    asks(gib, &format!("task: grpo\nrewards: [{rewards}]"))
+}
+
+fn allowing(gib: f64, commands: &[&str], hosts: &[&str]) -> Offer {
+    let allowed_rewards = RewardPermissions {
+        commands: commands.iter().map(|text| text.parse().unwrap()).collect(),
+        hosts: hosts.iter().map(|text| text.parse().unwrap()).collect(),
+    };
+    Offer { trains_online: true, allowed_rewards, ..offer(gib) }
+}
+
+#[test]
+fn a_job_waits_until_one_owner_allows_all_its_rewards() {
+    let mut fleet = Fleet::with(&[("old", 24.0)]);
+    fleet.join_with("desk", allowing(8.0, &["sh score.sh"], &["judge.example"]), &[]);
+    fleet.join_with("small", allowing(2.0, &["sh *"], &["judge.example:9000"]), &[]);
+    let job = fleet.submit(learns(4.0, EXTERNAL));
+    let later = fleet.submit(learns(6.0, "{expression: '1'}"));
+    fleet.settle();
+    assert_eq!((fleet.place(job), fleet.place(later)), (None, Some("desk")));
+    fleet.finish(later);
+
+    let why = fleet.explain(job);
+    assert_eq!(
+        why.summary,
+        "`desk` is large enough but does not allow the job's rewards; its owner can start it with \
+         --allow-reward-host judge.example:9000"
+    );
+    let verdicts: Vec<_> = why.gpus.iter().map(|gpu| gpu.verdict).collect();
+    assert_eq!(verdicts, [Verdict::Unsuitable, Verdict::Unsuitable, Verdict::TooSmall]);
+    assert!(why.hint.unwrap().ends_with("--allow-reward-host judge.example:9000"));
+    let vram_bytes = ByteSize(4 << 30);
+    let forced = Command::Assign { job, agent: name("desk"), vram_bytes, now_ms: fleet.now_ms };
+    assert!(fleet.apply(forced).reply.is_err());
+
+    fleet.join_with("desk", allowing(8.0, &["sh score.sh"], &["judge.example:9000"]), &[]);
+    fleet.settle();
+    assert_eq!(fleet.place(job), Some("desk"));
+}
+
+#[test]
+fn a_job_that_no_permission_helps_is_refused() {
+    let mut fleet = Fleet::with(&[("old", 24.0)]);
+    let refusal = |fleet: &mut Fleet, rewards| match fleet.try_submit(learns(4.0, rewards)) {
+        Submitted::Refused(why) => why.summary,
+        Submitted::Accepted(_) => panic!("accepted"),
+    };
+    assert!(refusal(&mut fleet, "{expression: '1'}").contains("which cannot read this job"));
+    fleet.join_with("small", allowing(2.0, &[], &[]), &[]);
+    assert!(refusal(&mut fleet, EXTERNAL).contains("too little"));
+}
+
+#[test]
+fn an_offer_without_permissions_is_stored_as_in_the_releases() {
+    let stored = serde_json::to_string(&offer(8.0)).unwrap();
+    assert!(!stored.contains("rewards") && !stored.contains("online"), "{stored}");
+}

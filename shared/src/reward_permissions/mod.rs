@@ -1,0 +1,251 @@
+//! Programs and hosts that an agent's owner allows as rewards.
+//!
+//! The agent offers them, placement matches them with a job's `command` and `http` rewards, and the
+//! agent checks again before it starts an attempt.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::Ipv6Addr;
+use std::str::FromStr;
+
+use http::Uri;
+use http::uri::Authority;
+use serde::{Deserialize, Serialize};
+
+use crate::recipe::reward::{Reward, Target};
+
+/// Last word of a command that stands for any further arguments.
+const WILDCARD: &str = "*";
+
+/// Maximum length of a permission as text.
+const TEXT_BYTES_MAX: usize = 4096;
+
+/// Ports of `http` and `https`.
+const DEFAULT_PORTS: [u16; 2] = [80, 443];
+
+/// Rewards that an agent runs for jobs. The default allows none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RewardPermissions {
+    /// Values of `--allow-reward-command`.
+    pub commands: BTreeSet<AllowedCommand>,
+    /// Values of `--allow-reward-host`.
+    pub hosts: BTreeSet<AllowedHost>,
+}
+
+impl RewardPermissions {
+    /// Maximum number of commands, and of hosts. Every heartbeat carries them.
+    pub const COUNT_MAX: usize = 64;
+
+    /// Returns whether nothing is allowed.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.commands.is_empty() && self.hosts.is_empty()
+    }
+
+    /// Returns whether the agent may run this program or call this URL.
+    #[must_use]
+    pub fn allows(&self, target: &Target) -> bool {
+        match target {
+            Target::Command(words) => self.commands.iter().any(|command| command.allows(words)),
+            Target::Http(url) => AllowedHost::of_url(url)
+                .is_some_and(|asked| self.hosts.iter().any(|host| host.allows(&asked))),
+        }
+    }
+
+    /// Returns the flags that the agent lacks for `targets`, as a shell reads them; `None` if it
+    /// allows them all.
+    #[must_use]
+    pub fn missing_flags(&self, targets: &BTreeSet<Target>) -> Option<String> {
+        let missing = targets.iter().filter(|target| !self.allows(target));
+        let flags = Vec::from_iter(missing.map(flag_for).collect::<BTreeSet<_>>());
+        (!flags.is_empty()).then(|| flags.join(" "))
+    }
+}
+
+/// Returns the programs and URLs of `rewards`.
+#[must_use]
+pub fn reward_targets(rewards: &[Reward]) -> BTreeSet<Target> {
+    rewards.iter().filter_map(Reward::external).map(|external| external.target.clone()).collect()
+}
+
+/// Returns the flag that allows `target`.
+fn flag_for(target: &Target) -> String {
+    match target {
+        Target::Command(words) => {
+            let command = AllowedCommand(words.clone()).to_string();
+            format!("--allow-reward-command {}", quoted(&command))
+        }
+        // The rest of a URL may hold a secret.
+        Target::Http(url) => match AllowedHost::of_url(url) {
+            Some(host) => format!("--allow-reward-host {}", quoted(&host.to_string())),
+            None => "--allow-reward-host (but the reward's URL has no valid host)".into(),
+        },
+    }
+}
+
+/// Quotes a word for a shell. Control characters are shown as escapes.
+fn quoted(word: &str) -> String {
+    let escape =
+        |c: char| if c.is_control() { c.escape_default().collect() } else { c.to_string() };
+    let word: String = word.chars().map(escape).collect();
+    shell_words::quote(&word).into_owned()
+}
+
+/// Error of a text that is no permission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PermissionError {
+    /// The text is too long or has control characters.
+    #[error("expected at most {TEXT_BYTES_MAX} bytes, without control characters")]
+    Text,
+    /// The text has no program or an open quote.
+    #[error(
+        "expected a program and its arguments, quoted as in a shell, such as \
+         \"python3 /opt/rewards/score.py\""
+    )]
+    Command,
+    /// A wildcard is not the last word.
+    #[error("`*` can only be the last word, where it allows any further arguments")]
+    Wildcard,
+    /// The text is no host.
+    #[error("expected HOST or HOST:PORT, such as judge.lab:9000 or [::1]:9000; not a URL or a `*`")]
+    Host,
+}
+
+fn check_text(text: &str) -> Result<(), PermissionError> {
+    let is_valid = text.len() <= TEXT_BYTES_MAX && !text.contains(char::is_control);
+    is_valid.then_some(()).ok_or(PermissionError::Text)
+}
+
+/// Program with its exact arguments. A last word `*` allows any further ones.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct AllowedCommand(Vec<String>);
+
+impl AllowedCommand {
+    /// Returns the words that a command must have, without the wildcard.
+    #[must_use]
+    pub fn words(&self) -> &[String] {
+        match self.0.split_last() {
+            Some((last, words)) if last == WILDCARD => words,
+            _ => &self.0,
+        }
+    }
+
+    fn allows(&self, command: &[String]) -> bool {
+        let words = self.words();
+        if words.len() < self.0.len() { command.starts_with(words) } else { command == words }
+    }
+}
+
+impl FromStr for AllowedCommand {
+    type Err = PermissionError;
+
+    fn from_str(text: &str) -> Result<Self, PermissionError> {
+        check_text(text)?;
+        let command = Self(shell_words::split(text).map_err(|_| PermissionError::Command)?);
+        if command.words().first().is_none_or(String::is_empty) {
+            return Err(PermissionError::Command);
+        }
+        if command.words().iter().any(|word| word == WILDCARD) {
+            return Err(PermissionError::Wildcard);
+        }
+        // Offers and logs hold this form, which can be longer.
+        check_text(&command.to_string())?;
+        Ok(command)
+    }
+}
+
+impl fmt::Display for AllowedCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let word = |word: &String| if word == WILDCARD { word.clone() } else { quoted(word) };
+        f.write_str(&self.0.iter().map(word).collect::<Vec<_>>().join(" "))
+    }
+}
+
+/// Name or address of a host, with one port or else with 80 and 443. Names are compared as
+/// written, apart from their case, and are never resolved.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct AllowedHost {
+    host: String,
+    port: Option<u16>,
+}
+
+impl AllowedHost {
+    /// Returns the host and port to which the HTTP client connects for `url`. Uses its parser.
+    fn of_url(url: &str) -> Option<Self> {
+        let uri: Uri = url.parse().ok()?;
+        let default = match uri.scheme_str()? {
+            "http" => DEFAULT_PORTS[0],
+            "https" => DEFAULT_PORTS[1],
+            _ => return None,
+        };
+        let Self { host, port } = Self::of_authority(uri.authority()?)?;
+        Some(Self { host, port: port.or(Some(default)) })
+    }
+
+    fn of_authority(authority: &Authority) -> Option<Self> {
+        let written = authority.host();
+        let is_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+        let host = match written.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+            Some(address) => format!("[{}]", address.parse::<Ipv6Addr>().ok()?),
+            None if !written.is_empty() && written.chars().all(is_name) => {
+                written.to_ascii_lowercase()
+            }
+            None => return None,
+        };
+        // The parser takes an invalid port for none.
+        let port = match authority.as_str().rsplit('@').next()?.strip_prefix(written)? {
+            "" => None,
+            rest => Some(rest.strip_prefix(':')?.parse().ok().filter(|port| *port != 0)?),
+        };
+        Some(Self { host, port })
+    }
+
+    fn allows(&self, asked: &Self) -> bool {
+        let is_default = asked.port.is_some_and(|port| DEFAULT_PORTS.contains(&port));
+        self.host == asked.host && (self.port == asked.port || self.port.is_none() && is_default)
+    }
+}
+
+impl FromStr for AllowedHost {
+    type Err = PermissionError;
+
+    fn from_str(text: &str) -> Result<Self, PermissionError> {
+        check_text(text)?;
+        let authority = text.parse().ok().filter(|_| !text.contains('@'));
+        authority.as_ref().and_then(Self::of_authority).ok_or(PermissionError::Host)
+    }
+}
+
+impl fmt::Display for AllowedHost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.host)?;
+        self.port.map_or(Ok(()), |port| write!(f, ":{port}"))
+    }
+}
+
+/// Implements the conversions that serde uses.
+macro_rules! stored_as_text {
+    ($($name:ty),*) => {$(
+        impl TryFrom<String> for $name {
+            type Error = PermissionError;
+
+            fn try_from(text: String) -> Result<Self, PermissionError> {
+                text.parse()
+            }
+        }
+
+        impl From<$name> for String {
+            fn from(value: $name) -> Self {
+                value.to_string()
+            }
+        }
+    )*};
+}
+
+stored_as_text!(AllowedCommand, AllowedHost);
+
+#[cfg(test)]
+mod tests;
