@@ -12,6 +12,7 @@ use fleetune_shared::progress::ProgressReader;
 use fleetune_shared::recipe::DataSettings;
 use fleetune_shared::{BlobHash, ModelSpec};
 
+use super::reading::Reading;
 use super::tokenizer::Tokenizer;
 use crate::{BasicError, Result};
 
@@ -26,6 +27,7 @@ pub(super) fn key(
     settings: &DataSettings,
     tokenizer: Option<&Tokenizer>,
     spec: &ModelSpec,
+    reading: Reading,
 ) -> Result<BlobHash> {
     let DataSettings { format, text_field, rows_max, max_length, over_length, truncation, .. } =
         settings;
@@ -39,6 +41,9 @@ pub(super) fn key(
         spec.vocab_size, spec.eos_token_ids
     );
     hasher.update(text.as_bytes());
+    if reading == Reading::Prompts {
+        hasher.update(b" prompts");
+    }
     if let Some(tokenizer) = tokenizer {
         hasher.update(&tokenizer.fingerprint()?.0);
     }

@@ -7,9 +7,9 @@ use fleetune_shared::recipe::{DataFormat, DataSettings, OverLength, TruncationMo
 use serde::{Deserialize, Serialize};
 
 use super::batch::Row;
-use super::compat::RowRules;
 use super::encode::Encoder;
 use super::format::Line;
+use super::reading::Reading;
 use super::remarks::{Remark, Remarks};
 use super::rows::at;
 use super::store::RowWriter;
@@ -65,7 +65,7 @@ impl DataStats {
 /// Tokenises lines, applies `max_length` and stores the rows.
 pub(super) struct RowCollector<'a> {
     settings: &'a DataSettings,
-    rules: RowRules,
+    reading: Reading,
     encoder: Option<Arc<Encoder>>,
     /// Lines that are being tokenised while the caller reads on.
     pending: Option<Pending>,
@@ -128,15 +128,15 @@ impl<'a> RowCollector<'a> {
     pub(super) fn new(
         settings: &'a DataSettings,
         encoder: Option<&Encoder>,
-        rules: RowRules,
+        reading: Reading,
         writer: RowWriter,
         problems: Option<&'a mut Vec<String>>,
     ) -> Self {
-        let encoder = encoder.map(|encoder| Arc::new(encoder.with_rules(rules)));
+        let encoder = encoder.map(|encoder| Arc::new(encoder.with_reading(reading)));
         let (pending, stats, lost, unread, remarks, verdicts) = Default::default();
         Self {
             settings,
-            rules,
+            reading,
             encoder,
             pending,
             writer,
@@ -184,7 +184,7 @@ impl<'a> RowCollector<'a> {
         let (mut lost, mut remarks) = (Vec::new(), Vec::new());
         let mut rows = Vec::with_capacity(line.samples.len());
         for sample in line.samples {
-            if sample.is_cut && sample.row.supervised() == 0 {
+            if sample.is_cut && sample.row.supervised() == 0 && self.reading != Reading::Prompts {
                 // Its answer is far from the tokens that stay.
                 self.stats.dropped += 1;
                 return Ok(());
@@ -202,16 +202,18 @@ impl<'a> RowCollector<'a> {
         self.remarks.count(&remarks, place);
         self.stats.count(&rows);
         self.verdicts.extend(line.verdict);
-        rows.iter().try_for_each(|row| self.writer.push(row))
+        rows.iter().try_for_each(|row| self.writer.push(row))?;
+        line.record.map_or(Ok(()), |record| self.writer.push_record(record))
     }
 
     /// Keeps, truncates, drops or refuses the rows of a line.
     fn admit(
         &mut self,
-        rows: Vec<Row>,
+        mut rows: Vec<Row>,
         remarks: &mut Vec<Remark>,
     ) -> Result<Option<Vec<Row>>, String> {
-        if rows.iter().any(|row| row.supervised() == 0) {
+        let is_prompt = self.reading == Reading::Prompts;
+        if !is_prompt && rows.iter().any(|row| row.supervised() == 0) {
             return Err("nothing to learn: no token carries a label; \
                         leave the row out, or inspect it with `fleetune train --preview`"
                 .into());
@@ -222,14 +224,19 @@ impl<'a> RowCollector<'a> {
             return Ok(Some(rows));
         }
         match self.settings.over_length {
-            OverLength::Error => Err(format!(
-                "{length} tokens, longer than `max_length` {max_length}; raise `max_length`, or choose \
-                 `over_length: truncate` or `drop`"
-            )),
+            OverLength::Error => {
+                Err(format!("{length} tokens, {}", self.reading.longer_than(max_length)))
+            }
             OverLength::Drop => Ok(None),
+            OverLength::Truncate if is_prompt => {
+                self.stats.truncated += 1;
+                rows.iter_mut().for_each(|row| row.truncate(max_length, truncation));
+                Ok(Some(rows))
+            }
             OverLength::Truncate => {
                 let is_preference = matches!(format, DataFormat::Preference | DataFormat::Kto);
-                let cut = truncated(&rows, is_preference, max_length, truncation, self.rules);
+                let cut =
+                    truncated(&rows, is_preference, max_length, truncation, self.reading.rules());
                 let Some(cut) = cut else { return Ok(None) };
                 self.stats.truncated += 1;
                 remarks.extend(is_preference.then_some(match truncation {

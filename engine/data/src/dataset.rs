@@ -12,6 +12,8 @@ use super::collect::DataStats;
 use super::compat::RowRules;
 use super::load::{self, Loaded, Note};
 use super::pack::{self, RowSegment};
+use super::reading::Reading;
+use super::record::Record;
 use super::sequences::Sequences;
 use super::store::RowStore;
 use super::tokenizer::Tokenizer;
@@ -59,7 +61,8 @@ impl Dataset {
         spec: &ModelSpec,
     ) -> Result<Self> {
         let sets = [paths.to_vec()];
-        Self::load_sets(&sets, settings, tokenizer, spec, None, RowRules::Current)?.0.pack(settings)
+        let reading = Reading::Examples(RowRules::Current);
+        Self::load_sets(&sets, settings, tokenizer, spec, None, reading)?.0.pack(settings)
     }
 
     /// Loads several sets like [`Self::load`], one after the other and without packing. Also
@@ -70,11 +73,11 @@ impl Dataset {
         tokenizer: Option<&Tokenizer>,
         spec: &ModelSpec,
         cache: Option<&Path>,
-        rules: RowRules,
+        reading: Reading,
     ) -> Result<(Self, Vec<u32>)> {
-        let loaded = load::load(sets, settings, tokenizer, spec, cache, rules)?;
+        let loaded = load::load(sets, settings, tokenizer, spec, cache, reading)?;
         let sets = loaded.note.sets.clone();
-        Ok((Self::with_sequences(loaded, settings, spec)?, sets))
+        Ok((Self::with_sequences(loaded, settings, spec, reading)?, sets))
     }
 
     /// Loads several sets without packing. Adds unusable rows to `problems` instead of ending at the
@@ -87,13 +90,11 @@ impl Dataset {
         settings: &DataSettings,
         tokenizer: Option<&Tokenizer>,
         spec: &ModelSpec,
+        reading: Reading,
         problems: &mut Vec<String>,
     ) -> Result<Self> {
-        Self::with_sequences(
-            load::check(sets, settings, tokenizer, spec, problems)?,
-            settings,
-            spec,
-        )
+        let loaded = load::check(sets, settings, tokenizer, spec, reading, problems)?;
+        Self::with_sequences(loaded, settings, spec, reading)
     }
 
     /// Packs the rows into bins if the settings require it.
@@ -138,7 +139,12 @@ impl Dataset {
         }
     }
 
-    fn with_sequences(loaded: Loaded, settings: &DataSettings, spec: &ModelSpec) -> Result<Self> {
+    fn with_sequences(
+        loaded: Loaded,
+        settings: &DataSettings,
+        spec: &ModelSpec,
+        reading: Reading,
+    ) -> Result<Self> {
         let Loaded { store, note: Note { stats, notes, verdicts, .. } } = loaded;
         // Row indices and offsets in a row have 32 bits.
         if u32::try_from(store.len()).is_err() {
@@ -150,6 +156,10 @@ impl Dataset {
         }
         let rows = segments(&store);
         let sequences = match settings.format {
+            // Every second row is a record.
+            _ if reading == Reading::Prompts => {
+                Sequences::single(rows.into_iter().step_by(2).collect())
+            }
             DataFormat::Preference => Sequences::pairs(rows),
             DataFormat::Kto => {
                 let cut = |row: RowSegment| row.truncated(settings.max_length, settings.truncation);
@@ -159,7 +169,7 @@ impl Dataset {
         };
         let (store, sequences, verdicts) =
             (Arc::new(store), Arc::new(sequences), Arc::new(verdicts));
-        let pairs = settings.format == DataFormat::Preference;
+        let pairs = settings.format == DataFormat::Preference && reading != Reading::Prompts;
         let shares_prompts = pairs && spec.shares_prefixes();
         Ok(Self { store, sequences, verdicts, mismatch: None, shares_prompts, stats, notes })
     }
@@ -300,6 +310,12 @@ impl Dataset {
         } else {
             Ok(self.tokens_of(i))
         }
+    }
+
+    /// Returns the tokens and the record of sequence `i` of rows that were read as prompts.
+    pub(super) fn with_record(&self, i: usize) -> Result<(Row, Record)> {
+        let prompt = self.sequences.get(i)[0];
+        Ok((self.read(prompt)?, self.store.record(prompt.row as usize + 1)?))
     }
 
     /// Returns the first row of sequence `i` without truncation.

@@ -5,6 +5,7 @@ use fleetune_shared::{DataFiles, ModelSpec};
 
 use super::compat::RowRules;
 use super::dataset::Dataset;
+use super::reading::Reading;
 use super::tokenizer::Tokenizer;
 use super::{mixture, overlap};
 use crate::{BasicError, Result};
@@ -45,15 +46,27 @@ impl Datasets {
         spec: &ModelSpec,
         seed: u64,
     ) -> Result<Self> {
+        Self::read(Reading::Examples(rules), files, settings, tokenizer, spec, seed)
+    }
+
+    /// Loads the files like [`Self::load`], as examples or as prompts.
+    pub(super) fn read(
+        reading: Reading,
+        files: &DataFiles,
+        settings: &DataSettings,
+        tokenizer: Option<&Tokenizer>,
+        spec: &ModelSpec,
+        seed: u64,
+    ) -> Result<Self> {
         let cache = files.cache.as_deref();
         // With mixing, the limit applies to the mixed rows.
         let rows_max = settings.rows_max.filter(|_| settings.mixing.is_none());
         let read = DataSettings { rows_max, ..settings.clone() };
         let sets = match &files.released_sets {
-            Some(sets) if rules != RowRules::Current => sets,
+            Some(sets) if reading.rules() != RowRules::Current => sets,
             _ => &files.sets,
         };
-        let (all, sizes) = Dataset::load_sets(sets, &read, tokenizer, spec, cache, rules)?;
+        let (all, sizes) = Dataset::load_sets(sets, &read, tokenizer, spec, cache, reading)?;
         let mut begin = 0;
         let mut sets: Vec<Vec<u32>> = Vec::with_capacity(sizes.len());
         for size in sizes {
@@ -86,14 +99,14 @@ impl Datasets {
                 let read =
                     DataSettings { rows_max: None, packing: Packing(None), ..settings.clone() };
                 let sets = std::slice::from_ref(&files.held_out);
-                Some(Dataset::load_sets(sets, &read, tokenizer, spec, cache, rules)?.0)
+                Some(Dataset::load_sets(sets, &read, tokenizer, spec, cache, reading)?.0)
             }
             _ if held.is_empty() => None,
             _ => Some(all.select(&held)?),
         };
         if let Some(held_out) = &mut held_out {
             let trained: Vec<u32> = (0..train.len() as u32).collect();
-            let note = overlap::note(&train, &trained, held_out)?;
+            let note = overlap::note(&train, &trained, held_out, reading)?;
             held_out.notes.extend(note);
         }
         let train = train.pack(settings)?;

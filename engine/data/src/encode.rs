@@ -10,8 +10,9 @@ use super::batch::{IGNORED, Row};
 use super::compat::RowRules;
 use super::format::Sample;
 use super::guard::{Guard, Guarded};
+use super::reading::Reading;
 use super::remarks::Remark;
-use super::template::{ChatTemplate, Rendered};
+use super::template::{ChatTemplate, Rendered, Rendering};
 use super::tokenizer::{Encoded, Tokenizer, WordCache};
 use super::truncation::kept_bytes;
 use crate::{BasicError, Result};
@@ -55,7 +56,7 @@ pub(super) struct Encoder {
     words: Option<Arc<WordCache>>,
     eos_id: Result<u32, String>,
     settings: DataSettings,
-    rules: RowRules,
+    reading: Reading,
 }
 
 impl Encoder {
@@ -73,13 +74,13 @@ impl Encoder {
             // here.
             eos_id: tokenizer.eos_id(spec).map_err(|e| e.to_string()),
             settings: settings.clone(),
-            rules: RowRules::Current,
+            reading: Reading::Examples(RowRules::Current),
         })
     }
 
-    /// Returns an encoder that gives the tokens of `rules` instead of the current ones.
-    pub(super) fn with_rules(&self, rules: RowRules) -> Self {
-        Self { rules, ..self.clone() }
+    /// Returns an encoder that is for `reading` instead of examples by the current rules.
+    pub(super) fn with_reading(&self, reading: Reading) -> Self {
+        Self { reading, ..self.clone() }
     }
 
     pub(super) fn encode_sample(&self, sample: Sample) -> Result<EncodedSample> {
@@ -87,14 +88,15 @@ impl Encoder {
             Sample::Tokens(row) => Ok(row.into()),
             Sample::Text { prompt, completion } => self.completion(prompt, &completion),
             Sample::Plain(text) => self.text(Guarded { text, pairs: Vec::new() }, None, true),
-            Sample::Chat { .. } if self.template.is_some() => {
-                self.encode_all(vec![sample]).remove(0)
-            }
-            Sample::Chat { .. } => Err(BasicError::input(format!(
-                "a conversation needs a chat template, and {} has none; \
+            Sample::TextPrompt(text) => self.prompt(text),
+            _ if self.template.is_some() => self.encode_all(vec![sample]).remove(0),
+            Sample::Chat { .. } | Sample::ChatPrompt(_) | Sample::Answered(_) => {
+                Err(BasicError::input(format!(
+                    "a conversation needs a chat template, and {} has none; \
                  name one as `chat_template`, or give one as `chat_template_path`",
-                self.tokenizer.path().display()
-            ))),
+                    self.tokenizer.path().display()
+                )))
+            }
         }
     }
 
@@ -107,7 +109,16 @@ impl Encoder {
                     Some(from) => self.settings.completion_only_loss.then_some(from),
                     None => self.settings.assistant_only_loss.then_some(0),
                 };
-                conversations.push((conversation, from));
+                conversations
+                    .push((conversation, from.map_or(Rendering::Whole, Rendering::SpansFrom)));
+                None
+            }
+            Sample::ChatPrompt(conversation) if self.template.is_some() => {
+                conversations.push((conversation, Rendering::Prompt));
+                None
+            }
+            Sample::Answered(conversation) if self.template.is_some() => {
+                conversations.push((conversation, Rendering::Unchecked));
                 None
             }
             other => Some(self.encode_sample(other)),
@@ -149,13 +160,13 @@ impl Encoder {
         let kept = match (over_length, truncation) {
             _ if bytes <= most || packing.splits() => 0..bytes,
             (OverLength::Error, _) => {
-                return Err(BasicError::input(format!(
-                    "{bytes} bytes of text, far longer than `max_length` {max_length}; raise `max_length`, or \
-                     choose `over_length: truncate` or `drop`"
-                )));
+                let longer = self.reading.longer_than(*max_length);
+                return Err(BasicError::input(format!("{bytes} bytes of text, far {longer}")));
             }
             // The tokens of one very long word depend on where it is cut.
-            (OverLength::Truncate, TruncationMode::KeepEnd) if self.rules != RowRules::Current => {
+            (OverLength::Truncate, TruncationMode::KeepEnd)
+                if self.reading.rules() != RowRules::Current =>
+            {
                 0..bytes
             }
             (OverLength::Truncate, mode) => kept_bytes(&guarded.text, answer, most, *mode),
@@ -172,10 +183,23 @@ impl Encoder {
         Ok(Part { encoded, is_cut: kept.len() < bytes, kept })
     }
 
+    /// Tokenises a text that the model continues, as TRL's `GRPOTrainer` does: after BOS, without
+    /// a template and without EOS. A rendered text gets no second BOS.
+    fn prompt(&self, text: String) -> Result<EncodedSample> {
+        let Part { encoded, is_cut, .. } = self.encode(Guarded { text, pairs: Vec::new() }, 0)?;
+        let prefix = self.tokenizer.prefix_ids();
+        let is_rendered = encoded.ids.iter().any(|id| self.tokenizer.is_special(*id));
+        let ignores_template = self.template.is_some() && !is_rendered && !is_cut;
+        let remarks = Vec::from_iter(ignores_template.then_some(Remark::WithoutTemplate));
+        let begin = if encoded.ids.starts_with(prefix) { &[] } else { prefix };
+        let row = Row { input_ids: [begin, &encoded.ids].concat(), labels: Vec::new() };
+        Ok(EncodedSample { is_cut, remarks, ..row.into() })
+    }
+
     /// Tokenises a prompt and its completion as one text.
     fn completion(&self, prompt: String, completion: &str) -> Result<EncodedSample> {
         let only_completion = self.settings.completion_only_loss;
-        if self.rules == RowRules::Current {
+        if self.reading.rules() == RowRules::Current {
             let answer = only_completion.then_some(prompt.len());
             return self.text(
                 Guarded { text: prompt + completion, pairs: Vec::new() },

@@ -79,7 +79,7 @@ impl Example {
         let mut parser = Parser::new(&DEFAULTS, has_template, vocab_size, RowRules::Current);
         parser.format = self.format;
         Ok(match parser.parse(self.columns.clone(), |_| {})? {
-            None => Err("an empty answer"),
+            None | Some(Line::Prompt(_)) => Err("an empty answer"),
             Some(Line::Labelled(_, false)) => Err("an undesirable completion"),
             Some(Line::One(sample) | Line::Labelled(sample, true)) => Ok(sample),
             Some(Line::Pair(pair)) => {

@@ -29,8 +29,12 @@ mod overlap;
 mod pack;
 mod prefetch;
 mod preview;
+mod prompts;
+mod reading;
+mod record;
 mod remarks;
 mod rows;
+mod scored;
 mod sequences;
 mod sources;
 mod store;
@@ -54,8 +58,12 @@ pub use format::{fold_column_names, parse_literal, split_literal};
 pub use gguf::gguf_header;
 pub use loader::{Cursor, Loader};
 pub use prefetch::{Prefetcher, Step};
-pub use preview::{DataCheck, Preview, RowPreview, Segment, check_data, preview, preview_rows};
+pub use preview::{
+    DataCheck, Preview, RowPreview, Segment, check_data, check_with_prompts, preview, preview_rows,
+};
+pub use prompts::{Prompt, PromptSets, Prompts};
 pub use rows::{FileRow, Next, PLACE_KEY, for_each_row};
+pub use scored::ScoredTexts;
 pub use sources::{
     DataFolder, LocalFolder, Request, Selection, SplitSpec, Subset, Wanted, files_of,
     files_of_split, is_data_file, joined, released_files, select,

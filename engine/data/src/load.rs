@@ -11,6 +11,7 @@ use super::collect::{DataStats, RowCollector};
 use super::compat::RowRules;
 use super::encode::Encoder;
 use super::format::Parser;
+use super::reading::Reading;
 use super::rows::{self, FileRow, Next, at, bytes_of};
 use super::store::{RowStore, RowWriter};
 use super::tokenizer::Tokenizer;
@@ -48,19 +49,19 @@ pub(super) fn load(
     tokenizer: Option<&Tokenizer>,
     spec: &ModelSpec,
     cache: Option<&Path>,
-    rules: RowRules,
+    reading: Reading,
 ) -> Result<Loaded> {
-    let Some(folder) = cache.filter(|_| rules == RowRules::Current) else {
-        return tokenise(sets, settings, tokenizer, spec, rules, None, None);
+    let Some(folder) = cache.filter(|_| reading.rules() == RowRules::Current) else {
+        return tokenise(sets, settings, tokenizer, spec, reading, None, None);
     };
-    let key = cache::key(sets, settings, tokenizer, spec)?;
+    let key = cache::key(sets, settings, tokenizer, spec, reading)?;
     let path = folder.join(key.to_string());
     if let Some((store, note)) = RowStore::open(&path) {
         cache::touch(&path);
         return Ok(Loaded { store, note });
     }
-    let loaded = tokenise(sets, settings, tokenizer, spec, rules, Some(&path), None)?;
-    if cache::key(sets, settings, tokenizer, spec)? != key {
+    let loaded = tokenise(sets, settings, tokenizer, spec, reading, Some(&path), None)?;
+    if cache::key(sets, settings, tokenizer, spec, reading)? != key {
         let _ = std::fs::remove_file(&path);
         return Err(BasicError::machine("the data changed while it was read; start again"));
     }
@@ -78,9 +79,10 @@ pub(super) fn check(
     settings: &DataSettings,
     tokenizer: Option<&Tokenizer>,
     spec: &ModelSpec,
+    reading: Reading,
     problems: &mut Vec<String>,
 ) -> Result<Loaded> {
-    tokenise(sets, settings, tokenizer, spec, RowRules::Current, None, Some(problems))
+    tokenise(sets, settings, tokenizer, spec, reading, None, Some(problems))
 }
 
 fn tokenise(
@@ -88,16 +90,17 @@ fn tokenise(
     settings: &DataSettings,
     tokenizer: Option<&Tokenizer>,
     spec: &ModelSpec,
-    rules: RowRules,
+    reading: Reading,
     kept_as: Option<&Path>,
     mut problems: Option<&mut Vec<String>>,
 ) -> Result<Loaded> {
     let encoder = tokenizer.map(|t| Encoder::new(t, spec, settings)).transpose()?;
     let encoder = encoder.as_ref();
     let has_template = encoder.is_some_and(|e| e.template.is_some());
+    let rules = reading.rules();
     let writer = RowWriter::new(kept_as.and_then(Path::parent))?;
     let mut collector =
-        RowCollector::new(settings, encoder, rules, writer, problems.as_deref_mut());
+        RowCollector::new(settings, encoder, reading, writer, problems.as_deref_mut());
     let (mut read, mut empty, mut ended) = (0, EmptyAnswers::default(), Ok(Next::Row));
     let mut waiting = Vec::with_capacity(ROWS_AT_ONCE);
     let mut bytes_waiting = 0;
@@ -114,10 +117,14 @@ fn tokenise(
                 Err(error) => Some((String::new(), Err(error))),
                 Ok(FileRow { place, columns }) => {
                     bytes_waiting += columns.values().map(bytes_of).sum::<usize>();
-                    let line = parser.parse(columns, |name| {
+                    let unread = |name: &str| {
                         let name: String = name.escape_debug().take(NAME_CHARS_MAX).collect();
                         collector.unread.add(format!("column `{name}`"), &place);
-                    });
+                    };
+                    let line = match reading {
+                        Reading::Examples(_) => parser.parse(columns, unread),
+                        Reading::Prompts => parser.parse_prompt(columns).map(Some),
+                    };
                     match line.transpose() {
                         None => {
                             empty.add(place);
@@ -163,7 +170,9 @@ fn tokenise(
         let why = match (stats.dropped, empty.rows) {
             (0, 0) => "); give more data".into(),
             (0, empty) => format!(", {empty} with an empty answer); is the right column read?"),
-            (dropped, _) => format!(", {dropped} dropped); raise `max_length` or give more data"),
+            (dropped, _) => {
+                format!(", {dropped} dropped); raise `{}` or give more data", reading.length_key())
+            }
         };
         return Err(at(&names.join(", "), format!("no row is left to train on ({read} read{why}")));
     }

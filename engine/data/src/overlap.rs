@@ -1,13 +1,19 @@
-//! Held-out rows that also occur in the training rows, and so flatter the held-out loss.
+//! Held-out rows that also occur in the training rows, and so flatter the held-out loss or reward.
 
 use std::collections::{HashMap, HashSet};
 
 use super::dataset::Dataset;
+use super::reading::Reading;
 use crate::Result;
 
 /// Returns a warning with the number of sequences of `held_out` whose tokens equal those of one of
 /// the sequences `trained` of `train`; `None` if there is none. Neither data set is packed.
-pub(super) fn note(train: &Dataset, trained: &[u32], held_out: &Dataset) -> Result<Option<String>> {
+pub(super) fn note(
+    train: &Dataset,
+    trained: &[u32],
+    held_out: &Dataset,
+    reading: Reading,
+) -> Result<Option<String>> {
     let (mut lengths, mut copies) = (HashSet::new(), HashMap::new());
     for i in 0..held_out.len() {
         lengths.insert(held_out.tokens_of(i));
@@ -19,9 +25,10 @@ pub(super) fn note(train: &Dataset, trained: &[u32], held_out: &Dataset) -> Resu
         count += copies.remove(&hash(train, i)?).unwrap_or(0);
     }
     let rows = held_out.len();
+    let measure = if reading == Reading::Prompts { "reward" } else { "loss" };
     Ok((count > 0).then(|| {
         format!(
-            "{count} of {rows} held-out rows also occur in the training rows, so the held-out loss is too good; \
+            "{count} of {rows} held-out rows also occur in the training rows, so the held-out {measure} is too good; \
              remove them from one side"
         )
     }))

@@ -8,9 +8,12 @@ use fleetune_shared::{ModelSpec, TrainOrder};
 
 use super::batch::{IGNORED, Row};
 use super::collect::DataStats;
+use super::compat::RowRules;
 use super::dataset::Dataset;
 use super::mixture::hold_out;
 use super::overlap;
+use super::prompts::{PromptSets, Prompts, limited};
+use super::reading::Reading;
 use super::tokenizer::Tokenizer;
 use crate::{BasicError, Result};
 
@@ -46,13 +49,13 @@ pub struct Preview {
 /// Returns a preview of the first `count` rows of a training order for a model with `spec`.
 ///
 /// # Errors
-/// Those of [`Dataset::load`], and if the model has no tokenizer, because its tokens then have no
-/// text.
+/// Those of [`Dataset::load`], and if rows other than prompts have no tokenizer to give their text.
 pub fn preview_rows(order: &TrainOrder, spec: &ModelSpec, count: u64) -> Result<Preview> {
-    let (settings, tokenizer) = open(order, spec, Some(count.max(1)))?;
-    let files = order.data.sets.concat();
-    let dataset = Dataset::load(&files, &settings, Some(&tokenizer), spec)?;
-    let sequences = dataset.iter().map(|rows| previews(&rows?, &tokenizer));
+    let (settings, tokenizer, reading) = open(order, spec, Some(count.max(1)))?;
+    let files = [order.data.sets.concat()];
+    let (rows, _) = Dataset::load_sets(&files, &settings, tokenizer.as_ref(), spec, None, reading)?;
+    let dataset = rows.pack(&settings)?;
+    let sequences = dataset.iter().map(|rows| previews(&rows?, tokenizer.as_ref()));
     Ok(Preview { sequences: sequences.collect::<Result<_>>()?, notes: dataset.notes })
 }
 
@@ -80,11 +83,32 @@ pub fn check_data(
     rows_max: Option<u64>,
     shown: usize,
 ) -> Result<DataCheck> {
-    let (settings, tokenizer) = open(order, spec, rows_max)?;
+    Ok(check_with_prompts(order, spec, rows_max, shown)?.0)
+}
+
+/// Checks data like [`check_data`]. For a task that samples its answers, also returns the usable
+/// prompts, if there are any. They are not mixed, and `test_split_size` holds none of them out.
+///
+/// # Errors
+/// Those of [`check_data`].
+pub fn check_with_prompts(
+    order: &TrainOrder,
+    spec: &ModelSpec,
+    rows_max: Option<u64>,
+    shown: usize,
+) -> Result<(DataCheck, Option<PromptSets>)> {
+    let (settings, tokenizer, reading) = open(order, spec, rows_max)?;
     let mut problems = Vec::new();
     let mut load = |sets: &[Vec<PathBuf>], settings: &DataSettings| {
         let before = problems.len();
-        match Dataset::load_unpacked(sets, settings, Some(&tokenizer), spec, &mut problems) {
+        match Dataset::load_unpacked(
+            sets,
+            settings,
+            tokenizer.as_ref(),
+            spec,
+            reading,
+            &mut problems,
+        ) {
             // The problems say why no row is left.
             Err(BasicError::Input(_)) if problems.len() > before => Ok(None),
             dataset => dataset.map(Some),
@@ -102,7 +126,7 @@ pub fn check_data(
         stats.add(&dataset.stats);
         lengths.extend((0..dataset.len()).map(|i| dataset.tokens_of(i)));
         for rows in dataset.iter().take(shown - preview.sequences.len()) {
-            preview.sequences.push(previews(&rows?, &tokenizer)?);
+            preview.sequences.push(previews(&rows?, tokenizer.as_ref())?);
         }
         preview.notes.extend(dataset.notes.iter().cloned());
     }
@@ -113,28 +137,45 @@ pub fn check_data(
         let mut trained = [(0..train.len() as u32).collect::<Vec<_>>()];
         let held = hold_out(&mut trained, &settings.held_out, order.recipe.seed);
         let held = held.map_err(BasicError::input)?;
-        let held_out = held_out.map_or_else(|| train.select(&held), Ok)?;
-        preview.notes.extend(overlap::note(train, &trained[0], &held_out)?);
+        let held_out = held_out.clone().map_or_else(|| train.select(&held), Ok)?;
+        preview.notes.extend(overlap::note(train, &trained[0], &held_out, reading)?);
     }
-    Ok(DataCheck { stats, lengths, problems, preview })
+    let prompts = train
+        .filter(|_| reading == Reading::Prompts)
+        .map(|train| PromptSets { train: Prompts::of(train), held_out: held_out.map(Prompts::of) });
+    Ok((DataCheck { stats, lengths, problems, preview }, prompts))
 }
 
-/// Returns the settings of an order, limited to `rows_max` rows, and the tokenizer.
+/// Returns the settings of an order, limited to `rows_max` rows, the tokenizer and the use of the rows.
 fn open(
     order: &TrainOrder,
     spec: &ModelSpec,
     rows_max: Option<u64>,
-) -> Result<(DataSettings, Tokenizer)> {
+) -> Result<(DataSettings, Option<Tokenizer>, Reading)> {
     let recipe = order.recipe.clone().fit_model(spec);
-    let mut settings = recipe.map_err(|e| BasicError::input(e.to_string()))?.data;
+    let recipe = recipe.map_err(|e| BasicError::input(e.to_string()))?;
+    let (mut settings, reading) = match recipe.objective.online() {
+        Some(online) => {
+            let tokens_max = recipe.data.max_length - online.generation.max_completion_length;
+            (limited(&recipe.data, tokens_max), Reading::Prompts)
+        }
+        None => (recipe.data, Reading::Examples(RowRules::Current)),
+    };
     settings.rows_max = settings.rows_max.into_iter().chain(rows_max).min();
-    let tokenizer = Tokenizer::with_template(&order.model, &settings)?;
-    Ok((settings, tokenizer))
+    let tokenizer = match reading {
+        Reading::Examples(_) => Some(Tokenizer::with_template(&order.model, &settings)?),
+        Reading::Prompts => Tokenizer::for_rows(&order.model, &settings)?,
+    };
+    Ok((settings, tokenizer, reading))
 }
 
-fn previews(rows: &[Row], tokenizer: &Tokenizer) -> Result<Vec<RowPreview>> {
+/// Returns the text of rows, or without a tokenizer their ids.
+fn previews(rows: &[Row], tokenizer: Option<&Tokenizer>) -> Result<Vec<RowPreview>> {
     let row = |row: &Row| {
-        let segments = preview(row, tokenizer)?;
+        let segments = match tokenizer {
+            Some(tokenizer) => preview(row, tokenizer)?,
+            None => vec![Segment { text: format!("{:?}", row.input_ids), supervised: false }],
+        };
         Ok(RowPreview { tokens: row.input_ids.len(), supervised: row.supervised(), segments })
     };
     rows.iter().map(row).collect()

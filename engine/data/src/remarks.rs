@@ -13,6 +13,10 @@ pub(super) enum Remark {
     AnswerCut,
     /// A preference lost the beginning of its prompt.
     PromptCut,
+    /// A prompt leaves out the answer of its row, which is in this column.
+    AnswerLeftOut(String),
+    /// A prompt is plain text, though the model has a chat template.
+    WithoutTemplate,
 }
 
 /// For each kind of remark the first one, its place, and the number of rows.
@@ -49,6 +53,14 @@ impl Remarks {
                 ),
                 Remark::AnswerCut => ("a preference is learned without the end of an answer".into(), LONGER),
                 Remark::PromptCut => ("a preference is learned without the beginning of its prompt".into(), LONGER),
+                Remark::AnswerLeftOut(column) => (
+                    format!("the prompt leaves out the row's answer, which rewards find in the column `{column}`"),
+                    "the model writes its own",
+                ),
+                Remark::WithoutTemplate => (
+                    "the prompt is plain text, to which the model's chat template is not applied".into(),
+                    "to ask it as a user, give messages, or name its column in `dataset_columns: {instruction: NAME}`",
+                ),
             };
             let rows = if rows == 1 { "1 row".to_owned() } else { format!("{rows} rows") };
             format!("in {rows}, {what} (first: {place}); {remedy}")

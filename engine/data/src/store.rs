@@ -6,7 +6,8 @@
 //! ```
 //!
 //! A token is its id, with the highest bit set if the token is trained on. All numbers are
-//! little-endian.
+//! little-endian. The tokens of a prompt are followed by its record, which counts as a row and is
+//! padded with spaces to whole tokens.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Write};
@@ -19,6 +20,7 @@ use fleetune_shared::progress::ProgressReader;
 use serde::{Deserialize, Serialize};
 
 use super::batch::{IGNORED, Row};
+use super::record::Record;
 use crate::{BasicError, Result};
 
 const SUPERVISED: u32 = 1 << 31;
@@ -145,8 +147,12 @@ impl RowStore {
         (end - start) as usize
     }
 
-    /// Reads `tokens` tokens of a row, beginning with its token `start`.
-    pub(super) fn read(&self, row: usize, start: usize, tokens: usize) -> Result<Row> {
+    /// Reads a row that was written by [`RowWriter::push_record`].
+    pub(super) fn record(&self, row: usize) -> Result<Record> {
+        self.bytes(row, 0, self.tokens_of(row)).map(Record)
+    }
+
+    fn bytes(&self, row: usize, start: usize, tokens: usize) -> Result<Vec<u8>> {
         let from = (self.token_range(row).0 + start as u64) * TOKEN_BYTES;
         let mut bytes = vec![0; tokens * TOKEN_BYTES as usize];
         match &self.tokens {
@@ -159,6 +165,12 @@ impl RowStore {
             }
         }
         progress::advance();
+        Ok(bytes)
+    }
+
+    /// Reads `tokens` tokens of a row, beginning with its token `start`.
+    pub(super) fn read(&self, row: usize, start: usize, tokens: usize) -> Result<Row> {
+        let bytes = self.bytes(row, start, tokens)?;
         let mut out =
             Row { input_ids: Vec::with_capacity(tokens), labels: Vec::with_capacity(tokens) };
         for token in bytes.chunks_exact(TOKEN_BYTES as usize) {
@@ -216,11 +228,20 @@ impl RowWriter {
     }
 
     pub(super) fn push(&mut self, row: &Row) -> Result<()> {
-        let bytes: Vec<u8> = encoded(row).collect();
-        self.hasher.update(&bytes);
         self.taught.add(row);
-        self.file.write_all(&bytes).map_err(|e| self.to_error(e))?;
-        let end = self.ends.last().copied().unwrap_or_default() + row.input_ids.len() as u64;
+        self.push_bytes(&encoded(row).collect::<Vec<_>>())
+    }
+
+    /// Appends a record as a row of its own.
+    pub(super) fn push_record(&mut self, Record(mut bytes): Record) -> Result<()> {
+        bytes.resize(bytes.len().next_multiple_of(TOKEN_BYTES as usize), b' ');
+        self.push_bytes(&bytes)
+    }
+
+    fn push_bytes(&mut self, bytes: &[u8]) -> Result<()> {
+        self.hasher.update(bytes);
+        self.file.write_all(bytes).map_err(|e| self.to_error(e))?;
+        let end = self.ends.last().copied().unwrap_or_default() + bytes.len() as u64 / TOKEN_BYTES;
         self.ends.push(end);
         Ok(())
     }

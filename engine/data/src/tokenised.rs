@@ -7,8 +7,11 @@ use std::thread::{self, JoinHandle};
 use fleetune_shared::progress;
 use rayon::prelude::*;
 
+use super::batch::IGNORED;
 use super::encode::{EncodedSample, Encoder};
-use super::format::{Line, Sample};
+use super::format::{Line, PromptLine, Sample};
+use super::record::Record;
+use super::remarks::Remark;
 use crate::{BasicError, Result};
 
 /// Most lines that one thread tokenises together.
@@ -22,6 +25,8 @@ pub(super) struct Tokenised {
     /// One sample, or two for a pair.
     pub(super) samples: Vec<EncodedSample>,
     pub(super) verdict: Option<bool>,
+    /// What rewards get of the line, if it is a prompt.
+    pub(super) record: Option<Record>,
 }
 
 /// Lines that are being tokenised.
@@ -48,11 +53,11 @@ impl Pending {
 }
 
 /// Kind of a line, apart from its samples.
-#[derive(Clone, Copy)]
 enum Kind {
     One,
     Pair,
     Labelled(bool),
+    Prompt(Record, Option<Remark>),
 }
 
 fn tokenised(lines: Placed<Line>, encoder: Option<&Encoder>) -> Placed<Tokenised> {
@@ -69,6 +74,11 @@ fn tokenised(lines: Placed<Line>, encoder: Option<&Encoder>) -> Placed<Tokenised
         Line::Labelled(sample, verdict) => {
             samples.push(sample);
             Kind::Labelled(verdict)
+        }
+        Line::Prompt(line) => {
+            let PromptLine { sample, record, answer_column } = *line;
+            samples.push(sample);
+            Kind::Prompt(record, answer_column.map(Remark::AnswerLeftOut))
         }
     };
     let kinds: Placed<Kind> =
@@ -93,12 +103,31 @@ fn line_of(
     kind: Kind,
     encoded: &mut impl Iterator<Item = Result<EncodedSample>>,
 ) -> Result<Tokenised> {
+    let mut record = None;
     let (samples, verdict) = match kind {
         Kind::One => ([encoded.next(), None], None),
         Kind::Pair => ([encoded.next(), encoded.next()].map(|one| one.map(answer)), None),
         Kind::Labelled(verdict) => ([encoded.next().map(answer), None], Some(verdict)),
+        Kind::Prompt(own, remark) => {
+            record = Some(own);
+            ([encoded.next().map(|one| prompt(one?, remark)), None], None)
+        }
     };
-    Ok(Tokenised { samples: samples.into_iter().flatten().collect::<Result<_>>()?, verdict })
+    Ok(Tokenised {
+        samples: samples.into_iter().flatten().collect::<Result<_>>()?,
+        verdict,
+        record,
+    })
+}
+
+/// Leaves all tokens of a prompt without a label.
+fn prompt(mut encoded: EncodedSample, remark: Option<Remark>) -> Result<EncodedSample> {
+    if encoded.row.input_ids.is_empty() {
+        return Err(BasicError::input("the prompt has no token; leave the row out"));
+    }
+    encoded.row.labels = vec![IGNORED; encoded.row.input_ids.len()];
+    encoded.remarks.extend(remark);
+    Ok(encoded)
 }
 
 /// Labels the whole answer of a preference.

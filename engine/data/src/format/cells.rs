@@ -74,25 +74,7 @@ pub(super) fn parse_messages(
     format: DataFormat,
     settings: &DataSettings,
 ) -> Result<(), String> {
-    let role_key = settings.names.message_keys.get("role").map(String::as_str);
-    let mut together = |names: &[&str]| -> Result<bool, String> {
-        let mut parsed = Vec::new();
-        for name in names {
-            match row.get(*name) {
-                Some(Value::Array(_) | Value::Object(_)) => {}
-                Some(Value::String(text)) => match messages(text, role_key) {
-                    Some(messages) => parsed.push((*name, messages)),
-                    None => return Ok(false),
-                },
-                _ => return Ok(false),
-            }
-        }
-        for (name, messages) in parsed {
-            let why = |why| format!("column `{name}` begins as a list of messages, but at {why}");
-            row.insert(name.into(), messages.map_err(why)?);
-        }
-        Ok(true)
-    };
+    let mut together = |names: &[&str]| parse_together(row, names, settings);
     match format {
         DataFormat::PromptCompletion => drop(together(&["prompt", "completion"])?),
         DataFormat::Kto if together(&["prompt"])? => drop(together(&["completion"])?),
@@ -103,6 +85,46 @@ pub(super) fn parse_messages(
         _ => {}
     }
     Ok(())
+}
+
+/// Parses the columns that make a prompt and are either text or messages.
+pub(super) fn parse_prompt(
+    row: &mut Map<String, Value>,
+    format: DataFormat,
+    settings: &DataSettings,
+) -> Result<(), String> {
+    match format {
+        DataFormat::Preference => parse_messages(row, format, settings),
+        DataFormat::PromptCompletion | DataFormat::Tokenized => {
+            parse_together(row, &["prompt"], settings).map(drop)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Parses the columns `names` if all of them are messages, and returns whether they are.
+fn parse_together(
+    row: &mut Map<String, Value>,
+    names: &[&str],
+    settings: &DataSettings,
+) -> Result<bool, String> {
+    let role_key = settings.names.message_keys.get("role").map(String::as_str);
+    let mut parsed = Vec::new();
+    for name in names {
+        match row.get(*name) {
+            Some(Value::Array(_) | Value::Object(_)) => {}
+            Some(Value::String(text)) => match messages(text, role_key) {
+                Some(messages) => parsed.push((*name, messages)),
+                None => return Ok(false),
+            },
+            _ => return Ok(false),
+        }
+    }
+    for (name, messages) in parsed {
+        let why = |why| format!("column `{name}` begins as a list of messages, but at {why}");
+        row.insert(name.into(), messages.map_err(why)?);
+    }
+    Ok(true)
 }
 
 /// Parses a text that is a message or a list of them. Returns `None` for any other text.

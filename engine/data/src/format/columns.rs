@@ -28,6 +28,11 @@ impl<'a> Columns<'a> {
         self.values.get(name).filter(|value| !value.is_null())
     }
 
+    /// Returns whether there is such a column, even if it is null.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.values.contains_key(name)
+    }
+
     /// Counts a column as not read after all, because its value is not used.
     pub(crate) fn mark_unread(&self, name: &str) {
         self.read.borrow_mut().retain(|read| *read != name);

@@ -22,6 +22,14 @@ pub(super) fn format_of(row: &Map<String, Value>, text_field: &str) -> Option<Da
         (&["instruction", "output"], DataFormat::Alpaca),
         (&[text_field], DataFormat::Text),
     ];
+    first_fitting(&formats, row)
+}
+
+/// Returns the first format whose columns all have a value, or else the first whose columns exist.
+pub(super) fn first_fitting(
+    formats: &[(&[&str], DataFormat)],
+    row: &Map<String, Value>,
+) -> Option<DataFormat> {
     let first = |has: &dyn Fn(&str) -> bool| {
         let found = formats.iter().find(|(names, _)| names.iter().all(|name| has(name)));
         found.map(|(_, format)| *format)

@@ -7,6 +7,7 @@ mod detect;
 mod literal;
 mod names;
 mod preferences;
+mod prompts;
 mod schema;
 mod texts;
 mod tokenized;
@@ -18,6 +19,7 @@ use self::columns::Columns;
 pub(super) use self::detect::format_with_preferences;
 pub use self::literal::{parse_literal, split_literal};
 pub use self::names::fold_column_names;
+pub(super) use self::prompts::{PromptLine, answered, has_given_tokens};
 use super::batch::Row;
 use super::compat::RowRules;
 use super::conversation::{Conversation, Message};
@@ -36,6 +38,12 @@ pub(super) enum Sample {
     Plain(String),
     /// Tokens from another program.
     Tokens(Row),
+    /// A conversation that the model answers, or whose last answer it continues.
+    ChatPrompt(Conversation),
+    /// A text that the model continues. It can contain special tokens.
+    TextPrompt(String),
+    /// A conversation that ends with an answer of the model, whatever that is.
+    Answered(Conversation),
 }
 
 /// Content of one line of a file.
@@ -47,6 +55,8 @@ pub(super) enum Line {
     Pair(Box<[Sample; 2]>),
     /// A completion with its prompt, and whether it is desirable.
     Labelled(Sample, bool),
+    /// A prompt without an answer.
+    Prompt(Box<PromptLine>),
 }
 
 /// Parser of the rows of one file.
@@ -174,7 +184,9 @@ fn refuse_media(row: &Map<String, Value>, columns: &Columns<'_>) -> Result<(), S
 fn has_empty_answer(sample: &Sample, settings: &DataSettings) -> bool {
     let is_empty = |text: &str| text.trim_start().is_empty();
     match sample {
-        Sample::Tokens(_) => false,
+        Sample::Tokens(_) | Sample::ChatPrompt(_) | Sample::TextPrompt(_) | Sample::Answered(_) => {
+            false
+        }
         Sample::Plain(text) => is_empty(text),
         // Where the prompt is learned too, it can be the whole text.
         Sample::Text { prompt, completion } => {

@@ -3,6 +3,8 @@
 //! A completion follows a prompt. If both completions of a pair contain the prompt, the prompt is
 //! their common beginning (TRL's implicit prompt).
 
+use std::borrow::Cow;
+
 use serde_json::Value;
 
 use super::columns::{Columns, list, names, optional, required, text, text_if_any};
@@ -35,23 +37,12 @@ pub(super) fn pair(columns: &Columns<'_>, vocab_size: usize) -> Result<Line, Str
             both(&|name| chat(columns, prompt.clone(), answer(columns, name)?, name))
         }
         Prompt::Text(prompt) if !conversational(columns, "chosen") => {
-            both(&|name| plain(prompt, text(columns, name)?, name))
+            both(&|name| plain(&prompt, text(columns, name)?, name))
         }
         opening @ (Prompt::None | Prompt::Text(_)) if conversational(columns, "chosen") => {
             let (chosen, rejected) = (answer(columns, "chosen")?, answer(columns, "rejected")?);
-            let shared = chosen.iter().zip(&rejected).take_while(|(a, b)| a == b).count();
-            let mut prompt = chosen[..shared].to_vec();
-            if let Prompt::Text(text) = opening {
-                // A prompt in plain text usually repeats the first question.
-                let says =
-                    |m: &Message| m.content().is_some_and(|content| content.trim() == text.trim());
-                if !prompt.iter().any(|message| message.role == Role::User) {
-                    prompt.push(Message::new(Role::User, text));
-                } else if !prompt.iter().any(says) {
-                    columns.mark_unread("prompt");
-                }
-            }
-            let prompt = chats::with_system(columns, prompt)?;
+            let shared = shared_messages(&chosen, &rejected);
+            let prompt = implicit_prompt(columns, &opening, &chosen[..shared])?;
             both(&|name| {
                 let whole = if name == "chosen" { &chosen } else { &rejected };
                 chat(columns, prompt.clone(), whole[shared..].to_vec(), name)
@@ -100,7 +91,7 @@ pub(super) fn labelled_completion(
     } else if let Some(name) = completion {
         match prompt(columns)? {
             Prompt::Messages(prompt) => chat(columns, prompt, answer(columns, name)?, name)?,
-            Prompt::Text(prompt) => plain(prompt, text(columns, name)?, name)?,
+            Prompt::Text(prompt) => plain(&prompt, text(columns, name)?, name)?,
             Prompt::None => {
                 return Err(format!("column `prompt` is missing; found {}", names(columns)));
             }
@@ -119,20 +110,21 @@ pub(super) fn labelled_completion(
     Ok(Line::Labelled(answer, desirable))
 }
 
-enum Prompt<'a> {
+/// The part of a row before its answers.
+pub(super) enum Prompt<'a> {
     None,
-    Text(&'a str),
+    Text(Cow<'a, str>),
     Messages(Vec<Message>),
 }
 
-fn prompt<'a>(columns: &Columns<'a>) -> Result<Prompt<'a>, String> {
+pub(super) fn prompt<'a>(columns: &Columns<'a>) -> Result<Prompt<'a>, String> {
     if let Some(prompt) = optional(columns, "prompt") {
         return match prompt {
             Value::Array(_) => {
                 let prompt = chats::messages(columns, "prompt")?;
                 Ok(Prompt::Messages(chats::with_system(columns, prompt)?))
             }
-            _ => Ok(Prompt::Text(text(columns, "prompt")?)),
+            _ => Ok(Prompt::Text(text(columns, "prompt")?.into())),
         };
     }
     for name in ["conversations", "messages"] {
@@ -143,16 +135,65 @@ fn prompt<'a>(columns: &Columns<'a>) -> Result<Prompt<'a>, String> {
     }
     for name in ["instruction", "question"] {
         if optional(columns, name).is_some() {
-            let mut question = text(columns, name)?.to_owned();
-            if let Some(input) = text_if_any(columns, "input")? {
-                question = format!("{question}\n{input}");
-            }
-            let mut messages = chats::with_system(columns, chats::history(columns)?)?;
-            messages.push(Message::new(Role::User, question));
-            return Ok(Prompt::Messages(messages));
+            return question(columns, name).map(Prompt::Messages);
         }
     }
     Ok(Prompt::None)
+}
+
+/// Returns the messages of a question in the column `name`, with `input` and earlier turns.
+pub(super) fn question(columns: &Columns<'_>, name: &str) -> Result<Vec<Message>, String> {
+    let mut question = text(columns, name)?.to_owned();
+    if let Some(input) = text_if_any(columns, "input")? {
+        question = format!("{question}\n{input}");
+    }
+    let mut messages = chats::with_system(columns, chats::history(columns)?)?;
+    messages.push(Message::new(Role::User, question));
+    Ok(messages)
+}
+
+/// Returns the prompt that [`pair`] reads. Its answers may be equal or empty.
+pub(super) fn prompt_of_pair<'a>(columns: &Columns<'a>) -> Result<Prompt<'a>, String> {
+    match prompt(columns)? {
+        opening @ (Prompt::None | Prompt::Text(_)) if conversational(columns, "chosen") => {
+            let (chosen, rejected) = (answer(columns, "chosen")?, answer(columns, "rejected")?);
+            let shared = shared_messages(&chosen, &rejected).min(chosen.len().saturating_sub(1));
+            implicit_prompt(columns, &opening, &chosen[..shared]).map(Prompt::Messages)
+        }
+        Prompt::None => {
+            let (chosen, rejected) = (text(columns, "chosen")?, text(columns, "rejected")?);
+            if chosen == rejected {
+                return Err("`chosen` and `rejected` are the same, so they do not show where the \
+                            prompt ends; leave the row out"
+                    .into());
+            }
+            Ok(Prompt::Text(shared_text(chosen, rejected).into()))
+        }
+        given => Ok(given),
+    }
+}
+
+/// Returns the prompt of two conversations that begin with the messages `shared`.
+fn implicit_prompt(
+    columns: &Columns<'_>,
+    opening: &Prompt<'_>,
+    shared: &[Message],
+) -> Result<Vec<Message>, String> {
+    let mut prompt = shared.to_vec();
+    if let Prompt::Text(text) = opening {
+        // A prompt in plain text usually repeats the first question.
+        let says = |m: &Message| m.content().is_some_and(|content| content.trim() == text.trim());
+        if !prompt.iter().any(|message| message.role == Role::User) {
+            prompt.push(Message::new(Role::User, &**text));
+        } else if !prompt.iter().any(says) {
+            columns.mark_unread("prompt");
+        }
+    }
+    chats::with_system(columns, prompt)
+}
+
+fn shared_messages(chosen: &[Message], rejected: &[Message]) -> usize {
+    chosen.iter().zip(rejected).take_while(|(a, b)| a == b).count()
 }
 
 fn conversational(columns: &Columns<'_>, name: &str) -> bool {
@@ -206,6 +247,21 @@ fn shared_text<'a>(chosen: &'a str, rejected: &str) -> &'a str {
     shared.strip_suffix(' ').unwrap_or(shared)
 }
 
+/// Parses a column of token ids.
+pub(super) fn ids(
+    columns: &Columns<'_>,
+    name: &str,
+    vocab_size: usize,
+) -> Result<Vec<u32>, String> {
+    let id = |(i, value): (usize, &Value)| {
+        let id = value.as_u64().filter(|id| *id < vocab_size as u64);
+        id.map(|id| id as u32).ok_or_else(|| {
+            format!("`{name}[{i}]` is {}, expected 0 to {}", abbreviate(value), vocab_size - 1)
+        })
+    };
+    list(columns, name)?.iter().enumerate().map(id).collect()
+}
+
 /// Joins the token ids of a prompt and a completion. Only the completion is labelled.
 fn tokens(
     columns: &Columns<'_>,
@@ -213,16 +269,8 @@ fn tokens(
     answer: &str,
     vocab_size: usize,
 ) -> Result<Row, String> {
-    let ids = |name: &str| -> Result<Vec<u32>, String> {
-        let id = |(i, value): (usize, &Value)| {
-            let id = value.as_u64().filter(|id| *id < vocab_size as u64);
-            id.map(|id| id as u32).ok_or_else(|| {
-                format!("`{name}[{i}]` is {}, expected 0 to {}", abbreviate(value), vocab_size - 1)
-            })
-        };
-        list(columns, name)?.iter().enumerate().map(id).collect()
-    };
-    let (prompt, answer_ids) = (ids(prompt)?, ids(answer)?);
+    let (prompt, answer_ids) =
+        (ids(columns, prompt, vocab_size)?, ids(columns, answer, vocab_size)?);
     if answer_ids.is_empty() {
         return Err(empty(answer));
     }

@@ -15,40 +15,49 @@ pub(super) fn alpaca(columns: &Columns<'_>, has_template: bool) -> Result<Sample
     let instruction = text(columns, "instruction")?;
     let input = text_if_any(columns, "input")?;
     let output = text(columns, "output")?;
-    let earlier = history(columns)?;
     if !has_template {
-        if !earlier.is_empty() {
-            return Err("column `history` holds earlier turns, which only a chat template can \
-                        render; name one as `chat_template`"
-                .into());
-        }
-        let prompt = match input {
-            Some(input) => format!(
-                "Below is an instruction that describes a task, paired with an input that provides further context. \
-                 Write a response that appropriately completes the request.\n\n\
-                 ### Instruction:\n{instruction}\n\n### Input:\n{input}\n\n### Response:\n"
-            ),
-            None => format!(
-                "Below is an instruction that describes a task. \
-                 Write a response that appropriately completes the request.\n\n\
-                 ### Instruction:\n{instruction}\n\n### Response:\n"
-            ),
-        };
-        let system = with_system(columns, Vec::new())?;
-        let system = system.first().and_then(Message::content);
-        let system = system.map(|system| format!("{system}\n\n")).unwrap_or_default();
-        return Ok(Sample::Text { prompt: system + &prompt, completion: output.to_owned() });
+        let prompt = alpaca_prompt(columns, instruction, input)?;
+        return Ok(Sample::Text { prompt, completion: output.to_owned() });
     }
     let question = match input {
         // As in LLaMA-Factory.
         Some(input) => format!("{instruction}\n{input}"),
         None => instruction.to_owned(),
     };
-    let mut messages = with_system(columns, earlier)?;
+    let mut messages = with_system(columns, history(columns)?)?;
     messages.push(Message::new(Role::User, question));
     messages.push(Message::new(Role::Assistant, output));
     // As in LLaMA-Factory, answers of earlier turns are learned too.
     Ok(Sample::Chat { conversation: conversation(messages, columns)?, completion_from: Some(0) })
+}
+
+/// Returns the text before the answer of an Alpaca model.
+pub(super) fn alpaca_prompt(
+    columns: &Columns<'_>,
+    instruction: &str,
+    input: Option<&str>,
+) -> Result<String, String> {
+    if !history(columns)?.is_empty() {
+        return Err("column `history` holds earlier turns, which only a chat template can \
+                    render; name one as `chat_template`"
+            .into());
+    }
+    let prompt = match input {
+        Some(input) => format!(
+            "Below is an instruction that describes a task, paired with an input that provides further context. \
+             Write a response that appropriately completes the request.\n\n\
+             ### Instruction:\n{instruction}\n\n### Input:\n{input}\n\n### Response:\n"
+        ),
+        None => format!(
+            "Below is an instruction that describes a task. \
+             Write a response that appropriately completes the request.\n\n\
+             ### Instruction:\n{instruction}\n\n### Response:\n"
+        ),
+    };
+    let system = with_system(columns, Vec::new())?;
+    let system = system.first().and_then(Message::content);
+    let system = system.map(|system| format!("{system}\n\n")).unwrap_or_default();
+    Ok(system + &prompt)
 }
 
 /// Parses `prompt` and `completion`, which are both texts or both lists of messages.

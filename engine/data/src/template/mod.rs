@@ -62,8 +62,21 @@ pub enum PromptEnd {
     InLastMessage,
 }
 
+/// What is made of a conversation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rendering {
+    /// Its text.
+    Whole,
+    /// Its text, with the assistant's turns from this message on, except those that the row excludes from learning.
+    SpansFrom(usize),
+    /// The text of [`Self::SpansFrom`], whatever the template makes of the answers.
+    Unchecked,
+    /// The text that the model continues: a new turn, or the last one if that is the assistant's.
+    Prompt,
+}
+
 /// A conversation as text.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rendered {
     pub(crate) guarded: Guarded,
     /// Byte ranges of `guarded.text` that the assistant wrote, if they were asked for; ordered, disjoint, adjacent ones
@@ -170,8 +183,10 @@ impl ChatTemplate {
     pub fn turn_end(&self, tokenizer: &Tokenizer) -> Option<u32> {
         let answer = Message::new(Role::Assistant, ANSWER);
         let conversation = Conversation::new(vec![Message::new(Role::User, QUESTION), answer]);
-        let rendered =
-            self.render_all(vec![(conversation.ok()?, Some(0))], tokenizer).pop()?.ok()?;
+        let rendered = self
+            .render_all(vec![(conversation.ok()?, Rendering::SpansFrom(0))], tokenizer)
+            .pop()?
+            .ok()?;
         let span = rendered.spans?.into_iter().next()?;
         let text = &rendered.guarded.text;
         let end = span.start + text[span].find(ANSWER)? + ANSWER.len();
@@ -181,23 +196,24 @@ impl ChatTemplate {
         after.into_iter().find(|id| tokenizer.is_special(*id))
     }
 
-    /// Renders whole conversations. Where one comes with the index of a message, the assistant's turns from that message
-    /// on are located, except those that the row excludes from learning.
+    /// Renders conversations, each in its own way.
     ///
     /// A conversation gives an error if the template refuses it or drops a part, or if none of its turns can be located.
     pub(crate) fn render_all(
         &self,
-        conversations: Vec<(Conversation, Option<usize>)>,
+        conversations: Vec<(Conversation, Rendering)>,
         tokenizer: &Tokenizer,
     ) -> Vec<Result<Rendered>> {
         let renderers: Vec<_> =
             conversations.iter().map(|(one, _)| self.renderer_for(one)).collect();
         let works =
-            conversations.into_iter().zip(&renderers).map(|((conversation, from), renderer)| {
+            conversations.into_iter().zip(&renderers).map(|((conversation, how), renderer)| {
                 let (renderer, specials) = (Arc::clone(renderer), Arc::clone(tokenizer.specials()));
-                move || match from {
-                    Some(from) => renderer.spans(&conversation, &specials, from),
-                    None => renderer.text(&conversation, &specials),
+                move || match how {
+                    Rendering::Whole => renderer.text(&conversation, &specials),
+                    Rendering::SpansFrom(from) => renderer.spans(&conversation, &specials, from),
+                    Rendering::Unchecked => renderer.unchecked(&conversation, &specials),
+                    Rendering::Prompt => renderer.checked_prompt(&conversation, &specials),
                 }
             });
         let results = self.sandbox.run_all(works.collect()).into_iter().zip(renderers);

@@ -17,7 +17,7 @@ use super::stripped::Stripped;
 use super::traits::TemplateTraits;
 use super::{PromptEnd, QUESTION, Rendered, dropped};
 use crate::Result;
-use crate::conversation::Conversation;
+use crate::conversation::{Conversation, Role};
 use crate::guard::{Guarded, Specials};
 
 /// Text that is added to a message to find its end.
@@ -82,6 +82,25 @@ impl Renderer {
         Ok(Guarded { text, pairs: escaped.pairs })
     }
 
+    /// Renders the conversation as a prompt that continues a last message of the assistant.
+    ///
+    /// # Errors
+    /// A conversation that the template refuses, or of which it drops a part.
+    pub(super) fn checked_prompt(
+        &self,
+        conversation: &Conversation,
+        specials: &Specials,
+    ) -> Result<Rendered> {
+        let is_begun = conversation.messages.last().is_some_and(|it| it.role == Role::Assistant);
+        let end = if is_begun { PromptEnd::InLastMessage } else { PromptEnd::NewTurn };
+        let guarded = self.prompt(conversation, specials, end)?;
+        let escaped = EscapedConversation::new(conversation, specials, self.traits);
+        dropped::check_rest(conversation, &escaped, &guarded.text)
+            .map_err(|why| self.program.refuse(why))?;
+        let unread = dropped::unread(conversation, &escaped, &self.source, &guarded.text);
+        Ok(Rendered { guarded, unread, spelled: escaped.spelled, ..Rendered::default() })
+    }
+
     /// Renders the whole conversation without locating the assistant's spans.
     ///
     /// # Errors
@@ -114,16 +133,7 @@ impl Renderer {
         from: usize,
     ) -> Result<Rendered> {
         let escaped = EscapedConversation::new(conversation, specials, self.traits);
-        let (mut text, marked) = self.render(&escaped, escaped.len(), false)?;
-        if let Some(last) = conversation.assistant_turns().last().filter(|last| *last > 0)
-            && let Some(marks) = self.traits.ignored.filter(|_| !self.program.marks_generation)
-            && last + 1 == escaped.len()
-        {
-            // The last turn follows the prompt that a server gives the model. In it, gpt-oss has the reasoning before its
-            // calls, and the larger Gemma 4 an empty thought.
-            let (prompt, _) = self.render(&escaped, last, true)?;
-            text = Stripped::of(&text, marks).after(&Stripped::of(&prompt, marks)).unwrap_or(text);
-        }
+        let (text, marked) = self.trained_text(conversation, &escaped)?;
         let refuse = |why| self.program.refuse(why);
         dropped::check_rest(conversation, &escaped, &text).map_err(refuse)?;
         let wanted: Vec<usize> = conversation
@@ -151,6 +161,36 @@ impl Renderer {
         let unread = dropped::unread(conversation, &escaped, &self.source, &text);
         let guarded = Guarded { text, pairs: escaped.pairs };
         Ok(Rendered { guarded, spans: Some(spans), lost, unread, spelled: escaped.spelled })
+    }
+
+    /// Renders the text of [`Self::spans`] without looking for its turns.
+    pub(super) fn unchecked(
+        &self,
+        conversation: &Conversation,
+        specials: &Specials,
+    ) -> Result<Rendered> {
+        let escaped = EscapedConversation::new(conversation, specials, self.traits);
+        let (text, _) = self.trained_text(conversation, &escaped)?;
+        Ok(Rendered { guarded: Guarded { text, pairs: escaped.pairs }, ..Rendered::default() })
+    }
+
+    /// Returns the text in which turns are located, and the spans that the template marked.
+    fn trained_text(
+        &self,
+        conversation: &Conversation,
+        escaped: &EscapedConversation,
+    ) -> Result<(String, Vec<Range<usize>>)> {
+        let (mut text, marked) = self.render(escaped, escaped.len(), false)?;
+        if let Some(last) = conversation.assistant_turns().last().filter(|last| *last > 0)
+            && let Some(marks) = self.traits.ignored.filter(|_| !self.program.marks_generation)
+            && last + 1 == escaped.len()
+        {
+            // The last turn follows the prompt that a server gives the model. In it, gpt-oss has the reasoning before its
+            // calls, and the larger Gemma 4 an empty thought.
+            let (prompt, _) = self.render(escaped, last, true)?;
+            text = Stripped::of(&text, marks).after(&Stripped::of(&prompt, marks)).unwrap_or(text);
+        }
+        Ok((text, marked))
     }
 
     /// Selects the spans of the messages `wanted` from those that `{% generation %}` marked around the assistant's

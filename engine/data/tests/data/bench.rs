@@ -23,7 +23,7 @@ pub(crate) fn spec() -> ModelSpec {
     ModelSpec::from_hf_config(config).unwrap()
 }
 
-fn settings(keys: &str) -> DataSettings {
+pub(crate) fn settings(keys: &str) -> DataSettings {
     let recipe = format!("model_name_or_path: base\ndataset_name: rows.jsonl\n{keys}");
     Recipe::read(&recipe).unwrap().data
 }

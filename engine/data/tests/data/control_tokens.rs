@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::bench::{Bench, fixtures, rows, spec};
 
 /// Returns a bench whose tokenizer begins texts with `<|endoftext|>` and ends them with it too.
-fn with_bos() -> Bench {
+pub(crate) fn with_bos() -> Bench {
     let folder = tempfile::tempdir().unwrap();
     let edit = |name: &str, key: &str, value: Value| {
         let text = fs::read_to_string(fixtures().join("smollm2").join(name)).unwrap();

@@ -9,7 +9,7 @@ use crate::bench::{Bench, rows, spec};
 const LONG: &str = "max_length: 8192\n";
 const ARGUMENTS: &str = r#"{"city": "Tromsø", "days": 2, "hours": [6, 7.5], "metric": true}"#;
 
-fn bench(family: &FamilyTemplate) -> Bench {
+pub(crate) fn bench(family: &FamilyTemplate) -> Bench {
     let folder = tempfile::tempdir().unwrap();
     family.write_tokenizer(folder.path());
     Bench { tokenizer: Tokenizer::load(folder.path()).unwrap(), folder }

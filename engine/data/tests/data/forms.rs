@@ -31,7 +31,7 @@ fn table() -> impl Strategy<Value = Vec<[String; 2]>> {
     prop::collection::vec([text(), text()], 1..5)
 }
 
-fn seeded(cases: u32) -> Config {
+pub(crate) fn seeded(cases: u32) -> Config {
     Config { cases, rng_seed: RngSeed::Fixed(7), failure_persistence: None, ..Config::default() }
 }
 

@@ -1,0 +1,247 @@
+//! Rows as prompts that the model answers by itself. One column is the prompt, and the others are
+//! kept for rewards.
+
+use fleetune_shared::recipe::{DataFormat, DataSettings};
+use serde_json::{Map, Value};
+
+use super::columns::{Columns, list, names as listed, optional, required, text, text_if_any};
+use super::preferences::{self, Prompt};
+use super::{Line, Parser, Sample, cells, chats, detect, names, refuse_media, texts};
+use crate::batch::Row;
+use crate::column_names::is_spelling_of;
+use crate::conversation::{Conversation, Message, Role};
+use crate::record::Record;
+use crate::values::is_blank;
+
+/// Columns of token ids.
+const IDS: [&str; 2] = ["prompt_ids", "input_ids"];
+/// Columns in which the layouts of other tasks have their answer.
+const ANSWERS: [&str; 3] = ["chosen", "completion", "output"];
+/// Name of the column that gets the last answer of a conversation, and its name if that is taken.
+const LAST_ANSWER: [&str; 2] = ["answer", "final_answer"];
+/// Columns that no format reads, and that often have the prompt.
+const USUAL_NAMES: [&str; 4] = ["problem", "query", "input", "task"];
+
+/// A prompt with what rewards get of its row.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct PromptLine {
+    pub(crate) sample: Sample,
+    pub(crate) record: Record,
+    /// Column of the record with an answer that the prompt leaves out.
+    pub(crate) answer_column: Option<String>,
+}
+
+impl Parser<'_> {
+    /// Parses a row as a prompt.
+    pub(crate) fn parse_prompt(&mut self, mut written: Map<String, Value>) -> Result<Line, String> {
+        let settings = self.settings;
+        let mut row = written.clone();
+        names::rename_columns(&mut row, settings, self.rules)?;
+        names::fold_known(&mut row, &settings.text_field)?;
+        if matches!(self.format, DataFormat::Auto | DataFormat::Kto) {
+            self.format = DataFormat::Auto;
+            self.format = format_of(&row, &settings.text_field)?;
+        }
+        cells::parse_lists(&mut row, self.format);
+        cells::parse_prompt(&mut row, self.format, settings)?;
+        names::rename_in_messages(&mut row, settings, self.rules)?;
+        names::add_template_arguments(&mut row, settings)?;
+        let columns = Columns::new(&row);
+        let (source, mut prompt) = self.prompt(&columns)?;
+        let last_answer = match &mut prompt {
+            Prompt::Messages(all) if matches!(source, Some("messages" | "conversations")) => {
+                all.pop_if(|last| last.role == Role::Assistant)
+            }
+            _ => None,
+        };
+        let (sample, prompt) = match prompt {
+            _ if self.format == DataFormat::Tokenized => {
+                let given = columns.peek("prompt").filter(|given| !is_blank(given));
+                (Sample::Tokens(self.tokens(&columns)?), given.cloned().unwrap_or_default())
+            }
+            Prompt::Text(text) if !text.trim().is_empty() => {
+                (Sample::TextPrompt(text.to_string()), text.into())
+            }
+            Prompt::Messages(messages) if messages.iter().any(says_something) => {
+                let conversation = chats::conversation(messages, &columns)?;
+                let messages = conversation.messages.iter().map(|it| Value::from(it.value.clone()));
+                let messages = messages.collect();
+                (Sample::ChatPrompt(conversation), messages)
+            }
+            _ => return Err("the prompt is empty; leave the row out".into()),
+        };
+        refuse_media(&row, &columns)?;
+        if let Some(name) = source.and_then(|name| name_as_written(&written, name, settings)) {
+            written.shift_remove(&name);
+        }
+        let answer_column = match last_answer {
+            Some(answer) => Some(add_answer(&mut written, answer)?),
+            None => ANSWERS.iter().find_map(|name| name_as_written(&written, name, settings)),
+        };
+        let record = Record::of(&prompt, &written.into());
+        Ok(Line::Prompt(Box::new(PromptLine { sample, record, answer_column })))
+    }
+
+    /// Returns the prompt, and the column that has it and nothing else, if there is one.
+    fn prompt<'a>(
+        &'a self,
+        columns: &Columns<'a>,
+    ) -> Result<(Option<&'a str>, Prompt<'a>), String> {
+        let turns = |name| -> Result<_, String> {
+            let messages = chats::turns(list(columns, name)?, name)?;
+            Ok((Some(name), Prompt::Messages(chats::with_system(columns, messages)?)))
+        };
+        match self.format {
+            DataFormat::Messages => turns("messages"),
+            DataFormat::Sharegpt => turns("conversations"),
+            DataFormat::Alpaca => Ok((None, self.instruction(columns)?)),
+            DataFormat::Text => {
+                let name = self.settings.text_field.as_str();
+                Ok((Some(name), Prompt::Text(text(columns, name)?.into())))
+            }
+            DataFormat::Tokenized => {
+                let has_text = columns.peek("prompt").is_some_and(|given| !is_blank(given));
+                Ok((Some(if has_text { "prompt" } else { ids_column(columns) }), Prompt::None))
+            }
+            DataFormat::Preference => Ok((
+                columns.peek("prompt").map(|_| "prompt"),
+                preferences::prompt_of_pair(columns)?,
+            )),
+            DataFormat::PromptCompletion | DataFormat::Auto | DataFormat::Kto => {
+                required(columns, "prompt")?;
+                Ok((Some("prompt"), preferences::prompt(columns)?))
+            }
+        }
+    }
+
+    /// Parses `instruction` or `question` with the columns that add to it.
+    fn instruction<'a>(&self, columns: &Columns<'a>) -> Result<Prompt<'a>, String> {
+        let is_question = columns.peek("instruction").is_none() && columns.has("question");
+        let name = if is_question { "question" } else { "instruction" };
+        let (asked, input) = (text(columns, name)?, text_if_any(columns, "input")?);
+        if asked.trim().is_empty() && input.is_none() {
+            return Ok(Prompt::None);
+        }
+        if self.has_template {
+            return preferences::question(columns, name).map(Prompt::Messages);
+        }
+        Ok(Prompt::Text(texts::alpaca_prompt(columns, asked, input)?.into()))
+    }
+
+    /// Parses token ids, without those that `attention_mask` marks as padding.
+    fn tokens(&self, columns: &Columns<'_>) -> Result<Row, String> {
+        let name = ids_column(columns);
+        let mut ids = preferences::ids(columns, name, self.vocab_size)?;
+        if name == "input_ids" && optional(columns, "attention_mask").is_some() {
+            let mask = list(columns, "attention_mask")?;
+            if mask.len() != ids.len() {
+                let (found, expected) = (mask.len(), ids.len());
+                return Err(format!("`attention_mask` has {found} numbers, expected {expected}"));
+            }
+            ids = ids.into_iter().zip(mask).filter(|(_, bit)| **bit != 0).map(|it| it.0).collect();
+        }
+        if ids.is_empty() {
+            return Err(format!("`{name}` is empty; leave the row out"));
+        }
+        Ok(Row { input_ids: ids, labels: Vec::new() })
+    }
+}
+
+fn ids_column(columns: &Columns<'_>) -> &'static str {
+    let with_value = IDS.into_iter().find(|name| columns.peek(name).is_some());
+    with_value.unwrap_or(if columns.has(IDS[0]) { IDS[0] } else { IDS[1] })
+}
+
+fn says_something(message: &Message) -> bool {
+    message.content().is_none_or(|text| !text.trim().is_empty())
+}
+
+/// Returns the format whose columns have the prompt. Null columns count only if no format fits
+/// without them.
+fn format_of(row: &Map<String, Value>, text_field: &str) -> Result<DataFormat, String> {
+    let formats: [(&[&str], DataFormat); 9] = [
+        (&[IDS[0]], DataFormat::Tokenized),
+        (&[IDS[1]], DataFormat::Tokenized),
+        (&["chosen", "rejected"], DataFormat::Preference),
+        (&["prompt"], DataFormat::PromptCompletion),
+        (&["messages"], DataFormat::Messages),
+        (&["conversations"], DataFormat::Sharegpt),
+        (&["instruction"], DataFormat::Alpaca),
+        (&["question"], DataFormat::Alpaca),
+        (&[text_field], DataFormat::Text),
+    ];
+    detect::first_fitting(&formats, row).ok_or_else(|| {
+        let usual = |name: &&str| row.keys().find(|key| key.eq_ignore_ascii_case(name));
+        let name = USUAL_NAMES.iter().find_map(usual).map_or("NAME", String::as_str);
+        format!(
+            "columns are {}, expected `prompt`, `messages`, `conversations`, `instruction`, \
+             `question` or `input_ids`; in the recipe, set `dataset_columns: {{instruction: {name}}}` \
+             for a user's message, or `{{prompt: {name}}}` for text without a chat template",
+            listed(&Columns::new(row))
+        )
+    })
+}
+
+/// Returns the name that a row in the file has for the expected column `name`.
+fn name_as_written(
+    row: &Map<String, Value>,
+    name: &str,
+    settings: &DataSettings,
+) -> Option<String> {
+    let name = settings.names.columns.get(name).map_or(name, String::as_str);
+    let exact = row.get_key_value(name).map(|(key, _)| key);
+    exact.or_else(|| row.keys().find(|key| is_spelling_of(key, name))).cloned()
+}
+
+/// Adds the last answer of a conversation to the columns: its text, or the message if it calls
+/// tools. Returns the name of its column.
+fn add_answer(columns: &mut Map<String, Value>, answer: Message) -> Result<String, String> {
+    let Some(name) = LAST_ANSWER.into_iter().find(|name| !columns.contains_key(*name)) else {
+        let [first, second] = LAST_ANSWER;
+        return Err(format!(
+            "the last answer needs the column `{first}` or `{second}`, and the row has both; \
+             rename one, or end the conversation with the user's message"
+        ));
+    };
+    let value = match answer.content() {
+        Some(text) if !answer.value.contains_key("tool_calls") => text.into(),
+        _ => answer.value.into(),
+    };
+    columns.insert(name.into(), value);
+    Ok(name.into())
+}
+
+/// Returns whether the kept `columns` of a prompt show that its tokens were given in the file.
+pub(crate) fn has_given_tokens(columns: &Map<String, Value>, settings: &DataSettings) -> bool {
+    let has = |name: &&str| {
+        name_as_written(columns, name, settings).is_some_and(|name| !is_blank(&columns[&name]))
+    };
+    matches!(settings.format, DataFormat::Auto | DataFormat::Kto | DataFormat::Tokenized)
+        && IDS.iter().any(has)
+}
+
+/// Returns the conversation of a prompt's `messages` and kept `columns`, followed by `completion`.
+/// A last message of the assistant is continued.
+pub(crate) fn answered(
+    messages: &[Value],
+    columns: &Map<String, Value>,
+    completion: &str,
+    settings: &DataSettings,
+) -> Result<Conversation, String> {
+    let mut row = Map::new();
+    for name in ["tools", chats::ARGUMENTS] {
+        let written = name_as_written(columns, name, settings);
+        row.extend(written.map(|written| (name.to_owned(), columns[&written].clone())));
+    }
+    cells::parse_lists(&mut row, DataFormat::Messages);
+    names::add_template_arguments(&mut row, settings)?;
+    let mut messages = chats::turns(messages, "prompt")?;
+    match messages.last_mut().filter(|last| last.role == Role::Assistant) {
+        Some(begun) => {
+            let whole = format!("{}{completion}", begun.content().unwrap_or_default());
+            begun.value.insert("content".into(), whole.into());
+        }
+        None => messages.push(Message::new(Role::Assistant, completion)),
+    }
+    chats::conversation(messages, &Columns::new(&row))
+}
