@@ -1,0 +1,243 @@
+//! Kinds of rewards, and the options of each.
+
+use serde_json::Value;
+
+use super::super::range::{Rules, refuse};
+use super::options::{Options, describe, nearest, one_of};
+use crate::recipe::RecipeError;
+use crate::recipe::reward::{Builtin, External, Extract, Numeric, RewardKind, Target};
+
+const TOKENS_MAX: u64 = 1 << 24;
+/// Bound of weights and of scores that a recipe chooses.
+pub(super) const MAGNITUDE_MAX: f64 = 1e6;
+
+type Read = Result<RewardKind, RecipeError>;
+
+/// Kind of reward.
+pub(super) struct Kind {
+    /// Keys that select it. The first is its default name in metrics.
+    pub(super) names: &'static [&'static str],
+    /// Option that a single value under the key stands for.
+    main: &'static str,
+    pub(super) read: fn(&mut Options<'_>) -> Read,
+}
+
+const fn kind(
+    names: &'static [&'static str],
+    main: &'static str,
+    read: fn(&mut Options<'_>) -> Read,
+) -> Kind {
+    Kind { names, main, read }
+}
+
+/// The names that end in `_reward`, and their options, are those of `trl.rewards`.
+static KINDS: [Kind; 16] = [
+    kind(&["exact_match"], "column", exact_match),
+    kind(&["numeric"], "column", |o| {
+        builtin(Builtin::Numeric(numeric(o, "answer", Extract::LastNumber, &[])?))
+    }),
+    kind(&["regex"], "pattern", |o| {
+        let pattern = o.pattern("pattern")?;
+        builtin(Builtin::Regex(o.required("pattern", pattern, "a regular expression")?))
+    }),
+    kind(&["json"], "schema", json),
+    kind(&["length"], "max", |o| length(o, "max", "soft")),
+    kind(&["repetition"], "ngram", |o| repetition(o, "ngram", "penalty")),
+    kind(&["expression"], "source", |o| {
+        let source = o.source("source")?;
+        builtin(Builtin::Expression(o.required("source", source, "a Jinja expression")?))
+    }),
+    kind(&["model"], "model", model),
+    kind(&["http"], "url", http),
+    kind(&["command"], "args", command),
+    kind(&["think_format_reward"], "name", |_| builtin(Builtin::ThinkFormat)),
+    kind(&["accuracy_reward"], "column", |o| {
+        builtin(Builtin::Numeric(numeric(o, "solution", Extract::Boxed, &[])?))
+    }),
+    kind(&["reasoning_accuracy_reward"], "column", |o| {
+        builtin(Builtin::Numeric(numeric(o, "solution", Extract::Boxed, &["</think>"])?))
+    }),
+    kind(&["cosine_scaled_reward", "get_cosine_scaled_reward"], "max_len", cosine_scaled),
+    kind(
+        &["soft_overlong_punishment_reward", "get_soft_overlong_punishment"],
+        "max_completion_len",
+        |o| length(o, "max_completion_len", "soft_punish_cache"),
+    ),
+    kind(&["repetition_penalty_reward", "get_repetition_penalty_reward"], "ngram_size", |o| {
+        repetition(o, "ngram_size", "max_penalty")
+    }),
+];
+
+/// Splits an entry of `rewards` into its kind and its options.
+pub(super) fn split<'a>(
+    rules: Rules,
+    place: &str,
+    entry: &'a Value,
+) -> Result<(&'static Kind, Options<'a>), RecipeError> {
+    let mut keys: Vec<(&str, &Value)> = match entry {
+        Value::String(word) => vec![(word.as_str(), &Value::Null)],
+        Value::Object(keys) => keys.iter().map(|(key, value)| (key.as_str(), value)).collect(),
+        other => return refuse(place, describe(other), "a reward, such as `json` or `regex: …`"),
+    };
+    let mut kinds = keys.iter().enumerate().filter_map(|(at, (key, _))| {
+        Some((at, KINDS.iter().find(|kind| kind.names.contains(key))?))
+    });
+    let Some((at, kind)) = kinds.next() else { return unknown_kind(place, &keys) };
+    if let Some((other, _)) = kinds.next() {
+        let found = format!("both `{}` and `{}`", keys[at].0, keys[other].0);
+        return refuse(place, found, "one reward; begin each with `-`");
+    }
+    let (key, value) = keys.remove(at);
+    match value {
+        // Submitting replaces the text directly under `model`, so it has no other form.
+        Value::Object(inner) if key != "model" => {
+            keys.extend(inner.iter().map(|(key, value)| (key.as_str(), value)));
+        }
+        Value::Null => {}
+        single => keys.push((kind.main, single)),
+    }
+    Ok((kind, Options::new(rules, format!("{place}.{key}"), keys)))
+}
+
+fn unknown_kind<T>(place: &str, keys: &[(&str, &Value)]) -> Result<T, RecipeError> {
+    let known: Vec<&str> = KINDS.iter().map(|kind| kind.names[0]).collect();
+    let mut words =
+        keys.iter().map(|(key, _)| *key).filter(|key| !matches!(*key, "name" | "weight"));
+    let similar = words.clone().find(|word| nearest(word, known.iter().copied()).is_some());
+    match similar.or_else(|| words.next()) {
+        Some(word) => refuse(
+            place,
+            format!("`{:.60}`", word.escape_debug().to_string()),
+            one_of(word, &known),
+        ),
+        None => refuse(place, "without a kind", one_of("", &known)),
+    }
+}
+
+/// Returns the function of a command whose last argument is `file.py:function`.
+pub(super) fn python_function(kind: &RewardKind) -> Option<&str> {
+    let RewardKind::External(External { target: Target::Command(args), .. }) = kind else {
+        return None;
+    };
+    Some(args.last()?.rsplit_once(".py:")?.1)
+}
+
+fn builtin(builtin: Builtin) -> Read {
+    Ok(RewardKind::Builtin(builtin))
+}
+
+fn exact_match(options: &mut Options<'_>) -> Read {
+    builtin(Builtin::ExactMatch {
+        column: options.text("column")?.unwrap_or_else(|| "answer".into()),
+        extract: options.pattern("extract")?,
+        ignore_case: options.switch("ignore_case")?,
+    })
+}
+
+/// Reads the options of a comparison of numbers. The arguments are their defaults.
+fn numeric(
+    options: &mut Options<'_>,
+    column: &str,
+    extract: Extract,
+    delimiters: &[&str],
+) -> Result<Numeric, RecipeError> {
+    let extract = match options.pattern("extract")?.as_deref() {
+        None => extract,
+        Some("last_number") => Extract::LastNumber,
+        Some("boxed") => Extract::Boxed,
+        Some(pattern) => {
+            // As a regular expression, a misspelt word would never find a number.
+            if pattern.chars().all(|c| c.is_ascii_alphabetic() || c == '_') {
+                let expected = "last_number, boxed or a regular expression";
+                options.break_rule("extract", format!("`{pattern}`"), expected)?;
+            }
+            Extract::Regex(pattern.into())
+        }
+    };
+    let written = options.texts("reasoning_delimiters")?;
+    if written.iter().flatten().any(String::is_empty) {
+        options.break_rule("reasoning_delimiters", "a list with an empty text", "none")?;
+    }
+    Ok(Numeric {
+        column: options.text("column")?.unwrap_or_else(|| column.into()),
+        extract,
+        tolerance: options.number("tolerance", 1e-6, 0.0, MAGNITUDE_MAX)?,
+        reasoning_delimiters: written
+            .unwrap_or_else(|| delimiters.iter().map(|&text| text.into()).collect()),
+    })
+}
+
+fn json(options: &mut Options<'_>) -> Read {
+    let expected = "a JSON Schema, written into the recipe";
+    builtin(Builtin::Json {
+        schema: options.typed("schema", expected, |v| v.is_object().then(|| v.clone()))?,
+        partial: options.number("partial", 0.5, 0.0, 1.0)?,
+    })
+}
+
+fn length(options: &mut Options<'_>, max: &'static str, soft: &'static str) -> Read {
+    let max = options.tokens(max, None, 1, TOKENS_MAX)?;
+    let soft = options.tokens(soft, Some(max as u64 / 4), 0, max as u64)?;
+    builtin(Builtin::Length { max, soft })
+}
+
+fn repetition(options: &mut Options<'_>, ngram: &'static str, penalty: &'static str) -> Read {
+    builtin(Builtin::Repetition {
+        ngram: options.tokens(ngram, Some(3), 1, 1024)?,
+        penalty: options.number(penalty, -1.0, -MAGNITUDE_MAX, 0.0)?,
+    })
+}
+
+fn cosine_scaled(options: &mut Options<'_>) -> Read {
+    let numeric = numeric(options, "solution", Extract::Boxed, &[])?;
+    let max = options.tokens("max_len", None, 1, TOKENS_MAX)?;
+    let mut score = |key, default| options.number(key, default, -MAGNITUDE_MAX, MAGNITUDE_MAX);
+    builtin(Builtin::CosineScaled {
+        numeric,
+        max,
+        correct: [score("max_value_correct", 1.0)?, score("min_value_correct", 0.5)?],
+        wrong: [score("min_value_wrong", -1.0)?, score("max_value_wrong", -0.5)?],
+    })
+}
+
+fn model(options: &mut Options<'_>) -> Read {
+    let expected = "a folder or a job, such as `model: job:7`";
+    let is_path = |text: &&str| !text.is_empty() && !text.contains('\0');
+    let model = options.typed("model", expected, |value| value.as_str().filter(is_path))?;
+    Ok(RewardKind::Model(options.required("model", model, expected)?.into()))
+}
+
+fn http(options: &mut Options<'_>) -> Read {
+    let expected = "a URL such as http://127.0.0.1:9000/score";
+    let url = options.text("url")?;
+    let url = options.required("url", url, expected)?;
+    if !is_url(&url) {
+        options.break_rule("url", "invalid", expected)?;
+    }
+    external(options, Target::Http(url))
+}
+
+/// Returns whether a text is an HTTP URL whose host all parsers read alike.
+fn is_url(text: &str) -> bool {
+    let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
+    let authority = rest.and_then(|rest| rest.split(['/', '?']).next()).unwrap_or_default();
+    let host = authority.split_once('@').map_or(authority, |(_, host)| host);
+    text.chars().all(|c| c.is_ascii_graphic() && !matches!(c, '\\' | '#'))
+        && host.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '[')
+        && host.chars().all(|c| c.is_ascii_alphanumeric() || "._-:[]".contains(c))
+}
+
+fn command(options: &mut Options<'_>) -> Read {
+    let args = options.texts("args")?.filter(|args| args.first().is_some_and(|p| !p.is_empty()));
+    let expected = "a program and its arguments, such as [python3, score.py]";
+    let args = options.required("args", args, expected)?;
+    if args.iter().any(|word| word.contains(char::is_control)) {
+        let expected = "words without line breaks or control characters; put a script into a file";
+        options.break_rule("args", "invalid", expected)?;
+    }
+    external(options, Target::Command(args))
+}
+
+fn external(options: &mut Options<'_>, target: Target) -> Read {
+    Ok(RewardKind::External(External { target, timeout: options.timeout()? }))
+}

@@ -1,0 +1,81 @@
+//! Validation of `rewards`: the list, its weights and its names.
+
+mod kinds;
+mod options;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use self::kinds::MAGNITUDE_MAX;
+use super::range::Rules;
+use crate::recipe::reward::Reward;
+use crate::recipe::{RecipeError, RecipeFile};
+
+const REWARDS_MAX: usize = 32;
+const NAME_CHARS_MAX: usize = 64;
+
+pub(super) fn rewards(rules: Rules, file: &RecipeFile) -> Result<Vec<Reward>, RecipeError> {
+    let entries = file.rewards.as_deref().filter(|entries| !entries.is_empty());
+    let expected = "a list of functions that score answers";
+    let entries = entries.ok_or(RecipeError::Missing { key: "rewards", expected })?;
+    if entries.len() > REWARDS_MAX {
+        let found = format!("a list of {}", entries.len());
+        rules.refuse("rewards", found, format!("at most {REWARDS_MAX}"))?;
+    }
+    let read = entries.iter().enumerate().map(|(index, entry)| reward(rules, index, entry));
+    let mut rewards = read.collect::<Result<Vec<_>, _>>()?;
+    if let Some(weights) = &file.reward_weights {
+        if weights.len() != rewards.len() {
+            let found = format!("a list of {}", weights.len());
+            let expected = format!("a list of {}, one for each of `rewards`", rewards.len());
+            rules.refuse("reward_weights", found, expected)?;
+        }
+        for (reward, &weight) in rewards.iter_mut().zip(weights) {
+            reward.weight =
+                rules.number("reward_weights", Some(weight), 1.0, -MAGNITUDE_MAX, MAGNITUDE_MAX)?;
+        }
+    }
+    number_repeated_names(&mut rewards);
+    Ok(rewards)
+}
+
+fn reward(rules: Rules, index: usize, entry: &Value) -> Result<Reward, RecipeError> {
+    let (known, mut options) = kinds::split(rules, &format!("rewards[{index}]"), entry)?;
+    let kind = (known.read)(&mut options)?;
+    let name = match options.text("name")? {
+        Some(name) if !is_name(&name) => {
+            let expected = format!("1 to {NAME_CHARS_MAX} of the characters A-Z a-z 0-9 _ . -");
+            options.break_rule("name", format!("{name:?}"), expected)?;
+            name
+        }
+        Some(name) => name,
+        None => {
+            let function = kinds::python_function(&kind).filter(|name| is_name(name));
+            function.unwrap_or(known.names[0]).to_owned()
+        }
+    };
+    let weight = options.number("weight", 1.0, -MAGNITUDE_MAX, MAGNITUDE_MAX)?;
+    options.refuse_unread()?;
+    Ok(Reward { name, weight, kind })
+}
+
+/// Returns whether a text can be a part of a metric's name.
+fn is_name(text: &str) -> bool {
+    (1..=NAME_CHARS_MAX).contains(&text.len())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-'))
+}
+
+/// Appends `_2`, `_3` and so on to each name that an earlier reward has.
+fn number_repeated_names(rewards: &mut [Reward]) {
+    let mut taken: BTreeSet<String> = rewards.iter().map(|reward| reward.name.clone()).collect();
+    let mut seen = BTreeSet::new();
+    for reward in rewards {
+        if !seen.insert(reward.name.clone()) {
+            let mut numbered = (2..).map(|number: u64| format!("{}_{number}", reward.name));
+            reward.name = numbered.find(|name| taken.insert(name.clone())).unwrap_or_default();
+        }
+    }
+}
