@@ -1,0 +1,144 @@
+//! Rewards that are pure functions of an answer and its row.
+
+mod columns;
+mod expression;
+mod json;
+mod number;
+mod numeric;
+mod pattern;
+mod tokens;
+
+use std::fmt;
+
+use fleetune_shared::recipe::reward::{Builtin, Reward, RewardKind};
+use fleetune_shared::{BasicError, RewardInput, RewardRequest, Scores};
+
+use self::expression::Expression;
+use self::numeric::Comparison;
+use self::pattern::Pattern;
+use crate::score::failure;
+
+/// Compiled reward. Its error is the cause, without the reward's name.
+type Function = Box<dyn Fn(&[RewardInput]) -> Result<Scores, String> + Send + Sync>;
+
+/// Built-in rewards of a recipe, compiled.
+pub struct Builtins {
+    /// Name and function by index in the recipe; `None` for models, programs and servers.
+    functions: Vec<Option<(String, Function)>>,
+}
+
+impl Builtins {
+    /// Compiles the built-ins among all `rewards` of a recipe.
+    ///
+    /// # Errors
+    /// [`BasicError::Input`] for an invalid schema, expression or regular expression.
+    pub fn new(rewards: &[Reward]) -> Result<Self, BasicError> {
+        let functions = rewards.iter().map(|Reward { name, kind, .. }| {
+            let RewardKind::Builtin(builtin) = kind else { return Ok(None) };
+            let function = compile(builtin).map_err(|cause| failure(name, cause))?;
+            Ok(Some((name.clone(), function)))
+        });
+        Ok(Self { functions: functions.collect::<Result<_, BasicError>>()? })
+    }
+
+    /// Scores each answer by the reward at `index_in_recipe`.
+    ///
+    /// # Errors
+    /// [`BasicError::Input`] if no row has a column that the reward reads, or an expression fails.
+    /// [`BasicError::Internal`] if the reward is no built-in.
+    pub fn score(
+        &self,
+        index_in_recipe: usize,
+        request: &RewardRequest,
+    ) -> Result<Scores, BasicError> {
+        let Some(Some((name, function))) = self.functions.get(index_in_recipe) else {
+            return Err(BasicError::internal(format!("reward {index_in_recipe} is no built-in")));
+        };
+        function(&request.answers).map_err(|cause| failure(name, cause))
+    }
+}
+
+impl fmt::Debug for Builtins {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.functions.iter().flatten().map(|(name, _)| name)).finish()
+    }
+}
+
+fn compile(builtin: &Builtin) -> Result<Function, String> {
+    Ok(match builtin.clone() {
+        Builtin::ExactMatch { column, extract, ignore_case } => {
+            let extract = extract.as_deref().map(Pattern::new).transpose()?;
+            against(column, move |answer, expected| {
+                let text = answer.completion.trim_end();
+                let found = extract.as_ref().map_or(Ok(Some(text)), |p| p.extract(text))?;
+                let is_equal = found.is_some_and(|found| equal(found, expected, ignore_case));
+                Ok(Some(is_equal.into()))
+            })
+        }
+        Builtin::Numeric(numeric) => {
+            let comparison = Comparison::new(&numeric)?;
+            against(numeric.column, move |answer, expected| {
+                Ok(comparison.is_correct(&answer.completion, expected)?.map(f64::from))
+            })
+        }
+        Builtin::CosineScaled { numeric, max, correct, wrong } => {
+            let comparison = Comparison::new(&numeric)?;
+            against(numeric.column, move |answer, expected| {
+                let is_correct = comparison.is_correct(&answer.completion, expected)?;
+                let ends = is_correct.map(|is_correct| if is_correct { correct } else { wrong });
+                Ok(ends.map(|ends| tokens::cosine(answer.completion_ids.len(), max, ends)))
+            })
+        }
+        Builtin::Regex(pattern) => {
+            let pattern = Pattern::new(&pattern)?;
+            each(move |answer| pattern.is_match(&answer.completion).map(f64::from))
+        }
+        Builtin::Json { schema, partial } => {
+            let schema = schema.as_ref().map(json::compile).transpose()?;
+            each(move |answer| Ok(json::score(&answer.completion, schema.as_ref(), partial)))
+        }
+        Builtin::Length { max, soft } => {
+            each(move |answer| Ok(tokens::overlong(answer.completion_ids.len(), max, soft)))
+        }
+        Builtin::Repetition { ngram, penalty } => {
+            each(move |answer| Ok(tokens::repetition(&answer.completion_ids, ngram, penalty)))
+        }
+        Builtin::ThinkFormat => each(|answer| Ok(has_think_format(&answer.completion).into())),
+        Builtin::Expression(source) => {
+            let expression = Expression::new(source)?;
+            Box::new(move |answers| expression.score(answers))
+        }
+    })
+}
+
+/// Returns a reward that applies to every answer.
+fn each(score: impl Fn(&RewardInput) -> Result<f64, String> + Send + Sync + 'static) -> Function {
+    Box::new(move |answers| answers.iter().map(|answer| score(answer).map(Some)).collect())
+}
+
+/// Returns a reward that compares an answer with the text of a cell. A list in the cell holds
+/// alternatives, of which the best counts.
+fn against(
+    column: String,
+    score: impl Fn(&RewardInput, &str) -> Result<Option<f64>, String> + Send + Sync + 'static,
+) -> Function {
+    Box::new(move |answers| {
+        columns::require(answers, &column)?;
+        let best = |answer: &RewardInput| {
+            let texts = columns::texts(answer, &column)?;
+            let scores: Result<Scores, _> = texts.iter().map(|text| score(answer, text)).collect();
+            Ok(scores?.into_iter().flatten().reduce(f64::max))
+        };
+        answers.iter().map(best).collect()
+    })
+}
+
+fn equal(found: &str, expected: &str, ignore_case: bool) -> bool {
+    let (found, expected) = (found.trim(), expected.trim());
+    found == expected || (ignore_case && found.to_lowercase() == expected.to_lowercase())
+}
+
+fn has_think_format(text: &str) -> bool {
+    let rest = text.strip_prefix("<think>");
+    rest.is_some_and(|rest| rest.contains("</think>") && !rest.contains("<think>"))
+}

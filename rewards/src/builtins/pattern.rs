@@ -1,0 +1,41 @@
+//! Regular expressions over answers, with limited cost.
+
+use fancy_regex::{Regex, RegexBuilder};
+
+/// Backtracking steps for one search. Only look-around and back-references take any.
+const STEPS_MAX: usize = 4_000_000;
+
+/// Compiled regular expression.
+pub(super) struct Pattern(Regex);
+
+impl Pattern {
+    pub(super) fn new(source: &str) -> Result<Self, String> {
+        let regex = RegexBuilder::new(source).backtrack_limit(STEPS_MAX).build();
+        regex.map(Self).map_err(|error| format!("`{source}` is no regular expression: {error}"))
+    }
+
+    pub(super) fn is_match(&self, text: &str) -> Result<bool, String> {
+        self.0.is_match(text).map_err(|error| self.too_slow(&error))
+    }
+
+    /// Returns the first group of the last match that took part in it, or else the whole match.
+    pub(super) fn extract<'t>(&self, text: &'t str) -> Result<Option<&'t str>, String> {
+        let mut last = None;
+        for groups in self.0.captures_iter(text) {
+            let groups = groups.map_err(|error| self.too_slow(&error))?;
+            // A pattern such as `(.*)$` also matches the empty text behind its real match.
+            if groups.get(0).is_some_and(|whole| !whole.as_str().is_empty()) || last.is_none() {
+                last = groups.iter().skip(1).flatten().next().or_else(|| groups.get(0));
+            }
+        }
+        Ok(last.map(|found| found.as_str()))
+    }
+
+    fn too_slow(&self, error: &fancy_regex::Error) -> String {
+        format!(
+            "`{}` takes too long on an answer ({error}); use fewer nested repetitions, or no \
+             look-around",
+            self.0.as_str()
+        )
+    }
+}

@@ -1,0 +1,94 @@
+//! JSON that programs and servers get and give, and the limits of one exchange.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use fleetune_shared::{RewardInput, RewardRequest, Scores};
+use serde_json::{Map, Value, json};
+
+use crate::score::{checked, excerpt};
+
+/// Maximum size of a reply.
+pub(super) const REPLY_BYTES_MAX: u64 = 16 << 20;
+/// Longest time between two looks at a call's `stop`.
+pub(super) const POLL: Duration = Duration::from_millis(20);
+
+/// Request to one reward.
+pub(super) struct Call<'a> {
+    /// JSON with a line feed at its end.
+    pub(super) line: Arc<[u8]>,
+    /// Number of scores that the reply must have.
+    pub(super) answers: usize,
+    pub(super) timeout: Duration,
+    pub(super) stop: &'a (dyn Fn() -> bool + Sync),
+    started: Instant,
+}
+
+impl<'a> Call<'a> {
+    pub(super) fn new(
+        line: Arc<[u8]>,
+        answers: usize,
+        timeout: Duration,
+        stop: &'a (dyn Fn() -> bool + Sync),
+    ) -> Self {
+        Self { line, answers, timeout, stop, started: Instant::now() }
+    }
+
+    pub(super) fn time_left(&self) -> Duration {
+        self.timeout.saturating_sub(self.started.elapsed())
+    }
+}
+
+/// Returns a request as one line of JSON. Each list has one item for each answer.
+pub(super) fn encode(request: &RewardRequest) -> Vec<u8> {
+    let list = |item: &dyn Fn(&RewardInput) -> Value| request.answers.iter().map(item).collect();
+    let names: BTreeSet<_> = request.answers.iter().flat_map(|one| one.columns.keys()).collect();
+    let column = |name: &String| list(&|one| one.columns.get(name).cloned().unwrap_or_default());
+    let columns: Map<_, _> = names.into_iter().map(|name| (name.clone(), column(name))).collect();
+    let message = json!({
+        "step": request.step,
+        "steps_total": request.steps_total,
+        "prompts": list(&|one| one.prompt.clone()),
+        "completions": list(&completion),
+        "completion_ids": list(&|one| json!(one.completion_ids)),
+        "columns": columns,
+    });
+    format!("{message}\n").into_bytes()
+}
+
+/// Returns an answer in TRL's shape: a list of one message if the prompt is a conversation.
+fn completion(answer: &RewardInput) -> Value {
+    match answer.prompt {
+        Value::Array(_) => json!([{"role": "assistant", "content": answer.completion}]),
+        _ => json!(answer.completion),
+    }
+}
+
+/// Reads the scores of `answers` answers from a reply.
+pub(super) fn decode(reply: &str, answers: usize) -> Result<Scores, String> {
+    let unexpected =
+        || format!("replied {}, expected JSON like {{\"rewards\": [1.0, null]}}", excerpt(reply));
+    let message: Value = serde_json::from_str(reply).map_err(|_| {
+        // Python writes these words, which JSON does not have.
+        match ["NaN", "Infinity"].into_iter().find(|word| reply.contains(word)) {
+            Some(word) if reply.contains("\"rewards\"") => {
+                format!("gave {word}, expected finite numbers, or null for no score")
+            }
+            _ => unexpected(),
+        }
+    })?;
+    if let Some(error) = message["error"].as_str().filter(|error| !error.is_empty()) {
+        return Err(format!("failed with {}", excerpt(error)));
+    }
+    let scores = message["rewards"].as_array().ok_or_else(unexpected)?;
+    if scores.len() != answers {
+        return Err(format!("gave {} scores for {answers} answers", scores.len()));
+    }
+    let score = |value: &Value| match value.as_f64().or_else(|| value.as_bool().map(f64::from)) {
+        Some(score) => checked(score).map(Some),
+        None if value.is_null() => Ok(None),
+        None => Err(format!("gave {}, expected a number or null", excerpt(&value.to_string()))),
+    };
+    scores.iter().map(score).collect()
+}

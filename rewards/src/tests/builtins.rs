@@ -1,0 +1,169 @@
+use fleetune_shared::{RewardRequest, Scores};
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use serde_json::{Value, json};
+
+use super::{assert_fails, request, rewards};
+use crate::Builtins;
+
+fn score_request(entry: &Value, request: &RewardRequest) -> Result<Scores, String> {
+    let builtins = Builtins::new(&rewards(&json!([{"model": "job:1"}, entry])));
+    builtins.and_then(|builtins| builtins.score(1, request)).map_err(|error| error.to_string())
+}
+
+fn score(entry: &Value, completions: &[&str], columns: &Value) -> Result<Scores, String> {
+    score_request(entry, &request(completions, columns))
+}
+
+/// Asserts which answers get 1 and which get 0, for a row with `expected` in both usual columns.
+#[track_caller]
+fn assert_sorts(entry: &Value, expected: &Value, good: &[&str], bad: &[&str]) {
+    let row = json!({"answer": expected, "solution": expected});
+    assert_eq!(score(entry, good, &row).unwrap(), vec![Some(1.0); good.len()]);
+    assert_eq!(score(entry, bad, &row).unwrap(), vec![Some(0.0); bad.len()]);
+}
+
+#[test]
+fn trls_rewards_give_trls_scores() {
+    let cases: Value =
+        serde_json::from_str(include_str!("../../../tests/fixtures/rewards.json")).unwrap();
+    for case in cases.as_array().unwrap() {
+        let mut request = request(&[case["completion"].as_str().unwrap()], &case["columns"]);
+        request.answers[0].completion_ids = serde_json::from_value(case["ids"].clone()).unwrap();
+        let ours = score_request(&case["reward"], &request).unwrap()[0];
+        let is_near = match (ours, case["score"].as_f64()) {
+            (Some(ours), Some(theirs)) => (ours - theirs).abs() < 1e-12,
+            (ours, theirs) => ours == theirs,
+        };
+        assert!(is_near, "{ours:?} for {case}");
+    }
+}
+
+#[test]
+fn exact_match_compares_trimmed_text() {
+    let plain = json!("exact_match");
+    assert_sorts(&plain, &json!("Oslo"), &[" Oslo\n"], &["oslo", "Oslo.", ""]);
+    assert_sorts(&plain, &json!([7, "seven"]), &["7", "seven"], &["8"]);
+    let marked = json!({"exact_match": {"extract": r"####\s*(.*)$", "ignore_case": true}});
+    assert_sorts(
+        &marked,
+        &json!("Århus"),
+        &["#### no\n#### åRHUS\n"],
+        &["Århus", "#### Århus\nno"],
+    );
+    assert_sorts(&json!({"exact_match": {"extract": "(.*)$"}}), &json!("b"), &["a\nb"], &["b\na"]);
+}
+
+#[test]
+fn numeric_compares_values() {
+    let worked = json!("She has 3 + 1197 eggs.\n#### 1,200");
+    assert_sorts(&json!("numeric"), &worked, &["5, so $1,200.00."], &["1200 or 5", "no"]);
+    assert_sorts(&json!({"numeric": {"tolerance": 0.01}}), &json!(0.33), &["1/3"], &["0.35"]);
+    let tagged = json!({"numeric": {"extract": "<a>(.*?)</a>"}});
+    assert_sorts(&tagged, &json!(-2), &["<a> -4/2 </a> 7"], &["<a>-2 or 3</a>", "-2"]);
+    let boxed = json!({"numeric": {"extract": "boxed"}});
+    let formula = json!(r"\{x + \sqrt{2}\}");
+    assert_sorts(
+        &boxed,
+        &formula,
+        &[r"\boxed{\left\{x+\sqrt{2}\right\}}"],
+        &[r"\boxed{\{x+\sqrt{2}\}"],
+    );
+    for no_number in ["x^2", "it is unknown", ""] {
+        assert_eq!(score(&json!("numeric"), &["2"], &json!({"answer": no_number})), Ok(vec![None]));
+    }
+}
+
+#[test]
+fn a_null_cell_gives_no_score_and_a_missing_column_an_error() {
+    for entry in [json!("exact_match"), json!("numeric"), json!({"expression": "answer == 1"})] {
+        let mut mixed = request(&["1", "1", "1"], &json!({"answer": 1}));
+        mixed.answers[1].columns["answer"] = Value::Null;
+        mixed.answers[2].columns.clear();
+        assert_eq!(score_request(&entry, &mixed), Ok(vec![Some(1.0), None, None]));
+        let listed = "no column `answer`; besides the prompt it has `id`, `label`";
+        assert_fails(score(&entry, &["1"], &json!({"label": 1, "id": 2})), listed);
+    }
+    assert_fails(score(&json!("numeric"), &["1"], &json!({"answer": {"a": 1}})), "nested values");
+}
+
+#[test]
+fn regex_searches_with_look_around_within_a_limit() {
+    assert_sorts(&json!({"regex": "a(?!b)"}), &Value::Null, &["ab ac"], &["ab", ""]);
+    let text = "a".repeat(40);
+    assert_fails(score(&json!({"regex": r"(a|aa)+\1b"}), &[&text], &json!({})), "takes too long");
+}
+
+#[test]
+fn json_must_be_the_whole_answer() {
+    let deep = "[".repeat(100_000);
+    let bad = ["", "{} ok", "```json\n{}\n```", "{'a': 1}", "NaN", &deep];
+    assert_sorts(&json!("json"), &Value::Null, &[" {\"a\": [1]}\n"], &bad);
+    let schema = json!({"required": ["a"], "properties": {"a": {"$ref": "#/$defs/day"}}, "$defs": {"day": {"format": "date"}}});
+    let entry = json!({"json": {"schema": schema, "partial": 0.25}});
+    let scores =
+        score(&entry, &[r#"{"a": "2026-01-31"}"#, r#"{"a": "soon"}"#, "{}", "{"], &json!({}));
+    assert_eq!(scores, Ok([1.0, 0.25, 0.25, 0.0].map(Some).into()));
+}
+
+#[test]
+fn a_schema_is_checked_and_reads_no_file() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "{}").unwrap();
+    let reference = json!({"$ref": format!("file://{}", file.path().display())});
+    for schema in [reference, json!({"type": "text"})] {
+        assert_fails(
+            score(&json!({"json": {"schema": schema}}), &[], &json!({})),
+            "invalid JSON Schema",
+        );
+    }
+}
+
+#[test]
+fn expressions_see_the_answer_and_its_row() {
+    let row = json!({"n": 2, "long name": null});
+    let deep = format!("{}1", "-".repeat(4000));
+    for (source, expected) in [
+        ("completion.strip().startswith('a') and prompt == 'question'", Some(1.0)),
+        ("-(completion_ids|length) / n", Some(-1.5)),
+        ("range(n)|sum if columns['long name'] is none else 5", Some(1.0)),
+        ("none", None),
+        (&deep, Some(1.0)),
+    ] {
+        assert_eq!(
+            score(&json!({"expression": source}), &[" ab"], &row),
+            Ok(vec![expected]),
+            "{source}"
+        );
+    }
+}
+
+#[test]
+fn a_failing_expression_is_never_a_zero() {
+    for (source, cause) in [
+        ("{{ 1 }}", "without {{ }}"),
+        ("1 if true else completoin", "no column `completoin`"),
+        ("columns.absent > 1", "undefined"),
+        ("1 if false", "undefined"),
+        ("completion", "type string"),
+        ("'nan'|float", "gave NaN"),
+        ("completion|int", "the answer was `ab`"),
+        ("('a' * 90000000)|length", "too much memory"),
+    ] {
+        assert_fails(score(&json!({"expression": source}), &["a\x1bb"], &json!({})), cause);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_box_equals_itself_behind_any_text(
+        text in r"([a1{}\\$é ]|\\boxed\{|\\text\{){0,12}",
+        result in r"([x2é+]|\\\{|\{y\}|\\text\{m\}){1,6}",
+    ) {
+        let answer = format!("{text} \\boxed{{{result}}}");
+        let scores = score(&json!("accuracy_reward"), &[&answer, &text], &json!({"solution": answer}));
+        prop_assert_eq!(scores.unwrap()[0], Some(1.0));
+    }
+}

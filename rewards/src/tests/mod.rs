@@ -1,0 +1,50 @@
+//! Tests of rewards from the text of a recipe to their scores.
+
+mod builtins;
+mod command;
+mod http;
+
+use std::path::Path;
+
+use fleetune_shared::recipe::Objective;
+use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::reward::Reward;
+use fleetune_shared::{Recipe, RewardInput, RewardRequest, Scores};
+use serde_json::{Value, json};
+
+use crate::Externals;
+
+/// Returns the rewards of a recipe with this list.
+fn rewards(list: &Value) -> Vec<Reward> {
+    let keys =
+        json!({"task": "grpo", "model_name_or_path": "m", "dataset_name": "d", "rewards": list});
+    let recipe = Recipe::try_from(RecipeFile::from_value(keys).unwrap()).unwrap();
+    let Objective::Online(online) = recipe.objective else { panic!("GRPO is online") };
+    online.rewards
+}
+
+/// Returns a request with these answers to one row. Each byte is a token.
+fn request(completions: &[&str], columns: &Value) -> RewardRequest {
+    let answer = |completion: &&str| RewardInput {
+        prompt: json!("question"),
+        completion: (*completion).into(),
+        completion_ids: completion.bytes().map(u32::from).collect(),
+        columns: columns.as_object().unwrap().clone(),
+    };
+    RewardRequest { step: 3, steps_total: 10, answers: completions.iter().map(answer).collect() }
+}
+
+fn externals(list: &Value, folder: &Path) -> Externals {
+    Externals::new(&rewards(list), folder).unwrap()
+}
+
+/// Returns the scores of all programs and servers, or the text of their error.
+fn ask(externals: &mut Externals, request: &RewardRequest) -> Result<Vec<Scores>, String> {
+    externals.score(request, &|| false).map(Option::unwrap).map_err(|error| error.to_string())
+}
+
+#[track_caller]
+fn assert_fails<T: std::fmt::Debug>(result: Result<T, String>, part: &str) {
+    let error = result.unwrap_err();
+    assert!(error.starts_with("reward `") && error.contains(part), "no `{part}` in: {error}");
+}
