@@ -31,6 +31,7 @@ mod owner;
 mod pipeline;
 mod preview;
 mod remove;
+mod reward_script;
 mod schema;
 mod selftest;
 mod serve;
@@ -119,6 +120,8 @@ pub(crate) enum Command {
     Import(import::Import),
     /// Print the recipe's JSON Schema
     Schema(schema::Schema),
+    /// Print the script that runs a Python function as a reward
+    RewardScript(reward_script::RewardScript),
     /// Print a script that completes commands in a shell
     Completions(completions::Completions),
     /// Run one attempt; started by agents
@@ -203,6 +206,7 @@ pub(crate) fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Selftest(verb) => verb.run(context),
         Command::Import(verb) => verb.run(context),
         Command::Schema(verb) => verb.run(context),
+        Command::RewardScript(verb) => verb.run(context),
         Command::Completions(verb) => verb.run(context),
         Command::Trainer(verb) => verb.run(),
     }
