@@ -101,6 +101,7 @@ pub(crate) fn plan(
                 prompt_logprobs: format
                     .prompt_logprobs
                     .max(format.logprobs.filter(|_| format.echo)),
+                for_training: false,
                 constraint: grammar.clone().map(|it| Box::new(it) as Box<dyn Constraint>),
                 cache_salt: salt(target.cache_salt, request.cache_salt.as_deref()),
             };

@@ -90,11 +90,18 @@ impl MicroBatch {
     /// in each.
     #[must_use]
     pub fn from_pairs(rows: &[&Row]) -> Self {
+        Self::from_groups(rows.chunks(2))
+    }
+
+    /// Concatenates groups of any size like [`Self::from_pairs`]. The first row of a group stores its
+    /// prompt.
+    #[must_use]
+    pub fn from_groups<'a>(groups: impl IntoIterator<Item = &'a [&'a Row]>) -> Self {
         let mut batch = Self::empty();
-        for pair in rows.chunks(2) {
+        for group in groups {
             let start = batch.input_ids.len();
-            for (row, before) in pair.iter().zip([None, pair.first()]) {
-                let shared = before.map_or(0, |before| row.begins_with(before));
+            for (at, row) in group.iter().enumerate() {
+                let shared = if at == 0 { 0 } else { row.begins_with(group[0]) };
                 batch.push(row, start..start + shared);
             }
         }

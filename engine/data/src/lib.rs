@@ -56,7 +56,7 @@ pub use example::Example;
 pub use fleetune_shared::BasicError;
 pub use format::{fold_column_names, parse_literal, split_literal};
 pub use gguf::gguf_header;
-pub use loader::{Cursor, Loader};
+pub use loader::{Cursor, Loader, epoch_order};
 pub use prefetch::{Prefetcher, Step};
 pub use preview::{
     DataCheck, Preview, RowPreview, Segment, check_data, check_with_prompts, preview, preview_rows,

@@ -187,7 +187,8 @@ impl Loader {
 /// Returns the order of an epoch. Random order is a Fisher–Yates shuffle with ChaCha12 and one
 /// stream per epoch. It is implemented here because a resumed run needs the same order after an
 /// upgrade of `rand`.
-fn epoch_order(rows: usize, sampling: Sampling, seed: u64, epoch: u64) -> Vec<usize> {
+#[must_use]
+pub fn epoch_order(rows: usize, sampling: Sampling, seed: u64, epoch: u64) -> Vec<usize> {
     let mut order: Vec<usize> = (0..rows).collect();
     if sampling == Sampling::Random {
         let mut rng = ChaCha12Rng::seed_from_u64(seed);

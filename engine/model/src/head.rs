@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use fleetune_compute::ops::Output;
+use fleetune_compute::ops::{Backend, Output};
 use fleetune_compute::tensor::{DType, Tensor};
 
 use super::Model;
@@ -14,6 +14,15 @@ use crate::Result;
 use crate::context::ForwardContext;
 use crate::labelled::Labelled;
 use crate::parameters::Weights;
+
+/// Divides logits or their gradient in place.
+pub(super) fn divide(ops: &dyn Backend, logits: &Tensor, divisor: f64) -> Result<()> {
+    if divisor == 1.0 {
+        return Ok(());
+    }
+    let factors = Tensor::zeros(logits.dim(1)?, DType::F32, &logits.device())? + divisor.recip();
+    ops.scale(logits, &factors?)
+}
 
 impl Model {
     /// Returns the sum of the negative log-likelihood in nats.
@@ -43,10 +52,7 @@ impl Model {
 
     /// Divides logits or their gradient by the architecture's divisor, in place.
     fn divide_logits(&self, logits: &Tensor) -> Result<()> {
-        let Some(divisor) = self.spec.features.multipliers.logits_divisor else { return Ok(()) };
-        let factors =
-            Tensor::zeros(logits.dim(1)?, DType::F32, &logits.device())? + divisor.recip();
-        self.ops.scale(logits, &factors?)
+        divide(&*self.ops, logits, self.spec.features.multipliers.logits_divisor.unwrap_or(1.0))
     }
 
     /// Returns the log-probabilities of the labelled tokens in nats. With `collisions`, the second

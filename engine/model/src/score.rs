@@ -27,8 +27,20 @@ impl Model {
     /// # Errors
     /// If `weight` has another shape.
     pub fn add_score_head(&mut self, weight: Option<Tensor>, seed: u64) -> Result<()> {
+        let weight = self.score_weight(weight, seed)?;
+        let has_adapter = self.trainables().any(|t| t.name.starts_with("base_model."));
+        let name = if has_adapter { "base_model.model.score.weight" } else { "score.weight" };
+        if !self.parameters.base.is_tied(self.head.0) {
+            self.parameters.base.get_mut(self.head.0).weight.freeze();
+        }
+        self.parameters.adapter.score = Some(Trainable::new(name, weight));
+        Ok(())
+    }
+
+    /// Checks the weight of a score, or draws one from `seed`.
+    pub(super) fn score_weight(&self, weight: Option<Tensor>, seed: u64) -> Result<Tensor> {
         let width = self.spec.hidden_size;
-        let weight = match weight {
+        Ok(match weight {
             Some(weight) if weight.dims() != [1, width] => {
                 return Err(EngineError::input(format!(
                     "adapter: `score` is {:?}, the model's is [1, {width}]; was it trained on another base?",
@@ -42,14 +54,7 @@ impl Model {
                 let elements = (0..width).map(|_| (random::normal(&mut rng) * DEVIATION) as f32);
                 Tensor::from_vec(elements.collect::<Vec<f32>>(), (1, width), &Device::Cpu)?
             }
-        };
-        let has_adapter = self.trainables().any(|t| t.name.starts_with("base_model."));
-        let name = if has_adapter { "base_model.model.score.weight" } else { "score.weight" };
-        if !self.parameters.base.is_tied(self.head.0) {
-            self.parameters.base.get_mut(self.head.0).weight.freeze();
-        }
-        self.parameters.adapter.score = Some(Trainable::new(name, weight));
-        Ok(())
+        })
     }
 
     /// Returns whether the model has a score.
@@ -63,9 +68,17 @@ impl Model {
     /// # Errors
     /// As [`Model::forward_backward`]; [`EngineError::internal`] for a model without a score.
     pub fn scores(&self, batch: &MicroBatch) -> Result<Vec<f64>> {
+        self.scores_at(batch, &last_tokens(batch))
+    }
+
+    /// Returns the score at each of the positions `rows` of the batch, as a value model does.
+    ///
+    /// # Errors
+    /// As [`Self::scores`].
+    pub fn scores_at(&self, batch: &MicroBatch, rows: &[u32]) -> Result<Vec<f64>> {
         self.check(batch)?;
         let x = self.hidden(self.active(), batch)?;
-        let x = self.ops.gather(&x, &last_tokens(batch))?;
+        let x = self.ops.gather(&x, rows)?;
         let (normed, _) = self.norm.forward(self.ops.as_ref(), self.active(), &x)?;
         self.scored(&normed)
     }
@@ -81,11 +94,23 @@ impl Model {
         batch: &MicroBatch,
         objective: impl FnOnce(&[f64]) -> Result<(T, Vec<f64>)>,
     ) -> Result<T> {
-        let rows = last_tokens(batch);
+        self.forward_backward_scored_at(batch, &last_tokens(batch), objective)
+    }
+
+    /// Runs [`Self::forward_backward_scored`] with the scores of [`Self::scores_at`].
+    ///
+    /// # Errors
+    /// As [`Self::forward_backward_scored`].
+    pub fn forward_backward_scored_at<T>(
+        &mut self,
+        batch: &MicroBatch,
+        rows: &[u32],
+        objective: impl FnOnce(&[f64]) -> Result<(T, Vec<f64>)>,
+    ) -> Result<T> {
         let head = |model: &mut Self, pass: &ForwardContext<'_>, x: &Tensor| {
             let ForwardContext { ops, .. } = *pass;
             let dx = x.zeros_like()?;
-            let x = ops.gather(x, &rows)?;
+            let x = ops.gather(x, rows)?;
             let (normed, rstd) = model.norm.forward(ops, model.parameters.weights(), &x)?;
             let (answer, dscores) = objective(&model.scored(&normed)?)?;
             let dscores: Vec<f32> = dscores.into_iter().map(|d| d as f32).collect();
@@ -95,7 +120,7 @@ impl Model {
                 score.accumulate(ops, ops.project_dw(&dscores, &normed)?)?;
                 let parameters = &mut model.parameters;
                 let dx_rows = model.norm.backward(ops, parameters, &dnormed, &x, rstd.as_ref())?;
-                ops.scatter_add(&dx, &rows, &dx_rows)?;
+                ops.scatter_add(&dx, rows, &dx_rows)?;
             }
             Ok((answer, dx))
         };

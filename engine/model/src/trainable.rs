@@ -111,7 +111,10 @@ impl Trainable {
     }
 
     /// Returns the gradient buffer. Allocates zeros if there is none.
-    pub(crate) fn gradient(&mut self) -> Result<Tensor> {
+    ///
+    /// # Errors
+    /// If the device fails or is out of memory.
+    pub fn gradient(&mut self) -> Result<Tensor> {
         Ok(match &self.grad {
             Some(sum) => sum.clone(),
             None => {

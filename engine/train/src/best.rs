@@ -6,14 +6,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use fleetune_compute::tensor::DType;
-use fleetune_compute::tensor::slices;
 use fleetune_model::Model;
-use fleetune_model::tensor_file::{TensorEntry, TensorFile};
-use safetensors::tensor::Dtype;
 
-use super::resume::restore_weights;
-use crate::{EngineError, Result};
+use crate::{EngineError, Result, trained_values};
 
 /// File name in a checkpoint.
 const NAME: &str = "best.safetensors";
@@ -25,21 +20,9 @@ fn file_of(out: &Path) -> PathBuf {
 
 /// Saves the current trainable parameters as the best model.
 pub(super) fn save(out: &Path, model: &Model) -> Result<()> {
-    let entries: Vec<TensorEntry> = model
-        .trainables()
-        .map(|trainable| TensorEntry {
-            name: trainable.name.clone(),
-            dtype: Dtype::F32,
-            shape: trainable.value.dims().to_vec(),
-        })
-        .collect();
     let path = file_of(out);
     let unfinished = path.with_extension("tmp");
-    let mut file = TensorFile::create(&unfinished, &entries)?;
-    for trainable in model.trainables() {
-        file.write_f32(&slices::view(&trainable.value.to_dtype(DType::F32)?)?)?;
-    }
-    file.finish()?;
+    trained_values::write(&unfinished, &Vec::from_iter(model.trainables()))?;
     fs::rename(&unfinished, &path).map_err(|e| EngineError::io(&path, e))
 }
 
@@ -59,7 +42,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 
 /// Restores the parameters of the best model.
 pub(super) fn restore(out: &Path, model: &mut Model) -> Result<()> {
-    restore_weights(model, &file_of(out))
+    trained_values::read(&file_of(out), model.trainables_mut())
 }
 
 /// Deletes the file at the end of the run.

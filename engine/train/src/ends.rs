@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use fleetune_data::{Boundaries, Dataset, Tokenizer};
+use fleetune_data::{Boundaries, Dataset, Prompts, Tokenizer};
 use fleetune_model::{Model, missing_stop_tokens};
 use fleetune_shared::recipe::{Method, Objective};
 use fleetune_shared::{ModelSpec, Recipe, TrainerEvent};
@@ -22,6 +22,12 @@ pub(super) struct Ends {
     pub(super) has_turns: bool,
     /// Added tokens of the tokenizer, among which models reserve unused ones.
     reserved: Vec<u32>,
+}
+
+/// Returns a token with its name for messages.
+fn named(id: u32, tokenizer: Option<&Tokenizer>) -> (u32, String) {
+    let text = tokenizer.and_then(|tokenizer| tokenizer.token(id));
+    (id, text.map_or_else(|| format!("token {id}"), |text| format!("`{text}`")))
 }
 
 impl Ends {
@@ -50,12 +56,10 @@ impl Ends {
             Some(Boundaries { turn_end, ends, .. }) => (turn_end, ends),
             None => (None, spec.eos_token_ids.clone()),
         };
-        let named = |id: u32| {
-            let text = tokenizer.and_then(|tokenizer| tokenizer.token(id));
-            (id, text.map_or_else(|| format!("token {id}"), |text| format!("`{text}`")))
-        };
-        let (taught, others): (Vec<_>, Vec<_>) =
-            ends.into_iter().map(named).partition(|(id, _)| dataset.teaches(*id));
+        let (taught, others): (Vec<_>, Vec<_>) = ends
+            .into_iter()
+            .map(|id| named(id, tokenizer))
+            .partition(|(id, _)| dataset.teaches(*id));
         if let ([], Some((_, name))) = (&*taught, others.first()) {
             log(format!(
                 "warning: no row is trained on {name}, so the model does not learn to stop; \
@@ -74,6 +78,23 @@ impl Ends {
             taught,
             has_turns: turn_end.is_some_and(|end| dataset.teaches(end)),
             reserved: tokenizer.map(Tokenizer::added_ids).unwrap_or_default(),
+        })
+    }
+
+    /// Returns the end of a turn if `prompts` are conversations.
+    pub(super) fn of_prompts(
+        prompts: &Prompts,
+        tokenizer: Option<&Tokenizer>,
+        spec: &ModelSpec,
+    ) -> Result<Self> {
+        let (Some(tokenizer), true) = (tokenizer, prompts.get(0)?.prompt.is_array()) else {
+            return Ok(Self::default());
+        };
+        let turn_end = Boundaries::of(tokenizer, spec).turn_end;
+        Ok(Self {
+            taught: Vec::from_iter(turn_end.map(|id| named(id, Some(tokenizer)))),
+            has_turns: turn_end.is_some(),
+            reserved: tokenizer.added_ids(),
         })
     }
 

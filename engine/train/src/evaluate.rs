@@ -1,15 +1,16 @@
 //! Evaluation of the model on held-out rows.
 
-use std::collections::BTreeMap;
-
 use fleetune_compute::memory;
 use fleetune_data::{Dataset, Loader, MicroBatch};
 use fleetune_model::Model;
-use fleetune_shared::recipe::{Batching, EvalStrategy, Evaluation, Objective, Sampling};
+use fleetune_shared::recipe::{
+    Batching, EvalStrategy, Evaluation, Objective, Sampling, eval_metric_name,
+};
 
 use super::Observer;
 use super::objective_runner::ObjectiveRunner;
 use crate::objective::MetricAccumulator;
+use crate::step_source::{Halt, Metrics};
 use crate::{EngineError, Result};
 
 /// Metric name of the loss per supervised token, pair or completion.
@@ -17,8 +18,6 @@ pub(super) const EVAL_LOSS: &str = "eval_loss";
 
 /// Evaluates a model on the held-out rows, always in the same order.
 pub(super) struct Evaluator<'a> {
-    strategy: EvalStrategy,
-    steps: u64,
     rows: Loader,
     /// Objective that the evaluation computes.
     pub(super) objective_runner: ObjectiveRunner<'a>,
@@ -35,9 +34,9 @@ impl<'a> Evaluator<'a> {
         rows: &'a Dataset,
         piece: Option<usize>,
     ) -> Result<Self> {
-        let metric = name_of(&settings.best.metric);
-        let objective_runner = ObjectiveRunner::new(objective, rows);
-        let measured = objective_runner.metrics().iter().map(|name| name_of(name));
+        let metric = eval_metric_name(&settings.best.metric);
+        let objective_runner = ObjectiveRunner::new(objective, rows)?;
+        let measured = objective_runner.metrics().iter().map(|name| eval_metric_name(name));
         let measured: Vec<String> = std::iter::once(EVAL_LOSS.to_owned()).chain(measured).collect();
         if !measured.contains(&metric) {
             return Err(EngineError::input(format!(
@@ -48,17 +47,7 @@ impl<'a> Evaluator<'a> {
         }
         let batching = Batching { micro_batch: settings.micro_batch, accumulation: 1 };
         let rows = Loader::new(rows, batching, Sampling::Sequential, 0).with_sub_batches(piece);
-        Ok(Self { strategy: settings.strategy, steps: settings.steps, rows, objective_runner })
-    }
-
-    /// Returns whether an evaluation is due after `step`. The model after the last step is always
-    /// evaluated, unless evaluation is disabled.
-    pub(super) fn is_due(&self, step: u64, epoch_done: bool, last: bool) -> bool {
-        match self.strategy {
-            EvalStrategy::No => false,
-            EvalStrategy::Steps => last || step.is_multiple_of(self.steps),
-            EvalStrategy::Epoch => last || epoch_done,
-        }
+        Ok(Self { rows, objective_runner })
     }
 
     /// Returns the largest micro-batch of an evaluation.
@@ -66,8 +55,7 @@ impl<'a> Evaluator<'a> {
         Ok(self.rows.longest_step()?)
     }
 
-    /// Evaluates the model on all rows and returns the metrics, or `None` if the observer requested
-    /// a stop.
+    /// Evaluates the model on all rows and returns the metrics.
     ///
     /// The loss is summed over all rows and divided once, by the number of supervised tokens or
     /// completions, as in training. transformers instead averages the means of micro-batches. Only
@@ -76,7 +64,7 @@ impl<'a> Evaluator<'a> {
         &mut self,
         model: &mut Model,
         observer: &dyn Observer,
-    ) -> Result<Option<BTreeMap<String, f64>>> {
+    ) -> Result<Metrics, Halt> {
         let (mut loss, mut units, mut metrics) = (0.0, 0, MetricAccumulator::default());
         for _ in 0..self.rows.steps_per_epoch() {
             for batch in self.rows.next_step()? {
@@ -85,39 +73,39 @@ impl<'a> Evaluator<'a> {
                 metrics.merge(found.metrics);
                 units += self.objective_runner.units(&batch);
                 memory::check()?;
-                if observer.stop_requested() {
-                    return Ok(None);
-                }
+                Halt::if_requested(observer)?;
             }
         }
         if units == 0 {
-            return Err(EngineError::input(
+            return Err(Halt::Error(EngineError::input(
                 "none of the held-out rows has a supervised token, so there is nothing to evaluate",
-            ));
+            )));
         }
-        let more = metrics.means().into_iter().map(|(name, value)| (name_of(&name), value));
-        Ok(Some(more.chain([(EVAL_LOSS.into(), loss / units as f64)]).collect()))
+        let more =
+            metrics.means().into_iter().map(|(name, value)| (eval_metric_name(&name), value));
+        Ok(more.chain([(EVAL_LOSS.into(), loss / units as f64)]).collect())
     }
 }
 
-/// Returns the full name of a metric. Like transformers, it accepts `loss` for `eval_loss`.
-pub(super) fn name_of(metric: &str) -> String {
-    if metric.starts_with("eval_") { metric.to_owned() } else { format!("eval_{metric}") }
+/// Returns whether an evaluation is due after `step`. The model after the last step is always
+/// evaluated, unless evaluation is disabled.
+pub(super) fn is_due(settings: &Evaluation, step: u64, epoch_done: bool, last: bool) -> bool {
+    match settings.strategy {
+        EvalStrategy::No => false,
+        EvalStrategy::Steps => last || step.is_multiple_of(settings.steps),
+        EvalStrategy::Epoch => last || epoch_done,
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use fleetune_data::Row;
-
     fn is_due(keys: &str, epoch_ends: &[u64], total: u64) -> Vec<u64> {
         let text = format!("model_name_or_path: m\ndataset_name: d\ntest_split_size: 2\n{keys}");
         let recipe = fleetune_shared::Recipe::read(&text).unwrap();
         let settings = recipe.evaluation;
-        let rows = Dataset::of(&[Row { input_ids: vec![1, 2], labels: vec![1, 2] }]);
-        let evaluator = Evaluator::new(&settings, &recipe.objective, &rows, None).unwrap();
-        let asked = (1..=total)
-            .filter(|step| evaluator.is_due(*step, epoch_ends.contains(step), *step == total));
+        let asked = (1..=total).filter(|step| {
+            super::is_due(&settings, *step, epoch_ends.contains(step), *step == total)
+        });
         asked.collect()
     }
 

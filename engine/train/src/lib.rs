@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   TrainOrder ─▶ setup ─▶ run ─────────────────────────────────────────▶ result
-//!                 recipe    load the micro-batches of a step              adapter or model
+//!                 recipe    source: rows of a data set, or a rollout      adapter or model
 //!                 data      objective: forward and backward passes        report.json
 //!                 model     clip, update, evaluate
 //!                             └─▶ metrics.jsonl, observer, checkpoint
@@ -13,6 +13,7 @@ pub mod bench;
 mod best;
 pub mod checkpoint;
 mod compat;
+mod dataset_steps;
 mod ends;
 mod evaluate;
 mod largest_batch;
@@ -23,10 +24,13 @@ mod observer;
 pub mod optim;
 mod result;
 mod resume;
+mod rollout;
 mod run;
 mod setup;
+mod step_source;
 pub mod tasks;
 mod trained;
+mod trained_values;
 pub mod unsupported;
 
 pub use fleetune_compute::{EngineError, Result};

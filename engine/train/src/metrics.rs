@@ -1,26 +1,33 @@
-//! Metrics log `metrics.jsonl` with one line for each optimizer step.
+//! Logs in JSON lines whose objects belong to an optimizer step, such as `metrics.jsonl`.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use fleetune_shared::StepMetrics;
+use serde::{Deserialize, Serialize};
 
 use crate::{EngineError, Result};
 
-const NAME: &str = "metrics.jsonl";
+/// Name of the log with one line for each optimizer step.
+pub(super) const METRICS: &str = "metrics.jsonl";
+
+/// The key that all lines have.
+#[derive(Deserialize)]
+struct Line {
+    step: u64,
+}
 
 /// Open log file, positioned at its end.
-pub(super) struct MetricsLog {
+pub(super) struct StepLog {
     path: PathBuf,
     file: File,
 }
 
-impl MetricsLog {
-    /// Opens the log in `out` and keeps only the lines of the first `steps` steps. A resumed run
+impl StepLog {
+    /// Opens the log and keeps only the lines of the first `steps` steps. A resumed run
     /// repeats the steps after its checkpoint.
-    pub(super) fn open(out: &Path, steps: u64) -> Result<Self> {
-        let path = out.join(NAME);
+    pub(super) fn open(path: &Path, steps: u64) -> Result<Self> {
+        let path = path.to_owned();
         let io = |e| EngineError::io(&path, e);
         let options =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).clone();
@@ -32,7 +39,7 @@ impl MetricsLog {
             line.clear();
             let bytes = reader.read_until(b'\n', &mut line).map_err(io)?;
             let kept = line.ends_with(b"\n")
-                && serde_json::from_slice::<StepMetrics>(&line).is_ok_and(|m| m.step <= steps);
+                && serde_json::from_slice::<Line>(&line).is_ok_and(|m| m.step <= steps);
             if !kept {
                 break;
             }
@@ -43,8 +50,8 @@ impl MetricsLog {
     }
 
     /// Appends one line.
-    pub(super) fn append(&mut self, metrics: &StepMetrics) -> Result<()> {
-        let line = serde_json::to_vec(metrics).map_err(std::io::Error::other);
+    pub(super) fn append(&mut self, line: &impl Serialize) -> Result<()> {
+        let line = serde_json::to_vec(line).map_err(std::io::Error::other);
         line.and_then(|mut line| {
             line.push(b'\n');
             self.file.write_all(&line)
@@ -55,6 +62,8 @@ impl MetricsLog {
 
 #[cfg(test)]
 mod tests {
+    use fleetune_shared::StepMetrics;
+
     use super::*;
 
     #[test]
@@ -70,21 +79,21 @@ mod tests {
             epoch: 0.5,
             extra: Default::default(),
         };
-        let mut log = MetricsLog::open(out.path(), 0).unwrap();
+        let mut log = StepLog::open(&out.path().join(METRICS), 0).unwrap();
         for step in 1..=5 {
             log.append(&metrics(step)).unwrap();
         }
         // A crash in the middle of a line.
         log.file.write_all(b"{\"step\":6,\"lo").unwrap();
-        let mut log = MetricsLog::open(out.path(), 3).unwrap();
+        let mut log = StepLog::open(&out.path().join(METRICS), 3).unwrap();
         log.append(&StepMetrics { loss: 2.0, ..metrics(4) }).unwrap();
-        let text = std::fs::read_to_string(out.path().join(NAME)).unwrap();
+        let text = std::fs::read_to_string(out.path().join(METRICS)).unwrap();
         let read: Vec<StepMetrics> =
             text.lines().map(|l| serde_json::from_str(l).unwrap()).collect();
         assert_eq!(read.iter().map(|m| m.step).collect::<Vec<_>>(), [1, 2, 3, 4]);
         assert_eq!(read[3].loss, 2.0);
 
-        drop(MetricsLog::open(out.path(), 0).unwrap());
-        assert_eq!(std::fs::read(out.path().join(NAME)).unwrap(), b"");
+        drop(StepLog::open(&out.path().join(METRICS), 0).unwrap());
+        assert_eq!(std::fs::read(out.path().join(METRICS)).unwrap(), b"");
     }
 }

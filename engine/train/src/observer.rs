@@ -25,4 +25,10 @@ pub trait Observer {
     fn external_rewards(&mut self, _request: &RewardRequest) -> Result<Option<Vec<Scores>>> {
         Err(EngineError::input("rewards: `command` and `http` are not available here"))
     }
+
+    /// Returns the tokens of one answer to each of `prompts`, like TRL's `rollout_func`, or `None` to
+    /// let the model sample them.
+    fn answers(&mut self, _prompts: &[&[u32]]) -> Option<Vec<Vec<u32>>> {
+        None
+    }
 }

@@ -1,9 +1,7 @@
-//! Resuming from a checkpoint: finding it and restoring the model.
+//! Choice of the checkpoint that a run resumes from.
 
 use std::path::{Path, PathBuf};
 
-use fleetune_compute::tensor::Tensor;
-use fleetune_model::{Model, Shards};
 use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::{TrainOrder, TrainerEvent};
 
@@ -56,41 +54,4 @@ pub fn resumed_recipe(from: Option<&Path>) -> Result<Option<RecipeFile>> {
         _ => None,
     };
     folder.map(|folder| Ok(checkpoint::State::read(&folder)?.recipe)).transpose()
-}
-
-/// Sets all trainable parameters to the tensors of the same names in the file `path`.
-pub(super) fn restore_weights(model: &mut Model, path: &Path) -> Result<()> {
-    let file = Shards::open_file(path)?;
-    restore(model, path, |name| file.read(name))
-}
-
-/// Sets all trainable parameters to those of the adapter in `folder`.
-pub(super) fn restore_adapter(model: &mut Model, folder: &Path) -> Result<()> {
-    let mut tensors = fleetune_model::adapter::trained_tensors(folder)?;
-    restore(model, folder, |name| {
-        tensors.remove(name).ok_or_else(|| {
-            EngineError::input(format!("{}: its adapter has no tensor `{name}`", folder.display()))
-        })
-    })
-}
-
-fn restore(
-    model: &mut Model,
-    path: &Path,
-    mut read: impl FnMut(&str) -> Result<Tensor>,
-) -> Result<()> {
-    for trainable in model.trainables_mut() {
-        let value = read(&trainable.name)?;
-        if value.dims() != trainable.value.dims() {
-            let (found, expected) = (value.dims(), trainable.value.dims());
-            return Err(EngineError::input(format!(
-                "{}: tensor `{}` is {found:?}, expected {expected:?}",
-                path.display(),
-                trainable.name
-            )));
-        }
-        let held = &trainable.value;
-        trainable.value = value.to_dtype(held.dtype())?.to_device(&held.device())?;
-    }
-    Ok(())
 }

@@ -127,7 +127,7 @@ impl Choice {
         let prompt = &plan.prompts[self.prompt];
         let (text, offsets) = spell(prompt, codec)?;
         if format.echo {
-            let first = Token { id: prompt.ids[0], logprob: None, top: Vec::new() };
+            let first = Token { id: prompt.ids[0], logprob: None, top: Vec::new(), entropy: None };
             let tokens = [first].into_iter().chain(self.prompt_tokens.iter().cloned());
             self.piece.echoed = tokens.zip(offsets).collect();
             self.piece.text.push_str(&text);

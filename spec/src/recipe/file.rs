@@ -109,7 +109,8 @@ pub struct RecipeFile {
     /// Handling of longer rows. Default `error` (TRL truncates silently).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub over_length: Option<OverLength>,
-    /// End of a row that `over_length: truncate` keeps. Default `keep_start`.
+    /// End of a row that `over_length: truncate` keeps. Default `keep_start`; `keep_end` for the
+    /// prompts of tasks with `rewards`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub truncation_mode: Option<TruncationMode>,
     /// Pack rows into sequences of up to `max_length` tokens. Rows do not attend to each other.

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use fleetune_compute::ops::Softmax;
 use fleetune_compute::tensor::slices::first_non_finite;
 
 use super::request::{End, Event, Request, Token};
@@ -74,7 +75,14 @@ impl Answer {
             ))
         })?;
         let complete = request.constraint.as_mut().map(|it| it.accept(id)).transpose()?;
-        emit(Event::Token(described(id, logits, request.logprobs)));
+        emit(Event::Token(if request.for_training {
+            let softmax = Softmax::new(logits, request.sampling.temperature as f32);
+            let [logprob, entropy] =
+                [softmax.logp(id), softmax.entropy()].map(|it| Some(it as f32));
+            Token { id, logprob, top: Vec::new(), entropy }
+        } else {
+            described(id, logits, request.logprobs)
+        }));
         Ok(if complete == Some(true) || request.stop_ids.contains(&id) {
             Next::End(End::Stop)
         } else if generated.len() + 1 == request.max_new_tokens {
@@ -97,9 +105,11 @@ pub(crate) fn check_finite(logits: &[f32], tokens: usize) -> Result<()> {
 
 /// Returns the token `id`, with log-probabilities if a number of `alternatives` is asked for.
 fn described(id: u32, logits: &[f32], alternatives: Option<usize>) -> Token {
-    let Some(count) = alternatives else { return Token { id, logprob: None, top: Vec::new() } };
+    let Some(count) = alternatives else {
+        return Token { id, logprob: None, top: Vec::new(), entropy: None };
+    };
     let whole = log_sum_exp(logits);
     let logprob = |id: u32| (f64::from(logits[id as usize]) - whole) as f32;
     let top = most_likely(logits, count).into_iter().map(|id| (id, logprob(id))).collect();
-    Token { id, logprob: Some(logprob(id)), top }
+    Token { id, logprob: Some(logprob(id)), top, entropy: None }
 }

@@ -48,6 +48,9 @@ pub struct Request {
     pub logprobs: Option<usize>,
     /// The same for the tokens of the prompt after the first.
     pub prompt_logprobs: Option<usize>,
+    /// Reports [`Token::entropy`] and the log-probability of each new token after the temperature,
+    /// as training computes them. The temperature must be above 0.
+    pub for_training: bool,
     pub constraint: Option<Box<dyn Constraint>>,
 }
 
@@ -92,6 +95,8 @@ pub struct Token {
     pub logprob: Option<f32>,
     /// The most likely tokens at its position with their log-probabilities, the best first.
     pub top: Vec<(u32, f32)>,
+    /// Entropy at its position in nats, with [`Request::for_training`].
+    pub entropy: Option<f32>,
 }
 
 /// Reason for the end of a generation.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use fleetune_compute::ops::Softmax;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha12Rng;
 
@@ -105,15 +106,23 @@ impl Sampling {
     /// Returns the token that follows `generated` tokens. No logit is NaN or +∞. Returns `None` if
     /// all are −∞.
     pub(crate) fn draw(&self, logits: &[f32], generated: usize) -> Option<u32> {
-        let most = largest(logits);
-        if most == f32::NEG_INFINITY {
-            return None;
-        }
+        logits.iter().find(|logit| logit.is_finite())?;
         let temperature = self.temperature as f32;
         // A division by less would overflow.
         if temperature < 1e-7 {
+            let most = largest(logits);
             return logits.iter().position(|logit| *logit == most).map(|id| id as u32);
         }
+        let mut rng = ChaCha12Rng::seed_from_u64(self.seed);
+        rng.set_stream(self.choice);
+        // An f64 takes two words.
+        rng.set_word_pos(2 * generated as u128);
+        let uniform = rng.random::<f64>();
+        if (self.top_k, self.top_p, self.min_p) == (None, None, None) {
+            return Some(Softmax::new(logits, temperature).draw(uniform));
+        }
+
+        let most = largest(logits);
         let mut ids: Vec<u32> = (0..logits.len() as u32).collect();
         if let Some(k) = self.top_k.filter(|k| *k < ids.len()) {
             ids.select_nth_unstable_by(k - 1, descending(logits));
@@ -127,11 +136,7 @@ impl Sampling {
         let least = self.min_p.unwrap_or(0.0).max(f64::MIN_POSITIVE);
         weights.retain(|(_, weight)| *weight >= least);
 
-        let mut rng = ChaCha12Rng::seed_from_u64(self.seed);
-        rng.set_stream(self.choice);
-        // An f64 takes two words.
-        rng.set_word_pos(2 * generated as u128);
-        let mut left = rng.random::<f64>() * total(&weights);
+        let mut left = uniform * total(&weights);
         let drawn = weights.iter().find(|(_, weight)| {
             left -= weight;
             left < 0.0

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use fleetune_data::Cursor;
+use fleetune_shared::recipe::reward::{Builtin, Reward, RewardKind};
 use fleetune_shared::recipe::{RecipeFile, SweepStrategy};
 use fleetune_shared::{BlobHash, Recipe, StepMetrics};
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,7 @@ const FORMAT: u32 = 1;
 
 /// Recipe keys that may change when a run resumes, because they do not change its result. The model
 /// and the data are compared by hash.
-const FREE_KEYS: [&str; 17] = [
+const FREE_KEYS: [&str; 21] = [
     "name",
     "priority",
     "gpu",
@@ -32,15 +33,24 @@ const FREE_KEYS: [&str; 17] = [
     "chat_template_path",
     "gradient_checkpointing",
     "per_device_eval_batch_size",
+    "max_num_seqs",
+    "log_completions",
+    "num_completions_to_print",
+    "log_unique_prompts",
     "save_steps",
     "save_minutes",
     "save_total_limit",
     "sweep",
 ];
 
-/// Recipe keys that split a step into micro-batches. They may change if the rows per step stay the
-/// same.
-const BATCH_KEYS: [&str; 2] = ["per_device_train_batch_size", "gradient_accumulation_steps"];
+/// Recipe keys that split a step into micro-batches. They may change if the rows per step and the
+/// answers per generation stay the same.
+const BATCH_KEYS: [&str; 4] = [
+    "per_device_train_batch_size",
+    "gradient_accumulation_steps",
+    "generation_batch_size",
+    "steps_per_generation",
+];
 
 /// Content of `state.json`. It has no random number state, because all random numbers depend only
 /// on seed and cursor.
@@ -151,8 +161,10 @@ impl State {
         // The trials of a population continue from each other with changed values.
         let sweep = self.recipe.sweep.as_ref();
         let population = sweep.filter(|sweep| sweep.strategy == Some(SweepStrategy::Pbt));
+        let rewards = [&earlier.recipe, &self.recipe].map(comparable_rewards);
         let free = |key: &str| {
             FREE_KEYS.contains(&key)
+                || (key == "rewards" && rewards[0].is_some() && rewards[0] == rewards[1])
                 || (can_split_batches && BATCH_KEYS.contains(&key))
                 || population.is_some_and(|sweep| sweep.parameters.contains_key(key))
         };
@@ -166,7 +178,9 @@ impl State {
             }
         }
         if earlier.model != self.model {
-            return differs("the base model", &earlier.model.short(), &self.model.short());
+            let what =
+                if rewards[1].is_some() { "the base or a reward model" } else { "the base model" };
+            return differs(what, &earlier.model.short(), &self.model.short());
         }
         if earlier.data != self.data {
             return differs("the data", &earlier.data.short(), &self.data.short());
@@ -182,10 +196,22 @@ fn without_secrets(mut recipe: RecipeFile) -> RecipeFile {
     RecipeFile { notify: None, ..recipe }
 }
 
-/// Returns the number of rows of an optimizer step.
-fn step_rows(recipe: &RecipeFile) -> Option<usize> {
-    let batching = Recipe::try_from(recipe.clone()).ok()?.batching;
-    Some(batching.micro_batch * batching.accumulation)
+/// Returns the number of rows of an optimizer step, and of answers of a generation.
+fn step_rows(recipe: &RecipeFile) -> Option<(usize, Option<usize>)> {
+    let Recipe { batching, objective, .. } = Recipe::try_from(recipe.clone()).ok()?;
+    let answers = objective.online().map(|online| online.generation.batch);
+    Some((batching.micro_batch * batching.accumulation, answers))
+}
+
+/// Returns the names and weights of the rewards. Where a reward model, program or server is, and how
+/// long it may take, can change, so that a run can go on after one has failed.
+fn comparable_rewards(recipe: &RecipeFile) -> Option<Vec<(String, f64, Option<Builtin>)>> {
+    let comparable = |Reward { name, weight, kind }: &Reward| match kind {
+        RewardKind::Builtin(builtin) => (name.clone(), *weight, Some(builtin.clone())),
+        RewardKind::Model(_) | RewardKind::External(_) => (name.clone(), *weight, None),
+    };
+    let recipe = Recipe::try_from(recipe.clone()).ok()?;
+    Some(recipe.objective.online()?.rewards.iter().map(comparable).collect())
 }
 
 fn keys(recipe: &RecipeFile) -> Map<String, Value> {

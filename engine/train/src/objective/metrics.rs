@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct MetricAccumulator {
     sums: BTreeMap<&'static str, (f64, f64)>,
+    minima: BTreeMap<&'static str, f64>,
+    maxima: BTreeMap<&'static str, f64>,
 }
 
 impl MetricAccumulator {
@@ -18,6 +20,16 @@ impl MetricAccumulator {
         }
     }
 
+    /// Adds a value to a metric that is the smallest of its values.
+    pub fn add_to_minimum(&mut self, name: &'static str, value: f64) {
+        self.minima.entry(name).and_modify(|least| *least = least.min(value)).or_insert(value);
+    }
+
+    /// Adds a value to a metric that is the largest of its values.
+    pub fn add_to_maximum(&mut self, name: &'static str, value: f64) {
+        self.maxima.entry(name).and_modify(|most| *most = most.max(value)).or_insert(value);
+    }
+
     /// Adds the sums and counts of another micro-batch.
     pub fn merge(&mut self, other: Self) {
         for (name, (sum, count)) in other.sums {
@@ -25,6 +37,8 @@ impl MetricAccumulator {
             mine.0 += sum;
             mine.1 += count;
         }
+        other.minima.into_iter().for_each(|(name, value)| self.add_to_minimum(name, value));
+        other.maxima.into_iter().for_each(|(name, value)| self.add_to_maximum(name, value));
     }
 
     /// Returns the mean of the metric `name`.
@@ -33,7 +47,7 @@ impl MetricAccumulator {
         self.sums.get(name).map(|(sum, count)| sum / count)
     }
 
-    /// Returns all means. Without pairs, as in KTO, the margin is the difference of the mean
+    /// Returns all means, minima and maxima. Without pairs, as in KTO, the margin is the difference of the mean
     /// rewards.
     #[must_use]
     pub fn means(&self) -> BTreeMap<String, f64> {
@@ -42,6 +56,8 @@ impl MetricAccumulator {
             .iter()
             .map(|(name, (sum, count))| ((*name).to_owned(), sum / count))
             .collect();
+        let extremes = self.minima.iter().chain(&self.maxima);
+        means.extend(extremes.map(|(name, value)| ((*name).to_owned(), *value)));
         let of = |name: &str| self.mean(name);
         if let (Some(chosen), Some(rejected)) = (of("rewards/chosen"), of("rewards/rejected")) {
             means.entry("rewards/margins".into()).or_insert(chosen - rejected);

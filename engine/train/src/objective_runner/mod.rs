@@ -21,8 +21,8 @@ use fleetune_shared::recipe::Objective;
 use self::completions::{CompletionObjective, CompletionScoring};
 use self::reward::RewardObjective;
 use super::Observer;
-use crate::Result;
 use crate::objective::MetricAccumulator;
+use crate::{EngineError, Result};
 
 /// Objective of a run on one data set, with its reference model if it needs one.
 pub(super) enum ObjectiveRunner<'a> {
@@ -43,17 +43,21 @@ pub(super) struct MicroBatchResult {
 }
 
 impl<'a> ObjectiveRunner<'a> {
-    pub(super) fn new(objective: &Objective, data: &'a Dataset) -> Self {
+    pub(super) fn new(objective: &Objective, data: &'a Dataset) -> Result<Self> {
         let grading = match objective {
-            Objective::Sft(sft) => return Self::Text { smoothing: sft.label_smoothing },
-            Objective::Reward(settings) => return Self::Reward(RewardObjective::new(*settings)),
-            Objective::Online(_) => return Self::Text { smoothing: 0.0 },
+            Objective::Sft(sft) => return Ok(Self::Text { smoothing: sft.label_smoothing }),
+            Objective::Reward(settings) => {
+                return Ok(Self::Reward(RewardObjective::new(*settings)));
+            }
+            Objective::Online(_) => {
+                return Err(EngineError::internal("rows for a task with rewards"));
+            }
             Objective::Dpo(dpo) => CompletionScoring::Dpo(dpo.clone()),
             Objective::Kto(kto) => CompletionScoring::Kto(*kto),
             Objective::Orpo { beta, .. } => CompletionScoring::Orpo { beta: *beta },
             Objective::Cpo(cpo) => CompletionScoring::Cpo(*cpo),
         };
-        Self::Completions(CompletionObjective::new(grading, data))
+        Ok(Self::Completions(CompletionObjective::new(grading, data)))
     }
 
     /// Returns the number of units that the loss of `batch` is a sum over. A step divides once by

@@ -12,6 +12,7 @@ mod gpus;
 mod interruption;
 mod memory_savers;
 mod names;
+mod online;
 mod preference;
 mod run;
 mod smollm2;

@@ -1,6 +1,6 @@
 //! Validation of keys about data.
 
-use super::super::enums::{FinetuningTask, OneOrMany, Sampling};
+use super::super::enums::{FinetuningTask, OneOrMany, Sampling, TruncationMode};
 use super::super::{
     DataFormat, DataNames, DataSettings, HeldOut, Mixing, Packing, RecipeError, RecipeFile,
 };
@@ -36,7 +36,12 @@ pub(super) fn data(rules: Rules, file: &RecipeFile) -> Result<DataSettings, Reci
             .map(|n| n as u64),
         max_length: max_length(rules, file)?,
         over_length: file.over_length.unwrap_or_default(),
-        truncation: file.truncation_mode.unwrap_or_default(),
+        truncation: file.truncation_mode.unwrap_or(
+            match file.task.unwrap_or_default().is_online() {
+                true => TruncationMode::KeepEnd,
+                false => TruncationMode::KeepStart,
+            },
+        ),
         packing: packing(rules, file)?,
         assistant_only_loss: file.assistant_only_loss.unwrap_or(true),
         completion_only_loss: file.completion_only_loss.unwrap_or(true),

@@ -1,0 +1,88 @@
+//! Log-probabilities and entropies at a temperature, and training on losses computed from them.
+
+use fleetune_compute::tensor::Tensor;
+use fleetune_data::MicroBatch;
+
+use super::Model;
+use crate::Result;
+use crate::context::ForwardContext;
+use crate::head::divide;
+use crate::labelled::Labelled;
+
+/// Values at the labelled tokens of a batch, in nats, in the order of their positions.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct PolicyTokens {
+    /// `ln p(token)`.
+    pub logps: Vec<f64>,
+    /// Entropy of the distribution that the token was drawn from.
+    pub entropies: Vec<f64>,
+}
+
+/// Gradient of a loss for [`PolicyTokens`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct PolicyGradient {
+    /// For each log-probability.
+    pub logps: Vec<f64>,
+    /// For each entropy; empty if the loss does not depend on them.
+    pub entropies: Vec<f64>,
+}
+
+impl Model {
+    /// Returns log-probabilities and entropies of `softmax(logits / temperature)`. Keeps no
+    /// activations.
+    ///
+    /// # Errors
+    /// As [`Model::forward_backward`].
+    pub fn policy_tokens(&self, batch: &MicroBatch, temperature: f64) -> Result<PolicyTokens> {
+        self.check(batch)?;
+        let x = self.hidden(self.parameters.weights(), batch)?;
+        self.head_policy(&x, &Labelled::of(batch), temperature)
+    }
+
+    /// Passes [`Self::policy_tokens`] to `objective`, which returns its result and their gradient.
+    /// Adds the resulting gradients to those of all trainable parameters.
+    ///
+    /// # Errors
+    /// As [`Model::forward_backward`].
+    pub fn forward_backward_policy<T>(
+        &mut self,
+        batch: &MicroBatch,
+        temperature: f64,
+        objective: impl FnOnce(PolicyTokens) -> (T, PolicyGradient),
+    ) -> Result<T> {
+        let labelled = Labelled::of(batch);
+        let head = |model: &mut Self, pass: &ForwardContext<'_>, x: &Tensor| {
+            let (result, gradient) = objective(model.head_policy(x, &labelled, temperature)?);
+            let [dlogps, dentropies] = [gradient.logps, gradient.entropies]
+                .map(|each| Vec::from_iter(each.into_iter().map(|it| it / temperature)));
+            let dx = model.head_backward(pass, x, &labelled, |logits, targets, at| {
+                divide(pass.ops, logits, temperature)?;
+                let Some(dentropies) = dentropies.get(at.clone()) else {
+                    return pass.ops.log_probs_backward(logits, targets, &dlogps[at]);
+                };
+                let of_entropies = logits.copy()?;
+                pass.ops.entropies_backward(&of_entropies, dentropies)?;
+                pass.ops.log_probs_backward(logits, targets, &dlogps[at])?;
+                pass.ops.add(logits, &of_entropies)
+            })?;
+            Ok((result, dx))
+        };
+        self.forward_backward_with(batch, head, &mut |_| Ok(()))
+    }
+
+    fn head_policy(
+        &self,
+        x: &Tensor,
+        labelled: &Labelled,
+        temperature: f64,
+    ) -> Result<PolicyTokens> {
+        let (ops, mut tokens) = (self.ops.as_ref(), PolicyTokens::default());
+        for (rows, targets) in labelled.chunks(ops) {
+            let logits = self.head_logits(self.parameters.weights(), &ops.gather(x, rows)?)?;
+            divide(ops, &logits, temperature)?;
+            tokens.logps.extend(ops.log_probs(&logits, targets)?);
+            tokens.entropies.extend(ops.entropies(&logits)?);
+        }
+        Ok(tokens)
+    }
+}

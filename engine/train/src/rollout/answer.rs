@@ -1,0 +1,72 @@
+//! Sampled answers, and what steps need of them.
+
+use fleetune_data::{IGNORED, Row};
+use serde::{Deserialize, Serialize};
+
+use crate::objective::{self, Targets};
+use crate::step_source::Metrics;
+
+/// One answer. Lists of log-probabilities and entropies are in nats, with one value for each token,
+/// and empty where they are not needed.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Answer {
+    /// Tokens of its prompt.
+    pub(super) prompt: Vec<u32>,
+    /// Its tokens, at least one, with the one that ended it.
+    pub(super) tokens: Vec<u32>,
+    /// Whether its last token is a stop token.
+    pub(super) ended: bool,
+    /// Whether the loss leaves it out.
+    pub(super) masked: bool,
+    /// Log-probabilities as the decoder computed them.
+    pub(super) sampled_logps: Vec<f64>,
+    /// Entropies as the decoder computed them.
+    pub(super) sampled_entropies: Vec<f64>,
+    /// Log-probabilities under the policy that sampled it.
+    pub(super) old: Vec<f64>,
+    /// Log-probabilities under the reference.
+    pub(super) reference: Vec<f64>,
+    /// Advantage in GRPO and RLOO; the reward in online DPO.
+    pub(super) advantage: f64,
+    /// Targets of PPO.
+    pub(super) targets: Targets,
+}
+
+impl Answer {
+    /// Returns the number of tokens that the loss counts.
+    pub(super) fn counted(&self) -> usize {
+        if self.masked { 0 } else { self.tokens.len() }
+    }
+
+    /// Returns the number of tokens with its prompt.
+    pub(super) fn length(&self) -> usize {
+        self.prompt.len() + self.tokens.len()
+    }
+
+    /// Returns the prompt and the answer, which alone has labels.
+    pub(super) fn row(&self) -> Row {
+        let labels = self.tokens.iter().map(|id| i64::from(*id));
+        Row {
+            input_ids: [&self.prompt[..], &self.tokens].concat(),
+            labels: self.prompt.iter().map(|_| IGNORED).chain(labels).collect(),
+        }
+    }
+
+    /// Returns it as losses see it, with the policy's present values.
+    pub(super) fn with<'a>(
+        &'a self,
+        logps: &'a [f64],
+        entropies: &'a [f64],
+    ) -> objective::Answer<'a> {
+        let Self { old, reference, advantage, .. } = self;
+        objective::Answer { logps, entropies, old, reference, advantage: *advantage }
+    }
+}
+
+/// Answers that were sampled together, in groups by prompt.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Generation {
+    pub(super) answers: Vec<Answer>,
+    /// Metrics of its lengths and rewards, which each of its steps reports.
+    pub(super) metrics: Metrics,
+}

@@ -1,0 +1,106 @@
+//! Settings and rewards that all parts of a rollout read.
+
+use fleetune_data::{Boundaries, Tokenizer};
+use fleetune_model::Model;
+use fleetune_rewards::Builtins;
+use fleetune_shared::recipe::{Algorithm, Online};
+use fleetune_shared::{Recipe, TrainOrder, sub_batch_tokens};
+
+use super::passes::PassLimits;
+use crate::Result;
+use crate::setup::{PromptData, Setup};
+
+/// The parts of a run that no step changes.
+pub(super) struct Context<'a> {
+    pub(super) recipe: &'a Recipe,
+    pub(super) online: &'a Online,
+    pub(super) prompts: &'a PromptData,
+    pub(super) tokenizer: Option<&'a Tokenizer>,
+    pub(super) builtins: Builtins,
+    /// Tokens that end an answer.
+    pub(super) stop_ids: Vec<u32>,
+    pub(super) limits: PassLimits,
+}
+
+impl<'a> Context<'a> {
+    pub(super) fn new(
+        order: &TrainOrder,
+        setup: &'a Setup,
+        prompts: &'a PromptData,
+        model: &Model,
+    ) -> Result<Self> {
+        let (recipe, online, spec) = (&setup.recipe, &prompts.online, model.spec());
+        let tokenizer = setup.tokenizer.as_ref();
+        let ends = |tokenizer| Boundaries::of(tokenizer, spec).ends;
+        Ok(Self {
+            recipe,
+            online,
+            prompts,
+            tokenizer,
+            builtins: Builtins::new(&online.rewards)?,
+            stop_ids: tokenizer.map_or_else(|| spec.eos_token_ids.clone(), ends),
+            limits: PassLimits {
+                answers: recipe.batching.micro_batch * online.algorithm.answers_per_row(),
+                tokens: sub_batch_tokens(recipe, order.device).unwrap_or(usize::MAX),
+                unit: online.algorithm.answers_per_row(),
+                shares_prompts: spec.shares_prefixes(),
+            },
+        })
+    }
+
+    /// Returns the divisor of logits in losses. Online DPO applies the temperature only in sampling.
+    pub(super) fn temperature(&self) -> f64 {
+        match self.online.algorithm {
+            Algorithm::OnlineDpo(_) => 1.0,
+            _ => self.online.generation.temperature,
+        }
+    }
+
+    /// Returns whether the loss rewards entropy, now or later.
+    pub(super) fn has_entropy_bonus(&self) -> bool {
+        matches!(&self.online.algorithm, Algorithm::Grpo(grpo)
+            if grpo.entropy_coef != 0.0 || grpo.adaptive_entropy.is_some())
+    }
+
+    /// Returns lines for the log about what surprises people in such a run.
+    pub(super) fn remarks(&self) -> Vec<String> {
+        let (Online { algorithm, generation, .. }, file) = (self.online, self.recipe.file());
+        let mut remarks = vec![format!(
+            "a generation has {} answers to {} prompts, of at most {} tokens, and serves {} of the steps",
+            generation.batch,
+            generation.prompts(),
+            generation.max_completion_length,
+            generation.steps()
+        )];
+        if let Algorithm::Grpo(grpo) = algorithm {
+            if file.loss_type.is_none() {
+                remarks.push(
+                    "`loss_type` is dapo, TRL's default; DeepSeekMath's GRPO is `grpo`".into(),
+                );
+            }
+            if grpo.beta == 0.0 {
+                remarks.push(
+                    "`beta` is 0, so no reference model holds the model near its start".into(),
+                );
+            }
+        }
+        if !matches!(algorithm, Algorithm::OnlineDpo(_)) {
+            remarks.push("advantages sum to 0, so the loss stays near 0 while the model learns; watch `reward`".into());
+        }
+        if file.learning_rate.is_none() && self.recipe.method.makes_adapter() {
+            let rate = self.recipe.schedule.learning_rate;
+            remarks.push(format!(
+                "`learning_rate` is {rate:.0e}; 1e-5 to 1e-4 is usual for an adapter"
+            ));
+        }
+        remarks
+    }
+
+    /// Returns the text of tokens without special ones, or their ids for a model without a tokenizer.
+    pub(super) fn text(&self, ids: &[u32]) -> Result<String> {
+        Ok(match self.tokenizer {
+            Some(tokenizer) => tokenizer.decode_without_specials(ids)?,
+            None => Vec::from_iter(ids.iter().map(u32::to_string)).join(" "),
+        })
+    }
+}

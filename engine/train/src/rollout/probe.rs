@@ -1,0 +1,73 @@
+//! Trial of the largest passes of a run, so that a long answer does not end it hours later.
+
+use fleetune_compute::memory;
+use fleetune_model::decode::{Event, Request};
+use fleetune_model::{Model, PolicyGradient};
+use fleetune_shared::phase::Phase;
+
+use super::answer::Answer;
+use super::companions::Companions;
+use super::context::Context;
+use super::sample::{BATCH_TOKENS, decoder};
+use super::score::{scoring_batches, unlabelled};
+use crate::Result;
+
+/// Runs the largest pass of sampling, scoring and training, with the longest prompt and answers of
+/// the maximum length. Discards the gradients. Returns the tokens of the training pass.
+pub(super) fn probe_memory(
+    context: &Context<'_>,
+    model: &mut Model,
+    companions: &mut Companions,
+) -> Result<usize> {
+    let _phase = Phase::begin("trying the longest answers", 0);
+    let (settings, sets) = (&context.online.generation, context.prompts);
+    let longest =
+        sets.held_out.iter().fold(sets.train.stats.longest, |most, it| most.max(it.stats.longest))
+            as usize;
+    let vocab = model.spec().vocab_size;
+    let prompt = |number: usize| vec![(number % vocab) as u32; longest];
+
+    let mut decoder = decoder(context, model, longest)?;
+    for number in 0..BATCH_TOKENS.div_ceil(longest).min(settings.wave.div_ceil(settings.group)) {
+        decoder.submit(model, Request { prompt: prompt(number), ..Request::default() })?;
+    }
+    for (_, event) in decoder.step(model) {
+        if let Event::Failed(error) = event {
+            return Err(error);
+        }
+    }
+    memory::check()?;
+    drop(decoder);
+
+    let answer = |at: usize| Answer {
+        prompt: prompt(at / settings.group),
+        tokens: vec![0; settings.max_completion_length],
+        ..Answer::default()
+    };
+    let answers = Vec::from_iter((0..settings.step_answers).map(answer));
+    let rows =
+        answers.iter().take(context.limits.answers).map(|it| unlabelled(&it.row().input_ids));
+    for batch in scoring_batches(context, &Vec::from_iter(rows)).iter().take(1) {
+        for index in 0..context.online.reward_models().count() {
+            companions.score(model, index, batch)?;
+        }
+    }
+
+    let answers = Vec::from_iter(&answers);
+    let batches = context.limits.split(&answers).into_iter().map(|pass| context.limits.batch(pass));
+    let batch = batches.max_by_key(|batch| batch.tokens_computed()).unwrap_or_default();
+    // Later passes of a step find the gradients of earlier ones.
+    for trainable in model.trainables_mut().chain(companions.trainables()) {
+        trainable.gradient()?;
+    }
+    model.forward_backward_policy(&batch, context.temperature(), |tokens| {
+        let entropies = if context.has_entropy_bonus() { tokens.entropies } else { Vec::new() };
+        ((), PolicyGradient { logps: tokens.logps, entropies })
+    })?;
+    let values =
+        |model: &mut Model| model.forward_backward_scored(&batch, |it| Ok(((), it.to_vec())));
+    companions.with_value(model, values).transpose()?;
+    memory::check()?;
+    model.trainables_mut().chain(companions.trainables()).for_each(|trainable| trainable.clear());
+    Ok(batch.tokens_computed())
+}

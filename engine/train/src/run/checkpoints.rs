@@ -1,0 +1,64 @@
+//! Checkpoints of a run in progress.
+
+use std::time::Instant;
+
+use fleetune_shared::TrainerEvent;
+use fleetune_shared::phase::Phase;
+
+use super::progress::Run;
+use crate::checkpoint::{self, Occasion};
+use crate::step_source::Halt;
+use crate::{EngineError, Observer, Result, best, result};
+
+pub(super) const OPTIMIZER: &str = "optimizer.safetensors";
+
+impl Run<'_> {
+    /// Writes a checkpoint and deletes the oldest ones above the limit. Keeps the best checkpoint
+    /// if the recipe restores the best model.
+    pub(super) fn save(&mut self, occasion: Occasion, observer: &mut dyn Observer) -> Result<()> {
+        let folder = self.write_checkpoint()?;
+        observer.event(TrainerEvent::Checkpoint { step: self.state.step, folder });
+        self.saved_at = Instant::now();
+        let timed_step = (occasion == Occasion::Time).then_some(self.state.step);
+        if let Some(replaced) = std::mem::replace(&mut self.timed_step, timed_step) {
+            checkpoint::remove(&self.order.out, replaced)?;
+        }
+        let limit = self.setup.recipe.checkpointing.save_total_limit;
+        checkpoint::prune(
+            &self.order.out,
+            limit + usize::from(timed_step.is_some()),
+            self.best_step(),
+        )
+    }
+
+    /// Writes a checkpoint and returns the name of its folder.
+    pub(super) fn write_checkpoint(&mut self) -> Result<String> {
+        let _phase = Phase::begin("writing a checkpoint", 0);
+        let best = self.best_step();
+        checkpoint::write(&self.order.out, &self.state, |folder| {
+            result::save(folder, &self.model, self.setup.adapter.as_ref(), &self.order.model)?;
+            if best.is_some_and(|best| best != self.state.step) {
+                best::copy_into(folder, &self.order.out)?;
+            }
+            self.source.save(folder)?;
+            self.optimizer.save(&folder.join(OPTIMIZER))
+        })
+    }
+
+    /// Ends the run early and returns its error. After a stop or a failed reward, the last completed
+    /// step gets a checkpoint.
+    pub(super) fn halt(mut self, halt: Halt, observer: &mut dyn Observer) -> EngineError {
+        let step = self.state.step;
+        let is_unsaved = step > 0 && !self.order.out.join(checkpoint::name_of(step)).exists();
+        if is_unsaved
+            && !matches!(halt, Halt::Error(_))
+            && let Err(error) = self.save(Occasion::Regular, observer)
+        {
+            if let Halt::Reward(cause) = halt {
+                observer.event(TrainerEvent::Log { message: cause.to_string() });
+            }
+            return error;
+        }
+        halt.into_error(step)
+    }
+}

@@ -1,0 +1,108 @@
+//! End of a run: its summary, and its result or the checkpoint of its pause.
+
+use fleetune_compute::memory;
+use fleetune_model::write_stop_tokens;
+use fleetune_shared::phase::Phase;
+use fleetune_shared::recipe::eval_metric_name;
+use fleetune_shared::{BestEvaluation, PeakSource, TrainSummary, TrainerEvent};
+
+use super::progress::{Run, Timing};
+use crate::checkpoint::State;
+use crate::{Observer, Result, best, result};
+
+impl Run<'_> {
+    /// Ends a run that has no further step.
+    pub(super) fn finish(
+        mut self,
+        timing: Timing,
+        observer: &mut dyn Observer,
+    ) -> Result<TrainSummary> {
+        if self.pauses() {
+            let summary = self.summary(timing);
+            let folder = self.write_checkpoint()?;
+            observer.event(TrainerEvent::Paused { folder, summary: summary.clone() });
+            return Ok(summary);
+        }
+        self.choose_result(observer)?;
+        let summary = self.summary(timing);
+        let Self { order, setup, model, .. } = &self;
+        let summary = result::publish(&order.out, |folder| {
+            let _phase = Phase::begin("writing the result", 0);
+            result::save_final(folder, model, setup.adapter.as_ref(), &order.model)?;
+            if setup.adapter.is_some() && setup.recipe.file().adds_tokens() {
+                result::save_tokenizer(folder, &order.model)?;
+            }
+            result::save_template(folder, setup.template.as_deref())?;
+            if setup.adapter.is_none() {
+                write_stop_tokens(folder, &setup.ends.ids())?;
+            }
+            Ok(summary)
+        })?;
+        best::remove(&order.out)?;
+        observer.event(TrainerEvent::Finished { summary: summary.clone() });
+        Ok(summary)
+    }
+
+    /// Logs an early stop, and restores the best model if the recipe requests it.
+    fn choose_result(&mut self, observer: &mut dyn Observer) -> Result<()> {
+        let State { step, steps_total, best_metric, .. } = self.state;
+        let mut log = |message| observer.event(TrainerEvent::Log { message });
+        let settings = &self.setup.recipe.evaluation;
+        let Some(mark) = best_metric.best else { return Ok(()) };
+        let name = eval_metric_name(&settings.best.metric);
+        if step < steps_total {
+            log(format!(
+                "ended early after step {step} of {steps_total}: {} evaluations without a better {name} than {:.4} after \
+                 step {}",
+                best_metric.evaluations_without_improvement, mark.value, mark.step
+            ));
+        }
+        if settings.best.load_at_end && mark.step != step {
+            best::restore(&self.order.out, &mut self.model)?;
+            log(format!(
+                "the result is the model after step {}, {name} {:.4}",
+                mark.step, mark.value
+            ));
+        }
+        Ok(())
+    }
+
+    fn summary(&self, timing: Timing) -> TrainSummary {
+        let Self { order, setup, model, source, state, .. } = self;
+        let (recipe, spec, plan) = (&setup.recipe, model.spec(), &model.memory_plan);
+        let (State { totals, best_metric, .. }, stats) = (state, setup.data.stats());
+        TrainSummary {
+            device: setup.ops.device_name().to_owned(),
+            steps: state.step,
+            loss_first: totals.loss_first,
+            loss_last: totals.loss_last,
+            trainable_parameters: model.trainables().map(|t| t.value.elem_count() as u64).sum(),
+            tokens: totals.tokens,
+            supervised_tokens: totals.supervised_tokens,
+            rows: stats.rows,
+            rows_dropped: stats.dropped,
+            rows_truncated: stats.truncated,
+            seconds: timing.seconds,
+            tokens_per_second: timing.tokens as f64 / timing.seconds.max(1e-9),
+            seconds_to_first_step: timing.seconds_to_first_step,
+            seconds_waited_for_data: source.waited().as_secs_f64(),
+            estimate: Some(fleetune_estimate::estimate_with_plan(spec, recipe, order.device, plan)),
+            memory_bytes_peak: memory::peak(),
+            peak_source: PeakSource::Trainer,
+            measured_batch: source
+                .largest_batch()
+                .and_then(|largest| largest.measured_batch(spec, recipe, order.device, plan)),
+            eval_loss_last: best_metric.eval_loss_last,
+            eval_metric: match recipe.evaluation.best.load_at_end {
+                true => best_metric.best.map(|best| best.value),
+                false => best_metric.metric_last,
+            },
+            best: best_metric.best.map(|mark| BestEvaluation {
+                step: mark.step,
+                metric: eval_metric_name(&recipe.evaluation.best.metric),
+                value: mark.value,
+            }),
+            ..TrainSummary::default()
+        }
+    }
+}

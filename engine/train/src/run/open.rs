@@ -1,0 +1,93 @@
+//! Opening of a run: at its first step, or at a checkpoint.
+
+use std::path::Path;
+use std::time::Instant;
+
+use fleetune_model::Model;
+use fleetune_shared::TrainOrder;
+
+use super::checkpoints::OPTIMIZER;
+use super::progress::Run;
+use crate::checkpoint::{self, State};
+use crate::dataset_steps::DatasetSteps;
+use crate::metrics::{METRICS, StepLog};
+use crate::optim::Optimizer;
+use crate::rollout::Rollouts;
+use crate::setup::{Setup, TrainingData};
+use crate::step_source::StepSource;
+use crate::{Observer, Result, best, trained_values};
+
+/// Returns a run that is ready for its next step. `resume` is a verified checkpoint with its state.
+pub(super) fn open<'a>(
+    order: &'a TrainOrder,
+    setup: &'a Setup,
+    mut model: Model,
+    resume: Option<(&Path, State)>,
+    observer: &mut dyn Observer,
+) -> Result<Run<'a>> {
+    let recipe = &setup.recipe;
+    let steps_total = match &setup.data {
+        TrainingData::Rows(rows) => DatasetSteps::steps_total(recipe, &rows.train),
+        TrainingData::Prompts(prompts) => Rollouts::steps_total(recipe, prompts),
+    };
+    let mut state = State::new(recipe.file(), steps_total, setup.model_hash, setup.data.hash());
+    let folder = resume.as_ref().map(|(folder, _)| *folder);
+    if let Some((folder, earlier)) = resume {
+        state.check_resumable(&earlier, folder)?;
+        state = earlier;
+        match setup.adapter {
+            Some(_) => trained_values::read_adapter(folder, model.trainables_mut())?,
+            None => {
+                trained_values::read(&folder.join("model.safetensors"), model.trainables_mut())?
+            }
+        }
+    }
+    let mut source: Box<dyn StepSource> = match &setup.data {
+        TrainingData::Rows(rows) => {
+            Box::new(DatasetSteps::open(order, recipe, rows, folder.map(|_| state.cursor))?)
+        }
+        TrainingData::Prompts(prompts) => {
+            Box::new(Rollouts::open(order, setup, prompts, &model, state.step, observer)?)
+        }
+    };
+    let (ops, peak) = (setup.ops.clone(), recipe.schedule.learning_rate);
+    let mut trainables = source.trainables();
+    trainables.splice(0..0, model.trainables_mut());
+    let optimizer = Optimizer::new(ops, recipe.optim, peak, recipe.seed, &order.out, trainables)?;
+    // An interrupted run repeats the steps after this checkpoint.
+    checkpoint::remove_after(&order.out, state.step)?;
+    let mut run = Run {
+        order,
+        setup,
+        model,
+        source,
+        optimizer,
+        log: StepLog::open(&order.out.join(METRICS), state.step)?,
+        state,
+        pause_step: order.pause_at.map(|part| pause_step(part, steps_total)),
+        saved_at: Instant::now(),
+        timed_step: None,
+    };
+    match folder {
+        // A resumed run has already shown that it fits into memory.
+        Some(folder) => restore(&mut run, folder)?,
+        None => run.source.begin(&mut run.model, observer).map_err(|halt| halt.into_error(0))?,
+    }
+    Ok(run)
+}
+
+/// Reads the optimizer, the best model and the source's files from a checkpoint.
+fn restore(run: &mut Run<'_>, folder: &Path) -> Result<()> {
+    run.optimizer.restore(&folder.join(OPTIMIZER), run.state.step)?;
+    match run.best_step() {
+        Some(step) if step == run.state.step => best::save(&run.order.out, &run.model)?,
+        Some(_) => best::copy_from(folder, &run.order.out)?,
+        None => {}
+    }
+    run.source.restore(folder)
+}
+
+/// Returns the step that completes a part of a run.
+fn pause_step(part: f64, steps_total: u64) -> u64 {
+    ((part * steps_total as f64).ceil() as u64).clamp(1, steps_total)
+}

@@ -1,0 +1,64 @@
+//! A training run in progress.
+
+use std::time::Instant;
+
+use fleetune_model::Model;
+use fleetune_shared::TrainOrder;
+
+use crate::checkpoint::State;
+use crate::metrics::StepLog;
+use crate::optim::Optimizer;
+use crate::setup::Setup;
+use crate::step_source::StepSource;
+
+/// Everything that steps change. `state` always describes the last completed step.
+pub(super) struct Run<'a> {
+    pub(super) order: &'a TrainOrder,
+    pub(super) setup: &'a Setup,
+    pub(super) model: Model,
+    pub(super) source: Box<dyn StepSource + 'a>,
+    pub(super) optimizer: Optimizer,
+    pub(super) state: State,
+    pub(super) log: StepLog,
+    /// Step at which the run pauses.
+    pub(super) pause_step: Option<u64>,
+    /// Time of the last checkpoint, or of the start.
+    pub(super) saved_at: Instant,
+    /// Step of the last checkpoint, if only the time caused it.
+    pub(super) timed_step: Option<u64>,
+}
+
+/// Steps of this process.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Timing {
+    /// Duration of all steps.
+    pub(super) seconds: f64,
+    /// Tokens that they processed.
+    pub(super) tokens: u64,
+    /// Time from the start of the run to the end of the first one.
+    pub(super) seconds_to_first_step: f64,
+}
+
+impl Run<'_> {
+    /// Returns whether another step follows.
+    pub(super) fn has_next_step(&self) -> bool {
+        self.state.step < self.pause_step.unwrap_or(self.state.steps_total) && !self.stops_early()
+    }
+
+    /// Returns whether a run without further steps is to continue later.
+    pub(super) fn pauses(&self) -> bool {
+        self.pause_step.is_some_and(|pause| pause <= self.state.step)
+            && self.state.step < self.state.steps_total
+            && !self.stops_early()
+    }
+
+    fn stops_early(&self) -> bool {
+        self.state.best_metric.should_stop_early(&self.setup.recipe.evaluation)
+    }
+
+    /// Returns the step of the best model, if the recipe restores it.
+    pub(super) fn best_step(&self) -> Option<u64> {
+        let restores = self.setup.recipe.evaluation.best.load_at_end;
+        self.state.best_metric.best.filter(|_| restores).map(|mark| mark.step)
+    }
+}

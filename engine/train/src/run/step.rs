@@ -1,0 +1,166 @@
+//! The loop: optimizer steps, each followed by an evaluation and a checkpoint if they are due.
+
+use std::time::Instant;
+
+use fleetune_compute::memory;
+use fleetune_model::Trainable;
+use fleetune_shared::recipe::eval_metric_name;
+use fleetune_shared::{StepMetrics, TrainerEvent};
+
+use super::progress::{Run, Timing};
+use crate::evaluate::{EVAL_LOSS, is_due};
+use crate::optim::{Schedule, clip_factor};
+use crate::step_source::{Halt, Step};
+use crate::{EngineError, Observer, Result, best, checkpoint};
+
+impl Run<'_> {
+    /// Runs all steps up to the end or the pause of a run that started at `begun`.
+    pub(super) fn train(
+        &mut self,
+        begun: Instant,
+        observer: &mut dyn Observer,
+    ) -> Result<Timing, Halt> {
+        self.evaluate_first(observer)?;
+        let (first, steps_total) = (self.state.step, self.state.steps_total);
+        let schedule = Schedule::new(&self.setup.recipe.schedule, steps_total);
+        let mut timing = Timing::default();
+        observer.event(TrainerEvent::Started { step: first, steps_total });
+        self.conclude_step(observer)?;
+        while self.has_next_step() {
+            let (step_begun, learning_rate) = (Instant::now(), schedule.rate(self.state.step));
+            let (step, grad_norm) = self.step(learning_rate, observer)?;
+            let seconds = step_begun.elapsed().as_secs_f64();
+            timing.seconds += seconds;
+            timing.tokens += step.tokens as u64;
+            if self.state.step == first + 1 {
+                timing.seconds_to_first_step = begun.elapsed().as_secs_f64();
+            }
+            self.state.unevaluated = Some(StepMetrics {
+                step: self.state.step,
+                loss: step.loss,
+                grad_norm,
+                learning_rate,
+                supervised_tokens: step.supervised as u64,
+                tokens_per_second: step.tokens as f64 / seconds,
+                epoch: step.epochs_done,
+                extra: step.metrics,
+            });
+            self.conclude_step(observer)?;
+            if self.has_next_step() {
+                Halt::if_requested(observer)?;
+            }
+        }
+        Ok(timing)
+    }
+
+    /// Evaluates the model before the first step, if the recipe requests it.
+    fn evaluate_first(&mut self, observer: &mut dyn Observer) -> Result<(), Halt> {
+        if self.setup.recipe.evaluation.on_start
+            && self.state.step == 0
+            && let Some(found) = self.source.evaluate(&mut self.model, &self.state, observer)?
+        {
+            let parts: Vec<_> =
+                found.iter().map(|(name, value)| format!("{name} {value:.4}")).collect();
+            let message = format!("before the first step: {}", parts.join(", "));
+            observer.event(TrainerEvent::Log { message });
+        }
+        Ok(())
+    }
+
+    /// Runs one optimizer step. Returns it with the norm of its gradients before clipping.
+    fn step(
+        &mut self,
+        learning_rate: f64,
+        observer: &mut dyn Observer,
+    ) -> Result<(Step, f64), Halt> {
+        let Self { setup, model, source, optimizer, state, .. } = self;
+        let (number, in_backward) = (state.step + 1, setup.recipe.optim.in_backward);
+        let finite = |what, value: f64| match value.is_finite() {
+            true => Ok(value),
+            false => Err(EngineError::Diverged { step: number, what, value }),
+        };
+        if in_backward {
+            optimizer.begin(learning_rate, 1.0);
+        }
+        // Sum of squares of the gradients that were already applied and freed.
+        let mut squares = 0.0;
+        let mut update_now = |trainable: &mut Trainable| {
+            if !in_backward {
+                return Ok(());
+            }
+            let norm = finite("grad_norm", optimizer.grad_norm(trainable.grad.as_ref())?)?;
+            squares += norm * norm;
+            optimizer.update(trainable)
+        };
+        let step = source.next(model, state, &mut update_now, observer);
+        let step = step.inspect_err(|_| model.clear_gradients())?;
+        finite("loss", step.loss)?;
+        let norm = if in_backward {
+            finite("grad_norm", squares.sqrt())?
+        } else {
+            let mut trainables = source.trainables();
+            trainables.splice(0..0, model.trainables_mut());
+            let grads = trainables.iter().filter_map(|trainable| trainable.grad.as_ref());
+            let norm = finite("grad_norm", optimizer.grad_norm(grads)?)?;
+            optimizer.step(trainables, learning_rate, clip_factor(setup.recipe.clip, norm))?;
+            norm
+        };
+        source.updated(model, number)?;
+        memory::check()?;
+
+        if number == 1 {
+            state.totals.loss_first = step.loss;
+        }
+        state.totals.loss_last = step.loss;
+        state.totals.tokens += step.tokens as u64;
+        state.totals.supervised_tokens += step.supervised as u64;
+        (state.step, state.cursor) = (number, step.cursor);
+        Ok((step, norm))
+    }
+
+    /// Evaluates the last step if due, reports its metrics, and writes a checkpoint if due. A run
+    /// that halts during the evaluation repeats it when it is resumed.
+    fn conclude_step(&mut self, observer: &mut dyn Observer) -> Result<(), Halt> {
+        let Some(mut metrics) = self.state.unevaluated.clone() else { return Ok(()) };
+        let kept = self.evaluate(&mut metrics, observer)?;
+        self.state.unevaluated = None;
+        self.log.append(&metrics)?;
+        observer.event(TrainerEvent::Step(metrics));
+        let (settings, unsaved) = (self.setup.recipe.checkpointing, self.saved_at.elapsed());
+        if let Some(occasion) = checkpoint::occasion(settings, self.state.step, kept, unsaved) {
+            self.save(occasion, observer)?;
+        }
+        Ok(())
+    }
+
+    /// Evaluates the model if due, and adds the results to `metrics`. Returns whether the model was
+    /// saved as the best so far.
+    fn evaluate(
+        &mut self,
+        metrics: &mut StepMetrics,
+        observer: &mut dyn Observer,
+    ) -> Result<bool, Halt> {
+        let (settings, step) = (&self.setup.recipe.evaluation, self.state.step);
+        let last = step == self.state.steps_total || self.pause_step == Some(step);
+        if !is_due(settings, step, self.source.ends_epoch(&self.state), last) {
+            return Ok(false);
+        }
+        let Some(found) = self.source.evaluate(&mut self.model, &self.state, observer)? else {
+            return Ok(false);
+        };
+        if let Some(value) = found.values().find(|value| !value.is_finite()) {
+            return Err(EngineError::Diverged { step, what: EVAL_LOSS, value: *value }.into());
+        }
+        let best_metric = &mut self.state.best_metric;
+        best_metric.eval_loss_last = found.get(EVAL_LOSS).copied();
+        let value = found.get(&eval_metric_name(&settings.best.metric)).copied();
+        best_metric.metric_last = value;
+        let better = value.is_some_and(|value| best_metric.record(settings, step, value));
+        metrics.extra.extend(found);
+        let keep = better && settings.best.load_at_end;
+        if keep {
+            best::save(&self.order.out, &self.model)?;
+        }
+        Ok(keep)
+    }
+}

@@ -1,0 +1,86 @@
+//! Loading of a run's base model.
+
+use std::fs::File;
+use std::panic::resume_unwind;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+
+use fleetune_compute::ops::Backend;
+use fleetune_model::{Model, ModelFingerprint, adapter, attach_reads};
+use fleetune_shared::recipe::Method;
+use fleetune_shared::{AdapterConfig, BlobHash, ModelSpec, Recipe, TrainOrder, TrainerEvent};
+
+use crate::{EngineError, Observer, Result};
+
+/// Thread that loads the base model.
+type BaseLoader = JoinHandle<Result<Model>>;
+
+/// Starts to load the weights onto the device on a thread, in parallel with tokenisation. Returns
+/// `None` for a model without weights.
+///
+/// Errors in the rows are thus reported before all weights are loaded.
+pub(super) fn read_ahead(
+    order: &TrainOrder,
+    recipe: &Recipe,
+    spec: &ModelSpec,
+    ops: &Arc<dyn Backend>,
+) -> Result<Option<BaseLoader>> {
+    if recipe.method == Method::Full && !fleetune_model::has_weights(&order.model)? {
+        return Ok(None);
+    }
+    let (path, quantization) = (order.model.clone(), recipe.quantization);
+    let config = match (&order.init_adapter, AdapterConfig::of(&recipe.method, spec, &recipe.model))
+    {
+        (Some(folder), Some(_)) => Some(adapter::config_of(folder)?),
+        (_, asked) => asked,
+    };
+    let ops = Arc::clone(ops);
+    Ok(Some(thread::spawn(move || {
+        // Computed before the weights are loaded, so that the memory use of both does not add up.
+        let identity = config.is_some().then(|| ModelFingerprint::of(&path)).transpose()?;
+        let stays = |name: &str| config.as_ref().is_some_and(|config| attach_reads(config, name));
+        let mut model = Model::load_onto(&path, quantization, &*ops, &stays)?;
+        model.fingerprint = identity;
+        Ok(model)
+    })))
+}
+
+/// Waits for the weights, or initialises those of a model that has none.
+pub(super) fn base(
+    order: &TrainOrder,
+    recipe: &Recipe,
+    weights: Option<BaseLoader>,
+    observer: &mut dyn Observer,
+) -> Result<Model> {
+    if let Some(weights) = weights {
+        return weights.join().unwrap_or_else(|panic| resume_unwind(panic));
+    }
+    observer.event(TrainerEvent::Log {
+        message: format!(
+            "{} has a configuration but no weights: they are initialised randomly with seed {}",
+            order.model.display(),
+            recipe.seed
+        ),
+    });
+    Model::random_as(&order.model, recipe.seed, recipe.quantization)
+}
+
+/// Returns a hash of the model configuration and the file sizes. It detects a wrong model without
+/// reading all weights. File names are not included, because they differ in a cache. The weights of
+/// reward models count in full.
+pub(super) fn hash_of_models(order: &TrainOrder, spec: &ModelSpec) -> Result<BlobHash> {
+    let mut hasher = blake3::Hasher::new();
+    // Checkpoints of the releases were hashed without this field.
+    let spec = ModelSpec { dense_linears: Default::default(), ..spec.clone() };
+    let shape = serde_json::to_vec(&spec).map_err(|e| EngineError::internal(e.to_string()))?;
+    hasher.update(&shape);
+    for size in fleetune_model::weight_file_sizes(&order.model)? {
+        hasher.update(&size.to_le_bytes());
+    }
+    for path in order.reward_models.iter().map(|folder| folder.join("adapter_model.safetensors")) {
+        File::open(&path)
+            .and_then(|file| hasher.update_reader(file))
+            .map_err(|e| EngineError::io(&path, e))?;
+    }
+    Ok(BlobHash(*hasher.finalize().as_bytes()))
+}

@@ -1,0 +1,178 @@
+//! Choice of the trainable tensors: an adapter, or tensors of the base.
+
+use std::collections::BTreeSet;
+
+use fleetune_compute::tensor::Tensor;
+use fleetune_model::adapter::{self, Adapter};
+use fleetune_model::{Model, unmatched_patterns};
+use fleetune_shared::peft::UnmatchedName;
+use fleetune_shared::recipe::{Method, Objective, PeftType, Quantization, RecipeFile};
+use fleetune_shared::{AdapterConfig, ModelSpec, Recipe, TrainOrder, TrainerEvent};
+
+use crate::{EngineError, Observer, Result};
+
+/// transformers' name of the layer that replaces the head in a reward model.
+const SCORE: &str = "score";
+
+/// Gives `model` its trainable tensors. Returns the configuration of its adapter, or `None` if the
+/// model itself is trained.
+pub(super) fn make_trainable(
+    model: &mut Model,
+    order: &TrainOrder,
+    recipe: &Recipe,
+    observer: &mut dyn Observer,
+) -> Result<Option<AdapterConfig>> {
+    let (spec, rewards) = (model.spec().clone(), matches!(recipe.objective, Objective::Reward(_)));
+    if !recipe.method.makes_adapter() {
+        unfreeze(model, recipe)?;
+        if let Method::Freeze(freeze) = &recipe.method {
+            warn_of_names(unmatched_patterns(&spec, freeze)?, observer);
+        }
+        if rewards {
+            model.add_score_head(None, recipe.seed)?;
+        }
+        return Ok(None);
+    }
+    let (adapter, score) = adapter(order, recipe, &spec)?;
+    if let Some(message) = adapter.base_mismatch_warning(&order.model)? {
+        observer.event(TrainerEvent::Log { message });
+    }
+    let mut config = AdapterConfig {
+        base_model_name_or_path: Some(recipe.model.clone()),
+        ..adapter.config().clone()
+    };
+    let unmatched = config.unmatched_names(&spec);
+    warn_of_names(unmatched.map_err(|e| EngineError::input(format!("adapter: {e}")))?, observer);
+    if model.attach(adapter)?.unties_head {
+        observer.event(TrainerEvent::Log {
+            message: "the head was tied to the embedding; this adapter unties them".into(),
+        });
+    }
+    if rewards {
+        config.task_type = Some("SEQ_CLS".into());
+        config.modules_to_save.get_or_insert_default().push(SCORE.into());
+        model.add_score_head(score, recipe.seed)?;
+    }
+    Ok(Some(config))
+}
+
+/// Makes the tensors of the base trainable that the recipe's method trains.
+pub(super) fn unfreeze(model: &mut Model, recipe: &Recipe) -> Result<()> {
+    match &recipe.method {
+        Method::Full if recipe.quantization == Quantization::Bfloat16 => model.train_full_bf16(),
+        Method::Full => model.read_tables(&|_| true).map(|()| model.train_full()),
+        Method::Freeze(freeze) => model.unfreeze_selected(freeze),
+        Method::Lora(_) | Method::Ia3(_) => Ok(()),
+    }
+}
+
+/// Removes and returns the weight of a reward model's score, `[1, H]`.
+pub(crate) fn take_score(adapter: &mut Adapter) -> Option<Tensor> {
+    // The base has none of these modules. PEFT lists both for a sequence classifier.
+    let mut take = |module: &str| adapter.take_saved_module(&format!("{module}.weight"), module);
+    take("classifier").or_else(|| take(SCORE))
+}
+
+/// Warns of the names of modules and tensors that match nothing.
+fn warn_of_names(unmatched: Vec<UnmatchedName>, observer: &mut dyn Observer) {
+    for name in unmatched {
+        observer.event(TrainerEvent::Log { message: format!("warning: {name}") });
+    }
+}
+
+/// Returns the adapter that the run begins from, and the weight of its reward score, if any.
+fn adapter(
+    order: &TrainOrder,
+    recipe: &Recipe,
+    spec: &ModelSpec,
+) -> Result<(Adapter, Option<Tensor>)> {
+    let asked = AdapterConfig::of(&recipe.method, spec, &recipe.model)
+        .ok_or_else(|| EngineError::internal("the recipe asks for no adapter"))?;
+    let Some(folder) = &order.init_adapter else {
+        return Ok((Adapter::initialize(spec, asked, recipe.seed)?, None));
+    };
+    let mut adapter = adapter::load(folder)?;
+    let score = match &recipe.objective {
+        Objective::Reward(_) => take_score(&mut adapter),
+        _ => None,
+    };
+    let vocab_size = adapter.resize(spec)?.vocab_size;
+    if vocab_size != spec.vocab_size {
+        return Err(EngineError::input(format!(
+            "init_adapter {}: it was trained with a vocabulary of {vocab_size} tokens, the model has {}; merge it into \
+             its base (`fleetune merge`) and train the merged model",
+            folder.display(),
+            spec.vocab_size
+        )));
+    }
+    let asked = asked.resolved(spec).map_err(|e| EngineError::input(e.to_string()))?;
+    let file = recipe.file();
+    if let Some((key, asked, found)) = difference(file, &asked, adapter.config(), spec)? {
+        return Err(EngineError::input(format!(
+            "init_adapter {}: its `{key}` is {found}, the recipe's is {asked}; leave the key out of the recipe to \
+             take the adapter's",
+            folder.display()
+        )));
+    }
+    // Dropout does not affect the trained weights, so the recipe may change it.
+    let dropout = file.lora_dropout.unwrap_or(adapter.config().lora_dropout);
+    Ok((adapter.with_dropout(dropout), score))
+}
+
+/// Returns the first key for which the recipe and the adapter differ, with the recipe's and the
+/// adapter's value.
+fn difference(
+    file: &RecipeFile,
+    asked: &AdapterConfig,
+    found: &AdapterConfig,
+    spec: &ModelSpec,
+) -> Result<Option<(&'static str, String, String)>> {
+    let kind = |config: &AdapterConfig| match config.peft_type {
+        PeftType::Lora => "LORA",
+        PeftType::Ia3 => "IA3",
+    };
+    let text = |config: &AdapterConfig, key: &str| config.to_json()[key].to_string();
+    let set = [
+        ("r", file.r.is_some()),
+        ("lora_alpha", file.lora_alpha.is_some()),
+        ("use_rslora", file.use_rslora.is_some()),
+        ("use_dora", file.use_dora.is_some()),
+        ("rank_pattern", file.rank_pattern.is_some()),
+        ("alpha_pattern", file.alpha_pattern.is_some()),
+        ("modules_to_save", file.modules_to_save.is_some()),
+        ("bias", file.bias.is_some()),
+        ("lora_bias", file.lora_bias.is_some()),
+    ];
+    let set = set.into_iter().filter(|(_, set)| *set).map(|(key, _)| key);
+    let lora = set.clone().next().is_some();
+    if kind(asked) != kind(found) && (lora || file.peft_type.is_some()) {
+        return Ok(Some(("peft_type", kind(asked).into(), kind(found).into())));
+    }
+    for key in set {
+        let (asked, found) = (text(asked, key), text(found, key));
+        if asked != found {
+            return Ok(Some((key, asked, found)));
+        }
+    }
+    let chosen = [&file.target_modules, &file.exclude_modules].into_iter().any(Option::is_some);
+    if !chosen && file.layers_to_transform.is_none() && file.target_parameters.is_none() {
+        return Ok(None);
+    }
+    let names = |config: &AdapterConfig| -> Result<BTreeSet<String>> {
+        let layout = config.layout(spec).map_err(|e| EngineError::input(e.to_string()))?;
+        Ok(layout.modules.into_iter().map(|module| module.name).collect())
+    };
+    let (asked, found) = (names(asked)?, names(found)?);
+    // Lists only the last name components that differ.
+    let list = |names: &BTreeSet<String>, others: &BTreeSet<String>| {
+        let names: Vec<&str> = names.difference(others).map(String::as_str).collect();
+        let last: BTreeSet<&str> =
+            names.iter().filter_map(|name| name.rsplit('.').next()).collect();
+        if last.is_empty() {
+            "without them".to_owned()
+        } else {
+            format!("for {}", last.into_iter().collect::<Vec<_>>().join(", "))
+        }
+    };
+    Ok((asked != found).then(|| ("target_modules", list(&asked, &found), list(&found, &asked))))
+}

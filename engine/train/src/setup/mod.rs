@@ -1,0 +1,151 @@
+//! Preparation of a training run: recipe, data and trainable model.
+
+mod base;
+mod data;
+mod method;
+
+use std::sync::Arc;
+
+use fleetune_compute::ops::Backend;
+use fleetune_data::Tokenizer;
+use fleetune_model::Model;
+use fleetune_shared::phase::Phase;
+use fleetune_shared::recipe::CheckpointingLevel;
+use fleetune_shared::{
+    AdapterConfig, BlobHash, Device, MemoryPlan, ModelSpec, Recipe, TrainOrder, TrainerEvent,
+};
+
+pub(crate) use self::data::{PromptData, TrainingData};
+pub(crate) use self::method::take_score;
+use super::ends::Ends;
+use super::{Observer, compat, unsupported};
+use crate::checkpoint::State;
+use crate::{EngineError, Result};
+
+/// Inputs of a training run, which its steps do not change.
+pub(super) struct Setup {
+    pub(super) recipe: Recipe,
+    pub(super) ops: Arc<dyn Backend>,
+    pub(super) data: TrainingData,
+    /// Tokenizer of sampled answers, if the run has any and the model has one.
+    pub(super) tokenizer: Option<Tokenizer>,
+    /// Configuration of the trained adapter; `None` if the model itself is trained.
+    pub(super) adapter: Option<AdapterConfig>,
+    /// The chat template to store beside the result.
+    pub(super) template: Option<String>,
+    /// Tokens that end the answers.
+    pub(super) ends: Ends,
+    /// Tells this base from another.
+    pub(super) model_hash: BlobHash,
+}
+
+impl Setup {
+    /// Prepares a run and its model, which is on the device of `ops`. `earlier` is the state of the
+    /// checkpoint that the run resumes from.
+    pub(super) fn of(
+        order: &TrainOrder,
+        ops: Arc<dyn Backend>,
+        earlier: Option<&State>,
+        observer: &mut dyn Observer,
+    ) -> Result<(Self, Model)> {
+        let spec = fleetune_model::spec_of(&order.model)?;
+        let recipe = compat::recipe(&order.recipe, earlier, observer)?.fit_model(&spec);
+        let recipe = recipe.map_err(|e| EngineError::input(e.to_string()))?;
+        unsupported::refuse(&recipe)?;
+        let memory_plan = plan_memory(&recipe, &spec, order, &*ops, observer)?;
+        if order.device == Device::Cuda && !recipe.quantization.computes_in_bf16() {
+            let message = "computing in float32, which uses no tensor cores";
+            observer.event(TrainerEvent::Log { message: message.into() });
+        }
+        let weights = base::read_ahead(order, &recipe, &spec, &ops)?;
+        let tokenising = Phase::begin("tokenising rows", 0);
+        let mut tokenizer = Tokenizer::for_rows(&order.model, &recipe.data)?;
+        let is_online = recipe.objective.online().is_some();
+        if is_online && tokenizer.is_none() {
+            // Rewards read the text of answers, even to prompts of token ids.
+            tokenizer = Tokenizer::load_if_any(&order.model)?;
+        }
+        let data =
+            TrainingData::load(order, &recipe, (&spec, tokenizer.as_ref()), earlier, observer)?;
+        drop(tokenising);
+        let ends = match &data {
+            TrainingData::Rows(rows) => {
+                Ends::of(&rows.train, tokenizer.as_ref(), &order.model, &spec, &recipe, observer)?
+            }
+            TrainingData::Prompts(prompts) => {
+                Ends::of_prompts(&prompts.train, tokenizer.as_ref(), &spec)?
+            }
+        };
+        // In a fleet the recipe's template arrives as the model's own, which the adapter's later base may not have.
+        let kept = recipe.data.chat_template.is_some()
+            || recipe.data.chat_template_path.is_some()
+            || (ends.has_turns && recipe.method.makes_adapter());
+        let template = tokenizer.as_ref().filter(|_| kept).and_then(Tokenizer::chat_template);
+        let template = template.map(|(source, _)| source.to_owned());
+        // Rows are tokenised for good, and a tokenizer takes much memory.
+        let tokenizer = tokenizer.filter(|_| is_online);
+        data.describe(&recipe, observer);
+        if let Some(message) = fleetune_model::head_warning(&order.model, &spec)? {
+            observer.event(TrainerEvent::Log { message });
+        }
+        let mut model = base::base(order, &recipe, weights, observer)?;
+        model.memory_plan = memory_plan;
+        model.neftune_noise_alpha = recipe.neftune_noise_alpha;
+        model.router_aux_loss_coef = recipe.balancing_weight(&spec);
+        model.disable_dropout = recipe.objective.disables_dropout();
+        let adapter = method::make_trainable(&mut model, order, &recipe, observer)?;
+        let model_hash = base::hash_of_models(order, &spec)?;
+        model.move_to_device(ops.clone())?;
+        ends.check_learnable(&model, &recipe.method, observer)?;
+        Ok((Self { recipe, ops, data, tokenizer, adapter, template, ends, model_hash }, model))
+    }
+
+    /// Loads the base of `model` again, as it was before training. With `unfrozen`, the tensors that
+    /// the run trains are among its trainables.
+    pub(super) fn second_base(
+        &self,
+        order: &TrainOrder,
+        model: &Model,
+        unfrozen: bool,
+        observer: &mut dyn Observer,
+    ) -> Result<Model> {
+        let weights = base::read_ahead(order, &self.recipe, model.spec(), &self.ops)?;
+        let mut second = base::base(order, &self.recipe, weights, observer)?;
+        (second.memory_plan, second.disable_dropout) = (model.memory_plan, true);
+        if unfrozen {
+            method::unfreeze(&mut second, &self.recipe)?;
+        }
+        second.move_to_device(self.ops.clone())?;
+        Ok(second)
+    }
+}
+
+/// Plans activation checkpointing for the order's memory, or else for the free memory of the GPU.
+/// Logs the plan if the recipe leaves the choice open.
+fn plan_memory(
+    recipe: &Recipe,
+    spec: &ModelSpec,
+    order: &TrainOrder,
+    ops: &dyn Backend,
+    observer: &mut dyn Observer,
+) -> Result<MemoryPlan> {
+    // The estimate counts the driver's memory, which is already taken. That leaves a margin.
+    let free = if order.memory_bytes_limit.is_none() { ops.free_memory()? } else { None };
+    let limit = order.memory_bytes_budget.or(order.memory_bytes_limit).or(free);
+    let plan = fleetune_estimate::plan_within(spec, recipe, order.device, limit);
+    let estimate = fleetune_estimate::estimate_with_plan(spec, recipe, order.device, &plan).total();
+    if let Some(free) = free {
+        // With short rows a run can fit although its estimate does not.
+        ops.preallocate(estimate.min(free).0)?;
+    }
+    if recipe.gradient_checkpointing == CheckpointingLevel::Auto {
+        let words = plan.describe(spec.num_hidden_layers);
+        let bound = limit.map_or_else(|| "no limit".into(), |limit| format!("a limit of {limit}"));
+        observer.event(TrainerEvent::Log {
+            message: format!(
+                "gradient_checkpointing: {words}, by an estimate of {estimate} under {bound}"
+            ),
+        });
+    }
+    Ok(plan)
+}
