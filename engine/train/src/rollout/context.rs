@@ -85,7 +85,7 @@ impl<'a> Context<'a> {
             }
         }
         if !matches!(algorithm, Algorithm::OnlineDpo(_)) {
-            remarks.push("advantages sum to 0, so the loss stays near 0 while the model learns; watch `reward`".into());
+            remarks.push("advantages sum to 0, so the loss is near 0 and does not fall as the model learns; watch `reward`".into());
         }
         if file.learning_rate.is_none() && self.recipe.method.makes_adapter() {
             let rate = self.recipe.schedule.learning_rate;

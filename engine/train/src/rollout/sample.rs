@@ -85,7 +85,7 @@ fn decode(
     let (settings, group) = (&context.online.generation, answers.len() / draws.len());
     let longest = draws.iter().map(|draw| draw.prompt.input_ids.len()).max().unwrap_or(0);
     let mut decoder = decoder(context, model, longest)?;
-    let phase = Phase::begin("sampling answers", answers.len());
+    let phase = Phase::begin("sampling answers", answers.len() * settings.max_completion_length);
     let mut running = BTreeMap::new();
     for (at, answer) in answers.iter_mut().enumerate() {
         let sampling = Sampling {
@@ -113,11 +113,15 @@ fn decode(
         for (id, event) in decoder.step(model) {
             match (event, running.get_mut(&id)) {
                 (Event::Token(token), Some(answer)) => {
+                    phase.advance();
                     answer.tokens.push(token.id);
                     answer.sampled_logps.extend(token.logprob.map(f64::from));
                     answer.sampled_entropies.extend(token.entropy.map(f64::from));
                 }
-                (Event::Finished(_), _) => phase.advance(),
+                (Event::Finished(_), Some(answer)) => {
+                    (answer.tokens.len()..settings.max_completion_length)
+                        .for_each(|_| phase.advance());
+                }
                 (Event::Failed(error), _) => return Err(error.into()),
                 _ => {}
             }

@@ -56,13 +56,15 @@ pub(super) fn open<'a>(
     let optimizer = Optimizer::new(ops, recipe.optim, peak, recipe.seed, &order.out, trainables)?;
     // An interrupted run repeats the steps after this checkpoint.
     checkpoint::remove_after(&order.out, state.step)?;
+    // A step is logged after its evaluation, which an earlier resumed run may have completed.
+    let logged = state.step - u64::from(state.unevaluated.is_some());
     let mut run = Run {
         order,
         setup,
         model,
         source,
         optimizer,
-        log: StepLog::open(&order.out.join(METRICS), state.step)?,
+        log: StepLog::open(&order.out.join(METRICS), logged)?,
         state,
         pause_step: order.pause_at.map(|part| pause_step(part, steps_total)),
         saved_at: Instant::now(),

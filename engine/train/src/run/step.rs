@@ -59,6 +59,9 @@ impl Run<'_> {
             && self.state.step == 0
             && let Some(found) = self.source.evaluate(&mut self.model, &self.state, observer)?
         {
+            let mut found = Vec::from_iter(found);
+            let chosen = eval_metric_name(&self.setup.recipe.evaluation.best.metric);
+            found.sort_by_key(|(name, _)| *name != chosen);
             let parts: Vec<_> =
                 found.iter().map(|(name, value)| format!("{name} {value:.4}")).collect();
             let message = format!("before the first step: {}", parts.join(", "));

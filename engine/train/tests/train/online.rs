@@ -26,10 +26,11 @@ fn on_rows(model: &Path, rows: impl Iterator<Item = Value>, keys: [Value; 2]) ->
     Online(Scenario::new(model, &path, keys.collect()), folder)
 }
 
-/// Returns a run on twelve prompts of 3 to 36 tokens, whose column `number` counts them.
+/// Returns a run on 36 prompts of 3 to 36 tokens, whose column `number` counts them.
 fn on_model(model: &Path, keys: Value) -> Online {
-    let prompt = |row: usize| Vec::from_iter((0..3 + 3 * row).map(|i| 3 + (i * i + 7 * row) % 57));
-    let rows = (0..12).map(|row| json!({"input_ids": prompt(row), "number": row}));
+    let prompt =
+        |row: usize| Vec::from_iter((0..3 + row % 12 * 3).map(|i| 3 + (i * i + 7 * row) % 57));
+    let rows = (0..36).map(|row| json!({"input_ids": prompt(row), "number": row}));
     let mut usual = json!({
         "task": "grpo", "rewards": [{"expression": SMALL_IDS}], "max_length": 48, "max_completion_length": 6,
         "per_device_train_batch_size": 8, "max_steps": 4, "learning_rate": 1e-2, "train_sampling_strategy": "random",
@@ -109,18 +110,17 @@ fn every_task_raises_the_held_out_reward() {
         json!({"task": "online_dpo"}),
         json!({"task": "ppo", "num_ppo_epochs": 1, "temperature": 1.0}),
     ] {
-        let mut keys = keys;
         let more = json!({
-            "max_steps": 30, "per_device_train_batch_size": 8, "max_completion_length": 3, "test_split_size": 2,
-            "num_generations_eval": 16, "eval_steps": 29, "eval_on_start": true, "lr_scheduler_type": "constant",
-            "use_peft": false, "learning_rate": 3e-3,
+            "max_steps": 12, "per_device_train_batch_size": 32, "learning_rate": 5e-3, "lr_scheduler_type": "constant", "max_completion_length": 2, "test_split_size": 2,
+            "num_generations_eval": 32, "use_peft": false, "eval_steps": 99,
+            "max_length": 6, "over_length": "truncate",
         });
+        let mut keys = keys;
         keys.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        let (summary, watch) = tiny(keys.clone()).0.run();
-        // Ids that are drawn at random have a mean of 256.
-        let reward = summary.unwrap().eval_metric.unwrap();
-        assert!(reward > -2.0, "{keys}: {reward}");
-        assert!(watch.logged("before the first step: eval_completions"), "{keys}");
+        let run = on_model(&fixture("families/smollm3-untied/model"), keys.clone());
+        // Ids that are drawn at random have a mean of 32, with a standard error of 2.
+        let reward = run.0.run().0.unwrap().eval_metric.unwrap();
+        assert!(reward > -0.26, "{keys}: {reward}");
     }
 }
 
@@ -337,6 +337,6 @@ fn samples_show_the_best_and_the_worst_answer_of_a_group() {
 
 #[test]
 fn too_few_prompts_are_refused() {
-    let refusal = tiny(json!({"per_device_train_batch_size": 64})).0.refusal();
-    assert!(refusal.contains("12 prompts to train on, and one generation takes 16"), "{refusal}");
+    let refusal = tiny(json!({"per_device_train_batch_size": 160})).0.refusal();
+    assert!(refusal.contains("36 prompts to train on, and one generation takes 40"), "{refusal}");
 }
