@@ -415,6 +415,42 @@ fn submitted_sweep_is_checked_in_every_key_and_listed_value() {
 }
 
 #[test]
+fn sweep_with_rewards_is_ranked_by_a_held_out_reward_that_all_trials_share() {
+    let grpo = |keys: &str| {
+        file(&format!("{keys}\ntask: grpo\nrewards: [{{expression: '1', name: one}}]"))
+    };
+    let prepared = |keys: &str| {
+        let mut file = grpo(keys);
+        prepare(&mut file).map(|_| warnings(&file).join("\n")).map_err(|error| error.to_string())
+    };
+    let weights = "parameters: {reward_weights: [[1], [2]]}";
+    let two =
+        "parameters: {rewards: [[{expression: '1', name: one}], [{expression: '2', name: two}]]}";
+    for (keys, expected) in [
+        ("{parameters: {r: [1]}}\neval_strategy: 'no'", "remove `eval_strategy: no`"),
+        ("{metric: loss, parameters: {r: [1]}}", "`eval_reward` or `eval_rewards/NAME/mean`"),
+        (
+            "{metric: rewards/two/mean, parameters: {r: [1]}}",
+            "`sweep.metric` is \"rewards/two/mean\"",
+        ),
+        (&format!("{{metric: rewards/one/mean, {two}}}"), "or `eval_rewards/two/mean`"),
+        (&format!("{{strategy: asha, {weights}}}"), "changes what `eval_reward` measures"),
+    ] {
+        let error = prepared(keys).expect_err(keys);
+        assert!(error.contains(expected), "{keys}: {error}");
+    }
+    let named = format!("{{strategy: asha, metric: rewards/one/mean, {weights}}}");
+    assert_eq!(prepared(&named), Ok(String::new()));
+    assert_eq!(prepared("{strategy: asha, parameters: {beta: [0, 0.1]}}"), Ok(String::new()));
+    assert!(prepared(&format!("{{{weights}}}")).unwrap().contains("ranking may mislead"));
+    assert!(
+        prepared("{parameters: {temperature: [0.5, 1]}}").unwrap().contains("held-out prompts")
+    );
+    let unprepared = fleetune_scheduler::sweep::check(&grpo("{parameters: {r: [1]}}"));
+    assert!(unprepared.unwrap_err().to_string().contains("set `eval_dataset` or"));
+}
+
+#[test]
 fn likely_mistakes_get_a_warning() {
     let warned = |sweep: &str| warnings(&spec(sweep).recipe).join("\n");
     assert_eq!(warned(&format!("{{parameters: {{{RATES}}}}}")), "");

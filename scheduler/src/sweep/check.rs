@@ -24,6 +24,21 @@ const LOSS_KEYS: [&str; 9] = [
     "simpo_gamma",
 ];
 
+/// Keys that change the definition of `eval_reward`.
+const REWARD_KEYS: [&str; 3] = ["missing_eos_penalty", "reward_weights", "rewards"];
+
+/// Keys that change how the answers to held-out prompts are sampled.
+const SAMPLING_KEYS: [&str; 8] = [
+    "max_completion_length",
+    "max_new_tokens",
+    "min_p",
+    "repetition_penalty",
+    "response_length",
+    "temperature",
+    "top_k",
+    "top_p",
+];
+
 /// Keys that all trials must share to be ranked.
 const RANKING_KEYS: [&str; 3] = ["greater_is_better", "metric_for_best_model", "sweep"];
 
@@ -69,14 +84,24 @@ fn check_ranking(file: &RecipeFile, sweep: &SweepFile, search: &Search) -> Resul
         let (found, expected) = ("changes how trials are ranked".into(), "it outside `parameters`");
         return Err(SweepError::Values { key: key.into(), found, expected });
     }
-    let (found, measured) = (Ranking::requested(file).metric, file.eval_metrics());
-    if !measured.contains(&found.as_str()) {
-        let key = if sweep.metric.is_some() { "sweep.metric" } else { "metric_for_best_model" };
-        return Err(SweepError::Metric { key, found, measured });
+    let found = Ranking::requested(file).metric;
+    if !file.can_measure(&found) {
+        let mut measured = file.eval_metrics();
+        measured.extend(file.has_rewards().then_some("eval_rewards/NAME/mean"));
+        return Err(SweepError::Metric { key: metric_key(sweep), found, measured });
     }
     let compares = !matches!(search.strategy, SweepStrategy::Grid | SweepStrategy::Random);
     if let Some(key) = loss_key(file).filter(|_| compares) {
         return Err(SweepError::Incomparable(key.into()));
+    }
+    if let Some(key) = reward_key(file).filter(|_| compares) {
+        return Err(SweepError::IncomparableRewards(key.into()));
+    }
+    if file.has_rewards() && file.eval_strategy == Some(EvalStrategy::No) {
+        return Err(SweepError::NoHeldOutReward("remove `eval_strategy: no`"));
+    }
+    if file.has_rewards() && !file.holds_out_rows() {
+        return Err(SweepError::NoHeldOutReward("set `eval_dataset` or `test_split_size`"));
     }
     let key = match (compares, &sweep.metric) {
         (true, _) => "strategy",
@@ -94,9 +119,25 @@ fn check_ranking(file: &RecipeFile, sweep: &SweepFile, search: &Search) -> Resul
     Ok(())
 }
 
+/// Returns the key that names the metric of a sweep.
+fn metric_key(sweep: &SweepFile) -> &'static str {
+    if sweep.metric.is_some() { "sweep.metric" } else { "metric_for_best_model" }
+}
+
 /// Checks each listed value in the first trial, because a later trial may draw it.
 fn check_values(file: &RecipeFile, sweep: &SweepFile, search: &Search) -> Result<(), RecipeError> {
     let base = overlay(&file.for_trials(), &search.values(0, &[], Vec::new).unwrap_or_default())?;
+    // Only a validated recipe has the names of its rewards.
+    let check_metric = |trial: &Result<Recipe, RecipeError>| match trial {
+        Err(RecipeError::Value { key, found, expected })
+            if key == "metric_for_best_model" && file.has_rewards() =>
+        {
+            let (found, expected) = (found.clone(), expected.clone());
+            Err(RecipeError::Value { key: metric_key(sweep).into(), found, expected })
+        }
+        _ => Ok(()),
+    };
+    check_metric(&Recipe::try_from(base.clone()))?;
     for (key, values) in &sweep.parameters {
         let mut set = values.when().cloned().unwrap_or_default();
         let Some(choices) = values.choices() else {
@@ -107,8 +148,10 @@ fn check_values(file: &RecipeFile, sweep: &SweepFile, search: &Search) -> Result
             set.insert(key.clone(), value.clone());
             let trial = overlay(&base, &set)?;
             check_received(trial.clone())?;
+            let trial = Recipe::try_from(trial);
+            check_metric(&trial)?;
             // Other errors may come from a combination that no trial has.
-            if let Err(error) = Recipe::try_from(trial)
+            if let Err(error) = trial
                 && matches!(&error, RecipeError::Value { key: bad, found, .. } if bad == key && found != "set")
             {
                 return Err(error);
@@ -147,6 +190,11 @@ fn loss_key(file: &RecipeFile) -> Option<&'static str> {
     first_swept(file, &LOSS_KEYS).filter(|_| Ranking::requested(file).metric == "eval_loss")
 }
 
+/// Returns a swept key that changes the sum of rewards by which the trials are ranked.
+fn reward_key(file: &RecipeFile) -> Option<&'static str> {
+    first_swept(file, &REWARD_KEYS).filter(|_| Ranking::requested(file).metric == "eval_reward")
+}
+
 /// Returns the likely mistakes of a valid sweep.
 #[must_use]
 pub fn warnings(file: &RecipeFile) -> Vec<String> {
@@ -175,6 +223,16 @@ pub fn warnings(file: &RecipeFile) -> Vec<String> {
     if let Some(key) = loss_key(file) {
         warnings
             .push(format!("`{key}` changes what `eval_loss` measures, so the ranking may mislead"));
+    }
+    if let Some(key) = reward_key(file) {
+        warnings.push(format!(
+            "`{key}` changes what `eval_reward` measures, so the ranking may mislead"
+        ));
+    }
+    if let Some(key) = first_swept(file, &SAMPLING_KEYS) {
+        warnings.push(format!(
+            "`{key}` also changes the answers to held-out prompts, so a trial can win without learning more"
+        ));
     }
     let splits = first_swept(file, &["seed", "dataset_name", "max_samples"]);
     let splits = splits.filter(|_| file.test_split_size.is_some());

@@ -92,6 +92,16 @@ pub enum SweepError {
         "recipe: sweep key `{0}` changes what `eval_loss` measures, so its trials cannot be ranked by it; set `sweep.metric`, or compare them yourself with `strategy: grid` or `random`"
     )]
     Incomparable(String),
+    /// Rewards of different trials cannot be compared.
+    #[error(
+        "recipe: sweep key `{0}` changes what `eval_reward` measures, so its trials cannot be ranked by it; set `sweep.metric` to `eval_rewards/NAME/mean` of a reward that all trials share, or compare them yourself with `strategy: grid` or `random`"
+    )]
+    IncomparableRewards(String),
+    /// A sweep of a task with rewards has no evaluations.
+    #[error(
+        "recipe: a sweep with `rewards` is ranked by the reward on held-out prompts, because its training loss says nothing; {0}"
+    )]
+    NoHeldOutReward(&'static str),
     /// The trials do not measure the metric.
     #[error("recipe: `{key}` is {found:?}, expected `{}`, which this `task` measures", measured.join("` or `"))]
     Metric {

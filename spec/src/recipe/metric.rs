@@ -36,6 +36,12 @@ pub fn eval_metric_name(metric: &str) -> String {
     if metric.starts_with("eval_") { metric.to_owned() } else { format!("eval_{metric}") }
 }
 
+/// Returns the reward whose mean on held-out rows a metric is: `NAME` of `eval_rewards/NAME/mean`.
+#[must_use]
+pub fn reward_of_metric(metric: &str) -> Option<&str> {
+    metric.strip_prefix("eval_rewards/")?.strip_suffix("/mean")
+}
+
 /// Returns the default of `greater_is_better`, which is that of transformers.
 pub(super) fn greater_is_better(metric: &str) -> bool {
     !metric.ends_with("loss")
@@ -81,7 +87,7 @@ impl Ranking {
         let requested = Self::requested(file);
         if !file.holds_out_rows() {
             Self::by("loss")
-        } else if file.eval_metrics().contains(&requested.metric.as_str()) {
+        } else if file.can_measure(&requested.metric) {
             requested
         } else {
             Self::by(file.default_metric())
@@ -97,11 +103,21 @@ impl RecipeFile {
     /// Returns the default of `metric_for_best_model`.
     #[must_use]
     pub fn default_metric(&self) -> &'static str {
-        if self.rewards.is_some() || self.swept("rewards").is_some() {
-            EVAL_REWARD
-        } else {
-            EVAL_LOSS
-        }
+        if self.has_rewards() { EVAL_REWARD } else { EVAL_LOSS }
+    }
+
+    /// Returns whether the recipe or its sweep has `rewards`.
+    #[must_use]
+    pub fn has_rewards(&self) -> bool {
+        self.rewards.is_some() || self.swept("rewards").is_some()
+    }
+
+    /// Returns whether a metric is one of [`Self::eval_metrics`], or the mean of a single reward.
+    /// Only the validation of a trial tells whether it has a reward of that name.
+    #[must_use]
+    pub fn can_measure(&self, metric: &str) -> bool {
+        self.eval_metrics().contains(&metric)
+            || (self.has_rewards() && reward_of_metric(metric).is_some())
     }
 
     /// Returns the values that the recipe's sweep gives to a key.
@@ -194,6 +210,35 @@ mod tests {
             let best = Recipe::try_from(file.for_trials()).unwrap().evaluation.best;
             assert_eq!(eval_metric_name(&best.metric), metric, "{keys} {sweep}");
             assert_eq!(best.greater_is_better, goal == Maximize, "{keys} {sweep}");
+        }
+    }
+
+    const GRPO: &str = "task: grpo\nrewards: [{expression: '1', name: short}]";
+
+    #[test]
+    fn rewards_are_maximised_in_sum_or_by_name() {
+        const SHORT: &str = "eval_rewards/short/mean";
+        for (key, sweep, metric) in [
+            ("", "", EVAL_REWARD),
+            ("", "metric: reward,", EVAL_REWARD),
+            ("", "metric: rewards/short/mean,", SHORT),
+            ("metric_for_best_model: eval_rewards/short/mean", "", SHORT),
+        ] {
+            let file = file(&format!("{GRPO}\n{key}"), sweep);
+            assert_eq!(Ranking::of(&file), Ranking { metric: metric.into(), goal: Maximize });
+            let best = Recipe::try_from(file.for_trials()).unwrap().evaluation.best;
+            assert_eq!(eval_metric_name(&best.metric), metric);
+            assert!(best.greater_is_better, "{key} {sweep}");
+        }
+    }
+
+    #[test]
+    fn loss_and_unknown_rewards_select_no_model_of_a_task_with_rewards() {
+        for metric in ["eval_loss", "eval_rewards/long/mean", "eval_rewards/short/std"] {
+            let file = file(&format!("{GRPO}\nmetric_for_best_model: {metric}"), "");
+            let error = Recipe::try_from(file).unwrap_err().to_string();
+            let expected = "expected `eval_reward` or `eval_rewards/short/mean`";
+            assert!(error.contains(expected), "{error}");
         }
     }
 

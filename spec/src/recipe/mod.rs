@@ -30,7 +30,7 @@ pub use enums::{
     SwitchOrWord, TargetModules, TruncationMode,
 };
 pub use file::RecipeFile;
-pub use metric::{Ranking, eval_metric_name};
+pub use metric::{Ranking, eval_metric_name, reward_of_metric};
 pub use policy_enums::{ImportanceSampling, KlEstimator, RewardAggregation};
 pub use read::{RecipeError, advice, nearest_key, read_values, schema, synonym};
 pub use renamed::{RENAMED_KEY, rename_recipe_keys};

@@ -17,7 +17,7 @@ pub struct SweepFile {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sampler: Option<SweepSampler>,
     /// Metric of the evaluations by which trials are ranked. Default `metric_for_best_model`, else
-    /// `eval_loss`.
+    /// `eval_loss`, or `eval_reward` for tasks with `rewards`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metric: Option<String>,
     /// Whether small or large values of the metric are better. Default: as `greater_is_better` says,

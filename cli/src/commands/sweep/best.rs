@@ -14,7 +14,7 @@ use crate::fleet::{best_job, submit};
 use crate::output::{Output, Show, Style, sanitize_line};
 
 /// Keys of the evaluation, without meaning for a run on all rows.
-const EVALUATION_KEYS: [&str; 9] = [
+const EVALUATION_KEYS: [&str; 10] = [
     "early_stopping_patience",
     "early_stopping_threshold",
     "eval_on_start",
@@ -23,6 +23,7 @@ const EVALUATION_KEYS: [&str; 9] = [
     "greater_is_better",
     "load_best_model_at_end",
     "metric_for_best_model",
+    "num_generations_eval",
     "per_device_eval_batch_size",
 ];
 

@@ -69,7 +69,7 @@ fn validate(rules: Rules, file: RecipeFile) -> Result<Recipe, RecipeError> {
             .transpose()?,
         seed: file.seed.unwrap_or(42),
         checkpointing: training::checkpointing(rules, &file)?,
-        evaluation: training::evaluation(rules, &file, &data.held_out)?,
+        evaluation: training::evaluation(rules, &file, &data.held_out, &objective)?,
         objective,
         data,
         method,

@@ -227,6 +227,7 @@ pub(super) fn evaluation(
     rules: Rules,
     file: &RecipeFile,
     held_out: &HeldOut,
+    objective: &Objective,
 ) -> Result<Evaluation, RecipeError> {
     let nothing = *held_out == HeldOut::None;
     let keys = [
@@ -245,9 +246,12 @@ pub(super) fn evaluation(
         None => EvalStrategy::Epoch,
     };
     let strategy = file.eval_strategy.unwrap_or(default);
-    let measured = file.task.unwrap_or_default().eval_metrics();
+    let of_task = file.task.unwrap_or_default().eval_metrics().iter().map(ToString::to_string);
+    let rewards = objective.online().into_iter().flat_map(|online| &online.rewards);
+    let of_rewards = rewards.map(|reward| format!("eval_rewards/{}/mean", reward.name));
+    let measured: Vec<String> = of_task.chain(of_rewards).collect();
     let evaluates = strategy != EvalStrategy::No || file.eval_on_start == Some(true);
-    if evaluates && !measured.contains(&eval_metric_name(&metric).as_str()) {
+    if evaluates && !measured.contains(&eval_metric_name(&metric)) {
         let expected = format!("`{}`, which this `task` measures", measured.join("` or `"));
         rules.refuse("metric_for_best_model", format!("{metric:?}"), expected)?;
     }
