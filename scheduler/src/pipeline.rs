@@ -4,7 +4,7 @@ use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     ArtifactFile, EvalSpec, Input, InputRole, JobId, JobSpec, MergeSpec, PipelinePhase,
-    PipelineView, StagePhase, StageView, StageWork, SweepPhase, SweepSpec, Work,
+    PipelineView, RewardModelName, StagePhase, StageView, StageWork, SweepPhase, SweepSpec, Work,
 };
 
 use crate::state::{Command, Job, Phase, Pipeline, Stage, StageStart, State};
@@ -106,7 +106,11 @@ fn start(state: &State, pipeline: &Pipeline, index: usize) -> StageStart {
         if role == InputRole::Adapter {
             merged = Some(job.id);
         }
-        inputs.extend(result_of(job).map(|file| Input { role, file: file.clone() }));
+        let name = pipeline.spec.stages[need.stage as usize].result_name();
+        inputs.extend(result_of(job).filter_map(|file| match role {
+            InputRole::Reward => RewardModelName(&name).input(file),
+            _ => Some(Input { role, file: file.clone() }),
+        }));
     }
     match &stage.work {
         StageWork::Job { spec } => {

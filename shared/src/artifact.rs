@@ -140,6 +140,8 @@ pub enum InputRole {
     Data,
     /// File of the PEFT folder to start from or to merge.
     Adapter,
+    /// File of a reward model, named as [`crate::RewardModelName`] says.
+    Reward,
 }
 
 /// Input file of a job. Its blob is uploaded before the job is submitted.

@@ -8,7 +8,7 @@ use crate::recipe::reward::Reward;
 use crate::recipe::{Duration, Quantization};
 use crate::{
     BlobHash, ByteSize, DecodeLimits, Device, Estimate, Input, InputRole, JobId, ModelSpec, Recipe,
-    Requirements,
+    Requirements, RewardModelName,
 };
 
 /// Merge of an adapter into its base model. The adapter is uploaded or comes from a finished job.
@@ -149,6 +149,11 @@ impl JobSpec {
     pub fn rewards(&self) -> &[Reward] {
         let Work::Train { recipe } = &self.work else { return &[] };
         recipe.objective.online().map_or(&[], |online| &online.rewards)
+    }
+
+    /// Iterates over the reward models of the recipe, in its order.
+    pub fn reward_models(&self) -> impl Iterator<Item = RewardModelName<'_>> {
+        self.rewards().iter().filter_map(Reward::model).map(RewardModelName)
     }
 
     /// Returns the hash of the largest file of the base model, which identifies the model.

@@ -27,6 +27,7 @@ mod order;
 pub mod phase;
 mod pipeline;
 mod ratio;
+mod reward_model;
 mod reward_permissions;
 mod selection;
 mod source;
@@ -60,6 +61,7 @@ pub use pipeline::{
     StageWork,
 };
 pub use ratio::Ratio;
+pub use reward_model::RewardModelName;
 pub use reward_permissions::{
     AllowedCommand, AllowedHost, PermissionError, RewardPermissions, reward_targets,
 };

@@ -27,6 +27,12 @@ pub struct StageSpec {
 }
 
 impl StageSpec {
+    /// Returns the name by which the recipes of later stages refer to its result.
+    #[must_use]
+    pub fn result_name(&self) -> String {
+        format!("job:{}", self.name)
+    }
+
     /// Returns the uploaded files of the stage.
     #[must_use]
     pub fn files(&self) -> Vec<&ArtifactFile> {

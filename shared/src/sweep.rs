@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::recipe::{RecipeFile, SweepGoal, SweepStrategy};
-use crate::{Input, JobId, ModelSpec};
+use crate::{Input, JobId, ModelSpec, RewardModelName};
 
 /// Specification of a sweep, as submitted by a user.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -45,6 +45,15 @@ impl SweepSpec {
             inputs.values.iter().all(|(key, value)| values.get(key) == Some(value))
         };
         self.inputs.iter().find(fits)
+    }
+
+    /// Iterates over the reward models of the trials that get these inputs.
+    pub fn reward_models<'a>(
+        &'a self,
+        inputs: &'a SweepInputs,
+    ) -> impl Iterator<Item = RewardModelName<'a>> {
+        let swept = inputs.values.get("rewards").and_then(Value::as_array);
+        RewardModelName::all_in(swept.or(self.recipe.rewards.as_ref()).map_or(&[], Vec::as_slice))
     }
 }
 

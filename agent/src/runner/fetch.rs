@@ -220,6 +220,7 @@ fn folder_of(role: InputRole) -> &'static str {
         InputRole::Model => "model",
         InputRole::Data => "data",
         InputRole::Adapter => "adapter",
+        InputRole::Reward => "reward-models",
     }
 }
 
@@ -237,6 +238,7 @@ fn work(start: &Start, workspace: &Workspace, cache: &Cache, device: Device) -> 
         model.push(name);
     }
     let adapter = workspace.path(folder_of(InputRole::Adapter));
+    let rewards = workspace.path(folder_of(InputRole::Reward));
     let mut data = DataFiles { cache: Some(cache.tokens()), ..DataFiles::default() };
     for name in names(InputRole::Data) {
         data.insert(name, workspace.path(folder_of(InputRole::Data)).join(name));
@@ -263,7 +265,7 @@ fn work(start: &Start, workspace: &Workspace, cache: &Cache, device: Device) -> 
             memory_bytes_limit: Some(start.vram_bytes_limit),
             memory_bytes_budget: start.vram_bytes_budget,
             pause_at: start.pause_at,
-            reward_models: Vec::new(),
+            reward_models: start.spec.reward_models().map(|it| rewards.join(it.folder())).collect(),
         })),
         Work::Serve(server) => OrderedWork::Serve(ServeOrder {
             model,

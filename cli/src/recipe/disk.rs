@@ -8,7 +8,7 @@ use fleetune_shared::recipe::{RecipeError, RecipeFile};
 
 use super::folders::path_in;
 use super::names::{source_of, with_tokens};
-use super::{DataSets, ModelSource};
+use super::{DataSets, ModelSource, RewardModels};
 use crate::Failure;
 use crate::context::Context;
 use crate::hub::ModelFiles;
@@ -25,6 +25,7 @@ pub(crate) struct RecipeOnDisk {
     /// Models and adapters that were downloaded, by the names in the recipe.
     fetched: HashMap<String, ModelSource>,
     pub(super) data: DataSets,
+    pub(crate) reward_models: RewardModels,
     /// Whether the run continues from a checkpoint, which a release may have written.
     pub(crate) resumes: bool,
 }
@@ -60,7 +61,16 @@ impl RecipeOnDisk {
 
     fn new(folder: PathBuf, file: RecipeFile, imported: Option<Imported>) -> Self {
         let data = DataSets::new(&folder, Output::new(Mode::Quiet));
-        Self { folder, file, imported, fetched: HashMap::new(), data, resumes: false }
+        let reward_models = RewardModels::new(Output::new(Mode::Quiet));
+        Self {
+            folder,
+            file,
+            imported,
+            fetched: HashMap::new(),
+            data,
+            reward_models,
+            resumes: false,
+        }
     }
 
     /// Wraps a recipe that was created in this process. Its paths are relative to the current
@@ -74,8 +84,8 @@ impl RecipeOnDisk {
         Ok(Recipe::try_from(RecipeFile { sweep: None, ..self.file.clone() })?)
     }
 
-    /// Downloads the models and initial adapters, also those of a sweep, if they are on the hub or
-    /// the result of a job. From here on, the choice of data files is shown.
+    /// Downloads the models, initial adapters and reward models, also those of a sweep, if they are
+    /// on the hub or the result of a job. From here on, the choice of data files is shown.
     pub(crate) async fn fetch(
         &mut self,
         context: &Context,
@@ -85,6 +95,7 @@ impl RecipeOnDisk {
             imported.print_warnings(&context.output);
         }
         self.data = DataSets::new(&self.folder, context.output);
+        self.reward_models.output = context.output;
         let adds_tokens = self.file.adds_tokens() && files != ModelFiles::Configuration;
         // Tokens are added to a copy of the weights on this machine.
         let files =
@@ -99,6 +110,10 @@ impl RecipeOnDisk {
         for name in self.names("init_adapter", self.file.init_adapter.as_ref()) {
             let adapter = source_of(context, &self.folder, &name, ModelFiles::Adapter).await?;
             self.fetched.insert(name, adapter);
+        }
+        for name in &RewardModels::names(&self.file) - &self.reward_models.provided {
+            let folder = RewardModels::fetch(context, &self.folder, &name).await?;
+            self.fetched.entry(name).or_insert_with(|| folder.into());
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ mod inputs;
 mod known_hashes;
 mod names;
 mod resolved;
+mod reward_models;
 
 pub(crate) use data::DataSets;
 pub(crate) use disk::RecipeOnDisk;
@@ -23,3 +24,4 @@ pub(crate) use names::{
     result_folder,
 };
 pub(crate) use resolved::ResolvedRecipe;
+pub(crate) use reward_models::{AS_ADAPTER, ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};

@@ -1,15 +1,17 @@
 //! A recipe fitted to its model, with its memory estimate and input files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use fleetune_estimate::Sizer;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::{Online, RecipeFile};
 use fleetune_shared::{
-    ByteSize, DataFiles, Device, Estimate, InputRole, JobSpec, ModelSpec, Recipe, TrainOrder, Work,
+    ByteSize, DataFiles, Device, Estimate, InputRole, JobSpec, ModelSpec, Recipe, RewardModelName,
+    TrainOrder, Work,
 };
 use fleetune_train::TrainedPart;
 
+use super::reward_models::Policy;
 use super::{InputFile, ModelSource, RecipeOnDisk};
 use crate::Failure;
 use crate::output::{Output, sanitize_line, trained_part};
@@ -21,12 +23,16 @@ pub(crate) struct ResolvedRecipe {
     pub(crate) model: ModelSource,
     pub(crate) data: DataFiles,
     pub(crate) init_adapter: Option<PathBuf>,
+    /// Names and folders of the reward models in the recipe's order, without those that a stage of
+    /// a pipeline provides.
+    reward_models: Vec<(String, PathBuf)>,
     pub(crate) spec: ModelSpec,
     template: Option<PathBuf>,
 }
 
 impl ResolvedRecipe {
-    /// Reads the model's configuration and finds the data files. Reads no large files.
+    /// Reads the model's configuration and finds the data files. Reads large files only to
+    /// check reward models.
     pub(crate) fn new(disk: &RecipeOnDisk, recipe: Recipe) -> Result<Self, Failure> {
         let model = disk.source(&recipe.model);
         let spec = fleetune_model::spec_of(&model.path).map_err(|error| {
@@ -39,7 +45,14 @@ impl ResolvedRecipe {
         let data = disk.data.files(&recipe, disk.resumes)?;
         let init_adapter = recipe.init_adapter.as_ref().map(|path| disk.resolve(path));
         let template = recipe.data.chat_template_path.as_ref().map(|path| disk.resolve(path));
-        Ok(Self { recipe, model, data, init_adapter, spec, template })
+        let names = recipe.objective.online().into_iter().flat_map(Online::reward_models);
+        let names = names.filter(|name| !disk.reward_models.provided.contains(*name));
+        let reward_models: Vec<_> = names.map(|it| (it.to_owned(), disk.resolve(it))).collect();
+        let policy = Policy { name: &recipe.model, path: &model.path, spec: &spec };
+        for (name, folder) in &reward_models {
+            disk.reward_models.check(name, folder, &policy)?;
+        }
+        Ok(Self { recipe, model, data, init_adapter, reward_models, spec, template })
     }
 
     /// Gives a recipe without a data type the default of `device`.
@@ -114,7 +127,7 @@ impl ResolvedRecipe {
             memory_bytes_limit: None,
             memory_bytes_budget: None,
             pause_at: None,
-            reward_models: Vec::new(),
+            reward_models: self.reward_models.iter().map(|(_, folder)| folder.clone()).collect(),
         })
     }
 
@@ -148,6 +161,13 @@ impl ResolvedRecipe {
         if let Some(folder) = &self.init_adapter {
             for name in ["adapter_config.json", "adapter_model.safetensors"] {
                 inputs.push(InputFile::new(InputRole::Adapter, folder.join(name), None)?);
+            }
+        }
+        // A recipe may name a reward model twice.
+        for (name, folder) in self.reward_models.iter().collect::<BTreeSet<_>>() {
+            for file in RewardModelName::FILES {
+                let name = RewardModelName(name).input_name(file);
+                inputs.push(InputFile::new(InputRole::Reward, folder.join(file), Some(name))?);
             }
         }
         Ok(inputs)

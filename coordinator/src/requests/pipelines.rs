@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use fleetune_proto::v1;
 use fleetune_scheduler::state::{Command, Reply};
-use fleetune_shared::{PipelinePhase, PipelineSpec, StageSpec, StageWork};
+use fleetune_shared::{
+    InputRole, PipelinePhase, PipelineSpec, RewardModelName, StageSpec, StageWork,
+};
 use tokio::task::spawn_blocking;
 
 use super::caller::Caller;
-use super::submission::{check, owner_of, request_id_of, require_named};
+use super::submission::{check, owner_of, request_id_of, require_named, require_reward_models};
 use super::{sweeps, views};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
@@ -49,6 +51,7 @@ pub(crate) async fn start(
     };
     let stages = stages.into_iter().map(checked);
     let stages = spawn_blocking(|| stages.collect::<Result<Vec<_>, Error>>()).await??;
+    stages.iter().try_for_each(|stage| require_uploaded_reward_models(&stages, stage))?;
     let spec = PipelineSpec { name, user, stages };
     let files = spec.stages.iter().flat_map(StageSpec::files).cloned().collect();
     let now_ms = coordinator.clock.now_ms();
@@ -57,6 +60,23 @@ pub(crate) async fn start(
         return Err(Error::Internal("a pipeline got an unexpected reply".into()));
     };
     Ok(v1::PipelineRequest { pipeline })
+}
+
+/// Returns an error if a reward model of a stage is neither uploaded nor the result of a stage.
+fn require_uploaded_reward_models(stages: &[StageSpec], stage: &StageSpec) -> Result<(), Error> {
+    let needs = stage.needs.iter().filter(|need| need.role == Some(InputRole::Reward));
+    let provided = needs.filter_map(|need| stages.get(need.stage as usize));
+    let provided: Vec<String> = provided.map(StageSpec::result_name).collect();
+    let is_uploaded = |model: &RewardModelName| provided.iter().all(|name| name != model.0);
+    let work = format!("stage `{}`", stage.name);
+    match &stage.work {
+        StageWork::Job { spec } => {
+            require_reward_models(&work, spec.reward_models().filter(is_uploaded), &spec.inputs)
+        }
+        StageWork::Sweep { spec } => spec.inputs.iter().try_for_each(|it| {
+            require_reward_models(&work, spec.reward_models(it).filter(is_uploaded), &it.files)
+        }),
+    }
 }
 
 /// Cancels a pipeline and returns its new view.

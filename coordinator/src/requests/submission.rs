@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use fleetune_scheduler::state::{Command, Reply, State, Submitted};
-use fleetune_shared::{JobSpec, MergeSpec, RequestId, Role, Work};
+use fleetune_shared::{Input, JobSpec, MergeSpec, RequestId, RewardModelName, Role, Work};
 
 use super::caller::Caller;
 use crate::coordinator::Coordinator;
@@ -23,6 +23,9 @@ pub(crate) async fn submit(
     coordinator
         .state(|state| specs.iter().try_for_each(|spec| require_named(state, caller, spec)))?;
     caller.set_subject(specs.iter().map(|spec| spec.name.as_str()).collect::<Vec<_>>().join(", "));
+    for spec in &specs {
+        require_reward_models(&format!("job `{}`", spec.name), spec.reward_models(), &spec.inputs)?;
+    }
     let files = specs.iter().flat_map(|spec| &spec.inputs).map(|it| it.file.clone()).collect();
     let now_ms = coordinator.clock.now_ms();
     match coordinator.submit(files, Command::Submit { request, specs, now_ms }).await? {
@@ -45,6 +48,20 @@ pub(super) fn require_named(state: &State, caller: &Caller, spec: &JobSpec) -> R
             caller.require_own(&sweep.spec.user, &what, "add jobs to it")
         }
         None => Ok(()),
+    }
+}
+
+/// Returns an error if the files of a reward model are not among the inputs of `work`.
+pub(super) fn require_reward_models<'a>(
+    work: &str,
+    mut models: impl Iterator<Item = RewardModelName<'a>>,
+    inputs: &[Input],
+) -> Result<(), Error> {
+    match models.find(|model| !model.is_among(inputs)) {
+        None => Ok(()),
+        Some(RewardModelName(name)) => Err(Error::Invalid(format!(
+            "{work} lacks the files of reward model {name:?}; the command line uploads them with its recipe"
+        ))),
     }
 }
 

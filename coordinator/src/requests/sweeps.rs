@@ -9,7 +9,7 @@ use fleetune_shared::{Device, JobSpec, SweepChange, SweepSpec, SweepView, job_ra
 use tokio::task::spawn_blocking;
 
 use super::caller::Caller;
-use super::submission::{self, owner_of, request_id_of};
+use super::submission::{self, owner_of, request_id_of, require_reward_models};
 use super::views;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
@@ -31,6 +31,10 @@ pub(crate) async fn start(
     let spec = SweepSpec { user: owner_of(caller, spec.user)?, ..spec };
     let fleet = Arc::clone(coordinator);
     let spec = spawn_blocking(move || check(&fleet, spec)).await??;
+    let work = format!("sweep `{}`", spec.name);
+    for inputs in &spec.inputs {
+        require_reward_models(&work, spec.reward_models(inputs), &inputs.files)?;
+    }
     let files = spec.inputs.iter().flat_map(|it| &it.files).map(|it| it.file.clone()).collect();
     let now_ms = coordinator.clock.now_ms();
     let command = Command::StartSweep { request, spec: Box::new(spec), now_ms };

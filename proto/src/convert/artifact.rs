@@ -9,7 +9,7 @@ use super::{ConvertError, Field, enumeration, list, required};
 use crate::v1;
 
 super::convert_enum!(ArtifactKind, ArtifactKind, Checkpoint, Adapter, Model, Report);
-super::convert_enum!(InputRole, InputRole, Model, Data, Adapter);
+super::convert_enum!(InputRole, InputRole, Model, Data, Adapter, Reward);
 
 /// Reads a hash of 32 bytes.
 pub(crate) fn hash(bytes: &[u8]) -> Result<BlobHash, ConvertError> {
@@ -95,7 +95,10 @@ impl TryFrom<v1::Lineage> for Lineage {
 
 impl From<Input> for v1::Input {
     fn from(input: Input) -> Self {
-        Self { role: v1::InputRole::from(input.role).into(), file: Some(input.file.into()) }
+        let is_reward_model = input.role == InputRole::Reward;
+        let role = if is_reward_model { InputRole::Adapter } else { input.role };
+        let file = Some(input.file.into());
+        Self { role: v1::InputRole::from(role).into(), file, is_reward_model }
     }
 }
 
@@ -103,7 +106,10 @@ impl TryFrom<v1::Input> for Input {
     type Error = ConvertError;
     fn try_from(input: v1::Input) -> Result<Self, ConvertError> {
         Ok(Self {
-            role: enumeration::<v1::InputRole, _>("role", input.role)?,
+            role: match enumeration::<v1::InputRole, _>("role", input.role)? {
+                InputRole::Adapter if input.is_reward_model => InputRole::Reward,
+                role => role,
+            },
             file: required("file", input.file)?,
         })
     }

@@ -78,6 +78,8 @@ fn spec() -> JobSpec {
         inputs: vec![
             Input { role: InputRole::Model, file: file("config.json", 1) },
             Input { role: InputRole::Data, file: file("a.jsonl", 2) },
+            Input { role: InputRole::Adapter, file: file("adapter_config.json", 3) },
+            Input { role: InputRole::Reward, file: file("0a/adapter_config.json", 4) },
         ],
         model: ModelSpec::from_hf_config(
             r#"{"model_type":"llama","hidden_size":64,"intermediate_size":160,

@@ -1,7 +1,9 @@
 //! `fleetune pipeline`.
 
+mod base;
 mod file;
 mod plan;
+mod references;
 
 use std::path::PathBuf;
 use std::time::Duration;

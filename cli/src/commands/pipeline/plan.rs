@@ -1,24 +1,29 @@
 //! Conversion of a pipeline file to its specification, with uploaded files.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use fleetune_proto::Client;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::{FinetuningTask, Online, RecipeFile};
 use fleetune_shared::{
-    ArtifactKind, BlobHash, ByteSize, EvalSpec, Input, InputRole, JobSpec, MergeSpec, ModelSpec,
-    PipelineSpec, Recipe, StageNeed, StageSpec, StageWork, Work,
+    ArtifactKind, BlobHash, ByteSize, EvalSpec, Input, InputRole, JobSpec, MergeSpec, PipelineSpec,
+    Recipe, StageNeed, StageSpec, StageWork, Work,
 };
 use fleetune_train::tasks::Task;
 use serde_json::Value;
 
+use super::base::Base;
 use super::file::{JOB, PipelineFile, StageFile, refused, sorted};
+use super::references::references;
 use crate::Failure;
 use crate::commands::sweep;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::Output;
-use crate::recipe::{DataSets, InputFile, ModelSource, RecipeOnDisk, ResolvedRecipe, upload};
+use crate::recipe::{
+    AS_ADAPTER, DataSets, InputFile, ON_SAME_BASE, RecipeOnDisk, ResolvedRecipe, WITH_TASK_REWARD,
+    upload,
+};
 
 /// Default limit of a generated answer, in tokens.
 const MAX_NEW_TOKENS: u32 = 64;
@@ -39,16 +44,6 @@ enum PlannedWork {
     Sweep(Box<RecipeOnDisk>, RecipeFile),
     Merge,
     Eval { rows: PathBuf, spec: EvalSpec },
-}
-
-/// Base model of a stage.
-#[derive(Clone)]
-struct Base {
-    /// Its local path has at least the configuration.
-    model: ModelSource,
-    spec: ModelSpec,
-    /// Stage whose result it is; `None` if its files are uploaded.
-    stage: Option<u32>,
 }
 
 /// Reads the recipes of a pipeline, and finds the stages that each stage needs.
@@ -92,20 +87,6 @@ fn read_recipe(path: &Path, stage: &StageFile) -> Result<RecipeOnDisk, Failure> 
     Ok(disk)
 }
 
-/// Returns the stages whose results a recipe uses. Numbers and `last` are jobs that exist.
-fn references(recipe: &RecipeFile) -> Vec<(String, InputRole)> {
-    let names = [
-        (&recipe.model_name_or_path, InputRole::Model),
-        (&recipe.init_adapter, InputRole::Adapter),
-    ];
-    let stage = |(name, role): (&Option<String>, InputRole)| {
-        let stage = name.as_ref()?.strip_prefix(JOB)?;
-        let is_job = stage == "last" || stage.bytes().all(|byte| byte.is_ascii_digit());
-        (!is_job).then(|| (stage.to_owned(), role))
-    };
-    names.into_iter().filter_map(stage).collect()
-}
-
 fn position(planned: &[PlannedStage], name: &str) -> Result<u32, Failure> {
     let found = planned.iter().position(|stage| stage.name == name);
     found.map(|index| index as u32).ok_or_else(|| refused(format!("no stage is named `{name}`")))
@@ -141,6 +122,12 @@ async fn plan_recipe(
     let (mut model, written) = (None, disk.file.clone());
     for (parent, role) in references(&disk.file) {
         let index = provider(planned, &parent)?;
+        needs.push(StageNeed { stage: index, role: Some(role) });
+        if role == InputRole::Reward {
+            planned[index as usize].require_reward_model(name)?;
+            disk.reward_models.provided.insert(format!("{JOB}{parent}"));
+            continue;
+        }
         let (key, expected) = match role {
             InputRole::Adapter => ("init_adapter", ArtifactKind::Adapter),
             _ => ("model_name_or_path", ArtifactKind::Model),
@@ -151,12 +138,12 @@ async fn plan_recipe(
                 "stage `{name}`: `{key}: job:{parent}` has the wrong kind of result; {hint}"
             )));
         }
-        needs.push(StageNeed { stage: index, role: Some(role) });
         if role == InputRole::Adapter {
             disk.file.init_adapter = None;
         } else {
             let base = &planned[index as usize].base;
             disk.file.model_name_or_path = Some(absolute(&base.model.path));
+            disk.reward_models.is_policy_provided = true;
             model = Some(index);
         }
     }
@@ -164,14 +151,17 @@ async fn plan_recipe(
     let is_sweep = stage.sweep.is_some();
     let refused_sweep =
         |error: fleetune_scheduler::sweep::SweepError| refused(format!("stage `{name}`: {error}"));
+    let mut trials = Vec::new();
     if is_sweep {
         sweep::prepare_recipe(&mut disk.file, &context.output).map_err(refused_sweep)?;
-        sweep::plan(&disk)?;
+        trials.extend(sweep::plan(&disk)?.into_iter().map(|(_, trial)| trial));
     }
     let recipe = if is_sweep { disk.file.for_trials().try_into()? } else { disk.recipe()? };
     let makes_adapter = recipe.method.makes_adapter();
     let resolved = ResolvedRecipe::new(&disk, recipe)?;
-    let own = Base { model: resolved.model.clone(), spec: resolved.spec.clone(), stage: model };
+    let runs = if is_sweep { &trials[..] } else { std::slice::from_ref(&resolved) };
+    require_one_base(planned, name, runs, model)?;
+    let own = Base::of(&resolved, model);
     let work = if is_sweep {
         PlannedWork::Sweep(Box::new(disk), written)
     } else {
@@ -179,6 +169,30 @@ async fn plan_recipe(
     };
     let kind = if makes_adapter { ArtifactKind::Adapter } else { ArtifactKind::Model };
     Ok(PlannedStage { name: name.to_owned(), needs, work, base: own, kind })
+}
+
+/// Returns an error if a run of stage `name` has a reward model from a stage with another base.
+/// `model` is the stage whose result the runs train.
+fn require_one_base(
+    planned: &[PlannedStage],
+    name: &str,
+    runs: &[ResolvedRecipe],
+    model: Option<u32>,
+) -> Result<(), Failure> {
+    let mut compared = HashSet::new();
+    for run in runs {
+        let used = run.recipe.objective.online().into_iter().flat_map(Online::reward_models);
+        let used: Vec<&str> = used.filter_map(|name| name.strip_prefix(JOB)).collect();
+        for parent in planned.iter().filter(|stage| used.contains(&stage.name.as_str())) {
+            if compared.insert((&parent.name, &run.model.path))
+                && parent.base.differs_from(&Base::of(run, model))?
+            {
+                let why = "is trained on another base";
+                return Err(parent.refused_as_reward_model(name, why).hint(ON_SAME_BASE));
+            }
+        }
+    }
+    Ok(())
 }
 
 fn absolute(path: &Path) -> String {
@@ -246,9 +260,30 @@ pub(super) async fn specify(
 }
 
 impl PlannedStage {
-    /// Whether another stage provides the files of this role.
+    /// Returns an error unless its result is a reward model for the stage `user`.
+    fn require_reward_model(&self, user: &str) -> Result<(), Failure> {
+        let task = match &self.work {
+            PlannedWork::Train(_, written) | PlannedWork::Sweep(_, written) => {
+                written.task.filter(|_| written.swept("task").is_none())
+            }
+            PlannedWork::Merge | PlannedWork::Eval { .. } => None,
+        };
+        let (why, hint) = match (self.kind, task) {
+            (ArtifactKind::Adapter, Some(FinetuningTask::Reward)) => return Ok(()),
+            (ArtifactKind::Model, _) => ("is a whole model, expected an adapter", AS_ADAPTER),
+            _ => ("does not come from `task: reward`", WITH_TASK_REWARD),
+        };
+        Err(self.refused_as_reward_model(user, why).hint(hint))
+    }
+
+    fn refused_as_reward_model(&self, user: &str, why: &str) -> Failure {
+        refused(format!("stage `{user}`: reward model `{JOB}{}` {why}", self.name))
+    }
+
+    /// Whether another stage provides all files of this role. Of several reward models, some may
+    /// be uploaded.
     fn is_provided(&self, role: InputRole) -> bool {
-        self.needs.iter().any(|need| need.role == Some(role))
+        role != InputRole::Reward && self.needs.iter().any(|need| need.role == Some(role))
     }
 
     async fn specify(

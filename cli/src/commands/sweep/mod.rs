@@ -220,7 +220,7 @@ pub(super) fn plan(disk: &RecipeOnDisk) -> Result<Vec<(Trial, ResolvedRecipe)>, 
 }
 
 /// Keys whose values decide which files a trial reads.
-const FILE_KEYS: [&str; 8] = [
+const FILE_KEYS: [&str; 9] = [
     "chat_template_path",
     "dataset_config",
     "dataset_name",
@@ -229,6 +229,7 @@ const FILE_KEYS: [&str; 8] = [
     "eval_dataset_split",
     "init_adapter",
     "model_name_or_path",
+    "rewards",
 ];
 
 /// Uploads the files of a sweep and submits it. Returns its name.

@@ -1,0 +1,38 @@
+//! Base models of stages.
+
+use fleetune_model::{ModelFingerprint, has_weights};
+use fleetune_shared::ModelSpec;
+
+use crate::Failure;
+use crate::recipe::{ModelSource, ResolvedRecipe};
+
+/// Base model of a stage.
+#[derive(Clone)]
+pub(super) struct Base {
+    /// Its local path has at least the configuration.
+    pub(super) model: ModelSource,
+    pub(super) spec: ModelSpec,
+    /// Stage whose result it is; `None` if its files are uploaded.
+    pub(super) stage: Option<u32>,
+}
+
+impl Base {
+    pub(super) fn of(recipe: &ResolvedRecipe, stage: Option<u32>) -> Self {
+        Self { model: recipe.model.clone(), spec: recipe.spec.clone(), stage }
+    }
+
+    /// Returns whether both are known to be different models. Of weights that are not on this
+    /// machine, only the shapes are known.
+    pub(super) fn differs_from(&self, other: &Self) -> Result<bool, Failure> {
+        let (own, others) = (&self.model.path, &other.model.path);
+        if self.stage.is_some() || other.stage.is_some() || own == others {
+            return Ok(self.stage != other.stage);
+        }
+        if self.spec.parameters() != other.spec.parameters() {
+            return Ok(true);
+        }
+        Ok(has_weights(own)?
+            && has_weights(others)?
+            && !ModelFingerprint::of(own)?.matches(&ModelFingerprint::of(others)?))
+    }
+}

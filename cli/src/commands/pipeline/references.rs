@@ -1,0 +1,38 @@
+//! Results of other stages that a recipe uses.
+
+use fleetune_shared::InputRole;
+use fleetune_shared::recipe::RecipeFile;
+
+use super::file::JOB;
+use crate::recipe::RewardModels;
+
+/// Returns the stages whose results a recipe uses. Numbers and `last` are jobs that exist.
+pub(super) fn references(recipe: &RecipeFile) -> Vec<(String, InputRole)> {
+    let model = recipe.model_name_or_path.iter().map(|name| (name, InputRole::Model));
+    let adapter = recipe.init_adapter.iter().map(|name| (name, InputRole::Adapter));
+    let rewards = RewardModels::names(recipe);
+    let rewards = rewards.iter().map(|name| (name, InputRole::Reward));
+    let stage = |(name, role): (&String, InputRole)| {
+        let stage = name.strip_prefix(JOB)?;
+        let is_job = stage == "last" || stage.bytes().all(|byte| byte.is_ascii_digit());
+        (!is_job).then(|| (stage.to_owned(), role))
+    };
+    model.chain(adapter).chain(rewards).filter_map(stage).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_stage_with_a_reward_model_is_needed_once_also_by_a_sweep() {
+        let recipe = RecipeFile::read(
+            "model_name_or_path: base\ninit_adapter: job:sft\n\
+             rewards: [{model: 'job:a'}, {model: 'job:7'}, {model: 'job:last'}, {model: here}]\n\
+             sweep: {parameters: {rewards: [[{model: 'job:a'}], [{model: 'job:b'}]]}}",
+        );
+        let expected =
+            [("sft", InputRole::Adapter), ("a", InputRole::Reward), ("b", InputRole::Reward)];
+        assert_eq!(references(&recipe.unwrap()), expected.map(|(name, role)| (name.into(), role)));
+    }
+}

@@ -1,0 +1,157 @@
+//! Reward models of a recipe: their download, and the check that they fit the model to train.
+
+use std::collections::{BTreeSet, HashSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use fleetune_model::{adapter, has_weights};
+use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::{ArtifactKind, ModelSpec, RewardModelName};
+use serde_json::Value;
+
+use super::names::{ResultName, fetch_result, source_of};
+use crate::Failure;
+use crate::context::Context;
+use crate::hub::ModelFiles;
+use crate::output::{Output, sanitize_line};
+
+/// Remedy for a reward model that is a whole model.
+pub(crate) const AS_ADAPTER: &str = "train it as an adapter with `task: reward` on the recipe's \
+     model, or serve it through a `command` or `http` reward";
+/// Remedy for a reward model of another base.
+pub(crate) const ON_SAME_BASE: &str = "train it with the recipe's `model_name_or_path`, or serve \
+     it through a `command` or `http` reward";
+/// Remedy for an adapter that gives no scores.
+pub(crate) const WITH_TASK_REWARD: &str = "name the result of a recipe with `task: reward`";
+
+/// Model that a recipe trains.
+pub(super) struct Policy<'a> {
+    /// Its `model_name_or_path`.
+    pub(super) name: &'a str,
+    pub(super) path: &'a Path,
+    pub(super) spec: &'a ModelSpec,
+}
+
+/// Checker of reward models. It reads each once for a model, however many trials a sweep has.
+#[derive(Debug)]
+pub(crate) struct RewardModels {
+    /// Names of those that earlier stages of a pipeline will provide.
+    pub(crate) provided: BTreeSet<String>,
+    /// Whether an earlier stage will provide the weights of the model to train.
+    pub(crate) is_policy_provided: bool,
+    pub(super) output: Output,
+    /// Folders of reward models, each with the model that it fits.
+    checked: Mutex<HashSet<(PathBuf, PathBuf)>>,
+}
+
+impl RewardModels {
+    pub(super) fn new(output: Output) -> Self {
+        let (provided, checked) = (BTreeSet::new(), Mutex::default());
+        Self { provided, is_policy_provided: false, output, checked }
+    }
+
+    /// Returns the names of the reward models of a recipe and of its sweep.
+    pub(crate) fn names(file: &RecipeFile) -> BTreeSet<String> {
+        let swept = file.swept("rewards").and_then(|values| values.choices()).into_iter().flatten();
+        let lists = swept.filter_map(Value::as_array).chain(&file.rewards);
+        lists.flat_map(|list| RewardModelName::all_in(list)).map(|name| name.0.to_owned()).collect()
+    }
+
+    /// Returns the folder of a reward model, after downloading one of the hub or a job's result.
+    pub(super) async fn fetch(
+        context: &Context,
+        folder: &Path,
+        name: &str,
+    ) -> Result<PathBuf, Failure> {
+        let Some(result) = ResultName::parse(name).transpose()? else {
+            let found = source_of(context, folder, name, ModelFiles::Adapter).await;
+            return found.map(|it| it.path).map_err(|failure| match &failure {
+                Failure::Error(it) if it.message.ends_with(RewardModelName::FILES[0]) => {
+                    failure.hint(AS_ADAPTER)
+                }
+                _ => failure,
+            });
+        };
+        let client = context.client()?;
+        let artifact = result.artifact(&client).await?;
+        if artifact.kind != ArtifactKind::Adapter {
+            return Err(whole_model(name));
+        }
+        fetch_result(&client, &artifact, &context.output).await
+    }
+
+    /// Returns an error unless `folder` has an adapter that scores texts with the policy's base.
+    pub(super) fn check(&self, name: &str, folder: &Path, policy: &Policy) -> Result<(), Failure> {
+        let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
+        let pair = (folder.to_owned(), policy.path.to_owned());
+        if checked.contains(&pair) {
+            return Ok(());
+        }
+        let adapter = scoring_adapter(name, folder, policy.spec)?;
+        if !self.is_policy_provided && has_weights(policy.path)? {
+            if let Some(why) = adapter.base_mismatch_warning(policy.path)? {
+                return Err(refused(name, &why).hint(ON_SAME_BASE));
+            }
+        } else if let Some(base) = &adapter.config().base_model_name_or_path
+            && base != policy.name
+        {
+            self.output.note(&sanitize_line(&format!(
+                "warning: reward model `{name}` was trained on `{base}`; the weights to compare it \
+                 with are not on this machine, and the job fails if they differ"
+            )));
+        }
+        checked.insert(pair);
+        Ok(())
+    }
+}
+
+fn refused(name: &str, why: &str) -> Failure {
+    Failure::new("input", sanitize_line(&format!("reward model `{name}`: {why}")))
+}
+
+fn whole_model(name: &str) -> Failure {
+    refused(name, "is a whole model, expected an adapter").hint(AS_ADAPTER)
+}
+
+/// Reads an adapter that has one score for a text, and the shapes of the model.
+fn scoring_adapter(
+    name: &str,
+    folder: &Path,
+    spec: &ModelSpec,
+) -> Result<adapter::Adapter, Failure> {
+    let is_file = std::fs::metadata(folder).map(|meta| meta.is_file()).map_err(|error| {
+        refused(name, &format!("{}: {error}", folder.display()))
+            .hint("`model` is a folder relative to the recipe's, or `job:N`")
+    })?;
+    let has = |file: &str| {
+        let path = folder.join(file);
+        path.try_exists().map_err(|error| Failure::io(&path, &error))
+    };
+    if is_file {
+        return Err(refused(name, "is a file, expected the folder of an adapter").hint(AS_ADAPTER));
+    }
+    if !has(RewardModelName::FILES[0])? && has("config.json")? {
+        return Err(whole_model(name));
+    }
+    let unreadable = |error| refused(name, &format!("{error}")).hint(WITH_TASK_REWARD);
+    let mut adapter = adapter::load(folder).map_err(unreadable)?;
+    // PEFT lists both modules for a sequence classifier.
+    let scores = ["classifier", "score"]
+        .map(|module| adapter.take_saved_module(&format!("{module}.weight"), module));
+    let score = scores.into_iter().flatten().next().ok_or_else(|| {
+        refused(name, "has no `score` layer, so it is no reward model").hint(WITH_TASK_REWARD)
+    })?;
+    let other_base = |why: String| refused(name, &why).hint(ON_SAME_BASE);
+    let vocab_size = adapter.resize(spec).map_err(|it| other_base(it.to_string()))?.vocab_size;
+    if vocab_size != spec.vocab_size {
+        let own = spec.vocab_size;
+        return Err(other_base(format!("has a vocabulary of {vocab_size} tokens, expected {own}")));
+    }
+    adapter.check_compatible(spec).map_err(|error| other_base(error.to_string()))?;
+    let (found, expected) = (score.dims(), [1, spec.hidden_size]);
+    if found != expected {
+        let why = format!("its `score` layer is {found:?}, expected {expected:?}");
+        return Err(refused(name, &why).hint(WITH_TASK_REWARD));
+    }
+    Ok(adapter)
+}
