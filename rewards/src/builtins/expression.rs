@@ -12,10 +12,11 @@ use minijinja::{Environment, Error, ErrorKind, UndefinedBehavior};
 use super::columns;
 use crate::score::{checked, excerpt};
 
-/// Fuel for one answer: a unit for each instruction and each 64 bytes, so at most 64 MB.
+/// Fuel for one answer: a unit for each instruction and each 64 bytes, so about 64 MB.
 const FUEL: u64 = 1_000_000;
-/// Time for one answer. Fuel does not count all work on lists that contain one list many times.
-const TIME_MAX: Duration = Duration::from_secs(30);
+/// Time for one answer. Fuel stops neither the comparison nor the printing of a list that holds one
+/// value very many times. The thread cannot be stopped, and runs on until the process ends.
+const TIME_MAX: Duration = Duration::from_secs(10);
 /// The parser recurses for each operator of the source.
 const STACK_BYTES: usize = 64 << 20;
 const VARIABLES: [&str; 4] = ["prompt", "completion", "completion_ids", "columns"];

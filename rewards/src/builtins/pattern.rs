@@ -10,7 +10,11 @@ pub(super) struct Pattern(Regex);
 
 impl Pattern {
     pub(super) fn new(source: &str) -> Result<Self, String> {
-        let regex = RegexBuilder::new(source).backtrack_limit(STEPS_MAX).build();
+        Self::with_steps(source, STEPS_MAX)
+    }
+
+    fn with_steps(source: &str, steps: usize) -> Result<Self, String> {
+        let regex = RegexBuilder::new(source).backtrack_limit(steps).build();
         regex.map(Self).map_err(|error| format!("`{source}` is no regular expression: {error}"))
     }
 
@@ -18,7 +22,7 @@ impl Pattern {
         self.0.is_match(text).map_err(|error| self.too_slow(&error))
     }
 
-    /// Returns the first group of the last match that took part in it, or else the whole match.
+    /// Returns the last match: its first group that has matched, or else all of it.
     pub(super) fn extract<'t>(&self, text: &'t str) -> Result<Option<&'t str>, String> {
         let mut last = None;
         for groups in self.0.captures_iter(text) {
@@ -37,5 +41,17 @@ impl Pattern {
              look-around",
             self.0.as_str()
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn too_much_backtracking_is_an_error() {
+        let (pattern, text) = (Pattern::with_steps(r"(a|aa)+\1b", 1000).unwrap(), "a".repeat(40));
+        assert!(pattern.is_match(&text).unwrap_err().contains("takes too long"));
+        assert!(pattern.extract(&text).unwrap_err().contains("takes too long"));
     }
 }

@@ -88,10 +88,8 @@ fn a_null_cell_gives_no_score_and_a_missing_column_an_error() {
 }
 
 #[test]
-fn regex_searches_with_look_around_within_a_limit() {
+fn regex_searches_with_look_around() {
     assert_sorts(&json!({"regex": "a(?!b)"}), &Value::Null, &["ab ac"], &["ab", ""]);
-    let text = "a".repeat(40);
-    assert_fails(score(&json!({"regex": r"(a|aa)+\1b"}), &[&text], &json!({})), "takes too long");
 }
 
 #[test]
@@ -127,6 +125,7 @@ fn expressions_see_the_answer_and_its_row() {
         ("completion.strip().startswith('a') and prompt == 'question'", Some(1.0)),
         ("-(completion_ids|length) / n", Some(-1.5)),
         ("range(n)|sum if columns['long name'] is none else 5", Some(1.0)),
+        ("completion|int(0)", Some(0.0)),
         ("none", None),
         (&deep, Some(1.0)),
     ] {

@@ -97,6 +97,13 @@ fn each_fault_is_an_error_with_its_cause() {
 }
 
 #[test]
+fn a_second_line_is_an_error() {
+    let (mut externals, _folder) = program(&shell("while read l; do reply 1; reply 2; done"));
+    let failed = (0..10_000).map(|_| ask(&mut externals, &one_answer())).find(Result::is_err);
+    assert_fails(failed.unwrap(), "a second line");
+}
+
+#[test]
 fn a_failure_ends_the_wait_for_other_rewards() {
     let list = json!([{"command": ["sleep", "600"], "timeout": "1h"}, shell("exit 1")]);
     let folder = tempdir().unwrap();
