@@ -46,7 +46,7 @@ pub use error::AgentError;
 pub use fleetune_blobs::create_private;
 pub use gpu_choice::{GpuChoice, GpuChoiceError, GpuSelection, VISIBLE_DEVICES};
 pub use host_memory::host_memory;
-pub use local::train_locally;
+pub use local::{train_locally, train_locally_with};
 pub use owner::OwnerPolicy;
 pub use probe::{DeviceChoice, GpuSettings};
 pub use rlimits::create_private_files;

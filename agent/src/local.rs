@@ -10,7 +10,7 @@ use fleetune_shared::{ByteSize, TrainOrder, TrainerEvent};
 
 use crate::order::{Order, OrderedWork};
 use crate::runner::{
-    ExitContext, Launch, Process, TrainerOutcome, TrainerOutput, TrainerPids, classify,
+    ExitContext, Launch, Process, RewardSetup, TrainerOutcome, TrainerOutput, TrainerPids, classify,
 };
 
 /// Time limit for reading the remaining output after the child has exited.
@@ -18,7 +18,7 @@ const LAST_LINES: Duration = Duration::from_secs(2);
 
 /// Trains by `order` in a child process of `program` (this binary) and passes its events to `on_event`.
 /// When `stop` resolves, the child writes a checkpoint and exits. Dropping the future kills the
-/// child.
+/// child. The programs of rewards run in the current folder.
 ///
 /// # Errors
 /// The child cannot be started or waited for.
@@ -28,6 +28,22 @@ pub async fn train_locally(
     stop: impl Future<Output = ()>,
     on_event: &mut dyn FnMut(TrainerEvent),
 ) -> std::io::Result<TrainerOutcome> {
+    train_locally_with(program, order, Path::new("."), stop, on_event).await
+}
+
+/// Trains as [`train_locally`] does, with `reward_folder` as the working folder of the rewards'
+/// programs. The recipe is the caller's own, so they need no permission.
+///
+/// # Errors
+/// The child cannot be started or waited for.
+pub async fn train_locally_with(
+    program: &Path,
+    order: TrainOrder,
+    reward_folder: &Path,
+    stop: impl Future<Output = ()>,
+    on_event: &mut dyn FnMut(TrainerEvent),
+) -> std::io::Result<TrainerOutcome> {
+    let rewards = order.recipe.objective.online().map(|online| online.rewards.clone());
     let order = Order {
         agent_pid: std::process::id(),
         memory_bytes_limit: order.memory_bytes_limit.unwrap_or(ByteSize(u64::MAX)),
@@ -38,7 +54,9 @@ pub async fn train_locally(
     let file = tempfile::NamedTempFile::new()?;
     order.write(file.path())?;
     let folder = std::env::current_dir()?;
-    let launch = Launch { program, order: file.path(), folder: &folder, gpu_uuid: None };
+    let reward_folder = folder.join(reward_folder);
+    let rewards = rewards.as_deref().map(|rewards| RewardSetup { rewards, folder: &reward_folder });
+    let launch = Launch { program, order: file.path(), folder: &folder, gpu_uuid: None, rewards };
     let mut process = Process::start(&launch, &TrainerPids::default()).await?;
     let mut exit_context = ExitContext::default();
     let mut note = |output: TrainerOutput, exit_context: &mut ExitContext| match output {
@@ -57,10 +75,11 @@ pub async fn train_locally(
             },
             () = &mut stop, if !asked => {
                 asked = true;
-                process.request_stop().await;
+                process.request_stop();
             }
         }
     };
+    process.end_rewards().await;
     let rest = async {
         while let Some(output) = process.output().await {
             note(output, &mut exit_context);

@@ -1,11 +1,11 @@
-//! Protocol between an agent and its trainer, in addition to `TrainerEvent`: the order file and the
-//! stop request.
+//! Protocol between an agent and its trainer, in addition to `TrainerEvent`: the order file, the
+//! stop request and requests for rewards.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use fleetune_shared::recipe::Quantization;
-use fleetune_shared::{ByteSize, DecodeLimits, Device, EvalOrder, MergeOrder, TrainOrder};
+use fleetune_shared::{ByteSize, DecodeLimits, Device, EvalOrder, MergeOrder, Scores, TrainOrder};
 use serde::{Deserialize, Serialize};
 
 /// Order for a trainer. The path of its JSON file is the trainer's only argument.
@@ -63,6 +63,16 @@ pub(crate) struct ServeOrder {
 /// Line on stdin that asks the trainer to write a checkpoint and exit. The end of stdin has the
 /// same meaning, because the agent has ended.
 pub(crate) const STOP: &str = "stop";
+
+/// Start of a line on stdout that asks for the scores of the external rewards. The line ends with
+/// the length of a `RewardRequest` as JSON, in bytes, and these bytes follow it.
+pub(crate) const SCORE: &str = "score bytes=";
+
+/// Maximum length of such a request.
+pub(crate) const REQUEST_BYTES_MAX: usize = 256 << 20;
+
+/// Reply to it, as a line of JSON on stdin: the scores of each reward, or the cause of a failure.
+pub(crate) type ScoresReply = Result<Vec<Scores>, String>;
 
 /// Exit status of a trainer that stopped on request.
 pub(crate) const STOPPED: u8 = 3;

@@ -21,7 +21,7 @@ use fleetune_proto::v1::agent_message::Message as Up;
 use fleetune_proto::v1::coordinator_message::Message as Down;
 use fleetune_proto::v1::report::Change;
 use fleetune_proto::v1::{self, AckRefusal, AgentMessage, StopReason};
-use fleetune_shared::{Availability, ByteSize, FailureKind, Offer};
+use fleetune_shared::{Availability, ByteSize, FailureKind, Offer, reward_targets};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{self, JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
@@ -99,6 +99,8 @@ pub(crate) async fn run(
         device: probe.device(),
         gpu_uuid: probe.gpu_uuid().map(str::to_owned),
         pids: pids.clone(),
+        allowed_rewards: settings.allowed_rewards,
+        reward_folder: settings.reward_folder,
     });
     let yield_within = settings.owner.yield_within;
     let (gpu, _watch) = owner::watch(probe, settings.owner, zone, pids).await;
@@ -217,6 +219,7 @@ impl Session {
         offer.host_memory_bytes = host_memory();
         offer.serves = true;
         offer.trains_online = true;
+        offer.allowed_rewards = self.context.allowed_rewards.clone();
         offer.share = self.share.as_ref().map(|share| share.address().to_owned());
         if self.closing.is_some() {
             offer.vram_bytes_foreign = offer.gpu.vram_bytes_total;
@@ -351,7 +354,18 @@ impl Session {
             return self.report(id, released(&why));
         }
         match read_start(start) {
-            Ok(start) => self.spawn_attempt(id, StartMode::Start(Box::new(start))),
+            Ok(start) => {
+                // The coordinator may have placed the job by an earlier offer.
+                let targets = reward_targets(start.spec.rewards());
+                match self.context.allowed_rewards.missing_flags(&targets) {
+                    None => self.spawn_attempt(id, StartMode::Start(Box::new(start))),
+                    Some(flags) => {
+                        let why = format!("the job's rewards need {flags} on the agent");
+                        warn!("attempt {id}: {why}");
+                        self.report(id, released(&why));
+                    }
+                }
+            }
             Err(error) if error.forbidden => {
                 let kind = v1::FailureKind::from(FailureKind::Input).into();
                 let message = format!("agent {} refuses the job: {error}", self.name);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use fleetune_proto::tls::Token;
-use fleetune_shared::{AgentName, ByteSize};
+use fleetune_shared::{AgentName, ByteSize, RewardPermissions};
 
 use crate::gpu_choice::GpuSelection;
 use crate::owner::OwnerPolicy;
@@ -43,6 +43,10 @@ pub struct Settings {
     pub share: Option<ShareSettings>,
     /// Rules that give the owner priority on the GPU.
     pub owner: OwnerPolicy,
+    /// Programs and hosts that jobs may use as rewards.
+    pub allowed_rewards: RewardPermissions,
+    /// Working folder of these programs. Jobs must not be able to write to it.
+    pub reward_folder: PathBuf,
     /// Program that is started as `program trainer ORDER` for every attempt.
     pub program: PathBuf,
     /// Maximum time without progress. After it, a trainer counts as hung and is killed.
@@ -68,6 +72,8 @@ impl Settings {
             cache_bytes_max: None,
             share: None,
             owner: OwnerPolicy::default(),
+            allowed_rewards: RewardPermissions::default(),
+            reward_folder: ".".into(),
             program: std::env::current_exe()?,
             silence_max: Duration::from_secs(15 * 60),
             stop_grace: Duration::from_secs(60),

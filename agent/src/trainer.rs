@@ -1,4 +1,5 @@
 //! Trainer process: reads an order, writes JSON lines to stdout and accepts `stop` on stdin.
+//! It gets the scores of external rewards from its parent, over the same pipes.
 //!
 //! It is a separate process, so a failure such as lack of memory or a driver crash affects only one
 //! attempt. The kernel ends it together with its agent. `crate::runner` is the agent's side.
@@ -7,8 +8,8 @@ use std::io::{self, BufRead, Write};
 use std::panic::{self, AssertUnwindSafe};
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
@@ -17,13 +18,13 @@ use fleetune_convert::merge;
 use fleetune_model::write_quantized_base;
 use fleetune_shared::phase::PhaseLog;
 use fleetune_shared::progress;
-use fleetune_shared::{FailureKind, TrainSummary, TrainerEvent};
+use fleetune_shared::{ByteSize, FailureKind, RewardRequest, Scores, TrainSummary, TrainerEvent};
 use fleetune_train::tasks::evaluate;
 use fleetune_train::{Observer, train};
 use nix::sys::signal::{SigSet, Signal};
 
 use crate::isolation::isolate;
-use crate::order::{Order, OrderedWork, STOP, STOPPED};
+use crate::order::{Order, OrderedWork, REQUEST_BYTES_MAX, SCORE, STOP, STOPPED, ScoresReply};
 use crate::rlimits::{exit_with_parent, set_limits};
 use crate::server::serve;
 
@@ -40,7 +41,8 @@ pub fn run_child(order_file: &Path) -> ExitCode {
     let _ = SigSet::from(Signal::SIGTERM).thread_block();
     memory::pool_large_blocks();
     let stop = Arc::new(AtomicBool::new(false));
-    let mut observer = StdoutObserver { stop: Arc::clone(&stop), ended: false };
+    let (to_observer, replies) = mpsc::channel();
+    let mut observer = StdoutObserver { stop: Arc::clone(&stop), replies, ended: false };
     let order = match read(order_file) {
         Ok(order) => order,
         Err(message) => return observer.fail(FailureKind::Machine, message),
@@ -63,7 +65,7 @@ pub fn run_child(order_file: &Path) -> ExitCode {
     thread::spawn(report_progress);
     // A server reads stdin itself, and computes on a thread of its own.
     if !matches!(order.work, OrderedWork::Serve(_)) {
-        thread::spawn(move || listen_for_stop(&stop));
+        thread::spawn(move || listen(&stop, to_observer));
         threads::join_pool();
     }
     // The panic hook writes to stderr, which the agent adds to the job's log.
@@ -94,13 +96,25 @@ fn read(order_file: &Path) -> Result<Order, String> {
     serde_json::from_str(&text).map_err(|error| at(&error))
 }
 
-/// Sets `stop` after a stop request or the end of the agent.
-fn listen_for_stop(stop: &AtomicBool) {
-    let asked = io::stdin().lock().lines().map_while(Result::ok).any(|line| line.trim() == STOP);
+/// Passes on replies until a stop request or the end of the agent. Then sets `stop` and closes
+/// `replies`, which ends a wait for scores.
+fn listen(stop: &AtomicBool, replies: mpsc::Sender<ScoresReply>) {
+    let mut asked = false;
+    for line in io::stdin().lock().lines().map_while(Result::ok) {
+        asked = line.trim() == STOP;
+        if asked {
+            break;
+        }
+        if let Ok(reply) = serde_json::from_str(&line) {
+            // The run may have ended.
+            let _ = replies.send(reply);
+        }
+    }
     if !asked {
         tracing::warn!("the agent has ended, stopping");
     }
     stop.store(true, Ordering::Relaxed);
+    drop(replies);
 }
 
 /// Sends the engine's progress counter and the progress of its phases until stdout is closed. This
@@ -128,6 +142,14 @@ fn write_event(event: &TrainerEvent) -> io::Result<()> {
     stdout.flush()
 }
 
+/// Writes a request for scores, with no line of another thread inside.
+fn write_request(json: &[u8]) -> io::Result<()> {
+    let mut stdout = io::stdout().lock();
+    writeln!(stdout, "{SCORE}{}", json.len())?;
+    stdout.write_all(json)?;
+    stdout.flush()
+}
+
 fn execute(order: &Order, observer: &mut StdoutObserver) -> fleetune_compute::Result<TrainSummary> {
     match &order.work {
         OrderedWork::Train(order) => train(order, observer),
@@ -149,6 +171,8 @@ fn execute(order: &Order, observer: &mut StdoutObserver) -> fleetune_compute::Re
 /// Writer of events to stdout, one JSON line each.
 struct StdoutObserver {
     stop: Arc<AtomicBool>,
+    /// Replies to requests for scores; closed after a stop request.
+    replies: mpsc::Receiver<ScoresReply>,
     /// `true` after the final event was written.
     ended: bool,
 }
@@ -196,5 +220,28 @@ impl Observer for StdoutObserver {
 
     fn stop_requested(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
+    }
+
+    fn external_rewards(
+        &mut self,
+        request: &RewardRequest,
+    ) -> fleetune_compute::Result<Option<Vec<Scores>>> {
+        let json = serde_json::to_vec(request)
+            .map_err(|error| EngineError::internal(error.to_string()))?;
+        if json.len() > REQUEST_BYTES_MAX {
+            let [found, most] = [json.len(), REQUEST_BYTES_MAX].map(|bytes| ByteSize(bytes as u64));
+            return Err(EngineError::input(format!(
+                "rewards: {} answers with their prompts and columns have {found}, expected at most \
+                 {most}; lower generation_batch_size, or remove large columns from the data",
+                request.answers.len()
+            )));
+        }
+        if write_request(&json).is_err() {
+            self.stop.store(true, Ordering::Relaxed);
+            return Ok(None);
+        }
+        drop(json);
+        // Another machine would not help with a reward that fails, so it counts as an input.
+        self.replies.recv().ok().transpose().map_err(EngineError::input)
     }
 }

@@ -2,6 +2,7 @@
 
 #[expect(dead_code, reason = "the trainer's stories use the rest of it")]
 mod fleet;
+mod rewards;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

@@ -2,20 +2,36 @@
 
 use std::time::{Duration, Instant};
 
-use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 
 /// Maximum length of a line. The rest of a longer line is omitted.
 const LINE_BYTES_MAX: usize = 16 << 10;
 
-/// Reader of lines with at most [`LINE_BYTES_MAX`]. `tokio_util`'s `LinesCodec` would drop longer
-/// lines and those that are not UTF-8.
+/// Maximum length of a line that may be an event, such as one with sample answers.
+const EVENT_BYTES_MAX: usize = 1 << 20;
+
+/// Reader of lines with a maximum length. `tokio_util`'s `LinesCodec` would drop longer lines and
+/// those that are not UTF-8.
 pub(super) struct Lines<R> {
     reader: BufReader<R>,
+    bytes_max: usize,
 }
 
 impl<R: AsyncRead + Unpin> Lines<R> {
     pub(super) fn new(reader: R) -> Self {
-        Self { reader: BufReader::new(reader) }
+        Self { reader: BufReader::new(reader), bytes_max: LINE_BYTES_MAX }
+    }
+
+    /// Returns a reader of longer lines. Those that are no events need [`shortened`].
+    pub(super) fn of_events(reader: R) -> Self {
+        Self { bytes_max: EVENT_BYTES_MAX, ..Self::new(reader) }
+    }
+
+    /// Returns the next `count` bytes, or `None` if there are fewer.
+    pub(super) async fn bytes(&mut self, count: usize) -> Option<Vec<u8>> {
+        let mut bytes = Vec::new();
+        let read = (&mut self.reader).take(count as u64).read_to_end(&mut bytes).await.ok()?;
+        (read == count).then_some(bytes)
     }
 
     /// Returns the next line, or `None` at the end or after a read error.
@@ -29,7 +45,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
             }
             let end = chunk.iter().position(|byte| *byte == b'\n');
             let part = &chunk[..end.unwrap_or(chunk.len())];
-            let space = LINE_BYTES_MAX - line.len();
+            let space = self.bytes_max - line.len();
             cut |= part.len() > space;
             line.extend_from_slice(&part[..part.len().min(space)]);
             let done = end.is_some() || chunk.is_empty();
@@ -42,6 +58,15 @@ impl<R: AsyncRead + Unpin> Lines<R> {
             }
         }
     }
+}
+
+/// Cuts a line for a log to [`LINE_BYTES_MAX`].
+pub(super) fn shortened(line: String) -> String {
+    if line.len() <= LINE_BYTES_MAX {
+        return line;
+    }
+    let end = (0..=LINE_BYTES_MAX).rfind(|end| line.is_char_boundary(*end)).unwrap_or(0);
+    format!("{}…", &line[..end])
 }
 
 /// Rate limit for lines. It allows a burst, then a constant rate, and counts the omitted lines.
@@ -99,6 +124,18 @@ mod tests {
         assert_eq!(long.len(), LINE_BYTES_MAX + "…".len());
         assert_eq!(lines.next().await.as_deref(), Some("last"));
         assert_eq!(lines.next().await, None);
+    }
+
+    #[tokio::test]
+    async fn bytes_between_lines_have_no_limit() {
+        let (event, bytes) = ("é".repeat(LINE_BYTES_MAX), "x\n".repeat(EVENT_BYTES_MAX));
+        let text = format!("{event}\n{bytes}last\nrest");
+        let mut lines = Lines::of_events(text.as_bytes());
+        assert!(lines.next().await.unwrap() == event);
+        assert!(lines.bytes(bytes.len()).await.unwrap() == bytes.as_bytes());
+        assert_eq!(lines.next().await.as_deref(), Some("last"));
+        assert_eq!(lines.bytes(5).await, None);
+        assert_eq!(shortened(format!("x{event}")).len(), LINE_BYTES_MAX - 1 + "…".len());
     }
 
     #[tokio::test]

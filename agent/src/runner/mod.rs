@@ -10,7 +10,7 @@
 //!
 //! The session (`crate::session`) starts and stops attempts and sends their messages. [`process`]
 //! manages the trainer's process. A server is a trainer that never finishes; [`relay`] carries its
-//! requests.
+//! requests. [`rewards`] runs the programs and servers that score a trainer's answers.
 
 mod adapter_folders;
 mod fetch;
@@ -21,6 +21,7 @@ mod progress;
 mod quantized_base;
 mod relay;
 mod reporter;
+mod rewards;
 mod uploader;
 mod workspace;
 
@@ -32,7 +33,8 @@ use std::time::{Duration, Instant};
 use fleetune_proto::v1;
 use fleetune_proto::v1::report::Change;
 use fleetune_shared::{
-    Artifact, ArtifactKind, Device, FailureKind, Peak, PeakSource, TrainSummary, TrainerEvent,
+    Artifact, ArtifactKind, Device, FailureKind, Peak, PeakSource, RewardPermissions, TrainSummary,
+    TrainerEvent,
 };
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
@@ -52,6 +54,7 @@ pub use outcome::TrainerOutcome;
 pub(crate) use outcome::{ExitContext, classify};
 pub(crate) use process::{Launch, Process, TrainerOutput, TrainerPids};
 pub(crate) use reporter::{Answer, AttemptMessage, Refused};
+pub(crate) use rewards::RewardSetup;
 pub(crate) use workspace::{WorkResult, Workspace};
 
 /// Resources shared by all attempts of an agent.
@@ -66,6 +69,9 @@ pub(crate) struct RunnerContext {
     pub(crate) device: Device,
     pub(crate) gpu_uuid: Option<String>,
     pub(crate) pids: TrainerPids,
+    pub(crate) allowed_rewards: RewardPermissions,
+    /// Working folder of the rewards' programs.
+    pub(crate) reward_folder: PathBuf,
 }
 
 /// Request of the session to an attempt.
@@ -214,11 +220,13 @@ impl Attempt {
     }
 
     async fn train(&mut self, start: &Start, order: PathBuf) -> Stage {
+        let rewards = start.spec.rewards();
         let launch = Launch {
             program: &self.context.program,
             order: &order,
             folder: self.workspace.root(),
             gpu_uuid: self.context.gpu_uuid.as_deref(),
+            rewards: Some(RewardSetup { rewards, folder: &self.context.reward_folder }),
         };
         let relayed = start.spec.server().map(|server| {
             let (context, reporter) = (Arc::clone(&self.context), Arc::clone(&self.reporter));
@@ -278,6 +286,12 @@ impl Attempt {
                     Err(status) => break status,
                 },
                 () = &mut silence => {
+                    // Rewards have their own time limits.
+                    let until = process.last_wait_for_rewards().map(|at| at + silence_max);
+                    if let Some(until) = until.filter(|until| *until > Instant::now()) {
+                        silence.as_mut().reset(until.into());
+                        continue;
+                    }
                     process.kill().await;
                     let seconds = silence_max.as_secs();
                     let message =
@@ -287,7 +301,7 @@ impl Attempt {
                 release = release_changed(&mut self.control, released.as_ref()) => {
                     grace.as_mut().reset(release.deadline.into());
                     if released.replace(release).is_none() {
-                        process.request_stop().await;
+                        process.request_stop();
                     }
                 }
                 () = &mut grace, if released.is_some() && !late => {
@@ -297,6 +311,7 @@ impl Attempt {
                 }
             }
         };
+        process.end_rewards().await;
         // A child process of the trainer may keep the pipes open, so there is a time limit.
         let rest = async {
             while let Some(output) = process.output().await {
@@ -336,16 +351,19 @@ impl Attempt {
             }
             TrainerOutcome::Failed { kind, message } => {
                 // If the trainer was killed because it did not stop in time, for example, the job
-                // has not failed.
-                let interruption = released.filter(|_| late || kind == FailureKind::Machine);
+                // has not failed. The signal that stops an agent may also end a reward's program.
+                let is_online = !rewards.is_empty();
+                let interruption =
+                    released.filter(|_| late || is_online || kind == FailureKind::Machine);
                 if let Some(Release { why, .. }) = interruption {
                     uploader.flush().await;
                     let rest = if late { "; its checkpoint was not ready in time" } else { "" };
                     return Stage::Releasing(format!("{why}{rest}"));
                 }
-                // After these failures, another attempt resumes from the uploaded checkpoint.
+                // After these failures, another attempt resumes from the uploaded checkpoint. A
+                // user can resume a job that learns from rewards after any failure.
                 let again = [FailureKind::Machine, FailureKind::Hung, FailureKind::OutOfMemory];
-                if again.contains(&kind) {
+                if is_online || again.contains(&kind) {
                     uploader.flush().await;
                 }
                 Stage::Failing(kind, message)

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::sync::{Arc, OnceLock, mpsc as std_mpsc};
+use std::time::Instant;
 use std::{io, thread};
 
 use fleetune_shared::{ByteSize, TrainerEvent};
@@ -11,13 +12,15 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, gettid};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::AsyncWriteExt;
-use tokio::process::{Child, ChildStdin, Command};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::spawn_blocking;
 
-use super::lines::Lines;
+use super::lines::{Lines, shortened};
+use super::rewards::{RewardRelay, RewardSetup};
 use crate::oom_kills::OomKills;
-use crate::order::STOP;
+use crate::order::{REQUEST_BYTES_MAX, SCORE, STOP};
 use crate::rlimits::thread_limit;
 
 /// Process IDs of the running trainers, with the peak GPU memory of each. The probe uses them to
@@ -70,6 +73,8 @@ pub(crate) struct Launch<'a> {
     pub(crate) folder: &'a Path,
     /// GPU that the trainer can see.
     pub(crate) gpu_uuid: Option<&'a str>,
+    /// Rewards that the trainer can ask for.
+    pub(crate) rewards: Option<RewardSetup<'a>>,
 }
 
 /// Running trainer. Dropping it kills the process.
@@ -77,7 +82,9 @@ pub(crate) struct Launch<'a> {
 pub(crate) struct Process {
     child: Child,
     pid: u32,
-    stdin: Option<ChildStdin>,
+    /// Lines for stdin. A task writes them, so that a trainer that does not read blocks nothing.
+    to_stdin: mpsc::Sender<String>,
+    rewards: Option<RewardRelay>,
     output: mpsc::Receiver<TrainerOutput>,
     pids: TrainerPids,
     /// Number of processes killed for lack of memory before the start.
@@ -114,20 +121,16 @@ impl Process {
         let oom_kills_before = OomKills::cached();
         let mut child = spawn(command).await?;
         let pid = child.id().ok_or_else(|| io::Error::other("ended during its start"))?;
-        pids.insert(pid);
         let (sender, output) = mpsc::channel(256);
+        let (to_stdin, input) = mpsc::channel(4);
+        if let Some(stdin) = child.stdin.take() {
+            tokio::spawn(write_lines(input, stdin));
+        }
+        let rewards = launch.rewards.map(|setup| RewardRelay::start(setup, to_stdin.clone()));
+        let rewards = rewards.transpose()?.flatten();
         if let Some(stdout) = child.stdout.take() {
-            let sender = sender.clone();
-            tokio::spawn(async move {
-                let mut lines = Lines::new(stdout);
-                while let Some(line) = lines.next().await {
-                    let event = serde_json::from_str(&line)
-                        .map(|event| TrainerOutput::Event(Box::new(event)));
-                    if sender.send(event.unwrap_or(TrainerOutput::Line(line))).await.is_err() {
-                        break;
-                    }
-                }
-            });
+            let requests = rewards.as_ref().map(RewardRelay::requests);
+            tokio::spawn(read_stdout(stdout, sender.clone(), requests));
         }
         if let Some(stderr) = child.stderr.take() {
             tokio::spawn(async move {
@@ -139,8 +142,8 @@ impl Process {
                 }
             });
         }
-        let stdin = child.stdin.take();
-        Ok(Self { child, pid, stdin, output, pids: pids.clone(), oom_kills_before })
+        pids.insert(pid);
+        Ok(Self { child, pid, to_stdin, rewards, output, pids: pids.clone(), oom_kills_before })
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -172,11 +175,22 @@ impl Process {
     }
 
     /// Asks the trainer to write a checkpoint and exit.
-    pub(crate) async fn request_stop(&mut self) {
-        if let Some(mut stdin) = self.stdin.take() {
-            // The trainer may have ended already.
-            let _ = stdin.write_all(format!("{STOP}\n").as_bytes()).await;
-            self.stdin = Some(stdin);
+    pub(crate) fn request_stop(&self) {
+        // The trainer may have ended already.
+        let _ = self.to_stdin.try_send(STOP.into());
+        self.rewards.iter().for_each(RewardRelay::stop);
+    }
+
+    /// Returns the last time at which the trainer waited for external rewards.
+    pub(crate) fn last_wait_for_rewards(&self) -> Option<Instant> {
+        self.rewards.as_ref()?.last_wait()
+    }
+
+    /// Ends the programs of the rewards, and waits for their end.
+    pub(crate) async fn end_rewards(&mut self) {
+        if let Some(relay) = self.rewards.take() {
+            // This fails only while the runtime ends, which drops the relay too.
+            let _ = spawn_blocking(move || drop(relay)).await;
         }
     }
 
@@ -184,6 +198,7 @@ impl Process {
     pub(crate) async fn kill(&mut self) {
         self.kill_group();
         let _ = self.child.kill().await;
+        self.end_rewards().await;
     }
 
     /// Kills the process group. After the trainer was waited for, its process ID may be reused, so
@@ -204,6 +219,48 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.kill_group();
         self.pids.remove(self.pid);
+    }
+}
+
+/// Writes lines to a trainer until it ends or all senders are dropped.
+async fn write_lines(mut lines: mpsc::Receiver<String>, mut stdin: ChildStdin) {
+    while let Some(line) = lines.recv().await {
+        if stdin.write_all((line + "\n").as_bytes()).await.is_err() {
+            break;
+        }
+    }
+}
+
+/// Passes a trainer's events and lines to `output`, and its requests for scores to `requests`.
+async fn read_stdout(
+    stdout: ChildStdout,
+    output: mpsc::Sender<TrainerOutput>,
+    requests: Option<std_mpsc::SyncSender<Vec<u8>>>,
+) {
+    let mut lines = Lines::of_events(stdout);
+    while let Some(line) = lines.next().await {
+        let announced = line.strip_prefix(SCORE).and_then(|bytes| bytes.parse::<usize>().ok());
+        let announced = announced.filter(|bytes| *bytes <= REQUEST_BYTES_MAX);
+        if let Some((requests, bytes)) = requests.as_ref().zip(announced) {
+            let Some(request) = lines.bytes(bytes).await else { break };
+            // This fails after a stop, or if the trainer does not wait for its replies.
+            let _ = requests.try_send(request);
+            continue;
+        }
+        let event = |event| TrainerOutput::Event(Box::new(event));
+        let read = match serde_json::from_str(&line) {
+            Ok(TrainerEvent::Log { message }) => {
+                event(TrainerEvent::Log { message: shortened(message) })
+            }
+            Ok(TrainerEvent::Failed { kind, message }) => {
+                event(TrainerEvent::Failed { kind, message: shortened(message) })
+            }
+            Ok(other) => event(other),
+            Err(_) => TrainerOutput::Line(shortened(line)),
+        };
+        if output.send(read).await.is_err() {
+            break;
+        }
     }
 }
 

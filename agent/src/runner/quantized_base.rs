@@ -91,7 +91,13 @@ impl<'a> QuantizedBase<'a> {
             work: OrderedWork::Quantize { model, how, out: out.join(FILE) },
         };
         fs::create_dir_all(&out).and_then(|()| order.write(&path)).map_err(io)?;
-        let launch = Launch { program: &context.program, order: &path, folder, gpu_uuid: None };
+        let launch = Launch {
+            program: &context.program,
+            order: &path,
+            folder,
+            gpu_uuid: None,
+            rewards: None,
+        };
         // It does not use the GPU, so it does not count as a trainer there.
         let mut process = Process::start(&launch, &TrainerPids::default()).await.map_err(io)?;
         let (mut exit_context, mut units) = (ExitContext::default(), None);
