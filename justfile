@@ -47,6 +47,12 @@ bench-peers *ARGS:
     bench/peers/setup
     bench/peers/compare {{ARGS}}
 
+# GRPO beside TRL's GRPOTrainer; docs/benchmarks/how-to-measure.md has the flags.
+bench-grpo *ARGS:
+    cargo build --release
+    bench/peers/setup
+    bench/peers/compare-grpo {{ARGS}}
+
 # `fleetune serve` beside llama.cpp's server; docs/benchmarks/how-to-measure.md has the flags.
 bench-serving *ARGS:
     cargo build --release

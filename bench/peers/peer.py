@@ -1,8 +1,9 @@
 """One run of one peer: prints RESULT and a line of JSON with the keys of `fleetune bench --output json`.
 
-    peer.py --peer trl|dpo|bare|compile --method lora|full|qlora --dtype f32|amp|bf16 --rows ROWS.jsonl ...
+    peer.py --peer trl|dpo|grpo|bare|compile --method lora|full|qlora --dtype f32|amp|bf16 --rows ROWS.jsonl ...
 
-Rows are what rows.py writes. `amp` is f32 weights under bfloat16 autocast.
+Rows are what rows.py writes, for `grpo` what grpo_work.py writes. `amp` is f32 weights under bfloat16 autocast.
+`grpo` prints nothing; it writes TRL's metrics of each step to OUT/metrics.jsonl.
 """
 
 import argparse
@@ -21,12 +22,14 @@ logging.getLogger("torch.utils._pytree").setLevel(logging.ERROR)
 
 def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--peer", choices=["trl", "dpo", "bare", "compile"], required=True)
+    parser.add_argument("--peer", choices=["trl", "dpo", "grpo", "bare", "compile"], required=True)
     parser.add_argument("--method", choices=["lora", "full", "qlora"], default="lora")
     parser.add_argument("--dtype", choices=["f32", "amp", "bf16"], default="f32")
     parser.add_argument("--packing", choices=["bfd", "none"], default="none")
     parser.add_argument("--rows", required=True)
-    parser.add_argument("--model", default="", help="a folder, for the bare loop [SmolLM2]")
+    parser.add_argument("--model", default="", help="a folder, for the bare loop and grpo [SmolLM2]")
+    parser.add_argument("--out", help="grpo: the folder for metrics.jsonl")
+    parser.add_argument("--checkpointing", action="store_true", help="grpo: gradient checkpointing, as by default")
     for name, default in (("seq", 512), ("micro-batch", 4), ("rank", 16), ("steps", 5), ("warm", 1)):
         parser.add_argument(f"--{name}", type=int, default=default)
     return parser.parse_args()
@@ -44,11 +47,12 @@ def main():
     else:
         import trainers
 
-        run = trainers.sft if args.peer == "trl" else trainers.dpo
+        run = {"trl": trainers.sft, "dpo": trainers.dpo, "grpo": trainers.grpo}[args.peer]
     result = run(args)
     from stopwatch import say
 
-    say(result)
+    if result:
+        say(result)
 
 
 if __name__ == "__main__":

@@ -1,5 +1,11 @@
-"""TRL's trainers, SFTTrainer and DPOTrainer, as users run them."""
+"""TRL's trainers, SFTTrainer, DPOTrainer and GRPOTrainer, as users run them."""
 
+import argparse
+import json
+import statistics
+from pathlib import Path
+
+import grpo_work
 import rows
 import smollm2
 from stopwatch import Stopwatch
@@ -94,3 +100,40 @@ def dpo(args):
         callbacks=[callback(watch)],
     )
     return run(trainer, watch)
+
+
+def grpo(args: argparse.Namespace) -> None:
+    """Writes a line of TRL's metrics to OUT/metrics.jsonl at the end of each step."""
+    from datasets import Dataset
+    from pyarrow import Table
+    from transformers import TrainerCallback
+    from trl import GRPOConfig, GRPOTrainer
+
+    model, tokenizer = smollm2.load(args.dtype, folder=args.model)
+    prompts = rows.records(args.rows)
+    ids = tokenizer.apply_chat_template([row["prompt"] for row in prompts], add_generation_prompt=True)["input_ids"]
+    prompt_tokens = {"prompts/mean_length": statistics.mean(map(len, ids))}
+
+    class Log(TrainerCallback):
+        def on_log(self, *_: object, logs: dict[str, float], **__: object) -> None:
+            if "reward" in logs:
+                with (Path(args.out) / "metrics.jsonl").open("a") as log:
+                    print(json.dumps(logs | prompt_tokens), file=log)
+
+    keys = common(args) | grpo_work.SETTINGS
+    del keys["max_length"]
+    keys["output_dir"] = args.out
+    if args.checkpointing:
+        del keys["gradient_checkpointing"]
+    keys["gradient_accumulation_steps"] = grpo_work.ANSWERS_PER_STEP // args.micro_batch
+    trainer = GRPOTrainer(
+        model=model,
+        reward_funcs=grpo_work.characters,
+        args=GRPOConfig(**keys),
+        # Without a fingerprint datasets pickles the table, which fails with some versions of pyarrow and dill.
+        train_dataset=Dataset(Table.from_pylist(prompts), fingerprint="prompts"),
+        processing_class=tokenizer,
+        peft_config=smollm2.lora(args.rank),
+        callbacks=[Log()],
+    )
+    trainer.train()
