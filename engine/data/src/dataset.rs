@@ -1,6 +1,7 @@
 //! A dataset that is ready for training: sequences of stored rows, with statistics about dropped
 //! and truncated rows.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -31,6 +32,8 @@ pub struct Dataset {
     mismatch: Option<Mismatch>,
     /// `true` if a micro-batch stores the common prompt of a pair only once.
     shares_prompts: bool,
+    /// Names of the columns that any record has; empty unless the rows are prompts.
+    pub(super) columns: Arc<BTreeSet<String>>,
     pub stats: DataStats,
     /// Notes for the user about the rows, in whole sentences.
     pub notes: Vec<String>,
@@ -134,6 +137,7 @@ impl Dataset {
             verdicts: Arc::default(),
             mismatch: None,
             shares_prompts: false,
+            columns: Arc::default(),
             stats,
             notes: Vec::new(),
         }
@@ -145,7 +149,7 @@ impl Dataset {
         spec: &ModelSpec,
         reading: Reading,
     ) -> Result<Self> {
-        let Loaded { store, note: Note { stats, notes, verdicts, .. } } = loaded;
+        let Loaded { store, note: Note { stats, notes, verdicts, columns, .. } } = loaded;
         // Row indices and offsets in a row have 32 bits.
         if u32::try_from(store.len()).is_err() {
             let rows = store.len();
@@ -171,7 +175,17 @@ impl Dataset {
             (Arc::new(store), Arc::new(sequences), Arc::new(verdicts));
         let pairs = settings.format == DataFormat::Preference && reading != Reading::Prompts;
         let shares_prompts = pairs && spec.shares_prefixes();
-        Ok(Self { store, sequences, verdicts, mismatch: None, shares_prompts, stats, notes })
+        let columns = Arc::new(columns);
+        Ok(Self {
+            store,
+            sequences,
+            verdicts,
+            mismatch: None,
+            shares_prompts,
+            columns,
+            stats,
+            notes,
+        })
     }
 
     /// Adds to each sequence its prompt with the completion of another sequence, as TRL does for

@@ -1,5 +1,6 @@
 //! Conversion of files to stored rows, in blocks of a few hundred rows.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use fleetune_shared::ModelSpec;
@@ -39,6 +40,9 @@ pub(super) struct Note {
     pub(super) sets: Vec<u32>,
     /// Whether each row's completion is desirable; empty unless the rows have labels (KTO).
     pub(super) verdicts: Vec<bool>,
+    /// Names of the columns that any prompt has kept.
+    #[serde(default)]
+    pub(super) columns: BTreeSet<String>,
 }
 
 /// Reads, renders and tokenises the files of all sets, or loads their rows from the folder `cache`
@@ -104,6 +108,7 @@ fn tokenise(
     let (mut read, mut empty, mut ended) = (0, EmptyAnswers::default(), Ok(Next::Row));
     let mut waiting = Vec::with_capacity(ROWS_AT_ONCE);
     let mut bytes_waiting = 0;
+    let mut columns = BTreeSet::new();
     let mut rows_of_sets = vec![0; sets.len()];
     let files =
         sets.iter().enumerate().flat_map(|(set, paths)| paths.iter().map(move |p| (set, p)));
@@ -154,6 +159,7 @@ fn tokenise(
         });
         // An error of an earlier row is reported before the error that ended the reading.
         ended = collector.encode(&mut waiting).and(next);
+        columns.append(&mut parser.kept_columns);
         rows_of_sets[set] += (collector.stats.rows - before) as u32;
         if !matches!(ended, Ok(Next::Row)) {
             break;
@@ -181,7 +187,7 @@ fn tokenise(
         .flatten()
         .chain(remarks.notes())
         .collect();
-    let note = Note { stats, notes, sets: rows_of_sets, verdicts };
+    let note = Note { stats, notes, sets: rows_of_sets, verdicts, columns };
     Ok(Loaded { store: writer.finish(kept_as, &note)?, note })
 }
 

@@ -157,7 +157,9 @@ fn open(
     let (mut settings, reading) = match recipe.objective.online() {
         Some(online) => {
             let tokens_max = recipe.data.max_length - online.generation.max_completion_length;
-            (limited(&recipe.data, tokens_max), Reading::Prompts)
+            // With mixing, a run reads all rows and limits the mixed ones.
+            let rows_max = recipe.data.rows_max.filter(|_| recipe.data.mixing.is_none());
+            (DataSettings { rows_max, ..limited(&recipe.data, tokens_max) }, Reading::Prompts)
         }
         None => (recipe.data, Reading::Examples(RowRules::Current)),
     };

@@ -19,7 +19,8 @@ pub struct Prompt {
     pub input_ids: Vec<u32>,
     /// Text or list of messages, never truncated. Null if the row has only token ids.
     pub prompt: Value,
-    /// Other columns of the row, with the names and values that the file has.
+    /// Other columns of the row, with the names and values that the file has. A column that
+    /// only other rows have is null, as in `datasets`.
     pub columns: Map<String, Value>,
 }
 
@@ -63,9 +64,12 @@ impl Prompts {
     /// If it cannot be read back.
     pub fn get(&self, i: usize) -> Result<Prompt> {
         let (row, record) = self.rows.with_record(i)?;
-        let (prompt, columns) = record.parse().map_err(|why| {
+        let (prompt, mut columns) = record.parse().map_err(|why| {
             BasicError::machine(format!("the stored prompt {} cannot be read back: {why}", i + 1))
         })?;
+        for name in self.rows.columns.iter() {
+            columns.entry(name.as_str()).or_insert(Value::Null);
+        }
         Ok(Prompt { input_ids: row.input_ids, prompt, columns })
     }
 

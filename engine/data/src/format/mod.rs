@@ -12,6 +12,8 @@ mod schema;
 mod texts;
 mod tokenized;
 
+use std::collections::BTreeSet;
+
 use fleetune_shared::recipe::{DataFormat, DataSettings};
 use serde_json::{Map, Value};
 
@@ -69,6 +71,8 @@ pub(super) struct Parser<'a> {
     rules: RowRules,
     /// Format of the rows. It is [`DataFormat::Auto`] until a row has shown it.
     pub(super) format: DataFormat,
+    /// Names of the columns that prompts have kept.
+    pub(super) kept_columns: BTreeSet<String>,
 }
 
 impl<'a> Parser<'a> {
@@ -78,7 +82,8 @@ impl<'a> Parser<'a> {
         vocab_size: usize,
         rules: RowRules,
     ) -> Self {
-        Self { settings, has_template, vocab_size, rules, format: settings.format }
+        let (format, kept_columns) = (settings.format, BTreeSet::new());
+        Self { settings, has_template, vocab_size, rules, format, kept_columns }
     }
 
     /// Parses a row, and passes the names of the columns that nothing reads to `unread`. Returns

@@ -21,6 +21,8 @@ const ANSWERS: [&str; 3] = ["chosen", "completion", "output"];
 const LAST_ANSWER: [&str; 2] = ["answer", "final_answer"];
 /// Columns that no format reads, and that often have the prompt.
 const USUAL_NAMES: [&str; 4] = ["problem", "query", "input", "task"];
+/// Most names of columns that are remembered. Each row of a file can have others.
+const KEPT_NAMES_MAX: usize = 1024;
 
 /// A prompt with what rewards get of its row.
 #[derive(Clone, Debug, PartialEq)]
@@ -78,6 +80,11 @@ impl Parser<'_> {
             Some(answer) => Some(add_answer(&mut written, answer)?),
             None => ANSWERS.iter().find_map(|name| name_as_written(&written, name, settings)),
         };
+        for name in written.keys() {
+            if self.kept_columns.len() < KEPT_NAMES_MAX && !self.kept_columns.contains(name) {
+                self.kept_columns.insert(name.clone());
+            }
+        }
         let record = Record::of(&prompt, &written.into());
         Ok(Line::Prompt(Box::new(PromptLine { sample, record, answer_column })))
     }

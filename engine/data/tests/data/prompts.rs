@@ -121,6 +121,14 @@ fn cells_of_a_table_stay_text_under_their_own_names() {
 }
 
 #[test]
+fn a_column_of_other_rows_is_null() {
+    let text = "{\"prompt\": \"a\", \"sum\": 4}\n{\"prompt\": \"b\", \"tone\": \"kind\"}";
+    let prompts = load(&Bench::new(), "rows.jsonl", text, "").unwrap();
+    let columns: Value = all(&prompts).into_iter().map(|it| Value::from(it.columns)).collect();
+    assert_eq!(columns, json!([{"sum": 4, "tone": null}, {"sum": null, "tone": "kind"}]));
+}
+
+#[test]
 fn token_ids_need_no_tokenizer() {
     let bench = Bench::new();
     let text = "{\"input_ids\": [0, 5, 6], \"attention_mask\": [0, 1, 1]}\n\
