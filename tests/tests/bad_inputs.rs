@@ -1,6 +1,9 @@
 //! Invalid recipes, data sets and models on the command line. Each error names the location and a
 //! fix, and no result is written.
 
+#[path = "bad_inputs/rewards.rs"]
+mod rewards;
+
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;

@@ -1,14 +1,16 @@
 //! `fleetune data check`, and the same check before a recipe is submitted.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use fleetune_data::{DataCheck, DataStats, check_data, is_data_file};
+use fleetune_data::{DataCheck, DataStats, Tokenizer, check_with_prompts, is_data_file};
 use fleetune_shared::Device;
+use fleetune_shared::recipe::reward::RewardKind;
 use fleetune_shared::recipe::{OneOrMany, RecipeFile};
 use serde_json::{Value, json};
 
 use super::preview::Shown;
+use super::reward_check::RewardCheck;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
@@ -19,7 +21,7 @@ use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
 #[derive(Debug, Subcommand)]
 pub(crate) enum Data {
     /// Read all rows as a training run would, and report unusable rows, lengths and the first rows
-    /// as the model sees them
+    /// as the model sees them. Tries the rewards of a recipe, and starts its programs for that
     Check(Check),
 }
 
@@ -61,21 +63,38 @@ impl Check {
         block_on_to_the_end(disk.fetch(context, ModelFiles::Tokenizer))?;
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
         planned.warn_of_names(&context.output);
-        let DataCheck { stats, lengths, problems, preview } = check(&planned, None, self.rows)?;
+        let (checked, mut rewards) = check(&planned, None, self.rows)?;
+        if let Some(rewards) = &mut rewards {
+            rewards.add_externals(self.file.parent().unwrap_or(Path::new("")), |reward| {
+                context.output.note(&sanitize_line(&format!("trying reward `{}`", reward.name)));
+            });
+        }
+        let DataCheck { stats, lengths, problems, preview } = checked;
         let (rows, max_length) = (Shown(preview), planned.recipe.data.max_length);
-        let report = Report { stats, lengths, problems, rows, max_length };
+        let online = planned.recipe.objective.online();
+        let max_prompt_length = online.map(|it| max_length - it.generation.max_completion_length);
+        let report =
+            Report { stats, lengths, problems, rows, max_length, max_prompt_length, rewards };
         context.output.show(&report)?;
-        unusable(&report.problems)
+        unusable(&report.problems)?;
+        report.rewards.as_ref().map_or(Ok(()), RewardCheck::require_success)
     }
 }
 
+/// Reads the data, and tries the built-in rewards if there are prompts.
 fn check(
     planned: &ResolvedRecipe,
     rows_max: Option<u64>,
     shown: usize,
-) -> Result<DataCheck, Failure> {
+) -> Result<(DataCheck, Option<RewardCheck>), Failure> {
     let order = planned.order(PathBuf::new(), Device::Cpu)?;
-    Ok(check_data(&order, &planned.spec, rows_max, shown)?)
+    let (checked, prompts) = check_with_prompts(&order, &planned.spec, rows_max, shown)?;
+    let Some((online, prompts)) = order.recipe.objective.online().zip(prompts) else {
+        return Ok((checked, None));
+    };
+    let tokenizer = Tokenizer::for_rows(&order.model, &order.recipe.data)?;
+    let rewards = RewardCheck::of_builtins(&online.rewards, &prompts, tokenizer.as_ref(), shown)?;
+    Ok((checked, Some(rewards)))
 }
 
 /// Number of problems after which the next one ends a check.
@@ -112,8 +131,7 @@ pub(super) fn check_before_submit(
     let size = |path: &PathBuf| std::fs::metadata(path).map_or(0, |meta| meta.len());
     let bytes: u64 = planned.data.iter().map(size).sum();
     let rows_max = (bytes > FULL_CHECK_BYTES_MAX).then_some(FIRST_ROWS);
-    let checked = check(planned, rows_max, ROWS_SHOWN)?;
-    unusable(&checked.problems)?;
+    let checked = require_usable(planned, rows_max, output)?;
     checked.preview.notes.iter().for_each(|note| output.note(&sanitize_line(note)));
     if output.mode == Mode::Table {
         let style = output.style_notes();
@@ -127,6 +145,60 @@ pub(super) fn check_before_submit(
     Ok(())
 }
 
+/// Checks the first trial of a sweep like [`check_before_submit`], and tries the built-in rewards of
+/// the trials that have other rewards or files.
+pub(super) fn check_trials<'a>(
+    trials: impl Iterator<Item = &'a ResolvedRecipe>,
+    output: &Output,
+) -> Result<(), Failure> {
+    let mut tried = Vec::new();
+    for trial in trials {
+        let rewards = trial.recipe.objective.online().into_iter().flat_map(|it| &it.rewards);
+        let own = (rewards.map(|reward| &reward.kind).collect::<Vec<_>>(), &trial.data);
+        if tried.contains(&own) {
+            continue;
+        }
+        if tried.is_empty() {
+            check_before_submit(trial, output)
+        } else {
+            try_rewards(trial, output)
+        }?;
+        tried.push(own);
+    }
+    Ok(())
+}
+
+/// Tries the built-in rewards of a recipe, if it has any, on its first rows.
+pub(super) fn try_rewards(planned: &ResolvedRecipe, output: &Output) -> Result<(), Failure> {
+    let mut rewards = planned.recipe.objective.online().into_iter().flat_map(|it| &it.rewards);
+    if rewards.any(|reward| matches!(reward.kind, RewardKind::Builtin(_))) {
+        require_usable(planned, Some(FIRST_ROWS), output)?;
+    }
+    Ok(())
+}
+
+/// Reads up to `rows_max` rows, and refuses unusable ones and built-in rewards that fail.
+fn require_usable(
+    planned: &ResolvedRecipe,
+    rows_max: Option<u64>,
+    output: &Output,
+) -> Result<DataCheck, Failure> {
+    let (checked, rewards) = check(planned, rows_max, ROWS_SHOWN)?;
+    unusable(&checked.problems)?;
+    let Some(rewards) = rewards else { return Ok(checked) };
+    let warn = |text: &str| output.note(&sanitize_line(&format!("warning: {text}")));
+    rewards.warnings().for_each(|warning| warn(&warning));
+    let read = checked.stats.rows + checked.stats.dropped;
+    if planned.data.sets.len() > 1 && rows_max.is_some_and(|most| read >= most) {
+        // A data set that was not reached can have the column that a reward misses.
+        let advice = "`fleetune data check` reads all data sets";
+        rewards.failures().for_each(|cause| warn(&format!("{cause}; {advice}")));
+    } else {
+        rewards.require_success()?;
+    }
+    Ok(checked)
+}
+
 /// Result of `fleetune data check`.
 struct Report {
     stats: DataStats,
@@ -134,6 +206,9 @@ struct Report {
     problems: Vec<String>,
     rows: Shown,
     max_length: usize,
+    /// Present if the rows are prompts.
+    max_prompt_length: Option<usize>,
+    rewards: Option<RewardCheck>,
 }
 
 impl Report {
@@ -150,27 +225,33 @@ impl Show for Report {
         if stats.rows == 0 {
             return "no usable row".into();
         }
+        let (noun, trained, key, limit) = match self.max_prompt_length {
+            Some(limit) => ("prompt", String::new(), "max_prompt_length", limit),
+            None => {
+                let trained = format!(", {} of them trained on", stats.supervised);
+                ("row", trained, "max_length", self.max_length)
+            }
+        };
         let mut text = format!(
-            "{} rows, {} tokens, {} of them trained on\n\
-             tokens of a row: median {}, 95 % up to {}, longest {}; `max_length` is {}",
+            "{} {noun}s, {} tokens{trained}\n\
+             tokens of a {noun}: median {}, 95 % up to {}, longest {}; `{key}` is {limit}",
             stats.rows,
             stats.tokens,
-            stats.supervised,
             self.quantile(0.5),
             self.quantile(0.95),
             self.quantile(1.0),
-            self.max_length
         );
         for (count, what) in [(stats.dropped, "dropped"), (stats.truncated, "truncated")] {
             if count > 0 {
                 text += &format!("\n{count} rows are {what}");
             }
         }
-        format!("{text}\n\n{}", self.rows.table(style))
+        let rewards = self.rewards.iter().map(|rewards| format!("\n\n{}", rewards.table(style)));
+        format!("{text}\n\n{}{}", self.rows.table(style), rewards.collect::<String>())
     }
 
     fn json(&self) -> Value {
-        json!({
+        let mut report = json!({
             "stats": self.stats,
             "tokens_median": self.quantile(0.5),
             "tokens_95_percent": self.quantile(0.95),
@@ -179,7 +260,12 @@ impl Show for Report {
             "notes": self.rows.0.notes.iter().map(|note| sanitize(note)).collect::<Vec<_>>(),
             "problems": self.problems,
             "rows": self.rows.json(),
-        })
+        });
+        if let Some(limit) = self.max_prompt_length {
+            report["max_prompt_length"] = limit.into();
+            report["reward_check"] = self.rewards.as_ref().map(RewardCheck::json).into();
+        }
+        report
     }
 
     fn quiet(&self) -> String {

@@ -31,6 +31,7 @@ mod owner;
 mod pipeline;
 mod preview;
 mod remove;
+mod reward_check;
 mod reward_script;
 mod schema;
 mod selftest;

@@ -38,6 +38,11 @@ impl Shown {
         rows.enumerate().map(|(i, (sequence, row))| (i + 1, sequence, row))
     }
 
+    /// Returns whether there are rows and none has a label.
+    fn are_prompts(&self) -> bool {
+        !self.0.sequences.is_empty() && self.rows().all(|(.., row)| row.supervised == 0)
+    }
+
     fn packed(&self) -> bool {
         self.0.sequences.iter().any(|rows| rows.len() > 1)
     }
@@ -45,11 +50,13 @@ impl Shown {
 
 impl Show for Shown {
     fn table(&self, style: Style) -> String {
+        let are_prompts = self.are_prompts();
         let row = |(i, sequence, row): (usize, usize, &RowPreview)| {
             let place =
                 if self.packed() { format!(" in sequence {sequence}") } else { String::new() };
-            let title =
-                format!("row {i}{place}: {} tokens, {} learned", row.tokens, row.supervised);
+            let learned =
+                if are_prompts { String::new() } else { format!(", {} learned", row.supervised) };
+            let title = format!("row {i}{place}: {} tokens{learned}", row.tokens);
             let segment = |s: &Segment| match (s.supervised, style.colour) {
                 (true, true) => style.paint(Colour::Good, &sanitize(&s.text)),
                 (true, false) => format!("⟦{}⟧", sanitize(&s.text)),
@@ -59,8 +66,11 @@ impl Show for Shown {
             format!("{}\n{}", style.paint(Colour::Strong, &title), text.trim_end())
         };
         let rows: Vec<String> = self.rows().map(row).collect();
-        let legend =
-            if style.colour { "supervised tokens are green" } else { "⟦learned text⟧" };
+        let legend = match (are_prompts, style.colour) {
+            (true, _) => "the model's answers follow these prompts",
+            (false, true) => "supervised tokens are green",
+            (false, false) => "⟦learned text⟧",
+        };
         let notes: String =
             self.0.notes.iter().map(|note| format!("\n{}", sanitize(note))).collect();
         format!("{}\n\n{}{notes}", rows.join("\n\n"), style.paint(Colour::Quiet, legend))

@@ -55,6 +55,7 @@ impl Train {
             return super::preview::preview(&planned, rows, context);
         }
         let Some(out) = self.out else { return Err(Failure::usage("--out is missing")) };
+        super::data::try_rewards(&planned, &context.output)?;
         let device = self.device.resolve(&context.output);
         let planned = match begun {
             Some(begun) => planned.resuming(&begun)?,

@@ -125,8 +125,8 @@ impl Sweep {
                 disk.fetch(context, ModelFiles::ListedWeights).await?;
                 prepare_recipe(&mut disk.file, output).map_err(refused)?;
                 let planned = plan(&disk)?;
-                if let Some((_, first)) = planned.first().filter(|_| !skip_check) {
-                    super::data::check_before_submit(first, output)?;
+                if !skip_check {
+                    super::data::check_trials(planned.iter().map(|(_, trial)| trial), output)?;
                 }
                 if dry_run {
                     return output.show(&Plans(&planned));

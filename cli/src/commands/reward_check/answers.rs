@@ -1,0 +1,79 @@
+//! Made-up answers to a prompt, on which rewards are tried.
+
+use fleetune_data::{Prompt, Tokenizer};
+use fleetune_shared::RewardInput;
+use fleetune_shared::recipe::reward::{Builtin, Reward, RewardKind};
+use serde_json::Value;
+
+use crate::Failure;
+
+const SENTENCE: &str = "I am not sure what to say.";
+/// Columns that often have the right answer.
+const REFERENCES: [&str; 8] = [
+    "final_answer",
+    "answer",
+    "solution",
+    "ground_truth",
+    "reference",
+    "completion",
+    "chosen",
+    "output",
+];
+/// Most characters of a reference that become an answer.
+const REFERENCE_CHARS_MAX: usize = 100_000;
+
+/// An answer that no model wrote.
+pub(super) struct MadeUp {
+    /// Column that the answer is taken from, if any.
+    pub(super) column: Option<String>,
+    pub(super) input: RewardInput,
+}
+
+/// Returns an empty answer, a sentence, and the row's own answer if it has one.
+pub(super) fn made_up(
+    prompt: &Prompt,
+    rewards: &[Reward],
+    tokenizer: Option<&Tokenizer>,
+) -> Result<Vec<MadeUp>, Failure> {
+    let own = reference(prompt, rewards).map(|(column, text)| (Some(column), text));
+    let answer = |(column, completion): (Option<String>, String)| {
+        let completion_ids = match tokenizer {
+            Some(tokenizer) => {
+                let end = tokenizer.eos().map(|token| token.id);
+                tokenizer.encode(&completion)?.into_iter().chain(end).collect()
+            }
+            None => completion.bytes().map(u32::from).chain([0]).collect(),
+        };
+        let Prompt { prompt, columns, .. } = prompt.clone();
+        Ok(MadeUp { column, input: RewardInput { prompt, completion, completion_ids, columns } })
+    };
+    [(None, String::new()), (None, SENTENCE.into())].into_iter().chain(own).map(answer).collect()
+}
+
+/// Returns the name and text of the first column that a reward compares with, or else of a usual one.
+fn reference(prompt: &Prompt, rewards: &[Reward]) -> Option<(String, String)> {
+    let compared = rewards.iter().filter_map(|reward| match &reward.kind {
+        RewardKind::Builtin(Builtin::ExactMatch { column, .. }) => Some(column.as_str()),
+        RewardKind::Builtin(Builtin::Numeric(numeric) | Builtin::CosineScaled { numeric, .. }) => {
+            Some(numeric.column.as_str())
+        }
+        _ => None,
+    });
+    compared.chain(REFERENCES).find_map(|wanted| {
+        let mut cells = prompt.columns.iter().filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
+        cells.find_map(|(name, cell)| Some((name.clone(), text_of(cell)?)))
+    })
+}
+
+/// Returns the answer in a cell: its text, its last alternative or its last message.
+fn text_of(cell: &Value) -> Option<String> {
+    match cell {
+        Value::Null => None,
+        Value::String(text) if text.trim().is_empty() => None,
+        Value::String(text) => Some(text.chars().take(REFERENCE_CHARS_MAX).collect()),
+        Value::Array(items) => text_of(items.last()?),
+        Value::Object(message) if message.contains_key("role") => text_of(message.get("content")?),
+        Value::Object(message) if message.contains_key("from") => text_of(message.get("value")?),
+        other => text_of(&other.to_string().into()),
+    }
+}

@@ -1,0 +1,101 @@
+//! Checks of prompts and rewards before a run.
+
+use std::fs;
+use std::process::{Command, Output};
+
+use fleetune_tests::demo_asset;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+const ROWS: &str = r#"{"question": "2 + 2?", "answer": 4}
+{"question": "Hello?", "tone": "kind"}
+"#;
+const CHECK: &str = "data check recipes/r.yaml";
+
+/// Creates a folder with `recipes/r.yaml`, which has `keys` and reads `rows`.
+fn folder(keys: &str, rows: &str) -> TempDir {
+    let folder = tempfile::tempdir().expect("a folder");
+    let at = folder.path().join("recipes");
+    fs::create_dir(&at).expect("another");
+    let model = json!(demo_asset("model"));
+    let recipe = format!(
+        "model_name_or_path: {model}\ndataset_name: rows.jsonl\ntask: grpo\n\
+         max_completion_length: 8\nmax_prompt_length: 100\n{keys}"
+    );
+    fs::write(at.join("r.yaml"), recipe).expect("a recipe");
+    fs::write(at.join("rows.jsonl"), rows).expect("rows");
+    folder
+}
+
+fn run(folder: &TempDir, line: &str) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_fleetune-under-test"))
+        .args(line.split(' '))
+        .current_dir(folder.path())
+        .env("HOME", folder.path())
+        // Nothing listens there.
+        .env("FLEETUNE_COORDINATOR", format!("http://{}", fleetune_tests::free_address()))
+        .output()
+        .expect("the program runs")
+}
+
+fn says(folder: &TempDir, line: &str, succeeds: bool) -> String {
+    let output = run(folder, line);
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert_eq!(output.status.success(), succeeds, "{line}: {said}");
+    said
+}
+
+#[test]
+fn data_check_scores_made_up_answers() {
+    let keys = "rewards:\n- {exact_match: answer, weight: 2}\n- {command: [sh, score.sh], name: own}\n\
+                - {expression: 'none', name: idle}";
+    let folder = folder(keys, ROWS);
+    let script = "while read -r line; do echo '{\"rewards\": [1, 2, 3, null, 5]}'; done";
+    fs::write(folder.path().join("recipes/score.sh"), script).expect("a script");
+    let output = run(&folder, &format!("--output json {CHECK}"));
+    assert!(output.status.success(), "{output:?}");
+    let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    assert_eq!((&report["stats"]["rows"], &report["max_prompt_length"]), (&json!(2), &json!(100)));
+    let answers = report["reward_check"]["answers"].as_array().expect("answers");
+    let sums: Value = answers.iter().map(|answer| answer["reward"].clone()).collect();
+    assert_eq!(sums, json!([1.0, 2.0, 5.0, null, 5.0]));
+    let scores = json!({"exact_match": 1.0, "own": 3.0, "idle": null});
+    let own =
+        json!({"row": 1, "completion": "4", "column": "answer", "rewards": scores, "reward": 5.0});
+    assert_eq!(answers[2], own);
+    let said = says(&folder, CHECK, true);
+    assert!(said.contains("2 prompts") && said.contains("4 (column `answer`)"), "{said}");
+    assert_eq!(said.matches("warning: ").count(), 1, "{said}");
+    assert!(said.contains("warning: reward `idle` gave none"), "{said}");
+}
+
+#[test]
+fn only_data_check_starts_a_program() {
+    let folder =
+        folder("rewards:\n- command: [sh, -c, 'touch ran; echo broken >&2; exit 3']", ROWS);
+    let ran = folder.path().join("recipes/ran");
+    says(&folder, "submit recipes/r.yaml --dry-run", true);
+    assert!(says(&folder, "train recipes/r.yaml --preview 1", true).contains("2 + 2?"));
+    assert!(!ran.exists());
+    let said = says(&folder, CHECK, false);
+    assert!(said.contains("error: reward `") && said.contains("broken") && ran.exists(), "{said}");
+}
+
+#[test]
+fn a_missing_column_is_refused_before_anything_starts() {
+    let missing = folder("rewards: [{numeric: solution}]", ROWS);
+    for line in [CHECK, "submit recipes/r.yaml", "train recipes/r.yaml --out out"] {
+        let said = says(&missing, line, false);
+        assert!(said.contains("no column `solution`") && said.contains("`tone`"), "{said}");
+    }
+    assert!(!missing.path().join("out").exists());
+
+    let held_out = folder("rewards: [{numeric: answer}]\neval_dataset: eval.jsonl", ROWS);
+    fs::write(held_out.path().join("recipes/eval.jsonl"), r#"{"question": "Why?"}"#).expect("rows");
+    assert!(says(&held_out, CHECK, false).contains("(held-out row 1)"));
+
+    let sweep = "rewards: [{numeric: answer}]\n\
+                 sweep: {parameters: {rewards: [[{numeric: answer}], [{numeric: solution}]]}}";
+    let said = says(&folder(sweep, ROWS), "sweep recipes/r.yaml --dry-run", false);
+    assert!(said.contains("no column `solution`"), "{said}");
+}
