@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::Scores;
 use fleetune_shared::recipe::reward::Reward;
-use fleetune_shared::recipe::{Grpo, RewardAggregation, RewardScaling, Rloo};
+use fleetune_shared::recipe::{Algorithm, Grpo, Online, RewardAggregation, RewardScaling, Rloo};
 
 use super::Moments;
+use super::answer::indicator;
 
 /// Added to a standard deviation before the division, as in TRL.
 const DEVIATION_MIN: f64 = 1e-4;
@@ -42,9 +43,7 @@ pub fn group_advantages(
     group: usize,
 ) -> Vec<f64> {
     if settings.aggregation == RewardAggregation::NormalizeThenSum {
-        let within_groups = |scores: &Scores| scores.chunks(group).flat_map(standardized).collect();
-        let scores: Vec<Scores> = scores.iter().map(within_groups).collect();
-        return or_zero(standardized(&total_rewards(rewards, &scores)));
+        return or_zero(standardized(&normalized_totals(rewards, scores, group)));
     }
     let totals = total_rewards(rewards, scores);
     let all = Moments::of_scores(&totals);
@@ -68,11 +67,8 @@ pub fn leave_one_out(
     kl: &[f64],
     group: usize,
 ) -> Vec<f64> {
-    let [low, high] = settings.reward_clip_range.unwrap_or([f64::MIN, f64::MAX]);
-    let penalized = |(total, kl): (&Option<f64>, &f64)| {
-        total.map(|total| total.clamp(low, high) - settings.beta * kl)
-    };
-    let rewards: Scores = totals.iter().zip(kl).map(penalized).collect();
+    let penalized = |(total, kl): (Option<f64>, &f64)| Some(total? - settings.beta * kl);
+    let rewards: Scores = clipped(settings, totals).into_iter().zip(kl).map(penalized).collect();
     let advantages = rewards.chunks(group).flat_map(|rewards| {
         let (mean, count) = (Moments::of_scores(rewards).mean, rewards.iter().flatten().count());
         let factor = (count > 1).then(|| count as f64 / (count - 1) as f64);
@@ -86,24 +82,48 @@ pub fn leave_one_out(
 /// are left out. `totals` has the reward of each answer.
 #[must_use]
 pub fn reward_metrics(
-    rewards: &[Reward],
+    online: &Online,
     scores: &[Scores],
     totals: &[Option<f64>],
     group: usize,
 ) -> BTreeMap<String, f64> {
     let all = Moments::of_scores(totals);
     let mut metrics = vec![("reward".to_owned(), all.mean), ("reward_std".into(), all.deviation())];
-    for (Reward { name, .. }, scores) in rewards.iter().zip(scores) {
+    for (Reward { name, .. }, scores) in online.rewards.iter().zip(scores) {
         let own = Moments::of_scores(scores);
         metrics.push((format!("rewards/{name}/mean"), own.mean));
         metrics.push((format!("rewards/{name}/std"), own.deviation()));
     }
     if group > 1 {
-        let is_flat = |totals| f64::from(u8::from(Moments::of_scores(totals).variance == 0.0));
-        let flat = Moments::of(totals.chunks(group).map(is_flat));
-        metrics.push(("frac_reward_zero_std".into(), flat.mean));
+        metrics.push(("frac_reward_zero_std".into(), flat_share(online, scores, totals, group)));
     }
     metrics.into_iter().filter(|(_, value)| !value.is_nan()).collect()
+}
+
+/// Returns the share of groups whose rewards are all equal. As in TRL, all answers are one group
+/// where their deviation divides the advantages.
+fn flat_share(online: &Online, scores: &[Scores], totals: &[Option<f64>], group: usize) -> f64 {
+    let (totals, group) = match &online.algorithm {
+        Algorithm::Grpo(it) if it.aggregation == RewardAggregation::NormalizeThenSum => {
+            (normalized_totals(&online.rewards, scores, group), usize::MAX)
+        }
+        Algorithm::Grpo(it) if it.scaling == RewardScaling::Batch => (totals.to_vec(), usize::MAX),
+        Algorithm::Rloo(it) => (clipped(it, totals), group),
+        _ => (totals.to_vec(), group),
+    };
+    let is_flat = |totals| indicator(Moments::of_scores(totals).variance == 0.0);
+    Moments::of(totals.chunks(group).map(is_flat)).mean
+}
+
+/// Returns the weighted sum of each answer's scores, each standardised within its group.
+fn normalized_totals(rewards: &[Reward], scores: &[Scores], group: usize) -> Scores {
+    let within_groups = |scores: &Scores| scores.chunks(group).flat_map(standardized).collect();
+    total_rewards(rewards, &Vec::from_iter(scores.iter().map(within_groups)))
+}
+
+fn clipped(settings: &Rloo, totals: &[Option<f64>]) -> Scores {
+    let [low, high] = settings.reward_clip_range.unwrap_or([f64::MIN, f64::MAX]);
+    totals.iter().map(|total| total.map(|total| total.clamp(low, high))).collect()
 }
 
 /// Subtracts the mean and divides by the deviation. A single score becomes 0.

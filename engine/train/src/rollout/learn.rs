@@ -124,16 +124,13 @@ impl<'a> Lesson<'a> {
         loss
     }
 
-    /// Returns the metrics of answers without a gradient, from the decoder's values.
+    /// Returns loss and metrics of answers without a gradient, from the decoder's values.
     fn without_pass(&self, answers: &[&Answer]) -> PolicyLoss {
         let answers = answers.iter().map(|answer| match answer.masked {
-            true => objective::Answer::default(),
+            true => answer.with(&[], &[]),
             false => answer.with(&answer.sampled_logps, &answer.sampled_entropies),
         });
-        PolicyLoss {
-            metrics: self.loss(&Vec::from_iter(answers), &[]).metrics,
-            ..PolicyLoss::default()
-        }
+        self.loss(&Vec::from_iter(answers), &[])
     }
 
     /// Adds the gradients of PPO's value loss to the value model.

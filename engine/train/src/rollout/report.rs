@@ -19,8 +19,7 @@ pub(super) fn generation_metrics(
     answers: &[Scored],
     group: usize,
 ) -> Metrics {
-    let mut metrics =
-        reward_metrics(&context.online.rewards, &by_reward(answers), &totals(answers), group);
+    let mut metrics = reward_metrics(context.online, &by_reward(answers), &totals(answers), group);
     let answers = answers.iter().map(|scored| &scored.answer);
     for (name, only_ended) in [("length", false), ("terminated_length", true)] {
         let lengths =
