@@ -34,7 +34,7 @@ pub(crate) fn noise_like(seed: u64, like: &dyn Host, size: f64) -> Tensor {
 ///
 /// Some labels are missing, and the others fill more than one logits chunk. No token is the padding
 /// token, because the embedding of that token gets no gradient.
-fn examples_of(vocab: usize) -> MicroBatch {
+pub(crate) fn examples_of(vocab: usize) -> MicroBatch {
     let row = |seed: u64, len: usize| {
         let token = |x: f64| 1 + ((x + 0.5) * (vocab - 1) as f64) as u32;
         let input_ids: Vec<u32> = noise(seed, len).into_iter().map(token).collect();

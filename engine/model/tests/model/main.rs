@@ -16,6 +16,7 @@ mod log_probs;
 mod oracle;
 mod pairs;
 mod parity;
+mod policy;
 mod quantized;
 mod quantized_base;
 mod smollm2;

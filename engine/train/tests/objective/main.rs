@@ -1,6 +1,9 @@
-//! Preference losses, compared with TRL's values and gradients and with finite differences.
+//! Losses, compared with TRL's values and gradients and with finite differences.
 
 mod gradients;
+mod online_fixture;
+mod online_gradients;
+mod online_peers;
 mod peers;
 
 use fleetune_shared::recipe::{Cpo, CpoLoss, Dpo, DpoLoss, FDivergence, Kto, KtoLoss};

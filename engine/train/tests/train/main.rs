@@ -13,6 +13,7 @@ mod interruption;
 mod memory_savers;
 mod names;
 mod online;
+mod online_parity;
 mod preference;
 mod run;
 mod smollm2;
