@@ -70,6 +70,14 @@ fn data_check_scores_made_up_answers() {
 }
 
 #[test]
+fn a_reference_that_is_no_number_is_named() {
+    let rows = format!("{ROWS}{}", r#"{"question": "Half of 3?", "answer": "n/a"}"#);
+    let said =
+        says(&folder("rewards: [{numeric: answer}]", &rows), &format!("{CHECK} --rows 1"), true);
+    assert!(said.contains("cannot read `n/a` in the column `answer` of row 3"), "{said}");
+}
+
+#[test]
 fn only_data_check_starts_a_program() {
     let folder =
         folder("rewards:\n- command: [sh, -c, 'touch ran; echo broken >&2; exit 3']", ROWS);

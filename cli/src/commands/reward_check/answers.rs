@@ -50,23 +50,27 @@ pub(super) fn made_up(
     [(None, String::new()), (None, SENTENCE.into())].into_iter().chain(own).map(answer).collect()
 }
 
-/// Returns the name and text of the first column that a reward compares with, or else of a usual one.
-fn reference(prompt: &Prompt, rewards: &[Reward]) -> Option<(String, String)> {
-    let compared = rewards.iter().filter_map(|reward| match &reward.kind {
-        RewardKind::Builtin(Builtin::ExactMatch { column, .. }) => Some(column.as_str()),
+/// Returns the column that a reward compares answers with, if it is known.
+pub(super) fn compared_column(reward: &Reward) -> Option<&str> {
+    match &reward.kind {
+        RewardKind::Builtin(Builtin::ExactMatch { column, .. }) => Some(column),
         RewardKind::Builtin(Builtin::Numeric(numeric) | Builtin::CosineScaled { numeric, .. }) => {
-            Some(numeric.column.as_str())
+            Some(&numeric.column)
         }
         _ => None,
-    });
-    compared.chain(REFERENCES).find_map(|wanted| {
+    }
+}
+
+/// Returns the name and text of the first column that a reward compares with, or else of a usual one.
+fn reference(prompt: &Prompt, rewards: &[Reward]) -> Option<(String, String)> {
+    rewards.iter().filter_map(compared_column).chain(REFERENCES).find_map(|wanted| {
         let mut cells = prompt.columns.iter().filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
         cells.find_map(|(name, cell)| Some((name.clone(), text_of(cell)?)))
     })
 }
 
 /// Returns the answer in a cell: its text, its last alternative or its last message.
-fn text_of(cell: &Value) -> Option<String> {
+pub(super) fn text_of(cell: &Value) -> Option<String> {
     match cell {
         Value::Null => None,
         Value::String(text) if text.trim().is_empty() => None,

@@ -3,15 +3,17 @@
 mod answers;
 mod report;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use fleetune_data::{PromptSets, Prompts, Tokenizer};
+use fleetune_data::{Prompt, PromptSets, Prompts, Tokenizer};
 use fleetune_rewards::{Builtins, Externals};
 use fleetune_shared::recipe::reward::{Reward, RewardKind};
 use fleetune_shared::{RewardRequest, Scores};
 
-use self::answers::{MadeUp, made_up};
+use self::answers::{MadeUp, compared_column, made_up, text_of};
 use crate::Failure;
+use crate::output::shortened;
 
 /// Most rows whose answers are shown, and sent to programs and servers.
 const SHOWN_MAX: usize = 20;
@@ -24,6 +26,8 @@ pub(super) struct RewardCheck {
     answers: Vec<(usize, MadeUp)>,
     /// Rewards in the recipe's order.
     rewards: Vec<(Reward, Outcome)>,
+    /// Warning about the first cell that a reward could not read, by the index of the reward.
+    unread_cells: BTreeMap<usize, String>,
 }
 
 enum Outcome {
@@ -51,7 +55,8 @@ impl RewardCheck {
             _ => Outcome::NotTried,
         };
         let outcomes = rewards.iter().map(|reward| (reward.clone(), untried(reward)));
-        let mut check = Self { answers: Vec::new(), rewards: outcomes.collect() };
+        let (answers, unread_cells) = Default::default();
+        let mut check = Self { answers, rewards: outcomes.collect(), unread_cells };
         let shown = rows.clamp(1, SHOWN_MAX).min(sets.train.len());
         let first = (0..shown).map(|i| ("row", &sets.train, i, true));
         let train = spread(&sets.train).map(|i| ("row", &sets.train, i, false));
@@ -59,18 +64,21 @@ impl RewardCheck {
         let held_out =
             held_out.flat_map(|set| spread(set).map(move |i| ("held-out row", set, i, false)));
         for (title, prompts, i, is_shown) in first.chain(train).chain(held_out) {
-            let answers = made_up(&prompts.get(i)?, rewards, tokenizer)?;
+            let (prompt, place) = (prompts.get(i)?, format!("{title} {}", i + 1));
+            let answers = made_up(&prompt, rewards, tokenizer)?;
             let request = request(answers.iter());
-            for (index, (_, outcome)) in check.rewards.iter_mut().enumerate() {
+            for (index, (reward, outcome)) in check.rewards.iter_mut().enumerate() {
                 let Outcome::Scored { scores, applies } = outcome else { continue };
                 match builtins.score(index, &request) {
                     Ok(own) => {
-                        *applies |= own.iter().any(Option::is_some);
+                        if own.iter().any(Option::is_some) {
+                            *applies = true;
+                        } else if let Some(warning) = unread_cell(reward, &prompt, &place) {
+                            check.unread_cells.entry(index).or_insert(warning);
+                        }
                         scores.extend(own.into_iter().filter(|_| is_shown));
                     }
-                    Err(error) => {
-                        *outcome = Outcome::Failed(format!("{error} ({title} {})", i + 1))
-                    }
+                    Err(error) => *outcome = Outcome::Failed(format!("{error} ({place})")),
                 }
             }
             if is_shown {
@@ -98,16 +106,18 @@ impl RewardCheck {
         }
     }
 
-    /// Returns a warning for each reward that gave no score at all.
+    /// Returns a warning for each reward that gave no score at all, or none for a row that has
+    /// an answer to compare with.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         let idle =
             |(_, outcome): &&(_, _)| matches!(outcome, Outcome::Scored { applies: false, .. });
-        self.rewards.iter().filter(idle).map(|(Reward { name, .. }, _)| {
+        let idle = self.rewards.iter().filter(idle).map(|(Reward { name, .. }, _)| {
             format!(
                 "reward `{name}` gave none for every answer that was tried, so it would teach \
                  nothing; does it read the right column?"
             )
-        })
+        });
+        idle.chain(self.unread_cells.values().cloned())
     }
 
     /// Returns the cause of each reward that failed.
@@ -125,6 +135,17 @@ impl RewardCheck {
             causes => Err(Failure::new("input", causes)),
         }
     }
+}
+
+/// Returns a warning if a reward that gave no score for `prompt` had a cell to compare with.
+fn unread_cell(reward: &Reward, prompt: &Prompt, place: &str) -> Option<String> {
+    let column = compared_column(reward)?;
+    let cell = shortened(&text_of(prompt.columns.get(column)?)?, 40);
+    Some(format!(
+        "reward `{}` cannot read `{cell}` in the column `{column}` of {place}, and gives none for \
+         such rows; write numbers like 1234.5",
+        reward.name
+    ))
 }
 
 /// Returns the indices of up to [`SPREAD`] prompts, with the first and the last.
