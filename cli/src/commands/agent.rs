@@ -13,6 +13,7 @@ use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, ByteSize};
 use serde_json::{Value, json};
 
+use super::allowed_rewards::AllowedRewardArgs;
 use super::device::DeviceArg;
 use super::owner::OwnerArgs;
 use crate::Failure;
@@ -114,6 +115,8 @@ pub(crate) struct GpuArgs {
     trainer: Option<PathBuf>,
     #[command(flatten)]
     owner: OwnerArgs,
+    #[command(flatten)]
+    rewards: AllowedRewardArgs,
 }
 
 impl GpuArgs {
@@ -160,6 +163,7 @@ impl GpuArgs {
             labels: self.labels.iter().cloned().collect(),
         };
         settings.owner = self.owner.policy();
+        self.rewards.apply(&mut settings)?;
         Ok(settings)
     }
 }
@@ -207,6 +211,11 @@ impl Agent {
     /// Returns the name given with `--name`.
     pub(crate) fn name(&self) -> Option<&AgentName> {
         self.gpu.name.as_ref()
+    }
+
+    /// Returns the rewards that the options allow.
+    pub(crate) fn allowed_rewards(&self) -> &AllowedRewardArgs {
+        &self.gpu.rewards
     }
 
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {

@@ -3,6 +3,7 @@
 mod adapters;
 mod agent;
 mod agents;
+mod allowed_rewards;
 mod bench;
 mod chat;
 mod cli;

@@ -189,7 +189,10 @@ impl Unit {
             Part::Agent => "agent",
         };
         let agent = match Options::of_service(word, &options)? {
-            Options::Agent(agent) => agent.name().map(ToString::to_string),
+            Options::Agent(agent) => {
+                agent.allowed_rewards().check_for_service(Path::new("."))?;
+                agent.name().map(ToString::to_string)
+            }
             Options::Coordinator(coordinator) => coordinator.args.tls().map(|_| None)?,
         };
         let mut files = Vec::new();
@@ -455,6 +458,8 @@ mod tests {
             (Part::Coordinator, "--join gpu-box:7070"),
             (Part::Agent, "--vram ten"),
             (Part::Agent, "drain box"),
+            (Part::Agent, "--allow-reward-command /home/owner/score"),
+            (Part::Agent, "--allow-reward-host http://judge.example"),
             (Part::Coordinator, "gc"),
             (Part::Coordinator, "--hub-token-file"),
         ] {

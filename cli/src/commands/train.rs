@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
-use fleetune_agent::{TrainerOutcome, train_locally};
+use fleetune_agent::{TrainerOutcome, train_locally_with};
 use fleetune_shared::{TrainOrder, TrainSummary, TrainerEvent};
 use serde_json::{Value, json};
 
@@ -64,7 +64,7 @@ impl Train {
         planned.announce(&context.output);
         let order = TrainOrder { resume_from, ..planned.order(out.clone(), device)? };
         let mut watcher = Watcher::new(&context.output, &order.recipe.name);
-        let summary = watcher.follow(order)?;
+        let summary = watcher.follow(order, self.recipe.parent().unwrap_or(Path::new("")))?;
         watcher.progress.clear();
         context.output.show(&Trained { out: &out, summary: &summary })
     }
@@ -83,8 +83,8 @@ impl Watcher {
     }
 
     /// Trains in a child process, because input files may be untrusted and a crash must not end
-    /// this process.
-    fn follow(&mut self, order: TrainOrder) -> Result<TrainSummary, Failure> {
+    /// this process. The programs of rewards run in `recipe_folder`.
+    fn follow(&mut self, order: TrainOrder, recipe_folder: &Path) -> Result<TrainSummary, Failure> {
         let start = |error: std::io::Error| Failure::new("io", format!("the trainer: {error}"));
         let program = std::env::current_exe().map_err(start)?;
         let interrupted = Arc::new(AtomicBool::new(false));
@@ -100,7 +100,7 @@ impl Watcher {
                     self.progress.note("stopping after a checkpoint; Ctrl-C again ends at once");
                 }
             };
-            let training = train_locally(&program, order, stop, &mut on_event);
+            let training = train_locally_with(&program, order, recipe_folder, stop, &mut on_event);
             tokio::select! {
                 ending = training => ending.map_err(start),
                 () = twice_interrupted() => Err(Failure::Interrupted(None)),

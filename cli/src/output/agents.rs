@@ -81,6 +81,15 @@ fn open(agent: &AgentView) -> String {
     if is_available { agent.vram_bytes_available.to_string() } else { "–".into() }
 }
 
+/// Returns a line for each program and host that an agent allows as a reward.
+fn allowed_rewards(agent: &AgentView) -> Vec<String> {
+    let (name, allowed) = (&agent.name, &agent.offer.allowed_rewards);
+    let commands = allowed.commands.iter().map(|command| format!("command {command}"));
+    let hosts = allowed.hosts.iter().map(|host| format!("host {host}"));
+    let line = |what: String| format!("{name}: allows the reward {}", sanitize_line(&what));
+    commands.chain(hosts).map(line).collect()
+}
+
 impl Show for AgentList<'_> {
     fn table(&self, style: Style) -> String {
         let columns = [
@@ -118,8 +127,9 @@ impl Show for AgentList<'_> {
         let unavailable = |agent: &AgentView| {
             Some(format!("{}: {}", agent.name, unavailable_reason(agent, self.now_ms)?))
         };
-        let unavailable: Vec<String> = self.agents.iter().filter_map(unavailable).collect();
-        if unavailable.is_empty() { text } else { format!("{text}\n\n{}", unavailable.join("\n")) }
+        let mut notes: Vec<String> = self.agents.iter().filter_map(unavailable).collect();
+        notes.extend(self.agents.iter().flat_map(allowed_rewards));
+        if notes.is_empty() { text } else { format!("{text}\n\n{}", notes.join("\n")) }
     }
 
     fn json(&self) -> Value {
