@@ -14,7 +14,10 @@ use tokio::time::timeout;
 
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::{FollowMode, fleet_device, follow, upload_and_submit, with_user};
+use crate::fleet::{
+    FollowMode, Selector, fleet_device, follow, note_missing_permission, submit_resuming,
+    with_uploads, with_user,
+};
 use crate::hub::ModelFiles;
 use crate::output::{
     Colour, EstimateReport, ExplanationReport, JobCard, Mode, Show, Style, Table, sanitize,
@@ -55,6 +58,9 @@ pub(crate) struct Submit {
     /// Run only on an agent with this label; may be given several times
     #[arg(long = "label", value_name = "WORD")]
     labels: Vec<String>,
+    /// Start from the last checkpoint of this job, which learned from rewards and failed
+    #[arg(long, value_name = "JOB")]
+    resume: Option<Selector>,
 }
 
 impl Submit {
@@ -70,6 +76,11 @@ impl Submit {
         }
         let had_sweep = disk.file.sweep.is_some();
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
+        let online = planned.recipe.objective.online();
+        // An earlier coordinator would ignore the option.
+        if self.resume.is_some() && online.is_none() {
+            return Err(Failure::usage("--resume is for the tasks grpo, rloo, online_dpo and ppo"));
+        }
         // The coordinator decides the data type. This is what it is expected to decide.
         let device = match context.client() {
             Ok(client) if !planned.recipe.file().names_dtype() => {
@@ -95,15 +106,22 @@ impl Submit {
                 .note("the recipe's `sweep` is left out; `fleetune sweep` sends every combination");
         }
         let client = context.client()?;
-        let submitted = upload_and_submit(&client, async |client| {
+        let resume = match &self.resume {
+            Some(job) => Some(job.resolve_one(&client).await?),
+            None => None,
+        };
+        let submitted = with_uploads(&client, async |client| {
             let inputs = upload(client, &files, &mut HashMap::new(), output).await?;
             let mut spec = planned.job(inputs)?;
             spec.user = self.user.clone().unwrap_or(spec.user);
-            Ok(vec![spec])
+            submit_resuming(client, &[spec], resume).await
         })
         .await?;
         submitted.refusal(output.style_notes())?;
         let id = submitted.ids()[0];
+        if online.is_some_and(|online| online.rewards.iter().any(|it| it.external().is_some())) {
+            note_missing_permission(&client, id, output).await;
+        }
         if !self.wait && !self.follow {
             return output.show(&submitted);
         }

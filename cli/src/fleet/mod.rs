@@ -21,6 +21,7 @@ pub(crate) use logins::{Logins, Origin, RunningCoordinator, login_of, same_serve
 pub(crate) use pull::{best_job, pull, result_of};
 pub(crate) use selector::Selector;
 pub(crate) use submission::{
-    fleet_device, note_empty_fleet, submit, upload_and_submit, with_uploads, with_user,
+    fleet_device, note_empty_fleet, note_missing_permission, submit, submit_resuming,
+    upload_and_submit, with_uploads, with_user,
 };
 pub(crate) use user::own_user;

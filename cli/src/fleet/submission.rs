@@ -92,9 +92,18 @@ pub(crate) fn with_user(client: &Client, spec: &JobSpec) -> JobSpec {
 
 /// Submits jobs in one request.
 pub(crate) async fn submit(client: &Client, specs: &[JobSpec]) -> Result<Submitted, Failure> {
+    submit_resuming(client, specs, None).await
+}
+
+/// Submits jobs in one request. With `resume`, the only job starts from that job's checkpoint.
+pub(crate) async fn submit_resuming(
+    client: &Client,
+    specs: &[JobSpec],
+    resume: Option<JobId>,
+) -> Result<Submitted, Failure> {
     let request = RequestId(uuid::Uuid::new_v4().to_string());
     let specs: Vec<_> = specs.iter().map(|spec| with_user(client, spec)).collect();
-    let outcomes = client.submit(&request, &specs).await?;
+    let outcomes = client.submit_resuming(&request, &specs, resume).await?;
     let mut submitted = Submitted { accepted: Vec::new(), refused: Vec::new() };
     for (spec, outcome) in specs.iter().zip(outcomes) {
         match outcome {
@@ -103,6 +112,20 @@ pub(crate) async fn submit(client: &Client, specs: &[JobSpec]) -> Result<Submitt
         }
     }
     Ok(submitted)
+}
+
+/// Says why a job waits if no agent allows its rewards. The job is queued already, so an error is
+/// only a note.
+pub(crate) async fn note_missing_permission(client: &Client, job: JobId, output: &Output) {
+    match client.explain(job).await {
+        Ok(why) if why.summary.contains("--allow-reward-") => {
+            output.note(&format!("job {job} waits: {}", sanitize_line(&why.summary)));
+        }
+        Ok(_) => {}
+        Err(error) => output.note(&sanitize_line(&format!(
+            "cannot tell whether an agent allows the rewards of job {job}: {error}"
+        ))),
+    }
 }
 
 impl Submitted {

@@ -46,7 +46,7 @@ impl Fleet {
         caller: &Caller,
         request: v1::SubmitRequest,
     ) -> Result<v1::SubmitReply, Error> {
-        let v1::SubmitRequest { request_id, specs } = request;
+        let v1::SubmitRequest { request_id, specs, resume_job } = request;
         let names: Vec<String> = specs.iter().map(|it| it.name.clone()).collect();
         caller.set_subject(names.join(", "));
         let request = request_id_of(request_id)?;
@@ -63,7 +63,12 @@ impl Fleet {
         };
         let specs = specs.into_iter().map(owned);
         let specs = specs.collect::<Result<Vec<_>, _>>()?;
-        let outcomes = submission::submit(&self.coordinator, caller, request, specs).await?;
+        let outcomes = match resume_job.map(JobId) {
+            Some(failed) => {
+                submission::resume(&self.coordinator, caller, request, specs, failed).await?
+            }
+            None => submission::submit(&self.coordinator, caller, request, specs).await?,
+        };
         submission::audit(caller, &names, &outcomes);
         let outcomes = outcomes.into_iter().map(|outcome| v1::SubmitOutcome {
             outcome: Some(match outcome {

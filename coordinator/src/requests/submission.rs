@@ -4,7 +4,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use fleetune_scheduler::state::{Command, Reply, State, Submitted};
-use fleetune_shared::{Input, JobSpec, MergeSpec, RequestId, RewardModelName, Role, Work};
+use fleetune_shared::{
+    ArtifactFile, Input, JobId, JobSpec, MergeSpec, RequestId, RewardModelName, Role, Work,
+};
 
 use super::caller::Caller;
 use crate::coordinator::Coordinator;
@@ -28,7 +30,45 @@ pub(crate) async fn submit(
     }
     let files = specs.iter().flat_map(|spec| &spec.inputs).map(|it| it.file.clone()).collect();
     let now_ms = coordinator.clock.now_ms();
-    match coordinator.submit(files, Command::Submit { request, specs, now_ms }).await? {
+    propose(coordinator, files, Command::Submit { request, specs, now_ms }).await
+}
+
+/// Submits a job that starts from the checkpoint of the job `failed`. Its trainer checks that recipe,
+/// model and data are those of the checkpoint.
+pub(crate) async fn resume(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    request: RequestId,
+    specs: Vec<JobSpec>,
+    failed: JobId,
+) -> Result<Vec<Submitted>, Error> {
+    let Ok([spec]) = <[JobSpec; 1]>::try_from(specs) else {
+        return Err(Error::Invalid(format!("only one job can resume job {failed}")));
+    };
+    let checkpoint = coordinator.state(|state| {
+        require_named(state, caller, &spec)?;
+        caller.require_read(state, failed, "resume it")?;
+        let checkpoint = state.job(failed).and_then(|job| job.resumable_checkpoint());
+        checkpoint.filter(|_| !spec.rewards().is_empty()).cloned().ok_or_else(|| {
+            Error::Invalid(format!(
+                "job {failed} has no checkpoint that this job can resume; only a failed job that \
+                 learns from rewards keeps its last one, until its files are removed"
+            ))
+        })
+    })?;
+    require_reward_models(&format!("job `{}`", spec.name), spec.reward_models(), &spec.inputs)?;
+    let inputs = spec.inputs.iter().map(|input| &input.file);
+    let files = inputs.chain(&checkpoint.files).cloned().collect();
+    let (spec, now_ms) = (Box::new(spec), coordinator.clock.now_ms());
+    propose(coordinator, files, Command::Resume { request, spec, checkpoint, now_ms }).await
+}
+
+async fn propose(
+    coordinator: &Arc<Coordinator>,
+    files: Vec<ArtifactFile>,
+    command: Command,
+) -> Result<Vec<Submitted>, Error> {
+    match coordinator.submit(files, command).await? {
         Reply::Submitted(outcomes) => Ok(outcomes),
         _ => Err(Error::Internal("a submission got an unexpected reply".into())),
     }

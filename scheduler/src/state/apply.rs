@@ -1,7 +1,7 @@
 //! Application of entries, and the transitions that create and end jobs.
 
 use fleetune_shared::view::Explanation;
-use fleetune_shared::{AttemptEnd, JobId, JobSpec, RequestId, UserName};
+use fleetune_shared::{Artifact, AttemptEnd, JobId, JobSpec, RequestId, UserName};
 
 use super::effect::{Outcome, done};
 use super::record::Measured;
@@ -48,7 +48,10 @@ impl State {
         let refusal = refusals.first().map(|(_, why)| why.summary.clone());
         match command {
             Command::Submit { request, specs, now_ms } => {
-                Ok(self.submit(request, specs, refusals, now_ms))
+                Ok(self.submit(request, specs, None, refusals, now_ms))
+            }
+            Command::Resume { request, spec, checkpoint, now_ms } => {
+                Ok(self.submit(request, vec![*spec], Some(&checkpoint), refusals, now_ms))
             }
             Command::Cancel { job, now_ms } => self.cancel(job, now_ms),
             Command::ShareJob { job, user, shared } => self.share_job(job, user, shared),
@@ -107,6 +110,7 @@ impl State {
         &mut self,
         request: RequestId,
         specs: Vec<JobSpec>,
+        checkpoint: Option<&Artifact>,
         refusals: Vec<(usize, Explanation)>,
         now_ms: u64,
     ) -> (Reply, Vec<Effect>) {
@@ -123,6 +127,9 @@ impl State {
                     return Submitted::Refused(Box::new(why));
                 }
                 let id = self.accept(spec, None, now_ms);
+                if checkpoint.is_some() {
+                    self.change(id, |job| job.checkpoint = checkpoint.cloned());
+                }
                 effects.push(Effect::JobChanged(id));
                 Submitted::Accepted(id)
             })

@@ -24,6 +24,17 @@ pub enum Command {
         /// Time of the command.
         now_ms: u64,
     },
+    /// Submits a job that starts from the checkpoint of a failed one.
+    Resume {
+        /// ID of the request; a retry has the same one.
+        request: RequestId,
+        /// Specification of the new job.
+        spec: Box<JobSpec>,
+        /// The checkpoint, whose blobs are stored.
+        checkpoint: Artifact,
+        /// Time of the command.
+        now_ms: u64,
+    },
     /// Cancels a job.
     Cancel {
         /// ID of the job.
@@ -258,6 +269,7 @@ impl Command {
     pub fn now_ms(&self) -> Option<u64> {
         match self {
             Self::Submit { now_ms, .. }
+            | Self::Resume { now_ms, .. }
             | Self::Cancel { now_ms, .. }
             | Self::Join { now_ms, .. }
             | Self::AgentLost { now_ms, .. }

@@ -99,7 +99,8 @@ impl State {
         let (mut refusals, mut placement, mut consequences) = (Vec::new(), None, None);
         match &command {
             Command::Submit { specs, .. } => refusals = self.refusals(specs, explain),
-            Command::BeginTrial { start: TrialStart::Job { spec, .. }, .. }
+            Command::Resume { spec, .. }
+            | Command::BeginTrial { start: TrialStart::Job { spec, .. }, .. }
             | Command::BeginStage { start: StageStart::Job { spec }, .. } => {
                 refusals = self.refusals(std::slice::from_ref(spec), explain);
             }

@@ -185,20 +185,28 @@ pub struct Failure {
 
 impl Job {
     /// Returns the stored files of the job: its inputs, its result, and its checkpoint until it
-    /// ends. Failed and cancelled jobs cannot be resumed, so their checkpoints are not included.
-    /// A server keeps no file beyond its end.
+    /// ends or as long as it can be resumed. A server keeps no file beyond its end.
     pub fn files(&self) -> impl Iterator<Item = &ArtifactFile> {
         let made = match &self.phase {
             Phase::Queued | Phase::Assigned(_) | Phase::Running(_) | Phase::Paused { .. } => {
                 self.checkpoint.as_ref()
             }
             Phase::Succeeded { artifact, .. } => Some(artifact),
-            Phase::Failed | Phase::Cancelled | Phase::Pruned { .. } => None,
+            Phase::Failed => self.resumable_checkpoint(),
+            Phase::Cancelled | Phase::Pruned { .. } => None,
         };
         let inputs = self.spec.inputs.iter().map(|input| &input.file);
         let files = inputs.chain(made.into_iter().flat_map(|artifact| &artifact.files));
         let is_ended_server = self.spec.server().is_some() && self.is_final();
         files.filter(move |_| self.files_removed_ms.is_none() && !is_ended_server)
+    }
+
+    /// Returns the checkpoint from which a new job can continue this one. Only a failed job that
+    /// learns from rewards keeps it, because the cause may lie outside of its inputs.
+    #[must_use]
+    pub fn resumable_checkpoint(&self) -> Option<&Artifact> {
+        let is_kept = self.phase == Phase::Failed && self.files_removed_ms.is_none();
+        self.checkpoint.as_ref().filter(|_| is_kept && !self.spec.rewards().is_empty())
     }
 
     /// Returns whether a result of the job is stored.

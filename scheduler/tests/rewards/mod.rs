@@ -1,8 +1,11 @@
 //! Jobs whose rewards need the permission of an agent's owner.
 
-use fleetune_scheduler::state::{Command, Submitted};
+use fleetune_scheduler::state::{Command, Reply, Report, Submitted};
 use fleetune_shared::view::Verdict;
-use fleetune_shared::{ByteSize, JobSpec, Offer, RewardPermissions};
+use fleetune_shared::{
+    Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, FailureKind, JobId, JobSpec, Offer,
+    RequestId, RewardPermissions,
+};
 
 use crate::scenario::{Fleet, asks, name, offer};
 
@@ -59,6 +62,38 @@ fn a_job_that_no_permission_helps_is_refused() {
     assert!(refusal(&mut fleet, "{expression: '1'}").contains("which cannot read this job"));
     fleet.join_with("small", allowing(2.0, &[], &[]), &[]);
     assert!(refusal(&mut fleet, EXTERNAL).contains("too little"));
+}
+
+#[test]
+fn only_a_failed_job_with_rewards_keeps_its_checkpoint_for_a_new_job() {
+    let mut fleet = Fleet::new();
+    fleet.join_with("desk", allowing(8.0, &[], &[]), &[]);
+    let name_of_file = "state".to_owned().try_into().unwrap();
+    let file = ArtifactFile { name: name_of_file, blob: BlobHash([7; 32]), bytes: ByteSize(1) };
+    let checkpoint = Artifact { kind: ArtifactKind::Checkpoint, step: 2, files: vec![file] };
+    let spec = learns(1.0, "{expression: '1'}");
+    for (spec, files) in [(asks(1.0, ""), 0), (spec.clone(), 1)] {
+        let job = fleet.submit(spec);
+        fleet.settle();
+        let (agent, attempt, now_ms) = (name("desk"), fleet.job(job).attempt, fleet.now_ms);
+        let (kind, message) = (FailureKind::Input, "NaN".into());
+        let failed = Report::Failed { kind, message, vram_bytes_peak: None };
+        for report in [Report::Checkpoint { artifact: checkpoint.clone() }, failed] {
+            fleet.apply(Command::Report { agent: agent.clone(), job, attempt, report, now_ms });
+        }
+        assert!(fleet.job(job).is_final());
+        assert_eq!(fleet.job(job).files().count(), files);
+    }
+    let (request, now_ms) = (RequestId("again".into()), fleet.now_ms);
+    let resume = Command::Resume { request, spec: Box::new(spec), checkpoint, now_ms };
+    for _ in 0..2 {
+        let accepted = Reply::Submitted(vec![Submitted::Accepted(JobId(3))]);
+        assert_eq!(fleet.apply(resume.clone()).reply, Ok(accepted));
+    }
+    assert_eq!(fleet.job(JobId(3)).checkpoint.as_ref(), fleet.job(JobId(2)).resumable_checkpoint());
+    fleet.apply(Command::RemoveFiles { jobs: [JobId(2)].into(), now_ms });
+    assert_eq!(fleet.job(JobId(2)).resumable_checkpoint(), None);
+    assert_eq!(fleet.job(JobId(3)).files().count(), 1);
 }
 
 #[test]
