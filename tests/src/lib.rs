@@ -13,7 +13,7 @@ use std::path::PathBuf;
 pub use process::Process;
 pub use sandbox::{Sandbox, free_address};
 pub use slow_line::slow_line;
-pub use webhook::webhook;
+pub use webhook::{json_server, webhook};
 
 /// Returns the path of a file or folder in `tests/fixtures`.
 #[must_use]

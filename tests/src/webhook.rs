@@ -1,4 +1,4 @@
-//! Receiver of notifications.
+//! Receiver of notifications and of requests for rewards.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -13,6 +13,15 @@ use serde_json::Value;
 /// If no port is free.
 #[must_use]
 pub fn webhook(status: u16) -> (String, mpsc::Receiver<Value>) {
+    json_server(status, "")
+}
+
+/// Starts a server that hands on the bodies of its requests, and answers each with `reply`.
+///
+/// # Panics
+/// If no port is free.
+#[must_use]
+pub fn json_server(status: u16, reply: &'static str) -> (String, mpsc::Receiver<Value>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}/hook", listener.local_addr().expect("an address"));
     let (sender, bodies) = mpsc::channel();
@@ -29,7 +38,7 @@ pub fn webhook(status: u16) -> (String, mpsc::Receiver<Value>) {
                     break body;
                 }
             };
-            let _ = write!(stream, "HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n");
+            let _ = write!(stream, "HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n{reply}");
             if sender.send(body).is_err() {
                 return;
             }

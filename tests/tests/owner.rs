@@ -3,6 +3,9 @@
 //! The agent `desk` is a workstation that its owner uses. The agent `rack` has another GPU and
 //! takes over the job.
 
+#[path = "owner/rewards.rs"]
+mod rewards;
+
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -33,14 +36,20 @@ fn machine(gpu: GpuAnswer) -> Answers {
     Answers { gpus: vec![gpu], ..Answers::default() }
 }
 
+/// Starts the agent `desk`, and returns the stub of its driver.
+fn start_desk(sandbox: &mut Sandbox, options: &[&str]) -> Stub {
+    let desk = Stub::write(sandbox.folder(), &machine(GpuAnswer::rtx_3080())).unwrap();
+    let library = fleetune_stub_nvml::library().unwrap().display().to_string();
+    let answers = desk.answers().display().to_string();
+    let driver = [("FLEETUNE_NVML", &library[..]), (ANSWERS, &answers), ("TZ", "UTC")];
+    sandbox.start_agent_with("desk", options, &driver);
+    desk
+}
+
 impl Scenario {
     fn begin(options: &[&str], steps: u32) -> Self {
         let mut sandbox = Sandbox::new(PROGRAM);
-        let desk = Stub::write(sandbox.folder(), &machine(GpuAnswer::rtx_3080())).unwrap();
-        let library = fleetune_stub_nvml::library().unwrap().display().to_string();
-        let answers = desk.answers().display().to_string();
-        let driver = [("FLEETUNE_NVML", &library[..]), (ANSWERS, &answers), ("TZ", "UTC")];
-        sandbox.start_agent_with("desk", options, &driver);
+        let desk = start_desk(&mut sandbox, options);
         let job = sandbox.submit(&recipe(&sandbox, steps));
         let scenario = Self { sandbox, desk, job };
         scenario.wait("a checkpoint", |job| job["checkpoint_step"].as_u64());
