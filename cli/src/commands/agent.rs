@@ -38,14 +38,14 @@ pub(crate) struct Agent {
     /// machine
     #[arg(long, env = "FLEETUNE_JOIN_TOKEN", hide_env_values = true)]
     token: Option<Token>,
-    #[command(flatten)]
-    gpu: GpuArgs,
     /// Serve cached models and data to other agents at this address, such as 0.0.0.0:7071
     #[arg(long, value_name = "ADDRESS")]
     share: Option<SocketAddr>,
     /// Address that other agents connect to, if it is not the one in --share
     #[arg(long, value_name = "HOST:PORT", requires = "share", value_parser = host_and_port)]
     share_as: Option<String>,
+    #[command(flatten)]
+    gpu: GpuArgs,
 }
 
 #[derive(Debug, Subcommand)]
