@@ -151,16 +151,17 @@ async fn plan_recipe(
     let is_sweep = stage.sweep.is_some();
     let refused_sweep =
         |error: fleetune_scheduler::sweep::SweepError| refused(format!("stage `{name}`: {error}"));
-    let mut trials = Vec::new();
-    if is_sweep {
+    let runs: Vec<ResolvedRecipe> = if is_sweep {
         sweep::prepare_recipe(&mut disk.file, &context.output).map_err(refused_sweep)?;
-        trials.extend(sweep::plan(&disk)?.into_iter().map(|(_, trial)| trial));
-    }
-    let recipe = if is_sweep { disk.file.for_trials().try_into()? } else { disk.recipe()? };
-    let makes_adapter = recipe.method.makes_adapter();
-    let resolved = ResolvedRecipe::new(&disk, recipe)?;
-    let runs = if is_sweep { &trials[..] } else { std::slice::from_ref(&resolved) };
-    require_one_base(planned, name, runs, model)?;
+        sweep::plan(&disk)?.into_iter().map(|(_, trial)| trial).collect()
+    } else {
+        vec![ResolvedRecipe::new(&disk, disk.recipe()?)?]
+    };
+    require_one_base(planned, name, &runs, model)?;
+    // The recipe of a sweep may be incomplete without the values of a trial.
+    let resolved = runs.into_iter().next();
+    let resolved = resolved.ok_or_else(|| refused(format!("stage `{name}` has no trial")))?;
+    let makes_adapter = resolved.recipe.method.makes_adapter();
     let own = Base::of(&resolved, model);
     let work = if is_sweep {
         PlannedWork::Sweep(Box::new(disk), written)

@@ -33,6 +33,9 @@ mod tests {
         );
         let expected =
             [("sft", InputRole::Adapter), ("a", InputRole::Reward), ("b", InputRole::Reward)];
-        assert_eq!(references(&recipe.unwrap()), expected.map(|(name, role)| (name.into(), role)));
+        assert_eq!(
+            references(&recipe.unwrap()),
+            expected.map(|(name, role)| (name.to_owned(), role))
+        );
     }
 }
