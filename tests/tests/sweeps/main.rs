@@ -2,6 +2,7 @@
 
 mod commands;
 mod requests;
+mod rewards;
 mod served;
 
 use std::fs;

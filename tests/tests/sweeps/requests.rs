@@ -26,6 +26,12 @@ async fn coordinator_refuses_a_bad_sweep_alone_and_as_a_stage() {
         ("notify: /a/program\nsweep: {parameters: {notify: [null]}}", 0, "`notify`"),
         ("sweep: {parameters: {r: [2, 4000]}}", 0, "`r` is 4000"),
         ("sweep: {parameters: {r: [2]}}", 2, "two input files"),
+        (
+            "task: grpo\nmax_length: 64\nmax_completion_length: 8\nrewards: [{model: judge}]\n\
+             sweep: {parameters: {r: [2]}}",
+            1,
+            "lacks the files of reward model \"judge\"",
+        ),
     ] {
         let text = format!("model_name_or_path: m\ndataset_name: d\ntest_split_size: 2\n{keys}");
         let inputs = vec![SweepInputs {

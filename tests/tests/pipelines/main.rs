@@ -1,4 +1,6 @@
-//! A pipeline of four stages: fine-tuning, preference tuning, a merge and an evaluation.
+//! Pipelines of training runs, sweeps, merges and evaluations.
+
+mod reward_models;
 
 use std::fs;
 use std::path::Path;
