@@ -41,7 +41,7 @@ pub(crate) struct Outbox {
     reports: BTreeMap<u64, PendingReport>,
     queue: VecDeque<Item>,
     telemetry_count: usize,
-    /// Metrics sent within the last [`RESEND_AGE_MAX`].
+    /// Metrics and sample answers sent within the last [`RESEND_AGE_MAX`].
     recent: VecDeque<(Instant, AttemptId, Box<Message>)>,
     sequence: u64,
 }
@@ -81,6 +81,18 @@ impl Outbox {
         self.queue.push_back(Item::Telemetry(id, Box::new(message)));
     }
 
+    /// Queues sample answers in place of the attempt's earlier ones, because they are large and the
+    /// coordinator keeps only the latest.
+    pub(crate) fn push_samples(&mut self, id: AttemptId, samples: v1::AttemptSamples) {
+        let is_replaced =
+            |of: &AttemptId, message: &Message| *of == id && matches!(message, Message::Samples(_));
+        let queued = self.queue.len();
+        self.queue.retain(|item| !matches!(item, Item::Telemetry(of, it) if is_replaced(of, it)));
+        self.telemetry_count -= queued - self.queue.len();
+        self.recent.retain(|(_, of, message)| !is_replaced(of, message));
+        self.push_telemetry(id, Message::Samples(samples));
+    }
+
     /// Returns whether no message is queued.
     pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
@@ -93,7 +105,7 @@ impl Outbox {
                 Item::Telemetry(id, message) => {
                     self.telemetry_count -= 1;
                     self.keep_recent(now);
-                    if matches!(*message, Message::Metrics(_)) {
+                    if matches!(*message, Message::Metrics(_) | Message::Samples(_)) {
                         self.recent.push_back((now, id, message.clone()));
                     }
                     return Some(*message);
@@ -195,6 +207,7 @@ mod tests {
                 Message::Report(report) => format!("{}:{}", report.sequence, report.job),
                 Message::Log(log) => log.text,
                 Message::Metrics(metrics) => format!("step {}", metrics.metrics.unwrap().step),
+                Message::Samples(sent) => format!("samples {}", sent.samples.unwrap().step),
                 other => panic!("{other:?}"),
             });
         }
@@ -253,6 +266,22 @@ mod tests {
         outbox.on_disconnected(start + RESEND_AGE_MAX + Duration::from_secs(1));
         outbox.resend();
         assert_eq!(drain(&mut outbox), ["step 2", "step 3"]);
+    }
+
+    #[test]
+    fn only_the_latest_samples_of_an_attempt_are_kept() {
+        let samples = |step| v1::AttemptSamples {
+            samples: Some(v1::Samples { step, answers: Vec::new() }),
+            ..v1::AttemptSamples::default()
+        };
+        let (mut outbox, now) = (Outbox::new(0), Instant::now());
+        outbox.push_samples(id(1), samples(1));
+        outbox.push_samples(id(2), samples(7));
+        drain_at(&mut outbox, now);
+        outbox.push_samples(id(1), samples(2));
+        outbox.push_samples(id(1), samples(3));
+        outbox.on_disconnected(now);
+        assert_eq!(drain(&mut outbox), ["samples 7", "samples 3"]);
     }
 
     #[test]

@@ -458,6 +458,7 @@ impl Session {
     fn forward(&mut self, message: AttemptMessage) {
         let (AttemptMessage::Report { id, .. }
         | AttemptMessage::Metrics { id, .. }
+        | AttemptMessage::Samples { id, .. }
         | AttemptMessage::Log { id, .. }) = &message;
         let id = *id;
         if self.attempts.get(&id).is_none_or(|control| *control.borrow() == Control::Kill) {
@@ -471,6 +472,10 @@ impl Session {
             AttemptMessage::Metrics { metrics, .. } => {
                 let metrics = Some(metrics.into());
                 self.outbox.push_telemetry(id, Up::Metrics(v1::Metrics { job, attempt, metrics }));
+            }
+            AttemptMessage::Samples { samples, .. } => {
+                let samples = v1::AttemptSamples { job, attempt, samples: Some(samples.into()) };
+                self.outbox.push_samples(id, samples);
             }
             AttemptMessage::Log { at_ms, text, .. } => {
                 self.outbox.push_telemetry(id, Up::Log(v1::Log { job, attempt, at_ms, text }));

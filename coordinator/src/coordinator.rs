@@ -138,8 +138,10 @@ impl Coordinator {
     /// Returns the view of a job with all details. Replies use `requests::Views`.
     pub(crate) fn job_view(&self, id: JobId) -> Option<JobView> {
         let liveness = self.sessions.liveness();
-        let view = self.state(|state| state.job(id).map(|job| view::job(state, &liveness, job)))?;
-        Some(JobView { latest: self.journal.latest(id), ..view })
+        let mut view =
+            self.state(|state| state.job(id).map(|job| view::job(state, &liveness, job)))?;
+        self.journal.add_progress(&mut view);
+        Some(view)
     }
 
     /// Returns an error if the disk would be nearly full after writing `bytes` bytes.

@@ -32,6 +32,49 @@ pub struct StepMetrics {
     pub extra: BTreeMap<String, f64>,
 }
 
+/// Main metrics of a run of `grpo`, `rloo`, `online_dpo` or `ppo`, whose loss says little.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RewardProgress {
+    /// Mean reward of the last step.
+    pub reward: f64,
+    /// Mean reward of the first step.
+    pub reward_first: f64,
+    /// Mean reward of the last evaluation on held-out prompts.
+    pub eval_reward: Option<f64>,
+    /// Highest mean reward of an evaluation.
+    pub eval_reward_best: Option<f64>,
+    /// KL divergence from the reference model in the last step; `None` without a reference.
+    pub kl: Option<f64>,
+    /// Mean tokens of an answer in the last step.
+    pub completion_length: Option<f64>,
+}
+
+impl RewardProgress {
+    /// Returns the progress after some steps, oldest first; `None` if none has a reward.
+    #[must_use]
+    pub fn of<'a>(steps: impl IntoIterator<Item = &'a StepMetrics>) -> Option<Self> {
+        steps.into_iter().fold(None, Self::after)
+    }
+
+    /// Returns the progress after one more step. Values that the step lacks are kept.
+    #[must_use]
+    pub fn after(before: Option<Self>, step: &StepMetrics) -> Option<Self> {
+        let value = |name: &str| step.extra.get(name).copied().filter(|value| value.is_finite());
+        let (reward, evaluated) = (value("reward"), value("eval_reward"));
+        let first = |reward_first| Self { reward_first, ..Self::default() };
+        let before = before.or_else(|| reward.map(first))?;
+        Some(Self {
+            reward: reward.unwrap_or(before.reward),
+            reward_first: before.reward_first,
+            eval_reward: evaluated.or(before.eval_reward),
+            eval_reward_best: evaluated.into_iter().chain(before.eval_reward_best).reduce(f64::max),
+            kl: value("kl").or(before.kl),
+            completion_length: value("completions/mean_length").or(before.completion_length),
+        })
+    }
+}
+
 /// Best evaluation of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BestEvaluation {
@@ -92,6 +135,9 @@ pub struct TrainSummary {
     pub best: Option<BestEvaluation>,
     /// Value of `metric_for_best_model` for the resulting model, if it was evaluated.
     pub eval_metric: Option<f64>,
+    /// Rewards of a run that learns from them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rewards: Option<RewardProgress>,
     /// Values measured by an evaluation job, by their names in lm-evaluation-harness.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub results: BTreeMap<String, f64>,

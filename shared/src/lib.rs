@@ -29,6 +29,7 @@ mod pipeline;
 mod ratio;
 mod reward_model;
 mod reward_permissions;
+mod samples;
 mod selection;
 mod source;
 mod sweep;
@@ -42,7 +43,7 @@ pub use artifact::{
 };
 pub use availability::{Availability, OwnerActivity, format_duration};
 pub use estimate::{Estimate, EstimatePart, MERGE_PROMPT_TOKENS};
-pub use event::{BestEvaluation, StepMetrics, TrainSummary, TrainerEvent};
+pub use event::{BestEvaluation, RewardProgress, StepMetrics, TrainSummary, TrainerEvent};
 pub use fleetune_basics::*;
 pub use fleetune_spec::*;
 pub use gpu::Offer;
@@ -65,6 +66,7 @@ pub use reward_model::RewardModelName;
 pub use reward_permissions::{
     AllowedCommand, AllowedHost, PermissionError, RewardPermissions, reward_targets,
 };
+pub use samples::Samples;
 pub use selection::{JobSelection, Removal, job_ranges};
 pub use source::Source;
 pub use sweep::{

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Accuracy, AgentName, Artifact, Attempt, AttemptRecord, BatchChange, ByteSize, Estimate,
     FailureKind, Gpu, GpuFamily, Input, JobId, Lineage, ModelSpec, Offer, PeakSource, Ratio,
-    StepMetrics, SweepView, Telemetry, TrainSummary,
+    RewardProgress, StepMetrics, SweepView, Telemetry, TrainSummary,
 };
 
 /// Phase of a job, for users and scripts.
@@ -105,6 +105,9 @@ pub struct JobView {
     pub steps_total: Option<u64>,
     /// Metrics of the last reported step.
     pub latest: Option<StepMetrics>,
+    /// Rewards so far, if the job learns from them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewards: Option<RewardProgress>,
     /// Optimizer step of the last checkpoint.
     pub checkpoint_step: Option<u64>,
     /// Totals of a successful run.
@@ -182,6 +185,9 @@ pub struct JobSummary {
     /// Lowest loss of an evaluation on held-out rows.
     #[serde(default)]
     pub eval_loss_best: Option<f64>,
+    /// Rewards so far, if the job learns from them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewards: Option<RewardProgress>,
     /// Throughput of the last completed step, or of the whole run after the job has succeeded.
     pub tokens_per_second: Option<f64>,
     /// Total number of steps; `None` until the trainer has reported it.
@@ -223,6 +229,7 @@ impl JobSummary {
             self.eval_loss = summary.eval_loss_last;
             let best = summary.best.as_ref().filter(|best| best.metric == "eval_loss");
             self.eval_loss_best = best.map(|best| best.value).or(summary.eval_loss_last);
+            self.rewards = summary.rewards;
             self.tokens_per_second = Some(summary.tokens_per_second);
         }
     }
@@ -250,6 +257,7 @@ impl From<&JobView> for JobSummary {
             loss: None,
             eval_loss: None,
             eval_loss_best: None,
+            rewards: job.rewards,
             tokens_per_second: None,
             steps_total: job.steps_total,
             checkpoint_step: job.checkpoint_step,

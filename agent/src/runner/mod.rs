@@ -449,6 +449,7 @@ impl TrainerListener<'_> {
                 self.reporter.notify(Change::Started(v1::Started { step, steps_total })).await;
             }
             TrainerEvent::Step(metrics) => self.reporter.metrics(metrics).await,
+            TrainerEvent::Samples { step, answers } => self.reporter.samples(step, answers).await,
             TrainerEvent::Checkpoint { step, folder } => {
                 let workspace = self.workspace.clone();
                 match blocking(move || workspace.stage_checkpoint(&folder)).await {
@@ -458,7 +459,6 @@ impl TrainerListener<'_> {
             }
             TrainerEvent::Progress { .. }
             | TrainerEvent::Peak { .. }
-            | TrainerEvent::Samples { .. }
             | TrainerEvent::Paused { .. }
             | TrainerEvent::Finished { .. }
             | TrainerEvent::Failed { .. } => {}

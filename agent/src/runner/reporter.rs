@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use fleetune_proto::client::{Client, ClientError, ErrorCode};
 use fleetune_proto::v1::{self, report::Change};
-use fleetune_shared::{ArtifactFile, FailureKind, FileName, StepMetrics};
+use fleetune_shared::{ArtifactFile, FailureKind, FileName, SampleAnswer, Samples, StepMetrics};
 use tokio::sync::{mpsc, oneshot};
 use uuid::Uuid;
 
@@ -21,6 +21,8 @@ pub(crate) enum AttemptMessage {
     Report { id: AttemptId, change: Box<Change>, answer: oneshot::Sender<Answer> },
     /// Metrics of one step.
     Metrics { id: AttemptId, metrics: StepMetrics },
+    /// Sample answers of one generation.
+    Samples { id: AttemptId, samples: Samples },
     /// One log line.
     Log { id: AttemptId, at_ms: u64, text: String },
 }
@@ -122,6 +124,11 @@ impl AttemptReporter {
 
     pub(super) async fn metrics(&self, metrics: StepMetrics) {
         self.send(AttemptMessage::Metrics { id: self.id, metrics }).await;
+    }
+
+    pub(super) async fn samples(&self, step: u64, answers: Vec<SampleAnswer>) {
+        let samples = Samples { step, answers }.bounded();
+        self.send(AttemptMessage::Samples { id: self.id, samples }).await;
     }
 
     pub(super) async fn log(&self, text: String) {

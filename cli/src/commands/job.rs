@@ -6,15 +6,17 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use fleetune_proto::{Client, ClientError, ErrorCode};
 use fleetune_shared::view::{JobPhase, JobSummary, JobView};
-use fleetune_shared::{JobId, UserName, job_ranges};
+use fleetune_shared::{JobId, Samples, UserName, job_ranges};
 use serde_json::json;
 
 use super::remove::Remove;
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::{Selector, show_jobs};
-use crate::output::{ExplanationReport, JobCard, JobList, iso, now_ms, sanitize, sanitize_line};
-use crate::plot::{self, Chart};
+use crate::output::{
+    ExplanationReport, JobCard, JobHistory, JobList, iso, now_ms, sanitize, sanitize_line,
+};
+use crate::plot::{self, JobCharts};
 use crate::{metrics, tui};
 
 /// Commands for jobs. Jobs are selected by number (7), range (3-5) or as `last`.
@@ -22,7 +24,7 @@ use crate::{metrics, tui};
 pub(crate) enum Job {
     /// Show all details of a job
     Show(Many),
-    /// Plot the losses of jobs
+    /// Plot the losses or rewards of jobs
     Plot(Plot),
     /// Write the metrics of jobs for TensorBoard or Weights & Biases
     Metrics(Metrics),
@@ -119,9 +121,9 @@ impl Job {
                     for id in selector.resolve(&client).await? {
                         let job = client.job(id).await?;
                         let metrics = client.metrics(id).await?;
-                        let losses: Vec<f64> = metrics.iter().map(|m| m.loss).collect();
-                        let mut card = JobCard::new(&job, &losses);
-                        if losses.len() > 1 {
+                        let history = JobHistory::new(&metrics, samples_of(&client, &job).await?);
+                        let mut card = JobCard::of(&job, &history);
+                        if metrics.len() > 1 {
                             let total = job.steps_total.unwrap_or(0);
                             card.chart = tui::curve::lines(&metrics, total, 78, 12);
                         }
@@ -131,17 +133,17 @@ impl Job {
                 Ok(())
             }
             Self::Plot(plot) => {
-                let (mut curves, mut names) = (Vec::new(), Vec::new());
+                let (mut jobs, mut names) = (Vec::new(), Vec::new());
                 for id in Selector::resolve_all(&plot.jobs, &client).await? {
                     let job = client.job(id).await?;
                     let metrics = client.metrics(id).await?;
                     if metrics.is_empty() {
                         context.output.note(&format!("job {id} has no steps to plot"));
                     }
-                    curves.extend(plot::losses(id, &metrics, names.len()));
+                    jobs.push((id, metrics));
                     names.push(sanitize_line(&format!("{id} {}", job.name)));
                 }
-                plot::write(&Chart { title: names.join(", "), curves }, &plot.out)?;
+                plot::write(&JobCharts::new(names.join(", "), &jobs), &plot.out)?;
                 context.output.note(&format!("wrote {}", plot.out.display()));
                 Ok(())
             }
@@ -189,6 +191,14 @@ impl Job {
             Self::Remove(remove) => remove.jobs(context).await,
         }
     }
+}
+
+/// Returns the latest sample answers of a job. Only a job with rewards in its recipe has any, and
+/// the coordinators of earlier releases do not know the request.
+async fn samples_of(client: &Client, job: &JobView) -> Result<Option<Samples>, ClientError> {
+    let recipe = serde_json::from_str::<serde_json::Value>(&job.recipe_json);
+    let has_rewards = recipe.is_ok_and(|recipe| recipe["rewards"].is_array());
+    if has_rewards { client.samples(job.id).await } else { Ok(None) }
 }
 
 /// Changes jobs in order. An error says which were changed and which were not.

@@ -126,13 +126,13 @@ impl Submit {
             return output.show(&submitted);
         }
         let how = if self.follow { FollowMode::Everything } else { FollowMode::Progress };
-        let (job, losses) = follow(&client, id, how, output).await?;
+        let (job, history) = follow(&client, id, how, output).await?;
         match (output.mode, self.follow) {
             (Mode::Json, true) => {
-                let job = JobCard::new(&job, &losses).json();
+                let job = JobCard::of(&job, &history).json();
                 output.event("", &json!({"event": "job", "job": job}))?;
             }
-            _ => output.show(&JobCard::new(&job, &losses))?,
+            _ => output.show(&JobCard::of(&job, &history))?,
         }
         require_success(&job)
     }

@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
 use clap::Args;
 use fleetune_agent::{TrainerOutcome, train_locally_with};
-use fleetune_shared::{TrainOrder, TrainSummary, TrainerEvent};
+use fleetune_shared::{Samples, TrainOrder, TrainSummary, TrainerEvent};
 use serde_json::{Value, json};
 
 use super::device::DeviceArg;
@@ -14,7 +15,7 @@ use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{format_evaluation, format_metrics, shutdown_signal};
 use crate::hub::ModelFiles;
-use crate::output::{Output, Progress, Show, Style, sanitize, seconds};
+use crate::output::{Output, Progress, SamplePacer, Show, Style, sanitize, seconds};
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
 
 /// Trains a recipe on this machine, without a fleet. Ctrl-C writes a checkpoint and stops.
@@ -66,7 +67,11 @@ impl Train {
         let mut watcher = Watcher::new(&context.output, &order.recipe.name);
         let summary = watcher.follow(order, self.recipe.parent().unwrap_or(Path::new("")))?;
         watcher.progress.clear();
-        context.output.show(&Trained { out: &out, summary: &summary })
+        context.output.show(&Trained {
+            out: &out,
+            summary: &summary,
+            samples: watcher.samples.take(),
+        })
     }
 }
 
@@ -75,11 +80,15 @@ struct Watcher {
     progress: Progress,
     output: Output,
     total: u64,
+    pacer: SamplePacer,
+    /// Latest sample answers.
+    samples: Option<Samples>,
 }
 
 impl Watcher {
     fn new(output: &Output, name: &str) -> Self {
-        Self { progress: Progress::steps(output, name), output: *output, total: 0 }
+        let (progress, pacer) = (Progress::steps(output, name), SamplePacer::default());
+        Self { progress, output: *output, total: 0, pacer, samples: None }
     }
 
     /// Trains in a child process, because input files may be untrusted and a crash must not end
@@ -131,6 +140,13 @@ impl Watcher {
                 }
                 self.progress.at(metrics.step, self.total, &format_metrics(&metrics));
             }
+            TrainerEvent::Samples { step, answers } => {
+                let samples = self.samples.insert(Samples { step, answers });
+                let style = self.output.style_notes();
+                if let Some(text) = self.pacer.text(samples, style, Instant::now()) {
+                    self.progress.note(&text);
+                }
+            }
             TrainerEvent::Checkpoint { step, folder } => {
                 if self.output.is_watched() {
                     self.progress.note(&format!("checkpoint of step {step} in {folder}"));
@@ -138,7 +154,6 @@ impl Watcher {
             }
             TrainerEvent::Progress { .. }
             | TrainerEvent::Peak { .. }
-            | TrainerEvent::Samples { .. }
             | TrainerEvent::Paused { .. }
             | TrainerEvent::Finished { .. }
             | TrainerEvent::Failed { .. } => {}
@@ -160,12 +175,17 @@ async fn twice_interrupted() {
 struct Trained<'a> {
     out: &'a Path,
     summary: &'a TrainSummary,
+    samples: Option<Samples>,
 }
 
 impl Show for Trained<'_> {
     fn table(&self, _style: Style) -> String {
         let s = self.summary;
-        let held_out = match (s.eval_loss_last, &s.best) {
+        let (name, first, last, evaluated) = match s.rewards {
+            Some(it) => ("reward", it.reward_first, it.reward, it.eval_reward),
+            None => ("loss", s.loss_first, s.loss_last, s.eval_loss_last),
+        };
+        let held_out = match (evaluated, &s.best) {
             (Some(last), Some(best)) => format!(
                 ", held-out {last:.4} (best {} {:.4} after step {})",
                 best.metric, best.value, best.step
@@ -173,11 +193,9 @@ impl Show for Trained<'_> {
             _ => String::new(),
         };
         format!(
-            "{} steps in {}, loss {:.4} → {:.4}{held_out}, {:.0} tokens/s, {} at its peak\n{}",
+            "{} steps in {}, {name} {first:.4} → {last:.4}{held_out}, {:.0} tokens/s, {} at its peak\n{}",
             s.steps,
             seconds(s.seconds),
-            s.loss_first,
-            s.loss_last,
             s.tokens_per_second,
             s.memory_bytes_peak,
             self.out.display()
@@ -185,7 +203,11 @@ impl Show for Trained<'_> {
     }
 
     fn json(&self) -> Value {
-        json!({"path": self.out, "summary": self.summary})
+        let mut value = json!({"path": self.out, "summary": self.summary});
+        if let Some(samples) = &self.samples {
+            value["samples"] = json!(samples);
+        }
+        value
     }
 
     fn quiet(&self) -> String {

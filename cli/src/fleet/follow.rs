@@ -1,35 +1,39 @@
 //! Watching jobs until they end.
 
+use std::time::Instant;
+
 use fleetune_proto::client::WatchEvent;
 use fleetune_proto::{Client, ClientError};
 use fleetune_shared::view::{JobPhase, JobView};
-use fleetune_shared::{JobId, StepMetrics, phase};
+use fleetune_shared::{JobId, RewardProgress, StepMetrics, phase};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::Failure;
-use crate::output::{Output, Progress, iso, sanitize, sanitize_line};
+use crate::output::{
+    JobHistory, Mode, Output, Progress, SamplePacer, iso, kl_and_length, sanitize, sanitize_line,
+};
 
 /// Output while a job runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FollowMode {
     /// A progress bar, and the progress of long phases such as loading.
     Progress,
-    /// Every step and every log line, on stdout.
+    /// Every step, every log line and sample answers, on stdout.
     Everything,
 }
 
-/// Follows a job until it ends. Returns the job and the loss of each step.
+/// Follows a job until it ends. Returns the job and its course.
 pub(crate) async fn follow(
     client: &Client,
     id: JobId,
     how: FollowMode,
     output: &Output,
-) -> Result<(JobView, Vec<f64>), Failure> {
+) -> Result<(JobView, JobHistory), Failure> {
     let mut watch = client.watch(id, true);
     let mut progress = Progress::steps(output, &format!("job {id}"));
-    let mut losses = Vec::new();
+    let (mut history, mut pacer) = (JobHistory::default(), SamplePacer::default());
     let mut job: Option<JobView> = None;
     loop {
         let next = tokio::select! {
@@ -57,7 +61,7 @@ pub(crate) async fn follow(
                 job = Some(*now);
             }
             Some(WatchEvent::Metrics(metrics)) => {
-                losses.push(metrics.loss);
+                history.push(&metrics);
                 if how == FollowMode::Everything {
                     let total = job.as_ref().and_then(|j| j.steps_total);
                     let of = total.map_or_else(String::new, |total| format!("/{total}"));
@@ -70,6 +74,16 @@ pub(crate) async fn follow(
                 if let Some(total) = job.as_ref().and_then(|j| j.steps_total) {
                     progress.at(metrics.step, total, &format_metrics(&metrics));
                 }
+            }
+            Some(WatchEvent::Samples(samples)) => {
+                if how == FollowMode::Everything {
+                    let text = pacer.text(&samples, output.style(), Instant::now());
+                    if text.is_some() || output.mode == Mode::Json {
+                        let json = json!({"event": "samples", "job": id, "samples": samples});
+                        progress.suspend(|| output.event(&text.unwrap_or_default(), &json))?;
+                    }
+                }
+                history.samples = Some(samples);
             }
             Some(WatchEvent::Log(line)) if how == FollowMode::Progress => {
                 let has_ended = job.as_ref().is_some_and(|job| job.phase.is_final());
@@ -90,21 +104,32 @@ pub(crate) async fn follow(
     }
     progress.clear();
     match job {
-        Some(job) => Ok((job, losses)),
-        None => Ok((client.job(id).await?, losses)),
+        Some(job) => Ok((job, history)),
+        None => Ok((client.job(id).await?, history)),
     }
 }
 
 /// Formats the metrics of a step.
 pub(crate) fn format_metrics(metrics: &StepMetrics) -> String {
     let evaluated = format_evaluation(metrics).map_or_else(String::new, |text| format!("  {text}"));
-    format!("loss {:.4}  {:.0} tok/s{evaluated}", metrics.loss, metrics.tokens_per_second)
+    let measured = match RewardProgress::of([metrics]) {
+        Some(progress) => format!("reward {:.4}  {}", progress.reward, kl_and_length(&progress)),
+        None => format!("loss {:.4}  ", metrics.loss),
+    };
+    format!("{measured}{:.0} tok/s{evaluated}", metrics.tokens_per_second)
 }
 
-/// Formats the evaluation metrics of a step, if there are any.
+/// Formats the evaluation metrics of a step, if there are any. Of the many metrics of sampled
+/// answers, these are the reward, the mean of each of its parts, and the KL divergence.
 pub(crate) fn format_evaluation(metrics: &StepMetrics) -> Option<String> {
-    let values = metrics.extra.iter().filter(|(name, _)| name.starts_with("eval_"));
-    let printed: Vec<String> = values.map(|(name, value)| format!("{name} {value:.4}")).collect();
+    let mut values: Vec<_> = metrics.extra.iter().filter(|it| it.0.starts_with("eval_")).collect();
+    if metrics.extra.contains_key("eval_reward") {
+        let is_part = |name: &str| name.starts_with("eval_rewards/") && name.ends_with("/mean");
+        values.retain(|(name, _)| is_part(name) || ["eval_reward", "eval_kl"].contains(&&name[..]));
+        values.sort_by_key(|(name, _)| *name == "eval_kl");
+    }
+    let text = |(name, value): (&String, &f64)| format!("{} {value:.4}", sanitize_line(name));
+    let printed: Vec<String> = values.into_iter().map(text).collect();
     (!printed.is_empty()).then(|| printed.join("  "))
 }
 

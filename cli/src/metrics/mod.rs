@@ -69,4 +69,15 @@ mod tests {
         assert_eq!(names[0], "train/loss");
         assert_eq!(names.last().unwrap(), "eval/loss");
     }
+
+    #[test]
+    fn names_of_trl_keep_their_slashes() {
+        let names = ["clip_ratio/low_mean", "eval_rewards/my json/mean", "rewards/eval_x/std"];
+        let extra = names.map(|name| (name.to_owned(), 1.0)).into();
+        let step = StepMetrics { extra, ..steps(1).remove(0) };
+        let names: Vec<String> = scalars(&step).skip(5).map(|(name, _)| name).collect();
+        let expected =
+            ["train/clip_ratio/low_mean", "eval/rewards/my json/mean", "train/rewards/eval_x/std"];
+        assert_eq!(names, expected);
+    }
 }

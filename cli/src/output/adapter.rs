@@ -6,7 +6,10 @@ use fleetune_shared::view::JobSummary;
 use fleetune_shared::{AdapterConfig, ArtifactKind, ByteSize, Lineage};
 use serde_json::{Value, json};
 
-use super::{Colour, Show, Style, Table, iso, jobs, sanitize_line, shortened};
+use super::jobs::number;
+use super::measure::MeasureColumns;
+use super::table::Field;
+use super::{Colour, Show, Style, Table, iso, sanitize_line, shortened};
 
 /// Results of succeeded jobs.
 pub(crate) struct AdapterList<'a>(pub(crate) &'a [JobSummary]);
@@ -22,8 +25,9 @@ fn kind(kind: ArtifactKind) -> &'static str {
 
 impl Show for AdapterList<'_> {
     fn table(&self, style: Style) -> String {
-        let columns =
-            ["job", "name", "kind", "?>steps", ">loss", ">size", "?base", "?data", "?ended"];
+        let measures = MeasureColumns::of(self.0);
+        let mut columns = vec!["job", "name", "kind", "?>steps"];
+        columns.extend(measures.headings().chain([">size", "?base", "?data", "?ended"]));
         let mut table = Table::new(style, &columns);
         for job in self.0 {
             let Some(artifact) = &job.artifact else { continue };
@@ -32,24 +36,27 @@ impl Show for AdapterList<'_> {
                     .and_then(|h: &Vec<fleetune_shared::BlobHash>| h.first())
                     .map_or_else(|| "–".into(), fleetune_shared::BlobHash::short)
             };
-            table.row([
+            let mut row = vec![
                 job.id.to_string().into(),
                 shortened(&sanitize_line(&job.name), 28).into(),
                 kind(artifact.kind).into(),
                 artifact.step.to_string().into(),
-                jobs::number(job.loss, 4).into(),
+            ];
+            row.extend(measures.values(job).map(|value| Field::from(number(value, 4))));
+            row.extend([
                 artifact.bytes().to_string().into(),
                 short(job.lineage.as_ref().map(|l| &l.base)).into(),
                 short(job.lineage.as_ref().map(|l| &l.data)).into(),
                 job.ended_ms.map_or_else(String::new, iso).into(),
             ]);
+            table.row_of(row);
         }
         table.text("no adapters yet; a job that succeeds leaves one")
     }
 
     fn json(&self) -> Value {
         let one = |job: &JobSummary| {
-            json!({
+            let mut value = json!({
                 "job": job.id,
                 "name": job.name,
                 "artifact": job.artifact,
@@ -57,7 +64,11 @@ impl Show for AdapterList<'_> {
                 "loss": job.loss,
                 "lineage": job.lineage,
                 "ended": job.ended_ms.map(iso),
-            })
+            });
+            if let Some(rewards) = job.rewards {
+                value["rewards"] = json!(rewards);
+            }
+            value
         };
         self.0.iter().map(one).collect()
     }

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::text::wrapped;
 use super::{Colour, Show, Style, sanitize};
 
 /// One prompt and its two answers.
@@ -51,37 +52,12 @@ impl Show for Answers {
     }
 }
 
-/// Wraps text to lines of at most `width` characters, at spaces if possible.
-fn wrapped(text: &str, width: usize) -> Vec<String> {
-    let mut lines = Vec::new();
-    for paragraph in text.split('\n') {
-        let mut line = String::new();
-        for word in paragraph.split(' ') {
-            let mut word: Vec<char> = word.chars().collect();
-            if !line.is_empty() && line.chars().count() + 1 + word.len() > width {
-                lines.push(std::mem::take(&mut line));
-            }
-            while word.len() > width {
-                lines.push(word.drain(..width).collect());
-            }
-            if !line.is_empty() {
-                line.push(' ');
-            }
-            line.extend(word);
-        }
-        lines.push(line);
-    }
-    lines
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn answers_are_shown_in_wrapped_columns() {
-        assert_eq!(wrapped("one two three", 7), ["one two", "three"]);
-        assert_eq!(wrapped("abcdefgh", 3), ["abc", "def", "gh"]);
         let answers = Answers(vec![Answer {
             prompt: "Who?".into(),
             before: "dunno dunno dunno dunno dunno dunno dunno dunno dunno".into(),

@@ -1,25 +1,71 @@
 //! `fleetune job show`: all details of one job.
 
-use fleetune_shared::Ratio;
 use fleetune_shared::view::{JobPhase, JobSummary, JobView};
+use fleetune_shared::{Ratio, RewardProgress, Samples, StepMetrics};
 use serde_json::{Value, json};
 
 use super::time::with_times;
 use super::{
-    Colour, Show, Style, history, iso, jobs, oom_retry, sanitize, sanitize_line, seconds, sparkline,
+    Colour, Measure, SampleDetail, Show, Style, history, iso, jobs, oom_retry, sample_lines,
+    sanitize, sanitize_line, seconds, sparkline,
 };
 
-/// Job with its loss curve.
+/// Course of a job, step by step.
+#[derive(Debug, Default)]
+pub(crate) struct JobHistory {
+    losses: Vec<f64>,
+    /// Mean reward of each step; `None` for a step without one.
+    rewards: Vec<Option<f64>>,
+    /// Latest sample answers.
+    pub(crate) samples: Option<Samples>,
+}
+
+impl JobHistory {
+    pub(crate) fn new(steps: &[StepMetrics], samples: Option<Samples>) -> Self {
+        let mut history = Self { samples, ..Self::default() };
+        steps.iter().for_each(|step| history.push(step));
+        history
+    }
+
+    pub(crate) fn push(&mut self, step: &StepMetrics) {
+        self.losses.push(step.loss);
+        self.rewards.push(Measure::Reward.training(step));
+    }
+}
+
+/// Job with the curve of its loss or reward.
 pub(crate) struct JobCard<'a> {
-    pub(crate) job: &'a JobView,
-    pub(crate) losses: &'a [f64],
-    /// Losses as a chart in text.
+    job: &'a JobView,
+    losses: &'a [f64],
+    rewards: &'a [Option<f64>],
+    samples: Option<&'a Samples>,
+    /// Curve as a chart in text.
     pub(crate) chart: Vec<String>,
 }
 
 impl<'a> JobCard<'a> {
     pub(crate) fn new(job: &'a JobView, losses: &'a [f64]) -> Self {
-        Self { job, losses, chart: Vec::new() }
+        Self { job, losses, rewards: &[], samples: None, chart: Vec::new() }
+    }
+
+    pub(crate) fn of(job: &'a JobView, history: &'a JobHistory) -> Self {
+        let (rewards, samples) = (&history.rewards[..], history.samples.as_ref());
+        Self { rewards, samples, ..Self::new(job, &history.losses) }
+    }
+
+    /// Returns the names and texts of the lines about rewards. A text is empty if it is unknown.
+    fn reward_lines(&self, progress: RewardProgress, style: Style) -> [(&'static str, String); 4] {
+        let RewardProgress { reward, reward_first, .. } = progress;
+        let rewards: Vec<f64> = self.rewards.iter().flatten().copied().collect();
+        let curve = style.paint(Colour::Active, &sparkline(&rewards, 40));
+        let held_out = progress.eval_reward.zip(progress.eval_reward_best);
+        let lines = [
+            ("reward", Some(format!("{reward_first:.4} → {reward:.4}  {curve}"))),
+            ("held-out", held_out.map(|(last, best)| format!("reward {last:.4}, best {best:.4}"))),
+            ("KL", progress.kl.map(|kl| format!("{kl:.4}"))),
+            ("answers", progress.completion_length.map(|n| format!("{n:.0} tokens on average"))),
+        ];
+        lines.map(|(name, text)| (name, text.unwrap_or_default()))
     }
 }
 
@@ -97,7 +143,11 @@ impl Show for JobCard<'_> {
         if job.kind == "serve" {
             line("serves", "all adapters of its base, from a request until it is idle".into());
         }
-        if let Some(loss) = summary.loss {
+        if let Some(progress) = summary.rewards {
+            for (name, text) in self.reward_lines(progress, style) {
+                line(name, text);
+            }
+        } else if let Some(loss) = summary.loss {
             let first = self.losses.first().map_or_else(String::new, |l| format!("{l:.4} → "));
             let curve = sparkline(self.losses, 40);
             line("loss", format!("{first}{loss:.4}  {}", style.paint(Colour::Active, &curve)));
@@ -175,12 +225,20 @@ impl Show for JobCard<'_> {
             lines.push(String::new());
             lines.extend(self.chart.iter().cloned());
         }
+        if let Some(samples) = self.samples.filter(|samples| !samples.answers.is_empty()) {
+            lines.push(String::new());
+            lines.extend(sample_lines(samples, SampleDetail::Whole, style));
+        }
         lines.join("\n")
     }
 
     fn json(&self) -> Value {
         let mut value = json(self.job);
         value["losses"] = json!(self.losses);
+        if self.job.rewards.is_some() || self.samples.is_some() {
+            value["step_rewards"] = json!(self.rewards);
+            value["samples"] = json!(self.samples);
+        }
         value
     }
 

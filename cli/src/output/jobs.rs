@@ -3,6 +3,7 @@
 use fleetune_shared::view::{JobPhase, JobSummary};
 use serde_json::Value;
 
+use super::measure::MeasureColumns;
 use super::table::Field;
 use super::{Colour, Show, Style, Table, sanitize_line, seconds, shortened, since, time};
 
@@ -70,10 +71,9 @@ pub(crate) fn json(job: &JobSummary) -> Value {
 
 impl Show for JobList<'_> {
     fn table(&self, style: Style) -> String {
-        let mut columns = vec![
-            "job", "?name", "phase", "agent", ">steps", ">loss", "?>tok/s", "?>memory", "?>time",
-            "?",
-        ];
+        let measures = MeasureColumns::of(self.jobs);
+        let mut columns = vec!["job", "?name", "phase", "agent", ">steps"];
+        columns.extend(measures.headings().chain(["?>tok/s", "?>memory", "?>time", "?"]));
         // The owner is shown only if it differs between the jobs.
         let several_users = self.jobs.iter().any(|job| job.user != self.jobs[0].user);
         if several_users {
@@ -94,7 +94,9 @@ impl Show for JobList<'_> {
                 Field::new(job.phase.as_str(), colour(job.phase)),
                 job.agent.as_ref().map_or("–", |a| a.as_str()).into(),
                 steps(job).into(),
-                number(job.loss, 4).into(),
+            ];
+            row.extend(measures.values(job).map(|value| Field::from(number(value, 4))));
+            row.extend([
                 number(speed, 0).into(),
                 job.vram_bytes_needed.to_string().into(),
                 time.into(),
@@ -102,7 +104,7 @@ impl Show for JobList<'_> {
                     shortened(&sanitize_line(&remark(job, self.now_ms)), 100),
                     Colour::Quiet,
                 ),
-            ];
+            ]);
             if several_users {
                 row.insert(1, shortened(&sanitize_line(&job.user), 20).into());
             }

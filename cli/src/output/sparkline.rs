@@ -1,4 +1,4 @@
-//! Loss curve in one line of text.
+//! Curve in one line of text.
 
 const BLOCKS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 

@@ -36,8 +36,13 @@ impl SweepTable {
         self.jobs.get(&trial.job?)
     }
 
+    /// Returns whether the trials learn from rewards, which then take the place of their losses.
+    fn has_rewards(&self) -> bool {
+        self.jobs.values().any(|job| job.rewards.is_some())
+    }
+
     /// Returns the columns of a trial that are the same for all sweeps.
-    fn row(&self, trial: &TrialView) -> Vec<Field> {
+    fn row(&self, trial: &TrialView, has_rewards: bool) -> Vec<Field> {
         let job = self.job(trial);
         let phase = match (job, &trial.excluded) {
             (Some(job), _) => Field::new(job.phase.as_str(), jobs::colour(job.phase)),
@@ -53,8 +58,10 @@ impl SweepTable {
         let why = trial.excluded.as_ref().or(failure.map(|failure| &failure.message));
         let or_dash = |text: Option<String>| Field::from(text.unwrap_or_else(|| "–".into()));
         let why = why.map_or_else(String::new, |why| sanitize_line(why));
+        let score =
+            |job: &JobSummary| if has_rewards { Some(job.rewards?.reward) } else { job.loss };
         vec![
-            jobs::number(job.and_then(|job| job.loss), 4).into(),
+            jobs::number(job.and_then(score), 4).into(),
             phase,
             or_dash(peak),
             or_dash(time),
@@ -127,7 +134,9 @@ impl Show for SweepTable {
             columns.push("?>seen".into());
         }
         columns.push(format!(">{}", sanitize_line(&self.sweep.metric)));
-        columns.extend(["?>loss", "phase", "?>peak", "?>time", "?agent", "?"].map(String::from));
+        let has_rewards = self.has_rewards();
+        let score = if has_rewards { "?>reward" } else { "?>loss" };
+        columns.extend([score, "phase", "?>peak", "?>time", "?agent", "?"].map(String::from));
         let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
         let mut table = Table::new(style, &columns);
         let best = self.sweep.best().and_then(|best| best.job);
@@ -152,7 +161,7 @@ impl Show for SweepTable {
                 true => Field::new(value, Colour::Good),
                 false => value.into(),
             });
-            row.extend(self.row(trial));
+            row.extend(self.row(trial, has_rewards));
             table.row_of(row);
         }
         format!("{}\n\n{}", table.text("no trial has begun"), self.summary().join("\n"))

@@ -1,5 +1,7 @@
 //! Escaping of external text, and formatting of errors.
 
+use ratatui::text::Span;
+
 use crate::failure::Report;
 
 use super::{Colour, Style};
@@ -35,6 +37,34 @@ pub(crate) fn shortened(text: &str, most: usize) -> String {
     }
     let kept: String = text.chars().take(most.saturating_sub(1)).collect();
     format!("{}…", kept.trim_end())
+}
+
+/// Wraps text to lines of at most `width` columns, at spaces if possible. Keeps indentation.
+pub(super) fn wrapped(text: &str, width: usize) -> Vec<String> {
+    let columns = |text: &str| Span::raw(text).width();
+    let mut lines = Vec::new();
+    for paragraph in text.split('\n') {
+        let (mut line, mut used) = (String::new(), 0);
+        for (index, word) in paragraph.split(' ').enumerate() {
+            if index > 0 && used + 1 + columns(word) > width {
+                lines.push(std::mem::take(&mut line));
+                used = 0;
+            } else if index > 0 {
+                line.push(' ');
+                used += 1;
+            }
+            for letter in word.split_inclusive(|_| true) {
+                if used > 0 && used + columns(letter) > width {
+                    lines.push(std::mem::take(&mut line));
+                    used = 0;
+                }
+                line.push_str(letter);
+                used += columns(letter);
+            }
+        }
+        lines.push(line);
+    }
+    lines
 }
 
 /// Formats an error as `error: …`, its details and `hint: …`.
@@ -73,6 +103,13 @@ mod tests {
         let cleared = sanitize("a\u{1b}[2Jb\u{7}\r\u{202e}c\td");
         assert_eq!(cleared, "a\\u{1b}[2Jb\\u{7}\\u{d}\\u{202e}c    d");
         assert_eq!(sanitize_line("one\ntwo\n"), "one\\ntwo");
+    }
+
+    #[test]
+    fn text_is_wrapped_by_its_width_on_the_screen() {
+        assert_eq!(wrapped("one two three", 7), ["one two", "three"]);
+        assert_eq!(wrapped("abcdefgh", 3), ["abc", "def", "gh"]);
+        assert_eq!(wrapped("漢字漢字\n  a", 5), ["漢字", "漢字", "  a"]);
     }
 
     #[test]

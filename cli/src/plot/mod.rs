@@ -1,17 +1,18 @@
 //! Plots as SVG and PNG files.
 
+mod jobs;
 mod sweep;
 
 use std::path::Path;
 use std::sync::Once;
 
-use fleetune_shared::{JobId, StepMetrics};
 use plotters::coord::Shift;
 use plotters::prelude::*;
 use plotters::style::{FontStyle, register_font};
 
 use crate::Failure;
 
+pub(crate) use jobs::JobCharts;
 pub(crate) use sweep::{TrialCurve, sweep};
 
 /// Curve of a chart.
@@ -161,75 +162,20 @@ where
         }
     }
     if curves.iter().any(|curve| !curve.name.is_empty()) {
+        // The legend takes the corner that the curves leave free.
+        let rises = |curve: &Curve| {
+            curve.points.first().zip(curve.points.last()).is_some_and(|(from, to)| to.1 > from.1)
+        };
+        let corner = match curves.first().is_some_and(rises) {
+            true => SeriesLabelPosition::LowerRight,
+            false => SeriesLabelPosition::UpperRight,
+        };
         chart
             .configure_series_labels()
-            .position(SeriesLabelPosition::UpperRight)
+            .position(corner)
             .background_style(WHITE.mix(0.85))
             .label_font((FONT, TEXT))
             .draw()?;
     }
     Ok(())
-}
-
-/// Returns the curves of a job's loss in training and on held-out rows. `index` selects their
-/// colours.
-pub(crate) fn losses(job: JobId, metrics: &[StepMetrics], index: usize) -> Vec<Curve> {
-    let curve = |what: &str, marked, points: Vec<(f64, f64)>| Curve {
-        name: format!("{job} {what}"),
-        points,
-        colour: colour(2 * index + usize::from(marked)),
-        marked,
-    };
-    let training = metrics.iter().map(|it| (it.step as f64, it.loss)).collect();
-    let held_out = |it: &StepMetrics| Some((it.step as f64, *it.extra.get("eval_loss")?));
-    let held_out: Vec<_> = metrics.iter().filter_map(held_out).collect();
-    let mut curves = vec![curve("training loss", false, training)];
-    if !held_out.is_empty() {
-        curves.push(curve("held-out loss", true, held_out));
-    }
-    curves
-}
-
-/// Curves of jobs in one chart.
-pub(crate) struct Chart {
-    pub(crate) title: String,
-    pub(crate) curves: Vec<Curve>,
-}
-
-impl Picture for Chart {
-    fn size(&self) -> (u32, u32) {
-        (900, 500)
-    }
-
-    fn draw<DB: DrawingBackend>(&self, area: &Area<DB>) -> Drawn
-    where
-        DB::ErrorType: 'static,
-    {
-        curves(area, &self.title, &self.curves)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_plot_is_written() {
-        let folder = tempfile::tempdir().unwrap();
-        let curve = |marked| Curve {
-            name: "training loss".into(),
-            points: (1..50).map(|step| (f64::from(step), 5.0 / f64::from(step))).collect(),
-            colour: colour(usize::from(marked)),
-            marked,
-        };
-        let chart = Chart { title: "tone".into(), curves: vec![curve(false), curve(true)] };
-        for (name, start) in [("a.svg", b"<svg".as_slice()), ("a.PNG", b"\x89PNG")] {
-            let path = folder.path().join(name);
-            write(&chart, &path).unwrap();
-            assert!(std::fs::read(&path).unwrap().starts_with(start), "{name}");
-        }
-        let text = std::fs::read_to_string(folder.path().join("a.svg")).unwrap();
-        assert!(text.contains("training loss"), "{text}");
-        assert!(write(&chart, &folder.path().join("a.pdf")).is_err());
-    }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::view::{Explanation, FleetView, JobSummary, JobView};
-use fleetune_shared::{AgentName, JobId, StepMetrics};
+use fleetune_shared::{AgentName, JobId, Samples, StepMetrics};
 use serde::{Deserialize, Serialize};
 
 /// Update of the live view. A recording has one of them on each line, with its time.
@@ -20,6 +20,8 @@ pub(super) enum Update {
     LogBegins(JobId),
     /// A line of a job's log.
     Log(JobId, String),
+    /// Latest sample answers of a job.
+    Samples(JobId, Samples),
     /// Reason why a job waits.
     Explained(JobId, Box<Explanation>),
     /// Jobs of a sweep.

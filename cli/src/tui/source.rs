@@ -18,7 +18,7 @@ use super::Feed;
 use super::messages::{Action, Subscriptions, Update};
 use crate::Failure;
 use crate::output::{now_ms, sanitize_line};
-use crate::plot::{self, Chart};
+use crate::plot::{self, JobCharts};
 
 /// Polling interval for the fleet.
 const REFRESH: Duration = Duration::from_secs(1);
@@ -95,8 +95,7 @@ impl Source {
                 Action::Pause(name) => change(&client, &name, Change::Pause).await,
                 Action::Plot(id, metrics) => {
                     let path = PathBuf::from(format!("job-{id}.svg"));
-                    let title = format!("job {id}");
-                    let chart = Chart { title, curves: plot::losses(id, &metrics, 0) };
+                    let chart = JobCharts::new(format!("job {id}"), &[(id, metrics)]);
                     let written = plot::write(&chart, &path);
                     Ok(match written {
                         Ok(()) => format!("wrote {}", path.display()),
@@ -199,6 +198,7 @@ async fn follow_job(client: Client, id: JobId, log: bool, sender: mpsc::Sender<U
         let update = match event {
             WatchEvent::Job(job) => Update::Job(job),
             WatchEvent::Metrics(metrics) => Update::Step(id, metrics),
+            WatchEvent::Samples(samples) => Update::Samples(id, samples),
             WatchEvent::Log(line) => Update::Log(id, sanitize_line(&line.text)),
         };
         if sender.send(update).await.is_err() {

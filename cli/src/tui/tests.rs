@@ -10,6 +10,7 @@ use ratatui::crossterm::event::KeyCode;
 use super::draw;
 use super::messages::{Action, Update};
 use super::top::{Item, Page, Top};
+use crate::output::tests::rewards;
 use crate::output::tests::views::{self, NOW, agents, summaries};
 
 fn fleet() -> FleetView {
@@ -78,6 +79,43 @@ fn enter_opens_the_job_with_its_curve() {
     assert_eq!(top.subscriptions().jobs.into_iter().collect::<Vec<_>>(), [(JobId(2), true)]);
 }
 
+/// Returns a view whose first running job learns from rewards.
+fn top_with_rewards() -> Top {
+    let (mut top, job) = (top(), rewards::job());
+    top.fleet.jobs.insert(0, JobSummary::from(&job));
+    rewards::steps().into_iter().for_each(|step| top.apply_update(Update::Step(job.id, step)));
+    top.apply_update(Update::Samples(job.id, rewards::samples()));
+    (1..9).for_each(|line| top.apply_update(Update::Log(job.id, format!("line {line}"))));
+    top
+}
+
+#[test]
+fn a_reward_takes_the_place_of_the_loss() {
+    let mut top = top_with_rewards();
+    let running = |top: &mut Top, rows: usize| {
+        let screen = drawn(top, 80, 24);
+        let lines = screen.lines().skip_while(|line| !line.contains("RUNNING"));
+        lines.take(1 + rows).collect::<Vec<_>>().join("\n")
+    };
+    let mixed = running(&mut top, 2);
+    top.fleet.jobs.truncate(1);
+    top.fleet.jobs[0].rewards.as_mut().unwrap().eval_reward = Some(0.5);
+    assert_snapshot!("top_rewards", format!("{mixed}\n\n{}", running(&mut top, 1)));
+}
+
+#[test]
+fn a_job_with_rewards_shows_sample_answers() {
+    let mut top = top_with_rewards();
+    top.key(KeyCode::Enter);
+    assert_snapshot!("top_job_rewards", drawn(&mut top, 80, 24));
+    top.key(KeyCode::Char('a'));
+    assert!(drawn(&mut top, 40, 12).contains("[json 1.00, advantage +0.50]"));
+    (0..9).for_each(|_| _ = top.key(KeyCode::PageDown));
+    assert!(drawn(&mut top, 40, 12).contains("(empty)"));
+    top.key(KeyCode::Up);
+    assert!(!drawn(&mut top, 40, 12).contains("(empty)"), "scrolling stopped at the end");
+}
+
 #[test]
 fn lost_coordinator_is_shown_after_three_seconds() {
     let mut top = top();
@@ -93,10 +131,13 @@ fn lost_coordinator_is_shown_after_three_seconds() {
 #[test]
 fn no_size_is_too_small_to_draw() {
     for (width, height) in [(1, 1), (40, 12), (41, 13), (200, 12), (39, 60), (300, 100)] {
-        for key in [KeyCode::Null, KeyCode::Enter, KeyCode::Char('l'), KeyCode::Char('?')] {
-            let mut top = top();
-            top.key(key);
-            drawn(&mut top, width, height);
+        for key in
+            [KeyCode::Null, KeyCode::Enter].into_iter().chain("la?".chars().map(KeyCode::Char))
+        {
+            for mut top in [top(), top_with_rewards()] {
+                top.key(key);
+                drawn(&mut top, width, height);
+            }
             let mut empty = Top::new(String::new(), String::new(), 0);
             empty.key(key);
             drawn(&mut empty, width, height);

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use fleetune_shared::view::{AgentView, Explanation, FleetView, JobPhase, JobSummary, JobView};
-use fleetune_shared::{AgentName, JobId, StepMetrics, SweepView};
+use fleetune_shared::{AgentName, JobId, Samples, StepMetrics, SweepView};
 use ratatui::crossterm::event::KeyCode;
 
 use super::messages::{Action, Subscriptions, Update};
@@ -39,7 +39,7 @@ impl Sort {
     pub(super) fn label(self) -> &'static str {
         match self {
             Self::Own => "own jobs first",
-            Self::Loss => "by loss",
+            Self::Loss => "by reward or loss",
             Self::Name => "by name",
         }
     }
@@ -59,6 +59,8 @@ pub(super) enum Page {
     Overview,
     Details,
     Log,
+    /// Sample answers of a job.
+    Answers,
 }
 
 /// Waiting jobs in one row: several trials of a sweep, or a single job.
@@ -117,6 +119,7 @@ pub(super) struct Top {
     pub(super) details: HashMap<JobId, JobView>,
     pub(super) explained: HashMap<JobId, Explanation>,
     pub(super) log: HashMap<JobId, VecDeque<String>>,
+    pub(super) samples: HashMap<JobId, Samples>,
     pub(super) trials: Option<(String, Vec<JobSummary>)>,
     /// Whether a preview is on the screen. Set while drawing.
     pub(super) has_preview: bool,
@@ -144,6 +147,7 @@ impl Top {
             details: HashMap::new(),
             explained: HashMap::new(),
             log: HashMap::new(),
+            samples: HashMap::new(),
             trials: None,
             has_preview: false,
         }
@@ -213,7 +217,10 @@ impl Top {
             }
             Sort::Loss => {
                 let loss = |job: &JobSummary| job.eval_loss.or(job.loss).unwrap_or(f64::MAX);
-                loss(a).total_cmp(&loss(b))
+                let reward = |job: &JobSummary| {
+                    job.rewards.map_or(f64::MIN, |it| it.eval_reward.unwrap_or(it.reward))
+                };
+                reward(b).total_cmp(&reward(a)).then(loss(a).total_cmp(&loss(b)))
             }
             Sort::Name => a.name.cmp(&b.name),
         });
@@ -329,6 +336,10 @@ impl Top {
                 Page::Log => self.open(Page::Details),
                 _ => self.open(Page::Log),
             },
+            KeyCode::Char('a') => match self.page {
+                Page::Answers => self.open(Page::Details),
+                _ => self.open(Page::Answers),
+            },
             KeyCode::Char('/') => self.edits_filter = true,
             KeyCode::Char('s') => {
                 self.sort = self.sort.next();
@@ -348,7 +359,7 @@ impl Top {
 
     fn open(&mut self, page: Page) {
         self.cursor = self.item();
-        if matches!(self.cursor, Some(Item::Job(_))) || page != Page::Log {
+        if matches!(self.cursor, Some(Item::Job(_))) || !matches!(page, Page::Log | Page::Answers) {
             (self.page, self.scroll) = (page, 0);
         }
     }
@@ -394,6 +405,7 @@ impl Top {
             Update::Job(job) => _ = self.details.insert(job.id, *job),
             Update::Explained(id, why) => _ = self.explained.insert(id, *why),
             Update::Trials(name, jobs) => self.trials = Some((name, jobs)),
+            Update::Samples(id, samples) => _ = self.samples.insert(id, samples),
             Update::LogBegins(id) => _ = self.log.remove(&id),
             Update::Log(id, line) => {
                 let log = self.log.entry(id).or_default();

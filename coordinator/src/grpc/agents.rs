@@ -278,6 +278,14 @@ impl SessionTask {
                 }
                 Ok(())
             }
+            Incoming::Samples(v1::AttemptSamples { job, attempt, samples }) => {
+                let job = JobId(job);
+                if let Some(samples) = samples.filter(|_| self.owns_attempt(job, Attempt(attempt)))
+                {
+                    journal.write_samples(job, &samples.into());
+                }
+                Ok(())
+            }
             Incoming::Log(v1::Log { job, attempt, at_ms, text }) => {
                 let (job, attempt) = (JobId(job), Attempt(attempt));
                 if self.owns_attempt(job, attempt) {
@@ -358,7 +366,7 @@ impl SessionTask {
         attempt: Attempt,
         change: Option<Change>,
     ) -> Result<(), Error> {
-        let report = match read_report(change)? {
+        let mut report = match read_report(change)? {
             Report::Unreadable { message } => {
                 Report::Unreadable { message: self.too_old(&message) }
             }
@@ -369,6 +377,12 @@ impl SessionTask {
             blobs.extend(artifact.files.iter().map(|file| file.blob));
             let (coordinator, files) = (Arc::clone(&self.coordinator), artifact.files.clone());
             spawn_blocking(move || coordinator.require_blobs(&files)).await??;
+        }
+        if let Report::Finished { summary, .. } = &mut report {
+            // Only the journal has the steps of all attempts.
+            let coordinator = Arc::clone(&self.coordinator);
+            let rewards = move || coordinator.journal.evaluations(job).rewards;
+            summary.rewards = spawn_blocking(rewards).await?;
         }
         let agent = self.session.agent.clone();
         let now_ms = self.coordinator.clock.now_ms();

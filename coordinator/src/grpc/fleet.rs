@@ -265,6 +265,18 @@ impl fleet_server::Fleet for Fleet {
         self.spawn_stream(|coordinator, sender| watch::metrics(coordinator, id, sender))
     }
 
+    async fn get_samples(
+        &self,
+        request: Request<v1::JobRequest>,
+    ) -> Result<Response<v1::GetSamplesReply>, Status> {
+        let (caller, request) = Caller::of(request)?;
+        let id = JobId(request.job);
+        self.require_read(&caller, id, "read its sample answers").await?;
+        let samples =
+            self.read(&caller, move |views| views.coordinator.journal.samples(id)).await?;
+        Ok(Response::new(v1::GetSamplesReply { samples: samples.map(Into::into) }))
+    }
+
     type LogsStream = Stream<v1::LogLine>;
 
     async fn logs(

@@ -105,7 +105,8 @@ async fn stopped<T>(coordinator: &Coordinator, sender: &Sender<T>) -> StreamClos
     StreamClosed
 }
 
-/// Sends a job and all its changes, its metrics and, on request, its log until the job has ended.
+/// Sends a job and all its changes, its metrics and, on request, its log and sample answers until
+/// the job has ended.
 pub(super) async fn job(
     coordinator: Arc<Coordinator>,
     caller: Caller,
@@ -129,6 +130,7 @@ async fn follow_job(
     let mut metrics = coordinator.journal.metrics_tail(id);
     let mut log = coordinator.journal.log_tail(id);
     let mut shown: Option<JobView> = None;
+    let mut samples_sent = None;
     let mut phase = JobPhase::Queued;
     loop {
         // The reason why a job waits changes without the job. The state is read before the journal,
@@ -141,11 +143,18 @@ async fn follow_job(
             .await?;
         if with_log {
             log = send_remaining(log, sender, |line| event(Event::Log(to_proto(line)))).await?;
+            let reading = Arc::clone(&coordinator);
+            let read = spawn_blocking(move || reading.journal.samples(id)).await;
+            let samples = read.map_err(|_| StreamClosed)?;
+            if let Some(new) = samples.filter(|samples| Some(samples) != samples_sent.as_ref()) {
+                samples_sent = Some(new.clone());
+                send(sender, Ok(event(Event::Samples(new.into())))).await?;
+            }
         }
         if let Some(view) = view {
             phase = view.phase;
             // Metrics are separate events.
-            let unmeasured = JobView { latest: None, ..view.clone() };
+            let unmeasured = JobView { latest: None, rewards: None, ..view.clone() };
             if shown.as_ref() != Some(&unmeasured) {
                 shown = Some(unmeasured);
                 send(sender, Ok(event(Event::Job(view.into())))).await?;

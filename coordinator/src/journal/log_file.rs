@@ -4,7 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use fleetune_shared::StepMetrics;
+use fleetune_shared::{RewardProgress, StepMetrics};
 use serde::Serialize;
 use tokio::sync::watch;
 
@@ -22,15 +22,17 @@ pub(super) struct JobLogFile {
     changes: watch::Sender<u64>,
 }
 
-/// Losses of a job on held-out rows.
+/// Losses of a job on held-out rows, and its rewards.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Evaluations {
     pub(crate) last: Option<f64>,
     pub(crate) best: Option<f64>,
+    pub(crate) rewards: Option<RewardProgress>,
 }
 
 impl Evaluations {
     fn add(&mut self, metrics: &StepMetrics) {
+        self.rewards = RewardProgress::after(self.rewards, metrics);
         if let Some(loss) = metrics.extra.get("eval_loss") {
             self.last = Some(*loss);
             self.best = Some(self.best.map_or(*loss, |best| best.min(*loss)));
@@ -127,7 +129,7 @@ impl JobLogFile {
         self.changes.subscribe()
     }
 
-    fn changed(&self) {
+    pub(super) fn changed(&self) {
         self.changes.send_modify(|count| *count += 1);
     }
 }

@@ -1,4 +1,4 @@
-//! Log lines and step metrics of jobs, in files.
+//! Log lines, step metrics and the latest sample answers of jobs, in files.
 //!
 //! The files are not replicated, because a lost line loses no work. Clients that follow a journal
 //! read the files from their own position when they are notified of new lines, so a slow client
@@ -8,6 +8,7 @@
 //! escape them.
 
 mod log_file;
+mod samples;
 mod tail;
 
 #[cfg(test)]
@@ -21,6 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use fleetune_scheduler::state::Job;
+use fleetune_shared::view::JobView;
 use fleetune_shared::{Attempt, JobId, StepMetrics};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -107,7 +109,17 @@ impl Journal {
         self.log_file(job).lock().latest().cloned()
     }
 
-    /// Returns the last and the lowest loss on held-out rows.
+    /// Adds the latest step and the rewards to a job, because they are not replicated.
+    pub(crate) fn add_progress(&self, job: &mut JobView) {
+        job.latest = self.latest(job.id);
+        // Spares other jobs the reading of all steps.
+        let has_answers = |step: &StepMetrics| step.extra.contains_key("completions/mean_length");
+        if job.rewards.is_none() && job.latest.as_ref().is_some_and(has_answers) {
+            job.rewards = self.evaluations(job.id).rewards;
+        }
+    }
+
+    /// Returns the last and the lowest loss on held-out rows, and the rewards.
     pub(crate) fn evaluations(&self, job: JobId) -> Evaluations {
         self.log_file(job).lock().evaluations()
     }
@@ -139,7 +151,11 @@ impl Journal {
     pub(crate) fn remove(&self, job: JobId) {
         self.log_files.lock().remove(&job);
         self.open.lock().retain(|open| *open != job);
-        for path in [self.path(job, LOG), self.path(job, METRICS), self.result_path(job)] {
+        let samples = self.samples_path(job);
+        // A crash can leave the replacement of the samples behind.
+        let samples = [replacement(&samples), samples];
+        let others = [self.path(job, LOG), self.path(job, METRICS), self.result_path(job)];
+        for path in others.into_iter().chain(samples) {
             match fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     tracing::warn!(%error, "cannot remove {}", path.display());
@@ -266,8 +282,14 @@ impl Journal {
 
 /// Replaces the content of a file in one step, without a sync. Readers never find a partial file.
 pub(crate) fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut new = path.as_os_str().to_owned();
-    new.push(".new");
+    let new = replacement(path);
     fs::write(&new, content)?;
     fs::rename(new, path)
+}
+
+/// Returns the path of a file's next content.
+fn replacement(path: &Path) -> PathBuf {
+    let mut new = path.as_os_str().to_owned();
+    new.push(".new");
+    new.into()
 }

@@ -1,7 +1,7 @@
 //! Texts of notifications.
 
 use fleetune_shared::view::{JobPhase, JobView};
-use fleetune_shared::{SweepPhase, SweepView};
+use fleetune_shared::{RewardProgress, SweepPhase, SweepView};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -67,7 +67,8 @@ pub(super) fn about_job(job: &JobView) -> Message {
             let summary = job.summary.as_ref();
             let eval = summary.and_then(|it| it.eval_loss_last);
             let loss = eval.map(|loss| format!(": held-out loss {loss:.4}"));
-            format!("has succeeded{}", loss.unwrap_or_default())
+            let measured = job.rewards.map(rewards).or(loss);
+            format!("has succeeded{}", measured.unwrap_or_default())
         }
         JobPhase::Failed => {
             let why = job.failure.as_ref().map_or("", |failure| failure.message.as_str());
@@ -77,6 +78,12 @@ pub(super) fn about_job(job: &JobView) -> Message {
     };
     let text = format!("job {} {} {end}", job.id, job.name);
     message("job", job.id.to_string(), &job.name, &job.user, job.phase.as_str(), text)
+}
+
+fn rewards(progress: RewardProgress) -> String {
+    let held_out = progress.eval_reward.map(|reward| format!(", held-out reward {reward:.4}"));
+    let RewardProgress { reward, reward_first, .. } = progress;
+    format!(": reward {reward_first:.4} → {reward:.4}{}", held_out.unwrap_or_default())
 }
 
 pub(super) fn about_sweep(sweep: &SweepView) -> Message {
@@ -110,6 +117,14 @@ mod tests {
         assert_eq!(sent["allowed_mentions"], json!({"parse": []}));
         let quiet = "@\u{200b}everyone &lt;!channel> &lt;@\u{200b}U1> org/model@main 1 < 2";
         assert_eq!(sent["text"], quiet);
+    }
+
+    #[test]
+    fn rewards_are_told_with_the_held_out_reward() {
+        let progress = RewardProgress { reward: 0.5, reward_first: -1.0, ..Default::default() };
+        assert_eq!(rewards(progress), ": reward -1.0000 → 0.5000");
+        let evaluated = RewardProgress { eval_reward: Some(0.25), ..progress };
+        assert!(rewards(evaluated).ends_with("0.5000, held-out reward 0.2500"));
     }
 
     #[test]

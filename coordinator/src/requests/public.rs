@@ -103,6 +103,7 @@ impl From<PublicJob> for JobSummary {
             loss: None,
             eval_loss: None,
             eval_loss_best: None,
+            rewards: None,
             artifact: None,
             lineage: None,
         }

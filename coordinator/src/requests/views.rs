@@ -52,8 +52,9 @@ impl<'a> Views<'a> {
     /// Returns a job with all details, if the caller may read it.
     pub(crate) fn job(&self, id: JobId) -> Option<JobView> {
         let job = self.state.job(id).filter(|job| self.caller.can_read(job))?;
-        let view = view::job(&self.state, &self.liveness, job);
-        Some(JobView { latest: self.coordinator.journal.latest(id), ..view })
+        let mut view = view::job(&self.state, &self.liveness, job);
+        self.coordinator.journal.add_progress(&mut view);
+        Some(view)
     }
 
     /// Takes as many of `ids` as fit on a page, and returns those that the caller may read.
@@ -61,7 +62,7 @@ impl<'a> Views<'a> {
         let jobs = ids.filter_map(|id| self.state.job(id)).filter(|job| self.caller.can_read(job));
         let mut jobs = list::whole_page(&self.state, &self.liveness, jobs);
         for job in jobs.iter_mut().filter(|job| job.attempt.0 > 0) {
-            job.latest = self.coordinator.journal.latest(job.id);
+            self.coordinator.journal.add_progress(job);
         }
         jobs
     }
@@ -92,6 +93,7 @@ impl<'a> Views<'a> {
                 summary.set_latest(&latest);
                 let evaluations = journal.evaluations(summary.id);
                 (summary.eval_loss, summary.eval_loss_best) = (evaluations.last, evaluations.best);
+                summary.rewards = evaluations.rewards;
             }
             let job = self.state.job(summary.id)?;
             Some(if self.caller.can_read(job) {

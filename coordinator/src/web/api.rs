@@ -140,22 +140,33 @@ pub(super) async fn results(
     Ok(Json(found))
 }
 
-/// Returns at most [`POINTS_MAX`] steps. Evaluations are kept, and losses are the mean of the steps
-/// between two points.
+/// Returns at most [`POINTS_MAX`] steps. Evaluations are kept. Losses and the metrics of answers
+/// are the mean of the steps between two points.
 pub(super) fn downsample(steps: &[StepMetrics]) -> Vec<Value> {
     let size = steps.len().div_ceil(POINTS_MAX).max(1);
     let point = |steps: &[StepMetrics]| {
         let last = &steps[steps.len() - 1];
         let loss = steps.iter().map(|step| step.loss).sum::<f64>() / steps.len() as f64;
-        let evaluated = steps.iter().rev().find_map(|step| step.extra.get("eval_loss"));
-        json!({
+        let evaluated = |name| steps.iter().rev().find_map(|step| step.extra.get(name));
+        let mean = |name: &str| {
+            let values = || steps.iter().filter_map(|step| step.extra.get(name));
+            values().next().map(|_| values().sum::<f64>() / values().count() as f64)
+        };
+        let mut point = json!({
             "step": last.step,
             "loss": loss,
-            "eval_loss": evaluated,
+            "eval_loss": evaluated("eval_loss"),
             "learning_rate": last.learning_rate,
             "grad_norm": last.grad_norm,
             "tokens_per_second": last.tokens_per_second,
-        })
+        });
+        if let Some(reward) = mean("reward") {
+            point["reward"] = json!(reward);
+            point["eval_reward"] = json!(evaluated("eval_reward"));
+            point["kl"] = json!(mean("kl"));
+            point["completion_length"] = json!(mean("completions/mean_length"));
+        }
+        point
     };
     steps.chunks(size).map(point).collect()
 }
@@ -194,6 +205,7 @@ pub(super) async fn job(
         let mut found = progress(views, id);
         found["explanation"] = json!(why);
         found["log"] = json!(log);
+        found["samples"] = json!(coordinator.journal.samples(id));
         found["log_lines"] = json!(count);
         found["steps"] = json!(downsample(&steps));
         found

@@ -7,7 +7,7 @@ use axum::Extension;
 use axum::extract::{Path, Query, State};
 use axum::response::Sse;
 use axum::response::sse::Event;
-use fleetune_shared::{JobId, StepMetrics};
+use fleetune_shared::{JobId, Samples, StepMetrics};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -94,7 +94,7 @@ pub(super) struct After {
     lines: usize,
 }
 
-/// Sends a job after every change, and its new steps and log lines.
+/// Sends a job after every change, and its new steps, log lines and sample answers.
 pub(super) async fn job(
     State(web): State<Web>,
     Extension(caller): Extension<Caller>,
@@ -110,6 +110,7 @@ pub(super) async fn job(
         skip_lines: after.lines,
         step: after.step,
         shown: Value::Null,
+        samples: None,
     };
     stream(&web, caller, follower, move |web, caller, mut follower| async move {
         let next = move |views: &Views<'_>| {
@@ -121,6 +122,11 @@ pub(super) async fn job(
             let lines = follower.lines();
             if !lines.is_empty() {
                 events.push(event("log", &json!(lines)));
+            }
+            let samples = views.coordinator.journal.samples(id);
+            if samples != follower.samples {
+                events.extend(samples.iter().map(|samples| event("samples", &json!(samples))));
+                follower.samples = samples;
             }
             let job = api::progress(views, id);
             if job != follower.shown {
@@ -140,6 +146,7 @@ struct Follower {
     skip_lines: usize,
     step: u64,
     shown: Value,
+    samples: Option<Samples>,
 }
 
 impl Follower {

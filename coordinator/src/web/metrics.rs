@@ -107,6 +107,10 @@ fn job_metrics(text: &mut String, jobs: &[JobSummary]) {
     gauge(text, "job_steps_total", "Steps of the whole run.", each(total));
     gauge(text, "job_loss", "Training loss of the last step.", each(|job| job.loss));
     gauge(text, "job_eval_loss", "Last loss on held-out rows.", each(|job| job.eval_loss));
+    let reward = |job: &JobSummary| Some(job.rewards?.reward);
+    gauge(text, "job_reward", "Mean reward of the last step.", each(reward));
+    let held_out = |job: &JobSummary| job.rewards?.eval_reward;
+    gauge(text, "job_eval_reward", "Last mean reward on held-out prompts.", each(held_out));
     let speed = |job: &JobSummary| job.tokens_per_second;
     gauge(text, "job_tokens_per_second", "Throughput of the last step.", each(speed));
 }

@@ -49,6 +49,7 @@ async fn a_job_is_submitted_placed_trained_and_published() {
             WatchEvent::Job(job) => phases.push(job.phase),
             WatchEvent::Metrics(metrics) => steps.push(metrics.step),
             WatchEvent::Log(line) => lines.push(line.text),
+            WatchEvent::Samples(samples) => panic!("{samples:?}"),
         }
     }
     phases.dedup();

@@ -7,4 +7,5 @@ mod jobs;
 mod recovery;
 mod refusals;
 mod removal;
+mod rewards;
 mod rig;

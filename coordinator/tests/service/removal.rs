@@ -19,7 +19,7 @@ fn blob_path(folder: &Path, blob: BlobHash) -> PathBuf {
     folder.join("blobs").join(&name[..2]).join(&name)
 }
 
-async fn disappears(path: &Path) {
+pub(crate) async fn disappears(path: &Path) {
     for _ in 0..6000 {
         if !path.exists() {
             return;

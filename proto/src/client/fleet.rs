@@ -5,7 +5,7 @@ use fleetune_shared::view::{
 };
 use fleetune_shared::{
     AgentName, JobId, JobSelection, JobSpec, PipelineSpec, PipelineView, Removal, RequestId,
-    StepMetrics, SweepChange, SweepSpec, SweepView, UserName,
+    Samples, StepMetrics, SweepChange, SweepSpec, SweepView, UserName,
 };
 use tonic::Status;
 
@@ -319,6 +319,15 @@ impl Client {
         let reply =
             self.call_with_retry(|| async { self.fleet().get_job(request(id)).await }).await?;
         Ok(reply.try_into()?)
+    }
+
+    /// Returns the latest sample answers of a job; `None` if it has sent none.
+    ///
+    /// # Errors
+    /// [`ErrorCode::NotFound`] and any other [`ClientError`].
+    pub async fn samples(&self, id: JobId) -> Result<Option<Samples>, ClientError> {
+        let send = || async { self.fleet().get_samples(request(id)).await };
+        Ok(self.call_with_retry(send).await?.samples.map(Into::into))
     }
 
     /// Explains why a job waits, with the values of every GPU.

@@ -1,7 +1,7 @@
 //! Streams that reconnect after a restart of the coordinator and do not repeat events.
 
 use fleetune_shared::view::JobView;
-use fleetune_shared::{Attempt, JobId, StepMetrics};
+use fleetune_shared::{Attempt, JobId, Samples, StepMetrics};
 use tonic::{Status, Streaming};
 
 use super::retry::RetryPolicy;
@@ -33,12 +33,15 @@ pub enum WatchEvent {
     Metrics(StepMetrics),
     /// New log line.
     Log(LogLine),
+    /// Latest sample answers, sent with the log. A slow reader misses some generations.
+    Samples(Samples),
 }
 
 /// Position up to which events were returned.
 #[derive(Debug, Default)]
 struct ReportedState {
     step: u64,
+    samples: Option<Samples>,
     /// Last returned line, by attempt and time.
     line: Option<(Attempt, u64)>,
     /// Whether the stream was reopened, so that its first events can be repetitions.
@@ -137,6 +140,11 @@ impl Watch {
             Some(v1::watch_event::Event::Log(line)) => {
                 let line = LogLine::from(line);
                 self.reported.line_is_new(&line).then_some(WatchEvent::Log(line))
+            }
+            Some(v1::watch_event::Event::Samples(samples)) => {
+                let samples = Samples::from(samples);
+                let before = self.reported.samples.replace(samples.clone());
+                (before != self.reported.samples).then_some(WatchEvent::Samples(samples))
             }
             // Event type of a newer coordinator.
             None => None,

@@ -18,6 +18,7 @@ mod oom_retry;
 mod overview;
 mod pipeline;
 mod removal;
+mod rewards;
 mod sweep;
 
 #[cfg(test)]

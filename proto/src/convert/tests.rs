@@ -109,6 +109,14 @@ fn job() -> JobView {
         ended_ms: Some(3),
         steps_total: Some(20),
         latest: Some(metrics()),
+        rewards: Some(fleetune_shared::RewardProgress {
+            reward: 0.5,
+            reward_first: 0.25,
+            eval_reward: Some(0.75),
+            eval_reward_best: Some(1.0),
+            kl: Some(0.125),
+            completion_length: Some(9.5),
+        }),
         checkpoint_step: Some(2),
         summary: Some(TrainSummary {
             device: "NVIDIA GeForce RTX 3080".into(),

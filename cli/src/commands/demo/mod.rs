@@ -316,7 +316,7 @@ async fn train(
                 bars.at(id.0, &name, metrics.step, total, &format_metrics(&metrics));
                 job.latest = Some(metrics);
             }
-            WatchEvent::Log(_) => {}
+            WatchEvent::Log(_) | WatchEvent::Samples(_) => {}
         }
     }
     bars.leave();

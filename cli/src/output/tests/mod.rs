@@ -1,5 +1,6 @@
 //! Snapshots of all output for fixed views.
 
+pub(crate) mod rewards;
 pub(crate) mod views;
 
 use fleetune_estimate::{Change, EstimateInterval, Fit, Headroom};

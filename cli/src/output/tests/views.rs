@@ -52,7 +52,7 @@ pub(crate) fn lineage() -> Lineage {
     }
 }
 
-fn metrics(step: u64, loss: f64) -> StepMetrics {
+pub(crate) fn metrics(step: u64, loss: f64) -> StepMetrics {
     StepMetrics {
         step,
         loss,
@@ -86,6 +86,7 @@ fn job(id: u64, phase: JobPhase) -> JobView {
         ended_ms: None,
         steps_total: Some(120),
         latest: None,
+        rewards: None,
         checkpoint_step: None,
         summary: None,
         artifact: None,
@@ -208,6 +209,7 @@ pub(crate) fn jobs() -> Vec<JobView> {
             measured_batch: None,
             eval_loss_last: None,
             eval_metric: None,
+            rewards: None,
             results: BTreeMap::new(),
             best: None,
             merge_logit_difference: None,

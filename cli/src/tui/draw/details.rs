@@ -9,9 +9,10 @@ use ratatui::text::{Line, Text};
 use ratatui::widgets::{Paragraph, Wrap};
 
 use super::job_status::{completed_fraction, failure_kind, progress_bar};
-use super::{BAD, GOOD, WARNING, at, curve, short_time, thousands};
+use super::{BAD, GOOD, WARNING, at, curve, samples, short_time, thousands};
 use crate::output::{
-    AgentList, ExplanationReport, Show, Style as TextStyle, SweepTable, bar, sanitize_line,
+    AgentList, ExplanationReport, SampleDetail, Show, Style as TextStyle, SweepTable, bar,
+    kl_and_length, sanitize_line,
 };
 use crate::tui::top::{Item, Top};
 
@@ -65,13 +66,18 @@ fn draw_job(frame: &mut Frame<'_>, top: &Top, job: &JobSummary, area: Rect, is_p
     let steps = top.steps.get(&job.id).map(Vec::as_slice).unwrap_or_default();
     let has_curve = steps.len() > 1;
     let log = top.log.get(&job.id);
+    let answers = samples::lines(top, job.id, SampleDetail::Brief, main.width);
+    let answers_height = (answers.len() as u16).min(main.height / 3);
+    // The curve keeps its room.
+    let log_height_max = main.height / if answers.is_empty() { 3 } else { 6 };
     let log_height = match log.map_or(0, |log| log.len() as u16) {
         0 => 0,
-        lines => (lines + 1).min(main.height / 3),
+        lines => (lines + 1).min(log_height_max),
     };
-    let [head, body, log_area] = Layout::vertical([
+    let [head, body, answers_area, log_area] = Layout::vertical([
         Constraint::Length(height),
         Constraint::Fill(1),
+        Constraint::Length(answers_height),
         Constraint::Length(log_height),
     ])
     .areas(main);
@@ -82,6 +88,7 @@ fn draw_job(frame: &mut Frame<'_>, top: &Top, job: &JobSummary, area: Rect, is_p
     } else if let Some(text) = text_of(top, job, body.width) {
         frame.render_widget(Paragraph::new(text).wrap(Wrap { trim: false }), body);
     }
+    frame.render_widget(Paragraph::new(answers), answers_area);
     if log_height > 0 {
         draw_log_lines(frame, top, job.id, log_area, 0);
     }
@@ -132,6 +139,13 @@ fn facts(top: &Top, job: &JobSummary) -> Vec<Line<'static>> {
     let speed = job
         .tokens_per_second
         .map_or_else(String::new, |speed| format!("{} tok/s", thousands(speed as u64)));
+    if let Some(rewards) = job.rewards {
+        let text = number("reward", Some(rewards.reward))
+            + &number("held-out", rewards.eval_reward)
+            + &number("best", rewards.eval_reward_best);
+        lines.extend([text.into(), (kl_and_length(&rewards) + &speed).into()]);
+        return lines;
+    }
     let losses = number("loss", job.loss)
         + &number("held-out", job.eval_loss)
         + &number("best", job.eval_loss_best)

@@ -4,6 +4,8 @@ pub(crate) mod curve;
 mod details;
 mod job_status;
 mod overview;
+mod samples;
+mod scores;
 mod table;
 
 use jiff::Timestamp;
@@ -48,6 +50,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &mut Top) {
         Page::Overview => overview::draw(frame, top, body),
         Page::Details => details::draw(frame, top, body, true),
         Page::Log => details::draw_log(frame, top, body),
+        Page::Answers => samples::draw_page(frame, top, body),
     }
     if let Some(seconds) = lost {
         // The data below is old, so it loses its colours.
@@ -179,6 +182,14 @@ fn footer(top: &Top) -> Line<'static> {
             ("?", "help"),
             ("q", "quit"),
         ],
+        (_, Some(Item::Job(id))) if top.samples.contains_key(&id) => &[
+            ("Esc", "back"),
+            ("a", "answers"),
+            ("l", "log"),
+            ("c", "cancel"),
+            ("w", "save plot"),
+            ("q", "quit"),
+        ],
         _ => &[("Esc", "back"), ("l", "log"), ("c", "cancel"), ("w", "save plot"), ("q", "quit")],
     };
     let mut spans: Vec<Span<'_>> = Vec::new();
@@ -197,8 +208,9 @@ fn draw_help(frame: &mut Frame<'_>, area: Rect) {
         "↑ ↓ j k     choose a row, or scroll",
         "Enter, Esc  open, go back",
         "l           log of the job",
+        "a           its sample answers, if it has rewards",
         "c           cancel the job",
-        "w           save its losses as job-N.svg",
+        "w           save its curves as job-N.svg",
         "d, p        drain or pause the GPU's agent",
         "/           filter: name, number, user:ann, gpu:3090",
         "u           own jobs only",
@@ -206,7 +218,8 @@ fn draw_help(frame: &mut Frame<'_>, area: Rect) {
         "q           quit",
         "",
         "■ reserved for jobs   ╱ used by others   · free",
-        "↑ held-out loss rises   ~ expected",
+        "↑ held-out loss rises   ↓ held-out reward falls",
+        "R reward in place of a loss   ~ expected",
     ];
     let (width, height) = (58.min(area.width), (lines.len() as u16 + 2).min(area.height));
     let x = area.x + (area.width - width) / 2;

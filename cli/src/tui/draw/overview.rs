@@ -9,9 +9,10 @@ use ratatui::text::Line;
 use ratatui::widgets::{Paragraph, Wrap};
 
 use super::job_status::{completed_fraction, failure_kind, progress_bar};
+use super::scores::{Scores, decline};
 use super::table::{self, Column, column};
 use super::{ACTIVE, BAD, GOOD, OTHERS, WARNING, at, clock, details, short_time, thousands};
-use crate::output::{sanitize_line, sparkline, unavailable_reason};
+use crate::output::{Measure, sanitize_line, sparkline, unavailable_reason};
 use crate::tui::top::{Item, Rows, Top, Waiting};
 
 const GPUS: [Column; 9] = [
@@ -126,8 +127,9 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &mut Top, area: Rect) {
     let inner = |area: Rect| Rect { height: area.height.saturating_sub(gap), ..area };
     let at_row = counts.map(&mut within);
     table::draw(frame, inner(gpus), &GPUS, counts[0], at_row[0], |i| gpu(top, rows.gpus[i]));
-    table::draw(frame, inner(running), &RUNNING, counts[1], at_row[1], |i| {
-        running_job(top, rows.running[i])
+    let scores = Scores::of(&rows.running);
+    table::draw(frame, inner(running), &headed(RUNNING, scores), counts[1], at_row[1], |i| {
+        running_job(top, rows.running[i], scores)
     });
     table::draw(frame, inner(queued), &QUEUED, counts[2], at_row[2], |i| {
         waiting_job(top, &rows.queued[i])
@@ -136,7 +138,10 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &mut Top, area: Rect) {
     table::draw(frame, inner(failed), &FAILED, counts[4], at_row[4], |i| {
         failed_job(top, rows.failed[i])
     });
-    table::draw(frame, inner(done), &DONE, counts[5], at_row[5], |i| done_job(top, rows.done[i]));
+    let scores = Scores::of(&rows.done);
+    table::draw(frame, inner(done), &headed(DONE, scores), counts[5], at_row[5], |i| {
+        done_job(top, rows.done[i], scores)
+    });
     match right {
         Some(right) => details::draw(frame, top, right, false),
         None => {
@@ -144,6 +149,11 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &mut Top, area: Rect) {
             frame.render_widget(text, about);
         }
     }
+}
+
+/// Returns columns with the headings for the scores of their jobs.
+fn headed<const N: usize>(columns: [Column; N], scores: Scores) -> [Column; N] {
+    columns.map(|column| Column { name: scores.heading(column.name), ..column })
 }
 
 /// Returns the height of each table. If they do not fit, finished and failed jobs leave first, then
@@ -253,24 +263,15 @@ fn own(top: &Top, job: &JobSummary, text: String) -> Line<'static> {
     if top.is_own(job) { text.bold().into() } else { text.into() }
 }
 
-fn number(value: Option<f64>) -> String {
-    value.map_or_else(|| "–".into(), |value| format!("{value:.4}"))
-}
-
-/// Whether the last evaluation was clearly worse than the best one.
-fn eval_loss_rose(job: &JobSummary) -> bool {
-    job.eval_loss.zip(job.eval_loss_best).is_some_and(|(last, best)| last > best * 1.02)
-}
-
-fn running_job(top: &Top, job: &JobSummary) -> [Line<'static>; 13] {
+fn running_job(top: &Top, job: &JobSummary, scores: Scores) -> [Line<'static>; 13] {
     let (part, is_server) = (completed_fraction(job), job.kind == "serve");
     let mut bar = progress_bar(part, 8);
     bar.push(format!(" {:>3.0}%", part * 100.0).into());
     let left = job.expected_end_ms.map(|end| end.saturating_sub(top.now_ms));
-    let held_out =
-        format!("{}{}", if eval_loss_rose(job) { "↑" } else { "" }, number(job.eval_loss));
-    let losses: Vec<f64> =
-        top.steps.get(&job.id).into_iter().flatten().map(|step| step.loss).collect();
+    let [training, held_out, best] = scores.cells(job);
+    let known = top.steps.get(&job.id).map(Vec::as_slice).unwrap_or_default();
+    let measure = Measure::of(known);
+    let values: Vec<f64> = known.iter().filter_map(|step| measure.training(step)).collect();
     let steps = (job.steps.unwrap_or(0), job.steps_total.map_or("?".into(), |it| it.to_string()));
     [
         own(top, job, job.id.to_string()),
@@ -285,10 +286,10 @@ fn running_job(top: &Top, job: &JobSummary) -> [Line<'static>; 13] {
         if is_server { "–".into() } else { format!("{}/{}", steps.0, steps.1).into() },
         own(top, job, left.map_or_else(|| "–".into(), short_time)),
         job.expected_end_ms.map_or_else(|| "–".into(), |end| at(end, top.now_ms)).into(),
-        number(job.loss).into(),
-        if eval_loss_rose(job) { held_out.fg(WARNING).into() } else { held_out.into() },
-        number(job.eval_loss_best).into(),
-        sparkline(&losses, 24).dim().into(),
+        training,
+        held_out,
+        best,
+        sparkline(&values, 24).dim().into(),
         job.tokens_per_second.map_or_else(|| "–".into(), |it| thousands(it as u64)).into(),
     ]
 }
@@ -342,7 +343,8 @@ fn failed_job(top: &Top, job: &JobSummary) -> [Line<'static>; 5] {
     ]
 }
 
-fn done_job(top: &Top, job: &JobSummary) -> [Line<'static>; 5] {
+fn done_job(top: &Top, job: &JobSummary, scores: Scores) -> [Line<'static>; 5] {
+    let [_, held_out, _] = scores.texts(job);
     let took = job.started_ms.zip(job.ended_ms).map(|(from, to)| short_time(to - from.min(to)));
     let agent = job.agent.as_ref().map_or_else(String::new, |agent| format!(" on {agent}"));
     let rest = format!(
@@ -355,7 +357,7 @@ fn done_job(top: &Top, job: &JobSummary) -> [Line<'static>; 5] {
         own(top, job, sanitize_line(&job.name)),
         own(top, job, sanitize_line(&job.user)),
         end_time(job),
-        Line::from(vec![number(job.eval_loss).fg(GOOD), rest.into()]),
+        Line::from(vec![held_out.fg(GOOD), rest.into()]),
     ]
 }
 
@@ -391,9 +393,8 @@ fn describe(top: &Top, rows: &Rows<'_>) -> Line<'static> {
                 }
                 _ => {
                     let needs = gib(job.vram_bytes_needed.0);
-                    let rising =
-                        eval_loss_rose(job).then_some("held-out loss rises since its best; ");
-                    format!("{}needs {needs:.1} GiB", rising.unwrap_or(""))
+                    let worse = decline(job).map(|(_, what)| format!("{what} since its best; "));
+                    format!("{}needs {needs:.1} GiB", worse.unwrap_or_default())
                 }
             };
             let colour = if job.phase == JobPhase::Failed { BAD } else { Color::Reset };

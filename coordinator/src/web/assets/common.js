@@ -25,6 +25,9 @@ const GiB = 2 ** 30, MINUTE = 60e3;
 let now = Date.now();
 const number = (n, digits = 0) => n.toLocaleString("en", { minimumFractionDigits: digits, maximumFractionDigits: digits });
 const loss = (n) => n === null || n === undefined ? "–" : number(n, 4);
+// Held-out loss of a job in a list, or its held-out reward.
+const heldOut = (job) => !job.rewards ? loss(job.eval_loss) : job.rewards.eval_reward === null ? "–" : `reward ${loss(job.rewards.eval_reward)}`;
+const heldOutHeading = (jobs) => jobs.some((job) => job.rewards) ? "Held-out loss or reward" : "Held-out loss";
 const gib = (bytes) => `${number(bytes / GiB, 1)} GiB`;
 const size = (bytes) => bytes >= GiB ? gib(bytes) : bytes >= 2 ** 20 ? `${number(bytes / 2 ** 20)} MiB` : `${number(bytes / 1024, 1)} KiB`;
 const percent = (part) => `${Math.round(100 * part)} %`;

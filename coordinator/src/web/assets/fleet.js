@@ -3,11 +3,13 @@
 const opened = new Set();
 const timeLeft = (job) => job.expected_end_ms ? Math.max(0, job.expected_end_ms - now) : null;
 
+const scores = ({ rewards, ...job }) => rewards ? [["reward", rewards.reward], ["held-out", rewards.eval_reward], ["KL", rewards.kl]] : [["loss", job.loss], ["held-out", job.eval_loss]];
+
 function running(job) {
   const left = timeLeft(job), part = job.steps_total ? (job.steps || 0) / job.steps_total : 0;
   return html`<div class="run"><div class="line">${jobLink(job)}<span class="nowrap">${job.phase === "assigned" ? "starting" : job.kind === "serve" ? "serving" : left === null ? percent(part) : `${duration(left)} left`}</span></div>
     ${job.steps_total > 0 && meter(part)}
-    <div class="facts small">${job.loss !== null && html`<span>loss ${loss(job.loss)}</span>`}${job.eval_loss !== null && html`<span>held-out ${loss(job.eval_loss)}</span>`}${job.tokens_per_second && html`<span>${number(job.tokens_per_second)} tokens/s</span>`}<span>${job.user}</span></div></div>`;
+    <div class="facts small">${scores(job).map(([name, value]) => value !== null && html`<span>${name} ${loss(value)}</span>`)}${job.tokens_per_second && html`<span>${number(job.tokens_per_second)} tokens/s</span>`}<span>${job.user}</span></div></div>`;
 }
 function gpu(agent, jobs, scale) {
   const t = agent.telemetry, total = agent.offer.gpu.vram_bytes_total, others = agent.offer.vram_bytes_foreign, reserved = agent.vram_bytes_reserved;

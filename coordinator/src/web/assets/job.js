@@ -1,18 +1,41 @@
 // One job: whether it learns, when it ends, why it waits or failed.
 "use strict";
 const id = location.pathname.split("/").pop();
-let data, log, lines, steps;
+let data, log, lines, steps, samples;
 const ENDED = ["succeeded", "failed", "cancelled", "pruned"];
+
+// The loss of a job that learns from rewards is near 0 and says little.
+const hasRewards = () => Boolean(data.job.recipe_json && JSON.parse(data.job.recipe_json).rewards);
+const series = (key) => steps.filter((s) => s[key] !== null && s[key] !== undefined).map((s) => [s.step, s[key]]);
+
+function rewardFigures({ reward = null, reward_first = null, eval_reward = null, eval_reward_best, kl = null, completion_length = null } = {}) {
+  return html`<div><dt>Reward</dt><dd>${loss(reward)}<small>${reward_first !== null && `first step ${loss(reward_first)}`}</small></dd></div>
+    <div><dt>Held-out reward</dt><dd>${loss(eval_reward)}<small>${eval_reward === null ? "not evaluated" : `best ${loss(eval_reward_best)}`}</small></dd></div>
+    ${kl !== null && html`<div><dt>KL</dt><dd>${loss(kl)}<small>from the reference</small></dd></div>`}
+    ${completion_length !== null && html`<div><dt>Answer length</dt><dd>${number(completion_length)}<small>tokens on average</small></dd></div>`}`;
+}
+// Control characters are shown by their numbers, so that none hides or reorders text.
+const visible = (text) => text.replace(/(?![\n\t])[\p{Cc}\p{Bidi_Control}]/gu, (c) => `\\u{${c.codePointAt(0).toString(16)}}`);
+function drawSamples() {
+  $("#samples").hidden = !samples?.answers.length;
+  if (!samples) return;
+  const scores = ({ rewards, advantage }) => [...Object.entries(rewards), ...advantage === null ? [] : [["advantage", advantage]]].map(([name, value]) => `${visible(name)} ${number(value, 2)}`).join(", ");
+  const row = (answer, i) => html`${answer.prompt !== samples.answers[i - 1]?.prompt && html`<tr><th scope="rowgroup" colspan="2"><p class="said">${visible(answer.prompt)}</p></th></tr>`}
+    <tr><td class="n"><b>${loss(answer.reward)}</b></td><td class="wide">${answer.completion.trim() ? html`<p class="said">${visible(answer.completion)}</p>` : html`<p class="muted">empty</p>`}<p class="muted small">${scores(answer)}</p></td></tr>`;
+  $("#samples-step").textContent = `step ${number(samples.step)}`;
+  fill("#samples tbody", samples.answers.map(row));
+}
 
 function figures() {
   const { job } = data, last = steps.at(-1), step = job.latest?.step ?? job.summary?.steps ?? last?.step;
   const left = data.expected_end_ms && job.phase === "running" ? data.expected_end_ms - now : null;
   const peak = job.summary?.memory_bytes_peak;
-  return html`${job.phase === "running" ? job.kind !== "serve" && html`<div><dt>Time left</dt><dd>${left === null ? "–" : duration(left)}<small>${left !== null && `ends at ${clock(now + left)}`}</small></dd></div>` : job.ended_ms && job.started_ms && html`<div><dt>Took</dt><dd>${duration(job.ended_ms - job.started_ms)}<small>ended ${ago(job.ended_ms)}</small></dd></div>`}
+  return html`${hasRewards() && rewardFigures(job.rewards)}
+    ${job.phase === "running" ? job.kind !== "serve" && html`<div><dt>Time left</dt><dd>${left === null ? "–" : duration(left)}<small>${left !== null && `ends at ${clock(now + left)}`}</small></dd></div>` : job.ended_ms && job.started_ms && html`<div><dt>Took</dt><dd>${duration(job.ended_ms - job.started_ms)}<small>ended ${ago(job.ended_ms)}</small></dd></div>`}
     ${step !== undefined && html`<div><dt>Step</dt><dd>${number(step)}<small>${job.steps_total && `of ${number(job.steps_total)}, ${percent(step / job.steps_total)}`}${job.checkpoint_step && job.phase === "running" && `; checkpoint ${number(job.checkpoint_step)}`}</small></dd></div>`}
-    ${job.kind !== "serve" && html`<div><dt>Held-out loss</dt><dd>${loss(data.eval_loss)}<small>${data.eval_loss === null ? "not evaluated" : `best ${loss(data.eval_loss_best)}`}</small></dd></div>`}
-    ${last && html`<div><dt>Training loss</dt><dd>${loss(smooth(steps.map((s) => [s.step, s.loss])).at(-1)[1])}<small>mean of the last steps</small></dd></div>
-    <div><dt>Tokens/s</dt><dd>${number(last.tokens_per_second)}<small>${job.agent && `on ${job.agent}`}</small></dd></div>`}
+    ${job.kind !== "serve" && !hasRewards() && html`<div><dt>Held-out loss</dt><dd>${loss(data.eval_loss)}<small>${data.eval_loss === null ? "not evaluated" : `best ${loss(data.eval_loss_best)}`}</small></dd></div>`}
+    ${last && !hasRewards() && html`<div><dt>Training loss</dt><dd>${loss(smooth(steps.map((s) => [s.step, s.loss])).at(-1)[1])}<small>mean of the last steps</small></dd></div>`}
+    ${last && html`<div><dt>Tokens/s</dt><dd>${number(last.tokens_per_second)}<small>${job.agent && `on ${job.agent}`}</small></dd></div>`}
     <div><dt>Memory</dt><dd>${size(peak || sum(job.estimate))}<small>${peak ? `measured; estimated ${size(sum(job.estimate))}` : "estimated"}</small></dd></div>`;
 }
 const title = () => {
@@ -33,8 +56,10 @@ function page() {
     ${Object.keys(results).length > 0 && html`<dl class="figures">${Object.entries(results).map(([name, value]) => html`<div><dt>${name}</dt><dd>${loss(value)}</dd></div>`)}</dl>`}
     <div class="side"><div>
       ${job.phase === "queued" && explanation && html`<section aria-labelledby="why"><div class="title"><h2 id="why">Where it can run</h2>${fitsKey()}</div>${verdicts(explanation)}</section>`}
-      <section id="curves" aria-labelledby="loss-title" hidden><div class="title"><h2 id="loss-title">Loss</h2></div><div id="loss"></div>
-        <div class="charts"><figure><h3>Tokens/s</h3><div id="speed"></div></figure><figure><h3>Learning rate</h3><div id="rate"></div></figure><figure><h3>Gradient norm</h3><div id="norm"></div></figure></div></section>
+      <section id="curves" aria-labelledby="loss-title" hidden><div class="title"><h2 id="loss-title">${hasRewards() ? "Reward" : "Loss"}</h2></div><div id="loss"></div>
+        <div class="charts">${hasRewards() && html`<figure><h3>KL</h3><div id="kl"></div></figure><figure><h3>Answer length</h3><div id="length"></div></figure>`}<figure><h3>Tokens/s</h3><div id="speed"></div></figure><figure><h3>Learning rate</h3><div id="rate"></div></figure><figure><h3>Gradient norm</h3><div id="norm"></div></figure></div></section>
+      <section id="samples" aria-labelledby="samples-title" hidden><div class="title"><h2 id="samples-title">Sample answers</h2><span class="muted small" id="samples-step"></span></div>
+        <table class="samples"><thead><tr><th class="n">Reward</th><th>Prompt and answers</th></tr></thead><tbody></tbody></table></section>
       <section aria-labelledby="log-title"><div class="title"><h2 id="log-title">Log</h2>${!log.length && html`<span class="muted small">nothing yet</span>`}</div><div class="log" role="log" tabindex="0" aria-labelledby="log-title"><ol id="log">${log.map(line)}</ol></div></section>
     </div><div>
       ${job.artifact && html`<section aria-labelledby="files"><div class="title"><h2 id="files">Result</h2></div><table><thead class="hidden"><tr><th>File</th><th>Size</th></tr></thead><tbody>${job.artifact.files.map((file) => html`<tr><td><a href="/api/jobs/${job.id}/files/${file.name}" download>${file.name}</a></td><td class="n">${size(file.bytes)}</td></tr>`)}</tbody></table></section>`}
@@ -49,6 +74,7 @@ function page() {
   });
   draws = null;
   curves();
+  drawSamples();
 }
 
 let draws = null;
@@ -57,29 +83,36 @@ function curves() {
   if (draws) return draws.forEach((draw) => draw());
   $("#curves").hidden = false;
   const group = [], x = () => [0, steps.at(-1).step];
-  const series = (key) => steps.filter((s) => s[key] !== null && s[key] !== undefined).map((s) => [s.step, s[key]]);
-  const small = (where, key, format) => lineChart($(where), () => { const points = series(key), values = points.map((p) => p[1]); return { label: `${key} over steps`, x: x(), y: [0, Math.max(1e-12, ...values) * 1.1], format, series: [{ name: "", kind: "", points }] }; }, group);
+  const measure = hasRewards() ? "reward" : "loss";
+  const small = (where, key, format) => lineChart($(where), () => { const points = series(key), values = points.map((p) => p[1]); return { label: `${key} over steps`, x: x(), y: [Math.min(0, ...values), Math.max(1e-12, ...values) * 1.1], format, series: [{ name: "", kind: "", points }] }; }, group);
   draws = [
     lineChart($("#loss"), () => {
-      const raw = series("loss"), heldout = series("eval_loss"), values = [...raw.slice(Math.floor(raw.length / 20)), ...heldout].map((p) => p[1]);
-      const low = Math.min(...values), high = within(values, .985), space = (high - low) * .06 || .1;
-      return { label: `Training and held-out loss over ${number(steps.at(-1).step)} steps`, height: 300, x: x(), y: [low - space, high + space], format: (v, tick) => number(v, tick ? 2 : 4),
-        series: [{ kind: "raw", quiet: true, points: raw }, { name: "training", kind: "", points: smooth(raw) }, { name: "held-out", kind: "heldout", points: heldout, dots: heldout.length < 60 }] };
+      // The first and the highest losses would press the rest of the curve flat.
+      const isLoss = measure === "loss", raw = series(measure), heldout = series(`eval_${measure}`), values = [...raw.slice(isLoss ? Math.floor(raw.length / 20) : 0), ...heldout].map((p) => p[1]);
+      if (!values.length) values.push(0);
+      const low = Math.min(...values), high = within(values, isLoss ? .985 : 1), space = (high - low) * .06 || .1;
+      return { label: `Training and held-out ${measure} over ${number(steps.at(-1).step)} steps`, height: 300, x: x(), y: [low - space, high + space], format: (v, tick) => number(v, tick ? 2 : 4),
+        series: [{ kind: "raw", quiet: true, points: raw }, { name: "training", kind: "", points: smooth(raw, isLoss ? 12 : Math.min(12, Math.floor(raw.length / 20))) }, { name: "held-out", kind: "heldout", points: heldout, dots: heldout.length < 60 }] };
     }, group),
     small("#speed", "tokens_per_second", (v) => number(v)),
     small("#rate", "learning_rate", (v) => v ? v.toExponential(1) : "0"),
     small("#norm", "grad_norm", (v) => number(v, 2)),
   ];
+  if (measure !== "reward") return;
+  // A run without a reference model has no KL.
+  $("#kl").parentElement.hidden = !series("kl").length;
+  draws.push(small("#kl", "kl", (v) => v.toLocaleString("en", { maximumSignificantDigits: 3 })), small("#length", "completion_length", (v) => number(v, v % 1 ? 1 : 0)));
 }
 
 start("Jobs", `/api/jobs/${id}`, (first) => {
   data = first;
-  ({ log, steps, log_lines: lines } = first);
+  ({ log, steps, samples, log_lines: lines } = first);
   page();
   title();
   if (ENDED.includes(data.job.phase)) return;
   live(() => `/events/jobs/${id}?step=${steps.at(-1)?.step || 0}&lines=${lines}`, {
     steps: (more) => { steps.push(...more); fill("#figures", figures()); curves(); title(); },
+    samples: (latest) => { samples = latest; drawSamples(); },
     log: (more) => {
       lines += more.length;
       log = [...log, ...more].slice(-1000);

@@ -1,7 +1,8 @@
 // Adapters and models: what each was made from, its size and its loss, and how they answer.
 "use strict";
 const last = (path) => path.split("/").pop();
-const HEADINGS = ["Result", "Kind", "Held-out loss", "Steps", "Size", "Made from", "Ended"], NUMBERS = [2, 3, 4], PICKED_MAX = 4;
+const headings = () => ["Result", "Kind", heldOutHeading(results), "Steps", "Size", "Made from", "Ended"];
+const NUMBERS = [2, 3, 4], PICKED_MAX = 4;
 let results = [], picked = [];
 
 function origin({ lineage }, names) {
@@ -36,11 +37,11 @@ start("Adapters", "/api/results", ({ jobs, names }) => {
   const group = ([base, jobs]) => {
     const named = jobs.map((job) => names[job.id]?.model).find(Boolean);
     return html`<tr role="row"><th role="rowheader" scope="rowgroup" colspan="7" title="${base}"><b>${named ? last(named) : base.slice(0, 12)}</b></th></tr>${jobs.map((job) => html`<tr role="row">
-      <td role="cell"><span class="picked">${pick(job)}${jobLink(job)}</span></td><td role="cell" class="inline">${job.artifact.kind}</td><td role="cell" class="n inline">${job.eval_loss !== null && loss(job.eval_loss)}</td><td role="cell" class="n inline" data-label="steps">${job.steps && number(job.steps)}</td>
+      <td role="cell"><span class="picked">${pick(job)}${jobLink(job)}</span></td><td role="cell" class="inline">${job.artifact.kind}</td><td role="cell" class="n inline">${(job.rewards?.eval_reward ?? job.eval_loss) !== null && heldOut(job)}</td><td role="cell" class="n inline" data-label="steps">${job.steps && number(job.steps)}</td>
       <td role="cell" class="n inline">${size(job.artifact.files.reduce((all, file) => all + file.bytes, 0))}</td><td role="cell" class="inline">${origin(job, names[job.id])}</td><td role="cell" class="inline muted">${ago(job.ended_ms)}</td></tr>`)}`;
   };
   fill("#main", html`<div class="head"><div><h1>${many(results.length, "result")}</h1>${results.length > 0 && html`<p class="muted"><code>fleetune adapters pull JOB --out DIR</code> downloads all files of one and verifies them.</p>`}</div></div>
-    ${results.length ? html`<section><table role="table" class="stack"><thead><tr role="row">${HEADINGS.map((heading, i) => html`<th role="columnheader" class="${NUMBERS.includes(i) && "n"}">${heading}</th>`)}</tr></thead><tbody>${[...bases].map(group)}</tbody></table></section>` : html`<div class="empty"><strong>No result yet</strong>A job that succeeds leaves its adapter here.</div>`}
+    ${results.length ? html`<section><table role="table" class="stack"><thead><tr role="row">${headings().map((heading, i) => html`<th role="columnheader" class="${NUMBERS.includes(i) && "n"}">${heading}</th>`)}</tr></thead><tbody>${[...bases].map(group)}</tbody></table></section>` : html`<div class="empty"><strong>No result yet</strong>A job that succeeds leaves its adapter here.</div>`}
     ${results.length > 0 && may() && html`<section aria-labelledby="compare"><div class="title"><h2 id="compare">Answers side by side</h2></div>
       <form class="ask"><label class="hidden" for="prompt">Question</label><input id="prompt" autocomplete="off" required><label class="pick"><input type="checkbox" id="bases" checked> Base too</label><button id="ask">Ask</button></form><div id="answers"></div></section>`}`);
   if (!$(".ask")) return;

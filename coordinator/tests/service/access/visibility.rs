@@ -45,7 +45,10 @@ async fn no_list_shows_values_losses_messages_or_hashes_to_others() {
     for id in 1..=2 {
         submit(&ann.client, &id.to_string(), trial.clone()).await.unwrap();
         agent.started().await;
-        agent.step(id, 1, 5, LOSS).await;
+        let extra = [("reward".to_owned(), LOSS)].into_iter().collect();
+        let metrics = Some(v1::StepMetrics { step: 5, loss: LOSS, extra, ..Default::default() });
+        let metrics = v1::Metrics { job: id, attempt: 1, metrics };
+        agent.say(v1::agent_message::Message::Metrics(metrics)).await;
         agent.report(id, 1, started(30)).await;
     }
     let summary =

@@ -1,0 +1,87 @@
+//! Main metric of a run: its loss, or its reward if it learns from rewards.
+
+use fleetune_shared::view::JobSummary;
+use fleetune_shared::{RewardProgress, StepMetrics};
+
+/// Metric that tells whether a run learns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Measure {
+    Loss,
+    Reward,
+}
+
+impl Measure {
+    /// Returns the measure of the run with these steps.
+    pub(crate) fn of(steps: &[StepMetrics]) -> Self {
+        let has_reward = steps.iter().any(|step| Self::Reward.training(step).is_some());
+        if has_reward { Self::Reward } else { Self::Loss }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Loss => "loss",
+            Self::Reward => "reward",
+        }
+    }
+
+    /// Returns the value of a step on its training data.
+    pub(crate) fn training(self, step: &StepMetrics) -> Option<f64> {
+        match self {
+            Self::Loss => Some(step.loss),
+            Self::Reward => step.extra.get("reward").copied(),
+        }
+    }
+
+    /// Returns the value on held-out data, if an evaluation followed the step.
+    pub(crate) fn held_out(self, step: &StepMetrics) -> Option<f64> {
+        match self {
+            Self::Loss => step.extra.get("eval_loss").copied(),
+            Self::Reward => step.extra.get("eval_reward").copied(),
+        }
+    }
+}
+
+/// Returns the steps that have a value, each with its number.
+pub(crate) fn points(
+    steps: &[StepMetrics],
+    value: impl Fn(&StepMetrics) -> Option<f64>,
+) -> Vec<(f64, f64)> {
+    steps.iter().filter_map(|step| Some((step.step as f64, value(step)?))).collect()
+}
+
+/// Returns the KL divergence and the length of answers as far as they are known, each with two
+/// spaces after it.
+pub(crate) fn kl_and_length(progress: &RewardProgress) -> String {
+    let kl = progress.kl.map(|kl| format!("KL {kl:.4}  "));
+    let length = progress.completion_length.map(|tokens| format!("{tokens:.0} tok/answer  "));
+    kl.into_iter().chain(length).collect()
+}
+
+/// Columns of a table of jobs: the reward, the loss, or both if the jobs differ.
+pub(super) struct MeasureColumns(Vec<Measure>);
+
+impl MeasureColumns {
+    pub(super) fn of(jobs: &[JobSummary]) -> Self {
+        let has = |measure: &Measure| jobs.iter().any(|job| Self::value(*measure, job).is_some());
+        let found: Vec<_> = [Measure::Reward, Measure::Loss].into_iter().filter(has).collect();
+        Self(if found.is_empty() { vec![Measure::Loss] } else { found })
+    }
+
+    pub(super) fn headings(&self) -> impl Iterator<Item = &'static str> {
+        self.0.iter().map(|measure| match measure {
+            Measure::Loss => ">loss",
+            Measure::Reward => ">reward",
+        })
+    }
+
+    pub(super) fn values(&self, job: &JobSummary) -> impl Iterator<Item = Option<f64>> {
+        self.0.iter().map(move |measure| Self::value(*measure, job))
+    }
+
+    fn value(measure: Measure, job: &JobSummary) -> Option<f64> {
+        match measure {
+            Measure::Loss => job.loss.filter(|_| job.rewards.is_none()),
+            Measure::Reward => job.rewards.map(|progress| progress.reward),
+        }
+    }
+}
