@@ -1,7 +1,7 @@
 //! Logs in JSON lines whose objects belong to an optimizer step, such as `metrics.jsonl`.
 
 use std::fs::{File, OpenOptions};
-use std::io::{BufRead, BufReader, Seek, SeekFrom, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -47,6 +47,23 @@ impl StepLog {
         }
         file.set_len(end).and_then(|()| file.seek(SeekFrom::End(0))).map_err(io)?;
         Ok(Self { path, file })
+    }
+
+    /// Writes a copy of the log.
+    pub(super) fn copy_to(&self, copy: &Path) -> Result<()> {
+        std::fs::copy(&self.path, copy).map(drop).map_err(|e| EngineError::io(copy, e))
+    }
+
+    /// Replaces all lines by those of a copy, if it exists.
+    pub(super) fn restore(&mut self, copy: &Path) -> Result<()> {
+        let mut lines = match File::open(copy) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            opened => opened.map_err(|e| EngineError::io(copy, e))?,
+        };
+        let file = &mut self.file;
+        let emptied = file.set_len(0).and_then(|()| file.rewind());
+        let copied = emptied.and_then(|()| std::io::copy(&mut lines, file));
+        copied.map(drop).map_err(|e| EngineError::io(&self.path, e))
     }
 
     /// Appends one line.

@@ -5,7 +5,7 @@ use std::path::Path;
 use fleetune_data::Cursor;
 use fleetune_shared::recipe::reward::{Builtin, Reward, RewardKind};
 use fleetune_shared::recipe::{RecipeFile, SweepStrategy};
-use fleetune_shared::{BlobHash, Recipe, StepMetrics};
+use fleetune_shared::{BlobHash, Recipe, RewardProgress, StepMetrics};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -95,6 +95,9 @@ pub struct Totals {
     pub tokens: u64,
     /// Labelled tokens.
     pub supervised_tokens: u64,
+    /// Rewards of a run that learns from them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewards: Option<RewardProgress>,
 }
 
 impl State {
@@ -250,8 +253,13 @@ mod tests {
     #[test]
     fn a_state_reads_as_it_was_written() {
         let folder = tempfile::tempdir().unwrap();
-        let totals =
-            Totals { loss_first: 0.1 + 0.2, loss_last: 1e-300, tokens: 1, supervised_tokens: 1 };
+        let totals = Totals {
+            loss_first: 0.1 + 0.2,
+            loss_last: 1e-300,
+            tokens: 1,
+            supervised_tokens: 1,
+            rewards: None,
+        };
         let state = State { totals, ..test_state(3) };
         state.write(folder.path()).unwrap();
         assert_eq!(State::read(folder.path()).unwrap(), state);

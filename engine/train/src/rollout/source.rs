@@ -35,7 +35,8 @@ pub(crate) struct Rollouts<'a> {
     companions: Companions,
     order: PromptOrder,
     progress: Progress,
-    /// Log of all answers, if the recipe wants one.
+    /// Log of all answers, if the recipe wants one. Checkpoints hold a copy, so that it is
+    /// complete after a run has moved to another machine.
     completions: Option<StepLog>,
 }
 
@@ -146,6 +147,9 @@ impl StepSource for Rollouts<'_> {
         let path = folder.join(PROGRESS);
         let read = std::fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?));
         self.progress = read.map_err(|e| EngineError::io(&path, e))?;
+        if let Some(log) = &mut self.completions {
+            log.restore(&folder.join(COMPLETIONS))?;
+        }
         self.companions.restore(folder)
     }
 
@@ -153,6 +157,9 @@ impl StepSource for Rollouts<'_> {
         let path = folder.join(PROGRESS);
         let text = serde_json::to_vec(&self.progress).map_err(std::io::Error::other);
         text.and_then(|text| std::fs::write(&path, text)).map_err(|e| EngineError::io(&path, e))?;
+        if let Some(log) = &self.completions {
+            log.copy_to(&folder.join(COMPLETIONS))?;
+        }
         self.companions.save(folder)
     }
 

@@ -92,6 +92,7 @@ impl Run<'_> {
             measured_batch: source
                 .largest_batch()
                 .and_then(|largest| largest.measured_batch(spec, recipe, order.device, plan)),
+            rewards: totals.rewards,
             eval_loss_last: best_metric.eval_loss_last,
             eval_metric: match recipe.evaluation.best.load_at_end {
                 true => best_metric.best.map(|best| best.value),

@@ -5,7 +5,7 @@ use std::time::Instant;
 use fleetune_compute::memory;
 use fleetune_model::Trainable;
 use fleetune_shared::recipe::eval_metric_name;
-use fleetune_shared::{StepMetrics, TrainerEvent};
+use fleetune_shared::{RewardProgress, StepMetrics, TrainerEvent};
 
 use super::progress::{Run, Timing};
 use crate::evaluate::{EVAL_LOSS, is_due};
@@ -127,6 +127,7 @@ impl Run<'_> {
         let Some(mut metrics) = self.state.unevaluated.clone() else { return Ok(()) };
         let kept = self.evaluate(&mut metrics, observer)?;
         self.state.unevaluated = None;
+        self.state.totals.rewards = RewardProgress::after(self.state.totals.rewards, &metrics);
         self.log.append(&metrics)?;
         observer.event(TrainerEvent::Step(metrics));
         let (settings, unsaved) = (self.setup.recipe.checkpointing, self.saved_at.elapsed());

@@ -192,6 +192,18 @@ fn a_run_that_is_stopped_anywhere_ends_as_an_undisturbed_one() {
 }
 
 #[test]
+fn a_run_that_resumes_in_another_folder_has_all_answers_and_its_first_reward() {
+    let start = || tiny(json!({"log_completions": true, "max_steps": 3, "save_steps": 2}));
+    let (whole, mut moved) = (start(), start());
+    let expected = whole.0.run().0.unwrap().rewards;
+    assert_eq!(expected.unwrap().reward_first, logged(&whole)[0].extra["reward"]);
+    moved.0.order.resume_from = Some(whole.0.order.out.join("checkpoint-2"));
+    assert_eq!(moved.0.run().0.unwrap().rewards, expected);
+    assert_eq!(logged(&moved).len(), 1);
+    assert!(whole.0.bytes("completions.jsonl") == moved.0.bytes("completions.jsonl"));
+}
+
+#[test]
 fn answers_depend_on_neither_waves_nor_micro_batches() {
     let answers = |run: &Online| {
         let steps = run.0.steps();
