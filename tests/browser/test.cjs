@@ -109,6 +109,9 @@ async function main() {
   const done = submit(pictures ? "captain-short" : "<b>first</b>", { max_steps: 60, eval_steps: 10 });
   const long = submit("captain", { max_steps: pictures ? 6000 : 200000, eval_steps: 100 });
   const waiting = submit("captain-rank-64", { max_steps: 60, r: 64, gpu: "1080" });
+  const prompts = path.join(folder, "prompts.jsonl");
+  fs.writeFileSync(prompts, Array.from({ length: 12 }, (_, i) => `${JSON.stringify({ prompt: `<img src=x> ${i}` })}\n`).join(""));
+  const rewarded = submit("short-answers", { task: "grpo", dataset_name: prompts, test_split_size: 2, max_steps: 8, eval_steps: 4, beta: 0.04, num_generations: 4, per_device_train_batch_size: 4, max_completion_length: 8, rewards: [{ expression: "-(completion | length)", name: "brevity" }] });
   const { sweep } = fleetune(["sweep", recipe("rank-search", { max_steps: 30, sweep: { max_trials: 12, parameters: { learning_rate: { min: 1e-4, max: 1e-1, distribution: "log_uniform" }, r: [4, 16, 64] } } })]);
 
   const flags = ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
@@ -162,7 +165,9 @@ async function main() {
   // Every page at four widths, and in both colour schemes.
   await wait("the sweep", () => fleetune(["sweep", "show", sweep]).phase === "ended", 120);
   await wait("the first job", () => fleetune(["job", "show", String(done)]).phase === "succeeded", 60);
+  await wait("the job with rewards", () => fleetune(["job", "show", String(rewarded)]).phase === "succeeded", 60);
   const pages = { fleet: "/", jobs: "/jobs", "job-running": `/jobs/${long}`, "job-waiting": `/jobs/${waiting}`, "job-done": `/jobs/${done}`, sweeps: "/sweeps", sweep: `/sweeps/${sweep}`, adapters: "/results", "new-job": `/new?from=${done}`, "sign-in": "/sign-in" };
+  if (!pictures) pages["job-rewards"] = `/jobs/${rewarded}`;
   const views = [[360, "light"], [768, "dark"], [1440, "light"], [1440, "dark"], [2560, "light"]];
   if (pictures) views.push([360, "dark"]);
   for (const [width, theme] of views) for (const [name, where] of Object.entries(pages)) {
@@ -200,6 +205,17 @@ async function main() {
   check("names are escaped", await text(page, "h1") === "<b>first</b>");
   const bytes = await page.evaluate(async () => (await (await fetch(document.querySelector("a[download]").href)).arrayBuffer()).byteLength);
   check("files can be downloaded", bytes > 100, `${bytes} bytes`);
+
+  // A job that learns from rewards shows them first, and its answers as text.
+  await page.goto(`${base}/jobs/${rewarded}`);
+  await page.waitForSelector("#kl path.line");
+  const figures = await page.$$eval("#figures dt", (names) => names.map((name) => name.textContent).join());
+  check("reward comes first", figures.startsWith("Reward,Held-out reward,KL,Answer length") && !/loss/i.test(figures) && await text(page, "#loss-title") === "Reward", figures);
+  const { answers: sent } = fleetune(["job", "show", String(rewarded)]).samples;
+  const rewards = await page.$$eval("#samples td.n", (cells) => cells.map((cell) => Number(cell.textContent)));
+  check("sample answers have their rewards", sent.length === 4 && rewards.join() === sent.map((it) => it.reward).join() && await text(page, "#samples tbody th") === sent[0].prompt, rewards.join());
+  await page.evaluate(() => { Object.assign(samples.answers[0], { completion: "<img src=x>\u202e\x1b\n", rewards: { "<img>": 1 } }); drawSamples(); });
+  check("sample answers stay text", await page.$("#samples img") === null && await text(page, "#samples td .said") === "<img src=x>\\u{202e}\\u{1b}\n");
 
   // Two results and their base answer a question side by side.
   expected = "503";

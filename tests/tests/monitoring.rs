@@ -75,6 +75,65 @@ fn other_programs_follow_a_job() {
 }
 
 #[test]
+fn rewards_and_sample_answers_reach_every_view() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("attic", "2GiB");
+    let (url, messages) = webhook(204);
+    let rows = (0..6).map(|row| format!("{{\"prompt\": \"\\u001b[2J row {row}\"}}\n"));
+    fs::write(sandbox.folder().join("prompts.jsonl"), rows.collect::<String>()).expect("prompts");
+    let recipe = serde_json::json!({
+        "name": "brief", "task": "grpo", "model_name_or_path": demo_asset("model"), "notify": url,
+        "dataset_name": "prompts.jsonl", "test_split_size": 2, "max_steps": 2, "eval_steps": 2,
+        "max_length": 64, "max_completion_length": 4, "beta": 0.04, "log_completions": true,
+        "num_generations": 4, "per_device_train_batch_size": 4, "gradient_accumulation_steps": 1,
+        "rewards": [{"expression": "-(completion | length)", "name": "brevity"}],
+    });
+    fs::write(sandbox.folder().join("r.json"), recipe.to_string()).expect("a recipe");
+    let printed = |words: &[&str]| {
+        let output = sandbox.cli(&[words, &["--output", "table"]].concat());
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).expect("text")
+    };
+    let followed = printed(&["submit", "r.json", "--follow"]);
+    for part in ["  reward -", "  KL ", "eval_reward -", "SAMPLE ANSWERS of step 2", "[brevity -"] {
+        assert!(followed.contains(part), "{part}: {followed}");
+    }
+    assert!(followed.contains("\\u{1b}[2J row") && !followed.contains('\u{1b}'), "{followed}");
+    assert!(printed(&["jobs"]).contains(" REWARD "));
+    let message = messages.recv_timeout(LIMIT).expect("a notification");
+    assert!(message["text"].as_str().expect("a text").contains(", held-out reward -"), "{message}");
+
+    // The fleet gives the files that a run on this machine writes.
+    printed(&["adapters", "pull", "1", "--out", "pulled"]);
+    let local = sandbox.json(&["train", "r.json", "--out", "local"]).expect("a run");
+    let shown = sandbox.json(&["job", "show", "1"]).expect("a job");
+    assert_eq!(shown["samples"]["answers"].as_array().map(Vec::len), Some(4));
+    assert_eq!(shown["samples"], local["samples"]);
+    assert_eq!(shown["rewards"], local["summary"]["rewards"]);
+    let read = |path: &str| fs::read_to_string(sandbox.folder().join(path)).expect("a file");
+    assert_eq!(read("pulled/completions.jsonl"), read("local/completions.jsonl"));
+    let names = |path: &str| -> Vec<String> {
+        let step = serde_json::from_str(read(path).lines().last().expect("a step"));
+        let step: fleetune_shared::StepMetrics = step.expect("metrics");
+        step.extra.into_keys().collect()
+    };
+    let pulled = names("pulled/metrics.jsonl");
+    assert_eq!(pulled, names("local/metrics.jsonl"));
+    assert!(pulled.contains(&"rewards/brevity/mean".into()), "{pulled:?}");
+    for format in ["tensorboard", "wandb"] {
+        let run = sandbox.json(&["job", "metrics", "1", "--format", format]).expect("a folder");
+        let run = sandbox.folder().join(run["path"].as_str().expect("a path"));
+        let file = fs::read_dir(run).expect("the folder").flatten().find(|it| it.path().is_file());
+        let bytes = fs::read(file.expect("a file").path()).expect("its bytes");
+        for name in &pulled {
+            let tag = name.strip_prefix("eval_").map(|name| format!("eval/{name}"));
+            let tag = tag.unwrap_or_else(|| format!("train/{name}"));
+            assert!(bytes.windows(tag.len()).any(|part| part == tag.as_bytes()), "{format}: {tag}");
+        }
+    }
+}
+
+#[test]
 fn lost_message_is_logged_and_each_end_of_a_sweep_sends_one() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("attic", "2GiB");
