@@ -1,5 +1,6 @@
 """One run of a program, with what only an outsider sees."""
 
+import contextlib
 import json
 import os
 import subprocess
@@ -31,7 +32,8 @@ def busy_seconds() -> float:
 
 def reason(output: str, errors: str) -> str:
     """Returns what a program that failed said: fleetune as JSON, a peer in its last line."""
-    if output.startswith("{"):
+    # TRL prints its metrics as Python's dictionaries.
+    with contextlib.suppress(ValueError, KeyError):
         return str(json.loads(output)["error"]["message"])
     return "".join(errors.strip().splitlines()[-1:])[:300]
 
