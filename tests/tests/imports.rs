@@ -103,6 +103,32 @@ fn configs_of_torchtune_train_as_they_are() {
 }
 
 #[test]
+fn a_config_for_grpo_trains_with_its_rewards_after_the_import() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let at = |name: &str| folder.path().join(name).display().to_string();
+    let configs = fixture("imports").canonicalize().expect("fixtures");
+    let config = configs.join("trl-grpo.yaml").display().to_string();
+    fleetune(&["import", &config, "--out", &at("python.yaml")]);
+    let recipe = fs::read_to_string(at("python.yaml")).expect("a recipe");
+    let function = configs.join("house_rewards.py:is_short");
+    let command =
+        format!(",{}", json!({"command": ["python3", "reward.py", function], "weight": 2}));
+    assert!(recipe.contains(&command), "{recipe}");
+
+    fs::write(at("builtins.yaml"), recipe.replace(&command, "")).expect("a recipe");
+    fleetune(&["train", &at("builtins.yaml"), "--out", &at("out"), "--device", "cpu"]);
+    let log = fs::read_to_string(at("out/metrics.jsonl")).expect("metrics");
+    assert_eq!(log.lines().count(), 2);
+    for name in ["accuracy_reward", "think_format_reward", "soft_overlong_punishment_reward"] {
+        assert!(log.contains(&format!("\"rewards/{name}/mean\"")), "{name}: {log}");
+    }
+
+    let axolotl = configs.join("axolotl-grpo.yaml").display().to_string();
+    let output = run(&["import", &axolotl, "--task", "rloo"]);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("--task is for configs of TRL"));
+}
+
+#[test]
 fn no_recipe_is_written_that_would_not_start() {
     let folder = tempfile::tempdir().expect("a folder");
     let at = |name: &str| folder.path().join(name).display().to_string();

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use clap::builder::PossibleValuesParser;
 use fleetune_shared::ModelSpec;
 use fleetune_shared::recipe::{OneOrMany, RecipeFile, read_values};
 use serde_json::{Value, json};
@@ -12,7 +13,7 @@ use super::overwrite;
 use crate::Failure;
 use crate::context::Context;
 use crate::hub::ModelFiles;
-use crate::import::{Expected, Imported, import, normalize_number};
+use crate::import::{Expected, Imported, TRL_TASKS, import, normalize_number};
 use crate::output::{Show, Style};
 use crate::recipe::named_path;
 
@@ -28,6 +29,9 @@ pub(crate) struct Import {
     /// Leave out keys without a counterpart, although the result will differ
     #[arg(long)]
     allow_differences: bool,
+    /// Task of a config of TRL, which does not name it [default: by its keys and the data's columns]
+    #[arg(long, value_parser = PossibleValuesParser::new(TRL_TASKS))]
+    task: Option<String>,
 }
 
 impl Import {
@@ -37,7 +41,9 @@ impl Import {
         let folder = self.config.parent().unwrap_or(Path::new(""));
         // A text that cannot be read is not one without keys of other tools.
         read_values(&text)?;
-        let mut imported = import(&text, folder, Expected::Config)?.ok_or_else(|| {
+        let task = TRL_TASKS.into_iter().find(|task| Some(*task) == self.task.as_deref());
+        let expected = task.map_or(Expected::Config, Expected::Trl);
+        let mut imported = import(&text, folder, expected)?.ok_or_else(|| {
             let tools = "Axolotl, LLaMA-Factory, TRL or torchtune";
             let message = format!("{}: has no key of {tools}", self.config.display());
             Failure::new("recipe", message).hint("is it a recipe of Fleetune already?")
@@ -99,12 +105,23 @@ fn make_paths_absolute(recipe: &mut RecipeFile, folder: &Path) {
         OneOrMany::One(name) => std::slice::from_mut(name),
         OneOrMany::Many(names) => names.as_mut_slice(),
     });
-    for name in files.into_iter().flatten().chain(sets) {
+    let rewards = recipe.rewards.iter_mut().flatten().filter_map(file_of_reward);
+    for name in files.into_iter().flatten().chain(sets).chain(rewards) {
         let path = name.split('#').next().unwrap_or_default();
+        let path = path.rfind(".py:").map_or(path, |at| &path[..at + ".py".len()]);
         let is_pattern = path.contains(['*', '?', '[']) && !path.starts_with("hf://");
         if is_pattern || folder.join(path).exists() {
             *name = folder.join(&*name).to_string_lossy().into_owned();
         }
+    }
+}
+
+/// Returns the folder of a reward model, or the `FILE.py:FUNCTION` of a command.
+fn file_of_reward(reward: &mut Value) -> Option<&mut String> {
+    let place = if reward.get("model").is_some() { "/model" } else { "/command/2" };
+    match reward.pointer_mut(place)? {
+        Value::String(name) => Some(name),
+        _ => None,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Keys of other tools in a recipe. Each gets its meaning, a note or an error, and brings no
 //! default of its tool along.
 
-use fleetune_shared::recipe::{RecipeError, RecipeFile, synonym};
+use fleetune_shared::recipe::{RecipeError, synonym};
 use serde_json::{Value, json};
 
 use super::{Tool, Translation, detect, is_off, llamafactory, normalize_number};
@@ -35,8 +35,9 @@ pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), RecipeError> {
     if !detect::names_method(&t.left) {
         t.warn("this is read as a recipe and trains a LoRA adapter; `use_peft: false` trains the whole model");
     }
-    let keys = std::mem::take(&mut t.left).into_iter();
-    (t.recipe, t.left) = keys.partition(|(key, _)| RecipeFile::is_key(key));
+    let file = std::mem::take(&mut t.left);
+    let keys = file.clone().into_iter();
+    (t.recipe, t.left) = keys.partition(|(key, _)| detect::is_recipe_key(&file, key));
     t.recipe.retain(|_, value| !value.is_null());
     for key in RENAMED {
         if let Some((value, own)) = t.take(key).zip(synonym(key)) {
@@ -131,6 +132,8 @@ fn other(t: &mut Translation<'_>, key: String, value: Value) {
 mod tests {
     use std::path::Path;
 
+    use fleetune_shared::recipe::RecipeFile;
+
     use super::super::{Expected, Imported, import};
     use super::*;
 
@@ -201,11 +204,22 @@ mod tests {
     }
 
     #[test]
+    fn keys_of_sampling_are_left_out_unless_the_task_samples() {
+        let keys = "max_prompt_length: 9\nshuffle_dataset: true\ntemperature: 0.5\nreport_to: none";
+        let found = read(&format!("{MINIMAL}task: dpo\n{keys}")).unwrap();
+        assert_eq!(found.recipe, RecipeFile::read(&format!("{MINIMAL}task: dpo")).unwrap());
+        let found = read(&format!("{MINIMAL}task: grpo\n{keys}")).unwrap();
+        assert_eq!((found.recipe.temperature, found.ignored.len()), (Some(0.5), 1));
+    }
+
+    #[test]
     fn contradictions_and_misspellings_are_refused() {
         for (keys, expected) in [
             ("r: 8\nlora_r: 16", "`lora_r` is 16, expected 8"),
             ("finetuning_type: full", "set `use_peft`"),
             ("adapter: qlora", "set `load_in_4bit`"),
+            ("task: grpo\nuse_vllm: true", "`use_vllm`: answers are sampled from the trained"),
+            ("task: grpo\nreward_funcs: [f]", "`reward_funcs`: list functions under `rewards`"),
             ("r: 8\nbf16: true\nmax_stepz: 1", "did you mean `max_steps`"),
         ] {
             let error = read(&format!("{MINIMAL}{keys}")).unwrap_err();

@@ -6,7 +6,7 @@
 use fleetune_shared::recipe::RecipeFile;
 use serde_json::{Map, Value};
 
-use super::Tool;
+use super::{Tool, online_keys};
 use crate::Failure;
 
 /// Kind of file that a command expects.
@@ -16,6 +16,17 @@ pub(crate) enum Expected {
     Any,
     /// A config of another tool, unless its keys show otherwise.
     Config,
+    /// A config of TRL for this task.
+    Trl(&'static str),
+}
+
+impl Expected {
+    pub(super) fn task(self) -> Option<&'static str> {
+        match self {
+            Self::Trl(task) => Some(task),
+            Self::Any | Self::Config => None,
+        }
+    }
 }
 
 /// Keys of a recipe that a config of any tool may have.
@@ -53,6 +64,16 @@ const TRL_SCRIPT_KEYS: [&str; 7] = [
     "torch_dtype",
     "trust_remote_code",
 ];
+
+/// Returns whether a key of a file is one of recipes. Without rewards, keys such as `temperature` and
+/// `max_prompt_length` keep the meaning that they have in other tools.
+pub(super) fn is_recipe_key(config: &Map<String, Value>, key: &str) -> bool {
+    let has_rewards = || {
+        config.contains_key("rewards")
+            || config.get("task").is_some_and(online_keys::is_online_task)
+    };
+    RecipeFile::is_key(key) && (!online_keys::is_setting(key) || has_rewards())
+}
 
 /// Returns whether a key asks for an adapter.
 pub(super) fn is_adapter_key(key: &str) -> bool {
@@ -95,13 +116,20 @@ pub(super) fn tool_of(config: &Map<String, Value>, expected: Expected) -> Result
             return Ok(Tool::Trl);
         }
     }
+    let names_rewards = online_keys::REWARD_KEYS
+        .iter()
+        .any(|key| config.get(*key).is_some_and(|names| names.is_string() || names.is_array()));
+    // A recipe with rewards has `task` and `rewards`.
+    if (names_rewards || expected.task().is_some()) && !has(&["task", "rewards"]) {
+        return Ok(Tool::Trl);
+    }
     let is_own = |key| {
-        RecipeFile::is_key(key) && Tool::Trl.rule(key).is_none() && !FLEET_KEYS.contains(&key)
+        is_recipe_key(config, key) && Tool::Trl.rule(key).is_none() && !FLEET_KEYS.contains(&key)
     };
     if !has(&TRL_KEYS) || keys().any(is_own) {
         return Ok(Tool::Fleetune);
     }
-    let foreign: Vec<&str> = keys().filter(|key| !RecipeFile::is_key(key)).collect();
+    let foreign: Vec<&str> = keys().filter(|key| !is_recipe_key(config, key)).collect();
     let is_script = count(&TRL_SCRIPT_KEYS) > 1;
     let is_trl = if has(&["use_peft"]) {
         // Both readings have the same method.
@@ -148,6 +176,8 @@ mod tests {
             ("output_dir: o; bf16: true; logging_steps: 1", recipe, trl),
             ("lora_r: 4; save_strategy: steps", recipe, trl),
             ("save_strategy: steps", None, trl),
+            ("name: a; reward_funcs: [f]", trl, trl),
+            ("task: grpo; reward_funcs: [f]", recipe, recipe),
             ("save_strategy: steps; peft_type: LORA", recipe, recipe),
             ("save_strategy: steps; use_peft: false", trl, trl),
             ("torch_dtype: auto; model_revision: main; sweep: {}", trl, trl),

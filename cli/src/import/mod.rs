@@ -16,6 +16,8 @@ mod borrowed;
 mod data;
 mod detect;
 mod llamafactory;
+mod online;
+mod online_keys;
 mod sets;
 mod settle;
 mod torchtune;
@@ -37,6 +39,7 @@ use crate::output::Output;
 use translation::Translation;
 
 pub(crate) use detect::Expected;
+pub(crate) use trl::TASKS as TRL_TASKS;
 pub(crate) use wandb::read_sweep;
 
 /// Training program whose configs can be read.
@@ -108,10 +111,14 @@ pub(crate) fn import(
 ) -> Result<Option<Imported>, Failure> {
     let Ok(Value::Object(mut config)) = read_values(text) else { return Ok(None) };
     rename_recipe_keys(&mut config);
-    if config.keys().all(|key| RecipeFile::is_key(key)) {
+    if config.keys().all(|key| detect::is_recipe_key(&config, key)) {
         return Ok(None);
     }
     let tool = detect::tool_of(&config, expected)?;
+    if expected.task().is_some() && tool != Tool::Trl {
+        let message = format!("--task is for configs of TRL, but this is one of {}", tool.name());
+        return Err(Failure::usage(&message));
+    }
     let mut translation = Translation {
         tool,
         folder,
@@ -127,7 +134,7 @@ pub(crate) fn import(
     match tool {
         Tool::Axolotl => axolotl::translate(&mut translation),
         Tool::LlamaFactory => llamafactory::translate(&mut translation)?,
-        Tool::Trl => trl::translate(&mut translation),
+        Tool::Trl => trl::translate(&mut translation, expected.task()),
         Tool::Torchtune => torchtune::translate(&mut translation, text)?,
         Tool::Fleetune => borrowed::translate(&mut translation)?,
     }

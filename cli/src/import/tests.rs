@@ -20,7 +20,7 @@ const WITHOUT_EFFECT: [&str; 11] = [
     "unfrozen_parameters",
 ];
 
-fn configs() -> PathBuf {
+pub(super) fn configs() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/imports")
 }
 
@@ -68,7 +68,7 @@ fn configs_of_other_tools_become_the_recipes_that_were_written_for_them() {
         compared += 1;
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
-    assert_eq!(compared, 18);
+    assert_eq!(compared, 20);
 }
 
 #[test]
@@ -145,7 +145,7 @@ const TORCHTUNE: &str = "model: {_component_: torchtune.models.gemma.gemma_2b}; 
     dataset: {_component_: torchtune.datasets.slimorca_dataset}";
 
 /// Imports a config with changes. Both have `; ` between lines, and changes replace keys.
-fn changed(config: &str, changes: &str) -> Result<Imported, String> {
+pub(super) fn changed(config: &str, changes: &str) -> Result<Imported, String> {
     let key = |line: &str| line.split(':').next().map(str::to_owned);
     let is_kept = |line: &&str| changes.split("; ").all(|other| key(other) != key(line));
     let lines: Vec<&str> = config.split("; ").filter(is_kept).chain(changes.split("; ")).collect();
@@ -162,7 +162,7 @@ fn changed(config: &str, changes: &str) -> Result<Imported, String> {
 }
 
 /// Asserts values of the recipes of changed configs. `null` is an absent key.
-fn assert_values(config: &str, cases: &[(&str, &str)]) {
+pub(super) fn assert_values(config: &str, cases: &[(&str, &str)]) {
     for (changes, expected) in cases {
         let recipe =
             changed(config, changes).unwrap_or_else(|why| panic!("{changes}: {why}")).recipe;
@@ -174,7 +174,7 @@ fn assert_values(config: &str, cases: &[(&str, &str)]) {
     }
 }
 
-fn assert_refused(config: &str, cases: &[(&str, &str)]) {
+pub(super) fn assert_refused(config: &str, cases: &[(&str, &str)]) {
     for (changes, expected) in cases {
         let why = changed(config, changes).expect_err(changes);
         assert!(why.contains(expected), "{changes}: {why}");
@@ -329,7 +329,6 @@ fn configs_of_trl_become_valid_recipes() {
     assert_refused(
         TRL,
         &[
-            ("beta: 0.1; num_generations: 8", "`num_generations: 8`"),
             ("loss_type: dft", "dft"),
             ("dataset_name: null; datasets: [{path: lab/a, fraction: 0.5}]", "fraction"),
         ],

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use serde_json::{Map, Value, json};
 
-use super::{Tool, detect, is_off, normalize_number, number};
+use super::{Tool, detect, is_off, normalize_number, number, online_keys};
 
 /// `max_length` for a config without a limit. A recipe needs one to estimate its memory.
-const LENGTH_WITHOUT_LIMIT: u64 = 2048;
+pub(super) const LENGTH_WITHOUT_LIMIT: u64 = 2048;
 
 /// Config in translation.
 pub(super) struct Translation<'a> {
@@ -116,6 +116,11 @@ impl Translation<'_> {
         self.recipe.get("use_peft") == Some(&Value::Bool(false))
     }
 
+    /// Returns whether the model of the recipe so far learns from its own answers.
+    pub(super) fn is_online(&self) -> bool {
+        self.recipe.get("task").is_some_and(online_keys::is_online_task)
+    }
+
     pub(super) fn keep_fleet_keys(&mut self) {
         for key in detect::FLEET_KEYS {
             if let Some(value) = self.take(key) {
@@ -127,8 +132,10 @@ impl Translation<'_> {
     /// Translates the remaining keys by the tool's table.
     pub(super) fn translate_rest(&mut self) {
         let is_full = self.is_full();
+        let has_own_table = self.tool == Tool::Trl && self.is_online();
         for (key, value) in std::mem::take(&mut self.left) {
-            match self.tool.rule(&key) {
+            let rule = online_keys::trl_rule(&key).filter(|_| has_own_table);
+            match rule.or_else(|| self.tool.rule(&key)) {
                 Some(("translate", target)) if !target.is_empty() && !target.contains('.') => {
                     if !value.is_null() && !self.recipe.contains_key(target) {
                         self.set(target, normalize_number(value));

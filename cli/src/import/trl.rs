@@ -3,12 +3,17 @@
 use serde_json::{Value, json};
 
 use super::sets::DataSet;
-use super::{Translation, data};
+use super::{Translation, data, online};
 
-pub(super) fn translate(t: &mut Translation<'_>) {
+/// Tasks that a config of TRL can be for.
+pub(crate) const TASKS: [&str; 9] =
+    ["sft", "dpo", "kto", "cpo", "reward", "grpo", "rloo", "online_dpo", "ppo"];
+
+/// Translates a config for the task that the user has `named`, or else for the one that it suggests.
+pub(super) fn translate(t: &mut Translation<'_>, named: Option<&'static str>) {
     t.move_model("model_name_or_path");
     let sets = data_sets(t);
-    let task = task(t, &sets);
+    let task = task(t, &sets, named);
     loss(t, task);
     if t.take_flag("use_peft") {
         t.move_or("lora_r", "r", 16);
@@ -20,12 +25,10 @@ pub(super) fn translate(t: &mut Translation<'_>) {
         t.set("use_peft", false);
         t.ignore(|key| key.starts_with("lora_"));
     }
-    t.set("over_length", "truncate");
-    let lengths = ["max_length", "max_seq_length"].map(|key| t.left.shift_remove(key));
-    match lengths.into_iter().flatten().reduce(|new, old| if new.is_null() { old } else { new }) {
-        Some(Value::Null) => t.set_unlimited_length("max_length"),
-        Some(length) => t.set("max_length", super::normalize_number(length)),
-        None => t.set("max_length", 1024),
+    if t.is_online() {
+        online::trl::translate(t, task);
+    } else {
+        length(t);
     }
     if task == "sft" && !t.left.contains_key("assistant_only_loss") {
         t.set("assistant_only_loss", false);
@@ -37,11 +40,23 @@ pub(super) fn translate(t: &mut Translation<'_>) {
     let rate = match task {
         "sft" => 2e-5,
         "reward" => 1e-4,
+        "online_dpo" => 5e-7,
+        "ppo" => 3e-6,
         _ => 1e-6,
     };
     t.move_or("learning_rate", "learning_rate", rate);
     t.move_optimizer("optim");
     t.move_save_strategy();
+}
+
+fn length(t: &mut Translation<'_>) {
+    t.set("over_length", "truncate");
+    let lengths = ["max_length", "max_seq_length"].map(|key| t.left.shift_remove(key));
+    match lengths.into_iter().flatten().reduce(|new, old| if new.is_null() { old } else { new }) {
+        Some(Value::Null) => t.set_unlimited_length("max_length"),
+        Some(length) => t.set("max_length", super::normalize_number(length)),
+        None => t.set("max_length", 1024),
+    }
 }
 
 /// Translates the data sets and their evaluation. Returns those to train on.
@@ -124,12 +139,14 @@ fn entries(t: &mut Translation<'_>) -> Vec<Value> {
 }
 
 /// Returns the task. TRL's files do not name it, because it is a word of the command line.
-fn task(t: &mut Translation<'_>, sets: &[DataSet]) -> &'static str {
+fn task(t: &mut Translation<'_>, sets: &[DataSet], named: Option<&'static str>) -> &'static str {
     let columns = sets.first().map(|set| data::columns(t.folder, set)).unwrap_or_default();
     let has = |column: &str| columns.iter().any(|name| name == column);
     let names = |key: &str| t.left.get(key).is_some_and(|value| !value.is_null());
     let loss = t.left.get("loss_type").cloned().unwrap_or_default();
-    let task = if names("center_rewards_coefficient") {
+    let task = if let Some(task) = named.or_else(|| online::trl::task(&t.left)) {
+        task
+    } else if names("center_rewards_coefficient") {
         "reward"
     } else if names("desirable_weight")
         || names("undesirable_weight")
@@ -156,8 +173,15 @@ fn task(t: &mut Translation<'_>, sets: &[DataSet]) -> &'static str {
         "sft" => {}
         _ => {
             t.set("task", task);
-            t.set("dataset_format", if task == "kto" { "kto" } else { "preference" });
-            t.warn(format!("the task is taken to be {task}, by the keys and the data's columns"));
+            if !t.is_online() {
+                t.set("dataset_format", if task == "kto" { "kto" } else { "preference" });
+            }
+            if named.is_none() {
+                t.warn(format!(
+                    "the task is taken to be {task}, by the keys and the data's columns; \
+                     `fleetune import --task` chooses another"
+                ));
+            }
         }
     }
     task

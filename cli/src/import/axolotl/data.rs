@@ -176,6 +176,12 @@ fn layout(t: &mut Translation<'_>, set: &mut Map<String, Value>) {
     }
     let task = t.recipe.get("task").cloned();
     match &kind {
+        _ if t.is_online() => {
+            if !kind.is_null() && kind != "passthrough" && kind != "passthrough.default" {
+                let why = "no transform runs here; write its rows, with a `prompt`, to a file";
+                t.refuse_because("datasets.type", &kind, why);
+            }
+        }
         _ if task.is_some() => {
             if messages != "conversations" {
                 t.rename("dataset_columns", "messages", messages);

@@ -1,16 +1,15 @@
 //! Keys of Axolotl with rules of their own. Reference: Axolotl 0.18.
 
 mod data;
+mod grpo;
+mod schedule;
 
 use serde_json::{Value, json};
 
-use super::sets::DataSet;
 use super::{Translation, is_off, number};
 
 /// Default of `sequence_len`.
 const SEQUENCE_LEN: u32 = 512;
-/// Largest warm-up that Axolotl chooses by itself.
-const WARMUP_MAX: f64 = 100.0;
 /// Plugins that change how the result is computed or reported, but not the result.
 const PLUGINS: [&str; 7] = [
     "context_parallel",
@@ -34,9 +33,11 @@ pub(super) fn translate(t: &mut Translation<'_>) {
     plugins(t);
     adapter(t);
     let sets = data::translate(t);
-    t.move_or("sequence_len", "max_length", SEQUENCE_LEN);
-    let over = t.take_text("excess_length_strategy").unwrap_or_else(|| "drop".into());
-    t.set("over_length", if over == "raise" { "error".into() } else { over });
+    if !t.is_online() {
+        t.move_or("sequence_len", "max_length", SEQUENCE_LEN);
+        let over = t.take_text("excess_length_strategy").unwrap_or_else(|| "drop".into());
+        t.set("over_length", if over == "raise" { "error".into() } else { over });
+    }
     if t.take_flag("sample_packing") {
         t.set("packing", true);
     }
@@ -48,7 +49,7 @@ pub(super) fn translate(t: &mut Translation<'_>) {
     }
     precision(t);
     t.move_optimizer("optimizer");
-    schedule(t, &sets);
+    schedule::translate(t, &sets);
     if let Some(scale) = t.take_number("embedding_lr_scale") {
         let rate = t.left.get("learning_rate").and_then(number);
         t.recipe.extend(rate.map(|rate| ("embedding_lr".to_owned(), json!(scale * rate))));
@@ -123,7 +124,7 @@ fn plugins(t: &mut Translation<'_>) {
 fn task(t: &mut Translation<'_>) -> Option<String> {
     let rl = t.take_text("rl");
     let trl = t.take("trl");
-    let beta = trl.as_ref().and_then(|trl| trl.get("beta")).cloned();
+    let beta = trl.as_ref().and_then(|trl| trl.get("beta")).filter(|it| !it.is_null()).cloned();
     let keys = ["rl_beta", "dpo_beta", "orpo_alpha"];
     let beta = beta.or_else(|| keys.into_iter().find_map(|key| t.take(key)));
     match rl.as_deref() {
@@ -141,6 +142,7 @@ fn task(t: &mut Translation<'_>) -> Option<String> {
                 t.ignore(|key| key == "dpo_label_smoothing");
             }
         }
+        Some(task @ ("grpo" | "gdpo")) => grpo::translate(t, task, trl, beta),
         Some(other) => t.refuse("rl", &json!(other)),
         None if t.take_flag("reward_model") => t.set("task", "reward"),
         None => {}
@@ -223,92 +225,6 @@ fn precision(t: &mut Translation<'_>) {
     }
     let single = !half && bf16 == Some(Value::Bool(false));
     t.set("dtype", if single { "float32" } else { "bfloat16" });
-}
-
-/// Translates the length of the run and everything that depends on it. Axolotl counts the steps of
-/// the whole run and rounds once.
-fn schedule(t: &mut Translation<'_>, sets: &[DataSet]) {
-    let is_packed = t.recipe.contains_key("packing");
-    let epochs = t.take_number("num_epochs").unwrap_or(1.0);
-    let micro = t.take_number("micro_batch_size");
-    let whole = t.take_number("batch_size");
-    let accumulation = t.take_number("gradient_accumulation_steps");
-    let micro = micro.unwrap_or_else(|| whole.unwrap_or(1.0) / accumulation.unwrap_or(1.0));
-    let accumulation = accumulation.unwrap_or_else(|| whole.map_or(1.0, |whole| whole / micro));
-    t.set("per_device_train_batch_size", micro as u64);
-    if accumulation > 1.0 {
-        t.set("gradient_accumulation_steps", accumulation as u64);
-        t.warn(
-            "Axolotl averages the means of accumulated micro-batches, Fleetune all their tokens: \
-             rows of different length weigh differently",
-        );
-    }
-    let rows = super::data::count(t.folder, sets).filter(|_| !is_packed).map(|rows| {
-        let held_out = match t.recipe.get("test_split_size").and_then(number) {
-            Some(share) if share < 1.0 => (share * rows as f64).ceil(),
-            held_out => held_out.unwrap_or(0.0),
-        };
-        rows as f64 - held_out
-    });
-    let counted = rows.map(|rows| (rows * epochs / (micro * accumulation)).ceil());
-    let steps = t.take_number("max_steps").filter(|steps| *steps > 0.0).or(counted);
-    match steps {
-        Some(steps) => t.set("max_steps", steps as u64),
-        None => t.set("num_train_epochs", super::normalize_number(json!(epochs))),
-    }
-
-    let ratio = t.take_number("warmup_ratio");
-    match (t.take_number("warmup_steps"), steps) {
-        (Some(warmup), _) => t.set("warmup_steps", at_least_two(warmup)),
-        (None, Some(steps)) => {
-            let own = || (0.03 * steps).floor().min(WARMUP_MAX);
-            let warmup = ratio.map_or_else(own, |ratio| (ratio * steps).floor());
-            t.set("warmup_steps", at_least_two(warmup));
-        }
-        (None, None) => t.set("warmup_ratio", ratio.unwrap_or(0.03)),
-    }
-    let per_epoch = |times: f64| steps.map(|steps| (steps / (times * epochs)).ceil() as u64);
-    if !["test_split_size", "eval_dataset"].iter().any(|key| t.recipe.contains_key(*key)) {
-        t.ignore(|key| key == "evals_per_epoch");
-    }
-    if let Some(times) = t.take_number("evals_per_epoch").filter(|times| *times > 0.0) {
-        match per_epoch(times) {
-            Some(every) => {
-                t.set("eval_strategy", "steps");
-                t.set("eval_steps", every);
-            }
-            None => {
-                t.set("eval_strategy", "epoch");
-                if times > 1.0 {
-                    t.warn("`evals_per_epoch`: evaluates once per epoch, because the number of steps is unknown; set `eval_steps`");
-                }
-            }
-        }
-    }
-    t.move_save_strategy();
-    if let Some(times) = t.take_number("saves_per_epoch").filter(|times| *times > 0.0) {
-        match per_epoch(times) {
-            Some(every) => t.set("save_steps", every),
-            None => t.ignored.push("saves_per_epoch".into()),
-        }
-    }
-
-    let scheduler = t.take_text("lr_scheduler").unwrap_or_else(|| "cosine".into());
-    match t.take_number("cosine_min_lr_ratio").filter(|floor| *floor > 0.0) {
-        Some(floor) if scheduler == "cosine" => {
-            t.set("lr_scheduler_type", "cosine_with_min_lr");
-            t.set("lr_scheduler_kwargs", json!({"min_lr_rate": floor}));
-        }
-        _ if ["one_cycle", "rex"].contains(&scheduler.as_str()) => {
-            t.refuse("lr_scheduler", &json!(scheduler));
-        }
-        _ => t.set("lr_scheduler_type", scheduler),
-    }
-}
-
-/// Axolotl replaces a warm-up of one step by two.
-fn at_least_two(warmup: f64) -> u64 {
-    if warmup == 1.0 { 2 } else { warmup as u64 }
 }
 
 fn template(t: &mut Translation<'_>) {
