@@ -7,7 +7,7 @@
 //! ```text
 //!   Recipe + Sizer ──▶ Bounded ──GPU──▶ Headroom ──▶ advice: limits and changes that fit
 //!            │         estimate, low..high
-//!            ├─ Fleetune: ModelSpec  ─▶ Graph ─▶ walk ─▶ training, inference, serving
+//!            ├─ Fleetune: ModelSpec  ─▶ Graph ─▶ walk ─▶ training ─▶ run; inference, serving
 //!            └─ Torch:    SizingSpec ─▶ torch
 //! ```
 
@@ -19,6 +19,7 @@ mod inference;
 mod interval;
 mod model_shape;
 mod plan;
+mod run;
 mod serving;
 mod sizer;
 mod stored;
@@ -31,16 +32,17 @@ use std::collections::BTreeMap;
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::{ByteSize, Device, Estimate, JobSpec, MemoryPlan, ModelSpec, Recipe, Work};
 
+use self::run::Run;
 use self::stored::Base;
-use self::training::Training;
 
-pub use advice::{Change, changed, changes_to_fit, longest_length, most_rows};
+pub use advice::{Change, CompletionKey, changed, changes_to_fit, longest_length, most_rows};
 pub use fit::Fit;
 pub use headroom::Headroom;
 pub use inference::{estimate_merge, whole_model};
 pub use interval::EstimateInterval;
 pub use model_shape::{SizingSpec, known_config, known_models};
 pub use plan::plan_within;
+pub use run::Rollout;
 pub use serving::estimate_serving;
 pub use sizer::Sizer;
 pub use torch::{Attention, GpuClass, TorchSetting};
@@ -49,7 +51,7 @@ const F32: u64 = 4;
 const BF16: u64 = 2;
 
 /// Estimates a training run of `recipe` on `model`: the peak of the run with the longest
-/// micro-batch that the recipe allows. For `gradient_checkpointing: auto`, this is the minimum that
+/// micro-batch or rollout that the recipe allows. For `gradient_checkpointing: auto`, this is the minimum that
 /// the run needs.
 #[must_use]
 pub fn estimate_training(model: &ModelSpec, recipe: &Recipe, device: Device) -> Estimate {
@@ -64,7 +66,7 @@ pub fn estimate_with_plan(
     device: Device,
     plan: &MemoryPlan,
 ) -> Estimate {
-    Training::new(&Base::of(model), recipe, device).peak(plan)
+    Run::new(&Base::of(model), recipe, device).peak(plan)
 }
 
 /// Estimates `work` on `model` for every device.

@@ -7,8 +7,8 @@
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::{ByteSize, Device, MemoryPlan, ModelSpec, Recipe};
 
+use crate::run::Run;
 use crate::stored::Base;
-use crate::training::Training;
 
 /// Returns the plan for `recipe`. With `auto`, this is the plan that keeps most activations
 /// while its estimate stays within `budget`, or the plan with the least memory if none fits.
@@ -31,8 +31,8 @@ pub fn plan_within(
         .map(|everything| MemoryPlan { everything, all_but_gates: blocks - everything });
     let rest = (1..=blocks).rev().map(|all_but_gates| MemoryPlan { everything: 0, all_but_gates });
     let base = Base::of(model);
-    let training = Training::new(&base, recipe, device);
-    let fits = |plan: &MemoryPlan| training.peak(plan).total() <= budget;
+    let run = Run::new(&base, recipe, device);
+    let fits = |plan: &MemoryPlan| run.peak(plan).total() <= budget;
     let least = MemoryPlan::uniform(CheckpointingLevel::Block);
     gates.chain(rest).find(fits).unwrap_or(least)
 }

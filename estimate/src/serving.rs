@@ -28,34 +28,61 @@ pub fn estimate_serving(
 ) -> Estimate {
     let how = storage.unwrap_or(Quantization::AsStored { bfloat16: device == Device::Cuda });
     let base = Base::of(model);
-    let cache: u64 = caches(&base, how, limits.cache_blocks() as u64, device).sum();
-    let states = limits.sequences as u64 * model.state_bytes();
-    let pass = decoding(&base, device, limits.batch_tokens as u64, limits.context_tokens as u64);
-    let logits = (limits.sequences * model.vocab_size) as u64 * F32;
-    let (logits, workspace) = match device {
-        // The sampler works on a copy of the logits. A weight is read as f32 before it is converted,
-        // and an adapter before it becomes resident.
+    let decoder = decoder(&base, how, limits, device);
+    let workspace = match device {
+        // A weight is read as f32 before it is converted, and an adapter before it becomes resident.
         Device::Cpu => {
             let converted = storage.map_or(0, |_| F32 * base.converted(|_| true));
             let reading = converted.max(base.adapter_allowance());
-            (2 * logits, reading + TOKENIZER * model.vocab_size as u64)
+            ByteSize(reading + TOKENIZER * model.vocab_size as u64)
         }
-        // DoRA's norms are computed from one whole dequantised weight at a time.
-        Device::Cuda => (logits, number(how, device) * base.largest_linear()),
+        Device::Cuda => decoder.workspace,
     };
     Estimate {
         weights: ByteSize(base.weights(how, |_| false)),
         adapter: ByteSize(adapter_bytes),
-        activations: ByteSize(cache + states + pass),
+        workspace,
+        runtime: runtime_bytes(device),
+        ..decoder
+    }
+}
+
+/// Returns the activations, logits and workspace of a decoder with a full cache in its largest pass.
+pub(crate) fn decoder(
+    base: &Base<'_>,
+    how: Quantization,
+    limits: &DecodeLimits,
+    device: Device,
+) -> Estimate {
+    let pass = decoding(base, device, limits.batch_tokens as u64, limits.context_tokens as u64);
+    let logits = (limits.sequences * base.model.vocab_size) as u64 * F32;
+    let (logits, workspace) = match device {
+        // The sampler works on a copy of the logits.
+        Device::Cpu => (2 * logits, 0),
+        // DoRA's norms are computed from one whole dequantised weight at a time.
+        Device::Cuda => (logits, number(how, device) * base.largest_linear()),
+    };
+    Estimate {
+        activations: ByteSize(cache(base, how, limits, device) + pass),
         logits: ByteSize(logits),
         workspace: ByteSize(workspace),
-        runtime: runtime_bytes(device),
         ..Estimate::default()
     }
 }
 
+/// Returns the bytes of a full KV cache and of the recurrent states of all sequences.
+pub(crate) fn cache(
+    base: &Base<'_>,
+    how: Quantization,
+    limits: &DecodeLimits,
+    device: Device,
+) -> u64 {
+    let states = limits.sequences as u64 * base.model.state_bytes();
+    caches(base, how, limits.cache_blocks() as u64, device).sum::<u64>() + states
+}
+
 /// Returns the bytes of a cached key's element.
-fn number(how: Quantization, device: Device) -> u64 {
+pub(crate) fn number(how: Quantization, device: Device) -> u64 {
     if device == Device::Cuda && how.computes_in_bf16() { BF16 } else { F32 }
 }
 

@@ -1,12 +1,14 @@
 //! Memory estimates for different runtimes.
 
 use fleetune_shared::recipe::{Method, RecipeError, Targets};
-use fleetune_shared::{ByteSize, Device, ModelSpec, Recipe};
+use fleetune_shared::{ByteSize, Device, MemoryPlan, ModelSpec, Recipe};
 
 use super::torch::TorchRun;
 use super::{EstimateInterval, TorchSetting};
 use crate::compat::TorchVariant;
 use crate::model_shape::SizingSpec;
+use crate::run::{Rollout, Run};
+use crate::stored::Base;
 
 /// Model and runtime for which recipes are estimated.
 #[derive(Clone, Debug)]
@@ -32,7 +34,7 @@ impl Sizer {
     ///
     /// # Errors
     /// [`RecipeError::Value`] if the recipe does not fit the model, or if its micro-batch is too
-    /// large for any machine.
+    /// large for any machine. Under PyTorch also for a task that generates answers.
     pub fn prepare(&self, recipe: Recipe) -> Result<Recipe, RecipeError> {
         match self {
             Self::Fleetune { model, .. } => recipe.fit_model(model),
@@ -73,6 +75,17 @@ impl Sizer {
         }
     }
 
+    /// Returns the rollout of a prepared recipe, and the peak of all its other phases. The estimate is the
+    /// larger of the two. Returns `None` for a task that generates no answers.
+    #[must_use]
+    pub fn phases(&self, recipe: &Recipe) -> Option<(Rollout, ByteSize)> {
+        let Self::Fleetune { model, device } = self else { return None };
+        let base = Base::of(model);
+        let run = Run::new(&base, recipe, *device);
+        let plan = MemoryPlan::uniform(recipe.gradient_checkpointing);
+        Some((run.rollout()?, run.without_rollout(&plan).total()))
+    }
+
     /// Returns the maximum sequence length of the model, if known.
     #[must_use]
     pub fn length_max(&self) -> Option<u64> {
@@ -86,6 +99,14 @@ impl Sizer {
 /// Checks a recipe as [`Recipe::fit_model`] does, as far as the sizes allow. Rows may be longer
 /// than the model's maximum: the runtime decides about them.
 fn fit_shape(mut recipe: Recipe, shape: &SizingSpec) -> Result<Recipe, RecipeError> {
+    if recipe.objective.online().is_some() {
+        let task = serde_json::to_value(recipe.file().task).unwrap_or_default();
+        return Err(RecipeError::Value {
+            key: "task".into(),
+            found: format!("`{}`", task.as_str().unwrap_or_default()),
+            expected: "one that generates no answers: rollouts are estimated only for Fleetune's own runtime".into(),
+        });
+    }
     let targets = match &recipe.method {
         Method::Lora(lora) => Some(&lora.target_modules),
         Method::Ia3(ia3) => ia3.target_modules.as_ref(),

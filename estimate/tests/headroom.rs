@@ -1,12 +1,12 @@
 //! Which job fits which GPU: the table of `docs/reference/estimates.md`, as this engine would train on CUDA.
 
 use fleetune_estimate::{
-    Change, EstimateInterval, Fit, Headroom, Sizer, SizingSpec, TorchSetting, changes_to_fit,
-    known_config, longest_length, most_rows,
+    Change, EstimateInterval, Fit, Headroom, Sizer, SizingSpec, TorchSetting, changed,
+    changes_to_fit, known_config, longest_length, most_rows,
 };
 use fleetune_estimate::{Headroom::Comfortable, Headroom::No, Headroom::Tight};
 use fleetune_shared::recipe::RecipeFile;
-use fleetune_shared::{ByteSize, Device, Gpu, ModelSpec, Recipe};
+use fleetune_shared::{ByteSize, Device, Gpu, KV_BLOCK_TOKENS, ModelSpec, Recipe};
 use serde_json::{Map, Value};
 
 fn gpu(name: &str, gib: u64) -> Gpu {
@@ -227,6 +227,112 @@ fn the_cheapest_change_that_helps_is_found() {
     assert!(found.len() > 1 && found[0] == "gradient_checkpointing: true", "{found:?}");
     // What the others do without is not asked for: states of an adapter are small.
     assert!(!found.iter().any(|change| change.starts_with("optim")), "{found:?}");
+}
+
+/// GRPO with answers of 512 tokens to prompts of 512.
+const GRPO: &str = r#"task=grpo rewards=[{"expression":"1"}]"#;
+const REWARD_MODEL: &str = r#"rewards=[{"model":"r"}]"#;
+
+/// Returns a prepared recipe of QLoRA on Llama-2-7B.
+fn online(keys: &str) -> (Sizer, Recipe) {
+    let sizer = ours("llama-2-7b");
+    let recipe = prepared(&sizer, "m", &format!("{QLORA} {GRPO} {keys}")).0;
+    (sizer, recipe)
+}
+
+#[test]
+fn the_larger_of_rollout_and_step_is_the_peak() {
+    let of = |keys: &str| {
+        let (sizer, recipe) = online(keys);
+        let (rollout, step) = sizer.phases(&recipe).unwrap();
+        assert_eq!(sizer.size(&recipe).total(), rollout.estimate.total().max(step), "{keys}");
+        (rollout, step)
+    };
+    let (rollout, step) = of("per_device_train_batch_size=1 gradient_accumulation_steps=64");
+    // A token takes 512 KiB. Eight prompts are held once each, and an answer has two spare blocks.
+    let tokens = 8 * 512 + 64 * (512 + 2 * KV_BLOCK_TOKENS as u64);
+    assert_eq!(rollout.cache, ByteSize(tokens << 19));
+    assert!(rollout.estimate.total() > step);
+    let (rollout, step) = of("per_device_train_batch_size=8 max_num_seqs=1");
+    assert!(rollout.estimate.total() < step);
+
+    // Eight answers to one prompt are 4,615 tokens.
+    let supervised = |tokens: u64| {
+        let keys = format!("{QLORA} per_device_train_batch_size=5 max_length={tokens}");
+        prepared(&ours("llama-2-7b"), "m", &keys).1.total()
+    };
+    assert_eq!(step, supervised(923));
+}
+
+#[test]
+fn other_models_are_adapters_unless_the_policy_changes_its_base() {
+    let of = |keys: &str| {
+        let (sizer, recipe) = online(keys);
+        sizer.phases(&recipe).unwrap().0.estimate
+    };
+    let plain = of("");
+    // Rank 16 on all linear layers.
+    let adapter = 4 * 39_976_960;
+    let more = |keys: &str| (of(keys).adapter.0 - plain.adapter.0) as f64 / adapter as f64;
+    assert_eq!([more("beta=0.1"), more("init_adapter=a")], [0.0; 2]);
+    assert_eq!([more("beta=0.1 init_adapter=a"), more(REWARD_MODEL)], [1.0; 2]);
+    assert_eq!([more("task=ppo"), more(&format!("task=ppo {REWARD_MODEL}"))], [1.0, 2.0]);
+    assert_eq!(of("task=ppo").optimizer.0, 2 * plain.optimizer.0);
+    for (rank, reward) in [(4, adapter), (64, 4 * adapter)] {
+        let [with, without] = [REWARD_MODEL, ""].map(|keys| of(&format!("r={rank} {keys}")));
+        assert_eq!(with.adapter.0 - without.adapter.0, reward);
+    }
+    assert_eq!(of("beta=0.1").weights, plain.weights);
+
+    let full = |keys: &str| {
+        let sizer = ours("llama-3.2-1b");
+        prepared(&sizer, "m", &format!("{FULL} {GRPO} {keys}")).1.estimate.weights.0
+    };
+    assert_eq!(full("beta=0.1"), 2 * full(""));
+}
+
+#[test]
+fn advice_shrinks_rollout_and_step() {
+    let advice = |keys: &str, gib| {
+        let (sizer, recipe) = online(keys);
+        let fit = Fit::of(&sizer, &recipe, &sizer.size(&recipe), gpu("a GPU", gib));
+        let changes = fit.changes.unwrap();
+        let after = sizer.size(&changed(&sizer, &recipe, &changes).unwrap());
+        assert!(after.total() <= fit.gpu.usable(), "{keys}");
+        changes.into_iter().map(Change::keys).collect::<Vec<_>>()
+    };
+    let single = "per_device_train_batch_size=1 gradient_accumulation_steps";
+    assert_eq!(advice(&format!("{single}=64"), 10), ["max_num_seqs: 8"]);
+    let smaller =
+        "per_device_train_batch_size: 8, gradient_accumulation_steps: 4, steps_per_generation: 8";
+    let mut both = advice("per_device_train_batch_size=32 steps_per_generation=2", 10);
+    both.sort();
+    assert_eq!(both, ["max_num_seqs: 8", smaller]);
+    for (keys, key) in [("", "max_completion_length"), ("task=ppo", "response_length")] {
+        let found = advice(&format!("{keys} {single}=8 max_num_seqs=1 {key}=3584"), 7);
+        assert!(found.last().unwrap().starts_with(key), "{found:?}");
+    }
+}
+
+#[test]
+fn limits_keep_groups_whole_and_answers_as_long() {
+    let (sizer, recipe) =
+        online("per_device_train_batch_size=8 max_num_seqs=2 max_prompt_length=512");
+    let rows = |gib| most_rows(&sizer, &recipe, gpu("a GPU", gib).usable());
+    assert_eq!([rows(4), rows(7), rows(10)], [None, Some(4), Some(8)]);
+    let space = gpu("a GPU", 10).usable();
+    let length = longest_length(&sizer, &recipe, space).unwrap();
+    let need = |length| {
+        let (sizer, recipe) = online(&format!("max_num_seqs=2 max_length={length}"));
+        sizer.size(&recipe).total()
+    };
+    assert!(need(length) <= space && space < need(length + 64), "{length}");
+}
+
+#[test]
+fn rollouts_under_torch_are_refused() {
+    let refused = torch("llama-2-7b").prepare(recipe("m", GRPO)).unwrap_err().to_string();
+    assert!(refused.contains("`task` is `grpo`"), "{refused}");
 }
 
 #[test]

@@ -72,14 +72,16 @@ impl Recipe {
         (weight > 0.0 && matches!(self.objective, Objective::Sft(_))).then_some(weight)
     }
 
-    /// Refuses a micro-batch whose activations, in `blocks` blocks of width `width`, exceed the
+    /// Refuses a micro-batch or a rollout whose activations, in `blocks` blocks of width `width`, exceed the
     /// memory of any machine. Estimates of accepted recipes cannot overflow.
     pub fn check_activation_size(&self, blocks: u64, width: u64) -> Result<(), RecipeError> {
         let rows = self.batching.micro_batch as u128 * self.objective.completions_per_row() as u128;
-        let tokens = rows * self.data.max_length as u128;
+        let wave = self.objective.online().map_or(0, |online| online.generation.wave as u128);
+        let key = if wave > rows { "max_num_seqs" } else { "per_device_train_batch_size" };
+        let tokens = rows.max(wave) * self.data.max_length as u128;
         if tokens * u128::from(blocks) * u128::from(width) > ELEMENTS_MAX {
             let found = format!("{tokens} tokens at a time with `max_length`");
-            return refuse("per_device_train_batch_size", found, "one that fits into memory");
+            return refuse(key, found, "one that fits into memory");
         }
         Ok(())
     }

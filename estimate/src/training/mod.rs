@@ -1,4 +1,4 @@
-//! Memory of a training run in each of its phases.
+//! Memory of the training of one model in each of its phases.
 //!
 //! ```text
 //!   load ─▶ forward ─▶ head ─▶ backward, from the top block down ─▶ step
@@ -10,21 +10,25 @@
 //!
 //! The phases do not overlap, so the peak of a run is that of its largest phase.
 
+mod batch;
 mod blocks;
 mod trainable;
 
+use std::borrow::Cow;
+
 use fleetune_shared::model_spec::ModuleSpec;
 use fleetune_shared::model_spec::graph::ValueId;
-use fleetune_shared::recipe::{Method, Objective, OptimName, Quantization};
+use fleetune_shared::recipe::{Algorithm, Method, OptimName, Quantization};
 use fleetune_shared::{
     ByteSize, CHUNK_ELEMENTS, Device, Estimate, MemoryPlan, Recipe, SLAB_ROWS, TILE_ELEMENTS,
-    logits_chunk_rows, runtime_bytes, sub_batch_tokens,
+    logits_chunk_rows, runtime_bytes,
 };
 
+use self::batch::Batch;
 use self::blocks::{BlockUsage, Blocks};
 use self::trainable::{Trainable, trains_in_base};
 use crate::stored::{self, Base};
-use crate::walk::{Pass, Usage};
+use crate::walk::{Pass, Usage, forward_peak};
 use crate::{BF16, F32};
 
 /// Bytes read from a file at a time.
@@ -34,71 +38,100 @@ const KEPT_PER_GAP: u64 = 64;
 /// Bytes of tokenizer memory per vocabulary token.
 pub(crate) const TOKENIZER: u64 = 512;
 
-/// Training run to be estimated. It holds all that does not depend on the plan.
+/// Training of one model. It holds all that does not depend on the plan.
 pub(crate) struct Training<'a> {
     base: &'a Base<'a>,
-    recipe: &'a Recipe,
+    recipe: Cow<'a, Recipe>,
     trainable: Trainable,
     /// Its tokens are those processed at the same time: of a micro-batch or of a sub-batch.
     blocks: Blocks<'a>,
+    /// Positions of these tokens that the head computes.
+    labelled: u64,
+    /// Whether the head gives a value for each of them instead of logits.
+    has_values: bool,
     /// Whether gradients are accumulated over several micro-batches or sub-batches.
     accumulates: bool,
     /// The parts that exist in all phases.
-    always: Estimate,
+    pub(crate) always: Estimate,
     /// Bytes of buffers that exist during a whole pass.
     buffers: u64,
 }
 
 impl<'a> Training<'a> {
-    pub(crate) fn new(base: &'a Base<'a>, recipe: &'a Recipe, device: Device) -> Self {
-        let (answers, length) = (recipe.objective.completions_per_row(), recipe.data.max_length);
-        let micro_batch = recipe.batching.micro_batch;
-        let most = sub_batch_tokens(recipe, device).unwrap_or(usize::MAX);
-        // Rows shorter than `max_length` can fill a sub-batch completely.
-        let tokens = (micro_batch * answers * length).min(most.max(answers * length));
-        let rows = tokens.div_ceil(length);
-        let (trainable, tunings) = Trainable::of(base, recipe);
+    pub(crate) fn new(base: &'a Base<'a>, recipe: Cow<'a, Recipe>, device: Device) -> Self {
+        let batch = Batch::largest(base.model, &recipe, device);
+        let (trainable, tunings) = Trainable::of(base, &recipe);
         let lora = if let Method::Lora(lora) = &recipe.method { Some(lora) } else { None };
         let number = if recipe.quantization.computes_in_bf16() { BF16 } else { F32 };
         let pass = Pass {
-            sequences: rows as u64,
+            sequences: batch.sequences as u64,
             tunings,
             has_dropout: lora.is_some_and(|lora| lora.dropout > 0.0),
             has_magnitudes: lora.is_some_and(|lora| lora.use_dora),
-            ..Pass::frozen(&base.graph, device, number, tokens as u64)
+            ..Pass::frozen(&base.graph, device, number, batch.tokens as u64)
         };
         let trains = |module: &ModuleSpec| trains_in_base(base.model, &recipe.method, module);
         let always = Estimate {
             weights: ByteSize(base.weights(recipe.quantization, trains)),
             adapter: ByteSize(trainable.adapter_bytes),
-            optimizer: ByteSize(trainable.optimizer_bytes(base, recipe, device)),
+            optimizer: ByteSize(trainable.optimizer_bytes(base, &recipe, device)),
             runtime: runtime_bytes(device),
             ..Estimate::default()
         };
         Self {
             base,
-            recipe,
             trainable,
-            accumulates: recipe.batching.accumulation * (micro_batch * answers).div_ceil(rows) > 1,
+            labelled: batch.labelled as u64,
+            has_values: false,
+            accumulates: recipe.batching.accumulation > 1 || batch.is_part,
             always,
             buffers: pass.angles() + dequantizing(base, recipe.quantization, &pass),
             blocks: Blocks::new(pass),
+            recipe,
         }
     }
 
-    /// Returns the estimate at the moment of peak use, with the activations that `plan` keeps.
-    pub(crate) fn peak(&self, plan: &MemoryPlan) -> Estimate {
+    /// Returns the training of a model that has a scalar head instead of logits.
+    pub(crate) fn without_logits(self) -> Self {
+        Self { has_values: true, ..self }
+    }
+
+    pub(crate) fn device(&self) -> Device {
+        self.blocks.pass.device
+    }
+
+    /// Returns the number of trained parameters.
+    pub(crate) fn parameters(&self) -> u64 {
+        self.trainable.all
+    }
+
+    /// Returns the memory of a forward pass that keeps nothing, over a micro-batch of full rows that share
+    /// no prompt.
+    pub(crate) fn scoring(&self) -> Estimate {
+        let sequences = self.recipe.batching.micro_batch as u64;
+        let tokens = sequences * self.recipe.data.max_length as u64;
+        let pass = Pass { tokens, sequences, ..self.blocks.pass.clone() };
+        let buffers = pass.angles() + dequantizing(self.base, self.recipe.quantization, &pass);
+        Estimate {
+            activations: ByteSize(forward_peak(&pass)),
+            workspace: ByteSize(buffers),
+            ..self.always
+        }
+    }
+
+    /// Returns the memory at the peak of an optimizer step, with the activations that `plan` keeps.
+    pub(crate) fn peak_of_step(&self, plan: &MemoryPlan) -> Estimate {
         let blocks = self.blocks.under(plan);
         let earlier = if self.accumulates { self.trainable.all } else { 0 };
         let forward = blocks.iter().map(|block| self.in_block(block.forward, earlier));
-        let others = [self.loading(), self.head(&blocks), self.step()];
+        let others = [self.head(&blocks), self.step()];
         let moments = forward.chain(self.backward(&blocks)).chain(others);
         moments.max_by_key(Estimate::total).unwrap_or(self.always)
     }
 
     /// Returns the memory while the last tensors are loaded and rows are tokenised. The optimizer
     /// does not exist yet.
-    fn loading(&self) -> Estimate {
+    pub(crate) fn loading(&self) -> Estimate {
         let model = self.base.model;
         let largest = F32 * self.base.converted(ModuleSpec::quantizes);
         let table = F32 * stored::table(model);
@@ -123,20 +156,20 @@ impl<'a> Training<'a> {
     fn head(&self, blocks: &[BlockUsage]) -> Estimate {
         let kept = blocks.last().map_or(0, |block| block.after);
         let (model, pass) = (self.base.model, &self.blocks.pass);
-        let (h, v) = (model.hidden_size as u64, model.vocab_size as u64);
-        // The last position of an example has no label. A reward model has no logits.
-        let labelled = match self.recipe.objective {
-            Objective::Reward(_) => 0,
-            _ => pass.tokens.saturating_sub(pass.sequences),
+        let (h, chunk) = (model.hidden_size as u64, logits_chunk_rows(pass.number == BF16) as u64);
+        let (rows, v) = match self.has_values {
+            true => (self.labelled, 1),
+            false => (self.labelled.min(chunk), model.vocab_size as u64),
         };
-        let rows = labelled.min(logits_chunk_rows(pass.number == BF16) as u64);
         // Soft capping needs the capped logits beside their gradient. GEMMs in bf16 use a rounded
         // copy of the gradient.
         let capped = if model.final_logit_softcapping.is_some() { F32 } else { 0 };
         let rounded = if pass.number == BF16 { BF16 } else { 0 };
+        // The gradient of an entropy bonus is computed in a copy of the logits.
+        let bonus = if has_entropy_bonus(&self.recipe) { F32 } else { 0 };
         // Input, normalised input, and the gradients of both.
         let around = h * (3 * F32 + pass.number);
-        let logits = rows * (v * (F32 + capped + rounded) + around);
+        let logits = rows * (v * (F32 + capped + rounded.max(bonus)) + around);
         // In bf16 one transposed slab of a GEMM factor, in f32 the packed factors.
         let learning = match self.trainable.head {
             0 => 0,
@@ -202,7 +235,7 @@ impl<'a> Training<'a> {
     /// Returns the memory during the optimizer step: all gradients, and temporary memory for one
     /// tensor.
     fn step(&self) -> Estimate {
-        let (model, recipe) = (self.base.model, self.recipe);
+        let (model, recipe) = (self.base.model, &*self.recipe);
         let largest = self.base.largest(|module| trains_in_base(model, &recipe.method, module));
         let graded = if recipe.optim.in_backward { largest } else { self.trainable.all };
         let bf16 = recipe.quantization == Quantization::Bfloat16;
@@ -221,6 +254,11 @@ impl<'a> Training<'a> {
             ..self.always
         }
     }
+}
+
+fn has_entropy_bonus(recipe: &Recipe) -> bool {
+    matches!(recipe.objective.online().map(|online| &online.algorithm), Some(Algorithm::Grpo(grpo))
+        if grpo.entropy_coef != 0.0 || grpo.adaptive_entropy.is_some())
 }
 
 /// Returns the bytes in which the weights of linear layers are packed and dequantised. Those of experts

@@ -1,0 +1,93 @@
+//! The longest rows and the largest micro-batch that fit.
+
+use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::{ByteSize, Recipe};
+
+use super::change::prepared;
+use crate::Sizer;
+use crate::compat::TorchVariant;
+
+/// Returns the estimate of a recipe file in bytes, or `None` if the recipe is not valid.
+fn need(sizer: &Sizer, variant: TorchVariant, file: RecipeFile) -> Option<ByteSize> {
+    Some(sizer.size_as(variant, &prepared(sizer, file)?).total())
+}
+
+/// Returns the largest number in `1..=most` for which `fits` is true. `fits` must be monotonic.
+pub(super) fn largest(most: u64, fits: impl Fn(u64) -> bool) -> Option<u64> {
+    if most == 0 || !fits(1) {
+        return None;
+    }
+    let (mut low, mut high) = (1, most);
+    while low < high {
+        let middle = low + (high - low).div_ceil(2);
+        if fits(middle) { low = middle } else { high = middle - 1 }
+    }
+    Some(low)
+}
+
+/// Upper limit of the search for a length, if the model has none.
+const LENGTH_MAX: u64 = 1 << 20;
+/// Upper limit of the search for rows, which is also the limit of a recipe.
+const ROWS_MAX: u64 = 65_536;
+/// Lengths are multiples of this many tokens.
+pub(super) const LENGTH_STEP: u64 = 64;
+
+/// Returns the longest rows of a prepared recipe that fit `space`, in tokens: a multiple of 64, or
+/// the model's limit. Generated answers keep their length, and prompts get the rest.
+#[must_use]
+pub fn longest_length(sizer: &Sizer, recipe: &Recipe, space: ByteSize) -> Option<u64> {
+    longest_length_as(sizer, TorchVariant::default(), recipe, space)
+}
+
+pub(crate) fn longest_length_as(
+    sizer: &Sizer,
+    variant: TorchVariant,
+    recipe: &Recipe,
+    space: ByteSize,
+) -> Option<u64> {
+    let most = sizer.length_max().unwrap_or(LENGTH_MAX).min(LENGTH_MAX);
+    let fits = |length| {
+        let file = recipe.file().clone();
+        let file = RecipeFile { max_length: Some(length), max_prompt_length: None, ..file };
+        need(sizer, variant, file).is_some_and(|need| need <= space)
+    };
+    if fits(most) {
+        return Some(most);
+    }
+    let answer = recipe.objective.online().map_or(0, |it| it.generation.max_completion_length);
+    let taken = answer as u64 / LENGTH_STEP;
+    let length = |steps| (taken + steps) * LENGTH_STEP;
+    largest((most / LENGTH_STEP).saturating_sub(taken), |steps| fits(length(steps))).map(length)
+}
+
+/// Returns the most rows per micro-batch of a prepared recipe that fit `space`.
+#[must_use]
+pub fn most_rows(sizer: &Sizer, recipe: &Recipe, space: ByteSize) -> Option<u64> {
+    most_rows_as(sizer, TorchVariant::default(), recipe, space)
+}
+
+pub(crate) fn most_rows_as(
+    sizer: &Sizer,
+    variant: TorchVariant,
+    recipe: &Recipe,
+    space: ByteSize,
+) -> Option<u64> {
+    // A step has whole groups of answers.
+    let group = recipe
+        .objective
+        .online()
+        .map_or(1, |online| (online.generation.group / online.algorithm.answers_per_row()) as u64);
+    let fits = |rows: u64| {
+        let file = RecipeFile {
+            per_device_train_batch_size: Some(rows),
+            gradient_accumulation_steps: (rows < group).then(|| group / rows),
+            generation_batch_size: None,
+            steps_per_generation: None,
+            ..recipe.file().clone()
+        };
+        need(sizer, variant, file).is_some_and(|need| need <= space)
+    };
+    let groups = largest(ROWS_MAX / group, |groups| fits(groups * group));
+    let part = || (1..group).rev().find(|rows| group.is_multiple_of(*rows) && fits(*rows));
+    groups.map(|groups| groups * group).or_else(part)
+}

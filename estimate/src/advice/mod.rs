@@ -1,0 +1,11 @@
+//! Advice on memory: the longest rows and the most rows that fit a GPU, and changes that make a
+//! recipe fit. Each change is applied to the recipe file, which is then estimated again.
+
+mod change;
+mod limits;
+mod search;
+
+pub use change::{Change, CompletionKey, changed};
+pub use limits::{longest_length, most_rows};
+pub(crate) use limits::{longest_length_as, most_rows_as};
+pub use search::changes_to_fit;

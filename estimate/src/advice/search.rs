@@ -1,0 +1,178 @@
+//! Search for the cheapest changes that make a recipe fit.
+
+use fleetune_shared::recipe::{CheckpointingLevel, OptimName, Quantization, RecipeFile};
+use fleetune_shared::{ByteSize, Recipe};
+
+use super::change::{Change, CompletionKey, prepared};
+use super::limits::{LENGTH_STEP, largest};
+use crate::Sizer;
+
+/// Returns the cheapest change that makes a prepared recipe fit `space`. If no single change is
+/// enough, it returns a combination, or `None` if all changes together are not enough.
+///
+/// Changes are tried in order of cost: first those that cost time (activation checkpointing,
+/// smaller micro-batches, fewer answers at a time), then those that cost some precision (8-bit optimizer states, paged
+/// states, no gradient clipping, a 4-bit base), and last those that change the data (shorter rows).
+/// `need` returns the memory of a prepared recipe: the sizer's estimate, or a corrected one.
+#[must_use]
+pub fn changes_to_fit(
+    sizer: &Sizer,
+    recipe: &Recipe,
+    space: ByteSize,
+    need: &dyn Fn(&Recipe) -> ByteSize,
+) -> Option<Vec<Change>> {
+    let search = Search { sizer, need, space };
+    let file = recipe.file();
+    let mut unused = candidates(sizer, recipe);
+    for change in &unused {
+        let change = search.smallest_change(*change, file);
+        if search.fits(change.apply_to(file.clone())) {
+            return Some(vec![change]);
+        }
+    }
+    // Combine changes. A later change replaces an earlier one of the same kind.
+    let mut made: Vec<Change> = Vec::new();
+    let (mut changed, mut before) = (file.clone(), search.need(file.clone()));
+    while before > space {
+        // A change that saved nothing can help once another phase is the peak.
+        let (at, change, after) = unused.iter().enumerate().find_map(|(at, change)| {
+            let change = search.smallest_change(*change, &changed);
+            let after = search.need(change.apply_to(changed.clone()));
+            (after < before).then_some((at, change, after))
+        })?;
+        unused.remove(at);
+        made.retain(|earlier| kind(*earlier) != kind(change));
+        made.push(change);
+        (changed, before) = (change.apply_to(changed), after);
+    }
+    Some(search.only_needed(made, file))
+}
+
+/// Parameters of the search for changes.
+struct Search<'a> {
+    sizer: &'a Sizer,
+    need: &'a dyn Fn(&Recipe) -> ByteSize,
+    space: ByteSize,
+}
+
+impl Search<'_> {
+    /// Returns the memory of a recipe file, or the maximum value if the recipe is not valid.
+    fn need(&self, file: RecipeFile) -> ByteSize {
+        prepared(self.sizer, file).map_or(ByteSize(u64::MAX), |recipe| (self.need)(&recipe))
+    }
+
+    fn fits(&self, file: RecipeFile) -> bool {
+        self.need(file) <= self.space
+    }
+
+    /// For a change of a length, returns the greatest length up to its own that fits, or else the shortest.
+    /// Returns other changes as they are, whether they fit or not.
+    fn smallest_change(&self, change: Change, file: &RecipeFile) -> Change {
+        let shortened = |most: u64, taken: u64, change: &dyn Fn(u64) -> Change| {
+            let length = |steps| change((taken + steps) * LENGTH_STEP);
+            let fits = |steps| self.fits(length(steps).apply_to(file.clone()));
+            length(largest((most / LENGTH_STEP).saturating_sub(taken), fits).unwrap_or(1))
+        };
+        match change {
+            Change::Length(most) => {
+                // A row must be longer than its answer.
+                let recipe = prepared(self.sizer, file.clone());
+                let online = recipe.as_ref().and_then(|recipe| recipe.objective.online());
+                let answer = online.map_or(0, |it| it.generation.max_completion_length as u64);
+                shortened(most, answer / LENGTH_STEP, &Change::Length)
+            }
+            Change::PromptLength(most) => shortened(most, 0, &Change::PromptLength),
+            Change::CompletionLength(key, most) => {
+                shortened(most, 0, &|tokens| Change::CompletionLength(key, tokens))
+            }
+            other => other,
+        }
+    }
+
+    /// Removes changes that are not needed, the most expensive first.
+    fn only_needed(&self, mut made: Vec<Change>, file: &RecipeFile) -> Vec<Change> {
+        for at in (0..made.len()).rev() {
+            let others = made.iter().enumerate().filter(|(other, _)| *other != at);
+            if self.fits(others.fold(file.clone(), |file, (_, change)| change.apply_to(file))) {
+                made.remove(at);
+            }
+        }
+        made
+    }
+}
+
+fn kind(change: Change) -> std::mem::Discriminant<Change> {
+    std::mem::discriminant(&change)
+}
+
+/// Returns the changes that apply to a recipe, cheapest first.
+fn candidates(sizer: &Sizer, recipe: &Recipe) -> Vec<Change> {
+    let mut changes = Vec::new();
+    let level = recipe.gradient_checkpointing;
+    // The estimate for `auto` already assumes the strongest checkpointing.
+    if !matches!(level, CheckpointingLevel::Block | CheckpointingLevel::Auto) {
+        changes.push(Change::GradientCheckpointing);
+    }
+    changes.extend(smaller_batches(recipe));
+    match recipe.optim.name {
+        OptimName::AdamwTorch | OptimName::AdamwAnyprecision | OptimName::PagedAdamw32bit => {
+            changes.push(Change::Optimizer(OptimName::Adamw8bit));
+            changes.push(Change::Optimizer(OptimName::PagedAdamw8bit));
+        }
+        OptimName::Adamw8bit => changes.push(Change::Optimizer(OptimName::PagedAdamw8bit)),
+        OptimName::Lion32bit => changes.push(Change::Optimizer(OptimName::Lion8bit)),
+        _ => {}
+    }
+    let packed = match sizer {
+        Sizer::Fleetune { model, .. } => model.stored.is_some(),
+        Sizer::Torch { setting, .. } => setting.gptq,
+    };
+    let adapter = recipe.method.makes_adapter();
+    if !adapter && matches!(sizer, Sizer::Fleetune { .. }) && !recipe.optim.in_backward {
+        changes.push(Change::OptimizerInBackward);
+    }
+    if adapter && !packed && !matches!(recipe.quantization, Quantization::FourBit(_)) {
+        changes.push(Change::FourBit);
+    }
+    changes.extend(lengths(recipe));
+    changes
+}
+
+/// Iterates over half of `count`, half of that, and so on down to 1.
+fn halves(count: usize) -> impl Iterator<Item = u64> {
+    (1..=count.ilog2()).map(move |times| count as u64 >> times)
+}
+
+/// Returns smaller micro-batches, then smaller numbers of answers that are decoded at a time.
+fn smaller_batches(recipe: &Recipe) -> impl Iterator<Item = Change> {
+    let batching = recipe.batching;
+    let step = (batching.micro_batch * batching.accumulation) as u64;
+    let generation = recipe.objective.online().map(|online| online.generation);
+    let counted = generation.filter(|_| recipe.file().steps_per_generation.is_some());
+    let micro_batch = move |rows| match counted {
+        None => Change::MicroBatch { rows, accumulation: step / rows },
+        Some(generation) => Change::MicroBatchOfGeneration {
+            rows,
+            accumulation: step / rows,
+            steps_per_generation: generation.batch as u64 / rows,
+        },
+    };
+    let waves = halves(generation.map_or(1, |generation| generation.wave));
+    halves(batching.micro_batch).map(micro_batch).chain(waves.map(Change::Sequences))
+}
+
+/// Returns the lengths that can be shortened, with their present values.
+fn lengths(recipe: &Recipe) -> impl Iterator<Item = Change> {
+    let (file, row) = (recipe.file(), recipe.data.max_length as u64);
+    let answer = recipe.objective.online().map(|it| it.generation.max_completion_length as u64);
+    let of_answer =
+        answer.map(|tokens| (tokens, Change::CompletionLength(CompletionKey::of(file), tokens)));
+    let of_rest = match answer {
+        Some(answer) if file.max_length.is_none() => {
+            (row - answer, Change::PromptLength(row - answer))
+        }
+        _ => (row, Change::Length(row)),
+    };
+    let all = of_answer.into_iter().chain([of_rest]);
+    all.filter_map(|(tokens, change)| (tokens > LENGTH_STEP).then_some(change))
+}

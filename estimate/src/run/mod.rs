@@ -1,0 +1,99 @@
+//! Memory of a whole training run. A task that learns from its own answers has more phases and more models
+//! than the others:
+//!
+//! ```text
+//!   base, adapters, optimizer ──────────────────────────────────────────────▶ always
+//!   rollout ─▶ reward models ─▶ step of the policy ─▶ step of the value model
+//!   KV cache   forward only     as in any other task  beside the policy's gradients
+//! ```
+//!
+//! The phases do not overlap, so the peak of a run is that of its largest phase.
+
+mod others;
+mod rollout;
+
+use std::borrow::Cow;
+
+use fleetune_shared::recipe::Online;
+use fleetune_shared::{ByteSize, Device, Estimate, MemoryPlan, Recipe};
+
+use self::others::OtherModels;
+pub use self::rollout::Rollout;
+use crate::F32;
+use crate::stored::Base;
+use crate::training::{TOKENIZER, Training};
+
+/// Bytes for each token of a generation: its id, text, log-probabilities, value and advantage.
+const ANSWER_TOKEN: u64 = 64;
+
+/// Run to be estimated. It holds all that does not depend on the plan.
+pub(crate) struct Run<'a> {
+    policy: Training<'a>,
+    /// `None` for a task that generates no answers.
+    online: Option<OnlineRun<'a>>,
+}
+
+struct OnlineRun<'a> {
+    /// The parts that exist in all phases.
+    always: Estimate,
+    others: OtherModels<'a>,
+    rollout: Rollout,
+}
+
+impl<'a> Run<'a> {
+    pub(crate) fn new(base: &'a Base<'a>, recipe: &'a Recipe, device: Device) -> Self {
+        let policy = Training::new(base, Cow::Borrowed(recipe), device);
+        let online = recipe.objective.online().map(|online| {
+            let others = OtherModels::of(base, recipe, online, &policy);
+            let mut always = others.beside(policy.always);
+            if device == Device::Cpu {
+                always.runtime.0 += host_bytes(base, recipe, online);
+            }
+            let rollout = Rollout::of(base, recipe, online, &policy, always);
+            OnlineRun { always, others, rollout }
+        });
+        Self { policy, online }
+    }
+
+    /// Returns the estimate at the moment of peak use, with the activations that `plan` keeps.
+    pub(crate) fn peak(&self, plan: &MemoryPlan) -> Estimate {
+        let training = self.without_rollout(plan);
+        self.rollout().map_or(training, |rollout| larger(training, rollout.estimate))
+    }
+
+    pub(crate) fn rollout(&self) -> Option<Rollout> {
+        self.online.as_ref().map(|online| online.rollout)
+    }
+
+    /// Returns the peak of all phases but the rollout.
+    pub(crate) fn without_rollout(&self, plan: &MemoryPlan) -> Estimate {
+        let (loading, step) = (self.policy.loading(), self.policy.peak_of_step(plan));
+        let Some(OnlineRun { always, others, .. }) = &self.online else {
+            return larger(step, loading);
+        };
+        let Estimate { weights, adapter, optimizer, runtime, .. } = *always;
+        // Gradients of one model stay while the other computes.
+        let beside = |moment: Estimate, other: Option<&Training<'_>>| {
+            let graded = other.map_or(0, Training::parameters);
+            let gradients = ByteSize(moment.gradients.0 + F32 * graded);
+            Estimate { weights, adapter, optimizer, runtime, gradients, ..moment }
+        };
+        let value = others.value.as_ref();
+        let phases = [
+            Some(beside(step, value)),
+            value.map(|value| beside(value.peak_of_step(plan), Some(&self.policy))),
+            others.scoring.map(|scoring| beside(scoring, None)),
+        ];
+        phases.into_iter().flatten().fold(Estimate { weights, ..loading }, larger)
+    }
+}
+
+fn larger(first: Estimate, second: Estimate) -> Estimate {
+    std::cmp::max_by_key(first, second, Estimate::total)
+}
+
+/// Returns the bytes of the tokenizer, which decodes answers during the whole run, and of a generation.
+fn host_bytes(base: &Base<'_>, recipe: &Recipe, online: &Online) -> u64 {
+    let tokens = online.generation.batch * recipe.data.max_length;
+    TOKENIZER * base.model.vocab_size as u64 + ANSWER_TOKEN * tokens as u64
+}

@@ -1,0 +1,75 @@
+//! The models beside the policy: reference, reward models and value model. Each is an adapter on the
+//! base.
+
+use std::borrow::Cow;
+
+use fleetune_shared::recipe::{Algorithm, Lora, Method, Online};
+use fleetune_shared::{ByteSize, Estimate, Recipe};
+
+use crate::stored::Base;
+use crate::training::Training;
+
+/// Least rank that is allowed for a reward model, on all linear layers. A recipe does not tell its size.
+const REWARD_RANK: usize = 16;
+
+pub(super) struct OtherModels<'a> {
+    /// Bytes of a second copy of the base; 0 if the policy leaves the first unchanged.
+    weights: u64,
+    /// Bytes of the adapters that are not trained.
+    frozen: u64,
+    /// Pass of a reward model over a micro-batch.
+    pub(super) scoring: Option<Estimate>,
+    /// Value model of PPO.
+    pub(super) value: Option<Training<'a>>,
+}
+
+impl<'a> OtherModels<'a> {
+    pub(super) fn of(
+        base: &'a Base<'a>,
+        recipe: &Recipe,
+        online: &Online,
+        policy: &Training<'_>,
+    ) -> Self {
+        let adapter = |method: Method| {
+            let mut recipe = recipe.clone();
+            recipe.method = method;
+            Training::new(base, Cow::Owned(recipe), policy.device()).without_logits()
+        };
+        let own = recipe.method.makes_adapter().then(|| recipe.method.clone());
+        let rewards = online.reward_models().count() as u64;
+        let reward = (rewards > 0).then(|| {
+            let least = adapter(Method::Lora(Lora { r: REWARD_RANK, ..Lora::default() }));
+            let larger = own.clone().filter(|_| policy.parameters() > least.parameters());
+            larger.map_or(least, adapter)
+        });
+        let has_reference = recipe.init_adapter.is_some() && online.algorithm.uses_reference();
+        let frozen = u64::from(has_reference) * policy.always.adapter.0
+            + reward.as_ref().map_or(0, |reward| rewards * reward.always.adapter.0);
+        let scoring = reward.as_ref().map(Training::scoring);
+        let value = matches!(online.algorithm, Algorithm::Ppo(_)).then(|| {
+            reward.unwrap_or_else(|| adapter(own.unwrap_or_else(|| Method::Lora(Lora::default()))))
+        });
+        let loads_twice = changes_base(&recipe.method) && online.needs_other_models();
+        let weights = if loads_twice { base.weights(recipe.quantization, |_| false) } else { 0 };
+        Self { weights, frozen, scoring, value }
+    }
+
+    /// Returns the lasting parts of the policy together with those of these models.
+    pub(super) fn beside(&self, policy: Estimate) -> Estimate {
+        let value = self.value.as_ref().map(|value| value.always).unwrap_or_default();
+        Estimate {
+            weights: ByteSize(policy.weights.0 + self.weights),
+            adapter: ByteSize(policy.adapter.0 + self.frozen + value.adapter.0),
+            optimizer: ByteSize(policy.optimizer.0 + value.optimizer.0),
+            ..policy
+        }
+    }
+}
+
+fn changes_base(method: &Method) -> bool {
+    match method {
+        Method::Full | Method::Freeze(_) => true,
+        Method::Lora(lora) => lora.init.changes_base(),
+        Method::Ia3(_) => false,
+    }
+}

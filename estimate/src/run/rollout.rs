@@ -1,0 +1,55 @@
+//! Memory while the policy generates answers.
+
+use fleetune_shared::recipe::Online;
+use fleetune_shared::{ByteSize, DecodeLimits, Estimate, Recipe};
+
+use crate::serving;
+use crate::stored::Base;
+use crate::training::Training;
+
+/// Tokens of a decoding pass, unless more answers are under way.
+const PASS_TOKENS: usize = 512;
+
+/// Memory of a run while it generates the longest answers to the longest prompts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rollout {
+    /// All memory of the run at this time. The cache counts as `activations`.
+    pub estimate: Estimate,
+    /// KV cache and recurrent states.
+    pub cache: ByteSize,
+    /// Answers that are decoded at a time.
+    pub sequences: usize,
+}
+
+impl Rollout {
+    /// Adds a decoder with its whole cache to the parts that exist `always`.
+    pub(super) fn of(
+        base: &Base<'_>,
+        recipe: &Recipe,
+        online: &Online,
+        policy: &Training<'_>,
+        always: Estimate,
+    ) -> Self {
+        let (generation, how, device) = (&online.generation, recipe.quantization, policy.device());
+        let prompt = recipe.data.max_length.saturating_sub(generation.max_completion_length);
+        let limits = DecodeLimits {
+            context_tokens: recipe.data.max_length,
+            cache_tokens: generation.cache_tokens(prompt, base.model.shares_prefixes()),
+            // Shorter prompts cannot fill a pass.
+            batch_tokens: PASS_TOKENS.max(generation.wave).min(generation.wave * prompt),
+            sequences: generation.wave,
+        };
+        // The decoder has a copy of the adapter, in the dtype of its cache.
+        let copied = if recipe.method.makes_adapter() { policy.parameters() } else { 0 };
+        let decoder = serving::decoder(base, how, &limits, device);
+        let estimate = Estimate {
+            adapter: ByteSize(always.adapter.0 + serving::number(how, device) * copied),
+            activations: decoder.activations,
+            logits: decoder.logits,
+            workspace: decoder.workspace,
+            ..always
+        };
+        let cache = ByteSize(serving::cache(base, how, &limits, device));
+        Self { estimate, cache, sequences: generation.wave }
+    }
+}
