@@ -39,7 +39,7 @@ fn correction(kind: Kind) -> CalibrationView {
     let Kind { family, estimate_key, source, samples, median, most, correction } = kind;
     CalibrationView {
         family,
-        method: estimate_key.method.as_str().into(),
+        method: estimate_key.work(),
         dtype: estimate_key.dtype.as_str().into(),
         attention: estimate_key.architecture(),
         tokens_max: estimate_key.length.upper_bound(),

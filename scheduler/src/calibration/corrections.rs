@@ -235,6 +235,7 @@ mod tests {
     fn key(tokens: u64) -> Key {
         let estimate_key = EstimateKey {
             method: MethodKind::Lora,
+            online: None,
             dtype: DtypeKind::Bfloat16,
             attention: AttentionKind::Full,
             layers: LayerKinds::default(),

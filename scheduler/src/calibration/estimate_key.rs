@@ -1,7 +1,7 @@
 //! Properties of a job that affect the error of its estimate, as a compact key.
 
 use fleetune_shared::model_spec::{LayerType, RecurrentMixer};
-use fleetune_shared::recipe::{Lora, Method, Quantization};
+use fleetune_shared::recipe::{Algorithm, Lora, Method, Quantization};
 use fleetune_shared::{EvalSpec, JobSpec, ModelSpec, Recipe, Work};
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 pub struct EstimateKey {
     /// Training method.
     pub method: MethodKind,
+    /// Task, if it generates answers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub online: Option<OnlineKind>,
     /// Data type of the base model.
     pub dtype: DtypeKind,
     /// Way in which tokens are mixed.
@@ -40,12 +43,20 @@ impl EstimateKey {
     fn for_inference(eval: &EvalSpec, model: &ModelSpec) -> Self {
         Self {
             method: MethodKind::Merge,
+            online: None,
             dtype: eval.quantization.map_or(DtypeKind::Float32, DtypeKind::of),
             attention: AttentionKind::of(model),
             layers: LayerKinds::of(model),
             length: Log2Bucket::of(eval.task_tokens.map_or(0, u64::from)),
             parameters: Log2Bucket::of(model.parameters()),
         }
+    }
+
+    /// Returns the display name of the method, followed by that of a task that generates answers.
+    #[must_use]
+    pub fn work(&self) -> String {
+        let method = self.method.as_str();
+        self.online.map_or_else(|| method.into(), |task| format!("{method} {}", task.as_str()))
     }
 
     /// Returns the display name of the model's mixer, followed by those of its further layers.
@@ -61,6 +72,7 @@ impl EstimateKey {
     pub(crate) fn for_training(recipe: &Recipe, model: &ModelSpec) -> Self {
         Self {
             method: MethodKind::of(&recipe.method),
+            online: recipe.objective.online().map(|online| OnlineKind::of(&online.algorithm)),
             dtype: DtypeKind::of(recipe.quantization),
             attention: AttentionKind::of(model),
             layers: LayerKinds::of(model),
@@ -109,6 +121,37 @@ impl MethodKind {
             Self::Dora => "dora",
             Self::Ia3 => "ia3",
             Self::Merge => "merge",
+        }
+    }
+}
+
+/// Task that generates answers. Each has its own models and passes, and so its own error and speed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[expect(missing_docs, reason = "values of a recipe's `task`")]
+pub enum OnlineKind {
+    Grpo,
+    Rloo,
+    OnlineDpo,
+    Ppo,
+}
+
+impl OnlineKind {
+    fn of(algorithm: &Algorithm) -> Self {
+        match algorithm {
+            Algorithm::Grpo(_) => Self::Grpo,
+            Algorithm::Rloo(_) => Self::Rloo,
+            Algorithm::OnlineDpo(_) => Self::OnlineDpo,
+            Algorithm::Ppo(_) => Self::Ppo,
+        }
+    }
+
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Grpo => "grpo",
+            Self::Rloo => "rloo",
+            Self::OnlineDpo => "online_dpo",
+            Self::Ppo => "ppo",
         }
     }
 }
@@ -277,6 +320,24 @@ mod tests {
             let stored = serde_json::to_string(&key(name)).unwrap();
             assert_eq!(stored.contains("layers"), architecture.contains('+'), "{stored}");
             assert_eq!(serde_json::from_str::<EstimateKey>(&stored).unwrap(), key(name));
+        }
+    }
+
+    #[test]
+    fn tasks_that_generate_answers_have_keys_of_their_own() {
+        let config = fleetune_estimate::known_config("llama-3.2-1b").unwrap();
+        let model = ModelSpec::from_hf_config(&config).unwrap();
+        let key = |keys: &str| {
+            let text = format!("model_name_or_path: m\ndataset_name: d\nmax_length: 1024\n{keys}");
+            EstimateKey::for_training(&Recipe::read(&text).unwrap(), &model)
+        };
+        assert!(!serde_json::to_string(&key("")).unwrap().contains("online"));
+        for task in ["grpo", "rloo", "online_dpo", "ppo"] {
+            let online = key(&format!("task: {task}\nrewards: [{{expression: '1'}}]"));
+            assert_eq!(online.work(), format!("lora {task}"));
+            assert_eq!(EstimateKey { online: None, ..online }, key(""));
+            let stored = serde_json::to_string(&online).unwrap();
+            assert_eq!(serde_json::from_str::<EstimateKey>(&stored).unwrap(), online);
         }
     }
 

@@ -11,5 +11,7 @@ mod estimate_key;
 mod throughput;
 
 pub use corrections::{EstimateCalibration, Key, Kind, Sample};
-pub use estimate_key::{AttentionKind, DtypeKind, EstimateKey, LayerKinds, Log2Bucket, MethodKind};
+pub use estimate_key::{
+    AttentionKind, DtypeKind, EstimateKey, LayerKinds, Log2Bucket, MethodKind, OnlineKind,
+};
 pub use throughput::{Speed, ThroughputStats};

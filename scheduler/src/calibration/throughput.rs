@@ -124,6 +124,7 @@ mod tests {
     fn estimate_key(tokens: u64) -> EstimateKey {
         EstimateKey {
             method: MethodKind::Lora,
+            online: None,
             dtype: DtypeKind::Bfloat16,
             attention: AttentionKind::Full,
             layers: LayerKinds::default(),
