@@ -9,6 +9,9 @@
 //! A stage is skipped if its estimate saves less than the missing memory. A retry does not change
 //! the training run: each optimizer step uses the same rows in the same order, and the job resumes
 //! from its last checkpoint.
+//!
+//! A run that generates answers also decodes fewer of them at a time, at any stage at which the rollout
+//! is its peak.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +32,7 @@ pub enum OomRetry {
     /// Settings of the recipe, unchanged.
     #[default]
     Original,
-    /// Smaller micro-batches with more accumulation steps.
+    /// Smaller micro-batches with more accumulation steps, or fewer answers at a time in a rollout.
     SmallerMicroBatch(AdjustedRun),
     /// More gradient checkpointing.
     MoreCheckpointing(AdjustedRun),
@@ -165,32 +168,54 @@ impl SmallerRuns<'_> {
         let now = current(self.recipe, oom_retry);
         // The run exceeded its reservation by at least this much.
         let lacking = tried.peak.map_or(0, |peak| peak.0.saturating_sub(tried.reserved.0)).max(1);
-        self.changes(now).find_map(|change| {
+        let fewer_answers = self.with_fewer_answers(pinned(now), tried.device).skip(1);
+        let others = self.changes(now).flat_map(|it| self.with_fewer_answers(it, tried.device));
+        let (change, changed, _) = fewer_answers
+            .chain(others)
+            .find(|(.., needed)| tried.estimated.0.saturating_sub(needed.0) >= lacking)?;
+        let needs = |device| (device, (self.estimator)(self.model, &changed, device));
+        let adapted = AdjustedRun {
+            change: Some(change),
+            estimates: [Device::Cpu, Device::Cuda].map(needs).into(),
+            vram_bytes_min: tried.reserved,
+            tried_on: tried.device,
+        };
+        let is_smaller =
+            change.micro_batch < now.micro_batch || change.max_num_seqs != now.max_num_seqs;
+        Some(if is_smaller && change.checkpointing == pinned(now).checkpointing {
+            OomRetry::SmallerMicroBatch(adapted)
+        } else {
+            OomRetry::MoreCheckpointing(adapted)
+        })
+    }
+
+    /// Iterates over `change` and its halvings of the answers at a time, as long as they save memory. Each
+    /// comes with its recipe and its estimate on `device`.
+    fn with_fewer_answers(
+        &self,
+        change: BatchChange,
+        device: Device,
+    ) -> impl Iterator<Item = (BatchChange, Recipe, ByteSize)> {
+        let sized = move |change: BatchChange| {
             let changed = change.of(self.recipe).ok()?;
-            let needs = |device| (self.estimator)(self.model, &changed, device);
-            let saved = tried.estimated.0.saturating_sub(needs(tried.device).total().0);
-            let adapted = AdjustedRun {
-                change: Some(change),
-                estimates: [Device::Cpu, Device::Cuda].map(|d| (d, needs(d))).into(),
-                vram_bytes_min: tried.reserved,
-                tried_on: tried.device,
-            };
-            let oom_retry = if change.checkpointing == pinned(now).checkpointing
-                && change.micro_batch < now.micro_batch
-            {
-                OomRetry::SmallerMicroBatch(adapted)
-            } else {
-                OomRetry::MoreCheckpointing(adapted)
-            };
-            (saved >= lacking).then_some(oom_retry)
+            let needed = (self.estimator)(self.model, &changed, device).total();
+            Some((change, changed, needed))
+        };
+        std::iter::successors(sized(change), move |(change, _, before)| {
+            let half = sized(change.with_half_the_sequences(self.recipe)?);
+            half.filter(|(.., needed)| needed < before)
         })
     }
 
     /// Returns smaller settings in order: first fewer rows, then more checkpointing.
     fn changes(&self, now: BatchChange) -> impl Iterator<Item = BatchChange> {
-        // KTO exchanges completions between the rows of a micro-batch: fewer rows would change the
-        // data.
-        let divisible = !matches!(self.recipe.objective, Objective::Kto(_));
+        let divisible = match &self.recipe.objective {
+            // KTO exchanges completions between the rows of a micro-batch: fewer rows would change the
+            // data.
+            Objective::Kto(_) => false,
+            Objective::Online(online) => !online.couples_rows(),
+            _ => true,
+        };
         let halves: Vec<_> = std::iter::successors(pinned(now).halved(), |change| change.halved())
             .take_while(|change| divisible && change.of(self.recipe).is_ok())
             .collect();

@@ -8,10 +8,11 @@ use fleetune_scheduler::view;
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::view::OomRetryKind;
 use fleetune_shared::{
-    AttemptEnd, ByteSize, Device, FailureKind, JobId, JobSpec, MergeSpec, Peak, PeakSource, Work,
+    AttemptEnd, ByteSize, Device, FailureKind, JobId, JobSpec, MergeSpec, Offer, Peak, PeakSource,
+    Work,
 };
 use proptest::prelude::*;
-use scenario::{Fleet, GIB, is_queued, model, needs, phase, recipe};
+use scenario::{Fleet, GIB, is_queued, model, needs, offer, phase, recipe};
 
 /// Returns a job whose memory is estimated from its recipe.
 fn trains(keys: &str) -> JobSpec {
@@ -152,6 +153,53 @@ fn a_micro_batch_that_cannot_be_divided_is_left_whole() {
         runs_out(&mut fleet, job, 1);
         assert_eq!(tried(&fleet, job), (4, 1, CheckpointingLevel::Selective), "{keys}");
     }
+}
+
+/// GRPO on 64 answers a step, which are decoded together.
+const GRPO: &str = "task: grpo\nrewards: [{expression: '1'}]\nmax_completion_length: 192\n\
+                    gradient_checkpointing: block\n";
+
+/// Lets a job run out of memory until only a larger GPU is left. Returns the micro-batch and the answers at
+/// a time of each retry.
+fn smaller_rollouts(keys: &str) -> Vec<(usize, usize)> {
+    let mut fleet = Fleet::new();
+    fleet.join_with("one", Offer { trains_online: true, ..offer(200.0) }, &[]);
+    let job = fleet.submit(trains(&format!("{GRPO}{keys}")));
+    fleet.settle();
+    let mut seen = Vec::new();
+    loop {
+        runs_out(&mut fleet, job, 1);
+        if kind(&fleet, job) != Some(OomRetryKind::SmallerMicroBatch) {
+            return seen;
+        }
+        let bytes = serde_json::to_vec(&fleet.state).unwrap();
+        assert_eq!(serde_json::from_slice::<State>(&bytes).unwrap(), fleet.state);
+        let Work::Train { recipe } = fleet.job(job).attempt_spec().work else { panic!("a merge") };
+        let generation = recipe.objective.online().unwrap().generation;
+        assert_eq!((generation.batch, generation.step_answers), (64, 64));
+        seen.push((recipe.batching.micro_batch, generation.wave));
+    }
+}
+
+#[test]
+fn a_retry_shrinks_the_phase_that_is_the_peak() {
+    let single =
+        smaller_rollouts("per_device_train_batch_size: 1\ngradient_accumulation_steps: 64");
+    assert_eq!(single[..2], [(1, 32), (1, 16)]);
+    let keys =
+        "per_device_train_batch_size: 4\ngradient_accumulation_steps: 16\nsteps_per_generation: 16";
+    let both = smaller_rollouts(keys);
+    assert_eq!((both[0], both[both.len() - 1].0), ((4, 32), 1), "{both:?}");
+    let step = smaller_rollouts(&format!("{keys}\nmax_num_seqs: 2"));
+    assert_eq!(step[0], (2, 2));
+}
+
+#[test]
+fn a_loss_that_couples_answers_keeps_its_micro_batch() {
+    let seen = smaller_rollouts(
+        "per_device_train_batch_size: 2\ngradient_accumulation_steps: 32\nloss_type: bnpo",
+    );
+    assert!(!seen.is_empty() && seen.iter().all(|(rows, _)| *rows == 2), "{seen:?}");
 }
 
 #[test]

@@ -18,6 +18,9 @@ pub struct BatchChange {
     pub accumulation: u64,
     /// Activation checkpointing level.
     pub checkpointing: CheckpointingLevel,
+    /// Answers that a rollout decodes at a time; `None` for the recipe's number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_num_seqs: Option<u64>,
 }
 
 impl BatchChange {
@@ -28,6 +31,7 @@ impl BatchChange {
             micro_batch: recipe.batching.micro_batch as u64,
             accumulation: recipe.batching.accumulation as u64,
             checkpointing: recipe.gradient_checkpointing,
+            max_num_seqs: None,
         }
     }
 
@@ -38,6 +42,14 @@ impl BatchChange {
         let rows = self.micro_batch * self.accumulation;
         let micro_batch = (1..=self.micro_batch / 2).rev().find(|n| rows.is_multiple_of(*n))?;
         Some(Self { micro_batch, accumulation: rows / micro_batch, ..self })
+    }
+
+    /// Halves the answers that a rollout of `recipe` decodes at a time. Returns `None` if that is one, or if
+    /// the task has no rollouts.
+    #[must_use]
+    pub fn with_half_the_sequences(self, recipe: &Recipe) -> Option<Self> {
+        let now = self.max_num_seqs.unwrap_or(recipe.objective.online()?.generation.wave as u64);
+        (now > 1).then_some(Self { max_num_seqs: Some(now.div_ceil(2)), ..self })
     }
 
     /// Returns `recipe` with this change applied.
@@ -52,13 +64,11 @@ impl BatchChange {
         {
             file.per_device_train_batch_size = Some(self.micro_batch);
             file.gradient_accumulation_steps = Some(self.accumulation);
-            if let Some(online) = recipe.objective.online() {
-                // A generation keeps its size, which this key counts in micro-batches.
-                if file.steps_per_generation.take().is_some() {
-                    file.generation_batch_size = Some(online.generation.batch as u64);
-                }
-                let wave = online.generation.wave as u64 * self.micro_batch;
-                file.max_num_seqs = Some(wave.div_ceil(recipe.batching.micro_batch as u64));
+            // A generation keeps its size, which this key counts in micro-batches.
+            if let Some(online) = recipe.objective.online()
+                && file.steps_per_generation.take().is_some()
+            {
+                file.generation_batch_size = Some(online.generation.batch as u64);
             }
             // The evaluation loss is a sum over rows, so smaller micro-batches do not change it.
             if recipe.evaluation.strategy != EvalStrategy::No {
@@ -69,6 +79,7 @@ impl BatchChange {
         if self.checkpointing != recipe.gradient_checkpointing {
             file.gradient_checkpointing = Some(CheckpointingChoice::Level(self.checkpointing));
         }
+        file.max_num_seqs = self.max_num_seqs.or(file.max_num_seqs);
         file.try_into()
     }
 }
@@ -86,7 +97,8 @@ impl fmt::Display for BatchChange {
             f,
             "per_device_train_batch_size: {micro_batch}, gradient_accumulation_steps: {accumulation}, \
              gradient_checkpointing: {level}"
-        )
+        )?;
+        self.max_num_seqs.map_or(Ok(()), |answers| write!(f, ", max_num_seqs: {answers}"))
     }
 }
 
@@ -95,7 +107,8 @@ mod tests {
     use super::*;
 
     fn change(micro_batch: u64, accumulation: u64) -> BatchChange {
-        BatchChange { micro_batch, accumulation, checkpointing: CheckpointingLevel::None }
+        let checkpointing = CheckpointingLevel::None;
+        BatchChange { micro_batch, accumulation, checkpointing, max_num_seqs: None }
     }
 
     #[test]

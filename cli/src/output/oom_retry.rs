@@ -4,7 +4,9 @@ use fleetune_shared::view::{OomRetryKind, OomRetryView};
 
 /// Describes the retry stage in one line.
 pub(super) fn oom_retry(oom_retry: &OomRetryView) -> String {
+    let decodes_fewer = oom_retry.change.is_some_and(|change| change.max_num_seqs.is_some());
     let step = match oom_retry.kind {
+        OomRetryKind::SmallerMicroBatch if decodes_fewer => "with fewer answers at a time",
         OomRetryKind::SmallerMicroBatch => "with smaller micro-batches",
         OomRetryKind::MoreCheckpointing => "with more checkpointing",
         OomRetryKind::BiggerGpu => "with more memory",

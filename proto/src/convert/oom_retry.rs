@@ -37,6 +37,7 @@ impl From<BatchChange> for v1::BatchChange {
             micro_batch: change.micro_batch,
             accumulation: change.accumulation,
             checkpointing: v1::CheckpointingLevel::from(change.checkpointing).into(),
+            max_num_seqs: change.max_num_seqs,
         }
     }
 }
@@ -44,9 +45,9 @@ impl From<BatchChange> for v1::BatchChange {
 impl TryFrom<v1::BatchChange> for BatchChange {
     type Error = ConvertError;
     fn try_from(change: v1::BatchChange) -> Result<Self, ConvertError> {
-        let v1::BatchChange { micro_batch, accumulation, checkpointing } = change;
+        let v1::BatchChange { micro_batch, accumulation, checkpointing, max_num_seqs } = change;
         let checkpointing =
             enumeration::<v1::CheckpointingLevel, _>("checkpointing", checkpointing)?;
-        Ok(Self { micro_batch, accumulation, checkpointing })
+        Ok(Self { micro_batch, accumulation, checkpointing, max_num_seqs })
     }
 }

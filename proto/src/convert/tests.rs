@@ -214,7 +214,12 @@ fn oom_retry() -> OomRetryView {
     let checkpointing = CheckpointingLevel::Block;
     OomRetryView {
         kind: OomRetryKind::MoreCheckpointing,
-        change: Some(BatchChange { micro_batch: 2, accumulation: 8, checkpointing }),
+        change: Some(BatchChange {
+            micro_batch: 2,
+            accumulation: 8,
+            checkpointing,
+            max_num_seqs: Some(4),
+        }),
         vram_bytes_min: ByteSize(9),
     }
 }

@@ -124,7 +124,12 @@ fn oom_retry() -> OomRetryView {
     let checkpointing = CheckpointingLevel::Block;
     OomRetryView {
         kind: OomRetryKind::SmallerMicroBatch,
-        change: Some(BatchChange { micro_batch: 4, accumulation: 2, checkpointing }),
+        change: Some(BatchChange {
+            micro_batch: 4,
+            accumulation: 2,
+            checkpointing,
+            max_num_seqs: None,
+        }),
         vram_bytes_min: estimate().total(),
     }
 }
