@@ -7,11 +7,11 @@ use fleetune_compute::threads;
 use fleetune_shared::TrainerEvent;
 use fleetune_shared::recipe::RecipeFile;
 use fleetune_train::Observer;
-use fleetune_train::bench::{bench, write_rows};
+use fleetune_train::bench::{bench, synthetic_size, write_rows};
 use serde_json::{Map, Value, json};
 
 use super::device::DeviceArg;
-use super::method::Method;
+use super::method::{Method, complete_online};
 use crate::Failure;
 use crate::context::Context;
 use crate::output::{BenchResult, Progress, sanitize};
@@ -20,6 +20,7 @@ use crate::recipe::{RecipeOnDisk, ResolvedRecipe, local_path};
 /// Measures the speed and memory of whole training steps on this machine.
 ///
 /// Rows come from --data, or are synthetic with --seq tokens each, all of which are trained on.
+/// A task that generates answers gives half of the tokens to the prompt, and rewards an answer's length.
 #[derive(Debug, Args)]
 pub(crate) struct Bench {
     /// Device to compute on
@@ -69,11 +70,17 @@ impl Bench {
         };
         let disk = RecipeOnDisk::in_memory(self.recipe(&data)?);
         let recipe = disk.recipe()?;
+        let online = recipe.objective.online();
+        if online.is_some_and(|online| online.rewards.iter().any(|it| it.external().is_some())) {
+            return Err(Failure::usage(
+                "bench calls no `command` and no `http` of `rewards`; leave them out, or use `fleetune train`",
+            ));
+        }
         if self.data.is_none() {
             // Every step trains on the same rows.
-            let rows = recipe.batching.micro_batch * recipe.batching.accumulation;
+            let (rows, tokens) = synthetic_size(&recipe);
             let vocab_size = fleetune_model::spec_of(&self.model)?.vocab_size;
-            write_rows(&synthetic, &recipe.objective, rows, self.seq as usize, vocab_size)?;
+            write_rows(&synthetic, &recipe.objective, rows, tokens, vocab_size)?;
         }
         let device = self.device.resolve(&context.output);
         let planned = ResolvedRecipe::new(&disk, recipe)?.for_device(device)?;
@@ -120,7 +127,13 @@ impl Bench {
             let file = RecipeFile::read(&format!("{key}: {value}"))?;
             set(serde_json::to_value(file).unwrap_or_default());
         }
-        Ok(RecipeFile::from_value(Value::Object(keys))?)
+        let mut file = RecipeFile::from_value(Value::Object(keys))?;
+        complete_online(&mut file);
+        let names_length = file.max_new_tokens.or(file.response_length).is_some();
+        if file.task.unwrap_or_default().is_online() && !names_length {
+            file.max_completion_length.get_or_insert(file.max_length.unwrap_or(self.seq) / 2);
+        }
+        Ok(file)
     }
 }
 

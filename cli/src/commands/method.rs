@@ -1,6 +1,7 @@
 //! Training methods and objectives on the command line.
 
 use clap::ValueEnum;
+use fleetune_shared::recipe::{FinetuningTask, RecipeFile};
 use serde_json::{Value, json};
 
 /// Training method or objective that stands for several recipe keys.
@@ -17,6 +18,11 @@ pub(super) enum Method {
     Cpo,
     Simpo,
     Reward,
+    Grpo,
+    Rloo,
+    #[value(name = "online_dpo", alias = "online-dpo")]
+    OnlineDpo,
+    Ppo,
 }
 
 impl Method {
@@ -34,6 +40,10 @@ impl Method {
             Self::Cpo => json!({"task": "cpo"}),
             Self::Simpo => json!({"task": "simpo"}),
             Self::Reward => json!({"task": "reward"}),
+            Self::Grpo => json!({"task": "grpo"}),
+            Self::Rloo => json!({"task": "rloo"}),
+            Self::OnlineDpo => json!({"task": "online_dpo"}),
+            Self::Ppo => json!({"task": "ppo"}),
         }
     }
 
@@ -41,4 +51,23 @@ impl Method {
     pub(super) fn is_low_rank(self) -> bool {
         !matches!(self, Self::Full | Self::Ia3)
     }
+}
+
+/// Adds what a task that generates answers needs, unless `file` has it: a reward that takes no memory and
+/// differs between answers, and steps of whole groups.
+pub(super) fn complete_online(file: &mut RecipeFile) {
+    let task = file.task.unwrap_or_default();
+    if task.is_online() {
+        file.rewards.get_or_insert_with(|| vec![json!({"expression": "completion | length"})]);
+    }
+    let group = match task {
+        FinetuningTask::Grpo => file.num_generations.unwrap_or(8),
+        FinetuningTask::Rloo => file.num_generations.unwrap_or(2),
+        _ => return,
+    };
+    let rows = file.per_device_train_batch_size.unwrap_or(group);
+    let fills_groups = |steps: &u64| steps.saturating_mul(rows).is_multiple_of(group);
+    // A recipe refuses larger groups.
+    let fewest = || (1..=group.min(65_536)).find(fills_groups);
+    file.gradient_accumulation_steps = file.gradient_accumulation_steps.or_else(fewest);
 }

@@ -217,6 +217,7 @@ impl Show for Plan<'_> {
                     about: super::estimate::describe(&sizer, None, recipe),
                     need,
                     useful: self.useful(),
+                    phases: sizer.phases(recipe),
                     fits: gpus.map(|gpu| Fit::of(&sizer, recipe, &need, gpu)).collect(),
                 };
                 sizing.table(style)

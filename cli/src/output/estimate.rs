@@ -1,6 +1,6 @@
 //! `fleetune estimate`: memory of a job by category, and the GPUs on which it fits.
 
-use fleetune_estimate::{EstimateInterval, Fit, Headroom};
+use fleetune_estimate::{EstimateInterval, Fit, Headroom, Rollout};
 use fleetune_shared::{ByteSize, Estimate, GpuTier};
 use serde_json::{Value, json};
 
@@ -17,6 +17,8 @@ pub(crate) struct EstimateReport {
     /// Maximum memory that the job can use. Larger than the estimate if the job keeps more
     /// activations when memory is available.
     pub(crate) useful: ByteSize,
+    /// Rollout and the peak of all other phases, if the task generates answers.
+    pub(crate) phases: Option<(Rollout, ByteSize)>,
     pub(crate) fits: Vec<Fit>,
 }
 
@@ -43,6 +45,18 @@ pub(super) fn breakdown(estimate: &Estimate, style: Style) -> String {
         "".into(),
     ]);
     table.text("")
+}
+
+/// Describes the two phases of a task that generates answers.
+fn phases(rollout: &Rollout, step: ByteSize) -> String {
+    let (total, answers) = (rollout.estimate.total(), rollout.sequences);
+    format!(
+        "rollout: {total}, with a cache of {} for {answers} answer{} at a time\nstep: {step}\n\
+         the table shows the {}, which is the larger phase",
+        rollout.cache,
+        if answers == 1 { "" } else { "s" },
+        if total >= step { "rollout" } else { "step" },
+    )
 }
 
 /// Returns the remaining memory of a GPU, or the missing memory as a negative number.
@@ -103,6 +117,9 @@ impl Show for EstimateReport {
             gpus.row_of(fields);
         }
         let mut memory = breakdown(&self.need.estimate, style);
+        if let Some((rollout, step)) = &self.phases {
+            memory += &format!("\n\n{}", phases(rollout, *step));
+        }
         memory += &format!("\n\nexpected range: {} to {}", self.need.low, self.need.high);
         if self.useful > needed {
             memory += &format!(
@@ -142,7 +159,7 @@ impl Show for EstimateReport {
                 "changes_to_fit": changes,
             })
         };
-        json!({
+        let mut report = json!({
             "name": self.name,
             "about": self.about,
             "estimate": self.need.estimate,
@@ -151,7 +168,17 @@ impl Show for EstimateReport {
             "vram_bytes_high": self.need.high,
             "vram_bytes_useful": self.useful,
             "gpus": self.fits.iter().map(gpu).collect::<Vec<_>>(),
-        })
+        });
+        if let Some((rollout, step)) = &self.phases {
+            report["vram_bytes_step"] = json!(step);
+            report["vram_bytes_rollout"] = json!(rollout.estimate.total());
+            report["rollout"] = json!({
+                "estimate": rollout.estimate,
+                "cache_bytes": rollout.cache,
+                "max_num_seqs": rollout.sequences,
+            });
+        }
+        report
     }
 
     fn quiet(&self) -> String {

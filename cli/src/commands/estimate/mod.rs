@@ -17,6 +17,7 @@ use self::gpus::{gpu, known_gpu};
 pub(super) use self::gpus::{known_gpus, nominal_memory};
 use self::keys::Keys;
 use self::model::{Model, RuntimeArg};
+use super::method::complete_online;
 use super::{device::DeviceArg, history};
 use crate::Failure;
 use crate::compat::{EstimateOptions, OldRuntime, RUNTIME_WARNING};
@@ -114,6 +115,7 @@ impl Estimate {
                 Sizer::Fleetune { .. } => sizer.useful(&recipe),
                 Sizer::Torch { .. } => need.total(),
             },
+            phases: sizer.phases(&recipe),
             fits: gpus.into_iter().map(fit).collect(),
         })
     }
@@ -132,7 +134,6 @@ impl Estimate {
             name: Some(title),
             model_name_or_path: Some(name.clone()),
             dataset_name: Some(OneOrMany::One("-".into())),
-            per_device_train_batch_size: Some(1),
             ..RecipeFile::default()
         };
         let path = named_path(context, Path::new(""), name.as_ref(), ModelFiles::Configuration)?;
@@ -142,6 +143,10 @@ impl Estimate {
     /// Applies the flags to the recipe and validates it.
     fn recipe_of(&self, mut disk: RecipeOnDisk, sizer: &Sizer) -> Result<Recipe, Failure> {
         disk.file = self.keys.apply_to(disk.file)?;
+        if self.model.is_some() {
+            disk.file.per_device_train_batch_size.get_or_insert(1);
+            complete_online(&mut disk.file);
+        }
         let full = disk.file.use_peft == Some(false);
         let ours = matches!(sizer, Sizer::Fleetune { .. });
         if self.model.is_some() && !self.keys.names_dtype() && (ours || !full) {
@@ -187,9 +192,15 @@ pub(super) fn describe(sizer: &Sizer, old: Option<&OldRuntime>, recipe: &Recipe)
         many if many >= 1e9 => format!("{:.2} billion", many / 1e9),
         few => format!("{:.1} million", few / 1e6),
     };
-    format!(
-        "{parameters} parameters, {runtime}, {rows} row{} of {} tokens at a time",
-        if rows == 1 { "" } else { "s" },
-        recipe.data.max_length
-    )
+    let length = recipe.data.max_length;
+    let (rows, unit, tokens) = match recipe.objective.online() {
+        None => (rows, "row", format!("{length} tokens")),
+        Some(online) => {
+            let answer = online.generation.max_completion_length;
+            let tokens = format!("{answer} tokens to prompts of {}", length - answer);
+            (rows * online.algorithm.answers_per_row(), "answer", tokens)
+        }
+    };
+    let plural = if rows == 1 { "" } else { "s" };
+    format!("{parameters} parameters, {runtime}, {rows} {unit}{plural} of {tokens} at a time")
 }

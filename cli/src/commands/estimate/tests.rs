@@ -46,6 +46,20 @@ fn flags_are_keys_of_a_recipe() {
 }
 
 #[test]
+fn tasks_that_generate_answers_need_no_further_flags() {
+    for (flags, answers) in [
+        ("grpo", 8),
+        ("grpo --micro-batch 6", 24),
+        ("rloo", 2),
+        ("online_dpo", 2),
+        ("ppo --micro-batch 4", 4),
+    ] {
+        let (sizer, recipe) = sized(&format!("--model llama-3.2-1b --method {flags}")).unwrap();
+        assert_eq!(sizer.phases(&recipe).unwrap().0.sequences, answers, "{flags}");
+    }
+}
+
+#[test]
 fn full_tuning_in_transformers_defaults_to_f32() {
     let how = |flags| sized(flags).unwrap().1.quantization;
     assert_eq!(how("--model llama-3.2-1b --method full --runtime hf"), Quantization::Float32);

@@ -114,6 +114,7 @@ fn estimate_report() {
             high: ByteSize(11 << 30),
         },
         useful: ByteSize(12 << 30),
+        phases: None,
         fits: vec![
             fit(6, Headroom::No, None, None, None),
             fit(8, Headroom::No, None, Some(2), longest),

@@ -15,7 +15,7 @@ use std::time::Instant;
 use fleetune_shared::{ByteSize, Estimate, TrainOrder};
 use serde::Serialize;
 
-pub use rows::write as write_rows;
+pub use rows::{synthetic_size, write as write_rows};
 
 use self::stopwatch::Stopwatch;
 use crate::{EngineError, Result};

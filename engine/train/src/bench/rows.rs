@@ -4,15 +4,27 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
+use fleetune_shared::Recipe;
 use fleetune_shared::recipe::Objective;
 use serde_json::{Value, json};
 
 use crate::{EngineError, Result};
 
+/// Returns the number and the tokens of the longest rows that fill one optimizer step of `recipe`, or of the
+/// longest prompts that fill one generation.
+#[must_use]
+pub fn synthetic_size(recipe: &Recipe) -> (usize, usize) {
+    let length = recipe.data.max_length;
+    match recipe.objective.online().map(|online| online.generation) {
+        Some(generation) => (generation.prompts(), length - generation.max_completion_length),
+        None => (recipe.batching.micro_batch * recipe.batching.accumulation, length),
+    }
+}
+
 /// Writes `count` tokenised rows to `path` as JSON lines, in the layout that `objective` expects.
 ///
 /// Each row has `length` tokens below `vocab_size`. Rows with a prompt have a prompt of one token,
-/// so that all other tokens are supervised.
+/// so that all other tokens are supervised. For a task that generates answers, the whole row is a prompt.
 ///
 /// # Errors
 /// [`EngineError::io`].

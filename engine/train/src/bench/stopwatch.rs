@@ -3,10 +3,10 @@
 use std::time::Instant;
 
 use fleetune_compute::memory;
-use fleetune_shared::{ByteSize, StepMetrics, TrainerEvent};
+use fleetune_shared::{ByteSize, RewardRequest, Scores, StepMetrics, TrainerEvent};
 
 use super::Bench;
-use crate::Observer;
+use crate::{Observer, Result};
 
 /// Measures the steps of a run and forwards all events to `next`.
 pub(super) struct Stopwatch<'a> {
@@ -92,6 +92,10 @@ impl Observer for Stopwatch<'_> {
 
     fn stop_requested(&self) -> bool {
         self.next.stop_requested()
+    }
+
+    fn external_rewards(&mut self, request: &RewardRequest) -> Result<Option<Vec<Scores>>> {
+        self.next.external_rewards(request)
     }
 }
 
