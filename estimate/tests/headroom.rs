@@ -258,7 +258,9 @@ fn the_larger_of_rollout_and_step_is_the_peak() {
 
     // Eight answers to one prompt are 4,615 tokens.
     let supervised = |tokens: u64| {
-        let keys = format!("{QLORA} per_device_train_batch_size=5 max_length={tokens}");
+        let keys = format!(
+            "{QLORA} per_device_train_batch_size=5 gradient_accumulation_steps=2 max_length={tokens}"
+        );
         prepared(&ours("llama-2-7b"), "m", &keys).1.total()
     };
     assert_eq!(step, supervised(923));

@@ -104,6 +104,39 @@ fn a_job_too_large_for_its_gpu_ends_well_in_smaller_micro_batches() {
 }
 
 #[test]
+fn a_rollout_too_large_for_its_gpu_ends_well_with_fewer_answers_at_a_time() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    let recipe = sandbox.folder().join("grpo.json");
+    let keys = json!({
+        "model_name_or_path": demo_asset("model"), "dataset_name": rows(sandbox.folder()),
+        "task": "grpo", "rewards": [{"expression": "completion_ids | sum"}], "max_steps": 1,
+        "max_prompt_length": 64, "max_completion_length": 4, "num_generations": 2,
+        "per_device_train_batch_size": 1, "gradient_accumulation_steps": 32,
+    });
+    fs::write(&recipe, keys.to_string()).expect("a recipe");
+    let estimate =
+        sandbox.json(&["estimate", "grpo.json", "--device", "cpu"]).expect("an estimate");
+    assert_eq!(estimate["vram_bytes_needed"], estimate["vram_bytes_rollout"], "{estimate:#}");
+    let cache = estimate["rollout"]["cache_bytes"].as_u64().expect("bytes");
+
+    sandbox.start_agent("one", "1GiB");
+    let peace = ended(&sandbox, &recipe, "succeeded");
+    sandbox.kill_agent("one");
+    let less = (peak(&peace) - cache / 4).to_string();
+    sandbox.start_agent_with("one", &["--vram", "1GiB"], &[(GPU_BYTES, &less)]);
+    let job = ended(&sandbox, &recipe, "succeeded");
+    assert_eq!(ends(&job), ["out_of_memory", "finished"], "{job:#}");
+    assert_eq!(job["oom_retry"]["change"]["max_num_seqs"], 16);
+
+    let weights = |job: &Value| {
+        let id = job["id"].to_string();
+        assert!(sandbox.cli(&["adapters", "pull", &id, "--out", &id]).status.success());
+        fs::read(sandbox.folder().join(id).join("adapter_model.safetensors")).expect("an adapter")
+    };
+    assert!(weights(&job) == weights(&peace));
+}
+
+#[test]
 fn oversized_job_is_refused_with_the_numbers() {
     let mut sandbox = Sandbox::new(PROGRAM);
     let recipe = recipe(sandbox.folder(), 2, 1, 4);

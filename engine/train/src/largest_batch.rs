@@ -32,8 +32,7 @@ impl LargestBatch {
     /// Returns the memory estimate of a run in which every micro-batch has this size.
     ///
     /// Returns `None` if the batch had fewer labelled positions than one logits chunk. The estimate
-    /// assumes a full chunk, so the measured peak would be too low to compare with it. The same holds for
-    /// a task that generates answers: short ones say nothing about the longest.
+    /// assumes a full chunk, so the measured peak would be too low to compare with it.
     pub(super) fn measured_batch(
         self,
         model: &ModelSpec,
@@ -41,9 +40,6 @@ impl LargestBatch {
         device: Device,
         plan: &MemoryPlan,
     ) -> Option<MeasuredBatch> {
-        if recipe.objective.online().is_some() {
-            return None;
-        }
         let rows = self.sequences * recipe.objective.completions_per_row();
         let chunk = logits_chunk_rows(recipe.quantization.computes_in_bf16());
         let labelled = self.tokens.saturating_sub(rows).min(chunk);

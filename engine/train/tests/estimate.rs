@@ -1,7 +1,8 @@
 //! Memory estimates compared with the measured peak of a run.
 //!
 //! Some cases always run, on a small model with random weights. `FLEETUNE_ESTIMATE_CASE` selects cases by a part of their name, or `all`, and runs
-//! them on the real model (`scripts/fetch-smollm2`). `FLEETUNE_ESTIMATE_FAMILY` does the same for the cases
+//! them on the real model (`scripts/fetch-smollm2`), or with `FLEETUNE_ESTIMATE_SMALL` on the small one.
+//! `FLEETUNE_ESTIMATE_FAMILY` does the same for the cases
 //! of other architectures, which have random weights.
 //!
 //! This test needs its own process, because the allocator counts the memory of the whole process.
@@ -11,9 +12,10 @@ use std::path::{Path, PathBuf};
 
 use fleetune_compute::memory;
 use fleetune_model::{Model, save, spec_of};
+use fleetune_shared::recipe::{Online, RecipeFile};
 use fleetune_shared::{ByteSize, Device, Estimate, Recipe, TrainOrder, TrainerEvent};
 use fleetune_test_support::smollm2;
-use fleetune_train::bench::write_rows;
+use fleetune_train::bench::{synthetic_size, write_rows};
 use fleetune_train::{Observer, train};
 use serde_json::{Value, json};
 
@@ -69,14 +71,43 @@ const CASES: &[Case] = &[
     ("kto", (2, 256), "task: kto\ndtype: bfloat16"),
     ("orpo", (1, 256), "task: orpo\ndtype: float32"),
     ("reward", (1, 256), "task: reward\ndtype: bfloat16"),
+    (
+        "grpo",
+        (4, 256),
+        "task: grpo\nnum_generations: 4\nmax_completion_length: 16\ndtype: bfloat16",
+    ),
+    (
+        "grpo, rollout",
+        (1, 48),
+        "task: grpo\ngradient_accumulation_steps: 64\nmax_completion_length: 8\ndtype: float32",
+    ),
+    (
+        "grpo, spanned prompts",
+        (3, 256),
+        "task: grpo\nnum_generations: 4\ngradient_accumulation_steps: 4\nmax_completion_length: 32\n\
+         entropy_coef: 0.01\ndtype: bfloat16",
+    ),
+    (
+        "grpo, full",
+        (2, 256),
+        "task: grpo\nnum_generations: 2\nmax_completion_length: 16\nbeta: 0.1\nuse_peft: false\ndtype: bfloat16",
+    ),
+    ("rloo", (4, 256), "task: rloo\nmax_completion_length: 16\nload_in_4bit: true"),
+    ("online pairs", (2, 256), "task: online_dpo\nmax_new_tokens: 16\ndtype: float32"),
+    ("ppo", (2, 128), "task: ppo\nresponse_length: 8\nrewards: [{model: reward}]\ndtype: bfloat16"),
+    ("ppo, no reward model", (2, 256), "task: ppo\nresponse_length: 16\nr: 32\ndtype: float32"),
 ];
 
 /// Cases that always run.
-const EVERY_TIME: [&str; 5] = ["lora bf16", "lora nf4", "full bf16", "dpo", "block f32"];
+const EVERY_TIME: [&str; 6] = ["lora bf16", "lora nf4", "full bf16", "dpo", "block f32", "ppo"];
 
 /// Bytes by which the estimates of other architectures may exceed that, since they allow for the buffers of
 /// more threads than a test has.
 const THREAD_BUFFERS: u64 = 8 << 20;
+
+/// Bytes by which the estimate of a rollout may exceed [`APART`], since it allows for a copy of all logits and
+/// for gaps between tensors.
+const DECODER_BUFFERS: u64 = 8 << 20;
 
 /// Name, and the keys in which `config.json` differs from that of [`family`].
 const FAMILIES: &[(&str, &str)] = &[
@@ -119,6 +150,7 @@ const FAMILIES: &[(&str, &str)] = &[
 /// Cases for each of [`FAMILIES`].
 const FAMILY_CASES: &[Case] = &[
     ("lora bf16", (1, 512), "dtype: bfloat16"),
+    ("grpo", (4, 128), "task: grpo\nnum_generations: 4\nmax_completion_length: 8\ndtype: bfloat16"),
     ("lora f32", (2, 512), "dtype: float32"),
     ("block nf4", (1, 1024), "gradient_checkpointing: block\nload_in_4bit: true\ndtype: bfloat16"),
     (
@@ -168,49 +200,60 @@ fn random_model(path: PathBuf, config: &Value) -> PathBuf {
     path
 }
 
-/// Runs one step on full rows, with an optional memory limit. Returns the measured peak and the
-/// estimate.
+/// Runs one step on full rows into the folder `out`. Returns the measured peak and the estimate.
 fn run(
-    folder: &Path,
+    out: &Path,
     model: &Path,
     (rows, tokens): (usize, usize),
     keys: &str,
-    limit: Option<ByteSize>,
 ) -> (ByteSize, Estimate) {
     let auto =
         if keys.contains("gradient_checkpointing") { "" } else { "gradient_checkpointing: auto\n" };
-    let recipe = Recipe::read(&format!(
+    let text = format!(
         "model_name_or_path: m\ndataset_name: d\nper_device_train_batch_size: {rows}\nmax_length: {tokens}\n\
          max_steps: 1\nsave_steps: 0\n{auto}{keys}"
-    ));
-    let recipe = recipe.unwrap_or_else(|error| panic!("{keys}: {error}"));
-    let data = folder.join("rows.jsonl");
-    let count = rows * recipe.batching.accumulation;
+    );
+    let mut file = RecipeFile::read(&text).unwrap();
+    if file.task.unwrap_or_default().is_online() {
+        file.rewards.get_or_insert_with(|| vec![json!({"expression": "completion_ids | sum"})]);
+    }
+    let recipe = Recipe::try_from(file).unwrap_or_else(|error| panic!("{keys}: {error}"));
+    let train_reward_model = |name: &str| {
+        let folder = out.join(name);
+        // An estimate assumes this rank.
+        run(&folder, model, (1, 8), "task: reward\nr: 16");
+        folder
+    };
+    let named = recipe.objective.online().into_iter().flat_map(Online::reward_models);
+    let reward_models = named.map(train_reward_model).collect();
+    std::fs::create_dir_all(out).unwrap();
+    let (data, (count, length)) = (out.join("rows.jsonl"), synthetic_size(&recipe));
     let vocab = spec_of(model).unwrap().vocab_size;
-    write_rows(&data, &recipe.objective, count, tokens, vocab).unwrap();
+    write_rows(&data, &recipe.objective, count, length, vocab).unwrap();
     let order = TrainOrder {
         recipe,
         model: model.into(),
         data: data.into(),
         init_adapter: None,
-        out: folder.join("out"),
+        out: out.into(),
         resume_from: None,
         device: device(),
-        memory_bytes_limit: limit,
+        memory_bytes_limit: None,
         memory_bytes_budget: None,
         pause_at: None,
-        reward_models: Vec::new(),
+        reward_models,
     };
     let summary =
         train(&order, &mut SilentObserver).unwrap_or_else(|error| panic!("{keys}: {error}"));
-    std::fs::remove_dir_all(&order.out).unwrap();
     (summary.memory_bytes_peak, summary.estimate.unwrap())
 }
 
 /// Runs a case, and returns whether its estimate is at least its peak and its tensors are close to
 /// that. `spare` bytes of them may be unused.
 fn is_close(folder: &Path, model: &Path, name: &str, (_, size, keys): &Case, spare: u64) -> bool {
-    let (peak, estimate) = run(folder, model, *size, keys, None);
+    let out = folder.join("out");
+    let (peak, estimate) = run(&out, model, *size, keys);
+    std::fs::remove_dir_all(out).unwrap();
     let total = estimate.total();
     let tensors = total.0 - estimate.runtime.0;
     // The peak on a GPU includes the driver's memory.
@@ -241,9 +284,12 @@ fn estimate_matches_measured_peak() {
         Some(part) => part == "all" || name.contains(part),
     };
     let mut results = Vec::new();
-    let model = LazyCell::new(|| if case.is_some() { smollm2() } else { few_layers(folder) });
+    let is_small = std::env::var_os("FLEETUNE_ESTIMATE_SMALL").is_some();
+    let model =
+        LazyCell::new(|| if case.is_some() && !is_small { smollm2() } else { few_layers(folder) });
     for it in CASES.iter().filter(|(name, ..)| asked(name, &case, &EVERY_TIME)) {
-        results.push((it.0.to_owned(), is_close(folder, &model, it.0, it, 0)));
+        let spare = if it.0.ends_with("rollout") { DECODER_BUFFERS } else { 0 };
+        results.push((it.0.to_owned(), is_close(folder, &model, it.0, it, spare)));
     }
     for (architecture, keys) in FAMILIES {
         let model = LazyCell::new(|| family(folder.join(architecture), keys));

@@ -35,22 +35,29 @@ impl<'a> OtherModels<'a> {
             recipe.method = method;
             Training::new(base, Cow::Owned(recipe), policy.device()).without_logits()
         };
-        let own = recipe.method.makes_adapter().then(|| recipe.method.clone());
+        let of_rank = |r| adapter(Method::Lora(Lora { r, ..Lora::default() }));
         let rewards = online.reward_models().count() as u64;
         let reward = (rewards > 0).then(|| {
-            let least = adapter(Method::Lora(Lora { r: REWARD_RANK, ..Lora::default() }));
-            let larger = own.clone().filter(|_| policy.parameters() > least.parameters());
-            larger.map_or(least, adapter)
+            let least = of_rank(REWARD_RANK);
+            let is_larger =
+                recipe.method.makes_adapter() && policy.parameters() > least.parameters();
+            if is_larger { adapter(recipe.method.clone()) } else { least }
         });
         let has_reference = recipe.init_adapter.is_some() && online.algorithm.uses_reference();
         let frozen = u64::from(has_reference) * policy.always.adapter.0
             + reward.as_ref().map_or(0, |reward| rewards * reward.always.adapter.0);
         let scoring = reward.as_ref().map(Training::scoring);
-        let value = matches!(online.algorithm, Algorithm::Ppo(_)).then(|| {
-            reward.unwrap_or_else(|| adapter(own.unwrap_or_else(|| Method::Lora(Lora::default()))))
-        });
-        let loads_twice = changes_base(&recipe.method) && online.needs_other_models();
-        let weights = if loads_twice { base.weights(recipe.quantization, |_| false) } else { 0 };
+        let rank = if let Method::Lora(lora) = &recipe.method { lora.r } else { Lora::default().r };
+        let has_value = matches!(online.algorithm, Algorithm::Ppo(_));
+        let value = has_value.then(|| reward.unwrap_or_else(|| of_rank(rank)));
+        let weights = match online.reference_sync {
+            // A reference that moves holds all that the policy trains.
+            Some(_) => policy.always.weights.0,
+            None if changes_base(&recipe.method) && online.needs_other_models() => {
+                base.weights(recipe.quantization, |_| false)
+            }
+            None => 0,
+        };
         Self { weights, frozen, scoring, value }
     }
 

@@ -35,8 +35,10 @@ impl Rollout {
         let limits = DecodeLimits {
             context_tokens: recipe.data.max_length,
             cache_tokens: generation.cache_tokens(prompt, base.model.shares_prefixes()),
-            // Shorter prompts cannot fill a pass.
-            batch_tokens: PASS_TOKENS.max(generation.wave).min(generation.wave * prompt),
+            // A small wave cannot fill a pass.
+            batch_tokens: PASS_TOKENS
+                .max(generation.wave)
+                .min(generation.wave * recipe.data.max_length),
             sequences: generation.wave,
         };
         // The decoder has a copy of the adapter, in the dtype of its cache.

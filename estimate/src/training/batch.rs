@@ -17,11 +17,16 @@ pub(super) struct Batch {
 
 impl Batch {
     pub(super) fn largest(model: &ModelSpec, recipe: &Recipe, device: Device) -> Self {
-        let most = sub_batch_tokens(recipe, device).unwrap_or(usize::MAX);
-        if let Some(online) = recipe.objective.online() {
-            return Self::of_answers(model, recipe, online, most);
+        match recipe.objective.online() {
+            Some(online) => Self::of_answers(model, recipe, online, device),
+            None => Self::of_rows(recipe, recipe.objective.completions_per_row(), device),
         }
-        let (answers, length) = (recipe.objective.completions_per_row(), recipe.data.max_length);
+    }
+
+    /// Returns the batch of the longest rows with `answers` examples each, which share no tokens.
+    pub(super) fn of_rows(recipe: &Recipe, answers: usize, device: Device) -> Self {
+        let most = sub_batch_tokens(recipe, device).unwrap_or(usize::MAX);
+        let length = recipe.data.max_length;
         // Rows shorter than `max_length` can fill a sub-batch completely.
         let rows = recipe.batching.micro_batch * answers;
         let tokens = (rows * length).min(most.max(answers * length));
@@ -34,8 +39,9 @@ impl Batch {
         Self { tokens, sequences, labelled, is_part: sequences < rows }
     }
 
-    /// Returns the batch of the longest answers to the longest prompts, in sub-batches of `most` tokens.
-    fn of_answers(model: &ModelSpec, recipe: &Recipe, online: &Online, most: usize) -> Self {
+    /// Returns the batch of the longest answers to the longest prompts.
+    fn of_answers(model: &ModelSpec, recipe: &Recipe, online: &Online, device: Device) -> Self {
+        let most = sub_batch_tokens(recipe, device).unwrap_or(usize::MAX);
         let completion = online.generation.max_completion_length;
         let prompt = recipe.data.max_length.saturating_sub(completion);
         let tokens_of = |answers| {

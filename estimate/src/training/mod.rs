@@ -83,7 +83,10 @@ impl<'a> Training<'a> {
             trainable,
             labelled: batch.labelled as u64,
             has_values: false,
-            accumulates: recipe.batching.accumulation > 1 || batch.is_part,
+            // The trial pass of a task that generates answers always has all gradients beside it.
+            accumulates: recipe.batching.accumulation > 1
+                || batch.is_part
+                || recipe.objective.online().is_some(),
             always,
             buffers: pass.angles() + dequantizing(base, recipe.quantization, &pass),
             blocks: Blocks::new(pass),
@@ -105,11 +108,10 @@ impl<'a> Training<'a> {
         self.trainable.all
     }
 
-    /// Returns the memory of a forward pass that keeps nothing, over a micro-batch of full rows that share
-    /// no prompt.
+    /// Returns the memory of a forward pass that keeps nothing, over full rows that share no prompt.
     pub(crate) fn scoring(&self) -> Estimate {
-        let sequences = self.recipe.batching.micro_batch as u64;
-        let tokens = sequences * self.recipe.data.max_length as u64;
+        let batch = Batch::of_rows(&self.recipe, 1, self.device());
+        let (tokens, sequences) = (batch.tokens as u64, batch.sequences as u64);
         let pass = Pass { tokens, sequences, ..self.blocks.pass.clone() };
         let buffers = pass.angles() + dequantizing(self.base, self.recipe.quantization, &pass);
         Estimate {
@@ -169,7 +171,7 @@ impl<'a> Training<'a> {
         let bonus = if has_entropy_bonus(&self.recipe) { F32 } else { 0 };
         // Input, normalised input, and the gradients of both.
         let around = h * (3 * F32 + pass.number);
-        let logits = rows * (v * (F32 + capped + rounded.max(bonus)) + around);
+        let logits = rows * (v * (F32 + capped + rounded + bonus) + around);
         // In bf16 one transposed slab of a GEMM factor, in f32 the packed factors.
         let learning = match self.trainable.head {
             0 => 0,

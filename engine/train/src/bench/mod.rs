@@ -115,7 +115,8 @@ mod tests {
              learning_rate: 1e-2\n{keys}"
         ));
         let recipe = recipe.unwrap();
-        write_rows(&rows, &recipe.objective, 2, 16, 512).unwrap();
+        let (count, length) = synthetic_size(&recipe);
+        write_rows(&rows, &recipe.objective, count, length, 512).unwrap();
         TrainOrder {
             recipe,
             model: model(),
@@ -154,7 +155,13 @@ mod tests {
 
     #[test]
     fn every_objective_has_synthetic_rows() {
-        for task in ["sft", "dpo", "kto", "orpo", "cpo", "reward"] {
+        let online = ["grpo\nnum_generations: 2", "rloo", "online_dpo", "ppo"].map(|task| {
+            format!(
+                "{task}\nmax_completion_length: 8\nrewards: [{{expression: completion | length}}]"
+            )
+        });
+        let tasks = ["sft", "dpo", "kto", "orpo", "cpo", "reward"];
+        for task in tasks.into_iter().chain(online.iter().map(String::as_str)) {
             let folder = tempfile::tempdir().unwrap();
             let order = order(folder.path(), &format!("max_steps: 1\ntask: {task}"));
             let found = bench(&order, 0, Instant::now(), &mut SilentObserver);

@@ -1,7 +1,9 @@
 //! Runs of models with real shapes behind the dry stand-in, which allocates but does not compute.
 
+use fleetune_compute::memory;
 use fleetune_estimate::{Headroom, Sizer, known_config};
 use fleetune_shared::{ByteSize, Device, Gpu, ModelSpec};
+use fleetune_train::bench::{synthetic_size, write_rows};
 use serde_json::{Value, json};
 
 use crate::Scenario;
@@ -39,17 +41,17 @@ struct FullSize {
 
 impl FullSize {
     fn new(config: &Value, keys: Value) -> Self {
-        let tokens = 1024;
         let inputs = tempfile::tempdir().unwrap();
         let spec = write_sparse_model(inputs.path(), config);
         let rows = inputs.path().join("rows.jsonl");
         let recipe = json!({
-            "dtype": "bfloat16", "r": 16, "max_steps": 2, "max_length": tokens, "save_steps": 0,
+            "dtype": "bfloat16", "r": 16, "max_steps": 2, "max_length": 1024, "save_steps": 0,
             "per_device_train_batch_size": 8, "gradient_checkpointing": "auto",
         });
         let scenario = Scenario::new(inputs.path(), &rows, with(recipe, keys));
-        let objective = &scenario.order.recipe.objective;
-        fleetune_train::bench::write_rows(&rows, objective, 16, tokens, spec.vocab_size).unwrap();
+        let recipe = &scenario.order.recipe;
+        write_rows(&rows, &recipe.objective, 16, synthetic_size(recipe).1, spec.vocab_size)
+            .unwrap();
         Self { scenario, spec, _inputs: inputs }
     }
 
@@ -87,11 +89,11 @@ fn a_run_without_a_limit_plans_for_the_free_memory() {
     });
 }
 
-/// Checks that QLoRA on two rows of a published model fits a GPU of `gib` GiB, and that a run takes no more
+/// Checks that QLoRA with `keys` on a published model fits a GPU of `gib` GiB, and that a run takes no more
 /// than its estimate. The run has the model's widths but the few blocks and the vocabulary of `cut`;
 /// `FLEETUNE_TEST_WHOLE` runs the whole model and gives the figures of the manual: with `least` memory, or
 /// with all that is `useful` on that GPU.
-fn qlora_fits(name: &str, gib: u64, cut: Value) {
+fn qlora_fits(name: &str, gib: u64, cut: Value, keys: Value) {
     behind_stand_in(&[DRY, &format!("FLEETUNE_STAND_IN_MEMORY={}", gib << 30)], || {
         // Files in 4 bits load in a fraction of the time that quantising takes.
         let in_nf4 = json!({"load_in_4bit": true, "bnb_4bit_use_double_quant": true});
@@ -99,8 +101,21 @@ fn qlora_fits(name: &str, gib: u64, cut: Value) {
         let whole = with(json!({"quantization_config": in_nf4}), published);
         let model = Box::new(ModelSpec::from_hf_config(&whole.to_string()).unwrap());
         let size = std::env::var("FLEETUNE_TEST_WHOLE").ok();
-        let keys = with(in_nf4, json!({"per_device_train_batch_size": 2}));
-        let mut run = FullSize::new(&if size.is_some() { whole } else { with(whole, cut) }, keys);
+        let config = if size.is_some() { whole } else { with(whole, cut) };
+        let mut run = FullSize::new(&config, with(in_nf4.clone(), keys));
+        let online = run.scenario.order.recipe.objective.online().cloned();
+        let reward_model = online.as_ref().and_then(|it| it.reward_models().next()).map(|_| {
+            let keys = json!({"task": "reward", "max_length": 8, "max_steps": 1});
+            let reward_model = FullSize::new(&config, with(in_nf4, keys));
+            reward_model.scenario.steps();
+            // The counter keeps the GPU of the last run, with its memory.
+            memory::set_counter(None);
+            reward_model
+        });
+        run.scenario
+            .order
+            .reward_models
+            .extend(reward_model.iter().map(|it| it.scenario.order.out.clone()));
 
         // The driver keeps 256 MiB.
         let vram_bytes_total = ByteSize((gib << 30) - (256 << 20));
@@ -112,17 +127,27 @@ fn qlora_fits(name: &str, gib: u64, cut: Value) {
         let budget = if size.as_deref() == Some("useful") { gpu.usable() } else { ByteSize(0) };
         let estimate = run.estimate(Some(budget));
         run.scenario.order.memory_bytes_limit = Some(estimate);
-        let peak = run.scenario.run().0.unwrap().memory_bytes_peak;
+        let (summary, watch) = run.scenario.run();
+        let peak = summary.unwrap().memory_bytes_peak;
         eprintln!("{name}: peak {peak} of {estimate}");
+        if let Some(online) = online {
+            // All logits are 0, so answers are random, and the model has no token that ends them.
+            let shortest = watch.steps()[0].extra["completions/min_length"];
+            assert_eq!(shortest, online.generation.max_completion_length as f64);
+        }
         assert!(peak <= estimate && peak.0 > estimate.0 / 10 * 9, "{peak} of {estimate}");
     });
+}
+
+fn two_rows() -> Value {
+    json!({"per_device_train_batch_size": 2})
 }
 
 #[test]
 #[ignore = "needs a C++ compiler"]
 fn qwen3_5_4b_fits_10_gb() {
     let cut = json!({"num_hidden_layers": 2, "full_attention_interval": 2, "vocab_size": 8192});
-    qlora_fits("qwen3.5-4b", 10, cut);
+    qlora_fits("qwen3.5-4b", 10, cut, two_rows());
 }
 
 #[test]
@@ -132,12 +157,48 @@ fn gemma_4_e4b_fits_10_gb() {
         "num_hidden_layers": 3, "layer_types": ["sliding_attention", "full_attention", "full_attention"],
         "num_kv_shared_layers": 1, "vocab_size": 8192, "vocab_size_per_layer_input": 8192,
     });
-    qlora_fits("gemma-4-e4b", 10, cut);
+    qlora_fits("gemma-4-e4b", 10, cut, two_rows());
 }
 
 #[test]
 #[ignore = "needs a C++ compiler"]
 fn gpt_oss_20b_fits_16_gb() {
     let cut = json!({"num_hidden_layers": 2, "num_local_experts": 8, "vocab_size": 8192});
-    qlora_fits("gpt-oss-20b", 16, cut);
+    qlora_fits("gpt-oss-20b", 16, cut, two_rows());
+}
+
+/// Checks that a 7B model trains on eight answers of 512 tokens to prompts of 512 on an RTX 3080.
+fn learns_from_rewards(name: &str, keys: Value) {
+    let cut = json!({"num_hidden_layers": 1, "vocab_size": 512});
+    qlora_fits(name, 10, cut, with(json!({"max_completion_length": 512}), keys));
+}
+
+/// Returns GRPO in which every answer has a gradient, on micro-batches of `answers`.
+fn grpo(answers: usize) -> Value {
+    json!({
+        "task": "grpo", "beta": 0.04, "rewards": [{"expression": "completion_ids | sum"}],
+        "per_device_train_batch_size": answers, "gradient_accumulation_steps": 8 / answers,
+    })
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn grpo_on_7b_fits_an_rtx_3080() {
+    learns_from_rewards("mistral-7b", grpo(8));
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_large_cache_on_7b_fits_an_rtx_3080() {
+    learns_from_rewards("llama-2-7b", grpo(1));
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn ppo_on_7b_fits_an_rtx_3080() {
+    let keys = json!({
+        "task": "ppo", "rewards": [{"model": "reward"}],
+        "per_device_train_batch_size": 4, "gradient_accumulation_steps": 2,
+    });
+    learns_from_rewards("mistral-7b", keys);
 }
