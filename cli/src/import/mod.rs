@@ -213,7 +213,7 @@ impl Imported {
 pub(crate) fn normalize_number(value: Value) -> Value {
     match &value {
         Value::String(text) if text.starts_with(|c: char| c.is_ascii_digit()) => {
-            text.parse::<f64>().map_or(value, |number| json!(number))
+            text.parse::<f64>().map_or(value, |number| normalize_number(json!(number)))
         }
         Value::Number(number) => match number.as_f64() {
             Some(float) if float.fract() == 0.0 && float.abs() < 1e15 => json!(float as i64),

@@ -43,9 +43,7 @@ pub(super) fn translate(t: &mut Translation<'_>) {
 fn count(t: &Translation<'_>, key: &str, default: u64) -> Option<u64> {
     match t.left.get(key) {
         None | Some(Value::Null) => Some(default),
-        Some(value) => {
-            normalize_number(normalize_number(value.clone())).as_u64().filter(|it| *it > 0)
-        }
+        Some(value) => normalize_number(value.clone()).as_u64().filter(|it| *it > 0),
     }
 }
 

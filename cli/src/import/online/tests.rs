@@ -102,6 +102,7 @@ fn configs_for_grpo_and_rloo_become_valid_recipes() {
                 "max_prompt_length: 9; over_length: truncate; truncation_mode: keep_end",
             ),
             ("top_p: 0.9; generation_kwargs: {top_p: 0.5}", "top_p: 0.5"),
+            ("num_generations: '4'", "num_generations: 4"),
             (
                 "shuffle_dataset: false; scale_rewards: false",
                 "shuffle_dataset: false; scale_rewards: false",
