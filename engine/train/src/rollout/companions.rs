@@ -148,8 +148,6 @@ fn reward_model(model: &Model, folder: &Path, base: &Path) -> Result<AdapterSlot
     };
     let mut adapter = adapter::load(folder)?;
     let Some(score) = take_score(&mut adapter) else { return refuse("it has no `score`") };
-    // PEFT 0.22 lists this module for every sequence classifier; no decoder has it.
-    adapter.take_saved_module("pre_classifier.weight", "pre_classifier");
     if let Some(mismatch) = adapter.base_mismatch_warning(base)? {
         return refuse(&mismatch);
     }

@@ -68,8 +68,9 @@ pub(super) fn unfreeze(model: &mut Model, recipe: &Recipe) -> Result<()> {
 
 /// Removes and returns the weight of a reward model's score, `[1, H]`.
 pub(crate) fn take_score(adapter: &mut Adapter) -> Option<Tensor> {
-    // The base has none of these modules. PEFT lists both for a sequence classifier.
+    // The base has none of these modules. PEFT lists all for a sequence classifier.
     let mut take = |module: &str| adapter.take_saved_module(&format!("{module}.weight"), module);
+    take("pre_classifier");
     take("classifier").or_else(|| take(SCORE))
 }
 
