@@ -21,7 +21,8 @@ pub(super) fn cell<'a>(answer: &'a RewardInput, column: &str) -> Option<&'a Valu
     answer.columns.get(column).filter(|value| !value.is_null())
 }
 
-/// Returns the text of a cell, or those of its items if it is a list.
+/// Returns the text of a cell, or those of its items if it is a list. Blank ones are left out,
+/// because a table has them in place of null.
 pub(super) fn texts(answer: &RewardInput, column: &str) -> Result<Vec<String>, String> {
     let items = match cell(answer, column) {
         None => &[],
@@ -36,5 +37,7 @@ pub(super) fn texts(answer: &RewardInput, column: &str) -> Result<Vec<String>, S
         )),
         other => Ok(other.to_string()),
     };
-    items.iter().filter(|item| !item.is_null()).map(text).collect()
+    let is_blank =
+        |item: &Value| item.is_null() || item.as_str().is_some_and(|it| it.trim().is_empty());
+    items.iter().filter(|item| !is_blank(item)).map(text).collect()
 }
