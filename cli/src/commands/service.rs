@@ -161,8 +161,8 @@ impl Install {
 #[derive(Debug, Parser)]
 #[command(name = "fleetune service install", no_binary_name = true)]
 enum Options {
-    Coordinator(Coordinator),
-    Agent(Agent),
+    Coordinator(Box<Coordinator>),
+    Agent(Box<Agent>),
 }
 
 impl Options {

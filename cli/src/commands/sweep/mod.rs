@@ -111,7 +111,7 @@ enum SweepAction {
 impl Sweep {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         match self {
-            Self { action: Some(action), .. } => action.run(context).await,
+            Self { action: Some(action), .. } => Box::pin(action.run(context)).await,
             Self { recipe: Some(recipe), sweep_file, wait, dry_run, skip_check, user, .. } => {
                 let output = &context.output;
                 let mut disk = RecipeOnDisk::read(&recipe)?;

@@ -22,8 +22,7 @@ pub(super) fn probe_memory(
     let _phase = Phase::begin("trying the longest answers", 0);
     let (settings, sets) = (&context.online.generation, context.prompts);
     let longest =
-        sets.held_out.iter().fold(sets.train.stats.longest, |most, it| most.max(it.stats.longest))
-            as usize;
+        sets.held_out.iter().fold(sets.train.stats.longest, |most, it| most.max(it.stats.longest));
     let vocab = model.spec().vocab_size;
     let prompt = |number: usize| vec![(number % vocab) as u32; longest];
 

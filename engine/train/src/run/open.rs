@@ -38,7 +38,7 @@ pub(super) fn open<'a>(
         match setup.adapter {
             Some(_) => trained_values::read_adapter(folder, model.trainables_mut())?,
             None => {
-                trained_values::read(&folder.join("model.safetensors"), model.trainables_mut())?
+                trained_values::read(&folder.join("model.safetensors"), model.trainables_mut())?;
             }
         }
     }

@@ -9,7 +9,7 @@ use crate::{EngineError, Observer, Result, compat};
 
 /// Training and held-out data.
 pub(crate) enum TrainingData {
-    Rows(Datasets),
+    Rows(Box<Datasets>),
     Prompts(Box<PromptData>),
 }
 
@@ -55,7 +55,7 @@ impl TrainingData {
             train = train.mismatched(rows, settings);
             held_out = held_out.map(|held_out| held_out.mismatched(rows, settings));
         }
-        Ok(Self::Rows(Datasets { train, held_out }))
+        Ok(Self::Rows(Box::new(Datasets { train, held_out })))
     }
 
     /// Returns the statistics of the training data.
@@ -80,7 +80,8 @@ impl TrainingData {
         let DataStats { rows, tokens, supervised, longest, dropped, truncated, .. } = self.stats();
         let lost = format!("{dropped} dropped, {truncated} truncated");
         let (notes, of_held_out) = match self {
-            Self::Rows(Datasets { train, held_out }) => {
+            Self::Rows(sets) => {
+                let Datasets { train, held_out } = &**sets;
                 log(format!(
                     "{rows} rows, {tokens} tokens, {supervised} of them supervised, longest row {longest}; {lost}"
                 ));

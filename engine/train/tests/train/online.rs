@@ -262,7 +262,8 @@ fn a_failed_reward_ends_the_run_at_a_checkpoint() {
     let keys = |program: &str| json!({"rewards": [{"command": [program], "name": "judge"}]});
     let whole = tiny(keys("mended"));
     train(&whole.0.order, &mut judge(first_tokens)).unwrap();
-    let faults: [(fn() -> Result<Scores>, &str); 3] = [
+    type Fault = fn() -> Result<Scores>;
+    let faults: [(Fault, &str); 3] = [
         (|| Err(EngineError::input("it crashed")), "it crashed"),
         (|| Ok(vec![Some(f64::NAN); 8]), "reward `judge`: it gave the score NaN"),
         (|| Ok(vec![Some(1.0); 7]), "7 scores for 8 answers"),
