@@ -52,7 +52,8 @@ pub(crate) async fn resume(
         checkpoint.filter(|_| !spec.rewards().is_empty()).cloned().ok_or_else(|| {
             Error::Invalid(format!(
                 "job {failed} has no checkpoint that this job can resume; only a failed job that \
-                 learns from rewards keeps its last one, until its files are removed"
+                 learns from rewards keeps its last one, until its files are removed, and only if \
+                 it completed a step; submit without `--resume`"
             ))
         })
     })?;

@@ -97,6 +97,11 @@ impl<'a> Rollouts<'a> {
                 format!("warning: step {step}: no reward scored an answer, so it teaches nothing");
             observer.event(TrainerEvent::Log { message });
         }
+        if step == 1 && sampled.metrics.get("frac_reward_zero_std") == Some(&1.0) {
+            let message = "warning: the answers to each prompt have equal rewards, so none is better; while \
+                           `frac_reward_zero_std` stays 1, the model learns nothing";
+            observer.event(TrainerEvent::Log { message: message.into() });
+        }
         sampled.metrics.extend(prepare(
             context,
             (model, companions),

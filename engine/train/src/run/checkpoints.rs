@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use fleetune_shared::TrainerEvent;
 use fleetune_shared::phase::Phase;
+use fleetune_shared::{BasicError, TrainerEvent};
 
 use super::progress::Run;
 use crate::checkpoint::{self, Occasion};
@@ -59,6 +59,13 @@ impl Run<'_> {
             }
             return error;
         }
-        halt.into_error(step)
+        match halt {
+            Halt::Reward(EngineError::Basic(BasicError::Input(cause))) if step > 0 => {
+                EngineError::input(format!(
+                    "{cause}\nstep {step} has a checkpoint; repair the reward and continue with `--resume`"
+                ))
+            }
+            halt => halt.into_error(step),
+        }
     }
 }

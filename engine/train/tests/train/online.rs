@@ -237,7 +237,9 @@ fn skipping_groups_without_an_advantage_changes_no_gradient() {
     assert!((skipped.grad_norm / computed.grad_norm - 1.0).abs() < 1e-5);
     assert!((skipped.extra["entropy"] - computed.extra["entropy"]).abs() < 1e-4);
 
-    let flat = tiny(json!({"rewards": [{"expression": "0.1"}]})).0.steps();
+    let watch = tiny(json!({"rewards": [{"expression": "0.1"}]})).0.run().1;
+    assert!(watch.logged("the answers to each prompt have equal rewards"));
+    let flat = watch.steps();
     assert!(flat.iter().all(|step| step.grad_norm == 0.0 && !step.extra.contains_key(DIFFERENCE)));
 }
 
@@ -273,7 +275,7 @@ fn a_failed_reward_ends_the_run_at_a_checkpoint() {
         let mut observer =
             judge(|request| if request.step == 2 { fault() } else { first_tokens(request) });
         let error = train(&run.0.order, &mut observer).unwrap_err().to_string();
-        assert!(error.contains(expected), "{error}");
+        assert!(error.contains(expected) && error.contains("step 2 has a checkpoint"), "{error}");
         assert!(matches!(observer.events.last(), Some(TrainerEvent::Checkpoint { step: 2, .. })));
 
         run.0.order.resume_from = Some(run.0.order.out.clone());
