@@ -72,12 +72,13 @@ mod tests {
     use super::*;
 
     /// Keys with the names of files that are uploaded as a job's inputs. A trainer uses its own
-    /// copies and never opens these paths.
-    const INPUT_KEYS: [&str; 4] =
-        ["dataset_name", "eval_dataset", "init_adapter", "model_name_or_path"];
+    /// copies and never opens these paths. The programs and URLs among `rewards` are used only by an
+    /// agent whose owner allows them.
+    const INPUT_KEYS: [&str; 5] =
+        ["dataset_name", "eval_dataset", "init_adapter", "model_name_or_path", "rewards"];
 
     /// Keys with free text that is never used as a path.
-    const WORD_KEYS: [&str; 29] = [
+    const WORD_KEYS: [&str; 30] = [
         "add_special_tokens",
         "add_tokens",
         "alpha_pattern",
@@ -103,6 +104,7 @@ mod tests {
         "name",
         "optim_args",
         "rank_pattern",
+        "scale_rewards",
         "sweep",
         "target_modules",
         "target_parameters",
