@@ -1,4 +1,4 @@
-//! What the rows of files become: examples to learn, or prompts for the model to answer.
+//! Use of the rows of files: examples to learn, or prompts for the model to answer.
 
 use crate::compat::RowRules;
 

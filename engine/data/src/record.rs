@@ -1,4 +1,4 @@
-//! What rewards get of a row, in the form that is stored after the tokens of its prompt.
+//! Prompt and columns of a row for its rewards, as stored after the tokens of its prompt.
 
 use serde_json::{Map, Value};
 

@@ -25,7 +25,7 @@ pub(super) struct Tokenised {
     /// One sample, or two for a pair.
     pub(super) samples: Vec<EncodedSample>,
     pub(super) verdict: Option<bool>,
-    /// What rewards get of the line, if it is a prompt.
+    /// Input of the line's rewards, if it is a prompt.
     pub(super) record: Option<Record>,
 }
 

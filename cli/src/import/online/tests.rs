@@ -108,9 +108,9 @@ fn configs_for_grpo_and_rloo_become_valid_recipes() {
                 "shuffle_dataset: false; scale_rewards: false",
             ),
             (
-                "reward_model_name_or_path: lab/judge; reward_funcs: [house.rules.kind]; reward_weights: [2, 0.5]",
+                "reward_model_name_or_path: lab/judge; reward_funcs: [local.rules.kind]; reward_weights: [2, 0.5]",
                 "rewards: [{model: lab/judge, weight: 2}, \
-                 {command: [python3, reward.py, 'house.rules:kind'], name: kind, weight: 0.5}]",
+                 {command: [python3, reward.py, 'local.rules:kind'], name: kind, weight: 0.5}]",
             ),
             (
                 "reward_funcs: [repetition_penalty]; repetition_n_grams: 4; dataset_prompt_column: problem",

@@ -68,7 +68,7 @@ fn draw_job(frame: &mut Frame<'_>, top: &Top, job: &JobSummary, area: Rect, is_p
     let log = top.log.get(&job.id);
     let answers = samples::lines(top, job.id, SampleDetail::Brief, main.width);
     let answers_height = (answers.len() as u16).min(main.height / 3);
-    // The curve keeps its room.
+    // Sample answers take their lines from the log, so that the curve keeps its height.
     let log_height_max = main.height / if answers.is_empty() { 3 } else { 6 };
     let log_height = match log.map_or(0, |log| log.len() as u16) {
         0 => 0,

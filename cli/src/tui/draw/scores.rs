@@ -70,7 +70,7 @@ fn fitted(value: f64, width: usize, digits: usize) -> String {
 }
 
 /// Returns an arrow and a description if the last evaluation was clearly worse than the best one.
-/// Rewards get more room than losses, because sampled answers make them noisy.
+/// Rewards have a larger tolerance than losses, because sampled answers make them noisy.
 pub(super) fn decline(job: &JobSummary) -> Option<(char, &'static str)> {
     match job.rewards {
         Some(rewards) => {

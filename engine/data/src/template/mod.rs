@@ -62,7 +62,7 @@ pub enum PromptEnd {
     InLastMessage,
 }
 
-/// What is made of a conversation.
+/// Form in which a conversation is rendered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rendering {
     /// Its text.

@@ -22,7 +22,7 @@ pub(crate) fn read_tensors(path: &Path) -> BTreeMap<String, Vec<f64>> {
     }
     let bytes = std::fs::read(path).unwrap();
     let tensors = SafeTensors::deserialize(&bytes).unwrap().tensors().into_iter();
-    let widened = tensors.map(|(name, view)| {
+    let converted = tensors.map(|(name, view)| {
         let elements = match view.dtype() {
             Dtype::F64 => each(view.data(), f64::from_le_bytes),
             Dtype::F32 => each(view.data(), |it| f32::from_le_bytes(it).into()),
@@ -34,7 +34,7 @@ pub(crate) fn read_tensors(path: &Path) -> BTreeMap<String, Vec<f64>> {
         // PEFT names an adapter in memory, but not in files.
         (name.replace(".default.", "."), elements)
     });
-    widened.collect()
+    converted.collect()
 }
 
 /// Cases of `NAME.json` and tensors of `NAME.safetensors`.
