@@ -128,6 +128,15 @@ pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
         },
         inputs: job.spec.inputs.clone(),
         model: job.spec.model.clone(),
+        checkpoint: job.stored_checkpoint().cloned(),
+        stop: None,
+
+        resumed_from: None,
+
+        gpu_ms: job.gpu_ms(context.now_ms()),
+        device: job.device(),
+
+        evaluations: Vec::new(),
     }
 }
 
@@ -143,6 +152,7 @@ pub(crate) fn listed(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
 /// Returns a job summary without the reason it waits.
 pub(crate) fn summary(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
     let agent = placed_on(job).cloned();
+    let recipe = job.spec.recipe();
     let mut summary = JobSummary {
         id: job.id,
         name: job.spec.name.clone(),
@@ -176,6 +186,11 @@ pub(crate) fn summary(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
         expected_end_ms: job.lease().and_then(|_| job.ends_ms()),
         artifact: None,
         lineage: None,
+        stopped: false,
+        device: job.device(),
+        gpu_ms: job.gpu_ms(context.now_ms()),
+        model_name: recipe.map(|recipe| recipe.model.clone()),
+        data_names: recipe.map(|recipe| recipe.data.paths.clone()).unwrap_or_default(),
     };
     if let Phase::Succeeded { summary: result, .. }
     | Phase::Paused { summary: result, .. }

@@ -135,6 +135,15 @@ impl JobSpec {
         }
     }
 
+    /// Returns the recipe of a training run; `None` for other work.
+    #[must_use]
+    pub fn recipe(&self) -> Option<&Recipe> {
+        match &self.work {
+            Work::Train { recipe } => Some(recipe),
+            Work::Merge(_) | Work::Eval(_) | Work::Serve(_) => None,
+        }
+    }
+
     /// Returns the GPU requirements other than memory.
     #[must_use]
     pub fn requirements(&self) -> Option<&Requirements> {

@@ -35,6 +35,7 @@ mod source;
 mod sweep;
 mod telemetry;
 pub mod view;
+mod weights;
 
 pub use access::{Role, UserName};
 pub use answers::{RewardInput, RewardRequest, SampleAnswer, Scores};
@@ -73,3 +74,4 @@ pub use sweep::{
     RungResult, SweepChange, SweepInputs, SweepPhase, SweepSpec, SweepView, TrialView,
 };
 pub use telemetry::{Telemetry, Throttle};
+pub use weights::{Stop, Weights};

@@ -5,11 +5,12 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::{
-    Accuracy, AgentName, Artifact, Attempt, AttemptRecord, BatchChange, ByteSize, Estimate,
+    Accuracy, AgentName, Artifact, Attempt, AttemptRecord, BatchChange, ByteSize, Device, Estimate,
     FailureKind, Gpu, GpuFamily, Input, JobId, Lineage, ModelSpec, Offer, PeakSource, Ratio,
-    RewardProgress, StepMetrics, SweepView, Telemetry, TrainSummary,
+    RewardProgress, StepMetrics, Stop, SweepView, Telemetry, TrainSummary, Weights,
 };
 
 /// Phase of a job, for users and scripts.
@@ -139,6 +140,37 @@ pub struct JobView {
     pub inputs: Vec<Input>,
     /// Configuration of the base model.
     pub model: ModelSpec,
+    /// Last checkpoint, while its files are stored.
+    #[serde(default)]
+    pub checkpoint: Option<Artifact>,
+    /// Request to end the job before its last step, also after the job has ended that way.
+    #[serde(default)]
+    pub stop: Option<Stop>,
+    /// Job from whose checkpoint this one started.
+    #[serde(default)]
+    pub resumed_from: Option<JobId>,
+    /// Time for which the job had a GPU, in milliseconds.
+    #[serde(default)]
+    pub gpu_ms: u64,
+    /// Device that computes or computed the current or last attempt.
+    #[serde(default)]
+    pub device: Option<Device>,
+    /// Jobs that have evaluated the result, oldest first.
+    #[serde(default)]
+    pub evaluations: Vec<JobId>,
+}
+
+impl JobView {
+    /// Returns the chosen weights of the checkpoint. Without a choice, it returns the result, or
+    /// else the latest weights.
+    #[must_use]
+    pub fn weights(&self, choice: Option<Weights>) -> Option<Artifact> {
+        let of_checkpoint = |choice| self.checkpoint.as_ref()?.weights(choice);
+        match choice {
+            Some(choice) => of_checkpoint(choice),
+            None => self.artifact.clone().or_else(|| of_checkpoint(Weights::Latest)),
+        }
+    }
 }
 
 /// Short view of a job for lists, without recipe, inputs and attempts.
@@ -209,6 +241,21 @@ pub struct JobSummary {
     /// Lineage of the result; only in lists with [`JobFilter::results`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Lineage>,
+    /// Whether the job ends or has ended before its last step, on request.
+    #[serde(default)]
+    pub stopped: bool,
+    /// Time for which the job had a GPU, in milliseconds.
+    #[serde(default)]
+    pub gpu_ms: u64,
+    /// Device that computes or computed the current or last attempt.
+    #[serde(default)]
+    pub device: Option<Device>,
+    /// Base model as the recipe names it; `None` without a recipe.
+    #[serde(default)]
+    pub model_name: Option<String>,
+    /// Data sets as the recipe names them.
+    #[serde(default)]
+    pub data_names: Vec<String>,
 }
 
 impl JobSummary {
@@ -237,6 +284,11 @@ impl JobSummary {
 
 impl From<&JobView> for JobSummary {
     fn from(job: &JobView) -> Self {
+        // A job without a recipe has an empty text.
+        let recipe: Value = serde_json::from_str(&job.recipe_json).unwrap_or_default();
+        let text = |value: &Value| value.as_str().map(str::to_owned);
+        let data = &recipe["dataset_name"];
+        let data = data.as_array().map_or(std::slice::from_ref(data), Vec::as_slice);
         let mut summary = Self {
             id: job.id,
             name: job.name.clone(),
@@ -267,6 +319,11 @@ impl From<&JobView> for JobSummary {
             expected_end_ms: None,
             artifact: job.artifact.clone(),
             lineage: job.lineage.clone(),
+            stopped: job.stop.is_some(),
+            gpu_ms: job.gpu_ms,
+            device: job.device,
+            model_name: text(&recipe["model_name_or_path"]),
+            data_names: data.iter().filter_map(text).collect(),
         };
         if let Some(latest) = &job.latest {
             summary.set_latest(latest);
@@ -287,6 +344,8 @@ pub struct JobFilter {
     pub sweep: Option<String>,
     /// Only jobs of this user.
     pub user: Option<String>,
+    /// Only jobs with this name.
+    pub name: Option<String>,
     /// Only jobs of the caller, if the coordinator identifies callers.
     pub own: bool,
     /// Only jobs older than this one: [`JobPage::next`] of the previous page.

@@ -163,8 +163,9 @@ impl fleet_server::Fleet for Fleet {
         let (caller, request) = Caller::of(request)?;
         // Results are visible to their owner only.
         let own = request.own || (request.results && !caller.is_admin());
-        let user = caller.user().filter(|_| own).map(ToString::to_string);
-        let filter = JobFilter { user, ..JobFilter::try_from(request).map_err(Error::from)? };
+        let filter = JobFilter::try_from(request).map_err(Error::from)?;
+        let user = caller.user().filter(|_| own).map(ToString::to_string).or(filter.user);
+        let filter = JobFilter { user, ..filter };
         Ok(Response::new(self.read(&caller, move |views| views.page(&filter)).await?.into()))
     }
 

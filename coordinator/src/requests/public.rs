@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 
 use fleetune_scheduler::state::{Job, Phase};
 use fleetune_shared::view::{Explanation, FailureView, GpuVerdict, JobPhase, JobSummary};
-use fleetune_shared::{AgentName, Attempt, ByteSize, FailureKind, JobId, Requirements, TrialView};
+use fleetune_shared::{
+    AgentName, Attempt, ByteSize, Device, FailureKind, JobId, Requirements, TrialView,
+};
 
 /// Text in place of an error message, which may quote a recipe or a row.
 pub(super) const PRIVATE_MESSAGE: &str = "only its owner and admins see the message";
@@ -39,6 +41,9 @@ pub(super) struct PublicJob {
     /// Kind and attempt of the last failure.
     failure: Option<(Option<FailureKind>, Attempt)>,
     waiting: Option<String>,
+    stopped: bool,
+    gpu_ms: u64,
+    device: Option<Device>,
 }
 
 impl PublicJob {
@@ -67,6 +72,9 @@ impl PublicJob {
             tokens_per_second: summary.tokens_per_second,
             failure: summary.failure.map(|failure| (failure.kind, failure.attempt)),
             waiting: summary.waiting.map(reason),
+            stopped: summary.stopped,
+            gpu_ms: summary.gpu_ms,
+            device: summary.device,
         }
     }
 }
@@ -99,6 +107,11 @@ impl From<PublicJob> for JobSummary {
             tokens_per_second: job.tokens_per_second,
             failure: job.failure.map(failure),
             waiting: job.waiting,
+            stopped: job.stopped,
+            gpu_ms: job.gpu_ms,
+            device: job.device,
+            model_name: None,
+            data_names: Vec::new(),
             sweep_keys: BTreeMap::new(),
             loss: None,
             eval_loss: None,

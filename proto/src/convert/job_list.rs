@@ -3,7 +3,7 @@
 use fleetune_shared::view::{JobFilter, JobPage, JobPhase, JobSummary};
 use fleetune_shared::{Attempt, ByteSize, JobId};
 
-use super::overview::agent_name;
+use super::overview::{agent_name, device};
 use super::{ConvertError, enumeration, list, optional};
 use crate::v1;
 
@@ -39,6 +39,11 @@ impl From<JobSummary> for v1::JobSummary {
             expected_end_ms: job.expected_end_ms,
             artifact: job.artifact.map(Into::into),
             lineage: job.lineage.map(Into::into),
+            stopped: job.stopped,
+            gpu_ms: job.gpu_ms,
+            device: job.device.map(|device| v1::Device::from(device).into()),
+            model_name: job.model_name,
+            data_names: job.data_names,
         }
     }
 }
@@ -76,6 +81,11 @@ impl TryFrom<v1::JobSummary> for JobSummary {
             expected_end_ms: job.expected_end_ms,
             artifact: optional("artifact", job.artifact)?,
             lineage: optional("lineage", job.lineage)?,
+            stopped: job.stopped,
+            gpu_ms: job.gpu_ms,
+            device: device(job.device)?,
+            model_name: job.model_name,
+            data_names: job.data_names,
         })
     }
 }
@@ -89,6 +99,8 @@ impl From<JobFilter> for v1::ListJobsRequest {
             limit: filter.limit,
             results: filter.results,
             own: filter.own,
+            user: filter.user,
+            name: filter.name,
         }
     }
 }
@@ -104,8 +116,8 @@ impl TryFrom<v1::ListJobsRequest> for JobFilter {
             limit: request.limit,
             results: request.results,
             own: request.own,
-            // The coordinator sets it for an identified caller.
-            user: None,
+            user: request.user,
+            name: request.name,
         })
     }
 }

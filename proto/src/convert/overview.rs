@@ -3,7 +3,7 @@
 use fleetune_shared::view::{
     AgentView, Explanation, FailureView, GpuVerdict, JobPhase, JobView, Verdict,
 };
-use fleetune_shared::{AgentName, Attempt, ByteSize, FailureKind, JobId};
+use fleetune_shared::{AgentName, Attempt, ByteSize, Device, FailureKind, JobId, Stop, Weights};
 
 use super::job::{model_from_json, model_to_json};
 use super::{ConvertError, Field, enumeration, list, optional, required};
@@ -24,6 +24,26 @@ super::convert_enum!(
     Draining,
     Unavailable
 );
+
+super::convert_enum!(Weights, Weights, Latest, Best);
+
+pub(super) fn device(number: Option<i32>) -> Result<Option<Device>, ConvertError> {
+    number.map(|number| enumeration::<v1::Device, _>("device", number)).transpose()
+}
+
+impl From<Stop> for v1::EarlyStop {
+    fn from(stop: Stop) -> Self {
+        Self { weights: v1::Weights::from(stop.weights).into(), reason: stop.reason }
+    }
+}
+
+impl TryFrom<v1::EarlyStop> for Stop {
+    type Error = ConvertError;
+    fn try_from(stop: v1::EarlyStop) -> Result<Self, ConvertError> {
+        let weights = enumeration::<v1::Weights, _>("weights", stop.weights)?;
+        Ok(Self { weights, reason: stop.reason })
+    }
+}
 
 pub(super) fn agent_name(field: &str, name: String) -> Result<AgentName, ConvertError> {
     AgentName::try_from(name)
@@ -86,6 +106,12 @@ impl From<JobView> for v1::Job {
             oom_retry: job.oom_retry.map(Into::into),
             expected_start_ms: job.expected_start_ms,
             files_removed_ms: job.files_removed_ms,
+            checkpoint: job.checkpoint.map(Into::into),
+            stop: job.stop.map(Into::into),
+            resumed_from: job.resumed_from.map(|job| job.0),
+            gpu_ms: job.gpu_ms,
+            device: job.device.map(|device| v1::Device::from(device).into()),
+            evaluations: job.evaluations.iter().map(|job| job.0).collect(),
         }
     }
 }
@@ -124,6 +150,12 @@ impl TryFrom<v1::Job> for JobView {
             oom_retry: optional("oom_retry", job.oom_retry)?,
             expected_start_ms: job.expected_start_ms,
             files_removed_ms: job.files_removed_ms,
+            checkpoint: optional("checkpoint", job.checkpoint)?,
+            stop: optional("stop", job.stop)?,
+            resumed_from: job.resumed_from.map(JobId),
+            gpu_ms: job.gpu_ms,
+            device: device(job.device)?,
+            evaluations: job.evaluations.into_iter().map(JobId).collect(),
         })
     }
 }

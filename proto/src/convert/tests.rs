@@ -118,6 +118,19 @@ fn job() -> JobView {
             completion_length: Some(9.5),
         }),
         checkpoint_step: Some(2),
+        checkpoint: Some(Artifact {
+            kind: ArtifactKind::Checkpoint,
+            step: 2,
+            files: vec![file("state.json", 4)],
+        }),
+        stop: Some(fleetune_shared::Stop {
+            weights: fleetune_shared::Weights::Best,
+            reason: "stopped by ann".into(),
+        }),
+        resumed_from: Some(JobId(3)),
+        gpu_ms: 9,
+        device: Some(Device::Cpu),
+        evaluations: vec![JobId(8)],
         summary: Some(TrainSummary {
             device: "NVIDIA GeForce RTX 3080".into(),
             steps: 20,
@@ -254,7 +267,8 @@ fn views_survive_the_wire() {
         after: Some(JobId(7)),
         limit: Some(3),
         own: true,
-        user: None,
+        user: Some("ann".into()),
+        name: Some("trial".into()),
         results: true,
     };
     assert_eq!(travelled::<v1::ListJobsRequest, _>(filter.clone()), filter);

@@ -209,6 +209,12 @@ impl Job {
         self.checkpoint.as_ref().filter(|_| is_kept && !self.spec.rewards().is_empty())
     }
 
+    /// Returns the last checkpoint, while its files are stored.
+    #[must_use]
+    pub fn stored_checkpoint(&self) -> Option<&Artifact> {
+        if self.is_final() { self.resumable_checkpoint() } else { self.checkpoint.as_ref() }
+    }
+
     /// Returns whether a result of the job is stored.
     #[must_use]
     pub fn has_result(&self) -> bool {

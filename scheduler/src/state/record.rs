@@ -2,8 +2,8 @@
 
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::{
-    AttemptEnd, AttemptRecord, ByteSize, FailureKind, MeasuredBatch, Peak, Ratio, TrainSummary,
-    Work,
+    AttemptEnd, AttemptRecord, ByteSize, Device, FailureKind, MeasuredBatch, Peak, Ratio,
+    TrainSummary, Work,
 };
 
 use super::{Job, Lease, Report, ReservationBasis};
@@ -85,6 +85,20 @@ impl Job {
             self.attempts.remove(0);
         }
         self.attempts.push(record);
+    }
+
+    /// Returns the time for which the job had a GPU, in milliseconds.
+    #[must_use]
+    pub fn gpu_ms(&self, now_ms: u64) -> u64 {
+        let ended = self.attempts.iter().map(|it| it.ended_ms.saturating_sub(it.started_ms));
+        ended.chain(self.lease().map(|lease| now_ms.saturating_sub(lease.since_ms))).sum()
+    }
+
+    /// Returns the device of the current or last attempt.
+    #[must_use]
+    pub fn device(&self) -> Option<Device> {
+        let last = self.attempts.last().map(|record| record.family);
+        self.lease().map(|lease| lease.basis.family).or(last).map(|family| family.device)
     }
 
     /// Returns the calibration sample of the current attempt, if it has one.
