@@ -14,8 +14,8 @@ use super::device::DeviceArg;
 use super::method::{Method, complete_online};
 use crate::Failure;
 use crate::context::Context;
-use crate::output::{BenchResult, Progress, sanitize};
-use crate::recipe::{RecipeOnDisk, ResolvedRecipe, local_path};
+use crate::output::{BenchResult, Output, Progress, sanitize};
+use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs, local_path};
 
 /// Measures the speed and memory of whole training steps on this machine.
 ///
@@ -53,9 +53,8 @@ pub(crate) struct Bench {
     /// Warm-up steps before the measured ones
     #[arg(long, default_value = "1", value_name = "STEPS", value_parser = clap::value_parser!(u64).range(0..1_000_000))]
     warm: u64,
-    /// Another key of the recipe, such as packing=true; may be given several times
-    #[arg(long, value_name = "KEY=VALUE")]
-    set: Vec<String>,
+    #[command(flatten)]
+    set: SetArgs,
 }
 
 impl Bench {
@@ -68,7 +67,7 @@ impl Bench {
             Some(data) => data.clone(),
             None => synthetic.to_string_lossy().into_owned(),
         };
-        let disk = RecipeOnDisk::in_memory(self.recipe(&data)?);
+        let disk = RecipeOnDisk::in_memory(self.recipe(&data, &context.output)?);
         let recipe = disk.recipe()?;
         let online = recipe.objective.online();
         if online.is_some_and(|online| online.rewards.iter().any(|it| it.external().is_some())) {
@@ -96,7 +95,7 @@ impl Bench {
     }
 
     /// Builds the recipe that the flags describe.
-    fn recipe(&self, data: &str) -> Result<RecipeFile, Failure> {
+    fn recipe(&self, data: &str, output: &Output) -> Result<RecipeFile, Failure> {
         let mut keys = Map::new();
         let mut set = |more: Value| {
             if let Value::Object(more) = more {
@@ -120,14 +119,8 @@ impl Bench {
             set(json!({"dtype": dtype}));
         }
         set(self.method.keys());
-        for pair in &self.set {
-            let (key, value) = pair
-                .split_once('=')
-                .ok_or_else(|| Failure::usage(&format!("--set is `{pair}`, expected KEY=VALUE")))?;
-            let file = RecipeFile::read(&format!("{key}: {value}"))?;
-            set(serde_json::to_value(file).unwrap_or_default());
-        }
-        let mut file = RecipeFile::from_value(Value::Object(keys))?;
+        let file = RecipeFile::from_value(Value::Object(keys))?;
+        let mut file = self.set.changes()?.apply(&file)?.announced(output);
         complete_online(&mut file);
         let names_length = file.max_new_tokens.or(file.response_length).is_some();
         if file.task.unwrap_or_default().is_online() && !names_length {
@@ -173,7 +166,10 @@ mod tests {
 
     fn recipe(flags: &str) -> Result<Recipe, Failure> {
         let words = "bench --model m".split(' ').chain(flags.split(' ').filter(|w| !w.is_empty()));
-        let file = Line::try_parse_from(words).unwrap().bench.recipe("rows.jsonl")?;
+        let file = Line::try_parse_from(words)
+            .unwrap()
+            .bench
+            .recipe("rows.jsonl", &Context::local().output)?;
         Recipe::try_from(file).map_err(|error: RecipeError| error.into())
     }
 

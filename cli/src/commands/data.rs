@@ -1,6 +1,6 @@
 //! `fleetune data check`, and the same check before a recipe is submitted.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use fleetune_data::{DataCheck, DataStats, Tokenizer, check_with_prompts, is_data_file};
@@ -15,7 +15,7 @@ use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
 use crate::output::{Colour, Mode, Output, Show, Style, sanitize, sanitize_line, shortened};
-use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
+use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs};
 
 /// Checks training data.
 #[derive(Debug, Subcommand)]
@@ -27,8 +27,10 @@ pub(crate) enum Data {
 
 #[derive(Debug, Args)]
 pub(crate) struct Check {
-    /// A recipe, or a data file with --model
+    /// A recipe, - for one on standard input, or a data file with --model
     file: PathBuf,
+    #[command(flatten)]
+    set: SetArgs,
     /// Model whose tokenizer and chat template are used for a data file
     #[arg(long, value_name = "MODEL")]
     model: Option<String>,
@@ -60,12 +62,13 @@ impl Check {
             }
             None => RecipeOnDisk::read(&self.file)?,
         };
+        disk.change(&self.set.changes()?, &context.output)?;
         block_on_to_the_end(disk.fetch(context, ModelFiles::Tokenizer))?;
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
         planned.warn_of_names(&context.output);
         let (checked, mut rewards) = check(&planned, None, self.rows)?;
         if let Some(rewards) = &mut rewards {
-            rewards.add_externals(self.file.parent().unwrap_or(Path::new("")), |reward| {
+            rewards.add_externals(&disk.folder, |reward| {
                 context.output.note(&sanitize_line(&format!("trying reward `{}`", reward.name)));
             });
         }

@@ -23,13 +23,15 @@ use crate::output::{
     Colour, EstimateReport, ExplanationReport, JobCard, Mode, Show, Style, Table, sanitize,
     sanitize_line,
 };
-use crate::recipe::{InputFile, RecipeOnDisk, ResolvedRecipe, upload};
+use crate::recipe::{InputFile, RecipeOnDisk, ResolvedRecipe, SetArgs, upload};
 
 /// Submits a recipe to the fleet. Uploads the model and data that the coordinator does not have.
 #[derive(Debug, Args)]
 pub(crate) struct Submit {
-    /// The recipe in YAML or JSON; paths in it are relative to its folder
+    /// The recipe in YAML or JSON, or - for standard input; paths in it are relative to its folder
     recipe: PathBuf,
+    #[command(flatten)]
+    set: SetArgs,
     /// Wait until the job has ended; exit with an error unless it succeeded
     #[arg(long)]
     wait: bool,
@@ -66,7 +68,9 @@ pub(crate) struct Submit {
 impl Submit {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let output = &context.output;
+        let changes = self.set.changes()?;
         let mut disk = RecipeOnDisk::read(&self.recipe)?;
+        disk.change(&changes, output)?;
         disk.fetch(context, ModelFiles::ListedWeights).await?;
         disk.file.name = self.name.or(disk.file.name);
         disk.file.priority = self.priority.or(disk.file.priority);
@@ -112,7 +116,7 @@ impl Submit {
         };
         let submitted = with_uploads(&client, async |client| {
             let inputs = upload(client, &files, &mut HashMap::new(), output).await?;
-            let mut spec = planned.job(inputs)?;
+            let mut spec = JobSpec { sweep_keys: changes.listed(), ..planned.job(inputs)? };
             spec.user = self.user.clone().unwrap_or(spec.user);
             submit_resuming(client, &[spec], resume).await
         })

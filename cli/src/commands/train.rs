@@ -16,13 +16,15 @@ use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{format_evaluation, format_metrics, shutdown_signal};
 use crate::hub::ModelFiles;
 use crate::output::{Output, Progress, SamplePacer, Show, Style, sanitize, seconds};
-use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
+use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs};
 
 /// Trains a recipe on this machine, without a fleet. Ctrl-C writes a checkpoint and stops.
 #[derive(Debug, Args)]
 pub(crate) struct Train {
-    /// The recipe; paths in it are relative to its folder
+    /// The recipe, or - for standard input; paths in it are relative to its folder
     recipe: PathBuf,
+    #[command(flatten)]
+    set: SetArgs,
     /// Folder for the result, metrics, report and checkpoints
     #[arg(long, value_name = "DIR", required_unless_present = "preview")]
     out: Option<PathBuf>,
@@ -42,6 +44,7 @@ pub(crate) struct Train {
 impl Train {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let mut disk = RecipeOnDisk::read(&self.recipe)?;
+        disk.change(&self.set.changes()?, &context.output)?;
         let files = if self.preview.is_some() { ModelFiles::Tokenizer } else { ModelFiles::All };
         block_on_to_the_end(disk.fetch(context, files))?;
         let resume_from =
@@ -65,7 +68,7 @@ impl Train {
         planned.announce(&context.output);
         let order = TrainOrder { resume_from, ..planned.order(out.clone(), device)? };
         let mut watcher = Watcher::new(&context.output, &order.recipe.name);
-        let summary = watcher.follow(order, self.recipe.parent().unwrap_or(Path::new("")))?;
+        let summary = watcher.follow(order, &disk.folder)?;
         watcher.progress.clear();
         context.output.show(&Trained {
             out: &out,

@@ -38,6 +38,7 @@ use crate::Failure;
 use crate::output::Output;
 use translation::Translation;
 
+pub(crate) use borrowed::RENAMED as RENAMED_KEYS;
 pub(crate) use detect::Expected;
 pub(crate) use trl::TASKS as TRL_TASKS;
 pub(crate) use wandb::read_sweep;

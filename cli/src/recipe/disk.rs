@@ -8,7 +8,7 @@ use fleetune_shared::recipe::{RecipeError, RecipeFile};
 
 use super::folders::path_in;
 use super::names::{source_of, with_tokens};
-use super::{DataSets, ModelSource, RewardModels};
+use super::{Changes, DataSets, ModelSource, RecipeText, RewardModels};
 use crate::Failure;
 use crate::context::Context;
 use crate::hub::ModelFiles;
@@ -18,7 +18,8 @@ use crate::output::{Mode, Output};
 /// A recipe and its folder.
 #[derive(Debug)]
 pub(crate) struct RecipeOnDisk {
-    folder: PathBuf,
+    /// Folder that paths are relative to; empty for the current one.
+    pub(crate) folder: PathBuf,
     pub(crate) file: RecipeFile,
     /// Present if the file has keys of another tool.
     imported: Option<Imported>,
@@ -31,30 +32,22 @@ pub(crate) struct RecipeOnDisk {
 }
 
 impl RecipeOnDisk {
-    /// Reads a recipe. Without a name, it gets the name of its file.
+    /// Reads a recipe from a file, or from standard input for `-`. Without a name, it gets the name
+    /// of its file.
     pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
-        let text = std::fs::read_to_string(path).map_err(|error| match error.kind() {
-            std::io::ErrorKind::InvalidData => {
-                Failure::new("recipe", format!("{}: is not UTF-8 text", path.display()))
-            }
-            _ => Failure::io(path, &error),
-        })?;
-        let folder = path.parent().unwrap_or(Path::new("")).to_owned();
-        let imported =
-            import(&text, &folder, Expected::Any).map_err(|failure| located(path, failure))?;
+        let RecipeText { text, title, folder, stem } = RecipeText::read(path)?;
+        let imported = import(&text, &folder, Expected::Any).map_err(|it| located(&title, it))?;
         let mut file = match &imported {
             Some(imported) => {
-                imported.require_all().map_err(|failure| located(path, failure))?;
+                imported.require_all().map_err(|failure| located(&title, failure))?;
                 imported.recipe.clone()
             }
             None => {
-                RecipeFile::read(&text).map_err(|error| located(path, explained(error, &text)))?
+                RecipeFile::read(&text).map_err(|error| located(&title, explained(error, &text)))?
             }
         };
         if file.name.is_none() {
-            file.name = path.file_stem().map(|stem| {
-                stem.to_string_lossy().chars().filter(|c| !c.is_control()).take(100).collect()
-            });
+            file.name = stem.map(|it| it.chars().filter(|c| !c.is_control()).take(100).collect());
         }
         Ok(Self::new(folder, file, imported))
     }
@@ -77,6 +70,16 @@ impl RecipeOnDisk {
     /// folder.
     pub(crate) fn in_memory(file: RecipeFile) -> Self {
         Self::new(PathBuf::new(), file, None)
+    }
+
+    /// Applies changes of the command line, whose paths are relative to the current folder.
+    pub(crate) fn change(&mut self, changes: &Changes, output: &Output) -> Result<(), Failure> {
+        self.file = match self.folder.as_os_str().is_empty() {
+            true => changes.apply(&self.file)?,
+            false => changes.with_absolute_paths()?.apply(&self.file)?,
+        }
+        .announced(output);
+        Ok(())
     }
 
     /// Validates the recipe without its sweep.
@@ -145,12 +148,12 @@ fn explained(error: RecipeError, text: &str) -> Failure {
     }
 }
 
-/// Starts the error message with the path of the recipe's file.
-fn located(path: &Path, failure: Failure) -> Failure {
+/// Starts the error message with the origin of the recipe.
+fn located(title: &str, failure: Failure) -> Failure {
     match failure {
         Failure::Error(mut report) => {
             let rest = report.message.strip_prefix("recipe").unwrap_or(&report.message);
-            report.message = format!("{}{rest}", path.display());
+            report.message = format!("{title}{rest}");
             Failure::Error(report)
         }
         other => other,

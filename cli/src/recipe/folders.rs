@@ -2,6 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use fleetune_data::is_data_file;
+use fleetune_hub::{Kind, Name};
+
 use crate::Failure;
 
 fn folder(variable: &str) -> Option<PathBuf> {
@@ -23,6 +26,20 @@ pub(super) fn path_in(base: &Path, name: &str) -> PathBuf {
         Some((rest, home)) => home.join(rest),
         None => base.join(name),
     }
+}
+
+/// Returns a name that means in any folder what `name` means in `base`, which is absolute. Only a
+/// relative path changes.
+pub(crate) fn absolute_name(base: &Path, name: &str) -> String {
+    let set = name.rsplit_once('#').map_or(name, |(set, _split)| set);
+    let is_remote = ["job:", "sweep:"].iter().any(|start| name.starts_with(start))
+        || name.contains("://")
+        || (!is_data_file(set) && Name::parse(Kind::DataSet, set).is_some());
+    let is_local = || [name, set].iter().any(|name| is_there(&base.join(name)));
+    if name.starts_with("~/") || (is_remote && !is_local()) {
+        return name.to_owned();
+    }
+    base.join(name.strip_prefix("./").unwrap_or(name)).to_string_lossy().into_owned()
 }
 
 /// Returns whether there is an entry at `path`. One that cannot be examined counts, so that its

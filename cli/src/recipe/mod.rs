@@ -5,6 +5,7 @@
 //!                                                                 files ─▶ blobs ──┘
 //! ```
 
+mod changes;
 mod data;
 mod disk;
 mod folders;
@@ -14,7 +15,9 @@ mod known_hashes;
 mod names;
 mod resolved;
 mod reward_models;
+mod text;
 
+pub(crate) use changes::{Changes, SetArgs, keys_of};
 pub(crate) use data::DataSets;
 pub(crate) use disk::RecipeOnDisk;
 pub(crate) use hub_model::ModelSource;
@@ -25,3 +28,4 @@ pub(crate) use names::{
 };
 pub(crate) use resolved::ResolvedRecipe;
 pub(crate) use reward_models::{AS_ADAPTER, ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};
+pub(crate) use text::RecipeText;

@@ -1,11 +1,13 @@
 //! Flags that set keys of a recipe.
 
 use clap::{Args, ValueEnum};
-use fleetune_shared::recipe::{RecipeError, RecipeFile, nearest_key};
-use serde_json::{Map, Value, json};
+use fleetune_shared::recipe::RecipeFile;
+use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::commands::method::Method;
+use crate::output::Output;
+use crate::recipe::{RecipeOnDisk, SetArgs, keys_of};
 
 /// Recipe keys that can be set by flags.
 #[derive(Debug, Default, Args)]
@@ -37,9 +39,8 @@ pub(super) struct Keys {
     /// Data type of weights that are not quantised: float32 or bfloat16
     #[arg(long)]
     dtype: Option<String>,
-    /// Another key of the recipe, such as optimizer_in_backward=true; may be given several times
-    #[arg(long, value_name = "KEY=VALUE")]
-    set: Vec<String>,
+    #[command(flatten)]
+    set: SetArgs,
 }
 
 /// Quantisation of the base model.
@@ -61,17 +62,9 @@ impl Keys {
         self.quantization == Some(QuantizationArg::Gptq)
     }
 
-    /// Returns whether `--dtype` is given. If not, full fine-tuning uses its usual data type.
-    pub(super) fn names_dtype(&self) -> bool {
-        self.dtype.is_some()
-    }
-
-    /// Applies the flags to a recipe.
-    pub(super) fn apply_to(&self, file: RecipeFile) -> Result<RecipeFile, Failure> {
-        let mut keys = match serde_json::to_value(file) {
-            Ok(Value::Object(keys)) => keys,
-            _ => Map::new(),
-        };
+    /// Applies the flags to a recipe; `--set` has the last word.
+    pub(super) fn apply_to(&self, disk: &mut RecipeOnDisk, output: &Output) -> Result<(), Failure> {
+        let mut keys = keys_of(&disk.file);
         let mut put = |more: Value| {
             if let Value::Object(more) = more {
                 keys.extend(more);
@@ -135,19 +128,8 @@ impl Keys {
             };
             put(json!({"dtype": dtype}));
         }
-        for pair in &self.set {
-            let (key, value) = pair.split_once('=').ok_or_else(|| {
-                Failure::usage(&format!("--set {pair}: expected KEY=VALUE, such as packing=true"))
-            })?;
-            if RecipeFile::from_value(json!({key: null})).is_err() {
-                let nearest = nearest_key(key);
-                return Err(RecipeError::UnknownKeys(vec![(key.into(), nearest)]).into());
-            }
-            put(
-                json!({key: serde_json::from_str::<Value>(value).unwrap_or_else(|_| value.into())}),
-            );
-        }
         keys.retain(|_, value| !value.is_null());
-        Ok(RecipeFile::from_value(Value::Object(keys))?)
+        disk.file = RecipeFile::from_value(Value::Object(keys))?;
+        disk.change(&self.set.changes()?, output)
     }
 }

@@ -33,7 +33,7 @@ use crate::recipe::{RecipeOnDisk, named_path};
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("what").required(true).args(["recipe", "model", "history"]))]
 pub(crate) struct Estimate {
-    /// The recipe; paths in it are relative to its folder
+    /// The recipe, or - for standard input; paths in it are relative to its folder
     recipe: Option<PathBuf>,
     /// Model to use instead of a recipe: a known name such as llama-3.2-1b, a model folder or a
     /// config.json
@@ -120,10 +120,11 @@ impl Estimate {
         })
     }
 
-    /// Reads the recipe and its model. For `--model`, creates a minimal recipe.
+    /// Reads the recipe, applies the flags, and reads its model. For `--model`, creates a minimal recipe.
     fn source(&self, context: &Context) -> Result<(RecipeOnDisk, Model), Failure> {
         let Some(name) = &self.model else {
             let mut disk = RecipeOnDisk::read(self.recipe.as_deref().unwrap_or(Path::new("")))?;
+            self.keys.apply_to(&mut disk, &context.output)?;
             block_on_to_the_end(disk.fetch(context, ModelFiles::Configuration))?;
             let name = disk.file.model_name_or_path.clone().unwrap_or_default();
             let model = Model::read(&name, &disk.resolve(&name))?;
@@ -137,19 +138,20 @@ impl Estimate {
             ..RecipeFile::default()
         };
         let path = named_path(context, Path::new(""), name.as_ref(), ModelFiles::Configuration)?;
-        Ok((RecipeOnDisk::in_memory(file), Model::read(name, &path)?))
+        let mut disk = RecipeOnDisk::in_memory(file);
+        self.keys.apply_to(&mut disk, &context.output)?;
+        Ok((disk, Model::read(name, &path)?))
     }
 
-    /// Applies the flags to the recipe and validates it.
+    /// Completes the recipe and validates it.
     fn recipe_of(&self, mut disk: RecipeOnDisk, sizer: &Sizer) -> Result<Recipe, Failure> {
-        disk.file = self.keys.apply_to(disk.file)?;
         if self.model.is_some() {
             disk.file.per_device_train_batch_size.get_or_insert(1);
             complete_online(&mut disk.file);
         }
         let full = disk.file.use_peft == Some(false);
         let ours = matches!(sizer, Sizer::Fleetune { .. });
-        if self.model.is_some() && !self.keys.names_dtype() && (ours || !full) {
+        if self.model.is_some() && !disk.file.names_dtype() && (ours || !full) {
             disk.file.dtype = Some(Dtype::Bfloat16);
         }
         match sizer {

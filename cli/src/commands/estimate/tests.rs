@@ -42,7 +42,7 @@ fn flags_are_keys_of_a_recipe() {
     let Quantization::FourBit(four) = recipe.quantization else { panic!() };
     assert!(four.double && four.bfloat16);
     let refused = sized("--model llama-3.2-1b --set max_lenght=3").unwrap_err();
-    assert_eq!(refused, "recipe: unknown key `max_lenght`, did you mean `max_length`?");
+    assert_eq!(refused, "--set max_lenght=3: unknown key `max_lenght`, did you mean `max_length`?");
 }
 
 #[test]

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use crate::Failure;
+use crate::recipe::{Changes, RecipeText};
 
 /// Pipeline as written by a user.
 #[derive(Debug)]
@@ -36,6 +37,9 @@ pub(super) struct StageFile {
     pub(super) max_new_tokens: Option<u32>,
     /// Recipe keys to set.
     pub(super) set: Map<String, Value>,
+    /// Changes of the command line, which follow those of `set`.
+    #[serde(skip)]
+    pub(super) changes: Changes,
     /// Stages that must succeed first, besides those whose results are used.
     needs: Option<OneOrMany>,
 }
@@ -47,6 +51,11 @@ impl StageFile {
     /// Returns the stages that must succeed first.
     pub(super) fn needs(&self) -> Vec<String> {
         self.needs.as_ref().map_or_else(Vec::new, OneOrMany::to_vec)
+    }
+
+    /// Returns the file of the recipe that the stage trains or sweeps.
+    pub(super) fn recipe_path(&self) -> Option<&PathBuf> {
+        self.recipe.as_ref().or(self.sweep.as_ref())
     }
 
     fn check(&self, name: &str) -> Result<(), Failure> {
@@ -72,12 +81,35 @@ pub(super) fn refused(message: String) -> Failure {
     Failure::new("recipe", message)
 }
 
+/// Cuts the stage off `STAGE:KEY=VALUE`, if it has one.
+fn split_stage(pair: &str) -> (Option<&str>, &str) {
+    let key = pair.split_once('=').map_or(pair, |(key, _)| key);
+    key.rfind(':').map_or((None, pair), |at| (Some(&pair[..at]), &pair[at + 1..]))
+}
+
 impl PipelineFile {
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
-        let text = std::fs::read_to_string(path).map_err(|error| Failure::io(path, &error))?;
-        let named = path.file_stem().map(|stem| stem.to_string_lossy().into_owned());
-        let folder = path.parent().unwrap_or(Path::new("")).to_owned();
-        Self::parse(&text, named.unwrap_or_default(), folder)
+        let RecipeText { text, folder, stem, .. } = RecipeText::read(path)?;
+        Self::parse(&text, stem.unwrap_or_else(|| "pipeline".into()), folder)
+    }
+
+    /// Gives the stages their values of `--set`: `KEY=VALUE` for all that have a recipe, and
+    /// `STAGE:KEY=VALUE` for one.
+    pub(super) fn change(&mut self, pairs: &[String]) -> Result<(), Failure> {
+        let pairs: Vec<_> = pairs.iter().map(|pair| split_stage(pair)).collect();
+        self.stages.iter_mut().try_for_each(|(name, stage)| {
+            let own = pairs.iter().filter(|(of, _)| of.is_none_or(|of| of == name.as_str()));
+            Changes::parse(own.map(|(_, pair)| *pair)).map(|changes| stage.changes = changes)
+        })?;
+        let trained = self.stages.iter().filter(|(_, stage)| stage.recipe_path().is_some());
+        let names: Vec<&str> = trained.map(|(name, _)| name.as_str()).collect();
+        match pairs.iter().filter_map(|(of, _)| *of).find(|of| !names.contains(of)) {
+            Some(stage) => Err(Failure::usage(&format!(
+                "--set: `{stage}` is no stage with a recipe, expected one of `{}`",
+                names.join("`, `")
+            ))),
+            None => Ok(()),
+        }
     }
 
     fn parse(text: &str, named: String, folder: PathBuf) -> Result<Self, Failure> {
@@ -165,6 +197,16 @@ mod tests {
             let found = message(read(stages).unwrap_err());
             assert!(found.contains(part), "{found}");
         }
+    }
+
+    #[test]
+    fn a_change_is_for_all_recipes_or_for_one_stage() {
+        let mut file = read("  a: {recipe: x}\n  b: {sweep: z}\n  c: {merge: a}").unwrap();
+        file.change(&["seed=1".into(), "b:init_adapter=job:a".into()]).unwrap();
+        let touched = |key| [0, 1].map(|at| file.stages[at].1.changes.touches(key));
+        assert_eq!((touched("seed"), touched("init_adapter")), ([true, true], [false, true]));
+        let found = message(file.change(&["c:r=4".into()]).unwrap_err());
+        assert!(found.ends_with("no stage with a recipe, expected one of `a`, `b`"), "{found}");
     }
 
     #[test]

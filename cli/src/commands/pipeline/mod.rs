@@ -27,9 +27,13 @@ use file::PipelineFile;
 pub(crate) struct Pipeline {
     #[command(subcommand)]
     action: Option<PipelineAction>,
-    /// The pipeline's file; paths in it are relative to its folder
+    /// The pipeline's file, or - for standard input; paths in it are relative to its folder
     #[arg(required = true)]
     file: Option<PathBuf>,
+    /// Set a key in the recipes of all stages, or in that of one, such as sft:max_steps=20; may be
+    /// given several times
+    #[arg(long, value_name = "[STAGE:]KEY=VALUE")]
+    set: Vec<String>,
     /// Wait until all stages have ended; exit with an error unless they succeeded
     #[arg(long)]
     wait: bool,
@@ -75,7 +79,8 @@ impl Pipeline {
                 None => Err(Failure::usage("a pipeline's file is missing")),
             };
         };
-        let file = PipelineFile::read(&path)?;
+        let mut file = PipelineFile::read(&path)?;
+        file.change(&self.set)?;
         let planned = Box::pin(plan::plan(context, &file)).await?;
         let client = context.client()?;
         let user = self.user.unwrap_or_else(|| match client.is_identified() {

@@ -10,7 +10,6 @@ use fleetune_shared::{
     Recipe, StageNeed, StageSpec, StageWork, Work,
 };
 use fleetune_train::tasks::Task;
-use serde_json::Value;
 
 use super::base::Base;
 use super::file::{JOB, PipelineFile, StageFile, refused, sorted};
@@ -21,8 +20,8 @@ use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::Output;
 use crate::recipe::{
-    AS_ADAPTER, DataSets, InputFile, ON_SAME_BASE, RecipeOnDisk, ResolvedRecipe, WITH_TASK_REWARD,
-    upload,
+    AS_ADAPTER, Changes, DataSets, InputFile, ON_SAME_BASE, RecipeOnDisk, ResolvedRecipe,
+    WITH_TASK_REWARD, upload,
 };
 
 /// Default limit of a generated answer, in tokens.
@@ -53,8 +52,8 @@ pub(super) async fn plan(
 ) -> Result<Vec<PlannedStage>, Failure> {
     let mut read = Vec::new();
     for (name, stage) in &file.stages {
-        let recipe = match stage.recipe.as_ref().or(stage.sweep.as_ref()) {
-            Some(path) => Some(read_recipe(&file.folder.join(path), stage)?),
+        let recipe = match stage.recipe_path() {
+            Some(path) => Some(read_recipe(&file.folder.join(path), name, stage, &context.output)?),
             None => None,
         };
         read.push((name.clone(), (stage.clone(), recipe)));
@@ -76,14 +75,19 @@ pub(super) async fn plan(
     Ok(planned)
 }
 
-fn read_recipe(path: &Path, stage: &StageFile) -> Result<RecipeOnDisk, Failure> {
+fn read_recipe(
+    path: &Path,
+    name: &str,
+    stage: &StageFile,
+    output: &Output,
+) -> Result<RecipeOnDisk, Failure> {
     let mut disk = RecipeOnDisk::read(path)?;
-    let mut keys = serde_json::to_value(&disk.file)
-        .map_err(|error| refused(format!("{}: {error}", path.display())))?;
-    if let Value::Object(keys) = &mut keys {
-        keys.extend(stage.set.clone());
+    let set = Changes::of_keys(&format!("`set` of stage `{name}`"), &stage.set)?;
+    disk.file = set.apply(&disk.file)?.announced(output);
+    disk.change(&stage.changes, output)?;
+    if stage.sweep.is_some() {
+        sweep::fix_changed_keys(&mut disk.file, &stage.changes, output);
     }
-    disk.file = RecipeFile::from_value(keys)?;
     Ok(disk)
 }
 

@@ -27,7 +27,7 @@ use crate::hub::ModelFiles;
 use crate::import::read_sweep;
 use crate::output::{Output, Progress, Show, Style, SweepList, SweepTable, Table, sanitize_line};
 use crate::plot::{self, TrialCurve};
-use crate::recipe::{RecipeOnDisk, ResolvedRecipe, upload};
+use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe, SetArgs, upload};
 use best::best;
 pub(super) use name::{pipeline_name, sweep_name};
 
@@ -38,9 +38,11 @@ pub(super) use name::{pipeline_name, sweep_name};
 pub(crate) struct Sweep {
     #[command(subcommand)]
     action: Option<SweepAction>,
-    /// The recipe; its `sweep` lists the values for each key
+    /// The recipe, or - for standard input; its `sweep` lists the values for each key
     #[arg(required = true)]
     recipe: Option<PathBuf>,
+    #[command(flatten)]
+    set: SetArgs,
     /// Take the `sweep` from this file instead, which may be a sweep configuration of W&B
     #[arg(long, value_name = "FILE")]
     sweep_file: Option<PathBuf>,
@@ -112,7 +114,9 @@ impl Sweep {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         match self {
             Self { action: Some(action), .. } => Box::pin(action.run(context)).await,
-            Self { recipe: Some(recipe), sweep_file, wait, dry_run, skip_check, user, .. } => {
+            Self {
+                recipe: Some(recipe), set, sweep_file, wait, dry_run, skip_check, user, ..
+            } => {
                 let output = &context.output;
                 let mut disk = RecipeOnDisk::read(&recipe)?;
                 if let Some(path) = sweep_file {
@@ -122,6 +126,9 @@ impl Sweep {
                     disk.file.sweep = Some(sweep);
                     notes.iter().for_each(|note| output.note(note));
                 }
+                let changes = set.changes()?;
+                disk.change(&changes, output)?;
+                fix_changed_keys(&mut disk.file, &changes, output);
                 disk.fetch(context, ModelFiles::ListedWeights).await?;
                 prepare_recipe(&mut disk.file, output).map_err(refused)?;
                 let planned = plan(&disk)?;
@@ -190,6 +197,18 @@ impl SweepAction {
             _ => {}
         }
         output.show(&SweepList(vec![changed]))
+    }
+}
+
+/// Takes the keys that `--set` gives one value out of the search.
+pub(super) fn fix_changed_keys(file: &mut RecipeFile, changes: &Changes, output: &Output) {
+    let Some(sweep) = &mut file.sweep else { return };
+    let (fixed, swept): (BTreeMap<_, _>, _) = std::mem::take(&mut sweep.parameters)
+        .into_iter()
+        .partition(|(key, _)| changes.touches(key));
+    sweep.parameters = swept;
+    for key in fixed.keys() {
+        output.note(&format!("`{key}` is not swept, because --set gives it one value"));
     }
 }
 

@@ -1,0 +1,190 @@
+//! Change of one key, or of a part of its value.
+
+use std::path::PathBuf;
+
+use fleetune_shared::recipe::{
+    RENAMED_KEY, RecipeError, RecipeFile, nearest_key, read_values, synonym,
+};
+use serde_json::{Map, Value, json};
+
+use super::paths;
+use crate::Failure;
+use crate::import::{RENAMED_KEYS, normalize_number};
+use crate::output::{sanitize_line, shortened};
+
+/// Usual abbreviations on a command line.
+const SHORT_KEYS: [&str; 3] = ["epochs", "lr", "rank"];
+/// Keys whose own keys are names of modules, which contain dots.
+const MODULE_MAPS: [&str; 2] = ["alpha_pattern", "rank_pattern"];
+/// Maximum number of parts in a dotted key.
+const PARTS_MAX: usize = 8;
+/// Characters of a change in messages and lists.
+const CHARS_SHOWN: usize = 100;
+
+#[derive(Clone, Debug)]
+pub(super) struct Change {
+    /// Flag or place in a file, for messages.
+    pub(super) origin: String,
+    /// Key of the recipe.
+    pub(super) key: String,
+    /// Keys and list positions within its value.
+    pub(super) within: Vec<String>,
+    /// Value as written.
+    pub(super) text: String,
+    /// Readings of the value; the first that the key takes counts. Never empty.
+    pub(super) readings: Vec<Value>,
+    /// Folder that paths in the value are relative to, if it is not the recipe's.
+    pub(super) folder: Option<PathBuf>,
+}
+
+impl Change {
+    /// Parses `KEY=VALUE`.
+    pub(super) fn parse(pair: &str) -> Result<Self, Failure> {
+        let origin = format!("--set {}", shown(pair));
+        let Some((key, text)) = pair.split_once('=') else {
+            return Err(Failure::usage(&format!("{origin}: expected KEY=VALUE, such as r=16")));
+        };
+        let text = text.trim();
+        if text.is_empty() {
+            let failure = Failure::usage(&format!("{origin}: the value is missing"));
+            return Err(failure.hint("the value `null` removes a key"));
+        }
+        Self::new(origin, key.trim(), text.to_owned(), readings(text))
+    }
+
+    pub(super) fn of_value(origin: &str, key: &str, value: Value) -> Result<Self, Failure> {
+        Self::new(origin.to_owned(), key, value.to_string(), vec![value])
+    }
+
+    fn new(
+        origin: String,
+        dotted: &str,
+        text: String,
+        readings: Vec<Value>,
+    ) -> Result<Self, Failure> {
+        let (key, rest) = dotted.split_once('.').map_or((dotted, None), |(a, b)| (a, Some(b)));
+        let Some(key) = own_key(key) else {
+            let unknown = RecipeError::UnknownKeys(vec![(shown(key), nearest_key(key))]);
+            return Err(refused(&origin, unknown));
+        };
+        let within: Vec<String> = match rest {
+            None => Vec::new(),
+            Some(module) if MODULE_MAPS.contains(&key.as_str()) => vec![module.to_owned()],
+            Some(rest) => rest.split('.').map(str::to_owned).collect(),
+        };
+        if within.len() >= PARTS_MAX || within.iter().any(String::is_empty) {
+            let expected = format!("expected up to {PARTS_MAX} names with a dot between them");
+            return Err(Failure::usage(&format!("{origin}: {expected}")));
+        }
+        Ok(Self { origin, key, within, text, readings, folder: None })
+    }
+
+    /// Returns the dotted key and the value, each on one short line.
+    pub(super) fn listed(&self) -> (String, String) {
+        let parts = std::iter::once(&self.key).chain(&self.within).map(String::as_str);
+        (shown(&parts.collect::<Vec<_>>().join(".")), shown(&self.text))
+    }
+
+    /// Writes the first reading that the key takes into `keys`, or else the first of all.
+    pub(super) fn apply(&self, keys: &mut Map<String, Value>) -> Result<(), Failure> {
+        let before = keys.get(&self.key).cloned().unwrap_or_default();
+        let with = |reading: &Value| {
+            let mut value = reading.clone();
+            if let Some(folder) = &self.folder {
+                paths::make_absolute(&self.key, &self.within, &mut value, folder);
+            }
+            let mut whole = before.clone();
+            put(&mut whole, &self.within, value).map(|()| whole)
+        };
+        let tried = self.readings.iter().map(with).collect::<Result<Vec<_>, _>>();
+        let mut tried = tried.map_err(|why| refused(&self.origin, RecipeError::Type(why)))?;
+        let taken = tried.iter().position(|value| self.read(value).is_ok());
+        match tried.swap_remove(taken.unwrap_or(0)) {
+            Value::Null => keys.shift_remove(&self.key),
+            value => keys.insert(self.key.clone(), value),
+        };
+        Ok(())
+    }
+
+    /// Returns an error if the value that `keys` has for this key is of a wrong type.
+    pub(super) fn check(&self, keys: &Map<String, Value>) -> Result<(), RecipeError> {
+        keys.get(&self.key).map_or(Ok(()), |value| self.read(value))
+    }
+
+    fn read(&self, value: &Value) -> Result<(), RecipeError> {
+        RecipeFile::from_value(json!({self.key.as_str(): value})).map(drop)
+    }
+}
+
+fn shown(text: &str) -> String {
+    shortened(&sanitize_line(text), CHARS_SHOWN)
+}
+
+/// Converts an error, whose message then begins with the origin of the change.
+pub(super) fn refused(origin: &str, error: RecipeError) -> Failure {
+    let mut failure = Failure::from(error);
+    if let Failure::Error(report) = &mut failure {
+        report.message = report.message.replacen("recipe", origin, 1);
+    }
+    failure
+}
+
+/// Returns the recipe's name of a key, also for a synonym that takes the same values.
+fn own_key(key: &str) -> Option<String> {
+    match key {
+        _ if RecipeFile::is_key(key) => Some(key.to_owned()),
+        _ if key == RENAMED_KEY.1 => Some(RENAMED_KEY.0.to_owned()),
+        _ if RENAMED_KEYS.contains(&key) || SHORT_KEYS.contains(&key) => synonym(key),
+        _ => None,
+    }
+}
+
+/// Returns the meanings that a value on a command line can have: YAML, or else the text itself.
+fn readings(text: &str) -> Vec<Value> {
+    let literal = Value::from(text);
+    let parsed = match read_values(&format!("value: {text}")) {
+        Ok(Value::Object(mut keys)) if keys.len() == 1 => keys.shift_remove("value"),
+        _ => None,
+    };
+    match parsed {
+        Some(quoted @ Value::String(_)) if text.starts_with(['"', '\'']) => vec![quoted],
+        Some(Value::Null) if ["null", "Null", "NULL", "~"].contains(&text) => vec![Value::Null],
+        // YAML would take a part of such a text for a comment or an anchor.
+        None | Some(Value::Null | Value::String(_)) => vec![literal],
+        Some(value) => vec![value.clone(), normalize_number(value), literal],
+    }
+}
+
+/// Replaces the part of `whole` that `within` leads to. A null `value` removes the part.
+fn put(whole: &mut Value, within: &[String], value: Value) -> Result<(), String> {
+    let Some((name, rest)) = within.split_first() else {
+        *whole = value;
+        return Ok(());
+    };
+    let removes = value.is_null() && rest.is_empty();
+    match whole {
+        Value::Null if value.is_null() => {}
+        Value::Null => {
+            *whole = Value::Object(Map::new());
+            put(whole, within, value)?;
+        }
+        Value::Object(keys) if removes || (value.is_null() && !keys.contains_key(name)) => {
+            keys.shift_remove(name);
+        }
+        Value::Object(keys) => put(keys.entry(name).or_insert(Value::Null), rest, value)?,
+        Value::Array(items) => match name.parse::<usize>().ok().filter(|at| *at < items.len()) {
+            Some(at) if removes => drop(items.remove(at)),
+            Some(at) => put(&mut items[at], rest, value)?,
+            None => {
+                let (name, count) = (shown(name), items.len());
+                return Err(format!(
+                    "`{name}` is no position in a list of {count}; the first is 0"
+                ));
+            }
+        },
+        single => {
+            return Err(format!("{} has no part `{}`", shown(&single.to_string()), shown(name)));
+        }
+    }
+    Ok(())
+}

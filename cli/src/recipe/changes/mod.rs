@@ -1,0 +1,124 @@
+//! Changes of a recipe's keys: `--set KEY=VALUE`, and `set` of a pipeline's stage.
+//!
+//! ```text
+//!   KEY=VALUE ─▶ Change (key, value) ─▶ recipe with the value ─▶ without the keys that it displaces
+//! ```
+
+mod change;
+mod displaced;
+mod paths;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use fleetune_shared::recipe::RecipeFile;
+use serde_json::{Map, Value};
+
+use self::change::Change;
+use crate::Failure;
+use crate::output::Output;
+
+/// The flag `--set`.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct SetArgs {
+    /// Set a key of the recipe to a YAML value, such as learning_rate=1e-4 or sweep.max_trials=8;
+    /// null removes the key; may be given several times
+    #[arg(long, value_name = "KEY=VALUE")]
+    set: Vec<String>,
+}
+
+impl SetArgs {
+    pub(crate) fn changes(&self) -> Result<Changes, Failure> {
+        Changes::parse(self.set.iter().map(String::as_str))
+    }
+}
+
+/// Changes in the order in which they apply.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Changes(Vec<Change>);
+
+/// Recipe after changes.
+#[derive(Debug)]
+pub(crate) struct Changed {
+    pub(crate) file: RecipeFile,
+    /// Keys that the changes displaced.
+    left_out: Vec<String>,
+}
+
+impl Changed {
+    /// Prints which keys the changes displaced, and returns the recipe.
+    pub(crate) fn announced(self, output: &Output) -> RecipeFile {
+        if !self.left_out.is_empty() {
+            let keys = self.left_out.join("`, `");
+            output.note(&format!("left out in favour of the keys that are set: `{keys}`"));
+        }
+        self.file
+    }
+}
+
+/// Keys that do not tell runs apart in a list, or that others must not read there.
+const UNLISTED: [&str; 4] = ["name", "notify", "priority", "sweep"];
+
+impl Changes {
+    /// Parses values of `--set`.
+    pub(crate) fn parse<'a>(pairs: impl IntoIterator<Item = &'a str>) -> Result<Self, Failure> {
+        pairs.into_iter().map(Change::parse).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Takes the keys and values of a file. Errors begin with `origin`.
+    pub(crate) fn of_keys(origin: &str, keys: &Map<String, Value>) -> Result<Self, Failure> {
+        let change = |(key, value): (&String, &Value)| Change::of_value(origin, key, value.clone());
+        keys.iter().map(change).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Returns whether a change sets or removes `key` or a part of it.
+    pub(crate) fn touches(&self, key: &str) -> bool {
+        self.0.iter().any(|change| change.key == key)
+    }
+
+    /// Returns the changes with absolute paths in place of those relative to the current folder.
+    pub(crate) fn with_absolute_paths(&self) -> Result<Self, Failure> {
+        let here = std::env::current_dir()
+            .map_err(|error| Failure::new("io", format!("the current folder: {error}")))?;
+        let anchored = |change: &Change| Change { folder: Some(here.clone()), ..change.clone() };
+        Ok(Self(self.0.iter().map(anchored).collect()))
+    }
+
+    /// Returns the changed keys with their values as written, for lists of jobs.
+    pub(crate) fn listed(&self) -> BTreeMap<String, String> {
+        let listed = self.0.iter().filter(|change| !UNLISTED.contains(&change.key.as_str()));
+        listed.map(Change::listed).collect()
+    }
+
+    /// Applies the changes. Checks the types of their values, and leaves the rest to validation.
+    pub(crate) fn apply(&self, file: &RecipeFile) -> Result<Changed, Failure> {
+        if self.0.is_empty() {
+            return Ok(Changed { file: file.clone(), left_out: Vec::new() });
+        }
+        let mut keys = keys_of(file);
+        for change in &self.0 {
+            change.apply(&mut keys)?;
+        }
+        // A section may be incomplete until its last change.
+        for change in &self.0 {
+            if let Err(error) = change.check(&keys) {
+                let same = self.0.iter().filter(|other| other.key == change.key);
+                let mut origins: Vec<&str> = same.map(|other| other.origin.as_str()).collect();
+                origins.dedup();
+                return Err(change::refused(&origins.join(" "), error));
+            }
+        }
+        let left_out = displaced::remove(file, &mut keys, |key| self.touches(key));
+        Ok(Changed { file: RecipeFile::from_value(Value::Object(keys))?, left_out })
+    }
+}
+
+/// Returns the keys that a recipe sets.
+pub(crate) fn keys_of(file: &RecipeFile) -> Map<String, Value> {
+    match serde_json::to_value(file) {
+        Ok(Value::Object(keys)) => keys,
+        _ => unreachable!("a recipe is a struct of JSON values"),
+    }
+}
