@@ -142,6 +142,7 @@ impl<'a> ExplainContext<'a> {
             expected_start_ms,
             start_note,
             oom_retry: job.oom_retry.view(),
+            limits: Vec::new(),
         }
     }
 

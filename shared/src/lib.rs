@@ -19,9 +19,11 @@ mod estimate;
 mod event;
 mod gpu;
 mod gpu_family;
+mod gpu_time;
 mod history;
 mod id;
 mod job;
+mod limits;
 mod model_merge;
 mod order;
 pub mod phase;
@@ -49,11 +51,13 @@ pub use fleetune_basics::*;
 pub use fleetune_spec::*;
 pub use gpu::Offer;
 pub use gpu_family::GpuFamily;
+pub use gpu_time::{Day, UsageFilter, UsageReport, UsageRow};
 pub use history::{
     Accuracy, AttemptEnd, AttemptRecord, AttemptStats, MeasuredBatch, Peak, PeakSource, quantile,
 };
 pub use id::{AgentName, Attempt, BlobHash, IdError, JobId, RequestId};
 pub use job::{EvalSpec, JobSpec, MergeSpec, ServeSpec, Work};
+pub use limits::{JobLimit, LimitKind, Limits, LimitsChange, LimitsView, UserLimits};
 pub use model_merge::{
     MergeDtype, MergedModel, ModelMerge, ModelMergeError, ModelMergeMethod, Setting,
 };

@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use crate::{
     Accuracy, AgentName, Artifact, Attempt, AttemptRecord, BatchChange, ByteSize, Device, Estimate,
-    FailureKind, Gpu, GpuFamily, Input, JobId, Lineage, ModelSpec, Offer, PeakSource, Ratio,
-    RewardProgress, StepMetrics, Stop, SweepView, Telemetry, TrainSummary, Weights,
+    FailureKind, Gpu, GpuFamily, Input, JobId, JobLimit, Lineage, ModelSpec, Offer, PeakSource,
+    Ratio, RewardProgress, StepMetrics, Stop, SweepView, Telemetry, TrainSummary, Weights,
 };
 
 /// Phase of a job, for users and scripts.
@@ -498,6 +498,9 @@ pub struct Explanation {
     /// State of the out-of-memory retry, if the job ran out of memory.
     #[serde(default)]
     pub oom_retry: Option<OomRetryView>,
+    /// Limits of the job's user that concern it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub limits: Vec<JobLimit>,
 }
 
 /// Verdict of one GPU on a job.

@@ -148,6 +148,7 @@ pub(super) fn explanation(job: &Job, why: Explanation) -> Explanation {
         start_note: why.start_note,
         hint: None,
         oom_retry: None,
+        limits: Vec::new(),
     }
 }
 

@@ -5,6 +5,7 @@
 //! the name of the field.
 
 mod access;
+mod accounting;
 mod artifact;
 mod availability;
 mod error;

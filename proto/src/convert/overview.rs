@@ -5,6 +5,7 @@ use fleetune_shared::view::{
 };
 use fleetune_shared::{AgentName, Attempt, ByteSize, Device, FailureKind, JobId, Stop, Weights};
 
+use super::accounting::job_limits;
 use super::job::{model_from_json, model_to_json};
 use super::{ConvertError, Field, enumeration, list, optional, required};
 use crate::v1;
@@ -243,6 +244,7 @@ impl From<Explanation> for v1::Explanation {
             expected_start_ms: explanation.expected_start_ms,
             start_note: explanation.start_note,
             oom_retry: explanation.oom_retry.map(Into::into),
+            limits: explanation.limits.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -259,6 +261,7 @@ impl TryFrom<v1::Explanation> for Explanation {
             expected_start_ms: explanation.expected_start_ms,
             start_note: explanation.start_note,
             oom_retry: optional("oom_retry", explanation.oom_retry)?,
+            limits: job_limits(explanation.limits),
         })
     }
 }

@@ -10,9 +10,9 @@ use fleetune_shared::view::{
 use fleetune_shared::{
     Accuracy, Artifact, ArtifactFile, ArtifactKind, Attempt, AttemptEnd, AttemptRecord,
     Availability, BatchChange, BestEvaluation, BlobHash, ByteSize, Device, Estimate, FailureKind,
-    FileName, Gpu, GpuFamily, Input, InputRole, JobId, JobSpec, Lineage, MeasuredBatch, MergeSpec,
-    ModelSpec, Offer, OwnerActivity, PeakSource, Ratio, Recipe, StepMetrics, Telemetry, Throttle,
-    TrainSummary, Work,
+    FileName, Gpu, GpuFamily, Input, InputRole, JobId, JobLimit, JobSpec, Lineage, MeasuredBatch,
+    MergeSpec, ModelSpec, Offer, OwnerActivity, PeakSource, Ratio, Recipe, StepMetrics, Telemetry,
+    Throttle, TrainSummary, Work,
 };
 use prost::Message;
 
@@ -293,6 +293,11 @@ fn views_survive_the_wire() {
     assert_eq!(travelled::<v1::Failure, _>(lost.clone()), lost);
     let explanation = Explanation {
         summary: "waits".into(),
+        limits: vec![
+            JobLimit::Priority { requested: 9, max: 5 },
+            JobLimit::Gpus { in_use: 1, max: 2 },
+            JobLimit::Time { used_ms: 3, expected_ms: Some(4), max_ms: 5 },
+        ],
         estimate: estimate(),
         ahead: vec![JobId(3)],
         gpus: vec![GpuVerdict {

@@ -42,6 +42,7 @@ pub(super) fn verdicts(state: &State, spec: &JobSpec) -> Explanation {
         expected_start_ms: None,
         start_note: None,
         oom_retry: None,
+        limits: Vec::new(),
     }
 }
 

@@ -339,6 +339,7 @@ pub(crate) fn explanation() -> Explanation {
         expected_start_ms: Some(NOW + 3_600_000),
         start_note: Some("it is not known yet when 1 job will end: sooner if it ends first".into()),
         oom_retry: Some(oom_retry()),
+        limits: Vec::new(),
     }
 }
 
