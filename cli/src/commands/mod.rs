@@ -16,6 +16,7 @@ mod device;
 mod env;
 mod estimate;
 mod eval;
+mod example;
 mod export;
 mod generate;
 mod history;
@@ -58,6 +59,8 @@ use crate::context::{Context, block_on, block_on_to_the_end};
 pub(crate) enum Command {
     /// Show a complete workflow on this machine alone: train, store, merge and answer
     Demo(demo::Demo),
+    /// Write the recipe and the data of a first job
+    Example(example::Example),
     /// Run a coordinator and an agent on this machine
     Up(up::Up),
     /// Run a coordinator
@@ -178,6 +181,7 @@ impl Command {
 pub(crate) fn run(command: Command, context: &Context) -> Result<(), Failure> {
     match command {
         Command::Demo(verb) => verb.run(context),
+        Command::Example(verb) => verb.run(context),
         Command::Up(verb) => verb.run(context),
         Command::Coordinator(verb) => verb.run(context),
         Command::Agent(verb) => verb.run(context),

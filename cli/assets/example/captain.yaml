@@ -1,7 +1,7 @@
-# The tutorial's recipe: SmolLM2 learns to answer like a ship's captain. See docs/tutorial/first-model.md.
+# SmolLM2 learns to answer like a ship's captain. `fleetune submit captain.yaml --follow` trains it.
 name: captain
 model_name_or_path: HuggingFaceTB/SmolLM2-135M-Instruct   # on the Hugging Face hub
-dataset_name: ../../tests/fixtures/captain.jsonl          # 200 rows in alpaca format
+dataset_name: captain.jsonl                               # 200 rows in alpaca format
 r: 8
 lora_alpha: 16
 target_modules: all-linear
