@@ -116,7 +116,7 @@ pub(crate) struct GpuArgs {
     #[command(flatten)]
     owner: OwnerArgs,
     #[command(flatten)]
-    rewards: AllowedRewardArgs,
+    pub(super) rewards: AllowedRewardArgs,
 }
 
 impl GpuArgs {

@@ -37,7 +37,7 @@ impl AllowedRewardArgs {
         Ok(())
     }
 
-    fn permissions(&self) -> Result<RewardPermissions, Failure> {
+    pub(super) fn permissions(&self) -> Result<RewardPermissions, Failure> {
         let most = RewardPermissions::COUNT_MAX;
         if self.commands.len().max(self.hosts.len()) > most {
             return Err(Failure::usage(&format!(

@@ -17,9 +17,9 @@ use crate::fleet::{
 #[derive(Debug, Args)]
 pub(crate) struct Up {
     #[command(flatten)]
-    coordinator: CoordinatorArgs,
+    pub(super) coordinator: CoordinatorArgs,
     #[command(flatten)]
-    gpu: GpuArgs,
+    pub(super) gpu: GpuArgs,
 }
 
 impl Up {

@@ -1,0 +1,110 @@
+//! `fleetune service install`.
+
+use std::ffi::OsString;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::{env, fs, io};
+
+use clap::Args;
+
+use super::files;
+use super::options::Part;
+use super::scope::{Scope, ScopeArg, is_lingering};
+use super::text::unit_file;
+use super::unit::{Installer, Unit};
+use crate::Failure;
+use crate::context::Context;
+use crate::fleet::own_user;
+
+/// Device that every CUDA program opens.
+const GPU_CONTROL: &str = "/dev/nvidiactl";
+
+#[derive(Debug, Args)]
+pub(crate) struct Install {
+    /// Print the unit file; install nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    scope: ScopeArg,
+    /// The service
+    part: Part,
+    /// Options of `fleetune coordinator`, `fleetune agent` or `fleetune up`, such as --listen
+    /// 0.0.0.0:7070
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "OPTIONS")]
+    options: Vec<String>,
+}
+
+impl Install {
+    pub(super) fn run(mut self, context: &Context) -> Result<(), Failure> {
+        // After the first option of the service, the parser takes all words for options of it.
+        self.scope.user |= take_flag(&mut self.options, "--user");
+        self.dry_run |= take_flag(&mut self.options, "--dry-run");
+        let (scope, installer) = (self.scope.scope()?, installer()?);
+        let unit = Unit::new(&scope, self.part, self.options, &installer)?;
+        let text = unit_file(&unit, &installer)?;
+        if self.dry_run {
+            return context.output.raw(&text);
+        }
+        scope.require_systemd()?;
+        if scope == Scope::System {
+            refuse_home(&installer.program)?;
+        }
+        let (name, path) = (&unit.name, scope.unit_path(&unit.name));
+        files::store_secrets(&unit.secret_path, &unit.secrets)?;
+        files::write(&path, &text, 0o644)?;
+        scope.systemctl(&["daemon-reload"])?;
+        scope.systemctl(&["enable", name])?;
+        // A service that is running gets the new options.
+        scope.systemctl(&["restart", name])?;
+        let flag = if self.scope.user { " --user" } else { "" };
+        context.output.note(&format!(
+            "started {name} ({}); `fleetune service logs{flag}` prints its log",
+            path.display()
+        ));
+        if self.scope.user {
+            let program = installer.program.display();
+            context.output.note(&format!("it runs {program}; install it again if that file moves"));
+            if !is_lingering(&own_user()) {
+                context.output.note(
+                    "it stops when you log out, unless you run `loginctl enable-linger`; then it \
+                     also starts with the machine",
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Removes a flag, and returns whether it was there.
+fn take_flag(options: &mut Vec<String>, flag: &str) -> bool {
+    let before = options.len();
+    options.retain(|word| word != flag);
+    options.len() < before
+}
+
+/// Returns an error for a program that a confined service cannot read.
+fn refuse_home(program: &Path) -> Result<(), Failure> {
+    if !["/home", "/root", "/run/user"].iter().any(|folder| program.starts_with(folder)) {
+        return Ok(());
+    }
+    let why = format!("{}: a service cannot run a program in a home folder", program.display());
+    Err(Failure::new("input", why).hint(
+        "add --user for a service of your own, or copy it first: `sudo install fleetune /usr/local/bin/`",
+    ))
+}
+
+fn installer() -> Result<Installer, Failure> {
+    let failed = |what: &str, error: io::Error| Failure::new("io", format!("{what}: {error}"));
+    let text = |text: OsString| text.to_string_lossy().into_owned();
+    Ok(Installer {
+        program: env::current_exe().map_err(|error| failed("this program's own path", error))?,
+        folder: env::current_dir().map_err(|error| failed("the current folder", error))?,
+        variables: env::vars_os().map(|(name, value)| (text(name), text(value))).collect(),
+        host: text(hostname::get().map_err(|error| failed("this machine's name", error))?),
+        gpu_group: match fs::metadata(GPU_CONTROL) {
+            Ok(device) => Some(device.gid()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(failed(GPU_CONTROL, error)),
+        },
+    })
+}
