@@ -46,6 +46,9 @@ pub struct DataFiles {
     pub sets: Vec<Vec<PathBuf>>,
     /// Files of the recipe's `eval_dataset`.
     pub held_out: Vec<PathBuf>,
+    /// File of the recipe's `eval_tasks`. It is not among the files of [`Self::iter`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tasks: Option<PathBuf>,
     /// Folder that caches tokenised rows for later runs, if any.
     #[serde(default)]
     pub cache: Option<PathBuf>,
@@ -65,19 +68,27 @@ impl DataFiles {
         }
     }
 
+    /// Returns the name of the file of `eval_tasks` among a job's inputs.
+    #[must_use]
+    pub fn name_of_tasks(file: &str) -> String {
+        format!("tasks/{file}")
+    }
+
     /// Adds the file at `path` to the data set encoded in its input name.
     pub fn insert(&mut self, name: &str, path: PathBuf) {
         // Jobs with a single data set use names without a set number.
         let set = name.split_once('/').map_or("0", |(set, _)| set);
-        if set == "eval" {
-            self.held_out.push(path);
-            return;
+        match set {
+            "eval" => self.held_out.push(path),
+            "tasks" => self.tasks = Some(path),
+            set => {
+                let set = set.parse().unwrap_or(0).min(SETS_MAX);
+                if self.sets.len() <= set {
+                    self.sets.resize(set + 1, Vec::new());
+                }
+                self.sets[set].push(path);
+            }
         }
-        let set = set.parse().unwrap_or(0).min(SETS_MAX);
-        if self.sets.len() <= set {
-            self.sets.resize(set + 1, Vec::new());
-        }
-        self.sets[set].push(path);
     }
 
     /// Iterates over all files in reading order.
@@ -179,6 +190,7 @@ mod tests {
             DataFiles::name_of(Some(0), 0, "a.jsonl"),
             DataFiles::name_of(Some(0), 1, "a.jsonl"),
             DataFiles::name_of(None, 0, "held.jsonl"),
+            DataFiles::name_of_tasks("questions.csv"),
         ];
         for name in &names {
             files.insert(name, PathBuf::from(name));
@@ -189,6 +201,7 @@ mod tests {
             [vec![path("0/0/a.jsonl"), path("0/1/a.jsonl")], vec![path("1/0/b.jsonl")]]
         );
         assert_eq!(files.held_out, [path("eval/0/held.jsonl")]);
+        assert_eq!(files.tasks, Some(path("tasks/questions.csv")));
         assert_eq!(files.iter().count(), 4);
     }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use fleetune_basics::{Device, KV_BLOCK_TOKENS, Recurrence};
 
-use crate::ModelSpec;
+use crate::{ModelSpec, Recipe};
 
 /// Bytes of recurrent states that a server holds by default.
 const STATE_BYTES_MAX: u64 = 1 << 30;
@@ -48,6 +48,16 @@ impl DecodeLimits {
         let fitting = (STATE_BYTES_MAX / model.state_bytes().max(1)) as usize;
         let sequences = fitting.clamp(SEQUENCES_MIN, sequences);
         Self { context_tokens, cache_tokens: context_tokens.max(8192), batch_tokens, sequences }
+    }
+
+    /// Returns the limits for the answers to a recipe's `eval_tasks`. The cache is small, so that it
+    /// rarely needs more memory than a training step; long answers then wait for each other.
+    #[must_use]
+    pub fn for_tasks(recipe: &Recipe) -> Self {
+        let (context_tokens, sequences) = (recipe.data.max_length, recipe.evaluation.micro_batch);
+        let all = sequences * (context_tokens + KV_BLOCK_TOKENS);
+        let cache_tokens = all.min(4096).max(context_tokens);
+        Self { context_tokens, cache_tokens, batch_tokens: all.min(512).max(sequences), sequences }
     }
 
     /// Returns the number of blocks in the cache.

@@ -7,6 +7,7 @@ use fleetune_data::{DataCheck, DataStats, Tokenizer, check_with_prompts, is_data
 use fleetune_shared::Device;
 use fleetune_shared::recipe::reward::RewardKind;
 use fleetune_shared::recipe::{OneOrMany, RecipeFile};
+use fleetune_train::tasks::{TaskFile, check_metric};
 use serde_json::{Value, json};
 
 use super::preview::Shown;
@@ -131,6 +132,9 @@ pub(super) fn check_before_submit(
     output: &Output,
 ) -> Result<(), Failure> {
     planned.warn_of_names(output);
+    if let Some(path) = &planned.data.tasks {
+        check_metric(&TaskFile::read(path, usize::MAX)?, &planned.recipe)?;
+    }
     let size = |path: &PathBuf| std::fs::metadata(path).map_or(0, |meta| meta.len());
     let bytes: u64 = planned.data.iter().map(size).sum();
     let rows_max = (bytes > FULL_CHECK_BYTES_MAX).then_some(FIRST_ROWS);

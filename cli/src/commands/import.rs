@@ -98,8 +98,12 @@ fn folder_of(file: &Path) -> Result<PathBuf, Failure> {
 
 /// Makes those names absolute that lead into `folder`, and so are no names of the hub.
 fn make_paths_absolute(recipe: &mut RecipeFile, folder: &Path) {
-    let files =
-        [&mut recipe.model_name_or_path, &mut recipe.init_adapter, &mut recipe.chat_template_path];
+    let files = [
+        &mut recipe.model_name_or_path,
+        &mut recipe.init_adapter,
+        &mut recipe.chat_template_path,
+        &mut recipe.eval_tasks,
+    ];
     let sets = [&mut recipe.dataset_name, &mut recipe.eval_dataset].into_iter().flatten();
     let sets = sets.flat_map(|names| match names {
         OneOrMany::One(name) => std::slice::from_mut(name),

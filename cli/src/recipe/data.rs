@@ -80,6 +80,8 @@ impl DataSets {
             }
         }
         files.released_sets = released.filter(|released| *released != files.sets);
+        let tasks = recipe.evaluation.tasks.as_ref();
+        files.tasks = tasks.map(|tasks| self.held_out(tasks.path.as_ref())).transpose()?;
         let HeldOut::Sets(names) = &settings.held_out else { return Ok(files) };
         for name in names {
             let (name, split) = self.own_split(name);

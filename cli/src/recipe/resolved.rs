@@ -158,6 +158,11 @@ impl ResolvedRecipe {
                 inputs.push(InputFile::new(InputRole::Data, path.clone(), name)?);
             }
         }
+        if let Some(path) = &self.data.tasks {
+            let name =
+                DataFiles::name_of_tasks(&path.file_name().unwrap_or_default().to_string_lossy());
+            inputs.push(InputFile::new(InputRole::Data, path.clone(), Some(name))?);
+        }
         if let Some(folder) = &self.init_adapter {
             for name in ["adapter_config.json", "adapter_model.safetensors"] {
                 inputs.push(InputFile::new(InputRole::Adapter, folder.join(name), None)?);

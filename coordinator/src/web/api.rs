@@ -283,7 +283,7 @@ fn spec(web: &Web, caller: &Caller, new: &NewJob) -> Result<JobSpec, Error> {
     let names = |file: &RecipeFile| {
         let data = [file.dataset_name.clone(), file.eval_dataset.clone()];
         let splits = [&file.dataset_config, &file.dataset_split, &file.eval_dataset_split];
-        (file.model_name_or_path.clone(), data, splits.map(Option::clone))
+        (file.model_name_or_path.clone(), data, file.eval_tasks.clone(), splits.map(Option::clone))
     };
     if names(&file) != names(before.file()) {
         return Err(Error::Invalid(format!(

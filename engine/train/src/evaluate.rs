@@ -4,7 +4,7 @@ use fleetune_compute::memory;
 use fleetune_data::{Dataset, Loader, MicroBatch};
 use fleetune_model::Model;
 use fleetune_shared::recipe::{
-    Batching, EvalStrategy, Evaluation, Objective, Sampling, eval_metric_name,
+    Batching, EvalStrategy, Evaluation, Objective, Sampling, eval_metric_name, is_task_metric,
 };
 
 use super::Observer;
@@ -38,7 +38,7 @@ impl<'a> Evaluator<'a> {
         let objective_runner = ObjectiveRunner::new(objective, rows)?;
         let measured = objective_runner.metrics().iter().map(|name| eval_metric_name(name));
         let measured: Vec<String> = std::iter::once(EVAL_LOSS.to_owned()).chain(measured).collect();
-        if !measured.contains(&metric) {
+        if !(measured.contains(&metric) || settings.tasks.is_some() && is_task_metric(&metric)) {
             return Err(EngineError::input(format!(
                 "recipe: `metric_for_best_model` is {:?}, expected `{}`, which is what evaluation measures",
                 settings.best.metric,

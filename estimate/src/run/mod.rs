@@ -15,7 +15,7 @@ mod rollout;
 use std::borrow::Cow;
 
 use fleetune_shared::recipe::Online;
-use fleetune_shared::{ByteSize, Device, Estimate, MemoryPlan, Recipe};
+use fleetune_shared::{ByteSize, DecodeLimits, Device, Estimate, MemoryPlan, Recipe};
 
 use self::others::OtherModels;
 pub use self::rollout::Rollout;
@@ -31,6 +31,8 @@ pub(crate) struct Run<'a> {
     policy: Training<'a>,
     /// `None` for a task that generates no answers.
     online: Option<OnlineRun<'a>>,
+    /// Memory while the model answers the rows of `eval_tasks`, if there are any.
+    answering: Option<Estimate>,
 }
 
 struct OnlineRun<'a> {
@@ -42,7 +44,12 @@ struct OnlineRun<'a> {
 
 impl<'a> Run<'a> {
     pub(crate) fn new(base: &'a Base<'a>, recipe: &'a Recipe, device: Device) -> Self {
-        let policy = Training::new(base, Cow::Borrowed(recipe), device);
+        let mut policy = Training::new(base, Cow::Borrowed(recipe), device);
+        let tasks = recipe.evaluation.tasks.as_ref();
+        if tasks.is_some() && device == Device::Cpu && recipe.objective.online().is_none() {
+            // The tokenizer stays, to decode the answers.
+            policy.always.runtime.0 += TOKENIZER * base.model.vocab_size as u64;
+        }
         let online = recipe.objective.online().map(|online| {
             let others = OtherModels::of(base, recipe, online, &policy);
             let mut always = others.beside(policy.always);
@@ -52,7 +59,11 @@ impl<'a> Run<'a> {
             let rollout = Rollout::of(base, recipe, online, &policy, always);
             OnlineRun { always, others, rollout }
         });
-        Self { policy, online }
+        let always = online.as_ref().map_or(policy.always, |online| online.always);
+        let limits = tasks.map(|_| DecodeLimits::for_tasks(recipe));
+        let answering =
+            limits.map(|it| Rollout::within(base, recipe, &it, &policy, always).estimate);
+        Self { policy, online, answering }
     }
 
     /// Returns the estimate at the moment of peak use, with the activations that `plan` keeps.
@@ -67,6 +78,11 @@ impl<'a> Run<'a> {
 
     /// Returns the peak of all phases but the rollout.
     pub(crate) fn without_rollout(&self, plan: &MemoryPlan) -> Estimate {
+        self.answering.into_iter().fold(self.training(plan), larger)
+    }
+
+    /// Returns the peak of the phases that generate no answers.
+    fn training(&self, plan: &MemoryPlan) -> Estimate {
         let (loading, step) = (self.policy.loading(), self.policy.peak_of_step(plan));
         let Some(OnlineRun { always, others, .. }) = &self.online else {
             return larger(step, loading);

@@ -30,7 +30,7 @@ impl Rollout {
         policy: &Training<'_>,
         always: Estimate,
     ) -> Self {
-        let (generation, how, device) = (&online.generation, recipe.quantization, policy.device());
+        let generation = &online.generation;
         let prompt = recipe.data.max_length.saturating_sub(generation.max_completion_length);
         let limits = DecodeLimits {
             context_tokens: recipe.data.max_length,
@@ -41,9 +41,21 @@ impl Rollout {
                 .min(generation.wave * recipe.data.max_length),
             sequences: generation.wave,
         };
+        Self::within(base, recipe, &limits, policy, always)
+    }
+
+    /// Adds a decoder of these limits to the parts that exist `always`.
+    pub(super) fn within(
+        base: &Base<'_>,
+        recipe: &Recipe,
+        limits: &DecodeLimits,
+        policy: &Training<'_>,
+        always: Estimate,
+    ) -> Self {
+        let (how, device) = (recipe.quantization, policy.device());
         // The decoder has a copy of the adapter, in the dtype of its cache.
         let copied = if recipe.method.makes_adapter() { policy.parameters() } else { 0 };
-        let decoder = serving::decoder(base, how, &limits, device);
+        let decoder = serving::decoder(base, how, limits, device);
         let estimate = Estimate {
             adapter: ByteSize(always.adapter.0 + serving::number(how, device) * copied),
             activations: decoder.activations,
@@ -51,7 +63,7 @@ impl Rollout {
             workspace: decoder.workspace,
             ..always
         };
-        let cache = ByteSize(serving::cache(base, how, &limits, device));
-        Self { estimate, cache, sequences: generation.wave }
+        let cache = ByteSize(serving::cache(base, how, limits, device));
+        Self { estimate, cache, sequences: limits.sequences }
     }
 }

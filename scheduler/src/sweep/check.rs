@@ -242,6 +242,10 @@ pub fn warnings(file: &RecipeFile) -> Vec<String> {
             "`{key}` changes the held-out rows; one `eval_dataset` compares all trials on the same"
         ));
     }
+    if let Some(key) = first_swept(file, &["eval_tasks", "eval_max_new_tokens"]) {
+        warnings
+            .push(format!("`{key}` changes what the tasks measure, so the ranking may mislead"));
+    }
     if file.swept("notify").is_some() {
         warnings.push("trials send no notifications; set `notify` outside `parameters`".into());
     }

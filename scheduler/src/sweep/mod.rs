@@ -103,7 +103,7 @@ pub enum SweepError {
     )]
     NoHeldOutReward(&'static str),
     /// The trials do not measure the metric.
-    #[error("recipe: `{key}` is {found:?}, expected `{}`, which this `task` measures", measured.join("` or `"))]
+    #[error("recipe: `{key}` is {found:?}, expected `{}`, which this `task` measures; accuracy and exact match need `eval_tasks`", measured.join("` or `"))]
     Metric {
         /// Key that names the metric.
         key: &'static str,

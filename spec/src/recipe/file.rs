@@ -608,6 +608,13 @@ pub struct RecipeFile {
     /// Evaluate before the first step too. Default false.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub eval_on_start: Option<bool>,
+    /// Rows that each evaluation also measures as `fleetune eval` does, such as questions with answers.
+    /// They give `eval_acc`, `eval_acc_norm`, `eval_exact_match` and `eval_tasks_loss`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub eval_tasks: Option<String>,
+    /// Maximum number of tokens in an answer to a row of `eval_tasks`. Default 64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub eval_max_new_tokens: Option<u64>,
     /// Rows per micro-batch of an evaluation. Default 8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub per_device_eval_batch_size: Option<u64>,

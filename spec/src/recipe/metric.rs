@@ -13,6 +13,20 @@ const MARGINS: &str = "eval_rewards/margins";
 const CHOSEN: &str = "eval_rewards/chosen";
 const REJECTED: &str = "eval_rewards/rejected";
 
+/// Metrics of `eval_tasks`, each with its name in `fleetune eval`.
+pub const TASK_METRICS: [(&str, &str); 4] = [
+    ("eval_acc", "acc"),
+    ("eval_acc_norm", "acc_norm"),
+    ("eval_exact_match", "exact_match"),
+    ("eval_tasks_loss", "loss"),
+];
+
+/// Returns whether a metric, by its full name, is one of [`TASK_METRICS`].
+#[must_use]
+pub fn is_task_metric(metric: &str) -> bool {
+    TASK_METRICS.iter().any(|(name, _)| *name == metric)
+}
+
 impl FinetuningTask {
     /// Returns the metrics of an evaluation that can select the best model or trial.
     #[must_use]
@@ -142,6 +156,9 @@ impl RecipeFile {
         let mut tasks = listed.iter().flat_map(FinetuningTask::deserialize);
         let mut metrics = tasks.next().or(self.task).unwrap_or_default().eval_metrics().to_vec();
         tasks.for_each(|task| metrics.retain(|metric| task.eval_metrics().contains(metric)));
+        if self.eval_tasks.is_some() || self.swept("eval_tasks").is_some() {
+            metrics.extend(TASK_METRICS.map(|(name, _)| name));
+        }
         metrics
     }
 
@@ -240,6 +257,23 @@ mod tests {
             let expected = "expected `eval_reward` or `eval_rewards/short/mean`";
             assert!(error.contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn tasks_add_the_metrics_of_the_eval_command() {
+        for (sweep, metric, goal) in [
+            ("metric: exact_match,", "eval_exact_match", Maximize),
+            ("metric: eval_acc,", "eval_acc", Maximize),
+            ("metric: tasks_loss,", "eval_tasks_loss", Minimize),
+        ] {
+            let with_tasks = file("eval_tasks: questions.jsonl", sweep);
+            assert_eq!(Ranking::of(&with_tasks), Ranking { metric: metric.into(), goal });
+            let best = Recipe::try_from(with_tasks.for_trials()).unwrap().evaluation.best;
+            assert_eq!(best.greater_is_better, goal == Maximize);
+            assert!(!file("", sweep).can_measure(metric));
+        }
+        let error = Recipe::try_from(file("metric_for_best_model: acc", "")).unwrap_err();
+        assert!(error.to_string().contains("`eval_tasks`"), "{error}");
     }
 
     #[test]

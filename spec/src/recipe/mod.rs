@@ -30,16 +30,16 @@ pub use enums::{
     SwitchOrWord, TargetModules, TruncationMode,
 };
 pub use file::RecipeFile;
-pub use metric::{Ranking, eval_metric_name, reward_of_metric};
+pub use metric::{Ranking, TASK_METRICS, eval_metric_name, is_task_metric, reward_of_metric};
 pub use policy_enums::{ImportanceSampling, KlEstimator, RewardAggregation};
 pub use read::{RecipeError, advice, nearest_key, read_values, schema, synonym};
 pub use renamed::{RENAMED_KEY, rename_recipe_keys};
 pub use settings::reward;
 pub use settings::{
     AdamW, Batching, BestModel, Checkpointing, Clip, Cpo, CpoLoss, DataNames, DataSettings, Dpo,
-    DpoLoss, Duration, EarlyStopping, Evaluation, FourBit, Freeze, HeldOut, Ia3, Kto, KtoLoss,
-    Lora, LoraInit, Method, Mixing, MomentDtype, Objective, Optim, Packing, Quantization, Recipe,
-    RewardModelling, Schedule, SupervisedFineTuning, Targets, Warmup,
+    DpoLoss, Duration, EarlyStopping, EvalTasks, Evaluation, FourBit, Freeze, HeldOut, Ia3, Kto,
+    KtoLoss, Lora, LoraInit, Method, Mixing, MomentDtype, Objective, Optim, Packing, Quantization,
+    Recipe, RewardModelling, Schedule, SupervisedFineTuning, Targets, Warmup,
 };
 pub use settings::{
     AdaptiveEntropy, Algorithm, Generation, Grpo, GrpoLoss, Online, OnlineDpo, Ppo, ReferenceSync,

@@ -74,8 +74,14 @@ mod tests {
     /// Keys with the names of files that are uploaded as a job's inputs. A trainer uses its own
     /// copies and never opens these paths. The programs and URLs among `rewards` are used only by an
     /// agent whose owner allows them.
-    const INPUT_KEYS: [&str; 5] =
-        ["dataset_name", "eval_dataset", "init_adapter", "model_name_or_path", "rewards"];
+    const INPUT_KEYS: [&str; 6] = [
+        "dataset_name",
+        "eval_dataset",
+        "eval_tasks",
+        "init_adapter",
+        "model_name_or_path",
+        "rewards",
+    ];
 
     /// Keys with free text that is never used as a path.
     const WORD_KEYS: [&str; 30] = [

@@ -92,6 +92,33 @@ fn every_task_measures_its_metrics_and_the_highest_reward_wins() {
 }
 
 #[test]
+fn a_sweep_ranks_by_exact_match() {
+    let lab = Lab::new();
+    let turns = [("user", "Calm?"), ("assistant", "Yes")];
+    let turns = turns.map(|(role, content)| json!({"role": role, "content": content}));
+    lab.write("calm.jsonl", &format!("{}\n", json!({"messages": turns})).repeat(8));
+    lab.write("questions.csv", "question,answer\nCalm?,Yes\n");
+    let sweep = |metric| {
+        json!({
+            "dataset_name": "calm.jsonl", "eval_tasks": "questions.csv", "eval_max_new_tokens": 8,
+            "max_steps": 40, "eval_steps": 40, "modules_to_save": ["lm_head"],
+            "sweep": {"metric": metric, "parameters": {"learning_rate": [1e-12, 1e-2]}},
+        })
+    };
+    lab.recipe("calm", &sweep("exact_match"));
+    let ended = lab.json("sweep calm.yaml --wait");
+    let values = [0, 1].map(|trial| &ended["trials"][trial]["results"][0]["value"]);
+    assert_eq!(
+        (&ended["metric"], values),
+        (&json!("eval_exact_match"), [&json!(0.0), &json!(1.0)])
+    );
+    assert_eq!(ended["best"], ended["trials"][1]["job"]);
+
+    lab.recipe("calm", &sweep("acc"));
+    lab.run("sweep calm.yaml", 1, "but not `eval_acc`");
+}
+
+#[test]
 fn bad_sweeps_fail_early_and_a_grid_must_run_whole() {
     let lab = Lab::new();
     lab.recipe("typo", &json!({"sweep": {"metric": "eval_acuracy", "parameters": {"r": [2]}}}));

@@ -14,12 +14,14 @@ use crate::fleet::{best_job, submit};
 use crate::output::{Output, Show, Style, sanitize_line};
 
 /// Keys of the evaluation, without meaning for a run on all rows.
-const EVALUATION_KEYS: [&str; 10] = [
+const EVALUATION_KEYS: [&str; 12] = [
     "early_stopping_patience",
     "early_stopping_threshold",
+    "eval_max_new_tokens",
     "eval_on_start",
     "eval_steps",
     "eval_strategy",
+    "eval_tasks",
     "greater_is_better",
     "load_best_model_at_end",
     "metric_for_best_model",

@@ -239,13 +239,14 @@ pub(super) fn plan(disk: &RecipeOnDisk) -> Result<Vec<(Trial, ResolvedRecipe)>, 
 }
 
 /// Keys whose values decide which files a trial reads.
-const FILE_KEYS: [&str; 9] = [
+const FILE_KEYS: [&str; 10] = [
     "chat_template_path",
     "dataset_config",
     "dataset_name",
     "dataset_split",
     "eval_dataset",
     "eval_dataset_split",
+    "eval_tasks",
     "init_adapter",
     "model_name_or_path",
     "rewards",

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use fleetune_data::{ChatTemplate, Conversation, Tokenizer};
+use fleetune_data::{ChatTemplate, Conversation, IGNORED, Row, Tokenizer};
 use fleetune_shared::ModelSpec;
 
 use crate::{EngineError, Result};
@@ -110,6 +110,20 @@ impl TextCodec {
     pub fn text_prompt(&self, text: &str) -> Result<Vec<u32>> {
         self.check_length(text)?;
         Ok([self.tokenizer.prefix_ids(), &self.tokenizer.encode(text)?].concat())
+    }
+
+    /// Returns the row in which only `text` after `context` has labels. Both are tokenised together,
+    /// as lm-evaluation-harness does.
+    ///
+    /// # Errors
+    /// As [`Self::check_length`].
+    pub fn continuation(&self, context: &str, text: &str) -> Result<Row> {
+        let ids = self.text_prompt(&format!("{context}{text}"))?;
+        // Spaces at the end of the context belong to the first token of the continuation.
+        let start = self.text_prompt(context.trim_end_matches(' '))?.len();
+        let labels = ids.iter().enumerate();
+        let labels = labels.map(|(i, id)| if i < start { IGNORED } else { i64::from(*id) });
+        Ok(Row { labels: labels.collect(), input_ids: ids })
     }
 
     /// Counts the tokens in the first parts of a text. Tokenising it as a whole would need a hundred

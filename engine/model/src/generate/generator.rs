@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use fleetune_compute::memory::RetainBlocks;
 use fleetune_compute::ops::Backend;
-use fleetune_data::{Conversation, IGNORED, MicroBatch, Row, Tokenizer};
+use fleetune_data::{Conversation, MicroBatch, Row, Tokenizer};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{DecodeLimits, Device, ModelSpec};
 
@@ -147,6 +147,12 @@ impl Generator {
         Self::over(Arc::new(LoadedBase { model, path: None, tokenizer }), None)
     }
 
+    /// Returns the tokenizer with its chat template and stop tokens.
+    #[must_use]
+    pub fn codec(&self) -> &TextCodec {
+        &self.codec
+    }
+
     /// Returns the tokenizer.
     #[must_use]
     pub fn tokenizer(&self) -> &Tokenizer {
@@ -172,16 +178,8 @@ impl Generator {
     /// # Errors
     /// A text longer than the model's context, or a device error.
     pub fn log_likelihoods(&mut self, texts: &[(&str, &str)]) -> Result<Vec<Likelihood>> {
-        let mut rows = Vec::with_capacity(texts.len());
-        for (context, continuation) in texts {
-            let text = format!("{context}{continuation}");
-            let ids = self.codec.text_prompt(&text)?;
-            // Spaces at the end of the context belong to the first token of the continuation.
-            let start = self.codec.text_prompt(context.trim_end_matches(' '))?.len();
-            let labels = ids.iter().enumerate();
-            let labels = labels.map(|(i, id)| if i < start { IGNORED } else { i64::from(*id) });
-            rows.push(Row { labels: labels.collect(), input_ids: ids });
-        }
+        let row = |(context, text): &(&str, &str)| self.codec.continuation(context, text);
+        let rows = texts.iter().map(row).collect::<Result<Vec<_>>>()?;
         rows.iter().map(|row| self.log_likelihood_of(row)).collect()
     }
 

@@ -39,7 +39,9 @@ impl Default for Settings {
 }
 
 impl Settings {
-    pub(super) fn sampling(&self) -> Sampling {
+    /// Returns how the decoder chooses tokens under these settings.
+    #[must_use]
+    pub fn sampling(&self) -> Sampling {
         let Self { temperature, top_k, top_p, seed, .. } = *self;
         Sampling { temperature, top_k, top_p, seed, ..Sampling::default() }
     }

@@ -10,7 +10,7 @@ use fleetune_shared::{RewardProgress, StepMetrics, TrainerEvent};
 use super::progress::{Run, Timing};
 use crate::evaluate::{EVAL_LOSS, is_due};
 use crate::optim::{Schedule, clip_factor};
-use crate::step_source::{Halt, Step};
+use crate::step_source::{Halt, Metrics, Step};
 use crate::{EngineError, Observer, Result, best, checkpoint};
 
 impl Run<'_> {
@@ -57,7 +57,7 @@ impl Run<'_> {
     fn evaluate_first(&mut self, observer: &mut dyn Observer) -> Result<(), Halt> {
         if self.setup.recipe.evaluation.on_start
             && self.state.step == 0
-            && let Some(found) = self.source.evaluate(&mut self.model, &self.state, observer)?
+            && let Some(found) = self.measure(observer)?
         {
             let mut found = Vec::from_iter(found);
             let chosen = eval_metric_name(&self.setup.recipe.evaluation.best.metric);
@@ -68,6 +68,15 @@ impl Run<'_> {
             observer.event(TrainerEvent::Log { message });
         }
         Ok(())
+    }
+
+    /// Returns the metrics of the model on held-out data and tasks, or `None` without held-out data.
+    fn measure(&mut self, observer: &mut dyn Observer) -> Result<Option<Metrics>, Halt> {
+        let mut found = self.source.evaluate(&mut self.model, &self.state, observer)?;
+        if let Some((found, tasks)) = found.as_mut().zip(self.setup.tasks.as_ref()) {
+            found.extend(tasks.evaluate(&self.model, observer)?);
+        }
+        Ok(found)
     }
 
     /// Runs one optimizer step. Returns it with the norm of its gradients before clipping.
@@ -149,7 +158,7 @@ impl Run<'_> {
         if !is_due(settings, step, self.source.ends_epoch(&self.state), last) {
             return Ok(false);
         }
-        let Some(found) = self.source.evaluate(&mut self.model, &self.state, observer)? else {
+        let Some(found) = self.measure(observer)? else {
             return Ok(false);
         };
         if let Some(value) = found.values().find(|value| !value.is_finite()) {

@@ -20,6 +20,7 @@ pub(crate) use self::method::take_score;
 use super::ends::Ends;
 use super::{Observer, compat, unsupported};
 use crate::checkpoint::State;
+use crate::tasks::TrainingTasks;
 use crate::{EngineError, Result};
 
 /// Inputs of a training run, which its steps do not change.
@@ -27,6 +28,8 @@ pub(super) struct Setup {
     pub(super) recipe: Recipe,
     pub(super) ops: Arc<dyn Backend>,
     pub(super) data: TrainingData,
+    /// Tasks that evaluations measure, if the recipe has any.
+    pub(super) tasks: Option<TrainingTasks>,
     /// Tokenizer of sampled answers, if the run has any and the model has one.
     pub(super) tokenizer: Option<Tokenizer>,
     /// Configuration of the trained adapter; `None` if the model itself is trained.
@@ -67,6 +70,7 @@ impl Setup {
         }
         let data =
             TrainingData::load(order, &recipe, (&spec, tokenizer.as_ref()), earlier, observer)?;
+        let tasks = tasks(order, &recipe, (&spec, tokenizer.as_ref()), observer)?;
         drop(tokenising);
         let ends = match &data {
             TrainingData::Rows(rows) => {
@@ -97,7 +101,10 @@ impl Setup {
         let model_hash = base::hash_of_models(order, &spec)?;
         model.move_to_device(ops.clone())?;
         ends.check_learnable(&model, &recipe.method, observer)?;
-        Ok((Self { recipe, ops, data, tokenizer, adapter, template, ends, model_hash }, model))
+        Ok((
+            Self { recipe, ops, data, tasks, tokenizer, adapter, template, ends, model_hash },
+            model,
+        ))
     }
 
     /// Loads the base of `model` again, as it was before training. With `unfrozen`, the tensors that
@@ -118,6 +125,23 @@ impl Setup {
         second.move_to_device(self.ops.clone())?;
         Ok(second)
     }
+}
+
+/// Loads the recipe's `eval_tasks`. `tokenizer` is that of the rows, unless they are tokenised.
+fn tasks(
+    order: &TrainOrder,
+    recipe: &Recipe,
+    (spec, tokenizer): (&ModelSpec, Option<&Tokenizer>),
+    observer: &mut dyn Observer,
+) -> Result<Option<TrainingTasks>> {
+    let Some(settings) = &recipe.evaluation.tasks else { return Ok(None) };
+    let missing = || EngineError::input("the file of `eval_tasks` is not among the job's inputs");
+    let path = order.data.tasks.as_deref().ok_or_else(missing)?;
+    let tokenizer = tokenizer.cloned().map_or_else(|| Tokenizer::load(&order.model), Ok)?;
+    let (tasks, notes) =
+        TrainingTasks::load(path, (recipe, settings.max_new_tokens), tokenizer, spec)?;
+    notes.into_iter().for_each(|message| observer.event(TrainerEvent::Log { message }));
+    Ok(Some(tasks))
 }
 
 /// Plans activation checkpointing for the order's memory, or else for the free memory of the GPU.

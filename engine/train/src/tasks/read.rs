@@ -7,7 +7,7 @@ use fleetune_data::{BasicError, Example, Next, fold_column_names, for_each_row, 
 use regex::Regex;
 use serde_json::{Map, Value};
 
-use super::Task;
+use super::task::Task;
 use crate::{EngineError, Result};
 
 /// The tasks of an evaluation file.
@@ -52,6 +52,24 @@ impl TaskFile {
             return Err(EngineError::input(format!("{}: has no rows{notes}", path.display())));
         }
         Ok(Self { tasks, places, notes })
+    }
+}
+
+impl Task {
+    /// Reads a row. Its columns select the kind of task.
+    ///
+    /// # Errors
+    /// A message with the column that is missing or invalid.
+    pub fn read(row: &Value) -> std::result::Result<Self, String> {
+        task(row.as_object().ok_or("expected a JSON object")?.clone())
+    }
+
+    /// Reads the first `limit` rows of a file, as [`TaskFile::read`] does.
+    ///
+    /// # Errors
+    /// [`EngineError::input`] with the line of an invalid row.
+    pub fn read_file(path: &Path, limit: usize) -> Result<Vec<Self>> {
+        TaskFile::read(path, limit).map(|file| file.tasks)
     }
 }
 

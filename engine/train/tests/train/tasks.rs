@@ -100,3 +100,69 @@ fn a_check_reports_each_problem_once_and_goes_on() {
     assert_eq!(check("a.csv", "text\na,b\nc d\n"), (1, 1));
     assert_eq!(check("a.csv", "question,answer\na,b\nc,d\n"), (0, 1));
 }
+
+/// Returns a run that learns one answer, and measures the tasks in `path` after steps 20 and 40.
+fn learning_an_answer(rows: &std::path::Path, tasks: &std::path::Path, more: Value) -> Scenario {
+    let mut keys = json!({
+        "dataset_format": "auto", "eval_dataset": "rows.jsonl", "eval_tasks": "tasks.jsonl",
+        "eval_max_new_tokens": 12, "eval_steps": 20, "max_steps": 40, "max_length": 96,
+        "learning_rate": 1e-2, "lora_dropout": 0.1, "modules_to_save": ["lm_head"],
+    });
+    keys.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    let mut run = Scenario::new(&fixture("models/tiny-llama"), rows, keys);
+    (run.order.data.held_out, run.order.data.tasks) = (vec![rows.into()], Some(tasks.into()));
+    run
+}
+
+const CALM: &str = r#"{"messages": [{"role": "user", "content": "Calm?"}, {"role": "assistant", "content": "Yes"}]}"#;
+
+#[test]
+fn tasks_in_training_give_the_values_of_the_eval_command() {
+    let text = r#"{"question": "Calm?", "answer": "Yes"}
+                  {"question": "Calm?", "answer": "No"}
+                  {"question": "The sea is", "choices": ["7", "dry", "wet"], "answer": 1}
+                  {"question": "Is the sea very calm today?", "pattern": "."}
+                  {"text": "The sea is calm."}"#;
+    let ((_rows, rows), (_tasks, tasks)) = (file("rows.jsonl", CALM), file("tasks.jsonl", text));
+    let keys = json!({"metric_for_best_model": "exact_match", "per_device_eval_batch_size": 2});
+    let run = learning_an_answer(&rows, &tasks, keys);
+    let steps = run.steps();
+    let mut model = Generator::load(&run.order.model, Some(&run.order.out)).unwrap();
+    let (settings, mut scores) =
+        (Settings { max_new_tokens: 12, ..Settings::default() }, Scores::default());
+    for task in TaskFile::read(&tasks, usize::MAX).unwrap().tasks {
+        scores.add(&mut model, &task, &settings).unwrap();
+    }
+    let expected = std::collections::BTreeMap::from_iter(scores.values());
+    assert_eq!(expected["exact_match"], 2.0 / 3.0);
+    for (name, own) in fleetune_shared::recipe::TASK_METRICS {
+        assert!((steps[39].extra[name] - expected[own]).abs() < 1e-5, "{name}: {:?}", steps[39]);
+    }
+    // Measuring changes no weight.
+    let plain = json!({"eval_tasks": null, "eval_max_new_tokens": null});
+    let plain = learning_an_answer(&rows, &tasks, plain);
+    assert_eq!(plain.steps()[39].loss, steps[39].loss);
+    assert_eq!(plain.bytes("adapter_model.safetensors"), run.bytes("adapter_model.safetensors"));
+}
+
+#[test]
+fn unusable_tasks_are_refused_before_the_first_step() {
+    let (_rows, rows) = file("rows.jsonl", CALM);
+    for (text, keys, part) in [
+        (r#"{"question": "Calm?"}"#, json!({}), "line 1: a question without `answer`"),
+        (
+            r#"{"text": "Calm."}"#,
+            json!({"metric_for_best_model": "acc"}),
+            "give `eval_tasks_loss`, but not `eval_acc`",
+        ),
+        (
+            r#"{"question": "Calm?", "answer": "Yes"}"#,
+            json!({"eval_max_new_tokens": 96}),
+            "lower `eval_max_new_tokens`",
+        ),
+    ] {
+        let (_tasks, tasks) = file("tasks.jsonl", text);
+        let refusal = learning_an_answer(&rows, &tasks, keys).refusal();
+        assert!(refusal.contains(part), "{refusal}");
+    }
+}

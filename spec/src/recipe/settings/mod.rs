@@ -19,8 +19,8 @@ pub use online::{
     Reporting, RewardScaling, Rloo,
 };
 pub use training::{
-    AdamW, Batching, BestModel, Checkpointing, Clip, Duration, EarlyStopping, Evaluation,
-    MomentDtype, Optim, Schedule, Warmup,
+    AdamW, Batching, BestModel, Checkpointing, Clip, Duration, EarlyStopping, EvalTasks,
+    Evaluation, MomentDtype, Optim, Schedule, Warmup,
 };
 
 use super::RecipeFile;

@@ -129,6 +129,17 @@ pub struct Evaluation {
     pub best: BestModel,
     /// Condition for early stopping, if any.
     pub early_stopping: Option<EarlyStopping>,
+    /// Tasks that are measured beside the held-out rows, if any.
+    pub tasks: Option<EvalTasks>,
+}
+
+/// Tasks that each evaluation measures.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EvalTasks {
+    /// Path of their file, as written in the recipe.
+    pub path: String,
+    /// Maximum number of tokens in a generated answer.
+    pub max_new_tokens: usize,
 }
 
 /// Criterion for the best model.

@@ -1,10 +1,11 @@
 //! Validation of keys about the training loop.
 
 use super::super::enums::{EvalStrategy, FinetuningTask, OptimName, ScheduleArgs, ScheduleName};
-use super::super::metric::{eval_metric_name, greater_is_better};
+use super::super::metric::{TASK_METRICS, eval_metric_name, greater_is_better};
 use super::super::{
-    AdamW, Batching, BestModel, Checkpointing, Clip, Duration, EarlyStopping, Evaluation, HeldOut,
-    Method, MomentDtype, Objective, Optim, RecipeError, RecipeFile, Schedule, Warmup,
+    AdamW, Batching, BestModel, Checkpointing, Clip, Duration, EarlyStopping, EvalTasks,
+    Evaluation, HeldOut, Method, MomentDtype, Objective, Optim, RecipeError, RecipeFile, Schedule,
+    Warmup,
 };
 use super::range::{Rules, SMALLEST, refuse};
 
@@ -223,6 +224,22 @@ pub(super) fn checkpointing(rules: Rules, file: &RecipeFile) -> Result<Checkpoin
     })
 }
 
+fn eval_tasks(
+    rules: Rules,
+    file: &RecipeFile,
+    objective: &Objective,
+) -> Result<Option<EvalTasks>, RecipeError> {
+    let Some(path) = rules.path("eval_tasks", file.eval_tasks.as_ref())? else {
+        let key = [("eval_max_new_tokens", file.eval_max_new_tokens.is_some())];
+        return rules.absent(&key, "without `eval_tasks`").map(|()| None);
+    };
+    let key = [("eval_tasks", matches!(objective, Objective::Reward(_)))];
+    rules.absent(&key, "for a reward model, which writes no answers")?;
+    let max_new_tokens =
+        rules.count("eval_max_new_tokens", file.eval_max_new_tokens, 64, 1, 1 << 20)?;
+    Ok(Some(EvalTasks { path, max_new_tokens }))
+}
+
 pub(super) fn evaluation(
     rules: Rules,
     file: &RecipeFile,
@@ -235,6 +252,7 @@ pub(super) fn evaluation(
         ("eval_on_start", file.eval_on_start == Some(true)),
         ("load_best_model_at_end", file.load_best_model_at_end == Some(true)),
         ("early_stopping_patience", file.early_stopping_patience.is_some()),
+        ("eval_tasks", file.eval_tasks.is_some()),
     ];
     if nothing {
         rules.absent(&keys, "without `eval_dataset` or `test_split_size`")?;
@@ -249,10 +267,14 @@ pub(super) fn evaluation(
     let of_task = file.task.unwrap_or_default().eval_metrics().iter().map(ToString::to_string);
     let rewards = objective.online().into_iter().flat_map(|online| &online.rewards);
     let of_rewards = rewards.map(|reward| format!("eval_rewards/{}/mean", reward.name));
-    let measured: Vec<String> = of_task.chain(of_rewards).collect();
+    let tasks = eval_tasks(rules, file, objective)?;
+    let of_tasks = tasks.iter().flat_map(|_| TASK_METRICS).map(|(name, _)| name.to_owned());
+    let measured: Vec<String> = of_task.chain(of_rewards).chain(of_tasks).collect();
     let evaluates = strategy != EvalStrategy::No || file.eval_on_start == Some(true);
     if evaluates && !measured.contains(&eval_metric_name(&metric)) {
-        let expected = format!("`{}`, which this `task` measures", measured.join("` or `"));
+        let more =
+            if tasks.is_none() { "; `eval_tasks` adds accuracy and exact match" } else { "" };
+        let expected = format!("`{}`, which this `task` measures{more}", measured.join("` or `"));
         rules.refuse("metric_for_best_model", format!("{metric:?}"), expected)?;
     }
     let patience = file.early_stopping_patience;
@@ -263,6 +285,7 @@ pub(super) fn evaluation(
     }
     Ok(Evaluation {
         strategy,
+        tasks,
         steps: rules.count("eval_steps", file.eval_steps, 500, 1, 1 << 40)? as u64,
         on_start: file.eval_on_start.unwrap_or(false),
         micro_batch: rules.count(

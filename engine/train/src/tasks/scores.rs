@@ -1,0 +1,106 @@
+//! Metrics of a model on tasks.
+
+use fleetune_model::generate::{Generator, Likelihood, Settings};
+
+use super::task::Task;
+use crate::Result;
+
+/// Results of a model.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Scores {
+    /// Negative log-likelihood of all texts in nats, and their tokens.
+    texts: (f64, usize),
+    /// Rows, and how many were right by log-likelihood, and by log-likelihood per character.
+    choices: (usize, usize, usize),
+    /// Rows with a generated answer, and how many were right.
+    answers: (usize, usize),
+}
+
+impl Scores {
+    /// Measures a task. Returns the generated answer, if there is one.
+    ///
+    /// # Errors
+    /// Any error of the model.
+    pub fn add(
+        &mut self,
+        answerer: &mut Generator,
+        task: &Task,
+        settings: &Settings,
+    ) -> Result<Option<String>> {
+        let rows = task.rows(answerer.codec(), answerer.spec())?;
+        let likelihoods = rows.iter().map(|row| answerer.log_likelihood_of(row));
+        let likelihoods = likelihoods.collect::<Result<Vec<_>>>()?;
+        let answer = task.asked().map(|it| answerer.answer(&it, settings, |_| {})).transpose()?;
+        let answer = answer.map(|answer| answer.text);
+        self.count(task, &likelihoods, answer.as_deref().unwrap_or_default());
+        Ok(answer)
+    }
+
+    /// Counts a task with the likelihoods of its rows, or with the answer that was generated.
+    pub(super) fn count(&mut self, task: &Task, likelihoods: &[Likelihood], generated: &str) {
+        match task {
+            Task::Example(_) | Task::Text(_) => {
+                for found in likelihoods {
+                    self.texts.0 -= found.sum;
+                    self.texts.1 += found.tokens;
+                }
+            }
+            Task::Choice { choices, answer, .. } => {
+                let sums: Vec<f64> = likelihoods.iter().map(|found| found.sum).collect();
+                let by_length = sums.iter().zip(choices);
+                let by_length: Vec<f64> = by_length
+                    .map(|(sum, choice)| sum / choice.chars().count().max(1) as f64)
+                    .collect();
+                self.choices.0 += 1;
+                self.choices.1 += usize::from(largest(&sums) == Some(*answer));
+                self.choices.2 += usize::from(largest(&by_length) == Some(*answer));
+            }
+            Task::Exact { answer, .. } => {
+                self.answers.0 += 1;
+                self.answers.1 += usize::from(generated.trim() == answer.trim());
+            }
+            Task::Pattern { pattern, .. } => {
+                self.answers.0 += 1;
+                self.answers.1 += usize::from(pattern.is_match(generated));
+            }
+            Task::Open { .. } => {}
+        }
+    }
+
+    /// Returns the measured values by name. The names are those of lm-evaluation-harness.
+    #[must_use]
+    pub fn values(&self) -> Vec<(&'static str, f64)> {
+        let share = |right: usize, rows: usize| right as f64 / rows as f64;
+        let mut values = Vec::new();
+        if self.texts.1 > 0 {
+            let loss = self.texts.0 / self.texts.1 as f64;
+            values.extend([("loss", loss), ("perplexity", loss.exp())]);
+        }
+        let (rows, right, right_by_length) = self.choices;
+        if rows > 0 {
+            let by_length = share(right_by_length, rows);
+            values.extend([("acc", share(right, rows)), ("acc_norm", by_length)]);
+        }
+        if self.answers.0 > 0 {
+            values.push(("exact_match", share(self.answers.1, self.answers.0)));
+        }
+        values
+    }
+}
+
+/// Returns the index of the largest value; of the first one if several are equal.
+fn largest(values: &[f64]) -> Option<usize> {
+    let indexed = values.iter().enumerate().rev();
+    indexed.max_by(|a, b| a.1.total_cmp(b.1)).map(|(index, _)| index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_of_equal_choices_counts() {
+        assert_eq!(largest(&[-2.0, -1.0, -1.0]), Some(1));
+        assert_eq!(largest(&[]), None);
+    }
+}
