@@ -22,6 +22,7 @@ mod fleet_state;
 mod gate;
 mod grpc;
 mod hub;
+mod hub_api;
 mod journal;
 mod local_admin;
 mod notify;

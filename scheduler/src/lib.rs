@@ -6,6 +6,7 @@
 //!   State + Liveness + now ──▶ plan ──▶ Commands              proposed by the leader to the log
 //!   State + now ──▶ sweep, pipeline ──▶ Commands              the same, for trials and stages
 //!   State + name, use ──▶ serving                             servers to use, start and end
+//!   State + name, revision ──▶ repos                          files for the hub's clients
 //!   State + Liveness ──▶ view, list, explain                  views for clients
 //!   State + Liveness + job ──▶ sources                        agents that share the job's inputs
 //! ```
@@ -21,6 +22,7 @@ mod liveness;
 pub mod oom_retry;
 pub mod pipeline;
 pub mod placement;
+pub mod repos;
 pub mod serving;
 mod sources;
 pub mod state;

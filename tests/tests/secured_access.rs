@@ -381,6 +381,12 @@ fn env_needs_no_bundle_without_tls() {
     let _coordinator = home.start("coordinator", &format!("coordinator --listen {}", home.address));
     let line = format!("env --coordinator {}", home.address);
     wait_for("the coordinator", || home.run(&line).status.success());
-    let url = format!("http://{}/v1", home.address);
-    assert_eq!(home.json(&line), json!({"OPENAI_BASE_URL": url, "OPENAI_API_KEY": "unused"}));
+    let url = format!("http://{}", home.address);
+    let mut variables = json!({
+        "OPENAI_BASE_URL": format!("{url}/v1"), "OPENAI_API_KEY": "unused",
+        "FLEETUNE_HUB_ENDPOINT": url, "FLEETUNE_HUB_TOKEN": "unused",
+    });
+    assert_eq!(home.json(&line), variables);
+    (variables["HF_ENDPOINT"], variables["HF_TOKEN"]) = (url.into(), "unused".into());
+    assert_eq!(home.json(&format!("{line} --hub")), variables);
 }

@@ -15,14 +15,20 @@ use crate::output::{Show, Style};
 
 /// Variables that name a CA bundle. requests and curl prefer their own, which may be set already.
 const BUNDLE_VARIABLES: [&str; 3] = ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"];
-/// Key for a coordinator without tokens. OpenAI's clients do not start without one.
+/// Key for a coordinator without tokens. Without one, OpenAI's clients do not start, and those of
+/// the hub send the user's token for the public hub.
 const NO_KEY: &str = "unused";
 
-/// Prints the variables with which Python, curl and OpenAI's clients reach the fleet.
+/// Prints the variables with which Python, curl and the clients of OpenAI and the hub reach the fleet.
 ///
 /// Use it as `eval "$(fleetune env)"`. The output contains your token.
 #[derive(Debug, Args)]
-pub(crate) struct Env {}
+pub(crate) struct Env {
+    /// Also sets `HF_ENDPOINT` and `HF_TOKEN`, so that transformers and PEFT load `jobs/7`. This
+    /// hides the public hub from all programs that get the variables.
+    #[arg(long)]
+    hub: bool,
+}
 
 impl Env {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
@@ -38,9 +44,16 @@ impl Env {
             })?;
             variables.extend(BUNDLE_VARIABLES.map(|key| (key, text.into())));
         }
-        variables.push(("OPENAI_BASE_URL", format!("{url}/v1")));
-        variables
-            .push(("OPENAI_API_KEY", token.map_or_else(|| NO_KEY.into(), |it| it.to_string())));
+        let key = token.map_or_else(|| NO_KEY.into(), |it| it.to_string());
+        variables.extend([
+            ("OPENAI_BASE_URL", format!("{url}/v1")),
+            ("OPENAI_API_KEY", key.clone()),
+            ("FLEETUNE_HUB_ENDPOINT", url.into()),
+            ("FLEETUNE_HUB_TOKEN", key.clone()),
+        ]);
+        if self.hub {
+            variables.extend([("HF_ENDPOINT", url.into()), ("HF_TOKEN", key)]);
+        }
         context.output.show(&Variables(variables))
     }
 }

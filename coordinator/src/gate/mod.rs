@@ -8,6 +8,7 @@
 
 mod guard;
 mod headers;
+mod protocol;
 mod routes;
 
 use std::net::IpAddr;
@@ -21,7 +22,7 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use fleetune_proto::tls::Remote;
 use fleetune_proto::v1;
 use prost::Message as _;
@@ -31,16 +32,17 @@ use crate::audit::AuditLine;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::requests::{Caller, Identity, Proof};
-use crate::serving::{self, ApiError};
-use crate::web::error_response;
+use crate::security::Security;
 use guard::{Ending, guard};
+use protocol::{GRPC_PREFIX, Protocol};
 use routes::{Open, Rule};
 
-/// Start of the paths of all gRPC methods.
-const GRPC_PREFIX: &str = "/fleetune.v1.";
 /// Limits for reading the subject of a refused request.
 const NAMED_BYTES_MAX: usize = 1024;
 const NAMED_WITHIN: Duration = Duration::from_secs(1);
+/// Time that a request to the hub's routes waits while its caller is over the rate limit.
+const RATE_WAIT: Duration = Duration::from_secs(4);
+const RATE_POLL: Duration = Duration::from_millis(50);
 
 /// Puts the gate before all routes of a router.
 pub(crate) fn protect(router: Router, coordinator: Arc<Coordinator>) -> Router {
@@ -51,7 +53,7 @@ pub(crate) fn protect(router: Router, coordinator: Arc<Coordinator>) -> Router {
 struct Passage {
     coordinator: Arc<Coordinator>,
     rule: Rule,
-    is_grpc: bool,
+    protocol: Protocol,
     proof: Proof,
     caller: Caller,
     address: Option<IpAddr>,
@@ -73,16 +75,15 @@ async fn pass(
         Some(method) => routes::grpc(method),
         None => pattern.and_then(|pattern| routes::http(&parts.method, pattern)),
     };
-    let is_openai = parts.uri.path().starts_with(serving::PREFIX);
-    let (rule, is_grpc) = match (rule, method, pattern) {
-        (Some(rule), ..) => (rule, method.is_some()),
-        (None, Some(_), _) => return Status::unimplemented("").into_http::<Body>(),
-        (None, None, Some(_)) => return no_route(StatusCode::METHOD_NOT_ALLOWED, is_openai),
-        (None, None, None) => return no_route(StatusCode::NOT_FOUND, is_openai),
+    let protocol = Protocol::of(parts.uri.path(), pattern);
+    let rule = match (rule, pattern) {
+        (Some(rule), _) => rule,
+        (None, Some(_)) => return protocol.no_route(StatusCode::METHOD_NOT_ALLOWED),
+        (None, None) => return protocol.no_route(StatusCode::NOT_FOUND),
     };
-    let (passage, identified) = Passage::begin(coordinator, rule, is_grpc, &parts);
-    if let Err(error) = passage.admit(&parts, identified) {
-        return passage.refuse(error, body, is_openai).await;
+    let (passage, identified) = Passage::begin(coordinator, rule, protocol, &parts);
+    if let Err(error) = passage.admit(&parts, identified).await {
+        return passage.refuse(error, body).await;
     }
     parts.extensions.insert(passage.caller.clone());
     let is_guarded = passage.proof != Proof::Local && rule.open != Open::All;
@@ -95,7 +96,7 @@ async fn pass(
         let response = next.run(Request::from_parts(parts, body)).await;
         passage.audit(failure_of(&response).as_ref());
         // The reply to a change has no stream, and a user may revoke their own token.
-        let ending = if is_grpc { Ending::Trailers } else { Ending::Error };
+        let ending = if protocol == Protocol::Grpc { Ending::Trailers } else { Ending::Error };
         let is_guarded = is_guarded && !rule.changes;
         response.map(|body| if is_guarded { guard(body, &passage, ending) } else { body })
     };
@@ -104,7 +105,7 @@ async fn pass(
     }
     // A change reaches the audit log even if its client hangs up.
     let handled = tokio::spawn(handle).await;
-    handled.unwrap_or_else(|error| respond(is_grpc, Error::from(error).into()))
+    handled.unwrap_or_else(|error| protocol.error(error.into()))
 }
 
 impl Passage {
@@ -112,7 +113,7 @@ impl Passage {
     fn begin(
         coordinator: Arc<Coordinator>,
         rule: Rule,
-        is_grpc: bool,
+        protocol: Protocol,
         parts: &Parts,
     ) -> (Self, Result<(), Error>) {
         let proof =
@@ -123,32 +124,33 @@ impl Passage {
             Err(error) => (Identity::Anonymous, Err(error)),
         };
         let caller = Caller::new(identity);
-        if !is_grpc {
+        if protocol != Protocol::Grpc {
             caller.set_subject(parts.uri.path());
         }
         let (address, access_changes) = (headers::address(parts), fleet.access_changes);
         let has_ended = AtomicBool::new(false);
         let passage =
-            Self { coordinator, rule, is_grpc, proof, caller, address, access_changes, has_ended };
+            Self { coordinator, rule, protocol, proof, caller, address, access_changes, has_ended };
         (passage, identified)
     }
 
     /// Returns an error unless the request may reach its handler.
-    fn admit(&self, parts: &Parts, identified: Result<(), Error>) -> Result<(), Error> {
+    async fn admit(&self, parts: &Parts, identified: Result<(), Error>) -> Result<(), Error> {
         headers::require_own_origin(parts)?;
         let Some(security) = &self.coordinator.security else {
             // Programs may reach the port through a tunnel with any name. Browsers use gRPC's
             // method POST only with an origin.
-            let is_program = self.is_grpc && !parts.headers.contains_key(header::ORIGIN);
+            let is_grpc = self.protocol == Protocol::Grpc;
+            let is_program = is_grpc && !parts.headers.contains_key(header::ORIGIN);
             let is_program = is_program && parts.method == axum::http::Method::POST;
-            let is_open = is_program || (self.rule.open == Open::All && !self.is_grpc);
+            let is_open = is_program || (self.rule.open == Open::All && !is_grpc);
             return if is_open { Ok(()) } else { headers::require_local_host(parts) };
         };
         if self.rule.open == Open::All {
             return Ok(());
         }
         identified?;
-        security.count_request(&self.caller.to_string(), Instant::now())?;
+        self.count_request(security).await?;
         match (self.rule.open, self.caller.identity()) {
             (Open::All, _) | (Open::Agents | Open::AgentsAnd(_), Identity::Agent(_)) => Ok(()),
             (Open::Users(role) | Open::AgentsAnd(role), _) => {
@@ -161,19 +163,32 @@ impl Passage {
         }
     }
 
-    async fn refuse(self, error: Error, body: Body, is_openai: bool) -> Response {
-        if self.is_grpc && self.rule.is_named {
+    /// Returns an error if the caller sends too many requests.
+    async fn count_request(&self, security: &Security) -> Result<(), Error> {
+        if self.protocol != Protocol::Hub {
+            return security.count_request(&self.caller.to_string(), Instant::now());
+        }
+        // The hub's clients send two requests for each file, and after a 429 they use a stale cache.
+        // They are slowed down instead, and leave the allowance of the user's commands alone.
+        let (sender, deadline) = (format!("{} (hub)", self.caller), Instant::now() + RATE_WAIT);
+        loop {
+            let now = Instant::now();
+            match security.count_request(&sender, now) {
+                Err(_) if now < deadline => tokio::time::sleep(RATE_POLL).await,
+                counted => return counted,
+            }
+        }
+    }
+
+    async fn refuse(self, error: Error, body: Body) -> Response {
+        if self.protocol == Protocol::Grpc && self.rule.is_named {
             let read = axum::body::to_bytes(body, NAMED_BYTES_MAX);
             if let Ok(Ok(frame)) = tokio::time::timeout(NAMED_WITHIN, read).await {
                 self.caller.set_subject(subject_of(&frame));
             }
         }
         self.record(Some(&Status::unknown(error.to_string())));
-        if is_openai {
-            ApiError::from(error).into_response()
-        } else {
-            respond(self.is_grpc, error.into())
-        }
+        self.protocol.error(error)
     }
 
     /// Returns an error if a change since `checked` took away what the request has relied on.
@@ -222,19 +237,7 @@ impl Passage {
     }
 }
 
-fn no_route(status: StatusCode, is_openai: bool) -> Response {
-    let expected = "expected GET /v1/models, POST /v1/completions or POST /v1/chat/completions";
-    match is_openai {
-        true => ApiError::new(status, "unknown_route", expected).into_response(),
-        false => status.into_response(),
-    }
-}
-
-fn respond(is_grpc: bool, status: Status) -> Response {
-    if is_grpc { status.into_http() } else { error_response(status) }
-}
-
-/// Returns the error of a reply. Both kinds of handlers leave it among the extensions.
+/// Returns the error of a reply. Every handler leaves it among the extensions.
 fn failure_of(response: &Response) -> Option<Status> {
     let code = response.status();
     let unexplained = || (!code.is_success()).then(|| Status::invalid_argument(code.to_string()));

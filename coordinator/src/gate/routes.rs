@@ -125,7 +125,13 @@ pub(super) fn http(method: &Method, pattern: &str) -> Option<Rule> {
             "/api/fleet" | "/events/fleet" => read("see the fleet"),
             "/api/jobs" => read("list jobs"),
             "/api/results" => read("list results"),
-            "/v1/models" | "/v1/models/{*id}" => read("list models"),
+            "/v1/models" | "/v1/models/{*id}" | "/api/models" => read("list models"),
+            "/api/whoami-v2" => read("log in"),
+            "/api/models/{owner}/{repo}"
+            | "/api/models/{owner}/{repo}/revision/{revision}"
+            | "/api/models/{owner}/{repo}/tree/{revision}"
+            | "/api/models/{owner}/{repo}/tree/{revision}/{*path}"
+            | "/{owner}/{repo}/resolve/{revision}/{*path}" => read("download models"),
             "/api/sweeps" | "/api/sweeps/{name}" => read("see sweeps"),
             "/api/jobs/{id}" | "/api/jobs/{id}/files/{*name}" | "/events/jobs/{id}" => READ_JOB,
             _ => return None,

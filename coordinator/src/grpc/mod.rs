@@ -50,7 +50,8 @@ pub(crate) async fn serve(
 ) -> Result<(), tonic::transport::Error> {
     let stopping = coordinator.stopping.clone();
     // Browsers and other clients of HTTP/1.1 use the same port.
-    let page = crate::web::router(Arc::clone(&coordinator));
+    let page = crate::web::router(Arc::clone(&coordinator))
+        .merge(crate::hub_api::router(Arc::clone(&coordinator)));
     let access = AccessServer::new(access::Access::new(Arc::clone(&coordinator)));
     let fleet = FleetServer::new(fleet::Fleet::new(Arc::clone(&coordinator)))
         .max_decoding_message_size(FLEET_REQUEST_BYTES_MAX);

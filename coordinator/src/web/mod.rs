@@ -65,7 +65,7 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
 }
 
 /// Adds headers that keep foreign scripts and frames away.
-async fn add_security_headers(request: Request, next: Next) -> Response {
+pub(crate) async fn add_security_headers(request: Request, next: Next) -> Response {
     let mut response = next.run(request).await;
     let headers = response.headers_mut();
     for (name, value) in [

@@ -13,6 +13,8 @@ mod ending;
 mod sizing;
 mod target;
 
+pub(crate) use target::{best_job, last_job, makes_model};
+
 pub use ending::{Ending, ServerUse, ended_before, ending};
 pub use sizing::{new_server, server_for};
 pub use target::{Base, NameError, Reader, Target, is_adapter_served_by, names, resolve};

@@ -154,7 +154,7 @@ pub fn is_adapter_served_by(state: &State, agent: &AgentName, blob: BlobHash) ->
     !servers.is_empty() && state.results().iter().filter_map(|id| state.job(*id)).any(is_served)
 }
 
-fn makes_model(job: &Job) -> bool {
+pub(crate) fn makes_model(job: &Job) -> bool {
     matches!(job.spec.work, Work::Train { .. } | Work::Merge(_))
 }
 
@@ -183,7 +183,7 @@ fn result_of(state: &State, job: &Job) -> Result<Target, NameError> {
 }
 
 /// Returns the best trial. Whoever cannot read all trials does not learn which one that is.
-fn best_job<'a>(
+pub(crate) fn best_job<'a>(
     state: &'a State,
     reader: &dyn Reader,
     sweep: &Sweep,
@@ -198,7 +198,7 @@ fn best_job<'a>(
 
 /// Returns the newest training or merge of the reader's last submission. An earlier sweep or
 /// pipeline may have created jobs since.
-fn last_job<'a>(state: &'a State, reader: &dyn Reader) -> Option<&'a Job> {
+pub(crate) fn last_job<'a>(state: &'a State, reader: &dyn Reader) -> Option<&'a Job> {
     let parent_ms = |job: &Job| {
         let has_job = |stage: &Stage| match stage {
             Stage::Job { job: id, reused: false } => *id == job.id,

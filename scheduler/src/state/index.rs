@@ -11,6 +11,7 @@ use fleetune_shared::{
 };
 use imbl::{OrdMap, OrdSet};
 
+use super::models::ModelIndex;
 use super::usage::CurrentUsage;
 use super::{Agent, Avoid, CloneOnWrite, Job, Phase};
 use crate::calibration::EstimateKey;
@@ -31,6 +32,8 @@ pub(crate) struct Index {
     pub(crate) phases: OrdMap<JobPhase, OrdSet<JobId>>,
     /// Jobs with a stored result.
     pub(crate) results: OrdSet<JobId>,
+    /// Training jobs by base model and user.
+    pub(crate) models: ModelIndex,
     /// Servers, also those that have ended.
     pub(crate) servers: OrdSet<JobId>,
     /// Jobs by sweep.
@@ -172,6 +175,7 @@ impl Index {
         if job.has_result() {
             self.results.insert(job.id);
         }
+        self.models.add(job);
         if job.spec.server().is_some() {
             self.servers.insert(job.id);
         }
@@ -197,6 +201,7 @@ impl Index {
     pub(super) fn remove(&mut self, job: &Job) {
         remove_from_set(&mut self.phases, &job.phase.kind(), &job.id);
         self.results.remove(&job.id);
+        self.models.remove(job);
         self.servers.remove(&job.id);
         if let Some(sweep) = &job.spec.sweep {
             remove_from_set(&mut self.sweeps, sweep, &job.id);

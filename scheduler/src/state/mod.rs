@@ -26,6 +26,7 @@ mod index;
 mod job;
 mod lifecycle;
 mod membership;
+mod models;
 mod pipeline;
 mod record;
 mod removal;

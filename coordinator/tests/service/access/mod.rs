@@ -1,6 +1,7 @@
 //! Access control on a coordinator with TLS and tokens.
 
 mod endings;
+mod hub_api;
 mod routes;
 mod visibility;
 

@@ -103,6 +103,13 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("GET /events/jobs/{id}", none(), READERS, false),
         ("GET /v1/models", none(), USERS, false),
         ("GET /v1/models/{*id}", none(), USERS, false),
+        ("GET /api/whoami-v2", none(), USERS, false),
+        ("GET /api/models", none(), USERS, false),
+        ("GET /api/models/{owner}/{repo}", none(), READERS, false),
+        ("GET /api/models/{owner}/{repo}/revision/{revision}", none(), READERS, false),
+        ("GET /api/models/{owner}/{repo}/tree/{revision}", none(), READERS, false),
+        ("GET /api/models/{owner}/{repo}/tree/{revision}/{*path}", none(), READERS, false),
+        ("GET /{owner}/{repo}/resolve/{revision}/{*path}", none(), READERS, false),
         ("POST /v1/completions", none(), "soa", false),
         ("POST /v1/chat/completions", none(), "soa", false),
         ("POST /api/plan", new_job(), READERS, false),
@@ -131,7 +138,7 @@ fn declared() -> BTreeSet<String> {
         }
     }
     // A path is the first argument of `route`, or the first field in the list of pages.
-    let page = files("src/web") + &files("src/serving");
+    let page = files("src/web") + &files("src/serving") + &files("src/hub_api");
     for (at, _) in page.match_indices("(\"/") {
         let (path, rest) = page[at + 2..].split_once('"').unwrap();
         let rest = rest.lines().next().unwrap();
@@ -174,6 +181,8 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
         let route = pattern.replace("{version}/{name}", "1/style.css").replace("{id}", "1");
         let route =
             route.replace("{name}", "sweep").replace("{*name}", "file").replace("{*id}", "base:1");
+        let route = route.replace("{owner}/{repo}", "jobs/1").replace("{revision}", "main");
+        let route = route.replace("{*path}", "file");
         let route = if route.contains("/events/") { route + "?step=0&lines=0" } else { route };
         for (letter, sender) in ALL.chars().zip(&senders) {
             let before = rig.audit().len();
@@ -183,8 +192,10 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
             let is_unknown = reply.headers.get("grpc-status").is_some_and(|code| code == "12");
             // The models of others are unknown.
             let is_hidden = route.contains("base:1") && is_allowed && !READERS.contains(letter);
+            // The job has no result yet.
+            let is_empty = pattern.contains("{repo}") && is_allowed;
             assert!(
-                !is_unknown && [404, 405].contains(&reply.status) == is_hidden,
+                !is_unknown && [404, 405].contains(&reply.status) == (is_hidden || is_empty),
                 "{route} by {letter}"
             );
             let lines = &rig.audit()[before..];

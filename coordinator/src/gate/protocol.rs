@@ -1,0 +1,63 @@
+//! Protocols of the port, each with its own shape of errors.
+
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use tonic::Status;
+
+use crate::error::Error;
+use crate::hub_api::{self, HubApiError};
+use crate::serving::{self, ApiError};
+use crate::web::error_response;
+
+/// Start of the paths of all gRPC methods.
+pub(super) const GRPC_PREFIX: &str = "/fleetune.v1.";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Protocol {
+    Grpc,
+    /// The web page and its JSON.
+    Web,
+    OpenAi,
+    /// Read routes of the Hugging Face hub.
+    Hub,
+}
+
+impl Protocol {
+    /// Returns the protocol of a request. `pattern` is the path of its route, if it has one.
+    pub(super) fn of(path: &str, pattern: Option<&str>) -> Self {
+        match pattern.unwrap_or(path) {
+            _ if path.starts_with(GRPC_PREFIX) => Self::Grpc,
+            route if route.starts_with(serving::PREFIX) => Self::OpenAi,
+            route if hub_api::is_path(route) => Self::Hub,
+            _ => Self::Web,
+        }
+    }
+
+    pub(super) fn error(self, error: Error) -> Response {
+        match self {
+            Self::Grpc => Status::from(error).into_http(),
+            Self::Web => error_response(error.into()),
+            Self::OpenAi => ApiError::from(error).into_response(),
+            Self::Hub => HubApiError::from(error).into_response(),
+        }
+    }
+
+    /// Returns the reply for a path or a method without a rule.
+    pub(super) fn no_route(self, status: StatusCode) -> Response {
+        match self {
+            Self::Grpc => Status::unimplemented("").into_http::<Body>(),
+            Self::Web => status.into_response(),
+            Self::OpenAi => {
+                let expected =
+                    "expected GET /v1/models, POST /v1/completions or POST /v1/chat/completions";
+                ApiError::new(status, "unknown_route", expected).into_response()
+            }
+            Self::Hub => {
+                let expected = "this endpoint is a fleet and not the public hub; it lists and \
+                    sends the models jobs/NUMBER, sweeps/NAME and bases/NUMBER";
+                HubApiError::new(status, expected).into_response()
+            }
+        }
+    }
+}

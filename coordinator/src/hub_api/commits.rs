@@ -1,0 +1,106 @@
+//! Commits for requests: from the fleet's state, or from an earlier reply.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use fleetune_scheduler::repos::{self, Commit, Repo, RepoError, Revision, Sha, Source};
+use fleetune_scheduler::serving::Reader;
+use fleetune_scheduler::state::State;
+use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
+
+use super::error::HubApiError;
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::raft::ProposeError;
+use crate::requests::Caller;
+
+/// Maximum number of remembered commits.
+const REMEMBERED_MAX: usize = 1024;
+/// Time to wait for a leader. Clients wait 10 s, and do not repeat every request after a 503.
+const ELECTION_WAIT: Duration = Duration::from_secs(8);
+const ELECTION_POLL: Duration = Duration::from_millis(100);
+
+/// Commits of the latest replies, newest first. A client asks for a name once and then for each
+/// file by the commit, while the name may move on and the state may drop a checkpoint.
+#[derive(Default)]
+pub(super) struct Commits(Mutex<VecDeque<(Key, Arc<Commit>)>>);
+
+#[derive(PartialEq)]
+struct Key {
+    sha: Sha,
+    repo: Repo,
+    user: Option<String>,
+}
+
+impl Key {
+    fn new(caller: &Caller, repo: &Repo, sha: &Sha) -> Self {
+        Self { sha: sha.clone(), repo: repo.clone(), user: caller.name().map(Into::into) }
+    }
+}
+
+impl Commits {
+    /// Returns the commit of a repository at a revision, if the caller may read it. May block.
+    pub(super) fn find(
+        &self,
+        coordinator: &Coordinator,
+        state: &State,
+        caller: &Caller,
+        (repo, revision): (&Repo, &Revision),
+    ) -> Result<Arc<Commit>, HubApiError> {
+        let is_readable = |commit: &Arc<Commit>| {
+            let job = state.job(commit.job);
+            job.is_some_and(|job| job.files_removed_ms.is_none() && caller.can_read(job))
+        };
+        let remembered = match revision {
+            Revision::Commit(sha) => self.recall(&Key::new(caller, repo, sha)).filter(is_readable),
+            _ => None,
+        };
+        let commit = match remembered {
+            Some(commit) => commit,
+            None => Arc::new(repos::find(state, caller, repo, revision)?),
+        };
+        // The gate ends the reply when this permission ends.
+        caller.require_read(state, commit.job, "read its files")?;
+        if commit.source == Source::Checkpoint {
+            // The check also extends the retention of blobs that the job no longer refers to.
+            coordinator.require_blobs(&commit.files).map_err(|error| match error {
+                Error::Unready(_) => HubApiError::from(RepoError::NoRevision(format!(
+                    "the checkpoint {} of job {} is no longer stored",
+                    commit.sha, commit.job
+                ))),
+                error => error.into(),
+            })?;
+        }
+        self.remember(Key::new(caller, repo, &commit.sha), Arc::clone(&commit));
+        Ok(commit)
+    }
+
+    fn recall(&self, key: &Key) -> Option<Arc<Commit>> {
+        self.0.lock().iter().find(|(known, _)| known == key).map(|(_, commit)| Arc::clone(commit))
+    }
+
+    fn remember(&self, key: Key, commit: Arc<Commit>) {
+        let mut commits = self.0.lock();
+        commits.retain(|(known, _)| *known != key);
+        commits.push_front((key, commit));
+        commits.truncate(REMEMBERED_MAX);
+    }
+}
+
+/// Reads a state with all acknowledged changes on a blocking thread, after an election if need be.
+pub(super) async fn read<T: Send + 'static>(
+    coordinator: &Arc<Coordinator>,
+    read: impl FnOnce(&Coordinator, &State) -> T + Send + 'static,
+) -> Result<T, Error> {
+    let deadline = Instant::now() + ELECTION_WAIT;
+    while let Err(error) = coordinator.node.read_barrier().await {
+        if !matches!(error, ProposeError::NotLeader) || Instant::now() >= deadline {
+            return Err(error.into());
+        }
+        tokio::time::sleep(ELECTION_POLL).await;
+    }
+    let coordinator = Arc::clone(coordinator);
+    Ok(spawn_blocking(move || coordinator.state(|state| read(&coordinator, state))).await?)
+}

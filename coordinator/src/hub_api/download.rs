@@ -1,0 +1,97 @@
+//! Replies with the bytes of a file.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::response::{AppendHeaders, IntoResponse, Response};
+use fleetune_blobs::BlobStore;
+use fleetune_proto::blob::stream_blob;
+use fleetune_scheduler::repos::Commit;
+use fleetune_shared::BlobHash;
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio_stream::StreamExt;
+
+use super::error::{COMMIT, HubApiError};
+use super::range::Part;
+use crate::error::Error;
+
+/// Maximum number of downloads at once. Each buffers a few chunks.
+const DOWNLOADS_MAX: usize = 256;
+/// Time that a download waits for another to end. Clients wait 10 s for a reply.
+const TURN_WAIT: Duration = Duration::from_secs(4);
+
+/// Downloads under way.
+pub(super) struct Downloads {
+    blobs: BlobStore,
+    turns: Arc<Semaphore>,
+}
+
+impl Downloads {
+    pub(super) fn new(blobs: BlobStore) -> Self {
+        Self { blobs, turns: Arc::new(Semaphore::new(DOWNLOADS_MAX)) }
+    }
+
+    /// Answers GET or HEAD for a file of a commit.
+    pub(super) async fn reply(
+        &self,
+        commit: &Commit,
+        path: &str,
+        method: &Method,
+        request: &HeaderMap,
+    ) -> Result<Response, HubApiError> {
+        let file = commit.file(path).ok_or_else(|| HubApiError::no_entry(commit, path))?;
+        let (size, etag) = (file.bytes.0, format!("\"{}\"", file.blob));
+        let text = |name| request.get(name).and_then(|value| value.to_str().ok());
+        let is_cached = text(header::IF_NONE_MATCH).is_some_and(|tags| tags.contains(&etag));
+        // The name may have moved since the client got the first part.
+        let is_same = text(header::IF_RANGE).is_none_or(|tag| tag == etag);
+        let asked = text(header::RANGE).filter(|_| is_same && method == Method::GET);
+        let identity = [
+            (header::ETAG, etag),
+            (COMMIT, commit.sha.to_string()),
+            (header::CACHE_CONTROL, "private, no-cache".into()),
+        ];
+        if is_cached {
+            return Ok((StatusCode::NOT_MODIFIED, identity).into_response());
+        }
+        let (status, range, place) = match asked.map_or(Part::Whole, |it| Part::of(it, size)) {
+            Part::Whole => (StatusCode::OK, 0..size, None),
+            Part::Bytes(range) => {
+                let place = format!("bytes {}-{}/{size}", range.start, range.end - 1);
+                (StatusCode::PARTIAL_CONTENT, range, Some((header::CONTENT_RANGE, place)))
+            }
+            Part::Unsatisfiable => {
+                let message = format!("the range is outside of the {size} bytes of `{path}`");
+                let error = HubApiError::new(StatusCode::RANGE_NOT_SATISFIABLE, message);
+                return Err(error.with(header::CONTENT_RANGE, format!("bytes */{size}")));
+            }
+        };
+        let content = [
+            (header::CONTENT_LENGTH, (range.end - range.start).to_string()),
+            (header::ACCEPT_RANGES, "bytes".into()),
+            // No browser shows a user's file as a page of this origin.
+            (header::CONTENT_TYPE, "application/octet-stream".into()),
+            (header::CONTENT_DISPOSITION, "attachment".into()),
+        ];
+        let body =
+            if method == Method::GET { self.body(file.blob, range).await? } else { Body::empty() };
+        Ok((status, identity, content, AppendHeaders(place), body).into_response())
+    }
+
+    /// Streams verified chunks. A damaged chunk breaks the reply off.
+    async fn body(&self, blob: BlobHash, range: Range<u64>) -> Result<Body, Error> {
+        let turn = tokio::time::timeout(TURN_WAIT, Arc::clone(&self.turns).acquire_owned()).await;
+        let turn = turn.ok().and_then(Result::ok).ok_or(Error::Busy)?;
+        let store = self.blobs.clone();
+        let opened = spawn_blocking(move || store.open_complete(blob)).await??;
+        let store = self.blobs.clone();
+        let failed = move |error| Error::from(store.read_error(blob, error));
+        let chunks = opened.chunks(range.start, range.end - range.start).map_err(&failed)?;
+        let chunks = stream_blob(chunks, turn, move |error| failed(error).into());
+        Ok(Body::from_stream(chunks.map(|chunk| chunk.map(|chunk| chunk.bytes))))
+    }
+}

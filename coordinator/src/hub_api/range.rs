@@ -1,0 +1,80 @@
+//! The header `Range` (RFC 9110, section 14), with one range of bytes.
+
+use std::ops::Range;
+
+/// Part of a file that a request asks for.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Part {
+    Whole,
+    /// At least one byte, within the file.
+    Bytes(Range<u64>),
+    /// The range contains no byte of the file.
+    Unsatisfiable,
+}
+
+impl Part {
+    /// Returns the part of a file of `size` bytes. A server may ignore the header, and does so for
+    /// a malformed one, another unit, and several ranges.
+    pub(super) fn of(header: &str, size: u64) -> Self {
+        match bounds(header, size) {
+            None => Self::Whole,
+            Some(range) if range.is_empty() => Self::Unsatisfiable,
+            Some(range) => Self::Bytes(range),
+        }
+    }
+}
+
+fn bounds(header: &str, size: u64) -> Option<Range<u64>> {
+    match header.strip_prefix("bytes=")?.trim().split_once('-')? {
+        ("", length) => Some(size.saturating_sub(number(length)?)..size),
+        (first, "") => Some(number(first)?..size),
+        (first, last) => {
+            let (first, last) = (number(first)?, number(last)?);
+            (first <= last).then(|| first..last.saturating_add(1).min(size))
+        }
+    }
+}
+
+/// Parses digits. A number that overflows lies beyond every file.
+fn number(digits: &str) -> Option<u64> {
+    let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+    is_number.then(|| digits.parse().unwrap_or(u64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_follow_the_standard() {
+        for (header, part) in [
+            ("bytes=4-", Part::Bytes(4..10)),
+            ("bytes=4-4", Part::Bytes(4..5)),
+            ("bytes=0-99999999999999999999999", Part::Bytes(0..10)),
+            ("bytes=-3", Part::Bytes(7..10)),
+            ("bytes=-30", Part::Bytes(0..10)),
+            ("bytes=10-", Part::Unsatisfiable),
+            ("bytes=-0", Part::Unsatisfiable),
+            ("bytes=5-4", Part::Whole),
+            ("bytes=0-1,4-5", Part::Whole),
+            ("lines=1-", Part::Whole),
+        ] {
+            assert_eq!(Part::of(header, 10), part, "{header}");
+        }
+        assert_eq!(Part::of("bytes=5000000000-", 1 << 33), Part::Bytes(5_000_000_000..1 << 33));
+    }
+
+    #[test]
+    fn no_header_gives_bytes_outside_of_the_file() {
+        let pieces = ["", "-", ",", " ", "+", "0", "1", "9", "18446744073709551615", "é"];
+        for number in 0..10_000 {
+            let piece = |place| pieces[number / place % pieces.len()];
+            let header = format!("bytes={}", [1, 10, 100, 1000].map(piece).concat());
+            for size in [0, 1, 10, u64::MAX] {
+                if let Part::Bytes(range) = Part::of(&header, size) {
+                    assert!(range.start < range.end && range.end <= size, "{header} of {size}");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Routes of the hub and their handlers. Every route needs a rule in `gate/routes.rs`.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, Query, State};
+use axum::http::{HeaderMap, Method, Uri, header};
+use axum::response::{AppendHeaders, IntoResponse, Response};
+use axum::routing::get;
+use axum::{Extension, Json, Router, middleware};
+use fleetune_scheduler::repos::{self, Commit, Repo, RepoError, Revision};
+use fleetune_scheduler::state::{Job, Refusal};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::commits::{Commits, read};
+use super::download::Downloads;
+use super::error::HubApiError;
+use super::listing;
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::requests::Caller;
+use crate::web::add_security_headers;
+
+type Reply<T = Json<Value>> = Result<T, HubApiError>;
+
+/// Shared data of all requests.
+struct Hub {
+    coordinator: Arc<Coordinator>,
+    commits: Commits,
+    downloads: Downloads,
+}
+
+/// Returns the routes of the hub.
+pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
+    let downloads = Downloads::new(coordinator.blobs.clone());
+    Router::new()
+        .route("/api/whoami-v2", get(whoami))
+        .route("/api/models", get(list))
+        .route("/api/models/{owner}/{repo}", get(info))
+        .route("/api/models/{owner}/{repo}/revision/{revision}", get(info))
+        .route("/api/models/{owner}/{repo}/tree/{revision}", get(tree))
+        .route("/api/models/{owner}/{repo}/tree/{revision}/{*path}", get(tree))
+        .route("/{owner}/{repo}/resolve/{revision}/{*path}", get(resolve))
+        .layer(middleware::from_fn(add_security_headers))
+        .with_state(Arc::new(Hub { coordinator, commits: Commits::default(), downloads }))
+}
+
+/// Returns whether a path or a route's pattern is one of the hub, also one that a fleet lacks.
+pub(crate) fn is_path(path: &str) -> bool {
+    let below_api = path.strip_prefix("/api/").and_then(|rest| rest.split('/').next());
+    matches!(below_api, Some("models" | "datasets" | "repos" | "whoami-v2"))
+        || path.contains("/resolve/")
+}
+
+/// Parameters in the path of a request about one repository.
+#[derive(Deserialize)]
+struct Place {
+    owner: String,
+    repo: String,
+    revision: Option<String>,
+    /// File or folder; empty for the root.
+    #[serde(default)]
+    path: String,
+}
+
+impl Hub {
+    /// Finds the commit of a request, and passes it to `take` with its job.
+    async fn with_commit<T: Send + 'static>(
+        self: &Arc<Self>,
+        caller: Caller,
+        place: &Place,
+        take: impl FnOnce(&Job, Arc<Commit>) -> T + Send + 'static,
+    ) -> Reply<T> {
+        let Place { owner, repo, revision, .. } = place;
+        let repo = Repo::parse(owner, repo).ok_or_else(|| {
+            RepoError::NoRepo(format!("`{repo}` names no job, expected {owner}/7 or {owner}/last"))
+        })?;
+        let revision = revision.as_deref().map_or(Revision::Main, Revision::from);
+        let hub = Arc::clone(self);
+        read(&self.coordinator, move |coordinator, state| {
+            let commit = hub.commits.find(coordinator, state, &caller, (&repo, &revision))?;
+            let job =
+                state.job(commit.job).ok_or(Error::Refused(Refusal::UnknownJob(commit.job)))?;
+            Ok(take(job, commit))
+        })
+        .await?
+    }
+}
+
+async fn whoami(Extension(caller): Extension<Caller>) -> Json<Value> {
+    let name = caller.user().map_or_else(|| caller.to_string(), ToString::to_string);
+    Json(json!({"name": name, "type": "user", "orgs": []}))
+}
+
+async fn list(
+    State(hub): State<Arc<Hub>>,
+    Extension(caller): Extension<Caller>,
+    Query(query): Query<Vec<(String, String)>>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Reply<Response> {
+    let asked = listing::read_query(query)?;
+    let (models, next) = read(&hub.coordinator, move |_, state| {
+        let page = repos::list(state, &caller, &asked);
+        let model = |(job, commit): &(&Job, Commit)| {
+            listing::summary(&format!("jobs/{}", job.id), job, commit)
+        };
+        (page.results.iter().map(model).collect::<Value>(), page.next)
+    })
+    .await?;
+    let scheme = if hub.coordinator.security.is_some() { "https" } else { "http" };
+    let host = uri.authority().map(|authority| authority.as_str());
+    let host = host.or_else(|| headers.get(header::HOST)?.to_str().ok());
+    let host = host.ok_or_else(|| Error::Invalid("the request lacks the header Host".into()))?;
+    let link =
+        |cursor| (header::LINK, listing::next_link(&format!("{scheme}://{host}"), &uri, cursor));
+    Ok((AppendHeaders(next.map(link)), Json(models)).into_response())
+}
+
+async fn info(
+    State(hub): State<Arc<Hub>>,
+    Extension(caller): Extension<Caller>,
+    Path(place): Path<Place>,
+) -> Reply {
+    let id = format!("{}/{}", place.owner, place.repo);
+    hub.with_commit(caller, &place, move |job, commit| Json(listing::info(&id, job, &commit))).await
+}
+
+#[derive(Deserialize)]
+struct TreeQuery {
+    #[serde(default)]
+    recursive: String,
+}
+
+async fn tree(
+    State(hub): State<Arc<Hub>>,
+    Extension(caller): Extension<Caller>,
+    Path(place): Path<Place>,
+    Query(query): Query<TreeQuery>,
+) -> Reply {
+    let commit = hub.with_commit(caller, &place, |_, commit| commit).await?;
+    let is_recursive = matches!(query.recursive.as_str(), "true" | "True" | "1");
+    let folder = place.path.trim_end_matches('/');
+    let entries = commit.tree(folder, is_recursive);
+    let entries = entries.ok_or_else(|| HubApiError::no_entry(&commit, &format!("{folder}/")))?;
+    Ok(Json(entries.iter().map(listing::entry).collect()))
+}
+
+async fn resolve(
+    State(hub): State<Arc<Hub>>,
+    Extension(caller): Extension<Caller>,
+    Path(place): Path<Place>,
+    method: Method,
+    headers: HeaderMap,
+) -> Reply<Response> {
+    let commit = hub.with_commit(caller, &place, |_, commit| commit).await?;
+    hub.downloads.reply(&commit, &place.path, &method, &headers).await
+}

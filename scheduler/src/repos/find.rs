@@ -1,0 +1,203 @@
+//! Search for the commit that a repository and a revision stand for.
+
+use fleetune_shared::{InputRole, JobId, Weights};
+use thiserror::Error;
+
+use super::commit::{Commit, Sha, Source};
+use super::name::{Repo, Revision};
+use crate::serving::{NameError, Reader, best_job, last_job, makes_model};
+use crate::state::{Job, Phase, Refusal, State};
+
+/// Maximum number of jobs that are searched for an earlier commit of a name that moves.
+const EARLIER_JOBS_MAX: usize = 2_000;
+
+/// Reason why a repository and a revision stand for no files.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum RepoError {
+    /// The job or sweep does not exist, or it has no such files yet or any more.
+    #[error("{0}")]
+    NoRepo(String),
+    /// The repository lacks the revision.
+    #[error("{0}")]
+    NoRevision(String),
+    /// The reader may not read the job, or not all trials of the sweep.
+    #[error("{0}")]
+    Private(String),
+}
+
+/// Returns the files of a repository at a revision.
+///
+/// # Errors
+/// [`RepoError::Private`] comes first, so that the others reveal nothing about another user's job.
+pub fn find(
+    state: &State,
+    reader: &dyn Reader,
+    repo: &Repo,
+    revision: &Revision,
+) -> Result<Commit, RepoError> {
+    let job = current_job(state, reader, repo, revision);
+    let is_base = matches!(repo, Repo::Base(_) | Repo::Model(_));
+    match revision {
+        Revision::Commit(sha) => {
+            if let Err(error @ RepoError::Private(_)) = job {
+                return Err(error);
+            }
+            let current = job.as_ref().ok().copied();
+            let earlier = std::iter::once_with(|| earlier_jobs(state, reader, repo)).flatten();
+            let jobs = current.into_iter().chain(earlier).filter(|job| reader.may_read(job));
+            let mut commits = jobs.flat_map(|job| commits(job, is_base));
+            let found = commits.find(|commit| commit.sha == *sha);
+            found.ok_or_else(|| no_commit(state, reader, repo, sha, job.err()))
+        }
+        // transformers asks for an adapter's base at the revision of the adapter.
+        Revision::Main | Revision::Checkpoint(_) if is_base => base(job?),
+        Revision::Other(_) if matches!(repo, Repo::Model(_)) => base(job?),
+        Revision::Main => result(job?),
+        Revision::Checkpoint(choice) => checkpoint(job?, *choice),
+        Revision::Other(name) => job.and(Err(RepoError::NoRevision(format!(
+            "`{name}` is no revision, expected main, latest, best or the 40 digits of a commit"
+        )))),
+    }
+}
+
+/// Returns the job that a repository stands for now, if the reader may read it and it has files.
+fn current_job<'a>(
+    state: &'a State,
+    reader: &dyn Reader,
+    repo: &Repo,
+    revision: &Revision,
+) -> Result<&'a Job, RepoError> {
+    let job = match repo {
+        Repo::Job(Some(id)) | Repo::Base(Some(id)) => {
+            state.job(*id).ok_or_else(|| RepoError::NoRepo(Refusal::UnknownJob(*id).to_string()))?
+        }
+        Repo::Job(None) | Repo::Base(None) => last_job(state, reader)
+            .ok_or_else(|| RepoError::NoRepo("you have submitted no training or merge".into()))?,
+        Repo::Sweep(name) => best_trial(state, reader, name)?,
+        Repo::Model(name) => newest_with_model(state, reader, name, revision)?,
+    };
+    let id = job.id;
+    if !reader.may_read(job) {
+        return Err(RepoError::Private(format!(
+            "job {id} is not yours; its owner or an admin can share it with `fleetune job share \
+             {id} --with NAME`"
+        )));
+    }
+    let why = match job.files_removed_ms {
+        _ if !makes_model(job) => format!("its kind is {}", job.spec.work.kind()),
+        Some(_) => "its files were removed".into(),
+        None => return Ok(job),
+    };
+    Err(RepoError::NoRepo(format!("job {id} has no model: {why}")))
+}
+
+fn best_trial<'a>(state: &'a State, reader: &dyn Reader, name: &str) -> Result<&'a Job, RepoError> {
+    let unknown = || RepoError::NoRepo(Refusal::UnknownSweep(name.into()).to_string());
+    best_job(state, reader, state.sweep(name).ok_or_else(unknown)?).map_err(|error| match error {
+        NameError::Unknown => RepoError::Private(format!(
+            "sweep `{name}` is not yours, and not all its trials are shared with you"
+        )),
+        error => RepoError::NoRepo(error.to_string()),
+    })
+}
+
+/// Returns the reader's own newest job with a model, because anybody can give any files its name.
+fn newest_with_model<'a>(
+    state: &'a State,
+    reader: &dyn Reader,
+    name: &str,
+    revision: &Revision,
+) -> Result<&'a Job, RepoError> {
+    let names = match revision {
+        Revision::Other(tag) => vec![format!("{name}@{tag}")],
+        _ => vec![name.to_owned(), format!("{name}@main")],
+    };
+    let newest = |name: &String| state.jobs_with_model(name, reader.name(), 1).pop();
+    names.iter().filter_map(newest).max_by_key(|job| job.id).ok_or_else(|| {
+        RepoError::NoRepo(format!(
+            "no job of yours has the unchanged files of `{}`; this endpoint is a fleet and not the \
+             public hub, and `bases/NUMBER` is the base of a job",
+            names[0]
+        ))
+    })
+}
+
+/// Returns the jobs that a repository may have stood for, newest first.
+fn earlier_jobs<'a>(state: &'a State, reader: &dyn Reader, repo: &Repo) -> Vec<&'a Job> {
+    match repo {
+        Repo::Job(Some(_)) | Repo::Base(Some(_)) => Vec::new(),
+        Repo::Job(None) | Repo::Base(None) => {
+            let is_own = |job: &&Job| reader.name().is_none_or(|name| name == job.spec.user);
+            state.jobs().rev().filter(is_own).take(EARLIER_JOBS_MAX).collect()
+        }
+        Repo::Sweep(name) => {
+            let ids = state.in_sweep(name).into_iter().rev().take(EARLIER_JOBS_MAX);
+            ids.filter_map(|id| state.job(id)).collect()
+        }
+        Repo::Model(name) => state.jobs_with_model(name, reader.name(), EARLIER_JOBS_MAX),
+    }
+}
+
+/// Iterates over the commits that a job has now.
+fn commits(job: &Job, is_base: bool) -> impl Iterator<Item = Commit> {
+    let is_stored = makes_model(job) && job.files_removed_ms.is_none();
+    let found = match (is_stored, is_base) {
+        (false, _) => Vec::new(),
+        (true, true) => vec![base(job)],
+        (true, false) => {
+            vec![result(job), checkpoint(job, Weights::Latest), checkpoint(job, Weights::Best)]
+        }
+    };
+    found.into_iter().flatten()
+}
+
+/// Returns the error for a commit that was not found. `of_repo` is the repository's own error.
+fn no_commit(
+    state: &State,
+    reader: &dyn Reader,
+    repo: &Repo,
+    sha: &Sha,
+    of_repo: Option<RepoError>,
+) -> RepoError {
+    // A job has only some files of the public commit. Clients would cache them as all of it.
+    if let Repo::Model(name) = repo
+        && let [job] = state.jobs_with_model(&format!("{name}@{sha}"), reader.name(), 1)[..]
+    {
+        let JobId(id) = job.id;
+        return RepoError::NoRevision(format!("{sha} is a commit of the hub; load `bases/{id}`"));
+    }
+    of_repo.unwrap_or_else(|| {
+        RepoError::NoRevision(format!("no stored files of this repository have the commit {sha}"))
+    })
+}
+
+fn base(job: &Job) -> Result<Commit, RepoError> {
+    let model = job.spec.inputs.iter().filter(|input| input.role == InputRole::Model);
+    let files: Vec<_> = model.map(|input| input.file.clone()).collect();
+    if files.is_empty() {
+        return Err(RepoError::NoRepo(format!("job {} has no files of a base", job.id)));
+    }
+    Ok(Commit::new(job.id, Source::Base, files))
+}
+
+pub(super) fn result(job: &Job) -> Result<Commit, RepoError> {
+    if let Phase::Succeeded { artifact, .. } = &job.phase {
+        return Ok(Commit::new(job.id, Source::Result, artifact.files.clone()));
+    }
+    let hint = job.stored_checkpoint().map_or("", |_| "; the revision `latest` is its checkpoint");
+    let (id, phase) = (job.id, job.phase.as_str());
+    Err(RepoError::NoRepo(format!("job {id} has no result: its phase is {phase}{hint}")))
+}
+
+fn checkpoint(job: &Job, choice: Weights) -> Result<Commit, RepoError> {
+    let stored = job.stored_checkpoint();
+    if let Some(weights) = stored.and_then(|checkpoint| checkpoint.weights(choice)) {
+        return Ok(Commit::new(job.id, Source::Checkpoint, weights.files));
+    }
+    let why = match stored {
+        Some(_) => "has no such weights in its checkpoint; `best` needs an evaluation",
+        None if job.has_result() => "keeps no checkpoint; the revision `main` is its result",
+        None => "has no checkpoint",
+    };
+    Err(RepoError::NoRevision(format!("job {} {why}", job.id)))
+}
