@@ -1,0 +1,49 @@
+"""Starts a fleet with TLS and tokens: a coordinator, and an agent that computes on the CPU."""
+
+import json
+import os
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from programs import TIMEOUT_SECONDS, free_port, run
+
+PROGRAM = "fleetune-under-test"
+
+
+@contextmanager
+def started(env: dict[str, str], *command: object) -> Iterator[subprocess.Popen[bytes]]:
+    with subprocess.Popen([str(word) for word in command], env=env, stdout=subprocess.DEVNULL) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+def fleetune(env: dict[str, str], *arguments: object) -> Any:
+    return json.loads(run(PROGRAM, "--output", "json", *arguments, env=env))
+
+
+def wait_until(what: str, holds: Callable[[], object]) -> None:
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not holds():
+        assert time.monotonic() < deadline, f"gave up waiting until {what}"
+        time.sleep(0.05)
+
+
+@contextmanager
+def secured_fleet(home: Path) -> Iterator[dict[str, str]]:
+    """Runs the fleet with its data in `home`, and yields the environment of the submitter `ann`."""
+    admin = {"PATH": os.environ["PATH"], "HOME": str(home.resolve()), "RUST_LOG": "warn"}
+    port = free_port()
+    with started(admin, PROGRAM, "coordinator", "--listen", f"0.0.0.0:{port}"):
+        ask = [PROGRAM, "token", "list"]
+        wait_until("the coordinator answers", lambda: subprocess.run(ask, env=admin, capture_output=True, check=False).returncode == 0)
+        join = fleetune(admin, "token", "create", "--agent")["token"]
+        token = fleetune(admin, "token", "create", "--user", "ann", "--role", "submitter")["token"]
+        with started(admin, PROGRAM, "agent", "--join", f"127.0.0.1:{port}", "--token", join, "--device", "cpu", "--vram", "2GiB"):
+            wait_until("the agent has joined", lambda: fleetune(admin, "agents"))
+            yield admin | {"FLEETUNE_COORDINATOR": f"https://127.0.0.1:{port}", "FLEETUNE_TOKEN": token}
