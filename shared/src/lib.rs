@@ -23,6 +23,7 @@ mod gpu_time;
 mod history;
 mod id;
 mod job;
+mod job_weights;
 mod limits;
 mod model_merge;
 mod order;

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::{
     Accuracy, AgentName, Artifact, Attempt, AttemptRecord, BatchChange, ByteSize, Device, Estimate,
     FailureKind, Gpu, GpuFamily, Input, JobId, JobLimit, Lineage, ModelSpec, Offer, PeakSource,
-    Ratio, RewardProgress, StepMetrics, Stop, SweepView, Telemetry, TrainSummary, Weights,
+    Ratio, RewardProgress, StepMetrics, Stop, SweepView, Telemetry, TrainSummary,
 };
 
 /// Phase of a job, for users and scripts.
@@ -158,19 +158,6 @@ pub struct JobView {
     /// Jobs that have evaluated the result, oldest first.
     #[serde(default)]
     pub evaluations: Vec<JobId>,
-}
-
-impl JobView {
-    /// Returns the chosen weights of the checkpoint. Without a choice, it returns the result, or
-    /// else the latest weights.
-    #[must_use]
-    pub fn weights(&self, choice: Option<Weights>) -> Option<Artifact> {
-        let of_checkpoint = |choice| self.checkpoint.as_ref()?.weights(choice);
-        match choice {
-            Some(choice) => of_checkpoint(choice),
-            None => self.artifact.clone().or_else(|| of_checkpoint(Weights::Latest)),
-        }
-    }
 }
 
 /// Short view of a job for lists, without recipe, inputs and attempts.

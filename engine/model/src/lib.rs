@@ -59,7 +59,7 @@ pub use fleetune_compute::{EngineError, Result};
 pub use log_probs::{Policy, TokenLogps};
 pub use noise::DropoutState;
 pub use policy::{PolicyGradient, PolicyTokens};
-pub use save::{save, save_adapter, save_checkpoint, save_plain_adapter};
+pub use save::{save, save_adapter, save_checkpoint, save_plain_adapter, saves_canonical_tensors};
 pub use slot::AdapterSlot;
 pub use trainable::{Role, Trainable};
 pub use weights::files::{TOKENIZER_FILES, copy_companion, files_of, has_weights, join_templates};

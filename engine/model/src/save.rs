@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::adapter::disk::write_files;
 use crate::weights::files::{CONFIG, SINGLE, edit_json, has_weights};
-use crate::weights::model_file::ModelFile;
+use crate::weights::model_file::{ModelFile, placement_of};
 use crate::weights::save::{save_config_and_tokenizer, write_tensors};
 use crate::{EngineError, Model, Result, WeightFiles};
 
@@ -45,6 +45,22 @@ pub fn save_checkpoint(dir: &Path, model: &Model, base: &Path) -> Result<()> {
     write_tensors(&dir.join(SINGLE), model.stored(), None)?;
     let dtype = model.stored().next().map_or(Dtype::F32, |(_, embedding)| embedding.dtype());
     save_companions(dir, model, base, dtype)
+}
+
+/// Returns whether [`save`] gives every tensor the name and shape that [`save_checkpoint`] gives it.
+///
+/// # Errors
+/// If `base` cannot be read.
+pub fn saves_canonical_tensors(model: &Model, base: &Path) -> Result<bool> {
+    let source = has_weights(base)?.then(|| WeightFiles::open(base)).transpose()?;
+    let placement = placement_of(model.spec(), source.as_ref());
+    Ok(model.stored().all(|(name, tensor)| match placement.parts.get(name).map(Vec::as_slice) {
+        None => true,
+        Some([part]) => {
+            part.name == name && part.shape == tensor.entry(name).shape && !part.transposed
+        }
+        Some(_) => false,
+    }))
 }
 
 fn check_unquantized(model: &Model) -> Result<()> {

@@ -1,55 +1,108 @@
-//! Best model so far, as a file of its trainable parameters in f32.
+//! Best weights so far, in a hidden folder of the output folder.
 //!
-//! Every later checkpoint contains a copy, so that a run resumed from a single checkpoint can still
-//! restore its best model.
+//! Every later checkpoint links to its files. A run that is resumed from a single checkpoint can
+//! therefore restore its best model, and a run that is stopped can end with it.
 
 use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use fleetune_model::Model;
+use fleetune_shared::{TrainOrder, TrainSummary, Weights};
 
+use crate::report::{self, REPORT};
+use crate::result::{self, WEIGHTS};
+use crate::setup::Setup;
 use crate::{EngineError, Result, trained_values};
 
-/// File name in a checkpoint.
-const NAME: &str = "best.safetensors";
+/// Trainable tensors under their own names, for `load_best_model_at_end`.
+const TRAINABLES: &str = "best.safetensors";
 
-/// Returns the path of the file in the output folder.
-fn file_of(out: &Path) -> PathBuf {
-    out.join(".best.safetensors")
+/// Returns the folder of the files, which have the names of a result's.
+fn folder_of(out: &Path) -> PathBuf {
+    out.join(".best")
 }
 
-/// Saves the current trainable parameters as the best model.
-pub(super) fn save(out: &Path, model: &Model) -> Result<()> {
-    let path = file_of(out);
-    let unfinished = path.with_extension("tmp");
-    trained_values::write(&unfinished, &Vec::from_iter(model.trainables()))?;
-    fs::rename(&unfinished, &path).map_err(|e| EngineError::io(&path, e))
+/// Saves the current weights as the best, with the summary of the run up to them.
+pub(super) fn save(
+    order: &TrainOrder,
+    setup: &Setup,
+    model: &Model,
+    summary: &TrainSummary,
+) -> Result<()> {
+    let folder = empty_folder(&order.out)?;
+    let adapter = setup.adapter.as_ref();
+    result::save_weights(&folder, model, adapter, &order.model)?;
+    report::save(&folder, summary)?;
+    if !setup.recipe.evaluation.best.load_at_end {
+        return Ok(());
+    }
+    let trainables = folder.join(TRAINABLES);
+    if adapter.is_none() && result::is_resumable(model, adapter, &order.model)? {
+        let whole = folder.join(result::MODEL);
+        return link(&whole, &trainables).map_err(|e| EngineError::io(&trainables, e));
+    }
+    trained_values::write(&trainables, &Vec::from_iter(model.trainables()))
 }
 
-/// Copies the best model into an unfinished checkpoint.
-pub(super) fn copy_into(checkpoint: &Path, out: &Path) -> Result<()> {
-    copy(&file_of(out), &checkpoint.join(NAME))
+/// Adds the best weights, those of step `best`, to the unfinished checkpoint of `step`.
+pub(super) fn add_to(checkpoint: &Path, out: &Path, best: u64, step: u64) -> Result<()> {
+    let folder = folder_of(out);
+    // The checkpoint of the best step has the weights already.
+    let names = names(best).filter(|(own, _)| best != step || *own == REPORT);
+    for (own, in_checkpoint) in names {
+        link_if_any(&folder.join(own), &checkpoint.join(in_checkpoint))?;
+    }
+    Ok(())
 }
 
-/// Copies the best model from the checkpoint that a run resumes from.
-pub(super) fn copy_from(checkpoint: &Path, out: &Path) -> Result<()> {
-    copy(&checkpoint.join(NAME), &file_of(out))
+/// Takes the best weights, those of the earlier step `best`, from the checkpoint that a run resumes
+/// from. A checkpoint of a release has at most their trainable tensors.
+pub(super) fn take_from(checkpoint: &Path, out: &Path, best: u64) -> Result<()> {
+    let folder = empty_folder(out)?;
+    names(best).try_for_each(|(own, name)| link_if_any(&checkpoint.join(name), &folder.join(own)))
 }
 
-fn copy(from: &Path, to: &Path) -> Result<()> {
-    fs::copy(from, to).map(|_| ()).map_err(|e| EngineError::io(from, e))
+/// Returns the names that files may have in the folder, each with its name in a checkpoint.
+fn names(step: u64) -> impl Iterator<Item = (&'static str, String)> {
+    let prefix = Weights::Best.file_prefix(step);
+    let of_result = WEIGHTS.into_iter().chain([REPORT]);
+    let of_result = of_result.map(move |name| (name, format!("{prefix}{name}")));
+    of_result.chain([(TRAINABLES, TRAINABLES.to_owned())])
 }
 
 /// Restores the parameters of the best model.
 pub(super) fn restore(out: &Path, model: &mut Model) -> Result<()> {
-    trained_values::read(&file_of(out), model.trainables_mut())
+    trained_values::read(&folder_of(out).join(TRAINABLES), model.trainables_mut())
 }
 
-/// Deletes the file at the end of the run.
+/// Deletes the files, at the end of a run or before its start.
 pub(super) fn remove(out: &Path) -> Result<()> {
-    let path = file_of(out);
-    match fs::remove_file(&path) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(EngineError::io(&path, e)),
-        _ => Ok(()),
+    let folder = folder_of(out);
+    // The releases kept one file, which an interrupted run left behind.
+    for removed in [fs::remove_dir_all(&folder), fs::remove_file(out.join(".best.safetensors"))] {
+        match removed {
+            Err(e) if e.kind() != ErrorKind::NotFound => return Err(EngineError::io(&folder, e)),
+            _ => {}
+        }
     }
+    Ok(())
+}
+
+/// Replaces the folder by an empty one. Checkpoints share its files, so none is written twice.
+fn empty_folder(out: &Path) -> Result<PathBuf> {
+    remove(out)?;
+    let folder = folder_of(out);
+    fs::create_dir(&folder).map_err(|e| EngineError::io(&folder, e))?;
+    Ok(folder)
+}
+
+fn link_if_any(from: &Path, to: &Path) -> Result<()> {
+    let linked = from.try_exists().and_then(|exists| if exists { link(from, to) } else { Ok(()) });
+    linked.map_err(|e| EngineError::io(from, e))
+}
+
+/// Makes a hard link, or a copy where the file system has none.
+fn link(from: &Path, to: &Path) -> io::Result<()> {
+    fs::hard_link(from, to).or_else(|_| fs::copy(from, to).map(drop))
 }

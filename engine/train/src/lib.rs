@@ -22,6 +22,7 @@ pub mod objective;
 mod objective_runner;
 mod observer;
 pub mod optim;
+mod report;
 mod result;
 mod resume;
 mod rollout;
@@ -35,7 +36,7 @@ pub mod unsupported;
 
 pub use fleetune_compute::{EngineError, Result};
 pub use observer::Observer;
-pub use result::publish;
+pub use report::publish;
 pub use resume::resumed_recipe;
 pub use run::train;
 pub use trained::TrainedPart;

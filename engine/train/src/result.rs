@@ -1,51 +1,54 @@
-//! Result files of a run: a PEFT adapter or a complete model, and the report.
+//! Result files of a run: a PEFT adapter or a complete model.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 
-use fleetune_model::Model;
-use fleetune_model::{TOKENIZER_FILES, copy_companion};
+use fleetune_model::{Model, TOKENIZER_FILES, copy_companion, write_stop_tokens};
 use fleetune_model::{save_adapter, save_plain_adapter};
-use fleetune_shared::{AdapterConfig, compat};
-use serde::Serialize;
+use fleetune_shared::{AdapterConfig, TrainOrder, Weights};
 
+use crate::setup::Setup;
 use crate::{EngineError, Result};
 
-const REPORT: &str = "report.json";
+pub(super) const MODEL: &str = "model.safetensors";
+/// Files that hold the weights of an adapter or a model. The others stay the same during a run.
+pub(super) const WEIGHTS: [&str; 3] = ["adapter_config.json", "adapter_model.safetensors", MODEL];
 const TEMPLATE: &str = "chat_template.jinja";
-const UNFINISHED: &str = ".result.tmp";
 
-/// Writes the adapter, or the complete model with its configuration and tokenizer, into `folder`.
-pub(super) fn save(
+/// Writes all files of the result but its report into `folder`.
+pub(super) fn save(folder: &Path, order: &TrainOrder, setup: &Setup, model: &Model) -> Result<()> {
+    save_weights(folder, model, setup.adapter.as_ref(), &order.model)?;
+    save_text_settings(folder, order, setup)
+}
+
+/// Writes the files of [`save`] into a checkpoint. If training cannot resume from them, the weights
+/// get the prefix of [`Weights::Latest`], and those of training get their names.
+pub(super) fn save_in_checkpoint(
     folder: &Path,
+    order: &TrainOrder,
+    setup: &Setup,
     model: &Model,
-    adapter: Option<&AdapterConfig>,
-    base: &Path,
+    step: u64,
 ) -> Result<()> {
-    match adapter {
-        Some(config) => save_adapter(folder, model, config),
-        None => fleetune_model::save_checkpoint(folder, model, base),
+    let (adapter, base) = (setup.adapter.as_ref(), &order.model);
+    save_weights(folder, model, adapter, base)?;
+    if !is_resumable(model, adapter, base)? {
+        let prefix = Weights::Latest.file_prefix(step);
+        for name in WEIGHTS.into_iter().filter(|name| (*name == MODEL) == adapter.is_none()) {
+            let (from, to) = (folder.join(name), folder.join(format!("{prefix}{name}")));
+            fs::rename(&from, to).map_err(|e| EngineError::io(&from, e))?;
+        }
+        match adapter {
+            Some(config) => save_adapter(folder, model, config)?,
+            None => fleetune_model::save_checkpoint(folder, model, base)?,
+        }
     }
+    save_text_settings(folder, order, setup)
 }
 
-/// Writes the chat template used in training next to the weights, so that inference uses the same
-/// one.
-pub(super) fn save_template(folder: &Path, template: Option<&str>) -> Result<()> {
-    let Some(template) = template else { return Ok(()) };
-    let path = folder.join(TEMPLATE);
-    fs::write(&path, template).map_err(|e| EngineError::io(&path, e))
-}
-
-/// Copies the tokenizer of the model `base`, which has tokens that the original model lacks.
-pub(super) fn save_tokenizer(folder: &Path, base: &Path) -> Result<()> {
-    // Results have no subfolders.
-    let names = TOKENIZER_FILES.into_iter().filter(|name| !name.contains('/'));
-    names.into_iter().try_for_each(|name| copy_companion(base, folder, name))
-}
-
-/// Writes the final result like [`save`]. The adapter is converted so that it fits the original
-/// base.
-pub(super) fn save_final(
+/// Writes the adapter, converted so that it fits the original base, or the complete model with its
+/// configuration and tokenizer.
+pub(super) fn save_weights(
     folder: &Path,
     model: &Model,
     adapter: Option<&AdapterConfig>,
@@ -57,38 +60,32 @@ pub(super) fn save_final(
     }
 }
 
-/// Publishes a result: `fill` writes it into a temporary folder, and the files are moved into `out`
-/// when they are on disk.
-///
-/// The report is moved last, so its presence means that the result is complete.
-pub fn publish<S: Serialize>(out: &Path, fill: impl FnOnce(&Path) -> Result<S>) -> Result<S> {
-    let unfinished = out.join(UNFINISHED);
-    if unfinished.exists() {
-        fs::remove_dir_all(&unfinished).map_err(|e| EngineError::io(&unfinished, e))?;
+/// Returns whether [`save_weights`] writes the trainable tensors as training has them.
+pub(super) fn is_resumable(
+    model: &Model,
+    adapter: Option<&AdapterConfig>,
+    base: &Path,
+) -> Result<bool> {
+    match adapter {
+        Some(config) => Ok(!config.init_lora_weights.changes_base()),
+        None => fleetune_model::saves_canonical_tensors(model, base),
     }
-    fs::create_dir_all(&unfinished).map_err(|e| EngineError::io(&unfinished, e))?;
-    // The error of `fill` matters more, and the next call removes what is left.
-    let summary = fill(&unfinished).inspect_err(|_| drop(fs::remove_dir_all(&unfinished)))?;
-    let report = serde_json::to_value(&summary).and_then(|mut report| {
-        compat::add_old_keys(compat::SUMMARY, &mut report);
-        serde_json::to_vec_pretty(&report)
-    });
-    report
-        .map_err(std::io::Error::other)
-        .and_then(|report| {
-            let path = unfinished.join(REPORT);
-            fs::write(&path, report)?;
-            let mut files = fs::read_dir(&unfinished)?
-                .map(|entry| Ok(entry?.file_name()))
-                .collect::<std::io::Result<Vec<_>>>()?;
-            files.sort_by_key(|name| name == REPORT);
-            for name in files {
-                File::open(unfinished.join(&name))?.sync_all()?;
-                fs::rename(unfinished.join(&name), out.join(&name))?;
-            }
-            fs::remove_dir(&unfinished)?;
-            File::open(out)?.sync_all()
-        })
-        .map_err(|e| EngineError::io(out, e))?;
-    Ok(summary)
+}
+
+/// Writes the added tokens, the chat template and the stop tokens of training next to the weights,
+/// so that inference uses the same ones.
+fn save_text_settings(folder: &Path, order: &TrainOrder, setup: &Setup) -> Result<()> {
+    if setup.adapter.is_some() && setup.recipe.file().adds_tokens() {
+        // Results have no subfolders.
+        let mut names = TOKENIZER_FILES.into_iter().filter(|name| !name.contains('/'));
+        names.try_for_each(|name| copy_companion(&order.model, folder, name))?;
+    }
+    if let Some(template) = &setup.template {
+        let path = folder.join(TEMPLATE);
+        fs::write(&path, template).map_err(|e| EngineError::io(&path, e))?;
+    }
+    if setup.adapter.is_none() {
+        write_stop_tokens(folder, &setup.ends.ids())?;
+    }
+    Ok(())
 }

@@ -21,7 +21,7 @@ pub use self::in_training::check_metric;
 pub use self::read::TaskFile;
 pub use self::scores::Scores;
 pub use self::task::Task;
-use crate::result::publish;
+use crate::report::publish;
 use crate::{EngineError, Observer, Result};
 
 /// Name of the file with the results.

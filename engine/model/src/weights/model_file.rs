@@ -44,8 +44,7 @@ impl<'a> ModelFile<'a> {
         source: Option<&'a WeightFiles>,
         tensors: &[TensorEntry],
     ) -> Result<Self> {
-        let placement =
-            source.map_or_else(|| Placement::published(spec), |it| it.placement().for_copy(spec));
+        let placement = placement_of(spec, source);
         let mut left = Vec::new();
         for TensorEntry { name, dtype, shape } in tensors {
             let whole = Part::whole(name, shape);
@@ -121,6 +120,11 @@ impl<'a> ModelFile<'a> {
         std::fs::rename(&self.partial, &path).map_err(|e| EngineError::io(&path, e))?;
         Ok(self.dtype)
     }
+}
+
+/// Returns the names and layouts of a model that is made from `source`.
+pub(crate) fn placement_of(spec: &ModelSpec, source: Option<&WeightFiles>) -> Placement {
+    source.map_or_else(|| Placement::published(spec), |it| it.placement().for_copy(spec))
 }
 
 /// Writes `matrix`, `[out, inner]`, as `[inner, out]`.

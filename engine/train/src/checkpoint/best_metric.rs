@@ -17,6 +17,9 @@ pub struct BestMetric {
     /// Value of `metric_for_best_model` in the last evaluation.
     #[serde(default)]
     pub metric_last: Option<f64>,
+    /// Optimizer step of the last evaluation; `None` also in checkpoints of the releases.
+    #[serde(default)]
+    pub step_last: Option<u64>,
 }
 
 /// Result of one evaluation.
@@ -46,6 +49,7 @@ impl BestMetric {
         } else {
             self.evaluations_without_improvement + 1
         };
+        self.step_last = Some(step);
         if gain > 0.0 {
             self.best = Some(BestEval { step, value });
         }

@@ -2,10 +2,13 @@
 //!
 //! ```text
 //!   out/checkpoint-120/   adapter_config.json, adapter_model.safetensors   (or model.safetensors)
+//!                         report.json, …           rest of a result, and the best weights
 //!                         optimizer.safetensors    moments and step count
 //!                         state.json               progress, recipe, hashes of model and data
 //!                         manifest.json            BLAKE3 hash of every file, written last
 //! ```
+//!
+//! [`Artifact::weights`](fleetune_shared::Artifact::weights) selects the files of a result.
 //!
 //! A checkpoint is written under a temporary name, synced to disk, then renamed. Older checkpoints
 //! are deleted only afterwards. Incomplete checkpoints are refused.

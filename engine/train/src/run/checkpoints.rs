@@ -8,7 +8,7 @@ use fleetune_shared::{BasicError, TrainerEvent};
 use super::progress::Run;
 use crate::checkpoint::{self, Occasion};
 use crate::step_source::Halt;
-use crate::{EngineError, Observer, Result, best, result};
+use crate::{EngineError, Observer, Result, best, report, result};
 
 pub(super) const OPTIMIZER: &str = "optimizer.safetensors";
 
@@ -34,15 +34,26 @@ impl Run<'_> {
     /// Writes a checkpoint and returns the name of its folder.
     pub(super) fn write_checkpoint(&mut self) -> Result<String> {
         let _phase = Phase::begin("writing a checkpoint", 0);
-        let best = self.best_step();
-        checkpoint::write(&self.order.out, &self.state, |folder| {
-            result::save(folder, &self.model, self.setup.adapter.as_ref(), &self.order.model)?;
-            if best.is_some_and(|best| best != self.state.step) {
-                best::copy_into(folder, &self.order.out)?;
+        let (out, step, summary) = (&self.order.out, self.state.step, self.summary_so_far());
+        checkpoint::write(out, &self.state, |folder| {
+            result::save_in_checkpoint(folder, self.order, self.setup, &self.model, step)?;
+            report::save(folder, &summary)?;
+            if let Some(best) = self.state.best_metric.best {
+                best::add_to(folder, out, best.step, step)?;
             }
             self.source.save(folder)?;
             self.optimizer.save(&folder.join(OPTIMIZER))
         })
+    }
+
+    /// Keeps the current weights as the best. A whole model is large, so it is kept only if the recipe
+    /// restores it.
+    pub(super) fn keep_best(&self) -> Result<()> {
+        if self.setup.adapter.is_none() && !self.setup.recipe.evaluation.best.load_at_end {
+            return Ok(());
+        }
+        let _phase = Phase::begin("writing the best weights", 0);
+        best::save(self.order, self.setup, &self.model, &self.summary_so_far())
     }
 
     /// Ends the run early and returns its error. After a stop or a failed reward, the last completed

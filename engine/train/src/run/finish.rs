@@ -1,41 +1,29 @@
 //! End of a run: its summary, and its result or the checkpoint of its pause.
 
 use fleetune_compute::memory;
-use fleetune_model::write_stop_tokens;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::eval_metric_name;
 use fleetune_shared::{BestEvaluation, PeakSource, TrainSummary, TrainerEvent};
 
-use super::progress::{Run, Timing};
+use super::progress::Run;
 use crate::checkpoint::State;
-use crate::{Observer, Result, best, result};
+use crate::{Observer, Result, best, report, result};
 
 impl Run<'_> {
     /// Ends a run that has no further step.
-    pub(super) fn finish(
-        mut self,
-        timing: Timing,
-        observer: &mut dyn Observer,
-    ) -> Result<TrainSummary> {
+    pub(super) fn finish(mut self, observer: &mut dyn Observer) -> Result<TrainSummary> {
         if self.pauses() {
-            let summary = self.summary(timing);
+            let summary = self.summary();
             let folder = self.write_checkpoint()?;
             observer.event(TrainerEvent::Paused { folder, summary: summary.clone() });
             return Ok(summary);
         }
         self.choose_result(observer)?;
-        let summary = self.summary(timing);
+        let summary = self.summary();
         let Self { order, setup, model, .. } = &self;
-        let summary = result::publish(&order.out, |folder| {
+        let summary = report::publish(&order.out, |folder| {
             let _phase = Phase::begin("writing the result", 0);
-            result::save_final(folder, model, setup.adapter.as_ref(), &order.model)?;
-            if setup.adapter.is_some() && setup.recipe.file().adds_tokens() {
-                result::save_tokenizer(folder, &order.model)?;
-            }
-            result::save_template(folder, setup.template.as_deref())?;
-            if setup.adapter.is_none() {
-                write_stop_tokens(folder, &setup.ends.ids())?;
-            }
+            result::save(folder, order, setup, model)?;
             Ok(summary)
         })?;
         best::remove(&order.out)?;
@@ -67,8 +55,20 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn summary(&self, timing: Timing) -> TrainSummary {
-        let Self { order, setup, model, source, state, .. } = self;
+    /// Returns the summary for the current weights. It has the values of the last evaluation only if
+    /// no step followed it.
+    pub(super) fn summary_so_far(&self) -> TrainSummary {
+        let best_metric = self.state.best_metric;
+        let is_current = best_metric.step_last == Some(self.state.step);
+        TrainSummary {
+            eval_loss_last: best_metric.eval_loss_last.filter(|_| is_current),
+            eval_metric: best_metric.metric_last.filter(|_| is_current),
+            ..self.summary()
+        }
+    }
+
+    fn summary(&self) -> TrainSummary {
+        let Self { order, setup, model, source, state, timing, .. } = self;
         let (recipe, spec, plan) = (&setup.recipe, model.spec(), &model.memory_plan);
         let (State { totals, best_metric, .. }, stats) = (state, setup.data.stats());
         TrainSummary {

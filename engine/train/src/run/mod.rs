@@ -47,7 +47,7 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
     let (setup, model) = Setup::of(order, ops, earlier.as_ref(), observer)?;
     let mut run = open::open(order, &setup, model, resume.as_deref().zip(earlier), observer)?;
     match run.train(begun, observer) {
-        Ok(timing) => run.finish(timing, observer),
+        Ok(()) => run.finish(observer),
         Err(halt) => Err(run.halt(halt, observer)),
     }
 }

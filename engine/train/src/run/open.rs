@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::Instant;
 
 use fleetune_model::Model;
-use fleetune_shared::TrainOrder;
+use fleetune_shared::{TrainOrder, TrainerEvent};
 
 use super::checkpoints::OPTIMIZER;
-use super::progress::Run;
+use super::progress::{Run, Timing};
 use crate::checkpoint::{self, State};
 use crate::dataset_steps::DatasetSteps;
 use crate::metrics::{METRICS, StepLog};
@@ -56,6 +56,7 @@ pub(super) fn open<'a>(
     let optimizer = Optimizer::new(ops, recipe.optim, peak, recipe.seed, &order.out, trainables)?;
     // An interrupted run repeats the steps after this checkpoint.
     checkpoint::remove_after(&order.out, state.step)?;
+    best::remove(&order.out)?;
     // A step is logged after its evaluation, which an earlier resumed run may have completed.
     let logged = state.step - u64::from(state.unevaluated.is_some());
     let mut run = Run {
@@ -69,24 +70,33 @@ pub(super) fn open<'a>(
         pause_step: order.pause_at.map(|part| pause_step(part, steps_total)),
         saved_at: Instant::now(),
         timed_step: None,
+        timing: Timing::default(),
     };
     match folder {
         // A resumed run has already shown that it fits into memory.
-        Some(folder) => restore(&mut run, folder)?,
+        Some(folder) => restore(&mut run, folder, observer)?,
         None => run.source.begin(&mut run.model, observer).map_err(|halt| halt.into_error(0))?,
     }
     Ok(run)
 }
 
 /// Reads the optimizer, the best model and the source's files from a checkpoint.
-fn restore(run: &mut Run<'_>, folder: &Path) -> Result<()> {
+fn restore(run: &mut Run<'_>, folder: &Path, observer: &mut dyn Observer) -> Result<()> {
     run.optimizer.restore(&folder.join(OPTIMIZER), run.state.step)?;
-    match run.best_step() {
-        Some(step) if step == run.state.step => best::save(&run.order.out, &run.model)?,
-        Some(_) => best::copy_from(folder, &run.order.out)?,
+    let State { step, steps_total, best_metric, .. } = run.state;
+    match best_metric.best {
+        Some(best) if best.step == step => {
+            // A checkpoint of a release does not say when its last evaluation was.
+            run.state.best_metric.step_last = Some(step);
+            run.keep_best()?;
+        }
+        Some(best) => best::take_from(folder, &run.order.out, best.step)?,
         None => {}
     }
-    run.source.restore(folder)
+    run.source.restore(folder)?;
+    let message = format!("resuming from the checkpoint of step {step} of {steps_total}");
+    observer.event(TrainerEvent::Log { message });
+    Ok(())
 }
 
 /// Returns the step that completes a part of a run.

@@ -26,6 +26,7 @@ pub(super) struct Run<'a> {
     pub(super) saved_at: Instant,
     /// Step of the last checkpoint, if only the time caused it.
     pub(super) timed_step: Option<u64>,
+    pub(super) timing: Timing,
 }
 
 /// Steps of this process.

@@ -7,11 +7,11 @@ use fleetune_model::Trainable;
 use fleetune_shared::recipe::eval_metric_name;
 use fleetune_shared::{RewardProgress, StepMetrics, TrainerEvent};
 
-use super::progress::{Run, Timing};
+use super::progress::Run;
 use crate::evaluate::{EVAL_LOSS, is_due};
 use crate::optim::{Schedule, clip_factor};
 use crate::step_source::{Halt, Metrics, Step};
-use crate::{EngineError, Observer, Result, best, checkpoint};
+use crate::{EngineError, Observer, Result, checkpoint};
 
 impl Run<'_> {
     /// Runs all steps up to the end or the pause of a run that started at `begun`.
@@ -19,21 +19,20 @@ impl Run<'_> {
         &mut self,
         begun: Instant,
         observer: &mut dyn Observer,
-    ) -> Result<Timing, Halt> {
+    ) -> Result<(), Halt> {
         self.evaluate_first(observer)?;
         let (first, steps_total) = (self.state.step, self.state.steps_total);
         let schedule = Schedule::new(&self.setup.recipe.schedule, steps_total);
-        let mut timing = Timing::default();
         observer.event(TrainerEvent::Started { step: first, steps_total });
         self.conclude_step(observer)?;
         while self.has_next_step() {
             let (step_begun, learning_rate) = (Instant::now(), schedule.rate(self.state.step));
             let (step, grad_norm) = self.step(learning_rate, observer)?;
             let seconds = step_begun.elapsed().as_secs_f64();
-            timing.seconds += seconds;
-            timing.tokens += step.tokens as u64;
+            self.timing.seconds += seconds;
+            self.timing.tokens += step.tokens as u64;
             if self.state.step == first + 1 {
-                timing.seconds_to_first_step = begun.elapsed().as_secs_f64();
+                self.timing.seconds_to_first_step = begun.elapsed().as_secs_f64();
             }
             self.state.unevaluated = Some(StepMetrics {
                 step: self.state.step,
@@ -50,7 +49,7 @@ impl Run<'_> {
                 Halt::if_requested(observer)?;
             }
         }
-        Ok(timing)
+        Ok(())
     }
 
     /// Evaluates the model before the first step, if the recipe requests it.
@@ -134,20 +133,24 @@ impl Run<'_> {
     /// that halts during the evaluation repeats it when it is resumed.
     fn conclude_step(&mut self, observer: &mut dyn Observer) -> Result<(), Halt> {
         let Some(mut metrics) = self.state.unevaluated.clone() else { return Ok(()) };
-        let kept = self.evaluate(&mut metrics, observer)?;
+        let is_best = self.evaluate(&mut metrics, observer)?;
         self.state.unevaluated = None;
         self.state.totals.rewards = RewardProgress::after(self.state.totals.rewards, &metrics);
+        if is_best {
+            self.keep_best()?;
+        }
         self.log.append(&metrics)?;
         observer.event(TrainerEvent::Step(metrics));
         let (settings, unsaved) = (self.setup.recipe.checkpointing, self.saved_at.elapsed());
+        let kept = self.best_step() == Some(self.state.step);
         if let Some(occasion) = checkpoint::occasion(settings, self.state.step, kept, unsaved) {
             self.save(occasion, observer)?;
         }
         Ok(())
     }
 
-    /// Evaluates the model if due, and adds the results to `metrics`. Returns whether the model was
-    /// saved as the best so far.
+    /// Evaluates the model if due, and adds the results to `metrics`. Returns whether the model is
+    /// the best so far.
     fn evaluate(
         &mut self,
         metrics: &mut StepMetrics,
@@ -170,10 +173,6 @@ impl Run<'_> {
         best_metric.metric_last = value;
         let better = value.is_some_and(|value| best_metric.record(settings, step, value));
         metrics.extra.extend(found);
-        let keep = better && settings.best.load_at_end;
-        if keep {
-            best::save(&self.order.out, &self.model)?;
-        }
-        Ok(keep)
+        Ok(better)
     }
 }

@@ -108,7 +108,7 @@ fn a_run_ends_early_with_its_best_model() {
     let kept: Vec<u64> = (0..=20).filter(|s| scenario.has(&format!("checkpoint-{s}"))).collect();
     assert_eq!(kept, [best, (best + 6) / 3 * 3]);
     assert!(scenario.bytes(FILE) == scenario.bytes(&format!("checkpoint-{best}/{FILE}")));
-    assert!(!scenario.has(".best.safetensors"));
+    assert!(!scenario.has(".best"));
 }
 
 #[test]

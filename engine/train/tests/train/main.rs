@@ -19,6 +19,7 @@ mod run;
 mod smollm2;
 mod sparse_model;
 mod tasks;
+mod weights;
 
 use std::path::{Path, PathBuf};
 

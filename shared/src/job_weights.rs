@@ -1,0 +1,68 @@
+//! Weights that a job offers: those of its result, or of its checkpoint.
+
+use crate::view::JobView;
+use crate::{Artifact, Recipe, TrainSummary, Weights};
+
+impl JobView {
+    /// Returns the chosen weights, from the result if it has them, or else from the checkpoint.
+    /// Without a choice, it returns the result, or else the latest weights.
+    #[must_use]
+    pub fn weights(&self, choice: Option<Weights>) -> Option<Artifact> {
+        if choice.is_none() && self.artifact.is_some() {
+            return self.artifact.clone();
+        }
+        let choice = choice.unwrap_or(Weights::Latest);
+        let Ok(recipe) = Recipe::read(&self.recipe_json) else {
+            return self.checkpoint.as_ref()?.weights(choice);
+        };
+        let saved = self.checkpoint.as_ref().and_then(|it| it.weights_of_run(choice, &recipe));
+        let Some((result, summary)) = self.artifact.as_ref().zip(self.summary.as_ref()) else {
+            return saved;
+        };
+        let restores_best = recipe.evaluation.best.load_at_end
+            && self.stop.as_ref().is_none_or(|stop| stop.weights == Weights::Best);
+        of_ended_run(choice, (result, summary), restores_best, saved)
+    }
+}
+
+/// Returns the result or the weights `saved` in a checkpoint, whichever has the chosen step.
+fn of_ended_run(
+    choice: Weights,
+    (result, summary): (&Artifact, &TrainSummary),
+    restores_best: bool,
+    saved: Option<Artifact>,
+) -> Option<Artifact> {
+    let best = summary.best.as_ref().map(|best| best.step);
+    let step = match choice {
+        Weights::Latest => summary.steps,
+        Weights::Best => best?,
+    };
+    // A run that restores its best model reports the result with its last step.
+    if best.filter(|_| restores_best).unwrap_or(result.step) == step {
+        return Some(Artifact { step, ..result.clone() });
+    }
+    saved.filter(|saved| saved.step == step)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ArtifactKind, BestEvaluation};
+
+    #[test]
+    fn an_ended_run_gives_only_weights_of_the_chosen_step() {
+        let best = Some(BestEvaluation { step: 4, metric: "eval_loss".into(), value: 1.0 });
+        let summary = TrainSummary { steps: 9, best, ..TrainSummary::default() };
+        // The kinds tell the result from the checkpoint.
+        let (result, saved) = (ArtifactKind::Model, ArtifactKind::Adapter);
+        let at = |kind, step| Artifact { kind, step, files: Vec::new() };
+        let given = |choice, restores_best, step| {
+            of_ended_run(choice, (&at(result, 9), &summary), restores_best, Some(at(saved, step)))
+        };
+        assert_eq!(given(Weights::Latest, false, 8), Some(at(result, 9)));
+        assert_eq!(given(Weights::Latest, true, 8), None);
+        assert_eq!(given(Weights::Best, true, 2), Some(at(result, 4)));
+        assert_eq!(given(Weights::Best, false, 4), Some(at(saved, 4)));
+        assert_eq!(given(Weights::Best, false, 2), None);
+    }
+}
