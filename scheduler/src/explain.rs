@@ -273,11 +273,9 @@ impl<'a> ExplainContext<'a> {
             if let Some(conflict) = &gpu.reason {
                 return format!("`{}` {conflict} (anti-affinity)", gpu.agent);
             }
-            let jobs = if gpu.jobs == 1 { "job" } else { "jobs" };
-            return format!(
-                "`{}` has {} {jobs} and takes no more at once (max_jobs_per_gpu {})",
-                gpu.agent, gpu.jobs, gpu.jobs_max
-            );
+            let is_busy = gpus.iter().all(|gpu| gpu.verdict == Verdict::Full);
+            let which = if is_busy { "" } else { " that can take it" };
+            return format!("all GPUs{which} are busy");
         }
         if let Some(gpu) = some(Verdict::Unavailable).next() {
             let why = gpu.reason.as_deref().unwrap_or_default();

@@ -27,6 +27,7 @@ pub mod serving;
 mod sources;
 pub mod state;
 pub mod sweep;
+pub mod time_left;
 pub mod view;
 
 pub use liveness::Liveness;

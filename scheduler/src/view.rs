@@ -1,5 +1,7 @@
 //! Views of the state for clients.
 
+use std::collections::BTreeMap;
+
 use fleetune_shared::view::{
     AgentHistory, AgentView, CalibrationView, FailureView, HistoryView, JobSummary, JobView,
 };
@@ -191,6 +193,9 @@ pub(crate) fn summary(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
         gpu_ms: job.gpu_ms(context.now_ms()),
         model_name: recipe.map(|recipe| recipe.model.clone()),
         data_names: recipe.map(|recipe| recipe.data.paths.clone()).unwrap_or_default(),
+        private: false,
+        end_reason: None,
+        results: BTreeMap::new(),
     };
     if let Phase::Succeeded { summary: result, .. }
     | Phase::Paused { summary: result, .. }

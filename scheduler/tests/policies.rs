@@ -32,7 +32,7 @@ fn gpu_runs_one_job_by_default() {
     fleet.settle();
     assert_eq!((fleet.place(first), fleet.place(second)), (Some("one"), None));
     let why = fleet.explain(second);
-    assert_eq!(why.summary, "`one` has 1 job and takes no more at once (max_jobs_per_gpu 1)");
+    assert_eq!(why.summary, "all GPUs are busy");
     assert_eq!(why.gpus[0].verdict, Verdict::Full);
     assert!(why.hint.unwrap().contains("with --max-jobs-per-gpu 2 it would start there now"));
 

@@ -243,6 +243,15 @@ pub struct JobSummary {
     /// Data sets as the recipe names them.
     #[serde(default)]
     pub data_names: Vec<String>,
+    /// Whether the caller may not read the job, so that only its public fields are set.
+    #[serde(default)]
+    pub private: bool,
+    /// Reason why the coordinator has ended a server.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end_reason: Option<String>,
+    /// Values measured by an evaluation job.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub results: BTreeMap<String, f64>,
 }
 
 impl JobSummary {
@@ -256,6 +265,7 @@ impl JobSummary {
     /// Sets the metrics of a finished run.
     pub fn set_result(&mut self, summary: &TrainSummary) {
         self.vram_bytes_peak = Some(summary.memory_bytes_peak);
+        self.results.clone_from(&summary.results);
         // A merge has no steps, and so no loss.
         if self.kind == "train" {
             self.steps = Some(summary.steps);
@@ -311,6 +321,9 @@ impl From<&JobView> for JobSummary {
             device: job.device,
             model_name: text(&recipe["model_name_or_path"]),
             data_names: data.iter().filter_map(text).collect(),
+            private: false,
+            end_reason: None,
+            results: BTreeMap::new(),
         };
         if let Some(latest) = &job.latest {
             summary.set_latest(latest);

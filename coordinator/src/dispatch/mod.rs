@@ -22,7 +22,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::journal::LogLine;
+use crate::journal::{LogLine, SERVER_ENDS};
 use crate::notify::Notifier;
 use crate::raft::Event;
 use crate::recovery::Mark;
@@ -198,7 +198,7 @@ impl Dispatcher {
     async fn end_servers(&self, policy: Policy, now_ms: u64) {
         let Coordinator { servers, sessions, journal, .. } = &*self.coordinator;
         let cancel = |(job, why): (&Job, Ending)| {
-            let text = format!("the server ends: {why}");
+            let text = format!("{SERVER_ENDS}{why}");
             journal.log(job.id, &LogLine { attempt: job.attempt, at_ms: now_ms, text });
             Command::Cancel { job: job.id, now_ms }
         };

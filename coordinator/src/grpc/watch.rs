@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fleetune_proto::v1::{self, watch_event::Event};
+use fleetune_shared::JobId;
 use fleetune_shared::view::{JobPhase, JobSummary, JobView};
-use fleetune_shared::{JobId, StepMetrics};
-use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::MissedTickBehavior;
@@ -15,7 +14,7 @@ use tonic::Status;
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::journal::{LogLine, Tail};
+use crate::journal::{LogLine, Tail, TimelineEntry};
 use crate::requests::{Caller, Views};
 use crate::watchers::Subscription;
 
@@ -38,21 +37,19 @@ async fn send<T>(sender: &Sender<T>, what: Result<T, Status>) -> Result<(), Stre
     sender.send_timeout(what, IDLE_MAX).await.map_err(|_| StreamClosed)
 }
 
-/// Sends all remaining lines of a tail.
-async fn send_remaining<L, T>(
-    mut tail: Tail<L>,
+/// Sends all remaining lines of a reader, whose batches `next` returns.
+async fn send_remaining<R: Send + 'static, L: Send + 'static, T>(
+    mut reader: R,
+    next: fn(&mut R) -> Vec<L>,
     sender: &Sender<T>,
     message: impl Fn(L) -> T,
-) -> Result<Tail<L>, StreamClosed>
-where
-    L: DeserializeOwned + Send + 'static,
-{
+) -> Result<R, StreamClosed> {
     loop {
-        let read = spawn_blocking(move || (tail.next(), tail)).await;
+        let read = spawn_blocking(move || (next(&mut reader), reader)).await;
         let (batch, again) = read.map_err(|_| StreamClosed)?;
-        tail = again;
+        reader = again;
         if batch.is_empty() {
-            return Ok(tail);
+            return Ok(reader);
         }
         for line in batch {
             send(sender, Ok(message(line))).await?;
@@ -127,8 +124,7 @@ async fn follow_job(
 ) -> Result<(), StreamClosed> {
     let event = |event| v1::WatchEvent { event: Some(event) };
     let mut changes = JobChanges::of(&coordinator, id);
-    let mut metrics = coordinator.journal.metrics_tail(id);
-    let mut log = coordinator.journal.log_tail(id);
+    let mut timeline = coordinator.journal.timeline(id, with_log);
     let mut shown: Option<JobView> = None;
     let mut samples_sent = None;
     let mut phase = JobPhase::Queued;
@@ -139,10 +135,12 @@ async fn follow_job(
             true => Some(view_of(&coordinator, &caller, id).await.ok_or(StreamClosed)?),
             false => None,
         };
-        metrics = send_remaining(metrics, sender, |m: StepMetrics| event(Event::Metrics(m.into())))
-            .await?;
+        let message = |entry| match entry {
+            TimelineEntry::Log(line) => event(Event::Log(to_proto(line))),
+            TimelineEntry::Step(metrics) => event(Event::Metrics(metrics.into())),
+        };
+        timeline = send_remaining(timeline, |it| it.next(), sender, message).await?;
         if with_log {
-            log = send_remaining(log, sender, |line| event(Event::Log(to_proto(line)))).await?;
             let reading = Arc::clone(&coordinator);
             let read = spawn_blocking(move || reading.journal.samples(id)).await;
             let samples = read.map_err(|_| StreamClosed)?;
@@ -263,7 +261,7 @@ async fn follow_log(
     loop {
         changes.seen();
         let ended = coordinator.state(|state| state.job(id).is_none_or(|job| job.is_final()));
-        log = send_remaining(log, sender, to_proto).await?;
+        log = send_remaining(log, Tail::next, sender, to_proto).await?;
         if ended || !follow {
             return Ok(());
         }

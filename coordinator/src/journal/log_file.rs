@@ -8,6 +8,7 @@ use fleetune_shared::{RewardProgress, StepMetrics};
 use serde::Serialize;
 use tokio::sync::watch;
 
+use super::timeline::PlacedLine;
 use super::{Limits, LogLine, Tail};
 
 #[derive(Debug)]
@@ -19,6 +20,8 @@ pub(super) struct JobLogFile {
     latest: Option<Option<StepMetrics>>,
     /// `None` until the file is read.
     evaluations: Option<Evaluations>,
+    /// Last step with an evaluation; valid once `evaluations` is read.
+    evaluated: Option<StepMetrics>,
     changes: watch::Sender<u64>,
 }
 
@@ -31,7 +34,10 @@ pub(crate) struct Evaluations {
 }
 
 impl Evaluations {
-    fn add(&mut self, metrics: &StepMetrics) {
+    fn add(&mut self, metrics: &StepMetrics, evaluated: &mut Option<StepMetrics>) {
+        if metrics.extra.keys().any(|name| name.starts_with("eval_")) {
+            *evaluated = Some(metrics.clone());
+        }
         self.rewards = RewardProgress::after(self.rewards, metrics);
         if let Some(loss) = metrics.extra.get("eval_loss") {
             self.last = Some(*loss);
@@ -57,11 +63,12 @@ impl JobLogFile {
     pub(super) fn new(log: PathBuf, metrics: PathBuf, limits: Limits) -> Self {
         let (changes, _) = watch::channel(0);
         let [log, metrics] = [log, metrics].map(|path| Lines { path, open: None });
-        Self { limits, log, metrics, latest: None, evaluations: None, changes }
+        Self { limits, log, metrics, latest: None, evaluations: None, evaluated: None, changes }
     }
 
     pub(super) fn log(&mut self, line: &LogLine) -> io::Result<()> {
         let limits = self.limits;
+        let metrics_bytes = self.metrics.bytes()?;
         let lines = self.log.open()?;
         if lines.bytes >= limits.log_bytes {
             return Ok(());
@@ -72,10 +79,12 @@ impl JobLogFile {
             line.text.truncate(end.unwrap_or(0));
             line.text.push_str(" … (cut)");
         }
-        lines.push(&line)?;
+        let mut placed = PlacedLine { line, metrics_bytes };
+        lines.push(&placed)?;
         if lines.bytes >= limits.log_bytes {
-            let text = format!("the log is full at {} bytes, later lines are dropped", lines.bytes);
-            lines.push(&LogLine { text, ..line })?;
+            placed.line.text =
+                format!("the log is full at {} bytes, later lines are dropped", lines.bytes);
+            lines.push(&placed)?;
         }
         self.changed();
         Ok(())
@@ -84,7 +93,7 @@ impl JobLogFile {
     pub(super) fn metrics(&mut self, metrics: &StepMetrics) -> io::Result<()> {
         self.latest = Some(Some(metrics.clone()));
         if let Some(evaluations) = &mut self.evaluations {
-            evaluations.add(metrics);
+            evaluations.add(metrics, &mut self.evaluated);
         }
         let limit = self.limits.metrics_bytes;
         let lines = self.metrics.open()?;
@@ -104,9 +113,14 @@ impl JobLogFile {
         let path = self.metrics.path.clone();
         *self.evaluations.get_or_insert_with(|| {
             let mut evaluations = Evaluations::default();
-            Tail::new(path).read_new().for_each(|step| evaluations.add(&step));
+            Tail::new(path).read_new().for_each(|step| evaluations.add(&step, &mut self.evaluated));
             evaluations
         })
+    }
+
+    pub(super) fn last_evaluation(&mut self) -> Option<StepMetrics> {
+        self.evaluations();
+        self.evaluated.clone()
     }
 
     /// Returns whether the journal can be dropped from memory: its files are closed and no client
@@ -135,6 +149,17 @@ impl JobLogFile {
 }
 
 impl Lines {
+    /// Returns the size of the file; 0 before its first line.
+    fn bytes(&self) -> io::Result<u64> {
+        match &self.open {
+            Some(open) => Ok(open.bytes),
+            None => match fs::metadata(&self.path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+                metadata => Ok(metadata?.len()),
+            },
+        }
+    }
+
     fn open(&mut self) -> io::Result<&mut Open> {
         match &mut self.open {
             Some(open) => Ok(open),

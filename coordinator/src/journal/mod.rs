@@ -8,8 +8,10 @@
 //! escape them.
 
 mod log_file;
+mod progress;
 mod samples;
 mod tail;
+mod timeline;
 
 #[cfg(test)]
 mod tests;
@@ -30,7 +32,10 @@ use tokio::sync::watch;
 
 pub(crate) use log_file::Evaluations;
 use log_file::JobLogFile;
+use progress::Progress;
+pub(crate) use progress::SERVER_ENDS;
 pub(crate) use tail::Tail;
+pub(crate) use timeline::TimelineEntry;
 
 /// A line of a trainer's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +83,8 @@ pub(crate) struct Journal {
     log_files: Mutex<HashMap<JobId, Arc<Mutex<JobLogFile>>>>,
     /// Jobs whose files are open, in the order in which they were opened.
     open: Mutex<VecDeque<JobId>>,
+    /// Progress of listed jobs that do not run. A new line removes the entry of its job.
+    progress: Mutex<HashMap<JobId, Progress>>,
     /// `true` if the last line could not be written.
     loses_lines: AtomicBool,
 }
@@ -89,6 +96,7 @@ impl Journal {
             limits,
             log_files: Mutex::default(),
             open: Mutex::default(),
+            progress: Mutex::default(),
             loses_lines: AtomicBool::new(false),
         }
     }
@@ -150,6 +158,7 @@ impl Journal {
     /// Removes all files of a job.
     pub(crate) fn remove(&self, job: JobId) {
         self.log_files.lock().remove(&job);
+        self.progress.lock().remove(&job);
         self.open.lock().retain(|open| *open != job);
         let samples = self.samples_path(job);
         // A crash can leave the replacement of the samples behind.
@@ -241,6 +250,7 @@ impl Journal {
             }
             (written, !before && log_file.is_open())
         };
+        self.progress.lock().remove(&job);
         // Logged once, however many lines are lost on a full disk.
         let lost_before = self.loses_lines.swap(written.is_err(), Ordering::Relaxed);
         if let (Err(error), false) = (written, lost_before) {

@@ -31,14 +31,22 @@ impl<T: DeserializeOwned> Tail<T> {
     /// lines that cannot be decoded, such as partial lines or NaN values, which JSON does not
     /// support.
     pub(crate) fn next(&mut self) -> Vec<T> {
+        self.next_before(u64::MAX)
+    }
+
+    /// Returns lines like [`Self::next`], but only those that begin before the byte `end`.
+    pub(super) fn next_before(&mut self, end: u64) -> Vec<T> {
         let mut lines = Vec::new();
+        if self.offset >= end {
+            return lines;
+        }
         let Ok(mut file) = File::open(&self.path) else { return lines };
         if file.seek(SeekFrom::Start(self.offset)).is_err() {
             return lines;
         }
         let mut reader = BufReader::new(file);
         let mut line = Vec::new();
-        while lines.len() < BATCH_LINES {
+        while lines.len() < BATCH_LINES && self.offset < end {
             line.clear();
             match reader.read_until(b'\n', &mut line) {
                 Ok(read) if line.last() == Some(&b'\n') => {

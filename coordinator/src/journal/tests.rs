@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use fleetune_shared::{Attempt, JobId, StepMetrics};
 use tempfile::TempDir;
 
-use super::{CACHED_FILES_MAX, Journal, Limits, LogLine, OPEN_FILES_MAX};
+use super::{CACHED_FILES_MAX, Journal, Limits, LogLine, OPEN_FILES_MAX, TimelineEntry};
 
 const JOB: JobId = JobId(3);
 
@@ -132,4 +132,44 @@ fn idle_pages_do_not_pile_up() {
     assert_eq!(journal.latest(JOB), Some(step(1, 2.0)));
     journal.log(JobId(4), &line("news"));
     assert!(followed.has_changed().unwrap(), "a page that is followed stays");
+}
+
+#[test]
+fn lines_and_steps_keep_their_order_across_a_restart() {
+    let folder = TempDir::new().unwrap();
+    let journal = Journal::new(folder.path(), Limits::default());
+    journal.log(JOB, &line("loaded"));
+    // More steps than a batch has.
+    (1..=600).for_each(|number| journal.metrics(JOB, &step(number, 1.0)));
+    let journal = Journal::new(folder.path(), Limits::default());
+    journal.log(JOB, &line("resumed"));
+    journal.metrics(JOB, &step(501, 2.0));
+    let mut timeline = journal.timeline(JOB, true);
+    let batches = std::iter::from_fn(|| Some(timeline.next()).filter(|batch| !batch.is_empty()));
+    let mut expected = vec![TimelineEntry::Log(line("loaded"))];
+    expected.extend((1..=600).map(|number| TimelineEntry::Step(step(number, 1.0))));
+    expected.extend([TimelineEntry::Log(line("resumed")), TimelineEntry::Step(step(501, 2.0))]);
+    assert_eq!(batches.flatten().collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn an_ended_job_is_read_once_and_again_after_a_late_step() {
+    let folder = TempDir::new().unwrap();
+    Journal::new(folder.path(), Limits::default()).metrics(JOB, &step(1, 2.0));
+    let journal = Journal::new(folder.path(), Limits::default());
+    let cancelled = serde_json::json!({
+        "id": JOB, "name": "a", "kind": "train", "priority": 0, "sweep_keys": {}, "attempt": 1,
+        "phase": "cancelled", "vram_bytes_needed": 1, "submitted_ms": 1, "started_ms": 2,
+    });
+    let loss = || {
+        let mut job = serde_json::from_value(cancelled.clone()).unwrap();
+        journal.add_listed_progress(&mut job);
+        job.loss
+    };
+    assert_eq!(loss(), Some(2.0));
+    journal.log_files.lock().clear();
+    std::fs::remove_file(folder.path().join("3.metrics.jsonl")).unwrap();
+    assert_eq!(loss(), Some(2.0));
+    journal.metrics(JOB, &step(2, 1.0));
+    assert_eq!(loss(), Some(1.0));
 }

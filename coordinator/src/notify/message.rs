@@ -1,7 +1,7 @@
 //! Texts of notifications.
 
 use fleetune_shared::view::{JobPhase, JobView};
-use fleetune_shared::{RewardProgress, SweepPhase, SweepView};
+use fleetune_shared::{Device, RewardProgress, SweepPhase, SweepView};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -68,7 +68,11 @@ pub(super) fn about_job(job: &JobView) -> Message {
             let eval = summary.and_then(|it| it.eval_loss_last);
             let loss = eval.map(|loss| format!(": held-out loss {loss:.4}"));
             let measured = job.rewards.map(rewards).or(loss);
-            format!("has succeeded{}", measured.unwrap_or_default())
+            let end = match job.stop.as_ref().and(job.artifact.as_ref()) {
+                Some(result) => format!("was stopped with the weights of step {}", result.step),
+                None => "has succeeded".into(),
+            };
+            format!("{end}{}", measured.unwrap_or_default())
         }
         JobPhase::Failed => {
             let why = job.failure.as_ref().map_or("", |failure| failure.message.as_str());
@@ -76,7 +80,8 @@ pub(super) fn about_job(job: &JobView) -> Message {
         }
         phase => format!("was {}", phase.as_str()),
     };
-    let text = format!("job {} {} {end}", job.id, job.name);
+    let cpu = if job.device == Some(Device::Cpu) { " (a CPU stood in for the GPU)" } else { "" };
+    let text = format!("job {} {} {end}{cpu}", job.id, job.name);
     message("job", job.id.to_string(), &job.name, &job.user, job.phase.as_str(), text)
 }
 

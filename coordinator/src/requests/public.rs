@@ -44,6 +44,7 @@ pub(super) struct PublicJob {
     stopped: bool,
     gpu_ms: u64,
     device: Option<Device>,
+    end_reason: Option<String>,
 }
 
 impl PublicJob {
@@ -75,6 +76,7 @@ impl PublicJob {
             stopped: summary.stopped,
             gpu_ms: summary.gpu_ms,
             device: summary.device,
+            end_reason: summary.end_reason,
         }
     }
 }
@@ -110,6 +112,9 @@ impl From<PublicJob> for JobSummary {
             stopped: job.stopped,
             gpu_ms: job.gpu_ms,
             device: job.device,
+            end_reason: job.end_reason,
+            private: true,
+            results: BTreeMap::new(),
             model_name: None,
             data_names: Vec::new(),
             sweep_keys: BTreeMap::new(),

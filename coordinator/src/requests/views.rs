@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use fleetune_scheduler::state::compat::{listed_sweep, listed_sweeps};
 use fleetune_scheduler::state::{Refusal, State};
+use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::{Liveness, explain, list, pipeline, sweep, view};
-use fleetune_shared::view::{
-    AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary, JobView,
-};
+use fleetune_shared::view::{AgentView, Explanation, JobFilter, JobPage, JobSummary, JobView};
 use fleetune_shared::{JobId, JobSpec, PipelineView, SweepView, TrialView};
 
 use super::caller::Caller;
@@ -84,18 +83,13 @@ impl<'a> Views<'a> {
         self.listed(list::named(&self.state, &self.liveness, ids))
     }
 
-    /// Adds the latest step to running jobs, and reduces the jobs of others to their public part.
+    /// Adds the progress that is not replicated, and reduces the jobs of others to their public part.
     fn listed(&self, jobs: Vec<JobSummary>) -> Vec<JobSummary> {
-        let journal = &self.coordinator.journal;
+        let now_ms = self.coordinator.clock.now_ms();
         let visible = |mut summary: JobSummary| {
-            let is_running = summary.phase == JobPhase::Running;
-            if let Some(latest) = is_running.then(|| journal.latest(summary.id)).flatten() {
-                summary.set_latest(&latest);
-                let evaluations = journal.evaluations(summary.id);
-                (summary.eval_loss, summary.eval_loss_best) = (evaluations.last, evaluations.best);
-                summary.rewards = evaluations.rewards;
-            }
             let job = self.state.job(summary.id)?;
+            self.coordinator.journal.add_listed_progress(&mut summary);
+            summary.expected_end_ms = expected_end_ms(job, summary.steps, now_ms);
             Some(if self.caller.can_read(job) {
                 summary
             } else {

@@ -11,11 +11,12 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use fleetune_proto::blob::stream_blob;
 use fleetune_scheduler::state::{Command, Submitted};
+use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, EvalSpec, FileName, Input, InputRole, JobId, JobSpec, Recipe,
-    RequestId, Role, StepMetrics, SweepChange, SweepView, Work,
+    RequestId, Role, StepMetrics, SweepChange, SweepView, Weights, Work,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -123,17 +124,15 @@ pub(super) async fn results(
     let filter = JobFilter { results: true, user, ..JobFilter::default() };
     let mut found = views::read(&web.coordinator, &caller, move |views| {
         let page = views.page(&filter);
-        let names = |job: &JobSummary| {
-            views.coordinator.state(|state| match state.job(job.id).map(|job| &job.spec.work) {
-                Some(Work::Train { recipe }) => {
-                    json!({"model": recipe.model, "data": recipe.data.paths})
-                }
-                _ => Value::Null,
-            })
+        let names = |job: &JobSummary| match &job.model_name {
+            Some(model) => json!({"model": model, "data": job.data_names}),
+            None => Value::Null,
         };
         let names: BTreeMap<String, Value> =
             page.jobs.iter().map(|job| (job.id.to_string(), names(job))).collect();
-        json!({"jobs": page.jobs, "total": page.total, "names": names})
+        let parents = page.jobs.iter().flat_map(|job| &job.lineage).flat_map(|it| &it.parents);
+        let readable: Vec<_> = parents.filter(|parent| views.can_read(**parent)).collect();
+        json!({"jobs": page.jobs, "total": page.total, "names": names, "readable_parents": readable})
     })
     .await?;
     found["visitor"] = visitor(&caller);
@@ -180,11 +179,21 @@ pub(super) fn require(web: &Web, caller: &Caller, id: JobId, action: &str) -> Re
 pub(super) fn progress(views: &Views<'_>, id: JobId) -> Value {
     let coordinator = views.coordinator;
     let evaluations = coordinator.journal.evaluations(id);
+    let job = views.job(id);
+    let step = job.as_ref().and_then(|job| Some(job.latest.as_ref()?.step));
+    let now_ms = coordinator.clock.now_ms();
+    let weights = |choice| job.as_ref()?.weights(Some(choice));
+    let is_owner = job.as_ref().is_some_and(|job| views.caller.owns(&job.user));
+    let earlier = job.as_ref().and_then(|job| job.resumed_from);
     json!({
-        "job": views.job(id),
+        "job": job,
+        "evaluation": coordinator.journal.last_evaluation(id),
+        "is_owner": is_owner,
+        "can_read_resumed": earlier.is_some_and(|id| views.can_read(id)),
+        "weights": {"latest": weights(Weights::Latest), "best": weights(Weights::Best)},
         "eval_loss": evaluations.last,
         "eval_loss_best": evaluations.best,
-        "expected_end_ms": coordinator.state(|state| state.job(id)?.ends_ms()),
+        "expected_end_ms": coordinator.state(|state| expected_end_ms(state.job(id)?, step, now_ms)),
     })
 }
 
@@ -230,17 +239,25 @@ pub(super) async fn cancel(
     Ok(Json(json!({"cancelled": id})))
 }
 
-/// Sends a file of a job's result.
+#[derive(Deserialize)]
+pub(super) struct FileQuery {
+    /// Weights of the checkpoint; without it, the result.
+    weights: Option<Weights>,
+}
+
+/// Sends a file of a job's result, or of the weights in its checkpoint.
 pub(super) async fn file(
     State(web): State<Web>,
     Extension(caller): Extension<Caller>,
     Path((id, name)): Path<(u64, String)>,
+    Query(FileQuery { weights }): Query<FileQuery>,
 ) -> Result<Response, WebError> {
     let id = JobId(id);
     web.coordinator.node.read_barrier().await?;
     require(&web, &caller, id, "read its files")?;
     let view = views::read(&web.coordinator, &caller, move |views| views.job(id)).await?;
-    let artifact = view.and_then(|view| view.artifact);
+    let artifact =
+        view.and_then(|view| if weights.is_some() { view.weights(weights) } else { view.artifact });
     let mut files = artifact.into_iter().flat_map(|artifact| artifact.files);
     let file = files.find(|file| file.name.as_str() == name);
     let file = file.ok_or_else(|| Error::Invalid(format!("job {id} has no file `{name}`")))?;

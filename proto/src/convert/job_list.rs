@@ -44,6 +44,9 @@ impl From<JobSummary> for v1::JobSummary {
             device: job.device.map(|device| v1::Device::from(device).into()),
             model_name: job.model_name,
             data_names: job.data_names,
+            private: job.private,
+            end_reason: job.end_reason,
+            results: job.results.into_iter().collect(),
         }
     }
 }
@@ -86,6 +89,9 @@ impl TryFrom<v1::JobSummary> for JobSummary {
             device: device(job.device)?,
             model_name: job.model_name,
             data_names: job.data_names,
+            private: job.private,
+            end_reason: job.end_reason,
+            results: job.results.into_iter().collect(),
         })
     }
 }

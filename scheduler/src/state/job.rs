@@ -296,7 +296,7 @@ impl Job {
     }
 
     /// Returns the step at which its trainer ends or pauses.
-    pub(super) fn steps_to_run(&self, steps_total: Option<u64>) -> Option<u64> {
+    pub(crate) fn steps_to_run(&self, steps_total: Option<u64>) -> Option<u64> {
         let total = steps_total?;
         Some(self.pause_at().map_or(total, |part| (part * total as f64).ceil() as u64))
     }

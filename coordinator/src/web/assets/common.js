@@ -136,8 +136,18 @@ function confirmed(title, text, yes, then) {
   dialog.showModal();
 }
 
-const jobLink = (job) => html`<a class="job" href="/jobs/${job.id}"><span>${job.id}</span> <b>${job.name}</b></a>`;
-const model = (agent) => agent.offer.gpu.name.replace("NVIDIA ", "").replace("GeForce ", "");
+// Phase of a job or of its line in a list, or that it ends before its last step.
+const phaseOf = (job) => !(job.stopped || job.stop) || ["failed", "cancelled", "pruned"].includes(job.phase) ? job.phase : job.phase === "succeeded" ? "stopped" : "stopping";
+// Keys that `--set` gave a job. Trials have names of their own.
+const setKeys = (job) => job.sweep ? "" : Object.entries(job.sweep_keys || {}).map(([key, value]) => `${key}=${value}`).join(" ");
+// Number and name of a job, as a link if the visitor may open it.
+function jobLink(job, href = `/jobs/${job.id}`) {
+  const text = html`<span>${job.id}</span> <b>${job.name}</b>${setKeys(job) && html` <span class="small">${setKeys(job)}</span>`}`;
+  return job.private ? html`<span class="job">${text}</span>` : html`<a class="job" href="${href}">${text}</a>`;
+}
+const gpuName = ({ name, device }) => `${name.replace("NVIDIA ", "").replace("GeForce ", "")}${device === "cpu" ? " (on CPU)" : ""}`;
+const placement = (job) => job.agent && `${job.agent}${job.device === "cpu" ? " (CPU)" : ""}`;
+const estimatedFor = (device) => ({ cpu: "estimated for a CPU", cuda: "estimated for a GPU" })[device] || "estimated";
 const meter = (part) => html`<svg class="meter" role="img" aria-label="${percent(part)}"><rect class="track" width="100%" height="100%" rx="2"/><rect class="used" width="${100 * part}%" height="100%" rx="2"/></svg>`;
 
 // Memory of a GPU. All bars of a page have the same scale, so that a small GPU looks small. `need` adds one more job.
@@ -158,7 +168,7 @@ const memoryKey = (...more) => html`<span class="key mem-key">${swatch("used", "
 const VERDICTS = { fits: "fits now", busy: "busy", full: "takes no more jobs", unsuitable: "lacks what the recipe asks for", too_small: "too small", held: "kept for a job that waits longer", unavailable: "takes no jobs now", away: "away", draining: "draining", placed: "runs here" };
 function verdicts(explanation) {
   const gpus = explanation.gpus, scale = Math.max(GiB, ...gpus.map((g) => Math.max(g.gpu.vram_bytes_total, g.vram_bytes_reserved + g.vram_bytes_foreign + g.vram_bytes_needed)));
-  return html`<table role="table" class="fits stack"><thead class="hidden"><tr role="row"><th role="columnheader">GPU</th><th role="columnheader">Memory with this job</th></tr></thead><tbody>${gpus.map((g) => html`<tr role="row"><th role="rowheader" scope="row"><b>${g.agent}</b><div class="muted small">${g.gpu.name}, ${number(g.gpu.vram_bytes_total / GiB)} GiB</div></th>
+  return html`<table role="table" class="fits stack"><thead class="hidden"><tr role="row"><th role="columnheader">GPU</th><th role="columnheader">Memory with this job</th></tr></thead><tbody>${gpus.map((g) => html`<tr role="row"><th role="rowheader" scope="row"><b>${g.agent}</b><div class="muted small">${gpuName(g.gpu)}, ${number(g.gpu.vram_bytes_total / GiB)} GiB</div></th>
     <td role="cell">${memoryBar({ total: g.gpu.vram_bytes_total, reserved: g.vram_bytes_reserved, others: g.vram_bytes_foreign }, scale, g.vram_bytes_needed)}<div class="answer"><span class="${g.verdict === "fits" && "good"}">${g.reason ? prose(g.reason) : VERDICTS[g.verdict] || g.verdict.replaceAll("_", " ")}</span></div></td></tr>`)}</tbody></table>`;
 }
 const fitsKey = () => memoryKey(swatch("new", "this job"), swatch("over", "no room"));

@@ -7,7 +7,7 @@ const scores = ({ rewards, ...job }) => rewards ? [["reward", rewards.reward], [
 
 function running(job) {
   const left = timeLeft(job), part = job.steps_total ? (job.steps || 0) / job.steps_total : 0;
-  return html`<div class="run"><div class="line">${jobLink(job)}<span class="nowrap">${job.phase === "assigned" ? "starting" : job.kind === "serve" ? "serving" : left === null ? percent(part) : `${duration(left)} left`}</span></div>
+  return html`<div class="run"><div class="line">${jobLink(job)}<span class="nowrap">${job.stopped ? "stopping" : job.phase === "assigned" ? "starting" : job.kind === "serve" ? "serving" : left === null ? percent(part) : `${duration(left)} left`}</span></div>
     ${job.steps_total > 0 && meter(part)}
     <div class="facts small">${scores(job).map(([name, value]) => value !== null && html`<span>${name} ${loss(value)}</span>`)}${job.tokens_per_second && html`<span>${number(job.tokens_per_second)} tokens/s</span>`}<span>${job.user}</span></div></div>`;
 }
@@ -15,13 +15,13 @@ function gpu(agent, jobs, scale) {
   const t = agent.telemetry, total = agent.offer.gpu.vram_bytes_total, others = agent.offer.vram_bytes_foreign, reserved = agent.vram_bytes_reserved;
   const own = jobs.filter((job) => agent.jobs.includes(job.id));
   const free = agent.connected && !agent.unavailable && !agent.draining;
-  return html`<tr role="row"><th role="rowheader" scope="row"><b>${agent.name}</b><div class="muted small">${model(agent)}</div></th>
+  return html`<tr role="row"><th role="rowheader" scope="row"><b>${agent.name}</b><div class="muted small">${gpuName(agent.offer.gpu)}</div></th>
     <td role="cell" class="memory">${memoryBar({ total, reserved, others, away: !agent.connected }, scale)}<div class="line small">${free ? html`<span><b>${gib(agent.vram_bytes_available)} free</b> of ${gib(total)}</span>` : html`<span class="muted">${gib(total)}</span>`}${agent.connected && html`<span class="muted">others ${gib(others)}</span>`}</div></td>
     ${t && agent.connected ? html`<td role="cell" class="n inline" data-label="load">${t.utilization_percent ?? "–"} %</td><td role="cell" class="n inline ${t.throttled.includes("heat") && "warn"}">${t.celsius ?? "–"} °C${t.throttled.includes("heat") && html`<div class="small">slowed by heat</div>`}</td><td role="cell" class="n inline">${t.milliwatts ? `${Math.ceil(t.milliwatts / 1000)} W` : "–"}</td>` : html`<td role="cell" class="n inline muted" colspan="3"></td>`}
     <td role="cell" class="runs">${own.length ? own.map(running) : !agent.connected ? html`<span class="warn">away</span>` : agent.unavailable ? html`<span class="muted">${agent.unavailable}</span>` : agent.draining ? html`<span class="muted">draining</span>` : html`<span class="muted">idle</span>`}</td></tr>`;
 }
 const begins = (job) => job.expected_start_ms ? html`<span title="${clock(job.expected_start_ms)}">in ${duration(job.expected_start_ms - now)}</span>` : html`<span class="muted">unknown</span>`;
-const waits = (job, group) => html`<tr role="row" ${group && !opened.has(group) && html`hidden`} ${group && html`data-group="${group}"`}><td role="cell">${jobLink(job)}<div class="muted small">${job.user ? `${job.user}, ` : ""}${size(job.vram_bytes_needed)}</div></td><td role="cell">${prose(job.waiting)}</td><td role="cell" class="n" data-label="starts">${begins(job)}</td></tr>`;
+const waits = (job, group) => html`<tr role="row" ${group && !opened.has(group) && html`hidden`} ${group && html`data-group="${group}"`}><td role="cell">${jobLink(job)}<div class="muted small">${job.user ? `${job.user}, ` : ""}${size(job.vram_bytes_needed)} estimated</div></td><td role="cell">${prose(job.waiting)}</td><td role="cell" class="n" data-label="starts">${begins(job)}</td></tr>`;
 
 // More than three trials of one sweep are one row.
 function queue(jobs) {
@@ -44,9 +44,10 @@ function draw({ agents, running: jobs, queued, queued_total, failed }) {
   const headline = [busy && `${many(busy, "GPU")} training`, idle && `${idle} idle`, unavailable && `${unavailable} not available`, away && `${away} away`].filter(Boolean).join(", ");
   const roomiest = agents.filter((a) => a.connected && !a.unavailable && !a.draining).sort((a, b) => b.vram_bytes_available - a.vram_bytes_available)[0];
   const own = [...jobs, ...queued].filter((job) => visitor.name && job.user === visitor.name).slice(0, 8);
+  const cpus = count((a) => a.offer.gpu.device === "cpu");
   const recent = failed.filter((job) => now - job.ended_ms < 12 * 60 * MINUTE).length;
   const focus = document.activeElement?.dataset?.sweep;
-  fill("#main", html`<div class="head"><div><h1>${headline}</h1><p class="muted">${queued_total ? `${many(queued_total, "job")} queued` : "No job is queued"}${recent > 0 && html`, <a class="bad" href="#failed">${recent} failed today</a>`}. ${roomiest && `Most free memory: ${gib(roomiest.vram_bytes_available)} on ${roomiest.name}.`}</p>
+  fill("#main", html`<div class="head"><div><h1>${headline}</h1><p class="muted">${cpus > 0 && html`<span class="warn">${cpus === 1 ? "A CPU stands in for one GPU" : `CPUs stand in for ${cpus} GPUs`}.</span> `}${queued_total ? `${many(queued_total, "job")} queued` : "No job is queued"}${recent > 0 && html`, <a class="bad" href="#failed">${recent} failed today</a>`}. ${roomiest && `Most free memory: ${gib(roomiest.vram_bytes_available)} on ${roomiest.name}.`}</p>
       ${own.length > 0 && html`<p>Yours: ${own.map((job, i) => html`${i > 0 && ", "}<a href="/jobs/${job.id}">${job.name}</a> ${timeLeft(job) !== null ? `${duration(timeLeft(job))} left` : job.phase}`)}</p>`}</div></div>
     <div class="two"><div><section aria-labelledby="gpus"><div class="title"><h2 id="gpus">GPUs</h2>${memoryKey()}</div>
       <table role="table" class="gpus stack"><thead><tr role="row"><th role="columnheader">GPU</th><th role="columnheader">Memory</th><th role="columnheader" class="n">Load</th><th role="columnheader" class="n">Temp</th><th role="columnheader" class="n">Power</th><th role="columnheader">Running</th></tr></thead><tbody>${agents.map((a) => gpu(a, jobs, scale))}</tbody></table></section></div>

@@ -26,6 +26,7 @@ function drawSamples() {
   fill("#samples tbody", samples.answers.map(row));
 }
 
+const otherMetrics = () => Object.entries(data.evaluation || {}).filter(([name]) => name.startsWith("eval_") && name !== "eval_loss");
 function figures() {
   const { job } = data, last = steps.at(-1), step = job.latest?.step ?? job.summary?.steps ?? last?.step;
   const left = data.expected_end_ms && job.phase === "running" ? data.expected_end_ms - now : null;
@@ -35,8 +36,10 @@ function figures() {
     ${step !== undefined && html`<div><dt>Step</dt><dd>${number(step)}<small>${job.steps_total && `of ${number(job.steps_total)}, ${percent(step / job.steps_total)}`}${job.checkpoint_step && job.phase === "running" && `; checkpoint ${number(job.checkpoint_step)}`}</small></dd></div>`}
     ${job.kind !== "serve" && !hasRewards() && html`<div><dt>Held-out loss</dt><dd>${loss(data.eval_loss)}<small>${data.eval_loss === null ? "not evaluated" : `best ${loss(data.eval_loss_best)}`}</small></dd></div>`}
     ${last && !hasRewards() && html`<div><dt>Training loss</dt><dd>${loss(smooth(steps.map((s) => [s.step, s.loss])).at(-1)[1])}<small>mean of the last steps</small></dd></div>`}
-    ${last && html`<div><dt>Tokens/s</dt><dd>${number(last.tokens_per_second)}<small>${job.agent && `on ${job.agent}`}</small></dd></div>`}
-    <div><dt>Memory</dt><dd>${size(peak || sum(job.estimate))}<small>${peak ? `measured; estimated ${size(sum(job.estimate))}` : "estimated"}</small></dd></div>`;
+    ${last && html`<div><dt>Tokens/s</dt><dd>${number(last.tokens_per_second)}<small>${job.agent && `on ${placement(job)}`}</small></dd></div>`}
+    ${!hasRewards() && otherMetrics().map(([name, value]) => html`<div><dt>Held-out ${name.slice("eval_".length)}</dt><dd>${loss(value)}<small>at step ${number(data.evaluation.step)}</small></dd></div>`)}
+    <div><dt>${peak ? "Measured peak" : "Memory"}</dt><dd>${size(peak || sum(job.estimate))}<small>${peak > 0 && `${size(sum(job.estimate))} `}${estimatedFor(job.device)}</small></dd></div>
+    ${job.gpu_ms > 0 && html`<div><dt>GPU-hours</dt><dd>${number(job.gpu_ms / 3.6e6, 3)}<small>${job.device === "cpu" && "on a CPU"}</small></dd></div>`}`;
 }
 const title = () => {
   const { job } = data, step = steps.at(-1)?.step;
@@ -44,12 +47,39 @@ const title = () => {
 };
 const line = (entry) => html`<li><time>${clock(entry.at_ms)}</time><span>${entry.text}</span></li>`;
 
+// Files of the result, or of the `weights` in the checkpoint.
+function files(title, artifact, weights) {
+  const href = (file) => `/api/jobs/${id}/files/${file.name.split("/").map(encodeURIComponent).join("/")}${weights ? `?weights=${weights}` : ""}`;
+  return artifact && html`<section aria-labelledby="files${weights}"><div class="title"><h2 id="files${weights}">${title}</h2>${weights && html`<span class="muted small">step ${number(artifact.step)}</span>`}</div><table><thead class="hidden"><tr><th>File</th><th>Size</th></tr></thead><tbody>${artifact.files.map((file) => html`<tr><td><a href="${href(file)}" download>${file.name}</a></td><td class="n">${size(file.bytes)}</td></tr>`)}</tbody></table></section>`;
+}
+const downloads = () => [files("Result", data.job.artifact), !data.job.artifact && files("Checkpoint", data.weights.latest, "latest"), files("Best weights", data.weights.best, "best")];
+
+// Sends the request of a button. An error takes the place of its text.
+async function act(button, action, body = {}) {
+  button.disabled = true;
+  try { return await api(`/api/jobs/${id}/${action}`, body); } catch (error) { button.disabled = false; button.textContent = error.message; }
+}
+function connectButtons() {
+  const cancel = $("#cancel"), stop = $("#stop"), resume = $("#resume");
+  if (cancel) cancel.onclick = () => confirmed(`Cancel job ${id}?`, data.job.checkpoint_step ? `It ends now. The steps after checkpoint ${number(data.job.checkpoint_step)} are lost.` : "It ends now.", "Cancel job", () => act(cancel, "cancel"));
+  if (stop) stop.onclick = () => {
+    const choice = data.eval_loss !== null || hasRewards() && data.job.rewards?.eval_reward != null;
+    confirmed(`Stop job ${id}?`, html`It ends after this step, and its weights become its result.${choice && html`<br><label class="pick"><input type="checkbox" id="keep-best"> Keep the weights of the best evaluation</label>`}`, "Stop job", () => act(stop, "stop", { keep: $("#keep-best")?.checked ? "best" : "latest" }));
+  };
+  if (resume) resume.onclick = async () => {
+    const next = await act(resume, "resume");
+    if (next) location.href = `/jobs/${next.id}`;
+  };
+}
+
 function page() {
-  const { job, explanation } = data, ended = ENDED.includes(job.phase), owner = may();
+  const { job, explanation } = data, ended = ENDED.includes(job.phase), owner = may() && data.is_owner;
   const results = job.summary?.results || {};
   fill("#main", html`<div class="head"><div><h1>${job.name}</h1>
-      <p class="muted">Job ${job.id}, ${job.phase}${job.agent && html` on ${job.agent}`}. Submitted${job.user && ` by ${job.user}`} ${ago(job.submitted_ms)}${job.attempt > 1 && html`, attempt ${job.attempt}`}${job.sweep && html`, <a href="/sweeps/${encodeURIComponent(job.sweep)}">sweep ${job.sweep}</a>`}</p></div>
-      <div class="actions">${job.kind === "train" && owner && html`<a class="button" href="/new?from=${job.id}">Copy as new job</a>`}${!ended && owner && html`<button class="danger" id="cancel">Cancel job</button>`}</div></div>
+      <p class="muted">Job ${job.id}, ${phaseOf(job)}${job.agent && html` on ${job.agent}`}${job.device === "cpu" && html`, <span class="warn">whose CPU stands in for a GPU</span>`}. Submitted${job.user && ` by ${job.user}`} ${ago(job.submitted_ms)}${job.attempt > 1 && html`, attempt ${job.attempt}`}${job.sweep && html`, <a href="/sweeps/${encodeURIComponent(job.sweep)}">sweep ${job.sweep}</a>`}${job.resumed_from && html`, resumes ${data.can_read_resumed ? html`<a href="/jobs/${job.resumed_from}">job ${job.resumed_from}</a>` : `job ${job.resumed_from}`}`}</p>
+      ${setKeys(job) && html`<p><code>${setKeys(job)}</code></p>`}
+      ${job.stop && job.artifact && html`<p>The result has the ${job.stop.weights} weights, of step ${number(job.artifact.step)}: ${job.stop.reason}.</p>`}</div>
+      <div class="actions">${job.kind === "train" && may() && html`<a class="button" href="/new?from=${job.id}">Copy as new job</a>`}${ended && owner && job.checkpoint && html`<button id="resume">Resume</button>`}${!ended && owner && job.kind === "train" && job.started_ms && !job.stop && html`<button id="stop">Stop and keep</button>`}${!ended && owner && html`<button class="danger" id="cancel">Cancel job</button>`}</div></div>
     ${job.phase === "failed" && html`<div class="reason" role="region" aria-label="Why it failed"><h2 class="bad">Failed</h2><p>${prose(job.failure?.message)}</p></div>`}
     ${job.phase === "queued" && html`<div class="reason wait"><h2>${explanation?.expected_start_ms ? `Starts in about ${duration(explanation.expected_start_ms - now)}` : "Waiting"}</h2><p>${prose(explanation?.summary)}</p>${explanation?.hint && html`<p><b>${prose(explanation.hint)}</b></p>`}</div>`}
     <dl class="figures" id="figures">${figures()}</dl>
@@ -62,16 +92,12 @@ function page() {
         <table class="samples"><thead><tr><th class="n">Reward</th><th>Prompt and answers</th></tr></thead><tbody></tbody></table></section>
       <section aria-labelledby="log-title"><div class="title"><h2 id="log-title">Log</h2>${!log.length && html`<span class="muted small">nothing yet</span>`}</div><div class="log" role="log" tabindex="0" aria-labelledby="log-title"><ol id="log">${log.map(line)}</ol></div></section>
     </div><div>
-      ${job.artifact && html`<section aria-labelledby="files"><div class="title"><h2 id="files">Result</h2></div><table><thead class="hidden"><tr><th>File</th><th>Size</th></tr></thead><tbody>${job.artifact.files.map((file) => html`<tr><td><a href="/api/jobs/${job.id}/files/${file.name}" download>${file.name}</a></td><td class="n">${size(file.bytes)}</td></tr>`)}</tbody></table></section>`}
-      <section aria-labelledby="memory"><div class="title"><h2 id="memory">Memory</h2></div><table class="pieces"><thead class="hidden"><tr><th>Part</th><th>Share</th><th>Bytes</th></tr></thead><tbody>${Object.entries(job.estimate).filter(([, bytes]) => bytes > 0).map(([name, bytes]) => html`<tr><th scope="row">${name}</th><td class="wide">${meter(bytes / sum(job.estimate))}</td><td class="n">${size(bytes)}</td></tr>`)}</tbody></table></section>
+      <div id="downloads">${downloads()}</div>
+      <section aria-labelledby="memory"><div class="title"><h2 id="memory">Memory</h2><span class="muted small">${estimatedFor(job.device)}</span></div><table class="pieces"><thead class="hidden"><tr><th>Part</th><th>Share</th><th>Bytes</th></tr></thead><tbody>${Object.entries(job.estimate).filter(([, bytes]) => bytes > 0).map(([name, bytes]) => html`<tr><th scope="row">${name}</th><td class="wide">${meter(bytes / sum(job.estimate))}</td><td class="n">${size(bytes)}</td></tr>`)}</tbody></table></section>
       ${job.attempts.length > 0 && html`<section aria-labelledby="attempts"><div class="title"><h2 id="attempts">Attempts</h2></div><table><thead><tr><th>GPU</th><th>End</th><th class="n">Time</th></tr></thead><tbody>${job.attempts.map((a) => html`<tr><td>${a.agent}</td><td>${a.end.replaceAll("_", " ")}</td><td class="n">${duration(a.ended_ms - a.started_ms)}</td></tr>`)}</tbody></table></section>`}
       ${job.recipe_json && html`<section><details open><summary>Recipe</summary><pre class="recipe" tabindex="0">${yaml(job.recipe_json)}</pre></details></section>`}
     </div></div>`);
-  const cancel = $("#cancel");
-  if (cancel) cancel.onclick = () => confirmed(`Cancel job ${job.id}?`, job.checkpoint_step ? `It ends now. The steps after checkpoint ${number(job.checkpoint_step)} are lost.` : "It ends now.", "Cancel job", async () => {
-    cancel.disabled = true;
-    try { await api(`/api/jobs/${job.id}/cancel`, {}); } catch (error) { cancel.disabled = false; cancel.textContent = error.message; }
-  });
+  connectButtons();
   draws = null;
   curves();
   drawSamples();
@@ -121,11 +147,13 @@ start("Jobs", `/api/jobs/${id}`, (first) => {
       box.scrollTop = box.scrollHeight;
     },
     job: async (update) => {
-      const before = data.job.phase;
+      const before = phaseOf(data.job), checkpoint = data.job.checkpoint_step;
       data = { ...data, ...update };
       // The reason why it waits changes with other jobs.
-      if (data.job.phase === "queued" || data.job.phase !== before) data = { ...data, explanation: (await api(`/api/jobs/${id}`)).explanation };
-      if (data.job.phase !== before || data.job.phase === "queued") page(); else fill("#figures", figures());
+      const moved = data.job.phase === "queued" || phaseOf(data.job) !== before;
+      if (moved) data = { ...data, explanation: (await api(`/api/jobs/${id}`)).explanation };
+      if (moved) page(); else fill("#figures", figures());
+      if (data.job.checkpoint_step !== checkpoint) fill("#downloads", downloads());
       title();
     },
   });

@@ -3,9 +3,9 @@
 const from = new URLSearchParams(location.search).get("from");
 
 function choose({ jobs }) {
-  const made = jobs.filter((job) => job.kind === "train").slice(0, 50);
+  const made = jobs.filter((job) => job.kind === "train" && !job.private).slice(0, 50);
   fill("#main", html`<div class="head"><div><h1>New job</h1><p class="muted">Choose a job whose model and data to use. <code>fleetune submit recipe.yaml</code> uploads others.</p></div></div>
-    ${made.length ? html`<table role="table" class="stack dense"><thead><tr role="row"><th role="columnheader">Job</th><th role="columnheader">Phase</th><th role="columnheader">User</th></tr></thead><tbody>${made.map((job) => html`<tr role="row"><td role="cell"><a class="job" href="/new?from=${job.id}"><span>${job.id}</span> <b>${job.name}</b></a></td><td role="cell" class="inline">${job.phase}</td><td role="cell" class="inline">${job.user}</td></tr>`)}</tbody></table>` : html`<p class="empty">No job yet.</p>`}`);
+    ${made.length ? html`<table role="table" class="stack dense"><thead><tr role="row"><th role="columnheader">Job</th><th role="columnheader">Phase</th><th role="columnheader">User</th></tr></thead><tbody>${made.map((job) => html`<tr role="row"><td role="cell">${jobLink(job, `/new?from=${job.id}`)}</td><td role="cell" class="inline">${phaseOf(job)}</td><td role="cell" class="inline">${job.user}</td></tr>`)}</tbody></table>` : html`<p class="empty">No job yet.</p>`}`);
 }
 
 function edit({ job }) {
@@ -18,7 +18,7 @@ function edit({ job }) {
       const plan = await api("/api/plan", { from: job.id, recipe: $("#recipe").value });
       if (turn !== latest) return;
       const need = sum(plan.estimate), fits = plan.gpus.some((gpu) => gpu.verdict === "fits"), could = plan.gpus.some((gpu) => !["too_small", "unsuitable"].includes(gpu.verdict));
-      fill("#result", html`<section aria-labelledby="total"><div class="head"><div><p class="total" id="total">${size(need)}</p><p class="muted">of GPU memory</p></div>
+      fill("#result", html`<section aria-labelledby="total"><div class="head"><div><p class="total" id="total">${size(need)}</p><p class="muted">${estimatedFor(plan.gpus[0]?.gpu.device)}</p></div>
           <div class="send"><button class="primary" ${!could && html`disabled`}>Submit job</button><p class="muted">${fits ? "Starts at once" : plan.expected_start_ms ? `Starts in about ${duration(plan.expected_start_ms - now)}` : could ? "Waits for a GPU" : "Fits no GPU of this fleet"}</p></div></div>
         <table class="pieces"><thead class="hidden"><tr><th>Part</th><th>Share</th><th>Memory</th></tr></thead><tbody>${Object.entries(plan.estimate).filter(([, bytes]) => bytes > .004 * need).map(([part, bytes]) => html`<tr><th scope="row">${part}</th><td class="wide">${meter(bytes / need)}</td><td class="n">${size(bytes)}</td></tr>`)}</tbody></table></section>
         ${plan.hint && html`<p class="reason wait">${prose(plan.hint)}</p>`}

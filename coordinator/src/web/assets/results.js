@@ -5,9 +5,9 @@ const headings = () => ["Result", "Kind", heldOutHeading(results), "Steps", "Siz
 const NUMBERS = [2, 3, 4], PICKED_MAX = 4;
 let results = [], picked = [];
 
-function origin({ lineage }, names) {
+function origin({ lineage }, names, readable) {
   const data = (names?.data || []).map(last).join(", ") || (lineage.data.length > 0 && `data ${lineage.data[0].slice(0, 12)}`);
-  return html`${lineage.parents.map((parent) => html`<a href="/jobs/${parent}">job ${parent}</a> `)}<span class="muted" title="${lineage.data.join(" ")}">${data}</span>`;
+  return html`${lineage.parents.map((parent) => readable.includes(parent) ? html`<a href="/jobs/${parent}">job ${parent}</a> ` : `job ${parent} `)}<span class="muted" title="${lineage.data.join(" ")}">${data}</span>`;
 }
 
 // The chosen results. With `withBases`, the base of adapters stands before the first of them.
@@ -26,7 +26,7 @@ function drawPicked() {
   $("#prompt").placeholder = picked.length ? `Ask ${many(picked.length, "result")}` : `Choose up to ${PICKED_MAX} results above`;
 }
 
-start("Adapters", "/api/results", ({ jobs, names }) => {
+start("Adapters", "/api/results", ({ jobs, names, readable_parents }) => {
   results = jobs.filter((job) => job.artifact.kind !== "report");
   const bases = new Map();
   for (const job of results) {
@@ -38,7 +38,7 @@ start("Adapters", "/api/results", ({ jobs, names }) => {
     const named = jobs.map((job) => names[job.id]?.model).find(Boolean);
     return html`<tr role="row"><th role="rowheader" scope="rowgroup" colspan="7" title="${base}"><b>${named ? last(named) : base.slice(0, 12)}</b></th></tr>${jobs.map((job) => html`<tr role="row">
       <td role="cell"><span class="picked">${pick(job)}${jobLink(job)}</span></td><td role="cell" class="inline">${job.artifact.kind}</td><td role="cell" class="n inline">${(job.rewards?.eval_reward ?? job.eval_loss) !== null && heldOut(job)}</td><td role="cell" class="n inline" data-label="steps">${job.steps && number(job.steps)}</td>
-      <td role="cell" class="n inline">${size(job.artifact.files.reduce((all, file) => all + file.bytes, 0))}</td><td role="cell" class="inline">${origin(job, names[job.id])}</td><td role="cell" class="inline muted">${ago(job.ended_ms)}</td></tr>`)}`;
+      <td role="cell" class="n inline">${size(job.artifact.files.reduce((all, file) => all + file.bytes, 0))}</td><td role="cell" class="inline">${origin(job, names[job.id], readable_parents)}</td><td role="cell" class="inline muted">${ago(job.ended_ms)}</td></tr>`)}`;
   };
   fill("#main", html`<div class="head"><div><h1>${many(results.length, "result")}</h1>${results.length > 0 && html`<p class="muted"><code>fleetune adapters pull JOB --out DIR</code> downloads all files of one and verifies them.</p>`}</div></div>
     ${results.length ? html`<section><table role="table" class="stack"><thead><tr role="row">${headings().map((heading, i) => html`<th role="columnheader" class="${NUMBERS.includes(i) && "n"}">${heading}</th>`)}</tr></thead><tbody>${[...bases].map(group)}</tbody></table></section>` : html`<div class="empty"><strong>No result yet</strong>A job that succeeds leaves its adapter here.</div>`}

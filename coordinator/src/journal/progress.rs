@@ -1,0 +1,80 @@
+//! Progress of jobs in lists, which only their journals know.
+
+use fleetune_shared::view::{JobPhase, JobSummary};
+use fleetune_shared::{JobId, StepMetrics};
+
+use super::log_file::JobLogFile;
+use super::{Evaluations, Journal};
+
+/// Start of the log line that says why a server ends.
+pub(crate) const SERVER_ENDS: &str = "the server ends: ";
+
+/// Values of a journal that a list shows. They are small enough to be kept for every ended job.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Progress {
+    /// Number, loss and tokens per second of the latest step.
+    latest: Option<(u64, f64, f64)>,
+    evaluations: Evaluations,
+    end_reason: Option<String>,
+}
+
+impl Progress {
+    fn of_training(log_file: &mut JobLogFile) -> Self {
+        let latest = log_file.latest().map(|it| (it.step, it.loss, it.tokens_per_second));
+        Self { latest, evaluations: log_file.evaluations(), end_reason: None }
+    }
+}
+
+impl Journal {
+    /// Returns the last step that an evaluation followed.
+    pub(crate) fn last_evaluation(&self, job: JobId) -> Option<StepMetrics> {
+        self.log_file(job).lock().last_evaluation()
+    }
+
+    /// Adds steps and losses to a job without totals, and the cause of its end to a server.
+    pub(crate) fn add_listed_progress(&self, job: &mut JobSummary) {
+        let has_begun = job.kind == "train" && job.started_ms.is_some();
+        let progress = match job.phase {
+            JobPhase::Cancelled if job.kind == "serve" => self.cached_progress(job.id, |_| {
+                Progress { end_reason: self.end_reason(job.id), ..Progress::default() }
+            }),
+            JobPhase::Running => Progress::of_training(&mut self.log_file(job.id).lock()),
+            JobPhase::Queued | JobPhase::Assigned | JobPhase::Cancelled | JobPhase::Failed
+                if has_begun =>
+            {
+                self.cached_progress(job.id, Progress::of_training)
+            }
+            _ => return,
+        };
+        let Progress { latest, evaluations, end_reason } = progress;
+        job.end_reason = end_reason;
+        if let Some((step, loss, tokens_per_second)) = latest {
+            (job.steps, job.loss) = (Some(step), Some(loss));
+            job.tokens_per_second = Some(tokens_per_second);
+            (job.eval_loss, job.eval_loss_best) = (evaluations.last, evaluations.best);
+            job.rewards = evaluations.rewards;
+        }
+    }
+
+    /// Returns the progress of a job, and calls `read` only if its journal has changed.
+    fn cached_progress(
+        &self,
+        job: JobId,
+        read: impl FnOnce(&mut JobLogFile) -> Progress,
+    ) -> Progress {
+        if let Some(known) = self.progress.lock().get(&job) {
+            return known.clone();
+        }
+        // The lock keeps a line from arriving between the reading and the caching.
+        let log_file = self.log_file(job);
+        let mut log_file = log_file.lock();
+        let progress = read(&mut log_file);
+        self.progress.lock().insert(job, progress.clone());
+        progress
+    }
+
+    fn end_reason(&self, server: JobId) -> Option<String> {
+        let mut log = self.log_tail(server);
+        log.read_new().filter_map(|line| Some(line.text.strip_prefix(SERVER_ENDS)?.into())).last()
+    }
+}
