@@ -1,5 +1,8 @@
 //! The web page, `/metrics`, notifications and metrics files, as other programs see them.
 
+#[path = "monitoring/views.rs"]
+mod views;
+
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -47,7 +50,7 @@ fn other_programs_follow_a_job() {
 
     let message = messages.recv_timeout(LIMIT).expect("a notification");
     assert_eq!((&message["kind"], &message["phase"]), (&"job".into(), &"succeeded".into()));
-    assert_eq!(message["text"], "job 1 short has succeeded");
+    assert_eq!(message["text"], "job 1 short has succeeded (a CPU stood in for the GPU)");
 
     let (status, page) = request(&sandbox, "GET /", "");
     assert!(status == 200 && page.contains("<title>Fleet"), "{page}");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_proto::Client;
 use fleetune_shared::JobId;
-use fleetune_shared::view::{JobSummary, JobView};
+use fleetune_shared::view::{JobFilter, JobSummary, JobView};
 use serde_json::Value;
 
 use crate::Failure;
@@ -39,8 +39,23 @@ pub(crate) async fn sweep_json(client: &Client, sweep: &SweepTable) -> Result<Va
     let mut json = sweep.json();
     let mut jobs: Vec<_> = sweep.jobs().collect();
     crate::compat::sort_listed_jobs(&sweep.sweep, &mut jobs);
-    json["jobs"] = detailed(client, jobs).await?.collect();
+    let jobs: Vec<Value> = detailed(client, jobs).await?.collect();
+    // Only a job's recipe tells a text of digits from a number.
+    for trial in json["trials"].as_array_mut().into_iter().flatten() {
+        let job = jobs.iter().find(|job| job["id"] == trial["job"]);
+        if let Some(values) = job.and_then(|job| job.get("sweep_values")) {
+            trial["typed_values"] = values.clone();
+        }
+    }
+    json["jobs"] = jobs.into();
     Ok(json)
+}
+
+/// Returns the line that a job has in lists; `None` if it was removed.
+pub(crate) async fn listed_job(client: &Client, id: JobId) -> Result<Option<JobSummary>, Failure> {
+    let after = Some(JobId(id.0.saturating_add(1)));
+    let page = client.jobs(JobFilter { after, limit: Some(1), ..JobFilter::default() }).await?;
+    Ok(page.jobs.into_iter().find(|job| job.id == id))
 }
 
 async fn detailed(

@@ -5,14 +5,15 @@ use std::time::Instant;
 use fleetune_proto::client::WatchEvent;
 use fleetune_proto::{Client, ClientError};
 use fleetune_shared::view::{JobPhase, JobView};
-use fleetune_shared::{JobId, RewardProgress, StepMetrics, phase};
+use fleetune_shared::{Device, JobId, RewardProgress, StepMetrics, phase};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::Failure;
 use crate::output::{
-    JobHistory, Mode, Output, Progress, SamplePacer, iso, kl_and_length, sanitize, sanitize_line,
+    JobHistory, Mode, Output, Progress, SamplePacer, estimated_for, iso, kl_and_length, sanitize,
+    sanitize_line,
 };
 
 /// Output while a job runs.
@@ -33,6 +34,8 @@ pub(crate) async fn follow(
 ) -> Result<(JobView, JobHistory), Failure> {
     let mut watch = client.watch(id, true);
     let mut progress = Progress::steps(output, &format!("job {id}"));
+    // Without a terminal, progress is printed as lines, which would repeat the steps.
+    let shows_progress = how == FollowMode::Progress || output.is_watched();
     let (mut history, mut pacer) = (JobHistory::default(), SamplePacer::default());
     let mut job: Option<JobView> = None;
     loop {
@@ -50,7 +53,7 @@ pub(crate) async fn follow(
                 if let Some(text) = describe_change(job.as_ref(), &now) {
                     progress.note(&text);
                 }
-                if let Some(total) = now.steps_total {
+                if let Some(total) = now.steps_total.filter(|_| shows_progress) {
                     let done = now.latest.as_ref().map_or(0, |m| m.step);
                     progress.at(
                         done,
@@ -63,15 +66,15 @@ pub(crate) async fn follow(
             Some(WatchEvent::Metrics(metrics)) => {
                 history.push(&metrics);
                 if how == FollowMode::Everything {
-                    let total = job.as_ref().and_then(|j| j.steps_total);
-                    let of = total.map_or_else(String::new, |total| format!("/{total}"));
-                    let line = format!("step {}{of}  {}", metrics.step, format_metrics(&metrics));
+                    let line = format_step(&metrics, job.as_ref().and_then(|j| j.steps_total));
                     let json = json!({"event": "step", "job": id, "metrics": metrics});
                     progress.suspend(|| output.event(&line, &json))?;
                 } else if let Some(text) = format_evaluation(&metrics) {
                     progress.note(&format!("job {id} after step {}: {text}", metrics.step));
                 }
-                if let Some(total) = job.as_ref().and_then(|j| j.steps_total) {
+                if let Some(total) =
+                    job.as_ref().and_then(|j| j.steps_total).filter(|_| shows_progress)
+                {
                     progress.at(metrics.step, total, &format_metrics(&metrics));
                 }
             }
@@ -107,6 +110,12 @@ pub(crate) async fn follow(
         Some(job) => Ok((job, history)),
         None => Ok((client.job(id).await?, history)),
     }
+}
+
+/// Formats a step as a line of a log.
+pub(crate) fn format_step(metrics: &StepMetrics, steps_total: Option<u64>) -> String {
+    let of = steps_total.map_or_else(String::new, |total| format!("/{total}"));
+    format!("step {}{of}  {}", metrics.step, format_metrics(metrics))
 }
 
 /// Formats the metrics of a step.
@@ -147,9 +156,18 @@ fn describe_change(before: Option<&JobView>, now: &JobView) -> Option<String> {
             let same = before.is_some_and(|b| !moved && b.waiting == now.waiting);
             (!same).then(|| format!("job {id} {again}{}", sanitize_line(waiting)))
         }
-        JobPhase::Assigned if moved => {
+        // A small job can be running before its assignment is seen.
+        JobPhase::Assigned | JobPhase::Running
+            if before.is_none_or(|b| b.attempt != now.attempt) =>
+        {
             let agent = now.agent.as_ref().map_or("an agent", |a| a.as_str());
-            Some(format!("job {id} was given to {agent}, {} estimated", now.estimate.total()))
+            let cpu = if now.device == Some(Device::Cpu) {
+                ", whose CPU stands in for a GPU"
+            } else {
+                ""
+            };
+            let (bytes, label) = (now.estimate.total(), estimated_for(now.device));
+            Some(format!("job {id} was given to {agent}{cpu}; {bytes} {label}"))
         }
         _ => None,
     }

@@ -12,9 +12,11 @@ mod selector;
 mod submission;
 mod user;
 
-pub(crate) use details::{show_jobs, show_sweep, sweep_json};
+pub(crate) use details::{listed_job, show_jobs, show_sweep, sweep_json};
 pub(crate) use folders::{SERVICE_FOLDER, config_folder, data_folder};
-pub(crate) use follow::{FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics};
+pub(crate) use follow::{
+    FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics, format_step,
+};
 pub(crate) use links::{FolderLink, coordinator_folder, local_rosters};
 pub(crate) use local::{LocalAgent, LocalCoordinator, init_logging, init_service, shutdown_signal};
 pub(crate) use logins::{Logins, Origin, RunningCoordinator, login_of, same_server};

@@ -7,7 +7,7 @@ use fleetune_shared::view::JobView;
 use fleetune_shared::{Artifact, JobId, SweepView};
 
 use crate::Failure;
-use crate::output::{Output, Progress, iso};
+use crate::output::{Output, Progress, local_time};
 
 /// Returns a job and its published result.
 pub(crate) async fn result_of(client: &Client, id: JobId) -> Result<(JobView, Artifact), Failure> {
@@ -16,7 +16,7 @@ pub(crate) async fn result_of(client: &Client, id: JobId) -> Result<(JobView, Ar
         Some(artifact) => Ok((job, artifact)),
         None => {
             let message = match job.files_removed_ms {
-                Some(at) => format!("the files of job {id} were removed {}", iso(at)),
+                Some(at) => format!("the files of job {id} were removed {}", local_time(at)),
                 None => format!("job {id} is {} and has no result", job.phase.as_str()),
             };
             let failure = Failure::new("not_found", message);

@@ -1,11 +1,13 @@
-//! Metrics of a job in the file formats of TensorBoard and Weights & Biases.
+//! Metrics of a job as records, and in the file formats of TensorBoard and Weights & Biases.
 
+mod records;
 mod tensorboard;
 mod wandb;
 
 use fleetune_shared::StepMetrics;
 use fleetune_shared::view::JobView;
 
+pub(crate) use records::record;
 pub(crate) use tensorboard::Events;
 pub(crate) use wandb::offline_run;
 

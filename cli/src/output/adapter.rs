@@ -6,10 +6,10 @@ use fleetune_shared::view::JobSummary;
 use fleetune_shared::{AdapterConfig, ArtifactKind, ByteSize, Lineage};
 use serde_json::{Value, json};
 
-use super::jobs::number;
+use super::jobs::{number, short_name};
 use super::measure::MeasureColumns;
 use super::table::Field;
-use super::{Colour, Show, Style, Table, iso, sanitize_line, shortened};
+use super::{Colour, Show, Style, Table, iso, local_time, sanitize_line, shortened};
 
 /// Results of succeeded jobs.
 pub(crate) struct AdapterList<'a>(pub(crate) &'a [JobSummary]);
@@ -26,16 +26,16 @@ fn kind(kind: ArtifactKind) -> &'static str {
 impl Show for AdapterList<'_> {
     fn table(&self, style: Style) -> String {
         let measures = MeasureColumns::of(self.0);
-        let mut columns = vec!["job", "name", "kind", "?>steps"];
-        columns.extend(measures.headings().chain([">size", "?base", "?data", "?ended"]));
+        let mut columns = vec!["job", "name", "kind", "?>step"];
+        columns.extend(measures.headings().chain(["??>size", "?base", "?data", "??ended"]));
         let mut table = Table::new(style, &columns);
         for job in self.0 {
             let Some(artifact) = &job.artifact else { continue };
-            let short = |hashes: Option<&Vec<_>>| {
-                hashes
-                    .and_then(|h: &Vec<fleetune_shared::BlobHash>| h.first())
-                    .map_or_else(|| "–".into(), fleetune_shared::BlobHash::short)
-            };
+            // A merge has no recipe that names its inputs.
+            let parents = job.lineage.iter().flat_map(|lineage| &lineage.parents);
+            let base = job.model_name.as_deref().map(short_name);
+            let base = base.or_else(|| parents.last().map(|parent| format!("of job {parent}")));
+            let data: Vec<String> = job.data_names.iter().map(|name| short_name(name)).collect();
             let mut row = vec![
                 job.id.to_string().into(),
                 shortened(&sanitize_line(&job.name), 28).into(),
@@ -45,9 +45,9 @@ impl Show for AdapterList<'_> {
             row.extend(measures.values(job).map(|value| Field::from(number(value, 4))));
             row.extend([
                 artifact.bytes().to_string().into(),
-                short(job.lineage.as_ref().map(|l| &l.base)).into(),
-                short(job.lineage.as_ref().map(|l| &l.data)).into(),
-                job.ended_ms.map_or_else(String::new, iso).into(),
+                base.unwrap_or_else(|| "–".into()).into(),
+                if data.is_empty() { "–".into() } else { shortened(&data.join(", "), 40).into() },
+                job.ended_ms.map_or_else(String::new, local_time).into(),
             ]);
             table.row_of(row);
         }
@@ -62,6 +62,10 @@ impl Show for AdapterList<'_> {
                 "artifact": job.artifact,
                 "bytes": job.artifact.as_ref().map(|a| a.bytes()),
                 "loss": job.loss,
+                "eval_loss": job.eval_loss,
+                "model_name": job.model_name,
+                "data_names": job.data_names,
+                "stopped": job.stopped,
                 "lineage": job.lineage,
                 "ended": job.ended_ms.map(iso),
             });

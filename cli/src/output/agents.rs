@@ -1,12 +1,13 @@
 //! `fleetune agents`: all GPUs with their reserved memory.
 
+use fleetune_shared::Availability;
 use fleetune_shared::view::AgentView;
-use fleetune_shared::{Availability, Device, Gpu};
 use serde_json::Value;
 
 use super::bar::bar;
+use super::phase::gpu_name;
 use super::table::Field;
-use super::{Colour, Show, Style, Table, history, sanitize_line, shortened, time};
+use super::{Colour, Show, Style, Table, history, sanitize_line, time};
 
 /// List of agents.
 pub(crate) struct AgentList<'a> {
@@ -66,15 +67,6 @@ pub(crate) fn unavailable_reason(agent: &AgentView, now_ms: u64) -> Option<Strin
     Some(sanitize_line(&why))
 }
 
-/// Returns the name of an agent's GPU, and whether the CPU computes in its place.
-fn gpu(agent: &AgentView, width: usize) -> String {
-    let Gpu { name, device, .. } = &agent.offer.gpu;
-    match device {
-        Device::Cuda => shortened(&sanitize_line(name), width),
-        Device::Cpu => format!("{} (on CPU)", shortened(&sanitize_line(name), width)),
-    }
-}
-
 /// Returns the memory that is available for a new job, or a dash if the GPU is unavailable.
 fn open(agent: &AgentView) -> String {
     let is_available = agent.offer.availability.is_available();
@@ -112,7 +104,7 @@ impl Show for AgentList<'_> {
             table.row([
                 agent.name.as_str().into(),
                 Field::new(word, colour),
-                gpu(agent, 28).into(),
+                gpu_name(&agent.offer.gpu, 28).into(),
                 agent.offer.gpu.vram_bytes_total.to_string().into(),
                 agent.vram_bytes_reserved.to_string().into(),
                 agent.offer.vram_bytes_foreign.to_string().into(),

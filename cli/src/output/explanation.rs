@@ -4,8 +4,11 @@ use fleetune_shared::AgentName;
 use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
 use serde_json::{Value, json};
 
+use super::phase::gpu_name;
 use super::table::Field;
-use super::{Colour, Show, Style, Table, estimate, iso, oom_retry, sanitize_line, shortened};
+use super::{
+    Colour, Show, Style, Table, estimate, estimated_for, local_time, oom_retry, sanitize_line,
+};
 
 /// Explanation of one job by the scheduler.
 pub(crate) struct ExplanationReport<'a> {
@@ -36,7 +39,7 @@ fn label(verdict: Verdict) -> (&'static str, Colour) {
 fn gpus(explained: &ExplanationReport<'_>, style: Style) -> String {
     let columns = [
         "agent",
-        "?GPU",
+        "GPU",
         ">memory",
         "?>reserved",
         "?>others",
@@ -53,7 +56,7 @@ fn gpus(explained: &ExplanationReport<'_>, style: Style) -> String {
         };
         table.row([
             gpu.agent.as_str().into(),
-            shortened(&sanitize_line(&gpu.gpu.name), 28).into(),
+            gpu_name(&gpu.gpu, 28).into(),
             gpu.gpu.vram_bytes_total.to_string().into(),
             gpu.vram_bytes_reserved.to_string().into(),
             gpu.vram_bytes_foreign.to_string().into(),
@@ -86,7 +89,10 @@ impl ExplanationReport<'_> {
             Some(_) if !plain => "\n\nneeded: more than the attempts that ran out of memory had",
             _ => "",
         };
-        format!("{}\n\n{}{note}", estimate::breakdown(estimate, style), gpus(self, style))
+        // The coordinator estimates for the device of its first agent.
+        let label = estimated_for(verdicts.first().map(|verdict| verdict.gpu.device));
+        let breakdown = estimate::breakdown(estimate, style);
+        format!("memory {label}:\n{breakdown}\n\n{}{note}", gpus(self, style))
     }
 }
 
@@ -102,7 +108,7 @@ impl Show for ExplanationReport<'_> {
             text += &format!("ahead of it: {}\n\n", ahead.join(" "));
         }
         if let Some(ms) = self.explanation.expected_start_ms {
-            text += &format!("expected to start by {}\n\n", iso(ms));
+            text += &format!("expected to start by {}\n\n", local_time(ms));
         }
         match (&self.explanation.start_note, self.explanation.expected_start_ms) {
             (Some(note), Some(_)) => text += &format!("({})\n\n", sanitize_line(note)),

@@ -2,7 +2,7 @@
 //! from measurements.
 
 use fleetune_shared::view::HistoryView;
-use fleetune_shared::{Accuracy, AttemptEnd, AttemptRecord, PeakSource, Ratio};
+use fleetune_shared::{Accuracy, AttemptEnd, AttemptRecord, Device, PeakSource, Ratio};
 use serde_json::{Value, json};
 
 use super::{Colour, Field, Show, Style, Table};
@@ -51,9 +51,12 @@ pub(super) fn attempt(record: &AttemptRecord) -> String {
         PeakSource::Trainer => "",
         PeakSource::Driver => " (reported by the driver)",
     };
-    let peak = record.vram_bytes_peak.map_or_else(String::new, |peak| format!(", {peak} peak{by}"));
+    let peak = record
+        .vram_bytes_peak
+        .map_or_else(String::new, |peak| format!(", {peak} measured peak{by}"));
+    let cpu = if record.family.device == Device::Cpu { " (CPU)" } else { "" };
     format!(
-        "{end} on {}: {}{corrected} estimated, {} reserved{peak}",
+        "{end} on {}{cpu}: {}{corrected} estimated, {} reserved{peak}",
         record.agent, record.vram_bytes_estimated, record.vram_bytes_reserved
     )
 }

@@ -1,11 +1,15 @@
 //! `fleetune jobs`: one line per job.
 
+use std::collections::BTreeMap;
+
 use fleetune_shared::view::{JobPhase, JobSummary};
+use fleetune_shared::{JobId, job_ranges};
 use serde_json::Value;
 
 use super::measure::MeasureColumns;
+use super::phase::phase_field;
 use super::table::Field;
-use super::{Colour, Show, Style, Table, sanitize_line, seconds, shortened, since, time};
+use super::{Colour, Show, Style, Table, placement, sanitize_line, shortened, since, text, time};
 
 /// List of jobs.
 pub(crate) struct JobList<'a> {
@@ -13,21 +17,32 @@ pub(crate) struct JobList<'a> {
     pub(crate) now_ms: u64,
 }
 
+/// Width of a terminal below which names are shortened more.
+const NARROW: u16 = 100;
+
 impl<'a> JobList<'a> {
     pub(crate) fn new(jobs: &'a [JobSummary]) -> Self {
         Self { jobs, now_ms: time::now_ms() }
     }
-}
 
-/// Returns the colour of a phase.
-pub(super) fn colour(phase: JobPhase) -> Colour {
-    match phase {
-        JobPhase::Queued => Colour::Waiting,
-        JobPhase::Assigned | JobPhase::Running => Colour::Active,
-        JobPhase::Succeeded => Colour::Good,
-        JobPhase::Failed => Colour::Bad,
-        JobPhase::Paused => Colour::Waiting,
-        JobPhase::Cancelled | JobPhase::Pruned => Colour::Quiet,
+    /// Returns the remarks as lines below the table. Jobs with equal remarks share one.
+    fn remarks(&self, width: usize) -> Vec<String> {
+        let mut groups: BTreeMap<String, Vec<JobId>> = BTreeMap::new();
+        for job in self.jobs {
+            // `sweep show` has the keys of trials.
+            let about = Some(about(job)).filter(|about| !about.is_empty() && job.sweep.is_none());
+            for remark in about.into_iter().chain(reason(job, self.now_ms)) {
+                groups.entry(remark).or_default().push(job.id);
+            }
+        }
+        let mut groups: Vec<_> = groups.into_iter().collect();
+        groups.sort_by_cached_key(|(_, ids)| self.jobs.iter().position(|job| job.id == ids[0]));
+        let lines = |(remark, mut ids): (String, Vec<JobId>)| {
+            ids.sort();
+            let line = format!("{}: {}", job_ranges(&ids), sanitize_line(&remark));
+            text::wrapped(&line, width.saturating_sub(2)).join("\n  ")
+        };
+        groups.into_iter().map(lines).collect()
     }
 }
 
@@ -48,19 +63,62 @@ pub(super) fn number(value: Option<f64>, digits: usize) -> String {
     value.map_or_else(|| "–".into(), |v| format!("{v:.digits$}"))
 }
 
-fn remark(job: &JobSummary, now_ms: u64) -> String {
+pub(super) fn gpu_hours(gpu_ms: u64) -> String {
+    format!("{:.3}", gpu_ms as f64 / 3.6e6)
+}
+
+/// Returns the keys that a sweep or `--set` gave a job, such as `r=8 seed=1`.
+pub(crate) fn keys(job: &JobSummary) -> String {
+    job.sweep_keys.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the values that a job has measured on held-out rows or tasks, with their names.
+pub(crate) fn scores(job: &JobSummary) -> String {
+    let held_out = match job.rewards {
+        Some(rewards) => rewards.eval_reward.map(|reward| ("held-out reward", reward)),
+        None => job.eval_loss.map(|loss| ("held-out loss", loss)),
+    };
+    let results = job.results.iter().map(|(name, value)| (name.as_str(), *value));
+    let scores = held_out.into_iter().chain(results);
+    scores.map(|(name, value)| format!("{name} {value:.4}")).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns the last part of a path or of a name on the hub.
+pub(super) fn short_name(name: &str) -> String {
+    let last = name.trim_end_matches('/').rsplit('/').next().unwrap_or(name);
+    shortened(&sanitize_line(last), 28)
+}
+
+/// Returns why a job waits or failed, or why a server has ended.
+fn reason(job: &JobSummary, now_ms: u64) -> Option<String> {
     match job.phase {
-        JobPhase::Queued => {
-            let waiting = job.waiting.clone().unwrap_or_default();
-            match job.expected_start_ms {
-                Some(ms) if ms > now_ms => format!("in {}: {waiting}", since(now_ms, ms)),
-                _ => waiting,
-            }
+        JobPhase::Queued => job.waiting.as_ref().map(|waiting| match job.expected_start_ms {
+            Some(ms) if ms > now_ms => format!("in {}: {waiting}", since(now_ms, ms)),
+            _ => waiting.clone(),
+        }),
+        JobPhase::Failed => job.failure.as_ref().map(|failure| failure.message.clone()),
+        JobPhase::Cancelled if job.kind == "serve" => {
+            let why = job.end_reason.as_ref().map_or_else(String::new, |why| format!("{why}; "));
+            Some(why + "a request starts another")
         }
-        JobPhase::Failed => job.failure.as_ref().map(|f| f.message.clone()).unwrap_or_default(),
-        JobPhase::Running if job.kind == "serve" => "answers requests".into(),
-        JobPhase::Cancelled if job.kind == "serve" => "a request starts another".into(),
-        _ => job.sweep_keys.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" "),
+        _ => None,
+    }
+}
+
+/// Returns what tells a job from others of its name.
+fn about(job: &JobSummary) -> String {
+    match job.kind.as_str() {
+        "serve" if job.phase == JobPhase::Running => "answers requests".into(),
+        "eval" => scores(job),
+        _ => keys(job),
+    }
+}
+
+fn remark(job: &JobSummary, now_ms: u64) -> String {
+    match (about(job), reason(job, now_ms)) {
+        (about, None) => about,
+        (about, Some(reason)) if about.is_empty() || job.sweep.is_some() => reason,
+        (about, Some(reason)) => format!("{about}; {reason}"),
     }
 }
 
@@ -72,45 +130,47 @@ pub(crate) fn json(job: &JobSummary) -> Value {
 impl Show for JobList<'_> {
     fn table(&self, style: Style) -> String {
         let measures = MeasureColumns::of(self.jobs);
-        let mut columns = vec!["job", "?name", "phase", "agent", ">steps"];
-        columns.extend(measures.headings().chain(["?>tok/s", "?>memory", "?>time", "?"]));
         // The owner is shown only if it differs between the jobs.
         let several_users = self.jobs.iter().any(|job| job.user != self.jobs[0].user);
-        if several_users {
-            columns.insert(1, "user");
-        }
+        let has_end = self.jobs.iter().any(|job| job.expected_end_ms.is_some());
+        let mut columns = vec!["job"];
+        columns.extend(several_users.then_some("user"));
+        columns.extend(["?name", "phase", "?agent", ">steps"]);
+        columns.extend(measures.headings().chain(has_end.then_some("?>left")));
+        columns.extend(["?>time", "??model", "??>tok/s", "??>est. memory", "??>GPU-hours", "?"]);
         let mut table = Table::new(style, &columns);
+        let name_width = if style.width.is_some_and(|width| width < NARROW) { 16 } else { 28 };
+        let or_dash = |text: Option<String>| Field::from(text.unwrap_or_else(|| "–".into()));
         for job in self.jobs {
             let measured = matches!(job.phase, JobPhase::Running | JobPhase::Succeeded);
             let speed = job.tokens_per_second.filter(|speed| measured && *speed > 0.0);
-            let time = match (job.started_ms, job.ended_ms) {
-                (Some(from), Some(to)) => seconds(to.saturating_sub(from) as f64 / 1000.0),
-                (Some(from), None) => since(from, self.now_ms),
-                _ => since(job.submitted_ms, job.ended_ms.unwrap_or(self.now_ms)),
-            };
-            let mut row: Vec<Field> = vec![
-                job.id.to_string().into(),
-                shortened(&sanitize_line(&job.name), 28).into(),
-                Field::new(job.phase.as_str(), colour(job.phase)),
-                job.agent.as_ref().map_or("–", |a| a.as_str()).into(),
-                steps(job).into(),
-            ];
-            row.extend(measures.values(job).map(|value| Field::from(number(value, 4))));
+            let from = job.started_ms.unwrap_or(job.submitted_ms);
+            let left = job.expected_end_ms.map(|end| since(self.now_ms, end));
+            let remark = shortened(&sanitize_line(&remark(job, self.now_ms)), 100);
+            let mut row: Vec<Field> = vec![job.id.to_string().into()];
+            row.extend(several_users.then(|| shortened(&sanitize_line(&job.user), 20).into()));
             row.extend([
+                shortened(&sanitize_line(&job.name), name_width).into(),
+                phase_field(job),
+                or_dash(placement(job)),
+                steps(job).into(),
+            ]);
+            row.extend(measures.values(job).map(|value| Field::from(number(value, 4))));
+            row.extend(has_end.then(|| or_dash(left)));
+            row.extend([
+                since(from, job.ended_ms.unwrap_or(self.now_ms)).into(),
+                or_dash(job.model_name.as_deref().map(short_name)),
                 number(speed, 0).into(),
                 job.vram_bytes_needed.to_string().into(),
-                time.into(),
-                Field::new(
-                    shortened(&sanitize_line(&remark(job, self.now_ms)), 100),
-                    Colour::Quiet,
-                ),
+                or_dash((job.gpu_ms > 0).then(|| gpu_hours(job.gpu_ms))),
+                Field::new(remark, Colour::Quiet),
             ]);
-            if several_users {
-                row.insert(1, shortened(&sanitize_line(&job.user), 20).into());
-            }
             table.row_of(row);
         }
-        table.text("no jobs; `fleetune submit RECIPE` sends one")
+        let text = table.text("no jobs; `fleetune submit RECIPE` sends one");
+        let width = style.width.filter(|_| !table.shows_last_column());
+        let remarks = width.map(|width| self.remarks(width.into())).unwrap_or_default();
+        if remarks.is_empty() { text } else { format!("{text}\n\n{}", remarks.join("\n")) }
     }
 
     fn json(&self) -> Value {

@@ -57,31 +57,32 @@ pub(crate) fn kl_and_length(progress: &RewardProgress) -> String {
     kl.into_iter().chain(length).collect()
 }
 
-/// Columns of a table of jobs: the reward, the loss, or both if the jobs differ.
-pub(super) struct MeasureColumns(Vec<Measure>);
+/// Heading and values of a column.
+type Column = (&'static str, fn(&JobSummary) -> Option<f64>);
+
+/// Columns of a table of jobs. Only those in which a job has a value are shown.
+pub(super) struct MeasureColumns(Vec<Column>);
 
 impl MeasureColumns {
+    const LOSS: Column = (">loss", |job| job.loss.filter(|_| job.rewards.is_none()));
+    const ALL: [Column; 4] = [
+        (">reward", |job| Some(job.rewards?.reward)),
+        ("?>held-out reward", |job| job.rewards?.eval_reward),
+        Self::LOSS,
+        (">held-out", |job| job.eval_loss.filter(|_| job.rewards.is_none())),
+    ];
+
     pub(super) fn of(jobs: &[JobSummary]) -> Self {
-        let has = |measure: &Measure| jobs.iter().any(|job| Self::value(*measure, job).is_some());
-        let found: Vec<_> = [Measure::Reward, Measure::Loss].into_iter().filter(has).collect();
-        Self(if found.is_empty() { vec![Measure::Loss] } else { found })
+        let is_used = |(_, value): &Column| jobs.iter().any(|job| value(job).is_some());
+        let found: Vec<_> = Self::ALL.into_iter().filter(is_used).collect();
+        Self(if found.is_empty() { vec![Self::LOSS] } else { found })
     }
 
     pub(super) fn headings(&self) -> impl Iterator<Item = &'static str> {
-        self.0.iter().map(|measure| match measure {
-            Measure::Loss => ">loss",
-            Measure::Reward => ">reward",
-        })
+        self.0.iter().map(|(heading, _)| *heading)
     }
 
     pub(super) fn values(&self, job: &JobSummary) -> impl Iterator<Item = Option<f64>> {
-        self.0.iter().map(move |measure| Self::value(*measure, job))
-    }
-
-    fn value(measure: Measure, job: &JobSummary) -> Option<f64> {
-        match measure {
-            Measure::Loss => job.loss.filter(|_| job.rewards.is_none()),
-            Measure::Reward => job.rewards.map(|progress| progress.reward),
-        }
+        self.0.iter().map(move |(_, value)| value(job))
     }
 }

@@ -13,6 +13,7 @@ mod job;
 mod jobs;
 mod measure;
 mod oom_retry;
+mod phase;
 mod removal;
 mod samples;
 pub(crate) mod selftest;
@@ -23,6 +24,7 @@ mod table;
 mod text;
 mod time;
 mod trained;
+mod typed_value;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -46,8 +48,9 @@ pub(crate) use estimate::EstimateReport;
 pub(crate) use explanation::{ExplanationReport, Refusals};
 pub(crate) use history::CalibrationReport;
 pub(crate) use job::{JobCard, JobHistory, add_details};
-pub(crate) use jobs::{JobList, json as job_line};
+pub(crate) use jobs::{JobList, json as job_line, keys as sweep_keys, scores};
 pub(crate) use measure::{Measure, kl_and_length, points};
+pub(crate) use phase::{estimated_for, phase_word, placement};
 pub(crate) use removal::Removed;
 pub(crate) use samples::{SampleDetail, SamplePacer, sample_lines};
 pub(crate) use selftest::SelftestReport;
@@ -56,8 +59,9 @@ pub(crate) use style::{Colour, Style};
 pub(crate) use sweep::{SweepList, SweepTable};
 pub(crate) use table::{Field, Table};
 pub(crate) use text::{sanitize, sanitize_line, shortened, thousands};
-pub(crate) use time::{iso, now_ms, seconds, since};
+pub(crate) use time::{iso, local_time, now_ms, seconds, since};
 pub(crate) use trained::trained_part;
+pub(crate) use typed_value::typed_value;
 
 /// Output format of results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

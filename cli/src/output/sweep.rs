@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::view::{JobPhase, JobSummary};
-use fleetune_shared::{JobId, SweepPhase, SweepView, TrialView};
+use fleetune_shared::{Device, JobId, SweepPhase, SweepView, TrialView};
 use serde_json::{Value, json};
 
+use super::phase::phase_field;
 use super::table::Field;
-use super::{Colour, Show, Style, Table, jobs, sanitize_line, seconds};
+use super::{Colour, Show, Style, Table, jobs, placement, sanitize_line, seconds, typed_value};
 
 /// Sweep with the jobs of its trials.
 pub(crate) struct SweepTable {
@@ -45,14 +46,14 @@ impl SweepTable {
     fn row(&self, trial: &TrialView, has_rewards: bool) -> Vec<Field> {
         let job = self.job(trial);
         let phase = match (job, &trial.excluded) {
-            (Some(job), _) => Field::new(job.phase.as_str(), jobs::colour(job.phase)),
+            (Some(job), _) => phase_field(job),
             (None, Some(_)) => Field::new("excluded", Colour::Bad),
             (None, None) => "removed".into(),
         };
         let time = job.and_then(|job| job.started_ms.zip(job.ended_ms));
         let time = time.map(|(from, to)| seconds(to.saturating_sub(from) as f64 / 1e3));
         let peak = job.and_then(|job| job.vram_bytes_peak).map(|peak| peak.to_string());
-        let agent = job.and_then(|job| job.agent.as_ref()).map(ToString::to_string);
+        let agent = job.and_then(placement);
         let failure = job.and_then(|job| job.failure.as_ref());
         let failure = failure.filter(|_| job.is_some_and(|job| job.phase == JobPhase::Failed));
         let why = trial.excluded.as_ref().or(failure.map(|failure| &failure.message));
@@ -95,6 +96,9 @@ impl SweepTable {
             );
             return vec![first, SweepView::PRIVATE_NOTE.into()];
         }
+        if self.jobs.values().any(|job| job.device == Some(Device::Cpu)) {
+            lines[0] += "; a CPU stands in for a GPU";
+        }
         if let Some(note) = &self.sweep.note {
             lines.push(format!("ended early: {}", sanitize_line(note)));
         }
@@ -136,7 +140,8 @@ impl Show for SweepTable {
         columns.push(format!(">{}", sanitize_line(&self.sweep.metric)));
         let has_rewards = self.has_rewards();
         let score = if has_rewards { "?>reward" } else { "?>loss" };
-        columns.extend([score, "phase", "?>peak", "?>time", "?agent", "?"].map(String::from));
+        columns
+            .extend([score, "phase", "??>peak memory", "?>time", "?agent", "?"].map(String::from));
         let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
         let mut table = Table::new(style, &columns);
         let best = self.sweep.best().and_then(|best| best.job);
@@ -170,6 +175,13 @@ impl Show for SweepTable {
     fn json(&self) -> Value {
         let mut value = json!(self.sweep);
         value["best"] = json!(self.sweep.best().and_then(|best| best.job));
+        for (json, trial) in
+            value["trials"].as_array_mut().into_iter().flatten().zip(&self.sweep.trials)
+        {
+            let typed =
+                trial.values.iter().map(|(key, text)| (key, typed_value(text, &Value::Null)));
+            json["typed_values"] = json!(typed.collect::<BTreeMap<_, _>>());
+        }
         value["jobs"] = self.jobs.values().map(jobs::json).collect();
         value
     }

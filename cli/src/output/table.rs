@@ -14,7 +14,8 @@ pub(crate) struct Table {
 struct Column {
     name: String,
     right: bool,
-    optional: bool,
+    /// 0 if the column is always shown. Higher ranks are omitted first.
+    omission_rank: usize,
 }
 
 /// Text and colour of a cell.
@@ -59,19 +60,17 @@ const GAP: u16 = 2;
 
 impl Table {
     /// Creates a table with these column headings. A column with the prefix `?` is omitted if the
-    /// terminal is too narrow, starting with the rightmost. A column with the prefix `>` is
-    /// right-aligned.
+    /// terminal is too narrow, starting with the rightmost; those with `??` go before all others.
+    /// A column with the prefix `>` is right-aligned.
     pub(crate) fn new(style: Style, columns: &[&str]) -> Self {
         let column = |heading: &&str| {
-            let (optional, heading) = match heading.strip_prefix('?') {
-                Some(rest) => (true, rest),
-                None => (false, *heading),
-            };
+            let omission_rank = heading.bytes().take_while(|byte| *byte == b'?').count();
+            let heading = &heading[omission_rank..];
             let name = heading.trim_start_matches('>');
             // A unit in capitals would be another unit.
             let name =
                 if name.contains(char::is_numeric) { name.into() } else { name.to_uppercase() };
-            Column { name, right: heading.starts_with('>'), optional }
+            Column { name, right: heading.starts_with('>'), omission_rank }
         };
         Self { style, columns: columns.iter().map(column).collect(), rows: Vec::new() }
     }
@@ -125,6 +124,10 @@ impl Table {
         table.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
     }
 
+    pub(crate) fn shows_last_column(&self) -> bool {
+        self.shown().last().is_some_and(|last| last + 1 == self.columns.len())
+    }
+
     /// Returns the columns that fit the width.
     fn shown(&self) -> Vec<usize> {
         let mut shown: Vec<usize> = (0..self.columns.len()).collect();
@@ -141,7 +144,8 @@ impl Table {
             if needed <= usize::from(space) {
                 return shown;
             }
-            match shown.iter().rposition(|i| self.columns[*i].optional) {
+            let rank = |at: &usize| self.columns[shown[*at]].omission_rank;
+            match (0..shown.len()).filter(|at| rank(at) > 0).max_by_key(rank) {
                 Some(at) => _ = shown.remove(at),
                 None => return shown,
             }

@@ -94,6 +94,17 @@ pub(crate) fn thousands(number: u64) -> String {
     text
 }
 
+/// Returns a rounded number with its noun: `1 file`, `98.3 k tokens`.
+pub(super) fn counted(n: u64, what: &str) -> String {
+    let n_text = match n {
+        0..10_000 => n.to_string(),
+        10_000..1_000_000 => format!("{:.1} k", n as f64 / 1e3),
+        1_000_000..1_000_000_000 => format!("{:.1} M", n as f64 / 1e6),
+        _ => format!("{:.1} G", n as f64 / 1e9),
+    };
+    format!("{n_text} {what}{}", if n == 1 { "" } else { "s" })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

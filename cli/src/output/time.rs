@@ -1,6 +1,7 @@
-//! Formatting of times: ISO 8601 in UTC for scripts, durations for people.
+//! Formatting of times: ISO 8601 in UTC for scripts, local times and durations for people.
 
 use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use serde_json::{Map, Value};
 
 /// Formats a time as `2026-03-01T10:20:30.5Z`.
@@ -9,6 +10,18 @@ pub(crate) fn iso(ms: u64) -> String {
         .ok()
         .and_then(|ms| Timestamp::from_millisecond(ms).ok())
         .map_or_else(|| format!("{ms} ms"), |time| time.to_string())
+}
+
+/// Formats a time in the user's time zone, as `2026-03-01 11:20:30 CET`.
+pub(crate) fn local_time(ms: u64) -> String {
+    // Snapshots must not depend on the machine.
+    in_zone(ms, if cfg!(test) { TimeZone::UTC } else { TimeZone::system() })
+}
+
+fn in_zone(ms: u64, zone: TimeZone) -> String {
+    let text =
+        |time: Timestamp| time.to_zoned_datetime(zone).strftime("%Y-%m-%d %H:%M:%S %Z").to_string();
+    Timestamp::from_millisecond(ms.cast_signed()).map_or_else(|_| format!("{ms} ms"), text)
 }
 
 /// Returns the current time in milliseconds since the Unix epoch.
@@ -55,6 +68,12 @@ mod tests {
     #[test]
     fn times_are_iso_in_utc() {
         assert_eq!(iso(1_772_360_430_500), "2026-03-01T10:20:30.5Z");
+    }
+
+    #[test]
+    fn times_for_people_are_local() {
+        let berlin = TimeZone::get("Europe/Berlin").unwrap();
+        assert_eq!(in_zone(1_772_360_430_500, berlin), "2026-03-01 11:20:30 CET");
     }
 
     #[test]

@@ -1,110 +1,221 @@
 //! Curves of jobs: their reward with KL divergence and answer length, or their loss.
 
-use fleetune_shared::{JobId, RewardProgress, StepMetrics};
-use plotters::prelude::DrawingBackend;
+use fleetune_shared::{RewardProgress, StepMetrics};
+use plotters::style::{Color, RGBColor};
 
-use super::{Area, Curve, Drawn, Picture, colour, curves};
-use crate::output::{Measure, points};
+use super::axis::Axis;
+use super::legend::{ENTRY_HEIGHT, Entry};
+use super::panel::{Panel, Region};
+use super::picture::{GREY, Marker, Picture, Point, Stroke, colour};
+use crate::output::{Measure, points, shortened};
 
-/// Width of the picture and heights of its two rows, in pixels.
-const WIDTH: u32 = 900;
-const MAIN_HEIGHT: u32 = 500;
-const SMALL_HEIGHT: u32 = 260;
-
-/// One large chart, and a row of small ones if a job learns from rewards.
-pub(crate) struct JobCharts {
-    title: String,
-    main: Vec<Curve>,
-    /// Titles and curves.
-    small: Vec<(&'static str, Vec<Curve>)>,
+/// Steps of a job.
+pub(crate) struct JobCurves {
+    /// Text in the legend.
+    pub(crate) label: String,
+    pub(crate) steps: Vec<StepMetrics>,
 }
 
-impl JobCharts {
-    /// Creates the charts of jobs with their steps. Rewards and losses never share an axis.
-    pub(crate) fn new(title: String, jobs: &[(JobId, Vec<StepMetrics>)]) -> Self {
-        let [mut rewards, mut losses, mut kl, mut lengths] = [const { Vec::new() }; 4];
-        for (index, (job, steps)) in jobs.iter().enumerate() {
-            let add = |curves: &mut Vec<Curve>, name, marked, points: Vec<(f64, f64)>| {
-                let colour = colour(2 * index + usize::from(marked));
-                curves.extend((!points.is_empty()).then_some(Curve {
-                    name,
-                    points,
-                    colour,
-                    marked,
-                }));
-            };
-            let measure = Measure::of(steps);
-            let curves = if measure == Measure::Reward { &mut rewards } else { &mut losses };
-            let name = |data: &str| format!("{job} {data} {}", measure.name());
-            add(curves, name("training"), false, points(steps, |it| measure.training(it)));
-            add(curves, name("held-out"), true, points(steps, |it| measure.held_out(it)));
-            let of = |step: &StepMetrics| RewardProgress::of([step]);
-            add(&mut kl, String::new(), false, points(steps, |it| of(it)?.kl));
-            add(&mut lengths, String::new(), false, points(steps, |it| of(it)?.completion_length));
+/// Sizes in pixels.
+const CHARTS_WIDTH: f64 = 820.0;
+const LARGE_HEIGHT: f64 = 440.0;
+const SMALL_HEIGHT: f64 = 260.0;
+/// Maximum number of jobs whose training and held-out curves share a chart.
+const SHARED_JOBS_MAX: usize = 4;
+/// Maximum number of evaluations of a job that get markers.
+const MARKERS_MAX: usize = 60;
+/// Maximum number of jobs in the legend.
+const LEGEND_JOBS_MAX: usize = 40;
+/// Ratio of the largest to the smallest loss from which its axis is logarithmic.
+const LOGARITHMIC_FROM: f64 = 50.0;
+
+struct Curve {
+    colour: RGBColor,
+    is_held_out: bool,
+    points: Vec<Point>,
+}
+
+struct Chart {
+    name: String,
+    curves: Vec<Curve>,
+}
+
+/// Returns the picture of jobs, each in one colour. Rewards and losses never share an axis.
+pub(crate) fn jobs(jobs: &[JobCurves]) -> Picture {
+    let (large, small) = charts(jobs);
+    let legend = legend(jobs, || large.iter().chain(&small).flat_map(|chart| &chart.curves));
+    let small_top = LARGE_HEIGHT * large.len() as f64;
+    let height = small_top + if small.is_empty() { 0.0 } else { SMALL_HEIGHT };
+    let width = CHARTS_WIDTH + legend.iter().map(Entry::width).fold(0.0, f64::max) + 10.0;
+    let mut picture = Picture::new(width, height.max(ENTRY_HEIGHT * (legend.len() + 3) as f64));
+    let row = |top, height| Region { left: 0.0, top, width: CHARTS_WIDTH, height };
+    for (index, chart) in large.iter().enumerate() {
+        chart.draw(&mut picture, row(LARGE_HEIGHT * index as f64, LARGE_HEIGHT), 10);
+    }
+    for (index, chart) in small.iter().enumerate() {
+        chart.draw(&mut picture, row(small_top, SMALL_HEIGHT).column(index, small.len()), 5);
+    }
+    for (index, entry) in legend.iter().enumerate() {
+        entry.draw(&mut picture, (CHARTS_WIDTH, ENTRY_HEIGHT * (index + 2) as f64));
+    }
+    picture
+}
+
+/// Returns the large charts, and the small ones below them.
+fn charts(jobs: &[JobCurves]) -> (Vec<Chart>, Vec<Chart>) {
+    let [mut rewards, mut losses, mut kl, mut lengths] = [const { Vec::new() }; 4];
+    for (index, JobCurves { steps, .. }) in jobs.iter().enumerate() {
+        let add = |curves: &mut Vec<Curve>, is_held_out, points: Vec<Point>| {
+            let colour = colour(index, jobs.len());
+            curves.extend((!points.is_empty()).then_some(Curve { colour, is_held_out, points }));
+        };
+        let measure = Measure::of(steps);
+        let curves = if measure == Measure::Reward { &mut rewards } else { &mut losses };
+        add(curves, false, points(steps, |it| measure.training(it)));
+        add(curves, true, points(steps, |it| measure.held_out(it)));
+        let of = |step: &StepMetrics| RewardProgress::of([step]);
+        add(&mut kl, false, points(steps, |it| of(it)?.kl));
+        add(&mut lengths, false, points(steps, |it| of(it)?.completion_length));
+    }
+    let chart = |name: &str, curves| Chart { name: name.to_owned(), curves };
+    let (name, main, mut small) = if rewards.is_empty() {
+        ("loss", losses, Vec::new())
+    } else {
+        let small = [("KL", kl), ("tokens of an answer", lengths), ("loss", losses)];
+        ("reward", rewards, small.map(|(name, curves)| chart(name, curves)).into())
+    };
+    small.retain(|chart: &Chart| !chart.curves.is_empty());
+    if jobs.len() <= SHARED_JOBS_MAX || !main.iter().any(|curve| curve.is_held_out) {
+        return (vec![chart(name, main)], small);
+    }
+    let (held_out, training) = main.into_iter().partition(|curve| curve.is_held_out);
+    let large = [("training", training), ("held-out", held_out)];
+    (large.map(|(data, curves)| chart(&format!("{data} {name}"), curves)).into(), small)
+}
+
+fn legend<'a, I: Iterator<Item = &'a Curve>>(
+    jobs: &[JobCurves],
+    curves: impl Fn() -> I,
+) -> Vec<Entry> {
+    let job = |(index, job): (usize, &JobCurves)| {
+        Entry::line(&shortened(&job.label, 48), Stroke::solid(colour(index, jobs.len()), 4.0))
+    };
+    let mut entries: Vec<_> = jobs.iter().enumerate().take(LEGEND_JOBS_MAX).map(job).collect();
+    let plain = |text: String| Entry { text, line: None, marker: None };
+    let more = jobs.len() - entries.len();
+    entries.extend((more > 0).then(|| plain(format!("and {more} more"))));
+    entries.push(plain(String::new()));
+    if curves().any(|curve| !curve.is_held_out && radius(&curve.points) > 0) {
+        entries.push(Entry::line("training, moving average", training(GREY)));
+        entries.push(Entry::line("training, each step", faint(GREY)));
+    } else {
+        entries.push(Entry::line("training", training(GREY)));
+    }
+    if curves().any(|curve| curve.is_held_out) {
+        let marker = Some((Marker::Disc, GREY));
+        entries.push(Entry { marker, ..Entry::line("held-out", held_out(GREY)) });
+    }
+    entries
+}
+
+fn training(colour: RGBColor) -> Stroke {
+    Stroke::solid(colour, 2.0)
+}
+
+fn faint(colour: RGBColor) -> Stroke {
+    Stroke::solid(colour.mix(0.25), 1.0)
+}
+
+fn held_out(colour: RGBColor) -> Stroke {
+    Stroke { is_dashed: true, ..Stroke::solid(colour, 1.5) }
+}
+
+impl Chart {
+    fn draw(&self, picture: &mut Picture, region: Region, ticks: usize) {
+        let points = || self.curves.iter().flat_map(|curve| &curve.points);
+        let ratio = if self.name.ends_with("loss") { LOGARITHMIC_FROM } else { f64::INFINITY };
+        let x = Axis::counting(points().map(|point| point.0).fold(0.0, f64::max), ticks);
+        let y = Axis::of(points().map(|point| point.1), ticks, ratio);
+        let panel = Panel::draw(picture, region, ("step", &x), (&self.name, &y));
+        for curve in self.curves.iter().filter(|it| !it.is_held_out && radius(&it.points) > 0) {
+            picture.line(panel.all(&curve.points), faint(curve.colour));
         }
-        if rewards.is_empty() {
-            return Self { title, main: losses, small: Vec::new() };
+        for Curve { colour, is_held_out, points } in &self.curves {
+            if *is_held_out {
+                picture.line(panel.all(points), held_out(*colour));
+            } else {
+                picture.line(panel.all(&smoothed(points)), training(*colour));
+            }
+            if points.len() <= if *is_held_out { MARKERS_MAX } else { 1 } {
+                panel.all(points).for_each(|at| picture.marker(at, Marker::Disc, *colour));
+            }
         }
-        let mut small = vec![("KL", kl), ("tokens of an answer", lengths), ("loss", losses)];
-        small.retain(|(_, curves)| !curves.is_empty());
-        Self { title, main: rewards, small }
     }
 }
 
-impl Picture for JobCharts {
-    fn size(&self) -> (u32, u32) {
-        (WIDTH, MAIN_HEIGHT + if self.small.is_empty() { 0 } else { SMALL_HEIGHT })
-    }
+/// Returns the number of steps on each side of a step that its moving average includes.
+fn radius(points: &[Point]) -> usize {
+    points.len() / 30
+}
 
-    fn draw<DB: DrawingBackend>(&self, area: &Area<DB>) -> Drawn
-    where
-        DB::ErrorType: 'static,
-    {
-        if self.small.is_empty() {
-            return curves(area, &self.title, &self.main);
-        }
-        let (above, below) = area.split_vertically(MAIN_HEIGHT);
-        curves(&above, &self.title, &self.main)?;
-        let mut small = below.split_evenly((1, self.small.len())).into_iter().zip(&self.small);
-        small.try_for_each(|(area, (title, lines))| curves(&area, title, lines))
-    }
+/// Returns the centred moving average. Its window grows from the first step, where a loss falls
+/// fast.
+fn smoothed(points: &[Point]) -> Vec<Point> {
+    let points: Vec<Point> = points.iter().copied().filter(|point| point.1.is_finite()).collect();
+    let average = |index: usize| {
+        let radius = radius(&points).min(index);
+        let window = &points[index - radius..(index + radius + 1).min(points.len())];
+        (points[index].0, window.iter().map(|point| point.1).sum::<f64>() / window.len() as f64)
+    };
+    // A chart has fewer pixels than a long run has steps.
+    let stride = points.len().div_ceil(CHARTS_WIDTH as usize).max(1);
+    let is_drawn = |index: &usize| index.is_multiple_of(stride) || index + 1 == points.len();
+    (0..points.len()).filter(is_drawn).map(average).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::output::tests::{rewards, views};
-    use crate::plot::write;
 
-    fn losses() -> (JobId, Vec<StepMetrics>) {
-        (JobId(2), (1..50).map(|step| views::metrics(step, 5.0 / step as f64)).collect())
+    fn losses(job: usize) -> JobCurves {
+        let mut steps: Vec<_> = (1..=60).map(|n| views::metrics(n, 5.0 / n as f64)).collect();
+        steps[59].extra.insert("eval_loss".into(), 0.5);
+        JobCurves { label: format!("{job} tone"), steps }
     }
 
     #[test]
-    fn a_plot_is_written() {
-        let folder = tempfile::tempdir().unwrap();
-        let chart = JobCharts::new("tone".into(), &[losses()]);
-        for (name, start) in [("a.svg", b"<svg".as_slice()), ("a.PNG", b"\x89PNG")] {
-            let path = folder.path().join(name);
-            write(&chart, &path).unwrap();
-            assert!(std::fs::read(&path).unwrap().starts_with(start), "{name}");
+    fn each_job_has_one_colour_of_its_own() {
+        for count in [3, 20] {
+            let (large, _) = charts(&(0..count).map(losses).collect::<Vec<_>>());
+            let colours = |is_held_out| -> Vec<_> {
+                let curves = large.iter().flat_map(|chart| &chart.curves);
+                curves
+                    .filter(|it| it.is_held_out == is_held_out)
+                    .map(|it| it.colour.rgb())
+                    .collect()
+            };
+            assert_eq!(colours(true), colours(false));
+            assert_eq!(std::collections::BTreeSet::from_iter(colours(true)).len(), count);
         }
-        let text = std::fs::read_to_string(folder.path().join("a.svg")).unwrap();
-        assert!(text.contains("training loss"), "{text}");
-        assert!(write(&chart, &folder.path().join("a.pdf")).is_err());
     }
 
     #[test]
     fn rewards_get_the_large_chart() {
-        let charts = JobCharts::new("both".into(), &[losses(), (JobId(5), rewards::steps())]);
-        let names: Vec<&str> = charts.main.iter().map(|curve| curve.name.as_str()).collect();
-        assert_eq!(names, ["5 training reward", "5 held-out reward"]);
-        assert_eq!(charts.main[0].points[39], (40.0, 0.8));
-        let folder = tempfile::tempdir().unwrap();
-        write(&charts, &folder.path().join("a.svg")).unwrap();
-        let text = std::fs::read_to_string(folder.path().join("a.svg")).unwrap();
-        for part in ["\nKL\n", "tokens of an answer", "2 training loss"] {
-            assert!(text.contains(part), "{part}");
+        let both = [losses(2), JobCurves { label: "5 json".into(), steps: rewards::steps() }];
+        let (large, _) = charts(&both);
+        assert_eq!((&*large[0].name, large[0].curves[0].points[39]), ("reward", (40.0, 0.8)));
+        let picture = jobs(&both);
+        for text in ["KL", "tokens of an answer", "2 tone", "5 json", "held-out"] {
+            assert!(picture.texts().contains(&text), "{text}");
         }
+    }
+
+    #[test]
+    fn smoothing_removes_noise_and_keeps_the_first_step() {
+        let noisy: Vec<Point> = (0..300).map(|n| (f64::from(n), f64::from(n % 2))).collect();
+        let smooth = smoothed(&noisy);
+        assert_eq!((smooth[0], smooth.len()), ((0.0, 0.0), 300));
+        assert!(smooth[10..].iter().all(|point| (point.1 - 0.5).abs() < 0.05));
     }
 }

@@ -1,13 +1,19 @@
 //! Plots of a sweep: learning curves, the best value so far, the value over each parameter, and
 //! parallel coordinates.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use fleetune_shared::SweepView;
 use fleetune_shared::recipe::SweepGoal;
-use plotters::prelude::*;
+use fleetune_shared::{SweepView, TrialView};
+use plotters::style::RGBColor;
+use plotters::style::text_anchor::HPos;
 
-use super::{Area, Curve, Drawn, FONT, Picture, TEXT, curves, range};
+use super::axis::Axis;
+use super::legend::Entry;
+use super::panel::{Panel, Region};
+use super::parameter::Parameter;
+use super::picture::{CHARACTER, GREY, INK, LABEL, Marker, Picture, Point, Stroke, TITLE};
+use crate::output::shortened;
 
 /// Evaluations of a trial.
 pub(crate) struct TrialCurve {
@@ -17,268 +23,235 @@ pub(crate) struct TrialCurve {
     pub(crate) points: Vec<(f64, f64)>,
 }
 
-/// Returns the picture of a sweep.
-pub(crate) fn sweep(view: &SweepView, learning: Vec<TrialCurve>) -> impl Picture {
-    let ranked = view.ranked();
-    let last = |index: &usize| {
-        let trial = &view.trials[*index];
-        let last = trial.results.last().filter(|_| trial.excluded.is_none())?;
-        Some((*index, last.value?))
-    };
-    let results: Vec<(usize, f64)> = ranked.iter().filter_map(last).collect();
-    let keys: BTreeSet<&String> = view.trials.iter().flat_map(|it| it.values.keys()).collect();
-    let parameter = |key: &&String| Parameter::new(key, view, &results);
-    SweepPicture {
-        title: view.name.clone(),
-        metric: view.metric.clone(),
-        maximizes: view.goal == SweepGoal::Maximize,
-        parameters: keys.iter().map(parameter).collect(),
-        results,
-        learning,
-    }
-}
-
-struct SweepPicture {
-    title: String,
-    metric: String,
-    maximizes: bool,
-    parameters: Vec<Parameter>,
-    /// Trials with their last values, best first.
-    results: Vec<(usize, f64)>,
-    learning: Vec<TrialCurve>,
-}
-
-/// Parameter with the place of each trial on its axis.
-struct Parameter {
-    key: String,
-    /// Places from 0 to 1, by trial.
-    places: BTreeMap<usize, f64>,
-    /// Labels with their places.
-    labels: Vec<(f64, String)>,
-}
-
-/// Number of different numbers from which an axis is continuous.
-const NUMBERS_MIN: usize = 6;
-
-impl Parameter {
-    fn new(key: &str, view: &SweepView, results: &[(usize, f64)]) -> Self {
-        let texts: BTreeMap<usize, &String> = results
-            .iter()
-            .filter_map(|(trial, _)| Some((*trial, view.trials[*trial].values.get(key)?)))
-            .collect();
-        let different: BTreeSet<&String> = texts.values().copied().collect();
-        let numbers: Option<Vec<f64>> = different.iter().map(|text| text.parse().ok()).collect();
-        if let Some(mut numbers) = numbers.filter(|numbers| numbers.len() >= NUMBERS_MIN) {
-            numbers.sort_by(f64::total_cmp);
-            let (low, high) = (numbers[0], numbers[numbers.len() - 1]);
-            // Two orders of magnitude are searched in logarithms.
-            let of = |x: f64| if low > 0.0 && high / low > 99.0 { x.ln() } else { x };
-            let place = |x: f64| (of(x) - of(low)) / (of(high) - of(low));
-            let number = |text: &String| text.parse().map_or(0.0, place);
-            let middle = numbers[numbers.len() / 2];
-            return Self {
-                key: key.to_owned(),
-                places: texts.into_iter().map(|(trial, text)| (trial, number(text))).collect(),
-                labels: [low, middle, high].map(|x| (place(x), short(x))).into(),
-            };
-        }
-        let mut different: Vec<&String> = different.into_iter().collect();
-        different.sort_by(|a, b| match (a.parse::<f64>(), b.parse::<f64>()) {
-            (Ok(a), Ok(b)) => a.total_cmp(&b),
-            _ => a.cmp(b),
-        });
-        let place = |index: usize| (index as f64 + 0.5) / different.len() as f64;
-        let of = |text: &String| different.iter().position(|it| *it == text).map_or(0.0, place);
-        Self {
-            key: key.to_owned(),
-            places: texts.into_iter().map(|(trial, text)| (trial, of(text))).collect(),
-            labels: different.iter().enumerate().map(|(i, it)| (place(i), (*it).clone())).collect(),
-        }
-    }
-}
-
-fn short(x: f64) -> String {
-    if x == 0.0 || (0.01..1e5).contains(&x.abs()) {
-        format!("{x:.4}").trim_end_matches('0').trim_end_matches('.').to_owned()
-    } else {
-        format!("{x:.1e}")
-    }
-}
-
-const WIDTH: u32 = 960;
-const ROW: u32 = 320;
+/// Sizes in pixels.
+const WIDTH: f64 = 960.0;
+const HEADING: f64 = 70.0;
+const ROW: f64 = 310.0;
 const SLICES_PER_ROW: usize = 3;
+/// Ratio of the largest to the smallest value of the metric from which its axis is logarithmic.
+const LOGARITHMIC_FROM: f64 = 50.0;
 
-impl SweepPicture {
-    /// Returns the colour of a trial: the best ones are dark blue, the worst light grey.
-    fn colour(&self, trial: usize) -> RGBColor {
-        let rank = self.results.iter().position(|(it, _)| *it == trial);
-        let part = rank.map_or(1.0, |rank| rank as f64 / self.results.len().max(2) as f64);
-        let mix = |from: f64, to: f64| (from + (to - from) * part.sqrt()) as u8;
-        RGBColor(mix(0.0, 215.0), mix(80.0, 215.0), mix(170.0, 220.0))
+const BEST: RGBColor = RGBColor(213, 94, 0);
+const MARKERS: [(Marker, &str); 3] =
+    [(Marker::Disc, "complete"), (Marker::Cross, "pruned"), (Marker::Ring, "unfinished")];
+
+/// Trial with a value.
+struct Trial {
+    index: usize,
+    /// Value at the last rung that it reached.
+    value: f64,
+    marker: Marker,
+    colour: RGBColor,
+}
+
+impl Trial {
+    fn stroke(&self) -> Stroke {
+        let stroke = Stroke::solid(self.colour, if self.colour == BEST { 2.5 } else { 1.2 });
+        Stroke { is_dashed: self.marker != Marker::Disc, ..stroke }
+    }
+}
+
+/// Returns the colour for a part of the ranking: dark blue for 0, light blue for 1.
+fn rank_colour(part: f64) -> RGBColor {
+    let mix = |from: f64, to: f64| (from + (to - from) * part) as u8;
+    RGBColor(mix(0.0, 160.0), mix(50.0, 190.0), mix(130.0, 220.0))
+}
+
+/// Returns the trials with a value, best last, so that it is drawn above the others.
+fn trials(view: &SweepView, is_pruned: impl Fn(&TrialView) -> bool) -> Vec<Trial> {
+    let trial = |(rank, index): (usize, usize)| {
+        let trial = &view.trials[index];
+        let last = trial.results.last().filter(|_| trial.excluded.is_none())?;
+        let marker = match last.rung as usize + 1 >= view.rungs.len() {
+            true => Marker::Disc,
+            false if is_pruned(trial) => Marker::Cross,
+            false => Marker::Ring,
+        };
+        let is_best = rank == 0 && marker == Marker::Disc;
+        let colour =
+            if is_best { BEST } else { rank_colour(rank as f64 / view.trials.len() as f64) };
+        Some(Trial { index, value: last.value.filter(|it| it.is_finite())?, marker, colour })
+    };
+    view.ranked().into_iter().enumerate().rev().filter_map(trial).collect()
+}
+
+/// Returns the picture of a sweep.
+pub(crate) fn sweep(
+    view: &SweepView,
+    learning: &[TrialCurve],
+    is_pruned: impl Fn(&TrialView) -> bool,
+) -> Picture {
+    let trials = trials(view, is_pruned);
+    let keys: BTreeSet<&String> = view.trials.iter().flat_map(|it| it.values.keys()).collect();
+    let parameters: Vec<_> = keys.into_iter().map(|key| Parameter::new(key, view)).collect();
+    let metric = Parameter {
+        key: view.metric.clone(),
+        axis: Axis::of(trials.iter().map(|it| it.value), 7, LOGARITHMIC_FROM),
+        values: trials.iter().map(|it| (it.index, it.value)).collect(),
+    };
+    let rows = 2 + parameters.len().div_ceil(SLICES_PER_ROW);
+    let row = |index: usize| Region {
+        left: 0.0,
+        top: HEADING + ROW * index as f64,
+        width: WIDTH,
+        height: ROW,
+    };
+    let picture = Picture::new(WIDTH, HEADING + ROW * rows as f64);
+    let mut plot = SweepPlot { picture, view, trials: &trials, metric: &metric };
+    plot.heading();
+    plot.learning(row(0).column(0, 2), learning);
+    plot.best_so_far(row(0).column(1, 2));
+    let columns = parameters.len().clamp(2, SLICES_PER_ROW);
+    for (index, parameter) in parameters.iter().enumerate() {
+        plot.slice(row(1 + index / columns).column(index % columns, columns), parameter);
+    }
+    plot.parallel(row(rows - 1), &parameters);
+    plot.picture
+}
+
+struct SweepPlot<'a> {
+    picture: Picture,
+    view: &'a SweepView,
+    trials: &'a [Trial],
+    metric: &'a Parameter,
+}
+
+impl SweepPlot<'_> {
+    /// Draws the title and the legend.
+    fn heading(&mut self) {
+        let SweepView { name, metric, goal, trials, .. } = self.view;
+        let better = if *goal == SweepGoal::Maximize { "higher" } else { "lower" };
+        let (name, count) = (shortened(name, 40), trials.len());
+        let title = format!("{name}: {count} trials by {metric}, {better} is better");
+        self.picture.text((WIDTH / 2.0, 22.0), &title, TITLE, HPos::Center);
+        let used = MARKERS.iter().filter(|(it, _)| self.trials.iter().any(|t| t.marker == *it));
+        let entry = |(marker, text): &(Marker, &str)| Entry {
+            line: Some(Stroke { is_dashed: *marker != Marker::Disc, ..Stroke::solid(GREY, 1.2) }),
+            ..Entry::marker(text, *marker, GREY)
+        };
+        let mut entries: Vec<_> = used.map(entry).collect();
+        if let Some(job) = self.view.best().and_then(|best| best.job) {
+            entries.push(Entry::line(&format!("best: job {job}"), Stroke::solid(BEST, 4.0)));
+        }
+        entries.push(Entry::line("better", Stroke::solid(rank_colour(0.0), 4.0)));
+        entries.push(Entry::line("worse", Stroke::solid(rank_colour(1.0), 4.0)));
+        let gap = 16.0;
+        let mut x = (WIDTH - entries.iter().map(|entry| entry.width() + gap).sum::<f64>()) / 2.0;
+        for entry in entries {
+            entry.draw(&mut self.picture, (x, 52.0));
+            x += entry.width() + gap;
+        }
     }
 
-    fn slice_rows(&self) -> usize {
-        self.parameters.len().div_ceil(SLICES_PER_ROW)
+    fn learning(&mut self, region: Region, curves: &[TrialCurve]) {
+        let of = |trial: &Trial| curves.iter().find(|curve| curve.trial == trial.index);
+        let points = || self.trials.iter().filter_map(of).flat_map(|curve| &curve.points);
+        let x = Axis::counting(points().map(|point| point.0).fold(0.0, f64::max), 7);
+        let y = Axis::of(points().map(|point| point.1), 7, LOGARITHMIC_FROM);
+        let panel = Panel::draw(&mut self.picture, region, ("step", &x), (&self.metric.key, &y));
+        for trial in self.trials {
+            let Some(curve) = of(trial) else { continue };
+            self.picture.line(panel.all(&curve.points), trial.stroke());
+            if let Some(end) = panel.all(&curve.points).last() {
+                self.picture.marker(end, trial.marker, trial.colour);
+            }
+        }
     }
 
-    fn best_so_far(&self) -> Curve {
-        let mut by_trial = self.results.clone();
-        by_trial.sort_by_key(|(trial, _)| *trial);
-        let mut best: Option<f64> = None;
-        let points = by_trial.iter().map(|(trial, value)| {
-            let better =
-                |best: f64| if self.maximizes { best.max(*value) } else { best.min(*value) };
-            let now = best.map_or(*value, better);
-            best = Some(now);
-            (*trial as f64 + 1.0, now)
-        });
-        let points = points.collect();
-        Curve { name: String::new(), points, colour: super::colour(0), marked: true }
+    /// Draws the value of each trial, and a line at the best complete one so far.
+    fn best_so_far(&mut self, region: Region) {
+        let count = self.view.trials.len() as f64;
+        let (x, name) = (Axis::counting(count, 7), format!("{}, and best so far", self.metric.key));
+        let panel =
+            Panel::draw(&mut self.picture, region, ("trial", &x), (&name, &self.metric.axis));
+        let mut complete: Vec<_> =
+            self.trials.iter().filter(|it| it.marker == Marker::Disc).collect();
+        complete.sort_by_key(|trial| trial.index);
+        let better = if self.view.goal == SweepGoal::Maximize { f64::max } else { f64::min };
+        let mut line: Vec<Point> = Vec::new();
+        for trial in complete {
+            let before = line.last().map_or(trial.value, |point| point.1);
+            let number = trial.index as f64 + 1.0;
+            line.extend([(number, before), (number, better(before, trial.value))]);
+        }
+        line.extend(line.last().map(|point| (count, point.1)));
+        self.picture.line(panel.all(&line), Stroke::solid(GREY, 1.5));
+        for trial in self.trials {
+            let at = panel.at((trial.index as f64 + 1.0, trial.value));
+            self.picture.marker(at, trial.marker, trial.colour);
+        }
     }
 
     /// Draws the value over a parameter.
-    fn slice<DB: DrawingBackend>(&self, area: &Area<DB>, parameter: &Parameter) -> Drawn
-    where
-        DB::ErrorType: 'static,
-    {
-        let mut chart = ChartBuilder::on(area)
-            .caption(&parameter.key, (FONT, TEXT + 1))
-            .margin(10)
-            .x_label_area_size(24)
-            .y_label_area_size(50)
-            .build_cartesian_2d(-0.05..1.05, range(self.results.iter().map(|it| it.1)))?;
-        let label = |x: &f64| {
-            let near = parameter.labels.iter().find(|(place, _)| (place - x).abs() < 1e-9);
-            near.map_or_else(String::new, |(_, text)| text.clone())
-        };
-        chart
-            .configure_mesh()
-            .disable_x_mesh()
-            .x_labels(0)
-            .label_style((FONT, TEXT - 1))
-            .light_line_style(WHITE)
-            .bold_line_style(RGBColor(225, 225, 225))
-            .draw()?;
-        let plot = chart.plotting_area();
-        let (_, bottom) = plot.get_pixel_range();
-        let (origin, _) = area.get_pixel_range();
-        let top = area.get_pixel_range().1.start;
-        for (place, _) in &parameter.labels {
-            let (x, _) = plot.map_coordinate(&(*place, plot.get_y_range().start));
-            let style =
-                TextStyle::from((FONT, TEXT - 1)).pos(plotters::style::text_anchor::Pos::new(
-                    plotters::style::text_anchor::HPos::Center,
-                    plotters::style::text_anchor::VPos::Top,
-                ));
-            area.draw_text(&label(place), &style, (x - origin.start, bottom.end - top + 6))?;
+    fn slice(&mut self, region: Region, parameter: &Parameter) {
+        let [x, y] = [parameter, self.metric].map(|it| (it.key.as_str(), &it.axis));
+        let panel = Panel::draw(&mut self.picture, region, x, y);
+        for trial in self.trials {
+            if let Some(value) = parameter.values.get(&trial.index) {
+                self.picture.marker(panel.at((*value, trial.value)), trial.marker, trial.colour);
+            }
         }
-        // The best are drawn last.
-        let points = self.results.iter().rev().filter_map(|(trial, value)| {
-            let place = parameter.places.get(trial)?;
-            Some(Circle::new((*place, *value), 4, self.colour(*trial).filled()))
-        });
-        chart.draw_series(points)?;
-        Ok(())
     }
 
     /// Draws a line for each trial through its values, from the parameters to the metric.
-    fn parallel<DB: DrawingBackend>(&self, area: &Area<DB>) -> Drawn
-    where
-        DB::ErrorType: 'static,
-    {
-        let values = || self.results.iter().map(|it| it.1);
-        let (low, high) =
-            (values().fold(f64::INFINITY, f64::min), values().fold(f64::NEG_INFINITY, f64::max));
-        let place = |value: f64| (value - low) / (high - low).max(f64::MIN_POSITIVE);
-        let metric = Parameter {
-            key: self.metric.clone(),
-            places: self.results.iter().map(|(trial, value)| (*trial, place(*value))).collect(),
-            labels: vec![(0.0, short(low)), (1.0, short(high))],
-        };
-        let axes: Vec<&Parameter> = self.parameters.iter().chain([&metric]).collect();
-        let (width, height) = area.dim_in_pixel();
-        let x = |axis: usize| {
-            70 + (f64::from(width - 200) * axis as f64 / (axes.len().max(2) - 1) as f64) as i32
-        };
-        let y = |place: f64| (f64::from(height) - 24.0 - place * f64::from(height - 70)) as i32;
-        for (trial, _) in self.results.iter().rev() {
-            let line: Option<Vec<(i32, i32)>> = axes
-                .iter()
-                .enumerate()
-                .filter(|(_, axis)| axis.places.contains_key(trial))
-                .map(|(index, axis)| Some((x(index), y(*axis.places.get(trial)?))))
-                .collect();
-            let style = self.colour(*trial).stroke_width(2);
-            area.draw(&PathElement::new(line.unwrap_or_default(), style))?;
+    fn parallel(&mut self, region: Region, parameters: &[Parameter]) {
+        let axes: Vec<&Parameter> = parameters.iter().chain([self.metric]).collect();
+        let gap = (region.width - 220.0) / (axes.len().max(2) - 1) as f64;
+        let x = |axis: usize| region.left + 110.0 + gap * axis as f64;
+        let y = |place: f64| region.top + region.height - 20.0 - place * (region.height - 60.0);
+        for trial in self.trials {
+            let line = axes.iter().enumerate().filter_map(|(index, it)| {
+                Some((x(index), y(it.axis.place(*it.values.get(&trial.index)?))))
+            });
+            self.picture.line(line, trial.stroke());
         }
-        for (index, axis) in axes.iter().enumerate() {
-            let (x, style) = (x(index), TextStyle::from((FONT, TEXT - 1)));
-            area.draw(&PathElement::new([(x, y(0.0)), (x, y(1.0))], BLACK))?;
-            area.draw_text(&axis.key, &TextStyle::from((FONT, TEXT)), (x - 40, 8))?;
-            for (place, text) in &axis.labels {
-                area.draw_text(text, &style, (x + 5, y(*place) - 7))?;
+        let fitted = |text: &str, width: f64| shortened(text, (width / CHARACTER) as usize);
+        for (index, Parameter { key, axis, .. }) in axes.iter().enumerate() {
+            let x = x(index);
+            self.picture.line([(x, y(0.0)), (x, y(1.0))], Stroke::solid(INK, 1.0));
+            let title = fitted(&axis.title(key), gap.min(220.0));
+            self.picture.text((x, y(1.0) - 18.0), &title, LABEL + 1.0, HPos::Center);
+            // The labels of the outer axes stand where no line is.
+            let (side, align) = if index == 0 { (-1.0, HPos::Right) } else { (1.0, HPos::Left) };
+            for (value, label) in &axis.ticks {
+                let y = y(axis.place(*value));
+                self.picture.line([(x, y), (x + 4.0 * side, y)], Stroke::solid(INK, 1.0));
+                self.picture.text((x + 8.0 * side, y), &fitted(label, 100.0), LABEL, align);
             }
         }
-        Ok(())
-    }
-}
-
-impl Picture for SweepPicture {
-    fn size(&self) -> (u32, u32) {
-        (WIDTH, ROW * (2 + self.slice_rows() as u32))
-    }
-
-    fn draw<DB: DrawingBackend>(&self, area: &Area<DB>) -> Drawn
-    where
-        DB::ErrorType: 'static,
-    {
-        let rows = area.split_evenly((2 + self.slice_rows(), 1));
-        let (learning, best) = rows[0].split_horizontally(WIDTH * 5 / 8);
-        let one = |curve: &TrialCurve| Curve {
-            name: String::new(),
-            points: curve.points.clone(),
-            colour: self.colour(curve.trial),
-            marked: curve.points.len() < 10,
-        };
-        let mut all: Vec<(usize, Curve)> =
-            self.learning.iter().map(|curve| (curve.trial, one(curve))).collect();
-        let rank = |trial: usize| self.results.iter().position(|(it, _)| *it == trial);
-        all.sort_by_key(|(trial, _)| std::cmp::Reverse(rank(*trial)));
-        let all: Vec<Curve> = all.into_iter().map(|(_, curve)| curve).collect();
-        curves(&learning, &format!("{}: {}", self.title, self.metric), &all)?;
-        super::curves_over(&best, "best so far", "trial", &[self.best_so_far()])?;
-        for (row, parameters) in rows[1..].iter().zip(self.parameters.chunks(SLICES_PER_ROW)) {
-            for (area, parameter) in row.split_evenly((1, SLICES_PER_ROW)).iter().zip(parameters) {
-                self.slice(area, parameter)?;
-            }
-        }
-        self.parallel(&rows[rows.len() - 1])
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use fleetune_shared::RungResult;
+
     use super::*;
+    use crate::output::tests::views;
+
+    fn halved(values: [f64; 3]) -> SweepView {
+        let trial = |(rung, value): (u32, f64)| TrialView {
+            job: None,
+            values: [("r".to_owned(), rung.to_string())].into(),
+            results: vec![RungResult { rung, step: 10, value: Some(value) }],
+            excluded: None,
+        };
+        let trials = [0, 1, 2].into_iter().zip(values).map(trial).collect();
+        SweepView { trials, rungs: vec![0.25, 0.5, 1.0], ..views::sweep().sweep }
+    }
 
     #[test]
-    fn results_that_are_nearly_equal_are_drawn() {
-        let places = BTreeMap::from([(0, 0.0), (1, 1.0)]);
-        let picture = SweepPicture {
-            title: "rates".into(),
-            metric: "eval_loss".into(),
-            maximizes: false,
-            parameters: vec![Parameter {
-                key: "r".into(),
-                places,
-                labels: vec![(0.0, "4".into())],
-            }],
-            results: vec![(0, 9.714_464_37), (1, 9.714_464_75)],
-            learning: Vec::new(),
-        };
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("sweep.svg");
-        super::super::write(&picture, &path).unwrap();
-        assert!(std::fs::read_to_string(path).unwrap().contains("best so far"));
+    fn pruned_and_unfinished_trials_have_markers_of_their_own() {
+        let (view, is_pruned) = (halved([1.0, 2.0, 3.0]), |it: &TrialView| it.values["r"] == "0");
+        let markers: Vec<_> = trials(&view, is_pruned).iter().map(|it| it.marker).collect();
+        assert_eq!(markers, [Marker::Cross, Marker::Ring, Marker::Disc]);
+        let picture = sweep(&view, &[], is_pruned);
+        assert!(MARKERS.iter().all(|(_, text)| picture.texts().contains(text)));
+    }
+
+    #[test]
+    fn results_that_are_nearly_equal_are_told_apart() {
+        let picture = sweep(&halved([9.714_464_37, 9.714_464_5, 9.714_464_75]), &[], |_| true);
+        assert!(picture.texts().contains(&"9.7144645"), "{:?}", picture.texts());
     }
 }

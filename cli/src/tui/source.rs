@@ -18,7 +18,7 @@ use super::Feed;
 use super::messages::{Action, Subscriptions, Update};
 use crate::Failure;
 use crate::output::{now_ms, sanitize_line};
-use crate::plot::{self, JobCharts};
+use crate::plot::{self, JobCurves};
 
 /// Polling interval for the fleet.
 const REFRESH: Duration = Duration::from_secs(1);
@@ -95,7 +95,8 @@ impl Source {
                 Action::Pause(name) => change(&client, &name, Change::Pause).await,
                 Action::Plot(id, metrics) => {
                     let path = PathBuf::from(format!("job-{id}.svg"));
-                    let chart = JobCharts::new(format!("job {id}"), &[(id, metrics)]);
+                    let chart =
+                        plot::jobs(&[JobCurves { label: format!("job {id}"), steps: metrics }]);
                     let written = plot::write(&chart, &path);
                     Ok(match written {
                         Ok(()) => format!("wrote {}", path.display()),

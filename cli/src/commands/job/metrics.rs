@@ -1,27 +1,34 @@
 //! `fleetune job metrics`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use fleetune_proto::Client;
+use fleetune_proto::client::WatchEvent;
 use fleetune_shared::JobId;
+use fleetune_shared::view::JobFilter;
 use serde_json::json;
 
 use crate::Failure;
+use crate::commands::sweep::sweep_name;
 use crate::context::Context;
-use crate::fleet::Selector;
+use crate::fleet::{MultiJobWatch, Selector};
 use crate::metrics;
-use crate::output::now_ms;
+use crate::output::{Output, now_ms};
 
 #[derive(Debug, Args)]
 pub(crate) struct Metrics {
     /// Jobs: 7, 3-5, last
-    #[arg(required = true, value_name = "JOB")]
+    #[arg(required_unless_present = "sweep", value_name = "JOB")]
     jobs: Vec<Selector>,
-    /// Folder for the files; each job gets a folder in it
-    #[arg(long, value_name = "DIR", default_value = "runs")]
-    out: PathBuf,
-    /// Format of the files
+    /// The trials of this sweep that have begun: its name, or last
+    #[arg(long, value_name = "NAME", conflicts_with = "jobs")]
+    sweep: Option<String>,
+    /// Folder for the files; each job gets a folder in it [default: runs]
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+    /// Format of the files, or of stdout
     #[arg(long, value_enum, default_value = "tensorboard")]
     format: MetricsFormat,
     /// Add new steps until the jobs have ended
@@ -35,6 +42,8 @@ enum MetricsFormat {
     Tensorboard,
     /// Offline runs for `wandb sync DIR/offline-run-*`
     Wandb,
+    /// A list with a record for each step, on stdout; with --follow, one record a line
+    Json,
 }
 
 /// Pause between two requests for new steps.
@@ -42,13 +51,57 @@ const FOLLOW_EVERY: Duration = Duration::from_secs(2);
 
 impl Metrics {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let client = context.client()?;
-        if self.follow && self.format == MetricsFormat::Wandb {
-            let hint = "leave out --follow, and run the command again when the job has ended";
-            return Err(Failure::usage("an offline run cannot be appended to").hint(hint));
+        let (client, output) = (context.client()?, &context.output);
+        self.check()?;
+        let ids = match &self.sweep {
+            Some(name) => {
+                let sweep = client.sweep(&sweep_name(&client, name, output).await?).await?;
+                let filter = JobFilter { sweep: Some(sweep.name), ..JobFilter::default() };
+                client.jobs(filter).await?.jobs.iter().rev().map(|job| job.id).collect()
+            }
+            None => Selector::resolve_all(&self.jobs, &client).await?,
+        };
+        match self.format {
+            MetricsFormat::Json if self.follow => follow_records(&client, &ids, output).await,
+            MetricsFormat::Json => self.print(&client, &ids, output).await,
+            MetricsFormat::Tensorboard | MetricsFormat::Wandb => {
+                self.write(&client, ids, output).await
+            }
         }
-        let failed = |error: std::io::Error| Failure::io(&self.out, &error);
-        let ids = Selector::resolve_all(&self.jobs, &client).await?;
+    }
+
+    /// Refuses options that the format cannot follow.
+    fn check(&self) -> Result<(), Failure> {
+        let later = "leave out --follow, and run the command again when the job has ended";
+        let (message, hint) = match self.format {
+            MetricsFormat::Wandb if self.follow => ("an offline run cannot be appended to", later),
+            MetricsFormat::Json if self.out.is_some() => {
+                ("JSON is printed on stdout", "replace `--out DIR` by `> FILE`")
+            }
+            _ => return Ok(()),
+        };
+        Err(Failure::usage(message).hint(hint))
+    }
+
+    /// Prints all steps so far, after all jobs have been read.
+    async fn print(&self, client: &Client, ids: &[JobId], output: &Output) -> Result<(), Failure> {
+        let mut steps = Vec::new();
+        for id in ids {
+            steps.extend(client.metrics(*id).await?.into_iter().map(|step| (*id, step)));
+        }
+        let records = steps.iter().map(|(id, step)| metrics::record(*id, step));
+        output.json_list(records)
+    }
+
+    /// Writes a folder for each job.
+    async fn write(
+        &self,
+        client: &Client,
+        ids: Vec<JobId>,
+        output: &Output,
+    ) -> Result<(), Failure> {
+        let out = self.out.as_deref().unwrap_or(Path::new("runs"));
+        let failed = |error: std::io::Error| Failure::io(out, &error);
         let mut files: Vec<(JobId, Option<metrics::Events>)> =
             ids.into_iter().map(|id| (id, None)).collect();
         while !files.is_empty() {
@@ -58,18 +111,18 @@ impl Metrics {
                 let steps = client.metrics(id).await?;
                 let steps = metrics::timed(&job, &steps, now_ms());
                 if self.format == MetricsFormat::Wandb {
-                    let path = metrics::offline_run(&self.out, &job, &steps).map_err(failed)?;
-                    context.output.event(&path.display().to_string(), &json!({"path": path}))?;
+                    let path = metrics::offline_run(out, &job, &steps).map_err(failed)?;
+                    output.event(&path.display().to_string(), &json!({"path": path}))?;
                     continue;
                 }
                 let mut events = match events {
                     Some(events) => events,
                     None => {
                         let name = job.name.replace(|it: char| !it.is_alphanumeric(), "-");
-                        let folder = self.out.join(format!("{id}-{name}"));
+                        let folder = out.join(format!("{id}-{name}"));
                         let start_ms = job.started_ms.unwrap_or(job.submitted_ms);
                         let json = json!({"path": folder});
-                        context.output.event(&folder.display().to_string(), &json)?;
+                        output.event(&folder.display().to_string(), &json)?;
                         metrics::Events::create(&folder, start_ms).map_err(failed)?
                     }
                 };
@@ -85,4 +138,15 @@ impl Metrics {
         }
         Ok(())
     }
+}
+
+/// Prints each step as a line of JSON until all jobs have ended.
+async fn follow_records(client: &Client, ids: &[JobId], output: &Output) -> Result<(), Failure> {
+    let mut watch = MultiJobWatch::watch(client, ids);
+    while let Some((id, event)) = watch.next().await? {
+        if let WatchEvent::Metrics(step) = event {
+            output.line(&metrics::record(id, &step).to_string())?;
+        }
+    }
+    Ok(())
 }

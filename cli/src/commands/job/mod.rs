@@ -22,9 +22,9 @@ pub(crate) enum Job {
     Show(show::Show),
     /// Plot the losses or rewards of jobs
     Plot(plot::Plot),
-    /// Write the metrics of jobs for TensorBoard or Weights & Biases
+    /// Export the metrics of jobs as JSON or CSV, or for TensorBoard or Weights & Biases
     Metrics(metrics::Metrics),
-    /// Print a job's log
+    /// Print a job's log with its steps, evaluations and failures
     Logs(logs::Logs),
     /// Cancel jobs; jobs that have ended do not change
     Cancel(cancel::Cancel),

@@ -7,8 +7,8 @@ use clap::Args;
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::Selector;
-use crate::output::sanitize_line;
-use crate::plot::{self, JobCharts};
+use crate::output::sweep_keys;
+use crate::plot::{self, JobCurves};
 
 #[derive(Debug, Args)]
 pub(crate) struct Plot {
@@ -23,17 +23,18 @@ pub(crate) struct Plot {
 impl Plot {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let client = context.client()?;
-        let (mut jobs, mut names) = (Vec::new(), Vec::new());
+        let mut jobs = Vec::new();
         for id in Selector::resolve_all(&self.jobs, &client).await? {
             let job = client.job(id).await?;
-            let metrics = client.metrics(id).await?;
-            if metrics.is_empty() {
+            let steps = client.metrics(id).await?;
+            if steps.is_empty() {
                 context.output.note(&format!("job {id} has no steps to plot"));
+                continue;
             }
-            jobs.push((id, metrics));
-            names.push(sanitize_line(&format!("{id} {}", job.name)));
+            let label = format!("{id} {} {}", job.name, sweep_keys(&(&job).into()));
+            jobs.push(JobCurves { label, steps });
         }
-        plot::write(&JobCharts::new(names.join(", "), &jobs), &self.out)?;
+        plot::write(&plot::jobs(&jobs), &self.out)?;
         context.output.note(&format!("wrote {}", self.out.display()));
         Ok(())
     }

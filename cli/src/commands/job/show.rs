@@ -3,12 +3,12 @@
 use clap::Args;
 use fleetune_proto::{Client, ClientError};
 use fleetune_shared::Samples;
-use fleetune_shared::view::JobView;
+use fleetune_shared::view::{JobPhase, JobView};
 
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::Selector;
-use crate::output::{JobCard, JobHistory};
+use crate::fleet::{Selector, listed_job};
+use crate::output::{JobCard, JobHistory, Mode, Show as _};
 use crate::tui;
 
 #[derive(Debug, Args)]
@@ -16,25 +16,43 @@ pub(crate) struct Show {
     /// Jobs: 7, 3-5, last
     #[arg(required = true, value_name = "JOB")]
     jobs: Vec<Selector>,
+    /// With `--output json`, print one list in place of one object for each job
+    #[arg(long)]
+    list: bool,
 }
 
 impl Show {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let client = context.client()?;
+        let (client, output) = (context.client()?, &context.output);
+        // The list is printed at the end, so that an error is the only value on stdout.
+        let mut list = (self.list && output.mode == Mode::Json).then(Vec::new);
+        let mut is_first = true;
         for selector in self.jobs {
             for id in selector.resolve(&client).await? {
                 let job = client.job(id).await?;
                 let metrics = client.metrics(id).await?;
                 let history = JobHistory::new(&metrics, samples_of(&client, &job).await?);
                 let mut card = JobCard::of(&job, &history);
-                if metrics.len() > 1 {
-                    let total = job.steps_total.unwrap_or(0);
-                    card.chart = tui::curve::lines(&metrics, total, 78, 12);
+                if (job.phase == JobPhase::Running || job.kind == "serve")
+                    && let Some(listed) = listed_job(&client, id).await?
+                {
+                    card.add_listed(listed);
                 }
-                context.output.show(&card)?;
+                if output.mode == Mode::Table {
+                    if metrics.len() > 1 {
+                        card.chart = tui::curve::lines(&metrics, 78, 12);
+                    }
+                    if !std::mem::take(&mut is_first) {
+                        output.line("")?;
+                    }
+                }
+                match &mut list {
+                    Some(list) => list.push(card.json()),
+                    None => output.show(&card)?,
+                }
             }
         }
-        Ok(())
+        list.map_or(Ok(()), |list| output.json_list(list.into_iter()))
     }
 }
 

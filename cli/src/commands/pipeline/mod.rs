@@ -4,21 +4,22 @@ mod base;
 mod file;
 mod plan;
 mod references;
+mod report;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
-use fleetune_shared::{PipelinePhase, PipelineView, RequestId, StagePhase};
-use serde_json::{Value, json};
+use fleetune_shared::{PipelinePhase, RequestId, StagePhase};
 
 use super::sweep::pipeline_name;
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::{note_empty_fleet, own_user, with_uploads};
-use crate::output::{Colour, Field, Output, Show, Style, Table, sanitize_line};
+use crate::output::{Output, sanitize_line};
 use file::PipelineFile;
+use report::{PipelineCard, PipelineList};
 
 /// Runs stages that use the results of each other: training runs, sweeps, merges and evaluations.
 /// Stages whose recipe and inputs are unchanged are not computed again.
@@ -70,11 +71,13 @@ impl Pipeline {
                 Some(PipelineAction::List) => output.show(&PipelineList(client.pipelines().await?)),
                 Some(PipelineAction::Show { name }) => {
                     let name = pipeline_name(&client, &name, output).await?;
-                    output.show(&PipelineCard(client.pipeline(&name).await?))
+                    output.show(&PipelineCard::fetch(&client, client.pipeline(&name).await?).await?)
                 }
                 Some(PipelineAction::Cancel { name }) => {
                     let name = pipeline_name(&client, &name, output).await?;
-                    output.show(&PipelineCard(client.cancel_pipeline(&name).await?))
+                    output.show(
+                        &PipelineCard::fetch(&client, client.cancel_pipeline(&name).await?).await?,
+                    )
                 }
                 None => Err(Failure::usage("a pipeline's file is missing")),
             };
@@ -98,7 +101,7 @@ impl Pipeline {
             return wait_for(&client, &name, output).await;
         }
         output.note(&format!("`fleetune pipeline show {name}` shows its stages"));
-        output.show(&PipelineCard(client.pipeline(&name).await?))
+        output.show(&PipelineCard::fetch(&client, client.pipeline(&name).await?).await?)
     }
 }
 
@@ -127,84 +130,9 @@ async fn wait_for(client: &Client, name: &str, output: &Output) -> Result<(), Fa
         }
     };
     let phase = found.phase;
-    output.show(&PipelineCard(found))?;
+    output.show(&PipelineCard::fetch(client, found).await?)?;
     match phase {
         PipelinePhase::Succeeded => Ok(()),
         phase => Err(Failure::new("job_failed", format!("the pipeline has {}", phase.as_str()))),
-    }
-}
-
-fn colour(phase: StagePhase) -> Colour {
-    match phase {
-        StagePhase::Waiting => Colour::Waiting,
-        StagePhase::Running => Colour::Active,
-        StagePhase::Succeeded | StagePhase::Reused => Colour::Good,
-        StagePhase::Failed => Colour::Bad,
-        StagePhase::Skipped => Colour::Quiet,
-    }
-}
-
-/// Stages of a pipeline.
-struct PipelineCard(PipelineView);
-
-impl Show for PipelineCard {
-    fn table(&self, style: Style) -> String {
-        let mut table = Table::new(style, &["stage", "phase", "job", "?needs", "?"]);
-        for stage in &self.0.stages {
-            let job = match (stage.job, &stage.sweep) {
-                (Some(job), Some(sweep)) => format!("{job}, best of {}", sanitize_line(sweep)),
-                (Some(job), None) => job.to_string(),
-                (None, Some(sweep)) => format!("sweep {}", sanitize_line(sweep)),
-                (None, None) => "–".into(),
-            };
-            table.row([
-                sanitize_line(&stage.name).into(),
-                Field::new(stage.phase.as_str(), colour(stage.phase)),
-                job.into(),
-                sanitize_line(&stage.needs.join(", ")).into(),
-                stage.message.as_deref().map(sanitize_line).unwrap_or_default().into(),
-            ]);
-        }
-        let (name, phase) = (sanitize_line(&self.0.name), self.0.phase.as_str());
-        format!("{}\n\npipeline {name}: {phase}", table.text("no stages"))
-    }
-
-    fn json(&self) -> Value {
-        json!(self.0)
-    }
-
-    fn quiet(&self) -> String {
-        sanitize_line(&self.0.name)
-    }
-}
-
-/// List of pipelines.
-struct PipelineList(Vec<PipelineView>);
-
-impl Show for PipelineList {
-    fn table(&self, style: Style) -> String {
-        let mut table = Table::new(style, &["name", "?user", "phase", ">stages", "?now"]);
-        for pipeline in &self.0 {
-            let done = |phase| matches!(phase, StagePhase::Succeeded | StagePhase::Reused);
-            let done = pipeline.stages.iter().filter(|stage| done(stage.phase)).count();
-            let running = pipeline.stages.iter().filter(|it| it.phase == StagePhase::Running);
-            let running: Vec<_> = running.map(|stage| sanitize_line(&stage.name)).collect();
-            table.row([
-                sanitize_line(&pipeline.name).into(),
-                sanitize_line(&pipeline.user).into(),
-                pipeline.phase.as_str().into(),
-                format!("{done}/{}", pipeline.stages.len()).into(),
-                running.join(", ").into(),
-            ]);
-        }
-        table.text("no pipelines; `fleetune pipeline FILE` starts one")
-    }
-
-    fn json(&self) -> Value {
-        json!(self.0)
-    }
-
-    fn quiet(&self) -> String {
-        self.0.iter().map(|pipeline| sanitize_line(&pipeline.name)).collect::<Vec<_>>().join("\n")
     }
 }

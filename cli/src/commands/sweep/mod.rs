@@ -25,7 +25,10 @@ use crate::context::Context;
 use crate::fleet::{note_empty_fleet, own_user, show_sweep, with_uploads};
 use crate::hub::ModelFiles;
 use crate::import::read_sweep;
-use crate::output::{Output, Progress, Show, Style, SweepList, SweepTable, Table, sanitize_line};
+use crate::output::{
+    Output, Progress, Show, Style, SweepList, SweepTable, Table, phase_word, placement,
+    sanitize_line, sweep_keys,
+};
 use crate::plot::{self, TrialCurve};
 use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe, SetArgs, upload};
 use best::best;
@@ -409,10 +412,8 @@ fn require_success(found: &SweepTable) -> Result<(), Failure> {
 }
 
 fn format_progress(job: &JobSummary) -> String {
-    let keys = job.sweep_keys.iter().map(|(k, v)| sanitize_line(&format!("{k}={v}")));
-    let keys: Vec<String> = keys.collect();
-    let agent = job.agent.as_ref().map_or_else(String::new, |agent| format!(" on {agent}"));
-    format!("job {} ({}) {}{agent}", job.id, keys.join(" "), job.phase.as_str())
+    let agent = placement(job).map_or_else(String::new, |agent| format!(" on {agent}"));
+    format!("job {} ({}) {}{agent}", job.id, sanitize_line(&sweep_keys(job)), phase_word(job))
 }
 
 /// Maximum number of trials with a learning curve in a plot. The best are drawn.
@@ -420,7 +421,8 @@ const CURVES_MAX: usize = 100;
 
 /// Plots a sweep.
 async fn plot(client: &Client, name: &str, out: &Path, output: &Output) -> Result<(), Failure> {
-    let sweep = table(client, name).await?.sweep;
+    let table = table(client, name).await?;
+    let sweep = &table.sweep;
     let mut curves = Vec::new();
     for trial in sweep.ranked().into_iter().take(CURVES_MAX) {
         let Some(job) = sweep.trials[trial].job else { continue };
@@ -442,7 +444,9 @@ async fn plot(client: &Client, name: &str, out: &Path, output: &Output) -> Resul
         };
         curves.push(TrialCurve { trial, points: metrics.iter().filter_map(value).collect() });
     }
-    plot::write(&plot::sweep(&sweep, curves), out)?;
+    let is_pruned =
+        |trial: &TrialView| table.job(trial).is_some_and(|it| it.phase == JobPhase::Pruned);
+    plot::write(&plot::sweep(sweep, &curves, is_pruned), out)?;
     output.note(&format!("wrote {}", out.display()));
     Ok(())
 }
@@ -469,12 +473,13 @@ struct Plans<'a>(&'a [(Trial, ResolvedRecipe)]);
 
 impl Show for Plans<'_> {
     fn table(&self, style: Style) -> String {
-        let mut table = Table::new(style, &["name", ">memory", "sets"]);
+        let mut table = Table::new(style, &["name", ">est. GPU memory", ">est. on a CPU", "sets"]);
         for (trial, planned) in self.0 {
             let keys: Vec<String> = trial.keys.iter().map(|(k, v)| format!("{k}={v}")).collect();
             table.row([
                 sanitize_line(&planned.recipe.name).into(),
                 planned.estimate(Device::Cuda).total().to_string().into(),
+                planned.estimate(Device::Cpu).total().to_string().into(),
                 sanitize_line(&keys.join(" ")).into(),
             ]);
         }

@@ -1,5 +1,6 @@
 //! Snapshots of all output for fixed views.
 
+mod jobs;
 pub(crate) mod rewards;
 pub(crate) mod views;
 

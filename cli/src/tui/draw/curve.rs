@@ -2,7 +2,7 @@
 
 use fleetune_shared::StepMetrics;
 use ratatui::buffer::Buffer;
-use ratatui::layout::Rect;
+use ratatui::layout::{Constraint, Rect};
 use ratatui::style::{Style, Stylize};
 use ratatui::symbols::Marker;
 use ratatui::text::Line;
@@ -12,17 +12,17 @@ use super::{WARNING, thousands};
 use crate::output::{Measure, points};
 
 /// Returns the curve as lines of text, without colours.
-pub(crate) fn lines(steps: &[StepMetrics], total: u64, width: u16, height: u16) -> Vec<String> {
+pub(crate) fn lines(steps: &[StepMetrics], width: u16, height: u16) -> Vec<String> {
     let area = Rect::new(0, 0, width, height);
     let mut buffer = Buffer::empty(area);
-    draw(steps, total, area, &mut buffer);
+    draw(steps, area, &mut buffer);
     let row = |row: &[ratatui::buffer::Cell]| row.iter().map(|cell| cell.symbol()).collect();
     let rows = buffer.content.chunks(usize::from(width)).map(row);
     rows.map(|row: String| row.trim_end().to_owned()).collect()
 }
 
-/// Draws the loss or the reward in training and on held-out rows, over `total` steps.
-pub(crate) fn draw(steps: &[StepMetrics], total: u64, area: Rect, buffer: &mut Buffer) {
+/// Draws the loss or the reward in training and on held-out rows, over the steps so far.
+pub(crate) fn draw(steps: &[StepMetrics], area: Rect, buffer: &mut Buffer) {
     if area.height < 6 || steps.is_empty() {
         return;
     }
@@ -52,7 +52,7 @@ pub(crate) fn draw(steps: &[StepMetrics], total: u64, area: Rect, buffer: &mut B
     }
     let margin = ((high - low) * 0.05).max(1e-6);
     let bounds = [low - margin, high + margin];
-    let total = total.max(steps[steps.len() - 1].step).max(1);
+    let last = steps[steps.len() - 1].step.max(1);
     let dataset = |data: &str, points, marker, style| {
         let name = format!("{data} {}", measure.name());
         let kind = if marker == Marker::Dot { GraphType::Scatter } else { GraphType::Line };
@@ -64,17 +64,21 @@ pub(crate) fn draw(steps: &[StepMetrics], total: u64, area: Rect, buffer: &mut B
         let style = Style::new().fg(WARNING);
         datasets.push(dataset("• held-out", &held_out, Marker::Dot, style));
     }
-    let label = |value: f64| Line::from(format!("{value:.2}")).dim();
-    let chart = Chart::new(datasets)
-        .legend_position(Some(corner))
-        .x_axis(Axis::default().bounds([0.0, total as f64]).labels([
-            Line::from("0").dim(),
-            Line::from(format!("step {}", thousands(total))).dim(),
-        ]))
-        .y_axis(Axis::default().bounds(bounds).labels([
-            label(low),
-            label((low + high) / 2.0),
-            label(high),
-        ]));
+    // Neighbouring labels differ in their last digit at least.
+    let digits = (1.0 - (high - low).log10()).ceil().clamp(2.0, 6.0) as usize;
+    let label = |value: f64| Line::from(format!("{value:.digits$}")).dim();
+    let chart =
+        Chart::new(datasets)
+            .legend_position(Some(corner))
+            .hidden_legend_constraints((Constraint::Ratio(1, 2), Constraint::Ratio(1, 2)))
+            .x_axis(Axis::default().bounds([0.0, last as f64]).labels([
+                Line::from("0").dim(),
+                Line::from(format!("step {}", thousands(last))).dim(),
+            ]))
+            .y_axis(Axis::default().bounds(bounds).labels([
+                label(low),
+                label((low + high) / 2.0),
+                label(high),
+            ]));
     chart.render(area, buffer);
 }

@@ -12,7 +12,7 @@ use super::job_status::{completed_fraction, failure_kind, progress_bar};
 use super::{BAD, GOOD, WARNING, at, curve, samples, short_time, thousands};
 use crate::output::{
     AgentList, ExplanationReport, SampleDetail, Show, Style as TextStyle, SweepTable, bar,
-    kl_and_length, sanitize_line,
+    estimated_for, kl_and_length, phase_word, sanitize_line,
 };
 use crate::tui::top::{Item, Top};
 
@@ -83,8 +83,7 @@ fn draw_job(frame: &mut Frame<'_>, top: &Top, job: &JobSummary, area: Rect, is_p
     .areas(main);
     frame.render_widget(Paragraph::new(facts).wrap(Wrap { trim: true }), head);
     if has_curve {
-        let total = job.steps_total.unwrap_or(0);
-        curve::draw(steps, total, body, frame.buffer_mut());
+        curve::draw(steps, body, frame.buffer_mut());
     } else if let Some(text) = text_of(top, job, body.width) {
         frame.render_widget(Paragraph::new(text).wrap(Wrap { trim: false }), body);
     }
@@ -131,7 +130,7 @@ fn facts(top: &Top, job: &JobSummary) -> Vec<Line<'static>> {
             let why = sanitize_line(job.waiting.as_deref().unwrap_or("waits"));
             lines.push(why.fg(WARNING).into());
         }
-        phase => lines.push(phase.as_str().fg(GOOD).into()),
+        _ => lines.push(phase_word(job).fg(GOOD).into()),
     }
     let number = |name: &str, value: Option<f64>| {
         value.map_or_else(String::new, |value| format!("{name} {value:.4}  "))
@@ -167,12 +166,15 @@ fn text_of(top: &Top, job: &JobSummary, width: u16) -> Option<Text<'static>> {
 fn numbers(top: &Top, job: &JobSummary) -> Vec<Line<'static>> {
     let Some(details) = top.details.get(&job.id) else { return Vec::new() };
     let total = details.estimate.total().0.max(1) as f64;
-    let mut lines = vec![Line::from("MEMORY".bold())];
+    let mut lines = vec![Line::from(vec!["MEMORY ".bold(), estimated_for(job.device).dim()])];
     for (name, bytes) in details.estimate.parts().into_iter().filter(|(_, bytes)| bytes.0 > 0) {
         let bar = bar(bytes.0 as f64 / total, 12);
         lines.push(format!("{name:<12} {:>10}  {bar}", bytes.to_string()).into());
     }
-    lines.push(format!("{:<12} {:>10}", "estimate", details.estimate.total().to_string()).into());
+    lines.push(format!("{:<12} {:>10}", "total", details.estimate.total().to_string()).into());
+    if let Some(peak) = job.vram_bytes_peak {
+        lines.push(format!("{:<12} {:>10}  measured", "peak", peak.to_string()).into());
+    }
     lines.extend([Line::default(), "RECIPE".bold().into()]);
     let recipe: serde_json::Value = serde_json::from_str(&details.recipe_json).unwrap_or_default();
     for (key, value) in recipe.as_object().into_iter().flatten().take(14) {

@@ -6,6 +6,13 @@ use ratatui::style::Stylize;
 use ratatui::text::Span;
 
 use super::ACTIVE;
+use crate::output::{sanitize_line, sweep_keys};
+
+/// Returns the name of a job, with the keys that `--set` gave it. Trials have names of their own.
+pub(super) fn name_with_keys(job: &JobSummary) -> String {
+    let keys = if job.sweep.is_none() { sweep_keys(job) } else { String::new() };
+    sanitize_line(&format!("{} {keys}", job.name))
+}
 
 /// Returns the kind of a failure in two or three words.
 pub(super) fn failure_kind(job: &JobSummary) -> &'static str {

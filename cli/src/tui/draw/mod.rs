@@ -8,6 +8,8 @@ mod samples;
 mod scores;
 mod table;
 
+use fleetune_shared::Device;
+use fleetune_shared::view::AgentView;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use ratatui::Frame;
@@ -17,8 +19,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Clear, Paragraph};
 
 use super::top::{Item, Page, Top};
-use crate::output::sanitize_line;
-use crate::output::thousands;
+use crate::output::{phase_word, placement, sanitize_line, thousands};
 
 /// Colours with a meaning. Each is accompanied by a word or a sign.
 const ACTIVE: Color = Color::Cyan;
@@ -113,6 +114,12 @@ fn draw_heading(frame: &mut Frame<'_>, top: &Top, area: Rect) {
             if idle > 0 {
                 spans.push(format!(", {idle} free").fg(GOOD));
             }
+            let is_cpu = |agent: &&AgentView| agent.offer.gpu.device == Device::Cpu;
+            match fleet.agents.iter().filter(is_cpu).count() {
+                0 => {}
+                1 => spans.push(" (1 is a CPU)".fg(WARNING)),
+                cpus => spans.push(format!(" ({cpus} are CPUs)").fg(WARNING)),
+            }
             let queued = thousands(fleet.queued);
             spans.push(format!("  {} running  {queued} queued", thousands(running)).into());
             if fleet.failed > 0 {
@@ -128,8 +135,10 @@ fn draw_heading(frame: &mut Frame<'_>, top: &Top, area: Rect) {
                     let job = top.summary(id);
                     let name = job.map_or_else(String::new, |job| sanitize_line(&job.name));
                     let user = job.map_or_else(String::new, |job| sanitize_line(&job.user));
-                    let phase = job.map_or("", |job| job.phase.as_str());
-                    (format!("{id} {name}"), format!("{user}  {phase}"))
+                    let phase = job.map_or("", phase_word);
+                    let agent = job.and_then(placement);
+                    let agent = agent.map_or_else(String::new, |agent| format!(" on {agent}"));
+                    (format!("{id} {name}"), format!("{user}  {phase}{agent}"))
                 }
             };
             Line::from(vec!["fleetune › ".dim(), name.bold(), format!("  {about}").into()])

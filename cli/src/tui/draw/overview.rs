@@ -1,18 +1,20 @@
 //! Overview: GPUs, running and waiting jobs, sweeps, and the latest results.
 
 use fleetune_shared::view::{AgentView, JobPhase, JobSummary};
-use fleetune_shared::{SweepView, Throttle};
+use fleetune_shared::{Device, SweepView, Throttle};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Stylize};
 use ratatui::text::Line;
 use ratatui::widgets::{Paragraph, Wrap};
 
-use super::job_status::{completed_fraction, failure_kind, progress_bar};
+use super::job_status::{completed_fraction, failure_kind, name_with_keys, progress_bar};
 use super::scores::{Scores, decline};
 use super::table::{self, Column, column};
 use super::{ACTIVE, BAD, GOOD, OTHERS, WARNING, at, clock, details, short_time, thousands};
-use crate::output::{Measure, sanitize_line, sparkline, unavailable_reason};
+use crate::output::{
+    Measure, estimated_for, placement, sanitize_line, sparkline, unavailable_reason,
+};
 use crate::tui::top::{Item, Rows, Top, Waiting};
 
 const GPUS: [Column; 9] = [
@@ -45,7 +47,7 @@ const QUEUED: [Column; 6] = [
     column("QUEUED", 7, false, 0),
     column("NAME", 20, false, 0),
     column("USER", 8, false, 70),
-    column("GiB", 5, true, 56),
+    column("EST.GiB", 7, true, 56),
     column("STARTS", 7, true, 0),
     column("WHY IT WAITS", 0, false, 0),
 ];
@@ -220,13 +222,15 @@ fn gpu(top: &Top, agent: &AgentView) -> [Line<'static>; 9] {
     let power = power.map(|milliwatts| format!("{}W", milliwatts.div_ceil(1000)));
     let used = gib(agent.vram_bytes_reserved.0 + agent.offer.vram_bytes_foreign.0);
     let total = gib(agent.offer.gpu.vram_bytes_total.0);
+    let name = sanitize_line(&agent.offer.gpu.name);
+    let model = name.trim_start_matches("NVIDIA GeForce ");
     let size = |gib: f64| if gib < 10.0 { format!("{gib:.1}") } else { format!("{gib:.0}") };
     [
         agent.name.to_string().into(),
-        sanitize_line(&agent.offer.gpu.name)
-            .trim_start_matches("NVIDIA GeForce ")
-            .to_owned()
-            .into(),
+        match agent.offer.gpu.device {
+            Device::Cpu => format!("CPU as {model}").into(),
+            Device::Cuda => model.to_owned().into(),
+        },
         or_dash(load),
         if is_hot { or_dash(heat).fg(WARNING) } else { or_dash(heat) },
         or_dash(power),
@@ -275,10 +279,11 @@ fn running_job(top: &Top, job: &JobSummary, scores: Scores) -> [Line<'static>; 1
     let steps = (job.steps.unwrap_or(0), job.steps_total.map_or("?".into(), |it| it.to_string()));
     [
         own(top, job, job.id.to_string()),
-        own(top, job, sanitize_line(&job.name)),
+        own(top, job, name_with_keys(job)),
         own(top, job, sanitize_line(&job.user)),
-        job.agent.as_ref().map_or_else(String::new, ToString::to_string).into(),
+        placement(job).unwrap_or_default().into(),
         match job.phase {
+            _ if job.stopped => "stopping".fg(WARNING).into(),
             JobPhase::Assigned => "starts".fg(ACTIVE).into(),
             _ if is_server => "serves".fg(ACTIVE).into(),
             _ => bar.into(),
@@ -298,7 +303,7 @@ fn waiting_job(top: &Top, row: &Waiting<'_>) -> [Line<'static>; 6] {
     let job = row.first;
     let name = match (&job.sweep, row.count) {
         (Some(sweep), 2..) => format!("{} ×{}", sanitize_line(sweep), row.count),
-        _ => sanitize_line(&job.name),
+        _ => name_with_keys(job),
     };
     let start = job.expected_start_ms.map_or_else(|| "–".into(), |start| at(start, top.now_ms));
     [
@@ -336,7 +341,7 @@ fn failed_job(top: &Top, job: &JobSummary) -> [Line<'static>; 5] {
     let why = job.failure.as_ref().map_or_else(String::new, |it| sanitize_line(&it.message));
     [
         own(top, job, job.id.to_string()),
-        own(top, job, sanitize_line(&job.name)),
+        own(top, job, name_with_keys(job)),
         own(top, job, sanitize_line(&job.user)),
         end_time(job),
         Line::from(vec![failure_kind(job).fg(BAD), format!("  {why}").into()]),
@@ -346,15 +351,16 @@ fn failed_job(top: &Top, job: &JobSummary) -> [Line<'static>; 5] {
 fn done_job(top: &Top, job: &JobSummary, scores: Scores) -> [Line<'static>; 5] {
     let [_, held_out, _] = scores.texts(job);
     let took = job.started_ms.zip(job.ended_ms).map(|(from, to)| short_time(to - from.min(to)));
-    let agent = job.agent.as_ref().map_or_else(String::new, |agent| format!(" on {agent}"));
+    let agent = placement(job).map_or_else(String::new, |agent| format!(" on {agent}"));
     let rest = format!(
-        "  {} steps in {}{agent}",
+        "  {}{} steps in {}{agent}",
+        if job.stopped { "stopped after " } else { "" },
         thousands(job.steps.unwrap_or(0)),
         took.unwrap_or_default()
     );
     [
         own(top, job, job.id.to_string()),
-        own(top, job, sanitize_line(&job.name)),
+        own(top, job, name_with_keys(job)),
         own(top, job, sanitize_line(&job.user)),
         end_time(job),
         Line::from(vec![held_out.fg(GOOD), rest.into()]),
@@ -385,16 +391,16 @@ fn describe(top: &Top, rows: &Rows<'_>) -> Line<'static> {
         }
         Some(Item::Job(id)) => {
             let Some(job) = top.summary(*id) else { return Line::default() };
-            let title = format!("{id} {}", sanitize_line(&job.name));
+            let title = format!("{id} {}", name_with_keys(job));
             let text = match job.phase {
                 JobPhase::Queued => job.waiting.clone().unwrap_or_default(),
                 JobPhase::Failed => {
                     job.failure.as_ref().map_or_else(String::new, |it| it.message.clone())
                 }
                 _ => {
-                    let needs = gib(job.vram_bytes_needed.0);
+                    let (bytes, label) = (job.vram_bytes_needed, estimated_for(job.device));
                     let worse = decline(job).map(|(_, what)| format!("{what} since its best; "));
-                    format!("{}needs {needs:.1} GiB", worse.unwrap_or_default())
+                    format!("{}{bytes} {label}", worse.unwrap_or_default())
                 }
             };
             let colour = if job.phase == JobPhase::Failed { BAD } else { Color::Reset };

@@ -1,0 +1,111 @@
+//! Pipelines as tables and JSON.
+
+use std::collections::BTreeMap;
+
+use fleetune_proto::Client;
+use fleetune_shared::view::JobSummary;
+use fleetune_shared::{JobId, PipelineView, StagePhase, StageView};
+use serde_json::{Value, json};
+
+use crate::Failure;
+use crate::output::{Colour, Field, Show, Style, Table, placement, sanitize_line, scores};
+
+fn colour(phase: StagePhase) -> Colour {
+    match phase {
+        StagePhase::Waiting => Colour::Waiting,
+        StagePhase::Running => Colour::Active,
+        StagePhase::Succeeded | StagePhase::Reused => Colour::Good,
+        StagePhase::Failed => Colour::Bad,
+        StagePhase::Skipped => Colour::Quiet,
+    }
+}
+
+/// Stages of a pipeline.
+pub(super) struct PipelineCard {
+    pipeline: PipelineView,
+    /// Jobs of the stages that the user may read.
+    jobs: BTreeMap<JobId, JobSummary>,
+}
+
+impl PipelineCard {
+    pub(super) async fn fetch(client: &Client, pipeline: PipelineView) -> Result<Self, Failure> {
+        let ids: Vec<JobId> = pipeline.stages.iter().filter_map(|stage| stage.job).collect();
+        let jobs = client.readable_jobs(&ids).await?;
+        Ok(Self { pipeline, jobs: jobs.iter().map(|job| (job.id, job.into())).collect() })
+    }
+
+    fn job(&self, stage: &StageView) -> Option<&JobSummary> {
+        self.jobs.get(&stage.job?)
+    }
+}
+
+impl Show for PipelineCard {
+    fn table(&self, style: Style) -> String {
+        let mut table = Table::new(style, &["stage", "phase", "job", "??agent", "?needs", ""]);
+        for stage in &self.pipeline.stages {
+            let job = match (stage.job, &stage.sweep) {
+                (Some(job), Some(sweep)) => format!("{job}, best of {}", sanitize_line(sweep)),
+                (Some(job), None) => job.to_string(),
+                (None, Some(sweep)) => format!("sweep {}", sanitize_line(sweep)),
+                (None, None) => "–".into(),
+            };
+            let remark = stage.message.clone().or_else(|| self.job(stage).map(scores));
+            table.row([
+                sanitize_line(&stage.name).into(),
+                Field::new(stage.phase.as_str(), colour(stage.phase)),
+                job.into(),
+                self.job(stage).and_then(placement).unwrap_or_else(|| "–".into()).into(),
+                sanitize_line(&stage.needs.join(", ")).into(),
+                sanitize_line(&remark.unwrap_or_default()).into(),
+            ]);
+        }
+        let (name, phase) = (sanitize_line(&self.pipeline.name), self.pipeline.phase.as_str());
+        format!("{}\n\npipeline {name}: {phase}", table.text("no stages"))
+    }
+
+    fn json(&self) -> Value {
+        let mut value = json!(self.pipeline);
+        let stages = value["stages"].as_array_mut().into_iter().flatten();
+        for (value, stage) in stages.zip(&self.pipeline.stages) {
+            let job = self.job(stage);
+            value["eval_loss"] = json!(job.and_then(|job| job.eval_loss));
+            value["results"] = job.map_or_else(|| json!({}), |job| json!(job.results));
+        }
+        value
+    }
+
+    fn quiet(&self) -> String {
+        sanitize_line(&self.pipeline.name)
+    }
+}
+
+/// List of pipelines.
+pub(super) struct PipelineList(pub(super) Vec<PipelineView>);
+
+impl Show for PipelineList {
+    fn table(&self, style: Style) -> String {
+        let mut table = Table::new(style, &["name", "?user", "phase", ">stages", "?now"]);
+        for pipeline in &self.0 {
+            let done = |phase| matches!(phase, StagePhase::Succeeded | StagePhase::Reused);
+            let done = pipeline.stages.iter().filter(|stage| done(stage.phase)).count();
+            let running = pipeline.stages.iter().filter(|it| it.phase == StagePhase::Running);
+            let running: Vec<_> = running.map(|stage| sanitize_line(&stage.name)).collect();
+            table.row([
+                sanitize_line(&pipeline.name).into(),
+                sanitize_line(&pipeline.user).into(),
+                pipeline.phase.as_str().into(),
+                format!("{done}/{}", pipeline.stages.len()).into(),
+                running.join(", ").into(),
+            ]);
+        }
+        table.text("no pipelines; `fleetune pipeline FILE` starts one")
+    }
+
+    fn json(&self) -> Value {
+        json!(self.0)
+    }
+
+    fn quiet(&self) -> String {
+        self.0.iter().map(|pipeline| sanitize_line(&pipeline.name)).collect::<Vec<_>>().join("\n")
+    }
+}

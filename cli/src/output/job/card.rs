@@ -1,0 +1,279 @@
+//! Job for people: one fact on each line.
+
+use fleetune_shared::view::{JobPhase, JobSummary, JobView};
+use fleetune_shared::{Device, Recipe, RewardProgress, TrainSummary, Weights, job_ranges};
+use serde_json::{Value, json};
+
+use super::{JobHistory, json, memory};
+use crate::output::phase::phase_colour;
+use crate::output::text::counted;
+use crate::output::{
+    Colour, SampleDetail, Show, Style, history, jobs, local_time, now_ms, oom_retry, phase_word,
+    sample_lines, sanitize, sanitize_line, seconds, since, sparkline,
+};
+
+/// Job with the curve of its loss or reward.
+pub(crate) struct JobCard<'a> {
+    job: &'a JobView,
+    summary: JobSummary,
+    losses: &'a [f64],
+    history: Option<&'a JobHistory>,
+    /// Curve as a chart in text.
+    pub(crate) chart: Vec<String>,
+}
+
+/// Names and texts of a card's lines. A line without text is left out.
+type Facts = Vec<(String, String)>;
+
+fn fact(name: &str, text: impl Into<Option<String>>) -> (String, String) {
+    (name.to_owned(), text.into().unwrap_or_default())
+}
+
+impl<'a> JobCard<'a> {
+    pub(crate) fn new(job: &'a JobView, losses: &'a [f64]) -> Self {
+        Self { job, summary: job.into(), losses, history: None, chart: Vec::new() }
+    }
+
+    pub(crate) fn of(job: &'a JobView, history: &'a JobHistory) -> Self {
+        let mut card = Self { history: Some(history), ..Self::new(job, &history.losses) };
+        history.complete(&mut card.summary, job.summary.is_some());
+        card
+    }
+
+    /// Adds the facts that only the job's line in a list has.
+    pub(crate) fn add_listed(&mut self, listed: JobSummary) {
+        self.summary.expected_end_ms = listed.expected_end_ms;
+        self.summary.end_reason = listed.end_reason;
+    }
+
+    /// Returns what happens to the job, and whose it is.
+    fn state(&self) -> Facts {
+        let job = self.job;
+        let waiting = job.waiting.as_deref().filter(|_| job.phase == JobPhase::Queued);
+        let failure = job.failure.as_ref();
+        let stop = job.stop.as_ref().map(|stop| {
+            let weights = if stop.weights == Weights::Best { "best" } else { "latest" };
+            let kept = match &job.artifact {
+                Some(result) => format!("; kept the {weights} weights, of step {}", result.step),
+                None if job.phase.is_final() => String::new(),
+                None => format!("; keeps the {weights} weights"),
+            };
+            sanitize_line(&stop.reason) + &kept
+        });
+        let cpu =
+            if job.device == Some(Device::Cpu) { "; a CPU stands in for its GPU" } else { "" };
+        let agent = job.agent.as_ref().map(|it| format!("{it}, attempt {}{cpu}", job.attempt));
+        let keys = sanitize_line(&jobs::keys(&self.summary));
+        let serves = "all adapters of its base, from a request until it is idle";
+        vec![
+            fact("waits", waiting.map(sanitize_line)),
+            fact(
+                "failure",
+                failure.map(|f| format!("attempt {}: {}", f.attempt, sanitize(&f.message))),
+            ),
+            fact("stop", stop),
+            fact("ended by", self.summary.end_reason.as_deref().map(sanitize_line)),
+            fact("agent", agent),
+            fact("user", sanitize_line(&job.user)),
+            fact("sweep", job.sweep.as_deref().map(sanitize_line)),
+            fact("set", keys),
+            fact("priority", (job.priority != 0).then(|| job.priority.to_string())),
+            fact("serves", (job.kind == "serve").then(|| serves.to_owned())),
+            fact("resumes", job.resumed_from.map(|earlier| format!("job {earlier}"))),
+        ]
+    }
+
+    /// Returns what a training run learns from, and how far it is.
+    fn training(&self, style: Style) -> Facts {
+        let (job, summary) = (self.job, &self.summary);
+        let recipe = Recipe::read(&job.recipe_json).ok();
+        let running = job.latest.as_ref().filter(|_| job.phase == JobPhase::Running);
+        let rate = recipe.map(|recipe| {
+            let now = running.map(|step| format!(", now {:.2e}", step.learning_rate));
+            format!("{:e}{}", recipe.schedule.learning_rate, now.unwrap_or_default())
+        });
+        let left = summary
+            .expected_end_ms
+            .map(|end| format!("about {}, until {}", since(now_ms(), end), local_time(end)));
+        let mut facts = vec![
+            fact("model", summary.model_name.as_deref().map(sanitize_line)),
+            fact("data", sanitize_line(&summary.data_names.join(", "))),
+            fact("learning rate", rate),
+            fact("steps", jobs::steps(summary)),
+            fact("time left", left),
+            fact("speed", running.map(|step| format!("{:.0} tokens/s", step.tokens_per_second))),
+        ];
+        facts.extend(match summary.rewards {
+            Some(progress) => self.rewards(progress, style),
+            None => self.losses(style),
+        });
+        facts
+    }
+
+    fn losses(&self, style: Style) -> Facts {
+        let loss = self.summary.loss.map(|loss| {
+            let first = self.losses.first().map_or_else(String::new, |l| format!("{l:.4} → "));
+            let curve = style.paint(Colour::Active, &sparkline(self.losses, 40));
+            format!("{first}{loss:.4}  {curve}")
+        });
+        let line = |history: &JobHistory, step: u64, name: &str, value: f64| {
+            let best = history.best.filter(|_| name == "eval_loss");
+            let best = best.map(|(step, best)| format!(", best {best:.4} at step {step}"));
+            let name = sanitize_line(name.strip_prefix("eval_").unwrap_or(name));
+            format!("{name} {value:.4} at step {step}{}", best.unwrap_or_default())
+        };
+        let held_out: Vec<String> = match self.history.map(|it| (it, &it.evaluation)) {
+            Some((history, Some((step, metrics)))) => {
+                metrics.iter().map(|(name, value)| line(history, *step, name, *value)).collect()
+            }
+            _ => self.summary.eval_loss.iter().map(|loss| format!("loss {loss:.4}")).collect(),
+        };
+        vec![fact("loss", loss), fact("held-out", held_out.join("\n"))]
+    }
+
+    fn rewards(&self, progress: RewardProgress, style: Style) -> Facts {
+        let RewardProgress { reward, reward_first, .. } = progress;
+        let rewards = self.history.iter().flat_map(|history| history.rewards.iter().flatten());
+        let curve = sparkline(&rewards.copied().collect::<Vec<_>>(), 40);
+        let curve = style.paint(Colour::Active, &curve);
+        let held_out = progress.eval_reward.zip(progress.eval_reward_best);
+        vec![
+            fact("reward", format!("{reward_first:.4} → {reward:.4}  {curve}")),
+            fact(
+                "held-out",
+                held_out.map(|(last, best)| format!("reward {last:.4}, best {best:.4}")),
+            ),
+            fact("KL", progress.kl.map(|kl| format!("{kl:.4}"))),
+            fact(
+                "answers",
+                progress.completion_length.map(|n| format!("{n:.0} tokens on average")),
+            ),
+        ]
+    }
+
+    /// Returns the totals of a run that has ended or paused.
+    fn totals(&self, summary: &TrainSummary) -> Facts {
+        let mut facts = vec![fact("computed on", sanitize_line(&summary.device))];
+        if self.job.kind == "train" {
+            let TrainSummary { tokens_per_second, rows, rows_dropped, rows_truncated, .. } =
+                summary;
+            let (tokens, took) = (counted(summary.tokens, "token"), seconds(summary.seconds));
+            let first = seconds(summary.seconds_to_first_step);
+            facts.extend([
+                fact("training", format!("{tokens} in {took} at {tokens_per_second:.0} tokens/s")),
+                fact(
+                    "rows",
+                    format!("{rows} ({rows_dropped} dropped, {rows_truncated} truncated)"),
+                ),
+                fact("first step", format!("{first} after start")),
+                fact("trained", counted(summary.trainable_parameters, "parameter")),
+            ]);
+        }
+        let results = summary.results.iter();
+        facts.extend(results.map(|(name, value)| (sanitize_line(name), format!("{value:.4}"))));
+        let difference = summary.merge_logit_difference;
+        facts.push(fact(
+            "verified",
+            difference.map(|it| format!("logits differ by at most {it:.1e}")),
+        ));
+        facts
+    }
+
+    /// Returns the memory and the time that the job took.
+    fn costs(&self) -> Facts {
+        let job = self.job;
+        let mut facts = vec![
+            fact("memory", memory::lines(job).join("\n")),
+            fact("retry", job.oom_retry.as_ref().map(oom_retry::oom_retry)),
+        ];
+        // The lines above say all about an only attempt.
+        let attempts = job.attempts.iter().filter(|_| job.attempt.0 > 1 || !job.phase.is_final());
+        facts.extend(attempts.map(|it| (format!("attempt {}", it.attempt), history::attempt(it))));
+        let from = job.started_ms.unwrap_or(job.submitted_ms);
+        let ended = job.ended_ms.map(|ms| format!("{}, after {}", local_time(ms), since(from, ms)));
+        let hours = if job.device == Some(Device::Cpu) { ", on a CPU" } else { "" };
+        facts.extend([
+            fact("GPU-hours", (job.gpu_ms > 0).then(|| jobs::gpu_hours(job.gpu_ms) + hours)),
+            fact("submitted", local_time(job.submitted_ms)),
+            fact("started", job.started_ms.map(local_time)),
+            fact("ended", ended),
+        ]);
+        facts
+    }
+
+    /// Returns the stored files, with the commands that download them.
+    fn files(&self) -> Facts {
+        let job = self.job;
+        let pull = |option: &str| format!("`fleetune adapters pull {}{option} --out DIR`", job.id);
+        let result = job.artifact.as_ref().map(|result| {
+            let files = counted(result.files.len() as u64, "file");
+            format!("{files}, {}; {}", result.bytes(), pull(""))
+        });
+        let checkpoint = match job.weights(Some(Weights::Latest)).filter(|_| result.is_none()) {
+            Some(weights) => Some(format!("step {}; {}", weights.step, pull(""))),
+            None => {
+                job.checkpoint_step.filter(|_| !job.phase.is_final()).map(|n| format!("step {n}"))
+            }
+        };
+        let best = job.weights(Some(Weights::Best));
+        let best = best.map(|it| format!("step {}; {}", it.step, pull(" --weights best")));
+        let evaluations = job_ranges(&job.evaluations);
+        vec![
+            fact("checkpoint", checkpoint),
+            fact("best weights", best),
+            fact("result", result),
+            fact("evaluated by", (!evaluations.is_empty()).then(|| format!("job {evaluations}"))),
+            fact("files", job.files_removed_ms.map(|ms| format!("removed {}", local_time(ms)))),
+        ]
+    }
+}
+
+/// Width of the names of facts.
+const NAME_WIDTH: usize = 13;
+
+impl Show for JobCard<'_> {
+    fn table(&self, style: Style) -> String {
+        let job = self.job;
+        let title = style.paint(Colour::Strong, &format!("job {}", job.id));
+        let phase = style.paint(phase_colour(job.phase), phase_word(&self.summary));
+        let mut lines = vec![format!("{title} {}  {phase}", sanitize_line(&job.name))];
+        let training = (job.kind == "train").then(|| self.training(style));
+        let totals = job.summary.as_ref().map(|summary| self.totals(summary));
+        let facts = [Some(self.state()), training, totals, Some(self.costs()), Some(self.files())];
+        for (name, text) in facts.into_iter().flatten().flatten() {
+            let names = std::iter::once(name.as_str()).chain(std::iter::repeat(""));
+            for (name, text) in names.zip(text.lines()) {
+                let name = style.paint(Colour::Quiet, &format!("{name:<NAME_WIDTH$}"));
+                lines.push(format!("  {name} {text}"));
+            }
+        }
+        if !self.chart.is_empty() {
+            lines.push(String::new());
+            lines.extend(self.chart.iter().cloned());
+        }
+        let samples = self.history.and_then(|history| history.samples.as_ref());
+        if let Some(samples) = samples.filter(|samples| !samples.answers.is_empty()) {
+            lines.push(String::new());
+            lines.extend(sample_lines(samples, SampleDetail::Whole, style));
+        }
+        lines.join("\n")
+    }
+
+    fn json(&self) -> Value {
+        let mut value = json::details(self.job);
+        json::fill(&mut value, jobs::json(&self.summary));
+        value["losses"] = json!(self.losses);
+        let evaluation = self.history.and_then(|history| history.evaluation.as_ref());
+        value["eval_metrics"] = evaluation.map_or_else(|| json!({}), |(_, metrics)| json!(metrics));
+        let samples = self.history.and_then(|history| history.samples.as_ref());
+        if self.job.rewards.is_some() || samples.is_some() {
+            value["step_rewards"] = json!(self.history.map_or(&[][..], |it| &it.rewards));
+            value["samples"] = json!(samples);
+        }
+        value
+    }
+
+    fn quiet(&self) -> String {
+        self.job.id.to_string()
+    }
+}

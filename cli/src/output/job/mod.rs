@@ -1,0 +1,10 @@
+//! All details of one job, as `job show` and `submit --wait` print them.
+
+mod card;
+mod json;
+mod memory;
+mod steps;
+
+pub(crate) use card::JobCard;
+pub(crate) use json::add_details;
+pub(crate) use steps::JobHistory;

@@ -1,0 +1,58 @@
+//! Values that a job's details take from its steps.
+
+use std::collections::BTreeMap;
+
+use fleetune_shared::view::JobSummary;
+use fleetune_shared::{Samples, StepMetrics};
+
+use crate::output::Measure;
+
+/// Course of a job, step by step.
+#[derive(Debug, Default)]
+pub(crate) struct JobHistory {
+    pub(super) losses: Vec<f64>,
+    /// Mean reward of each step; `None` for a step without one.
+    pub(super) rewards: Vec<Option<f64>>,
+    /// Step and metrics of the last evaluation.
+    pub(super) evaluation: Option<(u64, BTreeMap<String, f64>)>,
+    /// Step and value of the lowest loss on held-out rows.
+    pub(super) best: Option<(u64, f64)>,
+    /// Latest sample answers.
+    pub(crate) samples: Option<Samples>,
+}
+
+impl JobHistory {
+    pub(crate) fn new(steps: &[StepMetrics], samples: Option<Samples>) -> Self {
+        let mut history = Self { samples, ..Self::default() };
+        steps.iter().for_each(|step| history.push(step));
+        history
+    }
+
+    pub(crate) fn push(&mut self, step: &StepMetrics) {
+        self.losses.push(step.loss);
+        self.rewards.push(Measure::Reward.training(step));
+        let metrics = eval_metrics(step);
+        if !metrics.is_empty() {
+            self.evaluation = Some((step.step, metrics));
+        }
+        if let Some(loss) = Measure::Loss.held_out(step)
+            && self.best.is_none_or(|(_, best)| loss < best)
+        {
+            self.best = Some((step.step, loss));
+        }
+    }
+
+    /// Adds the losses on held-out rows to a job. Its totals, if it has them, describe its result.
+    pub(super) fn complete(&self, job: &mut JobSummary, has_totals: bool) {
+        let last = self.evaluation.as_ref().and_then(|(_, it)| it.get("eval_loss").copied());
+        if !has_totals {
+            job.eval_loss = last;
+        }
+        job.eval_loss_best = self.best.map(|(_, loss)| loss).or(job.eval_loss_best);
+    }
+}
+
+fn eval_metrics(step: &StepMetrics) -> BTreeMap<String, f64> {
+    let metrics = step.extra.iter().filter(|(name, _)| name.starts_with("eval_"));
+    metrics.map(|(name, value)| (name.clone(), *value)).collect()
+}

@@ -1,0 +1,50 @@
+//! Phase and place of a job, in the same words for all views.
+
+use fleetune_shared::view::{JobPhase, JobSummary};
+use fleetune_shared::{Device, Gpu};
+
+use super::{Colour, Field, sanitize_line, shortened};
+
+/// Returns the phase of a job, or that it ends before its last step.
+pub(crate) fn phase_word(job: &JobSummary) -> &'static str {
+    match job.phase {
+        JobPhase::Succeeded if job.stopped => "stopped",
+        phase if job.stopped && !phase.is_final() => "stopping",
+        phase => phase.as_str(),
+    }
+}
+
+pub(super) fn phase_colour(phase: JobPhase) -> Colour {
+    match phase {
+        JobPhase::Queued | JobPhase::Paused => Colour::Waiting,
+        JobPhase::Assigned | JobPhase::Running => Colour::Active,
+        JobPhase::Succeeded => Colour::Good,
+        JobPhase::Failed => Colour::Bad,
+        JobPhase::Cancelled | JobPhase::Pruned => Colour::Quiet,
+    }
+}
+
+pub(super) fn phase_field(job: &JobSummary) -> Field {
+    Field::new(phase_word(job), phase_colour(job.phase))
+}
+
+/// Returns the agent of a job, and whether its CPU computes in place of a GPU.
+pub(crate) fn placement(job: &JobSummary) -> Option<String> {
+    let cpu = if job.device == Some(Device::Cpu) { " (CPU)" } else { "" };
+    Some(format!("{}{cpu}", job.agent.as_ref()?))
+}
+
+/// Returns the name of a GPU in at most `width` characters, and whether a CPU computes in its place.
+pub(super) fn gpu_name(gpu: &Gpu, width: usize) -> String {
+    let cpu = if gpu.device == Device::Cpu { " (on CPU)" } else { "" };
+    format!("{}{cpu}", shortened(&sanitize_line(&gpu.name), width))
+}
+
+/// Labels a memory estimate with its device, which changes it.
+pub(crate) fn estimated_for(device: Option<Device>) -> &'static str {
+    match device {
+        Some(Device::Cpu) => "estimated for a CPU",
+        Some(Device::Cuda) => "estimated for a GPU",
+        None => "estimated",
+    }
+}

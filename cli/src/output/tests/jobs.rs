@@ -1,0 +1,69 @@
+//! Output for jobs that were evaluated, stopped, or computed by a CPU.
+
+use fleetune_shared::view::{JobPhase, JobSummary, JobView};
+use fleetune_shared::{Device, JobId, StepMetrics, Stop, Weights};
+use insta::assert_snapshot;
+use serde_json::json;
+
+use super::views;
+use crate::output::{JobCard, JobHistory, JobList, Show, Style};
+
+/// Returns steps whose second evaluation is the best.
+fn steps() -> Vec<StepMetrics> {
+    let step = |(step, loss): (u64, f64)| StepMetrics {
+        extra: [("eval_loss".into(), loss), ("eval_acc".into(), 0.5)].into(),
+        ..views::metrics(step, 1.0 / step as f64)
+    };
+    [(10, 2.0), (20, 1.25), (40, 1.5)].map(step).into()
+}
+
+fn on_cpu(job: JobView) -> JobView {
+    let recipe = json!({
+        "model_name_or_path": "org/small", "dataset_name": "data/tone.jsonl", "learning_rate": 3e-4,
+    });
+    let (device, recipe_json) = (Some(Device::Cpu), recipe.to_string());
+    JobView { device, recipe_json, gpu_ms: 360_000, sweep: None, ..job }
+}
+
+#[test]
+fn a_stopped_job_says_what_it_kept() {
+    let stop = Some(Stop { weights: Weights::Best, reason: "stopped by ann".into() });
+    let history = JobHistory::new(&steps(), None);
+    let card = |job: JobView| {
+        let job = JobView { stop: stop.clone(), resumed_from: Some(JobId(1)), ..on_cpu(job) };
+        JobCard::of(&job, &history).table(Style::PLAIN)
+    };
+    let cards: Vec<String> = views::jobs().drain(1..3).map(card).collect();
+    assert_snapshot!("job_show_stopped", cards.join("\n\n"));
+}
+
+#[test]
+fn one_job_has_every_key_of_a_list() {
+    let (job, history) = (on_cpu(views::jobs().remove(1)), JobHistory::new(&steps(), None));
+    let shown = JobCard::of(&job, &history).json();
+    let listed = JobList::new(&[JobSummary::from(&job)]).json();
+    assert!(listed[0].as_object().unwrap().keys().all(|key| shown.get(key).is_some()));
+    assert_eq!((&shown["eval_loss"], &shown["eval_loss_best"]), (&json!(1.5), &json!(1.25)));
+    assert_eq!(shown["eval_metrics"], json!({"eval_acc": 0.5, "eval_loss": 1.5}));
+    assert_eq!(
+        (&shown["sweep_keys"]["r"], &shown["sweep_values"]["r"]),
+        (&json!("16"), &json!(16))
+    );
+}
+
+#[test]
+fn a_narrow_list_keeps_its_reasons() {
+    let mut jobs = views::summaries();
+    jobs[1] = JobSummary {
+        eval_loss: Some(1.25),
+        expected_end_ms: Some(views::NOW + 90_000),
+        ..(&on_cpu(views::jobs().remove(1))).into()
+    };
+    let (kind, end_reason) = ("serve".into(), Some("job 1 waits for its GPU".into()));
+    let phase = JobPhase::Cancelled;
+    jobs.push(JobSummary { id: JobId(5), kind, phase, end_reason, ..jobs[3].clone() });
+    let list = JobList { jobs: &jobs, now_ms: views::NOW };
+    let table = list.table(Style { colour: false, width: Some(80) });
+    assert!(table.lines().all(|line| line.chars().count() <= 80), "{table}");
+    assert_snapshot!("jobs_narrow", table);
+}
