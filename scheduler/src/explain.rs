@@ -102,7 +102,7 @@ impl<'a> ExplainContext<'a> {
 
     /// Returns the expected start of a waiting job, if known.
     pub(crate) fn expected_start_ms(&self, job: &Job) -> Option<u64> {
-        if job.phase != Phase::Queued {
+        if !job.is_waiting() {
             return None;
         }
         self.forecast().borrow_mut().expected_ms(job.id)
@@ -156,6 +156,10 @@ impl<'a> ExplainContext<'a> {
 
     /// Summarizes the current phase of a job in one line.
     fn summary(&self, job: &Job, gpus: &[GpuVerdict], ahead: &[JobId]) -> String {
+        if let Some(stop) = &job.stop {
+            let end = if job.is_final() { "before its last step" } else { "and saves its weights" };
+            return format!("was {} {end}", stop.reason);
+        }
         match &job.phase {
             Phase::Queued => self.waiting_reason(job, gpus, ahead),
             Phase::Assigned(lease) if job.spec.server().is_some() => {
@@ -182,7 +186,7 @@ impl<'a> ExplainContext<'a> {
 
     /// Returns the expected start of a job and a note: why it is unknown, or what it ignores.
     fn expected_start(&self, job: &Job) -> (Option<u64>, Option<String>) {
-        if job.phase != Phase::Queued {
+        if !job.is_waiting() {
             return (None, None);
         }
         match self.forecast().borrow_mut().start_of(job) {

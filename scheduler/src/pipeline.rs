@@ -157,10 +157,11 @@ fn normalized(recipe: &RecipeFile) -> RecipeFile {
     RecipeFile { name: None, priority: None, ..recipe.clone() }
 }
 
-/// Returns a job of the same user with the same work and inputs, whose result is stored.
+/// Returns a job of the same user with the same work and inputs, whose complete result is stored.
 fn known_job(state: &State, spec: &JobSpec) -> Option<JobId> {
     let is_same = |job: &&Job| {
-        job.spec.user == spec.user
+        job.stop.is_none()
+            && job.spec.user == spec.user
             && job.spec.inputs == spec.inputs
             && match (&job.spec.work, &spec.work) {
                 (Work::Train { recipe: a }, Work::Train { recipe: b }) => {
@@ -179,12 +180,15 @@ fn known_job(state: &State, spec: &JobSpec) -> Option<JobId> {
 /// Returns a sweep of the same user with the same recipe and inputs that has ended, and whose best
 /// result is stored.
 fn known_sweep(state: &State, spec: &SweepSpec) -> Option<String> {
+    let was_stopped =
+        |id: Option<JobId>| id.and_then(|id| state.job(id)).is_some_and(|job| job.stop.is_some());
     let is_same = |known: &&crate::state::Sweep| {
         known.phase == SweepPhase::Ended
             && known.spec.user == spec.user
             && known.spec.inputs == spec.inputs
             && known.spec.dtype_for == spec.dtype_for
             && normalized(&known.spec.recipe) == normalized(&spec.recipe)
+            && !known.trials.iter().any(|trial| was_stopped(trial.job))
             && state.best_trial(known).and_then(|job| state.job(job)).is_some_and(Job::has_result)
     };
     state.sweeps().find(is_same).map(|sweep| sweep.spec.name.clone())

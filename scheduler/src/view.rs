@@ -131,10 +131,8 @@ pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
         inputs: job.spec.inputs.clone(),
         model: job.spec.model.clone(),
         checkpoint: job.stored_checkpoint().cloned(),
-        stop: None,
-
-        resumed_from: None,
-
+        stop: job.stop_view(),
+        resumed_from: job.resumed_from,
         gpu_ms: job.gpu_ms(context.now_ms()),
         device: job.device(),
 
@@ -188,7 +186,7 @@ pub(crate) fn summary(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
         expected_end_ms: job.lease().and_then(|_| job.ends_ms()),
         artifact: None,
         lineage: None,
-        stopped: false,
+        stopped: job.stop.is_some(),
         device: job.device(),
         gpu_ms: job.gpu_ms(context.now_ms()),
         model_name: recipe.map(|recipe| recipe.model.clone()),

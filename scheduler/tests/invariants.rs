@@ -5,9 +5,9 @@ mod scenario;
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_scheduler::{list, view};
 use fleetune_shared::view::JobFilter;
-use fleetune_shared::{ArtifactKind, Attempt, FailureKind, JobId};
+use fleetune_shared::{Attempt, FailureKind, JobId};
 use proptest::prelude::*;
-use scenario::{Fleet, LEASE_MS, artifact, finished, name, needs};
+use scenario::{Fleet, LEASE_MS, checkpoint_with, finished, name, needs};
 
 #[derive(Clone, Debug)]
 enum Event {
@@ -20,6 +20,9 @@ enum Event {
     Pause(usize, bool),
     Forget(usize),
     Remove(u64),
+    Stop(u64),
+    EndStops,
+    Priority(u64, i32),
     Wait(u64),
 }
 
@@ -39,6 +42,9 @@ fn event() -> impl Strategy<Value = Event> {
         (agent.clone(), any::<bool>()).prop_map(|(agent, paused)| Event::Pause(agent, paused)),
         agent.prop_map(Event::Forget),
         (1..8u64).prop_map(Event::Remove),
+        (1..8u64).prop_map(Event::Stop),
+        Just(Event::EndStops),
+        (1..8u64, -2..3).prop_map(|(job, priority)| Event::Priority(job, priority)),
         (1..3 * LEASE_MS).prop_map(Event::Wait),
     ]
 }
@@ -49,7 +55,7 @@ fn play(fleet: &mut Fleet, event: Event) {
         Event::Report { job, attempt, agent, what } => {
             let report = match what {
                 0 => Report::Started { steps_total: 9 },
-                1 => Report::Checkpoint { artifact: artifact(ArtifactKind::Checkpoint, 4) },
+                1 => Report::Checkpoint { artifact: checkpoint_with(4, "report.json w") },
                 2 => finished(),
                 3 => Report::OutOfMemory { message: String::new(), vram_bytes_peak: None },
                 4 => Report::Failed {
@@ -83,6 +89,11 @@ fn play(fleet: &mut Fleet, event: Event) {
         }
         Event::Remove(job) => {
             fleet.apply(Command::RemoveJobs { jobs: [JobId(job)].into() });
+        }
+        Event::Stop(job) => drop(fleet.stop(JobId(job), None)),
+        Event::EndStops => fleet.end_stops(&Default::default()),
+        Event::Priority(job, priority) => {
+            fleet.apply(Command::SetPriority { job: JobId(job), priority });
         }
         Event::Wait(ms) => fleet.wait(ms),
     }

@@ -1,5 +1,6 @@
 //! Lifecycle of jobs while agents join, disconnect and reconnect.
 
+mod control;
 mod scenario;
 
 use fleetune_scheduler::list;
@@ -476,7 +477,7 @@ fn a_job_has_files_as_long_as_something_can_use_them() {
     fleet.report(job, 1, "one", Report::Checkpoint { artifact });
     assert_eq!(fleet.job(job).files().count(), 2);
     fleet.apply(Command::Cancel { job, now_ms: 5 });
-    assert_eq!(fleet.job(job).files().count(), 1, "nothing resumes a cancelled job");
+    assert_eq!(fleet.job(job).files().count(), 2, "a new job can resume it");
     fleet.apply(Command::RemoveFiles { jobs: [job].into(), now_ms: 7 });
     assert_eq!(fleet.job(job).files().count(), 0);
     assert_eq!(fleet.job(job).files_removed_ms, Some(7));

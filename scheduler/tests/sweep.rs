@@ -13,7 +13,7 @@ use fleetune_shared::{
     JobSelection, RequestId, SweepChange, SweepInputs, SweepPhase, SweepSpec, SweepView,
     TrainSummary,
 };
-use scenario::{Fleet, artifact, model, name};
+use scenario::{Fleet, artifact, checkpoint_with, model, name};
 
 fn file(sweep: &str) -> RecipeFile {
     let text = format!("name: s\nmodel_name_or_path: m\ndataset_name: d\nsweep: {sweep}");
@@ -574,4 +574,26 @@ fn best_trial_is_kept_and_ages_from_the_end_of_its_sweep() {
     assert!(!state.expired(ended_ms).contains(&best));
     assert!(state.expired(ended_ms + 1).contains(&best));
     assert!(state.removal(&named).is_ok());
+}
+
+#[test]
+fn a_stopped_trial_counts_with_the_value_of_its_weights_and_a_pruned_one_keeps_its_checkpoint() {
+    let mut simulation = Simulation::new(1);
+    let name = simulation
+        .begin("{strategy: asha, trials: 9, parameters: {learning_rate: {min: 1e-5, max: 1e-2}}}");
+    let mut stop_next = |eval_metric| {
+        let job = simulation.next().unwrap();
+        let artifact = checkpoint_with(10, "report.json w");
+        let summary = Box::new(TrainSummary { eval_metric: Some(99.0), ..TrainSummary::default() });
+        simulation.report(job, Report::Finished { artifact, summary });
+        simulation.fleet.stop(job, None);
+        simulation.fleet.end_stops(&TrainSummary { eval_metric, ..TrainSummary::default() });
+        Some(job)
+    };
+    let (evaluated, unevaluated) = (stop_next(Some(-1.0)), stop_next(None));
+    let view = simulation.finish(&name, false);
+    assert_eq!(view.best().unwrap().job, evaluated);
+    assert!(view.trials.iter().any(|trial| trial.job == unevaluated && trial.excluded.is_some()));
+    let pruned = simulation.fleet.state.jobs().find(|job| job.phase.kind() == JobPhase::Pruned);
+    assert!(pruned.unwrap().resumable_checkpoint().is_some());
 }

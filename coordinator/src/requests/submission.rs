@@ -60,8 +60,8 @@ pub(crate) async fn resume(
     require_reward_models(&format!("job `{}`", spec.name), spec.reward_models(), &spec.inputs)?;
     let inputs = spec.inputs.iter().map(|input| &input.file);
     let files = inputs.chain(&checkpoint.files).cloned().collect();
-    let (spec, now_ms) = (Box::new(spec), coordinator.clock.now_ms());
-    propose(coordinator, files, Command::Resume { request, spec, checkpoint, now_ms }).await
+    let (spec, from, now_ms) = (Box::new(spec), Some(failed), coordinator.clock.now_ms());
+    propose(coordinator, files, Command::Resume { request, spec, checkpoint, from, now_ms }).await
 }
 
 async fn propose(

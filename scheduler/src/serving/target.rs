@@ -3,11 +3,12 @@
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
     AgentName, Artifact, ArtifactKind, BlobHash, ByteSize, EvalSpec, Input, InputRole, JobId,
-    JobSpec, MergeSpec, ModelSpec, Work,
+    JobSpec, MergeSpec, ModelSpec, Weights, Work,
 };
 use thiserror::Error;
 
 use crate::state::{Job, Phase, Stage, State, Sweep};
+use crate::{Liveness, view};
 
 /// Rights of the sender of a request.
 pub trait Reader {
@@ -44,7 +45,7 @@ pub struct Target {
 pub enum NameError {
     /// The name is malformed, or its job or sweep does not exist or is private.
     #[error(
-        "no model of yours has this name, expected job:NUMBER, job:last, sweep:NAME or base:NUMBER; GET /v1/models lists them"
+        "no model of yours has this name, expected job:NUMBER, job:NUMBER@best, job:NUMBER@latest, job:last, sweep:NAME or base:NUMBER; GET /v1/models lists them"
     )]
     Unknown,
     /// The job has no stored adapter or model.
@@ -98,7 +99,8 @@ impl Target {
     }
 }
 
-/// Returns what `job:12`, `job:last`, `sweep:NAME` or `base:12` stands for.
+/// Returns what `job:12`, `job:12@best`, `job:12@latest`, `job:last`, `sweep:NAME` or `base:12`
+/// stands for. `job:12` is the result, or else the latest weights of the checkpoint.
 ///
 /// # Errors
 /// [`NameError::Unknown`] for all that the reader may not read, whether it exists or not.
@@ -112,7 +114,12 @@ pub fn resolve(state: &State, reader: &dyn Reader, name: &str) -> Result<Target,
         job.filter(|job| reader.may_read(job)).ok_or(NameError::Unknown)
     };
     match name.split_once(':') {
-        Some(("job", which)) => result_of(state, job(which)?),
+        Some(("job", which)) => match which.split_once('@') {
+            None => weights_of(state, job(which)?, None),
+            Some((which, "best")) => weights_of(state, job(which)?, Some(Weights::Best)),
+            Some((which, "latest")) => weights_of(state, job(which)?, Some(Weights::Latest)),
+            Some(_) => Err(NameError::Unknown),
+        },
         Some(("base", which)) => {
             let job = job(which)?;
             require_model(job)?;
@@ -120,7 +127,7 @@ pub fn resolve(state: &State, reader: &dyn Reader, name: &str) -> Result<Target,
         }
         Some(("sweep", name)) => {
             let sweep = state.sweep(name).ok_or(NameError::Unknown)?;
-            result_of(state, best_job(state, reader, sweep)?)
+            weights_of(state, best_job(state, reader, sweep)?, None)
         }
         _ => Err(NameError::Unknown),
     }
@@ -146,12 +153,15 @@ pub fn names<'a>(
 pub fn is_adapter_served_by(state: &State, agent: &AgentName, blob: BlobHash) -> bool {
     let servers: Vec<_> = state.jobs_on(agent).filter(|job| job.spec.server().is_some()).collect();
     let is_served = |job: &Job| {
-        let Phase::Succeeded { artifact, .. } = &job.phase else { return false };
-        artifact.kind == ArtifactKind::Adapter
-            && artifact.files.iter().any(|file| file.blob == blob)
+        let is_part = |adapter: Artifact| {
+            adapter.kind == ArtifactKind::Adapter && adapter.files.iter().any(|it| it.blob == blob)
+        };
+        let choices = [None, Some(Weights::Best), Some(Weights::Latest)];
+        job.files().any(|file| file.blob == blob)
+            && choices.into_iter().filter_map(|choice| weights(state, job, choice)).any(is_part)
             && servers.iter().any(|server| Base::of_job(state, job).is_served_by(&server.spec))
     };
-    !servers.is_empty() && state.results().iter().filter_map(|id| state.job(*id)).any(is_served)
+    !servers.is_empty() && state.jobs().rev().any(is_served)
 }
 
 pub(crate) fn makes_model(job: &Job) -> bool {
@@ -167,12 +177,31 @@ fn require_model(job: &Job) -> Result<(), NameError> {
     Err(NameError::NoResult(job.id, why))
 }
 
-fn result_of(state: &State, job: &Job) -> Result<Target, NameError> {
-    require_model(job)?;
-    let Phase::Succeeded { artifact, .. } = &job.phase else {
-        return Err(NameError::NoResult(job.id, format!("its phase is {}", job.phase.as_str())));
+/// Returns the weights of a job that [`JobView::weights`](fleetune_shared::view::JobView::weights)
+/// returns to clients.
+fn weights(state: &State, job: &Job, choice: Option<Weights>) -> Option<Artifact> {
+    let weights = match (&job.phase, choice) {
+        (Phase::Succeeded { artifact, .. }, None) => return Some(artifact.clone()),
+        (Phase::Succeeded { .. }, _) => view::job(state, &Liveness::default(), job).weights(choice),
+        // The view of a waiting job would sort the queue.
+        _ => job.checkpoint_weights(choice.unwrap_or(Weights::Latest)),
     };
-    let artifact = artifact.clone();
+    weights.map(Artifact::without_report)
+}
+
+fn weights_of(state: &State, job: &Job, choice: Option<Weights>) -> Result<Target, NameError> {
+    require_model(job)?;
+    let artifact = weights(state, job, choice).ok_or_else(|| {
+        let (id, phase) = (job.id, job.phase.as_str());
+        let why = match job.stored_checkpoint() {
+            Some(_) => {
+                format!("its checkpoint has no {} weights", choice.unwrap_or(Weights::Latest))
+            }
+            None if job.has_result() => format!("it has only its result, job:{id}"),
+            None => format!("its phase is {phase}, and it has no checkpoint"),
+        };
+        NameError::NoResult(id, why)
+    })?;
     if artifact.kind == ArtifactKind::Adapter {
         return Ok(Target { job: job.id, base: Base::of_job(state, job), adapter: Some(artifact) });
     }

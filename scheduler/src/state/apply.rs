@@ -9,7 +9,7 @@ use super::sweep::TrialUpdate;
 use super::usage::reservation_usage;
 use super::{
     Applied, CachedReply, Command, Effect, Entry, Job, Phase, Refusal, Reply, State, StopReason,
-    Submitted, TrialOf,
+    StopRequest, Submitted, TrialOf,
 };
 
 /// Maximum number of stored replies to submissions.
@@ -44,16 +44,30 @@ impl State {
 
     /// Applies an entry after the clock was advanced.
     pub(super) fn transition(&mut self, entry: Entry) -> Outcome {
-        let Entry { command, refusals, placement, consequences } = entry;
+        let keeps_checkpoints = entry.keeps_checkpoints;
+        let (reply, effects) = self.execute(entry)?;
+        if !keeps_checkpoints {
+            self.discard_checkpoints(&effects);
+        }
+        Ok((reply, effects))
+    }
+
+    fn execute(&mut self, entry: Entry) -> Outcome {
+        let Entry { command, refusals, placement, consequences, .. } = entry;
         let refusal = refusals.first().map(|(_, why)| why.summary.clone());
         match command {
             Command::Submit { request, specs, now_ms } => {
                 Ok(self.submit(request, specs, None, refusals, now_ms))
             }
-            Command::Resume { request, spec, checkpoint, now_ms } => {
-                Ok(self.submit(request, vec![*spec], Some(&checkpoint), refusals, now_ms))
+            Command::Resume { request, spec, checkpoint, from, now_ms } => {
+                Ok(self.submit(request, vec![*spec], Some((&checkpoint, from)), refusals, now_ms))
             }
             Command::Cancel { job, now_ms } => self.cancel(job, now_ms),
+            Command::Stop { job, keep, reason, now_ms } => {
+                self.stop(job, StopRequest { keep, reason }, now_ms)
+            }
+            Command::EndStop { job, result, now_ms } => self.end_stop(job, result, now_ms),
+            Command::SetPriority { job, priority } => self.set_priority(job, priority),
             Command::ShareJob { job, user, shared } => self.share_job(job, user, shared),
             Command::Join { agent, key_hash, instance, offer, active, version, now_ms } => {
                 let joined = self.join(agent.clone(), key_hash, instance, offer, &active, now_ms);
@@ -110,7 +124,7 @@ impl State {
         &mut self,
         request: RequestId,
         specs: Vec<JobSpec>,
-        checkpoint: Option<&Artifact>,
+        resumed: Option<(&Artifact, Option<JobId>)>,
         refusals: Vec<(usize, Explanation)>,
         now_ms: u64,
     ) -> (Reply, Vec<Effect>) {
@@ -127,8 +141,10 @@ impl State {
                     return Submitted::Refused(Box::new(why));
                 }
                 let id = self.accept(spec, None, now_ms);
-                if checkpoint.is_some() {
-                    self.change(id, |job| job.checkpoint = checkpoint.cloned());
+                if let Some((checkpoint, from)) = resumed {
+                    self.change(id, |job| {
+                        (job.checkpoint, job.resumed_from) = (Some(checkpoint.clone()), from);
+                    });
                 }
                 effects.push(Effect::JobChanged(id));
                 Submitted::Accepted(id)
@@ -177,12 +193,23 @@ impl State {
         done(vec![Effect::JobChanged(id)])
     }
 
-    pub(super) fn cancel(&mut self, id: JobId, now_ms: u64) -> Outcome {
+    fn set_priority(&mut self, id: JobId, priority: i32) -> Outcome {
+        self.unended_job(id)?;
+        self.change(id, |job| job.spec.priority = priority);
+        done(vec![Effect::JobChanged(id), Effect::Replan])
+    }
+
+    /// Returns a job that exists and has not ended.
+    pub(super) fn unended_job(&self, id: JobId) -> Result<&Job, Refusal> {
         let job = self.jobs.get(&id).ok_or(Refusal::UnknownJob(id))?;
         if job.is_final() {
             return Err(Refusal::Ended { job: id, phase: job.phase.as_str() });
         }
-        let mut effects = job.stop(StopReason::Cancelled);
+        Ok(job)
+    }
+
+    pub(super) fn cancel(&mut self, id: JobId, now_ms: u64) -> Outcome {
+        let mut effects = self.unended_job(id)?.stop(StopReason::Cancelled);
         self.change(id, |job| {
             job.record(AttemptEnd::Released, Measured::default(), now_ms);
             job.end(Phase::Cancelled, now_ms);

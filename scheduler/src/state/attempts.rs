@@ -47,6 +47,9 @@ impl State {
         if job.phase != Phase::Queued {
             return Err(refuse(format!("it is {}", job.phase.as_str())));
         }
+        if job.stop.is_some() {
+            return Err(refuse("it stops".into()));
+        }
         if let Some(label) =
             anti_affinity(&job.spec).filter(|label| agent.allocations.has_label(label))
         {
@@ -77,7 +80,7 @@ impl State {
         let Phase::Running(lease) = &job.phase else {
             return refuse(format!("it is {}", job.phase.as_str()));
         };
-        if urgent.phase != Phase::Queued {
+        if !urgent.is_waiting() {
             return refuse(format!("job {waiting} is {}", urgent.phase.as_str()));
         }
         if urgent.spec.priority <= job.spec.priority {

@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 use fleetune_shared::{
     AgentName, Artifact, Attempt, ByteSize, FailureKind, JobId, JobSpec, Offer, Peak,
     PipelinePhase, PipelineSpec, RequestId, SweepChange, SweepSpec, TrainSummary, UserName,
+    Weights,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{AccessChange, Job, StageStart, TrialCopy, TrialRung, TrialStart, Values};
+use super::{AccessChange, Job, StageStart, StopResult, TrialCopy, TrialRung, TrialStart, Values};
 
 /// Change of the replicated state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -24,7 +25,7 @@ pub enum Command {
         /// Time of the command.
         now_ms: u64,
     },
-    /// Submits a job that starts from the checkpoint of a failed one.
+    /// Submits a job that starts from the checkpoint of one that has ended.
     Resume {
         /// ID of the request; a retry has the same one.
         request: RequestId,
@@ -32,6 +33,9 @@ pub enum Command {
         spec: Box<JobSpec>,
         /// The checkpoint, whose blobs are stored.
         checkpoint: Artifact,
+        /// Job that wrote the checkpoint.
+        #[serde(default)]
+        from: Option<JobId>,
         /// Time of the command.
         now_ms: u64,
     },
@@ -41,6 +45,33 @@ pub enum Command {
         job: JobId,
         /// Time of the command.
         now_ms: u64,
+    },
+    /// Asks a job to end before its last step, with weights of its checkpoint as the result.
+    Stop {
+        /// ID of the job.
+        job: JobId,
+        /// Weights to keep; `None` for the best ones if there are any, else the latest.
+        keep: Option<Weights>,
+        /// Cause as a clause, such as "stopped by ann".
+        reason: String,
+        /// Time of the command.
+        now_ms: u64,
+    },
+    /// Ends a job that was asked to stop and has no attempt any more.
+    EndStop {
+        /// ID of the job.
+        job: JobId,
+        /// Its result. Without one, the job is cancelled.
+        result: Option<Box<StopResult>>,
+        /// Time of the command.
+        now_ms: u64,
+    },
+    /// Changes the priority of a job that has not ended.
+    SetPriority {
+        /// ID of the job.
+        job: JobId,
+        /// New priority.
+        priority: i32,
     },
     /// Lets a user read a job, or ends that.
     ShareJob {
@@ -271,6 +302,8 @@ impl Command {
             Self::Submit { now_ms, .. }
             | Self::Resume { now_ms, .. }
             | Self::Cancel { now_ms, .. }
+            | Self::Stop { now_ms, .. }
+            | Self::EndStop { now_ms, .. }
             | Self::Join { now_ms, .. }
             | Self::AgentLost { now_ms, .. }
             | Self::Assign { now_ms, .. }
@@ -290,6 +323,7 @@ impl Command {
             | Self::Report { now_ms, .. } => Some(*now_ms),
             Self::Offer { .. }
             | Self::ShareJob { .. }
+            | Self::SetPriority { .. }
             | Self::Drain { .. }
             | Self::Pause { .. }
             | Self::RemoveJobs { .. }

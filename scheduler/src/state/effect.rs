@@ -90,6 +90,9 @@ pub enum Refusal {
         /// Final phase of the job.
         phase: &'static str,
     },
+    /// The job was not asked to stop, or its attempt has not ended.
+    #[error("job {0} has not stopped")]
+    NotStopped(JobId),
     /// Only jobs that have ended can be removed.
     #[error("{}", unended(.0))]
     Unended(Vec<JobId>),
@@ -186,7 +189,7 @@ pub enum Effect {
 pub enum StopReason {
     /// A user cancelled the job.
     Cancelled,
-    /// The job was preempted. It writes a checkpoint first.
+    /// The job was preempted or asked to stop. It writes a checkpoint first.
     Yield,
     /// The owner needs the GPU. The job writes a checkpoint first, within the grace period.
     Owner,

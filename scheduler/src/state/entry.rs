@@ -41,6 +41,9 @@ pub struct Entry {
     /// For a report about the current attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) consequences: Option<Consequences>,
+    /// Whether jobs that this entry ends keep their checkpoints. Earlier leaders deleted them.
+    #[serde(default)]
+    pub(super) keeps_checkpoints: bool,
 }
 
 /// Decision about an assignment.
@@ -86,7 +89,7 @@ impl State {
         if let Some(consequences) = &mut entry.consequences {
             consequences.sample.take_if(|(key, _)| !key.measures_need());
         }
-        entry
+        Entry { keeps_checkpoints: true, ..entry }
     }
 
     /// Decides with the given estimator. `explain` describes a job that fits no GPU.
@@ -111,7 +114,7 @@ impl State {
             }
             _ => {}
         }
-        Entry { command, refusals, placement, consequences }
+        Entry { command, refusals, placement, consequences, keeps_checkpoints: false }
     }
 
     fn refusals(

@@ -13,7 +13,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::models::ModelIndex;
 use super::usage::CurrentUsage;
-use super::{Agent, Avoid, CloneOnWrite, Job, Phase};
+use super::{Agent, Avoid, CloneOnWrite, Job};
 use crate::calibration::EstimateKey;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -34,6 +34,8 @@ pub(crate) struct Index {
     pub(crate) results: OrdSet<JobId>,
     /// Training jobs by base model and user.
     pub(crate) models: ModelIndex,
+    /// Jobs that wait for the result of their stop.
+    pub(crate) stopping: OrdSet<JobId>,
     /// Servers, also those that have ended.
     pub(crate) servers: OrdSet<JobId>,
     /// Jobs by sweep.
@@ -185,7 +187,10 @@ impl Index {
         for record in &job.attempts {
             self.attempt_stats.entry(record.agent.clone()).or_default().add(record);
         }
-        if job.phase == Phase::Queued {
+        if job.awaits_stop_result() {
+            self.stopping.insert(job.id);
+        }
+        if job.is_waiting() {
             self.classes.entry(JobClass::of(job)).or_default().insert(job.id, job.submitted_ms);
         }
         if let Some(lease) = job.lease() {
@@ -215,7 +220,8 @@ impl Index {
                 self.attempt_stats.remove(&record.agent);
             }
         }
-        if job.phase == Phase::Queued {
+        self.stopping.remove(&job.id);
+        if job.is_waiting() {
             let class = JobClass::of(job);
             let empty = self.classes.get_mut(&class).is_some_and(|jobs| {
                 jobs.remove(&job.id);

@@ -10,13 +10,14 @@
 //!      └──▶ Cancelled (from any phase that is not final)
 //!
 //!   A trial of a sweep: Running ──▶ Paused ──▶ Queued (promoted) or Pruned
+//!   A stopped job: Running ──▶ Queued ──▶ Succeeded (`super::stop`)
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::{
     AgentName, Artifact, ArtifactFile, Attempt, AttemptRecord, ByteSize, Device, Estimate,
-    FailureKind, GpuFamily, JobId, JobSpec, Lineage, Ratio, TrainSummary, UserName, Work,
+    FailureKind, GpuFamily, JobId, JobSpec, Lineage, Ratio, TrainSummary, UserName, Weights, Work,
 };
 use serde::{Deserialize, Serialize};
 
@@ -76,6 +77,24 @@ pub struct Job {
     /// Place in its sweep, if the coordinator runs the sweep.
     #[serde(default)]
     pub trial: Option<TrialOf>,
+    /// Request to end the job before its last step. It stays only if the job has ended that way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop: Option<StopRequest>,
+    /// Job from whose checkpoint this one started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resumed_from: Option<JobId>,
+    /// Whether the job has ended and its checkpoint was kept. The releases deleted its files.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_checkpoint: bool,
+}
+
+/// Request to end a job before its last step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StopRequest {
+    /// Weights to keep; `None` for the best ones if there are any, else the latest.
+    pub keep: Option<Weights>,
+    /// Cause as a clause, such as "stopped by ann".
+    pub reason: String,
 }
 
 /// Measured progress of an attempt.
@@ -184,16 +203,13 @@ pub struct Failure {
 }
 
 impl Job {
-    /// Returns the stored files of the job: its inputs, its result, and its checkpoint until it
-    /// ends or as long as it can be resumed. A server keeps no file beyond its end.
+    /// Returns the stored files of the job: its inputs, its result and its checkpoint. A server
+    /// keeps no file beyond its end.
     pub fn files(&self) -> impl Iterator<Item = &ArtifactFile> {
         let made = match &self.phase {
-            Phase::Queued | Phase::Assigned(_) | Phase::Running(_) | Phase::Paused { .. } => {
-                self.checkpoint.as_ref()
-            }
-            Phase::Succeeded { artifact, .. } => Some(artifact),
-            Phase::Failed => self.resumable_checkpoint(),
-            Phase::Cancelled | Phase::Pruned { .. } => None,
+            // The result of a stopped job consists of files of its checkpoint.
+            Phase::Succeeded { artifact, .. } => self.stored_checkpoint().or(Some(artifact)),
+            _ => self.stored_checkpoint(),
         };
         let inputs = self.spec.inputs.iter().map(|input| &input.file);
         let files = inputs.chain(made.into_iter().flat_map(|artifact| &artifact.files));
@@ -201,12 +217,13 @@ impl Job {
         files.filter(move |_| self.files_removed_ms.is_none() && !is_ended_server)
     }
 
-    /// Returns the checkpoint from which a new job can continue this one. Only a failed job that
-    /// learns from rewards keeps it, because the cause may lie outside of its inputs.
+    /// Returns the stored checkpoint of a job that has ended before its last step. A new job can
+    /// continue from it.
     #[must_use]
     pub fn resumable_checkpoint(&self) -> Option<&Artifact> {
-        let is_kept = self.phase == Phase::Failed && self.files_removed_ms.is_none();
-        self.checkpoint.as_ref().filter(|_| is_kept && !self.spec.rewards().is_empty())
+        self.checkpoint
+            .as_ref()
+            .filter(|_| self.keeps_checkpoint && self.files_removed_ms.is_none())
     }
 
     /// Returns the last checkpoint, while its files are stored.

@@ -37,6 +37,9 @@ impl Job {
             files_removed_ms: None,
             removed_parents: Vec::new(),
             trial: None,
+            stop: None,
+            resumed_from: None,
+            keeps_checkpoint: false,
         }
     }
 
@@ -51,6 +54,7 @@ impl Job {
         if let Some(end) = end_of(&report) {
             self.record(end, Measured::of(&report), now_ms);
         }
+        let stop = self.stop.clone();
         match report {
             Report::Started { steps_total } => {
                 self.steps_total = Some(steps_total);
@@ -114,6 +118,7 @@ impl Job {
                 self.requeue(None, message);
             }
         }
+        self.await_stop_result(stop);
         if let (Phase::Running(lease), Some(ms)) = (&mut self.phase, decided.remaining_ms) {
             lease.ends_ms.get_or_insert(now_ms.saturating_add(ms));
         }
@@ -127,6 +132,8 @@ impl Job {
     pub(super) fn end(&mut self, phase: Phase, now_ms: u64) {
         self.phase = phase;
         self.ended_ms = Some(now_ms);
+        self.stop = None;
+        self.keeps_checkpoint = self.checkpoint.is_some();
     }
 
     pub(super) fn stop(&self, reason: StopReason) -> Vec<Effect> {
@@ -186,7 +193,7 @@ impl Job {
         BlobHash(*blake3::hash(statement.as_bytes()).as_bytes())
     }
 
-    fn lineage(&self, recipe: BlobHash) -> Lineage {
+    pub(super) fn lineage(&self, recipe: BlobHash) -> Lineage {
         let hashes = |role| {
             let mut hashes: Vec<_> =
                 self.spec.inputs.iter().filter(|i| i.role == role).map(|i| i.file.blob).collect();

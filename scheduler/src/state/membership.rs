@@ -80,14 +80,16 @@ impl State {
         // apply.
         for active in active {
             let live = self.is_live(&name, active.job, active.attempt);
-            let lease = self.job(active.job).and_then(Job::lease);
+            let job = self.job(active.job);
+            let (lease, stops) =
+                (job.and_then(Job::lease), job.is_some_and(|it| it.stop.is_some()));
             let reason = match lease.filter(|_| live) {
                 None => {
                     fenced.push(*active);
                     StopReason::Fenced
                 }
                 Some(_) if paused => StopReason::Owner,
-                Some(lease) if lease.preempted_by.is_some() => StopReason::Yield,
+                Some(lease) if stops || lease.preempted_by.is_some() => StopReason::Yield,
                 Some(_) => continue,
             };
             let (job, attempt) = (active.job, active.attempt);

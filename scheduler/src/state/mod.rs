@@ -31,6 +31,8 @@ mod pipeline;
 mod record;
 mod removal;
 mod sizing;
+mod stop;
+mod stop_result;
 mod sweep;
 mod usage;
 
@@ -52,8 +54,11 @@ pub(crate) use fair_share::FairShareQueue;
 pub use fair_share::effective_priority;
 pub use faults::{Avoid, Health};
 pub(crate) use index::ResourceRequest;
-pub use job::{Failure, Job, Lease, Phase, Progress, ReservationBasis, TrialOf, TrialRung};
+pub use job::{
+    Failure, Job, Lease, Phase, Progress, ReservationBasis, StopRequest, TrialOf, TrialRung,
+};
 pub use pipeline::{Pipeline, Stage, StageStart};
+pub use stop_result::StopResult;
 pub use sweep::{Exclusion, Sweep, SweepTrial, TrialCopy, TrialStart, Values};
 pub(crate) use usage::FairShareUsage;
 pub use usage::Usage;

@@ -105,6 +105,8 @@ pub(super) struct TrialUpdate {
 
 enum Update {
     Result(RungResult),
+    /// Value of the weights that a stop kept. It replaces the result of a pause at the same rung.
+    Stopped(RungResult),
     Excluded(Exclusion),
 }
 
@@ -117,6 +119,14 @@ impl TrialUpdate {
             Some(Update::Excluded(Exclusion { kind, message }))
         };
         let update = match &job.phase {
+            Phase::Succeeded { summary, .. } if job.stop.is_some() => match summary.eval_metric {
+                None => excluded(None, "it was stopped with weights that were never evaluated"),
+                value => Some(Update::Stopped(RungResult {
+                    rung: until.rung,
+                    step: summary.steps,
+                    value,
+                })),
+            },
             Phase::Paused { summary, .. } | Phase::Succeeded { summary, .. } => {
                 match summary.eval_metric.or(summary.eval_loss_last) {
                     Some(value) => Some(Update::Result(RungResult {
@@ -270,10 +280,7 @@ impl State {
             let Some(job) = self.job(id) else { continue };
             let Phase::Paused { agent, summary } = job.phase.clone() else { continue };
             let number = job.trial.map(|trial| trial.number as usize);
-            self.change(id, |job| {
-                job.checkpoint = None;
-                job.end(Phase::Pruned { agent, summary }, now_ms);
-            });
+            self.change(id, |job| job.end(Phase::Pruned { agent, summary }, now_ms));
             if let Some(trial) =
                 self.sweeps.get_mut(name).and_then(|sweep| sweep.trials.get_mut(number?))
             {
@@ -341,6 +348,10 @@ impl State {
                 if trial.results.last().is_none_or(|last| last.rung < result.rung) {
                     trial.results.push(result);
                 }
+            }
+            Update::Stopped(result) => {
+                trial.results.retain(|earlier| earlier.rung < result.rung);
+                trial.results.push(result);
             }
             Update::Excluded(exclusion) => _ = trial.excluded.get_or_insert(exclusion),
         }

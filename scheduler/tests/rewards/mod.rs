@@ -65,14 +65,14 @@ fn a_job_that_no_permission_helps_is_refused() {
 }
 
 #[test]
-fn only_a_failed_job_with_rewards_keeps_its_checkpoint_for_a_new_job() {
+fn a_failed_job_keeps_its_checkpoint_for_a_new_job() {
     let mut fleet = Fleet::new();
     fleet.join_with("desk", allowing(8.0, &[], &[]), &[]);
     let name_of_file = "state".to_owned().try_into().unwrap();
     let file = ArtifactFile { name: name_of_file, blob: BlobHash([7; 32]), bytes: ByteSize(1) };
     let checkpoint = Artifact { kind: ArtifactKind::Checkpoint, step: 2, files: vec![file] };
     let spec = learns(1.0, "{expression: '1'}");
-    for (spec, files) in [(asks(1.0, ""), 0), (spec.clone(), 1)] {
+    for spec in [asks(1.0, ""), spec.clone()] {
         let job = fleet.submit(spec);
         fleet.settle();
         let (agent, attempt, now_ms) = (name("desk"), fleet.job(job).attempt, fleet.now_ms);
@@ -82,10 +82,10 @@ fn only_a_failed_job_with_rewards_keeps_its_checkpoint_for_a_new_job() {
             fleet.apply(Command::Report { agent: agent.clone(), job, attempt, report, now_ms });
         }
         assert!(fleet.job(job).is_final());
-        assert_eq!(fleet.job(job).files().count(), files);
+        assert_eq!(fleet.job(job).files().count(), 1);
     }
     let (request, now_ms) = (RequestId("again".into()), fleet.now_ms);
-    let resume = Command::Resume { request, spec: Box::new(spec), checkpoint, now_ms };
+    let resume = Command::Resume { request, spec: Box::new(spec), checkpoint, from: None, now_ms };
     for _ in 0..2 {
         let accepted = Reply::Submitted(vec![Submitted::Accepted(JobId(3))]);
         assert_eq!(fleet.apply(resume.clone()).reply, Ok(accepted));

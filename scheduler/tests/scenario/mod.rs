@@ -10,8 +10,9 @@ use fleetune_scheduler::state::{
 use fleetune_scheduler::{Liveness, explain, sweep};
 use fleetune_shared::view::Explanation;
 use fleetune_shared::{
-    AgentName, Artifact, ArtifactKind, Attempt, ByteSize, Device, Estimate, FailureKind, Gpu,
-    JobId, JobSpec, ModelSpec, Offer, Recipe, RequestId, TrainSummary, Work,
+    AgentName, Artifact, ArtifactFile, ArtifactKind, Attempt, BlobHash, ByteSize, Device, Estimate,
+    FailureKind, Gpu, JobId, JobSpec, ModelSpec, Offer, Recipe, RequestId, TrainSummary, Weights,
+    Work,
 };
 
 pub(crate) const GIB: u64 = 1 << 30;
@@ -76,6 +77,17 @@ pub(crate) fn asks(gib: f64, keys: &str) -> JobSpec {
 
 pub(crate) fn artifact(kind: ArtifactKind, step: u64) -> Artifact {
     Artifact { kind, step, files: Vec::new() }
+}
+
+/// Returns a checkpoint with the files in `names`. The blob of each is its place, from 100.
+pub(crate) fn checkpoint_with(step: u64, names: &str) -> Artifact {
+    let file = |(name, place): (&str, u8)| ArtifactFile {
+        name: name.to_owned().try_into().expect("a valid name"),
+        blob: BlobHash([place; 32]),
+        bytes: ByteSize(1),
+    };
+    let files = names.split(' ').zip(100..).map(file).collect();
+    Artifact { files, ..artifact(ArtifactKind::Checkpoint, step) }
 }
 
 pub(crate) fn offer(gib: f64) -> Offer {
@@ -255,6 +267,21 @@ impl Fleet {
     pub(crate) fn finish(&mut self, id: JobId) {
         let (agent, attempt) = (self.place(id).expect("placed").to_owned(), self.job(id).attempt.0);
         assert!(self.report(id, attempt, &agent, finished()).reply.is_ok());
+    }
+
+    pub(crate) fn stop(&mut self, job: JobId, keep: Option<Weights>) -> Applied {
+        self.apply(Command::Stop { job, keep, reason: "stopped".into(), now_ms: self.now_ms })
+    }
+
+    /// Ends the stopped jobs as the leader does. `kept` is the summary of their kept weights.
+    pub(crate) fn end_stops(&mut self, kept: &TrainSummary) {
+        let end = |job: &Job| {
+            let result = job.stop_result(TrainSummary::default(), kept).map(Box::new);
+            Command::EndStop { job: job.id, result, now_ms: self.now_ms }
+        };
+        for command in self.state.awaiting_stop_result().map(end).collect::<Vec<_>>() {
+            assert!(self.apply(command).reply.is_ok());
+        }
     }
 
     pub(crate) fn explain(&self, id: JobId) -> Explanation {

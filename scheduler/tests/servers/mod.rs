@@ -12,7 +12,7 @@ use fleetune_shared::{
     Offer, Peak, PeakSource, ServeSpec,
 };
 
-use crate::scenario::{Fleet, GIB, asks, gpu, name, needs, of, urgent};
+use crate::scenario::{Fleet, GIB, asks, checkpoint_with, gpu, name, needs, of, urgent};
 
 const IDLE_MS: u64 = 3_600_000;
 
@@ -120,6 +120,29 @@ fn adapters_share_a_server_if_their_base_is_stored_alike_and_they_fit() {
     }
     let may_fetch = |blob| is_adapter_served_by(&fleet.state, &name("one"), BlobHash([blob; 32]));
     assert_eq!([2, 3, 4, 5].map(may_fetch), [true, true, false, false]);
+}
+
+#[test]
+fn a_name_follows_the_checkpoint_of_a_job_and_outlives_its_cancellation() {
+    let mut fleet = Fleet::of_one(serving_gpu(24.0));
+    let target = fleet.target();
+    let job = fleet.submit(fleet.job(target.job).spec.clone());
+    fleet.settle();
+    let step = |fleet: &Fleet, choice| {
+        let target = serving::resolve(&fleet.state, &User("ann"), &format!("job:{job}{choice}"));
+        target.ok().map(|target| target.adapter.unwrap().step)
+    };
+    let steps = |fleet: &Fleet| ["", "@latest", "@best", "@first"].map(|it| step(fleet, it));
+    let artifact = checkpoint_with(2, "adapter_config.json report.json");
+    fleet.report(job, 1, "one", Report::Checkpoint { artifact });
+    assert_eq!(steps(&fleet), [Some(2), Some(2), None, None]);
+    let artifact = checkpoint_with(4, "adapter_config.json best-3.w report.json state.json w");
+    fleet.report(job, 1, "one", Report::Checkpoint { artifact });
+    fleet.apply(Command::Cancel { job, now_ms: fleet.now_ms });
+    assert_eq!(steps(&fleet), [Some(4), Some(4), Some(3), None]);
+    fleet.serve(&target);
+    let may_fetch = |blob| is_adapter_served_by(&fleet.state, &name("one"), BlobHash([blob; 32]));
+    assert_eq!([101, 103, 104].map(may_fetch), [true, false, true]);
 }
 
 #[test]

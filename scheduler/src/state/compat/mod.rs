@@ -4,6 +4,7 @@
 //! the frozen estimator of the release, and today's code for rules that have not changed since.
 //! `tests/upgrade.rs` fails if one of those changes; the old rule then moves here.
 
+mod checkpoints;
 mod first;
 mod sweeps;
 
