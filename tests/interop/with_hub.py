@@ -7,6 +7,7 @@ import io
 import os
 import sys
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -59,7 +60,8 @@ def check_adapter(job: int, base: Path, pulled: Path, revision: str = "main", ha
     from peft import AutoPeftModelForCausalLM, PeftModel
     from transformers import AutoModelForCausalLM, AutoTokenizer
 
-    repo, load = f"jobs/{job}", AutoModelForCausalLM.from_pretrained
+    # On a base in bf16, PEFT computes an adapter in f32 and transformers does not.
+    repo, load = f"jobs/{job}", partial(AutoModelForCausalLM.from_pretrained, dtype="float32")
     ids = AutoTokenizer.from_pretrained(f"bases/{job}")(TEXT, return_tensors="pt").input_ids
     assert ids.tolist() == [AutoTokenizer.from_pretrained(base)(TEXT).input_ids]
     expected = logits(PeftModel.from_pretrained(load(base), pulled), ids)
@@ -67,7 +69,7 @@ def check_adapter(job: int, base: Path, pulled: Path, revision: str = "main", ha
     assert logits(PeftModel.from_pretrained(load(f"bases/{job}"), repo, revision=revision), ids).equal(expected)
     if has_named_base:
         for auto in (AutoPeftModelForCausalLM, AutoModelForCausalLM):
-            assert logits(auto.from_pretrained(repo, revision=revision), ids).equal(expected), auto
+            assert logits(auto.from_pretrained(repo, revision=revision, dtype="float32"), ids).equal(expected), auto
 
 
 def check_model(job: int, base: Path, pulled: Path) -> None:
@@ -85,7 +87,12 @@ def check_model(job: int, base: Path, pulled: Path) -> None:
 def check_client(job: int, user: dict[str, str]) -> None:
     """Checks the calls of huggingface_hub on a job with an adapter of the user `ann`. Adds the user `bob`."""
     from huggingface_hub import HfApi, hf_hub_download, hf_hub_url
-    from huggingface_hub.errors import GatedRepoError, RemoteEntryNotFoundError, RepositoryNotFoundError, RevisionNotFoundError
+    from huggingface_hub.errors import (
+        GatedRepoError,
+        RemoteEntryNotFoundError,
+        RepositoryNotFoundError,
+        RevisionNotFoundError,
+    )
     from huggingface_hub.file_download import http_get
     from huggingface_hub.utils import build_hf_headers
 
