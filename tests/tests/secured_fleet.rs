@@ -48,7 +48,7 @@ impl Lab {
         let (packages, installed) =
             (folder.path().join("packages"), folder.path().join("installed"));
         let output = Command::new(root.join("scripts/package"))
-            .args(["--binary", PROGRAM, "--out", packages.to_str().unwrap()])
+            .args(["--binary", PROGRAM, "--only", "deb", "--out", packages.to_str().unwrap()])
             .output()
             .unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

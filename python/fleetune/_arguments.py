@@ -1,0 +1,67 @@
+"""Turns Python values into words of a command line. A user's text never becomes a flag."""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Literal, Union
+
+# The keys of a recipe, or the path of a file with them.
+Recipe = Union[Mapping[str, Any], str, "os.PathLike[str]"]
+# Weights of the best evaluation, or after the last saved step.
+Weights = Literal["best", "latest"]
+
+
+def options(**values: object) -> list[str]:
+    """Returns `--name=value` for each value that is not None."""
+    return [f"--{name}={value}" for name, value in values.items() if value is not None]
+
+
+def timeout_option(seconds: float | None) -> list[str]:
+    """Returns `--timeout` in whole seconds, of which the program needs at least one."""
+    if seconds is None or seconds == math.inf:
+        return []
+    return options(timeout=f"{max(1, math.ceil(seconds))}s")
+
+
+def set_options(overrides: Mapping[str, Any] | None) -> list[str]:
+    """Returns a `--set` for each key. None removes a key from the recipe."""
+    words = []
+    for key, value in (overrides or {}).items():
+        if "=" in key:
+            raise ValueError(f"{key!r} is not a key of a recipe; give the key and its value apart")
+        words.append(f"--set={key}={to_json(value)}")
+    return words
+
+
+def recipe_input(recipe: Recipe) -> tuple[str, bytes]:
+    """Returns the word that names a recipe, and the command's standard input."""
+    if isinstance(recipe, Mapping):
+        return "-", to_json(recipe).encode()
+    return str(absolute(recipe)), b""
+
+
+def absolute(path: str | os.PathLike[str]) -> Path:
+    """Returns a path that the program cannot take for a flag or a subcommand."""
+    return Path(path).expanduser().absolute()
+
+
+def to_json(value: object) -> str:
+    # The program reads JSON as YAML, which has no surrogate pairs.
+    return json.dumps(value, ensure_ascii=False, allow_nan=False, default=plain)
+
+
+def plain(value: object) -> object:
+    """Converts a value that `json` does not know: a path, a mapping, a range, or an array or scalar of NumPy or PyTorch."""
+    if isinstance(value, os.PathLike):
+        return os.fspath(value)
+    if isinstance(value, Mapping):
+        return dict(value)
+    if isinstance(value, range):
+        return list(value)
+    if hasattr(value, "tolist"):
+        return value.tolist()
+    raise TypeError(f"a recipe cannot hold {value!r}; expected a string, number, bool, path, list or dict")

@@ -1,0 +1,95 @@
+"""A fleet, reached through the `fleetune` program."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from ._arguments import Recipe, absolute, options, recipe_input, set_options
+from ._job import Job, job_of
+from ._program import Error, Program, find_program
+from ._records import Record, comparison_rows
+from ._sweep import Sweep
+
+
+class Fleet:
+    """The fleet that commands in a shell would use, or the one at `coordinator`.
+
+    `token` takes the place of a login. `program` is the path of another `fleetune` than the installed one.
+    With `progress`, the program's notes and warnings are written to `sys.stderr`.
+    """
+
+    def __init__(
+        self,
+        coordinator: str | None = None,
+        *,
+        token: str | None = None,
+        program: str | os.PathLike[str] | None = None,
+        progress: bool = True,
+    ) -> None:
+        # Other users of the machine can read a command line, but not these variables.
+        given = {"FLEETUNE_COORDINATOR": coordinator, "FLEETUNE_TOKEN": token}
+        variables = {name: value for name, value in given.items() if value is not None}
+        self._program = Program(find_program() if program is None else absolute(program), variables, progress)
+
+    def submit(self, recipe: Recipe, overrides: Mapping[str, Any] | None = None) -> Job:
+        """Uploads what the fleet lacks, and queues a job.
+
+        `recipe` is a dict of recipe keys or the path of a file. `overrides` changes keys, as `--set` does.
+        Paths in a dict are relative to the current folder.
+        """
+        return job_of(self._send("submit", recipe, overrides), self._program)
+
+    def submit_sweep(self, recipe: Recipe, overrides: Mapping[str, Any] | None = None) -> Sweep:
+        """Starts the search that the recipe's key `sweep` describes. The arguments are those of `submit`."""
+        return Sweep(self._send("sweep", recipe, overrides)["sweep"], self._program)
+
+    def job(self, job: int | str) -> Job:
+        """Returns an existing job by its number or name, or your newest for `last`."""
+        found = self._program.values(["job", "show", "--", str(job)])
+        if len(found) != 1:
+            raise Error("usage", f"`{job}` selects {len(found)} jobs, expected one")
+        return job_of(found[0], self._program)
+
+    def sweep(self, name: str) -> Sweep:
+        """Returns an existing sweep by its name, or your newest for `last`."""
+        return Sweep(Sweep(name, self._program).show()["name"], self._program)
+
+    def jobs(
+        self,
+        *,
+        phase: str | None = None,
+        user: str | None = None,
+        sweep: str | None = None,
+        name: str | None = None,
+        limit: int | None = None,
+    ) -> list[Record]:
+        """Returns one record for each job that passes the filters of `fleetune jobs`, newest first."""
+        filters = options(phase=phase, user=user, sweep=sweep, name=name)
+        jobs: list[Record] = self._program.value(["jobs", *filters, *(options(limit=limit) or ["--all"])])
+        # The program applies the limit to each group of phases, and lists running jobs first.
+        return sorted(jobs, key=lambda job: -job["id"])[:limit]
+
+    def compare(self, jobs: Iterable[Job | int] | Sweep, metric: str | None = None) -> list[Record]:
+        """Returns one record for each job, best first by `metric`: the recipe keys that differ, metrics and GPU-hours."""
+        if isinstance(jobs, str):
+            raise TypeError("expected a list of jobs, or a sweep; `Fleet.sweep` finds one by its name")
+        if isinstance(jobs, Sweep):
+            chosen = options(sweep=jobs.name)
+        else:
+            chosen = ["--", *(str(job.id if isinstance(job, Job) else job) for job in jobs)]
+        return comparison_rows(self._program.value(["compare", *options(metric=metric), *chosen]))
+
+    def env(self) -> dict[str, str]:
+        """Returns the variables of `fleetune env`, with which other libraries reach the fleet."""
+        variables: dict[str, str] = self._program.value(["env"])
+        return variables
+
+    def run(self, *arguments: str | int | os.PathLike[str]) -> Any:
+        """Runs any other command that prints one JSON value, and returns it. The arguments are passed as they are."""
+        return self._program.value([os.fspath(word) if isinstance(word, os.PathLike) else str(word) for word in arguments])
+
+    def _send(self, command: str, recipe: Recipe, overrides: Mapping[str, Any] | None) -> Any:
+        word, stdin = recipe_input(recipe)
+        return self._program.value([command, *set_options(overrides), word], stdin)

@@ -1,0 +1,77 @@
+"""A job of a fleet."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from ._arguments import Weights, absolute, options, set_options, timeout_option
+from ._program import Program
+from ._records import Record, with_nan
+
+
+@dataclass(frozen=True)
+class Job:
+    """A job, as `Fleet.submit` and `Fleet.job` return it. It stores no state: each method asks the coordinator."""
+
+    id: int
+    name: str
+    _program: Program = field(repr=False, compare=False)
+
+    def show(self) -> Record:
+        """Returns the facts of `fleetune job show`, such as `phase`, `steps`, `eval_loss` and `recipe`."""
+        facts: Record = self._run("job", "show")
+        return facts
+
+    def wait(self, timeout: float | None = None) -> Record:
+        """Waits until the job has ended, and returns its facts.
+
+        Raises `Error` unless the job succeeded, and with the code `timeout` after `timeout` seconds.
+        The job continues after a timeout and after Ctrl-C.
+        """
+        self._run("job", "wait", *timeout_option(timeout))
+        return self.show()
+
+    def metrics(self) -> list[Record]:
+        """Returns one record for each step so far. A metric that a step lacks, such as `eval_loss`, is NaN."""
+        return with_nan(self._run("job", "metrics", "--format=json"))
+
+    def logs(self) -> list[str]:
+        """Returns the lines of the log so far."""
+        return [line["text"] for line in self._program.values(["job", "logs", str(self.id)])]
+
+    def stop(self, keep: Weights | None = None) -> Record:
+        """Ends the training early, waits until its weights are the job's result, and returns the job's facts.
+
+        Keeps the best weights by default, or the latest if there was no evaluation.
+        """
+        self._run("job", "stop", "--wait", *options(keep=keep))
+        return self.show()
+
+    def cancel(self) -> None:
+        """Ends the job without a result. A job that has ended does not change."""
+        self._run("job", "cancel")
+
+    def resume(self) -> Job:
+        """Submits a job that continues from this one's checkpoint."""
+        return job_of(self._run("job", "resume"), self._program)
+
+    def clone(self, overrides: Mapping[str, Any] | None = None) -> Job:
+        """Submits the job's recipe again, with the keys of `overrides` changed."""
+        return job_of(self._run("job", "clone", *set_options(overrides)), self._program)
+
+    def pull(self, folder: str | os.PathLike[str], weights: Weights | None = None) -> Path:
+        """Downloads the result, or with `weights` the checkpoint, and returns the folder's absolute path."""
+        path = absolute(folder)
+        self._run("adapters", "pull", *options(out=path, weights=weights))
+        return path
+
+    def _run(self, *words: str) -> Any:
+        return self._program.value([*words, str(self.id)])
+
+
+def job_of(record: Record, program: Program) -> Job:
+    return Job(record["id"], record["name"], program)
