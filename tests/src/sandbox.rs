@@ -179,6 +179,7 @@ impl Sandbox {
         Command::new(&self.program)
             .args(args)
             .env("FLEETUNE_COORDINATOR", self.url())
+            .env("XDG_CACHE_HOME", self.folder().join("cache"))
             .current_dir(self.folder())
             .output()
             .expect("the program runs")

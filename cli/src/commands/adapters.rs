@@ -1,23 +1,21 @@
 //! `fleetune adapters`.
 
-use std::fs::File;
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
 use fleetune_shared::peft::Lint;
-use fleetune_shared::view::{JobFilter, JobView};
-use fleetune_shared::{AdapterConfig, Artifact, ArtifactKind, ByteSize};
-use serde_json::{Value, json};
+use fleetune_shared::view::JobFilter;
+use fleetune_shared::{AdapterConfig, ArtifactKind, ByteSize};
 
 use super::combine::Combine;
 use super::length::Length;
+use super::pull::Pull;
 use super::remove::Remove;
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::{Selector, pull, result_of};
-use crate::output::{AdapterCard, AdapterList, Show, Style, sanitize_line};
+use crate::fleet::{JobWeights, Selector};
+use crate::output::{AdapterCard, AdapterList, Output, sanitize_line};
 use crate::recipe::fetch_adapter;
 
 /// Lists, downloads, inspects and combines adapters and models.
@@ -31,16 +29,9 @@ pub(crate) struct Adapters {
 enum Action {
     /// List the results of jobs that succeeded, newest first
     List(Length),
-    /// Download a job's adapter or merged model, verify every file by its hash, and add the metrics
-    /// and the report
-    Pull {
-        /// A job: 7, last
-        #[arg(value_name = "JOB")]
-        job: Selector,
-        /// Folder for the downloaded files
-        #[arg(long, value_name = "DIR")]
-        out: PathBuf,
-    },
+    /// Download a job's adapter or model, verify every file by its hash, and add the metrics and the
+    /// report. A job without a result gives the weights of its checkpoint
+    Pull(Pull),
     /// Show an adapter's rank, modules, size and origin, and its compatibility with PEFT, vLLM and
     /// llama.cpp
     Show {
@@ -75,34 +66,14 @@ impl Adapters {
                 }
                 Ok(())
             }
-            Action::Pull { job, out } => {
-                let client = context.client()?;
-                let id = job.resolve_one(&client).await?;
-                let (job, artifact) = result_of(&client, id).await?;
-                let replaced = differing_files(&artifact, &out)?;
-                if !replaced.is_empty() {
-                    let (folder, names) = (out.display(), replaced.join(", "));
-                    context.output.note(&format!(
-                        "warning: {folder} holds another result; job {id} replaces its {names}"
-                    ));
-                }
-                pull(&client, &artifact, &out, &context.output).await?;
-                write_history(&client, &job, &out).await?;
-                context.output.show(&Pulled {
-                    title: format!("job {id} {}", sanitize_line(&job.name)),
-                    out,
-                    files: artifact.files.len(),
-                    bytes: artifact.bytes(),
-                    replaced,
-                })
-            }
+            Action::Pull(pull) => pull.run(context).await,
             Action::Combine(combine) => combine.run(context).await,
             Action::Remove(remove) => remove.files(context).await,
             Action::Show { what } => {
                 let folder = Path::new(&what);
                 let gpu = match what.parse::<Selector>() {
                     Ok(selector) if !folder.is_dir() => {
-                        from_fleet(&context.client()?, selector).await?
+                        from_fleet(&context.client()?, selector, &context.output).await?
                     }
                     _ => from_disk(&fetch_adapter(context, folder).await?)?,
                 };
@@ -110,41 +81,6 @@ impl Adapters {
             }
         }
     }
-}
-
-/// Returns the names of an artifact's files that a folder holds with other content.
-fn differing_files(artifact: &Artifact, folder: &Path) -> Result<Vec<String>, Failure> {
-    let mut names = Vec::new();
-    for file in &artifact.files {
-        let path = folder.join(file.name.as_str());
-        let hash = |found| Ok(blake3::Hasher::new().update_reader(found)?.finalize());
-        match File::open(&path).and_then(hash) {
-            Ok(hash) if hash != file.blob.0 => names.push(file.name.to_string()),
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(Failure::io(&path, &error));
-            }
-            _ => {}
-        }
-    }
-    Ok(names)
-}
-
-/// Writes the metrics and the totals of a job, named and formatted as by `fleetune train`.
-async fn write_history(client: &Client, job: &JobView, out: &Path) -> Result<(), Failure> {
-    let mut lines = Vec::new();
-    for step in client.metrics(job.id).await? {
-        lines.extend(serde_json::to_vec(&step).unwrap_or_default());
-        lines.push(b'\n');
-    }
-    let report = job.summary.as_ref().and_then(|summary| serde_json::to_vec_pretty(summary).ok());
-    let files = [("metrics.jsonl", Some(lines).filter(|l| !l.is_empty())), ("report.json", report)];
-    for (name, content) in files {
-        if let Some(content) = content {
-            let path = out.join(name);
-            std::fs::write(&path, content).map_err(|error| Failure::io(&path, &error))?;
-        }
-    }
-    Ok(())
 }
 
 fn parse(place: &str, text: &str) -> Result<AdapterConfig, Failure> {
@@ -174,9 +110,15 @@ fn from_disk(folder: &Path) -> Result<AdapterCard, Failure> {
     })
 }
 
-async fn from_fleet(client: &Client, selector: Selector) -> Result<AdapterCard, Failure> {
+async fn from_fleet(
+    client: &Client,
+    selector: Selector,
+    output: &Output,
+) -> Result<AdapterCard, Failure> {
     let id = selector.resolve_one(client).await?;
-    let (job, artifact) = result_of(client, id).await?;
+    let weights = JobWeights::of(client, id, None).await?;
+    weights.announce(output);
+    let (artifact, job) = (weights.files(), weights.job);
     if artifact.kind != ArtifactKind::Adapter {
         let message = format!("job {id} made a whole model, not an adapter");
         return Err(Failure::new("refused", message)
@@ -197,29 +139,4 @@ async fn from_fleet(client: &Client, selector: Selector) -> Result<AdapterCard, 
         bytes: artifact.bytes(),
         lineage: job.lineage,
     })
-}
-
-/// Result of a download.
-struct Pulled {
-    title: String,
-    out: PathBuf,
-    files: usize,
-    bytes: ByteSize,
-    /// Files of another result that were overwritten.
-    replaced: Vec<String>,
-}
-
-impl Show for Pulled {
-    fn table(&self, _style: Style) -> String {
-        let (files, bytes, out) = (self.files, self.bytes, self.out.display());
-        format!("{}: {files} files, {bytes}, verified, in {out}", self.title)
-    }
-
-    fn json(&self) -> Value {
-        json!({"path": self.out, "files": self.files, "bytes": self.bytes, "replaced": self.replaced})
-    }
-
-    fn quiet(&self) -> String {
-        self.out.display().to_string()
-    }
 }

@@ -15,7 +15,7 @@ use crate::recipe::fetch_adapter;
 
 #[derive(Debug, Args)]
 pub(crate) struct Combine {
-    /// Adapters of one base model, each a folder with adapter_config.json
+    /// Adapters of one base model, each a folder, or a job such as job:7 or job:7@best
     #[arg(value_name = "DIR", num_args = 2.., required = true)]
     adapters: Vec<PathBuf>,
     /// Weight of each adapter; a negative weight subtracts its effect [default: equal weights that

@@ -5,15 +5,18 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fleetune_model::generate::{Generator, Settings};
-use fleetune_shared::{EvalSpec, InputRole, JobSpec, Work};
+use fleetune_shared::{EvalSpec, InputRole, JobSpec, Recipe, Weights, Work};
 use fleetune_train::tasks::{Scores, Task, TaskFile};
 use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{FollowMode, Selector, follow, result_of, upload_and_submit};
+use crate::fleet::{FollowMode, JobWeights, Selector, follow, parse_weights, upload_and_submit};
 use crate::output::{Progress, Show, Style, Table, sanitize, sanitize_line};
-use crate::recipe::{DataSets, InputFile, adapter_path, local_path, upload};
+use crate::recipe::{BaseModel, DataSets, InputFile, adapter_path, upload};
+
+/// Name of the model without an adapter.
+const BASE: &str = "base";
 
 /// Measures a model, with and without adapters, on the rows of a data file. The columns of a row select
 /// what is measured:
@@ -23,17 +26,21 @@ use crate::recipe::{DataSets, InputFile, adapter_path, local_path, upload};
 /// pattern: the share that match the regular expression.
 #[derive(Debug, Args)]
 pub(crate) struct Eval {
-    /// A model folder, a GGUF file, a model of the Hugging Face hub, or job:N
-    #[arg(long, value_name = "NAME", required_unless_present = "job")]
+    /// A model folder, a GGUF file, a model of the Hugging Face hub, or job:N. An adapter stands for
+    /// its base with it [default: the base of the first adapter]
+    #[arg(long, value_name = "NAME", required_unless_present_any = ["job", "adapters"])]
     model: Option<PathBuf>,
-    /// Evaluate the result of this job, as a job of the fleet
+    /// Evaluate the result or the checkpoint of this job, as a job of the fleet
     #[arg(long, value_name = "JOB", conflicts_with_all = ["model", "adapters", "limit"])]
     job: Option<Selector>,
+    /// With --job: best or latest [default: the result, or else the latest weights]
+    #[arg(long, value_name = "WHICH", value_parser = parse_weights, conflicts_with_all = ["model", "adapters"])]
+    weights: Option<Weights>,
     /// With --job: wait until the evaluation has ended, and show its results
     #[arg(long, requires = "job")]
     wait: bool,
     /// An adapter's folder, or job:N; may be given several times. `base` is the model without one
-    #[arg(long = "adapter", value_name = "NAME", default_value = "base")]
+    #[arg(long = "adapter", value_name = "NAME")]
     adapters: Vec<String>,
     /// The rows: a file, or a data set of a folder or of the hub; NAME#SPLIT names a split or a slice
     /// [default split: validation, or else test]
@@ -50,9 +57,9 @@ pub(crate) struct Eval {
 impl Eval {
     pub(crate) fn run(mut self, context: &Context) -> Result<(), Failure> {
         self.data = DataSets::new(Path::new(""), context.output).held_out(&self.data)?;
-        let Some(model) = &self.model else {
-            return block_on_to_the_end(self.run_in_fleet(context));
-        };
+        if let Some(job) = self.job.take() {
+            return block_on_to_the_end(self.run_in_fleet(context, job));
+        }
         let TaskFile { tasks, places, notes } =
             TaskFile::read(&self.data, self.limit.unwrap_or(usize::MAX))?;
         if let Some(open) = tasks.iter().position(|task| matches!(task, Task::Open { .. })) {
@@ -63,12 +70,17 @@ impl Eval {
             return Err(Failure::usage(&message).hint("`fleetune chat --compare` shows answers"));
         }
         notes.iter().for_each(|note| context.output.note(&sanitize_line(note)));
-        let model = local_path(context, model)?;
+        let first = self.adapters.iter().find(|name| *name != BASE).map(Path::new);
+        let BaseModel { path: model, adapter, .. } =
+            BaseModel::of(context, self.model.as_deref(), first)?;
+        if self.adapters.is_empty() {
+            self.adapters.push(adapter.map_or_else(|| BASE.into(), |it| it.display().to_string()));
+        }
         let settings = Settings { max_new_tokens: self.max_new_tokens, ..Settings::default() };
         let mut results = Vec::new();
         for name in &self.adapters {
             let adapter = match name.as_str() {
-                "base" => None,
+                BASE => None,
                 name => Some(adapter_path(context, Path::new(name))?),
             };
             let mut generator = Generator::load(&model, adapter.as_deref())?;
@@ -90,26 +102,29 @@ impl Eval {
 }
 
 impl Eval {
-    /// Submits the evaluation of a job's result.
-    async fn run_in_fleet(&self, context: &Context) -> Result<(), Failure> {
+    /// Submits the evaluation of a job's weights.
+    async fn run_in_fleet(&self, context: &Context, selector: Selector) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
         let task_tokens = Some(Task::tokens_of_longest(&Task::read_file(&self.data, usize::MAX)?));
-        let selector = self.job.ok_or_else(|| Failure::usage("give --model or --job"))?;
         let id = selector.resolve_one(&client).await?;
-        let (job, artifact) = result_of(&client, id).await?;
-        let inputs = artifact.as_inputs(&job.inputs);
+        let weights = JobWeights::of(&client, id, self.weights).await?;
+        weights.announce(output);
+        let (job, checkpoint) = (&weights.job, weights.of_checkpoint());
+        let inputs = weights.files().as_inputs(&job.inputs);
+        // The scores of a checkpoint are not those of the job's result.
+        let trained = checkpoint.map(|_| Recipe::read(&job.recipe_json)).transpose()?;
         let rows = [InputFile::new(InputRole::Data, self.data.clone(), None)?];
         let max_new_tokens = u32::try_from(self.max_new_tokens).unwrap_or(u32::MAX);
         let work = Work::Eval(EvalSpec {
             max_new_tokens,
             task_tokens,
-            result_of: Some(id),
-            quantization: None,
+            result_of: checkpoint.is_none().then_some(id),
+            quantization: trained.map(|recipe| recipe.quantization),
         });
         let submitted = upload_and_submit(&client, async |client| {
             let rows = upload(client, &rows, &mut HashMap::new(), output).await?;
             Ok(vec![JobSpec {
-                name: format!("evaluation of {}", job.name).chars().take(100).collect(),
+                name: weights.name_of_work("evaluation"),
                 priority: job.priority,
                 user: String::new(),
                 sweep: None,
@@ -129,7 +144,8 @@ impl Eval {
         let (job, _) = follow(&client, evaluation, FollowMode::Progress, output).await?;
         super::submit::require_success(&job)?;
         let summary = job.summary.unwrap_or_default();
-        let results = vec![(format!("job:{id}"), summary.results.into_iter().collect())];
+        let name = checkpoint.map_or_else(|| format!("job:{id}"), |it| format!("job:{id}@{it}"));
+        let results = vec![(name, summary.results.into_iter().collect())];
         output.show(&Evaluated { rows: summary.rows as usize, results })
     }
 }

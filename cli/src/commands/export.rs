@@ -13,7 +13,7 @@ use crate::Failure;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::{Show, Style, sanitize_line};
-use crate::recipe::{local_path, named_path};
+use crate::recipe::{base_path, local_path, named_path};
 
 /// Writes a model, or a LoRA adapter, as a GGUF file for llama.cpp and Ollama.
 #[derive(Debug, Args)]
@@ -27,7 +27,7 @@ pub(crate) struct Export {
     /// Data type of matrices: f32, f16, bf16, q8_0, q6_k, q5_k_m, q4_k_m, q4_0 or q4_1
     #[arg(long = "type", value_name = "TYPE", default_value = "f16", value_parser = number_type)]
     kind: FileType,
-    /// Base model of the adapter
+    /// Base model of the adapter [default: the one that it was trained on]
     #[arg(long, value_name = "PATH")]
     base: Option<PathBuf>,
     /// Also write a Modelfile for Ollama, with the chat template and stop words of training
@@ -37,7 +37,7 @@ pub(crate) struct Export {
     #[arg(long, value_name = "TEXT", requires = "modelfile")]
     system: Option<String>,
     /// GGUF file of the base, for the Modelfile of an adapter [default: --base, if it is one]
-    #[arg(long, value_name = "FILE", requires_all = ["modelfile", "base"])]
+    #[arg(long, value_name = "FILE", requires = "modelfile")]
     base_gguf: Option<PathBuf>,
 }
 
@@ -52,10 +52,7 @@ impl Export {
         let is_adapter = what.join("adapter_config.json").exists();
         let base = match (is_adapter, &self.base) {
             (true, Some(base)) => Some(local_path(context, base)?),
-            (true, None) => {
-                let why = "an adapter's GGUF file names its base's architecture: give --base";
-                return Err(Failure::usage(why));
-            }
+            (true, None) => Some(base_path(context, &self.what)?),
             (false, Some(_)) => {
                 let why = format!(
                     "{}: has no adapter_config.json, so --base has no effect",
@@ -91,7 +88,10 @@ impl Export {
     ) -> Result<Option<Modelfile>, Failure> {
         let Some(out) = self.modelfile.clone() else { return Ok(None) };
         let (model_gguf, adapter) = match (base, &self.base_gguf) {
-            (None, _) => (self.gguf.clone(), None),
+            (None, Some(_)) => {
+                return Err(Failure::usage("--base-gguf applies only to an adapter"));
+            }
+            (None, None) => (self.gguf.clone(), None),
             (Some(_), Some(file)) => (local_path(context, file)?, Some(what)),
             (Some(base), None) if base.is_file() => (base.to_owned(), Some(what)),
             (Some(_), None) => {

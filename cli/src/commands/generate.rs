@@ -10,17 +10,17 @@ use serde_json::json;
 use crate::Failure;
 use crate::context::Context;
 use crate::output::{Mode, sanitize};
-use crate::recipe::{adapter_path, local_path};
+use crate::recipe::{BaseModel, adapter_path};
 
 /// Generates an answer to a prompt, with or without an adapter. Decoding is greedy unless a
 /// temperature is given.
 #[derive(Debug, Args)]
 pub(crate) struct Generate {
     /// A model folder, a GGUF file, a model of the Hugging Face hub such as Qwen/Qwen2.5-0.5B, or
-    /// the result of a job such as job:12
-    #[arg(long, value_name = "PATH")]
-    model: PathBuf,
-    /// An adapter's folder, or the result of a job such as job:last
+    /// a job such as job:12. An adapter stands for its base with it [default: the base of --adapter]
+    #[arg(long, value_name = "PATH", required_unless_present = "adapter")]
+    model: Option<PathBuf>,
+    /// An adapter's folder, or a job such as job:last or job:12@best
     #[arg(long, value_name = "DIR")]
     adapter: Option<PathBuf>,
     /// System message before the prompt
@@ -50,10 +50,9 @@ impl Generate {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let output = &context.output;
         let settings = self.settings()?;
-        let model = local_path(context, &self.model)?;
-        let adapter =
-            self.adapter.as_deref().map(|name| adapter_path(context, name)).transpose()?;
-        let generator = Generator::load(&model, adapter.as_deref())?;
+        let base = BaseModel::of(context, self.model.as_deref(), self.adapter.as_deref())?;
+        let adapter = base.adapter.map(|name| adapter_path(context, &name)).transpose()?;
+        let generator = Generator::load(&base.path, adapter.as_deref())?;
         if let Some(warning) = generator.warning() {
             output.note(&format!("warning: {}", sanitize(warning)));
         }

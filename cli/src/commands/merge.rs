@@ -5,35 +5,35 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use fleetune_convert::merge::merge;
-use fleetune_proto::Client;
 use fleetune_shared::{
-    ArtifactKind, Input, InputRole, JobId, JobSpec, MergeOnto, MergeOrder, MergeSpec, TrainSummary,
-    TrainerEvent, Work,
+    ArtifactKind, Input, InputRole, JobSpec, MergeOnto, MergeOrder, MergeSpec, TrainSummary,
+    TrainerEvent, Weights, Work,
 };
 use fleetune_train::Observer;
 use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{FollowMode, Selector, follow, result_of, submit};
+use crate::fleet::{FollowMode, JobWeights, Selector, follow, parse_weights, submit};
 use crate::output::{JobCard, Output, Show, Style, sanitize, seconds};
-use crate::recipe::{adapter_path, local_path};
+use crate::recipe::{adapter_path, base_path, local_path};
 
 /// Merges an adapter into its base model and compares the merged model's logits with those of the
 /// base model with the adapter.
 ///
-/// With --base, --adapter and --out, it runs on this machine. With --job, it runs in the fleet, and
+/// With --adapter and --out, it runs on this machine. With --job, it runs in the fleet, and
 /// the merged model is stored as that job's result.
 #[derive(Debug, Args)]
 pub(crate) struct Merge {
-    /// Base model: a folder, a GGUF file, a model of the Hugging Face hub, or job:N
-    #[arg(long, value_name = "PATH", required_unless_present = "job", requires_all = ["adapter", "out"])]
+    /// Base model: a folder, a GGUF file, a model of the Hugging Face hub, or job:N [default: the
+    /// base of the adapter]
+    #[arg(long, value_name = "PATH")]
     base: Option<PathBuf>,
-    /// Folder of the adapter
-    #[arg(long, value_name = "DIR", requires = "base")]
+    /// An adapter's folder, or a job such as job:7 or job:7@best
+    #[arg(long, value_name = "DIR", required_unless_present = "job")]
     adapter: Option<PathBuf>,
     /// Folder for the merged model
-    #[arg(long, value_name = "DIR", requires = "base")]
+    #[arg(long, value_name = "DIR", required_unless_present = "job")]
     out: Option<PathBuf>,
     /// Base weights that the adapter is added to, and the data type of the result
     #[arg(long, value_name = "HOW", default_value = "as-stored", conflicts_with = "job")]
@@ -50,8 +50,11 @@ pub(crate) struct Merge {
     /// Merge the adapter of this job in the fleet: 7, last
     #[arg(long, value_name = "JOB", conflicts_with_all = ["base", "adapter", "out"])]
     job: Option<Selector>,
+    /// With --job: best or latest [default: the result, or else the latest weights]
+    #[arg(long, value_name = "WHICH", value_parser = parse_weights, conflicts_with = "adapter")]
+    weights: Option<Weights>,
     /// Wait until the merge job has ended
-    #[arg(long, conflicts_with = "base")]
+    #[arg(long, conflicts_with = "adapter")]
     wait: bool,
 }
 
@@ -90,14 +93,19 @@ impl Merge {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let onto = self.onto();
         match (self.base, self.adapter, self.out, self.job) {
-            (Some(model), Some(adapter), Some(out), None) => {
-                let model = local_path(context, &model)?;
+            (base, Some(adapter), Some(out), None) => {
+                let model = match base {
+                    Some(base) => local_path(context, &base)?,
+                    None => base_path(context, &adapter)?,
+                };
                 let adapter = adapter_path(context, &adapter)?;
                 let other_base = self.allow_other_base;
                 run_locally(context, MergeOrder { model, adapter, out, onto, other_base })
             }
-            (.., Some(job)) => block_on_to_the_end(run_in_fleet(context, job, self.wait)),
-            _ => Err(Failure::usage("give --base, --adapter and --out, or --job")),
+            (.., Some(job)) => {
+                block_on_to_the_end(run_in_fleet(context, job, self.weights, self.wait))
+            }
+            _ => Err(Failure::usage("give --adapter and --out, or --job")),
         }
     }
 }
@@ -118,10 +126,16 @@ impl Observer for LogObserver<'_> {
     }
 }
 
-async fn run_in_fleet(context: &Context, job: Selector, wait: bool) -> Result<(), Failure> {
+async fn run_in_fleet(
+    context: &Context,
+    job: Selector,
+    choice: Option<Weights>,
+    wait: bool,
+) -> Result<(), Failure> {
     let client = context.client()?;
-    let spec = merge_of(&client, job.resolve_one(&client).await?).await?;
-    let submitted = submit(&client, &[spec]).await?;
+    let weights = JobWeights::of(&client, job.resolve_one(&client).await?, choice).await?;
+    weights.announce(&context.output);
+    let submitted = submit(&client, &[merge_of(weights)?]).await?;
     submitted.refusal(context.output.style_notes())?;
     if !wait {
         return context.output.show(&submitted);
@@ -133,8 +147,9 @@ async fn run_in_fleet(context: &Context, job: Selector, wait: bool) -> Result<()
 }
 
 /// Builds the job that merges another job's adapter. Its inputs are that job's model and adapter.
-pub(super) async fn merge_of(client: &Client, id: JobId) -> Result<JobSpec, Failure> {
-    let (job, artifact) = result_of(client, id).await?;
+pub(super) fn merge_of(weights: JobWeights) -> Result<JobSpec, Failure> {
+    let (name, artifact, job) = (weights.name_of_work("merge"), weights.files(), weights.job);
+    let id = job.id;
     if artifact.kind != ArtifactKind::Adapter {
         let message = format!("job {id} made a whole model, there is nothing to merge");
         return Err(Failure::new("refused", message)
@@ -144,7 +159,7 @@ pub(super) async fn merge_of(client: &Client, id: JobId) -> Result<JobSpec, Fail
     let model = job.inputs.into_iter().filter(|input| input.role == InputRole::Model);
     let work = Work::Merge(MergeSpec { adapter_of: Some(id) });
     Ok(JobSpec {
-        name: format!("merge of {}", job.name).chars().take(100).collect(),
+        name,
         priority: job.priority,
         user: String::new(),
         sweep: None,

@@ -32,6 +32,7 @@ mod overwrite;
 mod owner;
 mod pipeline;
 mod preview;
+mod pull;
 mod remove;
 mod reward_check;
 mod reward_script;

@@ -4,10 +4,12 @@
 mod details;
 mod folders;
 mod follow;
+mod job_weights;
 mod links;
 mod local;
 mod logins;
 mod pull;
+mod pulled_folder;
 mod selector;
 mod submission;
 mod user;
@@ -17,10 +19,12 @@ pub(crate) use folders::{SERVICE_FOLDER, config_folder, data_folder};
 pub(crate) use follow::{
     FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics, format_step,
 };
+pub(crate) use job_weights::{JobWeights, base_files, parse_weights, result_of};
 pub(crate) use links::{FolderLink, coordinator_folder, local_rosters};
 pub(crate) use local::{LocalAgent, LocalCoordinator, init_logging, init_service, shutdown_signal};
 pub(crate) use logins::{Logins, Origin, RunningCoordinator, login_of, same_server};
-pub(crate) use pull::{best_job, pull, result_of};
+pub(crate) use pull::{best_job, pull};
+pub(crate) use pulled_folder::{PullRecord, PulledFolder};
 pub(crate) use selector::Selector;
 pub(crate) use submission::{
     fleet_device, note_empty_fleet, note_missing_permission, submit, submit_resuming,

@@ -1,29 +1,13 @@
-//! Results of jobs and sweeps, and their download.
+//! Download of artifacts, and the choice of a sweep's best job.
 
 use std::path::{Path, PathBuf};
 
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::view::JobView;
-use fleetune_shared::{Artifact, JobId, SweepView};
+use fleetune_shared::{Artifact, SweepView};
 
 use crate::Failure;
-use crate::output::{Output, Progress, local_time};
-
-/// Returns a job and its published result.
-pub(crate) async fn result_of(client: &Client, id: JobId) -> Result<(JobView, Artifact), Failure> {
-    let job = client.job(id).await?;
-    match job.artifact.clone() {
-        Some(artifact) => Ok((job, artifact)),
-        None => {
-            let message = match job.files_removed_ms {
-                Some(at) => format!("the files of job {id} were removed {}", local_time(at)),
-                None => format!("job {id} is {} and has no result", job.phase.as_str()),
-            };
-            let failure = Failure::new("not_found", message);
-            Err(failure.hint("`fleetune adapters` lists stored results"))
-        }
-    }
-}
+use crate::output::{Output, Progress};
 
 /// Returns the job of a sweep's best trial so far.
 pub(crate) async fn best_job(client: &Client, sweep: &SweepView) -> Result<JobView, Failure> {

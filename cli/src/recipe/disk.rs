@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use fleetune_shared::Recipe;
 use fleetune_shared::recipe::{RecipeError, RecipeFile};
 
+use super::adapter_base::inherit_base;
 use super::folders::path_in;
 use super::names::{source_of, with_tokens};
 use super::{Changes, DataSets, ModelSource, RecipeText, RewardModels};
@@ -103,8 +104,12 @@ impl RecipeOnDisk {
         // Tokens are added to a copy of the weights on this machine.
         let files =
             if adds_tokens && files == ModelFiles::ListedWeights { ModelFiles::All } else { files };
+        let mut inherited = inherit_base(context, &self.folder, &mut self.file, files).await?;
         for name in self.names("model_name_or_path", self.file.model_name_or_path.as_ref()) {
-            let mut model = source_of(context, &self.folder, &name, files).await?;
+            let mut model = match inherited.take() {
+                Some(base) => base,
+                None => source_of(context, &self.folder, &name, files).await?,
+            };
             if adds_tokens {
                 model.path = with_tokens(&model.path, &self.file, &context.output)?;
             }

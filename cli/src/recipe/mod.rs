@@ -5,6 +5,8 @@
 //!                                                                 files ─▶ blobs ──┘
 //! ```
 
+mod adapter_base;
+mod base_files;
 mod changes;
 mod data;
 mod disk;
@@ -17,14 +19,15 @@ mod resolved;
 mod reward_models;
 mod text;
 
+pub(crate) use adapter_base::{BaseModel, base_path};
 pub(crate) use changes::{Changes, SetArgs, keys_of};
 pub(crate) use data::DataSets;
 pub(crate) use disk::RecipeOnDisk;
 pub(crate) use hub_model::ModelSource;
 pub(crate) use inputs::{InputFile, upload};
 pub(crate) use names::{
-    ResultName, adapter_path, fetch_adapter, fetch_result, is_fetched, local_path, named_path,
-    result_folder,
+    ResultName, adapter_path, fetch_adapter, fetch_weights, is_fetched, local_path, named_path,
+    result_folder, split_choice,
 };
 pub(crate) use resolved::ResolvedRecipe;
 pub(crate) use reward_models::{AS_ADAPTER, ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};

@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_hub::{Kind, ModelFiles, Name};
-use fleetune_proto::Client;
+use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::recipe::RecipeFile;
-use fleetune_shared::{Artifact, ArtifactKind, JobId};
+use fleetune_shared::{Artifact, ArtifactKind, JobId, Weights};
 
 use super::folders::{cache_folder, is_there, path_in};
 use super::hub_model::{self, ModelSource};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{Selector, best_job, pull, result_of};
+use crate::fleet::{JobWeights, Selector, best_job, parse_weights, pull};
 use crate::output::Output;
 
 /// Start of a name that refers to a job's result, such as `job:12` or `job:last`.
@@ -19,41 +19,91 @@ const JOB: &str = "job:";
 /// Start of a name that refers to the result of a sweep's best trial, such as `sweep:tone`.
 const SWEEP: &str = "sweep:";
 
-/// Result in the fleet, as a name refers to it.
+/// Weights in the fleet, as a name refers to them. `@best` or `@latest` may end the name.
 #[derive(Debug)]
-pub(crate) enum ResultName {
+pub(crate) struct ResultName {
+    owner: Owner,
+    pub(crate) choice: Option<Weights>,
+}
+
+#[derive(Debug)]
+enum Owner {
     Job(Selector),
     BestOfSweep(String),
+    /// A sweep if there is one of this name, or else a job.
+    Either(String),
 }
 
 impl ResultName {
     /// Parses a name; `None` if it is of another kind.
     pub(crate) fn parse(name: &str) -> Option<Result<Self, Failure>> {
-        if let Some(sweep) = name.strip_prefix(SWEEP) {
-            return Some(Ok(Self::BestOfSweep(sweep.to_owned())));
+        let (rest, choice) = split_choice(name);
+        if let Some(sweep) = rest.strip_prefix(SWEEP) {
+            return Some(Ok(Self { owner: Owner::BestOfSweep(sweep.to_owned()), choice }));
         }
-        let job = name.strip_prefix(JOB)?.parse();
-        Some(job.map(Self::Job).map_err(|why: String| Failure::usage(&why)))
+        let job = rest.strip_prefix(JOB)?;
+        let job = match job.contains('@') {
+            true => Err(format!("`{name}` names no weights, expected @best or @latest")),
+            false => job.parse(),
+        };
+        let job = job.map_err(|why| Failure::usage(&why));
+        Some(job.map(|job| Self { owner: Owner::Job(job), choice }))
     }
 
-    /// Asks the coordinator for the job that it names.
+    /// Parses a name that may lack `job:` or `sweep:`. Numbers and `last` are jobs.
+    pub(crate) fn parse_bare(name: &str) -> Result<Self, Failure> {
+        if let Some(result) = Self::parse(name) {
+            return result;
+        }
+        let (rest, choice) = split_choice(name);
+        let owner = match rest == "last" || rest.bytes().all(|it| it.is_ascii_digit() || it == b'-')
+        {
+            true => Owner::Job(rest.parse().map_err(|why: String| Failure::usage(&why))?),
+            false => Owner::Either(rest.to_owned()),
+        };
+        Ok(Self { owner, choice })
+    }
+
+    /// Asks the coordinator for the job that it names. `last` is a training or a merge.
     pub(crate) async fn job(self, client: &Client) -> Result<JobId, Failure> {
-        match self {
-            Self::Job(job) => job.resolve_model(client).await,
-            Self::BestOfSweep(name) => Ok(best_job(client, &client.sweep(&name).await?).await?.id),
+        match self.owner {
+            Owner::Job(job) => job.resolve_model(client).await,
+            Owner::BestOfSweep(_) | Owner::Either(_) => self.any_job(client).await,
         }
     }
 
-    /// Asks the coordinator for the result's files.
-    pub(crate) async fn artifact(self, client: &Client) -> Result<Artifact, Failure> {
+    /// As [`Self::job`], where `last` may be a job of any kind.
+    pub(crate) async fn any_job(self, client: &Client) -> Result<JobId, Failure> {
+        match self.owner {
+            Owner::Job(job) => job.resolve_one(client).await,
+            Owner::BestOfSweep(name) => Ok(best_job(client, &client.sweep(&name).await?).await?.id),
+            Owner::Either(name) => match (client.sweep(&name).await, name.parse::<Selector>()) {
+                (Err(error), Ok(job)) if error.code == ErrorCode::NotFound => {
+                    job.resolve_one(client).await
+                }
+                (sweep, _) => Ok(best_job(client, &sweep?).await?.id),
+            },
+        }
+    }
+
+    /// Asks the coordinator for the files of the model or adapter.
+    pub(crate) async fn weights(self, client: &Client) -> Result<JobWeights, Failure> {
+        let choice = self.choice;
         let id = self.job(client).await?;
-        let (_, artifact) = result_of(client, id).await?;
-        if artifact.kind == ArtifactKind::Report {
+        let weights = JobWeights::of(client, id, choice).await?;
+        if weights.artifact.kind == ArtifactKind::Report {
             let message = format!("job {id} is an evaluation, and has no model or adapter");
             return Err(Failure::new("not_found", message).hint("name the job that it evaluated"));
         }
-        Ok(artifact)
+        Ok(weights)
     }
+}
+
+/// Splits `@best` or `@latest` from the end of a name.
+pub(crate) fn split_choice(name: &str) -> (&str, Option<Weights>) {
+    let chosen =
+        name.rsplit_once('@').and_then(|(rest, end)| Some((rest, parse_weights(end).ok()?)));
+    chosen.map_or((name, None), |(rest, choice)| (rest, Some(choice)))
 }
 
 /// Finds the model or adapter of a name in `folder`. Downloads one of the hub, or a job's result.
@@ -65,8 +115,9 @@ pub(super) async fn source_of(
 ) -> Result<ModelSource, Failure> {
     if let Some(result) = ResultName::parse(name).transpose()? {
         let client = context.client()?;
-        let artifact = result.artifact(&client).await?;
-        return Ok(fetch_result(&client, &artifact, &context.output).await?.into());
+        let weights = result.weights(&client).await?;
+        weights.announce(&context.output);
+        return Ok(fetch_weights(&client, weights, &context.output).await?.into());
     }
     let path = path_in(folder, name);
     if let Some(name) = Name::parse(Kind::Model, name).filter(|_| !is_there(&path)) {
@@ -109,8 +160,23 @@ pub(crate) async fn fetch_adapter(context: &Context, name: &Path) -> Result<Path
     Ok(source_of(context, Path::new(""), &name, ModelFiles::Adapter).await?.path)
 }
 
-/// Downloads a result to the cache folder, unless it is there.
-pub(crate) async fn fetch_result(
+/// Downloads a job's weights to the cache folder, unless they are there.
+pub(crate) async fn fetch_weights(
+    client: &Client,
+    mut weights: JobWeights,
+    output: &Output,
+) -> Result<PathBuf, Failure> {
+    let mut replaced = 0;
+    loop {
+        match fetch_result(client, &weights.files(), output).await {
+            Err(why) => weights.follow_replacement(client, why, &mut replaced, output).await?,
+            fetched => return fetched,
+        }
+    }
+}
+
+/// Downloads files to the cache folder, unless they are there.
+pub(super) async fn fetch_result(
     client: &Client,
     artifact: &Artifact,
     output: &Output,

@@ -9,7 +9,7 @@ use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::{ArtifactKind, ModelSpec, RewardModelName};
 use serde_json::Value;
 
-use super::names::{ResultName, fetch_result, source_of};
+use super::names::{ResultName, fetch_weights, source_of};
 use crate::Failure;
 use crate::context::Context;
 use crate::hub::ModelFiles;
@@ -73,11 +73,12 @@ impl RewardModels {
             });
         };
         let client = context.client()?;
-        let artifact = result.artifact(&client).await?;
-        if artifact.kind != ArtifactKind::Adapter {
+        let weights = result.weights(&client).await?;
+        if weights.artifact.kind != ArtifactKind::Adapter {
             return Err(whole_model(name));
         }
-        fetch_result(&client, &artifact, &context.output).await
+        weights.announce(&context.output);
+        fetch_weights(&client, weights, &context.output).await
     }
 
     /// Returns an error unless `folder` has an adapter that scores texts with the policy's base.

@@ -12,6 +12,9 @@ use crate::error::{ApiError, blocking, quoted};
 /// Length of the longest file name.
 const NAME_BYTES_MAX: usize = 255;
 
+/// Name of the base of a server with a default adapter.
+const BARE_BASE: &str = "base";
+
 /// Search for an adapter's files, which may download them.
 pub type Lookup = Pin<Box<dyn Future<Output = Result<AdapterFiles, ApiError>> + Send>>;
 
@@ -20,6 +23,12 @@ pub trait AdapterSource: Send + Sync {
     /// Starts the search for a name, or returns `None` if it is no name of this source. The name
     /// comes from a client.
     fn find(&self, name: &str) -> Option<Lookup>;
+
+    /// Starts the search for the adapter that answers under the server's own name, if there is one.
+    /// The bare base then has the name `base`.
+    fn default_adapter(&self) -> Option<Lookup> {
+        None
+    }
 }
 
 /// Places where names are looked up: first the source, then the folder.
@@ -37,8 +46,12 @@ impl Catalog {
         base: &str,
         name: &str,
     ) -> Result<Option<AdapterFiles>, ApiError> {
-        if name == base {
-            return Ok(None);
+        if name == base || name == BARE_BASE {
+            match (self.source.as_ref().and_then(|it| it.default_adapter()), name == base) {
+                (Some(lookup), true) => return lookup.await.map(Some),
+                (Some(_), false) | (None, true) => return Ok(None),
+                (None, false) => {}
+            }
         }
         let short = name.strip_prefix(base).and_then(|rest| rest.strip_prefix(':')).unwrap_or(name);
         let source = self.source.as_ref().filter(|_| name.len() <= NAME_BYTES_MAX);

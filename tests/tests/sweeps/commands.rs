@@ -7,21 +7,21 @@ use serde_json::{Value, json};
 
 use crate::{LIMIT, PROGRAM, ended};
 
-struct Lab(Sandbox);
+pub(crate) struct Lab(pub(crate) Sandbox);
 
 impl Lab {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut sandbox = Sandbox::new(PROGRAM);
         sandbox.start_agent("desk", "64MiB");
         Self(sandbox)
     }
 
-    fn write(&self, name: &str, text: &str) {
+    pub(crate) fn write(&self, name: &str, text: &str) {
         fs::write(self.0.folder().join(name), text).unwrap();
     }
 
     /// Writes a short recipe to `NAME.yaml`.
-    fn recipe(&self, name: &str, keys: &Value) {
+    pub(crate) fn recipe(&self, name: &str, keys: &Value) {
         let mut recipe = json!({
             "name": name, "model_name_or_path": demo_asset("model"), "max_length": 64,
             "dataset_name": demo_asset("data.jsonl"), "max_steps": 2, "r": 2,
@@ -32,7 +32,7 @@ impl Lab {
 
     /// Asserts the exit status of a command and a part of its output. Returns its stdout.
     #[track_caller]
-    fn run(&self, command: &str, status: i32, expected: &str) -> String {
+    pub(crate) fn run(&self, command: &str, status: i32, expected: &str) -> String {
         let output = self.0.cli(&command.split(' ').collect::<Vec<_>>());
         let [out, notes] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
         assert_eq!(output.status.code(), Some(status), "{command}: {out}{notes}");
@@ -41,7 +41,7 @@ impl Lab {
     }
 
     #[track_caller]
-    fn json(&self, command: &str) -> Value {
+    pub(crate) fn json(&self, command: &str) -> Value {
         serde_json::from_str(&self.run(&format!("--output json {command}"), 0, "")).unwrap()
     }
 

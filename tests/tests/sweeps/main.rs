@@ -4,6 +4,7 @@ mod commands;
 mod requests;
 mod rewards;
 mod served;
+mod weights;
 
 use std::fs;
 use std::path::PathBuf;

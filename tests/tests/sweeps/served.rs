@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::{LIMIT, PROGRAM};
 
 /// Returns the status of a short completion by `model`, and its log-probabilities or its error's code.
-fn ask(address: &str, model: &str) -> (u16, Value) {
+pub(crate) fn ask(address: &str, model: &str) -> (u16, Value) {
     let body = json!({"model": model, "prompt": "What is snow?", "echo": true, "logprobs": 0, "max_tokens": 0});
     let (body, mut stream) = (body.to_string(), TcpStream::connect(address).unwrap());
     let head = format!("host: {address}\r\nconnection: close\r\ncontent-length: {}", body.len());

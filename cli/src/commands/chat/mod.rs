@@ -3,7 +3,7 @@
 mod speaker;
 
 use std::io::{BufRead, IsTerminal};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fleetune_data::Role;
@@ -12,7 +12,7 @@ use fleetune_model::generate::{Generator, Settings};
 use crate::Failure;
 use crate::context::{Context, block_on_one_thread};
 use crate::output::{Colour, sanitize};
-use crate::recipe::{ResultName, local_path};
+use crate::recipe::{BaseModel, ResultName};
 use speaker::{BASE, Base, Speaker, Turn};
 
 /// Chats with a model. Each line is a message; the model sees the whole conversation.
@@ -22,17 +22,18 @@ use speaker::{BASE, Base, Speaker, Turn};
 #[derive(Debug, Args)]
 pub(crate) struct Chat {
     /// A model folder, a GGUF file, a model of the Hugging Face hub such as Qwen/Qwen2.5-0.5B, or
-    /// the result of a job such as job:12
-    #[arg(long, value_name = "NAME", required_unless_present = "fleet")]
+    /// a job such as job:12. An adapter stands for its base with it [default: the base of the first
+    /// adapter]
+    #[arg(long, value_name = "NAME", required_unless_present_any = ["fleet", "adapter", "compare"])]
     model: Option<PathBuf>,
-    /// An adapter's folder, or the result of a job such as job:last
+    /// An adapter's folder, or a job such as job:last or job:12@best
     #[arg(long, value_name = "NAME")]
     adapter: Option<PathBuf>,
     /// Print the answers of several adapters to each message; `base` is the model without an adapter
     #[arg(long, value_name = "NAME", num_args = 2.., conflicts_with = "adapter")]
     compare: Vec<String>,
     /// Let a GPU of the fleet answer, and download nothing. Names are job:12, job:last, sweep:NAME
-    /// and base:12; --model is not needed
+    /// and base:12
     #[arg(long)]
     fleet: bool,
     /// System message
@@ -90,11 +91,18 @@ impl ChatSession {
 }
 
 impl Chat {
-    /// Loads the base model, or finds its name in the fleet.
-    fn base(&self, context: &Context, adapters: &[String]) -> Result<Base, Failure> {
-        if let Some(model) = self.model.as_ref().filter(|_| !self.fleet) {
-            let generator = Generator::load(&local_path(context, model)?, None)?;
-            return Ok(Base::Local(Box::new(generator)));
+    /// Loads the base model, or finds its name in the fleet. A model that is an adapter becomes the
+    /// only one of `adapters`.
+    fn base(&self, context: &Context, adapters: &mut Vec<String>) -> Result<Base, Failure> {
+        if !self.fleet {
+            let first = adapters.iter().find(|name| !name.is_empty() && *name != BASE);
+            let base = BaseModel::of(context, self.model.as_deref(), first.map(Path::new))?;
+            if let Some(model) =
+                base.adapter.filter(|_| self.adapter.is_none() && self.compare.is_empty())
+            {
+                *adapters = vec![model.display().to_string()];
+            }
+            return Ok(Base::Local(Box::new(Generator::load(&base.path, None)?)));
         }
         let job = match adapters.iter().find_map(|name| ResultName::parse(name)).transpose()? {
             Some(result) => {
@@ -108,11 +116,11 @@ impl Chat {
 
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let output = &context.output;
-        let adapters = match self.compare.as_slice() {
+        let mut adapters = match self.compare.as_slice() {
             [] => vec![self.adapter.iter().map(|name| name.display().to_string()).collect()],
             several => several.to_vec(),
         };
-        let base = self.base(context, &adapters)?;
+        let base = self.base(context, &mut adapters)?;
         let load = |name: &String| ChatSession::new(context, &base, name);
         let mut speakers = adapters.iter().map(load).collect::<Result<Vec<_>, _>>()?;
         let mut system = self.system;

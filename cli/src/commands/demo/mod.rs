@@ -26,7 +26,7 @@ use super::{merge, sweep};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{
-    FollowMode, MultiJobWatch, follow, format_metrics, init_logging, pull, result_of,
+    FollowMode, JobWeights, MultiJobWatch, follow, format_metrics, init_logging, pull, result_of,
     shutdown_signal, submit, sweep_json,
 };
 use crate::output::{
@@ -163,7 +163,8 @@ async fn run_steps(
     let best =
         best.ok_or_else(|| Failure::new("internal", "no job of the demo left an adapter"))?;
     narrator.heading(&format!("5  The best one, of job {best}, merged into its base"))?;
-    let merged = submit(client, &[merge::merge_of(client, best).await?]).await?;
+    let merged =
+        submit(client, &[merge::merge_of(JobWeights::of(client, best, None).await?)?]).await?;
     merged.refusal(output.style_notes())?;
     let (merge_job, _) =
         follow(client, merged.ids()[0], FollowMode::Progress, &output.silent()).await?;

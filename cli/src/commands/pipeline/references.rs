@@ -4,7 +4,7 @@ use fleetune_shared::InputRole;
 use fleetune_shared::recipe::RecipeFile;
 
 use super::file::JOB;
-use crate::recipe::RewardModels;
+use crate::recipe::{RewardModels, split_choice};
 
 /// Returns the stages whose results a recipe uses. Numbers and `last` are jobs that exist.
 pub(super) fn references(recipe: &RecipeFile) -> Vec<(String, InputRole)> {
@@ -14,7 +14,8 @@ pub(super) fn references(recipe: &RecipeFile) -> Vec<(String, InputRole)> {
     let rewards = rewards.iter().map(|name| (name, InputRole::Reward));
     let stage = |(name, role): (&String, InputRole)| {
         let stage = name.strip_prefix(JOB)?;
-        let is_job = stage == "last" || stage.bytes().all(|byte| byte.is_ascii_digit());
+        let (job, _) = split_choice(stage);
+        let is_job = job == "last" || job.bytes().all(|byte| byte.is_ascii_digit());
         (!is_job).then(|| (stage.to_owned(), role))
     };
     model.chain(adapter).chain(rewards).filter_map(stage).collect()

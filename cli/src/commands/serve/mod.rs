@@ -1,5 +1,6 @@
 //! `fleetune serve`.
 
+mod adapter;
 mod results;
 
 use std::net::SocketAddr;
@@ -16,6 +17,7 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
+use self::adapter::ServedAdapter;
 use self::results::FleetResults;
 use super::coordinator::listen_address;
 use super::device::DeviceArg;
@@ -23,7 +25,7 @@ use crate::Failure;
 use crate::context::{Context, block_on_one_thread};
 use crate::fleet::{init_logging, shutdown_signal};
 use crate::output::{Mode, Output, sanitize_line};
-use crate::recipe::local_path;
+use crate::recipe::{BaseModel, adapter_path};
 
 /// Answers OpenAI's API for a base model and any number of its adapters, until it is stopped.
 ///
@@ -32,7 +34,7 @@ use crate::recipe::local_path;
 #[derive(Debug, Args)]
 pub(crate) struct Serve {
     /// A model folder, a GGUF file, a model of the Hugging Face hub such as Qwen/Qwen2.5-0.5B, or
-    /// the result of a job such as job:12
+    /// a job such as job:12. An adapter is served over its base, and answers by default
     model: PathBuf,
     /// Folder with a subfolder for each adapter
     #[arg(long, value_name = "DIR")]
@@ -103,8 +105,14 @@ impl Serve {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         init_logging("info");
         let output = &context.output;
-        let site = Site::new(self.catalog(context)?, self.key()?, env!("FLEETUNE_VERSION"));
-        let options = self.options(context)?;
+        let (mut catalog, key) = (self.catalog(context)?, self.key()?);
+        let base = BaseModel::of(context, Some(&self.model), None)?;
+        if let Some(name) = &base.adapter {
+            let adapter = ServedAdapter::new(adapter_path(context, name)?, catalog.source.take());
+            catalog.source = Some(Arc::new(adapter));
+        }
+        let site = Site::new(catalog, key, env!("FLEETUNE_VERSION"));
+        let options = self.options(context, base.path)?;
         // One thread serves all connections, and leaves the cores to the passes.
         block_on_one_thread(async {
             let failed =
@@ -159,8 +167,7 @@ impl Serve {
         Ok(catalog)
     }
 
-    fn options(&self, context: &Context) -> Result<ServerOptions, Failure> {
-        let model = local_path(context, &self.model)?;
+    fn options(&self, context: &Context, model: PathBuf) -> Result<ServerOptions, Failure> {
         let device = self.device.resolve(&context.output);
         let limits = self.limits.resolve(&fleetune_model::spec_of(&model)?, device)?;
         let quantization = self.quantization.map(|storage| storage.on(device));

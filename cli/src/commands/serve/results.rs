@@ -11,9 +11,10 @@ use tokio::sync::OnceCell;
 
 use crate::Failure;
 use crate::context::Context;
-use crate::recipe::{ResultName, fetch_result, is_fetched, result_folder};
+use crate::recipe::{ResultName, fetch_weights, is_fetched, result_folder};
 
-/// Time for which the coordinator's answer to a name is reused. `job:last` and a sweep's best change.
+/// Time for which the coordinator's answer to a name is reused. `job:last`, a checkpoint and a
+/// sweep's best change.
 const ANSWER_LIFE: Duration = Duration::from_secs(2);
 
 /// Result of a search, with the time at which it ended.
@@ -70,14 +71,15 @@ impl Fleet {
         let result = result.map_err(failed)?;
         let client =
             self.client.get_or_try_init(async || self.context.client()).await.map_err(failed)?;
-        let artifact = result.artifact(client).await.map_err(failed)?;
+        let weights = result.weights(client).await.map_err(failed)?;
+        let artifact = weights.files();
         if artifact.kind != ArtifactKind::Adapter {
             return Err(ApiError::invalid_adapter(format!("the result of `{name}` is no adapter")));
         }
-        let folder = result_folder(&artifact).map_err(failed)?;
+        let mut folder = result_folder(&artifact).map_err(failed)?;
         if !is_fetched(&artifact, &folder) {
             let _turn = self.download.lock().await;
-            fetch_result(client, &artifact, &self.context.output).await.map_err(failed)?;
+            folder = fetch_weights(client, weights, &self.context.output).await.map_err(failed)?;
         }
         // The folder is named for its content.
         Ok(AdapterFiles { key: folder.to_string_lossy().into_owned(), folder })

@@ -1,0 +1,133 @@
+//! `fleetune adapters pull`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use fleetune_proto::Client;
+use fleetune_shared::Weights;
+use serde_json::{Value, json};
+
+use crate::Failure;
+use crate::context::Context;
+use crate::fleet::{JobWeights, PullRecord, PulledFolder, base_files, parse_weights, pull};
+use crate::output::{Output, Show, Style, sanitize_line};
+use crate::recipe::ResultName;
+
+#[derive(Debug, Args)]
+pub(crate) struct Pull {
+    /// A job (7, last), or a sweep for its best trial
+    #[arg(value_name = "JOB|SWEEP")]
+    job: String,
+    /// Folder for the downloaded files
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+    /// Weights to download: best or latest [default: the result, or else the latest]
+    #[arg(long, value_name = "WHICH", value_parser = parse_weights)]
+    weights: Option<Weights>,
+}
+
+impl Pull {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let (name, output) = (ResultName::parse_bare(&self.job)?, &context.output);
+        if let Some((named, given)) = name.choice.zip(self.weights).filter(|(a, b)| a != b) {
+            return Err(Failure::usage(&format!("@{named} contradicts --weights {given}")));
+        }
+        let (client, choice) = (context.client()?, self.weights.or(name.choice));
+        let id = name.any_job(&client).await?;
+        let mut weights = JobWeights::of(&client, id, choice).await?;
+        let mut replaced = 0;
+        let folder = loop {
+            let folder = PulledFolder::plan(&self.out, &weights.files())?;
+            match pull(&client, &weights.artifact, &folder.staging(), output).await {
+                Ok(_) => break folder,
+                Err(why) => weights.follow_replacement(&client, why, &mut replaced, output).await?,
+            }
+        };
+        let history = history(&client, &weights, &folder).await?;
+        self.warn_of_changes(&weights, &folder, output);
+        let result = weights.files();
+        folder.install(&PullRecord { job: id, result, base: base_files(&weights.job) })?;
+        history.into_iter().try_for_each(|(name, content)| folder.describe(name, content))?;
+        output.show(&Pulled { out: self.out, weights, folder })
+    }
+
+    fn warn_of_changes(&self, weights: &JobWeights, folder: &PulledFolder, output: &Output) {
+        let changes = [("replaces", &folder.replaced), ("removes", &folder.removed)];
+        let changes = changes.into_iter().filter(|(_, names)| !names.is_empty());
+        let changes: Vec<_> =
+            changes.map(|(verb, names)| format!("{verb} its {}", names.join(", "))).collect();
+        if changes.is_empty() {
+            return;
+        }
+        let origin = folder.earlier.as_ref().map_or_else(String::new, |earlier| {
+            format!(" (job {}, step {})", earlier.job, earlier.result.step)
+        });
+        let (out, id, changes) = (self.out.display(), weights.job.id, changes.join(" and "));
+        output.note(&format!("warning: {out} holds another result{origin}; job {id} {changes}"));
+    }
+}
+
+/// Returns the metrics and the totals of the run, named and formatted as by `fleetune train`. Those of
+/// a checkpoint end with its weights.
+async fn history(
+    client: &Client,
+    weights: &JobWeights,
+    folder: &PulledFolder,
+) -> Result<[(&'static str, Option<Vec<u8>>); 2], Failure> {
+    let JobWeights { job, artifact, .. } = weights;
+    let is_result = weights.of_checkpoint().is_none();
+    let mut lines = Vec::new();
+    for step in client.metrics(job.id).await? {
+        if is_result || step.step <= artifact.step {
+            lines.extend(serde_json::to_vec(&step).unwrap_or_default());
+            lines.push(b'\n');
+        }
+    }
+    let report = match (job.summary.as_ref().filter(|_| is_result), artifact.report()) {
+        (Some(summary), _) => serde_json::to_vec_pretty(summary).ok(),
+        (None, Some(file)) => {
+            let path = folder.staging().join(file.name.as_str());
+            Some(std::fs::read(&path).map_err(|error| Failure::io(&path, &error))?)
+        }
+        (None, None) => None,
+    };
+    Ok([("metrics.jsonl", Some(lines).filter(|it| !it.is_empty())), ("report.json", report)])
+}
+
+/// Result of a download.
+struct Pulled {
+    out: PathBuf,
+    weights: JobWeights,
+    folder: PulledFolder,
+}
+
+impl Show for Pulled {
+    fn table(&self, _style: Style) -> String {
+        let (job, result) = (&self.weights.job, self.weights.files());
+        let checkpoint = self.weights.of_checkpoint().map_or_else(String::new, |choice| {
+            let (phase, step) = (job.phase.as_str(), result.step);
+            format!(" ({phase}): the {choice} weights of its checkpoint, from step {step}")
+        });
+        let (files, bytes, out) = (result.files.len(), result.bytes(), self.out.display());
+        let (id, name) = (job.id, sanitize_line(&job.name));
+        format!("job {id} {name}{checkpoint}: {files} files, {bytes}, verified, in {out}")
+    }
+
+    fn json(&self) -> Value {
+        let result = self.weights.files();
+        json!({
+            "path": self.out,
+            "files": result.files.len(),
+            "bytes": result.bytes(),
+            "replaced": self.folder.replaced,
+            "removed": self.folder.removed,
+            "job": self.weights.job.id,
+            "step": result.step,
+            "checkpoint": self.weights.of_checkpoint(),
+        })
+    }
+
+    fn quiet(&self) -> String {
+        self.out.display().to_string()
+    }
+}

@@ -1,0 +1,152 @@
+//! Weights of a job: its result, or those in its checkpoint.
+
+use fleetune_proto::Client;
+use fleetune_shared::view::JobView;
+use fleetune_shared::{Artifact, ArtifactFile, InputRole, JobId, Weights};
+
+use crate::Failure;
+use crate::output::{Output, local_time};
+
+/// Maximum number of newer checkpoints that one download changes to.
+const REPLACEMENTS_MAX: usize = 5;
+
+/// Result of a job, or weights from its checkpoint.
+#[derive(Debug)]
+pub(crate) struct JobWeights {
+    pub(crate) job: JobView,
+    pub(crate) artifact: Artifact,
+    choice: Option<Weights>,
+}
+
+impl JobWeights {
+    /// Asks for the chosen weights of a job. Without a choice, they are its result, or else the
+    /// latest ones.
+    pub(crate) async fn of(
+        client: &Client,
+        id: JobId,
+        choice: Option<Weights>,
+    ) -> Result<Self, Failure> {
+        let job = client.job(id).await?;
+        let artifact = job.weights(choice).ok_or_else(|| missing(&job, choice))?;
+        Ok(Self { job, artifact, choice })
+    }
+
+    /// Returns which weights of the checkpoint these are; `None` for the job's result.
+    pub(crate) fn of_checkpoint(&self) -> Option<Weights> {
+        let is_result =
+            self.job.artifact.as_ref().is_some_and(|it| it.files == self.artifact.files);
+        (!is_result).then_some(self.choice.unwrap_or(Weights::Latest))
+    }
+
+    /// Returns the files of the adapter or model, without the report of a checkpoint.
+    pub(crate) fn files(&self) -> Artifact {
+        self.artifact.clone().without_report()
+    }
+
+    /// Returns the name of a job that does `work` with these weights, such as "merge of tone".
+    pub(crate) fn name_of_work(&self, work: &str) -> String {
+        let step = self.of_checkpoint().map(|_| format!("step {} of ", self.artifact.step));
+        let name = format!("{work} of {}{}", step.unwrap_or_default(), self.job.name);
+        name.chars().take(100).collect()
+    }
+
+    /// Prints a note if the weights come from a checkpoint.
+    pub(crate) fn announce(&self, output: &Output) {
+        let Some(choice) = self.of_checkpoint() else { return };
+        let (JobView { id, phase, .. }, step) = (&self.job, self.artifact.step);
+        output.note(&format!(
+            "job {id} ({}): using the {choice} weights of its checkpoint, from step {step}",
+            phase.as_str()
+        ));
+    }
+
+    /// Changes to the job's newer weights after their download failed, since the coordinator deletes
+    /// a checkpoint that another has replaced. `replaced` counts these changes.
+    ///
+    /// # Errors
+    /// `failure` if the weights are the same, or have changed too often.
+    pub(crate) async fn follow_replacement(
+        &mut self,
+        client: &Client,
+        failure: Failure,
+        replaced: &mut usize,
+        output: &Output,
+    ) -> Result<(), Failure> {
+        if self.of_checkpoint().is_none() {
+            return Err(failure);
+        }
+        let id = self.job.id;
+        let newer = Self::of(client, id, self.choice).await?;
+        if newer.artifact == self.artifact {
+            return Err(failure);
+        }
+        if *replaced == REPLACEMENTS_MAX {
+            return Err(failure.hint(format!(
+                "job {id} replaces its checkpoints faster than they download; \
+                 `fleetune job wait {id}` waits for its result"
+            )));
+        }
+        let step = newer.artifact.step;
+        output.note(&format!("job {id} has replaced its checkpoint; fetching step {step}"));
+        (*self, *replaced) = (newer, *replaced + 1);
+        Ok(())
+    }
+}
+
+/// Returns a job and its published result.
+pub(crate) async fn result_of(client: &Client, id: JobId) -> Result<(JobView, Artifact), Failure> {
+    let job = client.job(id).await?;
+    let artifact = job.artifact.clone().ok_or_else(|| no_result(&job, ""))?;
+    Ok((job, artifact))
+}
+
+/// Returns the files of the model that a job started from.
+pub(crate) fn base_files(job: &JobView) -> Vec<ArtifactFile> {
+    let base = job.inputs.iter().filter(|input| input.role == InputRole::Model);
+    base.map(|input| input.file.clone()).collect()
+}
+
+/// Parses the value of `--weights`, or the end of a name such as `job:7@best`.
+pub(crate) fn parse_weights(text: &str) -> Result<Weights, String> {
+    let found = [Weights::Best, Weights::Latest].into_iter().find(|it| it.to_string() == text);
+    found.ok_or_else(|| "expected best or latest".to_owned())
+}
+
+fn no_result(job: &JobView, rest: &str) -> Failure {
+    let id = job.id;
+    let message = match job.files_removed_ms {
+        Some(at) => format!("the files of job {id} were removed {}", local_time(at)),
+        None => format!("job {id} is {} and has no result{rest}", job.phase.as_str()),
+    };
+    Failure::new("not_found", message).hint("`fleetune adapters` lists stored results")
+}
+
+/// Returns the reason why a job lacks the chosen weights.
+fn missing(job: &JobView, choice: Option<Weights>) -> Failure {
+    let id = job.id;
+    let lacks = |message: String, hint: &str| Failure::new("not_found", message).hint(hint);
+    match (&job.artifact, &job.checkpoint, choice) {
+        (Some(result), _, Some(choice)) => lacks(
+            format!("job {id} has ended, and kept no {choice} weights beside its result"),
+            match choice {
+                Weights::Best if result.step > 0 => {
+                    "name the job without `best`; with `load_best_model_at_end: true`, the result \
+                     is the best model"
+                }
+                _ => "name the job alone, which gives its result",
+            },
+        ),
+        (_, Some(checkpoint), _) if job.weights(None).is_some() => lacks(
+            format!("job {id}: its checkpoint of step {} has no best weights", checkpoint.step),
+            "a checkpoint has them after an evaluation on held-out rows, and those of a whole \
+             model only with `load_best_model_at_end: true`; `latest` gives the last weights",
+        ),
+        (_, Some(_), _) => lacks(
+            format!("job {id}: an older agent wrote its checkpoint, which lacks files of a result"),
+            "let the job run to its end, or resume it on an upgraded agent",
+        ),
+        _ if job.recipe_json.is_empty() || job.files_removed_ms.is_some() => no_result(job, ""),
+        _ => no_result(job, " and no checkpoint")
+            .hint("a job has a checkpoint after `save_steps` or `save_minutes`, and when it stops"),
+    }
+}

@@ -1,0 +1,205 @@
+//! Folder that receives the weights of a job, and the record of their origin in it.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use fleetune_model::TOKENIZER_FILES;
+use fleetune_shared::{Artifact, ArtifactFile, BlobHash, JobId};
+use serde::{Deserialize, Serialize};
+
+use crate::Failure;
+
+const RECORD: &str = ".fleetune.json";
+/// Subfolder of a download, so that a failed one leaves the earlier result whole.
+const STAGING: &str = ".fleetune-pull";
+const WEIGHTS: [&str; 2] = ["adapter_model.safetensors", "model.safetensors"];
+/// Files of results besides the weights and a tokenizer.
+const COMPANIONS: [&str; 7] = [
+    "adapter_config.json",
+    "answers.jsonl",
+    "completions.jsonl",
+    "config.json",
+    "generation_config.json",
+    "origin.json",
+    "results.json",
+];
+
+/// Origin of the files in a folder.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct PullRecord {
+    pub(crate) job: JobId,
+    pub(crate) result: Artifact,
+    /// Files of the model that the job started from.
+    pub(crate) base: Vec<ArtifactFile>,
+}
+
+impl PullRecord {
+    /// Reads the record in `folder`, if it has one.
+    fn read(folder: &Path) -> Result<Option<Self>, Failure> {
+        let path = folder.join(RECORD);
+        let Some(text) = if_present(&path, fs::read(&path))? else { return Ok(None) };
+        serde_json::from_slice(&text).map(Some).map_err(|error| {
+            Failure::new("input", format!("{}: {error}", path.display()))
+                .hint("remove this file; it only records which job the folder came from")
+        })
+    }
+
+    /// Reads the record in `folder`, if it has one and the adapter there is the recorded one.
+    pub(crate) fn of_adapter(folder: &Path) -> Result<Option<Self>, Failure> {
+        let Some(record) = Self::read(folder)? else { return Ok(None) };
+        let Some(found) = hash(&folder.join(WEIGHTS[0]))? else { return Ok(None) };
+        Ok(record.result.files.iter().any(|file| file.blob == found).then_some(record))
+    }
+}
+
+/// Changes that new weights make to a folder.
+#[derive(Debug)]
+pub(crate) struct PulledFolder {
+    folder: PathBuf,
+    /// Record of the earlier pull.
+    pub(crate) earlier: Option<PullRecord>,
+    /// Files that get another content.
+    pub(crate) replaced: Vec<String>,
+    /// Files of the earlier pull that the new weights lack.
+    pub(crate) removed: Vec<String>,
+}
+
+impl PulledFolder {
+    /// Compares `folder` with the files of `result`. Changes nothing.
+    ///
+    /// # Errors
+    /// If files of another result would stay. Only those that a pull wrote, and that are unchanged,
+    /// may be deleted.
+    pub(crate) fn plan(folder: &Path, result: &Artifact) -> Result<Self, Failure> {
+        let mut replaced = Vec::new();
+        for file in &result.files {
+            if hash(&folder.join(file.name.as_str()))?.is_some_and(|found| found != file.blob) {
+                replaced.push(file.name.to_string());
+            }
+        }
+        let is_new = |name: &str| result.files.iter().any(|file| file.name.as_str() == name);
+        let stays = |name: &&str| !is_new(name) && folder.join(name).exists();
+        let earlier = PullRecord::read(folder)?;
+        let (mut removed, mut left) = (Vec::new(), Vec::new());
+        if let Some(earlier) = &earlier {
+            for file in earlier.result.files.iter().filter(|file| stays(&file.name.as_str())) {
+                let is_unchanged = hash(&folder.join(file.name.as_str()))? == Some(file.blob);
+                let names = if is_unchanged { &mut removed } else { &mut left };
+                names.push(file.name.to_string());
+            }
+        } else if !replaced.is_empty()
+            || (folder.join("report.json").exists() && WEIGHTS.iter().any(stays))
+        {
+            let known = WEIGHTS.into_iter().chain(COMPANIONS).chain(TOKENIZER_FILES);
+            left.extend(known.filter(stays).map(str::to_owned));
+        }
+        if !left.is_empty() {
+            let (folder, names) = (folder.display(), left.join(", "));
+            let message = format!(
+                "{folder} holds another result, whose {names} would mix with the new files"
+            );
+            return Err(Failure::new("refused", message)
+                .hint("choose another folder with --out, or move these files away"));
+        }
+        Ok(Self { folder: folder.to_owned(), earlier, replaced, removed })
+    }
+
+    /// Returns the folder to download into.
+    pub(crate) fn staging(&self) -> PathBuf {
+        self.folder.join(STAGING)
+    }
+
+    /// Replaces the earlier result by the downloaded files, and records their origin.
+    pub(crate) fn install(&self, record: &PullRecord) -> Result<(), Failure> {
+        let (folder, staging) = (&self.folder, self.staging());
+        let install = || -> io::Result<()> {
+            self.removed.iter().try_for_each(|name| fs::remove_file(folder.join(name)))?;
+            fs::write(staging.join(RECORD), serde_json::to_vec_pretty(record)?)?;
+            for name in record.result.files.iter().map(|file| file.name.as_str()).chain([RECORD]) {
+                let path = folder.join(name);
+                fs::create_dir_all(path.parent().unwrap_or(folder))?;
+                fs::rename(staging.join(name), path)?;
+            }
+            fs::remove_dir_all(&staging)
+        };
+        install().map_err(|error| Failure::io(folder, &error))
+    }
+
+    /// Writes a file that describes the run, or removes that of an earlier result if there is none.
+    pub(crate) fn describe(&self, name: &str, content: Option<Vec<u8>>) -> Result<(), Failure> {
+        let path = self.folder.join(name);
+        match content {
+            Some(content) => fs::write(&path, content).map_err(|error| Failure::io(&path, &error)),
+            None if self.earlier.is_none() && self.replaced.is_empty() => Ok(()),
+            None => if_present(&path, fs::remove_file(&path)).map(drop),
+        }
+    }
+}
+
+/// Returns the hash of a file, if it exists.
+fn hash(path: &Path) -> Result<Option<BlobHash>, Failure> {
+    let hash = |file| Ok(BlobHash(blake3::Hasher::new().update_reader(file)?.finalize().into()));
+    if_present(path, File::open(path).and_then(hash))
+}
+
+fn if_present<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>, Failure> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some).map_err(|error| Failure::io(path, &error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_shared::{ArtifactKind, ByteSize};
+
+    use super::*;
+
+    /// Pulls a result whose files all have the same content. Returns the names in the folder.
+    fn pull(folder: &Path, names: &str, content: &str) -> Result<String, Failure> {
+        let file = |name: &str| ArtifactFile {
+            name: name.to_owned().try_into().unwrap(),
+            blob: BlobHash(blake3::hash(content.as_bytes()).into()),
+            bytes: ByteSize(content.len() as u64),
+        };
+        let files = names.split(' ').map(file).collect();
+        let result = Artifact { kind: ArtifactKind::Adapter, step: 1, files };
+        let plan = PulledFolder::plan(folder, &result)?;
+        fs::create_dir_all(plan.staging()).unwrap();
+        names.split(' ').for_each(|name| fs::write(plan.staging().join(name), content).unwrap());
+        plan.install(&PullRecord { job: JobId(1), result, base: Vec::new() })?;
+        let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name());
+        let mut found: Vec<_> = entries.map(|name| name.into_string().unwrap()).collect();
+        found.sort();
+        Ok(found.join(" "))
+    }
+
+    #[test]
+    fn a_pull_removes_the_rest_of_an_earlier_one_and_nothing_else() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("config.json"), "the user's").unwrap();
+        pull(folder.path(), "adapter_model.safetensors chat_template.jinja", "one").unwrap();
+        let found = pull(folder.path(), "adapter_model.safetensors", "two").unwrap();
+        assert_eq!(found, ".fleetune.json adapter_model.safetensors config.json");
+        assert!(PullRecord::of_adapter(folder.path()).unwrap().is_some());
+        fs::write(folder.path().join(WEIGHTS[0]), "trained here").unwrap();
+        assert_eq!(PullRecord::of_adapter(folder.path()).unwrap(), None);
+    }
+
+    #[test]
+    fn files_that_were_edited_or_never_pulled_are_neither_deleted_nor_mixed() {
+        for has_record in [true, false] {
+            let folder = tempfile::tempdir().unwrap();
+            pull(folder.path(), "adapter_model.safetensors chat_template.jinja", "one").unwrap();
+            match has_record {
+                true => fs::write(folder.path().join("chat_template.jinja"), "edited").unwrap(),
+                false => fs::remove_file(folder.path().join(RECORD)).unwrap(),
+            }
+            let refused = pull(folder.path(), "adapter_model.safetensors", "two");
+            let Err(Failure::Error(report)) = refused else { panic!("{refused:?}") };
+            assert!(report.message.contains("whose chat_template.jinja would mix"));
+            assert_eq!(fs::read(folder.path().join(WEIGHTS[0])).unwrap(), b"one");
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Base model of an adapter, for commands and recipes that name only the adapter.
+//!
+//! A job knows the files of its base by their hashes, and `adapters pull` records them. Any other
+//! adapter has only the name in its configuration.
+
+use std::path::{Path, PathBuf};
+
+use fleetune_hub::ModelFiles;
+use fleetune_model::adapter;
+use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::{ArtifactFile, ArtifactKind};
+
+use super::base_files::{fetch_base, local_copy};
+use super::folders::{is_there, path_in};
+use super::hub_model::{ModelSource, require_weights_of_snapshot};
+use super::names::{ResultName, fetch_weights, source_of};
+use crate::Failure;
+use crate::context::{Context, block_on_to_the_end};
+use crate::fleet::{JobWeights, PullRecord, base_files};
+use crate::output::sanitize_line;
+
+/// Base model of a command.
+pub(crate) struct BaseModel {
+    pub(crate) path: PathBuf,
+    /// Name of the adapter, also if the user gave it as the model.
+    pub(crate) adapter: Option<PathBuf>,
+}
+
+impl BaseModel {
+    /// Finds the base for the options `--model` and `--adapter`, of which one may be missing. A model
+    /// that is an adapter stands for its base with it.
+    pub(crate) fn of(
+        context: &Context,
+        model: Option<&Path>,
+        adapter: Option<&Path>,
+    ) -> Result<Self, Failure> {
+        block_on_to_the_end(async {
+            let missing = || Failure::usage("no model is named; give --model, or an adapter");
+            let name = model.or(adapter).ok_or_else(missing)?;
+            let files = if model.is_some() { ModelFiles::Either } else { ModelFiles::Adapter };
+            let text = name.to_string_lossy();
+            let named = Named::find(context, Path::new(""), &text, files).await?;
+            if model.is_some() && !named.is_adapter() {
+                let path = named.into_model(context).await?;
+                return Ok(Self { path, adapter: adapter.map(Into::into) });
+            }
+            if model.is_some() && adapter.is_some() {
+                let message =
+                    format!("`{text}` is an adapter, expected the base of other adapters");
+                return Err(Failure::usage(&message).hint("leave out --model"));
+            }
+            let (_, base) = named.base(context, Path::new(""), ModelFiles::All).await?;
+            Ok(Self { path: base.path, adapter: Some(name.into()) })
+        })
+    }
+}
+
+/// Returns the local path of the base of the adapter that the command line names.
+pub(crate) fn base_path(context: &Context, adapter: &Path) -> Result<PathBuf, Failure> {
+    Ok(BaseModel::of(context, None, Some(adapter))?.path)
+}
+
+/// Gives a recipe without a model the base of its `init_adapter`, and returns `files` of that base.
+/// `folder` is the recipe's.
+pub(super) async fn inherit_base(
+    context: &Context,
+    folder: &Path,
+    recipe: &mut RecipeFile,
+    files: ModelFiles,
+) -> Result<Option<ModelSource>, Failure> {
+    let has_model =
+        recipe.model_name_or_path.is_some() || recipe.swept("model_name_or_path").is_some();
+    let Some(adapter) = recipe.init_adapter.as_ref().filter(|_| !has_model) else {
+        return Ok(None);
+    };
+    let adapter = Named::find(context, folder, adapter, ModelFiles::Adapter).await?;
+    let (name, base) = adapter.base(context, folder, files).await?;
+    recipe.model_name_or_path = Some(name);
+    Ok(Some(base))
+}
+
+/// Model or adapter that a name refers to.
+enum Named {
+    /// Weights of a job, which are not downloaded.
+    Job(Box<JobWeights>),
+    Local(PathBuf),
+}
+
+impl Named {
+    async fn find(
+        context: &Context,
+        folder: &Path,
+        name: &str,
+        files: ModelFiles,
+    ) -> Result<Self, Failure> {
+        Ok(match ResultName::parse(name).transpose()? {
+            Some(result) => Self::Job(Box::new(result.weights(&context.client()?).await?)),
+            None => Self::Local(source_of(context, folder, name, files).await?.path),
+        })
+    }
+
+    fn is_adapter(&self) -> bool {
+        match self {
+            Self::Job(weights) => weights.artifact.kind == ArtifactKind::Adapter,
+            Self::Local(path) => {
+                path.join("adapter_config.json").exists() && !path.join("config.json").exists()
+            }
+        }
+    }
+
+    /// Returns the local path of a whole model.
+    async fn into_model(self, context: &Context) -> Result<PathBuf, Failure> {
+        match self {
+            Self::Job(weights) => {
+                weights.announce(&context.output);
+                fetch_weights(&context.client()?, *weights, &context.output).await
+            }
+            Self::Local(path) => require_weights_of_snapshot(&path).map(|()| path),
+        }
+    }
+
+    /// Returns the name of an adapter's base and `files` of it. A relative name is looked up in
+    /// `folder` first.
+    async fn base(
+        &self,
+        context: &Context,
+        folder: &Path,
+        files: ModelFiles,
+    ) -> Result<(String, ModelSource), Failure> {
+        let (name, base) = match self {
+            Self::Local(adapter) => base_of_folder(context, folder, adapter, files).await?,
+            Self::Job(weights) if self.is_adapter() => {
+                let name = RecipeFile::read(&weights.job.recipe_json)?.model_name_or_path;
+                let name = name.unwrap_or_default();
+                let (known, places) = (base_files(&weights.job), [path_in(folder, &name)]);
+                let base = stored_base(context, &known, &name, &places, files).await?;
+                (name, base.into())
+            }
+            Self::Job(weights) => {
+                let id = weights.job.id;
+                let message = format!("job {id} made a whole model, not an adapter");
+                return Err(Failure::new("refused", message).hint("name it as the model"));
+            }
+        };
+        context.output.note(&sanitize_line(&format!("the adapter's base is {name}")));
+        Ok((name, base))
+    }
+}
+
+/// Returns the model with the `known` files: a copy on this machine, or else a download.
+async fn stored_base(
+    context: &Context,
+    known: &[ArtifactFile],
+    name: &str,
+    places: &[PathBuf],
+    files: ModelFiles,
+) -> Result<PathBuf, Failure> {
+    match local_copy(known, name, places)? {
+        Some(path) => Ok(path),
+        None => fetch_base(context, known, files).await,
+    }
+}
+
+async fn base_of_folder(
+    context: &Context,
+    folder: &Path,
+    adapter: &Path,
+    files: ModelFiles,
+) -> Result<(String, ModelSource), Failure> {
+    let name = adapter::config_of(adapter)?.base_model_name_or_path.unwrap_or_default();
+    let unknown = |why: &str| {
+        Failure::new("not_found", format!("{}: {why}", adapter.display()))
+            .hint("name the base with --model, --base or `model_name_or_path`")
+    };
+    if name.is_empty() {
+        return Err(unknown("its adapter_config.json has no `base_model_name_or_path`"));
+    }
+    // The name is relative to a recipe, whose folder usually contains the adapter.
+    let absolute = std::path::absolute(adapter).map_err(|error| Failure::io(adapter, &error))?;
+    let folders = [folder].into_iter().chain(absolute.ancestors().skip(1));
+    let mut places: Vec<_> = folders.map(|folder| path_in(folder, &name)).collect();
+    places.dedup();
+    let mut reasons = Vec::new();
+    if let Some(record) = PullRecord::of_adapter(adapter)? {
+        match stored_base(context, &record.base, &name, &places, files).await {
+            Ok(path) => return Ok((name, path.into())),
+            Err(Failure::Error(why)) => {
+                reasons.push(format!("job {}: {}", record.job, why.message))
+            }
+            Err(other) => return Err(other),
+        }
+    }
+    let place = places.iter().find(|place| is_there(place));
+    let named = place.map_or_else(|| name.clone(), |place| place.display().to_string());
+    let here = if place.is_some() { Path::new("") } else { folder };
+    let found = match source_of(context, here, &named, files).await {
+        Ok(base) if is_there(&base.path) => match mismatch(adapter, &base.path)? {
+            None => return Ok((name, base)),
+            Some(why) => why,
+        },
+        Ok(_) => "there is no such file or folder".to_owned(),
+        Err(Failure::Error(why)) => why.message,
+        Err(other) => return Err(other),
+    };
+    reasons.insert(0, found);
+    Err(unknown(&format!(
+        "its base `{}` was not found: {}",
+        name.escape_debug(),
+        reasons.join("; ")
+    )))
+}
+
+/// Returns the reason why `base` is not the adapter's. A model whose weights are not on this machine
+/// is compared by the trainer.
+fn mismatch(adapter: &Path, base: &Path) -> Result<Option<String>, Failure> {
+    if !fleetune_model::has_weights(base)? {
+        return Ok(None);
+    }
+    Ok(adapter::load(adapter)?.base_mismatch_warning(base)?)
+}
