@@ -1,4 +1,5 @@
 //! Paged lists of jobs. The cost of a page depends on its length, not on the number of jobs.
+//! A filter by sweep or name visits the jobs of that sweep or name.
 //!
 //! The last steps of running jobs are not replicated: the caller adds them.
 
@@ -82,36 +83,7 @@ pub fn named(state: &State, liveness: &Liveness, ids: &BTreeSet<JobId>) -> Vec<J
 
 /// Returns the newest jobs of a page, and the number of jobs that pass the filter on all pages.
 fn newest(state: &State, filter: &JobFilter, count: usize) -> (Vec<JobId>, u64) {
-    let phases: BTreeSet<JobPhase> = filter.phases.iter().copied().collect();
-    let named = |phase: &JobPhase| phases.is_empty() || phases.contains(phase);
-    let sets = match &filter.sweep {
-        Some(sweep) => {
-            let passes =
-                |job: &Job| named(&job.phase.kind()) && (job.has_result() || !filter.results);
-            let passing = |id: &JobId| state.job(*id).is_some_and(passes);
-            vec![state.in_sweep(sweep).into_iter().filter(passing).collect()]
-        }
-        None => {
-            let jobs = |phase| match phase {
-                JobPhase::Succeeded if filter.results => state.results(),
-                _ if filter.results => OrdSet::new(),
-                phase => state.in_phase(phase),
-            };
-            JobPhase::ALL.into_iter().filter(named).map(jobs).collect()
-        }
-    };
-    let sets = match (&filter.user, filter.own) {
-        (None, false) => sets,
-        (user, _) => {
-            // A server is nobody's own, also where callers are not identified.
-            let owned = |job: &Job| {
-                user.as_ref().is_none_or(|it| job.spec.user == *it) && job.spec.server().is_none()
-            };
-            let is_own = |id: &JobId| state.job(*id).is_some_and(owned);
-            let own = |jobs: OrdSet<JobId>| jobs.into_iter().filter(is_own).collect();
-            sets.into_iter().map(own).collect()
-        }
-    };
+    let sets = matching(state, filter);
     let total = sets.iter().map(|jobs: &OrdSet<JobId>| jobs.len() as u64).sum();
     let end = filter.after.unwrap_or(JobId(u64::MAX));
     let older = sets.iter().flat_map(|jobs| jobs.range(..end).rev().take(count));
@@ -119,6 +91,43 @@ fn newest(state: &State, filter: &JobFilter, count: usize) -> (Vec<JobId>, u64) 
     ids.sort_unstable_by(|a, b| b.cmp(a));
     ids.truncate(count);
     (ids, total)
+}
+
+/// Returns the jobs that pass a filter, as disjoint sets.
+fn matching(state: &State, filter: &JobFilter) -> Vec<OrdSet<JobId>> {
+    let is_wanted = |phase: &JobPhase| {
+        (filter.phases.is_empty() || filter.phases.contains(phase))
+            && (!filter.results || *phase == JobPhase::Succeeded)
+    };
+    // A server is nobody's own, also where callers are not identified.
+    let is_by_owner = filter.own || filter.user.is_some();
+    let passes = |job: &Job| {
+        is_wanted(&job.phase.kind())
+            && (job.has_result() || !filter.results)
+            && filter.name.as_ref().is_none_or(|name| job.spec.name == *name)
+            && filter.user.as_ref().is_none_or(|user| job.spec.user == *user)
+            && !(is_by_owner && job.spec.server().is_some())
+    };
+    let passing = |id: &JobId| state.job(*id).is_some_and(passes);
+    let phases = || JobPhase::ALL.into_iter().filter(is_wanted);
+    match (&filter.sweep, &filter.name) {
+        (Some(sweep), _) => vec![state.in_sweep(sweep).into_iter().filter(passing).collect()],
+        (None, Some(name)) => vec![state.lists().named(name).filter(passing).collect()],
+        (None, None) if is_by_owner => {
+            let users = state.lists().of_users(filter.user.as_deref()).into_iter();
+            let lists = users.flat_map(|jobs| phases().map(move |phase| (jobs, phase)));
+            lists
+                .map(
+                    |(jobs, phase)| {
+                        if filter.results { jobs.results.clone() } else { jobs.in_phase(phase) }
+                    },
+                )
+                .collect()
+        }
+        (None, None) => phases()
+            .map(|phase| if filter.results { state.results() } else { state.in_phase(phase) })
+            .collect(),
+    }
 }
 
 /// Estimates the encoded size of a job summary, in bytes.

@@ -136,7 +136,7 @@ pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
         gpu_ms: job.gpu_ms(context.now_ms()),
         device: job.device(),
 
-        evaluations: Vec::new(),
+        evaluations: context.state().lists().evaluations_of(job.id).collect(),
     }
 }
 

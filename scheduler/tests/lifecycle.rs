@@ -562,6 +562,31 @@ fn jobs_are_listed_page_by_page_newest_first() {
 }
 
 #[test]
+fn jobs_are_listed_by_user_and_name() {
+    let mut fleet = Fleet::with(&[("one", 10.0)]);
+    let jobs = [("ann", "tone"), ("bob", "tone"), ("ann", "tone-2"), ("ann", "tone")];
+    let ids = jobs.map(|(user, name)| {
+        fleet.submit(JobSpec { user: user.into(), name: name.into(), ..needs(1.0) })
+    });
+    fleet.settle();
+    fleet.start(ids[0]);
+    fleet.finish(ids[0]);
+    let listed = |user: Option<&str>, name: Option<&str>, results| {
+        let (user, name) = (user.map(String::from), name.map(String::from));
+        let filter = JobFilter { user, name, results, own: true, ..JobFilter::default() };
+        let page = list::page(&fleet.state, &fleet.liveness, &filter);
+        assert_eq!(page.total, page.jobs.len() as u64);
+        page.jobs.iter().map(|job| job.id.0).collect::<Vec<_>>()
+    };
+    assert_eq!(listed(None, None, false), [4, 3, 2, 1]);
+    assert_eq!(listed(Some("ann"), None, false), [4, 3, 1]);
+    assert_eq!(listed(Some("ann"), None, true), [1]);
+    assert_eq!(listed(None, Some("tone"), false), [4, 2, 1]);
+    assert_eq!(listed(Some("ann"), Some("tone"), false), [4, 1]);
+    assert_eq!(listed(Some("bob"), Some("tone"), true), [0; 0]);
+}
+
+#[test]
 fn the_queue_is_listed_in_the_order_of_turns() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     let jobs =

@@ -11,6 +11,7 @@ use fleetune_shared::{
 };
 use imbl::{OrdMap, OrdSet};
 
+use super::list_index::{ListIndex, remove_from_set};
 use super::models::ModelIndex;
 use super::usage::CurrentUsage;
 use super::{Agent, Avoid, CloneOnWrite, Job};
@@ -40,6 +41,8 @@ pub(crate) struct Index {
     pub(crate) servers: OrdSet<JobId>,
     /// Jobs by sweep.
     pub(crate) sweeps: OrdMap<String, OrdSet<JobId>>,
+    /// Jobs by user, name and evaluated job.
+    pub(crate) lists: ListIndex,
     /// Statistics of ended attempts, by agent.
     pub(crate) attempt_stats: OrdMap<AgentName, CloneOnWrite<AttemptStats>>,
 }
@@ -173,6 +176,7 @@ impl JobClass {
 
 impl Index {
     pub(super) fn add(&mut self, job: &Job) {
+        self.lists.add(job);
         self.phases.entry(job.phase.kind()).or_default().insert(job.id);
         if job.has_result() {
             self.results.insert(job.id);
@@ -204,6 +208,7 @@ impl Index {
     }
 
     pub(super) fn remove(&mut self, job: &Job) {
+        self.lists.remove(job);
         remove_from_set(&mut self.phases, &job.phase.kind(), &job.id);
         self.results.remove(&job.id);
         self.models.remove(job);
@@ -254,21 +259,6 @@ impl Index {
         for blob in now.blobs_cached.difference(before) {
             self.caches.entry(*blob).or_default().insert(agent.clone());
         }
-    }
-}
-
-/// Removes a value from the set of a key, and the key with its last value.
-fn remove_from_set<K: Ord + Clone, V: Ord + Clone>(
-    sets: &mut OrdMap<K, OrdSet<V>>,
-    key: &K,
-    value: &V,
-) {
-    let empty = sets.get_mut(key).is_some_and(|set| {
-        set.remove(value);
-        set.is_empty()
-    });
-    if empty {
-        sets.remove(key);
     }
 }
 

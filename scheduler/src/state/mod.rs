@@ -25,6 +25,7 @@ mod faults;
 mod index;
 mod job;
 mod lifecycle;
+mod list_index;
 mod membership;
 mod models;
 mod pipeline;
@@ -65,6 +66,7 @@ pub use usage::Usage;
 
 use clone_on_write::CloneOnWrite;
 use index::{Index, JobClass};
+use list_index::ListIndex;
 
 use crate::calibration::{EstimateCalibration, ThroughputStats};
 
@@ -283,8 +285,14 @@ impl State {
         self.index.servers.iter().rev().filter_map(|id| self.job(*id))
     }
 
+    /// Returns the jobs by user, name and evaluated job.
+    pub(crate) fn lists(&self) -> &ListIndex {
+        &self.index.lists
+    }
+
     /// Returns the jobs of a sweep.
-    pub(crate) fn in_sweep(&self, sweep: &str) -> OrdSet<JobId> {
+    #[must_use]
+    pub fn in_sweep(&self, sweep: &str) -> OrdSet<JobId> {
         self.index.sweeps.get(sweep).cloned().unwrap_or_default()
     }
 
