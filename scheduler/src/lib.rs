@@ -8,6 +8,7 @@
 //!   State + name, use ──▶ serving                             servers to use, start and end
 //!   State + name, revision ──▶ repos                          files for the hub's clients
 //!   State + Liveness ──▶ view, list, explain                  views for clients
+//!   views + metrics ──▶ compare                               tables of training jobs
 //!   State + Liveness + job ──▶ sources                        agents that share the job's inputs
 //! ```
 //!
@@ -16,6 +17,7 @@
 #![warn(missing_docs)]
 
 pub mod calibration;
+pub mod compare;
 pub mod explain;
 pub mod list;
 mod liveness;

@@ -1,0 +1,127 @@
+//! Measured values of runs: evaluations during training, scores of later evaluations, and the
+//! training loss.
+
+use std::collections::BTreeMap;
+
+use fleetune_shared::recipe::{Ranking, SweepGoal};
+use fleetune_shared::view::{JobPhase, JobView};
+use fleetune_shared::{BlobHash, Input, InputRole};
+
+use super::files::tagged;
+use super::report::{Measurement, Metric, MetricSource};
+use super::run::Run;
+
+/// Name of the loss of the last training step.
+pub(super) const TRAIN_LOSS: &str = "train_loss";
+
+/// Names of the data files of evaluation jobs, by their contents.
+type DataNames = BTreeMap<Vec<BlobHash>, String>;
+
+/// Returns the metrics of any run, and the values of each run.
+pub(super) fn measure(runs: &[Run]) -> (Vec<Metric>, Vec<BTreeMap<String, Measurement>>) {
+    let data_names = data_names(runs);
+    let mut metrics = BTreeMap::new();
+    let of_run = |run: &Run| {
+        let all = held_out(run).into_iter().chain(scores(run, &data_names)).chain(training(run));
+        let named = |(metric, value): (Metric, Measurement)| {
+            let name = metric.name.clone();
+            metrics.entry((metric.source, name.clone())).or_insert(metric);
+            (name, value)
+        };
+        all.map(named).collect::<BTreeMap<_, _>>()
+    };
+    let values = runs.iter().map(of_run).collect();
+    (metrics.into_values().collect(), values)
+}
+
+/// Returns the direction in which a metric of a run improves.
+fn goal(run: &Run, name: &str) -> SweepGoal {
+    let ranking = Ranking::of(run.recipe.file());
+    match name {
+        _ if ranking.metric == name => ranking.goal,
+        _ if name.ends_with("perplexity") || name.ends_with("kl") => SweepGoal::Minimize,
+        _ => Ranking::by(name).goal,
+    }
+}
+
+/// Returns a value with a sign that makes lower better.
+pub(super) fn cost(goal: SweepGoal, value: f64) -> f64 {
+    match goal {
+        SweepGoal::Minimize => value,
+        SweepGoal::Maximize => -value,
+    }
+}
+
+fn held_out(run: &Run) -> Vec<(Metric, Measurement)> {
+    let result_step = run.result_step().unwrap_or(u64::MAX);
+    let measured = |(name, curve): (String, BTreeMap<u64, f64>)| {
+        let goal = goal(run, &name);
+        let (&step, &value) = curve.range(..=result_step).next_back()?;
+        let (&best_step, &best) =
+            curve.iter().min_by(|a, b| cost(goal, *a.1).total_cmp(&cost(goal, *b.1)))?;
+        let measurement = Measurement { value, step, best: Some(best), best_step: Some(best_step) };
+        Some((Metric { name, goal, source: MetricSource::HeldOut }, measurement))
+    };
+    run.held_out_curves().into_iter().filter_map(measured).collect()
+}
+
+fn training(run: &Run) -> Option<(Metric, Measurement)> {
+    let last = run.job.summary.as_ref().map(|summary| summary.loss_last);
+    let value = last.or(run.job.latest.as_ref().map(|latest| latest.loss))?;
+    let (name, source) = (TRAIN_LOSS.to_owned(), MetricSource::Training);
+    let measurement = Measurement { value, step: run.steps()?, best: None, best_step: None };
+    value.is_finite().then_some((Metric { name, goal: SweepGoal::Minimize, source }, measurement))
+}
+
+/// Returns the scores of the result, oldest first, so that a repeated evaluation replaces them.
+fn scores(run: &Run, data_names: &DataNames) -> Vec<(Metric, Measurement)> {
+    let step = run.result_step().unwrap_or(0);
+    let mut scores = Vec::new();
+    for evaluation in scoring(run) {
+        let data = &data_names[&contents(evaluation)];
+        let results = evaluation.summary.iter().flat_map(|summary| &summary.results);
+        for (score, &value) in results.filter(|(_, value)| value.is_finite()) {
+            let (name, source) = (format!("{score}@{data}"), MetricSource::EvalJob);
+            let measurement = Measurement { value, step, best: None, best_step: None };
+            scores.push((Metric { name, goal: goal(run, score), source }, measurement));
+        }
+    }
+    scores
+}
+
+/// Iterates over the evaluations that have scores for the result, and not for a checkpoint.
+fn scoring(run: &Run) -> impl Iterator<Item = &JobView> {
+    let has_read_result = move |evaluation: &JobView| {
+        let files = run.job.artifact.iter().flat_map(|artifact| &artifact.files);
+        let mut weights = files.filter(|file| file.name.as_str().ends_with(".safetensors"));
+        weights.all(|file| evaluation.inputs.iter().any(|input| input.file.blob == file.blob))
+    };
+    run.evaluations.iter().filter(move |evaluation| {
+        run.job.phase == JobPhase::Succeeded
+            && evaluation.summary.as_ref().is_some_and(|summary| !summary.results.is_empty())
+            && has_read_result(evaluation)
+    })
+}
+
+fn data(evaluation: &JobView) -> impl Iterator<Item = &Input> {
+    evaluation.inputs.iter().filter(|input| input.role == InputRole::Data)
+}
+
+fn contents(evaluation: &JobView) -> Vec<BlobHash> {
+    data(evaluation).map(|input| input.file.blob).collect()
+}
+
+/// Gives each content the name of its first file, and a hash if other contents have that name too.
+fn data_names(runs: &[Run]) -> DataNames {
+    let mut names = DataNames::new();
+    for evaluation in runs.iter().flat_map(scoring) {
+        let name = || data(evaluation).map(|input| input.file.name.as_str()).collect::<Vec<_>>();
+        names.entry(contents(evaluation)).or_insert_with(|| name().join("+"));
+    }
+    let unique = |(blobs, name): (&Vec<BlobHash>, &String)| {
+        let is_shared = names.values().filter(|other| *other == name).count() > 1;
+        let hash: String = blobs.iter().map(ToString::to_string).collect();
+        (blobs.clone(), if is_shared { tagged(name, &hash) } else { name.clone() })
+    };
+    names.iter().map(unique).collect()
+}

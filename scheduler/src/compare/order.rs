@@ -1,0 +1,113 @@
+//! Ranking metric of a comparison, and the order of its rows.
+
+use std::cmp::Ordering;
+
+use fleetune_shared::recipe::{Ranking, eval_metric_name};
+use serde_json::Value;
+use thiserror::Error;
+
+use super::metrics::{TRAIN_LOSS, cost};
+use super::report::{Comparison, Metric, MetricSource, Row, SeedGroup};
+use super::run::Run;
+
+/// Columns of every comparison, by which it can be sorted.
+const FIXED_COLUMNS: [&str; 4] = ["job", "name", "steps", "gpu_hours"];
+
+/// Error for a name that no column of a comparison has.
+#[derive(Debug, Error, PartialEq, Eq)]
+#[error("these jobs have no {what} `{name:.100}`, expected one of: {}", known.join(", "))]
+pub struct UnknownColumn {
+    what: &'static str,
+    name: String,
+    known: Vec<String>,
+}
+
+/// Returns the metric of this name, or else the one by which most runs select their best weights.
+pub(super) fn ranking(
+    runs: &[Run],
+    metrics: &[Metric],
+    name: Option<&str>,
+) -> Result<Metric, UnknownColumn> {
+    let usual = usual(runs);
+    let Some(name) = name else { return Ok(usual) };
+    // Jobs that wait have measured nothing yet.
+    let mut known = metrics.to_vec();
+    if known.iter().all(|metric| metric.name != usual.name) {
+        known.push(usual);
+    }
+    find(&known, name).cloned().ok_or_else(|| UnknownColumn {
+        what: "metric",
+        name: name.to_owned(),
+        known: known.into_iter().map(|metric| metric.name).collect(),
+    })
+}
+
+fn usual(runs: &[Run]) -> Metric {
+    let mut counts: Vec<(Ranking, usize)> = Vec::new();
+    let rankings = runs.iter().map(|run| Ranking::of(run.recipe.file()));
+    for ranking in rankings.filter(|ranking| ranking.metric.starts_with("eval_")) {
+        match counts.iter_mut().find(|(known, _)| *known == ranking) {
+            Some((_, count)) => *count += 1,
+            None => counts.push((ranking, 1)),
+        }
+    }
+    let most = counts.into_iter().rev().max_by_key(|(_, count)| *count);
+    let (Ranking { metric: name, goal }, source) = match most {
+        Some((ranking, _)) => (ranking, MetricSource::HeldOut),
+        None => (Ranking::by(TRAIN_LOSS), MetricSource::Training),
+    };
+    Metric { name, goal, source }
+}
+
+/// Finds a metric by its name, also without `eval_`, and a score of one file without that file.
+fn find<'a>(metrics: &'a [Metric], name: &str) -> Option<&'a Metric> {
+    let exact = |name: &str| metrics.iter().find(|metric| metric.name == name);
+    let score = || {
+        let start = format!("{name}@");
+        let mut scores = metrics.iter().filter(|metric| metric.name.starts_with(&start));
+        scores.next().filter(|_| scores.next().is_none())
+    };
+    exact(name).or_else(|| exact(&eval_metric_name(name))).or_else(score)
+}
+
+/// Sorts jobs and groups best first, then the jobs by `column`: best first for a metric, else
+/// ascending. Missing values come last.
+pub(super) fn sort(comparison: &mut Comparison, column: Option<&str>) -> Result<(), UnknownColumn> {
+    let Comparison { metric, goal, keys, metrics, jobs, groups, .. } = comparison;
+    let mean = |group: &SeedGroup| Some(cost(*goal, group.metrics.get(metric.as_str())?.mean));
+    groups.sort_by(|a, b| by_number(mean(a), mean(b)));
+    jobs.sort_by_key(|row| row.id);
+    sort_by_metric(jobs, &metrics[0]);
+    match column {
+        None => {}
+        Some("job") => jobs.sort_by_key(|row| row.id),
+        Some("name") => jobs.sort_by(|a, b| a.name.cmp(&b.name)),
+        Some("steps") => jobs.sort_by_key(|row| (row.steps.is_none(), row.steps)),
+        Some("gpu_hours") => jobs.sort_by(|a, b| a.gpu_hours.total_cmp(&b.gpu_hours)),
+        Some(key) if keys.iter().any(|known| known == key) => {
+            jobs.sort_by(|a, b| by_value(&a.values[key], &b.values[key]));
+        }
+        Some(name) => {
+            let names = metrics.iter().map(|metric| &metric.name).chain(keys.iter()).cloned();
+            let known = FIXED_COLUMNS.into_iter().map(String::from).chain(names).collect();
+            let unknown = UnknownColumn { what: "column", name: name.to_owned(), known };
+            sort_by_metric(jobs, find(metrics, name).ok_or(unknown)?);
+        }
+    }
+    Ok(())
+}
+
+fn sort_by_metric(jobs: &mut [Row], metric: &Metric) {
+    let value = |row: &Row| Some(cost(metric.goal, row.metrics.get(&metric.name)?.value));
+    jobs.sort_by(|a, b| by_number(value(a), value(b)));
+}
+
+fn by_number(a: Option<f64>, b: Option<f64>) -> Ordering {
+    a.unwrap_or(f64::INFINITY).total_cmp(&b.unwrap_or(f64::INFINITY))
+}
+
+/// Orders numbers first, then other values by their JSON, then `null`.
+fn by_value(a: &Value, b: &Value) -> Ordering {
+    let text = |value: &Value| (value.is_null(), value.to_string());
+    by_number(a.as_f64(), b.as_f64()).then_with(|| text(a).cmp(&text(b)))
+}

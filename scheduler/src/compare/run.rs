@@ -1,0 +1,64 @@
+//! Input of a comparison: a training job with its evaluations.
+
+use std::collections::BTreeMap;
+
+use fleetune_shared::view::{JobPhase, JobView};
+use fleetune_shared::{Recipe, StepMetrics, Weights};
+
+/// Training job with everything that was measured on it.
+#[derive(Clone, Debug)]
+pub struct Run {
+    /// The job, with its latest step.
+    pub job: JobView,
+    /// Its recipe.
+    pub recipe: Recipe,
+    /// Steps with an evaluation. Of two with the same number, the later one counts.
+    pub evaluated_steps: Vec<StepMetrics>,
+    /// Jobs of [`JobView::evaluations`], oldest first.
+    pub evaluations: Vec<JobView>,
+}
+
+impl Run {
+    /// Returns the number of completed steps.
+    pub(super) fn steps(&self) -> Option<u64> {
+        // The totals of a promoted trial and the steps of a lost attempt are outdated.
+        let total = self.job.summary.as_ref().map(|summary| summary.steps);
+        total.or(self.job.latest.as_ref().map(|latest| latest.step))
+    }
+
+    /// Returns the step of the weights that are the result, or else the last step.
+    pub(super) fn result_step(&self) -> Option<u64> {
+        let keeps_best = match &self.job.stop {
+            Some(stop) => stop.weights == Weights::Best,
+            None => self.recipe.evaluation.best.load_at_end,
+        };
+        let best = self.job.summary.as_ref().and_then(|summary| summary.best.as_ref());
+        let best = best.filter(|_| keeps_best && self.job.phase == JobPhase::Succeeded);
+        best.map(|best| best.step).or(self.steps())
+    }
+
+    /// Returns the finite values of every `eval_*` metric, by name and step.
+    #[must_use]
+    pub fn held_out_curves(&self) -> BTreeMap<String, BTreeMap<u64, f64>> {
+        let mut curves: BTreeMap<String, BTreeMap<u64, f64>> = BTreeMap::new();
+        let last = self.steps().unwrap_or(u64::MAX);
+        for step in self.evaluated_steps.iter().chain(&self.job.latest) {
+            for (name, value) in &step.extra {
+                if name.starts_with("eval_") && value.is_finite() && step.step <= last {
+                    curves.entry(name.clone()).or_default().insert(step.step, *value);
+                }
+            }
+        }
+        // The totals are replicated, and remain if the file of steps is lost.
+        let Some(summary) = &self.job.summary else { return curves };
+        let is_evaluated_at_end = curves.is_empty() && self.job.stop.is_none();
+        if let Some(loss) = summary.eval_loss_last.filter(|_| is_evaluated_at_end) {
+            curves.entry("eval_loss".into()).or_default().insert(summary.steps, loss);
+        }
+        if let Some(best) = &summary.best {
+            let name = fleetune_shared::recipe::eval_metric_name(&best.metric);
+            curves.entry(name).or_default().insert(best.step, best.value);
+        }
+        curves
+    }
+}

@@ -1,0 +1,51 @@
+//! Mean and spread of runs that differ only by `seed`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::keys::Settings;
+use super::report::{Row, SeedGroup, Spread};
+use super::run::Run;
+
+const SEED: &str = "seed";
+
+/// Returns the groups with at least two seeds. `settings` and `rows` are in the order of `runs`.
+pub(super) fn groups(
+    runs: &[Run],
+    keys: &[String],
+    settings: &[Settings],
+    rows: &[Row],
+) -> Vec<SeedGroup> {
+    let mut alike: BTreeMap<Vec<&str>, Vec<(u64, &Row)>> = BTreeMap::new();
+    for ((run, settings), row) in runs.iter().zip(settings).zip(rows) {
+        let others = keys.iter().zip(settings).filter(|(key, _)| *key != SEED);
+        let identity = others.map(|(_, setting)| setting.identity.as_str()).collect();
+        alike.entry(identity).or_default().push((run.recipe.seed, row));
+    }
+    let has_seeds = |members: &Vec<(u64, &Row)>| members.iter().any(|it| it.0 != members[0].0);
+    alike.into_values().filter(has_seeds).map(group).collect()
+}
+
+fn group(mut members: Vec<(u64, &Row)>) -> SeedGroup {
+    members.sort_by_key(|(_, row)| row.id);
+    // A repeated seed is no new sample, and would understate the spread.
+    let newest: BTreeMap<u64, &Row> =
+        members.iter().copied().filter(|(_, row)| row.complete).collect();
+    let mut samples: BTreeMap<&String, Vec<f64>> = BTreeMap::new();
+    for (name, measurement) in newest.values().flat_map(|row| &row.metrics) {
+        samples.entry(name).or_default().push(measurement.value);
+    }
+    let counted: BTreeSet<_> = newest.values().map(|row| row.id).collect();
+    let (jobs, left_out) =
+        members.iter().map(|(_, row)| row.id).partition(|id| counted.contains(id));
+    let mut values = members[0].1.values.clone();
+    values.shift_remove(SEED);
+    let metrics = samples.into_iter().map(|(name, values)| (name.clone(), spread(&values)));
+    SeedGroup { values, jobs, left_out, metrics: metrics.collect() }
+}
+
+fn spread(values: &[f64]) -> Spread {
+    let n = values.len();
+    let mean = values.iter().sum::<f64>() / n as f64;
+    let squares: f64 = values.iter().map(|value| (value - mean) * (value - mean)).sum();
+    Spread { n, mean, std: (n > 1).then(|| (squares / (n - 1) as f64).sqrt()) }
+}

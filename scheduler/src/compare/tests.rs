@@ -1,0 +1,166 @@
+//! Comparisons of runs that are made of recipes and curves.
+
+use std::collections::BTreeMap;
+
+use fleetune_shared::view::{JobPhase, JobView};
+use fleetune_shared::{
+    ArtifactFile, BestEvaluation, BlobHash, ByteSize, Estimate, Input, InputRole, JobId, ModelSpec,
+    Recipe, StepMetrics, Stop, TrainSummary, Weights,
+};
+use serde_json::{Value, json};
+
+use super::*;
+
+fn data(name: &str, contents: u8) -> Input {
+    let name = name.to_owned().try_into().unwrap();
+    let file = ArtifactFile { name, blob: BlobHash([contents; 32]), bytes: ByteSize(1) };
+    Input { role: InputRole::Data, file }
+}
+
+/// Returns a complete run with an evaluation every ten steps.
+fn run(id: u64, keys: Value, losses: &[f64]) -> Run {
+    let mut all = json!({"model_name_or_path": "m", "dataset_name": "d", "eval_dataset": "e"});
+    all.as_object_mut().unwrap().extend(serde_json::from_value::<BTreeMap<_, _>>(keys).unwrap());
+    let step = |(loss, step): (&f64, u64)| -> StepMetrics {
+        let step = json!({"step": 10 * step, "loss": 1.0, "grad_norm": 1.0, "learning_rate": 1.0,
+            "supervised_tokens": 1, "tokens_per_second": 1.0, "epoch": 1.0, "eval_loss": loss});
+        serde_json::from_value(step).unwrap()
+    };
+    let config = r#"{"model_type":"llama","hidden_size":64,"intermediate_size":160,
+        "num_hidden_layers":2,"num_attention_heads":4,"vocab_size":512,
+        "max_position_embeddings":512,"rms_norm_eps":1e-5}"#;
+    let job = json!({
+        "id": id, "name": "job", "kind": "train", "priority": 0, "sweep_keys": {},
+        "phase": "succeeded", "attempt": 1, "estimate": Estimate::default(), "submitted_ms": 0,
+        "summary": TrainSummary { steps: 10 * losses.len() as u64, ..TrainSummary::default() },
+        "recipe_json": "", "inputs": [data("0/0/d", 1), data("eval/0/e", 2)],
+        "model": ModelSpec::from_hf_config(config).unwrap(), "gpu_ms": 1_800_000,
+    });
+    Run {
+        job: serde_json::from_value(job).unwrap(),
+        recipe: Recipe::read(&all.to_string()).unwrap(),
+        evaluated_steps: losses.iter().zip(1..).map(step).collect(),
+        evaluations: Vec::new(),
+    }
+}
+
+fn compared(runs: &[Run]) -> Comparison {
+    compare(runs, &Order::default()).unwrap()
+}
+
+fn ids(comparison: &Comparison) -> Vec<u64> {
+    comparison.jobs.iter().map(|row| row.id.0).collect()
+}
+
+#[test]
+fn a_default_equals_the_default_written_out() {
+    let written = json!({"r": 8, "lora_alpha": 8, "seed": 42, "use_dora": false, "name": "other",
+        "save_total_limit": 2, "dataset_text_field": "text", "priority": 5, "max_grad_norm": 1});
+    assert_eq!(compared(&[run(1, json!({}), &[]), run(2, written, &[])]).keys, [""; 0]);
+
+    let other = json!({"r": 16, "use_dora": true, "max_grad_norm": 0.5, "max_samples": 9});
+    let found = compared(&[run(1, json!({}), &[]), run(2, other, &[])]);
+    let defaults = json!({"max_grad_norm": 1.0, "max_samples": null, "r": 8, "use_dora": false});
+    assert_eq!(json!(found.jobs[0].values), defaults);
+}
+
+#[test]
+fn files_differ_by_their_contents() {
+    let moved = run(2, json!({"dataset_name": "copy", "eval_dataset": "copy"}), &[]);
+    let same = compared(&[run(1, json!({}), &[]), moved]);
+    assert_eq!((same.keys.len(), same.warnings.len()), (0, 0));
+
+    let mut edited = run(2, json!({}), &[]);
+    edited.job.inputs[1] = data("eval/0/e", 3);
+    let found = compared(&[run(1, json!({}), &[]), edited]);
+    assert_eq!(found.keys, ["eval_dataset"]);
+    assert_ne!(found.jobs[0].values, found.jobs[1].values);
+    assert!(found.warnings[0].starts_with("the held-out data differ (job 1; job 2)"));
+}
+
+#[test]
+fn the_value_is_that_of_the_weights_in_the_result() {
+    let with_best = |id, keys| {
+        let mut run = run(id, keys, &[3.0, 1.0, 2.0]);
+        let best = BestEvaluation { step: 20, metric: "eval_loss".into(), value: 1.0 };
+        run.job.summary.as_mut().unwrap().best = Some(best);
+        run
+    };
+    let keeps = || json!({"load_best_model_at_end": true});
+    let stopped = |id, keys, weights| {
+        let mut run = with_best(id, keys);
+        run.job.stop = Some(Stop { weights, reason: String::new() });
+        run.job.summary.as_mut().unwrap().steps = 35;
+        run
+    };
+    let found = compared(&[
+        with_best(1, json!({})),
+        with_best(2, keeps()),
+        stopped(3, json!({}), Weights::Best),
+        stopped(4, keeps(), Weights::Latest),
+        run(5, json!({}), &[]),
+    ]);
+    assert_eq!(ids(&found), [2, 3, 1, 4, 5]);
+    let value = |row: &Row| (row.metrics["eval_loss"].value, row.metrics["eval_loss"].step);
+    let values: Vec<_> = found.jobs[..4].iter().map(value).collect();
+    assert_eq!(values, [(1.0, 20), (1.0, 20), (2.0, 30), (2.0, 30)]);
+    let row = &found.jobs[3];
+    assert_eq!((&*row.status, row.result_step, row.gpu_hours), ("stopped", Some(35), 0.5));
+    assert_eq!(row.metrics["eval_loss"].best_step, Some(20));
+}
+
+#[test]
+fn a_mean_has_one_complete_job_of_each_seed() {
+    let seeded = |id, seed: u64, loss| run(id, json!({"seed": seed}), &[loss]);
+    let mut pruned = seeded(5, 4, 9.0);
+    pruned.job.phase = JobPhase::Pruned;
+    let other = run(6, json!({"r": 4}), &[0.5]);
+    let runs =
+        [seeded(1, 1, 7.0), seeded(2, 1, 1.0), seeded(3, 2, 2.0), seeded(4, 3, 3.0), pruned, other];
+    let found = compared(&runs);
+    let [group] = &found.groups[..] else { panic!("{:?}", found.groups) };
+    assert_eq!(group.metrics["eval_loss"], Spread { n: 3, mean: 2.0, std: Some(1.0) });
+    assert_eq!(json!([group.values, group.left_out]), json!([{"r": 8}, [1, 5]]));
+
+    let drawn = |id| run(id, json!({"seed": id, "eval_dataset": null, "test_split_size": 4}), &[]);
+    assert!(compared(&[drawn(1), drawn(2)]).warnings[0].contains("draws its rows by `seed`"));
+}
+
+#[test]
+fn scores_of_different_data_have_different_columns() {
+    let evaluation = |name, contents, acc: f64| {
+        let results = [("acc".to_owned(), acc)].into();
+        let summary = Some(TrainSummary { results, ..TrainSummary::default() });
+        JobView { inputs: vec![data(name, contents)], summary, ..run(9, json!({}), &[]).job }
+    };
+    let mut runs = [run(1, json!({}), &[1.0]), run(2, json!({}), &[2.0])];
+    runs[0].evaluations = vec![evaluation("quiz", 5, 0.9), evaluation("quiz", 5, 0.25)];
+    runs[1].evaluations = vec![evaluation("copy", 5, 0.75)];
+    let by_acc = Order { metric: Some("acc".into()), sort: None };
+    let found = compare(&runs, &by_acc).unwrap();
+    assert_eq!((&*found.metric, ids(&found)), ("acc@quiz", vec![2, 1]));
+
+    runs[1].evaluations = vec![evaluation("quiz", 6, 0.75)];
+    let error = compare(&runs, &by_acc).unwrap_err().to_string();
+    assert!(error.contains("acc@quiz#050505, acc@quiz#060606"), "{error}");
+}
+
+#[test]
+fn rows_are_sorted_by_any_column() {
+    let runs = [run(1, json!({"r": 16}), &[1.0]), run(2, json!({"r": 4}), &[2.0])];
+    let by = |column: &str| compare(&runs, &Order { metric: None, sort: Some(column.into()) });
+    assert_eq!((ids(&by("r").unwrap()), ids(&by("loss").unwrap())), (vec![2, 1], vec![1, 2]));
+    assert!(by("seed").unwrap_err().to_string().ends_with("eval_loss, train_loss, r"));
+}
+
+#[test]
+fn csv_has_a_row_for_each_job() {
+    let mut runs = [run(1, json!({"r": 16}), &[-1.5]), run(2, json!({}), &[])];
+    runs[0].job.name = "=A1,\"".into();
+    let text = String::from_utf8(to_csv(&compared(&runs)).unwrap()).unwrap();
+    let mut reader = ::csv::Reader::from_reader(text.as_bytes());
+    let rows: Vec<BTreeMap<String, String>> = reader.deserialize().map(Result::unwrap).collect();
+    let cells = ["name", "r", "eval_loss", "eval_loss_best_step"].map(|name| &*rows[0][name]);
+    assert_eq!(cells, ["'=A1,\"", "16", "-1.5", "10"]);
+    assert_eq!((&*rows[1]["job"], &*rows[1]["eval_loss"]), (&*JobId(2).to_string(), ""));
+}
