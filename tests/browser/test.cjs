@@ -166,7 +166,7 @@ async function main() {
   await wait("the sweep", () => fleetune(["sweep", "show", sweep]).phase === "ended", 120);
   await wait("the first job", () => fleetune(["job", "show", String(done)]).phase === "succeeded", 60);
   await wait("the job with rewards", () => fleetune(["job", "show", String(rewarded)]).phase === "succeeded", 60);
-  const pages = { fleet: "/", jobs: "/jobs", "job-running": `/jobs/${long}`, "job-waiting": `/jobs/${waiting}`, "job-done": `/jobs/${done}`, sweeps: "/sweeps", sweep: `/sweeps/${sweep}`, adapters: "/results", "new-job": `/new?from=${done}`, "sign-in": "/sign-in" };
+  const pages = { fleet: "/", jobs: "/jobs", "job-running": `/jobs/${long}`, "job-waiting": `/jobs/${waiting}`, "job-done": `/jobs/${done}`, sweeps: "/sweeps", sweep: `/sweeps/${sweep}`, compare: `/compare?sweep=${sweep}`, adapters: "/results", "new-job": `/new?from=${done}`, "sign-in": "/sign-in" };
   if (!pictures) pages["job-rewards"] = `/jobs/${rewarded}`;
   const views = [[360, "light"], [768, "dark"], [1440, "light"], [1440, "dark"], [2560, "light"]];
   if (pictures) views.push([360, "dark"]);
@@ -205,6 +205,27 @@ async function main() {
   check("names are escaped", await text(page, "h1") === "<b>first</b>");
   const bytes = await page.evaluate(async () => (await (await fetch(document.querySelector("a[download]").href)).arrayBuffer()).byteLength);
   check("files can be downloaded", bytes > 100, `${bytes} bytes`);
+
+  // Three jobs are chosen and compared, and one of them is stopped meanwhile.
+  const day = [["=1+1", 3e-3, 40], ["<i>fast</i>", 1e-2, 40], ["endless", 1e-3, 200000]].map(([name, learning_rate, max_steps]) => submit(name, { learning_rate, max_steps, eval_steps: 10, save_steps: 10 }));
+  await page.goto(`${base}/jobs`);
+  for (const id of day) await (await page.waitForSelector(`.choose[value="${id}"]`)).click();
+  await Promise.all([page.waitForNavigation(), page.click("#compare")]);
+  const statuses = () => page.$$eval("#jobs .status", (cells) => cells.map((cell) => cell.textContent).sort().join());
+  await wait("three held-out curves", async () => (await page.$$("#overlay path.held")).length === 3 && await statuses() === "running,succeeded,succeeded", 120);
+  fleetune(["job", "stop", String(day[2]), "--wait"]);
+  await wait("the stopped job", async () => await statuses() === "stopped,succeeded,succeeded");
+  const strokes = await page.evaluate((ids) => ids.map((id) => $$(`#overlay path[data-id="${id}"]`).map((line) => getComputedStyle(line).stroke)), day);
+  check("each job has two curves of one colour", strokes.every((it) => it.length === 2 && it[0] === it[1]) && new Set(strokes.flat()).size === 3, strokes.join(" "));
+  const compared = fleetune(["compare", ...day.map(String)]), headings = await text(page, "#jobs thead");
+  const ranked = await page.$$eval("#jobs tbody tr", (rows) => rows.map((row) => `${row.dataset.id} ${row.querySelector("b").textContent}`).join());
+  check("the page has the table of the command", ranked === compared.jobs.map((job) => `${job.id} ${job.name}`).join() && compared.keys.join() === "learning_rate,max_steps" && compared.keys.every((key) => headings.includes(key)), ranked);
+  const training = () => page.$eval("#overlay path.training", (line) => line.getAttribute("d")), smoothed = await training();
+  await page.focus("#smoothing");
+  await page.keyboard.press("Home");
+  check("smoothing can be turned off", await training() !== smoothed);
+  const csv = await page.evaluate(async () => (await fetch($("#csv").href)).text());
+  check("the CSV file has no formula", csv.includes(`\r\n${day[0]},'=1+1,`) && csv.trim().split("\r\n").length === 4, csv.split("\r\n")[0]);
 
   // A job that learns from rewards shows them first, and its answers as text.
   await page.goto(`${base}/jobs/${rewarded}`);
@@ -280,6 +301,11 @@ async function main() {
   check("a viewer has no button for new jobs", await viewer.$('a[href="/new"]') === null);
   const refused = await viewer.evaluate(async (id) => (await fetch(`/api/jobs/${id}/cancel`, { method: "POST", headers: { "content-type": "application/json" }, body: "{}" })).status, long);
   check("a viewer cannot cancel", refused === 403, refused);
+  for (const where of ["/jobs", `/sweeps/${sweep}`]) {
+    await viewer.goto(base + where);
+    await viewer.waitForSelector("td.chooses");
+    check(`${where} offers a viewer no job of others`, await viewer.$('.choose, td a[href^="/jobs/"]') === null);
+  }
   expected = null;
   await page.goto(`${base}/jobs/${long}`);
   await (await page.waitForSelector("#cancel")).click();

@@ -79,6 +79,7 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
 
         "Fleet/ListJobs" | "Fleet/Queue" | "Fleet/GetJobs" | "Fleet/Overview" => read("list jobs"),
         "Fleet/WatchJobs" => read("watch jobs"),
+        "Fleet/Compare" => read("compare jobs"),
         "Fleet/Plan" => read("plan jobs"),
         "Fleet/Explain" => read("explain jobs").named(),
         "Fleet/GetJob" | "Fleet/Watch" | "Fleet/Metrics" | "Fleet/Logs" => READ_JOB,
@@ -117,6 +118,7 @@ pub(super) fn http(method: &Method, pattern: &str) -> Option<Rule> {
             | "/jobs/{id}"
             | "/sweeps"
             | "/sweeps/{name}"
+            | "/compare"
             | "/results"
             | "/new"
             | "/sign-in"
@@ -124,6 +126,7 @@ pub(super) fn http(method: &Method, pattern: &str) -> Option<Rule> {
             "/metrics" => read("read metrics"),
             "/api/fleet" | "/events/fleet" => read("see the fleet"),
             "/api/jobs" => read("list jobs"),
+            "/api/compare" | "/api/compare.csv" => read("compare jobs"),
             "/api/results" => read("list results"),
             "/v1/models" | "/v1/models/{*id}" | "/api/models" => read("list models"),
             "/api/whoami-v2" => read("log in"),

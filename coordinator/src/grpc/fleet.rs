@@ -216,6 +216,15 @@ impl fleet_server::Fleet for Fleet {
         Ok(Response::new(self.read(&caller, read).await?))
     }
 
+    async fn compare(
+        &self,
+        request: Request<v1::CompareRequest>,
+    ) -> Result<Response<v1::CompareReply>, Status> {
+        let (caller, request) = Caller::of(request)?;
+        let compare = move |views: &Views<'_>| super::compare::compare(views, request);
+        Ok(Response::new(self.read(&caller, compare).await??))
+    }
+
     async fn explain(
         &self,
         request: Request<v1::JobRequest>,

@@ -4,6 +4,7 @@
 mod access;
 mod agents;
 mod blobs;
+mod compare;
 mod fleet;
 mod hub;
 mod removal;

@@ -7,6 +7,7 @@
 //! Lines are stored unchanged, including terminal escape sequences. Programs that show them must
 //! escape them.
 
+mod evaluated;
 mod log_file;
 mod progress;
 mod samples;

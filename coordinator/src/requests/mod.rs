@@ -2,6 +2,7 @@
 //! page both call it.
 
 mod caller;
+pub(crate) mod comparison;
 mod identity;
 pub(crate) mod pipelines;
 mod public;

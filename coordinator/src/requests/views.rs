@@ -43,6 +43,11 @@ impl<'a> Views<'a> {
         Self { coordinator, caller, state, liveness: coordinator.sessions.liveness() }
     }
 
+    /// Returns the state, whose jobs the caller need not be allowed to read.
+    pub(super) fn state(&self) -> &State {
+        &self.state
+    }
+
     /// Returns whether a job exists and the caller may read it.
     pub(crate) fn can_read(&self, id: JobId) -> bool {
         self.state.job(id).is_some_and(|job| self.caller.can_read(job))

@@ -47,7 +47,7 @@ const ANSWER_TOKENS_MAX: u32 = 200;
 const LOG_LINES: usize = 300;
 
 /// Returns the name and role of the visitor.
-fn visitor(caller: &Caller) -> Value {
+pub(super) fn visitor(caller: &Caller) -> Value {
     let (name, role) = match caller.identity() {
         Identity::User { name, role } => (name.to_string(), *role),
         _ => (String::new(), Role::Admin),

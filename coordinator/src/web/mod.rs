@@ -10,6 +10,7 @@
 //! Every route needs a rule in `gate/routes.rs`. A browser keeps its token as a cookie.
 
 mod api;
+mod compare;
 mod events;
 mod metrics;
 mod pages;
@@ -53,6 +54,8 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/jobs/{id}", get(api::job))
         .route("/api/jobs/{id}/cancel", post(api::cancel))
         .route("/api/jobs/{id}/files/{*name}", get(api::file))
+        .route("/api/compare", get(compare::json))
+        .route("/api/compare.csv", get(compare::csv))
         .route("/api/plan", post(api::plan))
         .route("/api/sweeps", get(api::sweeps))
         .route("/api/sweeps/{name}", get(api::sweep).post(api::change_sweep))

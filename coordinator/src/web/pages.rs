@@ -11,12 +11,13 @@ use axum::routing::get;
 use super::Web;
 
 /// Paths of the pages, with their titles and scripts.
-const PAGES: [(&str, &str, &str); 8] = [
+const PAGES: [(&str, &str, &str); 9] = [
     ("/", "Fleet", "fleet.js"),
     ("/jobs", "Jobs", "jobs.js"),
     ("/jobs/{id}", "Job", "job.js"),
     ("/sweeps", "Sweeps", "sweeps.js"),
     ("/sweeps/{name}", "Sweep", "sweep.js"),
+    ("/compare", "Compare", "compare.js"),
     ("/results", "Adapters", "results.js"),
     ("/new", "New job", "new.js"),
     ("/sign-in", "Sign in", "sign-in.js"),
@@ -28,7 +29,7 @@ macro_rules! assets {
     };
 }
 
-const ASSETS: [(&str, &str); 13] = assets![
+const ASSETS: [(&str, &str); 15] = assets![
     "style.css",
     "icon.svg",
     "common.js",
@@ -39,6 +40,8 @@ const ASSETS: [(&str, &str); 13] = assets![
     "job.js",
     "sweeps.js",
     "sweep.js",
+    "choice.js",
+    "compare.js",
     "results.js",
     "new.js",
     "sign-in.js"
@@ -72,6 +75,7 @@ fn page(title: &str, script: &str) -> String {
 <link rel="stylesheet" href="{assets}/style.css">
 <script src="{assets}/common.js"></script>
 <script src="{assets}/charts.js" defer></script>
+<script src="{assets}/choice.js" defer></script>
 <script src="{assets}/answers.js" defer></script>
 <script src="{assets}/{script}" defer></script>
 <body>

@@ -8,6 +8,7 @@ mod access;
 mod blobs;
 mod blocking;
 mod chat;
+mod compare;
 mod download;
 mod error;
 #[cfg(test)]

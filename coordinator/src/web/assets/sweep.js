@@ -7,19 +7,21 @@ function draw({ sweep, ranked, jobs, curves }) {
   const rung = sweep.rungs.length - 1, last = (trial) => trial.results.at(-1);
   const order = ranked.map((index) => sweep.trials[index]), keys = [...new Set(sweep.trials.flatMap((trial) => Object.keys(trial.values)))].sort();
   const best = bestTrial(sweep);
-  const phase = (trial) => trial.excluded ? "excluded" : jobs.find((job) => job.id === trial.job)?.phase || "";
+  const byId = new Map(jobs.map((job) => [job.id, job])), jobOf = (trial) => byId.get(trial.job);
+  const phase = (trial) => trial.excluded ? "excluded" : jobOf(trial) ? phaseOf(jobOf(trial)) : "";
   const count = (wanted) => sweep.trials.filter((trial) => phase(trial) === wanted).length;
   const value = (trial) => last(trial) ? last(trial).value === null ? "diverged" : loss(last(trial).value) : "–";
   const action = (change, text) => html`<button data-change="${change}">${text}</button>`;
   fill("#main", html`<div class="head"><div><h1>${sweep.name}${best && `: best ${sweep.metric} ${value(best)}`}</h1>
-      <p class="muted">${best && `${Object.entries(best.values).map(([key, v]) => `${key} ${v}`).join(", ")}. `}${sweep.trials.length} of ${sweep.trials_max} trials by ${sweep.strategy}: ${["succeeded", "pruned", "running", "paused", "queued", "failed", "excluded"].filter(count).map((p) => `${count(p)} ${p}`).join(", ")}. ${number(sweep.gpu_ms / 3.6e6, 2)} GPU-hours. Ranked by ${sweep.metric}, ${sweep.goal === "maximize" ? "higher" : "lower"} is better.</p>${sweep.note && html`<p class="warn">${sweep.note}</p>`}</div>
+      <p class="muted">${best && `${Object.entries(best.values).map(([key, v]) => `${key} ${v}`).join(", ")}. `}${sweep.trials.length} of ${sweep.trials_max} trials by ${sweep.strategy}: ${["succeeded", "stopped", "pruned", "running", "stopping", "paused", "queued", "failed", "excluded"].filter(count).map((p) => `${count(p)} ${p}`).join(", ")}. ${number(sweep.gpu_ms / 3.6e6, 2)} GPU-hours. Ranked by ${sweep.metric}, ${sweep.goal === "maximize" ? "higher" : "lower"} is better.</p>${sweep.note && html`<p class="warn">${sweep.note}</p>`}</div>
       ${may() && ["running", "paused"].includes(sweep.phase) && html`<div class="actions">${sweep.phase === "running" ? action("pause", "Pause") : action("resume", "Resume")}<button class="danger" data-change="cancel">Cancel sweep</button></div>`}</div>
-    <div class="side even"><section aria-labelledby="trials"><div class="title"><h2 id="trials">Trials</h2></div><div class="scroll" tabindex="0" role="region" aria-label="Table of trials"><table class="dense"><thead><tr><th>Job</th><th class="n">${sweep.metric}</th>${rung > 0 && html`<th class="n">Seen</th>`}<th>Phase</th>${keys.map((key) => html`<th class="n">${key}</th>`)}</tr></thead>
-      <tbody>${order.map((trial) => html`<tr data-id="${trial.job}"><td>${trial.job ? html`<a href="/jobs/${trial.job}">${trial.job}</a>` : "–"}</td><td class="n">${trial === best ? html`<b>${value(trial)}</b>` : value(trial)}</td>${rung > 0 && html`<td class="n">${last(trial) ? percent(sweep.rungs[last(trial).rung]) : "–"}</td>`}<td class="nowrap" title="${trial.excluded}">${phase(trial)}</td>${keys.map((key) => html`<td class="n">${trial.values[key]}</td>`)}</tr>`)}</tbody></table></div></section>
+    <div class="side even"><section aria-labelledby="trials"><div class="title"><h2 id="trials">Trials</h2><span id="choice"></span></div><div class="scroll" tabindex="0" role="region" aria-label="Table of trials"><table class="dense"><thead><tr><th>Job</th><th class="n">${sweep.metric}</th>${rung > 0 && html`<th class="n">Seen</th>`}<th>Phase</th>${keys.map((key) => html`<th class="n">${key}</th>`)}</tr></thead>
+      <tbody>${order.map((trial) => html`<tr data-id="${trial.job}"><td class="chooses">${choiceBox(jobOf(trial))}${jobOf(trial) && !jobOf(trial).private ? html`<a href="/jobs/${trial.job}">${trial.job}</a>` : html`<span>${trial.job ?? "–"}</span>`}</td><td class="n">${trial === best ? html`<b>${value(trial)}</b>` : value(trial)}</td>${rung > 0 && html`<td class="n">${last(trial) ? percent(sweep.rungs[last(trial).rung]) : "–"}</td>`}<td class="nowrap" title="${trial.excluded}">${phase(trial)}</td>${keys.map((key) => html`<td class="n">${trial.values[key]}</td>`)}</tr>`)}</tbody></table></div></section>
     <div><section aria-labelledby="curves-title"><div class="title"><h2 id="curves-title">${sweep.metric} over steps</h2><span class="muted small">blue: the best quarter</span></div><div id="curves"></div></section>
       <section aria-labelledby="parallel-title"><div class="title"><h2 id="parallel-title">Parameters of each trial</h2></div><div id="parallel"></div></section>
       ${sweep.importance.length > 0 && html`<section aria-labelledby="importance-title"><div class="title"><h2 id="importance-title">Importance</h2><span class="muted small">for the best tenth of the trials</span></div>
         <table><thead class="hidden"><tr><th>Parameter</th><th>Share</th><th>Percent</th></tr></thead><tbody>${sweep.importance.map(([key, part]) => html`<tr><th scope="row" class="nowrap">${key}</th><td class="wide">${meter(part)}</td><td class="n">${percent(part)}</td></tr>`)}</tbody></table></section>`}</div></div>`);
+  drawChoice(jobs.some((job) => !job.private) && html`<a class="button" href="/compare?sweep=${encodeURIComponent(sweep.name)}">Compare all</a>`);
 
   const done = order.filter((trial) => !trial.excluded && last(trial) && last(trial).value !== null), good = new Set(done.slice(0, Math.ceil(done.length / 4)));
   const kind = (trial) => trial === best ? "best" : good.has(trial) ? "good" : "dim", upward = [...done].reverse();
@@ -47,10 +49,6 @@ function draw({ sweep, ranked, jobs, curves }) {
     if (button.dataset.change === "cancel") confirmed(`Cancel ${sweep.name}?`, "All its trials end now.", "Cancel sweep", change); else change();
   };
 }
-const mark = (e) => {
-  const id = e.target.closest("[data-id]")?.dataset.id;
-  for (const element of $$("[data-id]")) element.classList.toggle("on", id !== undefined && element.dataset.id === id);
-};
 let shownText = "";
 async function reload() {
   const data = await api(`/api/sweeps/${name}`), text = JSON.stringify([data.sweep.trials, data.sweep.phase, data.jobs.map((job) => job.phase)]);
@@ -60,7 +58,6 @@ async function reload() {
 }
 start("Sweeps", `/api/sweeps/${name}`, (data) => {
   draw(data);
-  $("#main").addEventListener("pointerover", mark);
-  $("#main").addEventListener("focusin", mark);
+  markOnHover($("#main"));
   if (["running", "paused"].includes(data.sweep.phase)) live("/events/fleet", { fleet: reload });
 });

@@ -1,5 +1,6 @@
 //! Access control on a coordinator with TLS and tokens.
 
+mod compare;
 mod endings;
 mod hub_api;
 mod routes;

@@ -59,6 +59,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Fleet/GetJobs", none(), USERS, false),
         ("Fleet/WatchJobs", none(), USERS, false),
         ("Fleet/Explain", first(), USERS, false),
+        ("Fleet/Compare", first(), READERS, false),
         ("Fleet/GetJob", first(), READERS, false),
         ("Fleet/Watch", first(), READERS, false),
         ("Fleet/Metrics", first(), READERS, false),
@@ -85,6 +86,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("GET /jobs/{id}", none(), ALL, false),
         ("GET /sweeps", none(), ALL, false),
         ("GET /sweeps/{name}", none(), ALL, false),
+        ("GET /compare", none(), ALL, false),
         ("GET /results", none(), ALL, false),
         ("GET /new", none(), ALL, false),
         ("GET /sign-in", none(), ALL, false),
@@ -95,6 +97,8 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("GET /api/fleet", none(), USERS, false),
         ("GET /events/fleet", none(), USERS, false),
         ("GET /api/jobs", none(), USERS, false),
+        ("GET /api/compare", none(), READERS, false),
+        ("GET /api/compare.csv", none(), READERS, false),
         ("GET /api/results", none(), USERS, false),
         ("GET /api/sweeps", none(), USERS, false),
         ("GET /api/sweeps/{name}", none(), USERS, false),
@@ -184,6 +188,7 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
         let route = route.replace("{owner}/{repo}", "jobs/1").replace("{revision}", "main");
         let route = route.replace("{*path}", "file");
         let route = if route.contains("/events/") { route + "?step=0&lines=0" } else { route };
+        let route = if route.contains("/api/compare") { route + "?jobs=1" } else { route };
         for (letter, sender) in ALL.chars().zip(&senders) {
             let before = rig.audit().len();
             let reply = sender.send(&route, &body, &[]).await;

@@ -1,0 +1,91 @@
+//! Comparison of the training jobs that a caller may read.
+
+use std::collections::BTreeSet;
+
+use fleetune_scheduler::compare::{Comparison, Order, Run, compare, name_jobs};
+use fleetune_scheduler::state::Refusal;
+use fleetune_shared::JobId;
+
+use super::views::Views;
+use crate::error::Error;
+
+/// Maximum number of jobs in a comparison.
+const JOBS_MAX: usize = 10_000;
+
+/// Jobs to compare, and their order.
+#[derive(Debug)]
+pub(crate) struct Request {
+    pub(crate) jobs: Vec<JobId>,
+    /// Sweeps whose trials are compared too.
+    pub(crate) sweeps: Vec<String>,
+    pub(crate) order: Order,
+}
+
+/// Returns the comparison, and the runs in it. Jobs of others and jobs that do not train are left
+/// out with a warning; it is an error if none remains.
+pub(crate) fn comparison(
+    views: &Views<'_>,
+    request: &Request,
+) -> Result<(Comparison, Vec<Run>), Error> {
+    let (ids, mut warnings) = select(views, request)?;
+    let (mut runs, mut private, mut others) = (Vec::new(), Vec::new(), Vec::new());
+    for id in ids {
+        let Some(job) = views.job(id) else {
+            views.state().job(id).ok_or(Refusal::UnknownJob(id))?;
+            private.push(id);
+            continue;
+        };
+        let Some(recipe) = views.state().job(id).and_then(|job| job.spec.recipe()) else {
+            others.push(id);
+            continue;
+        };
+        let evaluated_steps = (views.coordinator.journal.evaluated_steps(id))
+            .map_err(|error| Error::Unready(format!("reading the metrics of job {id}: {error}")))?;
+        let evaluations = job.evaluations.iter().filter_map(|id| views.job(*id)).collect();
+        runs.push(Run { job, recipe: recipe.clone(), evaluated_steps, evaluations });
+    }
+    if runs.is_empty() {
+        if let Some(id) = private.first() {
+            views.caller.require_read(views.state(), *id, "compare it")?;
+        }
+        return Err(Error::Invalid(match (&others[..], request.sweeps.first()) {
+            ([], Some(sweep)) => format!("sweep `{sweep}` has no jobs to compare yet"),
+            ([], None) => "no jobs to compare, expected jobs or a sweep".into(),
+            _ => format!("only training jobs can be compared, found {}", name_jobs(&others)),
+        }));
+    }
+    for (ids, why) in [
+        (private, "only owners and admins see recipes and results"),
+        (others, "only training jobs are compared"),
+    ] {
+        warnings.extend((!ids.is_empty()).then(|| format!("left out {}: {why}", name_jobs(&ids))));
+    }
+    let mut comparison =
+        compare(&runs, &request.order).map_err(|error| Error::Invalid(error.to_string()))?;
+    comparison.warnings.splice(..0, warnings);
+    Ok((comparison, runs))
+}
+
+/// Returns the requested jobs, and a warning for each sweep whose name a later one asked for too.
+fn select(views: &Views<'_>, request: &Request) -> Result<(BTreeSet<JobId>, Vec<String>), Error> {
+    let (mut ids, mut warnings) = (BTreeSet::from_iter(request.jobs.iter().copied()), Vec::new());
+    let state = views.state();
+    for name in BTreeSet::from_iter(&request.sweeps) {
+        let trials = state.in_sweep(name);
+        if trials.is_empty() && state.sweep(name).is_none() {
+            return Err(Refusal::UnknownSweep(name.clone()).into());
+        }
+        ids.extend(trials);
+        let later = (2..).map(|number| format!("{name}-{number}"));
+        if let Some(newest) = later.take_while(|name| state.sweep(name).is_some()).last() {
+            warnings.push(format!(
+                "`{name}` is the first sweep of that name; the newest is `{newest}`"
+            ));
+        }
+    }
+    if ids.len() > JOBS_MAX {
+        let message = format!("{} jobs to compare, expected at most {JOBS_MAX}", ids.len());
+        return Err(Error::Invalid(message));
+    }
+    Ok((ids, warnings))
+}

@@ -1,0 +1,95 @@
+//! Comparison of jobs for the page: its table, its curves and its CSV file.
+
+use std::collections::BTreeMap;
+
+use axum::extract::{Query, State};
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use fleetune_scheduler::compare::{Comparison, Order, Run, to_csv};
+use fleetune_shared::JobId;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::api::{POINTS_MAX, downsample, visitor};
+use super::{Web, WebError};
+use crate::error::Error;
+use crate::requests::comparison::{Request, comparison};
+use crate::requests::{Caller, Views, views};
+
+/// Number of jobs with curves, which is the number of the page's colours.
+const CURVES_MAX: usize = 8;
+
+#[derive(Deserialize)]
+pub(super) struct CompareQuery {
+    /// Numbers of jobs, separated by commas.
+    #[serde(default)]
+    jobs: String,
+    sweep: Option<String>,
+    metric: Option<String>,
+    sort: Option<String>,
+}
+
+impl TryFrom<CompareQuery> for Request {
+    type Error = Error;
+    fn try_from(query: CompareQuery) -> Result<Self, Error> {
+        let CompareQuery { jobs, sweep, metric, sort } = query;
+        let id = |text: &str| {
+            let invalid = || format!("`jobs` has `{text:.40}`, expected numbers such as 3,5,8");
+            text.trim().parse().map(JobId).map_err(|_| Error::Invalid(invalid()))
+        };
+        let jobs = jobs.split(',').filter(|text| !text.is_empty()).map(id);
+        let jobs = jobs.collect::<Result<_, _>>()?;
+        Ok(Self { jobs, sweeps: sweep.into_iter().collect(), order: Order { metric, sort } })
+    }
+}
+
+/// Returns the comparison, with the curves of its first jobs.
+pub(super) async fn json(
+    State(web): State<Web>,
+    Extension(caller): Extension<Caller>,
+    Query(query): Query<CompareQuery>,
+) -> Result<Json<Value>, WebError> {
+    let request = Request::try_from(query)?;
+    let read = move |views: &Views<'_>| -> Result<Value, Error> {
+        let (comparison, runs) = comparison(views, &request)?;
+        let first = comparison.jobs.iter().take(CURVES_MAX);
+        let first = first.filter_map(|row| runs.iter().find(|run| run.job.id == row.id));
+        let curves: Vec<Value> = first.map(|run| curves(views, run, &comparison)).collect();
+        Ok(json!({"comparison": comparison, "curves": curves, "visitor": visitor(views.caller)}))
+    };
+    Ok(Json(views::read(&web.coordinator, &caller, read).await??))
+}
+
+/// Returns the training steps of a run, and the held-out curves that the page draws.
+fn curves(views: &Views<'_>, run: &Run, comparison: &Comparison) -> Value {
+    let thinned = |curve: BTreeMap<u64, f64>| {
+        let points: Vec<(u64, f64)> = curve.into_iter().collect();
+        let parts = points.chunks(points.len().div_ceil(POINTS_MAX).max(1));
+        parts.filter_map(|part| part.last().copied()).collect::<Vec<_>>()
+    };
+    let drawn = ["eval_loss", "eval_reward", comparison.metric.as_str()];
+    let held_out: BTreeMap<_, _> = (run.held_out_curves().into_iter())
+        .filter(|(name, _)| drawn.contains(&name.as_str()))
+        .map(|(name, curve)| (name, thinned(curve)))
+        .collect();
+    let steps = downsample(&views.coordinator.journal.steps(run.job.id));
+    json!({"id": run.job.id, "steps": steps, "held_out": held_out})
+}
+
+/// Sends the table as a file.
+pub(super) async fn csv(
+    State(web): State<Web>,
+    Extension(caller): Extension<Caller>,
+    Query(query): Query<CompareQuery>,
+) -> Result<Response, WebError> {
+    let request = Request::try_from(query)?;
+    let read = move |views: &Views<'_>| -> Result<Vec<u8>, Error> {
+        to_csv(&comparison(views, &request)?.0).map_err(|error| Error::Internal(error.to_string()))
+    };
+    let headers = [
+        (header::CONTENT_TYPE, "text/csv; charset=utf-8"),
+        (header::CONTENT_DISPOSITION, "attachment; filename=\"comparison.csv\""),
+    ];
+    Ok((headers, views::read(&web.coordinator, &caller, read).await??).into_response())
+}
