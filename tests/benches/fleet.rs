@@ -3,8 +3,14 @@
 //! ```text
 //! cargo bench --workspace --bench fleet -- [--agents 200] [--jobs 10000] [--submitters 32]
 //!                                          [--sweep 50] [--idle 20] [--agents-in DIR] [--json]
+//! cargo bench --workspace --bench fleet -- --stored 50000
 //! ```
+//!
+//! With `--stored`, it times `fleetune jobs` and `fleetune compare` instead, and prints JSON.
 #![expect(clippy::print_stdout, reason = "a bench prints what it measured")]
+
+#[path = "fleet/lists.rs"]
+mod lists;
 
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
@@ -14,13 +20,17 @@ use fleetune_tests::rate::{Setup, measure};
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let (setup, json) = match read() {
+    let (setup, json, stored) = match read() {
         Ok(read) => read,
         Err(message) => {
             eprintln!("error: {message}");
             return ExitCode::from(2);
         }
     };
+    if let Some(jobs) = stored {
+        println!("{:#}", lists::measure(jobs));
+        return ExitCode::SUCCESS;
+    }
     let rate = measure(&setup).await;
     if json {
         println!("{:#}", rate.json());
@@ -30,7 +40,7 @@ async fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn read() -> Result<(Setup, bool), String> {
+fn read() -> Result<(Setup, bool, Option<usize>), String> {
     let mut setup = Setup {
         program: env!("CARGO_BIN_EXE_fleetune-under-test").into(),
         trainer: trainer(),
@@ -41,7 +51,7 @@ fn read() -> Result<(Setup, bool), String> {
         agents_in: None,
         idle: Duration::from_secs(20),
     };
-    let mut json = false;
+    let (mut json, mut stored) = (false, None);
     let mut args = std::env::args().skip(1);
     while let Some(flag) = args.next() {
         if flag == "--agents-in" {
@@ -59,13 +69,14 @@ fn read() -> Result<(Setup, bool), String> {
             "--submitters" => setup.submitters = number()?,
             "--sweep" => setup.sweep = number()?,
             "--idle" => setup.idle = Duration::from_secs(number()? as u64),
+            "--stored" => stored = Some(number()?.max(lists::FEW)),
             "--json" => json = true,
             // cargo passes this flag to every benchmark.
             "--bench" => {}
             _ => return Err(format!("unknown `{flag}`; see the top of tests/benches/fleet.rs")),
         }
     }
-    Ok((setup, json))
+    Ok((setup, json, stored))
 }
 
 /// Returns the stub trainer with the lowest start-up cost, or the usual one if that cannot be

@@ -41,6 +41,12 @@ impl Cpu {
     }
 }
 
+/// Returns the CPU time of a process so far.
+#[must_use]
+pub fn cpu_seconds(pid: u32) -> f64 {
+    Times::of(&pid.to_string()).own
+}
+
 /// CPU time of a process and of its ended children, in seconds.
 #[derive(Default)]
 struct Times {

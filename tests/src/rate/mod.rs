@@ -30,6 +30,7 @@ use tokio::task::JoinSet;
 
 use crate::Process;
 use machine::Cpu;
+pub use machine::cpu_seconds;
 pub use report::{Latency, Rate, Submissions};
 
 /// Number of simulated users, among whom the scheduler computes fair shares.
