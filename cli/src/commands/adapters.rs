@@ -72,7 +72,7 @@ impl Adapters {
             Action::Show { what } => {
                 let folder = Path::new(&what);
                 let gpu = match what.parse::<Selector>() {
-                    Ok(selector) if !folder.is_dir() => {
+                    Ok(selector) if !folder.is_dir() && !selector.is_name() => {
                         from_fleet(&context.client()?, selector, &context.output).await?
                     }
                     _ => from_disk(&fetch_adapter(context, folder).await?)?,

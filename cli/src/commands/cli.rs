@@ -130,7 +130,7 @@ mod tests {
             "export model --gguf m.gguf --type q9",
             "sweep show",
             "job show",
-            "job show x",
+            "job show 0",
             "job remove",
             "job remove --dry-run",
             "job remove --ended-before soon",

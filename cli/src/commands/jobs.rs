@@ -8,9 +8,10 @@ use fleetune_proto::Client;
 use fleetune_shared::view::{JobFilter, JobPhase, JobSummary};
 
 use super::length::Length;
+use super::sweep::sweep_name;
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::show_jobs;
+use crate::fleet::{matching_jobs, show_jobs};
 
 /// Lists running jobs, waiting jobs and the last ten that ended, newest first.
 #[derive(Debug, Args)]
@@ -20,6 +21,15 @@ pub(crate) struct Jobs {
     /// Only jobs in this phase; may be given several times
     #[arg(long, value_name = "PHASE")]
     phase: Vec<Phase>,
+    /// Only jobs of this user
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Only the trials of this sweep, or of the `last` one
+    #[arg(long, value_name = "NAME")]
+    sweep: Option<String>,
+    /// Only jobs with this name
+    #[arg(long)]
+    name: Option<String>,
     /// Show the list again after every change, until Ctrl-C
     #[arg(long, short)]
     watch: bool,
@@ -58,9 +68,16 @@ const ENDED_MAX: u32 = 10;
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
 impl Jobs {
-    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+    pub(crate) async fn run(mut self, context: &Context) -> Result<(), Failure> {
         let client = context.client()?;
+        if self.sweep.as_deref() == Some("last") {
+            self.sweep = Some(sweep_name(&client, "last", &context.output).await?);
+        }
         let (jobs, note) = self.list(&client, context).await?;
+        if let Some(sweep) = self.sweep.as_ref().filter(|_| jobs.is_empty()) {
+            // An unknown sweep is an error, not an empty list.
+            client.sweep(sweep).await?;
+        }
         show_jobs(&client, &jobs, &context.output).await?;
         if let Some(note) = note {
             context.output.note(&note);
@@ -88,7 +105,7 @@ impl Jobs {
     ) -> Result<(Vec<JobSummary>, Option<String>), Failure> {
         let (mut listed, mut left_out) = (BTreeMap::new(), Vec::new());
         for (what, filter) in self.groups(self.length.limit(context.output.mode)) {
-            let page = client.jobs(filter).await?;
+            let page = matching_jobs(client, filter).await?;
             left_out.push((page.total.saturating_sub(page.jobs.len() as u64), what));
             // A job whose phase changes between two requests is listed once, with its latest state.
             listed.extend(page.jobs.into_iter().map(|job| (job.id, job)));
@@ -106,9 +123,13 @@ impl Jobs {
         let part = |phases: &[JobPhase], limit| JobFilter {
             phases: phases.to_vec(),
             limit,
+            user: self.user.clone(),
+            sweep: self.sweep.clone(),
+            name: self.name.clone(),
             ..JobFilter::default()
         };
-        if !self.phase.is_empty() || self.length.all {
+        let is_selection = self.sweep.is_some() || self.name.is_some();
+        if !self.phase.is_empty() || self.length.all || is_selection {
             let phases: Vec<JobPhase> = self.phase.iter().map(|phase| (*phase).into()).collect();
             return vec![("", part(&phases, limit))];
         }
@@ -155,6 +176,9 @@ mod tests {
     fn unfinished_jobs_are_listed_first_by_default() {
         let jobs = |phase: &[Phase], all, limit| Jobs {
             watch: false,
+            user: None,
+            sweep: None,
+            name: None,
             length: Length { all, limit },
             phase: phase.to_vec(),
         };

@@ -8,6 +8,7 @@ mod bench;
 mod chat;
 mod cli;
 mod combine;
+mod compare;
 mod completions;
 mod coordinator;
 mod data;
@@ -93,6 +94,8 @@ pub(crate) enum Command {
     /// Show a job, print its log, cancel it, explain why it waits, or remove it
     #[command(subcommand)]
     Job(job::Job),
+    /// Compare jobs or the trials of a sweep: keys that differ, held-out metrics, GPU-hours
+    Compare(compare::Compare),
     /// List agents and their GPUs
     Agents(agents::Agents),
     /// Show the fleet live
@@ -197,6 +200,7 @@ pub(crate) fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Pipeline(verb) => block_on_to_the_end(Box::pin(verb.run(context))),
         Command::Jobs(verb) => block_on(verb.run(context)),
         Command::Job(verb) => block_on(verb.run(context)),
+        Command::Compare(verb) => block_on(verb.run(context)),
         Command::Agents(verb) => block_on(verb.run(context)),
         Command::Top(verb) => block_on_to_the_end(verb.run(context)),
         Command::Data(verb) => verb.run(context),

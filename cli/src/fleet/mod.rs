@@ -6,6 +6,7 @@ mod folders;
 mod follow;
 mod job_weights;
 mod links;
+mod listing;
 mod local;
 mod logins;
 mod pull;
@@ -21,6 +22,7 @@ pub(crate) use follow::{
 };
 pub(crate) use job_weights::{JobWeights, base_files, parse_weights, result_of};
 pub(crate) use links::{FolderLink, coordinator_folder, local_rosters};
+pub(crate) use listing::matching_jobs;
 pub(crate) use local::{LocalAgent, LocalCoordinator, init_logging, init_service, shutdown_signal};
 pub(crate) use logins::{Logins, Origin, RunningCoordinator, login_of, same_server};
 pub(crate) use pull::{best_job, pull};

@@ -1,4 +1,4 @@
-//! Selection of jobs: `7`, `3-5` or `last`.
+//! Selection of jobs: `7`, `3-5`, `last` or a name.
 
 use std::collections::{HashMap, HashSet};
 use std::str::FromStr;
@@ -7,16 +7,20 @@ use fleetune_proto::Client;
 use fleetune_shared::view::{JobFilter, JobSummary};
 use fleetune_shared::{JobId, StagePhase};
 
+use super::listing::matching_jobs;
 use super::user::own_user;
 use crate::Failure;
+use crate::output::{Mode, Output, sanitize_line};
 
 /// Selection of jobs on the command line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Selector {
     /// The newest job of the last submission: a job, a sweep or a pipeline.
     Last,
     /// The jobs from the first to the second number, both included.
     Range(u64, u64),
+    /// The newest job of the caller with this name.
+    Name(String),
 }
 
 impl FromStr for Selector {
@@ -25,9 +29,14 @@ impl FromStr for Selector {
         if text == "last" {
             return Ok(Self::Last);
         }
+        // A mistyped number or range is an error, not a name.
+        let is_numeric = text.chars().all(|c| c.is_ascii_digit() || "+-, ".contains(c));
+        if !is_numeric && text.chars().count() <= 100 && !text.chars().any(char::is_control) {
+            return Ok(Self::Name(text.to_owned()));
+        }
         let bad = || {
             format!(
-                "`{text}` names no job, expected a number such as 7, a range such as 3-5, or last"
+                "`{text}` names no job, expected a number such as 7, a range such as 3-5, last, or a name"
             )
         };
         let number = |digits: &str| match digits.parse::<u64>() {
@@ -49,10 +58,15 @@ impl FromStr for Selector {
 }
 
 impl Selector {
+    /// Returns whether it is a name, which could also be a path.
+    pub(crate) fn is_name(&self) -> bool {
+        matches!(self, Self::Name(_))
+    }
+
     /// Returns the numbers of the selected jobs. A single job need not exist. A range returns the
     /// jobs that exist.
-    pub(crate) async fn resolve(self, client: &Client) -> Result<Vec<JobId>, Failure> {
-        match self {
+    pub(crate) async fn resolve(&self, client: &Client) -> Result<Vec<JobId>, Failure> {
+        match *self {
             Self::Range(from, to) if from == to => Ok(vec![JobId(from)]),
             Self::Range(from, to) => {
                 let filter = JobFilter {
@@ -74,6 +88,7 @@ impl Selector {
                 Ok(found)
             }
             Self::Last => Ok(vec![last(client, |_| true).await?.id]),
+            Self::Name(ref name) => Ok(vec![named(client, name).await?]),
         }
     }
 
@@ -109,15 +124,15 @@ impl Selector {
 
     /// Returns the job that the name of a model or adapter selects. Only trainings and merges count
     /// as the last one.
-    pub(crate) async fn resolve_model(self, client: &Client) -> Result<JobId, Failure> {
+    pub(crate) async fn resolve_model(&self, client: &Client) -> Result<JobId, Failure> {
         match self {
             Self::Last => Ok(last(client, |job| matches!(&*job.kind, "train" | "merge")).await?.id),
-            Self::Range(..) => self.resolve_one(client).await,
+            Self::Range(..) | Self::Name(_) => self.resolve_one(client).await,
         }
     }
 
     /// Returns the number of the selected job. Fails if several are selected.
-    pub(crate) async fn resolve_one(self, client: &Client) -> Result<JobId, Failure> {
+    pub(crate) async fn resolve_one(&self, client: &Client) -> Result<JobId, Failure> {
         let jobs = self.resolve(client).await?;
         match jobs.as_slice() {
             [one] => Ok(*one),
@@ -127,6 +142,32 @@ impl Selector {
             }
         }
     }
+}
+
+/// Returns the caller's newest job with a name, and prints a note if there are several.
+async fn named(client: &Client, name: &str) -> Result<JobId, Failure> {
+    let filter = JobFilter {
+        name: Some(name.to_owned()),
+        // Without logins, the coordinator does not know the caller.
+        user: (!client.is_identified()).then(own_user),
+        own: true,
+        limit: Some(2),
+        ..JobFilter::default()
+    };
+    let jobs = matching_jobs(client, filter).await?.jobs;
+    let newest = jobs.first().ok_or_else(|| {
+        Failure::new("not_found", format!("no job of yours is named `{name}`"))
+            .hint("`fleetune jobs --all` lists jobs; name one of another user by its number")
+    })?;
+    if jobs.len() > 1 {
+        let note = format!(
+            "several jobs are named `{name}`; this is the newest, job {} (`fleetune jobs --name` \
+             lists them)",
+            newest.id
+        );
+        Output::new(Mode::Table).note(&sanitize_line(&note));
+    }
+    Ok(newest.id)
 }
 
 /// Returns the job for [`Selector::Last`] among those that `counts` accepts. It need not have the
@@ -180,11 +221,14 @@ mod tests {
         assert_eq!("7".parse(), Ok(Selector::Range(7, 7)));
         assert_eq!("3-5".parse(), Ok(Selector::Range(3, 5)));
         assert_eq!("last".parse(), Ok(Selector::Last));
+        assert_eq!("lr-1e-4".parse(), Ok(Selector::Name("lr-1e-4".into())));
     }
 
     #[test]
     fn invalid_selector_error_lists_valid_forms() {
-        for bad in ["", "x", "-3", "3-", "0", "+7", "1-2-3", "99999999999999999999", "1-99999"] {
+        for bad in
+            ["", "a\nb", "3,4", "-3", "3-", "0", "+7", "1-2-3", "99999999999999999999", "1-99999"]
+        {
             assert!(bad.parse::<Selector>().is_err(), "{bad}");
         }
         assert_eq!("5-3".parse::<Selector>().unwrap_err(), "`5-3` is empty, did you mean 3-5?");

@@ -6,6 +6,7 @@ mod agents;
 mod answers;
 mod bar;
 mod bench;
+mod compare;
 mod estimate;
 mod explanation;
 mod history;

@@ -128,6 +128,13 @@ impl Table {
         self.shown().last().is_some_and(|last| last + 1 == self.columns.len())
     }
 
+    /// Returns the headings of the columns that do not fit the width.
+    pub(crate) fn omitted(&self) -> Vec<String> {
+        let shown = self.shown();
+        let omitted = self.columns.iter().enumerate().filter(|(i, _)| !shown.contains(i));
+        omitted.map(|(_, column)| column.name.clone()).collect()
+    }
+
     /// Returns the columns that fit the width.
     fn shown(&self) -> Vec<usize> {
         let mut shown: Vec<usize> = (0..self.columns.len()).collect();

@@ -1,0 +1,263 @@
+//! `fleetune compare`: one line per job, then one per group of seeds.
+
+use fleetune_scheduler::compare::{Comparison, Metric, MetricSource, Row, SeedGroup};
+use fleetune_shared::recipe::SweepGoal;
+use fleetune_shared::{Device, JobId};
+use serde_json::{Map, Value, json};
+
+use super::phase::phase_colour;
+use super::table::Field;
+use super::text::wrapped;
+use super::{Colour, Show, Style, Table, sanitize_line, shortened};
+
+/// Maximum length of a recipe's value in a cell.
+const VALUE_CHARS_MAX: usize = 28;
+/// Maximum number of groups of seeds in a table.
+const GROUPS_MAX: usize = 50;
+const MISSING: &str = "–";
+
+/// Heading in the form that [`Table::new`] takes, and the cells below it.
+type Column = (String, Vec<Field>);
+
+impl Show for Comparison {
+    fn table(&self, style: Style) -> String {
+        let (mut text, omitted) = jobs(self, style);
+        if !self.groups.is_empty() {
+            text = format!("{text}\n\n{}", groups(self, style));
+        }
+        let width = style.width.map_or(usize::MAX, usize::from);
+        let notes = notes(self, &omitted);
+        let lines = notes.iter().flat_map(|note| wrapped(&sanitize_line(note), width));
+        let lines: Vec<String> = lines.map(|line| style.paint(Colour::Quiet, &line)).collect();
+        format!("{text}\n\n{}", lines.join("\n"))
+    }
+
+    fn json(&self) -> Value {
+        json!(self)
+    }
+
+    fn quiet(&self) -> String {
+        self.jobs.iter().map(|row| row.id.to_string()).collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// Returns the table of jobs, and the columns for which the terminal is too narrow.
+fn jobs(comparison: &Comparison, style: Style) -> (String, Vec<String>) {
+    let rows = &comparison.jobs;
+    let column = |heading: &str, cell: &dyn Fn(&Row) -> Field| -> Column {
+        (sanitize_line(heading), rows.iter().map(cell).collect())
+    };
+    let mut first = vec![
+        column("job", &|row| row.id.to_string().into()),
+        column("status", &|row| match row.status.as_str() {
+            "stopped" => Field::new("stopped", Colour::Waiting),
+            status => Field::new(sanitize_line(status), phase_colour(row.phase)),
+        }),
+    ];
+    let mut rest = Vec::new();
+    for (index, metric) in comparison.metrics.iter().enumerate() {
+        let (columns, mark) = if index == 0 { (&mut first, ">") } else { (&mut rest, "?>") };
+        columns.push(column(&format!("{mark}{}", metric.name), &|row| value(row, metric).into()));
+    }
+    if comparison.metrics.first().is_some_and(|metric| metric.source == MetricSource::HeldOut) {
+        first.push(column("?best@step", &|row| best(row, &comparison.metric).into()));
+    }
+    let hours = if is_on_cpus(comparison) { "?>cpu-h" } else { "?>gpu-h" };
+    first.push(column("?>steps", &|row| steps(row).into()));
+    first.push(column(hours, &|row| {
+        let is_marked = row.device == Some(Device::Cpu) && !is_on_cpus(comparison);
+        let digits = if row.gpu_hours < 0.1 { 4 } else { 2 };
+        format!("{}{:.digits$}", if is_marked { "CPU " } else { "" }, row.gpu_hours).into()
+    }));
+    if rows.iter().any(|row| row.name != rows[0].name) {
+        rest.insert(0, column("?name", &|row| shortened(&sanitize_line(&row.name), 28).into()));
+    }
+    let values: Vec<_> = rows.iter().map(|row| &row.values).collect();
+    fitted(style, &first, &values, &rest)
+}
+
+fn groups(comparison: &Comparison, style: Style) -> String {
+    let groups = &comparison.groups[..comparison.groups.len().min(GROUPS_MAX)];
+    let column = |heading: &str, cell: &dyn Fn(&SeedGroup) -> String| -> Column {
+        (sanitize_line(heading), groups.iter().map(|group| cell(group).into()).collect())
+    };
+    let ids = |ids: &[JobId]| match ids {
+        [] => MISSING.to_owned(),
+        ids => shortened(&ids.iter().map(JobId::to_string).collect::<Vec<_>>().join(","), 16),
+    };
+    let mean = |group: &SeedGroup, name: &str| match group.metrics.get(name) {
+        Some(spread) => {
+            let std = spread.std.map_or(MISSING.to_owned(), |std| format!("{std:.4}"));
+            let is_partial = name != comparison.metric && spread.n != group.jobs.len();
+            let n = if is_partial { format!(" (n={})", spread.n) } else { String::new() };
+            format!("{:.4} ± {std}{n}", spread.mean)
+        }
+        None => MISSING.to_owned(),
+    };
+    let metric = &comparison.metric;
+    let mut first = vec![
+        column("seeds of jobs", &|group| ids(&group.jobs)),
+        column(">n", &|group| group.metrics.get(metric).map_or(0, |it| it.n).to_string()),
+        column(&format!("{metric} ± sd"), &|group| mean(group, metric)),
+    ];
+    if groups.iter().any(|group| !group.left_out.is_empty()) {
+        first.push(column("left out", &|group| ids(&group.left_out)));
+    }
+    let other =
+        |it: &Metric| column(&format!("?{} ± sd", it.name), &|group| mean(group, &it.name));
+    let rest: Vec<Column> = comparison.metrics.iter().skip(1).map(other).collect();
+    let values: Vec<_> = groups.iter().map(|group| &group.values).collect();
+    fitted(style, &first, &values, &rest).0
+}
+
+/// Returns a table with a column for each key between `first` and `rest`, and the omitted columns.
+/// If `first` and the keys do not fit, all keys share the last column, which wraps.
+fn fitted(
+    style: Style,
+    first: &[Column],
+    values: &[&Map<String, Value>],
+    rest: &[Column],
+) -> (String, Vec<String>) {
+    let key_column = |key: &String| -> Column {
+        let cells = values.iter().map(|row| row.get(key).map(text).unwrap_or_default().into());
+        (format!("?{}", sanitize_line(key)), cells.collect())
+    };
+    let keys: Vec<Column> =
+        values.iter().take(1).flat_map(|row| row.keys()).map(key_column).collect();
+    let mut table = table_of(style, &[first, &keys, rest].concat());
+    if table.omitted().len() > rest.len() && !keys.is_empty() {
+        let pairs = |row: &&Map<String, Value>| {
+            let pair =
+                |(key, value): (&String, &Value)| format!("{}={}", sanitize_line(key), text(value));
+            Field::from(row.iter().map(pair).collect::<Vec<_>>().join(" "))
+        };
+        let keys = [("keys".to_owned(), values.iter().map(pairs).collect())];
+        table = table_of(style, &[first, rest, &keys].concat());
+    }
+    (table.text("no jobs"), table.omitted())
+}
+
+fn table_of(style: Style, columns: &[Column]) -> Table {
+    let headings: Vec<&str> = columns.iter().map(|(heading, _)| heading.as_str()).collect();
+    let mut table = Table::new(style, &headings);
+    for index in 0..columns[0].1.len() {
+        table.row_of(columns.iter().map(|(_, cells)| cells[index].clone()).collect());
+    }
+    table
+}
+
+/// Formats a recipe's value. A long text keeps its end, where paths differ.
+fn text(value: &Value) -> String {
+    let text = match value {
+        Value::Null => return MISSING.to_owned(),
+        Value::String(text) => sanitize_line(text),
+        Value::Number(number) if number.is_f64() => return float(number.as_f64().unwrap_or(0.0)),
+        other => sanitize_line(&other.to_string()),
+    };
+    match text.chars().count().saturating_sub(VALUE_CHARS_MAX) {
+        0 => text,
+        excess => format!("…{}", text.chars().skip(excess + 1).collect::<String>()),
+    }
+}
+
+/// Formats a number with at most four significant digits.
+fn float(number: f64) -> String {
+    let rounded: f64 = format!("{number:.3e}").parse().unwrap_or(number);
+    if rounded != 0.0 && rounded.abs() < 0.01 {
+        format!("{rounded:e}")
+    } else {
+        rounded.to_string()
+    }
+}
+
+/// Returns whether a held-out value was measured before the step of the job's weights.
+fn is_earlier(row: &Row, metric: &Metric) -> bool {
+    let is_earlier =
+        row.metrics.get(&metric.name).is_some_and(|it| Some(it.step) < row.result_step);
+    is_earlier && metric.source == MetricSource::HeldOut
+}
+
+fn value(row: &Row, metric: &Metric) -> String {
+    let mark = if is_earlier(row, metric) { "*" } else { "" };
+    row.metrics.get(&metric.name).map_or(MISSING.to_owned(), |it| format!("{mark}{:.4}", it.value))
+}
+
+fn best(row: &Row, metric: &str) -> String {
+    let best = row.metrics.get(metric).and_then(|it| it.best.zip(it.best_step));
+    best.map_or(MISSING.to_owned(), |(value, step)| format!("{value:.4}@{step}"))
+}
+
+fn steps(row: &Row) -> String {
+    match (row.steps, row.steps_total) {
+        (Some(done), Some(total)) if done != total => format!("{done}/{total}"),
+        (Some(done), _) => done.to_string(),
+        (None, _) => MISSING.to_owned(),
+    }
+}
+
+/// Returns whether all jobs that have started ran on CPUs.
+fn is_on_cpus(comparison: &Comparison) -> bool {
+    let mut devices = comparison.jobs.iter().filter_map(|row| row.device).peekable();
+    devices.peek().is_some() && devices.all(|device| device == Device::Cpu)
+}
+
+fn notes(comparison: &Comparison, omitted: &[String]) -> Vec<String> {
+    let Comparison { metric, goal, metrics, jobs, groups, keys, .. } = comparison;
+    let better = if *goal == SweepGoal::Maximize { "higher" } else { "lower" };
+    let mut notes = vec![format!("{metric}: {better} is better")];
+    let mut note = |applies: bool, text: &str| notes.extend(applies.then(|| text.to_owned()));
+    note(jobs.len() > 1 && keys.is_empty(), "the recipes and their files do not differ");
+    note(
+        jobs.iter().any(|row| metrics.iter().any(|metric| is_earlier(row, metric))),
+        "* measured at an earlier step than that of the job's weights",
+    );
+    note(
+        groups.iter().any(|group| !group.left_out.is_empty()),
+        "a mean has only the newest complete job of each seed",
+    );
+    note(groups.len() > GROUPS_MAX, "`--output json` and `--csv` have more groups of seeds");
+    note(jobs.iter().any(|row| row.device == Some(Device::Cpu)), "a CPU stood in for a GPU");
+    let names = omitted.join(", ").to_lowercase();
+    note(!omitted.is_empty(), &format!("no room for {names}; `--csv` has every column"));
+    notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn comparison(values: &Value) -> Comparison {
+        let row = |id: u64, status: &str, value: f64, steps: u64| {
+            json!({"id": id, "name": "tone", "user": "", "phase": "succeeded", "status": status,
+                "complete": true, "steps": steps, "steps_total": 120, "result_step": steps,
+                "gpu_hours": 1.5, "device": if id == 1 { "cpu" } else { "cuda" }, "values": values,
+                "metrics": {"eval_loss": {"value": value, "step": steps / 20 * 20, "best": 1.0,
+                    "best_step": 40}}})
+        };
+        let metric = json!({"name": "eval_loss", "goal": "minimize", "source": "held_out"});
+        let keys: Vec<_> = values.as_object().unwrap().keys().collect();
+        let jobs = [row(2, "stopped", 1.25, 45), row(1, "succeeded", 1.5, 120)];
+        serde_json::from_value(json!({"metric": "eval_loss", "goal": "minimize", "keys": keys,
+            "metrics": [metric], "jobs": jobs, "groups": [], "warnings": []}))
+        .unwrap()
+    }
+
+    #[test]
+    fn every_key_is_visible_at_80_columns() {
+        let style = Style { colour: false, width: Some(80) };
+        let few = comparison(&json!({"learning_rate": 0.000_316_227, "r": 8})).table(style);
+        let words: Vec<_> = few.lines().nth(1).unwrap().split_whitespace().collect();
+        assert_eq!(
+            words,
+            ["2", "stopped", "*1.2500", "1.0000@40", "45/120", "1.50", "3.162e-4", "8"]
+        );
+        assert!(few.contains("CPU 1.50"), "{few}");
+
+        let many = json!({"learning_rate": 0.01, "lr_scheduler_type": "cosine", "optim": "\u{1b}"});
+        let many = comparison(&many).table(style);
+        for pair in ["learning_rate=0.01", "lr_scheduler_type=cosine", "optim=\\u{1b}"] {
+            assert!(many.contains(pair), "{many}");
+        }
+        assert!(many.lines().all(|line| line.chars().count() <= 80), "{many}");
+    }
+}
