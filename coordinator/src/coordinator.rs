@@ -186,10 +186,11 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Encodes a succeeded job for its result file, which makes the result available even without
-    /// the database.
+    /// Encodes a job that has ended with a result or a checkpoint for its result file, which makes
+    /// them available even without the database.
     pub(crate) fn result_record(&self, id: JobId) -> Option<Vec<u8>> {
-        let has_result = |job: &&Job| matches!(job.phase, Phase::Succeeded { .. });
+        let has_result =
+            |job: &&Job| job.keeps_checkpoint || matches!(job.phase, Phase::Succeeded { .. });
         self.state(|state| serde_json::to_vec(state.job(id).filter(has_result)?).ok())
     }
 

@@ -3,7 +3,7 @@
 //! ```text
 //!   raft/                 the database: all jobs, and the blobs that they need
 //!   cluster.json          id of the database, and how far it had progressed
-//!   jobs/7.result.json    job 7 after it succeeded, to find its result without the database
+//!   jobs/7.result.json    job 7 after its end, to find its result or checkpoint without the database
 //!   set-aside/<cluster>/  blobs and logs of a lost database that no result needs
 //! ```
 //!

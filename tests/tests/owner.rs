@@ -3,6 +3,8 @@
 //! The agent `desk` is a workstation that its owner uses. The agent `rack` has another GPU and
 //! takes over the job.
 
+#[path = "owner/control.rs"]
+mod control;
 #[path = "owner/rewards.rs"]
 mod rewards;
 

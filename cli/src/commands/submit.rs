@@ -23,7 +23,7 @@ use crate::output::{
     Colour, EstimateReport, ExplanationReport, JobCard, Mode, Show, Style, Table, sanitize,
     sanitize_line,
 };
-use crate::recipe::{InputFile, RecipeOnDisk, ResolvedRecipe, SetArgs, upload};
+use crate::recipe::{InputFile, RecipeOnDisk, ResolvedRecipe, SetArgs, resuming, upload};
 
 /// Submits a recipe to the fleet. Uploads the model and data that the coordinator does not have.
 #[derive(Debug, Args)]
@@ -60,7 +60,7 @@ pub(crate) struct Submit {
     /// Run only on an agent with this label; may be given several times
     #[arg(long = "label", value_name = "WORD")]
     labels: Vec<String>,
-    /// Start from the last checkpoint of this job, which learned from rewards and failed
+    /// Start from the last checkpoint of this job, which was stopped, cancelled or pruned, or failed
     #[arg(long, value_name = "JOB")]
     resume: Option<Selector>,
 }
@@ -79,12 +79,14 @@ impl Submit {
             disk.file.labels = Some(self.labels);
         }
         let had_sweep = disk.file.sweep.is_some();
-        let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
-        let online = planned.recipe.objective.online();
-        // An earlier coordinator would ignore the option.
-        if self.resume.is_some() && online.is_none() {
-            return Err(Failure::usage("--resume is for the tasks grpo, rloo, online_dpo and ppo"));
+        let mut planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
+        let mut resume = None;
+        if let Some(job) = &self.resume {
+            let client = context.client()?;
+            let job = client.job(job.resolve_one(&client).await?).await?;
+            (planned, resume) = (resuming(planned, &job)?, Some(job.id));
         }
+        let online = planned.recipe.objective.online();
         // The coordinator decides the data type. This is what it is expected to decide.
         let device = match context.client() {
             Ok(client) if !planned.recipe.file().names_dtype() => {
@@ -110,10 +112,6 @@ impl Submit {
                 .note("the recipe's `sweep` is left out; `fleetune sweep` sends every combination");
         }
         let client = context.client()?;
-        let resume = match &self.resume {
-            Some(job) => Some(job.resolve_one(&client).await?),
-            None => None,
-        };
         let submitted = with_uploads(&client, async |client| {
             let inputs = upload(client, &files, &mut HashMap::new(), output).await?;
             let mut spec = JobSpec { sweep_keys: changes.listed(), ..planned.job(inputs)? };
@@ -148,6 +146,7 @@ pub(super) fn require_success(job: &JobView) -> Result<(), Failure> {
     match job.phase {
         JobPhase::Succeeded => Ok(()),
         JobPhase::Cancelled => Err(Failure::new("cancelled", format!("job {id} was cancelled"))),
+        JobPhase::Pruned => Err(Failure::new("cancelled", format!("job {id} was pruned"))),
         _ => {
             let why = job.failure.as_ref().map_or("it did not succeed", |f| f.message.as_str());
             Err(Failure::new("job_failed", format!("job {id} failed: {}", sanitize(why)))

@@ -29,7 +29,7 @@ pub(crate) use pull::{best_job, pull};
 pub(crate) use pulled_folder::{PullRecord, PulledFolder};
 pub(crate) use selector::Selector;
 pub(crate) use submission::{
-    fleet_device, note_empty_fleet, note_missing_permission, submit, submit_resuming,
+    Submitted, fleet_device, note_empty_fleet, note_missing_permission, submit, submit_resuming,
     upload_and_submit, with_uploads, with_user,
 };
 pub(crate) use user::own_user;

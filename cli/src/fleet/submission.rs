@@ -15,6 +15,7 @@ use crate::output::{Output, Refusals, Show, Style, sanitize_line};
 use super::user::own_user;
 
 /// Result of a submission.
+#[derive(Default)]
 pub(crate) struct Submitted {
     pub(crate) accepted: Vec<(JobId, String)>,
     pub(crate) refused: Vec<(String, Explanation)>,
@@ -103,13 +104,13 @@ pub(crate) async fn submit_resuming(
 ) -> Result<Submitted, Failure> {
     let request = RequestId(uuid::Uuid::new_v4().to_string());
     let specs: Vec<_> = specs.iter().map(|spec| with_user(client, spec)).collect();
-    let outcomes = client.submit_resuming(&request, &specs, resume).await?;
-    let mut submitted = Submitted { accepted: Vec::new(), refused: Vec::new() };
+    let outcomes = match resume {
+        Some(job) => vec![client.resume(&request, job, specs.first()).await?],
+        None => client.submit(&request, &specs).await?,
+    };
+    let mut submitted = Submitted::default();
     for (spec, outcome) in specs.iter().zip(outcomes) {
-        match outcome {
-            Outcome::Accepted(id) => submitted.accepted.push((id, spec.name.clone())),
-            Outcome::Refused(why) => submitted.refused.push((spec.name.clone(), *why)),
-        }
+        submitted.add(&spec.name, outcome);
     }
     Ok(submitted)
 }
@@ -129,6 +130,14 @@ pub(crate) async fn note_missing_permission(client: &Client, job: JobId, output:
 }
 
 impl Submitted {
+    /// Adds the outcome of the job with this name.
+    pub(crate) fn add(&mut self, name: &str, outcome: Outcome) {
+        match outcome {
+            Outcome::Accepted(id) => self.accepted.push((id, name.to_owned())),
+            Outcome::Refused(why) => self.refused.push((name.to_owned(), *why)),
+        }
+    }
+
     pub(crate) fn ids(&self) -> Vec<JobId> {
         self.accepted.iter().map(|(id, _)| *id).collect()
     }

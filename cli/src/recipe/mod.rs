@@ -16,6 +16,7 @@ mod inputs;
 mod known_hashes;
 mod names;
 mod resolved;
+mod resume;
 mod reward_models;
 mod text;
 
@@ -30,5 +31,6 @@ pub(crate) use names::{
     result_folder, split_choice,
 };
 pub(crate) use resolved::ResolvedRecipe;
+pub(crate) use resume::resuming;
 pub(crate) use reward_models::{AS_ADAPTER, ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};
 pub(crate) use text::RecipeText;

@@ -1,5 +1,6 @@
 //! Databases and requests of earlier releases.
 
+mod checkpoint;
 mod migration;
 
 use fleetune_proto::v1;
@@ -7,6 +8,7 @@ use fleetune_scheduler::state::Agent;
 use fleetune_shared::view::{JobFilter, JobPhase, JobView};
 use fleetune_shared::{ByteSize, JobSpec, Work};
 
+pub(crate) use checkpoint::CheckpointState;
 pub(crate) use migration::{MigrationError, finish_migration, migrate};
 
 use crate::requests::Views;

@@ -9,6 +9,7 @@
 //! All changes during one planning round are handled by the next one.
 
 mod effects;
+mod stops;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -171,6 +172,7 @@ impl Dispatcher {
             return;
         }
         sessions.expire(clock, lease_ms);
+        self.end_stopped_jobs(now_ms).await;
         self.propose(&coordinator.state(|state| pipeline::decide(state, now_ms))).await;
         self.propose(&coordinator.state(|state| sweep::decide(state, now_ms))).await;
         self.notifier.check_sweeps(&coordinator);
@@ -192,6 +194,18 @@ impl Dispatcher {
             }
         }
         self.propose(&commands).await;
+    }
+
+    /// Gives results to the stopped jobs whose attempts have ended.
+    async fn end_stopped_jobs(&self, now_ms: u64) {
+        if self.coordinator.state(|state| state.awaiting_stop_result().next().is_none()) {
+            return;
+        }
+        let coordinator = Arc::clone(&self.coordinator);
+        match tokio::task::spawn_blocking(move || stops::ends(&coordinator, now_ms)).await {
+            Ok(commands) => self.propose(&commands).await,
+            Err(error) => tracing::error!(%error, "stopped jobs got no result"),
+        }
     }
 
     /// Ends the servers that are idle or in the way of other jobs.

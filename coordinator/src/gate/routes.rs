@@ -51,6 +51,8 @@ impl Rule {
 
 const SUBMIT: Rule = change(Submitter, "submit", "submit jobs");
 const CANCEL: Rule = change(Submitter, "cancel", "cancel jobs").named();
+const STOP: Rule = change(Submitter, "stop", "stop jobs").named();
+const RESUME: Rule = change(Submitter, "resume", "resume jobs").named();
 const CHANGE_SWEEP: Rule = change(Submitter, "change sweep", "change sweeps").named();
 const READ_JOB: Rule = Rule { verb: "read jobs", ..read("read job").named() };
 
@@ -90,6 +92,9 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Fleet/ListPipelines" | "Fleet/GetPipeline" => read("see pipelines"),
         "Fleet/Submit" => SUBMIT,
         "Fleet/Cancel" => CANCEL,
+        "Fleet/StopJob" => STOP,
+        "Fleet/ResumeJob" => RESUME,
+        "Fleet/SetPriority" => change(Submitter, "set priority", "change priorities").named(),
         "Fleet/Share" => change(Viewer, "share job", "share jobs").named(),
         "Fleet/StartSweep" => change(Submitter, "start sweep", "submit jobs"),
         "Fleet/ChangeSweep" => CHANGE_SWEEP,
@@ -148,6 +153,8 @@ pub(super) fn http(method: &Method, pattern: &str) -> Option<Rule> {
         ("POST", "/api/plan") => read("plan jobs"),
         ("POST", "/api/jobs" | "/api/answers") => SUBMIT,
         ("POST", "/api/jobs/{id}/cancel") => CANCEL,
+        ("POST", "/api/jobs/{id}/stop") => STOP,
+        ("POST", "/api/jobs/{id}/resume") => RESUME,
         ("POST", "/api/sweeps/{name}") => CHANGE_SWEEP,
         _ => return None,
     })

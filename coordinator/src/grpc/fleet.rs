@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use fleetune_proto::v1::{self, fleet_server, submit_outcome::Outcome};
-use fleetune_scheduler::state::{Command, Refusal, Submitted};
+use fleetune_proto::v1::{self, fleet_server};
+use fleetune_scheduler::state::{Command, Refusal};
 use fleetune_scheduler::view;
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{AgentName, JobId, JobSpec, Role};
@@ -12,10 +12,11 @@ use tokio::sync::{Semaphore, mpsc};
 use tonic::{Request, Response, Status};
 
 use super::access::{agent_name, user_name};
-use super::{ANSWERS_WAITING_MAX, Stream, removal, watch};
+use super::{ANSWERS_WAITING_MAX, Stream, control, removal, watch};
 use crate::compat;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::requests::control::set_priority;
 use crate::requests::submission::{self, check, owner_of, request_id_of};
 use crate::requests::{Caller, Identity, Views, pipelines, sweeps, views};
 
@@ -46,7 +47,7 @@ impl Fleet {
         caller: &Caller,
         request: v1::SubmitRequest,
     ) -> Result<v1::SubmitReply, Error> {
-        let v1::SubmitRequest { request_id, specs, resume_job } = request;
+        let v1::SubmitRequest { request_id, specs } = request;
         let names: Vec<String> = specs.iter().map(|it| it.name.clone()).collect();
         caller.set_subject(names.join(", "));
         let request = request_id_of(request_id)?;
@@ -63,20 +64,9 @@ impl Fleet {
         };
         let specs = specs.into_iter().map(owned);
         let specs = specs.collect::<Result<Vec<_>, _>>()?;
-        let outcomes = match resume_job.map(JobId) {
-            Some(failed) => {
-                submission::resume(&self.coordinator, caller, request, specs, failed).await?
-            }
-            None => submission::submit(&self.coordinator, caller, request, specs).await?,
-        };
+        let outcomes = submission::submit(&self.coordinator, caller, request, specs).await?;
         submission::audit(caller, &names, &outcomes);
-        let outcomes = outcomes.into_iter().map(|outcome| v1::SubmitOutcome {
-            outcome: Some(match outcome {
-                Submitted::Accepted(id) => Outcome::Job(id.0),
-                Submitted::Refused(why) => Outcome::Refused((*why).into()),
-            }),
-        });
-        Ok(v1::SubmitReply { outcomes: outcomes.collect() })
+        Ok(v1::SubmitReply { outcomes: outcomes.into_iter().map(control::outcome).collect() })
     }
 
     /// Returns the current view of a job that the caller may read.
@@ -306,10 +296,38 @@ impl fleet_server::Fleet for Fleet {
         caller.set_subject(id);
         self.require_job(&caller, id, "cancel it").await?;
         let now_ms = self.coordinator.clock.now_ms();
-        match self.coordinator.propose(&Command::Cancel { job: id, now_ms }).await {
-            Ok(_) | Err(Error::Refused(Refusal::Ended { .. })) => self.job(&caller, id).await,
-            Err(error) => Err(error.into()),
-        }
+        control::unless_ended(
+            self.coordinator.propose(&Command::Cancel { job: id, now_ms }).await,
+        )?;
+        self.job(&caller, id).await
+    }
+
+    async fn stop_job(
+        &self,
+        request: Request<v1::StopJobRequest>,
+    ) -> Result<Response<v1::Job>, Status> {
+        let (caller, request) = Caller::of(request)?;
+        control::stop(&self.coordinator, &caller, request).await?;
+        self.job(&caller, JobId(request.job)).await
+    }
+
+    async fn resume_job(
+        &self,
+        request: Request<v1::ResumeJobRequest>,
+    ) -> Result<Response<v1::SubmitOutcome>, Status> {
+        let (caller, request) = Caller::of(request)?;
+        Ok(Response::new(control::resume(&self.coordinator, &caller, request).await?))
+    }
+
+    async fn set_priority(
+        &self,
+        request: Request<v1::SetPriorityRequest>,
+    ) -> Result<Response<v1::Job>, Status> {
+        let (caller, v1::SetPriorityRequest { job, priority }) = Caller::of(request)?;
+        control::unless_ended(
+            set_priority(&self.coordinator, &caller, JobId(job), priority).await,
+        )?;
+        self.job(&caller, JobId(job)).await
     }
 
     async fn collect_garbage(

@@ -5,6 +5,7 @@ mod access;
 mod agents;
 mod blobs;
 mod compare;
+mod control;
 mod fleet;
 mod hub;
 mod removal;

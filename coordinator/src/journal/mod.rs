@@ -113,6 +113,19 @@ impl Journal {
         self.write(job, |log_file| log_file.metrics(metrics));
     }
 
+    /// Begins the metrics of a resumed job with those of the job `from` up to `step`. Does nothing
+    /// if the job has metrics.
+    pub(crate) fn inherit_steps(&self, job: JobId, from: JobId, step: u64) {
+        // The lock keeps the job's own steps behind these.
+        self.write(job, |log_file| {
+            if log_file.latest().is_some() {
+                return Ok(());
+            }
+            let steps = self.steps(from);
+            steps.iter().take_while(|it| it.step <= step).try_for_each(|it| log_file.metrics(it))
+        });
+    }
+
     /// Returns the metrics of the latest step.
     pub(crate) fn latest(&self, job: JobId) -> Option<StepMetrics> {
         self.log_file(job).lock().latest().cloned()

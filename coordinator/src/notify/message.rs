@@ -68,11 +68,13 @@ pub(super) fn about_job(job: &JobView) -> Message {
             let eval = summary.and_then(|it| it.eval_loss_last);
             let loss = eval.map(|loss| format!(": held-out loss {loss:.4}"));
             let measured = job.rewards.map(rewards).or(loss);
-            let end = match job.stop.as_ref().and(job.artifact.as_ref()) {
-                Some(result) => format!("was stopped with the weights of step {}", result.step),
-                None => "has succeeded".into(),
-            };
-            format!("{end}{}", measured.unwrap_or_default())
+            let stopped = job.stop.as_ref().zip(job.artifact.as_ref()).map(|(stop, result)| {
+                format!(
+                    "was {} with the {} weights, of step {}",
+                    stop.reason, stop.weights, result.step
+                )
+            });
+            stopped.unwrap_or_else(|| "has succeeded".into()) + &measured.unwrap_or_default()
         }
         JobPhase::Failed => {
             let why = job.failure.as_ref().map_or("", |failure| failure.message.as_str());

@@ -3,6 +3,7 @@
 
 mod caller;
 pub(crate) mod comparison;
+pub(crate) mod control;
 mod identity;
 pub(crate) mod pipelines;
 mod public;

@@ -3,10 +3,12 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use fleetune_scheduler::state::{Command, Reply, State, Submitted};
+use fleetune_scheduler::state::{Command, Job, Phase, Refusal, Reply, State, Submitted};
 use fleetune_shared::{
-    ArtifactFile, Input, JobId, JobSpec, MergeSpec, RequestId, RewardModelName, Role, Work,
+    Artifact, ArtifactFile, Input, JobId, JobSpec, MergeSpec, RequestId, RewardModelName, Role,
+    Work,
 };
+use tokio::task::spawn_blocking;
 
 use super::caller::Caller;
 use crate::coordinator::Coordinator;
@@ -33,35 +35,56 @@ pub(crate) async fn submit(
     propose(coordinator, files, Command::Submit { request, specs, now_ms }).await
 }
 
-/// Submits a job that starts from the checkpoint of the job `failed`. Its trainer checks that recipe,
-/// model and data are those of the checkpoint.
+/// Submits a job that starts from the checkpoint of the job `from`, with the metrics of the steps up
+/// to there. Its trainer checks that recipe, model and data are those of the checkpoint.
 pub(crate) async fn resume(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     request: RequestId,
-    specs: Vec<JobSpec>,
-    failed: JobId,
-) -> Result<Vec<Submitted>, Error> {
-    let Ok([spec]) = <[JobSpec; 1]>::try_from(specs) else {
-        return Err(Error::Invalid(format!("only one job can resume job {failed}")));
-    };
+    spec: JobSpec,
+    from: JobId,
+) -> Result<Submitted, Error> {
     let checkpoint = coordinator.state(|state| {
         require_named(state, caller, &spec)?;
-        caller.require_read(state, failed, "resume it")?;
-        let checkpoint = state.job(failed).and_then(|job| job.resumable_checkpoint());
-        checkpoint.filter(|_| !spec.rewards().is_empty()).cloned().ok_or_else(|| {
-            Error::Invalid(format!(
-                "job {failed} has no checkpoint that this job can resume; only a failed job that \
-                 learns from rewards keeps its last one, until its files are removed, and only if \
-                 it completed a step; submit without `--resume`"
-            ))
-        })
+        caller.require_read(state, from, "resume it")?;
+        checkpoint_to_resume(state.job(from).ok_or(Refusal::UnknownJob(from))?)
     })?;
+    if spec.recipe().is_none() {
+        return Err(Error::Invalid(format!("only a training can resume job {from}")));
+    }
     require_reward_models(&format!("job `{}`", spec.name), spec.reward_models(), &spec.inputs)?;
     let inputs = spec.inputs.iter().map(|input| &input.file);
     let files = inputs.chain(&checkpoint.files).cloned().collect();
-    let (spec, from, now_ms) = (Box::new(spec), Some(failed), coordinator.clock.now_ms());
-    propose(coordinator, files, Command::Resume { request, spec, checkpoint, from, now_ms }).await
+    let (spec, step, now_ms) = (Box::new(spec), checkpoint.step, coordinator.clock.now_ms());
+    let command = Command::Resume { request, spec, checkpoint, from: Some(from), now_ms };
+    let mut outcomes = propose(coordinator, files, command).await?;
+    audit(caller, &[from.to_string()], &outcomes);
+    let outcome = outcomes.pop().ok_or_else(|| Error::Internal("a job has no outcome".into()))?;
+    if let Submitted::Accepted(id) = outcome {
+        let coordinator = Arc::clone(coordinator);
+        spawn_blocking(move || coordinator.journal.inherit_steps(id, from, step)).await?;
+    }
+    Ok(outcome)
+}
+
+/// Returns the checkpoint from which a new job continues `job`, or why there is none.
+fn checkpoint_to_resume(job: &Job) -> Result<Artifact, Error> {
+    if let Some(checkpoint) = job.resumable_checkpoint() {
+        return Ok(checkpoint.clone());
+    }
+    let id = job.id;
+    let why = match &job.phase {
+        _ if job.spec.recipe().is_none() => format!("its kind is {}", job.spec.work.kind()),
+        phase if !job.is_final() => {
+            format!("it is still {}; `fleetune job stop {id}` ends it with one", phase.as_str())
+        }
+        Phase::Succeeded { .. } if job.stop.is_none() => {
+            format!("it has run to its end; `init_adapter: job:{id}` trains its adapter further")
+        }
+        _ if job.files_removed_ms.is_some() => "its files were removed".into(),
+        _ => format!("none was kept when it ended; `fleetune job retry {id}` starts it again"),
+    };
+    Err(Error::Invalid(format!("job {id} has no checkpoint to resume: {why}")))
 }
 
 async fn propose(

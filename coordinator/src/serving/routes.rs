@@ -106,23 +106,30 @@ async fn complete(
     let coordinator = &api.coordinator;
     let (body, permit) = read_body(&api.quota, &caller, body).await?;
     let name = model_of(&body)?;
-    let target = coordinator.state(|state| -> Result<Target, ApiError> {
-        let target = serving::resolve(state, &caller, &name)?;
-        // The gate then ends the answer with the permission to read this job.
-        caller.require_read(state, target.job, "use it")?;
-        Ok(target)
-    })?;
+    let resolve = || {
+        coordinator.state(|state| -> Result<Target, ApiError> {
+            let target = serving::resolve(state, &caller, &name)?;
+            // The gate then ends the answer with the permission to read this job.
+            caller.require_read(state, target.job, "use it")?;
+            Ok(target)
+        })
+    };
+    let mut target = resolve()?;
     // Otherwise the number of cached tokens would tell a user what others have asked.
     let salt = blake3::hash(caller.to_string().as_bytes());
     let cache_salt = u64::from_le_bytes(std::array::from_fn(|at| salt.as_bytes()[at]));
     for _ in 0..SERVERS_MAX {
         let (tunnel, visit) = coordinator.reach_server(&caller, &target).await?;
+        // A running job may have replaced its checkpoint while the server started.
+        target = Some(resolve()?).filter(|now| now.base == target.base).unwrap_or(target);
         let adapter = target.adapter.clone().map(Into::into);
         let ask = v1::Ask { is_chat, body: body.to_vec(), adapter, cache_salt };
         match tunnel.ask(ask, visit).begin().await {
             Ok(answer) => return Ok(reply(answer, permit)),
-            Err(Unanswered::Failed(why)) => return Err(ApiError::unavailable(why)),
-            Err(Unanswered::Lost) => {}
+            Err(Unanswered::Failed(why)) if resolve()? == target => {
+                return Err(ApiError::unavailable(why));
+            }
+            Err(Unanswered::Failed(_) | Unanswered::Lost) => target = resolve()?,
         }
     }
     Err(ApiError::unavailable(format!("{SERVERS_MAX} servers ended before they had answered")))

@@ -11,6 +11,7 @@
 
 mod api;
 mod compare;
+mod control;
 mod events;
 mod metrics;
 mod pages;
@@ -53,6 +54,8 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/jobs", get(api::jobs).post(api::submit))
         .route("/api/jobs/{id}", get(api::job))
         .route("/api/jobs/{id}/cancel", post(api::cancel))
+        .route("/api/jobs/{id}/stop", post(control::stop))
+        .route("/api/jobs/{id}/resume", post(control::resume))
         .route("/api/jobs/{id}/files/{*name}", get(api::file))
         .route("/api/compare", get(compare::json))
         .route("/api/compare.csv", get(compare::csv))

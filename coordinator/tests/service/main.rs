@@ -3,6 +3,7 @@
 mod access;
 mod agent;
 mod blobs;
+mod control;
 mod jobs;
 mod recovery;
 mod refusals;

@@ -56,11 +56,8 @@ async fn invalid_submission_error_names_the_field() {
     wire.work = Some(v1::job_spec::Work::RecipeJson(
         r#"{"model_name_or_path":"m","dataset_name":"d","learning_rate":0}"#.into(),
     ));
-    let request = |request_id: &str, specs| v1::SubmitRequest {
-        request_id: request_id.into(),
-        specs,
-        resume_job: None,
-    };
+    let request =
+        |request_id: &str, specs| v1::SubmitRequest { request_id: request_id.into(), specs };
     let status = raw.submit(request("bad", vec![wire.clone()])).await.unwrap_err();
     assert_eq!(status.code(), Code::InvalidArgument);
     assert!(status.message().contains("`learning_rate` is 0"), "{status}");

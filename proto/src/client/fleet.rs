@@ -38,22 +38,7 @@ impl Client {
         request: &RequestId,
         specs: &[JobSpec],
     ) -> Result<Vec<Outcome>, ClientError> {
-        self.submit_resuming(request, specs, None).await
-    }
-
-    /// Submits as [`Self::submit`] does. With `resume`, the only job starts from the checkpoint of
-    /// that failed job.
-    ///
-    /// # Errors
-    /// Any [`ClientError`], also if that job has no checkpoint.
-    pub async fn submit_resuming(
-        &self,
-        request: &RequestId,
-        specs: &[JobSpec],
-        resume: Option<JobId>,
-    ) -> Result<Vec<Outcome>, ClientError> {
         let message = v1::SubmitRequest {
-            resume_job: resume.map(|job| job.0),
             request_id: request.0.clone(),
             specs: specs.iter().cloned().map(Into::into).collect(),
         };
@@ -508,7 +493,7 @@ fn request(id: JobId) -> v1::JobRequest {
     v1::JobRequest { job: id.0 }
 }
 
-fn outcome(outcome: v1::SubmitOutcome) -> Result<Outcome, ClientError> {
+pub(super) fn outcome(outcome: v1::SubmitOutcome) -> Result<Outcome, ClientError> {
     match outcome.outcome {
         Some(v1::submit_outcome::Outcome::Job(id)) => Ok(Outcome::Accepted(JobId(id))),
         Some(v1::submit_outcome::Outcome::Refused(why)) => {

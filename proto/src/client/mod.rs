@@ -9,6 +9,7 @@ mod blobs;
 mod blocking;
 mod chat;
 mod compare;
+mod control;
 mod download;
 mod error;
 #[cfg(test)]

@@ -17,12 +17,19 @@ pub struct WatchJobs {
     client: Client,
     /// Jobs that are not known to have ended. They are requested again if the stream breaks.
     left: BTreeSet<JobId>,
+    removed: BTreeSet<JobId>,
     stream: Option<Streaming<v1::JobsChanged>>,
 }
 
 impl WatchJobs {
     pub(super) fn new(client: Client, ids: &[JobId]) -> Self {
-        Self { client, left: ids.iter().copied().collect(), stream: None }
+        Self { client, left: ids.iter().copied().collect(), removed: BTreeSet::new(), stream: None }
+    }
+
+    /// Returns the jobs of which the coordinator has said that they do not exist.
+    #[must_use]
+    pub fn removed(&self) -> &BTreeSet<JobId> {
+        &self.removed
     }
 
     /// Returns the jobs that have changed: all jobs at first, `None` after all have ended.
@@ -38,6 +45,7 @@ impl WatchJobs {
                     let jobs = jobs.into_iter().map(JobSummary::try_from);
                     let jobs = jobs.collect::<Result<Vec<_>, _>>()?;
                     let ended = jobs.iter().filter(|job| job.phase.is_final()).map(|job| job.id);
+                    self.removed.extend(removed.iter().copied().map(JobId));
                     for id in ended.chain(removed.into_iter().map(JobId)) {
                         self.left.remove(&id);
                     }

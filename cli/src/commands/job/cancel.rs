@@ -1,10 +1,9 @@
 //! `fleetune job cancel`.
 
 use clap::Args;
-use fleetune_shared::job_ranges;
-use fleetune_shared::view::{JobPhase, JobSummary};
+use fleetune_shared::view::JobPhase;
 
-use super::change::change_each;
+use super::change::{change_each, note_ended};
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::{Selector, show_jobs};
@@ -20,20 +19,27 @@ impl Cancel {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let client = context.client()?;
         let ids = Selector::resolve_own(&self.jobs, &client).await?;
-        let cancelled = change_each(&ids, async |id| client.cancel(id).await).await?;
-        note_ended(&cancelled, context);
+        let cancel = async |id| {
+            let job = client.cancel(id).await?;
+            if let (JobPhase::Cancelled, Some(checkpoint)) = (job.phase, &job.checkpoint) {
+                context.output.note(&format!(
+                    "job {id} keeps its checkpoint of step {}, for `fleetune job resume {id}` and \
+                     `fleetune adapters pull {id}`",
+                    checkpoint.step
+                ));
+            }
+            Ok(job)
+        };
+        let cancelled = change_each(&ids, cancel).await?;
+        let (done, ended): (Vec<_>, Vec<_>) =
+            cancelled.iter().partition(|job| job.phase == JobPhase::Cancelled);
+        if done.iter().any(|job| job.kind == "train" && job.steps.or(job.checkpoint_step).is_some())
+        {
+            context.output.note(
+                "steps after the last checkpoint are lost; `fleetune job stop` saves them and makes a result",
+            );
+        }
+        note_ended("not cancelled", ended, &context.output);
         show_jobs(&client, &cancelled, &context.output).await
     }
-}
-
-/// Names the jobs that had ended before they could be cancelled. That is no error: a script that
-/// cleans up cannot know whether its job has just ended.
-fn note_ended(jobs: &[JobSummary], context: &Context) {
-    let ended: Vec<_> = jobs.iter().filter(|job| job.phase != JobPhase::Cancelled).collect();
-    let message = match ended.as_slice() {
-        [] => return,
-        [job] => format!("job {} has already ended ({})", job.id, job.phase.as_str()),
-        _ => format!("jobs {} have already ended", job_ranges(ended.iter().map(|job| &job.id))),
-    };
-    context.output.note(&format!("not cancelled: {message}"));
 }

@@ -5,6 +5,7 @@ use fleetune_shared::view::{JobSummary, JobView};
 use fleetune_shared::{JobId, job_ranges};
 
 use crate::Failure;
+use crate::output::Output;
 
 /// Changes jobs in order. An error says which were changed and which were not.
 pub(super) async fn change_each(
@@ -26,4 +27,20 @@ pub(super) async fn change_each(
         }
     }
     Ok(changed)
+}
+
+/// Names the jobs that had ended before they could be changed. That is no error: a script cannot
+/// know whether its job has just ended.
+pub(super) fn note_ended<'a>(
+    outcome: &str,
+    ended: impl IntoIterator<Item = &'a JobSummary>,
+    output: &Output,
+) {
+    let ended: Vec<_> = ended.into_iter().collect();
+    let message = match ended.as_slice() {
+        [] => return,
+        [job] => format!("job {} has already ended ({})", job.id, job.phase.as_str()),
+        _ => format!("jobs {} have already ended", job_ranges(ended.iter().map(|job| &job.id))),
+    };
+    output.note(&format!("{outcome}: {message}"));
 }

@@ -6,8 +6,12 @@ mod explain;
 mod logs;
 mod metrics;
 mod plot;
+mod priority;
+mod resume;
 mod share;
 mod show;
+mod stop;
+mod wait;
 
 use clap::Subcommand;
 
@@ -26,7 +30,15 @@ pub(crate) enum Job {
     Metrics(metrics::Metrics),
     /// Print a job's log with its steps, evaluations and failures
     Logs(logs::Logs),
-    /// Cancel jobs; jobs that have ended do not change
+    /// Wait until jobs have ended; exit with an error unless all succeeded
+    Wait(wait::Wait),
+    /// End trainings early, with their best or latest weights as the result
+    Stop(stop::Stop),
+    /// Continue stopped, cancelled, failed or pruned jobs from their checkpoints, as new jobs
+    Resume(resume::Resume),
+    /// Change the priority of jobs that have not ended
+    Priority(priority::Priority),
+    /// Cancel jobs at once, without a result; their last checkpoints stay
     Cancel(cancel::Cancel),
     /// Let another user read a job with its log and files
     Share(share::Share),
@@ -44,6 +56,10 @@ impl Job {
             Self::Plot(plot) => plot.run(context).await,
             Self::Metrics(metrics) => metrics.run(context).await,
             Self::Logs(logs) => logs.run(context).await,
+            Self::Wait(wait) => wait.run(context).await,
+            Self::Stop(stop) => stop.run(context).await,
+            Self::Resume(resume) => resume.run(context).await,
+            Self::Priority(priority) => priority.run(context).await,
             Self::Cancel(cancel) => cancel.run(context).await,
             Self::Share(share) => share.run(context).await,
             Self::Explain(explain) => explain.run(context).await,

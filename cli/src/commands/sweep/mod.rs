@@ -361,7 +361,7 @@ pub(super) async fn table(client: &Client, name: &str) -> Result<SweepTable, Fai
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Waits until a sweep has ended, and shows its trials. See [`require_success`].
-async fn wait_for(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
+pub(super) async fn wait_for(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
     let mut progress = Progress::steps(output, "sweep");
     let mut phases: BTreeMap<JobId, JobPhase> = BTreeMap::new();
     let found = loop {

@@ -29,6 +29,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
         || v1::RemoveRequest { jobs: vec![1], dry_run: true, ..Default::default() }.encode_to_vec();
     let pause = Some(v1::change_sweep_request::Change::Paused(true));
     let pause = v1::ChangeSweepRequest { sweep: "sweep".into(), change: pause }.encode_to_vec();
+    let resume = v1::ResumeJobRequest { job: 1, request_id: "resume".into(), spec: None };
     let json = |text: &str| text.as_bytes().to_vec();
     let new_job = || json(r#"{"from": 1, "recipe": ""}"#);
     vec![
@@ -66,6 +67,9 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Fleet/GetSamples", first(), READERS, false),
         ("Fleet/Logs", first(), READERS, false),
         ("Fleet/Cancel", first(), "oa", true),
+        ("Fleet/StopJob", first(), "oa", true),
+        ("Fleet/ResumeJob", resume.encode_to_vec(), "oa", true),
+        ("Fleet/SetPriority", first(), "oa", true),
         ("Fleet/Share", first(), "oa", true),
         ("Fleet/RemoveJobs", removal(), "oa", true),
         ("Fleet/RemoveFiles", removal(), "oa", true),
@@ -120,6 +124,8 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("POST /api/jobs", new_job(), "oa", true),
         ("POST /api/answers", json(r#"{"jobs": [1], "question": "?"}"#), "oa", true),
         ("POST /api/jobs/{id}/cancel", none(), "oa", true),
+        ("POST /api/jobs/{id}/stop", none(), "oa", true),
+        ("POST /api/jobs/{id}/resume", none(), "oa", true),
         ("POST /api/sweeps/{name}", json(r#"{"change": "pause"}"#), "oa", true),
     ]
 }

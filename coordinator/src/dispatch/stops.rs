@@ -1,0 +1,106 @@
+//! Results of stopped jobs. Their totals are in stored files, which the state cannot read.
+
+use fleetune_scheduler::state::{Command, Job, StopResult};
+use fleetune_shared::{Artifact, ArtifactFile, ByteSize, TrainSummary, Weights};
+use serde::de::DeserializeOwned;
+
+use crate::compat::CheckpointState;
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::journal::LogLine;
+
+/// Maximum size of a report or of `state.json`.
+const JSON_BYTES_MAX: ByteSize = ByteSize(16 << 20);
+
+/// Returns the commands that end the stopped jobs without an attempt, and writes each end into the
+/// job's log. Blocks on the disk.
+pub(super) fn ends(coordinator: &Coordinator, now_ms: u64) -> Vec<Command> {
+    let end = |job: &Job| {
+        // The next round tries again.
+        let postpone = |error: &Error| tracing::warn!(job = %job.id, %error, "no result yet");
+        let result = result(coordinator, job, now_ms).inspect_err(postpone).ok()?;
+        log(coordinator, job, describe(job, result.as_ref()), now_ms);
+        Some(Command::EndStop { job: job.id, result: result.map(Box::new), now_ms })
+    };
+    coordinator.state(|state| state.awaiting_stop_result().filter_map(end).collect())
+}
+
+/// Returns the result of a stopped job; `None` if it has no weights to keep.
+fn result(coordinator: &Coordinator, job: &Job, now_ms: u64) -> Result<Option<StopResult>, Error> {
+    let (Some((_, kept)), Some(latest)) =
+        (job.weights_to_keep(), job.checkpoint_weights(Weights::Latest))
+    else {
+        return Ok(None);
+    };
+    let summary = |weights: &Artifact| match stored_summary(coordinator, job, weights) {
+        // A damaged report does not cost the weights.
+        Err(error) if !error.is_retryable() => {
+            log(coordinator, job, format!("the totals of the job are incomplete: {error}"), now_ms);
+            let steps = coordinator.journal.steps(job.id);
+            Ok(CheckpointState::default().summary(job, weights.step, &steps))
+        }
+        summary => summary,
+    };
+    let totals = summary(&latest)?;
+    let kept = if kept == latest { totals.clone() } else { summary(&kept)? };
+    Ok(job.stop_result(totals, &kept))
+}
+
+/// Returns the totals of a job at the step of some weights of its checkpoint.
+fn stored_summary(
+    coordinator: &Coordinator,
+    job: &Job,
+    weights: &Artifact,
+) -> Result<TrainSummary, Error> {
+    if let Some(report) = weights.report() {
+        return read_json(coordinator, report);
+    }
+    let mut files = job.checkpoint.iter().flat_map(|checkpoint| &checkpoint.files);
+    let name = CheckpointState::FILE;
+    let file = files.find(|file| file.name.as_str() == name);
+    let file = file.ok_or_else(|| Error::Invalid(format!("the checkpoint lacks `{name}`")))?;
+    let state: CheckpointState = read_json(coordinator, file)?;
+    Ok(state.summary(job, weights.step, &coordinator.journal.steps(job.id)))
+}
+
+fn read_json<T: DeserializeOwned>(
+    coordinator: &Coordinator,
+    file: &ArtifactFile,
+) -> Result<T, Error> {
+    let ArtifactFile { name, blob, bytes } = file;
+    if *bytes > JSON_BYTES_MAX {
+        let message = format!("`{name}` has {bytes}, expected at most {JSON_BYTES_MAX}");
+        return Err(Error::LimitExceeded(message));
+    }
+    let unreadable = |error| coordinator.blobs.read_error(*blob, error);
+    let mut chunks = coordinator.blobs.open_complete(*blob)?.chunks(0, 0).map_err(unreadable)?;
+    let mut json = Vec::new();
+    while let Some(chunk) = chunks.next_chunk().map_err(unreadable)? {
+        json.extend(chunk);
+    }
+    serde_json::from_slice(&json).map_err(|error| Error::Invalid(format!("`{name}`: {error}")))
+}
+
+/// Describes the end of a stopped job, with the failure of its last attempt.
+fn describe(job: &Job, result: Option<&StopResult>) -> String {
+    let reason = job.stop.as_ref().map_or("stopped", |stop| &stop.reason);
+    let failure = job.failure.as_ref().filter(|failure| failure.kind.is_some());
+    let failure = failure.map(|it| format!("attempt {} has failed: {}\n", it.attempt, it.message));
+    let end = match result {
+        Some(StopResult { weights, artifact, summary, .. }) => format!(
+            "after step {}; its result is the {weights} weights, of step {}",
+            summary.steps, artifact.step
+        ),
+        None if job.checkpoint.is_some() && job.checkpoint_weights(Weights::Latest).is_none() => {
+            "and is cancelled, because an older agent wrote its checkpoint without a complete \
+             result; `fleetune job resume` continues it"
+                .into()
+        }
+        None => "without a saved step, and is cancelled".into(),
+    };
+    format!("{}the job was {reason} {end}", failure.unwrap_or_default())
+}
+
+fn log(coordinator: &Coordinator, job: &Job, text: String, at_ms: u64) {
+    coordinator.journal.log(job.id, &LogLine { attempt: job.attempt, at_ms, text });
+}

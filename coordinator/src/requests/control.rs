@@ -1,0 +1,87 @@
+//! Changes of one job that its owner and admins may request. Repeating a request changes nothing.
+
+use std::sync::Arc;
+
+use fleetune_scheduler::state::{Command, Job, Refusal, Submitted};
+use fleetune_shared::recipe::EvalStrategy;
+use fleetune_shared::{JobId, JobSpec, RequestId, Weights};
+
+use super::caller::Caller;
+use super::submission;
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+
+/// Returns a job that the caller may change. `action` completes "only … can".
+async fn own_job(
+    coordinator: &Coordinator,
+    caller: &Caller,
+    id: JobId,
+    action: &str,
+) -> Result<Job, Error> {
+    caller.set_subject(id);
+    coordinator.node.read_barrier().await?;
+    coordinator.state(|state| {
+        caller.require_job(state, id, action)?;
+        Ok(state.job(id).ok_or(Refusal::UnknownJob(id))?.clone())
+    })
+}
+
+/// Asks a training to end with weights of its checkpoint as the result.
+pub(crate) async fn stop(
+    coordinator: &Coordinator,
+    caller: &Caller,
+    id: JobId,
+    keep: Option<Weights>,
+) -> Result<(), Error> {
+    let job = own_job(coordinator, caller, id, "stop it").await?;
+    if !job.is_final() {
+        require_stoppable(&job, keep)?;
+    }
+    let user = caller.user().map_or("a user", |name| name.as_str());
+    let (reason, now_ms) = (format!("stopped by {user}"), coordinator.clock.now_ms());
+    coordinator.propose(&Command::Stop { job: id, keep, reason, now_ms }).await?;
+    Ok(())
+}
+
+/// Returns an error if a job can never have the weights that a stop is to keep.
+fn require_stoppable(job: &Job, keep: Option<Weights>) -> Result<(), Error> {
+    let (id, kind) = (job.id, job.spec.work.kind());
+    let Some(recipe) = job.spec.recipe() else {
+        return Err(Error::Invalid(format!(
+            "job {id} is of kind {kind} and has no weights to keep; `fleetune job cancel {id}` ends it"
+        )));
+    };
+    let evaluates = recipe.evaluation.strategy != EvalStrategy::No || recipe.evaluation.on_start;
+    if keep == Some(Weights::Best) && !evaluates {
+        return Err(Error::Invalid(format!(
+            "job {id} is never evaluated, so it has no best weights; keep the latest ones"
+        )));
+    }
+    Ok(())
+}
+
+/// Submits a job that continues another one to its end, for the same owner.
+pub(crate) async fn resume(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    request: RequestId,
+    id: JobId,
+) -> Result<Submitted, Error> {
+    let job = own_job(coordinator, caller, id, "resume it").await?;
+    // The data type stays as it was decided, whatever GPUs the fleet has now.
+    let spec = JobSpec { sweep: None, sweep_keys: Default::default(), ..job.attempt_spec() };
+    submission::resume(coordinator, caller, request, spec, id).await
+}
+
+/// Changes the priority of a job that has not ended.
+pub(crate) async fn set_priority(
+    coordinator: &Coordinator,
+    caller: &Caller,
+    id: JobId,
+    priority: i32,
+) -> Result<(), Error> {
+    let job = own_job(coordinator, caller, id, "change its priority").await?;
+    caller.set_subject(format!("{id} from {} to {priority}", job.spec.priority));
+    coordinator.propose(&Command::SetPriority { job: id, priority }).await?;
+    Ok(())
+}

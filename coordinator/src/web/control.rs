@@ -1,0 +1,61 @@
+//! JSON requests that stop and resume a job.
+
+use axum::body::Bytes;
+use axum::extract::{Path, State};
+use axum::{Extension, Json};
+use fleetune_scheduler::state::Submitted;
+use fleetune_shared::{JobId, Weights};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::{Web, WebError};
+use crate::error::Error;
+use crate::requests::submission::request_id_of;
+use crate::requests::{Caller, control};
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Stop {
+    keep: Option<Weights>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Resume {
+    /// ID of the request; a retry with the same one creates no second job.
+    request: Option<String>,
+}
+
+/// Reads the options of a request. An empty body has none.
+fn options<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, Error> {
+    if body.is_empty() {
+        return Ok(T::default());
+    }
+    serde_json::from_slice(body).map_err(|error| Error::Invalid(format!("the body: {error}")))
+}
+
+pub(super) async fn stop(
+    State(web): State<Web>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<u64>,
+    body: Bytes,
+) -> Result<Json<Value>, WebError> {
+    let Stop { keep } = options(&body)?;
+    control::stop(&web.coordinator, &caller, JobId(id), keep).await?;
+    Ok(Json(json!({"stopped": id})))
+}
+
+pub(super) async fn resume(
+    State(web): State<Web>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<u64>,
+    body: Bytes,
+) -> Result<Json<Value>, WebError> {
+    let Resume { request } = options(&body)?;
+    let request = request_id_of(request.unwrap_or_else(|| uuid::Uuid::new_v4().to_string()))?;
+    match control::resume(&web.coordinator, &caller, request, JobId(id)).await? {
+        Submitted::Accepted(id) => Ok(Json(json!({"id": id}))),
+        Submitted::Refused(why) => Err(Error::Invalid(why.summary).into()),
+    }
+}

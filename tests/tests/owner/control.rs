@@ -1,0 +1,51 @@
+//! Stopping, resuming and waiting for jobs, with real processes.
+
+use std::fs;
+
+use fleetune_tests::Sandbox;
+use serde_json::Value;
+
+use super::{LIMIT, PROGRAM, STEPS, recipe};
+
+fn weights(job: &Value) -> &Value {
+    let files = job["artifact"]["files"].as_array().unwrap();
+    &files.iter().find(|file| file["name"] == "adapter_model.safetensors").unwrap()["blob"]
+}
+
+/// Runs a command that fails, and returns its exit status and its messages.
+fn failure(sandbox: &Sandbox, line: &str) -> (i32, String) {
+    let output = sandbox.cli(&line.split(' ').collect::<Vec<_>>());
+    (output.status.code().unwrap(), String::from_utf8_lossy(&output.stderr).into_owned())
+}
+
+#[test]
+fn a_stopped_job_has_a_result_and_resumes_as_an_undisturbed_one() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    let path = recipe(&sandbox, STEPS);
+    let text = fs::read_to_string(&path).unwrap().replace("batch_size: 4", "batch_size: 1");
+    fs::write(&path, text.clone() + "test_split_size: 2\neval_steps: 5\n").unwrap();
+    assert_eq!([&path; 3].map(|path| sandbox.submit(path)), [1, 2, 3]);
+    assert_eq!(sandbox.json(&["job", "priority", "2-3", "-1"]).unwrap()[1]["priority"], -1);
+    assert_eq!(failure(&sandbox, "job wait 1 --timeout 50ms").0, 124);
+    assert!(failure(&sandbox, "job wait 1 9").1.contains("job 9 does not exist"));
+    let (status, message) = failure(&sandbox, "job stop 3 --wait");
+    assert!(status == 1 && message.contains("job 3 has no saved step"), "{message}");
+
+    sandbox.start_agent_with("desk", &["--vram", "1GiB", "--max-jobs-per-gpu", "1"], &[]);
+    let has_checkpoint = |it: &Sandbox| it.json(&["job", "show", "1"])?["checkpoint_step"].as_u64();
+    sandbox.wait_for("a checkpoint", LIMIT, has_checkpoint);
+    assert!(sandbox.json(&["job", "stop", "1", "--wait"]).is_some());
+    let stopped = sandbox.wait_job(1, LIMIT);
+    let (summary, best) = (&stopped["summary"], &stopped["summary"]["best"]);
+    assert!(summary["steps"].as_u64().unwrap() < u64::from(STEPS), "{stopped:#}");
+    assert_eq!(stopped["artifact"]["step"], best["step"]);
+    assert_eq!(summary["eval_loss_last"].as_f64(), Some(best["value"].as_f64().unwrap()));
+
+    fs::write(&path, text).unwrap();
+    let (_, message) = failure(&sandbox, "submit short.yaml --resume 1");
+    assert!(message.contains("checkpoint of job 1 cannot be resumed"), "{message}");
+    assert_eq!(sandbox.json(&["job", "resume", "1"]).unwrap()["id"], 4);
+    let ended = sandbox.json(&["job", "wait", "2", "4"]).unwrap();
+    assert_eq!(weights(&ended[0]), weights(&ended[1]));
+    assert_ne!(weights(&ended[0]), weights(&stopped));
+}
