@@ -163,7 +163,7 @@ fn text(value: &Value) -> String {
 /// Formats a number with at most four significant digits.
 fn float(number: f64) -> String {
     let rounded: f64 = format!("{number:.3e}").parse().unwrap_or(number);
-    if rounded != 0.0 && rounded.abs() < 0.01 {
+    if rounded != 0.0 && rounded.abs() < 0.001 {
         format!("{rounded:e}")
     } else {
         rounded.to_string()

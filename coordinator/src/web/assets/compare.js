@@ -25,11 +25,11 @@ function overlay(measure, metric) {
   const points = series.flatMap((line) => line.points), values = points.length ? points.map((p) => p[1]) : [0];
   const lows = series.map((line) => Math.min(...line.points.map((p) => p[1])));
   const low = Math.min(...values), high = Math.max(within(values, measure === "loss" ? .97 : 1), ...lows), space = (high - low) * .06 || .1;
-  return { label: `${metric} of each job over steps`, height: measure ? 340 : 220, x: [0, Math.max(1, ...points.map((p) => p[0]))], y: [low - space, high + space], format: (v, tick) => number(v, tick ? 2 : 4), series };
+  return { label: `${metric} of each job over steps`, height: measure ? 340 : 220, x: [0, Math.max(1, ...points.map((p) => p[0]))], y: [low - space, high + space], format: (v, tick, decimals) => number(v, tick ? decimals : 4), series };
 }
 
 const cell = (value) => value === null ? "–" : typeof value === "string" ? value : typeof value !== "number" ? JSON.stringify(value)
-  : Number.isInteger(value) ? String(value) : Math.abs(value) < .01 ? Number(value.toPrecision(4)).toExponential() : String(Number(value.toPrecision(4)));
+  : Number.isInteger(value) ? String(value) : Math.abs(value) < .001 ? Number(value.toPrecision(4)).toExponential() : String(Number(value.toPrecision(4)));
 const keyCells = (values) => Object.values(values).map((value) => html`<td class="value">${cell(value)}</td>`);
 const isEarlier = (job, metric) => metric.source === "held_out" && job.metrics[metric.name]?.step < job.result_step;
 const table = (label, head, body) => html`<div class="scroll" tabindex="0" role="region" aria-label="${label}"><table class="dense compared"><thead><tr>${head}</tr></thead><tbody>${body}</tbody></table></div>`;

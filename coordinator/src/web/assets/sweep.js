@@ -28,7 +28,7 @@ function draw({ sweep, ranked, jobs, curves }) {
   const points = (trial) => curves[trial.job] || [], all = done.flatMap(points);
   if (all.length > 1) {
     const values = all.map((p) => p[1]), low = Math.min(...values), high = within(values, .95), space = (high - low) * .05 || .1;
-    lineChart($("#curves"), () => ({ label: `${sweep.metric} of every trial over steps`, height: 240, x: [0, Math.max(...all.map((p) => p[0]))], y: [low - space, high + space], format: (v, tick) => number(v, tick ? 1 : 4),
+    lineChart($("#curves"), () => ({ label: `${sweep.metric} of every trial over steps`, height: 240, x: [0, Math.max(...all.map((p) => p[0]))], y: [low - space, high + space], format: (v, tick, decimals) => number(v, tick ? decimals : 4),
       series: upward.map((trial) => ({ id: trial.job, name: `best, job ${trial.job}`, quiet: trial !== best, kind: kind(trial), points: points(trial), dots: points(trial).length === 1 })) }));
   }
   if (done.length > 1) {
