@@ -122,10 +122,10 @@ async fn removal_of_needed_data_is_refused_with_a_hint() {
     let mut other = FakeAgent::join_with(&rig, "bench-1", "other", GIB, &[]).await.unwrap();
     assert_eq!(other.started().await.attempt, 2);
 
-    // A cancelled job is never resumed, so its checkpoint is removed.
+    // A cancelled job keeps its checkpoint until it is removed.
     client.cancel(id).await.unwrap();
     let left = client.remove_jobs(&only(id), true).await.unwrap().bytes_freed;
     let data = upload(&client, &folder, "rows.jsonl", r#"{"prompt":"a","completion":"b"}"#).await;
-    assert_eq!(left, ByteSize(data.bytes.0));
+    assert_eq!(left, ByteSize(data.bytes.0 + saved.bytes().0));
     rig.stop().await;
 }
