@@ -35,7 +35,7 @@ def wait_until(what: str, holds: Callable[[], object]) -> None:
 
 
 @contextmanager
-def secured_fleet(home: Path) -> Iterator[dict[str, str]]:
+def secured_fleet(home: Path, with_agent: bool = True) -> Iterator[dict[str, str]]:
     """Runs the fleet with its data in `home`, and yields the environment of the submitter `ann`."""
     admin = {"PATH": os.environ["PATH"], "HOME": str(home.resolve()), "RUST_LOG": "warn"}
     port = free_port()
@@ -44,6 +44,10 @@ def secured_fleet(home: Path) -> Iterator[dict[str, str]]:
         wait_until("the coordinator answers", lambda: subprocess.run(ask, env=admin, capture_output=True, check=False).returncode == 0)
         join = fleetune(admin, "token", "create", "--agent")["token"]
         token = fleetune(admin, "token", "create", "--user", "ann", "--role", "submitter")["token"]
+        user = admin | {"FLEETUNE_COORDINATOR": f"https://127.0.0.1:{port}", "FLEETUNE_TOKEN": token}
+        if not with_agent:
+            yield user
+            return
         with started(admin, PROGRAM, "agent", "--join", f"127.0.0.1:{port}", "--token", join, "--device", "cpu", "--vram", "2GiB"):
             wait_until("the agent has joined", lambda: fleetune(admin, "agents"))
-            yield admin | {"FLEETUNE_COORDINATOR": f"https://127.0.0.1:{port}", "FLEETUNE_TOKEN": token}
+            yield user

@@ -1,0 +1,81 @@
+"""Installs the wheel into a new virtual environment, and uses it without activating that.
+
+    python3 run_wheel.py WORK
+
+WORK is a new folder. Runs the code blocks of the Python how-to and the checks of `with_module.py` against a secured
+fleet, and then a service of the user. Exits 1 when one of them fails.
+"""
+
+import re
+import shutil
+import subprocess
+import sys
+import sysconfig
+import venv
+from pathlib import Path
+
+import user_service
+from programs import TIMEOUT_SECONDS, run
+from secured import PROGRAM, secured_fleet
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parent.parent
+PAGE = ROOT / "docs/how-to/use-results-from-python.md"
+# The demo's tiny model takes the place of the page's.
+PAGE_MODEL = '"HuggingFaceTB/SmolLM2-135M-Instruct"'
+DEMO = ROOT / "cli/assets/demo"
+# Runs after the page's code, with its variables.
+PAGE_CHECKS = """
+assert facts["phase"] == "succeeded" and facts["eval_loss"] == steps["eval_loss"].iloc[-1], facts
+assert list(steps["step"]) == list(range(1, facts["steps"] + 1)) and steps["loss"].iloc[-1] < steps["loss"].iloc[0], steps
+assert 0 < steps["eval_loss"].count() < len(steps), steps
+assert list(table["learning_rate"]) == [1e-3, 3e-4] and table["eval_loss"][0] == facts["eval_loss"] < table["eval_loss"][1], table
+assert stopped["phase"] == "succeeded" and 10 <= stopped["steps"] < 10_000, stopped
+assert more.show()["phase"] == "cancelled"
+assert best.id == fleet.compare(sweep)[0]["job"] and best in sweep.jobs() and len(sweep.jobs()) == 2
+assert {step["job"] for step in sweep.metrics()} == {trial.id for trial in sweep.jobs()}
+assert fleet.sweep("last") == sweep and job.logs()
+assert (folder / "adapter_model.safetensors").is_file()
+assert any("lora_B" in name and weights.abs().max() > 0 for name, weights in model.named_parameters())
+"""
+
+
+def install_wheel(work: Path) -> Path:
+    """Returns the folder of the programs of a new environment, which also sees the libraries of this one."""
+    run(ROOT / "scripts/package", "--binary", shutil.which(PROGRAM), "--only", "wheel", "--out", work / "package")
+    [wheel] = (work / "package").glob("fleetune-*-py3-none-manylinux_*_x86_64.whl")
+    # The space tests the quoting of paths.
+    folder = work / "new venv"
+    venv.create(folder, symlinks=True)
+    run(sys.executable, "-m", "pip", "--python", folder / "bin/python", "install", "--no-index", "--no-compile", wheel)
+    [packages] = folder.glob("lib/python*/site-packages")
+    assert (packages / "fleetune/py.typed").is_file()
+    (packages / "peers.pth").write_text(sysconfig.get_path("purelib"))
+    return folder / "bin"
+
+
+def page_code() -> str:
+    code = "\n".join(re.findall(r"^```python\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL))
+    assert code.count(PAGE_MODEL) == 1, f"{PAGE} names another model"
+    return code.replace(PAGE_MODEL, repr(str(DEMO / "model")))
+
+
+def run_in_fleet(home: Path, *command: Path, with_agent: bool) -> None:
+    home.mkdir()
+    with secured_fleet(home, with_agent) as user:
+        env = user | {"PATH": "/usr/bin:/bin", "OMP_NUM_THREADS": "1", "USE_HUB_KERNELS": "0"}
+        subprocess.run(command, cwd=home, env=env, timeout=TIMEOUT_SECONDS, check=True)
+
+
+def main(work: Path) -> None:
+    work.mkdir()
+    programs = install_wheel(work)
+    (work / "page.py").write_text(page_code() + PAGE_CHECKS)
+    run_in_fleet(work / "page", programs / "python", work / "page.py", with_agent=True)
+    run_in_fleet(work / "module", programs / "python", HERE / "with_module.py", DEMO, with_agent=False)
+    user_service.check(programs / "fleetune", work / "service home")
+    print("the wheel runs the Python how-to and a service of the user")
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]).resolve())
