@@ -5,7 +5,7 @@ use thiserror::Error;
 
 use super::commit::{Commit, Sha, Source};
 use super::name::{Repo, Revision};
-use crate::serving::{NameError, Reader, best_job, last_job, makes_model};
+use crate::serving::{NameError, Reader, best_job, last_job, makes_model, weights};
 use crate::state::{Job, Phase, Refusal, State};
 
 /// Maximum number of jobs that are searched for an earlier commit of a name that moves.
@@ -45,7 +45,7 @@ pub fn find(
             let current = job.as_ref().ok().copied();
             let earlier = std::iter::once_with(|| earlier_jobs(state, reader, repo)).flatten();
             let jobs = current.into_iter().chain(earlier).filter(|job| reader.may_read(job));
-            let mut commits = jobs.flat_map(|job| commits(job, is_base));
+            let mut commits = jobs.flat_map(|job| commits(state, job, is_base));
             let found = commits.find(|commit| commit.sha == *sha);
             found.ok_or_else(|| no_commit(state, reader, repo, sha, job.err()))
         }
@@ -53,7 +53,7 @@ pub fn find(
         Revision::Main | Revision::Checkpoint(_) if is_base => base(job?),
         Revision::Other(_) if matches!(repo, Repo::Model(_)) => base(job?),
         Revision::Main => result(job?),
-        Revision::Checkpoint(choice) => checkpoint(job?, *choice),
+        Revision::Checkpoint(choice) => chosen(state, job?, *choice),
         Revision::Other(name) => job.and(Err(RepoError::NoRevision(format!(
             "`{name}` is no revision, expected main, latest, best or the 40 digits of a commit"
         )))),
@@ -127,8 +127,7 @@ fn earlier_jobs<'a>(state: &'a State, reader: &dyn Reader, repo: &Repo) -> Vec<&
     match repo {
         Repo::Job(Some(_)) | Repo::Base(Some(_)) => Vec::new(),
         Repo::Job(None) | Repo::Base(None) => {
-            let is_own = |job: &&Job| reader.name().is_none_or(|name| name == job.spec.user);
-            state.jobs().rev().filter(is_own).take(EARLIER_JOBS_MAX).collect()
+            state.newest_jobs_of(reader.name()).take(EARLIER_JOBS_MAX).collect()
         }
         Repo::Sweep(name) => {
             let ids = state.in_sweep(name).into_iter().rev().take(EARLIER_JOBS_MAX);
@@ -139,14 +138,14 @@ fn earlier_jobs<'a>(state: &'a State, reader: &dyn Reader, repo: &Repo) -> Vec<&
 }
 
 /// Iterates over the commits that a job has now.
-fn commits(job: &Job, is_base: bool) -> impl Iterator<Item = Commit> {
+fn commits(state: &State, job: &Job, is_base: bool) -> impl Iterator<Item = Commit> + use<> {
     let is_stored = makes_model(job) && job.files_removed_ms.is_none();
-    let found = match (is_stored, is_base) {
-        (false, _) => Vec::new(),
-        (true, true) => vec![base(job)],
-        (true, false) => {
-            vec![result(job), checkpoint(job, Weights::Latest), checkpoint(job, Weights::Best)]
-        }
+    let of = |choice| chosen(state, job, choice);
+    let found = match job.stored_checkpoint() {
+        _ if !is_stored => Vec::new(),
+        _ if is_base => vec![base(job)],
+        None => vec![result(job)],
+        Some(_) => vec![result(job), of(Weights::Latest), of(Weights::Best)],
     };
     found.into_iter().flatten()
 }
@@ -189,15 +188,16 @@ pub(super) fn result(job: &Job) -> Result<Commit, RepoError> {
     Err(RepoError::NoRepo(format!("job {id} has no result: its phase is {phase}{hint}")))
 }
 
-fn checkpoint(job: &Job, choice: Weights) -> Result<Commit, RepoError> {
-    let stored = job.stored_checkpoint();
-    if let Some(weights) = stored.and_then(|checkpoint| checkpoint.weights(choice)) {
-        return Ok(Commit::new(job.id, Source::Checkpoint, weights.files));
+fn chosen(state: &State, job: &Job, choice: Weights) -> Result<Commit, RepoError> {
+    if let Some(weights) = weights(state, job, Some(choice)) {
+        let commit = Commit::new(job.id, Source::Checkpoint, weights.files);
+        return Ok(result(job).ok().filter(|result| result.sha == commit.sha).unwrap_or(commit));
     }
-    let why = match stored {
-        Some(_) => "has no such weights in its checkpoint; `best` needs an evaluation",
-        None if job.has_result() => "keeps no checkpoint; the revision `main` is its result",
-        None => "has no checkpoint",
+    let why = match (job.stored_checkpoint(), choice) {
+        _ if job.has_result() => "the revision `main` is its result",
+        (None, _) => "it has no checkpoint",
+        (Some(_), Weights::Best) => "its checkpoint has none; try the revision `latest`",
+        (Some(_), Weights::Latest) => "its checkpoint is from an earlier version",
     };
-    Err(RepoError::NoRevision(format!("job {} {why}", job.id)))
+    Err(RepoError::NoRevision(format!("job {} has no {choice} weights: {why}", job.id)))
 }

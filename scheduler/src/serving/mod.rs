@@ -13,7 +13,7 @@ mod ending;
 mod sizing;
 mod target;
 
-pub(crate) use target::{best_job, last_job, makes_model};
+pub(crate) use target::{best_job, last_job, makes_model, weights};
 
 pub use ending::{Ending, ServerUse, ended_before, ending};
 pub use sizing::{new_server, server_for};

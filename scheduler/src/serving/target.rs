@@ -179,7 +179,7 @@ fn require_model(job: &Job) -> Result<(), NameError> {
 
 /// Returns the weights of a job that [`JobView::weights`](fleetune_shared::view::JobView::weights)
 /// returns to clients.
-fn weights(state: &State, job: &Job, choice: Option<Weights>) -> Option<Artifact> {
+pub(crate) fn weights(state: &State, job: &Job, choice: Option<Weights>) -> Option<Artifact> {
     let weights = match (&job.phase, choice) {
         (Phase::Succeeded { artifact, .. }, None) => return Some(artifact.clone()),
         (Phase::Succeeded { .. }, _) => view::job(state, &Liveness::default(), job).weights(choice),
@@ -238,9 +238,8 @@ pub(crate) fn last_job<'a>(state: &'a State, reader: &dyn Reader) -> Option<&'a 
         let sweep = || Some(state.sweep(job.spec.sweep.as_ref()?)?.submitted_ms);
         pipeline.map(|pipeline| pipeline.submitted_ms).or_else(sweep)
     };
-    let is_own = |job: &&Job| reader.name().is_none_or(|name| name == job.spec.user);
     let mut last: Option<(u64, &Job)> = None;
-    for job in state.jobs().rev().filter(is_own).filter(|job| makes_model(job)) {
+    for job in state.newest_jobs_of(reader.name()).filter(|job| makes_model(job)) {
         // No job was requested after its creation.
         if last.is_some_and(|(last_ms, _)| job.submitted_ms <= last_ms) {
             break;

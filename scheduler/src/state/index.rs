@@ -33,7 +33,7 @@ pub(crate) struct Index {
     pub(crate) phases: OrdMap<JobPhase, OrdSet<JobId>>,
     /// Jobs with a stored result.
     pub(crate) results: OrdSet<JobId>,
-    /// Training jobs by base model and user.
+    /// Jobs by user and base model.
     pub(crate) models: ModelIndex,
     /// Jobs that wait for the result of their stop.
     pub(crate) stopping: OrdSet<JobId>,

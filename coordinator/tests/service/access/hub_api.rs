@@ -57,7 +57,8 @@ impl Lab {
     async fn finish(&mut self, id: u64, weights: &str, eval_loss: f64) {
         let files = vec![self.file(WEIGHTS, weights).await, self.file("extra/a.html", "<p>").await];
         let artifact = Some(Artifact { kind: ArtifactKind::Adapter, step: 30, files }.into());
-        let summary = TrainSummary { eval_loss_last: Some(eval_loss), ..Default::default() };
+        let summary =
+            TrainSummary { steps: 30, eval_loss_last: Some(eval_loss), ..Default::default() };
         let finished = v1::Finished { artifact, summary: Some(summary.into()) };
         self.agent.report(id, 1, Change::Finished(finished)).await;
     }
@@ -204,6 +205,7 @@ async fn a_name_that_has_moved_answers_its_earlier_commit_until_the_files_are_re
     let rig = rig.restart().await;
     ann.client.who_am_i().await.unwrap();
     assert_eq!(ann.weights("jobs/last", "main").await, "two");
+    assert_eq!(ann.weights("jobs/last", "latest").await, "two");
     assert_eq!(ann.weights("jobs/last", &first).await, "one");
     assert!(ann.error(&format!("/jobs/2/resolve/{first}/{WEIGHTS}")).await.starts_with("404 Rev"));
 
@@ -243,9 +245,12 @@ async fn the_commit_of_a_checkpoint_keeps_its_bytes_after_the_next_one() {
     let mut commits = Vec::new();
     for step in [10, 20] {
         let mut files = vec![lab.file(WEIGHTS, &format!("step {step}")).await];
-        for name in ["adapter_config.json", "optimizer.safetensors", "report.json"] {
+        for name in
+            ["adapter_config.json", "optimizer.safetensors", "report.json", "best-5.report.json"]
+        {
             files.push(lab.file(name, "{}").await);
         }
+        files.push(lab.file(&format!("best-5.{WEIGHTS}"), "step 5").await);
         files.sort_by(|a, b| a.name.cmp(&b.name));
         let artifact = Artifact { kind: ArtifactKind::Checkpoint, step, files };
         lab.agent.report(id, 1, checkpoint(artifact)).await;
@@ -258,6 +263,10 @@ async fn the_commit_of_a_checkpoint_keeps_its_bytes_after_the_next_one() {
     assert!(ann.error("/api/models/jobs/1").await.contains("the revision `latest`"));
     let state = ann.error("/jobs/1/resolve/latest/optimizer.safetensors").await;
     assert!(state.starts_with("404 EntryNotFound"), "{state}");
+
+    ann.client.cancel(JobId(id)).await.unwrap();
+    assert_eq!(ann.weights("jobs/1", "latest").await, "step 20");
+    assert_eq!(ann.weights("jobs/1", "best").await, "step 5");
 }
 
 #[tokio::test]
