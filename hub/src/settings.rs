@@ -68,8 +68,15 @@ impl Settings {
 
     /// Returns the settings, and the file with the token if no variable has it.
     fn of(variable: &dyn Fn(&str) -> Option<String>) -> Result<(Self, Option<PathBuf>)> {
+        // `fleetune env --hub` aims Python at a fleet, which has no model to start a job from.
+        let names_fleet = |key: &str| match key {
+            "HF_ENDPOINT" => variable(key) == variable("FLEETUNE_HUB_ENDPOINT"),
+            "HF_TOKEN" => variable(key) == variable("FLEETUNE_HUB_TOKEN"),
+            _ => false,
+        };
         let first = |keys: &[&str]| {
-            let values = keys.iter().filter_map(|key| variable(key));
+            let values =
+                keys.iter().filter(|key| !names_fleet(key)).filter_map(|key| variable(key));
             values.map(|value| value.trim().to_owned()).find(|value| !value.is_empty())
         };
         let is_true = |keys: &[&str]| {
@@ -114,6 +121,19 @@ mod tests {
     fn with(variables: &[(&str, &str)]) -> (Settings, Option<PathBuf>) {
         let all = [variables, &[("HOME", "/home/ann")]].concat();
         Settings::of(&|key| all.iter().find(|it| it.0 == key).map(|it| it.1.to_owned())).unwrap()
+    }
+
+    #[test]
+    fn the_endpoint_and_token_of_a_fleet_are_not_those_of_the_hub() {
+        let fleet = [("FLEETUNE_HUB_ENDPOINT", "https://fleet.test"), ("FLEETUNE_HUB_TOKEN", "f")];
+        let access = |endpoint, token| {
+            let own = [("HF_ENDPOINT", endpoint), ("HF_TOKEN", token)];
+            let access = with(&[fleet, own].concat()).0.access;
+            (access.endpoint, access.token)
+        };
+        assert_eq!(access("https://fleet.test", "f"), (ENDPOINT.into(), None));
+        let mirror = "https://mirror.test";
+        assert_eq!(access(mirror, "own"), (mirror.into(), Some("own".into())));
     }
 
     #[test]

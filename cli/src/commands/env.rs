@@ -25,7 +25,7 @@ const NO_KEY: &str = "unused";
 #[derive(Debug, Args)]
 pub(crate) struct Env {
     /// Also sets `HF_ENDPOINT` and `HF_TOKEN`, so that transformers and PEFT load `jobs/7`. This
-    /// hides the public hub from all programs that get the variables.
+    /// hides the public hub from them.
     #[arg(long)]
     hub: bool,
 }
