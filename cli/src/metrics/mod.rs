@@ -7,7 +7,7 @@ mod wandb;
 use fleetune_shared::StepMetrics;
 use fleetune_shared::view::JobView;
 
-pub(crate) use records::record;
+pub(crate) use records::{columns, record};
 pub(crate) use tensorboard::Events;
 pub(crate) use wandb::offline_run;
 

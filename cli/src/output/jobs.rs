@@ -9,7 +9,9 @@ use serde_json::Value;
 use super::measure::MeasureColumns;
 use super::phase::phase_field;
 use super::table::Field;
-use super::{Colour, Show, Style, Table, placement, sanitize_line, shortened, since, text, time};
+use super::{
+    Colour, Show, Style, Table, placement, sanitize, sanitize_line, shortened, since, text, time,
+};
 
 /// List of jobs.
 pub(crate) struct JobList<'a> {
@@ -39,7 +41,7 @@ impl<'a> JobList<'a> {
         groups.sort_by_cached_key(|(_, ids)| self.jobs.iter().position(|job| job.id == ids[0]));
         let lines = |(remark, mut ids): (String, Vec<JobId>)| {
             ids.sort();
-            let line = format!("{}: {}", job_ranges(&ids), sanitize_line(&remark));
+            let line = format!("{}: {}", job_ranges(&ids), sanitize(remark.trim_end()));
             text::wrapped(&line, width.saturating_sub(2)).join("\n  ")
         };
         groups.into_iter().map(lines).collect()

@@ -30,8 +30,12 @@ pub(super) fn phase_field(job: &JobSummary) -> Field {
 
 /// Returns the agent of a job, and whether its CPU computes in place of a GPU.
 pub(crate) fn placement(job: &JobSummary) -> Option<String> {
-    let cpu = if job.device == Some(Device::Cpu) { " (CPU)" } else { "" };
-    Some(format!("{}{cpu}", job.agent.as_ref()?))
+    match (&job.agent, job.device == Some(Device::Cpu)) {
+        (Some(agent), true) => Some(format!("{agent} (CPU)")),
+        (Some(agent), false) => Some(agent.to_string()),
+        // A cancelled job has no agent.
+        (None, is_cpu) => (is_cpu && job.phase.is_final()).then(|| "(CPU)".to_owned()),
+    }
 }
 
 /// Returns the name of a GPU in at most `width` characters, and whether a CPU computes in its place.

@@ -27,7 +27,7 @@ const MARKERS_MAX: usize = 60;
 /// Maximum number of jobs in the legend.
 const LEGEND_JOBS_MAX: usize = 40;
 /// Ratio of the largest to the smallest loss from which its axis is logarithmic.
-const LOGARITHMIC_FROM: f64 = 50.0;
+const LOGARITHMIC_FROM: f64 = 1000.0;
 
 struct Curve {
     colour: RGBColor,
@@ -155,7 +155,7 @@ impl Chart {
 
 /// Returns the number of steps on each side of a step that its moving average includes.
 fn radius(points: &[Point]) -> usize {
-    points.len() / 30
+    points.len() / 20
 }
 
 /// Returns the centred moving average. Its window grows from the first step, where a loss falls

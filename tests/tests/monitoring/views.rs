@@ -28,20 +28,32 @@ fn printed(sandbox: &Sandbox, line: &str) -> (Option<i32>, String) {
 }
 
 #[test]
-fn cancelled_and_failed_jobs_keep_their_steps() {
+fn a_log_tells_a_failure_and_a_cancelled_job_keeps_its_steps() {
     let mut sandbox = Sandbox::new(PROGRAM);
-    sandbox.start_agent("attic", "2GiB");
+    let options = ["--vram", "2GiB", "--allow-reward-command", "/bin/false"];
+    sandbox.start_agent_with("attic", &options, &[]);
     submit(&sandbox, "max_steps: 100000");
     sandbox.wait_for("an evaluation and a pace", LIMIT, |it| {
         let job = it.json(&["job", "show", "1"])?;
         job["eval_loss"].as_f64().zip(job["expected_end_ms"].as_u64())
     });
     sandbox.json(&["job", "cancel", "1"]).expect("a cancelled job");
-    submit(&sandbox, "max_steps: 50\nlearning_rate: 1e30\nwarmup_steps: 0");
+    let (_, log) = printed(&sandbox, "job logs 1");
+    let (loaded, evaluated) = (log.find("input files in place"), log.find("eval_loss"));
+    assert!(loaded.is_some() && loaded < evaluated && log.contains("\nstep 2/100000"), "{log}");
 
+    fs::write(sandbox.folder().join("prompts.jsonl"), "{\"prompt\": \"a\"}\n".repeat(2))
+        .expect("prompts");
+    let recipe = json!({
+        "task": "grpo", "model_name_or_path": demo_asset("model"), "dataset_name": "prompts.jsonl",
+        "max_steps": 2, "max_length": 64, "max_completion_length": 4, "num_generations": 2,
+        "per_device_train_batch_size": 2, "rewards": [{"command": ["/bin/false"]}],
+    });
+    let path = sandbox.folder().join("rewards.json");
+    fs::write(&path, recipe.to_string()).expect("a recipe");
+    sandbox.submit(&path);
     let (status, log) = printed(&sandbox, "job logs 2 --follow");
-    assert!(status == Some(0) && log.contains("\nstep 1"), "{log}");
-    assert!(log.lines().last().is_some_and(|it| it.starts_with("attempt 1 failed: ")), "{log}");
+    assert!(status == Some(0) && log.contains("\nattempt 1 failed: reward "), "{log}");
     assert_eq!(printed(&sandbox, "job logs 2 --exit-status").0, Some(1));
 
     sandbox.kill_coordinator();
@@ -51,12 +63,14 @@ fn cancelled_and_failed_jobs_keep_their_steps() {
     for key in ["steps", "loss", "eval_loss"] {
         assert!(listed[1][key].is_number() && listed[1][key] == shown[1][key], "{key}: {listed}");
     }
-    assert!(listed[0]["steps"].is_number(), "{listed}");
     let (_, table) = printed(&sandbox, "jobs");
     assert!(table.contains("attic (CPU)") && table.contains("HELD-OUT"), "{table}");
 
     let records = sandbox.json(&["job", "metrics", "1", "2", "--format", "json"]).expect("a list");
     let records: &[Value] = records.as_array().expect("records");
     assert_eq!((&records[1]["job"], &records[1]["step"]), (&json!(1), &json!(2)));
-    assert!(records[1]["eval_loss"].is_number() && records[records.len() - 1]["job"] == 2);
+    assert!(records[1]["eval_loss"].is_number(), "{}", records[1]);
+    let (_, csv) = printed(&sandbox, "job metrics 1 --format csv");
+    assert!(csv.starts_with("job,step,loss,") && csv.contains(",eval_loss\r\n1,1,"), "{csv}");
+    assert_eq!(csv.lines().count(), records.len() + 1);
 }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use fleetune_proto::Client;
 use fleetune_proto::client::WatchEvent;
+use fleetune_scheduler::compare::csv_table;
 use fleetune_shared::JobId;
 use fleetune_shared::view::JobFilter;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::commands::sweep::sweep_name;
@@ -44,6 +45,8 @@ enum MetricsFormat {
     Wandb,
     /// A list with a record for each step, on stdout; with --follow, one record a line
     Json,
+    /// A row for each step, on stdout
+    Csv,
 }
 
 /// Pause between two requests for new steps.
@@ -63,7 +66,7 @@ impl Metrics {
         };
         match self.format {
             MetricsFormat::Json if self.follow => follow_records(&client, &ids, output).await,
-            MetricsFormat::Json => self.print(&client, &ids, output).await,
+            MetricsFormat::Json | MetricsFormat::Csv => self.print(&client, &ids, output).await,
             MetricsFormat::Tensorboard | MetricsFormat::Wandb => {
                 self.write(&client, ids, output).await
             }
@@ -75,8 +78,11 @@ impl Metrics {
         let later = "leave out --follow, and run the command again when the job has ended";
         let (message, hint) = match self.format {
             MetricsFormat::Wandb if self.follow => ("an offline run cannot be appended to", later),
-            MetricsFormat::Json if self.out.is_some() => {
-                ("JSON is printed on stdout", "replace `--out DIR` by `> FILE`")
+            MetricsFormat::Csv if self.follow => {
+                ("the columns of a CSV file are not known before a job ends", "use --format json")
+            }
+            MetricsFormat::Json | MetricsFormat::Csv if self.out.is_some() => {
+                ("JSON and CSV are printed on stdout", "replace `--out DIR` by `> FILE`")
             }
             _ => return Ok(()),
         };
@@ -90,7 +96,16 @@ impl Metrics {
             steps.extend(client.metrics(*id).await?.into_iter().map(|step| (*id, step)));
         }
         let records = steps.iter().map(|(id, step)| metrics::record(*id, step));
-        output.json_list(records)
+        if self.format == MetricsFormat::Json {
+            return output.json_list(records);
+        }
+        let columns = metrics::columns(steps.iter().map(|(_, step)| step));
+        let row = |record: Value| -> Vec<Value> {
+            columns.iter().map(|name| record[name].clone()).collect()
+        };
+        let table = csv_table(&columns, records.map(row))
+            .map_err(|error| Failure::new("internal", format!("cannot write CSV: {error}")))?;
+        output.raw(&String::from_utf8_lossy(&table))
     }
 
     /// Writes a folder for each job.

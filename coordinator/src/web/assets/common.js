@@ -146,7 +146,7 @@ function jobLink(job, href = `/jobs/${job.id}`) {
   return job.private ? html`<span class="job">${text}</span>` : html`<a class="job" href="${href}">${text}</a>`;
 }
 const gpuName = ({ name, device }) => `${name.replace("NVIDIA ", "").replace("GeForce ", "")}${device === "cpu" ? " (on CPU)" : ""}`;
-const placement = (job) => job.agent && `${job.agent}${job.device === "cpu" ? " (CPU)" : ""}`;
+const placement = (job) => [job.agent, job.device === "cpu" && job.phase !== "queued" && "(CPU)"].filter(Boolean).join(" ");
 const estimatedFor = (device) => ({ cpu: "estimated for a CPU", cuda: "estimated for a GPU" })[device] || "estimated";
 const meter = (part) => html`<svg class="meter" role="img" aria-label="${percent(part)}"><rect class="track" width="100%" height="100%" rx="2"/><rect class="used" width="${100 * part}%" height="100%" rx="2"/></svg>`;
 
