@@ -54,7 +54,9 @@ pub use dataset::Dataset;
 pub use datasets::Datasets;
 pub use example::Example;
 pub use fleetune_shared::BasicError;
-pub use format::{fold_column_names, parse_literal, split_literal};
+pub use format::{
+    fold_column_names, format_with_preferences, parse_literal, question_and_answer, split_literal,
+};
 pub use gguf::gguf_header;
 pub use loader::{Cursor, Loader, epoch_order};
 pub use prefetch::{Prefetcher, Step};

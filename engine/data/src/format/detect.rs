@@ -5,6 +5,7 @@ use serde_json::{Map, Value};
 
 use super::cells::truth;
 use super::columns::{Columns, names};
+use crate::column_names::is_spelling_of;
 
 /// Usual names of a question and of its answer in data that has no known format.
 const QUESTIONS: [&str; 6] = ["instruction", "question", "prompt", "query", "problem", "input"];
@@ -39,7 +40,8 @@ pub(super) fn first_fitting(
 }
 
 /// Returns the format of a row for which no `task` says whether it holds preferences.
-pub(crate) fn format_with_preferences(row: &Map<String, Value>) -> Option<DataFormat> {
+#[must_use]
+pub fn format_with_preferences(row: &Map<String, Value>) -> Option<DataFormat> {
     let is_verdict =
         |value: &Value| value.as_str().map_or_else(|| truth(&value.to_string()), truth).is_some();
     let has_verdict = ["label", "kto_tag"].iter().filter_map(|name| row.get(*name)).any(is_verdict);
@@ -55,16 +57,22 @@ pub(crate) fn format_with_preferences(row: &Map<String, Value>) -> Option<DataFo
     }
 }
 
+/// Returns the columns of a row that have usual names of a question and of its answer.
+#[must_use]
+pub fn question_and_answer(row: &Map<String, Value>) -> Option<(&String, &String)> {
+    let any_of = |names: [&str; 6]| {
+        names.iter().find_map(|name| row.keys().find(|key| is_spelling_of(key, name)))
+    };
+    any_of(QUESTIONS).zip(any_of(ANSWERS))
+}
+
 /// Says which columns were expected, and which recipe key makes the row's own columns fit.
 pub(super) fn unknown(row: &Map<String, Value>, text_field: &str) -> String {
-    let any_of = |names: [&str; 6]| {
-        names.iter().find_map(|name| row.keys().find(|key| key.eq_ignore_ascii_case(name)))
-    };
-    let advice = match (any_of(QUESTIONS), any_of(ANSWERS), row.keys().next()) {
-        (Some(question), Some(answer), _) => {
+    let advice = match (question_and_answer(row), row.keys().next()) {
+        (Some((question, answer)), _) => {
             format!("set `dataset_columns: {{instruction: {question}, output: {answer}}}`")
         }
-        (_, _, Some(only)) if row.len() == 1 && row[only].is_string() => {
+        (_, Some(only)) if row.len() == 1 && row[only].is_string() => {
             format!("set `dataset_text_field: {only}` to learn it as plain text")
         }
         _ => {

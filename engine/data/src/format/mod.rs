@@ -18,7 +18,7 @@ use fleetune_shared::recipe::{DataFormat, DataSettings};
 use serde_json::{Map, Value};
 
 use self::columns::Columns;
-pub(super) use self::detect::format_with_preferences;
+pub use self::detect::{format_with_preferences, question_and_answer};
 pub use self::literal::{parse_literal, split_literal};
 pub use self::names::fold_column_names;
 pub(super) use self::prompts::{PromptLine, answered, has_given_tokens};
