@@ -85,7 +85,7 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Fleet/Plan" => read("plan jobs"),
         "Fleet/Explain" => read("explain jobs").named(),
         "Fleet/GetJob" | "Fleet/Watch" | "Fleet/Metrics" | "Fleet/Logs" => READ_JOB,
-        "Fleet/GetSamples" => READ_JOB,
+        "Fleet/GetSamples" | "Fleet/GetJobSpec" => READ_JOB,
         "Fleet/ListAgents" => read("list agents"),
         "Fleet/History" => read("read the history"),
         "Fleet/ListSweeps" | "Fleet/GetSweep" => read("see sweeps"),

@@ -265,6 +265,17 @@ impl fleet_server::Fleet for Fleet {
         self.spawn_stream(|coordinator, sender| watch::metrics(coordinator, id, sender))
     }
 
+    async fn get_job_spec(
+        &self,
+        request: Request<v1::JobRequest>,
+    ) -> Result<Response<v1::JobSpec>, Status> {
+        let (caller, request) = Caller::of(request)?;
+        let id = JobId(request.job);
+        self.require_read(&caller, id, "submit it again").await?;
+        let spec = self.coordinator.state(|state| state.job(id).map(|job| job.spec.clone()));
+        Ok(Response::new(spec.ok_or(Error::Refused(Refusal::UnknownJob(id)))?.into()))
+    }
+
     async fn get_samples(
         &self,
         request: Request<v1::JobRequest>,

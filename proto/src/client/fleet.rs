@@ -306,6 +306,15 @@ impl Client {
         Ok(reply.try_into()?)
     }
 
+    /// Returns a job as it was accepted, with its work and inputs.
+    ///
+    /// # Errors
+    /// [`ErrorCode::NotFound`] and any other [`ClientError`].
+    pub async fn job_spec(&self, id: JobId) -> Result<JobSpec, ClientError> {
+        let send = || async { self.fleet().get_job_spec(request(id)).await };
+        Ok(self.call_with_retry(send).await?.try_into()?)
+    }
+
     /// Returns the latest sample answers of a job; `None` if it has sent none.
     ///
     /// # Errors

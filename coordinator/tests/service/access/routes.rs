@@ -64,6 +64,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Fleet/GetJob", first(), READERS, false),
         ("Fleet/Watch", first(), READERS, false),
         ("Fleet/Metrics", first(), READERS, false),
+        ("Fleet/GetJobSpec", first(), READERS, false),
         ("Fleet/GetSamples", first(), READERS, false),
         ("Fleet/Logs", first(), READERS, false),
         ("Fleet/Cancel", first(), "oa", true),
