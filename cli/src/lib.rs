@@ -22,12 +22,12 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::{CommandFactory, FromArgMatches};
+use clap::FromArgMatches;
 use fleetune_agent::{Confined, confine};
 use fleetune_compute::memory;
 use fleetune_shared::phase::PhaseLog;
 
-use commands::{Cli, Command};
+use commands::{Cli, Command, command_line};
 use context::Context;
 use failure::Failure;
 use fleet::Logins;
@@ -37,7 +37,7 @@ use output::{Mode, Output};
 #[must_use]
 pub fn run() -> ExitCode {
     let begun = Instant::now();
-    let cli = match Cli::command().try_get_matches().and_then(|m| Cli::from_arg_matches(&m)) {
+    let cli = match command_line().try_get_matches().and_then(|m| Cli::from_arg_matches(&m)) {
         Ok(cli) => cli,
         Err(error) => return usage(&error),
     };

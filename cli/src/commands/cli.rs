@@ -8,7 +8,7 @@ use crate::output::Mode;
 /// Distributed fine-tuning for a lab's spare GPUs.
 ///
 /// Start with `fleetune demo`, then `fleetune up` on one machine, or `fleetune coordinator` and
-/// `fleetune agent` on several.
+/// `fleetune agent` on several. `fleetune init MODEL DATA` writes your first recipe.
 #[derive(Debug, Parser)]
 #[command(name = "fleetune", version = env!("FLEETUNE_VERSION"), propagate_version = true, max_term_width = 100)]
 pub(crate) struct Cli {
@@ -62,6 +62,13 @@ mod tests {
             "agent drain bench-3 --undo",
             "train r.yaml --out out --resume latest",
             "train r.yaml --preview 2",
+            "init m rows.jsonl --vram 10GiB --out - --set task=orpo",
+            "submit - --set r=4 --set seed=1",
+            "sweep - --set sweep.max_trials=8",
+            "pipeline - --set sft:max_steps=2",
+            "job clone sweep:tone --set r=4 --wait",
+            "job retry 3-5 last --failed",
+            "job retry --sweep tone",
             "submit r.yaml --wait --priority -3 --output json",
             "submit r.yaml --user ann --gpu 4000 --label night --label nvme",
             "sweep r.yaml --wait",
@@ -131,6 +138,8 @@ mod tests {
             "sweep show",
             "job show",
             "job show 0",
+            "job retry",
+            "job clone 3 --print --wait",
             "job remove",
             "job remove --dry-run",
             "job remove --ended-before soon",

@@ -105,7 +105,7 @@ fn check(
 const PROBLEMS_MAX: usize = 20;
 
 /// Returns an error that lists the unusable rows, if there are any.
-fn unusable(problems: &[String]) -> Result<(), Failure> {
+pub(super) fn unusable(problems: &[String]) -> Result<(), Failure> {
     if problems.is_empty() {
         return Ok(());
     }

@@ -20,8 +20,10 @@ mod eval;
 mod example;
 mod export;
 mod generate;
+mod help;
 mod history;
 mod import;
+mod init;
 mod job;
 mod jobs;
 mod length;
@@ -52,6 +54,7 @@ mod up;
 use clap::Subcommand;
 
 pub(crate) use cli::Cli;
+pub(crate) use help::command_line;
 
 use crate::Failure;
 use crate::context::{Context, block_on, block_on_to_the_end};
@@ -81,6 +84,8 @@ pub(crate) enum Command {
     /// Admit users and agents to a fleet, or revoke their access
     #[command(subcommand)]
     Token(token::Token),
+    /// Write a recipe for a model and data that fits the fleet's GPUs
+    Init(init::Init),
     /// Train a recipe on this machine, without a fleet
     Train(train::Train),
     /// Send a recipe to the fleet
@@ -91,7 +96,7 @@ pub(crate) enum Command {
     Pipeline(pipeline::Pipeline),
     /// List jobs
     Jobs(jobs::Jobs),
-    /// Show a job, print its log, cancel it, explain why it waits, or remove it
+    /// Show, follow, change, repeat or remove jobs
     #[command(subcommand)]
     Job(job::Job),
     /// Compare jobs or the trials of a sweep: keys that differ, held-out metrics, GPU-hours
@@ -123,7 +128,7 @@ pub(crate) enum Command {
     Eval(eval::Eval),
     /// Measure the speed of whole training steps
     Bench(bench::Bench),
-    /// Compare every operation of the engine with its reference implementation, and time it
+    /// Compare every operation of the engine with its reference, and time it
     Selftest(selftest::Selftest),
     /// Translate a config of Axolotl, LLaMA-Factory, TRL or torchtune to a recipe
     Import(import::Import),
@@ -145,7 +150,9 @@ impl Command {
     pub(crate) fn reads_files(&self) -> bool {
         matches!(
             self,
-            Self::Train(_)
+            Self::Init(_)
+                | Self::Job(job::Job::Clone(_))
+                | Self::Train(_)
                 | Self::Submit(_)
                 | Self::Sweep(_)
                 | Self::Pipeline(_)
@@ -194,11 +201,13 @@ pub(crate) fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Logout(verb) => verb.run(context),
         Command::Env(verb) => block_on(verb.run(context)),
         Command::Token(verb) => block_on(verb.run(context)),
+        Command::Init(verb) => verb.run(context),
         Command::Train(verb) => verb.run(context),
         Command::Submit(verb) => block_on_to_the_end(verb.run(context)),
         Command::Sweep(verb) => block_on_to_the_end(verb.run(context)),
         Command::Pipeline(verb) => block_on_to_the_end(Box::pin(verb.run(context))),
         Command::Jobs(verb) => block_on(verb.run(context)),
+        Command::Job(verb @ job::Job::Clone(_)) => block_on_to_the_end(verb.run(context)),
         Command::Job(verb) => block_on(verb.run(context)),
         Command::Compare(verb) => block_on(verb.run(context)),
         Command::Agents(verb) => block_on(verb.run(context)),

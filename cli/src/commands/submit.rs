@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use clap::Args;
 use fleetune_estimate::Fit;
-use fleetune_proto::ErrorCode;
+use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::view::{Explanation, JobPhase, JobView};
-use fleetune_shared::{ByteSize, Device, Estimate, JobSpec};
+use fleetune_shared::{ByteSize, Device, Estimate, JobSpec, Recipe};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::{
-    FollowMode, Selector, fleet_device, follow, note_missing_permission, submit_resuming,
-    with_uploads, with_user,
+    FollowMode, Selector, Submitted, fleet_device, follow, note_missing_permission,
+    require_accepted, submit_resuming, with_uploads, with_user,
 };
 use crate::hub::ModelFiles;
 use crate::output::{
-    Colour, EstimateReport, ExplanationReport, JobCard, Mode, Show, Style, Table, sanitize,
+    Colour, EstimateReport, ExplanationReport, JobCard, Mode, Output, Show, Style, Table, sanitize,
     sanitize_line,
 };
 use crate::recipe::{InputFile, RecipeOnDisk, ResolvedRecipe, SetArgs, resuming, upload};
@@ -32,12 +32,8 @@ pub(crate) struct Submit {
     recipe: PathBuf,
     #[command(flatten)]
     set: SetArgs,
-    /// Wait until the job has ended; exit with an error unless it succeeded
-    #[arg(long)]
-    wait: bool,
-    /// Wait, and print every step and log line
-    #[arg(long)]
-    follow: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
     /// Show the files, the memory estimate and where the fleet would place the job now; send
     /// nothing
     #[arg(long)]
@@ -86,7 +82,6 @@ impl Submit {
             let job = client.job(job.resolve_one(&client).await?).await?;
             (planned, resume) = (resuming(planned, &job)?, Some(job.id));
         }
-        let online = planned.recipe.objective.online();
         // The coordinator decides the data type. This is what it is expected to decide.
         let device = match context.client() {
             Ok(client) if !planned.recipe.file().names_dtype() => {
@@ -119,16 +114,41 @@ impl Submit {
             submit_resuming(client, &[spec], resume).await
         })
         .await?;
+        self.wait.finish(&client, &submitted, &planned.recipe, output).await
+    }
+}
+
+/// Flags that keep a command running until its job has ended.
+#[derive(Debug, Args)]
+pub(super) struct WaitArgs {
+    /// Wait until the job has ended; exit with an error unless it succeeded
+    #[arg(long)]
+    wait: bool,
+    /// Wait, and print every step and log line
+    #[arg(long)]
+    follow: bool,
+}
+
+impl WaitArgs {
+    /// Reports the submission of one job that trains `recipe`, and waits for it if the flags say so.
+    pub(super) async fn finish(
+        &self,
+        client: &Client,
+        submitted: &Submitted,
+        recipe: &Recipe,
+        output: &Output,
+    ) -> Result<(), Failure> {
         submitted.refusal(output.style_notes())?;
         let id = submitted.ids()[0];
+        let online = recipe.objective.online();
         if online.is_some_and(|online| online.rewards.iter().any(|it| it.external().is_some())) {
-            note_missing_permission(&client, id, output).await;
+            note_missing_permission(client, id, output).await;
         }
         if !self.wait && !self.follow {
-            return output.show(&submitted);
+            return output.show(submitted);
         }
         let how = if self.follow { FollowMode::Everything } else { FollowMode::Progress };
-        let (job, history) = follow(&client, id, how, output).await?;
+        let (job, history) = follow(client, id, how, output).await?;
         match (output.mode, self.follow) {
             (Mode::Json, true) => {
                 let job = JobCard::of(&job, &history).json();
@@ -160,11 +180,16 @@ pub(super) fn require_success(job: &JobView) -> Result<(), Failure> {
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks the coordinator to explain where it would place the job now. Returns `None` if no
-/// coordinator answers.
-async fn request_plan(context: &Context, spec: &JobSpec) -> Result<Option<Explanation>, Failure> {
+/// coordinator answers, and the error of a submission if it would refuse the job.
+pub(super) async fn request_plan(
+    context: &Context,
+    spec: &JobSpec,
+) -> Result<Option<Explanation>, Failure> {
     let client = context.client()?;
     match timeout(DRY_RUN_TIMEOUT, client.plan(&with_user(&client, spec))).await {
-        Ok(Ok(explanation)) => Ok(Some(explanation)),
+        Ok(Ok(plan)) => {
+            require_accepted(&spec.name, &plan, context.output.style_notes()).map(|()| Some(plan))
+        }
         Ok(Err(error)) if error.code != ErrorCode::Unavailable => Err(error.into()),
         _ => {
             context.output.note(&format!(
@@ -232,17 +257,13 @@ impl Show for Plan<'_> {
     }
 
     fn json(&self) -> Value {
-        let file = |file: &InputFile| {
-            let from_hub = file.on_hub.is_some();
-            json!({"role": file.role, "path": file.place(), "bytes": file.bytes, "from_hub": from_hub})
-        };
         json!({
             "name": self.planned.recipe.name,
             "recipe": self.planned.recipe,
             "estimate": self.estimate(),
             "vram_bytes_needed": self.estimate().total(),
             "vram_bytes_useful": self.useful(),
-            "files": self.files.iter().map(file).collect::<Vec<_>>(),
+            "files": self.files.iter().map(InputFile::json).collect::<Vec<_>>(),
             "fleet": self.fleet.as_ref().map(|fleet| ExplanationReport::new(fleet, None).json()),
         })
     }

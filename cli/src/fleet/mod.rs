@@ -29,7 +29,8 @@ pub(crate) use pull::{best_job, pull};
 pub(crate) use pulled_folder::{PullRecord, PulledFolder};
 pub(crate) use selector::Selector;
 pub(crate) use submission::{
-    Submitted, fleet_device, note_empty_fleet, note_missing_permission, submit, submit_resuming,
-    upload_and_submit, with_uploads, with_user,
+    Submitted, fleet_device, inputs_removed, note_empty_fleet, note_missing_permission,
+    require_accepted, submit, submit_resuming, training_job, upload_and_submit, with_uploads,
+    with_user,
 };
 pub(crate) use user::own_user;

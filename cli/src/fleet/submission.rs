@@ -1,11 +1,14 @@
 //! Submission of jobs.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use fleetune_proto::client::Outcome;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::view::{AgentView, Explanation};
-use fleetune_shared::{Device, JobId, JobSpec, Recipe, RequestId};
+use fleetune_shared::view::{AgentView, Explanation, GpuVerdict, Verdict};
+use fleetune_shared::{
+    Device, Input, JobId, JobSpec, ModelSpec, Recipe, RequestId, Work, job_ranges,
+};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -19,6 +22,57 @@ use super::user::own_user;
 pub(crate) struct Submitted {
     pub(crate) accepted: Vec<(JobId, String)>,
     pub(crate) refused: Vec<(String, Explanation)>,
+}
+
+/// Returns the job that trains a recipe, without a user.
+pub(crate) fn training_job(recipe: Recipe, inputs: Vec<Input>, model: &ModelSpec) -> JobSpec {
+    let (name, priority) = (recipe.name.clone(), recipe.priority);
+    let work = Work::Train { recipe: Box::new(recipe) };
+    JobSpec {
+        name,
+        priority,
+        user: String::new(),
+        sweep: None,
+        sweep_keys: BTreeMap::new(),
+        estimates: fleetune_estimate::estimate_work(&work, model),
+        work,
+        inputs,
+        model: model.clone(),
+    }
+}
+
+/// Explains the failure of a submission with the inputs of earlier `jobs`, if a file was not found.
+pub(crate) fn inputs_removed(failure: Failure, jobs: &[JobId]) -> Failure {
+    if !is_not_stored(&failure) {
+        return failure;
+    }
+    let of = if jobs.len() > 1 { "one of the jobs" } else { "job" };
+    Failure::new("not_found", format!("the model or data of {of} {} was removed", job_ranges(jobs)))
+        .hint("`fleetune job clone JOB --print` prints a recipe for `fleetune submit`")
+}
+
+fn is_not_stored(failure: &Failure) -> bool {
+    matches!(failure, Failure::Error(report) if report.code == ErrorCode::NotFound.as_str())
+}
+
+/// Part of the reason for which a job waits until an owner allows its rewards.
+const PERMISSION_FLAGS: &str = "--allow-reward-";
+
+/// Returns the error of a submission if the coordinator's `plan` for a job is a refusal.
+pub(crate) fn require_accepted(
+    name: &str,
+    plan: &Explanation,
+    style: Style,
+) -> Result<(), Failure> {
+    let can_never_run = |gpu: &GpuVerdict| {
+        matches!(gpu.verdict, Verdict::TooSmall | Verdict::Unsuitable)
+            && !gpu.reason.as_ref().is_some_and(|why| why.contains(PERMISSION_FLAGS))
+    };
+    if plan.gpus.is_empty() || !plan.gpus.iter().all(can_never_run) {
+        return Ok(());
+    }
+    Submitted { accepted: Vec::new(), refused: vec![(name.to_owned(), plan.clone())] }
+        .refusal(style)
 }
 
 /// Maximum number of attempts to upload and submit. More than one is needed if the coordinator
@@ -45,11 +99,7 @@ pub(crate) async fn with_uploads<T>(
     loop {
         uploads += 1;
         let submitted = send(&client).await;
-        let is_not_uploaded = matches!(
-            &submitted,
-            Err(Failure::Error(report)) if report.code == ErrorCode::NotFound.as_str()
-        );
-        if !is_not_uploaded || uploads == UPLOADS_MAX {
+        if !submitted.as_ref().is_err_and(is_not_stored) || uploads == UPLOADS_MAX {
             return submitted;
         }
     }
@@ -119,7 +169,7 @@ pub(crate) async fn submit_resuming(
 /// only a note.
 pub(crate) async fn note_missing_permission(client: &Client, job: JobId, output: &Output) {
     match client.explain(job).await {
-        Ok(why) if why.summary.contains("--allow-reward-") => {
+        Ok(why) if why.summary.contains(PERMISSION_FLAGS) => {
             output.note(&format!("job {job} waits: {}", sanitize_line(&why.summary)));
         }
         Ok(_) => {}

@@ -40,7 +40,7 @@ pub(crate) fn shortened(text: &str, most: usize) -> String {
 }
 
 /// Wraps text to lines of at most `width` columns, at spaces if possible. Keeps indentation.
-pub(super) fn wrapped(text: &str, width: usize) -> Vec<String> {
+pub(crate) fn wrapped(text: &str, width: usize) -> Vec<String> {
     let columns = |text: &str| Span::raw(text).width();
     let mut lines = Vec::new();
     for paragraph in text.split('\n') {

@@ -33,6 +33,15 @@ pub(crate) struct DataSets {
     found: Mutex<HashMap<Key, Selection>>,
 }
 
+/// Split of a data set that is meant for evaluation.
+#[derive(Debug)]
+pub(crate) struct HeldOutSplit {
+    /// Name of the data set.
+    pub(crate) set: String,
+    pub(crate) name: String,
+    pub(crate) files: Vec<PathBuf>,
+}
+
 enum Place {
     Here(PathBuf),
     /// A repository, and a path within it that can be empty.
@@ -118,6 +127,23 @@ impl DataSets {
         let found =
             self.find(name, None, split.map_or_else(usual, |it| Wanted::Split(it.into())))?;
         Ok(joined(&found.files, &slices_folder())?)
+    }
+
+    /// Returns the split for evaluation of a recipe's only data set, if it has one that is not
+    /// trained on.
+    pub(crate) fn held_out_split(&self, recipe: &Recipe) -> Result<Option<HeldOutSplit>, Failure> {
+        let [name] = recipe.data.paths.as_slice() else { return Ok(None) };
+        let (set, split) = self.own_split(name);
+        let training = split.unwrap_or(&recipe.data.split).to_owned();
+        let config = recipe.data.config.as_deref();
+        let trained = self.find(set, config, Wanted::Split(training.clone()))?;
+        if trained.left_out.is_empty() {
+            return Ok(None);
+        }
+        let Selection { files, split, chosen, lacks_held_out, .. } =
+            self.find(set, config, Wanted::HeldOut { training })?;
+        let is_apart = !lacks_held_out && chosen.iter().all(|file| !trained.chosen.contains(file));
+        Ok(is_apart.then(|| HeldOutSplit { set: set.to_owned(), name: split, files }))
     }
 
     /// Cuts `NAME#SPLIT` in two, unless a file has that whole name.

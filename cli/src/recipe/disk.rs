@@ -26,7 +26,7 @@ pub(crate) struct RecipeOnDisk {
     imported: Option<Imported>,
     /// Models and adapters that were downloaded, by the names in the recipe.
     fetched: HashMap<String, ModelSource>,
-    pub(super) data: DataSets,
+    pub(crate) data: DataSets,
     pub(crate) reward_models: RewardModels,
     /// Whether the run continues from a checkpoint, which a release may have written.
     pub(crate) resumes: bool,

@@ -9,7 +9,10 @@ use std::time::{Duration, SystemTime};
 
 use fleetune_hub::RemoteFile;
 use fleetune_proto::Client;
-use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, FileName, Input, InputRole};
+use fleetune_shared::{
+    ArtifactFile, BlobHash, ByteSize, DataFiles, FileName, Input, InputRole, RewardModelName,
+};
+use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -69,6 +72,62 @@ impl InputFile {
         local.next().into_iter().chain(model.weights.iter().map(remote)).chain(local).collect()
     }
 
+    /// Returns a recipe's chat template as a file of the model. It replaces all of the model's own.
+    pub(super) fn of_template(path: PathBuf) -> Result<Self, Failure> {
+        Self::new(InputRole::Model, path, Some("chat_template.jinja".into()))
+    }
+
+    /// Returns the error for a chat template beside a model that has no folder.
+    pub(super) fn no_template_beside(model: &str) -> Failure {
+        let why = "which is one GGUF file";
+        Failure::new(
+            "input",
+            format!("`chat_template_path` cannot be uploaded with {model}, {why}"),
+        )
+        .hint("train it here with `fleetune train`, or submit a model folder")
+    }
+
+    /// Returns the files of training rows, held-out rows and tasks, in reading order.
+    pub(super) fn of_data(data: &DataFiles) -> Result<Vec<Self>, Failure> {
+        let sets = data.sets.iter().enumerate().map(|(set, files)| (Some(set), files));
+        let is_numbered = data.iter().count() > 1 || !data.held_out.is_empty();
+        let mut inputs = Vec::new();
+        for (set, files) in sets.chain([(None, &data.held_out)]) {
+            for (i, path) in files.iter().enumerate() {
+                let name = path.file_name().unwrap_or_default().to_string_lossy();
+                let name = is_numbered.then(|| DataFiles::name_of(set, i, &name));
+                inputs.push(Self::new(InputRole::Data, path.clone(), name)?);
+            }
+        }
+        if let Some(path) = &data.tasks {
+            let name =
+                DataFiles::name_of_tasks(&path.file_name().unwrap_or_default().to_string_lossy());
+            inputs.push(Self::new(InputRole::Data, path.clone(), Some(name))?);
+        }
+        Ok(inputs)
+    }
+
+    /// Returns the files of an adapter to start from.
+    pub(super) fn of_adapter(folder: &Path) -> Result<Vec<Self>, Failure> {
+        let file = |name| Self::new(InputRole::Adapter, folder.join(name), None);
+        ["adapter_config.json", "adapter_model.safetensors"].into_iter().map(file).collect()
+    }
+
+    /// Returns the files of the reward model that a recipe calls `name`.
+    pub(super) fn of_reward_model(name: &str, folder: &Path) -> Result<Vec<Self>, Failure> {
+        let file = |file| {
+            let name = RewardModelName(name).input_name(file);
+            Self::new(InputRole::Reward, folder.join(file), Some(name))
+        };
+        RewardModelName::FILES.into_iter().map(file).collect()
+    }
+
+    /// Returns the file as a dry run lists it.
+    pub(crate) fn json(&self) -> Value {
+        let from_hub = self.on_hub.is_some();
+        json!({"role": self.role, "path": self.place(), "bytes": self.bytes, "from_hub": from_hub})
+    }
+
     /// Returns where the file is now, for a user.
     pub(crate) fn place(&self) -> String {
         match &self.on_hub {
@@ -76,6 +135,11 @@ impl InputFile {
             None => self.path.display().to_string(),
         }
     }
+}
+
+/// Returns whether an input is a chat template of the model.
+pub(super) fn is_template(role: InputRole, name: &FileName) -> bool {
+    role == InputRole::Model && name.as_str().ends_with(".jinja")
 }
 
 /// Uploads the files that the coordinator does not have. `sent` contains the files that were

@@ -18,12 +18,14 @@ mod names;
 mod resolved;
 mod resume;
 mod reward_models;
+mod stored;
 mod text;
 
 pub(crate) use adapter_base::{BaseModel, base_path};
 pub(crate) use changes::{Changes, SetArgs, keys_of};
 pub(crate) use data::DataSets;
 pub(crate) use disk::RecipeOnDisk;
+pub(crate) use folders::absolute_name;
 pub(crate) use hub_model::ModelSource;
 pub(crate) use inputs::{InputFile, upload};
 pub(crate) use names::{
@@ -33,4 +35,5 @@ pub(crate) use names::{
 pub(crate) use resolved::ResolvedRecipe;
 pub(crate) use resume::resuming;
 pub(crate) use reward_models::{AS_ADAPTER, ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};
+pub(crate) use stored::{ClonedRecipe, recipe_of};
 pub(crate) use text::RecipeText;

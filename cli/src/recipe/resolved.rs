@@ -1,19 +1,20 @@
 //! A recipe fitted to its model, with its memory estimate and input files.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 use fleetune_estimate::Sizer;
 use fleetune_shared::recipe::{Online, RecipeFile};
 use fleetune_shared::{
-    ByteSize, DataFiles, Device, Estimate, InputRole, JobSpec, ModelSpec, Recipe, RewardModelName,
-    TrainOrder, Work,
+    ByteSize, DataFiles, Device, Estimate, JobSpec, ModelSpec, Recipe, TrainOrder,
 };
 use fleetune_train::TrainedPart;
 
+use super::inputs::is_template;
 use super::reward_models::Policy;
 use super::{InputFile, ModelSource, RecipeOnDisk};
 use crate::Failure;
+use crate::fleet::training_job;
 use crate::output::{Output, sanitize_line, trained_part};
 
 /// A run that can start on this machine or be submitted.
@@ -38,7 +39,8 @@ impl ResolvedRecipe {
         let spec = fleetune_model::spec_of(&model.path).map_err(|error| {
             let (failure, hint) =
                 (Failure::from(error), "`model_name_or_path` is relative to the recipe's folder");
-            if model.path.exists() { failure } else { failure.hint(hint) }
+            let is_relative = Path::new(&recipe.model).is_relative();
+            if is_relative && !model.path.exists() { failure.hint(hint) } else { failure }
         })?;
         let recipe = recipe.fit_model(&spec)?;
         fleetune_train::unsupported::refuse(&recipe)?;
@@ -135,45 +137,19 @@ impl ResolvedRecipe {
     pub(crate) fn inputs(&self) -> Result<Vec<InputFile>, Failure> {
         let mut inputs = InputFile::of_model(&self.model)?;
         if let Some(template) = &self.template {
-            // The recipe's template replaces all templates of the model.
-            inputs.retain(|file| file.path.extension().is_none_or(|end| end != "jinja"));
             if self.model.path.is_file() {
-                return Err(Failure::new(
-                    "input",
-                    format!(
-                        "`chat_template_path` cannot be uploaded with {}, which is one GGUF file",
-                        self.model.path.display()
-                    ),
-                )
-                .hint("train it here with `fleetune train`, or submit a model folder"));
+                return Err(InputFile::no_template_beside(&self.model.path.to_string_lossy()));
             }
-            inputs.push(InputFile::new(InputRole::Model, template.clone(), Some(TEMPLATE.into()))?);
+            inputs.retain(|file| !is_template(file.role, &file.name));
+            inputs.push(InputFile::of_template(template.clone())?);
         }
-        let sets = self.data.sets.iter().enumerate().map(|(set, files)| (Some(set), files));
-        let several = self.data.iter().count() > 1;
-        for (set, files) in sets.chain([(None, &self.data.held_out)]) {
-            for (i, path) in files.iter().enumerate() {
-                let name = path.file_name().unwrap_or_default().to_string_lossy();
-                let name = several.then(|| DataFiles::name_of(set, i, &name));
-                inputs.push(InputFile::new(InputRole::Data, path.clone(), name)?);
-            }
-        }
-        if let Some(path) = &self.data.tasks {
-            let name =
-                DataFiles::name_of_tasks(&path.file_name().unwrap_or_default().to_string_lossy());
-            inputs.push(InputFile::new(InputRole::Data, path.clone(), Some(name))?);
-        }
+        inputs.extend(InputFile::of_data(&self.data)?);
         if let Some(folder) = &self.init_adapter {
-            for name in ["adapter_config.json", "adapter_model.safetensors"] {
-                inputs.push(InputFile::new(InputRole::Adapter, folder.join(name), None)?);
-            }
+            inputs.extend(InputFile::of_adapter(folder)?);
         }
         // A recipe may name a reward model twice.
         for (name, folder) in self.reward_models.iter().collect::<BTreeSet<_>>() {
-            for file in RewardModelName::FILES {
-                let name = RewardModelName(name).input_name(file);
-                inputs.push(InputFile::new(InputRole::Reward, folder.join(file), Some(name))?);
-            }
+            inputs.extend(InputFile::of_reward_model(name, folder)?);
         }
         Ok(inputs)
     }
@@ -186,26 +162,14 @@ impl ResolvedRecipe {
             let file = RecipeFile { chat_template_path: None, ..recipe.file().clone() };
             recipe = Recipe::try_from(file)?.fit_model(&self.spec)?;
         }
-        let (name, priority) = (recipe.name.clone(), recipe.priority);
-        let work = Work::Train { recipe: Box::new(recipe) };
-        Ok(JobSpec {
-            name,
-            priority,
-            user: String::new(),
-            sweep: None,
-            sweep_keys: BTreeMap::new(),
-            estimates: fleetune_estimate::estimate_work(&work, &self.spec),
-            work,
-            inputs,
-            model: self.spec.clone(),
-        })
+        Ok(training_job(recipe, inputs, &self.spec))
     }
 }
 
-const TEMPLATE: &str = "chat_template.jinja";
-
 #[cfg(test)]
 mod tests {
+    use fleetune_shared::{InputRole, Work};
+
     use super::*;
 
     const CONFIG: &str = r#"{"model_type":"llama","hidden_size":64,"intermediate_size":160,"num_hidden_layers":2,

@@ -1,5 +1,6 @@
 //! Pipelines of training runs, sweeps, merges and evaluations.
 
+mod clones;
 mod reward_models;
 
 use std::fs;

@@ -73,7 +73,7 @@ const SHOWN: [&str; 8] = [
 ];
 
 /// Returns a CUDA GPU with this name and memory size.
-pub(super) fn gpu(name: &str, vram: ByteSize) -> Gpu {
+pub(in crate::commands) fn gpu(name: &str, vram: ByteSize) -> Gpu {
     Gpu {
         name: name.to_owned(),
         vram_bytes_total: vram,
@@ -93,7 +93,7 @@ pub(in crate::commands) fn known_gpus() -> Vec<Gpu> {
 }
 
 /// Returns a known GPU as an agent would offer it.
-pub(super) fn known_gpu(name: &str) -> Result<Gpu, Failure> {
+pub(in crate::commands) fn known_gpu(name: &str) -> Result<Gpu, Failure> {
     find(name).map(offered)
 }
 

@@ -13,8 +13,7 @@ use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting};
 use fleetune_shared::recipe::{Dtype, OneOrMany, RecipeFile};
 use fleetune_shared::{ByteSize, Device, Recipe};
 
-use self::gpus::{gpu, known_gpu};
-pub(super) use self::gpus::{known_gpus, nominal_memory};
+pub(super) use self::gpus::{gpu, known_gpu, known_gpus, nominal_memory};
 use self::keys::Keys;
 use self::model::{Model, RuntimeArg};
 use super::method::complete_online;

@@ -2,12 +2,14 @@
 
 mod cancel;
 mod change;
+mod clone;
 mod explain;
 mod logs;
 mod metrics;
 mod plot;
 mod priority;
 mod resume;
+mod retry;
 mod share;
 mod show;
 mod stop;
@@ -40,6 +42,10 @@ pub(crate) enum Job {
     Priority(priority::Priority),
     /// Cancel jobs at once, without a result; their last checkpoints stay
     Cancel(cancel::Cancel),
+    /// Submit a new job with the recipe, model and data of another one
+    Clone(clone::CloneJob),
+    /// Submit failed or cancelled jobs again
+    Retry(retry::Retry),
     /// Let another user read a job with its log and files
     Share(share::Share),
     /// Explain for each GPU why a job waits
@@ -61,6 +67,8 @@ impl Job {
             Self::Resume(resume) => resume.run(context).await,
             Self::Priority(priority) => priority.run(context).await,
             Self::Cancel(cancel) => cancel.run(context).await,
+            Self::Clone(clone) => Box::pin(clone.run(context)).await,
+            Self::Retry(retry) => Box::pin(retry.run(context)).await,
             Self::Share(share) => share.run(context).await,
             Self::Explain(explain) => explain.run(context).await,
             Self::Remove(remove) => remove.jobs(context).await,

@@ -1,17 +1,15 @@
 //! `fleetune sweep best`.
 
-use std::collections::BTreeMap;
-
-use fleetune_proto::{Client, ErrorCode};
+use fleetune_proto::Client;
 use fleetune_scheduler::sweep::job_name;
 use fleetune_shared::recipe::{RecipeFile, SweepStrategy, read_values};
 use fleetune_shared::view::JobView;
-use fleetune_shared::{Input, InputRole, JobId, JobSpec, Recipe, SweepView, Work};
-use serde_json::{Map, Value, json};
+use fleetune_shared::{Input, InputRole, Recipe, SweepView};
+use serde_json::{Map, Value};
 
 use crate::Failure;
-use crate::fleet::{best_job, submit};
-use crate::output::{Output, Show, Style, sanitize_line};
+use crate::fleet::{best_job, inputs_removed, submit, training_job};
+use crate::output::{JobRecipe, Output};
 
 /// Keys of the evaluation, without meaning for a run on all rows.
 const EVALUATION_KEYS: [&str; 12] = [
@@ -64,7 +62,7 @@ pub(super) async fn best(
     }
     match send {
         true => train_again(client, job, recipe, output).await,
-        false => output.show(&BestRecipe { job: job.id, recipe }),
+        false => output.show(&JobRecipe { job: job.id, recipe }),
     }
 }
 
@@ -114,49 +112,9 @@ async fn train_again(
 ) -> Result<(), Failure> {
     let recipe = RecipeFile::from_value(recipe).and_then(Recipe::try_from)?;
     let recipe = recipe.fit_model(&job.model)?;
-    let (name, priority) = (recipe.name.clone(), recipe.priority);
-    let work = Work::Train { recipe: Box::new(recipe) };
-    let spec = JobSpec {
-        name,
-        priority,
-        user: String::new(),
-        sweep: None,
-        sweep_keys: BTreeMap::new(),
-        estimates: fleetune_estimate::estimate_work(&work, &job.model),
-        work,
-        inputs: job.inputs,
-        model: job.model,
-    };
-    let submitted = match submit(client, &[spec]).await {
-        Err(Failure::Error(report)) if report.code == ErrorCode::NotFound.as_str() => {
-            let message = format!("the model or data of job {} was removed", job.id);
-            return Err(Failure::new("not_found", message).hint(BY_HAND));
-        }
-        submitted => submitted?,
-    };
+    let spec = training_job(recipe, job.inputs, &job.model);
+    let submitted = submit(client, &[spec]).await;
+    let submitted = submitted.map_err(|failure| inputs_removed(failure, &[job.id]))?;
     submitted.refusal(output.style_notes())?;
     output.show(&submitted)
-}
-
-/// Recipe with the best values.
-struct BestRecipe {
-    job: JobId,
-    recipe: Value,
-}
-
-impl Show for BestRecipe {
-    fn table(&self, _style: Style) -> String {
-        let keys = self.recipe.as_object().into_iter().flatten();
-        let lines = keys.map(|(key, value)| sanitize_line(&format!("{key}: {value}")));
-        let lines: Vec<String> = lines.collect();
-        format!("# job {}\n{}", self.job, lines.join("\n"))
-    }
-
-    fn json(&self) -> Value {
-        json!({"job": self.job, "recipe": self.recipe})
-    }
-
-    fn quiet(&self) -> String {
-        self.job.to_string()
-    }
 }

@@ -67,7 +67,7 @@ impl Change {
             let unknown = RecipeError::UnknownKeys(vec![(shown(key), nearest_key(key))]);
             return Err(refused(&origin, unknown));
         };
-        let within: Vec<String> = match rest {
+        let mut within: Vec<String> = match rest {
             None => Vec::new(),
             Some(module) if MODULE_MAPS.contains(&key.as_str()) => vec![module.to_owned()],
             Some(rest) => rest.split('.').map(str::to_owned).collect(),
@@ -75,6 +75,12 @@ impl Change {
         if within.len() >= PARTS_MAX || within.iter().any(String::is_empty) {
             let expected = format!("expected up to {PARTS_MAX} names with a dot between them");
             return Err(Failure::usage(&format!("{origin}: {expected}")));
+        }
+        // The section has these keys by their first names, and would then have them twice.
+        match (key.as_str(), within.first().map(String::as_str)) {
+            ("sweep", Some("trials")) => within[0] = "max_trials".into(),
+            ("sweep", Some("method")) => within[0] = "strategy".into(),
+            _ => {}
         }
         Ok(Self { origin, key, within, text, readings, folder: None })
     }

@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 const RIVALS: [(&str, &[&str]); 20] = [
     ("chat_template", &["chat_template_path"]),
     ("chat_template_path", &["chat_template"]),
+    ("compute_dtype", &["dtype"]),
     ("eval_dataset", &["test_split_size"]),
     ("generation_batch_size", &["steps_per_generation"]),
     ("load_in_4bit", &["load_in_8bit"]),
@@ -25,7 +26,6 @@ const RIVALS: [(&str, &[&str]); 20] = [
     ("total_episodes", &["max_steps", "num_train_epochs"]),
     ("train_sampling_strategy", &["shuffle_dataset"]),
     ("warmup_ratio", &["warmup_steps"]),
-    ("compute_dtype", &["dtype"]),
 ];
 
 /// Keys that stay although a change contradicts them, because the run would be another one.

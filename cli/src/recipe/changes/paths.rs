@@ -7,8 +7,14 @@ use serde_json::Value;
 use crate::recipe::folders::absolute_name;
 
 /// Keys whose values are names of files, of models or data sets of the hub, or of results.
-const NAME_KEYS: [&str; 5] =
-    ["chat_template_path", "dataset_name", "eval_dataset", "init_adapter", "model_name_or_path"];
+const NAME_KEYS: [&str; 6] = [
+    "chat_template_path",
+    "dataset_name",
+    "eval_dataset",
+    "eval_tasks",
+    "init_adapter",
+    "model_name_or_path",
+];
 
 /// Makes the paths absolute that `value`, the part `within` of `key`, has relative to `folder`.
 pub(super) fn make_absolute(key: &str, within: &[String], value: &mut Value, folder: &Path) {

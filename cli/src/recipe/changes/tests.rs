@@ -48,7 +48,7 @@ fn a_value_gets_the_type_of_its_key() {
         assert_eq!(found.pointer(place), Some(&expected), "{pair}");
     }
     assert_eq!(changed("r: 4", &["r=16", "r=null"]).unwrap().file.r, None);
-    let built = changed("", &["sweep.max_trials=2", "sweep.parameters.r=[4,8]"]);
+    let built = changed("", &["sweep.max_trials=1", "sweep.trials=2", "sweep.parameters.r=[4,8]"]);
     assert_eq!(built.unwrap().file.sweep.unwrap().max_trials, Some(2));
 }
 

@@ -1,0 +1,90 @@
+//! Recipe in the making: keys with comments, below the user's changes.
+
+use fleetune_shared::Recipe;
+use fleetune_shared::recipe::RecipeFile;
+use serde_json::{Map, Value};
+
+use crate::Failure;
+use crate::output::{sanitize_line, yaml_line};
+use crate::recipe::{Changes, keys_of};
+
+/// Keys in the order of the file; each list is a paragraph. All other keys follow.
+const PARAGRAPHS: [&[&str]; 5] = [
+    &["name", "task", "model_name_or_path"],
+    &["dataset_name", "dataset_columns", "dataset_text_field", "max_length", "over_length"],
+    &["r", "lora_alpha", "dtype", "compute_dtype", "load_in_4bit", "bnb_4bit_use_double_quant"],
+    &[
+        "learning_rate",
+        "lr_scheduler_type",
+        "warmup_ratio",
+        "num_train_epochs",
+        "per_device_train_batch_size",
+        "gradient_accumulation_steps",
+    ],
+    &[
+        "test_split_size",
+        "eval_dataset",
+        "eval_dataset_split",
+        "eval_steps",
+        "per_device_eval_batch_size",
+        "load_best_model_at_end",
+    ],
+];
+/// Column at which the comments of short lines begin.
+const COMMENT_COLUMN: usize = 34;
+
+#[derive(Clone, Debug)]
+pub(super) struct Draft {
+    keys: Map<String, Value>,
+    comments: Map<String, Value>,
+    /// Values of `--set`, which have the last word.
+    changes: Changes,
+}
+
+impl Draft {
+    pub(super) fn new(changes: Changes) -> Self {
+        Self { keys: Map::new(), comments: Map::new(), changes }
+    }
+
+    /// Proposes a value. The comment may be empty.
+    pub(super) fn put(&mut self, key: &str, value: impl Into<Value>, comment: &str) {
+        self.keys.insert(key.into(), value.into());
+        self.comments.insert(key.into(), comment.into());
+    }
+
+    /// Returns whether the user has decided one of `keys`.
+    pub(super) fn is_given(&self, keys: &[&str]) -> bool {
+        keys.iter().any(|key| self.changes.touches(key))
+    }
+
+    pub(super) fn file(&self) -> Result<RecipeFile, Failure> {
+        let proposed = RecipeFile::from_value(Value::Object(self.keys.clone()))?;
+        Ok(self.changes.apply(&proposed)?.file)
+    }
+
+    pub(super) fn recipe(&self) -> Result<Recipe, Failure> {
+        Ok(Recipe::try_from(RecipeFile { sweep: None, ..self.file()? })?)
+    }
+
+    /// Returns the recipe as YAML below the comment `title`, without a newline at the end.
+    pub(super) fn yaml(&self, title: &str) -> Result<String, Failure> {
+        let mut keys = keys_of(&self.file()?);
+        let line = |key: &str, value: &Value| {
+            let text = yaml_line(key, value);
+            let comment = self.comments.get(key).filter(|_| !self.changes.touches(key));
+            match comment.and_then(Value::as_str).unwrap_or_default() {
+                "" => text,
+                comment => format!("{text:COMMENT_COLUMN$} # {}", sanitize_line(comment)),
+            }
+        };
+        let title = title.lines().map(|line| format!("# {line}"));
+        let mut paragraphs: Vec<Vec<String>> = vec![title.collect()];
+        for names in PARAGRAPHS {
+            let lines = names.iter().filter_map(|key| Some(line(key, &keys.shift_remove(*key)?)));
+            paragraphs.push(lines.collect());
+        }
+        paragraphs.push(keys.iter().map(|(key, value)| line(key, value)).collect());
+        paragraphs.retain(|lines| !lines.is_empty());
+        Ok(paragraphs.iter().map(|lines| lines.join("\n")).collect::<Vec<_>>().join("\n\n"))
+    }
+}

@@ -1,0 +1,180 @@
+//! Choice of the method, the row length and the micro-batch by the memory estimate.
+
+use fleetune_estimate::{EstimateInterval, Headroom, Sizer};
+use fleetune_shared::recipe::{FinetuningTask, HeldOut, Quantization};
+use fleetune_shared::{ByteSize, Device, Gpu, ModelSpec, Recipe};
+
+use super::draft::Draft;
+use super::rows::Rows;
+use super::target::Target;
+use crate::Failure;
+use crate::recipe::keys_of;
+
+/// Rank of the adapter.
+const RANK: usize = 16;
+/// Tokens below which rows are not shortened to fit.
+const LENGTH_MIN: u64 = 256;
+
+/// Storage of the base model, from the most exact to the smallest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Storage {
+    Default,
+    Bfloat16,
+    FourBit,
+}
+
+/// Result of the choice.
+#[derive(Debug)]
+pub(super) struct Fitted {
+    /// Method, memory and GPUs, in two lines.
+    pub(super) summary: String,
+    pub(super) need: ByteSize,
+}
+
+/// Candidate with its estimate.
+struct Candidate {
+    draft: Draft,
+    recipe: Recipe,
+    need: EstimateInterval,
+}
+
+struct Search<'a> {
+    draft: &'a Draft,
+    model: &'a ModelSpec,
+    target: &'a Target,
+    rows_per_step: u64,
+    /// Smallest micro-batch.
+    batch_min: u64,
+}
+
+/// Adds the keys that decide the memory. Prefers whole rows to an exact base, and that to a large
+/// micro-batch. The base is quantised if the recipe then fits more than twice as many GPUs.
+pub(super) fn choose(
+    draft: &mut Draft,
+    model: &ModelSpec,
+    target: &Target,
+    rows: &Rows,
+    rows_per_step: u64,
+) -> Result<Fitted, Failure> {
+    let rank = RANK.min(model.hidden_size);
+    draft.put("r", rank, "rank of the LoRA adapter");
+    draft.put("lora_alpha", 2 * rank, "");
+    // KTO compares each row with the others of its micro-batch.
+    let batch_min = if draft.file()?.task == Some(FinetuningTask::Kto) { 2 } else { 1 };
+    let search = Search { draft, model, target, rows_per_step, batch_min };
+    let halved = |length: &u64| (*length > LENGTH_MIN).then(|| (length / 2).max(LENGTH_MIN));
+    let lengths: Vec<u64> = std::iter::successors(Some(rows.max_length), halved).collect();
+    for length in &lengths {
+        for headroom in [Headroom::Comfortable, Headroom::Tight] {
+            let Some(found) = search.best(*length, headroom)? else { continue };
+            let fitted = Fitted { summary: summary(&found, target), need: found.need.total() };
+            *draft = found.draft;
+            rows.describe_length(draft, found.recipe.data.max_length as u64);
+            return Ok(fitted);
+        }
+    }
+    let smallest = search.sized(Storage::FourBit, lengths[lengths.len() - 1], batch_min)?;
+    let message = format!(
+        "the model does not fit {}: {} with rows of {} tokens needs {}",
+        target.title(&target.gpus[target.gpus.len() - 1]),
+        method_name(&smallest.recipe),
+        smallest.recipe.data.max_length,
+        smallest.need.total(),
+    );
+    Err(Failure::new("refused", message)
+        .hint("choose a smaller model, or name a larger GPU with --vram"))
+}
+
+impl Search<'_> {
+    /// Returns the best candidate with rows of `length` tokens; `None` if none fits any GPU.
+    fn best(&self, length: u64, headroom: Headroom) -> Result<Option<Candidate>, Failure> {
+        let reach = |sized: &Candidate| fitting(sized, self.target, headroom).count();
+        let mut storages = vec![Storage::Default];
+        // A quantised file stays as it is.
+        if self.model.stored.is_none() {
+            storages.extend((self.target.device() == Device::Cpu).then_some(Storage::Bfloat16));
+            storages.push(Storage::FourBit);
+        }
+        let mut reaches = Vec::new();
+        for storage in storages {
+            reaches.push((storage, reach(&self.sized(storage, length, self.batch_min)?)));
+        }
+        let most = reaches.iter().map(|(_, gpus)| *gpus).max().unwrap_or(0);
+        let chosen = reaches.into_iter().find(|(_, gpus)| *gpus > 0 && 2 * gpus >= most);
+        let Some((storage, gpus)) = chosen else { return Ok(None) };
+        let mut batch = self.rows_per_step;
+        loop {
+            let sized = self.sized(storage, length, batch)?;
+            if batch <= self.batch_min || reach(&sized) >= gpus {
+                return Ok(Some(sized));
+            }
+            batch /= 2;
+        }
+    }
+
+    fn sized(&self, storage: Storage, length: u64, batch: u64) -> Result<Candidate, Failure> {
+        let mut draft = self.draft.clone();
+        draft.put("max_length", length, "");
+        match storage {
+            Storage::Default => {}
+            Storage::Bfloat16 => draft.put("dtype", "bfloat16", "float32 needs too much memory"),
+            Storage::FourBit => {
+                draft.put("load_in_4bit", true, "QLoRA: 16-bit weights need too much memory");
+                draft.put("bnb_4bit_use_double_quant", true, "");
+            }
+        }
+        draft.put("per_device_train_batch_size", batch, "rows in memory at a time");
+        let batch = draft.recipe()?.batching.micro_batch as u64;
+        if batch < self.rows_per_step {
+            let steps = self.rows_per_step / batch;
+            let comment = format!("{} rows in a step", steps * batch);
+            draft.put("gradient_accumulation_steps", steps, &comment);
+        }
+        let before = draft.recipe()?;
+        if before.data.held_out != HeldOut::None && batch < before.evaluation.micro_batch as u64 {
+            draft.put("per_device_eval_batch_size", batch, "");
+        }
+        let device = self.target.device();
+        let recipe = draft.recipe()?.with_default_dtype(self.model, device)?;
+        if !before.file().names_dtype() {
+            let chosen = keys_of(recipe.file()).into_iter();
+            for (key, value) in
+                chosen.filter(|(key, _)| ["dtype", "compute_dtype"].contains(&&key[..]))
+            {
+                draft.put(&key, value, "");
+            }
+        }
+        let need = Sizer::Fleetune { model: Box::new(self.model.clone()), device }.size(&recipe);
+        Ok(Candidate { draft, recipe, need })
+    }
+}
+
+/// Iterates over the GPUs that a candidate fits with at least this headroom, smallest first.
+fn fitting<'a>(
+    sized: &'a Candidate,
+    target: &'a Target,
+    headroom: Headroom,
+) -> impl Iterator<Item = &'a Gpu> {
+    target.gpus.iter().filter(move |gpu| Headroom::of(&sized.need, gpu) <= headroom)
+}
+
+fn method_name(recipe: &Recipe) -> &'static str {
+    match recipe.quantization {
+        _ if !recipe.method.makes_adapter() => "Fine-tuning without an adapter",
+        Quantization::FourBit(_) => "QLoRA",
+        _ if recipe.file().peft_type.is_some() => "The adapter",
+        _ => "LoRA",
+    }
+}
+
+fn summary(found: &Candidate, target: &Target) -> String {
+    let gpus: Vec<&Gpu> = fitting(found, target, Headroom::Tight).collect();
+    let smallest = gpus.first().map(|gpu| target.title(gpu)).unwrap_or_default();
+    let place = match (target.is_fleet, gpus.len(), target.gpus.len()) {
+        (false, ..) => smallest,
+        (true, _, 1) => format!("the fleet's GPU, {smallest}"),
+        (true, some, all) => format!("{some} of the fleet's {all} GPUs, from {smallest} up"),
+    };
+    let (method, need) = (method_name(&found.recipe), found.need.total());
+    format!("{method} needs an estimated {need}.\nIt fits {place}.")
+}
