@@ -21,6 +21,8 @@ pub(crate) struct Context {
     is_chosen: bool,
     /// Absent if the user has no login for the coordinator.
     credentials: Option<Credentials>,
+    /// Writer of the login in `credentials`; absent for a token from the environment.
+    pub(crate) login_origin: Option<Origin>,
     /// Step by which the admin on this machine gets in if these credentials are refused.
     way_in: Option<String>,
 }
@@ -51,11 +53,11 @@ impl Context {
         let coordinator = address.or_else(|| login.as_ref().map(|login| login.address.clone()));
         let is_chosen = coordinator.is_some();
         let coordinator = coordinator.unwrap_or_else(|| ADDRESS_DEFAULT.into());
-        let credentials = match token {
-            Some(token) if uses_tls(&coordinator) => Some(token.into()),
-            _ => login.map(|login| login.credentials()),
+        let (credentials, login_origin) = match token {
+            Some(token) if uses_tls(&coordinator) => (Some(token.into()), None),
+            _ => chosen.map(|(login, origin)| (login.credentials(), origin.clone())).unzip(),
         };
-        Self { begun, output, coordinator, is_chosen, credentials, way_in }
+        Self { begun, output, coordinator, is_chosen, credentials, login_origin, way_in }
     }
 
     /// Returns whether a command may be meant for the coordinator at `address`: the user chose that

@@ -2,10 +2,13 @@
 
 mod scenario;
 
+use std::collections::BTreeMap;
+
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_scheduler::{list, view};
 use fleetune_shared::view::JobFilter;
-use fleetune_shared::{Attempt, FailureKind, JobId};
+use fleetune_shared::{Attempt, FailureKind, JobId, Limits, UsageFilter};
+use proptest::option;
 use proptest::prelude::*;
 use scenario::{Fleet, LEASE_MS, checkpoint_with, finished, name, needs};
 
@@ -23,6 +26,7 @@ enum Event {
     Stop(u64),
     EndStops,
     Priority(u64, i32),
+    Limit(Limits),
     Wait(u64),
 }
 
@@ -45,6 +49,11 @@ fn event() -> impl Strategy<Value = Event> {
         (1..8u64).prop_map(Event::Stop),
         Just(Event::EndStops),
         (1..8u64, -2..3).prop_map(|(job, priority)| Event::Priority(job, priority)),
+        (option::of(0..2), option::of(0..3u32), option::of(1_000..6 * LEASE_MS)).prop_map(
+            |(priority_max, gpus_max, job_ms_max)| {
+                Event::Limit(Limits { priority_max, gpus_max, job_ms_max })
+            }
+        ),
         (1..3 * LEASE_MS).prop_map(Event::Wait),
     ]
 }
@@ -95,6 +104,7 @@ fn play(fleet: &mut Fleet, event: Event) {
         Event::Priority(job, priority) => {
             fleet.apply(Command::SetPriority { job: JobId(job), priority });
         }
+        Event::Limit(limits) => fleet.limit(None, limits),
         Event::Wait(ms) => fleet.wait(ms),
     }
     fleet.settle();
@@ -104,10 +114,24 @@ proptest! {
     #[test]
     fn reservations_never_exceed_a_gpu_and_the_past_never_changes(events in prop::collection::vec(event(), 1..80)) {
         let mut fleet = Fleet::with(&[("a", 10.0), ("b", 10.0)]);
+        let mut gpu_ms = BTreeMap::new();
         for event in events {
             let ended: Vec<_> = fleet.state.jobs().filter(|j| j.is_final()).cloned().collect();
             let attempts: Vec<_> = fleet.state.jobs().map(|j| (j.id, j.attempt)).collect();
             play(&mut fleet, event);
+            let limits = fleet.state.limits_of("");
+            let on_gpus = || fleet.state.jobs().filter(|job| job.lease().is_some());
+            let has_placed = on_gpus().any(|job| !attempts.contains(&(job.id, job.attempt)));
+            prop_assert!(!has_placed || limits.gpus_max.is_none_or(|max| on_gpus().count() as u32 <= max));
+            for job in fleet.state.jobs().filter(|job| !job.is_final()) {
+                prop_assert!(limits.priority_max.is_none_or(|max| job.priority() <= max));
+                let has_time = limits.job_ms_max.is_none_or(|max| job.gpu_ms(fleet.now_ms) < max);
+                prop_assert!(has_time || job.stop.is_some());
+            }
+            // The report has the time of all jobs, also of removed ones.
+            gpu_ms.extend(fleet.state.jobs().map(|job| (job.id, job.gpu_ms(fleet.now_ms))));
+            let rows = fleet.state.usage_report(UsageFilter::default(), fleet.now_ms).rows;
+            prop_assert_eq!(rows.iter().map(|row| row.gpu_ms).sum::<u64>(), gpu_ms.values().sum::<u64>());
             for agent in fleet.state.agents() {
                 let reserved = fleet.state.vram_bytes_reserved(&agent.name);
                 prop_assert!(reserved <= agent.offer.gpu.usable().0, "{} has too much reserved", agent.name);

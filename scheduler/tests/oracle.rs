@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::state::{Agent, Avoid, Command, Job, Phase, State, effective_priority};
 use fleetune_shared::{
-    ArtifactKind, Availability, ByteSize, Device, JobId, JobSpec, MeasuredBatch, Offer,
+    ArtifactKind, Availability, ByteSize, Device, JobId, JobSpec, Limits, MeasuredBatch, Offer,
 };
 use proptest::prelude::*;
 use scenario::{Fleet, LEASE_MS, artifact, asks, gpu, name, of, offer};
@@ -29,6 +29,11 @@ struct GpuCapacity<'a> {
 
 fn word(job: &Job) -> Option<String> {
     job.spec.requirements().and_then(|ask| ask.anti_affinity.clone())
+}
+
+/// Returns the priority of a job under its user's limit.
+fn priority(state: &State, job: &Job) -> i32 {
+    job.spec.priority.min(state.limits_of(&job.spec.user).priority_max.unwrap_or(i32::MAX))
 }
 
 fn need(state: &State, capacity: &GpuCapacity<'_>, job: &Job) -> Option<u64> {
@@ -117,6 +122,9 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
     let waits = |job: &&Job| job.phase == Phase::Queued && job.retry_ms <= now_ms;
     let mut waiting: Vec<&Job> = state.jobs().filter(waits).collect();
     let mut given: BTreeMap<&str, u64> = BTreeMap::new();
+    // Users of the jobs that have a GPU or a backfill reservation.
+    let mut holders: Vec<_> =
+        state.jobs().filter(|job| job.lease().is_some()).map(|job| &job.spec.user).collect();
     let mut commands = Vec::new();
     let mut holds = 0;
     let mut searches = 0;
@@ -125,11 +133,15 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
         let order = |job: &&Job| {
             let user = job.spec.user.as_str();
             let standing = state.fair_share_usage(user, now_ms) + given.get(user).unwrap_or(&0);
-            let level = effective_priority(job.spec.priority, job.submitted_ms, now_ms);
+            let level = effective_priority(priority(state, job), job.submitted_ms, now_ms);
             (Reverse(level), standing, job.id)
         };
         let at = (0..waiting.len()).min_by_key(|i| order(&waiting[*i])).unwrap();
         let job = waiting.remove(at);
+        let held = holders.iter().filter(|user| ***user == job.spec.user).count() as u32;
+        if state.limits_of(&job.spec.user).gpus_max.is_some_and(|max| held >= max) {
+            continue;
+        }
         let avoided = avoided(state, &capacities, job, now_ms);
         let takes = |capacity: &GpuCapacity<'_>| {
             let bytes = need(state, capacity, job)
@@ -166,6 +178,7 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
                 capacity.slots_later -= 1;
             }
             capacity.words.extend(word(job));
+            holders.push(&job.spec.user);
             *given.entry(&job.spec.user).or_default() += (bytes >> 20).max(1) * 3600;
             let (job, agent, vram_bytes) = (job.id, capacity.agent.name.clone(), ByteSize(bytes));
             commands.push(Command::Assign { job, agent, vram_bytes, now_ms });
@@ -203,6 +216,7 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
             (capacity.held, capacity.start_ms) = (true, start);
         }
         holds += 1;
+        holders.push(&job.spec.user);
         commands.extend(preemptions(state, &capacities, job, now_ms, &mut asked, &mut searches));
     }
     commands
@@ -222,12 +236,12 @@ fn preemptions(
 ) -> Vec<Command> {
     let leases = || state.jobs().filter_map(|other| Some((other, other.lease()?)));
     let awaited = leases().any(|(_, lease)| lease.preempted_by == Some(job.id));
-    let in_the_way = leases().any(|(other, _)| other.spec.priority < job.spec.priority);
+    let in_the_way = leases().any(|(other, _)| priority(state, other) < priority(state, job));
     if awaited || !in_the_way || *searches == 1 {
         return Vec::new();
     }
     *searches += 1;
-    let urgency = |job: &Job| effective_priority(job.spec.priority, job.submitted_ms, now_ms);
+    let urgency = |job: &Job| effective_priority(priority(state, job), job.submitted_ms, now_ms);
     let avoided = avoided(state, capacities, job, now_ms);
     let mut best: Option<(Cost, Vec<JobId>)> = None;
     for (at, capacity) in capacities.iter().enumerate() {
@@ -246,12 +260,12 @@ fn preemptions(
             .iter()
             .filter(|(other, lease)| {
                 other.is_running()
-                    && other.spec.priority < job.spec.priority
+                    && priority(state, other) < priority(state, job)
                     && urgency(other) < urgency(job)
                     && lease.since_ms + Policy::RUN_MS_MIN <= now_ms
             })
             .collect();
-        victims.sort_by_key(|(other, l)| (other.spec.priority, Reverse(l.since_ms), other.id));
+        victims.sort_by_key(|(other, l)| (priority(state, other), Reverse(l.since_ms), other.id));
         let mut chosen = Vec::new();
         let (mut open, mut slots, mut cost) =
             (capacity.now, capacity.slots_now, (i32::MIN, 0, 0, at));
@@ -259,7 +273,8 @@ fn preemptions(
             open += lease.vram_bytes.0;
             slots += 1;
             chosen.push(other.id);
-            cost = (cost.0.max(other.spec.priority), chosen.len(), cost.2 + lease.vram_bytes.0, at);
+            cost =
+                (cost.0.max(priority(state, other)), chosen.len(), cost.2 + lease.vram_bytes.0, at);
             if open >= bytes && slots > 0 {
                 break;
             }
@@ -295,6 +310,11 @@ enum Event {
         agent: u8,
         offer: u8,
     },
+    Limit {
+        user: Option<&'static str>,
+        priority_max: Option<i32>,
+        gpus_max: Option<u32>,
+    },
     Vanish(u8),
     Wait(u32),
 }
@@ -305,6 +325,8 @@ fn event() -> impl Strategy<Value = Event> {
             .prop_map(|(gib, user, priority, keys)| Event::Submit { gib, user, priority, keys }),
         6 => (0..64usize, 0..6u8).prop_map(|(job, what)| Event::Step { job, what }),
         2 => (0..5u8, 0..10u8).prop_map(|(agent, offer)| Event::Offer { agent, offer }),
+        1 => (prop::option::of(Just("ann")), prop::option::of(0..2), prop::option::of(0..4u32))
+            .prop_map(|(user, priority_max, gpus_max)| Event::Limit { user, priority_max, gpus_max }),
         1 => (0..5u8).prop_map(Event::Vanish),
         3 => (1..20_000_000u32).prop_map(Event::Wait),
     ]
@@ -386,6 +408,9 @@ fn play(fleet: &mut Fleet, event: &Event) {
             let held: Vec<_> =
                 fleet.state.jobs_on(&name(agent)).map(|j| (j.id, j.attempt)).collect();
             fleet.join_with(agent, offered(offer), &held);
+        }
+        Event::Limit { user, priority_max, gpus_max } => {
+            fleet.limit(user, Limits { priority_max, gpus_max, job_ms_max: None });
         }
         Event::Vanish(agent) => fleet.disconnect(AGENTS[usize::from(agent)]),
         Event::Wait(ms) => fleet.wait(u64::from(ms)),

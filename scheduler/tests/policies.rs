@@ -1,5 +1,6 @@
 //! Order of jobs, anti-affinity and preemption.
 
+mod limits;
 mod repos;
 mod scenario;
 mod servers;

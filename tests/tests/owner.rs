@@ -5,6 +5,8 @@
 
 #[path = "owner/control.rs"]
 mod control;
+#[path = "owner/limits.rs"]
+mod limits;
 #[path = "owner/rewards.rs"]
 mod rewards;
 

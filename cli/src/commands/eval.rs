@@ -39,6 +39,9 @@ pub(crate) struct Eval {
     /// With --job: wait until the evaluation has ended, and show its results
     #[arg(long, requires = "job")]
     wait: bool,
+    /// With --job: priority of the evaluation [default: that of the job]
+    #[arg(long, requires = "job", allow_negative_numbers = true)]
+    priority: Option<i32>,
     /// An adapter's folder, or job:N; may be given several times. `base` is the model without one
     #[arg(long = "adapter", value_name = "NAME")]
     adapters: Vec<String>,
@@ -125,7 +128,7 @@ impl Eval {
             let rows = upload(client, &rows, &mut HashMap::new(), output).await?;
             Ok(vec![JobSpec {
                 name: weights.name_of_work("evaluation"),
-                priority: job.priority,
+                priority: self.priority.unwrap_or(job.priority),
                 user: String::new(),
                 sweep: None,
                 sweep_keys: BTreeMap::new(),

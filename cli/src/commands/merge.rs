@@ -56,6 +56,9 @@ pub(crate) struct Merge {
     /// Wait until the merge job has ended
     #[arg(long, conflicts_with = "adapter")]
     wait: bool,
+    /// Priority of the merge job [default: that of --job]
+    #[arg(long, conflicts_with = "adapter", allow_negative_numbers = true)]
+    priority: Option<i32>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -102,9 +105,13 @@ impl Merge {
                 let other_base = self.allow_other_base;
                 run_locally(context, MergeOrder { model, adapter, out, onto, other_base })
             }
-            (.., Some(job)) => {
-                block_on_to_the_end(run_in_fleet(context, job, self.weights, self.wait))
-            }
+            (.., Some(job)) => block_on_to_the_end(run_in_fleet(
+                context,
+                job,
+                self.weights,
+                self.priority,
+                self.wait,
+            )),
             _ => Err(Failure::usage("give --adapter and --out, or --job")),
         }
     }
@@ -130,12 +137,15 @@ async fn run_in_fleet(
     context: &Context,
     job: Selector,
     choice: Option<Weights>,
+    priority: Option<i32>,
     wait: bool,
 ) -> Result<(), Failure> {
     let client = context.client()?;
     let weights = JobWeights::of(&client, job.resolve_one(&client).await?, choice).await?;
     weights.announce(&context.output);
-    let submitted = submit(&client, &[merge_of(weights)?]).await?;
+    let spec = merge_of(weights)?;
+    let spec = JobSpec { priority: priority.unwrap_or(spec.priority), ..spec };
+    let submitted = submit(&client, &[spec]).await?;
     submitted.refusal(context.output.style_notes())?;
     if !wait {
         return context.output.show(&submitted);

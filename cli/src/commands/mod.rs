@@ -27,6 +27,7 @@ mod init;
 mod job;
 mod jobs;
 mod length;
+mod limits;
 mod login;
 mod merge;
 mod merge_models;
@@ -50,6 +51,8 @@ mod top;
 mod train;
 mod trainer;
 mod up;
+mod usage;
+mod whoami;
 
 use clap::Subcommand;
 
@@ -86,6 +89,12 @@ pub(crate) enum Command {
     Token(token::Token),
     /// Write a recipe for a model and data that fits the fleet's GPUs
     Init(init::Init),
+    /// Show your user, role, coordinator and limits
+    Whoami(whoami::Whoami),
+    /// List or change the limits of users: priority, GPUs, and hours a job
+    Limits(limits::Limits),
+    /// Report GPU-hours by user and by machine
+    Usage(usage::Usage),
     /// Train a recipe on this machine, without a fleet
     Train(train::Train),
     /// Send a recipe to the fleet
@@ -202,6 +211,9 @@ pub(crate) fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Env(verb) => block_on(verb.run(context)),
         Command::Token(verb) => block_on(verb.run(context)),
         Command::Init(verb) => verb.run(context),
+        Command::Whoami(verb) => block_on(verb.run(context)),
+        Command::Limits(verb) => block_on(verb.run(context)),
+        Command::Usage(verb) => block_on(verb.run(context)),
         Command::Train(verb) => verb.run(context),
         Command::Submit(verb) => block_on_to_the_end(verb.run(context)),
         Command::Sweep(verb) => block_on_to_the_end(verb.run(context)),

@@ -120,7 +120,7 @@ fn age(text: &str) -> Option<Duration> {
 
 /// Parses an age such as `30d` or a date such as `2026-03-01`. Returns milliseconds since the Unix
 /// epoch.
-fn cutoff(text: &str, now_ms: u64) -> Result<u64, String> {
+pub(super) fn cutoff(text: &str, now_ms: u64) -> Result<u64, String> {
     let ago = |age: Duration| now_ms.checked_sub(u64::try_from(age.as_millis()).ok()?);
     let date = |text: &str| {
         let time: Timestamp = text.parse().or_else(|_| format!("{text}T00Z").parse()).ok()?;

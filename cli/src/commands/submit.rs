@@ -16,7 +16,7 @@ use crate::Failure;
 use crate::context::Context;
 use crate::fleet::{
     FollowMode, Selector, Submitted, fleet_device, follow, note_missing_permission,
-    require_accepted, submit_resuming, with_uploads, with_user,
+    require_accepted, submit_resuming, warn_of_limits, with_uploads, with_user,
 };
 use crate::hub::ModelFiles;
 use crate::output::{
@@ -140,6 +140,7 @@ impl WaitArgs {
     ) -> Result<(), Failure> {
         submitted.refusal(output.style_notes())?;
         let id = submitted.ids()[0];
+        warn_of_limits(client, id, output).await;
         let online = recipe.objective.online();
         if online.is_some_and(|online| online.rewards.iter().any(|it| it.external().is_some())) {
             note_missing_permission(client, id, output).await;

@@ -5,6 +5,7 @@ mod details;
 mod folders;
 mod follow;
 mod job_weights;
+mod limits;
 mod links;
 mod listing;
 mod local;
@@ -21,6 +22,7 @@ pub(crate) use follow::{
     FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics, format_step,
 };
 pub(crate) use job_weights::{JobWeights, base_files, parse_weights, result_of};
+pub(crate) use limits::warn_of_limits;
 pub(crate) use links::{FolderLink, coordinator_folder, local_rosters};
 pub(crate) use listing::matching_jobs;
 pub(crate) use local::{LocalAgent, LocalCoordinator, init_logging, init_service, shutdown_signal};

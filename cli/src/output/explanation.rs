@@ -1,7 +1,7 @@
 //! Reason why a job waits or was refused, with the memory of every GPU.
 
-use fleetune_shared::AgentName;
 use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
+use fleetune_shared::{AgentName, JobLimit};
 use serde_json::{Value, json};
 
 use super::phase::gpu_name;
@@ -102,6 +102,10 @@ impl Show for ExplanationReport<'_> {
         if let Some(tried) = &self.explanation.oom_retry {
             text += &format!("retry {}\n\n", oom_retry::oom_retry(tried));
         }
+        if !self.explanation.limits.is_empty() {
+            let line = |limit: &JobLimit| format!("limit: {limit}\n");
+            text += &(self.explanation.limits.iter().map(line).collect::<String>() + "\n");
+        }
         if !self.explanation.ahead.is_empty() {
             let ahead: Vec<String> =
                 self.explanation.ahead.iter().map(ToString::to_string).collect();
@@ -143,7 +147,10 @@ pub(crate) struct Refusals<'a>(pub(crate) &'a [(String, Explanation)]);
 impl Refusals<'_> {
     pub(crate) fn text(&self, style: Style) -> String {
         let one = |(name, why): &(String, Explanation)| {
-            if self.0.len() == 1 {
+            // Memory is no part of a refusal for a limit.
+            if !why.limits.is_empty() {
+                if self.0.len() == 1 { String::new() } else { sanitize_line(&why.summary) }
+            } else if self.0.len() == 1 {
                 ExplanationReport::new(why, None).numbers(style)
             } else {
                 format!(

@@ -10,8 +10,10 @@ mod compare;
 mod estimate;
 mod explanation;
 mod history;
+mod identity;
 mod job;
 mod jobs;
+mod limits;
 mod measure;
 mod oom_retry;
 mod phase;
@@ -27,6 +29,7 @@ mod text;
 mod time;
 mod trained;
 mod typed_value;
+mod usage;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -49,8 +52,10 @@ pub(crate) use bench::BenchResult;
 pub(crate) use estimate::EstimateReport;
 pub(crate) use explanation::{ExplanationReport, Refusals};
 pub(crate) use history::CalibrationReport;
+pub(crate) use identity::{CredentialSource, Identity};
 pub(crate) use job::{JobCard, JobHistory, add_details};
 pub(crate) use jobs::{JobList, json as job_line, keys as sweep_keys, scores};
+pub(crate) use limits::{LimitList, limit_warning};
 pub(crate) use measure::{Measure, kl_and_length, points};
 pub(crate) use phase::{estimated_for, phase_word, placement};
 pub(crate) use recipe::{JobRecipe, yaml_line};
@@ -65,6 +70,7 @@ pub(crate) use text::{sanitize, sanitize_line, shortened, thousands, wrapped};
 pub(crate) use time::{iso, local_time, now_ms, seconds, since};
 pub(crate) use trained::trained_part;
 pub(crate) use typed_value::typed_value;
+pub(crate) use usage::{UsageGroup, UsageTables};
 
 /// Output format of results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

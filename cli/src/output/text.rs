@@ -70,7 +70,7 @@ pub(crate) fn wrapped(text: &str, width: usize) -> Vec<String> {
 /// Formats an error as `error: …`, its details and `hint: …`.
 pub(super) fn error(report: &Report, style: Style) -> String {
     let mut text = format!("{} {}", style.paint(Colour::Bad, "error:"), sanitize(&report.message));
-    if let Some(detail) = &report.detail {
+    if let Some(detail) = report.detail.as_ref().filter(|detail| !detail.text.is_empty()) {
         text += "\n\n";
         text += &detail.text;
         text += "\n";

@@ -67,6 +67,10 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Access/ListIdentities" => allow(Open::Users(Admin), "list users"),
         "Access/Revoke" => change(Admin, "revoke", "revoke access").named(),
 
+        "Accounting/GetLimits" => read("see limits"),
+        "Accounting/ChangeLimits" => change(Admin, "change limits", "change limits"),
+        "Accounting/GetUsage" => read("see usage"),
+
         "Agents/Session" => allow(Open::Agents, "connect as an agent"),
         "Serving/Tunnel" => allow(Open::Agents, "run servers"),
 

@@ -33,10 +33,10 @@ pub(super) async fn resume(
     caller: &Caller,
     request: v1::ResumeJobRequest,
 ) -> Result<v1::SubmitOutcome, Error> {
-    let v1::ResumeJobRequest { job, request_id, spec } = request;
+    let v1::ResumeJobRequest { job, request_id, spec, priority } = request;
     let (from, request) = (JobId(job), request_id_of(request_id)?);
     let submitted = match spec.map(JobSpec::try_from).transpose()? {
-        None => control::resume(coordinator, caller, request, from).await?,
+        None => control::resume(coordinator, caller, request, from, priority).await?,
         Some(spec) => {
             let user = owner_of(caller, spec.user)?;
             let spec = check(coordinator, JobSpec { user, ..spec })?;

@@ -142,7 +142,9 @@ impl fleet_server::Fleet for Fleet {
     ) -> Result<Response<v1::Explanation>, Status> {
         let (caller, request) = Caller::of(request)?;
         let spec = request.spec.ok_or_else(|| Error::Invalid("a plan without a job".into()))?;
-        let spec = check(&self.coordinator, JobSpec::try_from(spec).map_err(Error::from)?)?;
+        let spec = JobSpec::try_from(spec).map_err(Error::from)?;
+        let spec =
+            check(&self.coordinator, JobSpec { user: owner_of(&caller, spec.user)?, ..spec })?;
         Ok(Response::new(self.read(&caller, |views| views.plan(spec)).await?.into()))
     }
 

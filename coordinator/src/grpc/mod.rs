@@ -2,6 +2,7 @@
 //! command or a read of the state. The result is converted back to a message.
 
 mod access;
+mod accounting;
 mod agents;
 mod blobs;
 mod compare;
@@ -17,6 +18,7 @@ use std::time::Duration;
 
 use fleetune_proto::tls::Acceptor;
 use fleetune_proto::v1::access_server::AccessServer;
+use fleetune_proto::v1::accounting_server::AccountingServer;
 use fleetune_proto::v1::agents_server::AgentsServer;
 use fleetune_proto::v1::blobs_server::BlobsServer;
 use fleetune_proto::v1::fleet_server::FleetServer;
@@ -64,6 +66,7 @@ pub(crate) async fn serve(
     let routes = Routes::from(page.merge(crate::serving::router(Arc::clone(&coordinator))))
         .add_service(ServingServer::new(serving::Serving(Arc::clone(&coordinator))))
         .add_service(access)
+        .add_service(AccountingServer::new(accounting::Accounting(Arc::clone(&coordinator))))
         .add_service(fleet)
         .add_service(blobs)
         .add_service(HubServer::new(hub::Hub(Arc::clone(&coordinator))))

@@ -60,16 +60,19 @@ fn require_stoppable(job: &Job, keep: Option<Weights>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Submits a job that continues another one to its end, for the same owner.
+/// Submits a job that continues another one to its end, for the same owner, and by default with
+/// the same priority.
 pub(crate) async fn resume(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     request: RequestId,
     id: JobId,
+    priority: Option<i32>,
 ) -> Result<Submitted, Error> {
     let job = own_job(coordinator, caller, id, "resume it").await?;
     // The data type stays as it was decided, whatever GPUs the fleet has now.
     let spec = JobSpec { sweep: None, sweep_keys: Default::default(), ..job.attempt_spec() };
+    let spec = JobSpec { priority: priority.unwrap_or(spec.priority), ..spec };
     submission::resume(coordinator, caller, request, spec, id).await
 }
 
@@ -82,6 +85,8 @@ pub(crate) async fn set_priority(
 ) -> Result<(), Error> {
     let job = own_job(coordinator, caller, id, "change its priority").await?;
     caller.set_subject(format!("{id} from {} to {priority}", job.spec.priority));
+    coordinator
+        .state(|state| state.require_priority(&job.spec.user, priority, &format!("job {id}")))?;
     coordinator.propose(&Command::SetPriority { job: id, priority }).await?;
     Ok(())
 }

@@ -53,6 +53,7 @@ pub(crate) async fn start(
     let stages = spawn_blocking(|| stages.collect::<Result<Vec<_>, Error>>()).await??;
     stages.iter().try_for_each(|stage| require_uploaded_reward_models(&stages, stage))?;
     let spec = PipelineSpec { name, user, stages };
+    coordinator.state(|state| state.require_pipeline_priority(&spec))?;
     let files = spec.stages.iter().flat_map(StageSpec::files).cloned().collect();
     let now_ms = coordinator.clock.now_ms();
     let command = Command::StartPipeline { request, spec: Box::new(spec), now_ms };

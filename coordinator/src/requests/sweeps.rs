@@ -31,6 +31,7 @@ pub(crate) async fn start(
     let spec = SweepSpec { user: owner_of(caller, spec.user)?, ..spec };
     let fleet = Arc::clone(coordinator);
     let spec = spawn_blocking(move || check(&fleet, spec)).await??;
+    coordinator.state(|state| state.require_sweep_priority(&spec))?;
     let work = format!("sweep `{}`", spec.name);
     for inputs in &spec.inputs {
         require_reward_models(&work, spec.reward_models(inputs), &inputs.files)?;

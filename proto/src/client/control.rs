@@ -34,7 +34,26 @@ impl Client {
         spec: Option<&JobSpec>,
     ) -> Result<Outcome, ClientError> {
         let (request_id, spec) = (request.0.clone(), spec.cloned().map(Into::into));
-        let message = v1::ResumeJobRequest { job: from.0, request_id, spec };
+        self.resume_job(v1::ResumeJobRequest { job: from.0, request_id, spec, priority: None })
+            .await
+    }
+
+    /// Resumes a job with its recipe and inputs, and with `priority` instead of its own if given.
+    ///
+    /// # Errors
+    /// As [`Self::resume`].
+    pub async fn resume_with_priority(
+        &self,
+        request: &RequestId,
+        from: JobId,
+        priority: Option<i32>,
+    ) -> Result<Outcome, ClientError> {
+        let request_id = request.0.clone();
+        self.resume_job(v1::ResumeJobRequest { job: from.0, request_id, spec: None, priority })
+            .await
+    }
+
+    async fn resume_job(&self, message: v1::ResumeJobRequest) -> Result<Outcome, ClientError> {
         let send = || async { self.fleet().resume_job(message.clone()).await };
         outcome(self.call_with_retry(send).await?)
     }

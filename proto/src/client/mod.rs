@@ -5,6 +5,7 @@
 //! create a second job.
 
 mod access;
+mod accounting;
 mod blobs;
 mod blocking;
 mod chat;

@@ -7,9 +7,9 @@
 //! A running job ends according to its measured progress, a simulated one according to the speed of
 //! similar jobs ([`State::ms_expected`]). A job without either counts as endless, so no expected
 //! start depends on its end. The forecast ignores unpredictable events: new jobs, later
-//! preemptions, and owners who need their GPU.
+//! preemptions, and owners who need their GPU. A job with a time limit ends there at the latest.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use fleetune_shared::{AgentName, JobId};
 
@@ -50,6 +50,8 @@ pub enum Start {
     },
     /// No GPU that fits the job is available, or will be at a known time.
     Nowhere,
+    /// The job's user stays at the limit of GPUs for an unknown time.
+    Limited,
 }
 
 /// Simulation of the fleet. It advances only as far as needed and keeps its results.
@@ -61,6 +63,8 @@ pub struct Forecast<'a> {
     /// Usage of the users with waiting jobs, in the order of [`FairShareQueue::users`].
     shares: Vec<FairShareUsage>,
     numbers: HashMap<&'a str, usize>,
+    /// Expected ends of jobs on GPUs outside of the simulation, if their user has a limit of GPUs.
+    outside_ends: BTreeSet<(u64, JobId)>,
     starts: HashMap<JobId, (u64, usize)>,
     endless: usize,
     moments: usize,
@@ -90,6 +94,7 @@ impl<'a> Forecast<'a> {
             now_ms,
             shares: fair_share.users().map(|user| state.share(user)).collect(),
             numbers: fair_share.users().enumerate().map(|(at, user)| (user, at)).collect(),
+            outside_ends: outside_ends(state, &fleet, fair_share.users(), now_ms),
             fleet,
             fair_share,
             starts: HashMap::new(),
@@ -123,9 +128,15 @@ impl<'a> Forecast<'a> {
 
     /// Returns the expected start of a waiting job, or why it is unknown.
     pub fn start_of(&mut self, job: &Job) -> Start {
-        match self.simulate_until(job.id) {
+        if self.state.limits_of_job(&job.spec).gpus_max == Some(0) {
+            return Start::Limited;
+        }
+        let started = self.simulate_until(job.id);
+        let is_limited = |user| self.fair_share.is_at_gpu_limit(user);
+        match started {
             Some((ms, endless)) => Start::Expected { ms, endless },
             None if self.change_ms().is_some() => Start::TooFar { ms: self.now_ms },
+            None if self.limited_user(job.id).is_some_and(is_limited) => Start::Limited,
             None => self.unknown(job),
         }
     }
@@ -148,7 +159,20 @@ impl<'a> Forecast<'a> {
     /// Returns the time of the next change: a job ends, a GPU becomes available, or a failed job
     /// may be retried.
     fn change_ms(&self) -> Option<u64> {
-        self.fleet.change_ms().into_iter().chain(self.fair_share.change_ms()).min()
+        let outside = self.outside_ends.first().map(|(ms, _)| *ms);
+        [self.fleet.change_ms(), self.fair_share.change_ms(), outside].into_iter().flatten().min()
+    }
+
+    /// Returns the number of the user towards whose limit of GPUs a job counts.
+    fn limited_user(&self, job: JobId) -> Option<usize> {
+        let job = self.state.job(job).filter(|job| job.spec.server().is_none())?;
+        self.numbers.get(job.spec.user.as_str()).copied()
+    }
+
+    fn release_gpu(&mut self, job: JobId) {
+        if let Some(user) = self.limited_user(job) {
+            self.fair_share.release_gpu(user);
+        }
     }
 
     /// Advances to another time. `gone` has further reservations that have ended.
@@ -159,6 +183,11 @@ impl<'a> Forecast<'a> {
             if let Some(number) = self.numbers.get(user) {
                 self.shares[*number].end(reservation.vram_bytes, reservation.since_ms, now_ms);
             }
+            self.release_gpu(reservation.job);
+        }
+        while let Some(&(ms, job)) = self.outside_ends.first().filter(|(ms, _)| *ms <= now_ms) {
+            self.outside_ends.remove(&(ms, job));
+            self.release_gpu(job);
         }
         self.fair_share.start_round(now_ms, self.shares.iter().map(|share| share.at(now_ms)));
     }
@@ -189,7 +218,9 @@ impl<'a> Forecast<'a> {
     fn start_job(&mut self, id: JobId, placement: &Placement, vram_bytes: u64) {
         let Some(job) = self.state.job(id) else { return };
         let agent = self.fleet.capacities()[placement.capacity].agent;
-        let ms = self.state.ms_expected(job, agent);
+        let ms_max = self.state.limits_of_job(&job.spec).job_ms_max;
+        let ms_left = ms_max.map(|ms| ms.saturating_sub(job.gpu_ms_ended()));
+        let ms = self.state.ms_expected(job, agent).into_iter().chain(ms_left).min();
         self.starts.insert(id, (self.now_ms, self.endless));
         self.endless += usize::from(ms.is_none());
         if let Some(number) = self.numbers.get(job.spec.user.as_str()) {
@@ -198,7 +229,7 @@ impl<'a> Forecast<'a> {
         let reservation = Reservation {
             job: id,
             vram_bytes,
-            priority: job.spec.priority,
+            priority: job.priority(),
             submitted_ms: job.submitted_ms,
             since_ms: self.now_ms,
             ends_ms: ms.map(|ms| self.now_ms.saturating_add(ms)),
@@ -233,4 +264,25 @@ impl<'a> Forecast<'a> {
         let mut found = self.fleet.capacities().iter().filter(would_do).filter_map(behind);
         found.next().unwrap_or(Start::Nowhere)
     }
+}
+
+/// Returns when the jobs of limited users leave GPUs that `fleet` lacks, such as those of draining
+/// agents. A job that its GPU's owner evicts leaves at once.
+fn outside_ends<'a>(
+    state: &State,
+    fleet: &PlacementState<'_>,
+    users: impl Iterator<Item = &'a str>,
+    now_ms: u64,
+) -> BTreeSet<(u64, JobId)> {
+    let end = |job: &Job| {
+        let agent = state.agent(&job.lease()?.agent)?;
+        let found = fleet.capacities().binary_search_by(|it| it.agent.name.cmp(&agent.name));
+        if found.is_ok_and(|at| fleet.capacities()[at].allocations.jobs() > 0) {
+            return None;
+        }
+        let ms = if agent.owner_availability().evicts_jobs() { now_ms } else { job.leaves_ms()? };
+        Some((ms.max(now_ms), job.id))
+    };
+    let limited = users.filter(|user| state.limits_of(user).gpus_max.is_some());
+    limited.flat_map(|user| state.jobs_on_gpus(user)).filter_map(end).collect()
 }

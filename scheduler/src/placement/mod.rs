@@ -10,12 +10,16 @@
 //! waiting job cannot use stay busy. If only less urgent jobs block it, they are preempted: they
 //! write a checkpoint and stop.
 //!
+//! A job beyond its user's limit of GPUs is passed over: it gets no backfill reservation and
+//! preempts nothing. A backfill reservation counts towards that limit.
+//!
 //! A job with `gradient_checkpointing: auto` adapts to its reservation, so it is placed by its
 //! minimum. After all jobs are placed, they get the remaining unreserved memory in the same order.
 
 mod capacity;
 mod forecast;
 mod preemption;
+mod time_limit;
 
 use fleetune_shared::{AgentName, ByteSize, JobId};
 
@@ -51,7 +55,9 @@ pub fn plan(state: &State, liveness: &Liveness, policy: Policy, now_ms: u64) -> 
     }
     let agents = agents(state, liveness);
     let mut commands = expired_agents(&agents, liveness, policy, now_ms);
-    commands.extend(assignments(state, &agents, now_ms));
+    // A job that is stopped must not be placed, so the next plan makes the assignments.
+    let stops = time_limit::stops(state, now_ms);
+    commands.extend(if stops.is_empty() { assignments(state, &agents, now_ms) } else { stops });
     commands
 }
 

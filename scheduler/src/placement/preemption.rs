@@ -51,7 +51,7 @@ impl<'a> Preemptions<'a> {
         request: &ResourceRequest,
         job: &Job,
     ) -> Vec<JobId> {
-        let more_urgent = self.state.least_urgent_reserved() < Some(job.spec.priority);
+        let more_urgent = self.state.least_urgent_reserved() < Some(job.priority());
         if self.is_disabled() || !more_urgent || self.state.has_pending_preemption(job.id) {
             return Vec::new();
         }
@@ -90,11 +90,11 @@ impl<'a> Preemptions<'a> {
             return None;
         }
         let load = &*capacity.allocations;
-        let urgency = effective_priority(job.spec.priority, job.submitted_ms, self.now_ms);
+        let urgency = effective_priority(job.priority(), job.submitted_ms, self.now_ms);
         let may_preempt = |p: &&Reservation| {
             p.running
                 && p.preempted_by.is_none()
-                && p.priority < job.spec.priority
+                && p.priority < job.priority()
                 && effective_priority(p.priority, p.submitted_ms, self.now_ms) < urgency
                 && p.since_ms + Policy::RUN_MS_MIN <= self.now_ms
         };

@@ -69,7 +69,7 @@ pub fn ending(
             let idle_ms = used.idle_ms.min(running_ms);
             let is_due = |job: &&Job| {
                 let waited_ms = now_ms.saturating_sub(job.submitted_ms).min(running_ms);
-                let is_as_urgent = job.spec.priority >= server.spec.priority;
+                let is_as_urgent = job.priority() >= server.priority();
                 idle_ms >= PAUSE_MS || (is_as_urgent && waited_ms >= Policy::RUN_MS_MIN)
             };
             let waiting = || blocked_jobs(state, lease, now_ms).into_iter().find(is_due);
@@ -100,8 +100,9 @@ fn blocked_jobs<'a>(state: &'a State, lease: &Lease, now_ms: u64) -> Vec<&'a Job
         fits_beside(need, others.iter().sum(), others.len() as u32)
             && !fits_beside(need, agent.allocations.vram_bytes, agent.allocations.jobs())
     };
-    let waiting = state.oldest_of_classes().filter(|(class, _)| {
+    let waiting = state.oldest_of_classes().filter(|(class, job)| {
         class.retry_ms <= now_ms
+            && !state.is_at_gpu_limit(&job.spec)
             && class.request.suits(agent)
             && state.need(&class.request, agent.family).is_some_and(|need| is_blocked(need.0))
     });

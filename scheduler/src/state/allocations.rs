@@ -89,10 +89,10 @@ impl Reservation {
         Self {
             job: job.id,
             vram_bytes: lease.vram_bytes.0,
-            priority: job.spec.priority,
+            priority: job.priority(),
             submitted_ms: job.submitted_ms,
             since_ms: lease.since_ms,
-            ends_ms: job.ends_ms(),
+            ends_ms: job.leaves_ms(),
             running: job.is_running(),
             preempted_by: lease.preempted_by,
             anti_affinity: anti_affinity(&job.spec).map(str::to_owned),

@@ -113,6 +113,7 @@ impl State {
             Command::EndPipeline { pipeline, phase, now_ms } => {
                 self.end_pipeline(&pipeline, phase, now_ms)
             }
+            Command::Limit { change } => self.change_limits(&change),
             Command::Clock { .. } => done(vec![Effect::Replan]),
             Command::Report { agent, job, attempt, report, now_ms } => {
                 self.report(&agent, job, attempt, report, consequences, now_ms)
@@ -158,7 +159,8 @@ impl State {
     pub(super) fn accept(&mut self, spec: JobSpec, trial: Option<TrialOf>, now_ms: u64) -> JobId {
         self.next_job += 1;
         let id = JobId(self.next_job);
-        let job = Job { trial, ..Job::accepted(id, spec, now_ms) };
+        let mut job = Job { trial, ..Job::accepted(id, spec, now_ms) };
+        job.caps = self.limits.caps(&job);
         self.index.add(&job);
         self.jobs.insert(id, job.into());
         id
@@ -229,6 +231,7 @@ impl State {
                 Some(false) => self.change(id, |known| *known = job),
                 None => {
                     self.next_job = self.next_job.max(id.0);
+                    self.ledger.add(&job, None);
                     self.index.add(&job);
                     self.jobs.insert(id, job.into());
                 }
@@ -247,7 +250,10 @@ impl State {
         if let Some(agent) = before.as_ref().and_then(|lease| self.agents.get_mut(&lease.agent)) {
             agent.allocations.remove(job);
         }
+        let recorded = job.attempts.last().map(|record| record.attempt);
         change(job);
+        job.caps = self.limits.caps(job);
+        self.ledger.add(job, recorded);
         self.index.add(job);
         let update = TrialUpdate::of(job);
         match (job.lease(), before) {

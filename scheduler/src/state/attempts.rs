@@ -50,6 +50,9 @@ impl State {
         if job.stop.is_some() {
             return Err(refuse("it stops".into()));
         }
+        if self.is_at_gpu_limit(&job.spec) {
+            return Err(refuse("its user is at the limit of GPUs".into()));
+        }
         if let Some(label) =
             anti_affinity(&job.spec).filter(|label| agent.allocations.has_label(label))
         {
@@ -83,7 +86,7 @@ impl State {
         if !urgent.is_waiting() {
             return refuse(format!("job {waiting} is {}", urgent.phase.as_str()));
         }
-        if urgent.spec.priority <= job.spec.priority {
+        if urgent.priority() <= job.priority() {
             return refuse(format!("job {waiting} is no more urgent"));
         }
         if let Some(other) = lease.preempted_by {

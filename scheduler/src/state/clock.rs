@@ -38,6 +38,7 @@ impl State {
             return None;
         }
         self.clock_ms = now_ms;
+        self.ledger.follow_clock(before_ms, now_ms);
         Some(self.move_times(before_ms, now_ms))
     }
 

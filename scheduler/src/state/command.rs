@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use fleetune_shared::{
-    AgentName, Artifact, Attempt, ByteSize, FailureKind, JobId, JobSpec, Offer, Peak,
+    AgentName, Artifact, Attempt, ByteSize, FailureKind, JobId, JobSpec, LimitsChange, Offer, Peak,
     PipelinePhase, PipelineSpec, RequestId, SweepChange, SweepSpec, TrainSummary, UserName,
     Weights,
 };
@@ -185,6 +185,11 @@ pub enum Command {
         /// Time of the command.
         now_ms: u64,
     },
+    /// Changes the limits of a user, or the default.
+    Limit {
+        /// The change.
+        change: LimitsChange,
+    },
     /// Submits a sweep.
     StartSweep {
         /// ID of the request; a retry has the same one.
@@ -324,6 +329,7 @@ impl Command {
             Self::Offer { .. }
             | Self::ShareJob { .. }
             | Self::SetPriority { .. }
+            | Self::Limit { .. }
             | Self::Drain { .. }
             | Self::Pause { .. }
             | Self::RemoveJobs { .. }

@@ -33,7 +33,7 @@ pub enum Reply {
 pub enum Submitted {
     /// The job was created with this ID.
     Accepted(JobId),
-    /// The job fits no GPU of the fleet and was not created.
+    /// The job was not created: it fits no GPU of the fleet, or its priority is above its limit.
     Refused(Box<Explanation>),
 }
 
@@ -60,6 +60,9 @@ pub enum Refusal {
     /// No user or admitted agent has this name.
     #[error("`{0}` has no access; `fleetune token list` shows who has")]
     UnknownIdentity(String),
+    /// The request exceeds a limit of its user.
+    #[error("{0}")]
+    Limit(String),
     /// The sweep does not exist.
     #[error("no sweep is named `{0}`; `fleetune sweep list` lists those that exist")]
     UnknownSweep(String),

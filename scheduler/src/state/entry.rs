@@ -32,7 +32,7 @@ const VERDICTS_MAX: usize = 10_000;
 pub struct Entry {
     /// The requested change.
     pub command: Command,
-    /// Jobs of the command that fit no GPU, by their position in it.
+    /// Jobs of the command that are refused, by their position in it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) refusals: Vec<(usize, Explanation)>,
     /// For an assignment of a job to a GPU that meets its requirements.
@@ -100,12 +100,18 @@ impl State {
         explain: fn(&Self, &JobSpec) -> Explanation,
     ) -> Entry {
         let (mut refusals, mut placement, mut consequences) = (Vec::new(), None, None);
+        let too_large = |spec: &JobSpec| {
+            (!self.agents.is_empty() && !self.fits_any_gpu(spec)).then(|| explain(self, spec))
+        };
+        let submitted = |spec: &JobSpec| self.priority_refusal(spec).or_else(|| too_large(spec));
         match &command {
-            Command::Submit { specs, .. } => refusals = self.refusals(specs, explain),
-            Command::Resume { spec, .. }
-            | Command::BeginTrial { start: TrialStart::Job { spec, .. }, .. }
+            Command::Submit { specs, .. } => refusals = self.refusals(specs, submitted),
+            Command::Resume { spec, .. } => {
+                refusals = self.refusals(std::slice::from_ref(spec), submitted);
+            }
+            Command::BeginTrial { start: TrialStart::Job { spec, .. }, .. }
             | Command::BeginStage { start: StageStart::Job { spec }, .. } => {
-                refusals = self.refusals(std::slice::from_ref(spec), explain);
+                refusals = self.refusals(std::slice::from_ref(spec), too_large);
             }
             Command::Assign { job, agent, .. } => placement = self.placement(*job, agent),
             Command::Report { agent, job, attempt, report, now_ms } => {
@@ -120,11 +126,10 @@ impl State {
     fn refusals(
         &self,
         specs: &[JobSpec],
-        explain: fn(&Self, &JobSpec) -> Explanation,
+        refusal: impl Fn(&JobSpec) -> Option<Explanation>,
     ) -> Vec<(usize, Explanation)> {
-        let is_refused = |spec| !self.agents.is_empty() && !self.fits_any_gpu(spec);
-        let refused = specs.iter().enumerate().filter(|(_, spec)| is_refused(spec));
-        let mut refusals: Vec<_> = refused.map(|(at, spec)| (at, explain(self, spec))).collect();
+        let refused = |(at, spec)| Some((at, refusal(spec)?));
+        let mut refusals: Vec<_> = specs.iter().enumerate().filter_map(refused).collect();
         let detailed = (VERDICTS_MAX / self.agents.len().max(1)).max(1);
         refusals.iter_mut().skip(detailed).for_each(|(_, why)| why.gpus = Vec::new());
         refusals

@@ -2,7 +2,7 @@
 //!
 //! Jobs are sorted by level first: their priority, plus one for each day of waiting, so that every
 //! job starts eventually. Within a level, users with less usage go first. Jobs of one user with the
-//! same priority are sorted by age.
+//! same priority are sorted by age. Jobs beyond their user's limit of GPUs are left out.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -46,7 +46,29 @@ pub(crate) struct FairShareQueue<'a> {
 struct User<'a> {
     name: &'a str,
     usage: u64,
+    /// Further jobs that may be on GPUs; negative after the limit was lowered.
+    gpus_left: i64,
+    /// Jobs with a backfill reservation in this round.
+    gpus_awaited: i64,
     classes: BinaryHeap<Reverse<JobClassKey>>,
+}
+
+impl<'a> User<'a> {
+    fn new(state: &State, name: &'a str, now_ms: u64) -> Self {
+        let gpus_max = state.limits_of(name).gpus_max.unwrap_or(u32::MAX);
+        Self {
+            name,
+            usage: state.fair_share_usage(name, now_ms),
+            gpus_left: i64::from(gpus_max) - i64::from(state.gpus_in_use(name)),
+            gpus_awaited: 0,
+            classes: BinaryHeap::new(),
+        }
+    }
+
+    /// Returns whether the user's limit of GPUs allows another job of a class.
+    fn may_place(&self, class: &JobClass) -> bool {
+        class.request.is_server || self.gpus_left > self.gpus_awaited
+    }
 }
 
 /// Jobs of a class with their submission time.
@@ -93,8 +115,7 @@ impl<'a> FairShareQueue<'a> {
         let mut classes = Vec::with_capacity(state.index.classes.len());
         for (class, jobs) in &state.index.classes {
             let user = *numbers.entry(&class.user).or_insert_with(|| {
-                let usage = state.fair_share_usage(&class.user, now_ms);
-                users.push(User { name: &class.user, usage, classes: BinaryHeap::new() });
+                users.push(User::new(state, &class.user, now_ms));
                 users.len() - 1
             });
             let mut rest = jobs.iter();
@@ -124,10 +145,39 @@ impl<'a> FairShareQueue<'a> {
         self.begin();
     }
 
+    /// Records that a job of a user has left its GPU. The next round sees it.
+    pub(crate) fn release_gpu(&mut self, user: usize) {
+        self.users[user].gpus_left += 1;
+    }
+
+    /// Returns whether a user has all GPUs that the limit allows.
+    pub(crate) fn is_at_gpu_limit(&self, user: usize) -> bool {
+        self.users[user].gpus_left <= 0
+    }
+
+    /// Starts another round without the limits of GPUs.
+    fn lift_limits(&mut self) {
+        self.users.iter_mut().for_each(|user| user.gpus_left = u32::MAX.into());
+        self.begin();
+    }
+
+    /// Returns the remaining jobs of this round, assuming that each one is placed.
+    fn place_all(&mut self) -> Vec<JobId> {
+        let mut jobs = Vec::new();
+        while let Some(queued) = self.next() {
+            jobs.push(queued.job);
+            self.place(&queued, queued.class.request.needs.first().map_or(0, |(_, bytes)| *bytes));
+        }
+        jobs
+    }
+
     fn begin(&mut self) {
         self.heap.clear();
         self.last = None;
-        self.users.iter_mut().for_each(|user| user.classes.clear());
+        for user in &mut self.users {
+            user.classes.clear();
+            user.gpus_awaited = 0;
+        }
         for number in 0..self.classes.len() {
             self.classes[number].ahead = None;
             self.push(number, self.classes[number].first);
@@ -150,15 +200,19 @@ impl<'a> FairShareQueue<'a> {
     /// Records that the job was placed. Its user's usage grows, and its job class continues.
     pub(crate) fn place(&mut self, queued: &QueuedJob<'a>, vram_bytes: u64) {
         let queue = &mut self.classes[queued.number];
-        self.users[queue.user].usage += CurrentUsage::initial_usage(vram_bytes);
+        let user = &mut self.users[queue.user];
+        user.usage += CurrentUsage::initial_usage(vram_bytes);
+        user.gpus_left -= i64::from(!queue.class.request.is_server);
         queue.first = queue.rest.next();
         let next = queue.first;
         self.push(queued.number, next);
     }
 
-    /// Records that the job waits, and continues with the next one of its job class.
+    /// Records that the job waits with a backfill reservation, and continues with the next one of
+    /// its job class.
     pub(crate) fn skip(&mut self, queued: &QueuedJob<'a>) {
         let queue = &mut self.classes[queued.number];
+        self.users[queue.user].gpus_awaited += i64::from(!queue.class.request.is_server);
         let next = queue.ahead.get_or_insert_with(|| queue.rest.clone()).next();
         self.push(queued.number, next);
     }
@@ -166,7 +220,7 @@ impl<'a> FairShareQueue<'a> {
     fn push(&mut self, number: usize, next: Option<(&JobId, &u64)>) {
         let Some((job, submitted_ms)) = next else { return };
         let Queue { class, user, .. } = &self.classes[number];
-        if class.retry_ms > self.now_ms {
+        if class.retry_ms > self.now_ms || !self.users[*user].may_place(class) {
             return;
         }
         let level = Reverse(effective_priority(class.priority, *submitted_ms, self.now_ms));
@@ -175,9 +229,32 @@ impl<'a> FairShareQueue<'a> {
 
     /// Returns a user to the heap if some job classes continue.
     fn restore_skipped(&mut self, user: usize) {
-        let User { usage, classes, .. } = &self.users[user];
+        let own = &mut self.users[user];
+        while own.classes.peek().is_some_and(|key| !own.may_place(self.classes[key.0.class].class))
+        {
+            own.classes.pop();
+        }
+        let User { usage, classes, .. } = own;
         if let Some(Reverse(JobClassKey { level, job, .. })) = classes.peek() {
             self.heap.push(Reverse(UserKey { level: *level, usage: *usage, job: *job, user }));
         }
+    }
+}
+
+/// Waiting jobs in scheduling order, assuming that each one is placed.
+pub(crate) struct QueueOrder {
+    pub(crate) jobs: Vec<JobId>,
+    /// Number of jobs within their user's limit of GPUs. The others come after them.
+    pub(crate) within_limits: usize,
+}
+
+impl QueueOrder {
+    pub(crate) fn of(state: &State) -> Self {
+        let mut queue = FairShareQueue::new(state, state.clock_ms);
+        let mut jobs = queue.place_all();
+        let within_limits = jobs.len();
+        queue.lift_limits();
+        jobs.extend(queue.place_all());
+        Self { jobs, within_limits }
     }
 }

@@ -11,6 +11,7 @@ use fleetune_shared::{
 };
 use imbl::{OrdMap, OrdSet};
 
+use super::limits::LimitIndex;
 use super::list_index::{ListIndex, remove_from_set};
 use super::models::ModelIndex;
 use super::usage::CurrentUsage;
@@ -23,6 +24,8 @@ pub(crate) struct Index {
     pub(crate) classes: OrdMap<JobClass, OrdMap<JobId, u64>>,
     /// Current usage by user.
     pub(crate) current_usage: OrdMap<String, CurrentUsage>,
+    /// Jobs that count towards limits.
+    pub(crate) limited: LimitIndex,
     /// Number of reservations by job priority.
     pub(crate) reserved: OrdMap<i32, usize>,
     /// Number of jobs preempted for each waiting job.
@@ -159,9 +162,8 @@ impl ResourceRequest {
 
 impl JobClass {
     fn of(job: &Job) -> Self {
-        let JobSpec { priority, user, .. } = &job.spec;
         let (request, retry_ms) = (ResourceRequest::for_job(job), job.retry_ms);
-        Self { priority: *priority, user: user.clone(), request, retry_ms }
+        Self { priority: job.priority(), user: job.spec.user.clone(), request, retry_ms }
     }
 
     /// Returns the times at which its jobs may be retried, or an avoided agent may be used again.
@@ -177,6 +179,7 @@ impl JobClass {
 impl Index {
     pub(super) fn add(&mut self, job: &Job) {
         self.lists.add(job);
+        self.limited.add(job);
         self.phases.entry(job.phase.kind()).or_default().insert(job.id);
         if job.has_result() {
             self.results.insert(job.id);
@@ -200,7 +203,7 @@ impl Index {
         if let Some(lease) = job.lease() {
             let holding = self.current_usage.entry(job.spec.user.clone()).or_default();
             holding.add(lease.vram_bytes.0, lease.since_ms);
-            *self.reserved.entry(job.spec.priority).or_default() += 1;
+            *self.reserved.entry(job.priority()).or_default() += 1;
             if let Some(preemptor) = lease.preempted_by {
                 *self.preempted_for.entry(preemptor).or_default() += 1;
             }
@@ -209,6 +212,7 @@ impl Index {
 
     pub(super) fn remove(&mut self, job: &Job) {
         self.lists.remove(job);
+        self.limited.remove(job);
         remove_from_set(&mut self.phases, &job.phase.kind(), &job.id);
         self.results.remove(&job.id);
         self.models.remove(job);
@@ -243,7 +247,7 @@ impl Index {
                     self.current_usage.remove(&job.spec.user);
                 }
             }
-            decrement(&mut self.reserved, job.spec.priority);
+            decrement(&mut self.reserved, job.priority());
             if let Some(preemptor) = lease.preempted_by {
                 decrement(&mut self.preempted_for, preemptor);
             }

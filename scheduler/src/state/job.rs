@@ -68,6 +68,12 @@ pub struct Job {
     /// Latest ended attempts.
     #[serde(default)]
     pub attempts: Vec<AttemptRecord>,
+    /// Time on GPUs of the earlier attempts, whose records were dropped, in milliseconds.
+    #[serde(default)]
+    pub gpu_ms_unrecorded: u64,
+    /// Effect of its user's limits.
+    #[serde(skip)]
+    pub caps: Caps,
     /// Time at which its files were removed.
     #[serde(default)]
     pub files_removed_ms: Option<u64>,
@@ -95,6 +101,15 @@ pub struct StopRequest {
     pub keep: Option<Weights>,
     /// Cause as a clause, such as "stopped by ann".
     pub reason: String,
+}
+
+/// Effect of the limits on a job that has not ended. It is derived, never stored and never hashed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Caps {
+    /// Highest priority of the user, if the job's own is above it.
+    pub(super) priority: Option<i32>,
+    /// Time at which the job's time on GPUs is used up. Without a GPU it is 0 or missing.
+    pub(super) deadline_ms: Option<u64>,
 }
 
 /// Measured progress of an attempt.
@@ -192,7 +207,7 @@ impl Lease {
 /// End of an attempt without a result.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Failure {
-    /// Kind of failure; `None` if the attempt was lost or released.
+    /// Kind of failure; `None` if the attempt was lost or released, or reached the time limit.
     pub kind: Option<FailureKind>,
     /// Error message.
     pub message: String,

@@ -33,6 +33,8 @@ impl Job {
             failure: None,
             progress: None,
             attempts: Vec::new(),
+            gpu_ms_unrecorded: 0,
+            caps: Default::default(),
             oom_retry: OomRetry::Original,
             files_removed_ms: None,
             removed_parents: Vec::new(),

@@ -24,11 +24,14 @@ mod fair_share;
 mod faults;
 mod index;
 mod job;
+mod ledger;
 mod lifecycle;
+mod limits;
 mod list_index;
 mod membership;
 mod models;
 mod pipeline;
+mod priority_limit;
 mod record;
 mod removal;
 mod sizing;
@@ -36,6 +39,7 @@ mod stop;
 mod stop_result;
 mod sweep;
 mod usage;
+mod usage_report;
 
 use std::collections::BTreeMap;
 
@@ -51,12 +55,12 @@ pub use allocations::{Allocations, Reservation};
 pub use command::{ActiveAttempt, Command, Report};
 pub use effect::{Applied, Effect, Refusal, Reply, StopReason, Submitted};
 pub use entry::Entry;
-pub(crate) use fair_share::FairShareQueue;
 pub use fair_share::effective_priority;
+pub(crate) use fair_share::{FairShareQueue, QueueOrder};
 pub use faults::{Avoid, Health};
 pub(crate) use index::ResourceRequest;
 pub use job::{
-    Failure, Job, Lease, Phase, Progress, ReservationBasis, StopRequest, TrialOf, TrialRung,
+    Caps, Failure, Job, Lease, Phase, Progress, ReservationBasis, StopRequest, TrialOf, TrialRung,
 };
 pub use pipeline::{Pipeline, Stage, StageStart};
 pub use stop_result::StopResult;
@@ -66,6 +70,8 @@ pub use usage::Usage;
 
 use clone_on_write::CloneOnWrite;
 use index::{Index, JobClass};
+use ledger::Ledger;
+use limits::FleetLimits;
 use list_index::ListIndex;
 
 use crate::calibration::{EstimateCalibration, ThroughputStats};
@@ -101,6 +107,10 @@ pub struct State {
     /// Attempts that an agent had when it joined, and that were not the current ones. After a
     /// restore, their numbers would be issued again.
     fenced: OrdMap<AgentName, Vec<ActiveAttempt>>,
+    /// Limits of users.
+    limits: FleetLimits,
+    /// Time on GPUs of ended attempts.
+    ledger: Ledger,
     /// Derived data, rebuilt when a snapshot is read.
     #[serde(skip)]
     index: Index,
@@ -130,12 +140,15 @@ struct Snapshot {
     pipelines: BTreeMap<String, Pipeline>,
     #[serde(default)]
     fenced: OrdMap<AgentName, Vec<ActiveAttempt>>,
+    #[serde(default)]
+    limits: FleetLimits,
+    ledger: Option<Ledger>,
 }
 
 impl From<Snapshot> for State {
     fn from(stored: Snapshot) -> Self {
         let Snapshot {
-            jobs,
+            mut jobs,
             mut agents,
             requests,
             next_job,
@@ -148,9 +161,13 @@ impl From<Snapshot> for State {
             sweeps,
             pipelines,
             fenced,
+            limits,
+            ledger,
         } = stored;
+        let ledger = ledger.unwrap_or_else(|| Ledger::of(jobs.values()));
         let mut index = Index::default();
-        for job in jobs.values() {
+        for job in jobs.values_mut() {
+            job.caps = limits.caps(job);
             index.add(job);
             if let Some(lease) = job.lease()
                 && let Some(agent) = agents.get_mut(&lease.agent)
@@ -182,6 +199,8 @@ impl From<Snapshot> for State {
                 .map(|(name, it)| (name, CloneOnWrite::from(it)))
                 .collect(),
             fenced,
+            limits,
+            ledger,
             index,
         }
     }
@@ -336,14 +355,7 @@ impl State {
     /// Returns the waiting jobs in scheduling order, assuming that each one is placed.
     #[must_use]
     pub fn queue(&self) -> Vec<&Job> {
-        let mut fair_share = FairShareQueue::new(self, self.clock_ms);
-        let mut queue = Vec::new();
-        while let Some(queued) = fair_share.next() {
-            queue.extend(self.job(queued.job));
-            fair_share
-                .place(&queued, queued.class.request.needs.first().map_or(0, |(_, bytes)| *bytes));
-        }
-        queue
+        QueueOrder::of(self).jobs.into_iter().filter_map(|id| self.job(id)).collect()
     }
 
     /// Returns the BLAKE3 hash of the whole state. Nodes that applied the same log have the same

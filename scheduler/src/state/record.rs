@@ -63,6 +63,10 @@ pub(super) fn end_of(report: &Report) -> Option<AttemptEnd> {
     }
 }
 
+fn duration_ms(record: &AttemptRecord) -> u64 {
+    record.ended_ms.saturating_sub(record.started_ms)
+}
+
 impl Job {
     /// Adds a record of the current attempt, which has ended.
     pub(super) fn record(&mut self, end: AttemptEnd, measured: Measured, now_ms: u64) {
@@ -82,7 +86,7 @@ impl Job {
             peak_source: measured.peak.map(|peak| peak.source).unwrap_or_default(),
         };
         if self.attempts.len() == RECORDS_MAX {
-            self.attempts.remove(0);
+            self.gpu_ms_unrecorded += duration_ms(&self.attempts.remove(0));
         }
         self.attempts.push(record);
     }
@@ -90,8 +94,12 @@ impl Job {
     /// Returns the time for which the job had a GPU, in milliseconds.
     #[must_use]
     pub fn gpu_ms(&self, now_ms: u64) -> u64 {
-        let ended = self.attempts.iter().map(|it| it.ended_ms.saturating_sub(it.started_ms));
-        ended.chain(self.lease().map(|lease| now_ms.saturating_sub(lease.since_ms))).sum()
+        self.gpu_ms_ended() + self.lease().map_or(0, |lease| now_ms.saturating_sub(lease.since_ms))
+    }
+
+    /// Returns the same without the current attempt.
+    pub(crate) fn gpu_ms_ended(&self) -> u64 {
+        self.gpu_ms_unrecorded + self.attempts.iter().map(duration_ms).sum::<u64>()
     }
 
     /// Returns the device of the current or last attempt.

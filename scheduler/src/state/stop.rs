@@ -75,7 +75,7 @@ impl State {
         done(effects)
     }
 
-    /// Ends a stopped job with its result, or as cancelled without one.
+    /// Ends a stopped job, with its result if it has one.
     pub(super) fn end_stop(
         &mut self,
         id: JobId,
@@ -89,7 +89,7 @@ impl State {
         self.change(id, |job| {
             job.failure = None;
             let Some((result, agent)) = result.zip(job.agent().cloned()) else {
-                return job.end(Phase::Cancelled, now_ms);
+                return job.end_without_result(&request.reason, now_ms);
             };
             let StopResult { weights, artifact, summary, work_hash } = *result;
             let (summary, lineage) = (Box::new(summary), job.lineage(work_hash));

@@ -11,8 +11,8 @@ use fleetune_scheduler::{Liveness, explain, sweep};
 use fleetune_shared::view::Explanation;
 use fleetune_shared::{
     AgentName, Artifact, ArtifactFile, ArtifactKind, Attempt, BlobHash, ByteSize, Device, Estimate,
-    FailureKind, Gpu, JobId, JobSpec, ModelSpec, Offer, Recipe, RequestId, TrainSummary, Weights,
-    Work,
+    FailureKind, Gpu, JobId, JobSpec, LimitKind, Limits, LimitsChange, ModelSpec, Offer, Recipe,
+    RequestId, TrainSummary, Weights, Work,
 };
 
 pub(crate) const GIB: u64 = 1 << 30;
@@ -282,6 +282,14 @@ impl Fleet {
         for command in self.state.awaiting_stop_result().map(end).collect::<Vec<_>>() {
             assert!(self.apply(command).reply.is_ok());
         }
+    }
+
+    /// Replaces all limits of a user, or the default.
+    pub(crate) fn limit(&mut self, user: Option<&str>, set: Limits) {
+        let user = user.map(|name| name.parse().expect("a valid name"));
+        let clear = [LimitKind::Priority, LimitKind::Gpus, LimitKind::Time].into();
+        let change = LimitsChange { user, set, clear };
+        assert!(self.apply(Command::Limit { change }).reply.is_ok());
     }
 
     pub(crate) fn explain(&self, id: JobId) -> Explanation {

@@ -9,7 +9,7 @@ use fleetune_scheduler::state::{Command, Job, Report, State};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, Input, InputRole, JobId, JobSpec,
-    Offer, Peak, PeakSource, ServeSpec,
+    Limits, Offer, Peak, PeakSource, ServeSpec,
 };
 
 use crate::scenario::{Fleet, GIB, asks, checkpoint_with, gpu, name, needs, of, urgent};
@@ -192,6 +192,21 @@ fn a_server_leaves_when_it_is_idle_and_sooner_for_a_waiting_job() {
     assert_eq!(fleet.ending(server, 0), Some(Ending::Yield(waiting)));
     fleet.apply(Command::Drain { agent: name("one"), draining: true });
     assert_eq!(fleet.ending(server, 0), Some(Ending::Drained));
+}
+
+#[test]
+fn a_server_has_no_limits_and_stays_for_a_job_beyond_its_users() {
+    let mut fleet = Fleet::of_one(serving_gpu(20.0));
+    let target = fleet.target();
+    fleet.limit(None, Limits { gpus_max: Some(0), job_ms_max: Some(1_000), priority_max: None });
+    let waiting = fleet.submit(needs(1.0));
+    let server = fleet.serve(&target);
+    fleet.wait(Policy::RUN_MS_MIN);
+    assert_eq!((fleet.settle(), fleet.ending(server, 10_000)), (Vec::new(), None));
+    let rows = fleet.state.usage_report(Default::default(), fleet.now_ms).rows;
+    assert_eq!((&rows[0].user, rows[0].gpu_ms), (&None, Policy::RUN_MS_MIN));
+    fleet.limit(None, Limits { gpus_max: Some(1), ..Limits::default() });
+    assert_eq!(fleet.ending(server, 10_000), Some(Ending::Yield(waiting)));
 }
 
 #[test]

@@ -16,6 +16,9 @@ pub(crate) struct Resume {
     /// Wait until the new jobs have ended; exit with an error unless all succeeded
     #[arg(long)]
     wait: bool,
+    /// Priority of the new jobs [default: that of the job which each continues]
+    #[arg(long, allow_negative_numbers = true)]
+    priority: Option<i32>,
 }
 
 impl Resume {
@@ -26,7 +29,11 @@ impl Resume {
         let resume_all = async {
             for id in ids {
                 let (job, request) = (client.job(id).await?, uuid::Uuid::new_v4().to_string());
-                submitted.add(&job.name, client.resume(&RequestId(request), id, None).await?);
+                let request = RequestId(request);
+                submitted.add(
+                    &job.name,
+                    client.resume_with_priority(&request, id, self.priority).await?,
+                );
                 submitted.refusal(output.style_notes())?;
                 if let Some(((new, _), step)) = submitted.accepted.last().zip(job.checkpoint_step) {
                     output.note(&format!("job {new} continues job {id} after step {step}"));

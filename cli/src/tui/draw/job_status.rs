@@ -1,7 +1,7 @@
 //! Progress and failure of a job, as the overview and the details show them.
 
 use fleetune_shared::FailureKind;
-use fleetune_shared::view::JobSummary;
+use fleetune_shared::view::{JobPhase, JobSummary};
 use ratatui::style::Stylize;
 use ratatui::text::Span;
 
@@ -22,6 +22,8 @@ pub(super) fn failure_kind(job: &JobSummary) -> &'static str {
         Some(FailureKind::Diverged) => "diverged",
         Some(FailureKind::Machine) => "machine failed",
         Some(FailureKind::Hung) => "no progress",
+        // A lost attempt never ends its job.
+        None if job.phase == JobPhase::Failed => "time limit",
         None => "lost",
     }
 }

@@ -3,6 +3,7 @@
 mod compare;
 mod endings;
 mod hub_api;
+mod limits;
 mod routes;
 mod visibility;
 

@@ -29,7 +29,8 @@ fn table(job: &JobSpec) -> Vec<Row> {
         || v1::RemoveRequest { jobs: vec![1], dry_run: true, ..Default::default() }.encode_to_vec();
     let pause = Some(v1::change_sweep_request::Change::Paused(true));
     let pause = v1::ChangeSweepRequest { sweep: "sweep".into(), change: pause }.encode_to_vec();
-    let resume = v1::ResumeJobRequest { job: 1, request_id: "resume".into(), spec: None };
+    let resume =
+        v1::ResumeJobRequest { job: 1, request_id: "resume".into(), spec: None, priority: None };
     let json = |text: &str| text.as_bytes().to_vec();
     let new_job = || json(r#"{"from": 1, "recipe": ""}"#);
     vec![
@@ -40,6 +41,9 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Access/CreateUser", none(), "a", true),
         ("Access/ListIdentities", none(), "a", false),
         ("Access/Revoke", none(), "a", true),
+        ("Accounting/GetLimits", none(), USERS, false),
+        ("Accounting/ChangeLimits", none(), "a", true),
+        ("Accounting/GetUsage", none(), USERS, false),
         ("Agents/Session", none(), "g", false),
         ("Serving/Tunnel", none(), "g", false),
         ("Blobs/Stat", none(), "soag", false),

@@ -14,7 +14,7 @@ use thiserror::Error;
 
 pub use sweeps::{listed_sweep, listed_sweeps};
 
-use super::{Command, Entry, State, admission};
+use super::{Command, Entry, Ledger, State, admission};
 
 /// Error for a snapshot or an entry that its release cannot have written.
 #[derive(Debug, Error)]
@@ -44,14 +44,25 @@ pub fn replay<'a>(
     entries: impl IntoIterator<Item = &'a [u8]>,
 ) -> Result<State, ReplayError> {
     if release == Release::First {
-        return first::replay(snapshot, entries);
+        return first::replay(snapshot, entries).map(with_stored_times);
     }
     let mut state: State = serde_json::from_slice(snapshot).map_err(ReplayError::in_snapshot)?;
     for (position, entry) in entries.into_iter().enumerate() {
         let command = serde_json::from_slice(entry).map_err(ReplayError::in_entry(position))?;
         state.apply_entry(decide(release, &state, command));
     }
-    Ok(state)
+    Ok(with_stored_times(state))
+}
+
+/// Counts only the time on GPUs of the attempts that the release had stored, so that it does not
+/// matter when the release took its last snapshot.
+fn with_stored_times(mut state: State) -> State {
+    let longer = state.jobs().filter(|job| job.gpu_ms_unrecorded > 0);
+    for id in longer.map(|job| job.id).collect::<Vec<_>>() {
+        state.change(id, |job| job.gpu_ms_unrecorded = 0);
+    }
+    state.ledger = Ledger::of(state.jobs());
+    state
 }
 
 /// Prepares the state of a release for today's rules: forgets corrections that were learned from

@@ -1,0 +1,111 @@
+//! The user of this program, as the coordinator knows it.
+
+use std::path::PathBuf;
+
+use fleetune_shared::{Limits, LimitsView, Role};
+use serde_json::{Value, json};
+
+use super::{Colour, Show, Style, limits, sanitize_line};
+
+/// Result of `fleetune whoami`.
+pub(crate) struct Identity {
+    /// Empty without a login and without a name in the environment.
+    pub(crate) user: String,
+    pub(crate) role: Role,
+    pub(crate) coordinator: String,
+    pub(crate) credential: CredentialSource,
+    /// `None` if the coordinator is too old for limits.
+    pub(crate) limits: Option<LimitsView>,
+}
+
+/// Place of the user's token.
+pub(crate) enum CredentialSource {
+    /// The fleet has no logins.
+    None,
+    Environment,
+    /// File that `fleetune login` wrote.
+    Login(PathBuf),
+    /// File that the coordinator wrote for its admin.
+    Coordinator(PathBuf),
+}
+
+impl CredentialSource {
+    fn text(&self) -> String {
+        match self {
+            Self::None => {
+                "none; the fleet has no logins, and trusts every program on its machine".into()
+            }
+            Self::Environment => "the environment variable FLEETUNE_TOKEN".into(),
+            Self::Login(path) => format!("{}, from `fleetune login`", path.display()),
+            Self::Coordinator(path) => format!("{}, the coordinator's own login", path.display()),
+        }
+    }
+
+    fn json(&self) -> Value {
+        let (source, path) = match self {
+            Self::None => ("none", None),
+            Self::Environment => ("environment", None),
+            Self::Login(path) => ("login", Some(path)),
+            Self::Coordinator(path) => ("coordinator", Some(path)),
+        };
+        json!({"source": source, "path": path.map(|path| path.to_string_lossy())})
+    }
+}
+
+impl Identity {
+    /// Returns the limits in force and the GPUs in use, if the coordinator tells them.
+    fn own(&self) -> Option<(Limits, u32)> {
+        let all = self.limits.as_ref()?;
+        let row = all.of(&self.user);
+        Some((row.own.in_force(all.default), row.gpus_in_use))
+    }
+}
+
+impl Show for Identity {
+    fn table(&self, style: Style) -> String {
+        let unchecked = match self.credential {
+            CredentialSource::None if !self.user.is_empty() => {
+                ", from the environment; not checked"
+            }
+            _ => "",
+        };
+        let mut lines = vec![
+            ("user", limits::user_label(&self.user) + unchecked),
+            ("role", self.role.to_string()),
+            ("coordinator", self.coordinator.clone()),
+            ("credential", self.credential.text()),
+        ];
+        match self.own() {
+            Some((own, gpus)) => {
+                let values = limits::values(own).map(|value| limits::text(&value));
+                lines.extend(["max priority", "max GPUs", "max hours"].into_iter().zip(values));
+                lines.push(("GPUs in use", gpus.to_string()));
+            }
+            None => lines.push(("limits", "none; this coordinator is too old for limits".into())),
+        }
+        let line = |(name, text): &(&str, String)| {
+            format!(
+                "{} {}",
+                style.paint(Colour::Quiet, &format!("{name:<13}")),
+                sanitize_line(text)
+            )
+        };
+        lines.iter().map(line).collect::<Vec<_>>().join("\n")
+    }
+
+    fn json(&self) -> Value {
+        let (own, gpus) = self.own().unzip();
+        json!({
+            "user": self.user,
+            "role": self.role,
+            "coordinator": self.coordinator,
+            "credential": self.credential.json(),
+            "limits": limits::json(own.unwrap_or_default()),
+            "gpus_in_use": gpus,
+        })
+    }
+
+    fn quiet(&self) -> String {
+        sanitize_line(&self.user)
+    }
+}

@@ -1,0 +1,76 @@
+//! Requests about limits and usage. A user who is no admin sees only the own.
+
+use std::sync::Arc;
+
+use fleetune_proto::v1::{self, accounting_server};
+use fleetune_scheduler::state::{Command, State};
+use fleetune_shared::{LimitKind, LimitsChange, Role, UsageFilter};
+use tonic::{Request, Response, Status};
+
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::requests::Caller;
+
+pub(super) struct Accounting(pub(super) Arc<Coordinator>);
+
+impl Accounting {
+    async fn limits_for(&self, caller: &Caller) -> Result<Response<v1::FleetLimits>, Status> {
+        let mut limits = self.0.read_consistent(|it| it.state(State::limits)).await?;
+        limits.users.retain(|row| caller.owns(&row.user));
+        Ok(Response::new(limits.into()))
+    }
+}
+
+/// Describes a change for the audit log, such as "user ann: gpus_max 2, job_ms_max cleared".
+fn audit_subject(change: &LimitsChange) -> String {
+    let LimitsChange { user, set, clear } = change;
+    let fields = [
+        ("priority_max", LimitKind::Priority, set.priority_max.map(|max| max.to_string())),
+        ("gpus_max", LimitKind::Gpus, set.gpus_max.map(|max| max.to_string())),
+        ("job_ms_max", LimitKind::Time, set.job_ms_max.map(|max| max.to_string())),
+    ];
+    let changed = fields.into_iter().filter_map(|(name, kind, value)| {
+        let value = value.or_else(|| clear.contains(&kind).then(|| "cleared".into()))?;
+        Some(format!("{name} {value}"))
+    });
+    let whose = user.as_ref().map_or_else(|| "default".into(), |user| format!("user {user}"));
+    format!("{whose}: {}", changed.collect::<Vec<_>>().join(", "))
+}
+
+#[tonic::async_trait]
+impl accounting_server::Accounting for Accounting {
+    async fn get_limits(
+        &self,
+        request: Request<v1::GetLimitsRequest>,
+    ) -> Result<Response<v1::FleetLimits>, Status> {
+        self.limits_for(&Caller::of(request)?.0).await
+    }
+
+    async fn change_limits(
+        &self,
+        request: Request<v1::ChangeLimitsRequest>,
+    ) -> Result<Response<v1::FleetLimits>, Status> {
+        let (caller, request) = Caller::of(request)?;
+        let change = LimitsChange::try_from(request).map_err(Error::from)?;
+        caller.set_subject(audit_subject(&change));
+        self.0.propose(&Command::Limit { change }).await?;
+        self.limits_for(&caller).await
+    }
+
+    async fn get_usage(
+        &self,
+        request: Request<v1::UsageRequest>,
+    ) -> Result<Response<v1::UsageReport>, Status> {
+        let (caller, request) = Caller::of(request)?;
+        let mut filter = UsageFilter::try_from(request).map_err(Error::from)?;
+        if !caller.is_admin() {
+            filter.user = filter.user.or_else(|| caller.user().map(ToString::to_string));
+            if !filter.user.as_ref().is_some_and(|user| caller.owns(user)) {
+                caller.require(Role::Admin, "see the usage of other users")?;
+            }
+        }
+        let report =
+            move |it: &Coordinator| it.state(State::clone).usage_report(filter, it.clock.now_ms());
+        Ok(Response::new(self.0.read_consistent(report).await?.into()))
+    }
+}

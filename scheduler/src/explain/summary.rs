@@ -1,0 +1,55 @@
+//! Phase of a job in one line.
+
+use fleetune_shared::JobId;
+use fleetune_shared::view::GpuVerdict;
+
+use super::ExplainContext;
+use crate::state::{Job, Lease, Phase};
+
+impl ExplainContext<'_> {
+    /// Summarizes the current phase of a job in one line.
+    pub(super) fn summary(&self, job: &Job, gpus: &[GpuVerdict], ahead: &[JobId]) -> String {
+        if let Some(stop) = &job.stop {
+            let end = if job.is_final() { "before its last step" } else { "and saves its weights" };
+            return format!("was {} {end}", stop.reason);
+        }
+        match &job.phase {
+            Phase::Queued => self.waiting_reason(job, gpus, ahead),
+            Phase::Assigned(lease) if job.spec.server().is_some() => {
+                format!("assigned to `{}`, which loads the model", lease.agent)
+            }
+            Phase::Assigned(lease) => {
+                format!("assigned to `{}`, its trainer is starting", lease.agent)
+            }
+            Phase::Running(lease) => self.running_summary(lease),
+            Phase::Succeeded { agent, .. } => format!("succeeded on `{agent}`"),
+            Phase::Failed => {
+                format!("failed: {}", job.failure.as_ref().map_or("", |f| f.message.as_str()))
+            }
+            Phase::Paused { .. } => "paused until more trials of its sweep have results".into(),
+            Phase::Pruned { .. } => {
+                "ended early, because other trials of its sweep were better".into()
+            }
+            Phase::Cancelled if job.spec.server().is_some() => {
+                "ended; the next request for its model starts another server".into()
+            }
+            Phase::Cancelled => "cancelled by a user".into(),
+        }
+    }
+
+    /// Describes a running job: whether it has to stop, and why.
+    fn running_summary(&self, lease: &Lease) -> String {
+        let Lease { agent: name, vram_bytes, preempted_by, .. } = lease;
+        let leaves =
+            self.state.agent(name).filter(|agent| agent.owner_availability().evicts_jobs());
+        if let Some(why) = leaves.and_then(|agent| self.unavailable_reason(agent)) {
+            return format!("writes a checkpoint on `{name}` and leaves ({why})");
+        }
+        match preempted_by {
+            Some(urgent) => format!(
+                "writes a checkpoint on `{name}` to free memory for job {urgent}, which is more urgent"
+            ),
+            None => format!("running on `{name}` with {vram_bytes} reserved"),
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Verdict of each GPU on an existing job, with what depends on sessions and the time.
+
+use fleetune_shared::format_duration;
+use fleetune_shared::view::GpuVerdict;
+
+use super::ExplainContext;
+use crate::state::admission::{self, AgentStatus};
+use crate::state::{Agent, Job, ResourceRequest};
+
+impl ExplainContext<'_> {
+    /// Returns the verdict of each GPU for an existing job.
+    pub(super) fn verdicts_of(&self, job: &Job) -> Vec<GpuVerdict> {
+        let (request, lease) = (ResourceRequest::for_job(job), job.lease());
+        let elsewhere = self.fits_elsewhere(&request);
+        let verdict = |agent: &Agent| {
+            let runs_here = lease.is_some_and(|lease| lease.agent == agent.name);
+            let other_jobs = agent.allocations.jobs() - u32::from(runs_here);
+            let status = if self.liveness.is_online(agent) {
+                self.unavailable_reason(agent)
+                    .or_else(|| self.deferral_reason(agent, &request, other_jobs, elsewhere))
+                    .map_or(AgentStatus::Accepting, AgentStatus::Unavailable)
+            } else {
+                AgentStatus::Disconnected
+            };
+            admission::verdict(self.state, agent, &job.spec, &request, lease, status)
+        };
+        self.state.agents().map(verdict).collect()
+    }
+
+    /// Returns why an agent accepts no jobs now; `None` if it accepts them.
+    pub(super) fn unavailable_reason(&self, agent: &Agent) -> Option<String> {
+        agent.availability(self.now_ms()).reason(self.now_ms())
+    }
+
+    /// Returns why an available agent does not accept this job for now. `elsewhere` is `true` if
+    /// another agent could run it.
+    fn deferral_reason(
+        &self,
+        agent: &Agent,
+        request: &ResourceRequest,
+        jobs: u32,
+        elsewhere: bool,
+    ) -> Option<String> {
+        let now_ms = self.now_ms();
+        if jobs >= agent.jobs_max() && jobs < agent.offer.jobs_max() {
+            return Some(
+                "after machine faults it gets one job at a time until one makes progress".into(),
+            );
+        }
+        let until_ms = request.avoids_until(&agent.name, now_ms).filter(|_| elsewhere)?;
+        let more = format_duration(until_ms - now_ms);
+        Some(format!("an attempt at this job failed there: other agents are preferred for {more}"))
+    }
+
+    /// Returns whether an agent without a failed attempt of this job could run it, now or after
+    /// other jobs have ended.
+    fn fits_elsewhere(&self, request: &ResourceRequest) -> bool {
+        let now_ms = self.now_ms();
+        !request.avoids.is_empty()
+            && self.state.agents().any(|agent| {
+                let need = self.state.need(request, agent.family);
+                need.is_some_and(|need| need <= agent.offer.usable())
+                    && request.suits(agent)
+                    && request.avoids_until(&agent.name, now_ms).is_none()
+                    && agent.accepts_jobs(now_ms)
+                    && self.liveness.is_connected(&agent.name)
+            })
+    }
+}
