@@ -7,7 +7,7 @@ use fleetune_proto::client::Outcome;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::view::{AgentView, Explanation, GpuVerdict, Verdict};
 use fleetune_shared::{
-    Device, Input, JobId, JobSpec, ModelSpec, Recipe, RequestId, Work, job_ranges,
+    Device, Input, JobId, JobLimit, JobSpec, ModelSpec, Recipe, RequestId, Work, job_ranges,
 };
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -68,7 +68,9 @@ pub(crate) fn require_accepted(
         matches!(gpu.verdict, Verdict::TooSmall | Verdict::Unsuitable)
             && !gpu.reason.as_ref().is_some_and(|why| why.contains(PERMISSION_FLAGS))
     };
-    if plan.gpus.is_empty() || !plan.gpus.iter().all(can_never_run) {
+    let fits_nowhere = !plan.gpus.is_empty() && plan.gpus.iter().all(can_never_run);
+    let is_too_urgent = plan.limits.iter().any(|it| matches!(it, JobLimit::Priority { .. }));
+    if !fits_nowhere && !is_too_urgent {
         return Ok(());
     }
     Submitted { accepted: Vec::new(), refused: vec![(name.to_owned(), plan.clone())] }
