@@ -84,6 +84,7 @@ def load_by_name(ann: dict[str, str], work: Path, base: Path, stopped: Path) -> 
         run(PROGRAM, "adapters", "pull", job, "--out", folder, env=ann)
     with_hub.aim_at(ann, work / "cache")
     with_hub.check_adapter(3, base, stopped)
+    with_hub.check_snapshot("jobs/3", stopped, revision="best")
     with_hub.check_adapter(4, base, pulled[4], has_named_base=True)
     with_hub.check_model(5, base, pulled[5])
     with_hub.check_model(6, base, pulled[6])

@@ -48,7 +48,7 @@ def check_snapshot(repo: str, pulled: Path, revision: str = "main") -> None:
     endpoint, token = os.environ["FLEETUNE_HUB_ENDPOINT"], os.environ["FLEETUNE_HUB_TOKEN"]
     folder = Path(snapshot_download(repo, revision=revision, endpoint=endpoint, token=token))
     names = {path.name for path in folder.iterdir()}
-    assert names == {path.name for path in pulled.iterdir()} - {"metrics.jsonl", "report.json"}, names
+    assert names == {path.name for path in pulled.iterdir()} - {"metrics.jsonl", "report.json", ".fleetune.json"}, names
     assert all((folder / name).read_bytes() == (pulled / name).read_bytes() for name in names)
 
 
