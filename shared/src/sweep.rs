@@ -163,16 +163,21 @@ pub struct RungResult {
     pub step: u64,
     /// Value of the metric; `None` if the run diverged, which is worse than any value.
     pub value: Option<f64>,
+    /// Held-out loss, if the metric is one of `eval_tasks`. It decides between equal values.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub eval_loss: Option<f64>,
 }
 
 impl RungResult {
     /// Returns a value of which smaller ones are better. A diverged run is worse than all others.
     #[must_use]
     pub fn cost(&self, goal: SweepGoal) -> f64 {
+        // The term of the loss is below 1e-9, and so below the share of one row among the tasks.
+        let tie_break = self.eval_loss.map_or(0.0, |loss| 1e-9 * loss / (1.0 + loss.abs()));
         match (self.value, goal) {
             (None, _) => f64::INFINITY,
-            (Some(value), SweepGoal::Minimize) => value,
-            (Some(value), SweepGoal::Maximize) => -value,
+            (Some(value), SweepGoal::Minimize) => value + tie_break,
+            (Some(value), SweepGoal::Maximize) => -(value - tie_break),
         }
     }
 }
@@ -214,5 +219,21 @@ impl SweepView {
         let first = self.ranked().first().map(|index| &self.trials[*index])?;
         let result = first.results.last().filter(|_| first.excluded.is_none())?;
         (result.rung == last && result.value.is_some()).then_some(first)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn held_out_loss_decides_only_between_equal_values() {
+        let cost = |(value, loss)| {
+            let result = RungResult { rung: 0, step: 1, value: Some(value), eval_loss: Some(loss) };
+            result.cost(SweepGoal::Maximize)
+        };
+        let best_first =
+            [(1.0, 0.1), (1.0, 0.101), (0.500_001, 20.0), (0.5, 0.0), (0.0, 7.6), (0.0, 9.9)];
+        assert!(best_first.map(cost).is_sorted_by(|a, b| a < b));
     }
 }

@@ -233,7 +233,7 @@ mod tests {
         let trial = |(rung, value): (u32, f64)| TrialView {
             job: None,
             values: [("r".to_owned(), rung.to_string())].into(),
-            results: vec![RungResult { rung, step: 10, value: Some(value) }],
+            results: vec![RungResult { rung, step: 10, value: Some(value), eval_loss: None }],
             excluded: None,
         };
         let trials = [0, 1, 2].into_iter().zip(values).map(trial).collect();

@@ -145,7 +145,12 @@ impl TryFrom<v1::Sweep> for SweepView {
 
 impl From<TrialView> for v1::Trial {
     fn from(trial: TrialView) -> Self {
-        let result = |RungResult { rung, step, value }| v1::RungResult { rung, step, value };
+        let result = |RungResult { rung, step, value, eval_loss }| v1::RungResult {
+            rung,
+            step,
+            value,
+            eval_loss,
+        };
         Self {
             job: trial.job.map(|job| job.0),
             values: trial.values.into_iter().collect(),
@@ -157,7 +162,12 @@ impl From<TrialView> for v1::Trial {
 
 impl From<v1::Trial> for TrialView {
     fn from(trial: v1::Trial) -> Self {
-        let result = |v1::RungResult { rung, step, value }| RungResult { rung, step, value };
+        let result = |v1::RungResult { rung, step, value, eval_loss }| RungResult {
+            rung,
+            step,
+            value,
+            eval_loss,
+        };
         Self {
             job: trial.job.map(JobId),
             values: trial.values.into_iter().collect::<BTreeMap<_, _>>(),

@@ -5,8 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::recipe::{eval_metric_name, is_task_metric};
 use fleetune_shared::{
     FailureKind, JobId, JobSpec, RequestId, RungResult, SweepChange, SweepPhase, SweepSpec,
+    TrainSummary,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -118,22 +120,22 @@ impl TrialUpdate {
             let message = message.to_owned();
             Some(Update::Excluded(Exclusion { kind, message }))
         };
+        let metric = job.spec.recipe().map(|it| eval_metric_name(&it.evaluation.best.metric));
+        let is_of_tasks = metric.is_some_and(|metric| is_task_metric(&metric));
+        let result = |summary: &TrainSummary, value| RungResult {
+            rung: until.rung,
+            step: summary.steps,
+            value: Some(value),
+            eval_loss: summary.eval_loss_last.filter(|_| is_of_tasks),
+        };
         let update = match &job.phase {
             Phase::Succeeded { summary, .. } if job.stop.is_some() => match summary.eval_metric {
                 None => excluded(None, "it was stopped with weights that were never evaluated"),
-                value => Some(Update::Stopped(RungResult {
-                    rung: until.rung,
-                    step: summary.steps,
-                    value,
-                })),
+                Some(value) => Some(Update::Stopped(result(summary, value))),
             },
             Phase::Paused { summary, .. } | Phase::Succeeded { summary, .. } => {
                 match summary.eval_metric.or(summary.eval_loss_last) {
-                    Some(value) => Some(Update::Result(RungResult {
-                        rung: until.rung,
-                        step: summary.steps,
-                        value: Some(value),
-                    })),
+                    Some(value) => Some(Update::Result(result(summary, value))),
                     None => excluded(None, "it was never evaluated"),
                 }
             }
@@ -142,7 +144,12 @@ impl TrialUpdate {
                 match kind {
                     Some(FailureKind::Diverged) => {
                         let step = job.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.step);
-                        Some(Update::Result(RungResult { rung: until.rung, step, value: None }))
+                        Some(Update::Result(RungResult {
+                            rung: until.rung,
+                            step,
+                            value: None,
+                            eval_loss: None,
+                        }))
                     }
                     kind => excluded(kind, job.failure.as_ref().map_or("", |f| &f.message)),
                 }

@@ -345,7 +345,8 @@ pub(crate) fn explanation() -> Explanation {
 
 /// Returns a sweep with a trial in every state.
 pub(crate) fn sweep() -> SweepTable {
-    let result = |rung: u32, value| RungResult { rung, step: 13 * 3u64.pow(rung), value };
+    let result =
+        |rung: u32, value| RungResult { rung, step: 13 * 3u64.pow(rung), value, eval_loss: None };
     let trial = |job: u64, r: u64, results: &[RungResult], excluded: Option<&str>| TrialView {
         job: (job > 0).then_some(JobId(job)),
         values: BTreeMap::from([("r".into(), r.to_string())]),

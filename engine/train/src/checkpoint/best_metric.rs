@@ -1,7 +1,9 @@
 //! Evaluation history of a run: the best evaluation, and the evaluations since the last
 //! improvement.
 
-use fleetune_shared::recipe::{BestModel, EarlyStopping, Evaluation};
+use fleetune_shared::recipe::{
+    BestModel, EarlyStopping, Evaluation, eval_metric_name, is_task_metric,
+};
 use serde::{Deserialize, Serialize};
 
 /// Best evaluation and early-stopping counter. Checkpoints store both, so that a resumed run stops
@@ -29,6 +31,9 @@ pub struct BestEval {
     pub step: u64,
     /// Value of `metric_for_best_model`.
     pub value: f64,
+    /// Held-out loss, if the metric is one of `eval_tasks`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub eval_loss: Option<f64>,
 }
 
 impl BestMetric {
@@ -36,7 +41,8 @@ impl BestMetric {
     ///
     /// The early-stopping counter follows transformers' `EarlyStoppingCallback`: only an
     /// improvement by more than the threshold resets it, but any improvement becomes the best
-    /// evaluation.
+    /// evaluation. Metrics of `eval_tasks` count rows and are often equal; the lower
+    /// [`Self::eval_loss_last`] then decides.
     pub fn record(&mut self, settings: &Evaluation, step: u64, value: f64) -> bool {
         let BestModel { greater_is_better, .. } = settings.best;
         let gain = |best: BestEval| {
@@ -50,10 +56,14 @@ impl BestMetric {
             self.evaluations_without_improvement + 1
         };
         self.step_last = Some(step);
-        if gain > 0.0 {
-            self.best = Some(BestEval { step, value });
+        let is_of_tasks = is_task_metric(&eval_metric_name(&settings.best.metric));
+        let eval_loss = self.eval_loss_last.filter(|_| is_of_tasks);
+        let losses = eval_loss.zip(self.best.and_then(|best| best.eval_loss));
+        let is_best = gain > 0.0 || gain == 0.0 && losses.is_some_and(|(new, best)| new < best);
+        if is_best {
+            self.best = Some(BestEval { step, value, eval_loss });
         }
-        gain > 0.0
+        is_best
     }
 
     /// Returns whether the run stops early: `early_stopping_patience` evaluations without an
@@ -105,6 +115,18 @@ mod tests {
     fn improvement_below_the_threshold_does_not_reset_patience() {
         let keys = "early_stopping_patience: 2\nearly_stopping_threshold: 0.5";
         assert_eq!(heard(keys, &[3.0, 2.9, 2.8, 2.7]), (Some(3), 3));
+    }
+
+    #[test]
+    fn held_out_loss_decides_between_equal_values_of_tasks() {
+        let settings = settings("eval_tasks: t\nmetric_for_best_model: exact_match");
+        let mut best_metric = BestMetric::default();
+        let evaluations = [(0.0, 9.0), (0.0, 8.0), (0.0, 8.5), (0.5, 9.5), (0.0, 1.0)];
+        let is_best = evaluations.map(|(value, loss)| {
+            best_metric.eval_loss_last = Some(loss);
+            best_metric.record(&settings, 1, value)
+        });
+        assert_eq!(is_best, [true, true, false, true, false]);
     }
 
     #[test]

@@ -41,7 +41,7 @@ pub fn listed_sweeps(state: &State) -> impl Iterator<Item = SweepView> {
 }
 
 fn trial(job: &Job) -> TrialView {
-    let result = |step, value| (vec![RungResult { rung: 0, step, value }], None);
+    let result = |step, value| (vec![RungResult { rung: 0, step, value, eval_loss: None }], None);
     let (results, excluded) = match (&job.phase, &job.failure) {
         (Phase::Succeeded { summary, .. }, _) => result(summary.steps, Some(summary.loss_last)),
         (Phase::Failed, Some(failure)) => match failure.kind {
