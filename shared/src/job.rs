@@ -26,7 +26,7 @@ pub struct EvalSpec {
     /// Expected tokens of the longest task, without a generated answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task_tokens: Option<u32>,
-    /// Job whose result is evaluated. The coordinator takes `quantization` from it.
+    /// Job whose result or checkpoint is evaluated. The coordinator takes `quantization` from it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result_of: Option<JobId>,
     /// Storage of the base during the training that led to the result.

@@ -155,7 +155,7 @@ pub struct JobView {
     /// Device that computes or computed the current or last attempt.
     #[serde(default)]
     pub device: Option<Device>,
-    /// Jobs that have evaluated the result, oldest first.
+    /// Jobs that have evaluated the result or a checkpoint, oldest first.
     #[serde(default)]
     pub evaluations: Vec<JobId>,
 }

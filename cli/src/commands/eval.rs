@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fleetune_model::generate::{Generator, Settings};
-use fleetune_shared::{EvalSpec, InputRole, JobSpec, Recipe, Weights, Work};
+use fleetune_shared::{EvalSpec, InputRole, JobSpec, Weights, Work};
 use fleetune_train::tasks::{Scores, Task, TaskFile};
 use serde_json::{Value, json};
 
@@ -114,15 +114,13 @@ impl Eval {
         weights.announce(output);
         let (job, checkpoint) = (&weights.job, weights.of_checkpoint());
         let inputs = weights.files().as_inputs(&job.inputs);
-        // The scores of a checkpoint are not those of the job's result.
-        let trained = checkpoint.map(|_| Recipe::read(&job.recipe_json)).transpose()?;
         let rows = [InputFile::new(InputRole::Data, self.data.clone(), None)?];
         let max_new_tokens = u32::try_from(self.max_new_tokens).unwrap_or(u32::MAX);
         let work = Work::Eval(EvalSpec {
             max_new_tokens,
             task_tokens,
-            result_of: checkpoint.is_none().then_some(id),
-            quantization: trained.map(|recipe| recipe.quantization),
+            result_of: Some(id),
+            quantization: None,
         });
         let submitted = upload_and_submit(&client, async |client| {
             let rows = upload(client, &rows, &mut HashMap::new(), output).await?;

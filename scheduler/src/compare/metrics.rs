@@ -89,17 +89,26 @@ fn scores(run: &Run, data_names: &DataNames) -> Vec<(Metric, Measurement)> {
     scores
 }
 
-/// Iterates over the evaluations that have scores for the result, and not for a checkpoint.
+/// Iterates over the evaluations of the weights that an ended job has left: its result, or else its
+/// last checkpoint.
 fn scoring(run: &Run) -> impl Iterator<Item = &JobView> {
-    let has_read_result = move |evaluation: &JobView| {
-        let files = run.job.artifact.iter().flat_map(|artifact| &artifact.files);
-        let mut weights = files.filter(|file| file.name.as_str().ends_with(".safetensors"));
-        weights.all(|file| evaluation.inputs.iter().any(|input| input.file.blob == file.blob))
+    let (job, weights) = (&run.job, run.job.weights(None));
+    let has_read_weights = move |evaluation: &JobView| match &weights {
+        Some(weights) => {
+            let mut files =
+                weights.files.iter().filter(|it| it.name.as_str().ends_with(".safetensors"));
+            files.all(|file| evaluation.inputs.iter().any(|input| input.file.blob == file.blob))
+        }
+        // The files were removed. A complete job has had no other weights since its end.
+        None => {
+            let is_complete = job.phase == JobPhase::Succeeded && job.stop.is_none();
+            is_complete && job.ended_ms.is_none_or(|ended| ended <= evaluation.submitted_ms)
+        }
     };
     run.evaluations.iter().filter(move |evaluation| {
-        run.job.phase == JobPhase::Succeeded
+        job.phase.is_final()
             && evaluation.summary.as_ref().is_some_and(|summary| !summary.results.is_empty())
-            && has_read_result(evaluation)
+            && has_read_weights(evaluation)
     })
 }
 

@@ -26,8 +26,14 @@ impl Run {
         total.or(self.job.latest.as_ref().map(|latest| latest.step))
     }
 
-    /// Returns the step of the weights that are the result, or else the last step.
+    /// Returns the step of the weights that are the result, or the last checkpoint of a job that has
+    /// ended without one, or else the last step.
     pub(super) fn result_step(&self) -> Option<u64> {
+        if let (JobPhase::Cancelled | JobPhase::Failed, Some(saved)) =
+            (self.job.phase, &self.job.checkpoint)
+        {
+            return Some(saved.step);
+        }
         let keeps_best = match &self.job.stop {
             Some(stop) => stop.weights == Weights::Best,
             None => self.recipe.evaluation.best.load_at_end,

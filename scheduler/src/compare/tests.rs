@@ -164,3 +164,28 @@ fn csv_has_a_row_for_each_job() {
     assert_eq!(cells, ["'=A1,\"", "16", "-1.5", "10"]);
     assert_eq!((&*rows[1]["job"], &*rows[1]["eval_loss"]), (&*JobId(2).to_string(), ""));
 }
+
+#[test]
+fn a_cancelled_job_has_the_values_and_scores_of_its_checkpoint() {
+    let mut cancelled = run(1, json!({}), &[3.0, 2.0, 1.0]);
+    let files = [("adapter_config.json", 3), ("adapter_model.safetensors", 4), ("report.json", 5)];
+    let files = files.map(|(name, contents)| data(name, contents).file).into();
+    let kind = fleetune_shared::ArtifactKind::Checkpoint;
+    cancelled.job.checkpoint = Some(fleetune_shared::Artifact { kind, step: 20, files });
+    let evaluation = |weights: u8, acc: f64| {
+        let mut job = run(2, json!({}), &[]).job;
+        let adapter =
+            Input { role: InputRole::Adapter, ..data("adapter_model.safetensors", weights) };
+        job.inputs = vec![adapter, data("quiz", 9)];
+        job.summary =
+            Some(TrainSummary { results: [("acc".into(), acc)].into(), ..TrainSummary::default() });
+        job
+    };
+    // The second one has read other weights, such as the best ones.
+    cancelled.evaluations = vec![evaluation(4, 0.5), evaluation(6, 0.75)];
+    (cancelled.job.phase, cancelled.job.summary) = (JobPhase::Cancelled, None);
+    cancelled.job.latest = cancelled.evaluated_steps.last().cloned();
+    let (_, values) = metrics::measure(&[cancelled]);
+    let (loss, acc) = (&values[0]["eval_loss"], &values[0]["acc@quiz"]);
+    assert_eq!([(loss.value, loss.step), (acc.value, acc.step)], [(2.0, 20), (0.5, 20)]);
+}
