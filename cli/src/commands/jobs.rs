@@ -41,6 +41,7 @@ enum Phase {
     Assigned,
     Running,
     Paused,
+    /// With the jobs that were stopped
     Succeeded,
     Failed,
     Cancelled,

@@ -39,9 +39,11 @@ fn day(text: &str) -> Result<Day, String> {
 impl Usage {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let Self { since, until, by, user, csv } = self;
-        if until.is_some_and(|until| until < since) {
-            return Err(Failure::usage("--until is before --since, which is 30d by default")
-                .hint("give an earlier --since"));
+        if until.unwrap_or(Day::of(now_ms())) < since {
+            return Err(Failure::usage(
+                "--until (default today, in UTC) is before --since (default 30d)",
+            )
+            .hint("give an earlier --since"));
         }
         let report = context.client()?.usage(UsageFilter { since, until, user }).await?;
         let tables = UsageTables { report: &report, by };

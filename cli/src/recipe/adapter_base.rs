@@ -185,7 +185,7 @@ async fn base_of_folder(
         match stored_base(context, &record.base, &name, &places, files).await {
             Ok(path) => return Ok((name, path.into())),
             Err(Failure::Error(why)) => {
-                reasons.push(format!("job {}: {}", record.job, why.message))
+                reasons.push(format!("job {}: {}", record.job, why.message));
             }
             Err(other) => return Err(other),
         }

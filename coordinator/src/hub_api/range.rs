@@ -67,8 +67,8 @@ mod tests {
     #[test]
     fn no_header_gives_bytes_outside_of_the_file() {
         let pieces = ["", "-", ",", " ", "+", "0", "1", "9", "18446744073709551615", "é"];
-        for number in 0..10_000 {
-            let piece = |place| pieces[number / place % pieces.len()];
+        for number in 0..10_000_usize {
+            let piece = |place: usize| pieces[number / place % pieces.len()];
             let header = format!("bytes={}", [1, 10, 100, 1000].map(piece).concat());
             for size in [0, 1, 10, u64::MAX] {
                 if let Part::Bytes(range) = Part::of(&header, size) {

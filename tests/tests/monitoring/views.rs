@@ -51,7 +51,7 @@ fn a_log_tells_a_failure_and_a_cancelled_job_keeps_its_steps() {
     });
     let path = sandbox.folder().join("rewards.json");
     fs::write(&path, recipe.to_string()).expect("a recipe");
-    sandbox.submit(&path);
+    assert_eq!(sandbox.submit(&path), 2);
     let (status, log) = printed(&sandbox, "job logs 2 --follow");
     assert!(status == Some(0) && log.contains("\nattempt 1 failed: reward "), "{log}");
     assert_eq!(printed(&sandbox, "job logs 2 --exit-status").0, Some(1));

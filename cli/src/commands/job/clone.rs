@@ -52,7 +52,7 @@ impl CloneJob {
         if self.print {
             return output.show(&printed);
         }
-        let cloned = ClonedRecipe::new(context, &job, file, &changes).await?;
+        let cloned = Box::pin(ClonedRecipe::new(context, &job, file, &changes)).await?;
         let mut sweep_keys = job.sweep_keys.clone();
         sweep_keys
             .retain(|key, _| printed.recipe.get(key.split('.').next().unwrap_or(key)).is_some());

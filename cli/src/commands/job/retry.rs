@@ -1,7 +1,8 @@
 //! `fleetune job retry`.
 
 use clap::Args;
-use fleetune_proto::Client;
+use fleetune_proto::{Client, ErrorCode};
+use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::view::{JobFilter, JobPhase, JobView};
 use fleetune_shared::{JobId, JobSpec, Recipe, job_ranges};
 use serde_json::{Value, json};
@@ -26,6 +27,9 @@ pub(crate) struct Retry {
     /// Leave out cancelled jobs
     #[arg(long)]
     failed: bool,
+    /// Priority of the new jobs [default: that of each earlier job]
+    #[arg(long, allow_negative_numbers = true)]
+    priority: Option<i32>,
 }
 
 impl Retry {
@@ -34,7 +38,7 @@ impl Retry {
         let jobs = self.select(&client, output).await?;
         let (ids, mut specs) = (jobs.iter().map(|job| job.id).collect::<Vec<_>>(), Vec::new());
         for job in &jobs {
-            specs.push(spec_of(&client, job).await?);
+            specs.push(spec_of(&client, job, self.priority.unwrap_or(job.priority)).await?);
         }
         let submitted = submit(&client, &specs).await.map_err(|it| inputs_removed(it, &ids))?;
         if !submitted.refused.is_empty() && !submitted.accepted.is_empty() {
@@ -63,8 +67,15 @@ impl Retry {
             }
         };
         let (mut jobs, mut others) = (Vec::new(), Vec::new());
+        let is_single = ids.len() == 1;
         for id in ids {
-            let job = client.job(id).await?;
+            let job = match client.job(id).await {
+                Err(error) if error.code == ErrorCode::Denied && !is_single => {
+                    others.push(id);
+                    continue;
+                }
+                job => job?,
+            };
             let is_unfinished =
                 job.phase == JobPhase::Failed || (job.phase == JobPhase::Cancelled && !self.failed);
             // A request starts a server.
@@ -80,7 +91,7 @@ impl Retry {
         }
         if !others.is_empty() {
             output.note(&format!(
-                "only {wanted} jobs are retried; left out: {}",
+                "only your {wanted} jobs are retried; left out: {}",
                 job_ranges(&others)
             ));
         }
@@ -89,15 +100,24 @@ impl Retry {
 }
 
 /// Returns a new job with the work and the inputs of `job`, for the current user.
-async fn spec_of(client: &Client, job: &JobView) -> Result<JobSpec, Failure> {
+async fn spec_of(client: &Client, job: &JobView, priority: i32) -> Result<JobSpec, Failure> {
     // The view of a training job is enough, and coordinators of all releases have it.
     let spec = if job.recipe_json.is_empty() {
         client.job_spec(job.id).await?
     } else {
-        let recipe = Recipe::try_from(recipe_of(job)?)?.fit_model(&job.model)?;
+        let file = recipe_of(job)?;
+        let is_own = file.priority.unwrap_or(0) == priority;
+        let file = if is_own { file } else { RecipeFile { priority: Some(priority), ..file } };
+        let recipe = Recipe::try_from(file)?.fit_model(&job.model)?;
         training_job(recipe, job.inputs.clone(), &job.model)
     };
-    Ok(JobSpec { user: String::new(), sweep: None, sweep_keys: job.sweep_keys.clone(), ..spec })
+    Ok(JobSpec {
+        priority,
+        user: String::new(),
+        sweep: None,
+        sweep_keys: job.sweep_keys.clone(),
+        ..spec
+    })
 }
 
 /// Earlier jobs, each with the number and the name of its new job.

@@ -56,8 +56,8 @@ impl AdapterSource for FleetResults {
         let result = ResultName::parse(name)?;
         let (fleet, search, name) = (self.fleet.clone(), self.search(name), name.to_owned());
         // If this request hangs up, the next one for the name resumes the download.
-        let run = async move { (fleet.files(&name, result).await, Instant::now()) };
-        Some(Box::pin(async move { search.get_or_init(|| Box::pin(run)).await.0.clone() }))
+        let run = Box::pin(async move { (fleet.files(&name, result).await, Instant::now()) });
+        Some(Box::pin(async move { search.get_or_init(|| run).await.0.clone() }))
     }
 }
 
