@@ -213,7 +213,16 @@ async function main() {
   await Promise.all([page.waitForNavigation(), page.click("#compare")]);
   const statuses = () => page.$$eval("#jobs .status", (cells) => cells.map((cell) => cell.textContent).sort().join());
   await wait("three held-out curves", async () => (await page.$$("#overlay path.held")).length === 3 && await statuses() === "running,succeeded,succeeded", 120);
-  fleetune(["job", "stop", String(day[2]), "--wait"]);
+  const tab = await page.browserContext().newPage();
+  await tab.goto(`${base}/jobs/${day[2]}`);
+  await tab.locator("#stop").click();
+  await tab.locator('dialog [value="yes"]').click();
+  await wait("the end of the job", () => fleetune(["job", "show", String(day[2])]).phase === "succeeded");
+  await Promise.all([tab.waitForNavigation(), tab.locator("#resume").click()]);
+  const resumed = fleetune(["job", "show", tab.url().split("/").pop()]);
+  check("buttons stop and resume a job", resumed.resumed_from === day[2], `job ${resumed.id}`);
+  fleetune(["job", "cancel", String(resumed.id)]);
+  await tab.close();
   await wait("the stopped job", async () => await statuses() === "stopped,succeeded,succeeded");
   const strokes = await page.evaluate((ids) => ids.map((id) => $$(`#overlay path[data-id="${id}"]`).map((line) => getComputedStyle(line).stroke)), day);
   check("each job has two curves of one colour", strokes.every((it) => it.length === 2 && it[0] === it[1]) && new Set(strokes.flat()).size === 3, strokes.join(" "));
