@@ -218,7 +218,7 @@ fn notes(comparison: &Comparison, omitted: &[String]) -> Vec<String> {
     note(groups.len() > GROUPS_MAX, "`--output json` and `--csv` have more groups of seeds");
     note(jobs.iter().any(|row| row.device == Some(Device::Cpu)), "a CPU stood in for a GPU");
     let names = omitted.join(", ").to_lowercase();
-    note(!omitted.is_empty(), &format!("no room for {names}; `--csv` has every column"));
+    note(!omitted.is_empty(), &format!("too narrow for {names}; `--csv` has every column"));
     notes
 }
 

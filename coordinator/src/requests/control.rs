@@ -71,7 +71,7 @@ pub(crate) async fn resume(
 ) -> Result<Submitted, Error> {
     let job = own_job(coordinator, caller, id, "resume it").await?;
     // The data type stays as it was decided, whatever GPUs the fleet has now.
-    let spec = JobSpec { sweep: None, sweep_keys: Default::default(), ..job.attempt_spec() };
+    let spec = JobSpec { sweep: None, ..job.attempt_spec() };
     let spec = JobSpec { priority: priority.unwrap_or(spec.priority), ..spec };
     submission::resume(coordinator, caller, request, spec, id).await
 }

@@ -124,7 +124,8 @@ fn a_failing_reward_ends_the_job_at_a_checkpoint_that_another_resumes() {
     assert_eq!(weights(&sandbox, resumed["id"].as_u64().unwrap()), undisturbed);
     assert!(sandbox.json(&["adapters", "pull", "5", "--out", "pulled"]).is_some());
     let metrics = fs::read_to_string(sandbox.folder().join("pulled/metrics.jsonl")).unwrap();
-    assert_eq!(metrics.lines().count(), 2, "{metrics}");
+    // Two steps are those of the failed job.
+    assert_eq!(metrics.lines().count(), 4, "{metrics}");
 }
 
 #[test]
