@@ -42,7 +42,8 @@ pub(crate) struct Eval {
     /// With --job: priority of the evaluation [default: that of the job]
     #[arg(long, requires = "job", allow_negative_numbers = true)]
     priority: Option<i32>,
-    /// An adapter's folder, or job:N; may be given several times. `base` is the model without one
+    /// An adapter's folder, or job:N; may be given several times. `base` is the model without one,
+    /// and the default unless --model is an adapter [default: base]
     #[arg(long = "adapter", value_name = "NAME")]
     adapters: Vec<String>,
     /// The rows: a file, or a data set of a folder or of the hub; NAME#SPLIT names a split or a slice
