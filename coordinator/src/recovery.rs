@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::journal::replace_file;
+use crate::raft::ProposeError;
 use fleetune_blobs::BlobError;
 
 const FILE: &str = "cluster.json";
@@ -98,9 +99,7 @@ pub(crate) async fn take_over(coordinator: &Coordinator, mark: &Mark) -> Result<
     let numbers = Command::Recover { jobs: Vec::new(), last_job };
     let commands: Vec<_> = std::iter::once(numbers).chain(jobs.into_iter().map(one)).collect();
     for commands in commands.chunks(JOBS_AT_ONCE) {
-        for outcome in coordinator.propose_all(commands).await {
-            outcome?;
-        }
+        import(coordinator, commands).await?;
     }
     let (aside, moved) = coordinator
         .blobs
@@ -119,6 +118,17 @@ pub(crate) async fn take_over(coordinator: &Coordinator, mark: &Mark) -> Result<
         aside.display()
     );
     Ok(())
+}
+
+/// Proposes commands until their outcome is known. A snapshot of many jobs can take longer than a
+/// proposal waits, and importing a job again changes nothing.
+async fn import(coordinator: &Coordinator, commands: &[Command]) -> Result<(), Error> {
+    loop {
+        match coordinator.propose_all(commands).await.into_iter().find_map(Result::err) {
+            Some(Error::Propose(ProposeError::Unknown)) => tracing::info!("still importing jobs"),
+            error => return error.map_or(Ok(()), Err),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -143,7 +143,8 @@ impl Fleet {
         while !fleet.coordinator.output().contains("finished jobs were imported")
             || !fleet.run("admin", &format!("job show {jobs}")).status.success()
         {
-            assert!(begun.elapsed() < PATIENCE, "{}", fleet.coordinator.output());
+            let output = fleet.coordinator.output();
+            assert!(begun.elapsed() < PATIENCE && !output.contains("error: "), "{output}");
             std::thread::sleep(Duration::from_millis(500));
         }
         let created =
