@@ -11,6 +11,7 @@ pub mod client;
 mod connections;
 mod convert;
 mod login;
+pub mod members;
 pub mod serving;
 pub mod tls;
 

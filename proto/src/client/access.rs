@@ -32,7 +32,7 @@ impl std::fmt::Debug for AgentCertificate {
     }
 }
 
-fn invalid(error: impl ToString) -> ClientError {
+pub(super) fn invalid(error: impl ToString) -> ClientError {
     ClientError::new(
         ErrorCode::Internal,
         format!("the coordinator's answer: {}", error.to_string()),

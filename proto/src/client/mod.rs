@@ -9,6 +9,7 @@ mod accounting;
 mod blobs;
 mod blocking;
 mod chat;
+mod cluster;
 mod compare;
 mod control;
 mod download;

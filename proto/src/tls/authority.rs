@@ -17,7 +17,8 @@ use rustls::pki_types::pem::PemObject;
 use thiserror::Error;
 use tonic::transport::{Certificate, Identity, ServerTlsConfig};
 
-use super::{AGENT, COORDINATOR, Fingerprint, HostName};
+use super::{AGENT, COORDINATOR, Credentials, Fingerprint, HostName, Proof};
+use crate::members::MemberId;
 
 /// Validity of an agent's certificate.
 pub const AGENT_CERTIFICATE: Duration = Duration::from_secs(24 * 3600);
@@ -31,6 +32,11 @@ pub(super) const AUTHORITY_NAME: &str = "Fleetune certificate authority";
 const AGENT_URI: &str = "fleetune:agent:";
 /// Start of the URI that contains the id of the agent's admission.
 const ADMISSION_URI: &str = "fleetune:admission:";
+/// Start of the URI that contains the id of a coordinator.
+const MEMBER_URI: &str = "fleetune:member:";
+/// Files of the authority in a coordinator's folder.
+const KEY_FILE: &str = "authority.key";
+const CERTIFICATE_FILE: &str = "authority.pem";
 
 /// Error of a certificate authority.
 #[derive(Debug, Error)]
@@ -68,7 +74,7 @@ impl Authority {
     /// # Errors
     /// A file cannot be read or written, or is damaged.
     pub fn open(folder: &Path) -> Result<Self, TlsError> {
-        let (key_path, pem_path) = (folder.join("authority.key"), folder.join("authority.pem"));
+        let (key_path, pem_path) = (folder.join(KEY_FILE), folder.join(CERTIFICATE_FILE));
         let io = |path: &Path| {
             let path = path.to_owned();
             move |source| TlsError::Io { path, source }
@@ -78,9 +84,7 @@ impl Authority {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
                 let pem = authority_params().self_signed(&key)?.pem();
-                // The key is written last: without it, both files are created again.
-                write_private(&pem_path, &pem).map_err(io(&pem_path))?;
-                write_private(&key_path, &key.serialize_pem()).map_err(io(&key_path))?;
+                Self::install(folder, &pem, &key.serialize_pem())?;
                 (key, true)
             }
             Err(error) => return Err(io(&key_path)(error)),
@@ -90,6 +94,41 @@ impl Authority {
         let der = der.map_err(|_| TlsError::Certificate(pem_path))?;
         let issuer = Issuer::new(authority_params(), key);
         Ok(Self { issuer, fingerprint: Fingerprint::of(&der), pem, der, is_new })
+    }
+
+    /// Writes an authority to `folder`, from the two parts of [`Self::export`].
+    ///
+    /// # Errors
+    /// A file cannot be written.
+    pub fn install(folder: &Path, certificate: &str, key: &str) -> Result<(), TlsError> {
+        // The key is written last: without it, both files are created again.
+        [(CERTIFICATE_FILE, certificate), (KEY_FILE, key)].into_iter().try_for_each(
+            |(name, pem)| {
+                let path = folder.join(name);
+                write_private(&path, pem).map_err(|source| TlsError::Io { path, source })
+            },
+        )
+    }
+
+    /// Returns the certificate and the private key as PEM. The key gives control of the fleet.
+    #[must_use]
+    pub fn export(&self) -> (String, String) {
+        (self.pem.clone(), self.issuer.key().serialize_pem())
+    }
+
+    /// Issues the credentials with which a coordinator connects to the other members.
+    ///
+    /// # Errors
+    /// The certificate cannot be issued.
+    pub fn certify_member(&self, member: MemberId) -> Result<Credentials, TlsError> {
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        let mut params = CertificateParams::default();
+        params.subject_alt_names.push(SanType::URI(format!("{MEMBER_URI}{member}").try_into()?));
+        params.distinguished_name = name(&member.to_string());
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        let chain = params.signed_by(&key, &self.issuer)?.pem() + &self.pem;
+        let proof = Proof::Certificate { chain, key: key.serialize_pem() };
+        Ok(Credentials { authority: self.fingerprint, proof })
     }
 
     /// Returns whether [`Self::open`] has just created the authority.
@@ -265,6 +304,12 @@ pub fn admission_of(certificate: &CertificateDer<'_>) -> Option<String> {
     uri_in(certificate, ADMISSION_URI)
 }
 
+/// Returns the coordinator's id in a verified client certificate.
+#[must_use]
+pub fn member_of(certificate: &CertificateDer<'_>) -> Option<MemberId> {
+    uri_in(certificate, MEMBER_URI)?.parse().ok()
+}
+
 fn uri_in(certificate: &CertificateDer<'_>, prefix: &str) -> Option<String> {
     let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
     certificate.valid_uri_names().find_map(|uri| Some(uri.strip_prefix(prefix)?.to_owned()))
@@ -294,7 +339,7 @@ mod tests {
             let agent: AgentName = name.parse().unwrap();
             let chain = authority.certify(&agent, &key.public(), SystemTime::now()).unwrap();
             let der = CertificateDer::from_pem_slice(chain.as_bytes()).unwrap();
-            assert_eq!(agent_of(&der), Some(agent));
+            assert_eq!((agent_of(&der), member_of(&der)), (Some(agent), None));
         }
         let der = CertificateDer::from_pem_slice(authority.pem.as_bytes()).unwrap();
         assert_eq!(agent_of(&der), None);

@@ -1,7 +1,7 @@
 //! TLS of a fleet that is reachable from other machines.
 //!
 //! ```text
-//!   coordinator ── Authority ──▶ its own certificate, certificates of agents (24 hours)
+//!   coordinator ── Authority ──▶ its own certificates, those of agents (24 hours)
 //!   client ── Fingerprint of the authority ──▶ accepts only servers of the same fleet
 //! ```
 //!
@@ -16,6 +16,7 @@ mod bundle;
 mod compat;
 mod fingerprint;
 mod host_certificate;
+mod member;
 mod name;
 mod token;
 mod verifier;
@@ -27,10 +28,12 @@ use tonic::transport::{ClientTlsConfig, Identity};
 pub use acceptor::{Accepted, Acceptor, Remote, ServerTls};
 pub use authority::{
     AGENT_CERTIFICATE, AgentKey, Authority, TlsError, admission_of, agent_of, agent_server_config,
+    member_of,
 };
 pub use bundle::{Bundle, BundleError};
 pub use fingerprint::Fingerprint;
 pub use host_certificate::{HostCertificate, HostCertificateError};
+pub use member::member_channel;
 pub use name::{HostName, HostNameError};
 pub use token::{Token, TokenError, TokenKind, hash_secret};
 
@@ -48,7 +51,7 @@ pub enum Proof {
     None,
     /// Secret of a user's token.
     Secret(String),
-    /// Certificate chain and private key of an agent, both as PEM.
+    /// Certificate chain and private key of an agent or a coordinator, both as PEM.
     Certificate { chain: String, key: String },
 }
 

@@ -1,4 +1,4 @@
-//! Tokens that an admin hands to users and agents.
+//! Tokens that an admin hands to users, agents and coordinators.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,6 +14,8 @@ pub enum TokenKind {
     Agent,
     /// Identifies a user until it is revoked.
     User,
+    /// Admits one coordinator. Works once.
+    Coordinator,
 }
 
 impl TokenKind {
@@ -21,6 +23,7 @@ impl TokenKind {
         match self {
             Self::Agent => "fleetune-agent-",
             Self::User => "fleetune-user-",
+            Self::Coordinator => "fleetune-coordinator-",
         }
     }
 }
@@ -73,8 +76,8 @@ impl FromStr for Token {
     fn from_str(text: &str) -> Result<Self, TokenError> {
         let text = text.trim();
         let of = |kind: TokenKind| Some((kind, text.strip_prefix(kind.prefix())?));
-        let (kind, rest) =
-            of(TokenKind::Agent).or_else(|| of(TokenKind::User)).ok_or(TokenError)?;
+        let kinds = [TokenKind::Agent, TokenKind::User, TokenKind::Coordinator];
+        let (kind, rest) = kinds.into_iter().find_map(of).ok_or(TokenError)?;
         let (authority, secret) = rest.split_once('-').ok_or(TokenError)?;
         let is_secret = secret.len() == 32 && secret.bytes().all(|b| b.is_ascii_hexdigit());
         let authority = authority.parse().map_err(|_| TokenError)?;
@@ -88,7 +91,7 @@ mod tests {
 
     #[test]
     fn a_token_survives_text_and_hides_its_secret() {
-        for kind in [TokenKind::Agent, TokenKind::User] {
+        for kind in [TokenKind::Agent, TokenKind::User, TokenKind::Coordinator] {
             let token = Token::new(kind, Fingerprint::of(b"authority"));
             assert_eq!(token.to_string().parse(), Ok(token.clone()));
             assert!(!format!("{token:?}").contains(&token.secret));
