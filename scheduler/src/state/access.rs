@@ -80,6 +80,20 @@ pub enum AccessChange {
         /// Whether it replaces another one. That revokes all users, agents and join tokens.
         replaces: bool,
     },
+    /// Adds a token with which one coordinator can join.
+    AddMemberToken {
+        /// Hash of the token's secret.
+        token_hash: SecretHash,
+        /// Time after which the token is refused.
+        expires_ms: u64,
+    },
+    /// Uses the token of a coordinator. Only the same one can use it again.
+    AdmitMember {
+        /// Hash of the token's secret.
+        token_hash: SecretHash,
+        /// Id of the coordinator.
+        member: u64,
+    },
 }
 
 /// One admission of an agent.
@@ -110,6 +124,14 @@ struct JoinToken {
     used_by: BTreeSet<AgentName>,
 }
 
+/// Token with which one coordinator can join.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct MemberToken {
+    hash: SecretHash,
+    expires_ms: u64,
+    used_by: Option<u64>,
+}
+
 /// Identities of a fleet.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Access {
@@ -126,6 +148,8 @@ pub struct Access {
     /// Fingerprint of the certificate authority.
     #[serde(default)]
     authority: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    member_tokens: Vec<MemberToken>,
 }
 
 impl Access {
@@ -210,7 +234,27 @@ impl Access {
                 }
                 self.authority = Some(fingerprint);
             }
+            AccessChange::AddMemberToken { token_hash: hash, expires_ms } => {
+                self.member_tokens.retain(|token| token.expires_ms + REMEMBERED_MS > now_ms);
+                self.member_tokens.push(MemberToken { hash, expires_ms, used_by: None });
+            }
+            AccessChange::AdmitMember { token_hash, member } => {
+                self.admit_member(&token_hash, member, now_ms)?;
+            }
         }
+        Ok(())
+    }
+
+    fn admit_member(&mut self, hash: &SecretHash, member: u64, now_ms: u64) -> Result<(), Refusal> {
+        let known = self.member_tokens.iter_mut().find(|token| token.hash == *hash);
+        let token = known.ok_or(Refusal::MemberToken("is unknown"))?;
+        if token.used_by.is_some_and(|other| other != member) {
+            return Err(Refusal::MemberToken("was already used"));
+        }
+        if token.expires_ms <= now_ms {
+            return Err(Refusal::MemberToken("has expired"));
+        }
+        token.used_by = Some(member);
         Ok(())
     }
 
@@ -289,6 +333,21 @@ mod tests {
         }
         assert!(refused(enroll(&mut workstation, "more", 1, MINUTE)).contains("already used"));
         assert!(refused(enroll(&mut access, "a", 2, MINUTE)).contains("already used"));
+    }
+
+    #[test]
+    fn a_member_token_admits_one_coordinator_in_time_and_no_agent() {
+        let mut access = Access::default();
+        let token_hash = [9; 32];
+        access.apply(AccessChange::AddMemberToken { token_hash, expires_ms: MINUTE }, 0).unwrap();
+        assert!(enroll(&mut access, "a", 1, 0).is_err());
+        let mut admit = |token_hash, member, now_ms| {
+            access.apply(AccessChange::AdmitMember { token_hash, member }, now_ms)
+        };
+        assert_eq!(admit([8; 32], 1, 0), Err(Refusal::MemberToken("is unknown")));
+        assert_eq!((admit(token_hash, 1, 0), admit(token_hash, 1, 1)), (Ok(()), Ok(())));
+        assert_eq!(admit(token_hash, 2, 2), Err(Refusal::MemberToken("was already used")));
+        assert_eq!(admit(token_hash, 1, MINUTE), Err(Refusal::MemberToken("has expired")));
     }
 
     #[test]

@@ -57,6 +57,11 @@ pub enum Refusal {
          minutes"
     )]
     JoinToken(String),
+    /// The token of a coordinator is not valid.
+    #[error(
+        "the token {0}; ask an admin for a new one (`fleetune token create --coordinator`), it admits one coordinator"
+    )]
+    MemberToken(&'static str),
     /// No user or admitted agent has this name.
     #[error("`{0}` has no access; `fleetune token list` shows who has")]
     UnknownIdentity(String),

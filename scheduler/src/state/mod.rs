@@ -25,6 +25,7 @@ mod faults;
 mod index;
 mod job;
 mod ledger;
+mod level;
 mod lifecycle;
 mod limits;
 mod list_index;
@@ -62,6 +63,7 @@ pub(crate) use index::ResourceRequest;
 pub use job::{
     Caps, Failure, Job, Lease, Phase, Progress, ReservationBasis, StopRequest, TrialOf, TrialRung,
 };
+pub use level::LEVEL;
 pub use pipeline::{Pipeline, Stage, StageStart};
 pub use stop_result::StopResult;
 pub use sweep::{Exclusion, Sweep, SweepTrial, TrialCopy, TrialStart, Values};
