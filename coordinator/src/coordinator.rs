@@ -17,6 +17,7 @@ use crate::error::Error;
 use crate::fleet_state::{self, FleetState};
 use crate::hub::HubFiles;
 use crate::journal::Journal;
+use crate::peers::Peers;
 use crate::raft::storage::{Disk, DiskSpace};
 use crate::raft::{Node, Proposal};
 use crate::security::Security;
@@ -33,6 +34,7 @@ pub(crate) struct Coordinator {
     /// Folder with all stored data.
     pub(crate) folder: PathBuf,
     pub(crate) node: Node<FleetState>,
+    pub(crate) peers: Peers,
     pub(crate) blobs: BlobStore,
     pub(crate) journal: Journal,
     pub(crate) sessions: Sessions,

@@ -5,10 +5,14 @@ use fleetune_proto::ConvertError;
 use fleetune_scheduler::state::Refusal;
 use fleetune_shared::{AgentName, ByteSize};
 use thiserror::Error;
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-use crate::raft::ProposeError;
+use crate::raft::{MemberRefusal, ProposeError};
 use fleetune_blobs::BlobError;
+
+/// Header of the error that tells a member that it was removed.
+pub(crate) const REMOVED: &str = "fleetune-removed";
 
 #[derive(Debug, Error)]
 pub(crate) enum Error {
@@ -47,6 +51,14 @@ pub(crate) enum Error {
     /// The sender is known, and the request is not allowed.
     #[error("{0}")]
     Denied(String),
+    /// The present members do not allow a change of them.
+    #[error("{0}")]
+    Members(String),
+    #[error("the sender was removed from the fleet's coordinators")]
+    Removed,
+    /// Too few members answer, or the wrong ones.
+    #[error("{0}")]
+    Unavailable(String),
     #[error("too many requests of this kind are under way, try again")]
     Busy,
     #[error(
@@ -65,6 +77,12 @@ impl From<tokio::task::JoinError> for Error {
     }
 }
 
+impl From<MemberRefusal> for Error {
+    fn from(refusal: MemberRefusal) -> Self {
+        Self::Members(refusal.to_string())
+    }
+}
+
 impl Error {
     /// Returns the error for an agent that was never admitted, or is not any more.
     pub(crate) fn revoked(agent: &AgentName) -> Self {
@@ -78,13 +96,14 @@ impl Error {
     pub(crate) fn is_retryable(&self) -> bool {
         match self {
             Self::Propose(_) | Self::Busy | Self::DiskFull(_) | Self::Stopping => true,
+            Self::Unavailable(_) => true,
             Self::TooSlow(_) | Self::Internal(_) | Self::Blob(BlobError::Io { .. }) => true,
             Self::Refused(_) | Self::Blob(_) | Self::Convert(_) | Self::Invalid(_) => false,
             Self::LimitExceeded(_)
             | Self::Unready(_)
             | Self::Superseded(_)
             | Self::NameInUse(_) => false,
-            Self::Unauthenticated(_) | Self::Denied(_) => false,
+            Self::Unauthenticated(_) | Self::Denied(_) | Self::Members(_) | Self::Removed => false,
         }
     }
 
@@ -99,7 +118,10 @@ impl Error {
                 _ => Code::FailedPrecondition,
             },
             Self::Propose(ProposeError::DiskFull) => Code::ResourceExhausted,
-            Self::Propose(_) | Self::Busy | Self::Stopping => Code::Unavailable,
+            Self::Propose(ProposeError::Outdated) | Self::Members(_) => Code::FailedPrecondition,
+            Self::Propose(_) | Self::Busy | Self::Stopping | Self::Unavailable(_) => {
+                Code::Unavailable
+            }
             Self::Blob(error) => match error {
                 BlobError::Missing(_) => Code::NotFound,
                 BlobError::Offset { .. } | BlobError::End { .. } | BlobError::Truncated { .. } => {
@@ -116,7 +138,7 @@ impl Error {
             Self::LimitExceeded(_) | Self::DiskFull(_) => Code::ResourceExhausted,
             Self::NameInUse(_) => Code::AlreadyExists,
             Self::Unauthenticated(_) => Code::Unauthenticated,
-            Self::Denied(_) => Code::PermissionDenied,
+            Self::Denied(_) | Self::Removed => Code::PermissionDenied,
             // The client uploads the missing files and retries.
             Self::Unready(_) => Code::NotFound,
             Self::Superseded(_) => Code::Aborted,
@@ -132,6 +154,10 @@ impl From<Error> for Status {
         if code == Code::Internal {
             tracing::error!(%error, "a request failed");
         }
-        Self::new(code, error.to_string())
+        let mut status = Self::new(code, error.to_string());
+        if matches!(error, Error::Removed) {
+            status.metadata_mut().insert(REMOVED, MetadataValue::from_static("true"));
+        }
+        status
     }
 }

@@ -1,14 +1,16 @@
 //! The scheduler's state as a replicated state machine.
 
-use fleetune_scheduler::state::{Applied, Effect, Entry, Refusal, Reply, State};
+use std::io::{self, Read, Write};
 
-use crate::raft::{Machine, MachineError, Proposal};
+use fleetune_scheduler::state::{Applied, Effect, Entry, LEVEL, Refusal, Reply, State};
+
+use crate::raft::{Machine, MachineError, Profile, Proposal};
 
 /// Replicated state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FleetState {
     pub(crate) state: State,
-    /// Number of entries since the start that could take a permission away. Open streams check
+    /// Number of entries since the last restore that could take a permission away. Open streams check
     /// theirs again when it changes.
     pub(crate) access_changes: u64,
 }
@@ -16,9 +18,9 @@ pub(crate) struct FleetState {
 /// Encodes an entry for the log and decodes it again. An entry that cannot be decoded (JSON has no
 /// NaN) would stop this node permanently. This node applies the decoded entry.
 pub(crate) fn encode(entry: &Entry) -> Result<Proposal<Entry>, MachineError> {
-    let entry = serde_json::to_vec(entry).map_err(|error| MachineError(error.to_string()))?;
+    let (level, entry) = (entry.level(), serde_json::to_vec(entry)?);
     let command = Some(FleetState::read(&entry)?);
-    Ok(Proposal { entry, command })
+    Ok(Proposal { entry, command, level })
 }
 
 impl Machine for FleetState {
@@ -27,7 +29,7 @@ impl Machine for FleetState {
     type Effect = Effect;
 
     fn read(entry: &[u8]) -> Result<Entry, MachineError> {
-        serde_json::from_slice(entry).map_err(|error| MachineError(error.to_string()))
+        Ok(serde_json::from_slice(entry)?)
     }
 
     fn apply(&mut self, entry: Entry) -> (Self::Reply, Vec<Effect>) {
@@ -36,14 +38,16 @@ impl Machine for FleetState {
         (reply, effects)
     }
 
-    fn snapshot(&self) -> Result<Vec<u8>, MachineError> {
-        serde_json::to_vec(&self.state).map_err(|error| MachineError(error.to_string()))
+    fn write(&self, to: impl Write) -> io::Result<()> {
+        Ok(serde_json::to_writer(to, &self.state)?)
     }
 
-    fn restore(&mut self, state: &[u8]) -> Result<(), MachineError> {
-        self.access_changes += 1;
-        self.state =
-            serde_json::from_slice(state).map_err(|error| MachineError(error.to_string()))?;
-        Ok(())
+    fn restore(from: impl Read) -> Result<Self, MachineError> {
+        Ok(Self { state: serde_json::from_reader(from)?, access_changes: 0 })
     }
+}
+
+/// Returns the profile of a member that runs this version at `address`.
+pub(crate) fn own_profile(address: String) -> Profile {
+    Profile { address, version: env!("CARGO_PKG_VERSION").into(), level: LEVEL }
 }

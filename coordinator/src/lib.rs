@@ -2,7 +2,7 @@
 //! artifacts.
 //!
 //! ```text
-//!   gate: identity, role and audit log of every request
+//!   gate: identity, role and audit log of every request; a follower forwards it to the leader
 //!     ▼
 //!   grpc ──propose──▶ raft (log on disk) ──apply──▶ fleet_state ──effects──▶ dispatch ──▶ agents
 //!     │ blobs, log lines                                                        │
@@ -11,9 +11,11 @@
 //!
 //! `scheduler` decides and this crate executes: only this crate uses a log, a clock and a network.
 //! All acknowledged changes are in the log. Blobs and journals are separate files.
+//! Every member runs `replica`, and only the leader runs `dispatch` and the handlers of requests.
 
 mod audit;
 mod clock;
+mod cluster;
 mod compat;
 mod coordinator;
 mod dispatch;
@@ -26,8 +28,10 @@ mod hub_api;
 mod journal;
 mod local_admin;
 mod notify;
+mod peers;
 mod raft;
 mod recovery;
+mod replica;
 mod requests;
 mod retention;
 mod security;
@@ -42,6 +46,6 @@ mod uploads;
 mod watchers;
 mod web;
 
-pub use serve::{ServeError, serve};
-pub use settings::{LISTEN_DEFAULT, Settings};
+pub use serve::{ServeError, recover, serve};
+pub use settings::{Join, LISTEN_DEFAULT, Settings};
 pub use tls::TlsSettings;

@@ -1,21 +1,28 @@
 //! Access at the start of a coordinator: its authority, and the admin on its own machine.
 
 use std::fs;
+use std::io::{
+    self,
+    ErrorKind::{InvalidData, UnexpectedEof},
+};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Instant;
 
 use fleetune_proto::Login;
+use fleetune_proto::members::MemberId;
 use fleetune_proto::tls::{Token, TokenKind, hash_secret};
-use fleetune_scheduler::state::{AccessChange, Command};
+use fleetune_scheduler::state::{AccessChange, Command, SecretHash};
 use fleetune_shared::{Role, UserName};
 
 use crate::audit::AuditLine;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::raft::Members;
 use crate::security::Security;
 
-/// Name of the user that the coordinator creates for the owner of its data folder.
+/// Name of the user that the first coordinator creates for the owner of its data folder. Those of
+/// later members end with their ids.
 const LOCAL_ADMIN: &str = "local-admin";
 
 /// Records the certificate authority. A new one ends all access: tokens name the old one, but their
@@ -42,23 +49,79 @@ pub(crate) async fn record_authority(
     coordinator.propose(&Command::Access { change, now_ms }).await.map(drop)
 }
 
-/// Writes the login of an admin to the data folder. Users who can read the folder control the
-/// fleet from this machine.
-pub(crate) async fn create_local_admin(
-    coordinator: &Coordinator,
+/// Returns the name of the admin on a member's machine.
+fn admin_name(members: &Members, id: u64) -> String {
+    match id == members.founder() {
+        true => LOCAL_ADMIN.into(),
+        false => format!("{LOCAL_ADMIN}-{}", MemberId(id)),
+    }
+}
+
+/// Writes the login of an admin to the data folder, and returns the hash of its new token. Users
+/// who can read the folder control the fleet from this machine.
+pub(crate) fn write_login(
+    folder: &Path,
     security: &Security,
     address: SocketAddr,
-) -> Result<(), Error> {
-    let name: UserName =
-        LOCAL_ADMIN.parse().map_err(|error| Error::Internal(format!("{error}")))?;
+) -> Result<SecretHash, Error> {
     let token = Token::new(TokenKind::User, security.authority.fingerprint());
     let token_hash = hash_secret(&token.secret);
-    let login = Login::for_server(address, token);
-    let written = login.write(&Login::path_in(&coordinator.folder));
-    written.map_err(|error| Error::Internal(format!("the login of the admin: {error}")))?;
+    let written = Login::for_server(address, token).write(&Login::path_in(folder));
+    written.map(|()| token_hash).map_err(login_error)
+}
+
+/// Returns whether the data folder has a valid login of this member's admin at `address`.
+pub(crate) fn has_login(coordinator: &Coordinator, address: SocketAddr) -> Result<bool, Error> {
+    let login = match Login::read(&Login::path_in(&coordinator.folder)) {
+        // A new login replaces a damaged one.
+        Err(error) if matches!(error.kind(), InvalidData | UnexpectedEof) => None,
+        login => login.map_err(login_error)?,
+    };
+    let Some(login) = login else { return Ok(false) };
+    let name = admin_name(&coordinator.node.status().members, coordinator.node.id());
+    let is_valid = coordinator.state(|state| {
+        let user = state.access().user_of(&hash_secret(&login.token.secret));
+        user.is_some_and(|(user, _)| user.as_str() == name)
+    });
+    Ok(is_valid && login.address == Login::for_server(address, login.token.clone()).address)
+}
+
+fn login_error(error: io::Error) -> Error {
+    Error::Internal(format!("the login of the admin: {error}"))
+}
+
+/// Gives the admin on the machine of the member `id` a new token.
+pub(crate) async fn set_admin(
+    coordinator: &Coordinator,
+    id: u64,
+    token_hash: SecretHash,
+) -> Result<(), Error> {
+    let name = admin_name(&coordinator.node.status().members, id).parse::<UserName>();
+    let name = name.map_err(|error| Error::Internal(error.to_string()))?;
     let change = AccessChange::SetUser { name, role: Role::Admin, token_hash };
     let now_ms = coordinator.clock.now_ms();
     coordinator.propose(&Command::Access { change, now_ms }).await.map(drop)
+}
+
+/// Revokes the admins of machines that are no members any more.
+pub(crate) async fn revoke_former_admins(coordinator: &Coordinator) -> Result<(), Error> {
+    // The state is read first: a member is added before its admin is.
+    let fleet = coordinator.node.state();
+    let members = coordinator.node.status().members;
+    let member_of = |name: &str| match name.strip_prefix(LOCAL_ADMIN)? {
+        "" => Some(members.founder()),
+        rest => {
+            rest.strip_prefix('-').filter(|id| id.len() == 16)?.parse().ok().map(|MemberId(id)| id)
+        }
+    };
+    for (name, _) in fleet.state.access().users() {
+        if member_of(name.as_str()).is_some_and(|id| members.get(id).is_none()) {
+            let change = AccessChange::RevokeUser { name: name.clone() };
+            let now_ms = coordinator.clock.now_ms();
+            coordinator.propose(&Command::Access { change, now_ms }).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Removes the login of an earlier start, so that commands on this machine do not use it.

@@ -24,7 +24,6 @@ use serde::{Deserialize, Serialize};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::journal::replace_file;
-use crate::raft::ProposeError;
 use fleetune_blobs::BlobError;
 
 const FILE: &str = "cluster.json";
@@ -38,11 +37,14 @@ const JOBS_AT_ONCE: usize = 256;
 /// Id and progress of the database that the other stored files belong to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Mark {
-    cluster: String,
+    pub(crate) cluster: String,
     /// Index of the last applied log entry.
     index: u64,
     /// Highest number of a job.
     last_job: JobId,
+    /// Whether the cluster has other members. They have the database if this one is lost.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_peers: bool,
 }
 
 impl Mark {
@@ -52,7 +54,19 @@ impl Mark {
             cluster: coordinator.cluster.clone(),
             index: coordinator.node.applied(),
             last_job: coordinator.state(|state| state.last_job()),
+            has_peers: !coordinator.node.status().members.is_alone(coordinator.node.id()),
         }
+    }
+
+    /// Returns the mark of a node that joins a cluster.
+    pub(crate) fn of_newcomer(cluster: String) -> Self {
+        Self { cluster, index: 0, last_job: JobId(0), has_peers: true }
+    }
+
+    /// Returns whether `folder` holds blobs or journals.
+    pub(crate) fn has_files(folder: &Path) -> bool {
+        let is_empty = |name| fs::read_dir(folder.join(name)).is_ok_and(|mut e| e.next().is_none());
+        ["blobs", "jobs"].into_iter().any(|name| folder.join(name).exists() && !is_empty(name))
     }
 
     /// Reads the mark in `folder`. Returns `None` if it is missing or unreadable.
@@ -69,12 +83,11 @@ impl Mark {
     /// Marks existing files in `folder` as those of an unknown cluster. Must be called before a new
     /// database is created.
     pub(crate) fn note_unknown(folder: &Path) -> io::Result<()> {
-        let is_empty = |name| fs::read_dir(folder.join(name)).is_ok_and(|mut e| e.next().is_none());
-        let nothing = |name| !folder.join(name).exists() || is_empty(name);
-        if Self::read(folder).is_some() || (nothing("blobs") && nothing("jobs")) {
+        if Self::read(folder).is_some() || !Self::has_files(folder) {
             return Ok(());
         }
-        Self { cluster: UNKNOWN.into(), index: 0, last_job: JobId(0) }.write(folder)
+        Self { cluster: UNKNOWN.into(), index: 0, last_job: JobId(0), has_peers: false }
+            .write(folder)
     }
 
     /// Returns whether a database contains everything that belongs to this mark: it has the same id
@@ -99,7 +112,7 @@ pub(crate) async fn take_over(coordinator: &Coordinator, mark: &Mark) -> Result<
     let numbers = Command::Recover { jobs: Vec::new(), last_job };
     let commands: Vec<_> = std::iter::once(numbers).chain(jobs.into_iter().map(one)).collect();
     for commands in commands.chunks(JOBS_AT_ONCE) {
-        import(coordinator, commands).await?;
+        coordinator.propose_all(commands).await.into_iter().try_for_each(|it| it.map(drop))?;
     }
     let (aside, moved) = coordinator
         .blobs
@@ -120,24 +133,13 @@ pub(crate) async fn take_over(coordinator: &Coordinator, mark: &Mark) -> Result<
     Ok(())
 }
 
-/// Proposes commands until their outcome is known. A snapshot of many jobs can take longer than a
-/// proposal waits, and importing a job again changes nothing.
-async fn import(coordinator: &Coordinator, commands: &[Command]) -> Result<(), Error> {
-    loop {
-        match coordinator.propose_all(commands).await.into_iter().find_map(Result::err) {
-            Some(Error::Propose(ProposeError::Unknown)) => tracing::info!("still importing jobs"),
-            error => return error.map_or(Ok(()), Err),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_mark_matches_only_its_database_with_at_least_its_progress() {
-        let mark = Mark { cluster: "lab".into(), index: 7, last_job: JobId(3) };
+        let mark = Mark { cluster: "lab".into(), index: 7, last_job: JobId(3), has_peers: false };
         assert!(mark.is_known_to("lab", 7) && mark.is_known_to("lab", 8));
         assert!(!mark.is_known_to("lab", 6), "a copy of some time ago");
         assert!(!mark.is_known_to("other", 8));
@@ -154,7 +156,7 @@ mod tests {
         Mark::note_unknown(path).unwrap();
         let unknown = Mark::read(path).unwrap();
         assert!(!unknown.is_known_to("lab", 100));
-        let known = Mark { cluster: "lab".into(), index: 7, last_job: JobId(3) };
+        let known = Mark { cluster: "lab".into(), index: 7, last_job: JobId(3), has_peers: false };
         known.write(path).unwrap();
         Mark::note_unknown(path).unwrap();
         assert_eq!(Mark::read(path), Some(known));

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use fleetune_hub::Access;
+use fleetune_proto::tls::Token;
 use fleetune_shared::NotifyTarget;
 
 use crate::tls::TlsSettings;
@@ -13,6 +14,15 @@ use crate::tls::TlsSettings;
 pub const LISTEN_DEFAULT: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7070);
 
+/// Way into a running fleet, for a further coordinator.
+#[derive(Clone, Debug)]
+pub struct Join {
+    /// Address of any coordinator of the fleet.
+    pub address: String,
+    /// Token for a coordinator; `None` on loopback.
+    pub token: Option<Token>,
+}
+
 /// Settings of a coordinator.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -20,6 +30,11 @@ pub struct Settings {
     pub data_dir: PathBuf,
     /// Address for users and agents; port 0 selects a free port.
     pub listen: SocketAddr,
+    /// Fleet that an empty folder joins. Without one, it founds a new fleet.
+    pub join: Option<Join>,
+    /// `HOST:PORT` at which other coordinators and clients reach this one. By default, it follows
+    /// from `listen`, or from the route of the first join.
+    pub advertise: Option<String>,
     /// Names and certificates, unless `listen` is a loopback address.
     pub tls: TlsSettings,
     /// Time between two heartbeats of an agent.
@@ -48,6 +63,8 @@ impl Settings {
         Self {
             data_dir: data_dir.into(),
             listen: LISTEN_DEFAULT,
+            join: None,
+            advertise: None,
             tls: TlsSettings::default(),
             heartbeat: Duration::from_secs(1),
             lease: Duration::from_secs(10),

@@ -17,9 +17,10 @@ use fleetune_scheduler::state::compat::{ReplayError, replay, upgraded};
 use fleetune_shared::compat::Release;
 use thiserror::Error;
 
-use crate::raft::storage::{Database, KeyValue as _, Log, StorageError};
+use crate::fleet_state::{FleetState, own_profile};
+use crate::raft::storage::{DATABASE, Database, KeyValue as _, Log, StorageError, create_log};
+use crate::raft::{Machine as _, MachineError, Members};
 
-const DATABASE: &str = "raft";
 const INCOMPLETE: &str = "raft.migrating";
 const COMPLETE: &str = "raft.migrated";
 
@@ -30,7 +31,7 @@ pub(crate) enum MigrationError {
     #[error(transparent)]
     Replay(#[from] ReplayError),
     #[error(transparent)]
-    Encode(#[from] serde_json::Error),
+    Decode(#[from] MachineError),
     #[error("{path}: {source}")]
     Io { path: PathBuf, source: io::Error },
 }
@@ -49,38 +50,69 @@ pub(crate) fn finish_migration(folder: &Path) -> Result<(), MigrationError> {
     Ok(())
 }
 
-/// Returns the log in today's format: `log` itself, or a new one if a release wrote it.
+/// Returns the log in today's format: `log` itself, or a new one if an earlier version wrote it.
 pub(crate) fn migrate(folder: &Path, log: Log<Database>) -> Result<Log<Database>, MigrationError> {
-    let (release, format) = match log.format() {
-        1 => (Release::First, 1),
-        2 => (Release::Second, 2),
-        _ => return Ok(log),
-    };
+    let Some(format) = log.old_format() else { return Ok(log) };
     tracing::info!("migrates the database from format {format}");
-    if release == Release::First {
+    if format == 1 {
         // That release let every user of the machine read the folder.
         let private = fs::set_permissions(folder, fs::Permissions::from_mode(0o700));
         private.map_err(|source| MigrationError::Io { path: folder.to_owned(), source })?;
     }
     // The node was the only voter, so its next term would have committed every entry.
-    let state = upgraded(replay(release, &log.snapshot_data()?, log.commands())?);
-    let new = Database::open(&folder.join(INCOMPLETE))?;
-    drop(log.continue_in(new, &serde_json::to_vec(&state)?)?);
+    let fleet = old_state(&log, format)?;
+    let members = Members::founded_by(log.identity().node, own_profile(String::new()));
+    let (log, copy) = replace_database(folder, log, members, &fleet, &format!("format-{format}"))?;
+    tracing::warn!(
+        "the database was migrated with {} jobs; the old one is kept in {}, for a way back",
+        fleet.state.jobs().count(),
+        copy.display()
+    );
+    Ok(log)
+}
+
+/// Returns the state after all entries of a log in an old format.
+fn old_state(log: &Log<Database>, format: u32) -> Result<FleetState, MigrationError> {
+    let snapshot = log.old_snapshot()?;
+    let release = match format {
+        1 => Release::First,
+        2 => Release::Second,
+        // Format 3 has today's entries.
+        _ => {
+            let mut fleet = FleetState::restore(&snapshot[..])?;
+            for command in log.commands() {
+                let _ = fleet.apply(FleetState::read(command)?);
+            }
+            return Ok(fleet);
+        }
+    };
+    let state = upgraded(replay(release, &snapshot, log.commands())?);
+    Ok(FleetState { state, ..FleetState::default() })
+}
+
+/// Replaces the database of `log` by one that continues it with these members and this state.
+/// Returns the new log, and the path of the old database, whose name ends with `suffix`.
+pub(crate) fn replace_database(
+    folder: &Path,
+    log: Log<Database>,
+    members: Members,
+    state: &FleetState,
+    suffix: &str,
+) -> Result<(Log<Database>, PathBuf), MigrationError> {
+    let (new, next) =
+        (Database::open(&folder.join(INCOMPLETE))?, (log.last() + 1, log.current_term() + 1));
+    drop(create_log(new, (log.identity().clone(), members), next, state)?);
     drop(log);
-    let mut copy = format!("raft.format-{format}");
+    let mut copy = format!("{DATABASE}.{suffix}");
     while exists(&folder.join(&copy))? {
         copy += "+";
     }
     rename(folder, INCOMPLETE, COMPLETE)?;
     rename(folder, DATABASE, &copy)?;
     rename(folder, COMPLETE, DATABASE)?;
-    tracing::warn!(
-        "the database was migrated with {} jobs; the old one is kept in {}, for a way back",
-        state.jobs().count(),
-        folder.join(copy).display()
-    );
     let reopened = Log::open(Database::open(&folder.join(DATABASE))?)?;
-    Ok(reopened.map_err(|empty| empty.damaged("it is empty after the migration".into()))?)
+    let log = reopened.map_err(|empty| empty.damaged("it is empty after the migration".into()))?;
+    Ok((log, folder.join(copy)))
 }
 
 fn exists(path: &Path) -> Result<bool, MigrationError> {

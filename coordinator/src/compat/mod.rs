@@ -9,7 +9,7 @@ use fleetune_shared::view::{JobFilter, JobPhase, JobView};
 use fleetune_shared::{ByteSize, JobSpec, Work};
 
 pub(crate) use checkpoint::CheckpointState;
-pub(crate) use migration::{MigrationError, finish_migration, migrate};
+pub(crate) use migration::{MigrationError, finish_migration, migrate, replace_database};
 
 use crate::requests::Views;
 

@@ -34,7 +34,7 @@ pub(super) fn execute(coordinator: &Coordinator, effect: Effect) {
             coordinator.sessions.send(&agent, Message::Stop(stop));
         }
         Effect::JobChanged(job) => coordinator.watchers.notify(job),
-        // The dispatcher plans and sweeps at its own times.
+        // The leader plans, and every member sweeps, at its own times.
         Effect::Replan | Effect::BlobsReleased(_) | Effect::Removed(_) => {}
     }
 }

@@ -1,4 +1,4 @@
-//! The leader's loop: it runs the scheduler, writes the resulting commands to the log, and executes
+//! The leader's part: it runs the scheduler, writes the resulting commands to the log, and executes
 //! the effects of applied commands.
 //!
 //! ```text
@@ -11,145 +11,80 @@
 mod effects;
 mod stops;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::serving::Ending;
 use fleetune_scheduler::state::{Command, Effect, Job};
 use fleetune_scheduler::{pipeline, sweep};
-use tokio::sync::mpsc::UnboundedReceiver;
+use fleetune_shared::NotifyTarget;
 
+use crate::cluster;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::journal::{LogLine, SERVER_ENDS};
 use crate::notify::Notifier;
-use crate::raft::Event;
-use crate::recovery::Mark;
-
-/// Maximum time between two sweeps for unreferenced blobs.
-const SWEEP_EVERY: Duration = Duration::from_secs(600);
-/// Delay of a sweep after blobs were released, so that one sweep covers several releases.
-const SWEEP_DELAY: Duration = Duration::from_secs(20);
 
 /// Commands of a plan that are proposed together. Other commands can be proposed in between.
 const COMMANDS_AT_ONCE: usize = 256;
 
-pub(crate) struct Dispatcher {
+/// Parts that exist only while this member leads.
+pub(crate) struct Leader {
     coordinator: Arc<Coordinator>,
-    events: UnboundedReceiver<Event<Effect>>,
-    leads: bool,
     /// `true` if a change may require a new plan.
     replan: bool,
+    /// `true` if a heartbeat has passed since the members were looked at.
+    tend: bool,
     /// End of the last planning round.
     awake_at: Instant,
-    sweep_at: Instant,
     /// Time at which assignments were last sent again.
     repeated_at: Instant,
-    /// Mark that was written last.
-    mark: Option<Mark>,
     notifier: Notifier,
 }
 
-impl Dispatcher {
-    pub(crate) fn new(
-        coordinator: Arc<Coordinator>,
-        events: UnboundedReceiver<Event<Effect>>,
-        notifier: Notifier,
-    ) -> Self {
+impl Leader {
+    /// Begins a term. Every agent has a whole lease to connect.
+    pub(crate) fn start(coordinator: Arc<Coordinator>, notify: Vec<NotifyTarget>) -> Self {
+        tracing::info!(term = coordinator.node.status().term, "leads the fleet");
+        coordinator.sessions.sync_clock(&coordinator.clock);
+        coordinator.sessions.on_become_leader(&coordinator.clock);
+        let mut notifier = Notifier::new(notify, &coordinator.folder);
+        notifier.catch_up(&coordinator);
         let now = Instant::now();
-        Self {
-            coordinator,
-            events,
-            leads: false,
-            replan: false,
-            awake_at: now,
-            sweep_at: now,
-            repeated_at: now,
-            mark: None,
-            notifier,
-        }
+        Self { coordinator, replan: true, tend: true, awake_at: now, repeated_at: now, notifier }
     }
 
-    /// Runs until the coordinator stops.
-    pub(crate) async fn run(mut self) {
-        let mut tick = tokio::time::interval(self.coordinator.heartbeat);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let stopping = self.coordinator.stopping.clone();
-        loop {
-            tokio::select! {
-                () = stopping.cancelled() => return self.write_mark(),
-                event = self.events.recv() => match event {
-                    Some(event) => self.on_event(event),
-                    None => return,
-                },
-                _ = tick.tick() => {
-                    self.replan = true;
-                    self.write_mark();
-                }
-            }
-            while let Ok(event) = self.events.try_recv() {
-                self.on_event(event);
-            }
-            if self.leads {
-                if std::mem::take(&mut self.replan) {
-                    self.reconcile().await;
-                }
-                self.sweep();
-            }
-        }
+    /// Ends a term. The agents keep training, and connect to the next leader.
+    pub(crate) fn resign(self) {
+        tracing::info!("no longer leads the fleet");
+        self.coordinator.sessions.close_all();
     }
 
-    fn on_event(&mut self, event: Event<Effect>) {
-        let Coordinator { sessions, clock, .. } = &*self.coordinator;
-        match event {
-            Event::Leading => {
-                self.leads = true;
-                self.replan = true;
-                sessions.on_become_leader(clock);
-                self.notifier.catch_up(&self.coordinator);
-            }
-            Event::Following => {
-                self.leads = false;
-                sessions.close_all();
-            }
-            Event::Applied(effects) => {
-                for effect in effects {
-                    match effect {
-                        Effect::BlobsReleased(_) => {
-                            self.sweep_at = self.sweep_at.min(Instant::now() + SWEEP_DELAY);
-                        }
-                        Effect::Removed(_) => self.sweep_at = Instant::now(),
-                        Effect::Replan => self.replan = true,
-                        Effect::JobChanged(job) => {
-                            if self.leads {
-                                self.notifier.job_changed(&self.coordinator, job);
-                            }
-                            if let Some(record) = self.coordinator.result_record(job) {
-                                let coordinator = Arc::clone(&self.coordinator);
-                                let keep = move || coordinator.journal.write_result(job, &record);
-                                tokio::task::spawn_blocking(keep);
-                            }
-                        }
-                        Effect::Start { .. } | Effect::Stop { .. } => {}
-                    }
-                    effects::execute(&self.coordinator, effect);
-                }
-            }
-        }
+    /// Takes note that a heartbeat has passed.
+    pub(crate) fn tick(&mut self) {
+        (self.replan, self.tend) = (true, true);
     }
 
-    /// Writes how far the database has progressed, if that has changed.
-    fn write_mark(&mut self) {
-        let mark = Mark::of(&self.coordinator);
-        if self.mark.as_ref() == Some(&mark) {
-            return;
+    /// Executes an effect of an applied command.
+    pub(crate) fn execute(&mut self, effect: Effect) {
+        match effect {
+            Effect::Replan => self.replan = true,
+            Effect::JobChanged(job) => self.notifier.job_changed(&self.coordinator, job),
+            _ => {}
         }
-        match mark.write(&self.coordinator.folder) {
-            Ok(()) => self.mark = Some(mark),
-            // For example, the disk is full. The next tick tries again.
-            Err(error) => tracing::debug!(%error, "the cluster's mark is not written"),
+        effects::execute(&self.coordinator, effect);
+    }
+
+    /// Does what the ticks and effects since the last call require.
+    pub(crate) async fn act(&mut self) {
+        if std::mem::take(&mut self.replan) {
+            self.reconcile().await;
+        }
+        if std::mem::take(&mut self.tend)
+            && let Err(error) = cluster::tend(&self.coordinator).await
+        {
+            tracing::warn!(%error, "a change of the members is postponed");
         }
     }
 
@@ -247,21 +182,6 @@ impl Dispatcher {
                 tracing::warn!(%error, "a planned command did not reach the log");
                 break;
             }
-        }
-    }
-
-    fn sweep(&mut self) {
-        if Instant::now() >= self.sweep_at {
-            self.sweep_at = Instant::now() + SWEEP_EVERY;
-            let coordinator = Arc::clone(&self.coordinator);
-            tokio::spawn(async move {
-                coordinator.remove_expired_results().await;
-                coordinator.remove_old_servers().await;
-                tokio::task::spawn_blocking(move || {
-                    coordinator.sweep_journals();
-                    coordinator.sweep_blobs(&BTreeSet::new());
-                });
-            });
         }
     }
 }

@@ -12,17 +12,32 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tonic::Status;
 
 use super::Passage;
+use super::protocol::Protocol;
 
 /// Interval at which a silent stream checks its permission. Others check it before every frame.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// Way to tell the reader of a body that its permission has ended.
+/// Way to tell the reader of a body why it ends early.
 #[derive(Clone, Copy)]
 pub(super) enum Ending {
     /// The status of a gRPC reply.
     Trailers,
     /// An error, which breaks an HTTP reply off, or fails the handler that reads a request.
     Error,
+}
+
+impl Ending {
+    /// Returns the way for a reply.
+    pub(super) fn of(protocol: Protocol) -> Self {
+        if protocol == Protocol::Grpc { Self::Trailers } else { Self::Error }
+    }
+
+    pub(super) fn last_frame(self, status: Status) -> Result<Frame<Bytes>, axum::Error> {
+        match self {
+            Self::Trailers => trailers(&status).map_err(axum::Error::new),
+            Self::Error => Err(axum::Error::new(status)),
+        }
+    }
 }
 
 /// Returns a body that passes no frame after the caller has lost a permission that it used.
@@ -58,10 +73,7 @@ impl http_body::Body for Guarded {
         while this.checks.poll_tick(context).is_ready() {}
         let Err(status) = this.passage.check_again(&mut this.checked) else { return frame };
         this.body = None;
-        Poll::Ready(Some(match this.ending {
-            Ending::Trailers => trailers(&status).map_err(axum::Error::new),
-            Ending::Error => Err(axum::Error::new(status)),
-        }))
+        Poll::Ready(Some(this.ending.last_frame(status)))
     }
 
     fn is_end_stream(&self) -> bool {

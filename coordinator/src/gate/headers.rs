@@ -2,9 +2,11 @@
 
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, header};
-use fleetune_proto::tls::{Remote, admission_of, agent_of, hash_secret};
+use fleetune_proto::members::MemberId;
+use fleetune_proto::tls::{Remote, admission_of, agent_of, hash_secret, member_of};
 
 use crate::error::Error;
+use crate::peers::SENDER;
 use crate::requests::Proof;
 use crate::web::COOKIE;
 
@@ -14,7 +16,20 @@ pub(super) fn proof(parts: &Parts) -> Proof {
         Some(certificate) => agent_of(certificate).map_or(Proof::None, |agent| {
             Proof::Certificate { agent, admission: admission_of(certificate) }
         }),
-        None => secret(&parts.headers).map_or(Proof::None, |it| Proof::Token(hash_secret(it))),
+        None => token(parts),
+    }
+}
+
+/// Returns the proof in the headers of a request.
+pub(super) fn token(parts: &Parts) -> Proof {
+    secret(&parts.headers).map_or(Proof::None, |it| Proof::Token(hash_secret(it)))
+}
+
+/// Returns the coordinator that a request claims to come from. With TLS, the claim is verified.
+pub(super) fn member(parts: &Parts, has_tls: bool) -> Option<MemberId> {
+    match has_tls {
+        true => member_of(parts.extensions.get::<Remote>()?.certificate.as_ref()?),
+        false => parts.headers.get(SENDER)?.to_str().ok()?.parse().ok(),
     }
 }
 
@@ -48,7 +63,7 @@ fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
 }
 
 /// Returns the name and port that the client used.
-fn host_of(parts: &Parts) -> Option<&str> {
+pub(super) fn host_of(parts: &Parts) -> Option<&str> {
     let authority = parts.uri.authority().map(|authority| authority.as_str());
     authority.or_else(|| text(&parts.headers, &header::HOST))
 }

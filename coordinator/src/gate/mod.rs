@@ -1,15 +1,20 @@
 //! The one place that every gRPC and HTTP request passes.
 //!
 //! ```text
-//!   request ─▶ rule of its route ─▶ origin ─▶ identity ─▶ rate ─▶ role ─▶ handler ─▶ reply
-//!                                     └──────────┴─────────┴───────┴────────┴─▶ audit log
+//!   request ─▶ rule of its route ─▶ origin ─▶ leader? ─▶ identity ─▶ rate ─▶ role ─▶ handler
+//!                                     │         │           └─────────┴───────┴────────┴─▶ audit log
+//!                                     ▼         └─ another member ─▶ forward ─▶ the leader's gate
+//!                                 audit log
 //!   bodies of request and reply ─▶ guard: end when the identity or a used permission does
 //! ```
 
+mod forward;
 mod guard;
 mod headers;
 mod protocol;
 mod routes;
+mod sender;
+mod until;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,23 +24,29 @@ use std::time::{Duration, Instant};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{MatchedPath, Request, State};
+use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::Response;
+use fleetune_proto::members::MEMBERS_HEADER;
 use fleetune_proto::tls::Remote;
 use fleetune_proto::v1;
 use prost::Message as _;
 use tonic::{Code, Status};
 
 use crate::audit::AuditLine;
+use crate::cluster;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::raft::ProposeError;
 use crate::requests::{Caller, Identity, Proof};
 use crate::security::Security;
+use forward::{Forwarded, Leader, forward};
 use guard::{Ending, guard};
 use protocol::{GRPC_PREFIX, Protocol};
 use routes::{Open, Rule};
+use sender::Sender;
+use until::until;
 
 /// Limits for reading the subject of a refused request.
 const NAMED_BYTES_MAX: usize = 1024;
@@ -43,6 +54,10 @@ const NAMED_WITHIN: Duration = Duration::from_secs(1);
 /// Time that a request to the hub's routes waits while its caller is over the rate limit.
 const RATE_WAIT: Duration = Duration::from_secs(4);
 const RATE_POLL: Duration = Duration::from_millis(50);
+/// Time that a request waits for a leader, which covers an election.
+const LEADER_WAIT: Duration = Duration::from_secs(5);
+/// The same for a request that this member can answer without one.
+const OPTIONAL_LEADER_WAIT: Duration = Duration::from_millis(500);
 
 /// Puts the gate before all routes of a router.
 pub(crate) fn protect(router: Router, coordinator: Arc<Coordinator>) -> Router {
@@ -57,6 +72,7 @@ struct Passage {
     proof: Proof,
     caller: Caller,
     address: Option<IpAddr>,
+    forwarded: Option<Forwarded>,
     /// Number of changes of access when the caller was identified.
     access_changes: u64,
     /// Whether the end of a stream is in the audit log. Both bodies may end.
@@ -68,7 +84,7 @@ async fn pass(
     request: Request,
     next: Next,
 ) -> Response {
-    let (mut parts, body) = request.into_parts();
+    let (parts, body) = request.into_parts();
     let method = parts.uri.path().strip_prefix(GRPC_PREFIX);
     let pattern = parts.extensions.get::<MatchedPath>().map(MatchedPath::as_str);
     let rule = match method {
@@ -81,22 +97,77 @@ async fn pass(
         (None, Some(_)) => return protocol.no_route(StatusCode::METHOD_NOT_ALLOWED),
         (None, None) => return protocol.no_route(StatusCode::NOT_FOUND),
     };
-    let (passage, identified) = Passage::begin(coordinator, rule, protocol, &parts);
-    if let Err(error) = passage.admit(&parts, identified).await {
+    let (sender, checked) = Sender::of(&coordinator, rule, protocol, &parts);
+    let is_for_leader = checked.is_ok() && rule.open != Open::Members;
+    let is_forwarded = sender.forwarded.is_some();
+    let _pending = parts
+        .extensions
+        .get::<Remote>()
+        .filter(|_| rule.open != Open::All)
+        .map(Remote::await_answer);
+    let wait = if rule.needs_no_leader { OPTIONAL_LEADER_WAIT } else { LEADER_WAIT };
+    let leader = match is_for_leader {
+        true => Some(Leader::find(&coordinator, wait).await),
+        false => None,
+    };
+    let begin = || Passage::begin(Arc::clone(&coordinator), rule, protocol, sender, checked);
+    let leader = match leader {
+        Some(Ok(leader)) => leader,
+        Some(Err(error)) if !rule.needs_no_leader => return protocol.error(error),
+        _ => return handle(begin(), parts, body, next).await,
+    };
+    let gone = leader.gone(&coordinator);
+    match leader.link {
+        // The sender's leader has changed too. Its client tries again.
+        Some(_) if is_forwarded => protocol.error(ProposeError::NotLeader.into()),
+        Some(link) => {
+            let is_open = rule.open == Open::All;
+            let channel = if is_open { link.channel_for_strangers() } else { link.channel() };
+            let reply = async {
+                forward(channel, parts, body).await.unwrap_or_else(|it| protocol.error(it))
+            };
+            until(gone, protocol, reply).await
+        }
+        None => {
+            let (passage, identified) = begin();
+            let is_known =
+                *passage.caller.identity() != Identity::Anonymous && protocol == Protocol::Grpc;
+            let mut response =
+                until(gone, protocol, handle((passage, identified), parts, body, next)).await;
+            let addresses = cluster::addresses(&leader.status).filter(|_| is_known);
+            if let Some(addresses) = addresses.and_then(|addresses| addresses.parse().ok()) {
+                response.headers_mut().insert(MEMBERS_HEADER, addresses);
+            }
+            response
+        }
+    }
+}
+
+/// Admits a request, and has this member's handler answer it.
+async fn handle(
+    (passage, identified): (Passage, Result<(), Error>),
+    mut parts: Parts,
+    body: Body,
+    next: Next,
+) -> Response {
+    let Passage { rule, protocol, .. } = passage;
+    if protocol != Protocol::Grpc {
+        passage.caller.set_subject(parts.uri.path());
+    }
+    if let Err(error) = passage.admit(identified).await {
         return passage.refuse(error, body).await;
     }
+    passage.forwarded.iter().for_each(|client| client.restore_host(&mut parts));
     parts.extensions.insert(passage.caller.clone());
-    let is_guarded = passage.proof != Proof::Local && rule.open != Open::All;
+    let can_end = matches!(passage.proof, Proof::Token(_) | Proof::Certificate { .. });
+    let is_guarded = can_end && rule.open != Open::All;
     let passage = Arc::new(passage);
     let body = if is_guarded { guard(body, &passage, Ending::Error) } else { body };
-    let remote = parts.extensions.get::<Remote>().filter(|_| rule.open != Open::All);
-    let pending = remote.map(Remote::await_answer);
     let handle = async move {
-        let _pending = pending;
         let response = next.run(Request::from_parts(parts, body)).await;
         passage.audit(failure_of(&response).as_ref());
         // The reply to a change has no stream, and a user may revoke their own token.
-        let ending = if protocol == Protocol::Grpc { Ending::Trailers } else { Ending::Error };
+        let ending = Ending::of(protocol);
         let is_guarded = is_guarded && !rule.changes;
         response.map(|body| if is_guarded { guard(body, &passage, ending) } else { body })
     };
@@ -109,54 +180,49 @@ async fn pass(
 }
 
 impl Passage {
-    /// Identifies the sender. Also returns why it is anonymous, if it is.
+    /// Identifies the sender. Also returns why it is refused, unless the route is open to all.
     fn begin(
         coordinator: Arc<Coordinator>,
         rule: Rule,
         protocol: Protocol,
-        parts: &Parts,
+        Sender { proof, address, forwarded }: Sender,
+        checked: Result<(), Error>,
     ) -> (Self, Result<(), Error>) {
-        let proof =
-            if coordinator.security.is_some() { headers::proof(parts) } else { Proof::Local };
         let fleet = coordinator.node.state();
         let (identity, identified) = match proof.identify(&fleet.state) {
             Ok(identity) => (identity, Ok(())),
+            Err(_) if rule.open == Open::All => (Identity::Anonymous, Ok(())),
             Err(error) => (Identity::Anonymous, Err(error)),
         };
-        let caller = Caller::new(identity);
-        if protocol != Protocol::Grpc {
-            caller.set_subject(parts.uri.path());
-        }
-        let (address, access_changes) = (headers::address(parts), fleet.access_changes);
-        let has_ended = AtomicBool::new(false);
-        let passage =
-            Self { coordinator, rule, protocol, proof, caller, address, access_changes, has_ended };
-        (passage, identified)
+        let passage = Self {
+            coordinator,
+            rule,
+            protocol,
+            proof,
+            caller: Caller::new(identity),
+            address,
+            forwarded,
+            access_changes: fleet.access_changes,
+            has_ended: AtomicBool::new(false),
+        };
+        (passage, checked.and(identified))
     }
 
     /// Returns an error unless the request may reach its handler.
-    async fn admit(&self, parts: &Parts, identified: Result<(), Error>) -> Result<(), Error> {
-        headers::require_own_origin(parts)?;
-        let Some(security) = &self.coordinator.security else {
-            // Programs may reach the port through a tunnel with any name. Browsers use gRPC's
-            // method POST only with an origin.
-            let is_grpc = self.protocol == Protocol::Grpc;
-            let is_program = is_grpc && !parts.headers.contains_key(header::ORIGIN);
-            let is_program = is_program && parts.method == axum::http::Method::POST;
-            let is_open = is_program || (self.rule.open == Open::All && !is_grpc);
-            return if is_open { Ok(()) } else { headers::require_local_host(parts) };
-        };
-        if self.rule.open == Open::All {
-            return Ok(());
-        }
+    async fn admit(&self, identified: Result<(), Error>) -> Result<(), Error> {
         identified?;
+        let security = match (self.rule.open, &self.coordinator.security) {
+            (Open::Members, _) => return self.caller.member().map(drop),
+            (Open::All, _) | (_, None) => return Ok(()),
+            (_, Some(security)) => security,
+        };
         self.count_request(security).await?;
         match (self.rule.open, self.caller.identity()) {
             (Open::All, _) | (Open::Agents | Open::AgentsAnd(_), Identity::Agent(_)) => Ok(()),
             (Open::Users(role) | Open::AgentsAnd(role), _) => {
                 self.caller.require(role, self.rule.verb)
             }
-            (Open::Agents, _) => Err(Error::Denied(format!(
+            (Open::Agents | Open::Members, _) => Err(Error::Denied(format!(
                 "{} cannot {}; ask an admin for a join token (`fleetune token create --agent`)",
                 self.caller, self.rule.verb
             ))),

@@ -16,6 +16,8 @@ pub(super) enum Open {
     /// Agents, and users with at least this role.
     AgentsAnd(Role),
     Agents,
+    /// Other coordinators. The member that gets the request answers it.
+    Members,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -29,10 +31,12 @@ pub(super) struct Rule {
     pub(super) changes: bool,
     /// Whether field 1 of the gRPC request is the number or the name of its subject.
     pub(super) is_named: bool,
+    /// Whether a member without a leader answers by itself.
+    pub(super) needs_no_leader: bool,
 }
 
 const fn allow(open: Open, action: &'static str) -> Rule {
-    Rule { open, action, verb: action, changes: false, is_named: false }
+    Rule { open, action, verb: action, changes: false, is_named: false, needs_no_leader: false }
 }
 
 const fn read(action: &'static str) -> Rule {
@@ -40,15 +44,20 @@ const fn read(action: &'static str) -> Rule {
 }
 
 const fn change(role: Role, action: &'static str, verb: &'static str) -> Rule {
-    Rule { open: Open::Users(role), action, verb, changes: true, is_named: false }
+    Rule { verb, changes: true, ..allow(Open::Users(role), action) }
 }
 
 impl Rule {
     const fn named(self) -> Self {
         Self { is_named: true, ..self }
     }
+
+    const fn without_leader(self) -> Self {
+        Self { needs_no_leader: true, ..self }
+    }
 }
 
+const MEMBERS: Rule = allow(Open::Members, "act as a coordinator");
 const SUBMIT: Rule = change(Submitter, "submit", "submit jobs");
 const CANCEL: Rule = change(Submitter, "cancel", "cancel jobs").named();
 const STOP: Rule = change(Submitter, "stop", "stop jobs").named();
@@ -80,6 +89,13 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Blobs/Get" | "Blobs/Outboard" | "Blobs/Outline" => {
             allow(Open::AgentsAnd(Viewer), "download files")
         }
+
+        "Cluster/Members" => read("list coordinators").without_leader(),
+        "Cluster/RemoveMember" => change(Admin, "remove coordinator", "remove coordinators"),
+        "Cluster/TransferLeadership" => change(Admin, "transfer leadership", "change the leader"),
+        "Cluster/CreateMemberToken" => change(Admin, "create coordinator token", "create tokens"),
+        "Cluster/Join" => allow(Open::All, "join"),
+        "Peers/Link" | "Peers/SnapshotOffset" | "Peers/PutSnapshot" | "Peers/Announce" => MEMBERS,
 
         "Hub/Check" | "Hub/Fetch" => allow(Open::Users(Submitter), "fetch models"),
 
@@ -131,7 +147,7 @@ pub(super) fn http(method: &Method, pattern: &str) -> Option<Rule> {
             | "/results"
             | "/new"
             | "/sign-in"
-            | "/assets/{version}/{name}" => allow(Open::All, "load a page"),
+            | "/assets/{version}/{name}" => allow(Open::All, "load a page").without_leader(),
             "/metrics" => read("read metrics"),
             "/api/fleet" | "/events/fleet" => read("see the fleet"),
             "/api/jobs" => read("list jobs"),

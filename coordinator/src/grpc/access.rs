@@ -82,7 +82,7 @@ impl Access {
         Ok(v1::EnrollReply { chain, valid_ms: AGENT_CERTIFICATE.as_millis() as u64 })
     }
 
-    async fn create_token(
+    pub(super) async fn create_token(
         &self,
         kind: TokenKind,
         valid: Duration,
@@ -104,6 +104,14 @@ impl Access {
             self.coordinator.propose(&Command::AgentLost { agent, now_ms }).await?;
         }
         Ok(())
+    }
+}
+
+/// Returns the time for which a join token is valid. `asked_ms` is 0 for the default.
+pub(super) fn validity(asked_ms: u64) -> Duration {
+    match asked_ms {
+        0 => JOIN_WITHIN,
+        _ => Duration::from_millis(asked_ms).min(JOIN_WITHIN_MAX),
     }
 }
 
@@ -151,10 +159,7 @@ impl access_server::Access for Access {
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> Result<Response<v1::TokenReply>, Status> {
         let (caller, request) = Caller::of(request)?;
-        let valid = match request.valid_ms {
-            0 => JOIN_WITHIN,
-            valid_ms => Duration::from_millis(valid_ms).min(JOIN_WITHIN_MAX),
-        };
+        let valid = validity(request.valid_ms);
         let expires_ms = self.coordinator.clock.now_ms() + valid.as_millis() as u64;
         let uses = request.uses.max(1);
         caller.set_subject(format!("for {uses} within {} s", valid.as_secs()));

@@ -5,10 +5,12 @@ mod access;
 mod accounting;
 mod agents;
 mod blobs;
+mod cluster;
 mod compare;
 mod control;
 mod fleet;
 mod hub;
+mod peers;
 mod removal;
 mod serving;
 mod watch;
@@ -21,8 +23,10 @@ use fleetune_proto::v1::access_server::AccessServer;
 use fleetune_proto::v1::accounting_server::AccountingServer;
 use fleetune_proto::v1::agents_server::AgentsServer;
 use fleetune_proto::v1::blobs_server::BlobsServer;
+use fleetune_proto::v1::cluster_server::ClusterServer;
 use fleetune_proto::v1::fleet_server::FleetServer;
 use fleetune_proto::v1::hub_server::HubServer;
+use fleetune_proto::v1::peers_server::PeersServer;
 use fleetune_proto::v1::serving_server::ServingServer;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -36,6 +40,8 @@ const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 const REQUESTS_PER_CONNECTION_MAX: usize = 256;
 /// For a submission of many jobs with their recipes.
 const FLEET_REQUEST_BYTES_MAX: usize = 32 << 20;
+/// For a raft message with the largest command.
+const RAFT_MESSAGE_BYTES_MAX: usize = 20 << 20;
 /// For a report that lists a checkpoint's files.
 const AGENT_MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// For a chunk with its message header.
@@ -63,10 +69,14 @@ pub(crate) async fn serve(
         .max_decoding_message_size(BLOB_MESSAGE_BYTES_MAX);
     let agents = AgentsServer::new(agents::Agents::new(Arc::clone(&coordinator)))
         .max_decoding_message_size(AGENT_MESSAGE_BYTES_MAX);
+    let peers = PeersServer::new(peers::Peers::new(Arc::clone(&coordinator)))
+        .max_decoding_message_size(RAFT_MESSAGE_BYTES_MAX);
     let routes = Routes::from(page.merge(crate::serving::router(Arc::clone(&coordinator))))
         .add_service(ServingServer::new(serving::Serving(Arc::clone(&coordinator))))
         .add_service(access)
         .add_service(AccountingServer::new(accounting::Accounting(Arc::clone(&coordinator))))
+        .add_service(ClusterServer::new(cluster::Cluster(Arc::clone(&coordinator))))
+        .add_service(peers)
         .add_service(fleet)
         .add_service(blobs)
         .add_service(HubServer::new(hub::Hub(Arc::clone(&coordinator))))

@@ -1,18 +1,20 @@
 //! State machine that the log is applied to. The node does not depend on jobs, and the state
 //! machine does not depend on the log.
 
+use std::io::{self, Read, Write};
+
 use thiserror::Error;
 
 /// Deterministic state machine: the same commands in the same order produce the same state, byte
 /// for byte.
 ///
 /// It is cloned when a command arrives while a reader uses the state, so a clone must be cheap.
-pub(crate) trait Machine: Clone + Send + Sync + 'static {
+pub(crate) trait Machine: Clone + Default + Send + Sync + 'static {
     /// Content of a log entry.
     type Command: Send + 'static;
     /// Reply to the sender of a command.
     type Reply: Send + 'static;
-    /// Action that the leader executes.
+    /// Consequence of a command outside the state.
     type Effect: Send + 'static;
 
     /// Decodes a log entry.
@@ -26,10 +28,10 @@ pub(crate) trait Machine: Clone + Send + Sync + 'static {
     fn apply(&mut self, command: Self::Command) -> (Self::Reply, Vec<Self::Effect>);
 
     /// Encodes the whole state.
-    fn snapshot(&self) -> Result<Vec<u8>, MachineError>;
+    fn write(&self, to: impl Write) -> io::Result<()>;
 
-    /// Replaces the state with one that [`snapshot`](Self::snapshot) returned.
-    fn restore(&mut self, state: &[u8]) -> Result<(), MachineError>;
+    /// Decodes a state that [`write`](Self::write) encoded.
+    fn restore(from: impl Read) -> Result<Self, MachineError>;
 }
 
 /// Command that is proposed to the log.
@@ -39,11 +41,13 @@ pub(crate) struct Proposal<C> {
     pub(crate) entry: Vec<u8>,
     /// The command decoded from `entry`. If it is `None`, the entry is decoded when it is applied.
     pub(crate) command: Option<C>,
+    /// Level that every member must be able to read.
+    pub(crate) level: u32,
 }
 
 impl<C> From<Vec<u8>> for Proposal<C> {
     fn from(entry: Vec<u8>) -> Self {
-        Self { entry, command: None }
+        Self { entry, command: None, level: 0 }
     }
 }
 
@@ -51,3 +55,9 @@ impl<C> From<Vec<u8>> for Proposal<C> {
 #[derive(Debug, Error)]
 #[error("{0}")]
 pub(crate) struct MachineError(pub(crate) String);
+
+impl From<serde_json::Error> for MachineError {
+    fn from(error: serde_json::Error) -> Self {
+        Self(error.to_string())
+    }
+}

@@ -2,22 +2,33 @@
 //! loop, log and snapshots as a cluster of five.
 //!
 //! ```text
-//!   propose(command) ──▶ node ──▶ log entry ──▶ synced ──▶ committed ──▶ machine.apply ──▶ reply
+//!   propose(command) ──▶ log entry ──▶ synced on a majority ──▶ machine.apply ──▶ reply
+//!
+//!   node (handle) ──Input──▶ thread (clock, files) ──▶ consensus (no IO but its store) ──▶ Host
 //! ```
 //!
-//! `machine` defines what commands do, `node` runs the loop, and `storage` keeps the log, votes and
-//! snapshot. No other part of the workspace depends on raft or sled.
+//! `machine` defines what commands do, `members` who takes part, and `storage` keeps the log, votes
+//! and snapshots. No other part of the workspace depends on raft or sled.
 
+mod compaction;
+mod consensus;
 #[cfg(test)]
 mod crash;
+mod error;
 mod logger;
 mod machine;
-mod network;
+mod members;
 mod node;
+mod pending;
+mod protocol;
 pub(crate) mod storage;
 #[cfg(test)]
 mod tests;
+mod thread;
 
+pub(crate) use error::{NodeError, ProposeError};
 pub(crate) use machine::{Machine, MachineError, Proposal};
-pub(crate) use network::SingleNode;
-pub(crate) use node::{Event, Node, NodeError, NodeSettings, ProposeError};
+pub(crate) use members::{MemberChange, MemberRefusal, Members, Profile};
+pub(crate) use node::{Ended, Node, SnapshotOutcome};
+pub(crate) use protocol::{Event, NodeSettings, Status};
+pub(crate) use thread::{Network, Outgoing};

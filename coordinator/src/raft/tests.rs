@@ -3,10 +3,9 @@
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fleetune_shared::ByteSize;
 use raft::prelude::{Entry, HardState};
@@ -14,12 +13,15 @@ use raft::{GetEntriesContext, Storage};
 use tempfile::TempDir;
 use tokio::sync::mpsc as tokio_mpsc;
 
-use super::network::Network;
-use super::node::Ended;
-use super::storage::{Database, Identity, KeyValue, Log, Pair, StorageError, Write};
-use super::{
-    Event, Machine, MachineError, Node, NodeError, NodeSettings, Proposal, ProposeError, SingleNode,
+use super::storage::{
+    Database, Identity, KeyValue, Log, Pair, SnapshotFolder, StorageError, StoredSnapshot, Write,
+    create_log,
 };
+use super::{
+    Ended, Event, Machine, MachineError, Members, Node, NodeError, NodeSettings, Profile, Proposal,
+    ProposeError,
+};
+use crate::peers::Links;
 
 /// State machine that records its commands. It cannot decode `?`.
 #[derive(Debug, Default, Clone, PartialEq)]
@@ -42,25 +44,20 @@ impl Machine for Notebook {
         (self.0.len(), vec![line])
     }
 
-    fn snapshot(&self) -> Result<Vec<u8>, MachineError> {
-        Ok(self.0.join("\n").into_bytes())
+    fn write(&self, mut to: impl std::io::Write) -> std::io::Result<()> {
+        to.write_all(self.0.join("\n").as_bytes())
     }
 
-    fn restore(&mut self, state: &[u8]) -> Result<(), MachineError> {
-        self.0 = String::from_utf8_lossy(state).lines().map(str::to_owned).collect();
-        Ok(())
+    fn restore(from: impl std::io::Read) -> Result<Self, MachineError> {
+        Ok(Self(std::io::read_to_string(from).unwrap().lines().map(str::to_owned).collect()))
     }
-}
-
-fn identity(node: u64) -> Identity {
-    Identity { cluster: "lab".into(), node }
 }
 
 fn open_log(folder: &Path) -> Result<Log<Database>, StorageError> {
-    match Log::open(Database::open(folder)?)? {
-        Ok(log) => Ok(log),
-        Err(empty) => Log::bootstrap(empty, identity(1), &[1], b""),
-    }
+    let identity = Identity { cluster: "lab".into(), node: 1 };
+    let members = Members::founded_by(1, Profile::default());
+    Log::open(Database::open(folder)?)?
+        .or_else(|empty| create_log(empty, (identity, members), (1, 1), &Notebook::default()))
 }
 
 pub(super) fn quick() -> NodeSettings {
@@ -75,11 +72,22 @@ pub(super) struct Running {
 
 impl Running {
     pub(super) fn start(folder: &Path, settings: &NodeSettings) -> Self {
-        let log = open_log(folder).unwrap();
+        Self::with_log(open_log(folder).unwrap(), folder, settings).unwrap()
+    }
+
+    fn with_log(
+        log: Log<impl KeyValue>,
+        folder: &Path,
+        settings: &NodeSettings,
+    ) -> Result<Self, NodeError> {
         let (sender, events) = tokio_mpsc::unbounded_channel();
-        let (node, ended) =
-            Node::start(log, Notebook::default(), SingleNode, settings, sender).unwrap();
-        Self { node, ended, events }
+        let snapshots = SnapshotFolder::open(folder)?;
+        let (node, ended) = Node::start(log, snapshots, Links::default(), settings, sender)?;
+        Ok(Self { node, ended, events })
+    }
+
+    fn refusal(folder: &Path) -> NodeError {
+        Self::with_log(open_log(folder).unwrap(), folder, &quick()).err().expect("it has started")
     }
 
     pub(super) async fn stop(mut self) -> Result<(), NodeError> {
@@ -123,24 +131,33 @@ fn entries_of_any_size_round_trip_and_replace_conflicts() {
     let kept = [entry(2, 1, 10), entry(3, 2, 100_000)];
     {
         let mut log = open_log(folder.path()).unwrap();
-        log.persist(None, (2..6).map(|i| entry(i, 1, 10_000)).collect(), None).unwrap();
-        log.persist(None, vec![kept[0].clone()], None).unwrap();
-        let hard_state = HardState { term: 2, commit: 3, ..HardState::default() };
-        log.persist(None, vec![kept[1].clone()], Some(&hard_state)).unwrap();
+        persist(&mut log, (2..6).map(|i| entry(i, 1, 10_000)).collect(), 1);
+        persist(&mut log, vec![kept[0].clone()], 1);
+        persist(&mut log, vec![kept[1].clone()], 3);
         assert_eq!(read(&log), kept);
     }
     let mut log = open_log(folder.path()).unwrap();
     assert_eq!(read(&log), kept);
     assert_eq!(log.initial_state().unwrap().hard_state.commit, 3);
 
-    let state = vec![7; 50_000];
-    log.compact(3, &state).unwrap();
-    drop(log);
-    let log = open_log(folder.path()).unwrap();
-    assert_eq!((log.first_index().unwrap(), log.last_index().unwrap()), (4, 3));
-    assert_eq!(log.term(3).unwrap(), 2);
-    assert_eq!(log.entry_bytes(), 0);
-    assert_eq!(log.snapshot_data().unwrap(), state);
+    // A tail of one entry stays, for a follower that lacks only that one.
+    let snapshot = StoredSnapshot { index: 3, term: 2, ..log.snapshot().clone() };
+    for (tail, first) in [((9, 1 << 20), 2), ((1, 1 << 20), 3), ((9, 99_000), 4)] {
+        log.compact(snapshot.clone(), tail);
+        log.sync().unwrap();
+        drop(log);
+        log = open_log(folder.path()).unwrap();
+        assert_eq!((log.first_index().unwrap(), log.last_index().unwrap()), (first, 3));
+        assert_eq!((log.term(3).unwrap(), log.bytes_since_snapshot()), (2, 0));
+        assert_eq!(log.snapshot(), &snapshot);
+    }
+}
+
+fn persist(log: &mut Log<Database>, entries: Vec<Entry>, commit: u64) {
+    log.append(entries);
+    log.set_hard_state(HardState { term: 2, commit, ..HardState::default() });
+    log.stage_hard_state();
+    log.sync().unwrap();
 }
 
 fn filled(batches: u64) -> TempDir {
@@ -148,8 +165,7 @@ fn filled(batches: u64) -> TempDir {
     let mut log = open_log(folder.path()).unwrap();
     for index in 2..2 + batches {
         let entry = Entry { index, term: 1, data: vec![1; 900].into(), ..Entry::default() };
-        let hard_state = HardState { term: 1, commit: index, ..HardState::default() };
-        log.persist(None, vec![entry], Some(&hard_state)).unwrap();
+        persist(&mut log, vec![entry], index);
     }
     folder
 }
@@ -236,7 +252,8 @@ async fn acknowledged_commands_survive_a_restart() {
 
     let mut running = Running::start(folder.path(), &quick());
     assert_eq!(running.lines().await, ["one", "two"]);
-    // Commands that were applied before the restart cause no events.
+    // The commit index of the last command was not durable. No effect reaches the leader twice.
+    assert_eq!(running.events.recv().await, Some(Event::Applied(vec!["two".into()])));
     assert_eq!(running.events.recv().await, Some(Event::Leading));
     assert_eq!(running.node.propose(b"three".to_vec()).await, Ok(3));
     assert_eq!(running.events.recv().await, Some(Event::Applied(vec!["three".into()])));
@@ -274,14 +291,11 @@ impl KeyValue for Shared {
 async fn on_a_full_disk_the_state_can_be_read_and_changes_wait_for_space() {
     let folder = TempDir::new().unwrap();
     let is_full = Arc::new(AtomicBool::new(false));
+    drop(open_log(folder.path()).unwrap());
     let database = Database::open(folder.path()).unwrap();
     let store = Shared { database, is_full: Arc::clone(&is_full) };
-    let Err(empty) = Log::open(store).unwrap() else { panic!("a new store is empty") };
-    let log = Log::bootstrap(empty, identity(1), &[1], b"").unwrap();
-    let (sender, events) = tokio_mpsc::unbounded_channel();
-    let (node, ended) =
-        Node::start(log, Notebook::default(), SingleNode, &quick(), sender).unwrap();
-    let running = Running { node, ended, events };
+    let Ok(log) = Log::open(store).unwrap() else { panic!("the store is empty") };
+    let running = Running::with_log(log, folder.path(), &quick()).unwrap();
     assert_eq!(running.node.propose(b"one".to_vec()).await, Ok(1));
 
     is_full.store(true, Ordering::Relaxed);
@@ -316,15 +330,27 @@ async fn a_snapshot_replaces_the_log_and_gives_the_same_state() {
             .unwrap();
     }
     let before = running.lines().await;
+    // The first file is deleted once the log names a later one.
+    while folder.path().join("snapshots/1").exists() {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
     running.stop().await.unwrap();
 
     let log = open_log(folder.path()).unwrap();
-    assert!(log.snapshot_index() > 30, "snapshot at {}", log.snapshot_index());
-    assert!(log.last_index().unwrap() - log.snapshot_index() < 10);
+    let index = log.snapshot().index;
+    assert!(index > 10 && log.first_index().unwrap() == index - 4, "snapshot at {index}");
     drop(log);
-    let running = Running::start(folder.path(), &settings);
+    let running = Running::start(folder.path(), &quick());
     assert_eq!(running.lines().await, before);
     running.stop().await.unwrap();
+
+    let path = folder.path().join(format!("snapshots/{index}"));
+    let whole = fs::read(&path).unwrap();
+    for damaged in [&whole[1..], &whole[..whole.len() - 1], &whole[..9], &[]] {
+        fs::write(&path, damaged).unwrap();
+        let error = Running::refusal(folder.path());
+        assert!(matches!(error, NodeError::Storage(StorageError::Damaged { .. })), "{error}");
+    }
 }
 
 #[tokio::test]
@@ -347,7 +373,7 @@ async fn batched_commands_are_applied_in_order() {
 async fn decoded_commands_are_not_decoded_again() {
     let folder = TempDir::new().unwrap();
     let mut running = Running::start(folder.path(), &quick());
-    let understood = Proposal { entry: b"?".to_vec(), command: Some("!".to_owned()) };
+    let understood = Proposal { entry: b"?".to_vec(), command: Some("!".to_owned()), level: 0 };
     assert_eq!(running.node.propose(understood).await, Ok(1));
     assert_eq!(running.lines().await, ["!"]);
     // The decoded command exists only in the process that proposed it. After a restart, the entry
@@ -355,8 +381,7 @@ async fn decoded_commands_are_not_decoded_again() {
     running.node.stop();
     running.ended.wait().await.unwrap();
     drop(running);
-    let mut running = Running::start(folder.path(), &quick());
-    assert!(matches!(running.ended.wait().await, Err(NodeError::Entry { index: 3, .. })));
+    assert!(matches!(Running::refusal(folder.path()), NodeError::Entry { index: 3, .. }));
 }
 
 #[tokio::test]
@@ -410,82 +435,5 @@ async fn an_unknown_command_stops_the_node() {
     drop(running);
 
     // The same after a restart: the entry is never skipped.
-    let mut running = Running::start(folder.path(), &quick());
-    assert!(matches!(running.ended.wait().await, Err(NodeError::Entry { index: 4, .. })));
-}
-
-/// Nodes in one process, whose messages pass through a channel.
-type Nodes = Arc<Mutex<Vec<Option<Arc<Node<Notebook>>>>>>;
-
-struct Wire(mpsc::Sender<(u64, Vec<u8>)>);
-
-impl Network for Wire {
-    fn send(&mut self, to: u64, message: Vec<u8>) {
-        let _ = self.0.send((to, message));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_same_loop_runs_three_nodes() {
-    let folders: Vec<_> = (0..3).map(|_| TempDir::new().unwrap()).collect();
-    let nodes: Nodes = Arc::default();
-    let (sender, receiver) = mpsc::channel::<(u64, Vec<u8>)>();
-    let postman = Arc::clone(&nodes);
-    std::thread::spawn(move || {
-        for (to, message) in receiver {
-            let node = postman.lock().unwrap().get(to as usize - 1).cloned().flatten();
-            if let Some(node) = node {
-                node.deliver(message);
-            }
-        }
-    });
-    let settings = NodeSettings { snapshot_entries: 8, ..quick() };
-    let start = |number: u64| {
-        let store = Database::open(folders[number as usize - 1].path()).unwrap();
-        let log = match Log::open(store).unwrap() {
-            Ok(log) => log,
-            Err(empty) => Log::bootstrap(empty, identity(number), &[1, 2, 3], b"").unwrap(),
-        };
-        let (events, _) = tokio_mpsc::unbounded_channel();
-        Node::start(log, Notebook::default(), Wire(sender.clone()), &settings, events).unwrap()
-    };
-    let mut ended = Vec::new();
-    // The third node starts late, after the others have dropped the entries that it lacks.
-    for number in 1..=2 {
-        let (node, end) = start(number);
-        nodes.lock().unwrap().push(Some(Arc::new(node)));
-        ended.push(end);
-    }
-    let all = |nodes: &Nodes| nodes.lock().unwrap().iter().flatten().cloned().collect::<Vec<_>>();
-    let deadline = Instant::now() + Duration::from_secs(20);
-    let mut said = 0;
-    while said < 30 {
-        assert!(Instant::now() < deadline, "no leader took the commands");
-        let mut taken = false;
-        for node in all(&nodes) {
-            if node.propose(format!("{said}").into_bytes()).await.is_ok() {
-                said += 1;
-                taken = true;
-                break;
-            }
-        }
-        if !taken {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    }
-    let (node, end) = start(3);
-    nodes.lock().unwrap().push(Some(Arc::new(node)));
-    ended.push(end);
-    while all(&nodes).iter().any(|node| node.state().0.len() < 30) {
-        assert!(Instant::now() < deadline, "a follower never caught up");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    let states: Vec<_> = all(&nodes).iter().map(|n| n.state()).collect();
-    assert!(states.iter().all(|state| *state == states[0]));
-    for node in all(&nodes) {
-        node.stop();
-    }
-    for mut end in ended {
-        end.wait().await.unwrap();
-    }
+    assert!(matches!(Running::refusal(folder.path()), NodeError::Entry { index: 4, .. }));
 }

@@ -96,6 +96,7 @@ impl Caller {
                 "`{name}` has the role {own} and cannot {action}; that requires the role {role}"
             ))),
             Identity::Agent(name) => Err(Error::Denied(format!("agent `{name}` cannot {action}"))),
+            Identity::Member(_) => Err(Error::Denied(format!("{self} cannot {action}"))),
             Identity::Anonymous => Err(Error::Denied(format!("a stranger cannot {action}"))),
         }
     }
@@ -109,7 +110,17 @@ impl Caller {
     pub(crate) fn user(&self) -> Option<&UserName> {
         match &self.identity {
             Identity::User { name, .. } => Some(name),
-            Identity::Local | Identity::Agent(_) | Identity::Anonymous => None,
+            Identity::Local | Identity::Agent(_) | Identity::Member(_) | Identity::Anonymous => {
+                None
+            }
+        }
+    }
+
+    /// Returns the caller's id if it is another coordinator, and else an error.
+    pub(crate) fn member(&self) -> Result<u64, Error> {
+        match self.identity {
+            Identity::Member(id) => Ok(id.0),
+            _ => Err(Error::Denied(format!("{self} is no coordinator of this fleet"))),
         }
     }
 

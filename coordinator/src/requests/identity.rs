@@ -3,12 +3,14 @@
 //! ```text
 //!   coordinator on a loopback address ─────────────▶ Local: may do everything
 //!   certificate of an agent's current admission ───▶ Agent
+//!   certificate of a coordinator (on loopback, a header) ──▶ Member
 //!   token in a header or a cookie ─────────────────▶ User with a role
 //!   neither ───────────────────────────────────────▶ Anonymous
 //! ```
 
 use std::fmt;
 
+use fleetune_proto::members::MemberId;
 use fleetune_scheduler::state::{Access, SecretHash, State};
 use fleetune_shared::{AgentName, Role, UserName};
 
@@ -27,6 +29,8 @@ pub(crate) enum Proof {
         agent: AgentName,
         admission: Option<String>,
     },
+    /// Verified id of another coordinator.
+    Member(MemberId),
 }
 
 /// Sender of a request.
@@ -38,6 +42,8 @@ pub(crate) enum Identity {
     User { name: UserName, role: Role },
     /// An admitted agent.
     Agent(AgentName),
+    /// Another coordinator.
+    Member(MemberId),
     /// A sender without a valid proof.
     Anonymous,
 }
@@ -48,6 +54,7 @@ impl fmt::Display for Identity {
             Self::Local => f.write_str("local"),
             Self::User { name, .. } => write!(f, "user {name}"),
             Self::Agent(name) => write!(f, "agent {name}"),
+            Self::Member(id) => write!(f, "coordinator {id}"),
             Self::Anonymous => f.write_str("stranger"),
         }
     }
@@ -59,6 +66,7 @@ impl Proof {
         let access = state.access();
         match self {
             Self::Local => Ok(Identity::Local),
+            Self::Member(id) => Ok(Identity::Member(*id)),
             Self::None => Err(Error::Unauthenticated(
                 "this coordinator requires a token; ask an admin for one (`fleetune token create \
                  --user NAME --role submitter`), then run `fleetune login`"

@@ -3,6 +3,7 @@
 mod access;
 mod agent;
 mod blobs;
+mod cluster;
 mod control;
 mod jobs;
 mod recovery;

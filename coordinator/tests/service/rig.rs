@@ -52,7 +52,16 @@ impl Rig {
         Self::start_in(folder, settings).await
     }
 
-    pub(crate) async fn start_in(folder: TempDir, mut settings: Settings) -> Self {
+    pub(crate) async fn start_in(folder: TempDir, settings: Settings) -> Self {
+        let started = Self::try_start(folder, settings).await;
+        started.unwrap_or_else(|(_, error)| panic!("no start: {error}"))
+    }
+
+    /// Returns the folder with the error if the coordinator does not start.
+    pub(crate) async fn try_start(
+        folder: TempDir,
+        mut settings: Settings,
+    ) -> Result<Self, (TempDir, String)> {
         let (ready, address) = oneshot::channel();
         let (stop, stopped) = oneshot::channel::<()>();
         let task = tokio::spawn(serve(
@@ -63,10 +72,15 @@ impl Rig {
             },
         ));
         let Ok(address) = address.await else {
-            panic!("no start: {}", task.await.unwrap().unwrap_err())
+            return Err((folder, task.await.unwrap().unwrap_err().to_string()));
         };
         settings.listen = address;
-        Self { folder, address, settings, stop, task }
+        Ok(Self { folder, address, settings, stop, task })
+    }
+
+    /// Waits until the coordinator ends by itself, and returns its error.
+    pub(crate) async fn failure(self) -> String {
+        self.task.await.unwrap().unwrap_err().to_string()
     }
 
     pub(crate) async fn stop(self) -> (TempDir, Settings) {

@@ -92,6 +92,10 @@ impl Database {
         Ok(Self { open, disk, folder: folder.to_owned(), watermark, sequence })
     }
 
+    pub(super) fn folder(&self) -> &Path {
+        &self.folder
+    }
+
     /// Opens the database again after the disk was full.
     fn reopen(&mut self) -> Result<(), StorageError> {
         if self.open.is_none() {

@@ -1,28 +1,31 @@
-//! Storage for raft: log entries, votes and the snapshot.
+//! Storage for raft: log entries, votes, and the description of the snapshot.
 //!
-//! Entries since the last snapshot are also in memory, so reading them needs no disk access. The
-//! snapshot itself is only on disk. Related changes are written in one batch.
+//! ```text
+//!   base ◀── tail, for followers ──▶ snapshot ◀── replayed at a start ──▶ last
+//! ```
+//!
+//! All entries are also in memory, so reading them needs no disk access. Changes are staged, and
+//! [`Log::sync`] writes them in one batch.
 
 use std::collections::VecDeque;
 
 use protobuf::Message as _;
-use raft::prelude::{ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
-use raft::{GetEntriesContext, RaftState, Storage, util};
+use raft::prelude::{Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
+use raft::{GetEntriesContext, RaftState, Storage};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{KeyValue, StorageError, Write, record};
+use crate::raft::members::Members;
 
 const IDENTITY: &[u8] = b"m/identity";
 const HARD_STATE: &[u8] = b"m/hard-state";
-const CONF_STATE: &[u8] = b"m/conf-state";
-const SNAPSHOT: &[u8] = b"m/snapshot";
+const START: &[u8] = b"m/start";
+/// Key of the snapshot's index and term before format 4.
+const OLD_SNAPSHOT: &[u8] = b"m/snapshot";
 
 fn entry_key(index: u64) -> Vec<u8> {
     [b"e", &index.to_be_bytes()[..]].concat()
-}
-
-fn snapshot_key(index: u64) -> Vec<u8> {
-    [b"s", &index.to_be_bytes()[..]].concat()
 }
 
 /// Identity of a node. It is created once per folder, so a node with an emptied folder is a new
@@ -36,7 +39,7 @@ pub(crate) struct Identity {
 }
 
 /// Version of the data in the log and its snapshots. Older ones are migrated at the start.
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
 
 /// Identity as it is stored, with the format of everything else in the store.
 #[derive(Serialize, Deserialize)]
@@ -48,6 +51,32 @@ struct StoredIdentity {
     format: u32,
 }
 
+/// Description of a snapshot, whose state is in a file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredSnapshot {
+    /// Last entry that it contains; 0 for a node that has joined and has no snapshot yet.
+    pub(crate) index: u64,
+    pub(crate) term: u64,
+    /// Size of the file.
+    pub(crate) bytes: u64,
+    /// Members after that entry.
+    pub(crate) members: Members,
+}
+
+/// Beginning of a log.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Start {
+    snapshot: StoredSnapshot,
+    /// Index and term of the last entry that was dropped. It is not after the snapshot.
+    base: (u64, u64),
+}
+
+impl From<StoredSnapshot> for Start {
+    fn from(snapshot: StoredSnapshot) -> Self {
+        Self { base: (snapshot.index, snapshot.term), snapshot }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Log<S> {
     store: S,
@@ -55,276 +84,228 @@ pub(crate) struct Log<S> {
     format: u32,
     /// Its commit index may be newer than the one on disk. The next batch writes it.
     hard_state: HardState,
-    conf_state: ConfState,
-    snapshot: SnapshotMetadata,
-    snapshot_bytes: usize,
-    /// Entries from `snapshot.index + 1` on, without gaps.
+    start: Start,
+    /// Entries after the base, without gaps.
     entries: VecDeque<Entry>,
-    entry_bytes: usize,
-    /// Writes that failed because the disk was full; empty otherwise.
-    unwritten: Vec<Write>,
+    bytes_since_snapshot: u64,
+    staged: Vec<Write>,
 }
 
 impl<S: KeyValue> Log<S> {
     /// Reads the log, which may have an older format. Returns the store as an inner error if it is
     /// empty.
     pub(crate) fn open(store: S) -> Result<Result<Self, S>, StorageError> {
-        let Some(identity) = record::get(&store, IDENTITY)? else {
+        if record::get(&store, IDENTITY)?.is_none() {
             return Ok(Err(store));
-        };
-        let StoredIdentity { identity, format } = serde_json::from_slice(&identity)
-            .map_err(|error| store.damaged(format!("its identity: {error}")))?;
+        }
+        let StoredIdentity { identity, format } = json(&store, IDENTITY)?;
         if format > FORMAT {
             return Err(store.other_format(format, FORMAT));
         }
         let hard_state: HardState = message(&store, HARD_STATE)?;
-        let conf_state: ConfState = message(&store, CONF_STATE)?;
-        let snapshot: SnapshotMetadata = message(&store, SNAPSHOT)?;
-        let snapshot_bytes = record::get(&store, &snapshot_key(snapshot.index))?
-            .ok_or_else(|| store.damaged(format!("snapshot {} is missing", snapshot.index)))?
-            .len();
+        let start: Start = if format == FORMAT {
+            json(&store, START)?
+        } else {
+            let SnapshotMetadata { index, term, .. } = message(&store, OLD_SNAPSHOT)?;
+            StoredSnapshot { index, term, ..StoredSnapshot::default() }.into()
+        };
         let mut entries = VecDeque::new();
-        let mut entry_bytes = 0;
         for (key, bytes) in record::scan(&store, b"e")? {
             let entry = Entry::parse_from_bytes(&bytes)
                 .map_err(|error| store.damaged(format!("entry: {error}")))?;
-            let expected = snapshot.index + 1 + entries.len() as u64;
+            let expected = start.base.0 + 1 + entries.len() as u64;
             if key != entry_key(expected) || entry.index != expected {
                 return Err(
                     store.damaged(format!("entry {} where {expected} belongs", entry.index))
                 );
             }
-            entry_bytes += bytes.len();
             entries.push_back(entry);
         }
-        let last = snapshot.index + entries.len() as u64;
-        if !(snapshot.index..=last).contains(&hard_state.commit) {
+        let (first, last) = (start.snapshot.index, start.base.0 + entries.len() as u64);
+        if !(first..=last).contains(&hard_state.commit) {
             return Err(store.damaged(format!(
                 "committed up to {}, but the log holds {} to {last}",
                 hard_state.commit,
-                snapshot.index + 1
+                first + 1
             )));
         }
-        Ok(Ok(Self {
+        let (format, bytes_since_snapshot, staged) = (format.max(1), 0, Vec::new());
+        let mut log = Self {
             store,
             identity,
-            format: format.max(1),
+            format,
             hard_state,
-            conf_state,
-            snapshot,
-            snapshot_bytes,
+            start,
             entries,
-            entry_bytes,
-            unwritten: Vec::new(),
-        }))
+            bytes_since_snapshot,
+            staged,
+        };
+        log.count_bytes();
+        Ok(Ok(log))
     }
 
-    /// Creates a cluster of `voters` in an empty store. The log starts with a snapshot of the empty
-    /// state, so that nodes that join later also start from a snapshot.
-    pub(crate) fn bootstrap(
+    /// Writes a log that has only a snapshot, whose file must be durable, to an empty store. With
+    /// the default snapshot, the node waits for one from its leader.
+    pub(crate) fn create(
         store: S,
         identity: Identity,
-        voters: &[u64],
-        state: &[u8],
+        snapshot: StoredSnapshot,
     ) -> Result<Self, StorageError> {
-        let conf_state = ConfState::from((voters.to_vec(), Vec::new()));
-        let hard_state = HardState { term: 1, commit: 1, ..HardState::default() };
-        Self::create(store, identity, (hard_state, conf_state), 1, state)
-    }
-
-    /// Creates a log in an empty store that continues this one, in today's format. `state` is the
-    /// state after all entries.
-    pub(crate) fn continue_in(&self, store: S, state: &[u8]) -> Result<Self, StorageError> {
-        let hard_state = HardState { commit: self.last(), ..self.hard_state.clone() };
-        let term = self.entries.back().map_or(self.snapshot.term, |entry| entry.term);
-        Self::create(
-            store,
-            self.identity.clone(),
-            (hard_state, self.conf_state.clone()),
-            term,
-            state,
-        )
-    }
-
-    /// Writes a log that has only a snapshot, at the commit index and of `term`, in one batch.
-    fn create(
-        mut store: S,
-        identity: Identity,
-        (hard_state, conf_state): (HardState, ConfState),
-        term: u64,
-        state: &[u8],
-    ) -> Result<Self, StorageError> {
-        let index = hard_state.commit;
-        let mut snapshot = SnapshotMetadata { index, term, ..SnapshotMetadata::default() };
-        snapshot.set_conf_state(conf_state.clone());
-
-        let mut batch = Vec::new();
+        let mut staged = Vec::new();
         let stored = StoredIdentity { identity, format: FORMAT };
-        let text = serde_json::to_vec(&stored).map_err(|e| store.damaged(e.to_string()))?;
-        let StoredIdentity { identity, .. } = stored;
-        record::put(&mut batch, IDENTITY, &text);
-        put_message(&mut batch, HARD_STATE, &hard_state);
-        put_message(&mut batch, CONF_STATE, &conf_state);
-        put_message(&mut batch, SNAPSHOT, &snapshot);
-        record::put(&mut batch, &snapshot_key(index), state);
-        store.write(&batch)?;
-        Ok(Self {
+        record::put(&mut staged, IDENTITY, &to_json(&stored));
+        let (term, commit) = (snapshot.term, snapshot.index);
+        let mut log = Self {
             store,
-            identity,
+            identity: stored.identity,
             format: FORMAT,
-            hard_state,
-            conf_state,
-            snapshot,
-            snapshot_bytes: state.len(),
+            hard_state: HardState { term, commit, ..HardState::default() },
+            start: Start::default(),
             entries: VecDeque::new(),
-            entry_bytes: 0,
-            unwritten: Vec::new(),
-        })
+            bytes_since_snapshot: 0,
+            staged,
+        };
+        log.set_start(snapshot.into());
+        log.sync().map(|()| log)
     }
 
     pub(crate) fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    pub(crate) fn format(&self) -> u32 {
-        self.format
+    /// Returns the format, if it is older than today's.
+    pub(crate) fn old_format(&self) -> Option<u32> {
+        (self.format < FORMAT).then_some(self.format)
+    }
+
+    /// Reads the state of the snapshot from a store of an old format, which had no files.
+    pub(crate) fn old_snapshot(&self) -> Result<Vec<u8>, StorageError> {
+        let index = self.start.snapshot.index;
+        record::get(&self.store, &[b"s", &index.to_be_bytes()[..]].concat())?
+            .ok_or_else(|| self.store.damaged(format!("snapshot {index} is missing")))
+    }
+
+    pub(crate) fn snapshot(&self) -> &StoredSnapshot {
+        &self.start.snapshot
+    }
+
+    pub(crate) fn since_snapshot(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.range((self.start.snapshot.index - self.start.base.0) as usize..)
     }
 
     /// Returns the commands after the snapshot.
     pub(crate) fn commands(&self) -> impl Iterator<Item = &[u8]> {
-        let normal = self.entries.iter().filter(|it| it.get_entry_type() == EntryType::EntryNormal);
+        let normal = self.since_snapshot().filter(|it| it.entry_type == EntryType::EntryNormal);
         normal.map(|entry| &entry.data[..]).filter(|data| !data.is_empty())
-    }
-
-    pub(crate) fn snapshot_index(&self) -> u64 {
-        self.snapshot.index
     }
 
     /// Returns the index of the last entry.
     pub(crate) fn last(&self) -> u64 {
-        self.snapshot.index + self.entries.len() as u64
+        self.start.base.0 + self.entries.len() as u64
     }
 
-    /// Returns the size in bytes of all entries since the snapshot.
-    pub(crate) fn entry_bytes(&self) -> usize {
-        self.entry_bytes
+    /// Returns the highest term that the node has seen.
+    pub(crate) fn current_term(&self) -> u64 {
+        self.hard_state.term
     }
 
-    /// Returns the size in bytes of the last snapshot.
-    pub(crate) fn snapshot_bytes(&self) -> usize {
-        self.snapshot_bytes
+    pub(crate) fn bytes_since_snapshot(&self) -> u64 {
+        self.bytes_since_snapshot
     }
 
-    /// Reads the state of the last snapshot.
-    pub(crate) fn snapshot_data(&self) -> Result<Vec<u8>, StorageError> {
-        let index = self.snapshot.index;
-        record::get(&self.store, &snapshot_key(index))?
-            .ok_or_else(|| self.store.damaged(format!("snapshot {index} is missing")))
+    /// Writes the staged changes. After [`StorageError::Full`] they stay staged.
+    pub(crate) fn sync(&mut self) -> Result<(), StorageError> {
+        if !self.staged.is_empty() {
+            self.store.write(&self.staged)?;
+            self.staged = Vec::new();
+        }
+        Ok(())
     }
 
-    /// Sets the commit index. It is durable after the next write.
+    /// Sets the term, the vote and the commit index, without staging them.
+    pub(crate) fn set_hard_state(&mut self, hard_state: HardState) {
+        self.hard_state = hard_state;
+    }
+
+    /// Sets the commit index, without staging it.
     pub(crate) fn set_commit(&mut self, commit: u64) {
         self.hard_state.commit = commit;
     }
 
-    fn write(&mut self, batch: Vec<Write>) -> Result<(), StorageError> {
-        self.unwritten = batch;
-        self.retry_write()
+    pub(crate) fn stage_hard_state(&mut self) {
+        record::put(&mut self.staged, HARD_STATE, &encode(&self.hard_state));
     }
 
-    /// Repeats a write that failed with [`StorageError::Full`]. No other write is allowed before it
-    /// succeeds.
-    pub(crate) fn retry_write(&mut self) -> Result<(), StorageError> {
-        self.store.write(&self.unwritten)?;
-        self.unwritten = Vec::new();
-        Ok(())
-    }
-
-    /// Writes everything of a raft `Ready` that must be durable before its messages are sent, in
-    /// one batch.
-    pub(crate) fn persist(
-        &mut self,
-        snapshot: Option<&Snapshot>,
-        entries: Vec<Entry>,
-        hard_state: Option<&HardState>,
-    ) -> Result<(), StorageError> {
-        let mut batch = Vec::new();
-        if let Some(hard_state) = hard_state {
-            self.hard_state = hard_state.clone();
+    /// Stages consecutive entries. They replace those from the index of the first one on.
+    pub(crate) fn append(&mut self, entries: Vec<Entry>) {
+        let Some(first) = entries.first().map(|entry| entry.index) else { return };
+        if first <= self.last() {
+            self.drop_entries((first - self.start.base.0 - 1) as usize..self.entries.len());
+            self.count_bytes();
         }
-        if let Some(snapshot) = snapshot {
-            let metadata = snapshot.get_metadata().clone();
-            self.conf_state = metadata.get_conf_state().clone();
-            self.hard_state.commit = self.hard_state.commit.max(metadata.index);
-            put_message(&mut batch, CONF_STATE, &self.conf_state);
-            self.replace_snapshot(&mut batch, metadata, &snapshot.data, usize::MAX);
-        }
-        if let Some(first) = entries.first() {
-            let kept = first.index.saturating_sub(self.snapshot.index + 1);
-            while self.entries.len() as u64 > kept {
-                self.drop_entry(&mut batch, VecDeque::pop_back);
-            }
-            for entry in entries {
-                let bytes = encode(&entry);
-                record::put(&mut batch, &entry_key(entry.index), &bytes);
-                self.entry_bytes += bytes.len();
-                self.entries.push_back(entry);
-            }
-        }
-        put_message(&mut batch, HARD_STATE, &self.hard_state);
-        self.write(batch)
-    }
-
-    /// Replaces the log up to `index` with a snapshot of the state at `index`.
-    pub(crate) fn compact(&mut self, index: u64, state: &[u8]) -> Result<(), StorageError> {
-        let term = self.term(index).map_err(|error| {
-            self.store.damaged(format!("cannot compact up to {index}: {error}"))
-        })?;
-        let mut metadata = SnapshotMetadata { index, term, ..SnapshotMetadata::default() };
-        metadata.set_conf_state(self.conf_state.clone());
-        let mut batch = Vec::new();
-        let dropped = (index - self.snapshot.index) as usize;
-        self.replace_snapshot(&mut batch, metadata, state, dropped);
-        put_message(&mut batch, HARD_STATE, &self.hard_state);
-        self.write(batch)
-    }
-
-    /// Stores the members of the cluster.
-    pub(crate) fn set_conf_state(&mut self, conf_state: ConfState) -> Result<(), StorageError> {
-        let mut batch = Vec::new();
-        put_message(&mut batch, CONF_STATE, &conf_state);
-        self.conf_state = conf_state;
-        self.write(batch)
-    }
-
-    fn replace_snapshot(
-        &mut self,
-        batch: &mut Vec<Write>,
-        metadata: SnapshotMetadata,
-        state: &[u8],
-        dropped: usize,
-    ) {
-        record::remove(batch, &snapshot_key(self.snapshot.index), self.snapshot_bytes);
-        for _ in 0..dropped.min(self.entries.len()) {
-            self.drop_entry(batch, VecDeque::pop_front);
-        }
-        put_message(batch, SNAPSHOT, &metadata);
-        record::put(batch, &snapshot_key(metadata.index), state);
-        self.snapshot_bytes = state.len();
-        self.snapshot = metadata;
-    }
-
-    fn drop_entry(
-        &mut self,
-        batch: &mut Vec<Write>,
-        pop: fn(&mut VecDeque<Entry>) -> Option<Entry>,
-    ) {
-        if let Some(entry) = pop(&mut self.entries) {
-            let bytes = encode(&entry).len();
-            self.entry_bytes -= bytes;
-            record::remove(batch, &entry_key(entry.index), bytes);
+        for entry in entries {
+            let bytes = encode(&entry);
+            record::put(&mut self.staged, &entry_key(entry.index), &bytes);
+            self.bytes_since_snapshot += bytes.len() as u64;
+            self.entries.push_back(entry);
         }
     }
+
+    /// Stages a snapshot of the leader in place of the whole log.
+    pub(crate) fn install(&mut self, snapshot: StoredSnapshot) {
+        self.drop_entries(0..self.entries.len());
+        self.set_start(snapshot.into());
+    }
+
+    /// Stages a snapshot of applied entries, and drops them except for a tail of at most this many
+    /// entries and bytes. Ignores a snapshot that one of the leader has overtaken.
+    pub(crate) fn compact(&mut self, snapshot: StoredSnapshot, (entries, bytes): (u64, u64)) {
+        if snapshot.index < self.start.snapshot.index {
+            return;
+        }
+        let contained = (snapshot.index - self.start.base.0) as usize;
+        let tail = self.entries.range(..contained).rev().take(entries as usize);
+        let dropped = contained - within(tail, bytes).count();
+        let last_dropped = dropped.checked_sub(1).map(|at| &self.entries[at]);
+        let base = last_dropped.map_or(self.start.base, |entry| (entry.index, entry.term));
+        self.drop_entries(0..dropped);
+        self.set_start(Start { snapshot, base });
+    }
+
+    fn set_start(&mut self, start: Start) {
+        record::remove(&mut self.staged, START, to_json(&self.start).len());
+        record::put(&mut self.staged, START, &to_json(&start));
+        self.hard_state.commit = self.hard_state.commit.max(start.snapshot.index);
+        self.stage_hard_state();
+        self.start = start;
+        self.count_bytes();
+    }
+
+    fn drop_entries(&mut self, range: std::ops::Range<usize>) {
+        for entry in self.entries.drain(range) {
+            record::remove(&mut self.staged, &entry_key(entry.index), size(&entry) as usize);
+        }
+    }
+
+    fn count_bytes(&mut self) {
+        self.bytes_since_snapshot = self.since_snapshot().map(size).sum();
+    }
+}
+
+/// Returns the size of an encoded entry.
+fn size(entry: &Entry) -> u64 {
+    entry.compute_size().into()
+}
+
+/// Returns the first entries that have at most `bytes` bytes together.
+fn within<'a>(
+    entries: impl Iterator<Item = &'a Entry>,
+    bytes: u64,
+) -> impl Iterator<Item = &'a Entry> {
+    entries.scan(bytes, |left, entry| {
+        *left = left.checked_sub(size(entry))?;
+        Some(entry)
+    })
 }
 
 fn encode(message: &impl protobuf::Message) -> Vec<u8> {
@@ -333,20 +314,34 @@ fn encode(message: &impl protobuf::Message) -> Vec<u8> {
     message.write_to_bytes().unwrap_or_default()
 }
 
-fn put_message(batch: &mut Vec<Write>, key: &[u8], message: &impl protobuf::Message) {
-    record::put(batch, key, &encode(message));
+fn to_json(value: &impl Serialize) -> Vec<u8> {
+    // Cannot fail: the values are text, integers, and maps with integers as keys.
+    serde_json::to_vec(value).unwrap_or_default()
 }
 
-fn message<M: protobuf::Message>(store: &impl KeyValue, key: &[u8]) -> Result<M, StorageError> {
+fn read<T, E: std::fmt::Display>(
+    store: &impl KeyValue,
+    key: &[u8],
+    decode: impl FnOnce(&[u8]) -> Result<T, E>,
+) -> Result<T, StorageError> {
     let name = String::from_utf8_lossy(key);
     let bytes =
         record::get(store, key)?.ok_or_else(|| store.damaged(format!("`{name}` is missing")))?;
-    M::parse_from_bytes(&bytes).map_err(|error| store.damaged(format!("`{name}`: {error}")))
+    decode(&bytes).map_err(|error| store.damaged(format!("`{name}`: {error}")))
+}
+
+fn message<M: protobuf::Message>(store: &impl KeyValue, key: &[u8]) -> Result<M, StorageError> {
+    read(store, key, M::parse_from_bytes)
+}
+
+fn json<T: DeserializeOwned>(store: &impl KeyValue, key: &[u8]) -> Result<T, StorageError> {
+    read(store, key, |bytes| serde_json::from_slice(bytes))
 }
 
 impl<S: KeyValue> Storage for Log<S> {
+    /// Returns the members of the snapshot, because a start replays the changes after it.
     fn initial_state(&self) -> raft::Result<RaftState> {
-        Ok(RaftState::new(self.hard_state.clone(), self.conf_state.clone()))
+        Ok(RaftState::new(self.hard_state.clone(), self.start.snapshot.members.conf_state()))
     }
 
     fn entries(
@@ -356,23 +351,23 @@ impl<S: KeyValue> Storage for Log<S> {
         max_size: impl Into<Option<u64>>,
         _: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        let first = self.snapshot.index + 1;
+        let first = self.start.base.0 + 1;
         if low < first {
             return Err(raft::StorageError::Compacted.into());
         }
-        if high > first + self.entries.len() as u64 {
+        if high > self.last() + 1 {
             return Err(raft::StorageError::Unavailable.into());
         }
-        let range = (low - first) as usize..(high - first) as usize;
-        let mut entries: Vec<Entry> = self.entries.range(range).cloned().collect();
-        util::limit_size(&mut entries, max_size.into());
-        Ok(entries)
+        let asked = self.entries.range((low - first) as usize..(high - first) as usize);
+        // Raft expects one entry even if it is too large.
+        let count = within(asked.clone(), max_size.into().unwrap_or(u64::MAX)).count().max(1);
+        Ok(asked.take(count).cloned().collect())
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        match index.checked_sub(self.snapshot.index) {
+        match index.checked_sub(self.start.base.0) {
             None => Err(raft::StorageError::Compacted.into()),
-            Some(0) => Ok(self.snapshot.term),
+            Some(0) => Ok(self.start.base.1),
             Some(ahead) => self
                 .entries
                 .get(ahead as usize - 1)
@@ -382,21 +377,24 @@ impl<S: KeyValue> Storage for Log<S> {
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.snapshot.index + 1)
+        Ok(self.start.base.0 + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {
         Ok(self.last())
     }
 
-    fn snapshot(&self, request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        if self.snapshot.index < request_index {
+    /// Returns the snapshot with the members as its data. The state travels apart, as a file.
+    fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
+        let StoredSnapshot { index, term, ref members, .. } = self.start.snapshot;
+        // The receiver would discard a snapshot from before it joined. A new one is on its way.
+        if index < request_index || members.get(to).is_none() {
             return Err(raft::StorageError::SnapshotTemporarilyUnavailable.into());
         }
-        let data =
-            self.snapshot_data().map_err(|error| raft::StorageError::Other(Box::new(error)))?;
-        let mut snapshot = Snapshot { data: data.into(), ..Snapshot::default() };
-        snapshot.set_metadata(self.snapshot.clone());
+        let mut metadata = SnapshotMetadata { index, term, ..SnapshotMetadata::default() };
+        metadata.set_conf_state(members.conf_state());
+        let mut snapshot = Snapshot { data: to_json(members).into(), ..Snapshot::default() };
+        snapshot.set_metadata(metadata);
         Ok(snapshot)
     }
 }
@@ -411,10 +409,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let mut store = Database::open(folder.path()).unwrap();
         let mut batch = Vec::new();
-        record::put(&mut batch, IDENTITY, br#"{"cluster":"lab","node":1,"format":4}"#);
+        record::put(&mut batch, IDENTITY, br#"{"cluster":"lab","node":1,"format":5}"#);
         store.write(&batch).unwrap();
         let error = Log::open(store).unwrap_err().to_string();
-        assert!(error.contains("has format 4, expected at most 3"), "{error}");
+        assert!(error.contains("has format 5, expected at most 4"), "{error}");
         assert!(error.contains("Start that version"), "{error}");
     }
 }

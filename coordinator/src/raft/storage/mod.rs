@@ -7,12 +7,15 @@
 //!    │
 //!   KeyValue   ordered bytes, written in atomic, durable batches
 //!    └ database  sled with workarounds: watermark, reserve file, fdatasync
+//!
+//!   snapshots  the states that the log begins with, as files
 //! ```
 
 mod database;
 mod log;
 mod record;
 mod reserve;
+mod snapshots;
 mod watermark;
 
 use std::io;
@@ -21,9 +24,27 @@ use std::path::PathBuf;
 use fleetune_shared::ByteSize;
 use thiserror::Error;
 
+use super::machine::Machine;
+use super::members::Members;
 pub(crate) use database::Database;
-pub(crate) use log::{Identity, Log};
+pub(crate) use log::{Identity, Log, StoredSnapshot};
 pub(crate) use reserve::{Disk, DiskSpace};
+pub(crate) use snapshots::{SnapshotFile, SnapshotFolder};
+
+/// Name of the database in a coordinator's data folder.
+pub(crate) const DATABASE: &str = "raft";
+
+/// Creates a log in an empty database. It begins with a snapshot of `state` at this index and term,
+/// so that members that join later also begin with one.
+pub(crate) fn create_log(
+    empty: Database,
+    (identity, members): (Identity, Members),
+    (index, term): (u64, u64),
+    state: &impl Machine,
+) -> Result<Log<Database>, StorageError> {
+    let bytes = SnapshotFolder::open(empty.folder())?.write(index, |file| state.write(file))?;
+    Log::create(empty, identity, StoredSnapshot { index, term, bytes, members })
+}
 
 /// Errors of the store. After any error of a write except [`StorageError::Full`], the process must
 /// end, because data that raft considers durable may not be.
@@ -38,7 +59,8 @@ pub(crate) enum StorageError {
     /// The stored data is not what was written.
     #[error(
         "the database at {path} is damaged: {what}; nothing was changed. Move the folder aside \
-         (mv {path} {path}.damaged), put a copy of it back if you have one, and start again. Finished \
+         (mv {path} {path}.damaged). If the fleet has other coordinators, start with --join, which loses \
+         nothing. If not, put a copy of it back if you have one, and start again. Finished \
          jobs and their results are found again without it; jobs that wait or run are lost with it"
     )]
     Damaged {
@@ -97,8 +119,8 @@ pub(crate) trait KeyValue: Send + 'static {
     /// Returns all pairs whose key starts with `prefix`, in order.
     fn scan(&self, prefix: &[u8]) -> Result<Vec<Pair>, StorageError>;
 
-    /// Writes a batch. After [`StorageError::Full`], the same batch must be written before any
-    /// other.
+    /// Writes a batch. After [`StorageError::Full`], the next batch must begin with the same
+    /// writes.
     fn write(&mut self, batch: &[Write]) -> Result<(), StorageError>;
 
     /// Returns an error for invalid stored data.

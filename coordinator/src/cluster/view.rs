@@ -1,0 +1,60 @@
+//! The members as this coordinator sees them.
+
+use fleetune_proto::members::{MemberId, MemberRole, MemberView, MembersView};
+use fleetune_proto::v1;
+
+use crate::coordinator::Coordinator;
+use crate::raft::Status;
+
+/// Returns what this member tells the others about itself.
+pub(crate) fn own_report(coordinator: &Coordinator) -> v1::MemberReport {
+    let Coordinator { node, peers, .. } = coordinator;
+    let blobs_missing = peers.blob_counts().missing;
+    v1::MemberReport { applied: node.applied(), disk_full: node.is_full(), blobs_missing }
+}
+
+/// Returns all members. Reports of the others are up to half a second old, so a busy fleet shows
+/// that many entries as lag.
+pub(crate) fn view(coordinator: &Coordinator) -> MembersView {
+    let Coordinator { node, peers, cluster, .. } = coordinator;
+    let Status { leader, members, .. } = node.status();
+    let own = own_report(coordinator);
+    let report = |id| if id == node.id() { Some(own) } else { peers.report(id) };
+    let newest = members.iter().filter_map(|(id, _)| Some(report(id)?.applied)).max().unwrap_or(0);
+    let views = members.iter().map(|(id, member)| {
+        let report = report(id);
+        MemberView {
+            id: MemberId(id),
+            address: match id == node.id() {
+                true => peers.address(&members),
+                false => member.profile.address.clone(),
+            },
+            version: member.profile.version.clone(),
+            role: match (leader == Some(id) && report.is_some(), member.is_voter) {
+                (true, _) => MemberRole::Leader,
+                (false, true) => MemberRole::Follower,
+                (false, false) => MemberRole::Learner,
+            },
+            reachable: report.is_some(),
+            lag: report.map(|report| newest.saturating_sub(report.applied)),
+            blobs_missing: report.and_then(|report| report.blobs_missing),
+            problem: match report {
+                Some(report) => report.disk_full.then(|| "its disk is full".into()),
+                None => peers.problem(id),
+            },
+        }
+    });
+    let mut members: Vec<_> = views.collect();
+    members.sort_by(|a, b| a.address.cmp(&b.address));
+    let blobs_under_replicated = peers.blob_counts().under_replicated;
+    MembersView { cluster: cluster.clone(), members, blobs_under_replicated }
+}
+
+/// Returns the URLs of all members with commas, the leader's first; `None` for a single member.
+pub(crate) fn addresses(status: &Status) -> Option<String> {
+    status.members.iter().nth(1)?;
+    let mut members: Vec<_> = status.members.iter().collect();
+    members.sort_by_key(|(id, member)| (status.leader != Some(*id), !member.is_voter));
+    let addresses: Vec<_> = members.iter().map(|(_, it)| it.profile.address.as_str()).collect();
+    Some(addresses.join(","))
+}

@@ -1,0 +1,107 @@
+//! Requests of users about the coordinators, and of a coordinator that joins.
+
+use std::sync::Arc;
+
+use fleetune_proto::members::MemberId;
+use fleetune_proto::tls::{TokenKind, hash_secret};
+use fleetune_proto::v1::{self, cluster_server};
+use fleetune_scheduler::state::{AccessChange, Command, State};
+use tonic::{Request, Response, Status};
+
+use super::access::{Access, validity};
+use crate::cluster;
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::requests::Caller;
+
+pub(super) struct Cluster(pub(super) Arc<Coordinator>);
+
+impl Cluster {
+    async fn admit(&self, request: v1::JoinClusterRequest) -> Result<v1::JoinClusterReply, Error> {
+        let coordinator = &self.0;
+        let v1::JoinClusterRequest { id, profile, token, reached_at, cluster } = request;
+        coordinator.node.read_barrier().await?;
+        let admission = coordinator.security.as_ref().map(|_| {
+            let change = AccessChange::AdmitMember { token_hash: hash_secret(&token), member: id };
+            Command::Access { change, now_ms: coordinator.clock.now_ms() }
+        });
+        // A stranger learns nothing, and reaches no log.
+        if let Some(admission) = &admission {
+            coordinator.state(State::clone).apply(admission.clone()).reply?;
+        }
+        if id == 0 {
+            return Err(Error::Invalid("the id of a coordinator is not 0".into()));
+        }
+        if !cluster.is_empty() && cluster != coordinator.cluster {
+            return Err(Error::Members(
+                "the data folder holds files of another fleet, which this one would delete; give an empty one".into(),
+            ));
+        }
+        let admit = async {
+            let Some(admission) = &admission else { return Ok(()) };
+            coordinator.propose(admission).await.map(drop)
+        };
+        let member = (id, cluster::profile_of(profile));
+        cluster::add_learner(coordinator, member, reached_at, admit).await?;
+        let authority = coordinator.security.as_ref().map(|it| it.authority.export());
+        let (authority_certificate, authority_key) = authority.unwrap_or_default();
+        let cluster = coordinator.cluster.clone();
+        Ok(v1::JoinClusterReply { cluster, authority_certificate, authority_key })
+    }
+}
+
+/// Returns the member that a request names, and notes it for the audit log.
+fn named(request: Request<v1::MemberRequest>) -> Result<MemberId, Error> {
+    let (caller, v1::MemberRequest { id }) = Caller::of(request)?;
+    caller.set_subject(MemberId(id));
+    Ok(MemberId(id))
+}
+
+#[tonic::async_trait]
+impl cluster_server::Cluster for Cluster {
+    async fn members(
+        &self,
+        _: Request<v1::MembersRequest>,
+    ) -> Result<Response<v1::MembersReply>, Status> {
+        Ok(Response::new(cluster::view(&self.0).into()))
+    }
+
+    async fn remove_member(
+        &self,
+        request: Request<v1::MemberRequest>,
+    ) -> Result<Response<v1::MemberReply>, Status> {
+        cluster::remove(&self.0, named(request)?).await?;
+        Ok(Response::new(v1::MemberReply {}))
+    }
+
+    async fn transfer_leadership(
+        &self,
+        request: Request<v1::MemberRequest>,
+    ) -> Result<Response<v1::MemberReply>, Status> {
+        cluster::transfer(&self.0, named(request)?).await?;
+        Ok(Response::new(v1::MemberReply {}))
+    }
+
+    async fn create_member_token(
+        &self,
+        request: Request<v1::CreateJoinTokenRequest>,
+    ) -> Result<Response<v1::TokenReply>, Status> {
+        let (caller, request) = Caller::of(request)?;
+        let valid = validity(request.valid_ms);
+        caller.set_subject(format!("within {} s", valid.as_secs()));
+        let expires_ms = self.0.clock.now_ms() + valid.as_millis() as u64;
+        let add = |token_hash| AccessChange::AddMemberToken { token_hash, expires_ms };
+        let access = Access::new(Arc::clone(&self.0));
+        Ok(Response::new(access.create_token(TokenKind::Coordinator, valid, add).await?))
+    }
+
+    async fn join(
+        &self,
+        request: Request<v1::JoinClusterRequest>,
+    ) -> Result<Response<v1::JoinClusterReply>, Status> {
+        let (caller, request) = Caller::of(request)?;
+        caller.set_sender(format!("coordinator {}", MemberId(request.id)), Some("join"));
+        caller.set_subject(request.profile.as_ref().map_or("", |profile| &profile.address));
+        Ok(Response::new(self.admit(request).await?))
+    }
+}

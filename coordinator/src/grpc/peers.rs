@@ -1,0 +1,112 @@
+//! Requests of other members. The gate has identified their sender before a byte is parsed.
+
+use std::sync::Arc;
+
+use fleetune_proto::v1::{self, peers_server};
+use tokio::sync::{Mutex, mpsc};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::Stream;
+use crate::cluster::{self, REPORT_EVERY};
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::peers::SENDER_ADDRESS;
+use crate::requests::Caller;
+
+pub(super) struct Peers {
+    coordinator: Arc<Coordinator>,
+    /// Held while a snapshot arrives.
+    snapshot: Mutex<()>,
+}
+
+impl Peers {
+    pub(super) fn new(coordinator: Arc<Coordinator>) -> Self {
+        Self { coordinator, snapshot: Mutex::default() }
+    }
+}
+
+/// Delivers the messages of the member `from`, and sends it reports, until either side ends.
+async fn serve_link(
+    coordinator: &Coordinator,
+    from: u64,
+    mut messages: Streaming<v1::RaftMessage>,
+    reports: &mpsc::Sender<Result<v1::MemberReport, Status>>,
+) -> Result<(), Status> {
+    let deliver = async {
+        while let Some(message) = messages.message().await? {
+            let delivered = coordinator.node.deliver(from, &message.encoded);
+            delivered.map_err(|error| Error::Invalid(format!("a raft message: {error}")))?;
+        }
+        Ok(())
+    };
+    let report = async {
+        while reports.send(Ok(cluster::own_report(coordinator))).await.is_ok() {
+            tokio::time::sleep(REPORT_EVERY).await;
+            if coordinator.node.status().members.was_removed(from) {
+                return Err(Error::Removed.into());
+            }
+        }
+        Ok(())
+    };
+    tokio::select! {
+        ended = deliver => ended,
+        ended = report => ended,
+        () = coordinator.stopping.cancelled() => Err(Status::unavailable("it has stopped")),
+    }
+}
+
+#[tonic::async_trait]
+impl peers_server::Peers for Peers {
+    type LinkStream = Stream<v1::MemberReport>;
+
+    async fn link(
+        &self,
+        request: Request<Streaming<v1::RaftMessage>>,
+    ) -> Result<Response<Self::LinkStream>, Status> {
+        let address = request.metadata().get(SENDER_ADDRESS).cloned();
+        let (caller, messages) = Caller::of(request)?;
+        let (from, coordinator) = (caller.member()?, Arc::clone(&self.coordinator));
+        if let Some(address) = address.as_ref().and_then(|address| address.to_str().ok()) {
+            coordinator.peers.hear(from, address);
+        }
+        let (reports, receiver) = mpsc::channel(2);
+        tokio::spawn(async move {
+            if let Err(status) = serve_link(&coordinator, from, messages, &reports).await {
+                // The member may have stopped reading.
+                let _ = reports.try_send(Err(status));
+            }
+        });
+        Ok(Response::new(Stream::new(receiver)))
+    }
+
+    async fn snapshot_offset(
+        &self,
+        request: Request<v1::SnapshotHeader>,
+    ) -> Result<Response<v1::SnapshotOffsetReply>, Status> {
+        let _turn = self.snapshot.try_lock().map_err(|_| Error::Busy)?;
+        let offset = cluster::snapshot_offset(&self.coordinator, request.get_ref())?;
+        Ok(Response::new(v1::SnapshotOffsetReply { offset }))
+    }
+
+    async fn put_snapshot(
+        &self,
+        request: Request<Streaming<v1::SnapshotPart>>,
+    ) -> Result<Response<v1::MemberReply>, Status> {
+        let _turn = self.snapshot.try_lock().map_err(|_| Error::Busy)?;
+        let (caller, parts) = Caller::of(request)?;
+        cluster::receive_snapshot(&self.coordinator, caller.member()?, parts).await?;
+        Ok(Response::new(v1::MemberReply {}))
+    }
+
+    async fn announce(
+        &self,
+        request: Request<v1::Announcement>,
+    ) -> Result<Response<v1::MemberReply>, Status> {
+        let (caller, v1::Announcement { profile, admin_token_hash }) = Caller::of(request)?;
+        let admin = (!admin_token_hash.is_empty()).then(|| admin_token_hash.try_into());
+        let admin = admin.transpose().map_err(|_| Error::Invalid("a hash has 32 bytes".into()))?;
+        let profile = cluster::profile_of(profile);
+        cluster::accept_announcement(&self.coordinator, caller.member()?, profile, admin).await?;
+        Ok(Response::new(v1::MemberReply {}))
+    }
+}

@@ -1,0 +1,140 @@
+//! First start of a coordinator that joins a fleet.
+//!
+//! ```text
+//!   `joining` (the new id) ▸ request ▸ authority ▸ mark ▸ `joining` deleted ▸ empty log
+//! ```
+//!
+//! An interrupted request is repeated with the same id, for which its token stays valid. The id is
+//! forgotten before its log exists, so no id ever votes with two logs.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use fleetune_proto::members::MemberId;
+use fleetune_proto::tls::{Authority, Credentials, Proof, TokenKind};
+use fleetune_proto::{Client, ClientError, ErrorCode, uses_tls, v1};
+
+use super::address::{host_and_port, own_address};
+use super::error::Fault;
+use super::folder::new_id;
+use crate::cluster::to_message;
+use crate::fleet_state::own_profile;
+use crate::raft::storage::{Database, Identity, Log, StoredSnapshot};
+use crate::recovery::Mark;
+use crate::{Join, Settings};
+
+/// Time for which a fleet that does not answer is asked again. Its machines may start together.
+const RETRY_FOR: Duration = Duration::from_secs(20);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Joins a fleet as a learner. Returns an empty log, which the leader fills.
+pub(super) async fn join(
+    settings: &Settings,
+    join: &Join,
+    bound: SocketAddr,
+    empty: Database,
+) -> Result<Log<Database>, Fault> {
+    let folder = &settings.data_dir;
+    let failed = |why: String| Fault::Join { address: join.address.clone(), why };
+    check_token(join, bound).map_err(|why| failed(why.into()))?;
+    let address = own_address(settings, bound, None).await?;
+    if host_and_port(&address) == host_and_port(&join.address) {
+        return Err(failed(
+            "that is this coordinator's own address; give that of a running one".into(),
+        ));
+    }
+    Mark::note_unknown(folder).map_err(Fault::io("write to", folder))?;
+    let files = Mark::read(folder).filter(|_| Mark::has_files(folder));
+    let pending = folder.join("joining");
+    let id = pending_id(&pending).map_err(Fault::io("write", &pending))?;
+    let request = v1::JoinClusterRequest {
+        id,
+        profile: Some(to_message(own_profile(address))),
+        token: join.token.as_ref().map(|token| token.secret.clone()).unwrap_or_default(),
+        reached_at: String::new(),
+        cluster: files.map(|mark| mark.cluster).unwrap_or_default(),
+    };
+    let reply = ask(join, request).await.map_err(|error| failed(explain(error)))?;
+    if join.token.is_some() {
+        Authority::install(folder, &reply.authority_certificate, &reply.authority_key)?;
+    }
+    Mark::of_newcomer(reply.cluster.clone())
+        .write(folder)
+        .map_err(Fault::io("write to", folder))?;
+    let identity = Identity { cluster: reply.cluster, node: id };
+    fs::remove_file(&pending).map_err(Fault::io("remove", &pending))?;
+    sync(folder).map_err(Fault::io("sync", folder))?;
+    let log = Log::create(empty, identity, StoredSnapshot::default())?;
+    tracing::info!(member = %MemberId(id), "has joined as a learner; it votes once it has all jobs and files");
+    Ok(log)
+}
+
+/// Returns why the token does not fit the addresses, if it does not.
+fn check_token(join: &Join, bound: SocketAddr) -> Result<(), &'static str> {
+    match (join.token.as_ref().map(|token| token.kind), bound.ip().is_loopback()) {
+        (Some(TokenKind::Coordinator), false) => Ok(()),
+        (None, true) if !uses_tls(&join.address) => Ok(()),
+        (Some(TokenKind::Coordinator), true) => {
+            Err("the other coordinators must reach this one; add --listen 0.0.0.0:7070")
+        }
+        (Some(_), _) => Err(
+            "this token is for a user or an agent; `fleetune token create --coordinator` prints the right one",
+        ),
+        (None, _) => Err(
+            "only coordinators that all listen on loopback join without a token; `fleetune token create --coordinator` prints one",
+        ),
+    }
+}
+
+/// Returns the id of an interrupted join, or else stores a new one.
+fn pending_id(path: &Path) -> std::io::Result<u64> {
+    match fs::read_to_string(path) {
+        // A shorter text was cut before its request was sent.
+        Ok(text) if let (16, Ok(MemberId(id))) = (text.len(), text.parse()) => return Ok(id),
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let id = new_id();
+    fs::write(path, MemberId(id).to_string())?;
+    sync(path).map(|()| id)
+}
+
+fn sync(path: &Path) -> std::io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+async fn ask(
+    join: &Join,
+    mut request: v1::JoinClusterRequest,
+) -> Result<v1::JoinClusterReply, ClientError> {
+    let client = match &join.token {
+        Some(token) => {
+            let credentials = Credentials { authority: token.authority, proof: Proof::None };
+            Client::connect_with(&join.address, credentials)?
+        }
+        None => Client::connect(&join.address)?,
+    };
+    request.reached_at = client.address().trim_end_matches('/').to_owned();
+    let started = Instant::now();
+    loop {
+        match client.join_cluster(&request).await {
+            Err(error) if error.code == ErrorCode::Unavailable && started.elapsed() < RETRY_FOR => {
+                tracing::warn!(%error, "tries again to join");
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+            reply => return reply,
+        }
+    }
+}
+
+fn explain(error: ClientError) -> String {
+    match error.code {
+        ErrorCode::Internal if error.hint.is_some() => {
+            format!("{error}; a coordinator of an earlier release must be upgraded first")
+        }
+        _ => error.message,
+    }
+}

@@ -1,0 +1,267 @@
+//! Start and stop of a coordinator.
+
+mod address;
+mod error;
+mod folder;
+mod join;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fleetune_blobs::BlobStore;
+use fleetune_proto::members::MemberId;
+use fleetune_proto::tls::{Acceptor, Authority, ServerTls};
+use fleetune_proto::{ConnectionLimits, Incoming};
+use fleetune_scheduler::state::{Effect, SecretHash};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use tokio::net::TcpListener;
+use tokio::sync::mpsc::{self, UnboundedReceiver};
+use tokio_util::sync::CancellationToken;
+
+use crate::clock::Clock;
+use crate::coordinator::Coordinator;
+use crate::fleet_state::own_profile;
+use crate::hub::HubFiles;
+use crate::journal::{Journal, Limits};
+use crate::local_admin::{has_login, record_authority, remove_local_admin, write_login};
+use crate::peers::{Links, Peers};
+use crate::raft::storage::{DATABASE, Database, Disk, Log, SnapshotFolder};
+use crate::raft::{Ended, Event, Node, NodeSettings};
+use crate::recovery::Mark;
+use crate::replica::Replica;
+use crate::security::Security;
+use crate::servers::Servers;
+use crate::sessions::Sessions;
+use crate::uploads::PendingUploads;
+use crate::{Settings, cluster, grpc, recovery};
+use error::Fault;
+pub use error::ServeError;
+pub use folder::recover;
+
+/// Time to wait for open requests when stopping.
+const STOP_WITHIN: Duration = Duration::from_secs(3);
+/// Time for which a removed member still votes, for those that have not learned of its removal.
+const REMOVED_STAYS: Duration = Duration::from_secs(2);
+
+/// Maximum number of open files and connections.
+const FILES_MAX: u64 = 65_536;
+
+/// Runs a coordinator until `shutdown` resolves. Calls `ready` with the bound address when it
+/// accepts requests.
+///
+/// # Errors
+/// If it cannot start (a folder in use or damaged, an address in use, a refused join), if it was
+/// removed from its fleet, or if it can no longer guarantee that acknowledged changes are durable.
+/// The process must end then.
+pub async fn serve(
+    settings: Settings,
+    ready: impl FnOnce(SocketAddr),
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), ServeError> {
+    Box::pin(run(settings, ready, shutdown)).await.map_err(ServeError)
+}
+
+async fn run(
+    settings: Settings,
+    ready: impl FnOnce(SocketAddr),
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), Fault> {
+    let Settings { lease, heartbeat, .. } = settings;
+    if heartbeat.is_zero() || lease < heartbeat * 3 {
+        return Err(Fault::Lease { lease, heartbeat });
+    }
+    let connections = ConnectionLimits::for_file_limit(allow_files());
+    let folder = &settings.data_dir;
+    let _lock = folder::lock(folder)?;
+    let address = settings.listen;
+    let listen = |source| Fault::Listen { address, source };
+    let listener = TcpListener::bind(address).await.map_err(listen)?;
+    let address = listener.local_addr().map_err(listen)?;
+    settings.tls.warn_if_out_of_date();
+
+    let log = match (folder::open_log(folder)?, &settings.join) {
+        (Ok(log), _) => log,
+        (Err(empty), Some(join)) => join::join(&settings, join, address, empty).await?,
+        (Err(empty), None) => folder::found(folder, empty)?,
+    };
+    let cluster = &log.identity().cluster;
+    let lost = Mark::read(folder).filter(|mark| !mark.is_known_to(cluster, log.last()));
+    let (coordinator, mut ended, events) = start(&settings, address, log).await?;
+    let is_alone = coordinator.node.status().members.is_alone(coordinator.node.id());
+    let admin = match prepare(&coordinator, &settings, address, lost).await {
+        Ok(admin) => admin,
+        Err(error) => {
+            // If the node has already ended, its own error explains why.
+            coordinator.node.stop();
+            return Err(ended.wait().await.map_or_else(Fault::from, |()| error));
+        }
+    };
+    let tls = coordinator.security.as_ref().map(|security| {
+        let mut names = settings.tls.all_names(address.ip());
+        names.extend(address::advertised_name(&settings).filter(|name| !names.contains(name)));
+        ServerTls::new(&security.authority, &names, settings.tls.certificate.clone())
+    });
+    let incoming = Acceptor::new(Incoming::new(listener, connections), tls.transpose()?);
+    let replica = Replica::new(Arc::clone(&coordinator), events, settings.notify.clone());
+    let mut replica = tokio::spawn(replica.run());
+    let mut server = tokio::spawn(grpc::serve(Arc::clone(&coordinator), incoming));
+    tokio::spawn(cluster::keep_links(Arc::clone(&coordinator)));
+
+    let (cluster, member) = (&coordinator.cluster, MemberId(coordinator.node.id()));
+    let take_part = async {
+        // A member that has its state and its admin is of use without a leader too.
+        let is_new = admin.is_some() || coordinator.node.applied() == 0;
+        if is_new {
+            cluster::announce(&coordinator, admin).await;
+        }
+        tracing::info!(%address, cluster, %member, "coordinator is up");
+        ready(address);
+        if !is_new && !is_alone {
+            cluster::announce(&coordinator, None).await;
+        }
+        std::future::pending::<()>().await;
+    };
+    let removed = async {
+        coordinator.peers.removed.cancelled().await;
+        tokio::time::sleep(REMOVED_STAYS).await;
+    };
+    let outcome = tokio::select! {
+        () = shutdown => Ok(()),
+        () = take_part => Ok(()),
+        () = removed => Err(Fault::Removed),
+        end = ended.wait() => end.map_err(Fault::from),
+        end = &mut server => match end {
+            Ok(end) => end.map_err(Fault::from),
+            Err(_) => Err(Fault::Panicked),
+        },
+        // The replica ends when the node does, a moment before the node returns its error.
+        _ = &mut replica => match tokio::time::timeout(STOP_WITHIN, ended.wait()).await {
+            Ok(Err(error)) => Err(error.into()),
+            _ => Err(Fault::Panicked),
+        },
+    };
+    // The others need not wait for an election.
+    if outcome.is_ok()
+        && let Err(error) = cluster::hand_over(&coordinator).await
+    {
+        tracing::warn!(%error, "stops without a successor");
+    }
+    coordinator.stopping.cancel();
+    if outcome.is_err() {
+        // Changes that are not durable must not be served any longer.
+        server.abort();
+        coordinator.node.stop();
+        return outcome;
+    }
+    if tokio::time::timeout(STOP_WITHIN, &mut server).await.is_err() {
+        tracing::warn!("open requests were cut off");
+        server.abort();
+    }
+    // The cancelled token ends the replica.
+    replica.await.map_err(|_| Fault::Panicked)?;
+    coordinator.node.stop();
+    ended.wait().await.map_err(Fault::from)
+}
+
+/// Opens the other parts of the data folder, and starts the raft node.
+async fn start(
+    settings: &Settings,
+    address: SocketAddr,
+    log: Log<Database>,
+) -> Result<(Arc<Coordinator>, Ended, UnboundedReceiver<Event<Effect>>), Fault> {
+    let (folder, identity) = (&settings.data_dir, log.identity().clone());
+    let security = (!address.ip().is_loopback()).then(|| {
+        let audit = Fault::io("write to", &folder.join("audit.jsonl"));
+        Security::new(Authority::open(folder)?, folder).map_err(audit)
+    });
+    let security = security.transpose()?;
+    let credentials =
+        security.as_ref().map(|it| it.authority.certify_member(MemberId(identity.node)));
+    let hub = settings.hub.clone().map(|access| HubFiles::new(access, folder).map(Arc::new));
+    let (hub, credentials, blobs) =
+        (hub.transpose()?, credentials.transpose()?, BlobStore::open(folder)?);
+
+    let (links, (sender, events)) = (Links::default(), mpsc::unbounded_channel());
+    let snapshots = SnapshotFolder::open(&folder.join(DATABASE))?;
+    let node_settings =
+        NodeSettings { snapshot_entries: settings.snapshot_entries, ..NodeSettings::default() };
+    let (node, ended) = Node::start(log, snapshots, links.clone(), &node_settings, sender)?;
+    let members = node.status().members;
+    let recorded = members.get(identity.node).map(|member| member.profile.address.as_str());
+    let own_address = address::own_address(settings, address, recorded).await?;
+    let member = (identity.node, identity.cluster.clone());
+    let coordinator = Coordinator {
+        folder: folder.clone(),
+        node,
+        peers: Peers::new(member, own_address, credentials, links),
+        blobs,
+        journal: Journal::new(&folder.join("jobs"), Limits::default()),
+        sessions: Sessions::default(),
+        servers: Servers::new(settings.server_idle, settings.server_wait),
+        watchers: Arc::default(),
+        disk: Disk::under(folder),
+        uploads: PendingUploads::default(),
+        hub,
+        security,
+        cluster: identity.cluster,
+        clock: Clock::start(),
+        heartbeat: settings.heartbeat,
+        lease: settings.lease,
+        blob_age_min: settings.blob_age_min,
+        keep_results: settings.keep_results,
+        stopping: CancellationToken::new(),
+    };
+    Ok((Arc::new(coordinator), ended, events))
+}
+
+/// Does what must precede the first request. Returns the hash of a new admin's token, if a leader
+/// has yet to record it. `lost` is the mark of files that the database does not know.
+async fn prepare(
+    coordinator: &Coordinator,
+    settings: &Settings,
+    address: SocketAddr,
+    lost: Option<Mark>,
+) -> Result<Option<SecretHash>, Fault> {
+    let Coordinator { node, security, folder, .. } = coordinator;
+    folder::check_place(coordinator, settings, lost.as_ref())?;
+    let is_alone = node.status().members.is_alone(node.id());
+    let admin = match security {
+        None => {
+            remove_local_admin(folder);
+            None
+        }
+        // Without a majority, a new token would lock the admin out.
+        Some(_) if !is_alone && has_login(coordinator, address)? => None,
+        Some(security) => Some(write_login(folder, security, address)?),
+    };
+    if !is_alone {
+        return Ok(admin);
+    }
+    node.read_barrier().await?;
+    if let Some(mark) = lost {
+        recovery::take_over(coordinator, &mark).await?;
+    }
+    if let Some(security) = security {
+        record_authority(coordinator, security).await?;
+    }
+    cluster::accept_announcement(coordinator, node.id(), own_profile(String::new()), admin).await?;
+    Ok(None)
+}
+
+/// Raises the limit of open files as far as allowed, because each agent and user needs a
+/// connection, which counts as a file. Returns the limit.
+fn allow_files() -> u64 {
+    let (now, allowed) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
+    let wanted = allowed.min(FILES_MAX);
+    if now >= wanted {
+        return now;
+    }
+    match setrlimit(Resource::RLIMIT_NOFILE, wanted, allowed) {
+        Ok(()) => wanted,
+        Err(error) => {
+            tracing::warn!(%error, "cannot raise the limit of open connections");
+            now
+        }
+    }
+}
