@@ -235,9 +235,11 @@ impl Agent {
                 context.output.show(&AgentList::new(&agents))
             }),
             None => {
-                if self.token.as_ref().is_some_and(|token| token.kind == TokenKind::User) {
-                    return Err(Failure::usage("this token is for a user, not for an agent")
-                        .hint("`fleetune token create --agent` prints one for an agent"));
+                if self.token.as_ref().is_some_and(|token| token.kind != TokenKind::Agent) {
+                    return Err(Failure::usage(
+                        "this token is for a user or a coordinator, not for an agent",
+                    )
+                    .hint("`fleetune token create --agent` prints one for an agent"));
                 }
                 init_service();
                 let join = self.join.as_deref().unwrap_or(&context.coordinator);

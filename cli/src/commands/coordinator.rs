@@ -5,15 +5,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use fleetune_coordinator::{LISTEN_DEFAULT, ServeError, Settings, TlsSettings, serve};
+use fleetune_coordinator::{Join, LISTEN_DEFAULT, ServeError, Settings, TlsSettings, serve};
 use fleetune_hub::Access;
-use fleetune_proto::tls::{HostCertificate, HostName};
+use fleetune_proto::tls::{HostCertificate, HostName, Token};
 use fleetune_shared::{ByteSize, NotifyTarget};
 use serde_json::{Value, json};
 
+use super::members;
 use super::remove::positive_duration;
 use crate::Failure;
-use crate::context::{Context, block_on_to_the_end};
+use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::fleet::{
     FolderLink, RunningCoordinator, SERVICE_FOLDER, data_folder, init_service, shutdown_signal,
 };
@@ -22,7 +23,8 @@ use crate::output::{Show, Style, Table};
 /// Runs a coordinator until it is stopped. It keeps the queue, places jobs and stores adapters.
 ///
 /// Accepts only programs on this machine by default. With --listen 0.0.0.0:7070, other machines
-/// can connect too: with TLS, and with tokens from `fleetune token create`.
+/// can connect too: with TLS, and with tokens from `fleetune token create`. With three
+/// coordinators (--join), the fleet survives the loss of any one.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Coordinator {
@@ -45,6 +47,26 @@ enum Action {
     },
     /// Remove stored files that no job refers to, which otherwise happens every ten minutes
     Gc,
+    /// List the coordinators of the fleet, with their roles and how far each is behind
+    Members,
+    /// Remove a coordinator from the fleet for good
+    Remove {
+        /// Its id or address
+        member: String,
+    },
+    /// Make another coordinator the leader
+    Transfer {
+        /// Its id or address [default: the follower that is least behind]
+        member: Option<String>,
+    },
+    /// Make the stopped coordinator on this machine the only one, after a majority is lost for good
+    ///
+    /// Changes that had not reached it are lost. The other coordinators must not start again.
+    Recover {
+        /// Folder of the coordinator
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -52,6 +74,17 @@ pub(crate) struct CoordinatorArgs {
     /// Address to listen on, such as 0.0.0.0:7070 for all networks; port 0 selects a free port
     #[arg(long, value_name = "ADDRESS", default_value_t = LISTEN_DEFAULT, value_parser = listen_address)]
     pub(crate) listen: SocketAddr,
+    /// Become a further coordinator of the fleet at this address; ignored once the data folder is a
+    /// member
+    #[arg(long, value_name = "ADDRESS")]
+    join: Option<String>,
+    /// Token from `fleetune token create --coordinator`; coordinators on loopback need none
+    #[arg(long, value_name = "TOKEN", requires = "join")]
+    token: Option<Token>,
+    /// Address at which other coordinators and clients reach this one [default: the one that the
+    /// first join used]
+    #[arg(long, value_name = "HOST:PORT")]
+    advertise: Option<String>,
     /// Further host name or IP address under which Python, curl and browsers reach this machine; may
     /// be given several times
     #[arg(long, value_name = "NAME")]
@@ -97,6 +130,8 @@ impl CoordinatorArgs {
         let Self { server_idle, server_wait, .. } = *self;
         Ok(Settings {
             listen,
+            join: self.join.clone().map(|address| Join { address, token: self.token.clone() }),
+            advertise: self.advertise.clone(),
             tls,
             keep_results,
             server_idle,
@@ -133,25 +168,37 @@ fn hub_token(path: &Path) -> Result<String, Failure> {
     Ok(token.to_owned())
 }
 
+impl Action {
+    fn run(self, context: &Context) -> Result<(), Failure> {
+        match self {
+            Self::Du { data_dir } => {
+                let service = Path::new(SERVICE_FOLDER);
+                let folder = match data_dir {
+                    Some(folder) => folder,
+                    None => data_folder("coordinator").map(|own| {
+                        // A coordinator that runs as a service has another folder.
+                        if !own.exists() && service.exists() { service.to_owned() } else { own }
+                    })?,
+                };
+                context.output.show(&DiskUse::of(&folder)?)
+            }
+            Self::Gc => block_on_to_the_end(async {
+                let removed = context.client()?.collect_garbage().await?;
+                let text = format!("removed {removed} files that no job refers to");
+                context.output.event(&text, &json!({"removed": removed}))
+            }),
+            Self::Members => block_on(members::list(context)),
+            Self::Remove { member } => block_on(members::remove(context, &member)),
+            Self::Transfer { member } => block_on(members::transfer(context, member.as_deref())),
+            Self::Recover { data_dir } => members::recover(context, &data_dir),
+        }
+    }
+}
+
 impl Coordinator {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
-        if let Some(Action::Du { data_dir }) = self.what {
-            let service = Path::new(SERVICE_FOLDER);
-            let folder = match data_dir {
-                Some(folder) => folder,
-                None => data_folder("coordinator").map(|own| {
-                    // A coordinator that runs as a service has another folder.
-                    if !own.exists() && service.exists() { service.to_owned() } else { own }
-                })?,
-            };
-            return context.output.show(&DiskUse::of(&folder)?);
-        }
-        if let Some(Action::Gc) = self.what {
-            let removed = block_on_to_the_end(async {
-                Ok::<_, Failure>(context.client()?.collect_garbage().await?)
-            })?;
-            let text = format!("removed {removed} files that no job refers to");
-            return context.output.event(&text, &json!({"removed": removed}));
+        if let Some(action) = self.what {
+            return action.run(context);
         }
         init_service();
         let folder = match self.data_dir {
@@ -175,7 +222,7 @@ impl Coordinator {
             }
         };
         block_on_to_the_end(async {
-            Box::pin(serve(settings, ready, shutdown_signal())).await.map_err(to_failure)
+            serve(settings, ready, shutdown_signal()).await.map_err(to_failure)
         })
     }
 }

@@ -34,6 +34,10 @@ impl Login {
             return Err(Failure::usage("this token admits an agent, not a user")
                 .hint("start the agent with `fleetune agent --join ADDRESS --token TOKEN`"));
         }
+        if self.token.kind == TokenKind::Coordinator {
+            return Err(Failure::usage("this token admits a coordinator, not a user")
+                .hint("start it with `fleetune coordinator --join ADDRESS --token TOKEN`"));
+        }
         let client = Client::connect_with(&self.address, self.token.clone().into())?;
         let (name, role) = client.who_am_i().await?;
         let login = StoredLogin { address: client.address().to_owned(), token: self.token };

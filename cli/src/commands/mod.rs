@@ -29,6 +29,7 @@ mod jobs;
 mod length;
 mod limits;
 mod login;
+mod members;
 mod merge;
 mod merge_models;
 mod method;

@@ -18,7 +18,7 @@ use crate::output::{Show, Style, Table, seconds};
 /// Admits users and agents to a fleet that other machines can reach, or revokes their access.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Token {
-    /// Print the line with which one agent joins, or with which a user logs in
+    /// Print the line with which an agent or a coordinator joins, or with which a user logs in
     Create(Create),
     /// List the users and agents that have access
     List,
@@ -32,13 +32,16 @@ pub(crate) struct Create {
     /// Admit an agent
     #[arg(long, group = "who")]
     agent: bool,
+    /// Admit a further coordinator; it gets all data of the fleet, and the key of its authority
+    #[arg(long, group = "who", conflicts_with_all = ["uses", "role"])]
+    coordinator: bool,
     /// Admit this user; an earlier token of the same user stops working
     #[arg(long, value_name = "NAME", group = "who")]
     user: Option<UserName>,
     /// Number of machines that can join with the token
     #[arg(long, value_name = "COUNT", default_value_t = 1, conflicts_with = "user", value_parser = clap::value_parser!(u32).range(1..))]
     uses: u32,
-    /// Time within which the agent must join, such as 15m or 2h
+    /// Time within which the agent or coordinator must join, such as 15m or 2h
     #[arg(long, value_name = "TIME", default_value = "15m", conflicts_with = "user", value_parser = positive_duration)]
     valid: Duration,
     /// Role of the user: viewer, submitter or admin [default: the present one, or submitter]
@@ -71,6 +74,16 @@ impl Token {
                     "{name} ({role}) runs this line once on each of their machines:"
                 ));
                 context.output.show(&Created { token, command: "login", address, valid: None })
+            }
+            Self::Create(Create { coordinator: true, valid, .. }) => {
+                let (token, valid) = client.create_member_token(valid).await?;
+                let address = address_for_others(client.address());
+                context.output.note(&format!(
+                    "run this line on the machine of the new coordinator; it works once, within {}:",
+                    seconds(valid.as_secs_f64())
+                ));
+                let (command, valid) = ("coordinator --listen 0.0.0.0:7070 --join", Some(valid));
+                context.output.show(&Created { token, command, address, valid })
             }
             Self::Create(Create { valid, uses, .. }) => {
                 let (token, valid) = client.create_join_token(uses, Some(valid)).await?;
