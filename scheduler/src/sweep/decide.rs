@@ -34,10 +34,14 @@ fn decide_one(state: &State, sweep: &Sweep, now_ms: u64) -> Vec<Command> {
     if let Some(note) = invalid(sweep) {
         return if active.is_empty() { end(Some(note)) } else { Vec::new() };
     }
-    let mut plan = Plan::new(state, sweep, &search, now_ms);
-    let mut commands = Vec::new();
     let slots = free_slots(state, &search, &active);
     let is_population = search.strategy == SweepStrategy::Pbt;
+    // Most rounds end here, before a plan copies the values of all trials.
+    if slots == 0 && !active.is_empty() && !is_population {
+        return Vec::new();
+    }
+    let mut plan = Plan::new(state, sweep, &search, now_ms);
+    let mut commands = Vec::new();
     // Changed values free combinations, but a new trial could not catch up with the population.
     let has_evolved = sweep.trials.iter().any(|trial| trial.rung > 0);
     if is_population && (has_evolved || !plan.begins() || plan.draw().is_none()) {
