@@ -162,8 +162,8 @@ fn known_job(state: &State, spec: &JobSpec) -> Option<JobId> {
     let is_same = |job: &&Job| {
         job.stop.is_none()
             && job.spec.user == spec.user
-            && job.spec.inputs == spec.inputs
-            && match (&job.spec.work, &spec.work) {
+            && job.spec.common().inputs == spec.inputs
+            && match (&job.spec.to_work(), &spec.work) {
                 (Work::Train { recipe: a }, Work::Train { recipe: b }) => {
                     normalized(a.file()) == normalized(b.file())
                 }

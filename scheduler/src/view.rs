@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use fleetune_shared::view::{
     AgentHistory, AgentView, CalibrationView, FailureView, HistoryView, JobSummary, JobView,
 };
-use fleetune_shared::{
-    AgentName, Artifact, AttemptStats, ByteSize, Estimate, Lineage, Offer, Work,
-};
+use fleetune_shared::{AgentName, Artifact, AttemptStats, ByteSize, Estimate, Lineage, Offer};
 
 use crate::Liveness;
 use crate::calibration::Kind;
@@ -99,7 +97,7 @@ pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
     JobView {
         id: job.id,
         name: job.spec.name.clone(),
-        kind: job.spec.work.kind().to_owned(),
+        kind: job.spec.common().work.kind().to_owned(),
         user: job.spec.user.clone(),
         priority: job.priority(),
         sweep: job.spec.sweep.clone(),
@@ -124,12 +122,9 @@ pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
         oom_retry: job.oom_retry.view(),
         expected_start_ms: None,
         waiting: waiting(context, job),
-        recipe_json: match &job.spec.work {
-            Work::Train { recipe } => recipe.canonical_json(),
-            Work::Merge(_) | Work::Eval(_) | Work::Serve(_) => String::new(),
-        },
-        inputs: job.spec.inputs.clone(),
-        model: job.spec.model.clone(),
+        recipe_json: job.spec.to_recipe().map(|it| it.canonical_json()).unwrap_or_default(),
+        inputs: job.spec.common().inputs.clone(),
+        model: job.spec.common().model.clone(),
         checkpoint: job.stored_checkpoint().cloned(),
         stop: job.stop_view(),
         resumed_from: job.resumed_from,
@@ -152,11 +147,11 @@ pub(crate) fn listed(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
 /// Returns a job summary without the reason it waits.
 pub(crate) fn summary(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
     let agent = placed_on(job).cloned();
-    let recipe = job.spec.recipe();
+    let recipe = job.spec.common().recipe();
     let mut summary = JobSummary {
         id: job.id,
         name: job.spec.name.clone(),
-        kind: job.spec.work.kind().to_owned(),
+        kind: job.spec.common().work.kind().to_owned(),
         user: job.spec.user.clone(),
         priority: job.priority(),
         sweep: job.spec.sweep.clone(),

@@ -484,7 +484,7 @@ fn logs_and_snapshots_of_before_are_read() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     let job = fleet.submit(needs(6.0));
     fleet.settle();
-    let mut value = serde_json::to_value(&fleet.state).unwrap();
+    let mut value = scenario::with_whole_jobs(&fleet.state);
     let top = value.as_object_mut().unwrap();
     top.remove("clock_ms");
     top.remove("usages");

@@ -9,7 +9,7 @@ use fleetune_scheduler::state::compat::{listed_sweep, replay, upgraded};
 use fleetune_scheduler::state::{Command, Entry, Phase, Reply, Report, State, Submitted};
 use fleetune_shared::compat::Release;
 use fleetune_shared::{Attempt, JobId, JobSpec, PeakSource, RequestId, SweepPhase};
-use scenario::{Fleet, name, needs};
+use scenario::{Fleet, name, needs, with_whole_jobs};
 use serde_json::{Value, json};
 
 /// Simulated run of a release: its entries, and its states with the number of entries before them.
@@ -36,7 +36,7 @@ fn stored(commit: &str) -> StoredLog {
 /// Returns a state without the stored replies to retries, and without the fields that the release
 /// did not have. Release 7ebb097 worded its own messages differently.
 fn comparable(release: Release, state: &State) -> Value {
-    let mut state = json!(state);
+    let mut state = with_whole_jobs(state);
     for key in ["requests", "next_answer", "fenced"] {
         state[key].take();
     }
@@ -80,7 +80,7 @@ fn assert_replays(release: Release, commit: &str) -> State {
     }
     assert!(expected.jobs().any(|job| job.machine_failures == 5 && job.phase == Phase::Failed));
     assert!(!expected.corrections().is_empty());
-    assert_numbers_kept(&serde_json::from_slice(end).unwrap(), &json!(expected));
+    assert_numbers_kept(&serde_json::from_slice(end).unwrap(), &with_whole_jobs(&expected));
     expected
 }
 

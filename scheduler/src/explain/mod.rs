@@ -135,7 +135,7 @@ impl<'a> ExplainContext<'a> {
         let (gpus, ahead) = (self.verdicts_of(job), self.ahead(job));
         let summary = self.summary(job, &gpus, ahead);
         let hint = match job.phase {
-            Phase::Queued => admission::hint(self.state, &job.spec, &gpus)
+            Phase::Queued => admission::hint(self.state, &job.spec.to_spec(), &gpus)
                 .or_else(|| self.gpu_limit_hint(job))
                 .or_else(|| self.start_sooner_hint(&gpus)),
             _ => None,
@@ -246,7 +246,7 @@ impl<'a> ExplainContext<'a> {
             let why = gpu.reason.as_deref().unwrap_or_default();
             return format!("`{}` is large enough but {why}", gpu.agent);
         }
-        admission::refusal(&job.spec, gpus)
+        admission::refusal(&job.spec.to_spec(), gpus)
     }
 
     /// Explains why a job waits although it fits a GPU: another job is ahead of it.

@@ -235,7 +235,7 @@ impl<'a> Forecast<'a> {
             ends_ms: ms.map(|ms| self.now_ms.saturating_add(ms)),
             running: true,
             preempted_by: None,
-            anti_affinity: anti_affinity(&job.spec).map(str::to_owned),
+            anti_affinity: anti_affinity(job.spec.common()).map(str::to_owned),
         };
         self.fleet.add_job(placement, reservation);
     }

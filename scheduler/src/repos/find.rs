@@ -84,7 +84,7 @@ fn current_job<'a>(
         )));
     }
     let why = match job.files_removed_ms {
-        _ if !makes_model(job) => format!("its kind is {}", job.spec.work.kind()),
+        _ if !makes_model(job) => format!("its kind is {}", job.spec.common().work.kind()),
         Some(_) => "its files were removed".into(),
         None => return Ok(job),
     };
@@ -171,7 +171,7 @@ fn no_commit(
 }
 
 fn base(job: &Job) -> Result<Commit, RepoError> {
-    let model = job.spec.inputs.iter().filter(|input| input.role == InputRole::Model);
+    let model = job.spec.common().inputs.iter().filter(|input| input.role == InputRole::Model);
     let files: Vec<_> = model.map(|input| input.file.clone()).collect();
     if files.is_empty() {
         return Err(RepoError::NoRepo(format!("job {} has no files of a base", job.id)));

@@ -26,7 +26,7 @@ pub fn server_for<'a>(state: &'a State, target: &Target) -> Option<&'a Job> {
     let has_room = |server: &ServeSpec| server.adapter_bytes >= target.adapter_bytes();
     let suits =
         |spec: &JobSpec| spec.server().is_some_and(has_room) && target.base.is_served_by(spec);
-    let live = state.servers().filter(|job| !job.is_final() && suits(&job.spec));
+    let live = state.servers().filter(|job| !job.is_final() && suits(job.spec.common()));
     live.min_by_key(|job| !job.is_running())
 }
 
@@ -50,12 +50,12 @@ pub fn new_server(
 
 /// Returns whether a waiting server would start sooner with the sizes that a new one would get.
 pub(super) fn is_oversized(state: &State, liveness: &Liveness, job: &Job, now_ms: u64) -> bool {
-    let Some((base, server)) = Base::of_server(&job.spec).zip(job.spec.server()) else {
+    let Some((base, server)) = Base::of_server(job.spec.common()).zip(job.spec.server()) else {
         return false;
     };
     let new = sized(state, liveness, &base, server.adapter_bytes_min, now_ms);
     let chances = |spec| (fits_now(state, liveness, spec, now_ms), state.fits_any_gpu(spec));
-    chances(&new) > chances(&job.spec)
+    chances(&new) > chances(job.spec.common())
 }
 
 fn sized(

@@ -82,11 +82,11 @@ impl Base {
 
     /// Returns the model that a job started from.
     fn of_job(state: &State, job: &Job) -> Self {
-        let trained = match &job.spec.work {
+        let trained = match &job.spec.common().work {
             Work::Merge(MergeSpec { adapter_of }) => *adapter_of,
             _ => Some(job.id),
         };
-        Self::new(state, &job.spec.inputs, job.spec.model.clone(), trained)
+        Self::new(state, &job.spec.common().inputs, job.spec.common().model.clone(), trained)
     }
 }
 
@@ -159,18 +159,20 @@ pub fn is_adapter_served_by(state: &State, agent: &AgentName, blob: BlobHash) ->
         let choices = [None, Some(Weights::Best), Some(Weights::Latest)];
         job.files().any(|file| file.blob == blob)
             && choices.into_iter().filter_map(|choice| weights(state, job, choice)).any(is_part)
-            && servers.iter().any(|server| Base::of_job(state, job).is_served_by(&server.spec))
+            && servers
+                .iter()
+                .any(|server| Base::of_job(state, job).is_served_by(server.spec.common()))
     };
     !servers.is_empty() && state.jobs().rev().any(is_served)
 }
 
 pub(crate) fn makes_model(job: &Job) -> bool {
-    matches!(job.spec.work, Work::Train { .. } | Work::Merge(_))
+    matches!(job.spec.common().work, Work::Train { .. } | Work::Merge(_))
 }
 
 fn require_model(job: &Job) -> Result<(), NameError> {
     let why = match job.files_removed_ms {
-        _ if !makes_model(job) => format!("its kind is {}", job.spec.work.kind()),
+        _ if !makes_model(job) => format!("its kind is {}", job.spec.common().work.kind()),
         Some(_) => "its files were removed".into(),
         None => return Ok(()),
     };
@@ -205,7 +207,8 @@ fn weights_of(state: &State, job: &Job, choice: Option<Weights>) -> Result<Targe
     if artifact.kind == ArtifactKind::Adapter {
         return Ok(Target { job: job.id, base: Base::of_job(state, job), adapter: Some(artifact) });
     }
-    let base = Base::new(state, &artifact.as_inputs(&[]), job.spec.model.clone(), Some(job.id));
+    let base =
+        Base::new(state, &artifact.as_inputs(&[]), job.spec.common().model.clone(), Some(job.id));
     // The weights of a result are dense, also if those of its base were not.
     let base = Base { model: ModelSpec { stored: None, ..base.model }, ..base };
     Ok(Target { job: job.id, base, adapter: None })

@@ -95,7 +95,7 @@ impl Reservation {
             ends_ms: job.leaves_ms(),
             running: job.is_running(),
             preempted_by: lease.preempted_by,
-            anti_affinity: anti_affinity(&job.spec).map(str::to_owned),
+            anti_affinity: anti_affinity(job.spec.common()).map(str::to_owned),
         }
     }
 }

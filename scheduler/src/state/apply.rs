@@ -8,14 +8,9 @@ use super::record::Measured;
 use super::sweep::TrialUpdate;
 use super::usage::reservation_usage;
 use super::{
-    Applied, CachedReply, Command, Effect, Entry, Job, Phase, Refusal, Reply, State, StopReason,
-    StopRequest, Submitted, TrialOf,
+    Applied, Command, Effect, Entry, Job, Phase, Refusal, Reply, State, StopReason, StopRequest,
+    Submitted, TrialOf,
 };
-
-/// Maximum number of stored replies to submissions.
-const REQUESTS_MAX: usize = 1_000;
-/// Maximum number of jobs in these replies. One reply can have a thousand.
-const ANSWERED_JOBS_MAX: usize = 10_000;
 
 impl State {
     /// Decides and applies a command in one step, as a fleet without a log would. A refused command
@@ -129,8 +124,8 @@ impl State {
         refusals: Vec<(usize, Explanation)>,
         now_ms: u64,
     ) -> (Reply, Vec<Effect>) {
-        if let Some(answered) = self.requests.get(&request) {
-            return (Reply::Submitted(answered.outcomes.clone()), Vec::new());
+        if let Some(outcomes) = self.requests.get(&request) {
+            return (Reply::Submitted(outcomes.to_vec()), Vec::new());
         }
         let mut effects = vec![Effect::Replan];
         let mut refusals = refusals.into_iter().peekable();
@@ -161,7 +156,7 @@ impl State {
         let id = JobId(self.next_job);
         let mut job = Job { trial, ..Job::accepted(id, spec, now_ms) };
         job.caps = self.limits.caps(&job);
-        self.index.add(&job);
+        self.index.add(&mut job);
         self.jobs.insert(id, job.into());
         id
     }
@@ -172,18 +167,8 @@ impl State {
         if !outcomes.iter().any(|outcome| matches!(outcome, Submitted::Accepted(_))) {
             return;
         }
-        let answered = self.requests.values().map(|answered| answered.outcomes.len());
-        let mut jobs = outcomes.len() + answered.sum::<usize>();
-        while self.requests.len() >= REQUESTS_MAX || jobs > ANSWERED_JOBS_MAX {
-            let oldest = self.requests.iter().min_by_key(|(_, a)| a.order).map(|(r, _)| r.clone());
-            let Some(oldest) = oldest.and_then(|oldest| self.requests.remove(&oldest)) else {
-                break;
-            };
-            jobs -= oldest.outcomes.len();
-        }
         self.next_answer += 1;
-        let answered = CachedReply { order: self.next_answer, outcomes };
-        self.requests.insert(request, answered.into());
+        self.requests.push(request, self.next_answer, outcomes);
     }
 
     fn share_job(&mut self, id: JobId, user: UserName, shared: bool) -> Outcome {
@@ -223,7 +208,7 @@ impl State {
     fn recover(&mut self, jobs: Vec<Job>, last_job: JobId) -> Outcome {
         self.next_job = self.next_job.max(last_job.0);
         let mut effects = Vec::new();
-        for job in jobs.into_iter().filter(Job::is_final) {
+        for mut job in jobs.into_iter().filter(Job::is_final) {
             let id = job.id;
             match self.job(id).map(Job::is_final) {
                 Some(true) => continue,
@@ -232,7 +217,7 @@ impl State {
                 None => {
                     self.next_job = self.next_job.max(id.0);
                     self.ledger.add(&job, None);
-                    self.index.add(&job);
+                    self.index.add(&mut job);
                     self.jobs.insert(id, job.into());
                 }
             }

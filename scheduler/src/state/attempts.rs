@@ -54,7 +54,7 @@ impl State {
             return Err(refuse("its user is at the limit of GPUs".into()));
         }
         if let Some(label) =
-            anti_affinity(&job.spec).filter(|label| agent.allocations.has_label(label))
+            anti_affinity(job.spec.common()).filter(|label| agent.allocations.has_label(label))
         {
             return Err(refuse(format!("it runs another job of `{label}`")));
         }
@@ -154,7 +154,7 @@ impl State {
             Report::Finished { summary, .. } => {
                 if let Some(here) = here {
                     here.health = Health::default();
-                    here.record_speed(&job.spec, summary);
+                    here.record_speed(job.spec.common(), summary);
                 }
                 effects.extend([Effect::BlobsReleased(id), Effect::Replan]);
             }

@@ -40,7 +40,7 @@ impl State {
     /// Returns an evaluation with the quantisation of the training that led to the result, and the
     /// configuration of the evaluated model.
     pub(crate) fn as_trained(&self, eval: EvalSpec, model: ModelSpec) -> (EvalSpec, ModelSpec) {
-        let work_of = |id: Option<JobId>| Some(&self.job(id?)?.spec.work);
+        let work_of = |id: Option<JobId>| Some(&self.job(id?)?.spec.common().work);
         let (trained, is_merged) = match work_of(eval.result_of) {
             Some(Work::Merge(MergeSpec { adapter_of })) => (work_of(*adapter_of), true),
             work => (work, false),

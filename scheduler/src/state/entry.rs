@@ -193,7 +193,7 @@ impl State {
             estimated: job.sized_at(lease),
             peak: peak.map(|peak| peak.bytes),
         };
-        let largest = self.largest_gpu(&job.spec);
-        Some(oom_retry::next_with(estimator, &job.spec, &job.oom_retry, tried, largest))
+        let largest = self.largest_gpu(job.spec.common());
+        Some(oom_retry::next_with(estimator, &job.spec.to_spec(), &job.oom_retry, tried, largest))
     }
 }

@@ -14,12 +14,15 @@ use imbl::{OrdMap, OrdSet};
 use super::limits::LimitIndex;
 use super::list_index::{ListIndex, remove_from_set};
 use super::models::ModelIndex;
+use super::stored_spec::Commons;
 use super::usage::CurrentUsage;
 use super::{Agent, Avoid, CloneOnWrite, Job};
 use crate::calibration::EstimateKey;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Index {
+    /// Parts of specifications that jobs share.
+    commons: Commons,
     /// Waiting jobs with their submission time.
     pub(crate) classes: OrdMap<JobClass, OrdMap<JobId, u64>>,
     /// Current usage by user.
@@ -36,7 +39,7 @@ pub(crate) struct Index {
     pub(crate) phases: OrdMap<JobPhase, OrdSet<JobId>>,
     /// Jobs with a stored result.
     pub(crate) results: OrdSet<JobId>,
-    /// Jobs by user and base model.
+    /// Jobs by base model and user.
     pub(crate) models: ModelIndex,
     /// Jobs that wait for the result of their stop.
     pub(crate) stopping: OrdSet<JobId>,
@@ -100,7 +103,7 @@ impl ResourceRequest {
 
     /// Returns the resource request of a job at its retry stage.
     pub(crate) fn for_job(job: &Job) -> Self {
-        let request = Self { avoids: job.avoids.clone(), ..Self::of(&job.spec) };
+        let request = Self { avoids: job.avoids.clone(), ..Self::of(job.spec.common()) };
         let Some(adapted) = job.oom_retry.adapted() else { return request };
         let need = |device: &Device| Some((*device, adapted.vram_bytes_needed(*device)?.0));
         let needs = adapted.estimates.keys().filter_map(need).collect();
@@ -177,7 +180,10 @@ impl JobClass {
 }
 
 impl Index {
-    pub(super) fn add(&mut self, job: &Job) {
+    /// Adds a job, which then shares the common part of its specification with equal ones.
+    pub(super) fn add(&mut self, job: &mut Job) {
+        self.commons.add(&mut job.spec.common);
+        job.spec.whole.take();
         self.lists.add(job);
         self.limited.add(job);
         self.phases.entry(job.phase.kind()).or_default().insert(job.id);
@@ -211,6 +217,7 @@ impl Index {
     }
 
     pub(super) fn remove(&mut self, job: &Job) {
+        self.commons.remove(&job.spec.common);
         self.lists.remove(job);
         self.limited.remove(job);
         remove_from_set(&mut self.phases, &job.phase.kind(), &job.id);

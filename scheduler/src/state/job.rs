@@ -21,16 +21,16 @@ use fleetune_shared::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::Avoid;
+use super::{Avoid, StoredSpec};
 use crate::oom_retry::OomRetry;
 
-/// Job with its phase and its ended attempts.
+/// Job with its phase and its ended attempts. Only snapshots have another `S`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Job {
+pub struct Job<S = StoredSpec> {
     /// Unique ID, assigned in order.
     pub id: JobId,
     /// Submitted specification.
-    pub spec: JobSpec,
+    pub spec: S,
     /// Time of submission.
     pub submitted_ms: u64,
     /// Start of the first trainer.
@@ -226,7 +226,7 @@ impl Job {
             Phase::Succeeded { artifact, .. } => self.stored_checkpoint().or(Some(artifact)),
             _ => self.stored_checkpoint(),
         };
-        let inputs = self.spec.inputs.iter().map(|input| &input.file);
+        let inputs = self.spec.common().inputs.iter().map(|input| &input.file);
         let files = inputs.chain(made.into_iter().flat_map(|artifact| &artifact.files));
         let is_ended_server = self.spec.server().is_some() && self.is_final();
         files.filter(move |_| self.files_removed_ms.is_none() && !is_ended_server)
@@ -272,10 +272,10 @@ impl Job {
     /// Returns the specification for its attempts, with the changes of the retry stage.
     #[must_use]
     pub fn attempt_spec(&self) -> JobSpec {
-        let mut spec = self.spec.clone();
+        let mut spec = self.spec.to_spec();
         let Some(adapted) = self.oom_retry.adapted() else { return spec };
         spec.estimates.clone_from(&adapted.estimates);
-        if let (Work::Train { recipe }, Some(change)) = (&self.spec.work, adapted.change)
+        if let (Work::Train { recipe }, Some(change)) = (&spec.work, adapted.change)
             // Retry stages contain only changes that the recipe allows.
             && let Ok(changed) = change.of(recipe)
         {
@@ -287,7 +287,8 @@ impl Job {
     /// Returns the estimate at the current retry stage.
     #[must_use]
     pub fn estimate(&self, device: Device) -> Option<&Estimate> {
-        let estimates = self.oom_retry.adapted().map_or(&self.spec.estimates, |a| &a.estimates);
+        let estimates =
+            self.oom_retry.adapted().map_or(&self.spec.common().estimates, |a| &a.estimates);
         estimates.get(&device)
     }
 
@@ -296,7 +297,7 @@ impl Job {
     #[must_use]
     pub fn vram_bytes_useful(&self, device: Device) -> Option<ByteSize> {
         match self.oom_retry.adapted() {
-            None => fleetune_estimate::useful_bytes(&self.spec, device),
+            None => fleetune_estimate::useful_bytes(self.spec.common(), device),
             Some(adapted) => adapted.vram_bytes_needed(device),
         }
     }

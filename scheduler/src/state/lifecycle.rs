@@ -18,7 +18,7 @@ impl Job {
     pub(super) fn accepted(id: JobId, spec: JobSpec, now_ms: u64) -> Self {
         Self {
             id,
-            spec,
+            spec: spec.into(),
             submitted_ms: now_ms,
             started_ms: None,
             ended_ms: None,
@@ -188,7 +188,7 @@ impl Job {
 
     /// Returns the hash of the recipe, or of the kind of other work.
     pub(super) fn work_hash(&self) -> BlobHash {
-        let statement = match &self.spec.work {
+        let statement = match self.spec.to_work() {
             Work::Train { recipe } => recipe.canonical_json(),
             other => other.kind().to_owned(),
         };
@@ -197,12 +197,18 @@ impl Job {
 
     pub(super) fn lineage(&self, recipe: BlobHash) -> Lineage {
         let hashes = |role| {
-            let mut hashes: Vec<_> =
-                self.spec.inputs.iter().filter(|i| i.role == role).map(|i| i.file.blob).collect();
+            let mut hashes: Vec<_> = self
+                .spec
+                .common()
+                .inputs
+                .iter()
+                .filter(|i| i.role == role)
+                .map(|i| i.file.blob)
+                .collect();
             hashes.sort();
             hashes
         };
-        let parents = match &self.spec.work {
+        let parents = match &self.spec.common().work {
             Work::Merge(merge) => merge.adapter_of.into_iter().collect(),
             Work::Train { .. } | Work::Eval(_) | Work::Serve(_) => Vec::new(),
         };

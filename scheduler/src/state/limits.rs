@@ -11,12 +11,13 @@
 use std::collections::BTreeSet;
 
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{JobId, JobSpec, Limits, LimitsChange, LimitsView, UserLimits};
+use fleetune_shared::{JobId, Limits, LimitsChange, LimitsView, UserLimits};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use super::effect::{Outcome, done};
-use super::{Caps, Effect, Failure, Job, Phase, State};
+use super::list_index::remove_from_set;
+use super::{Caps, Effect, Failure, Job, Phase, State, StoredSpec};
 
 /// Limits that admins have set.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -40,7 +41,7 @@ impl FleetLimits {
         self.users.get(user).copied().unwrap_or_default()
     }
 
-    fn of_job(&self, spec: &JobSpec) -> Limits {
+    fn of_job(&self, spec: &StoredSpec) -> Limits {
         match spec.server() {
             Some(_) => Limits::default(),
             None => self.own(&spec.user).in_force(self.default),
@@ -75,13 +76,8 @@ impl LimitIndex {
     }
 
     pub(super) fn remove(&mut self, job: &Job) {
-        if job.lease().is_some()
-            && let Some(jobs) = self.on_gpus.get_mut(&job.spec.user)
-        {
-            jobs.remove(&job.id);
-            if jobs.is_empty() {
-                self.on_gpus.remove(&job.spec.user);
-            }
+        if job.lease().is_some() {
+            remove_from_set(&mut self.on_gpus, &job.spec.user, &job.id);
         }
         if let Some(ms) = job.caps.deadline_ms {
             self.deadlines.remove(&(ms, job.id));
@@ -124,7 +120,7 @@ impl State {
     }
 
     /// Returns the limits in force for a job.
-    pub(crate) fn limits_of_job(&self, spec: &JobSpec) -> Limits {
+    pub(crate) fn limits_of_job(&self, spec: &StoredSpec) -> Limits {
         self.limits.of_job(spec)
     }
 
@@ -153,7 +149,7 @@ impl State {
     }
 
     /// Returns whether a job must wait because its user has all GPUs that the limit allows.
-    pub(crate) fn is_at_gpu_limit(&self, spec: &JobSpec) -> bool {
+    pub(crate) fn is_at_gpu_limit(&self, spec: &StoredSpec) -> bool {
         self.limits.of_job(spec).gpus_max.is_some_and(|max| self.gpus_in_use(&spec.user) >= max)
     }
 

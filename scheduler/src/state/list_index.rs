@@ -28,6 +28,14 @@ impl UserJobs {
     pub(crate) fn in_phase(&self, phase: JobPhase) -> OrdSet<JobId> {
         self.phases.get(&phase).cloned().unwrap_or_default()
     }
+
+    /// Iterates over the jobs of all phases, newest first.
+    pub(super) fn newest_first(&self) -> impl Iterator<Item = JobId> {
+        let newest_before = |end: JobId| {
+            self.phases.values().filter_map(|jobs| jobs.range(..end).next_back()).max().copied()
+        };
+        std::iter::successors(newest_before(JobId(u64::MAX)), move |id| newest_before(*id))
+    }
 }
 
 impl ListIndex {
@@ -80,7 +88,7 @@ impl ListIndex {
 
 /// Returns the job whose result an evaluation measures.
 fn evaluated_by(job: &Job) -> Option<JobId> {
-    match &job.spec.work {
+    match &job.spec.common().work {
         Work::Eval(evaluation) => evaluation.result_of,
         Work::Train { .. } | Work::Merge(_) | Work::Serve(_) => None,
     }

@@ -35,17 +35,21 @@ mod pipeline;
 mod priority_limit;
 mod record;
 mod removal;
+mod replies;
 mod sizing;
+mod snapshot_jobs;
 mod stop;
 mod stop_result;
+mod stored_spec;
 mod sweep;
 mod usage;
 mod usage_report;
 
 use std::collections::BTreeMap;
+use std::io::BufWriter;
 
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{Accuracy, AgentName, AttemptStats, BlobHash, GpuFamily, JobId, RequestId};
+use fleetune_shared::{Accuracy, AgentName, AttemptStats, BlobHash, GpuFamily, JobId};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
@@ -66,6 +70,7 @@ pub use job::{
 pub use level::LEVEL;
 pub use pipeline::{Pipeline, Stage, StageStart};
 pub use stop_result::StopResult;
+pub use stored_spec::StoredSpec;
 pub use sweep::{Exclusion, Sweep, SweepTrial, TrialCopy, TrialStart, Values};
 pub(crate) use usage::FairShareUsage;
 pub use usage::Usage;
@@ -75,6 +80,7 @@ use index::{Index, JobClass};
 use ledger::Ledger;
 use limits::FleetLimits;
 use list_index::ListIndex;
+use replies::Replies;
 
 use crate::calibration::{EstimateCalibration, ThroughputStats};
 
@@ -83,11 +89,12 @@ use crate::calibration::{EstimateCalibration, ThroughputStats};
 #[serde(from = "Snapshot")]
 pub struct State {
     /// Jobs by ID. IDs are assigned in order and never reused.
+    #[serde(serialize_with = "snapshot_jobs::serialize")]
     jobs: OrdMap<JobId, CloneOnWrite<Job>>,
     /// Agents by name. Disconnected agents stay, to explain why jobs wait for their GPU.
     agents: OrdMap<AgentName, CloneOnWrite<Agent>>,
     /// Replies to submissions, repeated for retries. The oldest are removed.
-    requests: OrdMap<RequestId, CloneOnWrite<CachedReply>>,
+    requests: Replies,
     /// Highest job ID assigned so far.
     next_job: u64,
     /// Number of stored replies so far, used to find the oldest.
@@ -121,9 +128,10 @@ pub struct State {
 /// State in a snapshot. Fields missing in older snapshots get default values.
 #[derive(Deserialize)]
 struct Snapshot {
-    jobs: BTreeMap<JobId, Job>,
+    #[serde(deserialize_with = "snapshot_jobs::deserialize")]
+    jobs: Vec<CloneOnWrite<Job>>,
     agents: BTreeMap<AgentName, Agent>,
-    requests: BTreeMap<RequestId, CachedReply>,
+    requests: Replies,
     next_job: u64,
     next_answer: u64,
     #[serde(default)]
@@ -166,9 +174,9 @@ impl From<Snapshot> for State {
             limits,
             ledger,
         } = stored;
-        let ledger = ledger.unwrap_or_else(|| Ledger::of(jobs.values()));
+        let ledger = ledger.unwrap_or_else(|| Ledger::of(jobs.iter().map(|job| &**job)));
         let mut index = Index::default();
-        for job in jobs.values_mut() {
+        for job in &mut jobs {
             job.caps = limits.caps(job);
             index.add(job);
             if let Some(lease) = job.lease()
@@ -182,9 +190,9 @@ impl From<Snapshot> for State {
             index.recache(&agent.name, None, &agent.offer);
         }
         Self {
-            jobs: jobs.into_iter().collect(),
+            jobs: jobs.into_iter().map(|job| (job.id, job)).collect(),
             agents: agents.into_iter().collect(),
-            requests: requests.into_iter().collect(),
+            requests,
             next_job,
             next_answer,
             clock_ms,
@@ -206,13 +214,6 @@ impl From<Snapshot> for State {
             index,
         }
     }
-}
-
-/// Reply to a submission, with its sequence number.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct CachedReply {
-    order: u64,
-    outcomes: Vec<Submitted>,
 }
 
 impl State {
@@ -364,7 +365,9 @@ impl State {
     /// hash.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
-        // Maps with string-like keys and plain values always serialise.
-        *blake3::hash(&serde_json::to_vec(self).unwrap_or_default()).as_bytes()
+        let mut hasher = blake3::Hasher::new();
+        serde_json::to_writer(BufWriter::new(&mut hasher), self)
+            .expect("the keys of the state's maps are text or numbers");
+        *hasher.finalize().as_bytes()
     }
 }

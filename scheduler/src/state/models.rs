@@ -1,52 +1,48 @@
-//! Indexes behind the names `last` and `ORG/NAME`, which stand for a user's newest job.
+//! Lookups behind the names `last` and `ORG/NAME`, which stand for a user's newest job.
 
 use fleetune_shared::JobId;
 use imbl::{OrdMap, OrdSet};
 
+use super::list_index::{UserJobs, remove_from_set};
 use super::{Job, State};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ModelIndex {
-    /// Users with their jobs.
-    users: OrdSet<(String, JobId)>,
     /// Jobs that store the unchanged files of a model, by `model_name_or_path` and user.
     bases: OrdMap<(String, String), OrdSet<JobId>>,
 }
 
 impl ModelIndex {
     pub(super) fn add(&mut self, job: &Job) {
-        self.users.insert((job.spec.user.clone(), job.id));
         if let Some(key) = key_of(job) {
             self.bases.entry(key).or_default().insert(job.id);
         }
     }
 
     pub(super) fn remove(&mut self, job: &Job) {
-        self.users.remove(&(job.spec.user.clone(), job.id));
-        let Some(key) = key_of(job) else { return };
-        let Some(jobs) = self.bases.get_mut(&key) else { return };
-        jobs.remove(&job.id);
-        if jobs.is_empty() {
-            self.bases.remove(&key);
+        if let Some(key) = key_of(job) {
+            remove_from_set(&mut self.bases, &key, &job.id);
         }
     }
 }
 
 fn key_of(job: &Job) -> Option<(String, String)> {
-    let recipe = job.spec.recipe().filter(|_| job.files_removed_ms.is_none())?;
+    let recipe = job.spec.common().recipe().filter(|_| job.files_removed_ms.is_none())?;
     // The inputs of a job that adds tokens are a changed copy of the model.
     (!recipe.file().adds_tokens()).then(|| (recipe.model.clone(), job.spec.user.clone()))
 }
 
 impl State {
-    /// Iterates over the jobs of `user`, or of all users, newest first.
+    /// Iterates over the jobs of `user`, or of all users, newest first. Servers belong to no user.
     pub(crate) fn newest_jobs_of<'a>(
         &'a self,
         user: Option<&str>,
     ) -> Box<dyn Iterator<Item = &'a Job> + 'a> {
-        let Some(user) = user else { return Box::new(self.jobs().rev()) };
-        let range = (user.to_owned(), JobId(0))..=(user.to_owned(), JobId(u64::MAX));
-        Box::new(self.index.models.users.range(range).rev().filter_map(|(_, id)| self.job(*id)))
+        if user.is_none() {
+            return Box::new(self.jobs().rev());
+        }
+        let ids = self.lists().of_users(user).into_iter().flat_map(UserJobs::newest_first);
+        Box::new(ids.filter_map(|id| self.job(id)))
     }
 
     /// Returns the newest `count` jobs that store the unchanged files of a model, newest first:

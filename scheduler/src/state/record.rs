@@ -119,8 +119,8 @@ impl Job {
         let lease = self.lease().filter(|lease| lease.basis != ReservationBasis::default())?;
         let Peak { bytes: peak, source } = measured.peak?;
         let family = lease.basis.family;
-        let estimate_key = EstimateKey::of(&self.spec);
-        let whole = match (end, &self.spec.work, measured.measured_batch) {
+        let estimate_key = EstimateKey::of(self.spec.common());
+        let whole = match (end, &self.spec.common().work, measured.measured_batch) {
             (AttemptEnd::Finished, Work::Merge(_) | Work::Eval(_), _) => {
                 Some((estimate_key, lease.basis.vram_bytes_estimated))
             }
@@ -147,7 +147,7 @@ impl Job {
     /// is an upper bound.
     pub(super) fn sized_at(&self, lease: &Lease) -> ByteSize {
         let estimated = lease.basis.vram_bytes_estimated;
-        match &self.spec.work {
+        match &self.spec.common().work {
             Work::Train { recipe }
                 if recipe.gradient_checkpointing == CheckpointingLevel::Auto
                     && self.oom_retry == OomRetry::Original

@@ -23,7 +23,7 @@ impl Job {
     /// Returns the chosen weights of the stored checkpoint, with their report if they have one.
     #[must_use]
     pub fn checkpoint_weights(&self, choice: Weights) -> Option<Artifact> {
-        self.stored_checkpoint()?.weights_of_run(choice, self.spec.recipe()?)
+        self.stored_checkpoint()?.weights_of_run(choice, self.spec.common().recipe()?)
     }
 
     /// Returns the weights that a stop keeps: the requested ones if the checkpoint has them, else

@@ -120,7 +120,8 @@ impl TrialUpdate {
             let message = message.to_owned();
             Some(Update::Excluded(Exclusion { kind, message }))
         };
-        let metric = job.spec.recipe().map(|it| eval_metric_name(&it.evaluation.best.metric));
+        let metric =
+            job.spec.common().recipe().map(|it| eval_metric_name(&it.evaluation.best.metric));
         let is_of_tasks = metric.is_some_and(|metric| is_task_metric(&metric));
         let result = |summary: &TrainSummary, value| RungResult {
             rung: until.rung,
@@ -256,7 +257,7 @@ impl State {
         let values = copy.as_ref().map(|copy| copy.values.clone());
         self.change(id, |job| {
             if let Some(copy) = copy {
-                (job.spec, job.checkpoint) = (copy.spec, checkpoint);
+                (job.spec, job.checkpoint) = (copy.spec.into(), checkpoint);
             }
             job.trial = Some(TrialOf { number, until });
             job.phase = Phase::Queued;

@@ -315,3 +315,11 @@ pub(crate) fn phase(job: &Job) -> &'static str {
 pub(crate) fn is_queued(job: &Job) -> bool {
     job.phase == Phase::Queued
 }
+
+/// Returns a snapshot as the releases wrote it, with a map of whole jobs.
+pub(crate) fn with_whole_jobs(state: &State) -> serde_json::Value {
+    let mut snapshot = serde_json::json!(state);
+    let jobs = state.jobs().map(|job| (job.id.to_string(), serde_json::json!(job)));
+    snapshot["jobs"] = jobs.collect();
+    snapshot
+}

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use fleetune_shared::compat::Release;
-use fleetune_shared::{BlobHash, RequestId, Work};
+use fleetune_shared::{BlobHash, RequestId};
 use serde_json::{Map, Value};
 
 use super::ReplayError;
@@ -29,10 +29,7 @@ pub(super) fn replay<'a>(
     entries: impl IntoIterator<Item = &'a [u8]>,
 ) -> Result<State, ReplayError> {
     let mut state: State = read(snapshot).map_err(ReplayError::in_snapshot)?;
-    let mut answered: Vec<_> = state.requests.iter().collect();
-    answered.sort_by_key(|(_, reply)| reply.order);
-    let mut answered: VecDeque<RequestId> =
-        answered.into_iter().map(|(id, _)| id.clone()).collect();
+    let mut answered: VecDeque<RequestId> = state.requests.requests().cloned().collect();
     for (position, entry) in entries.into_iter().enumerate() {
         let command: Command = read(entry).map_err(ReplayError::in_entry(position))?;
         // A jump of the clock shifted no times.
@@ -56,7 +53,7 @@ pub(super) fn replay<'a>(
 fn decide(state: &State, command: Command) -> Entry {
     let mut entry = super::decide(Release::First, state, command);
     if let Command::Report { job, .. } = &entry.command
-        && let Some(Work::Train { recipe }) = state.job(*job).map(|job| &job.spec.work)
+        && let Some(recipe) = state.job(*job).and_then(|job| job.spec.to_recipe())
         && let Some(hash) = entry.consequences.as_mut().and_then(|it| it.work_hash.as_mut())
     {
         // Only a name, in which quotes are escaped, and a priority come before this key.

@@ -6,6 +6,7 @@
 
 mod checkpoints;
 mod first;
+mod job_spec;
 mod sweeps;
 
 use fleetune_estimate::compat::released_estimate;

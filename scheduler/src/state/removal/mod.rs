@@ -111,8 +111,11 @@ impl State {
         for sweep in sweeps {
             self.remove_sweep(&sweep);
         }
+        if lineages.is_empty() {
+            return done(effects);
+        }
         // Keeps the lineage of models that were merged from removed jobs.
-        let merged = |job: &Job| match &job.spec.work {
+        let merged = |job: &Job| match &job.spec.common().work {
             Work::Merge(MergeSpec { adapter_of: Some(parent) }) => {
                 Some((job.id, lineages.get(parent)?.clone()))
             }

@@ -1,0 +1,49 @@
+//! Common parts of specifications, and the table that stores each once.
+
+use std::sync::Arc;
+
+use fleetune_shared::JobSpec;
+use imbl::OrdMap;
+
+/// Part of a specification that similar jobs share.
+#[derive(Debug)]
+pub(crate) struct Common {
+    /// BLAKE3 hash of the JSON of `spec`.
+    pub(crate) hash: [u8; 32],
+    pub(crate) spec: JobSpec,
+}
+
+impl Common {
+    pub(crate) fn new(spec: JobSpec) -> Arc<Self> {
+        let json = serde_json::to_vec(&spec).expect("the keys of a specification's maps are text");
+        Arc::new(Self { hash: *blake3::hash(&json).as_bytes(), spec })
+    }
+}
+
+impl PartialEq for Common {
+    fn eq(&self, other: &Self) -> bool {
+        self.hash == other.hash
+    }
+}
+
+/// Common parts by hash, each with the number of its jobs.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Commons(OrdMap<[u8; 32], (Arc<Common>, usize)>);
+
+impl Commons {
+    /// Counts a job of this part, and replaces the part with the stored one that equals it.
+    pub(crate) fn add(&mut self, common: &mut Arc<Common>) {
+        let (stored, jobs) = self.0.entry(common.hash).or_insert_with(|| (Arc::clone(common), 0));
+        *common = Arc::clone(stored);
+        *jobs += 1;
+    }
+
+    /// Counts one job less, and removes the part with its last job.
+    pub(crate) fn remove(&mut self, common: &Common) {
+        let Some((_, jobs)) = self.0.get_mut(&common.hash) else { return };
+        *jobs -= 1;
+        if *jobs == 0 {
+            self.0.remove(&common.hash);
+        }
+    }
+}
