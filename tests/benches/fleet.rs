@@ -4,13 +4,17 @@
 //! cargo bench --workspace --bench fleet -- [--agents 200] [--jobs 10000] [--submitters 32]
 //!                                          [--sweep 50] [--idle 20] [--agents-in DIR] [--json]
 //! cargo bench --workspace --bench fleet -- --stored 50000
+//! cargo bench --workspace --bench fleet -- --waiting 52000 [--program FILE]
 //! ```
 //!
 //! With `--stored`, it times `fleetune jobs` and `fleetune compare` instead, and prints JSON.
+//! With `--waiting`, it measures the memory of a coordinator with that many waiting jobs.
 #![expect(clippy::print_stdout, reason = "a bench prints what it measured")]
 
 #[path = "fleet/lists.rs"]
 mod lists;
+#[path = "fleet/queue.rs"]
+mod queue;
 
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
@@ -20,7 +24,7 @@ use fleetune_tests::rate::{Setup, measure};
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let (setup, json, stored) = match read() {
+    let (setup, json, stored, waiting) = match read() {
         Ok(read) => read,
         Err(message) => {
             eprintln!("error: {message}");
@@ -29,6 +33,10 @@ async fn main() -> ExitCode {
     };
     if let Some(jobs) = stored {
         println!("{:#}", lists::measure(jobs));
+        return ExitCode::SUCCESS;
+    }
+    if let Some(jobs) = waiting {
+        queue::measure(&setup.program, jobs).await;
         return ExitCode::SUCCESS;
     }
     let rate = measure(&setup).await;
@@ -40,7 +48,7 @@ async fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn read() -> Result<(Setup, bool, Option<usize>), String> {
+fn read() -> Result<(Setup, bool, Option<usize>, Option<usize>), String> {
     let mut setup = Setup {
         program: env!("CARGO_BIN_EXE_fleetune-under-test").into(),
         trainer: trainer(),
@@ -51,11 +59,15 @@ fn read() -> Result<(Setup, bool, Option<usize>), String> {
         agents_in: None,
         idle: Duration::from_secs(20),
     };
-    let (mut json, mut stored) = (false, None);
+    let (mut json, mut stored, mut waiting) = (false, None, None);
     let mut args = std::env::args().skip(1);
     while let Some(flag) = args.next() {
         if flag == "--agents-in" {
             setup.agents_in = args.next().map(Into::into);
+            continue;
+        }
+        if flag == "--program" {
+            setup.program = args.next().ok_or("--program lacks its file")?.into();
             continue;
         }
         let mut number = || {
@@ -70,13 +82,14 @@ fn read() -> Result<(Setup, bool, Option<usize>), String> {
             "--sweep" => setup.sweep = number()?,
             "--idle" => setup.idle = Duration::from_secs(number()? as u64),
             "--stored" => stored = Some(number()?.max(lists::FEW)),
+            "--waiting" => waiting = Some(number()?),
             "--json" => json = true,
             // cargo passes this flag to every benchmark.
             "--bench" => {}
             _ => return Err(format!("unknown `{flag}`; see the top of tests/benches/fleet.rs")),
         }
     }
-    Ok((setup, json, stored))
+    Ok((setup, json, stored, waiting))
 }
 
 /// Returns the stub trainer with the lowest start-up cost, or the usual one if that cannot be
