@@ -4,6 +4,7 @@
 //!   agent.lock          locked while an agent runs
 //!   agent.key           proves ownership of the agent's name after a restart
 //!   fleet.json          certificate for a fleet with TLS (`crate::membership`)
+//!   coordinators.json   learned addresses of a fleet with several coordinators
 //!   roster.json         names of the agents, for commands of their owner (`crate::roster`)
 //!   gpus/1/             folder of the agent for GPU 1 of a workstation (`crate::workstation`)
 //!   blobs/              inputs, by hash (`crate::cache`)

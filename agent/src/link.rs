@@ -1,4 +1,4 @@
-//! Connection to the coordinator, with automatic reconnects.
+//! Connection to the leader, with automatic reconnects. The client chooses the member.
 //!
 //! This module does not depend on attempts. `crate::session` sends and receives all messages.
 
@@ -79,7 +79,7 @@ async fn run_connection(
         return Ok(());
     }
     let mut agents =
-        AgentsClient::new(client.channel()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        AgentsClient::new(client.transport()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let call = agents.session(ReceiverStream::new(outbound));
     let mut inbound = answered(events, call).await?.into_inner();
     let mut next = answered(events, inbound.message()).await?;

@@ -11,7 +11,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use fleetune_proto::client::{AgentCertificate, Client, ClientError, ErrorCode};
+use fleetune_proto::client::{
+    AddressBook, AgentCertificate, Client, ClientError, ErrorCode, split_addresses,
+};
 use fleetune_proto::tls::{Credentials, Fingerprint, Proof, Token, hash_secret};
 use fleetune_shared::AgentName;
 use serde::{Deserialize, Serialize};
@@ -32,7 +34,7 @@ const RENEWAL_WITHIN: Duration = Duration::from_secs(3);
 /// Certificate of the agent as stored in `fleet.json`.
 #[derive(Clone, Serialize, Deserialize)]
 struct StoredCertificate {
-    /// Address of the coordinator that issued it, as the user wrote it.
+    /// Addresses of the coordinators that issued it, as the user wrote them.
     #[serde(default)]
     address: String,
     authority: Fingerprint,
@@ -64,10 +66,28 @@ impl StoredCertificate {
         }
     }
 
+    /// Returns whether it was issued at one of the addresses in `list`.
+    fn is_from(&self, list: &str) -> bool {
+        split_addresses(list).any(|address| split_addresses(&self.address).any(|it| it == address))
+    }
+
     fn credentials(&self) -> Credentials {
         let proof = Proof::Certificate { chain: self.chain.clone(), key: self.key.clone() };
         Credentials { authority: self.authority, proof }
     }
+}
+
+/// Returns a client for the coordinators in `list`, and those that the agent in `folder` has learned.
+pub(crate) fn connect(
+    list: &str,
+    credentials: Option<Credentials>,
+    folder: &Path,
+) -> Result<Client, ClientError> {
+    let client = match credentials {
+        Some(credentials) => Client::connect_with(list, credentials)?,
+        None => Client::connect(list)?,
+    };
+    Ok(client.remembering(AddressBook::in_folder(folder)))
 }
 
 /// Returns whether an agent in one of `folders` has a certificate from `address`. A loopback address
@@ -75,7 +95,7 @@ impl StoredCertificate {
 pub(crate) fn has_joined(folders: &[PathBuf], address: &str) -> Result<bool, AgentError> {
     let stored = folders.iter().map(|folder| StoredCertificate::read(&folder.join(FILE)));
     let stored = stored.collect::<Result<Vec<_>, _>>()?;
-    Ok(stored.iter().flatten().any(|stored| stored.address == address))
+    Ok(stored.iter().flatten().any(|stored| stored.is_from(address)))
 }
 
 /// Returns the certificate in an agent's folder, if the coordinator at `address` needs one.
@@ -84,7 +104,7 @@ pub(crate) fn stored_credentials(
     address: &str,
 ) -> Result<Option<Credentials>, AgentError> {
     let is_needed =
-        |stored: &StoredCertificate| stored.address == address || fleetune_proto::uses_tls(address);
+        |stored: &StoredCertificate| stored.is_from(address) || fleetune_proto::uses_tls(address);
     Ok(StoredCertificate::read(&folder.join(FILE))?
         .filter(is_needed)
         .map(|stored| stored.credentials()))
@@ -92,7 +112,7 @@ pub(crate) fn stored_credentials(
 
 /// Membership of this agent.
 pub(crate) struct Membership {
-    path: PathBuf,
+    folder: PathBuf,
     address: String,
     agent: AgentName,
     agent_key: String,
@@ -124,7 +144,7 @@ impl Membership {
         };
         let stored = match (stored, &settings.token) {
             (Some(stored), _) if is_used(&stored) => stored,
-            (stored, Some(token)) => match join(settings, agent_key, token).await {
+            (stored, Some(token)) => match join(settings, folder, agent_key, token).await {
                 Ok(stored) => {
                     info!("agent {} joined the fleet at {}", settings.name, settings.join);
                     save(&path, &stored).map_err(AgentError::io(&path))?;
@@ -142,7 +162,7 @@ impl Membership {
             (_, None) => return Err(AgentError::NoToken(settings.join.clone())),
         };
         let mut membership = Self {
-            path,
+            folder: folder.to_owned(),
             address: settings.join.clone(),
             agent: settings.name.clone(),
             agent_key: agent_key.to_owned(),
@@ -162,7 +182,7 @@ impl Membership {
 
     async fn renew(&mut self) -> Result<(), ClientError> {
         let anonymous = Credentials { authority: self.stored.authority, proof: Proof::None };
-        let client = Client::connect_with(&self.address, anonymous)?;
+        let client = connect(&self.address, Some(anonymous), &self.folder)?;
         let (agent, key, token_hash) = (&self.agent, &self.agent_key, self.stored.token_hash);
         let certificate = client.enroll_with_token_hash(agent, key, None, token_hash).await?;
         self.stored = StoredCertificate::new(
@@ -172,8 +192,9 @@ impl Membership {
             self.stored.token_hash,
         );
         self.credentials.send_replace(self.stored.credentials());
-        if let Err(error) = save(&self.path, &self.stored) {
-            warn!("{}: {error}", self.path.display());
+        let path = self.folder.join(FILE);
+        if let Err(error) = save(&path, &self.stored) {
+            warn!("{}: {error}", path.display());
         }
         Ok(())
     }
@@ -218,11 +239,12 @@ impl Membership {
 /// Joins the fleet with a token. Waits for a coordinator that cannot be reached.
 async fn join(
     settings: &Settings,
+    folder: &Path,
     agent_key: &str,
     token: &Token,
 ) -> Result<StoredCertificate, AgentError> {
     let anonymous = Credentials { authority: token.authority, proof: Proof::None };
-    let client = Client::connect_with(&settings.join, anonymous)?;
+    let client = connect(&settings.join, Some(anonymous), folder)?;
     let (secret, token_hash) = (Some(token.secret.as_str()), hash_secret(&token.secret));
     let mut logged = String::new();
     loop {
@@ -243,7 +265,7 @@ async fn join(
                 sleep(PAUSE).await;
             }
             Err(error) => {
-                let (address, why) = (client.address().to_owned(), error.message);
+                let (address, why) = (client.current_address(), error.message);
                 return Err(AgentError::Refused { address, why });
             }
         }

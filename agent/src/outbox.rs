@@ -2,9 +2,9 @@
 //!
 //! A report is kept until it is acknowledged or its attempt is fenced. It is sent again over every
 //! new connection, with the same sequence number. Metrics and log lines are not acknowledged. While
-//! there is no connection, only the newest of them are kept. Metrics sent just before the
-//! connection broke are sent again, so that a restart of the coordinator leaves no gap in a curve.
-//! Duplicates are harmless, because metrics contain their step number.
+//! there is no connection, only the newest of them are kept. Those sent just before the
+//! connection broke are sent again, so that a restart or an election leaves no gap. Metrics contain
+//! their step number, and the coordinator skips the lines that it has.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -18,8 +18,9 @@ use crate::runner::Answer;
 /// Maximum number of queued metrics and log lines.
 const TELEMETRY_MAX: usize = 20_000;
 
-/// Maximum age of sent metrics that may be lost when the connection breaks.
-const RESEND_AGE_MAX: Duration = Duration::from_secs(3);
+/// Maximum age of sent metrics and lines that may be lost when the connection breaks. It includes
+/// the time to notice a frozen leader.
+const RESEND_AGE_MAX: Duration = Duration::from_secs(12);
 
 #[derive(Debug)]
 struct PendingReport {
@@ -41,7 +42,7 @@ pub(crate) struct Outbox {
     reports: BTreeMap<u64, PendingReport>,
     queue: VecDeque<Item>,
     telemetry_count: usize,
-    /// Metrics and sample answers sent within the last [`RESEND_AGE_MAX`].
+    /// Metrics, lines and sample answers sent within the last [`RESEND_AGE_MAX`].
     recent: VecDeque<(Instant, AttemptId, Box<Message>)>,
     sequence: u64,
 }
@@ -71,7 +72,7 @@ impl Outbox {
     }
 
     pub(crate) fn push_telemetry(&mut self, id: AttemptId, message: Message) {
-        if self.telemetry_count == TELEMETRY_MAX
+        if self.telemetry_count >= TELEMETRY_MAX
             && let Some(oldest) = self.queue.iter().position(|i| matches!(i, Item::Telemetry(..)))
         {
             self.queue.remove(oldest);
@@ -105,9 +106,11 @@ impl Outbox {
                 Item::Telemetry(id, message) => {
                     self.telemetry_count -= 1;
                     self.keep_recent(now);
-                    if matches!(*message, Message::Metrics(_) | Message::Samples(_)) {
-                        self.recent.push_back((now, id, message.clone()));
-                    }
+                    let again = match (*message).clone() {
+                        Message::Log(line) => Message::ResentLog(line),
+                        other => other,
+                    };
+                    self.recent.push_back((now, id, Box::new(again)));
                     return Some(*message);
                 }
                 Item::Report(sequence) => {
@@ -126,13 +129,16 @@ impl Outbox {
 
     fn keep_recent(&mut self, now: Instant) {
         let old = |sent: &Instant| now.duration_since(*sent) > RESEND_AGE_MAX;
-        while self.recent.front().is_some_and(|(sent, ..)| old(sent)) {
+        while self.recent.len() > TELEMETRY_MAX || self.recent.front().is_some_and(|it| old(&it.0))
+        {
             self.recent.pop_front();
         }
     }
 
-    /// Queues recently sent metrics again after the connection broke.
+    /// Queues recently sent metrics and lines again after the connection broke. They go before the
+    /// reports, because readers of a log stop at the end of its job.
     pub(crate) fn on_disconnected(&mut self, now: Instant) {
+        self.resend();
         self.keep_recent(now);
         for (_, id, message) in self.recent.drain(..).rev() {
             self.queue.push_front(Item::Telemetry(id, message));
@@ -206,6 +212,7 @@ mod tests {
             messages.push(match message {
                 Message::Report(report) => format!("{}:{}", report.sequence, report.job),
                 Message::Log(log) => log.text,
+                Message::ResentLog(log) => format!("{} again", log.text),
                 Message::Metrics(metrics) => format!("step {}", metrics.metrics.unwrap().step),
                 Message::Samples(sent) => format!("samples {}", sent.samples.unwrap().step),
                 other => panic!("{other:?}"),
@@ -250,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn recent_metrics_are_resent_after_a_disconnect() {
+    fn recent_metrics_and_lines_are_resent_after_a_disconnect() {
         let step = |step| {
             let metrics = Some(v1::StepMetrics { step, ..v1::StepMetrics::default() });
             Message::Metrics(v1::Metrics { metrics, ..v1::Metrics::default() })
@@ -260,12 +267,13 @@ mod tests {
         outbox.push_telemetry(id(1), step(1));
         drain_at(&mut outbox, start);
         outbox.push_telemetry(id(1), step(2));
-        outbox.push_telemetry(id(1), line("told once"));
+        outbox.push_telemetry(id(1), line("loading"));
+        outbox.report(id(1), started(0), oneshot::channel().0);
         drain_at(&mut outbox, start + RESEND_AGE_MAX);
         outbox.push_telemetry(id(1), step(3));
         outbox.on_disconnected(start + RESEND_AGE_MAX + Duration::from_secs(1));
         outbox.resend();
-        assert_eq!(drain(&mut outbox), ["step 2", "step 3"]);
+        assert_eq!(drain(&mut outbox), ["step 2", "loading again", "1:1", "step 3"]);
     }
 
     #[test]

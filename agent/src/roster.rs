@@ -7,7 +7,7 @@ use fleetune_proto::client::Client;
 use fleetune_shared::AgentName;
 use serde::{Deserialize, Serialize};
 
-use crate::membership::stored_credentials;
+use crate::membership::{connect, stored_credentials};
 use crate::{AgentError, Settings};
 
 const FILE: &str = "roster.json";
@@ -17,7 +17,7 @@ const FILE: &str = "roster.json";
 pub struct Roster {
     /// Name of the single agent, or of the workstation.
     name: AgentName,
-    /// Address of the coordinator.
+    /// Address of the coordinator, or several with commas.
     pub address: String,
     /// Names and data folders.
     agents: Vec<(AgentName, PathBuf)>,
@@ -71,11 +71,8 @@ impl Roster {
     pub fn clients(&self, name: &AgentName) -> Result<Vec<(AgentName, Client)>, AgentError> {
         let named = self.agents.iter().filter(|(agent, _)| agent == name || self.name == *name);
         let client = |(agent, folder): &(AgentName, PathBuf)| {
-            let client = match stored_credentials(folder, &self.address)? {
-                Some(credentials) => Client::connect_with(&self.address, credentials)?,
-                None => Client::connect(&self.address)?,
-            };
-            Ok((agent.clone(), client))
+            let credentials = stored_credentials(folder, &self.address)?;
+            Ok((agent.clone(), connect(&self.address, credentials, folder)?))
         };
         named.map(client).collect()
     }

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant as StdInstant};
 
 use fleetune_proto::ConvertError;
-use fleetune_proto::client::Client;
 use fleetune_proto::v1::agent_message::Message as Up;
 use fleetune_proto::v1::coordinator_message::Message as Down;
 use fleetune_proto::v1::report::Change;
@@ -33,7 +32,7 @@ use crate::cache::Cache;
 use crate::folder::DataFolder;
 use crate::host_memory::host_memory;
 use crate::link::{self, LinkEvent};
-use crate::membership::Membership;
+use crate::membership::{Membership, connect};
 use crate::outbox::Outbox;
 use crate::owner::{self, GpuStatus};
 use crate::probe::Probe;
@@ -68,13 +67,11 @@ pub(crate) async fn run(
         () = &mut shutdown => return Ok(()),
     };
     let credentials = membership.as_ref().map(Membership::credentials);
-    let connect = || match &credentials {
-        Some(credentials) => Client::connect_with(&settings.join, credentials.borrow().clone()),
-        None => Client::connect(&settings.join),
-    };
+    let proof = credentials.as_ref().map(|credentials| credentials.borrow().clone());
+    let client = connect(&settings.join, proof, folder.root())?;
     // Uploads and the answers of servers use separate connections. Otherwise heartbeats would wait
     // for them on a slow network.
-    let (client, transfers, tunnels) = (connect()?, connect()?, connect()?);
+    let (transfers, tunnels) = (client.with_own_connection()?, client.with_own_connection()?);
     let (events, link_events) = mpsc::channel(64);
     let _renewal = membership.map(|membership| {
         let (clients, events) =
@@ -130,7 +127,7 @@ pub(crate) async fn run(
     for id in leftovers {
         session.spawn_attempt(id, StartMode::Result);
     }
-    let address = client.address().to_owned();
+    let address = client.addresses().join(", ");
     info!("agent {} joins {address}", session.name);
     let _link = AbortOnDropHandle::new(tokio::spawn(link::maintain(client, events)));
     Box::pin(session.event_loop(inbox, link_events, shutdown))
@@ -266,7 +263,7 @@ impl Session {
         }
         warn!(
             "cannot reach the coordinator at {}: {why}; trying again",
-            self.context.client.address()
+            self.context.client.addresses().join(", ")
         );
         self.unreachable = Some(why.to_owned());
     }

@@ -24,7 +24,7 @@ pub struct ShareSettings {
 pub struct Settings {
     /// Name of the agent, unique in the fleet.
     pub name: AgentName,
-    /// Address of a coordinator, such as `gpu-box:7070`.
+    /// Address of a coordinator, such as `gpu-box:7070`, or several with commas.
     pub join: String,
     /// Join token for a coordinator on another machine. Needed once.
     pub token: Option<Token>,

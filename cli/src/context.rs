@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use fleetune_proto::client::{AddressBook, split_addresses};
 use fleetune_proto::tls::{Credentials, Proof, Token, TokenKind};
 use fleetune_proto::{Client, Login, uses_tls};
 use tokio::runtime::Runtime;
@@ -15,7 +16,7 @@ pub(crate) struct Context {
     /// Start of the process.
     pub(crate) begun: Instant,
     pub(crate) output: Output,
-    /// Address of the coordinator.
+    /// Address of the coordinator, or several with commas.
     pub(crate) coordinator: String,
     /// Whether the user chose the address, by a flag or a login.
     is_chosen: bool,
@@ -25,6 +26,8 @@ pub(crate) struct Context {
     pub(crate) login_origin: Option<Origin>,
     /// Step by which the admin on this machine gets in if these credentials are refused.
     way_in: Option<String>,
+    /// Absent for a user without a home folder.
+    book: Option<AddressBook>,
 }
 
 /// Address of a coordinator that accepts connections from this machine only.
@@ -44,9 +47,12 @@ impl Context {
         address: Option<String>,
         logins: Logins,
     ) -> Self {
-        let Logins { token, logins } = logins;
-        let is_for_address =
-            |login: &Login| address.as_ref().is_none_or(|it| same_server(&login.address, it));
+        let Logins { token, logins, book } = logins;
+        let is_for_address = |login: &Login| {
+            let learned = book.iter().flat_map(|book| book.members_of(login.token.authority));
+            let mut known = std::iter::once(login.address.clone()).chain(learned);
+            address.as_ref().is_none_or(|address| known.any(|it| same_server(&it, address)))
+        };
         let chosen = logins.iter().find(|(login, _)| is_for_address(login));
         let way_in = chosen.filter(|_| token.is_none()).and_then(|chosen| way_in(chosen, &logins));
         let login = chosen.map(|(login, _)| login.clone());
@@ -57,17 +63,20 @@ impl Context {
             Some(token) if uses_tls(&coordinator) => (Some(token.into()), None),
             _ => chosen.map(|(login, origin)| (login.credentials(), origin.clone())).unzip(),
         };
-        Self { begun, output, coordinator, is_chosen, credentials, login_origin, way_in }
+        Self { begun, output, coordinator, is_chosen, credentials, login_origin, way_in, book }
     }
 
-    /// Returns whether a command may be meant for the coordinator at `address`: the user chose that
-    /// one or none.
+    /// Returns whether a command may be meant for the coordinators at `address`: the user chose one
+    /// of their fleet, or none.
     pub(crate) fn may_mean(&self, address: &str) -> bool {
         let server = |address: &str| {
             let server = address.split_once("://").map_or(address, |(_, server)| server);
             server.trim_end_matches('/').replace("localhost", "127.0.0.1")
         };
-        !self.is_chosen || server(&self.coordinator) == server(address)
+        let learned = self.client().map(|client| client.addresses()).unwrap_or_default();
+        let chosen = split_addresses(&self.coordinator).chain(learned.iter().map(String::as_str));
+        let chosen: Vec<_> = chosen.map(server).collect();
+        !self.is_chosen || split_addresses(address).any(|it| chosen.contains(&server(it)))
     }
 
     /// Adds the way in to a refusal that has no hint.
@@ -91,10 +100,20 @@ impl Context {
         Some(Token { kind: TokenKind::User, authority, secret })
     }
 
+    /// Lets a client use the addresses that earlier commands have learned, and keep its own.
+    pub(crate) fn remembering(&self, client: Client) -> Client {
+        match &self.book {
+            Some(book) => client.remembering(book.clone()),
+            None => client,
+        }
+    }
+
     pub(crate) fn client(&self) -> Result<Client, Failure> {
         let address = &self.coordinator;
         match &self.credentials {
-            Some(credentials) => Ok(Client::connect_with(address, credentials.clone())?),
+            Some(credentials) => {
+                Ok(self.remembering(Client::connect_with(address, credentials.clone())?))
+            }
             None if uses_tls(address) => {
                 let message = format!("there is no login for the coordinator at {address}");
                 Err(Failure::new("denied", message).hint(
@@ -103,7 +122,7 @@ impl Context {
                      the user who started it, or as root, and without --coordinator",
                 ))
             }
-            None => Ok(Client::connect(address)?),
+            None => Ok(self.remembering(Client::connect(address)?)),
         }
     }
 }

@@ -68,6 +68,13 @@ impl Servers {
         Arc::new(Self { idle_max, wait_max, known, opened, starts })
     }
 
+    /// Counts every server as used now. A new leader does not know the requests of the last one.
+    pub(crate) fn reset(&self) {
+        for known in self.known.lock().values_mut() {
+            (known.used_at, known.ending_since) = (Instant::now(), None);
+        }
+    }
+
     /// Makes a tunnel the one of its server.
     pub(crate) fn attach(&self, job: JobId, tunnel: Arc<Tunnel>) {
         let older = self.known.lock().entry(job).or_insert_with(Known::new).tunnel.replace(tunnel);

@@ -13,7 +13,7 @@ use crate::tls::{Credentials, Proof, Token};
 /// Address of a coordinator and the token of a user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Login {
-    /// URL of the coordinator, such as `https://gpu-box:7070`.
+    /// URL of the coordinator, such as `https://gpu-box:7070`, or several with commas.
     pub address: String,
     #[serde(with = "as_text")]
     pub token: Token,

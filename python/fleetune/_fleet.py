@@ -16,6 +16,7 @@ from ._sweep import Sweep
 class Fleet:
     """The fleet that commands in a shell would use, or the one at `coordinator`.
 
+    `coordinator` may have several addresses with commas.
     `token` takes the place of a login. `program` is the path of another `fleetune` than the installed one.
     With `progress`, the program's notes and warnings are written to `sys.stderr`.
     """

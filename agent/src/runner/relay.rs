@@ -121,7 +121,7 @@ impl Relay {
         up.send(FromServer::of(0, from_server::Message::Hello(hello)))
             .await
             .map_err(|_| closed())?;
-        let mut serving = ServingClient::new(self.client.channel())
+        let mut serving = ServingClient::new(self.client.transport())
             .max_decoding_message_size(frames::MESSAGE_BYTES_MAX);
         let mut down = serving.tunnel(ReceiverStream::new(outbound)).await?.into_inner();
         let mut is_draining = false;

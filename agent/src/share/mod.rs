@@ -63,7 +63,7 @@ impl Share {
         let bound = listener.local_addr().map_err(fail)?;
         let address = match &settings.advertised {
             Some(address) => address.clone(),
-            None => advertised(bound, coordinator.address()).await.map_err(AgentError::ShareAs)?,
+            None => advertised_to_any(bound, coordinator).await.map_err(AgentError::ShareAs)?,
         };
         if !bound.ip().is_loopback() && credentials.is_none() {
             warn!("any client of {bound} that knows a blob's hash can fetch it from the cache");
@@ -123,6 +123,17 @@ async fn serve(
             .await;
         served?;
     }
+}
+
+/// Returns [`advertised`] for the first coordinator whose name is known and has a route.
+async fn advertised_to_any(bound: SocketAddr, coordinator: &Client) -> std::io::Result<String> {
+    let mut found = advertised(bound, coordinator.address()).await;
+    for other in coordinator.addresses().iter().filter(|it| *it != coordinator.address()) {
+        if found.is_err() {
+            found = advertised(bound, other).await;
+        }
+    }
+    found
 }
 
 /// Returns the address for other agents. This is the bound address or, if that is unspecified

@@ -31,7 +31,7 @@ use crate::output::{AgentList, Show, Style};
 pub(crate) struct Agent {
     #[command(subcommand)]
     other: Option<Action>,
-    /// Address of the coordinator [default: --coordinator]
+    /// Address of the coordinator, or several with commas [default: --coordinator]
     #[arg(long, value_name = "ADDRESS")]
     join: Option<String>,
     /// Token from `fleetune token create --agent`; needed once, if the coordinator is on another

@@ -30,7 +30,7 @@ pub(crate) struct Global {
         help_heading = "Global options"
     )]
     pub(crate) output: Mode,
-    /// Address of the coordinator [default: that of the login, or http://127.0.0.1:7070]
+    /// Address of the coordinator, or several with commas [default: that of the login, or http://127.0.0.1:7070]
     #[arg(
         long,
         global = true,

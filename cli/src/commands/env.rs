@@ -34,7 +34,7 @@ impl Env {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let client = context.client()?;
         client.who_am_i().await?;
-        let url = client.address().trim_end_matches('/');
+        let url = &client.answering_address().await;
         let token = context.token();
         let mut variables = Vec::new();
         if let Some(token) = &token {

@@ -17,7 +17,7 @@ use crate::output::{Show, Style};
 /// Logs in to a fleet. Later commands use its coordinator without further options.
 #[derive(Debug, Args)]
 pub(crate) struct Login {
-    /// Address of the coordinator, such as gpu-box:7070
+    /// Address of the coordinator, such as gpu-box:7070, or several with commas
     address: String,
     /// Token from `fleetune token create --user NAME`
     #[arg(long, env = "FLEETUNE_TOKEN", hide_env_values = true)]
@@ -39,8 +39,9 @@ impl Login {
                 .hint("start it with `fleetune coordinator --join ADDRESS --token TOKEN`"));
         }
         let client = Client::connect_with(&self.address, self.token.clone().into())?;
-        let (name, role) = client.who_am_i().await?;
-        let login = StoredLogin { address: client.address().to_owned(), token: self.token };
+        let address = client.addresses().join(",");
+        let (name, role) = context.remembering(client).who_am_i().await?;
+        let login = StoredLogin { address, token: self.token };
         let folder = config_folder()?;
         let path = StoredLogin::path_in(&folder);
         let written = create_private(&folder).and_then(|()| login.write(&path));

@@ -25,7 +25,7 @@ impl Whoami {
                 CredentialSource::Coordinator(Login::path_in(folder))
             }
         };
-        let (coordinator, limits) = (client.address().to_owned(), client.limits().await?);
+        let (coordinator, limits) = (client.answering_address().await, client.limits().await?);
         context.output.show(&Identity { user, role, coordinator, credential, limits })
     }
 }

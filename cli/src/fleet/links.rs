@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use fleetune_agent::{Roster, create_private};
+use fleetune_proto::client::split_addresses;
 use fleetune_shared::AgentName;
 
 use super::folders::{SERVICE_FOLDER, data_folder};
@@ -54,10 +55,14 @@ impl Drop for FolderLink {
     }
 }
 
-/// Returns the link that a coordinator at `address` has if this user runs it on this machine.
+/// Returns the link that a coordinator at `address` has if this user runs it on this machine. Of
+/// several addresses, the first with a link counts.
 pub(crate) fn coordinator_folder(address: &str) -> Option<PathBuf> {
-    let port: u16 = address.trim_end_matches('/').rsplit_once(':')?.1.parse().ok()?;
-    Some(data_folder(COORDINATORS).ok()?.join(port.to_string()))
+    let link = |address: &str| {
+        let port: u16 = address.trim_end_matches('/').rsplit_once(':')?.1.parse().ok()?;
+        Some(data_folder(COORDINATORS).ok()?.join(port.to_string()))
+    };
+    split_addresses(address).filter_map(link).min_by_key(|link| !link.exists())
 }
 
 /// Returns the agents on this machine whose folders this user can read, also those of services.

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use fleetune_agent::create_private;
 use fleetune_coordinator::Settings;
 use fleetune_proto::Login;
+use fleetune_proto::client::{AddressBook, split_addresses};
 use fleetune_proto::tls::Token;
 
 use super::folders::{SERVICE_FOLDER, config_folder, data_folder};
@@ -26,6 +27,8 @@ pub(crate) struct Logins {
     pub(crate) token: Option<Token>,
     /// The preferred login is first.
     pub(crate) logins: Vec<(Login, Origin)>,
+    /// Learned addresses; absent for a user without a home folder.
+    pub(crate) book: Option<AddressBook>,
 }
 
 /// Writer of a login.
@@ -111,16 +114,18 @@ impl Logins {
             let login = Login::read(&path).map_err(|error| Failure::io(&path, &error))?;
             logins.extend(login.map(|login| (login, origin)));
         }
-        Ok(Self { token, logins })
+        let book = config_folder().ok().map(|folder| AddressBook::in_folder(&folder));
+        Ok(Self { token, logins, book })
     }
 }
 
-/// Returns whether two addresses have the same host and port. An address with `http://` is never
+/// Returns whether two lists of addresses share a host and port. An address with `http://` is never
 /// that of a login.
 pub(crate) fn same_server(login: &str, address: &str) -> bool {
     let plain =
         |address: &str| address.trim_start_matches("https://").trim_end_matches('/').to_owned();
-    !address.starts_with("http://") && plain(login) == plain(address)
+    let mut secured = split_addresses(address).filter(|address| !address.starts_with("http://"));
+    secured.any(|address| split_addresses(login).any(|login| plain(login) == plain(address)))
 }
 
 /// Returns the login that a coordinator wrote to its data folder.

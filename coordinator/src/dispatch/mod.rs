@@ -49,6 +49,7 @@ impl Leader {
         tracing::info!(term = coordinator.node.status().term, "leads the fleet");
         coordinator.sessions.sync_clock(&coordinator.clock);
         coordinator.sessions.on_become_leader(&coordinator.clock);
+        coordinator.servers.reset();
         let mut notifier = Notifier::new(notify, &coordinator.folder);
         notifier.catch_up(&coordinator);
         let now = Instant::now();

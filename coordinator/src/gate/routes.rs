@@ -69,6 +69,7 @@ const READ_JOB: Rule = Rule { verb: "read jobs", ..read("read job").named() };
 pub(super) fn grpc(method: &str) -> Option<Rule> {
     Some(match method {
         "Access/Enroll" => allow(Open::All, "renew certificate"),
+        "Access/Ping" => allow(Open::All, "find the leader"),
         "Access/WhoAmI" => read("log in"),
         "Access/CheckAgent" => allow(Open::Agents, "check agents"),
         "Access/CreateJoinToken" => change(Admin, "create join token", "create tokens"),

@@ -143,6 +143,11 @@ impl access_server::Access for Access {
         Ok(Response::new(v1::CheckAgentReply { admitted }))
     }
 
+    async fn ping(&self, _: Request<v1::PingRequest>) -> Result<Response<v1::PingReply>, Status> {
+        let members = self.coordinator.node.status().members.iter().count() as u32;
+        Ok(Response::new(v1::PingReply { cluster: self.coordinator.cluster.clone(), members }))
+    }
+
     async fn who_am_i(
         &self,
         request: Request<v1::WhoAmIRequest>,

@@ -17,6 +17,7 @@ use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Stream;
+use super::resent::ResentLines;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::journal::LogLine;
@@ -87,8 +88,9 @@ impl Agents {
             coordinator.sessions.close(&session);
             return Err(error);
         }
-        let version = hello.version;
-        let task = SessionTask { coordinator: Arc::clone(coordinator), session, version, offset };
+        let (coordinator, version) = (Arc::clone(coordinator), hello.version);
+        let task =
+            SessionTask { coordinator, session, version, offset, resent: Default::default() };
         tokio::spawn(task.run(stream));
         Ok(Stream::new(receiver))
     }
@@ -215,6 +217,7 @@ struct SessionTask {
     /// The agent's version of Fleetune.
     version: String,
     offset: ClockOffset,
+    resent: ResentLines,
 }
 
 impl SessionTask {
@@ -286,15 +289,21 @@ impl SessionTask {
                 }
                 Ok(())
             }
-            Incoming::Log(v1::Log { job, attempt, at_ms, text }) => {
-                let (job, attempt) = (JobId(job), Attempt(attempt));
-                if self.owns_attempt(job, attempt) {
-                    let at_ms = at_ms.saturating_add_signed(self.offset.ahead_ms());
-                    journal.log(job, &LogLine { attempt, at_ms, text });
-                }
-                Ok(())
-            }
+            Incoming::Log(line) => self.log(line, false).await,
+            Incoming::ResentLog(line) => self.log(line, true).await,
         }
+    }
+
+    async fn log(&self, line: v1::Log, is_resent: bool) -> Result<(), Error> {
+        let (job, attempt) = (JobId(line.job), Attempt(line.attempt));
+        let at_ms = line.at_ms.saturating_add_signed(self.offset.ahead_ms());
+        let line = LogLine { attempt, at_ms, text: line.text };
+        if self.owns_attempt(job, attempt)
+            && (!is_resent || self.resent.is_missing(&self.coordinator, job, &line).await?)
+        {
+            self.coordinator.journal.log(job, &line);
+        }
+        Ok(())
     }
 
     /// Returns whether `attempt` is the job's current or last attempt and ran on this agent.

@@ -12,6 +12,7 @@ mod fleet;
 mod hub;
 mod peers;
 mod removal;
+mod resent;
 mod serving;
 mod watch;
 

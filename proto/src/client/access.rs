@@ -107,7 +107,10 @@ impl Client {
         match self.access().check_agent(message).await {
             Ok(reply) => Ok(reply.into_inner().admitted),
             Err(status) if status.code() == tonic::Code::Unimplemented => Ok(true),
-            Err(status) => Err(ClientError::from_status(&status, self.address())),
+            Err(status) => {
+                self.note_failure(&status);
+                Err(self.error_of(&status))
+            }
         }
     }
 

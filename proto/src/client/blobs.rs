@@ -180,8 +180,12 @@ impl Client {
             Ok(())
         };
         let mut blobs = self.blobs();
-        let (fed, answer) = tokio::join!(feed, blobs.put(ReceiverStream::new(receiver)));
-        fed?;
+        // A frozen member reads no more parts, so the feed is not awaited after the answer.
+        let answer = tokio::select! {
+            biased;
+            Err(error) = feed => return Err(error),
+            answer = blobs.put(ReceiverStream::new(receiver)) => answer,
+        };
         Ok(match answer {
             Ok(_) => TransferAttempt::Done,
             Err(status) => TransferAttempt::Failed(status),

@@ -5,11 +5,11 @@ use std::pin::{Pin, pin};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{self, StatusCode, header};
 use tonic::codegen::{Body as _, Bytes, Service};
 
+use super::retry::RetryPolicy;
 use super::{Client, ClientError, ErrorCode};
 
 /// Time after which a request without a reply is reported as waiting.
@@ -66,18 +66,18 @@ impl Client {
     }
 
     async fn post(&self, path: &str, body: &Value) -> Result<http::Response<Body>, ClientError> {
-        let request = http::Request::post(path).header(header::CONTENT_TYPE, "application/json");
-        let request = request.body(Body::new(body.to_string()));
-        let request =
-            request.map_err(|it| ClientError::new(ErrorCode::Internal, it.to_string()))?;
-        let mut channel = self.authorized();
-        let sent = async {
-            poll_fn(|cx| Service::<http::Request<Body>>::poll_ready(&mut channel, cx)).await?;
-            channel.call(request).await
-        };
-        let failed =
-            |error| ClientError::from_status(&Status::from_error(Box::new(error)), self.address());
-        Ok(sent.await.map_err(failed)?.map(Body::new))
+        let mut retry = RetryPolicy::new();
+        loop {
+            let request =
+                http::Request::post(path).header(header::CONTENT_TYPE, "application/json");
+            let request = request.body(Body::new(body.to_string()));
+            let request =
+                request.map_err(|it| ClientError::new(ErrorCode::Internal, it.to_string()))?;
+            match self.authorized().call(request).await {
+                Ok(response) => return Ok(response),
+                Err(status) => retry.wait_for_retry(self, &status).await?,
+            }
+        }
     }
 
     async fn read_error(

@@ -3,51 +3,66 @@
 //! A [`Client`] is cheap to clone and connects on first use. Requests are retried while the
 //! coordinator is unavailable for a short time. A submit has a request id, so that a retry does not
 //! create a second job.
+//!
+//! ```text
+//!   typed method ─▶ retry ─▶ transport ─▶ router ─▶ connection to one member
+//!                                           └─▶ search ─▶ directory ◀─▶ address book
+//! ```
 
 mod access;
 mod accounting;
+mod address_book;
+mod addresses;
 mod blobs;
 mod blocking;
 mod chat;
 mod cluster;
 mod compare;
+mod connection;
 mod control;
+mod directory;
 mod download;
 mod error;
 #[cfg(test)]
 mod flaky;
 mod fleet;
 mod hub;
+mod line_position;
 mod retry;
+mod router;
+mod search;
+mod transport;
 mod unreachable;
 mod watch;
 mod watch_jobs;
 
-use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use parking_lot::RwLock;
 use tokio::sync::Notify;
-use tonic::metadata::{Ascii, MetadataValue};
-use tonic::service::Interceptor;
-use tonic::service::interceptor::InterceptedService;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
+use tonic::Status;
+use tonic::transport::Channel;
 
-use crate::tls::{Credentials, Proof, ServerKind};
+use crate::tls::{Credentials, ServerKind};
 use crate::v1::access_client::AccessClient;
 use crate::v1::blobs_client::BlobsClient;
 use crate::v1::fleet_client::FleetClient;
+use connection::Connector;
+use directory::Directory;
+use router::Router;
 
 pub use access::{AgentCertificate, Identities};
+pub use address_book::AddressBook;
+pub use addresses::{split_addresses, uses_tls};
 pub use blobs::hash_file;
 pub use chat::ChatEvent;
 pub use download::{BlobSources, Peer};
 pub use error::{ClientError, ErrorCode};
 pub use fleet::Outcome;
 pub use hub::HubFileState;
+pub use line_position::LinePosition;
+pub use transport::Transport;
 pub use unreachable::why_unreachable;
 pub use watch::{LogLine, Logs, Watch, WatchEvent};
 pub use watch_jobs::WatchJobs;
@@ -55,129 +70,98 @@ pub use watch_jobs::WatchJobs;
 /// A page of thousands of jobs, or agents with long lists of what they keep.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// Connection to a coordinator.
+/// Connection to the coordinators of a fleet.
 #[derive(Clone, Debug)]
 pub struct Client {
-    /// Replaced when an agent's certificate is renewed.
-    connection: Arc<RwLock<Connection>>,
+    router: Arc<Router>,
+    /// URL of the first given address.
     address: Arc<str>,
-    /// Whether the coordinator has ever answered. If so, requests are retried for longer.
-    answered: Arc<AtomicBool>,
     /// Id of the upload that this client's blobs belong to; empty for none.
     upload: Arc<str>,
     /// Signalled when the server refuses the certificate of this client.
     refused: Arc<Notify>,
 }
 
-/// Channel to a server, with the proof of the client's identity.
-#[derive(Clone, Debug)]
-struct Connection {
-    channel: Channel,
-    header: AuthorizationHeader,
-    /// Absent without TLS.
-    credentials: Option<Arc<Credentials>>,
-}
-
-/// Adds the token of a user to every request.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct AuthorizationHeader(Option<MetadataValue<Ascii>>);
-
-impl Interceptor for AuthorizationHeader {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(value) = &self.0 {
-            request.metadata_mut().insert("authorization", value.clone());
-        }
-        Ok(request)
-    }
-}
-
 /// Channel with the proof of the client's identity.
-pub(crate) type AuthorizedChannel = InterceptedService<Channel, AuthorizationHeader>;
-
-impl Connection {
-    fn open(
-        url: &str,
-        server: ServerKind,
-        credentials: Option<Arc<Credentials>>,
-    ) -> Result<Self, ClientError> {
-        let scheme = if credentials.is_some() { "https" } else { "http" };
-        let invalid = || {
-            ClientError::new(ErrorCode::Invalid, format!("`{url}` is not a coordinator's address"))
-                .with_hint(format!("write it as {scheme}://HOST:PORT, such as gpu-box:7070"))
-        };
-        let mut endpoint = Endpoint::from_shared(url.to_owned()).map_err(|_| invalid())?;
-        let uri = endpoint.uri();
-        if uri.scheme_str() != Some(scheme) || uri.port().is_none() || uri.host().is_none() {
-            return Err(invalid());
-        }
-        let mut header = AuthorizationHeader::default();
-        if let Some(credentials) = &credentials {
-            let (config, verifier) = credentials.client_config(server);
-            let refused = |error: tonic::transport::Error| {
-                ClientError::new(ErrorCode::Internal, format!("TLS: {error}"))
-            };
-            endpoint = endpoint.tls_config_with_verifier(config, verifier).map_err(refused)?;
-            if let Proof::Secret(secret) = &credentials.proof {
-                header.0 = format!("Bearer {secret}").parse().ok();
-            }
-        }
-        let channel = endpoint
-            // Long enough for one lost packet, and short enough that a wrong address is reported soon.
-            .connect_timeout(Duration::from_millis(2500))
-            .tcp_nodelay(true)
-            .http2_keep_alive_interval(Duration::from_secs(10))
-            .keep_alive_timeout(Duration::from_secs(20))
-            .keep_alive_while_idle(true)
-            .connect_lazy();
-        Ok(Self { channel, header, credentials })
-    }
-}
+pub(crate) type AuthorizedChannel = Transport;
 
 impl Client {
-    /// Creates a client for a coordinator on this machine, such as `http://127.0.0.1:7070`. It
-    /// connects on first use, without TLS.
+    /// Creates a client for a coordinator on this machine, such as `http://127.0.0.1:7070`, or for
+    /// several with commas. It connects on first use, without TLS.
     ///
     /// # Errors
-    /// [`ErrorCode::Invalid`] if the address is invalid.
+    /// [`ErrorCode::Invalid`] if an address is invalid.
     pub fn connect(address: &str) -> Result<Self, ClientError> {
-        Self::open(address, ServerKind::Coordinator, None)
+        Self::open(address, Connector { server: ServerKind::Coordinator, credentials: None })
     }
 
-    /// Creates a client for a coordinator with TLS, such as `https://gpu-box:7070`. It connects on
-    /// first use.
+    /// Creates a client for a coordinator with TLS, such as `https://gpu-box:7070`, or for several
+    /// with commas. It connects on first use.
     ///
     /// # Errors
-    /// [`ErrorCode::Invalid`] if the address is invalid.
+    /// [`ErrorCode::Invalid`] if an address is invalid.
     pub fn connect_with(address: &str, credentials: Credentials) -> Result<Self, ClientError> {
-        Self::open(address, ServerKind::Coordinator, Some(Arc::new(credentials)))
+        let credentials = Some(Arc::new(credentials));
+        Self::open(address, Connector { server: ServerKind::Coordinator, credentials })
     }
 
     /// Creates a client for the blobs of another agent in the same fleet.
     fn connect_peer(&self, address: &str) -> Result<Self, ClientError> {
-        let credentials = self.connection.read().credentials.clone();
-        Self::open(address, ServerKind::Agent, credentials)
+        Self::open(address, Connector { server: ServerKind::Agent, ..self.router.connector() })
     }
 
-    fn open(
-        address: &str,
-        server: ServerKind,
-        credentials: Option<Arc<Credentials>>,
-    ) -> Result<Self, ClientError> {
-        let scheme = if credentials.is_some() { "https" } else { "http" };
-        let url = match address.contains("://") {
-            true => address.to_owned(),
-            false => format!("{scheme}://{address}"),
-        };
-        let connection = Arc::new(RwLock::new(Connection::open(&url, server, credentials)?));
-        let (answered, refused) = Default::default();
-        Ok(Self { connection, address: url.into(), answered, upload: "".into(), refused })
+    fn open(list: &str, connector: Connector) -> Result<Self, ClientError> {
+        let given = addresses::urls(list, connector.scheme());
+        given.iter().try_for_each(|url| connector.endpoint(url).map(drop))?;
+        // Splitting gives at least one part.
+        let address: Arc<str> = given[0].as_str().into();
+        let authority = connector.credentials.as_ref().map(|it| it.authority);
+        let router = Router::new(connector, Arc::new(Directory::new(given, authority)), &address)?;
+        Ok(Self { router, address, upload: "".into(), refused: Arc::default() })
     }
 
-    /// Takes note of a failed request on [`Client::channel`], as the typed methods do by themselves.
+    /// Adds the members that `book` has for this fleet, and writes to it those that are learned.
+    #[must_use]
+    pub fn remembering(self, book: AddressBook) -> Self {
+        let router = &self.router;
+        router.directory.remember_in(book);
+        if let Some(url) = router.directory.candidates().first().filter(|it| ***it != *self.address)
+        {
+            // An invalid entry leaves the given address in use.
+            let _ = router.reconnect(router.connector(), url);
+        }
+        self
+    }
+
+    /// Returns a client with the same credentials and members, and with a connection of its own.
+    ///
+    /// # Errors
+    /// As [`Client::connect_with`].
+    pub fn with_own_connection(&self) -> Result<Self, ClientError> {
+        let directory = Arc::clone(&self.router.directory);
+        let router = Router::new(self.router.connector(), directory, &self.current_address())?;
+        Ok(Self { router, refused: Arc::default(), ..self.clone() })
+    }
+
+    /// Takes note of a failed request on [`Client::transport`] or [`Client::channel`], as the typed
+    /// methods do by themselves.
     pub fn note_failure(&self, status: &Status) {
+        if error::is_transient(status) {
+            self.router.distrust();
+        }
         if unreachable::is_refused_certificate(status) {
             self.refused.notify_one();
         }
+    }
+
+    /// Takes note that the coordinator has answered, so that requests are retried for longer.
+    fn note_answer(&self) {
+        self.router.answered.store(true, Ordering::Relaxed);
+    }
+
+    /// Converts the status of a failed request. A failed connection names all addresses.
+    fn error_of(&self, status: &Status) -> ClientError {
+        ClientError::from_status(status, &self.addresses().join(", "))
     }
 
     /// Waits until the server may have refused the certificate of this client or of one of its clones.
@@ -192,9 +176,8 @@ impl Client {
     /// As [`Client::connect_with`].
     pub fn renew(&self, credentials: Credentials) -> Result<(), ClientError> {
         let credentials = Some(Arc::new(credentials));
-        let renewed = Connection::open(&self.address, ServerKind::Coordinator, credentials)?;
-        *self.connection.write() = renewed;
-        Ok(())
+        let connector = Connector { server: ServerKind::Coordinator, credentials };
+        self.router.reconnect(connector, &self.current_address())
     }
 
     /// Returns a client for an upload of several files. The coordinator keeps all of them until 10
@@ -208,24 +191,60 @@ impl Client {
     /// Returns whether the coordinator identifies this client's user.
     #[must_use]
     pub fn is_identified(&self) -> bool {
-        self.connection.read().credentials.is_some()
+        self.router.connector().credentials.is_some()
     }
 
-    /// Returns the address as a URL.
+    /// Returns the first given address as a URL.
     #[must_use]
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Returns the gRPC channel, for services without typed methods here (an agent's session).
+    /// Returns the URL of the member that gets the next request, unless it fails to answer.
+    #[must_use]
+    pub fn current_address(&self) -> String {
+        self.router.connection().url.to_string()
+    }
+
+    /// Returns one URL for programs that take no list: the first given one if it reaches the leader,
+    /// because the user may have chosen its name for a certificate, and else that of the member in use.
+    pub async fn answering_address(&self) -> String {
+        let current = self.current_address();
+        let within = Duration::from_secs(2);
+        if current == *self.address || self.router.try_member(&self.address, within).await.is_none()
+        {
+            return current;
+        }
+        self.address.to_string()
+    }
+
+    /// Returns all URLs that this client may use, given or learned.
+    #[must_use]
+    pub fn addresses(&self) -> Vec<String> {
+        self.router.directory.candidates()
+    }
+
+    /// Returns the learned URLs of the members, the leader's first. It is empty before the first
+    /// reply, and for a single coordinator at a given address.
+    #[must_use]
+    pub fn member_addresses(&self) -> Vec<String> {
+        self.router.directory.members()
+    }
+
+    /// Returns the channel to the fleet, for services without typed methods here (an agent's session).
+    #[must_use]
+    pub fn transport(&self) -> Transport {
+        self.authorized()
+    }
+
+    /// Returns the gRPC channel to the member in use. It sends no token, and stays with that member.
     #[must_use]
     pub fn channel(&self) -> Channel {
-        self.connection.read().channel.clone()
+        self.router.connection().channel
     }
 
     fn authorized(&self) -> AuthorizedChannel {
-        let connection = self.connection.read();
-        InterceptedService::new(connection.channel.clone(), connection.header.clone())
+        Transport(Arc::clone(&self.router))
     }
 
     fn fleet(&self) -> FleetClient<AuthorizedChannel> {
@@ -241,41 +260,16 @@ impl Client {
     }
 }
 
-/// Returns whether a client connects to `address` with TLS. An address without a scheme uses it
-/// unless it is a loopback address.
-#[must_use]
-pub fn uses_tls(address: &str) -> bool {
-    match address.split_once("://") {
-        Some((scheme, _)) => scheme == "https",
-        None => {
-            let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-            let host = host.trim_start_matches('[').trim_end_matches(']');
-            let is_loopback = |ip: IpAddr| ip.is_loopback();
-            host != "localhost" && !host.parse().is_ok_and(is_loopback)
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn only_this_machine_is_reached_without_tls() {
-        for plain in ["localhost:7070", "127.0.0.1:7070", "[::1]:7070", "http://gpu-box:7070"] {
-            assert!(!uses_tls(plain), "{plain}");
-        }
-        for secured in ["gpu-box:7070", "10.0.0.1:7070", "https://127.0.0.1:7070"] {
-            assert!(uses_tls(secured), "{secured}");
-        }
-    }
-
     #[tokio::test]
     async fn an_address_is_a_host_and_a_port() {
-        for good in ["127.0.0.1:7070", "http://gpu-box:7070", "[::1]:7070"] {
+        for good in ["127.0.0.1:7070", "http://gpu-box:7070", "[::1]:7070", "a:1, b:2"] {
             assert!(Client::connect(good).is_ok(), "{good}");
         }
-        for bad in ["", "gpu-box", "https://a:1", "http://", "a b:1"] {
+        for bad in ["", "gpu-box", "https://a:1", "http://", "a b:1", "a:1,", "a:1,https://b:1"] {
             assert_eq!(Client::connect(bad).unwrap_err().code, ErrorCode::Invalid, "{bad}");
         }
     }

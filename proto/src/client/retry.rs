@@ -7,10 +7,13 @@ use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use tonic::{Response, Status};
 
 use super::error::is_transient;
+use super::unreachable::is_leaderless;
 use super::{Client, ClientError};
 
 /// Retry period if the coordinator has never answered, long enough for one that is starting.
 const CONNECT_PERIOD: Duration = Duration::from_millis(800);
+/// Retry period if the first answer is that there is no leader.
+const ELECTION_PERIOD: Duration = Duration::from_secs(10);
 /// Retry period if the coordinator has answered before and may be restarting.
 const RECONNECT_PERIOD: Duration = Duration::from_secs(60);
 /// Pauses between attempts.
@@ -25,11 +28,12 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct RetryPolicy {
     since: Option<Instant>,
     pauses: ExponentialBackoff,
+    saw_election: bool,
 }
 
 impl RetryPolicy {
     pub(super) fn new() -> Self {
-        Self { since: None, pauses: BACKOFF.build() }
+        Self { since: None, pauses: BACKOFF.build(), saw_election: false }
     }
 
     /// Resets the retry period after progress.
@@ -45,12 +49,16 @@ impl RetryPolicy {
         status: &Status,
     ) -> Result<(), ClientError> {
         client.note_failure(status);
-        let limit =
-            if client.answered.load(Ordering::Relaxed) { RECONNECT_PERIOD } else { CONNECT_PERIOD };
+        self.saw_election |= is_leaderless(status);
+        let limit = match client.router.answered.load(Ordering::Relaxed) {
+            true => RECONNECT_PERIOD,
+            false if self.saw_election => ELECTION_PERIOD,
+            false => CONNECT_PERIOD,
+        };
         let since = *self.since.get_or_insert_with(Instant::now);
         let pause = self.pauses.next().unwrap_or_default();
         if !is_transient(status) || since.elapsed() + pause > limit {
-            return Err(ClientError::from_status(status, client.address()));
+            return Err(client.error_of(status));
         }
         tokio::time::sleep(pause).await;
         Ok(())
@@ -71,7 +79,7 @@ impl Client {
             });
             match answer {
                 Ok(response) => {
-                    self.answered.store(true, Ordering::Relaxed);
+                    self.note_answer();
                     return Ok(response.into_inner());
                 }
                 Err(status) => retry.wait_for_retry(self, &status).await?,

@@ -98,6 +98,11 @@ pub(super) fn is_transport(status: &Status) -> bool {
         || (status.code() == Code::Unknown && status.message().contains("transport error"))
 }
 
+/// Returns whether a coordinator has answered that it cannot serve now, as during an election.
+pub(super) fn is_leaderless(status: &Status) -> bool {
+    status.code() == Code::Unavailable && !is_transport(status)
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -1,11 +1,11 @@
-//! Streams that reconnect after a restart of the coordinator and do not repeat events.
+//! Streams that reconnect after a restart or a change of the leader, and do not repeat events.
 
 use fleetune_shared::view::JobView;
 use fleetune_shared::{Attempt, JobId, Samples, StepMetrics};
 use tonic::{Status, Streaming};
 
 use super::retry::RetryPolicy;
-use super::{Client, ClientError};
+use super::{Client, ClientError, LinePosition};
 use crate::v1;
 
 /// Log line of a trainer.
@@ -42,22 +42,7 @@ pub enum WatchEvent {
 struct ReportedState {
     step: u64,
     samples: Option<Samples>,
-    /// Last returned line, by attempt and time.
-    line: Option<(Attempt, u64)>,
-    /// Whether the stream was reopened, so that its first events can be repetitions.
-    reconnected: bool,
-}
-
-impl ReportedState {
-    fn line_is_new(&mut self, line: &LogLine) -> bool {
-        let key = (line.attempt, line.at_ms);
-        if self.reconnected && self.line.is_some_and(|reported| key <= reported) {
-            return false;
-        }
-        self.reconnected = false;
-        self.line = Some(key);
-        true
-    }
+    lines: LinePosition,
 }
 
 /// Stream of a job's events until it has ended.
@@ -109,7 +94,7 @@ impl Watch {
 
     fn reconnect(&mut self) {
         self.stream = None;
-        self.reported.reconnected = true;
+        self.reported.lines.expect_repetitions();
     }
 
     async fn message(&mut self) -> Result<Option<v1::WatchEvent>, Status> {
@@ -117,7 +102,7 @@ impl Watch {
             Some(stream) => stream,
             None => {
                 let stream = self.client.fleet().watch(self.request).await?.into_inner();
-                self.client.answered.store(true, std::sync::atomic::Ordering::Relaxed);
+                self.client.note_answer();
                 self.stream.insert(stream)
             }
         };
@@ -139,7 +124,10 @@ impl Watch {
             }
             Some(v1::watch_event::Event::Log(line)) => {
                 let line = LogLine::from(line);
-                self.reported.line_is_new(&line).then_some(WatchEvent::Log(line))
+                self.reported
+                    .lines
+                    .advance(line.attempt, line.at_ms)
+                    .then_some(WatchEvent::Log(line))
             }
             Some(v1::watch_event::Event::Samples(samples)) => {
                 let samples = Samples::from(samples);
@@ -178,14 +166,14 @@ impl Logs {
                 Ok(Some(message)) => {
                     retry.reset();
                     let line = LogLine::from(message);
-                    if self.reported.line_is_new(&line) {
+                    if self.reported.lines.advance(line.attempt, line.at_ms) {
                         return Ok(Some(line));
                     }
                 }
                 Ok(None) => return Ok(None),
                 Err(status) => {
                     self.stream = None;
-                    self.reported.reconnected = true;
+                    self.reported.lines.expect_repetitions();
                     retry.wait_for_retry(&self.client, &status).await?;
                 }
             }
@@ -197,7 +185,7 @@ impl Logs {
             Some(stream) => stream,
             None => {
                 let stream = self.client.fleet().logs(self.request).await?.into_inner();
-                self.client.answered.store(true, std::sync::atomic::Ordering::Relaxed);
+                self.client.note_answer();
                 self.stream.insert(stream)
             }
         };

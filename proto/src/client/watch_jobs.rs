@@ -1,7 +1,6 @@
 //! Watching several jobs over one stream.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 
 use fleetune_shared::JobId;
 use fleetune_shared::view::JobSummary;
@@ -68,7 +67,7 @@ impl WatchJobs {
                 let jobs = self.left.iter().map(|job| job.0).collect();
                 let request = v1::WatchJobsRequest { jobs };
                 let stream = self.client.fleet().watch_jobs(request).await?.into_inner();
-                self.client.answered.store(true, Ordering::Relaxed);
+                self.client.note_answer();
                 self.stream.insert(stream)
             }
         };

@@ -35,6 +35,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
     let new_job = || json(r#"{"from": 1, "recipe": ""}"#);
     vec![
         ("Access/Enroll", none(), ALL, false),
+        ("Access/Ping", none(), ALL, false),
         ("Access/WhoAmI", none(), USERS, false),
         ("Access/CheckAgent", named("desk"), "g", false),
         ("Access/CreateJoinToken", none(), "a", true),

@@ -17,7 +17,6 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fleetune_shared::{BlobHash, ByteSize};
@@ -160,7 +159,7 @@ impl Client {
                 partial_file.fetch_chunks(self.blobs(), chunks, IDLE_TIMEOUT, &mut on_chunk).await;
             blob_sources.record_coordinator_bytes(received);
             if received > 0 {
-                self.answered.store(true, Ordering::Relaxed);
+                self.note_answer();
                 retry.reset();
             }
             match tried {

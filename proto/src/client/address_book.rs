@@ -1,0 +1,99 @@
+//! File with the members of the fleets that a user or an agent has reached.
+//!
+//! It holds no secret and is only a hint: a client verifies every address before it uses it.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+
+use super::addresses::distinct;
+use crate::tls::Fingerprint;
+
+/// Maximum number of fleets in a file, and of given addresses of each.
+const ENTRIES_MAX: usize = 32;
+
+/// Members of one fleet.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct KnownFleet {
+    /// Absent without TLS.
+    pub(super) authority: Option<Fingerprint>,
+    /// URLs that the user has written for it.
+    pub(super) given: Vec<String>,
+    /// Id of the cluster; empty if it is not known.
+    pub(super) cluster: String,
+    /// URLs of the members, the leader's first; empty for one coordinator at a given address.
+    pub(super) members: Vec<String>,
+}
+
+impl KnownFleet {
+    /// Returns whether a client with the authority and the given addresses of `other` means this one.
+    fn is_meant_by(&self, other: &Self) -> bool {
+        let has = |url: &String| self.given.contains(url) || self.members.contains(url);
+        self.authority == other.authority
+            && (self.authority.is_some() || other.given.iter().any(has))
+    }
+}
+
+/// Remembered addresses of coordinators.
+#[derive(Clone, Debug)]
+pub struct AddressBook(PathBuf);
+
+impl AddressBook {
+    /// Returns the book in a folder. Neither exists before a fleet with several members is reached.
+    #[must_use]
+    pub fn in_folder(folder: &Path) -> Self {
+        Self(folder.join("coordinators.json"))
+    }
+
+    /// Returns the remembered URLs of the fleet with this certificate authority.
+    #[must_use]
+    pub fn members_of(&self, authority: Fingerprint) -> Vec<String> {
+        let wanted = KnownFleet { authority: Some(authority), ..KnownFleet::default() };
+        self.find(&wanted).map(|fleet| fleet.members).unwrap_or_default()
+    }
+
+    pub(super) fn find(&self, wanted: &KnownFleet) -> Option<KnownFleet> {
+        self.read().into_iter().find(|fleet| fleet.is_meant_by(wanted))
+    }
+
+    /// Replaces the entry of a fleet, or removes it if the fleet has no members to remember.
+    pub(super) fn store(&self, fleet: &KnownFleet) {
+        let is_replaced = |old: &KnownFleet| {
+            old.is_meant_by(fleet) || old.members.iter().any(|url| fleet.members.contains(url))
+        };
+        let (replaced, mut fleets): (Vec<_>, Vec<_>) =
+            self.read().into_iter().partition(is_replaced);
+        if !fleet.members.is_empty() {
+            let is_same = |old: &KnownFleet| old.cluster.is_empty() || old.cluster == fleet.cluster;
+            let earlier = replaced.into_iter().filter(is_same).flat_map(|old| old.given);
+            let given = distinct(fleet.given.iter().cloned().chain(earlier).take(ENTRIES_MAX));
+            fleets.insert(0, KnownFleet { given, ..fleet.clone() });
+            fleets.truncate(ENTRIES_MAX);
+        }
+        if let Err(error) = self.write(&fleets) {
+            tracing::warn!("{}: {error}; addresses are not remembered", self.0.display());
+        }
+    }
+
+    /// Reads all entries. A damaged file is reported, and is replaced when addresses are learned.
+    fn read(&self) -> Vec<KnownFleet> {
+        match fs::read(&self.0).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
+            Ok(fleets) => fleets,
+            Err(error) => {
+                if error.kind() != io::ErrorKind::NotFound {
+                    tracing::warn!("{}: {error}; only given addresses are used", self.0.display());
+                }
+                Vec::new()
+            }
+        }
+    }
+
+    fn write(&self, fleets: &[KnownFleet]) -> io::Result<()> {
+        self.0.parent().map_or(Ok(()), fleetune_blobs::create_private)?;
+        // Several commands may write at once.
+        let new = self.0.with_extension(format!("{}.new", uuid::Uuid::new_v4()));
+        let written = fs::write(&new, serde_json::to_vec(fleets)?);
+        written.and_then(|()| fs::rename(&new, &self.0)).inspect_err(|_| _ = fs::remove_file(&new))
+    }
+}

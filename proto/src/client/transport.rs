@@ -1,0 +1,74 @@
+//! HTTP/2 service under the generated gRPC clients, which sends each request to the chosen member.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use http_body::{Frame, SizeHint};
+use tokio_util::sync::WaitForCancellationFutureOwned;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, Bytes, Service, http};
+
+use super::router::{Route, Router};
+
+/// Channel to a fleet, with the proof of the client's identity. A request or a stream fails with
+/// `UNAVAILABLE` when its member is silent and another one answers.
+#[derive(Clone, Debug)]
+pub struct Transport(pub(super) Arc<Router>);
+
+impl Service<http::Request<Body>> for Transport {
+    type Response = http::Response<Body>;
+    type Error = Status;
+    type Future = BoxFuture<Self::Response, Status>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let router = Arc::clone(&self.0);
+        Box::pin(async move {
+            let route = router.route().await?;
+            let sent = route.lost.run_until_cancelled(route.connection.send(request)).await;
+            let response = sent.ok_or_else(|| silent(&route))??;
+            router.note_reply(&route, response.headers());
+            let lost = Box::pin(route.lost.clone().cancelled_owned());
+            Ok(response.map(|body| Body::new(SupervisedBody { body, route, lost })))
+        })
+    }
+}
+
+fn silent(route: &Route) -> Status {
+    Status::unavailable(format!("the coordinator at {} stopped answering", route.connection.url))
+}
+
+/// Body of a reply that fails when its route is lost.
+struct SupervisedBody {
+    body: Body,
+    route: Arc<Route>,
+    lost: Pin<Box<WaitForCancellationFutureOwned>>,
+}
+
+impl http_body::Body for SupervisedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        match Pin::new(&mut self.body).poll_frame(cx) {
+            Poll::Pending => self.lost.as_mut().poll(cx).map(|()| Some(Err(silent(&self.route)))),
+            frame => frame,
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
