@@ -85,6 +85,11 @@ impl Coordinator {
         Ok(self.node.propose(self.decide(command)?).await??)
     }
 
+    /// Replicates a command that is decided already.
+    pub(crate) async fn propose_entry(&self, entry: &Entry) -> Result<Reply, Error> {
+        Ok(self.node.propose(encode(entry)?).await??)
+    }
+
     /// Replicates commands in the given order. If one of them cannot be encoded, none is proposed.
     pub(crate) async fn propose_all(&self, commands: &[Command]) -> Vec<Result<Reply, Error>> {
         let encoded: Result<Vec<_>, _> =

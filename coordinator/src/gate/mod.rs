@@ -158,7 +158,8 @@ async fn handle(
         return passage.refuse(error, body).await;
     }
     passage.forwarded.iter().for_each(|client| client.restore_host(&mut parts));
-    parts.extensions.insert(passage.caller.clone());
+    let caller = passage.caller.with_request(&parts);
+    parts.extensions.insert(caller);
     let can_end = matches!(passage.proof, Proof::Token(_) | Proof::Certificate { .. });
     let is_guarded = can_end && rule.open != Open::All;
     let passage = Arc::new(passage);

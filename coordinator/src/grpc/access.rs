@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use fleetune_proto::tls::{AGENT_CERTIFICATE, Token, TokenKind, hash_secret};
+use fleetune_proto::tls::{AGENT_CERTIFICATE, TokenKind, hash_secret};
 use fleetune_proto::v1::{self, access_server, revoke_request::Who};
 use fleetune_scheduler::state::{AccessChange, Admission, Command, State};
 use fleetune_shared::{AgentName, Role, UserName};
@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::requests::{Caller, Identity, Proof, admission_id};
+use crate::requests::{Caller, Identity, Proof, admission_id, once};
 use crate::security::Security;
 
 /// Longest time for which a join token can be valid.
@@ -43,6 +43,11 @@ impl Access {
     async fn change(&self, change: AccessChange) -> Result<(), Error> {
         let now_ms = self.coordinator.clock.now_ms();
         self.coordinator.propose(&Command::Access { change, now_ms }).await.map(drop)
+    }
+
+    async fn change_once(&self, caller: &Caller, change: AccessChange) -> Result<(), Error> {
+        let now_ms = self.coordinator.clock.now_ms();
+        once::propose(&self.coordinator, caller, Command::Access { change, now_ms }).await
     }
 
     async fn enroll_agent(
@@ -84,20 +89,26 @@ impl Access {
 
     pub(super) async fn create_token(
         &self,
+        caller: &Caller,
         kind: TokenKind,
         valid: Duration,
         change: impl FnOnce([u8; 32]) -> AccessChange,
     ) -> Result<v1::TokenReply, Error> {
-        let token = Token::new(kind, self.security()?.authority.fingerprint());
-        self.change(change(hash_secret(&token.secret))).await?;
+        let token = once::token(self.security()?, caller, kind);
+        self.change_once(caller, change(hash_secret(&token.secret))).await?;
         Ok(v1::TokenReply { token: token.to_string(), valid_ms: valid.as_millis() as u64 })
     }
 
     /// Revokes an agent with the join tokens that it knows, and returns its jobs to the queue.
-    async fn revoke_agent(&self, agent: AgentName) -> Result<(), Error> {
-        // First, so that the machine cannot join again in between.
-        self.change(AccessChange::ExpireJoinTokens { agent: agent.clone() }).await?;
-        self.change(AccessChange::RevokeAgent { agent: agent.clone() }).await?;
+    async fn revoke_agent(&self, caller: &Caller, agent: AgentName) -> Result<(), Error> {
+        if once::receipt(&self.coordinator, caller).is_none() {
+            // First, so that the machine cannot join again in between.
+            self.change(AccessChange::ExpireJoinTokens { agent: agent.clone() }).await?;
+            self.change_once(caller, AccessChange::RevokeAgent { agent: agent.clone() }).await?;
+        } else if self.coordinator.state(|state| state.access().key_of(&agent).is_some()) {
+            // It was admitted again after the first attempt.
+            return Ok(());
+        }
         self.coordinator.sessions.end(&agent);
         if self.coordinator.state(|state| state.agent(&agent).is_some_and(|it| it.present)) {
             let now_ms = self.coordinator.clock.now_ms();
@@ -169,7 +180,7 @@ impl access_server::Access for Access {
         let uses = request.uses.max(1);
         caller.set_subject(format!("for {uses} within {} s", valid.as_secs()));
         let add = |token_hash| AccessChange::AddJoinToken { token_hash, uses, expires_ms };
-        Ok(Response::new(self.create_token(TokenKind::Agent, valid, add).await?))
+        Ok(Response::new(self.create_token(&caller, TokenKind::Agent, valid, add).await?))
     }
 
     async fn create_user(
@@ -181,7 +192,7 @@ impl access_server::Access for Access {
         let (name, role) = (user_name(name)?, Role::try_from(role).map_err(Error::from)?);
         caller.set_subject(format!("{name} as {role}"));
         let set = |token_hash| AccessChange::SetUser { name, role, token_hash };
-        Ok(Response::new(self.create_token(TokenKind::User, Duration::ZERO, set).await?))
+        Ok(Response::new(self.create_token(&caller, TokenKind::User, Duration::ZERO, set).await?))
     }
 
     async fn list_identities(
@@ -210,11 +221,12 @@ impl access_server::Access for Access {
         match request.who.ok_or_else(|| Error::Invalid("no user or agent is named".into()))? {
             Who::User(name) => {
                 caller.set_subject(format!("user {name}"));
-                self.change(AccessChange::RevokeUser { name: user_name(name)? }).await?;
+                self.change_once(&caller, AccessChange::RevokeUser { name: user_name(name)? })
+                    .await?;
             }
             Who::Agent(name) => {
                 caller.set_subject(format!("agent {name}"));
-                self.revoke_agent(agent_name(name)?).await?;
+                self.revoke_agent(&caller, agent_name(name)?).await?;
             }
         }
         Ok(Response::new(v1::RevokeReply {}))

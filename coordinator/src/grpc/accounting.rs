@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::requests::Caller;
+use crate::requests::{Caller, once};
 
 pub(super) struct Accounting(pub(super) Arc<Coordinator>);
 
@@ -53,7 +53,7 @@ impl accounting_server::Accounting for Accounting {
         let (caller, request) = Caller::of(request)?;
         let change = LimitsChange::try_from(request).map_err(Error::from)?;
         caller.set_subject(audit_subject(&change));
-        self.0.propose(&Command::Limit { change }).await?;
+        once::propose(&self.0, &caller, Command::Limit { change }).await?;
         self.limits_for(&caller).await
     }
 

@@ -92,7 +92,7 @@ impl cluster_server::Cluster for Cluster {
         let expires_ms = self.0.clock.now_ms() + valid.as_millis() as u64;
         let add = |token_hash| AccessChange::AddMemberToken { token_hash, expires_ms };
         let access = Access::new(Arc::clone(&self.0));
-        Ok(Response::new(access.create_token(TokenKind::Coordinator, valid, add).await?))
+        Ok(Response::new(access.create_token(&caller, TokenKind::Coordinator, valid, add).await?))
     }
 
     async fn join(

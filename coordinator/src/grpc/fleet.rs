@@ -16,9 +16,9 @@ use super::{ANSWERS_WAITING_MAX, Stream, control, removal, watch};
 use crate::compat;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::requests::control::set_priority;
+use crate::requests::control::{cancel, set_priority};
 use crate::requests::submission::{self, check, owner_of, request_id_of};
-use crate::requests::{Caller, Identity, Views, pipelines, sweeps, views};
+use crate::requests::{Caller, Identity, Views, once, pipelines, sweeps, views};
 
 const SPECS_PER_SUBMIT_MAX: usize = 1000;
 const WATCHERS_MAX: usize = 4096;
@@ -95,7 +95,7 @@ impl Fleet {
         command: impl FnOnce(AgentName) -> Command,
     ) -> Result<v1::Agent, Error> {
         let name = agent_name(agent)?;
-        self.coordinator.propose(&command(name.clone())).await?;
+        once::propose(&self.coordinator, caller, command(name.clone())).await?;
         let agents = self.read(caller, |views| views.agents()).await?;
         let agent = agents.into_iter().find(|agent| agent.name == name);
         Ok(agent.ok_or(Refusal::UnknownAgent(name))?.into())
@@ -306,12 +306,7 @@ impl fleet_server::Fleet for Fleet {
     async fn cancel(&self, request: Request<v1::JobRequest>) -> Result<Response<v1::Job>, Status> {
         let (caller, request) = Caller::of(request)?;
         let id = JobId(request.job);
-        caller.set_subject(id);
-        self.require_job(&caller, id, "cancel it").await?;
-        let now_ms = self.coordinator.clock.now_ms();
-        control::unless_ended(
-            self.coordinator.propose(&Command::Cancel { job: id, now_ms }).await,
-        )?;
+        control::unless_ended(cancel(&self.coordinator, &caller, id).await)?;
         self.job(&caller, id).await
     }
 
@@ -357,7 +352,7 @@ impl fleet_server::Fleet for Fleet {
         caller.set_subject(undoable(&format!("{job} with {user}"), undo));
         self.require_job(&caller, JobId(job), "share it").await?;
         let command = Command::ShareJob { job: JobId(job), user: user_name(user)?, shared: !undo };
-        self.coordinator.propose(&command).await?;
+        once::propose(&self.coordinator, &caller, command).await?;
         self.job(&caller, JobId(job)).await
     }
 
@@ -485,6 +480,6 @@ impl fleet_server::Fleet for Fleet {
     ) -> Result<Response<v1::ForgetAgentReply>, Status> {
         let (caller, request) = Caller::of(request)?;
         caller.set_subject(&request.agent);
-        Ok(Response::new(removal::agent(&self.coordinator, request).await?))
+        Ok(Response::new(removal::agent(&self.coordinator, &caller, request).await?))
     }
 }

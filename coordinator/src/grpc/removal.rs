@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::raft::ProposeError;
-use crate::requests::Caller;
+use crate::requests::{Caller, once};
 
 /// Time that a removal waits for space in the log after files were deleted from a full disk.
 const SPACE_WITHIN: Duration = Duration::from_secs(5);
@@ -48,6 +48,10 @@ async fn remove(
     let mut selection = JobSelection::try_from(request)?;
     caller.set_subject(job_ranges(&selection.jobs));
     coordinator.node.read_barrier().await?;
+    let earlier = || once::receipt(coordinator, caller).and_then(|receipt| receipt.removal());
+    if let Some(removal) = earlier() {
+        return Ok(removal.into());
+    }
     if !caller.is_admin() {
         coordinator.state(|state| {
             let known = selection.jobs.iter().filter(|id| state.job(**id).is_some());
@@ -67,24 +71,29 @@ async fn remove(
             let (sweeper, jobs) = (Arc::clone(coordinator), removal.jobs.clone());
             spawn_blocking(move || sweeper.sweep_blobs(&jobs)).await?;
         }
-        propose_once_there_is_space(coordinator, &command).await?;
+        propose_once_there_is_space(coordinator, caller, &command, &removal).await?;
     }
-    Ok(removal.into())
+    // Another attempt of this request may have been first.
+    Ok(earlier().unwrap_or(removal).into())
 }
 
 /// Proposes a command, with retries on a full disk, because the log detects free space only after a
 /// delay.
 async fn propose_once_there_is_space(
     coordinator: &Coordinator,
+    caller: &Caller,
     command: &Command,
+    removal: &Removal,
 ) -> Result<(), Error> {
     let give_up_at = Instant::now() + SPACE_WITHIN;
     loop {
-        match coordinator.propose(command).await {
+        match once::propose_removal(coordinator, caller, command.clone(), Some(removal.clone()))
+            .await
+        {
             Err(Error::Propose(ProposeError::DiskFull)) if Instant::now() < give_up_at => {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
-            outcome => return outcome.map(drop),
+            outcome => return outcome,
         }
     }
 }
@@ -92,13 +101,15 @@ async fn propose_once_there_is_space(
 /// Removes an agent. Returns an error if it is connected.
 pub(super) async fn agent(
     coordinator: &Arc<Coordinator>,
+    caller: &Caller,
     request: v1::AgentRequest,
 ) -> Result<v1::ForgetAgentReply, Error> {
     let agent = super::access::agent_name(request.agent)?;
-    if coordinator.sessions.with_liveness(|liveness| liveness.is_connected(&agent)) {
+    let is_connected = coordinator.sessions.with_liveness(|it| it.is_connected(&agent));
+    if is_connected && once::receipt(coordinator, caller).is_none() {
         return Err(Refusal::Connected(agent).into());
     }
     let now_ms = coordinator.clock.now_ms();
-    coordinator.propose(&Command::Forget { agent, now_ms }).await?;
+    once::propose(coordinator, caller, Command::Forget { agent, now_ms }).await?;
     Ok(v1::ForgetAgentReply {})
 }

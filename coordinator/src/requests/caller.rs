@@ -3,9 +3,11 @@
 use std::fmt;
 use std::sync::Arc;
 
+use axum::http::request::Parts;
+use fleetune_proto::client::REQUEST_ID_HEADER;
 use fleetune_scheduler::serving::{Reader, is_adapter_served_by};
 use fleetune_scheduler::state::{Job, Refusal, State};
-use fleetune_shared::{AgentName, BlobHash, JobId, Role, UserName};
+use fleetune_shared::{AgentName, BlobHash, JobId, RequestId, Role, UserName};
 use parking_lot::Mutex;
 use tonic::Request;
 
@@ -17,6 +19,8 @@ use crate::error::Error;
 pub(crate) struct Caller {
     identity: Identity,
     notes: Arc<Mutex<Notes>>,
+    /// Hash of the sender, the path and the id of a request that has one.
+    request: Option<blake3::Hash>,
 }
 
 /// Details of a request that its handler reports to the gate.
@@ -53,7 +57,30 @@ impl Reader for Caller {
 
 impl Caller {
     pub(crate) fn new(identity: Identity) -> Self {
-        Self { identity, notes: Arc::default() }
+        Self { identity, notes: Arc::default(), request: None }
+    }
+
+    /// Returns the caller with the id of its request. Ids of other callers and routes are distinct.
+    pub(crate) fn with_request(&self, request: &Parts) -> Self {
+        let id = request.headers.get(REQUEST_ID_HEADER).filter(|id| !id.is_empty());
+        let scope = || format!("{self}\n{}\n", request.uri.path());
+        let request = id.map(|id| blake3::hash(&[scope().as_bytes(), id.as_bytes()].concat()));
+        Self { request, ..self.clone() }
+    }
+
+    /// Returns a hash that only the attempts of this request share; `None` if it has no id.
+    pub(crate) fn request_hash(&self) -> Option<blake3::Hash> {
+        self.request
+    }
+
+    /// Returns the first half of that hash. The other half is never stored.
+    pub(crate) fn request_key(&self) -> Option<String> {
+        self.request.map(|hash| hash.to_hex()[..32].to_owned())
+    }
+
+    /// Returns the id for a submission whose body has none.
+    pub(crate) fn request_id(&self) -> RequestId {
+        RequestId(self.request_key().unwrap_or_else(|| uuid::Uuid::new_v4().to_string()))
     }
 
     /// Returns the caller that the gate has identified, and the message.

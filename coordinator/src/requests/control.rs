@@ -7,7 +7,7 @@ use fleetune_shared::recipe::EvalStrategy;
 use fleetune_shared::{JobId, JobSpec, RequestId, Weights};
 
 use super::caller::Caller;
-use super::submission;
+use super::{once, submission};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -26,6 +26,17 @@ async fn own_job(
     })
 }
 
+/// Cancels a job that has not ended.
+pub(crate) async fn cancel(
+    coordinator: &Coordinator,
+    caller: &Caller,
+    id: JobId,
+) -> Result<(), Error> {
+    own_job(coordinator, caller, id, "cancel it").await?;
+    let now_ms = coordinator.clock.now_ms();
+    once::propose(coordinator, caller, Command::Cancel { job: id, now_ms }).await
+}
+
 /// Asks a training to end with weights of its checkpoint as the result.
 pub(crate) async fn stop(
     coordinator: &Coordinator,
@@ -39,8 +50,7 @@ pub(crate) async fn stop(
     }
     let user = caller.user().map_or("a user", |name| name.as_str());
     let (reason, now_ms) = (format!("stopped by {user}"), coordinator.clock.now_ms());
-    coordinator.propose(&Command::Stop { job: id, keep, reason, now_ms }).await?;
-    Ok(())
+    once::propose(coordinator, caller, Command::Stop { job: id, keep, reason, now_ms }).await
 }
 
 /// Returns an error if a job can never have the weights that a stop is to keep.
@@ -87,6 +97,5 @@ pub(crate) async fn set_priority(
     caller.set_subject(format!("{id} from {} to {priority}", job.spec.priority));
     coordinator
         .state(|state| state.require_priority(&job.spec.user, priority, &format!("job {id}")))?;
-    coordinator.propose(&Command::SetPriority { job: id, priority }).await?;
-    Ok(())
+    once::propose(coordinator, caller, Command::SetPriority { job: id, priority }).await
 }

@@ -5,6 +5,7 @@ mod caller;
 pub(crate) mod comparison;
 pub(crate) mod control;
 mod identity;
+pub(crate) mod once;
 pub(crate) mod pipelines;
 mod public;
 pub(crate) mod submission;

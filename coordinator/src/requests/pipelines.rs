@@ -11,7 +11,7 @@ use tokio::task::spawn_blocking;
 
 use super::caller::Caller;
 use super::submission::{check, owner_of, request_id_of, require_named, require_reward_models};
-use super::{sweeps, views};
+use super::{once, sweeps, views};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -57,7 +57,7 @@ pub(crate) async fn start(
     let files = spec.stages.iter().flat_map(StageSpec::files).cloned().collect();
     let now_ms = coordinator.clock.now_ms();
     let command = Command::StartPipeline { request, spec: Box::new(spec), now_ms };
-    let Reply::Pipeline(pipeline) = coordinator.submit(files, command).await? else {
+    let Reply::Pipeline(pipeline) = once::submit(coordinator, files, command).await? else {
         return Err(Error::Internal("a pipeline got an unexpected reply".into()));
     };
     Ok(v1::PipelineRequest { pipeline })
@@ -95,6 +95,6 @@ pub(crate) async fn cancel(
     caller.require_own(&user, &format!("pipeline `{name}`"), "cancel it")?;
     let (phase, now_ms) = (PipelinePhase::Cancelled, coordinator.clock.now_ms());
     let command = Command::EndPipeline { pipeline: name.clone(), phase, now_ms };
-    coordinator.propose(&command).await?;
+    once::propose(coordinator, caller, command).await?;
     Ok(view().await??.into())
 }

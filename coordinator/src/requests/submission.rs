@@ -11,6 +11,7 @@ use fleetune_shared::{
 use tokio::task::spawn_blocking;
 
 use super::caller::Caller;
+use super::once;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -92,7 +93,7 @@ async fn propose(
     files: Vec<ArtifactFile>,
     command: Command,
 ) -> Result<Vec<Submitted>, Error> {
-    match coordinator.submit(files, command).await? {
+    match once::submit(coordinator, files, command).await? {
         Reply::Submitted(outcomes) => Ok(outcomes),
         _ => Err(Error::Internal("a submission got an unexpected reply".into())),
     }

@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 
 use super::caller::Caller;
 use super::submission::{self, owner_of, request_id_of, require_reward_models};
-use super::views;
+use super::{once, views};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -39,7 +39,7 @@ pub(crate) async fn start(
     let files = spec.inputs.iter().flat_map(|it| &it.files).map(|it| it.file.clone()).collect();
     let now_ms = coordinator.clock.now_ms();
     let command = Command::StartSweep { request, spec: Box::new(spec), now_ms };
-    let Reply::Sweep(sweep) = coordinator.submit(files, command).await? else {
+    let Reply::Sweep(sweep) = once::submit(coordinator, files, command).await? else {
         return Err(Error::Internal("a sweep got an unexpected reply".into()));
     };
     Ok(v1::SweepRequest { sweep })
@@ -96,11 +96,11 @@ pub(crate) async fn apply(
         return Err(Refusal::Sweep { sweep: name, why }.into());
     }
     let now_ms = coordinator.clock.now_ms();
-    if let SweepChange::Extend { trials } = change {
+    if let (SweepChange::Extend { trials }, None) = (change, once::receipt(coordinator, caller)) {
         require_extensible(coordinator, &name, trials)?;
     }
     let command = Command::ChangeSweep { sweep: name.clone(), change, now_ms };
-    coordinator.propose(&command).await?;
+    once::propose(coordinator, caller, command).await?;
     view().await?
 }
 

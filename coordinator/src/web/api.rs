@@ -10,13 +10,13 @@ use axum::extract::{Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use fleetune_proto::blob::stream_blob;
-use fleetune_scheduler::state::{Command, Submitted};
+use fleetune_scheduler::state::Submitted;
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, EvalSpec, FileName, Input, InputRole, JobId, JobSpec, Recipe,
-    RequestId, Role, StepMetrics, SweepChange, SweepView, Weights, Work,
+    Role, StepMetrics, SweepChange, SweepView, Weights, Work,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ use super::{Web, WebError};
 use crate::error::Error;
 use crate::journal::LogLine;
 use crate::requests::submission::{self, check};
-use crate::requests::{Caller, Identity, Views, sweeps, views};
+use crate::requests::{Caller, Identity, Views, control, sweeps, views};
 
 type JsonReply = Result<Json<Value>, WebError>;
 
@@ -230,12 +230,7 @@ pub(super) async fn cancel(
     Extension(caller): Extension<Caller>,
     Path(id): Path<u64>,
 ) -> JsonReply {
-    let id = JobId(id);
-    caller.set_subject(id);
-    web.coordinator.node.read_barrier().await?;
-    web.coordinator.state(|state| caller.require_job(state, id, "cancel it"))?;
-    let now_ms = web.coordinator.clock.now_ms();
-    web.coordinator.propose(&Command::Cancel { job: id, now_ms }).await?;
+    control::cancel(&web.coordinator, &caller, JobId(id)).await?;
     Ok(Json(json!({"cancelled": id})))
 }
 
@@ -346,7 +341,7 @@ pub(super) async fn submit(
 
 /// Submits jobs and returns their ids, or the first refusal.
 async fn submit_all(web: &Web, caller: &Caller, specs: Vec<JobSpec>) -> Result<Vec<JobId>, Error> {
-    let request = RequestId(uuid::Uuid::new_v4().to_string());
+    let request = caller.request_id();
     let outcomes = submission::submit(&web.coordinator, caller, request, specs).await?;
     let id = |outcome| match outcome {
         Submitted::Accepted(id) => Ok(id),

@@ -53,7 +53,7 @@ pub(super) async fn resume(
     body: Bytes,
 ) -> Result<Json<Value>, WebError> {
     let Resume { request } = options(&body)?;
-    let request = request_id_of(request.unwrap_or_else(|| uuid::Uuid::new_v4().to_string()))?;
+    let request = request.map_or_else(|| Ok(caller.request_id()), request_id_of)?;
     match control::resume(&web.coordinator, &caller, request, JobId(id), None).await? {
         Submitted::Accepted(id) => Ok(Json(json!({"id": id}))),
         Submitted::Refused(why) => Err(Error::Invalid(why.summary).into()),

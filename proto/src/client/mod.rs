@@ -1,8 +1,8 @@
 //! Client of the coordinator for front ends and agents, with typed methods and retries.
 //!
 //! A [`Client`] is cheap to clone and connects on first use. Requests are retried while the
-//! coordinator is unavailable for a short time. A submit has a request id, so that a retry does not
-//! create a second job.
+//! coordinator is unavailable for a short time. A request has an id, so that a retry applies no
+//! change twice.
 //!
 //! ```text
 //!   typed method ─▶ retry ─▶ transport ─▶ router ─▶ connection to one member
@@ -62,7 +62,7 @@ pub use error::{ClientError, ErrorCode};
 pub use fleet::Outcome;
 pub use hub::HubFileState;
 pub use line_position::LinePosition;
-pub use transport::Transport;
+pub use transport::{REQUEST_ID_HEADER, Transport};
 pub use unreachable::why_unreachable;
 pub use watch::{LogLine, Logs, Watch, WatchEvent};
 pub use watch_jobs::WatchJobs;

@@ -7,6 +7,7 @@ use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use tonic::{Response, Status};
 
 use super::error::is_transient;
+use super::transport::REQUEST_ID;
 use super::unreachable::is_leaderless;
 use super::{Client, ClientError};
 
@@ -66,14 +67,15 @@ impl RetryPolicy {
 }
 
 impl Client {
-    /// Sends an idempotent request, with retries.
+    /// Sends a request, with retries that have the same request id.
     pub(super) async fn call_with_retry<T, F>(&self, send: impl Fn() -> F) -> Result<T, ClientError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let mut retry = RetryPolicy::new();
+        let (mut retry, id) = (RetryPolicy::new(), uuid::Uuid::new_v4());
         loop {
-            let answer = tokio::time::timeout(REPLY_TIMEOUT, send()).await.unwrap_or_else(|_| {
+            let attempt = REQUEST_ID.scope(id, send());
+            let answer = tokio::time::timeout(REPLY_TIMEOUT, attempt).await.unwrap_or_else(|_| {
                 let seconds = REPLY_TIMEOUT.as_secs();
                 Err(Status::deadline_exceeded(format!("no answer within {seconds} s")))
             });

@@ -9,8 +9,17 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Bytes, Service, http};
+use uuid::Uuid;
 
 use super::router::{Route, Router};
+
+/// Header with an id that all attempts of a request share. A change is applied once for each id.
+pub const REQUEST_ID_HEADER: &str = "idempotency-key";
+
+tokio::task_local! {
+    /// Id of the request whose attempt is being polled.
+    pub(super) static REQUEST_ID: Uuid;
+}
 
 /// Channel to a fleet, with the proof of the client's identity. A request or a stream fails with
 /// `UNAVAILABLE` when its member is silent and another one answers.
@@ -26,7 +35,10 @@ impl Service<http::Request<Body>> for Transport {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        if let Ok(Ok(id)) = REQUEST_ID.try_with(|id| id.to_string().try_into()) {
+            request.headers_mut().insert(REQUEST_ID_HEADER, id);
+        }
         let router = Arc::clone(&self.0);
         Box::pin(async move {
             let route = router.route().await?;

@@ -23,7 +23,7 @@ impl State {
     pub fn apply_entry(&mut self, entry: Entry) -> Applied {
         let before_ms = self.clock_ms;
         let moved = self.advance_clock(entry.command.now_ms().unwrap_or(0));
-        let (reply, mut effects) = match self.transition(entry) {
+        let (reply, mut effects) = match self.transition_once(entry) {
             Ok((reply, effects)) => (Ok(reply), effects),
             Err(refusal) => {
                 // Shifted times stay shifted: the clock was set, regardless of the command.

@@ -15,6 +15,7 @@ use fleetune_shared::{Estimate, FailureKind};
 use serde::{Deserialize, Serialize};
 
 use super::faults::retry_after_ms;
+use super::receipts::Receipt;
 use super::record::{Measured, end_of};
 use super::{
     Command, Job, Report, ReservationBasis, ResourceRequest, StageStart, State, TrialStart,
@@ -44,6 +45,9 @@ pub struct Entry {
     /// Whether jobs that this entry ends keep their checkpoints. Earlier leaders deleted them.
     #[serde(default)]
     pub(super) keeps_checkpoints: bool,
+    /// For a user's request that has an id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) receipt: Option<Receipt>,
 }
 
 /// Decision about an assignment.
@@ -120,7 +124,14 @@ impl State {
             }
             _ => {}
         }
-        Entry { command, refusals, placement, consequences, keeps_checkpoints: false }
+        Entry {
+            command,
+            refusals,
+            placement,
+            consequences,
+            keeps_checkpoints: false,
+            receipt: None,
+        }
     }
 
     fn refusals(

@@ -14,8 +14,14 @@ impl Entry {
     #[must_use]
     pub fn level(&self) -> u32 {
         // Neither pattern has a wildcard, so that an addition does not compile without its level.
-        let Self { command, refusals: _, placement: _, consequences: _, keeps_checkpoints: _ } =
-            self;
+        let Self {
+            command,
+            refusals: _,
+            placement: _,
+            consequences: _,
+            keeps_checkpoints: _,
+            receipt: _,
+        } = self;
         match command {
             Command::Submit { .. }
             | Command::Resume { .. }

@@ -33,8 +33,10 @@ mod membership;
 mod models;
 mod pipeline;
 mod priority_limit;
+mod receipts;
 mod record;
 mod removal;
+mod repetition;
 mod replies;
 mod sizing;
 mod snapshot_jobs;
@@ -69,6 +71,7 @@ pub use job::{
 };
 pub use level::LEVEL;
 pub use pipeline::{Pipeline, Stage, StageStart};
+pub use receipts::Receipt;
 pub use stop_result::StopResult;
 pub use stored_spec::StoredSpec;
 pub use sweep::{Exclusion, Sweep, SweepTrial, TrialCopy, TrialStart, Values};
@@ -80,6 +83,7 @@ use index::{Index, JobClass};
 use ledger::Ledger;
 use limits::FleetLimits;
 use list_index::ListIndex;
+use receipts::Receipts;
 use replies::Replies;
 
 use crate::calibration::{EstimateCalibration, ThroughputStats};
@@ -120,6 +124,9 @@ pub struct State {
     limits: FleetLimits,
     /// Time on GPUs of ended attempts.
     ledger: Ledger,
+    /// Receipts of the latest other requests.
+    #[serde(skip_serializing_if = "Receipts::is_empty")]
+    receipts: Receipts,
     /// Derived data, rebuilt when a snapshot is read.
     #[serde(skip)]
     index: Index,
@@ -153,6 +160,8 @@ struct Snapshot {
     #[serde(default)]
     limits: FleetLimits,
     ledger: Option<Ledger>,
+    #[serde(default)]
+    receipts: Receipts,
 }
 
 impl From<Snapshot> for State {
@@ -173,6 +182,7 @@ impl From<Snapshot> for State {
             fenced,
             limits,
             ledger,
+            receipts,
         } = stored;
         let ledger = ledger.unwrap_or_else(|| Ledger::of(jobs.iter().map(|job| &**job)));
         let mut index = Index::default();
@@ -211,6 +221,7 @@ impl From<Snapshot> for State {
             fenced,
             limits,
             ledger,
+            receipts,
             index,
         }
     }

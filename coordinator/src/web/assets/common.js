@@ -46,10 +46,24 @@ const bestTrial = ({ best, trials }) => best === null ? null : trials.find((tria
 const yaml = (json) => Object.entries(JSON.parse(json)).map(([key, value]) => `${key}: ${typeof value === "string" && !/[:#{}[\],&*?|<>=!%@`'"\n]|^\s|\s$|^$/.test(value) && Number.isNaN(Number(value)) ? value : JSON.stringify(value)}`).join("\n");
 const sum = (estimate) => Object.values(estimate || {}).reduce((a, b) => a + b, 0);
 
+// Sends a request again during an election or a restart. All attempts of a change have one id, so it is applied once.
+const RETRY_MS = 15e3;
+async function send(path, body) {
+  const id = crypto.getRandomValues(new Uint32Array(4)).join("-"), end = Date.now() + RETRY_MS;
+  const options = body === undefined ? {} : { method: "POST", headers: { "content-type": "application/json", "idempotency-key": id }, body: JSON.stringify(body) };
+  for (;; await new Promise((resume) => setTimeout(resume, 1000))) {
+    try {
+      const answer = await fetch(path, options);
+      if (answer.status !== 503 || Date.now() > end) return answer;
+    } catch (error) {
+      if (Date.now() > end) throw error;
+    }
+  }
+}
+
 // Requests. An error has the message of the coordinator.
 async function api(path, body) {
-  const options = body === undefined ? {} : { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(body) };
-  const answer = await fetch(path, options);
+  const answer = await send(path, body);
   const type = answer.headers.get("content-type") || "";
   const data = type.includes("json") ? await answer.json() : null;
   if (answer.status === 401 && location.pathname !== "/sign-in") location.href = "/sign-in";
@@ -61,10 +75,13 @@ async function api(path, body) {
 // Live updates. `handlers` has a function for each event. Three seconds without any event mean that the coordinator is gone.
 // A hidden page closes its stream, because browsers open few connections to one host.
 function live(url, handlers) {
-  let source = null, heard = Date.now();
+  let source = null, heard = Date.now(), opened = 0;
   const alive = () => { heard = Date.now(); lost(null); };
   const open = () => {
     source = new EventSource(typeof url === "function" ? url() : url);
+    opened = Date.now();
+    // The browser would reconnect with the old position in its URL, and get lines twice.
+    source.onerror = close;
     source.addEventListener("alive", alive);
     for (const [name, handle] of Object.entries(handlers)) source.addEventListener(name, (e) => {
       alive();
@@ -80,8 +97,8 @@ function live(url, handlers) {
     if (document.hidden) return;
     const silent = Date.now() - heard;
     if (silent > 3000) lost(silent);
-    // A browser gives up after some errors.
-    if (silent > 5000 && source?.readyState === EventSource.CLOSED) open();
+    if (Date.now() - Math.max(heard, opened) > 7000) close();
+    if (!source) open();
   }, 1000);
   open();
 }

@@ -1,0 +1,66 @@
+//! Changes that are applied once, however often their request arrives.
+//!
+//! A client that gets no reply cannot know whether its change is in the log, so it sends the request
+//! again with the same id. The log records the id with the change, and so every later leader knows it.
+
+use std::sync::Arc;
+
+use fleetune_proto::tls::{Token, TokenKind};
+use fleetune_scheduler::state::{Command, Receipt, Reply};
+use fleetune_shared::{ArtifactFile, Removal};
+
+use super::caller::Caller;
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::security::Security;
+
+/// Returns the receipt if an earlier attempt of the caller's request was applied.
+pub(crate) fn receipt(coordinator: &Coordinator, caller: &Caller) -> Option<Receipt> {
+    let key = caller.request_key()?;
+    coordinator.state(|state| state.receipt(&key).cloned())
+}
+
+/// Replicates the change of a request. Succeeds without a change if the request was applied before.
+pub(crate) async fn propose(
+    coordinator: &Coordinator,
+    caller: &Caller,
+    command: Command,
+) -> Result<(), Error> {
+    propose_removal(coordinator, caller, command, None).await
+}
+
+/// Does the same, and keeps the reply to a removal for later attempts.
+pub(crate) async fn propose_removal(
+    coordinator: &Coordinator,
+    caller: &Caller,
+    command: Command,
+    removal: Option<Removal>,
+) -> Result<(), Error> {
+    let receipt = caller.request_key().map(|key| Receipt::new(key, removal));
+    let entry = coordinator.state(|state| state.decide(command)).once(receipt);
+    coordinator.propose_entry(&entry).await.map(drop)
+}
+
+/// Replicates a submission. One that was accepted before gets its reply again, even if this leader
+/// lacks its files or disk space.
+pub(super) async fn submit(
+    coordinator: &Arc<Coordinator>,
+    files: Vec<ArtifactFile>,
+    command: Command,
+) -> Result<Reply, Error> {
+    match coordinator.state(|state| state.earlier_reply(&command)) {
+        Some(reply) => Ok(reply),
+        None => coordinator.submit(files, command).await,
+    }
+}
+
+/// Returns a new token. All attempts of a request get the same one, on any member: its secret is a
+/// hash of the request's id and the authority's private key.
+pub(crate) fn token(security: &Security, caller: &Caller, kind: TokenKind) -> Token {
+    let token = Token::new(kind, security.authority.fingerprint());
+    let Some(request) = caller.request_hash() else { return token };
+    let (_, private_key) = security.authority.export();
+    let key = blake3::derive_key("fleetune token of a request", private_key.as_bytes());
+    let hash = blake3::keyed_hash(&key, request.as_bytes()).to_hex();
+    Token { secret: hash[..token.secret.len()].to_owned(), ..token }
+}
