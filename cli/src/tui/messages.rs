@@ -6,12 +6,16 @@ use fleetune_shared::view::{Explanation, FleetView, JobSummary, JobView};
 use fleetune_shared::{AgentName, JobId, Samples, StepMetrics};
 use serde::{Deserialize, Serialize};
 
+use super::members::MemberNote;
+
 /// Update of the live view. A recording has one of them on each line, with its time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Update {
     /// State of the whole fleet.
     Fleet(Box<FleetView>),
+    /// State of the coordinators; empty for a single one without a problem.
+    Members(Vec<MemberNote>),
     /// A step of a job.
     Step(JobId, StepMetrics),
     /// All details of a job.

@@ -7,6 +7,7 @@
 
 mod draw;
 mod keys;
+mod members;
 mod messages;
 mod source;
 mod top;
@@ -41,7 +42,7 @@ pub(crate) enum Feed {
 /// Shows the live view until the user quits.
 pub(crate) async fn run(feed: Feed, user: String) -> Result<(), Failure> {
     let address = match &feed {
-        Feed::Live(client, _) => client.address().to_owned(),
+        Feed::Live(client, _) => client.addresses().join(", "),
         Feed::Replay(path) => path.display().to_string(),
     };
     let (sender, mut incoming) = mpsc::channel(64);

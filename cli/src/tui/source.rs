@@ -12,10 +12,11 @@ use fleetune_shared::view::{FleetView, JobFilter};
 use fleetune_shared::{AgentName, JobId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
+use tokio::time::MissedTickBehavior;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::Feed;
 use super::messages::{Action, Subscriptions, Update};
+use super::{Feed, members};
 use crate::Failure;
 use crate::output::{now_ms, sanitize_line};
 use crate::plot::{self, JobCurves};
@@ -55,7 +56,7 @@ impl Source {
                     None => None,
                 };
                 let (looking, target) = (client.clone(), sender.clone());
-                (Some(client), tokio::spawn(poll_fleet(looking, first, target, file)))
+                (Some(client), tokio::spawn(poll(looking, first, target, file)))
             }
         };
         let feed = AbortOnDropHandle::new(feed);
@@ -141,23 +142,51 @@ fn create(path: &Path) -> Result<File, Failure> {
     File::create(path).map_err(|error| Failure::io(path, &error))
 }
 
-async fn poll_fleet(
-    client: Client,
-    first: FleetView,
+/// Polls the fleet and its coordinators. They are separate, because a member without a leader still
+/// tells which others it reaches.
+async fn poll(client: Client, first: FleetView, sender: mpsc::Sender<Update>, file: Option<File>) {
+    let (polled, updates) = mpsc::channel(1);
+    tokio::select! {
+        _ = async { tokio::join!(poll_fleet(&client, first, &polled), poll_members(&client, &polled)) } => {}
+        () = pass_on(updates, sender, file) => {}
+    }
+}
+
+async fn poll_fleet(client: &Client, first: FleetView, sender: &mpsc::Sender<Update>) {
+    let mut update = Update::Fleet(Box::new(first));
+    let mut ticks = tokio::time::interval(REFRESH);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks.tick().await;
+    while sender.send(update).await.is_ok() {
+        ticks.tick().await;
+        update = match client.overview().await {
+            Ok(fleet) => Update::Fleet(Box::new(fleet)),
+            Err(error) => Update::Note(sanitize_line(&error.message)),
+        };
+    }
+}
+
+/// Sends the state of the coordinators after each change. `poll_fleet` reports failed connections,
+/// and a coordinator of an earlier release is a single one.
+async fn poll_members(client: &Client, sender: &mpsc::Sender<Update>) {
+    let mut shown = Vec::new();
+    loop {
+        let notes = client.members().await.map(|view| members::notes(&view));
+        if let Some(notes) = notes.ok().filter(|notes| *notes != shown) {
+            shown.clone_from(&notes);
+            let _ = sender.send(Update::Members(notes)).await;
+        }
+        tokio::time::sleep(REFRESH).await;
+    }
+}
+
+/// Passes updates to the view, and writes them to the recording.
+async fn pass_on(
+    mut updates: mpsc::Receiver<Update>,
     sender: mpsc::Sender<Update>,
     mut record: Option<File>,
 ) {
-    let mut next = Some(first);
-    let mut ticks = tokio::time::interval(REFRESH);
-    loop {
-        ticks.tick().await;
-        let update = match next.take() {
-            Some(fleet) => Update::Fleet(Box::new(fleet)),
-            None => match client.overview().await {
-                Ok(fleet) => Update::Fleet(Box::new(fleet)),
-                Err(error) => Update::Note(sanitize_line(&error.message)),
-            },
-        };
+    while let Some(update) = updates.recv().await {
         if let Some(file) = &mut record {
             let line = Recorded { at_ms: now_ms(), update: update.clone() };
             let written = serde_json::to_writer(&mut *file, &line).map_err(std::io::Error::other);

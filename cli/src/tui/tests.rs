@@ -1,5 +1,6 @@
 //! Rendered screens on terminals of several sizes.
 
+use fleetune_proto::members::{MemberId, MemberRole, MemberView, MembersView};
 use fleetune_shared::view::{FleetView, JobPhase, JobSummary};
 use fleetune_shared::{JobId, StepMetrics};
 use insta::assert_snapshot;
@@ -59,6 +60,42 @@ fn drawn(top: &mut Top, width: u16, height: u16) -> String {
 #[test]
 fn the_overview_fits_a_small_terminal() {
     assert_snapshot!("top_80x24", drawn(&mut top(), 80, 24));
+}
+
+#[test]
+fn coordinators_are_shown_if_there_are_several_or_files_are_lost() {
+    let member = |id: u64, role, lag: Option<u64>| MemberView {
+        id: MemberId(id),
+        address: format!("https://10.0.0.{id}:7070"),
+        version: "0.1.0".into(),
+        role,
+        reachable: lag.is_some(),
+        lag,
+        blobs_missing: lag.map(|lag| lag / 2),
+        problem: None,
+    };
+    let screen = |members: &[MemberView], blobs_under_replicated| {
+        let view =
+            MembersView { cluster: "c".into(), members: members.into(), blobs_under_replicated };
+        let mut top = top();
+        top.apply_update(Update::Members(super::members::notes(&view)));
+        drawn(&mut top, 80, 24)
+    };
+    let members = [
+        member(1, MemberRole::Leader, Some(0)),
+        member(2, MemberRole::Follower, None),
+        member(3, MemberRole::Follower, Some(4)),
+    ];
+    assert_eq!(screen(&members[..1], 0), drawn(&mut top(), 80, 24));
+    assert!(screen(&members[..1], 2).contains("COORDINATORS   lost files: 2"));
+    let three = screen(&members, 2);
+    for line in [
+        "COORDINATORS   10.0.0.1:7070 leader   10.0.0.2:7070 unreachable",
+        "               10.0.0.3:7070 follower, lag 4, files missing: 2",
+        "               files with too few copies: 2",
+    ] {
+        assert!(three.contains(line), "{three}");
+    }
 }
 
 #[test]

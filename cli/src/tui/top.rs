@@ -6,6 +6,7 @@ use fleetune_shared::view::{AgentView, Explanation, FleetView, JobPhase, JobSumm
 use fleetune_shared::{AgentName, JobId, Samples, StepMetrics, SweepView};
 use ratatui::crossterm::event::KeyCode;
 
+use super::members::MemberNote;
 use super::messages::{Action, Subscriptions, Update};
 
 /// Time without an answer after which the coordinator counts as lost.
@@ -101,6 +102,7 @@ pub(super) struct Top {
     pub(super) user: String,
     pub(super) now_ms: u64,
     pub(super) fleet: FleetView,
+    pub(super) members: Vec<MemberNote>,
     /// Time of the last answer of the coordinator.
     last_update_ms: u64,
     pub(super) page: Page,
@@ -132,6 +134,7 @@ impl Top {
             user,
             now_ms,
             fleet: FleetView::default(),
+            members: Vec::new(),
             last_update_ms: now_ms,
             page: Page::Overview,
             cursor: None,
@@ -401,6 +404,8 @@ impl Top {
                 self.note = Some((note, self.now_ms));
                 return;
             }
+            // A member without a leader sends these too.
+            Update::Members(notes) => return self.members = notes,
             Update::Fleet(fleet) => self.fleet = *fleet,
             Update::Job(job) => _ = self.details.insert(job.id, *job),
             Update::Explained(id, why) => _ = self.explained.insert(id, *why),

@@ -26,6 +26,7 @@ use tokio_stream::StreamExt;
 use tonic::Status;
 
 use super::{Web, WebError};
+use crate::cluster;
 use crate::error::Error;
 use crate::journal::LogLine;
 use crate::requests::submission::{self, check};
@@ -77,6 +78,7 @@ pub(super) fn overview(views: &Views<'_>) -> Value {
         "queued": queue.jobs,
         "queued_total": queue.total,
         "failed": failed.jobs,
+        "coordinators": cluster::view(views.coordinator),
     })
 }
 

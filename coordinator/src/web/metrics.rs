@@ -6,9 +6,11 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
+use fleetune_proto::members::{MemberRole, MemberView, MembersView};
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
 
 use super::{Web, WebError};
+use crate::cluster;
 use crate::requests::{Caller, Views, views};
 
 pub(super) async fn metrics(
@@ -55,6 +57,7 @@ fn collect(views: &Views<'_>) -> String {
     gauge(&mut text, "queue_age_seconds", help, [(Vec::new(), waiting)]);
     agent_metrics(&mut text, &agents);
     job_metrics(&mut text, &running.jobs);
+    member_metrics(&mut text, &cluster::view(views.coordinator));
     text
 }
 
@@ -113,6 +116,31 @@ fn job_metrics(text: &mut String, jobs: &[JobSummary]) {
     gauge(text, "job_eval_reward", "Last mean reward on held-out prompts.", each(held_out));
     let speed = |job: &JobSummary| job.tokens_per_second;
     gauge(text, "job_tokens_per_second", "Throughput of the last step.", each(speed));
+}
+
+fn member_metrics(text: &mut String, view: &MembersView) {
+    let labels = |member: &MemberView| {
+        vec![("member", member.id.to_string()), ("address", member.address.clone())]
+    };
+    let each = |value: fn(&MemberView) -> Option<u64>| {
+        view.members.iter().filter_map(move |it| Some((labels(it), value(it)? as f64)))
+    };
+    let help = "Whether the leader reaches the coordinator.";
+    gauge(text, "coordinator_up", help, each(|it| Some(it.reachable.into())));
+    let leads = |it: &MemberView| Some((it.role == MemberRole::Leader).into());
+    gauge(text, "coordinator_leader", "Whether the coordinator leads.", each(leads));
+    let votes = |it: &MemberView| Some((it.role != MemberRole::Learner).into());
+    gauge(text, "coordinator_voter", "Whether the coordinator votes.", each(votes));
+    let help = "Log entries that the coordinator has not applied.";
+    gauge(text, "coordinator_lag_entries", help, each(|it| it.lag));
+    let help = "Needed blobs that the coordinator lacks.";
+    gauge(text, "coordinator_blobs_missing", help, each(|it| it.blobs_missing));
+    let tolerated = view.failures_tolerated().map(|count| (Vec::new(), count as f64));
+    let help = "Voters that can fail before the fleet stops.";
+    gauge(text, "coordinator_failures_tolerated", help, tolerated);
+    let blobs = [(Vec::new(), view.blobs_under_replicated as f64)];
+    let help = "Needed blobs that fewer than a majority of the voters have.";
+    gauge(text, "blobs_under_replicated", help, blobs);
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 pub(crate) mod curve;
 mod details;
 mod job_status;
+mod members;
 mod overview;
 mod samples;
 mod scores;
@@ -48,7 +49,13 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &mut Top) {
     .areas(area);
     draw_heading(frame, top, head);
     match top.page {
-        Page::Overview => overview::draw(frame, top, body),
+        Page::Overview => {
+            let lines = members::lines(&top.members, body.width);
+            let height = Constraint::Length((lines.len() as u16).min(body.height / 2));
+            let [above, rest] = Layout::vertical([height, Constraint::Fill(1)]).areas(body);
+            frame.render_widget(Paragraph::new(lines), above);
+            overview::draw(frame, top, rest);
+        }
         Page::Details => details::draw(frame, top, body, true),
         Page::Log => details::draw_log(frame, top, body),
         Page::Answers => samples::draw_page(frame, top, body),

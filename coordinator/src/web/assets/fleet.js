@@ -34,10 +34,26 @@ function queue(jobs) {
     html`<tr role="row"><td role="cell"><button class="group" data-sweep="${name}" aria-expanded="${opened.has(name)}">${jobs.length} trials of ${name}</button></td><td role="cell">${prose(jobs[0].waiting)}</td><td role="cell" class="n" data-label="first starts">${begins(jobs[0])}</td></tr>`, ...jobs.map((job) => waits(job, name))]);
 }
 
-function draw({ agents, running: jobs, queued, queued_total, failed }) {
-  if (!agents.length) return fill("#main", html`<div class="head"><div><h1>No GPU has joined yet</h1></div></div>
+// A single coordinator is mentioned only if it has lost files.
+function coordinatorWarnings({ members, blobs_under_replicated: blobs }) {
+  const away = members.filter((member) => !member.reachable).length;
+  const warnings = [away > 0 && `${away} of ${members.length} coordinators ${away === 1 ? "is" : "are"} unreachable.`,
+    blobs > 0 && `${many(blobs, "stored file")} ${members.length > 1 ? `${blobs === 1 ? "has" : "have"} too few copies` : `${blobs === 1 ? "is" : "are"} lost`}.`].filter(Boolean);
+  return warnings.length > 0 && html`<p class="bad">${warnings.join(" ")}</p>`;
+}
+function coordinatorTable({ members }) {
+  const count = (n) => n === null ? "–" : number(n);
+  const address = ({ address, id }) => /^https?:\/\//.test(address) ? html`<a href="${address}">${address.split("://")[1]}</a>` : id;
+  return members.length > 1 && html`<section aria-labelledby="coordinators"><div class="title"><h2 id="coordinators">Coordinators</h2></div>
+    <table role="table" class="stack"><thead><tr role="row"><th role="columnheader">Address</th><th role="columnheader">Role</th><th role="columnheader" class="n">Lag in log entries</th><th role="columnheader" class="n">Files missing</th><th role="columnheader">Version</th></tr></thead>
+    <tbody>${members.map((m) => html`<tr role="row"><th role="rowheader" scope="row"><b>${address(m)}</b></th><td role="cell">${m.reachable ? m.role : html`<span class="bad">unreachable</span>`}${m.problem && html`<div class="muted small">${m.problem}</div>`}</td>
+      <td role="cell" class="n inline" data-label="lag">${count(m.lag)}</td><td role="cell" class="n inline ${m.blobs_missing > 0 && "warn"}" data-label="files missing">${count(m.blobs_missing)}</td><td role="cell" class="inline" data-label="version">${m.version}</td></tr>`)}</tbody></table></section>`;
+}
+
+function draw({ agents, running: jobs, queued, queued_total, failed, coordinators }) {
+  if (!agents.length) return fill("#main", html`<div class="head"><div><h1>No GPU has joined yet</h1>${coordinatorWarnings(coordinators)}</div></div>
     <div class="empty"><strong>Add the first one</strong><ol><li>On the machine of the coordinator, create a token. It works once and for 15 minutes.<pre class="recipe wrap">fleetune token create --agent</pre></li>
-      <li>On the machine with the GPU, run the line that it prints.</li></ol></div>`);
+      <li>On the machine with the GPU, run the line that it prints.</li></ol></div>${coordinatorTable(coordinators)}`);
   const count = (test) => agents.filter(test).length;
   const busy = count((a) => a.connected && a.jobs.length), away = count((a) => !a.connected), unavailable = count((a) => a.connected && (a.unavailable || a.draining) && !a.jobs.length);
   const idle = agents.length - busy - away - unavailable, scale = Math.max(GiB, ...agents.map((a) => a.offer.gpu.vram_bytes_total));
@@ -48,9 +64,9 @@ function draw({ agents, running: jobs, queued, queued_total, failed }) {
   const recent = failed.filter((job) => now - job.ended_ms < 12 * 60 * MINUTE).length;
   const focus = document.activeElement?.dataset?.sweep;
   fill("#main", html`<div class="head"><div><h1>${headline}</h1><p class="muted">${cpus > 0 && html`<span class="warn">${cpus === 1 ? "A CPU stands in for one GPU" : `CPUs stand in for ${cpus} GPUs`}.</span> `}${queued_total ? `${many(queued_total, "job")} queued` : "No job is queued"}${recent > 0 && html`, <a class="bad" href="#failed">${recent} failed today</a>`}. ${roomiest && `Most free memory: ${gib(roomiest.vram_bytes_available)} on ${roomiest.name}.`}</p>
-      ${own.length > 0 && html`<p>Yours: ${own.map((job, i) => html`${i > 0 && ", "}<a href="/jobs/${job.id}">${job.name}</a> ${timeLeft(job) !== null ? `${duration(timeLeft(job))} left` : job.phase}`)}</p>`}</div></div>
+      ${coordinatorWarnings(coordinators)}${own.length > 0 && html`<p>Yours: ${own.map((job, i) => html`${i > 0 && ", "}<a href="/jobs/${job.id}">${job.name}</a> ${timeLeft(job) !== null ? `${duration(timeLeft(job))} left` : job.phase}`)}</p>`}</div></div>
     <div class="two"><div><section aria-labelledby="gpus"><div class="title"><h2 id="gpus">GPUs</h2>${memoryKey()}</div>
-      <table role="table" class="gpus stack"><thead><tr role="row"><th role="columnheader">GPU</th><th role="columnheader">Memory</th><th role="columnheader" class="n">Load</th><th role="columnheader" class="n">Temp</th><th role="columnheader" class="n">Power</th><th role="columnheader">Running</th></tr></thead><tbody>${agents.map((a) => gpu(a, jobs, scale))}</tbody></table></section></div>
+      <table role="table" class="gpus stack"><thead><tr role="row"><th role="columnheader">GPU</th><th role="columnheader">Memory</th><th role="columnheader" class="n">Load</th><th role="columnheader" class="n">Temp</th><th role="columnheader" class="n">Power</th><th role="columnheader">Running</th></tr></thead><tbody>${agents.map((a) => gpu(a, jobs, scale))}</tbody></table></section>${coordinatorTable(coordinators)}</div>
     <div><section aria-labelledby="queue"><div class="title"><h2 id="queue">Queue <span class="count">${queued_total || ""}</span></h2></div>
       ${queued.length ? html`<table role="table" class="jobs stack"><thead><tr role="row"><th role="columnheader">Job</th><th role="columnheader">Why it waits</th><th role="columnheader" class="n">Starts</th></tr></thead><tbody>${queue(queued)}</tbody></table>` : html`<p class="empty">No job waits.</p>`}</section>
     <section aria-labelledby="failed"><div class="title"><h2 id="failed">Failed</h2><a href="/jobs?phase=failed">All</a></div>
