@@ -1,6 +1,8 @@
 //! Several coordinators in this process.
 
+mod clients;
 mod members;
+mod retries;
 
 use std::time::{Duration, Instant};
 

@@ -1,0 +1,103 @@
+//! Changes whose reply is lost, and that arrive again at the next leader.
+
+use std::time::Duration;
+
+use fleetune_proto::client::{REQUEST_ID_HEADER, Transport};
+use fleetune_proto::v1::access_client::AccessClient;
+use fleetune_proto::v1::fleet_client::FleetClient;
+use fleetune_proto::{Client, v1};
+use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::{JobId, RequestId, SweepChange, SweepInputs, SweepSpec};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tonic::{Code, Request};
+
+use super::{Cluster, until};
+use crate::rig::{Rig, spec, submit};
+
+fn with_id<T>(id: &str, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert(REQUEST_ID_HEADER, id.parse().unwrap());
+    request
+}
+
+fn fleet(rig: &Rig) -> FleetClient<Transport> {
+    FleetClient::new(rig.client().transport())
+}
+
+/// Starts a sweep named `ranks` with two random trials.
+async fn start_sweep(rig: &Rig) {
+    let job = spec(&rig.client(), rig.folder.path(), "job").await;
+    let recipe = "model_name_or_path: base\ndataset_name: rows.jsonl\ntest_split_size: 0.1\n\
+        sweep: {max_trials: 2, parameters: {learning_rate: {min: 0.001, max: 0.01}}}";
+    let inputs = SweepInputs { values: Default::default(), files: job.inputs, model: job.model };
+    let sweep = SweepSpec {
+        name: "ranks".into(),
+        user: String::new(),
+        recipe: RecipeFile::read(recipe).unwrap(),
+        inputs: vec![inputs],
+        dtype_for: None,
+    };
+    rig.client().start_sweep(&RequestId("sweep".into()), sweep).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_next_leader_repeats_replies_and_changes_nothing() {
+    let mut cluster = Cluster::around(Rig::start_secured().await, 3).await;
+    let (first, client) = (&cluster.members[0], cluster.members[0].client());
+    submit(&client, "first", spec(&client, first.folder.path(), "job").await).await.unwrap();
+    client.cancel(JobId(1)).await.unwrap();
+    start_sweep(first).await;
+    let changes = async |rig: &Rig| {
+        let removal = v1::RemoveRequest { jobs: vec![1], ..Default::default() };
+        let removed = fleet(rig).remove_jobs(with_id("a", removal)).await.unwrap().into_inner();
+        let change = Some(SweepChange::Cancel.into());
+        let cancel = v1::ChangeSweepRequest { sweep: "ranks".into(), change };
+        fleet(rig).change_sweep(with_id("b", cancel.clone())).await.unwrap();
+        let refused = fleet(rig).change_sweep(with_id("other", cancel)).await.unwrap_err();
+        assert_eq!(refused.code(), Code::FailedPrecondition);
+        let mut access = AccessClient::new(rig.client().transport());
+        let ann = v1::User { name: "ann".into(), role: v1::Role::Viewer.into() };
+        let token = access.create_user(with_id("c", ann)).await.unwrap().into_inner().token;
+        let who = Some(v1::revoke_request::Who::User("ann".into()));
+        access.revoke(with_id("d", v1::RevokeRequest { who })).await.unwrap();
+        (removed, token)
+    };
+    // An id counts for one sender, so both rounds have the admin of one member.
+    let before = changes(&cluster.members[1]).await;
+    assert_eq!(before.0.jobs, [1]);
+    cluster.stop(0).await;
+    cluster.leader().await;
+    assert_eq!(changes(&cluster.members[0]).await, before);
+    let users = cluster.members[0].client().identities().await.unwrap().users;
+    assert!(users.iter().all(|(name, _)| name.as_str() != "ann"), "{users:?}");
+}
+
+#[tokio::test]
+async fn a_sweep_is_extended_once_if_the_reply_is_lost() {
+    let rig = Rig::start().await;
+    start_sweep(&rig).await;
+    let (listener, target) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), rig.address);
+    let client = Client::connect(&listener.local_addr().unwrap().to_string()).unwrap();
+    let direct = rig.client();
+    // The first connection carries no replies, and breaks once the change is applied.
+    let proxy = async {
+        let (mut near, _) = listener.accept().await.unwrap();
+        let (mut far, mut bytes) = (TcpStream::connect(target).await.unwrap(), [0; 4096]);
+        until("the extension", async || {
+            let read = tokio::time::timeout(Duration::from_millis(10), near.read(&mut bytes)).await;
+            far.write_all(&bytes[..read.map_or(0, Result::unwrap)]).await.unwrap();
+            (direct.sweep("ranks").await.unwrap().trials_max > 2).then_some(())
+        })
+        .await;
+        drop(near);
+        let (mut near, _) = listener.accept().await.unwrap();
+        let mut far = TcpStream::connect(target).await.unwrap();
+        tokio::io::copy_bidirectional(&mut near, &mut far).await
+    };
+    let extension = client.change_sweep("ranks", SweepChange::Extend { trials: 3 });
+    tokio::select! {
+        sweep = extension => assert_eq!(sweep.unwrap().trials_max, 5),
+        ended = proxy => panic!("the second connection ended: {ended:?}"),
+    }
+}
