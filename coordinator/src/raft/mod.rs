@@ -21,6 +21,8 @@ mod members;
 mod node;
 mod pending;
 mod protocol;
+#[cfg(test)]
+mod simulation;
 pub(crate) mod storage;
 #[cfg(test)]
 mod tests;
