@@ -9,51 +9,39 @@
 //! ```
 
 mod forward;
-mod guard;
 mod headers;
+mod passage;
 mod protocol;
 mod routes;
 mod sender;
 mod until;
 
-use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::StatusCode;
+use axum::http::header::Entry;
 use axum::http::request::Parts;
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use fleetune_proto::members::MEMBERS_HEADER;
 use fleetune_proto::tls::Remote;
-use fleetune_proto::v1;
-use prost::Message as _;
-use tonic::{Code, Status};
 
-use crate::audit::AuditLine;
 use crate::cluster;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::raft::ProposeError;
-use crate::requests::{Caller, Identity, Proof};
-use crate::security::Security;
-use forward::{Forwarded, Leader, forward};
-use guard::{Ending, guard};
+use crate::requests::Identity;
+use forward::{Leader, forward};
+use passage::{Passage, handle};
 use protocol::{GRPC_PREFIX, Protocol};
-use routes::{Open, Rule};
+use routes::Open;
 use sender::Sender;
 use until::until;
 
-/// Limits for reading the subject of a refused request.
-const NAMED_BYTES_MAX: usize = 1024;
-const NAMED_WITHIN: Duration = Duration::from_secs(1);
-/// Time that a request to the hub's routes waits while its caller is over the rate limit.
-const RATE_WAIT: Duration = Duration::from_secs(4);
-const RATE_POLL: Duration = Duration::from_millis(50);
 /// Time that a request waits for a leader, which covers an election.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
 /// The same for a request that this member can answer without one.
@@ -62,21 +50,6 @@ const OPTIONAL_LEADER_WAIT: Duration = Duration::from_millis(500);
 /// Puts the gate before all routes of a router.
 pub(crate) fn protect(router: Router, coordinator: Arc<Coordinator>) -> Router {
     router.layer(middleware::from_fn_with_state(coordinator, pass))
-}
-
-/// One request on its way through the gate.
-struct Passage {
-    coordinator: Arc<Coordinator>,
-    rule: Rule,
-    protocol: Protocol,
-    proof: Proof,
-    caller: Caller,
-    address: Option<IpAddr>,
-    forwarded: Option<Forwarded>,
-    /// Number of changes of access when the caller was identified.
-    access_changes: u64,
-    /// Whether the end of a stream is in the audit log. Both bodies may end.
-    has_ended: AtomicBool,
 }
 
 async fn pass(
@@ -98,28 +71,44 @@ async fn pass(
         (None, None) => return protocol.no_route(StatusCode::NOT_FOUND),
     };
     let (sender, checked) = Sender::of(&coordinator, rule, protocol, &parts);
+    let remote = parts.extensions.get::<Remote>().filter(|_| rule.open != Open::All);
+    let _pending = remote.map(Remote::await_answer);
     let is_for_leader = checked.is_ok() && rule.open != Open::Members;
-    let is_forwarded = sender.forwarded.is_some();
-    let _pending = parts
-        .extensions
-        .get::<Remote>()
-        .filter(|_| rule.open != Open::All)
-        .map(Remote::await_answer);
     let wait = if rule.needs_no_leader { OPTIONAL_LEADER_WAIT } else { LEADER_WAIT };
-    let leader = match is_for_leader {
-        true => Some(Leader::find(&coordinator, wait).await),
-        false => None,
+    let leader = if is_for_leader { Some(Leader::find(&coordinator, wait).await) } else { None };
+    // After the wait, because a new leader may have had entries to apply.
+    let (passage, identified) = Passage::begin(Arc::clone(&coordinator), rule, protocol, sender);
+    let is_known = is_for_leader && *passage.caller.identity() != Identity::Anonymous;
+    let mut response = match leader {
+        Some(Ok(leader)) => at_leader(leader, passage, identified, parts, body, next).await,
+        Some(Err(error)) if !rule.needs_no_leader => protocol.error(error),
+        _ => handle(passage, checked.and(identified), parts, body, next).await,
     };
-    let begin = || Passage::begin(Arc::clone(&coordinator), rule, protocol, sender, checked);
-    let leader = match leader {
-        Some(Ok(leader)) => leader,
-        Some(Err(error)) if !rule.needs_no_leader => return protocol.error(error),
-        _ => return handle(begin(), parts, body, next).await,
-    };
-    let gone = leader.gone(&coordinator);
+    if is_known
+        && protocol == Protocol::Grpc
+        && let Entry::Vacant(header) = response.headers_mut().entry(MEMBERS_HEADER)
+        && let Some(Ok(addresses)) =
+            cluster::addresses(&coordinator.node.status()).map(|it| it.parse())
+    {
+        header.insert(addresses);
+    }
+    response
+}
+
+/// Has the leader answer a request, whether that is this member or another.
+async fn at_leader(
+    leader: Leader,
+    passage: Passage,
+    identified: Result<(), Error>,
+    parts: Parts,
+    body: Body,
+    next: Next,
+) -> Response {
+    let Passage { rule, protocol, .. } = passage;
+    let gone = leader.gone(&passage.coordinator);
     match leader.link {
         // The sender's leader has changed too. Its client tries again.
-        Some(_) if is_forwarded => protocol.error(ProposeError::NotLeader.into()),
+        Some(_) if passage.forwarded.is_some() => protocol.error(ProposeError::NotLeader.into()),
         Some(link) => {
             let is_open = rule.open == Open::All;
             let channel = if is_open { link.channel_for_strangers() } else { link.channel() };
@@ -128,194 +117,6 @@ async fn pass(
             };
             until(gone, protocol, reply).await
         }
-        None => {
-            let (passage, identified) = begin();
-            let is_known =
-                *passage.caller.identity() != Identity::Anonymous && protocol == Protocol::Grpc;
-            let mut response =
-                until(gone, protocol, handle((passage, identified), parts, body, next)).await;
-            let addresses = cluster::addresses(&leader.status).filter(|_| is_known);
-            if let Some(addresses) = addresses.and_then(|addresses| addresses.parse().ok()) {
-                response.headers_mut().insert(MEMBERS_HEADER, addresses);
-            }
-            response
-        }
+        None => until(gone, protocol, handle(passage, identified, parts, body, next)).await,
     }
-}
-
-/// Admits a request, and has this member's handler answer it.
-async fn handle(
-    (passage, identified): (Passage, Result<(), Error>),
-    mut parts: Parts,
-    body: Body,
-    next: Next,
-) -> Response {
-    let Passage { rule, protocol, .. } = passage;
-    if protocol != Protocol::Grpc {
-        passage.caller.set_subject(parts.uri.path());
-    }
-    if let Err(error) = passage.admit(identified).await {
-        return passage.refuse(error, body).await;
-    }
-    passage.forwarded.iter().for_each(|client| client.restore_host(&mut parts));
-    let caller = passage.caller.with_request(&parts);
-    parts.extensions.insert(caller);
-    let can_end = matches!(passage.proof, Proof::Token(_) | Proof::Certificate { .. });
-    let is_guarded = can_end && rule.open != Open::All;
-    let passage = Arc::new(passage);
-    let body = if is_guarded { guard(body, &passage, Ending::Error) } else { body };
-    let handle = async move {
-        let response = next.run(Request::from_parts(parts, body)).await;
-        passage.audit(failure_of(&response).as_ref());
-        // The reply to a change has no stream, and a user may revoke their own token.
-        let ending = Ending::of(protocol);
-        let is_guarded = is_guarded && !rule.changes;
-        response.map(|body| if is_guarded { guard(body, &passage, ending) } else { body })
-    };
-    if !rule.changes && rule.open != Open::All {
-        return handle.await;
-    }
-    // A change reaches the audit log even if its client hangs up.
-    let handled = tokio::spawn(handle).await;
-    handled.unwrap_or_else(|error| protocol.error(error.into()))
-}
-
-impl Passage {
-    /// Identifies the sender. Also returns why it is refused, unless the route is open to all.
-    fn begin(
-        coordinator: Arc<Coordinator>,
-        rule: Rule,
-        protocol: Protocol,
-        Sender { proof, address, forwarded }: Sender,
-        checked: Result<(), Error>,
-    ) -> (Self, Result<(), Error>) {
-        let fleet = coordinator.node.state();
-        let (identity, identified) = match proof.identify(&fleet.state) {
-            Ok(identity) => (identity, Ok(())),
-            Err(_) if rule.open == Open::All => (Identity::Anonymous, Ok(())),
-            Err(error) => (Identity::Anonymous, Err(error)),
-        };
-        let passage = Self {
-            coordinator,
-            rule,
-            protocol,
-            proof,
-            caller: Caller::new(identity),
-            address,
-            forwarded,
-            access_changes: fleet.access_changes,
-            has_ended: AtomicBool::new(false),
-        };
-        (passage, checked.and(identified))
-    }
-
-    /// Returns an error unless the request may reach its handler.
-    async fn admit(&self, identified: Result<(), Error>) -> Result<(), Error> {
-        identified?;
-        let security = match (self.rule.open, &self.coordinator.security) {
-            (Open::Members, _) => return self.caller.member().map(drop),
-            (Open::All, _) | (_, None) => return Ok(()),
-            (_, Some(security)) => security,
-        };
-        self.count_request(security).await?;
-        match (self.rule.open, self.caller.identity()) {
-            (Open::All, _) | (Open::Agents | Open::AgentsAnd(_), Identity::Agent(_)) => Ok(()),
-            (Open::Users(role) | Open::AgentsAnd(role), _) => {
-                self.caller.require(role, self.rule.verb)
-            }
-            (Open::Agents | Open::Members, _) => Err(Error::Denied(format!(
-                "{} cannot {}; ask an admin for a join token (`fleetune token create --agent`)",
-                self.caller, self.rule.verb
-            ))),
-        }
-    }
-
-    /// Returns an error if the caller sends too many requests.
-    async fn count_request(&self, security: &Security) -> Result<(), Error> {
-        if self.protocol != Protocol::Hub {
-            return security.count_request(&self.caller.to_string(), Instant::now());
-        }
-        // The hub's clients send two requests for each file, and after a 429 they use a stale cache.
-        // They are slowed down instead, and leave the allowance of the user's commands alone.
-        let (sender, deadline) = (format!("{} (hub)", self.caller), Instant::now() + RATE_WAIT);
-        loop {
-            let now = Instant::now();
-            match security.count_request(&sender, now) {
-                Err(_) if now < deadline => tokio::time::sleep(RATE_POLL).await,
-                counted => return counted,
-            }
-        }
-    }
-
-    async fn refuse(self, error: Error, body: Body) -> Response {
-        if self.protocol == Protocol::Grpc && self.rule.is_named {
-            let read = axum::body::to_bytes(body, NAMED_BYTES_MAX);
-            if let Ok(Ok(frame)) = tokio::time::timeout(NAMED_WITHIN, read).await {
-                self.caller.set_subject(subject_of(&frame));
-            }
-        }
-        self.record(Some(&Status::unknown(error.to_string())));
-        self.protocol.error(error)
-    }
-
-    /// Returns an error if a change since `checked` took away what the request has relied on.
-    fn check_again(&self, checked: &mut u64) -> Result<(), Status> {
-        let fleet = self.coordinator.node.state();
-        if std::mem::replace(checked, fleet.access_changes) == fleet.access_changes {
-            return Ok(());
-        }
-        // A new role comes with a new token.
-        let allowed = self.proof.identify(&fleet.state);
-        let Err(error) = allowed.and_then(|_| self.caller.require_again(&fleet.state)) else {
-            return Ok(());
-        };
-        let status = Status::from(error);
-        if !self.has_ended.swap(true, Ordering::Relaxed) {
-            self.record(Some(&status));
-        }
-        Err(status)
-    }
-
-    /// Records a handled request if it is a change or was refused.
-    fn audit(&self, failure: Option<&Status>) {
-        let is_refusal = |status: &Status| {
-            matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied)
-        };
-        if self.rule.changes
-            || self.caller.notes().action.is_some()
-            || failure.is_some_and(is_refusal)
-        {
-            self.record(failure);
-        }
-    }
-
-    fn record(&self, failure: Option<&Status>) {
-        let Some(security) = &self.coordinator.security else { return };
-        let notes = self.caller.notes();
-        let line = AuditLine {
-            at_ms: self.coordinator.clock.now_ms(),
-            who: notes.who.unwrap_or_else(|| self.caller.to_string()),
-            action: notes.action.unwrap_or(self.rule.action),
-            subject: notes.subject,
-            error: failure.map(|status| status.message().to_owned()).or(notes.error),
-            from: self.address,
-        };
-        security.record(&self.caller.to_string(), line, Instant::now());
-    }
-}
-
-/// Returns the error of a reply. Every handler leaves it among the extensions.
-fn failure_of(response: &Response) -> Option<Status> {
-    let code = response.status();
-    let unexplained = || (!code.is_success()).then(|| Status::invalid_argument(code.to_string()));
-    response.extensions().get::<Status>().cloned().or_else(unexplained)
-}
-
-/// Returns field 1 of the message in a gRPC frame: the number of a job, or a name.
-fn subject_of(frame: &[u8]) -> String {
-    // The frame begins with a flag and a length.
-    let message = frame.get(5..).unwrap_or_default();
-    let job = v1::JobRequest::decode(message).ok().filter(|request| request.job > 0);
-    let name = || v1::AgentRequest::decode(message).unwrap_or_default().agent;
-    job.map_or_else(name, |request| request.job.to_string())
 }

@@ -1,8 +1,9 @@
 //! Protocols of the port, each with its own shape of errors.
 
-use axum::body::Body;
-use axum::http::StatusCode;
+use axum::body::{Body, Bytes};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
+use http_body::Frame;
 use tonic::Status;
 
 use crate::error::Error;
@@ -60,4 +61,32 @@ impl Protocol {
             }
         }
     }
+}
+
+/// Way to tell the reader of a body why it ends early.
+#[derive(Clone, Copy)]
+pub(super) enum Ending {
+    /// The status of a gRPC reply.
+    Trailers,
+    /// An error, which breaks an HTTP reply off, or fails the handler that reads a request.
+    Error,
+}
+
+impl Ending {
+    /// Returns the way for a reply.
+    pub(super) fn of(protocol: Protocol) -> Self {
+        if protocol == Protocol::Grpc { Self::Trailers } else { Self::Error }
+    }
+
+    pub(super) fn last_frame(self, status: Status) -> Result<Frame<Bytes>, axum::Error> {
+        match self {
+            Self::Trailers => trailers(&status).map_err(axum::Error::new),
+            Self::Error => Err(axum::Error::new(status)),
+        }
+    }
+}
+
+fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
+    let mut trailers = HeaderMap::new();
+    status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))
 }

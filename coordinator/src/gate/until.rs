@@ -8,8 +8,7 @@ use axum::response::Response;
 use http_body::{Frame, SizeHint};
 use tonic::Status;
 
-use super::guard::Ending;
-use super::protocol::Protocol;
+use super::protocol::{Ending, Protocol};
 use crate::error::Error;
 use crate::raft::ProposeError;
 

@@ -6,39 +6,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
-use axum::http::HeaderMap;
 use http_body::{Frame, SizeHint};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
-use tonic::Status;
 
 use super::Passage;
-use super::protocol::Protocol;
+use crate::gate::protocol::Ending;
 
 /// Interval at which a silent stream checks its permission. Others check it before every frame.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-
-/// Way to tell the reader of a body why it ends early.
-#[derive(Clone, Copy)]
-pub(super) enum Ending {
-    /// The status of a gRPC reply.
-    Trailers,
-    /// An error, which breaks an HTTP reply off, or fails the handler that reads a request.
-    Error,
-}
-
-impl Ending {
-    /// Returns the way for a reply.
-    pub(super) fn of(protocol: Protocol) -> Self {
-        if protocol == Protocol::Grpc { Self::Trailers } else { Self::Error }
-    }
-
-    pub(super) fn last_frame(self, status: Status) -> Result<Frame<Bytes>, axum::Error> {
-        match self {
-            Self::Trailers => trailers(&status).map_err(axum::Error::new),
-            Self::Error => Err(axum::Error::new(status)),
-        }
-    }
-}
 
 /// Returns a body that passes no frame after the caller has lost a permission that it used.
 pub(super) fn guard(body: Body, passage: &Arc<Passage>, ending: Ending) -> Body {
@@ -83,9 +58,4 @@ impl http_body::Body for Guarded {
     fn size_hint(&self) -> SizeHint {
         self.body.as_ref().map_or_else(|| SizeHint::with_exact(0), Body::size_hint)
     }
-}
-
-fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
-    let mut trailers = HeaderMap::new();
-    status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))
 }
