@@ -11,7 +11,7 @@ use fleetune_shared::FailureKind;
 use fleetune_shared::recipe::RecipeError;
 use serde_json::{Value, json};
 
-/// Exit status of an agent that the coordinator refused (`EX_CONFIG` in `sysexits.h`).
+/// Exit status of a refused agent or a removed coordinator (`EX_CONFIG` in `sysexits.h`).
 pub(crate) const REFUSED: u8 = 78;
 
 #[derive(Debug)]

@@ -32,12 +32,21 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
+    /// Must be called before the first request. The effects of earlier commands are dropped: a
+    /// recovery has one for every job, and the start of the loop covers them all.
     pub(crate) fn new(
         coordinator: Arc<Coordinator>,
         events: UnboundedReceiver<Event<Effect>>,
         notify: Vec<NotifyTarget>,
     ) -> Self {
-        Self { coordinator, events, notify, leader: None, sweep_at: Instant::now(), mark: None }
+        let sweep_at = Instant::now();
+        let mut replica = Self { coordinator, events, notify, leader: None, sweep_at, mark: None };
+        while let Ok(event) = replica.events.try_recv() {
+            if !matches!(event, Event::Applied(_)) {
+                replica.on_event(event);
+            }
+        }
+        replica
     }
 
     /// Runs until the coordinator stops.

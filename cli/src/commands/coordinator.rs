@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use fleetune_coordinator::{Join, LISTEN_DEFAULT, ServeError, Settings, TlsSettings, serve};
 use fleetune_hub::Access;
-use fleetune_proto::tls::{HostCertificate, HostName, Token};
+use fleetune_proto::tls::{HostCertificate, HostName, Token, TokenKind};
 use fleetune_shared::{ByteSize, NotifyTarget};
 use serde_json::{Value, json};
 
@@ -15,6 +15,7 @@ use super::members;
 use super::remove::positive_duration;
 use crate::Failure;
 use crate::context::{Context, block_on, block_on_to_the_end};
+use crate::failure::REFUSED;
 use crate::fleet::{
     FolderLink, RunningCoordinator, SERVICE_FOLDER, data_folder, init_service, shutdown_signal,
 };
@@ -79,7 +80,7 @@ pub(crate) struct CoordinatorArgs {
     #[arg(long, value_name = "ADDRESS")]
     join: Option<String>,
     /// Token from `fleetune token create --coordinator`; coordinators on loopback need none
-    #[arg(long, value_name = "TOKEN", requires = "join")]
+    #[arg(long, value_name = "TOKEN", env = "FLEETUNE_JOIN_TOKEN", hide_env_values = true)]
     token: Option<Token>,
     /// Address at which other coordinators and clients reach this one [default: the one that the
     /// first join used]
@@ -130,7 +131,7 @@ impl CoordinatorArgs {
         let Self { server_idle, server_wait, .. } = *self;
         Ok(Settings {
             listen,
-            join: self.join.clone().map(|address| Join { address, token: self.token.clone() }),
+            join: self.join()?,
             advertise: self.advertise.clone(),
             tls,
             keep_results,
@@ -140,6 +141,17 @@ impl CoordinatorArgs {
             hub,
             ..Settings::new(folder)
         })
+    }
+
+    /// Returns the fleet to join. The variable of the token may be meant for an agent.
+    pub(super) fn join(&self) -> Result<Option<Join>, Failure> {
+        let token = self.token.clone();
+        if self.join.is_none() && token.as_ref().is_some_and(|it| it.kind == TokenKind::Coordinator)
+        {
+            return Err(Failure::usage("a token needs the address of the fleet to join")
+                .hint("run the whole line that `fleetune token create --coordinator` printed"));
+        }
+        Ok(self.join.clone().map(|address| Join { address, token }))
     }
 
     /// Reads the files that the options of TLS name.
@@ -236,7 +248,8 @@ pub(super) fn listen_address(text: &str) -> Result<SocketAddr, String> {
 
 /// Converts a coordinator's error for display.
 pub(super) fn to_failure(error: ServeError) -> Failure {
-    Failure::new("coordinator", error.to_string())
+    let failure = Failure::new("coordinator", error.to_string());
+    if error.is_removal() { failure.status(REFUSED) } else { failure }
 }
 
 /// Parts of a coordinator's data folder.

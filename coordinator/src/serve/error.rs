@@ -13,6 +13,14 @@ use thiserror::Error;
 #[error(transparent)]
 pub struct ServeError(#[from] pub(crate) Fault);
 
+impl ServeError {
+    /// Returns whether the coordinator was removed from its fleet, so that a restart cannot help.
+    #[must_use]
+    pub fn is_removal(&self) -> bool {
+        matches!(self.0, Fault::Removed)
+    }
+}
+
 #[derive(Debug, Error)]
 pub(crate) enum Fault {
     #[error("cannot {action} {path}: {source}")]

@@ -74,6 +74,7 @@ impl Options {
             Self::Agent(_) => return Ok(parsed),
         };
         coordinator.tls()?;
+        coordinator.join()?;
         Ok(parsed)
     }
 

@@ -193,6 +193,41 @@ async fn a_wiped_member_gets_a_new_id_and_an_old_copy_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_continues_where_it_was_cut_and_a_damaged_one_is_written_again() {
+    let mut cluster = Cluster::start(3).await;
+    let snapshots = cluster.members[0].folder.path().join("raft/snapshots");
+    for (round, has_first_half) in [true, false].into_iter().enumerate() {
+        let (folder, settings) = cluster.stop(2).await;
+        for job in 0..45 {
+            add_job(&cluster.members[0], &format!("{round}-{job}")).await;
+        }
+        // Without further entries, the leader ends up with one file that is not due for renewal.
+        let mut stable = (None, 0);
+        let path = until("one snapshot", async || {
+            let files: Vec<_> =
+                fs::read_dir(&snapshots).unwrap().map(|it| it.unwrap().path()).collect();
+            let only =
+                files.first().filter(|it| files.len() == 1 && !it.ends_with("writing")).cloned();
+            stable = (only.clone(), if only == stable.0 { stable.1 + 1 } else { 0 });
+            only.filter(|_| stable.1 > 20)
+        })
+        .await;
+        let whole = fs::read(&path).unwrap();
+        let own = folder.path().join("raft/snapshots");
+        if has_first_half {
+            let checksum = blake3::Hash::from_slice(&whole[whole.len() - 32..]).unwrap();
+            fs::write(own.join(format!("incoming-{checksum}")), &whole[..whole.len() / 2]).unwrap();
+        }
+        // Only a transfer that begins at the start reads the damage.
+        let damaged = [b"?", &whole[1..]].concat();
+        fs::write(&path, &damaged).unwrap();
+        cluster.members.push(Rig::start_in(folder, settings).await);
+        cluster.settled(3).await;
+        assert_eq!(fs::read(&path).ok() == Some(damaged), has_first_half);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn one_survivor_recovers_the_fleet_and_refuses_the_old_members() {
     let mut cluster = Cluster::start(3).await;
     add_job(&cluster.members[0], "before").await;
