@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use fleetune_tests::{Process, Sandbox, fixture};
+use fleetune_tests::{Process, Sandbox, fixture, free_address};
 use serde_json::Value;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
@@ -96,6 +96,39 @@ fn folder_of_1ada988_opens_whole() {
     assert_eq!(sandbox.json(&["sweep", "show", "grid"]).unwrap()["best"], 15);
     assert_eq!(sandbox.json(&["sweep", "show", "asha"]).unwrap()["phase"], "running");
     assert_eq!(sandbox.json(&["pipeline", "show", "short"]).unwrap()["phase"], "succeeded");
+}
+
+#[test]
+fn coordinators_join_the_fleet_of_a_release_and_outlive_its_first_one() {
+    for release in ["7ebb097", "1ada988"] {
+        let sandbox = Sandbox::new(PROGRAM);
+        let first = unpack(&sandbox, release);
+        sandbox.start_coordinator();
+        let stored = assert_all_jobs(&sandbox, release);
+        let addresses = [free_address(), free_address()];
+        let _others = addresses.each_ref().map(|address| {
+            let folder = sandbox.folder().join(address);
+            let (data, join) = (folder.to_str().unwrap(), sandbox.url());
+            let args = ["coordinator", "--listen", address, "--data-dir", data, "--join", &join];
+            Process::start(PROGRAM.as_ref(), &args, sandbox.folder().join(format!("{address}.log")))
+        });
+        sandbox.wait_for("two followers", LIMIT, |sandbox| {
+            let view = sandbox.json(&["coordinator", "members"])?;
+            let followers =
+                view["members"].as_array()?.iter().filter(|it| it["role"] == "follower");
+            (followers.count() == 2).then_some(())
+        });
+        sandbox.kill_coordinator();
+        fs::remove_dir_all(first).unwrap();
+        for (job, address) in stored.iter().zip(addresses.iter().cycle()) {
+            let id = job["id"].to_string();
+            let pulled =
+                sandbox.cli(&["adapters", "pull", &id, "--out", &id, "--coordinator", address]);
+            assert!(pulled.status.success(), "{}", String::from_utf8_lossy(&pulled.stderr));
+            let bytes = fs::read(sandbox.folder().join(&id).join(job["file"].as_str().unwrap()));
+            assert_eq!(blake3::hash(&bytes.unwrap()).to_hex().as_str(), job["blake3"], "{job}");
+        }
+    }
 }
 
 #[test]

@@ -97,7 +97,12 @@ async fn run_link(coordinator: &Coordinator, id: u64, address: &str) -> Result<I
     tracing::info!(member = %MemberId(id), address, "linked");
     let listen = async {
         loop {
-            let report = next(&mut reports).await?;
+            // The usual explanations are those of a connection that never worked.
+            let report =
+                next(&mut reports).await.map_err(|status| match why_unreachable(&status) {
+                    Some(_) => Status::unavailable("the connection broke"),
+                    None => status,
+                })?;
             *link.report.lock() = report;
         }
     };
