@@ -90,6 +90,8 @@ mod tests {
             "agent forget bench-3",
             "agent --join gpu-box:7070 --token fleetune-agent-00112233445566778899aabbccddeeff-00112233445566778899aabbccddeeff",
             "coordinator --listen localhost:7070",
+            "token create --member --coordinator gpu-box:7070",
+            "coordinator remove gpu-box --coordinator a:7070,b:7070",
             "login gpu-box:7070 --token fleetune-user-00112233445566778899aabbccddeeff-00112233445566778899aabbccddeeff",
             "logout",
             "env --output json",

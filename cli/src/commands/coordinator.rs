@@ -79,7 +79,7 @@ pub(crate) struct CoordinatorArgs {
     /// member
     #[arg(long, value_name = "ADDRESS")]
     join: Option<String>,
-    /// Token from `fleetune token create --coordinator`; coordinators on loopback need none
+    /// Token from `fleetune token create --member`; coordinators on loopback need none
     #[arg(long, value_name = "TOKEN", env = "FLEETUNE_JOIN_TOKEN", hide_env_values = true)]
     token: Option<Token>,
     /// Address at which other coordinators and clients reach this one [default: the one that the
@@ -149,7 +149,7 @@ impl CoordinatorArgs {
         if self.join.is_none() && token.as_ref().is_some_and(|it| it.kind == TokenKind::Coordinator)
         {
             return Err(Failure::usage("a token needs the address of the fleet to join")
-                .hint("run the whole line that `fleetune token create --coordinator` printed"));
+                .hint("run the whole line that `fleetune token create --member` printed"));
         }
         Ok(self.join.clone().map(|address| Join { address, token }))
     }

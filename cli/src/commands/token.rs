@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
+use fleetune_proto::Client;
 use fleetune_proto::client::Identities;
 use fleetune_proto::tls::Token as Secret;
 use fleetune_shared::{AgentName, Role, UserName};
@@ -34,7 +35,7 @@ pub(crate) struct Create {
     agent: bool,
     /// Admit a further coordinator; it gets all data of the fleet, and the key of its authority
     #[arg(long, group = "who", conflicts_with_all = ["uses", "role"])]
-    coordinator: bool,
+    member: bool,
     /// Admit this user; an earlier token of the same user stops working
     #[arg(long, value_name = "NAME", group = "who")]
     user: Option<UserName>,
@@ -69,15 +70,15 @@ impl Token {
                 let present = users.into_iter().find(|(user, _)| *user == name).map(|it| it.1);
                 let role = role.or(present).unwrap_or(Role::Submitter);
                 let token = client.create_user(&name, role).await?;
-                let address = address_for_others(client.address());
+                let address = addresses_for_others(&client);
                 context.output.note(&format!(
                     "{name} ({role}) runs this line once on each of their machines:"
                 ));
                 context.output.show(&Created { token, command: "login", address, valid: None })
             }
-            Self::Create(Create { coordinator: true, valid, .. }) => {
+            Self::Create(Create { member: true, valid, .. }) => {
                 let (token, valid) = client.create_member_token(valid).await?;
-                let address = address_for_others(client.address());
+                let address = addresses_for_others(&client);
                 context.output.note(&format!(
                     "run this line on the machine of the new coordinator; it works once, within {}:",
                     seconds(valid.as_secs_f64())
@@ -87,7 +88,7 @@ impl Token {
             }
             Self::Create(Create { valid, uses, .. }) => {
                 let (token, valid) = client.create_join_token(uses, Some(valid)).await?;
-                let address = address_for_others(client.address());
+                let address = addresses_for_others(&client);
                 let count = if uses == 1 { "once".into() } else { format!("{uses} times") };
                 context.output.note(&format!(
                     "run this line on the machine with the GPU; it works {count}, within {}:",
@@ -111,7 +112,17 @@ impl Token {
     }
 }
 
-/// Returns the coordinator's address for other machines. An admin on the coordinator's machine
+/// Returns the addresses of all coordinators for other machines, with commas. The client must have
+/// had a reply.
+fn addresses_for_others(client: &Client) -> String {
+    let mut members = client.member_addresses();
+    if members.is_empty() {
+        members.push(client.address().into());
+    }
+    members.iter().map(|address| address_for_others(address)).collect::<Vec<_>>().join(",")
+}
+
+/// Returns a coordinator's address for other machines. An admin on the coordinator's machine
 /// reaches it by a loopback address, which is replaced by the address of the default route.
 fn address_for_others(address: &str) -> String {
     let address = address.trim_start_matches("https://").trim_end_matches('/');

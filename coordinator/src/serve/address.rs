@@ -10,8 +10,9 @@ use super::error::Fault;
 use crate::Settings;
 use crate::cluster::check_address;
 
-/// Returns `HOST:PORT` of an address that may be a URL.
-pub(super) fn host_and_port(address: &str) -> &str {
+/// Returns `HOST:PORT` of an address that may be a URL, or of the first in a list.
+pub(super) fn host_and_port(addresses: &str) -> &str {
+    let address = addresses.split_once(',').map_or(addresses, |(first, _)| first);
     address.split_once("://").map_or(address, |(_, rest)| rest).trim_end_matches('/')
 }
 

@@ -41,7 +41,7 @@ pub(super) async fn join(
     let failed = |why: String| Fault::Join { address: join.address.clone(), why };
     check_token(join, bound).map_err(|why| failed(why.into()))?;
     let address = own_address(settings, bound, None).await?;
-    if host_and_port(&address) == host_and_port(&join.address) {
+    if join.address.split(',').all(|other| host_and_port(other) == host_and_port(&address)) {
         return Err(failed(
             "that is this coordinator's own address; give that of a running one".into(),
         ));
@@ -81,10 +81,10 @@ fn check_token(join: &Join, bound: SocketAddr) -> Result<(), &'static str> {
             Err("the other coordinators must reach this one; add --listen 0.0.0.0:7070")
         }
         (Some(_), _) => Err(
-            "this token is for a user or an agent; `fleetune token create --coordinator` prints the right one",
+            "this token is for a user or an agent; `fleetune token create --member` prints the right one",
         ),
         (None, _) => Err(
-            "only coordinators that all listen on loopback join without a token; `fleetune token create --coordinator` prints one",
+            "only coordinators that all listen on loopback join without a token; `fleetune token create --member` prints one",
         ),
     }
 }

@@ -59,7 +59,7 @@ pub enum Refusal {
     JoinToken(String),
     /// The token of a coordinator is not valid.
     #[error(
-        "the token {0}; ask an admin for a new one (`fleetune token create --coordinator`), it admits one coordinator"
+        "the token {0}; ask an admin for a new one (`fleetune token create --member`), it admits one coordinator"
     )]
     MemberToken(&'static str),
     /// No user or admitted agent has this name.
