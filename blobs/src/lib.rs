@@ -25,7 +25,7 @@ pub use error::BlobError;
 pub use eviction::{CachedBlob, abandoned, blobs_to_evict, cached, touch};
 pub use folder::{BlobFolder, create_private};
 pub use outboard::{CHUNK_BYTES, Outboard, OutboardError, OutboardHasher};
-pub use store::{BlobStore, Presence, Upload};
+pub use store::{BlobStore, Presence, Scrub, Upload};
 pub use stored::{Chunks, StoredBlob, StoredError, outboard_of};
 
 /// Maximum size of a chunk of an upload.

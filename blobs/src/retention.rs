@@ -69,14 +69,17 @@ impl Retention {
     /// last request for it or for another blob of its upload.
     pub(crate) fn retains(&self, blob: BlobHash, keep_for: Duration, now: Instant) -> bool {
         let requested = match self.blobs.get(&blob) {
-            // A job may refer to it since `now`.
-            Some(Request { at, names_it: true }) => *at >= now,
-            Some(Request { at, names_it: false }) => within(*at, keep_for, now),
+            Some(Request { at, names_it }) => !names_it && within(*at, keep_for, now),
             None => within(self.started, keep_for, now) && !self.named.contains(&blob),
         };
         let of_upload =
             |u: &Upload| within(u.last_request, keep_for, now) && u.blobs.contains(&blob);
-        requested || self.uploads.values().any(of_upload)
+        // A job may refer to it since `now`.
+        self.was_requested_since(blob, now) || requested || self.uploads.values().any(of_upload)
+    }
+
+    pub(crate) fn was_requested_since(&self, blob: BlobHash, since: Instant) -> bool {
+        self.blobs.get(&blob).is_some_and(|request| request.at >= since)
     }
 
     /// Ends a sweep that found references to these blobs. Removes expired records.
@@ -87,7 +90,7 @@ impl Retention {
         now: Instant,
     ) {
         self.named = named;
-        self.blobs.retain(|_, request| within(request.at, keep_for, now));
+        self.blobs.retain(|_, request| request.at >= now || within(request.at, keep_for, now));
         self.uploads.retain(|_, upload| within(upload.last_request, keep_for, now));
     }
 }

@@ -8,7 +8,7 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -116,10 +116,18 @@ impl StoredBlob {
         bytes.resize((place.end - place.start) as usize, 0);
         self.file.read_exact_at(bytes, place.start).map_err(|error| match error.kind() {
             // The file was truncated.
-            ErrorKind::UnexpectedEof => StoredError::Damaged,
+            ErrorKind::UnexpectedEof => self.damage(),
             _ => StoredError::io(&self.path)(error),
         })?;
-        if self.outboard.verify_chunk(chunk, bytes) { Ok(()) } else { Err(StoredError::Damaged) }
+        if self.outboard.verify_chunk(chunk, bytes) { Ok(()) } else { Err(self.damage()) }
+    }
+
+    /// Returns the error for a bad chunk. A file that has replaced the open one is not damaged.
+    fn damage(&self) -> StoredError {
+        match (self.file.metadata(), fs::metadata(&self.path)) {
+            (Ok(open), Ok(named)) if open.ino() != named.ino() => StoredError::Missing,
+            _ => StoredError::Damaged,
+        }
     }
 
     /// Moves a blob and its outboard within a file system.

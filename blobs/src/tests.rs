@@ -200,3 +200,61 @@ fn archived_blobs_survive_sweeps_and_stay_readable() {
     assert!(matches!(get(&store, other, 0), Err(BlobError::Damaged(_))));
     assert_eq!(store.stat(other).unwrap(), Presence::Absent);
 }
+
+#[test]
+fn a_scrub_continues_at_its_position_and_quarantines_each_kind_of_damage() {
+    let (_folder, store) = store();
+    let blobs = [0, 10, 20, 3 * CHUNK_BYTES_MAX, 3 * CHUNK_BYTES_MAX + 1].map(blob);
+    blobs.iter().for_each(|(bytes, hash)| put(&store, bytes, *hash).unwrap());
+    let (mut position, mut verified) = (None, 0);
+    loop {
+        let mut scrub = store.scrub(position).unwrap();
+        verified += scrub.next().unwrap().1.unwrap();
+        position = scrub.position();
+        if position.is_none() {
+            break;
+        }
+    }
+    assert_eq!((5, verified), store.scrub(None).unwrap().remaining(), "each byte is read once");
+
+    let [_, _, (_, emptied), (flipped_bytes, flipped), (cut_bytes, cut)] = blobs;
+    let mut damaged = flipped_bytes.clone();
+    damaged[2 * CHUNK_BYTES_MAX] ^= 1;
+    for (hash, bytes) in [(emptied, &[][..]), (flipped, &damaged), (cut, &cut_bytes[..99])] {
+        fs::write(store.complete_path(hash), bytes).unwrap();
+    }
+    let mut slow_reader = store.open_complete(flipped).unwrap().chunks(2 << 20, 0).unwrap();
+    let found = store.scrub(None).unwrap().filter(|it| matches!(it.1, Err(BlobError::Damaged(_))));
+    assert_eq!(found.map(|it| it.0).collect::<HashSet<_>>(), [emptied, flipped, cut].into());
+    assert_eq!((store.removals(), store.scrub(None).unwrap().remaining()), (3, (2, 10)));
+
+    put(&store, &flipped_bytes, flipped).unwrap();
+    store.read_error(flipped, slow_reader.next_chunk().unwrap_err());
+    assert_eq!(get(&store, flipped, 0).unwrap(), flipped_bytes, "the good copy stays");
+}
+
+#[test]
+fn a_released_blob_stays_if_it_was_requested_since_the_sweep_began() {
+    let (_folder, store) = store();
+    let blobs = [1, 2, 3].map(blob);
+    blobs.iter().for_each(|(bytes, hash)| put(&store, bytes, *hash).unwrap());
+    let [released, requested, other] = blobs.map(|(_, hash)| hash);
+    let began = Instant::now();
+    store.stat(requested).unwrap();
+    store.sweep_released(&[released, requested], HashSet::new(), Duration::ZERO, began).unwrap();
+    let sizes = [released, requested, other].map(|hash| store.size(hash).unwrap());
+    assert_eq!(sizes, [None, Some(2), Some(3)]);
+}
+
+#[test]
+fn an_upload_is_read_while_it_grows_and_resumed_at_any_length() {
+    let (_folder, store) = store();
+    let (bytes, hash) = blob(100);
+    store.resume_upload(hash, 200).unwrap().unwrap().append(&[7; 150]).unwrap();
+    store.resume_upload(hash, 100).unwrap().unwrap().append(&bytes[..60]).unwrap();
+    assert_eq!(store.read_partial(hash, 10).unwrap(), bytes[10..60]);
+    let mut upload = store.resume_upload(hash, 100).unwrap().unwrap();
+    upload.append(&bytes[upload.present() as usize..]).unwrap();
+    upload.finish().unwrap();
+    assert!(store.has(hash, 100).unwrap() && store.read_partial(hash, 0).unwrap().is_empty());
+}

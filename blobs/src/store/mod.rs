@@ -7,38 +7,36 @@
 //!   blobs/ab/<hash>     complete, with its outboard
 //!        │ a chunk does not match its hash
 //!        ▼
-//!   quarantine/<hash>   damaged, kept for inspection, never served
+//!   quarantine/<hash>   damaged, never served, kept until the blob is stored again
 //!
 //!   set-aside/<cluster>/<hash>   blobs of a lost database, never removed, linked back on request
 //! ```
 
+mod damage;
+mod orphans;
+mod scrub;
+mod sweep;
 mod upload;
 
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use fleetune_shared::BlobHash;
 use parking_lot::{Mutex, MutexGuard};
 
+pub use self::scrub::Scrub;
 pub use self::upload::Upload;
 use crate::error::io_error;
-use crate::folder::{hash_of, list};
 use crate::retention::Retention;
 use crate::{
     BlobError, BlobFolder, CHUNK_BYTES_MAX, Outboard, OutboardHasher, StoredBlob, StoredError,
     UPLOAD_ID_BYTES_MAX,
 };
-
-/// Time after which an interrupted upload is removed.
-const PARTIAL_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
-
-/// Contains one folder for each cluster whose blobs this one does not know.
-const ORPHANS: &str = "set-aside";
 
 /// Stored part of a blob.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +55,8 @@ pub struct BlobStore {
     /// Blobs with a running upload. Each partial file has only one writer.
     uploading: Arc<Mutex<HashSet<BlobHash>>>,
     retention: Arc<Mutex<Retention>>,
+    /// Number of complete blobs that were removed or quarantined.
+    removals: Arc<AtomicU64>,
     /// Id of the upload that this handle's requests belong to; empty if there is none.
     upload: Arc<str>,
 }
@@ -87,6 +87,7 @@ impl BlobStore {
             whole: BlobFolder::new(folder.join("blobs")),
             uploading: Arc::default(),
             retention: Arc::new(Mutex::new(Retention::new(Instant::now()))),
+            removals: Arc::default(),
             upload: "".into(),
         })
     }
@@ -130,6 +131,21 @@ impl BlobStore {
         };
         retention.renew(&self.upload, hash, Instant::now());
         Ok(presence)
+    }
+
+    /// Returns the size of a complete blob, without extending its retention.
+    pub fn size(&self, hash: BlobHash) -> Result<Option<u64>, BlobError> {
+        let path = self.complete_path(hash);
+        match fs::metadata(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            metadata => Ok(Some(metadata.map_err(io_error("look at", &path))?.len())),
+        }
+    }
+
+    /// Returns a number that grows whenever a complete blob is removed or quarantined.
+    #[must_use]
+    pub fn removals(&self) -> u64 {
+        self.removals.load(Ordering::Acquire)
     }
 
     /// Starts or continues the upload of a blob of `bytes` bytes at `offset`. Returns `None` if the
@@ -223,103 +239,9 @@ impl BlobStore {
         opened.map_err(|error| self.read_error(hash, error))
     }
 
-    /// Converts an error from reading a blob. Moves a damaged blob to the quarantine.
-    pub fn read_error(&self, hash: BlobHash, error: StoredError) -> BlobError {
-        match error {
-            StoredError::Missing => BlobError::Missing(hash),
-            StoredError::Offset(bytes) => BlobError::End { hash, bytes },
-            StoredError::Damaged => match self.quarantine(hash) {
-                Ok(()) => BlobError::Damaged(hash),
-                Err(error) => error,
-            },
-            StoredError::Io { path, source } => BlobError::Io { action: "read", path, source },
-        }
-    }
-
     /// Records that a job or a result refers to these blobs, so that no upload needs them any more.
     pub fn mark_referenced(&self, blobs: &HashSet<BlobHash>) {
         self.retention().complete(blobs, Instant::now());
-    }
-
-    /// Removes interrupted uploads that are too old, and blobs that are neither in `kept` nor were
-    /// requested for an upload within `keep_for`. `kept` must be determined after `now`. Returns
-    /// the number of removed blobs.
-    pub fn sweep(
-        &self,
-        kept: HashSet<BlobHash>,
-        keep_for: Duration,
-        now: Instant,
-    ) -> Result<usize, BlobError> {
-        let mut removed = 0;
-        for (hash, path) in self.complete_blobs()? {
-            if kept.contains(&hash) {
-                continue;
-            }
-            // Locked until the blob is removed, see `stat`.
-            let retention = self.retention();
-            if !retention.retains(hash, keep_for, now) {
-                StoredBlob::remove(&path).map_err(io_error("remove", &path))?;
-                removed += 1;
-            }
-        }
-        let today = SystemTime::now();
-        let is_given_up = |path: &Path| {
-            let modified = fs::metadata(path).and_then(|metadata| metadata.modified());
-            modified.is_ok_and(|at| today.duration_since(at).is_ok_and(|age| age > PARTIAL_AGE_MAX))
-        };
-        let partial = self.folder.join("partial");
-        for path in list(&partial).map_err(io_error("list", &partial))? {
-            let retention = self.retention();
-            let held = hash_of(&path).is_some_and(|hash| retention.retains(hash, keep_for, now));
-            // The system clock may have changed, so the file's age alone is not enough.
-            if !held && is_given_up(&path) {
-                fs::remove_file(&path).map_err(io_error("remove", &path))?;
-            }
-        }
-        self.retention().finish_sweep(kept, keep_for, now);
-        Ok(removed)
-    }
-
-    /// Moves blobs that are not in `kept` to the folder of their cluster, which sweeps ignore.
-    /// Returns the folder and the number of moved blobs.
-    pub fn archive_orphans(
-        &self,
-        kept: &HashSet<BlobHash>,
-        cluster: &str,
-    ) -> Result<(PathBuf, usize), BlobError> {
-        let destination = self.folder.join(ORPHANS).join(cluster);
-        fs::create_dir_all(&destination).map_err(io_error("create", &destination))?;
-        let mut moved = 0;
-        for (hash, path) in
-            self.complete_blobs()?.into_iter().filter(|(hash, _)| !kept.contains(hash))
-        {
-            StoredBlob::rename(&path, &destination.join(hash.to_string()))
-                .map_err(io_error("set aside", &path))?;
-            moved += 1;
-        }
-        sync_folder(&destination)?;
-        Ok((destination, moved))
-    }
-
-    /// Makes a blob available again that was set aside. Returns `false` if there is none. The file
-    /// in the cluster's folder remains.
-    fn restore_orphan(&self, hash: BlobHash) -> Result<bool, BlobError> {
-        let Some(from) = self.orphan_paths(hash).next() else { return Ok(false) };
-        let whole = self.complete_path(hash);
-        let shard = self.shard_of(&whole)?;
-        match fs::hard_link(&from, &whole) {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-                return Err(io_error("link", &from)(error));
-            }
-            _ => sync_folder(shard)?,
-        }
-        Ok(true)
-    }
-
-    /// Returns the paths of a blob that was set aside.
-    fn orphan_paths(&self, hash: BlobHash) -> impl Iterator<Item = PathBuf> {
-        let clusters = fs::read_dir(self.folder.join(ORPHANS)).into_iter().flatten().flatten();
-        clusters.map(move |c| c.path().join(hash.to_string())).filter(|path| path.exists())
     }
 
     /// Returns all complete blobs and their files.
@@ -348,7 +270,10 @@ impl BlobStore {
         // A missing outboard is computed again when it is needed.
         let _ = StoredBlob::write_outboard(outboard, &whole);
         fs::rename(partial, &whole).map_err(io_error("rename", partial))?;
-        sync_folder(shard)
+        sync_folder(shard)?;
+        // A damaged copy only takes space from now on. Usually there is none.
+        let _ = fs::remove_file(self.quarantine_path(hash));
+        Ok(())
     }
 
     /// Returns the folder of a complete blob's file, and creates it if it is missing.
@@ -359,20 +284,6 @@ impl BlobStore {
             sync_folder(self.whole.root())?;
         }
         Ok(shard)
-    }
-
-    /// Moves a damaged blob to the quarantine.
-    fn quarantine(&self, hash: BlobHash) -> Result<(), BlobError> {
-        let whole = self.complete_path(hash);
-        let destination = self.folder.join("quarantine").join(hash.to_string());
-        tracing::error!(blob = %hash, "damaged on disk, moved to {}", destination.display());
-        // Other hard links to the same file would make it available again.
-        let inode = |path: &Path| fs::metadata(path).map(|metadata| metadata.ino()).ok();
-        let damaged = inode(&whole);
-        for path in self.orphan_paths(hash).filter(|path| inode(path) == damaged) {
-            fs::remove_file(&path).map_err(io_error("remove", &path))?;
-        }
-        fs::rename(&whole, &destination).map_err(io_error("quarantine", &whole))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Upload of a blob.
 
 use std::fs::{File, OpenOptions};
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Seek, SeekFrom, Write};
 
 use fleetune_shared::BlobHash;
 
@@ -20,6 +20,40 @@ pub struct Upload {
     declared: u64,
     present: u64,
     _guard: UploadGuard,
+}
+
+impl BlobStore {
+    /// Returns the unverified bytes of an upload at `offset`, at most one chunk. They are empty if
+    /// it has no more yet, or has ended.
+    pub fn read_partial(&self, hash: BlobHash, offset: u64) -> Result<Vec<u8>, BlobError> {
+        let (path, mut bytes) = (self.partial_path(hash), Vec::new());
+        let read = File::open(&path).and_then(|mut file| {
+            file.seek(SeekFrom::Start(offset))?;
+            file.take(CHUNK_BYTES_MAX as u64).read_to_end(&mut bytes)
+        });
+        match read {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                Err(io_error("read", &path)(error))
+            }
+            _ => Ok(bytes),
+        }
+    }
+
+    /// Continues the upload of a blob wherever an earlier one has ended, or starts again if that
+    /// one is too long. Returns `None` if the blob is already stored.
+    pub fn resume_upload(&self, hash: BlobHash, bytes: u64) -> Result<Option<Upload>, BlobError> {
+        match self.upload(hash, bytes, 0) {
+            Err(BlobError::Offset { present, .. }) if present <= bytes => {
+                self.upload(hash, bytes, present)
+            }
+            Err(BlobError::Offset { .. }) => {
+                let (right, path) = (self.lock_upload(hash)?, self.partial_path(hash));
+                File::create(&path).map_err(io_error("empty", &path))?;
+                Upload::begin(self.clone(), right, hash, bytes, 0).map(Some)
+            }
+            begun => begun,
+        }
+    }
 }
 
 impl Upload {
@@ -54,6 +88,12 @@ impl Upload {
             left -= now.len();
         }
         Ok(Self { store, file, hasher, hash, declared, present, _guard: right })
+    }
+
+    /// Returns the number of bytes that have arrived.
+    #[must_use]
+    pub fn present(&self) -> u64 {
+        self.present
     }
 
     /// Appends a chunk.
