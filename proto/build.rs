@@ -1,9 +1,19 @@
 //! Compiles the `.proto` files with protox, a protobuf compiler in Rust. `protoc` is not needed.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files =
-        ["access", "accounting", "cluster", "fleet", "blobs", "hub", "agents", "serving", "values"]
-            .map(|f| format!("proto/fleetune/v1/{f}.proto"));
+    let files = [
+        "access",
+        "accounting",
+        "cluster",
+        "fleet",
+        "blobs",
+        "hub",
+        "replication",
+        "agents",
+        "serving",
+        "values",
+    ]
+    .map(|f| format!("proto/fleetune/v1/{f}.proto"));
     for file in &files {
         println!("cargo::rerun-if-changed={file}");
     }

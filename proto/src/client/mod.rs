@@ -30,6 +30,7 @@ mod hub;
 mod line_position;
 mod retry;
 mod router;
+mod scrub;
 mod search;
 mod transport;
 mod unreachable;
