@@ -1,10 +1,11 @@
 //! Audit log of a fleet that is reachable from other machines: who did what, one JSON line each.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -20,6 +21,7 @@ const TEXT_BYTES_MAX: usize = 2000;
 pub(crate) struct AuditLog {
     path: PathBuf,
     file: Mutex<File>,
+    lines_written: AtomicU64,
 }
 
 /// Change or refused request.
@@ -38,7 +40,7 @@ pub(crate) struct AuditLine {
 impl AuditLog {
     pub(crate) fn open(folder: &Path) -> io::Result<Self> {
         let path = folder.join("audit.jsonl");
-        Ok(Self { file: Mutex::new(append_to(&path)?), path })
+        Ok(Self { file: Mutex::new(append_to(&path)?), path, lines_written: AtomicU64::new(0) })
     }
 
     /// Writes one line, with the number of the caller's refusals that were left out before it. An
@@ -64,11 +66,61 @@ impl AuditLog {
     fn write(&self, line: &str) -> io::Result<()> {
         let mut file = self.file.lock();
         if file.metadata()?.len() > FILE_BYTES_MAX {
-            fs::rename(&self.path, self.path.with_extension("jsonl.1"))?;
+            fs::rename(&self.path, self.previous_path())?;
             *file = append_to(&self.path)?;
         }
-        file.write_all(line.as_bytes())
+        file.write_all(line.as_bytes())?;
+        self.lines_written.fetch_add(1, Ordering::Release);
+        Ok(())
     }
+
+    fn previous_path(&self) -> PathBuf {
+        self.path.with_extension("jsonl.1")
+    }
+
+    /// Returns the number of lines that this process has written.
+    pub(crate) fn lines_written(&self) -> u64 {
+        self.lines_written.load(Ordering::Acquire)
+    }
+
+    /// Returns the files that have lines, each with the time of its first.
+    pub(crate) fn files(&self) -> io::Result<Vec<(u64, PathBuf)>> {
+        let mut files = Vec::new();
+        // In this order, a rotation between the two hides no file.
+        for path in [self.path.clone(), self.previous_path()] {
+            files.extend(began_ms(&path)?.map(|began_ms| (began_ms, path)));
+        }
+        Ok(files)
+    }
+
+    /// Calls `change` with the path of the file that began at `began_ms`, while no line is written.
+    /// Returns `None` if there is no such file.
+    pub(crate) fn edit<T>(
+        &self,
+        began_ms: u64,
+        change: impl FnOnce(&Path) -> io::Result<T>,
+    ) -> io::Result<Option<T>> {
+        let mut file = self.file.lock();
+        let found = self.files()?.into_iter().find(|(began, _)| *began == began_ms);
+        let outcome = found.map(|(_, path)| change(&path)).transpose();
+        *file = append_to(&self.path)?;
+        outcome
+    }
+}
+
+/// Returns the time of the first readable line of a file.
+fn began_ms(path: &Path) -> io::Result<Option<u64>> {
+    let file = match File::open(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        file => file?,
+    };
+    for line in BufReader::new(file).split(b'\n') {
+        let line = serde_json::from_slice::<serde_json::Value>(&line?);
+        if let Some(at_ms) = line.ok().and_then(|line| line["at_ms"].as_u64()) {
+            return Ok(Some(at_ms));
+        }
+    }
+    Ok(None)
 }
 
 fn append_to(path: &Path) -> io::Result<File> {

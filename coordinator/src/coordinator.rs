@@ -13,6 +13,7 @@ use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock::Clock;
+use crate::copies::Copies;
 use crate::error::Error;
 use crate::fleet_state::{self, FleetState};
 use crate::hub::HubFiles;
@@ -36,6 +37,7 @@ pub(crate) struct Coordinator {
     pub(crate) node: Node<FleetState>,
     pub(crate) peers: Peers,
     pub(crate) blobs: BlobStore,
+    pub(crate) copies: Copies,
     pub(crate) journal: Journal,
     pub(crate) sessions: Sessions,
     pub(crate) servers: Arc<Servers>,
@@ -104,7 +106,7 @@ impl Coordinator {
     }
 
     /// Replicates a submission with these input files and returns its reply. Returns an error if a
-    /// file is not uploaded or the disk is nearly full.
+    /// file is not on a majority, or the disk is nearly full.
     pub(crate) async fn submit(
         self: &Arc<Self>,
         files: Vec<ArtifactFile>,
@@ -113,9 +115,15 @@ impl Coordinator {
         self.require_disk_space(0)?;
         let blobs = files.iter().map(|file| file.blob).collect();
         let coordinator = Arc::clone(self);
+        // A single coordinator checks its files on the thread that decides.
+        let (_pinned, unchecked) = match self.is_alone() {
+            true => (None, files),
+            false => (Some(self.require_copies(files).await?), Vec::new()),
+        };
         // The hint of each refused job is a search with the estimator.
-        let decide =
-            move || coordinator.require_blobs(&files).and_then(|()| coordinator.decide(&command));
+        let decide = move || {
+            coordinator.require_blobs(&unchecked).and_then(|()| coordinator.decide(&command))
+        };
         let reply = self.node.propose(spawn_blocking(decide).await??).await??;
         // A refused job may be submitted again in another form.
         let is_refused = |outcome: &Submitted| matches!(outcome, Submitted::Refused(_));
@@ -159,7 +167,7 @@ impl Coordinator {
         }
     }
 
-    /// Returns an error unless the blobs of all files are complete.
+    /// Returns an error unless the blobs of all files are complete on this member.
     pub(crate) fn require_blobs<'a>(
         &self,
         files: impl IntoIterator<Item = &'a ArtifactFile>,

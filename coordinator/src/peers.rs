@@ -134,7 +134,7 @@ impl Peers {
         links: Links,
     ) -> Self {
         let (heard, problems, changed, removed) = Default::default();
-        let blob_counts = Mutex::new(BlobCounts { missing: Some(0), under_replicated: 0 });
+        let blob_counts = Mutex::new(BlobCounts::default());
         Self {
             id,
             cluster,

@@ -1,7 +1,6 @@
 //! The loop of every member: it follows the log with its files, and runs the leader's part from
 //! `Event::Leading` to `Event::Following`.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -140,10 +139,7 @@ impl Replica {
                 coordinator.remove_expired_results().await;
                 coordinator.remove_old_servers().await;
             }
-            spawn_blocking(move || {
-                coordinator.sweep_journals();
-                coordinator.sweep_blobs(&BTreeSet::new());
-            });
+            coordinator.collect_garbage().await;
         });
     }
 }

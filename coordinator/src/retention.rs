@@ -1,20 +1,35 @@
 //! Removal of stored files that no job, sweep or pipeline needs any more.
 
 use std::collections::{BTreeSet, HashSet};
-use std::time::Instant;
+use std::sync::Arc;
 
 use fleetune_scheduler::serving;
 use fleetune_scheduler::state::{Command, Job};
 use fleetune_shared::{BlobHash, JobId};
+use tokio::task::spawn_blocking;
 
 use crate::coordinator::Coordinator;
+use crate::error::Error;
 
 /// Time for which a server is listed after its end.
 const SERVER_KEPT_MS: u64 = 24 * 3_600_000;
 
 impl Coordinator {
+    /// Removes this member's files that no job needs. After a failure, the next call does.
+    pub(crate) async fn collect_garbage(self: &Arc<Self>) {
+        let coordinator = Arc::clone(self);
+        let journals = spawn_blocking(move || coordinator.sweep_journals()).await;
+        match self.sweep_blobs(BTreeSet::new()).await.and(journals.map_err(Error::from)) {
+            Ok(()) => {}
+            Err(error @ (Error::Propose(_) | Error::Unavailable(_))) => {
+                tracing::debug!(%error, "no leader has decided which blobs to remove");
+            }
+            Err(error) => tracing::warn!(%error, "cannot remove all files that no job refers to"),
+        }
+    }
+
     /// Removes logs and metrics of removed jobs.
-    pub(crate) fn sweep_journals(&self) {
+    fn sweep_journals(&self) {
         let mut jobs = self.journal.jobs();
         self.state(|state| jobs.retain(|job| state.was_removed(*job)));
         for job in jobs {
@@ -56,23 +71,6 @@ impl Coordinator {
             && let Err(error) = self.propose(&Command::RemoveJobs { jobs }).await
         {
             tracing::warn!(%error, "cannot remove old servers");
-        }
-    }
-
-    /// Removes blobs that no job refers to. Ignores the jobs in `removed`: on a full disk, their
-    /// files must be deleted before their removal can be written to the log. Returns their number.
-    pub(crate) fn sweep_blobs(&self, removed: &BTreeSet<JobId>) -> usize {
-        let now = Instant::now();
-        match self.blobs.sweep(self.blobs_needed(removed), self.blob_age_min, now) {
-            Ok(0) => 0,
-            Ok(removed) => {
-                tracing::info!(removed, "removed blobs that no job refers to");
-                removed
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot remove all blobs that no job refers to");
-                0
-            }
         }
     }
 }

@@ -21,7 +21,7 @@ const REFUSALS: Rate = Rate { per_second: 0.2, burst: 1000.0 };
 #[derive(Debug)]
 pub(crate) struct Security {
     pub(crate) authority: Authority,
-    audit: AuditLog,
+    pub(crate) audit: AuditLog,
     requests: Mutex<HashMap<String, TokenBucket>>,
     refusals: Mutex<HashMap<String, TokenBucket>>,
 }

@@ -1,8 +1,13 @@
 //! Results of stopped jobs. Their totals are in stored files, which the state cannot read.
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use fleetune_blobs::{BlobError, BlobStore};
 use fleetune_scheduler::state::{Command, Job, StopResult};
-use fleetune_shared::{Artifact, ArtifactFile, ByteSize, TrainSummary, Weights};
+use fleetune_shared::{Artifact, ArtifactFile, BlobHash, ByteSize, TrainSummary, Weights};
 use serde::de::DeserializeOwned;
+use tokio::runtime::Handle;
 
 use crate::compat::CheckpointState;
 use crate::coordinator::Coordinator;
@@ -11,10 +16,12 @@ use crate::journal::LogLine;
 
 /// Maximum size of a report or of `state.json`.
 const JSON_BYTES_MAX: ByteSize = ByteSize(16 << 20);
+/// Time that a planning round waits for such a file from another member.
+const FETCH_WAIT: Duration = Duration::from_millis(500);
 
 /// Returns the commands that end the stopped jobs without an attempt, and writes each end into the
 /// job's log. Blocks on the disk.
-pub(super) fn ends(coordinator: &Coordinator, now_ms: u64) -> Vec<Command> {
+pub(super) fn ends(coordinator: &Arc<Coordinator>, now_ms: u64) -> Vec<Command> {
     let end = |job: &Job| {
         // The next round tries again.
         let postpone = |error: &Error| tracing::warn!(job = %job.id, %error, "no result yet");
@@ -26,7 +33,11 @@ pub(super) fn ends(coordinator: &Coordinator, now_ms: u64) -> Vec<Command> {
 }
 
 /// Returns the result of a stopped job; `None` if it has no weights to keep.
-fn result(coordinator: &Coordinator, job: &Job, now_ms: u64) -> Result<Option<StopResult>, Error> {
+fn result(
+    coordinator: &Arc<Coordinator>,
+    job: &Job,
+    now_ms: u64,
+) -> Result<Option<StopResult>, Error> {
     let (Some((_, kept)), Some(latest)) =
         (job.weights_to_keep(), job.checkpoint_weights(Weights::Latest))
     else {
@@ -48,7 +59,7 @@ fn result(coordinator: &Coordinator, job: &Job, now_ms: u64) -> Result<Option<St
 
 /// Returns the totals of a job at the step of some weights of its checkpoint.
 fn stored_summary(
-    coordinator: &Coordinator,
+    coordinator: &Arc<Coordinator>,
     job: &Job,
     weights: &Artifact,
 ) -> Result<TrainSummary, Error> {
@@ -64,7 +75,7 @@ fn stored_summary(
 }
 
 fn read_json<T: DeserializeOwned>(
-    coordinator: &Coordinator,
+    coordinator: &Arc<Coordinator>,
     file: &ArtifactFile,
 ) -> Result<T, Error> {
     let ArtifactFile { name, blob, bytes } = file;
@@ -72,13 +83,24 @@ fn read_json<T: DeserializeOwned>(
         let message = format!("`{name}` has {bytes}, expected at most {JSON_BYTES_MAX}");
         return Err(Error::LimitExceeded(message));
     }
-    let unreadable = |error| coordinator.blobs.read_error(*blob, error);
-    let mut chunks = coordinator.blobs.open_complete(*blob)?.chunks(0, 0).map_err(unreadable)?;
-    let mut json = Vec::new();
-    while let Some(chunk) = chunks.next_chunk().map_err(unreadable)? {
-        json.extend(chunk);
-    }
+    let json = match read(&coordinator.blobs, *blob) {
+        Err(BlobError::Missing(_) | BlobError::Damaged(_)) if !coordinator.is_alone() => {
+            Handle::current().block_on(coordinator.fetch(*blob, FETCH_WAIT))?;
+            read(&coordinator.blobs, *blob)?
+        }
+        json => json?,
+    };
     serde_json::from_slice(&json).map_err(|error| Error::Invalid(format!("`{name}`: {error}")))
+}
+
+fn read(store: &BlobStore, blob: BlobHash) -> Result<Vec<u8>, BlobError> {
+    let unreadable = |error| store.read_error(blob, error);
+    let mut chunks = store.open_complete(blob)?.chunks(0, 0).map_err(unreadable)?;
+    let mut bytes = Vec::new();
+    while let Some(chunk) = chunks.next_chunk().map_err(unreadable)? {
+        bytes.extend(chunk);
+    }
+    Ok(bytes)
 }
 
 /// Describes the end of a stopped job, with the failure of its last attempt.

@@ -98,6 +98,12 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Cluster/Join" => allow(Open::All, "join"),
         "Peers/Link" | "Peers/SnapshotOffset" | "Peers/PutSnapshot" | "Peers/Announce" => MEMBERS,
 
+        "Storage/Scrub" => change(Admin, "scrub", "scrub files"),
+        "Replication/Hold" | "Replication/Find" | "Replication/Missing" => MEMBERS,
+        "Replication/Read" | "Replication/ReadOutboard" => MEMBERS,
+        "Replication/Release" | "Replication/Sweep" | "Replication/ScrubMember" => MEMBERS,
+        "Replication/WatchFiles" | "Replication/ReadFiles" | "Replication/MergeFile" => MEMBERS,
+
         "Hub/Check" | "Hub/Fetch" => allow(Open::Users(Submitter), "fetch models"),
 
         "Fleet/ListJobs" | "Fleet/Queue" | "Fleet/GetJobs" | "Fleet/Overview" => read("list jobs"),

@@ -1,22 +1,19 @@
 //! Sessions of agents. An agent sends a hello and then reports. The coordinator tells it which
 //! attempts to start and stop.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-use fleetune_proto::peak;
 use fleetune_proto::v1::{
     self, agent_message::Message as Incoming, agents_server, coordinator_message::Message,
-    report::Change,
 };
-use fleetune_scheduler::state::{ActiveAttempt, Command, Refusal, Report};
-use fleetune_shared::{AgentName, Artifact, Attempt, FailureKind, JobId, Offer};
-use tokio::task::spawn_blocking;
+use fleetune_scheduler::state::{ActiveAttempt, Command, Refusal};
+use fleetune_shared::{AgentName, Attempt, JobId, Offer};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Stream;
+use super::reports::Reports;
 use super::resent::ResentLines;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
@@ -26,11 +23,8 @@ use crate::requests::Caller;
 use crate::sessions::Session;
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time after which an agent that reads no replies is unresponsive.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const KEY_BYTES_MAX: usize = 256;
 const ACTIVE_ATTEMPTS_MAX: usize = 1000;
-const MESSAGE_CHARS_MAX: usize = 16 << 10;
 /// Minimum change of the memory used by others that is written to the log.
 const FOREIGN_BYTES_CHANGE_MIN: u64 = 32 << 20;
 
@@ -88,9 +82,14 @@ impl Agents {
             coordinator.sessions.close(&session);
             return Err(error);
         }
-        let (coordinator, version) = (Arc::clone(coordinator), hello.version);
-        let task =
-            SessionTask { coordinator, session, version, offset, resent: Default::default() };
+        let reports = Reports::new(Arc::clone(coordinator), &session, hello.version);
+        let task = SessionTask {
+            coordinator: Arc::clone(coordinator),
+            session,
+            reports,
+            offset,
+            resent: Default::default(),
+        };
         tokio::spawn(task.run(stream));
         Ok(Stream::new(receiver))
     }
@@ -214,21 +213,20 @@ impl ClockOffset {
 struct SessionTask {
     coordinator: Arc<Coordinator>,
     session: Session,
-    /// The agent's version of Fleetune.
-    version: String,
+    reports: Reports,
     offset: ClockOffset,
     resent: ResentLines,
 }
 
 impl SessionTask {
-    async fn run(self, mut stream: Streaming<v1::AgentMessage>) {
-        let agent = &self.session.agent;
+    async fn run(mut self, mut stream: Streaming<v1::AgentMessage>) {
         let ended = loop {
             let message = tokio::select! {
                 () = self.session.ended.cancelled() => {
                     break Err(Error::Superseded("the session was ended by the coordinator".into()));
                 }
                 () = self.coordinator.stopping.cancelled() => break Err(Error::Stopping),
+                error = self.reports.failure() => break Err(error),
                 message = stream.message() => message,
             };
             match message {
@@ -243,6 +241,7 @@ impl SessionTask {
             }
         };
         self.coordinator.sessions.close(&self.session);
+        let agent = &self.session.agent;
         match ended {
             Ok(()) => tracing::info!(%agent, "the agent closed its session"),
             Err(error) => {
@@ -253,7 +252,7 @@ impl SessionTask {
         }
     }
 
-    async fn on_message(&self, message: Incoming) -> Result<(), Error> {
+    async fn on_message(&mut self, message: Incoming) -> Result<(), Error> {
         let Coordinator { sessions, clock, journal, .. } = &*self.coordinator;
         if !sessions.record_contact(&self.session, clock) {
             return Err(Error::Superseded("a newer session of this agent is open".into()));
@@ -268,7 +267,7 @@ impl SessionTask {
                 self.renew_offer(offer).await
             }
             Incoming::Report(report) => {
-                self.report(report).await?;
+                self.reports.take(report).await?;
                 // Writing to the log can take long. That time does not count as silence.
                 sessions.record_contact(&self.session, clock);
                 Ok(())
@@ -336,117 +335,4 @@ impl SessionTask {
             Err(error) => Err(error),
         }
     }
-
-    async fn report(&self, report: v1::Report) -> Result<(), Error> {
-        let v1::Report { sequence, job, attempt, change } = report;
-        let (job, attempt) = (JobId(job), Attempt(attempt));
-        let outcome = self.apply_report(job, attempt, change).await;
-        let (refusal, reason) = match outcome {
-            Ok(()) => (v1::AckRefusal::Unspecified, String::new()),
-            // The report is valid. The agent sends it again in its next session.
-            Err(error) if error.is_retryable() => return Err(error),
-            Err(error) => {
-                tracing::warn!(agent = %self.session.agent, %job, %attempt, %error, "report refused");
-                (refusal_of(&error), error.to_string())
-            }
-        };
-        let (accepted, refusal) = (reason.is_empty(), refusal.into());
-        let ack = v1::Ack { sequence, accepted, reason, refusal };
-        let message = v1::CoordinatorMessage { message: Some(Message::Ack(ack)) };
-        self.session
-            .sender
-            .send_timeout(Ok(message), REPLY_TIMEOUT)
-            .await
-            .map_err(|_| Error::TooSlow("replies were not read in time".into()))
-    }
-
-    /// Returns the message for a job that the agent's version cannot read.
-    fn too_old(&self, why: &str) -> String {
-        let (agent, version) = (&self.session.agent, &self.version);
-        let own = env!("CARGO_PKG_VERSION");
-        format!(
-            "agent `{agent}` runs Fleetune {version}, which cannot read this job; upgrade it to {own} ({why})"
-        )
-    }
-
-    async fn apply_report(
-        &self,
-        job: JobId,
-        attempt: Attempt,
-        change: Option<Change>,
-    ) -> Result<(), Error> {
-        let mut report = match read_report(change)? {
-            Report::Unreadable { message } => {
-                Report::Unreadable { message: self.too_old(&message) }
-            }
-            report => report,
-        };
-        let mut blobs = HashSet::new();
-        if let Report::Checkpoint { artifact } | Report::Finished { artifact, .. } = &report {
-            blobs.extend(artifact.files.iter().map(|file| file.blob));
-            let (coordinator, files) = (Arc::clone(&self.coordinator), artifact.files.clone());
-            spawn_blocking(move || coordinator.require_blobs(&files)).await??;
-        }
-        if let Report::Finished { summary, .. } = &mut report {
-            // Only the journal has the steps of all attempts.
-            let coordinator = Arc::clone(&self.coordinator);
-            let rewards = move || coordinator.journal.evaluations(job).rewards;
-            summary.rewards = spawn_blocking(rewards).await?;
-        }
-        let agent = self.session.agent.clone();
-        let now_ms = self.coordinator.clock.now_ms();
-        let command = Command::Report { agent, job, attempt, report, now_ms };
-        self.coordinator.propose(&command).await?;
-        self.coordinator.blobs.mark_referenced(&blobs);
-        Ok(())
-    }
-}
-
-/// Converts the error of a refused report to a code that tells the agent what to do.
-fn refusal_of(error: &Error) -> v1::AckRefusal {
-    match error {
-        // The state refuses a report only if its attempt is not the current one.
-        Error::Refused(_) => v1::AckRefusal::Stale,
-        Error::Unready(_) => v1::AckRefusal::NotUploaded,
-        _ => v1::AckRefusal::Invalid,
-    }
-}
-
-/// Start of the error message with which agents up to version 0.1.0 report a job that they cannot
-/// read. They report it as an input error, which would end the job.
-const UNREADABLE: &str = "the job as it reached agent ";
-
-fn read_report(change: Option<Change>) -> Result<Report, Error> {
-    let missing = |name: &str| Error::Invalid(format!("the report's {name} is missing"));
-    let artifact = |artifact: v1::Artifact| Artifact::try_from(artifact).map_err(Error::from);
-    // The text may contain a trainer's log, and is shown in terminals.
-    let plain = |c: &char| !c.is_control() || matches!(c, '\n' | '\t');
-    let short = |text: String| text.chars().filter(plain).take(MESSAGE_CHARS_MAX).collect();
-    Ok(match change.ok_or_else(|| missing("subject"))? {
-        Change::Started(started) => Report::Started { steps_total: started.steps_total },
-        Change::Checkpoint(checkpoint) => Report::Checkpoint { artifact: artifact(checkpoint)? },
-        Change::Finished(finished) => Report::Finished {
-            artifact: artifact(finished.artifact.ok_or_else(|| missing("artifact"))?)?,
-            summary: Box::new(finished.summary.ok_or_else(|| missing("summary"))?.try_into()?),
-        },
-        Change::Failed(failed) => {
-            let kind = v1::FailureKind::try_from(failed.kind)
-                .map_err(|_| Error::Invalid(format!("failure kind {} is unknown", failed.kind)))
-                .and_then(|kind| Ok(FailureKind::try_from(kind)?))?;
-            let message = short(failed.message);
-            let vram_bytes_peak = peak(failed.memory_bytes_peak, failed.peak_source)?;
-            match kind {
-                FailureKind::OutOfMemory => Report::OutOfMemory { message, vram_bytes_peak },
-                FailureKind::Input if message.starts_with(UNREADABLE) => {
-                    Report::Unreadable { message }
-                }
-                kind => Report::Failed { kind, message, vram_bytes_peak },
-            }
-        }
-        Change::Unreadable(unreadable) => Report::Unreadable { message: short(unreadable.message) },
-        Change::Released(released) => Report::Released {
-            message: short(released.message),
-            vram_bytes_peak: peak(released.memory_bytes_peak, released.peak_source)?,
-        },
-    })
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_proto::blob::{ChunkStream, read_hash, stream_blob};
+use fleetune_proto::blob::{ChunkStream, read_hash};
 use fleetune_proto::v1::{self, blobs_server, put_part::Part};
 use fleetune_shared::BlobHash;
 use tokio::sync::Semaphore;
@@ -54,7 +54,7 @@ impl Blobs {
         caller: &Caller,
         mut parts: Streaming<v1::PutPart>,
     ) -> Result<v1::PutReply, Error> {
-        let _transfer = self.transfers.try_acquire().map_err(|_| Error::Busy)?;
+        let transfer = self.transfers.try_acquire().map_err(|_| Error::Busy)?;
         let Some(Part::Header(header)) = next(&mut parts).await? else {
             return Err(Error::Invalid("an upload begins with a header".into()));
         };
@@ -66,6 +66,7 @@ impl Blobs {
         let Some(mut upload) = spawn_blocking(begun).await?? else {
             return Ok(v1::PutReply {});
         };
+        let shared = self.coordinator.share_upload(hash, header.bytes);
         while let Some(part) = next(&mut parts).await? {
             let Part::Chunk(chunk) = part else {
                 return Err(Error::Invalid("a second header within an upload".into()));
@@ -76,6 +77,8 @@ impl Blobs {
         }
         spawn_blocking(move || upload.finish()).await??;
         tracing::debug!(blob = %hash.short(), bytes = header.bytes, "stored");
+        drop((shared, transfer));
+        self.coordinator.copy_upload(&[(hash, header.bytes)]).await?;
         Ok(v1::PutReply {})
     }
 
@@ -89,12 +92,14 @@ impl Blobs {
         self.coordinator.require_disk_space(0)?;
         let v1::PutSmallRequest { blobs, upload } = request;
         let file = |blob: &v1::SmallBlob| Ok((hash(&blob.hash)?, blob.bytes.len() as u64));
-        self.count_uploads(caller, blobs.iter().map(file).collect::<Result<_, Error>>()?).await?;
+        let files: Vec<_> = blobs.iter().map(file).collect::<Result<_, Error>>()?;
+        self.count_uploads(caller, files.clone()).await?;
         let store = self.coordinator.blobs.for_upload(&upload)?;
         let put = move || -> Result<(), Error> {
             blobs.iter().try_for_each(|blob| Ok(store.put(hash(&blob.hash)?, &blob.bytes)?))
         };
         spawn_blocking(put).await??;
+        self.coordinator.copy_upload(&files).await?;
         Ok(v1::PutReply {})
     }
 }
@@ -170,10 +175,7 @@ impl blobs_server::Blobs for Blobs {
         let name = hash(&request.hash)?;
         self.require_blob(caller, name).await?;
         let _transfer = self.transfers.try_acquire().map_err(|_| Error::Busy)?;
-        let store = self.coordinator.blobs.clone();
-        let opened =
-            spawn_blocking(move || store.open_complete(name)).await.map_err(Error::from)?;
-        let values = opened.map_err(Error::from)?.outboard().to_bytes();
+        let values = self.coordinator.read_outboard(name).await?;
         Ok(Response::new(v1::OutboardReply { values }))
     }
 
@@ -188,15 +190,6 @@ impl blobs_server::Blobs for Blobs {
         self.require_blob(caller, name).await?;
         let v1::GetRequest { offset, length, .. } = request;
         let transfer = Arc::clone(&self.transfers).try_acquire_owned().map_err(|_| Error::Busy)?;
-        let store = self.coordinator.blobs.clone();
-        let refused = move |error| -> Status { Error::from(store.read_error(name, error)).into() };
-        let store = self.coordinator.blobs.clone();
-        let opened =
-            spawn_blocking(move || store.open_complete(name)).await.map_err(Error::from)?;
-        let chunks = match opened.map_err(Error::from)?.chunks(offset, length) {
-            Ok(chunks) => chunks,
-            Err(error) => return Err(refused(error)),
-        };
-        Ok(Response::new(stream_blob(chunks, transfer, refused)))
+        Ok(Response::new(self.coordinator.read_blob(name, (offset, length), transfer).await?))
     }
 }

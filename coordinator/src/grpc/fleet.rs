@@ -342,8 +342,8 @@ impl fleet_server::Fleet for Fleet {
         &self,
         _: Request<v1::CollectGarbageRequest>,
     ) -> Result<Response<v1::CollectGarbageReply>, Status> {
-        let sweep = |coordinator: &Coordinator| coordinator.sweep_blobs(&BTreeSet::new());
-        let removed = self.coordinator.read_consistent(sweep).await? as u64;
+        let removed = self.coordinator.sweep_blobs(BTreeSet::new()).await? as u64;
+        self.coordinator.start_sweeps();
         Ok(Response::new(v1::CollectGarbageReply { removed }))
     }
 

@@ -10,12 +10,15 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use crate::coordinator::Coordinator;
+use crate::copies::CopiedFile;
 use crate::error::Error;
 use crate::hub::HubFile;
 use crate::requests::Caller;
 
 /// Time that the hub has for a check, less than a client waits for a reply.
 const CHECK_WITHIN: Duration = Duration::from_secs(15);
+/// Time that a request waits for the copies of a downloaded file.
+const COPIES_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) struct Hub(pub(super) Arc<Coordinator>);
 
@@ -64,6 +67,7 @@ impl hub_server::Hub for Hub {
         let Some(hub) = self.0.hub.clone() else { return Ok(reply(None)) };
         let (caller, request) = Caller::of(request)?;
         let (file, user) = (file_of(&request)?, caller.user().cloned());
+        let (note, bytes) = (CopiedFile::Hub(file.digest.as_str().into()), file.bytes);
         let store = self.0.blobs.for_upload(&request.upload).map_err(Error::from)?;
         let (coordinator, weak) = (Arc::clone(&self.0), Arc::downgrade(&self.0));
         let guard = move |bytes| match weak.upgrade() {
@@ -73,10 +77,19 @@ impl hub_server::Hub for Hub {
         let fetch = move || {
             let state = hub.fetch(file, store, Box::new(guard))?;
             if let HubFile::Stored(blob) = state {
-                coordinator.count_uploads(user.as_ref(), &[(blob, request.bytes)])?;
+                coordinator.count_uploads(user.as_ref(), &[(blob, bytes)])?;
             }
             Ok::<_, Error>(state)
         };
-        Ok(reply(Some(spawn_blocking(fetch).await.map_err(Error::from)??)))
+        let state = spawn_blocking(fetch).await.map_err(Error::from)??;
+        if let HubFile::Stored(blob) = state {
+            self.0.copies.changes.mark(&note);
+            // The client asks again for as long as it takes, but not for a submission.
+            let copied = self.0.await_copies(&[(blob, bytes)], COPIES_WAIT).await;
+            if matches!(copied, Err(Error::Unavailable(_))) {
+                return Ok(reply(Some(HubFile::Coming { bytes_done: bytes })));
+            }
+        }
+        Ok(reply(Some(state)))
     }
 }

@@ -12,6 +12,8 @@ mod fleet;
 mod hub;
 mod peers;
 mod removal;
+mod replication;
+mod reports;
 mod resent;
 mod serving;
 mod watch;
@@ -28,7 +30,9 @@ use fleetune_proto::v1::cluster_server::ClusterServer;
 use fleetune_proto::v1::fleet_server::FleetServer;
 use fleetune_proto::v1::hub_server::HubServer;
 use fleetune_proto::v1::peers_server::PeersServer;
+use fleetune_proto::v1::replication_server::ReplicationServer;
 use fleetune_proto::v1::serving_server::ServingServer;
+use fleetune_proto::v1::storage_server::StorageServer;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::service::Routes;
@@ -72,12 +76,16 @@ pub(crate) async fn serve(
         .max_decoding_message_size(AGENT_MESSAGE_BYTES_MAX);
     let peers = PeersServer::new(peers::Peers::new(Arc::clone(&coordinator)))
         .max_decoding_message_size(RAFT_MESSAGE_BYTES_MAX);
+    let copies = ReplicationServer::new(replication::Replication(Arc::clone(&coordinator)))
+        .max_decoding_message_size(crate::replication::MESSAGE_BYTES_MAX);
     let routes = Routes::from(page.merge(crate::serving::router(Arc::clone(&coordinator))))
         .add_service(ServingServer::new(serving::Serving(Arc::clone(&coordinator))))
         .add_service(access)
         .add_service(AccountingServer::new(accounting::Accounting(Arc::clone(&coordinator))))
         .add_service(ClusterServer::new(cluster::Cluster(Arc::clone(&coordinator))))
         .add_service(peers)
+        .add_service(copies)
+        .add_service(StorageServer::new(replication::Replication(Arc::clone(&coordinator))))
         .add_service(fleet)
         .add_service(blobs)
         .add_service(HubServer::new(hub::Hub(Arc::clone(&coordinator))))

@@ -68,8 +68,10 @@ async fn remove(
         let command = command(removal.jobs.clone());
         // The log needs space for the command. On a full disk, deleting the files frees it.
         if coordinator.require_disk_space(0).is_err() {
-            let (sweeper, jobs) = (Arc::clone(coordinator), removal.jobs.clone());
-            spawn_blocking(move || sweeper.sweep_blobs(&jobs)).await?;
+            // Other members keep their copies until the command is applied.
+            if let Err(error) = coordinator.sweep_blobs(removal.jobs.clone()).await {
+                tracing::warn!(%error, "cannot free the space of the files");
+            }
         }
         propose_once_there_is_space(coordinator, caller, &command, &removal).await?;
     }

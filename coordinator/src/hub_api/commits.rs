@@ -65,13 +65,17 @@ impl Commits {
         caller.require_read(state, commit.job, "read its files")?;
         if commit.source == Source::Checkpoint {
             // The check also extends the retention of blobs that the job no longer refers to.
-            coordinator.require_blobs(&commit.files).map_err(|error| match error {
-                Error::Unready(_) => HubApiError::from(RepoError::NoRevision(format!(
-                    "the checkpoint {} of job {} is no longer stored",
-                    commit.sha, commit.job
-                ))),
-                error => error.into(),
-            })?;
+            match coordinator.require_blobs(&commit.files) {
+                // Other members have those that it still refers to.
+                Err(Error::Unready(_)) if !coordinator.is_alone() && is_current(state, &commit) => {
+                }
+                Err(Error::Unready(_)) => {
+                    let Commit { sha, job, .. } = &*commit;
+                    let why = format!("the checkpoint {sha} of job {job} is no longer stored");
+                    return Err(RepoError::NoRevision(why).into());
+                }
+                found => found?,
+            }
         }
         self.remember(Key::new(caller, repo, &commit.sha), Arc::clone(&commit));
         Ok(commit)
@@ -87,6 +91,12 @@ impl Commits {
         commits.push_front((key, commit));
         commits.truncate(REMEMBERED_MAX);
     }
+}
+
+/// Returns whether the job of a commit refers to all its files.
+fn is_current(state: &State, commit: &Commit) -> bool {
+    let Some(job) = state.job(commit.job) else { return false };
+    commit.files.iter().all(|file| job.files().any(|it| it.blob == file.blob))
 }
 
 /// Reads a state with all acknowledged changes on a blocking thread, after an election if need be.

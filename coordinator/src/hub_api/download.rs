@@ -7,16 +7,14 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{AppendHeaders, IntoResponse, Response};
-use fleetune_blobs::BlobStore;
-use fleetune_proto::blob::stream_blob;
 use fleetune_scheduler::repos::Commit;
 use fleetune_shared::BlobHash;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use tokio_stream::StreamExt;
 
 use super::error::{COMMIT, HubApiError};
 use super::range::Part;
+use crate::coordinator::Coordinator;
 use crate::error::Error;
 
 /// Maximum number of downloads at once. Each buffers a few chunks.
@@ -26,13 +24,13 @@ const TURN_WAIT: Duration = Duration::from_secs(4);
 
 /// Downloads under way.
 pub(super) struct Downloads {
-    blobs: BlobStore,
+    coordinator: Arc<Coordinator>,
     turns: Arc<Semaphore>,
 }
 
 impl Downloads {
-    pub(super) fn new(blobs: BlobStore) -> Self {
-        Self { blobs, turns: Arc::new(Semaphore::new(DOWNLOADS_MAX)) }
+    pub(super) fn new(coordinator: Arc<Coordinator>) -> Self {
+        Self { coordinator, turns: Arc::new(Semaphore::new(DOWNLOADS_MAX)) }
     }
 
     /// Answers GET or HEAD for a file of a commit.
@@ -82,16 +80,12 @@ impl Downloads {
         Ok((status, identity, content, AppendHeaders(place), body).into_response())
     }
 
-    /// Streams verified chunks. A damaged chunk breaks the reply off.
+    /// Streams verified chunks. A chunk that is damaged on all members breaks the reply off.
     async fn body(&self, blob: BlobHash, range: Range<u64>) -> Result<Body, Error> {
         let turn = tokio::time::timeout(TURN_WAIT, Arc::clone(&self.turns).acquire_owned()).await;
         let turn = turn.ok().and_then(Result::ok).ok_or(Error::Busy)?;
-        let store = self.blobs.clone();
-        let opened = spawn_blocking(move || store.open_complete(blob)).await??;
-        let store = self.blobs.clone();
-        let failed = move |error| Error::from(store.read_error(blob, error));
-        let chunks = opened.chunks(range.start, range.end - range.start).map_err(&failed)?;
-        let chunks = stream_blob(chunks, turn, move |error| failed(error).into());
+        let part = (range.start, range.end - range.start);
+        let chunks = self.coordinator.read_blob(blob, part, turn).await?;
         Ok(Body::from_stream(chunks.map(|chunk| chunk.map(|chunk| chunk.bytes))))
     }
 }

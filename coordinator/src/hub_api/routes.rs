@@ -32,7 +32,7 @@ struct Hub {
 
 /// Returns the routes of the hub.
 pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
-    let downloads = Downloads::new(coordinator.blobs.clone());
+    let downloads = Downloads::new(Arc::clone(&coordinator));
     Router::new()
         .route("/api/whoami-v2", get(whoami))
         .route("/api/models", get(list))

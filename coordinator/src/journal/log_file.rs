@@ -139,6 +139,13 @@ impl JobLogFile {
         self.metrics.open = None;
     }
 
+    /// Forgets all that is known of the files, because somebody else has changed them.
+    pub(super) fn reset(&mut self) {
+        self.close();
+        (self.latest, self.evaluations, self.evaluated) = (None, None, None);
+        self.changed();
+    }
+
     pub(super) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }

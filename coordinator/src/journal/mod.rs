@@ -1,8 +1,8 @@
 //! Log lines, step metrics and the latest sample answers of jobs, in files.
 //!
-//! The files are not replicated, because a lost line loses no work. Clients that follow a journal
-//! read the files from their own position when they are notified of new lines, so a slow client
-//! delays no other.
+//! The files are not in the replicated log, because a lost line loses no work. Other members copy
+//! them in the background. Clients that follow a journal read the files from their own position
+//! when they are notified of new lines, so a slow client delays no other.
 //!
 //! Lines are stored unchanged, including terminal escape sequences. Programs that show them must
 //! escape them.
@@ -10,6 +10,7 @@
 mod evaluated;
 mod log_file;
 mod progress;
+mod results;
 mod samples;
 mod tail;
 mod timeline;
@@ -17,20 +18,20 @@ mod timeline;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fs::{self, DirEntry};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use fleetune_scheduler::state::Job;
 use fleetune_shared::view::JobView;
 use fleetune_shared::{Attempt, JobId, StepMetrics};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::copies::{Changes, CopiedFile, JobFile};
 pub(crate) use log_file::Evaluations;
 use log_file::JobLogFile;
 use progress::Progress;
@@ -46,10 +47,10 @@ pub(crate) struct LogLine {
     pub(crate) text: String,
 }
 
-/// Names of a job's two files. The files of all jobs are in one folder: some file systems spread
+/// A job's two files of lines. The files of all jobs are in one folder: some file systems spread
 /// folders over the disk, and creating a folder for each job would take most of the time.
-const LOG: &str = "log";
-const METRICS: &str = "metrics";
+const LOG: JobFile = JobFile::Log;
+const METRICS: JobFile = JobFile::Metrics;
 
 /// Suffix of a job's result file.
 const RESULT: &str = ".result.json";
@@ -88,6 +89,8 @@ pub(crate) struct Journal {
     progress: Mutex<HashMap<JobId, Progress>>,
     /// `true` if the last line could not be written.
     loses_lines: AtomicBool,
+    /// Reports the files that this member writes, except by [`Self::edit`].
+    pub(crate) written: Changes,
 }
 
 impl Journal {
@@ -99,25 +102,26 @@ impl Journal {
             open: Mutex::default(),
             progress: Mutex::default(),
             loses_lines: AtomicBool::new(false),
+            written: Changes::default(),
         }
     }
 
     /// Writes a log line. An error is logged and not returned, because training must continue
     /// without its log.
     pub(crate) fn log(&self, job: JobId, line: &LogLine) {
-        self.write(job, |log_file| log_file.log(line));
+        self.write(job, LOG, |log_file| log_file.log(line));
     }
 
     /// Writes the metrics of a step.
     pub(crate) fn metrics(&self, job: JobId, metrics: &StepMetrics) {
-        self.write(job, |log_file| log_file.metrics(metrics));
+        self.write(job, METRICS, |log_file| log_file.metrics(metrics));
     }
 
     /// Begins the metrics of a resumed job with those of the job `from` up to `step`. Does nothing
     /// if the job has metrics.
     pub(crate) fn inherit_steps(&self, job: JobId, from: JobId, step: u64) {
         // The lock keeps the job's own steps behind these.
-        self.write(job, |log_file| {
+        self.write(job, METRICS, |log_file| {
             if log_file.latest().is_some() {
                 return Ok(());
             }
@@ -131,7 +135,7 @@ impl Journal {
         self.log_file(job).lock().latest().cloned()
     }
 
-    /// Adds the latest step and the rewards to a job, because they are not replicated.
+    /// Adds the latest step and the rewards to a job, because the state lacks them.
     pub(crate) fn add_progress(&self, job: &mut JobView) {
         job.latest = self.latest(job.id);
         // Spares other jobs the reading of all steps.
@@ -174,11 +178,10 @@ impl Journal {
         self.log_files.lock().remove(&job);
         self.progress.lock().remove(&job);
         self.open.lock().retain(|open| *open != job);
-        let samples = self.samples_path(job);
-        // A crash can leave the replacement of the samples behind.
-        let samples = [replacement(&samples), samples];
-        let others = [self.path(job, LOG), self.path(job, METRICS), self.result_path(job)];
-        for path in others.into_iter().chain(samples) {
+        let paths = JobFile::ALL.map(|kind| self.path(job, kind));
+        // A crash can leave the replacement of a file behind.
+        let paths = paths.into_iter().flat_map(|path| [replacement(&path), path]);
+        for path in paths.chain([self.result_path(job)]) {
             match fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     tracing::warn!(%error, "cannot remove {}", path.display());
@@ -186,55 +189,6 @@ impl Journal {
                 _ => {}
             }
         }
-    }
-
-    /// Writes a finished job as JSON. From this file, its result can be found if the database is
-    /// lost.
-    pub(crate) fn write_result(&self, job: JobId, record: &[u8]) {
-        let written = fs::create_dir_all(&self.folder)
-            .and_then(|()| replace_file(&self.result_path(job), record));
-        if let Err(error) = written {
-            tracing::warn!(%job, %error, "the job's result is not recorded");
-        }
-    }
-
-    /// Returns the jobs that have a result file.
-    pub(crate) fn jobs_with_result(&self) -> HashSet<JobId> {
-        let is_whole = |entry: &DirEntry| entry.metadata().is_ok_and(|metadata| metadata.len() > 0);
-        let results = self.files().filter(|(_, rest, entry)| rest == RESULT && is_whole(entry));
-        results.map(|(job, ..)| job).collect()
-    }
-
-    /// Returns the jobs from all readable result files, and the highest number of any job with a
-    /// file.
-    pub(crate) fn results(&self) -> (Vec<Job>, JobId) {
-        let (mut jobs, mut highest) = (Vec::new(), JobId(0));
-        for (job, rest, entry) in self.files() {
-            highest = highest.max(job);
-            if rest == RESULT {
-                let read = fs::read(entry.path()).map_err(|error| error.to_string());
-                match read.and_then(|b| serde_json::from_slice(&b).map_err(|e| e.to_string())) {
-                    Ok(job) => jobs.push(job),
-                    Err(error) => {
-                        tracing::warn!(%job, error, "the record of its result is unreadable");
-                    }
-                }
-            }
-        }
-        (jobs, highest)
-    }
-
-    /// Moves the files of jobs that are not `known` to `folder`.
-    pub(crate) fn archive_orphans(
-        &self,
-        known: impl Fn(JobId) -> bool,
-        folder: &Path,
-    ) -> io::Result<()> {
-        let unknown: Vec<_> = self.files().filter(|(job, ..)| !known(*job)).collect();
-        fs::create_dir_all(folder)?;
-        unknown
-            .iter()
-            .try_for_each(|(.., file)| fs::rename(file.path(), folder.join(file.file_name())))
     }
 
     /// Returns every file: the job's number, the rest of the file name, and the directory entry.
@@ -252,7 +206,22 @@ impl Journal {
         self.log_file(job).lock().changes()
     }
 
-    fn write(&self, job: JobId, write: impl FnOnce(&mut JobLogFile) -> io::Result<()>) {
+    /// Calls `change`, which may change a job's files, while no line is written to them.
+    pub(crate) fn edit<T>(&self, job: JobId, change: impl FnOnce() -> T) -> T {
+        let log_file = self.log_file(job);
+        let mut log_file = log_file.lock();
+        let outcome = change();
+        log_file.reset();
+        self.progress.lock().remove(&job);
+        outcome
+    }
+
+    fn write(
+        &self,
+        job: JobId,
+        kind: JobFile,
+        write: impl FnOnce(&mut JobLogFile) -> io::Result<()>,
+    ) {
         let log_file = self.log_file(job);
         let (written, opened) = {
             let mut log_file = log_file.lock();
@@ -265,6 +234,7 @@ impl Journal {
             (written, !before && log_file.is_open())
         };
         self.progress.lock().remove(&job);
+        self.written.mark(&CopiedFile::Job(job, kind));
         // Logged once, however many lines are lost on a full disk.
         let lost_before = self.loses_lines.swap(written.is_err(), Ordering::Relaxed);
         if let (Err(error), false) = (written, lost_before) {
@@ -281,8 +251,8 @@ impl Journal {
         }
     }
 
-    fn path(&self, job: JobId, what: &str) -> PathBuf {
-        self.folder.join(format!("{job}.{what}.jsonl"))
+    fn path(&self, job: JobId, kind: JobFile) -> PathBuf {
+        self.folder.join(format!("{job}.{}", kind.suffix()))
     }
 
     fn result_path(&self, job: JobId) -> PathBuf {
@@ -312,7 +282,7 @@ pub(crate) fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 /// Returns the path of a file's next content.
-fn replacement(path: &Path) -> PathBuf {
+pub(crate) fn replacement(path: &Path) -> PathBuf {
     let mut new = path.as_os_str().to_owned();
     new.push(".new");
     new.into()

@@ -7,11 +7,12 @@ use std::path::PathBuf;
 use fleetune_shared::{JobId, Samples};
 
 use super::{Journal, replace_file};
+use crate::copies::JobFile;
 
 impl Journal {
     /// Replaces the samples of a job.
     pub(crate) fn write_samples(&self, job: JobId, samples: &Samples) {
-        self.write(job, |log_file| {
+        self.write(job, JobFile::Samples, |log_file| {
             fs::create_dir_all(&self.folder)?;
             replace_file(&self.samples_path(job), &serde_json::to_vec(samples)?)?;
             log_file.changed();
@@ -34,6 +35,6 @@ impl Journal {
     }
 
     pub(super) fn samples_path(&self, job: JobId) -> PathBuf {
-        self.folder.join(format!("{job}.samples.json"))
+        self.path(job, JobFile::Samples)
     }
 }

@@ -1,7 +1,7 @@
 //! Reading of a file that still grows.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::iter;
 use std::marker::PhantomData;
 use std::path::PathBuf;
@@ -19,12 +19,14 @@ const SPAN_BYTES: u64 = 16 << 10;
 pub(crate) struct Tail<T> {
     path: PathBuf,
     offset: u64,
+    /// Line that ends at `offset`. It moves if lines of another member are inserted before it.
+    previous: Vec<u8>,
     kind: PhantomData<fn() -> T>,
 }
 
 impl<T: DeserializeOwned> Tail<T> {
     pub(super) fn new(path: PathBuf) -> Self {
-        Self { path, offset: 0, kind: PhantomData }
+        Self { path, offset: 0, previous: Vec::new(), kind: PhantomData }
     }
 
     /// Returns the lines since the last call, at most one batch; empty if there are none. Skips
@@ -40,11 +42,7 @@ impl<T: DeserializeOwned> Tail<T> {
         if self.offset >= end {
             return lines;
         }
-        let Ok(mut file) = File::open(&self.path) else { return lines };
-        if file.seek(SeekFrom::Start(self.offset)).is_err() {
-            return lines;
-        }
-        let mut reader = BufReader::new(file);
+        let Ok(mut reader) = self.open() else { return lines };
         let mut line = Vec::new();
         while lines.len() < BATCH_LINES && self.offset < end {
             line.clear();
@@ -52,11 +50,31 @@ impl<T: DeserializeOwned> Tail<T> {
                 Ok(read) if line.last() == Some(&b'\n') => {
                     self.offset += read as u64;
                     lines.extend(serde_json::from_slice::<T>(&line));
+                    std::mem::swap(&mut self.previous, &mut line);
                 }
                 _ => break,
             }
         }
         lines
+    }
+
+    /// Opens the file behind the line that was read last.
+    fn open(&mut self) -> io::Result<BufReader<File>> {
+        let mut reader = BufReader::new(File::open(&self.path)?);
+        let mut end = reader.seek(SeekFrom::Start(self.offset - self.previous.len() as u64))?;
+        let mut line = Vec::new();
+        while line != self.previous {
+            line.clear();
+            match reader.read_until(b'\n', &mut line)? {
+                0 => {
+                    self.previous.clear();
+                    return reader.seek(SeekFrom::Start(self.offset)).map(|_| reader);
+                }
+                read => end += read as u64,
+            }
+        }
+        self.offset = end;
+        Ok(reader)
     }
 
     /// Returns all lines since the last call.

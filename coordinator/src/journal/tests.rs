@@ -7,7 +7,10 @@ use std::path::PathBuf;
 use fleetune_shared::{Attempt, JobId, StepMetrics};
 use tempfile::TempDir;
 
-use super::{CACHED_FILES_MAX, Journal, Limits, LogLine, OPEN_FILES_MAX, TimelineEntry};
+use super::{
+    CACHED_FILES_MAX, Journal, Limits, LogLine, METRICS, OPEN_FILES_MAX, TimelineEntry,
+    replace_file,
+};
 
 const JOB: JobId = JobId(3);
 
@@ -172,4 +175,19 @@ fn an_ended_job_is_read_once_and_again_after_a_late_step() {
     assert_eq!(loss(), Some(2.0));
     journal.metrics(JOB, &step(2, 1.0));
     assert_eq!(loss(), Some(1.0));
+}
+
+#[test]
+fn a_reader_repeats_no_line_after_others_were_inserted_before_its_position() {
+    let folder = tempfile::tempdir().unwrap();
+    let journal = Journal::new(folder.path(), Limits::default());
+    [1, 4].into_iter().for_each(|number| journal.metrics(JOB, &step(number, 1.0)));
+    let mut tail = journal.metrics_tail(JOB);
+    assert_eq!(tail.next().len(), 2);
+    let json = |number| serde_json::to_string(&step(number, 1.0)).unwrap() + "\n";
+    let merged: String = (1..=5).map(json).collect();
+    journal.edit(JOB, || replace_file(&journal.path(JOB, METRICS), merged.as_bytes())).unwrap();
+    assert_eq!(journal.latest(JOB), Some(step(5, 1.0)));
+    journal.metrics(JOB, &step(6, 1.0));
+    assert_eq!(tail.next(), [step(5, 1.0), step(6, 1.0)]);
 }

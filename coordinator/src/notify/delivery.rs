@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use fleetune_shared::{JobId, NotifyTarget};
+use parking_lot::Mutex;
 
 use super::message::Message;
 use super::outbox::{Outbox, Receiver};
@@ -113,7 +114,22 @@ fn attempt(
     }
 }
 
+/// Number of records that this process has written. It is locked while their file is changed.
+static RECORDS_WRITTEN: Mutex<u64> = Mutex::new(0);
+
+pub(crate) fn records_written() -> u64 {
+    *RECORDS_WRITTEN.lock()
+}
+
+/// Calls `change`, which may replace the file of records, while none is written to it.
+pub(crate) fn edit_records<T>(change: impl FnOnce() -> T) -> T {
+    let _turn = RECORDS_WRITTEN.lock();
+    change()
+}
+
 fn record(path: &Path, line: &str) {
+    let mut written = RECORDS_WRITTEN.lock();
+    *written += 1;
     let file = File::options().create(true).append(true).open(path);
     if let Err(error) = file.and_then(|mut file| file.write_all(format!("{line}\n").as_bytes())) {
         tracing::warn!(%error, "a notification may be repeated after a restart");

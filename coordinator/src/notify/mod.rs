@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   ended job or sweep ──▶ Notifier ──▶ queue of each receiver ──▶ webhook, ntfy topic, program
-//!                                         ├──▶ `notified`, read at the next start
+//!                                         ├──▶ `notified`, read by the next leader
 //!                                         └──▶ the job's log, after a failure
 //! ```
 
@@ -22,6 +22,7 @@ use fleetune_shared::{JobId, NotifyTarget, NotifyUrl, Work};
 use crate::coordinator::Coordinator;
 use crate::journal::LogLine;
 use delivery::{Deliveries, Delivery};
+pub(crate) use delivery::{edit_records, records_written};
 use message::{Message, about_job, about_sweep};
 use outbox::Receiver;
 
@@ -74,7 +75,7 @@ impl Notifier {
     pub(crate) fn job_changed(&mut self, coordinator: &Coordinator, id: JobId) {
         let own = coordinator.state(|state| {
             let job = state.job(id).filter(|job| job.is_final() && job.spec.sweep.is_none())?;
-            match &job.spec.work {
+            match &job.spec.common().work {
                 Work::Train { recipe } => Some(
                     recipe.notify.clone().filter(|_| !state.access().is_revoked(&job.spec.user)),
                 ),

@@ -12,6 +12,7 @@ use super::caller::Caller;
 use super::submission::{self, owner_of, request_id_of, require_reward_models};
 use super::{once, views};
 use crate::coordinator::Coordinator;
+use crate::copies::Pinned;
 use crate::error::Error;
 
 /// Maximum number of input files of all trials.
@@ -95,27 +96,35 @@ pub(crate) async fn apply(
         );
         return Err(Refusal::Sweep { sweep: name, why }.into());
     }
+    let _pinned = match (change, once::receipt(coordinator, caller)) {
+        (SweepChange::Extend { trials }, None) => {
+            Some(require_extensible(coordinator, &name, trials).await?)
+        }
+        _ => None,
+    };
     let now_ms = coordinator.clock.now_ms();
-    if let (SweepChange::Extend { trials }, None) = (change, once::receipt(coordinator, caller)) {
-        require_extensible(coordinator, &name, trials)?;
-    }
     let command = Command::ChangeSweep { sweep: name.clone(), change, now_ms };
     once::propose(coordinator, caller, command).await?;
     view().await?
 }
 
 /// Returns an error unless the additional trials would begin and find their files.
-fn require_extensible(coordinator: &Coordinator, name: &str, trials: u64) -> Result<(), Error> {
-    coordinator.state(|state| {
+async fn require_extensible(
+    coordinator: &Arc<Coordinator>,
+    name: &str,
+    trials: u64,
+) -> Result<Pinned, Error> {
+    let files = coordinator.state(|state| {
         let sweep = state.sweep(name).ok_or_else(|| Refusal::UnknownSweep(name.to_owned()))?;
         check_extension(state, sweep, trials, coordinator.clock.now_ms())?;
         let inputs = sweep.spec.inputs.iter().flat_map(|inputs| &inputs.files);
-        match coordinator.require_blobs(inputs.map(|input| &input.file)) {
-            Err(Error::Unready(_)) => {
-                let why = "cannot be extended: its model or data was removed; start a new sweep";
-                Err(Refusal::Sweep { sweep: name.to_owned(), why: why.into() }.into())
-            }
-            found => found,
+        Ok::<_, Error>(inputs.map(|input| input.file.clone()).collect())
+    })?;
+    match coordinator.require_copies(files).await {
+        Err(Error::Unready(_)) => {
+            let why = "cannot be extended: its model or data was removed; start a new sweep";
+            Err(Refusal::Sweep { sweep: name.to_owned(), why: why.into() }.into())
         }
-    })
+        found => found,
+    }
 }

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::clock::Clock;
 use crate::coordinator::Coordinator;
+use crate::copies::Copies;
 use crate::fleet_state::own_profile;
 use crate::hub::HubFiles;
 use crate::journal::{Journal, Limits};
@@ -34,7 +35,7 @@ use crate::security::Security;
 use crate::servers::Servers;
 use crate::sessions::Sessions;
 use crate::uploads::PendingUploads;
-use crate::{Settings, cluster, grpc, recovery};
+use crate::{Settings, cluster, grpc, recovery, replication};
 use error::Fault;
 pub use error::ServeError;
 pub use folder::recover;
@@ -107,6 +108,7 @@ async fn run(
     let mut replica = tokio::spawn(replica.run());
     let mut server = tokio::spawn(grpc::serve(Arc::clone(&coordinator), incoming));
     tokio::spawn(cluster::keep_links(Arc::clone(&coordinator)));
+    tokio::spawn(replication::run(Arc::clone(&coordinator)));
 
     let (cluster, member) = (&coordinator.cluster, MemberId(coordinator.node.id()));
     let take_part = async {
@@ -196,6 +198,7 @@ async fn start(
         node,
         peers: Peers::new(member, own_address, credentials, links),
         blobs,
+        copies: Copies::default(),
         journal: Journal::new(&folder.join("jobs"), Limits::default()),
         sessions: Sessions::default(),
         servers: Servers::new(settings.server_idle, settings.server_wait),

@@ -1,6 +1,8 @@
 //! Several coordinators in this process.
 
 mod clients;
+mod files;
+mod journals;
 mod members;
 mod retries;
 
