@@ -48,6 +48,8 @@ enum Action {
     },
     /// Remove stored files that no job refers to, which otherwise happens every ten minutes
     Gc,
+    /// Verify all stored files now, and repair damaged ones from other coordinators
+    Scrub,
     /// List the coordinators of the fleet, with their roles and how far each is behind
     Members,
     /// Remove a coordinator from the fleet for good
@@ -199,6 +201,7 @@ impl Action {
                 let text = format!("removed {removed} files that no job refers to");
                 context.output.event(&text, &json!({"removed": removed}))
             }),
+            Self::Scrub => block_on(super::scrub::run(context)),
             Self::Members => block_on(members::list(context)),
             Self::Remove { member } => block_on(members::remove(context, &member)),
             Self::Transfer { member } => block_on(members::transfer(context, member.as_deref())),

@@ -42,6 +42,7 @@ mod remove;
 mod reward_check;
 mod reward_script;
 mod schema;
+mod scrub;
 mod selftest;
 mod serve;
 mod service;
