@@ -47,6 +47,24 @@ mod tests {
 
     use super::*;
 
+    /// clap accepts such an option, and panics or ignores the global one when the command runs.
+    #[test]
+    fn no_command_redefines_a_global_option() {
+        let root = <Cli as clap::CommandFactory>::command();
+        let globals: Vec<_> = root.get_arguments().filter(|it| it.is_global_set()).collect();
+        assert_eq!(globals.len(), 2);
+        let mut commands: Vec<_> = root.get_subcommands().collect();
+        while let Some(command) = commands.pop() {
+            for own in command.get_arguments() {
+                let is_same = |it: &&clap::Arg| {
+                    it.get_id() == own.get_id() || it.get_long() == own.get_long()
+                };
+                assert!(!globals.iter().any(is_same), "{} {own:?}", command.get_name());
+            }
+            commands.extend(command.get_subcommands());
+        }
+    }
+
     #[test]
     fn the_command_line_contradicts_itself_nowhere() {
         Cli::command().debug_assert();
