@@ -14,6 +14,7 @@
 //! Every member runs `replica`, and only the leader runs `dispatch` and the handlers of requests.
 
 mod audit;
+mod backup;
 mod clock;
 mod cluster;
 mod compat;
@@ -48,6 +49,7 @@ mod uploads;
 mod watchers;
 mod web;
 
-pub use serve::{ServeError, recover, serve};
+pub use backup::{BackupError, BackupProgress, BackupReport, MissingFiles, back_up};
+pub use serve::{RestoreOptions, RestoreReport, ServeError, recover, restore, serve};
 pub use settings::{Join, LISTEN_DEFAULT, Settings};
 pub use tls::TlsSettings;

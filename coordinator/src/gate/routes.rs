@@ -84,6 +84,9 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Agents/Session" => allow(Open::Agents, "connect as an agent"),
         "Serving/Tunnel" => allow(Open::Agents, "run servers"),
 
+        // The handler has it audited.
+        "Backups/Take" => allow(Open::Users(Admin), "back up"),
+
         "Blobs/Stat" | "Blobs/Put" | "Blobs/PutSmall" => {
             allow(Open::AgentsAnd(Submitter), "upload files")
         }

@@ -4,6 +4,7 @@
 mod access;
 mod accounting;
 mod agents;
+mod backups;
 mod blobs;
 mod cluster;
 mod compare;
@@ -25,6 +26,7 @@ use fleetune_proto::tls::Acceptor;
 use fleetune_proto::v1::access_server::AccessServer;
 use fleetune_proto::v1::accounting_server::AccountingServer;
 use fleetune_proto::v1::agents_server::AgentsServer;
+use fleetune_proto::v1::backups_server::BackupsServer;
 use fleetune_proto::v1::blobs_server::BlobsServer;
 use fleetune_proto::v1::cluster_server::ClusterServer;
 use fleetune_proto::v1::fleet_server::FleetServer;
@@ -83,6 +85,7 @@ pub(crate) async fn serve(
         .add_service(access)
         .add_service(AccountingServer::new(accounting::Accounting(Arc::clone(&coordinator))))
         .add_service(ClusterServer::new(cluster::Cluster(Arc::clone(&coordinator))))
+        .add_service(BackupsServer::new(backups::Backups(Arc::clone(&coordinator))))
         .add_service(peers)
         .add_service(copies)
         .add_service(StorageServer::new(replication::Replication(Arc::clone(&coordinator))))

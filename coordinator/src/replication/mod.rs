@@ -24,7 +24,7 @@ mod scrub;
 use std::sync::Arc;
 
 use crate::coordinator::Coordinator;
-pub(crate) use files::{merge_file, read_files, watch_files};
+pub(crate) use files::{list_files, merge_file, read_files, watch_files};
 pub(crate) use member::{MESSAGE_BYTES_MAX, blob_list, read_hashes};
 
 /// Runs the background work of a member until it stops.

@@ -13,6 +13,9 @@ use crate::raft::{Members, Node};
 use crate::recovery::Mark;
 use crate::{Settings, compat};
 
+/// File that is in a data folder while a restore has not finished.
+pub(super) const RESTORING: &str = "unfinished-restore";
+
 /// Locks the folder for one coordinator while the returned file is open.
 pub(crate) fn lock(folder: &Path) -> Result<File, Fault> {
     create_private(folder).map_err(Fault::io("create", folder))?;
@@ -28,6 +31,10 @@ pub(crate) fn lock(folder: &Path) -> Result<File, Fault> {
 /// Opens the log in `folder`, and migrates that of an earlier release. Returns the database as an
 /// inner error if it is empty.
 pub(crate) fn open_log(folder: &Path) -> Result<Result<Log<Database>, Database>, Fault> {
+    if folder.join(RESTORING).try_exists().map_err(Fault::io("read", folder))? {
+        let why = "a restore has not finished; run `fleetune coordinator restore` again";
+        return Err(Fault::folder(folder, why));
+    }
     compat::finish_migration(folder)?;
     Ok(match Log::open(Database::open(&folder.join(DATABASE))?)? {
         Ok(log) => Ok(compat::migrate(folder, log)?),

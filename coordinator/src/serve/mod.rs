@@ -4,6 +4,7 @@ mod address;
 mod error;
 mod folder;
 mod join;
+mod restore;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -39,6 +40,7 @@ use crate::{Settings, cluster, grpc, recovery, replication};
 use error::Fault;
 pub use error::ServeError;
 pub use folder::recover;
+pub use restore::{RestoreOptions, RestoreReport, restore};
 
 /// Time to wait for open requests when stopping.
 const STOP_WITHIN: Duration = Duration::from_secs(3);

@@ -2,6 +2,7 @@
 
 mod access;
 mod agent;
+mod backup;
 mod blobs;
 mod cluster;
 mod control;

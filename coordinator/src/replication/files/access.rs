@@ -63,7 +63,7 @@ pub(super) fn edit<T>(
 }
 
 /// Returns all files of this member.
-pub(super) fn list(coordinator: &Coordinator) -> io::Result<BTreeSet<CopiedFile>> {
+pub(crate) fn list(coordinator: &Coordinator) -> io::Result<BTreeSet<CopiedFile>> {
     let mut files = own_audit_files(coordinator)?;
     files.insert(CopiedFile::Notified);
     for folder in CopiedFile::FOLDERS {

@@ -18,5 +18,6 @@ mod leader;
 mod merge;
 mod section;
 
+pub(crate) use access::list as list_files;
 pub(super) use follower::keep_following;
 pub(crate) use leader::{merge_file, read_files, watch_files};

@@ -47,6 +47,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Accounting/GetUsage", none(), USERS, false),
         ("Agents/Session", none(), "g", false),
         ("Serving/Tunnel", none(), "g", false),
+        ("Backups/Take", none(), "a", true),
         ("Blobs/Stat", none(), "soag", false),
         ("Blobs/Put", none(), "soag", false),
         ("Blobs/PutSmall", none(), "soag", false),

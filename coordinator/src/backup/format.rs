@@ -1,0 +1,160 @@
+//! Layout of a backup's folder.
+//!
+//! ```text
+//!   backup.json        the manifest: format, cluster, and the hash of the index
+//!   backup.lock        locked while a command uses the folder
+//!   blobs/ab/<hash>    the index, the files that it names, and the blobs of the state
+//!   incoming/<hash>    content of an unfinished run, which the next one continues
+//! ```
+//!
+//! Replacing the manifest is the one step that turns the previous backup into the next.
+
+use std::fs;
+use std::io::Write;
+use std::path::Path;
+
+use fleetune_blobs::BlobFolder;
+use fleetune_shared::BlobHash;
+use serde::{Deserialize, Serialize};
+
+use super::BackupError;
+use super::disk::{create_file, found, sync_paths};
+
+/// Version of this layout.
+const FORMAT: u32 = 1;
+
+pub(super) const MANIFEST: &str = "backup.json";
+pub(super) const NEXT_MANIFEST: &str = "backup.json.new";
+pub(super) const LOCK: &str = "backup.lock";
+
+/// Names of the entries that are no copied files of a data folder.
+pub(super) const STATE: &str = "state";
+pub(super) const AUTHORITY: [&str; 2] = ["authority.pem", "authority.key"];
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Manifest {
+    format: u32,
+    pub(super) cluster: String,
+    /// `None` until the first run has finished.
+    pub(super) index: Option<BlobHash>,
+}
+
+/// Content of a complete backup. The state names its blobs.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Index {
+    pub(super) taken_ms: u64,
+    /// Level of the coordinator that wrote the state.
+    pub(super) level: u32,
+    pub(super) files: Vec<NamedFile>,
+    /// Blobs of the state that the fleet had lost.
+    pub(super) lost: Vec<BlobHash>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct NamedFile {
+    pub(super) name: String,
+    pub(super) hash: BlobHash,
+    pub(super) bytes: u64,
+    /// As in `BackupEntry`.
+    pub(super) stamp: u64,
+}
+
+pub(super) fn blobs_in(folder: &Path) -> BlobFolder {
+    BlobFolder::new(folder.join("blobs"))
+}
+
+/// Returns the error for a file that a restore cannot do without.
+pub(super) fn damaged(what: &str, path: &Path) -> BackupError {
+    let path = path.display();
+    BackupError::Damaged(format!(
+        "the backup's {what} is missing or damaged: {path}; use another copy of the backup"
+    ))
+}
+
+/// Returns the error for a backup with `what`, which only a later version knows.
+pub(super) fn too_new(folder: &Path, what: &str) -> BackupError {
+    let why = format!("a newer version of Fleetune made this backup ({what}); use that version");
+    BackupError::refused(folder, why)
+}
+
+impl Manifest {
+    pub(super) fn new(cluster: String, index: Option<BlobHash>) -> Self {
+        Self { format: FORMAT, cluster, index }
+    }
+
+    /// Returns `None` if the folder has no manifest.
+    pub(super) fn read(folder: &Path) -> Result<Option<Self>, BackupError> {
+        let path = folder.join(MANIFEST);
+        let bytes = found(fs::read(&path)).map_err(BackupError::io("read", &path))?;
+        bytes.map(|bytes| Self::parse(&bytes, folder)).transpose()
+    }
+
+    fn parse(bytes: &[u8], folder: &Path) -> Result<Self, BackupError> {
+        /// The only key that every format has.
+        #[derive(Deserialize)]
+        struct Version {
+            format: u32,
+        }
+        let unreadable = |error| {
+            let path = folder.join(MANIFEST);
+            let path = path.display();
+            BackupError::Damaged(format!(
+                "{path} is damaged, or is not of a Fleetune backup ({error}); use another folder"
+            ))
+        };
+        match serde_json::from_slice(bytes).map_err(unreadable)? {
+            Version { format: ..=FORMAT } => serde_json::from_slice(bytes).map_err(unreadable),
+            Version { format } => {
+                Err(too_new(folder, &format!("format {format}, expected at most {FORMAT}")))
+            }
+        }
+    }
+
+    /// Replaces the manifest durably.
+    pub(super) fn write(&self, folder: &Path) -> Result<(), BackupError> {
+        let next = folder.join(NEXT_MANIFEST);
+        let mut file = create_file(&next)?;
+        let mut replace = || {
+            writeln!(file, "{}", serde_json::to_string(self)?)?;
+            file.sync_all()?;
+            fs::rename(&next, folder.join(MANIFEST))
+        };
+        replace().map_err(BackupError::io("write", &next))?;
+        sync_paths(&[folder.to_owned()])
+    }
+}
+
+impl Index {
+    /// Reads and verifies the index with this hash.
+    pub(super) fn read(folder: &Path, hash: BlobHash) -> Result<Self, BackupError> {
+        let path = blobs_in(folder).path(hash);
+        let bytes = found(fs::read(&path)).map_err(BackupError::io("read", &path))?;
+        let bytes = bytes.filter(|bytes| blake3::hash(bytes) == hash.0);
+        let index = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        index.ok_or_else(|| damaged("index", &path))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_changed_manifest_is_read_or_refused_with_its_folder() {
+        let parse = |bytes: &[u8]| Manifest::parse(bytes, Path::new("nightly"));
+        let manifest = Manifest::new("lab".into(), Some(BlobHash([7; 32])));
+        let good = serde_json::to_vec(&manifest).unwrap();
+        assert_eq!(parse(&good).unwrap().index, manifest.index);
+        for at in 0..good.len() {
+            assert!(matches!(parse(&good[..at]), Err(BackupError::Damaged(_))));
+            for byte in [0, b'"', b'9', b'-', b'[', 0xff] {
+                let changed = [&good[..at], &[byte], &good[at + 1..]].concat();
+                if let Err(error) = parse(&changed) {
+                    assert!(error.to_string().starts_with("nightly"), "{error}");
+                }
+            }
+        }
+        let newer = parse(br#"{"format": 2, "index": []}"#).unwrap_err().to_string();
+        assert!(newer.contains("newer version") && newer.contains("format 2"), "{newer}");
+    }
+}

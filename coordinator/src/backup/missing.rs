@@ -1,0 +1,40 @@
+//! Files that a backup or a restored coordinator lacks.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use fleetune_scheduler::state::{Job, State};
+use fleetune_shared::{BlobHash, JobId, job_ranges};
+
+/// Maximum number of files that a message names.
+const NAMED_MAX: usize = 10;
+
+/// Lost or damaged files.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MissingFiles {
+    /// Description of each.
+    pub files: Vec<String>,
+    /// Jobs that one of them belongs to.
+    pub jobs: BTreeSet<JobId>,
+}
+
+/// Shows the jobs, and the first files on a line each.
+impl fmt::Display for MissingFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.jobs.is_empty() {
+            true => write!(f, "these files:")?,
+            false => write!(f, "files of job {}:", job_ranges(&self.jobs))?,
+        }
+        self.files.iter().take(NAMED_MAX).try_for_each(|file| write!(f, "\n  {file}"))?;
+        match self.files.len().saturating_sub(NAMED_MAX) {
+            0 => Ok(()),
+            more => write!(f, "\n  and {more} more"),
+        }
+    }
+}
+
+/// Returns the jobs that need one of these blobs.
+pub(super) fn jobs_with(state: &State, blobs: &BTreeSet<BlobHash>) -> BTreeSet<JobId> {
+    let needs = |job: &&Job| !blobs.is_empty() && job.files().any(|it| blobs.contains(&it.blob));
+    state.jobs().filter(needs).map(|job| job.id).collect()
+}

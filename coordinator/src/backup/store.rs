@@ -1,0 +1,275 @@
+//! A backup's folder while a run writes to it.
+//!
+//! Received content stays in `incoming` until the run is complete. It is then synced together, which
+//! is much faster than a sync for each of many small files. So content in `incoming` is verified
+//! again by the next run, and content in `blobs` is durable.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+use fleetune_blobs::{BlobFolder, CHUNK_BYTES, create_private};
+use fleetune_proto::v1;
+use fleetune_shared::BlobHash;
+
+use super::BackupError;
+use super::disk::{create_file, found, has_only, hash_of, make_private, sync_paths};
+use super::format::{Index, LOCK, Manifest, NEXT_MANIFEST, blobs_in};
+
+/// Number of contents or stamps in one message.
+const HOLDINGS_PER_MESSAGE: usize = 10_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    /// In `blobs`.
+    Stored,
+    /// In `incoming`, whole and verified.
+    Received,
+    /// In `incoming`, not verified.
+    Partial,
+}
+
+pub(super) struct Store {
+    folder: PathBuf,
+    blobs: BlobFolder,
+    incoming: PathBuf,
+    manifest: Option<Manifest>,
+    places: HashMap<BlobHash, Place>,
+    _lock: File,
+}
+
+/// Content that is being received.
+pub(super) struct Incoming {
+    hash: BlobHash,
+    bytes: u64,
+    path: PathBuf,
+    file: File,
+    hasher: blake3::Hasher,
+}
+
+impl Store {
+    /// Opens and locks a folder that is missing, is empty, or has a backup.
+    pub(super) fn open(folder: &Path) -> Result<Self, BackupError> {
+        if Manifest::read(folder)?.is_none() && !has_only(folder, &[LOCK, NEXT_MANIFEST])? {
+            let why =
+                "the folder has other content; give an empty one, or that of an earlier backup";
+            return Err(BackupError::refused(folder, why));
+        }
+        make_private(folder)?;
+        let lock = create_file(&folder.join(LOCK))?;
+        check_lock(folder, lock.try_lock())?;
+        Ok(Self {
+            folder: folder.to_owned(),
+            blobs: blobs_in(folder),
+            incoming: folder.join("incoming"),
+            manifest: Manifest::read(folder)?,
+            places: HashMap::new(),
+            _lock: lock,
+        })
+    }
+
+    /// Finds the folder's content. Verifies that of an unfinished run, and with `verify` the rest
+    /// too. `on_progress` gets the verified and the total bytes. Returns the number of damaged files.
+    pub(super) fn scan(
+        &mut self,
+        verify: bool,
+        mut on_progress: impl FnMut(u64, u64),
+    ) -> Result<usize, BackupError> {
+        let mut unverified = Vec::new();
+        for (hash, path) in self.stored()? {
+            self.places.insert(hash, Place::Stored);
+            unverified.extend(verify.then_some((hash, path, Place::Stored)));
+        }
+        let received = self.in_incoming()?.into_iter();
+        unverified.extend(received.map(|(hash, path)| (hash, path, Place::Received)));
+        let sizes = unverified.iter().map(|(_, path, _)| size(path));
+        let (mut done, total, mut damaged) = (0, sizes.sum::<Result<u64, _>>()?, 0);
+        for (hash, path, place) in unverified {
+            let mut read = || -> io::Result<BlobHash> {
+                let (file, mut hasher) = (File::open(&path)?, blake3::Hasher::new());
+                while let bytes @ 1.. = io::copy(&mut (&file).take(CHUNK_BYTES), &mut hasher)? {
+                    done += bytes;
+                    on_progress(done, total);
+                }
+                Ok(hash_of(&hasher))
+            };
+            match (read().map_err(BackupError::io("read", &path))? == hash, place) {
+                (true, _) => _ = self.places.insert(hash, place),
+                (false, Place::Stored) => {
+                    self.places.remove(&hash);
+                    damaged += 1;
+                }
+                (false, _) => _ = self.places.entry(hash).or_insert(Place::Partial),
+            }
+        }
+        Ok(damaged)
+    }
+
+    fn stored(&self) -> Result<Vec<(BlobHash, PathBuf)>, BackupError> {
+        let blobs =
+            found(self.blobs.blobs()).map_err(BackupError::io("list", self.blobs.root()))?;
+        Ok(blobs.unwrap_or_default())
+    }
+
+    fn in_incoming(&self) -> Result<Vec<(BlobHash, PathBuf)>, BackupError> {
+        let list = || -> io::Result<_> {
+            let mut files = Vec::new();
+            for entry in found(fs::read_dir(&self.incoming))?.into_iter().flatten() {
+                let entry = entry?;
+                let hash = entry.file_name().to_str().and_then(|name| name.parse().ok());
+                files.extend(hash.map(|hash: BlobHash| (hash, entry.path())));
+            }
+            Ok(files)
+        };
+        list().map_err(BackupError::io("list", &self.incoming))
+    }
+
+    fn incoming_path(&self, hash: BlobHash) -> PathBuf {
+        self.incoming.join(hash.to_string())
+    }
+
+    /// Describes the folder's content for the leader.
+    pub(super) fn holdings(&self) -> Result<Vec<v1::BackupHoldings>, BackupError> {
+        let Some(Manifest { cluster, index, .. }) = &self.manifest else { return Ok(Vec::new()) };
+        let files = match index.map(|index| Index::read(&self.folder, index)) {
+            // Stamps only save time, and this run writes a new index.
+            None | Some(Err(BackupError::Damaged(_))) => Vec::new(),
+            Some(index) => index?.files,
+        };
+        let mut messages = vec![v1::BackupHoldings { cluster: cluster.clone(), ..<_>::default() }];
+        for files in files.chunks(HOLDINGS_PER_MESSAGE) {
+            let stamps = files
+                .iter()
+                .map(|it| v1::StampedContent { stamp: it.stamp, hash: it.hash.0.into() });
+            messages.push(v1::BackupHoldings { stamps: stamps.collect(), ..<_>::default() });
+        }
+        let content = |&(hash, place): &(&BlobHash, &Place)| {
+            let bytes = size(&match place {
+                Place::Stored => self.blobs.path(*hash),
+                Place::Received | Place::Partial => self.incoming_path(*hash),
+            })?;
+            Ok(v1::HeldContent { hash: hash.0.into(), bytes, complete: *place != Place::Partial })
+        };
+        for places in self.places.iter().collect::<Vec<_>>().chunks(HOLDINGS_PER_MESSAGE) {
+            let contents = places.iter().map(content).collect::<Result<_, BackupError>>()?;
+            messages.push(v1::BackupHoldings { contents, ..<_>::default() });
+        }
+        Ok(messages)
+    }
+
+    /// Makes a new folder that of a cluster, before any content arrives.
+    pub(super) fn claim(&mut self, cluster: &str) -> Result<(), BackupError> {
+        if self.manifest.is_none() {
+            self.manifest.insert(Manifest::new(cluster.into(), None)).write(&self.folder)?;
+        }
+        create_private(&self.incoming).map_err(BackupError::io("create", &self.incoming))
+    }
+
+    /// Begins to receive a content of `bytes` bytes, of which the folder has the first `offset`.
+    pub(super) fn begin(
+        &mut self,
+        hash: BlobHash,
+        bytes: u64,
+        offset: u64,
+    ) -> Result<Incoming, BackupError> {
+        let (path, mut hasher) = (self.incoming_path(hash), blake3::Hasher::new());
+        let file = match offset {
+            0 => create_file(&path)?,
+            _ => {
+                let file = OpenOptions::new().read(true).append(true).open(&path);
+                let read = file.and_then(|file| hasher.update_reader(&file).map(|_| file));
+                read.map_err(BackupError::io("read", &path))?
+            }
+        };
+        self.places.insert(hash, Place::Partial);
+        Ok(Incoming { hash, bytes, path, file, hasher })
+    }
+
+    /// Verifies a received content, and discards it if it is damaged.
+    pub(super) fn finish(&mut self, incoming: Incoming) -> Result<(), BackupError> {
+        let Incoming { hash, path, hasher, .. } = incoming;
+        if hash_of(&hasher) == hash {
+            self.places.insert(hash, Place::Received);
+            return Ok(());
+        }
+        self.places.remove(&hash);
+        fs::remove_file(&path).map_err(BackupError::io("remove", &path))?;
+        let path = path.display();
+        Err(BackupError::Damaged(format!("{path} was damaged on its way; run the backup again")))
+    }
+
+    /// Replaces the previous backup by one with this index and these contents, and deletes all other
+    /// content.
+    pub(super) fn commit(
+        &mut self,
+        cluster: String,
+        index: &Index,
+        mut kept: HashSet<BlobHash>,
+    ) -> Result<(), BackupError> {
+        let encoded = serde_json::to_vec(index).map_err(io::Error::from);
+        let encoded = encoded.map_err(BackupError::io("write to", &self.folder))?;
+        let hash = BlobHash(blake3::hash(&encoded).into());
+        let mut incoming = self.begin(hash, encoded.len() as u64, 0)?;
+        incoming.append(&encoded)?;
+        self.finish(incoming)?;
+        kept.insert(hash);
+
+        let mut new = Vec::new();
+        for hash in &kept {
+            match self.places.get(hash) {
+                Some(Place::Stored) => {}
+                Some(Place::Received) => new.push(*hash),
+                _ => return Err(BackupError::Damaged(format!("the fleet has not sent {hash}"))),
+            }
+        }
+        sync_paths(&new.iter().map(|hash| self.incoming_path(*hash)).collect::<Vec<_>>())?;
+        let mut folders = BTreeSet::from([self.folder.clone(), self.blobs.root().to_owned()]);
+        for hash in new {
+            let path = self.blobs.path(hash);
+            if let Some(shard) = path.parent().filter(|it| folders.insert(it.to_path_buf())) {
+                create_private(shard).map_err(BackupError::io("create", shard))?;
+            }
+            fs::rename(self.incoming_path(hash), &path).map_err(BackupError::io("store", &path))?;
+        }
+        sync_paths(&Vec::from_iter(folders))?;
+        Manifest::new(cluster, Some(hash)).write(&self.folder)?;
+
+        let outdated = self.stored()?.into_iter().filter(|(hash, _)| !kept.contains(hash));
+        let remove = |path: &Path| fs::remove_file(path).map_err(BackupError::io("remove", path));
+        outdated.chain(self.in_incoming()?).try_for_each(|(_, path)| remove(&path))
+    }
+}
+
+impl Incoming {
+    pub(super) fn append(&mut self, chunk: &[u8]) -> Result<(), BackupError> {
+        self.hasher.update(chunk);
+        self.file.write_all(chunk).map_err(BackupError::io("write", &self.path))
+    }
+
+    pub(super) fn is_whole(&self) -> bool {
+        self.hasher.count() >= self.bytes
+    }
+
+    /// Returns the hash and the size of the whole content.
+    pub(super) fn content(&self) -> (BlobHash, u64) {
+        (self.hash, self.bytes)
+    }
+}
+
+/// Converts the outcome of locking a backup's folder.
+pub(super) fn check_lock(
+    folder: &Path,
+    locked: Result<(), TryLockError>,
+) -> Result<(), BackupError> {
+    locked.map_err(|error| match error {
+        TryLockError::WouldBlock => {
+            BackupError::refused(folder, "another backup or restore uses the folder; wait for it")
+        }
+        TryLockError::Error(source) => BackupError::io("lock", folder)(source),
+    })
+}
+
+fn size(path: &Path) -> Result<u64, BackupError> {
+    Ok(fs::metadata(path).map_err(BackupError::io("look at", path))?.len())
+}
