@@ -11,6 +11,7 @@ use fleetune_proto::tls::{HostCertificate, HostName, Token, TokenKind};
 use fleetune_shared::{ByteSize, NotifyTarget};
 use serde_json::{Value, json};
 
+use super::backup::{Backup, Restore};
 use super::members;
 use super::remove::positive_duration;
 use crate::Failure;
@@ -50,6 +51,8 @@ enum Action {
     Gc,
     /// Verify all stored files now, and repair damaged ones from other coordinators
     Scrub,
+    Backup(Backup),
+    Restore(Restore),
     /// List the coordinators of the fleet, with their roles and how far each is behind
     Members,
     /// Remove a coordinator from the fleet for good
@@ -202,6 +205,8 @@ impl Action {
                 context.output.event(&text, &json!({"removed": removed}))
             }),
             Self::Scrub => block_on(super::scrub::run(context)),
+            Self::Backup(backup) => block_on(backup.run(context)),
+            Self::Restore(restore) => restore.run(context),
             Self::Members => block_on(members::list(context)),
             Self::Remove { member } => block_on(members::remove(context, &member)),
             Self::Transfer { member } => block_on(members::transfer(context, member.as_deref())),

@@ -4,6 +4,7 @@ mod adapters;
 mod agent;
 mod agents;
 mod allowed_rewards;
+mod backup;
 mod bench;
 mod chat;
 mod cli;
