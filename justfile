@@ -37,6 +37,10 @@ bench-ops *FILTER:
 bench-fleet *ARGS:
     cargo bench --workspace --bench fleet -- {{ARGS}}
 
+# Elections, and commands a second beside etcd; docs/benchmarks/how-to-measure.md has the flags.
+bench-cluster *ARGS:
+    cargo bench -p fleetune-coordinator --bench cluster -- {{ARGS}}
+
 # Models of 1B to 13B parameters through a fleet of GPUs that allocate but do not compute; needs a C++ compiler.
 bench-full-size *PARTS:
     cargo bench --workspace --bench full_size -- {{PARTS}}
