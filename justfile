@@ -73,6 +73,10 @@ bench-data MODEL *ARGS:
 chaos RUNS="20":
     FLEETUNE_CHAOS_RUNS={{RUNS}} cargo test --workspace --test chaos -- --nocapture
 
+# ROUNDS of faults in fleets of three and of five coordinators; SIZE is three or five. Needs iproute2 and namespaces.
+chaos-cluster ROUNDS="200" SIZE="":
+    FLEETUNE_CHAOS_ROUNDS={{ROUNDS}} cargo test --workspace --test chaos -- --ignored --nocapture rounds::{{SIZE}}
+
 # Compiles the GPU kernels that the binary embeds. Needs python3 and no GPU.
 kernels:
     scripts/compile-kernels

@@ -2,6 +2,7 @@
 //! of fixtures.
 
 pub mod lab;
+pub mod network;
 mod process;
 pub mod rate;
 mod sandbox;

@@ -4,6 +4,17 @@
 //! acknowledged job may be lost. `FLEETUNE_CHAOS_RUNS` is the number of times that each process is
 //! killed (2 by default). `FLEETUNE_CHAOS_SEED` repeats a sequence of times.
 
+#[path = "chaos/coordinators.rs"]
+mod coordinators;
+#[path = "chaos/failover.rs"]
+mod failover;
+#[path = "chaos/host_faults.rs"]
+mod host_faults;
+#[path = "chaos/machine.rs"]
+mod machine;
+#[path = "chaos/rounds/mod.rs"]
+mod rounds;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
