@@ -1,6 +1,7 @@
 //! Lifecycle of jobs while agents join, disconnect and reconnect.
 
 mod control;
+mod faults;
 mod memory;
 mod scenario;
 
