@@ -1,7 +1,6 @@
 //! JSON requests of the page.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use axum::Extension;
 use axum::Json;
@@ -9,7 +8,6 @@ use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use fleetune_proto::blob::stream_blob;
 use fleetune_scheduler::state::Submitted;
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_shared::recipe::RecipeFile;
@@ -20,10 +18,8 @@ use fleetune_shared::{
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio_stream::StreamExt;
-use tonic::Status;
 
 use super::{Web, WebError};
 use crate::cluster;
@@ -258,15 +254,8 @@ pub(super) async fn file(
     let mut files = artifact.into_iter().flat_map(|artifact| artifact.files);
     let file = files.find(|file| file.name.as_str() == name);
     let file = file.ok_or_else(|| Error::Invalid(format!("job {id} has no file `{name}`")))?;
-    let store = web.coordinator.blobs.clone();
-    let blob = file.blob;
-    let opened = spawn_blocking(move || store.open_complete(blob)).await??;
-    let store = web.coordinator.blobs.clone();
-    let refused = move |error| -> Status { Error::from(store.read_error(blob, error)).into() };
-    let chunks =
-        opened.chunks(0, 0).map_err(|_| Error::Internal(format!("`{name}` is damaged")))?;
-    let transfer = Arc::new(Semaphore::new(1)).try_acquire_owned().map_err(|_| Error::Busy)?;
-    let body = stream_blob(chunks, transfer, refused).map(|chunk| chunk.map(|chunk| chunk.bytes));
+    let chunks = web.coordinator.read_blob(file.blob, (0, 0), ()).await?;
+    let body = chunks.map(|chunk| chunk.map(|chunk| chunk.bytes));
     let short = name.rsplit('/').next().unwrap_or_default().replace(['"', '\\'], "_");
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
