@@ -58,6 +58,9 @@ pub(crate) async fn maintain(client: Client, events: mpsc::Sender<LinkEvent>) {
         }
         let event = if !welcomed && is_final(&status) {
             LinkEvent::Refused(status.message().to_owned())
+        } else if welcomed && !is_answer(&status) {
+            // The reasons of `describe` are those of a wrong address.
+            LinkEvent::Lost("the coordinator has ended, or the network failed".into())
         } else {
             LinkEvent::Lost(describe(&status))
         };
