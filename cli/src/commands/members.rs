@@ -18,7 +18,9 @@ pub(super) async fn remove(context: &Context, member: &str) -> Result<(), Failur
     let view = client.members().await?;
     let MemberView { id, address, .. } = find(&view, member)?;
     client.remove_member(*id).await?;
-    let text = format!("removed {id} at {address}; its data folder is of no use any more");
+    let text = format!(
+        "removed {id} at {address}; delete its data folder, which has the fleet's data and key"
+    );
     context.output.event(&text, &json!({"removed": id}))
 }
 

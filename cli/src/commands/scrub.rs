@@ -70,7 +70,9 @@ impl Show for Scrubbed {
                 member.missing.to_string().into(),
             ]);
         }
+        let is_repaired = self.failure().is_none() && self.0.iter().any(|it| it.damaged > 0);
         table.text("no coordinators")
+            + if is_repaired { "\n\nall damaged files are repaired" } else { "" }
     }
 
     fn json(&self) -> Value {

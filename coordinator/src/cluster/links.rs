@@ -64,7 +64,10 @@ async fn keep_link(coordinator: Arc<Coordinator>, id: u64, address: String) {
         if status.metadata().contains_key(REMOVED) {
             coordinator.peers.removed.cancel();
         }
-        let problem = why_unreachable(&status).unwrap_or_else(|| status.message().into());
+        // The advice after a semicolon is for users who have typed an address.
+        let cause =
+            why_unreachable(&status).and_then(|why| why.split(';').next().map(str::to_owned));
+        let problem = cause.unwrap_or_else(|| status.message().into());
         if close(&coordinator, id, &problem) {
             tracing::warn!(member = %MemberId(id), address, problem, "no link");
         }

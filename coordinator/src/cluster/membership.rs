@@ -45,7 +45,11 @@ pub(crate) async fn add_learner(
     }
     let update = MemberChange::Update { id: node.id(), profile: own_profile(own) };
     let removal = replaced.map(|id| MemberChange::Remove { id });
-    let steps = [Some(update), removal, Some(MemberChange::AddLearner { id, profile })];
+    let addition = match members.get(id) {
+        Some(known) if !known.is_voter => MemberChange::Update { id, profile },
+        _ => MemberChange::AddLearner { id, profile },
+    };
+    let steps = [Some(update), removal, Some(addition)];
     let steps = members.effective(steps.into_iter().flatten())?;
     admit.await?;
     for step in steps {

@@ -135,6 +135,10 @@ impl Leader {
 
 fn no_leader(coordinator: &Coordinator) -> Error {
     let view = cluster::view(coordinator);
+    if view.members.is_empty() {
+        let why = "this coordinator has joined, but no leader has reached it yet; its log names the address that must be reachable";
+        return Error::Unavailable(why.into());
+    }
     let (reached, voters) =
         (view.voters().filter(|it| it.reachable).count(), view.voters().count());
     Error::Unavailable(format!(

@@ -132,7 +132,10 @@ fn reduce_to_survivor(folder: &Path) -> Result<(usize, Vec<String>), Fault> {
     if !database.try_exists().map_err(Fault::io("read", folder))? {
         return Err(nothing());
     }
-    let _lock = lock(folder)?;
+    let _lock = lock(folder).map_err(|fault| match fault {
+        Fault::Taken(_) => Fault::folder(folder, "its coordinator runs; stop it first"),
+        fault => fault,
+    })?;
     let log = open_log(folder)?.map_err(|_| nothing())?;
     let (fleet, members) = Node::<FleetState>::replay(&log, &SnapshotFolder::open(&database)?)?;
     let id = log.identity().node;

@@ -38,26 +38,12 @@ pub(super) async fn join(
     empty: Database,
 ) -> Result<Log<Database>, Fault> {
     let folder = &settings.data_dir;
-    let failed = |why: String| Fault::Join { address: join.address.clone(), why };
-    check_token(join, bound).map_err(|why| failed(why.into()))?;
-    let address = own_address(settings, bound, None).await?;
-    if join.address.split(',').all(|other| host_and_port(other) == host_and_port(&address)) {
-        return Err(failed(
-            "that is this coordinator's own address; give that of a running one".into(),
-        ));
-    }
     Mark::note_unknown(folder).map_err(Fault::io("write to", folder))?;
     let files = Mark::read(folder).filter(|_| Mark::has_files(folder));
     let pending = folder.join("joining");
     let id = pending_id(&pending).map_err(Fault::io("write", &pending))?;
-    let request = v1::JoinClusterRequest {
-        id,
-        profile: Some(to_message(own_profile(address))),
-        token: join.token.as_ref().map(|token| token.secret.clone()).unwrap_or_default(),
-        reached_at: String::new(),
-        cluster: files.map(|mark| mark.cluster).unwrap_or_default(),
-    };
-    let reply = ask(join, request).await.map_err(|error| failed(explain(error)))?;
+    let cluster = files.map(|mark| mark.cluster).unwrap_or_default();
+    let reply = request(settings, join, bound, Identity { cluster, node: id }).await?;
     if join.token.is_some() {
         Authority::install(folder, &reply.authority_certificate, &reply.authority_key)?;
     }
@@ -70,6 +56,45 @@ pub(super) async fn join(
     let log = Log::create(empty, identity, StoredSnapshot::default())?;
     tracing::info!(member = %MemberId(id), "has joined as a learner; it votes once it has all jobs and files");
     Ok(log)
+}
+
+/// Repeats the join of a learner that no leader has reached yet, because its address may have been
+/// wrong. It knows no member that it could tell otherwise.
+pub(super) async fn join_again(
+    settings: &Settings,
+    bound: SocketAddr,
+    last_entry: u64,
+    identity: Identity,
+) {
+    if let Some(join) = settings.join.as_ref().filter(|_| last_entry == 0)
+        && let Err(error) = request(settings, join, bound, identity).await
+    {
+        tracing::warn!(%error, "waits for the leader at the address of its first join");
+    }
+}
+
+/// Asks the fleet to add a node. Its cluster is empty unless its folder has files of one.
+async fn request(
+    settings: &Settings,
+    join: &Join,
+    bound: SocketAddr,
+    Identity { cluster, node: id }: Identity,
+) -> Result<v1::JoinClusterReply, Fault> {
+    let failed = |why: String| Fault::Join { address: join.address.clone(), why };
+    check_token(join, bound).map_err(|why| failed(why.into()))?;
+    let address = own_address(settings, bound, None).await?;
+    if join.address.split(',').all(|other| host_and_port(other) == host_and_port(&address)) {
+        let why = "that is this coordinator's own address; give that of a running one";
+        return Err(failed(why.into()));
+    }
+    let request = v1::JoinClusterRequest {
+        id,
+        profile: Some(to_message(own_profile(address))),
+        token: join.token.as_ref().map(|token| token.secret.clone()).unwrap_or_default(),
+        reached_at: String::new(),
+        cluster,
+    };
+    ask(join, request).await.map_err(|error| failed(explain(error)))
 }
 
 /// Returns why the token does not fit the addresses, if it does not.

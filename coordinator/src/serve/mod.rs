@@ -84,7 +84,10 @@ async fn run(
     settings.tls.warn_if_out_of_date();
 
     let log = match (folder::open_log(folder)?, &settings.join) {
-        (Ok(log), _) => log,
+        (Ok(log), _) => {
+            join::join_again(&settings, address, log.last(), log.identity().clone()).await;
+            log
+        }
         (Err(empty), Some(join)) => join::join(&settings, join, address, empty).await?,
         (Err(empty), None) => folder::found(folder, empty)?,
     };

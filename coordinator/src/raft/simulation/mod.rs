@@ -43,7 +43,7 @@ fn disturb(world: &mut World) {
         4 => world.member(target).busy_until_ms = later_ms,
         5 | 6 => world.isolate(&[target, if is_heads { other } else { target }]),
         7 => {
-            _ = world.network.cuts.insert(if is_heads { (target, other) } else { (other, target) })
+            world.network.cuts.insert(if is_heads { (target, other) } else { (other, target) });
         }
         8 => {
             let (cuts, delay_ms) = (world.network.cuts.clone(), world.draw(0..400));

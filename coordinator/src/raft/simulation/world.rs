@@ -16,6 +16,9 @@ use crate::raft::{Machine as _, MemberChange, Status};
 /// Length of a step.
 pub(super) const STEP_MS: u64 = 10;
 
+/// Message, and the file of a snapshot.
+type Packet = (Message, Option<Vec<u8>>);
+
 /// Faults of the network.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Network {
@@ -41,8 +44,8 @@ pub(super) struct World {
     pub(super) retiring: Option<u64>,
     /// Numbers of snapshots that were cut, and that arrived.
     pub(super) snapshots: (usize, usize),
-    /// Messages by time of arrival and number, a snapshot with its file.
-    packets: BTreeMap<(u64, u64), (Message, Option<Vec<u8>>)>,
+    /// Messages by time of arrival and number.
+    packets: BTreeMap<(u64, u64), Packet>,
     sent: u64,
     /// Leader of each term so far.
     pub(super) leaders: BTreeMap<u64, u64>,

@@ -27,7 +27,7 @@ const STALLING_BYTES: usize = 20 * MIB;
 fn meanwhile(action: impl Future<Output = ()>) -> impl FnMut(BackupProgress) {
     let mut action = Some(Box::pin(action));
     move |_| {
-        action.take().into_iter().for_each(|it| block_in_place(|| Handle::current().block_on(it)))
+        action.take().into_iter().for_each(|it| block_in_place(|| Handle::current().block_on(it)));
     }
 }
 

@@ -279,6 +279,26 @@ async fn a_follower_serves_the_page_and_its_streams_end_with_the_leader() {
     assert!(ended.await.is_ok());
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_learner_that_was_never_reached_corrects_its_address() {
+    let mut cluster = Cluster::around(Rig::start_secured().await, 1).await;
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let folder = TempDir::new().unwrap();
+    let settings = cluster.join_settings(&folder).await;
+    let advertise = Some(silent.local_addr().unwrap().to_string());
+    let wrong = Settings { advertise, ..settings.clone() };
+    let listed = until("a learner", async || {
+        let view = cluster.members[0].client().members().await.ok()?;
+        view.members.into_iter().find(|member| !member.reachable)
+    });
+    let mut learner = None;
+    let stop = async { learner = Some(listed.await.id) };
+    fleetune_coordinator::serve(wrong, |_| panic!("no leader reaches it"), stop).await.unwrap();
+    cluster.members.push(Rig::start_in(folder, settings).await);
+    cluster.settled(2).await;
+    assert_eq!(Some(cluster.id(1).await), learner);
+}
+
 #[tokio::test]
 async fn a_coordinator_does_not_join_itself() {
     let (_, settings) = Rig::start().await.stop().await;
