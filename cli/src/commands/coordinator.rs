@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use fleetune_coordinator::{Join, LISTEN_DEFAULT, ServeError, Settings, TlsSettings, serve};
 use fleetune_hub::Access;
 use fleetune_proto::tls::{HostCertificate, HostName, Token, TokenKind};
+use fleetune_proto::uses_tls;
 use fleetune_shared::{ByteSize, NotifyTarget};
 use serde_json::{Value, json};
 
@@ -155,6 +156,10 @@ impl CoordinatorArgs {
         {
             return Err(Failure::usage("a token needs the address of the fleet to join")
                 .hint("run the whole line that `fleetune token create --member` printed"));
+        }
+        if self.listen.ip().is_loopback() && self.join.as_deref().is_some_and(uses_tls) {
+            let why = format!("other machines cannot reach a coordinator at {}", self.listen);
+            return Err(Failure::usage(&why).hint("add --listen 0.0.0.0:7070"));
         }
         Ok(self.join.clone().map(|address| Join { address, token }))
     }
