@@ -1,7 +1,7 @@
 //! Audit log of a fleet that is reachable from other machines: who did what, one JSON line each.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufRead, BufReader, ErrorKind, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use serde::Serialize;
+
+use crate::missing::found;
 
 /// Size at which a new file begins. The previous file is kept as `audit.jsonl.1`.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -110,10 +112,7 @@ impl AuditLog {
 
 /// Returns the time of the first readable line of a file.
 fn began_ms(path: &Path) -> io::Result<Option<u64>> {
-    let file = match File::open(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        file => file?,
-    };
+    let Some(file) = found(File::open(path))? else { return Ok(None) };
     for line in BufReader::new(file).split(b'\n') {
         let line = serde_json::from_slice::<serde_json::Value>(&line?);
         if let Some(at_ms) = line.ok().and_then(|line| line["at_ms"].as_u64()) {

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_scheduler::state::{Command, Entry, Job, Phase, Reply, State, Submitted};
+use fleetune_scheduler::state::{
+    AccessChange, Command, Entry, Job, Phase, Reply, State, Submitted,
+};
 use fleetune_scheduler::view;
 use fleetune_shared::view::JobView;
 use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, JobId, UserName};
@@ -60,6 +62,11 @@ pub(crate) struct Coordinator {
 }
 
 impl Coordinator {
+    /// Returns whether this is the only member.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.node.status().members.is_alone(self.node.id())
+    }
+
     /// Decides about a command, and encodes both for the log.
     fn decide(&self, command: &Command) -> Result<Proposal<Entry>, Error> {
         encode(&self.state(|state| state.decide(command.clone())))
@@ -85,6 +92,11 @@ impl Coordinator {
     /// Replicates a command and returns its reply.
     pub(crate) async fn propose(&self, command: &Command) -> Result<Reply, Error> {
         Ok(self.node.propose(self.decide(command)?).await??)
+    }
+
+    /// Replicates a change of access, with the current time.
+    pub(crate) async fn change_access(&self, change: AccessChange) -> Result<(), Error> {
+        self.propose(&Command::Access { change, now_ms: self.clock.now_ms() }).await.map(drop)
     }
 
     /// Replicates a command that is decided already.

@@ -29,6 +29,7 @@ mod hub;
 mod hub_api;
 mod journal;
 mod local_admin;
+mod missing;
 mod notify;
 mod peers;
 mod raft;

@@ -98,9 +98,7 @@ pub(crate) async fn set_admin(
 ) -> Result<(), Error> {
     let name = admin_name(&coordinator.node.status().members, id).parse::<UserName>();
     let name = name.map_err(|error| Error::Internal(error.to_string()))?;
-    let change = AccessChange::SetUser { name, role: Role::Admin, token_hash };
-    let now_ms = coordinator.clock.now_ms();
-    coordinator.propose(&Command::Access { change, now_ms }).await.map(drop)
+    coordinator.change_access(AccessChange::SetUser { name, role: Role::Admin, token_hash }).await
 }
 
 /// Revokes the admins of machines that are no members any more.
@@ -116,9 +114,7 @@ pub(crate) async fn revoke_former_admins(coordinator: &Coordinator) -> Result<()
     };
     for (name, _) in fleet.state.access().users() {
         if member_of(name.as_str()).is_some_and(|id| members.get(id).is_none()) {
-            let change = AccessChange::RevokeUser { name: name.clone() };
-            let now_ms = coordinator.clock.now_ms();
-            coordinator.propose(&Command::Access { change, now_ms }).await?;
+            coordinator.change_access(AccessChange::RevokeUser { name: name.clone() }).await?;
         }
     }
     Ok(())

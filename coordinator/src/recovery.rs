@@ -54,7 +54,7 @@ impl Mark {
             cluster: coordinator.cluster.clone(),
             index: coordinator.node.applied(),
             last_job: coordinator.state(|state| state.last_job()),
-            has_peers: !coordinator.node.status().members.is_alone(coordinator.node.id()),
+            has_peers: !coordinator.is_alone(),
         }
     }
 

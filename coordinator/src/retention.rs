@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use fleetune_scheduler::serving;
-use fleetune_scheduler::state::{Command, Job};
+use fleetune_scheduler::state::Command;
 use fleetune_shared::{BlobHash, JobId};
 use tokio::task::spawn_blocking;
 
@@ -39,11 +39,7 @@ impl Coordinator {
 
     /// Returns the blobs that jobs refer to, except the jobs in `removed`.
     pub(crate) fn blobs_needed(&self, removed: &BTreeSet<JobId>) -> HashSet<BlobHash> {
-        self.state(|state| {
-            let jobs = state.jobs().filter(|job| !removed.contains(&job.id));
-            let files = jobs.flat_map(Job::files).chain(state.files_of_unfinished_work());
-            files.map(|file| file.blob).collect()
-        })
+        self.state(|state| state.files_needed(removed).map(|file| file.blob).collect())
     }
 
     /// Removes the files of jobs that ended longer ago than the retention time. Files that another

@@ -50,7 +50,7 @@ mod tests {
     /// clap accepts such an option, and panics or ignores the global one when the command runs.
     #[test]
     fn no_command_redefines_a_global_option() {
-        let root = <Cli as clap::CommandFactory>::command();
+        let root = Cli::command();
         let globals: Vec<_> = root.get_arguments().filter(|it| it.is_global_set()).collect();
         assert_eq!(globals.len(), 2);
         let mut commands: Vec<_> = root.get_subcommands().collect();

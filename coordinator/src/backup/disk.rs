@@ -1,7 +1,7 @@
 //! File operations for a backup's folder and for a restored one.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
@@ -11,19 +11,13 @@ use fleetune_blobs::create_private;
 use fleetune_shared::BlobHash;
 
 use super::BackupError;
+use crate::missing::found;
 
 /// Number of syncs at once. The file system commits them together.
 const SYNC_THREADS: usize = 16;
 
 pub(super) fn hash_of(hasher: &blake3::Hasher) -> BlobHash {
     BlobHash(hasher.finalize().into())
-}
-
-/// Returns `None` for a missing file, and keeps other errors.
-pub(super) fn found<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
-    outcome
-        .map(Some)
-        .or_else(|it| if it.kind() == ErrorKind::NotFound { Ok(None) } else { Err(it) })
 }
 
 /// Creates or empties a file that only this user can read.

@@ -18,7 +18,8 @@ use fleetune_shared::BlobHash;
 use serde::{Deserialize, Serialize};
 
 use super::BackupError;
-use super::disk::{create_file, found, sync_paths};
+use super::disk::{create_file, sync_paths};
+use crate::missing::found;
 
 /// Version of this layout.
 const FORMAT: u32 = 1;

@@ -16,13 +16,14 @@ use tokio_stream::StreamExt;
 use tonic::Status;
 
 use super::Holdings;
-use super::disk::{found, hash_of};
+use super::disk::hash_of;
 use super::format::{AUTHORITY, STATE};
 use super::missing::jobs_with;
 use super::snapshot::Snapshot;
 use crate::coordinator::Coordinator;
 use crate::copies::CopiedFile;
 use crate::error::Error;
+use crate::missing::found;
 use crate::raft::{Machine as _, ProposeError};
 use crate::replication::list_files;
 

@@ -1,9 +1,9 @@
 //! One state of the fleet, whose blobs are safe from garbage collection.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use fleetune_scheduler::state::{Job, State};
+use fleetune_scheduler::state::State;
 use fleetune_shared::BlobHash;
 
 use crate::coordinator::Coordinator;
@@ -40,7 +40,7 @@ impl Snapshot {
 pub(super) fn blobs_of(state: &State) -> BTreeMap<BlobHash, u64> {
     let mut blobs = BTreeMap::new();
     // Jobs share most files, and `collect` would first list them all.
-    for file in state.files_of_unfinished_work().chain(state.jobs().flat_map(Job::files)) {
+    for file in state.files_needed(&BTreeSet::new()) {
         blobs.insert(file.blob, file.bytes.0);
     }
     blobs

@@ -14,8 +14,9 @@ use fleetune_proto::v1;
 use fleetune_shared::BlobHash;
 
 use super::BackupError;
-use super::disk::{create_file, found, has_only, hash_of, make_private, sync_paths};
+use super::disk::{create_file, has_only, hash_of, make_private, sync_paths};
 use super::format::{Index, LOCK, Manifest, NEXT_MANIFEST, blobs_in};
+use crate::missing::found;
 
 /// Number of contents or stamps in one message.
 const HOLDINGS_PER_MESSAGE: usize = 10_000;

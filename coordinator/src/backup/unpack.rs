@@ -9,7 +9,7 @@ use fleetune_blobs::{CHUNK_BYTES, Outboard, OutboardHasher, StoredBlob, create_p
 use fleetune_scheduler::state::LEVEL;
 use fleetune_shared::BlobHash;
 
-use super::disk::{create_file, found, sync_paths};
+use super::disk::{create_file, sync_paths};
 use super::format::{
     AUTHORITY, Index, LOCK, MANIFEST, Manifest, STATE, blobs_in, damaged, too_new,
 };
@@ -19,6 +19,7 @@ use super::store::check_lock;
 use super::{BackupError, MissingFiles};
 use crate::copies::CopiedFile;
 use crate::fleet_state::FleetState;
+use crate::missing::found;
 use crate::raft::Machine as _;
 
 /// Complete backup with a verified state. No run changes it while this value exists.

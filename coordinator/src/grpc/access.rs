@@ -40,11 +40,6 @@ impl Access {
         })
     }
 
-    async fn change(&self, change: AccessChange) -> Result<(), Error> {
-        let now_ms = self.coordinator.clock.now_ms();
-        self.coordinator.propose(&Command::Access { change, now_ms }).await.map(drop)
-    }
-
     async fn change_once(&self, caller: &Caller, change: AccessChange) -> Result<(), Error> {
         let now_ms = self.coordinator.clock.now_ms();
         once::propose(&self.coordinator, caller, Command::Access { change, now_ms }).await
@@ -72,7 +67,7 @@ impl Access {
             let tried =
                 Command::Access { change: change.clone(), now_ms: self.coordinator.clock.now_ms() };
             self.coordinator.state(State::clone).apply(tried).reply?;
-            self.change(change).await?;
+            self.coordinator.change_access(change).await?;
         }
         let admission = self.coordinator.state(|state| {
             let access = state.access();
@@ -103,7 +98,9 @@ impl Access {
     async fn revoke_agent(&self, caller: &Caller, agent: AgentName) -> Result<(), Error> {
         if once::receipt(&self.coordinator, caller).is_none() {
             // First, so that the machine cannot join again in between.
-            self.change(AccessChange::ExpireJoinTokens { agent: agent.clone() }).await?;
+            self.coordinator
+                .change_access(AccessChange::ExpireJoinTokens { agent: agent.clone() })
+                .await?;
             self.change_once(caller, AccessChange::RevokeAgent { agent: agent.clone() }).await?;
         } else if self.coordinator.state(|state| state.access().key_of(&agent).is_some()) {
             // It was admitted again after the first attempt.

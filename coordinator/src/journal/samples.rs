@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
 
 use fleetune_shared::{JobId, Samples};
 
@@ -14,7 +13,7 @@ impl Journal {
     pub(crate) fn write_samples(&self, job: JobId, samples: &Samples) {
         self.write(job, JobFile::Samples, |log_file| {
             fs::create_dir_all(&self.folder)?;
-            replace_file(&self.samples_path(job), &serde_json::to_vec(samples)?)?;
+            replace_file(&self.path(job, JobFile::Samples), &serde_json::to_vec(samples)?)?;
             log_file.changed();
             Ok(())
         });
@@ -23,7 +22,7 @@ impl Journal {
     /// Returns the latest samples of a job. A file that a power failure has damaged is logged and
     /// skipped like a damaged line, so that the rest of the job can be shown.
     pub(crate) fn samples(&self, job: JobId) -> Option<Samples> {
-        let read = fs::read(self.samples_path(job));
+        let read = fs::read(self.path(job, JobFile::Samples));
         match read.and_then(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::other)) {
             Ok(samples) => Some(samples),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -32,9 +31,5 @@ impl Journal {
                 None
             }
         }
-    }
-
-    pub(super) fn samples_path(&self, job: JobId) -> PathBuf {
-        self.path(job, JobFile::Samples)
     }
 }

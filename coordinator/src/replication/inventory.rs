@@ -1,11 +1,10 @@
 //! Comparison of a member's blobs with those that its state needs, and repair of the difference.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fleetune_proto::v1;
-use fleetune_scheduler::state::Job;
 use fleetune_shared::BlobHash;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
@@ -57,8 +56,7 @@ impl Inventory {
         }
         self.applied = coordinator.node.applied();
         let needed: HashMap<BlobHash, u64> = coordinator.state(|state| {
-            let files = state.jobs().flat_map(Job::files).chain(state.files_of_unfinished_work());
-            files.map(|file| (file.blob, file.bytes.0)).collect()
+            state.files_needed(&BTreeSet::new()).map(|file| (file.blob, file.bytes.0)).collect()
         });
         self.present.retain(|blob| needed.contains_key(blob));
         let mut missing = Vec::new();

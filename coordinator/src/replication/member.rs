@@ -55,11 +55,6 @@ fn unreachable() -> Status {
 }
 
 impl Coordinator {
-    /// Returns whether this is the only member.
-    pub(crate) fn is_alone(&self) -> bool {
-        self.node.status().members.is_alone(self.node.id())
-    }
-
     /// Returns the ids of all other members, also of those that the own log does not have yet.
     pub(super) fn others(&self) -> Vec<u64> {
         self.peers.addresses(&self.node.status().members).into_keys().collect()

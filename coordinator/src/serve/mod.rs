@@ -94,7 +94,7 @@ async fn run(
     let cluster = &log.identity().cluster;
     let lost = Mark::read(folder).filter(|mark| !mark.is_known_to(cluster, log.last()));
     let (coordinator, mut ended, events) = start(&settings, address, log).await?;
-    let is_alone = coordinator.node.status().members.is_alone(coordinator.node.id());
+    let is_alone = coordinator.is_alone();
     let admin = match prepare(&coordinator, &settings, address, lost).await {
         Ok(admin) => admin,
         Err(error) => {
@@ -233,7 +233,7 @@ async fn prepare(
 ) -> Result<Option<SecretHash>, Fault> {
     let Coordinator { node, security, folder, .. } = coordinator;
     folder::check_place(coordinator, settings, lost.as_ref())?;
-    let is_alone = node.status().members.is_alone(node.id());
+    let is_alone = coordinator.is_alone();
     let admin = match security {
         None => {
             remove_local_admin(folder);

@@ -1,7 +1,6 @@
 //! Restore of a backup into an empty data folder, as a new cluster with one member.
 
 use std::fs::{self, File};
-use std::io::ErrorKind;
 use std::path::Path;
 
 use fleetune_scheduler::state::Command;
@@ -10,6 +9,7 @@ use fleetune_shared::{ByteSize, JobId};
 use super::error::Fault;
 use super::folder::{RESTORING, found_with, lock};
 use crate::backup::{Backup, BackupError, MissingFiles, has_only, make_private, sync_paths};
+use crate::missing::found;
 use crate::raft::Machine as _;
 use crate::raft::storage::{DATABASE, Database, Disk, DiskSpace};
 
@@ -116,10 +116,9 @@ fn require_empty(folder: &Path) -> Result<(), BackupError> {
 fn clear(folder: &Path) -> Result<(), BackupError> {
     for name in Backup::unpacked_names().chain([DATABASE.to_owned()]) {
         let path = folder.join(name);
-        match if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) } {
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            removed => removed.map_err(BackupError::io("remove", &path))?,
-        }
+        let removed =
+            if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+        found(removed).map_err(BackupError::io("remove", &path))?;
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use fleetune_shared::{LimitsChange, LimitsView, Role, UsageFilter, UsageReport};
 use tonic::{Code, Response, Status};
 
-use super::{AuthorizedChannel, Client, ClientError, ErrorCode, REPLY_BYTES_MAX};
+use super::{Client, ClientError, ErrorCode, REPLY_BYTES_MAX, Transport};
 use crate::v1::{self, accounting_client::AccountingClient};
 
 impl Client {
@@ -53,8 +53,8 @@ impl Client {
         Ok((!user.name.is_empty()).then_some((user.name, role)))
     }
 
-    fn accounting(&self) -> AccountingClient<AuthorizedChannel> {
-        AccountingClient::new(self.authorized()).max_decoding_message_size(REPLY_BYTES_MAX)
+    fn accounting(&self) -> AccountingClient<Transport> {
+        AccountingClient::new(self.transport()).max_decoding_message_size(REPLY_BYTES_MAX)
     }
 
     /// Sends an idempotent request. Returns `None` if the coordinator does not know it.

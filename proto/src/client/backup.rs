@@ -24,7 +24,7 @@ impl Client {
         holdings: &[v1::BackupHoldings],
     ) -> Result<BackupParts, ClientError> {
         let send = || async {
-            BackupsClient::new(self.authorized()).take(tokio_stream::iter(holdings.to_vec())).await
+            BackupsClient::new(self.transport()).take(tokio_stream::iter(holdings.to_vec())).await
         };
         Ok(BackupParts { parts: self.call_with_retry(send).await?, address: self.address().into() })
     }

@@ -73,7 +73,7 @@ impl Client {
             let request = request.body(Body::new(body.to_string()));
             let request =
                 request.map_err(|it| ClientError::new(ErrorCode::Internal, it.to_string()))?;
-            match self.authorized().call(request).await {
+            match self.transport().call(request).await {
                 Ok(response) => return Ok(response),
                 Err(status) => retry.wait_for_retry(self, &status).await?,
             }

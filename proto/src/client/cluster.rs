@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use super::access::invalid;
-use super::{AuthorizedChannel, Client, ClientError};
+use super::{Client, ClientError, Transport};
 use crate::members::{MemberId, MembersView};
 use crate::tls::Token;
 use crate::v1;
 use crate::v1::cluster_client::ClusterClient;
 
 impl Client {
-    fn cluster(&self) -> ClusterClient<AuthorizedChannel> {
-        ClusterClient::new(self.authorized())
+    fn cluster(&self) -> ClusterClient<Transport> {
+        ClusterClient::new(self.transport())
     }
 
     /// Returns the coordinators. Without a leader, returns the view of the one that answers.

@@ -46,7 +46,7 @@ impl Client {
     ) -> Result<HubFileState, ClientError> {
         let message = v1::HubRequest { upload: self.upload.to_string(), ..file };
         let ask = || async {
-            let (mut hub, message) = (HubClient::new(self.authorized()), message.clone());
+            let (mut hub, message) = (HubClient::new(self.transport()), message.clone());
             match if starts { hub.fetch(message).await } else { hub.check(message).await } {
                 Err(status) if status.code() == Code::Unimplemented => {
                     Ok(Response::new(v1::HubReply { state: Some(State::NoHub(v1::NoHub {})) }))

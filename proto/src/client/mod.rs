@@ -85,9 +85,6 @@ pub struct Client {
     refused: Arc<Notify>,
 }
 
-/// Channel with the proof of the client's identity.
-pub(crate) type AuthorizedChannel = Transport;
-
 impl Client {
     /// Creates a client for a coordinator on this machine, such as `http://127.0.0.1:7070`, or for
     /// several with commas. It connects on first use, without TLS.
@@ -237,7 +234,7 @@ impl Client {
     /// Returns the channel to the fleet, for services without typed methods here (an agent's session).
     #[must_use]
     pub fn transport(&self) -> Transport {
-        self.authorized()
+        Transport(Arc::clone(&self.router))
     }
 
     /// Returns the gRPC channel to the member in use. It sends no token, and stays with that member.
@@ -246,20 +243,16 @@ impl Client {
         self.router.connection().channel
     }
 
-    fn authorized(&self) -> AuthorizedChannel {
-        Transport(Arc::clone(&self.router))
+    fn fleet(&self) -> FleetClient<Transport> {
+        FleetClient::new(self.transport()).max_decoding_message_size(REPLY_BYTES_MAX)
     }
 
-    fn fleet(&self) -> FleetClient<AuthorizedChannel> {
-        FleetClient::new(self.authorized()).max_decoding_message_size(REPLY_BYTES_MAX)
+    fn blobs(&self) -> BlobsClient<Transport> {
+        BlobsClient::new(self.transport())
     }
 
-    fn blobs(&self) -> BlobsClient<AuthorizedChannel> {
-        BlobsClient::new(self.authorized())
-    }
-
-    fn access(&self) -> AccessClient<AuthorizedChannel> {
-        AccessClient::new(self.authorized())
+    fn access(&self) -> AccessClient<Transport> {
+        AccessClient::new(self.transport())
     }
 }
 

@@ -15,7 +15,7 @@ impl Client {
         mut on_progress: impl FnMut(&[v1::ScrubProgress]) + Send,
     ) -> Result<Vec<v1::ScrubProgress>, ClientError> {
         let begin =
-            || async { StorageClient::new(self.authorized()).scrub(v1::ScrubRequest {}).await };
+            || async { StorageClient::new(self.transport()).scrub(v1::ScrubRequest {}).await };
         let mut stream = self.call_with_retry(begin).await?;
         let failed = |status| self.error_of(&status);
         let mut members: Vec<v1::ScrubProgress> = Vec::new();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::Path;
 
 use fleetune_proto::members::MemberId;
@@ -10,6 +10,7 @@ use fleetune_proto::members::MemberId;
 use super::section::Content;
 use crate::coordinator::Coordinator;
 use crate::copies::CopiedFile;
+use crate::missing::found;
 use crate::notify;
 
 /// Number of audit files that are kept of each member, as many as it keeps itself.
@@ -55,7 +56,7 @@ pub(super) fn edit<T>(
                 return Ok(None);
             }
             for old in old {
-                unless_missing(fs::remove_file(coordinator.folder.join(old.to_string())))?;
+                found(fs::remove_file(coordinator.folder.join(old.to_string())))?;
             }
             change(&path).map(Some)
         }
@@ -82,17 +83,8 @@ pub(super) fn own_audit_files(coordinator: &Coordinator) -> io::Result<BTreeSet<
 
 fn files_in(coordinator: &Coordinator, folder: &str) -> io::Result<BTreeSet<CopiedFile>> {
     let mut files = BTreeSet::new();
-    for entry in
-        unless_missing(fs::read_dir(coordinator.folder.join(folder)))?.into_iter().flatten()
-    {
+    for entry in found(fs::read_dir(coordinator.folder.join(folder)))?.into_iter().flatten() {
         files.extend(CopiedFile::parse(&format!("{folder}/{}", entry?.file_name().display())));
     }
     Ok(files)
-}
-
-fn unless_missing<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
-    match outcome {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        outcome => outcome.map(Some),
-    }
 }

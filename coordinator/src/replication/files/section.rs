@@ -1,13 +1,14 @@
 //! Reading and replacing of the part of a file that follows a prefix.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 use fleetune_proto::v1::{FileLines, FilePrefix};
 
 use crate::journal::replacement;
+use crate::missing::found;
 
 /// Number of bytes at the end of a prefix that stand for all of it.
 const TAIL_BYTES: u64 = 4 << 10;
@@ -20,10 +21,9 @@ pub(super) struct Content {
 
 impl Content {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        match File::open(path) {
-            Ok(file) => Ok(Self { bytes: file.metadata()?.len(), file: Some(file) }),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self { file: None, bytes: 0 }),
-            Err(error) => Err(error),
+        match found(File::open(path))? {
+            Some(file) => Ok(Self { bytes: file.metadata()?.len(), file: Some(file) }),
+            None => Ok(Self { file: None, bytes: 0 }),
         }
     }
 

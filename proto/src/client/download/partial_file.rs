@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use super::missing::Missing;
 use crate::client::blocking::blocking;
 use crate::client::unreachable::is_transport;
-use crate::client::{AuthorizedChannel, ClientError, ErrorCode};
+use crate::client::{ClientError, ErrorCode, Transport};
 use crate::v1;
 use crate::v1::blobs_client::BlobsClient;
 use fleetune_blobs::{CHUNK_BYTES, Outboard};
@@ -127,7 +127,7 @@ impl PartialFile {
     /// `on_chunk` is called with the length of each received chunk.
     pub(super) async fn fetch_chunks(
         &self,
-        blobs: BlobsClient<AuthorizedChannel>,
+        blobs: BlobsClient<Transport>,
         chunks: Range<u64>,
         silence_max: Duration,
         on_chunk: &mut (dyn FnMut(u64) + Send),
@@ -140,7 +140,7 @@ impl PartialFile {
 
     async fn receive(
         &self,
-        mut blobs: BlobsClient<AuthorizedChannel>,
+        mut blobs: BlobsClient<Transport>,
         next: &mut u64,
         end: u64,
         silence_max: Duration,

@@ -1,6 +1,6 @@
 //! Results and files that sweeps and pipelines need.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::recipe::Ranking;
 use fleetune_shared::view::JobPhase;
@@ -9,6 +9,13 @@ use fleetune_shared::{ArtifactFile, JobId, PipelinePhase, RungResult, StageSpec}
 use super::super::{Job, Pipeline, Refusal, Stage, State, Sweep, SweepTrial};
 
 impl State {
+    /// Returns the files that must stay stored once the jobs in `removed` are gone. A shared file
+    /// occurs once for each use.
+    pub fn files_needed(&self, removed: &BTreeSet<JobId>) -> impl Iterator<Item = &ArtifactFile> {
+        let jobs = self.jobs().filter(|job| !removed.contains(&job.id));
+        jobs.flat_map(Job::files).chain(self.files_of_unfinished_work())
+    }
+
     /// Returns the uploaded files of trials and stages that may begin later.
     pub fn files_of_unfinished_work(&self) -> impl Iterator<Item = &ArtifactFile> {
         let sweeps = self.sweeps().filter(|sweep| !sweep.phase.is_final());

@@ -68,11 +68,9 @@ impl State {
     }
 
     fn bytes_stored_only_for(&self, jobs: &BTreeSet<JobId>) -> ByteSize {
-        let (theirs, others): (Vec<_>, Vec<_>) =
-            self.jobs().partition(|job| jobs.contains(&job.id));
-        let files = theirs.into_iter().flat_map(Job::files);
+        let files = self.jobs().filter(|job| jobs.contains(&job.id)).flat_map(Job::files);
         let mut blobs: BTreeMap<BlobHash, u64> = files.map(|f| (f.blob, f.bytes.0)).collect();
-        for file in others.into_iter().flat_map(Job::files).chain(self.files_of_unfinished_work()) {
+        for file in self.files_needed(jobs) {
             blobs.remove(&file.blob);
         }
         ByteSize(blobs.values().sum())
