@@ -13,7 +13,7 @@ use crate::Failure;
 use crate::context::Context;
 use crate::output::Progress;
 
-/// Highest number for the next job. It leaves room below the integers that a browser can count.
+/// Highest number for the next job. It is far below JavaScript's largest safe integer.
 const NEXT_JOB_MAX: u64 = 1_000_000_000_000;
 
 /// Copy the running fleet's jobs, files and access into a folder on this machine

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::Result;
-use crate::server::{PATIENCE, Server};
+use crate::server::{Server, TIMEOUT};
 
 /// Maximum number of connections that the clients share.
 pub(crate) const CONNECTIONS: usize = 4;
@@ -71,7 +71,7 @@ pub(crate) async fn run<F: Future<Output = Result<()>> + Send>(
     let (commands, seconds) = (acknowledged.load(Relaxed) - before, begun.elapsed().as_secs_f64());
     let cpu_us = (cpu_time()? - cpu_before).as_micros() as f64;
     is_over.store(true, Relaxed);
-    timeout(PATIENCE, tasks.join_all()).await?.into_iter().collect::<Result<()>>()?;
+    timeout(TIMEOUT, tasks.join_all()).await?.into_iter().collect::<Result<()>>()?;
     Ok(Rate {
         per_second: commands as f64 / seconds,
         cpu_us: cpu_us / commands as f64,

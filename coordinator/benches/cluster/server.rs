@@ -11,7 +11,7 @@ use nix::unistd::Pid;
 use crate::Result;
 
 /// Time limit of everything that is not measured.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Process that is killed when its handle is dropped.
 pub(crate) struct Server {
@@ -59,16 +59,16 @@ impl Drop for Server {
     }
 }
 
-/// Calls `ask` until it succeeds. Returns its last error after [`PATIENCE`].
+/// Calls `ask` until it succeeds. Returns its last error after [`TIMEOUT`].
 pub(crate) async fn until<T, F>(what: &str, ask: impl Fn() -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
 {
     let begun = Instant::now();
     loop {
-        match tokio::time::timeout(PATIENCE, ask()).await {
+        match tokio::time::timeout(TIMEOUT, ask()).await {
             Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(_)) if begun.elapsed() < PATIENCE => {}
+            Ok(Err(_)) if begun.elapsed() < TIMEOUT => {}
             Ok(Err(error)) => return Err(format!("waited in vain for {what}: {error}").into()),
             Err(_) => return Err(format!("waited in vain for {what}: no answer").into()),
         }

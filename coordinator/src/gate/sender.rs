@@ -23,7 +23,7 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    /// Returns the sender, and an error if the request is refused whoever leads.
+    /// Returns the sender, and an error if the request is refused regardless of the leader.
     pub(super) fn of(
         coordinator: &Coordinator,
         rule: Rule,

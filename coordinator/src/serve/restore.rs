@@ -74,7 +74,9 @@ pub fn restore(
         clear(folder)?;
         if let DiskSpace::Short { bytes_free } = Disk::under(folder).space(total) {
             let (needed, free) = (ByteSize(total), ByteSize(bytes_free));
-            let why = format!("the backup has {needed}, and the disk only {free} free; make room");
+            let why = format!(
+                "the backup has {needed}, and the disk only {free} free; free disk space first"
+            );
             return Err(BackupError::refused(folder, why));
         }
         let missing = backup.unpack(folder, options.skip_damaged, |at| on_progress(at, total))?;

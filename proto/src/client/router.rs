@@ -22,10 +22,10 @@ use crate::tls::ServerKind;
 
 /// Time after a member's last reply in which it gets requests without a ping.
 const TRUSTED_FOR: Duration = Duration::from_secs(2);
-/// Patience of a search that a request waits for.
-const REQUEST_PATIENCE: Duration = Duration::from_millis(150);
-/// Patience of a search that may end open requests, and the pause between two of them.
-const STREAM_PATIENCE: Duration = Duration::from_secs(1);
+/// Hedging delay of a search that a request waits for.
+const REQUEST_HEDGE_DELAY: Duration = Duration::from_millis(150);
+/// Hedging delay of a search that may end open requests, and the pause between two of them.
+const STREAM_HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// Time limit for a direct connection to the leader, when a follower has answered.
 const LEADER_WITHIN: Duration = Duration::from_millis(300);
 
@@ -102,7 +102,7 @@ impl Router {
             let _searching = self.searching.lock().await;
             if self.needs_search() {
                 let current = Arc::clone(&self.state.lock().current);
-                self.search(&current, REQUEST_PATIENCE).await?;
+                self.search(&current, REQUEST_HEDGE_DELAY).await?;
             }
         }
         let state = self.state.lock();
@@ -141,10 +141,10 @@ impl Router {
 
     /// Looks for the leader, beginning at `route`, and replaces that route if it is the current one.
     /// Returns whether another member was the first to reach the leader.
-    async fn search(&self, route: &Arc<Route>, patience: Duration) -> Result<bool, Status> {
+    async fn search(&self, route: &Arc<Route>, hedge_delay: Duration) -> Result<bool, Status> {
         let (connector, directory) = (self.connector(), Arc::clone(&self.directory));
         let (in_use, is_first) = (route.connection.clone(), !self.answered.load(Ordering::Relaxed));
-        let search = Search { connector, directory, in_use, patience, is_first };
+        let search = Search { connector, directory, in_use, hedge_delay, is_first };
         let Found { connection, is_in_use, introduction } = search.run().await?;
         let has_leader = introduction.is_some();
         let is_elsewhere = has_leader && connection.url != route.connection.url;
@@ -188,10 +188,10 @@ impl Router {
 /// Pings the member of a route while it has open requests, until the route is dropped or lost.
 async fn supervise(router: Weak<Router>, route: Weak<Route>) {
     loop {
-        sleep(STREAM_PATIENCE).await;
+        sleep(STREAM_HEDGE_DELAY).await;
         let (Some(router), Some(route)) = (router.upgrade(), route.upgrade()) else { return };
         let requests = Arc::strong_count(&route) - 1 > usize::from(router.is_current(&route));
-        if requests && router.search(&route, STREAM_PATIENCE).await.is_ok_and(|moved| moved) {
+        if requests && router.search(&route, STREAM_HEDGE_DELAY).await.is_ok_and(|moved| moved) {
             return route.lost.cancel();
         }
     }

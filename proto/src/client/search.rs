@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   the connection in use           ping ──────────────────────────▶ the first reply of a leader wins
-//!   a new one to the same member    ··· patience ··· ping ─────────▶
-//!   all other members               ··· twice the patience ··· ping ▶
+//!   a new one to the same member    ··· hedging delay ··· ping ────▶
+//!   all other members               ··· twice that delay ··· ping ─▶
 //! ```
 //!
 //! A member is left only for one that answers, so a slow network changes nothing. The new connection
@@ -68,7 +68,8 @@ pub(super) struct Search {
     pub(super) connector: Connector,
     pub(super) directory: Arc<Directory>,
     pub(super) in_use: Connection,
-    pub(super) patience: Duration,
+    /// Time after which a second connection is tried.
+    pub(super) hedge_delay: Duration,
     /// Whether the client has reached no fleet yet.
     pub(super) is_first: bool,
 }
@@ -128,7 +129,8 @@ impl Search {
         let directory = || Arc::clone(&self.directory);
         let candidates = self.directory.candidates();
         for url in candidates.into_iter().filter(|_| self.directory.has_choice()) {
-            let delay = if *url == *self.in_use.url { self.patience } else { 2 * self.patience };
+            let delay =
+                if *url == *self.in_use.url { self.hedge_delay } else { 2 * self.hedge_delay };
             let (connector, hurry) = (self.connector.clone(), hurry.clone());
             let (directory, replies) = (directory(), replies.clone());
             pings.spawn(async move {

@@ -1,4 +1,4 @@
-//! What users asked and were told, checked against a fleet that does one thing at a time.
+//! History of requests and replies, checked for linearizability against a sequential model.
 
 use std::collections::BTreeSet;
 

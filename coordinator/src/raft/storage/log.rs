@@ -63,7 +63,7 @@ pub(crate) struct StoredSnapshot {
     pub(crate) members: Members,
 }
 
-/// Beginning of a log.
+/// Snapshot and compaction point of a log.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Start {
     snapshot: StoredSnapshot,
