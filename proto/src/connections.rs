@@ -20,6 +20,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use tokio_stream::Stream;
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
 /// Length of the connection preface that an HTTP/2 client sends first.
@@ -66,6 +67,8 @@ pub struct Incoming {
     warned: Option<Instant>,
     /// Whether plain HTTP requests are redirected to HTTPS.
     redirects: bool,
+    /// Closes all connections when it is cancelled.
+    closing: CancellationToken,
 }
 
 impl Incoming {
@@ -73,7 +76,22 @@ impl Incoming {
     #[must_use]
     pub fn new(listener: TcpListener, limits: ConnectionLimits) -> Self {
         let (open, pause, warned) = (Arc::default(), None, None);
-        Self { listener, limits, open, pause, warned, redirects: false }
+        Self {
+            listener,
+            limits,
+            open,
+            pause,
+            warned,
+            redirects: false,
+            closing: CancellationToken::new(),
+        }
+    }
+
+    /// Closes all connections when `closing` is cancelled. Each has a task of its own, which
+    /// outlives the server.
+    #[must_use]
+    pub fn closed_by(self, closing: CancellationToken) -> Self {
+        Self { closing, ..self }
     }
 
     /// Answers plain HTTP requests with a redirect to the same address with TLS.
@@ -114,9 +132,7 @@ impl Stream for Incoming {
                 Some((slot, evicted)) => {
                     // Only increases latency if it fails.
                     let _ = stream.set_nodelay(true);
-                    let connection = Connection::new(stream, slot, evicted, &this.limits);
-                    let redirects = this.redirects;
-                    return Poll::Ready(Some(Ok(Connection { redirects, ..connection })));
+                    return Poll::Ready(Some(Ok(Connection::new(stream, slot, evicted, this))));
                 }
                 None => {
                     let ConnectionLimits { total, per_peer, .. } = this.limits;
@@ -255,6 +271,7 @@ pub struct Connection {
     timer: Pin<Box<Sleep>>,
     slot: Slot,
     redirects: bool,
+    closing: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
 impl Connection {
@@ -262,7 +279,7 @@ impl Connection {
         stream: TcpStream,
         slot: Slot,
         evicted: oneshot::Receiver<()>,
-        limits: &ConnectionLimits,
+        Incoming { limits, redirects, closing, .. }: &Incoming,
     ) -> Self {
         let active = Instant::now();
         let handshake_until = active + limits.handshake_within;
@@ -276,7 +293,9 @@ impl Connection {
             pending: PendingAnswers::default(),
             timer: Box::pin(sleep_until(handshake_until)),
             slot,
-            redirects: false,
+            redirects: *redirects,
+            // A token of its own, so that connections share no lock.
+            closing: Box::pin(closing.child_token().cancelled_owned()),
         }
     }
 
@@ -286,6 +305,9 @@ impl Connection {
 
     /// Returns an error if the connection must be closed.
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if self.closing.as_mut().poll(cx).is_ready() {
+            return Err(io::Error::new(ErrorKind::ConnectionAborted, "the server has stopped"));
+        }
         if let Some(evicted) = &mut self.evicted
             && Pin::new(evicted).poll(cx).is_ready()
         {
@@ -455,6 +477,16 @@ mod tests {
         // Replaces the handshake limit of an hour in this test.
         connection.timer.as_mut().reset(Instant::now());
         fails_in_time(&mut connection).await;
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_waits_for_its_peer_is_closed_with_the_server() {
+        let (incoming, address) = incoming(limits(LATE, LATE)).await;
+        let closing = CancellationToken::new();
+        let _client = TcpStream::connect(address).await.unwrap();
+        let mut connection = incoming.closed_by(closing.clone()).next().await.unwrap().unwrap();
+        let (read, ()) = tokio::join!(biased; connection.read_u8(), async { closing.cancel() });
+        assert_eq!(read.unwrap_err().kind(), ErrorKind::ConnectionAborted);
     }
 
     #[tokio::test]

@@ -108,7 +108,10 @@ async fn run(
         names.extend(address::advertised_name(&settings).filter(|name| !names.contains(name)));
         ServerTls::new(&security.authority, &names, settings.tls.certificate.clone())
     });
-    let incoming = Acceptor::new(Incoming::new(listener, connections), tls.transpose()?);
+    let closing = CancellationToken::new();
+    let _close_on_return = closing.clone().drop_guard();
+    let incoming = Incoming::new(listener, connections).closed_by(closing);
+    let incoming = Acceptor::new(incoming, tls.transpose()?);
     let replica = Replica::new(Arc::clone(&coordinator), events, settings.notify.clone());
     let mut replica = tokio::spawn(replica.run());
     let mut server = tokio::spawn(grpc::serve(Arc::clone(&coordinator), incoming));
