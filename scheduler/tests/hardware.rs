@@ -2,10 +2,12 @@
 
 mod scenario;
 
+use fleetune_estimate::estimate_work;
 use fleetune_scheduler::state::Submitted;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
-    ArtifactFile, BlobHash, ByteSize, EvalSpec, Input, InputRole, JobSpec, MergeSpec, Offer, Work,
+    ArtifactFile, BlobHash, ByteSize, EvalSpec, Input, InputRole, JobSpec, MergeSpec, ModelSpec,
+    Offer, Recipe, Work,
 };
 use scenario::{Fleet, GIB, asks, gpu, needs, offer};
 
@@ -67,5 +69,26 @@ fn the_evaluation_of_a_merged_model_has_the_quantisation_of_its_training() {
         let eval = Work::Eval(EvalSpec { result_of: Some(job), ..EvalSpec::default() });
         let Work::Eval(eval) = new_job(&fleet, eval).work else { panic!("another kind of work") };
         assert_eq!(eval.quantization, Some(Quantization::EightBit { bfloat16: true }));
+    }
+}
+
+#[test]
+fn a_job_gets_its_own_estimates_and_errors_after_similar_jobs() {
+    let fleet = fleet([("gpu", gpu(24.0))]);
+    let model = needs(0.0).model;
+    let wider = ModelSpec { vocab_size: 2 * model.vocab_size, ..model.clone() };
+    let keys = ["seed: 1", "seed: 2", "r: 4", "seed: 3", "lora_dropout: 0.1", "max_length: 16"];
+    for keys in keys.into_iter().chain(["target_modules: [nothing]"; 2]) {
+        for model in [&model, &wider] {
+            let text = format!("model_name_or_path: m\ndataset_name: d\n{keys}");
+            let work = Work::Train { recipe: Box::new(Recipe::read(&text).unwrap()) };
+            match fleet.state.with_defaults(JobSpec { work, model: model.clone(), ..needs(0.0) }) {
+                Ok(job) => {
+                    assert!(!keys.contains("nothing"));
+                    assert_eq!(job.estimates, estimate_work(&job.work, model), "{keys}");
+                }
+                Err(error) => assert!(error.to_string().contains("nothing"), "{keys}: {error}"),
+            }
+        }
     }
 }

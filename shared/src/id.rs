@@ -124,10 +124,7 @@ impl BlobHash {
 
 impl fmt::Display for BlobHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const DIGITS: &[u8; 16] = b"0123456789abcdef";
-        let digits = |byte: u8| [byte >> 4, byte & 15].map(|four| DIGITS[usize::from(four)]);
-        let text = self.0.map(digits);
-        f.write_str(str::from_utf8(text.as_flattened()).map_err(|_| fmt::Error)?)
+        f.write_str(&blake3::Hash::from_bytes(self.0).to_hex())
     }
 }
 
@@ -140,19 +137,8 @@ impl fmt::Debug for BlobHash {
 impl FromStr for BlobHash {
     type Err = IdError;
     fn from_str(text: &str) -> Result<Self, IdError> {
-        let bad = || IdError::Blob(text.chars().take(80).collect());
-        if text.len() != 64 || !text.is_ascii() {
-            return Err(bad());
-        }
-        let mut bytes = [0; 32];
-        for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().chunks(2)) {
-            let digits = std::str::from_utf8(pair).map_err(|_| bad())?;
-            if digits.starts_with('+') {
-                return Err(bad());
-            }
-            *byte = u8::from_str_radix(digits, 16).map_err(|_| bad())?;
-        }
-        Ok(Self(bytes))
+        let bad = |_| IdError::Blob(text.chars().take(80).collect());
+        Ok(Self(blake3::Hash::from_hex(text).map_err(bad)?.into()))
     }
 }
 

@@ -1,11 +1,28 @@
 //! Checks of a recipe that depend on its model.
 
-use crate::ModelSpec;
 use crate::peft::{AdapterConfig, TargetError};
 use crate::recipe::{Method, Objective, Recipe, RecipeError, refuse};
+use crate::{ModelSpec, Recent};
 
 /// Maximum number of activation elements of a micro-batch in all blocks.
 const ELEMENTS_MAX: u128 = 1 << 52;
+
+thread_local! {
+    /// Outcomes of the latest checks of adapters. Jobs of one submission mostly have the same.
+    static CHECKED: Recent<(Method, ModelSpec), Result<(), TargetError>, 4> = Recent::default();
+}
+
+/// Checks the adapter of `method`, if it has one, against all modules of `model`.
+fn adapter_fits(method: &Method, model: &ModelSpec) -> Result<(), TargetError> {
+    let check = || {
+        // The name of the base has no part in the layout.
+        let fits = AdapterConfig::of(method, model, "").map_or(Ok(()), |config| {
+            config.names_fit(model).and_then(|()| config.layout(model)).map(drop)
+        });
+        ((method.clone(), model.clone()), fits)
+    };
+    CHECKED.with(|checked| checked.get(|key| (&key.0, &key.1) == (method, model), check))
+}
 
 fn declared_balancing_weight(model: &ModelSpec) -> Option<f64> {
     model.features.experts.as_ref()?.aux_loss_coef
@@ -25,11 +42,8 @@ impl Recipe {
             let expected = format!("at most the model's hidden_size, {}", model.hidden_size);
             return refuse("r", lora.r, expected);
         }
-        if let Some(config) = AdapterConfig::of(&self.method, model, &self.model) {
-            let fits = config.names_fit(model).and_then(|()| config.layout(model));
-            if let Err(TargetError { key, found, expected }) = fits {
-                return refuse(key, found, expected);
-            }
+        if let Err(TargetError { key, found, expected }) = adapter_fits(&self.method, model) {
+            return refuse(key, found, expected);
         }
         if let Some(weight) = self.router_aux_loss_coef.filter(|it| *it > 0.0)
             && declared_balancing_weight(model).is_none()

@@ -12,6 +12,7 @@ mod memory_plan;
 pub mod model_spec;
 mod notify;
 pub mod peft;
+mod recent;
 pub mod recipe;
 mod requirements;
 mod saved_activations;
@@ -25,6 +26,7 @@ pub use model_spec::{
 };
 pub use notify::{NotifyTarget, NotifyTargetError, NotifyUrl};
 pub use peft::AdapterConfig;
+pub use recent::Recent;
 pub use recipe::Recipe;
 pub use requirements::{GpuOffer, Requirements};
 pub use saved_activations::SavedActivations;

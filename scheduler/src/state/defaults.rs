@@ -1,12 +1,35 @@
 //! Settings that a new job takes from the fleet: its data type, and the quantisation of an
 //! evaluation. They are decided once and stored in the job.
 
+use std::collections::BTreeMap;
+
 use fleetune_shared::recipe::{FourBit, Quantization, RecipeError};
 use fleetune_shared::{
-    Device, EvalSpec, JobId, JobSpec, MergeSpec, ModelSpec, Requirements, StoredWeights, Work,
+    Device, Estimate, EvalSpec, JobId, JobSpec, MergeSpec, ModelSpec, Recent, Requirements,
+    StoredWeights, Work,
 };
 
 use super::State;
+use super::stored_spec::OwnKeys;
+
+type Estimates = BTreeMap<Device, Estimate>;
+
+thread_local! {
+    /// Estimates of the latest jobs, by their work without the keys that estimates ignore.
+    static ESTIMATED: Recent<(Work, ModelSpec), Estimates, 4> = Recent::default();
+}
+
+/// Returns the estimates of work that fits its model.
+fn estimates(work: &Work, model: &ModelSpec) -> Estimates {
+    let mut common = work.clone();
+    if let Work::Train { recipe } = &mut common {
+        OwnKeys::take_from(recipe);
+    }
+    let matches = |key: &(Work, ModelSpec)| (&key.0, &key.1) == (&common, model);
+    let estimate =
+        || ((common.clone(), model.clone()), fleetune_estimate::estimate_work(work, model));
+    ESTIMATED.with(|estimated| estimated.get(matches, estimate))
+}
 
 impl State {
     /// Returns the device whose default data type a new job with these requirements gets.
@@ -33,7 +56,7 @@ impl State {
             }
             Work::Merge(_) | Work::Serve(_) => (work, model),
         };
-        let estimates = fleetune_estimate::estimate_work(&work, &model);
+        let estimates = estimates(&work, &model);
         Ok(JobSpec { work, model, estimates, ..spec })
     }
 

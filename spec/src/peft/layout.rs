@@ -46,7 +46,7 @@ impl AdapterConfig {
     /// # Errors
     /// [`TargetError`] with the first unknown name.
     pub fn names_fit(&self, model: &ModelSpec) -> Result<(), TargetError> {
-        let (config, modules) = (self.resolved(model)?, model.modules());
+        let (config, modules) = (self.resolved(model)?, &model.shared_graph().modules);
         AdapterTargets::of(&config)?;
         let unknown = |names: &[String], known: &dyn Fn(&ModuleSpec) -> Option<String>| {
             let known: Vec<_> =
@@ -80,8 +80,8 @@ impl AdapterConfig {
         let saved = self.saved_module_parameters(model)?;
         let (mut parameters, mut saved_per_token) = (saved, 0);
         let mut modules = Vec::new();
-        for spec in model.modules() {
-            let Some(module) = self.adapted(model, &targets, &spec)? else { continue };
+        for spec in &model.shared_graph().modules {
+            let Some(module) = self.adapted(model, &targets, spec)? else { continue };
             let (out, inp) = (module.out_features, module.in_features);
             let (own, kept) = match module.shape {
                 AdapterShape::Lora { r, .. } => {
@@ -160,7 +160,7 @@ impl AdapterConfig {
 
     /// Returns the number of parameters of fully trained modules.
     fn saved_module_parameters(&self, model: &ModelSpec) -> Result<u64, TargetError> {
-        let all = model.modules();
+        let all = &model.shared_graph().modules;
         // PEFT would also save the bias of the choice, where the router has it.
         let has_parts = |it: &ModuleSpec| {
             it.role == ModuleRole::Router
@@ -195,7 +195,7 @@ impl AdapterConfig {
             LoraBias::LoraOnly => adapted.iter().any(|other| other.name == module.name),
         };
         let mut sum = 0;
-        for module in model.modules().iter().filter(|it| it.bias && is_trainable(it)) {
+        for module in model.shared_graph().modules.iter().filter(|it| it.bias && is_trainable(it)) {
             match module.role {
                 ModuleRole::Experts(_) => {}
                 ModuleRole::Convolution => {

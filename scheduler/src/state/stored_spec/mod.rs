@@ -17,7 +17,7 @@ use fleetune_shared::{BlobHash, JobSpec, Recipe, Requirements, ServeSpec, Work};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub(super) use common::{Common, Commons};
-use own_keys::OwnKeys;
+pub(super) use own_keys::OwnKeys;
 
 /// Specification that shares its large parts with similar jobs. Its JSON is that of a [`JobSpec`].
 ///

@@ -42,7 +42,7 @@ hyperparameters! {
 /// Values that were taken out of a recipe.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct OwnKeys {
+pub(crate) struct OwnKeys {
     #[serde(skip_serializing_if = "Option::is_none")]
     name: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -56,7 +56,7 @@ pub(super) struct OwnKeys {
 
 impl OwnKeys {
     /// Takes the own values out of a recipe, and leaves the common recipe.
-    pub(super) fn take_from(recipe: &mut Recipe) -> Self {
+    pub(crate) fn take_from(recipe: &mut Recipe) -> Self {
         let mut file = recipe.file().clone();
         let take = |key: &Hyperparameter| {
             // 0 and 1 switch features off, such as dropout or `top_p`, which can change the memory.

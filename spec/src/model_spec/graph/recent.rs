@@ -3,34 +3,24 @@
 //! Estimates, checks of recipes and placement read the same few models thousands of times, and comparing two
 //! configurations costs far less than building a graph.
 
-use std::cell::RefCell;
 use std::sync::Arc;
 
 use super::Graph;
-use crate::ModelSpec;
+use crate::{ModelSpec, Recent};
 
 /// Graphs that each thread keeps.
 const GRAPHS_MAX: usize = 4;
 
 thread_local! {
-    /// The most recently used one first.
-    static RECENT: RefCell<Vec<(ModelSpec, Arc<Graph>)>> = const { RefCell::new(Vec::new()) };
+    static RECENT: Recent<ModelSpec, Arc<Graph>, GRAPHS_MAX> = Recent::default();
 }
 
 impl ModelSpec {
     /// Returns [`Self::graph`], without building it if this thread recently did so for an equal model.
     #[must_use]
     pub fn shared_graph(&self) -> Arc<Graph> {
-        let known = RECENT.with_borrow_mut(|recent| {
-            let at = recent.iter().position(|(model, _)| model == self)?;
-            Some(recent.remove(at))
-        });
-        let (model, graph) = known.unwrap_or_else(|| (self.clone(), Arc::new(self.graph())));
-        RECENT.with_borrow_mut(|recent| {
-            recent.truncate(GRAPHS_MAX - 1);
-            recent.insert(0, (model, graph.clone()));
-        });
-        graph
+        let build = || (self.clone(), Arc::new(self.graph()));
+        RECENT.with(|recent| recent.get(|model| model == self, build))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Validated recipes.
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 mod data;
 mod method;
@@ -30,8 +30,7 @@ use crate::{NotifyUrl, Requirements};
 /// Validated recipe. It can only be created from a [`RecipeFile`], so its values are always
 /// consistent. [`Recipe::fit_model`] checks what depends on the model, such as module names and
 /// lengths.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-#[serde(into = "RecipeFile")]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Recipe {
     pub(super) file: RecipeFile,
     /// Display name.
@@ -90,6 +89,12 @@ impl Recipe {
     #[must_use]
     pub fn canonical_json(&self) -> String {
         serde_json::to_string(&self.file).unwrap_or_default()
+    }
+}
+
+impl Serialize for Recipe {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.file.serialize(serializer)
     }
 }
 

@@ -49,10 +49,10 @@ pub(super) fn objective(
     let task = file.task.unwrap_or_default();
     let word = serde_json::to_value(task).unwrap_or_default();
     let word = word.as_str().unwrap_or_default();
-    if let Some((key, ..)) = only_some(file)
-        .into_iter()
-        .chain(online::only_some(file))
-        .find(|(_, set, tasks)| *set && !tasks.contains(&task))
+    let offline =
+        only_some(file).into_iter().find(|(_, set, tasks)| *set && !tasks.contains(&task));
+    if let Some(key) =
+        offline.map(|(key, ..)| key).or_else(|| online::key_of_other_tasks(file, task))
     {
         rules.refuse(key, "set", format!("absent where `task` is {word}"))?;
     }

@@ -10,16 +10,16 @@ use super::losses::one_loss;
 use super::range::{Rules, SMALLEST, refuse};
 use super::rewards::rewards;
 
-/// Returns the keys of reinforcement learning: name, whether it is set, and the tasks that have it.
-pub(super) fn only_some(file: &RecipeFile) -> Vec<(&'static str, bool, &'static [Task])> {
+/// Returns the first key of reinforcement learning that is set, although `task` does not have it.
+pub(super) fn key_of_other_tasks(file: &RecipeFile, task: Task) -> Option<&'static str> {
     macro_rules! keys {
         ($([$($task:ident),+]: $($key:ident)+;)+) => {{
-            let mut keys = Vec::new();
-            $(
-                let tasks: &[Task] = &[$(Task::$task),+];
-                keys.extend([$((stringify!($key), file.$key.is_some(), tasks)),+]);
-            )+
-            keys
+            $(if !matches!(task, $(Task::$task)|+) {
+                $(if file.$key.is_some() {
+                    return Some(stringify!($key));
+                })+
+            })+
+            None
         }};
     }
     keys! {
