@@ -68,8 +68,8 @@ impl Coordinator {
     }
 
     /// Decides about a command, and encodes both for the log.
-    fn decide(&self, command: &Command) -> Result<Proposal<Entry>, Error> {
-        encode(&self.state(|state| state.decide(command.clone())))
+    fn decide(&self, command: Command) -> Result<Proposal<Entry>, Error> {
+        encode(&self.state(|state| state.decide(command)))
     }
 
     /// Counts files among a user's pending uploads. Returns an error beyond a quarter of the disk.
@@ -91,7 +91,7 @@ impl Coordinator {
 
     /// Replicates a command and returns its reply.
     pub(crate) async fn propose(&self, command: &Command) -> Result<Reply, Error> {
-        Ok(self.node.propose(self.decide(command)?).await??)
+        Ok(self.node.propose(self.decide(command.clone())?).await??)
     }
 
     /// Replicates a change of access, with the current time.
@@ -107,7 +107,7 @@ impl Coordinator {
     /// Replicates commands in the given order. If one of them cannot be encoded, none is proposed.
     pub(crate) async fn propose_all(&self, commands: &[Command]) -> Vec<Result<Reply, Error>> {
         let encoded: Result<Vec<_>, _> =
-            commands.iter().map(|command| self.decide(command)).collect();
+            commands.iter().map(|command| self.decide(command.clone())).collect();
         match encoded {
             Ok(encoded) => {
                 let answers = self.node.propose_all(encoded).await;
@@ -124,19 +124,13 @@ impl Coordinator {
         files: Vec<ArtifactFile>,
         command: Command,
     ) -> Result<Reply, Error> {
-        self.require_disk_space(0)?;
         let blobs = files.iter().map(|file| file.blob).collect();
-        let coordinator = Arc::clone(self);
-        // A single coordinator checks its files on the thread that decides.
-        let (_pinned, unchecked) = match self.is_alone() {
-            true => (None, files),
-            false => (Some(self.require_copies(files).await?), Vec::new()),
-        };
         // The hint of each refused job is a search with the estimator.
-        let decide = move || {
-            coordinator.require_blobs(&unchecked).and_then(|()| coordinator.decide(&command))
+        let decide = |coordinator: &Self| {
+            coordinator.require_disk_space(0).and_then(|()| coordinator.decide(command))
         };
-        let reply = self.node.propose(spawn_blocking(decide).await??).await??;
+        let (_pinned, proposal) = self.require_copies_after(files, decide).await?;
+        let reply = self.node.propose(proposal).await??;
         // A refused job may be submitted again in another form.
         let is_refused = |outcome: &Submitted| matches!(outcome, Submitted::Refused(_));
         if !matches!(&reply, Reply::Submitted(outcomes) if outcomes.iter().any(is_refused)) {

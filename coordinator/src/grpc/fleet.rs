@@ -69,9 +69,10 @@ impl Fleet {
         Ok(v1::SubmitReply { outcomes: outcomes.into_iter().map(control::outcome).collect() })
     }
 
-    /// Returns the current view of a job that the caller may read.
+    /// Returns the current view of a job, after the check of the caller's access has passed a read
+    /// barrier.
     async fn job(&self, caller: &Caller, id: JobId) -> Result<Response<v1::Job>, Status> {
-        let view = self.read(caller, move |views| views.job(id)).await?;
+        let view = views::read_again(&self.coordinator, caller, move |views| views.job(id)).await?;
         Ok(Response::new(view.ok_or(Error::Refused(Refusal::UnknownJob(id)))?.into()))
     }
 

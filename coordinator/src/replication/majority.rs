@@ -102,10 +102,20 @@ impl Coordinator {
         self: &Arc<Self>,
         files: Vec<ArtifactFile>,
     ) -> Result<Pinned, Error> {
+        Ok(self.require_copies_after(files, |_| Ok(())).await?.0)
+    }
+
+    /// Does the same, after running `prepare` on the blocking thread that looks for the files.
+    pub(crate) async fn require_copies_after<T: Send + 'static>(
+        self: &Arc<Self>,
+        files: Vec<ArtifactFile>,
+        prepare: impl FnOnce(&Self) -> Result<T, Error> + Send + 'static,
+    ) -> Result<(Pinned, T), Error> {
         let sizes: Sizes = files.iter().map(|file| (file.blob, file.bytes.0)).collect();
         let pinned = self.copies.confirmations.pin(sizes.keys().copied().collect());
         let coordinator = Arc::clone(self);
-        let lacking = spawn_blocking(move || coordinator.lacking(files)).await??;
+        let look = move || Ok::<_, Error>((prepare(&coordinator)?, coordinator.lacking(files)?));
+        let (prepared, lacking) = spawn_blocking(look).await??;
         let blobs: HashSet<_> = lacking.iter().map(|(file, _)| file.blob).collect();
         if !lacking.is_empty() {
             let located = self.locate(&Vec::from_iter(blobs.iter().copied()), &[]).await;
@@ -116,7 +126,7 @@ impl Coordinator {
             }
         }
         self.await_majority(&pinned, &sizes, &blobs, WAIT_MAX).await?;
-        Ok(pinned)
+        Ok((pinned, prepared))
     }
 
     /// Returns the files that this member lacks, each with the error for its sender.
