@@ -21,8 +21,13 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
         Ok(())
     }
 
-    /// Appends all new commands in one step, so that they share their messages.
+    /// Appends all new commands in one step, so that they share their messages and syncs. They
+    /// gather until the previous ones are committed (group commit).
     fn propose_commands(&mut self) {
+        let log = &self.raw.raft.raft_log;
+        if log.committed < log.last_index() {
+            return;
+        }
         let level = self.members.level();
         let (mut entries, mut proposers) = (Vec::new(), Vec::new());
         for (proposal, answer) in self.pending.new_commands.drain(..) {

@@ -81,6 +81,18 @@ fn a_partitioned_leader_acknowledges_nothing_and_serves_no_stale_read() {
 }
 
 #[test]
+fn commands_enter_the_log_only_after_the_previous_ones_are_committed() {
+    let (mut world, leader, _) = cluster(12, 3);
+    world.isolate(&[leader]);
+    let mut appended = submit(&mut world, leader, "appended");
+    wait(&mut world, 200);
+    let mut gathered = submit(&mut world, leader, "gathered");
+    wait(&mut world, 10_000);
+    assert_eq!(appended.try_recv(), Ok(Err(ProposeError::Unknown)));
+    assert_eq!(gathered.try_recv(), Ok(Err(ProposeError::NotLeader)));
+}
+
+#[test]
 fn terms_stay_bounded_on_flapping_and_one_way_links() {
     let (mut world, leader, followers) = cluster(3, 3);
     let term = |world: &World| world.members.values().map(|it| it.status().unwrap().term).max();
