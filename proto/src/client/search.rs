@@ -84,17 +84,18 @@ impl Search {
         let (hurry, deadline) = (CancellationToken::new(), Instant::now() + SEARCH_MAX);
         let _pings = self.spawn_pings(sender, &hurry);
         let (mut leaderless, mut stranger, mut failure) = (None, None, None::<Status>);
+        let mut other_fleet = None;
         while let Ok(reply) = timeout_at(deadline, replies.recv()).await {
             let Some((connection, is_in_use, reply)) = reply else {
-                let gone =
-                    || Status::unavailable("only other fleets answer at the known addresses");
-                return leaderless.or(stranger).ok_or_else(|| failure.unwrap_or_else(gone));
+                let invalid = || Status::unavailable("no known address is valid");
+                let failure = other_fleet.or(failure).unwrap_or_else(invalid);
+                return leaderless.or(stranger).ok_or(failure);
             };
             let found = |introduction| Found { connection, is_in_use, introduction };
             match reply {
                 Ok(it) if self.accepts(&it) => return Ok(found(Some(it))),
                 Ok(it) if self.directory.is_given(&it.url) => stranger = Some(found(Some(it))),
-                Ok(_) => {}
+                Ok(it) => other_fleet = Some(only_another_fleet_at(&it.url)),
                 Err(status) if is_leaderless(&status) => _ = leaderless.get_or_insert(found(None)),
                 // An agent must hear of a refused certificate, because it can renew it.
                 Err(status) if failure.is_none() || is_refused_certificate(&status) => {
@@ -144,6 +145,13 @@ impl Search {
         pings.spawn(ping_until_led(self.in_use.clone(), true, directory(), replies));
         pings
     }
+}
+
+fn only_another_fleet_at(url: &str) -> Status {
+    Status::unavailable(format!(
+        "no coordinator of the fleet answers, but another or a restored fleet does at {url}; \
+         to use it, give that address as --coordinator, or to an agent as --join"
+    ))
 }
 
 /// Pings a member, and again as long as it has no leader.

@@ -126,8 +126,12 @@ async fn remembered_members_replace_a_dead_address_and_another_fleet_at_it() {
     std::fs::write(&path, book.to_string()).unwrap();
     assert_eq!(command().job(JobId(1)).await.unwrap().name, "job");
 
+    let leader = Client::connect(&url(&cluster.members[0])).unwrap();
+    let leader = leader.remembering(AddressBook::in_folder(home.path()));
     cluster.stop(1).await;
     cluster.stop(0).await;
+    let error = leader.agents().await.unwrap_err();
+    assert!(error.message.contains(&format!("restored fleet does at {given}")), "{error}");
     let error = command().job(JobId(1)).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::NotFound, "only the new fleet is left: {error}");
     assert_eq!(command().addresses(), [given]);
