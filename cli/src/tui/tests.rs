@@ -183,6 +183,14 @@ fn no_size_is_too_small_to_draw() {
 }
 
 #[test]
+fn a_fleet_is_called_empty_only_after_its_first_view() {
+    let mut top = Top::new(String::new(), String::new(), 0);
+    assert!(!drawn(&mut top, 100, 30).contains("No agent has joined"));
+    top.apply_update(Update::Fleet(Box::default()));
+    assert!(drawn(&mut top, 100, 30).contains("No agent has joined"));
+}
+
+#[test]
 fn the_selection_passes_through_all_tables_and_stays_on_its_row() {
     let mut top = top();
     assert_eq!(top.item(), Some(Item::Job(JobId(2))), "the first running job");

@@ -102,6 +102,8 @@ pub(super) struct Top {
     pub(super) user: String,
     pub(super) now_ms: u64,
     pub(super) fleet: FleetView,
+    /// `false` until the first view of the fleet has arrived.
+    pub(super) has_fleet: bool,
     pub(super) members: Vec<MemberNote>,
     /// Time of the last answer of the coordinator.
     last_update_ms: u64,
@@ -134,6 +136,7 @@ impl Top {
             user,
             now_ms,
             fleet: FleetView::default(),
+            has_fleet: false,
             members: Vec::new(),
             last_update_ms: now_ms,
             page: Page::Overview,
@@ -406,7 +409,7 @@ impl Top {
             }
             // A member without a leader sends these too.
             Update::Members(notes) => return self.members = notes,
-            Update::Fleet(fleet) => self.fleet = *fleet,
+            Update::Fleet(fleet) => (self.fleet, self.has_fleet) = (*fleet, true),
             Update::Job(job) => _ = self.details.insert(job.id, *job),
             Update::Explained(id, why) => _ = self.explained.insert(id, *why),
             Update::Trials(name, jobs) => self.trials = Some((name, jobs)),

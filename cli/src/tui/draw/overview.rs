@@ -79,6 +79,9 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &mut Top, area: Rect) {
     let is_wide = area.width >= WIDE.0 && area.height >= WIDE.1;
     top.has_preview = is_wide;
     let top: &Top = top;
+    if !top.has_fleet {
+        return frame.render_widget(Paragraph::new("Waiting for the coordinator…"), area);
+    }
     if top.fleet.agents.is_empty() && top.fleet.jobs.is_empty() {
         let text = "No agent has joined yet. On a machine with a GPU, run:\n\n  fleetune agent --join ADDRESS\n\n`fleetune token create --agent` prints the line for another machine.";
         return frame.render_widget(Paragraph::new(text).wrap(Wrap { trim: false }), area);
