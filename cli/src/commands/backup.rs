@@ -73,7 +73,9 @@ impl Backup {
             "backed up {jobs} jobs to {folder}: {bytes}, of which {bytes_copied} were copied"
         );
         if damaged > 0 {
-            text += &format!("\ndamaged files of the earlier backup: {damaged}");
+            text += &format!(
+                "\ndamaged files of the earlier backup, now replaced or unneeded: {damaged}"
+            );
         }
         let json = json!({
             "folder": folder,
@@ -90,7 +92,8 @@ impl Backup {
         }
         let message = format!("the backup has the rest, but the fleet cannot read {missing}");
         Err(Failure::new("corrupt", message).detail(text, "backup", json).hint(
-            "start unreachable coordinators, submit the same model or data again, or remove the jobs",
+            "start unreachable coordinators, copy the blobs of an older backup into the data folder, submit the same \
+             model or data again, or remove the jobs",
         ))
     }
 }
@@ -110,7 +113,7 @@ impl Restore {
         let listen = if report.is_secured { " --listen 0.0.0.0:7070" } else { "" };
         let text = format!(
             "restored {} jobs as of {}; the next job gets the number {}\n\
-             start it with `fleetune coordinator{listen} --data-dir {folder}`",
+             start it with `fleetune coordinator{listen} --data-dir {folder}` and its earlier options",
             report.jobs,
             taken.unwrap_or_default(),
             report.next_job,

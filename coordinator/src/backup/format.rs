@@ -10,7 +10,7 @@
 //! Replacing the manifest is the one step that turns the previous backup into the next.
 
 use std::fs;
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::Path;
 
 use fleetune_blobs::BlobFolder;
@@ -58,6 +58,11 @@ pub(super) struct NamedFile {
     pub(super) bytes: u64,
     /// As in `BackupEntry`.
     pub(super) stamp: u64,
+}
+
+/// Returns whether `folder` has a backup, or a part of one.
+pub(crate) fn is_backup(folder: &Path) -> io::Result<bool> {
+    Ok(folder.join(MANIFEST).try_exists()? || folder.join(LOCK).try_exists()?)
 }
 
 pub(super) fn blobs_in(folder: &Path) -> BlobFolder {

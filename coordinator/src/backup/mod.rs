@@ -21,6 +21,7 @@ mod unpack;
 
 pub(crate) use disk::{has_only, make_private, sync_paths};
 pub use error::BackupError;
+pub(crate) use format::is_backup;
 pub(crate) use holdings::Holdings;
 pub use missing::MissingFiles;
 pub use receive::{BackupProgress, BackupReport, back_up};

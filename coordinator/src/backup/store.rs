@@ -15,7 +15,7 @@ use fleetune_shared::BlobHash;
 
 use super::BackupError;
 use super::disk::{create_file, has_only, hash_of, make_private, sync_paths};
-use super::format::{Index, LOCK, Manifest, NEXT_MANIFEST, blobs_in};
+use super::format::{Index, LOCK, MANIFEST, Manifest, NEXT_MANIFEST, blobs_in};
 use crate::missing::found;
 
 /// Number of contents or stamps in one message.
@@ -53,8 +53,9 @@ impl Store {
     /// Opens and locks a folder that is missing, is empty, or has a backup.
     pub(super) fn open(folder: &Path) -> Result<Self, BackupError> {
         if Manifest::read(folder)?.is_none() && !has_only(folder, &[LOCK, NEXT_MANIFEST])? {
-            let why =
-                "the folder has other content; give an empty one, or that of an earlier backup";
+            let why = format!(
+                "the folder has other content, and no {MANIFEST}; give an empty one, or that of an earlier backup"
+            );
             return Err(BackupError::refused(folder, why));
         }
         make_private(folder)?;

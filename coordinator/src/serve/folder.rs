@@ -6,6 +6,7 @@ use std::path::Path;
 use fleetune_blobs::create_private;
 
 use super::error::{Fault, ServeError};
+use crate::backup::is_backup;
 use crate::coordinator::Coordinator;
 use crate::fleet_state::{FleetState, own_profile};
 use crate::raft::storage::{DATABASE, Database, Identity, Log, SnapshotFolder, create_log};
@@ -18,6 +19,12 @@ pub(super) const RESTORING: &str = "unfinished-restore";
 
 /// Locks the folder for one coordinator while the returned file is open.
 pub(crate) fn lock(folder: &Path) -> Result<File, Fault> {
+    // A coordinator would take the backup's blobs for its own, and move them aside.
+    if is_backup(folder).map_err(Fault::io("read", folder))? {
+        let why =
+            "this is a backup; create a data folder from it with `fleetune coordinator restore`";
+        return Err(Fault::folder(folder, why));
+    }
     create_private(folder).map_err(Fault::io("create", folder))?;
     let path = folder.join("lock");
     let file = File::create(&path).map_err(Fault::io("create", &path))?;
@@ -32,7 +39,7 @@ pub(crate) fn lock(folder: &Path) -> Result<File, Fault> {
 /// inner error if it is empty.
 pub(crate) fn open_log(folder: &Path) -> Result<Result<Log<Database>, Database>, Fault> {
     if folder.join(RESTORING).try_exists().map_err(Fault::io("read", folder))? {
-        let why = "a restore has not finished; run `fleetune coordinator restore` again";
+        let why = "a restore has not finished; run `fleetune coordinator restore` again, or delete the folder";
         return Err(Fault::folder(folder, why));
     }
     compat::finish_migration(folder)?;

@@ -84,20 +84,22 @@ pub fn restore(
         database.and_then(|empty| found_with(empty, &backup.fleet)).map_err(database_error)?;
         Ok(missing)
     };
-    let filled = fill();
-    // The marker stays while any part does.
-    if filled.is_ok() || clear(folder).is_ok() {
-        sync_paths(&[folder.to_owned()])?;
-        fs::remove_file(&marker).map_err(BackupError::io("remove", &marker))?;
-        sync_paths(&[folder.to_owned()])?;
-    }
+    // After an error the marker stays, so that no empty fleet starts in place of the restored one.
+    let missing = fill().inspect_err(|_| {
+        if let Err(error) = clear(folder) {
+            tracing::warn!(%error, "a part of the backup stays until the next restore");
+        }
+    })?;
+    sync_paths(&[folder.to_owned()])?;
+    fs::remove_file(&marker).map_err(BackupError::io("remove", &marker))?;
+    sync_paths(&[folder.to_owned()])?;
     let state = &backup.fleet.state;
     Ok(RestoreReport {
         taken_ms: backup.taken_ms(),
         jobs: state.jobs().count(),
         next_job,
         is_secured: backup.has_authority(),
-        missing: filled?,
+        missing,
     })
 }
 

@@ -89,7 +89,8 @@ async fn every_damaged_or_missing_file_is_named_and_nothing_is_restored() {
                 panic!("{path:?}")
             };
             assert!(why.contains(path.to_str().unwrap()), "{why}");
-            assert!(names_in(to).iter().all(|name| name == "lock"), "{:?}", names_in(to));
+            let is_content = |name: &String| !["lock", "unfinished-restore"].contains(&&**name);
+            assert!(!names_in(to).iter().any(is_content), "{:?}", names_in(to));
         }
         fs::write(path, whole).unwrap();
     }
@@ -125,4 +126,25 @@ async fn an_unfinished_restore_does_not_start_and_can_be_repeated() {
     let restored = Rig::start_in(to, settings).await;
     assert_served(&restored, &input).await;
     assert_eq!(submit_with(&restored, "new", "rows").await.0, JobId(7));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_coordinator_starts_in_a_backup_or_after_a_failed_restore() {
+    let (rig, backup, to) = (Rig::start().await, TempDir::new().unwrap(), TempDir::new().unwrap());
+    let (_, input) = submit_with(&rig, "job", "rows").await;
+    take(&rig, backup.path()).await;
+    let refusal = async |folder: TempDir| {
+        let (data_dir, listen) = (folder.path().into(), ([127, 0, 0, 1], 0).into());
+        let settings = Settings { data_dir, listen, ..rig.settings() };
+        Rig::try_start(folder, settings).await.err().expect("it starts")
+    };
+    let before = names_in(backup.path());
+    let (backup, why) = refusal(backup).await;
+    assert!(why.contains("this is a backup") && why.contains("restore"), "{why}");
+    assert_eq!(names_in(backup.path()), before);
+
+    flip_last_byte(&blob_path(backup.path(), input.blob));
+    try_restore(backup.path(), to.path()).unwrap_err();
+    let (_, why) = refusal(to).await;
+    assert!(why.contains("a restore has not finished"), "{why}");
 }
