@@ -231,4 +231,5 @@ async fn bytes_that_do_not_match_their_hash_never_appear() {
     let other = BlobHash([7; 32]);
     let error = client.download(other, ByteSize(5), &path, |_, _| {}).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::NotFound);
+    assert!(error.message.starts_with(path.to_str().unwrap()) && error.hint.is_some(), "{error}");
 }

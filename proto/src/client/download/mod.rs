@@ -58,7 +58,15 @@ impl Client {
         path: &Path,
         on_progress: impl FnMut(u64, u64) + Send,
     ) -> Result<Outboard, ClientError> {
-        self.download_from(&mut BlobSources::default(), blob, bytes, path, on_progress).await
+        let sources = &mut BlobSources::default();
+        self.download_from(sources, blob, bytes, path, on_progress).await.map_err(|error| {
+            if error.code != ErrorCode::NotFound {
+                return error;
+            }
+            ClientError::new(error.code, format!("{}: {}", path.display(), error.message)).with_hint(
+                "unless its job was removed, the fleet has lost the file; ask an admin to run `fleetune coordinator scrub`",
+            )
+        })
     }
 
     /// Downloads a blob as [`Client::download`], from the peers in `blob_sources` first. After the call,
