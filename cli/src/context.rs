@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use fleetune_proto::client::{AddressBook, split_addresses};
+use fleetune_proto::client::{AddressBook, host_and_port, split_addresses};
 use fleetune_proto::tls::{Credentials, Proof, Token, TokenKind};
 use fleetune_proto::{Client, Login, uses_tls};
 use tokio::runtime::Runtime;
@@ -69,10 +69,7 @@ impl Context {
     /// Returns whether a command may be meant for the coordinators at `address`: the user chose one
     /// of their fleet, or none.
     pub(crate) fn may_mean(&self, address: &str) -> bool {
-        let server = |address: &str| {
-            let server = address.split_once("://").map_or(address, |(_, server)| server);
-            server.trim_end_matches('/').replace("localhost", "127.0.0.1")
-        };
+        let server = |address: &str| host_and_port(address).replace("localhost", "127.0.0.1");
         let learned = self.client().map(|client| client.addresses()).unwrap_or_default();
         let chosen = split_addresses(&self.coordinator).chain(learned.iter().map(String::as_str));
         let chosen: Vec<_> = chosen.map(server).collect();

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use fleetune_blobs::{StoredBlob, StoredError};
 use fleetune_proto::blob::{read_hash, stream_blob};
+use fleetune_proto::client::host_and_port;
 use fleetune_proto::tls::{Credentials, Proof, agent_server_config};
 use fleetune_proto::v1;
 use fleetune_proto::v1::blobs_server::{Blobs, BlobsServer};
@@ -142,8 +143,7 @@ async fn advertised(bound: SocketAddr, coordinator: &str) -> std::io::Result<Str
     if !bound.ip().is_unspecified() {
         return Ok(bound.to_string());
     }
-    let host = coordinator.split_once("://").map_or(coordinator, |(_, host)| host);
-    let host = host.trim_end_matches('/');
+    let host = host_and_port(coordinator);
     let remote = lookup_host(host).await?.next();
     let remote = remote.ok_or_else(|| std::io::Error::other(format!("{host} has no address")))?;
     let any: IpAddr = match remote {

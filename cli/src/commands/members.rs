@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use fleetune_proto::client::host_and_port;
 use fleetune_proto::members::{MemberRole, MemberView, MembersView};
 use serde_json::{Value, json};
 
@@ -52,7 +53,7 @@ pub(super) fn recover(context: &Context, folder: &Path) -> Result<(), Failure> {
 /// Returns the member with this address, host or beginning of its id.
 fn find<'a>(view: &'a MembersView, name: &str) -> Result<&'a MemberView, Failure> {
     let is_named = |member: &&MemberView| {
-        let address = member.address.split_once("://").map_or("", |(_, address)| address);
+        let address = host_and_port(&member.address);
         let host = address.rsplit_once(':').map_or("", |(host, _)| host);
         [member.address.as_str(), address, host].contains(&name)
             || (name.len() >= 4 && member.id.to_string().starts_with(name))

@@ -1,5 +1,6 @@
 //! Coordinators of the fleet, as notes for the live view and its recordings.
 
+use fleetune_proto::client::host_and_port;
 use fleetune_proto::members::{MemberRole, MemberView, MembersView};
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +26,7 @@ pub(super) fn notes(view: &MembersView) -> Vec<MemberNote> {
 }
 
 fn note(member: &MemberView) -> MemberNote {
-    let address = member.address.split_once("://").map_or("", |(_, address)| address);
+    let address = host_and_port(&member.address);
     if !member.reachable {
         return MemberNote { text: format!("{address} unreachable"), is_problem: true };
     }

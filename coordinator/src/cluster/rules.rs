@@ -1,6 +1,7 @@
 //! Decisions about members. No IO.
 
 use axum::http::Uri;
+use fleetune_proto::client::host_and_port;
 use fleetune_proto::members::{MemberId, MemberRole, MemberView, MembersView};
 use fleetune_proto::uses_tls;
 
@@ -30,8 +31,8 @@ pub(crate) fn check_address(address: &str, scheme: &str) -> Result<(), Error> {
 /// Returns an error if some of these members could not reach the others, because only some have
 /// a loopback address.
 pub(super) fn check_reach<'a>(addresses: impl Iterator<Item = &'a str>) -> Result<(), Error> {
-    let host = |address: &'a str| address.split_once("://").map_or(address, |(_, host)| host);
-    let (remote, local): (Vec<_>, Vec<_>) = addresses.partition(|address| uses_tls(host(address)));
+    let (remote, local): (Vec<_>, Vec<_>) =
+        addresses.partition(|address| uses_tls(host_and_port(address)));
     let Some((remote, local)) = remote.first().zip(local.first()) else { return Ok(()) };
     Err(Error::Members(format!(
         "the coordinator at {remote} could not reach the one at {local}; start that one with --advertise HOST:PORT"

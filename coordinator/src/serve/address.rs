@@ -13,7 +13,7 @@ use crate::cluster::check_address;
 /// Returns `HOST:PORT` of an address that may be a URL, or of the first in a list.
 pub(super) fn host_and_port(addresses: &str) -> &str {
     let address = addresses.split_once(',').map_or(addresses, |(first, _)| first);
-    address.split_once("://").map_or(address, |(_, rest)| rest).trim_end_matches('/')
+    fleetune_proto::client::host_and_port(address)
 }
 
 /// Returns the URL of a coordinator that listens on `bound`: the one of `--advertise`, of a single

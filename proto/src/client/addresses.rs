@@ -7,6 +7,12 @@ pub fn split_addresses(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim)
 }
 
+/// Returns `HOST:PORT` of an address that may be a URL.
+#[must_use]
+pub fn host_and_port(address: &str) -> &str {
+    address.split_once("://").map_or(address, |(_, rest)| rest).trim_end_matches('/')
+}
+
 /// Returns whether a client connects to `address` with TLS. An address without a scheme uses it
 /// unless it is a loopback address. A list uses it if one of its addresses does.
 #[must_use]
