@@ -12,6 +12,7 @@ mod disk;
 mod error;
 mod format;
 mod holdings;
+mod journals;
 mod missing;
 mod receive;
 mod send;

@@ -10,6 +10,7 @@ use fleetune_proto::{Client, ClientError, ErrorCode};
 use fleetune_shared::{ByteSize, JobId};
 
 use super::format::{Index, NamedFile};
+use super::journals::with_lost_journals;
 use super::store::Store;
 use super::{BackupError, MissingFiles};
 
@@ -88,8 +89,9 @@ async fn receive(
             (Part::Entry(v1::BackupEntry { name, hash, bytes, offset, stamp }), None) => {
                 let hash = read_hash(&hash).map_err(BackupError::Damaged)?;
                 incoming = offset.map(|offset| store.begin(hash, bytes, offset)).transpose()?;
-                sizes.insert(hash, bytes);
-                if !name.is_empty() {
+                if name.is_empty() {
+                    sizes.insert(hash, bytes);
+                } else {
                     total += offset.map_or(0, |_| bytes);
                     index.files.push(NamedFile { name, hash, bytes, stamp });
                 }
@@ -117,6 +119,9 @@ async fn receive(
             store.finish(whole)?;
         }
     };
+    let jobs = end.jobs.into_iter().map(JobId).collect();
+    index.files = with_lost_journals(index.files, store.earlier_files()?, &jobs);
+    sizes.extend(index.files.iter().map(|file| (file.hash, file.bytes)));
     store.commit(start.cluster, &index, sizes.keys().copied().collect())?;
     let jobs = end.jobs_affected.into_iter().map(JobId).collect();
     (report.taken_ms, report.jobs) = (start.taken_ms, start.jobs);

@@ -106,9 +106,12 @@ impl Transfer {
             }
         }
         let snapshot = Arc::clone(&this.snapshot);
-        let jobs = spawn_blocking(move || jobs_with(&snapshot.fleet.state, &lost)).await?;
-        let jobs_affected = jobs.into_iter().map(|job| job.0).collect();
-        this.out.send(Part::End(v1::BackupEnd { jobs_affected })).await
+        let end = move || {
+            let state = &snapshot.fleet.state;
+            let jobs_affected = jobs_with(state, &lost).into_iter().map(|job| job.0).collect();
+            v1::BackupEnd { jobs_affected, jobs: state.jobs().map(|job| job.id.0).collect() }
+        };
+        this.out.send(Part::End(spawn_blocking(end).await?)).await
     }
 
     async fn send_blob(&self, blob: BlobHash, mut offset: u64, bytes: u64) -> Result<(), Status> {

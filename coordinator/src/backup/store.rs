@@ -15,7 +15,7 @@ use fleetune_shared::BlobHash;
 
 use super::BackupError;
 use super::disk::{create_file, has_only, hash_of, make_private, sync_paths};
-use super::format::{Index, LOCK, MANIFEST, Manifest, NEXT_MANIFEST, blobs_in};
+use super::format::{Index, LOCK, MANIFEST, Manifest, NEXT_MANIFEST, NamedFile, blobs_in};
 use crate::missing::found;
 
 /// Number of contents or stamps in one message.
@@ -131,14 +131,22 @@ impl Store {
         self.incoming.join(hash.to_string())
     }
 
-    /// Describes the folder's content for the leader.
-    pub(super) fn holdings(&self) -> Result<Vec<v1::BackupHoldings>, BackupError> {
-        let Some(Manifest { cluster, index, .. }) = &self.manifest else { return Ok(Vec::new()) };
-        let files = match index.map(|index| Index::read(&self.folder, index)) {
-            // Stamps only save time, and this run writes a new index.
+    /// Returns the named files of the previous backup whose content the folder has.
+    pub(super) fn earlier_files(&self) -> Result<Vec<NamedFile>, BackupError> {
+        let index = self.manifest.as_ref().and_then(|manifest| manifest.index);
+        let mut files = match index.map(|index| Index::read(&self.folder, index)) {
+            // This run replaces a damaged index.
             None | Some(Err(BackupError::Damaged(_))) => Vec::new(),
             Some(index) => index?.files,
         };
+        files.retain(|file| self.places.get(&file.hash).is_some_and(|it| *it != Place::Partial));
+        Ok(files)
+    }
+
+    /// Describes the folder's content for the leader.
+    pub(super) fn holdings(&self) -> Result<Vec<v1::BackupHoldings>, BackupError> {
+        let Some(Manifest { cluster, .. }) = &self.manifest else { return Ok(Vec::new()) };
+        let files = self.earlier_files()?;
         let mut messages = vec![v1::BackupHoldings { cluster: cluster.clone(), ..<_>::default() }];
         for files in files.chunks(HOLDINGS_PER_MESSAGE) {
             let stamps = files

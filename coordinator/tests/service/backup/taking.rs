@@ -89,6 +89,11 @@ async fn a_later_run_copies_only_changes_and_drops_what_was_removed() {
     flip_last_byte(&blob_path(&backup, model.blob));
     let third = back_up(&client, &backup, true, |_| {}).await.unwrap();
     assert_eq!(third.damaged, 1);
+    // The backup keeps a log that the fleet has lost in part, and then in full.
+    fs::write(&log, "\n").unwrap();
+    take(&rig, &backup).await;
+    fs::remove_file(&log).unwrap();
+    take(&rig, &backup).await;
     let restored = start_restored(&backup, &rig.settings()).await;
     let copy = restored.folder.path().join(format!("jobs/{kept}.log.jsonl"));
     assert_eq!(fs::metadata(copy).unwrap().len(), MIB as u64 + 7);
