@@ -40,11 +40,13 @@ pub(crate) struct Copies {
     pub(crate) editing: Mutex<()>,
     /// Locked during a scrub that an admin has started.
     pub(crate) scrubbing: tokio::sync::Mutex<()>,
+    /// Number of finished scrubs. After each, earlier checks of files are repeated.
+    pub(crate) scrubs: watch::Sender<u64>,
 }
 
 impl Default for Copies {
     fn default() -> Self {
-        let (confirmations, running, uploading, missing, changes, editing, scrubbing) =
+        let (confirmations, running, uploading, missing, changes, editing, scrubbing, scrubs) =
             Default::default();
         let [small_turns, large_turns] = [COPIES_MAX; 2].map(Semaphore::new);
         Self {
@@ -57,6 +59,7 @@ impl Default for Copies {
             changes,
             editing,
             scrubbing,
+            scrubs,
         }
     }
 }

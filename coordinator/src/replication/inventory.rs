@@ -38,20 +38,25 @@ pub(super) struct Inventory {
     present: HashSet<BlobHash>,
     /// Index of the checked state.
     applied: u64,
-    /// Time and [`fleetune_blobs::BlobStore::removals`] when `present` was emptied.
+    /// Time and [`doubts`] when `present` was emptied.
     looked_up: Option<(Instant, u64)>,
+}
+
+/// Returns a number that grows when a blob that was found may be gone.
+fn doubts(Coordinator { blobs, copies, .. }: &Coordinator) -> u64 {
+    blobs.removals() + *copies.scrubs.borrow()
 }
 
 impl Inventory {
     fn is_outdated(&self, coordinator: &Coordinator) -> bool {
-        let removals = coordinator.blobs.removals();
-        self.looked_up.is_none_or(|(at, known)| known != removals || at.elapsed() > LOOK_UP_EVERY)
+        let doubts = doubts(coordinator);
+        self.looked_up.is_none_or(|(at, known)| known != doubts || at.elapsed() > LOOK_UP_EVERY)
     }
 
     /// Returns the needed blobs that the member lacks, smallest first. Blocks on the disk.
     pub(super) fn check(&mut self, coordinator: &Coordinator) -> Vec<BlobHash> {
         if self.is_outdated(coordinator) {
-            self.looked_up = Some((Instant::now(), coordinator.blobs.removals()));
+            self.looked_up = Some((Instant::now(), doubts(coordinator)));
             self.present.clear();
         }
         self.applied = coordinator.node.applied();

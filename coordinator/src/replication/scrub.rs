@@ -78,6 +78,7 @@ impl Coordinator {
         }
         *bookmark = Bookmark { position: None, finished_ms: self.clock.now_ms() };
         self.save(bookmark).await;
+        self.copies.scrubs.send_modify(|scrubs| *scrubs += 1);
         if progress.bytes_verified > 0 {
             let ScrubProgress { bytes_verified: bytes, damaged, .. } = progress;
             tracing::info!(bytes, damaged, "scrubbed the blobs");
@@ -208,6 +209,7 @@ impl Coordinator {
         let missing: HashSet<_> =
             check().await?.into_iter().filter(|it| tried.contains(it)).collect();
         progress.missing = missing.len() as u64;
+        self.copies.scrubs.send_modify(|scrubs| *scrubs += 1);
         let coordinator = Arc::clone(self);
         let affected = move || {
             let is_affected = |job: &&Job| job.files().any(|file| missing.contains(&file.blob));

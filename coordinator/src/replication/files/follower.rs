@@ -27,13 +27,14 @@ const REPLY_WITHIN: Duration = Duration::from_secs(120);
 /// Pause before a file is tried again after an error.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// Follows each leader in turn.
+/// Follows each leader in turn. Compares all files with each leader, and again after a scrub.
 pub(in crate::replication) async fn keep_following(coordinator: &Arc<Coordinator>) {
     let mut statuses = coordinator.node.statuses();
     loop {
         let is_other = |leader: Option<u64>| leader.filter(|id| *id != coordinator.node.id());
         let led = statuses.wait_for(|it| is_other(it.leader).is_some()).await.map(|it| it.leader);
         let Ok(Some(leader)) = led else { return };
+        let mut scrubs = coordinator.copies.scrubs.subscribe();
         let following = async {
             let Ok(leader) = coordinator.member(leader) else { return };
             let Err(status) = Session { coordinator, leader, queue: Mutex::default() }.run().await;
@@ -43,6 +44,7 @@ pub(in crate::replication) async fn keep_following(coordinator: &Arc<Coordinator
         };
         tokio::select! {
             () = following => {}
+            _ = scrubs.changed() => {}
             () = async { _ = statuses.wait_for(|it| it.leader != Some(leader)).await } => {}
         }
         sleep(INTERVAL).await;

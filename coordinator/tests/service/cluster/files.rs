@@ -186,6 +186,11 @@ async fn a_blob_corrupted_in_transit_or_at_rest_is_not_served_and_is_repaired_fr
     until("the loss in the counts", async || (counts().await == 1).then_some(())).await;
     upload(&leader.client(), leader.folder.path(), "again", &text).await;
     await_copies(&cluster, file.blob, 3).await;
+    until("the repair in the counts", async || (counts().await == 0).then_some(())).await;
+
+    cluster.members.iter().for_each(|rig| fs::remove_file(path(rig, file.blob)).unwrap());
+    assert!(scrub().await.iter().all(|it| it.missing == 1));
+    until("the deletion in the counts", async || (counts().await == 1).then_some(())).await;
 }
 
 #[tokio::test]

@@ -99,3 +99,21 @@ async fn every_member_keeps_the_audit_logs_of_all_others_also_of_a_lost_one() {
     let later = Rig::start_in(folder, settings).await;
     until("a copy on the new member", async || has_copy(&later, &lost).then_some(())).await;
 }
+
+#[tokio::test]
+async fn a_scrub_brings_back_the_journals_that_the_leader_has_lost() {
+    let cluster = Cluster::start(3).await;
+    let leader = &cluster.members[0];
+    let client = leader.client();
+    submit(&client, "a", spec(&client, leader.folder.path(), "a").await).await.unwrap();
+    let mut agent = FakeAgent::join(leader, "gpu", GIB).await;
+    agent.started().await;
+    agent.log(1, 1, "kept").await;
+    for damage in [|path| fs::remove_file(path), |path| fs::write(path, "")] {
+        converged(&cluster, LOG, 1).await;
+        damage(leader.folder.path().join(LOG)).unwrap();
+        client.scrub(|_| {}).await.unwrap();
+    }
+    converged(&cluster, LOG, 1).await;
+    assert_eq!(client.logs(JobId(1), false).next().await.unwrap().unwrap().text, "kept");
+}
