@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tonic::codegen::Service as _;
 
 use super::headers;
+use super::until::unanswered;
 use crate::cluster;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
@@ -167,9 +168,10 @@ pub(super) async fn forward(
     (parts.uri, parts.version) = (path_of(&parts.uri), Version::HTTP_2);
     parts.extensions.clear();
 
+    let unanswered = unanswered(&parts.method);
     let lost = |error: tonic::transport::Error| {
         tracing::debug!(?error, "a forwarded request failed");
-        ProposeError::Unknown
+        unanswered.clone()
     };
     let request = Request::from_parts(parts, tonic::body::Body::new(body));
     let ready = |context: &mut std::task::Context<'_>| {

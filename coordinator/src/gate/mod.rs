@@ -40,7 +40,7 @@ use passage::{Passage, handle};
 use protocol::{GRPC_PREFIX, Protocol};
 use routes::Open;
 use sender::Sender;
-use until::until;
+use until::{unanswered, until};
 
 /// Time that a request waits for a leader, which covers an election.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
@@ -105,18 +105,25 @@ async fn at_leader(
     next: Next,
 ) -> Response {
     let Passage { rule, protocol, .. } = passage;
-    let gone = leader.gone(&passage.coordinator);
+    let (gone, unanswered) = (leader.gone(&passage.coordinator), unanswered(&parts.method));
     match leader.link {
         // The sender's leader has changed too. Its client tries again.
         Some(_) if passage.forwarded.is_some() => protocol.error(ProposeError::NotLeader.into()),
         Some(link) => {
             let is_open = rule.open == Open::All;
             let channel = if is_open { link.channel_for_strangers() } else { link.channel() };
+            let page = (rule.needs_no_leader && parts.method.is_safe()).then(|| parts.clone());
             let reply = async {
                 forward(channel, parts, body).await.unwrap_or_else(|it| protocol.error(it))
             };
-            until(gone, protocol, reply).await
+            let response = until(gone, protocol, unanswered, reply).await;
+            match page.filter(|_| response.status() == StatusCode::SERVICE_UNAVAILABLE) {
+                Some(parts) => handle(passage, identified, parts, Body::empty(), next).await,
+                None => response,
+            }
         }
-        None => until(gone, protocol, handle(passage, identified, parts, body, next)).await,
+        None => {
+            until(gone, protocol, unanswered, handle(passage, identified, parts, body, next)).await
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, Bytes};
+use axum::http::Method;
 use axum::response::Response;
 use http_body::{Frame, SizeHint};
 use tonic::Status;
@@ -12,18 +13,25 @@ use super::protocol::{Ending, Protocol};
 use crate::error::Error;
 use crate::raft::ProposeError;
 
-/// Returns the reply of `handle`. If it has to wait when `gone` is ready, it ends with that error.
+/// Returns the error for a request whose leader is lost before its reply.
+pub(super) fn unanswered(method: &Method) -> ProposeError {
+    // A change may have reached the log.
+    if method.is_safe() { ProposeError::NotLeader } else { ProposeError::Unknown }
+}
+
+/// Returns the reply of `handle`, or `unanswered` if `gone` is ready first. A body that has to wait
+/// when `gone` is ready ends with that error.
 pub(super) async fn until(
     gone: impl Future<Output = Error> + Send + 'static,
     protocol: Protocol,
+    unanswered: ProposeError,
     handle: impl Future<Output = Response>,
 ) -> Response {
     let mut gone = Box::pin(gone);
     let response = tokio::select! {
         biased;
         response = handle => response,
-        // A change may have reached the log.
-        _ = &mut gone => return protocol.error(ProposeError::Unknown.into()),
+        _ = &mut gone => return protocol.error(unanswered.into()),
     };
     response.map(|body| Body::new(Until { body: Some(body), gone, ending: Ending::of(protocol) }))
 }
