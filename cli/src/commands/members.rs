@@ -45,7 +45,7 @@ pub(super) fn recover(context: &Context, folder: &Path) -> Result<(), Failure> {
     let others = if removed.is_empty() { "none".into() } else { removed.join(", ") };
     let text = format!(
         "this coordinator is now the only one, with {jobs} jobs; removed: {others}\n\
-         start it as before, and add others with empty data folders"
+         start it as before, and check its jobs before you empty the data folder of another one"
     );
     context.output.event(&text, &json!({"jobs": jobs, "removed": removed}))
 }
@@ -73,7 +73,10 @@ impl MemberList {
     fn summary(&self) -> String {
         let view = &self.0;
         let health = match (view.leader(), view.failures_tolerated()) {
-            (_, None) => "no majority is reachable from here: the fleet accepts nothing".into(),
+            (_, None) => {
+                "this coordinator reaches no majority and accepts nothing; the others may still run"
+                    .into()
+            }
             (None, _) => "the voters are electing a leader".into(),
             (_, Some(0)) if view.voters().count() < 3 => {
                 "the fleet stops with any voter; three voters survive the loss of one".into()
@@ -104,7 +107,7 @@ impl Show for MemberList {
             };
             table.row([
                 member.id.to_string().into(),
-                member.address.clone().into(),
+                if member.address.is_empty() { "-" } else { &member.address }.into(),
                 role.into(),
                 known(member.lag).into(),
                 known(member.blobs_missing).into(),

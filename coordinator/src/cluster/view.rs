@@ -14,13 +14,15 @@ pub(crate) fn own_report(coordinator: &Coordinator) -> v1::MemberReport {
 }
 
 /// Returns all members. Reports of the others are up to half a second old, so a busy fleet shows
-/// that many entries as lag.
+/// that many entries as lag. A member that reaches no other one does not know its lag.
 pub(crate) fn view(coordinator: &Coordinator) -> MembersView {
     let Coordinator { node, peers, cluster, .. } = coordinator;
     let Status { leader, members, .. } = node.status();
     let own = own_report(coordinator);
     let report = |id| if id == node.id() { Some(own) } else { peers.report(id) };
     let newest = members.iter().filter_map(|(id, _)| Some(report(id)?.applied)).max().unwrap_or(0);
+    let is_cut_off = !members.is_alone(node.id())
+        && members.iter().all(|(id, _)| id == node.id() || peers.report(id).is_none());
     let views = members.iter().map(|(id, member)| {
         let report = report(id);
         MemberView {
@@ -36,7 +38,7 @@ pub(crate) fn view(coordinator: &Coordinator) -> MembersView {
                 (false, false) => MemberRole::Learner,
             },
             reachable: report.is_some(),
-            lag: report.map(|report| newest.saturating_sub(report.applied)),
+            lag: report.filter(|_| !is_cut_off).map(|report| newest.saturating_sub(report.applied)),
             blobs_missing: report.and_then(|report| report.blobs_missing),
             problem: match report {
                 Some(report) => report.disk_full.then(|| "its disk is full".into()),

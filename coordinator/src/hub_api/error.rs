@@ -55,7 +55,7 @@ impl From<Error> for HubApiError {
             Error::Refused(_) => (StatusCode::NOT_FOUND, Some((CODE, "RepoNotFound"))),
             Error::Invalid(_) => (StatusCode::BAD_REQUEST, None),
             Error::Busy => (StatusCode::TOO_MANY_REQUESTS, Some((header::RETRY_AFTER, "1"))),
-            Error::Propose(_) | Error::Stopping => {
+            Error::Propose(_) | Error::Stopping | Error::Unavailable(_) => {
                 (StatusCode::SERVICE_UNAVAILABLE, Some((header::RETRY_AFTER, "5")))
             }
             _ => (StatusCode::INTERNAL_SERVER_ERROR, None),

@@ -52,7 +52,7 @@ impl From<Error> for ApiError {
             Error::Unauthenticated(_) => (StatusCode::UNAUTHORIZED, "invalid_api_key"),
             Error::Denied(_) => (StatusCode::FORBIDDEN, "permission_denied"),
             Error::Busy => (StatusCode::TOO_MANY_REQUESTS, "rate_limit_exceeded"),
-            Error::Propose(_) | Error::DiskFull(_) | Error::Stopping => {
+            Error::Propose(_) | Error::DiskFull(_) | Error::Stopping | Error::Unavailable(_) => {
                 return Self::unavailable(error.to_string());
             }
             _ => (StatusCode::INTERNAL_SERVER_ERROR, "internal_error"),

@@ -239,9 +239,18 @@ async fn one_survivor_recovers_the_fleet_and_refuses_the_old_members() {
     cluster.stop(0).await;
     until("no majority", async || {
         let view = cluster.members[0].client().members().await.ok()?;
-        view.failures_tolerated().is_none().then_some(())
+        let knows_no_lag = view.members.iter().all(|member| member.lag.is_none());
+        (view.failures_tolerated().is_none() && knows_no_lag).then_some(())
     })
     .await;
+    let replies = ["v1/models", "api/models", "api/jobs"].map(|path| {
+        let url = format!("http://{}/{path}", cluster.members[0].address);
+        tokio::task::spawn_blocking(move || ureq::get(url).call().map(drop))
+    });
+    for reply in replies {
+        let reply = reply.await.unwrap();
+        assert!(matches!(reply, Err(ureq::Error::StatusCode(503))), "{reply:?}");
+    }
     let error = recover(cluster.members[0].folder.path()).unwrap_err().to_string();
     assert!(error.contains("stop it first"), "{error}");
 
