@@ -45,7 +45,7 @@ impl Scrubbed {
                 false => format!("job {}", job_ranges(&jobs)),
             };
             let hint = "start unreachable coordinators and free disk space; if all copies are \
-                        lost, submit the same model or data again, or restore a backup";
+                        lost, submit the same model or data again, or run `cp -rn BACKUP/blobs DATA/`";
             let message = format!("files of {whose} could not be repaired");
             return Some(Failure::new("corrupt", message).hint(hint));
         }

@@ -87,7 +87,10 @@ impl ClientError {
         if address.starts_with("http://") && why.contains("TLS") {
             return error.with_hint("leave out http:// if the coordinator is on another machine");
         }
-        error.with_hint("is a coordinator running there? start one with `fleetune up`")
+        error.with_hint(match address.starts_with("https://") {
+            true => "is its coordinator running? if the fleet has moved, run `fleetune login` with the new address",
+            false => "is a coordinator running there? start one with `fleetune up`",
+        })
     }
 
     pub(super) fn from_status(status: &Status, address: &str) -> Self {
