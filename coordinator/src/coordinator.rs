@@ -152,6 +152,14 @@ impl Coordinator {
         read: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, Error> {
         self.node.read_barrier().await?;
+        self.read_local(read).await
+    }
+
+    /// Does the same without a read barrier, so the state may lack changes of other requests.
+    pub(crate) async fn read_local<T: Send + 'static>(
+        self: &Arc<Self>,
+        read: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Result<T, Error> {
         let coordinator = Arc::clone(self);
         Ok(spawn_blocking(move || read(&coordinator)).await?)
     }

@@ -29,8 +29,8 @@ pub(crate) async fn read<T: Send + 'static>(
     caller: &Caller,
     read: impl FnOnce(&Views<'_>) -> T + Send + 'static,
 ) -> Result<T, Error> {
-    coordinator.node.read_barrier().await?;
-    read_again(coordinator, caller, read).await
+    let caller = caller.clone();
+    coordinator.read_consistent(move |coordinator| read(&Views::new(coordinator, &caller))).await
 }
 
 /// Does the same for a request that has passed a read barrier. The state also has the changes that
@@ -40,8 +40,8 @@ pub(crate) async fn read_again<T: Send + 'static>(
     caller: &Caller,
     read: impl FnOnce(&Views<'_>) -> T + Send + 'static,
 ) -> Result<T, Error> {
-    let (coordinator, caller) = (Arc::clone(coordinator), caller.clone());
-    Ok(tokio::task::spawn_blocking(move || read(&Views::new(&coordinator, &caller))).await?)
+    let caller = caller.clone();
+    coordinator.read_local(move |coordinator| read(&Views::new(coordinator, &caller))).await
 }
 
 impl<'a> Views<'a> {
