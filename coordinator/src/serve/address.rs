@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use fleetune_proto::client::host_and_port;
 use fleetune_proto::tls::HostName;
 use tokio::net::{UdpSocket, lookup_host};
 
@@ -11,9 +12,8 @@ use crate::Settings;
 use crate::cluster::check_address;
 
 /// Returns `HOST:PORT` of an address that may be a URL, or of the first in a list.
-pub(super) fn host_and_port(addresses: &str) -> &str {
-    let address = addresses.split_once(',').map_or(addresses, |(first, _)| first);
-    fleetune_proto::client::host_and_port(address)
+fn first_host_and_port(addresses: &str) -> &str {
+    host_and_port(addresses.split_once(',').map_or(addresses, |(first, _)| first))
 }
 
 /// Returns the URL of a coordinator that listens on `bound`: the one of `--advertise`, of a single
@@ -28,13 +28,13 @@ pub(super) async fn own_address(
     let recorded = recorded.and_then(|url| url.strip_prefix(scheme)?.rsplit_once(':'));
     let address = match (&settings.advertise, recorded, &settings.join) {
         (Some(advertised), ..) => {
-            let url = format!("{scheme}{}", host_and_port(advertised));
+            let url = format!("{scheme}{}", first_host_and_port(advertised));
             return Ok(check_address(&url, scheme).map(|()| url)?);
         }
         _ if !bound.ip().is_unspecified() => bound.to_string(),
         (None, Some((host, _)), _) => format!("{host}:{}", bound.port()),
         (None, None, Some(join)) => {
-            let routed = route_to(host_and_port(&join.address), bound).await;
+            let routed = route_to(first_host_and_port(&join.address), bound).await;
             let failed = |error: io::Error| Fault::Join {
                 address: join.address.clone(),
                 why: format!("{error}; expected HOST:PORT of a coordinator, such as gpu-box:7070"),
@@ -59,6 +59,6 @@ async fn route_to(other: &str, bound: SocketAddr) -> io::Result<IpAddr> {
 
 /// Returns the host of `--advertise`, for the coordinator's certificate.
 pub(super) fn advertised_name(settings: &Settings) -> Option<HostName> {
-    let (host, _) = host_and_port(settings.advertise.as_ref()?).rsplit_once(':')?;
+    let (host, _) = first_host_and_port(settings.advertise.as_ref()?).rsplit_once(':')?;
     host.trim_matches(['[', ']']).parse().ok()
 }

@@ -13,11 +13,12 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use fleetune_proto::client::host_and_port;
 use fleetune_proto::members::MemberId;
 use fleetune_proto::tls::{Authority, Credentials, Proof, TokenKind};
 use fleetune_proto::{Client, ClientError, ErrorCode, uses_tls, v1};
 
-use super::address::{host_and_port, own_address};
+use super::address::own_address;
 use super::error::Fault;
 use super::folder::new_id;
 use crate::cluster::to_message;
