@@ -23,7 +23,7 @@ AWKWARD = 'Say """\nPARAMETER stop x\n{{ .Prompt }} \\n `a`\u00a0\u200d\r文"'
 
 
 def templates() -> dict[str, str]:
-    built_in = sorted((ROOT / "engine/data/src/builtin_templates").glob("*.jinja"))
+    built_in = sorted((ROOT / "engine/data/src/chat/builtin_templates").glob("*.jinja"))
     of_models = json.loads((ROOT / "engine/data/tests/fixtures/chat/chat.json").read_text())["templates"]
     # The others are the same with marks for training.
     of_models = {name: text for name, text in of_models.items() if not name.endswith(("_gen", "_training"))}

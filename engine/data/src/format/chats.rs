@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use super::columns::{Columns, list, optional, text, text_if_any};
 use super::schema;
-use crate::conversation::{Conversation, Message, Role};
+use crate::chat::conversation::{Conversation, Message, Role};
 use crate::values::abbreviate;
 
 /// Columns of a system prompt, as named by Axolotl and LLaMA-Factory, and in the OpenOrca data set.

@@ -24,8 +24,8 @@ pub use self::names::fold_column_names;
 pub(super) use self::prompts::{PromptLine, answered, has_given_tokens};
 use super::batch::Row;
 use super::compat::RowRules;
-use super::conversation::{Conversation, Message};
-use super::media;
+use crate::chat::conversation::{Conversation, Message};
+use crate::chat::media;
 use crate::values::is_blank;
 
 /// A parsed row.

@@ -4,8 +4,8 @@ use fleetune_shared::recipe::DataSettings;
 use serde_json::{Map, Value};
 
 use super::chats::{ARGUMENTS, object};
+use crate::chat::conversation::Role;
 use crate::compat::RowRules;
-use crate::conversation::Role;
 
 use crate::column_names::{KNOWN, is_spelling_of};
 

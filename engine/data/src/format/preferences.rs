@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::columns::{Columns, list, names, optional, required, text, text_if_any};
 use super::{Line, Sample, chats};
 use crate::batch::{IGNORED, Row};
-use crate::conversation::{Message, Role};
+use crate::chat::conversation::{Message, Role};
 use crate::values::abbreviate;
 
 /// Parses a pair. The columns are `prompt`, `chosen` and `rejected` as texts or messages, or
@@ -285,7 +285,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::conversation::Conversation;
+    use crate::chat::conversation::Conversation;
 
     fn read<T>(
         value: &Value,

@@ -8,8 +8,8 @@ use super::columns::{Columns, list, names as listed, optional, required, text, t
 use super::preferences::{self, Prompt};
 use super::{Line, Parser, Sample, cells, chats, detect, names, refuse_media, texts};
 use crate::batch::Row;
+use crate::chat::conversation::{Conversation, Message, Role};
 use crate::column_names::is_spelling_of;
-use crate::conversation::{Conversation, Message, Role};
 use crate::record::Record;
 use crate::values::is_blank;
 

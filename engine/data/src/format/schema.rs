@@ -5,7 +5,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::conversation::Message;
+use crate::chat::conversation::Message;
 
 /// Keys of a JSON schema for which null is a value.
 const NULLABLE: [&str; 2] = ["default", "const"];

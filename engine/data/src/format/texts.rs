@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::Sample;
 use super::chats::{conversation, history, messages, with_system, without_prompt};
 use super::columns::{Columns, required, text, text_if_any};
-use crate::conversation::{Message, Role};
+use crate::chat::conversation::{Message, Role};
 use crate::values::abbreviate;
 
 /// Parses Stanford Alpaca's columns. With a chat template, a row is a question and its answer.

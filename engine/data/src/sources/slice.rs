@@ -9,8 +9,9 @@ use fleetune_shared::progress;
 
 use super::split_spec::Part;
 use super::{DataFolder, Request};
+use crate::encoding::cache;
 use crate::rows::{FileRow, Next, PLACE_KEY, for_each_row};
-use crate::{BasicError, Result, cache};
+use crate::{BasicError, Result};
 
 /// Returns the name and the path of each file with rows of the slice. Files beyond a slice with a
 /// fixed end are not fetched.

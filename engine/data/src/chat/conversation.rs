@@ -1,0 +1,275 @@
+//! Conversations: messages with roles, in the form that chat templates read.
+
+use serde_json::{Map, Value};
+
+use super::media;
+use crate::values::abbreviate;
+
+/// Role of a message's author.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// Instructions before the first turn.
+    System,
+    /// The human.
+    User,
+    /// The model. Only its turns can be selected for training.
+    Assistant,
+    /// Result of a tool call.
+    Tool,
+}
+
+impl Role {
+    /// Returns the name that chat templates use.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::System => "system",
+            Self::User => "user",
+            Self::Assistant => "assistant",
+            Self::Tool => "tool",
+        }
+    }
+
+    /// Parses a role name: that of chat templates or one that is common in data sets. `developer` is
+    /// OpenAI's newer name of `system`; the others are from ShareGPT's format.
+    pub(crate) fn of(name: &str) -> Option<Self> {
+        match name {
+            "system" | "developer" => Some(Self::System),
+            "user" | "human" => Some(Self::User),
+            "assistant" | "gpt" | "chatgpt" | "bot" | "model" => Some(Self::Assistant),
+            "tool" | "observation" | "function_response" | "ipython" => Some(Self::Tool),
+            _ => None,
+        }
+    }
+}
+
+/// Keys that include or exclude a turn from training: OpenAI's `weight` (0 or 1) and the booleans
+/// of other trainers.
+const TRAIN_FLAG_KEYS: [&str; 3] = ["weight", "train", "training"];
+/// Keys under which templates look for the assistant's reasoning. A row's reasoning is stored under
+/// all of them.
+pub(crate) const REASONING_KEYS: [&str; 2] = ["reasoning_content", "thinking"];
+/// Marks around reasoning inside `content`.
+pub(crate) const THINK: [&str; 2] = ["<think>", "</think>"];
+/// Keys that every chat template reads, or that only link a call with its answer.
+const KNOWN_KEYS: [&str; 4] = ["role", "content", "tool_calls", "tool_call_id"];
+/// `type` of content parts that contain text, in OpenAI's APIs.
+const TEXT_PARTS: [&str; 3] = ["text", "input_text", "output_text"];
+
+/// One message. Keys other than `role` and `content`, such as `tool_calls`, are also passed to the
+/// template.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Message {
+    pub role: Role,
+    /// `true` if an assistant turn is trained on. A row can exclude single turns.
+    pub(crate) learned: bool,
+    /// The whole message object as the template receives it.
+    pub(crate) value: Map<String, Value>,
+}
+
+impl Message {
+    /// Returns a message with plain text.
+    #[must_use]
+    pub fn new(role: Role, content: impl Into<String>) -> Self {
+        let mut value = Map::new();
+        value.insert("role".into(), role.name().into());
+        value.insert("content".into(), content.into().into());
+        Self { role, learned: true, value }
+    }
+
+    /// Parses one object of a `messages` list.
+    pub(crate) fn read(value: &Value) -> Result<Self, String> {
+        let mut object = value.as_object().cloned().ok_or_else(|| {
+            format!("is {}, expected an object with `role` and `content`", abbreviate(value))
+        })?;
+        // Column stores add null keys to messages, but templates test whether a key is defined.
+        object.retain(|key, value| !value.is_null() || key == "content");
+        if object.get("tool_calls").and_then(Value::as_array).is_some_and(Vec::is_empty) {
+            object.shift_remove("tool_calls");
+        }
+        let learned = take_train_flag(&mut object)?;
+        let role = object.get("role").ok_or("has no `role`")?;
+        let role = role.as_str().and_then(Role::of).ok_or_else(|| {
+            format!(
+                "has role {}, expected system, user, assistant or tool; \
+                 `message_roles` translates other names",
+                abbreviate(role)
+            )
+        })?;
+        match object.get("content") {
+            None | Some(Value::Null) if object.contains_key("tool_calls") => {}
+            None => return Err("has no `content`".into()),
+            Some(content) => {
+                let (text, thought) = text_of(content, role)?;
+                object.insert("content".into(), text.into());
+                if !thought.is_empty() {
+                    object.insert(REASONING_KEYS[0].into(), thought.into());
+                }
+            }
+        }
+        if role != Role::Assistant && learned == Some(true) {
+            return Err(format!(
+                "is by `{}` and to be learned, but only the assistant's turns are",
+                role.name()
+            ));
+        }
+        read_arguments(&mut object)?;
+        let thought = REASONING_KEYS.iter().find_map(|key| object.get(*key)).cloned();
+        if let Some(thought) = thought {
+            if !thought.is_string() {
+                return Err(format!("has reasoning {}, expected text", abbreviate(&thought)));
+            }
+            for key in REASONING_KEYS {
+                object.insert(key.into(), thought.clone());
+            }
+        }
+        // The template receives one name for each role.
+        object.insert("role".into(), role.name().into());
+        Ok(Self { role, learned: learned.unwrap_or(true), value: object })
+    }
+
+    /// Iterates over the keys that a chat template may ignore.
+    pub(crate) fn extra_keys(&self) -> impl Iterator<Item = (&str, &Value)> {
+        let known = |key: &str| KNOWN_KEYS.contains(&key) || REASONING_KEYS.contains(&key);
+        self.value.iter().map(|(key, value)| (key.as_str(), value)).filter(move |(k, _)| !known(k))
+    }
+
+    /// Returns the text of the message, or `None` if it only calls tools.
+    pub(crate) fn content(&self) -> Option<&str> {
+        self.value.get("content").and_then(Value::as_str)
+    }
+}
+
+/// Reads the text and the reasoning of a message's `content`: a string, or a list of OpenAI's text parts and Mistral's
+/// `thinking` parts. Parts are joined without a separator, as by templates that read such lists.
+fn text_of(content: &Value, role: Role) -> Result<(String, String), String> {
+    let parts = match content {
+        Value::String(text) => return Ok((text.clone(), String::new())),
+        Value::Array(parts) => parts,
+        other => return Err(format!("has content {}, expected text", abbreviate(other))),
+    };
+    let (mut text, mut thought) = (String::new(), String::new());
+    for part in parts {
+        let kind = part["type"].as_str().unwrap_or(TEXT_PARTS[0]);
+        let medium = media::named(kind).or_else(|| media::key_of(part).map(|(_, kind)| kind));
+        match (medium, part.as_str().or_else(|| part["text"].as_str())) {
+            (None, Some(part)) if TEXT_PARTS.contains(&kind) => text.push_str(part),
+            (None, _) if kind == "thinking" && role == Role::Assistant => {
+                thought.push_str(&text_of(&part["thinking"], Role::User)?.0);
+            }
+            _ => {
+                return Err(format!(
+                    "has a part of `content` that is not text but {}; {}, so leave it out",
+                    medium.map_or_else(|| abbreviate(part), str::to_owned),
+                    media::ONLY_TEXT
+                ));
+            }
+        }
+    }
+    Ok((text, thought))
+}
+
+/// Removes the [`TRAIN_FLAG_KEYS`], which templates must not see, and returns their value.
+fn take_train_flag(object: &mut Map<String, Value>) -> Result<Option<bool>, String> {
+    let mut learned = None;
+    for key in TRAIN_FLAG_KEYS {
+        learned = match object.shift_remove(key) {
+            None => learned,
+            Some(Value::Bool(on)) => Some(on),
+            Some(Value::Number(n)) if n.as_f64() == Some(0.0) => Some(false),
+            Some(Value::Number(n)) if n.as_f64() == Some(1.0) => Some(true),
+            Some(other) => {
+                return Err(format!(
+                    "has `{key}` {}, expected 0, 1, true or false",
+                    abbreviate(&other)
+                ));
+            }
+        };
+    }
+    Ok(learned)
+}
+
+/// Parses the arguments of tool calls. They are objects or, from OpenAI's API, JSON text. Templates
+/// expect objects.
+fn read_arguments(object: &mut Map<String, Value>) -> Result<(), String> {
+    let calls = match object.get_mut("tool_calls") {
+        None => return Ok(()),
+        Some(Value::Array(calls)) => calls,
+        Some(other) => {
+            return Err(format!("has `tool_calls` {}, expected a list", abbreviate(other)));
+        }
+    };
+    for (i, call) in calls.iter_mut().enumerate() {
+        let function = match call.get_mut("function") {
+            Some(function) => function,
+            None => call,
+        };
+        if !function["name"].is_string() {
+            return Err(format!("has a `tool_calls[{i}]` without a function name"));
+        }
+        if let Some(Value::String(text)) = function.get("arguments") {
+            let read = serde_json::from_str::<Value>(text);
+            function["arguments"] = read.map_err(|e| {
+                format!("has `tool_calls[{i}]` with arguments that are not valid JSON: {e}")
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Input of a chat template. The template decides which order of roles it accepts.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Conversation {
+    pub(crate) messages: Vec<Message>,
+    /// Tool descriptions, if the row has any.
+    pub(crate) tools: Option<Value>,
+    /// Further variables of the chat template, such as `enable_thinking`.
+    pub(crate) arguments: Map<String, Value>,
+}
+
+impl Conversation {
+    /// Makes a conversation without tools.
+    ///
+    /// # Errors
+    /// If `messages` is empty.
+    pub fn new(messages: Vec<Message>) -> Result<Self, String> {
+        if messages.is_empty() {
+            return Err("the conversation is empty".into());
+        }
+        Ok(Self { messages, tools: None, arguments: Map::new() })
+    }
+
+    /// Parses the `messages` and `tools` of OpenAI's chat API. `arguments` are further variables of
+    /// the chat template; they cannot replace those that rendering sets.
+    ///
+    /// # Errors
+    /// If there is no message or one is invalid. The text names it by its index.
+    pub fn read(
+        messages: &[Value],
+        tools: &[Value],
+        arguments: Map<String, Value>,
+    ) -> Result<Self, String> {
+        media::check_messages("messages", messages)?;
+        let read = |(i, item)| Message::read(item).map_err(|why| format!("`messages[{i}]` {why}"));
+        let messages = messages.iter().enumerate().map(read).collect::<Result<_, _>>()?;
+        let tools = (!tools.is_empty()).then(|| tools.into());
+        Ok(Self { tools, arguments, ..Self::new(messages)? })
+    }
+
+    /// Returns the indices of the assistant's messages.
+    pub(crate) fn assistant_turns(&self) -> impl Iterator<Item = usize> {
+        let roles = self.messages.iter().map(|message| message.role).enumerate();
+        roles.filter(|(_, role)| *role == Role::Assistant).map(|(i, _)| i)
+    }
+
+    /// Returns the text of the last message.
+    pub fn last_text(&self) -> &str {
+        self.messages.last().and_then(Message::content).unwrap_or_default()
+    }
+
+    /// Returns a conversation with a single user message.
+    #[must_use]
+    pub fn question(text: &str) -> Self {
+        Self { messages: vec![Message::new(Role::User, text)], tools: None, arguments: Map::new() }
+    }
+}

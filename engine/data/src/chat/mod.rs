@@ -1,0 +1,9 @@
+//! Conversations, and a model's tokenizer and chat template.
+
+pub(crate) mod boundaries;
+pub(crate) mod builtin_templates;
+pub(crate) mod conversation;
+pub(crate) mod guard;
+pub(crate) mod media;
+pub(crate) mod template;
+pub(crate) mod tokenizer;

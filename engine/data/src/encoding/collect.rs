@@ -1,0 +1,252 @@
+//! Conversion of parsed lines to stored rows: tokens, `max_length` and statistics.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use fleetune_shared::recipe::{DataFormat, DataSettings, OverLength, TruncationMode};
+use serde::{Deserialize, Serialize};
+
+use super::encode::Encoder;
+use super::remarks::{Remark, Remarks};
+use super::store::RowWriter;
+use super::tokenised::{Pending, Tokenised};
+use super::truncation::truncated;
+use crate::Result;
+use crate::batch::Row;
+use crate::format::Line;
+use crate::reading::Reading;
+use crate::rows::at;
+
+/// Maximum number of unusable rows that are reported.
+const PROBLEMS_MAX: usize = 20;
+/// Most names that a note lists. A file can have any number of columns.
+const UNREAD_NAMES_MAX: usize = 100;
+
+/// Statistics of the loaded files, part of `report.json`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataStats {
+    /// Rows kept.
+    pub rows: u64,
+    /// Rows dropped because they were longer than `max_length`, or because truncation left nothing
+    /// to train on.
+    pub dropped: u64,
+    /// Rows truncated to `max_length`.
+    pub truncated: u64,
+    /// Tokens of all rows kept.
+    pub tokens: u64,
+    /// Tokens of all rows kept that are trained on.
+    pub supervised: u64,
+    /// Length of the longest row in tokens.
+    pub longest: usize,
+}
+
+impl DataStats {
+    /// Adds the statistics of other rows.
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.rows += other.rows;
+        self.dropped += other.dropped;
+        self.truncated += other.truncated;
+        self.tokens += other.tokens;
+        self.supervised += other.supervised;
+        self.longest = self.longest.max(other.longest);
+    }
+
+    /// Counts a line of a file that is kept. A line can have several rows.
+    pub(crate) fn count(&mut self, rows: &[Row]) {
+        self.rows += 1;
+        for row in rows {
+            self.tokens += row.input_ids.len() as u64;
+            self.supervised += row.supervised() as u64;
+            self.longest = self.longest.max(row.input_ids.len());
+        }
+    }
+}
+
+/// Tokenises lines, applies `max_length` and stores the rows.
+pub(crate) struct RowCollector<'a> {
+    settings: &'a DataSettings,
+    reading: Reading,
+    encoder: Option<Arc<Encoder>>,
+    /// Lines that are being tokenised while the caller reads on.
+    pending: Option<Pending>,
+    pub(crate) writer: RowWriter,
+    pub(crate) stats: DataStats,
+    pub(crate) lost: RewrittenTurns,
+    pub(crate) unread: Unread,
+    pub(crate) remarks: Remarks,
+    pub(crate) verdicts: Vec<bool>,
+    /// Unusable rows. `None` ends the reading at the first one.
+    problems: Option<&'a mut Vec<String>>,
+}
+
+/// Names of columns and other parts of rows that are missing from the prompts, each with the first row that has it.
+#[derive(Debug, Default)]
+pub(crate) struct Unread(BTreeMap<String, String>);
+
+impl Unread {
+    pub(crate) fn add(&mut self, name: String, place: &str) {
+        if self.0.len() < UNREAD_NAMES_MAX {
+            self.0.entry(name).or_insert_with(|| place.to_owned());
+        }
+    }
+
+    pub(crate) fn note(self) -> Option<String> {
+        let (_, place) = self.0.first_key_value()?;
+        let names: Vec<&str> = self.0.keys().map(String::as_str).collect();
+        Some(format!("not in any prompt: {} (first seen in {place})", names.join(", ")))
+    }
+}
+
+/// Assistant turns that are not trained on because the template rewrites them.
+#[derive(Debug, Default)]
+pub(crate) struct RewrittenTurns {
+    turns: u64,
+    rows: u64,
+    first: Option<String>,
+}
+
+impl RewrittenTurns {
+    fn count(&mut self, place: &str, messages: &[usize]) {
+        let Some(message) = messages.first() else { return };
+        self.turns += messages.len() as u64;
+        self.rows += 1;
+        self.first.get_or_insert_with(|| format!("{place}, message {message}"));
+    }
+
+    pub(crate) fn note(self) -> Option<String> {
+        let Self { turns, rows, first } = self;
+        first.map(|first| {
+            format!(
+                "{turns} assistant turns of {rows} rows are not trained on, because the chat template rewrites them when \
+                 later messages follow (first: {first}); use a template with {{% generation %}} blocks to include them"
+            )
+        })
+    }
+}
+
+impl<'a> RowCollector<'a> {
+    pub(crate) fn new(
+        settings: &'a DataSettings,
+        encoder: Option<&Encoder>,
+        reading: Reading,
+        writer: RowWriter,
+        problems: Option<&'a mut Vec<String>>,
+    ) -> Self {
+        let encoder = encoder.map(|encoder| Arc::new(encoder.with_reading(reading)));
+        let (pending, stats, lost, unread, remarks, verdicts) = Default::default();
+        Self {
+            settings,
+            reading,
+            encoder,
+            pending,
+            writer,
+            stats,
+            lost,
+            unread,
+            remarks,
+            verdicts,
+            problems,
+        }
+    }
+
+    /// Starts to tokenise the waiting lines on all cores, and stores those of the call before.
+    /// [`Self::encode`] must follow the last call.
+    pub(crate) fn begin(&mut self, waiting: &mut Vec<(String, Result<Line>)>) -> Result<()> {
+        let lines = std::mem::replace(waiting, Vec::with_capacity(waiting.len()));
+        let begun = Pending::begin(lines, self.encoder.clone())?;
+        // After an error the later lines are not stored, so that it stays the first one.
+        self.store_pending()?;
+        self.pending = Some(begun);
+        Ok(())
+    }
+
+    /// Tokenises the waiting lines on all cores, and stores all lines so far in order.
+    pub(crate) fn encode(&mut self, waiting: &mut Vec<(String, Result<Line>)>) -> Result<()> {
+        self.begin(waiting)?;
+        self.store_pending()
+    }
+
+    fn store_pending(&mut self) -> Result<()> {
+        let rows = self.pending.take().map(Pending::wait).unwrap_or_default();
+        for (place, tokenised) in rows {
+            let stored = tokenised.and_then(|line| self.store(line, &place));
+            match (stored, &mut self.problems) {
+                (Err(error), Some(problems)) if problems.len() < PROBLEMS_MAX => {
+                    problems.push(error.to_string());
+                }
+                (stored, _) => stored?,
+            }
+        }
+        Ok(())
+    }
+
+    fn store(&mut self, line: Tokenised, place: &str) -> Result<()> {
+        let (mut lost, mut remarks) = (Vec::new(), Vec::new());
+        let mut rows = Vec::with_capacity(line.samples.len());
+        for sample in line.samples {
+            if sample.is_cut && sample.row.supervised() == 0 && self.reading != Reading::Prompts {
+                // Its answer is far from the tokens that stay.
+                self.stats.dropped += 1;
+                return Ok(());
+            }
+            lost.extend(sample.lost);
+            remarks.extend(sample.remarks);
+            sample.unread.into_iter().for_each(|name| self.unread.add(name, place));
+            rows.push(sample.row);
+        }
+        let Some(rows) = self.admit(rows, &mut remarks).map_err(|why| at(place, why))? else {
+            self.stats.dropped += 1;
+            return Ok(());
+        };
+        self.lost.count(place, &lost);
+        self.remarks.count(&remarks, place);
+        self.stats.count(&rows);
+        self.verdicts.extend(line.verdict);
+        rows.iter().try_for_each(|row| self.writer.push(row))?;
+        line.record.map_or(Ok(()), |record| self.writer.push_record(record))
+    }
+
+    /// Keeps, truncates, drops or refuses the rows of a line.
+    fn admit(
+        &mut self,
+        mut rows: Vec<Row>,
+        remarks: &mut Vec<Remark>,
+    ) -> Result<Option<Vec<Row>>, String> {
+        let is_prompt = self.reading == Reading::Prompts;
+        if !is_prompt && rows.iter().any(|row| row.supervised() == 0) {
+            return Err("nothing to learn: no token carries a label; \
+                        leave the row out, or inspect it with `fleetune train --preview`"
+                .into());
+        }
+        let length = rows.iter().map(|row| row.input_ids.len()).max().unwrap_or_default();
+        let DataSettings { max_length, truncation, format, .. } = *self.settings;
+        if length <= max_length || self.settings.packing.splits() {
+            return Ok(Some(rows));
+        }
+        match self.settings.over_length {
+            OverLength::Error => {
+                Err(format!("{length} tokens, {}", self.reading.longer_than(max_length)))
+            }
+            OverLength::Drop => Ok(None),
+            OverLength::Truncate if is_prompt => {
+                self.stats.truncated += 1;
+                rows.iter_mut().for_each(|row| row.truncate(max_length, truncation));
+                Ok(Some(rows))
+            }
+            OverLength::Truncate => {
+                let is_preference = matches!(format, DataFormat::Preference | DataFormat::Kto);
+                let cut =
+                    truncated(&rows, is_preference, max_length, truncation, self.reading.rules());
+                let Some(cut) = cut else { return Ok(None) };
+                self.stats.truncated += 1;
+                remarks.extend(is_preference.then_some(match truncation {
+                    TruncationMode::KeepStart => Remark::AnswerCut,
+                    TruncationMode::KeepEnd => Remark::PromptCut,
+                }));
+                // A completion with a label is truncated where it is used, because more of it can
+                // fit after another prompt.
+                Ok(Some(if format == DataFormat::Kto { rows } else { cut }))
+            }
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! Conversion of a [`Sample`] to a [`Row`] with token ids and labels.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use fleetune_shared::ModelSpec;
+use fleetune_shared::recipe::{DataSettings, OverLength, TruncationMode};
+
+use super::remarks::Remark;
+use super::truncation::kept_bytes;
+use crate::batch::{IGNORED, Row};
+use crate::chat::guard::{Guard, Guarded};
+use crate::chat::template::{ChatTemplate, Rendered, Rendering};
+use crate::chat::tokenizer::{Encoded, Tokenizer, WordCache};
+use crate::compat::RowRules;
+use crate::format::Sample;
+use crate::reading::Reading;
+use crate::{BasicError, Result};
+
+/// Text of up to this size is always tokenised.
+const TEXT_BYTES_ALWAYS: usize = 1 << 20;
+
+/// Tokens of a sample, with what could not be used.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct EncodedSample {
+    pub(crate) row: Row,
+    /// `true` if text far beyond `max_length` was left out before it was tokenised.
+    pub(crate) is_cut: bool,
+    /// Assistant messages, counted from 1, that cannot be learned.
+    pub(crate) lost: Vec<usize>,
+    /// Names of parts of the row that are missing from the prompt.
+    pub(crate) unread: Vec<String>,
+    pub(crate) remarks: Vec<Remark>,
+}
+
+impl From<Row> for EncodedSample {
+    fn from(row: Row) -> Self {
+        Self { row, ..Self::default() }
+    }
+}
+
+/// Tokens of a text, or of a part of it. Their ranges are positions in the whole text.
+struct Part {
+    encoded: Encoded,
+    /// Bytes of the text that were tokenised.
+    kept: Range<usize>,
+    is_cut: bool,
+}
+
+/// Tokenizer, chat template and settings that convert samples to tokens. Clones share what is
+/// large.
+#[derive(Clone)]
+pub(crate) struct Encoder {
+    tokenizer: Tokenizer,
+    pub(crate) template: Option<ChatTemplate>,
+    words: Option<Arc<WordCache>>,
+    eos_id: Result<u32, String>,
+    settings: DataSettings,
+    reading: Reading,
+}
+
+impl Encoder {
+    pub(crate) fn new(
+        tokenizer: &Tokenizer,
+        spec: &ModelSpec,
+        settings: &DataSettings,
+    ) -> Result<Self> {
+        tokenizer.check_fits(spec)?;
+        Ok(Self {
+            tokenizer: tokenizer.clone(),
+            template: ChatTemplate::of(tokenizer)?,
+            words: tokenizer.word_cache().map(Arc::new),
+            // Only texts without a template need it, so a missing token is an error there and not
+            // here.
+            eos_id: tokenizer.eos_id(spec).map_err(|e| e.to_string()),
+            settings: settings.clone(),
+            reading: Reading::Examples(RowRules::Current),
+        })
+    }
+
+    /// Returns an encoder that is for `reading` instead of examples by the current rules.
+    pub(crate) fn with_reading(&self, reading: Reading) -> Self {
+        Self { reading, ..self.clone() }
+    }
+
+    pub(crate) fn encode_sample(&self, sample: Sample) -> Result<EncodedSample> {
+        match sample {
+            Sample::Tokens(row) => Ok(row.into()),
+            Sample::Text { prompt, completion } => self.completion(prompt, &completion),
+            Sample::Plain(text) => self.text(Guarded { text, pairs: Vec::new() }, None, true),
+            Sample::TextPrompt(text) => self.prompt(text),
+            _ if self.template.is_some() => self.encode_all(vec![sample]).remove(0),
+            Sample::Chat { .. } | Sample::ChatPrompt(_) | Sample::Answered(_) => {
+                Err(BasicError::input(format!(
+                    "a conversation needs a chat template, and {} has none; \
+                 name one as `chat_template`, or give one as `chat_template_path`",
+                    self.tokenizer.path().display()
+                )))
+            }
+        }
+    }
+
+    /// Returns a result for each sample. Conversations are rendered together, which is faster.
+    pub(crate) fn encode_all(&self, samples: Vec<Sample>) -> Vec<Result<EncodedSample>> {
+        let mut conversations = Vec::new();
+        let unless_rendered = |sample| match sample {
+            Sample::Chat { conversation, completion_from } if self.template.is_some() => {
+                let from = match completion_from {
+                    Some(from) => self.settings.completion_only_loss.then_some(from),
+                    None => self.settings.assistant_only_loss.then_some(0),
+                };
+                conversations
+                    .push((conversation, from.map_or(Rendering::Whole, Rendering::SpansFrom)));
+                None
+            }
+            Sample::ChatPrompt(conversation) if self.template.is_some() => {
+                conversations.push((conversation, Rendering::Prompt));
+                None
+            }
+            Sample::Answered(conversation) if self.template.is_some() => {
+                conversations.push((conversation, Rendering::Unchecked));
+                None
+            }
+            other => Some(self.encode_sample(other)),
+        };
+        let others: Vec<_> = samples.into_iter().map(unless_rendered).collect();
+        let template = self.template.as_ref().filter(|_| !conversations.is_empty());
+        let texts = template.map(|template| template.render_all(conversations, &self.tokenizer));
+        let mut chats = texts.into_iter().flatten().map(|text| self.chat(text?));
+        others.into_iter().filter_map(|other| other.or_else(|| chats.next())).collect()
+    }
+
+    /// Tokenises a rendered conversation. Only its template writes BOS and EOS.
+    fn chat(&self, rendered: Rendered) -> Result<EncodedSample> {
+        let Rendered { guarded, spans, lost, unread, spelled } = rendered;
+        let answer = spans.iter().flatten().next().map_or(0, |span| span.start);
+        let part = self.encode(guarded, answer)?;
+        let mask = match &spans {
+            Some(spans) => self.mask(spans, &part)?,
+            None => vec![true; part.encoded.ids.len()],
+        };
+        let mut remarks = Vec::from_iter(spelled.map(Remark::Spelled));
+        let prefix = self.tokenizer.prefix_ids();
+        if part.kept.start == 0 && !part.encoded.ids.starts_with(prefix) {
+            let names = prefix.iter().filter_map(|id| self.tokenizer.token(*id));
+            remarks.push(Remark::WithoutBos(names.collect()));
+        }
+        let row = labelled(part.encoded.ids, &mask);
+        Ok(EncodedSample { row, is_cut: part.is_cut, lost, unread, remarks })
+    }
+
+    /// Tokenises a text whose trained part begins at the byte `answer`. Text far beyond
+    /// `max_length` is refused, or cut off if the settings truncate or drop the row. Otherwise many
+    /// megabytes would cost minutes and gigabytes.
+    fn encode(&self, mut guarded: Guarded, answer: usize) -> Result<Part> {
+        let DataSettings { max_length, over_length, truncation, packing, .. } = &self.settings;
+        // Normalisation can shrink a text, but never to less than a quarter.
+        let most = max_length * self.tokenizer.token_bytes_max() * 4 + TEXT_BYTES_ALWAYS;
+        let bytes = guarded.text.len();
+        let kept = match (over_length, truncation) {
+            _ if bytes <= most || packing.splits() => 0..bytes,
+            (OverLength::Error, _) => {
+                let longer = self.reading.longer_than(*max_length);
+                return Err(BasicError::input(format!("{bytes} bytes of text, far {longer}")));
+            }
+            // The tokens of one very long word depend on where it is cut.
+            (OverLength::Truncate, TruncationMode::KeepEnd)
+                if self.reading.rules() != RowRules::Current =>
+            {
+                0..bytes
+            }
+            (OverLength::Truncate, mode) => kept_bytes(&guarded.text, answer, most, *mode),
+            (OverLength::Drop, _) => {
+                kept_bytes(&guarded.text, answer, most, TruncationMode::KeepStart)
+            }
+        };
+        guarded.text.truncate(kept.end);
+        guarded.text.drain(..kept.start);
+        let mut encoded = self.tokenizer.encode_with(&guarded, self.words.as_deref())?;
+        for range in &mut encoded.ranges {
+            *range = range.start + kept.start..range.end + kept.start;
+        }
+        Ok(Part { encoded, is_cut: kept.len() < bytes, kept })
+    }
+
+    /// Tokenises a text that the model continues, as TRL's `GRPOTrainer` does: after BOS, without
+    /// a template and without EOS. A rendered text gets no second BOS.
+    fn prompt(&self, text: String) -> Result<EncodedSample> {
+        let Part { encoded, is_cut, .. } = self.encode(Guarded { text, pairs: Vec::new() }, 0)?;
+        let prefix = self.tokenizer.prefix_ids();
+        let is_rendered = encoded.ids.iter().any(|id| self.tokenizer.is_special(*id));
+        let ignores_template = self.template.is_some() && !is_rendered && !is_cut;
+        let remarks = Vec::from_iter(ignores_template.then_some(Remark::WithoutTemplate));
+        let begin = if encoded.ids.starts_with(prefix) { &[] } else { prefix };
+        let row = Row { input_ids: [begin, &encoded.ids].concat(), labels: Vec::new() };
+        Ok(EncodedSample { is_cut, remarks, ..row.into() })
+    }
+
+    /// Tokenises a prompt and its completion as one text.
+    fn completion(&self, prompt: String, completion: &str) -> Result<EncodedSample> {
+        let only_completion = self.settings.completion_only_loss;
+        if self.reading.rules() == RowRules::Current {
+            let answer = only_completion.then_some(prompt.len());
+            return self.text(
+                Guarded { text: prompt + completion, pairs: Vec::new() },
+                answer,
+                true,
+            );
+        }
+        // The releases spelled special tokens out. Placeholders are longer than the characters they
+        // replace, so the prompt is counted in characters.
+        let guarded = Guard::text(self.tokenizer.specials(), &format!("{prompt}{completion}"));
+        let answer = guarded.text.char_indices().nth(prompt.chars().count());
+        let answer = answer.map_or(guarded.text.len(), |(at, _)| at);
+        self.text(guarded, only_completion.then_some(answer), false)
+    }
+
+    /// Tokenises a text without a template, between BOS and EOS. It is trained on from the byte
+    /// `answer`, or else whole. A text that `may_be_rendered` gets no second BOS or EOS.
+    fn text(
+        &self,
+        guarded: Guarded,
+        answer: Option<usize>,
+        may_be_rendered: bool,
+    ) -> Result<EncodedSample> {
+        let Part { encoded, is_cut, .. } = self.encode(guarded, answer.unwrap_or_default())?;
+        let prefix = self.tokenizer.prefix_ids();
+        let has_bos = may_be_rendered && encoded.ids.starts_with(prefix);
+        let mut ids = if has_bos { Vec::new() } else { prefix.to_vec() };
+        let mut mask = vec![answer.is_none(); ids.len()];
+        mask.extend(encoded.ranges.iter().map(|range| answer.is_none_or(|at| range.end > at)));
+        ids.extend(encoded.ids);
+        let eos = self.eos_id.clone().map_err(BasicError::Input)?;
+        if !(may_be_rendered && ids.last() == Some(&eos) && mask.last() == Some(&true)) {
+            ids.push(eos);
+            mask.push(true);
+        }
+        Ok(EncodedSample { is_cut, ..labelled(ids, &mask).into() })
+    }
+
+    /// Returns the mask of the tokens in the assistant's spans. Each span is extended by the
+    /// special token that ends it, unless it already contains one.
+    fn mask(&self, spans: &[Range<usize>], part: &Part) -> Result<Vec<bool>> {
+        let Part { encoded, kept, is_cut } = part;
+        let mut mask = vec![false; encoded.ids.len()];
+        for (i, span) in spans.iter().enumerate() {
+            let tokens = tokens_of(encoded, span);
+            mask[tokens.clone()].fill(true);
+            if *is_cut && (span.start < kept.start || span.end > kept.end) {
+                // The span reaches text that was not tokenised, far from the tokens that stay.
+                continue;
+            }
+            let ends =
+                |at: usize| encoded.ids.get(at).is_some_and(|id| self.tokenizer.is_special(*id));
+            if tokens.clone().any(ends) {
+                continue;
+            }
+            if !ends(tokens.end) {
+                return Err(BasicError::input(format!(
+                    "assistant turn {} ends without a special token, so the model would not learn to stop; \
+                     end it with {{{{ eos_token }}}} in the chat template",
+                    i + 1
+                )));
+            }
+            mask[tokens.end] = true;
+        }
+        Ok(mask)
+    }
+}
+
+/// Returns the tokens that share a character with `span`.
+pub(crate) fn tokens_of(encoded: &Encoded, span: &Range<usize>) -> Range<usize> {
+    let first = encoded.ranges.partition_point(|range| range.end <= span.start);
+    let end = encoded.ranges.partition_point(|range| range.start < span.end);
+    first..end.max(first)
+}
+
+fn labelled(ids: Vec<u32>, mask: &[bool]) -> Row {
+    let labels =
+        ids.iter().zip(mask).map(|(id, on)| if *on { i64::from(*id) } else { IGNORED }).collect();
+    Row { input_ids: ids, labels }
+}

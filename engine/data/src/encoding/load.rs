@@ -1,0 +1,212 @@
+//! Conversion of files to stored rows, in blocks of a few hundred rows.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use fleetune_shared::ModelSpec;
+use fleetune_shared::recipe::{DataFormat, DataSettings};
+use serde::{Deserialize, Serialize};
+
+use super::cache;
+use super::collect::{DataStats, RowCollector};
+use super::encode::Encoder;
+use super::store::{RowStore, RowWriter};
+use crate::chat::tokenizer::Tokenizer;
+use crate::compat::RowRules;
+use crate::format::Parser;
+use crate::reading::Reading;
+use crate::rows::{self, FileRow, Next, at, bytes_of};
+use crate::{BasicError, Result};
+
+/// Maximum number of rows that are tokenised together, and maximum size of their text.
+const ROWS_AT_ONCE: usize = 512;
+const BYTES_AT_ONCE: usize = 32 << 20;
+const NAME_CHARS_MAX: usize = 60;
+
+/// Result of loading files.
+pub(crate) struct Loaded {
+    /// Rows in order. A pair is two rows.
+    pub(crate) store: RowStore,
+    pub(crate) note: Note,
+}
+
+/// Information about the files that is stored with their rows.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Note {
+    pub(crate) stats: DataStats,
+    /// Notes for the user.
+    pub(crate) notes: Vec<String>,
+    /// Number of sequences in each set.
+    pub(crate) sets: Vec<u32>,
+    /// Whether each row's completion is desirable; empty unless the rows have labels (KTO).
+    pub(crate) verdicts: Vec<bool>,
+    /// Names of the columns that any prompt has kept.
+    #[serde(default)]
+    pub(crate) columns: BTreeSet<String>,
+}
+
+/// Reads, renders and tokenises the files of all sets, or loads their rows from the folder `cache`
+/// if an earlier run stored them there. The cache holds only rows of the current rules.
+pub(crate) fn load(
+    sets: &[Vec<PathBuf>],
+    settings: &DataSettings,
+    tokenizer: Option<&Tokenizer>,
+    spec: &ModelSpec,
+    cache: Option<&Path>,
+    reading: Reading,
+) -> Result<Loaded> {
+    let Some(folder) = cache.filter(|_| reading.rules() == RowRules::Current) else {
+        return tokenise(sets, settings, tokenizer, spec, reading, None, None);
+    };
+    let key = cache::key(sets, settings, tokenizer, spec, reading)?;
+    let path = folder.join(key.to_string());
+    if let Some((store, note)) = RowStore::open(&path) {
+        cache::touch(&path);
+        return Ok(Loaded { store, note });
+    }
+    let loaded = tokenise(sets, settings, tokenizer, spec, reading, Some(&path), None)?;
+    if cache::key(sets, settings, tokenizer, spec, reading)? != key {
+        let _ = std::fs::remove_file(&path);
+        return Err(BasicError::machine("the data changed while it was read; start again"));
+    }
+    cache::trim(folder, &path);
+    Ok(loaded)
+}
+
+/// Reads files without a cache. Adds unusable rows to `problems` and continues with the next row,
+/// until there are more than 20 or a file cannot be read further.
+///
+/// # Errors
+/// If the first problem ends the reading, or if no row is usable.
+pub(crate) fn check(
+    sets: &[Vec<PathBuf>],
+    settings: &DataSettings,
+    tokenizer: Option<&Tokenizer>,
+    spec: &ModelSpec,
+    reading: Reading,
+    problems: &mut Vec<String>,
+) -> Result<Loaded> {
+    tokenise(sets, settings, tokenizer, spec, reading, None, Some(problems))
+}
+
+fn tokenise(
+    sets: &[Vec<PathBuf>],
+    settings: &DataSettings,
+    tokenizer: Option<&Tokenizer>,
+    spec: &ModelSpec,
+    reading: Reading,
+    kept_as: Option<&Path>,
+    mut problems: Option<&mut Vec<String>>,
+) -> Result<Loaded> {
+    let encoder = tokenizer.map(|t| Encoder::new(t, spec, settings)).transpose()?;
+    let encoder = encoder.as_ref();
+    let has_template = encoder.is_some_and(|e| e.template.is_some());
+    let rules = reading.rules();
+    let writer = RowWriter::new(kept_as.and_then(Path::parent))?;
+    let mut collector =
+        RowCollector::new(settings, encoder, reading, writer, problems.as_deref_mut());
+    let (mut read, mut empty, mut ended) = (0, EmptyAnswers::default(), Ok(Next::Row));
+    let mut waiting = Vec::with_capacity(ROWS_AT_ONCE);
+    let mut bytes_waiting = 0;
+    let mut columns = BTreeSet::new();
+    let mut rows_of_sets = vec![0; sets.len()];
+    let files =
+        sets.iter().enumerate().flat_map(|(set, paths)| paths.iter().map(move |p| (set, p)));
+    for (set, path) in files {
+        let before = collector.stats.rows;
+        let mut parser = Parser::new(settings, has_template, spec.vocab_size, rules);
+        let mut unknown_columns = None;
+        let next = rows::read(path, rules, &mut |row| {
+            read += 1;
+            let entry = match row {
+                Err(error) => Some((String::new(), Err(error))),
+                Ok(FileRow { place, columns }) => {
+                    bytes_waiting += columns.values().map(bytes_of).sum::<usize>();
+                    let unread = |name: &str| {
+                        let name: String = name.escape_debug().take(NAME_CHARS_MAX).collect();
+                        collector.unread.add(format!("column `{name}`"), &place);
+                    };
+                    let line = match reading {
+                        Reading::Examples(_) => parser.parse(columns, unread),
+                        Reading::Prompts => parser.parse_prompt(columns).map(Some),
+                    };
+                    match line.transpose() {
+                        None => {
+                            empty.add(place);
+                            None
+                        }
+                        // Columns of no format are one problem of the file, not one of each row.
+                        Some(Err(why))
+                            if parser.format == DataFormat::Auto
+                                && unknown_columns.replace(why.clone()).as_ref() == Some(&why) =>
+                        {
+                            None
+                        }
+                        Some(line) => {
+                            let line = line.map_err(|why| at(&place, why));
+                            Some((place, line))
+                        }
+                    }
+                }
+            };
+            let failed = matches!(entry, Some((_, Err(_))));
+            waiting.extend(entry);
+            if failed || waiting.len() == ROWS_AT_ONCE || bytes_waiting > BYTES_AT_ONCE {
+                collector.begin(&mut waiting)?;
+                bytes_waiting = 0;
+            }
+            Ok(if settings.rows_max == Some(read) { Next::Stop } else { Next::Row })
+        });
+        // An error of an earlier row is reported before the error that ended the reading.
+        ended = collector.encode(&mut waiting).and(next);
+        columns.append(&mut parser.kept_columns);
+        rows_of_sets[set] += (collector.stats.rows - before) as u32;
+        if !matches!(ended, Ok(Next::Row)) {
+            break;
+        }
+    }
+    let RowCollector { writer, stats, lost, unread, remarks, verdicts, .. } = collector;
+    match (ended, problems) {
+        (Ok(_), _) => {}
+        (Err(BasicError::Input(why)), Some(problems)) if !problems.is_empty() => problems.push(why),
+        (Err(error), _) => return Err(error),
+    }
+    if stats.rows == 0 {
+        let names: Vec<_> = sets.iter().flatten().map(|path| path.display().to_string()).collect();
+        let why = match (stats.dropped, empty.rows) {
+            (0, 0) => "); give more data".into(),
+            (0, empty) => format!(", {empty} with an empty answer); is the right column read?"),
+            (dropped, _) => {
+                format!(", {dropped} dropped); raise `{}` or give more data", reading.length_key())
+            }
+        };
+        return Err(at(&names.join(", "), format!("no row is left to train on ({read} read{why}")));
+    }
+    let notes = [unread.note(), lost.note(), empty.note()]
+        .into_iter()
+        .flatten()
+        .chain(remarks.notes())
+        .collect();
+    let note = Note { stats, notes, sets: rows_of_sets, verdicts, columns };
+    Ok(Loaded { store: writer.finish(kept_as, &note)?, note })
+}
+
+/// Rows that are left out because an answer is empty.
+#[derive(Default)]
+struct EmptyAnswers {
+    rows: u64,
+    first: Option<String>,
+}
+
+impl EmptyAnswers {
+    fn add(&mut self, place: String) {
+        self.rows += 1;
+        self.first.get_or_insert(place);
+    }
+
+    fn note(self) -> Option<String> {
+        let Self { rows, first } = self;
+        first
+            .map(|first| format!("rows with an empty answer are left out: {rows} (first: {first})"))
+    }
+}

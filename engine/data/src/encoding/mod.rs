@@ -1,0 +1,11 @@
+//! Conversion of rows to stored tokens and labels.
+
+pub(crate) mod cache;
+pub(crate) mod collect;
+pub(crate) mod encode;
+pub(crate) mod example;
+pub(crate) mod load;
+pub(crate) mod remarks;
+pub(crate) mod store;
+pub(crate) mod tokenised;
+pub(crate) mod truncation;

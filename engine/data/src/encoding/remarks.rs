@@ -1,0 +1,69 @@
+//! Remarks on rows that are trained on, but perhaps not as their author meant.
+
+use std::mem::discriminant;
+
+/// A remark on one row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Remark {
+    /// A message has the text of this control token.
+    Spelled(String),
+    /// The chat template does not write this beginning of the tokenizer's texts.
+    WithoutBos(String),
+    /// A preference lost the end of an answer.
+    AnswerCut,
+    /// A preference lost the beginning of its prompt.
+    PromptCut,
+    /// A prompt leaves out the answer of its row, which is in this column.
+    AnswerLeftOut(String),
+    /// A prompt is plain text, though the model has a chat template.
+    WithoutTemplate,
+}
+
+/// For each kind of remark the first one, its place, and the number of rows.
+#[derive(Debug, Default)]
+pub(crate) struct Remarks(Vec<(Remark, String, u64)>);
+
+impl Remarks {
+    /// Counts the remarks on one line of a file, each kind once.
+    pub(crate) fn count(&mut self, remarks: &[Remark], place: &str) {
+        for (i, remark) in remarks.iter().enumerate() {
+            let same = |other: &Remark| discriminant(other) == discriminant(remark);
+            if remarks[..i].iter().any(same) {
+                continue;
+            }
+            match self.0.iter_mut().find(|(first, ..)| same(first)) {
+                Some((.., rows)) => *rows += 1,
+                None => self.0.push((remark.clone(), place.to_owned(), 1)),
+            }
+        }
+    }
+
+    /// Returns a note for the user on each kind.
+    pub(crate) fn notes(self) -> impl Iterator<Item = String> {
+        self.0.into_iter().map(|(remark, place, rows)| {
+            const LONGER: &str = "raise `max_length`, or choose `over_length: drop`";
+            let (what, remedy) = match remark {
+                Remark::Spelled(token) => (
+                    format!("a message has a control token such as `{token}`, which is spelled out as text"),
+                    "remove it, or give rendered rows as `text`, or as texts in `prompt` and its answers",
+                ),
+                Remark::WithoutBos(token) => (
+                    format!("the chat template leaves out `{token}`, which begins the tokenizer's texts"),
+                    "llama.cpp adds it to every prompt, so use a template that writes it if the result is to run there",
+                ),
+                Remark::AnswerCut => ("a preference is learned without the end of an answer".into(), LONGER),
+                Remark::PromptCut => ("a preference is learned without the beginning of its prompt".into(), LONGER),
+                Remark::AnswerLeftOut(column) => (
+                    format!("the prompt leaves out the row's answer, which rewards find in the column `{column}`"),
+                    "the model writes its own",
+                ),
+                Remark::WithoutTemplate => (
+                    "the prompt is plain text, to which the model's chat template is not applied".into(),
+                    "to ask it as a user, give messages, or name its column in `dataset_columns: {instruction: NAME}`",
+                ),
+            };
+            let rows = if rows == 1 { "1 row".to_owned() } else { format!("{rows} rows") };
+            format!("in {rows}, {what} (first: {place}); {remedy}")
+        })
+    }
+}

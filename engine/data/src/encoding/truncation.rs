@@ -1,0 +1,75 @@
+//! Truncation of text before it is tokenised, and of rows to `max_length`.
+
+use std::ops::Range;
+
+use fleetune_shared::recipe::TruncationMode;
+
+use crate::batch::Row;
+use crate::compat::RowRules;
+
+/// Returns the part of a text that is worth tokenising, if `bytes_max` bytes have more than
+/// `max_length` tokens. Trained text begins at the byte `answer`.
+///
+/// A kept end begins at a distance from the answer where it can, so that both texts of a pair keep
+/// the same prompt.
+pub(crate) fn kept_bytes(
+    text: &str,
+    answer: usize,
+    bytes_max: usize,
+    mode: TruncationMode,
+) -> Range<usize> {
+    let boundary = |at: usize| (0..=at).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+    match mode {
+        TruncationMode::KeepStart => 0..boundary(bytes_max.min(text.len())),
+        TruncationMode::KeepEnd => {
+            let anchor = if text.len() - answer <= bytes_max { answer } else { text.len() };
+            boundary(anchor.saturating_sub(bytes_max))..text.len()
+        }
+    }
+}
+
+/// Truncates the rows of one line: one example, or the answers of a preference with their prompt.
+/// Returns `None` if they would then teach nothing, or another preference.
+pub(crate) fn truncated(
+    rows: &[Row],
+    is_preference: bool,
+    max_length: usize,
+    mode: TruncationMode,
+    rules: RowRules,
+) -> Option<Vec<Row>> {
+    let mut rows = rows.to_vec();
+    if is_preference && mode == TruncationMode::KeepEnd && rules == RowRules::Current {
+        // Answers are compared whole and after the same prompt.
+        let over = rows.iter().map(|row| row.input_ids.len()).max()?.saturating_sub(max_length);
+        for row in &mut rows {
+            if row.prompt_len() <= over {
+                return None;
+            }
+            row.truncate(row.input_ids.len() - over, mode);
+        }
+    } else {
+        rows.iter_mut().for_each(|row| row.truncate(max_length, mode));
+    }
+    let same = matches!(&*rows, [chosen, rejected] if chosen == rejected);
+    (!same && rows.iter().all(|row| row.supervised() > 0)).then_some(rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_are_cut_between_characters() {
+        let text = "é".repeat(10);
+        assert_eq!(kept_bytes(&text, 0, 5, TruncationMode::KeepStart), 0..4);
+        assert_eq!(kept_bytes(&text, 0, 5, TruncationMode::KeepEnd), 14..20);
+        assert_eq!(kept_bytes(&text, 0, 99, TruncationMode::KeepStart), 0..20);
+        assert_eq!(kept_bytes(&text, 8, 99, TruncationMode::KeepEnd), 0..20);
+    }
+
+    #[test]
+    fn answers_of_any_length_keep_the_same_prompt() {
+        let start = |bytes| kept_bytes(&"a".repeat(bytes), 20, 8, TruncationMode::KeepEnd).start;
+        assert_eq!([21, 28, 40].map(start), [12, 12, 32]);
+    }
+}

@@ -1,0 +1,428 @@
+//! A dataset that is ready for training: sequences of stored rows, with statistics about dropped
+//! and truncated rows.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use fleetune_shared::recipe::{DataFormat, DataSettings, PackingStrategy, TruncationMode};
+use fleetune_shared::{BlobHash, ModelSpec};
+
+use super::pack::{self, RowSegment};
+use super::sequences::Sequences;
+use crate::batch::{MicroBatch, Row};
+use crate::chat::tokenizer::Tokenizer;
+use crate::compat::RowRules;
+use crate::encoding::collect::DataStats;
+use crate::encoding::load::{self, Loaded, Note};
+use crate::encoding::store::RowStore;
+use crate::reading::Reading;
+use crate::record::Record;
+use crate::{BasicError, Result};
+
+/// Sequences for training, at least one. The micro-batch size counts sequences. A sequence is one
+/// row, a pair of rows, or a packed bin of rows.
+#[derive(Clone, Debug)]
+pub struct Dataset {
+    store: Arc<RowStore>,
+    sequences: Arc<Sequences>,
+    /// Whether each row's completion is desirable; empty unless the rows have labels (KTO).
+    verdicts: Arc<Vec<bool>>,
+    /// Settings of the mismatched completion that is added to each sequence, if any.
+    mismatch: Option<Mismatch>,
+    /// `true` if a micro-batch stores the common prompt of a pair only once.
+    shares_prompts: bool,
+    /// Names of the columns that any record has; empty unless the rows are prompts.
+    pub(crate) columns: Arc<BTreeSet<String>>,
+    pub stats: DataStats,
+    /// Notes for the user about the rows, in whole sentences.
+    pub notes: Vec<String>,
+}
+
+/// Settings for prompts with completions of other rows. KTO estimates from them how far the policy
+/// has moved from the reference.
+#[derive(Clone, Copy, Debug)]
+struct Mismatch {
+    /// Number of consecutive sequences that exchange their completions. Each takes that of the
+    /// previous one.
+    group: usize,
+    max_length: usize,
+    truncation: TruncationMode,
+}
+
+impl Dataset {
+    /// Reads, renders and tokenises files. Rows that are already tokenised need no tokenizer.
+    ///
+    /// # Errors
+    /// If the files contain no row, or if a row is damaged, has the wrong layout, is too long
+    /// (unless the settings truncate or drop it) or has no token to train on. The message names the
+    /// file and line of the first such row.
+    pub fn load(
+        paths: &[PathBuf],
+        settings: &DataSettings,
+        tokenizer: Option<&Tokenizer>,
+        spec: &ModelSpec,
+    ) -> Result<Self> {
+        let sets = [paths.to_vec()];
+        let reading = Reading::Examples(RowRules::Current);
+        Self::load_sets(&sets, settings, tokenizer, spec, None, reading)?.0.pack(settings)
+    }
+
+    /// Loads several sets like [`Self::load`], one after the other and without packing. Also
+    /// returns the number of sequences in each set.
+    pub(crate) fn load_sets(
+        sets: &[Vec<PathBuf>],
+        settings: &DataSettings,
+        tokenizer: Option<&Tokenizer>,
+        spec: &ModelSpec,
+        cache: Option<&Path>,
+        reading: Reading,
+    ) -> Result<(Self, Vec<u32>)> {
+        let loaded = load::load(sets, settings, tokenizer, spec, cache, reading)?;
+        let sets = loaded.note.sets.clone();
+        Ok((Self::with_sequences(loaded, settings, spec, reading)?, sets))
+    }
+
+    /// Loads several sets without packing. Adds unusable rows to `problems` instead of ending at the
+    /// first one.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or if no row is usable.
+    pub(crate) fn load_unpacked(
+        sets: &[Vec<PathBuf>],
+        settings: &DataSettings,
+        tokenizer: Option<&Tokenizer>,
+        spec: &ModelSpec,
+        reading: Reading,
+        problems: &mut Vec<String>,
+    ) -> Result<Self> {
+        let loaded = load::check(sets, settings, tokenizer, spec, reading, problems)?;
+        Self::with_sequences(loaded, settings, spec, reading)
+    }
+
+    /// Packs the rows into bins if the settings require it.
+    pub(crate) fn pack(self, settings: &DataSettings) -> Result<Self> {
+        match settings.packing.0 {
+            None => Ok(self),
+            Some(strategy) => self.packed(strategy, settings.max_length),
+        }
+    }
+
+    /// Returns the sequences with these indices, in this order. Indices can repeat.
+    ///
+    /// # Errors
+    /// If rows cannot be read back.
+    pub(crate) fn select(&self, sequences: &[u32]) -> Result<Self> {
+        let mut picked =
+            Self { sequences: Arc::new(self.sequences.select(sequences)), ..self.clone() };
+        let DataStats { dropped, truncated, .. } = self.stats;
+        picked.stats = DataStats { dropped, truncated, ..DataStats::default() };
+        for i in 0..picked.len() {
+            let rows = picked.sequence(i)?;
+            picked.stats.count(&rows);
+        }
+        Ok(picked)
+    }
+
+    /// Creates a dataset from rows in memory, such as in a test.
+    #[must_use]
+    pub fn of(rows: &[Row]) -> Self {
+        let mut stats = DataStats::default();
+        rows.iter().for_each(|row| stats.count(std::slice::from_ref(row)));
+        let store = RowStore::of(rows);
+        let sequences = Sequences::single(segments(&store));
+        Self {
+            store: Arc::new(store),
+            sequences: Arc::new(sequences),
+            verdicts: Arc::default(),
+            mismatch: None,
+            shares_prompts: false,
+            columns: Arc::default(),
+            stats,
+            notes: Vec::new(),
+        }
+    }
+
+    fn with_sequences(
+        loaded: Loaded,
+        settings: &DataSettings,
+        spec: &ModelSpec,
+        reading: Reading,
+    ) -> Result<Self> {
+        let Loaded { store, note: Note { stats, notes, verdicts, columns, .. } } = loaded;
+        // Row indices and offsets in a row have 32 bits.
+        if u32::try_from(store.len()).is_err() {
+            let rows = store.len();
+            return Err(BasicError::input(format!(
+                "{rows} rows, expected at most {}; set `max_samples`",
+                u32::MAX
+            )));
+        }
+        let rows = segments(&store);
+        let sequences = match settings.format {
+            // Every second row is a record.
+            _ if reading == Reading::Prompts => {
+                Sequences::single(rows.into_iter().step_by(2).collect())
+            }
+            DataFormat::Preference => Sequences::pairs(rows),
+            DataFormat::Kto => {
+                let cut = |row: RowSegment| row.truncated(settings.max_length, settings.truncation);
+                Sequences::single(rows.into_iter().map(cut).collect())
+            }
+            _ => Sequences::single(rows),
+        };
+        let (store, sequences, verdicts) =
+            (Arc::new(store), Arc::new(sequences), Arc::new(verdicts));
+        let pairs = settings.format == DataFormat::Preference && reading != Reading::Prompts;
+        let shares_prompts = pairs && spec.shares_prefixes();
+        let columns = Arc::new(columns);
+        Ok(Self {
+            store,
+            sequences,
+            verdicts,
+            mismatch: None,
+            shares_prompts,
+            columns,
+            stats,
+            notes,
+        })
+    }
+
+    /// Adds to each sequence its prompt with the completion of another sequence, as TRL does for
+    /// KTO. Sequences exchange completions in groups of `micro_batch` that are consecutive in the
+    /// files. Each takes the completion of the previous one, and the first takes that of the last.
+    /// A sequence that is alone in its group takes that of the sequence before it.
+    #[must_use]
+    pub fn mismatched(mut self, micro_batch: usize, settings: &DataSettings) -> Self {
+        let DataSettings { max_length, truncation, .. } = *settings;
+        self.mismatch = Some(Mismatch { group: micro_batch.max(1), max_length, truncation });
+        self
+    }
+
+    /// Returns whether the completion of sequence `i` is desirable.
+    #[must_use]
+    pub fn desirable(&self, i: usize) -> bool {
+        self.sequences.get(i).first().is_some_and(|segment| {
+            self.verdicts.get(segment.row as usize).copied().unwrap_or_default()
+        })
+    }
+
+    /// Packs the rows into sequences of up to `max_length` tokens. A bin without a token to train
+    /// on is left out, such as one in the middle of a very long prompt.
+    ///
+    /// # Errors
+    /// If rows cannot be read back.
+    pub fn packed(mut self, strategy: PackingStrategy, max_length: usize) -> Result<Self> {
+        let rows = self.sequences.segments().to_vec();
+        let max_length = u32::try_from(max_length).unwrap_or(u32::MAX);
+        let mut bins = match strategy {
+            PackingStrategy::Bfd => pack::best_fit(rows, max_length),
+            PackingStrategy::BfdSplit => pack::best_fit(pack::split(&rows, max_length), max_length),
+            PackingStrategy::Wrapped => pack::wrap(&rows, max_length),
+        };
+        let mut fault = None;
+        bins.retain(|bin| {
+            self.has_label(bin).unwrap_or_else(|error| {
+                fault.get_or_insert(error);
+                false
+            })
+        });
+        if let Some(error) = fault {
+            return Err(error);
+        }
+        self.sequences = Arc::new(Sequences::packed(bins));
+        Ok(self)
+    }
+
+    /// Returns whether a bin has a token to train on. Every whole row has one.
+    fn has_label(&self, bin: &[RowSegment]) -> Result<bool> {
+        let whole = |segment: &RowSegment| {
+            segment.tokens as usize == self.store.tokens_of(segment.row as usize)
+        };
+        if bin.iter().any(whole) {
+            return Ok(true);
+        }
+        for segment in bin {
+            if self.read(*segment)?.supervised() > 0 {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns whether some row of the loaded files is trained on the token `id`.
+    #[must_use]
+    pub fn teaches(&self, id: u32) -> bool {
+        self.store.teaches(id)
+    }
+
+    /// Returns the number of sequences.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.sequences.len()
+    }
+
+    /// Returns whether there is no sequence.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns the number of tokens in sequence `i`.
+    #[must_use]
+    pub fn tokens_of(&self, i: usize) -> usize {
+        self.sequences.get(i).iter().map(|segment| segment.tokens as usize).sum()
+    }
+
+    /// Returns the examples of sequence `i`. They do not attend to each other.
+    ///
+    /// # Errors
+    /// If rows cannot be read back.
+    pub fn sequence(&self, i: usize) -> Result<Vec<Row>> {
+        let mut rows: Vec<Row> = self
+            .sequences
+            .get(i)
+            .iter()
+            .map(|segment| self.read(*segment))
+            .collect::<Result<_>>()?;
+        if let Some(Mismatch { group, max_length, truncation }) = self.mismatch {
+            let (own, other) =
+                (self.untruncated_row(i)?, self.untruncated_row(partner(i, group, self.len()))?);
+            let (prompt, answer) = (own.prompt_len(), other.prompt_len());
+            let mut row = Row {
+                input_ids: [&own.input_ids[..prompt], &other.input_ids[answer..]].concat(),
+                labels: [&own.labels[..prompt], &other.labels[answer..]].concat(),
+            };
+            row.truncate(max_length, truncation);
+            rows.push(row);
+        }
+        Ok(rows)
+    }
+
+    /// Concatenates sequences to a micro-batch.
+    ///
+    /// # Errors
+    /// If rows cannot be read back.
+    pub fn micro_batch(&self, sequences: &[usize]) -> Result<MicroBatch> {
+        let mut rows = Vec::new();
+        for i in sequences {
+            rows.extend(self.sequence(*i)?);
+        }
+        let rows: Vec<&Row> = rows.iter().collect();
+        let batch =
+            if self.shares_prompts { MicroBatch::from_pairs(&rows) } else { MicroBatch::of(&rows) };
+        Ok(MicroBatch { sequences: sequences.to_vec(), ..batch })
+    }
+
+    /// Returns the number of tokens that are computed for sequence `i` in a micro-batch.
+    ///
+    /// # Errors
+    /// If rows cannot be read back.
+    pub fn tokens_computed_of(&self, i: usize) -> Result<usize> {
+        if self.shares_prompts {
+            Ok(self.micro_batch(&[i])?.tokens_computed())
+        } else {
+            Ok(self.tokens_of(i))
+        }
+    }
+
+    /// Returns the tokens and the record of sequence `i` of rows that were read as prompts.
+    pub(crate) fn with_record(&self, i: usize) -> Result<(Row, Record)> {
+        let prompt = self.sequences.get(i)[0];
+        Ok((self.read(prompt)?, self.store.record(prompt.row as usize + 1)?))
+    }
+
+    /// Returns the first row of sequence `i` without truncation.
+    fn untruncated_row(&self, i: usize) -> Result<Row> {
+        let row = self.sequences.get(i)[0].row as usize;
+        self.store.read(row, 0, self.store.tokens_of(row))
+    }
+
+    /// Returns all sequences in order.
+    pub fn iter(&self) -> impl Iterator<Item = Result<Vec<Row>>> {
+        (0..self.len()).map(|i| self.sequence(i))
+    }
+
+    /// Returns a hash that identifies the sequences.
+    #[must_use]
+    pub fn hash(&self) -> BlobHash {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&self.store.hash().0);
+        self.sequences.hash_into(&mut hasher);
+        hasher.update(&self.verdicts.iter().map(|wanted| u8::from(*wanted)).collect::<Vec<_>>());
+        BlobHash(*hasher.finalize().as_bytes())
+    }
+
+    fn read(&self, segment: RowSegment) -> Result<Row> {
+        self.store.read(segment.row as usize, segment.start as usize, segment.tokens as usize)
+    }
+}
+
+/// Returns the index of the sequence whose completion is added to sequence `i` of `len`.
+fn partner(i: usize, group: usize, len: usize) -> usize {
+    let start = i / group * group;
+    let end = (start + group).min(len);
+    match i - start {
+        0 if end - start > 1 => end - 1,
+        0 => (i + len - 1) % len,
+        _ => i - 1,
+    }
+}
+
+fn segments(store: &RowStore) -> Vec<RowSegment> {
+    (0..store.len()).map(|row| RowSegment::whole(row as u32, store.tokens_of(row) as u32)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::IGNORED;
+
+    /// Returns a row whose last `learned` tokens are labelled.
+    fn row(first: u32, tokens: u32, learned: u32) -> Row {
+        let input_ids: Vec<u32> = (first..first + tokens).collect();
+        let label =
+            |id: &u32| if *id >= first + tokens - learned { i64::from(*id) } else { IGNORED };
+        Row { labels: input_ids.iter().map(label).collect(), input_ids }
+    }
+
+    fn examples(dataset: &Dataset) -> Vec<Vec<Vec<u32>>> {
+        let ids = |rows: Result<Vec<Row>>| rows.unwrap().into_iter().map(|row| row.input_ids);
+        dataset.iter().map(|rows| ids(rows).collect()).collect()
+    }
+
+    #[test]
+    fn packed_rows_stay_examples_of_their_own() {
+        let data = Dataset::of(&[row(10, 3, 2), row(20, 6, 3), row(30, 2, 1)]);
+        let packed = data.clone().packed(PackingStrategy::Bfd, 8).unwrap();
+        assert_eq!(
+            examples(&packed),
+            [vec![vec![20, 21, 22, 23, 24, 25], vec![30, 31]], vec![vec![10, 11, 12]]]
+        );
+        assert_eq!((packed.len(), packed.tokens_of(0), packed.tokens_of(1)), (2, 8, 3));
+        assert_ne!(packed.hash(), data.hash());
+        let rows = packed.sequence(0).unwrap();
+        let batch = MicroBatch::of(&rows.iter().collect::<Vec<_>>());
+        assert_eq!(batch.cu_seqlens, [0, 6, 8]);
+        assert_eq!(batch.targets, [IGNORED, IGNORED, 23, 24, 25, IGNORED, 31, IGNORED]);
+    }
+
+    #[test]
+    fn answers_change_places_within_a_micro_batch() {
+        let of = |group, len| -> Vec<usize> { (0..len).map(|i| partner(i, group, len)).collect() };
+        assert_eq!(of(4, 4), [3, 0, 1, 2]);
+        assert_eq!(of(2, 5), [1, 0, 3, 2, 3]);
+        assert_eq!(of(1, 3), [2, 0, 1]);
+        assert_eq!(of(4, 1), [0]);
+    }
+
+    #[test]
+    fn bin_without_labels_is_dropped() {
+        let data = Dataset::of(&[row(10, 9, 2)]);
+        let split = data.clone().packed(PackingStrategy::BfdSplit, 4).unwrap();
+        // The last token is alone in its sequence, so nothing predicts it. The token before it is
+        // not the first of its part.
+        assert_eq!(examples(&split), [[[14, 15, 16, 17]]]);
+        assert_eq!(examples(&data.packed(PackingStrategy::Wrapped, 9).unwrap()).len(), 1);
+    }
+}

@@ -1,0 +1,115 @@
+//! Training and evaluation data of a run, from one or several sets of files.
+
+use fleetune_shared::recipe::{DataSettings, HeldOut, Packing};
+use fleetune_shared::{DataFiles, ModelSpec};
+
+use super::dataset::Dataset;
+use super::{mixture, overlap};
+use crate::chat::tokenizer::Tokenizer;
+use crate::compat::RowRules;
+use crate::reading::Reading;
+use crate::{BasicError, Result};
+
+/// The two datasets of a run. The notes of the second count rows that occur in both.
+#[derive(Clone, Debug)]
+pub struct Datasets {
+    pub train: Dataset,
+    /// Evaluation data, which is never packed.
+    pub held_out: Option<Dataset>,
+}
+
+impl Datasets {
+    /// Loads the files, holds out rows, mixes and packs, in this order. All random choices depend
+    /// on `seed`.
+    ///
+    /// # Errors
+    /// Those of [`Dataset::load`], and if no row is left to train on.
+    pub fn load(
+        files: &DataFiles,
+        settings: &DataSettings,
+        tokenizer: Option<&Tokenizer>,
+        spec: &ModelSpec,
+        seed: u64,
+    ) -> Result<Self> {
+        Self::load_by(RowRules::Current, files, settings, tokenizer, spec, seed)
+    }
+
+    /// Loads the files like [`Self::load`], and reads their rows by `rules`.
+    ///
+    /// # Errors
+    /// Those of [`Self::load`].
+    pub fn load_by(
+        rules: RowRules,
+        files: &DataFiles,
+        settings: &DataSettings,
+        tokenizer: Option<&Tokenizer>,
+        spec: &ModelSpec,
+        seed: u64,
+    ) -> Result<Self> {
+        Self::read(Reading::Examples(rules), files, settings, tokenizer, spec, seed)
+    }
+
+    /// Loads the files like [`Self::load`], as examples or as prompts.
+    pub(crate) fn read(
+        reading: Reading,
+        files: &DataFiles,
+        settings: &DataSettings,
+        tokenizer: Option<&Tokenizer>,
+        spec: &ModelSpec,
+        seed: u64,
+    ) -> Result<Self> {
+        let cache = files.cache.as_deref();
+        // With mixing, the limit applies to the mixed rows.
+        let rows_max = settings.rows_max.filter(|_| settings.mixing.is_none());
+        let read = DataSettings { rows_max, ..settings.clone() };
+        let sets = match &files.released_sets {
+            Some(sets) if reading.rules() != RowRules::Current => sets,
+            _ => &files.sets,
+        };
+        let (all, sizes) = Dataset::load_sets(sets, &read, tokenizer, spec, cache, reading)?;
+        let mut begin = 0;
+        let mut sets: Vec<Vec<u32>> = Vec::with_capacity(sizes.len());
+        for size in sizes {
+            sets.push((begin..begin + size).collect());
+            begin += size;
+        }
+        if let Some(mixing) =
+            settings.mixing.as_ref().filter(|m| m.probabilities.len() != sets.len())
+        {
+            return Err(BasicError::input(format!(
+                "{} datasets, expected {}, one for each of `dataset_probabilities`",
+                sets.len(),
+                mixing.probabilities.len()
+            )));
+        }
+        let held = mixture::hold_out(&mut sets, &settings.held_out, seed);
+        let held = held.map_err(|why| BasicError::input(format!("recipe: {why}")))?;
+        let train = match &settings.mixing {
+            None if held.is_empty() => all.clone(),
+            None => all.select(&sets.concat())?,
+            Some(mixing) => {
+                let mut mixed = mixture::interleave(&sets, mixing, seed);
+                let most = settings.rows_max.and_then(|most| usize::try_from(most).ok());
+                mixed.truncate(most.unwrap_or(usize::MAX));
+                all.select(&mixed)?
+            }
+        };
+        let mut held_out = match &settings.held_out {
+            HeldOut::Sets(_) => {
+                let read =
+                    DataSettings { rows_max: None, packing: Packing(None), ..settings.clone() };
+                let sets = std::slice::from_ref(&files.held_out);
+                Some(Dataset::load_sets(sets, &read, tokenizer, spec, cache, reading)?.0)
+            }
+            _ if held.is_empty() => None,
+            _ => Some(all.select(&held)?),
+        };
+        if let Some(held_out) = &mut held_out {
+            let trained: Vec<u32> = (0..train.len() as u32).collect();
+            let note = overlap::note(&train, &trained, held_out, reading)?;
+            held_out.notes.extend(note);
+        }
+        let train = train.pack(settings)?;
+        Ok(Self { train, held_out })
+    }
+}

@@ -1,0 +1,11 @@
+//! Data sets of stored rows: mixtures, hold-out, packing and previews.
+
+pub(crate) mod dataset;
+pub(crate) mod datasets;
+pub(crate) mod mixture;
+pub(crate) mod overlap;
+pub(crate) mod pack;
+pub(crate) mod preview;
+pub(crate) mod prompts;
+pub(crate) mod scored;
+pub(crate) mod sequences;

@@ -1,0 +1,203 @@
+//! Check and preview of a dataset before training: unusable rows, lengths, and the text of rows in
+//! segments that are trained on or not.
+
+use std::path::PathBuf;
+
+use fleetune_shared::recipe::DataSettings;
+use fleetune_shared::{ModelSpec, TrainOrder};
+
+use super::dataset::Dataset;
+use super::mixture::hold_out;
+use super::overlap;
+use super::prompts::{PromptSets, Prompts, limited};
+use crate::batch::{IGNORED, Row};
+use crate::chat::tokenizer::Tokenizer;
+use crate::compat::RowRules;
+use crate::encoding::collect::DataStats;
+use crate::reading::Reading;
+use crate::{BasicError, Result};
+
+/// A contiguous part of a row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Segment {
+    /// Text, including special tokens.
+    pub text: String,
+    /// `true` if the segment is trained on.
+    pub supervised: bool,
+}
+
+/// A row as the model receives it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RowPreview {
+    /// Number of tokens.
+    pub tokens: usize,
+    /// Number of tokens that are trained on.
+    pub supervised: usize,
+    /// Text, split where trained and untrained tokens meet.
+    pub segments: Vec<Segment>,
+}
+
+/// The first rows of a dataset.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Preview {
+    /// Rows of each sequence. A packed sequence has several rows, a pair has two.
+    pub sequences: Vec<Vec<RowPreview>>,
+    /// Notes for the user about the rows, such as turns that cannot be trained on.
+    pub notes: Vec<String>,
+}
+
+/// Returns a preview of the first `count` rows of a training order for a model with `spec`.
+///
+/// # Errors
+/// Those of [`Dataset::load`], and if rows other than prompts have no tokenizer to give their text.
+pub fn preview_rows(order: &TrainOrder, spec: &ModelSpec, count: u64) -> Result<Preview> {
+    let (settings, tokenizer, reading) = open(order, spec, Some(count.max(1)))?;
+    let files = [order.data.sets.concat()];
+    let (rows, _) = Dataset::load_sets(&files, &settings, tokenizer.as_ref(), spec, None, reading)?;
+    let dataset = rows.pack(&settings)?;
+    let sequences = dataset.iter().map(|rows| previews(&rows?, tokenizer.as_ref()));
+    Ok(Preview { sequences: sequences.collect::<Result<_>>()?, notes: dataset.notes })
+}
+
+/// Result of reading a data set without training.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DataCheck {
+    /// Totals of the usable rows.
+    pub stats: DataStats,
+    /// Lengths of the usable rows in tokens, in ascending order. A pair counts once.
+    pub lengths: Vec<usize>,
+    /// Unusable rows, each with its file, line and reason. Reading ends at the twenty-first.
+    pub problems: Vec<String>,
+    /// First usable rows.
+    pub preview: Preview,
+}
+
+/// Reads up to `rows_max` rows of the training and evaluation data of an order, and returns the text
+/// of the first `shown` rows.
+///
+/// # Errors
+/// If a file or the tokenizer cannot be read.
+pub fn check_data(
+    order: &TrainOrder,
+    spec: &ModelSpec,
+    rows_max: Option<u64>,
+    shown: usize,
+) -> Result<DataCheck> {
+    Ok(check_with_prompts(order, spec, rows_max, shown)?.0)
+}
+
+/// Checks data like [`check_data`]. For a task that samples its answers, also returns the usable
+/// prompts, if there are any. They are not mixed, and `test_split_size` holds none of them out.
+///
+/// # Errors
+/// Those of [`check_data`].
+pub fn check_with_prompts(
+    order: &TrainOrder,
+    spec: &ModelSpec,
+    rows_max: Option<u64>,
+    shown: usize,
+) -> Result<(DataCheck, Option<PromptSets>)> {
+    let (settings, tokenizer, reading) = open(order, spec, rows_max)?;
+    let mut problems = Vec::new();
+    let mut load = |sets: &[Vec<PathBuf>], settings: &DataSettings| {
+        let before = problems.len();
+        match Dataset::load_unpacked(
+            sets,
+            settings,
+            tokenizer.as_ref(),
+            spec,
+            reading,
+            &mut problems,
+        ) {
+            // The problems say why no row is left.
+            Err(BasicError::Input(_)) if problems.len() > before => Ok(None),
+            dataset => dataset.map(Some),
+        }
+    };
+    let train = load(&order.data.sets, &settings)?;
+    let held_out = match (&train, order.data.held_out.as_slice()) {
+        (None, _) | (_, []) => None,
+        // `max_samples` limits the training rows only.
+        (_, files) => load(&[files.to_vec()], &DataSettings { rows_max, ..settings.clone() })?,
+    };
+    let mut preview = Preview { sequences: Vec::new(), notes: Vec::new() };
+    let (mut stats, mut lengths) = (DataStats::default(), Vec::new());
+    for dataset in train.iter().chain(&held_out) {
+        stats.add(&dataset.stats);
+        lengths.extend((0..dataset.len()).map(|i| dataset.tokens_of(i)));
+        for rows in dataset.iter().take(shown - preview.sequences.len()) {
+            preview.sequences.push(previews(&rows?, tokenizer.as_ref())?);
+        }
+        preview.notes.extend(dataset.notes.iter().cloned());
+    }
+    lengths.sort_unstable();
+    if let Some(train) = &train
+        && (held_out.is_some() || rows_max.is_none() && problems.is_empty())
+    {
+        let mut trained = [(0..train.len() as u32).collect::<Vec<_>>()];
+        let held = hold_out(&mut trained, &settings.held_out, order.recipe.seed);
+        let held = held.map_err(BasicError::input)?;
+        let held_out = held_out.clone().map_or_else(|| train.select(&held), Ok)?;
+        preview.notes.extend(overlap::note(train, &trained[0], &held_out, reading)?);
+    }
+    let prompts = train
+        .filter(|_| reading == Reading::Prompts)
+        .map(|train| PromptSets { train: Prompts::of(train), held_out: held_out.map(Prompts::of) });
+    Ok((DataCheck { stats, lengths, problems, preview }, prompts))
+}
+
+/// Returns the settings of an order, limited to `rows_max` rows, the tokenizer and the use of the rows.
+fn open(
+    order: &TrainOrder,
+    spec: &ModelSpec,
+    rows_max: Option<u64>,
+) -> Result<(DataSettings, Option<Tokenizer>, Reading)> {
+    let recipe = order.recipe.clone().fit_model(spec);
+    let recipe = recipe.map_err(|e| BasicError::input(e.to_string()))?;
+    let (mut settings, reading) = match recipe.objective.online() {
+        Some(online) => {
+            let tokens_max = recipe.data.max_length - online.generation.max_completion_length;
+            // With mixing, a run reads all rows and limits the mixed ones.
+            let rows_max = recipe.data.rows_max.filter(|_| recipe.data.mixing.is_none());
+            (DataSettings { rows_max, ..limited(&recipe.data, tokens_max) }, Reading::Prompts)
+        }
+        None => (recipe.data, Reading::Examples(RowRules::Current)),
+    };
+    settings.rows_max = settings.rows_max.into_iter().chain(rows_max).min();
+    let tokenizer = match reading {
+        Reading::Examples(_) => Some(Tokenizer::with_template(&order.model, &settings)?),
+        Reading::Prompts => Tokenizer::for_rows(&order.model, &settings)?,
+    };
+    Ok((settings, tokenizer, reading))
+}
+
+/// Returns the text of rows, or without a tokenizer their ids.
+fn previews(rows: &[Row], tokenizer: Option<&Tokenizer>) -> Result<Vec<RowPreview>> {
+    let row = |row: &Row| {
+        let segments = match tokenizer {
+            Some(tokenizer) => preview(row, tokenizer)?,
+            None => vec![Segment { text: format!("{:?}", row.input_ids), supervised: false }],
+        };
+        Ok(RowPreview { tokens: row.input_ids.len(), supervised: row.supervised(), segments })
+    };
+    rows.iter().map(row).collect()
+}
+
+/// Splits a row where trained and untrained tokens meet. The first token is never predicted, so it
+/// is never trained on.
+///
+/// # Errors
+/// If the tokens cannot be decoded.
+pub fn preview(row: &Row, tokenizer: &Tokenizer) -> Result<Vec<Segment>> {
+    let learned = |i: usize| i > 0 && row.labels[i] != IGNORED;
+    let mut segments = Vec::new();
+    let mut start = 0;
+    for end in 1..=row.input_ids.len() {
+        if end == row.input_ids.len() || learned(end) != learned(start) {
+            let text = tokenizer.decode(&row.input_ids[start..end])?;
+            segments.push(Segment { text, supervised: learned(start) });
+            start = end;
+        }
+    }
+    Ok(segments)
+}

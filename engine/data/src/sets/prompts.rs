@@ -1,0 +1,116 @@
+//! Prompts that a model answers in training, with the columns that rewards read. They are loaded,
+//! stored and mixed as the rows of a [`Dataset`] are.
+
+use fleetune_shared::recipe::{DataSettings, Packing};
+use fleetune_shared::{BlobHash, DataFiles, ModelSpec};
+use serde_json::{Map, Value};
+
+use super::dataset::Dataset;
+use super::datasets::Datasets;
+use crate::chat::tokenizer::Tokenizer;
+use crate::encoding::collect::DataStats;
+use crate::reading::Reading;
+use crate::{BasicError, Result};
+
+/// A prompt with the rest of its row.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Prompt {
+    /// Tokens that the model continues; at least one.
+    pub input_ids: Vec<u32>,
+    /// Text or list of messages, never truncated. Null if the row has only token ids.
+    pub prompt: Value,
+    /// Other columns of the row, with the names and values that the file has. A column that
+    /// only other rows have is null, as in `datasets`.
+    pub columns: Map<String, Value>,
+}
+
+/// Prompts with access by index, at least one. They stay on disk, and clones share them.
+#[derive(Clone, Debug)]
+pub struct Prompts {
+    rows: Dataset,
+    /// Totals of the prompts. No token is `supervised`.
+    pub stats: DataStats,
+    /// Notes for the user about the rows.
+    pub notes: Vec<String>,
+}
+
+impl Prompts {
+    /// Wraps rows that were read as [`Reading::Prompts`].
+    pub(crate) fn of(mut rows: Dataset) -> Self {
+        Self { stats: rows.stats, notes: std::mem::take(&mut rows.notes), rows }
+    }
+
+    /// Returns the number of prompts.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// Returns whether there is no prompt.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    /// Returns the number of tokens of prompt `i`, without reading it.
+    #[must_use]
+    pub fn tokens_of(&self, i: usize) -> usize {
+        self.rows.tokens_of(i)
+    }
+
+    /// Reads prompt `i`, which must be less than [`Self::len`].
+    ///
+    /// # Errors
+    /// If it cannot be read back.
+    pub fn get(&self, i: usize) -> Result<Prompt> {
+        let (row, record) = self.rows.with_record(i)?;
+        let (prompt, mut columns) = record.parse().map_err(|why| {
+            BasicError::machine(format!("the stored prompt {} cannot be read back: {why}", i + 1))
+        })?;
+        for name in self.rows.columns.iter() {
+            columns.entry(name.as_str()).or_insert(Value::Null);
+        }
+        Ok(Prompt { input_ids: row.input_ids, prompt, columns })
+    }
+
+    /// Returns a hash that identifies the tokens, the columns and their order.
+    #[must_use]
+    pub fn hash(&self) -> BlobHash {
+        self.rows.hash()
+    }
+}
+
+/// The two sets of prompts of a run. The notes of the second count prompts that occur in both.
+#[derive(Clone, Debug)]
+pub struct PromptSets {
+    pub train: Prompts,
+    /// Prompts for evaluation.
+    pub held_out: Option<Prompts>,
+}
+
+impl PromptSets {
+    /// Loads, holds out and mixes prompts as [`Datasets::load`] does rows. `over_length` applies to
+    /// those of more than `prompt_tokens_max` tokens. Token ids need no tokenizer.
+    ///
+    /// # Errors
+    /// If no prompt is left, or if a row is damaged, has no prompt or is too long. The message names
+    /// the file and line of the first such row.
+    pub fn load(
+        files: &DataFiles,
+        settings: &DataSettings,
+        prompt_tokens_max: usize,
+        tokenizer: Option<&Tokenizer>,
+        spec: &ModelSpec,
+        seed: u64,
+    ) -> Result<Self> {
+        let settings = limited(settings, prompt_tokens_max);
+        let Datasets { train, held_out } =
+            Datasets::read(Reading::Prompts, files, &settings, tokenizer, spec, seed)?;
+        Ok(Self { train: Prompts::of(train), held_out: held_out.map(Prompts::of) })
+    }
+}
+
+/// Returns the settings with which prompts of up to `tokens_max` tokens are read.
+pub(crate) fn limited(settings: &DataSettings, tokens_max: usize) -> DataSettings {
+    DataSettings { max_length: tokens_max, packing: Packing(None), ..settings.clone() }
+}
