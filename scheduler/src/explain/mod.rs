@@ -15,8 +15,9 @@ use fleetune_shared::{Estimate, JobId, JobSpec, RequestId, format_duration};
 
 use crate::Liveness;
 use crate::placement::Forecast;
+use crate::state::queue::admission;
 use crate::state::{
-    Command, Failure, Job, Phase, QueueOrder, Reply, ResourceRequest, State, Submitted, admission,
+    Command, Failure, Job, Phase, QueueOrder, Reply, ResourceRequest, State, Submitted,
     effective_priority,
 };
 

@@ -4,7 +4,7 @@ use fleetune_shared::format_duration;
 use fleetune_shared::view::GpuVerdict;
 
 use super::ExplainContext;
-use crate::state::admission::{self, AgentStatus};
+use crate::state::queue::admission::{self, AgentStatus};
 use crate::state::{Agent, Job, ResourceRequest};
 
 impl ExplainContext<'_> {

@@ -9,7 +9,7 @@ use fleetune_shared::{ByteSize, DecodeLimits, JobSpec, Requirements, ServeSpec, 
 
 use super::target::{Base, Target};
 use crate::Liveness;
-use crate::state::admission::{self, AgentStatus};
+use crate::state::queue::admission::{self, AgentStatus};
 use crate::state::{Job, ResourceRequest, State};
 
 /// Limits of the default memory for adapters, which is 4 bytes for each parameter of the base.

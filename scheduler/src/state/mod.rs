@@ -7,45 +7,18 @@
 //! write. Long reads therefore use a clone.
 
 mod access;
-pub(crate) mod admission;
-mod agent;
-mod allocations;
-mod apply;
-mod attempts;
-mod clock;
+mod accounting;
+mod agents;
 mod clone_on_write;
-mod command;
 pub mod compat;
-mod defaults;
 mod duration;
 mod effect;
-mod entry;
-mod fair_share;
-mod faults;
-mod index;
-mod job;
-mod ledger;
-mod level;
-mod lifecycle;
-mod limits;
-mod list_index;
-mod membership;
-mod models;
+mod jobs;
+mod log;
 mod pipeline;
-mod priority_limit;
-mod receipts;
-mod record;
-mod removal;
-mod repetition;
-mod replies;
-mod sizing;
-mod snapshot_jobs;
-mod stop;
-mod stop_result;
-mod stored_spec;
+pub(crate) mod queue;
 mod sweep;
-mod usage;
-mod usage_report;
+mod transitions;
 
 use std::collections::BTreeMap;
 use std::io::BufWriter;
@@ -56,35 +29,35 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 pub use access::{Access, AccessChange, Admission, SecretHash};
-pub use agent::Agent;
-pub(crate) use allocations::anti_affinity;
-pub use allocations::{Allocations, Reservation};
-pub use command::{ActiveAttempt, Command, Report};
+pub(crate) use accounting::usage::FairShareUsage;
+pub use accounting::usage::Usage;
+pub use agents::agent::Agent;
+pub(crate) use agents::allocations::anti_affinity;
+pub use agents::allocations::{Allocations, Reservation};
 pub use effect::{Applied, Effect, Refusal, Reply, StopReason, Submitted};
-pub use entry::Entry;
-pub use fair_share::effective_priority;
-pub(crate) use fair_share::{FairShareQueue, QueueOrder};
-pub use faults::{Avoid, Health};
-pub(crate) use index::ResourceRequest;
-pub use job::{
+pub use jobs::faults::{Avoid, Health};
+pub use jobs::job::{
     Caps, Failure, Job, Lease, Phase, Progress, ReservationBasis, StopRequest, TrialOf, TrialRung,
 };
-pub use level::LEVEL;
+pub use jobs::stop_result::StopResult;
+pub use jobs::stored_spec::StoredSpec;
+pub use log::command::{ActiveAttempt, Command, Report};
+pub use log::entry::Entry;
+pub use log::level::LEVEL;
+pub use log::receipts::Receipt;
 pub use pipeline::{Pipeline, Stage, StageStart};
-pub use receipts::Receipt;
-pub use stop_result::StopResult;
-pub use stored_spec::StoredSpec;
+pub use queue::fair_share::effective_priority;
+pub(crate) use queue::fair_share::{FairShareQueue, QueueOrder};
+pub(crate) use queue::index::ResourceRequest;
 pub use sweep::{Exclusion, Sweep, SweepTrial, TrialCopy, TrialStart, Values};
-pub(crate) use usage::FairShareUsage;
-pub use usage::Usage;
 
+use accounting::ledger::Ledger;
+use accounting::limits::FleetLimits;
 use clone_on_write::CloneOnWrite;
-use index::{Index, JobClass};
-use ledger::Ledger;
-use limits::FleetLimits;
-use list_index::ListIndex;
-use receipts::Receipts;
-use replies::Replies;
+use jobs::list_index::ListIndex;
+use log::receipts::Receipts;
+use log::replies::Replies;
+use queue::index::{Index, JobClass};
 
 use crate::calibration::{EstimateCalibration, ThroughputStats};
 
@@ -93,7 +66,7 @@ use crate::calibration::{EstimateCalibration, ThroughputStats};
 #[serde(from = "Snapshot")]
 pub struct State {
     /// Jobs by ID. IDs are assigned in order and never reused.
-    #[serde(serialize_with = "snapshot_jobs::serialize")]
+    #[serde(serialize_with = "jobs::snapshot_jobs::serialize")]
     jobs: OrdMap<JobId, CloneOnWrite<Job>>,
     /// Agents by name. Disconnected agents stay, to explain why jobs wait for their GPU.
     agents: OrdMap<AgentName, CloneOnWrite<Agent>>,
@@ -135,7 +108,7 @@ pub struct State {
 /// State in a snapshot. Fields missing in older snapshots get default values.
 #[derive(Deserialize)]
 struct Snapshot {
-    #[serde(deserialize_with = "snapshot_jobs::deserialize")]
+    #[serde(deserialize_with = "jobs::snapshot_jobs::deserialize")]
     jobs: Vec<CloneOnWrite<Job>>,
     agents: BTreeMap<AgentName, Agent>,
     requests: Replies,

@@ -15,7 +15,8 @@ use thiserror::Error;
 
 pub use sweeps::{listed_sweep, listed_sweeps};
 
-use super::{Command, Entry, Ledger, State, admission};
+use super::queue::admission;
+use super::{Command, Entry, Ledger, State};
 
 /// Error for a snapshot or an entry that its release cannot have written.
 #[derive(Debug, Error)]

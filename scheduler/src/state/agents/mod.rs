@@ -1,0 +1,4 @@
+//! Stored agents, and the reservations on their GPUs.
+
+pub(super) mod agent;
+pub(super) mod allocations;

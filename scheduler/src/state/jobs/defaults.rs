@@ -1,0 +1,90 @@
+//! Settings that a new job takes from the fleet: its data type, and the quantisation of an
+//! evaluation. They are decided once and stored in the job.
+
+use std::collections::BTreeMap;
+
+use fleetune_shared::recipe::{FourBit, Quantization, RecipeError};
+use fleetune_shared::{
+    Device, Estimate, EvalSpec, JobId, JobSpec, MergeSpec, ModelSpec, Recent, Requirements,
+    StoredWeights, Work,
+};
+
+use super::stored_spec::OwnKeys;
+use crate::state::State;
+
+type Estimates = BTreeMap<Device, Estimate>;
+
+thread_local! {
+    /// Estimates of the latest jobs, by their work without the keys that estimates ignore.
+    static ESTIMATED: Recent<(Work, ModelSpec), Estimates, 4> = Recent::default();
+}
+
+/// Returns the estimates of work that fits its model.
+fn estimates(work: &Work, model: &ModelSpec) -> Estimates {
+    let mut common = work.clone();
+    if let Work::Train { recipe } = &mut common {
+        OwnKeys::take_from(recipe);
+    }
+    let matches = |key: &(Work, ModelSpec)| (&key.0, &key.1) == (&common, model);
+    let estimate =
+        || ((common.clone(), model.clone()), fleetune_estimate::estimate_work(work, model));
+    ESTIMATED.with(|estimated| estimated.get(matches, estimate))
+}
+
+impl State {
+    /// Returns the device whose default data type a new job with these requirements gets.
+    #[must_use]
+    pub fn default_device(&self, requirements: &Requirements) -> Device {
+        requirements.device_among(self.agents().map(|agent| &agent.offer))
+    }
+
+    /// Returns a new job with its defaults and its estimates.
+    ///
+    /// # Errors
+    /// The recipe does not fit its model.
+    pub fn with_defaults(&self, spec: JobSpec) -> Result<JobSpec, RecipeError> {
+        let JobSpec { work, model, .. } = spec;
+        let (work, model) = match work {
+            Work::Train { recipe } => {
+                let device = self.default_device(&recipe.requirements);
+                let recipe = Box::new(recipe.with_default_dtype(&model, device)?);
+                (Work::Train { recipe }, model)
+            }
+            Work::Eval(eval) => {
+                let (eval, model) = self.as_trained(eval, model);
+                (Work::Eval(eval), model)
+            }
+            Work::Merge(_) | Work::Serve(_) => (work, model),
+        };
+        let estimates = estimates(&work, &model);
+        Ok(JobSpec { work, model, estimates, ..spec })
+    }
+
+    /// Returns an evaluation with the quantisation of the training that led to the result, and the
+    /// configuration of the evaluated model.
+    pub(crate) fn as_trained(&self, eval: EvalSpec, model: ModelSpec) -> (EvalSpec, ModelSpec) {
+        let work_of = |id: Option<JobId>| Some(&self.job(id?)?.spec.common().work);
+        let (trained, is_merged) = match work_of(eval.result_of) {
+            Some(Work::Merge(MergeSpec { adapter_of })) => (work_of(*adapter_of), true),
+            work => (work, false),
+        };
+        let how = match trained {
+            Some(Work::Train { recipe }) => Some(recipe.quantization),
+            _ => eval.quantization,
+        };
+        if !is_merged {
+            return (EvalSpec { quantization: how, ..eval }, model);
+        }
+        // The weights of a merged model are dense, also if those of its base were not.
+        let quantization = how.map(|how| match (how, model.stored) {
+            (Quantization::AsStored { bfloat16 }, Some(StoredWeights::FourBit { double })) => {
+                Quantization::FourBit(FourBit { kind: Default::default(), double, bfloat16 })
+            }
+            (Quantization::AsStored { bfloat16 }, Some(StoredWeights::EightBit)) => {
+                Quantization::EightBit { bfloat16 }
+            }
+            _ => how,
+        });
+        (EvalSpec { quantization, ..eval }, ModelSpec { stored: None, ..model })
+    }
+}

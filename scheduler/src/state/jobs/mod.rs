@@ -1,0 +1,10 @@
+//! Stored jobs, and the indexes of their lists.
+
+pub(super) mod defaults;
+pub(super) mod faults;
+pub(super) mod job;
+pub(super) mod list_index;
+pub(super) mod models;
+pub(super) mod snapshot_jobs;
+pub(super) mod stop_result;
+pub(super) mod stored_spec;

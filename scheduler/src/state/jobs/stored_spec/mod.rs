@@ -1,0 +1,191 @@
+//! Specification of a job in the state. A whole [`JobSpec`] takes about 8 KiB, and most of it is the
+//! same in many jobs.
+//!
+//! ```text
+//!   JobSpec ──▶ own part:    name, user, priority, sweep, seed, learning rate, …   in each job
+//!           └─▶ common part: the rest of the recipe, inputs, model, estimates      stored once
+//! ```
+
+mod common;
+mod own_keys;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use fleetune_shared::recipe::reward::Reward;
+use fleetune_shared::{BlobHash, JobSpec, Recipe, Requirements, ServeSpec, Work};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+pub(in crate::state) use common::{Common, Commons};
+pub(in crate::state) use own_keys::OwnKeys;
+
+/// Specification that shares its large parts with similar jobs. Its JSON is that of a [`JobSpec`].
+///
+/// It also dereferences to a [`JobSpec`], which it then keeps until the job changes. Code that
+/// visits many jobs uses the fields, [`Self::common`] or [`Self::to_spec`] instead.
+#[derive(Debug)]
+pub struct StoredSpec {
+    /// See [`JobSpec::name`].
+    pub name: String,
+    /// See [`JobSpec::priority`].
+    pub priority: i32,
+    /// See [`JobSpec::user`].
+    pub user: String,
+    /// See [`JobSpec::sweep`].
+    pub sweep: Option<String>,
+    /// See [`JobSpec::sweep_keys`].
+    pub sweep_keys: BTreeMap<String, String>,
+    recipe: OwnKeys,
+    pub(in crate::state) common: Arc<Common>,
+    /// Target of `Deref`.
+    pub(in crate::state) whole: OnceLock<Box<JobSpec>>,
+}
+
+/// Own part of a specification in a snapshot.
+#[derive(Serialize, Deserialize)]
+pub(in crate::state) struct OwnPart {
+    /// Position of its common part among those of the snapshot.
+    pub(in crate::state) common: usize,
+    name: String,
+    priority: i32,
+    user: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sweep: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    sweep_keys: BTreeMap<String, String>,
+    recipe: OwnKeys,
+}
+
+impl StoredSpec {
+    /// Returns the part that similar jobs share, with the job's inputs, model and estimates.
+    ///
+    /// Its work needs the same memory and time as the job's. The fields of `Self` are empty in it,
+    /// and its recipe has placeholders for name, seed, learning rate and similar hyperparameters.
+    #[must_use]
+    pub fn common(&self) -> &JobSpec {
+        &self.common.spec
+    }
+
+    /// Returns the whole specification.
+    #[must_use]
+    pub fn to_spec(&self) -> JobSpec {
+        let common = self.common();
+        JobSpec {
+            name: self.name.clone(),
+            priority: self.priority,
+            user: self.user.clone(),
+            sweep: self.sweep.clone(),
+            sweep_keys: self.sweep_keys.clone(),
+            work: self.to_work(),
+            inputs: common.inputs.clone(),
+            model: common.model.clone(),
+            estimates: common.estimates.clone(),
+        }
+    }
+
+    /// Returns the work with the job's own recipe.
+    #[must_use]
+    pub fn to_work(&self) -> Work {
+        match self.to_recipe() {
+            Some(recipe) => Work::Train { recipe: Box::new(recipe) },
+            None => self.common().work.clone(),
+        }
+    }
+
+    /// Returns the job's own recipe; `None` for other work than training.
+    #[must_use]
+    pub fn to_recipe(&self) -> Option<Recipe> {
+        self.common().recipe().map(|common| self.recipe.join(common))
+    }
+
+    /// See [`JobSpec::server`].
+    #[must_use]
+    pub fn server(&self) -> Option<&ServeSpec> {
+        self.common().server()
+    }
+
+    /// See [`JobSpec::requirements`].
+    #[must_use]
+    pub fn requirements(&self) -> Option<&Requirements> {
+        self.common().requirements()
+    }
+
+    /// See [`JobSpec::rewards`].
+    #[must_use]
+    pub fn rewards(&self) -> &[Reward] {
+        self.common().rewards()
+    }
+
+    /// See [`JobSpec::base`].
+    #[must_use]
+    pub fn base(&self) -> Option<BlobHash> {
+        self.common().base()
+    }
+
+    /// Returns the own part for a snapshot that has the common part at this position.
+    pub(in crate::state) fn into_own(self, common: usize) -> OwnPart {
+        let Self { name, priority, user, sweep, sweep_keys, recipe, .. } = self;
+        OwnPart { common, name, priority, user, sweep, sweep_keys, recipe }
+    }
+
+    /// Joins the parts from a snapshot.
+    pub(in crate::state) fn join(own: OwnPart, common: Arc<Common>) -> Self {
+        let OwnPart { name, priority, user, sweep, sweep_keys, recipe, common: _ } = own;
+        Self { name, priority, user, sweep, sweep_keys, recipe, common, whole: OnceLock::new() }
+    }
+}
+
+impl From<JobSpec> for StoredSpec {
+    fn from(mut spec: JobSpec) -> Self {
+        use std::mem::take;
+        Self {
+            name: take(&mut spec.name),
+            priority: take(&mut spec.priority),
+            user: take(&mut spec.user),
+            sweep: take(&mut spec.sweep),
+            sweep_keys: take(&mut spec.sweep_keys),
+            recipe: match &mut spec.work {
+                Work::Train { recipe } => OwnKeys::take_from(recipe),
+                Work::Merge(_) | Work::Eval(_) | Work::Serve(_) => OwnKeys::default(),
+            },
+            common: Common::new(spec),
+            whole: OnceLock::new(),
+        }
+    }
+}
+
+impl Clone for StoredSpec {
+    fn clone(&self) -> Self {
+        Self {
+            name: self.name.clone(),
+            priority: self.priority,
+            user: self.user.clone(),
+            sweep: self.sweep.clone(),
+            sweep_keys: self.sweep_keys.clone(),
+            recipe: self.recipe.clone(),
+            common: Arc::clone(&self.common),
+            whole: OnceLock::new(),
+        }
+    }
+}
+
+impl PartialEq for StoredSpec {
+    fn eq(&self, other: &Self) -> bool {
+        let Self { name, priority, user, sweep, sweep_keys, recipe, common, whole: _ } = self;
+        (name, priority, user) == (&other.name, &other.priority, &other.user)
+            && (sweep, sweep_keys) == (&other.sweep, &other.sweep_keys)
+            && (recipe, common) == (&other.recipe, &other.common)
+    }
+}
+
+impl Serialize for StoredSpec {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.to_spec().serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for StoredSpec {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        JobSpec::deserialize(from).map(Self::from)
+    }
+}

@@ -1,0 +1,210 @@
+//! Entries of the log: a command with the leader's decision.
+//!
+//! ```text
+//!   Command ──decide──▶ Entry ──▶ log ──▶ apply_entry
+//!           rules of              │       no estimator, calibration or retry rule
+//!           this version          └─ a later version replays it to the same state
+//! ```
+//!
+//! The leader decides on a state that may be a few entries behind. `apply_entry` therefore still
+//! checks what other entries can change: phases, attempts and reserved memory.
+
+use fleetune_shared::view::Explanation;
+use fleetune_shared::{AgentName, Attempt, BlobHash, ByteSize, GpuFamily, JobId, JobSpec};
+use fleetune_shared::{Estimate, FailureKind};
+use serde::{Deserialize, Serialize};
+
+use super::receipts::Receipt;
+use super::record::{Measured, end_of};
+use crate::calibration::{EstimateKey, Key, Sample, Speed};
+use crate::oom_retry::{self, Estimator, OomAttempt, RetryDecision};
+use crate::state::jobs::faults::retry_after_ms;
+use crate::state::queue::admission;
+use crate::state::{
+    Command, Job, Report, ReservationBasis, ResourceRequest, StageStart, State, TrialStart,
+};
+
+/// Maximum number of verdicts of GPUs in an entry. Further refusals have only summary and hint.
+const VERDICTS_MAX: usize = 10_000;
+
+/// Command with all decisions that depend on the version of the leader.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Entry {
+    /// The requested change.
+    pub command: Command,
+    /// Jobs of the command that are refused, by their position in it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::state) refusals: Vec<(usize, Explanation)>,
+    /// For an assignment of a job to a GPU that meets its requirements.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::state) placement: Option<Placement>,
+    /// For a report about the current attempt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::state) consequences: Option<Consequences>,
+    /// Whether jobs that this entry ends keep their checkpoints. Earlier leaders deleted them.
+    #[serde(default)]
+    pub(in crate::state) keeps_checkpoints: bool,
+    /// For a user's request that has an id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::state) receipt: Option<Receipt>,
+}
+
+/// Decision about an assignment.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(in crate::state) struct Placement {
+    /// Session of the agent for which the decision holds.
+    pub(in crate::state) joined_ms: u64,
+    /// Memory of the GPU that is never reserved.
+    pub(in crate::state) vram_bytes_margin: ByteSize,
+    pub(in crate::state) basis: ReservationBasis,
+    /// Expected duration of the attempt.
+    pub(in crate::state) duration_ms: Option<u64>,
+    /// Highest attempt with this job number that the agent had from elsewhere, or 0.
+    pub(in crate::state) fenced: Attempt,
+}
+
+/// Decision about a report.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(in crate::state) struct Consequences {
+    /// Measured memory for the calibration.
+    pub(in crate::state) sample: Option<(Key, Sample)>,
+    /// Measured speed of a run that has finished.
+    pub(in crate::state) speed: Option<(GpuFamily, EstimateKey, Speed)>,
+    /// Hash of the work in the lineage of a result.
+    pub(in crate::state) work_hash: Option<BlobHash>,
+    /// Next stage after the attempt ran out of memory.
+    pub(in crate::state) oom_retry: Option<RetryDecision>,
+    /// Delay of the next attempt after a machine failure. Without one, such a failure ends the job.
+    pub(in crate::state) retry_after_ms: Option<u64>,
+    /// Expected remaining time of an attempt that had no prediction.
+    pub(in crate::state) remaining_ms: Option<u64>,
+}
+
+impl State {
+    /// Decides everything about a command that needs an estimate or a retry rule. Only the leader
+    /// calls it; the result goes into the log.
+    #[must_use]
+    pub fn decide(&self, command: Command) -> Entry {
+        let mut entry =
+            self.decide_with(command, &fleetune_estimate::estimate_training, admission::check);
+        if let Some(consequences) = &mut entry.consequences {
+            consequences.sample.take_if(|(key, _)| !key.measures_need());
+        }
+        Entry { keeps_checkpoints: true, ..entry }
+    }
+
+    /// Decides with the given estimator. `explain` describes a job that fits no GPU.
+    pub(in crate::state) fn decide_with(
+        &self,
+        command: Command,
+        estimator: Estimator<'_>,
+        explain: fn(&Self, &JobSpec) -> Explanation,
+    ) -> Entry {
+        let (mut refusals, mut placement, mut consequences) = (Vec::new(), None, None);
+        let too_large = |spec: &JobSpec| {
+            (!self.agents.is_empty() && !self.fits_any_gpu(spec)).then(|| explain(self, spec))
+        };
+        let submitted = |spec: &JobSpec| self.priority_refusal(spec).or_else(|| too_large(spec));
+        match &command {
+            Command::Submit { specs, .. } => refusals = self.refusals(specs, submitted),
+            Command::Resume { spec, .. } => {
+                refusals = self.refusals(std::slice::from_ref(spec), submitted);
+            }
+            Command::BeginTrial { start: TrialStart::Job { spec, .. }, .. }
+            | Command::BeginStage { start: StageStart::Job { spec }, .. } => {
+                refusals = self.refusals(std::slice::from_ref(spec), too_large);
+            }
+            Command::Assign { job, agent, .. } => placement = self.placement(*job, agent),
+            Command::Report { agent, job, attempt, report, now_ms } => {
+                let job = self.job(*job).filter(|_| self.is_live(agent, *job, *attempt));
+                consequences = job.map(|job| self.consequences(job, report, *now_ms, estimator));
+            }
+            _ => {}
+        }
+        Entry {
+            command,
+            refusals,
+            placement,
+            consequences,
+            keeps_checkpoints: false,
+            receipt: None,
+        }
+    }
+
+    fn refusals(
+        &self,
+        specs: &[JobSpec],
+        refusal: impl Fn(&JobSpec) -> Option<Explanation>,
+    ) -> Vec<(usize, Explanation)> {
+        let refused = |(at, spec)| Some((at, refusal(spec)?));
+        let mut refusals: Vec<_> = specs.iter().enumerate().filter_map(refused).collect();
+        let detailed = (VERDICTS_MAX / self.agents.len().max(1)).max(1);
+        refusals.iter_mut().skip(detailed).for_each(|(_, why)| why.gpus = Vec::new());
+        refusals
+    }
+
+    fn placement(&self, id: JobId, name: &AgentName) -> Option<Placement> {
+        let (job, agent) = (self.job(id)?, self.agent(name)?);
+        let unmet = job.spec.requirements().and_then(|asked| asked.unmet(&agent.offer));
+        let request = ResourceRequest::for_job(job);
+        if unmet.is_some() || request.missing_flags(agent).is_some() {
+            return None;
+        }
+        let family = agent.family;
+        let estimate = job.estimate(family.device).map(Estimate::total);
+        let fenced = self.fenced.get(name).into_iter().flatten().filter(|it| it.job == id);
+        Some(Placement {
+            joined_ms: agent.joined_ms,
+            vram_bytes_margin: agent.offer.gpu.margin(),
+            basis: ReservationBasis {
+                family,
+                vram_bytes_estimated: estimate.unwrap_or_default(),
+                correction: self.correction(request.estimate_key, family),
+            },
+            duration_ms: self.ms_expected(job, agent),
+            fenced: fenced.map(|it| it.attempt).max().unwrap_or_default(),
+        })
+    }
+
+    fn consequences(
+        &self,
+        job: &Job,
+        report: &Report,
+        now_ms: u64,
+        estimator: Estimator<'_>,
+    ) -> Consequences {
+        let has_finished = matches!(report, Report::Finished { .. });
+        let is_machine_failure =
+            matches!(report, Report::Failed { kind: FailureKind::Machine | FailureKind::Hung, .. });
+        Consequences {
+            sample: end_of(report).and_then(|end| job.sample(end, Measured::of(report))),
+            speed: job.speed(now_ms).filter(|_| has_finished),
+            work_hash: has_finished.then(|| job.work_hash()),
+            oom_retry: self.after_out_of_memory(job, report, estimator),
+            retry_after_ms: retry_after_ms(job.machine_failures + 1).filter(|_| is_machine_failure),
+            remaining_ms: self.remaining_ms_after(job, report),
+        }
+    }
+
+    /// Returns the decision for a job that ran out of memory; `None` for other reports.
+    fn after_out_of_memory(
+        &self,
+        job: &Job,
+        report: &Report,
+        estimator: Estimator<'_>,
+    ) -> Option<RetryDecision> {
+        let Report::OutOfMemory { vram_bytes_peak: peak, .. } = report else { return None };
+        let lease = job.lease()?;
+        let tried = OomAttempt {
+            device: lease.basis.family.device,
+            reserved: lease.vram_bytes,
+            estimated: job.sized_at(lease),
+            peak: peak.map(|peak| peak.bytes),
+        };
+        let largest = self.largest_gpu(job.spec.common());
+        Some(oom_retry::next_with(estimator, &job.spec.to_spec(), &job.oom_retry, tried, largest))
+    }
+}

@@ -1,0 +1,10 @@
+//! Commands and entries of the replicated log, and the handling of retries.
+
+pub(super) mod clock;
+pub(super) mod command;
+pub(super) mod entry;
+pub(super) mod level;
+pub(super) mod receipts;
+pub(super) mod record;
+pub(super) mod repetition;
+pub(super) mod replies;

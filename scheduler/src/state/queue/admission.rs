@@ -1,0 +1,212 @@
+//! Admission control: whether a job fits each GPU, and the recipe change that would make it fit.
+
+use fleetune_estimate::{Change, Sizer, changed, changes_to_fit};
+use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
+use fleetune_shared::{ByteSize, Device, GpuFamily, JobSpec, Recipe, Work};
+
+use crate::calibration::EstimateKey;
+use crate::state::{Agent, Lease, ResourceRequest, State, anti_affinity};
+
+/// Status of an agent that depends on its session and the time, which the state does not contain.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum AgentStatus {
+    Accepting,
+    Disconnected,
+    /// Connected, but does not accept the job now, for this reason.
+    Unavailable(String),
+}
+
+/// Checks a job that is about to be submitted against all GPUs. Sessions are ignored: agents
+/// reconnect, but their GPUs do not grow.
+#[must_use]
+pub(crate) fn check(state: &State, spec: &JobSpec) -> Explanation {
+    let checked = verdicts(state, spec);
+    let never = checked.gpus.iter().all(never_fits);
+    Explanation { hint: never.then(|| hint(state, spec, &checked.gpus)).flatten(), ..checked }
+}
+
+/// Checks a job as [`check`] does, without a hint and so without the estimator.
+pub(in crate::state) fn verdicts(state: &State, spec: &JobSpec) -> Explanation {
+    let request = ResourceRequest::of(spec);
+    let check_gpu = |agent| verdict(state, agent, spec, &request, None, AgentStatus::Accepting);
+    let gpus: Vec<_> = state.agents().map(check_gpu).collect();
+    let never = !gpus.is_empty() && gpus.iter().all(never_fits);
+    let summary = if never { refusal(spec, &gpus) } else { "fits".into() };
+    let estimate = spec.estimates.get(&likely_device(state)).copied().unwrap_or_default();
+    Explanation {
+        summary,
+        estimate,
+        ahead: Vec::new(),
+        gpus,
+        hint: None,
+        expected_start_ms: None,
+        start_note: None,
+        oom_retry: None,
+        limits: Vec::new(),
+    }
+}
+
+/// Checks a job against one GPU. The job's `own` reservation counts as available.
+pub(crate) fn verdict(
+    state: &State,
+    agent: &Agent,
+    spec: &JobSpec,
+    request: &ResourceRequest,
+    own: Option<&Lease>,
+    status: AgentStatus,
+) -> GpuVerdict {
+    let own = own.filter(|lease| lease.agent == agent.name);
+    let jobs = agent.allocations.jobs() - u32::from(own.is_some());
+    let own = own.map_or(0, |lease| lease.vram_bytes.0);
+    let open = ByteSize(agent.vram_bytes_available().0 + own);
+    let gpu = &agent.offer.gpu;
+    let needed = state.need(request, agent.family).unwrap_or(ByteSize(u64::MAX));
+    let unmet = spec.requirements().and_then(|requirements| requirements.unmet(&agent.offer));
+    let unmet = unmet.or_else(|| request.is_unreadable_for(agent).then(|| too_old(agent)));
+    let unmet = unmet.or_else(|| {
+        let (found, needed) = (request.lacks_host_memory(agent)?, request.host_bytes);
+        Some(format!("has {found} of host memory, the job needs {needed}"))
+    });
+    // No flag helps a GPU that is too small.
+    let unmet = unmet.or_else(|| {
+        let flags = request.missing_flags(agent).filter(|_| needed <= gpu.usable())?;
+        Some(format!("does not allow the job's rewards; its owner can start it with {flags}"))
+    });
+    let unsuitable = unmet.is_some();
+    let conflict =
+        anti_affinity(spec).filter(|label| own == 0 && agent.allocations.has_label(label));
+    let verdict = if unsuitable {
+        Verdict::Unsuitable
+    } else if needed > gpu.usable() {
+        Verdict::TooSmall
+    } else if status == AgentStatus::Disconnected {
+        Verdict::Disconnected
+    } else if agent.draining {
+        Verdict::Draining
+    } else if matches!(status, AgentStatus::Unavailable(_)) {
+        Verdict::Unavailable
+    } else if needed > open {
+        Verdict::Busy
+    } else if jobs >= agent.offer.jobs_max() || conflict.is_some() {
+        Verdict::Full
+    } else {
+        Verdict::Fits
+    };
+    let connected = status != AgentStatus::Disconnected;
+    let unavailable = match status {
+        AgentStatus::Unavailable(reason) if verdict == Verdict::Unavailable => Some(reason),
+        _ => None,
+    };
+    GpuVerdict {
+        agent: agent.name.clone(),
+        gpu: gpu.clone(),
+        vram_bytes_needed: needed,
+        vram_bytes_reserved: ByteSize(agent.allocations.vram_bytes - own),
+        vram_bytes_foreign: agent.vram_bytes_foreign(connected),
+        vram_bytes_margin: gpu.margin(),
+        vram_bytes_available: open,
+        jobs,
+        jobs_max: agent.offer.jobs_max(),
+        verdict,
+        reason: unmet
+            .or(unavailable)
+            .or_else(|| conflict.map(|label| format!("runs another job of `{label}`"))),
+    }
+}
+
+/// Returns the device whose estimate is shown for a job that has no GPU yet.
+pub(crate) fn likely_device(state: &State) -> Device {
+    let first = state.agents().next();
+    first.map(|agent| agent.offer.gpu.device).unwrap_or_default()
+}
+
+/// Suggests recipe changes that make the job fit the closest GPU. Uses the same search as
+/// `fleetune estimate`, with the corrections of the fleet.
+pub(crate) fn hint(state: &State, spec: &JobSpec, gpus: &[GpuVerdict]) -> Option<String> {
+    let Work::Train { recipe } = &spec.work else { return None };
+    let near = closest(gpus).filter(|c| c.verdict == Verdict::TooSmall)?;
+    if awaiting_permission(state, &ResourceRequest::of(spec), gpus).is_some() {
+        return None;
+    }
+    let (gpu, family) = (&near.gpu.name, GpuFamily::of(&near.gpu));
+    let model = Box::new(spec.model.clone());
+    let sizer = Sizer::Fleetune { model, device: family.device };
+    let need = |recipe: &Recipe| {
+        let estimate_key = EstimateKey::for_training(recipe, &spec.model);
+        state.corrections().of(family, estimate_key).times(sizer.size(recipe).total())
+    };
+    let changes = changes_to_fit(&sizer, recipe, near.gpu.usable(), &need);
+    let found = changes.and_then(|changes| {
+        let needed = need(&changed(&sizer, recipe, &changes)?);
+        let keys: Vec<_> = changes.into_iter().map(Change::keys).collect();
+        Some((keys.join(", "), needed))
+    });
+    Some(match found {
+        Some((keys, needed)) => {
+            format!("set {keys}: it would need {needed} and fit {gpu} on `{}`", near.agent)
+        }
+        None => format!(
+            "no change of its recipe makes it fit {gpu}: choose a smaller model or add a larger GPU"
+        ),
+    })
+}
+
+/// Returns a GPU that could run a job if its owner allowed the job's rewards.
+pub(crate) fn awaiting_permission<'a>(
+    state: &State,
+    request: &ResourceRequest,
+    gpus: &'a [GpuVerdict],
+) -> Option<&'a GpuVerdict> {
+    gpus.iter()
+        .filter(|gpu| gpu.verdict == Verdict::Unsuitable)
+        .find(|gpu| state.agent(&gpu.agent).is_some_and(|agent| request.is_capable(agent)))
+}
+
+/// Describes an agent whose version cannot read a job.
+fn too_old(agent: &Agent) -> String {
+    let version = if agent.version.is_empty() { "an old version" } else { &agent.version };
+    format!(
+        "runs Fleetune {version}, which cannot read this job; upgrade it to {}",
+        env!("CARGO_PKG_VERSION")
+    )
+}
+
+/// Returns whether a GPU can never run the job.
+fn never_fits(gpu: &GpuVerdict) -> bool {
+    matches!(gpu.verdict, Verdict::TooSmall | Verdict::Unsuitable)
+}
+
+/// Returns the suitable GPU that comes closest to the needed memory.
+fn closest(gpus: &[GpuVerdict]) -> Option<&GpuVerdict> {
+    let suitable = gpus.iter().filter(|c| c.verdict != Verdict::Unsuitable);
+    suitable.min_by_key(|c| c.vram_bytes_needed.0.saturating_sub(c.gpu.usable().0))
+}
+
+/// Describes why no GPU can ever run the job.
+pub(crate) fn refusal(spec: &JobSpec, gpus: &[GpuVerdict]) -> String {
+    let Some(near) = closest(gpus) else {
+        let unmet = gpus.iter().find_map(|c| Some((&c.agent, c.reason.as_deref()?)));
+        return match unmet {
+            Some((agent, unmet)) => {
+                format!(
+                    "no GPU of the fleet meets the requirements of `{}`: `{agent}` {unmet}",
+                    spec.name
+                )
+            }
+            None => "there are no GPUs".into(),
+        };
+    };
+    let usable = near.gpu.usable();
+    format!(
+        "`{}` fits no GPU of the fleet: it needs {}, and the GPU that comes closest, {} on `{}`, can give {} \
+         ({} less a margin of {}): {} too little",
+        spec.name,
+        near.vram_bytes_needed,
+        near.gpu.name,
+        near.agent,
+        usable,
+        near.gpu.vram_bytes_total,
+        near.vram_bytes_margin,
+        ByteSize(near.vram_bytes_needed.0.saturating_sub(usable.0)),
+    )
+}

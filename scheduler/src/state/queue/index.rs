@@ -1,0 +1,288 @@
+//! Indexes that avoid a scan of all jobs. They are derived from the state, never stored and never
+//! hashed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use fleetune_shared::recipe::reward::Target;
+use fleetune_shared::view::JobPhase;
+use fleetune_shared::{
+    AgentName, AttemptStats, BlobHash, ByteSize, Device, JobId, JobSpec, Offer, Requirements,
+    reward_targets,
+};
+use imbl::{OrdMap, OrdSet};
+
+use crate::calibration::EstimateKey;
+use crate::state::accounting::limits::LimitIndex;
+use crate::state::accounting::usage::CurrentUsage;
+use crate::state::jobs::list_index::{ListIndex, remove_from_set};
+use crate::state::jobs::models::ModelIndex;
+use crate::state::jobs::stored_spec::Commons;
+use crate::state::{Agent, Avoid, CloneOnWrite, Job};
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Index {
+    /// Parts of specifications that jobs share.
+    commons: Commons,
+    /// Waiting jobs with their submission time.
+    pub(crate) classes: OrdMap<JobClass, OrdMap<JobId, u64>>,
+    /// Current usage by user.
+    pub(crate) current_usage: OrdMap<String, CurrentUsage>,
+    /// Jobs that count towards limits.
+    pub(crate) limited: LimitIndex,
+    /// Number of reservations by job priority.
+    pub(crate) reserved: OrdMap<i32, usize>,
+    /// Number of jobs preempted for each waiting job.
+    pub(crate) preempted_for: OrdMap<JobId, usize>,
+    /// Agents that cache each blob.
+    pub(crate) caches: OrdMap<BlobHash, OrdSet<AgentName>>,
+    /// Jobs by phase.
+    pub(crate) phases: OrdMap<JobPhase, OrdSet<JobId>>,
+    /// Jobs with a stored result.
+    pub(crate) results: OrdSet<JobId>,
+    /// Jobs by base model and user.
+    pub(crate) models: ModelIndex,
+    /// Jobs that wait for the result of their stop.
+    pub(crate) stopping: OrdSet<JobId>,
+    /// Servers, also those that have ended.
+    pub(crate) servers: OrdSet<JobId>,
+    /// Jobs by sweep.
+    pub(crate) sweeps: OrdMap<String, OrdSet<JobId>>,
+    /// Jobs by user, name and evaluated job.
+    pub(crate) lists: ListIndex,
+    /// Statistics of ended attempts, by agent.
+    pub(crate) attempt_stats: OrdMap<AgentName, CloneOnWrite<AttemptStats>>,
+}
+
+/// Group of waiting jobs that differ only in age.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct JobClass {
+    pub(crate) priority: i32,
+    pub(crate) user: String,
+    pub(crate) request: ResourceRequest,
+    /// Earliest time of the next attempt; 0 for jobs that have not failed.
+    pub(crate) retry_ms: u64,
+}
+
+/// Properties of a job that decide where it can run.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct ResourceRequest {
+    /// Estimated memory by device, not corrected.
+    pub(crate) needs: Vec<(Device, u64)>,
+    /// Memory needed on the agent's machine.
+    pub(crate) host_bytes: ByteSize,
+    /// Calibration key; `None` for servers, and after an out-of-memory retry.
+    pub(crate) estimate_key: Option<EstimateKey>,
+    /// Maximum work of the job, rounded up to limit the number of distinct requests.
+    pub(crate) work: Option<u64>,
+    pub(crate) requirements: Option<Requirements>,
+    /// Whether the job is a server, which earlier versions cannot read.
+    pub(crate) is_server: bool,
+    /// Whether the job learns from rewards, which earlier versions cannot read.
+    pub(crate) is_online: bool,
+    /// Programs and URLs that the agent's owner must allow.
+    pub(crate) reward_targets: BTreeSet<Target>,
+    /// Agents to avoid after earlier attempts.
+    pub(crate) avoids: BTreeMap<AgentName, Avoid>,
+}
+
+impl ResourceRequest {
+    pub(crate) fn of(spec: &JobSpec) -> Self {
+        let is_server = spec.server().is_some();
+        Self {
+            is_server,
+            is_online: !spec.rewards().is_empty(),
+            reward_targets: reward_targets(spec.rewards()),
+            needs: spec.estimates.iter().map(|(device, e)| (*device, e.total().0)).collect(),
+            host_bytes: spec.host_bytes_needed(),
+            estimate_key: (!is_server).then(|| EstimateKey::of(spec)),
+            work: spec.work_max().and_then(u64::checked_next_power_of_two),
+            requirements: spec.requirements().filter(|r| **r != Requirements::default()).cloned(),
+            avoids: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the resource request of a job at its retry stage.
+    pub(crate) fn for_job(job: &Job) -> Self {
+        let request = Self { avoids: job.avoids.clone(), ..Self::of(job.spec.common()) };
+        let Some(adapted) = job.oom_retry.adapted() else { return request };
+        let need = |device: &Device| Some((*device, adapted.vram_bytes_needed(*device)?.0));
+        let needs = adapted.estimates.keys().filter_map(need).collect();
+        Self { needs, estimate_key: None, ..request }
+    }
+
+    /// Returns the estimated memory, not corrected.
+    pub(crate) fn estimated(&self, device: Device) -> Option<ByteSize> {
+        self.needs.iter().find(|(d, _)| *d == device).map(|(_, bytes)| ByteSize(*bytes))
+    }
+
+    /// Returns whether an agent is capable of the job and its owner allows the job's rewards.
+    pub(crate) fn suits(&self, agent: &Agent) -> bool {
+        self.is_capable(agent)
+            && self.reward_targets.iter().all(|target| agent.offer.allowed_rewards.allows(target))
+    }
+
+    /// Returns the flags that an agent's owner must add to allow the job's rewards, if any.
+    pub(crate) fn missing_flags(&self, agent: &Agent) -> Option<String> {
+        agent.offer.allowed_rewards.missing_flags(&self.reward_targets)
+    }
+
+    /// Returns whether an agent's GPU meets the requirements, apart from its memory, its machine
+    /// has enough memory, and its version can read the job.
+    pub(crate) fn is_capable(&self, agent: &Agent) -> bool {
+        self.requirements
+            .as_ref()
+            .is_none_or(|requirements| requirements.unmet(&agent.offer).is_none())
+            && !self.is_unreadable_for(agent)
+            && self.lacks_host_memory(agent).is_none()
+    }
+
+    /// Returns the memory of an agent's machine if it is too little.
+    pub(crate) fn lacks_host_memory(&self, agent: &Agent) -> Option<ByteSize> {
+        agent.offer.host_memory_bytes.filter(|bytes| *bytes < self.host_bytes)
+    }
+
+    /// Returns whether an agent's version does not know the kind of job, or the agent could not
+    /// read the job and has not joined again since.
+    pub(crate) fn is_unreadable_for(&self, agent: &Agent) -> bool {
+        (self.is_server && !agent.offer.serves)
+            || (self.is_online && !agent.offer.trains_online)
+            || self.avoids.get(&agent.name)
+                == Some(&Avoid::Unreadable { joined_ms: agent.joined_ms })
+    }
+
+    /// Returns until when other agents are preferred to this one, after a recent failed attempt.
+    pub(crate) fn avoids_until(&self, agent: &AgentName, now_ms: u64) -> Option<u64> {
+        match self.avoids.get(agent)? {
+            Avoid::Fault { until_ms } => Some(*until_ms).filter(|until_ms| now_ms < *until_ms),
+            Avoid::Unreadable { .. } => None,
+        }
+    }
+
+    pub(crate) fn anti_affinity(&self) -> Option<&str> {
+        self.requirements.as_ref().and_then(|requirements| requirements.anti_affinity.as_deref())
+    }
+}
+
+impl JobClass {
+    fn of(job: &Job) -> Self {
+        let (request, retry_ms) = (ResourceRequest::for_job(job), job.retry_ms);
+        Self { priority: job.priority(), user: job.spec.user.clone(), request, retry_ms }
+    }
+
+    /// Returns the times at which its jobs may be retried, or an avoided agent may be used again.
+    pub(in crate::state) fn changes_ms(&self) -> impl Iterator<Item = u64> {
+        let over = self.request.avoids.values().filter_map(|avoid| match avoid {
+            Avoid::Fault { until_ms } => Some(*until_ms),
+            Avoid::Unreadable { .. } => None,
+        });
+        over.chain([self.retry_ms])
+    }
+}
+
+impl Index {
+    /// Adds a job, which then shares the common part of its specification with equal ones.
+    pub(in crate::state) fn add(&mut self, job: &mut Job) {
+        self.commons.add(&mut job.spec.common);
+        job.spec.whole.take();
+        self.lists.add(job);
+        self.limited.add(job);
+        self.phases.entry(job.phase.kind()).or_default().insert(job.id);
+        if job.has_result() {
+            self.results.insert(job.id);
+        }
+        self.models.add(job);
+        if job.spec.server().is_some() {
+            self.servers.insert(job.id);
+        }
+        if let Some(sweep) = &job.spec.sweep {
+            self.sweeps.entry(sweep.clone()).or_default().insert(job.id);
+        }
+        for record in &job.attempts {
+            self.attempt_stats.entry(record.agent.clone()).or_default().add(record);
+        }
+        if job.awaits_stop_result() {
+            self.stopping.insert(job.id);
+        }
+        if job.is_waiting() {
+            self.classes.entry(JobClass::of(job)).or_default().insert(job.id, job.submitted_ms);
+        }
+        if let Some(lease) = job.lease() {
+            let holding = self.current_usage.entry(job.spec.user.clone()).or_default();
+            holding.add(lease.vram_bytes.0, lease.since_ms);
+            *self.reserved.entry(job.priority()).or_default() += 1;
+            if let Some(preemptor) = lease.preempted_by {
+                *self.preempted_for.entry(preemptor).or_default() += 1;
+            }
+        }
+    }
+
+    pub(in crate::state) fn remove(&mut self, job: &Job) {
+        self.commons.remove(&job.spec.common);
+        self.lists.remove(job);
+        self.limited.remove(job);
+        remove_from_set(&mut self.phases, &job.phase.kind(), &job.id);
+        self.results.remove(&job.id);
+        self.models.remove(job);
+        self.servers.remove(&job.id);
+        if let Some(sweep) = &job.spec.sweep {
+            remove_from_set(&mut self.sweeps, sweep, &job.id);
+        }
+        for record in &job.attempts {
+            let empty = self.attempt_stats.get_mut(&record.agent).is_some_and(|stats| {
+                stats.remove(record);
+                stats.is_empty()
+            });
+            if empty {
+                self.attempt_stats.remove(&record.agent);
+            }
+        }
+        self.stopping.remove(&job.id);
+        if job.is_waiting() {
+            let class = JobClass::of(job);
+            let empty = self.classes.get_mut(&class).is_some_and(|jobs| {
+                jobs.remove(&job.id);
+                jobs.is_empty()
+            });
+            if empty {
+                self.classes.remove(&class);
+            }
+        }
+        if let Some(lease) = job.lease() {
+            if let Some(holding) = self.current_usage.get_mut(&job.spec.user) {
+                holding.remove(lease.vram_bytes.0, lease.since_ms);
+                if holding.is_empty() {
+                    self.current_usage.remove(&job.spec.user);
+                }
+            }
+            decrement(&mut self.reserved, job.priority());
+            if let Some(preemptor) = lease.preempted_by {
+                decrement(&mut self.preempted_for, preemptor);
+            }
+        }
+    }
+
+    pub(in crate::state) fn recache(
+        &mut self,
+        agent: &AgentName,
+        before: Option<&Offer>,
+        now: &Offer,
+    ) {
+        let none = BTreeSet::new();
+        let before = before.map_or(&none, |offer| &offer.blobs_cached);
+        for blob in before.difference(&now.blobs_cached) {
+            remove_from_set(&mut self.caches, blob, agent);
+        }
+        for blob in now.blobs_cached.difference(before) {
+            self.caches.entry(*blob).or_default().insert(agent.clone());
+        }
+    }
+}
+
+fn decrement<K: Ord + Clone>(counts: &mut OrdMap<K, usize>, key: K) {
+    if let Some(count) = counts.get_mut(&key) {
+        *count -= 1;
+        if *count == 0 {
+            counts.remove(&key);
+        }
+    }
+}

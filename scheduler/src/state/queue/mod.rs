@@ -1,0 +1,7 @@
+//! Admission, size and order of waiting jobs.
+
+pub(crate) mod admission;
+pub(super) mod fair_share;
+pub(super) mod index;
+pub(super) mod priority_limit;
+pub(super) mod sizing;

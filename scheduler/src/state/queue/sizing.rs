@@ -1,0 +1,51 @@
+//! Memory need of a job on a GPU: its estimate, corrected by measurements.
+
+use fleetune_shared::{ByteSize, GpuFamily, JobSpec, Ratio};
+
+use crate::calibration::EstimateKey;
+use crate::oom_retry::LargestGpu;
+use crate::state::{Agent, Job, ResourceRequest, State};
+
+impl State {
+    /// Returns the correction factor for jobs with this key on this GPU family. Without a key
+    /// it is 1: the need then comes from an earlier attempt.
+    pub(crate) fn correction(&self, estimate_key: Option<EstimateKey>, family: GpuFamily) -> Ratio {
+        match estimate_key {
+            Some(estimate_key) if !self.corrections.is_empty() => {
+                self.corrections.of(family, estimate_key)
+            }
+            _ => Ratio::ONE,
+        }
+    }
+
+    /// Returns the memory need of a request on this GPU family; `None` without an estimate.
+    pub(crate) fn need(&self, request: &ResourceRequest, family: GpuFamily) -> Option<ByteSize> {
+        let estimated = request.estimated(family.device)?;
+        Some(self.correction(request.estimate_key, family).times(estimated))
+    }
+
+    /// Returns the memory need of a job on an agent's GPU.
+    #[must_use]
+    pub fn vram_bytes_needed(&self, job: &Job, agent: &Agent) -> Option<ByteSize> {
+        self.need(&ResourceRequest::for_job(job), agent.family)
+    }
+
+    /// Returns the GPU with the most usable memory among those that meet the job's requirements.
+    pub(in crate::state) fn largest_gpu(&self, spec: &JobSpec) -> Option<LargestGpu<'_>> {
+        let request = ResourceRequest::of(spec);
+        let agents = self.agents.values().filter(|agent| request.suits(agent));
+        let largest = agents.max_by_key(|agent| agent.offer.gpu.usable())?;
+        Some(LargestGpu { agent: &largest.name, gpu: &largest.offer.gpu })
+    }
+
+    /// Returns whether some GPU of the fleet could run the job if it were otherwise empty. A job
+    /// waits for an owner to allow its rewards, so they do not count.
+    pub(crate) fn fits_any_gpu(&self, spec: &JobSpec) -> bool {
+        let request = ResourceRequest::of(spec);
+        self.agents.values().any(|agent| {
+            let usable = agent.offer.gpu.usable();
+            self.need(&request, agent.family).is_some_and(|needed| needed <= usable)
+                && request.is_capable(agent)
+        })
+    }
+}

@@ -1,0 +1,73 @@
+//! Results and files that sweeps and pipelines need.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use fleetune_shared::recipe::Ranking;
+use fleetune_shared::view::JobPhase;
+use fleetune_shared::{ArtifactFile, JobId, PipelinePhase, RungResult, StageSpec};
+
+use crate::state::{Job, Pipeline, Refusal, Stage, State, Sweep, SweepTrial};
+
+impl State {
+    /// Returns the files that must stay stored once the jobs in `removed` are gone. A shared file
+    /// occurs once for each use.
+    pub fn files_needed(&self, removed: &BTreeSet<JobId>) -> impl Iterator<Item = &ArtifactFile> {
+        let jobs = self.jobs().filter(|job| !removed.contains(&job.id));
+        jobs.flat_map(Job::files).chain(self.files_of_unfinished_work())
+    }
+
+    /// Returns the uploaded files of trials and stages that may begin later.
+    pub fn files_of_unfinished_work(&self) -> impl Iterator<Item = &ArtifactFile> {
+        let sweeps = self.sweeps().filter(|sweep| !sweep.phase.is_final());
+        let inputs = sweeps.flat_map(|sweep| &sweep.spec.inputs).flat_map(|it| &it.files);
+        let stages = self.running_pipelines().flat_map(|it| &it.spec.stages);
+        inputs.map(|input| &input.file).chain(stages.flat_map(StageSpec::files))
+    }
+
+    pub(crate) fn running_pipelines(&self) -> impl Iterator<Item = &Pipeline> {
+        self.pipelines().filter(|pipeline| pipeline.phase == PipelinePhase::Running)
+    }
+
+    /// Returns the result of a trial whose run is complete. Its job may have been removed since.
+    pub(crate) fn final_result(&self, trial: &SweepTrial) -> Option<RungResult> {
+        let is_complete = trial.excluded.is_none()
+            && !trial.pruned
+            && self.job(trial.job?).is_none_or(|job| job.phase.kind() == JobPhase::Succeeded);
+        trial.results.last().copied().filter(|last| is_complete && last.value.is_some())
+    }
+
+    /// Returns the job of the best complete trial.
+    pub(crate) fn best_trial(&self, sweep: &Sweep) -> Option<JobId> {
+        let goal = Ranking::of(&sweep.spec.recipe).goal;
+        let cost = |trial: &SweepTrial| Some((trial.job?, self.final_result(trial)?.cost(goal)));
+        sweep.trials.iter().filter_map(cost).min_by(|a, b| a.1.total_cmp(&b.1)).map(|it| it.0)
+    }
+
+    /// Returns the stored results of sweeps and pipelines that had not ended before `since_ms`,
+    /// each with the reason to keep it.
+    pub(super) fn results_in_use(&self, since_ms: u64) -> BTreeMap<JobId, Refusal> {
+        let counts = |ended_ms: Option<u64>| ended_ms.is_none_or(|at| at >= since_ms);
+        let why = |job: JobId, kind: &str, name: &str| {
+            format!(
+                "needs the result of job {job}, nothing was removed; `fleetune {kind} cancel {name}` \
+                 ends the {kind}"
+            )
+        };
+        let mut used = BTreeMap::new();
+        for sweep in self.sweeps().filter(|sweep| counts(sweep.ended_ms)) {
+            let (name, best) = (&sweep.spec.name, self.best_trial(sweep));
+            used.extend(best.map(|job| (job, Refusal::sweep(name, why(job, "sweep", name)))));
+        }
+        for pipeline in self.pipelines().filter(|pipeline| counts(pipeline.ended_ms)) {
+            let name = &pipeline.spec.name;
+            let jobs = pipeline.stages.iter().filter_map(|stage| match stage {
+                Stage::Job { job, .. } => Some(*job),
+                Stage::Sweep { sweep, .. } => self.best_trial(self.sweep(sweep)?),
+                Stage::Waiting | Stage::Skipped { .. } => None,
+            });
+            used.extend(jobs.map(|job| (job, Refusal::pipeline(name, why(job, "pipeline", name)))));
+        }
+        used.retain(|job, _| self.job(*job).is_some_and(Job::has_result));
+        used
+    }
+}

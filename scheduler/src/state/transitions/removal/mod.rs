@@ -1,0 +1,150 @@
+//! Removal of jobs, their files, and disconnected agents.
+
+mod in_use;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use fleetune_shared::{
+    AgentName, BlobHash, ByteSize, JobId, JobSelection, MergeSpec, Removal, Work,
+};
+
+use crate::state::effect::{Outcome, done};
+use crate::state::{Effect, Job, Phase, Refusal, State};
+
+fn matches(job: &Job, selection: &JobSelection) -> bool {
+    let JobSelection { jobs, sweep, phases, user, ended_before_ms } = selection;
+    (jobs.is_empty() || jobs.contains(&job.id))
+        && (sweep.is_none() || *sweep == job.spec.sweep)
+        && user.as_ref().is_none_or(|user| *user == job.spec.user)
+        && (phases.is_empty() || phases.contains(&job.phase.kind()))
+        && ended_before_ms.is_none_or(|before| job.ended_ms.is_some_and(|at| at < before))
+}
+
+impl State {
+    /// Returns the jobs that a selection would remove, and the space that this would free. A
+    /// selection by age leaves out the results that unfinished sweeps and pipelines need.
+    ///
+    /// # Errors
+    /// [`Refusal::UnknownJob`] for an ID that was never assigned, [`Refusal::Unended`] for jobs
+    /// that may still need their files, [`Refusal::Sweep`] and [`Refusal::Pipeline`] for a needed
+    /// result that is selected by its number or its sweep.
+    pub fn removal(&self, selection: &JobSelection) -> Result<Removal, Refusal> {
+        if let Some(id) = selection.jobs.iter().find(|id| !self.was_issued(**id)) {
+            return Err(Refusal::UnknownJob(*id));
+        }
+        let selected = self.jobs().filter(|job| matches(job, selection));
+        let mut jobs: BTreeSet<_> = selected.map(|job| job.id).collect();
+        self.require_ended(&jobs)?;
+        for (job, refusal) in self.results_in_use(u64::MAX) {
+            let is_named = selection.jobs.contains(&job) || selection.ended_before_ms.is_none();
+            if jobs.remove(&job) && is_named {
+                return Err(refusal);
+            }
+        }
+        Ok(Removal { bytes_freed: self.bytes_stored_only_for(&jobs), jobs })
+    }
+
+    /// Returns the same for the removal of files alone. Includes only jobs that have files.
+    ///
+    /// # Errors
+    /// The same as for [`State::removal`].
+    pub fn removal_of_files(&self, selection: &JobSelection) -> Result<Removal, Refusal> {
+        let mut removal = self.removal(selection)?;
+        removal.jobs.retain(|id| self.jobs.get(id).is_some_and(|job| job.files().next().is_some()));
+        Ok(removal)
+    }
+
+    /// Returns the jobs with files that were last needed before a time. The result of a sweep or of
+    /// a stage is needed until the sweep or the pipeline ends.
+    #[must_use]
+    pub fn expired(&self, before_ms: u64) -> BTreeSet<JobId> {
+        let used = self.results_in_use(before_ms);
+        let is_expired = |job: &&Job| {
+            job.ended_ms.is_some_and(|at| at < before_ms)
+                && job.files().next().is_some()
+                && !used.contains_key(&job.id)
+        };
+        self.jobs().filter(is_expired).map(|job| job.id).collect()
+    }
+
+    fn bytes_stored_only_for(&self, jobs: &BTreeSet<JobId>) -> ByteSize {
+        let files = self.jobs().filter(|job| jobs.contains(&job.id)).flat_map(Job::files);
+        let mut blobs: BTreeMap<BlobHash, u64> = files.map(|f| (f.blob, f.bytes.0)).collect();
+        for file in self.files_needed(jobs) {
+            blobs.remove(&file.blob);
+        }
+        ByteSize(blobs.values().sum())
+    }
+
+    /// Returns whether the job existed and was removed. Its ID is never reused.
+    #[must_use]
+    pub fn was_removed(&self, id: JobId) -> bool {
+        self.was_issued(id) && !self.jobs.contains_key(&id)
+    }
+
+    fn was_issued(&self, id: JobId) -> bool {
+        (1..=self.next_job).contains(&id.0)
+    }
+
+    fn require_ended(&self, jobs: &BTreeSet<JobId>) -> Result<(), Refusal> {
+        let unended = |id: &&JobId| self.job(**id).is_some_and(|job| !job.is_final());
+        let unended: Vec<_> = jobs.iter().filter(unended).copied().collect();
+        if unended.is_empty() { Ok(()) } else { Err(Refusal::Unended(unended)) }
+    }
+
+    pub(in crate::state) fn remove_jobs(&mut self, jobs: &BTreeSet<JobId>) -> Outcome {
+        self.require_ended(jobs)?;
+        let mut effects = Vec::new();
+        let mut lineages = BTreeMap::new();
+        let mut sweeps = BTreeSet::new();
+        for id in jobs {
+            let Some(job) = self.jobs.remove(id) else { continue };
+            self.index.remove(&job);
+            effects.extend([Effect::JobChanged(*id), Effect::Removed(*id)]);
+            sweeps.extend(job.spec.sweep.clone());
+            if let Phase::Succeeded { lineage, .. } = &job.phase {
+                lineages.insert(*id, lineage.clone());
+            }
+        }
+        for sweep in sweeps {
+            self.remove_sweep(&sweep);
+        }
+        if lineages.is_empty() {
+            return done(effects);
+        }
+        // Keeps the lineage of models that were merged from removed jobs.
+        let merged = |job: &Job| match &job.spec.common().work {
+            Work::Merge(MergeSpec { adapter_of: Some(parent) }) => {
+                Some((job.id, lineages.get(parent)?.clone()))
+            }
+            _ => None,
+        };
+        for (id, lineage) in self.jobs().filter_map(merged).collect::<Vec<_>>() {
+            self.change(id, |job| job.removed_parents.push(lineage));
+            effects.push(Effect::JobChanged(id));
+        }
+        done(effects)
+    }
+
+    pub(in crate::state) fn remove_files(
+        &mut self,
+        jobs: &BTreeSet<JobId>,
+        now_ms: u64,
+    ) -> Outcome {
+        self.require_ended(jobs)?;
+        let mut effects = Vec::new();
+        for id in jobs {
+            if self.jobs.contains_key(id) {
+                self.change(*id, |job| _ = job.files_removed_ms.get_or_insert(now_ms));
+                effects.extend([Effect::JobChanged(*id), Effect::Removed(*id)]);
+            }
+        }
+        done(effects)
+    }
+
+    pub(in crate::state) fn forget_agent(&mut self, name: &AgentName, now_ms: u64) -> Outcome {
+        let left = self.remove_agent(name, now_ms)?;
+        self.access.forget(name);
+        Ok(left)
+    }
+}
