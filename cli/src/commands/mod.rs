@@ -1,61 +1,18 @@
 //! Commands, one file each.
 
-mod adapters;
-mod agent;
-mod agents;
-mod allowed_rewards;
-mod backup;
-mod bench;
-mod chat;
+mod account;
+mod check;
 mod cli;
-mod combine;
-mod compare;
-mod completions;
-mod coordinator;
-mod data;
-mod demo;
-mod device;
-mod env;
-mod estimate;
-mod eval;
-mod example;
-mod export;
-mod generate;
 mod help;
-mod history;
-mod import;
-mod init;
-mod job;
-mod jobs;
-mod length;
-mod limits;
-mod login;
-mod members;
-mod merge;
-mod merge_models;
-mod method;
-mod overwrite;
-mod owner;
-mod pipeline;
-mod preview;
-mod pull;
+mod inference;
+mod operate;
+mod options;
 mod remove;
-mod reward_check;
-mod reward_script;
-mod schema;
-mod scrub;
-mod selftest;
-mod serve;
-mod service;
-mod submit;
-mod sweep;
-mod token;
-mod top;
-mod train;
-mod trainer;
-mod up;
-mod usage;
-mod whoami;
+mod results;
+mod start;
+mod tools;
+mod training;
+mod watch;
 
 use clap::Subcommand;
 
@@ -69,90 +26,90 @@ use crate::context::{Context, block_on, block_on_to_the_end};
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Show a complete workflow on this machine alone: train, store, merge and answer
-    Demo(demo::Demo),
+    Demo(start::demo::Demo),
     /// Write the recipe and the data of a first job
-    Example(example::Example),
+    Example(start::example::Example),
     /// Run a coordinator and an agent on this machine
-    Up(up::Up),
+    Up(operate::up::Up),
     /// Run a coordinator
-    Coordinator(coordinator::Coordinator),
+    Coordinator(operate::coordinator::Coordinator),
     /// Offer this machine's GPU to a fleet; pause, resume, drain or forget an agent
-    Agent(agent::Agent),
+    Agent(operate::agent::Agent),
     /// Run a coordinator or an agent as a service that starts with the machine
     #[command(subcommand)]
-    Service(service::Service),
+    Service(operate::service::Service),
     /// Log in to a fleet on another machine
-    Login(login::Login),
+    Login(account::login::Login),
     /// Remove the login
-    Logout(login::Logout),
+    Logout(account::login::Logout),
     /// Print the variables with which Python, curl and OpenAI's clients reach the fleet
-    Env(env::Env),
+    Env(account::env::Env),
     /// Admit users and agents to a fleet, or revoke their access
     #[command(subcommand)]
-    Token(token::Token),
+    Token(operate::token::Token),
     /// Write a recipe for a model and data that fits the fleet's GPUs
-    Init(init::Init),
+    Init(start::init::Init),
     /// Show your user, role, coordinator and limits
-    Whoami(whoami::Whoami),
+    Whoami(account::whoami::Whoami),
     /// List or change the limits of users: priority, GPUs, and hours a job
-    Limits(limits::Limits),
+    Limits(operate::limits::Limits),
     /// Report GPU-hours by user and by machine
-    Usage(usage::Usage),
+    Usage(account::usage::Usage),
     /// Train a recipe on this machine, without a fleet
-    Train(train::Train),
+    Train(training::train::Train),
     /// Send a recipe to the fleet
-    Submit(submit::Submit),
+    Submit(training::submit::Submit),
     /// Search for the best values of a recipe's `sweep`
-    Sweep(sweep::Sweep),
+    Sweep(training::sweep::Sweep),
     /// Run stages that use the results of each other, from one file
-    Pipeline(pipeline::Pipeline),
+    Pipeline(training::pipeline::Pipeline),
     /// List jobs
-    Jobs(jobs::Jobs),
+    Jobs(watch::jobs::Jobs),
     /// Show, follow, change, repeat or remove jobs
     #[command(subcommand)]
-    Job(job::Job),
+    Job(watch::job::Job),
     /// Compare jobs or the trials of a sweep: keys that differ, held-out metrics, GPU-hours
-    Compare(compare::Compare),
+    Compare(watch::compare::Compare),
     /// List agents and their GPUs
-    Agents(agents::Agents),
+    Agents(account::agents::Agents),
     /// Show the fleet live
-    Top(top::Top),
+    Top(watch::top::Top),
     /// Check training data
     #[command(subcommand)]
-    Data(data::Data),
+    Data(check::data::Data),
     /// Estimate the memory that a recipe needs, and list GPUs it fits on
-    Estimate(estimate::Estimate),
+    Estimate(check::estimate::Estimate),
     /// List, download, inspect, combine and remove adapters
-    Adapters(adapters::Adapters),
+    Adapters(results::adapters::Adapters),
     /// Merge an adapter into its base model
-    Merge(merge::Merge),
+    Merge(results::merge::Merge),
     /// Merge whole models into one
-    MergeModels(merge_models::MergeModels),
+    MergeModels(results::merge_models::MergeModels),
     /// Write a model or an adapter as a GGUF file
-    Export(export::Export),
+    Export(results::export::Export),
     /// Generate an answer to a prompt
-    Generate(generate::Generate),
+    Generate(inference::generate::Generate),
     /// Chat with a model, with one adapter or several
-    Chat(chat::Chat),
+    Chat(inference::chat::Chat),
     /// Serve a model and its adapters behind OpenAI's API
-    Serve(serve::Serve),
+    Serve(inference::serve::Serve),
     /// Measure a model and its adapters on rows of your own
-    Eval(eval::Eval),
+    Eval(inference::eval::Eval),
     /// Measure the speed of whole training steps
-    Bench(bench::Bench),
+    Bench(tools::bench::Bench),
     /// Compare every operation of the engine with its reference, and time it
-    Selftest(selftest::Selftest),
+    Selftest(tools::selftest::Selftest),
     /// Translate a config of Axolotl, LLaMA-Factory, TRL or torchtune to a recipe
-    Import(import::Import),
+    Import(start::import::Import),
     /// Print the recipe's JSON Schema
-    Schema(schema::Schema),
+    Schema(tools::schema::Schema),
     /// Print the script that runs a Python function as a reward
-    RewardScript(reward_script::RewardScript),
+    RewardScript(tools::reward_script::RewardScript),
     /// Print a script that completes commands in a shell
-    Completions(completions::Completions),
+    Completions(tools::completions::Completions),
     /// Run one attempt; started by agents
     #[command(hide = true)]
-    Trainer(trainer::Trainer),
+    Trainer(training::trainer::Trainer),
 }
 
 impl Command {
@@ -163,7 +120,7 @@ impl Command {
         matches!(
             self,
             Self::Init(_)
-                | Self::Job(job::Job::Clone(_))
+                | Self::Job(watch::job::Job::Clone(_))
                 | Self::Train(_)
                 | Self::Submit(_)
                 | Self::Sweep(_)
@@ -222,7 +179,7 @@ pub(crate) fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Sweep(verb) => block_on_to_the_end(verb.run(context)),
         Command::Pipeline(verb) => block_on_to_the_end(Box::pin(verb.run(context))),
         Command::Jobs(verb) => block_on(verb.run(context)),
-        Command::Job(verb @ job::Job::Clone(_)) => block_on_to_the_end(verb.run(context)),
+        Command::Job(verb @ watch::job::Job::Clone(_)) => block_on_to_the_end(verb.run(context)),
         Command::Job(verb) => block_on(verb.run(context)),
         Command::Compare(verb) => block_on(verb.run(context)),
         Command::Agents(verb) => block_on(verb.run(context)),

@@ -9,7 +9,7 @@ use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{JobSelection, PipelinePhase, job_ranges};
 use jiff::{Span, SpanRelativeTo, Timestamp};
 
-use super::sweep::sweep_name;
+use super::training::sweep::sweep_name;
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::Selector;

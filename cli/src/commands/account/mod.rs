@@ -1,0 +1,7 @@
+//! Commands for the users of a shared fleet.
+
+pub(super) mod agents;
+pub(super) mod env;
+pub(super) mod login;
+pub(super) mod usage;
+pub(super) mod whoami;

@@ -1,0 +1,61 @@
+//! `fleetune usage`.
+
+use clap::Args;
+use fleetune_scheduler::compare::csv_table;
+use fleetune_shared::{Day, UsageFilter};
+
+use crate::Failure;
+use crate::commands::remove::cutoff;
+use crate::context::Context;
+use crate::output::{UsageGroup, UsageTables, now_ms};
+
+/// Reports GPU-hours by user and by machine, with the jobs that still run.
+///
+/// Days are in UTC, and both the first and the last one count. A user who is no admin sees only
+/// the own hours.
+#[derive(Debug, Args)]
+pub(crate) struct Usage {
+    /// First day: a date such as 2026-03-01, or an age such as 7d
+    #[arg(long, value_name = "DATE|AGE", default_value = "30d", value_parser = day)]
+    since: Day,
+    /// Last day [default: today]
+    #[arg(long, value_name = "DATE|AGE", value_parser = day)]
+    until: Option<Day>,
+    /// Show only the sums by user, or only those by machine
+    #[arg(long)]
+    by: Option<UsageGroup>,
+    /// Count only the jobs of this user
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Print CSV: a row for each user and machine, or for each of --by
+    #[arg(long)]
+    csv: bool,
+}
+
+fn day(text: &str) -> Result<Day, String> {
+    cutoff(text, now_ms()).map(Day::of)
+}
+
+impl Usage {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let Self { since, until, by, user, csv } = self;
+        if until.unwrap_or(Day::of(now_ms())) < since {
+            return Err(Failure::usage(
+                "--until (default today, in UTC) is before --since (default 30d)",
+            )
+            .hint("give an earlier --since"));
+        }
+        let report = context.client()?.usage(UsageFilter { since, until, user }).await?;
+        let tables = UsageTables { report: &report, by };
+        if !csv {
+            return context.output.show(&tables);
+        }
+        if let Some(gap) = tables.gap() {
+            context.output.note(&gap);
+        }
+        let (headings, rows) = tables.cells();
+        let text =
+            csv_table(&headings, rows).map_err(|error| Failure::new("io", error.to_string()))?;
+        context.output.raw(&String::from_utf8_lossy(&text))
+    }
+}

@@ -1,0 +1,144 @@
+//! GPUs by name.
+
+use fleetune_shared::{ByteSize, Device, Gpu};
+
+use crate::Failure;
+
+/// Name, memory in GiB and compute capability.
+type Known = (&'static str, u64, (u32, u32));
+
+/// Memory that the driver is assumed to keep for itself. An agent asks the driver.
+const DRIVER_BYTES: u64 = 256 << 20;
+
+/// Common GPUs.
+const KNOWN: [Known; 46] = [
+    ("GTX 1060", 6, (6, 1)),
+    ("RTX 2060", 6, (7, 5)),
+    ("GTX 1070", 8, (6, 1)),
+    ("GTX 1080", 8, (6, 1)),
+    ("RTX 2080", 8, (7, 5)),
+    ("RTX 3050", 8, (8, 6)),
+    ("RTX 2070", 8, (7, 5)),
+    ("RTX 3060 Ti", 8, (8, 6)),
+    ("RTX 3070", 8, (8, 6)),
+    ("RTX 4060", 8, (8, 9)),
+    ("RTX 3080", 10, (8, 6)),
+    ("GTX 1080 Ti", 11, (6, 1)),
+    ("RTX 2080 Ti", 11, (7, 5)),
+    ("RTX 3060", 12, (8, 6)),
+    ("RTX 3080 Ti", 12, (8, 6)),
+    ("RTX 4070", 12, (8, 9)),
+    ("RTX 5070", 12, (12, 0)),
+    ("RTX 4060 Ti 16GB", 16, (8, 9)),
+    ("RTX 4080", 16, (8, 9)),
+    ("RTX 5070 Ti", 16, (12, 0)),
+    ("RTX 5080", 16, (12, 0)),
+    ("RTX 2000 Ada", 16, (8, 9)),
+    ("RTX A4000", 16, (8, 6)),
+    ("T4", 16, (7, 5)),
+    ("P100", 16, (6, 0)),
+    ("V100", 16, (7, 0)),
+    ("RTX 4000 Ada", 20, (8, 9)),
+    ("RTX A4500", 20, (8, 6)),
+    ("RTX 3090", 24, (8, 6)),
+    ("RTX 4090", 24, (8, 9)),
+    ("RTX A5000", 24, (8, 6)),
+    ("A10", 24, (8, 6)),
+    ("L4", 24, (8, 9)),
+    ("Titan RTX", 24, (7, 5)),
+    ("P40", 24, (6, 1)),
+    ("V100 32GB", 32, (7, 0)),
+    ("RTX 5090", 32, (12, 0)),
+    ("RTX 5000 Ada", 32, (8, 9)),
+    ("A100 40GB", 40, (8, 0)),
+    ("RTX A6000", 48, (8, 6)),
+    ("RTX 6000 Ada", 48, (8, 9)),
+    ("L40S", 48, (8, 9)),
+    ("A40", 48, (8, 6)),
+    ("A100 80GB", 80, (8, 0)),
+    ("H100", 80, (9, 0)),
+    ("H200", 141, (9, 0)),
+];
+
+/// One GPU for each memory size that is common in desktops.
+const SHOWN: [&str; 8] = [
+    "RTX 4060",
+    "RTX 3080",
+    "RTX 3060",
+    "RTX 4080",
+    "RTX 4000 Ada",
+    "RTX 4090",
+    "RTX 5090",
+    "RTX A6000",
+];
+
+/// Returns a CUDA GPU with this name and memory size.
+pub(crate) fn gpu(name: &str, vram: ByteSize) -> Gpu {
+    Gpu {
+        name: name.to_owned(),
+        vram_bytes_total: vram,
+        compute_capability: None,
+        device: Device::Cuda,
+    }
+}
+
+/// Returns a known GPU with the memory that processes can get.
+fn offered((name, gib, capability): &Known) -> Gpu {
+    Gpu { compute_capability: Some(*capability), ..gpu(name, ByteSize((gib << 30) - DRIVER_BYTES)) }
+}
+
+/// Returns one common GPU for each memory size.
+pub(crate) fn known_gpus() -> Vec<Gpu> {
+    KNOWN.iter().filter(|(name, ..)| SHOWN.contains(name)).map(offered).collect()
+}
+
+/// Returns a known GPU as an agent would offer it.
+pub(crate) fn known_gpu(name: &str) -> Result<Gpu, Failure> {
+    find(name).map(offered)
+}
+
+/// Returns the memory that a known GPU is sold with.
+pub(crate) fn nominal_memory(name: &str) -> Result<ByteSize, Failure> {
+    find(name).map(|(_, gib, _)| ByteSize(gib << 30))
+}
+
+/// Finds a known GPU. Ignores case, punctuation and the vendor's prefixes in its name.
+fn find(name: &str) -> Result<&'static Known, Failure> {
+    let key = |name: &str| {
+        let text = name.to_lowercase().replace("nvidia", "").replace("geforce", "");
+        text.chars().filter(char::is_ascii_alphanumeric).collect::<String>()
+    };
+    let wanted = key(name);
+    let is = |known: &str, wanted: &str| {
+        let known = key(known);
+        known == wanted || known.strip_prefix("rtx").or(known.strip_prefix("gtx")) == Some(wanted)
+    };
+    // Some tables append the memory size, as in L40S-48GB.
+    let sized = |(known, gib, _): &&Known| is(&format!("{known} {gib}GB"), &wanted);
+    let found =
+        KNOWN.iter().find(|(known, ..)| is(known, &wanted)).or_else(|| KNOWN.iter().find(sized));
+    found.ok_or_else(|| {
+        let names: Vec<&str> = KNOWN.iter().map(|(name, ..)| *name).collect();
+        let name: String = name.chars().filter(|c| !c.is_control()).take(60).collect();
+        Failure::new("not_found", format!("no GPU is known as `{name}`"))
+            .hint(format!("give its size with --vram 10GiB; known are {}", names.join(", ")))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gpu_is_found_however_it_is_written() {
+        for name in ["RTX 3080", "rtx3080", "NVIDIA GeForce RTX 3080", "3080"] {
+            assert_eq!(nominal_memory(name).unwrap(), ByteSize(10 << 30), "{name}");
+        }
+        assert_eq!(nominal_memory("3080 ti").unwrap(), ByteSize(12 << 30));
+        assert_eq!(nominal_memory("4000 Ada").unwrap(), ByteSize(20 << 30));
+        assert_eq!(nominal_memory("L40S-48GB").unwrap(), ByteSize(48 << 30));
+        assert_eq!(nominal_memory("A100-80GB").unwrap(), ByteSize(80 << 30));
+        assert!(known_gpu("RTX 9999").is_err());
+        assert!(known_gpu("").is_err());
+    }
+}

@@ -1,0 +1,208 @@
+//! `fleetune estimate`.
+
+mod gpus;
+mod keys;
+mod model;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+
+use clap::{ArgGroup, Args, ValueEnum};
+use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting};
+use fleetune_shared::recipe::{Dtype, OneOrMany, RecipeFile};
+use fleetune_shared::{ByteSize, Device, Recipe};
+
+pub(crate) use self::gpus::{gpu, known_gpu, known_gpus, nominal_memory};
+use self::keys::Keys;
+use self::model::{Model, RuntimeArg};
+use super::history;
+use crate::Failure;
+use crate::commands::options::device::DeviceArg;
+use crate::commands::options::method::complete_online;
+use crate::compat::{EstimateOptions, OldRuntime, RUNTIME_WARNING};
+use crate::context::{Context, block_on, block_on_to_the_end};
+use crate::hub::ModelFiles;
+use crate::output::EstimateReport;
+use crate::recipe::{RecipeOnDisk, named_path};
+
+/// Estimates the GPU memory that a recipe or a model needs, and lists the parts. Shows which GPUs
+/// it fits on, and the largest micro-batch and row length on each.
+///
+/// Reads no weights. Contacts the coordinator only for --history.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("what").required(true).args(["recipe", "model", "history"]))]
+pub(crate) struct Estimate {
+    /// The recipe, or - for standard input; paths in it are relative to its folder
+    recipe: Option<PathBuf>,
+    /// Model to use instead of a recipe: a known name such as llama-3.2-1b, a model folder or a
+    /// config.json
+    #[arg(long, value_name = "MODEL")]
+    model: Option<String>,
+    #[command(flatten)]
+    keys: Keys,
+    /// Runtime for training [default: fleetune, or hf for a model that the engine cannot train]
+    #[arg(long, value_enum)]
+    runtime: Option<RuntimeArg>,
+    /// Attention implementation of the hf runtime
+    #[arg(long, value_enum, default_value = "sdpa")]
+    attention: AttentionArg,
+    /// Check whether it fits on this GPU, such as "RTX 3080"; may be given several times
+    #[arg(long, value_name = "NAME", alias = "card")]
+    gpu: Vec<String>,
+    /// Check whether it fits on a GPU with this memory size, such as 10GiB
+    #[arg(long, value_name = "SIZE")]
+    vram: Option<ByteSize>,
+    /// Device of the fleetune runtime
+    #[arg(long, default_value = "cuda")]
+    device: DeviceArg,
+    /// Show how accurate the fleet's estimates were, and the corrections learned from earlier runs
+    #[arg(long, conflicts_with_all = ["gpu", "vram", "device"])]
+    history: bool,
+    #[command(flatten)]
+    compat: EstimateOptions,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum AttentionArg {
+    Eager,
+    Sdpa,
+    #[value(alias = "fa2", alias = "flash_attention_2")]
+    Flash,
+}
+
+impl Estimate {
+    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+        if self.history {
+            return block_on(history::show(context));
+        }
+        let gpus = match (self.gpu.as_slice(), self.vram) {
+            ([], None) => known_gpus(),
+            ([], Some(vram)) => vec![gpu("a GPU", vram)],
+            ([name], Some(vram)) => vec![gpu(name, vram)],
+            (_, Some(_)) => return Err(Failure::usage("--vram can be used with only one --gpu")),
+            (names, None) => names.iter().map(|name| known_gpu(name)).collect::<Result<_, _>>()?,
+        };
+        let device = match self.device {
+            DeviceArg::Cpu => Device::Cpu,
+            DeviceArg::Cuda | DeviceArg::Auto => Device::Cuda,
+        };
+        let family = gpus.first().map_or_else(GpuClass::default, |gpu| GpuClass::of(&gpu.name));
+        let (disk, model) = self.source(context)?;
+        let (sizer, note) = model.sizer(self.runtime, device, self.setting(family))?;
+        if self.keys.is_gptq() && matches!(sizer, Sizer::Fleetune { .. }) {
+            return Err(Failure::usage("--quantization gptq requires --runtime hf"));
+        }
+        let recipe = sizer.prepare(self.recipe_of(disk, &sizer)?)?;
+        if let Some(note) = note {
+            context.output.note(&note);
+        }
+        let old = match self.runtime {
+            Some(RuntimeArg::Old(old)) => {
+                context.output.note(RUNTIME_WARNING);
+                Some(old)
+            }
+            _ => None,
+        };
+        let variant = self.compat.variant(old);
+        let need = sizer.size_as(variant, &recipe);
+        let fit = |gpu| Fit::of_variant(&sizer, variant, &recipe, &need, gpu);
+        context.output.show(&EstimateReport {
+            name: recipe.name.clone(),
+            about: describe(&sizer, old, &recipe),
+            need,
+            useful: match sizer {
+                Sizer::Fleetune { .. } => sizer.useful(&recipe),
+                Sizer::Torch { .. } => need.total(),
+            },
+            phases: sizer.phases(&recipe),
+            fits: gpus.into_iter().map(fit).collect(),
+        })
+    }
+
+    /// Reads the recipe, applies the flags, and reads its model. For `--model`, creates a minimal recipe.
+    fn source(&self, context: &Context) -> Result<(RecipeOnDisk, Model), Failure> {
+        let Some(name) = &self.model else {
+            let mut disk = RecipeOnDisk::read(self.recipe.as_deref().unwrap_or(Path::new("")))?;
+            self.keys.apply_to(&mut disk, &context.output)?;
+            block_on_to_the_end(disk.fetch(context, ModelFiles::Configuration))?;
+            let name = disk.file.model_name_or_path.clone().unwrap_or_default();
+            let model = Model::read(&name, &disk.resolve(&name))?;
+            return Ok((disk, model));
+        };
+        let title: String = name.chars().filter(|c| !c.is_control()).take(100).collect();
+        let file = RecipeFile {
+            name: Some(title),
+            model_name_or_path: Some(name.clone()),
+            dataset_name: Some(OneOrMany::One("-".into())),
+            ..RecipeFile::default()
+        };
+        let path = named_path(context, Path::new(""), name.as_ref(), ModelFiles::Configuration)?;
+        let mut disk = RecipeOnDisk::in_memory(file);
+        self.keys.apply_to(&mut disk, &context.output)?;
+        Ok((disk, Model::read(name, &path)?))
+    }
+
+    /// Completes the recipe and validates it.
+    fn recipe_of(&self, mut disk: RecipeOnDisk, sizer: &Sizer) -> Result<Recipe, Failure> {
+        if self.model.is_some() {
+            disk.file.per_device_train_batch_size.get_or_insert(1);
+            complete_online(&mut disk.file);
+        }
+        let full = disk.file.use_peft == Some(false);
+        let ours = matches!(sizer, Sizer::Fleetune { .. });
+        if self.model.is_some() && !disk.file.names_dtype() && (ours || !full) {
+            disk.file.dtype = Some(Dtype::Bfloat16);
+        }
+        match sizer {
+            Sizer::Fleetune { model, device } => {
+                Ok(disk.recipe()?.with_default_dtype(model, *device)?)
+            }
+            Sizer::Torch { .. } => disk.recipe(),
+        }
+    }
+
+    fn setting(&self, family: GpuClass) -> TorchSetting {
+        TorchSetting {
+            attention: match self.attention {
+                AttentionArg::Eager => Attention::Eager,
+                AttentionArg::Sdpa => Attention::Sdpa,
+                AttentionArg::Flash => Attention::Flash,
+            },
+            gptq: self.keys.is_gptq(),
+            family,
+        }
+    }
+}
+
+/// Describes the model's size, the runtime and the micro-batch on one line.
+pub(crate) fn describe(sizer: &Sizer, old: Option<&OldRuntime>, recipe: &Recipe) -> String {
+    let (parameters, runtime) = match sizer {
+        Sizer::Fleetune { model, device } => {
+            let device = match device {
+                Device::Cpu => "the CPU",
+                Device::Cuda => "CUDA",
+            };
+            (model.parameters(), format!("fleetune on {device}"))
+        }
+        Sizer::Torch { shape, .. } => {
+            (shape.parameters(), old.map_or("transformers and PEFT", |old| old.title).to_owned())
+        }
+    };
+    let rows = recipe.batching.micro_batch;
+    let parameters = match parameters as f64 {
+        many if many >= 1e9 => format!("{:.2} billion", many / 1e9),
+        few => format!("{:.1} million", few / 1e6),
+    };
+    let length = recipe.data.max_length;
+    let (rows, unit, tokens) = match recipe.objective.online() {
+        None => (rows, "row", format!("{length} tokens")),
+        Some(online) => {
+            let answer = online.generation.max_completion_length;
+            let tokens = format!("{answer} tokens to prompts of {}", length - answer);
+            (rows * online.algorithm.answers_per_row(), "answer", tokens)
+        }
+    };
+    let plural = if rows == 1 { "" } else { "s" };
+    format!("{parameters} parameters, {runtime}, {rows} {unit}{plural} of {tokens} at a time")
+}

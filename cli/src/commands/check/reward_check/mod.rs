@@ -1,0 +1,160 @@
+//! Trial of a recipe's rewards on its prompts, with made-up answers, before a model samples any.
+
+mod answers;
+mod report;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use fleetune_data::{Prompt, PromptSets, Prompts, Tokenizer};
+use fleetune_rewards::{Builtins, Externals};
+use fleetune_shared::recipe::reward::{Reward, RewardKind};
+use fleetune_shared::{RewardRequest, Scores};
+
+use self::answers::{MadeUp, compared_column, made_up, text_of};
+use crate::Failure;
+use crate::output::shortened;
+
+/// Most rows whose answers are shown, and sent to programs and servers.
+const SHOWN_MAX: usize = 20;
+/// Number of rows of each set, evenly spread, on which built-ins are tried too.
+const SPREAD: usize = 200;
+
+/// Result of trying all rewards of a recipe.
+pub(crate) struct RewardCheck {
+    /// Answers to the first prompts, each with the number of its row, counted from 1.
+    answers: Vec<(usize, MadeUp)>,
+    /// Rewards in the recipe's order.
+    rewards: Vec<(Reward, Outcome)>,
+    /// Warning about the first cell that a reward could not read, by the index of the reward.
+    unread_cells: BTreeMap<usize, String>,
+}
+
+enum Outcome {
+    NotTried,
+    /// Scores of the shown answers, and whether any answer got one, shown or not.
+    Scored {
+        scores: Scores,
+        applies: bool,
+    },
+    Failed(String),
+}
+
+impl RewardCheck {
+    /// Tries the built-ins on rows from all parts of `sets`, and keeps the scores of the first
+    /// `rows`. A reward that fails is part of the result.
+    pub(crate) fn of_builtins(
+        rewards: &[Reward],
+        sets: &PromptSets,
+        tokenizer: Option<&Tokenizer>,
+        rows: usize,
+    ) -> Result<Self, Failure> {
+        let builtins = Builtins::new(rewards)?;
+        let untried = |reward: &Reward| match reward.kind {
+            RewardKind::Builtin(_) => Outcome::Scored { scores: Scores::new(), applies: false },
+            _ => Outcome::NotTried,
+        };
+        let outcomes = rewards.iter().map(|reward| (reward.clone(), untried(reward)));
+        let (answers, unread_cells) = Default::default();
+        let mut check = Self { answers, rewards: outcomes.collect(), unread_cells };
+        let shown = rows.clamp(1, SHOWN_MAX).min(sets.train.len());
+        let first = (0..shown).map(|i| ("row", &sets.train, i, true));
+        let train = spread(&sets.train).map(|i| ("row", &sets.train, i, false));
+        let held_out = sets.held_out.iter();
+        let held_out =
+            held_out.flat_map(|set| spread(set).map(move |i| ("held-out row", set, i, false)));
+        for (title, prompts, i, is_shown) in first.chain(train).chain(held_out) {
+            let (prompt, place) = (prompts.get(i)?, format!("{title} {}", i + 1));
+            let answers = made_up(&prompt, rewards, tokenizer)?;
+            let request = request(answers.iter());
+            for (index, (reward, outcome)) in check.rewards.iter_mut().enumerate() {
+                let Outcome::Scored { scores, applies } = outcome else { continue };
+                match builtins.score(index, &request) {
+                    Ok(own) => {
+                        if own.iter().any(Option::is_some) {
+                            *applies = true;
+                        } else if let Some(warning) = unread_cell(reward, &prompt, &place) {
+                            check.unread_cells.entry(index).or_insert(warning);
+                        }
+                        scores.extend(own.into_iter().filter(|_| is_shown));
+                    }
+                    Err(error) => *outcome = Outcome::Failed(format!("{error} ({place})")),
+                }
+            }
+            if is_shown {
+                check.answers.extend(answers.into_iter().map(|answer| (i + 1, answer)));
+            }
+        }
+        Ok(check)
+    }
+
+    /// Sends the shown answers to each program and server in turn, and calls `announce` before
+    /// each. Programs run in `folder`.
+    pub(crate) fn add_externals(&mut self, folder: &Path, announce: impl Fn(&Reward)) {
+        let request = request(self.answers.iter().map(|(_, answer)| answer));
+        for (reward, outcome) in self.rewards.iter_mut().filter(|(it, _)| it.external().is_some()) {
+            announce(reward);
+            let asked = Externals::new(std::slice::from_ref(reward), folder)
+                .and_then(|mut external| external.score(&request, &|| false));
+            *outcome = match asked {
+                Ok(all) => {
+                    let scores: Scores = all.into_iter().flatten().flatten().collect();
+                    Outcome::Scored { applies: scores.iter().any(Option::is_some), scores }
+                }
+                Err(error) => Outcome::Failed(error.to_string()),
+            };
+        }
+    }
+
+    /// Returns a warning for each reward that gave no score at all, or none for a row that has
+    /// an answer to compare with.
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
+        let idle =
+            |(_, outcome): &&(_, _)| matches!(outcome, Outcome::Scored { applies: false, .. });
+        let idle = self.rewards.iter().filter(idle).map(|(Reward { name, .. }, _)| {
+            format!(
+                "reward `{name}` gave none for every answer that was tried, so it would teach \
+                 nothing; does it read the right column?"
+            )
+        });
+        idle.chain(self.unread_cells.values().cloned())
+    }
+
+    /// Returns the cause of each reward that failed.
+    pub(crate) fn failures(&self) -> impl Iterator<Item = &str> {
+        self.rewards.iter().filter_map(|(_, outcome)| match outcome {
+            Outcome::Failed(cause) => Some(cause.as_str()),
+            _ => None,
+        })
+    }
+
+    /// Returns an error with the causes, if a reward failed.
+    pub(crate) fn require_success(&self) -> Result<(), Failure> {
+        match self.failures().collect::<Vec<_>>().join("\n") {
+            causes if causes.is_empty() => Ok(()),
+            causes => Err(Failure::new("input", causes)),
+        }
+    }
+}
+
+/// Returns a warning if a reward that gave no score for `prompt` had a cell to compare with.
+fn unread_cell(reward: &Reward, prompt: &Prompt, place: &str) -> Option<String> {
+    let column = compared_column(reward)?;
+    let cell = shortened(&text_of(prompt.columns.get(column)?)?, 40);
+    Some(format!(
+        "reward `{}` cannot read `{cell}` in the column `{column}` of {place}, and gives none for \
+         such rows; write numbers like 1234.5",
+        reward.name
+    ))
+}
+
+/// Returns the indices of up to [`SPREAD`] prompts, with the first and the last.
+fn spread(prompts: &Prompts) -> impl Iterator<Item = usize> + use<> {
+    let (len, count) = (prompts.len(), prompts.len().min(SPREAD));
+    (0..count).map(move |i| i * (len - 1) / (count - 1).max(1))
+}
+
+fn request<'a>(answers: impl Iterator<Item = &'a MadeUp>) -> RewardRequest {
+    let answers = answers.map(|answer| answer.input.clone()).collect();
+    RewardRequest { step: 0, steps_total: 1, answers }
+}

@@ -1,0 +1,6 @@
+//! Commands that try and serve results.
+
+pub(super) mod chat;
+pub(super) mod eval;
+pub(super) mod generate;
+pub(super) mod serve;

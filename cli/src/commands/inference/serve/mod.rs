@@ -1,0 +1,267 @@
+//! `fleetune serve`.
+
+mod adapter;
+mod results;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::builder::RangedU64ValueParser;
+use clap::{Args, ValueEnum};
+use fleetune_compute::open_backend;
+use fleetune_serve::{ApiKey, Catalog, QUEUE_DEFAULT, Server, ServerOptions, Site};
+use fleetune_shared::recipe::{Dtype, FourBit, FourBitType, Quantization};
+use fleetune_shared::{ByteSize, DecodeLimits, Device, ModelSpec};
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::sync::oneshot;
+
+use self::adapter::ServedAdapter;
+use self::results::FleetResults;
+use crate::Failure;
+use crate::commands::operate::coordinator::listen_address;
+use crate::commands::options::device::DeviceArg;
+use crate::context::{Context, block_on_one_thread};
+use crate::fleet::{init_logging, shutdown_signal};
+use crate::output::{Mode, Output, sanitize_line};
+use crate::recipe::{BaseModel, adapter_path};
+
+/// Answers OpenAI's API for a base model and any number of its adapters, until it is stopped.
+///
+/// A request's `model` names the base, a folder in --adapters, a result of the fleet such as job:12,
+/// or the best trial of a sweep as sweep:NAME. Adapters load on their first request.
+#[derive(Debug, Args)]
+pub(crate) struct Serve {
+    /// A model folder, a GGUF file, a model of the Hugging Face hub such as Qwen/Qwen2.5-0.5B, or
+    /// a job such as job:12. An adapter is served over its base, and answers by default
+    model: PathBuf,
+    /// Folder with a subfolder for each adapter
+    #[arg(long, value_name = "DIR")]
+    adapters: Option<PathBuf>,
+    /// Address to listen on; port 0 selects a free port. Any but a loopback address needs a key
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8000", value_parser = listen_address)]
+    listen: SocketAddr,
+    /// Key that clients must send. Other users of this machine can read a flag, but not the variable
+    #[arg(long, value_name = "KEY", env = "FLEETUNE_API_KEY", hide_env_values = true)]
+    api_key: Option<String>,
+    /// File with the key; takes the place of --api-key
+    #[arg(long, value_name = "FILE")]
+    api_key_file: Option<PathBuf>,
+    /// Serve no results of the fleet. Otherwise clients reach all that your login may read
+    #[arg(long)]
+    no_fleet: bool,
+    /// Name of the base in requests [default: that of MODEL]
+    #[arg(long, value_name = "NAME")]
+    served_model_name: Option<String>,
+    /// Device that computes
+    #[arg(long, default_value = "auto")]
+    device: DeviceArg,
+    /// Storage of the base in memory [default: as in its files]
+    #[arg(long, value_name = "FORMAT")]
+    quantization: Option<StorageArg>,
+    #[command(flatten)]
+    limits: LimitArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Limits")]
+struct LimitArgs {
+    /// Tokens of one prompt with its answer [default: the model's context, at most 8192]
+    #[arg(long, value_name = "TOKENS", value_parser = positive())]
+    max_model_len: Option<usize>,
+    /// Tokens in the KV cache, for all answers together [default: --max-model-len, at least 8192]
+    #[arg(long, value_name = "TOKENS", value_parser = positive())]
+    kv_cache_tokens: Option<usize>,
+    /// Tokens in one forward pass [default: 128 on a CPU, 512 on a GPU]
+    #[arg(long, value_name = "TOKENS", value_parser = positive())]
+    max_num_batched_tokens: Option<usize>,
+    /// Answers that are generated at a time [default: 32 on a CPU, 64 on a GPU]
+    #[arg(long, value_name = "COUNT", value_parser = positive())]
+    max_num_seqs: Option<usize>,
+    /// Further answers that may wait; more get the status 429
+    #[arg(long, value_name = "COUNT", default_value_t = QUEUE_DEFAULT)]
+    max_queue: usize,
+    /// Memory of the adapters that stay loaded
+    #[arg(long, value_name = "SIZE", default_value = "2GiB")]
+    adapter_memory: ByteSize,
+}
+
+fn positive() -> RangedU64ValueParser<usize> {
+    RangedU64ValueParser::new().range(1..=1 << 30)
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum StorageArg {
+    Float32,
+    Bfloat16,
+    Int8,
+    Nf4,
+    /// NF4 with quantised scales
+    Nf4Dq,
+}
+
+impl Serve {
+    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+        init_logging("info");
+        let output = &context.output;
+        let (mut catalog, key) = (self.catalog(context)?, self.key()?);
+        let base = BaseModel::of(context, Some(&self.model), None)?;
+        if let Some(name) = &base.adapter {
+            let adapter = ServedAdapter::new(adapter_path(context, name)?, catalog.source.take());
+            catalog.source = Some(Arc::new(adapter));
+        }
+        let site = Site::new(catalog, key, env!("FLEETUNE_VERSION"));
+        let options = self.options(context, base.path)?;
+        // One thread serves all connections, and leaves the cores to the passes.
+        block_on_one_thread(async {
+            let failed =
+                |error| Failure::new("io", format!("listening on {}: {error}", self.listen));
+            let listener = TcpListener::bind(self.listen).await;
+            let listener =
+                listener.map_err(|e| failed(e).hint("choose another address with --listen"))?;
+            let address = listener.local_addr().map_err(failed)?;
+            let mut end = Ok(());
+            let shutdown = async {
+                tokio::select! {
+                    () = shutdown_signal() => {}
+                    result = run_server(&site, options, address, output) => end = result,
+                }
+            };
+            site.serve(listener, shutdown).await.map_err(failed)?;
+            end
+        })
+    }
+
+    fn key(&self) -> Result<Option<ApiKey>, Failure> {
+        let read = |path| std::fs::read_to_string(path).map_err(|error| Failure::io(path, &error));
+        let text = self.api_key_file.as_deref().map(read).transpose()?.or(self.api_key.clone());
+        match text.map(|text| ApiKey::new(text.trim())) {
+            Some(None) => {
+                Err(Failure::usage("the key is empty, or has characters other than visible ASCII"))
+            }
+            None if !self.listen.ip().is_loopback() => {
+                let message =
+                    format!("other machines can reach {}, so the server needs a key", self.listen);
+                Err(Failure::usage(&message).hint("set FLEETUNE_API_KEY, or give --api-key-file"))
+            }
+            key => Ok(key.flatten()),
+        }
+    }
+
+    fn catalog(&self, context: &Context) -> Result<Catalog, Failure> {
+        if let Some(folder) = &self.adapters {
+            folder.read_dir().map_err(|error| Failure::io(folder, &error))?;
+            if folder.join("adapter_config.json").exists() {
+                let message =
+                    format!("{} is an adapter, expected a folder of adapters", folder.display());
+                return Err(
+                    Failure::usage(&message).hint("give the folder that contains it as --adapters")
+                );
+            }
+        }
+        let mut catalog = Catalog { folder: self.adapters.clone(), source: None };
+        if !self.no_fleet {
+            catalog.source = Some(Arc::new(FleetResults::new(context.clone())));
+        }
+        Ok(catalog)
+    }
+
+    fn options(&self, context: &Context, model: PathBuf) -> Result<ServerOptions, Failure> {
+        let device = self.device.resolve(&context.output);
+        let limits = self.limits.resolve(&fleetune_model::spec_of(&model)?, device)?;
+        let quantization = self.quantization.map(|storage| storage.on(device));
+        let activations = match (quantization, device) {
+            (Some(quantization), _) => quantization.activations(),
+            (None, Device::Cpu) => Dtype::Float32,
+            (None, Device::Cuda) => Dtype::Bfloat16,
+        };
+        Ok(ServerOptions {
+            name: self.served_model_name.clone().unwrap_or_else(|| name_of(&self.model)),
+            model,
+            ops: open_backend(device, 0, activations)?,
+            quantization,
+            limits,
+            adapter_bytes: self.limits.adapter_memory.0,
+            queue: self.limits.max_queue,
+        })
+    }
+}
+
+/// Loads the model, opens the routes and prints their address. Returns only with an error.
+async fn run_server(
+    site: &Site,
+    options: ServerOptions,
+    address: SocketAddr,
+    output: &Output,
+) -> Result<(), Failure> {
+    let name = options.name.clone();
+    let (started, starting) = oneshot::channel();
+    // The runtime would wait for a blocking task at Ctrl-C, but not for a thread.
+    std::thread::spawn(move || started.send(Server::start(options)).is_ok());
+    let defect =
+        |what| Failure::new("internal", format!("{what} ended by a defect; please report it"));
+    let server = starting.await.map_err(|_| defect("loading"))??;
+    site.open(server.clone());
+    let url = format!("http://{address}/v1");
+    let line = sanitize_line(&format!("serving {name} at {url}; Ctrl-C stops it"));
+    match output.mode {
+        Mode::Quiet => output.line(&url)?,
+        _ => output
+            .event(&line, &json!({"address": address.to_string(), "url": url, "model": name}))?,
+    }
+    server.ended().await;
+    Err(defect("the decoder"))
+}
+
+/// Returns the name of a folder or file without `.gguf`, or any other name as it is.
+fn name_of(model: &Path) -> String {
+    let is_local = model.exists();
+    let whole = std::path::absolute(model).ok().filter(|_| is_local);
+    let name =
+        whole.as_deref().and_then(Path::file_name).unwrap_or(model.as_os_str()).to_string_lossy();
+    name.strip_suffix(".gguf").filter(|_| is_local).unwrap_or(&name).to_owned()
+}
+
+impl LimitArgs {
+    fn resolve(&self, spec: &ModelSpec, device: Device) -> Result<DecodeLimits, Failure> {
+        let defaults = DecodeLimits::for_serving(spec, device);
+        // A small cache limits the context, unless that is given too.
+        let fitting = defaults.context_tokens.min(self.kv_cache_tokens.unwrap_or(usize::MAX));
+        let context_tokens = self.max_model_len.unwrap_or(fitting);
+        let cache_tokens =
+            self.kv_cache_tokens.unwrap_or(defaults.cache_tokens.max(context_tokens));
+        for (limit, what) in [
+            (spec.max_position_embeddings, "the model's context"),
+            (cache_tokens, "--kv-cache-tokens"),
+        ] {
+            if context_tokens > limit {
+                let message = format!(
+                    "--max-model-len is {context_tokens}, expected at most {what}, {limit}"
+                );
+                return Err(Failure::usage(&message));
+            }
+        }
+        Ok(DecodeLimits {
+            context_tokens,
+            cache_tokens,
+            batch_tokens: self.max_num_batched_tokens.unwrap_or(defaults.batch_tokens),
+            sequences: self.max_num_seqs.unwrap_or(defaults.sequences),
+        })
+    }
+}
+
+impl StorageArg {
+    fn on(self, device: Device) -> Quantization {
+        let bfloat16 = device == Device::Cuda;
+        let nf4 =
+            |double| Quantization::FourBit(FourBit { kind: FourBitType::Nf4, double, bfloat16 });
+        match self {
+            Self::Float32 => Quantization::Float32,
+            Self::Bfloat16 => Quantization::Bfloat16,
+            Self::Int8 => Quantization::EightBit { bfloat16 },
+            Self::Nf4 => nf4(false),
+            Self::Nf4Dq => nf4(true),
+        }
+    }
+}

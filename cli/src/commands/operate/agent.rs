@@ -1,0 +1,322 @@
+//! `fleetune agent`.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use fleetune_agent::{
+    AgentError, GpuChoice, GpuSelection, GpuSettings, Settings, ShareSettings, VISIBLE_DEVICES,
+};
+use fleetune_proto::ErrorCode;
+use fleetune_proto::tls::{Token, TokenKind};
+use fleetune_shared::view::AgentView;
+use fleetune_shared::{AgentName, ByteSize};
+use serde_json::{Value, json};
+
+use super::allowed_rewards::AllowedRewardArgs;
+use super::owner::OwnerArgs;
+use crate::Failure;
+use crate::commands::options::device::DeviceArg;
+use crate::context::{Context, block_on, block_on_one_thread};
+use crate::failure::REFUSED;
+use crate::fleet::{
+    FolderLink, coordinator_folder, data_folder, init_service, local_rosters, shutdown_signal,
+};
+use crate::output::{AgentList, Show, Style};
+
+/// Offers a GPU to a fleet until it is stopped: this machine's own, or a declared one, for which
+/// the CPU computes.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct Agent {
+    #[command(subcommand)]
+    other: Option<Action>,
+    /// Address of the coordinator, or several with commas [default: --coordinator]
+    #[arg(long, value_name = "ADDRESS")]
+    join: Option<String>,
+    /// Token from `fleetune token create --agent`; needed once, if the coordinator is on another
+    /// machine
+    #[arg(long, env = "FLEETUNE_JOIN_TOKEN", hide_env_values = true)]
+    token: Option<Token>,
+    /// Serve cached models and data to other agents at this address, such as 0.0.0.0:7071
+    #[arg(long, value_name = "ADDRESS")]
+    share: Option<SocketAddr>,
+    /// Address that other agents connect to, if it is not the one in --share
+    #[arg(long, value_name = "HOST:PORT", requires = "share", value_parser = host_and_port)]
+    share_as: Option<String>,
+    #[command(flatten)]
+    gpu: GpuArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Have an agent's jobs write checkpoints and stop at once; it gets no jobs until it is resumed
+    Pause {
+        /// The agent's name; on a workstation itself, its name stands for all its agents
+        name: AgentName,
+    },
+    /// Give an agent jobs again that is paused, or in backoff after machine faults
+    Resume {
+        /// The agent's name; on a workstation itself, its name stands for all its agents
+        name: AgentName,
+    },
+    /// Let an agent finish its jobs and give it no new ones
+    Drain {
+        /// The agent's name
+        name: AgentName,
+        /// Give it new jobs again
+        #[arg(long)]
+        undo: bool,
+    },
+    /// Remove an agent that is gone; another agent can then use its name
+    Forget {
+        /// The agent's name
+        name: AgentName,
+    },
+}
+
+/// GPU that an agent offers, and the agent's name and folders.
+#[derive(Debug, Args)]
+pub(crate) struct GpuArgs {
+    /// Name of the agent, unique in the fleet [default: the machine's name]
+    #[arg(long)]
+    name: Option<AgentName>,
+    /// Device to compute on
+    #[arg(long, default_value = "auto")]
+    device: DeviceArg,
+    /// Memory size of a declared GPU, such as 10GiB; its jobs are limited to it
+    #[arg(long, value_name = "SIZE")]
+    vram: Option<ByteSize>,
+    /// Name of a declared GPU, such as "RTX 3080"; a known name sets its memory size
+    #[arg(long, value_name = "NAME", alias = "card")]
+    gpu_name: Option<String>,
+    /// Index of the GPU in nvidia-smi; 0:1 is MIG instance 1 of GPU 0, and a UUID works too. A list
+    /// such as 0,2 or `all` starts one agent for each GPU, named NAME-0 and so on [default: the
+    /// first in CUDA_VISIBLE_DEVICES, or 0]
+    #[arg(long, value_name = "N|N:M|UUID")]
+    #[expect(clippy::doc_markdown, reason = "it is help text")]
+    gpu: Option<GpuSelection>,
+    /// Maximum number of jobs on the GPU at once [default: 1 on a GPU, as many as fit on a declared
+    /// one]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..), alias = "max-jobs-per-card")]
+    max_jobs_per_gpu: Option<u32>,
+    /// Label that recipes can require in `labels`; may be given several times
+    #[arg(long = "label", value_name = "WORD", value_parser = label)]
+    labels: Vec<String>,
+    /// Maximum disk space for cached models and data, such as 100GiB [default: half of the free
+    /// space]
+    #[arg(long, value_name = "SIZE")]
+    cache_size: Option<ByteSize>,
+    /// Folder for models, data and running jobs
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+    /// Program to start as `PROGRAM trainer ORDER` for every attempt [default: this program]
+    #[arg(long, value_name = "PROGRAM", hide = true)]
+    trainer: Option<PathBuf>,
+    #[command(flatten)]
+    owner: OwnerArgs,
+    #[command(flatten)]
+    pub(crate) rewards: AllowedRewardArgs,
+}
+
+impl GpuArgs {
+    /// Builds the agent's settings. The trainer is this program unless `--trainer` is given.
+    pub(crate) fn settings(&self, join: &str) -> Result<Settings, Failure> {
+        let name = match &self.name {
+            Some(name) => name.clone(),
+            None => own_name(),
+        };
+        let data_dir = match &self.data_dir {
+            Some(folder) => folder.clone(),
+            None => data_folder(&format!("agent-{name}"))?,
+        };
+        let vram = match (self.vram, &self.gpu_name) {
+            (None, Some(gpu)) if self.device == DeviceArg::Cpu => {
+                Some(crate::commands::check::estimate::nominal_memory(gpu)?)
+            }
+            (vram, _) => vram,
+        };
+        let mut settings = Settings::new(name, join.to_owned(), data_dir)
+            .map_err(|error| Failure::new("io", format!("this program's own path: {error}")))?;
+        settings.cache_bytes_max = self.cache_size;
+        settings.program = self.trainer.clone().unwrap_or(settings.program);
+        let gpu = match &self.gpu {
+            Some(GpuSelection::List(list)) if list.len() == 1 => list[0].clone(),
+            Some(several) => {
+                settings.workstation = Some(several.clone());
+                GpuChoice::default()
+            }
+            None => match (first_visible_gpu(), self.device, vram) {
+                // The CPU computes, so no GPU needs to be visible.
+                (Err(_), DeviceArg::Cpu, _) | (Err(_), DeviceArg::Auto, Some(_)) => {
+                    GpuChoice::default()
+                }
+                (first, ..) => first?,
+            },
+        };
+        settings.gpu = GpuSettings {
+            device: self.device.into(),
+            vram,
+            name: self.gpu_name.clone(),
+            gpu,
+            max_jobs: self.max_jobs_per_gpu,
+            labels: self.labels.iter().cloned().collect(),
+        };
+        settings.owner = self.owner.policy();
+        self.rewards.apply(&mut settings)?;
+        Ok(settings)
+    }
+}
+
+/// Returns the first GPU that this process may use.
+pub(crate) fn first_visible_gpu() -> Result<GpuChoice, Failure> {
+    let Some(list) = std::env::var_os(VISIBLE_DEVICES) else { return Ok(GpuChoice::default()) };
+    GpuChoice::first_visible(&list.to_string_lossy()).map_err(|_| {
+        let why = format!("{VISIBLE_DEVICES} is `{}`, which names no GPU", list.display());
+        Failure::usage(&why).hint("unset it, or choose a GPU with --gpu")
+    })
+}
+
+/// Trims and validates a label.
+fn label(text: &str) -> Result<String, String> {
+    let trimmed = text.trim();
+    let fits = (1..=63).contains(&trimmed.chars().count());
+    if fits && !trimmed.chars().any(char::is_control) {
+        Ok(trimmed.to_owned())
+    } else {
+        Err("expected 1 to 63 printable characters".into())
+    }
+}
+
+/// Validates an address that other agents connect to.
+fn host_and_port(text: &str) -> Result<String, String> {
+    let (host, port) = text.rsplit_once(':').ok_or("expected HOST:PORT, such as desk-3:7071")?;
+    let named = !host.is_empty() && !host.contains(|c: char| c.is_whitespace() || c == '/');
+    match port.parse::<u16>() {
+        Ok(1..) if named && text.len() <= 200 => Ok(text.to_owned()),
+        _ => Err("expected HOST:PORT, such as desk-3:7071".into()),
+    }
+}
+
+/// Returns this machine's host name without characters that are invalid in an agent name.
+fn own_name() -> AgentName {
+    let host = hostname::get().unwrap_or_default().to_string_lossy().into_owned();
+    let fits = |c: &char| c.is_ascii_alphanumeric() || "-_.".contains(*c);
+    let name: String = host.chars().filter(fits).take(63).collect();
+    let fallback = || AgentName::try_from("agent".to_owned());
+    AgentName::try_from(name).or_else(|_| fallback()).unwrap_or_else(|_| unreachable!())
+}
+
+impl Agent {
+    /// Returns the name given with `--name`.
+    pub(crate) fn name(&self) -> Option<&AgentName> {
+        self.gpu.name.as_ref()
+    }
+
+    /// Returns the rewards that the options allow.
+    pub(crate) fn allowed_rewards(&self) -> &AllowedRewardArgs {
+        &self.gpu.rewards
+    }
+
+    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+        match self.other {
+            Some(other) => block_on(async {
+                let agents = match other {
+                    Action::Drain { name, undo } => {
+                        vec![context.client()?.drain(&name, !undo).await?]
+                    }
+                    Action::Pause { name } => pause(context, &name, true).await?,
+                    Action::Resume { name } => pause(context, &name, false).await?,
+                    Action::Forget { name } => {
+                        context.client()?.forget_agent(&name).await?;
+                        return context.output.show(&Forgotten(name));
+                    }
+                };
+                context.output.show(&AgentList::new(&agents))
+            }),
+            None => {
+                if self.token.as_ref().is_some_and(|token| token.kind != TokenKind::Agent) {
+                    return Err(Failure::usage(
+                        "this token is for a user or a coordinator, not for an agent",
+                    )
+                    .hint("`fleetune token create --agent` prints one for an agent"));
+                }
+                init_service();
+                let join = self.join.as_deref().unwrap_or(&context.coordinator);
+                let mut settings = self.gpu.settings(join)?;
+                settings.token = self.token;
+                settings.coordinator_dir = coordinator_folder(join);
+                let _link = FolderLink::of_agent(&settings.name, &settings.data_dir);
+                settings.share =
+                    self.share.map(|listen| ShareSettings { listen, advertised: self.share_as });
+                block_on_one_thread(async {
+                    Box::pin(fleetune_agent::run(settings, shutdown_signal()))
+                        .await
+                        .map_err(to_failure)
+                })
+            }
+        }
+    }
+}
+
+/// Pauses or resumes an agent, or all agents of a workstation on this machine. An agent on this
+/// machine is asked for with its own certificate, so that its owner needs no login.
+async fn pause(
+    context: &Context,
+    name: &AgentName,
+    paused: bool,
+) -> Result<Vec<AgentView>, Failure> {
+    let (mut own, mut here) = (Vec::new(), Vec::new());
+    for roster in local_rosters()?.iter().filter(|roster| context.may_mean(&roster.address)) {
+        own.extend(roster.clients(name).map_err(to_failure)?);
+        here.extend(roster.names().map(ToString::to_string));
+    }
+    if own.is_empty() {
+        let as_user =
+            async { Ok::<_, Failure>(vec![context.client()?.pause(name, paused).await?]) };
+        return as_user.await.map_err(|failure| match here.as_slice() {
+            [] => failure,
+            names => failure.hint(format!(
+                "without a login, name an agent that runs here: {}",
+                names.join(", ")
+            )),
+        });
+    }
+    let mut agents = Vec::new();
+    for (name, client) in own {
+        agents.push(match (client.pause(&name, paused).await, context.client()) {
+            // Coordinators of the releases take it only from an admin.
+            (Err(error), Ok(user)) if error.code == ErrorCode::Denied => {
+                user.pause(&name, paused).await?
+            }
+            (answer, _) => answer?,
+        });
+    }
+    Ok(agents)
+}
+
+/// Result of removing an agent.
+struct Forgotten(AgentName);
+
+impl Show for Forgotten {
+    fn table(&self, _style: Style) -> String {
+        format!("removed agent {}; if it comes back, it joins as a new one", self.0)
+    }
+
+    fn json(&self) -> Value {
+        json!({"agent": self.0})
+    }
+
+    fn quiet(&self) -> String {
+        self.0.to_string()
+    }
+}
+
+/// Converts an agent's error for display.
+pub(crate) fn to_failure(error: AgentError) -> Failure {
+    let failure = Failure::new("agent", error.to_string());
+    match error {
+        AgentError::Refused { .. } | AgentError::NoToken(_) => failure.status(REFUSED),
+        _ => failure,
+    }
+}

@@ -1,0 +1,92 @@
+//! Rewards that an owner allows: options of `fleetune agent` and `fleetune up`.
+
+use std::path::Path;
+
+use clap::Args;
+use fleetune_agent::Settings;
+use fleetune_shared::{AllowedCommand, AllowedHost, RewardPermissions};
+
+use crate::Failure;
+
+/// Folders that the unit file of a service hides or replaces.
+const HIDDEN_FROM_SERVICES: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
+
+/// Programs and hosts that jobs may use as rewards.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Rewards")]
+pub(crate) struct AllowedRewardArgs {
+    /// Let jobs run this program, with exactly these arguments, as a `command` reward; a last word *
+    /// allows any further ones. It runs as this user in the current folder, without a sandbox. May
+    /// be given several times
+    #[arg(long = "allow-reward-command", value_name = "\"PROGRAM ARG…\"")]
+    commands: Vec<AllowedCommand>,
+    /// Let jobs send POST requests to this host as an `http` reward; without a port, to 80 and 443.
+    /// May be given several times
+    #[arg(long = "allow-reward-host", value_name = "HOST[:PORT]")]
+    hosts: Vec<AllowedHost>,
+}
+
+impl AllowedRewardArgs {
+    /// Adds the permissions to an agent's settings, with the current folder for the programs.
+    pub(crate) fn apply(&self, settings: &mut Settings) -> Result<(), Failure> {
+        settings.allowed_rewards = self.permissions()?;
+        if !self.commands.is_empty() {
+            settings.reward_folder =
+                std::env::current_dir().map_err(|error| Failure::io(Path::new("."), &error))?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn permissions(&self) -> Result<RewardPermissions, Failure> {
+        let most = RewardPermissions::COUNT_MAX;
+        if self.commands.len().max(self.hosts.len()) > most {
+            return Err(Failure::usage(&format!(
+                "--allow-reward-command and --allow-reward-host can each be given {most} times"
+            )));
+        }
+        Ok(RewardPermissions {
+            commands: self.commands.iter().cloned().collect(),
+            hosts: self.hosts.iter().cloned().collect(),
+        })
+    }
+
+    /// Returns an error if a command names a file that a service would not find: one in `current`,
+    /// the folder of the installation, or in a hidden folder.
+    pub(crate) fn check_for_service(&self, current: &Path) -> Result<(), Failure> {
+        self.permissions()?;
+        let is_lost = |word: &&String| {
+            // `FILE:FUNCTION` names a Python function.
+            let path = Path::new(word.split(':').next().unwrap_or(word));
+            let is_local = path.is_relative() && current.join(path).is_file();
+            is_local || HIDDEN_FROM_SERVICES.iter().any(|folder| path.starts_with(folder))
+        };
+        match self.commands.iter().flat_map(AllowedCommand::words).find(is_lost) {
+            None => Ok(()),
+            Some(word) => Err(Failure::usage(&format!(
+                "--allow-reward-command names {word}, but a service starts in / and sees no home \
+                 or temporary folder"
+            ))
+            .hint("copy the file to a folder such as /opt/rewards, and give its absolute path")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_gets_only_commands_whose_files_it_finds() {
+        let current = tempfile::tempdir().unwrap();
+        std::fs::write(current.path().join("mine.py"), "").unwrap();
+        let is_accepted = |command: &str, count| {
+            let commands = vec![command.parse().unwrap(); count];
+            let args = AllowedRewardArgs { commands, hosts: Vec::new() };
+            args.check_for_service(current.path()).is_ok()
+        };
+        assert!(is_accepted("python3 /opt/r/reward.py /opt/r/mine.py:score *", 1));
+        assert!(!is_accepted("python3 /opt/r/reward.py mine.py:score", 1));
+        assert!(!is_accepted("/home/owner/score", 1));
+        assert!(!is_accepted("score", RewardPermissions::COUNT_MAX + 1));
+    }
+}

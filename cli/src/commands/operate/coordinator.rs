@@ -1,0 +1,325 @@
+//! `fleetune coordinator`.
+
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use fleetune_coordinator::{Join, LISTEN_DEFAULT, ServeError, Settings, TlsSettings, serve};
+use fleetune_hub::Access;
+use fleetune_proto::tls::{HostCertificate, HostName, Token, TokenKind};
+use fleetune_proto::uses_tls;
+use fleetune_shared::{ByteSize, NotifyTarget};
+use serde_json::{Value, json};
+
+use super::backup::{Backup, Restore};
+use super::members;
+use crate::Failure;
+use crate::commands::remove::positive_duration;
+use crate::context::{Context, block_on, block_on_to_the_end};
+use crate::failure::REFUSED;
+use crate::fleet::{
+    FolderLink, RunningCoordinator, SERVICE_FOLDER, data_folder, init_service, shutdown_signal,
+};
+use crate::output::{Show, Style, Table};
+
+/// Runs a coordinator until it is stopped. It keeps the queue, places jobs and stores adapters.
+///
+/// Accepts only programs on this machine by default. With --listen 0.0.0.0:7070, other machines
+/// can connect too: with TLS, and with tokens from `fleetune token create`. With three
+/// coordinators (--join), the fleet survives the loss of any one.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct Coordinator {
+    #[command(subcommand)]
+    what: Option<Action>,
+    #[command(flatten)]
+    pub(crate) args: CoordinatorArgs,
+    /// Folder for jobs, adapters and the log
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Show how much disk space the coordinator on this machine uses, and for what
+    Du {
+        /// Folder of the coordinator
+        #[arg(long, value_name = "DIR")]
+        data_dir: Option<PathBuf>,
+    },
+    /// Remove stored files that no job refers to, which otherwise happens every ten minutes
+    Gc,
+    /// Verify all stored files now, and repair damaged ones from other coordinators
+    Scrub,
+    Backup(Backup),
+    Restore(Restore),
+    /// List the coordinators of the fleet, with their roles and how far each is behind
+    Members,
+    /// Remove a coordinator from the fleet for good
+    Remove {
+        /// Its id or address
+        member: String,
+    },
+    /// Make another coordinator the leader
+    Transfer {
+        /// Its id or address [default: the follower that is least behind]
+        member: Option<String>,
+    },
+    /// Make the stopped coordinator on this machine the only one, after a majority is lost for good
+    ///
+    /// Changes that had not reached it are lost. The other coordinators must not start again.
+    Recover {
+        /// Folder of the coordinator
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CoordinatorArgs {
+    /// Address to listen on, such as 0.0.0.0:7070 for all networks; port 0 selects a free port
+    #[arg(long, value_name = "ADDRESS", default_value_t = LISTEN_DEFAULT, value_parser = listen_address)]
+    pub(crate) listen: SocketAddr,
+    /// Become a further coordinator of the fleet at this address; ignored once the data folder is a
+    /// member
+    #[arg(long, value_name = "ADDRESS")]
+    join: Option<String>,
+    /// Token from `fleetune token create --member`; coordinators on loopback need none
+    #[arg(long, value_name = "TOKEN", env = "FLEETUNE_JOIN_TOKEN", hide_env_values = true)]
+    token: Option<Token>,
+    /// Address at which other coordinators and clients reach this one [default: the one that the
+    /// first join used]
+    #[arg(long, value_name = "HOST:PORT")]
+    advertise: Option<String>,
+    /// Further host name or IP address under which Python, curl and browsers reach this machine; may
+    /// be given several times
+    #[arg(long, value_name = "NAME")]
+    tls_name: Vec<HostName>,
+    /// Certificate chain of your own as PEM, for clients that use one of its host names
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    tls_cert: Option<PathBuf>,
+    /// Private key of that certificate as PEM
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+    /// End a server of the fleet after this time without a request
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = positive_duration)]
+    server_idle: Duration,
+    /// Time that a request waits for its server to start, before it gets the status 503
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = positive_duration)]
+    server_wait: Duration,
+    /// Remove the files of jobs that ended longer ago than this, such as 30d. Files that another job
+    /// needs stay [default: keep everything]
+    #[arg(long, value_name = "AGE", value_parser = positive_duration)]
+    pub(crate) keep_results: Option<Duration>,
+    /// Tell about every job and sweep that ends: URL of a webhook (Slack, Mattermost, Discord), topic
+    /// of ntfy (ntfy:https://…), or path of a program that gets JSON on stdin; may be given several
+    /// times, or in the variable with one on each line
+    #[arg(long, value_name = "TARGET", env = "FLEETUNE_NOTIFY")]
+    #[arg(hide_env_values = true, value_delimiter = '\n')]
+    notify: Vec<NotifyTarget>,
+    /// Download the weights of hub models from this address, such as https://huggingface.co [default:
+    /// users upload them]
+    #[arg(long, value_name = "URL", env = "FLEETUNE_HUB", hide_env_values = true)]
+    hub: Option<String>,
+    /// File with a token of that hub, for gated models; every submitter can then train them
+    #[arg(long, value_name = "FILE", requires = "hub")]
+    hub_token_file: Option<PathBuf>,
+}
+
+impl CoordinatorArgs {
+    pub(crate) fn settings(&self, folder: PathBuf) -> Result<Settings, Failure> {
+        let (keep_results, notify) = (self.keep_results, self.notify.clone());
+        let token = self.hub_token_file.as_deref().map(hub_token).transpose()?;
+        let hub =
+            self.hub.as_deref().map(|endpoint| Access { token, ..Access::anonymous(endpoint) });
+        let (listen, tls) = (self.listen, self.tls()?);
+        let Self { server_idle, server_wait, .. } = *self;
+        Ok(Settings {
+            listen,
+            join: self.join()?,
+            advertise: self.advertise.clone(),
+            tls,
+            keep_results,
+            server_idle,
+            server_wait,
+            notify,
+            hub,
+            ..Settings::new(folder)
+        })
+    }
+
+    /// Returns the fleet to join. The variable of the token may be meant for an agent.
+    pub(crate) fn join(&self) -> Result<Option<Join>, Failure> {
+        let token = self.token.clone();
+        if self.join.is_none() && token.as_ref().is_some_and(|it| it.kind == TokenKind::Coordinator)
+        {
+            return Err(Failure::usage("a token needs the address of the fleet to join")
+                .hint("run the whole line that `fleetune token create --member` printed"));
+        }
+        if self.listen.ip().is_loopback() && self.join.as_deref().is_some_and(uses_tls) {
+            let why = format!("other machines cannot reach a coordinator at {}", self.listen);
+            return Err(Failure::usage(&why).hint("add --listen 0.0.0.0:7070"));
+        }
+        Ok(self.join.clone().map(|address| Join { address, token }))
+    }
+
+    /// Reads the files that the options of TLS name.
+    pub(crate) fn tls(&self) -> Result<TlsSettings, Failure> {
+        let files = self.tls_cert.as_deref().zip(self.tls_key.as_deref());
+        if self.listen.ip().is_loopback() && (files.is_some() || !self.tls_name.is_empty()) {
+            let why = format!("a coordinator at {} has no TLS", self.listen);
+            return Err(Failure::usage(&why)
+                .hint("add --listen 0.0.0.0:7070, or leave out --tls-name and --tls-cert"));
+        }
+        let certificate = files.map(|(chain, key)| HostCertificate::read(chain, key)).transpose();
+        let certificate = certificate.map_err(|error| Failure::usage(&error.to_string()))?;
+        Ok(TlsSettings { names: self.tls_name.clone(), certificate })
+    }
+}
+
+fn hub_token(path: &Path) -> Result<String, Failure> {
+    let text = std::fs::read_to_string(path).map_err(|error| Failure::io(path, &error))?;
+    let token = text.trim();
+    if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(Failure::usage(&format!(
+            "{}: expected one token and nothing else",
+            path.display()
+        )));
+    }
+    Ok(token.to_owned())
+}
+
+impl Action {
+    fn run(self, context: &Context) -> Result<(), Failure> {
+        match self {
+            Self::Du { data_dir } => {
+                let service = Path::new(SERVICE_FOLDER);
+                let folder = match data_dir {
+                    Some(folder) => folder,
+                    None => data_folder("coordinator").map(|own| {
+                        // A coordinator that runs as a service has another folder.
+                        if !own.exists() && service.exists() { service.to_owned() } else { own }
+                    })?,
+                };
+                context.output.show(&DiskUse::of(&folder)?)
+            }
+            Self::Gc => block_on_to_the_end(async {
+                let removed = context.client()?.collect_garbage().await?;
+                let text = format!("removed {removed} files that no job refers to");
+                context.output.event(&text, &json!({"removed": removed}))
+            }),
+            Self::Scrub => block_on(super::scrub::run(context)),
+            Self::Backup(backup) => block_on(backup.run(context)),
+            Self::Restore(restore) => restore.run(context),
+            Self::Members => block_on(members::list(context)),
+            Self::Remove { member } => block_on(members::remove(context, &member)),
+            Self::Transfer { member } => block_on(members::transfer(context, member.as_deref())),
+            Self::Recover { data_dir } => members::recover(context, &data_dir),
+        }
+    }
+}
+
+impl Coordinator {
+    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+        if let Some(action) = self.what {
+            return action.run(context);
+        }
+        init_service();
+        let folder = match self.data_dir {
+            Some(folder) => folder,
+            None => data_folder("coordinator")?,
+        };
+        let settings = self.args.settings(folder)?;
+        let _note = RunningCoordinator::announce(&settings);
+        let _link = FolderLink::of_coordinator(settings.listen.port(), &settings.data_dir);
+        let output = &context.output;
+        let ready = |address: SocketAddr| {
+            if address.ip().is_loopback() {
+                output.note(&format!(
+                    "coordinator at http://{address}, also for a browser; Ctrl-C stops it"
+                ));
+            } else {
+                output.note(&format!(
+                    "coordinator at https://{address}, also for a browser; Ctrl-C stops it. `fleetune token create \
+                     --agent` admits a machine, `--user NAME` a user"
+                ));
+            }
+        };
+        block_on_to_the_end(async {
+            serve(settings, ready, shutdown_signal()).await.map_err(to_failure)
+        })
+    }
+}
+
+/// Parses an address. Looks up host names such as `localhost`.
+pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, String> {
+    let expected = "expected ADDRESS:PORT, such as 127.0.0.1:7070 or 0.0.0.0:7070";
+    let found = text.to_socket_addrs().map_err(|error| format!("{error}; {expected}"))?.next();
+    found.ok_or_else(|| expected.into())
+}
+
+/// Converts a coordinator's error for display.
+pub(crate) fn to_failure(error: ServeError) -> Failure {
+    let failure = Failure::new("coordinator", error.to_string());
+    if error.is_removal() { failure.status(REFUSED) } else { failure }
+}
+
+/// Parts of a coordinator's data folder.
+const PARTS: [(&str, &str); 3] = [
+    ("blobs", "models, data, checkpoints and results"),
+    ("jobs", "logs and metrics"),
+    ("raft", "queue and history"),
+];
+
+/// Disk space of a coordinator.
+struct DiskUse {
+    folder: PathBuf,
+    parts: Vec<(&'static str, &'static str, ByteSize)>,
+}
+
+impl DiskUse {
+    fn of(folder: &Path) -> Result<Self, Failure> {
+        // Also tells a missing folder from an empty one.
+        std::fs::read_dir(folder).map_err(|error| {
+            Failure::io(folder, &error).hint("--data-dir names the folder of the coordinator")
+        })?;
+        let part = |(name, what)| (name, what, ByteSize(bytes_in(&folder.join(name))));
+        Ok(Self { folder: folder.to_owned(), parts: PARTS.into_iter().map(part).collect() })
+    }
+}
+
+/// Returns the size of all files in a folder. Files that disappear meanwhile do not count.
+fn bytes_in(folder: &Path) -> u64 {
+    let Ok(entries) = std::fs::read_dir(folder) else { return 0 };
+    let bytes = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(meta) if meta.is_dir() => bytes_in(&entry.path()),
+        Ok(meta) => meta.len(),
+        Err(_) => 0,
+    };
+    entries.flatten().map(bytes).sum()
+}
+
+impl Show for DiskUse {
+    fn table(&self, style: Style) -> String {
+        let mut table = Table::new(style, &["folder", ">size", "contents"]);
+        for (name, what, bytes) in &self.parts {
+            table.row([(*name).into(), bytes.to_string().into(), (*what).into()]);
+        }
+        format!(
+            "{}\n\n{}\n`fleetune adapters remove --ended-before 30d` removes old results; \
+             --keep-results does it by itself",
+            self.folder.display(),
+            table.text("")
+        )
+    }
+
+    fn json(&self) -> Value {
+        let part = |(name, _, bytes): &(&str, &str, ByteSize)| ((*name).to_owned(), json!(bytes));
+        Value::Object(self.parts.iter().map(part).collect())
+    }
+
+    fn quiet(&self) -> String {
+        self.parts.iter().map(|(.., bytes)| bytes.0).sum::<u64>().to_string()
+    }
+}

@@ -1,0 +1,132 @@
+//! `fleetune coordinator members`, `remove`, `transfer` and `recover`.
+
+use std::path::Path;
+
+use fleetune_proto::client::host_and_port;
+use fleetune_proto::members::{MemberRole, MemberView, MembersView};
+use serde_json::{Value, json};
+
+use crate::Failure;
+use crate::context::Context;
+use crate::output::{Show, Style, Table};
+
+pub(crate) async fn list(context: &Context) -> Result<(), Failure> {
+    context.output.show(&MemberList(context.client()?.members().await?))
+}
+
+pub(crate) async fn remove(context: &Context, member: &str) -> Result<(), Failure> {
+    let client = context.client()?;
+    let view = client.members().await?;
+    let MemberView { id, address, .. } = find(&view, member)?;
+    client.remove_member(*id).await?;
+    let text = format!(
+        "removed {id} at {address}; delete its data folder, which has the fleet's data and key"
+    );
+    context.output.event(&text, &json!({"removed": id}))
+}
+
+pub(crate) async fn transfer(context: &Context, member: Option<&str>) -> Result<(), Failure> {
+    let client = context.client()?;
+    let view = client.members().await?;
+    let MemberView { id, address, .. } = match member {
+        Some(member) => find(&view, member)?,
+        None => view.successor().ok_or_else(|| {
+            Failure::new("refused", "no other voter is ready to lead")
+                .hint("`fleetune coordinator members` shows them")
+        })?,
+    };
+    client.transfer_leadership(*id).await?;
+    context.output.event(&format!("{id} at {address} leads"), &json!({"leader": id}))
+}
+
+pub(crate) fn recover(context: &Context, folder: &Path) -> Result<(), Failure> {
+    let recovered = fleetune_coordinator::recover(folder);
+    let (jobs, removed) = recovered.map_err(|it| Failure::new("coordinator", it.to_string()))?;
+    let others = if removed.is_empty() { "none".into() } else { removed.join(", ") };
+    let text = format!(
+        "this coordinator is now the only one, with {jobs} jobs; removed: {others}\n\
+         start it as before, and check its jobs before you empty the data folder of another one"
+    );
+    context.output.event(&text, &json!({"jobs": jobs, "removed": removed}))
+}
+
+/// Returns the member with this address, host or beginning of its id.
+fn find<'a>(view: &'a MembersView, name: &str) -> Result<&'a MemberView, Failure> {
+    let is_named = |member: &&MemberView| {
+        let address = host_and_port(&member.address);
+        let host = address.rsplit_once(':').map_or("", |(host, _)| host);
+        [member.address.as_str(), address, host].contains(&name)
+            || (name.len() >= 4 && member.id.to_string().starts_with(name))
+    };
+    let named: Vec<_> = view.members.iter().filter(is_named).filter(|_| !name.is_empty()).collect();
+    let problem = match named[..] {
+        [member] => return Ok(member),
+        [] => Failure::new("not_found", format!("no coordinator has the id or address `{name}`")),
+        _ => Failure::usage(&format!("`{name}` names {} coordinators", named.len())),
+    };
+    Err(problem.hint("`fleetune coordinator members` lists their ids and addresses"))
+}
+
+struct MemberList(MembersView);
+
+impl MemberList {
+    fn summary(&self) -> String {
+        let view = &self.0;
+        let health = match (view.leader(), view.failures_tolerated()) {
+            (_, None) => {
+                "this coordinator reaches no majority and accepts nothing; the others may still run"
+                    .into()
+            }
+            (None, _) => "the voters are electing a leader".into(),
+            (_, Some(0)) if view.voters().count() < 3 => {
+                "the fleet stops with any voter; three voters survive the loss of one".into()
+            }
+            (_, Some(0)) => "the fleet stops if one more voter fails".into(),
+            (_, Some(count)) => {
+                format!("the fleet survives the loss of {count} more of its voters")
+            }
+        };
+        match view.blobs_under_replicated {
+            0 => health,
+            count => format!("{health}\nfiles with too few copies: {count}"),
+        }
+    }
+}
+
+impl Show for MemberList {
+    fn table(&self, style: Style) -> String {
+        let columns = ["id", "address", "role", ">lag", ">files missing", "version"];
+        let mut table = Table::new(style, &columns);
+        let known = |count: Option<u64>| count.map_or_else(|| "-".into(), |it| it.to_string());
+        let mut problems = String::new();
+        for member in &self.0.members {
+            let role = match (member.reachable, member.role) {
+                (false, MemberRole::Learner) => "learner, unreachable",
+                (false, _) => "unreachable",
+                (true, role) => role.as_str(),
+            };
+            table.row([
+                member.id.to_string().into(),
+                if member.address.is_empty() { "-" } else { &member.address }.into(),
+                role.into(),
+                known(member.lag).into(),
+                known(member.blobs_missing).into(),
+                member.version.clone().into(),
+            ]);
+            if let Some(problem) = &member.problem {
+                let problem: String = problem.chars().filter(|c| !c.is_control()).collect();
+                problems += &format!("{}: {problem}\n", member.id);
+            }
+        }
+        let table = table.text("this coordinator has joined, and waits for the fleet's state");
+        format!("{table}\n\n{problems}{}", self.summary())
+    }
+
+    fn json(&self) -> Value {
+        json!(self.0)
+    }
+
+    fn quiet(&self) -> String {
+        self.0.members.iter().map(|member| member.id.to_string()).collect::<Vec<_>>().join("\n")
+    }
+}

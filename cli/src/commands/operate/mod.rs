@@ -1,0 +1,13 @@
+//! Commands that run a fleet.
+
+pub(super) mod agent;
+pub(super) mod allowed_rewards;
+pub(super) mod backup;
+pub(super) mod coordinator;
+pub(super) mod limits;
+pub(super) mod members;
+pub(super) mod owner;
+pub(super) mod scrub;
+pub(super) mod service;
+pub(super) mod token;
+pub(super) mod up;

@@ -1,0 +1,66 @@
+//! Owner policy: options of `fleetune agent` and `fleetune up`.
+
+use std::time::Duration;
+
+use clap::Args;
+use fleetune_agent::OwnerPolicy;
+use fleetune_agent::owner::{ActivityTriggers, Hours};
+use jiff::SignedDuration;
+
+/// Owner policy of the offered GPU.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Owner policy")]
+pub(crate) struct OwnerArgs {
+    /// Times at which the GPU is available, in this machine's time zone: "Mon-Fri 19:00-08:00,
+    /// Sat-Sun" [default: always]
+    #[arg(long, value_name = "HOURS")]
+    available: Option<Hours>,
+    /// Activity that shows that the owner uses the GPU: memory of other programs, load of other programs,
+    /// keyboard and mouse (input); or off
+    #[arg(long, value_name = "TRIGGERS", default_value_t = ActivityTriggers::default())]
+    owner_first: ActivityTriggers,
+    /// Time that the owner must be away before the GPU is available again, such as 10m
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = time)]
+    idle_after: Duration,
+    /// Grace period for jobs to write a checkpoint and stop when the owner returns, such as 20s
+    #[arg(long, value_name = "TIME", default_value = "20s", value_parser = time)]
+    yield_within: Duration,
+    /// Temperature in °C above which the GPU is unavailable [default: where its driver slows it
+    /// down]
+    #[arg(long, value_name = "CELSIUS")]
+    max_temperature: Option<u32>,
+}
+
+impl OwnerArgs {
+    pub(crate) fn policy(&self) -> OwnerPolicy {
+        OwnerPolicy {
+            hours: self.available.clone(),
+            triggers: self.owner_first,
+            idle_after: self.idle_after,
+            yield_within: self.yield_within,
+            celsius_max: self.max_temperature,
+        }
+    }
+}
+
+/// Parses a time such as `20s`, `10m` or `1h 30m`.
+pub(crate) fn time(text: &str) -> Result<Duration, String> {
+    let time: Option<SignedDuration> = text.parse().ok();
+    time.and_then(|time| Duration::try_from(time).ok())
+        .ok_or_else(|| "expected a time such as 20s, 10m or 1h 30m".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_have_units() {
+        assert_eq!(time("20s"), Ok(Duration::from_secs(20)));
+        assert_eq!(time("1h 30m"), Ok(Duration::from_secs(5400)));
+        assert_eq!(time("0s"), Ok(Duration::ZERO));
+        for text in ["20", "-1s", "soon"] {
+            assert!(time(text).is_err(), "{text}");
+        }
+    }
+}

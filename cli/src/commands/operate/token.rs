@@ -1,0 +1,213 @@
+//! `fleetune token`: access of users and agents to a fleet.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use clap::{ArgGroup, Args, Subcommand};
+use fleetune_proto::Client;
+use fleetune_proto::client::Identities;
+use fleetune_proto::tls::Token as Secret;
+use fleetune_shared::{AgentName, Role, UserName};
+use nix::ifaddrs::getifaddrs;
+use serde_json::{Value, json};
+
+use crate::Failure;
+use crate::commands::remove::positive_duration;
+use crate::context::Context;
+use crate::output::{Show, Style, Table, seconds};
+
+/// Admits users and agents to a fleet that other machines can reach, or revokes their access.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Token {
+    /// Print the line with which an agent or a coordinator joins, or with which a user logs in
+    Create(Create),
+    /// List the users and agents that have access
+    List,
+    /// Revoke the access of a user or an agent at once
+    Revoke(Revoke),
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("who").required(true)))]
+pub(crate) struct Create {
+    /// Admit an agent
+    #[arg(long, group = "who")]
+    agent: bool,
+    /// Admit a further coordinator; it gets all data of the fleet, and the key of its authority
+    #[arg(long, group = "who", conflicts_with_all = ["uses", "role"])]
+    member: bool,
+    /// Admit this user; an earlier token of the same user stops working
+    #[arg(long, value_name = "NAME", group = "who")]
+    user: Option<UserName>,
+    /// Number of machines that can join with the token
+    #[arg(long, value_name = "COUNT", default_value_t = 1, conflicts_with = "user", value_parser = clap::value_parser!(u32).range(1..))]
+    uses: u32,
+    /// Time within which the agent or coordinator must join, such as 15m or 2h
+    #[arg(long, value_name = "TIME", default_value = "15m", conflicts_with = "user", value_parser = positive_duration)]
+    valid: Duration,
+    /// Role of the user: viewer, submitter or admin [default: the present one, or submitter]
+    #[arg(long, conflicts_with = "agent")]
+    role: Option<Role>,
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("whom").required(true)))]
+pub(crate) struct Revoke {
+    /// Name of an agent; its jobs return to the queue, and the join token that it used expires
+    #[arg(long, value_name = "NAME", group = "whom")]
+    agent: Option<AgentName>,
+    /// Name of a user; the user's jobs continue
+    #[arg(long, value_name = "NAME", group = "whom")]
+    user: Option<UserName>,
+}
+
+impl Token {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let client = context.client()?;
+        match self {
+            Self::Create(Create { user: Some(name), role, .. }) => {
+                let users = client.identities().await?.users;
+                let present = users.into_iter().find(|(user, _)| *user == name).map(|it| it.1);
+                let role = role.or(present).unwrap_or(Role::Submitter);
+                let token = client.create_user(&name, role).await?;
+                let address = addresses_for_others(&client);
+                context.output.note(&format!(
+                    "{name} ({role}) runs this line once on each of their machines:"
+                ));
+                context.output.show(&Created { token, command: "login", address, valid: None })
+            }
+            Self::Create(Create { member: true, valid, .. }) => {
+                let (token, valid) = client.create_member_token(valid).await?;
+                let address = addresses_for_others(&client);
+                context.output.note(&format!(
+                    "run this line on the machine of the new coordinator; it works once, within {}:",
+                    seconds(valid.as_secs_f64())
+                ));
+                let (command, valid) = ("coordinator --listen 0.0.0.0:7070 --join", Some(valid));
+                context.output.show(&Created { token, command, address, valid })
+            }
+            Self::Create(Create { valid, uses, .. }) => {
+                let (token, valid) = client.create_join_token(uses, Some(valid)).await?;
+                let address = addresses_for_others(&client);
+                let count = if uses == 1 { "once".into() } else { format!("{uses} times") };
+                context.output.note(&format!(
+                    "run this line on the machine with the GPU; it works {count}, within {}:",
+                    seconds(valid.as_secs_f64())
+                ));
+                let valid = Some(valid);
+                context.output.show(&Created { token, command: "agent --join", address, valid })
+            }
+            Self::List => context.output.show(&IdentityList(client.identities().await?)),
+            Self::Revoke(Revoke { agent, user }) => {
+                if let Some(name) = &user {
+                    client.revoke_user(name).await?;
+                }
+                if let Some(name) = &agent {
+                    client.revoke_agent(name).await?;
+                }
+                context.output.note("access revoked");
+                Ok(())
+            }
+        }
+    }
+}
+
+/// Returns the addresses of all coordinators for other machines, with commas. The client must have
+/// had a reply.
+fn addresses_for_others(client: &Client) -> String {
+    let mut members = client.member_addresses();
+    if members.is_empty() {
+        members.push(client.address().into());
+    }
+    members.iter().map(|address| address_for_others(address)).collect::<Vec<_>>().join(",")
+}
+
+/// Returns a coordinator's address for other machines. An admin on the coordinator's machine
+/// reaches it by a loopback address, which is replaced by the address of the default route.
+fn address_for_others(address: &str) -> String {
+    let address = address.trim_start_matches("https://").trim_end_matches('/');
+    let Ok(socket) = address.parse::<SocketAddr>() else { return address.to_owned() };
+    if !socket.ip().is_loopback() {
+        return address.to_owned();
+    }
+    let host = own_address().map(|ip| ip.to_string());
+    let host = host.unwrap_or_else(|| hostname::get().unwrap_or_default().to_string_lossy().into());
+    format!("{host}:{}", socket.port())
+}
+
+/// Returns this machine's address on the default route, or without one that of its first network.
+/// Sends no packet.
+fn own_address() -> Option<IpAddr> {
+    let routed = || {
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+        // An address reserved for documentation (RFC 5737).
+        socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;
+        Some(socket.local_addr().ok()?.ip())
+    };
+    let first = || {
+        let addresses = getifaddrs().ok()?.filter_map(|interface| interface.address);
+        let mut addresses = addresses.filter_map(|address| Some(address.as_sockaddr_in()?.ip()));
+        addresses.find(|address| !address.is_loopback()).map(IpAddr::V4)
+    };
+    routed().or_else(first)
+}
+
+struct Created {
+    token: Secret,
+    /// Command of `fleetune` that uses the token, before the address.
+    command: &'static str,
+    address: String,
+    valid: Option<Duration>,
+}
+
+impl Created {
+    fn line(&self) -> String {
+        format!("fleetune {} {} --token {}", self.command, self.address, self.token)
+    }
+}
+
+impl Show for Created {
+    fn table(&self, _style: Style) -> String {
+        self.line()
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "token": self.token.to_string(),
+            "command": self.line(),
+            "valid_seconds": self.valid.map(|valid| valid.as_secs()),
+        })
+    }
+
+    fn quiet(&self) -> String {
+        self.token.to_string()
+    }
+}
+
+struct IdentityList(Identities);
+
+impl Show for IdentityList {
+    fn table(&self, style: Style) -> String {
+        let mut table = Table::new(style, &["name", "access"]);
+        for (name, role) in &self.0.users {
+            table.row([name.to_string().into(), role.as_str().into()]);
+        }
+        for agent in &self.0.agents {
+            table.row([agent.to_string().into(), "agent".into()]);
+        }
+        table.text("no user or agent has access")
+    }
+
+    fn json(&self) -> Value {
+        let user = |(name, role): &(UserName, Role)| json!({"name": name, "role": role});
+        json!({
+            "users": self.0.users.iter().map(user).collect::<Vec<_>>(),
+            "agents": self.0.agents,
+        })
+    }
+
+    fn quiet(&self) -> String {
+        let users = self.0.users.iter().map(|(name, _)| name.to_string());
+        users.chain(self.0.agents.iter().map(ToString::to_string)).collect::<Vec<_>>().join("\n")
+    }
+}

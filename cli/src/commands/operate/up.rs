@@ -1,0 +1,64 @@
+//! `fleetune up`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::agent::GpuArgs;
+use super::coordinator::CoordinatorArgs;
+use crate::Failure;
+use crate::context::{Context, block_on_to_the_end};
+use crate::fleet::{
+    FolderLink, LocalAgent, LocalCoordinator, RunningCoordinator, data_folder, init_service,
+    shutdown_signal,
+};
+
+/// Runs a coordinator and agents in one process, for a single workstation.
+#[derive(Debug, Args)]
+pub(crate) struct Up {
+    #[command(flatten)]
+    pub(crate) coordinator: CoordinatorArgs,
+    #[command(flatten)]
+    pub(crate) gpu: GpuArgs,
+}
+
+impl Up {
+    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+        init_service();
+        // Both folders are in the same --data-dir.
+        let (folder, mut gpu) = (self.gpu.data_dir.clone(), self.gpu);
+        let of = |part: &str| match &folder {
+            Some(folder) => Ok::<PathBuf, Failure>(folder.join(part)),
+            None => data_folder(part),
+        };
+        if folder.is_some() {
+            gpu.data_dir = Some(of("agent")?);
+        }
+        let settings = self.coordinator.settings(of("coordinator")?)?;
+        let _note = RunningCoordinator::announce(&settings);
+        let folder = settings.data_dir.clone();
+        let _link = FolderLink::of_coordinator(settings.listen.port(), &folder);
+        block_on_to_the_end(async {
+            let mut coordinator = LocalCoordinator::start(settings).await?;
+            let address = coordinator.address();
+            context.output.note(&format!(
+                "coordinator at {address}, also for a browser, with this machine's GPU; Ctrl-C stops both"
+            ));
+            let mut settings = gpu.settings(&address)?;
+            settings.token = coordinator.join_token().await?;
+            settings.coordinator_dir = Some(folder);
+            let _link = FolderLink::of_agent(&settings.name, &settings.data_dir);
+            let mut agent = LocalAgent::start(settings);
+            let ended = tokio::select! {
+                () = shutdown_signal() => Ok(()),
+                ended = coordinator.ended() => ended,
+                ended = agent.ended() => ended,
+            };
+            // The agent stops first, so that it can report the progress of its jobs to the
+            // coordinator.
+            agent.stop().await?;
+            coordinator.stop().await?;
+            ended
+        })
+    }
+}

@@ -1,0 +1,6 @@
+//! Options that several commands share.
+
+pub(super) mod device;
+pub(super) mod length;
+pub(super) mod method;
+pub(super) mod overwrite;

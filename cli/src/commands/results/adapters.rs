@@ -1,0 +1,142 @@
+//! `fleetune adapters`.
+
+use std::path::Path;
+
+use clap::{Args, Subcommand};
+use fleetune_proto::Client;
+use fleetune_shared::peft::Lint;
+use fleetune_shared::view::JobFilter;
+use fleetune_shared::{AdapterConfig, ArtifactKind, ByteSize};
+
+use super::combine::Combine;
+use super::pull::Pull;
+use crate::Failure;
+use crate::commands::options::length::Length;
+use crate::commands::remove::Remove;
+use crate::context::Context;
+use crate::fleet::{JobWeights, Selector};
+use crate::output::{AdapterCard, AdapterList, Output, sanitize_line};
+use crate::recipe::fetch_adapter;
+
+/// Lists, downloads, inspects and combines adapters and models.
+#[derive(Debug, Args)]
+pub(crate) struct Adapters {
+    #[command(subcommand)]
+    what: Option<Action>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List the results of jobs that succeeded, newest first
+    List(Length),
+    /// Download a job's adapter or model, verify every file by its hash, and add the metrics and the
+    /// report. A job without a result gives the weights of its checkpoint
+    Pull(Pull),
+    /// Show an adapter's rank, modules, size and origin, and its compatibility with PEFT, vLLM and
+    /// llama.cpp
+    Show {
+        /// A job (7, last), a folder with adapter_config.json, or an adapter of the hub
+        #[arg(value_name = "JOB|DIR")]
+        what: String,
+    },
+    /// Combine adapters of one base model into one
+    Combine(Combine),
+    /// Remove results and all other stored files that only their jobs need; the jobs and their logs
+    /// stay
+    Remove(Remove),
+}
+
+const CONFIG: &str = "adapter_config.json";
+
+impl Adapters {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+        match self.what.unwrap_or(Action::List(Length::default())) {
+            Action::List(length) => {
+                let stored = JobFilter {
+                    limit: length.limit(context.output.mode),
+                    results: true,
+                    ..JobFilter::default()
+                };
+                let page = context.client()?.jobs(stored).await?;
+                context.output.show(&AdapterList(&page.jobs))?;
+                let more = page.total.saturating_sub(page.jobs.len() as u64);
+                if more > 0 {
+                    let how = "`fleetune adapters list --limit N` lists more, `--all` all";
+                    context.output.note(&format!("{more} more; {how}"));
+                }
+                Ok(())
+            }
+            Action::Pull(pull) => pull.run(context).await,
+            Action::Combine(combine) => combine.run(context).await,
+            Action::Remove(remove) => remove.files(context).await,
+            Action::Show { what } => {
+                let folder = Path::new(&what);
+                let gpu = match what.parse::<Selector>() {
+                    Ok(selector) if !folder.is_dir() && !selector.is_name() => {
+                        from_fleet(&context.client()?, selector, &context.output).await?
+                    }
+                    _ => from_disk(&fetch_adapter(context, folder).await?)?,
+                };
+                context.output.show(&gpu)
+            }
+        }
+    }
+}
+
+fn parse(place: &str, text: &str) -> Result<AdapterConfig, Failure> {
+    AdapterConfig::read(text).map_err(|why| Failure::new("input", format!("{place}: {why}")))
+}
+
+fn from_disk(folder: &Path) -> Result<AdapterCard, Failure> {
+    let path = folder.join(CONFIG);
+    let text = std::fs::read_to_string(&path).map_err(|error| {
+        Failure::io(&path, &error)
+            .hint("name a job such as 7, or a folder with adapter_config.json")
+    })?;
+    let weights = folder.join("adapter_model.safetensors");
+    let bytes = std::fs::metadata(&weights).map_err(|error| Failure::io(&weights, &error))?.len();
+    let config = parse(&path.display().to_string(), &text)?;
+    let loaded = fleetune_model::adapter::load(folder);
+    let (config, lints) = match loaded.and_then(|adapter| adapter.vocabulary().map(|_| adapter)) {
+        Ok(adapter) => (adapter.config().clone(), adapter.config().lints()),
+        Err(error) => (config, Lint::for_all(&error.to_string())),
+    };
+    Ok(AdapterCard {
+        title: folder.display().to_string(),
+        config,
+        bytes: ByteSize(bytes),
+        lineage: None,
+        lints,
+    })
+}
+
+async fn from_fleet(
+    client: &Client,
+    selector: Selector,
+    output: &Output,
+) -> Result<AdapterCard, Failure> {
+    let id = selector.resolve_one(client).await?;
+    let weights = JobWeights::of(client, id, None).await?;
+    weights.announce(output);
+    let (artifact, job) = (weights.files(), weights.job);
+    if artifact.kind != ArtifactKind::Adapter {
+        let message = format!("job {id} made a whole model, not an adapter");
+        return Err(Failure::new("refused", message)
+            .hint(format!("`fleetune adapters pull {id} --out DIR` fetches it")));
+    }
+    let Some(file) = artifact.files.iter().find(|file| file.name.as_str() == CONFIG) else {
+        return Err(Failure::new("input", format!("job {id}: its adapter has no {CONFIG}")));
+    };
+    let folder = tempfile::tempdir().map_err(|error| Failure::io(Path::new("/tmp"), &error))?;
+    let path = folder.path().join(CONFIG);
+    client.download(file.blob, file.bytes, &path, |_, _| {}).await?;
+    let text = std::fs::read_to_string(&path).map_err(|error| Failure::io(&path, &error))?;
+    let config = parse(&format!("job {id}"), &text)?;
+    Ok(AdapterCard {
+        title: format!("job {id} {}", sanitize_line(&job.name)),
+        lints: config.lints(),
+        config,
+        bytes: artifact.bytes(),
+        lineage: job.lineage,
+    })
+}

@@ -1,0 +1,138 @@
+//! `fleetune export`.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use fleetune_convert::export::{
+    ExportSummary, FileType, Modelfile, ModelfileOrder, export_adapter, export_model,
+};
+use serde_json::{Value, json};
+
+use crate::Failure;
+use crate::commands::options::overwrite;
+use crate::context::Context;
+use crate::hub::ModelFiles;
+use crate::output::{Show, Style, sanitize_line};
+use crate::recipe::{base_path, local_path, named_path};
+
+/// Writes a model, or a LoRA adapter, as a GGUF file for llama.cpp and Ollama.
+#[derive(Debug, Args)]
+pub(crate) struct Export {
+    /// Model or adapter: a folder, a GGUF file, a model of the Hugging Face hub, or job:N
+    #[arg(value_name = "PATH")]
+    what: PathBuf,
+    /// Output file
+    #[arg(long, value_name = "FILE")]
+    gguf: PathBuf,
+    /// Data type of matrices: f32, f16, bf16, q8_0, q6_k, q5_k_m, q4_k_m, q4_0 or q4_1
+    #[arg(long = "type", value_name = "TYPE", default_value = "f16", value_parser = number_type)]
+    kind: FileType,
+    /// Base model of the adapter [default: the one that it was trained on]
+    #[arg(long, value_name = "PATH")]
+    base: Option<PathBuf>,
+    /// Also write a Modelfile for Ollama, with the chat template and stop words of training
+    #[arg(long, value_name = "FILE")]
+    modelfile: Option<PathBuf>,
+    /// System message of the Modelfile [default: that of the chat template]
+    #[arg(long, value_name = "TEXT", requires = "modelfile")]
+    system: Option<String>,
+    /// GGUF file of the base, for the Modelfile of an adapter [default: --base, if it is one]
+    #[arg(long, value_name = "FILE", requires = "modelfile")]
+    base_gguf: Option<PathBuf>,
+}
+
+fn number_type(name: &str) -> Result<FileType, String> {
+    let names = FileType::ALL.map(FileType::name).join(", ");
+    FileType::named(name).ok_or_else(|| format!("expected one of {names}"))
+}
+
+impl Export {
+    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+        let what = named_path(context, Path::new(""), &self.what, ModelFiles::Either)?;
+        let is_adapter = what.join("adapter_config.json").exists();
+        let base = match (is_adapter, &self.base) {
+            (true, Some(base)) => Some(local_path(context, base)?),
+            (true, None) => Some(base_path(context, &self.what)?),
+            (false, Some(_)) => {
+                let why = format!(
+                    "{}: has no adapter_config.json, so --base has no effect",
+                    self.what.display()
+                );
+                return Err(Failure::usage(&why));
+            }
+            (false, None) => None,
+        };
+        let inputs = [Some(&what), base.as_ref(), self.base_gguf.as_ref()].into_iter().flatten();
+        overwrite::refuse("--gguf", &self.gguf, inputs.map(PathBuf::as_path))?;
+        // What is wrong with a Modelfile shows before the weights are converted.
+        let modelfile = self.modelfile(context, &what, base.as_deref())?;
+        let mut summary = match &base {
+            Some(base) => export_adapter(&what, base, &self.gguf, self.kind)?,
+            None => export_model(&what, &self.gguf, self.kind)?,
+        };
+        if let Some(modelfile) = modelfile {
+            summary.warnings.extend(modelfile.write()?);
+        }
+        for warning in &summary.warnings {
+            context.output.note(&format!("warning: {}", sanitize_line(warning)));
+        }
+        context.output.show(&Exported { summary, modelfile: self.modelfile })
+    }
+
+    /// Prepares the Modelfile of the model `what`, or of the adapter `what` if it has a `base`.
+    fn modelfile(
+        &self,
+        context: &Context,
+        what: &Path,
+        base: Option<&Path>,
+    ) -> Result<Option<Modelfile>, Failure> {
+        let Some(out) = self.modelfile.clone() else { return Ok(None) };
+        let (model_gguf, adapter) = match (base, &self.base_gguf) {
+            (None, Some(_)) => {
+                return Err(Failure::usage("--base-gguf applies only to an adapter"));
+            }
+            (None, None) => (self.gguf.clone(), None),
+            (Some(_), Some(file)) => (local_path(context, file)?, Some(what)),
+            (Some(base), None) if base.is_file() => (base.to_owned(), Some(what)),
+            (Some(_), None) => {
+                let why = "Ollama needs the base as a GGUF file too: write it with \
+                           `fleetune export BASE --gguf base.gguf`, and give --base-gguf base.gguf";
+                return Err(Failure::usage(why));
+            }
+        };
+        Ok(Some(Modelfile::prepare(ModelfileOrder {
+            model: base.unwrap_or(what).to_owned(),
+            model_gguf,
+            adapter: adapter.map(|folder| (folder.to_owned(), self.gguf.clone())),
+            system: self.system.clone(),
+            out,
+        })?))
+    }
+}
+
+/// Result of an export.
+struct Exported {
+    summary: ExportSummary,
+    modelfile: Option<PathBuf>,
+}
+
+impl Show for Exported {
+    fn table(&self, _style: Style) -> String {
+        let ExportSummary { path, kind, architecture, tensors, bytes, .. } = &self.summary;
+        let path = path.display();
+        let file =
+            format!("{path}: {kind} of architecture {architecture}, {tensors} tensors, {bytes}");
+        let Some(modelfile) = self.modelfile.as_deref().map(Path::display) else { return file };
+        format!("{file}\n{modelfile}: for `ollama create NAME -f {modelfile}`")
+    }
+
+    fn json(&self) -> Value {
+        let mut json = json!(self.summary);
+        json["modelfile"] = json!(self.modelfile);
+        json
+    }
+
+    fn quiet(&self) -> String {
+        self.summary.path.display().to_string()
+    }
+}

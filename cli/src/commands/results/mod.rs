@@ -1,0 +1,8 @@
+//! Commands that fetch and convert results.
+
+pub(super) mod adapters;
+pub(super) mod combine;
+pub(super) mod export;
+pub(super) mod merge;
+pub(super) mod merge_models;
+pub(super) mod pull;

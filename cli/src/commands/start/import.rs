@@ -1,0 +1,178 @@
+//! `fleetune import`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use clap::builder::PossibleValuesParser;
+use fleetune_shared::ModelSpec;
+use fleetune_shared::recipe::{OneOrMany, RecipeFile, read_values};
+use serde_json::{Value, json};
+
+use crate::Failure;
+use crate::commands::options::overwrite;
+use crate::context::Context;
+use crate::hub::ModelFiles;
+use crate::import::{Expected, Imported, TRL_TASKS, import, normalize_number};
+use crate::output::{Show, Style};
+use crate::recipe::named_path;
+
+/// Translates a config of Axolotl, LLaMA-Factory, TRL or torchtune to a valid recipe, or says what
+/// has no counterpart. `train`, `submit` and `sweep` also accept such files directly.
+#[derive(Debug, Args)]
+pub(crate) struct Import {
+    /// The config
+    config: PathBuf,
+    /// File for the recipe; in another folder than the config's, it gets absolute paths [default: print it]
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+    /// Leave out keys without a counterpart, although the result will differ
+    #[arg(long)]
+    allow_differences: bool,
+    /// Task of a config of TRL, which does not name it [default: by its keys and the data's columns]
+    #[arg(long, value_parser = PossibleValuesParser::new(TRL_TASKS))]
+    task: Option<String>,
+}
+
+impl Import {
+    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+        let io = |error| Failure::io(&self.config, &error);
+        let text = fs::read_to_string(&self.config).map_err(io)?;
+        let folder = self.config.parent().unwrap_or(Path::new(""));
+        // A text that cannot be read is not one without keys of other tools.
+        read_values(&text)?;
+        let task = TRL_TASKS.into_iter().find(|task| Some(*task) == self.task.as_deref());
+        let expected = task.map_or(Expected::Config, Expected::Trl);
+        let mut imported = import(&text, folder, expected)?.ok_or_else(|| {
+            let tools = "Axolotl, LLaMA-Factory, TRL or torchtune";
+            let message = format!("{}: has no key of {tools}", self.config.display());
+            Failure::new("recipe", message).hint("is it a recipe of Fleetune already?")
+        })?;
+        let checked = self.check(context, folder, &mut imported);
+        imported.print_warnings(&context.output);
+        if self.allow_differences {
+            for key in &imported.refused {
+                context.output.note(&format!("warning: left out: {key}"));
+            }
+        }
+        checked?;
+        if let Some(out) = &self.out {
+            overwrite::refuse("--out", out, [self.config.as_path()])?;
+            let (from, to) = (folder_of(&self.config)?, folder_of(out)?);
+            if from != to {
+                make_paths_absolute(&mut imported.recipe, &from);
+            }
+        }
+        let result = Translated(&imported);
+        if let Some(out) = &self.out {
+            let text = result.table(Style::PLAIN) + "\n";
+            return fs::write(out, text).map_err(|error| Failure::io(out, &error));
+        }
+        context.output.show(&result)
+    }
+
+    /// Returns an error if the recipe would give another result, or would not start.
+    fn check(
+        &self,
+        context: &Context,
+        folder: &Path,
+        imported: &mut Imported,
+    ) -> Result<(), Failure> {
+        if !self.allow_differences {
+            imported.require_all()?;
+        }
+        let invalid = |failure: Failure| {
+            failure.hint("that is a key of the recipe which this config becomes; change the config")
+        };
+        imported.validate(None).map_err(invalid)?;
+        let Some(model) = model_of(context, folder, imported)? else { return Ok(()) };
+        imported.limit_length(&model);
+        imported.validate(Some(&model)).map_err(invalid)
+    }
+}
+
+fn folder_of(file: &Path) -> Result<PathBuf, Failure> {
+    let folder = Path::new(".").join(file.parent().unwrap_or(Path::new("")));
+    folder.canonicalize().map_err(|error| Failure::io(&folder, &error))
+}
+
+/// Makes those names absolute that lead into `folder`, and so are no names of the hub.
+fn make_paths_absolute(recipe: &mut RecipeFile, folder: &Path) {
+    let files = [
+        &mut recipe.model_name_or_path,
+        &mut recipe.init_adapter,
+        &mut recipe.chat_template_path,
+        &mut recipe.eval_tasks,
+    ];
+    let sets = [&mut recipe.dataset_name, &mut recipe.eval_dataset].into_iter().flatten();
+    let sets = sets.flat_map(|names| match names {
+        OneOrMany::One(name) => std::slice::from_mut(name),
+        OneOrMany::Many(names) => names.as_mut_slice(),
+    });
+    let rewards = recipe.rewards.iter_mut().flatten().filter_map(file_of_reward);
+    for name in files.into_iter().flatten().chain(sets).chain(rewards) {
+        let path = name.split('#').next().unwrap_or_default();
+        let path = path.rfind(".py:").map_or(path, |at| &path[..at + ".py".len()]);
+        let is_pattern = path.contains(['*', '?', '[']) && !path.starts_with("hf://");
+        if is_pattern || folder.join(path).exists() {
+            *name = folder.join(&*name).to_string_lossy().into_owned();
+        }
+    }
+}
+
+/// Returns the folder of a reward model, or the `FILE.py:FUNCTION` of a command.
+fn file_of_reward(reward: &mut Value) -> Option<&mut String> {
+    let place = if reward.get("model").is_some() { "/model" } else { "/command/2" };
+    match reward.pointer_mut(place)? {
+        Value::String(name) => Some(name),
+        _ => None,
+    }
+}
+
+/// Reads the configuration of the recipe's model. Only warns if the model is out of reach, because a
+/// recipe may be meant for another machine.
+fn model_of(
+    context: &Context,
+    folder: &Path,
+    imported: &mut Imported,
+) -> Result<Option<ModelSpec>, Failure> {
+    let name = imported.recipe.model_name_or_path.clone().unwrap_or_default();
+    let why = match named_path(context, folder, name.as_ref(), ModelFiles::Configuration) {
+        Ok(path) => match fs::metadata(&path) {
+            Ok(_) => return Ok(Some(fleetune_model::spec_of(&path)?)),
+            Err(error) => format!("{}: {error}", path.display()),
+        },
+        Err(Failure::Error(report)) => report.message,
+        Err(other) => return Err(other),
+    };
+    imported.warnings.push(format!("it is not checked whether the model is supported: {why}"));
+    Ok(None)
+}
+
+struct Translated<'a>(&'a Imported);
+
+impl Show for Translated<'_> {
+    /// Returns the recipe as YAML. Values are written as JSON, which YAML contains.
+    fn table(&self, _style: Style) -> String {
+        let Ok(Value::Object(recipe)) = serde_json::to_value(&self.0.recipe) else {
+            return String::new();
+        };
+        let lines =
+            recipe.into_iter().map(|(key, value)| format!("{key}: {}", normalize_number(value)));
+        lines.collect::<Vec<_>>().join("\n")
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "tool": self.0.tool.name(),
+            "recipe": self.0.recipe,
+            "ignored": self.0.ignored,
+            "warnings": self.0.warnings,
+            "refused": self.0.refused,
+        })
+    }
+
+    fn quiet(&self) -> String {
+        self.table(Style::PLAIN)
+    }
+}

@@ -1,0 +1,203 @@
+//! `fleetune init`.
+//!
+//! ```text
+//!   model, data ─▶ rows (task, columns, lengths, held-out rows) ─▶ fit (method, batch) ─▶ YAML
+//!                                                    target (GPUs) ──┘
+//! ```
+
+mod draft;
+mod fit;
+mod rows;
+mod schedule;
+mod target;
+#[cfg(test)]
+mod tests;
+
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use fleetune_shared::ByteSize;
+use fleetune_shared::recipe::RecipeFile;
+use serde_json::{Value, json};
+
+use self::draft::Draft;
+use self::target::Target;
+use crate::Failure;
+use crate::commands::options::overwrite;
+use crate::context::{Context, block_on_to_the_end};
+use crate::hub::ModelFiles;
+use crate::output::{Show, Style, sanitize_line};
+use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs, absolute_name};
+
+/// Writes a short recipe for a model and data, with held-out rows, that fits the fleet's GPUs.
+/// Without a fleet, it fits this machine.
+///
+/// Reads the model's configuration and tokenizer, and no weights.
+#[derive(Debug, Args)]
+pub(crate) struct Init {
+    /// A model folder, a GGUF file, a model of the Hugging Face hub, or job:N
+    model: String,
+    /// The rows: a file, a folder, or a data set of the hub; NAME#SPLIT names a split
+    data: String,
+    /// File for the recipe, or - to print it
+    #[arg(long, value_name = "FILE", default_value = OUT_DEFAULT)]
+    out: PathBuf,
+    /// Replace the file if it exists
+    #[arg(long)]
+    force: bool,
+    /// Fit this GPU instead of the fleet's, such as "RTX 3080"
+    #[arg(long, value_name = "NAME")]
+    gpu: Option<String>,
+    /// Fit a GPU with this memory size instead of the fleet's, such as 10GiB
+    #[arg(long, value_name = "SIZE")]
+    vram: Option<ByteSize>,
+    #[command(flatten)]
+    set: SetArgs,
+}
+
+const OUT_DEFAULT: &str = "recipe.yaml";
+
+impl Init {
+    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+        let output = &context.output;
+        let out = Some(self.out.as_path()).filter(|out| *out != Path::new("-"));
+        if let Some(out) = out {
+            overwrite::refuse("--out", out, [&self.model, &self.data].map(Path::new))?;
+            if !self.force && out.symlink_metadata().is_ok() {
+                return Err(exists(out));
+            }
+        }
+        let mut draft = self.draft(out)?;
+        let target = Target::find(context, self.gpu.as_deref(), self.vram)?;
+        let mut disk = RecipeOnDisk::in_memory(draft.file()?);
+        if disk.file.task.unwrap_or_default().is_online() {
+            let message = "init writes no recipe for a task that learns from rewards";
+            return Err(Failure::usage(message)
+                .hint("start from a recipe of docs/how-to/teach-a-model-with-rewards.md"));
+        }
+        block_on_to_the_end(disk.fetch(context, ModelFiles::Tokenizer))?;
+        let planned = ResolvedRecipe::new(&disk, disk.recipe()?).map_err(from_current_folder)?;
+        let rows = rows::describe(&mut draft, &mut disk, &planned, output)?;
+        let rows_per_step = schedule::rows_per_step(rows.trained);
+        let fitted = fit::choose(&mut draft, &planned.spec, &target, &rows, rows_per_step)?;
+        schedule::describe(&mut draft, &rows)?;
+        disk.file = draft.file()?;
+        rows::confirm(&disk, &rows, output)?;
+        let text = draft.yaml(&fitted.summary)?;
+        if let Some(out) = out {
+            self.write(out, &text)?;
+        }
+        let is_for_fleet = target.is_fleet;
+        output.show(&Written { out, text, recipe: disk.file, fitted, is_for_fleet })
+    }
+
+    /// Begins the recipe. In another folder than the current one, it gets absolute paths.
+    fn draft(&self, out: Option<&Path>) -> Result<Draft, Failure> {
+        let folder = out.and_then(Path::parent).unwrap_or(Path::new(""));
+        let (mut changes, mut names) =
+            (self.set.changes()?, [&self.model, &self.data].map(String::clone));
+        if !["", "."].map(Path::new).contains(&folder) {
+            let here = std::env::current_dir().map_err(|it| Failure::io(Path::new("."), &it))?;
+            names = names.map(|name| absolute_name(&here, &name));
+            changes = changes.with_absolute_paths()?;
+        }
+        let mut draft = Draft::new(changes);
+        // A recipe without a name has that of its file.
+        if out.is_none_or(|out| out == Path::new(OUT_DEFAULT)) {
+            let stem = Path::new(&self.data).file_stem().unwrap_or_default().to_string_lossy();
+            let is_plain = |c: &char| c.is_alphanumeric() || "-_".contains(*c);
+            let name: String = stem.chars().take_while(is_plain).take(60).collect();
+            if !name.is_empty() {
+                draft.put("name", name, "");
+            }
+        }
+        let [model, data] = names;
+        draft.put("model_name_or_path", model, "");
+        draft.put("dataset_name", data, "");
+        Ok(draft)
+    }
+
+    fn write(&self, out: &Path, text: &str) -> Result<(), Failure> {
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).truncate(true).create_new(!self.force);
+        let written = options.open(out).and_then(|mut file| writeln!(file, "{text}"));
+        written.map_err(|error| match error.kind() {
+            std::io::ErrorKind::AlreadyExists => exists(out),
+            _ => Failure::io(out, &error),
+        })
+    }
+}
+
+/// Corrects the hint for a path that was not found: there is no recipe with a folder yet.
+fn from_current_folder(failure: Failure) -> Failure {
+    match &failure {
+        Failure::Error(it)
+            if it.hint.as_ref().is_some_and(|hint| hint.ends_with("recipe's folder")) =>
+        {
+            failure.hint("give a path from the current folder, or ORG/NAME of the hub")
+        }
+        _ => failure,
+    }
+}
+
+fn exists(out: &Path) -> Failure {
+    Failure::new("refused", format!("{} exists", out.display()))
+        .hint("name another file with --out, or replace it with --force")
+}
+
+/// Recipe that was written to `out`, or is to be printed.
+struct Written<'a> {
+    out: Option<&'a Path>,
+    text: String,
+    recipe: RecipeFile,
+    fitted: fit::Fitted,
+    is_for_fleet: bool,
+}
+
+/// Returns a path as one word of a shell's command, which is no option.
+fn shell_word(path: &Path) -> String {
+    let text = sanitize_line(&path.to_string_lossy());
+    let text = if text.starts_with('-') { format!("./{text}") } else { text };
+    if text.chars().all(|c| c.is_alphanumeric() || "-_./".contains(c)) {
+        return text;
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+impl Show for Written<'_> {
+    fn table(&self, _style: Style) -> String {
+        let Some(file) = self.out.map(shell_word) else { return self.text.clone() };
+        let (start, train) = match self.is_for_fleet {
+            true => (format!("submit {file} --wait"), "trains it in the fleet"),
+            false => (format!("train {file} --out adapter"), "trains it on this machine"),
+        };
+        let next = [
+            (format!("data check {file}"), "shows the rows as the model sees them"),
+            (format!("estimate {file}"), "lists the parts of its memory"),
+            (start, train),
+        ];
+        let width = next.iter().map(|(line, _)| line.chars().count()).max().unwrap_or(0);
+        let next = next.map(|(line, effect)| format!("  fleetune {line:width$}  # {effect}"));
+        format!(
+            "wrote {file}\n{}\n\nNext:\n{}\n\n`--set learning_rate=1e-4` changes a key for one run.",
+            self.fitted.summary,
+            next.join("\n")
+        )
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "path": self.out.map(Path::to_string_lossy),
+            "recipe": self.recipe,
+            "text": self.text,
+            "summary": self.fitted.summary,
+            "vram_bytes_needed": self.fitted.need,
+        })
+    }
+
+    fn quiet(&self) -> String {
+        self.out.map_or_else(|| self.text.clone(), |out| out.display().to_string())
+    }
+}

@@ -1,0 +1,125 @@
+use fleetune_estimate::known_config;
+use fleetune_shared::{Device, Gpu, ModelSpec, Recipe};
+
+use super::rows::{Rows, describe_columns, max_length};
+use super::*;
+use crate::commands::check::estimate::gpu;
+use crate::recipe::Changes;
+
+fn draft(pairs: &[&str]) -> Draft {
+    let mut draft = Draft::new(Changes::parse(pairs.iter().copied()).unwrap());
+    draft.put("model_name_or_path", "m", "");
+    draft.put("dataset_name", "d", "");
+    draft.put("test_split_size", 100, "");
+    draft
+}
+
+fn gpus(gib: &[u64]) -> Vec<Gpu> {
+    gib.iter().map(|gib| gpu("GPU", ByteSize(gib << 30))).collect()
+}
+
+/// Returns the text of a recipe for Qwen2.5-7B and 1,000 rows.
+fn written(gpus: Vec<Gpu>, tokens: u64, pairs: &[&str]) -> Result<String, Failure> {
+    let model = ModelSpec::from_hf_config(&known_config("qwen2.5-7b").unwrap()).unwrap();
+    let target = Target::of_fleet(gpus).unwrap();
+    let rows = Rows {
+        trained: 1000,
+        is_counted: true,
+        is_measured: true,
+        exceed_model: false,
+        longest: tokens,
+        max_length: tokens,
+    };
+    let mut draft = draft(pairs);
+    let fitted = fit::choose(&mut draft, &model, &target, &rows, 16)?;
+    schedule::describe(&mut draft, &rows)?;
+    let text = draft.yaml(&fitted.summary)?;
+    let recipe = Recipe::read(&text)?.fit_model(&model)?;
+    let need = fleetune_estimate::estimate_training(&model, &recipe, target.device()).total();
+    assert_eq!(need, fitted.need, "{text}");
+    assert!(target.gpus.iter().any(|gpu| need <= gpu.usable()), "{text}");
+    Ok(text)
+}
+
+#[test]
+fn the_base_is_quantised_only_if_most_gpus_need_that() {
+    for (gib, is_quantised, fits) in [
+        (&[10][..], true, "the fleet's GPU, GPU (10.00 GiB)"),
+        (&[24], false, "the fleet's GPU, GPU (24.00 GiB)"),
+        (&[24, 10], false, "1 of the fleet's 2 GPUs"),
+        (&[10, 24, 10, 2], true, "3 of the fleet's 4 GPUs, from GPU (10.00 GiB) up"),
+    ] {
+        let text = written(gpus(gib), 1024, &[]).unwrap();
+        let file = RecipeFile::read(&text).unwrap();
+        assert_eq!(file.load_in_4bit.is_some(), is_quantised, "{text}");
+        assert!(text.contains(fits) && file.names_dtype(), "{text}");
+        let step = file.per_device_train_batch_size.unwrap()
+            * file.gradient_accumulation_steps.unwrap_or(1);
+        assert_eq!((step, file.max_length, file.eval_steps), (16, Some(1024), Some(10)), "{text}");
+    }
+}
+
+#[test]
+fn rows_are_shortened_last_and_a_model_that_cannot_fit_is_refused() {
+    let file = RecipeFile::read(&written(gpus(&[10]), 32_768, &[]).unwrap()).unwrap();
+    assert!(file.max_length < Some(32_768) && file.over_length.is_some(), "{file:?}");
+    let refused = format!("{:?}", written(gpus(&[4]), 1024, &[]));
+    assert!(refused.contains("does not fit GPU (4.00 GiB): QLoRA with rows of 256"), "{refused}");
+}
+
+#[test]
+fn a_cpu_counts_only_in_a_fleet_without_gpus() {
+    let cpu = Gpu { device: Device::Cpu, ..gpu("CPU", ByteSize(64 << 30)) };
+    let text = written([vec![cpu.clone()], gpus(&[10])].concat(), 512, &[]).unwrap();
+    assert!(text.contains("QLoRA"), "{text}");
+    let text = written(vec![cpu], 512, &[]).unwrap();
+    assert!(text.contains("a CPU stands in") && !text.contains("dtype"), "{text}");
+}
+
+#[test]
+fn keys_that_the_user_sets_stay_and_the_others_follow_them() {
+    let pairs = ["per_device_train_batch_size=2", "max_steps=500", "task=orpo", "seed=1"];
+    let file = RecipeFile::read(&written(gpus(&[24]), 512, &pairs).unwrap()).unwrap();
+    assert_eq!((file.gradient_accumulation_steps, file.num_train_epochs), (Some(8), None));
+    assert_eq!((file.eval_steps, file.learning_rate, file.seed), (Some(50), Some(1e-5), Some(1)));
+}
+
+#[test]
+fn the_first_row_decides_task_and_columns() {
+    for (row, key, expected) in [
+        (json!({"prompt": "a", "chosen": "b", "rejected": "c"}), "task", json!("dpo")),
+        (json!({"prompt": "a", "completion": "b", "label": "true"}), "task", json!("kto")),
+        (json!({"text": "a", "label": 1}), "task", Value::Null),
+        (json!({"instruction": "a", "output": "b"}), "dataset_columns", Value::Null),
+        (
+            json!({"Query": "a", "context": "c", "Response": "b"}),
+            "dataset_columns",
+            json!({"instruction": "Query", "output": "Response", "input": "context"}),
+        ),
+        (json!({"poem": "a"}), "dataset_text_field", json!("poem")),
+    ] {
+        let mut draft = draft(&[]);
+        describe_columns(&mut draft, row.as_object().unwrap().clone());
+        assert_eq!(json!(draft.file().unwrap())[key], expected, "{row}");
+    }
+}
+
+#[test]
+fn one_very_long_row_does_not_decide_the_length() {
+    let lengths = [vec![100; 999], vec![9000]].concat();
+    assert_eq!(max_length(&lengths, Some(9000)), 256);
+    assert_eq!(max_length(&[10, 20, 300], Some(300)), 320);
+    assert_eq!(max_length(&[10, 20, 300], None), 640);
+}
+
+#[test]
+fn every_run_gets_a_curve() {
+    assert_eq!([3, 63, 189, 640, 62_500].map(schedule::eval_steps), [1, 5, 10, 50, 5000]);
+    assert_eq!([1, 2, 54, 200, 1 << 20].map(schedule::rows_per_step), [2, 2, 2, 8, 16]);
+}
+
+#[test]
+fn a_path_is_one_word_of_the_next_commands() {
+    let words = ["a/b.yaml", "it's $x.yaml", "-r.yaml"].map(|path| shell_word(Path::new(path)));
+    assert_eq!(words, ["a/b.yaml", r"'it'\''s $x.yaml'", "./-r.yaml"]);
+}

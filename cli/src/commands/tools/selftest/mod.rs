@@ -1,0 +1,176 @@
+//! `fleetune selftest`.
+
+mod model;
+mod report;
+mod trial;
+
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use fleetune_agent::VISIBLE_DEVICES;
+use fleetune_compute::gpu::Gpu;
+use fleetune_compute::ops::{Backend, Cuda};
+use fleetune_compute::selftest::Size;
+use fleetune_compute::tensor::DType;
+use fleetune_compute::{open_backend, open_gpu, selftest};
+use fleetune_shared::recipe::Dtype;
+use fleetune_shared::{ByteSize, Device};
+
+use self::model::ModelReport;
+use crate::Failure;
+use crate::commands::options::device::DeviceArg;
+use crate::context::Context;
+use crate::output::SelftestReport;
+use crate::output::selftest::{GpuFacts, Operations};
+use crate::recipe::local_path;
+
+/// Compares every operation of a device with its reference implementation and times it. Inputs are
+/// fixed and have the size of a SmolLM2-135M block. The exit status is 1 if a result differs.
+#[derive(Debug, Args)]
+pub(crate) struct Selftest {
+    /// Device to compute on [default: cpu; with --report: cuda]
+    #[arg(long)]
+    device: Option<DeviceArg>,
+    /// Data type of activations [default: both on a GPU, float32 on the CPU]
+    #[arg(long)]
+    dtype: Option<Activations>,
+    /// Index of the GPU in nvidia-smi [default: the first visible one]
+    #[arg(long)]
+    gpu: Option<usize>,
+    /// Also train a few steps in an agent's sandbox, and write all results to a file for a bug
+    /// report; with --quick, tensors and model are tiny
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
+    /// Compare the logits of this model with those of candle-transformers instead: a folder of
+    /// safetensors, or a model of the Hugging Face hub
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["report", "quick"])]
+    model: Option<PathBuf>,
+    /// Only check that the device computes correct results, in less than a second
+    #[arg(long)]
+    quick: bool,
+    /// Time for each operation in milliseconds
+    #[arg(long, value_name = "MS", default_value_t = 200)]
+    time: u64,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Activations {
+    /// f32
+    Float32,
+    /// bf16, as with bf16 weights
+    Bfloat16,
+}
+
+impl Selftest {
+    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+        let default = if self.report.is_some() { DeviceArg::Cuda } else { DeviceArg::Cpu };
+        let device = self.device.unwrap_or(default);
+        // An agent counts GPUs as nvidia-smi does, so a report does too.
+        let is_unchosen = self.report.is_some() && std::env::var_os(VISIBLE_DEVICES).is_none();
+        let index = self.gpu.or(is_unchosen.then_some(0));
+        if let Some(index) = index.filter(|_| device != DeviceArg::Cpu) {
+            see_only(index)?;
+        }
+        if let Some(file) = &self.report {
+            if device == DeviceArg::Cpu {
+                return Err(Failure::usage("--report tests a GPU; leave out --device cpu"));
+            }
+            return report::write(&self, file, context);
+        }
+        if let Some(model) = &self.model {
+            let device = device.resolve(&context.output);
+            let dtypes: Vec<_> = self.dtypes(device == Device::Cuda).map(|it| it.1).collect();
+            let report = ModelReport::of(&local_path(context, model)?, device, &dtypes)?;
+            context.output.show(&report)?;
+            return status(report.passed());
+        }
+        let gpu = match device {
+            DeviceArg::Cpu => None,
+            DeviceArg::Cuda => Some(open_gpu(0)?),
+            DeviceArg::Auto => open_gpu(0).ok(),
+        };
+        if self.quick {
+            for (_, backend) in self.backends(gpu.as_ref())? {
+                selftest::check(&*backend)?;
+            }
+            let name = gpu.as_ref().map_or("CPU", |gpu| gpu.name());
+            context.output.note(&format!("{name}: all results are correct"));
+            return Ok(());
+        }
+        let tested = self.compare(gpu.as_ref())?;
+        context.output.show(&tested)?;
+        status(tested.passed())
+    }
+
+    /// Returns the data types to test: name, and type of the recipe and of the elements.
+    fn dtypes(&self, on_gpu: bool) -> impl Iterator<Item = (&'static str, Dtype, DType)> {
+        let all = match (self.dtype, on_gpu) {
+            (Some(dtype), _) => vec![dtype],
+            (None, true) => vec![Activations::Float32, Activations::Bfloat16],
+            (None, false) => vec![Activations::Float32],
+        };
+        all.into_iter().map(|activations| match activations {
+            Activations::Float32 => ("float32", Dtype::Float32, DType::F32),
+            Activations::Bfloat16 => ("bfloat16", Dtype::Bfloat16, DType::BF16),
+        })
+    }
+
+    /// Returns the backends to test. Those of a GPU are unchecked, so that wrong results are listed.
+    fn backends(&self, gpu: Option<&Arc<Gpu>>) -> Result<Vec<NamedBackend>, Failure> {
+        let open = |(name, dtype, elements)| -> Result<NamedBackend, Failure> {
+            Ok(match gpu {
+                Some(gpu) => (name, Arc::new(Cuda::new(gpu.clone(), elements))),
+                None => (name, open_backend(Device::Cpu, 0, dtype)?),
+            })
+        };
+        self.dtypes(gpu.is_some()).map(open).collect()
+    }
+
+    /// Compares and times all operations.
+    fn compare(&self, gpu: Option<&Arc<Gpu>>) -> Result<SelftestReport, Failure> {
+        let facts = gpu.map(facts).transpose()?;
+        let (size, each) = match self.quick {
+            true => (Size::small(), Duration::ZERO),
+            false => (Size::smollm2(), Duration::from_millis(self.time)),
+        };
+        let mut operations = Vec::new();
+        for (dtype, backend) in self.backends(gpu)? {
+            let mut reports = selftest::run(&*backend, &size, each)?;
+            reports.extend(selftest::run_other_kernels(&*backend)?);
+            operations.push(Operations { dtype, reports });
+        }
+        Ok(SelftestReport { gpu: facts, operations })
+    }
+}
+
+/// A backend and the name of its dtype.
+type NamedBackend = (&'static str, Arc<dyn Backend>);
+
+/// Describes a GPU on which this process has allocated nothing yet.
+fn facts(gpu: &Arc<Gpu>) -> Result<GpuFacts, Failure> {
+    let properties = gpu.properties().clone();
+    let used = ByteSize(properties.memory_bytes_total.saturating_sub(gpu.free()?.0));
+    let cublas = Cuda::new(gpu.clone(), DType::BF16).cublas_path().map(PathBuf::from);
+    Ok(GpuFacts { properties, used, cublas })
+}
+
+fn status(passed: bool) -> Result<(), Failure> {
+    if passed { Ok(()) } else { Err(Failure::Status(ExitCode::FAILURE)) }
+}
+
+/// Makes the GPU with this index in nvidia-smi the only one of this process and its children, by
+/// starting the program again. CUDA counts from the fastest GPU unless it is told otherwise.
+fn see_only(index: usize) -> Result<(), Failure> {
+    let index = index.to_string();
+    let wanted = [("CUDA_DEVICE_ORDER", "PCI_BUS_ID"), (VISIBLE_DEVICES, &index)];
+    if wanted.iter().all(|(name, value)| std::env::var(name).is_ok_and(|found| found == *value)) {
+        return Ok(());
+    }
+    let failure = |error| Failure::new("io", format!("selecting GPU {index}: {error}"));
+    let mut again = Command::new(std::env::current_exe().map_err(failure)?);
+    Err(failure(again.args(std::env::args_os().skip(1)).envs(wanted).exec()))
+}

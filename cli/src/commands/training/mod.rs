@@ -1,0 +1,7 @@
+//! Commands that train.
+
+pub(super) mod pipeline;
+pub(super) mod submit;
+pub(super) mod sweep;
+pub(super) mod train;
+pub(super) mod trainer;

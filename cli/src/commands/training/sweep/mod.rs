@@ -1,0 +1,376 @@
+//! `fleetune sweep`.
+
+mod best;
+mod name;
+mod submission;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use fleetune_proto::{Client, ErrorCode};
+use fleetune_scheduler::sweep::Trial;
+use fleetune_shared::recipe::SweepStrategy;
+use fleetune_shared::view::{JobFilter, JobPhase, JobSummary};
+use fleetune_shared::{Device, JobId, StepMetrics, SweepChange, SweepPhase, SweepView, TrialView};
+use serde_json::{Value, json};
+
+use crate::Failure;
+use crate::context::Context;
+use crate::fleet::show_sweep;
+use crate::hub::ModelFiles;
+use crate::import::read_sweep;
+use crate::output::{
+    Output, Progress, Show, Style, SweepList, SweepTable, Table, phase_word, placement,
+    sanitize_line, sweep_keys,
+};
+use crate::plot::{self, TrialCurve};
+use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs};
+use best::best;
+pub(crate) use name::{pipeline_name, sweep_name};
+use submission::refused;
+pub(crate) use submission::{fix_changed_keys, plan, prepare_recipe, specify, start};
+
+/// Searches for the best values of a recipe's `sweep`. The coordinator chooses the trials, sizes each
+/// on its own, and compares them on held-out rows.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(crate) struct Sweep {
+    #[command(subcommand)]
+    action: Option<SweepAction>,
+    /// The recipe, or - for standard input; its `sweep` lists the values for each key
+    #[arg(required = true)]
+    recipe: Option<PathBuf>,
+    #[command(flatten)]
+    set: SetArgs,
+    /// Take the `sweep` from this file instead, which may be a sweep configuration of W&B
+    #[arg(long, value_name = "FILE")]
+    sweep_file: Option<PathBuf>,
+    /// Wait until the sweep has ended, then show its trials
+    #[arg(long)]
+    wait: bool,
+    /// Show the first trials and the memory that each needs; send nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not read the data before it is uploaded
+    #[arg(long)]
+    skip_check: bool,
+    /// User whose fair share the jobs count towards [default: the current user]
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+enum SweepAction {
+    /// List all sweeps, newest first
+    List,
+    /// Show a sweep's trials, best first
+    Show {
+        /// The sweep's name, or last
+        name: String,
+    },
+    /// Begin no more trials; those that run are not stopped
+    Pause {
+        /// The sweep's name, or last
+        name: String,
+    },
+    /// Continue after a pause
+    Resume {
+        /// The sweep's name, or last
+        name: String,
+    },
+    /// Cancel a sweep and all its trials
+    Cancel {
+        /// The sweep's name, or last
+        name: String,
+    },
+    /// Add trials to a sweep, also after it has ended; a paused sweep resumes
+    Extend {
+        /// The sweep's name, or last
+        name: String,
+        /// Number of additional trials
+        #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1000))]
+        trials: u64,
+    },
+    /// Show the recipe with the best values
+    Best {
+        /// The sweep's name, or last
+        name: String,
+        /// Submit it as a job that trains on all rows, including held-out ones and `eval_dataset`
+        #[arg(long)]
+        submit: bool,
+    },
+    /// Plot learning curves, parameters and results
+    Plot {
+        /// The sweep's name, or last
+        name: String,
+        /// File to write; its name ends with .svg or .png
+        #[arg(long, short)]
+        out: PathBuf,
+    },
+}
+
+impl Sweep {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+        match self {
+            Self { action: Some(action), .. } => Box::pin(action.run(context)).await,
+            Self {
+                recipe: Some(recipe), set, sweep_file, wait, dry_run, skip_check, user, ..
+            } => {
+                let output = &context.output;
+                let mut disk = RecipeOnDisk::read(&recipe)?;
+                if let Some(path) = sweep_file {
+                    let text = std::fs::read_to_string(&path);
+                    let text = text.map_err(|error| Failure::io(&path, &error))?;
+                    let (sweep, notes) = read_sweep(&text)?;
+                    disk.file.sweep = Some(sweep);
+                    notes.iter().for_each(|note| output.note(note));
+                }
+                let changes = set.changes()?;
+                disk.change(&changes, output)?;
+                fix_changed_keys(&mut disk.file, &changes, output);
+                disk.fetch(context, ModelFiles::ListedWeights).await?;
+                prepare_recipe(&mut disk.file, output).map_err(refused)?;
+                let planned = plan(&disk)?;
+                if !skip_check {
+                    crate::commands::check::data::check_trials(
+                        planned.iter().map(|(_, trial)| trial),
+                        output,
+                    )?;
+                }
+                if dry_run {
+                    return output.show(&Plans(&planned));
+                }
+                let client = context.client()?;
+                let name = start(&client, &disk, user, output).await?;
+                if let Some(taken) = disk.file.name.as_ref().filter(|wanted| **wanted != name) {
+                    output.note(&format!("the name `{taken}` is taken; this sweep is `{name}`"));
+                }
+                if wait {
+                    return wait_for(&client, &name, output).await;
+                }
+                output.note(&format!("`fleetune sweep show {name}` compares its trials"));
+                output.show(&Started(&name))
+            }
+            _ => Err(Failure::usage("a recipe is missing")),
+        }
+    }
+}
+
+impl SweepAction {
+    async fn run(mut self, context: &Context) -> Result<(), Failure> {
+        let (client, output) = (context.client()?, &context.output);
+        match &mut self {
+            Self::List => {}
+            Self::Show { name }
+            | Self::Pause { name }
+            | Self::Resume { name }
+            | Self::Cancel { name }
+            | Self::Extend { name, .. }
+            | Self::Best { name, .. }
+            | Self::Plot { name, .. } => {
+                *name = sweep_name(&client, name, output).await?;
+            }
+        }
+        let (name, change) = match self {
+            Self::List => return output.show(&SweepList(client.sweeps().await?)),
+            Self::Show { name } => {
+                return show_sweep(&client, &table(&client, &name).await?, output).await;
+            }
+            Self::Best { name, submit } => {
+                return best(&client, &table(&client, &name).await?.sweep, submit, output).await;
+            }
+            Self::Plot { name, out } => return plot(&client, &name, &out, output).await,
+            Self::Pause { name } => (name, SweepChange::Pause),
+            Self::Resume { name } => (name, SweepChange::Resume),
+            Self::Cancel { name } => (name, SweepChange::Cancel),
+            Self::Extend { name, trials } => (name, SweepChange::Extend { trials }),
+        };
+        let before = client.sweep(&name).await?.phase;
+        let changed = client.change_sweep(&name, change).await?;
+        match (change, before) {
+            (SweepChange::Extend { .. }, SweepPhase::Paused) => output.note(&format!(
+                "the sweep was paused and runs again; `fleetune sweep pause {name}` pauses it"
+            )),
+            (SweepChange::Pause, SweepPhase::Paused)
+            | (SweepChange::Resume, SweepPhase::Running) => {
+                output.note(&format!("the sweep was already {}", before.as_str()));
+            }
+            (SweepChange::Pause, _) => output.note("trials that are queued or running continue"),
+            _ => {}
+        }
+        output.show(&SweepList(vec![changed]))
+    }
+}
+
+/// Returns a sweep with its jobs.
+pub(crate) async fn table(client: &Client, name: &str) -> Result<SweepTable, Failure> {
+    let sweep = match client.sweep(name).await {
+        Err(error) if error.code == ErrorCode::NotFound => {
+            let names: Vec<String> = client.sweeps().await?.into_iter().map(|it| it.name).collect();
+            let failure = Failure::new("not_found", format!("no sweep is named `{name}`"));
+            return Err(match names.as_slice() {
+                [] => failure.hint("`fleetune sweep RECIPE` starts one"),
+                names => failure.hint(format!("the latest are: {}", names.join(", "))),
+            });
+        }
+        sweep => sweep?,
+    };
+    let filter = JobFilter { sweep: Some(name.to_owned()), ..JobFilter::default() };
+    let mut table = SweepTable::new(sweep, client.jobs(filter.clone()).await?.jobs);
+    if let Some(JobId(best)) = table.sweep.best().and_then(|best| best.job) {
+        let stored =
+            JobFilter { results: true, after: Some(JobId(best + 1)), limit: Some(1), ..filter };
+        table.can_pull_best = client.jobs(stored).await?.jobs.iter().any(|job| job.id.0 == best);
+    }
+    Ok(table)
+}
+
+/// Polling interval for a sweep.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Waits until a sweep has ended, and shows its trials. See [`require_success`].
+pub(crate) async fn wait_for(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
+    let mut progress = Progress::steps(output, "sweep");
+    let mut phases: BTreeMap<JobId, JobPhase> = BTreeMap::new();
+    let found = loop {
+        let found = table(client, name).await?;
+        for job in found.jobs() {
+            if phases.insert(job.id, job.phase) != Some(job.phase) {
+                progress.suspend(|| output.note(&format_progress(job)));
+            }
+        }
+        let SweepView { trials, trials_max, phase, .. } = &found.sweep;
+        if phase.is_final() {
+            break found;
+        }
+        let ended = trials.iter().filter(|it| !it.results.is_empty() || it.excluded.is_some());
+        progress.at(ended.count() as u64, *trials_max, "trials with results");
+        tokio::select! {
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            _ = tokio::signal::ctrl_c() => {
+                progress.clear();
+                let text = format!("the sweep continues, see `fleetune sweep show {name}`");
+                return Err(Failure::Interrupted(Some(text)));
+            }
+        }
+    };
+    progress.clear();
+    show_sweep(client, &found, output).await?;
+    require_success(&found)
+}
+
+/// Returns an error if a sweep was cancelled, has no complete trial, or could not run a combination
+/// of its grid. Divergence is a result, and other strategies replace the trials that cannot run.
+fn require_success(found: &SweepTable) -> Result<(), Failure> {
+    let sweep = &found.sweep;
+    let could_not_run = |trial: &&TrialView| {
+        trial.excluded.is_some() && found.job(trial).is_none_or(|job| job.phase == JobPhase::Failed)
+    };
+    let missing = sweep.trials.iter().filter(could_not_run).count();
+    let message = if sweep.phase == SweepPhase::Cancelled {
+        "the sweep was cancelled".into()
+    } else if sweep.best().is_none() {
+        "no trial of the sweep is complete".into()
+    } else if sweep.strategy == SweepStrategy::Grid && missing > 0 {
+        format!("{missing} of {} combinations could not run", sweep.trials.len())
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new("job_failed", message))
+}
+
+fn format_progress(job: &JobSummary) -> String {
+    let agent = placement(job).map_or_else(String::new, |agent| format!(" on {agent}"));
+    format!("job {} ({}) {}{agent}", job.id, sanitize_line(&sweep_keys(job)), phase_word(job))
+}
+
+/// Maximum number of trials with a learning curve in a plot. The best are drawn.
+const CURVES_MAX: usize = 100;
+
+/// Plots a sweep.
+async fn plot(client: &Client, name: &str, out: &Path, output: &Output) -> Result<(), Failure> {
+    let table = table(client, name).await?;
+    let sweep = &table.sweep;
+    let mut curves = Vec::new();
+    for trial in sweep.ranked().into_iter().take(CURVES_MAX) {
+        let Some(job) = sweep.trials[trial].job else { continue };
+        let metrics = match client.metrics(job).await {
+            Err(error) if error.code == ErrorCode::NotFound => {
+                output.note(&format!("job {job} was removed and has no learning curve"));
+                continue;
+            }
+            Err(error) if error.code == ErrorCode::Denied => {
+                output.note(&format!("learning curves are left out: {}", error.message));
+                break;
+            }
+            metrics => metrics?,
+        };
+        let value = |step: &StepMetrics| {
+            let value =
+                if sweep.metric == "loss" { step.loss } else { *step.extra.get(&sweep.metric)? };
+            Some((step.step as f64, value))
+        };
+        curves.push(TrialCurve { trial, points: metrics.iter().filter_map(value).collect() });
+    }
+    let is_pruned =
+        |trial: &TrialView| table.job(trial).is_some_and(|it| it.phase == JobPhase::Pruned);
+    plot::write(&plot::sweep(sweep, &curves, is_pruned), out)?;
+    output.note(&format!("wrote {}", out.display()));
+    Ok(())
+}
+
+/// Name of a submitted sweep.
+struct Started<'a>(&'a str);
+
+impl Show for Started<'_> {
+    fn table(&self, _style: Style) -> String {
+        format!("sweep {} has started", sanitize_line(self.0))
+    }
+
+    fn json(&self) -> Value {
+        json!({"sweep": self.0})
+    }
+
+    fn quiet(&self) -> String {
+        sanitize_line(self.0)
+    }
+}
+
+/// Result of a dry run.
+struct Plans<'a>(&'a [(Trial, ResolvedRecipe)]);
+
+impl Show for Plans<'_> {
+    fn table(&self, style: Style) -> String {
+        let mut table = Table::new(style, &["name", ">est. GPU memory", ">est. on a CPU", "sets"]);
+        for (trial, planned) in self.0 {
+            let keys: Vec<String> = trial.keys.iter().map(|(k, v)| format!("{k}={v}")).collect();
+            table.row([
+                sanitize_line(&planned.recipe.name).into(),
+                planned.estimate(Device::Cuda).total().to_string().into(),
+                planned.estimate(Device::Cpu).total().to_string().into(),
+                sanitize_line(&keys.join(" ")).into(),
+            ]);
+        }
+        format!("{}\n\n{} trials; nothing was sent", table.text("no trials"), self.0.len())
+    }
+
+    fn json(&self) -> Value {
+        let one = |(trial, planned): &(Trial, ResolvedRecipe)| {
+            let estimate = planned.estimate(Device::Cuda);
+            json!({
+                "name": planned.recipe.name,
+                "sweep_keys": trial.keys,
+                "estimate": estimate,
+                "vram_bytes_needed": estimate.total(),
+            })
+        };
+        self.0.iter().map(one).collect()
+    }
+
+    fn quiet(&self) -> String {
+        let names = self.0.iter().map(|(_, planned)| planned.recipe.name.clone());
+        names.collect::<Vec<_>>().join("\n")
+    }
+}

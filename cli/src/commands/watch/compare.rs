@@ -1,0 +1,113 @@
+//! `fleetune compare`.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use fleetune_proto::Client;
+use fleetune_proto::ErrorCode;
+use fleetune_proto::v1::CompareRequest;
+use fleetune_scheduler::compare::{Comparison, to_csv};
+
+use crate::Failure;
+use crate::commands::options::length::Length;
+use crate::commands::training::sweep::sweep_name;
+use crate::context::Context;
+use crate::fleet::Selector;
+use crate::output::{Mode, Output, sanitize, sanitize_line};
+
+/// Compares training jobs, best first: the recipe keys that differ, held-out metrics, steps and
+/// GPU-hours, and the mean and standard deviation of jobs that differ only by `seed`.
+#[derive(Debug, Args)]
+pub(crate) struct Compare {
+    /// Jobs such as 7, 3-5, last or a name; a single name is a sweep, if there is one
+    #[arg(value_name = "JOB", required_unless_present = "sweep")]
+    jobs: Vec<Selector>,
+    /// The trials of this sweep, or of the `last` one; may be given several times
+    #[arg(long, value_name = "NAME")]
+    sweep: Vec<String>,
+    /// Rank by this metric [default: that of the sweep, `metric_for_best_model`, or `eval_loss`]
+    #[arg(long, value_name = "NAME")]
+    metric: Option<String>,
+    /// Order the rows by a metric, a recipe key, job, name, steps or gpu_hours
+    #[arg(long, value_name = "COLUMN")]
+    sort: Option<String>,
+    /// Write all columns as CSV: to FILE, or else to stdout
+    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
+    csv: Option<PathBuf>,
+    #[command(flatten)]
+    length: Length,
+}
+
+impl Compare {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let output = &context.output;
+        if let Some(file) = &self.csv {
+            refuse_job_as_file(file)?;
+        }
+        let mut comparison = self.fetch(&context.client()?, output).await?;
+        let warnings = comparison.warnings.clone();
+        let all = comparison.jobs.len();
+        let rows = |mode| self.length.limit(mode).map_or(all, |limit| all.min(limit as usize));
+        comparison.jobs.truncate(rows(Mode::Json));
+        let csv = || to_csv(&comparison).map_err(|error| Failure::new("io", error.to_string()));
+        match self.csv.as_deref() {
+            Some(file) if file == Path::new("-") => {
+                let text = String::from_utf8_lossy(&csv()?).into_owned();
+                let is_terminal = output.style().width.is_some();
+                output.raw(&if is_terminal {
+                    sanitize(&text.replace("\r\n", "\n"))
+                } else {
+                    text
+                })?;
+            }
+            file => {
+                if let Some(file) = file {
+                    std::fs::write(file, csv()?).map_err(|error| Failure::io(file, &error))?;
+                    output.note(&sanitize_line(&format!("wrote {}", file.display())));
+                }
+                comparison.jobs.truncate(rows(output.mode));
+                output.show(&comparison)?;
+                if rows(output.mode) < all {
+                    let more = all - rows(output.mode);
+                    output.note(&format!("{more} more; `--all` lists every job"));
+                }
+            }
+        }
+        // A script that takes the first id must also learn that jobs are missing from the ranking.
+        let notes = Output::new(Mode::Table);
+        for warning in warnings {
+            notes.note(&sanitize_line(&format!("warning: {warning}")));
+        }
+        Ok(())
+    }
+
+    async fn fetch(&self, client: &Client, output: &Output) -> Result<Comparison, Failure> {
+        let (metric, sort) = (self.metric.clone(), self.sort.clone());
+        let mut request = CompareRequest { metric, sort, ..CompareRequest::default() };
+        if let ([Selector::Name(name)], []) = (&self.jobs[..], &self.sweep[..]) {
+            let as_sweep = CompareRequest { sweeps: vec![name.clone()], ..request.clone() };
+            match client.compare(&as_sweep).await {
+                Err(error) if error.code == ErrorCode::NotFound => {}
+                found => return Ok(found?),
+            }
+        }
+        for name in &self.sweep {
+            let is_last = name == "last";
+            let name = if is_last { sweep_name(client, name, output).await? } else { name.clone() };
+            request.sweeps.push(name);
+        }
+        let jobs = Selector::resolve_all(&self.jobs, client).await?;
+        request.jobs = jobs.into_iter().map(|id| id.0).collect();
+        Ok(client.compare(&request).await?)
+    }
+}
+
+/// Refuses `--csv 3 4 5`, which would write jobs 4 and 5 to the file `3`.
+fn refuse_job_as_file(file: &Path) -> Result<(), Failure> {
+    let name = file.to_string_lossy();
+    if name.parse::<Selector>().is_ok_and(|selector| !selector.is_name()) {
+        let message = format!("--csv {name}: expected a file, found a job");
+        return Err(Failure::usage(&message).hint("write `--csv` after the jobs"));
+    }
+    Ok(())
+}
