@@ -270,7 +270,7 @@ mod tests {
     const TOLERANCE: f64 = 1e-9;
 
     fn fixture() -> Value {
-        serde_json::from_str(include_str!("../../../tests/fixtures/sweeps/tpe.json")).unwrap()
+        serde_json::from_str(include_str!("../../../../tests/fixtures/sweeps/tpe.json")).unwrap()
     }
 
     fn numbers(value: &Value) -> Vec<f64> {

@@ -145,7 +145,7 @@ mod tests {
     /// recorded trials.
     #[test]
     fn free_gpus_get_the_recorded_work() {
-        let text = include_str!("../../../tests/fixtures/sweeps/asha.json");
+        let text = include_str!("../../../../tests/fixtures/sweeps/asha.json");
         let fixture: Value = serde_json::from_str(text).unwrap();
         let rungs = fixture["rungs"].as_array().unwrap().len();
         let mut halving = SuccessiveHalving {
@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn a_third_of_the_steps_finds_a_winner_as_good_as_all_of_them() {
-        let text = include_str!("../../../tests/fixtures/sweeps/curves.json");
+        let text = include_str!("../../../../tests/fixtures/sweeps/curves.json");
         let fixture: Value = serde_json::from_str(text).unwrap();
         let trials = fixture["trials"].as_array().unwrap().iter();
         let finished = trials.filter(|trial| trial["end"] == "finished");

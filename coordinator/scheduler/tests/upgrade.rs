@@ -20,7 +20,7 @@ struct StoredLog {
 
 fn stored(commit: &str) -> StoredLog {
     let root = env!("CARGO_MANIFEST_DIR");
-    let path = format!("{root}/../tests/fixtures/releases/{commit}/log.jsonl.gz");
+    let path = format!("{root}/../../tests/fixtures/releases/{commit}/log.jsonl.gz");
     let text = flate2::read::GzDecoder::new(std::fs::File::open(path).unwrap());
     let mut log = StoredLog { entries: Vec::new(), states: Vec::new() };
     for line in BufReader::new(text).lines() {

@@ -26,7 +26,7 @@ fn assert_sorts(entry: &Value, expected: &Value, good: &[&str], bad: &[&str]) {
 #[test]
 fn trls_rewards_give_trls_scores() {
     let cases: Value =
-        serde_json::from_str(include_str!("../../../tests/fixtures/rewards.json")).unwrap();
+        serde_json::from_str(include_str!("../../../../tests/fixtures/rewards.json")).unwrap();
     for case in cases.as_array().unwrap() {
         let mut request = request(&[case["completion"].as_str().unwrap()], &case["columns"]);
         request.answers[0].completion_ids = serde_json::from_value(case["ids"].clone()).unwrap();

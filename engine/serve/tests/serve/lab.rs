@@ -21,7 +21,7 @@ pub(crate) const CHAT: &str = "/v1/chat/completions";
 pub(crate) const CONTEXT: usize = 512;
 
 pub(crate) fn fixture(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures").join(path)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures").join(path)
 }
 
 /// Copies the files of a folder, over those that are there.

@@ -49,7 +49,7 @@ const UNMEASURED: EstimateUncertainty = EstimateUncertainty {
     allocator: ALLOCATOR,
 };
 
-/// Errors found by `estimate/tests/published.rs`: persistent tensors are exact, temporary ones depend
+/// Errors found by `shared/estimate/tests/published.rs`: persistent tensors are exact, temporary ones depend
 /// on library versions.
 const TORCH: EstimateUncertainty = EstimateUncertainty {
     persistent: (0.02, 0.02),

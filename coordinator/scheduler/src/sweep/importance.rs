@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn importances_are_those_of_optuna() {
-        let text = include_str!("../../../tests/fixtures/sweeps/importance.json");
+        let text = include_str!("../../../../tests/fixtures/sweeps/importance.json");
         let fixture: Value = serde_json::from_str(text).unwrap();
         let space = domains(&fixture["space"]);
         let trials: Vec<(Point, f64)> = fixture["trials"]
