@@ -11,7 +11,6 @@
 #![warn(missing_docs)]
 
 mod access;
-mod answers;
 mod artifact;
 mod availability;
 pub mod compat;
@@ -21,13 +20,10 @@ mod gpu;
 mod gpu_family;
 mod gpu_time;
 mod history;
-mod id;
 mod job;
 mod job_weights;
 mod limits;
 mod model_merge;
-mod order;
-pub mod phase;
 mod pipeline;
 mod ratio;
 mod reward_model;
@@ -41,14 +37,12 @@ pub mod view;
 mod weights;
 
 pub use access::{Role, UserName};
-pub use answers::{RewardInput, RewardRequest, SampleAnswer, Scores};
 pub use artifact::{
     Artifact, ArtifactFile, ArtifactKind, FileName, FileNameError, Input, InputRole, Lineage,
 };
 pub use availability::{Availability, OwnerActivity, format_duration};
 pub use estimate::{Estimate, EstimatePart, MERGE_PROMPT_TOKENS};
 pub use event::{BestEvaluation, RewardProgress, StepMetrics, TrainSummary, TrainerEvent};
-pub use fleetune_basics::*;
 pub use fleetune_spec::*;
 pub use gpu::Offer;
 pub use gpu_family::GpuFamily;
@@ -56,13 +50,11 @@ pub use gpu_time::{Day, UsageFilter, UsageReport, UsageRow};
 pub use history::{
     Accuracy, AttemptEnd, AttemptRecord, AttemptStats, MeasuredBatch, Peak, PeakSource, quantile,
 };
-pub use id::{AgentName, Attempt, BlobHash, IdError, JobId, RequestId};
 pub use job::{EvalSpec, JobSpec, MergeSpec, ServeSpec, Work};
 pub use limits::{JobLimit, LimitKind, Limits, LimitsChange, LimitsView, UserLimits};
 pub use model_merge::{
     MergeDtype, MergedModel, ModelMerge, ModelMergeError, ModelMergeMethod, Setting,
 };
-pub use order::{DataFiles, EvalOrder, MergeOnto, MergeOrder, TrainOrder};
 pub use pipeline::{
     PipelinePhase, PipelineSpec, PipelineView, StageNeed, StagePhase, StageSpec, StageView,
     StageWork,

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use fleetune_shared::recipe::TruncationMode;
+use fleetune_spec::recipe::TruncationMode;
 
 /// Label of a position that does not contribute to the loss, as in PyTorch's cross-entropy.
 pub const IGNORED: i64 = -100;

@@ -1,6 +1,6 @@
 //! Rows as the releases read them, for runs that resume from their checkpoints.
 
-use fleetune_shared::recipe::DataFormat;
+use fleetune_spec::recipe::DataFormat;
 use serde_json::{Map, Value};
 
 /// Rules by which columns become prompts.

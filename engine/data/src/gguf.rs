@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 
-use fleetune_shared::{GgufError, GgufHeader};
+use fleetune_spec::{GgufError, GgufHeader};
 
 use crate::{BasicError, Result};
 

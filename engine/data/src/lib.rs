@@ -29,7 +29,7 @@ pub use chat::tokenizer::{GGUF_LLAMA3, GGUF_QWEN2, SpecialToken, TOOL_TEMPLATE, 
 pub use compat::RowRules;
 pub use encoding::collect::DataStats;
 pub use encoding::example::Example;
-pub use fleetune_shared::BasicError;
+pub use fleetune_spec::BasicError;
 pub use format::{
     fold_column_names, format_with_preferences, parse_literal, question_and_answer, split_literal,
 };

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use fleetune_compute::tensor::Tensor;
-use fleetune_shared::model_spec::ModuleRole;
-use fleetune_shared::peft::{Expression, Spelling, TargetError, UnmatchedName};
-use fleetune_shared::recipe::Freeze;
-use fleetune_shared::{AdapterConfig, ModelSpec};
+use fleetune_spec::model_spec::ModuleRole;
+use fleetune_spec::peft::{Expression, Spelling, TargetError, UnmatchedName};
+use fleetune_spec::recipe::Freeze;
+use fleetune_spec::{AdapterConfig, ModelSpec};
 
 use crate::Model;
 use crate::adapter::set::{AdapterLayer, AdapterSet, TABLES};

@@ -5,8 +5,8 @@ use std::sync::OnceLock;
 
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::{Device, Tensor};
-pub(crate) use fleetune_shared::model_spec::ModuleId;
-use fleetune_shared::model_spec::ModuleRole;
+pub(crate) use fleetune_spec::model_spec::ModuleId;
+use fleetune_spec::model_spec::ModuleRole;
 
 use crate::Result;
 use crate::trainable::Parameter;

@@ -2,7 +2,7 @@
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::tensor;
-use fleetune_shared::KV_BLOCK_TOKENS;
+use fleetune_spec::KV_BLOCK_TOKENS;
 
 use crate::decode::cache::PagedCache;
 use crate::decode::pass::Run;

@@ -1,8 +1,8 @@
 //! Parameters of a forward or backward pass.
 
 use fleetune_compute::ops::{Backend, Rotary, Span};
-use fleetune_shared::ModelSpec;
-use fleetune_shared::model_spec::graph::Graph;
+use fleetune_spec::ModelSpec;
+use fleetune_spec::model_spec::graph::Graph;
 
 use crate::noise::DropoutState;
 

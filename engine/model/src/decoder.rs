@@ -6,9 +6,9 @@ use std::sync::Arc;
 use fleetune_compute::ops::{Backend, Frequencies, Rotary, Routing, Span};
 use fleetune_compute::tensor::Tensor;
 use fleetune_data::MicroBatch;
-use fleetune_shared::model_spec::Rope;
-use fleetune_shared::model_spec::graph::Graph;
-use fleetune_shared::{MemoryPlan, ModelSpec};
+use fleetune_spec::model_spec::Rope;
+use fleetune_spec::model_spec::graph::Graph;
+use fleetune_spec::{MemoryPlan, ModelSpec};
 
 use super::labelled::Labelled;
 use super::noise::DropoutState;

@@ -1,6 +1,6 @@
 //! Final norm, head and cross-entropy, for labelled positions only.
 //!
-//! Positions are processed in chunks of [`fleetune_shared::logits_chunk_rows`], and the gradient of the logits overwrites
+//! Positions are processed in chunks of [`fleetune_spec::logits_chunk_rows`], and the gradient of the logits overwrites
 //! them. The logits, the largest tensor in training, therefore never exist completely (after Cut
 //! Cross-Entropy, arXiv 2411.09009, and Liger).
 

@@ -3,7 +3,7 @@
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::DType;
 use fleetune_data::{IGNORED, MicroBatch};
-use fleetune_shared::{logits_chunk_rows, progress};
+use fleetune_spec::{logits_chunk_rows, progress};
 
 /// Labelled positions and their target tokens.
 pub(super) struct Labelled {

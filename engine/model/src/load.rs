@@ -7,10 +7,10 @@ use fleetune_compute::open_backend;
 use fleetune_compute::ops::{Backend, F32Cpu};
 use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::DType;
-use fleetune_shared::model_spec::{ModuleRole, ModuleSpec, Rope};
-use fleetune_shared::phase::Phase;
-use fleetune_shared::recipe::Quantization;
-use fleetune_shared::{Device, MemoryPlan, ModelSpec};
+use fleetune_spec::model_spec::{ModuleRole, ModuleSpec, Rope};
+use fleetune_spec::phase::Phase;
+use fleetune_spec::recipe::Quantization;
+use fleetune_spec::{Device, MemoryPlan, ModelSpec};
 
 use super::decoder::Model;
 use crate::Result;

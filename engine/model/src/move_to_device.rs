@@ -25,9 +25,9 @@ mod tests {
     use std::path::PathBuf;
 
     use fleetune_compute::tensor::{DType, Device, Tensor};
-    use fleetune_shared::AdapterConfig;
-    use fleetune_shared::model_spec::ModuleSpec;
-    use fleetune_shared::recipe::{
+    use fleetune_spec::AdapterConfig;
+    use fleetune_spec::model_spec::ModuleSpec;
+    use fleetune_spec::recipe::{
         self, FourBit, FourBitType, LoraInit, PeftType, Quantization, TargetModules,
     };
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use fleetune_compute::open_backend;
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::{Device, Tensor};
-use fleetune_shared::model_spec::ModuleRole;
-use fleetune_shared::recipe::Quantization;
+use fleetune_spec::model_spec::ModuleRole;
+use fleetune_spec::recipe::Quantization;
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
@@ -37,7 +37,7 @@ impl Model {
     /// # Errors
     /// As [`Self::random`].
     pub fn random_as(path: &Path, seed: u64, how: Quantization) -> Result<Self> {
-        random(path, open_backend(fleetune_shared::Device::Cpu, 0, how.activations())?, seed, how)
+        random(path, open_backend(fleetune_spec::Device::Cpu, 0, how.activations())?, seed, how)
     }
 }
 

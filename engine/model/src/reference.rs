@@ -7,7 +7,7 @@ use std::path::Path;
 use candle_core::{DType, Device, Tensor};
 use candle_nn::VarBuilder;
 use candle_transformers::models::{gemma, gemma2, gemma3, llama, mistral, phi3, qwen2, qwen3};
-use fleetune_shared::phase::Phase;
+use fleetune_spec::phase::Phase;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use fleetune_compute::tensor::Tensor;
-use fleetune_shared::AdapterConfig;
+use fleetune_spec::AdapterConfig;
 use safetensors::tensor::Dtype;
 use serde_json::json;
 

@@ -7,7 +7,7 @@ use fleetune_compute::ops::{Backend, LowRank, Output};
 use fleetune_compute::quant::{Bf16Tensor, QuantizedMatrix, Weight};
 use fleetune_compute::tensor::slices;
 use fleetune_compute::tensor::{DType, Tensor};
-use fleetune_shared::{SLAB_ROWS, TILE_ELEMENTS};
+use fleetune_spec::{SLAB_ROWS, TILE_ELEMENTS};
 
 use crate::Result;
 use crate::weights::stored::Stored;

@@ -13,9 +13,9 @@ use fleetune_compute::tensor::{self, DType};
 use fleetune_estimate::estimate_serving;
 use fleetune_model::decode::{Decoder, Event, Request, ResidentAdapter, Sampling, Token};
 use fleetune_model::{Model, adapter, expected_tensors, spec_of};
-use fleetune_shared::model_spec::ModuleRole;
-use fleetune_shared::recipe::{Dtype, FourBit, FourBitType, Quantization};
-use fleetune_shared::{DecodeLimits, Device, ModelSpec};
+use fleetune_spec::model_spec::ModuleRole;
+use fleetune_spec::recipe::{Dtype, FourBit, FourBitType, Quantization};
+use fleetune_spec::{DecodeLimits, Device, ModelSpec};
 use fleetune_test_support::{in_child_process, stand_in_driver};
 use serde_json::{Map, Value, json};
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use fleetune_shared::BasicError;
+use fleetune_spec::BasicError;
 
 /// Largest magnitude of a score. Weighted sums of such scores are finite in `f32`.
 const MAGNITUDE_MAX: f64 = 1e30;

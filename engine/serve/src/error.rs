@@ -7,7 +7,7 @@ use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use fleetune_model::EngineError;
-use fleetune_shared::BasicError;
+use fleetune_spec::BasicError;
 use serde_json::{Value, json};
 
 /// Characters of a client's text that a message repeats.

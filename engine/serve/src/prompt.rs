@@ -5,7 +5,7 @@ use std::sync::Arc;
 use fleetune_data::{Conversation, Markup, PromptEnd};
 use fleetune_model::Model;
 use fleetune_model::decode::{Constraint, Request, ResidentAdapter, Sampling};
-use fleetune_shared::DecodeLimits;
+use fleetune_spec::DecodeLimits;
 use serde_json::{Map, Value};
 
 use crate::error::ApiError;

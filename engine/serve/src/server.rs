@@ -12,8 +12,8 @@ use fleetune_compute::ops::Backend;
 use fleetune_model::decode::{Decoder, Sampling, Stats};
 use fleetune_model::generate::TextCodec;
 use fleetune_model::{EngineError, Model, head_warning};
-use fleetune_shared::DecodeLimits;
-use fleetune_shared::recipe::Quantization;
+use fleetune_spec::DecodeLimits;
+use fleetune_spec::recipe::Quantization;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

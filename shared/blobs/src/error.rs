@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use fleetune_shared::BlobHash;
+use fleetune_spec::BlobHash;
 use thiserror::Error;
 
 use crate::{CHUNK_BYTES_MAX, UPLOAD_ID_BYTES_MAX};

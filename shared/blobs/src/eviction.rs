@@ -14,7 +14,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use fleetune_shared::BlobHash;
+use fleetune_spec::BlobHash;
 
 use crate::BlobFolder;
 use crate::folder::hash_of;

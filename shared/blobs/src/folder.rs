@@ -4,7 +4,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use fleetune_shared::BlobHash;
+use fleetune_spec::BlobHash;
 
 /// Folder of complete blobs: `ab/<hash>`.
 #[derive(Clone, Debug)]

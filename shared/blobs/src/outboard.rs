@@ -14,7 +14,7 @@ use blake3::Hasher;
 use blake3::hazmat::{
     ChainingValue, HasherExt, Mode, merge_subtrees_non_root, merge_subtrees_root,
 };
-use fleetune_shared::BlobHash;
+use fleetune_spec::BlobHash;
 use thiserror::Error;
 
 /// Size of every chunk but the last. It must be a power of two times BLAKE3's own chunk size of

@@ -8,7 +8,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use fleetune_shared::BlobHash;
+use fleetune_spec::BlobHash;
 
 #[derive(Debug)]
 pub(crate) struct Retention {

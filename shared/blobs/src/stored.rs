@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use fleetune_shared::BlobHash;
+use fleetune_spec::BlobHash;
 use thiserror::Error;
 
 use crate::outboard::chunk_hash;

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::fs;
 use std::time::{Duration, Instant, SystemTime};
 
-use fleetune_shared::BlobHash;
+use fleetune_spec::BlobHash;
 use tempfile::TempDir;
 
 use crate::{BlobError, BlobStore, CHUNK_BYTES_MAX, Presence};

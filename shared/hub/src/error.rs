@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use fleetune_shared::BasicError;
+use fleetune_spec::BasicError;
 
 /// Cause of a [`HubError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,30 +1,38 @@
-//! Descriptions of what is trained and how: models, adapters and recipes. Plain values and their
-//! readers, without IO and without a clock.
+//! Descriptions of what is trained and how: models, adapters, recipes and orders for the engine. Plain
+//! values and their readers, without IO and without a clock. It also exports all of `fleetune_basics`.
 #![warn(missing_docs)]
 
+mod answers;
 mod batch_change;
 mod decode_limits;
 mod default_dtype;
 mod expression;
 mod fit_model;
 mod gguf;
+mod id;
 mod memory_plan;
 pub mod model_spec;
 mod notify;
+mod order;
 pub mod peft;
+pub mod phase;
 mod recent;
 pub mod recipe;
 mod requirements;
 mod saved_activations;
 
+pub use answers::{RewardInput, RewardRequest, SampleAnswer, Scores};
 pub use batch_change::BatchChange;
 pub use decode_limits::DecodeLimits;
+pub use fleetune_basics::*;
 pub use gguf::{GgufError, GgufHeader, GgufTensor, GgufType, GgufValue};
+pub use id::{AgentName, Attempt, BlobHash, IdError, JobId, RequestId};
 pub use memory_plan::{MemoryPlan, logits_chunk_rows, sub_batch_tokens};
 pub use model_spec::{
     LayerType, ModelSpec, ModelSpecError, NormPlacement, RopeScaling, StoredWeights,
 };
 pub use notify::{NotifyTarget, NotifyTargetError, NotifyUrl};
+pub use order::{DataFiles, EvalOrder, MergeOnto, MergeOrder, TrainOrder};
 pub use peft::AdapterConfig;
 pub use recent::Recent;
 pub use recipe::Recipe;

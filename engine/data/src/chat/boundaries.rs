@@ -3,7 +3,7 @@
 //! A model names them in up to five files, which often disagree. Training, merges and GGUF exports
 //! all take them from here, so that a result stops where its rows ended.
 
-use fleetune_shared::ModelSpec;
+use fleetune_spec::ModelSpec;
 
 use super::template::ChatTemplate;
 use super::tokenizer::Tokenizer;

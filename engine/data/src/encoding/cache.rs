@@ -8,9 +8,9 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use fleetune_shared::progress::ProgressReader;
-use fleetune_shared::recipe::DataSettings;
-use fleetune_shared::{BlobHash, ModelSpec};
+use fleetune_spec::progress::ProgressReader;
+use fleetune_spec::recipe::DataSettings;
+use fleetune_spec::{BlobHash, ModelSpec};
 
 use crate::chat::tokenizer::Tokenizer;
 use crate::reading::Reading;

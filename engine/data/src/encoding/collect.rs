@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fleetune_shared::recipe::{DataFormat, DataSettings, OverLength, TruncationMode};
+use fleetune_spec::recipe::{DataFormat, DataSettings, OverLength, TruncationMode};
 use serde::{Deserialize, Serialize};
 
 use super::encode::Encoder;

@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use fleetune_shared::ModelSpec;
-use fleetune_shared::recipe::{DataSettings, OverLength, TruncationMode};
+use fleetune_spec::ModelSpec;
+use fleetune_spec::recipe::{DataSettings, OverLength, TruncationMode};
 
 use super::remarks::Remark;
 use super::truncation::kept_bytes;

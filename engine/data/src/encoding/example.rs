@@ -2,8 +2,8 @@
 
 use std::sync::LazyLock;
 
-use fleetune_shared::recipe::{DataFormat, DataSettings, OverLength};
-use fleetune_shared::{ModelSpec, Recipe};
+use fleetune_spec::recipe::{DataFormat, DataSettings, OverLength};
+use fleetune_spec::{ModelSpec, Recipe};
 use serde_json::{Map, Value};
 
 use super::encode::Encoder;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use fleetune_shared::ModelSpec;
-use fleetune_shared::recipe::{DataFormat, DataSettings};
+use fleetune_spec::ModelSpec;
+use fleetune_spec::recipe::{DataFormat, DataSettings};
 use serde::{Deserialize, Serialize};
 
 use super::cache;

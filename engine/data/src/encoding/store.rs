@@ -14,9 +14,9 @@ use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use fleetune_shared::BlobHash;
-use fleetune_shared::progress;
-use fleetune_shared::progress::ProgressReader;
+use fleetune_spec::BlobHash;
+use fleetune_spec::progress;
+use fleetune_spec::progress::ProgressReader;
 use serde::{Deserialize, Serialize};
 
 use crate::batch::{IGNORED, Row};

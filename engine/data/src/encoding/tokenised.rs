@@ -4,7 +4,7 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-use fleetune_shared::progress;
+use fleetune_spec::progress;
 use rayon::prelude::*;
 
 use super::encode::{EncodedSample, Encoder};

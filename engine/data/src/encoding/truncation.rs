@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use fleetune_shared::recipe::TruncationMode;
+use fleetune_spec::recipe::TruncationMode;
 
 use crate::batch::Row;
 use crate::compat::RowRules;

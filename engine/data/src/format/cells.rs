@@ -1,7 +1,7 @@
 //! Types of columns that arrive as text, as all cells of a table do. What the row format needs
 //! decides, so a row means the same in every kind of file.
 
-use fleetune_shared::recipe::{DataFormat, DataSettings};
+use fleetune_spec::recipe::{DataFormat, DataSettings};
 use serde_json::{Map, Value};
 
 use super::chats::ARGUMENTS;

@@ -1,6 +1,6 @@
 //! Recognition of a row format by the names of the columns.
 
-use fleetune_shared::recipe::DataFormat;
+use fleetune_spec::recipe::DataFormat;
 use serde_json::{Map, Value};
 
 use super::cells::truth;

@@ -14,7 +14,7 @@ mod tokenized;
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::recipe::{DataFormat, DataSettings};
+use fleetune_spec::recipe::{DataFormat, DataSettings};
 use serde_json::{Map, Value};
 
 use self::columns::Columns;

@@ -1,6 +1,6 @@
 //! Translation of a row's names to the expected ones, before its columns are read.
 
-use fleetune_shared::recipe::DataSettings;
+use fleetune_spec::recipe::DataSettings;
 use serde_json::{Map, Value};
 
 use super::chats::{ARGUMENTS, object};
@@ -157,7 +157,7 @@ fn rename(message: &mut Map<String, Value>, settings: &DataSettings) -> Result<(
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::recipe::Recipe;
+    use fleetune_spec::recipe::Recipe;
     use serde_json::json;
 
     use super::*;

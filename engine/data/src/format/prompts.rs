@@ -1,7 +1,7 @@
 //! Rows as prompts that the model answers by itself. One column is the prompt, and the others are
 //! kept for rewards.
 
-use fleetune_shared::recipe::{DataFormat, DataSettings};
+use fleetune_spec::recipe::{DataFormat, DataSettings};
 use serde_json::{Map, Value};
 
 use super::columns::{Columns, list, names as listed, optional, required, text, text_if_any};

@@ -1,6 +1,6 @@
 //! Rows that were tokenised by another program.
 
-use fleetune_shared::recipe::DataSettings;
+use fleetune_spec::recipe::DataSettings;
 use serde_json::Value;
 
 use super::columns::{Columns, list, optional};

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleetune_shared::recipe::{DataFormat, DataSettings, PackingStrategy, TruncationMode};
-use fleetune_shared::{BlobHash, ModelSpec};
+use fleetune_spec::recipe::{DataFormat, DataSettings, PackingStrategy, TruncationMode};
+use fleetune_spec::{BlobHash, ModelSpec};
 
 use super::pack::{self, RowSegment};
 use super::sequences::Sequences;

@@ -1,7 +1,7 @@
 //! Training and evaluation data of a run, from one or several sets of files.
 
-use fleetune_shared::recipe::{DataSettings, HeldOut, Packing};
-use fleetune_shared::{DataFiles, ModelSpec};
+use fleetune_spec::recipe::{DataSettings, HeldOut, Packing};
+use fleetune_spec::{DataFiles, ModelSpec};
 
 use super::dataset::Dataset;
 use super::{mixture, overlap};

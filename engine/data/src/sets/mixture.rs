@@ -1,6 +1,6 @@
 //! Hold-out and interleaving of several sets of sequences. This module uses only sequence indices.
 
-use fleetune_shared::recipe::{HeldOut, Mixing, StoppingStrategy};
+use fleetune_spec::recipe::{HeldOut, Mixing, StoppingStrategy};
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use fleetune_shared::recipe::TruncationMode;
+use fleetune_spec::recipe::TruncationMode;
 
 /// A row, or a contiguous part of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

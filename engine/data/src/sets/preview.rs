@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
-use fleetune_shared::recipe::DataSettings;
-use fleetune_shared::{ModelSpec, TrainOrder};
+use fleetune_spec::recipe::DataSettings;
+use fleetune_spec::{ModelSpec, TrainOrder};
 
 use super::dataset::Dataset;
 use super::mixture::hold_out;

@@ -1,8 +1,8 @@
 //! Prompts that a model answers in training, with the columns that rewards read. They are loaded,
 //! stored and mixed as the rows of a [`Dataset`] are.
 
-use fleetune_shared::recipe::{DataSettings, Packing};
-use fleetune_shared::{BlobHash, DataFiles, ModelSpec};
+use fleetune_spec::recipe::{DataSettings, Packing};
+use fleetune_spec::{BlobHash, DataFiles, ModelSpec};
 use serde_json::{Map, Value};
 
 use super::dataset::Dataset;

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-use fleetune_shared::ModelSpec;
-use fleetune_shared::recipe::{DataSettings, Packing, PackingStrategy};
+use fleetune_spec::ModelSpec;
+use fleetune_spec::recipe::{DataSettings, Packing, PackingStrategy};
 use serde_json::Value;
 
 use super::prompts::Prompt;

@@ -1,6 +1,6 @@
 //! Configurations that the card of a data set declares: `configs` at the top of its `README.md`.
 
-use fleetune_shared::recipe::read_values;
+use fleetune_spec::recipe::read_values;
 use serde_json::Value;
 
 use super::folder::{DataFolder, text};

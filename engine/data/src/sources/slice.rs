@@ -5,7 +5,7 @@ use std::io::{BufWriter, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use fleetune_shared::progress;
+use fleetune_spec::progress;
 
 use super::split_spec::Part;
 use super::{DataFolder, Request};

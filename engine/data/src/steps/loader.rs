@@ -2,9 +2,9 @@
 //! `accumulation` micro-batches of `micro_batch` sequences, and the last step of an epoch has the
 //! remaining sequences. Steps never span epochs, so the numbers of epochs, steps and warm-up steps
 //! are those of transformers' `Trainer`. A micro-batch can be split into sub-batches, see
-//! [`fleetune_shared::sub_batch_tokens`].
+//! [`fleetune_spec::sub_batch_tokens`].
 
-use fleetune_shared::recipe::{Batching, Duration, Sampling};
+use fleetune_spec::recipe::{Batching, Duration, Sampling};
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};

@@ -79,7 +79,7 @@ impl Drop for Prefetcher {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::recipe::{Batching, Sampling};
+    use fleetune_spec::recipe::{Batching, Sampling};
 
     use super::*;
     use crate::{Dataset, Row};

@@ -20,7 +20,7 @@ fn changed(folder: &Path, change: impl FnOnce(&mut Value)) -> fleetune_data::Res
 #[test]
 fn damaged_tokenizers_are_refused_by_file() {
     let folder = tempfile::tempdir().unwrap();
-    let at = |error: fleetune_shared::BasicError| error.to_string();
+    let at = |error: fleetune_spec::BasicError| error.to_string();
     let message = at(Tokenizer::load(folder.path()).unwrap_err());
     assert!(message.contains("no tokenizer.json"), "{message}");
     fs::write(folder.path().join("tokenizer.json"), "{\"model\": 3").unwrap();

@@ -179,7 +179,7 @@ fn text_without_a_tokenizer_is_refused_but_tokens_are_not() {
     let load = |text: &str| {
         let path = bench.file("rows.jsonl", text);
         let recipe = "model_name_or_path: base\ndataset_name: rows.jsonl\n";
-        let settings = fleetune_shared::Recipe::read(recipe).unwrap().data;
+        let settings = fleetune_spec::Recipe::read(recipe).unwrap().data;
         fleetune_data::Dataset::load(&[path], &settings, None, &spec())
     };
     assert_eq!(load(r#"{"input_ids": [5, 6, 7]}"#).unwrap().stats.supervised, 2);

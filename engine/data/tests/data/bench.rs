@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_data::{Dataset, Datasets, Result, Row, RowRules, Tokenizer, preview};
-use fleetune_shared::recipe::DataSettings;
-use fleetune_shared::{ModelSpec, Recipe};
+use fleetune_spec::recipe::DataSettings;
+use fleetune_spec::{ModelSpec, Recipe};
 use tempfile::TempDir;
 
 pub(crate) struct Bench {

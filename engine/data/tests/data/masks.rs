@@ -118,7 +118,7 @@ fn without_a_template_alpaca_is_alpacas_own_text() {
     let path = folder.path().join("rows.jsonl");
     std::fs::write(&path, r#"{"instruction": "Add", "input": "1+1", "output": "2"}"#).unwrap();
     let recipe = "model_name_or_path: base\ndataset_name: rows.jsonl\n";
-    let settings = fleetune_shared::Recipe::read(recipe).unwrap().data;
+    let settings = fleetune_spec::Recipe::read(recipe).unwrap().data;
     let mut spec = crate::bench::spec();
     spec.vocab_size = 49_156;
     let dataset =

@@ -1,7 +1,7 @@
 //! Preference data: labels, truncation and refused rows.
 
 use fleetune_data::{Dataset, IGNORED, Row};
-use fleetune_shared::{ModelSpec, Recipe};
+use fleetune_spec::{ModelSpec, Recipe};
 use serde_json::{Value, json};
 
 use crate::bench::Bench;

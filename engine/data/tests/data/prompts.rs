@@ -1,7 +1,7 @@
 //! Rows as prompts: layouts, kept columns, length limits, and sets.
 
 use fleetune_data::{Prompt, PromptSets, Prompts, Result};
-use fleetune_shared::DataFiles;
+use fleetune_spec::DataFiles;
 use serde_json::{Value, json};
 
 use crate::bench::{Bench, settings, spec};
@@ -189,7 +189,7 @@ fn columns_follow_their_prompts_through_mixing_and_holding_out() {
         DataFiles { sets: vec![file("a", 0..20), file("b", 20..40)], ..DataFiles::default() };
     let recipe = "model_name_or_path: m\ndataset_name: [a, b]\ndataset_probabilities: [1, 1]\n\
                   test_split_size: 8\nmax_samples: 12";
-    let mixing = fleetune_shared::Recipe::read(recipe).unwrap().data;
+    let mixing = fleetune_spec::Recipe::read(recipe).unwrap().data;
     let mixed = PromptSets::load(&files, &mixing, 9, None, &spec(), 1).unwrap();
     let numbers = |prompts: &Prompts| -> Vec<u64> {
         let number = |prompt: Prompt| {

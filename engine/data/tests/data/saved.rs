@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_data::{Datasets, Next, RowRules, for_each_row, parse_literal};
-use fleetune_shared::Recipe;
+use fleetune_spec::Recipe;
 use serde_json::{Value, json};
 
 use crate::bench::{Bench, spec};

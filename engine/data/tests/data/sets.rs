@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use fleetune_data::{Dataset, Datasets, Result};
-use fleetune_shared::{DataFiles, Recipe};
+use fleetune_spec::{DataFiles, Recipe};
 use serde_json::json;
 
 use crate::bench::{Bench, rows, spec};

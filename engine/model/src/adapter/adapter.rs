@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use fleetune_compute::tensor::Tensor;
-use fleetune_shared::model_spec::{KeyValues, Mixer};
-use fleetune_shared::peft::{AdapterLayout, AdapterShape, ModuleKind};
-use fleetune_shared::{AdapterConfig, ModelSpec};
+use fleetune_spec::model_spec::{KeyValues, Mixer};
+use fleetune_spec::peft::{AdapterLayout, AdapterShape, ModuleKind};
+use fleetune_spec::{AdapterConfig, ModelSpec};
 
 use super::{Layer, LoraLayer, ScaleLayer, separate_experts};
 use crate::{EMBEDDING, HEAD, ModelFingerprint};

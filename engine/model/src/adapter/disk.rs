@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use fleetune_compute::tensor::Tensor;
-use fleetune_shared::AdapterConfig;
-use fleetune_shared::peft::{AdapterShape, AdapterTargets, ModuleKind, Spelling};
+use fleetune_spec::AdapterConfig;
+use fleetune_spec::peft::{AdapterShape, AdapterTargets, ModuleKind, Spelling};
 
 use super::file_layout::{self, Tensors, is_experts};
 use super::keys::{PREFIX, ParsedKey, TensorKind, key, parse_key, saved_module_key};

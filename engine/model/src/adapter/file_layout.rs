@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::{tensor, view};
-use fleetune_shared::AdapterConfig;
-use fleetune_shared::peft::{AdapterShape, AdapterTargets, Spelling};
+use fleetune_spec::AdapterConfig;
+use fleetune_spec::peft::{AdapterShape, AdapterTargets, Spelling};
 
 use super::keys::{PREFIX, TensorKind, key};
 use crate::Result;

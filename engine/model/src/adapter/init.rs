@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::f64::consts::TAU;
 
 use fleetune_compute::tensor::{DType, Device, Tensor};
-use fleetune_shared::peft::{AdaptedModule, AdapterShape, ModuleKind, Spelling};
-use fleetune_shared::recipe::LoraInit;
-use fleetune_shared::{AdapterConfig, ModelSpec};
+use fleetune_spec::peft::{AdaptedModule, AdapterShape, ModuleKind, Spelling};
+use fleetune_spec::recipe::LoraInit;
+use fleetune_spec::{AdapterConfig, ModelSpec};
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 

@@ -3,7 +3,7 @@
 
 use fleetune_compute::linalg::{qr, svd};
 use fleetune_compute::tensor::Tensor;
-use fleetune_shared::recipe::LoraInit;
+use fleetune_spec::recipe::LoraInit;
 
 use crate::adapter::LoraLayer;
 use crate::base::{InitialLora, Module};

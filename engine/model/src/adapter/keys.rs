@@ -1,7 +1,7 @@
 //! Names of an adapter's tensors in PEFT's files.
 
-use fleetune_shared::AdapterConfig;
-use fleetune_shared::recipe::LoraBias;
+use fleetune_spec::AdapterConfig;
+use fleetune_spec::recipe::LoraBias;
 
 /// Prefix of all keys.
 pub(super) const PREFIX: &str = "base_model.model.";

@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 use fleetune_compute::ops::{Backend, DropoutMask, F32Cpu, LowRank, Output};
 use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::Tensor;
-use fleetune_shared::AdapterConfig;
+use fleetune_spec::AdapterConfig;
 
 use crate::Result;
 use crate::adapter::base::{BaseLinear, LinearSaved};

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use fleetune_compute::ops::Backend;
 use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::Tensor;
-use fleetune_shared::AdapterConfig;
-use fleetune_shared::model_spec::{EMBEDDING_MODULE, HEAD_MODULE, ModuleRole};
-use fleetune_shared::peft::Spelling;
-use fleetune_shared::recipe::LoraBias;
+use fleetune_spec::AdapterConfig;
+use fleetune_spec::model_spec::{EMBEDDING_MODULE, HEAD_MODULE, ModuleRole};
+use fleetune_spec::peft::Spelling;
+use fleetune_spec::recipe::LoraBias;
 
 use super::embedding::EmbeddingLora;
 use super::experts::ExpertLora;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::model_spec::Mixer;
-use fleetune_shared::{DecodeLimits, ModelSpec, RopeScaling};
+use fleetune_spec::model_spec::Mixer;
+use fleetune_spec::{DecodeLimits, ModelSpec, RopeScaling};
 
 use super::answer::{Answer, Next};
 use super::cache::PagedCache;

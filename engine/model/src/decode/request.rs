@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fleetune_shared::DecodeLimits;
+use fleetune_spec::DecodeLimits;
 
 use super::sampling::Sampling;
 use crate::decoder::check_ids;

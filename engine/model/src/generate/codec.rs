@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use fleetune_data::{ChatTemplate, Conversation, IGNORED, Row, Tokenizer};
-use fleetune_shared::ModelSpec;
+use fleetune_spec::ModelSpec;
 
 use crate::{EngineError, Result};
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use fleetune_compute::memory::RetainBlocks;
 use fleetune_compute::ops::Backend;
 use fleetune_data::{Conversation, MicroBatch, Row, Tokenizer};
-use fleetune_shared::recipe::Quantization;
-use fleetune_shared::{DecodeLimits, Device, ModelSpec};
+use fleetune_spec::recipe::Quantization;
+use fleetune_spec::{DecodeLimits, Device, ModelSpec};
 
 use super::codec::TextCodec;
 use super::sample::Settings;

@@ -2,7 +2,7 @@
 
 use fleetune_compute::ops::{Output, RopeDirection};
 use fleetune_compute::tensor::{DType, Tensor};
-use fleetune_shared::model_spec::graph::{Node, Op};
+use fleetune_spec::model_spec::graph::{Node, Op};
 
 use super::forward::Saved;
 use super::gradients::{Gradient, Gradients, owned};

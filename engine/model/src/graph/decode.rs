@@ -3,8 +3,8 @@
 
 use fleetune_compute::ops::{RopeDirection, Routing};
 use fleetune_compute::tensor::{DType, Tensor};
-use fleetune_shared::model_spec::graph::{Graph, Op};
-use fleetune_shared::progress;
+use fleetune_spec::model_spec::graph::{Graph, Op};
+use fleetune_spec::progress;
 
 use super::plain;
 use super::values::Values;

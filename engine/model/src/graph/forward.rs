@@ -2,7 +2,7 @@
 
 use fleetune_compute::ops::{Output, RopeDirection, Routing};
 use fleetune_compute::tensor::{DType, Tensor};
-use fleetune_shared::model_spec::graph::{Node, Op};
+use fleetune_spec::model_spec::graph::{Node, Op};
 
 use super::plain;
 use crate::adapter::base::LinearSaved;

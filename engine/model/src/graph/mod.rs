@@ -1,4 +1,4 @@
-//! The passes over a model's [`Graph`](fleetune_shared::model_spec::graph::Graph).
+//! The passes over a model's [`Graph`](fleetune_spec::model_spec::graph::Graph).
 //!
 //! ```text
 //!   tape ─ forward ─▶ values, of which the backward pass needs some ─ backward ─▶ gradients

@@ -2,8 +2,8 @@
 
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::{DType, Tensor};
-use fleetune_shared::Gate;
-use fleetune_shared::model_spec::graph::{Graph, Node, Op};
+use fleetune_spec::Gate;
+use fleetune_spec::model_spec::graph::{Graph, Node, Op};
 
 use crate::{EngineError, Result};
 

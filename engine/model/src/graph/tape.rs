@@ -2,8 +2,8 @@
 
 use fleetune_compute::ops::Routing;
 use fleetune_compute::tensor::Tensor;
-use fleetune_shared::model_spec::graph::{Fate, Graph, Op, ValueId};
-use fleetune_shared::{SavedActivations, progress};
+use fleetune_spec::model_spec::graph::{Fate, Graph, Op, ValueId};
+use fleetune_spec::{SavedActivations, progress};
 
 use super::backward::Backward;
 use super::forward::{self, Saved};

@@ -1,7 +1,7 @@
 //! The tensors of a pass that exist at the moment.
 
 use fleetune_compute::tensor::Tensor;
-use fleetune_shared::model_spec::graph::{Graph, Node, ValueId};
+use fleetune_spec::model_spec::graph::{Graph, Node, ValueId};
 
 use crate::{EngineError, Result};
 

@@ -2,7 +2,7 @@
 
 use fleetune_compute::ops::{AttentionShape, PagedShape};
 use fleetune_compute::tensor::Tensor;
-use fleetune_shared::model_spec::graph::AttentionOp;
+use fleetune_spec::model_spec::graph::AttentionOp;
 
 use crate::Result;
 use crate::batch::DecodeContext;

@@ -36,7 +36,7 @@ pub(crate) fn backward(
 }
 
 /// Removes the token `padding` from `ids` and its rows from `dy`, see
-/// [`ModelSpec::pad_token_id`](fleetune_shared::ModelSpec::pad_token_id).
+/// [`ModelSpec::pad_token_id`](fleetune_spec::ModelSpec::pad_token_id).
 pub(crate) fn without_padding(
     ops: &dyn Backend,
     ids: &[u32],

@@ -3,9 +3,9 @@
 
 use fleetune_compute::ops::{Backend, IndexShape, Output, PagedSpan, RopeDirection, Rotary, Span};
 use fleetune_compute::tensor::{DType, Tensor};
-use fleetune_shared::KV_BLOCK_TOKENS;
-use fleetune_shared::model_spec::Indexer;
-use fleetune_shared::model_spec::graph::IndexerOp;
+use fleetune_spec::KV_BLOCK_TOKENS;
+use fleetune_spec::model_spec::Indexer;
+use fleetune_spec::model_spec::graph::IndexerOp;
 
 use crate::base::Base;
 use crate::batch::DecodeContext;

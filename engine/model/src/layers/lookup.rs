@@ -4,7 +4,7 @@
 use fleetune_compute::ops::{Backend, F32Cpu};
 use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::Tensor;
-use fleetune_shared::model_spec::NGramHash;
+use fleetune_spec::model_spec::NGramHash;
 
 use crate::Result;
 use crate::base::ModuleId;

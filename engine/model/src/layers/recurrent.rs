@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use fleetune_compute::ops::Recurrent;
 use fleetune_compute::tensor::Tensor;
-use fleetune_shared::Recurrence;
+use fleetune_spec::Recurrence;
 
 use crate::base::ModuleId;
 use crate::batch::DecodeContext;

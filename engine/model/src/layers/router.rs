@@ -2,13 +2,13 @@
 
 use fleetune_compute::ops::{Backend, Routing};
 use fleetune_compute::tensor::{DType, Tensor};
-use fleetune_shared::RoutingRule;
+use fleetune_spec::RoutingRule;
 
 use crate::Result;
 use crate::base::ModuleId;
 use crate::parameters::{Parameters, Weights};
 
-/// See [`Op::Route`](fleetune_shared::model_spec::graph::Op::Route).
+/// See [`Op::Route`](fleetune_spec::model_spec::graph::Op::Route).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Router {
     pub(crate) rule: RoutingRule,

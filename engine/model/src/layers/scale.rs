@@ -3,7 +3,7 @@
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::view;
-use fleetune_shared::model_spec::ModuleRole;
+use fleetune_spec::model_spec::ModuleRole;
 
 use crate::Result;
 use crate::base::{Base, ModuleId};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use fleetune_compute::quant::{QuantizedMatrix, QuantizedStorage};
 use fleetune_compute::tensor::slices::first_non_finite;
-use fleetune_shared::progress;
+use fleetune_spec::progress;
 use rayon::prelude::*;
 use safetensors::tensor::Dtype;
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use candle_core::quantized::GgmlDType;
 use fleetune_compute::quant::dequantize_blocks;
 use fleetune_data::TOOL_TEMPLATE;
-use fleetune_shared::model_spec::object;
+use fleetune_spec::model_spec::object;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

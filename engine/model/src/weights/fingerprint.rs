@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use fleetune_compute::tensor::slices;
-use fleetune_shared::BlobHash;
-use fleetune_shared::model_spec::ModuleRole;
-use fleetune_shared::phase::Phase;
+use fleetune_spec::BlobHash;
+use fleetune_spec::model_spec::ModuleRole;
+use fleetune_spec::phase::Phase;
 use serde::{Deserialize, Serialize};
 
 use crate::Result;

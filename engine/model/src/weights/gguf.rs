@@ -10,7 +10,7 @@ use candle_core::quantized::GgmlDType;
 use fleetune_compute::quant::{GgufBlocks, QuantizedMatrix};
 use fleetune_compute::tensor::{Tensor, slices};
 use fleetune_data::gguf_header;
-use fleetune_shared::{GgufHeader, GgufTensor, GgufType, GgufValue, ModelSpec, RopeScaling};
+use fleetune_spec::{GgufHeader, GgufTensor, GgufType, GgufValue, ModelSpec, RopeScaling};
 
 use crate::weights::files::{invalid_file, read_as_f32};
 use crate::weights::gguf_names::hf_names;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::ModelSpec;
-use fleetune_shared::model_spec::ModuleSpec;
+use fleetune_spec::ModelSpec;
+use fleetune_spec::model_spec::ModuleSpec;
 
 /// Iterates over the names of a module's tensors, as `(gguf, hf)`.
 fn names(module: &ModuleSpec) -> impl Iterator<Item = (String, String)> + use<> {

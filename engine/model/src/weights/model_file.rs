@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::view;
-use fleetune_shared::ModelSpec;
+use fleetune_spec::ModelSpec;
 use safetensors::tensor::Dtype;
 
 use crate::weights::files::SINGLE;

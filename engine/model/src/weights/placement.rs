@@ -12,8 +12,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use fleetune_shared::ModelSpec;
-use fleetune_shared::model_spec::{ModuleRole, ModuleSpec, NGramHash};
+use fleetune_spec::ModelSpec;
+use fleetune_spec::model_spec::{ModuleRole, ModuleSpec, NGramHash};
 
 use crate::Result;
 use crate::weights::files::invalid_file;

@@ -7,8 +7,8 @@
 
 use fleetune_compute::quant::{FourBitKind, Weight};
 use fleetune_compute::tensor::Tensor;
-use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
-use fleetune_shared::recipe::{FourBitType, Quantization};
+use fleetune_spec::model_spec::{ModuleRole, ModuleSpec};
+use fleetune_spec::recipe::{FourBitType, Quantization};
 
 use crate::Result;
 use crate::weights::slabs::Storage;

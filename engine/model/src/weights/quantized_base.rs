@@ -9,9 +9,9 @@ use std::path::Path;
 
 use fleetune_compute::quant::{Absmax, FourBit, Int8, Weight, dynamic8};
 use fleetune_compute::tensor::slices::view;
-use fleetune_shared::model_spec::ModuleSpec;
-use fleetune_shared::phase::Phase;
-use fleetune_shared::recipe::{self, FourBitType, Quantization};
+use fleetune_spec::model_spec::ModuleSpec;
+use fleetune_spec::phase::Phase;
+use fleetune_spec::recipe::{self, FourBitType, Quantization};
 use safetensors::tensor::Dtype;
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use fleetune_data::Tokenizer;
-use fleetune_shared::ModelSpec;
+use fleetune_spec::ModelSpec;
 use safetensors::tensor::Dtype;
 use serde_json::{Map, Value};
 

@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use fleetune_shared::model_spec::ModuleSpec;
-use fleetune_shared::{ModelSpec, ModelSpecError, StoredWeights};
+use fleetune_spec::model_spec::ModuleSpec;
+use fleetune_spec::{ModelSpec, ModelSpecError, StoredWeights};
 
 use crate::weights::checkpoint::Checkpoint;
 use crate::weights::files::{Layout, Shard, invalid_file};

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_data::{Boundaries, ChatTemplate, Tokenizer};
-use fleetune_shared::ModelSpec;
+use fleetune_spec::ModelSpec;
 use serde_json::{Value, json};
 
 use crate::Result;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use fleetune_compute::quant::QuantizedMatrix;
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::tensor;
-use fleetune_shared::ModelSpec;
-use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
+use fleetune_spec::ModelSpec;
+use fleetune_spec::model_spec::{ModuleRole, ModuleSpec};
 use safetensors::tensor::Dtype;
 
 use crate::weights::checkpoint::Checkpoint;

@@ -10,8 +10,8 @@ use fleetune_model::Model;
 use fleetune_model::adapter;
 use fleetune_model::adapter::{Adapter, Layer, LoraLayer};
 use fleetune_model::{save_adapter, save_plain_adapter};
-use fleetune_shared::AdapterConfig;
-use fleetune_shared::recipe::{LoraInit, Quantization, TargetModules};
+use fleetune_spec::AdapterConfig;
+use fleetune_spec::recipe::{LoraInit, Quantization, TargetModules};
 use serde_json::{Value, json};
 
 use crate::{fixture, max_abs, tensors};

@@ -11,8 +11,8 @@ use fleetune_model::decode::{
     Constraint, Decoder, End, Event, Request, ResidentAdapter, Sampling, Stats, Token,
 };
 use fleetune_model::{EMBEDDING, HEAD, Model, Policy, Result, save_adapter};
-use fleetune_shared::recipe::{Dtype, FourBit, FourBitType, Quantization};
-use fleetune_shared::{AdapterConfig, DecodeLimits};
+use fleetune_spec::recipe::{Dtype, FourBit, FourBitType, Quantization};
+use fleetune_spec::{AdapterConfig, DecodeLimits};
 use serde::Deserialize;
 
 use super::fixture;
@@ -359,7 +359,7 @@ fn a_base_decodes_in_every_format_of_training_with_either_backend() {
     let eight = Quantization::EightBit { bfloat16: true };
     for how in [Quantization::Bfloat16, Quantization::FourBit(four), eight] {
         let answer = |activations| {
-            let ops = open_backend(fleetune_shared::Device::Cpu, 0, activations).unwrap();
+            let ops = open_backend(fleetune_spec::Device::Cpu, 0, activations).unwrap();
             let model = Model::load_for_decoding(&fixture("models/tiny-llama"), Some(how), ops);
             let model = model.unwrap();
             alone(&model, request(prompt(20), Some(&resident(&model, "dora")), 4))

@@ -5,7 +5,7 @@ use candle_core::{Device, Tensor};
 use fleetune_compute::ops::{Backend, DropoutMask, F32Cpu};
 use fleetune_data::MicroBatch;
 use fleetune_model::{DropoutState, Model};
-use fleetune_shared::AdapterConfig;
+use fleetune_spec::AdapterConfig;
 
 use crate::gradients::{adapted, examples, lora};
 use crate::norm;

@@ -10,8 +10,8 @@ use fleetune_compute::tensor::DType;
 use fleetune_model::adapter::Adapter;
 use fleetune_model::decode::{Decoder, Event, Request};
 use fleetune_model::{KvCache, Model};
-use fleetune_shared::recipe::{CheckpointingLevel, PeftType, Quantization, TargetModules};
-use fleetune_shared::{AdapterConfig, DecodeLimits, MemoryPlan};
+use fleetune_spec::recipe::{CheckpointingLevel, PeftType, Quantization, TargetModules};
+use fleetune_spec::{AdapterConfig, DecodeLimits, MemoryPlan};
 
 use crate::{batch, fixture, rows, tensors};
 

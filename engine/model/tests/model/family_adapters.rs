@@ -8,8 +8,8 @@ use candle_core::{Device, Tensor};
 use fleetune_data::Row;
 use fleetune_model::adapter::{self, Adapter};
 use fleetune_model::{Model, save_adapter, save_plain_adapter};
-use fleetune_shared::recipe::Quantization;
-use fleetune_shared::{AdapterConfig, Recipe};
+use fleetune_spec::recipe::Quantization;
+use fleetune_spec::{AdapterConfig, Recipe};
 use serde_json::{Value, json};
 
 use crate::decoding::{ROOMY, alone, assert_as_in_training, decode, prepare, prompt, scoring};

@@ -7,7 +7,7 @@ use candle_core::quantized::gguf_file::{self, Value};
 use candle_core::quantized::{GgmlDType, QTensor};
 use candle_core::{Device, Tensor};
 use fleetune_model::{Model, WeightFiles, files_of, spec_of};
-use fleetune_shared::{LayerType, ModelSpec, RopeScaling};
+use fleetune_spec::{LayerType, ModelSpec, RopeScaling};
 use tempfile::TempDir;
 
 use crate::{fixture, max_abs};

@@ -5,8 +5,8 @@ use candle_core::{DType, Device, Tensor};
 use fleetune_data::{IGNORED, MicroBatch, Row};
 use fleetune_model::adapter::Adapter;
 use fleetune_model::{DropoutState, Model};
-use fleetune_shared::recipe::{LoraBias, LoraInit, OneOrManyLayers, PeftType, TargetModules};
-use fleetune_shared::{AdapterConfig, MemoryPlan};
+use fleetune_spec::recipe::{LoraBias, LoraInit, OneOrManyLayers, PeftType, TargetModules};
+use fleetune_spec::{AdapterConfig, MemoryPlan};
 
 use crate::oracle::Oracle;
 use crate::parity::MODELS;

@@ -9,7 +9,7 @@ use fleetune_compute::quant::{Absmax, FourBit, FourBitKind};
 use fleetune_model::{
     Model, ModelFingerprint, save, save_checkpoint, spec_of, write_quantized_base,
 };
-use fleetune_shared::recipe::{self, FourBitType, Freeze, Quantization};
+use fleetune_spec::recipe::{self, FourBitType, Freeze, Quantization};
 use half::bf16;
 use safetensors::tensor::{Dtype, SafeTensors, TensorView};
 use serde_json::{Value, json};

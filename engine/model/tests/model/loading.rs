@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use fleetune_model::{Model, WeightFiles, files_of, save, spec_of};
-use fleetune_shared::ModelSpec;
+use fleetune_spec::ModelSpec;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

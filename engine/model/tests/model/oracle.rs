@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use candle_core::{D, DType, Device, Result, Tensor, Var};
 use fleetune_data::{IGNORED, MicroBatch};
 use fleetune_model::Model;
-use fleetune_shared::peft::AdapterShape;
-use fleetune_shared::{Activation, AdapterConfig, LayerType, ModelSpec, NormPlacement};
+use fleetune_spec::peft::AdapterShape;
+use fleetune_spec::{Activation, AdapterConfig, LayerType, ModelSpec, NormPlacement};
 
 pub(crate) struct Oracle {
     spec: ModelSpec,

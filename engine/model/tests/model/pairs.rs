@@ -5,7 +5,7 @@ use crate::Host;
 use candle_core::Tensor;
 use fleetune_data::{IGNORED, MicroBatch, Row};
 use fleetune_model::{Model, Policy};
-use fleetune_shared::recipe::Quantization;
+use fleetune_spec::recipe::Quantization;
 
 use crate::gradients::{adapted, attach, lora, noise_like};
 use crate::{fixture, norm, relative};

@@ -9,7 +9,7 @@ use fleetune_compute::quant::{
     Absmax, Bf16, FourBit, FourBitKind, Int8, QuantizedStorage, dynamic8,
 };
 use fleetune_model::{Model, save};
-use fleetune_shared::recipe::{self, FourBitType, Quantization};
+use fleetune_spec::recipe::{self, FourBitType, Quantization};
 use tempfile::TempDir;
 
 use crate::gradients::{attach, examples, lora};

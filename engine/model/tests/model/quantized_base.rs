@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use fleetune_model::{Model, ModelFingerprint, spec_of, weight_file_sizes, write_quantized_base};
-use fleetune_shared::recipe::{FourBit, FourBitType, Quantization};
+use fleetune_spec::recipe::{FourBit, FourBitType, Quantization};
 
 fn fixture(name: &str) -> PathBuf {
     [env!("CARGO_MANIFEST_DIR"), "../../tests/fixtures/models", name].iter().collect()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::RewardInput;
+use fleetune_spec::RewardInput;
 use serde_json::Value;
 
 /// Refuses a column that none of the rows has.

@@ -10,8 +10,8 @@ mod tokens;
 
 use std::fmt;
 
-use fleetune_shared::recipe::reward::{Builtin, Reward, RewardKind};
-use fleetune_shared::{BasicError, RewardInput, RewardRequest, Scores};
+use fleetune_spec::recipe::reward::{Builtin, Reward, RewardKind};
+use fleetune_spec::{BasicError, RewardInput, RewardRequest, Scores};
 
 use self::expression::Expression;
 use self::numeric::Comparison;

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use fleetune_shared::recipe::reward::{Extract, Numeric};
+use fleetune_spec::recipe::reward::{Extract, Numeric};
 use regex::Regex;
 
 use super::number::{Number, plain};

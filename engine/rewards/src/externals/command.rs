@@ -13,7 +13,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use fleetune_shared::Scores;
+use fleetune_spec::Scores;
 use parking_lot::Mutex;
 
 use super::group::Group;

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use fleetune_shared::recipe::reward::{Reward, Target};
-use fleetune_shared::{BasicError, RewardRequest, Scores};
+use fleetune_spec::recipe::reward::{Reward, Target};
+use fleetune_spec::{BasicError, RewardRequest, Scores};
 
 use self::command::Program;
 use self::http::Server;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fleetune_shared::{RewardInput, RewardRequest, Scores};
+use fleetune_spec::{RewardInput, RewardRequest, Scores};
 use serde_json::{Map, Value, json};
 
 use crate::score::{checked, excerpt};

@@ -1,4 +1,4 @@
-use fleetune_shared::{RewardRequest, Scores};
+use fleetune_spec::{RewardRequest, Scores};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
-use fleetune_shared::RewardRequest;
+use fleetune_spec::RewardRequest;
 use fleetune_test_support::in_child_process;
 use serde_json::{Value, json};
 use tempfile::{TempDir, tempdir};

@@ -3,7 +3,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::thread::{self, JoinHandle};
 
-use fleetune_shared::Scores;
+use fleetune_spec::Scores;
 use fleetune_test_support::in_child_process;
 use serde_json::{Value, json};
 

@@ -6,10 +6,10 @@ mod http;
 
 use std::path::Path;
 
-use fleetune_shared::recipe::Objective;
-use fleetune_shared::recipe::RecipeFile;
-use fleetune_shared::recipe::reward::Reward;
-use fleetune_shared::{Recipe, RewardInput, RewardRequest, Scores};
+use fleetune_spec::recipe::Objective;
+use fleetune_spec::recipe::RecipeFile;
+use fleetune_spec::recipe::reward::Reward;
+use fleetune_spec::{Recipe, RewardInput, RewardRequest, Scores};
 use serde_json::{Value, json};
 
 use crate::Externals;

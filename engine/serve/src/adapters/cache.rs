@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fleetune_model::decode::ResidentAdapter;
-use fleetune_shared::ByteSize;
+use fleetune_spec::ByteSize;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 

@@ -10,7 +10,7 @@ use fleetune_model::adapter::{self, Adapter};
 use fleetune_model::decode::ResidentAdapter;
 use fleetune_model::generate::TextCodec;
 use fleetune_model::{EngineError, Model, ModelFingerprint};
-use fleetune_shared::BasicError;
+use fleetune_spec::BasicError;
 
 use super::files::{TEMPLATE, TOKENIZER, if_present};
 use crate::error::ApiError;

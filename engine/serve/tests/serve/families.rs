@@ -3,7 +3,7 @@
 
 use fleetune_data::Tokenizer;
 use fleetune_serve::ServerOptions;
-use fleetune_shared::DecodeLimits;
+use fleetune_spec::DecodeLimits;
 use fleetune_test_support::FamilyTemplate;
 use serde_json::{Map, Value, json};
 

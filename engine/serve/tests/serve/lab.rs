@@ -10,7 +10,7 @@ use axum::http::{HeaderMap, Request};
 use axum::response::Response;
 use fleetune_compute::ops::F32Cpu;
 use fleetune_serve::{Catalog, Server, ServerOptions, Site};
-use fleetune_shared::DecodeLimits;
+use fleetune_spec::DecodeLimits;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use fleetune_shared::BlobHash;
+use fleetune_spec::BlobHash;
 
 use super::BlobStore;
 use crate::error::io_error;

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use fleetune_shared::BlobHash;
+use fleetune_spec::BlobHash;
 use parking_lot::{Mutex, MutexGuard};
 
 pub use self::scrub::Scrub;

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-use fleetune_shared::BlobHash;
+use fleetune_spec::BlobHash;
 
 use super::{BlobStore, sync_folder};
 use crate::error::io_error;

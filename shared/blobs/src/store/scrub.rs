@@ -1,6 +1,6 @@
 //! Verification of all stored blobs, one chunk at a time.
 
-use fleetune_shared::BlobHash;
+use fleetune_spec::BlobHash;
 
 use super::BlobStore;
 use crate::{BlobError, Chunks};

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
-use fleetune_shared::BlobHash;
+use fleetune_spec::BlobHash;
 
 use super::BlobStore;
 use crate::error::io_error;

@@ -3,7 +3,7 @@
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Read, Seek, SeekFrom, Write};
 
-use fleetune_shared::BlobHash;
+use fleetune_spec::BlobHash;
 
 use super::{BlobStore, UploadGuard};
 use crate::error::io_error;

@@ -19,8 +19,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleetune_shared::recipe::{DataFormat, DataSettings};
-use fleetune_shared::{BlobHash, ModelSpec};
+use fleetune_spec::recipe::{DataFormat, DataSettings};
+use fleetune_spec::{BlobHash, ModelSpec};
 use tokenizers::{
     AddedToken, Encoding, Model as _, OffsetType, PreTokenizedString, PreTokenizer as _,
 };

@@ -13,7 +13,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-use fleetune_shared::{DecodeLimits, KV_BLOCK_TOKENS};
+use fleetune_spec::{DecodeLimits, KV_BLOCK_TOKENS};
 
 use self::sequence::Sequence;
 use super::blocks::BlockPool;

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use fleetune_shared::KV_BLOCK_TOKENS as BLOCK;
+use fleetune_spec::KV_BLOCK_TOKENS as BLOCK;
 
 use crate::decode::blocks::{BlockPool, Prefix};
 

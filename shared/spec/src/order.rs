@@ -139,7 +139,7 @@ pub struct EvalOrder {
     /// Device that computes.
     #[serde(default)]
     pub device: Device,
-    /// Storage of the base; see [`EvalSpec::storage`](crate::EvalSpec::storage).
+    /// Storage of the base; see `EvalSpec::storage`.
     #[serde(default)]
     pub quantization: Option<Quantization>,
     /// Memory limit of the evaluation.
