@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use fleetune_agent::ChildExit;
 use fleetune_compute::EngineError;
+use fleetune_import::{Cause, ImportError};
 use fleetune_proto::ClientError;
 use fleetune_shared::BasicError;
 use fleetune_shared::FailureKind;
@@ -147,6 +148,19 @@ impl From<RecipeError> for Failure {
             _ => "`fleetune schema` lists the valid values of each key",
         };
         Self::new("recipe", error.to_string()).hint(hint)
+    }
+}
+
+impl From<ImportError> for Failure {
+    fn from(error: ImportError) -> Self {
+        let failure = match *error.cause {
+            Cause::Usage(message) => Self::usage(&message),
+            Cause::Io(path, error) => Self::io(&path, &error),
+            Cause::Recipe(error) => error.into(),
+            Cause::Engine(error) => error.into(),
+            other => Self::new("recipe", other.to_string()),
+        };
+        error.hint.into_iter().fold(failure, Self::hint)
     }
 }
 

@@ -11,7 +11,6 @@ mod context;
 mod failure;
 mod fleet;
 mod hub;
-mod import;
 mod metrics;
 mod output;
 mod plot;

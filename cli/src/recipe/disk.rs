@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
+use fleetune_import::{Expected, Imported, import};
 use fleetune_shared::Recipe;
 use fleetune_shared::recipe::{RecipeError, RecipeFile};
 
@@ -13,7 +14,6 @@ use super::{Changes, DataSets, ModelSource, RecipeText, RewardModels};
 use crate::Failure;
 use crate::context::Context;
 use crate::hub::ModelFiles;
-use crate::import::{Expected, Imported, import};
 use crate::output::{Mode, Output};
 
 /// A recipe and its folder.
@@ -37,10 +37,11 @@ impl RecipeOnDisk {
     /// of its file.
     pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
         let RecipeText { text, title, folder, stem } = RecipeText::read(path)?;
-        let imported = import(&text, &folder, Expected::Any).map_err(|it| located(&title, it))?;
+        let imported =
+            import(&text, &folder, Expected::Any).map_err(|it| located(&title, it.into()))?;
         let mut file = match &imported {
             Some(imported) => {
-                imported.require_all().map_err(|failure| located(&title, failure))?;
+                imported.require_all().map_err(|it| located(&title, it.into()))?;
                 imported.recipe.clone()
             }
             None => {
@@ -96,7 +97,7 @@ impl RecipeOnDisk {
         files: ModelFiles,
     ) -> Result<(), Failure> {
         if let Some(imported) = &self.imported {
-            imported.print_warnings(&context.output);
+            imported.notes().iter().for_each(|note| context.output.note(note));
         }
         self.data = DataSets::new(&self.folder, context.output);
         self.reward_models.output = context.output;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
+use fleetune_import::{Expected, Imported, TRL_TASKS, import, normalize_number};
 use fleetune_shared::ModelSpec;
 use fleetune_shared::recipe::{OneOrMany, RecipeFile, read_values};
 use serde_json::{Value, json};
@@ -13,7 +14,6 @@ use crate::Failure;
 use crate::commands::options::overwrite;
 use crate::context::Context;
 use crate::hub::ModelFiles;
-use crate::import::{Expected, Imported, TRL_TASKS, import, normalize_number};
 use crate::output::{Show, Style};
 use crate::recipe::named_path;
 
@@ -49,7 +49,7 @@ impl Import {
             Failure::new("recipe", message).hint("is it a recipe of Fleetune already?")
         })?;
         let checked = self.check(context, folder, &mut imported);
-        imported.print_warnings(&context.output);
+        imported.notes().iter().for_each(|note| context.output.note(note));
         if self.allow_differences {
             for key in &imported.refused {
                 context.output.note(&format!("warning: left out: {key}"));
@@ -81,8 +81,9 @@ impl Import {
         if !self.allow_differences {
             imported.require_all()?;
         }
-        let invalid = |failure: Failure| {
-            failure.hint("that is a key of the recipe which this config becomes; change the config")
+        let invalid = |error| {
+            Failure::from(error)
+                .hint("that is a key of the recipe which this config becomes; change the config")
         };
         imported.validate(None).map_err(invalid)?;
         let Some(model) = model_of(context, folder, imported)? else { return Ok(()) };

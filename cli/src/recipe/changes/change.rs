@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use fleetune_import::{RENAMED_KEYS, normalize_number};
 use fleetune_shared::recipe::{
     RENAMED_KEY, RecipeError, RecipeFile, nearest_key, read_values, synonym,
 };
@@ -9,7 +10,6 @@ use serde_json::{Map, Value, json};
 
 use super::paths;
 use crate::Failure;
-use crate::import::{RENAMED_KEYS, normalize_number};
 use crate::output::{sanitize_line, shortened};
 
 /// Usual abbreviations on a command line.

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use fleetune_import::read_sweep;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::sweep::Trial;
 use fleetune_shared::recipe::SweepStrategy;
@@ -20,7 +21,6 @@ use crate::Failure;
 use crate::context::Context;
 use crate::fleet::show_sweep;
 use crate::hub::ModelFiles;
-use crate::import::read_sweep;
 use crate::output::{
     Output, Progress, Show, Style, SweepList, SweepTable, Table, phase_word, placement,
     sanitize_line, sweep_keys,

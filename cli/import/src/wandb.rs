@@ -4,7 +4,7 @@ use fleetune_shared::recipe::{RecipeFile, SweepFile, read_values, synonym};
 use serde_json::{Map, Value, json};
 
 use super::normalize_number;
-use crate::Failure;
+use crate::ImportError;
 
 /// Keys without an effect on the search.
 const IGNORED: [&str; 10] = [
@@ -25,7 +25,7 @@ const OWN_KEYS: [&str; 5] = ["early_terminate", "method", "program", "project", 
 
 /// Reads a `sweep` section from a file of its own, in the form of a recipe or of W&B. Returns it with
 /// notes for the user.
-pub(crate) fn read_sweep(text: &str) -> Result<(SweepFile, Vec<String>), Failure> {
+pub fn read_sweep(text: &str) -> Result<(SweepFile, Vec<String>), ImportError> {
     let Value::Object(mut config) = read_values(text)? else {
         return Err(refused("expected keys and values at the top"));
     };
@@ -47,17 +47,20 @@ pub(crate) fn read_sweep(text: &str) -> Result<(SweepFile, Vec<String>), Failure
     Ok((section_of(section)?, notes))
 }
 
-fn refused(message: impl std::fmt::Display) -> Failure {
-    Failure::new("recipe", format!("sweep: {message}"))
+fn refused(message: impl std::fmt::Display) -> ImportError {
+    ImportError::config(format!("sweep: {message}"))
 }
 
 /// Reads a `sweep` section.
-fn section_of(section: Value) -> Result<SweepFile, Failure> {
+fn section_of(section: Value) -> Result<SweepFile, ImportError> {
     let recipe = RecipeFile::from_value(json!({"sweep": section}))?;
     recipe.sweep.ok_or_else(|| refused("it is empty"))
 }
 
-fn translated(mut config: Map<String, Value>, notes: &mut Vec<String>) -> Result<Value, Failure> {
+fn translated(
+    mut config: Map<String, Value>,
+    notes: &mut Vec<String>,
+) -> Result<Value, ImportError> {
     let mut sweep = Map::new();
     let method = config.shift_remove("method");
     let method = method.as_ref().and_then(Value::as_str).unwrap_or("grid");
@@ -121,7 +124,7 @@ fn translated(mut config: Map<String, Value>, notes: &mut Vec<String>) -> Result
 }
 
 /// Returns the recipe's key of a parameter, and its values.
-fn translate_parameter(name: &str, parameter: Value) -> Result<(String, Value), Failure> {
+fn translate_parameter(name: &str, parameter: Value) -> Result<(String, Value), ImportError> {
     let bad = |found: &str| refused(format!("parameter `{name}` {found}"));
     let key = synonym(name).unwrap_or_else(|| name.to_owned());
     let Value::Object(mut parameter) = parameter else {
@@ -205,8 +208,8 @@ mod tests {
                 "distribution beta",
             ),
         ] {
-            let Failure::Error(report) = read_sweep(text).unwrap_err() else { panic!() };
-            assert!(report.message.contains(part), "{}", report.message);
+            let message = read_sweep(text).unwrap_err().to_string();
+            assert!(message.contains(part), "{message}");
         }
     }
 

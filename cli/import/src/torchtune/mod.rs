@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 use super::detect::FLEET_KEYS;
 use super::sets::DataSet;
 use super::{Translation, is_off, normalize_number};
-use crate::Failure;
+use crate::ImportError;
 use interpolation::References;
 
 /// Sections whose arguments become keys.
@@ -80,7 +80,7 @@ const DISTRIBUTED: [&str; 6] = [
 ];
 
 /// `text` is the config with its comments.
-pub(super) fn translate(t: &mut Translation<'_>, text: &str) -> Result<(), Failure> {
+pub(super) fn translate(t: &mut Translation<'_>, text: &str) -> Result<(), ImportError> {
     require_fine_tuning(&t.left)?;
     single_device(t, text);
     flatten(t)?;
@@ -130,7 +130,7 @@ pub(super) fn translate(t: &mut Translation<'_>, text: &str) -> Result<(), Failu
     Ok(())
 }
 
-fn require_fine_tuning(config: &Map<String, Value>) -> Result<(), Failure> {
+fn require_fine_tuning(config: &Map<String, Value>) -> Result<(), ImportError> {
     let has = |key: &str| config.get(key).is_some_and(|value| !value.is_null());
     let message = match OTHER_RECIPES.iter().find(|(key, _)| has(key)) {
         Some((key, name)) => format!("is for {name} (`{key}`), which has no counterpart"),
@@ -141,7 +141,7 @@ fn require_fine_tuning(config: &Map<String, Value>) -> Result<(), Failure> {
             }
         }
     };
-    Err(Failure::new("recipe", format!("recipe: this config of torchtune {message}")).hint(
+    Err(ImportError::config(format!("recipe: this config of torchtune {message}")).hint(
         "configs of lora_finetune_single_device, full_finetune_single_device and \
          lora_dpo_single_device can be read",
     ))
@@ -164,7 +164,7 @@ fn single_device(t: &mut Translation<'_>, text: &str) {
 }
 
 /// Replaces the sections by their arguments, and references by their values.
-fn flatten(t: &mut Translation<'_>) -> Result<(), Failure> {
+fn flatten(t: &mut Translation<'_>) -> Result<(), ImportError> {
     let config = Value::Object(std::mem::take(&mut t.left));
     let references = References { config: &config, variable: &|name| std::env::var(name).ok() };
     for (key, value) in config.as_object().into_iter().flatten() {
@@ -181,7 +181,7 @@ fn flatten(t: &mut Translation<'_>) -> Result<(), Failure> {
             } else if FLEET_KEYS.contains(&key.as_str()) {
                 t.left.insert(name, value.clone());
             } else {
-                let failure = |why| Failure::new("recipe", format!("recipe: `{name}`: {why}"));
+                let failure = |why| ImportError::config(format!("recipe: `{name}`: {why}"));
                 let value = references.resolve(&path).map_err(failure)?;
                 t.left.insert(name, value);
             }

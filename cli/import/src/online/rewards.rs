@@ -4,8 +4,8 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::import::online_keys::REWARD_KEYS;
-use crate::import::{Translation, normalize_number};
+use crate::online_keys::REWARD_KEYS;
+use crate::{Translation, normalize_number};
 
 /// Rewards of open-r1 that have a counterpart.
 const OPEN_R1: [&str; 5] =
@@ -40,7 +40,7 @@ fn list(value: Option<Value>) -> Vec<Value> {
 }
 
 /// Translates the rewards and their weights. Each key begins with `prefix`.
-pub(in crate::import) fn translate(t: &mut Translation<'_>, prefix: &str) {
+pub(crate) fn translate(t: &mut Translation<'_>, prefix: &str) {
     // A refused reward keeps its place, so that the others keep their weights.
     let mut entries: Vec<Option<Value>> = Vec::new();
     for name in REWARD_KEYS {

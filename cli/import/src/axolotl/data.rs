@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::import::Translation;
-use crate::import::sets::DataSet;
+use crate::Translation;
+use crate::sets::DataSet;
 
 /// Translates all data sets and returns those to train on.
 pub(super) fn translate(t: &mut Translation<'_>) -> Vec<DataSet> {

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::import::sets::DataSet;
-use crate::import::{Translation, data, normalize_number, number};
+use crate::sets::DataSet;
+use crate::{Translation, data, normalize_number, number};
 
 /// Largest warm-up that Axolotl chooses by itself.
 const WARMUP_MAX: f64 = 100.0;

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::SEQUENCE_LEN;
-use crate::import::{Translation, number, online};
+use crate::{Translation, number, online};
 
 /// Translates the task. The keys of `section` that are left appear in the table as `trl.KEY`.
 pub(super) fn translate(

@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 
 use super::sets::DataSet;
 use super::{Translation, is_off};
-use crate::Failure;
+use crate::{Cause, ImportError};
 
-pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), Failure> {
+pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), ImportError> {
     require_training(t)?;
     t.move_model("model_name_or_path");
     task(t);
@@ -71,7 +71,7 @@ pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), Failure> {
 }
 
 /// Refuses the configs of other commands than `llamafactory-cli train`, and those that only predict.
-fn require_training(t: &Translation<'_>) -> Result<(), Failure> {
+fn require_training(t: &Translation<'_>) -> Result<(), ImportError> {
     let is_on = |key: &str| t.left.get(key).is_some_and(|value| !is_off(value));
     let only_predicts = is_on("do_predict") && !is_on("do_train");
     let (what, hint) = if is_on("train_dataset") {
@@ -86,7 +86,7 @@ fn require_training(t: &Translation<'_>) -> Result<(), Failure> {
     } else {
         return Ok(());
     };
-    Err(Failure::new("recipe", format!("recipe: this config of LLaMA-Factory {what}")).hint(hint))
+    Err(ImportError::config(format!("recipe: this config of LLaMA-Factory {what}")).hint(hint))
 }
 
 fn task(t: &mut Translation<'_>) {
@@ -209,7 +209,7 @@ fn earlier_adapter(t: &mut Translation<'_>) {
 }
 
 /// Translates the names of data sets, which `dataset_info.json` describes.
-fn data_sets(t: &mut Translation<'_>) -> Result<(), Failure> {
+fn data_sets(t: &mut Translation<'_>) -> Result<(), ImportError> {
     if t.left.get("dataset").is_none_or(Value::is_null) {
         t.ignore(|key| key == "dataset_dir");
         return Ok(());
@@ -218,16 +218,16 @@ fn data_sets(t: &mut Translation<'_>) -> Result<(), Failure> {
     if folder == "ONLINE" || folder.starts_with("REMOTE:") {
         let message = format!("recipe: `dataset_dir` is {folder}, expected a local folder");
         let hint = "describe the data sets in a `dataset_info.json`, with `hf_hub_url` for the hub";
-        return Err(Failure::new("recipe", message).hint(hint));
+        return Err(ImportError::config(message).hint(hint));
     }
     let folder = t.path(&folder);
     let path = t.folder.join(&folder).join("dataset_info.json");
     let text = fs::read_to_string(&path).map_err(|error| {
-        Failure::io(&path, &error)
+        ImportError::new(Cause::Io(path.clone(), error))
             .hint("`dataset_dir` is looked for beside the config and in the current folder")
     })?;
     let known: Value = serde_json::from_str(&text)
-        .map_err(|error| Failure::new("recipe", format!("{}: {error}", path.display())))?;
+        .map_err(|error| ImportError::config(format!("{}: {error}", path.display())))?;
     // `stage: pt` has set it.
     let is_text = t.recipe.contains_key("dataset_format");
     let mut list = |key: &str| {
@@ -235,7 +235,7 @@ fn data_sets(t: &mut Translation<'_>) -> Result<(), Failure> {
         for name in split(&t.take_text(key).unwrap_or_default()) {
             let Some(set) = known.get(&name) else {
                 let message = format!("{}: has no data set `{name}`", path.display());
-                return Err(Failure::new("recipe", message));
+                return Err(ImportError::config(message));
             };
             sets.extend(entry(t, &name, set, &folder, is_text));
         }

@@ -7,11 +7,12 @@ use fleetune_shared::recipe::RecipeFile;
 use serde_json::{Map, Value};
 
 use super::{Tool, online_keys};
-use crate::Failure;
+use crate::ImportError;
 
 /// Kind of file that a command expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Expected {
+#[non_exhaustive]
+pub enum Expected {
     /// A recipe or a config.
     Any,
     /// A config of another tool, unless its keys show otherwise.
@@ -100,7 +101,10 @@ pub(super) fn names_method(config: &Map<String, Value>) -> bool {
 }
 
 /// Returns the tool by whose defaults a file is read, or an error if its method is ambiguous.
-pub(super) fn tool_of(config: &Map<String, Value>, expected: Expected) -> Result<Tool, Failure> {
+pub(super) fn tool_of(
+    config: &Map<String, Value>,
+    expected: Expected,
+) -> Result<Tool, ImportError> {
     let count = |keys: &[&str]| keys.iter().filter(|key| config.contains_key(**key)).count();
     let has = |keys: &[&str]| count(keys) > 0;
     let keys = || config.keys().map(String::as_str);
@@ -150,13 +154,13 @@ pub(super) fn tool_of(config: &Map<String, Value>, expected: Expected) -> Result
     Ok(if is_trl { Tool::Trl } else { Tool::Fleetune })
 }
 
-fn ambiguous(foreign: &[&str]) -> Failure {
+fn ambiguous(foreign: &[&str]) -> ImportError {
     let message = format!(
         "recipe: with `{}` this may be a config of TRL, which trains the whole model, or a recipe, \
          which trains a LoRA adapter",
         foreign.join("`, `")
     );
-    Failure::new("recipe", message)
+    ImportError::config(message)
         .hint("add `use_peft: false` for the whole model, or `peft_type: LORA` for an adapter")
 }
 

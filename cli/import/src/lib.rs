@@ -15,6 +15,7 @@ mod axolotl;
 mod borrowed;
 mod data;
 mod detect;
+mod error;
 mod llamafactory;
 mod online;
 mod online_keys;
@@ -34,18 +35,18 @@ use fleetune_shared::recipe::{RecipeFile, read_values};
 use fleetune_shared::{ModelSpec, Recipe};
 use serde_json::{Map, Value, json};
 
-use crate::Failure;
-use crate::output::Output;
 use translation::Translation;
 
-pub(crate) use borrowed::RENAMED as RENAMED_KEYS;
-pub(crate) use detect::Expected;
-pub(crate) use trl::TASKS as TRL_TASKS;
-pub(crate) use wandb::read_sweep;
+pub use borrowed::RENAMED as RENAMED_KEYS;
+pub use detect::Expected;
+pub use error::{Cause, ImportError};
+pub use trl::TASKS as TRL_TASKS;
+pub use wandb::read_sweep;
 
 /// Training program whose configs can be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Tool {
+#[non_exhaustive]
+pub enum Tool {
     Axolotl,
     LlamaFactory,
     Trl,
@@ -58,7 +59,7 @@ impl Tool {
     /// Tools with a table of keys.
     const OTHERS: [Self; 3] = [Self::Trl, Self::Axolotl, Self::LlamaFactory];
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Axolotl => "Axolotl",
             Self::LlamaFactory => "LLaMA-Factory",
@@ -92,24 +93,25 @@ impl Tool {
 
 /// Translated config.
 #[derive(Debug)]
-pub(crate) struct Imported {
-    pub(crate) tool: Tool,
-    pub(crate) recipe: RecipeFile,
+#[non_exhaustive]
+pub struct Imported {
+    pub tool: Tool,
+    pub recipe: RecipeFile,
     /// Keys without an effect on the result.
-    pub(crate) ignored: Vec<String>,
+    pub ignored: Vec<String>,
     /// Differences that change the result a little.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
     /// Keys without a counterpart that would change the result.
-    pub(crate) refused: Vec<String>,
+    pub refused: Vec<String>,
 }
 
 /// Translates the text of a config in `folder`. Returns `None` for a recipe without keys of other
 /// tools.
-pub(crate) fn import(
+pub fn import(
     text: &str,
     folder: &Path,
     expected: Expected,
-) -> Result<Option<Imported>, Failure> {
+) -> Result<Option<Imported>, ImportError> {
     let Ok(Value::Object(mut config)) = read_values(text) else { return Ok(None) };
     rename_recipe_keys(&mut config);
     if config.keys().all(|key| detect::is_recipe_key(&config, key)) {
@@ -118,7 +120,7 @@ pub(crate) fn import(
     let tool = detect::tool_of(&config, expected)?;
     if expected.task().is_some() && tool != Tool::Trl {
         let message = format!("--task is for configs of TRL, but this is one of {}", tool.name());
-        return Err(Failure::usage(&message));
+        return Err(ImportError::new(Cause::Usage(message)));
     }
     let mut translation = Translation {
         tool,
@@ -157,7 +159,7 @@ pub(crate) fn import(
 
 impl Imported {
     /// Lowers `max_length` to the positions that the model has, which other tools do not check.
-    pub(crate) fn limit_length(&mut self, model: &ModelSpec) {
+    pub fn limit_length(&mut self, model: &ModelSpec) {
         let limit = model.max_position_embeddings as u64;
         let length = self.recipe.max_length.filter(|_| self.tool != Tool::Fleetune);
         if let Some(length) = length.filter(|length| *length > limit) {
@@ -169,7 +171,7 @@ impl Imported {
     }
 
     /// Validates the recipe as the commands that train do.
-    pub(crate) fn validate(&self, model: Option<&ModelSpec>) -> Result<(), Failure> {
+    pub fn validate(&self, model: Option<&ModelSpec>) -> Result<(), ImportError> {
         let mut recipe = Recipe::try_from(self.recipe.for_trials())?;
         if let Some(model) = model {
             recipe = recipe.fit_model(model)?;
@@ -177,8 +179,9 @@ impl Imported {
         Ok(fleetune_train::unsupported::refuse(&recipe)?)
     }
 
-    /// Prints the warnings and the number of ignored keys.
-    pub(crate) fn print_warnings(&self, output: &Output) {
+    /// Returns lines for the user: the warnings and the number of ignored keys.
+    pub fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
         let tool = self.tool.name();
         let ignored = match self.ignored.len() {
             0 => String::new(),
@@ -188,30 +191,29 @@ impl Imported {
         if self.tool != Tool::Fleetune {
             let is_full = self.recipe.use_peft == Some(false);
             let method = if is_full { ", which train the model itself and no adapter" } else { "" };
-            output.note(&format!("reading a config of {tool}, with its defaults{method}{ignored}"));
+            notes.push(format!("reading a config of {tool}, with its defaults{method}{ignored}"));
         } else if !self.ignored.is_empty() {
-            output.note(&format!("without an effect in a recipe: `{}`", self.ignored.join("`, `")));
+            notes.push(format!("without an effect in a recipe: `{}`", self.ignored.join("`, `")));
         }
-        for warning in &self.warnings {
-            output.note(&format!("warning: {warning}"));
-        }
+        notes.extend(self.warnings.iter().map(|warning| format!("warning: {warning}")));
+        notes
     }
 
     /// Returns an error that names all keys without a counterpart.
-    pub(crate) fn require_all(&self) -> Result<(), Failure> {
+    pub fn require_all(&self) -> Result<(), ImportError> {
         if self.refused.is_empty() {
             return Ok(());
         }
         let (tool, keys) = (self.tool.name(), self.refused.join("; "));
         let message = format!("this config of {tool} has keys without a counterpart: {keys}");
-        Err(Failure::new("recipe", message).hint(
+        Err(ImportError::config(message).hint(
             "the result would differ; `fleetune import FILE --allow-differences` leaves them out",
         ))
     }
 }
 
 /// Converts a text that contains a number, such as `"2e-4"`, and whole floats.
-pub(crate) fn normalize_number(value: Value) -> Value {
+pub fn normalize_number(value: Value) -> Value {
     match &value {
         Value::String(text) if text.starts_with(|c: char| c.is_ascii_digit()) => {
             text.parse::<f64>().map_or(value, |number| normalize_number(json!(number)))

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::import::{Translation, normalize_number, number};
+use crate::{Translation, normalize_number, number};
 
 pub(super) fn translate(t: &mut Translation<'_>) {
     // The policy starts from this one; `model_name_or_path` only gives the tokenizer then.

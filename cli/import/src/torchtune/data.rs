@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::import::sets::DataSet;
-use crate::import::{Translation, is_off};
+use crate::sets::DataSet;
+use crate::{Translation, is_off};
 
 /// Columns that a builder reads.
 #[derive(Clone, Copy, PartialEq, Eq)]

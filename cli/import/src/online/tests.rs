@@ -7,9 +7,9 @@ use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::{Recipe, RewardInput, RewardRequest};
 use serde_json::{Value, json};
 
-use crate::import::online_keys::trl_rule;
-use crate::import::tests::{assert_refused, assert_values, changed, configs};
-use crate::import::{Expected, Imported, import};
+use crate::online_keys::trl_rule;
+use crate::tests::{assert_refused, assert_values, changed, configs};
+use crate::{Expected, Imported, import};
 
 const GRPO: &str =
     "model_name_or_path: m; dataset_name: lab/a; reward_funcs: [think_format_reward]";

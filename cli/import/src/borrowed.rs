@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{Tool, Translation, detect, is_off, llamafactory, normalize_number};
 
 /// Keys that take the same values as their synonym in a recipe.
-pub(crate) const RENAMED: [&str; 21] = [
+pub const RENAMED: [&str; 21] = [
     "base_model",
     "cutoff_len",
     "dataset_train_split",

@@ -21,7 +21,7 @@ const WITHOUT_EFFECT: [&str; 11] = [
 ];
 
 pub(super) fn configs() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/imports")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/imports")
 }
 
 /// Values of a recipe that differ from the defaults.
@@ -155,10 +155,7 @@ pub(super) fn changed(config: &str, changes: &str) -> Result<Imported, String> {
         imported.validate(None)?;
         Ok(imported)
     };
-    checked().map_err(|failure| match failure {
-        Failure::Error(report) => report.message,
-        other => panic!("{other:?}"),
-    })
+    checked().map_err(|error: ImportError| error.to_string())
 }
 
 /// Asserts values of the recipes of changed configs. `null` is an absent key.

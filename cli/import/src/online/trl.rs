@@ -4,8 +4,8 @@
 use serde_json::{Map, Value, json};
 
 use super::{ANSWER_TOKENS, ppo, rewards};
-use crate::import::Translation;
-use crate::import::translation::LENGTH_WITHOUT_LIMIT;
+use crate::Translation;
+use crate::translation::LENGTH_WITHOUT_LIMIT;
 
 /// Tasks, each with keys that suggest it if no earlier task is suggested.
 const SIGNS: [(&str, &str); 4] = [
@@ -21,12 +21,12 @@ const SIGNS: [(&str, &str); 4] = [
 ];
 
 /// Returns the task that the keys of a config suggest, if it is one with rewards.
-pub(in crate::import) fn task(config: &Map<String, Value>) -> Option<&'static str> {
+pub(crate) fn task(config: &Map<String, Value>) -> Option<&'static str> {
     let is_set = |key: &str| config.get(key).is_some_and(|value| !value.is_null());
     SIGNS.into_iter().find(|(_, keys)| keys.split(' ').any(is_set)).map(|(task, _)| task)
 }
 
-pub(in crate::import) fn translate(t: &mut Translation<'_>, task: &str) {
+pub(crate) fn translate(t: &mut Translation<'_>, task: &str) {
     prompts(t);
     if task == "ppo" {
         ppo::translate(t);

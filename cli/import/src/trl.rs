@@ -6,7 +6,7 @@ use super::sets::DataSet;
 use super::{Translation, data, online};
 
 /// Tasks that a config of TRL can be for.
-pub(crate) const TASKS: [&str; 9] =
+pub const TASKS: [&str; 9] =
     ["sft", "dpo", "kto", "cpo", "reward", "grpo", "rloo", "online_dpo", "ppo"];
 
 /// Translates a config for the task that the user has `named`, or else for the one that it suggests.
