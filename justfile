@@ -71,11 +71,11 @@ bench-data MODEL *ARGS:
 
 # Kills coordinator, agent and trainer at random moments, RUNS times each.
 chaos RUNS="20":
-    FLEETUNE_CHAOS_RUNS={{RUNS}} cargo test --workspace --test chaos -- --nocapture
+    FLEETUNE_CHAOS_RUNS={{RUNS}} cargo test -p fleetune-tests chaos:: -- --nocapture
 
 # ROUNDS of faults in fleets of three and of five coordinators; SIZE is three or five. Needs iproute2 and namespaces.
 chaos-cluster ROUNDS="200" SIZE="":
-    FLEETUNE_CHAOS_ROUNDS={{ROUNDS}} cargo test --workspace --test chaos -- --ignored --nocapture rounds::{{SIZE}}
+    FLEETUNE_CHAOS_ROUNDS={{ROUNDS}} cargo test -p fleetune-tests -- --ignored --nocapture rounds::{{SIZE}}
 
 # Compiles the GPU kernels that the binary embeds. Needs python3 and no GPU.
 kernels:

@@ -2,6 +2,7 @@
 //! is also the trainer, and in one test the agent.
 
 #[expect(dead_code, reason = "the session's stories use the rest of it")]
+#[path = "agent/fleet/mod.rs"]
 mod fleet;
 
 use std::fs;

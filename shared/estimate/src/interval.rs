@@ -26,7 +26,7 @@ struct EstimateUncertainty {
     allocator: f64,
 }
 
-/// Errors that `engine/train/tests/estimate.rs` allows: a peak may be 5 % below the estimate, but not
+/// Errors that `engine/train/tests/memory/estimate.rs` allows: a peak may be 5 % below the estimate, but not
 /// above it.
 const MEASURED: EstimateUncertainty = EstimateUncertainty {
     persistent: (0.05, 0.0),
@@ -49,7 +49,7 @@ const UNMEASURED: EstimateUncertainty = EstimateUncertainty {
     allocator: ALLOCATOR,
 };
 
-/// Errors found by `shared/estimate/tests/published.rs`: persistent tensors are exact, temporary ones depend
+/// Errors found by `shared/estimate/tests/estimates/published.rs`: persistent tensors are exact, temporary ones depend
 /// on library versions.
 const TORCH: EstimateUncertainty = EstimateUncertainty {
     persistent: (0.02, 0.02),

@@ -27,6 +27,7 @@ pub fn in_child_process(prefix: &[&str], body: impl FnOnce()) {
         .env(INSIDE, "1")
         .output()
         .expect("`env` runs");
+    eprint!("{}", String::from_utf8_lossy(&output.stdout));
     let stderr = String::from_utf8_lossy(&output.stderr);
     eprint!("{stderr}");
     assert!(output.status.success(), "the child process failed with {}", output.status);

@@ -8,6 +8,7 @@ mod families;
 mod family_adapters;
 mod generation;
 mod gguf;
+mod gpu_decoding;
 mod gradients;
 mod indexer;
 mod layouts;

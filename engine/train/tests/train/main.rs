@@ -12,6 +12,7 @@ mod gpus;
 mod interruption;
 mod memory_savers;
 mod names;
+mod objective;
 mod online;
 mod online_parity;
 mod preference;

@@ -2,7 +2,7 @@
 //! replay must compute the numbers that they computed.
 //!
 //! This copy shares no formula or constant with `crate::training`, which explains them. Never
-//! change its results: `coordinator/scheduler/tests/upgrade.rs` compares them with those of the releases.
+//! change its results: `coordinator/scheduler/tests/scheduler/upgrade.rs` compares them with those of the releases.
 
 use fleetune_shared::compat::Release;
 use fleetune_shared::peft::{AdapterLayout, ModuleKind};

@@ -13,7 +13,7 @@
 //! head and backward pass add up. The CUDA context is included too.
 //!
 //! Every coefficient is a tensor that PyTorch allocates, named in the code. None is fitted.
-//! `shared/estimate/tests/published.rs` compares the sum with published measurements.
+//! `shared/estimate/tests/estimates/published.rs` compares the sum with published measurements.
 
 mod activations;
 mod base;

@@ -1,9 +1,9 @@
 //! GRPO, RLOO, online DPO and PPO on fixed answers, compared with TRL (`tests/fixtures/rl`).
 
-#[path = "../../objective/online_fixture.rs"]
-mod online_fixture;
 mod passes;
 mod runs;
+
+use crate::objective::online_fixture;
 
 fn ids(values: &[f64]) -> Vec<u32> {
     values.iter().map(|id| *id as u32).collect()

@@ -1,0 +1,16 @@
+//! Tests of the scheduler through its public interface, on scripted fleets.
+
+mod calibration;
+mod forecast;
+mod hardware;
+mod invariants;
+mod lifecycle;
+mod oom_retry;
+mod oracle;
+mod owner;
+mod placement;
+mod policies;
+mod scenario;
+mod sources;
+mod sweep;
+mod upgrade;

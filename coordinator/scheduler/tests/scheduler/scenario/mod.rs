@@ -1,0 +1,324 @@
+//! Simulated fleet for tests: agents join, jobs are submitted, and plans are executed.
+
+use std::collections::BTreeMap;
+
+use fleetune_scheduler::placement::{Policy, plan};
+use fleetune_scheduler::state::{
+    ActiveAttempt, Applied, Command, Effect, Job, Phase, Refusal, Reply, Report, State, Submitted,
+};
+use fleetune_scheduler::{Liveness, explain, sweep};
+use fleetune_shared::view::Explanation;
+use fleetune_shared::{
+    AgentName, Artifact, ArtifactFile, ArtifactKind, Attempt, BlobHash, ByteSize, Device, Estimate,
+    FailureKind, Gpu, JobId, JobSpec, LimitKind, Limits, LimitsChange, ModelSpec, Offer, Recipe,
+    RequestId, TrainSummary, Weights, Work,
+};
+
+pub(crate) const GIB: u64 = 1 << 30;
+pub(crate) const LEASE_MS: u64 = 10_000;
+
+pub(crate) struct Fleet {
+    pub(crate) state: State,
+    pub(crate) liveness: Liveness,
+    pub(crate) now_ms: u64,
+    requests: u64,
+}
+
+pub(crate) fn name(text: &str) -> AgentName {
+    text.parse().expect("a valid name")
+}
+
+pub(crate) fn model() -> ModelSpec {
+    let config = r#"{"model_type":"llama","hidden_size":2048,"intermediate_size":8192,"num_hidden_layers":16,
+        "num_attention_heads":32,"num_key_value_heads":8,"vocab_size":128256,"max_position_embeddings":8192,
+        "rms_norm_eps":1e-5,"tie_word_embeddings":true}"#;
+    ModelSpec::from_hf_config(config).expect("a valid config")
+}
+
+pub(crate) fn recipe(extra: &str) -> Recipe {
+    Recipe::read(&format!("model_name_or_path: m\ndataset_name: d\n{extra}"))
+        .expect("a valid recipe")
+}
+
+/// Returns a job that needs exactly this memory.
+pub(crate) fn needs(gib: f64) -> JobSpec {
+    let estimate = Estimate { weights: ByteSize((gib * GIB as f64) as u64), ..Estimate::default() };
+    JobSpec {
+        name: format!("needs-{gib}"),
+        priority: 0,
+        user: String::new(),
+        sweep: None,
+        sweep_keys: BTreeMap::new(),
+        work: Work::Train { recipe: Box::new(recipe("gradient_checkpointing: none")) },
+        inputs: Vec::new(),
+        model: model(),
+        estimates: [(Device::Cpu, estimate), (Device::Cuda, estimate)].into(),
+    }
+}
+
+pub(crate) fn urgent(gib: f64, priority: i32) -> JobSpec {
+    JobSpec { priority, ..needs(gib) }
+}
+
+pub(crate) fn of(user: &str, spec: JobSpec) -> JobSpec {
+    JobSpec { user: user.into(), ..spec }
+}
+
+/// Returns a job with additional recipe keys.
+pub(crate) fn asks(gib: f64, keys: &str) -> JobSpec {
+    JobSpec {
+        work: Work::Train {
+            recipe: Box::new(recipe(&format!("gradient_checkpointing: none\n{keys}"))),
+        },
+        ..needs(gib)
+    }
+}
+
+pub(crate) fn artifact(kind: ArtifactKind, step: u64) -> Artifact {
+    Artifact { kind, step, files: Vec::new() }
+}
+
+/// Returns a checkpoint with the files in `names`. The blob of each is its place, from 100.
+pub(crate) fn checkpoint_with(step: u64, names: &str) -> Artifact {
+    let file = |(name, place): (&str, u8)| ArtifactFile {
+        name: name.to_owned().try_into().expect("a valid name"),
+        blob: BlobHash([place; 32]),
+        bytes: ByteSize(1),
+    };
+    let files = names.split(' ').zip(100..).map(file).collect();
+    Artifact { files, ..artifact(ArtifactKind::Checkpoint, step) }
+}
+
+pub(crate) fn offer(gib: f64) -> Offer {
+    Offer::of(Gpu {
+        name: format!("{gib} GiB GPU"),
+        vram_bytes_total: ByteSize((gib * GIB as f64) as u64),
+        compute_capability: None,
+        device: Device::Cpu,
+    })
+}
+
+/// Returns the same offer for a real GPU.
+pub(crate) fn gpu(gib: f64) -> Offer {
+    let mut offer = offer(gib);
+    offer.gpu.device = Device::Cuda;
+    offer
+}
+
+impl Fleet {
+    pub(crate) fn new() -> Self {
+        Self { state: State::default(), liveness: Liveness::default(), now_ms: 1_000, requests: 0 }
+    }
+
+    pub(crate) fn with(gpus: &[(&str, f64)]) -> Self {
+        let mut fleet = Self::new();
+        for (agent, gib) in gpus {
+            fleet.join(agent, *gib, &[]);
+        }
+        fleet
+    }
+
+    /// Applies a command. Checks that every changed job is reported to its watchers.
+    pub(crate) fn apply(&mut self, command: Command) -> Applied {
+        let before = self.state.clone();
+        let applied = self.state.apply(command);
+        // Unchanged jobs are the same ones in both.
+        let same = |job: &Job, before: &Job| std::ptr::eq(job, before) || job == before;
+        let changed = |job: &&Job| before.job(job.id).is_none_or(|before| !same(job, before));
+        for job in self.state.jobs().filter(changed) {
+            let told = applied.effects.contains(&Effect::JobChanged(job.id));
+            assert!(told, "job {} changed, but its watchers are not notified: {applied:?}", job.id);
+        }
+        applied
+    }
+
+    pub(crate) fn join(&mut self, agent: &str, gib: f64, active: &[(JobId, Attempt)]) -> Applied {
+        self.join_with(agent, offer(gib), active)
+    }
+
+    pub(crate) fn join_with(
+        &mut self,
+        agent: &str,
+        offer: Offer,
+        active: &[(JobId, Attempt)],
+    ) -> Applied {
+        let active = active
+            .iter()
+            .map(|(job, attempt)| ActiveAttempt { job: *job, attempt: *attempt })
+            .collect();
+        self.liveness.connected.insert(name(agent));
+        self.liveness.last_contact_ms.insert(name(agent), self.now_ms);
+        self.apply(Command::Join {
+            agent: name(agent),
+            key_hash: [agent.len() as u8; 32],
+            instance: 1,
+            offer,
+            active,
+            version: "0.0.9".into(),
+            now_ms: self.now_ms,
+        })
+    }
+
+    pub(crate) fn disconnect(&mut self, agent: &str) {
+        self.liveness.connected.remove(&name(agent));
+    }
+
+    pub(crate) fn submit(&mut self, spec: JobSpec) -> JobId {
+        match self.try_submit(spec) {
+            Submitted::Accepted(id) => id,
+            Submitted::Refused(why) => panic!("refused: {}", why.summary),
+        }
+    }
+
+    pub(crate) fn try_submit(&mut self, spec: JobSpec) -> Submitted {
+        self.requests += 1;
+        let request = RequestId(format!("request-{}", self.requests));
+        let applied =
+            self.apply(Command::Submit { request, specs: vec![spec], now_ms: self.now_ms });
+        match applied.reply {
+            Ok(Reply::Submitted(mut outcomes)) => outcomes.remove(0),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Runs the scheduler until it has no more commands. Returns all effects.
+    pub(crate) fn settle(&mut self) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        loop {
+            let mut commands = sweep::decide(&self.state, self.now_ms);
+            if commands.is_empty() {
+                let policy = Policy { lease_ms: LEASE_MS };
+                commands = plan(&self.state, &self.liveness, policy, self.now_ms);
+            }
+            if commands.is_empty() {
+                return effects;
+            }
+            for command in commands {
+                let applied = self.apply(command);
+                assert!(applied.reply.is_ok(), "a plan is always possible: {applied:?}");
+                effects.extend(applied.effects);
+            }
+        }
+    }
+
+    pub(crate) fn wait(&mut self, ms: u64) {
+        self.now_ms += ms;
+        for agent in &self.liveness.connected {
+            self.liveness.last_contact_ms.insert(agent.clone(), self.now_ms);
+        }
+    }
+
+    pub(crate) fn job(&self, id: JobId) -> &Job {
+        self.state.job(id).expect("the job exists")
+    }
+
+    /// Returns the agent on which memory is reserved for a job.
+    pub(crate) fn place(&self, id: JobId) -> Option<&str> {
+        self.job(id).lease().map(|lease| lease.agent.as_str())
+    }
+
+    pub(crate) fn report(
+        &mut self,
+        id: JobId,
+        attempt: u32,
+        agent: &str,
+        report: Report,
+    ) -> Applied {
+        let now_ms = self.now_ms;
+        self.apply(Command::Report {
+            agent: name(agent),
+            job: id,
+            attempt: Attempt(attempt),
+            report,
+            now_ms,
+        })
+    }
+
+    pub(crate) fn start(&mut self, id: JobId) {
+        let (agent, attempt) = (self.place(id).expect("placed").to_owned(), self.job(id).attempt.0);
+        let applied = self.report(id, attempt, &agent, Report::Started { steps_total: 10 });
+        assert!(applied.reply.is_ok());
+    }
+
+    pub(crate) fn checkpoint(&mut self, id: JobId, step: u64) {
+        let (agent, attempt) = (self.place(id).expect("placed").to_owned(), self.job(id).attempt.0);
+        let artifact = artifact(ArtifactKind::Checkpoint, step);
+        let applied = self.report(id, attempt, &agent, Report::Checkpoint { artifact });
+        assert!(applied.reply.is_ok());
+    }
+
+    pub(crate) fn release(&mut self, id: JobId) {
+        let (agent, attempt) = (self.place(id).expect("placed").to_owned(), self.job(id).attempt.0);
+        let message = "wanted elsewhere".into();
+        let applied =
+            self.report(id, attempt, &agent, Report::Released { message, vram_bytes_peak: None });
+        assert!(applied.reply.is_ok());
+    }
+
+    /// Reports that the current attempt failed because of its machine.
+    pub(crate) fn fault(&mut self, id: JobId, message: &str) {
+        let (agent, attempt) = (self.place(id).expect("placed").to_owned(), self.job(id).attempt.0);
+        let (kind, message) = (FailureKind::Machine, message.into());
+        let report = Report::Failed { kind, message, vram_bytes_peak: None };
+        assert!(self.report(id, attempt, &agent, report).reply.is_ok());
+    }
+
+    pub(crate) fn finish(&mut self, id: JobId) {
+        let (agent, attempt) = (self.place(id).expect("placed").to_owned(), self.job(id).attempt.0);
+        assert!(self.report(id, attempt, &agent, finished()).reply.is_ok());
+    }
+
+    pub(crate) fn stop(&mut self, job: JobId, keep: Option<Weights>) -> Applied {
+        self.apply(Command::Stop { job, keep, reason: "stopped".into(), now_ms: self.now_ms })
+    }
+
+    /// Ends the stopped jobs as the leader does. `kept` is the summary of their kept weights.
+    pub(crate) fn end_stops(&mut self, kept: &TrainSummary) {
+        let end = |job: &Job| {
+            let result = job.stop_result(TrainSummary::default(), kept).map(Box::new);
+            Command::EndStop { job: job.id, result, now_ms: self.now_ms }
+        };
+        for command in self.state.awaiting_stop_result().map(end).collect::<Vec<_>>() {
+            assert!(self.apply(command).reply.is_ok());
+        }
+    }
+
+    /// Replaces all limits of a user, or the default.
+    pub(crate) fn limit(&mut self, user: Option<&str>, set: Limits) {
+        let user = user.map(|name| name.parse().expect("a valid name"));
+        let clear = [LimitKind::Priority, LimitKind::Gpus, LimitKind::Time].into();
+        let change = LimitsChange { user, set, clear };
+        assert!(self.apply(Command::Limit { change }).reply.is_ok());
+    }
+
+    pub(crate) fn explain(&self, id: JobId) -> Explanation {
+        explain::job(&self.state, &self.liveness, self.job(id))
+    }
+}
+
+pub(crate) fn finished() -> Report {
+    Report::Finished {
+        artifact: artifact(ArtifactKind::Adapter, 10),
+        summary: Box::new(TrainSummary::default()),
+    }
+}
+
+pub(crate) fn is_stale(applied: &Applied) -> bool {
+    matches!(applied.reply, Err(Refusal::Stale { .. }))
+}
+
+pub(crate) fn phase(job: &Job) -> &'static str {
+    job.phase.as_str()
+}
+
+pub(crate) fn is_queued(job: &Job) -> bool {
+    job.phase == Phase::Queued
+}
+
+/// Returns a snapshot as the releases wrote it, with a map of whole jobs.
+pub(crate) fn with_whole_jobs(state: &State) -> serde_json::Value {
+    let mut snapshot = serde_json::json!(state);
+    let jobs = state.jobs().map(|job| (job.id.to_string(), serde_json::json!(job)));
+    snapshot["jobs"] = jobs.collect();
+    snapshot
+}

@@ -1,0 +1,308 @@
+//! Memory estimates compared with the measured peak of a run.
+//!
+//! Some cases always run, on a small model with random weights. `FLEETUNE_ESTIMATE_CASE` selects cases by a part of their name, or `all`, and runs
+//! them on the real model (`scripts/fetch-smollm2`), or with `FLEETUNE_ESTIMATE_SMALL` on the small one.
+//! `FLEETUNE_ESTIMATE_FAMILY` does the same for the cases
+//! of other architectures, which have random weights.
+//!
+//! This test needs its own process, because the allocator counts the memory of the whole process.
+
+use std::cell::LazyCell;
+use std::path::{Path, PathBuf};
+
+use fleetune_compute::memory;
+use fleetune_model::{Model, save, spec_of};
+use fleetune_shared::recipe::{Online, RecipeFile};
+use fleetune_shared::{ByteSize, Device, Estimate, Recipe, TrainOrder, TrainerEvent};
+use fleetune_test_support::{in_child_process, smollm2};
+use fleetune_train::bench::{synthetic_size, write_rows};
+use fleetune_train::{Observer, train};
+use serde_json::{Value, json};
+
+struct SilentObserver;
+
+impl Observer for SilentObserver {
+    fn event(&mut self, _: TrainerEvent) {}
+}
+
+/// Maximum relative excess of the estimate over the measured peak, without process memory, which
+/// differs between machines. The estimate must never be too low.
+const APART: f64 = 0.05;
+
+/// Name, rows and tokens of a micro-batch, and recipe keys.
+type Case = (&'static str, (usize, usize), &'static str);
+
+const CASES: &[Case] = &[
+    ("lora f32", (2, 256), "dtype: float32"),
+    ("lora f32, long", (1, 1024), "dtype: float32"),
+    ("lora bf16", (4, 256), "dtype: bfloat16"),
+    ("lora bf16, long", (2, 1024), "dtype: bfloat16"),
+    ("lora on gguf", (2, 256), ""),
+    ("lora nf4", (2, 256), "load_in_4bit: true\nbnb_4bit_use_double_quant: true"),
+    ("lora nf4 in bf16", (2, 256), "load_in_4bit: true\ndtype: bfloat16"),
+    ("lora int8", (2, 256), "load_in_8bit: true"),
+    ("lora, upper blocks", (2, 256), "layers_to_transform: [24, 25, 26, 27, 28, 29]"),
+    ("lora, dropout", (2, 256), "lora_dropout: 0.1\ndtype: bfloat16"),
+    ("lora, accumulated", (2, 256), "gradient_accumulation_steps: 2\ndtype: bfloat16"),
+    ("dora bf16", (2, 256), "use_dora: true\ndtype: bfloat16"),
+    ("ia3 f32", (2, 256), "peft_type: IA3\ndtype: float32"),
+    ("selective", (2, 1024), "gradient_checkpointing: selective\ndtype: bfloat16"),
+    ("block", (2, 1024), "gradient_checkpointing: block\ndtype: bfloat16"),
+    ("block f32", (1, 1024), "gradient_checkpointing: block\ndtype: float32"),
+    ("full f32", (2, 256), "use_peft: false\ndtype: float32"),
+    ("full bf16", (2, 256), "use_peft: false\ndtype: bfloat16"),
+    ("full, 8-bit", (2, 256), "use_peft: false\noptim: adamw_8bit\ndtype: float32"),
+    (
+        "full, 16-bit",
+        (2, 256),
+        "use_peft: false\ndtype: bfloat16\noptim: adamw_anyprecision\n\
+         optim_args: momentum_dtype=bfloat16,variance_dtype=bfloat16",
+    ),
+    (
+        "full, in backward",
+        (2, 256),
+        "use_peft: false\noptimizer_in_backward: true\nmax_grad_norm: 0\noptim: adafactor\ndtype: bfloat16",
+    ),
+    ("freeze", (2, 256), "use_peft: false\nfreeze_trainable_layers: 4\ndtype: float32"),
+    ("dpo", (1, 256), "task: dpo\ndtype: bfloat16"),
+    ("kto", (2, 256), "task: kto\ndtype: bfloat16"),
+    ("orpo", (1, 256), "task: orpo\ndtype: float32"),
+    ("reward", (1, 256), "task: reward\ndtype: bfloat16"),
+    (
+        "grpo",
+        (4, 256),
+        "task: grpo\nnum_generations: 4\nmax_completion_length: 16\ndtype: bfloat16",
+    ),
+    (
+        "grpo, rollout",
+        (1, 48),
+        "task: grpo\ngradient_accumulation_steps: 64\nmax_completion_length: 8\ndtype: float32",
+    ),
+    (
+        "grpo, spanned prompts",
+        (3, 256),
+        "task: grpo\nnum_generations: 4\ngradient_accumulation_steps: 4\nmax_completion_length: 32\n\
+         entropy_coef: 0.01\ndtype: bfloat16",
+    ),
+    (
+        "grpo, full",
+        (2, 256),
+        "task: grpo\nnum_generations: 2\nmax_completion_length: 16\nbeta: 0.1\nuse_peft: false\ndtype: bfloat16",
+    ),
+    ("rloo", (4, 256), "task: rloo\nmax_completion_length: 16\nload_in_4bit: true"),
+    ("online pairs", (2, 256), "task: online_dpo\nmax_new_tokens: 16\ndtype: float32"),
+    ("ppo", (2, 128), "task: ppo\nresponse_length: 8\nrewards: [{model: reward}]\ndtype: bfloat16"),
+    ("ppo, no reward model", (2, 256), "task: ppo\nresponse_length: 16\nr: 32\ndtype: float32"),
+];
+
+/// Cases that always run.
+const EVERY_TIME: [&str; 6] = ["lora bf16", "lora nf4", "full bf16", "dpo", "block f32", "ppo"];
+
+/// Bytes by which the estimates of other architectures may exceed that, since they allow for the buffers of
+/// more threads than a test has.
+const THREAD_BUFFERS: u64 = 8 << 20;
+
+/// Bytes by which the estimate of a rollout may exceed [`APART`], since it allows for a copy of all logits and
+/// for gaps between tensors.
+const DECODER_BUFFERS: u64 = 8 << 20;
+
+/// Name, and the keys in which `config.json` differs from that of [`family`].
+const FAMILIES: &[(&str, &str)] = &[
+    (
+        "delta rule",
+        r#"{"model_type": "qwen3_5_text", "num_hidden_layers": 4, "linear_num_key_heads": 2,
+        "linear_num_value_heads": 4}"#,
+    ),
+    (
+        "mamba",
+        r#"{"model_type": "nemotron_h", "hybrid_override_pattern": "M-M*-M-", "num_hidden_layers": 7,
+        "mamba_num_heads": 12, "mamba_head_dim": 64, "n_groups": 1, "ssm_state_size": 128}"#,
+    ),
+    ("convolution", r#"{"model_type": "lfm3", "num_hidden_layers": 5}"#),
+    (
+        "experts",
+        r#"{"model_type": "qwen3_moe", "num_experts": 16, "num_experts_per_tok": 4,
+        "moe_intermediate_size": 192}"#,
+    ),
+    (
+        "clamped experts",
+        r#"{"model_type": "gpt_oss", "intermediate_size": 384, "num_local_experts": 8}"#,
+    ),
+    (
+        "per-layer embeddings",
+        r#"{"model_type": "gemma4_text", "num_hidden_layers": 6, "sliding_window_pattern": 2,
+        "num_kv_shared_layers": 2, "global_head_dim": 128, "hidden_size_per_layer_input": 64,
+        "vocab_size_per_layer_input": 4096, "final_logit_softcapping": 30}"#,
+    ),
+    (
+        "streams",
+        r#"{"model_type": "qwen4_moe_text", "full_attention_interval": 3, "linear_num_key_heads": 2,
+        "linear_num_value_heads": 4, "num_experts": 16, "num_experts_per_tok": 4, "moe_intermediate_size": 128,
+        "shared_expert_intermediate_size": 128, "hc_lowrank": 64, "ple_layer_ids": [2], "eos_token_id": 2,
+        "ngram_vocab_size_base": 4096, "split_ngram_parts": 1, "indexer_head_dim": 64,
+        "indexer_budget": 512}"#,
+    ),
+];
+
+/// Cases for each of [`FAMILIES`].
+const FAMILY_CASES: &[Case] = &[
+    ("lora bf16", (1, 512), "dtype: bfloat16"),
+    ("grpo", (4, 128), "task: grpo\nnum_generations: 4\nmax_completion_length: 8\ndtype: bfloat16"),
+    ("lora f32", (2, 512), "dtype: float32"),
+    ("block nf4", (1, 1024), "gradient_checkpointing: block\nload_in_4bit: true\ndtype: bfloat16"),
+    (
+        "selective dora",
+        (1, 1024),
+        "gradient_checkpointing: selective\nuse_dora: true\ndtype: bfloat16",
+    ),
+    ("full bf16", (1, 1024), "use_peft: false\ndtype: bfloat16"),
+];
+
+/// Cases of [`FAMILIES`] that always run.
+const FAMILIES_EVERY_TIME: [&str; 2] = ["per-layer embeddings, lora bf16", "streams, lora bf16"];
+
+/// Returns the device, which scripts/test-behind-stand-in sets.
+fn device() -> Device {
+    match std::env::var("FLEETUNE_TEST_DEVICE").as_deref() {
+        Ok("cuda") => Device::Cuda,
+        _ => Device::Cpu,
+    }
+}
+
+/// Creates a model of SmolLM2's width with random weights.
+fn few_layers(folder: &Path) -> PathBuf {
+    let config = json!({
+        "model_type": "llama", "hidden_size": 576, "intermediate_size": 1536, "num_hidden_layers": 5,
+        "num_attention_heads": 9, "num_key_value_heads": 3, "vocab_size": 8192,
+        "max_position_embeddings": 2048, "rms_norm_eps": 1e-5, "tie_word_embeddings": true,
+    });
+    random_model(folder.join("model"), &config)
+}
+
+/// Creates a model of about 10 million parameters with random weights.
+fn family(path: PathBuf, keys: &str) -> PathBuf {
+    let mut config = json!({
+        "hidden_size": 384, "intermediate_size": 1024, "num_hidden_layers": 3, "num_attention_heads": 6,
+        "num_key_value_heads": 2, "head_dim": 64, "vocab_size": 4096, "pad_token_id": 0,
+    });
+    let Value::Object(keys) = serde_json::from_str(keys).unwrap() else { panic!("{keys}") };
+    config.as_object_mut().unwrap().extend(keys);
+    random_model(path, &config)
+}
+
+fn random_model(path: PathBuf, config: &Value) -> PathBuf {
+    std::fs::create_dir(&path).unwrap();
+    std::fs::write(path.join("config.json"), config.to_string()).unwrap();
+    save(&path, &Model::random(&path, 1).unwrap(), &path).unwrap();
+    path
+}
+
+/// Runs one step on full rows into the folder `out`. Returns the measured peak and the estimate.
+fn run(
+    out: &Path,
+    model: &Path,
+    (rows, tokens): (usize, usize),
+    keys: &str,
+) -> (ByteSize, Estimate) {
+    let auto =
+        if keys.contains("gradient_checkpointing") { "" } else { "gradient_checkpointing: auto\n" };
+    let text = format!(
+        "model_name_or_path: m\ndataset_name: d\nper_device_train_batch_size: {rows}\nmax_length: {tokens}\n\
+         max_steps: 1\nsave_steps: 0\n{auto}{keys}"
+    );
+    let mut file = RecipeFile::read(&text).unwrap();
+    if file.task.unwrap_or_default().is_online() {
+        file.rewards.get_or_insert_with(|| vec![json!({"expression": "completion_ids | sum"})]);
+    }
+    let recipe = Recipe::try_from(file).unwrap_or_else(|error| panic!("{keys}: {error}"));
+    let train_reward_model = |name: &str| {
+        let folder = out.join(name);
+        // An estimate assumes this rank.
+        run(&folder, model, (1, 8), "task: reward\nr: 16");
+        folder
+    };
+    let named = recipe.objective.online().into_iter().flat_map(Online::reward_models);
+    let reward_models = named.map(train_reward_model).collect();
+    std::fs::create_dir_all(out).unwrap();
+    let (data, (count, length)) = (out.join("rows.jsonl"), synthetic_size(&recipe));
+    let vocab = spec_of(model).unwrap().vocab_size;
+    write_rows(&data, &recipe.objective, count, length, vocab).unwrap();
+    let order = TrainOrder {
+        recipe,
+        model: model.into(),
+        data: data.into(),
+        init_adapter: None,
+        out: out.into(),
+        resume_from: None,
+        device: device(),
+        memory_bytes_limit: None,
+        memory_bytes_budget: None,
+        pause_at: None,
+        reward_models,
+    };
+    let summary =
+        train(&order, &mut SilentObserver).unwrap_or_else(|error| panic!("{keys}: {error}"));
+    (summary.memory_bytes_peak, summary.estimate.unwrap())
+}
+
+/// Runs a case, and returns whether its estimate is at least its peak and its tensors are close to
+/// that. `spare` bytes of them may be unused.
+fn is_close(folder: &Path, model: &Path, name: &str, (_, size, keys): &Case, spare: u64) -> bool {
+    let out = folder.join("out");
+    let (peak, estimate) = run(&out, model, *size, keys);
+    std::fs::remove_dir_all(out).unwrap();
+    let total = estimate.total();
+    let tensors = total.0 - estimate.runtime.0;
+    // The peak on a GPU includes the driver's memory.
+    let driver = if device() == Device::Cuda { estimate.runtime.0 } else { 0 };
+    let difference = tensors as f64 / (peak.0 - driver) as f64 - 1.0;
+    let (rows, tokens) = size;
+    eprintln!(
+        "{name}, {rows}×{tokens}: peak {peak}, estimate {total}, {:+.1} %",
+        100.0 * difference
+    );
+    let most = APART + spare as f64 / (peak.0 - driver) as f64;
+    let is_close = peak <= total && difference <= most;
+    if !is_close {
+        estimate.parts().iter().for_each(|(part, bytes)| eprintln!("    {part} {bytes}"));
+    }
+    is_close
+}
+
+/// A single test, so that no other test allocates memory during the measurement.
+#[test]
+fn estimate_matches_measured_peak() {
+    in_child_process(&[], || {
+        let folder = tempfile::tempdir().unwrap();
+        let folder = folder.path();
+        let [case, of_family] = ["FLEETUNE_ESTIMATE_CASE", "FLEETUNE_ESTIMATE_FAMILY"]
+            .map(|key| std::env::var(key).ok());
+        let asked = |name: &str, only: &Option<String>, usual: &[&str]| match only.as_deref() {
+            None => case.is_none() && of_family.is_none() && usual.contains(&name),
+            Some(part) => part == "all" || name.contains(part),
+        };
+        let mut results = Vec::new();
+        let is_small = std::env::var_os("FLEETUNE_ESTIMATE_SMALL").is_some();
+        let model =
+            LazyCell::new(
+                || if case.is_some() && !is_small { smollm2() } else { few_layers(folder) },
+            );
+        for it in CASES.iter().filter(|(name, ..)| asked(name, &case, &EVERY_TIME)) {
+            let spare = if it.0.ends_with("rollout") { DECODER_BUFFERS } else { 0 };
+            results.push((it.0.to_owned(), is_close(folder, &model, it.0, it, spare)));
+        }
+        for (architecture, keys) in FAMILIES {
+            let model = LazyCell::new(|| family(folder.join(architecture), keys));
+            for it in FAMILY_CASES {
+                let name = format!("{architecture}, {}", it.0);
+                if asked(&name, &of_family, &FAMILIES_EVERY_TIME) {
+                    let is_close = is_close(folder, &model, &name, it, THREAD_BUFFERS);
+                    results.push((name, is_close));
+                }
+            }
+        }
+        assert!(!results.is_empty(), "the environment selects no case");
+        results.retain(|(_, is_close)| !is_close);
+        assert!(results.is_empty(), "{results:?}");
+    });
+}

@@ -1,0 +1,10 @@
+//! Measured memory of runs. The allocator counts the whole process, so each test starts its own.
+
+mod estimate;
+mod gpu;
+mod limits;
+
+use fleetune_compute::memory::TrackingAllocator;
+
+#[global_allocator]
+static ALLOCATOR: TrackingAllocator = TrackingAllocator;

@@ -1,0 +1,27 @@
+//! End-to-end tests: the real program, in processes of its own.
+
+mod bad_inputs;
+mod cache;
+mod chaos;
+mod demo;
+mod exports;
+mod full_size;
+mod hub;
+mod imports;
+mod interop;
+mod method_pages;
+mod monitoring;
+mod out_of_memory;
+mod owner;
+mod pipelines;
+mod rate;
+mod real_model;
+mod released_clients;
+mod released_folders;
+mod secured_access;
+mod secured_fleet;
+mod selftest;
+mod serving;
+mod sweeps;
+mod threads;
+mod unreachable;

@@ -1,0 +1,297 @@
+//! Priority of a GPU's owner, with real processes and a stub of the driver that follows a script.
+//!
+//! The agent `desk` is a workstation that its owner uses. The agent `rack` has another GPU and
+//! takes over the job.
+
+mod control;
+mod limits;
+mod rewards;
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use fleetune_stub_nvml::{ANSWERS, Answers, GpuAnswer, Scene, Script, Stub};
+use fleetune_tests::{Sandbox, demo_asset};
+use jiff::Timestamp;
+use serde_json::Value;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
+const LIMIT: Duration = Duration::from_secs(60);
+/// A grace period beyond [`LIMIT`]: a trainer that is gone by then left by itself.
+const LONG_GRACE: &str = "600s";
+const GIB: u64 = 1 << 30;
+/// Steps of a job of a few seconds.
+const STEPS: u32 = 150;
+/// Steps of a job that does not end during a test.
+const ENDLESS: u32 = 1_000_000;
+
+/// Fleet of one workstation, on which a job runs.
+struct Scenario {
+    sandbox: Sandbox,
+    desk: Stub,
+    job: u64,
+}
+
+fn machine(gpu: GpuAnswer) -> Answers {
+    Answers { gpus: vec![gpu], ..Answers::default() }
+}
+
+/// Starts the agent `desk`, and returns the stub of its driver.
+fn start_desk(sandbox: &mut Sandbox, options: &[&str]) -> Stub {
+    let desk = Stub::write(sandbox.folder(), &machine(GpuAnswer::rtx_3080())).unwrap();
+    let library = fleetune_stub_nvml::library().unwrap().display().to_string();
+    let answers = desk.answers().display().to_string();
+    let driver = [("FLEETUNE_NVML", &library[..]), (ANSWERS, &answers), ("TZ", "UTC")];
+    sandbox.start_agent_with("desk", options, &driver);
+    desk
+}
+
+impl Scenario {
+    fn begin(options: &[&str], steps: u32) -> Self {
+        let mut sandbox = Sandbox::new(PROGRAM);
+        let desk = start_desk(&mut sandbox, options);
+        let job = sandbox.submit(&recipe(&sandbox, steps));
+        let scenario = Self { sandbox, desk, job };
+        scenario.wait("a checkpoint", |job| job["checkpoint_step"].as_u64());
+        scenario
+    }
+
+    fn see(&self, gpu: GpuAnswer) {
+        self.desk.answer(&machine(gpu)).unwrap();
+    }
+
+    fn rack(&mut self) {
+        self.sandbox.start_agent("rack", "4GiB");
+    }
+
+    /// Returns the value that `wanted` finds in the output of `job show`, once there is one.
+    fn wait<T>(&self, what: &str, wanted: impl Fn(&Value) -> Option<T>) -> T {
+        let id = self.job.to_string();
+        self.sandbox.wait_for(what, LIMIT, |s| wanted(&s.json(&["job", "show", &id])?))
+    }
+
+    /// Returns the desk's entry in `fleetune agents` once it is in the given state.
+    fn desk_is(&self, state: &str) -> Value {
+        self.sandbox.wait_for(&format!("the desk to be {state}"), LIMIT, |s| {
+            let desk =
+                s.json(&["agents"])?.as_array()?.iter().find(|a| a["name"] == "desk")?.clone();
+            (desk["offer"]["availability"]["state"] == state).then_some(desk)
+        })
+    }
+
+    /// Waits until no trainer is left on the desk.
+    fn given_back(&self) {
+        let gone = |s: &Sandbox| s.trainers_of("desk").is_empty().then_some(());
+        self.sandbox.wait_for("the trainer to leave", LIMIT, gone);
+    }
+
+    /// Returns the reason why the last attempt ended without a result.
+    fn why(&self) -> String {
+        self.wait("the job to be given back", |job| {
+            Some(job["failure"]["message"].as_str()?.to_owned())
+        })
+    }
+
+    fn explain(&self) -> String {
+        let explained = self.sandbox.json(&["job", "explain", &self.job.to_string()]).unwrap();
+        explained["summary"].as_str().unwrap().to_owned()
+    }
+
+    /// Waits until the job has resumed in this attempt on this agent and has done further steps.
+    fn goes_on(&self, agent: &str, attempt: u64) {
+        let at = |job: &Value| job["latest"]["step"].as_u64();
+        let before = self.wait("its last step", at);
+        self.wait("more steps", |job| {
+            let here = job["agent"] == agent && job["attempt"] == attempt;
+            (here && at(job)? > before).then_some(())
+        });
+    }
+
+    /// Waits until the job has succeeded in this attempt on this agent.
+    fn succeeds(&self, agent: &str, attempt: u64) {
+        let job = self.sandbox.wait_job(self.job, LIMIT);
+        assert_eq!(job["phase"], "succeeded", "{job:#}");
+        assert_eq!((&job["agent"], job["attempt"].as_u64()), (&agent.into(), Some(attempt)));
+        assert_eq!(job["summary"]["steps"], STEPS, "{job:#}");
+    }
+}
+
+fn recipe(sandbox: &Sandbox, steps: u32) -> PathBuf {
+    let path = sandbox.folder().join("short.yaml");
+    let text = format!(
+        "name: short\nmodel_name_or_path: {}\ndataset_name: {}\nr: 4\nmax_steps: {steps}\nsave_steps: 5\n\
+         max_length: 64\nper_device_train_batch_size: 4\nlearning_rate: 3e-3\n",
+        demo_asset("model").display(),
+        demo_asset("data.jsonl").display()
+    );
+    fs::write(&path, text).expect("a recipe");
+    path
+}
+
+fn blender() -> GpuAnswer {
+    GpuAnswer::rtx_3080().with("/usr/bin/blender", 4_190_000, 6 * GIB)
+}
+
+#[test]
+fn returning_owner_gets_the_gpu_and_the_job_migrates() {
+    let mut scenario =
+        Scenario::begin(&["--idle-after", "1s", "--yield-within", LONG_GRACE], STEPS);
+    scenario.see(blender());
+    scenario.given_back();
+    assert_eq!(scenario.why(), "its owner uses it: blender, 6.00 GiB");
+    scenario.desk_is("owner");
+    assert_eq!(
+        scenario.explain(),
+        "`desk` is large enough but is unavailable (its owner uses it: blender, 6.00 GiB)"
+    );
+    scenario.rack();
+    scenario.succeeds("rack", 2);
+    // The desk becomes available again once its owner has been inactive for long enough.
+    scenario.see(GpuAnswer::rtx_3080());
+    scenario.desk_is("available");
+}
+
+#[test]
+fn the_gpu_is_given_back_while_the_coordinator_is_away() {
+    let mut scenario = Scenario::begin(&["--yield-within", LONG_GRACE], ENDLESS);
+    scenario.sandbox.kill_coordinator();
+    scenario.see(blender());
+    scenario.given_back();
+    scenario.sandbox.start_coordinator();
+    scenario.rack();
+    scenario.goes_on("rack", 2);
+}
+
+#[test]
+fn a_window_closes() {
+    // Long enough for the job to start on a busy machine.
+    let closes = Timestamp::now().as_second() + 30;
+    let time =
+        |second: i64| Timestamp::from_second(second).unwrap().strftime("%H:%M:%S").to_string();
+    let hours = format!("{}-{}", time(closes - 3600), time(closes));
+    let mut scenario = Scenario::begin(&["--available", &hours], ENDLESS);
+    scenario.desk_is("off_hours");
+    scenario.given_back();
+    let why = scenario.explain();
+    assert!(why.contains(&format!("available {hours}; next in 2")), "{why}");
+    scenario.rack();
+    scenario.goes_on("rack", 2);
+}
+
+#[test]
+fn a_trainer_that_does_not_leave_in_time_is_ended_and_its_last_checkpoint_counts() {
+    let mut scenario =
+        Scenario::begin(&["--max-temperature", "85", "--yield-within", "0s"], ENDLESS);
+    scenario.see(GpuAnswer { celsius: Some(87), ..GpuAnswer::rtx_3080() });
+    scenario.given_back();
+    assert_eq!(scenario.why(), "too hot: 87 °C, limit 85 °C; its checkpoint was not ready in time");
+    scenario.rack();
+    scenario.goes_on("rack", 2);
+}
+
+#[test]
+fn a_driver_error_drains_the_gpu() {
+    let scenario = Scenario::begin(&[], STEPS);
+    scenario.see(GpuAnswer { xid: Some(48), ..GpuAnswer::rtx_3080() });
+    scenario.desk_is("driver_error");
+    scenario.succeeds("desk", 1);
+    let next =
+        Scenario { job: scenario.sandbox.submit(&recipe(&scenario.sandbox, STEPS)), ..scenario };
+    assert_eq!(
+        next.explain(),
+        "`desk` is large enough but is unavailable (its driver reported error Xid 48; look at the GPU, then restart the \
+         agent)"
+    );
+}
+
+#[test]
+fn a_gpu_that_disappears_loses_its_job_and_has_it_again_when_it_returns() {
+    let scenario = Scenario::begin(&[], ENDLESS);
+    let lost = GpuAnswer { error: 15, ..GpuAnswer::rtx_3080() };
+    let scene = |after_ms, gpu| Scene { after_ms, answers: machine(gpu) };
+    let scenes = vec![scene(0, lost), scene(4_000, GpuAnswer::rtx_3080())];
+    scenario.desk.play(&Script::Scenes(scenes)).unwrap();
+    scenario.desk_is("gpu_lost");
+    scenario.given_back();
+    assert!(scenario.why().starts_with("its driver does not answer: device fell off the bus"));
+    scenario.desk_is("available");
+    scenario.goes_on("desk", 2);
+}
+
+#[test]
+fn an_agent_is_paused_and_resumed_by_hand() {
+    let scenario = Scenario::begin(&[], ENDLESS);
+    let agent = |verb: &str| {
+        let output = scenario.sandbox.cli(&["agent", verb, "desk"]);
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    let table = agent("pause");
+    assert!(table.contains("paused") && table.contains("desk: paused by a user"), "{table}");
+    scenario.given_back();
+    assert_eq!(scenario.why(), "its agent was paused");
+    assert_eq!(scenario.explain(), "`desk` is large enough but is unavailable (paused by a user)");
+    agent("resume");
+    scenario.goes_on("desk", 2);
+}
+
+#[test]
+fn the_peak_is_what_the_trainer_needs_and_not_what_the_driver_sees() {
+    let scenario = Scenario::begin(&["--idle-after", "1s"], STEPS);
+    scenario.see(GpuAnswer::rtx_3080().with_trainers(3 * GIB));
+    scenario.succeeds("desk", 1);
+    let job = scenario.wait("its record", |job| Some(job.clone()));
+    let record = &job["attempts"][0];
+    assert_eq!(record["peak_source"], "trainer", "{record:#}");
+    let peak = record["vram_bytes_peak"].as_u64().unwrap();
+    assert!(peak > 0 && peak < GIB, "{record:#}");
+    assert_eq!(job["summary"]["memory_bytes_peak"], peak);
+    let history = scenario.sandbox.json(&["estimate", "--history"]).unwrap();
+    assert_eq!(history["corrections"], serde_json::json!([]), "{history:#}");
+}
+
+#[test]
+fn two_instances_of_a_divided_gpu_are_two_gpus() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    // The smaller instance has too little memory for the jobs.
+    let divided = |on_large: u64| {
+        let mut gpu = GpuAnswer::a100_divided();
+        if let Some(instances) = &mut gpu.instances {
+            instances[1].total = 24 << 20;
+            if on_large > 0 {
+                instances[0] = instances[0].clone().with("/usr/bin/blender", 4_190_000, on_large);
+            }
+        }
+        machine(gpu)
+    };
+    let stub = Stub::write(sandbox.folder(), &divided(0)).unwrap();
+    let library = fleetune_stub_nvml::library().unwrap().display().to_string();
+    let answers = stub.answers().display().to_string();
+    let driver = [("FLEETUNE_NVML", &library[..]), (ANSWERS, &answers)];
+    // Without --gpu an agent takes the first GPU that it may use; --gpu has priority.
+    let driver = [driver[0], driver[1], ("CUDA_VISIBLE_DEVICES", "MIG-1,MIG-0")];
+    sandbox.start_agent_with("small", &[], &driver);
+    sandbox.start_agent_with("large", &["--gpu", "0:0", "--idle-after", "1s"], &driver);
+    let state = |s: &Sandbox, name: &str| {
+        let agents = s.json(&["agents"])?;
+        let agent = agents.as_array()?.iter().find(|agent| agent["name"] == name)?.clone();
+        Some((agent["offer"]["availability"]["state"].as_str()?.to_owned(), agent))
+    };
+    let gpus = ["large", "small"].map(|name| state(&sandbox, name).unwrap().1["offer"].clone());
+    assert_eq!(gpus[0]["gpu"]["name"], "NVIDIA A100-PCIE-40GB MIG 3g.20gb", "{gpus:#?}");
+    assert_eq!(gpus[1]["gpu"]["vram_bytes_total"], 8 << 20, "{gpus:#?}");
+
+    let job = sandbox.submit(&recipe(&sandbox, STEPS));
+    let ended = sandbox.wait_job(job, LIMIT);
+    assert_eq!((&ended["phase"], &ended["agent"]), (&"succeeded".into(), &"large".into()));
+
+    // Another process starts on the larger instance.
+    stub.answer(&divided(6 * GIB)).unwrap();
+    let taken = sandbox.wait_for("the larger one to become unavailable", LIMIT, |s| {
+        state(s, "large").filter(|(state, _)| state == "owner")
+    });
+    assert_eq!(taken.1["offer"]["vram_bytes_foreign"], 6 * GIB, "{:#}", taken.1);
+    let (untouched, small) = state(&sandbox, "small").unwrap();
+    assert_eq!((&untouched[..], &small["offer"]["vram_bytes_foreign"]), ("available", &0.into()));
+}

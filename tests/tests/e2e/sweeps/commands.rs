@@ -1,0 +1,228 @@
+//! Commands that change sweeps, use old results or pick jobs do what was asked, or say why not.
+
+use std::fs;
+
+use fleetune_tests::{Sandbox, demo_asset};
+use serde_json::{Value, json};
+
+use crate::sweeps::{LIMIT, PROGRAM, ended};
+
+pub(crate) struct Lab(pub(crate) Sandbox);
+
+impl Lab {
+    pub(crate) fn new() -> Self {
+        let mut sandbox = Sandbox::new(PROGRAM);
+        sandbox.start_agent("desk", "64MiB");
+        Self(sandbox)
+    }
+
+    pub(crate) fn write(&self, name: &str, text: &str) {
+        fs::write(self.0.folder().join(name), text).unwrap();
+    }
+
+    /// Writes a short recipe to `NAME.yaml`.
+    pub(crate) fn recipe(&self, name: &str, keys: &Value) {
+        let mut recipe = json!({
+            "name": name, "model_name_or_path": demo_asset("model"), "max_length": 64,
+            "dataset_name": demo_asset("data.jsonl"), "max_steps": 2, "r": 2,
+        });
+        recipe.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
+        self.write(&format!("{name}.yaml"), &recipe.to_string());
+    }
+
+    /// Asserts the exit status of a command and a part of its output. Returns its stdout.
+    #[track_caller]
+    pub(crate) fn run(&self, command: &str, status: i32, expected: &str) -> String {
+        let output = self.0.cli(&command.split(' ').collect::<Vec<_>>());
+        let [out, notes] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+        assert_eq!(output.status.code(), Some(status), "{command}: {out}{notes}");
+        assert!(out.contains(expected) || notes.contains(expected), "{command}: {out}{notes}");
+        out.into_owned()
+    }
+
+    #[track_caller]
+    pub(crate) fn json(&self, command: &str) -> Value {
+        serde_json::from_str(&self.run(&format!("--output json {command}"), 0, "")).unwrap()
+    }
+
+    /// Returns the path of a job's input file in the coordinator's folder, if it is there.
+    fn blob(&self, input: &Value) -> Option<std::path::PathBuf> {
+        let hash = input["blob"].as_str().unwrap();
+        let mut paths = vec![self.0.folder().join("coordinator/blobs")];
+        while let Some(path) = paths.pop() {
+            if path.is_dir() {
+                paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+            } else if path.to_string_lossy().ends_with(&hash[8..]) {
+                return Some(path);
+            }
+        }
+        None
+    }
+}
+
+#[test]
+fn every_task_measures_its_metrics_and_the_highest_reward_wins() {
+    let lab = Lab::new();
+    let pair =
+        json!({"prompt": "What is snow?", "chosen": " It is white.", "rejected": " No idea."});
+    lab.write("pairs.jsonl", &format!("{pair}\n").repeat(4));
+    let rated = |completion, label| json!({"prompt": "What is snow?", "completion": completion, "label": label});
+    let rows = format!("{}\n{}\n", rated(" It is white.", true), rated(" No idea.", false));
+    lab.write("rated.jsonl", &rows.repeat(4));
+    for task in ["dpo", "kto", "orpo", "cpo", "simpo", "reward"] {
+        let metric = if task == "reward" { "margin" } else { "rewards/margins" };
+        let rows = if task == "kto" { "rated.jsonl" } else { "pairs.jsonl" };
+        lab.recipe(
+            task,
+            &json!({
+                "task": task, "dataset_name": rows, "eval_dataset": rows,
+                "metric_for_best_model": metric, "max_steps": 4,
+                "sweep": {"parameters": {"learning_rate": [1e-12, 3e-3]}},
+            }),
+        );
+        let sweep = lab.json(&format!("sweep {task}.yaml --wait"));
+        let (metric, learned) = (format!("eval_{metric}"), &sweep["trials"][1]);
+        assert_eq!((&sweep["metric"], &sweep["best"]), (&json!(metric), &learned["job"]), "{task}");
+        let measured = &lab.json(&format!("job show {}", sweep["best"]))["latest"];
+        assert_eq!(measured[&metric], learned["results"][0]["value"], "{task}");
+        let task: fleetune_shared::recipe::FinetuningTask =
+            serde_json::from_value(task.into()).unwrap();
+        assert!(task.eval_metrics().iter().all(|name| measured[name].is_number()), "{measured}");
+    }
+}
+
+#[test]
+fn a_sweep_ranks_by_exact_match() {
+    let lab = Lab::new();
+    let turns = [("user", "Calm?"), ("assistant", "Yes")];
+    let turns = turns.map(|(role, content)| json!({"role": role, "content": content}));
+    lab.write("calm.jsonl", &format!("{}\n", json!({"messages": turns})).repeat(8));
+    lab.write("questions.csv", "question,answer\nCalm?,Yes\n");
+    let sweep = |metric| {
+        json!({
+            "dataset_name": "calm.jsonl", "eval_tasks": "questions.csv", "eval_max_new_tokens": 8,
+            "max_steps": 40, "eval_steps": 40, "modules_to_save": ["lm_head"],
+            "sweep": {"metric": metric, "parameters": {"learning_rate": [1e-12, 1e-2]}},
+        })
+    };
+    lab.recipe("calm", &sweep("exact_match"));
+    let ended = lab.json("sweep calm.yaml --wait");
+    let values = [0, 1].map(|trial| &ended["trials"][trial]["results"][0]["value"]);
+    assert_eq!(
+        (&ended["metric"], values),
+        (&json!("eval_exact_match"), [&json!(0.0), &json!(1.0)])
+    );
+    assert_eq!(ended["best"], ended["trials"][1]["job"]);
+
+    lab.recipe("calm", &sweep("acc"));
+    lab.run("sweep calm.yaml", 1, "but not `eval_acc`");
+}
+
+#[test]
+fn bad_sweeps_fail_early_and_a_grid_must_run_whole() {
+    let lab = Lab::new();
+    lab.recipe("typo", &json!({"sweep": {"metric": "eval_acuracy", "parameters": {"r": [2]}}}));
+    lab.run("sweep typo.yaml --dry-run", 1, "`sweep.metric`");
+    lab.write("p.yaml", "name: p\nstages: {a: {sweep: typo.yaml}}");
+    lab.run("pipeline p.yaml", 1, "`sweep.metric`");
+    lab.recipe("kinds", &json!({"r": null, "sweep": {"parameters": {"use_peft": [true, false]}}}));
+    lab.write("p.yaml", "name: p\nstages: {a: {sweep: kinds.yaml}, b: {merge: a}}");
+    lab.run("pipeline p.yaml", 1, "sweeps `use_peft`");
+    assert_eq!(lab.json("jobs --all"), json!([]));
+
+    // The larger rank needs 73 MiB, and the GPU has 64.
+    lab.recipe(
+        "s",
+        &json!({
+            "per_device_train_batch_size": 65536, "gradient_checkpointing": "none",
+            "sweep": {"parameters": {"r": [2, 128]}},
+        }),
+    );
+    lab.run("sweep s.yaml --wait", 1, "1 of 2 combinations could not run");
+
+    let other = json!({"values": [demo_asset("held_out.jsonl")], "when": {"r": 2}});
+    lab.recipe("when", &json!({"sweep": {"parameters": {"r": [2, 4], "dataset_name": other}}}));
+    lab.run("sweep when.yaml --wait", 0, "2 of 2 trials have results");
+    let rows = |job: u64| lab.json(&format!("job show {job}"))["summary"]["rows"].as_u64();
+    assert!(rows(2) < rows(3));
+}
+
+#[test]
+fn results_of_a_sweep_are_used_until_they_are_removed() {
+    let lab = Lab::new();
+    let sweep = json!({"max_trials": 1, "parameters": {"r": [2, 4, 8]}});
+    lab.recipe("s", &json!({"eval_dataset": demo_asset("held_out.jsonl"), "sweep": sweep}));
+    lab.run("sweep s.yaml --wait", 0, "adapters pull 1");
+    lab.run("sweep s.yaml --wait", 0, "this sweep is `s-2`");
+    lab.run("sweep show s", 0, "the newest is `s-2`");
+    assert_eq!(lab.json("sweep show last")["jobs"][0]["name"], "s-2-1");
+    lab.run("sweep extend last --trials 3", 1, "only 2 more");
+    lab.json("sweep extend last --trials 1");
+    assert_eq!(ended(&lab.0, "s-2")["trials"][1]["job"], 3);
+
+    lab.run("sweep best s --submit", 0, "also trains on the rows of `eval_dataset`");
+    let lines = |name| fs::read_to_string(demo_asset(name)).unwrap().lines().count();
+    let job = lab.0.wait_job(4, LIMIT);
+    assert_eq!(job["summary"]["rows"], lines("data.jsonl") + lines("held_out.jsonl"), "{job:#}");
+
+    for _ in 0..2 {
+        assert_eq!(lab.json("adapters pull 1 --out best")["replaced"], json!([]));
+    }
+    lab.run("adapters pull 3 --out best", 0, "holds another result");
+
+    lab.run("adapters remove --sweep typo", 1, "no sweep is named `typo`");
+    lab.run("job remove 1 --failed", 0, "skipped 1");
+    lab.json("adapters remove 1-4");
+    lab.0.wait_for("the files to go", LIMIT, |_| {
+        lab.blob(&job["inputs"][0]).is_none().then_some(())
+    });
+    lab.run("sweep show s", 0, "its result was removed");
+    lab.run("sweep extend s --trials 1", 1, "model or data was removed");
+    lab.run("sweep best s --submit", 1, "model or data of job 1 was removed");
+}
+
+#[test]
+fn last_is_the_users_submission_and_cancel_says_what_it_did() {
+    let lab = Lab::new();
+    lab.recipe("one", &json!({}));
+    lab.recipe("s", &json!({"sweep": {"max_trials": 1, "parameters": {"r": [2, 4, 8]}}}));
+    lab.json("sweep s.yaml --wait");
+    assert_eq!(lab.json("job show last")["id"], 1);
+    lab.run("job cancel 1", 0, "not cancelled: job 1 has already ended (succeeded)");
+    lab.json("agent pause desk");
+    lab.json("submit one.yaml");
+    lab.json("sweep extend s --trials 1");
+    lab.0.wait_for("the next trial", LIMIT, |it| it.json(&["job", "show", "3"]));
+    assert_eq!(lab.json("job cancel last")[0]["id"], 2);
+    lab.run("job cancel 1-2", 0, "job 1 has already ended");
+    lab.run("job cancel 2 99 3", 1, "done: 2; not done: 99 3");
+    lab.json("submit one.yaml --user somebody-else");
+    lab.run("job cancel last", 1, "belongs to `somebody-else`");
+    lab.json("sweep pause s");
+    lab.run("sweep extend s --trials 1", 0, "was paused and runs again");
+}
+
+#[test]
+fn pipeline_keeps_what_it_needs_and_repeats_what_is_gone() {
+    let lab = Lab::new();
+    lab.recipe("one", &json!({}));
+    lab.recipe("s", &json!({"sweep": {"max_trials": 1, "parameters": {"r": [2, 4]}}}));
+    let stages = "name: p\nstages:\n  a: {recipe: one.yaml}\n  b: {sweep: s.yaml}\n";
+    lab.write("p.yaml", stages);
+    lab.json("pipeline p.yaml --wait");
+    lab.json("agent pause desk");
+    lab.write("more.yaml", &format!("{stages}  c: {{merge: b}}"));
+    lab.json("pipeline more.yaml");
+    lab.0.wait_for("the merge", LIMIT, |it| it.json(&["job", "show", "3"]));
+    lab.run("job remove 1", 1, "pipeline `p-2` needs the result of job 1");
+    lab.run("adapters remove --sweep p-b", 1, "pipeline `p-2` needs the result of job 2");
+    lab.run("sweep extend p-b --trials 1", 1, "pipeline `p-2` uses its best trial");
+    assert_eq!(lab.json("adapters remove --ended-before 0s")["jobs"], json!([]));
+
+    lab.json("pipeline cancel last");
+    lab.json("adapters remove 1-2");
+    assert_eq!(lab.json("pipeline show p")["stages"][1]["phase"], "succeeded");
+    lab.json("agent resume desk");
+    assert_eq!(lab.json("pipeline p.yaml --wait")["stages"][1]["phase"], "succeeded");
+    assert_eq!(lab.json("pipeline p.yaml --wait")["stages"][1]["phase"], "reused");
+}

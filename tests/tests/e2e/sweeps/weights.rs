@@ -1,0 +1,112 @@
+//! Weights of jobs without a result, and adapters that find their base.
+
+use std::fs;
+use std::path::Path;
+
+use fleetune_tests::{Process, demo_asset, fixture};
+use serde_json::{Value, json};
+
+use crate::sweeps::commands::Lab;
+use crate::sweeps::served::ask;
+use crate::sweeps::{LIMIT, PROGRAM};
+
+const ADAPTER: &str = "adapter_model.safetensors";
+
+fn read(lab: &Lab, path: &str) -> Vec<u8> {
+    fs::read(lab.0.folder().join(path)).unwrap()
+}
+
+fn copy_folder(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
+    }
+}
+
+/// Returns the loss that `eval` measures with these options.
+fn loss(lab: &Lab, options: &str) -> Value {
+    let rows = demo_asset("held_out.jsonl");
+    let found = lab.json(&format!("eval {options} --limit 1 --data {}", rows.display()));
+    assert!(found[0]["loss"].is_number(), "{found}");
+    found[0]["loss"].clone()
+}
+
+#[test]
+fn a_running_job_gives_its_latest_and_its_best_weights() {
+    let lab = Lab::new();
+    // A high loss counts as better, so the first evaluation stays the best.
+    let mut keys = json!({
+        "max_steps": 100_000, "save_steps": 2, "eval_steps": 2, "test_split_size": 1,
+        "per_device_train_batch_size": 1, "lr_scheduler_type": "constant", "learning_rate": 1e-3,
+        "greater_is_better": true, "metric_for_best_model": "eval_loss",
+    });
+    lab.json("agent pause desk");
+    lab.recipe("long", &keys);
+    lab.json("submit long.yaml");
+    lab.run("adapters pull 1 --out latest", 1, "has no result and no checkpoint");
+    lab.json("agent resume desk");
+    let pulled = lab.0.wait_for("a later checkpoint", LIMIT, |sandbox| {
+        let pulled = sandbox.json(&["adapters", "pull", "1", "--out", "latest"])?;
+        (pulled["step"].as_u64()? >= 6).then_some(pulled)
+    });
+    assert_eq!(pulled["checkpoint"], "latest");
+
+    lab.run("adapters pull 1 --weights best --out best", 0, "the best weights of its checkpoint");
+    let report: Value = serde_json::from_slice(&read(&lab, "best/report.json")).unwrap();
+    assert_eq!(report["steps"], report["best"]["step"]);
+    let best = loss(&lab, "--model job:1@best");
+    lab.json("job cancel 1");
+    lab.run("adapters pull 1@best --out best", 0, "job 1 long (cancelled): the best weights");
+
+    keys["max_steps"] = report["steps"].clone();
+    lab.recipe("short", &keys);
+    lab.json("submit short.yaml --wait");
+    lab.run("adapters pull 2 --out latest", 0, "holds another result (job 1, step");
+    assert!(read(&lab, &format!("best/{ADAPTER}")) == read(&lab, &format!("latest/{ADAPTER}")));
+    assert_eq!(best, loss(&lab, "--adapter job:2"));
+    lab.run("generate --model job:1@worst Hi", 2, "expected @best or @latest");
+}
+
+#[test]
+fn an_adapter_finds_its_base_and_refuses_another() {
+    let lab = Lab::new();
+    let folder = lab.0.folder();
+    copy_folder(&demo_asset("model"), &folder.join("mine"));
+    let sweep = json!({"max_trials": 1, "parameters": {"r": [2, 4]}});
+    let keys = json!({"model_name_or_path": "mine", "test_split_size": 1, "learning_rate": 0.01, "sweep": sweep});
+    lab.recipe("s", &keys);
+    lab.json("sweep s.yaml --wait");
+    assert_eq!(lab.json("adapters pull s --out pulled")["job"], 1);
+    let expected = loss(&lab, "--model mine --adapter job:1");
+    assert_ne!(expected, loss(&lab, "--model mine"));
+    lab.json("export pulled --gguf adapter.gguf");
+    lab.run("generate --model pulled --adapter job:1 Hi", 2, "`pulled` is an adapter");
+
+    // Another model takes the name, so only the job leads to the base.
+    fs::remove_dir_all(folder.join("mine")).unwrap();
+    copy_folder(&fixture("models/tiny-llama"), &folder.join("mine"));
+    assert_eq!(loss(&lab, "--model pulled"), expected);
+    lab.json("merge --adapter job:1 --out merged");
+    let rows = demo_asset("data.jsonl");
+    let more =
+        json!({"init_adapter": "job:1", "dataset_name": rows, "max_steps": 1, "max_length": 64});
+    lab.write("more.yaml", &more.to_string());
+    lab.json("submit more.yaml --wait");
+    let base = |job| lab.json(&format!("job show {job}"))["lineage"]["base"].clone();
+    assert!(base(1).is_array() && base(1) == base(2));
+
+    let cache = folder.join("cache").display().to_string();
+    let variables = [("FLEETUNE_COORDINATOR", &*lab.0.url()), ("XDG_CACHE_HOME", &cache)];
+    let arguments = ["--output", "json", "serve", "job:1", "--listen", "127.0.0.1:0"];
+    let server =
+        Process::start_with(Path::new(PROGRAM), &arguments, &variables, folder.join("serve.log"));
+    let ready: Value = lab.0.wait_for("the server", LIMIT, |_| {
+        server.output().lines().find_map(|line| serde_json::from_str(line).ok())
+    });
+    let ask = |model| ask(ready["address"].as_str().unwrap(), model);
+    let (own, bare) = (ask("job:1"), ask("base"));
+    assert!(own == ask("sweep:s") && bare.0 == 200 && own != bare, "{own:?} {bare:?}");
+
+    fs::remove_file(folder.join("pulled/.fleetune.json")).unwrap();
+    lab.run("generate --adapter pulled Hi", 1, "trained on another base");
+}
