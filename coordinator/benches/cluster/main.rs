@@ -1,4 +1,4 @@
-//! Benchmark of three coordinators: `just bench-cluster`. `docs/benchmarks/how-to-measure.md` has
+//! Benchmark of three coordinators: `just bench-cluster`. `docs/contributing/how-to-measure.md` has
 //! the flags and the method.
 //!
 //! The coordinators are processes of this program, so it builds without the training engine.

@@ -1,4 +1,4 @@
-//! Single faults of docs/explanation/fault-matrix.md in the simulation.
+//! Single faults of docs/contributing/fault-matrix.md in the simulation.
 
 use fleetune_scheduler::state::LEVEL;
 use tokio::sync::oneshot;
