@@ -1,6 +1,5 @@
 //! Tests of an agent with a coordinator: reports, stored files and recovery after faults.
 
-#[expect(dead_code, reason = "the trainer's stories use the rest of it")]
 mod rewards;
 
 use std::fs::{self, Permissions};

@@ -10,7 +10,6 @@
 use std::cell::LazyCell;
 use std::path::{Path, PathBuf};
 
-use fleetune_compute::memory;
 use fleetune_model::{Model, save, spec_of};
 use fleetune_shared::recipe::{Online, RecipeFile};
 use fleetune_shared::{ByteSize, Device, Estimate, Recipe, TrainOrder, TrainerEvent};
