@@ -1,14 +1,21 @@
-//! Sets the text of `--version`: the package's version and the commit.
+//! Sets the text of `--version`: the package's version and, in a release build, the commit.
 
+use std::env;
 use std::path::Path;
 use std::process::Command;
 
 fn main() {
     println!("cargo::rerun-if-changed=commit.txt");
+    // With the commit in it, a dev build would be out of date after each one.
+    let is_release = env::var("PROFILE").is_ok_and(|profile| profile == "release");
+    let commit = if is_release { commit() } else { "dev build".into() };
+    println!("cargo::rustc-env=FLEETUNE_VERSION={} ({commit})", env!("CARGO_PKG_VERSION"));
+}
+
+fn commit() -> String {
     // `git archive` writes the commit into this file.
     let archived = abbreviated(include_str!("commit.txt"));
-    let commit = archived.or_else(checked_out).unwrap_or_else(|| "unknown commit".into());
-    println!("cargo::rustc-env=FLEETUNE_VERSION={} ({commit})", env!("CARGO_PKG_VERSION"));
+    archived.or_else(checked_out).unwrap_or_else(|| "unknown commit".into())
 }
 
 fn abbreviated(hash: &str) -> Option<String> {
