@@ -18,6 +18,7 @@ use fleetune_scheduler::state::{Effect, SecretHash};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock::Clock;
@@ -113,10 +114,7 @@ async fn run(
     let incoming = Incoming::new(listener, connections).closed_by(closing);
     let incoming = Acceptor::new(incoming, tls.transpose()?);
     let replica = Replica::new(Arc::clone(&coordinator), events, settings.notify.clone());
-    let mut replica = tokio::spawn(replica.run());
-    let mut server = tokio::spawn(grpc::serve(Arc::clone(&coordinator), incoming));
-    tokio::spawn(cluster::keep_links(Arc::clone(&coordinator)));
-    tokio::spawn(replication::run(Arc::clone(&coordinator)));
+    let (mut replica, mut server) = spawn_tasks(&coordinator, replica, incoming);
 
     let (cluster, member) = (&coordinator.cluster, MemberId(coordinator.node.id()));
     let take_part = async {
@@ -172,6 +170,22 @@ async fn run(
     replica.await.map_err(|_| Fault::Panicked)?;
     coordinator.node.stop();
     ended.wait().await.map_err(Fault::from)
+}
+
+/// Starts all tasks, and returns those of the replica and the server.
+///
+/// Code that an `async` or generic function reaches is compiled in each crate that calls it. This
+/// function is neither, so the server is compiled once.
+fn spawn_tasks(
+    coordinator: &Arc<Coordinator>,
+    replica: Replica,
+    incoming: Acceptor,
+) -> (JoinHandle<()>, JoinHandle<Result<(), tonic::transport::Error>>) {
+    let replica = tokio::spawn(replica.run());
+    let server = tokio::spawn(grpc::serve(Arc::clone(coordinator), incoming));
+    tokio::spawn(cluster::keep_links(Arc::clone(coordinator)));
+    tokio::spawn(replication::run(Arc::clone(coordinator)));
+    (replica, server)
 }
 
 /// Opens the other parts of the data folder, and starts the raft node.
