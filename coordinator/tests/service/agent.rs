@@ -9,6 +9,7 @@ use fleetune_proto::v1::{
 use fleetune_shared::{Artifact, ByteSize, Device, Gpu, Offer, StepMetrics, TrainSummary};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
 use crate::rig::Rig;
@@ -120,19 +121,17 @@ impl FakeAgent {
         self.sender.send(v1::AgentMessage { message: Some(message) }).await.unwrap();
     }
 
-    pub(crate) async fn beat(&self, vram: ByteSize) {
+    /// Sends heartbeats until the result is dropped or the session ends.
+    pub(crate) fn keep_alive(&self, vram: ByteSize) -> AbortOnDropHandle<()> {
         let heartbeat =
             v1::Heartbeat { offer: Some(offer(vram).into()), telemetry: None, now_ms: 0 };
-        self.say(agent_message::Message::Heartbeat(heartbeat)).await;
-    }
-
-    /// Sends heartbeats for the time `span`.
-    pub(crate) async fn live(&self, vram: ByteSize, span: Duration) {
-        let end = tokio::time::Instant::now() + span;
-        while tokio::time::Instant::now() < end {
-            self.beat(vram).await;
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let message = Some(agent_message::Message::Heartbeat(heartbeat));
+        let sender = self.sender.clone();
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            while sender.send(v1::AgentMessage { message: message.clone() }).await.is_ok() {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }))
     }
 
     /// Sends a report and returns its acknowledgement.

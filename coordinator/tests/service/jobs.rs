@@ -113,9 +113,10 @@ async fn nothing_is_lost_when_the_coordinator_restarts_in_the_middle() {
 
 #[tokio::test]
 async fn silent_agents_job_is_moved_and_late_reports_are_refused() {
-    let rig = Rig::start_with_lease(Duration::from_millis(800)).await;
+    let rig = Rig::start_with_lease(Duration::from_secs(3)).await;
     let (client, folder) = (rig.client(), rig.folder.path());
     let mut zombie = FakeAgent::join(&rig, "bench-1", GIB).await;
+    let zombie_beats = zombie.keep_alive(GIB);
     let id = submit(&client, "one", spec(&client, folder, "first").await).await.unwrap();
     zombie.started().await;
     zombie.report(id.0, 1, started(30)).await;
@@ -124,7 +125,8 @@ async fn silent_agents_job_is_moved_and_late_reports_are_refused() {
 
     // The first agent is silent for longer than a lease, but its connection is open.
     let mut heir = FakeAgent::join(&rig, "bench-2", GIB).await;
-    heir.live(GIB, Duration::from_millis(1300)).await;
+    let _beats = heir.keep_alive(GIB);
+    drop(zombie_beats);
     let start = heir.started().await;
     assert_eq!((start.job, start.attempt), (id.0, 2));
     assert_eq!(start.checkpoint, Some(saved.into()), "it goes on from the last checkpoint");

@@ -116,8 +116,8 @@ async fn an_assignment_that_is_not_taken_up_is_sent_again() {
     let client = rig.client();
     let spec = crate::rig::spec(&client, rig.folder.path(), "ignored").await;
     let mut agent = FakeAgent::join(&rig, "a", GIB).await;
+    let _beats = agent.keep_alive(GIB);
     crate::rig::submit(&client, "r", spec).await.unwrap();
     let first = agent.started().await;
-    agent.live(GIB, std::time::Duration::from_secs(7)).await;
     assert_eq!(agent.started().await, first);
 }

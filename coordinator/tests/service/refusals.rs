@@ -167,10 +167,8 @@ async fn two_copies_of_an_agent_do_not_take_each_others_place() {
     let rig = Rig::start_with_lease(Duration::from_secs(2)).await;
     let join = |instance| FakeAgent::join_as(&rig, "bench-1", ("secret", instance), GIB, &[]);
     let mut first = join(1).await.unwrap();
-    let refused = tokio::select! {
-        joined = join(2) => joined.err().expect("a copy took the name"),
-        () = first.live(GIB, Duration::from_secs(60)) => panic!("no answer"),
-    };
+    let _beats = first.keep_alive(GIB);
+    let refused = join(2).await.err().expect("a copy took the name");
     assert_eq!(refused.code(), Code::AlreadyExists);
     assert!(refused.message().contains("another machine or data folder"), "{refused}");
     first.hears_nothing().await;

@@ -110,8 +110,18 @@ impl Rig {
 
     /// Returns the lines of the audit log.
     pub(crate) fn audit(&self) -> Vec<serde_json::Value> {
+        self.audit_from(0)
+    }
+
+    /// Returns the length of the audit log in bytes.
+    pub(crate) fn audit_end(&self) -> usize {
+        self.folder.path().join("audit.jsonl").metadata().unwrap().len() as usize
+    }
+
+    /// Returns the lines of the audit log from the byte `start` on.
+    pub(crate) fn audit_from(&self, start: usize) -> Vec<serde_json::Value> {
         let text = std::fs::read_to_string(self.folder.path().join("audit.jsonl")).unwrap();
-        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+        text[start..].lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     pub(crate) fn settings(&self) -> Settings {

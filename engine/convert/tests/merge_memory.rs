@@ -66,7 +66,7 @@ fn models_are_merged_in_four_tensors() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let config = r#"{"model_type":"llama","hidden_size":256,"intermediate_size":512,"num_hidden_layers":3,
-        "num_attention_heads":4,"vocab_size":8192,"max_position_embeddings":64,"rms_norm_eps":1e-5}"#;
+        "num_attention_heads":4,"vocab_size":4096,"max_position_embeddings":64,"rms_norm_eps":1e-5}"#;
     for index in 0..5 {
         let path = folder.join(format!("model-{index}"));
         std::fs::create_dir(&path).unwrap();
@@ -74,7 +74,7 @@ fn models_are_merged_in_four_tensors() {
         let model = Model::random(&path, index).unwrap();
         fleetune_model::save(&path, &model, &path).unwrap();
     }
-    let largest = 8192 * 256 * 4;
+    let largest = 4096 * 256 * 4;
     for method in ["linear", "slerp", "task_arithmetic", "ties", "dare_ties"] {
         let path = |index: usize| folder.join(format!("model-{index}")).display().to_string();
         let parameters = match method {

@@ -224,7 +224,7 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
         let route = if route.contains("/events/") { route + "?step=0&lines=0" } else { route };
         let route = if route.contains("/api/compare") { route + "?jobs=1" } else { route };
         for (letter, sender) in ALL.chars().zip(&senders) {
-            let before = rig.audit().len();
+            let before = rig.audit_end();
             let reply = sender.send(&route, &body, &[]).await;
             let is_allowed = allowed.contains(letter);
             assert_eq!(!reply.is_refusal(), is_allowed, "{route} by {letter}: {:?}", reply.headers);
@@ -237,7 +237,7 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
                 !is_unknown && [404, 405].contains(&reply.status) == (is_hidden || is_empty),
                 "{route} by {letter}"
             );
-            let lines = &rig.audit()[before..];
+            let lines = rig.audit_from(before);
             assert_eq!(lines.len(), usize::from(is_change || !is_allowed), "{route} by {letter}");
             assert!(is_allowed || lines[0]["error"].is_string(), "{route} by {letter}");
         }
@@ -256,12 +256,12 @@ async fn the_audit_log_names_who_did_what_to_which_jobs() {
         let id = submit(&ann.client, request, job.clone()).await.unwrap();
         ann.client.cancel(id).await.unwrap();
     }
-    let before = rig.audit().len();
+    let before = rig.audit_end();
     vic.client.cancel(fleetune_shared::JobId(2)).await.unwrap_err();
     let all = v1::RemoveRequest { ended_before_ms: Some(u64::MAX), ..Default::default() };
     ann.send("Fleet/RemoveJobs", &all.encode_to_vec(), &[]).await;
     let line = |line: &serde_json::Value| ["who", "action", "subject"].map(|key| line[key].clone());
-    let lines: Vec<_> = rig.audit()[before..].iter().map(line).collect();
+    let lines: Vec<_> = rig.audit_from(before).iter().map(line).collect();
     assert_eq!(lines, [["user vic", "cancel", "2"], ["user ann", "remove jobs", "1-2"]]);
     assert!(rig.audit().iter().any(|line| line["subject"] == "job (job 2)"));
 

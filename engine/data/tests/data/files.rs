@@ -115,7 +115,7 @@ fn no_damage_to_a_parquet_file_brings_the_reader_down() {
 fn decompression_bombs_are_refused() {
     let bench = Bench::new();
     for (what, bytes, expected) in [
-        ("one line, gzip", gz(vec![b'a'; 300 << 20]), ": line 1 begins with no"),
+        ("one line, gzip", gz(vec![b'a'; 1 << 20]).repeat(300), ": line 1 begins with no"),
         (
             "one row, zstd",
             zst([b"{\"prompt\": \"".as_slice(), &vec![b'a'; 300 << 20]].concat()),
