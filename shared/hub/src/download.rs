@@ -1,14 +1,15 @@
-//! Download of one file: resumed, and verified by its size and hash.
+//! Download of one file through Xet or plain HTTP: resumed, and verified by its size and hash.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
+use std::ops::Range;
 use std::path::Path;
 
 use futures::StreamExt;
 use sha1::Sha1;
 use sha2::{Digest as _, Sha256};
 
-use crate::remote::Failed;
+use crate::remote::{Body, Failed};
 use crate::retry::{RetryPolicy, Transient};
 use crate::{HubError, HubErrorKind, Observer, Remote, RemoteFile, Result};
 
@@ -71,6 +72,15 @@ impl Part {
         Ok(())
     }
 
+    /// Returns the range that is missing; `None` for the whole file.
+    fn rest(&self, of: &RemoteFile) -> Option<Range<u64>> {
+        (self.bytes > 0).then_some(self.bytes..of.bytes)
+    }
+
+    fn is_all(&self, of: &RemoteFile) -> bool {
+        self.bytes == of.bytes && self.hasher.hex() == of.digest.as_str()
+    }
+
     fn clear(&mut self, of: &RemoteFile) -> io::Result<()> {
         (self.bytes, self.hasher) = (0, Hasher::of(of));
         self.file.set_len(0)
@@ -106,7 +116,7 @@ impl Remote {
                 failed.wait(failures, RetryPolicy::Full, observer)?;
                 continue;
             }
-            if part.bytes == file.bytes && part.hasher.hex() == file.digest.as_str() {
+            if part.is_all(file) {
                 return part.file.sync_all().map_err(&io);
             }
             part.clear(file).map_err(&io)?;
@@ -119,7 +129,7 @@ impl Remote {
         }
     }
 
-    /// Appends the answer to one request, up to the file's size or the first chunk beyond it.
+    /// Tries once to get the rest of a file. Plain HTTP takes over at once where Xet fails.
     fn receive(
         &self,
         file: &RemoteFile,
@@ -127,13 +137,42 @@ impl Remote {
         path: &Path,
         observer: &mut dyn Observer,
     ) -> Result<(), Failed> {
+        if let Some(xet) = self.xet_client(file)? {
+            let body = xet.open_xet(file, part.rest(file));
+            let what = match body.and_then(|body| xet.store(body, file, part, path, observer)) {
+                Ok(()) if part.is_all(file) => return Ok(()),
+                Ok(()) => {
+                    part.clear(file).map_err(HubError::io(path))?;
+                    "ended with a wrong hash"
+                }
+                Err(failed) => match failed.error.kind {
+                    HubErrorKind::Io | HubErrorKind::ReadOnly | HubErrorKind::Stopped => {
+                        return Err(failed);
+                    }
+                    HubErrorKind::Denied => "was refused",
+                    _ => "failed or stalled",
+                },
+            };
+            self.disable_xet();
+            let title = file.title();
+            observer.note(&format!("{title}: the Xet transfer {what}; continuing over plain HTTP"));
+        }
+        self.store(self.open(file, part.rest(file))?, file, part, path, observer)
+    }
+
+    /// Appends the answer to one request, up to the file's size or the first chunk beyond it.
+    fn store(
+        &self,
+        (length, mut body): Body,
+        file: &RemoteFile,
+        part: &mut Part,
+        path: &Path,
+        observer: &mut dyn Observer,
+    ) -> Result<(), Failed> {
         let (io, title) = (HubError::io(path), file.title());
-        let range = (part.bytes > 0).then_some(part.bytes..file.bytes);
-        let (length, mut body) = self.open(file, range)?;
         if part.bytes > 0 && length == Some(file.bytes) {
             // The server ignores ranges.
             part.clear(file).map_err(&io)?;
-            body = self.open(file, None)?.1;
         }
         while part.bytes < file.bytes {
             if observer.progress(&title, part.bytes, file.bytes).is_break() {

@@ -3,12 +3,12 @@
 //!
 //! ```text
 //!   Name ─▶ commit ─▶ Tree ─▶ wanted files ─▶ lock ─▶ download, hash ─▶ blob ─▶ link in a Snapshot
-//!           └─ `Remote`: hf-hub's requests, with retries ─┘             └──────── `Cache` ────────┘
+//!           └────── `Remote`: requests, with retries ─────┘             └──────── `Cache` ────────┘
 //! ```
 //!
-//! The crate `hf-hub` makes the requests: routes, redirects, proxies. This crate adds what
-//! it lacks: listings with hashes, verification, resumed downloads, time-outs, the pauses that the hub asks for, and
-//! the knowledge of whether a cached snapshot is complete.
+//! The crate `hf-hub` resolves revisions and speaks Xet. This crate adds what it lacks: listings with
+//! hashes, verification, resumed downloads, plain HTTP when Xet fails, time-outs, the pauses that the
+//! hub asks for, and the knowledge of whether a cached snapshot is complete.
 //!
 //! All functions block. They may be called from a thread of another tokio runtime.
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use reqwest::{Method, Response};
 use serde::Deserialize;
 
-use crate::remote::{Failed, pause_of, retried};
+use crate::remote::{Failed, retried};
 use crate::retry::RetryPolicy;
 use crate::tree::{Entry, Tree};
 use crate::{HubError, Observer, Remote, RepoId, Result};
@@ -64,11 +64,7 @@ impl Remote {
     /// Returns the entries of a page, and the address of the next one.
     fn page(&self, repo: &RepoId, url: &str) -> Result<(Vec<Listed>, Option<String>), Failed> {
         let subject = repo.to_string();
-        let response = self.answer(repo, &subject, self.request(Method::GET, url))?;
-        if !response.status().is_success() {
-            let status = response.status().as_u16();
-            return Err(self.refused(repo, &subject, status, pause_of(&response)));
-        }
+        let response = self.success(repo, &subject, self.request(Method::GET, url, None))?;
         let next = next_page(&response);
         Ok((self.answer(repo, &subject, async { Ok(response.json().await?) })?, next))
     }

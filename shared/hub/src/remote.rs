@@ -1,15 +1,18 @@
-//! Requests to a hub through `hf-hub`, with time-outs, retries and errors for users.
+//! Requests to a hub, with time-outs, retries and errors for users.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hf_hub::repository::download::HFByteStream;
 use hf_hub::{HFClient, HFError};
+use reqwest::header::RANGE;
 use reqwest::{Method, Response, Url};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::name::{is_commit, is_plain};
 use crate::retry::{RetryPolicy, Transient, asked_pause, pause};
+use crate::settings::is_xet_disabled;
 use crate::{Access, Digest, HubError, HubErrorKind, Kind, Observer, RepoId, Result};
 
 /// Pauses from this length on are announced.
@@ -17,6 +20,12 @@ const PAUSE_NOTED_MIN: Duration = Duration::from_secs(2);
 /// `hf-hub` takes a token from the environment unless it is given one, and sends none that is
 /// invalid in a header.
 const NO_TOKEN: &str = "\n";
+/// Longest wait for a block from Xet, whose own retries take minutes. A line that is too slow for
+/// this gains nothing from Xet.
+const XET_SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// Announced length and bytes of an answer.
+pub(crate) type Body = (Option<u64>, HFByteStream);
 
 /// A file at a commit, with the size and hash that its bytes must have.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,6 +89,8 @@ pub struct Remote {
     host: String,
     http: reqwest::Client,
     client: HFClient,
+    /// Cleared by the first failure of Xet, so that a model does not wait for it at every shard.
+    tries_xet: AtomicBool,
     /// Drives the connections. Absent only while it is dropped.
     runtime: Option<Runtime>,
 }
@@ -93,6 +104,7 @@ impl Drop for Remote {
 
 impl Remote {
     /// Creates a client. Proxies come from `HTTP_PROXY`, `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`.
+    /// `HF_HUB_DISABLE_XET` limits it to plain HTTP.
     ///
     /// # Errors
     /// If the endpoint is no HTTP address, or if the system has no certificates or threads.
@@ -124,7 +136,8 @@ impl Remote {
             .build()
             .map_err(|error| failed(&error))?;
         let runtime = Some(runtime.map_err(|error| failed(&error))?);
-        Ok(Self { access, host, http, client, runtime })
+        let tries_xet = AtomicBool::new(!is_xet_disabled());
+        Ok(Self { access, host, http, client, tries_xet, runtime })
     }
 
     /// Returns the commit of a revision.
@@ -170,12 +183,62 @@ impl Remote {
         Err(HubError::invalid(format!("{}: {} has other bytes", file.title(), self.host)))
     }
 
-    /// Requests a file or a range of it. Returns the announced length and the body.
+    /// Requests a file or a range of it over plain HTTP, which `hf-hub` cannot be told to use.
     pub(crate) fn open(
         &self,
         file: &RemoteFile,
         range: Option<Range<u64>>,
-    ) -> Result<(Option<u64>, HFByteStream), Failed> {
+    ) -> Result<Body, Failed> {
+        let response = self.resolve(Method::GET, file, range)?;
+        let length = response.content_length();
+        let chunks = futures::stream::try_unfold(response, |mut response| async move {
+            Ok(response.chunk().await?.map(|chunk| (chunk, response)))
+        });
+        Ok((length, Box::new(Box::pin(chunks))))
+    }
+
+    fn resolve(
+        &self,
+        method: Method,
+        file: &RemoteFile,
+        range: Option<Range<u64>>,
+    ) -> Result<Response, Failed> {
+        let RemoteFile { repo, commit, name, .. } = file;
+        let prefix = match repo.kind {
+            Kind::Model => "",
+            Kind::DataSet => "datasets/",
+        };
+        let request = async {
+            let mut url = Url::parse(&format!("{}/{prefix}{repo}/resolve", self.access.endpoint))?;
+            url.path_segments_mut().expect("an HTTP address").push(commit).extend(name.split('/'));
+            self.request(method, url.as_str(), range).await
+        };
+        self.success(repo, &file.title(), request)
+    }
+
+    /// Returns a client for one transfer, if `file` is to come through Xet. Its runtime ends with
+    /// it, so that no request of a failed transfer competes with plain HTTP.
+    pub(crate) fn xet_client(&self, file: &RemoteFile) -> Result<Option<Self>, Failed> {
+        // The streams of hf-hub 1.0 use Xet only if the hash is named after all redirects.
+        let uses_xet = self.tries_xet.load(Ordering::Relaxed)
+            && file.digest.is_sha256()
+            && self.resolve(Method::HEAD, file, None)?.headers().contains_key("x-xet-hash");
+        let silence_max = self.access.silence_max.min(XET_SILENCE_MAX);
+        Ok(uses_xet
+            .then(|| Self::new(Access { silence_max, ..self.access.clone() }))
+            .transpose()?)
+    }
+
+    pub(crate) fn disable_xet(&self) {
+        self.tries_xet.store(false, Ordering::Relaxed);
+    }
+
+    /// Requests a file or a range of it through Xet.
+    pub(crate) fn open_xet(
+        &self,
+        file: &RemoteFile,
+        range: Option<Range<u64>>,
+    ) -> Result<Body, Failed> {
         let RemoteFile { repo, commit, name, .. } = file;
         // With `RepoTypeAny`, hf-hub 1.0 looks for a data set's file among the models.
         let request = async {
@@ -196,12 +259,20 @@ impl Remote {
     }
 
     /// Sends a request that `hf-hub` cannot make. Only the endpoint gets the token.
-    pub(crate) async fn request(&self, method: Method, url: &str) -> Result<Response, HFError> {
+    pub(crate) async fn request(
+        &self,
+        method: Method,
+        url: &str,
+        range: Option<Range<u64>>,
+    ) -> Result<Response, HFError> {
         let url = Url::parse(url)?;
         let is_own = url.origin().ascii_serialization() == self.host;
         let mut request = self.http.request(method, url);
         if let Some(token) = self.access.token.as_ref().filter(|_| is_own) {
             request = request.bearer_auth(token);
+        }
+        if let Some(Range { start, end }) = range {
+            request = request.header(RANGE, format!("bytes={start}-{}", end - 1));
         }
         Ok(request.send().await?)
     }
@@ -225,6 +296,20 @@ impl Remote {
                 Err(self.unreachable(subject, &why, Transient::Fault))
             }
         }
+    }
+
+    /// Waits for a response, and fails unless its status is a success.
+    pub(crate) fn success(
+        &self,
+        repo: &RepoId,
+        subject: &str,
+        request: impl Future<Output = Result<Response, HFError>>,
+    ) -> Result<Response, Failed> {
+        let response = self.answer(repo, subject, request)?;
+        if response.status().is_success() {
+            return Ok(response);
+        }
+        Err(self.refused(repo, subject, response.status().as_u16(), pause_of(&response)))
     }
 
     fn in_time<T>(&self, future: impl Future<Output = T>) -> Option<T> {
@@ -277,7 +362,7 @@ impl Remote {
     }
 
     /// Returns the failure for an HTTP status. `asked` is the pause that the hub asks for.
-    pub(crate) fn refused(
+    fn refused(
         &self,
         repo: &RepoId,
         subject: &str,
@@ -291,12 +376,12 @@ impl Remote {
 
     /// Asks a limited address for the time to wait, because `hf-hub` drops `RateLimit`.
     fn asked_pause(&self, url: &str) -> Option<Duration> {
-        pause_of(&self.in_time(self.request(Method::HEAD, url))?.ok()?)
+        pause_of(&self.in_time(self.request(Method::HEAD, url, None))?.ok()?)
     }
 }
 
 /// Returns the pause that an answer of 429 asks for.
-pub(crate) fn pause_of(response: &Response) -> Option<Duration> {
+fn pause_of(response: &Response) -> Option<Duration> {
     let header = |name| response.headers().get(name)?.to_str().ok();
     asked_pause(header("retry-after"), header("ratelimit")).filter(|_| response.status() == 429)
 }

@@ -79,9 +79,7 @@ impl Settings {
                 keys.iter().filter(|key| !names_fleet(key)).filter_map(|key| variable(key));
             values.map(|value| value.trim().to_owned()).find(|value| !value.is_empty())
         };
-        let is_true = |keys: &[&str]| {
-            first(keys).is_some_and(|it| ["1", "ON", "YES", "TRUE"].contains(&&*it.to_uppercase()))
-        };
+        let is_true = |keys: &[&str]| first(keys).is_some_and(|it| means_true(&it));
         let user = first(&["HOME"]).map(PathBuf::from);
         let path = |keys: &[&str]| {
             let path = PathBuf::from(first(keys)?);
@@ -110,6 +108,15 @@ impl Settings {
         let offline = is_true(&["HF_HUB_OFFLINE", "TRANSFORMERS_OFFLINE"]);
         Ok((Self { access, cache, offline }, token_file))
     }
+}
+
+fn means_true(value: &str) -> bool {
+    ["1", "ON", "YES", "TRUE"].contains(&&*value.trim().to_uppercase())
+}
+
+/// Reads `HF_HUB_DISABLE_XET`. Like the proxies, it describes the network and holds for every client.
+pub(crate) fn is_xet_disabled() -> bool {
+    std::env::var("HF_HUB_DISABLE_XET").is_ok_and(|it| means_true(&it))
 }
 
 #[cfg(test)]

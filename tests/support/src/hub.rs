@@ -2,6 +2,9 @@
 //!
 //! Like the real one, it pages its trees, names the SHA-256 of large files `lfs.oid`, lists gated
 //! repositories to everybody, and redirects large files to a second server that refuses tokens.
+//! The listing and the redirect name their Xet hash, and a third server is the CAS.
+
+mod xet;
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};
@@ -15,6 +18,8 @@ use serde_json::{Value, json};
 use sha1::Sha1;
 use sha2::{Digest, Sha256};
 
+pub use xet::XORB_BYTES;
+
 /// Token that opens repositories whose name contains `gated`.
 pub const HUB_TOKEN: &str = "hf_token-of-a-test";
 const PAGE: usize = 3;
@@ -26,7 +31,7 @@ pub type HubFiles = BTreeMap<String, Vec<u8>>;
 #[derive(Clone, Debug)]
 pub struct HubRequest {
     pub is_get: bool,
-    /// Path and query. Those of the second server begin with `/cdn/`, and end with the file's name.
+    /// Path and query. Those of large files begin with `/cdn/`, and end with the file's name.
     pub path: String,
     pub token: Option<String>,
     /// First and last byte that are asked for.
@@ -42,7 +47,7 @@ pub enum HubFault {
     Cut(usize),
     /// Half of the body comes, and the rest after a pause.
     Stall(Duration),
-    /// The first byte of the body is another.
+    /// The last byte of the body is another.
     Damage,
     /// The whole file comes, whatever range is asked for.
     NoRanges,
@@ -58,8 +63,9 @@ struct State {
     requests: Vec<HubRequest>,
     /// Name and number of the bytes of each body of a file.
     sent: Vec<(String, usize)>,
-    /// Addresses of the hub and of the second server.
-    urls: [String; 2],
+    /// Addresses of the hub, of the second server and of the CAS.
+    urls: [String; 3],
+    repeats_xet_hash: bool,
 }
 
 /// A hub that serves until the process ends. A repository `old/NAME` is renamed to `lab/NAME`.
@@ -76,6 +82,11 @@ struct Reply {
 
 fn reply(status: u16, headers: String, body: &Value) -> Reply {
     Reply { status, headers, body: body.to_string().into_bytes(), file: None }
+}
+
+fn refusal(request: &HubRequest) -> Reply {
+    let status = if request.token.is_some() { 403 } else { 401 };
+    reply(status, "x-error-code: GatedRepo\r\n".into(), &json!({}))
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -106,14 +117,14 @@ pub fn hub_files(folder: &Path) -> HubFiles {
 }
 
 impl FakeHub {
-    /// Starts both servers.
+    /// Starts all servers.
     ///
     /// # Panics
     /// If no port is free.
     #[must_use]
     pub fn start() -> Self {
         let hub = Self(Arc::default());
-        for index in 0..2 {
+        for index in 0..3 {
             let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
             hub.state().urls[index] =
                 format!("http://{}", listener.local_addr().expect("its address"));
@@ -150,6 +161,17 @@ impl FakeHub {
                 .insert((repo.to_owned(), revision), (commit.clone(), files.clone()));
         }
         commit
+    }
+
+    /// Lets the second server name a file's Xet hash too. The streams of `hf-hub` look for it only
+    /// after all redirects.
+    pub fn repeat_xet_hash(&self) {
+        self.state().repeats_xet_hash = true;
+    }
+
+    /// Sends clients to another CAS.
+    pub fn set_cas_url(&self, url: String) {
+        self.state().urls[2] = url;
     }
 
     /// Lets `faults` spoil the answers from now on.
@@ -190,7 +212,7 @@ impl FakeHub {
         match fault {
             _ if !request.is_get => body.clear(),
             Some(HubFault::Cut(bytes)) => body.truncate(bytes),
-            Some(HubFault::Damage) => body[0] ^= 1,
+            Some(HubFault::Damage) => body[length - 1] ^= 1,
             _ => {}
         }
         state.sent.extend(file.map(|name| (name, body.len())));
@@ -239,6 +261,12 @@ impl State {
             let location = format!("location: {}\r\n", target.replacen("/old/", "/lab/", 1));
             return Some(reply(307, location, &json!({})));
         }
+        if let Some(hash) = path.strip_prefix("/v2/reconstructions/") {
+            return self.reconstruction(hash, request);
+        }
+        if let Some(name) = path.strip_prefix("/xorbs/") {
+            return self.xorb(name);
+        }
         let is_denied = path.contains("gated") && request.token.as_deref() != Some(HUB_TOKEN);
         if let Some(api) = path.strip_prefix("/api/") {
             let api = api.strip_prefix("models/").unwrap_or(api);
@@ -247,6 +275,8 @@ impl State {
             let (commit, files) = self.revisions.get(&(repo.to_owned(), revision.to_owned()))?;
             return Some(match route {
                 "tree" => self.page(files, path, query, is_denied),
+                "xet-read-token" if is_denied => refusal(request),
+                "xet-read-token" => self.xet_token(),
                 _ => reply(200, String::new(), &json!({"id": repo, "sha": commit})),
             });
         }
@@ -256,9 +286,9 @@ impl State {
         let (commit, files) = self.revisions.get(&(repo.to_owned(), revision.to_owned()))?;
         let bytes = files.get(&name.replace("%20", " "))?;
         if on_cdn.map_or(is_denied, |_| request.token.is_some()) {
-            let status = if request.token.is_some() { 403 } else { 401 };
-            return Some(reply(status, "x-error-code: GatedRepo\r\n".into(), &json!({})));
+            return Some(refusal(request));
         }
+        let xet_hash = || format!("x-xet-hash: {}\r\n", xet::hash(bytes));
         if is_large(name) && on_cdn.is_none() {
             let (cdn, size, hash) = (&self.urls[1], bytes.len(), hex(&Sha256::digest(bytes)));
             let about = format!(
@@ -266,11 +296,12 @@ impl State {
             );
             return Some(reply(
                 302,
-                format!("location: {cdn}/cdn{path}\r\n{about}\r\n"),
+                format!("location: {cdn}/cdn{path}\r\n{about}\r\n{}", xet_hash()),
                 &json!({}),
             ));
         }
         let headers = match on_cdn {
+            Some(_) if self.repeats_xet_hash => xet_hash(),
             Some(_) => String::new(),
             None => format!("x-repo-commit: {commit}\r\netag: \"{}\"\r\n", git_id(bytes)),
         };
@@ -288,7 +319,9 @@ impl State {
             let mut entry =
                 json!({"type": "file", "oid": git_id(bytes), "size": bytes.len(), "path": name});
             if is_large(name) {
-                let oid = if hides_hashes { "*".repeat(64) } else { hex(&Sha256::digest(bytes)) };
+                let shown = |hash| if hides_hashes { "*".repeat(64) } else { hash };
+                let oid = shown(hex(&Sha256::digest(bytes)));
+                entry["xetHash"] = shown(xet::hash(bytes)).into();
                 entry["oid"] = git_id(oid.as_bytes()).into();
                 entry["lfs"] = json!({"oid": oid, "size": bytes.len(), "pointerSize": 134});
             }

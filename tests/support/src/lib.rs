@@ -9,6 +9,6 @@ mod prerequisites;
 mod templates;
 
 pub use child::in_child_process;
-pub use hub::{FakeHub, HUB_TOKEN, HubFault, HubFiles, HubRequest, hub_files};
+pub use hub::{FakeHub, HUB_TOKEN, HubFault, HubFiles, HubRequest, XORB_BYTES, hub_files};
 pub use prerequisites::{ggml_vocabularies, smollm2, stand_in_driver};
 pub use templates::FamilyTemplate;

@@ -1,5 +1,7 @@
 //! Downloads and the cache, against a hub that fails in the ways of the real one.
 
+mod xet;
+
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,6 +14,7 @@ use tempfile::TempDir;
 
 const WEIGHTS: &str = "model.safetensors";
 const BYTES: usize = 100_000;
+const STALL: HubFault = HubFault::Stall(Duration::from_secs(3600));
 
 fn files(entries: &[(&str, &str)]) -> HubFiles {
     entries.iter().map(|(name, text)| ((*name).to_owned(), text.as_bytes().to_vec())).collect()
@@ -137,8 +140,9 @@ fn cuts_do_not_end_a_download_that_makes_progress() {
 #[test]
 fn a_stalled_body_is_asked_for_again() {
     let mut lab = Lab::new();
-    lab.settings.access.silence_max = Duration::from_secs(2);
-    lab.fail_weights(1, HubFault::Stall(Duration::from_secs(3600)));
+    lab.settings.access.silence_max = Duration::from_secs(1);
+    // On a busy machine, a request can time out before its body begins.
+    lab.hub.fail(|request| (is_weights(request) && request.range.is_none()).then_some(STALL));
     lab.weights("lab/tiny");
     let last = lab.hub.requests().into_iter().rfind(is_weights).unwrap();
     assert_eq!(last.range.unwrap().0, BYTES / 2);
@@ -181,19 +185,22 @@ fn leftovers_of_other_downloads_are_finished_or_replaced() {
 
 #[test]
 fn a_busy_hub_costs_the_pause_that_it_asks_for() {
-    for (route, headers) in [
-        ("/revision/", "ratelimit: \"api\";r=0;t=3\r\n"),
-        ("/tree/", "ratelimit: \"api\";r=0;t=3\r\n"),
-        (WEIGHTS, "retry-after: 3\r\n"),
-    ] {
-        let (lab, mut left, mut notes) = (Lab::new(), 2, Vec::new());
+    let limit = |route: &'static str, mut left: i32, headers| {
+        let (lab, mut notes) = (Lab::new(), Vec::new());
         lab.hub.fail(move |request| {
             left -= i32::from(request.path.contains(route));
             (request.path.contains(route) && left >= 0).then_some(HubFault::Status(429, headers))
         });
         lab.noted("lab/tiny", ModelFiles::All, &mut notes).unwrap();
-        assert!(notes[0].ends_with("answers 429; trying again in 3 s"), "{notes:?}");
-    }
+        assert!(notes[0].ends_with("answers 429; trying again in 2 s"), "{notes:?}");
+    };
+    std::thread::scope(|scope| {
+        // A second request reads the header that hf-hub drops.
+        scope.spawn(|| limit("/revision/", 2, "ratelimit: \"api\";r=0;t=2\r\n"));
+        scope.spawn(|| limit("/revision/", 1, "retry-after: 2\r\n"));
+        scope.spawn(|| limit("/tree/", 1, "ratelimit: \"api\";r=0;t=2\r\n"));
+        scope.spawn(|| limit(WEIGHTS, 1, "retry-after: 2\r\n"));
+    });
 }
 
 #[test]
