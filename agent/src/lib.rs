@@ -17,6 +17,7 @@
 mod attempt;
 mod blocking;
 mod cache;
+mod compat;
 mod error;
 mod folder;
 mod frames;
@@ -56,3 +57,10 @@ pub use settings::{Settings, ShareSettings};
 pub use supervisor::{ChildExit, Confined, confine, outlives_terminal};
 pub use trainer::run_child;
 pub use workstation::run;
+
+// Names of release 7ebb097.
+#[doc(hidden)]
+pub use self::{
+    ChildExit as Fate, GpuSettings as CardSettings, TrainerOutcome as Ending,
+    train_locally as train_alone,
+};

@@ -8,20 +8,16 @@
 
 pub mod blob;
 pub mod client;
+mod compat;
 mod connections;
 mod convert;
 mod login;
 pub mod members;
 pub mod serving;
 pub mod tls;
+pub mod v1;
 
 pub use client::{Client, ClientError, ErrorCode, uses_tls};
 pub use connections::{Connection, ConnectionLimits, Incoming, PendingAnswer};
 pub use convert::{ConvertError, peak};
 pub use login::Login;
-
-/// Generated messages and services.
-#[allow(clippy::all, clippy::use_self, unreachable_pub, reason = "generated code")]
-pub mod v1 {
-    tonic::include_proto!("fleetune.v1");
-}

@@ -14,6 +14,7 @@ mod access;
 mod artifact;
 mod availability;
 pub mod compat;
+mod compat_names;
 mod estimate;
 mod event;
 mod gpu;
@@ -72,3 +73,12 @@ pub use sweep::{
 };
 pub use telemetry::{Telemetry, Throttle};
 pub use weights::{Stop, Weights};
+
+// Names of release 7ebb097.
+#[doc(hidden)]
+pub use self::{
+    CHUNK_ELEMENTS as CHUNK_NUMBERS, Gpu as Card, GpuFamily as CardFamily, MeasuredBatch as AsRun,
+    OwnerActivity as OwnerSign, PAGED_ELEMENTS as PAGED_NUMBERS, SavedActivations as Keeps,
+    TILE_ELEMENTS as TILE_NUMBERS, compat_names::CARD_SCORES, logits_chunk_rows as head_rows,
+    sub_batch_tokens as piece_tokens,
+};

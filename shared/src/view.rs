@@ -13,6 +13,13 @@ use crate::{
     Ratio, RewardProgress, StepMetrics, Stop, SweepView, Telemetry, TrainSummary,
 };
 
+// Names of release 7ebb097.
+#[doc(hidden)]
+pub use self::{
+    CalibrationView as CorrectionView, GpuVerdict as CardVerdict, OomRetryKind as RungKind,
+    OomRetryView as RungView,
+};
+
 /// Phase of a job, for users and scripts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

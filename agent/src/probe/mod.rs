@@ -33,6 +33,10 @@ pub use snapshot::{ForeignProcess, GpuSnapshot};
 
 use crate::gpu_choice::{GpuChoice, VISIBLE_DEVICES};
 
+// Names of release 7ebb097.
+#[doc(hidden)]
+pub use self::{ForeignProcess as Stranger, GpuReading as Look, GpuSnapshot as Sight};
+
 /// Environment variable with the path of the management library, if the default does not apply.
 pub const LIBRARY: &str = "FLEETUNE_NVML";
 

@@ -18,6 +18,7 @@
 
 pub mod calibration;
 pub mod compare;
+mod compat;
 pub mod explain;
 pub mod list;
 mod liveness;
@@ -34,3 +35,7 @@ pub mod view;
 
 pub use liveness::Liveness;
 pub use sources::sources;
+
+// Names of release 7ebb097.
+#[doc(hidden)]
+pub use compat::{ladder, learning};

@@ -1,5 +1,7 @@
 //! Views of the state for clients.
 
+mod compat;
+
 use std::collections::BTreeMap;
 
 use fleetune_shared::view::{
@@ -11,6 +13,10 @@ use crate::Liveness;
 use crate::calibration::Kind;
 use crate::explain::ExplainContext;
 use crate::state::{Agent, Failure, Job, Phase, State};
+
+// Names of release 7ebb097.
+#[doc(hidden)]
+pub use compat::{fleet, phase};
 
 /// Returns views of all agents.
 #[must_use]

@@ -10,6 +10,7 @@
 //! our own, because candle's autograd computes gradients for frozen weights and keeps every
 //! intermediate result (`docs/adr/`).
 
+mod compat;
 mod device;
 mod error;
 pub mod gpu;

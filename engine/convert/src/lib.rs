@@ -1,5 +1,6 @@
 //! Merged models, combined adapters, and GGUF files of both.
 
+mod compat;
 pub mod export;
 pub mod merge;
 mod vocabulary;

@@ -9,6 +9,7 @@ mod batch;
 mod chat;
 mod column_names;
 mod compat;
+mod compat_names;
 mod encoding;
 mod file;
 mod format;

@@ -1,5 +1,7 @@
 //! Decoding of one sequence, step by step, as programs written for the releases call it.
 
+mod names;
+
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::tensor;
 use fleetune_spec::KV_BLOCK_TOKENS;
@@ -15,11 +17,18 @@ use crate::{Model, Result};
 #[derive(Debug, Default)]
 pub struct KvCache {
     cache: PagedCache,
-    /// The model's adapter at the first step.
+    /// The model's adapter at the first step; `None` while nothing is computed.
     adapter: Option<ResidentAdapter>,
     tokens: Vec<u32>,
     /// Whether the cache has recurrent states, which cannot be cut back.
     is_recurrent: bool,
+}
+
+/// A clone has only the tokens. Its next step computes their keys and values again.
+impl Clone for KvCache {
+    fn clone(&self) -> Self {
+        Self { tokens: self.tokens.clone(), ..Self::default() }
+    }
 }
 
 impl KvCache {
@@ -59,7 +68,8 @@ impl Model {
     /// As [`Self::logits`].
     pub fn step(&self, tokens: &[u32], cache: &mut KvCache) -> Result<Tensor> {
         check_ids(tokens, self.spec.vocab_size)?;
-        let (position, length) = (cache.len(), cache.len() + tokens.len());
+        let position = if cache.adapter.is_some() { cache.len() } else { 0 };
+        let length = cache.len() + tokens.len();
         let text = [&cache.tokens, tokens].concat();
         let blocks = length.div_ceil(KV_BLOCK_TOKENS);
         cache.cache.grow(self, blocks.next_power_of_two(), 1)?;
@@ -67,12 +77,20 @@ impl Model {
             Some(adapter) => adapter,
             None => self.attached()?,
         };
-        let (adapter, blocks) = (cache.adapter.insert(adapter), Vec::from_iter(0..blocks as u32));
-        let run =
-            Run { text: &text, slot: 0, position, length, blocks: &blocks, adapter, logits: 1 };
+        let blocks = Vec::from_iter(0..blocks as u32);
+        let run = Run {
+            text: &text,
+            slot: 0,
+            position,
+            length,
+            blocks: &blocks,
+            adapter: &adapter,
+            logits: 1,
+        };
         let mut last = Vec::new();
         self.decode(&[run], &cache.cache, 1, &mut |_, _, logits| last = logits.to_vec())?;
         (cache.tokens, cache.is_recurrent) = (text, self.spec.is_recurrent());
+        cache.adapter = Some(adapter);
         let count = last.len();
         tensor(last, &[count])
     }

@@ -1,5 +1,7 @@
 //! Resuming from checkpoints of the releases. A run ends by the rules that it began with.
 
+mod names;
+
 use fleetune_data::{Datasets, RowRules};
 use fleetune_shared::{FailureKind, Recipe, TrainerEvent};
 use indexmap::IndexMap;

@@ -70,6 +70,12 @@ pub use unreachable::why_unreachable;
 pub use watch::{LogLine, Logs, Watch, WatchEvent};
 pub use watch_jobs::WatchJobs;
 
+// Names of release 7ebb097.
+#[doc(hidden)]
+pub use self::BlobSources as Supply;
+#[doc(hidden)]
+pub use fleetune_blobs::CHUNK_BYTES_MAX;
+
 /// A page of thousands of jobs, or agents with long lists of what they keep.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 

@@ -5,6 +5,8 @@
 mod activation;
 mod buffers;
 mod bytes;
+#[doc(hidden)]
+pub mod compat;
 mod device;
 mod error;
 pub mod progress;

@@ -11,6 +11,7 @@
 //!
 //! File names are hashes, so a client never chooses a path.
 
+mod compat;
 mod error;
 mod eviction;
 mod folder;

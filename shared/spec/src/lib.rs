@@ -4,6 +4,8 @@
 
 mod answers;
 mod batch_change;
+#[expect(hidden_glob_reexports, reason = "`compat` of `basics` is for this crate only")]
+mod compat;
 mod decode_limits;
 mod default_dtype;
 mod expression;

@@ -1,6 +1,7 @@
 //! Reasons why a job waits or was refused: the numbers of every GPU, and the smallest change that
 //! would help.
 
+mod compat;
 mod hint;
 mod limits;
 mod start;
@@ -20,6 +21,10 @@ use crate::state::{
     Command, Failure, Job, Phase, QueueOrder, Reply, ResourceRequest, State, Submitted,
     effective_priority,
 };
+
+// Names of release 7ebb097.
+#[doc(hidden)]
+pub use self::{ExplainContext as Picture, compat::submission};
 
 /// Snapshot of the fleet for explanations. Queue, ranks and forecast are computed once.
 pub struct ExplainContext<'a> {

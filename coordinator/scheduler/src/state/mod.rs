@@ -61,6 +61,13 @@ use queue::index::{Index, JobClass};
 
 use crate::calibration::{EstimateCalibration, ThroughputStats};
 
+// Names of release 7ebb097.
+#[doc(hidden)]
+pub use self::{
+    ActiveAttempt as Held, Allocations as Load, Progress as Pace, Reservation as Promise,
+    ReservationBasis as Basis, effective_priority as level,
+};
+
 /// Replicated state of the fleet.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Snapshot")]

@@ -30,6 +30,7 @@ macro_rules! functions {
 
 mod account;
 mod arena;
+mod compat;
 mod cublas;
 mod driver;
 mod images;
@@ -49,6 +50,7 @@ use parking_lot::Mutex;
 pub(crate) use self::account::Tiles;
 pub use self::account::{Account, Rates, Work};
 use self::arena::Arena;
+pub use self::compat::stand_in;
 pub(crate) use self::cublas::{Cublas, Destination, Matrix};
 pub use self::driver::Properties;
 use self::driver::{Driver, Function};
@@ -73,12 +75,10 @@ pub struct Gpu {
     library: Option<PathBuf>,
     /// A kernel that does nothing, to test that the tests notice it; [`ALL`] to count the work of
     /// large models.
-    #[cfg(any(test, feature = "emulator"))]
     pub disabled: Option<&'static str>,
 }
 
 /// Disables all kernels, see [`Gpu::disabled`].
-#[cfg(any(test, feature = "emulator"))]
 pub const ALL: &str = "*";
 
 /// Memory that a GPU can access, which is freed when it is dropped.
@@ -151,7 +151,6 @@ impl Gpu {
             reservation: OnceLock::new(),
             account: Mutex::default(),
             library: library.map(Path::to_owned),
-            #[cfg(any(test, feature = "emulator"))]
             disabled: None,
         })
     }
@@ -273,7 +272,6 @@ impl Gpu {
         if let Some(account) = &mut *self.account.lock() {
             account.add(launch.kernel, launch.work(), launch.tiles);
         }
-        #[cfg(any(test, feature = "emulator"))]
         if self.disabled.is_some_and(|kernel| kernel == launch.kernel || kernel == ALL) {
             return Ok(());
         }
@@ -283,7 +281,6 @@ impl Gpu {
 
     /// Opens cuBLAS; `None` if this machine has no copy that works.
     pub(crate) fn open_cublas(&self) -> Option<Cublas> {
-        #[cfg(any(test, feature = "emulator"))]
         if self.disabled.is_some() {
             return None;
         }

@@ -481,4 +481,26 @@ pub trait Backend: Debug + Send + Sync {
     ) -> Result<()> {
         moment.update(step, rounding, values, grads)
     }
+
+    // Names of release 7ebb097, for callers.
+
+    #[doc(hidden)]
+    fn carried(&self, weight: &Weight) -> Result<Weight> {
+        self.on_device(weight)
+    }
+
+    #[doc(hidden)]
+    fn place(&self) -> Device {
+        self.device()
+    }
+
+    #[doc(hidden)]
+    fn copied(&self, x: &Tensor) -> Result<Tensor> {
+        self.copy_residual(x)
+    }
+
+    #[doc(hidden)]
+    fn deliver(&self, y: Tensor, output: Output) -> Result<Tensor> {
+        self.write_output(y, output)
+    }
 }

@@ -10,7 +10,7 @@ use crate::{EngineError, Result};
 
 /// A matrix in a block format of ggml (Q4_0 … Q8_K, F16); no block spans two rows.
 pub struct GgufBlocks {
-    blocks: Box<dyn QuantizedType>,
+    pub(crate) blocks: Box<dyn QuantizedType>,
     rows: usize,
     width: usize,
 }

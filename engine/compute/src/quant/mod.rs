@@ -130,6 +130,18 @@ pub trait QuantizedStorage: Any + Debug + Send + Sync {
     fn dequantized_on_gpu(&self, _dtype: DType) -> Result<Option<GpuTensor>> {
         Ok(None)
     }
+
+    // Names of release 7ebb097, for callers.
+
+    #[doc(hidden)]
+    fn unpack(&self, from: usize, out: &mut [f32]) -> Result<()> {
+        self.dequantize_into(from, out)
+    }
+
+    #[doc(hidden)]
+    fn unpack_bf16(&self, from: usize, out: &mut [half::bf16]) -> Result<()> {
+        self.dequantize_into_bf16(from, out)
+    }
 }
 
 /// Returns an error if a range ends beyond `count`.

@@ -1,7 +1,7 @@
 //! Text generation with a model, an optional adapter, a tokenizer and a chat template.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use fleetune_compute::memory::RetainBlocks;
 use fleetune_compute::ops::Backend;
@@ -41,7 +41,8 @@ struct LoadedBase {
 /// to the base that first used it.
 #[derive(Debug, Default)]
 pub struct ConversationCache {
-    decoder: Option<Decoder>,
+    /// Never locked: the mutex makes the cache `Sync`, which a decoder is not.
+    decoder: Mutex<Option<Decoder>>,
 }
 
 /// Generated answer.
@@ -264,9 +265,9 @@ impl Generator {
         mut on_text: impl FnMut(&str),
     ) -> Result<Answer> {
         let (model, _retain_blocks) = (&self.base.model, RetainBlocks::begin());
+        let kept = memory.decoder.get_mut().unwrap_or_else(PoisonError::into_inner);
         // After an error the decoder is dropped, with what it was computing.
-        let mut decoder =
-            memory.decoder.take().map_or_else(|| Decoder::new(model, self.limits()), Ok)?;
+        let mut decoder = kept.take().map_or_else(|| Decoder::new(model, self.limits()), Ok)?;
         let request = Request {
             prompt,
             adapter: self.adapter.as_ref().map(|(_, resident)| resident.clone()),
@@ -291,7 +292,7 @@ impl Generator {
                 }
             }
         }
-        memory.decoder = Some(decoder);
+        *kept = Some(decoder);
         stream.finish()?.inspect(|text| on_text(text));
         Ok(Answer { text: self.tokenizer().decode_without_specials(&ids)?, ids, end })
     }

@@ -1,6 +1,9 @@
 //! Released descriptions of a model whose blocks are all alike. [`ModelSpec::modules`] describes every
 //! model.
 
+use fleetune_basics::Frequencies;
+use fleetune_basics::compat::RotaryModel;
+
 use super::{ModelSpec, ModuleRole, ModuleSpec};
 
 #[doc(hidden)]
@@ -40,5 +43,15 @@ impl ModelSpec {
 
     fn first_block(&self) -> impl Iterator<Item = ModuleSpec> {
         self.modules().into_iter().filter(|module| module.block == Some(0))
+    }
+}
+
+impl RotaryModel for ModelSpec {
+    fn global_frequencies(&self) -> Frequencies {
+        self.frequencies()
+    }
+
+    fn local_frequencies(&self) -> Option<Frequencies> {
+        self.rope_local_base_freq.map(|_| self.rope(true, self.head_dim).frequencies())
     }
 }

@@ -50,3 +50,7 @@ pub use sweep::{
     SweepStrategy, SweepValues,
 };
 pub(crate) use validate::refuse;
+
+// Names of release 7ebb097.
+#[doc(hidden)]
+pub use self::SweepStrategy as SweepMethod;
