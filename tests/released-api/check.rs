@@ -1,0 +1,32 @@
+//! Uses every public item of every release. It is type-checked and never run; see
+//! `docs/contributing/releases.md`.
+#![allow(
+    warnings,
+    let_underscore_lock,
+    clippy::all,
+    reason = "only errors count in generated code"
+)]
+
+/// Invariant in `T`, so that no coercion hides a changed type.
+struct Type<T: ?Sized>(std::marker::PhantomData<*mut T>);
+
+fn type_of<T: ?Sized>(_: &T) -> Type<T> {
+    any()
+}
+
+fn any<T>() -> T {
+    unreachable!()
+}
+
+/// Gives an item a scope of its own.
+macro_rules! item {
+    ($item:item) => {
+        const _: () = { $item };
+    };
+}
+
+include!("releases/db33312.rs");
+include!("releases/1ada988.rs");
+include!("releases/7ebb097.rs");
+
+fn main() {}
