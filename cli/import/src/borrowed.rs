@@ -141,7 +141,7 @@ mod tests {
 
     fn read(text: &str) -> Result<Imported, String> {
         let found = import(text, Path::new(""), Expected::Any);
-        found.map(Option::unwrap).map_err(|failure| format!("{failure:?}"))
+        found.map(Option::unwrap).map_err(|error| format!("{error}; {:?}", error.hint))
     }
 
     #[test]
