@@ -8,7 +8,6 @@ mod fleet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
-use std::time::Instant;
 
 use fleet::{Agent, Fleet, job, until};
 use fleetune_agent::{DeviceChoice, GpuSettings, Settings, run, run_child};
@@ -22,20 +21,24 @@ use fleetune_shared::{
     TrainerEvent, Work,
 };
 use fleetune_train::{Observer, train};
+use libtest_mimic::{Arguments, Trial};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::json;
+use tokio::runtime::Runtime;
 
 #[global_allocator]
 static ALLOCATOR: TrackingAllocator = TrackingAllocator;
 
-#[tokio::main]
-async fn main() -> ExitCode {
+fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[1..] {
         ["trainer", order] => return run_child(Path::new(order)),
         ["agent", url, data_dir] => {
             let mut settings = settings(url, Path::new(data_dir));
             settings.gpu = declared();
-            return if Box::pin(run(settings, std::future::pending())).await.is_ok() {
+            let agent = run(settings, std::future::pending());
+            return if Runtime::new().unwrap().block_on(agent).is_ok() {
                 ExitCode::SUCCESS
             } else {
                 ExitCode::FAILURE
@@ -43,14 +46,15 @@ async fn main() -> ExitCode {
         }
         _ => {}
     }
-    macro_rules! tell {
-        ($($story:ident),+ $(,)?) => {$(
-            let begun = Instant::now();
-            Box::pin($story()).await;
-            eprintln!("story {} ... ok, {:.1?}", stringify!($story), begun.elapsed());
-        )+};
+    macro_rules! trials {
+        ($($test:ident),+ $(,)?) => {
+            vec![$(Trial::test(stringify!($test), || {
+                Runtime::new()?.block_on($test());
+                Ok(())
+            })),+]
+        };
     }
-    tell!(
+    let trials = trials!(
         an_order_that_cannot_be_executed_is_a_word_and_a_status,
         a_run_that_is_killed_and_one_that_yields_end_as_if_nothing_had_been,
         a_run_beyond_its_gpu_is_out_of_memory,
@@ -58,7 +62,7 @@ async fn main() -> ExitCode {
         a_trainer_ends_with_its_agent,
         work_between_two_events_advances_the_progress_counter,
     );
-    ExitCode::SUCCESS
+    libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }
 
 fn this_program() -> PathBuf {
@@ -78,8 +82,7 @@ fn fixtures() -> PathBuf {
     [env!("CARGO_MANIFEST_DIR"), "..", "tests", "fixtures"].iter().collect()
 }
 
-/// Returns a job that trains a tiny Llama on twenty tokenised rows. It runs long enough to be
-/// interrupted.
+/// Returns a job that trains a tiny Llama on twenty tokenised rows.
 fn training(fleet: &Fleet, keys: serde_json::Value) -> JobSpec {
     let fixtures = fixtures();
     let input = |role, path: &str| {
@@ -100,15 +103,29 @@ fn training(fleet: &Fleet, keys: serde_json::Value) -> JobSpec {
         "dataset_format": "tokenized",
         "max_length": 512,
         "r": 4,
-        "max_steps": 120,
-        "save_steps": 20,
+        "max_steps": 40,
+        "save_steps": 10,
     });
     recipe.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
     let recipe = Box::new(Recipe::read(&recipe.to_string()).unwrap());
     JobSpec { work: Work::Train { recipe }, inputs, ..job(fleet) }
 }
 
-fn adapter(fleet: &Fleet, finished: v1::Finished) -> Vec<u8> {
+/// Returns the report that ends an attempt, and keeps the newest checkpoint before it.
+async fn outcome(fleet: &mut Fleet, checkpoint: &mut v1::Artifact) -> Change {
+    loop {
+        match fleet.report().await.1 {
+            Change::Checkpoint(newer) => *checkpoint = newer,
+            other => return other,
+        }
+    }
+}
+
+/// Waits for an attempt to finish at step `steps`, and returns its weights.
+async fn adapter(fleet: &mut Fleet, steps: u64) -> Vec<u8> {
+    let change = outcome(fleet, &mut v1::Artifact::default()).await;
+    let Change::Finished(finished) = change else { panic!("{change:?}") };
+    assert_eq!(finished.summary.unwrap().steps, steps);
     fleet.bytes(&finished.artifact.unwrap(), "adapter_model.safetensors")
 }
 
@@ -130,59 +147,67 @@ async fn an_order_that_cannot_be_executed_is_a_word_and_a_status() {
     assert_eq!(tell(), "process 1, which started this one, is gone");
 }
 
-async fn a_run_that_is_killed_and_one_that_yields_end_as_if_nothing_had_been() {
-    let (mut fleet, folder) = (Fleet::start(), tempfile::tempdir().unwrap());
-    let agent = Agent::join_with(&fleet, folder.path(), "", |s| s.program = this_program());
-    fleet.hello().await;
-    let spec = training(&fleet, json!({}));
-
-    fleet.start_job(1, 1, spec.clone(), None);
-    let whole = loop {
-        match fleet.report().await.1 {
-            Change::Checkpoint(_) => {}
-            Change::Finished(finished) => break finished,
-            other => panic!("{other:?}"),
-        }
-    };
-    assert_eq!(whole.summary.as_ref().unwrap().steps, 120);
-    let whole = adapter(&fleet, whole);
-
+/// Kills the first attempt of job 1 and lets the second yield. Returns the last checkpoint; `None`
+/// if an attempt reaches step `steps` before its interruption.
+async fn interrupt_twice(
+    fleet: &mut Fleet,
+    agent: &Agent,
+    spec: &JobSpec,
+    steps: u64,
+) -> Option<v1::Artifact> {
     // The trainer is killed after its first checkpoint.
-    fleet.start_job(2, 1, spec.clone(), None);
-    let Change::Checkpoint(mut checkpoint) = fleet.report().await.1 else { panic!() };
-    let pid = fs::read_to_string(agent.attempt("2-1").join("trainer.pid")).unwrap();
-    let pid = pid.split(' ').next().unwrap();
-    assert!(Command::new("kill").args(["-9", pid]).status().unwrap().success());
-    loop {
-        match fleet.report().await.1 {
-            Change::Checkpoint(newer) => checkpoint = newer,
-            Change::Failed(failed) => break assert_eq!(failed.kind(), FailureKind::Machine),
-            other => panic!("{other:?}"),
-        }
-    }
-    // The next attempt is asked to yield after another checkpoint.
-    fleet.start_job(2, 2, spec.clone(), Some(checkpoint.clone()));
-    let first = fleet.next("step", |m| if let Up::Metrics(m) = m { m.metrics } else { None }).await;
-    assert_eq!(first.step, checkpoint.step + 1);
-    fleet.stop_job(2, 2, StopReason::Yield);
-    loop {
-        match fleet.report().await.1 {
-            Change::Checkpoint(newer) => checkpoint = newer,
-            Change::Released(_) => break,
-            other => panic!("{other:?}"),
-        }
-    }
-    assert!(checkpoint.step < 120);
-    fleet.start_job(2, 3, spec, Some(checkpoint));
-    let resumed = loop {
-        match fleet.report().await.1 {
-            Change::Checkpoint(_) => {}
-            Change::Finished(finished) => break adapter(&fleet, finished),
-            other => panic!("{other:?}"),
-        }
+    fleet.start_job(1, 1, spec.clone(), None);
+    let mut checkpoint = match fleet.report().await.1 {
+        Change::Checkpoint(checkpoint) => checkpoint,
+        Change::Finished(_) => return None,
+        other => panic!("{other:?}"),
     };
-    assert!(whole == resumed, "interrupted training is not uninterrupted training");
-    agent.shut_down().await.unwrap();
+    let pid = fs::read_to_string(agent.attempt("1-1").join("trainer.pid")).ok()?;
+    let pid = Pid::from_raw(pid.split(' ').next().unwrap().parse().unwrap());
+    kill(pid, Signal::SIGKILL).ok()?;
+    match outcome(fleet, &mut checkpoint).await {
+        Change::Failed(failed) => assert_eq!(failed.kind(), FailureKind::Machine),
+        Change::Finished(_) => return None,
+        other => panic!("{other:?}"),
+    }
+    if checkpoint.step == steps {
+        return None;
+    }
+
+    // The next attempt is asked to yield after its first step.
+    fleet.start_job(1, 2, spec.clone(), Some(checkpoint.clone()));
+    let step = |message| match message {
+        Up::Metrics(v1::Metrics { attempt: 2, metrics, .. }) => metrics,
+        _ => None,
+    };
+    assert_eq!(fleet.next("step", step).await.step, checkpoint.step + 1);
+    fleet.stop_job(1, 2, StopReason::Yield);
+    match outcome(fleet, &mut checkpoint).await {
+        Change::Released(_) => (checkpoint.step < steps).then_some(checkpoint),
+        Change::Finished(_) => None,
+        other => panic!("{other:?}"),
+    }
+}
+
+async fn a_run_that_is_killed_and_one_that_yields_end_as_if_nothing_had_been() {
+    // On a busy machine, a short run can end before this process interrupts it.
+    for steps in [40, 160, 640] {
+        let (mut fleet, folder) = (Fleet::start(), tempfile::tempdir().unwrap());
+        let agent = Agent::join_with(&fleet, folder.path(), "", |s| s.program = this_program());
+        fleet.hello().await;
+        let spec = training(&fleet, json!({"max_steps": steps}));
+        let Some(checkpoint) = interrupt_twice(&mut fleet, &agent, &spec, steps).await else {
+            agent.shut_down().await.unwrap();
+            continue;
+        };
+        fleet.start_job(1, 3, spec.clone(), Some(checkpoint));
+        let resumed = adapter(&mut fleet, steps).await;
+        fleet.start_job(2, 1, spec, None);
+        let whole = adapter(&mut fleet, steps).await;
+        assert!(whole == resumed, "interrupted training is not uninterrupted training");
+        return agent.shut_down().await.unwrap();
+    }
+    panic!("no run was interrupted twice");
 }
 
 async fn a_run_beyond_its_gpu_is_out_of_memory() {

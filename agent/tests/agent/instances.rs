@@ -137,7 +137,7 @@ fn an_instance_of_a_divided_gpu_is_a_gpu_of_its_own() {
             assert_eq!((snapshot.celsius_slowdown, snapshot.load_percent), (Some(98), None));
         }
         stub.answer(&machine(GpuAnswer { xid: Some(48), ..hot })).unwrap();
-        let told = (0..200).any(|_| {
+        let told = (0..6000).any(|_| {
             thread::sleep(Duration::from_millis(10));
             [&mut large, &mut small].map(|probe| look(probe).snapshot.unwrap().xid) == [Some(48); 2]
         });

@@ -271,7 +271,7 @@ async fn a_report_that_was_not_acknowledged_is_sent_again_with_its_number() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_result_outlives_the_agent_and_nothing_else_does() {
     let (mut fleet, folder) = (Fleet::start(), folder());
-    let trainer = "grep -q '\"name\": \"endless\"' $2 && { started; exec sleep 60; }; finished";
+    let trainer = "grep -q '\"name\": \"endless\"' $2 && { started; exec sleep 600; }; finished";
     let agent = Agent::join(&fleet, folder.path(), trainer);
     let key = fleet.hello().await.key;
     fleet.hold_acks(true);
@@ -308,7 +308,7 @@ async fn a_result_outlives_the_agent_and_nothing_else_does() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cancelled_attempt_ends_at_once_without_more_reports() {
     let (mut fleet, folder) = (Fleet::start(), folder());
-    let agent = Agent::join(&fleet, folder.path(), "echo $$ > ../pid; started; exec sleep 60");
+    let agent = Agent::join(&fleet, folder.path(), "echo $$ > ../pid; started; exec sleep 600");
     fleet.hello().await;
     fleet.start_job(4, 1, job(&fleet), None);
     fleet.next("start", |m| matches!(m, Up::Report(_)).then_some(())).await;
@@ -339,7 +339,7 @@ async fn an_attempt_that_yields_uploads_a_checkpoint_before_it_is_released() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trainer_that_will_not_stop_is_killed_within_the_grace() {
     let (mut fleet, folder) = (Fleet::start(), folder());
-    let trainer = "started; checkpoint 1; exec sleep 60";
+    let trainer = "started; checkpoint 1; exec sleep 600";
     let agent = Agent::join_with(&fleet, folder.path(), trainer, |settings| {
         settings.stop_grace = Duration::from_millis(200);
     });
@@ -356,7 +356,7 @@ async fn an_upload_is_finished_before_that_of_a_newer_checkpoint_begins() {
     let (mut fleet, folder) = (Fleet::start(), folder());
     let trainer = "started; checkpoint 1
         while [ ! -e out/.go ]; do sleep 0.01; done
-        checkpoint 2; checkpoint 3; exec sleep 60";
+        checkpoint 2; checkpoint 3; exec sleep 600";
     let agent = Agent::join(&fleet, folder.path(), trainer);
     fleet.hello().await;
     let held = fleet.hold_uploads().await;
@@ -399,7 +399,7 @@ async fn lost_uploads_are_repeated_during_training() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_attempt_ends_without_a_report() {
     let (mut fleet, folder) = (Fleet::start(), folder());
-    let trainer = "started; checkpoint 1; exec sleep 60";
+    let trainer = "started; checkpoint 1; exec sleep 600";
     let agent = Agent::join(&fleet, folder.path(), trainer);
     fleet.hello().await;
     fleet.fence(6, 1);
@@ -414,7 +414,7 @@ async fn stale_attempt_ends_without_a_report() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_attempt_waits_until_the_old_trainer_is_gone() {
     let (mut fleet, folder) = (Fleet::start(), folder());
-    let trainer = "echo $$ > ../pid; started; exec sleep 60";
+    let trainer = "echo $$ > ../pid; started; exec sleep 600";
     let agent = Agent::join(&fleet, folder.path(), trainer);
     fleet.hello().await;
     fleet.start_job(6, 1, job(&fleet), None);
@@ -508,7 +508,11 @@ async fn an_agent_that_shuts_down_gives_its_jobs_back() {
         fleet.next("start", |m| matches!(m, Up::Report(_)).then_some(())).await;
     }
     agent.shut_down().await.unwrap();
-    let said = fleet.reports_within(Duration::from_millis(300)).await;
+    let mut said = Vec::new();
+    for _ in 0..4 {
+        said.push(fleet.report().await.1);
+    }
+    said.extend(fleet.reports_within(Duration::from_millis(300)).await);
     let released = said.iter().filter(|change| matches!(change, Change::Released(_))).count();
     let checkpoints = said.iter().filter(|change| matches!(change, Change::Checkpoint(_))).count();
     assert_eq!((released, checkpoints), (2, 2));

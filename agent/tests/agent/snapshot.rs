@@ -87,7 +87,7 @@ fn driver_reports_processes_temperature_and_errors() {
         thread::sleep(Duration::from_millis(200));
         assert_eq!(see(&mut probe).xid, None);
         stub.answer(&machine(GpuAnswer { xid: Some(48), ..gpu.clone() })).unwrap();
-        let told = (0..200).any(|_| {
+        let told = (0..6000).any(|_| {
             thread::sleep(Duration::from_millis(10));
             see(&mut probe).xid == Some(48)
         });

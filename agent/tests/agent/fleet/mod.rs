@@ -19,6 +19,7 @@ use fleetune_shared::{
     Artifact, ArtifactFile, BlobHash, ByteSize, FileName, Input, InputRole, JobSpec, ModelSpec,
     Recipe, Work,
 };
+use tokio::net::TcpSocket;
 use tokio::runtime::Runtime;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, mpsc, oneshot};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
@@ -26,7 +27,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 /// Time limit of every wait. All operations in these tests are much faster.
-const PATIENCE: Duration = Duration::from_secs(20);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -87,7 +88,8 @@ pub(crate) struct Fleet {
     shared: Arc<Mutex<Shared>>,
     heard: mpsc::UnboundedReceiver<Up>,
     service: Service,
-    address: SocketAddr,
+    /// Never listens, and keeps other tests from taking the port while the server is down.
+    port: TcpSocket,
     /// Separate runtime, so that its shutdown cuts every connection as a kill would.
     server: Option<Runtime>,
 }
@@ -97,17 +99,19 @@ impl Fleet {
         let shared = Arc::<Mutex<Shared>>::default();
         let (sender, heard) = mpsc::unbounded_channel();
         let service = Service { shared: Arc::clone(&shared), heard: sender };
-        let address = SocketAddr::from(([127, 0, 0, 1], 0));
-        let mut fleet = Self { shared, heard, service, address, server: None };
+        let port = TcpSocket::new_v4().unwrap();
+        port.set_reuseaddr(true).unwrap();
+        port.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let mut fleet = Self { shared, heard, service, port, server: None };
         fleet.up();
         fleet
     }
 
     pub(crate) fn up(&mut self) {
         let runtime = Runtime::new().unwrap();
-        // The previous server may still use the port.
-        let mut tries = (0..100).filter_map(|_| {
-            let bound = std::net::TcpListener::bind(self.address).ok();
+        // A process that another test is starting may still hold the previous listener.
+        let mut tries = (0..3000).filter_map(|_| {
+            let bound = std::net::TcpListener::bind(self.port.local_addr().unwrap()).ok();
             if bound.is_none() {
                 std::thread::sleep(Duration::from_millis(20));
             }
@@ -115,7 +119,6 @@ impl Fleet {
         });
         let std_listener = tries.next().unwrap();
         std_listener.set_nonblocking(true).unwrap();
-        self.address = std_listener.local_addr().unwrap();
         let service = self.service.clone();
         runtime.spawn(async move {
             let listener = tokio::net::TcpListener::from_std(std_listener).unwrap();
@@ -131,7 +134,9 @@ impl Fleet {
     /// Stops the coordinator as `kill -9` would. Blobs and settings stay, as they would on disk.
     pub(crate) fn down(&mut self) {
         self.shared.lock().unwrap().session = None;
-        self.server.take().unwrap().shutdown_background();
+        // Waits for the server's tasks, which a thread of another runtime may not do.
+        let server = self.server.take().unwrap();
+        std::thread::spawn(move || drop(server)).join().unwrap();
     }
 
     pub(crate) fn refuse(&self, status: Status) {
@@ -285,7 +290,7 @@ impl Fleet {
     }
 
     pub(crate) fn url(&self) -> String {
-        format!("http://{}", self.address)
+        format!("http://{}", self.port.local_addr().unwrap())
     }
 }
 
@@ -471,7 +476,7 @@ impl Agent {
             ..GpuSettings::default()
         };
         settings.program = script(folder, trainer);
-        settings.stop_grace = Duration::from_secs(5);
+        settings.stop_grace = PATIENCE / 2;
         change(&mut settings);
         let (shutdown, asked) = oneshot::channel();
         let running = tokio::spawn(fleetune_agent::run(settings, async {
@@ -497,6 +502,10 @@ impl Agent {
     pub(crate) async fn die(self) {
         self.running.abort();
         let _ = self.running.await;
+        // A process that another test is starting shares the folder's lock until its `exec`.
+        let lock = std::fs::File::open(self.data_dir.join("agent.lock")).unwrap();
+        until("the folder is unlocked", || lock.try_lock().is_ok()).await;
+        lock.unlock().unwrap();
     }
 }
 

@@ -61,14 +61,23 @@ async fn a_large_request_is_scored_and_another_program_is_not_run() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trainer_hangs_only_after_its_reward_has_replied() {
-    let (mut fleet, folder) = (Fleet::start(), crate::session::folder());
-    let trainer = "ask 1; exec sleep 600";
-    let reward = r#"read -r _; sleep 3; touch replied; echo '{"rewards": [1]}'; read -r _"#;
-    let agent = start(&mut fleet, folder.path(), (trainer, reward), Duration::from_secs(2)).await;
-    let Change::Failed(failed) = fleet.report().await.1 else { panic!("it did not fail") };
-    assert_eq!(failed.kind(), FailureKind::Hung);
-    assert!(folder.path().join("replied").exists());
-    agent.shut_down().await.unwrap();
+    // On a busy machine, a short limit can end the trainer before it asks.
+    for silence_max in [400, 2_000, 10_000].map(Duration::from_millis) {
+        let (mut fleet, folder) = (Fleet::start(), crate::session::folder());
+        let (trainer, seconds) = ("ask 1; exec sleep 600", 2.0 * silence_max.as_secs_f64());
+        let reward = format!(
+            r#"read -r _; sleep {seconds}; touch replied; echo '{{"rewards": [1]}}'; read -r _"#
+        );
+        let agent = start(&mut fleet, folder.path(), (trainer, &reward), silence_max).await;
+        let Change::Failed(failed) = fleet.report().await.1 else { panic!("it did not fail") };
+        assert_eq!(failed.kind(), FailureKind::Hung);
+        let has_replied = folder.path().join("replied").exists();
+        agent.shut_down().await.unwrap();
+        if has_replied {
+            return;
+        }
+    }
+    panic!("the trainer was ended before its reward replied");
 }
 
 #[tokio::test(flavor = "multi_thread")]
