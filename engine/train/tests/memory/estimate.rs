@@ -1,14 +1,21 @@
 //! Memory estimates compared with the measured peak of a run.
 //!
-//! Some cases always run, on a small model with random weights. `FLEETUNE_ESTIMATE_CASE` selects cases by a part of their name, or `all`, and runs
-//! them on the real model (`scripts/fetch-smollm2`), or with `FLEETUNE_ESTIMATE_SMALL` on the small one.
-//! `FLEETUNE_ESTIMATE_FAMILY` does the same for the cases
-//! of other architectures, which have random weights.
+//! Some cases always run, on small models with random weights. An ignored test runs one group of the
+//! others, which the commit selects.
 //!
-//! This test needs its own process, because the allocator counts the memory of the whole process.
+//! | variable | selects |
+//! |---|---|
+//! | `FLEETUNE_ESTIMATE_CASE` | cases by a part of their name, or `all`, on SmolLM2 (`scripts/fetch-smollm2`) |
+//! | `FLEETUNE_ESTIMATE_SMALL` | the small model for those |
+//! | `FLEETUNE_ESTIMATE_FAMILY` | cases of other architectures, in the same way |
+//! | `FLEETUNE_ESTIMATE_GROUP` | the group of the ignored test |
+//!
+//! Each test needs its own process, because the allocator counts the memory of the whole process.
 
-use std::cell::LazyCell;
+use std::collections::HashMap;
+use std::env;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use fleetune_model::{Model, save, spec_of};
 use fleetune_shared::recipe::{Online, RecipeFile};
@@ -94,12 +101,19 @@ const CASES: &[Case] = &[
     ("ppo, no reward model", (2, 256), "task: ppo\nresponse_length: 16\nr: 32\ndtype: float32"),
 ];
 
-/// Cases that always run.
-const EVERY_TIME: [&str; 6] = ["lora bf16", "lora nf4", "full bf16", "dpo", "block f32", "ppo"];
+/// Cases that need the file format, the depth or the size of the real model.
+const ONLY_SMOLLM2: [&str; 3] = ["lora on gguf", "lora, upper blocks", "full, in backward"];
 
-/// Bytes by which the estimates of other architectures may exceed that, since they allow for the buffers of
-/// more threads than a test has.
-const THREAD_BUFFERS: u64 = 8 << 20;
+/// Returns the bytes by which the estimates of an architecture may exceed [`APART`]. They allow for the
+/// buffers of eight threads, and on a busy machine only one may be in use at the peak.
+fn thread_buffers(architecture: &str) -> u64 {
+    match architecture {
+        // A thread has 2.6 MiB for the weights and the sums of one expert.
+        "clamped experts" => 20 << 20,
+        "experts" | "mamba" => 12 << 20,
+        _ => 8 << 20,
+    }
+}
 
 /// Bytes by which the estimate of a rollout may exceed [`APART`], since it allows for a copy of all logits and
 /// for gaps between tensors.
@@ -157,12 +171,67 @@ const FAMILY_CASES: &[Case] = &[
     ("full bf16", (1, 1024), "use_peft: false\ndtype: bfloat16"),
 ];
 
-/// Cases of [`FAMILIES`] that always run.
-const FAMILIES_EVERY_TIME: [&str; 2] = ["per-layer embeddings, lora bf16", "streams, lora bf16"];
+/// Replaces the case of this name for `experts`, whose default targets include parameters, which DoRA
+/// refuses.
+const DORA_ON_ATTENTION: Case = (
+    "selective dora",
+    (1, 1024),
+    "gradient_checkpointing: selective\nuse_dora: true\ndtype: bfloat16\n\
+     target_modules: [q_proj, k_proj, v_proj, o_proj]",
+);
+
+/// Names of the measurements that always run.
+const EVERY_TIME: [&str; 8] = [
+    "lora bf16",
+    "lora nf4",
+    "full bf16",
+    "dpo",
+    "block f32",
+    "ppo",
+    "per-layer embeddings, lora bf16",
+    "streams, lora bf16",
+];
+
+/// Number of groups into which the other measurements are dealt.
+const GROUPS: usize = 7;
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Base {
+    Smollm2,
+    FewLayers,
+    /// An entry of [`FAMILIES`].
+    Family(&'static str, &'static str),
+}
+
+/// A case on a model.
+struct Measurement {
+    name: String,
+    base: Base,
+    case: &'static Case,
+}
+
+/// Returns [`CASES`] on `base` where that is possible, and then the cases of all families.
+fn measurements(base: Base) -> impl Iterator<Item = Measurement> {
+    let of_llama = CASES.iter().map(move |case| {
+        let base = if ONLY_SMOLLM2.contains(&case.0) { Base::Smollm2 } else { base };
+        Measurement { name: case.0.to_owned(), base, case }
+    });
+    of_llama.chain(FAMILIES.iter().flat_map(|&(family, keys)| {
+        FAMILY_CASES.iter().map(move |case| {
+            let is_replaced = family == "experts" && case.0 == DORA_ON_ATTENTION.0;
+            let case = if is_replaced { &DORA_ON_ATTENTION } else { case };
+            Measurement {
+                name: format!("{family}, {}", case.0),
+                base: Base::Family(family, keys),
+                case,
+            }
+        })
+    }))
+}
 
 /// Returns the device, which scripts/test-behind-stand-in sets.
 fn device() -> Device {
-    match std::env::var("FLEETUNE_TEST_DEVICE").as_deref() {
+    match env::var("FLEETUNE_TEST_DEVICE").as_deref() {
         Ok("cuda") => Device::Cuda,
         _ => Device::Cpu,
     }
@@ -268,40 +337,72 @@ fn is_close(folder: &Path, model: &Path, name: &str, (_, size, keys): &Case, spa
     is_close
 }
 
-/// A single test, so that no other test allocates memory during the measurement.
+/// Runs the measurements one after another, and fails if an estimate is not close.
+fn check(selected: impl Iterator<Item = Measurement>) {
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, mut models, mut wrong) = (folder.path(), HashMap::new(), Vec::new());
+    for Measurement { name, base, case } in selected {
+        let model = models.entry(base).or_insert_with(|| match base {
+            Base::Smollm2 => smollm2(),
+            Base::FewLayers => few_layers(folder),
+            Base::Family(architecture, keys) => family(folder.join(architecture), keys),
+        });
+        let spare = match base {
+            Base::Family(architecture, _) => thread_buffers(architecture),
+            _ if name.ends_with("rollout") => DECODER_BUFFERS,
+            _ => 0,
+        };
+        if !is_close(folder, model, &name, case, spare) {
+            wrong.push(name);
+        }
+    }
+    assert!(!models.is_empty(), "the environment selects no case");
+    assert!(wrong.is_empty(), "{wrong:?}");
+}
+
 #[test]
 fn estimate_matches_measured_peak() {
     in_child_process(&[], || {
-        let folder = tempfile::tempdir().unwrap();
-        let folder = folder.path();
-        let [case, of_family] = ["FLEETUNE_ESTIMATE_CASE", "FLEETUNE_ESTIMATE_FAMILY"]
-            .map(|key| std::env::var(key).ok());
-        let asked = |name: &str, only: &Option<String>, usual: &[&str]| match only.as_deref() {
-            None => case.is_none() && of_family.is_none() && usual.contains(&name),
-            Some(part) => part == "all" || name.contains(part),
-        };
-        let mut results = Vec::new();
-        let is_small = std::env::var_os("FLEETUNE_ESTIMATE_SMALL").is_some();
-        let model =
-            LazyCell::new(
-                || if case.is_some() && !is_small { smollm2() } else { few_layers(folder) },
+        let [case, of_family] =
+            ["FLEETUNE_ESTIMATE_CASE", "FLEETUNE_ESTIMATE_FAMILY"].map(|key| env::var(key).ok());
+        if case.is_none() && of_family.is_none() {
+            return check(
+                measurements(Base::FewLayers).filter(|it| EVERY_TIME.contains(&&*it.name)),
             );
-        for it in CASES.iter().filter(|(name, ..)| asked(name, &case, &EVERY_TIME)) {
-            let spare = if it.0.ends_with("rollout") { DECODER_BUFFERS } else { 0 };
-            results.push((it.0.to_owned(), is_close(folder, &model, it.0, it, spare)));
         }
-        for (architecture, keys) in FAMILIES {
-            let model = LazyCell::new(|| family(folder.join(architecture), keys));
-            for it in FAMILY_CASES {
-                let name = format!("{architecture}, {}", it.0);
-                if asked(&name, &of_family, &FAMILIES_EVERY_TIME) {
-                    let is_close = is_close(folder, &model, &name, it, THREAD_BUFFERS);
-                    results.push((name, is_close));
-                }
-            }
-        }
-        assert!(!results.is_empty(), "the environment selects no case");
-        results.retain(|(_, is_close)| !is_close);
-        assert!(results.is_empty(), "{results:?}");
+        let is_small = env::var_os("FLEETUNE_ESTIMATE_SMALL").is_some();
+        check(measurements(if is_small { Base::FewLayers } else { Base::Smollm2 }).filter(|it| {
+            let part = if matches!(it.base, Base::Family(..)) { &of_family } else { &case };
+            part.as_ref().is_some_and(|part| part == "all" || it.name.contains(part))
+        }));
+    });
+}
+
+/// Returns the group of the variable, or else that of the commit. It asks git at run time, so that a
+/// commit rebuilds nothing.
+fn group() -> usize {
+    if let Ok(text) = env::var("FLEETUNE_ESTIMATE_GROUP") {
+        let group = text.parse().ok().filter(|group| *group < GROUPS);
+        return group.unwrap_or_else(|| {
+            panic!("FLEETUNE_ESTIMATE_GROUP is `{text}`, expected a number below {GROUPS}")
+        });
+    }
+    let git =
+        Command::new("git").args(["-C", env!("CARGO_MANIFEST_DIR"), "rev-parse", "HEAD"]).output();
+    let commit = match git {
+        Ok(git) if git.status.success() => String::from_utf8(git.stdout).unwrap(),
+        failed => panic!("git names no commit; set FLEETUNE_ESTIMATE_GROUP: {failed:?}"),
+    };
+    usize::from_str_radix(&commit[..7], 16).unwrap() % GROUPS
+}
+
+#[test]
+#[ignore = "needs SmolLM2 (scripts/fetch-smollm2) and a git checkout"]
+fn other_cases_rotate_by_commit() {
+    in_child_process(&[], || {
+        let group = group();
+        eprintln!("one of {GROUPS} groups; repeat it with FLEETUNE_ESTIMATE_GROUP={group}");
+        let others = measurements(Base::FewLayers).filter(|it| !EVERY_TIME.contains(&&*it.name));
+        check(others.skip(group).step_by(GROUPS));
     });
 }
