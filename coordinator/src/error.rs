@@ -118,7 +118,9 @@ impl Error {
                 _ => Code::FailedPrecondition,
             },
             Self::Propose(ProposeError::DiskFull) => Code::ResourceExhausted,
-            Self::Propose(ProposeError::Outdated) | Self::Members(_) => Code::FailedPrecondition,
+            Self::Propose(ProposeError::Outdated { .. }) | Self::Members(_) => {
+                Code::FailedPrecondition
+            }
             Self::Propose(_) | Self::Busy | Self::Stopping | Self::Unavailable(_) => {
                 Code::Unavailable
             }

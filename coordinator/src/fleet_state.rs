@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 
-use fleetune_scheduler::state::{Applied, Effect, Entry, LEVEL, Refusal, Reply, State};
+use fleetune_scheduler::state::{Addition, Applied, Effect, Entry, LEVEL, Refusal, Reply, State};
 
 use crate::raft::{Machine, MachineError, Profile, Proposal};
 
@@ -18,9 +18,11 @@ pub(crate) struct FleetState {
 /// Encodes an entry for the log and decodes it again. An entry that cannot be decoded (JSON has no
 /// NaN) would stop this node permanently. This node applies the decoded entry.
 pub(crate) fn encode(entry: &Entry) -> Result<Proposal<Entry>, MachineError> {
-    let (level, entry) = (entry.level(), serde_json::to_vec(entry)?);
+    let json = serde_json::to_string(entry)?;
+    let (addition, entry) = (Addition::in_entry(&json), json.into_bytes());
     let command = Some(FleetState::read(&entry)?);
-    Ok(Proposal { entry, command, level })
+    let level_cause = addition.map(|addition| addition.to_string());
+    Ok(Proposal { entry, command, level: Addition::level_of(addition), level_cause })
 }
 
 impl Machine for FleetState {

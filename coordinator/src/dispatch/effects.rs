@@ -56,7 +56,8 @@ pub(super) fn repeat_starts(coordinator: &Coordinator, before_ms: u64) {
     });
 }
 
-/// Builds the message that starts an attempt. Returns `None` if the attempt is obsolete.
+/// Builds the message that starts an attempt. Returns `None` if the attempt is obsolete, or if the
+/// agent has returned with a version that cannot read the job.
 fn start(
     state: &State,
     liveness: &Liveness,
@@ -66,12 +67,13 @@ fn start(
 ) -> Option<v1::Start> {
     let job = state.job(id).filter(|job| job.attempt == attempt)?;
     let lease = job.lease().filter(|lease| lease.agent == *agent)?;
+    let reader = state.agent(agent).filter(|agent| agent.reads(job))?;
     Some(v1::Start {
         job: id.0,
         attempt: attempt.0,
         spec: Some(job.attempt_spec().into()),
         checkpoint: job.checkpoint.clone().map(Into::into),
-        vram_bytes_limit: compat::memory_limit(state.agent(agent)?, &job.spec, lease.vram_bytes).0,
+        vram_bytes_limit: compat::memory_limit(reader, &job.spec, lease.vram_bytes).0,
         vram_bytes_budget: Some(lease.vram_bytes_budget().0),
         pause_at: job.pause_at(),
         sources: sources(state, liveness, job, agent).into_iter().map(Into::into).collect(),

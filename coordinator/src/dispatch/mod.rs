@@ -25,6 +25,7 @@ use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::journal::{LogLine, SERVER_ENDS};
 use crate::notify::Notifier;
+use crate::raft::ProposeError;
 
 /// Commands of a plan that are proposed together. Other commands can be proposed in between.
 const COMMANDS_AT_ONCE: usize = 256;
@@ -175,6 +176,10 @@ impl Leader {
                     // state.
                     Err(Error::Refused(refusal)) => {
                         tracing::debug!(%refusal, "a planned command is obsolete");
+                    }
+                    // The other commands do not wait for the upgrade.
+                    Err(Error::Propose(error @ ProposeError::Outdated { .. })) => {
+                        tracing::warn!(%error, "a planned command is postponed");
                     }
                     Err(error) => lost = Some(error),
                 }

@@ -22,10 +22,8 @@ pub(crate) enum ProposeError {
     )]
     DiskFull,
     /// The command was not accepted.
-    #[error(
-        "not all coordinators can read this change yet; upgrade or remove those that `fleetune coordinator members` shows with an older version"
-    )]
-    Outdated,
+    #[error("not all coordinators can read {cause} yet; upgrade or remove {members}")]
+    Outdated { cause: String, members: String },
     /// The command may or may not be applied.
     #[error("the outcome of the request is unknown, repeat it with the same request id")]
     Unknown,

@@ -150,6 +150,15 @@ impl Members {
         self.members.values().map(|member| member.profile.level).min().unwrap_or(0)
     }
 
+    /// Lists the members that cannot read a level, for a message.
+    pub(super) fn describe_below(&self, level: u32) -> String {
+        let older = self.iter().filter(|(_, member)| member.profile.level < level);
+        let describe = |(id, Member { profile, .. }): (u64, &Member)| {
+            format!("{} (version {} at `{}`)", MemberId(id), profile.version, profile.address)
+        };
+        older.map(describe).collect::<Vec<_>>().join(", ")
+    }
+
     /// Returns those of the changes that would have an effect, or the first refusal.
     pub(crate) fn effective(
         &self,

@@ -373,7 +373,7 @@ async fn batched_commands_are_applied_in_order() {
 async fn decoded_commands_are_not_decoded_again() {
     let folder = TempDir::new().unwrap();
     let mut running = Running::start(folder.path(), &quick());
-    let understood = Proposal { entry: b"?".to_vec(), command: Some("!".to_owned()), level: 0 };
+    let understood = Proposal { command: Some("!".to_owned()), ..b"?".to_vec().into() };
     assert_eq!(running.node.propose(understood).await, Ok(1));
     assert_eq!(running.lines().await, ["!"]);
     // The decoded command exists only in the process that proposed it. After a restart, the entry

@@ -249,8 +249,7 @@ impl<'a> ExplainContext<'a> {
         };
         let forbidding = admission::awaiting_permission(self.state, &request, gpus);
         if let Some(gpu) = forbidding.or_else(|| some(Verdict::Unsuitable).find(old)) {
-            let why = gpu.reason.as_deref().unwrap_or_default();
-            return format!("`{}` is large enough but {why}", gpu.agent);
+            return admission::large_enough(gpu);
         }
         admission::refusal(&job.spec.to_spec(), gpus)
     }

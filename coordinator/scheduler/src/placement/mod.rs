@@ -17,6 +17,7 @@
 //! minimum. After all jobs are placed, they get the remaining unreserved memory in the same order.
 
 mod capacity;
+mod downgrade;
 mod forecast;
 mod preemption;
 mod time_limit;
@@ -58,6 +59,7 @@ pub fn plan(state: &State, liveness: &Liveness, policy: Policy, now_ms: u64) -> 
     // A job that is stopped must not be placed, so the next plan makes the assignments.
     let stops = time_limit::stops(state, now_ms);
     commands.extend(if stops.is_empty() { assignments(state, &agents, now_ms) } else { stops });
+    commands.extend(downgrade::releases(state, now_ms));
     commands
 }
 

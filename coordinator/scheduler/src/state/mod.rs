@@ -43,7 +43,7 @@ pub use jobs::stop_result::StopResult;
 pub use jobs::stored_spec::StoredSpec;
 pub use log::command::{ActiveAttempt, Command, Report};
 pub use log::entry::Entry;
-pub use log::level::LEVEL;
+pub use log::level::{Addition, LEVEL};
 pub use log::receipts::Receipt;
 pub use pipeline::{Pipeline, Stage, StageStart};
 pub use queue::fair_share::effective_priority;

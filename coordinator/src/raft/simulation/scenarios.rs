@@ -1,5 +1,6 @@
 //! Single faults of docs/contributing/fault-matrix.md in the simulation.
 
+use fleetune_proto::members::MemberId;
 use fleetune_scheduler::state::LEVEL;
 use tokio::sync::oneshot;
 
@@ -229,10 +230,14 @@ fn repeated_and_reordered_messages_apply_once() {
 #[test]
 fn entries_of_a_new_level_wait_for_the_last_upgrade() {
     let (mut world, leader, _) = cluster(10, 3);
-    for id in world.ids() {
+    for (upgraded, id) in world.ids().into_iter().enumerate() {
         let mut early = propose(&mut world, leader, submission("early", 1), LEVEL + 1);
         acknowledge(&mut world, leader, "of the old level");
-        assert_eq!(early.try_recv(), Ok(Err(ProposeError::Outdated)));
+        let refusal = early.try_recv().unwrap().unwrap_err();
+        assert!(matches!(refusal, ProposeError::Outdated { .. }));
+        let text = refusal.to_string();
+        assert!(text.contains("`key`") && text.contains(&MemberId(id).to_string()), "{text}");
+        assert_eq!(text.matches("(version ").count(), 3 - upgraded, "{text}");
         let profile = Profile { level: LEVEL + 1, ..own_profile(String::new()) };
         let upgrade = Input::Change(MemberChange::Update { id, profile }, oneshot::channel().0);
         world.member(leader).push(upgrade);
@@ -240,4 +245,11 @@ fn entries_of_a_new_level_wait_for_the_last_upgrade() {
     }
     drop(propose(&mut world, leader, submission("of the new level", 1), LEVEL + 1));
     assert_eq!(final_jobs(&mut world), ["of the old level", "of the new level"]);
+}
+
+#[test]
+fn a_single_member_writes_a_new_level_before_its_upgrade_is_recorded() {
+    let (mut world, leader, _) = cluster(10, 1);
+    drop(propose(&mut world, leader, submission("recovered", 1), LEVEL + 1));
+    assert_eq!(final_jobs(&mut world), ["recovered"]);
 }

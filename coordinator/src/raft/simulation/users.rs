@@ -55,7 +55,7 @@ pub(super) fn submission(name: &str, now_ms: u64) -> Command {
 pub(super) fn propose(world: &mut World, to: u64, command: Command, level: u32) -> Answer<Outcome> {
     let (member, (answer, reply)) = (world.member(to), oneshot::channel());
     let mut proposal = encode(&member.state().unwrap().1.state.decide(command)).unwrap();
-    proposal.level = level;
+    (proposal.level, proposal.level_cause) = (level, Some("`key`".into()));
     member.push(Input::Propose(proposal, answer));
     reply
 }

@@ -3,7 +3,7 @@
 use fleetune_shared::{AgentName, Availability, ByteSize, GpuFamily, JobSpec, Offer, TrainSummary};
 use serde::{Deserialize, Serialize};
 
-use crate::state::{Allocations, Health};
+use crate::state::{Allocations, Health, Job};
 
 /// Agent with one GPU and one owner.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -62,6 +62,12 @@ impl Agent {
     #[must_use]
     pub fn accepts_jobs(&self, now_ms: u64) -> bool {
         self.is_schedulable() && self.availability(now_ms).is_available()
+    }
+
+    /// Returns whether its version reads the level of a job.
+    #[must_use]
+    pub fn reads(&self, job: &Job) -> bool {
+        job.spec.common.addition.is_none_or(|addition| addition.is_read_by(&self.version))
     }
 
     /// Returns the maximum number of concurrent jobs.

@@ -150,7 +150,7 @@ impl State {
         let (job, agent) = (self.job(id)?, self.agent(name)?);
         let unmet = job.spec.requirements().and_then(|asked| asked.unmet(&agent.offer));
         let request = ResourceRequest::for_job(job);
-        if unmet.is_some() || request.missing_flags(agent).is_some() {
+        if unmet.is_some() || request.missing_flags(agent).is_some() || !agent.reads(job) {
             return None;
         }
         let family = agent.family;

@@ -31,7 +31,14 @@ pub(in crate::state) fn verdicts(state: &State, spec: &JobSpec) -> Explanation {
     let check_gpu = |agent| verdict(state, agent, spec, &request, None, AgentStatus::Accepting);
     let gpus: Vec<_> = state.agents().map(check_gpu).collect();
     let never = !gpus.is_empty() && gpus.iter().all(never_fits);
-    let summary = if never { refusal(spec, &gpus) } else { "fits".into() };
+    let outdated = state.agents().zip(&gpus).find(|(agent, gpu)| {
+        request.unknown_to(agent).is_some() && gpu.vram_bytes_needed <= gpu.gpu.usable()
+    });
+    let summary = match outdated {
+        _ if !never => "fits".into(),
+        Some((_, gpu)) => format!("no agent can run `{}`: {}", spec.name, large_enough(gpu)),
+        None => refusal(spec, &gpus),
+    };
     let estimate = spec.estimates.get(&likely_device(state)).copied().unwrap_or_default();
     Explanation {
         summary,
@@ -62,7 +69,7 @@ pub(crate) fn verdict(
     let gpu = &agent.offer.gpu;
     let needed = state.need(request, agent.family).unwrap_or(ByteSize(u64::MAX));
     let unmet = spec.requirements().and_then(|requirements| requirements.unmet(&agent.offer));
-    let unmet = unmet.or_else(|| request.is_unreadable_for(agent).then(|| too_old(agent)));
+    let unmet = unmet.or_else(|| request.is_unreadable_for(agent).then(|| too_old(agent, request)));
     let unmet = unmet.or_else(|| {
         let (found, needed) = (request.lacks_host_memory(agent)?, request.host_bytes);
         Some(format!("has {found} of host memory, the job needs {needed}"))
@@ -162,13 +169,19 @@ pub(crate) fn awaiting_permission<'a>(
         .find(|gpu| state.agent(&gpu.agent).is_some_and(|agent| request.is_capable(agent)))
 }
 
+/// Describes a GPU that is unsuitable for another reason than its memory.
+pub(crate) fn large_enough(gpu: &GpuVerdict) -> String {
+    format!("`{}` is large enough but {}", gpu.agent, gpu.reason.as_deref().unwrap_or_default())
+}
+
 /// Describes an agent whose version cannot read a job.
-fn too_old(agent: &Agent) -> String {
+pub(crate) fn too_old(agent: &Agent, request: &ResourceRequest) -> String {
     let version = if agent.version.is_empty() { "an old version" } else { &agent.version };
-    format!(
-        "runs Fleetune {version}, which cannot read this job; upgrade it to {}",
-        env!("CARGO_PKG_VERSION")
-    )
+    let (what, needed) = match request.unknown_to(agent) {
+        Some(addition) => (addition.to_string(), addition.version),
+        None => ("this job".into(), env!("CARGO_PKG_VERSION")),
+    };
+    format!("runs Fleetune {version}, which cannot read {what}; upgrade it to {needed}")
 }
 
 /// Returns whether a GPU can never run the job.

@@ -17,7 +17,7 @@ use crate::state::accounting::usage::CurrentUsage;
 use crate::state::jobs::list_index::{ListIndex, remove_from_set};
 use crate::state::jobs::models::ModelIndex;
 use crate::state::jobs::stored_spec::Commons;
-use crate::state::{Agent, Avoid, CloneOnWrite, Job};
+use crate::state::{Addition, Agent, Avoid, CloneOnWrite, Job};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Index {
@@ -79,6 +79,8 @@ pub(crate) struct ResourceRequest {
     pub(crate) is_server: bool,
     /// Whether the job learns from rewards, which earlier versions cannot read.
     pub(crate) is_online: bool,
+    /// Newest key or value of the job, which the agent's version must read.
+    addition: Option<Addition>,
     /// Programs and URLs that the agent's owner must allow.
     pub(crate) reward_targets: BTreeSet<Target>,
     /// Agents to avoid after earlier attempts.
@@ -87,9 +89,14 @@ pub(crate) struct ResourceRequest {
 
 impl ResourceRequest {
     pub(crate) fn of(spec: &JobSpec) -> Self {
+        Self::with_addition(spec, Addition::in_job(spec))
+    }
+
+    fn with_addition(spec: &JobSpec, addition: Option<Addition>) -> Self {
         let is_server = spec.server().is_some();
         Self {
             is_server,
+            addition,
             is_online: !spec.rewards().is_empty(),
             reward_targets: reward_targets(spec.rewards()),
             needs: spec.estimates.iter().map(|(device, e)| (*device, e.total().0)).collect(),
@@ -103,7 +110,8 @@ impl ResourceRequest {
 
     /// Returns the resource request of a job at its retry stage.
     pub(crate) fn for_job(job: &Job) -> Self {
-        let request = Self { avoids: job.avoids.clone(), ..Self::of(job.spec.common()) };
+        let request = Self::with_addition(job.spec.common(), job.spec.common.addition);
+        let request = Self { avoids: job.avoids.clone(), ..request };
         let Some(adapted) = job.oom_retry.adapted() else { return request };
         let need = |device: &Device| Some((*device, adapted.vram_bytes_needed(*device)?.0));
         let needs = adapted.estimates.keys().filter_map(need).collect();
@@ -141,11 +149,17 @@ impl ResourceRequest {
         agent.offer.host_memory_bytes.filter(|bytes| *bytes < self.host_bytes)
     }
 
-    /// Returns whether an agent's version does not know the kind of job, or the agent could not
-    /// read the job and has not joined again since.
+    /// Returns the key or value of the job that an agent's version does not read.
+    pub(crate) fn unknown_to(&self, agent: &Agent) -> Option<Addition> {
+        self.addition.filter(|addition| !addition.is_read_by(&agent.version))
+    }
+
+    /// Returns whether an agent's version does not know the job's kind or level, or the agent could
+    /// not read the job and has not joined again since.
     pub(crate) fn is_unreadable_for(&self, agent: &Agent) -> bool {
         (self.is_server && !agent.offer.serves)
             || (self.is_online && !agent.offer.trains_online)
+            || self.unknown_to(agent).is_some()
             || self.avoids.get(&agent.name)
                 == Some(&Avoid::Unreadable { joined_ms: agent.joined_ms })
     }

@@ -5,18 +5,24 @@ use std::sync::Arc;
 use fleetune_shared::JobSpec;
 use imbl::OrdMap;
 
+use crate::state::Addition;
+
 /// Part of a specification that similar jobs share.
 #[derive(Debug)]
 pub(crate) struct Common {
     /// BLAKE3 hash of the JSON of `spec`.
     pub(crate) hash: [u8; 32],
     pub(crate) spec: JobSpec,
+    /// Newest key or value in `spec`.
+    pub(crate) addition: Option<Addition>,
 }
 
 impl Common {
     pub(crate) fn new(spec: JobSpec) -> Arc<Self> {
-        let json = serde_json::to_vec(&spec).expect("the keys of a specification's maps are text");
-        Arc::new(Self { hash: *blake3::hash(&json).as_bytes(), spec })
+        let json =
+            serde_json::to_string(&spec).expect("the keys of a specification's maps are text");
+        let hash = *blake3::hash(json.as_bytes()).as_bytes();
+        Arc::new(Self { hash, spec, addition: Addition::in_job_json(&json) })
     }
 }
 

@@ -1,0 +1,107 @@
+//! Levels of log entries and jobs, for fleets that upgrade one machine at a time.
+//!
+//! ```text
+//!   JSON of an entry ─┐                      ┌─▶ the leader writes it if all members read that level
+//!                     ├─ table ─▶ Addition ──┤
+//!   JSON of a job ────┘                      └─▶ only agents of that version or later get it
+//! ```
+//!
+//! Only the leader's decisions depend on levels. Applying an entry never does.
+
+mod pattern;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::cell::LazyCell;
+use std::fmt;
+
+use fleetune_shared::JobSpec;
+use serde_json::{Map, Value};
+
+use crate::state::Entry;
+use table::{LEVELS, Level};
+
+/// Highest level of entries that this version reads.
+pub const LEVEL: u32 = LEVELS.len() as u32;
+
+/// Key or value that level 1 does not have. It displays as its name in messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Addition {
+    level: u32,
+    /// First version that reads it.
+    pub(crate) version: &'static str,
+    pattern: &'static str,
+}
+
+impl Addition {
+    /// Returns the addition with the highest level in the JSON of an [`Entry`].
+    #[must_use]
+    pub fn in_entry(json: &str) -> Option<Self> {
+        Self::newest("entry", json)
+    }
+
+    /// Returns the same for the JSON of a [`JobSpec`].
+    pub(crate) fn in_job_json(json: &str) -> Option<Self> {
+        Self::newest("spec", json)
+    }
+
+    /// Returns the same for a job that is not encoded yet.
+    pub(crate) fn in_job(spec: &JobSpec) -> Option<Self> {
+        Self::newest_first().next()?;
+        Self::in_job_json(&serde_json::to_string(spec).expect("the keys of its maps are text"))
+    }
+
+    /// Returns the level of data whose newest addition is `newest`.
+    #[must_use]
+    pub fn level_of(newest: Option<Self>) -> u32 {
+        newest.map_or(1, |addition| addition.level)
+    }
+
+    /// Returns whether a version of Fleetune reads it. An unknown version does not.
+    pub(crate) fn is_read_by(self, version: &str) -> bool {
+        numbers(version) >= numbers(self.version)
+    }
+
+    /// Searches `json` as the value of the key `root`. Parses it only if its text has all names of
+    /// a pattern. Text that cannot be parsed counts as a match, which is the safe side.
+    fn newest(root: &str, json: &str) -> Option<Self> {
+        let rooted = |value| Value::Object(Map::from_iter([(root.to_owned(), value)]));
+        let value = LazyCell::new(|| serde_json::from_str(json).map(rooted));
+        Self::newest_first().find(|Self { pattern, .. }| {
+            pattern::may_occur(pattern, json)
+                && value.as_ref().map_or(true, |value| pattern::occurs(pattern, value))
+        })
+    }
+
+    fn newest_first() -> impl Iterator<Item = Self> {
+        #[cfg(not(test))]
+        let levels = LEVELS;
+        #[cfg(test)]
+        let levels = tests::TABLE.get();
+        levels.iter().enumerate().rev().flat_map(|(at, &Level { version, additions })| {
+            additions.iter().map(move |pattern| Self { level: at as u32 + 1, version, pattern })
+        })
+    }
+}
+
+impl fmt::Display for Addition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&pattern::describe(self.pattern))
+    }
+}
+
+/// Returns the numbers of a version such as `0.4.1`.
+fn numbers(version: &str) -> Option<[u32; 3]> {
+    let mut parts = version.split(['.', '-', '+']).map(|part| part.parse().ok());
+    Some([parts.next()??, parts.next()??, parts.next()??])
+}
+
+impl Entry {
+    /// Returns the lowest [`LEVEL`] at which a member applies this entry correctly.
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        let json = serde_json::to_string(self).expect("the keys of its maps are text or numbers");
+        Addition::level_of(Addition::in_entry(&json))
+    }
+}

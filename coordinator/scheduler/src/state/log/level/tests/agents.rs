@@ -1,0 +1,94 @@
+//! A job goes only to agents whose version reads it.
+
+use fleetune_shared::{AgentName, ByteSize, Device, Gpu, JobId, Offer};
+
+use super::{assume, job, submit};
+use crate::placement::{Policy, plan};
+use crate::state::{Addition, Command, Reply, State, Submitted};
+use crate::{Liveness, explain};
+
+const NEW_KEY: &str = "lora_dropout: 0.1";
+const TOO_OLD: &str = "runs Fleetune 0.1.0, which cannot read `lora_dropout`; upgrade it to 0.9.0";
+
+struct Fleet(State, Liveness);
+
+impl Fleet {
+    fn new() -> Self {
+        assume(&[&["recipe.lora_dropout"]]);
+        Self(State::default(), Liveness::default())
+    }
+
+    fn join(&mut self, name: &str, version: &str, gib: u64) {
+        let agent: AgentName = name.parse().unwrap();
+        let offer = Offer::of(Gpu {
+            name: "GPU".into(),
+            vram_bytes_total: ByteSize(gib << 30),
+            compute_capability: None,
+            device: Device::Cpu,
+        });
+        self.1.connected.insert(agent.clone());
+        let (active, version, now_ms) = (Vec::new(), version.into(), self.0.clock_ms() + 1);
+        let key_hash = [1; 32];
+        let join = Command::Join { agent, key_hash, instance: 1, offer, active, version, now_ms };
+        self.0.apply(join).reply.unwrap();
+    }
+
+    /// Applies one plan, and returns the agent of each job.
+    fn place(&mut self) -> Vec<Option<&str>> {
+        for command in plan(&self.0, &self.1, Policy { lease_ms: 1000 }, self.0.clock_ms()) {
+            self.0.apply(command).reply.unwrap();
+        }
+        self.0.jobs().map(|job| Some(job.lease()?.agent.as_str())).collect()
+    }
+}
+
+#[test]
+fn a_job_waits_for_a_newer_agent_and_blocks_no_other() {
+    let mut fleet = Fleet::new();
+    fleet.0.apply(submit(vec![job(NEW_KEY), job("")]));
+    fleet.join("old", "0.1.0", 6);
+    fleet.0 = serde_json::from_str(&serde_json::to_string(&fleet.0).unwrap()).unwrap();
+    let (agent, vram_bytes) = ("old".parse().unwrap(), ByteSize(1));
+    let stale = Command::Assign { job: JobId(1), agent, vram_bytes, now_ms: 2 };
+    assert!(fleet.0.apply(stale).reply.is_err());
+    assert_eq!(fleet.place(), [None, Some("old")]);
+    let why = explain::job(&fleet.0, &fleet.1, fleet.0.job(JobId(1)).unwrap()).summary;
+    assert_eq!(why, format!("`old` is large enough but {TOO_OLD}"));
+    fleet.join("new", "0.9.0", 6);
+    assert_eq!(fleet.place(), [Some("new"), Some("old")]);
+}
+
+#[test]
+fn a_refusal_names_the_key_and_the_agent() {
+    let mut fleet = Fleet::new();
+    for (name, version, gib) in [("old", "0.1.0", 6), ("small", "0.9.0", 2)] {
+        fleet.join(name, version, gib);
+        let reply = fleet.0.clone().apply(submit(vec![job(NEW_KEY), job("")])).reply;
+        let Ok(Reply::Submitted(outcomes)) = reply else { panic!("{reply:?}") };
+        let [Submitted::Refused(why), Submitted::Accepted(_)] = &outcomes[..] else {
+            panic!("{outcomes:?}")
+        };
+        let expected = format!("no agent can run `job`: `old` is large enough but {TOO_OLD}");
+        assert_eq!(why.summary, expected);
+    }
+}
+
+#[test]
+fn an_agent_that_returns_with_an_older_version_loses_its_assignment() {
+    let mut fleet = Fleet::new();
+    fleet.join("one", "0.9.0", 6);
+    fleet.0.apply(submit(vec![job(NEW_KEY)]));
+    for (version, agent) in [("0.9.0", Some("one")), ("0.1.0", None), ("0.9.0", Some("one"))] {
+        fleet.join("one", version, 6);
+        assert_eq!(fleet.place(), [agent]);
+        assert_eq!(fleet.place(), [agent]);
+    }
+}
+
+#[test]
+fn versions_compare_by_their_numbers() {
+    assume(&[&["recipe.lora_dropout"]]);
+    let key = Addition::in_job(&job(NEW_KEY)).unwrap();
+    assert!(["0.9.0", "0.10.0", "1.0.0+lab"].iter().all(|version| key.is_read_by(version)));
+    assert!(!["", "test", "1", "0.1.0", "0.8.11"].iter().any(|version| key.is_read_by(version)));
+}
