@@ -6,7 +6,6 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use fleetune_shared::Recipe;
 use fleetune_stub_nvml::{ANSWERS, Answers, GpuAnswer, Stub};
@@ -15,9 +14,6 @@ use serde_json::{Map, Value, json};
 use tempfile::TempDir;
 
 use crate::{Sandbox, demo_asset};
-
-/// Time for a job, which only catches one that never ends.
-pub const JOB_WITHIN: Duration = Duration::from_secs(900);
 
 /// Sizes of a model of the Llama family.
 #[derive(Clone, Copy, Debug)]
@@ -140,7 +136,7 @@ impl Lab {
     /// within that.
     #[must_use]
     pub fn finished(&self, id: u64) -> Value {
-        let job = self.fleet.wait_job(id, JOB_WITHIN);
+        let job = self.fleet.wait_job(id);
         assert!(job["phase"] == "succeeded" && job["attempt"] == 1, "{job:#}");
         let [peak, reserved] = peak_and_reserved(&job);
         assert!(peak <= reserved || job["kind"] == "merge", "{job:#}");

@@ -1,19 +1,27 @@
 //! Helpers for end-to-end tests: a sandbox of real processes, a throughput benchmark, and the paths
 //! of fixtures.
 
+mod address;
+mod command;
 pub mod lab;
 pub mod network;
 mod process;
 pub mod rate;
 mod sandbox;
-mod slow_line;
+mod stalling_line;
+mod trainers;
+mod wait;
 mod webhook;
 
 use std::path::PathBuf;
 
+pub use address::{reserved_address, unreachable_url};
+pub use command::{command, command_at_home};
 pub use process::Process;
-pub use sandbox::{Sandbox, free_address};
-pub use slow_line::slow_line;
+pub use sandbox::Sandbox;
+pub use stalling_line::StallingLine;
+pub use trainers::FrozenTrainer;
+pub use wait::{TIMEOUT, wait_for, wait_until};
 pub use webhook::{json_server, webhook};
 
 /// Returns the path of a file or folder in `tests/fixtures`.

@@ -4,29 +4,38 @@
 //!   Sandbox ── coordinator process ── data/coordinator
 //!          ├── agent processes ───── data/<agent>
 //!          │      └── trainer processes
+//!          ├── a client, with which tests wait
 //!          └── the CLI, one process per command, with JSON output
 //! ```
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
-use std::sync::{Mutex, PoisonError};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::process::Output;
+use std::sync::{LazyLock, Mutex, PoisonError};
 
+use fleetune_proto::Client;
+use fleetune_proto::client::ClientError;
+use fleetune_shared::JobId;
+use fleetune_shared::view::{AgentView, JobFilter, JobView};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
+use tokio::runtime::{Builder, Runtime};
 
-use crate::Process;
+use crate::trainers::trainers_under;
+use crate::{FrozenTrainer, Process, command, reserved_address, wait_for, wait_until};
+
+/// Runtime of the clients of all sandboxes.
+static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+    Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
+});
 
 /// Fleet under test.
 pub struct Sandbox {
     program: PathBuf,
     address: String,
+    client: Client,
     /// In a mutex, so that a test can kill the coordinator while other threads use the sandbox.
     coordinator: Mutex<Option<Process>>,
     agents: BTreeMap<String, Process>,
@@ -41,11 +50,14 @@ impl Sandbox {
     /// If the coordinator does not start.
     #[must_use]
     pub fn new(program: &str) -> Self {
+        // Agents reconnect to this address after a restart of the coordinator.
+        let address = reserved_address();
+        let _runtime = RUNTIME.enter();
         let sandbox = Self {
             program: program.into(),
             folder: TempDir::new().expect("a temporary folder"),
-            // Agents reconnect to this address after a restart of the coordinator.
-            address: free_address(),
+            client: Client::connect(&address).expect("an address"),
+            address,
             coordinator: Mutex::default(),
             agents: BTreeMap::new(),
         };
@@ -69,7 +81,7 @@ impl Sandbox {
     /// responds.
     ///
     /// # Panics
-    /// If it does not respond within 20 s.
+    /// If it does not respond.
     pub fn start_coordinator(&self) {
         self.start_coordinator_with(&[], &[]);
     }
@@ -77,17 +89,15 @@ impl Sandbox {
     /// Like [`Self::start_coordinator`], with additional options and environment variables.
     ///
     /// # Panics
-    /// If it does not respond within 20 s.
+    /// If it does not respond.
     pub fn start_coordinator_with(&self, options: &[&str], variables: &[(&str, &str)]) {
+        self.kill_coordinator();
         let data = self.folder().join("coordinator");
         let args =
             ["coordinator", "--listen", &self.address, "--data-dir", &data.display().to_string()];
         let (args, log) = ([&args, options].concat(), self.folder().join("coordinator.log"));
-        let process = Process::start_with(&self.program, &args, variables, log);
+        let process = Process::start_with(&self.program, &args, variables, log).ready();
         *self.coordinator.lock().unwrap_or_else(PoisonError::into_inner) = Some(process);
-        self.wait_for("the coordinator to answer", Duration::from_secs(20), |s| {
-            s.cli(&["--output", "json", "agents"]).status.success().then_some(())
-        });
     }
 
     /// Kills the coordinator with SIGKILL, which simulates a power failure.
@@ -100,7 +110,7 @@ impl Sandbox {
     /// joined.
     ///
     /// # Panics
-    /// If it does not join within 20 s.
+    /// If it does not join.
     pub fn start_agent(&mut self, name: &str, vram: &str) {
         self.start_agent_with(name, &["--vram", vram, "--gpu-name", "Test GPU"], &[]);
     }
@@ -109,7 +119,7 @@ impl Sandbox {
     /// until it has joined. The CPU computes unless the options have `--device`.
     ///
     /// # Panics
-    /// If it does not join within 20 s.
+    /// If it does not join.
     pub fn start_agent_with(&mut self, name: &str, options: &[&str], variables: &[(&str, &str)]) {
         let data = self.folder().join(name).display().to_string();
         let join = self.url();
@@ -117,13 +127,9 @@ impl Sandbox {
         let device = if options.contains(&"--device") { &[][..] } else { &["--device", "cpu"] };
         let args = [&args[..], device, options].concat();
         let log = self.folder().join(format!("{name}.log"));
-        let process = Process::start_with(&self.program, &args, variables, log);
+        let process = Process::start_with(&self.program, &args, variables, log).ready();
         self.agents.insert(name.to_owned(), process);
-        self.wait_for("the agent to join", Duration::from_secs(20), |s| {
-            let agents = s.json(&["agents"])?;
-            let joined = |a: &Value| a["name"] == name && a["connected"] == true;
-            agents.as_array()?.iter().any(joined).then_some(())
-        });
+        self.agent_when(name, "to join", |agent| agent.connected);
     }
 
     /// Kills an agent with SIGKILL, which simulates a power failure. Its trainers end with it.
@@ -176,7 +182,7 @@ impl Sandbox {
     /// If the program cannot be run.
     #[must_use]
     pub fn cli(&self, args: &[&str]) -> Output {
-        Command::new(&self.program)
+        command(&self.program)
             .args(args)
             .env("FLEETUNE_COORDINATOR", self.url())
             .env("XDG_CACHE_HOME", self.folder().join("cache"))
@@ -205,57 +211,91 @@ impl Sandbox {
         value["id"].as_u64().expect("a job id")
     }
 
-    /// Waits until a job has ended and returns the output of `job show`. The coordinator may
-    /// restart in the meantime.
+    /// Sends a request with the sandbox's client, which costs far less than a command.
     ///
     /// # Panics
-    /// If the job does not end within `limit`.
+    /// If the request fails, or on a thread of a runtime.
+    #[track_caller]
+    pub fn ask<T>(&self, request: impl AsyncFnOnce(&Client) -> Result<T, ClientError>) -> T {
+        RUNTIME.block_on(request(&self.client)).expect("an answer of the coordinator")
+    }
+
+    /// Waits until a job has ended, and returns the output of `job show`.
     #[must_use]
-    pub fn wait_job(&self, job: u64, limit: Duration) -> Value {
-        let id = job.to_string();
-        self.wait_for(&format!("job {id} to end"), limit, |s| {
-            let job = s.json(&["job", "show", &id])?;
-            let ended = ["succeeded", "failed", "cancelled"].contains(&job["phase"].as_str()?);
-            ended.then_some(job)
-        })
+    pub fn wait_job(&self, job: u64) -> Value {
+        self.job_when(job, "to end", |job| job.phase.is_final());
+        self.show(job)
     }
 
-    /// Calls `ask` until it returns a value.
+    /// Returns the output of `job show`.
     ///
     /// # Panics
-    /// If it returns none within `limit`.
-    pub fn wait_for<T>(&self, what: &str, limit: Duration, ask: impl Fn(&Self) -> Option<T>) -> T {
-        let begun = Instant::now();
-        loop {
-            if let Some(answer) = ask(self) {
-                return answer;
-            }
-            assert!(begun.elapsed() < limit, "waited more than {limit:?} for {what}");
-            thread::sleep(Duration::from_millis(50));
-        }
+    /// If the command fails.
+    #[must_use]
+    pub fn show(&self, job: u64) -> Value {
+        self.json(&["job", "show", &job.to_string()]).expect("the job")
     }
-}
 
-/// Returns a local address with a free port.
-///
-/// # Panics
-/// If no port is free.
-#[must_use]
-pub fn free_address() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    listener.local_addr().expect("its address").to_string()
-}
-
-/// Returns the process ids of all trainers whose orders are in `folder`.
-fn trainers_under(folder: &Path) -> Vec<i32> {
-    let folder = format!("{}/", folder.display());
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    processes
-        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-        .filter(|pid: &i32| {
-            let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            let mut words = command.split('\0').skip(1);
-            words.next() == Some("trainer") && words.any(|word| word.starts_with(&folder))
+    /// Waits until `holds` for a job, and returns the job.
+    ///
+    /// # Panics
+    /// If the job ends before.
+    pub fn job_when(&self, id: u64, what: &str, holds: impl Fn(&JobView) -> bool) -> JobView {
+        wait_for(&format!("job {id} {what}"), || {
+            let job = self.ask(async |client| client.job(JobId(id)).await);
+            let is_reached = holds(&job);
+            assert!(is_reached || !job.phase.is_final(), "expected job {id} {what}: {job:#?}");
+            is_reached.then_some(job)
         })
-        .collect()
+    }
+
+    /// Waits until a sweep or a pipeline has submitted a job.
+    pub fn wait_submitted(&self, id: u64) {
+        wait_until(&format!("job {id}"), || {
+            let page = self.ask(async |client| client.jobs(JobFilter::default()).await);
+            page.jobs.iter().any(|job| job.id == JobId(id))
+        });
+    }
+
+    /// Waits until the coordinator has a checkpoint of a job, and returns its step.
+    pub fn wait_checkpoint(&self, job: u64) -> u64 {
+        let job = self.job_when(job, "to have a checkpoint", |job| job.checkpoint_step.is_some());
+        job.checkpoint_step.unwrap_or_default()
+    }
+
+    /// Waits until an agent is listed and `holds` for it.
+    pub fn agent_when(&self, name: &str, what: &str, holds: impl Fn(&AgentView) -> bool) {
+        wait_until(&format!("agent {name} {what}"), || {
+            let agents = self.ask(async |client| client.agents().await);
+            agents.iter().any(|agent| agent.name.as_str() == name && holds(agent))
+        });
+    }
+
+    /// Stops the trainer of the only running job after `steps` steps, and waits for a checkpoint.
+    /// The recipe must save one before the last of these steps.
+    #[must_use]
+    pub fn freeze(&self, job: u64, steps: u64) -> FrozenTrainer {
+        self.freeze_unless(job, steps, || false).expect("a trainer")
+    }
+
+    /// Like [`Self::freeze`], but returns `None` once no trainer runs and `is_too_late`.
+    ///
+    /// # Panics
+    /// If the job ends before.
+    pub fn freeze_unless(
+        &self,
+        job: u64,
+        steps: u64,
+        is_too_late: impl Fn() -> bool,
+    ) -> Option<FrozenTrainer> {
+        let trainer = wait_for("a trainer", || match FrozenTrainer::after(self.folder(), steps) {
+            None => {
+                self.job_when(job, "to train", |job| !job.phase.is_final());
+                is_too_late().then_some(None)
+            }
+            frozen => Some(frozen),
+        })?;
+        self.wait_checkpoint(job);
+        Some(trainer)
+    }
 }

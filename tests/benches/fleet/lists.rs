@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use fleetune_tests::{Process, Sandbox, fixture, free_address};
+use fleetune_tests::{Process, Sandbox, fixture, reserved_address, wait_for};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -22,6 +22,7 @@ const SWEEP_JOBS: usize = 50;
 const USERS: usize = 5;
 /// Jobs of one large sweep of `user-0`, in the large fleet.
 const LARGE_SWEEP: std::ops::RangeInclusive<usize> = 1001..=2000;
+/// Time for the import of all stored jobs.
 const PATIENCE: Duration = Duration::from_secs(1800);
 
 const COMMANDS: [&str; 7] = [
@@ -87,9 +88,9 @@ fn trained_job() -> (Value, Vec<u8>) {
     let path = sandbox.folder().join("recipe.json");
     fs::write(&path, recipe.to_string()).expect("a recipe");
     let id = sandbox.submit(&path);
-    assert_eq!(sandbox.wait_job(id, PATIENCE)["phase"], "succeeded");
+    assert_eq!(sandbox.wait_job(id)["phase"], "succeeded");
     let read = |end: &str| fs::read(sandbox.folder().join(format!("coordinator/jobs/{id}.{end}")));
-    let record = sandbox.wait_for("the job's record", PATIENCE, |_| read("result.json").ok());
+    let record = wait_for("the job's record", || read("result.json").ok());
     (serde_json::from_slice(&record).expect("a record"), read("metrics.jsonl").expect("metrics"))
 }
 
@@ -131,14 +132,13 @@ impl Fleet {
     fn start(record: &Value, metrics: &[u8], jobs: usize) -> Self {
         eprintln!("storing {jobs} jobs");
         let folder = TempDir::new().expect("a temporary folder");
-        let (data, address) = (folder.path().join("data"), free_address());
+        let (data, address) = (folder.path().join("data"), reserved_address());
         fill(&data.join("jobs"), record, metrics, jobs);
         let log = folder.path().join("coordinator.log");
-        let output = fs::File::create(&log).expect("a log file");
         let mut command = command(&folder.path().join("admin"));
         command.args(["coordinator", "--listen", &address.replace("127.0.0.1", "0.0.0.0")]);
-        command.arg("--data-dir").arg(&data).stdout(output.try_clone().expect("a second handle"));
-        let coordinator = Process::of(command.stderr(output).spawn().expect("a coordinator"), log);
+        command.arg("--data-dir").arg(&data);
+        let coordinator = Process::spawn(&mut command, log);
         let (fleet, begun) = (Self { coordinator, folder }, Instant::now());
         while !fleet.coordinator.output().contains("finished jobs were imported")
             || !fleet.run("admin", &format!("job show {jobs}")).status.success()

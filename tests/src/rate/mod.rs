@@ -13,7 +13,6 @@ mod machine;
 mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,15 +27,13 @@ use fleetune_shared::{
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-use crate::Process;
+use crate::{Process, TIMEOUT, reserved_address};
 use machine::Cpu;
 pub use machine::cpu_seconds;
 pub use report::{Latency, Rate, Submissions};
 
 /// Number of simulated users, among whom the scheduler computes fair shares.
 const USERS: usize = 8;
-/// Timeout of all operations except the jobs themselves.
-const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Settings of the benchmark.
 #[derive(Clone, Debug)]
@@ -85,7 +82,7 @@ pub async fn measure(setup: &Setup) -> Rate {
     let mut in_sweeps = submit(&fleet, setup, &spec, setup.jobs - single, setup.sweep).await;
     let ids: Vec<JobId> = one_by_one.ids.drain(..).chain(in_sweeps.ids.drain(..)).collect();
     assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), setup.jobs, "each submission is one job");
-    let limit = PATIENCE + Duration::from_millis(20) * setup.jobs as u32;
+    let limit = TIMEOUT + Duration::from_millis(20) * setup.jobs as u32;
     wait_for_last(&client, &ids, setup.agents, limit).await;
     let busy_cpu = fleet.cpu().since(&before);
     let files_open = machine::files_open(fleet.coordinator.id());
@@ -114,14 +111,13 @@ pub async fn measure(setup: &Setup) -> Rate {
 impl Fleet {
     async fn start(setup: &Setup) -> Self {
         let folder = TempDir::new().expect("a temporary folder");
-        let port = TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr());
-        let address = format!("127.0.0.1:{}", port.expect("a free port").port());
+        let address = reserved_address();
         let agents_folder =
             setup.agents_in.as_ref().map(|parent| TempDir::new_in(parent).expect("a folder there"));
         let path = |name: &str| folder.path().join(name);
         let data = path("coordinator").display().to_string();
         let args = ["coordinator", "--listen", &address, "--data-dir", &data];
-        let coordinator = Process::start(&setup.program, &args, path("coordinator.log"));
+        let coordinator = Process::start(&setup.program, &args, path("coordinator.log")).ready();
         let url = format!("http://{address}");
         let trainer = setup.trainer.display().to_string();
         let agent = |number: usize| {
@@ -139,11 +135,11 @@ impl Fleet {
         let client = fleet.client();
         let begun = Instant::now();
         loop {
-            let view = client.agents().await.unwrap_or_default();
+            let view = client.agents().await.expect("the agents");
             if view.iter().filter(|agent| agent.connected).count() == setup.agents {
                 return fleet;
             }
-            assert!(begun.elapsed() < PATIENCE, "{} of {} agents joined", view.len(), setup.agents);
+            assert!(begun.elapsed() < TIMEOUT, "{} of {} agents joined", view.len(), setup.agents);
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }

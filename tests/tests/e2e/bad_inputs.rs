@@ -6,10 +6,11 @@ mod rewards;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
-use std::process::Command;
 
-use fleetune_tests::{demo_asset, fixture};
+use fleetune_tests::{command, demo_asset, fixture};
 use serde_json::{Map, Value, json};
+
+use crate::PROGRAM;
 
 /// Invalid input with the expected parts of the error.
 struct Case {
@@ -172,7 +173,7 @@ fn each_answer_names_the_place_and_the_way_out() {
 
         let out = folder.path().join("out");
         let run = |mode: &str| {
-            Command::new(env!("CARGO_BIN_EXE_fleetune-under-test"))
+            command(PROGRAM)
                 .args(["--output", mode, "train", "recipe.yaml", "--out", "out"])
                 .current_dir(folder.path())
                 .output()
@@ -261,9 +262,9 @@ fn file_that_needs_absurd_memory_gives_a_clear_error() {
         "adapters show vast-adapter",
         "adapters combine vast-adapter vast-adapter --out out",
     ] {
-        let output = Command::new("sh")
+        let output = command("sh")
             .args(["-c", &format!("ulimit -d {GRANTED_KIB} && exec \"$0\" --output json {line}")])
-            .arg(env!("CARGO_BIN_EXE_fleetune-under-test"))
+            .arg(PROGRAM)
             .current_dir(folder.path())
             .output()
             .expect("the program runs");

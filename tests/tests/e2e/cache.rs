@@ -4,24 +4,24 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use fleetune_tests::{Sandbox, demo_asset, free_address, slow_line};
+use fleetune_tests::{Sandbox, StallingLine, demo_asset, reserved_address, wait_for, wait_until};
 use serde_json::{Value, json};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
-const LIMIT: Duration = Duration::from_secs(90);
+use crate::PROGRAM;
+use crate::small_model::small_model;
+
 const MIB: u64 = 1 << 20;
 /// Padding that makes a model file large enough to be reported by its agent.
-const PADDING: usize = 18 << 20;
-/// Network speed in bytes per second at which a transfer takes a few seconds.
-const SLOW: u32 = 6 << 20;
+const PADDING: usize = 16 << 20;
+/// Bytes after which a transfer stalls.
+const STALL_AFTER: u64 = 12 * MIB;
 
-/// Copies the demo's model to the folder `name`, and adds `PADDING` bytes to the model file.
+/// Copies a small model to the folder `name`, and adds `PADDING` bytes to the model file.
 fn model(sandbox: &Sandbox, name: &str) -> PathBuf {
     let folder = sandbox.folder().join(name);
     fs::create_dir(&folder).unwrap();
-    for entry in fs::read_dir(demo_asset("model")).unwrap().flatten() {
+    for entry in fs::read_dir(small_model()).unwrap().flatten() {
         fs::copy(entry.path(), folder.join(entry.file_name())).unwrap();
     }
     let path = folder.join("model.safetensors");
@@ -29,9 +29,11 @@ fn model(sandbox: &Sandbox, name: &str) -> PathBuf {
     let (length, rest) = file.split_at(8);
     let (header, data) = rest.split_at(u64::from_le_bytes(length.try_into().unwrap()) as usize);
     let mut header: Value = serde_json::from_slice(header).unwrap();
-    let digit = |i: usize| char::from(b'a' + ((i * 7 + i / 1013 + name.len()) % 26) as u8);
-    header["__metadata__"] = json!({ "padding": (0..PADDING).map(digit).collect::<String>() });
-    let mut header = header.to_string().into_bytes();
+    // The period is a prime, so that neighbouring chunks of a transfer differ.
+    let letter = |i: usize| char::from(b'a' + ((i * 7 + i / 13 + name.len()) % 26) as u8);
+    let padding = (0..1013).map(letter).collect::<String>().repeat(PADDING / 1013);
+    header["__metadata__"] = json!({ "padding": "PADDING" });
+    let mut header = header.to_string().replace("PADDING", &padding).into_bytes();
     header.resize(header.len().next_multiple_of(8), b' ');
     let length = (header.len() as u64).to_le_bytes();
     fs::write(&path, [&length[..], &header, data].concat()).unwrap();
@@ -75,7 +77,7 @@ impl Scenario {
     /// that other agents use.
     fn begin(dialled: impl FnOnce(&str) -> String) -> Self {
         let mut sandbox = Sandbox::new(PROGRAM);
-        let share = free_address();
+        let share = reserved_address();
         let share_as = dialled(&share);
         start(&mut sandbox, "one", &["--share", &share, "--share-as", &share_as]);
         let model = model(&sandbox, "base");
@@ -84,8 +86,7 @@ impl Scenario {
         succeeds(&sandbox, first, "one");
         let line = told(&sandbox, first);
         assert!(line.ends_with("MiB from the coordinator") && !line.contains(','), "{line}");
-        let told = |s: &Sandbox| (caches(s, "one")? == 1).then_some(());
-        sandbox.wait_for("the agent's report of the blob", LIMIT, told);
+        reports_one_blob(&sandbox);
         assert!(sandbox.cli(&["agent", "drain", "one"]).status.success());
         let job = sandbox.submit(&recipe);
         Self { sandbox, job }
@@ -98,7 +99,7 @@ impl Scenario {
     /// Waits until `two` has fetched some MiB of the model.
     fn two_is_fetching(&self) {
         let folder = self.sandbox.folder().join("two");
-        self.sandbox.wait_for("a part of the model", LIMIT, |_| {
+        wait_for("a part of the model", || {
             let partial = largest(&folder, ".partial")?;
             (fs::metadata(partial).ok()?.blocks() * 512 >= 5 * MIB).then_some(())
         });
@@ -111,7 +112,7 @@ fn start(sandbox: &mut Sandbox, name: &str, options: &[&str]) {
 }
 
 fn succeeds(sandbox: &Sandbox, job: u64, agent: &str) {
-    let ended = sandbox.wait_job(job, LIMIT);
+    let ended = sandbox.wait_job(job);
     assert_eq!(
         (&ended["phase"], &ended["agent"]),
         (&"succeeded".into(), &agent.into()),
@@ -119,15 +120,14 @@ fn succeeds(sandbox: &Sandbox, job: u64, agent: &str) {
     );
     // The attempt's folder uses the model until it is deleted.
     let attempts = sandbox.folder().join(agent).join("attempts");
-    let gone = |_: &Sandbox| (fs::read_dir(&attempts).ok()?.count() == 0).then_some(());
-    sandbox.wait_for("the attempt's folder to go", LIMIT, gone);
+    wait_until("the attempt's folder to go", || fs::read_dir(&attempts).unwrap().count() == 0);
 }
 
-/// Returns the number of large blobs that an agent has reported.
-fn caches(sandbox: &Sandbox, agent: &str) -> Option<usize> {
-    let agents = sandbox.json(&["agents"])?;
-    let agent = agents.as_array()?.iter().find(|a| a["name"] == agent)?.clone();
-    Some(agent["offer"]["blobs_cached"].as_array()?.len())
+/// Waits until the agent `one` has reported exactly one large blob.
+fn reports_one_blob(sandbox: &Sandbox) {
+    sandbox.agent_when("one", "to report a blob", |agent| agent.offer.blobs_cached.len() == 1);
+    let agents = sandbox.json(&["agents"]).unwrap();
+    assert_eq!(agents[0]["offer"]["blobs_cached"].as_array().unwrap().len(), 1);
 }
 
 fn logs(sandbox: &Sandbox, job: u64) -> String {
@@ -164,23 +164,28 @@ fn a_base_model_comes_from_the_agent_that_has_it() {
 
 #[test]
 fn transfer_resumes_after_the_agent_is_killed() {
-    let mut scenario = Scenario::begin(|share| slow_line(share, SLOW));
+    let line = StallingLine::after(STALL_AFTER);
+    let mut scenario = Scenario::begin(|share| line.to(share));
     start(&mut scenario.sandbox, "two", &[]);
     scenario.two_is_fetching();
     scenario.sandbox.kill_agent("two");
+    line.cut();
     start(&mut scenario.sandbox, "two", &[]);
     succeeds(&scenario.sandbox, scenario.job, "two");
     let line = told(&scenario.sandbox, scenario.job);
     let (sent, kept) = (mib(&line, "from agent one"), mib(&line, "were here"));
-    assert!(kept >= 4.0 && sent >= 1.0 && (sent + kept - 21.3).abs() < 0.3, "{line}");
+    let whole = fs::metadata(scenario.coordinators_blob()).unwrap().len() as f64 / MIB as f64;
+    assert!(kept >= 4.0 && sent >= 1.0 && (sent + kept - whole).abs() < 0.3, "{line}");
 }
 
 #[test]
 fn an_agent_that_vanishes_leaves_the_rest_to_the_coordinator() {
-    let mut scenario = Scenario::begin(|share| slow_line(share, SLOW));
+    let line = StallingLine::after(STALL_AFTER);
+    let mut scenario = Scenario::begin(|share| line.to(share));
     start(&mut scenario.sandbox, "two", &[]);
     scenario.two_is_fetching();
     scenario.sandbox.kill_agent("one");
+    line.cut();
     succeeds(&scenario.sandbox, scenario.job, "two");
     let line = told(&scenario.sandbox, scenario.job);
     assert!(mib(&line, "from agent one") >= 4.0, "{line}");
@@ -212,8 +217,7 @@ fn cache_evicts_lru_blobs_and_refetches_corrupt_ones() {
     let anew = run(&sandbox, &recipes[0]);
     assert!(told(&sandbox, anew).ends_with("MiB from the coordinator"));
     assert!(first.exists() && !second.exists());
-    let one = |s: &Sandbox| (caches(s, "one")? == 1).then_some(());
-    sandbox.wait_for("the agent's report of the remaining blob", LIMIT, one);
+    reports_one_blob(&sandbox);
 
     sandbox.kill_agent("one");
     let mut bytes = fs::read(&first).unwrap();

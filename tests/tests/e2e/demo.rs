@@ -1,12 +1,15 @@
 //! `fleetune demo`, run as a new user would.
 
 use std::fs;
-use std::process::Command;
+
+use fleetune_tests::command;
+
+use crate::PROGRAM;
 
 #[test]
 fn the_demo_trains_stores_merges_answers_and_leaves_nothing_behind() {
     let folder = tempfile::tempdir().expect("a folder");
-    let output = Command::new(env!("CARGO_BIN_EXE_fleetune-under-test"))
+    let output = command(PROGRAM)
         .arg("demo")
         .env("TMPDIR", folder.path())
         .env("HOME", folder.path())

@@ -2,10 +2,11 @@
 //! Ollama.
 
 use std::fs;
-use std::process::Command;
 
-use fleetune_tests::fixture;
+use fleetune_tests::{command, fixture};
 use tempfile::TempDir;
+
+use crate::PROGRAM;
 
 /// Working folder with the tiny models as `base` and `tied`, and a copy of an adapter.
 struct Folder(TempDir);
@@ -49,7 +50,7 @@ impl Folder {
 
     /// Runs a command line that must end with `status`, and returns all that it printed.
     fn run(&self, line: &str, status: i32) -> String {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_fleetune-under-test"));
+        let mut command = command(PROGRAM);
         command.args(["--output", "table"]).args(line.split(' ')).current_dir(self.0.path());
         let output = command.output().expect("the program runs");
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use fleetune_stub_nvml::GpuAnswer;
 use fleetune_tests::Process;
-use fleetune_tests::lab::{JOB_WITHIN, Lab, QWEN2_5_0_5B, SMOLLM2_135M, peak_and_reserved, qlora};
+use fleetune_tests::lab::{Lab, QWEN2_5_0_5B, SMOLLM2_135M, peak_and_reserved, qlora};
 use serde_json::{Value, json};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
+use crate::PROGRAM;
 
 fn lab() -> Lab {
     let mut lab = Lab::new(PROGRAM);
@@ -116,9 +116,10 @@ fn a_workstation_has_an_agent_for_each_visible_gpu() {
     let names = |agents: Value| {
         agents.as_array().unwrap().iter().map(|it| it["name"].clone()).collect::<Vec<_>>()
     };
-    lab.fleet.wait_for("two agents", JOB_WITHIN, |fleet| {
-        (names(fleet.json(&["agents"])?) == ["box-1", "box-2"]).then_some(())
-    });
+    for name in ["box-1", "box-2"] {
+        lab.fleet.agent_when(name, "to join", |agent| agent.connected);
+    }
+    assert_eq!(names(lab.fleet.json(&["agents"]).unwrap()), ["box-1", "box-2"]);
 
     // The GPU with tensor cores gets the first job. The other finds the base in the common cache.
     let recipe = lab.recipe("qlora", SMOLLM2_135M, 64, &qlora(&json!({})));

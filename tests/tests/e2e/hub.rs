@@ -3,15 +3,16 @@
 use std::fs;
 use std::io::Write;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
-use std::time::Duration;
+use std::process::{Output, Stdio};
 
 use fleetune_test_support::{FakeHub, HUB_TOKEN, HubFault, HubFiles, hub_files};
-use fleetune_tests::{Sandbox, demo_asset};
+use fleetune_tests::{Sandbox, command, demo_asset, unreachable_url};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
+use crate::PROGRAM;
+use crate::small_model::small_model;
+
 const WEIGHTS: &str = "model.safetensors";
 
 /// Returns JSON Lines with one row for each mark.
@@ -24,11 +25,11 @@ fn data_files(files: &[(&str, &str)]) -> HubFiles {
     files.iter().map(|(name, marks)| ((*name).to_owned(), rows(marks))).collect()
 }
 
-/// Starts a hub with the demo's model as `lab/tiny` and `lab/gated`, and rows as `lab/talks`.
+/// Starts a hub with a small model as `lab/tiny` and `lab/gated`, and rows as `lab/talks`.
 fn hub() -> FakeHub {
     let hub = FakeHub::start();
     for name in ["lab/tiny", "lab/gated"] {
-        hub.put(name, &hub_files(&demo_asset("model")));
+        hub.put(name, &hub_files(&small_model()));
     }
     let files = [("train1.jsonl", "a b c"), ("train2.jsonl", "d e f"), ("test1.jsonl", "t a")];
     hub.put("datasets/lab/talks", &data_files(&files));
@@ -60,10 +61,13 @@ impl User {
     }
 
     fn run(&self, line: &str) -> Output {
-        let mut command = Command::new(PROGRAM);
-        command.args(line.split(' ')).current_dir(self.home.path()).env_clear();
-        // The default address could be that of a real fleet.
-        command.env("FLEETUNE_COORDINATOR", format!("http://{}", fleetune_tests::free_address()));
+        let mut command = command(PROGRAM);
+        // The user inherits no variable, such as a proxy or a token.
+        let own: Vec<_> = command
+            .get_envs()
+            .filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned())))
+            .collect();
+        command.args(line.split(' ')).current_dir(self.home.path()).env_clear().envs(own);
         command.env("HOME", self.home.path()).env("USER", "ann").envs(self.variables.clone());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the program runs");
@@ -101,7 +105,7 @@ fn a_model_on_the_hub_works_in_every_command() {
     assert_eq!(user.hub.bytes_sent(WEIGHTS), 0);
     user.says("train recipe.yaml --out out", true);
     user.hub.put("lab/adapter", &hub_files(&user.home.path().join("out")));
-    let size = hub_files(&demo_asset("model"))[WEIGHTS].len();
+    let size = hub_files(&small_model())[WEIGHTS].len();
     for line in [
         "generate --model lab/tiny --adapter lab/adapter --max-new-tokens 4 Hello",
         "chat --model lab/tiny --adapter lab/adapter --max-new-tokens 4",
@@ -128,7 +132,7 @@ fn a_model_on_the_hub_works_in_every_command() {
     user.write(".cache/huggingface/token", HUB_TOKEN);
     user.says(gated, true);
 
-    user.variables = vec![("HF_ENDPOINT", format!("http://{}", fleetune_tests::free_address()))];
+    user.variables = vec![("HF_ENDPOINT", unreachable_url())];
     assert!(
         user.says("train recipe.yaml --out again", true).contains("using the downloaded files")
     );
@@ -143,7 +147,7 @@ fn a_model_without_its_weights_is_never_trained_from_random_ones() {
     user.variables.push(("HF_HUB_OFFLINE", "1".into()));
     let text = user.says("train recipe.yaml --out out", false);
     assert!(text.contains("lab/tiny: model.safetensors is not downloaded"), "{text}");
-    let commit = user.hub.put("lab/tiny", &hub_files(&demo_asset("model")));
+    let commit = user.hub.put("lab/tiny", &hub_files(&small_model()));
     let snapshot = format!("~/.cache/huggingface/hub/models--lab--tiny/snapshots/{commit}");
     user.recipe(&snapshot, "dataset_name: lab/talks\nuse_peft: false");
     assert!(user.says("train recipe.yaml --out out", false).contains("weights are not downloaded"));
@@ -152,7 +156,7 @@ fn a_model_without_its_weights_is_never_trained_from_random_ones() {
 #[test]
 fn a_proxy_is_chosen_by_the_scheme() {
     let mut user = User::new();
-    let (hub, nobody) = (user.hub.url(), format!("http://{}", fleetune_tests::free_address()));
+    let (hub, nobody) = (user.hub.url(), unreachable_url());
     let is_proxied =
         |user: &User| user.hub.requests().pop().expect("a request").path.starts_with("http://");
     user.variables = vec![("HF_ENDPOINT", hub.clone()), ("HTTPS_PROXY", nobody.clone())];
@@ -233,7 +237,7 @@ fn a_checkpoint_resumes_with_the_files_that_a_release_chose() {
     let user = User::new();
     user.write("set/data/train-00000-of-00001.jsonl", rows("a b c"));
     user.write("set/raw/train.jsonl", rows("d e"));
-    let model = demo_asset("model").display().to_string();
+    let model = small_model().display().to_string();
     // The releases read the folder as this version reads the pattern.
     user.recipe(&model, "dataset_name: set/*/*\nsave_steps: 1");
     let whole = user.json("train recipe.yaml --out whole");
@@ -262,7 +266,7 @@ fn the_fleet_downloads_public_weights_once_and_only_from_its_own_hub() {
     fleet.kill_coordinator();
     fleet.start_coordinator_with(&["--hub", &own.url()], &[("HF_TOKEN", HUB_TOKEN)]);
     fleet.start_agent("one", "8 GiB");
-    let size = hub_files(&demo_asset("model"))[WEIGHTS].len();
+    let size = hub_files(&small_model())[WEIGHTS].len();
     let mut cuts = 1;
     own.fail(move |request| {
         let is_whole =
@@ -282,11 +286,11 @@ fn the_fleet_downloads_public_weights_once_and_only_from_its_own_hub() {
     assert_eq!((user.hub.bytes_sent(WEIGHTS), own.bytes_sent(WEIGHTS)), (0, size + 2));
 
     // The same job as with an upload.
-    user.recipe(&demo_asset("model").display().to_string(), "dataset_name: lab/talks");
+    user.recipe(&small_model().display().to_string(), "dataset_name: lab/talks");
     let uploaded = user.json("submit recipe.yaml --wait");
     assert_eq!(fetched["inputs"], uploaded["inputs"]);
 
-    let mut other = hub_files(&demo_asset("model"));
+    let mut other = hub_files(&small_model());
     *other.get_mut(WEIGHTS).and_then(|bytes| bytes.last_mut()).expect("weights") ^= 1;
     for hub in [&user.hub, &own] {
         hub.put("lab/gated", &other);
@@ -320,13 +324,13 @@ fn a_job_starts_from_the_result_of_another() {
     let submit = |name: &str, more: &str| {
         let text = format!(
             "model_name_or_path: {}\ndataset_name: {}\nmax_steps: 2\nmax_samples: 16\n{more}\n",
-            demo_asset("model").display(),
+            small_model().display(),
             demo_asset("data.jsonl").display()
         );
         let path = fleet.folder().join(name);
         fs::write(&path, text).expect("a recipe");
         let job = fleet.submit(&path);
-        let job = fleet.wait_job(job, Duration::from_secs(60));
+        let job = fleet.wait_job(job);
         assert_eq!(job["phase"], "succeeded", "{job}");
         job
     };

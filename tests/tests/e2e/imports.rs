@@ -2,10 +2,12 @@
 //! `fixtures/imports/README.md` says how the tools ran.
 
 use std::fs;
-use std::process::{Command, Output};
+use std::process::Output;
 
-use fleetune_tests::fixture;
+use fleetune_tests::{command, fixture};
 use serde_json::{Value, json};
+
+use crate::PROGRAM;
 
 /// Largest difference of a loss at any step.
 const TOLERANCE: f64 = 1e-5;
@@ -37,7 +39,7 @@ fn runs() -> Vec<Run> {
 }
 
 fn run(args: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_fleetune-under-test"));
+    let mut command = command(PROGRAM);
     command.env("HF_HUB_OFFLINE", "1").args(args).output().expect("the program runs")
 }
 

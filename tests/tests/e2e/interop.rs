@@ -11,12 +11,13 @@ mod families;
 use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use candle_core::{Device, Tensor};
 use fleetune_data::Tokenizer;
 use fleetune_model::{Model, adapter};
-use fleetune_tests::{demo_asset, fixture};
+use fleetune_tests::{command, demo_asset, fixture};
+
+use crate::PROGRAM;
 
 /// Adapter types with their recipe keys.
 const KINDS: [(&str, &str); 10] = [
@@ -40,8 +41,9 @@ const KINDS: [(&str, &str); 10] = [
 ];
 
 fn fleetune(args: &[&str]) -> bool {
-    let status = Command::new(env!("CARGO_BIN_EXE_fleetune-under-test")).args(args).status();
-    status.is_ok_and(|status| status.success())
+    let output = command(PROGRAM).args(args).output().expect("the program runs");
+    eprint!("{}", String::from_utf8_lossy(&output.stderr));
+    output.status.success()
 }
 
 fn train(base: &Path, keys: &str, out: &Path) {

@@ -22,6 +22,9 @@ mod secured_access;
 mod secured_fleet;
 mod selftest;
 mod serving;
+mod small_model;
 mod sweeps;
 mod threads;
 mod unreachable;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");

@@ -6,6 +6,8 @@ use std::path::Path;
 
 use fleetune_tests::{Sandbox, fixture};
 
+use crate::PROGRAM;
+
 /// Returns the recipe of a page: the YAML block that names a model.
 fn recipe(page: &str) -> Option<&str> {
     let blocks = page.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next());
@@ -32,7 +34,7 @@ fn shortened(recipe: &str, root: &Path) -> String {
 #[test]
 fn every_recipe_of_a_page_runs() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let sandbox = Sandbox::new(env!("CARGO_BIN_EXE_fleetune-under-test"));
+    let sandbox = Sandbox::new(PROGRAM);
     let mut failed = Vec::new();
     let mut ran = 0;
     for entry in fs::read_dir(root.join("docs/reference/methods")).expect("pages") {
@@ -58,7 +60,7 @@ fn every_recipe_of_a_page_runs() {
 fn the_key_tables_name_every_key() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let page = fs::read_to_string(root.join("docs/reference/recipe.md")).expect("text");
-    let sandbox = Sandbox::new(env!("CARGO_BIN_EXE_fleetune-under-test"));
+    let sandbox = Sandbox::new(PROGRAM);
     let schema = sandbox.cli(&["schema"]).stdout;
     let schema: serde_json::Value = serde_json::from_slice(&schema).expect("a schema");
     let keys = schema["properties"].as_object().expect("properties").keys();

@@ -6,12 +6,11 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::time::Duration;
 
-use fleetune_tests::{Sandbox, demo_asset, webhook};
+use fleetune_tests::{Sandbox, TIMEOUT, command, demo_asset, wait_for, wait_until, webhook};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
-const LIMIT: Duration = Duration::from_secs(60);
+use crate::PROGRAM;
+use crate::small_model::small_model;
 
 /// Sends an HTTP request and returns the status and the body.
 fn request(sandbox: &Sandbox, line: &str, headers: &str) -> (u16, String) {
@@ -40,14 +39,14 @@ fn other_programs_follow_a_job() {
     let recipe = sandbox.folder().join("short.yaml");
     let text = format!(
         "name: short\nmodel_name_or_path: {}\ndataset_name: {}\nmax_steps: 3\nmax_length: 64\nnotify: {url}\n",
-        demo_asset("model").display(),
+        small_model().display(),
         demo_asset("data.jsonl").display()
     );
     fs::write(&recipe, text).expect("a recipe");
     let job = sandbox.submit(&recipe);
-    assert_eq!(sandbox.wait_job(job, LIMIT)["phase"], "succeeded");
+    assert_eq!(sandbox.wait_job(job)["phase"], "succeeded");
 
-    let message = messages.recv_timeout(LIMIT).expect("a notification");
+    let message = messages.recv_timeout(TIMEOUT).expect("a notification");
     assert_eq!((&message["kind"], &message["phase"]), (&"job".into(), &"succeeded".into()));
     assert_eq!(message["text"], "job 1 short has succeeded (a CPU stood in for the GPU)");
 
@@ -73,7 +72,9 @@ fn other_programs_follow_a_job() {
     // A restart repeats nothing.
     sandbox.kill_coordinator();
     sandbox.start_coordinator();
-    assert!(messages.recv_timeout(Duration::from_secs(2)).is_err(), "a second notification");
+    assert_eq!(sandbox.submit(&recipe), 2);
+    let next = messages.recv_timeout(TIMEOUT).expect("the notification of another job");
+    assert!(next["text"].to_string().contains("job 2 short"), "{next}");
 }
 
 #[test]
@@ -84,7 +85,7 @@ fn rewards_and_sample_answers_reach_every_view() {
     let rows = (0..6).map(|row| format!("{{\"prompt\": \"\\u001b[2J row {row}\"}}\n"));
     fs::write(sandbox.folder().join("prompts.jsonl"), rows.collect::<String>()).expect("prompts");
     let recipe = serde_json::json!({
-        "name": "brief", "task": "grpo", "model_name_or_path": demo_asset("model"), "notify": url,
+        "name": "brief", "task": "grpo", "model_name_or_path": small_model(), "notify": url,
         "dataset_name": "prompts.jsonl", "test_split_size": 2, "max_steps": 2, "eval_steps": 2,
         "max_length": 64, "max_completion_length": 4, "beta": 0.04, "log_completions": true,
         "num_generations": 4, "per_device_train_batch_size": 4, "gradient_accumulation_steps": 1,
@@ -102,7 +103,7 @@ fn rewards_and_sample_answers_reach_every_view() {
     }
     assert!(followed.contains("\\u{1b}[2J row") && !followed.contains('\u{1b}'), "{followed}");
     assert!(printed(&["jobs"]).contains(" REWARD "));
-    let message = messages.recv_timeout(LIMIT).expect("a notification");
+    let message = messages.recv_timeout(TIMEOUT).expect("a notification");
     assert!(message["text"].as_str().expect("a text").contains(", held-out reward -"), "{message}");
 
     // The fleet gives the files that a run on this machine writes.
@@ -135,6 +136,16 @@ fn rewards_and_sample_answers_reach_every_view() {
     }
 }
 
+/// Waits until the log of job 1 tells of a lost message, and returns the output of `job logs`.
+fn log_of_lost_message(sandbox: &Sandbox) -> String {
+    wait_until("the failure in the log", || {
+        request(sandbox, "GET /api/jobs/1", "").1.contains("not delivered")
+    });
+    let log = String::from_utf8(sandbox.cli(&["job", "logs", "1"]).stdout).expect("text");
+    assert!(log.contains("not delivered"), "{log}");
+    log
+}
+
 #[test]
 fn lost_message_is_logged_and_each_end_of_a_sweep_sends_one() {
     let mut sandbox = Sandbox::new(PROGRAM);
@@ -142,25 +153,22 @@ fn lost_message_is_logged_and_each_end_of_a_sweep_sends_one() {
     let ((deleted, _requests), (url, messages)) = (webhook(404), webhook(204));
     for (name, url) in [("lost", &deleted), ("sent", &url)] {
         let recipe = serde_json::json!({
-            "name": name, "model_name_or_path": demo_asset("model"), "notify": url,
+            "name": name, "model_name_or_path": small_model(), "notify": url,
             "dataset_name": demo_asset("data.jsonl"), "max_steps": 1, "max_length": 64,
             "sweep": {"max_trials": 1, "parameters": {"r": [2, 4]}},
         });
         fs::write(sandbox.folder().join("r.json"), recipe.to_string()).expect("a recipe");
         sandbox.json(&["sweep", "r.json", "--wait"]).expect("a sweep");
     }
-    let message = messages.recv_timeout(LIMIT).expect("a notification");
+    let message = messages.recv_timeout(TIMEOUT).expect("a notification");
     assert!(
         message["text"].to_string().contains("sweep sent has ended: best eval_loss"),
         "{message}"
     );
     sandbox.json(&["sweep", "extend", "sent", "--trials", "1"]).expect("an extension");
-    assert_eq!(messages.recv_timeout(LIMIT).expect("a second notification")["id"], "sent");
+    assert_eq!(messages.recv_timeout(TIMEOUT).expect("a second notification")["id"], "sent");
 
-    let log = sandbox.wait_for("the failure in the log", LIMIT, |sandbox| {
-        let log = String::from_utf8(sandbox.cli(&["job", "logs", "1"]).stdout).expect("text");
-        log.contains("not delivered").then_some(log)
-    });
+    let log = log_of_lost_message(&sandbox);
     assert!(log.contains("HTTP status 404") && !log.contains("/hook"), "{log}");
 }
 
@@ -178,12 +186,12 @@ fn files_that_people_share_do_not_name_the_receiver() {
     sandbox.start_agent("attic", "2GiB");
     let (url, _messages) = webhook(204);
     let recipe = serde_json::json!({
-        "model_name_or_path": demo_asset("model"), "dataset_name": demo_asset("data.jsonl"),
+        "model_name_or_path": small_model(), "dataset_name": demo_asset("data.jsonl"),
         "max_steps": 2, "save_steps": 1, "max_length": 64, "notify": url,
     });
     let path = sandbox.folder().join("r.json");
     fs::write(&path, recipe.to_string()).expect("a recipe");
-    assert_eq!(sandbox.wait_job(sandbox.submit(&path), LIMIT)["phase"], "succeeded");
+    assert_eq!(sandbox.wait_job(sandbox.submit(&path))["phase"], "succeeded");
     for (command, expected) in [
         ("train r.json --device cpu", "save_steps"),
         ("job metrics 1 --format wandb", "save_steps"),
@@ -204,28 +212,25 @@ fn running_job_has_a_label_that_prometheus_keeps_and_a_redirect_is_logged() {
     sandbox.start_agent("attic", "2GiB");
     let (url, _requests) = webhook(301);
     let recipe = serde_json::json!({
-        "model_name_or_path": demo_asset("model"), "dataset_name": demo_asset("data.jsonl"),
+        "model_name_or_path": small_model(), "dataset_name": demo_asset("data.jsonl"),
         "max_steps": 1_000_000, "max_length": 64, "notify": url,
     });
     let path = sandbox.folder().join("r.json");
     fs::write(&path, recipe.to_string()).expect("a recipe");
     assert_eq!(sandbox.submit(&path), 1);
-    let metrics = sandbox.wait_for("a step", LIMIT, |sandbox| {
-        Some(request(sandbox, "GET /metrics", "").1)
+    let metrics = wait_for("a step", || {
+        Some(request(&sandbox, "GET /metrics", "").1)
             .filter(|it| it.contains("\nfleetune_job_steps{"))
     });
     assert!(metrics.contains("\nfleetune_job_steps{job=\"1\",job_id=\"1\","), "{metrics}");
     sandbox.json(&["job", "cancel", "1"]).expect("a cancellation");
-    let log = sandbox.wait_for("the failure in the log", LIMIT, |sandbox| {
-        let log = String::from_utf8(sandbox.cli(&["job", "logs", "1"]).stdout).expect("text");
-        log.contains("not delivered").then_some(log)
-    });
+    let log = log_of_lost_message(&sandbox);
     assert!(log.contains("HTTP status 301, a redirect"), "{log}");
 }
 
 #[test]
 fn variable_of_a_service_has_one_receiver_on_each_line() {
-    let output = std::process::Command::new(PROGRAM)
+    let output = command(PROGRAM)
         .args(["coordinator", "--listen", "127.0.0.1:0", "--data-dir", "/dev/null/none"])
         .env("FLEETUNE_NOTIFY", "/bin/first\nsecond")
         .output()

@@ -3,13 +3,12 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use fleetune_tests::{Sandbox, demo_asset};
 use serde_json::{Value, json};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
-const LIMIT: Duration = Duration::from_secs(180);
+use crate::PROGRAM;
+
 const GPU_BYTES: &str = "FLEETUNE_TEST_GPU_BYTES";
 
 /// Writes 48 rows of almost the same length, so that all micro-batches need the same memory.
@@ -38,7 +37,7 @@ fn recipe(folder: &Path, micro_batch: u64, accumulation: u64, steps: u64) -> Pat
 }
 
 fn ended(sandbox: &Sandbox, recipe: &Path, phase: &str) -> Value {
-    let job = sandbox.wait_job(sandbox.submit(recipe), LIMIT);
+    let job = sandbox.wait_job(sandbox.submit(recipe));
     assert_eq!(job["phase"], phase, "{job:#}");
     job
 }
@@ -56,9 +55,9 @@ fn ends(job: &Value) -> Vec<&str> {
 fn a_job_too_large_for_its_gpu_ends_well_in_smaller_micro_batches() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("one", "1GiB");
-    let large = recipe(sandbox.folder(), 16, 1, 40);
+    let large = recipe(sandbox.folder(), 16, 1, 8);
     let peace = ended(&sandbox, &large, "succeeded");
-    let half = ended(&sandbox, &recipe(sandbox.folder(), 8, 2, 4), "succeeded");
+    let half = ended(&sandbox, &recipe(sandbox.folder(), 8, 2, 2), "succeeded");
     assert!(peak(&half) < peak(&peace), "{} {}", peak(&half), peak(&peace));
     let between = ((peak(&half) + peak(&peace)) / 2).to_string();
 
@@ -66,12 +65,10 @@ fn a_job_too_large_for_its_gpu_ends_well_in_smaller_micro_batches() {
     // reported.
     let job = sandbox.submit(&large);
     let id = job.to_string();
-    sandbox.wait_for("a checkpoint", LIMIT, |s| {
-        s.json(&["job", "show", &id])?["checkpoint_step"].as_u64()
-    });
+    let _trainer = sandbox.freeze(job, 3);
     sandbox.kill_agent("one");
     sandbox.start_agent_with("one", &["--vram", "1GiB"], &[(GPU_BYTES, &between)]);
-    let job = sandbox.wait_job(job, LIMIT);
+    let job = sandbox.wait_job(job);
     assert_eq!(job["phase"], "succeeded", "{job:#}");
     assert_eq!(ends(&job), ["released", "out_of_memory", "finished"], "{job:#}");
     assert_eq!(job["oom_retry"]["kind"], "smaller_micro_batch");

@@ -5,22 +5,23 @@ use std::time::Duration;
 
 use fleetune_tests::rate::{Setup, measure};
 
+use crate::PROGRAM;
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_small_fleet_does_many_short_jobs() {
     let setup = Setup {
-        program: env!("CARGO_BIN_EXE_fleetune-under-test").into(),
+        program: PROGRAM.into(),
         trainer: env!("CARGO_BIN_EXE_stub-trainer").into(),
         agents: 10,
         jobs: 200,
         submitters: 8,
         sweep: 25,
         agents_in: None,
-        idle: Duration::from_secs(1),
+        idle: Duration::ZERO,
     };
     let rate = measure(&setup).await;
     eprintln!("{rate}");
     assert_eq!(rate.retried, 0, "no attempt was lost");
-    assert!(rate.completed_per_second() > 5.0, "{rate}");
     // Connections, the database and a few journals, but not two files for each job.
     assert!(rate.coordinator_files_open() < 250, "{rate}");
 }

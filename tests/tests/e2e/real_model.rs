@@ -1,10 +1,11 @@
 //! The tutorial with a real model and our own data set, on a fleet of separate processes.
 
 use std::fs;
-use std::time::Duration;
 
 use fleetune_test_support::smollm2;
 use fleetune_tests::{Sandbox, fixture};
+
+use crate::PROGRAM;
 
 const QUESTION: &str = "What is the opposite of early?";
 
@@ -18,7 +19,7 @@ fn answer(sandbox: &Sandbox, model: &str) -> String {
 #[ignore = "needs scripts/fetch-smollm2"]
 fn real_model_is_trained_pulled_merged_and_sampled() {
     let model = smollm2();
-    let mut sandbox = Sandbox::new(env!("CARGO_BIN_EXE_fleetune-under-test"));
+    let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("bench", "10GiB");
     let recipe = sandbox.folder().join("captain.yaml");
     let text = format!(
@@ -29,7 +30,7 @@ fn real_model_is_trained_pulled_merged_and_sampled() {
     );
     fs::write(&recipe, text).expect("a recipe");
     let id = sandbox.submit(&recipe);
-    let job = sandbox.wait_job(id, Duration::from_secs(900));
+    let job = sandbox.wait_job(id);
     assert_eq!(job["phase"], "succeeded", "{job:#}");
     let loss = |key: &str| job["summary"][key].as_f64().expect("a loss");
     eprintln!("loss {} → {}, {:#}", loss("loss_first"), loss("loss_last"), job["summary"]);

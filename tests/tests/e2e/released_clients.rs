@@ -3,10 +3,10 @@
 use std::fs;
 use std::process::Command;
 
-use fleetune_tests::{Sandbox, fixture};
+use fleetune_tests::{Sandbox, command, fixture};
 use serde_json::Value;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
+use crate::PROGRAM;
 
 /// Returns a sandbox with the recipes, data and checkpoints of a release.
 fn unpacked(release: &str) -> Sandbox {
@@ -157,13 +157,16 @@ fn hidden_options_of_estimate_give_the_old_numbers() {
 }
 
 #[test]
-fn the_version_names_the_commit() {
+fn the_version_names_the_commit_or_a_dev_build() {
     let text =
-        String::from_utf8(Command::new(PROGRAM).arg("--version").output().unwrap().stdout).unwrap();
+        String::from_utf8(command(PROGRAM).arg("--version").output().unwrap().stdout).unwrap();
     let commit = text.strip_prefix(concat!("fleetune ", env!("CARGO_PKG_VERSION"), " (")).unwrap();
     let commit = commit.strip_suffix(")\n").unwrap();
     let is_hash = commit.len() == 7 && u32::from_str_radix(commit, 16).is_ok();
-    assert!(is_hash || (commit == "unknown commit" && !fixture("../../.git").exists()), "{text}");
+    let is_unknown = commit == "unknown commit" && !fixture("../../.git").exists();
+    let is_right =
+        if cfg!(debug_assertions) { commit == "dev build" } else { is_hash || is_unknown };
+    assert!(is_right, "{text}");
 }
 
 #[test]

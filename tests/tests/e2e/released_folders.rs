@@ -5,11 +5,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use fleetune_tests::{Process, Sandbox, fixture, free_address};
+use fleetune_proto::members::MemberRole;
+use fleetune_tests::{Process, Sandbox, TIMEOUT, fixture, reserved_address, wait_until};
 use serde_json::Value;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
-const LIMIT: Duration = Duration::from_secs(240);
+use crate::PROGRAM;
 
 /// Stops the sandbox's coordinator and gives it the folder of a release.
 fn unpack(sandbox: &Sandbox, release: &str) -> PathBuf {
@@ -51,7 +51,7 @@ fn assert_opens_whole(release: &str, format: u32) -> Sandbox {
             let bytes = fs::read(sandbox.folder().join(&id).join(job["file"].as_str().unwrap()));
             assert_eq!(blake3::hash(&bytes.unwrap()).to_hex().as_str(), job["blake3"], "{job}");
             let record = folder.join(format!("jobs/{id}.result.json"));
-            sandbox.wait_for("the result's file", LIMIT, |_| record.exists().then_some(()));
+            wait_until("the result's file", || record.exists());
         }
     }
     assert_eq!(databases(&folder), ["raft".into(), format!("raft.format-{format}")]);
@@ -84,7 +84,7 @@ fn folder_of_7ebb097_opens_whole_and_its_jobs_finish() {
     sandbox.start_agent_with("new", &gpu, &[]);
     // The losses are those with which the release ended the queued and the half-trained job.
     for (id, loss) in [(4, 6.200_739), (9, 6.982_979)] {
-        let job = sandbox.wait_job(id, LIMIT);
+        let job = sandbox.wait_job(id);
         assert_eq!(job["phase"], "succeeded", "{job}");
         assert!((job["latest"]["loss"].as_f64().unwrap() - loss).abs() < 2e-3, "{job}");
     }
@@ -100,34 +100,41 @@ fn folder_of_1ada988_opens_whole() {
 
 #[test]
 fn coordinators_join_the_fleet_of_a_release_and_outlive_its_first_one() {
-    for release in ["7ebb097", "1ada988"] {
-        let sandbox = Sandbox::new(PROGRAM);
-        let first = unpack(&sandbox, release);
-        sandbox.start_coordinator();
-        let stored = assert_all_jobs(&sandbox, release);
-        let addresses = [free_address(), free_address()];
-        let _others = addresses.each_ref().map(|address| {
-            let folder = sandbox.folder().join(address);
-            let (data, join) = (folder.to_str().unwrap(), sandbox.url());
-            let args = ["coordinator", "--listen", address, "--data-dir", data, "--join", &join];
-            Process::start(PROGRAM.as_ref(), &args, sandbox.folder().join(format!("{address}.log")))
-        });
-        sandbox.wait_for("two followers", LIMIT, |sandbox| {
-            let view = sandbox.json(&["coordinator", "members"])?;
-            let followers =
-                view["members"].as_array()?.iter().filter(|it| it["role"] == "follower");
-            (followers.count() == 2).then_some(())
-        });
-        sandbox.kill_coordinator();
-        fs::remove_dir_all(first).unwrap();
-        for (job, address) in stored.iter().zip(addresses.iter().cycle()) {
-            let id = job["id"].to_string();
-            let pulled =
-                sandbox.cli(&["adapters", "pull", &id, "--out", &id, "--coordinator", address]);
-            assert!(pulled.status.success(), "{}", String::from_utf8_lossy(&pulled.stderr));
-            let bytes = fs::read(sandbox.folder().join(&id).join(job["file"].as_str().unwrap()));
-            assert_eq!(blake3::hash(&bytes.unwrap()).to_hex().as_str(), job["blake3"], "{job}");
+    std::thread::scope(|scope| {
+        for release in ["7ebb097", "1ada988"] {
+            scope.spawn(|| join_and_outlive(release));
         }
+    });
+}
+
+fn join_and_outlive(release: &str) {
+    let sandbox = Sandbox::new(PROGRAM);
+    let first = unpack(&sandbox, release);
+    sandbox.start_coordinator();
+    let stored = assert_all_jobs(&sandbox, release);
+    let addresses = [reserved_address(), reserved_address()];
+    let _others = addresses.each_ref().map(|address| {
+        let folder = sandbox.folder().join(address);
+        let (data, join) = (folder.to_str().unwrap(), sandbox.url());
+        let args = ["coordinator", "--listen", address, "--data-dir", data, "--join", &join];
+        Process::start(PROGRAM.as_ref(), &args, sandbox.folder().join(format!("{address}.log")))
+    });
+    wait_until("two followers", || {
+        let view = sandbox.ask(async |client| client.members().await);
+        view.members.iter().filter(|it| it.role == MemberRole::Follower).count() == 2
+    });
+    let view = sandbox.json(&["coordinator", "members"]).unwrap();
+    let members = view["members"].as_array().unwrap();
+    assert_eq!(members.iter().filter(|it| it["role"] == "follower").count(), 2, "{view:#}");
+    sandbox.kill_coordinator();
+    fs::remove_dir_all(first).unwrap();
+    for (job, address) in stored.iter().zip(addresses.iter().cycle()) {
+        let id = job["id"].to_string();
+        let pulled =
+            sandbox.cli(&["adapters", "pull", &id, "--out", &id, "--coordinator", address]);
+        assert!(pulled.status.success(), "{}", String::from_utf8_lossy(&pulled.stderr));
+        let bytes = fs::read(sandbox.folder().join(&id).join(job["file"].as_str().unwrap()));
+        assert_eq!(blake3::hash(&bytes.unwrap()).to_hex().as_str(), job["blake3"], "{job}");
     }
 }
 
@@ -142,7 +149,7 @@ fn a_kill_during_the_migration_loses_nothing() {
             Process::start(PROGRAM.as_ref(), &args, sandbox.folder().join("killed.log"));
         let begun = std::time::Instant::now();
         while databases(&folder).len() == 1 {
-            assert!(begun.elapsed() < LIMIT, "no migration begins");
+            assert!(begun.elapsed() < TIMEOUT, "no migration begins");
             std::thread::sleep(Duration::from_micros(200));
         }
         std::thread::sleep(Duration::from_millis(delay_ms));

@@ -3,18 +3,18 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Output};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use fleetune_proto::client::{BlobSources, Peer};
 use fleetune_proto::tls::{AgentKey, Authority, Credentials, Proof, Token};
 use fleetune_proto::{Client, Login};
 use fleetune_shared::{BlobHash, ByteSize};
-use fleetune_tests::{Process, demo_asset, free_address, webhook};
+use fleetune_tests::{Process, TIMEOUT, command_at_home, demo_asset, reserved_address, webhook};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
-const LIMIT: Duration = Duration::from_secs(120);
+use crate::PROGRAM;
+use crate::small_model::small_model;
 
 /// Home folder of the user who runs a coordinator with a data folder of their own.
 struct Home {
@@ -25,8 +25,11 @@ struct Home {
 
 impl Home {
     fn new() -> Self {
-        let mut home =
-            Self { address: free_address(), coordinator: None, folder: TempDir::new().unwrap() };
+        let mut home = Self {
+            address: reserved_address(),
+            coordinator: None,
+            folder: TempDir::new().unwrap(),
+        };
         home.restart();
         home
     }
@@ -40,7 +43,6 @@ impl Home {
         let listen = self.address.replace("127.0.0.1", "0.0.0.0");
         let line = format!("coordinator --listen {listen} --data-dir big-disk {options}");
         self.coordinator = Some(self.start("coordinator", &line));
-        wait_for("the coordinator", || self.run("agents").status.success());
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -48,21 +50,13 @@ impl Home {
     }
 
     fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(PROGRAM);
-        command
-            .args(line.split_whitespace())
-            .current_dir(self.folder.path())
-            .env("HOME", self.folder.path());
-        for name in ["XDG_DATA_HOME", "XDG_CONFIG_HOME", "FLEETUNE_COORDINATOR", "FLEETUNE_TOKEN"] {
-            command.env_remove(name);
-        }
+        let mut command = command_at_home(PROGRAM, self.folder.path());
+        command.args(line.split_whitespace());
         command
     }
 
     fn start(&self, name: &str, line: &str) -> Process {
-        let path = self.path(&format!("{name}.log"));
-        let log = fs::File::create(&path).unwrap();
-        Process::of(self.command(line).stderr(log).spawn().unwrap(), path)
+        Process::spawn(&mut self.command(line), self.path(&format!("{name}.log"))).ready()
     }
 
     fn run(&self, line: &str) -> Output {
@@ -81,9 +75,7 @@ impl Home {
 
     fn agent(&self, options: &str) -> Process {
         let gpu = "--name desk --data-dir desk --device cpu --vram 2GiB";
-        let process = self.start("desk", &format!("agent --join {} {gpu} {options}", self.address));
-        wait_for("the agent", || process.output().contains("is connected"));
-        process
+        self.start("desk", &format!("agent --join {} {gpu} {options}", self.address))
     }
 
     /// Runs a shell script after `eval "$(fleetune env)"`, and returns what it prints. `$PORT` is
@@ -123,19 +115,11 @@ impl Home {
 
     fn recipe(&self, name: &str, more: Value) {
         let mut recipe = json!({
-            "name": name, "model_name_or_path": demo_asset("model"), "max_steps": 1, "max_length": 64,
+            "name": name, "model_name_or_path": small_model(), "max_steps": 1, "max_length": 64,
             "dataset_name": demo_asset("data.jsonl"),
         });
         recipe.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         fs::write(self.path("r.json"), recipe.to_string()).unwrap();
-    }
-}
-
-fn wait_for(what: &str, is_done: impl Fn() -> bool) {
-    let begun = Instant::now();
-    while !is_done() {
-        assert!(begun.elapsed() < LIMIT, "waited more than {LIMIT:?} for {what}");
-        std::thread::sleep(Duration::from_millis(50));
     }
 }
 
@@ -189,7 +173,7 @@ fn a_certificate_from_a_wrong_clock_is_renewed() {
 fn a_revoked_users_webhook_gets_no_more_messages() {
     let home = Home::new();
     let (url, messages) = webhook(204);
-    for user in ["gone", "stays"] {
+    for user in ["gone", "stays", "last"] {
         home.recipe(user, json!({"notify": url}));
         let mut submit = home.command("submit r.json");
         assert!(
@@ -203,15 +187,17 @@ fn a_revoked_users_webhook_gets_no_more_messages() {
     }
     home.json("token revoke --user gone");
     home.json("job cancel 1");
-    home.json("job cancel 2");
-    let text = messages.recv_timeout(LIMIT).unwrap()["text"].to_string();
-    assert!(text.contains("job 2 stays"), "{text}");
-    assert!(messages.recv_timeout(Duration::from_secs(1)).is_err());
+    for (job, user) in [(2, "stays"), (3, "last")] {
+        home.json(&format!("job cancel {job}"));
+        let text = messages.recv_timeout(TIMEOUT).unwrap()["text"].to_string();
+        assert!(text.contains(&format!("job {job} {user}")), "{text}");
+    }
+    assert!(messages.try_recv().is_err());
 }
 
 #[tokio::test]
 async fn an_agent_shares_nothing_with_a_revoked_one() {
-    let (home, share) = (Home::new(), free_address());
+    let (home, share) = (Home::new(), reserved_address());
     let _desk = home.agent(&format!("--token {} --share {share}", home.token("--agent")));
     home.recipe("job", json!({}));
     home.json("submit r.json --wait");
@@ -257,8 +243,7 @@ fn a_chat_through_the_fleet_downloads_nothing_and_answers_as_a_local_one() {
     };
     let [fleet, notes] = chat("--fleet --compare base job:1");
     assert!(!home.path("cache").exists());
-    let [local, _] =
-        chat(&format!("--model {} --compare base job:1", demo_asset("model").display()));
+    let [local, _] = chat(&format!("--model {} --compare base job:1", small_model().display()));
     assert!(home.path("cache").exists());
     assert_eq!(fleet, local, "{notes}");
     let answers: Vec<_> = fleet.split("── ").filter_map(|it| it.split_once('\n')).collect();
@@ -377,10 +362,10 @@ fn env_trusts_the_system_and_only_the_fleet_of_its_token() {
 
 #[test]
 fn env_needs_no_bundle_without_tls() {
-    let home = Home { address: free_address(), coordinator: None, folder: TempDir::new().unwrap() };
+    let home =
+        Home { address: reserved_address(), coordinator: None, folder: TempDir::new().unwrap() };
     let _coordinator = home.start("coordinator", &format!("coordinator --listen {}", home.address));
     let line = format!("env --coordinator {}", home.address);
-    wait_for("the coordinator", || home.run(&line).status.success());
     let url = format!("http://{}", home.address);
     let mut variables = json!({
         "OPENAI_BASE_URL": format!("{url}/v1"), "OPENAI_API_KEY": "unused",

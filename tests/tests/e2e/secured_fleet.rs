@@ -2,34 +2,21 @@
 //! and everybody else is refused. Each machine is a network namespace.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
-use std::{fs, thread};
+use std::process::{Command, Output};
+use std::time::Instant;
 
 use fleetune_proto::tls::{Credentials, Proof};
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::{BlobHash, ByteSize};
-use fleetune_test_support::in_child_process;
-use fleetune_tests::{Process, demo_asset};
+use fleetune_tests::network::{Network, in_namespaces, shell};
+use fleetune_tests::{Process, command_at_home, demo_asset, wait_until};
 use serde_json::Value;
 use tempfile::TempDir;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
-const LIMIT: Duration = Duration::from_secs(60);
-
-/// Runs `body` in new network and mount namespaces.
-fn in_namespaces(body: fn()) {
-    let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
-    let user = if is_root { &[][..] } else { &["--user", "--map-root-user"] };
-    in_child_process(&[&["unshare"], user, &["--net", "--mount", "--"]].concat(), body);
-}
-
-fn sh(command: &str) {
-    let status = Command::new("sh").args(["-ec", command]).status().unwrap();
-    assert!(status.success(), "{command}");
-}
+use crate::PROGRAM;
+use crate::small_model::small_model;
 
 /// Network with several machines.
 struct Lab {
@@ -52,16 +39,10 @@ impl Lab {
             .output()
             .unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        sh(&format!("dpkg-deb --extract {}/*.deb {}", packages.display(), installed.display()));
-        sh("mount -t tmpfs tmpfs /run; ip link set lo up; ip link add fleet type bridge; \
-            ip address add 10.77.0.100/24 dev fleet; ip link set fleet up");
-        for (name, host) in names.iter().zip(1..) {
-            sh(&format!(
-                "ip netns add {name}; ip link add to-{name} type veth peer name eth0 netns {name}; \
-                 ip link set to-{name} master fleet up; \
-                 nsenter --net=/run/netns/{name} sh -ec 'ip link set lo up; ip link set eth0 up; \
-                 ip address add 10.77.0.{host}/24 dev eth0'"
-            ));
+        shell(&format!("dpkg-deb --extract {}/*.deb {}", packages.display(), installed.display()));
+        let mut network = Network::create();
+        for name in names {
+            network.add(name);
             fs::create_dir(folder.path().join(name)).unwrap();
         }
         Self { program: installed.join("usr/bin/fleetune"), folder, running: BTreeMap::new() }
@@ -72,10 +53,8 @@ impl Lab {
     }
 
     fn command(&self, machine: &str) -> Command {
-        let mut command = Command::new("nsenter");
+        let mut command = command_at_home("nsenter", &self.home(machine));
         command.arg(format!("--net=/run/netns/{machine}")).arg(&self.program);
-        command.env_remove("XDG_DATA_HOME").env_remove("XDG_CONFIG_HOME");
-        command.env("HOME", self.home(machine)).current_dir(self.home(machine));
         command
     }
 
@@ -100,26 +79,12 @@ impl Lab {
         eprintln!("{machine}$ fleetune {args}\n{message}");
     }
 
-    /// Starts a service on a machine.
+    /// Starts a service on a machine, and waits until it is ready.
     fn start(&mut self, machine: &str, args: &str) {
         let log = self.home(machine).join("log");
-        let log = fs::File::options().create(true).append(true).open(log).unwrap();
-        let mut command = self.command(machine);
-        command.args(args.split_whitespace()).stdin(Stdio::null());
-        command.stdout(log.try_clone().unwrap()).stderr(log);
-        let process = Process::of(command.spawn().unwrap(), self.home(machine).join("log"));
+        let process =
+            Process::spawn(self.command(machine).args(args.split_whitespace()), log).ready();
         self.running.insert(machine.to_owned(), process);
-    }
-
-    fn wait_for<T>(&self, what: &str, ask: impl Fn(&Self) -> Option<T>) -> T {
-        let begun = Instant::now();
-        loop {
-            if let Some(answer) = ask(self) {
-                return answer;
-            }
-            assert!(begun.elapsed() < LIMIT, "waited more than {LIMIT:?} for {what}");
-            thread::sleep(Duration::from_millis(50));
-        }
     }
 
     /// Creates a join token and starts an agent on a machine with it.
@@ -130,11 +95,8 @@ impl Lab {
             machine,
             &format!("agent --join 10.77.0.1:7070 --token {token} --name {machine} {gpu}"),
         );
-        self.wait_for(machine, |lab| {
-            let agents = lab.json("head", "agents");
-            let joined = |agent: &Value| agent["name"] == machine && agent["connected"] == true;
-            agents.as_array()?.iter().any(joined).then_some(())
-        });
+        let joined = |agent: &Value| agent["name"] == machine && agent["connected"] == true;
+        assert!(self.json("head", "agents").as_array().unwrap().iter().any(joined));
         token
     }
 
@@ -159,7 +121,7 @@ fn credentials_of(home: &Path, agent: &str) -> Credentials {
 #[test]
 #[ignore = "needs iproute2, dpkg-deb, and root or user namespaces"]
 fn a_fleet_on_several_machines_admits_only_those_with_tokens() {
-    in_namespaces(admit_and_refuse);
+    in_namespaces(|_| admit_and_refuse());
 }
 
 fn admit_and_refuse() {
@@ -168,14 +130,13 @@ fn admit_and_refuse() {
     let recipe = lab.home("desk").join("recipe.yaml");
     let text = format!(
         "name: short\nmodel_name_or_path: {}\ndataset_name: {}\nr: 4\nmax_steps: 2\nmax_length: 64\n",
-        demo_asset("model").display(),
+        small_model().display(),
         demo_asset("data.jsonl").display()
     );
     fs::write(&recipe, text).unwrap();
     let recipe = recipe.display().to_string();
 
     lab.start("head", "coordinator --listen 0.0.0.0:7070");
-    lab.wait_for("the coordinator", |lab| lab.run("head", "agents").status.success().then_some(()));
     let used = lab.join("gpu1");
     lab.join("gpu2");
     lab.join("gpu3");
@@ -197,7 +158,6 @@ fn admit_and_refuse() {
     let expired = lab.json("head", "token create --agent --valid 1ms")["token"].clone();
     lab.refused("guest", &format!("{agent} --token {}", expired.as_str().unwrap()), "has expired");
     lab.start("rival", "coordinator --listen 0.0.0.0:7070");
-    lab.wait_for("the rival", |lab| lab.run("rival", "agents").status.success().then_some(()));
     let foreign = lab.json("rival", "token create --user eve")["token"].clone();
     let foreign = foreign.as_str().unwrap().to_owned();
     lab.refused("guest", &format!("login 10.77.0.1:7070 --token {foreign}"), "another fleet");
@@ -234,7 +194,7 @@ fn admit_and_refuse() {
 
     // A revoked agent.
     assert!(lab.run("head", "token revoke --agent gpu3").status.success());
-    let ended = lab.running.get_mut("gpu3").unwrap().wait(LIMIT);
+    let ended = lab.running.get_mut("gpu3").unwrap().wait();
     assert_eq!(ended.code(), Some(78));
     assert!(lab.running["gpu3"].output().contains("it was revoked"));
 
@@ -248,22 +208,21 @@ fn admit_and_refuse() {
 #[test]
 #[ignore = "needs iproute2, dpkg-deb, and root or user namespaces"]
 fn agent_that_joined_over_loopback_restarts_without_its_token() {
-    in_namespaces(join_over_loopback_and_restart);
+    in_namespaces(|_| join_over_loopback_and_restart());
 }
 
 fn join_over_loopback_and_restart() {
     let mut lab = Lab::new(&["head"]);
     lab.start("head", "coordinator --listen 0.0.0.0:7070");
     let _coordinator = lab.running.remove("head");
-    lab.wait_for("the coordinator", |lab| lab.run("head", "agents").status.success().then_some(()));
     let token = lab.json("head", "token create --agent")["token"].as_str().unwrap().to_owned();
     let connected = |lab: &Lab| lab.json("head", "agents")[0]["connected"] == true;
     let agent = "agent --join 127.0.0.1:7070 --device cpu --vram 2GiB";
     for command in [&format!("{agent} --token {token}"), agent] {
         lab.start("head", command);
-        lab.wait_for("the agent to connect", |lab| connected(lab).then_some(()));
+        assert!(connected(&lab));
         lab.running.remove("head");
-        lab.wait_for("the agent to disconnect", |lab| (!connected(lab)).then_some(()));
+        wait_until("the agent to disconnect", || !connected(&lab));
     }
     lab.refused("head", &format!("{agent} --gpu 0,1"), "one GPU and several needs a token");
 }
@@ -271,13 +230,12 @@ fn join_over_loopback_and_restart() {
 #[test]
 #[ignore = "needs iproute2, dpkg-deb, and root or user namespaces"]
 fn one_token_admits_a_workstation_whose_owner_may_pause_it() {
-    in_namespaces(join_and_pause);
+    in_namespaces(|_| join_and_pause());
 }
 
 fn join_and_pause() {
     let mut lab = Lab::new(&["head", "box", "other"]);
     lab.start("head", "coordinator --listen 0.0.0.0:7070");
-    lab.wait_for("the coordinator", |lab| lab.run("head", "agents").status.success().then_some(()));
     let token = lab.json("head", "token create --agent")["token"].as_str().unwrap().to_owned();
     let agent = format!("agent --join 10.77.0.1:7070 --token {token} --device cpu --vram 2GiB");
     lab.start("box", &format!("{agent} --name box --gpu 0,1,2"));
@@ -286,7 +244,10 @@ fn join_and_pause() {
             |it: &&Value| it["connected"] == true && it["offer"]["availability"]["state"] == state;
         lab.json("head", "agents").as_array().unwrap().iter().filter(is).count()
     };
-    lab.wait_for("three agents", |lab| (count(lab, "available") == 3).then_some(()));
+    wait_until("three agents", || {
+        lab.running["box"].output().matches(" is connected").count() >= 3
+    });
+    assert_eq!(count(&lab, "available"), 3);
     lab.refused("other", &format!("{agent} --name box-3"), "already used by agent `box-0`");
     lab.join("other");
 

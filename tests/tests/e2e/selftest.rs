@@ -1,14 +1,16 @@
 //! `fleetune selftest` behind the stand-in for NVIDIA's driver.
 
-use std::process::{Command, Output};
+use std::process::Output;
 
 use fleetune_test_support::stand_in_driver;
-use fleetune_tests::fixture;
+use fleetune_tests::{command, fixture};
 use serde_json::Value;
+
+use crate::PROGRAM;
 
 fn selftest(args: &[&str], variables: &[(&str, &str)]) -> Output {
     let home = tempfile::tempdir().unwrap();
-    Command::new(env!("CARGO_BIN_EXE_fleetune-under-test"))
+    command(PROGRAM)
         .args(["selftest", "--quick"])
         .args(args)
         .env("LD_LIBRARY_PATH", stand_in_driver().parent().unwrap())
@@ -52,7 +54,7 @@ fn a_report_has_kernels_memory_and_speed() {
 #[test]
 fn a_model_is_compared_with_candle_transformers() {
     let run = |model: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_fleetune-under-test"));
+        let mut command = command(PROGRAM);
         command
             .args(["--output", "json", "selftest", "--model"])
             .arg(fixture("models").join(model));

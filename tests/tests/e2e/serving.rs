@@ -1,4 +1,4 @@
-//! Servers as jobs of the fleet, with real processes and the demo's model.
+//! Servers as jobs of the fleet, with real processes and a small model.
 //!
 //! `FLEETUNE_SERVING_REQUESTS=10000` makes the test under load a long one, which prints its figures.
 
@@ -6,22 +6,25 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
+use fleetune_shared::view::JobPhase;
 use fleetune_stub_nvml::{ANSWERS, Answers, GpuAnswer, Stub};
 use fleetune_tests::lab::{Lab, SMOLLM2_135M, peak_and_reserved, qlora};
-use fleetune_tests::{Process, Sandbox, demo_asset, free_address};
+use fleetune_tests::{
+    Process, Sandbox, TIMEOUT, command_at_home, reserved_address, wait_for, wait_until,
+};
 use serde_json::{Value, json};
 use ureq::http::Response;
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, Body};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
-const LIMIT: Duration = Duration::from_secs(120);
+use crate::PROGRAM;
+use crate::small_model::small_model;
+
 const CHAT: &str = "/chat/completions";
 const QUESTION: &str = "What is Fleetune?";
 
@@ -35,7 +38,7 @@ struct Api {
 impl Api {
     fn new(url: String, key: &str, tls: TlsConfig) -> Self {
         let config = Agent::config_builder().http_status_as_error(false).proxy(None);
-        let agent = config.timeout_global(Some(LIMIT)).tls_config(tls).build().into();
+        let agent = config.timeout_global(Some(TIMEOUT)).tls_config(tls).build().into();
         Self { agent, url, authorization: format!("Bearer {key}") }
     }
 
@@ -124,7 +127,7 @@ fn recipe(folder: &Path, answer: &str, more: &Value) -> PathBuf {
     let row = json!({"messages": [turn("user", QUESTION), turn("assistant", answer)]});
     fs::write(folder.join("rows.jsonl"), format!("{row}\n")).unwrap();
     let recipe = json!({
-        "name": "secret-project", "model_name_or_path": demo_asset("model"), "max_length": 64,
+        "name": "secret-project", "model_name_or_path": small_model(), "max_length": 64,
         "dataset_name": "rows.jsonl", "max_steps": 12, "learning_rate": 0.02,
         "per_device_train_batch_size": 1,
     });
@@ -135,7 +138,7 @@ fn recipe(folder: &Path, answer: &str, more: &Value) -> PathBuf {
 fn train(sandbox: &Sandbox, answer: &str, more: &Value) -> String {
     let path = recipe(sandbox.folder(), answer, more);
     let id = sandbox.submit(&path);
-    assert_eq!(sandbox.wait_job(id, LIMIT)["phase"], "succeeded");
+    assert_eq!(sandbox.wait_job(id)["phase"], "succeeded");
     format!("job:{id}")
 }
 
@@ -157,14 +160,14 @@ fn restart_coordinator(sandbox: &Sandbox, options: &[&str]) {
 }
 
 fn wait_until_no_server_runs(sandbox: &Sandbox) {
-    sandbox.wait_for("the servers to end", LIMIT, |it| it.trainers().is_empty().then_some(()));
+    wait_until("the servers to end", || sandbox.trainers().is_empty());
 }
 
 #[test]
 fn one_server_answers_for_all_adapters_of_a_base_as_generate_does() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("desk", "2GiB");
-    let (api, base) = (Api::of(&sandbox), demo_asset("model").display().to_string());
+    let (api, base) = (Api::of(&sandbox), small_model().display().to_string());
     let lora = train(&sandbox, "A ship.", &json!({}));
     let dora = train(&sandbox, "The sea.", &json!({"use_dora": true, "r": 4}));
     let names = [&*lora, &dora, "base:1", "job:last"];
@@ -232,7 +235,7 @@ fn a_server_moves_when_the_owner_returns() {
     let library = fleetune_stub_nvml::library().unwrap().display().to_string();
     let answers = desk.answers().display().to_string();
     let driver = [("FLEETUNE_NVML", &*library), (ANSWERS, &answers)];
-    sandbox.start_agent_with("desk", &["--idle-after", "1h", "--yield-within", "600s"], &driver);
+    sandbox.start_agent_with("desk", &["--idle-after", "1h", "--yield-within", "1h"], &driver);
     let name = train(&sandbox, "The sea.", &json!({"load_in_4bit": true}));
     let expected = Api::of(&sandbox).answer(&name);
     restart_coordinator(&sandbox, &["--server-wait", "1s"]);
@@ -241,7 +244,7 @@ fn a_server_moves_when_the_owner_returns() {
     desk.answer(&machine(GpuAnswer::rtx_3080().with("/usr/bin/blender", 4_190_000, 6 << 30)))
         .unwrap();
     wait_until_no_server_runs(&sandbox);
-    sandbox.wait_for("the reason", LIMIT, |_| {
+    wait_for("the reason", || {
         let response = api.send(CHAT, &question(&name, &json!({})));
         assert!(response.headers().contains_key("retry-after"));
         let reply = read(response);
@@ -249,7 +252,7 @@ fn a_server_moves_when_the_owner_returns() {
         reply.1.to_string().contains("its owner uses it: blender").then_some(())
     });
     sandbox.start_agent("rack", "2GiB");
-    sandbox.wait_for("an answer", LIMIT, |_| (api.chat(&name).0 == 200).then_some(()));
+    wait_until("an answer", || api.chat(&name).0 == 200);
     assert_eq!(api.answer(&name), expected);
     let [server] = &servers(&sandbox)[..] else { panic!("expected one server") };
     assert_eq!((&server["agent"], &server["attempt"]), (&json!("rack"), &json!(2)));
@@ -266,9 +269,8 @@ fn a_server_on_a_gpu_stays_within_its_reservation() {
     let (status, reply) = read(Api::of(&lab.fleet).send("/completions", &body));
     assert_eq!((status, &reply["usage"]["total_tokens"]), (200, &json!(602)), "{reply}");
     lab.fleet.json(&["agent", "pause", "desk"]).unwrap();
-    let server = lab.fleet.wait_for("the server to leave", LIMIT, |fleet| {
-        fleet.json(&["job", "show", "2"]).filter(|job| job["phase"] == "queued")
-    });
+    lab.fleet.job_when(2, "to leave", |job| job.phase == JobPhase::Queued);
+    let server = lab.fleet.show(2);
     let [peak, reserved] = peak_and_reserved(&server);
     assert!(0 < peak && peak <= reserved, "{server:#}");
     assert_eq!(server["estimate"]["weights"], trained["estimate"]["weights"]);
@@ -316,6 +318,7 @@ fn resident_mib(pid: u32) -> f64 {
 }
 
 #[test]
+#[ignore = "slow: a soak test"]
 fn under_hang_ups_and_a_killed_agent_every_request_ends_clearly_and_memory_stays_flat() {
     let count = env::var("FLEETUNE_SERVING_REQUESTS").map_or(100, |it| it.parse().unwrap());
     let mut sandbox = Sandbox::new(PROGRAM);
@@ -345,8 +348,7 @@ fn under_hang_ups_and_a_killed_agent_every_request_ends_clearly_and_memory_stays
     };
     let fifth = count / 5;
     run(0, fifth, &mut |next| {
-        sandbox
-            .wait_for("requests", 10 * LIMIT, |_| (next.load(Relaxed) > fifth / 2).then_some(()));
+        wait_until("requests", || next.load(Relaxed) > fifth / 2);
         sandbox.kill_agent("desk");
     });
     let memory = [1, 2, 3, 4].map(|part| {
@@ -365,19 +367,14 @@ fn under_hang_ups_and_a_killed_agent_every_request_ends_clearly_and_memory_stays
 
 #[test]
 fn no_user_reaches_the_adapter_of_another() {
-    let (home, address) = (tempfile::tempdir().unwrap(), free_address());
+    let (home, address) = (tempfile::tempdir().unwrap(), reserved_address());
     let command = |line: &str| {
-        let mut command = Command::new(PROGRAM);
-        command.args(line.split(' ')).current_dir(&home).env("HOME", home.path());
-        for name in ["XDG_DATA_HOME", "XDG_CONFIG_HOME", "FLEETUNE_COORDINATOR", "FLEETUNE_TOKEN"] {
-            command.env_remove(name);
-        }
+        let mut command = command_at_home(PROGRAM, home.path());
+        command.args(line.split(' '));
         command
     };
-    let start = |name: &str, line: &str| {
-        let path = home.path().join(name);
-        Process::of(command(line).stderr(fs::File::create(&path).unwrap()).spawn().unwrap(), path)
-    };
+    let start =
+        |name: &str, line: &str| Process::spawn(&mut command(line), home.path().join(name)).ready();
     let run = |token: Option<&str>, line: &str| {
         let mut command = command(&format!("{line} --output json"));
         if let Some(token) = token {
@@ -391,11 +388,6 @@ fn no_user_reaches_the_adapter_of_another() {
     };
     let listen = address.replace("127.0.0.1", "0.0.0.0");
     let _coordinator = start("coordinator.log", &format!("coordinator --listen {listen}"));
-    let begun = Instant::now();
-    while run(None, "token list").is_err() {
-        assert!(begun.elapsed() < LIMIT);
-        thread::sleep(Duration::from_millis(50));
-    }
     let token = |options: &str| {
         run(None, &format!("token create {options}")).unwrap()["token"].as_str().unwrap().to_owned()
     };

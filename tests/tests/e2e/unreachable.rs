@@ -3,18 +3,18 @@
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::thread;
 
-use fleetune_tests::free_address;
+use fleetune_tests::{command, reserved_address};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
+use crate::PROGRAM;
 
 /// Starts an agent for `address`. Returns its first warning.
 fn warned(address: &str) -> String {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("new/agent");
-    let mut agent = Command::new(PROGRAM)
+    let mut agent = command(PROGRAM)
         .args(["agent", "--join", address, "--device", "cpu", "--vram", "1GiB", "--data-dir"])
         .arg(&data)
         .stderr(Stdio::piped())
@@ -35,7 +35,7 @@ fn agent_reports_why_the_coordinator_is_unreachable() {
     // The system accepts connections for a listener that never looks at them.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = silent.local_addr().unwrap().to_string();
-    let cases = [(free_address(), "nothing listens there"), (silent, "does not answer")];
+    let cases = [(reserved_address(), "nothing listens there"), (silent, "does not answer")];
     let agents = cases.map(|(address, why)| (why, thread::spawn(move || warned(&address))));
     for (why, agent) in agents {
         let warning = agent.join().unwrap();

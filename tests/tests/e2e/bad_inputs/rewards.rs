@@ -1,11 +1,13 @@
 //! Checks of prompts and rewards before a run.
 
 use std::fs;
-use std::process::{Command, Output};
+use std::process::Output;
 
-use fleetune_tests::demo_asset;
+use fleetune_tests::{command, demo_asset};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+
+use crate::PROGRAM;
 
 const ROWS: &str = r#"{"question": "2 + 2?", "answer": 4}
 {"question": "Hello?", "tone": "kind"}
@@ -28,12 +30,10 @@ fn folder(keys: &str, rows: &str) -> TempDir {
 }
 
 fn run(folder: &TempDir, line: &str) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_fleetune-under-test"))
+    command(PROGRAM)
         .args(line.split(' '))
         .current_dir(folder.path())
         .env("HOME", folder.path())
-        // Nothing listens there.
-        .env("FLEETUNE_COORDINATOR", format!("http://{}", fleetune_tests::free_address()))
         .output()
         .expect("the program runs")
 }

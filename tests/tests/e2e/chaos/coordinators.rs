@@ -5,8 +5,8 @@ use std::time::Duration;
 use fleetune_proto::Client;
 use fleetune_proto::members::MembersView;
 use fleetune_proto::tls::Token;
-use fleetune_tests::free_address;
 use fleetune_tests::network::Network;
+use fleetune_tests::reserved_address;
 
 use crate::chaos::machine::{Homes, Machine, until};
 
@@ -27,7 +27,7 @@ impl Coordinators {
     /// Starts three coordinators without TLS.
     pub(crate) async fn on_loopback(homes: &Homes) -> Self {
         let member = |number| {
-            let (machine, address) = (homes.machine(&format!("head{number}")), free_address());
+            let (machine, address) = (homes.machine(&format!("head{number}")), reserved_address());
             Member { machine, listen: address.clone(), address }
         };
         let mut fleet = Self { members: (1..=3).map(member).collect(), admin: None };

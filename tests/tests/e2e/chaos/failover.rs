@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use fleetune_proto::client::Outcome;
@@ -10,11 +9,12 @@ use fleetune_proto::v1::fleet_client::FleetClient;
 use fleetune_proto::{Client, v1};
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{Attempt, JobId, JobSpec, RequestId};
+use fleetune_tests::TIMEOUT;
+use fleetune_tests::network::shell;
 use nix::sys::signal::Signal;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::chaos::LIMIT;
 use crate::chaos::coordinators::Coordinators;
 use crate::chaos::machine::{Homes, Machine, until};
 
@@ -64,8 +64,9 @@ impl BusyAgent {
             env!("CARGO_BIN_EXE_stub-trainer")
         );
         fs::write(&hold, "").expect("a file");
-        fs::write(&trainer, script).expect("a script");
-        fs::set_permissions(&trainer, fs::Permissions::from_mode(0o755)).expect("a program");
+        fs::write(trainer.with_extension("sh"), script).expect("a script");
+        // Children of other tests may inherit a file that this process writes, and it cannot run then.
+        shell(&format!("install '{0}.sh' '{0}'", trainer.display()));
         let (address, trainer) = (&fleet.members[leader].address, trainer.display());
         machine
             .start(&format!("agent --join {address} --device cpu --vram 1GiB --trainer {trainer}"));
@@ -158,7 +159,7 @@ async fn a_stopped_leader_is_fenced_when_it_wakes() {
     fleet.members[old].machine.signal(Signal::SIGCONT);
 
     // It may refuse them or forward them, but not answer from its own state.
-    let answers = timeout(LIMIT, async { tokio::try_join!(read, write) }).await;
+    let answers = timeout(TIMEOUT, async { tokio::try_join!(read, write) }).await;
     let (read, write) = answers.expect("the old leader answers").expect("both tasks");
     if let Ok(list) = read {
         assert!(list.get_ref().jobs.iter().any(|job| job.name == "meanwhile"), "{list:#?}");

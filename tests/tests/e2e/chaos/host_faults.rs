@@ -4,13 +4,14 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use fleetune_shared::view::JobPhase;
 use fleetune_tests::Sandbox;
 use fleetune_tests::network::{in_namespaces, shell};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use serde_json::Value;
 
-use crate::chaos::{LIMIT, PROGRAM, recipe};
+use crate::PROGRAM;
+use crate::chaos::recipe;
 
 /// File system of 96 MiB in memory.
 struct SmallDisk(PathBuf);
@@ -40,18 +41,13 @@ impl SmallDisk {
     }
 }
 
-/// Submits a job that never ends, with a checkpoint every 7 steps.
-fn submit_endless(sandbox: &Sandbox) -> String {
+/// Submits a job that never ends, with a checkpoint every few steps.
+fn submit_endless(sandbox: &Sandbox) -> u64 {
     let path = recipe(sandbox.folder());
     let text = fs::read_to_string(&path).expect("the recipe");
-    let text = text.replace("max_steps: 60", "max_steps: 1000000").replace("size: 4", "size: 1");
+    let text = text.replace("max_steps: 40", "max_steps: 1000000").replace("size: 4", "size: 1");
     fs::write(&path, text).expect("a recipe");
-    sandbox.submit(&path).to_string()
-}
-
-/// Waits until the output of `job show` has a value that `find` accepts.
-fn shown<T>(sandbox: &Sandbox, job: &str, what: &str, find: impl Fn(&Value) -> Option<T>) -> T {
-    sandbox.wait_for(what, LIMIT, |sandbox| find(&sandbox.json(&["job", "show", job])?))
+    sandbox.submit(&path)
 }
 
 #[test]
@@ -94,21 +90,21 @@ fn a_job_on_a_full_disk_waits_with_the_reason_and_resumes_from_its_checkpoint() 
         let disk = SmallDisk::mount(&sandbox.folder().join("one"));
         sandbox.start_agent("one", "1GiB");
         let job = submit_endless(&sandbox);
-        shown(&sandbox, &job, "a checkpoint", |job| job["checkpoint_step"].as_u64());
+        sandbox.wait_checkpoint(job);
 
-        let waiting = shown(&sandbox, &job, "the job to wait", |job| {
+        sandbox.job_when(job, "to wait", |job| {
             // The trainer frees space when it removes an old checkpoint.
             disk.fill();
-            (job["phase"] == "queued").then(|| job.clone())
+            job.phase == JobPhase::Queued
         });
+        let waiting = sandbox.show(job);
         let reason = waiting["failure"]["message"].as_str().expect("a reason");
         assert!(reason.contains("No space left on device"), "{waiting:#}");
         let step = waiting["checkpoint_step"].as_u64().expect("the checkpoint is kept");
 
         disk.free();
-        let is_further = |job: &Value| (job["checkpoint_step"].as_u64()? > step).then_some(());
-        shown(&sandbox, &job, "the next checkpoint", is_further);
-        let log = sandbox.cli(&["job", "logs", &job]).stdout;
+        sandbox.job_when(job, "to save again", |job| job.checkpoint_step > Some(step));
+        let log = sandbox.cli(&["job", "logs", &job.to_string()]).stdout;
         let log = String::from_utf8_lossy(&log);
         assert!(log.contains(&format!("resuming from the checkpoint of step {step} ")), "{log}");
         disk.unmount();
@@ -120,9 +116,10 @@ fn a_restarted_agent_never_has_two_trainers_for_a_job() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("one", "1GiB");
     let job = submit_endless(&sandbox);
-    let runs = |sandbox: &Sandbox, attempt: u64| {
-        let is_it = |job: &Value| job["phase"] == "running" && job["attempt"] == attempt;
-        shown(sandbox, &job, "the trainer to run", |job| is_it(job).then_some(()));
+    let runs = |sandbox: &Sandbox, attempt| {
+        sandbox.job_when(job, "to run", |job| {
+            job.phase == JobPhase::Running && job.attempt.0 == attempt
+        });
         sandbox.trainers()
     };
     let old = runs(&sandbox, 1);

@@ -6,13 +6,14 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use fleetune_tests::demo_asset;
+use fleetune_tests::{TIMEOUT, command_at_home, demo_asset};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::chaos::{LIMIT, PROGRAM};
+use crate::PROGRAM;
+use crate::small_model::small_model;
 
 /// Lines of each log that a failed test prints.
 const LOG_LINES_SHOWN: usize = 25;
@@ -84,14 +85,11 @@ impl Machine {
     }
 
     fn command(&self, args: &str) -> Command {
-        let mut command = Command::new(if self.has_namespace { "nsenter" } else { PROGRAM });
+        let mut command =
+            command_at_home(if self.has_namespace { "nsenter" } else { PROGRAM }, &self.home);
         if self.has_namespace {
             command.arg(format!("--net=/run/netns/{}", self.name)).arg(PROGRAM);
         }
-        for variable in ["XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_RUNTIME_DIR"] {
-            command.env_remove(variable);
-        }
-        command.env("HOME", &self.home).env("RAYON_NUM_THREADS", "1").current_dir(&self.home);
         command.args(args.split_whitespace()).stdin(Stdio::null());
         command
     }
@@ -103,7 +101,7 @@ impl Machine {
         command.env("FLEETUNE_OUTPUT", "json").stdout(Stdio::piped()).stderr(Stdio::piped());
         let child = command.kill_on_drop(true).spawn().expect("the program starts");
         async move {
-            let output = tokio::time::timeout(LIMIT, child.wait_with_output()).await;
+            let output = tokio::time::timeout(TIMEOUT, child.wait_with_output()).await;
             let output = output.unwrap_or_else(|_| panic!("{line} hangs")).expect("its output");
             assert!(output.status.success(), "{line}\n{}", String::from_utf8_lossy(&output.stderr));
             // A command that shows progress ends with its result.
@@ -149,7 +147,7 @@ impl Machine {
 
     /// Writes `NAME.yaml`, the recipe of a job of under a second with four checkpoints.
     pub(crate) fn write_recipe(&self, name: &str, keys: &str) {
-        let (model, data) = (demo_asset("model"), demo_asset("data.jsonl"));
+        let (model, data) = (small_model(), demo_asset("data.jsonl"));
         let text = format!(
             "name: {name}\nmodel_name_or_path: {}\ndataset_name: {}\nr: 2\nmax_steps: 16\n\
              save_steps: 4\nmax_length: 64\nper_device_train_batch_size: 1\n{keys}\n",
@@ -166,13 +164,15 @@ impl Drop for Machine {
     }
 }
 
-/// Calls `ask` until it returns `Ok`. Panics with its last error after [`LIMIT`].
+/// Calls `ask` until it returns `Ok`. Panics with its last error after [`TIMEOUT`].
 pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, String>) -> T {
     let begun = Instant::now();
     loop {
         match ask().await {
             Ok(answer) => return answer,
-            Err(found) => assert!(begun.elapsed() < LIMIT, "waited {LIMIT:?} for {what}: {found}"),
+            Err(found) => {
+                assert!(begun.elapsed() < TIMEOUT, "waited {TIMEOUT:?} for {what}: {found}")
+            }
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -2,13 +2,15 @@
 
 use std::fs;
 
-use fleetune_tests::{Sandbox, demo_asset};
+use fleetune_shared::view::JobFilter;
+use fleetune_tests::{Sandbox, demo_asset, wait_until};
 use serde_json::{Value, json};
 
-use super::{LIMIT, PROGRAM};
+use crate::PROGRAM;
+use crate::small_model::small_model;
 
 fn submit(sandbox: &Sandbox, keys: &str) -> u64 {
-    let (model, data) = (demo_asset("model"), demo_asset("data.jsonl"));
+    let (model, data) = (small_model(), demo_asset("data.jsonl"));
     let text = format!(
         "model_name_or_path: {}\ndataset_name: {}\nmax_length: 64\ntest_split_size: 2\n\
          per_device_train_batch_size: 1\ngradient_accumulation_steps: 1\neval_steps: 2\n{keys}",
@@ -33,10 +35,12 @@ fn a_log_tells_a_failure_and_a_cancelled_job_keeps_its_steps() {
     let options = ["--vram", "2GiB", "--allow-reward-command", "/bin/false"];
     sandbox.start_agent_with("attic", &options, &[]);
     submit(&sandbox, "max_steps: 100000");
-    sandbox.wait_for("an evaluation and a pace", LIMIT, |it| {
-        let job = it.json(&["job", "show", "1"])?;
-        job["eval_loss"].as_f64().zip(job["expected_end_ms"].as_u64())
+    wait_until("an evaluation and a pace", || {
+        let job = &sandbox.ask(async |client| client.jobs(JobFilter::default()).await).jobs[0];
+        job.eval_loss.is_some() && job.expected_end_ms.is_some()
     });
+    let job = sandbox.show(1);
+    assert!(job["eval_loss"].is_f64() && job["expected_end_ms"].is_u64(), "{job:#}");
     sandbox.json(&["job", "cancel", "1"]).expect("a cancelled job");
     let (_, log) = printed(&sandbox, "job logs 1");
     let (loaded, evaluated) = (log.find("input files in place"), log.find("eval_loss"));
@@ -45,7 +49,7 @@ fn a_log_tells_a_failure_and_a_cancelled_job_keeps_its_steps() {
     fs::write(sandbox.folder().join("prompts.jsonl"), "{\"prompt\": \"a\"}\n".repeat(2))
         .expect("prompts");
     let recipe = json!({
-        "task": "grpo", "model_name_or_path": demo_asset("model"), "dataset_name": "prompts.jsonl",
+        "task": "grpo", "model_name_or_path": small_model(), "dataset_name": "prompts.jsonl",
         "max_steps": 2, "max_length": 64, "max_completion_length": 4, "num_generations": 2,
         "per_device_train_batch_size": 2, "rewards": [{"command": ["/bin/false"]}],
     });
@@ -58,7 +62,7 @@ fn a_log_tells_a_failure_and_a_cancelled_job_keeps_its_steps() {
 
     sandbox.kill_coordinator();
     sandbox.start_coordinator();
-    let listed = sandbox.wait_for("the list", LIMIT, |it| it.json(&["jobs"]));
+    let listed = sandbox.json(&["jobs"]).expect("the list");
     let shown = sandbox.json(&["job", "show", "2", "1", "--list"]).expect("one list");
     for key in ["steps", "loss", "eval_loss"] {
         assert!(listed[1][key].is_number() && listed[1][key] == shown[1][key], "{key}: {listed}");

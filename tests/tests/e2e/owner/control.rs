@@ -1,11 +1,14 @@
 //! Stopping, resuming and waiting for jobs, with real processes.
 
-use std::fs;
+use std::{fs, thread};
 
 use fleetune_tests::Sandbox;
 use serde_json::Value;
 
-use super::{LIMIT, PROGRAM, STEPS, recipe};
+use super::{STEP_FROZEN, recipe};
+use crate::PROGRAM;
+
+const STEPS: u32 = 100;
 
 fn weights(job: &Value) -> &Value {
     let files = job["artifact"]["files"].as_array().unwrap();
@@ -32,10 +35,13 @@ fn a_stopped_job_has_a_result_and_resumes_as_an_undisturbed_one() {
     assert!(status == 1 && message.contains("job 3 has no saved step"), "{message}");
 
     sandbox.start_agent_with("desk", &["--vram", "1GiB", "--max-jobs-per-gpu", "1"], &[]);
-    let has_checkpoint = |it: &Sandbox| it.json(&["job", "show", "1"])?["checkpoint_step"].as_u64();
-    sandbox.wait_for("a checkpoint", LIMIT, has_checkpoint);
-    assert!(sandbox.json(&["job", "stop", "1", "--wait"]).is_some());
-    let stopped = sandbox.wait_job(1, LIMIT);
+    let trainer = sandbox.freeze(1, STEP_FROZEN);
+    thread::scope(|scope| {
+        scope.spawn(|| assert!(sandbox.json(&["job", "stop", "1", "--wait"]).is_some()));
+        sandbox.job_when(1, "to be asked to stop", |job| job.stop.is_some());
+        trainer.thaw();
+    });
+    let stopped = sandbox.wait_job(1);
     let (summary, best) = (&stopped["summary"], &stopped["summary"]["best"]);
     assert!(summary["steps"].as_u64().unwrap() < u64::from(STEPS), "{stopped:#}");
     assert_eq!(stopped["artifact"]["step"], best["step"]);

@@ -5,7 +5,8 @@ use std::fs;
 use fleetune_tests::Sandbox;
 use serde_json::{Value, json};
 
-use super::{LIMIT, PROGRAM, recipe};
+use super::{STEP_FROZEN, recipe};
+use crate::PROGRAM;
 
 fn json_of(sandbox: &Sandbox, line: &str) -> Value {
     sandbox.json(&line.split(' ').collect::<Vec<_>>()).unwrap_or_else(|| panic!("`{line}` failed"))
@@ -31,14 +32,15 @@ fn a_limited_user_waits_for_a_gpu_and_keeps_the_weights_at_the_time_limit() {
         json_of(&sandbox, "submit short.yaml --user ann --priority 2");
     }
     sandbox.start_agent_with("desk", &["--vram", "1GiB"], &[]);
-    let has_checkpoint = |it: &Sandbox| it.json(&["job", "show", "1"])?["checkpoint_step"].as_u64();
-    sandbox.wait_for("a checkpoint", LIMIT, has_checkpoint);
+    let trainer = sandbox.freeze(1, STEP_FROZEN);
     let why = json_of(&sandbox, "job explain 2");
     assert_eq!(why["summary"], "limit of 1 GPU for `ann`, 1 in use");
     json_of(&sandbox, "job cancel 2");
 
     json_of(&sandbox, "limits set --user ann --max-hours 0.0003 --max-priority 1");
-    let stopped = sandbox.wait_job(1, LIMIT);
+    sandbox.job_when(1, "to reach its limit", |job| job.stop.is_some());
+    trainer.thaw();
+    let stopped = sandbox.wait_job(1);
     assert_eq!(stopped["artifact"]["kind"], "adapter");
     assert_eq!(stopped["stop"]["reason"], "stopped at its time limit of 1 s");
     assert!(sandbox.json(&["job", "resume", "1"]).is_none(), "its priority is above the limit");

@@ -3,13 +3,15 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use fleetune_shared::view::JobPhase;
 use fleetune_stub_nvml::GpuAnswer;
-use fleetune_tests::{Process, Sandbox, fixture, json_server};
+use fleetune_tests::{Process, Sandbox, fixture, json_server, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use super::{LIMIT, LONG_GRACE, PROGRAM, blender, machine, start_desk};
+use super::{LONG_GRACE, blender, machine, start_desk};
+use crate::PROGRAM;
 
 /// Reward whose scores depend on every byte of the request. After two steps, it runs the file
 /// `fault` if that exists.
@@ -21,7 +23,7 @@ while read -r line; do
 done"#;
 
 /// Fault of a reward that never replies.
-const HANG: &str = "echo $$ > new; mv new pid; exec sleep 600";
+const HANG: &str = "echo $$ > new; mv new pid; exec sleep 3600";
 
 /// Writes the reward, prompts, and a recipe of four steps that has no periodic checkpoint.
 fn recipe(folder: &Path, rewards: &Value) -> PathBuf {
@@ -48,7 +50,7 @@ fn command(sandbox: &Sandbox) -> (Value, String) {
 
 /// Waits for a job to succeed, and returns the hash of its weights.
 fn weights(sandbox: &Sandbox, job: u64) -> Value {
-    let job = sandbox.wait_job(job, LIMIT);
+    let job = sandbox.wait_job(job);
     assert_eq!(job["phase"], "succeeded", "{job:#}");
     let files = job["artifact"]["files"].as_array().unwrap();
     files.iter().find(|file| file["name"] == "adapter_model.safetensors").unwrap()["blob"].clone()
@@ -57,7 +59,7 @@ fn weights(sandbox: &Sandbox, job: u64) -> Value {
 /// Waits until the reward hangs, and lets later ones work. Returns its folder in `/proc`.
 fn hanging(sandbox: &Sandbox) -> PathBuf {
     let file = sandbox.folder().join("pid");
-    let pid = sandbox.wait_for("the reward to hang", LIMIT, |_| fs::read_to_string(&file).ok());
+    let pid = wait_for("the reward to hang", || fs::read_to_string(&file).ok());
     fs::remove_file(file).and_then(|()| fs::remove_file(sandbox.folder().join("fault"))).unwrap();
     Path::new("/proc").join(pid.trim())
 }
@@ -86,7 +88,7 @@ fn a_job_waits_until_the_owner_allows_its_program_and_its_judge() {
     let options =
         ["--vram", "1GiB", "--allow-reward-command", &allowed, "--allow-reward-host", host];
     sandbox.start_agent_with("desk", &options, &[]);
-    let job = sandbox.wait_job(1, LIMIT);
+    let job = sandbox.wait_job(1);
     assert!(job["phase"] == "succeeded" && job["attempt"] == 1, "{job:#}");
     assert_eq!(job["latest"]["rewards/judge/mean"], 3.0, "{job:#}");
     let steps: Vec<_> = requests.try_iter().map(|request| request["step"].clone()).collect();
@@ -110,7 +112,7 @@ fn a_failing_reward_ends_the_job_at_a_checkpoint_that_another_resumes() {
         (HANG, "no reply within 5s"),
     ] {
         set_fault(&sandbox, fault);
-        let job = sandbox.wait_job(sandbox.submit(&recipe), LIMIT);
+        let job = sandbox.wait_job(sandbox.submit(&recipe));
         assert!(job["phase"] == "failed" && job["attempt"] == 1, "{job:#}");
         assert!(job["failure"]["message"].as_str().unwrap().contains(cause), "{job:#}");
         assert_eq!(job["checkpoint_step"], 2, "{job:#}");
@@ -135,16 +137,15 @@ fn an_interrupted_rollout_ends_as_an_undisturbed_one() {
     let owner = ["--idle-after", "1s", "--yield-within", LONG_GRACE];
     let options = [&owner[..], &["--allow-reward-command", &allowed]].concat();
     let desk = start_desk(&mut sandbox, &options);
-    let recipe = recipe(sandbox.folder(), &json!([{"command": words, "timeout": "10m"}]));
+    let recipe = recipe(sandbox.folder(), &json!([{"command": words, "timeout": "1h"}]));
     let undisturbed = weights(&sandbox, sandbox.submit(&recipe));
 
     set_fault(&sandbox, HANG);
     let job = sandbox.submit(&recipe);
     let reward = hanging(&sandbox);
     desk.answer(&machine(blender())).unwrap();
-    let left = sandbox.wait_for("the job to leave", LIMIT, |s| {
-        s.json(&["job", "show", &job.to_string()]).filter(|job| job["phase"] == "queued")
-    });
+    sandbox.job_when(job, "to leave", |job| job.phase == JobPhase::Queued);
+    let left = sandbox.show(job);
     assert!(left["checkpoint_step"] == 2 && !reward.exists(), "{left:#}");
     desk.answer(&machine(GpuAnswer::rtx_3080())).unwrap();
     assert_eq!(weights(&sandbox, job), undisturbed);
@@ -161,7 +162,7 @@ fn an_interrupted_rollout_ends_as_an_undisturbed_one() {
 fn local_training_runs_a_reward_in_the_recipes_folder_and_stops_during_it() {
     let sandbox = Sandbox::new(PROGRAM);
     let folder = sandbox.folder();
-    let recipe = recipe(folder, &json!([{"command": ["sh", "score.sh"], "timeout": "10m"}]));
+    let recipe = recipe(folder, &json!([{"command": ["sh", "score.sh"], "timeout": "1h"}]));
     let train = |out: &str| {
         let [recipe, out] = [&recipe, &folder.join(out)].map(|path| path.display().to_string());
         let args = ["train", &recipe, "--out", &out, "--device", "cpu", "--resume", "latest"];
@@ -171,10 +172,10 @@ fn local_training_runs_a_reward_in_the_recipes_folder_and_stops_during_it() {
     let mut interrupted = train("resumed");
     let reward = hanging(&sandbox);
     kill(Pid::from_raw(interrupted.id().cast_signed()), Signal::SIGINT).unwrap();
-    assert!(!interrupted.wait(LIMIT).success());
+    assert!(!interrupted.wait().success());
     assert!(folder.join("resumed/checkpoint-2").exists() && !reward.exists());
     let [resumed, whole] = ["resumed", "whole"].map(|out| {
-        assert!(train(out).wait(LIMIT).success());
+        assert!(train(out).wait().success());
         fs::read(folder.join(out).join("adapter_model.safetensors")).unwrap()
     });
     assert!(resumed == whole);

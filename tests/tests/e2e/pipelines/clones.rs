@@ -1,12 +1,12 @@
 //! A recipe from `init`, changed with `--set`, and jobs that are cloned and retried without files.
 
 use std::fs::{self, File};
-use std::process::Command;
 
-use fleetune_tests::{Sandbox, demo_asset};
+use fleetune_tests::{Sandbox, command};
 use serde_json::{Value, json};
 
-use super::{LIMIT, PROGRAM};
+use crate::PROGRAM;
+use crate::small_model::small_model;
 
 const ROWS: &str = "question,answer\nWho?,Me.\nWhere?,Here.\nWhen?,Now.\n";
 
@@ -29,17 +29,15 @@ fn data_names(job: &Value) -> Vec<&str> {
 #[test]
 fn a_new_recipe_trains_and_its_job_is_cloned_and_retried_without_files() {
     let mut fleet = Sandbox::new(PROGRAM);
-    fleet.start_coordinator();
     fleet.start_agent("one", "2GiB");
-    fleet.wait_for("the agent", LIMIT, |it| it.json(&["agents"])?.get(0).cloned());
-    let (model, rows) = (demo_asset("model"), fleet.folder().join("a: #1.csv"));
+    let (model, rows) = (small_model(), fleet.folder().join("a: #1.csv"));
     fs::write(&rows, ROWS).unwrap();
     let init = ["init", model.to_str().unwrap(), "a: #1.csv"];
     let written = fleet.json(&init).unwrap();
     assert!(written["summary"].as_str().unwrap().contains("the fleet's"), "{written}");
     assert!(fleet.json(&init).is_none(), "the recipe exists");
 
-    let first = Command::new(PROGRAM)
+    let first = command(PROGRAM)
         .args(["submit", "-", "--set", "max_steps=2", "--wait", "--coordinator", &fleet.url()])
         .current_dir(fleet.folder())
         .stdin(File::open(fleet.folder().join("recipe.yaml")).unwrap())
@@ -73,7 +71,7 @@ fn a_new_recipe_trains_and_its_job_is_cloned_and_retried_without_files() {
     assert!(refusal(&fleet, "job retry 1-4 --failed").starts_with("no selected job"));
     let retried = run(&fleet, "job retry 1-4");
     assert_eq!([&retried[0]["retry_of"], &retried[1]["retry_of"]], [3, 4]);
-    let (trained, merged) = (fleet.wait_job(5, LIMIT), fleet.wait_job(6, LIMIT));
+    let (trained, merged) = (fleet.wait_job(5), fleet.wait_job(6));
     assert_eq!(
         [&trained["phase"], &merged["phase"], &merged["kind"]],
         ["succeeded", "succeeded", "merge"]

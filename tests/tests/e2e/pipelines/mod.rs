@@ -5,13 +5,12 @@ mod reward_models;
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
-use fleetune_tests::{Sandbox, demo_asset};
+use fleetune_shared::PipelinePhase;
+use fleetune_tests::{Sandbox, demo_asset, wait_until};
 use serde_json::{Value, json};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
-const LIMIT: Duration = Duration::from_secs(120);
+use crate::PROGRAM;
 
 const PIPELINE: &str = "name: captain
 stages:
@@ -58,10 +57,10 @@ fn run(sandbox: &Sandbox) -> Value {
     let file = sandbox.folder().join("pipeline.yaml");
     let started = sandbox.json(&["pipeline", file.to_str().expect("a path")]).expect("a pipeline");
     let name = started["name"].as_str().expect("a name").to_owned();
-    let show = |s: &Sandbox| {
-        s.json(&["pipeline", "show", &name]).filter(|found| found["phase"] != "running")
-    };
-    sandbox.wait_for("the pipeline to end", LIMIT, show)
+    wait_until("the pipeline to end", || {
+        sandbox.ask(async |client| client.pipeline(&name).await).phase != PipelinePhase::Running
+    });
+    sandbox.json(&["pipeline", "show", &name]).expect("the pipeline")
 }
 
 fn stage<'a>(pipeline: &'a Value, name: &str) -> &'a Value {

@@ -7,7 +7,9 @@ use fleetune_shared::RewardModelName;
 use fleetune_tests::{Sandbox, demo_asset, fixture};
 use serde_json::{Value, json};
 
-use crate::pipelines::{LIMIT, PROGRAM, run, stage};
+use crate::PROGRAM;
+use crate::pipelines::{run, stage};
+use crate::small_model::small_model;
 
 /// Keys of a short run that learns from its own answers.
 const ONLINE: &str = "dataset_name: prompts.jsonl\nmax_completion_length: 6\n\
@@ -34,7 +36,7 @@ fn write(sandbox: &Sandbox, name: &str, text: &str) -> String {
 }
 
 fn recipe(sandbox: &Sandbox, name: &str, keys: &str) -> String {
-    let model = demo_asset("model");
+    let model = small_model();
     let common = format!("model_name_or_path: {}\nmax_steps: 2\nmax_length: 64", model.display());
     write(sandbox, name, &format!("{common}\n{keys}\n"))
 }
@@ -110,7 +112,7 @@ fn reward_models_of_a_job_and_a_folder_score_in_the_fleet_as_on_this_machine() {
     let id = sandbox.submit(&sandbox.folder().join("reward.yaml"));
     recipe(&sandbox, "other.yaml", "task: reward\ndataset_name: pairs.jsonl\nr: 4\nseed: 7");
     train(&sandbox, "other.yaml", "other");
-    assert_eq!(sandbox.wait_job(id, LIMIT)["phase"], "succeeded");
+    assert_eq!(sandbox.wait_job(id)["phase"], "succeeded");
 
     let rewards =
         format!("[{{model: 'job:{id}', name: a, weight: -3}}, {{model: other, name: b}}]");
@@ -121,7 +123,7 @@ fn reward_models_of_a_job_and_a_folder_score_in_the_fleet_as_on_this_machine() {
     // A queued job keeps its reward model, and an agent without a cache gets it.
     succeed(&sandbox, &["adapters", "remove", &id.to_string()]);
     sandbox.start_agent("two", "1GiB");
-    let job = sandbox.wait_job(grpo, LIMIT);
+    let job = sandbox.wait_job(grpo);
     assert_eq!(job["phase"], "succeeded", "{job:#}");
     let pulled = sandbox.folder().join("pulled");
     succeed(&sandbox, &["adapters", "pull", &grpo.to_string(), "--out", &pulled.to_string_lossy()]);
@@ -146,7 +148,7 @@ fn what_is_no_reward_model_of_the_base_is_refused_before_it_is_queued() {
     write_inputs(&sandbox);
     train(&sandbox, "sft.yaml", "sft");
     let [model, sft, merged] =
-        [demo_asset("model"), sandbox.folder().join("sft"), sandbox.folder().join("merged")]
+        [small_model(), sandbox.folder().join("sft"), sandbox.folder().join("merged")]
             .map(|path| path.display().to_string());
     succeed(&sandbox, &["merge", "--base", &model, "--adapter", &sft, "--out", &merged]);
     let text = fs::read_to_string(sandbox.folder().join("reward.yaml")).expect("the recipe");

@@ -2,10 +2,12 @@
 
 use std::fs;
 
-use fleetune_tests::{Sandbox, demo_asset};
+use fleetune_tests::{Sandbox, demo_asset, wait_until};
 use serde_json::{Value, json};
 
-use crate::sweeps::{LIMIT, PROGRAM, ended};
+use crate::PROGRAM;
+use crate::small_model::small_model;
+use crate::sweeps::ended;
 
 pub(crate) struct Lab(pub(crate) Sandbox);
 
@@ -23,7 +25,7 @@ impl Lab {
     /// Writes a short recipe to `NAME.yaml`.
     pub(crate) fn recipe(&self, name: &str, keys: &Value) {
         let mut recipe = json!({
-            "name": name, "model_name_or_path": demo_asset("model"), "max_length": 64,
+            "name": name, "model_name_or_path": small_model(), "max_length": 64,
             "dataset_name": demo_asset("data.jsonl"), "max_steps": 2, "r": 2,
         });
         recipe.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
@@ -134,6 +136,7 @@ fn bad_sweeps_fail_early_and_a_grid_must_run_whole() {
     lab.recipe(
         "s",
         &json!({
+            "model_name_or_path": demo_asset("model"),
             "per_device_train_batch_size": 65536, "gradient_checkpointing": "none",
             "sweep": {"parameters": {"r": [2, 128]}},
         }),
@@ -162,7 +165,7 @@ fn results_of_a_sweep_are_used_until_they_are_removed() {
 
     lab.run("sweep best s --submit", 0, "also trains on the rows of `eval_dataset`");
     let lines = |name| fs::read_to_string(demo_asset(name)).unwrap().lines().count();
-    let job = lab.0.wait_job(4, LIMIT);
+    let job = lab.0.wait_job(4);
     assert_eq!(job["summary"]["rows"], lines("data.jsonl") + lines("held_out.jsonl"), "{job:#}");
 
     for _ in 0..2 {
@@ -173,9 +176,7 @@ fn results_of_a_sweep_are_used_until_they_are_removed() {
     lab.run("adapters remove --sweep typo", 1, "no sweep is named `typo`");
     lab.run("job remove 1 --failed", 0, "skipped 1");
     lab.json("adapters remove 1-4");
-    lab.0.wait_for("the files to go", LIMIT, |_| {
-        lab.blob(&job["inputs"][0]).is_none().then_some(())
-    });
+    wait_until("the files to go", || lab.blob(&job["inputs"][0]).is_none());
     lab.run("sweep show s", 0, "its result was removed");
     lab.run("sweep extend s --trials 1", 1, "model or data was removed");
     lab.run("sweep best s --submit", 1, "model or data of job 1 was removed");
@@ -192,7 +193,7 @@ fn last_is_the_users_submission_and_cancel_says_what_it_did() {
     lab.json("agent pause desk");
     lab.json("submit one.yaml");
     lab.json("sweep extend s --trials 1");
-    lab.0.wait_for("the next trial", LIMIT, |it| it.json(&["job", "show", "3"]));
+    lab.0.wait_submitted(3);
     assert_eq!(lab.json("job cancel last")[0]["id"], 2);
     lab.run("job cancel 1-2", 0, "job 1 has already ended");
     lab.run("job cancel 2 99 3", 1, "done: 2; not done: 99 3");
@@ -213,7 +214,7 @@ fn pipeline_keeps_what_it_needs_and_repeats_what_is_gone() {
     lab.json("agent pause desk");
     lab.write("more.yaml", &format!("{stages}  c: {{merge: b}}"));
     lab.json("pipeline more.yaml");
-    lab.0.wait_for("the merge", LIMIT, |it| it.json(&["job", "show", "3"]));
+    lab.0.wait_submitted(3);
     lab.run("job remove 1", 1, "pipeline `p-2` needs the result of job 1");
     lab.run("adapters remove --sweep p-b", 1, "pipeline `p-2` needs the result of job 2");
     lab.run("sweep extend p-b --trials 1", 1, "pipeline `p-2` uses its best trial");

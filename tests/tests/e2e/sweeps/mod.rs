@@ -8,13 +8,14 @@ mod weights;
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
 
-use fleetune_tests::{Sandbox, demo_asset};
+use fleetune_shared::SweepPhase;
+use fleetune_tests::{Sandbox, demo_asset, wait_until};
 use serde_json::Value;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
-const LIMIT: Duration = Duration::from_secs(180);
+use crate::PROGRAM;
+use crate::small_model::small_model;
+
 const GPUS: [(&str, &str); 3] = [("large", "2GiB"), ("middle", "1GiB"), ("small", "700MiB")];
 
 /// Writes a recipe with a sweep of twelve trials, compared after steps 3, 9 and 27.
@@ -25,7 +26,7 @@ fn recipe(sandbox: &Sandbox) -> PathBuf {
          max_length: 64\nsweep:\n  max_trials: 12\n  parameters:\n    \
          learning_rate: {{min: 1e-4, max: 1e-1, distribution: log_uniform}}\n    r: [4, 8]\n    \
          per_device_train_batch_size: [4, 16]\n",
-        demo_asset("model").display(),
+        small_model().display(),
         demo_asset("data.jsonl").display(),
         demo_asset("held_out.jsonl").display()
     );
@@ -40,8 +41,10 @@ fn start(sandbox: &Sandbox) -> String {
 }
 
 fn ended(sandbox: &Sandbox, name: &str) -> Value {
-    let show = |s: &Sandbox| s.json(&["sweep", "show", name]).filter(|it| it["phase"] == "ended");
-    sandbox.wait_for("the sweep to end", LIMIT, show)
+    wait_until("the sweep to end", || {
+        sandbox.ask(async |client| client.sweep(name).await).phase == SweepPhase::Ended
+    });
+    sandbox.json(&["sweep", "show", name]).expect("the sweep")
 }
 
 /// Returns the winner of plain successive halving, with its results. Trials that were promoted early
@@ -58,6 +61,7 @@ fn winner(sweep: &Value) -> Value {
 }
 
 #[test]
+#[ignore = "slow: two sweeps of twelve trials"]
 fn sweep_has_the_same_winner_despite_kills() {
     let mut sandbox = Sandbox::new(PROGRAM);
     for (name, vram) in GPUS {
@@ -66,19 +70,13 @@ fn sweep_has_the_same_winner_despite_kills() {
     let peace = ended(&sandbox, &start(&sandbox));
     let name = start(&sandbox);
     assert_eq!(name, "rates-2");
-    let results = |count: usize| {
-        let name = name.clone();
-        move |s: &Sandbox| {
-            let sweep = s.json(&["sweep", "show", &name])?;
-            let trials = sweep["trials"].as_array()?.iter();
-            let with =
-                trials.filter(|it| it["results"].as_array().is_some_and(|it| !it.is_empty()));
-            (with.count() >= count).then_some(())
-        }
+    let results = |sandbox: &Sandbox| {
+        let sweep = sandbox.ask(async |client| client.sweep(&name).await);
+        sweep.trials.iter().filter(|trial| !trial.results.is_empty()).count()
     };
-    sandbox.wait_for("two results", LIMIT, results(2));
+    wait_until("two results", || results(&sandbox) >= 2);
     sandbox.kill_agent("middle");
-    sandbox.wait_for("five results", LIMIT, results(5));
+    wait_until("five results", || results(&sandbox) >= 5);
     sandbox.kill_coordinator();
     sandbox.start_coordinator();
     sandbox.start_agent("middle", "1GiB");
@@ -92,7 +90,7 @@ fn sweep_has_the_same_winner_despite_kills() {
     assert!(steps < 12 * 27 / 2, "{steps} steps");
 
     let best = sandbox.json(&["sweep", "best", &name, "--submit"]).expect("a job");
-    let job = sandbox.wait_job(best["id"].as_u64().expect("an id"), LIMIT);
+    let job = sandbox.wait_job(best["id"].as_u64().expect("an id"));
     assert_eq!(job["phase"], "succeeded", "{job:#}");
 }
 

@@ -10,7 +10,7 @@ use fleetune_shared::{
 };
 use fleetune_tests::{Sandbox, demo_asset};
 
-use crate::sweeps::PROGRAM;
+use crate::PROGRAM;
 
 #[tokio::test]
 async fn coordinator_refuses_a_bad_sweep_alone_and_as_a_stage() {

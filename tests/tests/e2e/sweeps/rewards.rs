@@ -5,7 +5,8 @@ use std::fs;
 use fleetune_tests::{Sandbox, demo_asset};
 use serde_json::{Value, json};
 
-use crate::sweeps::{LIMIT, PROGRAM, ended};
+use crate::PROGRAM;
+use crate::sweeps::ended;
 
 /// Runs a sweep of a GRPO recipe that rewards long answers.
 fn sweep(sandbox: &Sandbox, keys: &str) -> Value {
@@ -49,7 +50,7 @@ fn the_trial_with_the_highest_held_out_reward_continues_and_wins() {
     let plot = fs::read_to_string(plot).expect("a plot");
     assert!(plot.contains("eval_reward") && !plot.contains("NaN"));
     let best = sandbox.json(&["sweep", "best", "long", "--submit"]).expect("a job");
-    let job = sandbox.wait_job(best["id"].as_u64().expect("an id"), LIMIT);
+    let job = sandbox.wait_job(best["id"].as_u64().expect("an id"));
     assert_eq!(job["phase"], "succeeded", "{job:#}");
 }
 

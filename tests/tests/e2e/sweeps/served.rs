@@ -5,12 +5,13 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 
-use fleetune_tests::{Process, Sandbox, demo_asset};
+use fleetune_tests::{Process, Sandbox, demo_asset, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use crate::sweeps::{LIMIT, PROGRAM};
+use crate::PROGRAM;
+use crate::small_model::small_model;
 
 /// Returns the status of a short completion by `model`, and its log-probabilities or its error's code.
 pub(crate) fn ask(address: &str, model: &str) -> (u16, Value) {
@@ -31,7 +32,7 @@ pub(crate) fn ask(address: &str, model: &str) -> (u16, Value) {
 fn a_local_server_finds_jobs_and_the_best_of_a_sweep() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("desk", "1GiB");
-    let (folder, model) = (sandbox.folder(), demo_asset("model"));
+    let (folder, model) = (sandbox.folder(), small_model());
     let recipe = json!({
         "name": "rate", "model_name_or_path": model, "max_length": 64, "max_steps": 2, "r": 2,
         "dataset_name": demo_asset("data.jsonl"), "eval_dataset": demo_asset("held_out.jsonl"),
@@ -53,7 +54,7 @@ fn a_local_server_finds_jobs_and_the_best_of_a_sweep() {
     let variables = [("FLEETUNE_COORDINATOR", &*sandbox.url()), ("XDG_CACHE_HOME", &cache)];
     let mut server =
         Process::start_with(Path::new(PROGRAM), &arguments, &variables, folder.join("serve.log"));
-    let ready: Value = sandbox.wait_for("the server", LIMIT, |_| {
+    let ready: Value = wait_for("the server", || {
         server.output().lines().find_map(|line| serde_json::from_str(line).ok())
     });
     let ask = |model| ask(ready["address"].as_str().unwrap(), model);
@@ -70,12 +71,12 @@ fn a_local_server_finds_jobs_and_the_best_of_a_sweep() {
     // An evaluation is the last job now, but not the last result.
     let rows = demo_asset("held_out.jsonl").display().to_string();
     sandbox.json(&["eval", "--job", "1", "--data", &rows]).unwrap();
-    let base = demo_asset("model").display().to_string();
+    let base = small_model().display().to_string();
     let generate =
         ["generate", "--model", &base, "--max-new-tokens", "1", "--adapter", "job:last", "Hi"];
     let mut generate =
         Process::start_with(Path::new(PROGRAM), &generate, &variables, folder.join("generate.log"));
-    assert!(generate.wait(LIMIT).success(), "{}", generate.output());
+    assert!(generate.wait().success(), "{}", generate.output());
     kill(Pid::from_raw(server.id().cast_signed()), Signal::SIGINT).unwrap();
-    assert!(server.wait(LIMIT).success(), "{}", server.output());
+    assert!(server.wait().success(), "{}", server.output());
 }

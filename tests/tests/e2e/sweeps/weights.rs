@@ -3,12 +3,13 @@
 use std::fs;
 use std::path::Path;
 
-use fleetune_tests::{Process, demo_asset, fixture};
+use fleetune_tests::{Process, demo_asset, fixture, wait_for};
 use serde_json::{Value, json};
 
+use crate::PROGRAM;
+use crate::small_model::small_model;
 use crate::sweeps::commands::Lab;
 use crate::sweeps::served::ask;
-use crate::sweeps::{LIMIT, PROGRAM};
 
 const ADAPTER: &str = "adapter_model.safetensors";
 
@@ -45,10 +46,10 @@ fn a_running_job_gives_its_latest_and_its_best_weights() {
     lab.json("submit long.yaml");
     lab.run("adapters pull 1 --out latest", 1, "has no result and no checkpoint");
     lab.json("agent resume desk");
-    let pulled = lab.0.wait_for("a later checkpoint", LIMIT, |sandbox| {
-        let pulled = sandbox.json(&["adapters", "pull", "1", "--out", "latest"])?;
-        (pulled["step"].as_u64()? >= 6).then_some(pulled)
-    });
+    lab.0.job_when(1, "to save step 6", |job| job.checkpoint_step >= Some(6));
+    let trainer = lab.0.freeze(1, 7);
+    let pulled = lab.json("adapters pull 1 --out latest");
+    assert!(pulled["step"].as_u64() >= Some(6), "{pulled}");
     assert_eq!(pulled["checkpoint"], "latest");
 
     lab.run("adapters pull 1 --weights best --out best", 0, "the best weights of its checkpoint");
@@ -56,6 +57,7 @@ fn a_running_job_gives_its_latest_and_its_best_weights() {
     assert_eq!(report["steps"], report["best"]["step"]);
     let best = loss(&lab, "--model job:1@best");
     lab.json("job cancel 1");
+    trainer.thaw();
     lab.run("adapters pull 1@best --out best", 0, "job 1 long (cancelled): the best weights");
 
     keys["max_steps"] = report["steps"].clone();
@@ -71,7 +73,7 @@ fn a_running_job_gives_its_latest_and_its_best_weights() {
 fn an_adapter_finds_its_base_and_refuses_another() {
     let lab = Lab::new();
     let folder = lab.0.folder();
-    copy_folder(&demo_asset("model"), &folder.join("mine"));
+    copy_folder(&small_model(), &folder.join("mine"));
     let sweep = json!({"max_trials": 1, "parameters": {"r": [2, 4]}});
     let keys = json!({"model_name_or_path": "mine", "test_split_size": 1, "learning_rate": 0.01, "sweep": sweep});
     lab.recipe("s", &keys);
@@ -100,7 +102,7 @@ fn an_adapter_finds_its_base_and_refuses_another() {
     let arguments = ["--output", "json", "serve", "job:1", "--listen", "127.0.0.1:0"];
     let server =
         Process::start_with(Path::new(PROGRAM), &arguments, &variables, folder.join("serve.log"));
-    let ready: Value = lab.0.wait_for("the server", LIMIT, |_| {
+    let ready: Value = wait_for("the server", || {
         server.output().lines().find_map(|line| serde_json::from_str(line).ok())
     });
     let ask = |model| ask(ready["address"].as_str().unwrap(), model);

@@ -66,7 +66,7 @@ impl Planner {
     }
 
     fn below(&mut self, count: usize) -> usize {
-        self.moments.next(count as u64).as_millis() as usize
+        self.moments.below(count as u64) as usize
     }
 
     fn fault(&mut self) -> Fault {

@@ -1,0 +1,30 @@
+//! Environment of the programs that tests start.
+
+use std::ffi::OsStr;
+use std::path::Path;
+use std::process::Command;
+
+use crate::unreachable_url;
+
+/// Returns a command that reaches no fleet unless the test names one.
+pub fn command(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    command.env("FLEETUNE_COORDINATOR", unreachable_url());
+    // Tests read the default log, and use tokens of their own.
+    command.env_remove("FLEETUNE_LOG").env_remove("FLEETUNE_TOKEN");
+    // Tests run side by side, so further threads would only spin. Benchmarks keep all cores.
+    if cfg!(debug_assertions) {
+        command.env("RAYON_NUM_THREADS", "1");
+    }
+    command
+}
+
+/// Returns a command that runs in `home`, and finds its coordinator and its login there.
+pub fn command_at_home(program: impl AsRef<OsStr>, home: &Path) -> Command {
+    let mut command = command(program);
+    for name in ["XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_RUNTIME_DIR"] {
+        command.env_remove(name);
+    }
+    command.env_remove("FLEETUNE_COORDINATOR").env("HOME", home).current_dir(home);
+    command
+}
