@@ -95,6 +95,8 @@ impl Error {
     /// Returns whether the same request can succeed later.
     pub(crate) fn is_retryable(&self) -> bool {
         match self {
+            // Only an upgrade helps.
+            Self::Propose(ProposeError::Outdated { .. }) => false,
             Self::Propose(_) | Self::Busy | Self::DiskFull(_) | Self::Stopping => true,
             Self::Unavailable(_) => true,
             Self::TooSlow(_) | Self::Internal(_) | Self::Blob(BlobError::Io { .. }) => true,

@@ -331,7 +331,9 @@ impl SessionTask {
         let command = Command::Offer { agent: agent.clone(), offer };
         match self.coordinator.propose(&command).await {
             // The next heartbeat contains the offer again.
-            Ok(_) | Err(Error::Propose(ProposeError::DiskFull)) => Ok(()),
+            Ok(_) | Err(Error::Propose(ProposeError::DiskFull | ProposeError::Outdated { .. })) => {
+                Ok(())
+            }
             Err(error) => Err(error),
         }
     }

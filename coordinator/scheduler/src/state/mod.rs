@@ -14,6 +14,7 @@ pub mod compat;
 mod duration;
 mod effect;
 mod jobs;
+mod level;
 mod log;
 mod pipeline;
 pub(crate) mod queue;
@@ -41,9 +42,9 @@ pub use jobs::job::{
 };
 pub use jobs::stop_result::StopResult;
 pub use jobs::stored_spec::StoredSpec;
+pub use level::{Addition, LEVEL};
 pub use log::command::{ActiveAttempt, Command, Report};
 pub use log::entry::Entry;
-pub use log::level::{Addition, LEVEL};
 pub use log::receipts::Receipt;
 pub use pipeline::{Pipeline, Stage, StageStart};
 pub use queue::fair_share::effective_priority;

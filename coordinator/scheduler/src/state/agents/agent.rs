@@ -3,6 +3,7 @@
 use fleetune_shared::{AgentName, Availability, ByteSize, GpuFamily, JobSpec, Offer, TrainSummary};
 use serde::{Deserialize, Serialize};
 
+use crate::state::Addition;
 use crate::state::{Allocations, Health, Job};
 
 /// Agent with one GPU and one owner.
@@ -67,7 +68,12 @@ impl Agent {
     /// Returns whether its version reads the level of a job.
     #[must_use]
     pub fn reads(&self, job: &Job) -> bool {
-        job.spec.common.addition.is_none_or(|addition| addition.is_read_by(&self.version))
+        self.unknown(job.spec.common.addition).is_none()
+    }
+
+    /// Returns the newest key or value of a job if the agent's version does not read it.
+    pub(crate) fn unknown(&self, newest: Option<Addition>) -> Option<Addition> {
+        newest.filter(|addition| !addition.is_read_by(&self.version))
     }
 
     /// Returns the maximum number of concurrent jobs.

@@ -18,6 +18,7 @@ use super::receipts::Receipt;
 use super::record::{Measured, end_of};
 use crate::calibration::{EstimateKey, Key, Sample, Speed};
 use crate::oom_retry::{self, Estimator, OomAttempt, RetryDecision};
+use crate::state::Addition;
 use crate::state::jobs::faults::retry_after_ms;
 use crate::state::queue::admission;
 use crate::state::{
@@ -81,6 +82,15 @@ pub(in crate::state) struct Consequences {
     pub(in crate::state) retry_after_ms: Option<u64>,
     /// Expected remaining time of an attempt that had no prediction.
     pub(in crate::state) remaining_ms: Option<u64>,
+}
+
+impl Entry {
+    /// Returns the lowest [`LEVEL`](crate::state::LEVEL) at which a member applies this entry correctly.
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        let json = serde_json::to_string(self).expect("the keys of its maps are text or numbers");
+        Addition::level_of(Addition::in_entry(&json))
+    }
 }
 
 impl State {

@@ -3,7 +3,6 @@
 pub(super) mod clock;
 pub(super) mod command;
 pub(super) mod entry;
-pub(super) mod level;
 pub(super) mod receipts;
 pub(super) mod record;
 pub(super) mod repetition;

@@ -151,7 +151,7 @@ impl ResourceRequest {
 
     /// Returns the key or value of the job that an agent's version does not read.
     pub(crate) fn unknown_to(&self, agent: &Agent) -> Option<Addition> {
-        self.addition.filter(|addition| !addition.is_read_by(&agent.version))
+        agent.unknown(self.addition)
     }
 
     /// Returns whether an agent's version does not know the job's kind or level, or the agent could

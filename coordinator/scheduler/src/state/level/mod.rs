@@ -19,7 +19,6 @@ use std::fmt;
 use fleetune_shared::JobSpec;
 use serde_json::{Map, Value};
 
-use crate::state::Entry;
 use table::{LEVELS, Level};
 
 /// Highest level of entries that this version reads.
@@ -35,7 +34,7 @@ pub struct Addition {
 }
 
 impl Addition {
-    /// Returns the addition with the highest level in the JSON of an [`Entry`].
+    /// Returns the addition with the highest level in the JSON of an [`Entry`](super::Entry).
     #[must_use]
     pub fn in_entry(json: &str) -> Option<Self> {
         Self::newest("entry", json)
@@ -95,13 +94,4 @@ impl fmt::Display for Addition {
 fn numbers(version: &str) -> Option<[u32; 3]> {
     let mut parts = version.split(['.', '-', '+']).map(|part| part.parse().ok());
     Some([parts.next()??, parts.next()??, parts.next()??])
-}
-
-impl Entry {
-    /// Returns the lowest [`LEVEL`] at which a member applies this entry correctly.
-    #[must_use]
-    pub fn level(&self) -> u32 {
-        let json = serde_json::to_string(self).expect("the keys of its maps are text or numbers");
-        Addition::level_of(Addition::in_entry(&json))
-    }
 }

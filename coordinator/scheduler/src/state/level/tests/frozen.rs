@@ -4,10 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
+use serde_json::json;
+
 use super::super::{LEVEL, LEVELS, numbers, pattern};
 use super::schema::{self, Place, Schema};
 use super::{assume, source};
 use crate::state::Addition;
+use crate::state::jobs::stored_spec::OwnKeys;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -77,7 +80,7 @@ fn the_schema_of_each_level_is_frozen() {
     assert!(
         faults.is_empty(),
         "older coordinators and agents would misread this version:\n{faults}\nThe levels are in \
-         state/log/level/table.rs of the scheduler; see docs/contributing/levels.md."
+         state/level/table.rs of the scheduler; see docs/contributing/levels.md."
     );
     if let Some(open) = open {
         let lines = levels(&schema).into_iter().filter(|(_, level)| *level == open);
@@ -107,7 +110,26 @@ fn the_table_names_existing_versions_and_keys() {
     for condition in Addition::newest_first().flat_map(|it| it.pattern.split(pattern::AND)) {
         let key = condition.split('=').next().unwrap();
         assert!(pattern::occurs(key, &documents), "`{key}` occurs in no entry or snapshot");
+        assert!(
+            is_common(condition),
+            "placement does not see `{condition}`; add a new key instead"
+        );
     }
+}
+
+/// Returns whether a condition reads only the part of a job that similar jobs share.
+fn is_common(condition: &str) -> bool {
+    let Some(condition) = condition.strip_prefix("recipe.") else { return true };
+    let (key, value) = condition.split_once('=').unwrap_or((condition, ""));
+    let is_own = |keys| serde_json::from_value::<OwnKeys>(keys).is_ok();
+    !is_own(json!({key: null}))
+        && (value.is_empty() || !is_own(json!({"hyperparameters": [[key, 2]]})))
+}
+
+#[test]
+fn values_that_each_job_stores_itself_cannot_have_a_level() {
+    let conditions = ["recipe.seed", "recipe.beta=2.0", "recipe.beta", "recipe.optim=sgd"];
+    assert_eq!(conditions.map(is_common), [false, false, true, true]);
 }
 
 #[test]
