@@ -1,7 +1,6 @@
 //! Helpers for end-to-end tests: a sandbox of real processes, a throughput benchmark, and the paths
 //! of fixtures.
 
-mod address;
 mod command;
 pub mod lab;
 pub mod network;
@@ -15,8 +14,8 @@ mod webhook;
 
 use std::path::PathBuf;
 
-pub use address::{reserved_address, unreachable_url};
 pub use command::{command, command_at_home};
+pub use fleetune_test_support::{reserved_address, unreachable_url};
 pub use process::Process;
 pub use sandbox::Sandbox;
 pub use stalling_line::StallingLine;

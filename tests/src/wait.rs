@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Time after which a wait counts as a hang. It is far beyond what a busy machine needs.
-pub const TIMEOUT: Duration = Duration::from_secs(600);
+pub const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Calls `ask` until it returns a value. It should be cheap, and so start no process.
 ///

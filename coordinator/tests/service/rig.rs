@@ -12,6 +12,7 @@ use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, ByteSize, FileName, Input, InputRole, JobId, JobSpec,
     ModelSpec, Recipe, RequestId, Work,
 };
+use fleetune_test_support::reserved_address;
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -62,6 +63,10 @@ impl Rig {
         folder: TempDir,
         mut settings: Settings,
     ) -> Result<Self, (TempDir, String)> {
+        // No other test may get the port while this coordinator is stopped.
+        if settings.listen.port() == 0 {
+            settings.listen.set_port(reserved_address().parse::<SocketAddr>().unwrap().port());
+        }
         let (ready, address) = oneshot::channel();
         let (stop, stopped) = oneshot::channel::<()>();
         let task = tokio::spawn(serve(

@@ -3,11 +3,13 @@
 //! A test that needs a prerequisite has `#[ignore = "needs …"]`, and panics if it is run without it. CI
 //! installs all prerequisites and passes `--include-ignored`.
 
+mod address;
 mod child;
 mod hub;
 mod prerequisites;
 mod templates;
 
+pub use address::{reserved_address, unreachable_url};
 pub use child::in_child_process;
 pub use hub::{FakeHub, HUB_TOKEN, HubFault, HubFiles, HubRequest, XORB_BYTES, hub_files};
 pub use prerequisites::{ggml_vocabularies, smollm2, stand_in_driver};

@@ -14,7 +14,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use fleetune_tests::{FrozenTrainer, Process, Sandbox, demo_asset, wait_for, wait_until};
 use serde_json::Value;
@@ -119,6 +119,30 @@ fn a_killed_agent_costs_nothing_but_time() {
         sandbox.kill_agent("one");
         sandbox.start_agent("one", "1GiB");
     });
+}
+
+/// Covers the times between steps too: assignment, downloads and the upload of the result.
+#[test]
+fn a_kill_at_any_time_leaves_the_result_unchanged() {
+    let mut moments = Moments::new();
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("one", "1GiB");
+    let recipe = recipe(sandbox.folder());
+    let (first, begun) = (sandbox.submit(&recipe), Instant::now());
+    let peace = result(&succeeded(&sandbox, first));
+    let job_ms = begun.elapsed().as_millis() as u64 + 1;
+    for run in 0..runs() {
+        let id = sandbox.submit(&recipe);
+        thread::sleep(moments.next(job_ms));
+        if run % 2 == 0 {
+            sandbox.kill_agent("one");
+            sandbox.start_agent("one", "1GiB");
+        } else {
+            sandbox.kill_coordinator();
+            sandbox.start_coordinator();
+        }
+        assert_eq!(result(&succeeded(&sandbox, id)), peace);
+    }
 }
 
 #[test]

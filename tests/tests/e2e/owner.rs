@@ -56,6 +56,11 @@ fn agent_in_state(sandbox: &Sandbox, name: &str, state: &str) -> Value {
     sandbox.agent_when(name, &format!("to be {state}"), |agent| {
         json!(agent.offer.availability)["state"] == state
     });
+    assert_state(sandbox, name, state)
+}
+
+/// Returns an agent, which must be in `state` now.
+fn assert_state(sandbox: &Sandbox, name: &str, state: &str) -> Value {
     let agents = sandbox.json(&["agents"]).unwrap();
     let agent = agents.as_array().unwrap().iter().find(|agent| agent["name"] == name).unwrap();
     assert_eq!(agent["offer"]["availability"]["state"], state);
@@ -308,5 +313,5 @@ fn two_instances_of_a_divided_gpu_are_two_gpus() {
     // Another process starts on the larger instance.
     stub.answer(&divided(6 * GIB)).unwrap();
     assert_eq!(offer("large", "owner")["vram_bytes_foreign"], 6 * GIB);
-    assert_eq!(offer("small", "available")["vram_bytes_foreign"], 0);
+    assert_eq!(assert_state(&sandbox, "small", "available")["offer"]["vram_bytes_foreign"], 0);
 }

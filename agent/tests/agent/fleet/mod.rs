@@ -19,7 +19,7 @@ use fleetune_shared::{
     Artifact, ArtifactFile, BlobHash, ByteSize, FileName, Input, InputRole, JobSpec, ModelSpec,
     Recipe, Work,
 };
-use tokio::net::TcpSocket;
+use fleetune_test_support::reserved_address;
 use tokio::runtime::Runtime;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, mpsc, oneshot};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
@@ -88,8 +88,7 @@ pub(crate) struct Fleet {
     shared: Arc<Mutex<Shared>>,
     heard: mpsc::UnboundedReceiver<Up>,
     service: Service,
-    /// Never listens, and keeps other tests from taking the port while the server is down.
-    port: TcpSocket,
+    address: String,
     /// Separate runtime, so that its shutdown cuts every connection as a kill would.
     server: Option<Runtime>,
 }
@@ -99,10 +98,7 @@ impl Fleet {
         let shared = Arc::<Mutex<Shared>>::default();
         let (sender, heard) = mpsc::unbounded_channel();
         let service = Service { shared: Arc::clone(&shared), heard: sender };
-        let port = TcpSocket::new_v4().unwrap();
-        port.set_reuseaddr(true).unwrap();
-        port.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let mut fleet = Self { shared, heard, service, port, server: None };
+        let mut fleet = Self { shared, heard, service, address: reserved_address(), server: None };
         fleet.up();
         fleet
     }
@@ -111,7 +107,7 @@ impl Fleet {
         let runtime = Runtime::new().unwrap();
         // A process that another test is starting may still hold the previous listener.
         let mut tries = (0..3000).filter_map(|_| {
-            let bound = std::net::TcpListener::bind(self.port.local_addr().unwrap()).ok();
+            let bound = std::net::TcpListener::bind(&self.address).ok();
             if bound.is_none() {
                 std::thread::sleep(Duration::from_millis(20));
             }
@@ -290,7 +286,7 @@ impl Fleet {
     }
 
     pub(crate) fn url(&self) -> String {
-        format!("http://{}", self.port.local_addr().unwrap())
+        format!("http://{}", self.address)
     }
 }
 

@@ -378,8 +378,8 @@ fn estimate_matches_measured_peak() {
     });
 }
 
-/// Returns the group of the variable, or else that of the commit. It asks git at run time, so that a
-/// commit rebuilds nothing.
+/// Returns the group of the variable, or else that of the committed engine. It asks git at run time,
+/// so that a commit rebuilds nothing.
 fn group() -> usize {
     if let Ok(text) = env::var("FLEETUNE_ESTIMATE_GROUP") {
         let group = text.parse().ok().filter(|group| *group < GROUPS);
@@ -387,8 +387,9 @@ fn group() -> usize {
             panic!("FLEETUNE_ESTIMATE_GROUP is `{text}`, expected a number below {GROUPS}")
         });
     }
-    let git =
-        Command::new("git").args(["-C", env!("CARGO_MANIFEST_DIR"), "rev-parse", "HEAD"]).output();
+    let git = Command::new("git")
+        .args(["-C", env!("CARGO_MANIFEST_DIR"), "rev-parse", "HEAD:engine"])
+        .output();
     let commit = match git {
         Ok(git) if git.status.success() => String::from_utf8(git.stdout).unwrap(),
         failed => panic!("git names no commit; set FLEETUNE_ESTIMATE_GROUP: {failed:?}"),

@@ -171,7 +171,7 @@ pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T,
         match ask().await {
             Ok(answer) => return answer,
             Err(found) => {
-                assert!(begun.elapsed() < TIMEOUT, "waited {TIMEOUT:?} for {what}: {found}")
+                assert!(begun.elapsed() < TIMEOUT, "waited {TIMEOUT:?} for {what}: {found}");
             }
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
