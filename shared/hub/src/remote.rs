@@ -222,7 +222,12 @@ impl Remote {
         // The streams of hf-hub 1.0 use Xet only if the hash is named after all redirects.
         let uses_xet = self.tries_xet.load(Ordering::Relaxed)
             && file.digest.is_sha256()
-            && self.resolve(Method::HEAD, file, None)?.headers().contains_key("x-xet-hash");
+            && match self.resolve(Method::HEAD, file, None) {
+                Ok(response) => response.headers().contains_key("x-xet-hash"),
+                // A mirror may allow only GET, which reports any other refusal again.
+                Err(Failed { transient: None, .. }) => false,
+                Err(failed) => return Err(failed),
+            };
         let silence_max = self.access.silence_max.min(XET_SILENCE_MAX);
         Ok(uses_xet
             .then(|| Self::new(Access { silence_max, ..self.access.clone() }))

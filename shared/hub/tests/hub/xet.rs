@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use fleetune_hub::{Hub, HubError, HubErrorKind, Kind, ModelFiles, Name, Observer};
-use fleetune_test_support::{HUB_TOKEN, HubFault, HubRequest, XORB_BYTES, in_child_process};
-use tokio::net::TcpSocket;
+use fleetune_test_support::{
+    HUB_TOKEN, HubFault, HubRequest, XORB_BYTES, in_child_process, unreachable_url,
+};
 
 use crate::{BYTES, Lab, STALL, WEIGHTS, files, is_weights, model_files};
 
@@ -197,10 +198,8 @@ fn http_takes_over_after_an_error_of_any_route() {
 fn http_does_not_wait_for_the_retries_of_an_unreachable_cas() {
     with_variables(&["HF_XET_CLIENT_RETRY_BASE_DELAY=1h"], || {
         // The port is reserved, and refuses connections.
-        let closed = TcpSocket::new_v4().unwrap();
-        closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let mut lab = Lab::with_xet();
-        lab.hub.set_cas_url(format!("http://{}", closed.local_addr().unwrap()));
+        lab.hub.set_cas_url(unreachable_url());
         lab.settings.access.silence_max = Duration::from_secs(1);
         assert_eq!(lab.download_with_fallback(FAILED), 0);
     });
@@ -271,5 +270,15 @@ fn after_one_failure_the_other_files_do_not_try_xet() {
         }
         assert_eq!(rows.map(|(file, _)| lab.hub.bytes_sent(file)), [0, 1, 1]);
         assert_eq!((lab.requests_to(TOKENS).len(), notes.len()), (2, 1));
+    });
+}
+
+#[test]
+fn a_mirror_that_refuses_head_requests_sends_over_plain_http() {
+    with_variables(&[], || {
+        let lab = Lab::with_xet();
+        lab.hub.fail(|request| (!request.is_get).then_some(HubFault::Status(403, "")));
+        lab.download();
+        assert!(lab.requests_to(TOKENS).is_empty());
     });
 }
