@@ -5,16 +5,12 @@ default:
 
 # The gate: format, lints, tests.
 verify:
-    cargo fmt --all --check
-    scripts/check-module-cycles
-    cargo clippy --workspace --all-targets -- -D warnings
+    .ci/run format lints
     cargo test --workspace
 
-# The ignored tests too, or those that match FILTER. CONTRIBUTING.md lists what they need.
-test-all *FILTER:
-    scripts/fetch-smollm2
-    scripts/fetch-vocabularies
-    cargo test --workspace -- --include-ignored --skip raft::crash::child --skip peft_adapters_generate --skip adapters_of_all_families {{FILTER}}
+# The ignored tests too. CONTRIBUTING.md lists what they need.
+test-all:
+    .ci/run tests
 
 # Formats, and applies what clippy can apply by itself.
 fix:
@@ -23,7 +19,7 @@ fix:
 
 # The main job on embedded defaults.
 demo *ARGS:
-    cargo run --release -- demo {{ARGS}}
+    cargo run -- demo {{ARGS}}
 
 # The real model of the parity tests and benchmarks.
 fetch-smollm2:
