@@ -13,6 +13,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+SMOLLM2 = "HuggingFaceTB/SmolLM2-135M-Instruct"
+# The tests expect the answers of these weights, wherever the branch moves.
+SMOLLM2_COMMIT = "12fd25f77366fa6b3b4b768ec3050bf629380bac"
 # Only catches a hang.
 TIMEOUT_SECONDS = 300
 WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))

@@ -15,7 +15,14 @@ import in_ollama
 import transformers
 import vocabularies
 from huggingface_hub import snapshot_download
-from programs import Server, fleetune, llama_server, ollama_server
+from programs import (
+    SMOLLM2,
+    SMOLLM2_COMMIT,
+    Server,
+    fleetune,
+    llama_server,
+    ollama_server,
+)
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
 QUESTION = [{"role": "user", "content": "What is the capital of France?"}]
@@ -23,7 +30,7 @@ ANSWER_TOKENS_MAX = 40
 
 
 def check_smollm2(ollama: Server, work: Path) -> None:
-    folder = Path(snapshot_download("HuggingFaceTB/SmolLM2-135M-Instruct", allow_patterns=["config.json", "generation_config.json", "tokenizer*.json", "model.safetensors"]))
+    folder = Path(snapshot_download(SMOLLM2, revision=SMOLLM2_COMMIT, allow_patterns=["config.json", "generation_config.json", "tokenizer*.json", "model.safetensors"]))
     tokenizer = AutoTokenizer.from_pretrained(folder)
     prompt = tokenizer.apply_chat_template(QUESTION, add_generation_prompt=True, return_tensors="pt")
     length = prompt["input_ids"].shape[1]

@@ -19,7 +19,7 @@ from pathlib import Path
 import numpy as np
 import openai
 import with_openai
-from programs import TIMEOUT_SECONDS
+from programs import SMOLLM2, SMOLLM2_COMMIT, TIMEOUT_SECONDS
 from safetensors.numpy import load_file
 
 MODELS = Path(__file__).parent.parent / "fixtures/models"
@@ -62,7 +62,7 @@ def main(peft: Path, work: Path) -> None:
             list(threads.map(check_kind, [client] * len(own), own))
             print(f"{base}: {len(own)} kinds of adapters at once have PEFT's log-probabilities")
 
-    name = "HuggingFaceTB/SmolLM2-135M-Instruct"
+    name = f"{SMOLLM2}@{SMOLLM2_COMMIT}"
     with served(name) as client:
         with_openai.check(client, name)
         answer = client.chat.completions.create(model=name, messages=[{"role": "user", "content": "What is the capital of France?"}], temperature=0)
