@@ -12,9 +12,9 @@ use thiserror::Error;
 #[error("{cause}")]
 #[non_exhaustive]
 pub struct ImportError {
-    /// What is wrong.
+    /// Reason for the failure.
     pub cause: Box<Cause>,
-    /// What to do, if the cause does not say it.
+    /// Remedy, unless the cause names one.
     pub hint: Option<String>,
 }
 
