@@ -11,11 +11,12 @@ use fleetune_compute::ops::{
     Backend, Bf16Cpu, Cuda, ExpertOps, ExpertsReference, F32Cpu, GroupedLinear, Output, Routing,
 };
 use fleetune_compute::quant::{
-    Bf16, Bf16Tensor, FourBit, FourBitKind, GgufBlocks, Int8, Mxfp4, QuantizedMatrix,
-    QuantizedStorage, Weight,
+    Bf16, Bf16Tensor, FourBit, FourBitKind, GgufBlocks, Int8, Mxfp4, Weight,
 };
 use fleetune_compute::tensor::{DType, Device, Tensor};
 use fleetune_test_support::{in_child_process, stand_in_driver};
+
+use crate::tensors::{assert_near, elements, matrix, on};
 
 /// Rows of no expert at the start, in the middle and at the end, and an expert without rows.
 const GROUPS: [Range<usize>; 4] = [1..2, 2..2, 2..69, 70..75];
@@ -32,29 +33,6 @@ fn random(dims: [usize; 2], mut state: u32) -> Tensor {
         (state as i32 >> 24) as f32 / 128.0
     };
     Tensor::from_vec((0..dims[0] * dims[1]).map(next).collect(), &dims, &Device::Cpu).unwrap()
-}
-
-fn elements(tensor: &Tensor) -> Vec<f32> {
-    tensor.to_dtype(DType::F32).unwrap().flatten_all().unwrap().to_vec1().unwrap()
-}
-
-fn on(ops: &dyn Backend, tensor: &Tensor) -> Tensor {
-    tensor.to_device(&ops.device()).unwrap()
-}
-
-#[track_caller]
-fn assert_near(found: &Tensor, expected: &Tensor, tolerance: f32, what: &str) {
-    assert_eq!(found.dims(), expected.dims(), "{what}");
-    let (found, expected) = (elements(found), elements(expected));
-    let typical = (expected.iter().map(|x| x * x).sum::<f32>() / expected.len() as f32).sqrt();
-    for (at, (found, expected)) in found.iter().zip(&expected).enumerate() {
-        let near = (found - expected).abs() <= tolerance * (expected.abs() + typical);
-        assert!(near, "{what}: element {at} is {found}, expected {expected}");
-    }
-}
-
-fn matrix(elements: impl QuantizedStorage, width: usize) -> Weight {
-    Weight::Quantized(QuantizedMatrix::new(Arc::new(elements), width))
 }
 
 fn mxfp4([rows, width]: [usize; 2]) -> Weight {

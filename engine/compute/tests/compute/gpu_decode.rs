@@ -10,14 +10,14 @@ use fleetune_compute::ops::{
     Backend, BatchedLinear, Cuda, DecodeOps, DecodeReference, F32Cpu, LinearTerms, Output,
     PagedShape, PagedSpan, RopeDirection, Rotary,
 };
-use fleetune_compute::quant::{
-    Bf16, FourBit, FourBitKind, GgufBlocks, Int8, QuantizedMatrix, QuantizedStorage, Weight,
-};
+use fleetune_compute::quant::{Bf16, FourBit, FourBitKind, GgufBlocks, Int8, Weight};
 use fleetune_compute::selftest;
 use fleetune_compute::tensor::{DType, Device, Tensor};
 use fleetune_test_support::{in_child_process, stand_in_driver};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
+
+use crate::tensors::{self, matrix, on};
 
 fn cuda(activations: DType) -> Cuda {
     Cuda::new(Arc::new(Gpu::open(0, Some(stand_in_driver())).unwrap()), activations)
@@ -39,23 +39,10 @@ fn elements(tensor: &Tensor) -> Vec<f32> {
     tensor.flatten_all().unwrap().to_vec1().unwrap()
 }
 
-fn on(ops: &dyn Backend, tensor: &Tensor) -> Tensor {
-    tensor.to_device(&ops.device()).unwrap()
-}
-
 #[track_caller]
 fn assert_near(found: &Tensor, expected: &Tensor, tolerance: f32, what: &str) {
-    assert_eq!((found.dims(), found.dtype()), (expected.dims(), DType::F32), "{what}");
-    let (found, expected) = (elements(found), elements(expected));
-    let typical = (expected.iter().map(|x| x * x).sum::<f32>() / expected.len() as f32).sqrt();
-    for (at, (found, expected)) in found.iter().zip(&expected).enumerate() {
-        let near = (found - expected).abs() <= tolerance * (expected.abs() + typical);
-        assert!(near, "{what}: element {at} is {found}, expected {expected}");
-    }
-}
-
-fn matrix(elements: impl QuantizedStorage, width: usize) -> Weight {
-    Weight::Quantized(QuantizedMatrix::new(Arc::new(elements), width))
+    assert_eq!([found.dtype(), expected.dtype()], [DType::F32; 2], "{what}");
+    tensors::assert_near(found, expected, tolerance, what);
 }
 
 fn nf4(rows: usize, width: usize) -> Weight {

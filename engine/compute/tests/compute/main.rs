@@ -4,3 +4,4 @@ mod cpu_decode;
 mod experts;
 mod gpu_decode;
 mod recurrent;
+mod tensors;

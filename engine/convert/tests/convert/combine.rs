@@ -11,9 +11,7 @@ use fleetune_convert::merge::{
 use fleetune_model::adapter;
 use fleetune_model::adapter::{Adapter, Layer};
 
-fn fixture(path: &str) -> PathBuf {
-    [env!("CARGO_MANIFEST_DIR"), "../..", "tests", "fixtures", path].iter().collect()
-}
+use crate::fixture;
 
 fn family(name: &str) -> Vec<PathBuf> {
     ["a", "b", "c"].iter().map(|it| fixture(&format!("merge/{name}_{it}.adapter"))).collect()

@@ -7,9 +7,7 @@ use fleetune_data::Tokenizer;
 use fleetune_model::Model;
 use fleetune_model::adapter::Layer;
 
-fn fixture(path: &str) -> PathBuf {
-    [env!("CARGO_MANIFEST_DIR"), "../..", "tests", "fixtures", path].iter().collect()
-}
+use crate::fixture;
 
 fn logits(path: &Path) -> Vec<f32> {
     let ids: Vec<u32> = (1..40).map(|i| i * 37 % 500).collect();

@@ -1,7 +1,6 @@
 //! Headers and refusals of GGUF exports of the newer families. `tests/interop` runs them in llama.cpp.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 
 use fleetune_convert::export::{FileType, export_model};
 use fleetune_data::gguf_header;
@@ -9,9 +8,7 @@ use fleetune_model::{Model, spec_of};
 use fleetune_shared::GgufType;
 use serde_json::{Value, json};
 
-fn fixture(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures").join(path)
-}
+use crate::fixture;
 
 /// Returns a folder with the model at `source`, a tokenizer, and `keys` in its configuration.
 fn model(source: &str, keys: &Value) -> tempfile::TempDir {

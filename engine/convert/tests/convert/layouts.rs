@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use fleetune_convert::add_tokens;
 use fleetune_convert::merge::{ModelMergeOrder, merge, merge_models};
@@ -13,14 +13,12 @@ use safetensors::SafeTensors;
 use serde_json::Value;
 use tempfile::{TempDir, tempdir};
 
+use crate::fixture;
+
 struct SilentObserver;
 
 impl Observer for SilentObserver {
     fn event(&mut self, _: TrainerEvent) {}
-}
-
-fn fixture(path: &str) -> PathBuf {
-    [env!("CARGO_MANIFEST_DIR"), "../../tests/fixtures", path].iter().collect()
 }
 
 /// Returns a copy of a family's model with a tokenizer and the file of a processor.

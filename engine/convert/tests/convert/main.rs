@@ -8,3 +8,10 @@ mod layouts;
 mod merge;
 mod model_merges;
 mod vocabulary;
+
+use std::path::PathBuf;
+
+/// Returns the path of a file or folder in `tests/fixtures`.
+fn fixture(path: &str) -> PathBuf {
+    [env!("CARGO_MANIFEST_DIR"), "../../tests/fixtures", path].iter().collect()
+}

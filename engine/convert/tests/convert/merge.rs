@@ -1,7 +1,7 @@
 //! Merged models, compared with PEFT's merged weights and logits, and with base + adapter.
 
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use candle_core::{D, DType, Device, IndexOp, Tensor};
 use fleetune_convert::export::{FileType, export_model};
@@ -15,9 +15,7 @@ use fleetune_model::{Model, ModelFingerprint};
 use fleetune_shared::{MergeOnto, MergeOrder, TrainSummary, TrainerEvent};
 use fleetune_train::Observer;
 
-fn fixture(path: &str) -> PathBuf {
-    [env!("CARGO_MANIFEST_DIR"), "../..", "tests", "fixtures", path].iter().collect()
-}
+use crate::fixture;
 
 fn tensors(path: &Path) -> HashMap<String, Tensor> {
     candle_core::safetensors::load(path, &Device::Cpu).unwrap()

@@ -11,9 +11,7 @@ use fleetune_shared::{ModelMerge, TrainerEvent};
 use fleetune_train::Observer;
 use tempfile::TempDir;
 
-fn fixture(path: &str) -> PathBuf {
-    [env!("CARGO_MANIFEST_DIR"), "../..", "tests", "fixtures", path].iter().collect()
-}
+use crate::fixture;
 
 fn tensors(path: &Path) -> HashMap<String, Tensor> {
     candle_core::safetensors::load(path, &Device::Cpu).unwrap()

@@ -1,14 +1,10 @@
 //! Models with additional tokens.
 
-use std::path::PathBuf;
-
 use fleetune_convert::add_tokens;
 use fleetune_data::Tokenizer;
 use fleetune_model::{EMBEDDING, HEAD, WeightFiles};
 
-fn fixture(path: &str) -> PathBuf {
-    [env!("CARGO_MANIFEST_DIR"), "../..", "tests", "fixtures", path].iter().collect()
-}
+use crate::fixture;
 
 #[test]
 fn new_tokens_get_the_mean_row() {

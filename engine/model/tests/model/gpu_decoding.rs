@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use fleetune_compute::gpu::Gpu;
@@ -19,12 +19,10 @@ use fleetune_spec::{DecodeLimits, Device, ModelSpec};
 use fleetune_test_support::{in_child_process, stand_in_driver};
 use serde_json::{Map, Value, json};
 
+use crate::fixture;
+
 const NF4: Quantization =
     Quantization::FourBit(FourBit { kind: FourBitType::Nf4, double: true, bfloat16: true });
-
-fn fixture(path: &str) -> PathBuf {
-    [env!("CARGO_MANIFEST_DIR"), "../..", "tests", "fixtures", path].iter().collect()
-}
 
 /// Returns the log-probabilities of a prompt for the base and each adapter, and of the three
 /// tokens of its answer. Prompts take several passes, which they share with answers.
