@@ -11,13 +11,14 @@
 //! | `http` | routes, the key, connections. The fleet calls [`Server::answer`] without it |
 //! | `request` | fields of a request, checked. Pure |
 //! | `adapters` | names, loading, and the cache of resident adapters |
-//! | `prompt` | a request as sequences of the decoder |
+//! | `prompt`, `chat_prompt` | a request as sequences of the decoder |
 //! | `decoding` | the thread that owns the decoder |
-//! | `text` | tokens to text, stop strings, reasoning, tool calls, grammars |
+//! | `text` | stop strings and grammars |
 //! | `answer` | events of the decoder in OpenAI's shapes |
 
 mod adapters;
 mod answer;
+mod chat_prompt;
 mod decoding;
 mod error;
 mod http;
@@ -29,7 +30,10 @@ mod text;
 
 pub use adapters::{AdapterFiles, AdapterSource, Catalog, Lookup};
 pub use error::ApiError;
+pub use fleetune_data::{
+    Function, Parsed, ReplyParser, ReplyParts as Reply, ReplyStart, ToolCall, ToolCallParser,
+};
 pub use http::{ApiKey, Site};
-pub use request::{BODY_BYTES_MAX, Function, Route};
+pub use request::{BODY_BYTES_MAX, Route};
 pub use server::{QUEUE_DEFAULT, Server, ServerOptions};
-pub use text::{Parsed, Reply, ReplyParser, ReplyStart, StopMatcher, ToolCall, ToolCallParser};
+pub use text::StopMatcher;

@@ -2,18 +2,16 @@
 
 use std::sync::Arc;
 
-use fleetune_data::{Conversation, Markup, PromptEnd};
+use fleetune_data::{ChatTemplate, Function, Markup, PromptEnd, ReplyStart};
 use fleetune_model::Model;
 use fleetune_model::decode::{Constraint, Request, ResidentAdapter, Sampling};
 use fleetune_spec::DecodeLimits;
 use serde_json::{Map, Value};
 
+use crate::chat_prompt::chat_prompt;
 use crate::error::ApiError;
-use crate::request::{ApiRequest, Chat, Completion, Function, Input, Prompt};
-use crate::text::{Allowed, Codec, Grammar, ReplyStart};
-
-/// Number of tokens at the end of a prompt that hold a mark of reasoning, even if each of its bytes is a token.
-const TAIL_TOKENS: usize = 32;
+use crate::request::{ApiRequest, Completion, Input, Prompt};
+use crate::text::{Allowed, Codec, Grammar};
 
 /// Model that answers a request.
 pub(crate) struct Target<'a> {
@@ -63,8 +61,8 @@ pub(crate) fn plan(
             (completion_prompts(completion, codec)?, ReplyStart::Text, None)
         }
         Input::Chat(chat) => {
-            let (prompt, start) = chat_prompt(chat, target)?;
-            (vec![prompt], start, Some(&*chat))
+            let (ids, start) = chat_prompt(chat, codec, target.limits.context_tokens)?;
+            (vec![Tokenised { ids, text: None, added: 0 }], start, Some(&*chat))
         }
     };
     let mut stop_ids = request.stop_token_ids;
@@ -73,7 +71,7 @@ pub(crate) fn plan(
     let mut plan = Plan {
         prompts,
         stop_ids,
-        markup: chat.map(|_| codec.tools.markup).unwrap_or_default(),
+        markup: chat.map(|_| codec.text.markup()).unwrap_or_default(),
         start,
         functions: functions.cloned().collect(),
         several_calls: chat.is_some_and(|chat| chat.several_calls),
@@ -140,56 +138,6 @@ fn completion_prompts(input: &mut Completion, codec: &Codec) -> Result<Vec<Token
     input.prompts.drain(..).map(tokenise).collect()
 }
 
-/// Returns the prompt of a chat, and the place in the answer at which it ends.
-fn chat_prompt(chat: &mut Chat, target: &Target<'_>) -> Result<(Tokenised, ReplyStart), ApiError> {
-    const FIELD: &str = "messages";
-    let (text, context) = (&target.codec.text, target.limits.context_tokens);
-    if chat.messages.len() > context {
-        let count = chat.messages.len();
-        let why = format!("{count} messages, the context has {context} tokens; send fewer");
-        return Err(ApiError::too_long(FIELD, why));
-    }
-    target.codec.tools.complete(&mut chat.messages, &mut chat.tools);
-    let mut all = String::new();
-    let values = chat.messages.iter().chain(&chat.tools).chain(chat.arguments.values());
-    values.for_each(|value| append_texts(value, &mut all));
-    text.check_length(&all).map_err(|error| ApiError::too_long(FIELD, error))?;
-    let arguments = std::mem::take(&mut chat.arguments);
-    let conversation = Conversation::read(&chat.messages, &chat.tools, arguments);
-    let conversation = conversation.map_err(|why| ApiError::invalid(FIELD, why))?;
-    let ids = match text.template() {
-        Some(template) => {
-            template.prompt_until(&conversation, text.tokenizer(), chat.end).map_err(Into::into)
-        }
-        None => text.chat_prompt(&conversation),
-    };
-    let ids = ids.map_err(|error| {
-        let error = ApiError::of_engine(FIELD, error);
-        // An adapter may share the template of another one, whose name must not show.
-        let templates =
-            text.tokenizer().chat_template().into_iter().chain(text.tokenizer().tool_template());
-        templates.fold(error, |error, (_, path)| error.naming(path, "the model"))
-    })?;
-    let tail = text.tokenizer().decode(&ids[ids.len().saturating_sub(TAIL_TOKENS)..]);
-    let continued = (chat.end == PromptEnd::InLastMessage).then(|| conversation.last_text());
-    let start =
-        ReplyStart::of(target.codec.tools.markup, &tail.map_err(ApiError::internal)?, continued);
-    Ok((Tokenised { ids, text: None, added: 0 }, start))
-}
-
-/// Appends everything that a template could print of a value.
-fn append_texts(value: &Value, all: &mut String) {
-    match value {
-        Value::String(text) => all.push_str(text),
-        Value::Array(items) => items.iter().for_each(|item| append_texts(item, all)),
-        Value::Object(fields) => fields.iter().for_each(|(name, value)| {
-            all.push_str(name);
-            append_texts(value, all);
-        }),
-        other => all.push_str(&other.to_string()),
-    }
-}
-
 fn check_length(
     tokens: usize,
     max_tokens: usize,
@@ -230,7 +178,10 @@ fn grammar(
     if !must_call && schema.is_none() {
         return Ok(None);
     }
-    let (schema, is_bare) = (schema.filter(|_| !must_call), codec.tools.is_bare);
+    let (schema, is_bare) = (
+        schema.filter(|_| !must_call),
+        codec.text.template().is_some_and(ChatTemplate::has_bare_calls),
+    );
     let allowed =
         Allowed { schema, functions: &plan.functions, several_calls, is_bare, markup, start };
     let field = if must_call { "tools" } else { "response_format" };

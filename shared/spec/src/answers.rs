@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 /// Finite score of one reward for each answer; `None` where the reward does not apply.
 pub type Scores = Vec<Option<f64>>;
@@ -13,12 +13,77 @@ pub type Scores = Vec<Option<f64>>;
 pub struct RewardInput {
     /// Text, or a list of messages.
     pub prompt: Value,
-    /// Text of the answer, without special tokens.
+    /// Text of the answer, without special tokens. Where those mark its reasoning, only its reply.
     pub completion: String,
     /// Tokens of the answer, with the one that ended it.
     pub completion_ids: Vec<u32>,
     /// Other columns of the prompt's row.
     pub columns: Map<String, Value>,
+    /// Parts of the answer; `None` if `completion` is a reply and nothing else.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parts: Option<AnswerParts>,
+}
+
+/// Answer as a server takes it apart.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct AnswerParts {
+    /// Reasoning, without its marks.
+    pub reasoning: String,
+    /// Text without reasoning and calls.
+    pub reply: String,
+    /// Calls, as in a message of a data set.
+    pub tool_calls: Vec<Value>,
+    /// Text with the model's own marks.
+    pub raw: String,
+    /// Text whose reasoning is inside `<think>`, whatever marks the model or its prompt wrote.
+    pub tagged: String,
+}
+
+impl RewardInput {
+    /// Returns [`AnswerParts::reasoning`].
+    #[must_use]
+    pub fn reasoning(&self) -> &str {
+        self.parts.as_ref().map_or("", |parts| &parts.reasoning)
+    }
+
+    /// Returns [`AnswerParts::reply`].
+    #[must_use]
+    pub fn reply(&self) -> &str {
+        self.parts.as_ref().map_or(&self.completion, |parts| &parts.reply)
+    }
+
+    /// Returns [`AnswerParts::tool_calls`].
+    #[must_use]
+    pub fn tool_calls(&self) -> &[Value] {
+        self.parts.as_ref().map_or(&[], |parts| &parts.tool_calls)
+    }
+
+    /// Returns [`AnswerParts::raw`].
+    #[must_use]
+    pub fn raw(&self) -> &str {
+        self.parts.as_ref().map_or(&self.completion, |parts| &parts.raw)
+    }
+
+    /// Returns [`AnswerParts::tagged`].
+    #[must_use]
+    pub fn tagged(&self) -> &str {
+        self.parts.as_ref().map_or(&self.completion, |parts| &parts.tagged)
+    }
+
+    /// Returns the assistant's message with the parts of the answer.
+    #[must_use]
+    pub fn message(&self) -> Value {
+        let mut message = json!({"role": "assistant", "content": self.reply()});
+        if !self.reasoning().is_empty() {
+            message["reasoning_content"] = self.reasoning().into();
+        }
+        if !self.tool_calls().is_empty() {
+            message["tool_calls"] = self.tool_calls().into();
+        }
+        message
+    }
 }
 
 /// Answers that are scored together.

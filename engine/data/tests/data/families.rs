@@ -16,12 +16,20 @@ pub(crate) fn bench(family: &FamilyTemplate) -> Bench {
 }
 
 /// Returns the text of a row and its learned part, or why it is refused.
-fn encode(bench: &Bench, row: &Value, keys: &str) -> Result<(String, String), String> {
+pub(crate) fn encode(bench: &Bench, row: &Value, keys: &str) -> Result<(String, String), String> {
     let dataset =
         bench.load(row.to_string(), &format!("{LONG}{keys}")).map_err(|e| e.to_string())?;
     let segments = preview(&rows(&dataset)[0], &bench.tokenizer).unwrap();
     let learned = segments.iter().filter(|it| it.supervised).map(|it| it.text.as_str()).collect();
     Ok((segments.into_iter().map(|it| it.text).collect(), learned))
+}
+
+/// Returns the prompt that a server makes of the first `turns` messages of a row.
+pub(crate) fn served(bench: &Bench, row: &Value, turns: usize) -> String {
+    let [messages, tools] = ["messages", "tools"].map(|key| row[key].as_array().unwrap());
+    let variables = row["chat_template_kwargs"].as_object().cloned().unwrap_or_default();
+    let conversation = Conversation::read(&messages[..turns], tools, variables).unwrap();
+    ChatTemplate::of(&bench.tokenizer).unwrap().unwrap().prompt_text(&conversation).unwrap()
 }
 
 /// Removes white space and the marks of reasoning. TRL's variants of templates write empty blocks into earlier turns.
@@ -43,7 +51,9 @@ fn unlike_trl(family: &str, case: &str) -> Option<Result<String, &'static str>> 
         ("gemma4_v10", "reasoning") => {
             "<|channel>thought Still winter.<channel|>Yes.<turn|>".into()
         }
-        ("qwen3_5_think", "reasoning") => "Still winter. Yes.<|im_end|>".into(),
+        ("qwen3" | "qwen3_5_think" | "smollm3", "reasoning") => {
+            "Still winter. Yes.<|im_end|>".into()
+        }
         ("gptoss", "reasoning") => format!("{}{last}Yes.<|return|>", analysis("Still winter.")),
         // `<|end|>` does not stop the model.
         ("gptoss", "turns" | "rounds") => format!("{last}No.{last}Yes.<|return|>"),
@@ -55,17 +65,15 @@ fn unlike_trl(family: &str, case: &str) -> Option<Result<String, &'static str>> 
             )
         }
         // transformers drops reasoning and calls that these templates do not read.
-        ("smollm3", "reasoning") => {
-            "It is winter. No.<|im_end|>Still winter. Yes.<|im_end|>".into()
-        }
         ("smollm3", "call") => tagged,
         ("smollm3", "rounds") => format!("I look.{tagged}No.<|im_end|>Yes.<|im_end|>"),
         ("smollm3", "reasoned call") => format!("It is winter.{tagged}Still winter. No.<|im_end|>"),
-        ("olmo3_think", "reasoning") => {
-            "It is winter. No.<|im_end|>Still winter. Yes.<|endoftext|>".into()
+        ("olmo3_think", "reasoning") => "Still winter. Yes.<|endoftext|>".into(),
+        ("olmo3_think", "reasoned call") => {
+            format!("It is winter.{tagged}Still winter. No.<|endoftext|>")
         }
-        ("olmo3_think", "turns" | "not thinking") => return Some(Err("cannot be located")),
-        ("olmo3_think", _) => return Some(Err("drops the tool `weather`")),
+        ("olmo3_think", _) => return Some(Err("cannot be located")),
+        ("qwen3", "turns") => "Yes.<|im_end|>".into(),
         ("granite4" | "olmo3_instruct", "reasoning" | "reasoned call") => {
             return Some(Err("drops the reasoning"));
         }
@@ -78,7 +86,7 @@ fn unlike_trl(family: &str, case: &str) -> Option<Result<String, &'static str>> 
 fn is_completed(family: &str, case: &str) -> bool {
     matches!(
         (family, case),
-        ("smollm3" | "olmo3_think", "reasoning") | ("smollm3", "call" | "rounds" | "reasoned call")
+        ("smollm3" | "olmo3_think", "reasoning" | "call" | "rounds" | "reasoned call")
     )
 }
 
@@ -135,7 +143,8 @@ fn prompts_are_those_of_transformers() {
             let prompt = template.prompt_text(&conversation).map_err(|e| e.to_string());
             let gains_call =
                 template.writes_calls_as_text() && messages.iter().any(|it| it["role"] == "tool");
-            if (prompt.as_deref().ok() == case["prompt"].as_str()) == gains_call {
+            let gains_tools = family.name == "olmo3_think" && !tools.is_empty();
+            if (prompt.as_deref().ok() == case["prompt"].as_str()) == (gains_call || gains_tools) {
                 differences.push(format!("{} × {name}: {prompt:?}", family.name));
             }
         }
@@ -159,10 +168,12 @@ fn the_last_turn_follows_its_prompt_and_ends_with_a_stop_token() {
                     || text.starts_with(case["prompt"].as_str().unwrap()),
                 "{what}"
             );
+            let turns = case["row"]["messages"].as_array().unwrap().len();
+            assert!(text.starts_with(&served(&bench, &case["row"], turns - 1)), "{what}");
             checked += 1;
         }
     }
-    assert_eq!(checked, 45);
+    assert_eq!(checked, 52);
 }
 
 fn answered(answer: &Value) -> Value {

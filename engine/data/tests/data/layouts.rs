@@ -70,7 +70,8 @@ fn tool_calls_are_supervised_and_tool_results_are_not() {
 #[test]
 fn content_dropped_by_a_template_is_reported() {
     let plain = "{% for m in messages %}{{ '<|im_start|>' + m.role + '\n' + m.content + '<|im_end|>' }}{% endfor %}";
-    let bench = Bench::with_template(plain);
+    // For a template that does not even name them, tools and calls become text.
+    let bench = Bench::with_template(&format!("{{# tools, tool_calls #}}{plain}"));
     let refused = |value: Value| bench.load(row(value), "").unwrap_err().to_string();
     let [_, mut tools, _] = tool_rows();
     let error = refused(tools.clone());

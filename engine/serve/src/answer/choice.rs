@@ -1,5 +1,6 @@
 //! One choice: events of the decoder become reasoning, text, tool calls and a reason for the end.
 
+use fleetune_data::{Characters, ReplyParser, ReplyParts, ToolCall};
 use fleetune_model::decode::Token;
 use fleetune_model::generate::End;
 use serde_json::Value;
@@ -7,7 +8,7 @@ use serde_json::Value;
 use crate::error::ApiError;
 use crate::prompt::{Plan, Tokenised};
 use crate::request::{Format, Route};
-use crate::text::{Characters, Codec, Reply, ReplyParser, StopMatcher, ToolCall, marks};
+use crate::text::{Codec, StopMatcher};
 
 /// What all choices of a request have in common.
 #[derive(Clone, Copy)]
@@ -52,8 +53,6 @@ pub(super) struct Choice {
     characters: Characters,
     stops: StopMatcher,
     parser: ReplyParser,
-    /// Special tokens that the parser reads.
-    marks: Vec<&'static str>,
     calls: usize,
     /// Characters of the prompt and the answer so far; `None` before the answer begins.
     offset: Option<usize>,
@@ -63,6 +62,7 @@ pub(super) struct Choice {
 
 impl Choice {
     pub(super) fn new(prompt: usize, Setting { codec, format, plan }: Setting<'_>) -> Self {
+        let marks = ReplyParser::marks(plan.markup, !plan.functions.is_empty());
         Self {
             prompt,
             prompt_tokens: Vec::new(),
@@ -71,11 +71,12 @@ impl Choice {
             finish_reason: None,
             piece: Piece::default(),
             characters: Characters::new(
-                !plan.continues && codec.text.tokenizer().strips_first_space(),
+                codec.text.tokenizer(),
+                format.skip_special_tokens.then_some(marks),
+                plan.continues,
             ),
             stops: StopMatcher::new(format.stop.clone()),
             parser: ReplyParser::new(plan.markup, plan.start, plan.functions.clone()),
-            marks: marks(plan.markup, !plan.functions.is_empty()),
             calls: 0,
             offset: None,
             stop_id: None,
@@ -89,14 +90,10 @@ impl Choice {
         self.generated_tokens += 1;
         self.piece.tokens.push((token, offset));
         self.stop_id = plan.stop_ids.contains(&id).then_some(id);
-        let bytes = codec.bytes(id)?;
-        let is_mark = self.marks.iter().any(|mark| mark.as_bytes() == bytes);
-        let is_skipped =
-            format.skip_special_tokens && codec.text.tokenizer().is_special(id) && !is_mark;
-        if is_skipped || (self.stop_id.is_some() && !format.include_stop) {
+        if self.stop_id.is_some() && !format.include_stop {
             return Ok(());
         }
-        let text = self.characters.push(&bytes);
+        let text = self.characters.push(codec.text.tokenizer(), id).map_err(ApiError::internal)?;
         self.offset = Some(offset + text.chars().count());
         self.scan(text, setting);
         Ok(())
@@ -154,7 +151,7 @@ impl Choice {
         self.add(reply, setting);
     }
 
-    fn add(&mut self, Reply { reasoning, content, calls }: Reply, setting: Setting<'_>) {
+    fn add(&mut self, ReplyParts { reasoning, content, calls }: ReplyParts, setting: Setting<'_>) {
         self.piece.reasoning.push_str(&reasoning);
         if !setting.plan.must_call {
             self.piece.text.push_str(&content);
@@ -182,11 +179,11 @@ impl Choice {
 
 /// Returns the text of a prompt, and the offset of each token in it in characters.
 fn spell(prompt: &Tokenised, codec: &Codec) -> Result<(String, Vec<usize>), ApiError> {
-    let mut characters = Characters::new(codec.text.tokenizer().strips_first_space());
+    let mut characters = Characters::new(codec.text.tokenizer(), None, false);
     let (mut text, mut offsets, mut offset) = (String::new(), vec![0; prompt.added], 0);
     for id in &prompt.ids[prompt.added..] {
         offsets.push(offset);
-        let part = characters.push(&codec.bytes(*id)?);
+        let part = characters.push(codec.text.tokenizer(), *id).map_err(ApiError::internal)?;
         offset += part.chars().count();
         text.push_str(&part);
     }

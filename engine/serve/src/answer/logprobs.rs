@@ -1,11 +1,13 @@
 //! Log-probabilities in the three shapes of the API.
 
+use std::fmt::Write as _;
+
 use fleetune_model::decode::Token;
 use serde_json::{Map, Value, json};
 
 use super::choice::Piece;
 use crate::error::ApiError;
-use crate::text::{Codec, token_text};
+use crate::text::Codec;
 
 /// OpenAI's value for a token that cannot occur. JSON has no infinity.
 const IMPOSSIBLE: f32 = -9999.0;
@@ -68,4 +70,17 @@ pub(super) fn of_prompt(tokens: &[Token], count: usize, codec: &Codec) -> Result
 /// Iterates over the `count` most likely tokens, and then the token itself.
 fn alternatives(token: &Token, count: usize) -> impl Iterator<Item = (u32, f32)> {
     token.top.iter().copied().take(count).chain(token.logprob.map(|logprob| (token.id, logprob)))
+}
+
+/// Returns the text of a token in log-probabilities. A part of a character is written as OpenAI
+/// does, such as `bytes:\xe2\x80`, so that different tokens have different texts.
+fn token_text(bytes: &[u8]) -> String {
+    let escaped = || {
+        bytes.iter().fold("bytes:".to_owned(), |mut text, byte| {
+            // Writing to a `String` cannot fail.
+            let _ = write!(text, "\\x{byte:02x}");
+            text
+        })
+    };
+    str::from_utf8(bytes).map_or_else(|_| escaped(), str::to_owned)
 }

@@ -1,12 +1,12 @@
 //! A choice as JSON: whole, or as chunks of a stream.
 
+use fleetune_data::ToolCall;
 use serde_json::{Value, json};
 
 use super::choice::{Choice, Piece, Setting};
 use super::logprobs;
 use crate::error::ApiError;
 use crate::request::Route;
-use crate::text::ToolCall;
 
 /// Returns a whole choice.
 pub(super) fn whole(

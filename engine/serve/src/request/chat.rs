@@ -1,7 +1,7 @@
 //! Fields of the chat route: messages and tools.
 
-use fleetune_data::PromptEnd;
-use serde_json::{Map, Value, json};
+use fleetune_data::{Function, PromptEnd};
+use serde_json::{Map, Value};
 
 use super::fields::{Fields, found, missing, wrong};
 use crate::error::{ApiError, quoted};
@@ -9,11 +9,12 @@ use crate::error::{ApiError, quoted};
 const ROLES: [&str; 5] = ["system", "developer", "user", "assistant", "tool"];
 const TOOLS_MAX: usize = 128;
 
-/// Input of the chat route. Messages stay JSON, because their form depends on the chat template of
-/// the adapter.
+/// Input of the chat route. Messages stay JSON until their length is checked.
 #[derive(Debug)]
 pub(crate) struct Chat {
     pub(crate) messages: Vec<Value>,
+    /// Row that is asked in place of `messages`.
+    pub(crate) columns: Option<Map<String, Value>>,
     /// Descriptions of all tools, as the chat template reads them.
     pub(crate) tools: Vec<Value>,
     /// Functions that the answer may call.
@@ -25,27 +26,28 @@ pub(crate) struct Chat {
     pub(crate) end: PromptEnd,
 }
 
-/// Function that an answer may call.
-#[derive(Clone, Debug)]
-pub struct Function {
-    pub name: String,
-    /// JSON Schema of the arguments.
-    pub parameters: Map<String, Value>,
-}
-
 impl Chat {
     pub(super) fn read(fields: &mut Fields) -> Result<Self, ApiError> {
         let messages = fields.take::<Vec<Value>>("messages", "a list of messages")?;
-        let mut messages = messages.ok_or_else(|| missing("messages"))?;
+        let columns = fields.take("columns", "an object with the cells of a row")?;
+        let mut messages = match (messages, &columns) {
+            (None, None) => return Err(missing("messages")),
+            (Some(messages), Some(_)) if !messages.is_empty() => {
+                let why = "the request has `columns` and `messages`; leave `messages` out or empty";
+                return Err(ApiError::invalid("columns", why));
+            }
+            (messages, _) => messages.unwrap_or_default(),
+        };
         messages.iter_mut().enumerate().try_for_each(|(i, message)| check_message(i, message))?;
         let tools = fields.take::<Vec<Value>>("tools", "a list of tools")?.unwrap_or_default();
         if tools.len() > TOOLS_MAX {
             let why = format!("`tools` has {} tools, expected at most {TOOLS_MAX}", tools.len());
             return Err(ApiError::invalid("tools", why));
         }
-        let functions = tools.iter().enumerate().map(|(i, tool)| Function::read(i, tool));
+        let functions = tools.iter().enumerate().map(|(i, tool)| function(i, tool));
         let mut chat = Self {
             messages,
+            columns,
             functions: functions.collect::<Result<_, _>>()?,
             tools,
             must_call: false,
@@ -91,32 +93,19 @@ impl Chat {
     }
 }
 
-impl Function {
-    fn read(index: usize, tool: &Value) -> Result<Self, ApiError> {
-        let function = &tool["function"];
-        let parameters = match &function["parameters"] {
-            Value::Null => json!({"additionalProperties": false}).as_object().cloned(),
-            schema => schema.as_object().cloned(),
-        };
-        match (function["name"].as_str(), parameters) {
-            (Some(name), Some(mut parameters)) if !name.is_empty() => {
-                parameters.entry("type").or_insert("object".into());
-                Ok(Self { name: name.to_owned(), parameters })
-            }
-            _ => {
-                let why = format!(
-                    "`tools[{index}]` is {}, expected a `function` with a `name` and a JSON Schema as \
-                     `parameters`",
-                    found(tool)
-                );
-                Err(ApiError::invalid("tools", why))
-            }
-        }
-    }
+fn function(index: usize, tool: &Value) -> Result<Function, ApiError> {
+    Function::of(&tool["function"]).ok_or_else(|| {
+        let why = format!(
+            "`tools[{index}]` is {}, expected a `function` with a `name` and a JSON Schema as \
+             `parameters`",
+            found(tool)
+        );
+        ApiError::invalid("tools", why)
+    })
 }
 
 /// Checks a message's role. Gives an assistant's message without content an empty one, because
-/// many templates cannot print null.
+/// clients return an answer that ended in its reasoning so.
 fn check_message(index: usize, message: &mut Value) -> Result<(), ApiError> {
     if !message["role"].as_str().is_some_and(|role| ROLES.contains(&role)) {
         let why = format!(

@@ -13,7 +13,6 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 pub(crate) use chat::Chat;
-pub use chat::Function;
 pub(crate) use completion::{Completion, Prompt};
 pub(crate) use fields::Fields;
 pub(crate) use sampling::default_sampling;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fleetune_data::Markup;
+use fleetune_data::ReplyParser;
 use fleetune_model::EngineError;
 use fleetune_model::decode::Constraint;
 use fleetune_model::generate::TextCodec;
@@ -11,7 +11,6 @@ use llguidance::toktrie::{ApproximateTokEnv, TokEnv, TokRxInfo, TokTrie};
 use llguidance::{Matcher, ParserFactory};
 
 use super::lark::{Allowed, with_short_gaps};
-use super::marks;
 use crate::error::ApiError;
 
 /// Position of one answer in its grammar.
@@ -55,7 +54,7 @@ impl Constraint for Grammar {
 }
 
 /// Builds the trie of a vocabulary, which all grammars of a tokenizer share.
-pub(super) fn parser_factory(codec: &TextCodec, markup: Markup) -> Result<ParserFactory, ApiError> {
+pub(super) fn parser_factory(codec: &TextCodec) -> Result<ParserFactory, ApiError> {
     let tokenizer = codec.tokenizer();
     let count = tokenizer.vocab_size() as u32;
     let ends: Vec<u32> = codec.stop_ids().iter().copied().filter(|id| *id < count).collect();
@@ -63,7 +62,7 @@ pub(super) fn parser_factory(codec: &TextCodec, markup: Markup) -> Result<Parser
         let why = "the model has no token that ends an answer, so it cannot follow a grammar";
         return Err(ApiError::invalid("response_format", why));
     };
-    let marks = marks(markup, true);
+    let marks = ReplyParser::marks(codec.markup(), true);
     let word = |id| {
         let mut bytes = tokenizer.token_bytes(id).map_err(ApiError::internal)?;
         let is_mark = marks.iter().any(|mark| mark.as_bytes() == bytes);

@@ -1,13 +1,8 @@
 //! Grammars of answers in llguidance's dialect of Lark, in the markup of a model. Names and schemas enter them as JSON,
 //! which keeps them apart from Lark's syntax.
 
-use fleetune_data::{CallSyntax, Markup, ReasoningMarks};
+use fleetune_data::{CallSyntax, Function, Markup, ReasoningMarks, ReplyStart};
 use serde_json::{Map, Value, json};
-
-use super::ReplyStart;
-use super::syntax::{QUOTE, is_text};
-use super::tool_calls::ARGUMENTS;
-use crate::request::Function;
 
 /// Keywords that say nothing about a value.
 const NOTES: [&str; 5] = ["description", "title", "default", "examples", "$schema"];
@@ -110,7 +105,9 @@ impl Allowed<'_> {
             (CallSyntax::Gemma, false) => (format!("{open}call:{name}"), close.into()),
             (CallSyntax::Lfm | CallSyntax::Olmo, true) => (format!("{name}("), ")".into()),
             (CallSyntax::Lfm | CallSyntax::Olmo, false) => (format!("{name}(**"), ")".into()),
-            (CallSyntax::Mistral, _) => (format!("{open}{name}{ARGUMENTS}"), String::new()),
+            (CallSyntax::Mistral, _) => {
+                (format!("{open}{name}{}", CallSyntax::MISTRAL_ARGUMENTS), String::new())
+            }
             (CallSyntax::Harmony, _) => {
                 // The model writes the first header, its template the second.
                 let headers = [
@@ -204,7 +201,7 @@ impl Rules {
     ) -> Option<String> {
         let (head, quote, tail) = match syntax {
             CallSyntax::Xml => (format!("<parameter={key}>\n"), Some(""), "\n</parameter>\n"),
-            CallSyntax::Gemma => (format!("{key}:"), Some(QUOTE), ""),
+            CallSyntax::Gemma => (format!("{key}:"), Some(CallSyntax::GEMMA_QUOTE), ""),
             _ => (format!("{key}="), None, ""),
         };
         let is_simple = |key: &str| NOTES.contains(&key) || key == "type" || key == "enum";
@@ -223,7 +220,7 @@ impl Rules {
             return Some(format!("{} {value}", text(&format!("{head}{quote}"))));
         }
         // Quotation marks would become part of the text.
-        if syntax == CallSyntax::Xml && is_text(function, key) {
+        if syntax == CallSyntax::Xml && function.takes_text(key) {
             return None;
         }
         let mut schema = schema.clone();

@@ -11,9 +11,15 @@ use crate::lab::{CHAT, Lab, chat, copy_folder, fixture, joined, options, with};
 
 /// Starts a server with a family's template, and a context that holds it in tokens of one byte.
 fn lab(family: &FamilyTemplate) -> (Lab, Tokenizer) {
+    trained_lab(family, &json!({}))
+}
+
+/// Starts such a server for a model that was trained with `prompting`.
+fn trained_lab(family: &FamilyTemplate, prompting: &Value) -> (Lab, Tokenizer) {
     let model = tempfile::tempdir().unwrap();
     copy_folder(&fixture("models/tiny-llama"), model.path());
     family.write_tokenizer(model.path());
+    std::fs::write(model.path().join("prompt_format.json"), prompting.to_string()).unwrap();
     let path = model.path().join("config.json");
     let mut config: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
     config["max_position_embeddings"] = 4096.into();
@@ -165,6 +171,51 @@ async fn gpt_oss_takes_its_own_call_back() {
             && prompt.contains("analysis<|message|>Hm.\nI look.<|end|>"),
         "{prompt}"
     );
+}
+
+#[tokio::test]
+async fn columns_are_asked_through_the_layout_and_messages_are_not() {
+    let source =
+        "{% for m in messages %}{{ m.role }}: {{ m.content + eos_token }}{% endfor %}{{ mood }}";
+    let family = FamilyTemplate { source: source.into(), ..FamilyTemplate::like_lfm2() };
+    let prompting = json!({
+        "system_prompt": "Be brief.",
+        "chat_template_kwargs": {"mood": "sad"},
+        "prompt_template": "Rate {{ review }}",
+        "completion_template": "{{ label }}",
+    });
+    let (lab, tokenizer) = trained_lab(&family, &prompting);
+    let (row, tools) = (json!({"review": "it"}), json!([{"function": {"name": "f"}}]));
+    for (body, after_system, end) in [
+        (json!({"columns": row}), "<|im_end|>", "user: Rate it<|im_end|>sad"),
+        (
+            json!({"columns": row, "messages": [], "chat_template_kwargs": {"mood": "glad"}}),
+            "",
+            "it<|im_end|>glad",
+        ),
+        (json!({"columns": row, "tools": tools}), "\n\nYou can call", "user: Rate it<|im_end|>sad"),
+        (chat(json!({"tools": tools})), "\n\nYou can call", "user: Hello<|im_end|>sad"),
+    ] {
+        let body = with(body, json!({"max_tokens": 1, "return_token_ids": true}));
+        let ids = lab.post(CHAT, body).await.json()["prompt_token_ids"].take();
+        let prompt = tokenizer.decode(&serde_json::from_value::<Vec<u32>>(ids).unwrap()).unwrap();
+        assert!(
+            prompt.starts_with(&format!("system: Be brief.{after_system}"))
+                && prompt.ends_with(end),
+            "{prompt}"
+        );
+    }
+    for (body, part) in [
+        (chat(json!({"columns": row})), "leave `messages` out"),
+        (json!({"columns": {"reviw": "it"}}), "review"),
+        (json!({"columns": "it"}), "an object"),
+    ] {
+        let error = lab.post(CHAT, body).await.error(400, "invalid_value");
+        assert!(
+            error["param"] == "columns" && error["message"].as_str().unwrap().contains(part),
+            "{error}"
+        );
+    }
 }
 
 #[tokio::test]

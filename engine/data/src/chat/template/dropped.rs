@@ -2,6 +2,7 @@
 //! missing parts are reported by name.
 
 use super::escaped::{EscapedConversation, texts};
+use super::markup::{Markup, ReasoningMarks};
 use super::python;
 use crate::chat::conversation::{Conversation, Message, Role};
 
@@ -31,6 +32,7 @@ pub(super) fn check_answers(
 pub(super) fn check_rest(
     conversation: &Conversation,
     escaped: &EscapedConversation,
+    markup: Markup,
     text: &str,
 ) -> Result<(), String> {
     let tools = conversation.tools.iter().filter_map(|tools| tools.as_array()).flatten();
@@ -42,8 +44,15 @@ pub(super) fn check_rest(
         ));
     }
     if escaped.reasoning.last().is_some_and(|thought| !text.contains(thought)) {
+        let example = match markup.reasoning {
+            Some(ReasoningMarks::Gemma) => {
+                " (give the current `chat_template.jinja` of Google's Gemma 4 model as \
+                 `chat_template_path`; earlier versions and their copies drop it)"
+            }
+            _ => "",
+        };
         return Err(format!(
-            "drops the reasoning of message {}; use a template that renders it, or leave it out",
+            "drops the reasoning of message {}; use a template that renders it{example}, or leave it out",
             escaped.reasoning.len()
         ));
     }

@@ -61,9 +61,12 @@ impl EscapedConversation {
             close,
             hidden,
         };
-        // A prompt leaves out earlier reasoning that the template does not read.
-        let keeps_reasoning =
-            objects.last().is_some_and(|last| last["reasoning_content"].is_string());
+        // Reasoning that the template does not read stays after the last question, in rows and in prompts.
+        let question = conversation.messages.iter().rposition(|it| it.role == Role::User);
+        let keeps_reasoning = |i| match traits.is_released {
+            true => objects.last().is_some_and(|last| last["reasoning_content"].is_string()),
+            false => Some(i) > question,
+        };
         for (i, (object, message)) in objects.iter().zip(&conversation.messages).enumerate() {
             let mut object = guard.escape_value(object);
             let is_answer = message.role == Role::Assistant;
@@ -75,7 +78,7 @@ impl EscapedConversation {
             escaped.contents.push(reply.trim().to_owned());
             escaped.calls.push(called(&object["tool_calls"]));
             if is_answer {
-                reshape::fill_content(&mut object, traits, keeps_reasoning);
+                reshape::fill_content(&mut object, traits, keeps_reasoning(i));
                 let is_late =
                     traits.markup.calls == CallSyntax::Gemma && object["tool_calls"].is_array();
                 let alone = is_late.then(|| {

@@ -61,6 +61,11 @@ impl ReasoningMarks {
 }
 
 impl CallSyntax {
+    /// Mark around the texts in Gemma's calls.
+    pub const GEMMA_QUOTE: &str = "<|\"|>";
+    /// Mark between the name and the arguments of Mistral's calls.
+    pub const MISTRAL_ARGUMENTS: &str = "[ARGS]";
+
     /// Returns the texts before and after calls. They are empty where the syntax has none.
     #[must_use]
     pub const fn pair(self) -> [&'static str; 2] {

@@ -5,11 +5,12 @@
 //!                                                   └─▶ renderer: text, spans ─▶ dropped (checks)
 //! ```
 //!
-//! The `traits` of a template, among them its `markup`, say how messages are passed (`reshape`) and turns located.
+//! The `traits` of a template, among them its `markup`, say how messages are passed (`tools`, `reshape`) and turns located.
 //! All of this runs on the threads of the `sandbox`.
 
 mod dropped;
 mod escaped;
+mod floats;
 mod generation;
 mod limits;
 mod markup;
@@ -20,9 +21,11 @@ mod program;
 mod python;
 mod renderer;
 mod reshape;
+mod row;
 mod sandbox;
 mod stripped;
 mod tags;
+mod tools;
 mod traits;
 
 use std::io;
@@ -32,10 +35,13 @@ use std::sync::Arc;
 
 pub use self::markup::{CallSyntax, Markup, ReasoningMarks};
 use self::renderer::Renderer;
+pub(crate) use self::reshape::{functions, reasoning_and_reply};
+pub(crate) use self::row::{RowFault, RowTemplate, RowText};
 use self::sandbox::Sandbox;
 use super::conversation::{Conversation, Message, Role};
 use super::guard::{Guarded, Specials};
 use super::tokenizer::Tokenizer;
+use crate::compat::RowRules;
 use crate::{BasicError, Result};
 
 /// Texts of the short conversation that finds out a template's traits.
@@ -60,6 +66,15 @@ pub enum PromptEnd {
     LastTurn,
     /// After the text of the last message, before its turn ends (`continue_final_message`).
     InLastMessage,
+}
+
+impl PromptEnd {
+    /// Returns the end of a row's prompt, which continues a last message of the assistant.
+    #[must_use]
+    pub fn of_row(conversation: &Conversation) -> Self {
+        let is_begun = conversation.messages.last().is_some_and(|it| it.role == Role::Assistant);
+        if is_begun { Self::InLastMessage } else { Self::NewTurn }
+    }
 }
 
 /// Form in which a conversation is rendered.
@@ -97,6 +112,11 @@ impl ChatTemplate {
     /// # Errors
     /// If the template does not compile. The message names the file and the line.
     pub fn of(tokenizer: &Tokenizer) -> Result<Option<Self>> {
+        Self::by_rules(tokenizer, RowRules::Current)
+    }
+
+    /// Compiles the template so that it renders rows by `rules`.
+    pub(crate) fn by_rules(tokenizer: &Tokenizer, rules: RowRules) -> Result<Option<Self>> {
         let Some((source, path)) = tokenizer.chat_template() else { return Ok(None) };
         let sandbox = Sandbox::new()
             .map_err(|why| BasicError::io(path, io::Error::new(io::ErrorKind::OutOfMemory, why)))?;
@@ -104,8 +124,9 @@ impl ChatTemplate {
             let place = format!("{}: chat template", path.display());
             let (source, names) = (source.to_owned(), tokenizer.template_names().to_vec());
             let (own_place, watch) = (place.clone(), sandbox.watch());
-            let compiled =
-                sandbox.run(move || Renderer::compile(&source, own_place, &names, watch));
+            let compiled = sandbox.run(move || {
+                Renderer::compile(&source, own_place, &names, watch).map(|it| it.by_rules(rules))
+            });
             compiled.map_err(|why| BasicError::input(format!("{place} {why}")))?.map(Arc::new)
         };
         let renderer = compile((source, path))?;
@@ -122,6 +143,19 @@ impl ChatTemplate {
     #[must_use]
     pub fn markup(&self) -> Markup {
         self.for_tools.as_ref().unwrap_or(&self.renderer).traits.markup
+    }
+
+    /// Returns the markup in which answers are read. Calls are in JSON if the template ignores tools, because the
+    /// system message then asks for that.
+    #[must_use]
+    pub fn reply_markup(&self) -> Markup {
+        self.for_tools.as_ref().unwrap_or(&self.renderer).traits.reply_markup()
+    }
+
+    /// Returns whether calls in JSON have no tags, as Llama 3's.
+    #[must_use]
+    pub fn has_bare_calls(&self) -> bool {
+        self.for_tools.as_ref().unwrap_or(&self.renderer).traits.tools.is_bare
     }
 
     /// Returns whether `tool_calls` reach the prompt as text of their message, because the template ignores them.
@@ -174,7 +208,8 @@ impl ChatTemplate {
         end: PromptEnd,
     ) -> Result<Guarded> {
         let renderer = self.renderer_for(conversation);
-        let (own, conversation) = (Arc::clone(renderer), conversation.clone());
+        let (own, mut conversation) = (Arc::clone(renderer), conversation.clone());
+        own.traits.fit_tools(&mut conversation);
         let guarded = self.sandbox.run(move || own.prompt(&conversation, &specials, end));
         guarded.map_err(|why| renderer.program.refuse(why))?
     }
@@ -209,12 +244,7 @@ impl ChatTemplate {
         let works =
             conversations.into_iter().zip(&renderers).map(|((conversation, how), renderer)| {
                 let (renderer, specials) = (Arc::clone(renderer), Arc::clone(tokenizer.specials()));
-                move || match how {
-                    Rendering::Whole => renderer.text(&conversation, &specials),
-                    Rendering::SpansFrom(from) => renderer.spans(&conversation, &specials, from),
-                    Rendering::Unchecked => renderer.unchecked(&conversation, &specials),
-                    Rendering::Prompt => renderer.checked_prompt(&conversation, &specials),
-                }
+                move || renderer.row(conversation, &specials, how)
             });
         let results = self.sandbox.run_all(works.collect()).into_iter().zip(renderers);
         results

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use super::escaped::EscapedConversation;
 use super::markup::{CallSyntax, Markup, ReasoningMarks};
 use super::program::Program;
-use super::traits::{ReasoningPlace, TemplateTraits};
+use super::traits::{ReasoningPlace, TemplateTraits, ToolTraits};
 use super::{ANSWER, QUESTION};
 use crate::chat::conversation::{Conversation, THINK};
 use crate::chat::guard::Specials;
@@ -42,7 +42,7 @@ impl TemplateTraits {
         let markup = Markup::of(source);
         // Each rendering of a template that loops costs a second.
         if text.is_none() {
-            return Self { markup, ..plain };
+            return Self { markup, tools: ToolTraits::of(source, false), ..plain };
         }
         let keyed = json!({"role": "assistant", "content": ANSWER, "reasoning_content": THOUGHT});
         let keyed = render(plain, Some(keyed));
@@ -78,14 +78,39 @@ impl TemplateTraits {
             ReasoningMarks::Mistral => false,
             ReasoningMarks::Gemma | ReasoningMarks::Harmony => true,
         });
+        let needs_calls_as_text = shows_calls && call.is_some() && !says(&call, FUNCTION);
+        let bare = || render(plain, Some(json!({"role": "assistant", "content": ANSWER})));
         Self {
             markup,
             reads_parts: plain.reads_parts,
             cuts_reasoning: says(&text, ANSWER) && !says(&text, THOUGHT),
             reasoning,
             needs_content: without_content.is_none() && call.is_some(),
-            needs_calls_as_text: shows_calls && call.is_some() && !says(&call, FUNCTION),
+            needs_calls_as_text,
             ignored,
+            adds_empty_thought: markup.reasoning == Some(ReasoningMarks::Think)
+                && says(&bare(), THINK[1]),
+            tools: ToolTraits {
+                needs_null: says(&without_content, FUNCTION) && !says(&call, FUNCTION),
+                ..ToolTraits::of(source, needs_calls_as_text || says(&call, FUNCTION))
+            },
+            is_released: false,
+        }
+    }
+}
+
+impl ToolTraits {
+    /// Returns what the source shows. `writes_calls` says that the call of a probe reached the text.
+    fn of(source: &str, writes_calls: bool) -> Self {
+        let reads_tools = source.contains("tools");
+        let reads_calls = writes_calls || source.contains("tool_calls");
+        Self {
+            reads_tools,
+            reads_calls,
+            reads_results: reads_calls
+                || ["'tool'", "\"tool\""].iter().any(|it| source.contains(it)),
+            needs_null: false,
+            is_bare: reads_tools && !source.contains(CallSyntax::Json.pair()[0]),
         }
     }
 }

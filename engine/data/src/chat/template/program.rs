@@ -7,9 +7,10 @@ use std::io;
 use std::string::FromUtf8Error;
 use std::sync::Arc;
 
-use minijinja::value::Value;
-use minijinja::{AutoEscape, Environment, Error, ErrorKind};
+use minijinja::value::{Kwargs, Value};
+use minijinja::{AutoEscape, Environment, Error, ErrorKind, State};
 
+use super::floats::Floats;
 use super::sandbox::Watch;
 use super::{generation, limits, python};
 use crate::{BasicError, Result};
@@ -57,6 +58,15 @@ impl Program {
         })
     }
 
+    pub(super) fn environment_mut(&mut self) -> &mut Environment<'static> {
+        &mut self.env
+    }
+
+    /// Returns whether every context has this name, such as the function `range`.
+    pub(super) fn has_global(&self, name: &str) -> bool {
+        self.env.globals().any(|(global, _)| global == name)
+    }
+
     pub(super) fn refuse(&self, why: impl std::fmt::Display) -> BasicError {
         BasicError::input(format!("{}: {why}", self.place))
     }
@@ -73,7 +83,7 @@ fn environment(
     env.set_auto_escape_callback(|_| AutoEscape::None);
     env.set_unknown_method_callback(minijinja_contrib::pycompat::unknown_method_callback);
     env.set_fuel(Some(FUEL));
-    env.add_filter("tojson", python::tojson);
+    spell(&mut env, Floats::Python);
     env.add_filter(limits::FILTER, limits::bounded);
     env.add_test("iterable", python::is_iterable);
     env.add_function("strftime_now", python::strftime_now);
@@ -88,6 +98,14 @@ fn environment(
     }
     env.add_template_owned(NAME, source)?;
     Ok(env)
+}
+
+/// Sets the spelling of floats for all that prints them.
+pub(super) fn spell(env: &mut Environment<'static>, floats: Floats) {
+    floats.install(env);
+    env.add_filter("tojson", move |state: &State<'_, '_>, value: Value, options: Kwargs| {
+        python::tojson(state, value, &options, floats)
+    });
 }
 
 /// Reason why rendering ended without a text.

@@ -5,6 +5,7 @@ use jiff::fmt::strtime;
 use minijinja::value::{Kwargs, Value};
 use minijinja::{Error, ErrorKind, State};
 
+use super::floats::Floats;
 use super::limits;
 
 /// 26 July 2024, the default of Llama 3's templates for systems without `strftime_now`.
@@ -25,7 +26,8 @@ pub(super) fn is_iterable(value: &Value) -> bool {
 pub(super) fn tojson(
     state: &State<'_, '_>,
     value: Value,
-    options: Kwargs,
+    options: &Kwargs,
+    floats: Floats,
 ) -> Result<String, Error> {
     let value = limits::bounded(state, value)?;
     let indent: Option<usize> = options.get("indent")?;
@@ -36,16 +38,17 @@ pub(super) fn tojson(
     options.assert_all_used()?;
     let json = serde_json::to_value(&value)
         .map_err(|e| Error::new(ErrorKind::BadSerialization, e.to_string()))?;
-    let style = Style { indent: indent.map(|n| n.min(64)), sort_keys: sort_keys.unwrap_or(false) };
+    let style =
+        Style { indent: indent.map(|n| n.min(64)), sort_keys: sort_keys.unwrap_or(false), floats };
     let mut out = String::new();
     style.write(&json, 0, &mut out);
     Ok(out)
 }
 
 /// Returns a value as [`tojson`] writes it without options.
-pub(super) fn json(value: &serde_json::Value) -> String {
+pub(super) fn json(value: &serde_json::Value, floats: Floats) -> String {
     let mut out = String::new();
-    Style { indent: None, sort_keys: false }.write(value, 0, &mut out);
+    Style { indent: None, sort_keys: false, floats }.write(value, 0, &mut out);
     out
 }
 
@@ -57,6 +60,7 @@ pub(super) fn quoted(text: &str) -> String {
 struct Style {
     indent: Option<usize>,
     sort_keys: bool,
+    floats: Floats,
 }
 
 impl Style {
@@ -73,7 +77,7 @@ impl Style {
                 }
                 self.list(['{', '}'], items.into_iter(), depth, out);
             }
-            other => out.push_str(&other.to_string()),
+            other => out.push_str(&self.floats.json(other)),
         }
     }
 

@@ -11,14 +11,16 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use super::escaped::EscapedConversation;
-use super::program::Program;
+use super::markup::ReasoningMarks;
+use super::program::{Program, spell};
 use super::sandbox::Watch;
 use super::stripped::Stripped;
 use super::traits::TemplateTraits;
-use super::{PromptEnd, QUESTION, Rendered, dropped};
+use super::{PromptEnd, QUESTION, Rendered, Rendering, dropped};
 use crate::Result;
-use crate::chat::conversation::{Conversation, Role};
+use crate::chat::conversation::Conversation;
 use crate::chat::guard::{Guarded, Specials};
+use crate::compat::RowRules;
 
 /// Text that is added to a message to find its end.
 const CONTINUATION: &str = "CONTINUATION";
@@ -59,6 +61,31 @@ impl Renderer {
         })
     }
 
+    /// Returns the renderer of rows by `rules`.
+    pub(super) fn by_rules(mut self, rules: RowRules) -> Self {
+        self.traits.is_released = rules != RowRules::Current;
+        spell(self.program.environment_mut(), self.traits.floats());
+        self
+    }
+
+    /// Renders a row's conversation with its tools.
+    pub(super) fn row(
+        &self,
+        mut conversation: Conversation,
+        specials: &Specials,
+        how: Rendering,
+    ) -> Result<Rendered> {
+        let added = self.traits.fit_tools(&mut conversation);
+        let mut rendered = match how {
+            Rendering::Whole => self.text(&conversation, specials),
+            Rendering::SpansFrom(from) => self.spans(&conversation, specials, from + added),
+            Rendering::Unchecked => self.unchecked(&conversation, specials),
+            Rendering::Prompt => self.checked_prompt(&conversation, specials),
+        }?;
+        rendered.lost.iter_mut().for_each(|number| *number -= added);
+        Ok(rendered)
+    }
+
     /// Renders the conversation as a prompt.
     pub(super) fn prompt(
         &self,
@@ -86,16 +113,10 @@ impl Renderer {
     ///
     /// # Errors
     /// A conversation that the template refuses, or of which it drops a part.
-    pub(super) fn checked_prompt(
-        &self,
-        conversation: &Conversation,
-        specials: &Specials,
-    ) -> Result<Rendered> {
-        let is_begun = conversation.messages.last().is_some_and(|it| it.role == Role::Assistant);
-        let end = if is_begun { PromptEnd::InLastMessage } else { PromptEnd::NewTurn };
-        let guarded = self.prompt(conversation, specials, end)?;
+    fn checked_prompt(&self, conversation: &Conversation, specials: &Specials) -> Result<Rendered> {
+        let guarded = self.prompt(conversation, specials, PromptEnd::of_row(conversation))?;
         let escaped = EscapedConversation::new(conversation, specials, self.traits);
-        dropped::check_rest(conversation, &escaped, &guarded.text)
+        dropped::check_rest(conversation, &escaped, self.traits.markup, &guarded.text)
             .map_err(|why| self.program.refuse(why))?;
         let unread = dropped::unread(conversation, &escaped, &self.source, &guarded.text);
         Ok(Rendered { guarded, unread, spelled: escaped.spelled, ..Rendered::default() })
@@ -115,7 +136,7 @@ impl Renderer {
         let refuse = |why| self.program.refuse(why);
         let turns: Vec<usize> = conversation.assistant_turns().collect();
         dropped::check_answers(&escaped, &turns, &text).map_err(refuse)?;
-        dropped::check_rest(conversation, &escaped, &text).map_err(refuse)?;
+        dropped::check_rest(conversation, &escaped, self.traits.markup, &text).map_err(refuse)?;
         let unread = dropped::unread(conversation, &escaped, &self.source, &text);
         let guarded = Guarded { text, pairs: escaped.pairs };
         Ok(Rendered { guarded, spans: None, lost: Vec::new(), unread, spelled: escaped.spelled })
@@ -133,9 +154,9 @@ impl Renderer {
         from: usize,
     ) -> Result<Rendered> {
         let escaped = EscapedConversation::new(conversation, specials, self.traits);
-        let (text, marked) = self.trained_text(conversation, &escaped)?;
+        let (mut text, marked) = self.trained_text(conversation, &escaped)?;
         let refuse = |why| self.program.refuse(why);
-        dropped::check_rest(conversation, &escaped, &text).map_err(refuse)?;
+        dropped::check_rest(conversation, &escaped, self.traits.markup, &text).map_err(refuse)?;
         let wanted: Vec<usize> = conversation
             .assistant_turns()
             .filter(|i| *i >= from && conversation.messages[*i].learned)
@@ -144,7 +165,9 @@ impl Renderer {
             let turns: Vec<usize> = conversation.assistant_turns().collect();
             self.marked(&escaped, &text, &turns, &wanted, marked)?
         } else {
-            self.located(&escaped, &text, &wanted)?
+            let mut located = self.located(&escaped, &text, &wanted)?;
+            self.recover_calls(conversation, &escaped, &mut text, &mut located)?;
+            located
         };
         if let (Some((i, why)), []) = (lost.first(), &*spans) {
             return Err(refuse(format!(
@@ -164,11 +187,7 @@ impl Renderer {
     }
 
     /// Renders the text of [`Self::spans`] without looking for its turns.
-    pub(super) fn unchecked(
-        &self,
-        conversation: &Conversation,
-        specials: &Specials,
-    ) -> Result<Rendered> {
+    fn unchecked(&self, conversation: &Conversation, specials: &Specials) -> Result<Rendered> {
         let escaped = EscapedConversation::new(conversation, specials, self.traits);
         let (text, _) = self.trained_text(conversation, &escaped)?;
         Ok(Rendered { guarded: Guarded { text, pairs: escaped.pairs }, ..Rendered::default() })
@@ -247,6 +266,51 @@ impl Renderer {
             }
         }
         Ok((spans, lost))
+    }
+
+    /// Locates lost turns that lack only the empty thought which Qwen3's template gives a last turn: calls, and in a
+    /// conversation with tools and no reasoning also the other turns, which teach when not to call.
+    ///
+    /// If the turn's prompt begins that thought, it is written into `whole`. The model would otherwise learn that no
+    /// call follows such a prompt.
+    fn recover_calls(
+        &self,
+        conversation: &Conversation,
+        escaped: &EscapedConversation,
+        whole: &mut String,
+        (spans, lost): &mut Located,
+    ) -> Result<()> {
+        if self.traits.is_released || !self.traits.adds_empty_thought {
+            return Ok(());
+        }
+        let calls = |i: usize| !escaped.calls[i].is_empty();
+        let takes_all = (conversation.tools.is_some() || (0..escaped.len()).any(calls))
+            && escaped.reasoning.iter().all(String::is_empty);
+        let is_taken =
+            |i: &usize| *i > 0 && (takes_all || (calls(*i) && escaped.reasoning[*i].is_empty()));
+        for i in Vec::from_iter(lost.iter().map(|(i, _)| *i).filter(is_taken)) {
+            let (prompt, upto) =
+                (self.render(escaped, i, true)?.0, self.render(escaped, i + 1, false)?.0);
+            let [prompt, upto, all] =
+                [&prompt, &upto, &*whole].map(|text| Stripped::of(text, ReasoningMarks::Think));
+            let Ok(turn) = self.between(&prompt.text, &upto.text, &all.text) else { continue };
+            let [begun, thought, present] =
+                [&prompt, &upto, &all].map(|it| it.block_at(turn.start));
+            if !thought.starts_with(begun) || !present.is_empty() {
+                continue;
+            }
+            let added = if begun.is_empty() { "" } else { thought }.to_owned();
+            let start = all.original_offset(turn.start);
+            let span = start + begun.len()..all.original_offset(turn.end) + added.len();
+            whole.insert_str(start, &added);
+            let later = spans.partition_point(|it| it.start < start);
+            for it in &mut spans[later..] {
+                *it = it.start + added.len()..it.end + added.len();
+            }
+            spans.insert(later, span);
+            lost.retain(|(other, _)| *other != i);
+        }
+        Ok(())
     }
 
     /// Returns the span of message `i` in the whole, or why it cannot be located.

@@ -3,13 +3,14 @@
 
 use serde_json::{Value, json};
 
+use super::floats::Floats;
 use super::markup::CallSyntax;
 use super::python;
 use super::traits::{ReasoningPlace, TemplateTraits};
 use crate::chat::conversation::{REASONING_KEYS, THINK};
 
 /// Returns the reasoning and the reply of a message, not trimmed.
-pub(super) fn reasoning_and_reply(message: &Value) -> (&str, &str) {
+pub(crate) fn reasoning_and_reply(message: &Value) -> (&str, &str) {
     let content = message["content"].as_str().unwrap_or_default();
     match content.rsplit_once(THINK[1]) {
         Some((thought, reply)) if message["role"] == "assistant" => {
@@ -51,7 +52,7 @@ pub(super) fn fill_content(message: &mut Value, traits: TemplateTraits, keeps_re
     let mut text = given.unwrap_or_default().to_owned();
     let thought = message[REASONING_KEYS[0]].as_str().filter(|it| !it.trim().is_empty());
     if traits.needs_calls_as_text {
-        append_calls(&mut text, &message["tool_calls"], traits.markup.calls);
+        append_calls(&mut text, &message["tool_calls"], traits.markup.calls, traits.floats());
     }
     message["content"] = match (traits.reasoning, thought) {
         (ReasoningPlace::Part, Some(thought)) => {
@@ -65,15 +66,15 @@ pub(super) fn fill_content(message: &mut Value, traits: TemplateTraits, keeps_re
     };
 }
 
-/// Iterates over the functions of `tool_calls`, each with `name` and `arguments`.
-pub(super) fn functions(calls: &Value) -> impl Iterator<Item = &Value> {
+/// Iterates over the functions of `tool_calls` or of `tools`.
+pub(crate) fn functions(calls: &Value) -> impl Iterator<Item = &Value> {
     calls.as_array().into_iter().flatten().map(|call| call.get("function").unwrap_or(call))
 }
 
-fn append_calls(text: &mut String, calls: &Value, syntax: CallSyntax) {
+pub(super) fn append_calls(text: &mut String, calls: &Value, syntax: CallSyntax, floats: Floats) {
     let [open, close] = syntax.pair();
     if syntax == CallSyntax::Lfm {
-        let calls: Vec<_> = functions(calls).map(python_call).collect();
+        let calls: Vec<_> = functions(calls).map(|it| python_call(it, floats)).collect();
         if !calls.is_empty() {
             text.extend([open, "[", &calls.join(", "), "]", close]);
         }
@@ -81,18 +82,18 @@ fn append_calls(text: &mut String, calls: &Value, syntax: CallSyntax) {
     }
     for function in functions(calls) {
         let arguments = function.get("arguments").cloned().unwrap_or_else(|| json!({}));
-        let call = python::json(&json!({"name": function["name"], "arguments": arguments}));
+        let call = python::json(&json!({"name": function["name"], "arguments": arguments}), floats);
         let gap = if text.is_empty() { "" } else { "\n" };
         text.extend([gap, open, "\n", &call, "\n", close]);
     }
 }
 
-fn python_call(function: &Value) -> String {
+fn python_call(function: &Value, floats: Floats) -> String {
     let argument = |(name, value): (&String, &Value)| match value {
         Value::Null => format!("{name}=None"),
         Value::Bool(true) => format!("{name}=True"),
         Value::Bool(false) => format!("{name}=False"),
-        other => format!("{name}={}", python::json(other)),
+        other => format!("{name}={}", python::json(other, floats)),
     };
     let arguments = function["arguments"].as_object().into_iter().flatten();
     let arguments: Vec<_> = arguments.map(argument).collect();

@@ -47,6 +47,12 @@ impl<'a> Stripped<'a> {
         self.original.split_at(self.original_offset(offset))
     }
 
+    /// Returns the block that was removed at an offset in `text`, or an empty text.
+    pub(super) fn block_at(&self, offset: usize) -> &'a str {
+        let cuts = self.cuts.iter().filter(|(at, _)| *at == offset);
+        &self.split_at(offset).1[..cuts.map(|(_, bytes)| bytes).sum()]
+    }
+
     /// Returns the offset in the original at which the model goes on after `prompt`, which `text` begins with.
     pub(super) fn end_of(&self, prompt: &Stripped<'_>) -> usize {
         let (_, prefilled) = prompt.split_at(prompt.text.len());

@@ -1,5 +1,6 @@
 //! Differences between templates that decide how messages are passed and how turns are located.
 
+use super::floats::Floats;
 use super::markup::{Markup, ReasoningMarks};
 
 /// Place in a message at which a template reads reasoning.
@@ -30,4 +31,28 @@ pub(super) struct TemplateTraits {
     pub(super) needs_calls_as_text: bool,
     /// Marks of the reasoning that does not count when turns are located; see [`super::stripped`].
     pub(super) ignored: Option<ReasoningMarks>,
+    /// Writes an empty `<think>` block into a last answer that has no reasoning.
+    pub(super) adds_empty_thought: bool,
+    pub(super) tools: ToolTraits,
+    /// Renders rows as the releases up to db33312 did, for their checkpoints.
+    pub(super) is_released: bool,
+}
+
+/// What a template does with tools; see [`super::tools`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct ToolTraits {
+    pub(super) reads_tools: bool,
+    pub(super) reads_calls: bool,
+    /// Knows the role `tool`.
+    pub(super) reads_results: bool,
+    /// Writes calls only if their `content` is null, as DeepSeek's do.
+    pub(super) needs_null: bool,
+    /// Has no tags around calls in JSON, as Llama 3's.
+    pub(super) is_bare: bool,
+}
+
+impl TemplateTraits {
+    pub(super) fn floats(self) -> Floats {
+        if self.is_released { Floats::Released } else { Floats::Python }
+    }
 }

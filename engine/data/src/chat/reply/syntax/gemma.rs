@@ -1,12 +1,13 @@
 //! `call:NAME{KEY:VALUE,…}` of Gemma 4. Keys are bare, and a token of its own stands around texts, which have no escapes.
 
-use fleetune_data::split_literal;
 use serde_json::{Map, Value};
 
 use super::{ToolCall, after, items, named};
-use crate::request::Function;
+use crate::chat::reply::function::Function;
+use crate::chat::template::CallSyntax;
+use crate::literal::split_literal;
 
-pub(crate) const QUOTE: &str = "<|\"|>";
+const QUOTE: &str = CallSyntax::GEMMA_QUOTE;
 /// Most levels of lists and objects, as in JSON.
 const DEPTH_MAX: usize = 128;
 

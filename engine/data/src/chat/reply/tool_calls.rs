@@ -9,15 +9,14 @@
 
 use std::sync::Arc;
 
-use fleetune_data::CallSyntax;
 use serde_json::{Deserializer, Map, Value};
 
+use super::function::Function;
 use super::held::partial_mark;
 use super::{ToolCall, syntax};
-use crate::request::Function;
+use crate::chat::template::CallSyntax;
 
-/// Mark between the name and the arguments of Mistral's calls.
-pub(super) const ARGUMENTS: &str = "[ARGS]";
+const ARGUMENTS: &str = CallSyntax::MISTRAL_ARGUMENTS;
 /// Most closing marks that are tried as the end of a call. The earlier ones are then inside its texts.
 const CLOSES_MAX: usize = 8;
 

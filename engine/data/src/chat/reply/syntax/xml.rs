@@ -1,16 +1,14 @@
 //! `<function=NAME><parameter=KEY>VALUE</parameter></function>`, with line breaks between the parts. Texts have no
 //! quotation marks, so only the function's schema tells the text `12` from the number.
 
-use fleetune_data::parse_literal;
 use serde_json::{Map, Value};
 
 use super::{ToolCall, after, call, named};
-use crate::request::Function;
+use crate::chat::reply::function::{Function, type_of, types};
+use crate::literal::parse_literal;
 
 const PARAMETER: [&str; 2] = ["<parameter=", "</parameter>"];
 const FUNCTION: [&str; 2] = ["<function=", "</function>"];
-/// Most schemas that are followed for one value, because references can form a cycle.
-const SCHEMAS_MAX: usize = 64;
 
 pub(super) fn calls(mut text: &str, functions: &[Function]) -> Option<Vec<ToolCall>> {
     let mut calls = Vec::new();
@@ -35,11 +33,6 @@ pub(super) fn calls(mut text: &str, functions: &[Function]) -> Option<Vec<ToolCa
     Some(calls)
 }
 
-/// Returns whether a function's parameter can be a text.
-pub(crate) fn is_text(function: &Function, key: &str) -> bool {
-    types(function, key).contains(&"string")
-}
-
 /// Reads a value as JSON or as Python prints it, unless the schema asks for a text.
 fn value(written: &str, types: &[&str]) -> Value {
     let fits = |value: &Value| {
@@ -48,36 +41,4 @@ fn value(written: &str, types: &[&str]) -> Value {
         !types.contains(&"string") || (kind != "string" && is_named)
     };
     parse_literal(written).ok().filter(fits).unwrap_or_else(|| written.into())
-}
-
-fn type_of(value: &Value) -> &str {
-    match value {
-        Value::Null => "null",
-        Value::Bool(_) => "boolean",
-        Value::Number(number) if number.is_f64() => "number",
-        Value::Number(_) => "integer",
-        Value::String(_) => "string",
-        Value::Array(_) => "array",
-        Value::Object(_) => "object",
-    }
-}
-
-/// Returns the types that the schema of a parameter names, also in its alternatives and references.
-fn types<'f>(function: &'f Function, key: &str) -> Vec<&'f str> {
-    let root = &function.parameters;
-    let list = |value: &'f Value| value.as_array().into_iter().flatten();
-    let referred = |schema: &Value| {
-        let (first, rest) = schema["$ref"].as_str()?.strip_prefix("#/")?.split_once('/')?;
-        root.get(first)?.pointer(&format!("/{rest}"))
-    };
-    let mut schemas = Vec::from_iter(root.get("properties").and_then(|all| all.get(key)));
-    let mut types = Vec::new();
-    for _ in 0..SCHEMAS_MAX {
-        let Some(schema) = schemas.pop() else { break };
-        types.extend(list(&schema["type"]).chain([&schema["type"]]).filter_map(Value::as_str));
-        types.extend(list(&schema["enum"]).chain(schema.get("const")).map(type_of));
-        schemas.extend(["anyOf", "oneOf", "allOf"].iter().flat_map(|key| list(&schema[key])));
-        schemas.extend(referred(schema));
-    }
-    types
 }

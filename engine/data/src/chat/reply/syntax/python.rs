@@ -1,10 +1,10 @@
 //! Calls as in Python, with keyword arguments: a list of them from LFM2, or one a line from Olmo 3.
 
-use fleetune_data::split_literal;
 use serde_json::{Map, Value};
 
 use super::{ToolCall, after, call, items, named};
-use crate::request::Function;
+use crate::chat::reply::function::Function;
+use crate::literal::split_literal;
 
 pub(super) fn calls(text: &str, functions: &[Function]) -> Option<Vec<ToolCall>> {
     let mut text =

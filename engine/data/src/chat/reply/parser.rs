@@ -1,13 +1,17 @@
-//! Reasoning, text and tool calls of an answer on the chat route, in the markup of the model's chat template.
+//! Reasoning, text and tool calls of an answer, in the markup of the model's chat template.
 
 use std::sync::Arc;
 
-use fleetune_data::{CallSyntax, Markup, ReasoningMarks};
-
+use super::function::Function;
 use super::harmony::{self, HarmonyParser};
 use super::reasoning::{ReasoningParser, Stage};
-use super::{Parsed, Reply, ToolCallParser, syntax};
-use crate::request::Function;
+use super::{Parsed, ReplyParts, ToolCallParser};
+use crate::Result;
+use crate::chat::template::{CallSyntax, Markup, ReasoningMarks};
+use crate::chat::tokenizer::Tokenizer;
+
+/// Number of tokens at the end of a prompt that hold a mark of reasoning, even if each of its bytes is a token.
+const TAIL_TOKENS: usize = 32;
 
 /// Place in an answer at which its prompt ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +25,14 @@ pub enum ReplyStart {
 }
 
 impl ReplyStart {
+    /// Returns the end of a prompt that [`Self::of`] needs.
+    ///
+    /// # Errors
+    /// A token that cannot be decoded.
+    pub fn tail(tokenizer: &Tokenizer, prompt: &[u32]) -> Result<String> {
+        tokenizer.decode(&prompt[prompt.len().saturating_sub(TAIL_TOKENS)..])
+    }
+
     /// Returns the place of a prompt with the end `tail`. `continued` is the text of the last message, if the answer
     /// continues it.
     #[must_use]
@@ -72,17 +84,37 @@ impl ReplyParser {
         Self(Parsers::Marked(reasoning, calls))
     }
 
+    /// Returns the tokens that a parser of `markup` must see, although vocabularies mark them as special.
+    #[must_use]
+    pub fn marks(markup: Markup, with_calls: bool) -> Vec<&'static str> {
+        let mut marks = Vec::new();
+        match markup.reasoning {
+            Some(ReasoningMarks::Harmony) => return harmony::MARKS.into(),
+            Some(ReasoningMarks::Gemma) => marks.extend(["<|channel>", "<channel|>"]),
+            other => marks.extend(other.into_iter().flat_map(ReasoningMarks::pair)),
+        }
+        if with_calls {
+            marks.extend(markup.calls.pair().into_iter().filter(|mark| !mark.is_empty()));
+            marks.extend(match markup.calls {
+                CallSyntax::Gemma => Some(CallSyntax::GEMMA_QUOTE),
+                CallSyntax::Mistral => Some(CallSyntax::MISTRAL_ARGUMENTS),
+                _ => None,
+            });
+        }
+        marks
+    }
+
     /// Adds a part, and returns what is now certain.
-    pub fn push(&mut self, part: &str) -> Reply {
+    pub fn push(&mut self, part: &str) -> ReplyParts {
         self.read(part, false)
     }
 
     /// Returns the rest, after the last part.
-    pub fn finish(&mut self) -> Reply {
+    pub fn finish(&mut self) -> ReplyParts {
         self.read("", true)
     }
 
-    fn read(&mut self, part: &str, is_last: bool) -> Reply {
+    fn read(&mut self, part: &str, is_last: bool) -> ReplyParts {
         let (reasoning, calls) = match &mut self.0 {
             Parsers::Harmony(parser) => return parser.push(part, is_last),
             Parsers::Marked(reasoning, calls) => (reasoning, calls),
@@ -91,32 +123,15 @@ impl ReplyParser {
             Some(parser) => parser.push(part, is_last),
             None => (String::new(), part.to_owned()),
         };
-        let Some(parser) = calls else { return Reply { reasoning, content, calls: Vec::new() } };
+        let Some(parser) = calls else {
+            return ReplyParts { reasoning, content, calls: Vec::new() };
+        };
         let Parsed { mut content, mut calls } = parser.push(&content);
         if is_last {
             let rest = parser.finish();
             content += &rest.content;
             calls.extend(rest.calls);
         }
-        Reply { reasoning, content, calls }
+        ReplyParts { reasoning, content, calls }
     }
-}
-
-/// Returns the tokens that a parser of `markup` must see, although vocabularies mark them as special.
-pub(crate) fn marks(markup: Markup, with_calls: bool) -> Vec<&'static str> {
-    let mut marks = Vec::new();
-    match markup.reasoning {
-        Some(ReasoningMarks::Harmony) => return harmony::MARKS.into(),
-        Some(ReasoningMarks::Gemma) => marks.extend(["<|channel>", "<channel|>"]),
-        other => marks.extend(other.into_iter().flat_map(ReasoningMarks::pair)),
-    }
-    if with_calls {
-        marks.extend(markup.calls.pair().into_iter().filter(|mark| !mark.is_empty()));
-        marks.extend(match markup.calls {
-            CallSyntax::Gemma => Some(syntax::QUOTE),
-            CallSyntax::Mistral => Some(super::tool_calls::ARGUMENTS),
-            _ => None,
-        });
-    }
-    marks
 }

@@ -5,13 +5,11 @@
 
 use serde_json::{Map, Value};
 
-use crate::chat::conversation::Message;
-
 /// Keys of a JSON schema for which null is a value.
 const NULLABLE: [&str; 2] = ["default", "const"];
 
 /// Removes null keys from a description of tools. A null `default` stays if the schema allows null.
-pub(super) fn without_null_padding(value: &Value) -> Value {
+pub(crate) fn without_null_padding(value: &Value) -> Value {
     match value {
         Value::Object(object) => {
             let allowed = allows_null(object);
@@ -37,8 +35,8 @@ fn allows_null(schema: &Map<String, Value>) -> bool {
 }
 
 /// Removes null arguments from calls of functions that have no such parameter.
-pub(super) fn drop_foreign_nulls(message: &mut Message, tools: &Value) {
-    let calls = message.value.get_mut("tool_calls").and_then(Value::as_array_mut);
+pub(crate) fn drop_foreign_nulls(message: &mut Map<String, Value>, tools: &Value) {
+    let calls = message.get_mut("tool_calls").and_then(Value::as_array_mut);
     for call in calls.into_iter().flatten() {
         let function = match call.get_mut("function") {
             Some(function) => function,
@@ -81,10 +79,8 @@ mod tests {
         let tools = json!([{"type": "function", "function":
             {"name": "f", "parameters": {"properties": {"city": {}, "unit": {}}}}}]);
         let call = |arguments: Value| json!({"role": "assistant", "tool_calls": [{"function": {"name": "f", "arguments": arguments}}]});
-        let mut message =
-            Message::read(&call(json!({"city": "Oslo", "unit": null, "query": null}))).unwrap();
-        drop_foreign_nulls(&mut message, &tools);
-        let meant = Message::read(&call(json!({"city": "Oslo", "unit": null}))).unwrap();
-        assert_eq!(message, meant);
+        let mut message = call(json!({"city": "Oslo", "unit": null, "query": null}));
+        drop_foreign_nulls(message.as_object_mut().unwrap(), &tools);
+        assert_eq!(message, call(json!({"city": "Oslo", "unit": null})));
     }
 }

@@ -5,13 +5,11 @@ mod gemma;
 mod python;
 mod xml;
 
-use fleetune_data::CallSyntax;
 use serde_json::{Map, Value};
 
-pub(super) use self::gemma::QUOTE;
-pub(super) use self::xml::is_text;
 use super::ToolCall;
-use crate::request::Function;
+use crate::chat::reply::function::Function;
+use crate::chat::template::CallSyntax;
 
 /// Reads calls in the notation `syntax`. JSON is valid in every notation.
 pub(super) fn calls(

@@ -9,9 +9,9 @@
 
 use std::sync::Arc;
 
+use super::function::Function;
 use super::held::{Trimmed, partial_mark};
-use super::{Reply, syntax};
-use crate::request::Function;
+use super::{ReplyParts, syntax};
 
 const MESSAGE: &str = "<|message|>";
 const CHANNEL: &str = "<|channel|>";
@@ -47,10 +47,10 @@ impl HarmonyParser {
     }
 
     /// Adds a part, and returns what is now certain.
-    pub(super) fn push(&mut self, part: &str, is_last: bool) -> Reply {
+    pub(super) fn push(&mut self, part: &str, is_last: bool) -> ReplyParts {
         self.held.push_str(part);
-        let mut reply = Reply::default();
-        while self.section != Section::Header || self.take_header() {
+        let mut reply = ReplyParts::default();
+        while self.section != Section::Header || self.take_header(is_last) {
             let ends = ENDS.iter().filter_map(|end| Some((self.held.find(end)?, end.len())));
             let Some((at, end_bytes)) = ends.min() else {
                 let kept = match self.section {
@@ -71,9 +71,10 @@ impl HarmonyParser {
     }
 
     /// Takes a header from `held`, and returns whether a body follows. A text without a header is a body.
-    fn take_header(&mut self) -> bool {
+    fn take_header(&mut self, is_last: bool) -> bool {
         let start = self.held.trim_start();
-        if !HEADERS.iter().any(|header| start.starts_with(header) || header.starts_with(start)) {
+        let may_grow = |header: &str| header.starts_with(start) && (!is_last || start.is_empty());
+        if !HEADERS.iter().any(|header| start.starts_with(header) || may_grow(header)) {
             self.section = Section::Text;
             return true;
         }
@@ -92,7 +93,7 @@ impl HarmonyParser {
     }
 
     /// Moves the first bytes of `held` into the reply. The body of an invalid call is text.
-    fn take_body(&mut self, bytes: usize, reply: &mut Reply) {
+    fn take_body(&mut self, bytes: usize, reply: &mut ReplyParts) {
         let body: String = self.held.drain(..bytes).collect();
         let call = |recipient: &str| {
             let name = recipient.strip_prefix("functions.")?;

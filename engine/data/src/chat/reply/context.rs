@@ -1,0 +1,53 @@
+//! What the reader of an answer needs to know of the question.
+
+use serde_json::{Map, Value, json};
+
+use super::function::{Function, type_of};
+use crate::chat::conversation::Conversation;
+use crate::chat::question::Question;
+use crate::chat::template::{PromptEnd, functions};
+
+/// Functions that an answer may call, and the message that it continues. The default has neither.
+#[derive(Clone, Debug, Default)]
+pub struct ReplyContext {
+    pub(super) functions: Vec<Function>,
+    pub(super) continued: Option<String>,
+}
+
+impl ReplyContext {
+    /// Returns that of a question. The answer continues a last message of the assistant.
+    #[must_use]
+    pub fn of(question: &Question) -> Self {
+        match question {
+            Question::Chat(conversation) => Self::of_chat(conversation),
+            _ => Self::default(),
+        }
+    }
+
+    pub(crate) fn of_chat(conversation: &Conversation) -> Self {
+        let is_begun = PromptEnd::of_row(conversation) == PromptEnd::InLastMessage;
+        Self {
+            functions: conversation
+                .tools
+                .iter()
+                .flat_map(functions)
+                .filter_map(Function::of)
+                .collect(),
+            continued: is_begun.then(|| conversation.last_text().to_owned()),
+        }
+    }
+
+    /// Adds the functions that an expected message calls, for rows that do not list their tools.
+    #[must_use]
+    pub fn expecting(mut self, message: &Value) -> Self {
+        for call in functions(&message["tool_calls"]) {
+            let arguments = call["arguments"].as_object().into_iter().flatten();
+            let types: Map<_, _> =
+                arguments.map(|(key, it)| (key.clone(), json!({"type": type_of(it)}))).collect();
+            let function = json!({"name": call["name"], "parameters": {"properties": types}});
+            // Of two functions with one name, parsers take the first.
+            self.functions.extend(Function::of(&function));
+        }
+        self
+    }
+}

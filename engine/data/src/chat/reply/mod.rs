@@ -1,0 +1,30 @@
+//! The reader of answers, for the server, rewards, evaluation and the commands that generate.
+//!
+//! ```text
+//!   tokens ─▶ characters ─▶ parser ─┬─▶ reasoning ─▶ tool_calls ─┬─▶ ReplyParts ─▶ Reply
+//!                                   └─▶ harmony ─────────────────┘
+//! ```
+//!
+//! [`ReplyReader`] joins the steps. The server has its stop strings between the first two.
+
+mod characters;
+mod context;
+mod function;
+mod harmony;
+mod held;
+mod parser;
+mod parts;
+mod reader;
+mod reasoning;
+mod syntax;
+mod tool_calls;
+mod whole;
+
+pub use characters::Characters;
+pub use context::ReplyContext;
+pub use function::Function;
+pub use parser::{ReplyParser, ReplyStart};
+pub use parts::{ReplyParts, ToolCall};
+pub use reader::ReplyReader;
+pub use tool_calls::{Parsed, ToolCallParser};
+pub use whole::Reply;

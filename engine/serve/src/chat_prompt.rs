@@ -1,0 +1,82 @@
+//! The prompt of a chat: its messages or its row, in the format that the model was trained with.
+
+use fleetune_data::{Conversation, PromptEnd, Question, ReplyStart};
+use serde_json::{Map, Value};
+
+use crate::error::ApiError;
+use crate::request::Chat;
+use crate::text::Codec;
+
+const COLUMNS: &str = "columns";
+
+/// Returns the tokens of the prompt, and the place in the answer at which it ends.
+pub(crate) fn chat_prompt(
+    chat: &mut Chat,
+    codec: &Codec,
+    context_tokens: usize,
+) -> Result<(Vec<u32>, ReplyStart), ApiError> {
+    let (text, tokenizer) = (&codec.text, codec.text.tokenizer());
+    let field = if chat.columns.is_some() { COLUMNS } else { "messages" };
+    if chat.messages.len() > context_tokens {
+        let count = chat.messages.len();
+        let why = format!("{count} messages, the context has {context_tokens} tokens; send fewer");
+        return Err(ApiError::too_long(field, why));
+    }
+    let mut all = String::new();
+    let values = chat.columns.iter().chain([&chat.arguments]).flat_map(Map::values);
+    values.chain(&chat.messages).chain(&chat.tools).for_each(|value| append_texts(value, &mut all));
+    text.check_length(&all).map_err(|error| ApiError::too_long(field, error))?;
+    let arguments = std::mem::take(&mut chat.arguments);
+    let question = match &chat.columns {
+        Some(row) => of_row(row, &chat.tools, arguments, codec)?,
+        None => Conversation::read(&chat.messages, &chat.tools, arguments)
+            .map(Question::Chat)
+            .map_err(|why| ApiError::invalid(field, why))?,
+    };
+    let ids = match &question {
+        Question::Chat(conversation) => {
+            if chat.columns.is_some() && chat.end == PromptEnd::NewTurn {
+                chat.end = PromptEnd::of_row(conversation);
+            }
+            text.prompt_until(conversation, chat.end)
+        }
+        other => text.prompt(other),
+    };
+    let ids = ids.map_err(|error| {
+        let error = ApiError::of_engine(field, error);
+        // An adapter may share the template of another one, whose name must not show.
+        let templates = tokenizer.chat_template().into_iter().chain(tokenizer.tool_template());
+        templates.fold(error, |error, (_, path)| error.naming(path, "the model"))
+    })?;
+    let tail = ReplyStart::tail(tokenizer, &ids).map_err(ApiError::internal)?;
+    let continued = (chat.end == PromptEnd::InLastMessage).then(|| question.text());
+    Ok((ids, ReplyStart::of(text.markup(), &tail, continued)))
+}
+
+/// Returns the question of a row, with the request's tools and variables.
+fn of_row(
+    row: &Map<String, Value>,
+    tools: &[Value],
+    arguments: Map<String, Value>,
+    codec: &Codec,
+) -> Result<Question, ApiError> {
+    let refuse = |why: &str| ApiError::invalid(COLUMNS, format!("`{COLUMNS}`: {why}"));
+    match codec.rows()?.question(row).map_err(|why| refuse(&why))? {
+        Question::Chat(conversation) => Ok(Question::Chat(conversation.with(tools, arguments))),
+        text if tools.is_empty() => Ok(text),
+        _ => Err(refuse("the row is asked as plain text, which has no `tools`; send `messages`")),
+    }
+}
+
+/// Appends everything that a template could print of a value.
+fn append_texts(value: &Value, all: &mut String) {
+    match value {
+        Value::String(text) => all.push_str(text),
+        Value::Array(items) => items.iter().for_each(|item| append_texts(item, all)),
+        Value::Object(fields) => fields.iter().for_each(|(name, value)| {
+            all.push_str(name);
+            append_texts(value, all);
+        }),
+        other => all.push_str(&other.to_string()),
+    }
+}
