@@ -34,9 +34,26 @@ impl Model {
     /// # Errors
     /// As [`Model::forward_backward`].
     pub fn policy_tokens(&self, batch: &MicroBatch, temperature: f64) -> Result<PolicyTokens> {
+        self.policy(batch, temperature, true)
+    }
+
+    /// Returns the log-probabilities of [`Self::policy_tokens`] alone.
+    ///
+    /// # Errors
+    /// As [`Model::forward_backward`].
+    pub fn policy_logps(&self, batch: &MicroBatch, temperature: f64) -> Result<Vec<f64>> {
+        Ok(self.policy(batch, temperature, false)?.logps)
+    }
+
+    fn policy(
+        &self,
+        batch: &MicroBatch,
+        temperature: f64,
+        with_entropies: bool,
+    ) -> Result<PolicyTokens> {
         self.check(batch)?;
         let x = self.hidden(self.parameters.weights(), batch)?;
-        self.head_policy(&x, &Labelled::of(batch), temperature)
+        self.head_policy(&x, &Labelled::of(batch), temperature, with_entropies)
     }
 
     /// Passes [`Self::policy_tokens`] to `objective`, which returns its result and their gradient.
@@ -52,7 +69,8 @@ impl Model {
     ) -> Result<T> {
         let labelled = Labelled::of(batch);
         let head = |model: &mut Self, pass: &ForwardContext<'_>, x: &Tensor| {
-            let (result, gradient) = objective(model.head_policy(x, &labelled, temperature)?);
+            let (result, gradient) =
+                objective(model.head_policy(x, &labelled, temperature, true)?);
             let [dlogps, dentropies] = [gradient.logps, gradient.entropies]
                 .map(|each| Vec::from_iter(each.into_iter().map(|it| it / temperature)));
             let dx = model.head_backward(pass, x, &labelled, |logits, targets, at| {
@@ -75,13 +93,16 @@ impl Model {
         x: &Tensor,
         labelled: &Labelled,
         temperature: f64,
+        with_entropies: bool,
     ) -> Result<PolicyTokens> {
         let (ops, mut tokens) = (self.ops.as_ref(), PolicyTokens::default());
         for (rows, targets) in labelled.chunks(ops) {
             let logits = self.head_logits(self.parameters.weights(), &ops.gather(x, rows)?)?;
             divide(ops, &logits, temperature)?;
             tokens.logps.extend(ops.log_probs(&logits, targets)?);
-            tokens.entropies.extend(ops.entropies(&logits)?);
+            if with_entropies {
+                tokens.entropies.extend(ops.entropies(&logits)?);
+            }
         }
         Ok(tokens)
     }

@@ -45,6 +45,7 @@ def load(target: str) -> Callable[..., Any]:
 def arguments(function: Callable[..., Any], request: dict[str, Any]) -> dict[str, Any]:
     """Returns those of TRL's keyword arguments that the function takes."""
     offered = {
+        **{name: part for name, part in request.items() if name.startswith("completion_")},
         **request["columns"],
         "prompts": request["prompts"],
         "completions": request["completions"],

@@ -11,11 +11,12 @@
 
 mod builtins;
 mod externals;
+mod parts;
 mod score;
 #[cfg(test)]
 mod tests;
 
-pub use builtins::Builtins;
+pub use builtins::{Builtins, named_cell};
 pub use externals::Externals;
 
 /// Source of the program that runs a Python function with TRL's signature as a `command`.

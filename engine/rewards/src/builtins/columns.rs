@@ -3,11 +3,40 @@
 use std::collections::BTreeSet;
 
 use fleetune_spec::RewardInput;
-use serde_json::Value;
+use serde_json::{Map, Value};
+
+/// Returns the cell that a reward's `column` names: a column, in any letter case, or a path such
+/// as `reward_model.ground_truth` through objects, lists and their JSON text. Inside null, all is null.
+#[must_use]
+pub fn named_cell(columns: &Map<String, Value>, name: &str) -> Option<Value> {
+    let column = |name: &str| {
+        let folded = || columns.iter().find(|(key, _)| key.trim().eq_ignore_ascii_case(name));
+        columns.get(name).or_else(|| Some(folded()?.1)).cloned()
+    };
+    let mut keys = name.split('.');
+    column(name).or_else(|| {
+        let root = column(keys.next()?)?;
+        keys.try_fold(root, inner)
+    })
+}
+
+fn inner(cell: Value, key: &str) -> Option<Value> {
+    match cell {
+        Value::Object(mut object) => object.remove(key),
+        Value::Array(items) => items.into_iter().nth(key.parse().ok()?),
+        Value::String(text) if !text.trim().is_empty() => {
+            inner(serde_json::from_str(&text).ok()?, key)
+        }
+        Value::String(_) | Value::Null => Some(Value::Null),
+        Value::Bool(_) | Value::Number(_) => None,
+    }
+}
 
 /// Refuses a column that none of the rows has.
 pub(super) fn require(answers: &[RewardInput], column: &str) -> Result<(), String> {
-    if answers.is_empty() || answers.iter().any(|answer| answer.columns.contains_key(column)) {
+    if answers.is_empty()
+        || answers.iter().any(|answer| named_cell(&answer.columns, column).is_some())
+    {
         return Ok(());
     }
     let names: BTreeSet<_> = answers.iter().flat_map(|answer| answer.columns.keys()).collect();
@@ -17,23 +46,23 @@ pub(super) fn require(answers: &[RewardInput], column: &str) -> Result<(), Strin
 }
 
 /// Returns a cell unless it is absent or null.
-pub(super) fn cell<'a>(answer: &'a RewardInput, column: &str) -> Option<&'a Value> {
-    answer.columns.get(column).filter(|value| !value.is_null())
+pub(super) fn cell(answer: &RewardInput, column: &str) -> Option<Value> {
+    named_cell(&answer.columns, column).filter(|value| !value.is_null())
 }
 
 /// Returns the text of a cell, or those of its items if it is a list. Blank ones are left out,
 /// because a table has them in place of null.
 pub(super) fn texts(answer: &RewardInput, column: &str) -> Result<Vec<String>, String> {
     let items = match cell(answer, column) {
-        None => &[],
-        Some(Value::Array(items)) => items.as_slice(),
-        Some(single) => std::slice::from_ref(single),
+        None => Vec::new(),
+        Some(Value::Array(items)) => items,
+        Some(single) => vec![single],
     };
     let text = |item: &Value| match item {
         Value::String(text) => Ok(text.clone()),
         Value::Array(_) | Value::Object(_) => Err(format!(
-            "the column `{column}` has nested values, expected texts or numbers; read it with an \
-             `expression`"
+            "the column `{column}` has nested values, expected texts or numbers; name one as \
+             `{column}.KEY`, or read it with an `expression`"
         )),
         other => Ok(other.to_string()),
     };

@@ -10,6 +10,7 @@ use minijinja::value::{Serde, Value, ValueKind};
 use minijinja::{Environment, Error, ErrorKind, UndefinedBehavior};
 
 use super::columns;
+use crate::parts::PARTS;
 use crate::score::{checked, excerpt};
 
 /// Fuel for one answer: a unit for each instruction and each 64 bytes, so about 64 MB.
@@ -36,7 +37,9 @@ impl Expression {
         })?;
         let environment = environment();
         let is_given = |name: &str| {
-            VARIABLES.contains(&name) || environment.globals().any(|(global, _)| global == name)
+            VARIABLES.contains(&name)
+                || PARTS.iter().any(|(part, _)| *part == name)
+                || environment.globals().any(|(global, _)| global == name)
         };
         let columns = next(&names)?.into_iter().filter(|name| !is_given(name)).collect();
         Ok(Self { source, columns: Arc::new(columns) })
@@ -45,14 +48,18 @@ impl Expression {
     pub(super) fn score(&self, answers: &[RewardInput]) -> Result<Scores, String> {
         for column in self.columns.iter() {
             columns::require(answers, column).map_err(|cause| {
-                format!("{cause}; the other variables are {}", VARIABLES.join(", "))
+                let names = [VARIABLES, PARTS.map(|(name, _)| name)].concat();
+                format!("{cause}; the other variables are {}", names.join(", "))
             })?;
         }
         let (inputs, columns) = (answers.to_vec(), self.columns.clone());
         let scores = on_own_thread(&self.source, move |compiled, results| {
             for answer in &inputs {
-                let applies = columns.iter().all(|name| columns::cell(answer, name).is_some());
-                let score = if applies { evaluate(compiled, answer) } else { Ok(None) };
+                let cell = |name: &String| {
+                    Some((name.clone(), Value::from(Serde(columns::cell(answer, name)?))))
+                };
+                let named: Option<_> = columns.iter().map(cell).collect();
+                let score = named.map_or(Ok(None), |named| evaluate(compiled, answer, named));
                 if results.send(score).is_err() {
                     break;
                 }
@@ -103,6 +110,7 @@ fn next<T>(results: &mpsc::Receiver<Result<T, String>>) -> Result<T, String> {
 fn evaluate(
     compiled: &minijinja::Expression<'_, '_>,
     answer: &RewardInput,
+    named_cells: Vec<(String, Value)>,
 ) -> Result<Option<f64>, String> {
     let cells = answer.columns.iter().map(|(name, cell)| (name.clone(), Value::from(Serde(cell))));
     let mut variables: BTreeMap<String, Value> = cells.collect();
@@ -112,6 +120,10 @@ fn evaluate(
         Value::from(Serde(&answer.completion_ids)),
         Value::from(variables.clone()),
     ];
+    variables.extend(named_cells);
+    for (name, part) in PARTS {
+        variables.entry(name.into()).or_insert_with(|| Value::from(Serde(part(answer))));
+    }
     variables.extend(VARIABLES.map(String::from).into_iter().zip(values));
     let score = compiled.eval(Value::from(variables)).map_err(|error| why(&error)).and_then(number);
     score.map_err(|cause| format!("{cause}; the answer was {}", excerpt(&answer.completion)))

@@ -13,6 +13,7 @@ use std::fmt;
 use fleetune_spec::recipe::reward::{Builtin, Reward, RewardKind};
 use fleetune_spec::{BasicError, RewardInput, RewardRequest, Scores};
 
+pub use self::columns::named_cell;
 use self::expression::Expression;
 use self::numeric::Comparison;
 use self::pattern::Pattern;
@@ -69,7 +70,8 @@ fn compile(builtin: &Builtin) -> Result<Function, String> {
         Builtin::ExactMatch { column, extract, ignore_case } => {
             let extract = extract.as_deref().map(Pattern::new).transpose()?;
             against(column, move |answer, expected| {
-                let text = answer.completion.trim_end();
+                let text =
+                    extract.as_ref().map_or(answer.reply(), |p| p.subject(answer)).trim_end();
                 let found = extract.as_ref().map_or(Ok(Some(text)), |p| p.extract(text))?;
                 let is_equal = found.is_some_and(|found| equal(found, expected, ignore_case));
                 Ok(Some(is_equal.into()))
@@ -78,24 +80,24 @@ fn compile(builtin: &Builtin) -> Result<Function, String> {
         Builtin::Numeric(numeric) => {
             let comparison = Comparison::new(&numeric)?;
             against(numeric.column, move |answer, expected| {
-                Ok(comparison.is_correct(&answer.completion, expected)?.map(f64::from))
+                Ok(comparison.is_correct(answer, expected)?.map(f64::from))
             })
         }
         Builtin::CosineScaled { numeric, max, correct, wrong } => {
             let comparison = Comparison::new(&numeric)?;
             against(numeric.column, move |answer, expected| {
-                let is_correct = comparison.is_correct(&answer.completion, expected)?;
+                let is_correct = comparison.is_correct(answer, expected)?;
                 let ends = is_correct.map(|is_correct| if is_correct { correct } else { wrong });
                 Ok(ends.map(|ends| tokens::cosine(answer.completion_ids.len(), max, ends)))
             })
         }
         Builtin::Regex(pattern) => {
             let pattern = Pattern::new(&pattern)?;
-            each(move |answer| pattern.is_match(&answer.completion).map(f64::from))
+            each(move |answer| pattern.matches(answer).map(f64::from))
         }
         Builtin::Json { schema, partial } => {
             let schema = schema.as_ref().map(json::compile).transpose()?;
-            each(move |answer| Ok(json::score(&answer.completion, schema.as_ref(), partial)))
+            each(move |answer| Ok(json::score(answer.reply(), schema.as_ref(), partial)))
         }
         Builtin::Length { max, soft } => {
             each(move |answer| Ok(tokens::overlong(answer.completion_ids.len(), max, soft)))
@@ -103,7 +105,7 @@ fn compile(builtin: &Builtin) -> Result<Function, String> {
         Builtin::Repetition { ngram, penalty } => {
             each(move |answer| Ok(tokens::repetition(&answer.completion_ids, ngram, penalty)))
         }
-        Builtin::ThinkFormat => each(|answer| Ok(has_think_format(&answer.completion).into())),
+        Builtin::ThinkFormat => each(|answer| Ok(has_think_format(answer.tagged()).into())),
         Builtin::Expression(source) => {
             let expression = Expression::new(source)?;
             Box::new(move |answers| expression.score(answers))

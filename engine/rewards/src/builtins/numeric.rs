@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use fleetune_spec::RewardInput;
 use fleetune_spec::recipe::reward::{Extract, Numeric};
 use regex::Regex;
 
@@ -39,7 +40,11 @@ impl Comparison {
     }
 
     /// Returns whether an answer has the result of `solution`, or `None` if that has none.
-    pub(super) fn is_correct(&self, answer: &str, solution: &str) -> Result<Option<bool>, String> {
+    pub(super) fn is_correct(
+        &self,
+        answer: &RewardInput,
+        solution: &str,
+    ) -> Result<Option<bool>, String> {
         let Some(answer) = self.after_reasoning(answer) else { return Ok(Some(false)) };
         let Some(expected) = result_of(solution).map(Outcome::read) else { return Ok(None) };
         let found = match (&self.place, &expected) {
@@ -55,11 +60,17 @@ impl Comparison {
         }))
     }
 
-    fn after_reasoning<'t>(&self, answer: &'t str) -> Option<&'t str> {
+    fn after_reasoning<'t>(&self, answer: &'t RewardInput) -> Option<&'t str> {
         if self.reasoning_delimiters.is_empty() {
-            return Some(answer);
+            return Some(match &self.place {
+                Place::Match(pattern) => pattern.subject(answer),
+                Place::LastNumber | Place::Boxed => answer.reply(),
+            });
         }
-        self.reasoning_delimiters.iter().find_map(|end| Some(answer.rsplit_once(end.as_str())?.1))
+        let after = |text: &'t str| {
+            self.reasoning_delimiters.iter().find_map(|end| Some(text.rsplit_once(end.as_str())?.1))
+        };
+        after(answer.tagged()).or_else(|| after(answer.raw()))
     }
 }
 

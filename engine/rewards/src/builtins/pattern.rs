@@ -1,6 +1,7 @@
 //! Regular expressions over answers, with limited cost.
 
 use fancy_regex::{Regex, RegexBuilder};
+use fleetune_spec::RewardInput;
 
 /// Backtracking steps for one search. Only look-around and back-references take any.
 const STEPS_MAX: usize = 4_000_000;
@@ -18,7 +19,19 @@ impl Pattern {
         regex.map(Self).map_err(|error| format!("`{source}` is no regular expression: {error}"))
     }
 
-    pub(super) fn is_match(&self, text: &str) -> Result<bool, String> {
+    /// Returns the text of an answer that the pattern is about: with the reasoning if it names its tag, else the reply.
+    pub(super) fn subject<'a>(&self, answer: &'a RewardInput) -> &'a str {
+        if self.0.as_str().contains("think>") { answer.tagged() } else { answer.reply() }
+    }
+
+    /// Returns whether it matches its [`Self::subject`], or else the completion as the model wrote it.
+    pub(super) fn matches(&self, answer: &RewardInput) -> Result<bool, String> {
+        let subject = self.subject(answer);
+        Ok(self.is_match(subject)?
+            || (subject != answer.completion && self.is_match(&answer.completion)?))
+    }
+
+    fn is_match(&self, text: &str) -> Result<bool, String> {
         self.0.is_match(text).map_err(|error| self.too_slow(&error))
     }
 

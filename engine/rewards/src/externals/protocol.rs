@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use fleetune_spec::{RewardInput, RewardRequest, Scores};
 use serde_json::{Map, Value, json};
 
+use crate::parts::PARTS;
 use crate::score::{checked, excerpt};
 
 /// Maximum size of a reply.
@@ -46,7 +47,7 @@ pub(super) fn encode(request: &RewardRequest) -> Vec<u8> {
     let names: BTreeSet<_> = request.answers.iter().flat_map(|one| one.columns.keys()).collect();
     let column = |name: &String| list(&|one| one.columns.get(name).cloned().unwrap_or_default());
     let columns: Map<_, _> = names.into_iter().map(|name| (name.clone(), column(name))).collect();
-    let message = json!({
+    let mut message = json!({
         "step": request.step,
         "steps_total": request.steps_total,
         "prompts": list(&|one| one.prompt.clone()),
@@ -54,12 +55,17 @@ pub(super) fn encode(request: &RewardRequest) -> Vec<u8> {
         "completion_ids": list(&|one| json!(one.completion_ids)),
         "columns": columns,
     });
+    for (name, part) in PARTS {
+        message[name] = list(&part);
+    }
     format!("{message}\n").into_bytes()
 }
 
 /// Returns an answer in TRL's shape: a list of one message if the prompt is a conversation.
 fn completion(answer: &RewardInput) -> Value {
     match answer.prompt {
+        // Parts that are in `content` stay only there, or a template would write them twice.
+        Value::Array(_) if answer.completion == answer.reply() => json!([answer.message()]),
         Value::Array(_) => json!([{"role": "assistant", "content": answer.completion}]),
         _ => json!(answer.completion),
     }
@@ -91,4 +97,26 @@ pub(super) fn decode(reply: &str, answers: usize) -> Result<Scores, String> {
         None => Err(format!("gave {}, expected a number or null", excerpt(&value.to_string()))),
     };
     scores.iter().map(score).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_spec::AnswerParts;
+
+    use super::*;
+
+    #[test]
+    fn a_message_has_its_reasoning_once() {
+        let mut parts = AnswerParts::default();
+        (parts.reasoning, parts.reply) = ("7".into(), "42".into());
+        let answer =
+            RewardInput { prompt: json!([]), parts: Some(parts), ..RewardInput::default() };
+        let sent =
+            |text: &str| completion(&RewardInput { completion: text.into(), ..answer.clone() });
+        assert_eq!(
+            sent("42"),
+            json!([{"role": "assistant", "content": "42", "reasoning_content": "7"}])
+        );
+        assert_eq!(sent("7</think>42"), json!([{"role": "assistant", "content": "7</think>42"}]));
+    }
 }

@@ -1,4 +1,4 @@
-use fleetune_spec::{RewardRequest, Scores};
+use fleetune_spec::{AnswerParts, RewardRequest, Scores};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
@@ -21,6 +21,46 @@ fn assert_sorts(entry: &Value, expected: &Value, good: &[&str], bad: &[&str]) {
     let row = json!({"answer": expected, "solution": expected});
     assert_eq!(score(entry, good, &row).unwrap(), vec![Some(1.0); good.len()]);
     assert_eq!(score(entry, bad, &row).unwrap(), vec![Some(0.0); bad.len()]);
+}
+
+#[test]
+fn answer_rewards_judge_the_reply_and_format_rewards_see_the_tags() {
+    for (completion, raw) in [("7\n</think>\n42", "7\n</think>\n42"), ("42", "[THINK]7[/THINK]42")]
+    {
+        let (mut request, mut parts) =
+            (request(&[completion], &json!({"answer": 42})), AnswerParts::default());
+        [parts.reasoning, parts.reply, parts.raw, parts.tagged] =
+            ["7", "42", raw, "<think>\n7\n</think>\n42"].map(String::from);
+        request.answers[0].parts = Some(parts);
+        for entry in [
+            json!("exact_match"),
+            json!("json"),
+            json!("think_format_reward"),
+            json!({"exact_match": {"extract": r"</think>\s*(\d+)"}}),
+            json!({"numeric": {"extract": r"^\d+"}}),
+            json!({"numeric": {"reasoning_delimiters": ["</think>"]}}),
+            json!({"regex": "(?s)^<think>.*</think>"}),
+            json!({"regex": "^42$"}),
+            json!({"regex": format!("^{completion}$")}),
+            json!({"expression": "completion_reply == '42' and completion_reasoning in completion_raw"}),
+        ] {
+            assert_eq!(score_request(&entry, &request), Ok(vec![Some(1.0)]), "{entry} {raw}");
+        }
+    }
+}
+
+#[test]
+fn a_column_may_be_nested_or_in_another_case() {
+    let row =
+        json!({"a": {"b": [3, 4]}, "text": r#"{"b": 4}"#, "a.c": 4, "Answer": 4, "none": null});
+    let by = |column: &str| score(&json!({"numeric": {"column": column}}), &["4", "5"], &row);
+    for column in ["a.b", "a.b.1", "text.b", "a.c", "answer"] {
+        assert_eq!(by(column), Ok(vec![Some(1.0), Some(0.0)]), "{column}");
+    }
+    assert_eq!(by("none.b"), Ok(vec![None; 2]));
+    assert_fails(by("a.d"), "no column `a.d`");
+    assert_fails(by("a"), "`a.KEY`");
+    assert_eq!(score(&json!({"expression": "answer"}), &[""], &row), Ok(vec![Some(4.0)]));
 }
 
 #[test]

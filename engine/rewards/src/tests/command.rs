@@ -148,7 +148,7 @@ print("loading")
 def short(completions, **kwargs):
     os.system("echo noise; cat")
     return [len(completions[0][0]["content"]), None]
-async def full(prompts, completion_ids, trainer_state, log_metric, answer):
+async def full(prompts, completion_ids, trainer_state, log_metric, answer, completion_reply):
     await asyncio.sleep(0)
     log_metric("a", 1)
     return (trainer_state.global_step / trainer_state.max_steps, answer[1] == len(completion_ids))

@@ -66,6 +66,10 @@ fn a_busy_server_gets_the_request_again() {
         "completions": ["a", [{"role": "assistant", "content": "b"}]],
         "completion_ids": [[97], [98]],
         "columns": {"answer": [1, null]},
+        "completion_reply": ["a", "b"],
+        "completion_reasoning": ["", ""],
+        "completion_tool_calls": [[], []],
+        "completion_raw": ["a", "b"],
     });
     assert_eq!(server.join().unwrap(), vec![expected; 3]);
 }

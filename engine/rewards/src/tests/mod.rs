@@ -26,6 +26,7 @@ fn rewards(list: &Value) -> Vec<Reward> {
 /// Returns a request with these answers to one row. Each byte is a token.
 fn request(completions: &[&str], columns: &Value) -> RewardRequest {
     let answer = |completion: &&str| RewardInput {
+        parts: None,
         prompt: json!("question"),
         completion: (*completion).into(),
         completion_ids: completion.bytes().map(u32::from).collect(),

@@ -1,13 +1,15 @@
 //! Settings and rewards that all parts of a rollout read.
 
-use fleetune_data::{Boundaries, Tokenizer};
+use fleetune_data::{Prompt, Reply};
 use fleetune_model::Model;
-use fleetune_rewards::Builtins;
-use fleetune_shared::recipe::{Algorithm, Online};
-use fleetune_shared::{Recipe, TrainOrder, sub_batch_tokens};
+use fleetune_model::generate::TextCodec;
+use fleetune_shared::recipe::{Algorithm, DataSettings, Online};
+use fleetune_shared::{Recipe, RewardInput, TrainOrder, sub_batch_tokens};
+use serde_json::Value;
 
 use super::passes::PassLimits;
 use crate::Result;
+use crate::scoring::Scorer;
 use crate::setup::{PromptData, Setup};
 
 /// The parts of a run that no step changes.
@@ -15,8 +17,10 @@ pub(super) struct Context<'a> {
     pub(super) recipe: &'a Recipe,
     pub(super) online: &'a Online,
     pub(super) prompts: &'a PromptData,
-    pub(super) tokenizer: Option<&'a Tokenizer>,
-    pub(super) builtins: Builtins,
+    /// Settings by which the prompts were read, with those of an earlier stage.
+    pub(super) data: DataSettings,
+    pub(super) codec: Option<TextCodec>,
+    pub(super) scorer: Scorer,
     /// Tokens that end an answer.
     pub(super) stop_ids: Vec<u32>,
     pub(super) limits: PassLimits,
@@ -30,15 +34,17 @@ impl<'a> Context<'a> {
         model: &Model,
     ) -> Result<Self> {
         let (recipe, online, spec) = (&setup.recipe, &prompts.online, model.spec());
-        let tokenizer = setup.tokenizer.as_ref();
-        let ends = |tokenizer| Boundaries::of(tokenizer, spec).ends;
+        let format = setup.format.as_ref();
+        let codec = format.map(|format| TextCodec::of(format.clone(), spec)).transpose()?;
         Ok(Self {
             recipe,
             online,
             prompts,
-            tokenizer,
-            builtins: Builtins::new(&online.rewards)?,
-            stop_ids: tokenizer.map_or_else(|| spec.eos_token_ids.clone(), ends),
+            data: format
+                .map_or_else(|| recipe.data.clone(), |it| recipe.data.inheriting(it.prompting())),
+            scorer: Scorer::new(&online.rewards)?,
+            stop_ids: codec.as_ref().map_or(&spec.eos_token_ids[..], TextCodec::stop_ids).to_vec(),
+            codec,
             limits: PassLimits {
                 answers: recipe.batching.micro_batch * online.algorithm.answers_per_row(),
                 tokens: sub_batch_tokens(recipe, order.device).unwrap_or(usize::MAX),
@@ -96,10 +102,25 @@ impl<'a> Context<'a> {
         remarks
     }
 
+    /// Reads an answer, and returns it with its row.
+    pub(super) fn reward_input(&self, prompt: &Prompt, answer: &[u32]) -> Result<RewardInput> {
+        let reply = match &self.codec {
+            Some(codec) => {
+                codec.reader(&prompt.input_ids, &prompt.reply_context(&self.data)?)?.read(answer)?
+            }
+            None => Reply::plain(&self.text(answer)?),
+        };
+        let asked = match &prompt.prompt {
+            Value::Null => self.text(&prompt.input_ids)?.into(),
+            written => written.clone(),
+        };
+        Ok(reply.reward_input(asked, prompt.columns.clone(), answer.to_vec()))
+    }
+
     /// Returns the text of tokens without special ones, or their ids for a model without a tokenizer.
-    pub(super) fn text(&self, ids: &[u32]) -> Result<String> {
-        Ok(match self.tokenizer {
-            Some(tokenizer) => tokenizer.decode_without_specials(ids)?,
+    fn text(&self, ids: &[u32]) -> Result<String> {
+        Ok(match &self.codec {
+            Some(codec) => codec.tokenizer().decode_without_specials(ids)?,
             None => Vec::from_iter(ids.iter().map(u32::to_string)).join(" "),
         })
     }

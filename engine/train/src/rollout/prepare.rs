@@ -4,14 +4,16 @@
 use fleetune_compute::memory;
 use fleetune_model::Model;
 use fleetune_shared::phase::Phase;
-use fleetune_shared::recipe::{Algorithm, Ppo};
+use fleetune_shared::recipe::{Algorithm, KlEstimator, Ppo};
 
 use super::answer::Answer;
 use super::companions::Companions;
 use super::context::Context;
 use super::passes::{by_answer, positions, value_rows};
 use super::score::{Scored, by_reward, totals};
-use crate::objective::{Episode, MetricAccumulator, group_advantages, leave_one_out, ppo_targets};
+use crate::objective::{
+    Episode, MetricAccumulator, group_advantages, kl_estimate, leave_one_out, ppo_targets,
+};
 use crate::step_source::{Halt, Metrics};
 use crate::{Observer, Result};
 
@@ -68,11 +70,15 @@ pub(super) fn prepare(
 
     match &online.algorithm {
         Algorithm::Rloo(rloo) => {
-            let gaps = |it: &Answer| {
-                Vec::from_iter(it.old.iter().zip(&it.reference).map(|(old, other)| old - other))
-            };
-            let kl = Vec::from_iter(answers.iter().map(|answer| gaps(answer).iter().sum::<f64>()));
-            metrics.add("kl", answers.iter().flat_map(|answer| gaps(answer)));
+            let mut kl = Vec::with_capacity(answers.len());
+            for answer in &answers {
+                let estimate =
+                    |(old, reference): (&f64, &f64)| kl_estimate(KlEstimator::K1, *old, *reference);
+                let of_tokens =
+                    Vec::from_iter(answer.old.iter().zip(&answer.reference).map(estimate));
+                kl.push(of_tokens.iter().sum::<f64>());
+                metrics.add("kl", of_tokens);
+            }
             let advantages = leave_one_out(rloo, &totals, &kl, group);
             answers.iter_mut().zip(advantages).for_each(|(it, advantage)| it.advantage = advantage);
         }
@@ -95,8 +101,8 @@ pub(super) fn fill_logps(
     observer: &dyn Observer,
 ) -> Result<(), Halt> {
     let found = in_passes(context, answers, observer, |pass| {
-        let tokens = model.policy_tokens(&context.limits.batch(pass), context.temperature())?;
-        Ok(by_answer(pass, &tokens.logps, Answer::counted).into_iter().map(Vec::from).collect())
+        let logps = model.policy_logps(&context.limits.batch(pass), context.temperature())?;
+        Ok(by_answer(pass, &logps, Answer::counted).into_iter().map(Vec::from).collect())
     })?;
     answers.iter_mut().zip(found).for_each(|(answer, logps)| *list(answer) = logps);
     Ok(())

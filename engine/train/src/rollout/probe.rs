@@ -9,8 +9,9 @@ use super::answer::Answer;
 use super::companions::Companions;
 use super::context::Context;
 use super::sample::{BATCH_TOKENS, decoder};
-use super::score::{scoring_batches, unlabelled};
+use super::score::scoring_batches;
 use crate::Result;
+use crate::scoring::unlabelled;
 
 /// Runs the largest pass of sampling, scoring and training, with the longest prompt and answers of
 /// the maximum length. Discards the gradients. Returns the tokens of the training pass.

@@ -58,7 +58,7 @@ pub(super) fn described(context: &Context<'_>, scored: &Scored) -> SampleAnswer 
     let has_advantage = matches!(context.online.algorithm, Algorithm::Grpo(_) | Algorithm::Rloo(_));
     SampleAnswer {
         prompt: text(last_message.unwrap_or(prompt)),
-        completion: scored.input.completion.clone(),
+        completion: scored.input.raw().to_owned(),
         reward: scored.reward,
         rewards: named
             .filter_map(|(reward, score)| Some((reward.name.clone(), (*score)?)))

@@ -1,8 +1,5 @@
 //! Sampling of answers with the batched decoder.
 
-use std::collections::BTreeMap;
-
-use fleetune_compute::memory;
 use fleetune_data::Prompt;
 use fleetune_model::Model;
 use fleetune_model::decode::{Decoder, Event, Request, Sampling};
@@ -86,8 +83,7 @@ fn decode(
     let longest = draws.iter().map(|draw| draw.prompt.input_ids.len()).max().unwrap_or(0);
     let mut decoder = decoder(context, model, longest)?;
     let phase = Phase::begin("sampling answers", answers.len() * settings.max_completion_length);
-    let mut running = BTreeMap::new();
-    for (at, answer) in answers.iter_mut().enumerate() {
+    let request = |at: usize| {
         let sampling = Sampling {
             temperature: settings.temperature,
             top_k: settings.top_k,
@@ -98,36 +94,32 @@ fn decode(
             choice: (at % group) as u64,
             ..Sampling::default()
         };
-        let request = Request {
-            prompt: answer.prompt.clone(),
+        Request {
+            prompt: draws[at / group].prompt.input_ids.clone(),
             sampling,
             max_new_tokens: settings.max_completion_length,
             stop_ids: context.stop_ids.clone(),
             for_training: true,
             ..Request::default()
-        };
-        running.insert(decoder.submit(model, request)?, answer);
-    }
-    while !decoder.is_idle() {
-        Halt::if_requested(observer)?;
-        for (id, event) in decoder.step(model) {
-            match (event, running.get_mut(&id)) {
-                (Event::Token(token), Some(answer)) => {
+        }
+    };
+    decoder.run(model, (0..answers.len()).map(request), |events| {
+        for (at, event) in events {
+            let answer = &mut answers[at];
+            match event {
+                Event::Token(token) => {
                     phase.advance();
                     answer.tokens.push(token.id);
                     answer.sampled_logps.extend(token.logprob.map(f64::from));
                     answer.sampled_entropies.extend(token.entropy.map(f64::from));
                 }
-                (Event::Finished(_), Some(answer)) => {
+                Event::Finished(_) => {
                     (answer.tokens.len()..settings.max_completion_length)
                         .for_each(|_| phase.advance());
                 }
-                (Event::Failed(error), _) => return Err(error.into()),
                 _ => {}
             }
         }
-        fleetune_shared::progress::advance();
-        memory::check()?;
-    }
-    Ok(())
+        Halt::if_requested(observer)
+    })
 }

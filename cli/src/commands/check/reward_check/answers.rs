@@ -1,9 +1,10 @@
 //! Made-up answers to a prompt, on which rewards are tried.
 
-use fleetune_data::{Prompt, Tokenizer};
+use fleetune_data::{Markup, Prompt, Reply, Tokenizer};
+use fleetune_rewards::named_cell;
 use fleetune_shared::RewardInput;
 use fleetune_shared::recipe::reward::{Builtin, Reward, RewardKind};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::Failure;
 
@@ -34,6 +35,7 @@ pub(super) fn made_up(
     prompt: &Prompt,
     rewards: &[Reward],
     tokenizer: Option<&Tokenizer>,
+    markup: Markup,
 ) -> Result<Vec<MadeUp>, Failure> {
     let own = reference(prompt, rewards).map(|(column, text)| (Some(column), text));
     let answer = |(column, completion): (Option<String>, String)| {
@@ -45,7 +47,8 @@ pub(super) fn made_up(
             None => completion.bytes().map(u32::from).chain([0]).collect(),
         };
         let Prompt { prompt, columns, .. } = prompt.clone();
-        Ok(MadeUp { column, input: RewardInput { prompt, completion, completion_ids, columns } })
+        let reply = Reply::of_message(&json!({"role": "assistant", "content": completion}), markup);
+        Ok(MadeUp { column, input: reply.reward_input(prompt, columns, completion_ids) })
     };
     [(None, String::new()), (None, SENTENCE.into())].into_iter().chain(own).map(answer).collect()
 }
@@ -64,8 +67,9 @@ pub(super) fn compared_column(reward: &Reward) -> Option<&str> {
 /// Returns the name and text of the first column that a reward compares with, or else of a usual one.
 fn reference(prompt: &Prompt, rewards: &[Reward]) -> Option<(String, String)> {
     rewards.iter().filter_map(compared_column).chain(REFERENCES).find_map(|wanted| {
-        let mut cells = prompt.columns.iter().filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
-        cells.find_map(|(name, cell)| Some((name.clone(), text_of(cell)?)))
+        let text = text_of(&named_cell(&prompt.columns, wanted)?)?;
+        let written = prompt.columns.keys().find(|name| name.eq_ignore_ascii_case(wanted));
+        Some((written.map_or(wanted, String::as_str).to_owned(), text))
     })
 }
 

@@ -6,8 +6,8 @@ mod report;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use fleetune_data::{Prompt, PromptSets, Prompts, Tokenizer};
-use fleetune_rewards::{Builtins, Externals};
+use fleetune_data::{ChatTemplate, Prompt, PromptSets, Prompts, Tokenizer};
+use fleetune_rewards::{Builtins, Externals, named_cell};
 use fleetune_shared::recipe::reward::{Reward, RewardKind};
 use fleetune_shared::{RewardRequest, Scores};
 
@@ -50,6 +50,8 @@ impl RewardCheck {
         rows: usize,
     ) -> Result<Self, Failure> {
         let builtins = Builtins::new(rewards)?;
+        let template = tokenizer.map(ChatTemplate::of).transpose()?.flatten();
+        let markup = template.as_ref().map(ChatTemplate::reply_markup).unwrap_or_default();
         let untried = |reward: &Reward| match reward.kind {
             RewardKind::Builtin(_) => Outcome::Scored { scores: Scores::new(), applies: false },
             _ => Outcome::NotTried,
@@ -65,7 +67,7 @@ impl RewardCheck {
             held_out.flat_map(|set| spread(set).map(move |i| ("held-out row", set, i, false)));
         for (title, prompts, i, is_shown) in first.chain(train).chain(held_out) {
             let (prompt, place) = (prompts.get(i)?, format!("{title} {}", i + 1));
-            let answers = made_up(&prompt, rewards, tokenizer)?;
+            let answers = made_up(&prompt, rewards, tokenizer, markup)?;
             let request = request(answers.iter());
             for (index, (reward, outcome)) in check.rewards.iter_mut().enumerate() {
                 let Outcome::Scored { scores, applies } = outcome else { continue };
@@ -140,7 +142,7 @@ impl RewardCheck {
 /// Returns a warning if a reward that gave no score for `prompt` had a cell to compare with.
 fn unread_cell(reward: &Reward, prompt: &Prompt, place: &str) -> Option<String> {
     let column = compared_column(reward)?;
-    let cell = shortened(&text_of(prompt.columns.get(column)?)?, 40);
+    let cell = shortened(&text_of(&named_cell(&prompt.columns, column)?)?, 40);
     Some(format!(
         "reward `{}` cannot read `{cell}` in the column `{column}` of {place}, and gives none for \
          such rows; write numbers like 1234.5",
