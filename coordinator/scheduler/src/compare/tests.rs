@@ -65,6 +65,14 @@ fn a_default_equals_the_default_written_out() {
 }
 
 #[test]
+fn other_prompts_are_comparable_and_other_answers_are_not() {
+    let with = |keys| compared(&[run(1, json!({}), &[]), run(2, keys, &[])]);
+    let found = with(json!({"system_prompt": "a", "prompt_template": "{{ a }}"}));
+    assert_eq!((found.keys.len(), found.warnings.len()), (2, 0));
+    assert!(with(json!({"id2label": ["a"]})).warnings[0].contains("`id2label` differ"));
+}
+
+#[test]
 fn files_differ_by_their_contents() {
     let moved = run(2, json!({"dataset_name": "copy", "eval_dataset": "copy"}), &[]);
     let same = compared(&[run(1, json!({}), &[]), moved]);

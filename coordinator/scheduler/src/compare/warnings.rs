@@ -39,6 +39,15 @@ pub(super) fn warnings(runs: &[Run], ranking: &Metric) -> Vec<String> {
     if let Some(sets) = split(runs, tasks) {
         warnings.push(format!("the tasks differ ({sets}), so losses are not comparable"));
     }
+    let answers = |run: &Run| {
+        let data = &run.recipe.data;
+        Some(format!("{:?}", (&data.completion_template, &data.id2label)))
+    };
+    if let Some(sets) = split(runs, answers) {
+        warnings.push(format!(
+            "`completion_template` or `id2label` differ ({sets}), so losses are not comparable"
+        ));
+    }
     let tokenizer = |run: &Run| {
         let mut model = run.job.inputs.iter().filter(|input| input.role == InputRole::Model);
         Some(model.find(|input| input.file.name.as_str() == "tokenizer.json")?.file.blob)

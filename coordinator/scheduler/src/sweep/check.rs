@@ -12,11 +12,13 @@ use super::{SweepError, expand, overlay, trial_job};
 use crate::state::Values;
 
 /// Keys that change the definition of `eval_loss`.
-const LOSS_KEYS: [&str; 9] = [
+const LOSS_KEYS: [&str; 11] = [
     "beta",
     "chat_template",
     "chat_template_path",
+    "completion_template",
     "cpo_alpha",
+    "id2label",
     "label_smoothing",
     "label_smoothing_factor",
     "loss_type",

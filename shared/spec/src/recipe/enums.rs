@@ -1,6 +1,7 @@
 //! Enums of recipe values, named as in transformers, TRL and PEFT.
 
 pub use fleetune_basics::Dtype;
+use indexmap::IndexMap;
 use schemars::JsonSchema;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -23,6 +24,28 @@ impl OneOrMany {
         match self {
             Self::One(one) => vec![one.clone()],
             Self::Many(many) => many.clone(),
+        }
+    }
+}
+
+/// Names of the labels of a data set.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(
+    untagged,
+    expecting = "expected a list of names, or codes with their names; put names such as `no` or `1` in quotation marks"
+)]
+pub enum LabelNames {
+    /// Names of the labels 0, 1, 2 and so on.
+    List(Vec<String>),
+    /// Names by the codes in the data.
+    Map(IndexMap<String, String>),
+}
+
+impl LabelNames {
+    pub(super) fn by_code(&self) -> IndexMap<String, String> {
+        match self {
+            Self::List(names) => (0_usize..).map(|id| id.to_string()).zip(names.clone()).collect(),
+            Self::Map(names) => names.clone(),
         }
     }
 }

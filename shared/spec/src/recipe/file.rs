@@ -7,8 +7,8 @@ use serde_json::{Map, Value};
 
 use super::enums::{
     CheckpointingChoice, DataFormat, Dtype, EvalStrategy, FDivergence, FinetuningTask, FourBitType,
-    LoraBias, OneOrMany, OneOrManyLayers, OptimName, OverLength, PackingStrategy, PeftType,
-    Sampling, ScheduleArgs, ScheduleName, StoppingStrategy, SwitchOrWord, TargetModules,
+    LabelNames, LoraBias, OneOrMany, OneOrManyLayers, OptimName, OverLength, PackingStrategy,
+    PeftType, Sampling, ScheduleArgs, ScheduleName, StoppingStrategy, SwitchOrWord, TargetModules,
     TruncationMode, eval_strategy,
 };
 use super::policy_enums::{ImportanceSampling, KlEstimator, RewardAggregation};
@@ -84,6 +84,9 @@ pub struct RecipeFile {
     /// Training rows to use for evaluation instead: a fraction below 1, or their number.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub test_split_size: Option<f64>,
+    /// Character encoding of text files, such as `shift_jis` or `windows-1251`. Default: detected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dataset_encoding: Option<String>,
     /// Format of the rows. Default `auto`: detected from the columns of the first row.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dataset_format: Option<DataFormat>,
@@ -100,6 +103,21 @@ pub struct RecipeFile {
     /// Names of the roles in the data: `{user: customer, assistant: [agent, bot]}`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message_roles: Option<IndexMap<String, OneOrMany>>,
+    /// System message of every prompt that has none. It is saved with the result. Default: that of
+    /// the earlier stage; `""` for none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub system_prompt: Option<String>,
+    /// Jinja template that makes the user's message of a row's columns, such as
+    /// `"Classify: {{ text }}"`. With `dataset_format: prompt_completion` it makes plain text.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prompt_template: Option<String>,
+    /// Jinja template that makes the answer of a row's columns, such as `"{{ category }}"`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub completion_template: Option<String>,
+    /// Names that the model learns in place of labels: `[negative, positive]` for 0 and 1, or
+    /// `{N: negative, P: positive}`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id2label: Option<LabelNames>,
     /// Maximum number of rows, from the first. Default: all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_samples: Option<u64>,

@@ -25,9 +25,9 @@ pub mod wording;
 
 pub use enums::{
     CheckpointingChoice, CheckpointingLevel, DataFormat, Dtype, EvalStrategy, FDivergence,
-    FinetuningTask, FourBitType, LoraBias, OneOrMany, OneOrManyLayers, OptimName, OverLength,
-    PackingStrategy, PeftType, RampType, Sampling, ScheduleArgs, ScheduleName, StoppingStrategy,
-    SwitchOrWord, TargetModules, TruncationMode,
+    FinetuningTask, FourBitType, LabelNames, LoraBias, OneOrMany, OneOrManyLayers, OptimName,
+    OverLength, PackingStrategy, PeftType, RampType, Sampling, ScheduleArgs, ScheduleName,
+    StoppingStrategy, SwitchOrWord, TargetModules, TruncationMode,
 };
 pub use file::RecipeFile;
 pub use metric::{Ranking, TASK_METRICS, eval_metric_name, is_task_metric, reward_of_metric};
@@ -45,6 +45,7 @@ pub use settings::{
     AdaptiveEntropy, Algorithm, Generation, Grpo, GrpoLoss, Online, OnlineDpo, Ppo, ReferenceSync,
     Reporting, RewardScaling, Rloo,
 };
+pub use settings::{PromptStyle, Prompting, RowLayout};
 pub use sweep::{
     SweepBudget, SweepDistribution, SweepFile, SweepGoal, SweepOptions, SweepRange, SweepSampler,
     SweepStrategy, SweepValues,

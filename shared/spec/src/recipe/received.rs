@@ -84,7 +84,7 @@ mod tests {
     ];
 
     /// Keys with free text that is never used as a path.
-    const WORD_KEYS: [&str; 30] = [
+    const WORD_KEYS: [&str; 35] = [
         "add_special_tokens",
         "add_tokens",
         "alpha_pattern",
@@ -93,13 +93,16 @@ mod tests {
         "gpu",
         "chat_template",
         "chat_template_kwargs",
+        "completion_template",
         "dataset_columns",
         "dataset_config",
+        "dataset_encoding",
         "dataset_split",
         "dataset_text_field",
         "eval_dataset_split",
         "exclude_modules",
         "feedforward_modules",
+        "id2label",
         "init_lora_weights",
         "labels",
         "loss_type",
@@ -109,9 +112,11 @@ mod tests {
         "modules_to_save",
         "name",
         "optim_args",
+        "prompt_template",
         "rank_pattern",
         "scale_rewards",
         "sweep",
+        "system_prompt",
         "target_modules",
         "target_parameters",
         "unfrozen_parameters",

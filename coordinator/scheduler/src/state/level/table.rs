@@ -12,4 +12,15 @@ pub(super) struct Level {
 pub(super) const LEVELS: &[Level] = &[
     // Level 1 is all that release db33312 reads.
     Level { version: "0.1.0", additions: &[] },
+    Level {
+        version: "0.4.0",
+        additions: &[
+            "recipe.completion_template",
+            "recipe.dataset_encoding",
+            "recipe.id2label",
+            "recipe.prompt_template",
+            "recipe.system_prompt",
+            "spec.inputs=eval_options.json",
+        ],
+    },
 ];

@@ -6,6 +6,7 @@ use serde_json::{Map, Value};
 use super::super::enums::{
     DataFormat, OverLength, PackingStrategy, Sampling, StoppingStrategy, TruncationMode,
 };
+use super::prompting::{PromptStyle, Prompting, RowLayout};
 
 /// Settings of the training and evaluation data.
 #[derive(Clone, Debug, PartialEq)]
@@ -48,6 +49,81 @@ pub struct DataSettings {
     pub template_arguments: Map<String, Value>,
     /// Order of rows.
     pub sampling: Sampling,
+    /// Name of the character encoding of text files. `None` detects it.
+    pub encoding: Option<String>,
+    /// System message of the prompts that have none.
+    pub system_prompt: Option<String>,
+    /// Form of single questions. `None` leaves it to the rows.
+    pub style: Option<PromptStyle>,
+    /// Jinja source of the prompt.
+    pub prompt_template: Option<String>,
+    /// Jinja source of the answer.
+    pub completion_template: Option<String>,
+    /// Names of labels by their codes.
+    pub id2label: Option<IndexMap<String, String>>,
+    /// Layout with the keys of earlier stages, for rows that have its columns.
+    pub inherited: Option<Box<RowLayout>>,
+}
+
+impl DataSettings {
+    /// Returns the keys that shape a prompt.
+    #[must_use]
+    pub fn prompting(&self) -> Prompting {
+        Prompting {
+            chat_template_kwargs: self.template_arguments.clone(),
+            system_prompt: self.system_prompt.clone(),
+            style: self.style,
+            layout: RowLayout {
+                dataset_format: Some(self.format),
+                dataset_columns: self.names.columns.clone(),
+                message_property_mappings: self.names.message_keys.clone(),
+                message_roles: self.names.roles.clone(),
+                dataset_text_field: Some(self.text_field.clone()).filter(|name| name != "text"),
+                prompt_template: self.prompt_template.clone(),
+                completion_template: self.completion_template.clone(),
+                id2label: self.id2label.clone(),
+                assistant_only_loss: Some(self.assistant_only_loss),
+                completion_only_loss: Some(self.completion_only_loss),
+            },
+        }
+    }
+
+    /// Returns the settings by which a stage reads its rows after one that asked as `earlier`.
+    /// A recipe that names a chat template or a format of conversations inherits no style.
+    #[must_use]
+    pub fn inheriting(&self, earlier: &Prompting) -> Self {
+        let own = self.prompting();
+        let Prompting { chat_template_kwargs, system_prompt, style, layout } =
+            own.clone().over(earlier);
+        let names_chat = self.chat_template.is_some()
+            || self.chat_template_path.is_some()
+            || matches!(self.format, DataFormat::Messages | DataFormat::Sharegpt);
+        Self {
+            template_arguments: chat_template_kwargs,
+            system_prompt,
+            style: if names_chat { self.style } else { style },
+            inherited: (layout != own.layout).then(|| Box::new(layout)),
+            ..self.clone()
+        }
+    }
+
+    /// Returns the settings with the names, templates and labels of `layout` as their own.
+    #[must_use]
+    pub fn with_layout(&self, layout: RowLayout) -> Self {
+        Self {
+            names: DataNames {
+                columns: layout.dataset_columns,
+                message_keys: layout.message_property_mappings,
+                roles: layout.message_roles,
+            },
+            text_field: layout.dataset_text_field.unwrap_or_else(|| "text".into()),
+            prompt_template: layout.prompt_template,
+            completion_template: layout.completion_template,
+            id2label: layout.id2label,
+            inherited: None,
+            ..self.clone()
+        }
+    }
 }
 
 /// Names in a data set by the names that are expected. Empty maps change nothing.

@@ -6,6 +6,7 @@ mod data;
 mod method;
 mod objective;
 mod online;
+mod prompting;
 pub mod reward;
 mod training;
 
@@ -18,6 +19,7 @@ pub use online::{
     AdaptiveEntropy, Algorithm, Generation, Grpo, GrpoLoss, Online, OnlineDpo, Ppo, ReferenceSync,
     Reporting, RewardScaling, Rloo,
 };
+pub use prompting::{PromptStyle, Prompting, RowLayout};
 pub use training::{
     AdamW, Batching, BestModel, Checkpointing, Clip, Duration, EarlyStopping, EvalTasks,
     Evaluation, MomentDtype, Optim, Schedule, Warmup,

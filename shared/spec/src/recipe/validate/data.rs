@@ -1,8 +1,9 @@
 //! Validation of keys about data.
 
-use super::super::enums::{FinetuningTask, OneOrMany, Sampling, TruncationMode};
+use super::super::enums::{FinetuningTask, LabelNames, OneOrMany, Sampling, TruncationMode};
 use super::super::{
-    DataFormat, DataNames, DataSettings, HeldOut, Mixing, Packing, RecipeError, RecipeFile,
+    DataFormat, DataNames, DataSettings, HeldOut, Mixing, Packing, PromptStyle, RecipeError,
+    RecipeFile,
 };
 use super::generation;
 use super::range::{Rules, SMALLEST, refuse};
@@ -18,6 +19,9 @@ pub(super) fn data(rules: Rules, file: &RecipeFile) -> Result<DataSettings, Reci
     if file.chat_template.is_some() && file.chat_template_path.is_some() {
         rules.refuse("chat_template", "set", "absent where `chat_template_path` is set")?;
     }
+    check_row_templates(rules, file)?;
+    let is_plain = is_written(file.prompt_template.as_ref())
+        && file.dataset_format == Some(DataFormat::PromptCompletion);
     Ok(DataSettings {
         mixing: mixing(rules, file, paths.len())?,
         paths,
@@ -49,7 +53,39 @@ pub(super) fn data(rules: Rules, file: &RecipeFile) -> Result<DataSettings, Reci
         chat_template_path: rules.path("chat_template_path", file.chat_template_path.as_ref())?,
         template_arguments: file.chat_template_kwargs.clone().unwrap_or_default(),
         sampling: sampling(rules, file)?,
+        encoding: file.dataset_encoding.clone(),
+        system_prompt: file.system_prompt.clone(),
+        style: is_plain.then_some(PromptStyle::Plain),
+        prompt_template: file.prompt_template.clone(),
+        completion_template: file.completion_template.clone(),
+        id2label: file.id2label.as_ref().map(LabelNames::by_code),
+        inherited: None,
     })
+}
+
+fn is_written(template: Option<&String>) -> bool {
+    template.is_some_and(|source| !source.is_empty())
+}
+
+/// Refuses templates and labels that the format of the rows has no place for.
+fn check_row_templates(rules: Rules, file: &RecipeFile) -> Result<(), RecipeError> {
+    let labels = file.id2label.as_ref().map(LabelNames::by_code).unwrap_or_default();
+    if let Some((code, _)) = labels.iter().find(|(_, name)| name.trim().is_empty()) {
+        rules.refuse("id2label", format!("empty for `{code}`"), "a name for each label")?;
+    }
+    let prompt = ("prompt_template", is_written(file.prompt_template.as_ref()));
+    let completion = ("completion_template", is_written(file.completion_template.as_ref()));
+    match layout(rules, file)? {
+        DataFormat::Text | DataFormat::Tokenized => rules.absent(
+            &[prompt, completion, ("id2label", !labels.is_empty())],
+            "where `dataset_format` is text or tokenized; `prompt_completion` gives plain text",
+        ),
+        DataFormat::Preference => rules.absent(
+            &[completion],
+            "for pairs, whose answers are the columns `chosen` and `rejected`",
+        ),
+        _ => Ok(()),
+    }
 }
 
 fn max_length(rules: Rules, file: &RecipeFile) -> Result<usize, RecipeError> {

@@ -98,10 +98,8 @@ fn the_schema_of_each_level_is_frozen() {
 
 #[test]
 fn the_table_names_existing_versions_and_keys() {
-    let mut versions: Vec<_> = LEVELS.iter().map(|it| numbers(it.version).unwrap()).collect();
+    let versions: Vec<_> = LEVELS.iter().map(|it| numbers(it.version).unwrap()).collect();
     assert!(versions.last().copied() <= numbers(VERSION), "raise the version in Cargo.toml");
-    // The last version whose agents read only level 1.
-    versions[0] = [0, 4, 0];
     assert!(versions.is_sorted_by(|a, b| a < b), "a new level needs a new version");
     let schema = schema::read(&source::files());
     let documents: BTreeSet<_> = schema.values().flatten().map(Place::json).collect();

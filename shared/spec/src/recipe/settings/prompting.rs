@@ -1,0 +1,152 @@
+//! The way in which a model is asked. It is saved with a result, and later stages inherit it.
+
+use indexmap::IndexMap;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use super::super::enums::DataFormat;
+
+/// Form in which a single question reaches a model.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PromptStyle {
+    /// A user's message in the chat template.
+    Chat,
+    /// The text itself, which the answer continues.
+    Plain,
+    /// The text that instruction rows get without a chat template.
+    Alpaca,
+}
+
+/// All that shapes a prompt, apart from the tokenizer and its chat template.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Prompting {
+    /// Default variables of the chat template. Null removes an inherited one.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    pub chat_template_kwargs: Map<String, Value>,
+    /// Default system message. An empty one removes an inherited one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub system_prompt: Option<String>,
+    /// Form of a single question, if it is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub style: Option<PromptStyle>,
+    /// Layout of the rows.
+    #[serde(flatten)]
+    pub layout: RowLayout,
+}
+
+impl Prompting {
+    /// Returns these values, with those of `earlier` where they name none.
+    #[must_use]
+    pub fn over(self, earlier: &Self) -> Self {
+        let mut chat_template_kwargs = earlier.chat_template_kwargs.clone();
+        chat_template_kwargs.extend(self.chat_template_kwargs);
+        Self {
+            chat_template_kwargs,
+            system_prompt: self.system_prompt.or_else(|| earlier.system_prompt.clone()),
+            style: self.style.or(earlier.style),
+            layout: self.layout.over(&earlier.layout),
+        }
+    }
+
+    /// Returns the default system message, unless it is empty.
+    #[must_use]
+    pub fn system(&self) -> Option<&str> {
+        self.system_prompt.as_deref().filter(|text| !text.is_empty())
+    }
+}
+
+/// Recipe keys that say where a row has its prompt and its answer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RowLayout {
+    /// Format of the rows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dataset_format: Option<DataFormat>,
+    /// Names of columns by the expected ones.
+    #[serde(skip_serializing_if = "IndexMap::is_empty")]
+    pub dataset_columns: IndexMap<String, String>,
+    /// Names of the keys of a message by the expected ones.
+    #[serde(skip_serializing_if = "IndexMap::is_empty")]
+    pub message_property_mappings: IndexMap<String, String>,
+    /// Names of roles by the expected ones.
+    #[serde(skip_serializing_if = "IndexMap::is_empty")]
+    pub message_roles: IndexMap<String, Vec<String>>,
+    /// Column with plain text, unless it is `text`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dataset_text_field: Option<String>,
+    /// Jinja source of the prompt. An empty one removes an inherited one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prompt_template: Option<String>,
+    /// Jinja source of the answer. An empty one removes an inherited one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub completion_template: Option<String>,
+    /// Names of labels by their codes. An empty map removes an inherited one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id2label: Option<IndexMap<String, String>>,
+    /// Whether only assistant messages have labels.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub assistant_only_loss: Option<bool>,
+    /// Whether only completions have labels.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub completion_only_loss: Option<bool>,
+}
+
+impl RowLayout {
+    /// Keys of `dataset_columns` that hold a prompt.
+    pub const PROMPTS: [&str; 5] =
+        ["messages", "conversations", "prompt", "instruction", "input_ids"];
+    /// Keys of `dataset_columns` that hold a single answer.
+    pub const ANSWERS: [&str; 2] = ["completion", "output"];
+
+    /// Returns the layout part of [`Prompting::over`]. A key that names the prompt replaces all
+    /// earlier keys that did, and so for the answer.
+    #[must_use]
+    pub fn over(self, earlier: &Self) -> Self {
+        let mut earlier = earlier.clone();
+        let maps = |names: &[&str]| names.iter().any(|it| self.dataset_columns.contains_key(*it));
+        let columns = &mut earlier.dataset_columns;
+        if maps(&Self::PROMPTS)
+            || self.prompt_template.is_some()
+            || self.dataset_text_field.is_some()
+        {
+            columns.retain(|name, _| !Self::PROMPTS.contains(&name.as_str()) && name != "input");
+            (earlier.prompt_template, earlier.dataset_text_field) = (None, None);
+        }
+        if maps(&Self::ANSWERS) || self.completion_template.is_some() {
+            columns.retain(|name, _| !Self::ANSWERS.contains(&name.as_str()));
+            (earlier.completion_template, earlier.id2label) = (None, None);
+        }
+        Self {
+            dataset_format: self.dataset_format.or(earlier.dataset_format),
+            dataset_columns: joined(self.dataset_columns, earlier.dataset_columns),
+            message_property_mappings: joined(
+                self.message_property_mappings,
+                earlier.message_property_mappings,
+            ),
+            message_roles: joined(self.message_roles, earlier.message_roles),
+            dataset_text_field: self.dataset_text_field.or(earlier.dataset_text_field),
+            prompt_template: self.prompt_template.or(earlier.prompt_template),
+            completion_template: self.completion_template.or(earlier.completion_template),
+            id2label: self.id2label.or(earlier.id2label),
+            assistant_only_loss: self.assistant_only_loss.or(earlier.assistant_only_loss),
+            completion_only_loss: self.completion_only_loss.or(earlier.completion_only_loss),
+        }
+    }
+}
+
+/// Adds the `earlier` names, except those that have another meaning now.
+fn joined<T: PartialEq>(
+    mut own: IndexMap<String, T>,
+    earlier: IndexMap<String, T>,
+) -> IndexMap<String, T> {
+    for (expected, name) in earlier {
+        if !own.values().any(|taken| *taken == name) {
+            own.entry(expected).or_insert(name);
+        }
+    }
+    own
+}
