@@ -1,5 +1,7 @@
 //! Names of the columns that rows can have, which readers use to find a table's header.
 
+use serde_json::{Map, Value};
+
 /// Columns that a row format or an evaluation reads.
 pub(crate) const KNOWN: [&str; 30] = [
     "answer",
@@ -37,6 +39,12 @@ pub(crate) const KNOWN: [&str; 30] = [
 /// Returns whether a name is that of a known column, in any letter case.
 pub(crate) fn is_known_column(name: &str) -> bool {
     KNOWN.iter().any(|known| is_spelling_of(name, known))
+}
+
+/// Returns the name that a row has for a column: `name` itself, or else another spelling of it.
+pub(crate) fn written_name<'a>(row: &'a Map<String, Value>, name: &str) -> Option<&'a String> {
+    let exact = row.get_key_value(name).map(|(key, _)| key);
+    exact.or_else(|| row.keys().find(|key| is_spelling_of(key, name)))
 }
 
 /// Compares names without regard to letter case and to space around them. A space or a hyphen can

@@ -12,6 +12,8 @@ pub enum RowRules {
     Legacy,
     /// The rules of release 1ada988.
     Previous,
+    /// The rules of release db33312.
+    Third,
 }
 
 /// Columns that were not read.
@@ -25,10 +27,10 @@ const UNREAD: [&str; 6] = [
 ];
 
 impl RowRules {
-    /// Returns `false` for the rules of a release. Both releases kept empty rows and empty answers,
+    /// Returns `false` for the first two releases. Both kept empty rows and empty answers,
     /// took names in their exact spelling only, and found messages in text only in CSV files.
-    pub(crate) fn is_current(self) -> bool {
-        self == Self::Current
+    pub(crate) fn is_since_third(self) -> bool {
+        matches!(self, Self::Current | Self::Third)
     }
 
     /// Edits a row so that the parser of `format` gives the prompt of these rules.

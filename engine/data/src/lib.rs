@@ -14,6 +14,7 @@ mod encoding;
 mod file;
 mod format;
 mod gguf;
+mod literal;
 mod reading;
 mod record;
 mod rows;
@@ -25,9 +26,19 @@ mod values;
 pub use batch::{IGNORED, MicroBatch, Row};
 pub use chat::boundaries::Boundaries;
 pub use chat::conversation::{Conversation, Message, Role};
+pub use chat::model_format::{FormatFiles, ModelFormat};
+pub use chat::question::Question;
+pub use chat::reply::{
+    Characters, Function, Parsed, Reply, ReplyContext, ReplyParser, ReplyParts, ReplyReader,
+    ReplyStart, ToolCall, ToolCallParser,
+};
 pub use chat::template::{CallSyntax, ChatTemplate, Markup, PromptEnd, ReasoningMarks};
-pub use chat::tokenizer::{GGUF_LLAMA3, GGUF_QWEN2, SpecialToken, TOOL_TEMPLATE, Tokenizer};
+pub use chat::tokenizer::{
+    FORMAT_FILES, GGUF_LLAMA3, GGUF_PROMPTING, GGUF_QWEN2, PROMPTING_FILE, RECIPE_TEMPLATE,
+    SpecialToken, TOOL_TEMPLATE, Tokenizer, format_files_in, saved_prompting,
+};
 pub use compat::RowRules;
+pub use encoding::asked::{AskedRow, RowReader};
 pub use encoding::collect::DataStats;
 pub use encoding::example::Example;
 pub use fleetune_spec::BasicError;

@@ -2,8 +2,8 @@
 
 mod names;
 
-use fleetune_data::{Datasets, RowRules};
-use fleetune_shared::{FailureKind, Recipe, TrainerEvent};
+use fleetune_data::RowRules;
+use fleetune_shared::{BlobHash, FailureKind, Recipe, TrainerEvent};
 use indexmap::IndexMap;
 
 use crate::checkpoint::State;
@@ -42,19 +42,20 @@ fn sort_as<T: PartialEq>(
 }
 
 /// Loads the data by the current rules, unless only those of a release give the checkpoint's rows.
-pub(crate) fn datasets(
-    load: impl Fn(RowRules) -> Result<Datasets>,
+/// `hash` returns the hash of the training rows.
+pub(crate) fn datasets<T>(
+    load: impl Fn(RowRules) -> Result<T>,
+    hash: impl Fn(&T) -> BlobHash,
     earlier: Option<&State>,
     observer: &mut dyn Observer,
-) -> Result<Datasets> {
+) -> Result<T> {
     let current = load(RowRules::Current);
     let Some(earlier) = earlier else { return current };
-    let matches =
-        |data: &Result<Datasets>| data.as_ref().is_ok_and(|data| data.train.hash() == earlier.data);
+    let matches = |data: &Result<T>| data.as_ref().is_ok_and(|data| hash(data) == earlier.data);
     if matches(&current) {
         return current;
     }
-    for rules in [RowRules::Previous, RowRules::Legacy] {
+    for rules in [RowRules::Third, RowRules::Previous, RowRules::Legacy] {
         let data = load(rules);
         if matches(&data) {
             let message = "rows are rendered as by the earlier version that began this run";

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use fleetune_data::{DataCheck, DataStats, Tokenizer, check_with_prompts, is_data_file};
+use fleetune_data::{DataCheck, DataStats, ModelFormat, check_with_prompts, is_data_file};
 use fleetune_shared::Device;
 use fleetune_shared::recipe::reward::RewardKind;
 use fleetune_shared::recipe::{OneOrMany, RecipeFile};
-use fleetune_train::tasks::{TaskFile, check_metric};
+use fleetune_train::tasks::check_tasks;
 use serde_json::{Value, json};
 
 use super::preview::Shown;
@@ -96,8 +96,10 @@ fn check(
     let Some((online, prompts)) = order.recipe.objective.online().zip(prompts) else {
         return Ok((checked, None));
     };
-    let tokenizer = Tokenizer::for_rows(&order.model, &order.recipe.data)?;
-    let rewards = RewardCheck::of_builtins(&online.rewards, &prompts, tokenizer.as_ref(), shown)?;
+    let adapter = order.init_adapter.as_deref();
+    let format = ModelFormat::for_rows(&order.model, adapter, &order.recipe.data)?;
+    let tokenizer = format.as_ref().map(ModelFormat::tokenizer);
+    let rewards = RewardCheck::of_builtins(&online.rewards, &prompts, tokenizer, shown)?;
     Ok((checked, Some(rewards)))
 }
 
@@ -133,7 +135,7 @@ pub(crate) fn check_before_submit(
 ) -> Result<(), Failure> {
     planned.warn_of_names(output);
     if let Some(path) = &planned.data.tasks {
-        check_metric(&TaskFile::read(path, usize::MAX)?, &planned.recipe)?;
+        check_tasks(path, &planned.recipe, &planned.prompting(Default::default())?)?;
     }
     let size = |path: &PathBuf| std::fs::metadata(path).map_or(0, |meta| meta.len());
     let bytes: u64 = planned.data.iter().map(size).sum();
@@ -152,25 +154,30 @@ pub(crate) fn check_before_submit(
     Ok(())
 }
 
-/// Checks the first trial of a sweep like [`check_before_submit`], and tries the built-in rewards of
-/// the trials that have other rewards or files.
+/// Checks the first trial of a sweep like [`check_before_submit`]. Reads the first rows of the trials
+/// that have other prompts, and tries the built-in rewards of those with other rewards or files.
 pub(crate) fn check_trials<'a>(
     trials: impl Iterator<Item = &'a ResolvedRecipe>,
     output: &Output,
 ) -> Result<(), Failure> {
-    let mut tried = Vec::new();
+    let (mut tried, mut prompts) = (Vec::new(), Vec::new());
     for trial in trials {
         let rewards = trial.recipe.objective.online().into_iter().flat_map(|it| &it.rewards);
         let own = (rewards.map(|reward| &reward.kind).collect::<Vec<_>>(), &trial.data);
-        if tried.contains(&own) {
+        let prompting = trial.recipe.data.prompting();
+        let has_other_prompts = !prompts.contains(&prompting);
+        if tried.contains(&own) && !has_other_prompts {
             continue;
         }
         if tried.is_empty() {
             check_before_submit(trial, output)
+        } else if has_other_prompts {
+            require_usable(trial, Some(FIRST_ROWS), output).map(drop)
         } else {
             try_rewards(trial, output)
         }?;
         tried.push(own);
+        prompts.push(prompting);
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::media;
+use super::{media, schema};
 use crate::values::abbreviate;
 
 /// Role of a message's author.
@@ -252,8 +252,25 @@ impl Conversation {
         media::check_messages("messages", messages)?;
         let read = |(i, item)| Message::read(item).map_err(|why| format!("`messages[{i}]` {why}"));
         let messages = messages.iter().enumerate().map(read).collect::<Result<_, _>>()?;
-        let tools = (!tools.is_empty()).then(|| tools.into());
-        Ok(Self { tools, arguments, ..Self::new(messages)? })
+        Ok(Self::new(messages)?.with(tools, arguments))
+    }
+
+    /// Returns it with these `tools`, if there are any, and with these variables over its own.
+    #[must_use]
+    pub fn with(mut self, tools: &[Value], arguments: Map<String, Value>) -> Self {
+        self.arguments.extend(arguments);
+        if !tools.is_empty() {
+            self.set_tools(tools.iter().map(schema::without_null_padding).collect());
+        }
+        self
+    }
+
+    /// Sets the tools, and removes null arguments that they do not have from the calls.
+    pub(crate) fn set_tools(&mut self, tools: Value) {
+        for message in &mut self.messages {
+            schema::drop_foreign_nulls(&mut message.value, &tools);
+        }
+        self.tools = Some(tools);
     }
 
     /// Returns the indices of the assistant's messages.

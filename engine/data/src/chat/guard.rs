@@ -38,6 +38,12 @@ impl Specials {
         specials
     }
 
+    /// Returns whether a text contains a special token.
+    pub(crate) fn occur_in(&self, text: &str) -> bool {
+        self.first_bytes.iter().any(|byte| text.as_bytes().contains(byte))
+            && text.char_indices().any(|(at, _)| self.at_start(&text[at..], "").is_some())
+    }
+
     /// Returns the special token that `rest` begins with, or that following text could complete.
     /// `open_end` is `rest` without the white space at its end.
     fn at_start(&self, rest: &str, open_end: &str) -> Option<&str> {

@@ -17,7 +17,7 @@ use crate::reading::Reading;
 use crate::{BasicError, Result};
 
 /// Version of the tokenisation. It must increase whenever the same files produce other rows.
-const VERSION: u32 = 5;
+const VERSION: u32 = 6;
 /// Size limit of the folder. The least recently used files are removed first.
 const FOLDER_BYTES_MAX: u64 = 32 << 30;
 
@@ -29,19 +29,18 @@ pub(crate) fn key(
     spec: &ModelSpec,
     reading: Reading,
 ) -> Result<BlobHash> {
-    let DataSettings { format, text_field, rows_max, max_length, over_length, truncation, .. } =
-        settings;
-    let DataSettings { assistant_only_loss, completion_only_loss, packing, .. } = settings;
-    let DataSettings { names, template_arguments, .. } = settings;
+    let DataSettings { rows_max, max_length, over_length, truncation, .. } = settings;
+    let DataSettings { packing, encoding, inherited, .. } = settings;
+    let prompting = settings.prompting();
     let mut hasher = blake3::Hasher::new();
     let splits = packing.splits();
     let text = format!(
-        "{VERSION} {format:?} {text_field:?} {rows_max:?} {max_length} {over_length:?} {truncation:?} \
-         {assistant_only_loss} {completion_only_loss} {splits} {} {:?} {names:?} {template_arguments:?}",
+        "{VERSION} {rows_max:?} {max_length} {over_length:?} {truncation:?} \
+         {splits} {} {:?} {encoding:?} {prompting:?} {inherited:?}",
         spec.vocab_size, spec.eos_token_ids
     );
     hasher.update(text.as_bytes());
-    if reading == Reading::Prompts {
+    if reading.is_prompts() {
         hasher.update(b" prompts");
     }
     if let Some(tokenizer) = tokenizer {

@@ -132,7 +132,7 @@ impl<'a> RowCollector<'a> {
         writer: RowWriter,
         problems: Option<&'a mut Vec<String>>,
     ) -> Self {
-        let encoder = encoder.map(|encoder| Arc::new(encoder.with_reading(reading)));
+        let encoder = encoder.map(|encoder| Arc::new(encoder.clone()));
         let (pending, stats, lost, unread, remarks, verdicts) = Default::default();
         Self {
             settings,
@@ -184,7 +184,7 @@ impl<'a> RowCollector<'a> {
         let (mut lost, mut remarks) = (Vec::new(), Vec::new());
         let mut rows = Vec::with_capacity(line.samples.len());
         for sample in line.samples {
-            if sample.is_cut && sample.row.supervised() == 0 && self.reading != Reading::Prompts {
+            if sample.is_cut && sample.row.supervised() == 0 && !self.reading.is_prompts() {
                 // Its answer is far from the tokens that stay.
                 self.stats.dropped += 1;
                 return Ok(());
@@ -212,7 +212,7 @@ impl<'a> RowCollector<'a> {
         mut rows: Vec<Row>,
         remarks: &mut Vec<Remark>,
     ) -> Result<Option<Vec<Row>>, String> {
-        let is_prompt = self.reading == Reading::Prompts;
+        let is_prompt = self.reading.is_prompts();
         if !is_prompt && rows.iter().any(|row| row.supervised() == 0) {
             return Err("nothing to learn: no token carries a label; \
                         leave the row out, or inspect it with `fleetune train --preview`"

@@ -10,9 +10,9 @@ use super::remarks::Remark;
 use super::truncation::kept_bytes;
 use crate::batch::{IGNORED, Row};
 use crate::chat::guard::{Guard, Guarded};
+use crate::chat::question::after_prefix;
 use crate::chat::template::{ChatTemplate, Rendered, Rendering};
 use crate::chat::tokenizer::{Encoded, Tokenizer, WordCache};
-use crate::compat::RowRules;
 use crate::format::Sample;
 use crate::reading::Reading;
 use crate::{BasicError, Result};
@@ -64,23 +64,19 @@ impl Encoder {
         tokenizer: &Tokenizer,
         spec: &ModelSpec,
         settings: &DataSettings,
+        reading: Reading,
     ) -> Result<Self> {
         tokenizer.check_fits(spec)?;
         Ok(Self {
             tokenizer: tokenizer.clone(),
-            template: ChatTemplate::of(tokenizer)?,
+            template: ChatTemplate::by_rules(tokenizer, reading.rules())?,
             words: tokenizer.word_cache().map(Arc::new),
             // Only texts without a template need it, so a missing token is an error there and not
             // here.
             eos_id: tokenizer.eos_id(spec).map_err(|e| e.to_string()),
             settings: settings.clone(),
-            reading: Reading::Examples(RowRules::Current),
+            reading,
         })
-    }
-
-    /// Returns an encoder that is for `reading` instead of examples by the current rules.
-    pub(crate) fn with_reading(&self, reading: Reading) -> Self {
-        Self { reading, ..self.clone() }
     }
 
     pub(crate) fn encode_sample(&self, sample: Sample) -> Result<EncodedSample> {
@@ -88,7 +84,11 @@ impl Encoder {
             Sample::Tokens(row) => Ok(row.into()),
             Sample::Text { prompt, completion } => self.completion(prompt, &completion),
             Sample::Plain(text) => self.text(Guarded { text, pairs: Vec::new() }, None, true),
-            Sample::TextPrompt(text) => self.prompt(text),
+            Sample::TextPrompt(text) => self.prompt(Guarded { text, pairs: Vec::new() }),
+            Sample::Literal { prompt, completion, is_rendered } => {
+                self.literal(&prompt, Some(&completion), is_rendered)
+            }
+            Sample::LiteralPrompt(prompt) => self.literal(&prompt, None, false),
             _ if self.template.is_some() => self.encode_all(vec![sample]).remove(0),
             Sample::Chat { .. } | Sample::ChatPrompt(_) | Sample::Answered(_) => {
                 Err(BasicError::input(format!(
@@ -165,7 +165,7 @@ impl Encoder {
             }
             // The tokens of one very long word depend on where it is cut.
             (OverLength::Truncate, TruncationMode::KeepEnd)
-                if self.reading.rules() != RowRules::Current =>
+                if !self.reading.rules().is_since_third() =>
             {
                 0..bytes
             }
@@ -185,21 +185,39 @@ impl Encoder {
 
     /// Tokenises a text that the model continues, as TRL's `GRPOTrainer` does: after BOS, without
     /// a template and without EOS. A rendered text gets no second BOS.
-    fn prompt(&self, text: String) -> Result<EncodedSample> {
-        let Part { encoded, is_cut, .. } = self.encode(Guarded { text, pairs: Vec::new() }, 0)?;
-        let prefix = self.tokenizer.prefix_ids();
+    fn prompt(&self, text: Guarded) -> Result<EncodedSample> {
+        let Part { encoded, is_cut, .. } = self.encode(text, 0)?;
         let is_rendered = encoded.ids.iter().any(|id| self.tokenizer.is_special(*id));
         let ignores_template = self.template.is_some() && !is_rendered && !is_cut;
         let remarks = Vec::from_iter(ignores_template.then_some(Remark::WithoutTemplate));
-        let begin = if encoded.ids.starts_with(prefix) { &[] } else { prefix };
-        let row = Row { input_ids: [begin, &encoded.ids].concat(), labels: Vec::new() };
+        let row = Row { input_ids: after_prefix(&self.tokenizer, encoded.ids), labels: Vec::new() };
         Ok(EncodedSample { is_cut, remarks, ..row.into() })
+    }
+
+    /// Tokenises text that is made of cells. Special tokens count only in a prompt that `is_rendered`.
+    fn literal(
+        &self,
+        prompt: &str,
+        completion: Option<&str>,
+        is_rendered: bool,
+    ) -> Result<EncodedSample> {
+        let mut guard = Guard::new(self.tokenizer.specials(), &[prompt.into(), completion.into()]);
+        let mut text = if is_rendered { prompt.to_owned() } else { guard.escape(prompt) };
+        let answer = self.settings.completion_only_loss.then_some(text.len());
+        text += &guard.escape(completion.unwrap_or_default());
+        let remarks = Vec::from_iter(guard.spelled.map(|token| Remark::Spelled(token.into())));
+        let guarded = Guarded { text, pairs: guard.pairs };
+        let encoded = match completion {
+            Some(_) => self.text(guarded, answer, is_rendered)?,
+            None => self.prompt(guarded)?,
+        };
+        Ok(EncodedSample { remarks, ..encoded })
     }
 
     /// Tokenises a prompt and its completion as one text.
     fn completion(&self, prompt: String, completion: &str) -> Result<EncodedSample> {
         let only_completion = self.settings.completion_only_loss;
-        if self.reading.rules() == RowRules::Current {
+        if self.reading.rules().is_since_third() {
             let answer = only_completion.then_some(prompt.len());
             return self.text(
                 Guarded { text: prompt + completion, pairs: Vec::new() },
@@ -207,7 +225,7 @@ impl Encoder {
                 true,
             );
         }
-        // The releases spelled special tokens out. Placeholders are longer than the characters they
+        // Two releases spelled special tokens out. Placeholders are longer than the characters they
         // replace, so the prompt is counted in characters.
         let guarded = Guard::text(self.tokenizer.specials(), &format!("{prompt}{completion}"));
         let answer = guarded.text.char_indices().nth(prompt.chars().count());

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use fleetune_spec::recipe::{DataFormat, DataSettings, OverLength};
+use fleetune_spec::recipe::{DataFormat, DataSettings, OverLength, RowLayout};
 use fleetune_spec::{ModelSpec, Recipe};
 use serde_json::{Map, Value};
 
@@ -11,10 +11,11 @@ use crate::batch::Row;
 use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
 use crate::format::{Line, Parser, Sample, format_with_preferences};
+use crate::reading::Reading;
 use crate::{BasicError, Result};
 
 /// Settings of a recipe that sets none.
-static DEFAULTS: LazyLock<DataSettings> = LazyLock::new(|| {
+pub(super) static DEFAULTS: LazyLock<DataSettings> = LazyLock::new(|| {
     let recipe = Recipe::read("model_name_or_path: model\ndataset_name: rows");
     recipe.expect("a recipe needs only these two keys").data
 });
@@ -22,63 +23,44 @@ static DEFAULTS: LazyLock<DataSettings> = LazyLock::new(|| {
 /// A row of training data. Of a pair, it is the chosen completion.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Example {
-    columns: Map<String, Value>,
-    format: DataFormat,
-    left_out: Option<&'static str>,
+    /// The sample, or why it is left out.
+    sample: Result<Box<Sample>, &'static str>,
+    /// Columns and format of a row that was read before the model was known.
+    unfitted: Option<Box<(Map<String, Value>, DataFormat)>>,
+    is_preference: bool,
+    assistant_only_loss: bool,
+    completion_only_loss: bool,
+    text_bytes: usize,
 }
 
 impl Example {
-    /// Checks a row. Returns `None` if its columns are those of no format.
+    /// Checks a row for training with default settings. Returns `None` if its columns are those of
+    /// no format.
     ///
     /// # Errors
     /// A message with the column that is missing or invalid.
     pub fn read(columns: &Map<String, Value>) -> Result<Option<Self>, String> {
         let Some(format) = format_with_preferences(columns) else { return Ok(None) };
-        let mut example = Self { columns: columns.clone(), format, left_out: None };
-        example.left_out = example.sample(true, usize::MAX)?.err();
-        Ok(Some(example))
+        let unfitted = Some(Box::new((columns.clone(), format)));
+        Ok(Some(Self { unfitted, ..Self::by_default(columns, format, true, usize::MAX)? }))
     }
 
-    /// Returns why no loss should be measured on the row, such as `an empty answer`.
-    #[must_use]
-    pub fn left_out(&self) -> Option<&'static str> {
-        self.left_out
-    }
-
-    /// Returns the length of the row as JSON.
-    #[must_use]
-    pub fn text_bytes(&self) -> usize {
-        self.columns.values().map(|value| value.to_string().len()).sum()
-    }
-
-    /// Returns the tokens and labels that training with default settings makes of the row. Of a
-    /// row that is longer than the model's context, the end can be missing.
-    ///
-    /// # Errors
-    /// If the row is left out, or the tokenizer or its chat template refuses it.
-    pub fn encode(&self, tokenizer: &Tokenizer, spec: &ModelSpec) -> Result<Row> {
-        // A text far beyond the context is then not tokenised to its end. The caller refuses it.
-        let (max_length, over_length) = (spec.max_position_embeddings, OverLength::Drop);
-        let settings = DataSettings { max_length, over_length, ..DEFAULTS.clone() };
-        let encoder = Encoder::new(tokenizer, spec, &settings)?;
-        let sample = self.sample(encoder.template.is_some(), spec.vocab_size);
-        let sample = sample.and_then(|sample| sample.map_err(|why| format!("the row has {why}")));
-        let mut row = encoder.encode_sample(sample.map_err(BasicError::Input)?)?.row;
-        if matches!(self.format, DataFormat::Preference | DataFormat::Kto) && row.supervised() > 0 {
-            row.label_completion();
-        }
-        Ok(row)
-    }
-
-    /// Returns the sample, or why it is left out.
-    fn sample(
-        &self,
+    fn by_default(
+        columns: &Map<String, Value>,
+        format: DataFormat,
         has_template: bool,
         vocab_size: usize,
-    ) -> Result<Result<Sample, &'static str>, String> {
-        let mut parser = Parser::new(&DEFAULTS, has_template, vocab_size, RowRules::Current);
-        parser.format = self.format;
-        Ok(match parser.parse(self.columns.clone(), |_| {})? {
+    ) -> Result<Self, String> {
+        let parser = Parser::new(&DEFAULTS, has_template, vocab_size, RowRules::Current);
+        let mut parser = parser.map_err(|error| error.to_string())?;
+        parser.format = format;
+        Ok(Self::of(parser.parse(columns.clone(), |_| {})?, columns, &RowLayout::default()))
+    }
+
+    /// Takes what the parser made of `columns`.
+    pub(super) fn of(line: Option<Line>, columns: &Map<String, Value>, layout: &RowLayout) -> Self {
+        let is_preference = matches!(line, Some(Line::Pair(_) | Line::Labelled(..)));
+        let sample = match line {
             None | Some(Line::Prompt(_)) => Err("an empty answer"),
             Some(Line::Labelled(_, false)) => Err("an undesirable completion"),
             Some(Line::One(sample) | Line::Labelled(sample, true)) => Ok(sample),
@@ -86,6 +68,66 @@ impl Example {
                 let [chosen, _] = *pair;
                 Ok(chosen)
             }
-        })
+        };
+        Self {
+            sample: sample.map(Box::new),
+            unfitted: None,
+            is_preference,
+            assistant_only_loss: layout.assistant_only_loss.unwrap_or(true),
+            completion_only_loss: layout.completion_only_loss.unwrap_or(true),
+            text_bytes: columns.values().map(|value| value.to_string().len()).sum(),
+        }
+    }
+
+    pub(super) fn sample(&self) -> Option<&Sample> {
+        self.sample.as_deref().ok()
+    }
+
+    /// Returns why no loss should be measured on the row, such as `an empty answer`.
+    #[must_use]
+    pub fn left_out(&self) -> Option<&'static str> {
+        self.sample.as_ref().err().copied()
+    }
+
+    /// Returns the length of the row as JSON.
+    #[must_use]
+    pub fn text_bytes(&self) -> usize {
+        self.text_bytes
+    }
+
+    /// Returns the tokens and labels that training makes of the row. Of a row that is longer than
+    /// the model's context, the end can be missing.
+    ///
+    /// # Errors
+    /// If the row is left out, or the tokenizer or its chat template refuses it.
+    pub fn encode(&self, tokenizer: &Tokenizer, spec: &ModelSpec) -> Result<Row> {
+        if let Some((columns, format)) = self.unfitted.as_deref() {
+            let has_template = tokenizer.chat_template().is_some();
+            let fitted = Self::by_default(columns, *format, has_template, spec.vocab_size);
+            return fitted.map_err(BasicError::Input)?.encode(tokenizer, spec);
+        }
+        let settings = DataSettings {
+            // A text far beyond the context is then not tokenised to its end. The caller refuses it.
+            max_length: spec.max_position_embeddings,
+            over_length: OverLength::Drop,
+            assistant_only_loss: self.assistant_only_loss,
+            completion_only_loss: self.completion_only_loss,
+            ..DEFAULTS.clone()
+        };
+        let reading = Reading::Examples(RowRules::Current);
+        let encoder = Encoder::new(tokenizer, spec, &settings, reading)?;
+        let sample = self.sample.clone();
+        let sample = sample.map_err(|why| BasicError::input(format!("the row has {why}")))?;
+        let mut row = encoder.encode_sample(*sample)?.row;
+        let last = spec.vocab_size as i64 - 1;
+        let ids = row.input_ids.iter().map(|id| i64::from(*id));
+        if let Some(id) = ids.chain(row.labels.iter().copied()).find(|id| *id > last) {
+            let why = format!("the row has the token id {id}, expected 0 to {last}");
+            return Err(BasicError::input(why));
+        }
+        if self.is_preference && row.supervised() > 0 {
+            row.label_completion();
+        }
+        Ok(row)
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use fleetune_spec::ModelSpec;
-use fleetune_spec::recipe::{DataFormat, DataSettings};
+use fleetune_spec::recipe::{DataFormat, DataSettings, PromptStyle};
 use serde::{Deserialize, Serialize};
 
 use super::cache;
@@ -43,6 +43,9 @@ pub(crate) struct Note {
     /// Names of the columns that any prompt has kept.
     #[serde(default)]
     pub(crate) columns: BTreeSet<String>,
+    /// Way in which the rows ask, if they show one.
+    #[serde(default)]
+    pub(crate) style: Option<PromptStyle>,
 }
 
 /// Reads, renders and tokenises the files of all sets, or loads their rows from the folder `cache`
@@ -98,7 +101,7 @@ fn tokenise(
     kept_as: Option<&Path>,
     mut problems: Option<&mut Vec<String>>,
 ) -> Result<Loaded> {
-    let encoder = tokenizer.map(|t| Encoder::new(t, spec, settings)).transpose()?;
+    let encoder = tokenizer.map(|t| Encoder::new(t, spec, settings, reading)).transpose()?;
     let encoder = encoder.as_ref();
     let has_template = encoder.is_some_and(|e| e.template.is_some());
     let rules = reading.rules();
@@ -108,13 +111,14 @@ fn tokenise(
     let (mut read, mut empty, mut ended) = (0, EmptyAnswers::default(), Ok(Next::Row));
     let mut waiting = Vec::with_capacity(ROWS_AT_ONCE);
     let mut bytes_waiting = 0;
-    let mut columns = BTreeSet::new();
+    let mut parser =
+        Parser::new(settings, has_template, spec.vocab_size, rules)?.with_specials_of(tokenizer);
     let mut rows_of_sets = vec![0; sets.len()];
     let files =
         sets.iter().enumerate().flat_map(|(set, paths)| paths.iter().map(move |p| (set, p)));
     for (set, path) in files {
         let before = collector.stats.rows;
-        let mut parser = Parser::new(settings, has_template, spec.vocab_size, rules);
+        parser.begin_file();
         let mut unknown_columns = None;
         let next = rows::read(path, rules, &mut |row| {
             read += 1;
@@ -128,7 +132,7 @@ fn tokenise(
                     };
                     let line = match reading {
                         Reading::Examples(_) => parser.parse(columns, unread),
-                        Reading::Prompts => parser.parse_prompt(columns).map(Some),
+                        Reading::Prompts(_) => parser.parse_prompt(columns, unread).map(Some),
                     };
                     match line.transpose() {
                         None => {
@@ -159,7 +163,6 @@ fn tokenise(
         });
         // An error of an earlier row is reported before the error that ended the reading.
         ended = collector.encode(&mut waiting).and(next);
-        columns.append(&mut parser.kept_columns);
         rows_of_sets[set] += (collector.stats.rows - before) as u32;
         if !matches!(ended, Ok(Next::Row)) {
             break;
@@ -186,8 +189,10 @@ fn tokenise(
         .into_iter()
         .flatten()
         .chain(remarks.notes())
+        .chain(parser.styles().notes(&settings.prompting()))
         .collect();
-    let note = Note { stats, notes, sets: rows_of_sets, verdicts, columns };
+    let (style, columns) = (parser.styles().style(), parser.kept_columns);
+    let note = Note { stats, notes, sets: rows_of_sets, verdicts, columns, style };
     Ok(Loaded { store: writer.finish(kept_as, &note)?, note })
 }
 

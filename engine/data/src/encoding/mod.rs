@@ -1,5 +1,6 @@
 //! Conversion of rows to stored tokens and labels.
 
+pub(crate) mod asked;
 pub(crate) mod cache;
 pub(crate) mod collect;
 pub(crate) mod encode;

@@ -10,6 +10,7 @@ use rayon::prelude::*;
 use super::encode::{EncodedSample, Encoder};
 use super::remarks::Remark;
 use crate::batch::IGNORED;
+use crate::chat::tokenizer::CONVERT_TOKENIZER;
 use crate::format::{Line, PromptLine, Sample};
 use crate::record::Record;
 use crate::{BasicError, Result};
@@ -147,6 +148,8 @@ fn answer(encoded: Result<EncodedSample>) -> Result<EncodedSample> {
 fn without_tokenizer(sample: Sample) -> Result<EncodedSample> {
     match sample {
         Sample::Tokens(row) => Ok(row.into()),
-        _ => Err(BasicError::input("text needs a tokenizer, and the model has none")),
+        _ => Err(BasicError::input(format!(
+            "text needs a tokenizer, and the model has no tokenizer.json; {CONVERT_TOKENIZER}"
+        ))),
     }
 }

@@ -38,7 +38,7 @@ pub(crate) fn truncated(
     rules: RowRules,
 ) -> Option<Vec<Row>> {
     let mut rows = rows.to_vec();
-    if is_preference && mode == TruncationMode::KeepEnd && rules == RowRules::Current {
+    if is_preference && mode == TruncationMode::KeepEnd && rules.is_since_third() {
         // Answers are compared whole and after the same prompt.
         let over = rows.iter().map(|row| row.input_ids.len()).max()?.saturating_sub(max_length);
         for row in &mut rows {

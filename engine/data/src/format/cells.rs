@@ -5,8 +5,9 @@ use fleetune_spec::recipe::{DataFormat, DataSettings};
 use serde_json::{Map, Value};
 
 use super::chats::ARGUMENTS;
-use super::literal::parse_literal;
 use super::names::MESSAGES;
+use crate::literal::parse_literal;
+use crate::values::truth;
 
 /// Columns that are always lists.
 const LISTS: [&str; 12] = [
@@ -58,13 +59,6 @@ fn parse_items(list: &mut Value) {
             *item = message;
         }
     }
-}
-
-/// Reads a truth value as spreadsheets, pandas and R write it.
-pub(super) fn truth(text: &str) -> Option<bool> {
-    let is = |words: [&str; 3]| words.iter().any(|word| text.trim().eq_ignore_ascii_case(word));
-    let (yes, no) = (is(["true", "1", "1.0"]), is(["false", "0", "0.0"]));
-    (yes || no).then_some(yes)
 }
 
 /// Parses the columns that are either text or messages. An answer that only looks like messages,

@@ -4,8 +4,8 @@
 use serde_json::{Map, Value, json};
 
 use super::columns::{Columns, list, optional, text, text_if_any};
-use super::schema;
 use crate::chat::conversation::{Conversation, Message, Role};
+use crate::chat::schema;
 use crate::values::abbreviate;
 
 /// Columns of a system prompt, as named by Axolotl and LLaMA-Factory, and in the OpenOrca data set.
@@ -90,13 +90,10 @@ pub(crate) fn conversation(
     columns: &Columns<'_>,
 ) -> Result<Conversation, String> {
     let mut conversation = Conversation::new(messages)?;
-    conversation.tools = optional(columns, "tools").map(tools).transpose()?.flatten();
-    conversation.arguments = arguments(columns)?;
-    if let Some(tools) = &conversation.tools {
-        for message in &mut conversation.messages {
-            schema::drop_foreign_nulls(message, tools);
-        }
+    if let Some(tools) = optional(columns, "tools").map(tools).transpose()?.flatten() {
+        conversation.set_tools(tools);
     }
+    conversation.arguments = arguments(columns)?;
     Ok(conversation)
 }
 
@@ -146,9 +143,16 @@ fn tools(value: &Value) -> Result<Option<Value>, String> {
 fn arguments(columns: &Columns<'_>) -> Result<Map<String, Value>, String> {
     let mut arguments = optional(columns, ARGUMENTS).map(object).transpose()?.unwrap_or_default();
     arguments.retain(|_, value| !value.is_null());
-    match arguments.keys().find(|key| RESERVED.contains(&key.as_str()) || key.starts_with("__")) {
-        Some(key) => Err(format!("column `{ARGUMENTS}` sets `{key}`, which the trainer sets")),
-        None => Ok(arguments),
+    check_arguments(&arguments).map_err(|why| format!("column {why}"))?;
+    Ok(arguments)
+}
+
+/// Refuses variables that rendering sets.
+pub(super) fn check_arguments(arguments: &Map<String, Value>) -> Result<(), String> {
+    let mut set = arguments.iter().filter(|(_, value)| !value.is_null()).map(|(key, _)| key);
+    match set.find(|key| RESERVED.contains(&key.as_str()) || key.starts_with("__")) {
+        Some(key) => Err(format!("`{ARGUMENTS}` sets `{key}`, which the trainer sets")),
+        None => Ok(()),
     }
 }
 

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 
 use serde_json::{Map, Value};
 
-use super::literal::parse_literal;
+use crate::literal::parse_literal;
 use crate::values::abbreviate;
 
 /// Advice for the JSON that pandas writes by default.
@@ -31,6 +31,10 @@ impl<'a> Columns<'a> {
     /// Returns whether there is such a column, even if it is null.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.values.contains_key(name)
+    }
+
+    pub(crate) fn was_read(&self, name: &str) -> bool {
+        self.read.borrow().contains(&name)
     }
 
     /// Counts a column as not read after all, because its value is not used.
@@ -84,7 +88,9 @@ pub(crate) fn text<'a>(columns: &Columns<'a>, name: &str) -> Result<&'a str, Str
     let value = required(columns, name)?;
     value.as_str().ok_or_else(|| {
         let advice = match value {
-            Value::Number(_) | Value::Bool(_) => "; store the column as text",
+            Value::Number(_) | Value::Bool(_) => {
+                "; store the column as text, or name labels in `id2label`"
+            }
             Value::Object(rows) if rows.contains_key("0") => BY_COLUMNS,
             _ => "",
         };

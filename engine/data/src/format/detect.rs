@@ -3,9 +3,9 @@
 use fleetune_spec::recipe::DataFormat;
 use serde_json::{Map, Value};
 
-use super::cells::truth;
 use super::columns::{Columns, names};
 use crate::column_names::is_spelling_of;
+use crate::values::truth_of;
 
 /// Usual names of a question and of its answer in data that has no known format.
 const QUESTIONS: [&str; 6] = ["instruction", "question", "prompt", "query", "problem", "input"];
@@ -14,16 +14,25 @@ const ANSWERS: [&str; 6] = ["output", "answer", "response", "completion", "solut
 /// Returns the format whose columns a row has, with [`DataFormat::Preference`] for a pair. Columns
 /// that are null count only if no format fits without them.
 pub(super) fn format_of(row: &Map<String, Value>, text_field: &str) -> Option<DataFormat> {
-    let formats: [(&[&str], DataFormat); 7] = [
+    first_fitting(&formats(&[text_field]), row)
+}
+
+/// Returns whether a row has the columns of a format of [`format_of`].
+pub(super) fn fits(format: DataFormat, row: &Map<String, Value>, text_field: &str) -> bool {
+    let has_all = |names: &[&str]| names.iter().all(|name| row.contains_key(*name));
+    formats(&[text_field]).iter().any(|(names, it)| *it == format && has_all(names))
+}
+
+fn formats<'a>(text_field: &'a [&'a str]) -> [(&'a [&'a str], DataFormat); 7] {
+    [
         (&["chosen", "rejected"], DataFormat::Preference),
         (&["input_ids"], DataFormat::Tokenized),
         (&["messages"], DataFormat::Messages),
         (&["conversations"], DataFormat::Sharegpt),
         (&["prompt", "completion"], DataFormat::PromptCompletion),
         (&["instruction", "output"], DataFormat::Alpaca),
-        (&[text_field], DataFormat::Text),
-    ];
-    first_fitting(&formats, row)
+        (text_field, DataFormat::Text),
+    ]
 }
 
 /// Returns the first format whose columns all have a value, or else the first whose columns exist.
@@ -42,10 +51,17 @@ pub(super) fn first_fitting(
 /// Returns the format of a row for which no `task` says whether it holds preferences.
 #[must_use]
 pub fn format_with_preferences(row: &Map<String, Value>) -> Option<DataFormat> {
-    let is_verdict =
-        |value: &Value| value.as_str().map_or_else(|| truth(&value.to_string()), truth).is_some();
+    with_verdict(format_of(row, "text"), row)
+}
+
+/// Returns the format `shown`, or that of preferences if the row has their further columns.
+pub(super) fn with_verdict(
+    shown: Option<DataFormat>,
+    row: &Map<String, Value>,
+) -> Option<DataFormat> {
+    let is_verdict = |value: &Value| truth_of(value).is_some();
     let has_verdict = ["label", "kto_tag"].iter().filter_map(|name| row.get(*name)).any(is_verdict);
-    match format_of(row, "text") {
+    match shown {
         None if row.contains_key("chosen_ids") => Some(DataFormat::Preference),
         None if row.contains_key("completion_ids") => Some(DataFormat::Kto),
         None if has_verdict && row.contains_key("completion") => Some(DataFormat::Kto),

@@ -1,52 +1,47 @@
 //! Interpretation of a row's columns: every layout becomes a [`Sample`].
+//!
+//! ```text
+//!   row ─▶ inherited ─▶ labels, templates ─▶ names ─▶ filled ─▶ its format's parser ─▶ shape ─▶ Sample
+//! ```
 
+mod asked;
 mod cells;
 mod chats;
 mod columns;
 mod detect;
-mod literal;
+mod filled;
+mod inherited;
+mod labels;
 mod names;
 mod preferences;
 mod prompts;
-mod schema;
+mod sample;
+mod shape;
+mod templates;
 mod texts;
 mod tokenized;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use fleetune_spec::recipe::{DataFormat, DataSettings};
 use serde_json::{Map, Value};
 
+pub(super) use self::asked::Asked;
 use self::columns::Columns;
 pub use self::detect::{format_with_preferences, question_and_answer};
-pub use self::literal::{parse_literal, split_literal};
+use self::filled::Filled;
 pub use self::names::fold_column_names;
 pub(super) use self::prompts::{PromptLine, answered, has_given_tokens};
-use super::batch::Row;
+pub(super) use self::sample::Sample;
+use self::sample::has_empty_answer;
+use self::shape::{Origin, Shaper, Styles};
+use self::templates::Templates;
 use super::compat::RowRules;
-use crate::chat::conversation::{Conversation, Message};
+use crate::BasicError;
 use crate::chat::media;
-use crate::values::is_blank;
-
-/// A parsed row.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) enum Sample {
-    /// A conversation. `completion_from` is the index of the first message of the completion, if
-    /// the layout has one.
-    Chat { conversation: Conversation, completion_from: Option<usize> },
-    /// A text and its continuation. Both can contain special tokens.
-    Text { prompt: String, completion: String },
-    /// A text that can contain special tokens.
-    Plain(String),
-    /// Tokens from another program.
-    Tokens(Row),
-    /// A conversation that the model answers, or whose last answer it continues.
-    ChatPrompt(Conversation),
-    /// A text that the model continues. It can contain special tokens.
-    TextPrompt(String),
-    /// A conversation that ends with an answer of the model, whatever that is.
-    Answered(Conversation),
-}
+use crate::chat::tokenizer::Tokenizer;
+pub use crate::literal::{parse_literal, split_literal};
 
 /// Content of one line of a file.
 #[derive(Clone, Debug, PartialEq)]
@@ -61,29 +56,81 @@ pub(super) enum Line {
     Prompt(Box<PromptLine>),
 }
 
-/// Parser of the rows of one file.
-pub(super) struct Parser<'a> {
-    settings: &'a DataSettings,
-    /// `true` if a chat template can render conversations.
-    has_template: bool,
+/// Parser of the rows of files, one file after the other.
+#[derive(Clone, Debug)]
+pub(super) struct Parser {
+    /// Settings of the recipe, with all that it inherits.
+    given: Arc<DataSettings>,
+    /// Settings of the present file. Its first row decides which inherited keys apply.
+    settings: DataSettings,
+    templates: Templates,
+    shaper: Shaper,
     /// Upper bound of the token ids in tokenised rows.
     vocab_size: usize,
     rules: RowRules,
+    /// `true` if the columns `question` and `prompt` hold the questions of an evaluation.
+    asks_questions: bool,
+    /// `true` if an evaluation takes a text in `prompt` as training with rewards does.
+    pub(crate) is_for_rewards: bool,
     /// Format of the rows. It is [`DataFormat::Auto`] until a row has shown it.
     pub(super) format: DataFormat,
     /// Names of the columns that prompts have kept.
     pub(super) kept_columns: BTreeSet<String>,
 }
 
-impl<'a> Parser<'a> {
+/// A row whose columns have the standard names.
+struct Standard {
+    row: Map<String, Value>,
+    /// Format that templates or labels gave it.
+    placed: Option<DataFormat>,
+    /// Format that its names showed in their exact spelling, if the file has none yet.
+    exact: Option<DataFormat>,
+}
+
+impl Parser {
+    /// Compiles the templates of the settings, and checks their variables of the chat template.
     pub(super) fn new(
-        settings: &'a DataSettings,
+        settings: &DataSettings,
         has_template: bool,
         vocab_size: usize,
         rules: RowRules,
-    ) -> Self {
-        let (format, kept_columns) = (settings.format, BTreeSet::new());
-        Self { settings, has_template, vocab_size, rules, format, kept_columns }
+    ) -> crate::Result<Self> {
+        let mut prompting = settings.prompting();
+        chats::check_arguments(&prompting.chat_template_kwargs).map_err(BasicError::Input)?;
+        if rules != RowRules::Current {
+            // `Self::read_messages` adds them as the releases did.
+            prompting.chat_template_kwargs.clear();
+        }
+        let (specials, styles) = Default::default();
+        Ok(Self {
+            given: Arc::new(settings.clone()),
+            settings: settings.clone(),
+            templates: Templates::of(settings)?,
+            shaper: Shaper { prompting, has_template, specials, styles },
+            vocab_size,
+            rules,
+            asks_questions: false,
+            is_for_rewards: false,
+            format: settings.format,
+            kept_columns: BTreeSet::new(),
+        })
+    }
+
+    /// Returns a parser that takes prompts with the special tokens of a tokenizer as rendered.
+    pub(super) fn with_specials_of(mut self, tokenizer: Option<&Tokenizer>) -> Self {
+        self.shaper.specials = tokenizer.map(|it| Arc::clone(it.specials())).unwrap_or_default();
+        self
+    }
+
+    /// Forgets the format and the layout of the previous file.
+    pub(super) fn begin_file(&mut self) {
+        self.settings = DataSettings::clone(&self.given);
+        self.format = self.settings.format;
+    }
+
+    /// Returns how the rows so far have asked.
+    pub(super) fn styles(&self) -> Styles {
+        self.shaper.styles
     }
 
     /// Parses a row, and passes the names of the columns that nothing reads to `unread`. Returns
@@ -91,44 +138,136 @@ impl<'a> Parser<'a> {
     pub(super) fn parse(
         &mut self,
         mut row: Map<String, Value>,
-        unread: impl FnMut(&str),
+        mut unread: impl FnMut(&str),
     ) -> Result<Option<Line>, String> {
-        let (settings, is_current) = (self.settings, self.rules.is_current());
+        let is_single = !matches!(self.format, DataFormat::Preference | DataFormat::Kto);
+        let filled = self.fill(&mut row, is_single)?;
+        let Standard { row, placed, exact } = self.standard(row, &filled, &mut unread)?;
+        match placed.filter(|_| is_single) {
+            Some(format) if detect::fits(format, &row, "") => self.format = format,
+            Some(_) => {
+                return Err("no column `output`, `completion` or `answer` has the answer; set \
+                    `completion_template: \"{{ NAME }}\"`, or `id2label` for a column `label`"
+                    .into());
+            }
+            None if self.format == DataFormat::Auto => self.format = self.detect(&row, exact)?,
+            None => {}
+        }
+        self.line(row, &filled, &mut unread)
+    }
+
+    /// Names the labels of a row, and renders its templates. `reads_text` says whether bare text
+    /// is a complete row.
+    fn fill(&mut self, row: &mut Map<String, Value>, reads_text: bool) -> Result<Filled, String> {
+        if let Some(layout) = self.settings.inherited.take() {
+            self.settings =
+                inherited::fitted(row, &self.settings, &layout, &self.templates, reads_text);
+        }
+        Filled::of(row, &self.settings, &self.templates)
+    }
+
+    fn standard(
+        &self,
+        mut row: Map<String, Value>,
+        filled: &Filled,
+        unread: &mut dyn FnMut(&str),
+    ) -> Result<Standard, String> {
+        let settings = &self.settings;
         names::rename_columns(&mut row, settings, self.rules)?;
-        // Names in their exact spelling go first.
         let exact = match self.format {
             DataFormat::Auto => detect::format_of(&row, &settings.text_field),
             _ => None,
         };
-        if is_current {
+        if self.rules.is_since_third() {
             names::fold_known(&mut row, &settings.text_field)?;
         }
-        if self.format == DataFormat::Auto {
-            self.format = self.detect(&row, exact)?;
-        }
+        let placed = filled.place(&mut row, settings, &mut |name| {
+            if !filled.reads(name, settings) {
+                unread(name);
+            }
+        })?;
+        Ok(Standard { row, placed, exact })
+    }
+
+    /// Parses a row with standard names in the format of the file.
+    fn line(
+        &mut self,
+        mut row: Map<String, Value>,
+        filled: &Filled,
+        unread: &mut dyn FnMut(&str),
+    ) -> Result<Option<Line>, String> {
+        let is_checked = self.rules.is_since_third();
         cells::parse_lists(&mut row, self.format);
-        if is_current {
-            cells::parse_messages(&mut row, self.format, settings)?;
+        if is_checked {
+            cells::parse_messages(&mut row, self.format, &self.settings)?;
         }
-        names::rename_in_messages(&mut row, settings, self.rules)?;
-        names::add_template_arguments(&mut row, settings)?;
-        self.rules.apply(&mut row, self.format, self.has_template);
+        self.read_messages(&mut row)?;
+        if filled.prompt.is_some() {
+            preferences::remove_questions(&mut row);
+        }
+        self.rules.apply(&mut row, self.format, self.shaper.has_template);
         let columns = Columns::new(&row);
         let line = match self.format {
             DataFormat::Preference => preferences::pair(&columns, self.vocab_size)?,
             DataFormat::Kto => preferences::labelled_completion(&columns, self.vocab_size)?,
-            format => match self.sample(format, &columns)? {
-                sample if is_current && has_empty_answer(&sample, settings) => return Ok(None),
-                sample => Line::One(sample),
-            },
+            format => Line::One(self.sample(format, &columns)?),
         };
-        if is_current {
+        let mut shaped = |sample| self.shaped(sample, filled, &columns);
+        let line = match line {
+            Line::One(sample) => Line::One(shaped(sample)?),
+            Line::Labelled(sample, verdict) => Line::Labelled(shaped(sample)?, verdict),
+            Line::Pair(pair) => {
+                let [chosen, rejected] = *pair;
+                Line::Pair(Box::new([shaped(chosen)?, shaped(rejected)?]))
+            }
+            prompt @ Line::Prompt(_) => prompt,
+        };
+        if is_checked {
+            if matches!(&line, Line::One(sample) if has_empty_answer(sample, &self.settings)) {
+                return Ok(None);
+            }
             refuse_media(&row, &columns)?;
         }
-        columns.unread().for_each(unread);
+        columns.unread().filter(|name| !filled.reads(name, &self.settings)).for_each(unread);
         Ok(Some(line))
     }
 
+    /// Gives messages the standard names.
+    fn read_messages(&self, row: &mut Map<String, Value>) -> Result<(), String> {
+        let is_inherited = self.given.names.message_keys != self.settings.names.message_keys;
+        names::rename_in_messages(row, &self.settings, self.rules, is_inherited)?;
+        match self.rules {
+            RowRules::Current => Ok(()),
+            _ => names::add_template_arguments(row, &self.settings),
+        }
+    }
+
+    /// Returns a sample as the model is asked it.
+    fn shaped(
+        &mut self,
+        sample: Sample,
+        filled: &Filled,
+        columns: &Columns<'_>,
+    ) -> Result<Sample, String> {
+        let is_read = |name: &str| columns.was_read(name) && columns.peek(name).is_some();
+        let is_instruction = is_read("instruction") || is_read("question");
+        let is_text = is_instruction || matches!(sample, Sample::TextPrompt(_));
+        let origin = match self.format {
+            _ if filled.prompt.is_some() || (self.asks_questions && is_text) => Origin::Question,
+            DataFormat::Text => Origin::Written,
+            _ if is_instruction => Origin::Instruction,
+            DataFormat::Preference if !is_read("prompt") => Origin::Shared,
+            _ => Origin::Written,
+        };
+        Ok(match self.shaper.shaped(sample, origin, columns)? {
+            Sample::Text { prompt, completion } if filled.answer.is_some() => {
+                Sample::Literal { prompt, completion, is_rendered: true }
+            }
+            sample => sample,
+        })
+    }
+
+    /// Returns the format of a row. The one that `exact` names show goes first.
     fn detect(
         &self,
         row: &Map<String, Value>,
@@ -147,7 +286,7 @@ impl<'a> Parser<'a> {
 
     fn sample(&self, format: DataFormat, columns: &Columns<'_>) -> Result<Sample, String> {
         match format {
-            DataFormat::Alpaca => texts::alpaca(columns, self.has_template),
+            DataFormat::Alpaca => texts::alpaca(columns, self.shaper.has_template),
             DataFormat::Messages => {
                 let messages = chats::messages(columns, "messages")?;
                 let messages = chats::with_system(columns, messages)?;
@@ -164,7 +303,7 @@ impl<'a> Parser<'a> {
                 Err("rows of this format are no single samples".into())
             }
             DataFormat::Tokenized => {
-                let row = tokenized::tokenized(columns, self.settings, self.vocab_size)?;
+                let row = tokenized::tokenized(columns, &self.settings, self.vocab_size)?;
                 Ok(Sample::Tokens(row))
             }
         }
@@ -183,31 +322,4 @@ fn refuse_media(row: &Map<String, Value>, columns: &Columns<'_>) -> Result<(), S
     let mut lists =
         names::MESSAGES.iter().filter_map(|name| Some((name, row.get(*name)?.as_array()?)));
     lists.try_for_each(|(name, messages)| media::check_messages(name, messages))
-}
-
-/// Returns whether a text that the model is to learn is empty.
-fn has_empty_answer(sample: &Sample, settings: &DataSettings) -> bool {
-    let is_empty = |text: &str| text.trim_start().is_empty();
-    match sample {
-        Sample::Tokens(_) | Sample::ChatPrompt(_) | Sample::TextPrompt(_) | Sample::Answered(_) => {
-            false
-        }
-        Sample::Plain(text) => is_empty(text),
-        // Where the prompt is learned too, it can be the whole text.
-        Sample::Text { prompt, completion } => {
-            is_empty(completion) && (settings.completion_only_loss || is_empty(prompt))
-        }
-        Sample::Chat { conversation, completion_from } => {
-            let says_nothing = |message: &Message| {
-                let mut parts = message.value.iter();
-                parts.all(|(key, part)| key == "role" || key == "name" || is_blank(part))
-            };
-            let turns = conversation.assistant_turns();
-            let mut turns = turns.filter(|i| *i >= completion_from.unwrap_or(0));
-            turns.any(|i| {
-                let turn = &conversation.messages[i];
-                turn.learned && says_nothing(turn)
-            })
-        }
-    }
 }

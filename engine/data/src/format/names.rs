@@ -6,8 +6,9 @@ use serde_json::{Map, Value};
 use super::chats::{ARGUMENTS, object};
 use crate::chat::conversation::Role;
 use crate::compat::RowRules;
+use crate::values::truth_of;
 
-use crate::column_names::{KNOWN, is_spelling_of};
+use crate::column_names::{KNOWN, is_spelling_of, written_name};
 
 /// Columns that contain messages.
 pub(super) const MESSAGES: [&str; 7] =
@@ -16,6 +17,17 @@ pub(super) const MESSAGES: [&str; 7] =
 const OPTIONAL: [&str; 5] = ["input", "system", "history", "tools", "labels"];
 /// Keys of a message that contain the role.
 const ROLE_KEYS: [&str; 2] = ["role", "from"];
+
+/// Keys by which other trainers select the turns to learn, each with the value that excludes one.
+const TRAIN_FLAGS: [(&str, bool); 7] = [
+    ("loss", false),
+    ("loss_mask", false),
+    ("loss_scale", false),
+    ("loss_weight", false),
+    ("masked", true),
+    ("step_loss_mask", false),
+    ("trainable", false),
+];
 
 /// Gives known columns their usual spelling, such as `output` for `Output`.
 ///
@@ -57,6 +69,15 @@ fn fold(object: &mut Map<String, Value>, names: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
+/// Returns the name that a row in the file has for the expected column `name`.
+pub(super) fn name_as_written(
+    row: &Map<String, Value>,
+    name: &str,
+    settings: &DataSettings,
+) -> Option<String> {
+    written_name(row, settings.names.columns.get(name).map_or(name, String::as_str)).cloned()
+}
+
 /// Renames columns as `dataset_columns` says.
 pub(super) fn rename_columns(
     row: &mut Map<String, Value>,
@@ -64,7 +85,7 @@ pub(super) fn rename_columns(
     rules: RowRules,
 ) -> Result<(), String> {
     let columns = &settings.names.columns;
-    if rules.is_current() && !columns.values().all(|name| row.contains_key(name)) {
+    if rules.is_since_third() && !columns.values().all(|name| row.contains_key(name)) {
         fold(row, &columns.values().map(String::as_str).collect::<Vec<_>>())?;
     }
     for (expected, name) in columns {
@@ -86,23 +107,39 @@ pub(super) fn rename_columns(
 }
 
 /// Renames the keys and roles of messages as the recipe says, and gives them their usual spelling.
+/// A message can lack the keys of a mapping that `is_inherited`.
 pub(super) fn rename_in_messages(
     row: &mut Map<String, Value>,
     settings: &DataSettings,
     rules: RowRules,
+    is_inherited: bool,
 ) -> Result<(), String> {
     let columns = row.iter_mut().filter(|(column, _)| MESSAGES.contains(&column.as_str()));
     for (column, messages) in columns {
         for (i, message) in messages.as_array_mut().into_iter().flatten().enumerate() {
             let Value::Object(message) = message else { continue };
-            let mut renamed = rename(message, settings);
-            if rules.is_current() {
+            let mut renamed = rename(message, settings, is_inherited);
+            if rules.is_since_third() {
                 renamed = renamed.and_then(|()| fold_message(message));
             }
             renamed.map_err(|why| format!("`{column}[{i}]` {why}"))?;
+            if rules == RowRules::Current && message.len() > 2 {
+                rename_train_flags(message);
+            }
         }
     }
     Ok(())
+}
+
+/// Translates [`TRAIN_FLAGS`] to `train`. Weights other than 0 and 1 stay, and are reported as unread.
+fn rename_train_flags(message: &mut Map<String, Value>) {
+    for (key, excluding) in TRAIN_FLAGS {
+        let Some(flag) = message.get(key).and_then(truth_of) else { continue };
+        message.shift_remove(key);
+        if flag == excluding {
+            message.insert("train".into(), false.into());
+        }
+    }
 }
 
 fn fold_message(message: &mut Map<String, Value>) -> Result<(), String> {
@@ -119,7 +156,8 @@ fn fold_message(message: &mut Map<String, Value>) -> Result<(), String> {
     Ok(())
 }
 
-/// Adds the recipe's variables of the chat template to those of the row.
+/// Adds the recipe's variables of the chat template to those of the row, as the releases did: a
+/// null in the row removes one.
 pub(super) fn add_template_arguments(
     row: &mut Map<String, Value>,
     settings: &DataSettings,
@@ -134,11 +172,15 @@ pub(super) fn add_template_arguments(
     Ok(())
 }
 
-fn rename(message: &mut Map<String, Value>, settings: &DataSettings) -> Result<(), String> {
+fn rename(
+    message: &mut Map<String, Value>,
+    settings: &DataSettings,
+    is_inherited: bool,
+) -> Result<(), String> {
     for (expected, name) in &settings.names.message_keys {
         if let Some(value) = message.shift_remove(name) {
             message.insert(expected.clone(), value);
-        } else if ["role", "content"].contains(&expected.as_str()) {
+        } else if !is_inherited && ["role", "content"].contains(&expected.as_str()) {
             return Err(format!("has no `{name}`, which `message_property_mappings` names"));
         }
     }
@@ -167,7 +209,7 @@ mod tests {
         let Value::Object(mut row) = row else { panic!() };
         let settings = Recipe::read(&recipe).unwrap().data;
         rename_columns(&mut row, &settings, RowRules::Current)?;
-        rename_in_messages(&mut row, &settings, RowRules::Current)?;
+        rename_in_messages(&mut row, &settings, RowRules::Current, false)?;
         add_template_arguments(&mut row, &settings)?;
         Ok(row.into())
     }

@@ -5,12 +5,13 @@
 
 use std::borrow::Cow;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::columns::{Columns, list, names, optional, required, text, text_if_any};
 use super::{Line, Sample, chats};
 use crate::batch::{IGNORED, Row};
 use crate::chat::conversation::{Message, Role};
+use crate::chat::question::with_input;
 use crate::values::abbreviate;
 
 /// Parses a pair. The columns are `prompt`, `chosen` and `rejected` as texts or messages, or
@@ -143,13 +144,21 @@ pub(super) fn prompt<'a>(columns: &Columns<'a>) -> Result<Prompt<'a>, String> {
 
 /// Returns the messages of a question in the column `name`, with `input` and earlier turns.
 pub(super) fn question(columns: &Columns<'_>, name: &str) -> Result<Vec<Message>, String> {
-    let mut question = text(columns, name)?.to_owned();
-    if let Some(input) = text_if_any(columns, "input")? {
-        question = format!("{question}\n{input}");
-    }
+    let question = with_input(text(columns, name)?, text_if_any(columns, "input")?);
     let mut messages = chats::with_system(columns, chats::history(columns)?)?;
     messages.push(Message::new(Role::User, question));
     Ok(messages)
+}
+
+/// Removes the prompt from answers that are whole conversations, for a template's to take its place.
+pub(super) fn remove_questions(row: &mut Map<String, Value>) {
+    for name in ["chosen", "rejected"] {
+        let Some(Value::Array(items)) = row.get_mut(name) else { continue };
+        let is_prompt =
+            |item: &&Value| chats::turn(item).is_ok_and(|turn| turn.role != Role::Assistant);
+        let count = items.iter().take_while(is_prompt).count();
+        items.drain(..count);
+    }
 }
 
 /// Returns the prompt that [`pair`] reads. Its answers may be equal or empty.

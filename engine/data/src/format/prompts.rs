@@ -5,11 +5,13 @@ use fleetune_spec::recipe::{DataFormat, DataSettings};
 use serde_json::{Map, Value};
 
 use super::columns::{Columns, list, names as listed, optional, required, text, text_if_any};
+use super::filled::Filled;
+use super::names::name_as_written;
 use super::preferences::{self, Prompt};
-use super::{Line, Parser, Sample, cells, chats, detect, names, refuse_media, texts};
+use super::{Line, Parser, Sample, Standard, cells, chats, detect, refuse_media, texts};
 use crate::batch::Row;
 use crate::chat::conversation::{Conversation, Message, Role};
-use crate::column_names::is_spelling_of;
+use crate::column_names::{is_spelling_of, written_name};
 use crate::record::Record;
 use crate::values::is_blank;
 
@@ -33,21 +35,42 @@ pub(crate) struct PromptLine {
     pub(crate) answer_column: Option<String>,
 }
 
-impl Parser<'_> {
-    /// Parses a row as a prompt.
-    pub(crate) fn parse_prompt(&mut self, mut written: Map<String, Value>) -> Result<Line, String> {
-        let settings = self.settings;
-        let mut row = written.clone();
-        names::rename_columns(&mut row, settings, self.rules)?;
-        names::fold_known(&mut row, &settings.text_field)?;
-        if matches!(self.format, DataFormat::Auto | DataFormat::Kto) {
+impl Parser {
+    /// Parses a row as a prompt. Rewards get the other columns, so `unread` gets only `context`,
+    /// which an evaluation would add to a `question`.
+    pub(crate) fn parse_prompt(
+        &mut self,
+        mut written: Map<String, Value>,
+        mut unread: impl FnMut(&str),
+    ) -> Result<Line, String> {
+        let filled = self.fill(&mut written, false)?;
+        let Standard { row, placed, .. } = self.standard(written.clone(), &filled, &mut |_| {})?;
+        if let Some(format) = placed {
+            self.format = format;
+        } else if matches!(self.format, DataFormat::Auto | DataFormat::Kto) {
             self.format = DataFormat::Auto;
-            self.format = format_of(&row, &settings.text_field)?;
+            self.format = format_of(&row, &self.settings.text_field)?;
         }
+        let is_question = self.format == DataFormat::Alpaca && !row.contains_key("instruction");
+        let line = self.prompt_line(written, row, &filled, &mut |name| {
+            if is_question && is_spelling_of(name, "context") {
+                unread(name);
+            }
+        });
+        Ok(Line::Prompt(Box::new(line?)))
+    }
+
+    /// Parses a `row` with standard names in the format of the file, which has it as `written`.
+    pub(super) fn prompt_line(
+        &mut self,
+        mut written: Map<String, Value>,
+        mut row: Map<String, Value>,
+        filled: &Filled,
+        unread: &mut dyn FnMut(&str),
+    ) -> Result<PromptLine, String> {
         cells::parse_lists(&mut row, self.format);
-        cells::parse_prompt(&mut row, self.format, settings)?;
-        names::rename_in_messages(&mut row, settings, self.rules)?;
-        names::add_template_arguments(&mut row, settings)?;
+        cells::parse_prompt(&mut row, self.format, &self.settings)?;
+        self.read_messages(&mut row)?;
         let columns = Columns::new(&row);
         let (source, mut prompt) = self.prompt(&columns)?;
         let last_answer = match &mut prompt {
@@ -56,29 +79,34 @@ impl Parser<'_> {
             }
             _ => None,
         };
-        let (sample, prompt) = match prompt {
-            _ if self.format == DataFormat::Tokenized => {
-                let given = columns.peek("prompt").filter(|given| !is_blank(given));
-                (Sample::Tokens(self.tokens(&columns)?), given.cloned().unwrap_or_default())
-            }
-            Prompt::Text(text) if !text.trim().is_empty() => {
-                (Sample::TextPrompt(text.to_string()), text.into())
-            }
+        let sample = match prompt {
+            _ if self.format == DataFormat::Tokenized => Sample::Tokens(self.tokens(&columns)?),
+            Prompt::Text(text) if !text.trim().is_empty() => Sample::TextPrompt(text.into_owned()),
             Prompt::Messages(messages) if messages.iter().any(says_something) => {
-                let conversation = chats::conversation(messages, &columns)?;
-                let messages = conversation.messages.iter().map(|it| Value::from(it.value.clone()));
-                let messages = messages.collect();
-                (Sample::ChatPrompt(conversation), messages)
+                let is_chat = self.shaper.has_template || self.format != DataFormat::Alpaca;
+                Sample::ChatPrompt(texts::instructed(messages, &columns, is_chat)?)
             }
             _ => return Err("the prompt is empty; leave the row out".into()),
         };
-        refuse_media(&row, &columns)?;
-        if let Some(name) = source.and_then(|name| name_as_written(&written, name, settings)) {
+        if let Some(name) = source.and_then(|it| name_as_written(&written, it, &self.settings)) {
             written.shift_remove(&name);
         }
-        let answer_column = match last_answer {
-            Some(answer) => Some(add_answer(&mut written, answer)?),
-            None => ANSWERS.iter().find_map(|name| name_as_written(&written, name, settings)),
+        let sample = self.shaped(sample, filled, &columns)?;
+        let prompt = match &sample {
+            Sample::TextPrompt(text) | Sample::LiteralPrompt(text) => text.as_str().into(),
+            Sample::ChatPrompt(conversation) => {
+                conversation.messages.iter().map(|it| Value::from(it.value.clone())).collect()
+            }
+            _ => columns.peek("prompt").filter(|it| !is_blank(it)).cloned().unwrap_or_default(),
+        };
+        refuse_media(&row, &columns)?;
+        let settings = &self.settings;
+        columns.unread().filter(|name| !filled.reads(name, settings)).for_each(unread);
+        let made = filled.answer.as_ref().map(|it| Message::new(Role::Assistant, &it.text));
+        let answer_column = match (made.or(last_answer), &filled.label) {
+            (Some(answer), _) => Some(add_answer(&mut written, answer)?),
+            (None, Some((column, _))) => Some(column.clone()),
+            _ => ANSWERS.iter().find_map(|name| name_as_written(&written, name, settings)),
         };
         for name in written.keys() {
             if self.kept_columns.len() < KEPT_NAMES_MAX && !self.kept_columns.contains(name) {
@@ -86,14 +114,11 @@ impl Parser<'_> {
             }
         }
         let record = Record::of(&prompt, &written.into());
-        Ok(Line::Prompt(Box::new(PromptLine { sample, record, answer_column })))
+        Ok(PromptLine { sample, record, answer_column })
     }
 
     /// Returns the prompt, and the column that has it and nothing else, if there is one.
-    fn prompt<'a>(
-        &'a self,
-        columns: &Columns<'a>,
-    ) -> Result<(Option<&'a str>, Prompt<'a>), String> {
+    fn prompt<'a>(&self, columns: &Columns<'a>) -> Result<(Option<&str>, Prompt<'a>), String> {
         let turns = |name| -> Result<_, String> {
             let messages = chats::turns(list(columns, name)?, name)?;
             Ok((Some(name), Prompt::Messages(chats::with_system(columns, messages)?)))
@@ -101,7 +126,7 @@ impl Parser<'_> {
         match self.format {
             DataFormat::Messages => turns("messages"),
             DataFormat::Sharegpt => turns("conversations"),
-            DataFormat::Alpaca => Ok((None, self.instruction(columns)?)),
+            DataFormat::Alpaca => Ok((None, Self::instruction(columns)?)),
             DataFormat::Text => {
                 let name = self.settings.text_field.as_str();
                 Ok((Some(name), Prompt::Text(text(columns, name)?.into())))
@@ -122,17 +147,14 @@ impl Parser<'_> {
     }
 
     /// Parses `instruction` or `question` with the columns that add to it.
-    fn instruction<'a>(&self, columns: &Columns<'a>) -> Result<Prompt<'a>, String> {
+    fn instruction<'a>(columns: &Columns<'a>) -> Result<Prompt<'a>, String> {
         let is_question = columns.peek("instruction").is_none() && columns.has("question");
         let name = if is_question { "question" } else { "instruction" };
         let (asked, input) = (text(columns, name)?, text_if_any(columns, "input")?);
         if asked.trim().is_empty() && input.is_none() {
             return Ok(Prompt::None);
         }
-        if self.has_template {
-            return preferences::question(columns, name).map(Prompt::Messages);
-        }
-        Ok(Prompt::Text(texts::alpaca_prompt(columns, asked, input)?.into()))
+        preferences::question(columns, name).map(Prompt::Messages)
     }
 
     /// Parses token ids, without those that `attention_mask` marks as padding.
@@ -165,7 +187,7 @@ fn says_something(message: &Message) -> bool {
 
 /// Returns the format whose columns have the prompt. Null columns count only if no format fits
 /// without them.
-fn format_of(row: &Map<String, Value>, text_field: &str) -> Result<DataFormat, String> {
+pub(super) fn format_of(row: &Map<String, Value>, text_field: &str) -> Result<DataFormat, String> {
     let formats: [(&[&str], DataFormat); 9] = [
         (&[IDS[0]], DataFormat::Tokenized),
         (&[IDS[1]], DataFormat::Tokenized),
@@ -187,17 +209,6 @@ fn format_of(row: &Map<String, Value>, text_field: &str) -> Result<DataFormat, S
             listed(&Columns::new(row))
         )
     })
-}
-
-/// Returns the name that a row in the file has for the expected column `name`.
-fn name_as_written(
-    row: &Map<String, Value>,
-    name: &str,
-    settings: &DataSettings,
-) -> Option<String> {
-    let name = settings.names.columns.get(name).map_or(name, String::as_str);
-    let exact = row.get_key_value(name).map(|(key, _)| key);
-    exact.or_else(|| row.keys().find(|key| is_spelling_of(key, name))).cloned()
 }
 
 /// Adds the last answer of a conversation to the columns: its text, or the message if it calls
@@ -237,11 +248,12 @@ pub(crate) fn answered(
 ) -> Result<Conversation, String> {
     let mut row = Map::new();
     for name in ["tools", chats::ARGUMENTS] {
-        let written = name_as_written(columns, name, settings);
+        let inherited = settings.inherited.as_ref().and_then(|it| it.dataset_columns.get(name));
+        let written = inherited.and_then(|name| written_name(columns, name)).cloned();
+        let written = written.or_else(|| name_as_written(columns, name, settings));
         row.extend(written.map(|written| (name.to_owned(), columns[&written].clone())));
     }
     cells::parse_lists(&mut row, DataFormat::Messages);
-    names::add_template_arguments(&mut row, settings)?;
     let mut messages = chats::turns(messages, "prompt")?;
     match messages.last_mut().filter(|last| last.role == Role::Assistant) {
         Some(begun) => {
@@ -250,5 +262,7 @@ pub(crate) fn answered(
         }
         None => messages.push(Message::new(Role::Assistant, completion)),
     }
-    chats::conversation(messages, &Columns::new(&row))
+    let mut conversation = chats::conversation(messages, &Columns::new(&row))?;
+    conversation.add_defaults(&settings.prompting());
+    Ok(conversation)
 }

@@ -4,60 +4,36 @@ use serde_json::Value;
 
 use super::Sample;
 use super::chats::{conversation, history, messages, with_system, without_prompt};
-use super::columns::{Columns, required, text, text_if_any};
-use crate::chat::conversation::{Message, Role};
+use super::columns::{Columns, required, text};
+use super::preferences::question;
+use crate::chat::conversation::{Conversation, Message, Role};
 use crate::values::abbreviate;
 
-/// Parses Stanford Alpaca's columns. With a chat template, a row is a question and its answer.
-/// Without one, it is the text that the Alpaca models were trained on (tatsu-lab/stanford_alpaca,
-/// `train.py`).
+/// Parses Stanford Alpaca's columns as a question and its answer.
 pub(super) fn alpaca(columns: &Columns<'_>, has_template: bool) -> Result<Sample, String> {
-    let instruction = text(columns, "instruction")?;
-    let input = text_if_any(columns, "input")?;
-    let output = text(columns, "output")?;
-    if !has_template {
-        let prompt = alpaca_prompt(columns, instruction, input)?;
-        return Ok(Sample::Text { prompt, completion: output.to_owned() });
-    }
-    let question = match input {
-        // As in LLaMA-Factory.
-        Some(input) => format!("{instruction}\n{input}"),
-        None => instruction.to_owned(),
-    };
-    let mut messages = with_system(columns, history(columns)?)?;
-    messages.push(Message::new(Role::User, question));
-    messages.push(Message::new(Role::Assistant, output));
+    let mut messages = question(columns, "instruction")?;
+    messages.push(Message::new(Role::Assistant, text(columns, "output")?));
+    let conversation = instructed(messages, columns, has_template)?;
     // As in LLaMA-Factory, answers of earlier turns are learned too.
-    Ok(Sample::Chat { conversation: conversation(messages, columns)?, completion_from: Some(0) })
+    Ok(Sample::Chat { conversation, completion_from: Some(0) })
 }
 
-/// Returns the text before the answer of an Alpaca model.
-pub(super) fn alpaca_prompt(
+/// Makes a conversation of the messages of Alpaca's columns. Without a chat template it becomes
+/// text, which has no place for tools or earlier turns.
+pub(super) fn instructed(
+    messages: Vec<Message>,
     columns: &Columns<'_>,
-    instruction: &str,
-    input: Option<&str>,
-) -> Result<String, String> {
+    has_template: bool,
+) -> Result<Conversation, String> {
+    if has_template {
+        return conversation(messages, columns);
+    }
     if !history(columns)?.is_empty() {
         return Err("column `history` holds earlier turns, which only a chat template can \
                     render; name one as `chat_template`"
             .into());
     }
-    let prompt = match input {
-        Some(input) => format!(
-            "Below is an instruction that describes a task, paired with an input that provides further context. \
-             Write a response that appropriately completes the request.\n\n\
-             ### Instruction:\n{instruction}\n\n### Input:\n{input}\n\n### Response:\n"
-        ),
-        None => format!(
-            "Below is an instruction that describes a task. \
-             Write a response that appropriately completes the request.\n\n\
-             ### Instruction:\n{instruction}\n\n### Response:\n"
-        ),
-    };
-    let system = with_system(columns, Vec::new())?;
-    let system = system.first().and_then(Message::content);
-    let system = system.map(|system| format!("{system}\n\n")).unwrap_or_default();
-    Ok(system + &prompt)
+    Conversation::new(messages)
 }
 
 /// Parses `prompt` and `completion`, which are both texts or both lists of messages.

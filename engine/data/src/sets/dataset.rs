@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleetune_spec::recipe::{DataFormat, DataSettings, PackingStrategy, TruncationMode};
+use fleetune_spec::recipe::{
+    DataFormat, DataSettings, PackingStrategy, PromptStyle, TruncationMode,
+};
 use fleetune_spec::{BlobHash, ModelSpec};
 
 use super::pack::{self, RowSegment};
@@ -34,6 +36,7 @@ pub struct Dataset {
     shares_prompts: bool,
     /// Names of the columns that any record has; empty unless the rows are prompts.
     pub(crate) columns: Arc<BTreeSet<String>>,
+    style: Option<PromptStyle>,
     pub stats: DataStats,
     /// Notes for the user about the rows, in whole sentences.
     pub notes: Vec<String>,
@@ -138,6 +141,7 @@ impl Dataset {
             mismatch: None,
             shares_prompts: false,
             columns: Arc::default(),
+            style: None,
             stats,
             notes: Vec::new(),
         }
@@ -149,7 +153,7 @@ impl Dataset {
         spec: &ModelSpec,
         reading: Reading,
     ) -> Result<Self> {
-        let Loaded { store, note: Note { stats, notes, verdicts, columns, .. } } = loaded;
+        let Loaded { store, note: Note { stats, notes, verdicts, columns, style, .. } } = loaded;
         // Row indices and offsets in a row have 32 bits.
         if u32::try_from(store.len()).is_err() {
             let rows = store.len();
@@ -161,9 +165,7 @@ impl Dataset {
         let rows = segments(&store);
         let sequences = match settings.format {
             // Every second row is a record.
-            _ if reading == Reading::Prompts => {
-                Sequences::single(rows.into_iter().step_by(2).collect())
-            }
+            _ if reading.is_prompts() => Sequences::single(rows.into_iter().step_by(2).collect()),
             DataFormat::Preference => Sequences::pairs(rows),
             DataFormat::Kto => {
                 let cut = |row: RowSegment| row.truncated(settings.max_length, settings.truncation);
@@ -173,7 +175,7 @@ impl Dataset {
         };
         let (store, sequences, verdicts) =
             (Arc::new(store), Arc::new(sequences), Arc::new(verdicts));
-        let pairs = settings.format == DataFormat::Preference && reading != Reading::Prompts;
+        let pairs = settings.format == DataFormat::Preference && !reading.is_prompts();
         let shares_prompts = pairs && spec.shares_prefixes();
         let columns = Arc::new(columns);
         Ok(Self {
@@ -183,6 +185,7 @@ impl Dataset {
             mismatch: None,
             shares_prompts,
             columns,
+            style,
             stats,
             notes,
         })
@@ -248,6 +251,12 @@ impl Dataset {
             }
         }
         Ok(false)
+    }
+
+    /// Returns how the rows ask the model: `None` for bare text, token ids and rendered prompts.
+    #[must_use]
+    pub fn style(&self) -> Option<PromptStyle> {
+        self.style
     }
 
     /// Returns whether some row of the loaded files is trained on the token `id`.

@@ -63,7 +63,7 @@ impl Datasets {
         let rows_max = settings.rows_max.filter(|_| settings.mixing.is_none());
         let read = DataSettings { rows_max, ..settings.clone() };
         let sets = match &files.released_sets {
-            Some(sets) if reading.rules() != RowRules::Current => sets,
+            Some(sets) if !reading.rules().is_since_third() => sets,
             _ => &files.sets,
         };
         let (all, sizes) = Dataset::load_sets(sets, &read, tokenizer, spec, cache, reading)?;

@@ -25,7 +25,7 @@ pub(crate) fn note(
         count += copies.remove(&hash(train, i)?).unwrap_or(0);
     }
     let rows = held_out.len();
-    let measure = if reading == Reading::Prompts { "reward" } else { "loss" };
+    let measure = if reading.is_prompts() { "reward" } else { "loss" };
     Ok((count > 0).then(|| {
         format!(
             "{count} of {rows} held-out rows also occur in the training rows, so the held-out {measure} is too good; \

@@ -11,6 +11,7 @@ use super::mixture::hold_out;
 use super::overlap;
 use super::prompts::{PromptSets, Prompts, limited};
 use crate::batch::{IGNORED, Row};
+use crate::chat::model_format::ModelFormat;
 use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
 use crate::encoding::collect::DataStats;
@@ -141,7 +142,7 @@ pub fn check_with_prompts(
         preview.notes.extend(overlap::note(train, &trained[0], &held_out, reading)?);
     }
     let prompts = train
-        .filter(|_| reading == Reading::Prompts)
+        .filter(|_| reading.is_prompts())
         .map(|train| PromptSets { train: Prompts::of(train), held_out: held_out.map(Prompts::of) });
     Ok((DataCheck { stats, lengths, problems, preview }, prompts))
 }
@@ -159,16 +160,21 @@ fn open(
             let tokens_max = recipe.data.max_length - online.generation.max_completion_length;
             // With mixing, a run reads all rows and limits the mixed ones.
             let rows_max = recipe.data.rows_max.filter(|_| recipe.data.mixing.is_none());
-            (DataSettings { rows_max, ..limited(&recipe.data, tokens_max) }, Reading::Prompts)
+            (
+                DataSettings { rows_max, ..limited(&recipe.data, tokens_max) },
+                Reading::Prompts(RowRules::Current),
+            )
         }
         None => (recipe.data, Reading::Examples(RowRules::Current)),
     };
     settings.rows_max = settings.rows_max.into_iter().chain(rows_max).min();
-    let tokenizer = match reading {
-        Reading::Examples(_) => Some(Tokenizer::with_template(&order.model, &settings)?),
-        Reading::Prompts => Tokenizer::for_rows(&order.model, &settings)?,
+    let (base, adapter) = (&order.model, order.init_adapter.as_deref());
+    let format = match reading {
+        Reading::Examples(_) => Some(ModelFormat::resolve(base, adapter, Some(&settings))?),
+        Reading::Prompts(_) => ModelFormat::for_rows(base, adapter, &settings)?,
     };
-    Ok((settings, tokenizer, reading))
+    let Some(format) = format else { return Ok((settings, None, reading)) };
+    Ok((settings.inheriting(format.prompting()), Some(format.tokenizer().clone()), reading))
 }
 
 /// Returns the text of rows, or without a tokenizer their ids.

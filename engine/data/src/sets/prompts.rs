@@ -1,13 +1,14 @@
 //! Prompts that a model answers in training, with the columns that rewards read. They are loaded,
 //! stored and mixed as the rows of a [`Dataset`] are.
 
-use fleetune_spec::recipe::{DataSettings, Packing};
+use fleetune_spec::recipe::{DataSettings, Packing, PromptStyle};
 use fleetune_spec::{BlobHash, DataFiles, ModelSpec};
 use serde_json::{Map, Value};
 
 use super::dataset::Dataset;
 use super::datasets::Datasets;
 use crate::chat::tokenizer::Tokenizer;
+use crate::compat::RowRules;
 use crate::encoding::collect::DataStats;
 use crate::reading::Reading;
 use crate::{BasicError, Result};
@@ -38,6 +39,12 @@ impl Prompts {
     /// Wraps rows that were read as [`Reading::Prompts`].
     pub(crate) fn of(mut rows: Dataset) -> Self {
         Self { stats: rows.stats, notes: std::mem::take(&mut rows.notes), rows }
+    }
+
+    /// Returns how the prompts ask the model: `None` for token ids and rendered prompts.
+    #[must_use]
+    pub fn style(&self) -> Option<PromptStyle> {
+        self.rows.style()
     }
 
     /// Returns the number of prompts.
@@ -103,9 +110,25 @@ impl PromptSets {
         spec: &ModelSpec,
         seed: u64,
     ) -> Result<Self> {
+        Self::load_by(RowRules::Current, files, settings, prompt_tokens_max, tokenizer, spec, seed)
+    }
+
+    /// Loads prompts like [`Self::load`], and reads their rows by `rules`.
+    ///
+    /// # Errors
+    /// Those of [`Self::load`].
+    pub fn load_by(
+        rules: RowRules,
+        files: &DataFiles,
+        settings: &DataSettings,
+        prompt_tokens_max: usize,
+        tokenizer: Option<&Tokenizer>,
+        spec: &ModelSpec,
+        seed: u64,
+    ) -> Result<Self> {
         let settings = limited(settings, prompt_tokens_max);
         let Datasets { train, held_out } =
-            Datasets::read(Reading::Prompts, files, &settings, tokenizer, spec, seed)?;
+            Datasets::read(Reading::Prompts(rules), files, &settings, tokenizer, spec, seed)?;
         Ok(Self { train: Prompts::of(train), held_out: held_out.map(Prompts::of) })
     }
 }

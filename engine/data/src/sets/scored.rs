@@ -3,15 +3,41 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-use fleetune_spec::ModelSpec;
 use fleetune_spec::recipe::{DataSettings, Packing, PackingStrategy};
+use fleetune_spec::{ModelSpec, RewardInput};
 use serde_json::Value;
 
 use super::prompts::Prompt;
+use crate::chat::conversation::{Message, Role};
+use crate::chat::reply::ReplyContext;
 use crate::chat::tokenizer::Tokenizer;
+use crate::compat::RowRules;
 use crate::encoding::encode::Encoder;
 use crate::format::{Sample, answered, has_given_tokens};
+use crate::reading::Reading;
 use crate::{BasicError, Result};
+
+impl Prompt {
+    /// Returns what the reader of its answers needs, if it was loaded with `settings`.
+    ///
+    /// # Errors
+    /// If it is none that [`crate::Prompts`] gives.
+    pub fn reply_context(&self, settings: &DataSettings) -> Result<ReplyContext> {
+        let messages =
+            self.prompt.as_array().filter(|_| !has_given_tokens(&self.columns, settings));
+        let Some(messages) = messages else { return Ok(ReplyContext::default()) };
+        let mut asked =
+            answered(messages, &self.columns, "", settings).map_err(BasicError::Input)?;
+        asked.messages.pop_if(|_| !self.is_begun());
+        Ok(ReplyContext::of_chat(&asked))
+    }
+
+    /// Returns whether its last message begins the answer.
+    fn is_begun(&self) -> bool {
+        let role = self.prompt.as_array().and_then(|messages| messages.last()?["role"].as_str());
+        role.and_then(Role::of) == Some(Role::Assistant)
+    }
+}
 
 /// Converter of prompts and sampled answers to the input of a reward model.
 pub struct ScoredTexts<'a> {
@@ -40,8 +66,18 @@ impl<'a> ScoredTexts<'a> {
         // No text is too long for rows that are split.
         let packing = Packing(Some(PackingStrategy::Wrapped));
         let settings = DataSettings { packing, ..settings.clone() };
-        let encoder = tokenizer.map(|it| Encoder::new(it, spec, &settings)).transpose()?;
+        let reading = Reading::Examples(RowRules::Current);
+        let encoder = tokenizer.map(|it| Encoder::new(it, spec, &settings, reading)).transpose()?;
         Ok(Self { settings, encoder, tokenizer: PhantomData, vocab_size: spec.vocab_size })
+    }
+
+    /// Returns whether a template makes the prompts.
+    fn is_made_of_cells(&self) -> bool {
+        let inherited = self.settings.inherited.as_ref().map(|layout| &layout.prompt_template);
+        inherited
+            .unwrap_or(&self.settings.prompt_template)
+            .as_ref()
+            .is_some_and(|it| !it.is_empty())
     }
 
     /// Returns the tokens that `task: reward` makes of the whole `prompt` with `completion` as
@@ -58,17 +94,35 @@ impl<'a> ScoredTexts<'a> {
         completion: &str,
         completion_ids: &[u32],
     ) -> Result<Vec<u32>> {
+        let (completion, completion_ids) = (completion.to_owned(), completion_ids.to_vec());
+        self.ids_of(prompt, &RewardInput { completion, completion_ids, ..RewardInput::default() })
+    }
+
+    /// Returns [`Self::ids`] for an answer whose reasoning and calls are those of its message.
+    ///
+    /// # Errors
+    /// As [`Self::ids`].
+    pub fn ids_of(&self, prompt: &Prompt, answer: &RewardInput) -> Result<Vec<u32>> {
+        let (completion, completion_ids) = (answer.raw(), answer.completion_ids.as_slice());
         let as_sampled = || [&prompt.input_ids, completion_ids].concat();
         let encoder =
             self.encoder.as_ref().filter(|_| !has_given_tokens(&prompt.columns, &self.settings));
         let Some(encoder) = encoder else { return Ok(as_sampled()) };
         let sample = match &prompt.prompt {
+            Value::String(text) if self.is_made_of_cells() => {
+                let (prompt, completion) = (text.clone(), completion.to_owned());
+                Sample::Literal { prompt, completion, is_rendered: false }
+            }
             Value::String(text) => {
                 Sample::Text { prompt: text.clone(), completion: completion.to_owned() }
             }
             Value::Array(messages) => {
                 let whole = answered(messages, &prompt.columns, completion, &self.settings);
-                Sample::Answered(whole.map_err(BasicError::Input)?)
+                let mut whole = whole.map_err(BasicError::Input)?;
+                if let Some(last) = whole.messages.last_mut().filter(|_| !prompt.is_begun()) {
+                    *last = Message::read(&answer.message()).map_err(BasicError::Input)?;
+                }
+                Sample::Answered(whole)
             }
             _ => return Ok(as_sampled()),
         };

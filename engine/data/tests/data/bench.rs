@@ -90,7 +90,7 @@ impl Bench {
         self.shown(&dataset)
     }
 
-    fn shown(&self, dataset: &Dataset) -> Vec<String> {
+    pub(crate) fn shown(&self, dataset: &Dataset) -> Vec<String> {
         let row = |row| {
             let segments = preview(row, &self.tokenizer).unwrap().into_iter();
             segments.map(|s| if s.supervised { format!("[{}]", s.text) } else { s.text }).collect()

@@ -174,10 +174,19 @@ pub(super) fn describe_columns(draft: &mut Draft, mut row: Row) {
     if fold_column_names(&mut row).is_err() {
         return;
     }
-    let is_named = draft.is_given(&["dataset_columns", "dataset_format", "dataset_text_field"]);
+    let names_answer = draft.is_given(&["completion_template", "id2label"]);
+    let is_named = names_answer
+        || draft.is_given(&[
+            "dataset_columns",
+            "dataset_format",
+            "dataset_text_field",
+            "prompt_template",
+        ]);
     match format_with_preferences(&row) {
         Some(DataFormat::Preference) => draft.put("task", "dpo", "the rows are preference pairs"),
-        Some(DataFormat::Kto) => draft.put("task", "kto", "the rows are labelled good or bad"),
+        Some(DataFormat::Kto) if !names_answer => {
+            draft.put("task", "kto", "the rows are labelled good or bad")
+        }
         None if !is_named => {
             if let Some((question, answer)) = question_and_answer(&row) {
                 let mut columns = json!({"instruction": question, "output": answer});

@@ -1,0 +1,128 @@
+//! Questions, and the form in which a model gets them. Training, evaluation and serving share it.
+
+use fleetune_spec::recipe::{PromptStyle, Prompting};
+
+use super::conversation::{Conversation, Message, Role};
+use super::tokenizer::Tokenizer;
+use crate::Result;
+
+/// Input that a model answers.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Question {
+    /// Messages for the chat template.
+    Chat(Conversation),
+    /// A text to continue, in which special tokens count as such.
+    Text(String),
+    /// A text to continue that was made of messages or cells. Special tokens are spelled out.
+    Literal(String),
+}
+
+impl Question {
+    /// Adds the default system message and variables to a conversation. Makes text of a single
+    /// question in the plain and Alpaca styles, and of the last message if there is no template.
+    /// Text stays as it is, so a second call changes nothing.
+    #[must_use]
+    pub fn shaped(self, prompting: &Prompting, has_template: bool) -> Self {
+        let Self::Chat(mut conversation) = self else { return self };
+        conversation.add_defaults(prompting);
+        let turns = conversation.messages.len();
+        let style = match prompting.style.filter(|style| *style != PromptStyle::Chat) {
+            style if !has_template => style.unwrap_or(PromptStyle::Plain),
+            Some(style) if conversation.asks_once(turns) => style,
+            _ => return Self::Chat(conversation),
+        };
+        let system = conversation.system_text().filter(|_| turns > 1);
+        Self::Literal(text_in(style, system, conversation.last_text(), None))
+    }
+
+    /// Returns the text, or that of the last message.
+    #[must_use]
+    pub fn text(&self) -> &str {
+        match self {
+            Self::Chat(conversation) => conversation.last_text(),
+            Self::Text(text) | Self::Literal(text) => text,
+        }
+    }
+
+    /// Returns the bytes of the text, or of the texts of all messages and of the tools.
+    #[must_use]
+    pub fn text_bytes(&self) -> usize {
+        let Self::Chat(chat) = self else { return self.text().len() };
+        let texts = chat.messages.iter().filter_map(Message::content).map(str::len);
+        texts.chain(chat.tools.as_ref().map(|tools| tools.to_string().len())).sum()
+    }
+
+    /// Returns the tokens of [`Self::text`] at the start of a sequence, without a chat template.
+    ///
+    /// # Errors
+    /// If the vocabulary cannot represent the text.
+    pub fn text_ids(&self, tokenizer: &Tokenizer) -> Result<Vec<u32>> {
+        let ids = match self {
+            Self::Text(text) => tokenizer.encode_with_specials(text)?,
+            _ => tokenizer.encode(self.text())?,
+        };
+        Ok(after_prefix(tokenizer, ids))
+    }
+}
+
+/// Puts BOS before the tokens of a prompt, unless a rendered text has it.
+pub(crate) fn after_prefix(tokenizer: &Tokenizer, ids: Vec<u32>) -> Vec<u32> {
+    let prefix = tokenizer.prefix_ids();
+    if ids.starts_with(prefix) { ids } else { [prefix, &ids].concat() }
+}
+
+impl Conversation {
+    /// Adds the system message and the variables for which the conversation has none of its own.
+    pub(crate) fn add_defaults(&mut self, prompting: &Prompting) {
+        if let Some(system) = prompting.system().filter(|_| self.system_text().is_none()) {
+            self.messages.insert(0, Message::new(Role::System, system));
+        }
+        for (name, value) in prompting.chat_template_kwargs.iter().filter(|it| !it.1.is_null()) {
+            self.arguments.entry(name).or_insert_with(|| value.clone());
+        }
+    }
+
+    /// Returns the text of the system message that opens the conversation.
+    pub(crate) fn system_text(&self) -> Option<&str> {
+        let first = self.messages.first().filter(|first| first.role == Role::System)?;
+        Some(first.content().unwrap_or_default())
+    }
+
+    /// Returns whether the first `turns` messages are one question without tools.
+    pub(crate) fn asks_once(&self, turns: usize) -> bool {
+        let at = usize::from(self.system_text().is_some());
+        self.tools.is_none() && turns == at + 1 && self.messages[at].role == Role::User
+    }
+}
+
+/// Returns a question with the `input` that it is about, joined as in LLaMA-Factory.
+pub(crate) fn with_input(question: &str, input: Option<&str>) -> String {
+    input.map_or_else(|| question.to_owned(), |input| format!("{question}\n{input}"))
+}
+
+/// Returns the text before the answer in a style without a chat template. Alpaca's is that of its
+/// training (tatsu-lab/stanford_alpaca, `train.py`).
+pub(crate) fn text_in(
+    style: PromptStyle,
+    system: Option<&str>,
+    question: &str,
+    input: Option<&str>,
+) -> String {
+    let text = match (style, input) {
+        (PromptStyle::Alpaca, Some(input)) => format!(
+            "Below is an instruction that describes a task, paired with an input that provides further context. \
+             Write a response that appropriately completes the request.\n\n\
+             ### Instruction:\n{question}\n\n### Input:\n{input}\n\n### Response:\n"
+        ),
+        (PromptStyle::Alpaca, None) => format!(
+            "Below is an instruction that describes a task. \
+             Write a response that appropriately completes the request.\n\n\
+             ### Instruction:\n{question}\n\n### Response:\n"
+        ),
+        _ => with_input(question, input),
+    };
+    match system.filter(|system| !system.is_empty()) {
+        Some(system) => format!("{system}\n\n{text}"),
+        None => text,
+    }
+}

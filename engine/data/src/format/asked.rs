@@ -1,0 +1,172 @@
+//! Single rows of any format, as a question and as an example. No task says which format to expect.
+
+use fleetune_spec::recipe::DataFormat;
+use serde_json::{Map, Value};
+
+use super::prompts::{self, PromptLine};
+use super::{Line, Parser, Standard, cells, chats, detect, inherited};
+use crate::chat::conversation::{Message, Role};
+use crate::column_names::written_name;
+use crate::values::is_blank;
+
+/// Groups of columns that are absent if all their cells are empty, since one table can hold rows
+/// of several formats.
+const GROUPS: [&[&str]; 9] = [
+    &["text"],
+    &["question"],
+    &["messages"],
+    &["conversations"],
+    &["input_ids"],
+    &["chosen", "rejected"],
+    &["prompt", "completion"],
+    &["instruction", "input", "output"],
+    &["answer"],
+];
+
+/// A row in both of its uses. At least one of them is there.
+pub(crate) struct Asked {
+    pub(crate) prompt: Option<PromptLine>,
+    /// The row as training learns it; `Some(None)` if its answer is empty.
+    pub(crate) line: Option<Option<Line>>,
+    /// Text of the column `answer`.
+    pub(crate) answer: Option<String>,
+    /// `true` if the recipe's names or templates apply.
+    pub(crate) by_layout: bool,
+    /// Columns that neither use reads.
+    pub(crate) unread: Vec<String>,
+}
+
+impl Parser {
+    /// Parses a row in the format `preferred` if it has its columns, or else in the one it shows.
+    /// `reads_text` says whether a row can be bare text although the layout makes a question of it.
+    pub(crate) fn parse_asked(
+        mut self,
+        mut written: Map<String, Value>,
+        preferred: DataFormat,
+        reads_text: bool,
+    ) -> Result<Asked, String> {
+        let mut unread = Vec::new();
+        let mut note = |name: &str| unread.push(name.to_owned());
+        if preferred == DataFormat::Kto {
+            self.settings.format = preferred;
+        }
+        let filled = self.fill(&mut written, reads_text)?;
+        let mut standard = self.standard(written.clone(), &filled, &mut note)?;
+        let row = &mut standard.row;
+        for group in GROUPS {
+            if group.iter().all(|name| row.get(*name).is_none_or(is_blank)) {
+                row.retain(|name, _| !group.contains(&name.as_str()));
+            }
+        }
+        let format = self.format_of_example(&standard, preferred);
+        if format.is_none() {
+            let is_written = self.is_for_rewards && standard.row.contains_key("prompt");
+            self.asks_questions = !is_written && !standard.row.contains_key("instruction");
+            read_context_as_input(&mut standard.row);
+        }
+        let mut line = None;
+        if let Some(format) = format {
+            self.format = format;
+            line = Some(self.line(standard.row.clone(), &filled, &mut note)?);
+        }
+        let is_bare = matches!(format, Some(DataFormat::Text | DataFormat::Tokenized));
+        let answer = standard.row.get("answer").and_then(text_of);
+        let prompt = (!is_bare).then(|| {
+            self.format = match format.filter(|format| *format != DataFormat::Kto) {
+                Some(format) => format,
+                None => prompts::format_of(&standard.row, &self.settings.text_field)
+                    .map_err(|_| unknown_columns(&written))?,
+            };
+            let mut note = |name: &str| {
+                if format.is_none() && name != "answer" {
+                    note(name);
+                }
+            };
+            self.prompt_line(written, standard.row, &filled, &mut note)
+        });
+        let prompt = match prompt.transpose() {
+            // An example needs no question: its prompt can be empty.
+            Err(_) if line.is_some() => None,
+            prompt => prompt?,
+        };
+        let by_layout = standard.placed.is_some()
+            || self.settings.text_field != "text"
+            || !self.settings.names.columns.is_empty();
+        Ok(Asked { prompt, line, answer, by_layout, unread })
+    }
+
+    /// Returns a column of the inherited prompt that a row lacks.
+    pub(crate) fn missing_column(&self, row: &Map<String, Value>) -> Option<String> {
+        let whole = self.given.with_layout(self.given.inherited.as_deref()?.clone());
+        inherited::missing_column(row, &whole, &self.templates)
+    }
+
+    /// Returns the format in which training learns a row, or `None` if it has only a prompt.
+    fn format_of_example(&self, standard: &Standard, preferred: DataFormat) -> Option<DataFormat> {
+        let Standard { row, placed, .. } = standard;
+        let text_field = &self.settings.text_field;
+        let shown = detect::format_of(row, text_field);
+        let names_answer = placed.is_some()
+            || ["output", "completion"]
+                .iter()
+                .any(|it| self.settings.names.columns.contains_key(*it));
+        let format = match detect::with_verdict(shown, row) {
+            _ if placed.is_none() && detect::fits(preferred, row, text_field) => preferred,
+            // Beside an answer that the recipe names, `label` is no verdict.
+            Some(DataFormat::Kto) if names_answer && preferred != DataFormat::Kto => shown?,
+            Some(DataFormat::Text) if placed.is_some() => return None,
+            format => format?,
+        };
+        let column = match format {
+            DataFormat::Messages => "messages",
+            DataFormat::Sharegpt => "conversations",
+            _ => return Some(format),
+        };
+        self.has_answer_in(row, column, format).then_some(format)
+    }
+
+    /// Returns `false` for a conversation that awaits its answer. An invalid one fails as an example.
+    fn has_answer_in(&self, row: &Map<String, Value>, column: &str, format: DataFormat) -> bool {
+        let mut alone = Map::from_iter([(column.to_owned(), row[column].clone())]);
+        cells::parse_lists(&mut alone, format);
+        let renamed = self.read_messages(&mut alone);
+        let turns = alone[column].as_array().map(|items| chats::turns(items, column));
+        let (Ok(()), Some(Ok(turns))) = (renamed, turns) else { return true };
+        let is_answer = |turn: &Message| turn.role == Role::Assistant;
+        turns.last().is_some_and(is_answer)
+            || (!row.contains_key("answer") && turns.iter().any(is_answer))
+    }
+}
+
+fn unknown_columns(row: &Map<String, Value>) -> String {
+    format!(
+        "columns are `{}`, expected `text` or `question` with a value, or the columns of a training \
+         format, such as `messages`; a recipe's `dataset_columns` names others",
+        Vec::from_iter(row.keys().map(String::as_str)).join("`, `")
+    )
+}
+
+/// Makes the `context` of a `question` its input, as `fleetune init` does, and a number its text.
+fn read_context_as_input(row: &mut Map<String, Value>) {
+    for name in ["question", "prompt"] {
+        if let Some(cell @ Value::Number(_)) = row.get_mut(name) {
+            *cell = cell.to_string().into();
+        }
+    }
+    let context = written_name(row, "context").cloned();
+    let has_question = row.contains_key("question") && !row.contains_key("prompt");
+    if let Some(name) = context.filter(|name| has_question && row[name].is_string())
+        && row.get("input").is_none_or(is_blank)
+    {
+        let context = row.shift_remove(&name).unwrap_or_default();
+        row.insert("input".into(), context);
+    }
+}
+
+fn text_of(cell: &Value) -> Option<String> {
+    match cell {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(number) => Some(number.to_string()),
+        _ => None,
+    }
+}

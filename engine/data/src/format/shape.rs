@@ -1,0 +1,192 @@
+//! Samples in the form in which the model is asked: with the default system message and variables,
+//! as a conversation or as text. The steps are those of [`Question::shaped`](crate::Question::shaped).
+
+use std::sync::Arc;
+
+use fleetune_spec::recipe::{PromptStyle, Prompting};
+
+use super::columns::Columns;
+use super::{Sample, chats};
+use crate::chat::conversation::{Conversation, Message, Role};
+use crate::chat::guard::Specials;
+use crate::chat::question::{text_in, with_input};
+
+/// Source of a row's prompt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// Messages, text or tokens in the form that the row has.
+    Written,
+    /// The common beginning of two answers.
+    Shared,
+    /// Alpaca's columns.
+    Instruction,
+    /// `prompt_template`, or a question of an evaluation.
+    Question,
+}
+
+/// Numbers of samples by the way in which they ask.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Styles {
+    chat: u64,
+    plain: u64,
+    alpaca: u64,
+    rendered: u64,
+    /// Samples that have no place for a system message.
+    without_system: u64,
+}
+
+impl Styles {
+    /// Returns the style of the samples: chat if any is a conversation, or else the most frequent.
+    pub(crate) fn style(self) -> Option<PromptStyle> {
+        match self {
+            Self { chat: 1.., .. } => Some(PromptStyle::Chat),
+            Self { plain, alpaca, rendered, .. } if plain.max(alpaca) <= rendered => None,
+            Self { plain, alpaca, .. } if plain > alpaca => Some(PromptStyle::Plain),
+            _ => Some(PromptStyle::Alpaca),
+        }
+    }
+
+    /// Returns notes on the defaults that samples did not get.
+    pub(crate) fn notes(self, prompting: &Prompting) -> impl Iterator<Item = String> + use<> {
+        let system = (self.without_system > 0 && prompting.system().is_some()).then_some(
+            "`system_prompt` is not added to bare text, token ids, prompts with control tokens, \
+             or pairs of texts without `prompt`",
+        );
+        let variables = (self.chat == 0 && !prompting.chat_template_kwargs.is_empty())
+            .then_some("not in any prompt: `chat_template_kwargs`, since no row is a conversation");
+        system.into_iter().chain(variables).map(str::to_owned)
+    }
+}
+
+/// Converter of parsed samples to the form of a model.
+#[derive(Clone, Debug)]
+pub(super) struct Shaper {
+    pub(super) prompting: Prompting,
+    /// `true` if a chat template can render conversations.
+    pub(super) has_template: bool,
+    /// Tokens that show a prompt to be rendered beforehand.
+    pub(super) specials: Arc<Specials>,
+    pub(super) styles: Styles,
+}
+
+impl Shaper {
+    pub(super) fn shaped(
+        &mut self,
+        sample: Sample,
+        origin: Origin,
+        columns: &Columns<'_>,
+    ) -> Result<Sample, String> {
+        match sample {
+            Sample::Text { prompt, completion } => {
+                self.text(prompt, Some(completion), origin, columns)
+            }
+            Sample::TextPrompt(prompt) => self.text(prompt, None, origin, columns),
+            Sample::Chat { .. } | Sample::ChatPrompt(_) => {
+                Ok(self.chat(sample, self.style_of(origin), origin, columns))
+            }
+            other => {
+                self.styles.without_system += 1;
+                Ok(other)
+            }
+        }
+    }
+
+    /// Returns the style of a single question. Rows of messages use the template if there is one.
+    fn style_of(&self, origin: Origin) -> PromptStyle {
+        let named = self.prompting.style.filter(|style| *style != PromptStyle::Chat);
+        match (origin, self.has_template) {
+            (Origin::Written | Origin::Shared, true) => PromptStyle::Chat,
+            (Origin::Instruction, false) => named.unwrap_or(PromptStyle::Alpaca),
+            (Origin::Question, false) => named.unwrap_or(PromptStyle::Plain),
+            _ => named.unwrap_or(PromptStyle::Chat),
+        }
+    }
+
+    /// Shapes a text prompt. It is a user's message if there is a system prompt to put before it.
+    fn text(
+        &mut self,
+        prompt: String,
+        completion: Option<String>,
+        origin: Origin,
+        columns: &Columns<'_>,
+    ) -> Result<Sample, String> {
+        let is_rendered = self.specials.occur_in(&prompt);
+        let is_plain = self.prompting.style == Some(PromptStyle::Plain);
+        let is_message =
+            self.prompting.system().is_some() || (origin == Origin::Question && !is_plain);
+        if is_rendered || prompt.is_empty() || origin == Origin::Shared {
+            self.styles.rendered += 1;
+            self.styles.without_system += 1;
+            return Ok(Sample::text(prompt, completion));
+        }
+        if !is_message {
+            self.styles.plain += 1;
+            return Ok(Sample::text(prompt, completion));
+        }
+        let mut messages = chats::with_system(columns, vec![Message::new(Role::User, prompt)])?;
+        let completion_from = completion.is_some().then_some(messages.len());
+        messages.extend(completion.map(|text| Message::new(Role::Assistant, text)));
+        let conversation = chats::conversation(messages, columns)?;
+        let sample = match completion_from {
+            Some(_) => Sample::Chat { conversation, completion_from },
+            None => Sample::ChatPrompt(conversation),
+        };
+        Ok(self.chat(sample, self.style_of(Origin::Question), Origin::Question, columns))
+    }
+
+    fn chat(
+        &mut self,
+        mut sample: Sample,
+        style: PromptStyle,
+        origin: Origin,
+        columns: &Columns<'_>,
+    ) -> Sample {
+        let (conversation, answers) = match &mut sample {
+            Sample::Chat { conversation, completion_from } => {
+                let before = conversation.messages.len();
+                conversation.add_defaults(&self.prompting);
+                if let Some(from) = completion_from {
+                    *from += conversation.messages.len() - before;
+                }
+                (conversation, 1)
+            }
+            Sample::ChatPrompt(conversation) => {
+                conversation.add_defaults(&self.prompting);
+                (conversation, 0)
+            }
+            _ => return sample,
+        };
+        let texts = single_turn(conversation, answers).filter(|_| style != PromptStyle::Chat);
+        let Some((question, answer)) = texts else {
+            self.styles.chat += 1;
+            return sample;
+        };
+        // Alpaca's text has a section of its own for the input.
+        let input = columns.peek("input").and_then(|input| input.as_str());
+        let input = input.filter(|input| !input.is_empty() && columns.was_read("input"));
+        let asked = question.strip_suffix(&with_input("", input)).unwrap_or(question);
+        let prompt = text_in(style, conversation.system_text(), asked, input);
+        columns.mark_unread(chats::ARGUMENTS);
+        match style {
+            PromptStyle::Alpaca => self.styles.alpaca += 1,
+            _ => self.styles.plain += 1,
+        }
+        match answer.map(str::to_owned) {
+            // Like other text of a file, Alpaca's can contain special tokens.
+            answer if (origin, style) == (Origin::Instruction, PromptStyle::Alpaca) => {
+                Sample::text(prompt, answer)
+            }
+            Some(completion) => Sample::Literal { prompt, completion, is_rendered: false },
+            None => Sample::LiteralPrompt(prompt),
+        }
+    }
+}
+
+/// Returns the texts of a conversation that is one question with 0 or 1 `answers` of mere text.
+fn single_turn(conversation: &Conversation, answers: usize) -> Option<(&str, Option<&str>)> {
+    let (asked, answer) = conversation.messages.split_at(conversation.messages.len() - answers);
+    let is_text = |it: &Message| it.role == Role::Assistant && it.learned && it.value.len() == 2;
+    let is_single = conversation.asks_once(asked.len()) && answer.iter().all(is_text);
+    let question = asked.last().filter(|_| is_single)?.content()?;
+    Some((question, answer.first().and_then(Message::content)))
+}

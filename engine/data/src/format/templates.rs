@@ -1,0 +1,113 @@
+//! `prompt_template` and `completion_template`, applied to a row as its file has it.
+
+use fleetune_spec::recipe::DataSettings;
+use serde_json::{Map, Value};
+
+use super::columns::{Columns, names};
+use crate::chat::template::{RowFault, RowTemplate, RowText};
+use crate::column_names::written_name;
+use crate::literal::parse_literal;
+
+/// Part of a row that a template makes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Part {
+    Prompt,
+    Answer,
+}
+
+impl Part {
+    fn key(self) -> &'static str {
+        match self {
+            Self::Prompt => "prompt_template",
+            Self::Answer => "completion_template",
+        }
+    }
+
+    /// Returns the source of its template, unless that is empty.
+    pub(super) fn source(self, settings: &DataSettings) -> Option<&str> {
+        let source = match self {
+            Self::Prompt => &settings.prompt_template,
+            Self::Answer => &settings.completion_template,
+        };
+        source.as_deref().filter(|source| !source.is_empty())
+    }
+}
+
+/// The compiled templates of a recipe, or those that it inherits. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Templates([Option<RowTemplate>; 2]);
+
+impl Templates {
+    pub(super) fn of(settings: &DataSettings) -> crate::Result<Self> {
+        let inherited = settings.inherited.as_deref().map(|it| settings.with_layout(it.clone()));
+        let compile = |part: Part| {
+            let source = part.source(inherited.as_ref().unwrap_or(settings));
+            source.map(|it| RowTemplate::compile(part.key(), it, parse_literal)).transpose()
+        };
+        Ok(Self([compile(Part::Prompt)?, compile(Part::Answer)?]))
+    }
+
+    /// Returns a column that a template needs and a row lacks. Other faults show when it is rendered.
+    pub(super) fn missing(
+        &self,
+        part: Part,
+        row: &Map<String, Value>,
+        settings: &DataSettings,
+    ) -> Option<String> {
+        match self.run(part, row, settings)? {
+            Err(RowFault::Missing(name)) => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Returns the text of a part, or `None` if the settings have no template for it.
+    pub(super) fn render(
+        &self,
+        part: Part,
+        row: &Map<String, Value>,
+        settings: &DataSettings,
+    ) -> Result<Option<RowText>, String> {
+        let Some(made) = self.run(part, row, settings) else { return Ok(None) };
+        let (key, found) = (part.key(), || names(&Columns::new(row)));
+        let made = made.map_err(|fault| match fault {
+            RowFault::Missing(name) => {
+                format!("column `{name}`, which `{key}` names, is missing; found {}", found())
+            }
+            RowFault::Other(why) => why,
+        })?;
+        if made.columns.is_empty() {
+            // Other tools write Python's format strings.
+            let braced = row.keys().find(|name| made.text.contains(&format!("{{{name}}}")));
+            if part == Part::Prompt || braced.is_some() {
+                let name = braced.map_or("NAME", String::as_str);
+                return Err(format!(
+                    "`{key}` reads none of the columns {}; write one as `{{{{ {name} }}}}`",
+                    found()
+                ));
+            }
+        }
+        if part == Part::Prompt && made.text.trim().is_empty() {
+            return Err(format!("`{key}` gives an empty prompt; leave the row out"));
+        }
+        Ok(Some(made))
+    }
+
+    /// Renders a row whose columns also have the names that `dataset_columns` gives them.
+    fn run(
+        &self,
+        part: Part,
+        row: &Map<String, Value>,
+        settings: &DataSettings,
+    ) -> Option<Result<RowText, RowFault>> {
+        let template = part.source(settings).and(self.0[part as usize].as_ref())?;
+        let source_of = |name: &str| written_name(row, settings.names.columns.get(name)?);
+        let mut context = row.clone();
+        for name in settings.names.columns.keys() {
+            context.extend(source_of(name).map(|source| (name.clone(), row[source].clone())));
+        }
+        Some(template.render(context).map(|RowText { text, columns }| {
+            let written = columns.into_iter().map(|name| source_of(&name).cloned().unwrap_or(name));
+            RowText { text, columns: written.collect() }
+        }))
+    }
+}
