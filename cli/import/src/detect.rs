@@ -128,7 +128,9 @@ pub(super) fn tool_of(
         return Ok(Tool::Trl);
     }
     let is_own = |key| {
-        is_recipe_key(config, key) && Tool::Trl.rule(key).is_none() && !FLEET_KEYS.contains(&key)
+        // open-r1's configs of TRL have a system prompt too.
+        let is_shared = Tool::Trl.rule(key).is_some() || key == "system_prompt";
+        is_recipe_key(config, key) && !is_shared && !FLEET_KEYS.contains(&key)
     };
     if !has(&TRL_KEYS) || keys().any(is_own) {
         return Ok(Tool::Fleetune);
@@ -179,6 +181,8 @@ mod tests {
             ("name: a; use_peft: true", recipe, recipe),
             ("output_dir: o; bf16: true; logging_steps: 1", recipe, trl),
             ("lora_r: 4; save_strategy: steps", recipe, trl),
+            ("torch_dtype: auto; model_revision: main; system_prompt: a", trl, trl),
+            ("system_prompt: a", recipe, trl),
             ("save_strategy: steps", None, trl),
             ("name: a; reward_funcs: [f]", trl, trl),
             ("task: grpo; reward_funcs: [f]", recipe, recipe),

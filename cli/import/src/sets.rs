@@ -10,6 +10,8 @@ use super::Translation;
 const NAME_KEYS: [&str; 3] = ["dataset_columns", "message_property_mappings", "message_roles"];
 /// Other keys of a recipe that hold for all data sets.
 const VALUE_KEYS: [&str; 3] = ["dataset_format", "dataset_config", "dataset_text_field"];
+/// Keys of a recipe that shape the prompts of all data sets.
+const PROMPT_KEYS: [&str; 3] = ["system_prompt", "prompt_template", "completion_template"];
 /// Columns that a row can lack, so that their names do not concern other data sets.
 const OPTIONAL_COLUMNS: [&str; 4] = ["input", "system", "history", "tools"];
 /// Names that `load_dataset` takes for the format of `data_files`.
@@ -21,7 +23,7 @@ pub(super) struct DataSet {
     pub(super) name: String,
     /// Split as `datasets` writes it, such as `train[:10%]`. Default `train`.
     pub(super) split: Option<String>,
-    /// Values of [`NAME_KEYS`] and [`VALUE_KEYS`] that it needs.
+    /// Values of [`NAME_KEYS`], [`VALUE_KEYS`] and [`PROMPT_KEYS`] that it needs.
     keys: Map<String, Value>,
 }
 
@@ -77,7 +79,8 @@ impl Translation<'_> {
     /// it out of the recipe.
     pub(super) fn end_entry(&mut self, names: Vec<String>, split: Option<String>) -> Vec<DataSet> {
         let taken = |key: &str| self.recipe.shift_remove_entry(key);
-        let keys: Map<_, _> = NAME_KEYS.into_iter().chain(VALUE_KEYS).filter_map(taken).collect();
+        let keys: Map<_, _> =
+            NAME_KEYS.into_iter().chain(VALUE_KEYS).chain(PROMPT_KEYS).filter_map(taken).collect();
         let slice = split.as_deref().and_then(|split| Some(&split[split.find('[')?..]));
         if names.len() > 1 && slice.is_some() {
             let why = "here it would cut each file, there all of them together";
@@ -122,6 +125,10 @@ impl Translation<'_> {
         let is_text = |set: &DataSet| format(set).is_some_and(|format| format == "text");
         let field = self.agreed(&all, "dataset_text_field", "", is_text);
         for (key, value) in [("dataset_config", config), ("dataset_text_field", field)] {
+            self.recipe.extend(value.map(|value| (key.to_owned(), value)));
+        }
+        for key in PROMPT_KEYS {
+            let value = self.agreed(&all, key, "", |_| true);
             self.recipe.extend(value.map(|value| (key.to_owned(), value)));
         }
         for key in NAME_KEYS {

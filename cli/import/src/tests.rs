@@ -226,6 +226,8 @@ fn configs_of_axolotl_become_valid_recipes() {
                 "datasets: null; pretraining_dataset: [{path: lab/web, text_column: page}]; max_steps: 9",
                 "dataset_name: lab/web; dataset_text_field: page; packing_strategy: wrapped",
             ),
+            ("chat_template: chatml; default_system_message: Hi.", "system_prompt: Hi."),
+            ("datasets: [{path: lab/a, type: {system_prompt: Hi.}}]", "system_prompt: Hi."),
             (
                 "rl: kto; datasets: [{path: lab/a, type: llama3.ultra}]",
                 "dataset_format: kto; chat_template: llama-3; dataset_columns: {instruction: prompt}",
@@ -256,6 +258,18 @@ fn configs_of_axolotl_with_another_result_are_refused() {
                 "datasets: [{path: lab/a, type: chat_template, field_messages: talk}, {path: lab/b, type: alpaca}]",
                 "`dataset_columns.messages: \"talk\"`",
             ),
+            (
+                "datasets: [{path: lab/a, type: {format: '<|user|>{instruction}'}}]",
+                "control tokens",
+            ),
+            (
+                "datasets: [{path: lab/a, type: {format: '{title}'}}]",
+                "only {instruction} and {input}",
+            ),
+            (
+                "datasets: [{path: lab/a, type: {system_prompt: Hi.}}, {path: lab/b, type: alpaca}]",
+                "`system_prompt: ",
+            ),
             ("datasets: []", "`dataset_name` is missing"),
         ],
     );
@@ -267,6 +281,7 @@ fn configs_of_llama_factory_become_valid_recipes() {
     assert_values(
         LLAMA_FACTORY,
         &[
+            ("default_system: Be brief.", "system_prompt: Be brief."),
             ("max_samples: 9", "dataset_name: data/alpaca.json; max_samples: 9"),
             (
                 &format!("{two}; max_samples: 9"),

@@ -25,6 +25,10 @@ pub(super) fn translate(t: &mut Translation<'_>, named: Option<&'static str>) {
         t.set("use_peft", false);
         t.ignore(|key| key.starts_with("lora_"));
     }
+    // open-r1 adds this key.
+    if let Some(system) = t.take_text("system_prompt") {
+        t.set("system_prompt", system);
+    }
     if t.is_online() {
         online::trl::translate(t, task);
     } else {

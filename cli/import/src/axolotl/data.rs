@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
+use super::formats;
 use crate::Translation;
 use crate::sets::DataSet;
 
@@ -91,7 +92,7 @@ fn entry(t: &mut Translation<'_>, list: &str, mut set: Map<String, Value>) -> Ve
 fn preferences(t: &mut Translation<'_>, kind: &Value) {
     let name = match kind {
         Value::Null => return,
-        Value::Object(keys) => return named_columns(t, keys),
+        Value::Object(keys) => return formats::translate(t, keys),
         other => other.as_str().unwrap_or_default(),
     };
     let (style, rows) = name.split_once('.').unwrap_or((name, ""));
@@ -106,16 +107,6 @@ fn preferences(t: &mut Translation<'_>, kind: &Value) {
     t.rename("dataset_columns", "instruction", question);
     if style != "bradley_terry" {
         t.left.insert("chat_template".into(), style.into());
-    }
-}
-
-/// Translates a `type` that names columns. Refuses texts around them.
-fn named_columns(t: &mut Translation<'_>, keys: &Map<String, Value>) {
-    for (key, value) in keys.iter().filter(|(_, value)| !value.is_null()) {
-        match key.strip_prefix("field_") {
-            Some(column) => t.rename("dataset_columns", column, value.clone()),
-            None => t.refuse(&format!("datasets.type.{key}"), value),
-        }
     }
 }
 
@@ -161,9 +152,12 @@ fn layout(t: &mut Translation<'_>, set: &mut Map<String, Value>) {
             mapping.insert(expected.into(), value);
         }
     }
-    for (key, expected) in
-        [("field_chosen", "chosen"), ("field_rejected", "rejected"), ("field_tools", "tools")]
-    {
+    for (key, expected) in [
+        ("field_chosen", "chosen"),
+        ("field_rejected", "rejected"),
+        ("field_tools", "tools"),
+        ("field_system", "system"),
+    ] {
         t.rename("dataset_columns", expected, name(key));
     }
     if let Value::Object(roles) = name("roles") {
@@ -197,7 +191,7 @@ fn layout(t: &mut Translation<'_>, set: &mut Map<String, Value>) {
         Value::Null => t.set("dataset_format", "tokenized"),
         Value::Object(keys) => {
             t.set("dataset_format", "alpaca");
-            named_columns(t, keys);
+            formats::translate(t, keys);
         }
         Value::String(kind) if kind == "completion" => {
             t.set("dataset_format", "text");

@@ -1,6 +1,7 @@
 //! Keys of Axolotl with rules of their own. Reference: Axolotl 0.18.
 
 mod data;
+mod formats;
 mod grpo;
 mod schedule;
 
@@ -228,6 +229,13 @@ fn precision(t: &mut Translation<'_>) {
 }
 
 fn template(t: &mut Translation<'_>) {
+    // Axolotl writes it into ChatML's template only.
+    if t.left.get("chat_template").is_some_and(|name| name == "chatml")
+        && !["system_prompt", "prompt_template"].iter().any(|key| t.recipe.contains_key(*key))
+        && let Some(system) = t.take_text("default_system_message")
+    {
+        t.set("system_prompt", system);
+    }
     if let Some(jinja) = t.take_text("chat_template_jinja") {
         t.ignore(|key| key == "chat_template");
         if jinja.contains("{{") || jinja.contains("{%") {

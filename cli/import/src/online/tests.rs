@@ -102,6 +102,10 @@ fn configs_for_grpo_and_rloo_become_valid_recipes() {
                 "max_prompt_length: 9; over_length: truncate; truncation_mode: keep_end",
             ),
             ("top_p: 0.9; generation_kwargs: {top_p: 0.5}", "top_p: 0.5"),
+            (
+                "system_prompt: Think.",
+                "system_prompt: Think.; dataset_columns: {instruction: prompt}",
+            ),
             ("num_generations: '4'", "num_generations: 4"),
             (
                 "shuffle_dataset: false; scale_rewards: false",
@@ -130,7 +134,6 @@ fn configs_for_grpo_and_rloo_become_valid_recipes() {
             ("reward_funcs: ['a b.c']", "no built-in reward"),
             ("reward_funcs: []; num_generations: 4", "must name its rewards"),
             ("reward_weights: [1, 2]", "expected 1, one for each reward"),
-            ("system_prompt: Think.", "a column `system`"),
             ("vllm_structured_outputs_regex: a+", "`vllm_structured_outputs_regex: "),
             ("generation_kwargs: {num_beams: 4}", "`generation_kwargs.num_beams: 4`"),
             ("num_generations: 7", "a multiple of `num_generations`"),

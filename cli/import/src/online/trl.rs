@@ -62,11 +62,7 @@ pub(crate) fn translate(t: &mut Translation<'_>, task: &str) {
 
 /// Translates open-r1's prompts: a user's message from a column, after a system message.
 fn prompts(t: &mut Translation<'_>) {
-    let system = t.take("system_prompt");
-    if let Some(system) = &system {
-        t.refuse_because("system_prompt", system, "give the rows a column `system` instead");
-    }
-    let is_open_r1 = system.is_some() || rewards::are_open_r1s(t);
+    let is_open_r1 = t.recipe.contains_key("system_prompt") || rewards::are_open_r1s(t);
     let column = t.take_text("dataset_prompt_column");
     if let Some(column) = column.or_else(|| is_open_r1.then(|| "prompt".into())) {
         t.set("dataset_format", "alpaca");

@@ -140,6 +140,10 @@ fn agree(t: &mut Translation<'_>, key: &str, on: bool) {
 /// Translates the format of the rows and the names of their columns.
 fn layout(t: &mut Translation<'_>, rows: Rows, arguments: &mut Map<String, Value>) {
     let mut take = |name: &str| arguments.shift_remove(name).unwrap_or_default();
+    if let system @ Value::String(_) = take("new_system_prompt") {
+        t.warn("`new_system_prompt` replaces a row's own system message there, but not here");
+        t.set("system_prompt", system);
+    }
     let map = take("column_map");
     // The columns by their names in torchtune and here.
     let (format, columns): (_, &[_]) = match rows {
