@@ -75,14 +75,14 @@ impl Agents {
             instance: hello.instance,
             offer: hello.offer,
             active: hello.active,
-            version: hello.version.clone(),
+            version: hello.version,
             now_ms: coordinator.clock.now_ms(),
         };
         if let Err(error) = coordinator.propose(&join).await {
             coordinator.sessions.close(&session);
             return Err(error);
         }
-        let reports = Reports::new(Arc::clone(coordinator), &session, hello.version);
+        let reports = Reports::new(Arc::clone(coordinator), &session);
         let task = SessionTask {
             coordinator: Arc::clone(coordinator),
             session,

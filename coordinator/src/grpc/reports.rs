@@ -35,10 +35,9 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    /// `version` is the agent's version of Fleetune.
-    pub(super) fn new(coordinator: Arc<Coordinator>, session: &Session, version: String) -> Self {
+    pub(super) fn new(coordinator: Arc<Coordinator>, session: &Session) -> Self {
         let (agent, sender) = (session.agent.clone(), session.sender.clone());
-        let handler = Arc::new(Handler { coordinator, agent, sender, version });
+        let handler = Arc::new(Handler { coordinator, agent, sender });
         Self { handler, waiting: JoinSet::new(), answered: HashMap::new() }
     }
 
@@ -79,7 +78,6 @@ struct Handler {
     coordinator: Arc<Coordinator>,
     agent: AgentName,
     sender: mpsc::Sender<Outgoing>,
-    version: String,
 }
 
 impl Handler {
@@ -122,12 +120,12 @@ impl Handler {
     }
 
     /// Returns the message for a job that the agent's version cannot read.
-    fn too_old(&self, why: &str) -> String {
-        let (agent, version) = (&self.agent, &self.version);
-        let own = env!("CARGO_PKG_VERSION");
-        format!(
-            "agent `{agent}` runs Fleetune {version}, which cannot read this job; upgrade it to {own} ({why})"
-        )
+    fn too_old(&self, job: JobId, why: String) -> String {
+        self.coordinator.state(|state| match state.agent(&self.agent).zip(state.job(job)) {
+            Some((agent, job)) => format!("{} ({why})", agent.cannot_read(job)),
+            // The state refuses such a report.
+            None => why,
+        })
     }
 
     async fn apply_report(
@@ -138,7 +136,7 @@ impl Handler {
     ) -> Result<(), Error> {
         let mut report = match read_report(change)? {
             Report::Unreadable { message } => {
-                Report::Unreadable { message: self.too_old(&message) }
+                Report::Unreadable { message: self.too_old(job, message) }
             }
             report => report,
         };

@@ -71,6 +71,25 @@ impl Agent {
         self.unknown(job.spec.common.addition).is_none()
     }
 
+    /// Returns the message for an attempt that ends because its version cannot read the job.
+    #[must_use]
+    pub fn cannot_read(&self, job: &Job) -> String {
+        format!("agent `{}` {}", self.name, self.too_old(job.spec.common.addition))
+    }
+
+    /// Describes a version that cannot read a job whose newest key or value is `newest`.
+    pub(crate) fn too_old(&self, newest: Option<Addition>) -> String {
+        let runs = match self.version.as_str() {
+            "" => "an old version of Fleetune".into(),
+            version => format!("Fleetune {version}"),
+        };
+        let (what, needed) = match self.unknown(newest) {
+            Some(addition) => (addition.to_string(), addition.version),
+            None => ("this job".into(), env!("CARGO_PKG_VERSION")),
+        };
+        format!("runs {runs}, which cannot read {what}; upgrade it to {needed}")
+    }
+
     /// Returns the newest key or value of a job if the agent's version does not read it.
     pub(crate) fn unknown(&self, newest: Option<Addition>) -> Option<Addition> {
         newest.filter(|addition| !addition.is_read_by(&self.version))

@@ -69,7 +69,9 @@ pub(crate) fn verdict(
     let gpu = &agent.offer.gpu;
     let needed = state.need(request, agent.family).unwrap_or(ByteSize(u64::MAX));
     let unmet = spec.requirements().and_then(|requirements| requirements.unmet(&agent.offer));
-    let unmet = unmet.or_else(|| request.is_unreadable_for(agent).then(|| too_old(agent, request)));
+    let unmet = unmet.or_else(|| {
+        request.is_unreadable_for(agent).then(|| agent.too_old(request.unknown_to(agent)))
+    });
     let unmet = unmet.or_else(|| {
         let (found, needed) = (request.lacks_host_memory(agent)?, request.host_bytes);
         Some(format!("has {found} of host memory, the job needs {needed}"))
@@ -172,16 +174,6 @@ pub(crate) fn awaiting_permission<'a>(
 /// Describes a GPU that is unsuitable for another reason than its memory.
 pub(crate) fn large_enough(gpu: &GpuVerdict) -> String {
     format!("`{}` is large enough but {}", gpu.agent, gpu.reason.as_deref().unwrap_or_default())
-}
-
-/// Describes an agent whose version cannot read a job.
-pub(crate) fn too_old(agent: &Agent, request: &ResourceRequest) -> String {
-    let version = if agent.version.is_empty() { "an old version" } else { &agent.version };
-    let (what, needed) = match request.unknown_to(agent) {
-        Some(addition) => (addition.to_string(), addition.version),
-        None => ("this job".into(), env!("CARGO_PKG_VERSION")),
-    };
-    format!("runs Fleetune {version}, which cannot read {what}; upgrade it to {needed}")
 }
 
 /// Returns whether a GPU can never run the job.
