@@ -60,6 +60,9 @@ impl std::fmt::Display for MemberChange {
         match self {
             Self::AddLearner { profile, .. } => write!(f, "at {} is a learner", profile.address),
             Self::Promote { .. } => write!(f, "is a voter"),
+            Self::Update { profile, .. } if profile.address.is_empty() => {
+                write!(f, "runs version {}", profile.version)
+            }
             Self::Update { profile: Profile { address, version, .. }, .. } => {
                 write!(f, "runs version {version} at `{address}`")
             }
@@ -230,6 +233,15 @@ mod tests {
 
     fn profile(level: u32) -> Profile {
         Profile { level, ..Profile::default() }
+    }
+
+    #[test]
+    fn an_update_names_only_a_known_address() {
+        for (address, end) in [("", "version 1.2.3"), ("http://a", "version 1.2.3 at `http://a`")] {
+            let profile = Profile { address: address.into(), version: "1.2.3".into(), level: 1 };
+            let text = MemberChange::Update { id: 1, profile }.to_string();
+            assert!(text.ends_with(end), "{text}");
+        }
     }
 
     #[test]
