@@ -12,7 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
-use crate::rig::Rig;
+use crate::rig::{GIB, Rig};
 
 pub(crate) struct FakeAgent {
     sender: mpsc::Sender<v1::AgentMessage>,
@@ -64,7 +64,6 @@ impl FakeAgent {
         offer: Offer,
         active: &[(u64, u32)],
     ) -> Result<Self, Status> {
-        let (sender, receiver) = mpsc::channel(64);
         let hello = v1::Hello {
             name: name.into(),
             key: key.into(),
@@ -77,6 +76,19 @@ impl FakeAgent {
             instance,
             now_ms: 0,
         };
+        Self::greet(client, hello).await
+    }
+
+    /// Joins as another version of Fleetune.
+    pub(crate) async fn of_version(rig: &Rig, name: &str, version: &str) -> Self {
+        let (name, key, version) = (name.into(), "secret".into(), version.into());
+        let offer = Some(offer(GIB).into());
+        let hello = v1::Hello { name, key, version, offer, ..v1::Hello::default() };
+        Self::greet(&rig.client(), hello).await.unwrap()
+    }
+
+    async fn greet(client: &Client, hello: v1::Hello) -> Result<Self, Status> {
+        let (sender, receiver) = mpsc::channel(64);
         let message = Some(agent_message::Message::Hello(hello));
         sender.send(v1::AgentMessage { message }).await.unwrap();
         let mut client = AgentsClient::new(client.channel());

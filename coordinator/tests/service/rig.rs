@@ -8,9 +8,10 @@ use std::time::Duration;
 use fleetune_coordinator::{ServeError, Settings, serve};
 use fleetune_proto::client::Outcome;
 use fleetune_proto::{Client, ClientError, Login};
+use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, ByteSize, FileName, Input, InputRole, JobId, JobSpec,
-    ModelSpec, Recipe, RequestId, Work,
+    ModelSpec, Recipe, RequestId, SweepInputs, SweepSpec, Work,
 };
 use fleetune_test_support::reserved_address;
 use tempfile::TempDir;
@@ -170,6 +171,20 @@ pub(crate) async fn spec(client: &Client, folder: &Path, name: &str) -> JobSpec 
         inputs: vec![Input { role: InputRole::Data, file: data }],
         model: ModelSpec::from_hf_config(config).unwrap(),
         estimates: BTreeMap::new(),
+    }
+}
+
+/// Creates the sweep `sweep` with the inputs of a job.
+pub(crate) fn sweep(job: &JobSpec, keys: &str) -> SweepSpec {
+    let recipe =
+        format!("model_name_or_path: base\ndataset_name: rows.jsonl\nmax_length: 64\n{keys}");
+    let (files, model) = (job.inputs.clone(), job.model.clone());
+    SweepSpec {
+        name: "sweep".into(),
+        user: String::new(),
+        recipe: RecipeFile::read(&recipe).unwrap(),
+        inputs: vec![SweepInputs { values: Default::default(), files, model }],
+        dtype_for: None,
     }
 }
 

@@ -2,32 +2,17 @@
 
 use fleetune_proto::client::Outcome;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::{
-    JobSpec, Limits, LimitsChange, PipelineSpec, RequestId, Role, StageWork, SweepInputs,
-    SweepSpec, UsageFilter,
+    JobSpec, Limits, LimitsChange, PipelineSpec, RequestId, Role, StageWork, UsageFilter,
 };
 
 use super::{KEY, Sender};
 use crate::agent::{FakeAgent, offer};
-use crate::rig::{GIB, Rig, spec, submit};
+use crate::rig::{GIB, Rig, spec, submit, sweep};
 
 fn change(user: Option<&str>, priority_max: i32) -> LimitsChange {
     let set = Limits { priority_max: Some(priority_max), ..Limits::default() };
     LimitsChange { user: user.map(|name| name.parse().unwrap()), set, ..LimitsChange::default() }
-}
-
-fn sweep(job: &JobSpec, keys: &str) -> SweepSpec {
-    let recipe =
-        format!("model_name_or_path: base\ndataset_name: rows.jsonl\nmax_length: 64\n{keys}");
-    let (files, model) = (job.inputs.clone(), job.model.clone());
-    SweepSpec {
-        name: "sweep".into(),
-        user: String::new(),
-        recipe: RecipeFile::read(&recipe).unwrap(),
-        inputs: vec![SweepInputs { values: Default::default(), files, model }],
-        dtype_for: None,
-    }
 }
 
 #[tokio::test]

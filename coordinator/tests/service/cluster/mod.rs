@@ -3,6 +3,7 @@
 mod clients;
 mod files;
 mod journals;
+mod levels;
 mod members;
 mod retries;
 

@@ -1,0 +1,101 @@
+//! Agents and members that cannot read all that the leader can.
+
+use fleetune_proto::members::MemberId;
+use fleetune_proto::v1::{self, agent_message::Message, peers_client::PeersClient};
+use fleetune_scheduler::state::LEVEL;
+use fleetune_shared::{ByteSize, JobId, JobSpec, Recipe, RequestId, Work};
+
+use super::{Cluster, until};
+use crate::agent::{FakeAgent, offer, started};
+use crate::rig::{GIB, Rig, spec, submit, sweep};
+
+/// A key of level 2.
+const NEW_KEY: &str = "system_prompt: Be brief.";
+
+/// Returns a job of level 1, and one with [`NEW_KEY`].
+async fn jobs(rig: &Rig) -> (JobSpec, JobSpec) {
+    let plain = spec(&rig.client(), rig.folder.path(), "job").await;
+    let keys = format!("model_name_or_path: m\ndataset_name: d\nmax_length: 64\n{NEW_KEY}");
+    let work = Work::Train { recipe: Box::new(Recipe::read(&keys).unwrap()) };
+    (plain.clone(), JobSpec { work, ..plain })
+}
+
+/// Starts three members and stops the third, so that only the test announces its level.
+async fn with_stopped_member() -> (Cluster, MemberId) {
+    let mut cluster = Cluster::start(3).await;
+    let third = cluster.id(2).await;
+    cluster.stop(2).await;
+    (cluster, third)
+}
+
+/// Tells the leader that a member has started with a version that reads `level`.
+async fn announce(cluster: &Cluster, member: MemberId, level: u32) {
+    let leader = cluster.leader().await;
+    let client = cluster.members[leader].client();
+    let name = client.members().await.unwrap().cluster;
+    let receiver = format!("{name} {}", cluster.id(leader).await);
+    let profile = Some(v1::MemberProfile { level, version: "other".into(), ..Default::default() });
+    let mut request = tonic::Request::new(v1::Announcement { profile, ..Default::default() });
+    request.metadata_mut().insert("fleetune-member", member.to_string().parse().unwrap());
+    request.metadata_mut().insert("fleetune-receiver", receiver.parse().unwrap());
+    PeersClient::new(client.channel()).announce(request).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_job_with_a_new_key_waits_for_a_new_agent() {
+    let rig = Rig::start().await;
+    let (client, (plain, newer)) = (rig.client(), jobs(&rig).await);
+    let newer = submit(&client, "newer", newer).await.unwrap();
+    let plain = submit(&client, "plain", plain).await.unwrap();
+    let mut old = FakeAgent::of_version(&rig, "old", "0.1.0").await;
+    assert_eq!(old.started().await.job, plain.0);
+    let why = client.explain(newer).await.unwrap().summary;
+    assert!(why.ends_with("cannot read `system_prompt`; upgrade it to 0.4.0"), "{why}");
+    let mut new = FakeAgent::of_version(&rig, "new", "0.4.0").await;
+    assert_eq!(new.started().await.job, newer.0);
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_member_postpones_trials_with_a_new_key_and_no_other_job() {
+    let (cluster, third) = with_stopped_member().await;
+    let rig = &cluster.members[0];
+    let (client, (plain, newer)) = (rig.client(), jobs(rig).await);
+    let keys = format!("{NEW_KEY}\nsweep: {{max_concurrent: 1, parameters: {{r: [2, 4]}}}}");
+    client.start_sweep(&RequestId("sweep".into()), sweep(&plain, &keys)).await.unwrap();
+    until("the first trial", async || client.job(JobId(1)).await.ok()).await;
+
+    announce(&cluster, third, 1).await;
+    let why = submit(&client, "newer", newer).await.unwrap_err().message;
+    let expected = format!("can read `system_prompt` yet; upgrade or remove {third}");
+    assert!(why.contains(&expected), "{why}");
+    // From now on, each round plans the second trial before it places jobs.
+    client.cancel(JobId(1)).await.unwrap();
+    let mut agent = FakeAgent::of_version(rig, "new", "0.4.0").await;
+    assert_eq!(submit(&client, "plain", plain).await.unwrap(), JobId(2));
+    assert_eq!(agent.started().await.job, 2);
+    assert_eq!(client.sweep("sweep").await.unwrap().trials.len(), 1);
+
+    announce(&cluster, third, LEVEL).await;
+    assert_eq!(agent.started().await.job, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_outlasts_an_offer_and_a_report_that_a_member_cannot_read() {
+    let (cluster, third) = with_stopped_member().await;
+    let rig = &cluster.members[0];
+    let (client, mut agent) = (rig.client(), FakeAgent::join(rig, "one", GIB).await);
+    submit(&client, "plain", jobs(rig).await.0).await.unwrap();
+    agent.started().await;
+    let larger = ByteSize(2 * GIB.0);
+    // Offers and reports have level 1, so the older member needs level 0.
+    for (level, is_read, offered) in [(0, false, GIB), (LEVEL, true, larger)] {
+        announce(&cluster, third, level).await;
+        let heartbeat = v1::Heartbeat { offer: Some(offer(larger).into()), ..Default::default() };
+        agent.say(Message::Heartbeat(heartbeat)).await;
+        let ack = agent.report(1, 1, started(30)).await;
+        let names_member = ack.reason.contains(&format!("upgrade or remove {third}"));
+        assert_eq!((ack.accepted, names_member), (is_read, !is_read), "{ack:?}");
+        assert_eq!(client.agents().await.unwrap()[0].offer.gpu.vram_bytes_total, offered);
+    }
+}
