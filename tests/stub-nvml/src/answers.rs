@@ -4,41 +4,6 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// Content of the file: constant answers, or a sequence of scenes.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(untagged)]
-pub enum Script {
-    /// Scenes in the order of their times.
-    Scenes(Vec<Scene>),
-    /// Constant answers.
-    Always(Answers),
-}
-
-/// Answers from a given time on.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Scene {
-    /// Start of the scene in milliseconds after the file was written.
-    pub after_ms: u64,
-    /// Answers from that time on.
-    #[serde(flatten)]
-    pub answers: Answers,
-}
-
-impl Script {
-    /// Returns the answers at `elapsed_ms` after the file was written. Before the first scene,
-    /// there are no GPUs.
-    #[must_use]
-    pub fn at(self, elapsed_ms: u64) -> Answers {
-        match self {
-            Self::Always(answers) => answers,
-            Self::Scenes(scenes) => {
-                let mut begun = scenes.into_iter().filter(|scene| scene.after_ms <= elapsed_ms);
-                begun.next_back().map(|scene| scene.answers).unwrap_or_default()
-            }
-        }
-    }
-}
-
 /// Answers for the whole machine.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -6,7 +6,7 @@ use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use std::path::Path;
 use std::{env, fs};
 
-use crate::{ANSWERS, Answers, GpuAnswer, ProcessAnswer, Script};
+use crate::{ANSWERS, Answers, GpuAnswer, ProcessAnswer};
 
 pub(crate) const SUCCESS: c_uint = 0;
 pub(crate) const INVALID_ARGUMENT: c_uint = 2;
@@ -49,9 +49,7 @@ pub struct Process {
 fn answers() -> Result<Answers, c_uint> {
     let path = env::var_os(ANSWERS).ok_or(UNKNOWN)?;
     let text = fs::read(&path).map_err(|_| UNKNOWN)?;
-    let script: Script = serde_json::from_slice(&text).map_err(|_| UNKNOWN)?;
-    let written = fs::metadata(&path).and_then(|data| data.modified()).map_err(|_| UNKNOWN)?;
-    let answers = script.at(written.elapsed().unwrap_or_default().as_millis() as u64);
+    let answers: Answers = serde_json::from_slice(&text).map_err(|_| UNKNOWN)?;
     if answers.error == SUCCESS { Ok(answers) } else { Err(answers.error) }
 }
 

@@ -2,14 +2,13 @@
 //! file.
 //!
 //! The file is read at every call. A test can therefore add a process or remove a GPU by writing
-//! the file again, or by writing a sequence of scenes in advance. Tests use [`Stub`], and
-//! [`interface`] contains the library's functions.
+//! the file again. Tests use [`Stub`], and [`interface`] contains the library's functions.
 
 mod answers;
 pub mod events;
 pub mod interface;
 
-pub use answers::{Answers, GpuAnswer, ProcessAnswer, Scene, Script};
+pub use answers::{Answers, GpuAnswer, ProcessAnswer};
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io, process};
@@ -51,16 +50,8 @@ impl Stub {
     /// # Errors
     /// If the file cannot be written.
     pub fn answer(&self, answers: &Answers) -> io::Result<()> {
-        self.play(&Script::Always(answers.clone()))
-    }
-
-    /// Replaces the answers by a script.
-    ///
-    /// # Errors
-    /// If the file cannot be written.
-    pub fn play(&self, script: &Script) -> io::Result<()> {
         let new = self.answers.with_extension(process::id().to_string());
-        fs::write(&new, serde_json::to_vec_pretty(script)?)?;
+        fs::write(&new, serde_json::to_vec_pretty(answers)?)?;
         fs::rename(new, &self.answers)
     }
 
