@@ -29,4 +29,9 @@ include!("releases/db33312.rs");
 include!("releases/1ada988.rs");
 include!("releases/7ebb097.rs");
 
+/// Uses the impls of db33312 whose error has no public path. Its generated file lacks them.
+fn fingerprint(x: fleetune_proto::tls::Fingerprint) -> impl std::str::FromStr + TryFrom<String> {
+    x
+}
+
 fn main() {}

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from rustdoc import Item, Json, Release, tagged
@@ -132,8 +133,12 @@ def implementation(scope: Scope, it: Json) -> Iterator[Use]:
 
 
 def implemented_trait(scope: Scope, it: Json) -> str:
-    types = [member for member in scope.entries(it["items"]) if "assoc_type" in member["inner"]]
-    bound = [f"{member['name']} = {scope.type(member['inner']['assoc_type']['type'])}" for member in types]
+    bound = []
+    for member in scope.entries(it["items"]):
+        if associated := member["inner"].get("assoc_type"):
+            # A program can use the impl without naming this type.
+            with suppress(UnnameableError):
+                bound.append(f"{member['name']} = {scope.type(associated['type'])}")
     return replace(scope, elided="'any").path(it["trait"], *bound)
 
 
