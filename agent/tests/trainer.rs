@@ -180,10 +180,14 @@ async fn interrupt_twice(
         Up::Metrics(v1::Metrics { attempt: 2, metrics, .. }) => metrics,
         _ => None,
     };
-    assert_eq!(fleet.next("step", step).await.step, checkpoint.step + 1);
+    let first = fleet.next("step", step).await.step;
+    assert_eq!(first, checkpoint.step + 1);
     fleet.stop_job(1, 2, StopReason::Yield);
     match outcome(fleet, &mut checkpoint).await {
-        Change::Released(_) => (checkpoint.step < steps).then_some(checkpoint),
+        Change::Released(_) => {
+            assert!(checkpoint.step >= first, "the attempt yielded without a checkpoint");
+            (checkpoint.step < steps).then_some(checkpoint)
+        }
         Change::Finished(_) => None,
         other => panic!("{other:?}"),
     }

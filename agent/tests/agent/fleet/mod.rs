@@ -472,7 +472,8 @@ impl Agent {
             ..GpuSettings::default()
         };
         settings.program = script(folder, trainer);
-        settings.stop_grace = PATIENCE / 2;
+        // Longer than any wait, so that a test fails if a stop takes the whole grace.
+        settings.stop_grace = 2 * PATIENCE;
         change(&mut settings);
         let (shutdown, asked) = oneshot::channel();
         let running = tokio::spawn(fleetune_agent::run(settings, async {

@@ -47,7 +47,8 @@ const PATIENT: Duration = Duration::from_secs(600);
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_request_is_scored_and_another_program_is_not_run() {
     let (mut fleet, folder) = (Fleet::start(), crate::session::folder());
-    let trainer = r#"ask 20000000; [ "$reply" = '{"Ok":[[20.0]]}' ] && finished"#;
+    // The program gets the text three times: as completion, reply and raw text.
+    let trainer = r#"ask 20000000; [ "$reply" = '{"Ok":[[60.0]]}' ] && finished"#;
     let reward = r#"echo "{\"rewards\": [$(($(head -n 1 | wc -c) / 1000000))]}""#;
     let agent = start(&mut fleet, folder.path(), (trainer, reward), PATIENT).await;
     let change = fleet.report().await.1;
