@@ -84,7 +84,7 @@ fn allowed_rewards(agent: &AgentView) -> Vec<String> {
 
 impl Show for AgentList<'_> {
     fn table(&self, style: Style) -> String {
-        let columns = [
+        let mut columns = vec![
             "agent",
             "state",
             "?GPU",
@@ -97,11 +97,14 @@ impl Show for AgentList<'_> {
             "?now",
             "jobs",
         ];
+        let has_versions = self.agents.windows(2).any(|pair| pair[0].version != pair[1].version);
+        // Last, so that the other columns keep their positions.
+        columns.extend(has_versions.then_some("version"));
         let mut table = Table::new(style, &columns);
         for agent in self.agents {
             let (word, colour) = state(agent);
             let jobs: Vec<String> = agent.jobs.iter().map(ToString::to_string).collect();
-            table.row([
+            let mut fields = vec![
                 agent.name.as_str().into(),
                 Field::new(word, colour),
                 gpu_name(&agent.offer.gpu, 28).into(),
@@ -113,7 +116,10 @@ impl Show for AgentList<'_> {
                 history::percent(agent.accuracy.error_median).into(),
                 format_telemetry(agent).into(),
                 if jobs.is_empty() { "–".into() } else { jobs.join(" ").into() },
-            ]);
+            ];
+            let version = if agent.version.is_empty() { "–" } else { &agent.version };
+            fields.extend(has_versions.then(|| sanitize_line(version).into()));
+            table.row_of(fields);
         }
         let text = table.text("no agents; `fleetune agent --join ADDRESS` adds one");
         let unavailable = |agent: &AgentView| {

@@ -63,6 +63,16 @@ fn agents_table_shows_reservations() {
 }
 
 #[test]
+fn agents_table_shows_versions_that_differ() {
+    let mut agents = agents();
+    agents[1].version = "0.4.0".into();
+    agents[2].version.clear();
+    let table = AgentList { agents: &agents[..3], now_ms: views::NOW }.table(Style::PLAIN);
+    let last: Vec<_> = table.lines().filter_map(|line| line.split_whitespace().last()).collect();
+    assert_eq!(last, ["VERSION", "0.1.0", "0.4.0", "–"]);
+}
+
+#[test]
 fn agents_table_shows_owner_activity() {
     let agents = closed_agents();
     let list = |agents| AgentList { agents, now_ms: views::NOW };
