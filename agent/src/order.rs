@@ -35,7 +35,12 @@ impl Order {
 pub(crate) enum OrderedWork {
     Train(Box<TrainOrder>),
     Merge(MergeOrder),
-    Eval(EvalOrder),
+    Eval {
+        #[serde(flatten)]
+        order: EvalOrder,
+        /// File with its `EvalOptions`, if the job has any.
+        options: Option<PathBuf>,
+    },
     Serve(ServeOrder),
     /// Writes the weights of `model` to the file `out`, with the linear layers quantised.
     Quantize {

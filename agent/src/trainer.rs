@@ -19,7 +19,7 @@ use fleetune_model::write_quantized_base;
 use fleetune_shared::phase::PhaseLog;
 use fleetune_shared::progress;
 use fleetune_shared::{ByteSize, FailureKind, RewardRequest, Scores, TrainSummary, TrainerEvent};
-use fleetune_train::tasks::evaluate;
+use fleetune_train::tasks::{EvalOptions, evaluate_with};
 use fleetune_train::{Observer, train};
 use nix::sys::signal::{SigSet, Signal};
 
@@ -153,7 +153,10 @@ fn write_request(json: &[u8]) -> io::Result<()> {
 fn execute(order: &Order, observer: &mut StdoutObserver) -> fleetune_compute::Result<TrainSummary> {
     match &order.work {
         OrderedWork::Train(order) => train(order, observer),
-        OrderedWork::Eval(order) => evaluate(order, observer),
+        OrderedWork::Eval { order, options } => {
+            let options = options.as_deref().map(EvalOptions::read).transpose()?;
+            evaluate_with(order, &options.unwrap_or_default(), observer)
+        }
         OrderedWork::Serve(order) => serve(order, observer),
         OrderedWork::Quantize { model, how, out } => {
             let _retain_blocks = memory::RetainBlocks::begin();

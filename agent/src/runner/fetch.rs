@@ -9,6 +9,7 @@ use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, DataFiles, Device, EvalOrder, Input,
     InputRole, JobSpec, MergeOnto, MergeOrder, Source, TrainOrder, Work,
 };
+use fleetune_train::tasks::EvalOptions;
 
 use super::progress::with_progress;
 use super::quantized_base::{self, QuantizedBase};
@@ -244,16 +245,19 @@ fn work(start: &Start, workspace: &Workspace, cache: &Cache, device: Device) -> 
         data.insert(name, workspace.path(folder_of(InputRole::Data)).join(name));
     }
     match &start.spec.work {
-        Work::Eval(eval) => OrderedWork::Eval(EvalOrder {
-            model,
-            adapter: names(InputRole::Adapter).next().map(|_| adapter),
-            data: data.iter().next().cloned().unwrap_or_default(),
-            max_new_tokens: eval.max_new_tokens as usize,
-            out: workspace.out(),
-            device,
-            quantization: eval.storage(&start.spec.model, device),
-            memory_bytes_limit: Some(start.vram_bytes_limit),
-        }),
+        Work::Eval(eval) => OrderedWork::Eval {
+            options: data.iter().find(|it| it.ends_with(EvalOptions::FILE)).cloned(),
+            order: EvalOrder {
+                model,
+                adapter: names(InputRole::Adapter).next().map(|_| adapter),
+                data: data.iter().find(|it| !EvalOptions::owns(it)).cloned().unwrap_or_default(),
+                max_new_tokens: eval.max_new_tokens as usize,
+                out: workspace.out(),
+                device,
+                quantization: eval.storage(&start.spec.model, device),
+                memory_bytes_limit: Some(start.vram_bytes_limit),
+            },
+        },
         Work::Train { recipe } => OrderedWork::Train(Box::new(TrainOrder {
             recipe: (**recipe).clone(),
             model,

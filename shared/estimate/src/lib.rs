@@ -38,7 +38,7 @@ use self::stored::Base;
 pub use advice::{Change, CompletionKey, changed, changes_to_fit, longest_length, most_rows};
 pub use fit::Fit;
 pub use headroom::Headroom;
-pub use inference::{estimate_merge, whole_model};
+pub use inference::{estimate_merge, evaluation_limits, whole_model};
 pub use interval::EstimateInterval;
 pub use model_shape::{SizingSpec, known_config, known_models};
 pub use plan::plan_within;

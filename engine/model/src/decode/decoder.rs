@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_compute::memory;
 use fleetune_spec::model_spec::Mixer;
 use fleetune_spec::{DecodeLimits, ModelSpec, RopeScaling};
 
@@ -129,6 +130,40 @@ impl Decoder {
         let (blocks_used, blocks_total) = (pool.used(), pool.limit());
         let preemptions = self.queue.preemptions;
         Stats { running, waiting, blocks_used, blocks_total, preemptions, ..self.totals }
+    }
+
+    /// Answers all `requests` on an idle decoder. After each pass, `on_events` gets its events with the
+    /// index of their request. It is also called for a pass without events, so it can stop a long prompt.
+    ///
+    /// # Errors
+    /// The first error of a request, of the memory limit or of `on_events`, which never gets
+    /// [`Event::Failed`]. The other answers are cancelled, and the decoder stays usable.
+    pub fn run<E: From<EngineError>>(
+        &mut self,
+        model: &Model,
+        requests: impl IntoIterator<Item = Request>,
+        mut on_events: impl FnMut(Vec<(usize, Event)>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut indices = BTreeMap::new();
+        let answer_all = || {
+            for (index, request) in requests.into_iter().enumerate() {
+                indices.insert(self.submit(model, request)?, index);
+            }
+            while !self.is_idle() {
+                let mut events = Vec::new();
+                for (id, event) in self.step(model) {
+                    match event {
+                        Event::Failed(error) => return Err(error.into()),
+                        event => events.extend(indices.get(&id).map(|index| (*index, event))),
+                    }
+                }
+                fleetune_spec::progress::advance();
+                memory::check()?;
+                on_events(events)?;
+            }
+            Ok(())
+        };
+        answer_all().inspect_err(|_| indices.keys().for_each(|id| self.cancel(*id)))
     }
 
     /// Runs one pass and returns its events. If the pass fails, so do all answers in it; the decoder

@@ -5,24 +5,24 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use fleetune_compute::memory::RetainBlocks;
 use fleetune_compute::ops::Backend;
-use fleetune_data::{Conversation, MicroBatch, Row, Tokenizer};
-use fleetune_spec::recipe::Quantization;
+use fleetune_data::{
+    Conversation, ModelFormat, Question, ReplyContext, ReplyParts, Row, Tokenizer,
+};
+use fleetune_spec::recipe::{Prompting, Quantization};
 use fleetune_spec::{DecodeLimits, Device, ModelSpec};
 
+use super::adapted::{AdaptedModel, Likelihood, LoadedAdapter, decoding_backend, weights_warning};
 use super::codec::TextCodec;
+use super::response::Response;
 use super::sample::Settings;
 use super::stream::TextStream;
-use crate::adapter::set::AdapterSet;
-use crate::decode::{Decoder, End, Event, Request, ResidentAdapter};
-use crate::decoder::check_batch;
-use crate::parameters::Weights;
-use crate::{EngineError, Model, Result, adapter, head_warning};
+use crate::decode::{Decoder, End, Event};
+use crate::{Model, Result, adapter};
 
 /// Loaded model with one adapter or none, which generates answers.
 pub struct Generator {
     base: Arc<LoadedBase>,
-    /// The adapter for likelihoods, and for decoding.
-    adapter: Option<(AdapterSet, Arc<ResidentAdapter>)>,
+    adapter: Option<LoadedAdapter>,
     codec: TextCodec,
     /// With the vocabulary of the adapter.
     spec: ModelSpec,
@@ -34,7 +34,7 @@ struct LoadedBase {
     model: Model,
     /// `None` if the caller loaded the model.
     path: Option<PathBuf>,
-    tokenizer: Tokenizer,
+    format: ModelFormat,
 }
 
 /// Keys and values of a conversation, so that the next turn computes only what is new. It belongs
@@ -56,20 +56,11 @@ pub struct Answer {
     pub end: End,
 }
 
-/// Log-likelihood of a text.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Likelihood {
-    /// Sum over all tokens, in nats.
-    pub sum: f64,
-    /// Number of tokens.
-    pub tokens: usize,
-}
-
 impl Generator {
     /// Loads a model folder or GGUF file, and the PEFT adapter in `adapter_path`.
     ///
     /// # Errors
-    /// [`EngineError`] for any file that is missing or damaged, or that does not fit the model.
+    /// [`crate::EngineError`] for any file that is missing or damaged, or that does not fit the model.
     pub fn load(model_path: &Path, adapter_path: Option<&Path>) -> Result<Self> {
         Self::load_by(model_path, adapter_path, || Model::load_for_generation(model_path))
     }
@@ -89,16 +80,26 @@ impl Generator {
         })
     }
 
+    /// Loads as [`Self::load`] does, onto `device`.
+    ///
+    /// # Errors
+    /// As [`Self::load_onto`].
+    pub fn load_on(device: Device, model_path: &Path, adapter_path: Option<&Path>) -> Result<Self> {
+        Self::load_by(model_path, adapter_path, || {
+            Model::load_for_decoding(model_path, None, decoding_backend(device, None)?)
+        })
+    }
+
     /// Loads with `load`, after the files that are quicker to refuse.
     fn load_by(
         model_path: &Path,
         adapter_path: Option<&Path>,
         load: impl FnOnce() -> Result<Model>,
     ) -> Result<Self> {
-        let tokenizer = Tokenizer::load(model_path)?;
+        let format = ModelFormat::resolve(model_path, None, None)?;
         let adapter = adapter_path.map(adapter::load).transpose()?;
         let model = load()?;
-        let base = LoadedBase { model, path: Some(model_path.to_owned()), tokenizer };
+        let base = LoadedBase { model, path: Some(model_path.to_owned()), format };
         Self::over(Arc::new(base), adapter.zip(adapter_path))
     }
 
@@ -114,23 +115,29 @@ impl Generator {
 
     fn over(base: Arc<LoadedBase>, adapter: Option<(adapter::Adapter, &Path)>) -> Result<Self> {
         let (model, path) = (&base.model, base.path.as_deref());
-        let mut spec = model.spec().clone();
-        let mut warning = path.map(|path| head_warning(path, &spec)).transpose()?.flatten();
-        let (mut codec, mut loaded) = (None, None);
-        if let Some((adapter, adapter_path)) = adapter {
-            let mismatch = path.map(|path| adapter.base_mismatch_warning(path)).transpose()?;
-            warning = mismatch.flatten().or(warning);
-            let mut set = model.detached(adapter)?;
-            set.move_to_device(model.ops.as_ref())?;
-            let resident = ResidentAdapter::of(model, &set)?;
-            let vocab_size = resident.vocab_size();
-            let of_base = || Ok(base.tokenizer.clone());
-            codec = TextCodec::of_folder(of_base, &spec, adapter_path, vocab_size)?;
-            spec.vocab_size = vocab_size;
-            loaded = Some((set, Arc::new(resident)));
-        }
-        let codec = codec.map_or_else(|| TextCodec::new(base.tokenizer.clone(), &spec), Ok)?;
-        Ok(Self { base, adapter: loaded, codec, spec, warning })
+        let (adapter, folder) = adapter.unzip();
+        let warning = path.map(|path| weights_warning(path, model.spec(), adapter.as_ref()));
+        let warning = warning.transpose()?.flatten();
+        let adapter = adapter.map(|adapter| LoadedAdapter::new(model, adapter)).transpose()?;
+        let spec = AdaptedModel { model, adapter: adapter.as_ref() }.spec();
+        let format = folder.map(|folder| base.format.of_adapter(folder)).transpose()?;
+        let codec = TextCodec::of(format.unwrap_or_else(|| base.format.clone()), &spec)?;
+        Ok(Self { base, adapter, codec, spec, warning })
+    }
+
+    /// Returns the generator with what `request` replaces in its format.
+    ///
+    /// # Errors
+    /// As [`TextCodec::of`].
+    pub fn with_prompting(self, request: Prompting) -> Result<Self> {
+        let codec = TextCodec::of(self.codec.format().clone().with(request), &self.spec)?;
+        Ok(Self { codec, ..self })
+    }
+
+    /// Returns the base with the adapter.
+    #[must_use]
+    pub fn weights(&self) -> AdaptedModel<'_> {
+        AdaptedModel { model: &self.base.model, adapter: self.adapter.as_ref() }
     }
 
     /// Returns a warning if answers may be wrong, for example because the adapter was trained on
@@ -145,7 +152,7 @@ impl Generator {
     /// # Errors
     /// A tokenizer that does not belong to the model, or a chat template that does not compile.
     pub fn new(model: Model, tokenizer: Tokenizer) -> Result<Self> {
-        Self::over(Arc::new(LoadedBase { model, path: None, tokenizer }), None)
+        Self::over(Arc::new(LoadedBase { model, path: None, format: tokenizer.into() }), None)
     }
 
     /// Returns the tokenizer with its chat template and stop tokens.
@@ -189,26 +196,34 @@ impl Generator {
     /// # Errors
     /// A row that is longer than the model's context or has no such token, or a device error.
     pub fn log_likelihood_of(&mut self, row: &Row) -> Result<Likelihood> {
-        let (found, limit) = (row.input_ids.len(), self.spec.max_position_embeddings);
-        if found > limit {
-            return Err(EngineError::input(format!(
-                "a text of {found} tokens or more, the model's context is {limit}; shorten it"
-            )));
-        }
-        if row.supervised() == 0 {
-            return Err(EngineError::input(
-                "nothing to measure: no token of a text or an answer follows another; leave the row out",
-            ));
-        }
-        let (model, batch) = (&self.base.model, MicroBatch::of(&[row]));
-        check_batch(&batch, self.spec.vocab_size)?;
-        let own = self.adapter.as_ref().map(|(set, _)| set);
-        let weights = Weights { adapter: own.or(model.active().adapter), ..model.active() };
-        let logps = model.logps(weights, &batch, false)?.logps;
-        Ok(Likelihood { sum: logps.iter().sum(), tokens: logps.len() })
+        self.weights().log_likelihood(row)
     }
 
-    /// Generates the answer to a conversation and calls `on_text` with each new part of the text.
+    /// Answers a question, and calls `on_parts` with what each token adds to the reply. Reuses the
+    /// beginning of the prompt that is in `memory`.
+    ///
+    /// # Errors
+    /// As [`Self::answer`].
+    pub fn respond(
+        &self,
+        question: &Question,
+        settings: &Settings,
+        memory: &mut ConversationCache,
+        mut on_parts: impl FnMut(&ReplyParts),
+    ) -> Result<Response> {
+        let prompt = self.codec.prompt(question)?;
+        let mut reader = self.codec.reader(&prompt, &ReplyContext::of(question))?;
+        let (ids, end) = self.decode(prompt.clone(), settings, memory, |id| {
+            on_parts(&reader.push(id)?);
+            Ok(())
+        })?;
+        let (rest, reply) = reader.finish()?;
+        on_parts(&rest);
+        Ok(Response::new(prompt, ids, end, reply))
+    }
+
+    /// Generates the answer to a conversation and calls `on_text` with each new part of the text,
+    /// which includes any reasoning. [`Self::respond`] tells it from the reply.
     ///
     /// A model without a chat template continues the last message as plain text.
     ///
@@ -264,37 +279,43 @@ impl Generator {
         memory: &mut ConversationCache,
         mut on_text: impl FnMut(&str),
     ) -> Result<Answer> {
+        let mut stream = TextStream::new(self.tokenizer());
+        let (ids, end) = self.decode(prompt, settings, memory, |id| {
+            stream.push(id)?.inspect(|text| on_text(text));
+            Ok(())
+        })?;
+        stream.finish()?.inspect(|text| on_text(text));
+        Ok(Answer { text: self.tokenizer().decode_without_specials(&ids)?, ids, end })
+    }
+
+    fn decode(
+        &self,
+        prompt: Vec<u32>,
+        settings: &Settings,
+        memory: &mut ConversationCache,
+        mut on_token: impl FnMut(u32) -> Result<()>,
+    ) -> Result<(Vec<u32>, End)> {
         let (model, _retain_blocks) = (&self.base.model, RetainBlocks::begin());
         let kept = memory.decoder.get_mut().unwrap_or_else(PoisonError::into_inner);
         // After an error the decoder is dropped, with what it was computing.
         let mut decoder = kept.take().map_or_else(|| Decoder::new(model, self.limits()), Ok)?;
-        let request = Request {
-            prompt,
-            adapter: self.adapter.as_ref().map(|(_, resident)| resident.clone()),
-            sampling: settings.sampling(),
-            max_new_tokens: settings.max_new_tokens,
-            stop_ids: [&settings.stop_ids, self.stop_ids()].concat(),
-            ..Request::default()
-        };
-        decoder.submit(model, request)?;
-        let (mut stream, mut ids, mut end) =
-            (TextStream::new(self.tokenizer()), Vec::new(), End::Length);
-        while !decoder.is_idle() {
-            for (_, event) in decoder.step(model) {
+        let request = self.weights().request(prompt, settings, &self.codec);
+        let (mut ids, mut end) = (Vec::new(), End::Length);
+        decoder.run(model, [request], |events| -> Result<()> {
+            for (_, event) in events {
                 match event {
                     Event::Token(token) => {
                         ids.push(token.id);
-                        stream.push(token.id)?.inspect(|text| on_text(text));
+                        on_token(token.id)?;
                     }
                     Event::Finished(reason) => end = reason,
-                    Event::Failed(error) => return Err(error),
-                    Event::Started { .. } | Event::Prompt(_) => {}
+                    _ => {}
                 }
             }
-        }
+            Ok(())
+        })?;
         *kept = Some(decoder);
-        stream.finish()?.inspect(|text| on_text(text));
-        Ok(Answer { text: self.tokenizer().decode_without_specials(&ids)?, ids, end })
+        Ok((ids, end))
     }
 
     /// Returns the limits for one answer at a time, as long as the model allows.

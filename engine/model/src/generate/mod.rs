@@ -1,16 +1,21 @@
 //! Answers as text.
 //!
 //! ```text
-//!   Conversation ─▶ TextCodec ─▶ ids ─▶ Decoder ─▶ id ─▶ TextStream ─▶ text
+//!   Question ─▶ TextCodec ─▶ ids ─▶ Decoder ─▶ id ─▶ ReplyReader ─▶ Response
 //! ```
 
+mod adapted;
 mod codec;
 mod generator;
+mod reply;
+mod response;
 mod sample;
 mod stream;
 
 pub use crate::decode::End;
+pub use adapted::{AdaptedModel, Likelihood, LoadedAdapter, decoding_backend, weights_warning};
 pub use codec::TextCodec;
-pub use generator::{Answer, ConversationCache, Generator, Likelihood};
+pub use generator::{Answer, ConversationCache, Generator};
+pub use response::Response;
 pub use sample::{Generation, NextLogits, Settings, generate};
 pub use stream::TextStream;

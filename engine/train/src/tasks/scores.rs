@@ -1,9 +1,8 @@
 //! Metrics of a model on tasks.
 
-use fleetune_model::generate::{Generator, Likelihood, Settings};
+use fleetune_model::generate::Likelihood;
 
-use super::task::Task;
-use crate::Result;
+use super::item::Texts;
 
 /// Results of a model.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -17,35 +16,22 @@ pub struct Scores {
 }
 
 impl Scores {
-    /// Measures a task. Returns the generated answer, if there is one.
-    ///
-    /// # Errors
-    /// Any error of the model.
-    pub fn add(
-        &mut self,
-        answerer: &mut Generator,
-        task: &Task,
-        settings: &Settings,
-    ) -> Result<Option<String>> {
-        let rows = task.rows(answerer.codec(), answerer.spec())?;
-        let likelihoods = rows.iter().map(|row| answerer.log_likelihood_of(row));
-        let likelihoods = likelihoods.collect::<Result<Vec<_>>>()?;
-        let answer = task.asked().map(|it| answerer.answer(&it, settings, |_| {})).transpose()?;
-        let answer = answer.map(|answer| answer.text);
-        self.count(task, &likelihoods, answer.as_deref().unwrap_or_default());
-        Ok(answer)
+    /// Counts a generated answer.
+    pub(super) fn count_answer(&mut self, is_correct: bool) {
+        self.answers.0 += 1;
+        self.answers.1 += usize::from(is_correct);
     }
 
-    /// Counts a task with the likelihoods of its rows, or with the answer that was generated.
-    pub(super) fn count(&mut self, task: &Task, likelihoods: &[Likelihood], generated: &str) {
-        match task {
-            Task::Example(_) | Task::Text(_) => {
+    /// Counts the texts of a task, with the likelihood of each.
+    pub(super) fn count_texts(&mut self, texts: &Texts, likelihoods: &[Likelihood]) {
+        match texts {
+            Texts::Example(_) | Texts::Bare(_) => {
                 for found in likelihoods {
                     self.texts.0 -= found.sum;
                     self.texts.1 += found.tokens;
                 }
             }
-            Task::Choice { choices, answer, .. } => {
+            Texts::Choices { choices, answer, .. } => {
                 let sums: Vec<f64> = likelihoods.iter().map(|found| found.sum).collect();
                 let by_length = sums.iter().zip(choices);
                 let by_length: Vec<f64> = by_length
@@ -55,15 +41,6 @@ impl Scores {
                 self.choices.1 += usize::from(largest(&sums) == Some(*answer));
                 self.choices.2 += usize::from(largest(&by_length) == Some(*answer));
             }
-            Task::Exact { answer, .. } => {
-                self.answers.0 += 1;
-                self.answers.1 += usize::from(generated.trim() == answer.trim());
-            }
-            Task::Pattern { pattern, .. } => {
-                self.answers.0 += 1;
-                self.answers.1 += usize::from(pattern.is_match(generated));
-            }
-            Task::Open { .. } => {}
         }
     }
 

@@ -2,7 +2,9 @@
 
 use fleetune_data::check_data;
 use fleetune_model::generate::{Generator, Settings};
-use fleetune_train::tasks::{Scores, TaskFile};
+use fleetune_shared::{Device, EvalOrder, TrainerEvent};
+use fleetune_train::Observer;
+use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator, Report, Scores, TaskFile};
 use serde_json::{Value, json};
 
 use crate::{Scenario, fixture};
@@ -164,5 +166,83 @@ fn unusable_tasks_are_refused_before_the_first_step() {
         let (_tasks, tasks) = file("tasks.jsonl", text);
         let refusal = learning_an_answer(&rows, &tasks, keys).refusal();
         assert!(refusal.contains(part), "{refusal}");
+    }
+}
+
+#[derive(Default)]
+struct Notes(String);
+
+impl Observer for Notes {
+    fn event(&mut self, event: TrainerEvent) {
+        if let TrainerEvent::Log { message } = event {
+            self.0 += &message;
+        }
+    }
+}
+
+/// Returns the reports of the base and of a run's result on the rows of `text`, and all notes.
+fn reports(run: &Scenario, text: &str) -> (Vec<Report>, String) {
+    let (_folder, data) = file("tasks.jsonl", text);
+    let order = EvalOrder {
+        model: run.order.model.clone(),
+        adapter: None,
+        data,
+        max_new_tokens: 12,
+        out: Default::default(),
+        device: Device::Cpu,
+        quantization: None,
+        memory_bytes_limit: None,
+    };
+    let (options, mut notes) = (EvalOptions::default(), Notes::default());
+    let candidates = Candidate::read_all(&order, &options, &[None, Some(run.order.out.clone())]);
+    let mut evaluator = Evaluator::load(&order, &options).unwrap();
+    let measure = |candidate| evaluator.measure(candidate, &mut notes, &mut |_, _| {}).unwrap();
+    (candidates.unwrap().into_iter().map(measure).collect(), notes.0)
+}
+
+fn metric(report: &Report, name: &str) -> Option<f64> {
+    report.values.iter().find(|it| it.0 == name).map(|it| it.1)
+}
+
+#[test]
+fn a_classifier_is_measured_on_rows_like_those_of_its_training() {
+    let row = r#"{"text": "Calm?", "category": "Yes"}"#;
+    let (_rows, rows) = file("rows.jsonl", row);
+    // The limit of an answer exceeds `max_length`, which the row itself fits.
+    let keys = json!({
+        "dataset_columns": {"instruction": "text", "output": "category"}, "system_prompt": "Sort.",
+        "metric_for_best_model": "exact_match", "eval_max_new_tokens": 96,
+    });
+    let run = learning_an_answer(&rows, &rows, keys);
+    let last = run.steps().pop().unwrap();
+    assert_eq!(last.extra["eval_exact_match"], 1.0);
+    let (found, _) = reports(&run, row);
+    for loss in [last.extra["eval_tasks_loss"], metric(&found[1], "loss").unwrap()] {
+        assert!((loss - last.extra["eval_loss"]).abs() < 1e-5, "{loss} {last:?}");
+    }
+    let [base, trained] = [0, 1].map(|at| &found[at].answers[0]);
+    assert!(base["correct"] == false && trained["correct"] == true, "{base} {trained}");
+    assert!(trained["prompt"].as_str().unwrap().contains("Sort.") && trained["expected"] == "Yes");
+    assert_eq!(base["prompt_token_ids"], trained["prompt_token_ids"]);
+
+    let long = json!({"text": "Calm?", "category": "No, ".repeat(12)});
+    let (found, notes) = reports(&run, &format!("{long}\n{row}"));
+    assert_eq!((metric(&found[1], "exact_match"), found[1].answers.len()), (Some(1.0), 1));
+    assert!(
+        found[1].answers[0]["row"] == 2 && notes.contains("no `exact_match`: 1 of 2"),
+        "{notes}"
+    );
+
+    let question = json!({"question": "Calm?", "context": "At sea.", "answer": "No", "id": 7});
+    let (found, notes) = reports(&run, &format!("{row}\n{question}"));
+    assert_eq!(metric(&found[1], "exact_match"), Some(0.0));
+    assert_eq!(found[1].answers[0]["question"], "Calm?\nAt sea.");
+    assert!(notes.contains("only their loss: 1") && notes.contains("any prompt: `id`"), "{notes}");
+
+    // More questions than a batch holds get the answers that they get alone.
+    let ask = |at: usize| format!("{}\n", json!({"question": format!("{at}?").repeat(1 + at % 5)}));
+    let (together, _) = reports(&run, &(0..40).map(ask).collect::<String>());
+    for at in [3, 39] {
+        assert_eq!(reports(&run, &ask(at)).0[0].answers[0]["raw"], together[0].answers[at]["raw"]);
     }
 }

@@ -1,0 +1,139 @@
+//! A model with the adapter that answers for it. Generators and evaluations compute through it.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use fleetune_compute::open_backend;
+use fleetune_compute::ops::Backend;
+use fleetune_data::{MicroBatch, Row};
+use fleetune_spec::recipe::{Dtype, Quantization};
+use fleetune_spec::{Device, ModelSpec};
+
+use super::codec::TextCodec;
+use super::sample::Settings;
+use crate::adapter::Adapter;
+use crate::adapter::set::AdapterSet;
+use crate::decode::{Request, ResidentAdapter};
+use crate::decoder::check_batch;
+use crate::parameters::Weights;
+use crate::{EngineError, Model, Result, head_warning};
+
+/// Log-likelihood of a text.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Likelihood {
+    /// Sum over all tokens, in nats.
+    pub sum: f64,
+    /// Number of tokens.
+    pub tokens: usize,
+}
+
+/// Adapter that is ready for likelihoods and for decoding, and leaves its base unchanged.
+pub struct LoadedAdapter {
+    set: AdapterSet,
+    resident: Arc<ResidentAdapter>,
+}
+
+impl LoadedAdapter {
+    /// Moves `adapter` to the device of `model`.
+    ///
+    /// # Errors
+    /// As [`ResidentAdapter::new`].
+    pub fn new(model: &Model, adapter: Adapter) -> Result<Self> {
+        let mut set = model.detached(adapter)?;
+        set.move_to_device(model.ops.as_ref())?;
+        Ok(Self { resident: Arc::new(ResidentAdapter::of(model, &set)?), set })
+    }
+}
+
+/// Weights that answer.
+#[derive(Clone, Copy)]
+pub struct AdaptedModel<'a> {
+    pub model: &'a Model,
+    /// `None` for the model as it is, with an adapter that is attached to it.
+    pub adapter: Option<&'a LoadedAdapter>,
+}
+
+impl AdaptedModel<'_> {
+    /// Returns the shape of the model, with the vocabulary of the adapter.
+    #[must_use]
+    pub fn spec(self) -> ModelSpec {
+        ModelSpec { vocab_size: self.vocab_size(), ..self.model.spec().clone() }
+    }
+
+    fn vocab_size(self) -> usize {
+        self.adapter.map_or(self.model.spec().vocab_size, |it| it.resident.vocab_size())
+    }
+
+    /// Returns the request for an answer that ends at the stop tokens of `codec`.
+    #[must_use]
+    pub fn request(self, prompt: Vec<u32>, settings: &Settings, codec: &TextCodec) -> Request {
+        Request {
+            prompt,
+            adapter: self.adapter.map(|adapter| adapter.resident.clone()),
+            sampling: settings.sampling(),
+            max_new_tokens: settings.max_new_tokens,
+            stop_ids: [&settings.stop_ids, codec.stop_ids()].concat(),
+            ..Request::default()
+        }
+    }
+
+    /// Returns the log-likelihood of the labelled tokens of a row, by the pass of training.
+    ///
+    /// # Errors
+    /// As [`Likelihood::check`], or a device error.
+    pub fn log_likelihood(self, row: &Row) -> Result<Likelihood> {
+        Likelihood::check(row, self.model.spec())?;
+        let (active, batch) = (self.model.active(), MicroBatch::of(&[row]));
+        check_batch(&batch, self.vocab_size())?;
+        let adapter = self.adapter.map(|adapter| &adapter.set).or(active.adapter);
+        let logps = self.model.logps(Weights { adapter, ..active }, &batch, false)?.logps;
+        Ok(Likelihood { sum: logps.iter().sum(), tokens: logps.len() })
+    }
+}
+
+impl Likelihood {
+    /// Checks that a model can measure a row.
+    ///
+    /// # Errors
+    /// A row that is longer than the model's context or has no labelled token.
+    pub fn check(row: &Row, spec: &ModelSpec) -> Result<()> {
+        let (found, limit) = (row.input_ids.len(), spec.max_position_embeddings);
+        if found > limit {
+            return Err(EngineError::input(format!(
+                "a text of {found} tokens or more, the model's context is {limit}; shorten it"
+            )));
+        }
+        if row.supervised() == 0 {
+            return Err(EngineError::input(
+                "nothing to measure: no token of a text or an answer follows another; leave the row out",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Returns why the answers of the model at `base` may be wrong, such as an adapter of another base.
+///
+/// # Errors
+/// If a file of the base cannot be read.
+pub fn weights_warning(
+    base: &Path,
+    spec: &ModelSpec,
+    adapter: Option<&Adapter>,
+) -> Result<Option<String>> {
+    let mismatch = adapter.map(|adapter| adapter.base_mismatch_warning(base)).transpose()?;
+    Ok(mismatch.flatten().or(head_warning(base, spec)?))
+}
+
+/// Opens `device` for a base in the format `how`. Without one, only a GPU computes in bf16.
+///
+/// # Errors
+/// If the device cannot be used.
+pub fn decoding_backend(device: Device, how: Option<Quantization>) -> Result<Arc<dyn Backend>> {
+    let activations = match (how, device) {
+        (Some(how), _) => how.activations(),
+        (None, Device::Cpu) => Dtype::Float32,
+        (None, Device::Cuda) => Dtype::Bfloat16,
+    };
+    open_backend(device, 0, activations)
+}

@@ -1,0 +1,150 @@
+//! Evaluation of stored weights: one loaded base, and any number of its adapters.
+
+use std::path::PathBuf;
+
+use fleetune_compute::memory::{MemoryLimit, RetainBlocks};
+use fleetune_data::ModelFormat;
+use fleetune_estimate::evaluation_limits;
+use fleetune_model::generate::{
+    AdaptedModel, End, LoadedAdapter, Settings, TextCodec, decoding_backend, weights_warning,
+};
+use fleetune_model::{Model, adapter};
+use fleetune_shared::{EvalOrder, TrainerEvent};
+
+use super::encode::Encoded;
+use super::measure::{Answered, Measurement};
+use super::options::EvalOptions;
+use super::read::TaskSet;
+use super::report::Report;
+use super::rewards::Rewards;
+use super::scores::Scores;
+use crate::step_source::Halt;
+use crate::{Observer, Result};
+
+/// An adapter, or the base alone, with the tasks as it is asked them.
+#[derive(Debug)]
+pub struct Candidate {
+    adapter: Option<PathBuf>,
+    format: ModelFormat,
+    tasks: TaskSet,
+}
+
+impl Candidate {
+    /// Reads the order's rows for each of `adapters`, and no weights. `None` is the base, which gets
+    /// the layout, the system prompt and the variables of the first adapter.
+    ///
+    /// # Errors
+    /// If a file of a format is damaged, or a row is invalid.
+    pub fn read_all(
+        order: &EvalOrder,
+        options: &EvalOptions,
+        adapters: &[Option<PathBuf>],
+    ) -> Result<Vec<Self>> {
+        let base = ModelFormat::resolve(&order.model, None, None)?;
+        let formats =
+            adapters.iter().map(|it| it.as_ref().map(|it| base.of_adapter(it)).transpose());
+        let formats = formats.collect::<Result<Vec<_>, _>>()?;
+        let mut shared = formats.iter().flatten().next().unwrap_or(&base).prompting().clone();
+        shared.style = None;
+        let base = base.with(shared);
+        let read = |(adapter, own): (&Option<PathBuf>, Option<ModelFormat>)| {
+            let format = options.format(own.unwrap_or_else(|| base.clone()))?;
+            let tasks = TaskSet::read(&order.data, &format, options)?;
+            Ok(Self { adapter: adapter.clone(), format, tasks })
+        };
+        adapters.iter().zip(formats).map(read).collect()
+    }
+
+    /// Returns its rows.
+    #[must_use]
+    pub fn tasks(&self) -> &TaskSet {
+        &self.tasks
+    }
+}
+
+/// Loaded base of an order.
+pub struct Evaluator<'a> {
+    order: &'a EvalOrder,
+    model: Model,
+    rewards: Option<Rewards<'a>>,
+    pub(super) device_name: String,
+    _limit: MemoryLimit,
+}
+
+impl<'a> Evaluator<'a> {
+    /// Loads the base and the reward models onto the order's device.
+    ///
+    /// # Errors
+    /// If a file is missing or damaged, or the device fails or is out of memory.
+    pub fn load(order: &'a EvalOrder, options: &'a EvalOptions) -> Result<Self> {
+        let ops = decoding_backend(order.device, order.quantization)?;
+        if let Some(limit) = order.memory_bytes_limit {
+            ops.reserve(limit.0)?;
+        }
+        let limit = MemoryLimit::set(order.memory_bytes_limit, ops.counter());
+        let device_name = ops.device_name().to_owned();
+        let model = Model::load_for_decoding(&order.model, order.quantization, ops)?;
+        let rewards = Rewards::load(options, &model, &order.model)?;
+        Ok(Self { order, model, rewards, device_name, _limit: limit })
+    }
+
+    /// Measures a candidate. `observer` gets notes and scores external rewards; `on_progress` gets the
+    /// units of work that are done, and their total.
+    ///
+    /// # Errors
+    /// An adapter that does not fit, a row beyond the model's context, or a reward that fails;
+    /// [`Stopped`](crate::EngineError::Stopped) if the observer requests it.
+    pub fn measure(
+        &mut self,
+        candidate: Candidate,
+        observer: &mut dyn Observer,
+        on_progress: &mut dyn FnMut(usize, usize),
+    ) -> Result<Report> {
+        let (order, model) = (self.order, &self.model);
+        let adapter = candidate.adapter.as_deref().map(adapter::load).transpose()?;
+        let warning = weights_warning(&order.model, model.spec(), adapter.as_ref())?;
+        let adapter = adapter.map(|adapter| LoadedAdapter::new(model, adapter)).transpose()?;
+        let weights = AdaptedModel { model, adapter: adapter.as_ref() };
+        let (spec, max_new_tokens) = (weights.spec(), order.max_new_tokens);
+        let codec = TextCodec::of(candidate.format, &spec)?;
+        let (tasks, notes) = Encoded::all(candidate.tasks, &codec, &spec, max_new_tokens)?;
+        log(observer, notes.into_iter().chain(warning.map(|text| format!("warning: {text}"))));
+        observer.event(TrainerEvent::Started { step: 0, steps_total: tasks.len() as u64 });
+
+        let tokens = tasks.iter().map(|task| task.tokens(max_new_tokens)).max().unwrap_or(0);
+        let memory = order.memory_bytes_limit;
+        let measurement = Measurement {
+            weights,
+            codec: &codec,
+            settings: &Settings { max_new_tokens, ..Settings::default() },
+            limits: evaluation_limits(&spec, order.quantization, order.device, tokens, memory),
+            allocates_cache: false,
+        };
+        let (mut scores, _retain_blocks) = (Scores::default(), RetainBlocks::begin());
+        let answers = measurement.run(&tasks, &mut scores, &mut |done, total| {
+            on_progress(done, total);
+            Halt::if_requested(observer)
+        });
+        let answers = answers.map_err(|halt| halt.into_error(0))?;
+        log(observer, cut_off(&answers, max_new_tokens));
+
+        let mut report = Report::new(&scores, &tasks, &answers, &codec)?;
+        if let Some(rewards) = &mut self.rewards {
+            let found = rewards.score(&mut self.model, &codec, &tasks, &answers, observer);
+            report.add_rewards(&found.map_err(|halt| halt.into_error(0))?);
+        }
+        Ok(report)
+    }
+}
+
+fn log(observer: &mut dyn Observer, messages: impl IntoIterator<Item = String>) {
+    messages.into_iter().for_each(|message| observer.event(TrainerEvent::Log { message }));
+}
+
+/// Returns a note about the answers that did not end, unless they are right.
+fn cut_off(answers: &[Answered], max_new_tokens: usize) -> Option<String> {
+    let wrong = answers.iter().filter(|it| !it.verdict.as_ref().is_some_and(|it| it.is_correct));
+    let (count, all) = (wrong.filter(|it| it.response.end == End::Length).count(), answers.len());
+    (count > 0)
+        .then(|| format!("answers that were cut off at {max_new_tokens} tokens: {count} of {all}"))
+}

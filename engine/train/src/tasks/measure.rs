@@ -1,0 +1,113 @@
+//! The loop of every evaluation: all answers on the batched decoder, then the likelihoods.
+
+use fleetune_compute::memory;
+use fleetune_data::ReplyContext;
+use fleetune_model::decode::{Decoder, End, Event};
+use fleetune_model::generate::{AdaptedModel, Response, Settings, TextCodec};
+use fleetune_shared::DecodeLimits;
+use fleetune_shared::phase::Phase;
+
+use super::encode::{Encoded, at};
+use super::item::Expected;
+use super::scores::Scores;
+use super::verdict::Verdict;
+use crate::Result;
+use crate::step_source::Halt;
+
+/// Generated answer to a task.
+pub(super) struct Answered {
+    /// Index of the task.
+    pub(super) task: usize,
+    pub(super) response: Response,
+    pub(super) verdict: Option<Verdict>,
+}
+
+/// A model, and the way in which it answers.
+pub(super) struct Measurement<'a> {
+    pub(super) weights: AdaptedModel<'a>,
+    pub(super) codec: &'a TextCodec,
+    pub(super) settings: &'a Settings,
+    pub(super) limits: DecodeLimits,
+    /// Whether the KV cache is allocated at once, so that it needs no room to grow.
+    pub(super) allocates_cache: bool,
+}
+
+impl Measurement<'_> {
+    /// Adds `tasks` to `scores`, and returns their answers in order. After each pass, `on_pass` gets
+    /// the answers and likelihoods that are done, and their total.
+    pub(super) fn run(
+        &self,
+        tasks: &[Encoded],
+        scores: &mut Scores,
+        on_pass: &mut dyn FnMut(usize, usize) -> Result<(), Halt>,
+    ) -> Result<Vec<Answered>, Halt> {
+        let scored = || tasks.iter().filter_map(|task| Some((task, task.item.texts.as_ref()?)));
+        let total = scored().count() + tasks.iter().filter(|task| task.prompt.is_some()).count();
+        let (phase, mut done) = (Phase::begin("evaluating tasks", total), 0);
+        let mut advance = |count: usize| {
+            (0..count).for_each(|_| phase.advance());
+            done += count;
+            on_pass(done, total)
+        };
+        let answers = self.answers(tasks, &mut advance)?;
+        for verdict in answers.iter().filter_map(|answer| answer.verdict.as_ref()) {
+            scores.count_answer(verdict.is_correct);
+        }
+        for (task, texts) in scored() {
+            let found = task.rows.iter().map(|row| self.weights.log_likelihood(row));
+            scores.count_texts(texts, &found.collect::<Result<Vec<_>>>().map_err(at(&task.item))?);
+            memory::check()?;
+            advance(1)?;
+        }
+        Ok(answers)
+    }
+
+    fn answers(
+        &self,
+        tasks: &[Encoded],
+        advance: &mut dyn FnMut(usize) -> Result<(), Halt>,
+    ) -> Result<Vec<Answered>, Halt> {
+        let (model, mut asked, mut requests) = (self.weights.model, Vec::new(), Vec::new());
+        for (index, Encoded { item, prompt, .. }) in tasks.iter().enumerate() {
+            let Some((question, prompt)) = item.question.as_ref().zip(prompt.as_ref()) else {
+                continue;
+            };
+            let request = self.weights.request(prompt.clone(), self.settings, self.codec);
+            request.check(model, &self.limits).map_err(at(item))?;
+            requests.push(request);
+            asked.push((index, question, prompt));
+        }
+        if requests.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut decoder = Decoder::new(model, self.limits)?;
+        if self.allocates_cache {
+            decoder.allocate_cache(model)?;
+        }
+        let mut generated = vec![(Vec::new(), End::Length); requests.len()];
+        decoder.run(model, requests, |events| {
+            let mut finished = 0;
+            for (index, event) in events {
+                match event {
+                    Event::Token(token) => generated[index].0.push(token.id),
+                    Event::Finished(end) => (generated[index].1, finished) = (end, finished + 1),
+                    _ => {}
+                }
+            }
+            advance(finished)
+        })?;
+        let mut answers = Vec::with_capacity(asked.len());
+        for ((task, question, prompt), (ids, end)) in asked.into_iter().zip(generated) {
+            let expected = tasks[task].item.expected.as_ref();
+            let context = match expected {
+                Some(Expected::Message(message)) => ReplyContext::of(question).expecting(message),
+                _ => ReplyContext::of(question),
+            };
+            let reply = self.codec.reader(prompt, &context)?.read(&ids)?;
+            let verdict = expected.map(|it| Verdict::of(it, &reply, self.codec.markup()));
+            let response = Response::new(prompt.clone(), ids, end, reply);
+            answers.push(Answered { task, response, verdict });
+        }
+        Ok(answers)
+    }
+}
