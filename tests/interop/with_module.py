@@ -77,6 +77,17 @@ class Module(unittest.TestCase):
         self.assertEqual(self.error(FLEET.run, "completions", "bash").code, "usage")
         self.assertEqual(self.error(fleetune.Fleet(program="absent").jobs).code, "io")
 
+    def test_flags_reach_eval_and_generate(self) -> None:
+        job = FLEET.submit(RECIPE)
+        job.cancel()
+        flags = {"chat_template_kwargs": {"enable_thinking": False}, "max_new_tokens": 4}
+        for call in (
+            lambda: job.evaluate(RECIPE["dataset_name"], RECIPE, **flags),
+            lambda: job.generate("--help", **flags),
+            lambda: job.generate({"question": "a=b"}, **flags),
+        ):
+            self.assertIn("has no result", self.error(call).message)
+
     def test_a_crash_is_an_error(self) -> None:
         with tempfile.TemporaryDirectory(dir=".") as folder:
             program = Path(folder, "crash")

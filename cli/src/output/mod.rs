@@ -207,6 +207,13 @@ impl Output {
         }
     }
 
+    /// Prints a part of a line to stderr.
+    pub(crate) fn raw_note(&self, text: &str) {
+        if self.mode != Mode::Quiet {
+            let _ = std::io::stderr().write_all(text.as_bytes());
+        }
+    }
+
     /// Prints a note to stderr.
     pub(crate) fn note(&self, text: &str) {
         if self.mode != Mode::Quiet {

@@ -15,6 +15,7 @@ mod hub_model;
 mod inputs;
 mod known_hashes;
 mod names;
+mod prompting;
 mod resolved;
 mod resume;
 mod reward_models;

@@ -16,8 +16,9 @@ Weights = Literal["best", "latest"]
 
 
 def options(**values: object) -> list[str]:
-    """Returns `--name=value` for each value that is not None."""
-    return [f"--{name}={value}" for name, value in values.items() if value is not None]
+    """Returns `--name=value` for each value that is not None. A mapping becomes JSON."""
+    texts = {name.replace("_", "-"): to_json(value) if isinstance(value, Mapping) else value for name, value in values.items()}
+    return [f"--{name}={text}" for name, text in texts.items() if text is not None]
 
 
 def timeout_option(seconds: float | None) -> list[str]:

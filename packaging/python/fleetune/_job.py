@@ -8,7 +8,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from ._arguments import Weights, absolute, options, set_options, timeout_option
+from ._arguments import (
+    Recipe,
+    Weights,
+    absolute,
+    options,
+    recipe_input,
+    set_options,
+    timeout_option,
+)
 from ._program import Program
 from ._records import Record, with_nan
 
@@ -68,6 +76,22 @@ class Job:
         path = absolute(folder)
         self._run("adapters", "pull", *options(out=path, weights=weights))
         return path
+
+    def evaluate(self, data: str | os.PathLike[str], recipe: Recipe | None = None, **flags: object) -> Record:
+        """Measures the job's weights on `data` in the fleet, waits, and returns the metrics.
+
+        `recipe` gives prompt keys and rewards. `flags` are those of `fleetune eval`, such as `max_new_tokens=32`.
+        """
+        name, stdin = (None, b"") if recipe is None else recipe_input(recipe)
+        words = options(job=self.id, data=os.fspath(data), recipe=name, **flags)
+        metrics: Record = self._program.value(["eval", "--wait", *words], stdin)[0]
+        return metrics
+
+    def generate(self, prompt: str | Mapping[str, object], **flags: object) -> Record:
+        """Answers a prompt, or a row's columns, on this machine. `flags` are those of `fleetune generate`."""
+        asked = ["--", prompt] if isinstance(prompt, str) else [f"--column={name}={cell}" for name, cell in prompt.items()]
+        answer: Record = self._program.value(["generate", *options(model=f"job:{self.id}", **flags), *asked])
+        return answer
 
     def _run(self, *words: str) -> Any:
         return self._program.value([*words, str(self.id)])

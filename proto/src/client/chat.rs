@@ -37,7 +37,20 @@ impl Client {
     pub async fn chat(
         &self,
         request: &Value,
+        report: impl FnMut(ChatEvent<'_>),
+    ) -> Result<String, ClientError> {
+        self.chat_with_reasoning(request, report, |_| {}).await
+    }
+
+    /// Sends a request as [`Self::chat`] does, and gives each part of the reasoning to `on_reasoning`.
+    ///
+    /// # Errors
+    /// As [`Self::chat`].
+    pub async fn chat_with_reasoning(
+        &self,
+        request: &Value,
         mut report: impl FnMut(ChatEvent<'_>),
+        on_reasoning: impl FnMut(&str),
     ) -> Result<String, ClientError> {
         let begun = Instant::now();
         loop {
@@ -51,7 +64,7 @@ impl Client {
             };
             let (head, body) = response?.into_parts();
             if head.status.is_success() {
-                return read_answer(body, report).await;
+                return read_answer(body, report, on_reasoning).await;
             }
             let error = self.read_error(head.status, body).await?;
             let pause = head.headers.get(header::RETRY_AFTER);
@@ -119,14 +132,19 @@ async fn read(body: &mut Body) -> Result<Option<Bytes>, ClientError> {
 async fn read_answer(
     mut body: Body,
     mut report: impl FnMut(ChatEvent<'_>),
+    mut on_reasoning: impl FnMut(&str),
 ) -> Result<String, ClientError> {
     let (mut unread, mut answer) = (Vec::new(), String::new());
     while let Some(bytes) = read(&mut body).await? {
         unread.extend(bytes);
         while let Some(end) = unread.iter().position(|byte| *byte == b'\n') {
-            let Some(text) = text_of(&unread[..end])? else { return Ok(answer) };
-            report(ChatEvent::Text(&text));
-            answer += &text;
+            let Some(delta) = delta_of(&unread[..end])? else { return Ok(answer) };
+            if let Some(reasoning) = delta["reasoning_content"].as_str() {
+                on_reasoning(reasoning);
+            }
+            let text = delta["content"].as_str().unwrap_or("");
+            report(ChatEvent::Text(text));
+            answer += text;
             unread.drain(..=end);
         }
         if unread.len() > MESSAGE_BYTES_MAX {
@@ -136,10 +154,10 @@ async fn read_answer(
     Err(broken_off("the stream ended early"))
 }
 
-/// Returns the text that a line of server-sent events adds to the answer, or `None` at its end.
-fn text_of(line: &[u8]) -> Result<Option<String>, ClientError> {
+/// Returns what a line of server-sent events adds to the answer, or `None` at its end.
+fn delta_of(line: &[u8]) -> Result<Option<Value>, ClientError> {
     let data = match line.strip_prefix(b"data:").map(<[u8]>::trim_ascii) {
-        None => return Ok(Some(String::new())),
+        None => return Ok(Some(Value::Null)),
         Some(b"[DONE]") => return Ok(None),
         Some(data) => data,
     };
@@ -147,7 +165,7 @@ fn text_of(line: &[u8]) -> Result<Option<String>, ClientError> {
         .map_err(|error| broken_off(&format!("an event is not JSON: {error}")))?;
     match event.get("error") {
         Some(error) => Err(broken_off(error["message"].as_str().unwrap_or("no reason given"))),
-        None => Ok(Some(event["choices"][0]["delta"]["content"].as_str().unwrap_or("").into())),
+        None => Ok(Some(event["choices"][0]["delta"].clone())),
     }
 }
 

@@ -3,13 +3,16 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use fleetune_data::{Conversation, Message, Role};
-use fleetune_model::generate::{Generator, Settings};
-use serde_json::json;
+use fleetune_data::{Conversation, ModelFormat, Question, RowReader};
+use fleetune_model::generate::{ConversationCache, Generator, Settings};
+use serde_json::{Map, json};
 
+use super::printer::{ReplyPrinter, warn_of};
 use crate::Failure;
+use crate::commands::options::device::DeviceArg;
+use crate::commands::options::prompt::PromptArgs;
 use crate::context::Context;
-use crate::output::{Mode, sanitize};
+use crate::output::{Mode, Output, sanitize};
 use crate::recipe::{BaseModel, adapter_path};
 
 /// Generates an answer to a prompt, with or without an adapter. Decoding is greedy unless a
@@ -23,9 +26,11 @@ pub(crate) struct Generate {
     /// An adapter's folder, or a job such as job:last or job:12@best
     #[arg(long, value_name = "DIR")]
     adapter: Option<PathBuf>,
-    /// System message before the prompt
-    #[arg(long, value_name = "TEXT")]
-    system: Option<String>,
+    #[command(flatten)]
+    format: PromptArgs,
+    /// Device that computes
+    #[arg(long, default_value = "cpu")]
+    device: DeviceArg,
     /// Maximum number of tokens to generate
     #[arg(long, default_value_t = 256)]
     max_new_tokens: usize,
@@ -41,8 +46,11 @@ pub(crate) struct Generate {
     /// Random seed for sampling
     #[arg(long, default_value_t = 42)]
     seed: u64,
+    /// A column of a row, which is asked as the rows of training were; may be given several times
+    #[arg(long = "column", value_name = "NAME=VALUE", value_parser = parse_column, conflicts_with = "prompt")]
+    columns: Vec<(String, String)>,
     /// The prompt
-    #[arg(required = true)]
+    #[arg(required_unless_present = "columns")]
     prompt: Vec<String>,
 }
 
@@ -52,40 +60,40 @@ impl Generate {
         let settings = self.settings()?;
         let base = BaseModel::of(context, self.model.as_deref(), self.adapter.as_deref())?;
         let adapter = base.adapter.map(|name| adapter_path(context, &name)).transpose()?;
-        let generator = Generator::load(&base.path, adapter.as_deref())?;
-        if let Some(warning) = generator.warning() {
-            output.note(&format!("warning: {}", sanitize(warning)));
+        let device = self.device.resolve(output);
+        let generator = Generator::load_on(device, &base.path, adapter.as_deref())?
+            .with_prompting(self.format.prompting())?;
+        warn_of(&generator, self.columns.is_empty(), output);
+        let question = self.question(generator.codec().format(), output)?;
+        let memory = &mut ConversationCache::default();
+        if output.mode == Mode::Json {
+            let response = generator.respond(&question, &settings, memory, |_| {})?;
+            return output
+                .line(&response.json_after([("prompt", json!(question.text()))]).to_string());
         }
-        let prompt = self.prompt.join(" ");
-        let conversation = match &self.system {
-            Some(system) => Conversation::new(vec![
-                Message::new(Role::System, system.as_str()),
-                Message::new(Role::User, prompt.as_str()),
-            ])
-            .map_err(|error| Failure::new("input", error))?,
-            None => Conversation::question(&prompt),
-        };
-        // Generation continues after the pipe is closed, because answers are short.
-        let mut printed = Ok(());
-        let streams = output.mode != Mode::Json;
-        let answer = generator.answer(&conversation, &settings, |fragment| {
-            if streams && printed.is_ok() {
-                printed = output.raw(&sanitize(fragment));
+        let mut printer = ReplyPrinter::new(output);
+        generator.respond(&question, &settings, memory, |parts| printer.parts(parts))?;
+        printer.finish()
+    }
+
+    /// Returns the prompt as a question, or the question that the model's layout makes of the columns.
+    fn question(&self, format: &ModelFormat, output: &Output) -> Result<Question, Failure> {
+        if self.columns.is_empty() {
+            return Ok(Question::Chat(Conversation::question(&self.prompt.join(" "))));
+        }
+        let mut row = Map::new();
+        for (name, value) in &self.columns {
+            if row.insert(name.clone(), json!(value)).is_some() {
+                return Err(Failure::usage(&format!("--column names `{name}` twice")));
             }
-        })?;
-        printed?;
-        if streams {
-            return output.raw("\n");
         }
-        output.line(
-            &json!({
-                "prompt": prompt,
-                "answer": answer.text,
-                "tokens": answer.ids.len(),
-                "ended": format!("{:?}", answer.end).to_lowercase(),
-            })
-            .to_string(),
-        )
+        let reader = RowReader::of(format)?;
+        let question = reader.question(&row);
+        let question = question.map_err(|why| Failure::usage(&format!("--column: {why}")))?;
+        for name in reader.read(&row).into_iter().flat_map(|asked| asked.unread) {
+            output.note(&sanitize(&format!("warning: the column `{name}` is not in the prompt")));
+        }
+        Ok(question)
     }
 
     fn settings(&self) -> Result<Settings, Failure> {
@@ -112,6 +120,11 @@ impl Generate {
     }
 }
 
+fn parse_column(text: &str) -> Result<(String, String), &'static str> {
+    let parts = text.split_once('=').filter(|(name, _)| !name.is_empty());
+    parts.map(|(name, value)| (name.into(), value.into())).ok_or("expected NAME=VALUE")
+}
+
 /// Generates an answer with greedy decoding.
 pub(crate) fn greedy(
     generator: &Generator,
@@ -119,5 +132,6 @@ pub(crate) fn greedy(
     max_new_tokens: usize,
 ) -> Result<String, Failure> {
     let settings = Settings { max_new_tokens, ..Settings::default() };
-    Ok(generator.answer(&Conversation::question(prompt), &settings, |_| {})?.text)
+    let question = Question::Chat(Conversation::question(prompt));
+    Ok(generator.respond(&question, &settings, &mut Default::default(), |_| {})?.reply.content)
 }

@@ -3,4 +3,5 @@
 pub(super) mod chat;
 pub(super) mod eval;
 pub(super) mod generate;
+mod printer;
 pub(super) mod serve;

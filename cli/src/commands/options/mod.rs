@@ -4,3 +4,4 @@ pub(super) mod device;
 pub(super) mod length;
 pub(super) mod method;
 pub(super) mod overwrite;
+pub(super) mod prompt;

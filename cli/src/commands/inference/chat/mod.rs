@@ -8,10 +8,14 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use fleetune_data::Role;
 use fleetune_model::generate::{Generator, Settings};
+use fleetune_shared::recipe::Prompting;
 
+use super::printer::ReplyPrinter;
 use crate::Failure;
+use crate::commands::options::device::DeviceArg;
+use crate::commands::options::prompt::PromptArgs;
 use crate::context::{Context, block_on_one_thread};
-use crate::output::{Colour, sanitize};
+use crate::output::Colour;
 use crate::recipe::{BaseModel, ResultName};
 use speaker::{BASE, Base, Speaker, Turn};
 
@@ -34,11 +38,13 @@ pub(crate) struct Chat {
     compare: Vec<String>,
     /// Let a GPU of the fleet answer, and download nothing. Names are job:12, job:last, sweep:NAME
     /// and base:12
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["device", "prompt_style"])]
     fleet: bool,
-    /// System message
-    #[arg(long, value_name = "TEXT")]
-    system: Option<String>,
+    #[command(flatten)]
+    format: PromptArgs,
+    /// Device that computes
+    #[arg(long, default_value = "cpu")]
+    device: DeviceArg,
     /// Maximum number of tokens in an answer
     #[arg(long, default_value_t = 1024)]
     max_new_tokens: usize,
@@ -58,9 +64,18 @@ struct ChatSession {
 }
 
 impl ChatSession {
-    fn new(context: &Context, base: &Base, adapter: &str) -> Result<Self, Failure> {
+    fn new(
+        context: &Context,
+        base: &Base,
+        adapter: &str,
+        format: &Prompting,
+    ) -> Result<Self, Failure> {
         let name = if adapter.is_empty() { BASE } else { adapter };
-        Ok(Self { name: name.into(), speaker: base.speaker(context, name)?, turns: Vec::new() })
+        Ok(Self {
+            name: name.into(),
+            speaker: base.speaker(context, name, format)?,
+            turns: Vec::new(),
+        })
     }
 
     fn begin(&mut self, system: Option<&str>) {
@@ -77,16 +92,11 @@ impl ChatSession {
     ) -> Result<(), Failure> {
         let mut turns = self.turns.clone();
         turns.push((Role::User, text.into()));
-        let mut printed = Ok(());
-        let answer = self.speaker.answer(context, &turns, settings, |fragment| {
-            if printed.is_ok() {
-                printed = context.output.raw(&sanitize(fragment));
-            }
-        })?;
-        printed?;
+        let mut printer = ReplyPrinter::new(&context.output);
+        let answer = self.speaker.answer(context, &turns, settings, &mut printer)?;
         turns.push((Role::Assistant, answer));
         self.turns = turns;
-        context.output.raw("\n")
+        printer.finish()
     }
 }
 
@@ -102,7 +112,11 @@ impl Chat {
             {
                 *adapters = vec![model.display().to_string()];
             }
-            return Ok(Base::Local(Box::new(Generator::load(&base.path, None)?)));
+            return Ok(Base::Local(Box::new(Generator::load_on(
+                self.device.resolve(&context.output),
+                &base.path,
+                None,
+            )?)));
         }
         let job = match adapters.iter().find_map(|name| ResultName::parse(name)).transpose()? {
             Some(result) => {
@@ -121,9 +135,11 @@ impl Chat {
             several => several.to_vec(),
         };
         let base = self.base(context, &mut adapters)?;
-        let load = |name: &String| ChatSession::new(context, &base, name);
+        let mut format = self.format.prompting();
+        // A system message is a turn, which /system replaces. An empty one removes the model's own.
+        let mut system = format.system_prompt.take_if(|text| self.fleet || !text.is_empty());
+        let load = |name: &String| ChatSession::new(context, &base, name, &format);
         let mut speakers = adapters.iter().map(load).collect::<Result<Vec<_>, _>>()?;
-        let mut system = self.system;
         speakers.iter_mut().for_each(|speaker| speaker.begin(system.as_deref()));
         let mut settings = Settings {
             max_new_tokens: self.max_new_tokens,
@@ -145,7 +161,7 @@ impl Chat {
                     system = Some(rest.to_owned()).filter(|text| !text.is_empty());
                     speakers.iter_mut().for_each(|one| one.begin(system.as_deref()));
                 }
-                "/adapter" => match ChatSession::new(context, &base, rest) {
+                "/adapter" => match ChatSession::new(context, &base, rest, &format) {
                     Ok(mut speaker) => {
                         // The conversation continues with the other adapter.
                         speaker.turns = std::mem::take(&mut speakers[0].turns);

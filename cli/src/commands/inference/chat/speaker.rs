@@ -1,11 +1,15 @@
 //! Where the answers of a chat come from: a model in this process, or a server of the fleet.
 
-use fleetune_data::{Conversation, Message, Role};
+use std::cell::RefCell;
+
+use fleetune_data::{Conversation, Message, Question, Role};
 use fleetune_model::generate::{ConversationCache, Generator, Settings};
 use fleetune_proto::client::{ChatEvent, ClientError};
-use serde_json::{Value, json};
+use fleetune_shared::recipe::Prompting;
+use serde_json::{Map, Value, json};
 
 use crate::Failure;
+use crate::commands::inference::printer::{ReplyPrinter, warn_of};
 use crate::context::{Context, block_on_one_thread};
 use crate::output::sanitize;
 use crate::recipe::adapter_path;
@@ -26,25 +30,29 @@ pub(super) enum Base {
 /// Model with one adapter or none.
 pub(super) enum Speaker {
     Local(Box<(Generator, ConversationCache)>),
-    /// Its name in the fleet.
-    Fleet(String),
+    /// Its name in the fleet, and the variables of its chat template.
+    Fleet(String, Map<String, Value>),
 }
 
 impl Base {
     /// Returns the speaker with this adapter.
-    pub(super) fn speaker(&self, context: &Context, adapter: &str) -> Result<Speaker, Failure> {
+    pub(super) fn speaker(
+        &self,
+        context: &Context,
+        adapter: &str,
+        format: &Prompting,
+    ) -> Result<Speaker, Failure> {
         let adapter = Some(adapter).filter(|name| *name != BASE);
         match self {
             Self::Local(base) => {
                 let path = adapter.map(|name| adapter_path(context, name.as_ref())).transpose()?;
                 let generator = base.with_adapter(path.as_deref())?;
-                if let Some(warning) = generator.warning() {
-                    context.output.note(&format!("warning: {}", sanitize(warning)));
-                }
+                let generator = generator.with_prompting(format.clone())?;
+                warn_of(&generator, true, &context.output);
                 Ok(Speaker::Local(Box::new((generator, ConversationCache::default()))))
             }
             Self::Fleet(base) => match adapter.or(base.as_deref()) {
-                Some(name) => Ok(Speaker::Fleet(name.into())),
+                Some(name) => Ok(Speaker::Fleet(name.into(), format.chat_template_kwargs.clone())),
                 None => Err(Failure::usage("no job is named, so the base model is not known")
                     .hint("name a result such as job:12, or its base as base:12")),
             },
@@ -53,13 +61,13 @@ impl Base {
 }
 
 impl Speaker {
-    /// Returns the answer to a conversation, and gives its parts to `print` as they are generated.
+    /// Returns the reply to a conversation, and prints its parts as they are generated.
     pub(super) fn answer(
         &mut self,
         context: &Context,
         turns: &[Turn],
         settings: &Settings,
-        mut print: impl FnMut(&str),
+        printer: &mut ReplyPrinter<'_>,
     ) -> Result<String, Failure> {
         match self {
             Self::Local(local) => {
@@ -67,19 +75,29 @@ impl Speaker {
                 let messages = turns.iter().map(|(role, text)| Message::new(*role, text.as_str()));
                 let conversation = Conversation::new(messages.collect())
                     .map_err(|error| Failure::new("input", error))?;
-                Ok(generator.answer_next(&conversation, settings, cache, print)?.text)
+                let question = Question::Chat(conversation);
+                Ok(generator
+                    .respond(&question, settings, cache, |it| printer.parts(it))?
+                    .reply
+                    .content)
             }
-            Self::Fleet(model) => block_on_one_thread(async {
-                let mut told = Vec::new();
+            Self::Fleet(model, variables) => block_on_one_thread(async {
+                let (printer, mut told) = (RefCell::new(printer), Vec::new());
                 let report = |event: ChatEvent<'_>| match event {
-                    ChatEvent::Text(text) => print(text),
+                    ChatEvent::Text(text) => printer.borrow_mut().text(text),
                     ChatEvent::Waiting(why) if told.iter().any(|it| it == why) => {}
                     ChatEvent::Waiting(why) => {
                         context.output.note(&sanitize(why));
                         told.push(why.to_owned());
                     }
                 };
-                let answer = context.client()?.chat(&request(model, turns, settings), report).await;
+                let reasoning = |text: &str| printer.borrow_mut().reasoning(text);
+                let mut request = request(model, turns, settings);
+                if !variables.is_empty() {
+                    request["chat_template_kwargs"] = json!(variables);
+                }
+                let answer =
+                    context.client()?.chat_with_reasoning(&request, report, reasoning).await;
                 let named = |error: ClientError| ClientError {
                     message: format!("{model}: {error}"),
                     ..error

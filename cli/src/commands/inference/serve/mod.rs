@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum};
-use fleetune_compute::open_backend;
+use fleetune_model::generate::decoding_backend;
 use fleetune_serve::{ApiKey, Catalog, QUEUE_DEFAULT, Server, ServerOptions, Site};
-use fleetune_shared::recipe::{Dtype, FourBit, FourBitType, Quantization};
+use fleetune_shared::recipe::{FourBit, FourBitType, Quantization};
 use fleetune_shared::{ByteSize, DecodeLimits, Device, ModelSpec};
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -171,15 +171,10 @@ impl Serve {
         let device = self.device.resolve(&context.output);
         let limits = self.limits.resolve(&fleetune_model::spec_of(&model)?, device)?;
         let quantization = self.quantization.map(|storage| storage.on(device));
-        let activations = match (quantization, device) {
-            (Some(quantization), _) => quantization.activations(),
-            (None, Device::Cpu) => Dtype::Float32,
-            (None, Device::Cuda) => Dtype::Bfloat16,
-        };
         Ok(ServerOptions {
             name: self.served_model_name.clone().unwrap_or_else(|| name_of(&self.model)),
             model,
-            ops: open_backend(device, 0, activations)?,
+            ops: decoding_backend(device, quantization)?,
             quantization,
             limits,
             adapter_bytes: self.limits.adapter_memory.0,

@@ -1,0 +1,136 @@
+//! Evaluation as a job of the fleet.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use fleetune_data::{PROMPTING_FILE, saved_prompting};
+use fleetune_proto::Client;
+use fleetune_shared::recipe::Prompting;
+use fleetune_shared::{Artifact, ArtifactKind, EvalSpec, InputRole, JobSpec, Recipe, Work};
+use fleetune_train::tasks::{EvalOptions, Report, TaskSet};
+use serde_json::{Value, json};
+
+use super::results::Evaluated;
+use super::{Eval, Plan};
+use crate::Failure;
+use crate::context::Context;
+use crate::fleet::{FollowMode, JobWeights, Selector, follow, upload_and_submit};
+use crate::recipe::{InputFile, recipe_of, upload};
+
+impl Eval {
+    /// Submits the evaluation of a job's weights.
+    pub(super) async fn run_in_fleet(
+        &self,
+        context: &Context,
+        selector: Selector,
+        plan: Plan,
+    ) -> Result<(), Failure> {
+        let (client, output) = (context.client()?, &context.output);
+        let id = selector.resolve_one(&client).await?;
+        let weights = JobWeights::of(&client, id, self.weights).await?;
+        weights.announce(output);
+        let scratch = tempfile::tempdir().map_err(|it| Failure::io(&std::env::temp_dir(), &it))?;
+        let (trained, format) = prompting_of(&client, &weights, scratch.path()).await?;
+        let tasks = TaskSet::preview(&plan.data, &trained, &plan.options)?;
+        let files = Vec::from_iter(format.into_iter().chain(data_files(&plan, scratch.path())?));
+
+        let (job, checkpoint) = (&weights.job, weights.of_checkpoint());
+        let inputs = weights.files().as_inputs(&job.inputs);
+        let work = Work::Eval(EvalSpec {
+            max_new_tokens: u32::try_from(plan.max_new_tokens).unwrap_or(u32::MAX),
+            task_tokens: Some(tasks.tokens_of_longest()),
+            result_of: Some(id),
+            quantization: None,
+        });
+        let submitted = upload_and_submit(&client, async |client| {
+            let files = upload(client, &files, &mut HashMap::new(), output).await?;
+            Ok(vec![JobSpec {
+                name: weights.name_of_work("evaluation"),
+                priority: self.priority.unwrap_or(job.priority),
+                user: String::new(),
+                sweep: None,
+                sweep_keys: BTreeMap::new(),
+                estimates: fleetune_estimate::estimate_work(&work, &job.model),
+                work: work.clone(),
+                inputs: inputs.iter().cloned().chain(files).collect(),
+                model: job.model.clone(),
+            }])
+        })
+        .await?;
+        submitted.refusal(output.style_notes())?;
+        if !self.wait {
+            return output.show(&submitted);
+        }
+        let (job, _) = follow(&client, submitted.ids()[0], FollowMode::Progress, output).await?;
+        crate::commands::training::submit::require_success(&job)?;
+        if let Some((mut file, result)) = plan.answers.zip(job.artifact) {
+            if let Some(path) =
+                fetch(&client, &result, Report::ANSWERS_FILE, scratch.path()).await?
+            {
+                file.write(&fs::read(&path).map_err(|error| Failure::io(&path, &error))?)?;
+            }
+            file.keep()?;
+        }
+        let (summary, mut evaluated) = (job.summary.unwrap_or_default(), Evaluated::new(&tasks));
+        let name = checkpoint.map_or_else(|| format!("job:{id}"), |it| format!("job:{id}@{it}"));
+        evaluated.add(&name, summary.rows as usize, summary.results.into_iter().collect());
+        output.show(&evaluated)
+    }
+}
+
+/// Returns how the weights were asked in training. Those of versions up to 0.3 have not saved that,
+/// so their recipe makes the file that they lack.
+async fn prompting_of(
+    client: &Client,
+    JobWeights { job, artifact, .. }: &JobWeights,
+    scratch: &Path,
+) -> Result<(Prompting, Option<InputFile>), Failure> {
+    let is_saved = fetch(client, artifact, PROMPTING_FILE, scratch).await?.is_some();
+    if is_saved || job.recipe_json.is_empty() {
+        return Ok((saved_prompting(scratch)?, None));
+    }
+    let prompting = Recipe::try_from(recipe_of(job)?)?.data.prompting();
+    let is_adapter = artifact.kind == ArtifactKind::Adapter;
+    let role = if is_adapter { InputRole::Adapter } else { InputRole::Model };
+    let file = || written(role, scratch.join(PROMPTING_FILE), &json!(prompting));
+    let file = (prompting != Prompting::default()).then(file).transpose()?;
+    Ok((prompting, file))
+}
+
+/// Returns the options, if there are any, and the rows. An agent of version 0.3 takes the first file
+/// for the rows, so it fails rather than ignore options.
+fn data_files(
+    Plan { data, options, .. }: &Plan,
+    scratch: &Path,
+) -> Result<Vec<InputFile>, Failure> {
+    let mut files = Vec::new();
+    if *options != EvalOptions::default() {
+        files.push(written(InputRole::Data, scratch.join(EvalOptions::FILE), &json!(options))?);
+    }
+    if let Some(path) = options.template.clone() {
+        files.push(InputFile::new(InputRole::Data, path, Some(EvalOptions::TEMPLATE_FILE.into()))?);
+    }
+    files.push(InputFile::new(InputRole::Data, data.clone(), None)?);
+    Ok(files)
+}
+
+fn written(role: InputRole, path: PathBuf, content: &Value) -> Result<InputFile, Failure> {
+    fs::write(&path, content.to_string()).map_err(|error| Failure::io(&path, &error))?;
+    InputFile::new(role, path, None)
+}
+
+/// Downloads the file `name` into `folder`, if the artifact has it.
+async fn fetch(
+    client: &Client,
+    artifact: &Artifact,
+    name: &str,
+    folder: &Path,
+) -> Result<Option<PathBuf>, Failure> {
+    let Some(file) = artifact.files.iter().find(|file| file.name.as_str() == name) else {
+        return Ok(None);
+    };
+    let path = folder.join(name);
+    client.download(file.blob, file.bytes, &path, |_, _| {}).await?;
+    Ok(Some(path))
+}

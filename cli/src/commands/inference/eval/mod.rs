@@ -1,0 +1,141 @@
+//! `fleetune eval`.
+
+mod answers;
+mod job;
+mod local;
+mod results;
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use fleetune_shared::Weights;
+use fleetune_shared::recipe::reward::Reward;
+use fleetune_train::tasks::EvalOptions;
+
+use self::answers::AnswersFile;
+use crate::Failure;
+use crate::commands::options::device::DeviceArg;
+use crate::commands::options::prompt::PromptArgs;
+use crate::context::{Context, block_on_to_the_end};
+use crate::fleet::{Selector, parse_weights};
+use crate::recipe::{DataSets, RecipeOnDisk, RewardModels};
+
+/// Default limit of a generated answer, in tokens.
+const MAX_NEW_TOKENS: usize = 64;
+
+/// Measures a model, with and without adapters, on the rows of a data file. The columns of a row select
+/// what is measured:
+///
+/// Those that the model was trained on, or of any training format: loss, perplexity and exact match.
+/// text: loss and perplexity. question, choices, answer: the share of rows whose most likely choice is
+/// the answer. question, answer: the share of generated answers that are equal to it. question,
+/// pattern: the share that match the regular expression.
+#[derive(Debug, Args)]
+pub(crate) struct Eval {
+    /// A model folder, a GGUF file, a model of the Hugging Face hub, or job:N. An adapter stands for
+    /// its base with it [default: the base of the first adapter]
+    #[arg(long, value_name = "NAME", required_unless_present_any = ["job", "adapters"])]
+    model: Option<PathBuf>,
+    /// Evaluate the result or the checkpoint of this job, as a job of the fleet
+    #[arg(long, value_name = "JOB", conflicts_with_all = ["model", "adapters", "limit"])]
+    job: Option<Selector>,
+    /// With --job: best or latest [default: the result, or else the latest weights]
+    #[arg(long, value_name = "WHICH", value_parser = parse_weights, conflicts_with_all = ["model", "adapters"])]
+    weights: Option<Weights>,
+    /// With --job: wait until the evaluation has ended, and show its results
+    #[arg(long, requires = "job")]
+    wait: bool,
+    /// With --job: priority of the evaluation [default: that of the job]
+    #[arg(long, requires = "job", allow_negative_numbers = true)]
+    priority: Option<i32>,
+    /// An adapter's folder, or job:N; may be given several times. `base` is the model without one,
+    /// and the default unless --model is an adapter [default: base]
+    #[arg(long = "adapter", value_name = "NAME")]
+    adapters: Vec<String>,
+    /// The rows: a file, or a data set of a folder or of the hub; NAME#SPLIT names a split or a slice
+    /// [default split: validation, or else test]
+    #[arg(long, value_name = "NAME")]
+    data: PathBuf,
+    /// Use only the first rows
+    #[arg(long, value_name = "COUNT")]
+    limit: Option<usize>,
+    /// Encoding of a CSV file, such as shift_jis [default: the recipe's, or else detected]
+    #[arg(long, value_name = "NAME")]
+    encoding: Option<String>,
+    /// Ask by the prompt keys of this recipe, and score the answers with its rewards
+    #[arg(long, value_name = "FILE")]
+    recipe: Option<PathBuf>,
+    #[command(flatten)]
+    format: PromptArgs,
+    /// Maximum number of tokens in a generated answer [default: the recipe's, or else 64]
+    #[arg(long)]
+    max_new_tokens: Option<usize>,
+    /// Write each prompt, reply and verdict to this file, as lines of JSON
+    #[arg(long, value_name = "FILE")]
+    answers: Option<PathBuf>,
+    /// Device that computes
+    #[arg(long, default_value = "cpu", conflicts_with = "job")]
+    device: DeviceArg,
+}
+
+/// What the flags say, wherever the evaluation runs.
+struct Plan {
+    data: PathBuf,
+    options: EvalOptions,
+    max_new_tokens: usize,
+    /// Folder in which the programs of rewards run.
+    recipe_folder: PathBuf,
+    answers: Option<AnswersFile>,
+}
+
+impl Eval {
+    pub(crate) fn run(mut self, context: &Context) -> Result<(), Failure> {
+        let plan = self.plan(context)?;
+        match self.job.take() {
+            Some(job) => block_on_to_the_end(Box::pin(self.run_in_fleet(context, job, plan))),
+            None => self.run_here(context, plan),
+        }
+    }
+
+    fn plan(&self, context: &Context) -> Result<Plan, Failure> {
+        if self.job.is_some() && self.answers.is_some() && !self.wait {
+            return Err(Failure::usage("with --job, --answers needs --wait")
+                .hint("`fleetune adapters pull` fetches the answers of an evaluation later"));
+        }
+        let data = DataSets::new(Path::new(""), context.output).held_out(&self.data)?;
+        let (mut options, recipe_folder) = match &self.recipe {
+            Some(path) => self.read_recipe(context, path)?,
+            None => Default::default(),
+        };
+        options.encoding = self.encoding.clone().or(options.encoding);
+        (options.prompting, options.limit) = (self.format.prompting(), self.limit);
+        let max_new_tokens = self.max_new_tokens.or(options.max_new_tokens());
+        let max_new_tokens = max_new_tokens.unwrap_or(MAX_NEW_TOKENS);
+        let answers = self.answers.as_ref().map(|it| AnswersFile::begin(it, &data)).transpose()?;
+        Ok(Plan { data, options, max_new_tokens, recipe_folder, answers })
+    }
+
+    /// Returns the options that a recipe gives, and its folder.
+    fn read_recipe(
+        &self,
+        context: &Context,
+        path: &Path,
+    ) -> Result<(EvalOptions, PathBuf), Failure> {
+        let mut disk = RecipeOnDisk::read(path)?;
+        // The model is not read, and a recipe with `init_adapter` need not name one.
+        disk.file.model_name_or_path.get_or_insert_with(|| "model".into());
+        // Its URL is a secret, which must not become an input of a job.
+        disk.file.notify = None;
+        let mut options = EvalOptions::default();
+        options.encoding.clone_from(&disk.file.dataset_encoding);
+        let recipe = options.recipe.insert(disk.recipe()?);
+        options.template = recipe.data.chat_template_path.as_ref().map(|path| disk.resolve(path));
+        if self.job.is_some() {
+            options.check_for_fleet()?;
+        }
+        let fetch = |name| block_on_to_the_end(RewardModels::fetch(context, &disk.folder, name));
+        let folders = options.rewards().iter().filter_map(Reward::model).map(fetch);
+        options.reward_models = folders.collect::<Result<_, _>>()?;
+        Ok((options, disk.folder))
+    }
+}

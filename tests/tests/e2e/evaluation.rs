@@ -1,0 +1,169 @@
+//! The flags of `eval`, `generate` and `chat`, here and in a fleet.
+
+use std::fs;
+
+use fleetune_test_support::stand_in_driver;
+use fleetune_tests::{Sandbox, command, fixture};
+use serde_json::{Value, json};
+
+use crate::PROGRAM;
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+fn run(sandbox: &Sandbox, line: &str) -> Value {
+    sandbox.json(&words(line)).unwrap_or_else(|| panic!("{:?}", sandbox.cli(&words(line))))
+}
+
+#[track_caller]
+fn says(sandbox: &Sandbox, line: &str, status: i32, part: &str) {
+    let output = sandbox.cli(&words(line));
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.code() == Some(status) && text.contains(part), "{line}: {text}");
+}
+
+fn write(sandbox: &Sandbox, name: &str, content: impl AsRef<[u8]>) {
+    fs::write(sandbox.folder().join(name), content).unwrap();
+}
+
+fn write_recipe(sandbox: &Sandbox, name: &str, mut keys: Value) {
+    keys["model_name_or_path"] = json!(fixture("models/tiny-llama"));
+    (keys["dataset_name"], keys["max_steps"]) = (json!("rows.jsonl"), json!(1));
+    write(sandbox, name, keys.to_string());
+}
+
+fn first_answer(sandbox: &Sandbox) -> Value {
+    let text = fs::read_to_string(sandbox.folder().join("said.jsonl")).unwrap();
+    serde_json::from_str(text.lines().next().unwrap()).unwrap()
+}
+
+#[test]
+fn a_job_takes_the_options_of_a_local_evaluation() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("desk", "1GiB");
+    let sandbox = &sandbox;
+    write(sandbox, "rows.jsonl", r#"{"body": "calm", "kind": "sea"}"#);
+    let layout =
+        json!({"prompt_template": "Sort: {{ body }}", "completion_template": "{{ kind }}"});
+    write_recipe(sandbox, "sort.yaml", layout);
+    let job = sandbox.wait_job(sandbox.submit(&sandbox.folder().join("sort.yaml")));
+    assert_eq!(job["phase"], "succeeded");
+    run(sandbox, "adapters pull 1 --out sorted");
+
+    write(sandbox, "test.csv", "body,kind\ndry,sea\n");
+    write(
+        sandbox,
+        "t.jinja",
+        "{{ mood }}{% for m in messages %}[{{ m.content }}]{{ eos_token if m.role == 'assistant' }}{% endfor %}",
+    );
+    let rewards = json!([{"name": "any", "regex": {"pattern": "(?s).*"}, "weight": 2}]);
+    let keys = json!({
+        "task": "grpo", "rewards": rewards, "max_completion_length": 3, "chat_template_path": "t.jinja",
+    });
+    write_recipe(sandbox, "rl.yaml", keys);
+    let flags = r#"--data test.csv --recipe rl.yaml --answers said.jsonl --system Brief --chat-template-kwargs {"mood":"Glad"}"#;
+    let [here, there] = ["--adapter sorted", "--job 1 --wait"].map(|model| {
+        let mut found =
+            [run(sandbox, &format!("eval {model} {flags}"))[0].take(), first_answer(sandbox)];
+        found.iter_mut().for_each(|it| it["adapter"] = Value::Null);
+        found
+    });
+    assert_eq!(here, there);
+    let [metrics, answer] = here;
+    assert!(metrics["reward"] == 2.0 && metrics["rewards/any/mean"] == 1.0, "{metrics}");
+    assert!(answer["prompt"] == "Glad[Brief][Sort: dry]" && answer["tokens"] == 3, "{answer}");
+
+    // Quiet output stays the loss for training rows.
+    let flags = "--data rows.jsonl --max-new-tokens 8";
+    let found = run(sandbox, &format!("eval --adapter sorted {flags} --answers said.jsonl"));
+    assert_eq!(found[0]["exact_match"], 0.0);
+    let loss = found[0]["loss"].to_string();
+    says(sandbox, &format!("eval --job 1 --wait {flags} --output quiet"), 0, &loss[..8]);
+
+    let generate = "generate --adapter sorted --max-new-tokens 8";
+    let asked = run(sandbox, &format!("{generate} --column body=calm"));
+    for key in ["prompt_token_ids", "answer", "raw", "ended"] {
+        assert_eq!(asked[key], first_answer(sandbox)[key], "{key}");
+    }
+    says(sandbox, &format!("{generate} calm"), 0, "`prompt_template` \"Sort: {{ body }}\"");
+    says(sandbox, &format!("{generate} --column head=calm"), 2, "`body`");
+    says(sandbox, &format!("{generate} --chat-template-kwargs [] calm"), 2, "a JSON object");
+    says(sandbox, &format!("eval --adapter sorted {flags} --answers rows.jsonl"), 2, "other than");
+}
+
+#[test]
+fn a_table_is_read_in_the_named_encoding() {
+    let sandbox = &Sandbox::new(PROGRAM);
+    write(sandbox, "test.csv", b"question,answer\n\xE4\xE0,yes\n");
+    let flags = "--data test.csv --encoding windows-1251 --max-new-tokens 1 --answers said.jsonl";
+    run(sandbox, &format!("eval --model {} {flags}", fixture("models/tiny-llama").display()));
+    assert_eq!(first_answer(sandbox)["question"], "да");
+}
+
+#[test]
+fn programs_and_reward_models_score_only_on_the_users_machine() {
+    let sandbox = &Sandbox::new(PROGRAM);
+    write(
+        sandbox,
+        "rows.jsonl",
+        r#"{"prompt": "The sea is", "chosen": " calm", "rejected": " dry"}"#,
+    );
+    write_recipe(sandbox, "judge.yaml", json!({"task": "reward"}));
+    run(sandbox, "train judge.yaml --device cpu --out judge");
+    let program = ["sh", "-c", r#"while read -r line; do echo '{"rewards": [0.25]}'; done"#];
+    let rewards = json!([{"name": "own", "command": program}, {"name": "judge", "model": "judge"}]);
+    let keys = json!({"task": "grpo", "rewards": rewards, "max_completion_length": 3});
+    write_recipe(sandbox, "rl.yaml", keys);
+    write(sandbox, "test.jsonl", r#"{"prompt": "The sky is", "answer": ["blue", "grey"]}"#);
+    let (flags, model) = ("--recipe rl.yaml --data test.jsonl", fixture("models/tiny-llama"));
+    let found =
+        run(sandbox, &format!("eval --model {} {flags} --answers said.jsonl", model.display()));
+    let [sum, judged] = ["reward", "rewards/judge/mean"].map(|it| found[0][it].as_f64().unwrap());
+    assert!(judged != 0.0 && (sum - judged - 0.25).abs() < 1e-9, "{found}");
+    // Training continues a text without the chat template.
+    assert!(first_answer(sandbox)["prompt"].as_str().unwrap().ends_with("The sky is"));
+    says(
+        sandbox,
+        &format!("eval --job 1 {flags}"),
+        1,
+        "reward `own`: an evaluation job takes only",
+    );
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn the_commands_compute_behind_the_stand_in_driver() {
+    let folder = tempfile::tempdir().unwrap();
+    let rows = folder.path().join("rows.jsonl");
+    fs::write(&rows, r#"{"prompt": "The sea is", "completion": " a"}"#).unwrap();
+    fs::write(folder.path().join("typed"), "Calm\n").unwrap();
+    let run = |line: &str, gpus: &str| {
+        command(PROGRAM)
+            .args(words(&format!(
+                "{line} --output json --prompt-style plain --max-new-tokens 3 --model"
+            )))
+            .arg(fixture("models/tiny-llama"))
+            .current_dir(folder.path())
+            .stdin(fs::File::open(folder.path().join("typed")).unwrap())
+            .env("LD_LIBRARY_PATH", stand_in_driver().parent().unwrap())
+            .env("CUDA_VISIBLE_DEVICES", gpus)
+            .output()
+            .unwrap()
+    };
+    let lines = ["eval --data rows.jsonl", "generate Calm", "chat --temperature 0"];
+    let [measured, generated, chatted] = lines.map(|line| {
+        let line = format!("{line} --device cuda");
+        assert!(!run(&line, "").status.success(), "{line} needs no GPU");
+        let output = run(&line, "0");
+        assert!(output.status.success(), "{output:?}");
+        output.stdout
+    });
+    let parsed = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap();
+    let [gpu, cpu] = [measured, run(lines[0], "").stdout].map(|it| parsed(&it)[0].take());
+    let difference = gpu["loss"].as_f64().unwrap() - cpu["loss"].as_f64().unwrap();
+    assert!(difference.abs() < 0.1 && gpu["exact_match"] == 0.0, "{gpu} {cpu}");
+    let letters = |text: &str| text.replace(|c: char| !c.is_ascii_alphanumeric(), "");
+    let answer = letters(parsed(&generated)["answer"].as_str().unwrap());
+    assert_eq!(letters(&String::from_utf8_lossy(&chatted)), answer);
+}
