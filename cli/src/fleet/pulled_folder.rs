@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use fleetune_model::TOKENIZER_FILES;
+use fleetune_data::FORMAT_FILES;
 use fleetune_shared::{Artifact, ArtifactFile, BlobHash, JobId};
 use serde::{Deserialize, Serialize};
 
@@ -14,13 +14,12 @@ const RECORD: &str = ".fleetune.json";
 /// Subfolder of a download, so that a failed one leaves the earlier result whole.
 const STAGING: &str = ".fleetune-pull";
 const WEIGHTS: [&str; 2] = ["adapter_model.safetensors", "model.safetensors"];
-/// Files of results besides the weights and a tokenizer.
-const COMPANIONS: [&str; 7] = [
+/// Files of results besides the weights and their format.
+const COMPANIONS: [&str; 6] = [
     "adapter_config.json",
     "answers.jsonl",
     "completions.jsonl",
     "config.json",
-    "generation_config.json",
     "origin.json",
     "results.json",
 ];
@@ -91,7 +90,7 @@ impl PulledFolder {
         } else if !replaced.is_empty()
             || (folder.join("report.json").exists() && WEIGHTS.iter().any(stays))
         {
-            let known = WEIGHTS.into_iter().chain(COMPANIONS).chain(TOKENIZER_FILES);
+            let known = WEIGHTS.into_iter().chain(COMPANIONS).chain(FORMAT_FILES.iter().copied());
             left.extend(known.filter(stays).map(str::to_owned));
         }
         if !left.is_empty() {

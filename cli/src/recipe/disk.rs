@@ -30,6 +30,8 @@ pub(crate) struct RecipeOnDisk {
     pub(crate) reward_models: RewardModels,
     /// Whether the run continues from a checkpoint, which a release may have written.
     pub(crate) resumes: bool,
+    /// Whether an earlier stage of a pipeline provides the `init_adapter`.
+    pub(crate) is_adapter_provided: bool,
 }
 
 impl RecipeOnDisk {
@@ -65,6 +67,7 @@ impl RecipeOnDisk {
             data,
             reward_models,
             resumes: false,
+            is_adapter_provided: false,
         }
     }
 

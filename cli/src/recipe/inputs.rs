@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
+use fleetune_data::{RECIPE_TEMPLATE, format_files_in};
 use fleetune_hub::RemoteFile;
 use fleetune_proto::Client;
 use fleetune_shared::{
@@ -107,10 +108,18 @@ impl InputFile {
         Ok(inputs)
     }
 
-    /// Returns the files of an adapter to start from.
+    /// Returns the files of an adapter to start from, with its format.
     pub(super) fn of_adapter(folder: &Path) -> Result<Vec<Self>, Failure> {
-        let file = |name| Self::new(InputRole::Adapter, folder.join(name), None);
-        ["adapter_config.json", "adapter_model.safetensors"].into_iter().map(file).collect()
+        let mut names = vec!["adapter_config.json", "adapter_model.safetensors"];
+        names.extend(format_files_in(folder)?);
+        let file = |name: &str| Self::new(InputRole::Adapter, folder.join(name), Some(name.into()));
+        names.into_iter().map(file).collect()
+    }
+
+    /// Returns a recipe's chat template as a file of the adapter to start from, which would
+    /// otherwise pass on its own.
+    pub(super) fn of_template_for_adapter(path: PathBuf) -> Result<Self, Failure> {
+        Self::new(InputRole::Adapter, path, Some(RECIPE_TEMPLATE.into()))
     }
 
     /// Returns the files of the reward model that a recipe calls `name`.
@@ -137,9 +146,10 @@ impl InputFile {
     }
 }
 
-/// Returns whether an input is a chat template of the model.
+/// Returns whether an input is a chat template of the model or of the recipe.
 pub(super) fn is_template(role: InputRole, name: &FileName) -> bool {
-    role == InputRole::Model && name.as_str().ends_with(".jinja")
+    (role == InputRole::Model && name.as_str().ends_with(".jinja"))
+        || name.as_str() == RECIPE_TEMPLATE
 }
 
 /// Uploads the files that the coordinator does not have. `sent` contains the files that were

@@ -29,6 +29,8 @@ pub(crate) struct ResolvedRecipe {
     reward_models: Vec<(String, PathBuf)>,
     pub(crate) spec: ModelSpec,
     template: Option<PathBuf>,
+    /// `true` also if a stage of a pipeline provides the adapter.
+    continues_adapter: bool,
 }
 
 impl ResolvedRecipe {
@@ -50,11 +52,25 @@ impl ResolvedRecipe {
         let names = recipe.objective.online().into_iter().flat_map(Online::reward_models);
         let names = names.filter(|name| !disk.reward_models.provided.contains(*name));
         let reward_models: Vec<_> = names.map(|it| (it.to_owned(), disk.resolve(it))).collect();
-        let policy = Policy { name: &recipe.model, path: &model.path, spec: &spec };
+        let mut rows = recipe.data.clone();
+        rows.chat_template_path = template.as_ref().map(|path| path.to_string_lossy().into_owned());
+        let adapter = init_adapter.as_deref();
+        let policy =
+            Policy { name: &recipe.model, path: &model.path, spec: &spec, adapter, data: rows };
         for (name, folder) in &reward_models {
             disk.reward_models.check(name, folder, &policy)?;
         }
-        Ok(Self { recipe, model, data, init_adapter, reward_models, spec, template })
+        let continues_adapter = init_adapter.is_some() || disk.is_adapter_provided;
+        Ok(Self {
+            recipe,
+            model,
+            data,
+            init_adapter,
+            reward_models,
+            spec,
+            template,
+            continues_adapter,
+        })
     }
 
     /// Gives a recipe without a data type the default of `device`.
@@ -92,6 +108,9 @@ impl ResolvedRecipe {
         for name in names.into_iter().flatten() {
             output.note(&sanitize_line(&format!("warning: {name}")));
         }
+        let new = fleetune_shared::AdapterConfig::of(&self.recipe.method, &self.spec, "");
+        let remarks = new.filter(|_| self.init_adapter.is_none()).map(|it| it.remarks(&self.spec));
+        remarks.into_iter().flatten().flatten().for_each(|remark| output.note(&remark));
     }
 
     /// Estimates the memory of the run on `device`.
@@ -142,6 +161,9 @@ impl ResolvedRecipe {
             }
             inputs.retain(|file| !is_template(file.role, &file.name));
             inputs.push(InputFile::of_template(template.clone())?);
+            if self.continues_adapter {
+                inputs.push(InputFile::of_template_for_adapter(template.clone())?);
+            }
         }
         inputs.extend(InputFile::of_data(&self.data)?);
         if let Some(folder) = &self.init_adapter {

@@ -4,7 +4,9 @@ use std::collections::{BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use fleetune_model::{adapter, has_weights};
+use fleetune_data::{ModelFormat, format_files_in};
+use fleetune_model::{EngineError, adapter, has_weights};
+use fleetune_shared::recipe::DataSettings;
 use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::{ArtifactKind, ModelSpec, RewardModelName};
 use serde_json::Value;
@@ -30,6 +32,10 @@ pub(super) struct Policy<'a> {
     pub(super) name: &'a str,
     pub(super) path: &'a Path,
     pub(super) spec: &'a ModelSpec,
+    /// Folder of its `init_adapter`.
+    pub(super) adapter: Option<&'a Path>,
+    /// Settings of its rows, with the resolved path of their chat template.
+    pub(super) data: DataSettings,
 }
 
 /// Checker of reward models. It reads each once for a model, however many trials a sweep has.
@@ -58,7 +64,7 @@ impl RewardModels {
     }
 
     /// Returns the folder of a reward model, after downloading one of the hub or a job's result.
-    pub(super) async fn fetch(
+    pub(crate) async fn fetch(
         context: &Context,
         folder: &Path,
         name: &str,
@@ -101,9 +107,25 @@ impl RewardModels {
                  with are not on this machine, and the job fails if they differ"
             )));
         }
+        if let Some(part) = other_format(folder, policy)? {
+            self.output.note(&sanitize_line(&format!(
+                "warning: reward model `{name}` was trained with another {part} than this run, in \
+                 whose format it scores; train both with the same"
+            )));
+        }
         checked.insert(pair);
         Ok(())
     }
+}
+
+/// Names the part in which the format of the reward model in `folder` is not the policy's.
+fn other_format(folder: &Path, policy: &Policy) -> Result<Option<&'static str>, EngineError> {
+    if format_files_in(folder)?.is_empty() {
+        return Ok(None);
+    }
+    let own = ModelFormat::resolve_if_any(policy.path, Some(folder), None)?;
+    let of_run = ModelFormat::resolve_if_any(policy.path, policy.adapter, Some(&policy.data))?;
+    Ok(own.zip(of_run).and_then(|(own, of_run)| own.difference(&of_run)))
 }
 
 fn refused(name: &str, why: &str) -> Failure {
@@ -136,10 +158,7 @@ fn scoring_adapter(
     }
     let unreadable = |error| refused(name, &format!("{error}")).hint(WITH_TASK_REWARD);
     let mut adapter = adapter::load(folder).map_err(unreadable)?;
-    // PEFT lists both modules for a sequence classifier.
-    let scores = ["classifier", "score"]
-        .map(|module| adapter.take_saved_module(&format!("{module}.weight"), module));
-    let score = scores.into_iter().flatten().next().ok_or_else(|| {
+    let score = adapter.take_score().ok_or_else(|| {
         refused(name, "has no `score` layer, so it is no reward model").hint(WITH_TASK_REWARD)
     })?;
     let other_base = |why: String| refused(name, &why).hint(ON_SAME_BASE);

@@ -95,7 +95,11 @@ impl ClonedRecipe {
         if roles.filter(|role| *role == InputRole::Model).count() == 1 {
             return Err(InputFile::no_template_beside(&self.recipe.model));
         }
-        self.added.push(InputFile::of_template(path_in(Path::new(""), template))?);
+        let path = path_in(Path::new(""), template);
+        if self.recipe.init_adapter.is_some() {
+            self.added.push(InputFile::of_template_for_adapter(path.clone())?);
+        }
+        self.added.push(InputFile::of_template(path)?);
         Ok(())
     }
 
@@ -143,7 +147,10 @@ impl ClonedRecipe {
     ) -> Result<(), Failure> {
         let here = Path::new("");
         if changes.touches("init_adapter") {
-            self.kept.retain(|input| input.role != InputRole::Adapter);
+            let continues = self.recipe.init_adapter.is_some();
+            self.kept.retain(|it| {
+                it.role != InputRole::Adapter || (continues && is_template(it.role, &it.file.name))
+            });
             if let Some(name) = &self.recipe.init_adapter {
                 let folder = source_of(context, here, name, ModelFiles::Adapter).await?.path;
                 self.added.extend(InputFile::of_adapter(&folder)?);

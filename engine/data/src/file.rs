@@ -44,5 +44,6 @@ pub(crate) fn text(path: &Path, bytes_max: u64) -> Result<String> {
 
 /// Reads a file like [`text`], or returns `None` if it does not exist.
 pub(crate) fn text_if_any(path: &Path, bytes_max: u64) -> Result<Option<String>> {
-    if path.exists() { text(path, bytes_max).map(Some) } else { Ok(None) }
+    let exists = path.try_exists().map_err(|e| BasicError::io(path, e))?;
+    if exists { text(path, bytes_max).map(Some) } else { Ok(None) }
 }

@@ -18,8 +18,6 @@ use crate::{Observer, Result};
 pub(super) struct Ends {
     /// Ends that the rows teach, each with its name for messages. That of a turn comes first.
     taught: Vec<(u32, String)>,
-    /// `true` if the rows teach the end of a turn in the chat template.
-    pub(super) has_turns: bool,
     /// Added tokens of the tokenizer, among which models reserve unused ones.
     reserved: Vec<u32>,
 }
@@ -45,17 +43,8 @@ impl Ends {
             return Ok(Self::default());
         }
         let mut log = |message| observer.event(TrainerEvent::Log { message });
-        // Rows that are already tokenised train without a usable tokenizer.
-        let of_base = tokenizer.map_or_else(|| Tokenizer::load_if_any(base), |_| Ok(None));
-        let of_base = of_base.unwrap_or_else(|error| {
-            log(format!("warning: only the configuration says which tokens end answers: {error}"));
-            None
-        });
-        let tokenizer = tokenizer.or(of_base.as_ref());
-        let (turn_end, ends) = match tokenizer.map(|tokenizer| Boundaries::of(tokenizer, spec)) {
-            Some(Boundaries { turn_end, ends, .. }) => (turn_end, ends),
-            None => (None, spec.eos_token_ids.clone()),
-        };
+        let of_tokenizer = |tokenizer| Boundaries::of(tokenizer, spec).ends;
+        let ends = tokenizer.map_or_else(|| spec.eos_token_ids.clone(), of_tokenizer);
         let (taught, others): (Vec<_>, Vec<_>) = ends
             .into_iter()
             .map(|id| named(id, tokenizer))
@@ -74,11 +63,7 @@ impl Ends {
                 ));
             }
         }
-        Ok(Self {
-            taught,
-            has_turns: turn_end.is_some_and(|end| dataset.teaches(end)),
-            reserved: tokenizer.map(Tokenizer::added_ids).unwrap_or_default(),
-        })
+        Ok(Self { taught, reserved: tokenizer.map(Tokenizer::added_ids).unwrap_or_default() })
     }
 
     /// Returns the end of a turn if `prompts` are conversations.
@@ -93,7 +78,6 @@ impl Ends {
         let turn_end = Boundaries::of(tokenizer, spec).turn_end;
         Ok(Self {
             taught: Vec::from_iter(turn_end.map(|id| named(id, Some(tokenizer)))),
-            has_turns: turn_end.is_some(),
             reserved: tokenizer.added_ids(),
         })
     }

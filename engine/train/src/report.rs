@@ -1,8 +1,10 @@
 //! Report of a run, and the publication of its result, which the report completes.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::path::Path;
 
+use fleetune_data::FORMAT_FILES;
 use fleetune_shared::compat;
 use serde::Serialize;
 
@@ -40,6 +42,7 @@ pub fn publish<S: Serialize>(out: &Path, fill: impl FnOnce(&Path) -> Result<S>) 
             .map(|entry| Ok(entry?.file_name()))
             .collect::<std::io::Result<Vec<_>>>()?;
         files.sort_by_key(|name| name == REPORT);
+        remove_replaced_format(out, &files)?;
         for name in files {
             File::open(unfinished.join(&name))?.sync_all()?;
             fs::rename(unfinished.join(&name), out.join(&name))?;
@@ -49,4 +52,22 @@ pub fn publish<S: Serialize>(out: &Path, fill: impl FnOnce(&Path) -> Result<S>) 
     };
     move_files().map_err(|e| EngineError::io(out, e))?;
     Ok(summary)
+}
+
+/// Removes the format of an earlier result in `out` if the `new` files replace all its weights.
+/// Otherwise its tokenizer or its prompt would apply to the new ones.
+fn remove_replaced_format(out: &Path, new: &[OsString]) -> std::io::Result<()> {
+    let old = fs::read_dir(out)?.map(|entry| Ok(entry?.file_name()));
+    let old = old.collect::<std::io::Result<Vec<_>>>()?;
+    let is_weights = |name: &&OsString| {
+        name.to_str().is_some_and(|it| it.contains("model") && it.ends_with(".safetensors"))
+    };
+    let weights = Vec::from_iter(old.iter().filter(is_weights));
+    let is_result = old.iter().any(|name| name == REPORT) && !weights.is_empty();
+    if !is_result || !weights.iter().all(|name| new.contains(name)) {
+        return Ok(());
+    }
+    let is_stale =
+        |name: &&OsString| !new.contains(name) && FORMAT_FILES.iter().any(|it| name == it);
+    old.iter().filter(is_stale).try_for_each(|name| fs::remove_file(out.join(name)))
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use fleetune_model::{Model, TOKENIZER_FILES, copy_companion, write_stop_tokens};
+use fleetune_model::{Model, write_stop_tokens};
 use fleetune_model::{save_adapter, save_plain_adapter};
 use fleetune_shared::{AdapterConfig, TrainOrder, Weights};
 
@@ -13,12 +13,11 @@ use crate::{EngineError, Result};
 pub(super) const MODEL: &str = "model.safetensors";
 /// Files that hold the weights of an adapter or a model. The others stay the same during a run.
 pub(super) const WEIGHTS: [&str; 3] = ["adapter_config.json", "adapter_model.safetensors", MODEL];
-const TEMPLATE: &str = "chat_template.jinja";
 
 /// Writes all files of the result but its report into `folder`.
 pub(super) fn save(folder: &Path, order: &TrainOrder, setup: &Setup, model: &Model) -> Result<()> {
     save_weights(folder, model, setup.adapter.as_ref(), &order.model)?;
-    save_text_settings(folder, order, setup)
+    save_format(folder, setup)
 }
 
 /// Writes the files of [`save`] into a checkpoint. If training cannot resume from them, the weights
@@ -43,7 +42,7 @@ pub(super) fn save_in_checkpoint(
             None => fleetune_model::save_checkpoint(folder, model, base)?,
         }
     }
-    save_text_settings(folder, order, setup)
+    save_format(folder, setup)
 }
 
 /// Writes the adapter, converted so that it fits the original base, or the complete model with its
@@ -72,18 +71,10 @@ pub(super) fn is_resumable(
     }
 }
 
-/// Writes the added tokens, the chat template and the stop tokens of training next to the weights,
-/// so that inference uses the same ones.
-fn save_text_settings(folder: &Path, order: &TrainOrder, setup: &Setup) -> Result<()> {
-    if setup.adapter.is_some() && setup.recipe.file().adds_tokens() {
-        // Results have no subfolders.
-        let mut names = TOKENIZER_FILES.into_iter().filter(|name| !name.contains('/'));
-        names.try_for_each(|name| copy_companion(&order.model, folder, name))?;
-    }
-    if let Some(template) = &setup.template {
-        let path = folder.join(TEMPLATE);
-        fs::write(&path, template).map_err(|e| EngineError::io(&path, e))?;
-    }
+/// Writes the format and the stop tokens of training next to the weights, so that inference uses
+/// the same ones.
+fn save_format(folder: &Path, setup: &Setup) -> Result<()> {
+    setup.format_files.write(folder)?;
     if setup.adapter.is_none() {
         write_stop_tokens(folder, &setup.ends.ids())?;
     }

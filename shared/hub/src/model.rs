@@ -12,16 +12,20 @@ use crate::{Hub, HubError, Name, Observer, RemoteFile, Result, Snapshot};
 
 const CONFIG: &str = "config.json";
 const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
+/// Names the format of some quantised weights, in place of `config.json`.
+const QUANT_CONFIG: &str = "hf_quant_config.json";
 const SINGLE: &str = "model.safetensors";
 const INDEX: &str = "model.safetensors.index.json";
 const ADAPTER: [&str; 2] = ["adapter_config.json", "adapter_model.safetensors"];
 /// Files of a tokenizer, of a multimodal processor and of generation, beside templates.
-const COMPANIONS: [&str; 11] = [
+const COMPANIONS: [&str; 13] = [
     "added_tokens.json",
     "chat_template.json",
     "generation_config.json",
+    QUANT_CONFIG,
     "preprocessor_config.json",
     "processor_config.json",
+    "prompt_format.json",
     "special_tokens_map.json",
     "tokenizer.json",
     "tokenizer.model",
@@ -94,6 +98,9 @@ impl Hub {
                 (None, ModelFiles::Adapter) => adapter(snapshot)?,
                 (None, ModelFiles::Either) if is_adapter => adapter(snapshot)?,
                 (None, _) if !snapshot.has(CONFIG) => return Err(without(snapshot, CONFIG)),
+                (None, ModelFiles::Configuration) if snapshot.has(QUANT_CONFIG) => {
+                    vec![CONFIG.to_owned(), QUANT_CONFIG.to_owned()]
+                }
                 (None, ModelFiles::Configuration) => vec![CONFIG.to_owned()],
                 (None, ModelFiles::Tokenizer) => described(snapshot, &[CONFIG]),
                 (None, _) if !has_weights => return Err(without(snapshot, SINGLE)),

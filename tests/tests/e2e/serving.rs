@@ -29,20 +29,20 @@ const CHAT: &str = "/chat/completions";
 const QUESTION: &str = "What is Fleetune?";
 
 /// Client of OpenAI's routes.
-struct Api {
+pub(crate) struct Api {
     agent: Agent,
     url: String,
     authorization: String,
 }
 
 impl Api {
-    fn new(url: String, key: &str, tls: TlsConfig) -> Self {
+    pub(crate) fn new(url: String, key: &str, tls: TlsConfig) -> Self {
         let config = Agent::config_builder().http_status_as_error(false).proxy(None);
         let agent = config.timeout_global(Some(TIMEOUT)).tls_config(tls).build().into();
         Self { agent, url, authorization: format!("Bearer {key}") }
     }
 
-    fn of(sandbox: &Sandbox) -> Self {
+    pub(crate) fn of(sandbox: &Sandbox) -> Self {
         Self::new(format!("{}/v1", sandbox.url()), "unused", TlsConfig::default())
     }
 
@@ -51,7 +51,7 @@ impl Api {
         read(request.header("authorization", &self.authorization).call().unwrap())
     }
 
-    fn send(&self, path: &str, body: &Value) -> Response<Body> {
+    pub(crate) fn send(&self, path: &str, body: &Value) -> Response<Body> {
         let request = self.agent.post(format!("{}{path}", self.url));
         let request = request.header("authorization", &self.authorization);
         request.content_type("application/json").send(body.to_string()).unwrap()
@@ -84,7 +84,7 @@ impl Api {
     }
 }
 
-fn read(response: Response<Body>) -> (u16, Value) {
+pub(crate) fn read(response: Response<Body>) -> (u16, Value) {
     let status = response.status().as_u16();
     (status, serde_json::from_reader(BufReader::new(response.into_body().into_reader())).unwrap())
 }
@@ -102,7 +102,7 @@ fn error((status, reply): &(u16, Value)) -> (u16, &str) {
     (*status, error["code"].as_str().unwrap())
 }
 
-fn with(mut object: Value, more: &Value) -> Value {
+pub(crate) fn with(mut object: Value, more: &Value) -> Value {
     object.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
     object
 }

@@ -81,6 +81,9 @@ impl Combine {
             out: self.out,
         };
         let summary = combine_adapters(&order)?;
+        if let Some(warning) = fleetune_convert::merge::format_warning(&order.adapters)? {
+            context.output.note(&crate::output::sanitize_line(&warning));
+        }
         context.output.show(&Combined { order: &order, summary: &summary })
     }
 }

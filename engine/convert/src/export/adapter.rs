@@ -3,10 +3,10 @@
 //! Each module has the tensors `NAME.lora_a` `[r, in]` and `NAME.lora_b` `[out, r]`. Experts have
 //! one more dimension before these. The file has one alpha, which llama.cpp divides by the rank of each module.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use fleetune_compute::tensor::Tensor;
-use fleetune_data::Tokenizer;
+use fleetune_data::ModelFormat;
 use fleetune_model::adapter;
 use fleetune_model::adapter::{Adapter, Layer};
 use fleetune_model::spec_of;
@@ -42,7 +42,10 @@ pub fn export_adapter(
     if let Some(why) = resized.or_else(|| unsupported_reason(&adapter, &spec)) {
         return Err(EngineError::input(format!("{}: {why}", folder.display())));
     }
-    let warnings = template_warning(folder, base)?.into_iter().collect();
+    let towers = (!adapter.towers().is_empty()).then(|| {
+        "the adapter's part for vision or audio is left out; `fleetune merge` keeps it".to_owned()
+    });
+    let warnings = format_warning(folder, base)?.into_iter().chain(towers).collect();
     let alpha = adapter.config().lora_alpha;
     let text = |text: &str| Value::Text(text.to_owned());
     let name = folder.file_name().unwrap_or_default().to_string_lossy();
@@ -79,27 +82,18 @@ pub fn export_adapter(
     })
 }
 
-/// Returns the file of the chat template that the adapter in `folder` was trained with, if it has
-/// one.
-pub(super) fn own_template(folder: &Path) -> Result<Option<PathBuf>> {
-    let path = folder.join("chat_template.jinja");
-    let exists = path.try_exists().map_err(|e| EngineError::io(&path, e))?;
-    Ok(exists.then_some(path))
-}
-
-/// Returns a warning if the adapter was trained with another chat template than that of `base`.
-fn template_warning(folder: &Path, base: &Path) -> Result<Option<String>> {
-    let Some(path) = own_template(folder)? else { return Ok(None) };
-    let own = std::fs::read_to_string(&path).map_err(|e| EngineError::io(&path, e))?;
-    let has_tokenizer = base.is_file() || base.join("tokenizer.json").exists();
-    let tokenizer = has_tokenizer.then(|| Tokenizer::load(base)).transpose()?;
-    let of_base = tokenizer.as_ref().and_then(Tokenizer::chat_template);
-    Ok(of_base.is_none_or(|(source, _)| source != own).then(|| {
-        format!(
-            "the adapter was trained with another chat template than its base's; start llama.cpp with \
-             `--chat-template-file {}`",
-            path.display()
-        )
+/// Returns a warning if llama.cpp, which takes the format from `base`, would ask the adapter in
+/// another way than it was trained.
+fn format_warning(folder: &Path, base: &Path) -> Result<Option<String>> {
+    let Some(of_base) = ModelFormat::resolve_if_any(base, None, None)? else { return Ok(None) };
+    let own = of_base.of_adapter(folder)?;
+    let template = folder.join("chat_template.jinja");
+    let remedy = match template.is_file() && own.tokenizer().has_tokens_of(of_base.tokenizer()) {
+        true => format!("start llama.cpp with `--chat-template-file {}`", template.display()),
+        false => "merge it into its base and export that".to_owned(),
+    };
+    Ok(own.difference(&of_base).map(|part| {
+        format!("the adapter was trained with another {part} than its base's; {remedy}")
     }))
 }
 
@@ -110,6 +104,10 @@ fn unsupported_reason(adapter: &Adapter, base: &ModelSpec) -> Option<&'static st
         Some("is IA³, which llama.cpp does not support; merge it into its base and export that")
     } else if config.use_dora {
         Some("is DoRA, which llama.cpp does not support; merge it into its base and export that")
+    } else if adapter.has_token_rows() {
+        Some(
+            "has `trainable_token_indices`, which llama.cpp does not apply; merge it into its base and export that",
+        )
     } else if config.lora_bias || adapter.saved_modules().next().is_some() {
         Some(
             "contains trained biases or `modules_to_save`, which llama.cpp does not apply; merge it into its base and export \

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use fleetune_compute::memory;
 use fleetune_compute::tensor::slices;
-use fleetune_data::{Tokenizer, gguf_header};
+use fleetune_data::{ModelFormat, gguf_header};
 use fleetune_model::WeightFiles;
 use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_shared::{GgufValue, ModelSpec};
@@ -35,12 +35,14 @@ pub fn export_model(model: &Path, out: &Path, kind: FileType) -> Result<ExportSu
     let files = WeightFiles::open(model)?;
     let spec = files.spec();
     limits::check(model, spec)?;
-    let tokenizer = Tokenizer::load(model)?;
+    let format = ModelFormat::resolve(model, None, None)?;
+    let tokenizer = format.portable_tokenizer();
     tokenizer.check_fits(spec)?;
     let json = tokenizer.to_json()?;
     let name = name_of(model, &json)?;
     let mut keys = metadata::for_model(spec, &name, kind);
     keys.extend(tokenizer::for_model(&tokenizer, &json, spec)?);
+    keys.extend(tokenizer::prompting(&format));
     let (factors, modules) = (rope::factors(spec), stored_modules(spec));
     let mut entries = Vec::new();
     for (name, factors) in &factors {

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use fleetune_data::{Boundaries, Tokenizer};
+use fleetune_data::{Boundaries, GGUF_PROMPTING, ModelFormat, Tokenizer};
 use fleetune_shared::ModelSpec;
 use serde_json::Value as Json;
 
@@ -78,6 +78,12 @@ pub(super) fn for_model(tokenizer: &Tokenizer, json: &Json, spec: &ModelSpec) ->
         keys.push((key.into(), as_trained(template, tokenizer, bos)));
     }
     Ok(keys)
+}
+
+/// Returns the key from which Fleetune reads how the model is asked, if it has such settings.
+pub(super) fn prompting(format: &ModelFormat) -> Option<(String, Value)> {
+    let saved = serde_json::json!(format.prompting()).to_string();
+    (saved != "{}").then(|| (GGUF_PROMPTING.into(), Value::Text(saved)))
 }
 
 /// Returns a template that writes the same `bos_token` as in training. Readers of the file take

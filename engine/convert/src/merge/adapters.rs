@@ -69,6 +69,7 @@ pub fn combine_adapters(order: &CombineOrder) -> Result<CombineSummary> {
         let combined = order.combination.of(&adapters)?;
         let adapter = combined.adapter.with_base(base);
         adapter::write(folder, &adapter)?;
+        super::format::copy(&order.adapters[0], folder)?;
         origin_of(order)?.save(folder)?;
         Ok(CombineSummary {
             modules: adapter.layers().count(),

@@ -29,7 +29,17 @@ impl Boundaries {
     pub fn of(tokenizer: &Tokenizer, spec: &ModelSpec) -> Self {
         // No row is trained with a template that does not compile.
         let template = ChatTemplate::of(tokenizer).ok().flatten();
-        let turn_end = template.as_ref().and_then(|template| template.turn_end(tokenizer));
+        Self::with_template(tokenizer, template.as_ref(), spec)
+    }
+
+    /// Returns [`Self::of`] for a tokenizer whose template is already compiled.
+    #[must_use]
+    pub fn with_template(
+        tokenizer: &Tokenizer,
+        template: Option<&ChatTemplate>,
+        spec: &ModelSpec,
+    ) -> Self {
+        let turn_end = template.and_then(|template| template.turn_end(tokenizer));
         let others = template.iter().flat_map(|template| template.other_ends(tokenizer));
         let text_end = tokenizer.text_end(spec);
         let mut ends = Vec::new();

@@ -7,12 +7,14 @@ use fleetune_spec::ModelSpec;
 use fleetune_spec::recipe::{DataSettings, OverLength, TruncationMode};
 
 use super::remarks::Remark;
+use super::seam;
 use super::truncation::kept_bytes;
 use crate::batch::{IGNORED, Row};
 use crate::chat::guard::{Guard, Guarded};
 use crate::chat::question::after_prefix;
 use crate::chat::template::{ChatTemplate, Rendered, Rendering};
 use crate::chat::tokenizer::{Encoded, Tokenizer, WordCache};
+use crate::compat::RowRules;
 use crate::format::Sample;
 use crate::reading::Reading;
 use crate::{BasicError, Result};
@@ -134,7 +136,12 @@ impl Encoder {
     fn chat(&self, rendered: Rendered) -> Result<EncodedSample> {
         let Rendered { guarded, spans, lost, unread, spelled } = rendered;
         let answer = spans.iter().flatten().next().map_or(0, |span| span.start);
-        let part = self.encode(guarded, answer)?;
+        let mut part = self.encode(guarded, answer)?;
+        if self.reading.rules() == RowRules::Current {
+            for span in spans.iter().flatten() {
+                seam::mend(&mut part.encoded, span.start, &self.tokenizer)?;
+            }
+        }
         let mask = match &spans {
             Some(spans) => self.mask(spans, &part)?,
             None => vec![true; part.encoded.ids.len()],
@@ -207,11 +214,13 @@ impl Encoder {
         text += &guard.escape(completion.unwrap_or_default());
         let remarks = Vec::from_iter(guard.spelled.map(|token| Remark::Spelled(token.into())));
         let guarded = Guarded { text, pairs: guard.pairs };
-        let encoded = match completion {
+        let mut encoded = match completion {
             Some(_) => self.text(guarded, answer, is_rendered)?,
             None => self.prompt(guarded)?,
         };
-        Ok(EncodedSample { remarks, ..encoded })
+        encoded.remarks.retain(|remark| *remark != Remark::WithoutTemplate);
+        encoded.remarks.extend(remarks);
+        Ok(encoded)
     }
 
     /// Tokenises a prompt and its completion as one text.
@@ -242,6 +251,9 @@ impl Encoder {
         may_be_rendered: bool,
     ) -> Result<EncodedSample> {
         let Part { encoded, is_cut, .. } = self.encode(guarded, answer.unwrap_or_default())?;
+        // Plain text keeps the tokens that TRL gives it, because its author can move the seam.
+        let differs = seam::differs(&encoded, answer.unwrap_or_default(), &self.tokenizer)?;
+        let remarks = Vec::from_iter(differs.then_some(Remark::Seam));
         let prefix = self.tokenizer.prefix_ids();
         let has_bos = may_be_rendered && encoded.ids.starts_with(prefix);
         let mut ids = if has_bos { Vec::new() } else { prefix.to_vec() };
@@ -253,7 +265,7 @@ impl Encoder {
             ids.push(eos);
             mask.push(true);
         }
-        Ok(EncodedSample { is_cut, ..labelled(ids, &mask).into() })
+        Ok(EncodedSample { is_cut, remarks, ..labelled(ids, &mask).into() })
     }
 
     /// Returns the mask of the tokens in the assistant's spans. Each span is extended by the

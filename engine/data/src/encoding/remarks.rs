@@ -17,6 +17,8 @@ pub(crate) enum Remark {
     AnswerLeftOut(String),
     /// A prompt is plain text, though the model has a chat template.
     WithoutTemplate,
+    /// A prompt of plain text ends in other tokens before its answer than alone.
+    Seam,
 }
 
 /// For each kind of remark the first one, its place, and the number of rows.
@@ -56,6 +58,10 @@ impl Remarks {
                 Remark::AnswerLeftOut(column) => (
                     format!("the prompt leaves out the row's answer, which rewards find in the column `{column}`"),
                     "the model writes its own",
+                ),
+                Remark::Seam => (
+                    "the prompt ends in other tokens before its answer than when it is asked".into(),
+                    "end it without white space, and begin the answer with that",
                 ),
                 Remark::WithoutTemplate => (
                     "the prompt is plain text, to which the model's chat template is not applied".into(),

@@ -77,7 +77,7 @@ pub fn for_each_row(path: &Path, mut take: impl FnMut(FileRow) -> Result<Next>) 
 /// Reads a file like [`for_each_row`], by `rules`.
 pub(crate) fn read(path: &Path, rules: RowRules, take: &mut Take<'_>) -> Result<Next> {
     let take = &mut |row: Result<FileRow>| match row {
-        Ok(row) if rules.is_current() && row.columns.values().all(is_blank) => Ok(Next::Row),
+        Ok(row) if rules.is_since_third() && row.columns.values().all(is_blank) => Ok(Next::Row),
         row => take(row),
     };
     let (file, bytes) = file::open(path)?;
@@ -111,7 +111,7 @@ fn text_rows(
     match extension(path).as_str() {
         name @ ("csv" | "tsv") => {
             let delimiter = if name == "csv" { b',' } else { b'\t' };
-            if rules.is_current() {
+            if rules.is_since_third() {
                 csv::rows(path, reader, csv::Dialect::of(&head, delimiter), take)
             } else {
                 released_csv::rows(path, reader, delimiter, take)

@@ -34,7 +34,8 @@ pub(super) fn rows(
         spent.map_err(|why| refusal(path, format!("column {}: {why}", column.column_path())))?;
     }
     // The releases left values of the type JSON as text.
-    let schema = Some(reader.metadata().file_metadata().schema()).filter(|_| rules.is_current());
+    let schema =
+        Some(reader.metadata().file_metadata().schema()).filter(|_| rules.is_since_third());
     let mut budget = Budget::of(bytes);
     let mut rows = catch_panic(|| reader.get_row_iter(None)).map_err(damaged)?;
     for number in 1_u64.. {
@@ -42,7 +43,7 @@ pub(super) fn rows(
         let next = || rows.next().transpose().map(|row| row.map(|row| object(&row, schema)));
         let Some(mut columns) = catch_panic(next).map_err(|why| at(&place, why))? else { break };
         budget.spend_on(&columns).map_err(|why| refusal(path, why))?;
-        if rules.is_current() {
+        if rules.is_since_third() {
             check_length(&columns).map_err(|why| at(&place, why))?;
         } else {
             columns.retain(|_, value| !value.is_null());

@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use fleetune_data::{ChatTemplate, Conversation, IGNORED, Row, Tokenizer};
+use fleetune_data::{
+    Boundaries, ChatTemplate, Conversation, IGNORED, ModelFormat, PromptEnd, Question, Row,
+    Tokenizer, format_files_in,
+};
 use fleetune_spec::ModelSpec;
 
 use crate::{EngineError, Result};
@@ -10,27 +13,27 @@ use crate::{EngineError, Result};
 /// Size of the parts in which the tokens of a long text are counted.
 const PART_BYTES: usize = 1 << 16;
 
-/// Tokenizer, chat template and stop tokens of a model.
+/// Format of a model with its compiled chat template and its stop tokens.
 pub struct TextCodec {
-    tokenizer: Tokenizer,
+    format: ModelFormat,
     template: Option<ChatTemplate>,
     stop_ids: Vec<u32>,
     context_tokens: usize,
 }
 
 impl TextCodec {
-    /// Loads those of a model folder or GGUF file.
+    /// Loads that of a model folder or GGUF file.
     ///
     /// # Errors
     /// A tokenizer that is missing, damaged or does not belong to the model, or a chat template that
     /// does not compile.
     pub fn load(model_path: &Path, spec: &ModelSpec) -> Result<Self> {
-        Self::new(Tokenizer::load(model_path)?, spec)
+        Self::of(ModelFormat::resolve(model_path, None, None)?, spec)
     }
 
-    /// Loads those of an adapter with `vocab_size` tokens, whose base has `spec`. Returns `None` if
-    /// its folder has neither a chat template nor the tokenizer of another vocabulary. `of_base`
-    /// returns the tokenizer of the base, whose clones share its vocabulary.
+    /// Loads that of an adapter with `vocab_size` tokens, whose base has `spec`. Returns `None` if
+    /// its folder has no file of a format. `of_base` returns the tokenizer of the base, whose clones
+    /// share its vocabulary.
     ///
     /// # Errors
     /// As [`Self::load`].
@@ -40,43 +43,44 @@ impl TextCodec {
         adapter_path: &Path,
         vocab_size: usize,
     ) -> Result<Option<Self>> {
-        let exists = |path: &Path| path.try_exists().map_err(|error| EngineError::io(path, error));
-        // The base's tokenizer does not know the tokens that were added.
-        let own = vocab_size != spec.vocab_size && exists(&adapter_path.join("tokenizer.json"))?;
-        let template = adapter_path.join("chat_template.jinja");
-        let has_template = exists(&template)?;
-        if !own && !has_template {
+        if format_files_in(adapter_path)?.is_empty() {
             return Ok(None);
         }
-        let mut tokenizer = if own { Tokenizer::load(adapter_path)? } else { of_base()? };
-        if has_template {
-            tokenizer.use_chat_template(&template)?;
-        }
-        Self::new(tokenizer, &ModelSpec { vocab_size, ..spec.clone() }).map(Some)
+        let format = ModelFormat::from(of_base()?).of_adapter(adapter_path)?;
+        Self::of(format, &ModelSpec { vocab_size, ..spec.clone() }).map(Some)
     }
 
-    /// Takes a loaded tokenizer.
+    /// Takes a loaded tokenizer, with the format that was saved beside it.
     ///
     /// # Errors
     /// As [`Self::load`].
     pub fn new(tokenizer: Tokenizer, spec: &ModelSpec) -> Result<Self> {
+        Self::of(tokenizer.into(), spec)
+    }
+
+    /// Compiles a format.
+    ///
+    /// # Errors
+    /// As [`Self::load`].
+    pub fn of(format: ModelFormat, spec: &ModelSpec) -> Result<Self> {
+        let tokenizer = format.tokenizer();
         tokenizer.check_fits(spec)?;
-        let template = ChatTemplate::of(&tokenizer)?;
+        let template = ChatTemplate::of(tokenizer)?;
+        let ends = Boundaries::with_template(tokenizer, template.as_ref(), spec).ends;
+        // Callers rely on the order: the ends of the configuration come first.
         let mut stop_ids = tokenizer.stop_ids(spec);
-        // The token that ends a turn in the template is not always the EOS token.
-        if let Some(template) = &template {
-            for id in
-                template.turn_end(&tokenizer).into_iter().chain(template.other_ends(&tokenizer))
-            {
-                stop_ids.extend((!stop_ids.contains(&id)).then_some(id));
-            }
-        }
-        Ok(Self { tokenizer, template, stop_ids, context_tokens: spec.max_position_embeddings })
+        stop_ids.extend(Vec::from_iter(ends.into_iter().filter(|id| !stop_ids.contains(id))));
+        Ok(Self { format, template, stop_ids, context_tokens: spec.max_position_embeddings })
+    }
+
+    #[must_use]
+    pub fn format(&self) -> &ModelFormat {
+        &self.format
     }
 
     #[must_use]
     pub fn tokenizer(&self) -> &Tokenizer {
-        &self.tokenizer
+        self.format.tokenizer()
     }
 
     #[must_use]
@@ -90,17 +94,43 @@ impl TextCodec {
         &self.stop_ids
     }
 
-    /// Returns the tokens that the answer to `conversation` follows. Without a chat template they
-    /// are those of the last message.
+    /// Returns the tokens that the answer to `question` follows, with the format's system prompt,
+    /// variables and style.
     ///
     /// # Errors
     /// A conversation that the template refuses, and as [`Self::check_length`].
+    pub fn prompt(&self, question: &Question) -> Result<Vec<u32>> {
+        match question {
+            Question::Chat(row) => self.prompt_until(row, PromptEnd::of_row(row)),
+            text => self.encode(text.clone(), PromptEnd::NewTurn),
+        }
+    }
+
+    /// Returns the [`Self::prompt`] of a conversation.
+    ///
+    /// # Errors
+    /// As [`Self::prompt`].
     pub fn chat_prompt(&self, conversation: &Conversation) -> Result<Vec<u32>> {
-        let Some(template) = &self.template else {
-            return self.text_prompt(conversation.last_text());
-        };
-        self.check_length(conversation.last_text())?;
-        Ok(template.prompt(conversation, &self.tokenizer)?)
+        self.prompt_until(conversation, PromptEnd::NewTurn)
+    }
+
+    /// Returns the [`Self::prompt`] of a conversation, up to `end`.
+    ///
+    /// # Errors
+    /// As [`Self::prompt`].
+    pub fn prompt_until(&self, conversation: &Conversation, end: PromptEnd) -> Result<Vec<u32>> {
+        self.encode(Question::Chat(conversation.clone()), end)
+    }
+
+    fn encode(&self, question: Question, end: PromptEnd) -> Result<Vec<u32>> {
+        let question = question.shaped(self.format.prompting(), self.template.is_some());
+        self.check_length(question.text())?;
+        Ok(match (&question, &self.template) {
+            (Question::Chat(conversation), Some(template)) => {
+                template.prompt_until(conversation, self.tokenizer(), end)?
+            }
+            _ => question.text_ids(self.tokenizer())?,
+        })
     }
 
     /// Returns the tokens of a text at the start of a sequence.
@@ -109,7 +139,7 @@ impl TextCodec {
     /// As [`Self::check_length`].
     pub fn text_prompt(&self, text: &str) -> Result<Vec<u32>> {
         self.check_length(text)?;
-        Ok([self.tokenizer.prefix_ids(), &self.tokenizer.encode(text)?].concat())
+        Ok([self.tokenizer().prefix_ids(), &self.tokenizer().encode(text)?].concat())
     }
 
     /// Returns the row in which only `text` after `context` has labels. Both are tokenised together,
@@ -137,7 +167,7 @@ impl TextCodec {
         while let Some((part, after)) =
             (PART_BYTES..PART_BYTES + 4).find_map(|at| rest.split_at_checked(at))
         {
-            tokens += self.tokenizer.encode(part)?.len();
+            tokens += self.tokenizer().encode(part)?.len();
             if tokens > 2 * limit {
                 return Err(EngineError::input(format!(
                     "a text of {} bytes, the model's context is {limit} tokens; shorten it",

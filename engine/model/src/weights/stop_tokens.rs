@@ -59,15 +59,20 @@ pub fn missing_stop_tokens(folder: &Path, ends: &[u32]) -> Result<Vec<u32>> {
 /// If a file cannot be read or written.
 pub fn write_stop_tokens(folder: &Path, ends: &[u32]) -> Result<()> {
     let unnamed = missing_stop_tokens(folder, ends)?;
-    let Some(end) = unnamed.first() else { return Ok(()) };
+    if unnamed.is_empty() {
+        return Ok(());
+    }
+    // Some programs read one id, which must end a turn and not a tool call.
+    let (first, rest) = unnamed.split_at(usize::from(unnamed.first() == ends.first()));
     for file in configurations(folder) {
         edit_json(&file, |config| {
             let others = ids(&config[EOS_KEY]).into_iter().filter(|id| !unnamed.contains(id));
-            config[EOS_KEY] = unnamed.iter().copied().chain(others).collect();
+            config[EOS_KEY] = first.iter().copied().chain(others).chain(rest.to_vec()).collect();
         })?;
     }
     let Ok(tokenizer) = Tokenizer::load(folder) else { return Ok(()) };
-    let text = tokenizer.decode(&[*end])?;
+    let Some(end) = turn_end(&tokenizer).filter(|end| unnamed.contains(end)) else { return Ok(()) };
+    let text = tokenizer.decode(&[end])?;
     // A template that uses `eos_token` would otherwise output another token.
     let written = |(template, _): (&str, &Path)| template.contains("eos_token");
     if text.is_empty() || tokenizer.chat_template().is_some_and(written) {

@@ -4,15 +4,9 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use fleetune_data::FORMAT_FILES;
+
 const CONFIG: &str = "adapter_config.json";
-pub(super) const TEMPLATE: &str = "chat_template.jinja";
-/// Files that decide how an adapter tokenises.
-pub(super) const TOKENIZER: [&str; 4] = [
-    "tokenizer.json",
-    "tokenizer_config.json",
-    "special_tokens_map.json",
-    "generation_config.json",
-];
 
 /// Folder of an adapter in PEFT's format.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +28,7 @@ impl AdapterFiles {
         }
         let mut hasher = blake3::Hasher::new();
         hasher.update(folder.as_os_str().as_encoded_bytes());
-        for name in [CONFIG, "adapter_model.safetensors", TEMPLATE].into_iter().chain(TOKENIZER) {
+        for name in [CONFIG, "adapter_model.safetensors"].iter().chain(FORMAT_FILES) {
             // A copy can keep the time of modification, but not that of the change of its inode.
             let version = if_present(folder.join(name).metadata())?.map(|it| {
                 (it.ino(), it.len(), it.mtime(), it.mtime_nsec(), it.ctime(), it.ctime_nsec())

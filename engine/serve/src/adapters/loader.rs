@@ -6,13 +6,14 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use fleetune_data::FORMAT_FILES;
 use fleetune_model::adapter::{self, Adapter};
 use fleetune_model::decode::ResidentAdapter;
 use fleetune_model::generate::TextCodec;
 use fleetune_model::{EngineError, Model, ModelFingerprint};
 use fleetune_spec::BasicError;
 
-use super::files::{TEMPLATE, TOKENIZER, if_present};
+use super::files::if_present;
 use crate::error::ApiError;
 use crate::text::Codec;
 
@@ -28,13 +29,8 @@ pub(crate) struct Loader {
     codecs: HashMap<CodecKey, Arc<Codec>>,
 }
 
-/// Hashes of the files in which an adapter's codec differs from the base's.
-#[derive(Debug, Default, PartialEq, Eq, Hash)]
-struct CodecKey {
-    template: Option<blake3::Hash>,
-    /// Only of adapters with another vocabulary, with its size.
-    tokenizer: Option<(usize, Vec<Option<blake3::Hash>>)>,
-}
+/// Rows of an adapter's embedding, and the hashes of its [`FORMAT_FILES`].
+type CodecKey = (usize, Vec<Option<blake3::Hash>>);
 
 impl Loader {
     pub(crate) fn new(model: Arc<Model>, model_path: PathBuf, base_codec: Arc<Codec>) -> Self {
@@ -75,18 +71,8 @@ impl Loader {
     }
 
     fn codec(&mut self, folder: &Path, vocab_size: usize) -> Result<Arc<Codec>, EngineError> {
-        let hash = |name: &str| hash_of(&folder.join(name));
-        let mut key = CodecKey { template: hash(TEMPLATE)?, tokenizer: None };
-        if vocab_size == self.model.spec().vocab_size {
-            let own = self.base_codec.text.tokenizer().chat_template();
-            let own = own.map(|(source, _)| blake3::hash(source.as_bytes()));
-            if key.template.is_none() || key.template == own {
-                return Ok(self.base_codec.clone());
-            }
-        } else {
-            let hashes = TOKENIZER.into_iter().map(hash).collect::<Result<_, _>>()?;
-            key.tokenizer = Some((vocab_size, hashes));
-        }
+        let hashes = FORMAT_FILES.iter().map(|name| hash_of(&folder.join(name)));
+        let key = (vocab_size, hashes.collect::<Result<_, _>>()?);
         let codecs = &mut self.codecs;
         if let Some(codec) = codecs.get(&key) {
             return Ok(codec.clone());

@@ -11,7 +11,8 @@ use fleetune_model::{AdapterSlot, Model, Trainable};
 use fleetune_shared::recipe::{Algorithm, Online, TargetModules};
 use fleetune_shared::{AdapterConfig, TrainOrder};
 
-use crate::setup::{Setup, take_score};
+use crate::reward_model::reward_model;
+use crate::setup::Setup;
 use crate::{EngineError, Observer, Result, trained_values};
 
 const VALUE: &str = "value.safetensors";
@@ -136,22 +137,6 @@ impl Companions {
             trained_values::read(&folder.join(file), tensors.into_iter())
         })
     }
-}
-
-/// Loads the adapter in `folder`, which `task: reward` trained on the model at `base`.
-fn reward_model(model: &Model, folder: &Path, base: &Path) -> Result<AdapterSlot> {
-    let refuse = |why: &str| {
-        Err(EngineError::input(format!(
-            "reward model {}: {why}; train an adapter with `task: reward` on the base of this run",
-            folder.display()
-        )))
-    };
-    let mut adapter = adapter::load(folder)?;
-    let Some(score) = take_score(&mut adapter) else { return refuse("it has no `score`") };
-    if let Some(mismatch) = adapter.base_mismatch_warning(base)? {
-        return refuse(&mismatch);
-    }
-    AdapterSlot::new(model, adapter)?.with_score(model, Some(score), 0)
 }
 
 /// Creates a value model whose values are 0: LoRA on all linear layers, with the policy's rank.

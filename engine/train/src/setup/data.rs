@@ -1,7 +1,7 @@
 //! Data of a run: rows to learn from, or prompts to answer.
 
-use fleetune_data::{DataStats, Datasets, PromptSets, Prompts, Tokenizer};
-use fleetune_shared::recipe::{Objective, Online};
+use fleetune_data::{DataStats, Datasets, ModelFormat, PromptSets, Prompts};
+use fleetune_shared::recipe::{DataFormat, Objective, Online, PromptStyle};
 use fleetune_shared::{BlobHash, ModelSpec, Recipe, TrainOrder, TrainerEvent};
 
 use crate::checkpoint::State;
@@ -26,15 +26,21 @@ impl TrainingData {
     pub(super) fn load(
         order: &TrainOrder,
         recipe: &Recipe,
-        (spec, tokenizer): (&ModelSpec, Option<&Tokenizer>),
+        (spec, format): (&ModelSpec, Option<&ModelFormat>),
         earlier: Option<&State>,
         observer: &mut dyn Observer,
     ) -> Result<Self> {
-        let (files, settings, seed) = (&order.data, &recipe.data, recipe.seed);
+        let inherited = format.map(|format| recipe.data.inheriting(format.prompting()));
+        let settings = inherited.as_ref().unwrap_or(&recipe.data);
+        let (files, seed, tokenizer) =
+            (&order.data, recipe.seed, format.map(ModelFormat::tokenizer));
         if let Some(online) = recipe.objective.online() {
             let longest = settings.max_length - online.generation.max_completion_length;
+            let load = |rules| {
+                Ok(PromptSets::load_by(rules, files, settings, longest, tokenizer, spec, seed)?)
+            };
             let PromptSets { train, held_out } =
-                PromptSets::load(files, settings, longest, tokenizer, spec, seed)?;
+                compat::datasets(load, |sets| sets.train.hash(), earlier, observer)?;
             let (found, needed) = (train.len(), online.generation.prompts());
             if found < needed {
                 return Err(EngineError::input(format!(
@@ -48,8 +54,10 @@ impl TrainingData {
                 held_out,
             })));
         }
+        let tokenizer = tokenizer.filter(|_| settings.format != DataFormat::Tokenized);
         let load = |rules| Ok(Datasets::load_by(rules, files, settings, tokenizer, spec, seed)?);
-        let Datasets { mut train, mut held_out } = compat::datasets(load, earlier, observer)?;
+        let Datasets { mut train, mut held_out } =
+            compat::datasets(load, |sets| sets.train.hash(), earlier, observer)?;
         if matches!(recipe.objective, Objective::Kto(_)) {
             let rows = recipe.batching.micro_batch;
             train = train.mismatched(rows, settings);
@@ -63,6 +71,14 @@ impl TrainingData {
         match self {
             Self::Rows(rows) => rows.train.stats,
             Self::Prompts(prompts) => prompts.train.stats,
+        }
+    }
+
+    /// Returns how the training data asks the model, if it shows that.
+    pub(super) fn style(&self) -> Option<PromptStyle> {
+        match self {
+            Self::Rows(rows) => rows.train.style(),
+            Self::Prompts(prompts) => prompts.train.style(),
         }
     }
 

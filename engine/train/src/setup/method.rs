@@ -9,10 +9,8 @@ use fleetune_shared::peft::UnmatchedName;
 use fleetune_shared::recipe::{Method, Objective, PeftType, Quantization, RecipeFile};
 use fleetune_shared::{AdapterConfig, ModelSpec, Recipe, TrainOrder, TrainerEvent};
 
+use crate::reward_model::SCORE;
 use crate::{EngineError, Observer, Result};
-
-/// transformers' name of the layer that replaces the head in a reward model.
-const SCORE: &str = "score";
 
 /// Gives `model` its trainable tensors. Returns the configuration of its adapter, or `None` if the
 /// model itself is trained.
@@ -33,7 +31,7 @@ pub(super) fn make_trainable(
         }
         return Ok(None);
     }
-    let (adapter, score) = adapter(order, recipe, &spec)?;
+    let (adapter, score) = adapter(order, recipe, model, observer)?;
     if let Some(message) = adapter.base_mismatch_warning(&order.model)? {
         observer.event(TrainerEvent::Log { message });
     }
@@ -41,6 +39,8 @@ pub(super) fn make_trainable(
         base_model_name_or_path: Some(recipe.model.clone()),
         ..adapter.config().clone()
     };
+    // PEFT's auto classes need a task, which an `init_adapter` may lack.
+    config.task_type.get_or_insert_with(|| "CAUSAL_LM".into());
     let unmatched = config.unmatched_names(&spec);
     warn_of_names(unmatched.map_err(|e| EngineError::input(format!("adapter: {e}")))?, observer);
     if model.attach(adapter)?.unties_head {
@@ -66,14 +66,6 @@ pub(super) fn unfreeze(model: &mut Model, recipe: &Recipe) -> Result<()> {
     }
 }
 
-/// Removes and returns the weight of a reward model's score, `[1, H]`.
-pub(crate) fn take_score(adapter: &mut Adapter) -> Option<Tensor> {
-    // The base has none of these modules. PEFT lists all for a sequence classifier.
-    let mut take = |module: &str| adapter.take_saved_module(&format!("{module}.weight"), module);
-    take("pre_classifier");
-    take("classifier").or_else(|| take(SCORE))
-}
-
 /// Warns of the names of modules and tensors that match nothing.
 fn warn_of_names(unmatched: Vec<UnmatchedName>, observer: &mut dyn Observer) {
     for name in unmatched {
@@ -85,23 +77,40 @@ fn warn_of_names(unmatched: Vec<UnmatchedName>, observer: &mut dyn Observer) {
 fn adapter(
     order: &TrainOrder,
     recipe: &Recipe,
-    spec: &ModelSpec,
+    model: &Model,
+    observer: &mut dyn Observer,
 ) -> Result<(Adapter, Option<Tensor>)> {
+    let (spec, mut log) = (model.spec(), |message| observer.event(TrainerEvent::Log { message }));
     let asked = AdapterConfig::of(&recipe.method, spec, &recipe.model)
         .ok_or_else(|| EngineError::internal("the recipe asks for no adapter"))?;
     let Some(folder) = &order.init_adapter else {
+        let remarks = asked.remarks(spec).map_err(|e| EngineError::input(format!("adapter: {e}")));
+        remarks?.into_iter().for_each(log);
         return Ok((Adapter::initialize(spec, asked, recipe.seed)?, None));
     };
     let mut adapter = adapter::load(folder)?;
+    if adapter.has_token_rows() {
+        log("init_adapter has `trainable_token_indices`; this run trains their whole tables".into());
+        model.expand_token_rows(&mut adapter)?;
+    }
+    if !adapter.towers().is_empty() {
+        let fate = match adapter.config().init_lora_weights.changes_base() {
+            true => "the result loses them, unless you first convert it to plain LoRA with PEFT",
+            false => "the result keeps them unchanged",
+        };
+        log(format!(
+            "init_adapter has tensors that are not trained, as for a vision tower; {fate}"
+        ));
+    }
     let score = match &recipe.objective {
-        Objective::Reward(_) => take_score(&mut adapter),
+        Objective::Reward(_) => adapter.take_score(),
         _ => None,
     };
     let vocab_size = adapter.resize(spec)?.vocab_size;
     if vocab_size != spec.vocab_size {
         return Err(EngineError::input(format!(
-            "init_adapter {}: it was trained with a vocabulary of {vocab_size} tokens, the model has {}; merge it into \
-             its base (`fleetune merge`) and train the merged model",
+            "init_adapter {}: it was trained with a vocabulary of {vocab_size} tokens, the model has {}; repeat its \
+             `add_tokens` and `add_special_tokens` in the recipe, or merge it into its base (`fleetune merge`) and train the merged model",
             folder.display(),
             spec.vocab_size
         )));
@@ -149,7 +158,10 @@ fn difference(
     if kind(asked) != kind(found) && (lora || file.peft_type.is_some()) {
         return Ok(Some(("peft_type", kind(asked).into(), kind(found).into())));
     }
-    for key in set {
+    let saved = |config: &AdapterConfig| -> Vec<bool> {
+        spec.modules().iter().map(|module| config.saves_module(&module.name)).collect()
+    };
+    for key in set.filter(|key| *key != "modules_to_save" || saved(asked) != saved(found)) {
         let (asked, found) = (text(asked, key), text(found, key));
         if asked != found {
             return Ok(Some((key, asked, found)));

@@ -2,12 +2,13 @@
 
 mod base;
 mod data;
+mod format;
 mod method;
 
 use std::sync::Arc;
 
 use fleetune_compute::ops::Backend;
-use fleetune_data::Tokenizer;
+use fleetune_data::{FormatFiles, ModelFormat};
 use fleetune_model::Model;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::CheckpointingLevel;
@@ -16,7 +17,6 @@ use fleetune_shared::{
 };
 
 pub(crate) use self::data::{PromptData, TrainingData};
-pub(crate) use self::method::take_score;
 use super::ends::Ends;
 use super::{Observer, compat, unsupported};
 use crate::checkpoint::State;
@@ -30,12 +30,12 @@ pub(super) struct Setup {
     pub(super) data: TrainingData,
     /// Tasks that evaluations measure, if the recipe has any.
     pub(super) tasks: Option<TrainingTasks>,
-    /// Tokenizer of sampled answers, if the run has any and the model has one.
-    pub(super) tokenizer: Option<Tokenizer>,
+    /// Format of sampled answers, if the run has any and the model has a tokenizer.
+    pub(super) format: Option<ModelFormat>,
     /// Configuration of the trained adapter; `None` if the model itself is trained.
     pub(super) adapter: Option<AdapterConfig>,
-    /// The chat template to store beside the result.
-    pub(super) template: Option<String>,
+    /// The format, as it is stored beside weights.
+    pub(super) format_files: FormatFiles,
     /// Tokens that end the answers.
     pub(super) ends: Ends,
     /// Tells this base from another.
@@ -62,32 +62,19 @@ impl Setup {
         }
         let weights = base::read_ahead(order, &recipe, &spec, &ops)?;
         let tokenising = Phase::begin("tokenising rows", 0);
-        let mut tokenizer = Tokenizer::for_rows(&order.model, &recipe.data)?;
-        let is_online = recipe.objective.online().is_some();
-        if is_online && tokenizer.is_none() {
-            // Rewards read the text of answers, even to prompts of token ids.
-            tokenizer = Tokenizer::load_if_any(&order.model)?;
-        }
-        let data =
-            TrainingData::load(order, &recipe, (&spec, tokenizer.as_ref()), earlier, observer)?;
-        let tasks = tasks(order, &recipe, (&spec, tokenizer.as_ref()), observer)?;
+        let (format, data) = format::with_data(order, (&recipe, &spec), earlier, observer)?;
+        let tasks = tasks(order, &recipe, (&spec, format.as_ref()), observer)?;
         drop(tokenising);
+        let tokenizer = format.as_ref().map(ModelFormat::tokenizer);
         let ends = match &data {
             TrainingData::Rows(rows) => {
-                Ends::of(&rows.train, tokenizer.as_ref(), &order.model, &spec, &recipe, observer)?
+                Ends::of(&rows.train, tokenizer, &order.model, &spec, &recipe, observer)?
             }
-            TrainingData::Prompts(prompts) => {
-                Ends::of_prompts(&prompts.train, tokenizer.as_ref(), &spec)?
-            }
+            TrainingData::Prompts(prompts) => Ends::of_prompts(&prompts.train, tokenizer, &spec)?,
         };
-        // In a fleet the recipe's template arrives as the model's own, which the adapter's later base may not have.
-        let kept = recipe.data.chat_template.is_some()
-            || recipe.data.chat_template_path.is_some()
-            || (ends.has_turns && recipe.method.makes_adapter());
-        let template = tokenizer.as_ref().filter(|_| kept).and_then(Tokenizer::chat_template);
-        let template = template.map(|(source, _)| source.to_owned());
+        let format_files = format::files(format.as_ref(), &recipe)?;
         // Rows are tokenised for good, and a tokenizer takes much memory.
-        let tokenizer = tokenizer.filter(|_| is_online);
+        let format = format.filter(|_| recipe.objective.online().is_some());
         data.describe(&recipe, observer);
         if let Some(message) = fleetune_model::head_warning(&order.model, &spec)? {
             observer.event(TrainerEvent::Log { message });
@@ -102,7 +89,7 @@ impl Setup {
         model.move_to_device(ops.clone())?;
         ends.check_learnable(&model, &recipe.method, observer)?;
         Ok((
-            Self { recipe, ops, data, tasks, tokenizer, adapter, template, ends, model_hash },
+            Self { recipe, ops, data, tasks, format, adapter, format_files, ends, model_hash },
             model,
         ))
     }
@@ -127,19 +114,20 @@ impl Setup {
     }
 }
 
-/// Loads the recipe's `eval_tasks`. `tokenizer` is that of the rows, unless they are tokenised.
+/// Loads the recipe's `eval_tasks`.
 fn tasks(
     order: &TrainOrder,
     recipe: &Recipe,
-    (spec, tokenizer): (&ModelSpec, Option<&Tokenizer>),
+    (spec, format): (&ModelSpec, Option<&ModelFormat>),
     observer: &mut dyn Observer,
 ) -> Result<Option<TrainingTasks>> {
     let Some(settings) = &recipe.evaluation.tasks else { return Ok(None) };
     let missing = || EngineError::input("the file of `eval_tasks` is not among the job's inputs");
     let path = order.data.tasks.as_deref().ok_or_else(missing)?;
-    let tokenizer = tokenizer.cloned().map_or_else(|| Tokenizer::load(&order.model), Ok)?;
+    let format =
+        format.cloned().map_or_else(|| ModelFormat::resolve(&order.model, None, None), Ok)?;
     let (tasks, notes) =
-        TrainingTasks::load(path, (recipe, settings.max_new_tokens), tokenizer, spec)?;
+        TrainingTasks::load(path, (recipe, settings.max_new_tokens), format, spec)?;
     notes.into_iter().for_each(|message| observer.event(TrainerEvent::Log { message }));
     Ok(Some(tasks))
 }

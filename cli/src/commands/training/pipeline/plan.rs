@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use fleetune_proto::Client;
-use fleetune_shared::recipe::{FinetuningTask, Online, RecipeFile};
+use fleetune_shared::recipe::{FinetuningTask, Online, Prompting, RecipeFile};
 use fleetune_shared::{
     ArtifactKind, BlobHash, ByteSize, EvalSpec, Input, InputRole, JobSpec, MergeSpec, PipelineSpec,
     Recipe, StageNeed, StageSpec, StageWork, Work,
 };
-use fleetune_train::tasks::Task;
+use fleetune_train::tasks::{EvalOptions, TaskSet};
 
 use super::base::Base;
 use super::file::{JOB, PipelineFile, StageFile, refused, sorted};
@@ -36,6 +36,8 @@ pub(super) struct PlannedStage {
     base: Base,
     /// Kind of the result.
     kind: ArtifactKind,
+    /// The way in which the result is asked; for a sweep, that of its first trial.
+    prompting: Prompting,
 }
 
 enum PlannedWork {
@@ -144,6 +146,7 @@ async fn plan_recipe(
         }
         if role == InputRole::Adapter {
             disk.file.init_adapter = None;
+            disk.is_adapter_provided = true;
         } else {
             let base = &planned[index as usize].base;
             disk.file.model_name_or_path = Some(absolute(&base.model.path));
@@ -167,13 +170,19 @@ async fn plan_recipe(
     let resolved = resolved.ok_or_else(|| refused(format!("stage `{name}` has no trial")))?;
     let makes_adapter = resolved.recipe.method.makes_adapter();
     let own = Base::of(&resolved, model);
+    let provided = |role| {
+        let need = needs.iter().find(|need| need.role == Some(role));
+        need.map(|need| planned[need.stage as usize].prompting.clone()).unwrap_or_default()
+    };
+    let prompting =
+        resolved.prompting(provided(InputRole::Adapter).over(&provided(InputRole::Model)))?;
     let work = if is_sweep {
         PlannedWork::Sweep(Box::new(disk), written)
     } else {
         PlannedWork::Train(Box::new(resolved), written)
     };
     let kind = if makes_adapter { ArtifactKind::Adapter } else { ArtifactKind::Model };
-    Ok(PlannedStage { name: name.to_owned(), needs, work, base: own, kind })
+    Ok(PlannedStage { name: name.to_owned(), needs, work, base: own, kind, prompting })
 }
 
 /// Returns an error if a run of stage `name` has a reward model from a stage with another base.
@@ -234,14 +243,22 @@ fn plan_other(
         Some(rows) => {
             let rows = data.held_out(rows.as_ref())?;
             // A row that cannot be read is reported before anything is computed.
-            let task_tokens = Some(Task::tokens_of_longest(&Task::read_file(&rows, usize::MAX)?));
+            let tasks = TaskSet::preview(&rows, &parent.prompting, &EvalOptions::default())?;
+            let task_tokens = Some(tasks.tokens_of_longest());
             let max_new_tokens = stage.max_new_tokens.unwrap_or(MAX_NEW_TOKENS);
             let spec = EvalSpec { max_new_tokens, task_tokens, ..EvalSpec::default() };
             (PlannedWork::Eval { rows, spec }, ArtifactKind::Report)
         }
         None => (PlannedWork::Merge, ArtifactKind::Model),
     };
-    Ok(PlannedStage { name: name.to_owned(), needs, work, base, kind })
+    Ok(PlannedStage {
+        name: name.to_owned(),
+        needs,
+        work,
+        base,
+        kind,
+        prompting: parent.prompting.clone(),
+    })
 }
 
 /// Files that were uploaded before, by path.

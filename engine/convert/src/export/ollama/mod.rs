@@ -14,12 +14,14 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use fleetune_data::{ChatTemplate, Conversation, Message, Tokenizer, gguf_header};
-use fleetune_model::{spec_of, turn_end};
+use fleetune_data::{
+    Boundaries, ChatTemplate, Conversation, Message, ModelFormat, Tokenizer, gguf_header,
+};
+use fleetune_model::spec_of;
+use fleetune_shared::recipe::PromptStyle;
 use fleetune_shared::{GgufValue, ModelSpec};
 
 use self::layout::{PromptLayout, Turn};
-use super::adapter::own_template;
 use super::layout::parts;
 use super::model::stored_modules;
 use crate::{EngineError, Result};
@@ -64,16 +66,16 @@ impl Modelfile {
             return Err(EngineError::input(format!("{}: {why}", order.model.display())));
         }
         let warnings = engine::warnings(&spec, order.adapter.is_some());
-        let mut tokenizer = Tokenizer::load(&order.model)?;
+        let adapter = order.adapter.as_ref().map(|(folder, _)| folder.as_path());
+        let format = ModelFormat::resolve(&order.model, adapter, None)?;
+        let tokenizer = format.portable_tokenizer();
         let mut begin = tokenizer.prefix_ids().to_vec();
-        if let Some((folder, _)) = &order.adapter {
+        if adapter.is_some() {
             check_base(&order, &spec)?;
             begin = Tokenizer::load(&order.model_gguf)?.prefix_ids().to_vec();
-            if let Some(path) = own_template(folder)? {
-                tokenizer.use_chat_template(&path)?;
-            }
         }
-        let mut layout = layout_of(&tokenizer)?;
+        let is_chat = format.prompting().style.is_none_or(|style| style == PromptStyle::Chat);
+        let mut layout = if is_chat { layout_of(&tokenizer)? } else { None };
         match (&mut layout, &order.system) {
             (Some(layout), Some(system)) => layout.default_system = Some(system.clone()),
             (None, Some(_)) => {
@@ -85,7 +87,7 @@ impl Modelfile {
             (_, None) => {}
         }
         let mut stop_words = Vec::new();
-        for id in turn_end(&tokenizer).into_iter().chain(tokenizer.stop_ids(&spec)) {
+        for id in Boundaries::of(&tokenizer, &spec).ends {
             let word = tokenizer.decode(&[id])?;
             if !word.is_empty() && !stop_words.contains(&word) {
                 stop_words.push(word);
@@ -104,7 +106,7 @@ impl Modelfile {
         let Self { order, mut layout, stop_words, bos, mut warnings } = self;
         match (&mut layout, bos) {
             (None, _) => warnings.push(
-                "the model has no chat template, so Ollama passes prompts on unchanged".into(),
+                "the model has no chat template or was trained without it, so Ollama passes prompts on unchanged".into(),
             ),
             (Some(layout), Some(bos)) => {
                 if !layout.strip_prefix(&bos) {

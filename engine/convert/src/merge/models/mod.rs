@@ -160,6 +160,8 @@ pub fn merge_models(
             ));
         }
     }
+    let inputs = Vec::from_iter(merge.models.iter().map(|model| model.path.clone().into()));
+    super::format::format_warning(&inputs)?.map(&mut log);
     let tensors = expected_tensors(&sources.spec).len();
     log(format!("merging {tensors} tensors of {} models", merge.models.len()));
     publish(&order.out, |folder| {
@@ -201,6 +203,13 @@ fn write(folder: &Path, order: &ModelMergeOrder, sources: &Sources) -> Result<()
     }
     let dtype = file.finish()?;
     save_config_and_tokenizer(folder, spec, Path::new(first_of(&order.merge)), dtype)?;
+    // mergekit keeps the base's tokenizer. A model that records its prompts brings its own.
+    let trained = Path::new(&order.merge.models[0].path);
+    if let Some(base) = order.merge.base.as_ref().filter(|_| trained.is_dir())
+        && super::format::usable(trained)?.is_some_and(|it| it.prompting().style.is_some())
+    {
+        super::format::write(folder, Path::new(base), trained)?;
+    }
     // The stop tokens of all models are stop tokens of the merged model.
     let models = order.merge.models.iter().zip(&sources.models);
     let ends =

@@ -2,44 +2,93 @@
 //! `generation_config.json` and `chat_template.jinja` beside it, of which only the first must exist. Of further
 //! templates, the one for tools is read. Multimodal models may keep their template in the files of their processor.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
+use fleetune_spec::recipe::Prompting;
 use serde_json::Value;
+use tokenizers::AddedToken;
 
+use super::files::{
+    CONFIG, GENERATION, PROCESSOR_FILES, PROMPTING, RECIPE_TEMPLATE, SPECIALS, TEMPLATE,
+    TOOL_TEMPLATE, TOOL_USE, VOCABULARY, json,
+};
 use super::{Extras, TEMPLATE_BYTES_MAX, Tokenizer, file, to_error};
 use crate::{BasicError, Result};
 
-/// Template for conversations with tools, where transformers keeps it beside `chat_template.jinja`.
-pub const TOOL_TEMPLATE: &str = "additional_chat_templates/tool_use.jinja";
-
 const TOKENIZER_BYTES_MAX: u64 = 512 << 20;
-const CONFIG_BYTES_MAX: u64 = 16 << 20;
 const NAMES: [&str; 4] = ["bos_token", "eos_token", "pad_token", "unk_token"];
 /// Keys of lists of further special tokens, in older and newer versions of transformers.
 const MORE_NAMES: [&str; 2] = ["additional_special_tokens", "extra_special_tokens"];
-/// Name of the template for conversations with tools in transformers.
-const TOOL_USE: &str = "tool_use";
-/// Files of a processor that can hold `chat_template`.
-const PROCESSOR_FILES: [&str; 2] = ["chat_template.json", "processor_config.json"];
+
+/// Way to a `tokenizer.json` for a model that has its tokenizer in another form.
+pub(crate) const CONVERT_TOKENIZER: &str = "for a tokenizer.model or vocab.json, transformers writes one with \
+    `AutoTokenizer.from_pretrained(FOLDER).save_pretrained(FOLDER)`; for Mistral's tekken.json, copy the \
+    tokenizer files of a release of the model in transformers' format into its folder";
 
 pub(super) fn load(folder: &Path) -> Result<Tokenizer> {
-    let path = folder.join("tokenizer.json");
-    if !path.exists() {
-        return Err(BasicError::input(format!(
-            "{}: no tokenizer.json; convert the model's tokenizer to the fast format, or give a folder that has one",
-            folder.display()
-        )));
+    load_with(folder, extras(folder)?)
+}
+
+fn load_with(folder: &Path, extras: Extras) -> Result<Tokenizer> {
+    let path = folder.join(VOCABULARY);
+    let inner = vocabulary(&path)?.ok_or_else(|| {
+        BasicError::input(format!("{}: no tokenizer.json; {CONVERT_TOKENIZER}", folder.display()))
+    })?;
+    Tokenizer::new(inner, &path, extras)
+}
+
+fn vocabulary(path: &Path) -> Result<Option<tokenizers::Tokenizer>> {
+    let text = file::text_if_any(path, TOKENIZER_BYTES_MAX)?;
+    text.map(tokenizers::Tokenizer::from_bytes).transpose().map_err(|e| to_error(path, e))
+}
+
+impl Tokenizer {
+    /// Loads a tokenizer without the tokens that only its configuration lists.
+    pub(crate) fn load_as_released(model: &Path) -> Result<Self> {
+        if !model.is_dir() {
+            return Self::load(model);
+        }
+        load_with(model, Extras { listed: Vec::new(), ..extras(model)? })
     }
-    let text = file::text(&path, TOKENIZER_BYTES_MAX)?;
-    let inner = tokenizers::Tokenizer::from_bytes(text).map_err(|e| to_error(&path, e))?;
-    Tokenizer::new(inner, &path, extras(folder)?)
+
+    /// Returns what `AutoTokenizer` makes of an adapter's folder. This tokenizer, the base's,
+    /// provides what the folder lacks.
+    pub(crate) fn of_adapter(&self, folder: &Path) -> Result<Self> {
+        let mut extras = extras(folder)?;
+        let of_recipe = folder.join(RECIPE_TEMPLATE);
+        if let Some(text) = file::text_if_any(&of_recipe, TEMPLATE_BYTES_MAX)? {
+            (extras.chat_template, extras.tool_template) = (Some((text, of_recipe)), None);
+        }
+        let is_own = |(own, _): &(String, _)| self.chat_template().is_none_or(|(it, _)| it != own);
+        if !extras.chat_template.as_ref().is_some_and(is_own) {
+            extras.chat_template.clone_from(&self.chat_template);
+            extras.tool_template = extras.tool_template.or_else(|| self.tool_template.clone());
+        }
+        let path = folder.join(VOCABULARY);
+        let (inner, path) = match vocabulary(&path)? {
+            Some(inner) => (inner, path),
+            None if extras.names_tokens() => ((*self.inner).clone(), self.path.clone()),
+            None => {
+                let Extras { chat_template, tool_template, prompting, .. } = extras;
+                let mut shared = Self { chat_template, tool_template, prompting, ..self.clone() };
+                return shared.find_specials().map(|()| shared);
+            }
+        };
+        if extras.names.is_empty() {
+            extras.names.clone_from(&self.template_names);
+        }
+        extras.stop_ids.extend(&self.stop_ids);
+        extras.add_bos = path == self.path && !self.prefix_ids.is_empty();
+        Ok(Self { adapter_folder: Some(folder.to_owned()), ..Self::new(inner, &path, extras)? })
+    }
 }
 
 fn extras(folder: &Path) -> Result<Extras> {
-    let config_path = folder.join("tokenizer_config.json");
+    let config_path = folder.join(CONFIG);
     let config = json(&config_path)?;
-    let map = json(&folder.join("special_tokens_map.json"))?;
-    let generation = json(&folder.join("generation_config.json"))?;
+    let map = json(&folder.join(SPECIALS))?;
+    let generation = json(&folder.join(GENERATION))?;
     let mut extras = Extras::default();
     for name in NAMES {
         if let Some(text) = token_text(&config[name]).or_else(|| token_text(&map[name])) {
@@ -54,11 +103,11 @@ fn extras(folder: &Path) -> Result<Extras> {
         let tokens = list.as_array().into_iter().flatten().filter_map(token_text);
         extras.specials.extend(tokens.map(str::to_owned));
     }
-    let decoder = config["added_tokens_decoder"].as_object().into_iter().flatten();
-    let special = decoder.map(|(_, token)| token).filter(|token| token["special"] == true);
-    extras.specials.extend(special.filter_map(token_text).map(str::to_owned));
+    extras.listed = listed_tokens(&config["added_tokens_decoder"]);
+    let special = extras.listed.iter().filter(|token| token.special);
+    extras.specials.extend(special.map(|token| token.content.clone()));
 
-    let template_path = folder.join("chat_template.jinja");
+    let template_path = folder.join(TEMPLATE);
     if let Some(text) = file::text_if_any(&template_path, TEMPLATE_BYTES_MAX)? {
         extras.chat_template = Some((text, template_path));
         let path = folder.join(TOOL_TEMPLATE);
@@ -77,15 +126,32 @@ fn extras(folder: &Path) -> Result<Extras> {
         extras.chat_template = template(templates).map(of_file);
         extras.tool_template = named(templates, TOOL_USE).map(of_file);
     }
-    Ok(extras)
+    let path = folder.join(PROMPTING);
+    extras.with_prompting(json(&path)?, &path)
 }
 
-fn json(path: &Path) -> Result<Value> {
-    match file::text_if_any(path, CONFIG_BYTES_MAX)? {
-        None => Ok(Value::Null),
-        Some(text) => serde_json::from_str(&text)
-            .map_err(|e| BasicError::input(format!("{}: {e}", path.display()))),
-    }
+/// Reads the way of asking that a folder has saved, without its tokenizer.
+///
+/// # Errors
+/// If the file is damaged.
+pub fn saved_prompting(folder: &Path) -> Result<Prompting> {
+    let path = folder.join(PROMPTING);
+    Ok(Extras::default().with_prompting(json(&path)?, &path)?.prompting.as_ref().clone())
+}
+
+/// Returns the tokens of `added_tokens_decoder` in the order of their ids.
+fn listed_tokens(decoder: &Value) -> Vec<AddedToken> {
+    let read = |(id, token): (&String, &Value)| {
+        let is = |flag: &str| token[flag] == true;
+        let added = AddedToken::from(token_text(token)?, is("special"))
+            .single_word(is("single_word"))
+            .lstrip(is("lstrip"))
+            .rstrip(is("rstrip"))
+            .normalized(token["normalized"].as_bool().unwrap_or(!is("special")));
+        Some((id.parse::<u32>().ok()?, added))
+    };
+    let tokens = decoder.as_object().into_iter().flatten().filter_map(read);
+    BTreeMap::from_iter(tokens).into_values().collect()
 }
 
 /// Returns the text of a token, which is a string or an `AddedToken` object.

@@ -68,7 +68,9 @@ pub(super) fn load(path: &Path) -> Result<Tokenizer> {
     };
     inner.add_special_tokens(of_kind(CONTROL, true)).map_err(|e| to_error(path, e))?;
     inner.add_tokens(of_kind(USER_DEFINED, false)).map_err(|e| to_error(path, e))?;
-    Tokenizer::new(inner, path, extras(&metadata, &tokens))
+    let saved = metadata.values.get(PROMPTING).and_then(GgufValue::as_str).unwrap_or("null");
+    let saved = serde_json::from_str(saved).map_err(|e| super::to_error(path, e))?;
+    Tokenizer::new(inner, path, extras(&metadata, &tokens).with_prompting(saved, path)?)
 }
 
 fn ids(tokens: &[&str]) -> Vocab {
@@ -167,6 +169,9 @@ fn merges<'t>(
     merges.sort_by(|x, y| y.0.total_cmp(&x.0).then((x.1, x.2).cmp(&(y.1, y.2))));
     merges.into_iter().map(|(.., left, right)| (left.to_owned(), right.to_owned())).collect()
 }
+
+/// Key of the JSON text that a folder has as `prompt_format.json`.
+pub const PROMPTING: &str = "tokenizer.fleetune.prompt_format";
 
 fn extras(metadata: &Metadata<'_>, tokens: &[&str]) -> Extras {
     let value = |key: &str| metadata.values.get(&format!("tokenizer.{key}"));

@@ -6,25 +6,33 @@
 //! [`super::guard`]).
 
 mod bytes;
+mod defaults;
+mod extras;
+pub(crate) mod files;
 mod folder;
 mod gguf;
 mod save;
 mod words;
 
-pub use folder::TOOL_TEMPLATE;
-pub use gguf::{LLAMA3 as GGUF_LLAMA3, QWEN2 as GGUF_QWEN2};
+pub use files::{
+    FORMAT_FILES, PROMPTING as PROMPTING_FILE, RECIPE_TEMPLATE, TOOL_TEMPLATE, format_files_in,
+};
+pub(crate) use folder::CONVERT_TOKENIZER;
+pub use folder::saved_prompting;
+pub use gguf::{LLAMA3 as GGUF_LLAMA3, PROMPTING as GGUF_PROMPTING, QWEN2 as GGUF_QWEN2};
 pub(crate) use words::WordCache;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleetune_spec::recipe::{DataFormat, DataSettings};
+use fleetune_spec::recipe::{DataFormat, DataSettings, Prompting};
 use fleetune_spec::{BlobHash, ModelSpec};
 use tokenizers::{
     AddedToken, Encoding, Model as _, OffsetType, PreTokenizedString, PreTokenizer as _,
 };
 
+use self::extras::Extras;
 use super::builtin_templates;
 use super::conversation::THINK;
 use super::guard::{Guard, Guarded, Specials};
@@ -67,23 +75,15 @@ pub struct Tokenizer {
     chat_template: Option<(String, PathBuf)>,
     /// Separate template for conversations with tools.
     tool_template: Option<(String, PathBuf)>,
+    /// Content of the `prompt_format.json` beside it.
+    prompting: Arc<Prompting>,
+    /// Folder of the adapter whose files changed the vocabulary or its special tokens.
+    adapter_folder: Option<PathBuf>,
+    /// Ids of the tokens that only the configuration lists.
+    listed_ids: Vec<u32>,
     vocab_size: usize,
     /// Length of the longest token in bytes.
     token_bytes_max: usize,
-}
-
-/// Information from a tokenizer's source in addition to the vocabulary.
-#[derive(Debug, Default)]
-struct Extras {
-    /// `bos_token`, `eos_token`, `pad_token`, `unk_token` and their texts.
-    names: Vec<(String, String)>,
-    stop_ids: Vec<u32>,
-    /// Further tokens that are special even if the vocabulary does not mark them.
-    specials: Vec<String>,
-    chat_template: Option<(String, PathBuf)>,
-    tool_template: Option<(String, PathBuf)>,
-    /// `true` if plain text begins with BOS according to a setting outside a post-processor.
-    add_bos: bool,
 }
 
 impl Tokenizer {
@@ -116,26 +116,27 @@ impl Tokenizer {
         if settings.format == DataFormat::Tokenized || is_missing(model_path) {
             return Ok(None);
         }
-        Self::with_template(model_path, settings).map(Some)
+        let mut tokenizer = Self::load(model_path)?;
+        tokenizer.use_template_of(settings).map(|()| Some(tokenizer))
     }
 
-    /// Loads a tokenizer like [`Self::load`], with the chat template of the recipe.
-    pub(crate) fn with_template(model_path: &Path, settings: &DataSettings) -> Result<Self> {
-        let mut tokenizer = Self::load(model_path)?;
-        if let Some(path) = &settings.chat_template_path {
-            tokenizer.use_chat_template(Path::new(path))?;
-        } else if let Some(source) = settings.chat_template.as_ref().filter(|s| s.contains("{%")) {
-            tokenizer.replace_template(source.clone(), "`chat_template`".into())?;
-        } else if let Some(name) = &settings.chat_template {
-            tokenizer.use_builtin_template(name)?;
+    /// Replaces the chat template with the recipe's, if that names one.
+    pub(crate) fn use_template_of(&mut self, settings: &DataSettings) -> Result<()> {
+        match (&settings.chat_template_path, &settings.chat_template) {
+            (Some(path), _) => self.use_chat_template(Path::new(path)),
+            (_, Some(source)) if source.contains("{%") => {
+                self.replace_template(source.clone(), "`chat_template`".into())
+            }
+            (_, Some(name)) => self.use_builtin_template(name),
+            (None, None) => Ok(()),
         }
-        Ok(tokenizer)
     }
 
     fn new(mut inner: tokenizers::Tokenizer, path: &Path, extras: Extras) -> Result<Self> {
         // Rows are never padded, and the recipe controls truncation.
         inner.with_padding(None);
         inner.with_truncation(None).map_err(|e| to_error(path, e))?;
+        let listed_ids = add_missing(&mut inner, extras.listed).map_err(|e| to_error(path, e))?;
         let named = extras.names.iter().map(|(_, text)| text).chain(&extras.specials).cloned();
         let ends = extras.stop_ids.iter().filter_map(|id| inner.id_to_token(*id));
         let special: Vec<String> = named.chain(ends).collect();
@@ -171,6 +172,9 @@ impl Tokenizer {
             template_names: extras.names,
             chat_template: extras.chat_template,
             tool_template: extras.tool_template,
+            prompting: extras.prompting,
+            adapter_folder: None,
+            listed_ids,
             vocab_size,
             token_bytes_max,
         };
@@ -257,6 +261,30 @@ impl Tokenizer {
     /// Returns the separate template for conversations with tools and its file, if there is one.
     pub fn tool_template(&self) -> Option<(&str, &Path)> {
         self.tool_template.as_ref().map(|(source, path)| (source.as_str(), path.as_path()))
+    }
+
+    /// Returns the tokenizer with templates that set the defaults of `prompting` themselves.
+    pub(crate) fn with_defaults(&self, prompting: &Prompting) -> Self {
+        let mut portable = self.clone();
+        for (source, _) in portable.chat_template.iter_mut().chain(&mut portable.tool_template) {
+            *source = defaults::prepended(source, prompting);
+        }
+        portable
+    }
+
+    pub(crate) fn saved_prompting(&self) -> &Prompting {
+        &self.prompting
+    }
+
+    pub(crate) fn adapter_folder(&self) -> Option<&Path> {
+        self.adapter_folder.as_deref()
+    }
+
+    /// Returns whether `other` has as many tokens, and the added ones of both have the same ids.
+    #[must_use]
+    pub fn has_tokens_of(&self, other: &Self) -> bool {
+        let mut added = self.added_ids().into_iter().chain(other.added_ids());
+        self.vocab_size == other.vocab_size && added.all(|id| self.token(id) == other.token(id))
     }
 
     /// Returns a hash that identifies the tokenizer, its special tokens and its templates.
@@ -363,7 +391,8 @@ impl Tokenizer {
         let added =
             (self.vocab_size > spec.vocab_size).then(|| self.inner.get_added_tokens_decoder());
         let is_idle = |id: u32| {
-            added.as_ref().and_then(|added| added.get(&id)).is_some_and(|token| token.special)
+            let token = added.as_ref().and_then(|added| added.get(&id));
+            token.is_some_and(|token| token.special || self.listed_ids.contains(&id))
                 && !self.stop_ids.contains(&id)
                 && !self.prefix_ids.contains(&id)
         };
@@ -485,7 +514,7 @@ impl Tokenizer {
 }
 
 fn is_missing(model_path: &Path) -> bool {
-    model_path.is_dir() && matches!(model_path.join("tokenizer.json").try_exists(), Ok(false))
+    model_path.is_dir() && matches!(model_path.join(files::VOCABULARY).try_exists(), Ok(false))
 }
 
 /// Splits the parts of a text between added tokens into words, and those into tokens.
@@ -505,6 +534,19 @@ fn measure(inner: &tokenizers::Tokenizer) -> (usize, usize) {
     let vocab = inner.get_vocab(true);
     let token_bytes_max = vocab.keys().map(String::len).max().unwrap_or(1);
     (vocab.into_values().max().map_or(0, |id| id as usize + 1), token_bytes_max)
+}
+
+/// Adds those of `tokens` that are no added tokens yet, as transformers does. Returns their ids.
+fn add_missing(
+    inner: &mut tokenizers::Tokenizer,
+    mut tokens: Vec<AddedToken>,
+) -> tokenizers::Result<Vec<u32>> {
+    let known = inner.get_added_vocabulary().get_vocab();
+    tokens.retain(|token| !known.contains_key(&token.content));
+    if !tokens.is_empty() {
+        inner.add_tokens(tokens.clone())?;
+    }
+    Ok(tokens.iter().filter_map(|token| inner.token_to_id(&token.content)).collect())
 }
 
 /// Marks added tokens as special, as transformers does for tokens named in `tokenizer_config.json`.

@@ -3,9 +3,11 @@
 
 use std::path::Path;
 
+use fleetune_spec::recipe::Prompting;
 use serde_json::{Map, Value, json};
 use tokenizers::processors::template::TemplateProcessing;
 
+use super::files::{CONFIG, GENERATION, PROMPTING, VOCABULARY, joined_templates};
 use super::{Tokenizer, to_error};
 use crate::{BasicError, Result};
 
@@ -17,7 +19,7 @@ impl Tokenizer {
     /// # Errors
     /// [`BasicError::Io`].
     pub fn save(&self, folder: &Path) -> Result<()> {
-        let path = folder.join("tokenizer.json");
+        let path = folder.join(VOCABULARY);
         let mut inner = tokenizers::Tokenizer::clone(&self.inner);
         if let (None, Some(bos), [_]) = (inner.get_post_processor(), &self.bos, &*self.prefix_ids) {
             // A GGUF file stores BOS as a flag, a `tokenizer.json` as a template.
@@ -42,22 +44,20 @@ impl Tokenizer {
         for (name, text) in &self.template_names {
             config.insert(name.clone(), text.clone().into());
         }
-        let templates = match (self.chat_template(), self.tool_template()) {
-            (Some((default, _)), Some((tools, _))) => json!([
-                {"name": "default", "template": default},
-                {"name": "tool_use", "template": tools},
-            ]),
-            (template, _) => template.map(|(source, _)| source).into(),
-        };
-        if !templates.is_null() {
-            config.insert("chat_template".into(), templates);
+        let portable = self.with_defaults(&self.prompting);
+        if let Some((default, _)) = portable.chat_template() {
+            let tools = portable.tool_template().map(|(source, _)| source);
+            config.insert("chat_template".into(), joined_templates(default, tools));
         }
-        write(&folder.join("tokenizer_config.json"), &format!("{:#}\n", Value::from(config)))?;
+        if *self.prompting != Prompting::default() {
+            write(&folder.join(PROMPTING), &format!("{:#}\n", json!(*self.prompting)))?;
+        }
+        write(&folder.join(CONFIG), &format!("{:#}\n", Value::from(config)))?;
         let generation = json!({
             "bos_token_id": self.bos.as_ref().map(|token| token.id),
             "eos_token_id": self.stop_ids,
         });
-        write(&folder.join("generation_config.json"), &format!("{generation:#}\n"))
+        write(&folder.join(GENERATION), &format!("{generation:#}\n"))
     }
 }
 

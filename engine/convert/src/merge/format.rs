@@ -1,0 +1,57 @@
+//! Format of a merged model or a combined adapter: it is asked as its first input was trained.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use fleetune_data::{FORMAT_FILES, ModelFormat, Tokenizer};
+use fleetune_model::{copy_companion, join_templates, stop_tokens_warning};
+
+use crate::{EngineError, Result};
+
+/// Gives `folder`, a copy of `base`, the format of the adapter or fine-tuned model `trained`.
+pub(super) fn write(folder: &Path, base: &Path, trained: &Path) -> Result<()> {
+    match usable(base)? {
+        Some(format) => Ok(format.of_adapter(trained)?.files(false)?.write(folder)?),
+        None => copy(trained, folder),
+    }
+}
+
+/// Returns the format of a model. Weights merge without one, after [`stop_tokens_warning`].
+pub(super) fn usable(model: &Path) -> Result<Option<ModelFormat>> {
+    if stop_tokens_warning(model).is_some() {
+        return Ok(None);
+    }
+    Ok(Tokenizer::load_if_any(model)?.map(ModelFormat::from))
+}
+
+/// Copies the files of a format as they are.
+pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
+    FORMAT_FILES.iter().try_for_each(|name| copy_companion(from, to, name))?;
+    join_templates(to)
+}
+
+/// Returns a warning if the adapters or models of a merge have different files for their prompts.
+///
+/// # Errors
+/// If a file cannot be read.
+pub fn format_warning(inputs: &[PathBuf]) -> Result<Option<String>> {
+    let read = |path: PathBuf| match std::fs::read(&path) {
+        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        content => content.map(Some).map_err(|error| EngineError::io(&path, error)),
+    };
+    let Some((first, others)) = inputs.split_first() else { return Ok(None) };
+    for name in FORMAT_FILES {
+        let kept = read(first.join(name))?;
+        for other in others {
+            if read(other.join(name))?.is_some_and(|own| Some(own) != kept) {
+                return Ok(Some(format!(
+                    "warning: {} has another {name} than {}, and the result does not get it; \
+                     put first the one whose prompts you will use",
+                    other.display(),
+                    first.display()
+                )));
+            }
+        }
+    }
+    Ok(None)
+}

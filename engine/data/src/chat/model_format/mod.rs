@@ -1,0 +1,153 @@
+//! Format of a model: all that decides the tokens of its prompts.
+//!
+//! ```text
+//!   base ─▶ adapter ─▶ recipe ─▶ request        each replaces what it names, and inherits the rest
+//! ```
+//!
+//! The tokens that end an answer follow from it; see [`Boundaries`](super::boundaries::Boundaries).
+
+mod save;
+
+use std::path::Path;
+
+use fleetune_spec::recipe::{DataFormat, DataSettings, Prompting};
+
+pub use self::save::FormatFiles;
+use super::tokenizer::Tokenizer;
+use crate::Result;
+
+/// A tokenizer with its chat template, and the way in which the model is asked.
+#[derive(Clone, Debug)]
+pub struct ModelFormat {
+    tokenizer: Tokenizer,
+    prompting: Prompting,
+}
+
+/// Takes the format that was saved beside a tokenizer.
+impl From<Tokenizer> for ModelFormat {
+    fn from(tokenizer: Tokenizer) -> Self {
+        Self { prompting: tokenizer.saved_prompting().clone(), tokenizer }
+    }
+}
+
+impl ModelFormat {
+    /// Resolves the format of a model folder or GGUF file, with an adapter and a recipe's settings.
+    ///
+    /// # Errors
+    /// If the base has no tokenizer, or a file is damaged. The message names the file.
+    pub fn resolve(
+        base: &Path,
+        adapter: Option<&Path>,
+        own: Option<&DataSettings>,
+    ) -> Result<Self> {
+        Self::from(Tokenizer::load(base)?).layered(adapter, own)
+    }
+
+    /// Resolves like [`Self::resolve`], or returns `None` if neither folder has a tokenizer.
+    ///
+    /// # Errors
+    /// If a file is damaged.
+    pub fn resolve_if_any(
+        base: &Path,
+        adapter: Option<&Path>,
+        own: Option<&DataSettings>,
+    ) -> Result<Option<Self>> {
+        let tokenizer = match (Tokenizer::load_if_any(base)?, adapter) {
+            (None, Some(adapter)) => Tokenizer::load_if_any(adapter)?,
+            (tokenizer, _) => tokenizer,
+        };
+        tokenizer.map(|tokenizer| Self::from(tokenizer).layered(adapter, own)).transpose()
+    }
+
+    /// Resolves the format that a recipe's rows need: none if they are already tokenised.
+    ///
+    /// # Errors
+    /// As [`Self::resolve_if_any`].
+    pub fn for_rows(
+        base: &Path,
+        adapter: Option<&Path>,
+        settings: &DataSettings,
+    ) -> Result<Option<Self>> {
+        if settings.format == DataFormat::Tokenized {
+            return Ok(None);
+        }
+        Self::resolve_if_any(base, adapter, Some(settings))
+    }
+
+    /// Returns the format with which versions up to 0.3 began a run. They inherited nothing, and
+    /// split the tokens that only `tokenizer_config.json` lists.
+    ///
+    /// # Errors
+    /// As [`Self::resolve`].
+    pub fn as_released(base: &Path, settings: &DataSettings) -> Result<Self> {
+        Self::from(Tokenizer::load_as_released(base)?).layered(None, Some(settings))
+    }
+
+    /// Returns the format of an adapter of this model. It shares the vocabulary, unless the folder
+    /// has one of its own.
+    ///
+    /// # Errors
+    /// If a file is damaged.
+    pub fn of_adapter(&self, folder: &Path) -> Result<Self> {
+        let Self { tokenizer, prompting } = self.tokenizer.of_adapter(folder)?.into();
+        Ok(Self { tokenizer, prompting: prompting.over(&self.prompting) })
+    }
+
+    /// Returns the format with the template and the prompt keys of a recipe.
+    ///
+    /// # Errors
+    /// If the template cannot be read, or its name is unknown.
+    pub fn with_recipe(mut self, settings: &DataSettings) -> Result<Self> {
+        self.tokenizer.use_template_of(settings)?;
+        Ok(self.with(settings.prompting()))
+    }
+
+    /// Returns the format with what `request` names.
+    #[must_use]
+    pub fn with(self, request: Prompting) -> Self {
+        Self { prompting: request.over(&self.prompting), ..self }
+    }
+
+    fn layered(mut self, adapter: Option<&Path>, own: Option<&DataSettings>) -> Result<Self> {
+        if let Some(folder) = adapter {
+            self = self.of_adapter(folder)?;
+        }
+        match own {
+            Some(settings) => self.with_recipe(settings),
+            None => Ok(self),
+        }
+    }
+
+    #[must_use]
+    pub fn tokenizer(&self) -> &Tokenizer {
+        &self.tokenizer
+    }
+
+    #[must_use]
+    pub fn prompting(&self) -> &Prompting {
+        &self.prompting
+    }
+
+    /// Returns the tokenizer for programs that know only chat templates. Its templates set the
+    /// system prompt and the variables themselves.
+    #[must_use]
+    pub fn portable_tokenizer(&self) -> Tokenizer {
+        self.tokenizer.with_defaults(&self.prompting)
+    }
+
+    /// Names the first part that gives one message other tokens in `other`, such as "chat template".
+    #[must_use]
+    pub fn difference(&self, other: &Self) -> Option<&'static str> {
+        let template = |it: &Self| it.tokenizer.chat_template().map(|(text, _)| text.to_owned());
+        let (own, others) = (&self.prompting, &other.prompting);
+        [
+            ("vocabulary", !self.tokenizer.has_tokens_of(&other.tokenizer)),
+            ("chat template", template(self) != template(other)),
+            ("prompt style", own.style.zip(others.style).is_some_and(|(a, b)| a != b)),
+            ("system prompt", own.system() != others.system()),
+            ("set of template variables", own.chat_template_kwargs != others.chat_template_kwargs),
+        ]
+        .into_iter()
+        .find_map(|(part, differs)| differs.then_some(part))
+    }
+}
