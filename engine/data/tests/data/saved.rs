@@ -188,7 +188,7 @@ fn empty_answers_are_left_out_and_counted() {
     ];
     for row in formats {
         let data = bench.load(format!("{}\n{}\n{}", row("b c"), row(""), row(" \n")), "").unwrap();
-        let note = data.notes.last().unwrap();
+        let note = data.notes.iter().find(|note| note.contains("empty answer")).unwrap();
         assert_eq!(data.stats.rows, 1);
         assert!(
             note.contains("empty answer are left out: 2") && note.ends_with("line 2)"),
