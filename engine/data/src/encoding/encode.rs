@@ -136,6 +136,7 @@ impl Encoder {
     fn chat(&self, rendered: Rendered) -> Result<EncodedSample> {
         let Rendered { guarded, spans, lost, unread, spelled } = rendered;
         let answer = spans.iter().flatten().next().map_or(0, |span| span.start);
+        let text_end = guarded.text.trim_end().len();
         let mut part = self.encode(guarded, answer)?;
         if self.reading.rules() == RowRules::Current {
             for span in spans.iter().flatten() {
@@ -151,6 +152,12 @@ impl Encoder {
         if part.kept.start == 0 && !part.encoded.ids.starts_with(prefix) {
             let names = prefix.iter().filter_map(|id| self.tokenizer.token(*id));
             remarks.push(Remark::WithoutBos(names.collect()));
+        }
+        // With spans, `mask` has checked the end of each.
+        let last = tokens_of(&part.encoded, &(text_end.saturating_sub(1)..text_end));
+        let ends = part.encoded.ids[last].iter().any(|id| self.tokenizer.is_special(*id));
+        if spans.is_none() && self.reading != Reading::Prompts && !part.is_cut && !ends {
+            remarks.push(Remark::WithoutEnd);
         }
         let row = labelled(part.encoded.ids, &mask);
         Ok(EncodedSample { row, is_cut: part.is_cut, lost, unread, remarks })

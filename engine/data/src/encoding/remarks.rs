@@ -19,6 +19,8 @@ pub(crate) enum Remark {
     WithoutTemplate,
     /// A prompt of plain text ends in other tokens before its answer than alone.
     Seam,
+    /// The chat template writes no special token after the last message.
+    WithoutEnd,
 }
 
 /// For each kind of remark the first one, its place, and the number of rows.
@@ -58,6 +60,10 @@ impl Remarks {
                 Remark::AnswerLeftOut(column) => (
                     format!("the prompt leaves out the row's answer, which rewards find in the column `{column}`"),
                     "the model writes its own",
+                ),
+                Remark::WithoutEnd => (
+                    "the conversation ends without a special token, so the model does not learn to stop there".into(),
+                    "end the last turn with {{ eos_token }} in the chat template",
                 ),
                 Remark::Seam => (
                     "the prompt ends in other tokens before its answer than when it is asked".into(),

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use fleetune_data::{
-    ChatTemplate, Conversation, Datasets, ModelFormat, Question, TOOL_TEMPLATE, Tokenizer,
+    ChatTemplate, Conversation, Dataset, Datasets, ModelFormat, Question, TOOL_TEMPLATE, Tokenizer,
 };
 use fleetune_spec::recipe::{DataSettings, Recipe};
 use fleetune_spec::{DataFiles, ModelSpec};
@@ -25,6 +25,16 @@ fn settings(mut keys: Value) -> DataSettings {
 
 fn write_config(folder: &Path, config: &Value) {
     fs::write(folder.join("tokenizer_config.json"), config.to_string()).unwrap();
+}
+
+fn dataset(base: &Path, row: &Value, keys: Value) -> Dataset {
+    let config = include_str!("../../../../tests/fixtures/models/tiny-llama/config.json");
+    let (spec, settings) = (ModelSpec::from_hf_config(config).unwrap(), settings(keys));
+    let format = ModelFormat::resolve(base, None, Some(&settings)).unwrap();
+    let path = base.join("rows.jsonl");
+    fs::write(&path, row.to_string()).unwrap();
+    let files = DataFiles { sets: vec![vec![path]], ..DataFiles::default() };
+    Datasets::load(&files, &settings, Some(format.tokenizer()), &spec, 0).unwrap().train
 }
 
 fn prompt(format: &ModelFormat) -> String {
@@ -126,14 +136,7 @@ fn line_breaks_before_an_answer_are_trained_as_they_are_asked_or_get_a_note() {
     file["model"]["merges"] = json!([["Ċ", "Ċ"]]);
     fs::write(path, file.to_string()).unwrap();
     let tokenizer = Tokenizer::load(base.path()).unwrap();
-    let config = include_str!("../../../../tests/fixtures/models/tiny-llama/config.json");
-    let spec = ModelSpec::from_hf_config(config).unwrap();
-    let load = |row: Value| {
-        let path = base.path().join("rows.jsonl");
-        fs::write(&path, row.to_string()).unwrap();
-        let files = DataFiles { sets: vec![vec![path]], ..DataFiles::default() };
-        Datasets::load(&files, &settings(json!({})), Some(&tokenizer), &spec, 0).unwrap().train
-    };
+    let load = |row| dataset(base.path(), &row, json!({}));
 
     let turns =
         [json!({"role": "user", "content": "Hi"}), json!({"role": "assistant", "content": "Yo"})];
@@ -147,4 +150,31 @@ fn line_breaks_before_an_answer_are_trained_as_they_are_asked_or_get_a_note() {
     let notes = |prompt: &str| load(json!({"prompt": prompt, "completion": "Yo"})).notes.join(" ");
     assert!(notes("Hi\n\n").contains("ends in other tokens"));
     assert_eq!(notes("Hi\n"), "");
+}
+
+#[test]
+fn a_conversation_that_is_learned_whole_gets_a_note_if_it_has_no_end() {
+    let row = json!({"messages": [{"role": "user", "content": "a"}, {"role": "assistant", "content": "b"}]});
+    for (end, has_note) in [("", true), ("<|im_end|>\n\n", false)] {
+        let template =
+            format!("{{% for m in messages %}}<|im_start|>{{{{ m.content }}}}{{% endfor %}}{end}");
+        let keys = json!({"chat_template": template, "assistant_only_loss": false});
+        let notes = dataset(base().path(), &row, keys).notes.join(" ");
+        assert_eq!(notes.contains("learn to stop"), has_note, "{notes}");
+    }
+}
+
+#[test]
+fn a_stale_id_of_bos_becomes_that_of_the_vocabulary() {
+    let (base, bos) = (base(), "<|im_start|>");
+    let path = base.path().join("tokenizer.json");
+    let mut file: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    let single = json!([{"SpecialToken": {"id": bos, "type_id": 0}}, {"Sequence": {"id": "A", "type_id": 0}}]);
+    file["post_processor"] = json!({
+        "type": "TemplateProcessing", "single": single, "pair": single,
+        "special_tokens": {bos: {"id": bos, "ids": [128_000], "tokens": [bos]}},
+    });
+    fs::write(path, file.to_string()).unwrap();
+    let tokenizer = Tokenizer::load(base.path()).unwrap();
+    assert_eq!(tokenizer.prefix_ids(), tokenizer.encode_with_specials(bos).unwrap());
 }

@@ -151,13 +151,7 @@ impl Tokenizer {
         stop_ids.extend(eos.as_ref().map(|token| token.id));
         stop_ids.sort_unstable();
         stop_ids.dedup();
-        let probe = inner.encode("a", true).map_err(|e| to_error(path, e))?;
-        let is_special = probe.get_special_tokens_mask().iter();
-        let mut prefix_ids: Vec<u32> = is_special
-            .zip(probe.get_ids())
-            .take_while(|(mask, _)| **mask == 1)
-            .map(|(_, id)| *id)
-            .collect();
+        let mut prefix_ids = prefix_of(&inner).map_err(|e| to_error(path, e))?;
         if extras.add_bos && prefix_ids.is_empty() {
             prefix_ids.extend(bos.as_ref().map(|token| token.id));
         }
@@ -534,6 +528,18 @@ fn measure(inner: &tokenizers::Tokenizer) -> (usize, usize) {
     let vocab = inner.get_vocab(true);
     let token_bytes_max = vocab.keys().map(String::len).max().unwrap_or(1);
     (vocab.into_values().max().map_or(0, |id| id as usize + 1), token_bytes_max)
+}
+
+/// Returns the tokens that the post-processor puts before a text. That of a retrained tokenizer can
+/// still have the ids of the earlier vocabulary (transformers #33998).
+fn prefix_of(inner: &tokenizers::Tokenizer) -> tokenizers::Result<Vec<u32>> {
+    let probe = inner.encode("a", true)?;
+    let count = probe.get_special_tokens_mask().iter().take_while(|mask| **mask == 1).count();
+    let known = |(id, text): (&u32, &String)| match inner.id_to_token(*id) {
+        Some(_) => *id,
+        None => inner.token_to_id(text).unwrap_or(*id),
+    };
+    Ok(probe.get_ids().iter().zip(probe.get_tokens()).take(count).map(known).collect())
 }
 
 /// Adds those of `tokens` that are no added tokens yet, as transformers does. Returns their ids.
