@@ -1,7 +1,7 @@
 //! Checks of a recipe that depend on its model.
 
 use crate::peft::{AdapterConfig, TargetError};
-use crate::recipe::{Method, Objective, Recipe, RecipeError, refuse};
+use crate::recipe::{Method, Objective, Recipe, RecipeError, TargetModules, refuse};
 use crate::{ModelSpec, Recent};
 
 /// Maximum number of activation elements of a micro-batch in all blocks.
@@ -9,15 +9,17 @@ const ELEMENTS_MAX: u128 = 1 << 52;
 
 thread_local! {
     /// Outcomes of the latest checks of adapters. Jobs of one submission mostly have the same.
-    static CHECKED: Recent<(Method, ModelSpec), Result<(), TargetError>, 4> = Recent::default();
+    static CHECKED: Recent<(Method, ModelSpec), Result<bool, TargetError>, 4> = Recent::default();
 }
 
-/// Checks the adapter of `method`, if it has one, against all modules of `model`.
-fn adapter_fits(method: &Method, model: &ModelSpec) -> Result<(), TargetError> {
+/// Checks the adapter of `method`, if it has one, against all modules of `model`. Returns whether it
+/// names layers that only other families have.
+fn adapter_fits(method: &Method, model: &ModelSpec) -> Result<bool, TargetError> {
     let check = || {
         // The name of the base has no part in the layout.
-        let fits = AdapterConfig::of(method, model, "").map_or(Ok(()), |config| {
-            config.names_fit(model).and_then(|()| config.layout(model)).map(drop)
+        let fits = AdapterConfig::of(method, model, "").map_or(Ok(false), |config| {
+            config.names_fit(model).and_then(|()| config.layout(model))?;
+            Ok(!config.resolved(model)?.absent_targets(model).is_empty())
         });
         ((method.clone(), model.clone()), fits)
     };
@@ -77,6 +79,14 @@ impl Recipe {
         let width = graph.values.iter().map(|it| it.rows * it.width).fold(usual, usize::max);
         self.check_activation_size(model.num_hidden_layers as u64, width as u64)?;
         Ok(self)
+    }
+
+    /// Returns whether the recipe fits `model` although its `target_modules` has layers that the model
+    /// lacks.
+    #[must_use]
+    pub fn has_absent_targets(&self, model: &ModelSpec) -> bool {
+        matches!(self.file().target_modules, Some(TargetModules::Names(_)))
+            && adapter_fits(&self.method, model) == Ok(true)
     }
 
     /// Returns the weight of the load-balancing loss in training on `model`, if that has one.

@@ -158,14 +158,25 @@ const OTHER_TYPES: [(u32, &str); 15] = [
     (41, "Q1_0"),
 ];
 
+/// Architectures whose files are read in the supported types.
+pub(crate) const ARCHITECTURES: [&str; 7] =
+    ["llama", "qwen2", "qwen3", "phi3", "gemma", "gemma2", "gemma3"];
+
 /// Returns why a tensor of the type `code` is refused.
-fn unsupported_type(code: u32) -> String {
+fn unsupported_type(code: u32, architecture: Option<&str>) -> String {
     let name = OTHER_TYPES.iter().find(|(other, _)| *other == code);
-    format!(
-        "has unsupported type {}, expected F32, F16, BF16, Q4_0 to Q8_0 or a k-quant; use the model's Q4_K_M or Q8_0 \
-         file, or its safetensors folder",
-        name.map_or_else(|| code.to_string(), |(_, name)| (*name).to_owned())
-    )
+    let name = name.map_or_else(|| code.to_string(), |(_, name)| (*name).to_owned());
+    match architecture.filter(|it| !ARCHITECTURES.contains(it)) {
+        Some(other) => format!(
+            "has unsupported type {name}, and GGUF files of `{}` are not read in any type; use the model's \
+             safetensors folder",
+            other.escape_debug()
+        ),
+        None => format!(
+            "has unsupported type {name}, expected F32, F16, BF16, Q4_0 to Q8_0 or a k-quant; use the model's Q4_K_M \
+             or Q8_0 file, or its safetensors folder"
+        ),
+    }
 }
 
 /// Error for a header that cannot be read.
@@ -256,7 +267,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn tensor(&mut self) -> Result<GgufTensor, GgufError> {
+    fn tensor(&mut self, architecture: Option<&str>) -> Result<GgufTensor, GgufError> {
         let name = self.string()?;
         let bad = |why: String| GgufError::Bad(format!("tensor `{}` {why}", name.escape_debug()));
         let dimensions = self.u32()?;
@@ -275,7 +286,8 @@ impl<'a> Reader<'a> {
         }
         shape.reverse();
         let code = self.u32()?;
-        let kind = GgufType::from_code(code).ok_or_else(|| bad(unsupported_type(code)))?;
+        let kind =
+            GgufType::from_code(code).ok_or_else(|| bad(unsupported_type(code, architecture)))?;
         let (per_block, block_bytes) = kind.block();
         let row = shape.last().copied().unwrap_or(0);
         if !row.is_multiple_of(per_block) {
@@ -336,9 +348,10 @@ impl GgufHeader {
                 )?
             }
         };
+        let architecture = metadata.get("general.architecture").and_then(GgufValue::as_str);
         let mut tensors = Vec::new();
         for _ in 0..tensor_count {
-            tensors.push(reader.tensor()?);
+            tensors.push(reader.tensor(architecture)?);
         }
         let data_offset = (reader.at as u64).next_multiple_of(alignment);
         let mut names = std::collections::BTreeSet::new();

@@ -383,3 +383,35 @@ fn a_reward_head_keeps_its_name_beside_a_wrapper() {
     again.add_score_head(score, 2).unwrap();
     assert_eq!(again.scores(&examples()).unwrap(), model.scores(&examples()).unwrap());
 }
+
+#[test]
+fn names_of_other_families_are_passed_over_with_a_remark() {
+    let seven = "target_modules: [q_proj, k_proj, v_proj, o_proj, gate_proj, up_proj, down_proj]";
+    for (family, keys, parts) in [
+        (
+            "gpt_oss",
+            seven,
+            &["has gate_proj, up_proj, down_proj,", "[mlp.experts.gate_up_proj,"][..],
+        ),
+        ("lfm2", seven, &["has o_proj, gate_proj,", "self_attn.out_proj"]),
+        ("nemotron_h", seven, &["has gate_proj,", "adapter: mixer.in_proj;", "the experts"]),
+        ("qwen3_5", seven, &["adapter: linear_attn.in_proj_qkv,"]),
+        ("qwen3_5", "", &[]),
+        ("smollm3", "target_modules: [q_proj]", &[]),
+        ("qwen3_moe", "", &["every expert"]),
+        ("gemma4", "", &["`exclude_modules: [per_layer_model_projection]`"]),
+        ("gemma4", "exclude_modules: [per_layer_model_projection]", &[]),
+    ] {
+        let model = base(family);
+        let config = config(&model, keys);
+        let remarks = config.remarks(model.spec()).unwrap();
+        assert_eq!(remarks.len(), parts.len(), "{family}: {remarks:?}");
+        assert!(remarks.iter().zip(parts).all(|(it, part)| it.contains(part)), "{remarks:?}");
+        Adapter::initialize(model.spec(), config, 0).unwrap();
+    }
+    let model = base("gpt_oss");
+    for names in ["q_proj, gate_prj", "q_proj, self_atn.v_proj", "gate_proj, up_proj"] {
+        let config = config(&model, &format!("target_modules: [{names}]"));
+        assert!(Adapter::initialize(model.spec(), config, 0).is_err(), "{names}");
+    }
+}

@@ -15,8 +15,6 @@ pub(super) struct Family {
     pub(super) model_type: &'static str,
     /// Value of `general.architecture` in a GGUF file.
     pub(super) gguf: &'static str,
-    /// Whether its GGUF files can be loaded as well as written.
-    pub(super) reads_gguf: bool,
     /// `model_type` of the multimodal model that has it as its text part, if any.
     pub(super) wrapper: Option<&'static str>,
     pub(super) names: &'static Names,
@@ -110,7 +108,6 @@ impl Family {
         gemma: false,
         unit_offset: false,
         wrapper: None,
-        reads_gguf: true,
         names: &LLAMA_NAMES,
         defaults: "{}",
         aliases: &[],
@@ -123,7 +120,6 @@ impl Family {
         sliding_window: None,
     };
 
-    /// Start of a family whose GGUF files are not read, and whose attention must have no dropout.
-    pub(super) const STRICT: Self =
-        Self { reads_gguf: false, fixed: r#"{"attention_dropout": 0}"#, ..Self::LLAMA };
+    /// Start of a family whose attention must have no dropout.
+    pub(super) const STRICT: Self = Self { fixed: r#"{"attention_dropout": 0}"#, ..Self::LLAMA };
 }

@@ -28,6 +28,7 @@ impl TextConfig {
         let mut config = match Family::from_wrapper(&model_type) {
             None => Self { family: family(&model_type)?, wrapper: None, object: outer },
             Some(usual) => {
+                check_causal(keys)?;
                 let mut object =
                     keys.required("text_config", "an object", |v| v.as_object().cloned())?;
                 let inner = Keys { object: &object, path: "text_config." }.text("model_type")?;
@@ -72,11 +73,8 @@ impl TextConfig {
 
     /// Refuses values that change the computation in a way that is not implemented.
     fn check_fixed(&self) -> Result<(), ModelSpecError> {
-        const BIDIRECTIONAL: &str = "use_bidirectional_attention";
         let keys = self.keys();
-        // With `vision`, only image tokens see later ones.
-        let causal = |value: &Value| (value == false || value == "vision").then_some(());
-        keys.optional(BIDIRECTIONAL, "false", causal)?;
+        check_causal(keys)?;
         for (key, only) in object(self.family.fixed)? {
             let Some(found) = self.object.get(&key).filter(|found| !found.is_null()) else {
                 continue;
@@ -91,10 +89,26 @@ impl TextConfig {
     }
 }
 
+/// Refuses the keys that let a token of text see later ones.
+fn check_causal(keys: Keys<'_>) -> Result<(), ModelSpecError> {
+    // With `vision`, only image tokens see later ones.
+    let causal = |value: &Value| (value == false || value == "vision").then_some(());
+    keys.optional("use_bidirectional_attention", "false", causal)?;
+    let expected = "true, because bidirectional attention is not implemented";
+    keys.optional("is_causal", expected, |value| (value == true).then_some(())).map(drop)
+}
+
 fn family(model_type: &str) -> Result<&'static Family, ModelSpecError> {
+    let advice = match model_type.trim_end_matches("_text") {
+        "qwen2_vl" | "qwen2_5_vl" | "qwen3_vl" | "qwen3_vl_moe" => {
+            "; use Qwen3.5, whose results keep their vision tower, or a Qwen for text only"
+        }
+        "gemma3n" => "; use Gemma 4 E2B or E4B, or Gemma 3",
+        _ => "",
+    };
     Family::from_hf(model_type).ok_or_else(|| ModelSpecError::Architecture {
         place: CONFIG,
         found: model_type.escape_debug().to_string(),
-        supported: Family::supported(false),
+        supported: Family::supported(false) + advice,
     })
 }

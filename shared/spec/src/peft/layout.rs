@@ -1,6 +1,7 @@
 //! Layout of an adapter on a model: adapted modules, their sizes, and fully trained modules.
 
 use super::kinds::{is_savable, kind_of};
+use super::remarks::is_known_layer;
 use super::resolve::all_linear;
 use super::targets::ends_with;
 use super::{AdapterConfig, AdapterShape, AdapterTargets, ModuleKind, TargetError};
@@ -40,29 +41,27 @@ pub struct AdapterLayout {
 }
 
 impl AdapterConfig {
-    /// Checks that every module name in this configuration exists in `model`. PEFT ignores unknown
-    /// names.
+    /// Checks that every module name in this configuration exists in `model` or is a linear layer
+    /// of another family. PEFT ignores unknown names.
     ///
     /// # Errors
     /// [`TargetError`] with the first unknown name.
     pub fn names_fit(&self, model: &ModelSpec) -> Result<(), TargetError> {
         let (config, modules) = (self.resolved(model)?, &model.shared_graph().modules);
         AdapterTargets::of(&config)?;
-        let unknown = |names: &[String], known: &dyn Fn(&ModuleSpec) -> Option<String>| {
-            let known: Vec<_> =
-                modules.iter().filter_map(known).map(|it| config.spelling.spell(&it)).collect();
-            let name = names.iter().find(|name| !known.iter().any(|it| ends_with(it, name)));
-            name.map(|name| name.escape_debug().to_string())
-        };
-        if let TargetModules::Names(names) = &config.target_modules
-            && let Some(name) = unknown(names, &|it| kind_of(it).map(|_| it.name.clone()))
-        {
-            return Err(TargetError::new("target_modules", name, config.known_modules(model)));
+        let shown = |name: &str| name.escape_debug().to_string();
+        if let Some(name) = config.absent_targets(model).iter().find(|it| !is_known_layer(it)) {
+            let expected = config.known_modules(model);
+            return Err(TargetError::new("target_modules", shown(name), expected));
         }
-        let parameters = config.target_parameters.as_deref().unwrap_or_default();
-        match unknown(parameters, &|it| it.is_adaptable_parameter().then(|| it.weight_name())) {
+        let weights = modules.iter().filter(|it| it.is_adaptable_parameter());
+        let weights: Vec<_> = weights.map(|it| config.spelling.spell(&it.weight_name())).collect();
+        let mut parameters = config.target_parameters.iter().flatten();
+        match parameters.find(|name| !weights.iter().any(|it| ends_with(it, name))) {
             None => Ok(()),
-            Some(name) => Err(TargetError::new("target_parameters", name, known_parameters(model))),
+            Some(name) => {
+                Err(TargetError::new("target_parameters", shown(name), known_parameters(model)))
+            }
         }
     }
 

@@ -69,6 +69,13 @@ impl AdapterConfig {
             let why = "`init_lora_weights` changed the base before training, and PEFT changes it again at every load";
             warn(Reader::Peft, why.into());
         }
+        if self.spelling.is_multimodal() || self.excludes_passed_over() {
+            let why = "load a multimodal base with `AutoModelForImageTextToText`; `AutoModelForCausalLM` may give \
+                       its modules other names, and PEFT then applies nothing";
+            if self.task_type.as_deref() != Some("SEQ_CLS") {
+                warn(Reader::Peft, why.into());
+            }
+        }
         let saved = self.modules_to_save.iter().flatten().cloned().collect::<Vec<_>>().join(", ");
         for reader in [Reader::Vllm, Reader::LlamaCpp] {
             let lora = self.peft_type == PeftType::Lora;

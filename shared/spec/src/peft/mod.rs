@@ -11,6 +11,7 @@ mod layout;
 mod limits;
 mod lint;
 mod recipe;
+mod remarks;
 mod resolve;
 mod saved;
 mod spelling;

@@ -1,7 +1,7 @@
 //! Names in a configuration that match nothing in a model, and so have no effect.
 //!
 //! They are reported and not refused, as in PEFT, because one configuration can serve several
-//! models. [`AdapterConfig::names_fit`] refuses unknown `target_modules`.
+//! models. [`AdapterConfig::names_fit`] refuses misspelled `target_modules`.
 
 use std::fmt;
 

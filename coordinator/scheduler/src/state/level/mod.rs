@@ -19,7 +19,7 @@ use std::fmt;
 use fleetune_shared::JobSpec;
 use serde_json::{Map, Value};
 
-use table::{LEVELS, Level};
+use table::{AgentRule, FOR_AGENTS, LEVELS, Level};
 
 /// Highest level of entries that this version reads.
 pub const LEVEL: u32 = LEVELS.len() as u32;
@@ -40,15 +40,23 @@ impl Addition {
         Self::newest("entry", json)
     }
 
-    /// Returns the same for the JSON of a [`JobSpec`].
-    pub(crate) fn in_job_json(json: &str) -> Option<Self> {
-        Self::newest("spec", json)
+    /// Returns the same for a job and its JSON, or what only its agent must know, if that is newer.
+    pub(crate) fn in_job_json(spec: &JobSpec, json: &str) -> Option<Self> {
+        let found = FOR_AGENTS.iter().filter(|rule| (rule.applies)(spec));
+        let found = found.map(|&AgentRule { level, name, .. }| Self {
+            level,
+            version: LEVELS[level as usize - 1].version,
+            pattern: name,
+        });
+        found.max().max(Self::newest("spec", json))
     }
 
     /// Returns the same for a job that is not encoded yet.
     pub(crate) fn in_job(spec: &JobSpec) -> Option<Self> {
-        Self::newest_first().next()?;
-        Self::in_job_json(&serde_json::to_string(spec).expect("the keys of its maps are text"))
+        Self::in_job_json(
+            spec,
+            &serde_json::to_string(spec).expect("the keys of its maps are text"),
+        )
     }
 
     /// Returns the level of data whose newest addition is `newest`.

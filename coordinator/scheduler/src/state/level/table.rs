@@ -1,5 +1,7 @@
 //! The levels, and what each adds. `docs/contributing/levels.md` says how to extend them.
 
+use fleetune_shared::JobSpec;
+
 /// Everything that a version reads beyond the previous level.
 pub(super) struct Level {
     /// First version of Fleetune that reads it.
@@ -24,3 +26,17 @@ pub(super) const LEVELS: &[Level] = &[
         ],
     },
 ];
+
+/// Jobs that every coordinator reads, but that agents below a level refuse. No pattern describes them.
+pub(super) struct AgentRule {
+    pub(super) level: u32,
+    /// Name in messages, in the form of a pattern.
+    pub(super) name: &'static str,
+    pub(super) applies: fn(&JobSpec) -> bool,
+}
+
+pub(super) const FOR_AGENTS: &[AgentRule] = &[AgentRule {
+    level: 2,
+    name: "recipe.target_modules=layers that the model lacks",
+    applies: |job| job.recipe().is_some_and(|recipe| recipe.has_absent_targets(&job.model)),
+}];

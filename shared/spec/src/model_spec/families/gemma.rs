@@ -55,7 +55,6 @@ pub(super) const GEMMA3: Family = Family {
 pub(super) const GEMMA4: Family = Family {
     model_type: "gemma4_text",
     gguf: "gemma4",
-    reads_gguf: false,
     class: "Gemma4ForCausalLM",
     wrapper: Some("gemma4"),
     names: &Names { moe: "", router: ["router.proj", ""], ..SANDWICH_NAMES },

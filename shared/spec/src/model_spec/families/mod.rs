@@ -70,7 +70,7 @@ impl Family {
     }
 
     fn readable() -> impl Iterator<Item = &'static Self> {
-        FAMILIES.iter().filter(|family| family.reads_gguf && !family.gguf.is_empty())
+        FAMILIES.iter().filter(|family| crate::gguf::ARCHITECTURES.contains(&family.gguf))
     }
 }
 

@@ -22,7 +22,7 @@ impl Common {
         let json =
             serde_json::to_string(&spec).expect("the keys of a specification's maps are text");
         let hash = *blake3::hash(json.as_bytes()).as_bytes();
-        Arc::new(Self { hash, spec, addition: Addition::in_job_json(&json) })
+        Arc::new(Self { hash, addition: Addition::in_job_json(&spec, &json), spec })
     }
 }
 

@@ -92,3 +92,14 @@ fn versions_compare_by_their_numbers() {
     assert!(["0.9.0", "0.10.0", "1.0.0+lab"].iter().all(|version| key.is_read_by(version)));
     assert!(!["", "test", "1", "0.1.0", "0.8.11"].iter().any(|version| key.is_read_by(version)));
 }
+
+#[test]
+fn layers_of_other_families_need_an_agent_that_passes_over_them() {
+    let mut fleet = Fleet::new();
+    let jobs = ["target_modules: [q_proj, in_proj]", "target_modules: [q_proj]"].map(job);
+    fleet.0.apply(submit(jobs.into()));
+    fleet.join("old", "0.1.0", 6);
+    assert_eq!(fleet.place(), [None, Some("old")]);
+    fleet.join("new", "0.4.0", 6);
+    assert_eq!(fleet.place(), [Some("new"), Some("old")]);
+}
