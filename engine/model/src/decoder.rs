@@ -157,10 +157,25 @@ impl Model {
         smoothing: f64,
         each: &mut dyn FnMut(&mut Trainable) -> Result<()>,
     ) -> Result<f64> {
+        Ok(self.forward_backward_losses(batch, grad_scale, smoothing, each)?.0)
+    }
+
+    /// Runs [`Self::forward_backward_each`]. Also returns the load-balancing loss without its weight, if
+    /// the pass has one.
+    ///
+    /// # Errors
+    /// As [`Self::forward_backward_each`].
+    pub fn forward_backward_losses(
+        &mut self,
+        batch: &MicroBatch,
+        grad_scale: f64,
+        smoothing: f64,
+        each: &mut dyn FnMut(&mut Trainable) -> Result<()>,
+    ) -> Result<(f64, Option<f64>)> {
         let labelled = Labelled::of(batch);
         if batch.supervised() == 0 {
             self.check(batch)?;
-            return Ok(0.0);
+            return Ok((0.0, None));
         }
         let head = |model: &mut Self, pass: &ForwardContext<'_>, x: &Tensor| {
             let mut loss = 0.0;
@@ -173,7 +188,8 @@ impl Model {
         let balancing = self.router_aux_loss_coef.map(|it| it * batch.supervised() as f64);
         let (loss, load) =
             self.train_pass(batch, balancing.map(|it| it * grad_scale), head, each)?;
-        Ok(loss + balancing.map_or(0.0, |weight| weight * load.loss()))
+        Ok(balancing
+            .map_or((loss, None), |weight| (loss + weight * load.loss(), Some(load.loss()))))
     }
 
     /// Runs the forward pass through the blocks, calls `head` for a result and the gradient of the

@@ -82,8 +82,11 @@ impl<'a> ObjectiveRunner<'a> {
     ) -> Result<MicroBatchResult> {
         match self {
             Self::Text { smoothing } => {
-                let loss = model.forward_backward_each(batch, scale, *smoothing, each)?;
-                Ok(MicroBatchResult { loss, metrics: MetricAccumulator::default() })
+                let (loss, aux) = model.forward_backward_losses(batch, scale, *smoothing, each)?;
+                let mut metrics = MetricAccumulator::default();
+                // It counts once for each labelled token, as in the loss.
+                metrics.add("aux_loss", std::iter::repeat_n(aux, batch.supervised()).flatten());
+                Ok(MicroBatchResult { loss, metrics })
             }
             Self::Completions(answers) => {
                 let learned = answers.forward_backward(model, batch, scale)?;

@@ -34,3 +34,16 @@ fn the_load_balancing_loss_has_the_weight_of_the_recipe_or_the_model() {
     let message = run("lfm2", json!(1)).unwrap_err().to_string();
     assert!(message.contains("`router_aux_loss_coef` is 1"), "{message}");
 }
+
+#[test]
+fn aux_loss_is_the_part_of_the_loss_that_has_the_weight() {
+    let [off, half] = [0.0, 0.5].map(|weight| {
+        let keys = json!({
+            "max_steps": 1, "per_device_train_batch_size": 1, "gradient_accumulation_steps": 3,
+            "router_aux_loss_coef": weight,
+        });
+        on("gpt_oss", keys).steps().remove(0)
+    });
+    assert!(!off.extra.contains_key("aux_loss"));
+    assert!((half.loss - 0.5 * half.extra["aux_loss"] - off.loss).abs() < 1e-6);
+}
