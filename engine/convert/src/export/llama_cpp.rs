@@ -58,8 +58,8 @@ pub(super) fn differences(spec: &ModelSpec, tokenizer: &Json, name: &str) -> Vec
         ));
     }
     if rope::has_other_ramp(spec) {
-        let why =
-            "llama.cpp rounds the ends of YaRN's ramp, so some rotary frequencies differ slightly";
+        let why = "llama.cpp rounds the ends of YaRN's ramp, so some rotary frequencies differ and answers can \
+                   have other tokens; `fleetune serve` has those of training";
         found.push(why.into());
     }
     let differs = |token: &&Json| {

@@ -27,6 +27,10 @@ pub(super) fn for_model(spec: &ModelSpec, name: &str, kind: FileType) -> Metadat
     let own = match architecture {
         "gemma4" => gemma4(spec),
         "granite" | "granitemoe" | "granitehybrid" => granite(spec),
+        // Later builds of llama.cpp require it beside the epsilon of RMS norms.
+        "nemotron_h" | "nemotron_h_moe" => {
+            vec![("attention.layer_norm_epsilon", Value::F32(spec.rms_norm_eps as f32))]
+        }
         "qwen35" | "qwen35moe" => qwen35(spec),
         _ => Vec::new(),
     };
@@ -189,4 +193,18 @@ fn qwen35(spec: &ModelSpec) -> Keys {
         ("rope.dimension_sections", Value::I32s(sections)),
         ("full_attention_interval", Value::count(interval.unwrap_or(0))),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::export::limits::tests::spec;
+
+    #[test]
+    fn nemotron_has_its_epsilon_under_both_keys() {
+        let keys = for_model(&spec("nemotron_h", &serde_json::json!({})), "", FileType::F32);
+        for name in ["layer_norm_epsilon", "layer_norm_rms_epsilon"] {
+            assert!(keys.iter().any(|(key, _)| *key == format!("nemotron_h_moe.attention.{name}")));
+        }
+    }
 }
