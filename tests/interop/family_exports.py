@@ -113,7 +113,8 @@ def check(case: Case, ollama: Server, work: Path) -> None:
     if case.modules:
         adapted = get_peft_model(model, LoraConfig(r=2, lora_alpha=1, init_lora_weights=False, target_modules=case.modules, target_parameters=case.parameters))
         adapted.save_pretrained(folder / "adapter")
-        fleetune("export", folder / "adapter", "--base", folder, "--gguf", folder / "adapter.gguf", "--type", "f32")
+        summary = fleetune("export", folder / "adapter", "--base", folder, "--gguf", folder / "adapter.gguf", "--type", "f32")
+        assert any("experts.down_proj" in it for it in summary["warnings"]) == (case.fixture == "gemma4_moe"), summary
         expected.append(last_logits(adapted, IDS))
         options = ["--lora", folder / "adapter.gguf"]
     with llama_server(folder / "model.gguf", *options) as server:
@@ -130,6 +131,23 @@ def check(case: Case, ollama: Server, work: Path) -> None:
                 assert log_probabilities(server, prompt + greedy[:count], 1, lora=scales[0])[0]["id"] == token, f"{name}: greedy token {count}"
 
 
+@torch.no_grad()
+def check_ramp_of_gpt_oss(folder: Path) -> None:
+    """Checks that with the published YaRN, llama.cpp differs from transformers only by rounding the ends of the ramp."""
+    shutil.copytree(FIXTURES / "gpt_oss/model", folder)
+    config, logits = json.loads((folder / "config.json").read_text()), []
+    for truncate in [True, False]:
+        rope = {**YARN, "factor": 32.0, "original_max_position_embeddings": 4096, "truncate": truncate}
+        (folder / "config.json").write_text(json.dumps({**config, "swiglu_limit": 7.0, "max_position_embeddings": 131072, "rope_parameters": rope}))
+        logits.append(last_logits(transformers.AutoModelForCausalLM.from_pretrained(folder, dtype=torch.float32, attn_implementation="eager"), IDS))
+    assert (logits[0] - logits[1]).abs().max() > 1e-3
+    vocabularies.write("gpt-4o", folder, begins_with_bos=False)
+    assert "YaRN" in fleetune("export", folder, "--gguf", folder / "model.gguf", "--type", "f32")["warnings"][0]
+    with llama_server(folder / "model.gguf") as server:
+        compare("gpt-oss with the published ramp, rounded", server, IDS, logits[0])
+
+
 def check_all(ollama: Server, work: Path) -> None:
+    check_ramp_of_gpt_oss(work / "ramp")
     for case in CASES:
         check(case, ollama, work)

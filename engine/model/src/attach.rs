@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_compute::tensor::Tensor;
+use fleetune_compute::tensor::{DType, Device, Tensor};
 use fleetune_spec::model_spec::ModuleRole;
 use fleetune_spec::peft::{Expression, Spelling, TargetError, UnmatchedName};
 use fleetune_spec::recipe::Freeze;
@@ -106,6 +106,7 @@ impl Model {
         if self.trainables().next().is_some() {
             return Err(EngineError::internal("the model already has an adapter"));
         }
+        self.expand_token_rows(&mut adapter)?;
         let spec = adapter.resize(&self.spec)?;
         adapter.check_compatible(&spec)?;
         let mut parts = adapter.into_parts();
@@ -135,6 +136,19 @@ impl Model {
             AdapterSet::new(self.ops.as_ref(), (base, self.head.0), parts, spec.vocab_size)?;
         self.spec.vocab_size = spec.vocab_size;
         Ok(Attached { unties_head })
+    }
+
+    /// Runs [`Adapter::expand_token_rows`] with the tables of this model's base.
+    ///
+    /// # Errors
+    /// As that function; also if the device fails.
+    pub fn expand_token_rows(&self, adapter: &mut Adapter) -> Result<()> {
+        adapter.expand_token_rows(&self.spec, |name| {
+            let id = if name == HEAD { self.head.0 } else { ModuleId::EMBEDDING };
+            let weight = self.parameters.base.get(id).weight.weight();
+            let rows: Vec<u32> = (0..weight.dims()[0] as u32).collect();
+            self.ops.embedding(&weight, &rows)?.to_dtype(DType::F32)?.to_device(&Device::Cpu)
+        })
     }
 
     /// Makes tensors of the base trainable: those of the last `layers` blocks (of the first blocks

@@ -59,7 +59,10 @@ pub use fleetune_compute::{EngineError, Result};
 pub use log_probs::{Policy, TokenLogps};
 pub use noise::DropoutState;
 pub use policy::{PolicyGradient, PolicyTokens};
-pub use save::{save, save_adapter, save_checkpoint, save_plain_adapter, saves_canonical_tensors};
+pub use save::{
+    mark_as_classifier, save, save_adapter, save_checkpoint, save_plain_adapter,
+    saves_canonical_tensors,
+};
 pub use slot::AdapterSlot;
 pub use trainable::{Role, Trainable};
 pub use weights::files::{TOKENIZER_FILES, copy_companion, files_of, has_weights, join_templates};
@@ -67,12 +70,13 @@ pub use weights::fingerprint::ModelFingerprint;
 pub use weights::gguf::interleave_rope_rows;
 pub use weights::gguf_names::gguf_name;
 pub use weights::model_file::ModelFile;
+pub use weights::modelopt::refuse_modelopt;
 pub use weights::origin::weight_file_sizes;
 pub use weights::quantize::read_weight;
 pub use weights::quantized_base::write_quantized_base;
 pub use weights::save::save_config_and_tokenizer;
 pub use weights::shards::{Shards, read_all};
-pub use weights::source::{EMBEDDING, HEAD, expected_tensors, head_warning, spec_of};
+pub use weights::source::{EMBEDDING, HEAD, SCORE, expected_tensors, head_warning, spec_of};
 pub use weights::stop_tokens::{
     missing_stop_tokens, stop_tokens_of, stop_tokens_warning, turn_end, write_stop_tokens,
 };

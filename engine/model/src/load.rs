@@ -116,14 +116,28 @@ impl Model {
     /// # Errors
     /// As [`Self::load`], but values that are not finite only show in the results.
     pub fn open_unread(path: &Path) -> Result<Self> {
-        let files = WeightFiles::open(path)?;
+        Self::unread(&WeightFiles::open(path)?)
+    }
+
+    /// Opens a whole reward model as [`Self::open_unread`] does. Only its scores have a meaning.
+    ///
+    /// # Errors
+    /// As [`Self::open_unread`]; also if the model has no score.
+    pub fn open_reward_model(path: &Path) -> Result<Self> {
+        let (files, score) = WeightFiles::open_with_score(path)?;
+        let mut model = Self::unread(&files)?;
+        model.add_score_head(Some(score), 0)?;
+        Ok(model)
+    }
+
+    fn unread(files: &WeightFiles) -> Result<Self> {
         let how = Quantization::AsStored { bfloat16: false };
         let weight = |module: &ModuleSpec, name: &str| {
             let stays = module.is_matrix(name)
                 && !(files.has_bitsandbytes() && files.float_dtype(name).is_none());
             match if stays { files.unread(name)? } else { None } {
                 Some(matrix) => Ok(Weight::Quantized(matrix)),
-                None => quantize::read_tensor(&files, module, name, how),
+                None => quantize::read_tensor(files, module, name, how),
             }
         };
         assemble(files.spec().clone(), open_backend(Device::Cpu, 0, how.activations())?, &weight)

@@ -80,7 +80,11 @@ impl ResidentAdapter {
         let uses = if adapter.tables().contains_key(HEAD) { 1 } else { 2 };
         let tables = adapter.tables().values().filter(|table| table.dims()[0] != spec.vocab_size);
         let tables = tables.map(|table| uses * bytes(table, DType::F32));
-        adapter.layers().map(layer).chain(saved).chain(tables).sum()
+        // Trained rows become an embedding and a head at most.
+        let rows = adapter.saved_modules().filter_map(|(_, it)| it.dims().first().copied());
+        let table = 4 * (rows.fold(spec.vocab_size, usize::max) * spec.hidden_size) as u64;
+        let expanded = adapter.has_token_rows().then_some(2 * table);
+        adapter.layers().map(layer).chain(saved).chain(tables).chain(expanded).sum()
     }
 
     /// Returns the memory that it takes on the device.
@@ -105,11 +109,7 @@ impl Model {
     /// Returns the tensors of `adapter` by module, on the CPU, and leaves the model as it is.
     pub(crate) fn detached(&self, mut adapter: Adapter) -> Result<AdapterSet> {
         let base = &self.parameters.base;
-        if adapter.saved_modules().any(|(name, _)| name == "score.weight") {
-            return Err(EngineError::input(
-                "adapter: it is a reward model, which scores texts and writes none; name another adapter",
-            ));
-        }
+        self.expand_token_rows(&mut adapter)?;
         let spec = adapter.resize(&self.spec)?;
         adapter.check_compatible(&spec)?;
         let mut parts = adapter.into_parts();

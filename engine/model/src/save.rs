@@ -8,6 +8,7 @@ use fleetune_spec::AdapterConfig;
 use safetensors::tensor::Dtype;
 use serde_json::json;
 
+use crate::adapter::Towers;
 use crate::adapter::disk::write_files;
 use crate::weights::files::{CONFIG, SINGLE, edit_json, has_weights};
 use crate::weights::model_file::{ModelFile, placement_of};
@@ -72,13 +73,16 @@ fn check_unquantized(model: &Model) -> Result<()> {
 
 fn save_companions(dir: &Path, model: &Model, base: &Path, dtype: Dtype) -> Result<()> {
     save_config_and_tokenizer(dir, model.spec(), base, dtype)?;
-    if model.has_score_head() { mark_as_classifier(&dir.join(CONFIG)) } else { Ok(()) }
+    if model.has_score_head() { mark_as_classifier(dir) } else { Ok(()) }
 }
 
-/// Edits the configuration so that transformers loads a reward model as a sequence classifier with
+/// Edits the configuration in `dir` so that transformers loads a reward model as a sequence classifier with
 /// one label.
-fn mark_as_classifier(path: &Path) -> Result<()> {
-    edit_json(path, |config| {
+///
+/// # Errors
+/// If the file cannot be read or written.
+pub fn mark_as_classifier(dir: &Path) -> Result<()> {
+    edit_json(&dir.join(CONFIG), |config| {
         if let Some(name) = config["architectures"][0].as_str() {
             let name = name.replace("ForConditionalGeneration", "ForCausalLM");
             let name = name.replace("ForCausalLM", "ForSequenceClassification");
@@ -94,7 +98,7 @@ fn mark_as_classifier(path: &Path) -> Result<()> {
 /// # Errors
 /// If the model has no adapter or a file cannot be written.
 pub fn save_adapter(dir: &Path, model: &Model, config: &AdapterConfig) -> Result<()> {
-    write_adapter(dir, model, model.adapter_tensors(), config)
+    write_adapter(dir, model, (model.adapter_tensors(), &model.parameters.adapter.towers), config)
 }
 
 /// Writes the model's adapter to the existing folder `dir`, in a form that applies to the base as
@@ -107,13 +111,15 @@ pub fn save_plain_adapter(dir: &Path, model: &Model, config: &AdapterConfig) -> 
     if !config.init_lora_weights.changes_base() {
         return save_adapter(dir, model, config);
     }
-    write_adapter(dir, model, model.plain_adapter_tensors()?, &config.with_doubled_rank())
+    // The pairs of towers cannot be converted without the towers' weights.
+    let tensors = (model.plain_adapter_tensors()?, &Towers::default());
+    write_adapter(dir, model, tensors, &config.with_doubled_rank())
 }
 
 fn write_adapter(
     dir: &Path,
     model: &Model,
-    tensors: BTreeMap<String, Tensor>,
+    (tensors, towers): (BTreeMap<String, Tensor>, &Towers),
     config: &AdapterConfig,
 ) -> Result<()> {
     if tensors.is_empty() {
@@ -123,5 +129,6 @@ fn write_adapter(
     let config = config
         .for_peft(model.spec())
         .map_err(|error| EngineError::input(format!("adapter: {error}")))?;
-    write_files(dir, tensors, &config, model.fingerprint.as_ref())
+    let base = (model.fingerprint.as_ref(), config.base_class(model.spec()));
+    write_files(dir, (tensors, towers), config, base)
 }

@@ -95,11 +95,12 @@ fn from_disk(folder: &Path) -> Result<AdapterCard, Failure> {
     })?;
     let weights = folder.join("adapter_model.safetensors");
     let bytes = std::fs::metadata(&weights).map_err(|error| Failure::io(&weights, &error))?.len();
-    let config = parse(&path.display().to_string(), &text)?;
     let loaded = fleetune_model::adapter::load(folder);
     let (config, lints) = match loaded.and_then(|adapter| adapter.vocabulary().map(|_| adapter)) {
         Ok(adapter) => (adapter.config().clone(), adapter.config().lints()),
-        Err(error) => (config, Lint::for_all(&error.to_string())),
+        Err(error) => {
+            (parse(&path.display().to_string(), &text)?, Lint::for_all(&error.to_string()))
+        }
     };
     Ok(AdapterCard {
         title: folder.display().to_string(),

@@ -42,10 +42,8 @@ pub fn export_adapter(
     if let Some(why) = resized.or_else(|| unsupported_reason(&adapter, &spec)) {
         return Err(EngineError::input(format!("{}: {why}", folder.display())));
     }
-    let towers = (!adapter.towers().is_empty()).then(|| {
-        "the adapter's part for vision or audio is left out; `fleetune merge` keeps it".to_owned()
-    });
-    let warnings = format_warning(folder, base)?.into_iter().chain(towers).collect();
+    let warnings =
+        format_warning(folder, base)?.into_iter().chain(differences(&adapter, &spec)).collect();
     let alpha = adapter.config().lora_alpha;
     let text = |text: &str| Value::Text(text.to_owned());
     let name = folder.file_name().unwrap_or_default().to_string_lossy();
@@ -95,6 +93,18 @@ fn format_warning(folder: &Path, base: &Path) -> Result<Option<String>> {
     Ok(own.difference(&of_base).map(|part| {
         format!("the adapter was trained with another {part} than its base's; {remedy}")
     }))
+}
+
+/// Iterates over the parts of the adapter that llama.cpp does not get, or applies in another way.
+fn differences(adapter: &Adapter, base: &ModelSpec) -> impl Iterator<Item = String> {
+    let towers = (!adapter.towers().is_empty())
+        .then_some("the adapter's part for vision or audio is left out; `fleetune merge` keeps it");
+    let adapts_down = adapter.layers().any(|(module, _)| module.ends_with(".experts.down_proj"));
+    let scale = (adapts_down && base.gguf_architecture() == "gemma4").then_some(
+        "llama.cpp b11549, unlike b9222, gives other results for an adapter of Gemma 4's experts.down_proj; for \
+         newer builds, merge it into its base and export that",
+    );
+    towers.into_iter().chain(scale).map(str::to_owned)
 }
 
 /// Returns the reason why llama.cpp cannot apply the adapter, if there is one.

@@ -1,19 +1,16 @@
 //! Merging an adapter into the weights of its base, one tensor at a time.
-//!
-//! This module has the effect of each kind of layer on a weight. `model` has the effect on
-//! activations.
 
-use std::fs;
 use std::ops::Range;
 use std::path::Path;
 
 use fleetune_compute::memory;
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
-use fleetune_model::adapter::{Adapter, Layer, LoraLayer, ScaleLayer};
+use fleetune_model::adapter::{Adapter, Layer, LoraLayer};
+use fleetune_model::tensor_file::TensorEntry;
 use fleetune_model::{
-    EMBEDDING, HEAD, ModelFile, TOKENIZER_FILES, Weight, WeightFiles, copy_companion,
-    join_templates, read_weight, save_config_and_tokenizer, stop_tokens_of, write_stop_tokens,
+    EMBEDDING, HEAD, ModelFile, SCORE, Weight, WeightFiles, mark_as_classifier, read_weight,
+    save_config_and_tokenizer, stop_tokens_of, write_stop_tokens,
 };
 use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_shared::phase::Phase;
@@ -21,17 +18,18 @@ use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{MergeOnto, MergeOrder, ModelSpec};
 use safetensors::tensor::Dtype;
 
-use super::write::create_model_file;
+use super::layer::{into_bias, into_weight, of_expert};
+use super::towers::TowerChanges;
 use crate::{EngineError, Result};
 
 /// Writes `model.safetensors` and its companion files to `folder`. Needs memory for one tensor of
 /// the base or one expert, the adapter's change to it in the same size, and their serialised bytes.
 /// `spec` is the
-/// base's configuration with the adapter's vocabulary.
+/// base's configuration with the adapter's vocabulary. A `score` takes the place of the head.
 pub(super) fn write(
     folder: &Path,
     base: &WeightFiles,
-    adapter: &Adapter,
+    (adapter, towers, score): (&Adapter, &TowerChanges, Option<&Tensor>),
     spec: &ModelSpec,
     order: &MergeOrder,
 ) -> Result<()> {
@@ -45,8 +43,12 @@ pub(super) fn write(
         tie_word_embeddings: spec.tie_word_embeddings && keeps_tie(adapter)?,
         ..spec.clone()
     };
-    let mut file = create_model_file(folder, &spec, base, dtype_of)?;
-    let modules = spec.stored_modules();
+    let mut modules = spec.stored_modules();
+    modules.retain(|module| module.role != ModuleRole::Head || score.is_none());
+    let tensors = modules.iter().flat_map(ModuleSpec::tensors);
+    let tensors = tensors.chain(score.map(|score| (SCORE.to_owned(), score.dims().to_vec())));
+    let entries = tensors.map(|(name, shape)| TensorEntry { dtype: dtype_of(&name), name, shape });
+    let mut file = ModelFile::create(folder, &spec, Some(base), &entries.collect::<Vec<_>>())?;
     let phase =
         Phase::begin("merging weights", modules.iter().flat_map(ModuleSpec::tensors).count());
     for module in &modules {
@@ -55,10 +57,13 @@ pub(super) fn write(
             phase.advance();
         }
     }
-    let dtype = file.finish()?;
+    score.map_or(Ok(()), |score| file.put(score))?;
+    let dtype = file.finish_with(&|name| towers.merged(base, name))?;
     save_config_and_tokenizer(folder, &spec, &order.model, dtype)?;
-    let resized = spec.vocab_size != base.spec().vocab_size;
-    copy_tokenizer(folder, &order.adapter, resized)?;
+    if score.is_some() {
+        mark_as_classifier(folder)?;
+    }
+    super::format::write(folder, &order.model, &order.adapter)?;
     write_stop_tokens(folder, &stop_tokens_of(folder, &spec))
 }
 
@@ -71,25 +76,6 @@ fn keeps_tie(adapter: &Adapter) -> Result<bool> {
         }
         _ => Ok(!adapter.changes_tables()),
     }
-}
-
-/// Copies the chat template that the adapter was trained with to the merged model's `folder`. Also
-/// copies the tokenizer if the vocabulary was resized, because that of the base lacks the new
-/// tokens.
-fn copy_tokenizer(folder: &Path, adapter: &Path, resized: bool) -> Result<()> {
-    if !resized || !adapter.join(TOKENIZER_FILES[0]).is_file() {
-        return copy_companion(adapter, folder, "chat_template.jinja");
-    }
-    for name in TOKENIZER_FILES {
-        // A template file of the base would take precedence over the template in the adapter's
-        // tokenizer_config.json.
-        let old = folder.join(name);
-        if old.is_file() {
-            fs::remove_file(&old).map_err(|e| EngineError::io(&old, e))?;
-        }
-        copy_companion(adapter, folder, name)?;
-    }
-    join_templates(folder)
 }
 
 /// Merges the adapter into the tensor `name` of `module`, which the base stores as `how`, and writes
@@ -120,8 +106,8 @@ fn write_tensor(
         match (adapter.layer(&module.name), module.role) {
             (None, _) => {}
             (Some(layer), _) if name != module.weight_name() => into_bias(layer, &tensor)?,
-            (Some(Layer::Lora(all)), ModuleRole::Experts(experts)) => {
-                into_weight(&of_expert(all, (index, experts), &rows)?, &tensor)?;
+            (Some(Layer::Lora(all)), ModuleRole::Experts(_)) => {
+                into_weight(&Layer::Lora(of_expert(all, index)?), &tensor)?;
             }
             (Some(layer), _) => into_weight(layer, &tensor)?,
         }
@@ -145,81 +131,12 @@ fn rows_of(matrix: &Weight, rows: &Range<usize>) -> Result<Tensor> {
     slices::tensor(elements, &[rows.len(), width])
 }
 
-/// Returns the layer of one of `experts` experts, whose outputs are `rows`. `all` has A as
-/// `[E · r, in]` and B as `[E · out, r]`.
-fn of_expert(
-    all: &LoraLayer,
-    (expert, experts): (usize, usize),
-    rows: &Range<usize>,
-) -> Result<Layer> {
-    let rank = all.a.dim(0)? / experts;
-    let own = |tensor: &Tensor| tensor.narrow(0, rows.start, rows.len());
-    Ok(Layer::Lora(LoraLayer {
-        a: all.a.narrow(0, expert * rank, rank)?,
-        b: own(&all.b)?,
-        bias: None,
-        magnitude: all.magnitude.as_ref().map(own).transpose()?,
-        ..*all
-    }))
-}
-
-/// Merges `layer` into the weight `[out, in]` of its module, in f32.
-fn into_weight(layer: &Layer, weight: &Tensor) -> Result<()> {
-    match layer {
-        Layer::Lora(LoraLayer { a, b, magnitude, scaling, embedding, .. }) => {
-            let product = b.matmul(a)?;
-            // The weight of an embedding is the transpose of B·A.
-            let product = if *embedding { product.t()?.contiguous()? } else { product };
-            add(weight, &product, *scaling as f32)?;
-            magnitude.as_ref().map_or(Ok(()), |magnitude| apply_dora_magnitude(weight, magnitude))
-        }
-        Layer::Scale(ScaleLayer { scale, feedforward }) => {
-            let scale = slices::view(scale)?;
-            let width = weight.dim(1)?;
-            slices::edit(weight, |weight| {
-                for (row, weight) in weight.chunks_mut(width).enumerate() {
-                    for (column, weight) in weight.iter_mut().enumerate() {
-                        *weight *= scale[if *feedforward { column } else { row }];
-                    }
-                }
-            })
-        }
-    }
-}
-
-/// Merges `layer` into the bias `[out]` of its module.
-fn into_bias(layer: &Layer, bias: &Tensor) -> Result<()> {
-    match layer {
-        Layer::Lora(LoraLayer { bias: Some(own), scaling, .. }) => add(bias, own, *scaling as f32),
-        Layer::Scale(ScaleLayer { scale, feedforward: false }) => {
-            let scale = slices::view(scale)?;
-            slices::edit(bias, |bias| bias.iter_mut().zip(&*scale).for_each(|(b, s)| *b *= s))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Computes `sum += factor · x`.
-fn add(sum: &Tensor, x: &Tensor, factor: f32) -> Result<()> {
-    let x = slices::view(x)?;
-    slices::edit(sum, |sum| sum.iter_mut().zip(&*x).for_each(|(sum, x)| *sum += factor * x))
-}
-
-/// Scales each row to its magnitude (DoRA, arXiv 2402.09353, equation 5).
-fn apply_dora_magnitude(weight: &Tensor, magnitude: &Tensor) -> Result<()> {
-    let magnitude = slices::view(magnitude)?;
-    let width = weight.dim(1)?;
-    slices::edit(weight, |weight| {
-        for (row, magnitude) in weight.chunks_mut(width).zip(&*magnitude) {
-            let square: f64 = row.iter().map(|x| f64::from(*x).powi(2)).sum();
-            let factor = f64::from(*magnitude) / square.sqrt();
-            row.iter_mut().for_each(|x| *x = (f64::from(*x) * factor) as f32);
-        }
-    })
-}
-
 /// Refuses an adapter that cannot be merged into the weights of a model with this architecture.
-pub(super) fn check_mergeable(adapter: &Adapter, spec: &ModelSpec) -> Result<()> {
+pub(super) fn check_mergeable(
+    adapter: &Adapter,
+    score: Option<&Tensor>,
+    spec: &ModelSpec,
+) -> Result<()> {
     let refuse = |why: String| Err(EngineError::input(format!("adapter: {why}")));
     let config = adapter.config();
     if config.init_lora_weights.changes_base() {
@@ -230,6 +147,12 @@ pub(super) fn check_mergeable(adapter: &Adapter, spec: &ModelSpec) -> Result<()>
         ));
     }
     let layout = adapter.check_compatible(spec)?;
+    let expected = [1, spec.hidden_size];
+    if let Some(found) = score.map(Tensor::dims).filter(|found| *found != expected) {
+        return refuse(format!(
+            "its `score` is {found:?}, expected {expected:?}; merge a classifier of several labels with PEFT"
+        ));
+    }
     let modules = spec.modules();
     for name in layout.modules.iter().map(|module| &module.name) {
         let bias =

@@ -12,10 +12,11 @@ use std::collections::BTreeMap;
 use fleetune_compute::linalg::{svd, svd_of_product};
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
-use fleetune_model::adapter::{Adapter, Layer, LoraLayer};
+use fleetune_model::adapter::{Adapter, Layer, LoraLayer, Towers};
 use fleetune_shared::AdapterConfig;
 use fleetune_shared::recipe::TargetModules;
 
+use super::layer::{experts_of, of_expert};
 use super::task_vectors::{MajoritySign, disjoint_mean, drop_and_rescale, trim, weighted_sum};
 use crate::{EngineError, Result};
 
@@ -165,10 +166,15 @@ impl Combination {
     pub fn of(&self, adapters: &[Adapter]) -> Result<Combined> {
         self.check(adapters)?;
         let tables = tables_of(adapters)?;
-        let mut modules: BTreeMap<&str, Vec<Part<'_>>> = BTreeMap::new();
+        let of_towers = adapters.iter().map(|adapter| adapter.towers().layers(adapter.config()));
+        let of_towers = of_towers.collect::<Result<Vec<_>>>()?;
+        // The first part of a key is `true` for a module of a tower.
+        let mut modules: BTreeMap<(bool, &str), Vec<Part<'_>>> = BTreeMap::new();
         for (index, adapter) in adapters.iter().enumerate() {
             require_plain_lora(adapter, index)?;
-            for (module, layer) in adapter.layers() {
+            let text = adapter.layers().map(|(module, layer)| ((false, module), layer));
+            let towers = of_towers[index].iter().map(|(it, layer)| ((true, it.as_str()), layer));
+            for (module, layer) in text.chain(towers) {
                 let Layer::Lora(layer) = layer else { continue };
                 let part = Part { index, layer, weight: self.weights[index] * layer.scaling };
                 modules.entry(module).or_default().push(part);
@@ -181,24 +187,55 @@ impl Combination {
             Form::Factors => None,
         };
         let r = r.unwrap_or(largest);
-        let (mut difference, mut length) = (0.0, 0.0);
-        let mut layers = BTreeMap::new();
-        for (at, (module, parts)) in modules.iter().enumerate() {
-            fleetune_compute::memory::check()?;
-            let embedding = same_shape(module, parts)?;
-            let streams = at * adapters.len();
-            let (a, b) = self.factors(module, parts, streams as u64, r)?;
-            let plain = product(&concatenate(parts)?)?;
-            let found = b.matmul(&a)?;
-            difference += squared_norm(&(&found - &plain)?)?;
-            length += squared_norm(&plain)?;
-            let layer = LoraLayer { a, b, bias: None, magnitude: None, scaling: 1.0, embedding };
-            layers.insert((*module).to_owned(), Layer::Lora(layer));
+        let (mut layers, mut towers) = (BTreeMap::new(), Towers::default());
+        let (mut names, mut parameters) = (Vec::new(), Vec::new());
+        let (first, mut totals) = (adapters[0].config(), Totals::default());
+        for (&(is_tower, module), parts) in &modules {
+            let layer = self.layer(module, parts, r, &mut totals)?;
+            let owner = &adapters[parts[0].index];
+            if is_tower {
+                towers.insert_pair(module, &layer, owner.towers())?;
+                continue;
+            }
+            match owner.parameter_of(module)? {
+                Some(weight) => parameters.push(first.spelling.spell(&weight)),
+                None => names.push(first.spelling.spell(module)),
+            }
+            layers.insert(module.to_owned(), Layer::Lora(layer));
         }
+        let Totals { difference, length, .. } = totals;
         let relative_change = if length > 0.0 { (difference / length).sqrt() } else { 0.0 };
-        let config = config_of(adapters[0].config(), r, layers.keys().cloned().collect());
-        let adapter = Adapter::of(config, layers, None).with_tables(tables);
-        Ok(Combined { adapter, relative_change })
+        let adapter = Adapter::of(config_of(first, r, names, parameters), layers, None);
+        let adapter = adapter.with_tables(tables).with_towers(towers);
+        Ok(Combined { adapter: adapter.with_base_class_of(&adapters[0]), relative_change })
+    }
+
+    /// Returns the layer of one module, with the rank `r`. Each expert is combined on its own.
+    fn layer(
+        &self,
+        module: &str,
+        parts: &[Part<'_>],
+        r: usize,
+        totals: &mut Totals,
+    ) -> Result<LoraLayer> {
+        let embedding = same_shape(module, parts)?;
+        let (mut all_a, mut all_b) = (Vec::new(), Vec::new());
+        for expert in 0..experts_of(parts[0].layer)? {
+            fleetune_compute::memory::check()?;
+            let layers = parts.iter().map(|part| of_expert(part.layer, expert));
+            let layers = layers.collect::<Result<Vec<_>>>()?;
+            let parts = parts.iter().zip(&layers);
+            let parts: Vec<_> = parts.map(|(part, layer)| Part { layer, ..*part }).collect();
+            let (a, b) = self.factors(module, &parts, totals.streams, r)?;
+            let plain = product(&concatenate(&parts)?)?;
+            totals.streams += self.weights.len() as u64;
+            totals.difference += squared_norm(&(&b.matmul(&a)? - &plain)?)?;
+            totals.length += squared_norm(&plain)?;
+            all_a.push(a);
+            all_b.push(b);
+        }
+        let (a, b) = (Tensor::cat(&all_a, 0)?, Tensor::cat(&all_b, 0)?);
+        Ok(LoraLayer { a, b, bias: None, magnitude: None, scaling: 1.0, embedding })
     }
 
     /// Returns A `[r, in]` and B `[out, r]` of one module.
@@ -284,6 +321,16 @@ impl Combination {
     }
 }
 
+/// Sums over the matrices that are combined.
+#[derive(Default)]
+struct Totals {
+    /// Random streams that they took.
+    streams: u64,
+    /// Squared norms of [`Combined::relative_change`].
+    difference: f64,
+    length: f64,
+}
+
 /// Layer of one adapter for a module.
 struct Part<'a> {
     /// Index of the adapter.
@@ -295,7 +342,7 @@ struct Part<'a> {
 
 impl Part<'_> {
     fn rank(&self) -> usize {
-        self.layer.a.dims()[0]
+        self.layer.b.dims()[1]
     }
 
     /// Returns `s · B·A`.
@@ -326,15 +373,17 @@ fn require_plain_lora(adapter: &Adapter, index: usize) -> Result<()> {
         "changed its base before training, so its factors do not apply to another"
     } else if adapter.layers().any(|(_, layer)| matches!(layer, Layer::Scale(_))) {
         "is IA³, which has no factors to combine"
-    } else if config.target_parameters.is_some()
-        || adapter.layers().any(|(module, _)| module.contains(".experts."))
-    {
-        "adapts experts or routers, which cannot be combined; merge it into its base instead"
+    } else if adapter.layers().any(|(module, _)| module.contains(".experts.0.")) {
+        "has a module for each expert, as in transformers 4; save it again with transformers 5, or merge it into \
+         its base"
     } else if config.use_dora {
         "is DoRA, whose magnitudes belong to one base; merge it into its base instead"
     } else if config.lora_bias {
         "has lora_bias, which cannot be combined; merge it into its base instead"
-    } else if adapter.saved_modules().next().is_some() {
+    } else if adapter.saved_modules().next().is_some()
+        || adapter.has_token_rows()
+        || adapter.towers().replacements().next().is_some()
+    {
         "contains `modules_to_save` or trained biases, which cannot be combined; merge it into its base instead"
     } else {
         return Ok(());
@@ -364,8 +413,13 @@ fn tables_of(adapters: &[Adapter]) -> Result<BTreeMap<String, Tensor>> {
 
 /// Checks that all parts have the same shape, and returns whether the module is an embedding.
 fn same_shape(module: &str, parts: &[Part<'_>]) -> Result<bool> {
-    let of = |part: &Part<'_>| -> Result<(usize, usize, bool)> {
-        Ok((part.layer.b.dim(0)?, part.layer.a.dim(1)?, part.layer.embedding))
+    let of = |part: &Part<'_>| -> Result<(usize, usize, bool, usize)> {
+        Ok((
+            part.layer.b.dim(0)?,
+            part.layer.a.dim(1)?,
+            part.layer.embedding,
+            experts_of(part.layer)?,
+        ))
     };
     let first = of(&parts[0])?;
     for part in parts {
@@ -388,16 +442,20 @@ fn same_shape(module: &str, parts: &[Part<'_>]) -> Result<bool> {
 
 /// Returns the configuration of the combined adapter, based on that of the first one. Modules are
 /// listed by full name, so that the pattern of one adapter does not match a module of another.
-fn config_of(first: &AdapterConfig, r: usize, modules: Vec<String>) -> AdapterConfig {
+fn config_of(
+    first: &AdapterConfig,
+    r: usize,
+    modules: Vec<String>,
+    parameters: Vec<String>,
+) -> AdapterConfig {
     AdapterConfig {
         task_type: first.task_type.clone(),
         base_model_name_or_path: first.base_model_name_or_path.clone(),
         inference_mode: true,
         r,
         lora_alpha: r as f64,
-        target_modules: TargetModules::Names(
-            modules.iter().map(|it| first.spelling.spell(it)).collect(),
-        ),
+        target_modules: TargetModules::Names(modules),
+        target_parameters: (!parameters.is_empty()).then_some(parameters),
         spelling: first.spelling,
         ..AdapterConfig::default()
     }

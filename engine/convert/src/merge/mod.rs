@@ -13,9 +13,12 @@
 mod adapters;
 mod base;
 mod combine;
+mod format;
+mod layer;
 mod models;
 mod origin;
 mod task_vectors;
+mod towers;
 mod verify;
 mod write;
 
@@ -32,7 +35,9 @@ use fleetune_model::{WeightFiles, head_warning};
 use fleetune_shared::{Device, MergeOrder, TrainSummary, TrainerEvent};
 use fleetune_train::{Observer, publish};
 
+pub use self::format::format_warning;
 use self::origin::{Origin, Parent};
+use self::towers::TowerChanges;
 pub(crate) use self::write::{check_resizable, create_model_file};
 use crate::{EngineError, Result};
 
@@ -51,9 +56,12 @@ pub fn merge(order: &MergeOrder, observer: &mut dyn Observer) -> Result<TrainSum
     memory::reset_peak();
     let base = WeightFiles::open(&order.model)?;
     let mut adapter = adapter::load(&order.adapter)?;
+    let score = adapter.take_score();
+    adapter.expand_token_rows(base.spec(), |name| base.read(name))?;
     let spec = adapter.resize(base.spec())?;
     check_resizable(base.spec(), &spec)?;
-    base::check_mergeable(&adapter, &spec)?;
+    base::check_mergeable(&adapter, score.as_ref(), &spec)?;
+    let towers = TowerChanges::of(&adapter, &base)?;
     let estimate = fleetune_estimate::estimate_merge(&spec, Device::Cpu);
     let mismatch = adapter.base_mismatch_warning(&order.model)?;
     if let Some(why) = mismatch.as_ref().filter(|_| !order.other_base) {
@@ -79,11 +87,12 @@ pub fn merge(order: &MergeOrder, observer: &mut dyn Observer) -> Result<TrainSum
         ));
     }
     log(format!("merging {} adapted layers", adapter.layers().count()));
+    towers.notes().for_each(&mut log);
     let summary = publish(&order.out, |folder| {
-        base::write(folder, &base, &adapter, &spec, order)?;
+        base::write(folder, &base, (&adapter, &towers, score.as_ref()), &spec, order)?;
         origin_of(order)?.save(folder)?;
         log("comparing logits of base + adapter with those of the merged model".into());
-        let difference = verify::difference(folder, &base, order, adapter)?;
+        let difference = verify::difference(folder, &base, order, adapter, score)?;
         log(format!("largest difference of a logit: {difference:.2e}"));
         Ok(TrainSummary {
             device: "CPU".into(),

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
+use fleetune_data::{MicroBatch, Row};
 use fleetune_model::adapter::Adapter;
 use fleetune_model::{Model, WeightFiles};
 use fleetune_shared::phase::Phase;
@@ -20,13 +21,15 @@ const DIFFERENCE_MAX: f64 = 1e-2;
 const DIFFERENCE_MAX_16_BITS: f64 = 3e-2;
 
 /// Returns the largest difference of a logit between base + adapter and the model in `merged`, for
-/// a fixed prompt.
+/// a fixed prompt. With a `score`, both are reward models.
 pub(super) fn difference(
     merged: &Path,
     base: &WeightFiles,
     order: &MergeOrder,
     adapter: Adapter,
+    score: Option<Tensor>,
 ) -> Result<f64> {
+    let open = if score.is_some() { Model::open_reward_model } else { Model::open_unread };
     let _phase = Phase::begin("comparing logits", 0);
     let (prompt, expected) = {
         let mut model = match order.onto.quantization() {
@@ -34,11 +37,14 @@ pub(super) fn difference(
             _ => Model::open_unread(&order.model)?,
         };
         model.attach(adapter)?;
+        if score.is_some() {
+            model.add_score_head(score, 0)?;
+        }
         let prompt = prompt(model.spec());
-        let expected = model.logits(&prompt)?;
+        let expected = outputs(&model, &prompt)?;
         (prompt, expected)
     };
-    let found = Model::open_unread(merged)?.logits(&prompt)?;
+    let found = outputs(&open(merged)?, &prompt)?;
     let (difference, largest) = max_difference(&found, &expected)?;
     let halved = |(name, _): &(String, Vec<usize>)| base.dtype(name) != Dtype::F32;
     let rounded = order.onto == MergeOnto::Bfloat16
@@ -74,6 +80,17 @@ pub(super) fn logit_differences(merged: &Path, others: &[&Path]) -> Result<Vec<f
         ));
     }
     others.iter().map(|other| Ok(max_difference(&found, &logits(other)?)?.0)).collect()
+}
+
+/// Returns the logits after each token, `[T, V]`; for a reward model its scores, `[T, 1]`.
+fn outputs(model: &Model, prompt: &[u32]) -> Result<Tensor> {
+    if !model.has_score_head() {
+        return model.logits(prompt);
+    }
+    let row = Row { input_ids: prompt.to_vec(), labels: vec![0; prompt.len()] };
+    let positions: Vec<u32> = (0..prompt.len() as u32).collect();
+    let scores = model.scores_at(&MicroBatch::of(&[&row]), &positions)?;
+    slices::tensor(scores.into_iter().map(|score| score as f32).collect(), &[prompt.len(), 1])
 }
 
 /// Returns the median over the tokens of the largest difference of their logits.
@@ -131,7 +148,7 @@ mod tests {
             other_base: false,
         };
         let adapter = adapter::load(&order.adapter).unwrap();
-        let refused = difference(&path, &base, &order, adapter).unwrap_err().to_string();
+        let refused = difference(&path, &base, &order, adapter, None).unwrap_err().to_string();
         assert!(refused.contains("a logit differs"), "{refused}");
     }
 }

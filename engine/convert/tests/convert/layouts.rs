@@ -15,14 +15,14 @@ use tempfile::{TempDir, tempdir};
 
 use crate::fixture;
 
-struct SilentObserver;
+pub(crate) struct SilentObserver;
 
 impl Observer for SilentObserver {
     fn event(&mut self, _: TrainerEvent) {}
 }
 
 /// Returns a copy of a family's model with a tokenizer and the file of a processor.
-fn model(family: &str) -> TempDir {
+pub(crate) fn model(family: &str) -> TempDir {
     let (folder, from) = (tempdir().unwrap(), fixture(&format!("families/{family}/model")));
     let tokenizer = fixture("models/tiny-llama/tokenizer.json");
     for file in [from.join("config.json"), from.join("model.safetensors"), tokenizer] {

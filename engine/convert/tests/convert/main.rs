@@ -7,6 +7,8 @@ mod export_families;
 mod layouts;
 mod merge;
 mod model_merges;
+mod peft_files;
+mod published;
 mod vocabulary;
 
 use std::path::PathBuf;

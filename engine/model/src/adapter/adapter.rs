@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use fleetune_compute::tensor::Tensor;
-use fleetune_spec::model_spec::{KeyValues, Mixer};
-use fleetune_spec::peft::{AdapterLayout, AdapterShape, ModuleKind};
+use fleetune_spec::model_spec::{EMBEDDING_MODULE, HEAD_MODULE, KeyValues, Mixer};
+use fleetune_spec::peft::{AdapterLayout, AdapterShape, AdapterTargets, ModuleKind};
 use fleetune_spec::{AdapterConfig, ModelSpec};
 
+use super::file_layout::weight_of;
+use super::token_rows::TokenRows;
+use super::towers::{Towers, refused};
 use super::{Layer, LoraLayer, ScaleLayer, separate_experts};
-use crate::{EMBEDDING, HEAD, ModelFingerprint};
+use crate::{EMBEDDING, HEAD, ModelFingerprint, SCORE};
 use crate::{EngineError, Result};
 
 /// Configuration of an adapter and the tensors of each adapted module.
@@ -26,6 +29,11 @@ pub struct Adapter {
     tables: BTreeMap<String, Tensor>,
     /// Identity of the model it was trained on, if known.
     base: Option<ModelFingerprint>,
+    /// Class of transformers that its file names for the base, if any.
+    pub(super) base_class: Option<String>,
+    /// Trained rows by the module of their table, until [`Self::expand_token_rows`].
+    pub(super) token_rows: BTreeMap<&'static str, TokenRows>,
+    towers: Towers,
 }
 
 /// Parts of an [`Adapter`].
@@ -34,12 +42,16 @@ pub(crate) struct AdapterParts {
     pub(crate) layers: BTreeMap<String, Layer>,
     pub(crate) saved_modules: Option<BTreeMap<String, Tensor>>,
     pub(crate) tables: BTreeMap<String, Tensor>,
+    pub(crate) towers: Towers,
 }
 
 impl Layer {
     /// Returns the number of outputs and inputs of the module, as far as the tensors determine
     /// them. The outputs are those of all experts.
-    pub(super) fn features(&self) -> Result<(Option<usize>, Option<usize>)> {
+    ///
+    /// # Errors
+    /// If a tensor is no matrix.
+    pub fn features(&self) -> Result<(Option<usize>, Option<usize>)> {
         Ok(match self {
             Self::Lora(LoraLayer { a, b, .. }) => (Some(b.dim(0)?), Some(a.dim(1)?)),
             Self::Scale(ScaleLayer { scale, feedforward: false }) => (Some(scale.dim(0)?), None),
@@ -55,7 +67,85 @@ impl Adapter {
         layers: BTreeMap<String, Layer>,
         saved_modules: Option<BTreeMap<String, Tensor>>,
     ) -> Self {
-        Self { config, layers, saved_modules, tables: BTreeMap::new(), base: None }
+        Self {
+            config,
+            layers,
+            saved_modules,
+            tables: BTreeMap::new(),
+            base: None,
+            base_class: None,
+            token_rows: BTreeMap::new(),
+            towers: Towers::default(),
+        }
+    }
+
+    /// Sets the tensors for modules beside the text model.
+    #[must_use]
+    pub fn with_towers(mut self, towers: Towers) -> Self {
+        self.towers = towers;
+        self
+    }
+
+    /// Returns the tensors for modules beside the text model.
+    #[must_use]
+    pub fn towers(&self) -> &Towers {
+        &self.towers
+    }
+
+    /// Makes PEFT load the base with the class that it uses for `other`.
+    #[must_use]
+    pub fn with_base_class_of(mut self, other: &Self) -> Self {
+        self.base_class.clone_from(&other.base_class);
+        self
+    }
+
+    /// Returns the name of the weight of `module` if `target_parameters` selects it.
+    ///
+    /// # Errors
+    /// If a pattern of the configuration is invalid.
+    pub fn parameter_of(&self, module: &str) -> Result<Option<String>> {
+        if self.config.target_parameters.is_none() {
+            return Ok(None);
+        }
+        let (weight, targets) = (weight_of(module), AdapterTargets::of(&self.config));
+        Ok(targets.and_then(|it| it.parameter_shape(&weight)).map_err(refused)?.map(|_| weight))
+    }
+
+    /// Returns whether it has rows of PEFT's `trainable_token_indices` that are not expanded yet.
+    #[must_use]
+    pub fn has_token_rows(&self) -> bool {
+        !self.token_rows.is_empty()
+    }
+
+    /// Turns trained rows of tokens into whole tables of `modules_to_save`. `read` returns the embedding
+    /// or the head of `base` by the name of its weight, in f32.
+    ///
+    /// # Errors
+    /// [`EngineError::input`] if the rows do not fit their table; errors of `read`.
+    pub fn expand_token_rows(
+        &mut self,
+        base: &ModelSpec,
+        read: impl Fn(&str) -> Result<Tensor>,
+    ) -> Result<()> {
+        let all = std::mem::take(&mut self.token_rows);
+        for (module, name) in [(EMBEDDING_MODULE, EMBEDDING), (HEAD_MODULE, HEAD)] {
+            let shared = all.get(EMBEDDING_MODULE).filter(|_| base.tie_word_embeddings);
+            let Some(rows) = all.get(module).or(shared) else { continue };
+            let saved = self.saved_modules.get_or_insert_default();
+            let own = saved.remove(name).or_else(|| self.tables.remove(name));
+            let table = match (own, saved.get(EMBEDDING).filter(|_| !all.contains_key(module))) {
+                (Some(own), _) => own,
+                (None, Some(embedding)) => embedding.clone(),
+                (None, None) => read(name)?,
+            };
+            saved.insert(name.to_owned(), rows.written_into(name, &table)?);
+            if !self.config.saves_module(module) {
+                let spelled = self.config.spelling.spell(module);
+                self.config.modules_to_save.get_or_insert_default().push(spelled);
+            }
+            self.config.ensure_weight_tying = false;
+        }
+        Ok(())
     }
 
     /// Sets the frozen embedding and head of the base.
@@ -191,10 +281,10 @@ impl Adapter {
 
     /// Resolves the configuration, and converts layers of modules that older versions of transformers had.
     fn resolve(&mut self, base: &ModelSpec) -> Result<()> {
-        self.config = self
-            .config
-            .resolved(base)
-            .map_err(|error| EngineError::input(format!("adapter: {error}")))?;
+        self.config = self.config.resolved(base).map_err(refused)?;
+        if let Some(saved) = &self.saved_modules {
+            self.config.spell_out_saved_modules(base, |it| saved.contains_key(&weight_of(it)));
+        }
         if let (Some(experts), Some(_)) = (&base.features.experts, &self.config.target_parameters) {
             separate_experts::stack(&mut self.layers, experts.count)?;
         }
@@ -229,9 +319,17 @@ impl Adapter {
         self.saved_modules.as_mut()?.remove(name)
     }
 
+    /// Removes and returns the weight of a reward model's score, `[1, H]`.
+    pub fn take_score(&mut self) -> Option<Tensor> {
+        // The base has none of these modules. PEFT lists all for a sequence classifier.
+        let [_, classifier, score] = ["pre_classifier", "classifier", "score"]
+            .map(|module| self.take_saved_module(&weight_of(module), module));
+        classifier.or(score)
+    }
+
     pub(crate) fn into_parts(self) -> AdapterParts {
-        let Self { config, layers, saved_modules, tables, .. } = self;
-        AdapterParts { config, layers, saved_modules, tables }
+        let Self { config, layers, saved_modules, tables, towers, .. } = self;
+        AdapterParts { config, layers, saved_modules, tables, towers }
     }
 
     /// Checks that a model with this configuration has all adapted modules in the sizes of this
@@ -241,6 +339,11 @@ impl Adapter {
     /// [`EngineError::input`] naming the module.
     pub fn check_compatible(&self, spec: &ModelSpec) -> Result<AdapterLayout> {
         let wrong = |why: String| Err(EngineError::input(format!("adapter: {why}")));
+        if self.saved_modules().any(|(name, _)| name == SCORE) {
+            let why =
+                "it is a reward model, which scores texts and writes none; name another adapter";
+            return wrong(why.into());
+        }
         if self.config.ensure_weight_tying && spec.tie_word_embeddings && self.changes_tables() {
             return wrong(
                 "`ensure_weight_tying` is true, but embedding and head do not both have tensors; save it again with PEFT"

@@ -5,17 +5,19 @@ use std::path::Path;
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_spec::AdapterConfig;
-use fleetune_spec::peft::{AdapterShape, AdapterTargets, ModuleKind, Spelling};
+use fleetune_spec::peft::{AdapterTargets, ModuleKind, Spelling};
+use serde_json::{Map, Value, json};
 
-use super::file_layout::{self, Tensors, is_experts};
-use super::keys::{PREFIX, ParsedKey, TensorKind, key, parse_key, saved_module_key};
-use super::{Adapter, Layer, LoraLayer, ScaleLayer};
+use super::file_layout::{self, Tensors, is_experts, weight_of};
+use super::keys::{CONFIG, PREFIX, ParsedKey, TensorKind, key, parse_key, saved_module_key};
+use super::parts::{Parts, check};
+use super::token_rows::{self, TokenIds, TokenRows};
+use super::{Adapter, Layer, Towers};
 use crate::weights::save::write_tensors;
 use crate::weights::shards::{Shards, metadata};
 use crate::{EngineError, Result};
 use crate::{HEAD, ModelFingerprint, read_all};
 
-const CONFIG: &str = "adapter_config.json";
 const TENSORS: &str = "adapter_model.safetensors";
 /// Metadata key of the base's identity, stored as JSON.
 const BASE: &str = "fleetune.base";
@@ -23,6 +25,9 @@ const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 /// Writes an adapter that is not attached to a model to the existing folder `dir`.
 pub fn write(dir: &Path, adapter: &Adapter) -> Result<()> {
+    if adapter.has_token_rows() {
+        return Err(EngineError::internal("the adapter's rows of tokens are not expanded"));
+    }
     let mut tensors = Vec::new();
     for (module, layer) in adapter.layers() {
         let mut add = |half, tensor: &Tensor| tensors.push((key(module, half), tensor.clone()));
@@ -50,36 +55,44 @@ pub fn write(dir: &Path, adapter: &Adapter) -> Result<()> {
     if config.spelling.is_multimodal() {
         config.exclude_passed_over();
     }
-    write_files(dir, tensors.into_iter().collect(), &config, adapter.base())
+    let base = (adapter.base(), adapter.base_class.as_deref());
+    write_files(dir, (tensors.into_iter().collect(), adapter.towers()), config, base)
 }
 
-/// Writes `config` and the tensors, with the identity of their base in the file's metadata.
+/// Writes `config` and the tensors, with the identity of their base in the file's metadata. `class` is
+/// that of [`AdapterConfig::base_class`].
 pub(crate) fn write_files(
     dir: &Path,
-    tensors: Tensors,
-    config: &AdapterConfig,
-    base: Option<&ModelFingerprint>,
+    (tensors, towers): (Tensors, &Towers),
+    mut config: AdapterConfig,
+    (base, class): (Option<&ModelFingerprint>, Option<&str>),
 ) -> Result<()> {
     let path = dir.join(TENSORS);
     let text = base.map(serde_json::to_string).transpose().map_err(std::io::Error::other);
     let text = text.map_err(|e| EngineError::io(&path, e))?;
+    towers.include(&mut config, &tensors)?;
     let tensors = file_layout::to_file(tensors, config.spelling)?;
-    let named = tensors.iter().map(|(key, tensor)| (key.as_str(), tensor));
+    let named = tensors.iter().chain(&towers.0).map(|(key, tensor)| (key.as_str(), tensor));
     write_tensors(&path, named, text.map(|text| (BASE, text)))?;
 
     let path = dir.join(CONFIG);
-    let text = format!("{:#}\n", config.to_json());
+    let mut keys = config.to_json();
+    if let Some(class) = class {
+        // PEFT's auto classes read the mapping only if there is no task.
+        keys["task_type"] = Value::Null;
+        keys["auto_mapping"] = json!({"base_model_class": class, "parent_library": "transformers"});
+    }
+    let text = format!("{keys:#}\n");
     std::fs::write(&path, text).map_err(|e| EngineError::io(&path, e))
 }
 
-/// Reads the adapter in `dir`, written by PEFT or by Fleetune. Tensors of vision and audio towers and of
-/// Qwen4's indexer are passed over.
+/// Reads the adapter in `dir`, written by PEFT or by Fleetune.
 ///
 /// # Errors
 /// [`EngineError::input`] naming the file, key or tensor if the folder is incomplete, damaged, of
 /// an unsupported kind, or if tensors and configuration do not match.
 pub fn load(dir: &Path) -> Result<Adapter> {
-    let mut config = config_of(dir)?;
+    let Settings { mut config, tokens, base_class } = settings_of(dir)?;
     let path = dir.join(TENSORS);
     if !path.is_file() {
         let why = if dir.join("adapter_model.bin").exists() {
@@ -89,7 +102,8 @@ pub fn load(dir: &Path) -> Result<Adapter> {
         };
         return Err(invalid_file(dir, why));
     }
-    let tensors = read_tensors(&path, &config)?;
+    let (mut tensors, towers) = read_tensors(&path, &config)?;
+    let rows = TokenRows::take(&mut tensors, &tokens).map_err(|why| invalid_file(&path, &why))?;
     let [adapted, saved] = [key("lm_head", TensorKind::A), saved_module_key(HEAD, false)];
     config.name_tied_head(tensors.contains_key(&adapted), tensors.contains_key(&saved));
     let targets =
@@ -106,9 +120,7 @@ pub fn load(dir: &Path) -> Result<Adapter> {
                     _ if module.ends_with("lm_head") => ModuleKind::Head,
                     _ => ModuleKind::Linear,
                 };
-                let weight =
-                    if is_experts(module) { module.to_owned() } else { format!("{module}.weight") };
-                let shape = match targets.parameter_shape(&weight) {
+                let shape = match targets.parameter_shape(&weight_of(module)) {
                     Ok(None) => targets.shape(module, kind),
                     shape => shape,
                 };
@@ -142,7 +154,9 @@ pub fn load(dir: &Path) -> Result<Adapter> {
     }
     // An identity in the format of another version is ignored.
     let base = metadata(&path, BASE)?.and_then(|text| serde_json::from_str(&text).ok());
-    Ok(Adapter::of(config, layers, Some(whole)).with_tables(tables).with_base(base))
+    let mut adapter = Adapter::of(config, layers, Some(whole)).with_tables(tables).with_base(base);
+    (adapter.token_rows, adapter.base_class) = (rows, base_class);
+    Ok(adapter.with_towers(towers))
 }
 
 /// Reads the tensors of the adapter in `dir`, by the names and in the layouts of
@@ -151,123 +165,53 @@ pub fn load(dir: &Path) -> Result<Adapter> {
 /// # Errors
 /// If a file is missing or damaged.
 pub fn trained_tensors(dir: &Path) -> Result<BTreeMap<String, Tensor>> {
-    read_tensors(&dir.join(TENSORS), &config_of(dir)?)
+    Ok(read_tensors(&dir.join(TENSORS), &config_of(dir)?)?.0)
 }
 
-fn read_tensors(path: &Path, config: &AdapterConfig) -> Result<Tensors> {
-    let mut tensors = file_layout::with_canonical_names(read_all(path)?, config.spelling);
+fn read_tensors(path: &Path, config: &AdapterConfig) -> Result<(Tensors, Towers)> {
+    let (mut tensors, others) = file_layout::from_file(read_all(path)?, config.spelling);
     file_layout::unwrap_experts(&mut tensors, config).map_err(|why| invalid_file(path, &why))?;
-    Ok(tensors)
-}
-
-/// Tensors of one module.
-struct Parts {
-    shape: AdapterShape,
-    tensors: Vec<(TensorKind, Tensor)>,
-}
-
-impl Parts {
-    fn of(shape: AdapterShape) -> Self {
-        Self { shape, tensors: Vec::new() }
-    }
-
-    fn take(&mut self, half: TensorKind) -> Option<Tensor> {
-        let at = self.tensors.iter().position(|(other, _)| *other == half)?;
-        Some(self.tensors.swap_remove(at).1)
-    }
-
-    fn layer(mut self, config: &AdapterConfig) -> Result<Layer, String> {
-        let layer = match self.shape {
-            AdapterShape::Scale { feedforward } => {
-                let scale = self.take(TensorKind::Scale).ok_or("has no ia3_l")?;
-                Layer::Scale(ScaleLayer { scale, feedforward })
-            }
-            AdapterShape::Lora { scaling, .. } => {
-                let embedding =
-                    self.tensors.iter().any(|(half, _)| *half == TensorKind::EmbeddingA);
-                let (a, b) = if embedding {
-                    (self.take(TensorKind::EmbeddingA), self.take(TensorKind::EmbeddingB))
-                } else {
-                    (self.take(TensorKind::A), self.take(TensorKind::B))
-                };
-                let (Some(a), Some(b)) = (a, b) else {
-                    return Err("has only one of lora_A and lora_B".into());
-                };
-                let bias = self.take(TensorKind::BBias);
-                let magnitude = self.take(TensorKind::Magnitude);
-                for (key, asked, tensor, name) in [
-                    ("use_dora", config.use_dora, &magnitude, "lora_magnitude_vector"),
-                    ("lora_bias", config.lora_bias, &bias, "lora_B.bias"),
-                ] {
-                    if asked && tensor.is_none() {
-                        return Err(format!("has no {name}, but `{key}` is true in {CONFIG}"));
-                    }
-                    if let Some(tensor) = tensor {
-                        if !asked {
-                            return Err(format!("has a {name}, but `{key}` is false in {CONFIG}"));
-                        }
-                        let (found, expected) = (tensor.dims(), [b.dims()[0]]);
-                        if found != expected {
-                            return Err(format!(
-                                "has a {name} of {found:?}, expected {expected:?}"
-                            ));
-                        }
-                    }
-                }
-                Layer::Lora(LoraLayer { a, b, bias, magnitude, scaling, embedding })
-            }
-        };
-        match self.tensors.first() {
-            None => Ok(layer),
-            Some((half, _)) => Err(format!("has a tensor ({half:?}) that does not belong there")),
-        }
-    }
-}
-
-/// Checks the shape of a tensor. If `is_stacked`, A has the ranks of all experts.
-fn check(
-    half: TensorKind,
-    tensor: &Tensor,
-    shape: AdapterShape,
-    is_stacked: bool,
-) -> Result<(), String> {
-    let dims = tensor.dims();
-    match (half, shape) {
-        (TensorKind::Scale, AdapterShape::Scale { feedforward }) => {
-            let one = dims.get(usize::from(!feedforward));
-            let side = if feedforward { "[1, in]" } else { "[out, 1]" };
-            if dims.len() == 2 && one == Some(&1) {
-                Ok(())
-            } else {
-                Err(format!("is {dims:?}, expected {side}"))
-            }
-        }
-        (TensorKind::BBias | TensorKind::Magnitude, AdapterShape::Lora { .. }) => Ok(()),
-        (_, AdapterShape::Lora { r, .. }) if half != TensorKind::Scale => {
-            let is_a = matches!(half, TensorKind::A | TensorKind::EmbeddingA);
-            let fits =
-                |size: usize| size == r || is_a && is_stacked && size > r && size.is_multiple_of(r);
-            if dims.len() == 2 && fits(dims[usize::from(!is_a)]) {
-                Ok(())
-            } else {
-                Err(format!("is {dims:?}, which is not of rank {r} as {CONFIG} says"))
-            }
-        }
-        _ => Err(format!("does not belong to the `peft_type` of {CONFIG}")),
-    }
+    Ok((tensors, Towers(others)))
 }
 
 /// Reads the configuration of the adapter in `dir`. If its tensors are there, their names give
-/// the spelling, and modules of towers leave `modules_to_save`.
+/// the spelling, and modules of towers leave `modules_to_save`. Tables with `trainable_token_indices`
+/// join it.
 ///
 /// # Errors
 /// If the file is missing or invalid.
 pub fn config_of(dir: &Path) -> Result<AdapterConfig> {
-    let (mut config, path) = (read_config(&dir.join(CONFIG))?, dir.join(TENSORS));
-    if !path.try_exists().map_err(|e| EngineError::io(&path, e))? {
-        return Ok(config);
+    Ok(settings_of(dir)?.config)
+}
+
+/// Content of `adapter_config.json`.
+struct Settings {
+    config: AdapterConfig,
+    tokens: TokenIds,
+    base_class: Option<String>,
+}
+
+fn settings_of(dir: &Path) -> Result<Settings> {
+    let (path, tensors) = (dir.join(CONFIG), dir.join(TENSORS));
+    let invalid = |why: String| invalid_file(&path, &why);
+    let mut keys = read_keys(&path)?;
+    let tokens = keys.remove(token_rows::KEY).unwrap_or_default();
+    let keys = Value::Object(keys);
+    let mut config = AdapterConfig::read(&keys.to_string()).map_err(invalid)?;
+    if tensors.try_exists().map_err(|e| EngineError::io(&tensors, e))? {
+        follow_names(&mut config, &Shards::open_file(&tensors)?);
     }
-    let file = Shards::open_file(&path)?;
+    let tokens = token_rows::ids(&tokens, config.spelling).map_err(invalid)?;
+    for table in tokens.keys() {
+        config.modules_to_save.get_or_insert_default().push(config.spelling.spell(table));
+    }
+    let class = keys["auto_mapping"]["base_model_class"].as_str();
+    let class = class.filter(|_| config.task_type.is_none());
+    Ok(Settings { base_class: class.map(str::to_owned), config, tokens })
+}
+
+/// Sets what only the names of the tensors in `file` tell.
+fn follow_names(config: &mut AdapterConfig, file: &Shards) {
     let names = file.shapes().filter_map(|(key, ..)| key.strip_prefix(PREFIX));
     let (passed_over, own): (Vec<_>, Vec<_>) = names.partition(|name| Spelling::passes_over(name));
     let has = |names: &[&str], module: &str| {
@@ -277,17 +221,16 @@ pub fn config_of(dir: &Path) -> Result<AdapterConfig> {
         modules.retain(|module| has(&own, module) || !has(&passed_over, module));
     }
     config.spelling = Spelling::of_names(own);
-    Ok(config)
 }
 
-fn read_config(path: &Path) -> Result<AdapterConfig> {
+fn read_keys(path: &Path) -> Result<Map<String, Value>> {
     let io = |e| EngineError::io(path, e);
     let bytes = std::fs::metadata(path).map_err(io)?.len();
     if bytes > CONFIG_BYTES_MAX {
         return Err(invalid_file(path, &format!("has {bytes} bytes, expected at most 1 MiB")));
     }
     let text = std::fs::read_to_string(path).map_err(io)?;
-    AdapterConfig::read(&text).map_err(|why| invalid_file(path, &why))
+    serde_json::from_str(&text).map_err(|error| invalid_file(path, &error.to_string()))
 }
 
 fn invalid_file(path: &Path, why: &str) -> EngineError {

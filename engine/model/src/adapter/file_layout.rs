@@ -29,6 +29,11 @@ pub(super) fn is_experts(module: &str) -> bool {
     module.rsplit('.').nth(1) == Some("experts")
 }
 
+/// Returns the name of the weight of an adapted module, which `target_parameters` is compared with.
+pub(super) fn weight_of(module: &str) -> String {
+    if is_experts(module) { module.to_owned() } else { format!("{module}.weight") }
+}
+
 /// Applies `rename` to the name in each key of PEFT's format.
 fn renamed(tensors: Tensors, rename: impl Fn(&str) -> String) -> Tensors {
     let each = |(key, tensor): (String, Tensor)| match key.strip_prefix(PREFIX) {
@@ -80,10 +85,17 @@ pub(super) fn to_file(mut tensors: Tensors, spelling: Spelling) -> Result<Tensor
     Ok(renamed(tensors, |name| spelling.spell(name)))
 }
 
-/// Returns the tensors of a file that belong to the text model, with the names of the module table.
-pub(super) fn with_canonical_names(mut tensors: Tensors, spelling: Spelling) -> Tensors {
-    tensors.retain(|key, _| !Spelling::passes_over(key));
-    renamed(tensors, |name| spelling.canonical(name))
+/// Splits the tensors of a file into those of the text model, with the names of the module table, and
+/// those that are passed over.
+pub(super) fn from_file(mut tensors: Tensors, spelling: Spelling) -> (Tensors, Tensors) {
+    // With a resized vocabulary, PEFT saves a table again under each name that its wrapper has for it.
+    tensors.retain(|key, _| !key.contains(".original_module."));
+    let unwrapped = |name: &str| {
+        name.replace(".modules_to_save.", ".").replace(".token_adapter.base_layer.", ".")
+    };
+    let (others, text) =
+        renamed(tensors, unwrapped).into_iter().partition(|(key, _)| Spelling::passes_over(key));
+    (renamed(text, |name| spelling.canonical(name)), others)
 }
 
 /// Inverts what [`to_file`] does to the experts' tensors. The error completes the path of the file.

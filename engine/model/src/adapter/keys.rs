@@ -3,6 +3,8 @@
 use fleetune_spec::AdapterConfig;
 use fleetune_spec::recipe::LoraBias;
 
+/// File of the configuration.
+pub(super) const CONFIG: &str = "adapter_config.json";
 /// Prefix of all keys.
 pub(super) const PREFIX: &str = "base_model.model.";
 
@@ -62,12 +64,16 @@ pub(super) enum ParsedKey<'a> {
     Unknown,
 }
 
+/// Inverts [`key`].
+pub(super) fn layer_tensor(key: &str) -> Option<(&str, TensorKind)> {
+    let rest = key.strip_prefix(PREFIX)?;
+    TENSOR_KINDS.into_iter().find_map(|(half, suffix)| Some((rest.strip_suffix(suffix)?, half)))
+}
+
 pub(super) fn parse_key<'a>(key: &'a str, config: &AdapterConfig) -> ParsedKey<'a> {
     let Some(rest) = key.strip_prefix(PREFIX) else { return ParsedKey::Foreign };
-    for (half, suffix) in TENSOR_KINDS {
-        if let Some(module) = rest.strip_suffix(suffix) {
-            return ParsedKey::Adapter(module, half);
-        }
+    if let Some((module, half)) = layer_tensor(key) {
+        return ParsedKey::Adapter(module, half);
     }
     let name = rest.replace(".base_layer.", ".");
     let Some((module, tensor)) = name.rsplit_once('.') else { return ParsedKey::Unknown };

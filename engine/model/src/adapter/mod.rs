@@ -22,11 +22,15 @@ mod initial_lora;
 mod keys;
 mod layer;
 pub(crate) mod lora;
+mod parts;
 mod separate_experts;
 pub(crate) mod set;
+mod token_rows;
+mod towers;
 
 pub use adapter::Adapter;
 pub(crate) use adapter::AdapterParts;
 pub use disk::{config_of, load, trained_tensors, write};
 pub(crate) use keys::{TensorKind, key, saved_module_key};
 pub use layer::{Layer, LoraLayer, ScaleLayer};
+pub use towers::Towers;

@@ -14,7 +14,7 @@ use super::embedding::EmbeddingLora;
 use super::experts::ExpertLora;
 use super::ia3::Scale;
 use super::lora::Lora;
-use super::{AdapterParts, Layer, ScaleLayer, TensorKind, key, saved_module_key};
+use super::{AdapterParts, Layer, ScaleLayer, TensorKind, Towers, key, saved_module_key};
 use crate::base::{Base, Module, ModuleId};
 use crate::trainable::{Parameter, Role, Trainable};
 use crate::weights::source::HEAD;
@@ -32,6 +32,8 @@ pub(crate) struct AdapterSet {
     pub(crate) score: Option<Trainable>,
     /// Names of the modules in its files.
     pub(crate) spelling: Spelling,
+    /// Tensors that stay on the host, and are only saved again.
+    pub(crate) towers: Towers,
 }
 
 /// What an adapter has for one module.
@@ -84,6 +86,7 @@ impl AdapterSet {
             modules: (0..=head.0).map(|_| ModuleAdapter::default()).collect(),
             score: None,
             spelling: Spelling::Text,
+            towers: Towers::default(),
         }
     }
 
@@ -98,9 +101,10 @@ impl AdapterSet {
         parts: AdapterParts,
         vocab_size: usize,
     ) -> Result<Self> {
-        let AdapterParts { config, mut layers, saved_modules, tables } = parts;
+        let AdapterParts { config, mut layers, saved_modules, tables, towers } = parts;
         let mut copies = Copies { config: &config, saved_modules, vocab_size };
-        let (mut set, mut linears) = (Self { spelling: config.spelling, ..Self::empty(head) }, 0..);
+        let (mut set, mut linears) =
+            (Self { spelling: config.spelling, towers, ..Self::empty(head) }, 0..);
         for (id, own) in (0..).map(ModuleId).zip(&mut set.modules) {
             fleetune_compute::memory::check()?;
             let module = base.get(id);

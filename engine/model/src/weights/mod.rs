@@ -14,6 +14,7 @@ pub(crate) mod gguf;
 pub(crate) mod gguf_names;
 pub(crate) mod mapped;
 pub(crate) mod model_file;
+pub(crate) mod modelopt;
 pub(crate) mod mxfp4;
 pub(crate) mod origin;
 mod part;

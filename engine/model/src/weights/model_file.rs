@@ -110,11 +110,22 @@ impl<'a> ModelFile<'a> {
     ///
     /// # Errors
     /// If the source cannot be read, the file cannot be written, or elements are missing.
-    pub fn finish(mut self) -> Result<Dtype> {
+    pub fn finish(self) -> Result<Dtype> {
+        self.finish_with(&|_| Ok(None))
+    }
+
+    /// Runs [`Self::finish`]. `changed` returns the new values of such a tensor by its name, if it has any.
+    ///
+    /// # Errors
+    /// As [`Self::finish`], and errors of `changed`.
+    pub fn finish_with(
+        mut self,
+        changed: &dyn Fn(&str) -> Result<Option<Tensor>>,
+    ) -> Result<Dtype> {
         for (_, values) in &self.placement.constants {
             self.file.write_elements(values, u64::to_le_bytes)?;
         }
-        self.source.map_or(Ok(()), |source| source.copy_unused(&mut self.file))?;
+        self.source.map_or(Ok(()), |source| source.copy_unused(&mut self.file, changed))?;
         self.file.finish()?;
         let path = self.partial.with_file_name(SINGLE);
         std::fs::rename(&self.partial, &path).map_err(|e| EngineError::io(&path, e))?;

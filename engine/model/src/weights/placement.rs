@@ -18,7 +18,7 @@ use fleetune_spec::model_spec::{ModuleRole, ModuleSpec, NGramHash};
 use crate::Result;
 use crate::weights::files::invalid_file;
 use crate::weights::part::Part;
-use crate::weights::source::{EMBEDDING, HEAD};
+use crate::weights::source::{EMBEDDING, HEAD, SCORE};
 
 impl Part {
     pub(crate) fn whole(name: &str, shape: &[usize]) -> Self {
@@ -82,6 +82,11 @@ impl Placement {
                     format!("tensor `{own}` occurs twice, also as `{}`", other.name.escape_debug());
                 return Err(invalid_file(file, &why));
             }
+        }
+        if found.left.contains_key(SCORE) {
+            let why = "is a whole reward model, which scores texts and writes none; name its base and its adapter, \
+                       or load it in transformers";
+            return Err(invalid_file(path, why));
         }
         for module in spec.stored_modules() {
             for (name, shape) in module.tensors() {

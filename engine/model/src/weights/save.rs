@@ -67,6 +67,8 @@ fn update_config(config: &mut Value, spec: &ModelSpec, dtype: &str) {
         }
         // The saved weights are not quantised.
         keys.remove("quantization_config");
+        // The publisher's code is not copied; transformers has its own for every family.
+        keys.remove("auto_map");
     };
     let Some(outer) = config.as_object_mut() else { return };
     let is_wrapper = spec.features.wrapper.is_some();

@@ -9,6 +9,7 @@ use fleetune_spec::{ModelSpec, ModelSpecError, StoredWeights};
 use crate::weights::checkpoint::Checkpoint;
 use crate::weights::files::{Layout, Shard, invalid_file};
 use crate::weights::gguf::GgufFile;
+use crate::weights::modelopt::refuse_modelopt;
 use crate::{EngineError, Result};
 
 /// Maximum size of a configuration.
@@ -18,6 +19,8 @@ const CONFIG_BYTES_MAX: u64 = 4 << 20;
 pub const EMBEDDING: &str = "model.embed_tokens.weight";
 /// Weight of the head, which computes the logits; absent if tied to the embedding.
 pub const HEAD: &str = "lm_head.weight";
+/// Weight that a reward model has in place of the head, `[1, H]`.
+pub const SCORE: &str = "score.weight";
 
 /// Reads the configuration of the model at `path` from `config.json` or the GGUF header. Reads no
 /// weights, except to compare head and embedding if the configuration says that they are tied.
@@ -29,6 +32,7 @@ pub fn spec_of(path: &Path) -> Result<ModelSpec> {
         Layout::Gguf(file) => Ok(GgufFile::open(&file)?.spec),
         Layout::Folder { config, shards } => {
             let spec = read_config(&config, ModelSpec::from_hf_config)?;
+            refuse_modelopt(path)?;
             if !spec.tie_word_embeddings || shards.is_empty() {
                 return Ok(spec);
             }
@@ -44,6 +48,7 @@ pub fn spec_of(path: &Path) -> Result<ModelSpec> {
 /// Opens the files `shards` of a folder, and returns them with its configuration.
 pub(super) fn open_checkpoint(config: &Path, shards: &[Shard]) -> Result<(ModelSpec, Checkpoint)> {
     let spec = read_config(config, ModelSpec::from_hf_config)?;
+    config.parent().map_or(Ok(()), refuse_modelopt)?;
     let checkpoint = Checkpoint::open(shards, read_config(config, StoredWeights::fp8_block_of)?)?;
     Ok((with_own_head(spec, &checkpoint)?, checkpoint))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use fleetune_compute::quant::QuantizedMatrix;
 use fleetune_compute::tensor::Tensor;
-use fleetune_compute::tensor::slices::tensor;
+use fleetune_compute::tensor::slices::{tensor, view};
 use fleetune_spec::ModelSpec;
 use fleetune_spec::model_spec::{ModuleRole, ModuleSpec};
 use safetensors::tensor::Dtype;
@@ -17,7 +17,7 @@ use crate::weights::gguf::GgufFile;
 use crate::weights::part::Part;
 use crate::weights::placement::Placement;
 use crate::weights::slabs::{ranges, slabs};
-use crate::weights::source::{EMBEDDING, HEAD, expected_tensors, open_checkpoint};
+use crate::weights::source::{EMBEDDING, HEAD, SCORE, expected_tensors, open_checkpoint};
 use crate::weights::tensor_file::TensorFile;
 use crate::weights::unread::Joined;
 use crate::{EngineError, Result};
@@ -69,6 +69,19 @@ impl WeightFiles {
             }
         };
         Ok(Self { modules: spec.modules(), spec, placement, kind })
+    }
+
+    /// Opens a reward model as if its head were its embedding, and returns it with its score.
+    pub(crate) fn open_with_score(path: &Path) -> Result<(Self, Tensor)> {
+        let Layout::Folder { config, shards } = Layout::of(path)? else {
+            return Err(invalid_file(path, "is a file, expected the folder of a reward model"));
+        };
+        let (spec, checkpoint) = open_checkpoint(&config, &shards)?;
+        let spec = ModelSpec { tie_word_embeddings: true, ..spec };
+        let others = checkpoint.tensors().filter(|(part, _)| part.name != SCORE);
+        let placement = Placement::find(&spec, path, others)?;
+        let (score, kind) = (checkpoint.shards.read(SCORE)?, Kind::Checkpoint(checkpoint));
+        Ok((Self { modules: spec.modules(), spec, placement, kind }, score))
     }
 
     /// Returns the configuration.
@@ -228,10 +241,39 @@ impl WeightFiles {
         unused.filter_map(|part| Some((part.clone(), self.checkpoint()?.dtype(&part.name)?)))
     }
 
-    /// Appends the values of [`Self::unused`] to `file`. Quantised ones are dequantised.
-    pub(crate) fn copy_unused(&self, file: &mut TensorFile) -> Result<()> {
+    /// Iterates over the names and shapes of the tensors that the text model does not use.
+    pub fn unused_tensors(&self) -> impl Iterator<Item = (String, Vec<usize>)> {
+        self.unused().map(|(part, _)| (part.name, part.shape))
+    }
+
+    /// Reads one of [`Self::unused_tensors`] as f32, with all dimensions after the first joined.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn read_unused(&self, name: &str) -> Result<Tensor> {
+        let part = self.placement.unused.iter().find(|part| part.name == name && part.count() > 0);
+        let Some((part, checkpoint)) = part.zip(self.checkpoint()) else {
+            let name = name.escape_debug();
+            return Err(EngineError::input(format!("the model has no tensor `{name}`")));
+        };
+        let rows = part.shape.first().copied().unwrap_or(1);
+        let width = part.count() / rows;
+        tensor(checkpoint.read(std::slice::from_ref(part), 0..rows, width)?, &[rows, width])
+    }
+
+    /// Appends the values of [`Self::unused`] to `file`, or those that `changed` has for a name.
+    /// Quantised ones are dequantised.
+    pub(crate) fn copy_unused(
+        &self,
+        file: &mut TensorFile,
+        changed: &dyn Fn(&str) -> Result<Option<Tensor>>,
+    ) -> Result<()> {
         let Some(checkpoint) = self.checkpoint() else { return Ok(()) };
         for (part, dtype) in self.unused() {
+            if let Some(values) = changed(&part.name)? {
+                file.write_floats(&view(&values)?, dtype)?;
+                continue;
+            }
             if checkpoint.is_plain(&part.name) {
                 checkpoint.shards.copy(&part.name, |bytes| file.write(bytes))?;
                 continue;

@@ -56,6 +56,9 @@ impl Model {
             let shape = Ok(SizingSpec::of(&spec));
             return Ok(Self { spec: Ok(spec), shape });
         }
+        if path.is_dir() {
+            fleetune_model::refuse_modelopt(path)?;
+        }
         let text = if is_config {
             let io = |error| Failure::io(&config, &error);
             let bytes = std::fs::metadata(&config).map_err(io)?.len();

@@ -1,0 +1,99 @@
+//! Merging the part of an adapter that belongs to vision and audio towers.
+
+use std::collections::BTreeMap;
+
+use fleetune_compute::tensor::Tensor;
+use fleetune_model::WeightFiles;
+use fleetune_model::adapter::{Adapter, Layer, LoraLayer};
+
+use super::layer::{into_bias, into_weight};
+use crate::{EngineError, Result};
+
+/// Changes to the tensors of a base that its text model does not use, by their names in its files.
+#[derive(Default)]
+pub(super) struct TowerChanges {
+    replaced: BTreeMap<String, Tensor>,
+    /// A layer stands under the weight and the bias of its module.
+    layers: BTreeMap<String, Vec<Layer>>,
+    /// Tensors that the adapter changes and that no tower of the base has.
+    left_out: Vec<String>,
+}
+
+impl TowerChanges {
+    /// Finds the places of the adapter's tensors in `base`, and checks their sizes.
+    pub(super) fn of(adapter: &Adapter, base: &WeightFiles) -> Result<Self> {
+        let places: BTreeMap<_, _> =
+            base.unused_tensors().map(|place| (common_name(&place.0), place)).collect();
+        let mut changes = Self::default();
+        let mut place_of = |name: String, fits: &dyn Fn(&[usize]) -> bool| {
+            let Some((own, shape)) = places.get(&common_name(&name)) else {
+                changes.left_out.push(name);
+                return Ok(None);
+            };
+            fits(shape).then(|| Some(own.clone())).ok_or_else(|| {
+                EngineError::input(format!(
+                    "adapter: its tensors for `{}` do not fit the model's {shape:?}; was it trained on another base?",
+                    name.escape_debug()
+                ))
+            })
+        };
+        for (name, value) in adapter.towers().replacements() {
+            let place = place_of(name, &|shape| shape == value.dims())?;
+            changes.replaced.extend(place.map(|place| (place, value.clone())));
+        }
+        for (module, layer) in adapter.towers().layers(adapter.config())? {
+            let (out, inner) = layer.features()?;
+            let is_embedding = matches!(layer, Layer::Lora(LoraLayer { embedding: true, .. }));
+            let (rows, width) = if is_embedding { (inner, out) } else { (out, inner) };
+            let has_rows = |shape: &[usize]| rows.is_none_or(|it| shape.first() == Some(&it));
+            let fits = |shape: &[usize]| {
+                has_rows(shape)
+                    && width.is_none_or(|it| it == shape.iter().skip(1).product::<usize>())
+            };
+            let mut names = vec![place_of(format!("{module}.weight"), &fits)?];
+            let bias = format!("{module}.bias");
+            if matches!(layer, Layer::Lora(LoraLayer { bias: Some(_), .. }))
+                || places.contains_key(&common_name(&bias))
+            {
+                names.push(place_of(bias, &has_rows)?);
+            }
+            for name in names.into_iter().flatten() {
+                changes.layers.entry(name).or_default().push(layer.clone());
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Iterates over the lines for the log.
+    pub(super) fn notes(&self) -> impl Iterator<Item = String> {
+        let merged = (self.layers.len() + self.replaced.len() > 0).then(|| {
+            "merging the adapter's part for vision or audio too; the comparison of logits does not reach it".into()
+        });
+        let left_out = self.left_out.first().map(|name| {
+            format!(
+                "warning: the adapter's changes to {} tensors, such as `{}`, are left out, because no tower of this \
+                 base has them; to keep them, merge into the whole base with PEFT",
+                self.left_out.len(),
+                name.escape_debug()
+            )
+        });
+        merged.into_iter().chain(left_out)
+    }
+
+    /// Returns the merged values of the tensor `name` of `base`; `None` if it stays as it is.
+    pub(super) fn merged(&self, base: &WeightFiles, name: &str) -> Result<Option<Tensor>> {
+        let replaced = self.replaced.get(name);
+        let Some(layers) = self.layers.get(name) else { return Ok(replaced.cloned()) };
+        let tensor = replaced.map_or_else(|| base.read_unused(name), Tensor::copy)?;
+        let merge = if name.ends_with(".bias") { into_bias } else { into_weight };
+        layers.iter().try_for_each(|layer| merge(layer, &tensor))?;
+        Ok(Some(tensor))
+    }
+}
+
+/// Returns `name` without the parts in which published files and the versions of transformers differ.
+fn common_name(name: &str) -> String {
+    let name = name.strip_prefix("model.").unwrap_or(name);
+    let name = name.replace(".vision_model.", ".").replace(".multimodal_embedder.", ".");
+    name.replace("vision_embedder.", "embed_vision.")
+}
