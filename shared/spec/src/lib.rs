@@ -23,7 +23,7 @@ pub mod recipe;
 mod requirements;
 mod saved_activations;
 
-pub use answers::{RewardInput, RewardRequest, SampleAnswer, Scores};
+pub use answers::{AnswerParts, RewardInput, RewardRequest, SampleAnswer, Scores};
 pub use batch_change::BatchChange;
 pub use decode_limits::DecodeLimits;
 pub use fleetune_basics::*;

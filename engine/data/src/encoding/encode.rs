@@ -156,7 +156,8 @@ impl Encoder {
         // With spans, `mask` has checked the end of each.
         let last = tokens_of(&part.encoded, &(text_end.saturating_sub(1)..text_end));
         let ends = part.encoded.ids[last].iter().any(|id| self.tokenizer.is_special(*id));
-        if spans.is_none() && self.reading != Reading::Prompts && !part.is_cut && !ends {
+        if spans.is_none() && matches!(self.reading, Reading::Examples(_)) && !part.is_cut && !ends
+        {
             remarks.push(Remark::WithoutEnd);
         }
         let row = labelled(part.encoded.ids, &mask);
