@@ -198,10 +198,7 @@ impl Lab {
         for name in ["config.json", "model.safetensors"] {
             fs::copy(fixture("models/tiny-llama").join(name), base.join(name)).unwrap();
         }
-        let mut family = FamilyTemplate::named(shape.template.unwrap_or("qwen3"));
-        // The date would change a prompt at midnight.
-        family.source = family.source.replace("%Y-%m-%d", "today");
-        family.write_tokenizer(&base);
+        FamilyTemplate::named(shape.template.unwrap_or("qwen3")).write_tokenizer(&base);
         if shape.template.is_none() {
             fs::remove_file(base.join("chat_template.jinja")).unwrap();
         }
