@@ -51,9 +51,7 @@ fn unlike_trl(family: &str, case: &str) -> Option<Result<String, &'static str>> 
         ("gemma4_v10", "reasoning") => {
             "<|channel>thought Still winter.<channel|>Yes.<turn|>".into()
         }
-        ("qwen3" | "qwen3_5_think" | "smollm3", "reasoning") => {
-            "Still winter. Yes.<|im_end|>".into()
-        }
+        ("qwen3" | "qwen3_5_think", "reasoning") => "Still winter. Yes.<|im_end|>".into(),
         ("gptoss", "reasoning") => format!("{}{last}Yes.<|return|>", analysis("Still winter.")),
         // `<|end|>` does not stop the model.
         ("gptoss", "turns" | "rounds") => format!("{last}No.{last}Yes.<|return|>"),
@@ -65,10 +63,15 @@ fn unlike_trl(family: &str, case: &str) -> Option<Result<String, &'static str>> 
             )
         }
         // transformers drops reasoning and calls that these templates do not read.
+        ("smollm3", "reasoning") => {
+            "It is winter. No.<|im_end|>Still winter. Yes.<|im_end|>".into()
+        }
         ("smollm3", "call") => tagged,
         ("smollm3", "rounds") => format!("I look.{tagged}No.<|im_end|>Yes.<|im_end|>"),
         ("smollm3", "reasoned call") => format!("It is winter.{tagged}Still winter. No.<|im_end|>"),
-        ("olmo3_think", "reasoning") => "Still winter. Yes.<|endoftext|>".into(),
+        ("olmo3_think", "reasoning") => {
+            "It is winter. No.<|im_end|>Still winter. Yes.<|endoftext|>".into()
+        }
         ("olmo3_think", "reasoned call") => {
             format!("It is winter.{tagged}Still winter. No.<|endoftext|>")
         }
@@ -169,6 +172,11 @@ fn the_last_turn_follows_its_prompt_and_ends_with_a_stop_token() {
                 "{what}"
             );
             let turns = case["row"]["messages"].as_array().unwrap().len();
+            // Like transformers, a server leaves out the earlier reasoning that these rows learn.
+            let text = match is_completed(&family.name, name) && name == "reasoning" {
+                true => text.replace("<think>\nIt is winter.\n</think>\n\n", ""),
+                false => text,
+            };
             assert!(text.starts_with(&served(&bench, &case["row"], turns - 1)), "{what}");
             checked += 1;
         }

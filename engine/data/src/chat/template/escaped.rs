@@ -61,12 +61,12 @@ impl EscapedConversation {
             close,
             hidden,
         };
-        // Reasoning that the template does not read stays after the last question, in rows and in prompts.
+        // Reasoning that the template does not read stays after the last question. A row that ends with
+        // reasoning keeps all of it, since every turn is then learned.
+        let ends_reasoned =
+            objects.last().is_some_and(|last| last["reasoning_content"].is_string());
         let question = conversation.messages.iter().rposition(|it| it.role == Role::User);
-        let keeps_reasoning = |i| match traits.is_released {
-            true => objects.last().is_some_and(|last| last["reasoning_content"].is_string()),
-            false => Some(i) > question,
-        };
+        let keeps_reasoning = |i| ends_reasoned || (!traits.is_released && Some(i) > question);
         for (i, (object, message)) in objects.iter().zip(&conversation.messages).enumerate() {
             let mut object = guard.escape_value(object);
             let is_answer = message.role == Role::Assistant;
