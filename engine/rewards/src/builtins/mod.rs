@@ -17,6 +17,7 @@ pub use self::columns::named_cell;
 use self::expression::Expression;
 use self::numeric::Comparison;
 use self::pattern::Pattern;
+use crate::parts::judged;
 use crate::score::failure;
 
 /// Compiled reward. Its error is the cause, without the reward's name.
@@ -71,7 +72,7 @@ fn compile(builtin: &Builtin) -> Result<Function, String> {
             let extract = extract.as_deref().map(Pattern::new).transpose()?;
             against(column, move |answer, expected| {
                 let text =
-                    extract.as_ref().map_or(answer.reply(), |p| p.subject(answer)).trim_end();
+                    extract.as_ref().map_or(judged(answer), |p| p.subject(answer)).trim_end();
                 let found = extract.as_ref().map_or(Ok(Some(text)), |p| p.extract(text))?;
                 let is_equal = found.is_some_and(|found| equal(found, expected, ignore_case));
                 Ok(Some(is_equal.into()))
@@ -97,7 +98,7 @@ fn compile(builtin: &Builtin) -> Result<Function, String> {
         }
         Builtin::Json { schema, partial } => {
             let schema = schema.as_ref().map(json::compile).transpose()?;
-            each(move |answer| Ok(json::score(answer.reply(), schema.as_ref(), partial)))
+            each(move |answer| Ok(json::score(judged(answer), schema.as_ref(), partial)))
         }
         Builtin::Length { max, soft } => {
             each(move |answer| Ok(tokens::overlong(answer.completion_ids.len(), max, soft)))

@@ -8,6 +8,7 @@ use regex::Regex;
 
 use super::number::{Number, plain};
 use super::pattern::Pattern;
+use crate::parts::judged;
 
 /// Matches a number's surroundings: a variable in front, and a unit behind.
 static SURROUNDINGS: LazyLock<Regex> = LazyLock::new(|| {
@@ -64,7 +65,7 @@ impl Comparison {
         if self.reasoning_delimiters.is_empty() {
             return Some(match &self.place {
                 Place::Match(pattern) => pattern.subject(answer),
-                Place::LastNumber | Place::Boxed => answer.reply(),
+                Place::LastNumber | Place::Boxed => judged(answer),
             });
         }
         let after = |text: &'t str| {

@@ -3,6 +3,8 @@
 use fancy_regex::{Regex, RegexBuilder};
 use fleetune_spec::RewardInput;
 
+use crate::parts::judged;
+
 /// Backtracking steps for one search. Only look-around and back-references take any.
 const STEPS_MAX: usize = 4_000_000;
 
@@ -21,7 +23,7 @@ impl Pattern {
 
     /// Returns the text of an answer that the pattern is about: with the reasoning if it names its tag, else the reply.
     pub(super) fn subject<'a>(&self, answer: &'a RewardInput) -> &'a str {
-        if self.0.as_str().contains("think>") { answer.tagged() } else { answer.reply() }
+        if self.0.as_str().contains("think>") { answer.tagged() } else { judged(answer) }
     }
 
     /// Returns whether it matches its [`Self::subject`], or else the completion as the model wrote it.

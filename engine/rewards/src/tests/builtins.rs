@@ -50,6 +50,24 @@ fn answer_rewards_judge_the_reply_and_format_rewards_see_the_tags() {
 }
 
 #[test]
+fn calls_are_judged_as_the_model_wrote_them() {
+    let call = r#"{"name": "f", "arguments": {"a": 42}}"#;
+    for text in [call, &format!("<think>7</think>\n{call}")] {
+        let mut request = request(&[text], &json!({"answer": 42, "call": call}));
+        request.answers[0].parts.get_or_insert_default().tool_calls = vec![json!({"name": "f"})];
+        for (entry, expected) in [
+            (json!("json"), 1.0),
+            (json!("numeric"), 1.0),
+            (json!({"exact_match": {"column": "call"}}), 1.0),
+            (json!({"exact_match": {"extract": r"(\d+)"}}), 1.0),
+            (json!({"regex": "(?s)^(?!.*name)"}), 0.0),
+        ] {
+            assert_eq!(score_request(&entry, &request), Ok(vec![Some(expected)]), "{entry}");
+        }
+    }
+}
+
+#[test]
 fn a_column_may_be_nested_or_in_another_case() {
     let row =
         json!({"a": {"b": [3, 4]}, "text": r#"{"b": 4}"#, "a.c": 4, "Answer": 4, "none": null});
