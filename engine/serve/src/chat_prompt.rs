@@ -17,9 +17,13 @@ pub(crate) fn chat_prompt(
 ) -> Result<(Vec<u32>, ReplyStart), ApiError> {
     let (text, tokenizer) = (&codec.text, codec.text.tokenizer());
     let field = if chat.columns.is_some() { COLUMNS } else { "messages" };
-    if chat.messages.len() > context_tokens {
-        let count = chat.messages.len();
-        let why = format!("{count} messages, the context has {context_tokens} tokens; send fewer");
+    // An empty item has no text to count, but can become a message.
+    let (count, things) = match &chat.columns {
+        Some(row) => (row.values().map(items).sum(), "items in lists"),
+        None => (chat.messages.len(), "messages"),
+    };
+    if count > context_tokens {
+        let why = format!("{count} {things}, the context has {context_tokens} tokens; send fewer");
         return Err(ApiError::too_long(field, why));
     }
     let mut all = String::new();
@@ -62,9 +66,21 @@ fn of_row(
 ) -> Result<Question, ApiError> {
     let refuse = |why: &str| ApiError::invalid(COLUMNS, format!("`{COLUMNS}`: {why}"));
     match codec.rows()?.question(row).map_err(|why| refuse(&why))? {
+        Question::Chat(conversation) if conversation.has_tools() && tools.is_empty() => {
+            Err(refuse("the row has tools, whose calls would not be read; send them as `tools`"))
+        }
         Question::Chat(conversation) => Ok(Question::Chat(conversation.with(tools, arguments))),
         text if tools.is_empty() => Ok(text),
         _ => Err(refuse("the row is asked as plain text, which has no `tools`; send `messages`")),
+    }
+}
+
+/// Counts the items of all lists in a value.
+fn items(value: &Value) -> usize {
+    match value {
+        Value::Array(list) => list.iter().map(|item| 1 + items(item)).sum(),
+        Value::Object(fields) => fields.values().map(items).sum(),
+        _ => 0,
     }
 }
 

@@ -265,6 +265,11 @@ impl Conversation {
         self
     }
 
+    #[must_use]
+    pub fn has_tools(&self) -> bool {
+        self.tools.is_some()
+    }
+
     /// Sets the tools, and removes null arguments that they do not have from the calls.
     pub(crate) fn set_tools(&mut self, tools: Value) {
         for message in &mut self.messages {

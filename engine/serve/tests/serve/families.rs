@@ -209,6 +209,7 @@ async fn columns_are_asked_through_the_layout_and_messages_are_not() {
         (chat(json!({"columns": row})), "leave `messages` out"),
         (json!({"columns": {"reviw": "it"}}), "review"),
         (json!({"columns": "it"}), "an object"),
+        (json!({"columns": {"review": "it", "tools": tools}}), "send them as `tools`"),
     ] {
         let error = lab.post(CHAT, body).await.error(400, "invalid_value");
         assert!(
@@ -216,6 +217,14 @@ async fn columns_are_asked_through_the_layout_and_messages_are_not() {
             "{error}"
         );
     }
+}
+
+#[tokio::test]
+async fn empty_turns_in_columns_are_counted_before_they_are_read() {
+    let row = json!({"question": "a", "history": vec![["", ""]; 2000]});
+    let error =
+        Lab::new().post(CHAT, json!({"columns": row})).await.error(400, "context_length_exceeded");
+    assert!(error["message"].as_str().unwrap().contains("6000 items"), "{error}");
 }
 
 #[tokio::test]
