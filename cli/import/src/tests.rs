@@ -226,6 +226,10 @@ fn configs_of_axolotl_become_valid_recipes() {
                 "datasets: null; pretraining_dataset: [{path: lab/web, text_column: page}]; max_steps: 9",
                 "dataset_name: lab/web; dataset_text_field: page; packing_strategy: wrapped",
             ),
+            (
+                "datasets: [{path: lab/a, type: chat_template, field_system: rules}]",
+                "dataset_columns: {system: rules}",
+            ),
             ("chat_template: chatml; default_system_message: Hi.", "system_prompt: Hi."),
             ("datasets: [{path: lab/a, type: {system_prompt: Hi.}}]", "system_prompt: Hi."),
             (
@@ -356,6 +360,10 @@ fn configs_of_torchtune_become_valid_recipes() {
                 "seed: null",
                 "model_name_or_path: /m; dataset_name: Open-Orca/SlimOrca-Dedup; seed: null",
             ),
+            (
+                "dataset: {_component_: torchtune.datasets.slimorca_dataset, new_system_prompt: Hi.}",
+                "system_prompt: Hi.",
+            ),
             ("# tune download lab/base --output-dir /m", "model_name_or_path: lab/base"),
             ("# tune download lab/base --output-dir /other", "model_name_or_path: /m"),
             (
@@ -414,4 +422,10 @@ fn other_recipes_of_torchtune_are_refused_by_name() {
             ("batch_size: 0", "`per_device_train_batch_size` is 0"),
         ],
     );
+}
+
+#[test]
+fn the_system_prompt_of_open_r1s_sft_is_not_trained() {
+    let config = "model_name_or_path: lab/m; dataset_name: lab/a; output_dir: o; bf16: true";
+    assert_values(config, &[("system_prompt: Hi.", "system_prompt: null")]);
 }

@@ -26,8 +26,10 @@ pub(super) fn translate(t: &mut Translation<'_>, named: Option<&'static str>) {
         t.ignore(|key| key.starts_with("lora_"));
     }
     // open-r1 adds this key.
-    if let Some(system) = t.take_text("system_prompt") {
-        t.set("system_prompt", system);
+    match t.take_text("system_prompt") {
+        Some(_) if task == "sft" => t.warn("`system_prompt` is left out, since open-r1's SFT uses it only for benchmarks; to train with it, add it to the imported recipe"),
+        Some(system) => t.set("system_prompt", system),
+        None => {}
     }
     if t.is_online() {
         online::trl::translate(t, task);

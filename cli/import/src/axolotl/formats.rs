@@ -119,16 +119,30 @@ mod tests {
     use super::*;
     use crate::{Expected, import};
 
-    /// Returns the prompt that a row gets by a `type`.
-    fn asked(kind: &Value, row: &Value) -> String {
-        let rl = row.get("chosen").map(|_| "dpo");
+    /// Reads a row by a `type`.
+    fn read(kind: &Value, row: &Value) -> AskedRow {
+        let rl = row.get("chosen").map(|_| "dpo").or(row.get("label").map(|_| "kto"));
         let config =
             json!({"base_model": "m", "rl": rl, "datasets": [{"path": "d", "type": kind}]});
         let imported = import(&config.to_string(), Path::new(""), Expected::Any).unwrap().unwrap();
         assert_eq!(imported.refused, [""; 0]);
         let prompting = Recipe::try_from(imported.recipe).unwrap().data.prompting();
-        let read = AskedRow::read(row.as_object().unwrap(), &prompting, true).unwrap();
-        read.prompt.as_str().expect("plain text").to_owned()
+        AskedRow::read(row.as_object().unwrap(), &prompting, true).unwrap()
+    }
+
+    fn asked(kind: &Value, row: &Value) -> String {
+        read(kind, row).prompt.as_str().expect("plain text").to_owned()
+    }
+
+    #[test]
+    fn formats_of_kto_read_the_named_columns() {
+        let kind = json!({
+            "field_prompt": "q", "field_completion": "a", "field_system": "rules",
+            "prompt_format": "{system} Q: {prompt}", "completion_format": " A: {completion}\n",
+        });
+        let row = json!({"q": "Why?", "a": "So.", "rules": "Own.", "label": true});
+        assert_eq!(asked(&kind, &row), "Own. Q: Why?");
+        assert_eq!(read(&kind, &row).answer.unwrap()["content"], " A: So.\n");
     }
 
     #[test]
