@@ -95,8 +95,15 @@ impl RowReader {
     /// # Errors
     /// A message with the column that is missing or invalid.
     pub fn question(&self, row: &Map<String, Value>) -> Result<Question, String> {
-        let question = self.read_as(row, false)?.question;
+        let is_asked = self.warning(row).is_none();
+        let question = if is_asked { self.read_as(row, false)?.question } else { None };
         question.ok_or_else(|| format!("the columns make no question{}", self.layout_hint(row)))
+    }
+
+    /// Returns a warning if a row is read without the `prompt_template` of training.
+    #[must_use]
+    pub fn warning(&self, row: &Map<String, Value>) -> Option<String> {
+        self.parser.template_warning(row)
     }
 
     /// Says which column of the training's prompt a row lacks, if it lacks one.
@@ -108,11 +115,10 @@ impl RowReader {
 
     fn read_as(&self, row: &Map<String, Value>, reads_text: bool) -> Result<AskedRow, String> {
         let layout = &self.prompting.layout;
-        let preferred = layout.dataset_format.unwrap_or_default();
         let Asked { prompt: asked, line, answer: given, by_layout, unread } = self
             .parser
             .clone()
-            .parse_asked(row.clone(), preferred, reads_text)
+            .parse_asked(row.clone(), layout, reads_text)
             .map_err(|why| why + &self.layout_hint(row))?;
         let example = line.map(|line| Example::of(line, row, layout));
         let (prompt, columns) = match &asked {

@@ -1,12 +1,12 @@
 //! Single rows of any format, as a question and as an example. No task says which format to expect.
 
-use fleetune_spec::recipe::DataFormat;
+use fleetune_spec::recipe::{DataFormat, RowLayout};
 use serde_json::{Map, Value};
 
 use super::prompts::{self, PromptLine};
 use super::{Line, Parser, Standard, cells, chats, detect, inherited};
 use crate::chat::conversation::{Message, Role};
-use crate::column_names::written_name;
+use crate::column_names::{is_spelling_of, written_name};
 use crate::values::is_blank;
 
 /// Groups of columns that are absent if all their cells are empty, since one table can hold rows
@@ -37,14 +37,16 @@ pub(crate) struct Asked {
 }
 
 impl Parser {
-    /// Parses a row in the format `preferred` if it has its columns, or else in the one it shows.
+    /// Parses a row in the format of `layout` if it has its columns, or else in the one it shows.
     /// `reads_text` says whether a row can be bare text although the layout makes a question of it.
     pub(crate) fn parse_asked(
         mut self,
         mut written: Map<String, Value>,
-        preferred: DataFormat,
+        layout: &RowLayout,
         reads_text: bool,
     ) -> Result<Asked, String> {
+        let preferred = layout.dataset_format.unwrap_or_default();
+        let rewarded = layout.reward_columns.as_deref().unwrap_or_default();
         let mut unread = Vec::new();
         let mut note = |name: &str| unread.push(name.to_owned());
         if preferred == DataFormat::Kto {
@@ -58,11 +60,20 @@ impl Parser {
                 row.retain(|name, _| !group.contains(&name.as_str()));
             }
         }
-        let format = self.format_of_example(&standard, preferred);
+        let of_prompt = (self.is_for_rewards || !rewarded.is_empty())
+            .then(|| self.format_with_rewards(&mut standard, preferred))
+            .flatten();
+        let mut format = self.format_of_example(&standard, preferred);
+        // A row is no example of another question than the one that it asks.
+        let displaced = format
+            .take_if(|it| *it != DataFormat::Kto && of_prompt.is_some_and(|asked| asked != *it));
         if format.is_none() {
             let is_written = self.is_for_rewards && standard.row.contains_key("prompt");
             self.asks_questions = !is_written && !standard.row.contains_key("instruction");
-            read_context_as_input(&mut standard.row);
+            read_number_as_question(&mut standard.row);
+            if !self.is_for_rewards && !rewarded.iter().any(|it| is_spelling_of(it, "context")) {
+                read_context_as_input(&mut standard.row);
+            }
         }
         let mut line = None;
         if let Some(format) = format {
@@ -72,33 +83,64 @@ impl Parser {
         let is_bare = matches!(format, Some(DataFormat::Text | DataFormat::Tokenized));
         let answer = standard.row.get("answer").and_then(text_of);
         let prompt = (!is_bare).then(|| {
-            self.format = match format.filter(|format| *format != DataFormat::Kto) {
+            self.format = match format.filter(|format| *format != DataFormat::Kto).or(of_prompt) {
                 Some(format) => format,
-                None => prompts::format_of(&standard.row, &self.settings.text_field)
-                    .map_err(|_| unknown_columns(&written))?,
+                None => {
+                    prompts::format_of(&standard.row, &self.settings.text_field, DataFormat::Auto)
+                        .map_err(|_| unknown_columns(&written))?
+                }
             };
             let mut note = |name: &str| {
                 if format.is_none() && name != "answer" {
                     note(name);
                 }
             };
+            // Only rewards need a free name for the last answer.
+            if !self.is_for_rewards
+                && prompts::LAST_ANSWER.iter().all(|it| written.contains_key(*it))
+            {
+                written.shift_remove(prompts::LAST_ANSWER[1]);
+            }
             self.prompt_line(written, standard.row, &filled, &mut note)
         });
         let prompt = match prompt.transpose() {
             // An example needs no question: its prompt can be empty.
-            Err(_) if line.is_some() => None,
+            Err(_) if line.is_some() && !self.is_for_rewards => None,
             prompt => prompt?,
         };
         let by_layout = standard.placed.is_some()
+            || displaced.is_some()
             || self.settings.text_field != "text"
             || !self.settings.names.columns.is_empty();
         Ok(Asked { prompt, line, answer, by_layout, unread })
+    }
+
+    /// Returns a warning if a row lacks a column of the inherited `prompt_template`.
+    pub(crate) fn template_warning(&self, row: &Map<String, Value>) -> Option<String> {
+        self.given.inherited.as_ref()?.prompt_template.as_ref().filter(|it| !it.is_empty())?;
+        let name = self.missing_column(row)?;
+        Some(format!(
+            "warning: rows without the column `{name}` are read without the model's `prompt_template` \
+             and names of labels; rename their columns to ask as in training"
+        ))
     }
 
     /// Returns a column of the inherited prompt that a row lacks.
     pub(crate) fn missing_column(&self, row: &Map<String, Value>) -> Option<String> {
         let whole = self.given.with_layout(self.given.inherited.as_deref()?.clone());
         inherited::missing_column(row, &whole, &self.templates)
+    }
+
+    /// Returns the format in which training with rewards asks a row, if it has a prompt. Removes an
+    /// answer that only rewards can read, such as a list.
+    fn format_with_rewards(
+        &self,
+        standard: &mut Standard,
+        preferred: DataFormat,
+    ) -> Option<DataFormat> {
+        let Standard { row, placed, .. } = standard;
+        row.retain(|name, cell| name != "output" || cell.is_string());
+        placed.or_else(|| prompts::format_of(row, &self.settings.text_field, preferred).ok())
     }
 
     /// Returns the format in which training learns a row, or `None` if it has only a prompt.
@@ -146,13 +188,16 @@ fn unknown_columns(row: &Map<String, Value>) -> String {
     )
 }
 
-/// Makes the `context` of a `question` its input, as `fleetune init` does, and a number its text.
-fn read_context_as_input(row: &mut Map<String, Value>) {
+fn read_number_as_question(row: &mut Map<String, Value>) {
     for name in ["question", "prompt"] {
         if let Some(cell @ Value::Number(_)) = row.get_mut(name) {
             *cell = cell.to_string().into();
         }
     }
+}
+
+/// Makes the `context` of a `question` its input, as `fleetune init` does.
+fn read_context_as_input(row: &mut Map<String, Value>) {
     let context = written_name(row, "context").cloned();
     let has_question = row.contains_key("question") && !row.contains_key("prompt");
     if let Some(name) = context.filter(|name| has_question && row[name].is_string())

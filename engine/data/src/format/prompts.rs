@@ -20,7 +20,7 @@ const IDS: [&str; 2] = ["prompt_ids", "input_ids"];
 /// Columns in which the layouts of other tasks have their answer.
 const ANSWERS: [&str; 3] = ["chosen", "completion", "output"];
 /// Name of the column that gets the last answer of a conversation, and its name if that is taken.
-const LAST_ANSWER: [&str; 2] = ["answer", "final_answer"];
+pub(super) const LAST_ANSWER: [&str; 2] = ["answer", "final_answer"];
 /// Columns that no format reads, and that often have the prompt.
 const USUAL_NAMES: [&str; 4] = ["problem", "query", "input", "task"];
 /// Most names of columns that are remembered. Each row of a file can have others.
@@ -37,7 +37,7 @@ pub(crate) struct PromptLine {
 
 impl Parser {
     /// Parses a row as a prompt. Rewards get the other columns, so `unread` gets only `context`,
-    /// which an evaluation would add to a `question`.
+    /// which looks like a part of its `question`.
     pub(crate) fn parse_prompt(
         &mut self,
         mut written: Map<String, Value>,
@@ -49,7 +49,7 @@ impl Parser {
             self.format = format;
         } else if matches!(self.format, DataFormat::Auto | DataFormat::Kto) {
             self.format = DataFormat::Auto;
-            self.format = format_of(&row, &self.settings.text_field)?;
+            self.format = format_of(&row, &self.settings.text_field, DataFormat::Auto)?;
         }
         let is_question = self.format == DataFormat::Alpaca && !row.contains_key("instruction");
         let line = self.prompt_line(written, row, &filled, &mut |name| {
@@ -185,10 +185,14 @@ fn says_something(message: &Message) -> bool {
     message.content().is_none_or(|text| !text.trim().is_empty())
 }
 
-/// Returns the format whose columns have the prompt. Null columns count only if no format fits
-/// without them.
-pub(super) fn format_of(row: &Map<String, Value>, text_field: &str) -> Result<DataFormat, String> {
-    let formats: [(&[&str], DataFormat); 9] = [
+/// Returns the format whose columns have the prompt: `preferred` if the row has those. Null columns
+/// count only if no format fits without them.
+pub(super) fn format_of(
+    row: &Map<String, Value>,
+    text_field: &str,
+    preferred: DataFormat,
+) -> Result<DataFormat, String> {
+    let mut formats: [(&[&str], DataFormat); 9] = [
         (&[IDS[0]], DataFormat::Tokenized),
         (&[IDS[1]], DataFormat::Tokenized),
         (&["chosen", "rejected"], DataFormat::Preference),
@@ -199,6 +203,7 @@ pub(super) fn format_of(row: &Map<String, Value>, text_field: &str) -> Result<Da
         (&["question"], DataFormat::Alpaca),
         (&[text_field], DataFormat::Text),
     ];
+    formats.sort_by_key(|(_, format)| *format != preferred);
     detect::first_fitting(&formats, row).ok_or_else(|| {
         let usual = |name: &&str| row.keys().find(|key| key.eq_ignore_ascii_case(name));
         let name = USUAL_NAMES.iter().find_map(usual).map_or("NAME", String::as_str);

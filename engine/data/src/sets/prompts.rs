@@ -47,6 +47,12 @@ impl Prompts {
         self.rows.style()
     }
 
+    /// Returns the names of the columns that rewards get.
+    #[must_use]
+    pub fn column_names(&self) -> Vec<String> {
+        self.rows.columns.iter().cloned().collect()
+    }
+
     /// Returns the number of prompts.
     #[must_use]
     pub fn len(&self) -> usize {

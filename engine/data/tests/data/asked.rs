@@ -101,3 +101,47 @@ fn text_without_a_label_is_a_question_only_in_a_request() {
     assert_eq!(reader.question(&row("text")).unwrap().text(), "Q x?");
     assert!(reader.question(&row("txt")).unwrap_err().ends_with("needs the column `text`"));
 }
+
+#[test]
+fn the_columns_of_rewards_do_not_change_the_question() {
+    let (bench, other) = (Bench::new(), json!([user("other"), assistant("a")]));
+    let mapped = "dataset_format: alpaca\ndataset_columns: {instruction: problem}";
+    for (row, keys) in [
+        (json!({"question": "q", "Context": "c", "answer": "a"}), ""),
+        (json!({"question": "q", "text": "t"}), ""),
+        (json!({"prompt": [user("q")], "messages": other}), ""),
+        (json!({"problem": "q", "messages": other}), mapped),
+        (json!({"p": "q", "answer": ["a", "b"]}), "prompt_template: '{{ p }}'"),
+    ] {
+        let (trained, mut prompting) = (one(&bench, &row, keys), settings(keys).prompting());
+        assert_eq!(trained.prompt, json!([user("q")]));
+        let of_recipe = RowReader::new(&prompting, true).unwrap().for_rewards();
+        prompting.layout.reward_columns = Some(trained.columns.keys().cloned().collect());
+        for asked in [of_recipe.read(row.as_object().unwrap()).unwrap(), read(&row, &prompting)] {
+            assert_eq!((&asked.prompt, &asked.columns), (&trained.prompt, &trained.columns));
+        }
+        let asked = read(&json!({"question": "q", "context": "c"}), &prompting).question.unwrap();
+        assert_eq!(asked.text() == "q", row.get("Context").is_some(), "{row}");
+    }
+}
+
+#[test]
+fn a_conversation_beside_both_columns_of_answers_keeps_its_question() {
+    let row = json!({"messages": [user("q"), assistant("a")], "answer": 1, "final_answer": 2});
+    assert_eq!(read(&row, &Prompting::default()).prompt, json!([user("q")]));
+}
+
+#[test]
+fn a_dropped_template_and_a_label_in_the_prompt_get_a_warning() {
+    let trained = settings(CLASSIFIER).prompting();
+    let reader = RowReader::new(&trained, true).unwrap();
+    let [fitting, renamed] = [json!({"text": "x", "label": 1}), json!({"question": "x"})];
+    assert_eq!(reader.warning(fitting.as_object().unwrap()), None);
+    let renamed = renamed.as_object().unwrap();
+    assert!(reader.warning(renamed).unwrap().contains("without the column `text`"));
+    assert!(reader.question(renamed).unwrap_err().contains("needs the column `text`"));
+
+    let leaking = "prompt_template: '{{ text }} {{ label }}'\nid2label: [bad, good]";
+    let notes = Bench::with_template(TURNS).load(fitting.to_string(), leaking).unwrap().notes;
+    assert!(notes.join(" ").contains("`label`, which is the answer"), "{notes:?}");
+}

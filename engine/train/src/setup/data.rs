@@ -82,6 +82,14 @@ impl TrainingData {
         }
     }
 
+    /// Returns the columns that rewards get, if the rows are prompts.
+    pub(super) fn reward_columns(&self) -> Option<Vec<String>> {
+        match self {
+            Self::Rows(_) => None,
+            Self::Prompts(prompts) => Some(prompts.train.column_names()),
+        }
+    }
+
     /// Returns the BLAKE3 hash of the training data.
     pub(crate) fn hash(&self) -> BlobHash {
         match self {

@@ -25,6 +25,9 @@ pub(super) fn with_data(
                 .as_ref()
                 .is_none_or(|format| format.prompting().style != Some(PromptStyle::Chat));
         of_rows.style = data.style().filter(|_| teaches_style);
+        let inherited =
+            format.as_ref().and_then(|it| it.prompting().layout.reward_columns.as_ref());
+        of_rows.layout.reward_columns = data.reward_columns().or(inherited.map(|_| Vec::new()));
         Ok((format.map(|format| format.with(of_rows)), data))
     };
     let current = resolve(order, recipe, observer).and_then(|format| load(format, observer));

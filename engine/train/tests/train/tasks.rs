@@ -246,3 +246,19 @@ fn a_classifier_is_measured_on_rows_like_those_of_its_training() {
         assert_eq!(reports(&run, &ask(at)).0[0].answers[0]["raw"], together[0].answers[at]["raw"]);
     }
 }
+
+#[test]
+fn a_result_of_rewards_is_asked_as_its_rollouts_were() {
+    let plain = json!({"question": "Calm?", "context": "At sea.", "answer": "No"}).to_string();
+    let (_rows, rows) = file("rows.jsonl", &plain);
+    let keys = json!({
+        "task": "grpo", "dataset_format": "auto", "rewards": ["exact_match"], "max_steps": 1,
+        "num_generations": 2, "per_device_train_batch_size": 2, "max_completion_length": 2,
+    });
+    let run = Scenario::new(&fixture("models/tiny-llama"), &rows, keys);
+    run.steps();
+    let begun = json!({"prompt": [{"role": "user", "content": "Calm?"}, {"role": "assistant", "content": "It is"}]});
+    let (found, notes) = reports(&run, &format!("{plain}\n{begun}"));
+    assert!(found[1].answers[0]["question"] == "Calm?" && notes.contains("`context`"), "{notes}");
+    assert!(found[1].answers[1]["prompt"].as_str().unwrap().ends_with("assistant\nIt is"));
+}

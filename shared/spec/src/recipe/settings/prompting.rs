@@ -93,6 +93,9 @@ pub struct RowLayout {
     /// Whether only completions have labels.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub completion_only_loss: Option<bool>,
+    /// Columns that the last training gave to its rewards. No recipe sets them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reward_columns: Option<Vec<String>>,
 }
 
 impl RowLayout {
@@ -134,6 +137,7 @@ impl RowLayout {
             id2label: self.id2label.or(earlier.id2label),
             assistant_only_loss: self.assistant_only_loss.or(earlier.assistant_only_loss),
             completion_only_loss: self.completion_only_loss.or(earlier.completion_only_loss),
+            reward_columns: self.reward_columns.or(earlier.reward_columns),
         }
     }
 }
