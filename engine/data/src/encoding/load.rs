@@ -189,6 +189,7 @@ fn tokenise(
         .into_iter()
         .flatten()
         .chain(remarks.notes())
+        .chain(std::mem::take(&mut parser.warnings))
         .chain(parser.styles().notes(&settings.prompting()))
         .collect();
     let (style, columns) = (parser.styles().style(), parser.kept_columns);

@@ -92,7 +92,8 @@ pub(super) fn unknown(row: &Map<String, Value>, text_field: &str) -> String {
             format!("set `dataset_text_field: {only}` to learn it as plain text")
         }
         _ => {
-            "say which is which, as in `dataset_columns: {instruction: NAME, output: NAME}`".into()
+            "say which is which, as in `dataset_columns: {instruction: NAME, output: NAME}`, or set \
+             `prompt_template` and `id2label`".into()
         }
     };
     format!(

@@ -66,6 +66,15 @@ impl Filled {
         Ok(Self { prompt, answer, label })
     }
 
+    /// Returns a warning if the prompt reads the label that is its answer.
+    pub(super) fn leak_warning(&self) -> Option<String> {
+        let (column, _) = self.label.as_ref()?;
+        let is_answer = self.answer.as_ref().is_none_or(|it| it.columns.contains(column));
+        (is_answer && self.prompt.as_ref()?.columns.contains(column)).then(|| {
+            format!("warning: `prompt_template` reads the column `{column}`, which is the answer; leave it out")
+        })
+    }
+
     /// Returns whether the prompt or the answer is made of the column with this standard name.
     pub(super) fn reads(&self, name: &str, settings: &DataSettings) -> bool {
         let mut texts = self.prompt.iter().chain(&self.answer);

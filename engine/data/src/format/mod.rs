@@ -76,6 +76,8 @@ pub(super) struct Parser {
     pub(super) format: DataFormat,
     /// Names of the columns that prompts have kept.
     pub(super) kept_columns: BTreeSet<String>,
+    /// Warnings about the prompts of the rows so far.
+    pub(super) warnings: BTreeSet<String>,
 }
 
 /// A row whose columns have the standard names.
@@ -113,6 +115,7 @@ impl Parser {
             is_for_rewards: false,
             format: settings.format,
             kept_columns: BTreeSet::new(),
+            warnings: BTreeSet::new(),
         })
     }
 
@@ -162,8 +165,11 @@ impl Parser {
         if let Some(layout) = self.settings.inherited.take() {
             self.settings =
                 inherited::fitted(row, &self.settings, &layout, &self.templates, reads_text);
+            self.warnings.extend(self.template_warning(row));
         }
-        Filled::of(row, &self.settings, &self.templates)
+        let filled = Filled::of(row, &self.settings, &self.templates)?;
+        self.warnings.extend(filled.leak_warning());
+        Ok(filled)
     }
 
     fn standard(

@@ -42,7 +42,9 @@ pub(super) fn require(answers: &[RewardInput], column: &str) -> Result<(), Strin
     let names: BTreeSet<_> = answers.iter().flat_map(|answer| answer.columns.keys()).collect();
     let names: Vec<_> = names.into_iter().map(|name| format!("`{name}`")).collect();
     let others = if names.is_empty() { "no other".to_owned() } else { names.join(", ") };
-    Err(format!("the data has no column `{column}`; besides the prompt it has {others}"))
+    Err(format!(
+        "the data has no column `{column}`; besides the prompt it has {others}; the option `column` names one"
+    ))
 }
 
 /// Returns a cell unless it is absent or null.

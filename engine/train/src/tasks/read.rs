@@ -44,7 +44,12 @@ impl TaskSet {
         let has_rewards = !options.rewards().is_empty();
         let rows = if has_rewards { rows.for_rewards() } else { rows };
         let reader = ItemReader { rows, prompting, has_rewards };
-        let mut set = Self::collect(path, options, |row| reader.read(row))?;
+        let mut warnings = BTreeSet::new();
+        let mut set = Self::collect(path, options, |row| {
+            warnings.extend(reader.rows.warning(row));
+            reader.read(row)
+        })?;
+        set.notes.extend(warnings);
         if !has_rewards {
             set.note_unread_columns();
             set.keep_exact_match_for_questions();
@@ -56,7 +61,7 @@ impl TaskSet {
     pub(super) fn collect(
         path: &Path,
         options: &EvalOptions,
-        read: impl Fn(&Row) -> Result<Item, String>,
+        mut read: impl FnMut(&Row) -> Result<Item, String>,
     ) -> Result<Self> {
         let (mut items, mut left_out) = (Vec::new(), BTreeMap::new());
         let limit = options.limit.unwrap_or(usize::MAX);
@@ -137,7 +142,8 @@ impl TaskSet {
         match self.items.iter().find(|item| item.texts.is_none() && item.expected.is_none()) {
             None => Ok(()),
             Some(Item { place, .. }) => Err(format!(
-                "{place}: a question without `answer`, `choices` or `pattern` measures nothing"
+                "{place}: a question without `answer`, `choices` or `pattern` measures nothing; \
+                 a row in the layout of training needs its label or answer"
             )),
         }
     }

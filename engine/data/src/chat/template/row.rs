@@ -51,7 +51,11 @@ impl RowTemplate {
         let sandbox = Sandbox::new().map_err(BasicError::machine)?;
         let (place, source, watch) = (format!("`{key}`"), source.to_owned(), sandbox.watch());
         let compiled = sandbox.run(move || -> Result<_> {
-            let mut program = Program::compile(&source, place, &[], watch)?;
+            let mut program = Program::compile(&source, place, &[], watch).map_err(|error| {
+                BasicError::input(format!(
+                    "{error}; a column `My Text` is written `{{{{ my_text }}}}`"
+                ))
+            })?;
             let environment = program.environment_mut();
             environment.set_undefined_behavior(UndefinedBehavior::Strict);
             environment.add_filter("fromjson", move |cell: Value| match cell.as_str().map(parse) {
