@@ -167,6 +167,11 @@ const PLAIN_INITS: [&str; 2] = ["mica", "nora"];
 
 const HEAD: &str = "lm_head";
 
+/// Returns whether a name has the form `ORG/NAME`.
+fn is_hub_id(name: &str) -> bool {
+    name.matches('/').count() == 1 && !name.starts_with(['.', '/', '~']) && !name.contains('@')
+}
+
 impl AdapterConfig {
     /// Reads the text of an `adapter_config.json`.
     ///
@@ -195,6 +200,14 @@ impl AdapterConfig {
         }
         // PEFT treats an absent key and `null` alike.
         keys.retain(|_, value| !value.is_null());
+        if let Some(Value::String(revision)) = keys.get("revision").cloned()
+            && let Some(Value::String(name)) = keys.get_mut("base_model_name_or_path")
+            && is_hub_id(name)
+            && !["", "main", "unsloth"].contains(&&*revision)
+        {
+            // Unsloth wrote its own name there, which is no revision.
+            *name = format!("{name}@{revision}");
+        }
         keys.retain(|key, value| key != "target_parameters" || *value != json!([]));
         if keys.contains_key("target_parameters") {
             keys.entry("target_modules").or_insert(json!([]));
@@ -300,9 +313,8 @@ impl AdapterConfig {
     pub fn to_json(&self) -> Value {
         // PEFT takes the revision of `ORG/NAME@REVISION` from a key of its own.
         let name = self.base_model_name_or_path.as_deref();
-        let is_id = |id: &str| id.matches('/').count() == 1 && !id.starts_with(['.', '/', '~']);
         let (id, revision) =
-            name.and_then(|it| it.split_once('@')).filter(|it| is_id(it.0)).unzip();
+            name.and_then(|it| it.split_once('@')).filter(|it| is_hub_id(it.0)).unzip();
         let common = json!({
             "auto_mapping": null,
             "base_model_name_or_path": id.or(name),
@@ -443,6 +455,14 @@ mod tests {
         let lora = |targets| json!({"ensure_weight_tying": true, "target_modules": targets});
         assert_eq!(named(lora(json!(["a"])), true, false), json!([["a", "lm_head"], null]));
         assert_eq!(named(lora(json!("a|b")), true, false), json!(["(?:a|b)|lm_head", null]));
+    }
+
+    #[test]
+    fn the_revision_of_the_base_is_read_as_it_is_written() {
+        let mut config = with("r", json!(8)).unwrap();
+        config.base_model_name_or_path = Some("lab/tiny@12fd".into());
+        let read = AdapterConfig::read(&config.to_json().to_string()).unwrap();
+        assert_eq!(read.base_model_name_or_path, config.base_model_name_or_path);
     }
 
     #[test]
