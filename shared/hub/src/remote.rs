@@ -163,7 +163,11 @@ impl Remote {
             "main" => repo.to_string(),
             _ => format!("{repo}@{revision}"),
         };
-        let sha = retried(policy, observer, || self.answer(repo, &subject, ask()))?;
+        let sha = retried(policy, observer, || self.answer(repo, &subject, ask()));
+        let sha = sha.map_err(|error| match error.kind {
+            HubErrorKind::NotFound => unknown_name(&subject, repo.kind, &self.host),
+            _ => error,
+        })?;
         sha.filter(|sha| is_commit(sha))
             .ok_or_else(|| self.no_hub(&subject, "the answer names no commit"))
     }
@@ -374,7 +378,7 @@ impl Remote {
         status: u16,
         asked: Option<Duration>,
     ) -> Failed {
-        let error = refusal(status, subject, repo.kind, &self.host, self.access.token.is_some());
+        let error = refusal(status, subject, repo, &self.host, self.access.token.is_some());
         let transient = asked.map_or(Transient::Fault, Transient::Limited);
         Failed { transient: (error.kind == HubErrorKind::Busy).then_some(transient), error }
     }
@@ -407,9 +411,18 @@ pub(crate) fn retried<T>(
     }
 }
 
+/// Returns the error for a name or a revision for which the hub has no commit.
+fn unknown_name(subject: &str, kind: Kind, host: &str) -> HubError {
+    let revision = if subject.contains('@') { "revision of a " } else { "" };
+    let message =
+        format!("{subject}: neither a path here nor a {revision}{} on {host}", kind.noun());
+    HubError::new(HubErrorKind::NotFound, message)
+        .hint("a path is relative to the recipe's folder; a name on the hub is org/name")
+}
+
 /// Returns the error for an HTTP status.
-fn refusal(status: u16, subject: &str, kind: Kind, host: &str, has_token: bool) -> HubError {
-    let noun = kind.noun();
+fn refusal(status: u16, subject: &str, repo: &RepoId, host: &str, has_token: bool) -> HubError {
+    let noun = repo.kind.noun();
     let answers = format!("{subject}: {host} answers {status}");
     let denied = |message| HubError::new(HubErrorKind::Denied, message);
     match status {
@@ -421,11 +434,12 @@ fn refusal(status: u16, subject: &str, kind: Kind, host: &str, has_token: bool) 
             .hint("check the name; a token can expire: run `hf auth login`, or renew HF_TOKEN"),
         403 => denied(format!("{answers}; the token has no access to it"))
             .hint("accept the licence on its page of the hub, or set another HF_TOKEN"),
+        // Every request but that of `Remote::commit` is for a commit that a hub has named.
         404 => {
-            let noun = if subject.contains('@') { &format!("revision of a {noun}") } else { noun };
-            let message = format!("{subject}: neither a path here nor a {noun} on {host}");
-            HubError::new(HubErrorKind::NotFound, message)
-                .hint("a path is relative to the recipe's folder; a name on the hub is org/name")
+            let message = format!("{answers} for the files of this revision");
+            HubError::new(HubErrorKind::NotFound, message).hint(format!(
+                "a mirror may have only some commits; name one that it has, as {repo}@REVISION"
+            ))
         }
         408 | 429 | 500 | 502..=504 => HubError::new(HubErrorKind::Busy, answers)
             .hint("the hub is busy; try again later, and a download resumes where it stopped"),

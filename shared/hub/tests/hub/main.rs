@@ -217,6 +217,29 @@ fn the_cache_serves_while_the_hub_fails_but_not_when_it_refuses() {
 }
 
 #[test]
+fn a_commit_without_its_files_is_no_unknown_model() {
+    for route in ["tree", "resolve"] {
+        let lab = Lab::new();
+        let mut newer = model_files();
+        newer.insert("README.md".into(), b"newer".to_vec());
+        let absent = format!("/{route}/{}", lab.hub.put("lab/tiny", &newer));
+        lab.hub.fail(move |it| it.path.contains(&absent).then_some(HubFault::Status(404, "")));
+        let error = lab.get("lab/tiny", ModelFiles::All).unwrap_err();
+        assert_eq!(error.kind, HubErrorKind::NotFound);
+        assert!(error.message.ends_with("answers 404 for the files of this revision"), "{error}");
+        assert!(error.hint.unwrap().ends_with("lab/tiny@REVISION"));
+        lab.weights(&format!("lab/tiny@{}", lab.commit));
+
+        lab.hub.fail(|_| Some(HubFault::Status(404, "")));
+        for (name, noun) in
+            [("lab/tiny", "nor a model"), ("lab/tiny@v9", "nor a revision of a model")]
+        {
+            assert!(lab.get(name, ModelFiles::All).unwrap_err().message.contains(noun));
+        }
+    }
+}
+
+#[test]
 fn offline_an_incomplete_model_is_refused() {
     let mut lab = Lab::new();
     lab.get("lab/tiny", ModelFiles::Tokenizer).unwrap();
