@@ -128,7 +128,8 @@ pub struct TrainSummary {
     /// an estimate.
     #[serde(flatten, with = "crate::compat::measured_batch")]
     pub measured_batch: Option<MeasuredBatch>,
-    /// Loss of the last evaluation, if any.
+    /// Loss of the last evaluation, if any. For a stopped job, and for a trial that is ranked by a
+    /// metric of `eval_tasks`, it is that of the [kept weights](crate::ResultScores).
     pub eval_loss_last: Option<f64>,
     /// Best evaluation, if any. With `load_best_model_at_end`, the result is the model of that
     /// step.

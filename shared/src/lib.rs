@@ -27,6 +27,7 @@ mod limits;
 mod model_merge;
 mod pipeline;
 mod ratio;
+mod result_scores;
 mod reward_model;
 mod reward_permissions;
 mod samples;
@@ -61,6 +62,7 @@ pub use pipeline::{
     StageWork,
 };
 pub use ratio::Ratio;
+pub use result_scores::ResultScores;
 pub use reward_model::RewardModelName;
 pub use reward_permissions::{
     AllowedCommand, AllowedHost, PermissionError, RewardPermissions, reward_targets,

@@ -205,7 +205,7 @@ pub struct JobSummary {
     pub steps: Option<u64>,
     /// Loss of the last completed step; `None` for merges.
     pub loss: Option<f64>,
-    /// Loss of the last evaluation on held-out rows.
+    /// Loss on held-out rows: that of the result, or without one that of the last evaluation.
     #[serde(default)]
     pub eval_loss: Option<f64>,
     /// Lowest loss of an evaluation on held-out rows.
@@ -337,6 +337,9 @@ impl From<&JobView> for JobSummary {
         }
         if let Some(result) = &job.summary {
             summary.set_result(result);
+        }
+        if let Some(scores) = job.result_scores() {
+            summary.set_scores(&scores);
         }
         summary
     }

@@ -202,6 +202,9 @@ pub(crate) fn summary(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
     {
         summary.set_result(result);
     }
+    if let Some(scores) = job.result_scores() {
+        summary.set_scores(&scores);
+    }
     summary
 }
 

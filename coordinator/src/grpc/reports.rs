@@ -7,8 +7,11 @@ use std::time::Duration;
 
 use fleetune_proto::peak;
 use fleetune_proto::v1::{self, coordinator_message::Message, report::Change};
-use fleetune_scheduler::state::{Command, Report};
-use fleetune_shared::{AgentName, Artifact, ArtifactFile, Attempt, FailureKind, JobId};
+use fleetune_scheduler::state::{Command, Job, Report};
+use fleetune_shared::recipe::{eval_metric_name, is_task_metric};
+use fleetune_shared::{
+    AgentName, Artifact, ArtifactFile, Attempt, FailureKind, JobId, ResultScores,
+};
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio_util::sync::CancellationToken;
@@ -150,6 +153,13 @@ impl Handler {
             let coordinator = Arc::clone(&self.coordinator);
             let rewards = move || coordinator.journal.evaluations(job).rewards;
             summary.rewards = spawn_blocking(rewards).await?;
+            // The state breaks ties between trials by this loss. It is corrected before it enters
+            // the log, so that members of all versions rank alike.
+            if self.coordinator.state(|state| state.job(job).is_some_and(is_ranked_by_best_tasks)) {
+                let steps = self.coordinator.read_local(move |it| it.journal.steps(job)).await?;
+                let kept = ResultScores::of(summary, true, None).with_steps(&steps);
+                summary.eval_loss_last = kept.loss().or(summary.eval_loss_last);
+            }
         }
         let agent = self.agent.clone();
         let now_ms = self.coordinator.clock.now_ms();
@@ -158,6 +168,12 @@ impl Handler {
         self.coordinator.blobs.mark_referenced(&blobs);
         Ok(())
     }
+}
+
+/// Returns whether a job is a trial whose value is a metric of `eval_tasks` for its best weights.
+fn is_ranked_by_best_tasks(job: &Job) -> bool {
+    let best = job.trial.and(job.spec.common().recipe()).map(|recipe| &recipe.evaluation.best);
+    best.is_some_and(|best| best.load_at_end && is_task_metric(&eval_metric_name(&best.metric)))
 }
 
 /// Converts the error of a refused report to a code that tells the agent what to do.

@@ -1,7 +1,9 @@
 //! Progress of jobs in lists, which only their journals know.
 
+use std::collections::hash_map::Entry;
+
 use fleetune_shared::view::{JobPhase, JobSummary};
-use fleetune_shared::{JobId, StepMetrics};
+use fleetune_shared::{JobId, ResultScores, StepMetrics};
 
 use super::log_file::JobLogFile;
 use super::{Evaluations, Journal};
@@ -16,12 +18,13 @@ pub(super) struct Progress {
     latest: Option<(u64, f64, f64)>,
     evaluations: Evaluations,
     end_reason: Option<String>,
+    scores: Option<ResultScores>,
 }
 
 impl Progress {
     fn of_training(log_file: &mut JobLogFile) -> Self {
         let latest = log_file.latest().map(|it| (it.step, it.loss, it.tokens_per_second));
-        Self { latest, evaluations: log_file.evaluations(), end_reason: None }
+        Self { latest, evaluations: log_file.evaluations(), ..Self::default() }
     }
 }
 
@@ -29,6 +32,30 @@ impl Journal {
     /// Returns the last step that an evaluation followed.
     pub(crate) fn last_evaluation(&self, job: JobId) -> Option<StepMetrics> {
         self.log_file(job).lock().last_evaluation()
+    }
+
+    /// Adds the metrics that only a job's steps have to the scores of its result.
+    pub(crate) fn complete_scores(&self, job: JobId, scores: ResultScores) -> ResultScores {
+        // An entry without scores is from before the job's end.
+        if let Entry::Occupied(known) = self.progress.lock().entry(job)
+            && known.get().scores.is_none()
+        {
+            known.remove();
+        }
+        let read = |_: &mut JobLogFile| {
+            let scores = Some(scores.clone().with_steps(&self.steps(job)));
+            Progress { scores, ..Progress::default() }
+        };
+        self.cached_progress(job, read).scores.unwrap_or(scores)
+    }
+
+    /// Sets the scores of a listed result. Reads steps only if the totals lack the listed value.
+    pub(crate) fn add_listed_scores(&self, job: &mut JobSummary, mut scores: ResultScores) {
+        let listed = if job.rewards.is_some() { scores.reward() } else { scores.loss() };
+        if listed.is_none() && !scores.metrics.is_empty() {
+            scores = self.complete_scores(job.id, scores);
+        }
+        job.set_scores(&scores);
     }
 
     /// Adds steps and losses to a job without totals, and the cause of its end to a server.
@@ -46,7 +73,7 @@ impl Journal {
             }
             _ => return,
         };
-        let Progress { latest, evaluations, end_reason } = progress;
+        let Progress { latest, evaluations, end_reason, .. } = progress;
         job.end_reason = end_reason;
         if let Some((step, loss, tokens_per_second)) = latest {
             (job.steps, job.loss) = (Some(step), Some(loss));

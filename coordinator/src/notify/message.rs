@@ -1,6 +1,6 @@
 //! Texts of notifications.
 
-use fleetune_shared::view::{JobPhase, JobView};
+use fleetune_shared::view::{JobPhase, JobSummary, JobView};
 use fleetune_shared::{Device, RewardProgress, SweepPhase, SweepView};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -61,13 +61,12 @@ fn without_mentions(text: &str) -> String {
     quiet
 }
 
-pub(super) fn about_job(job: &JobView) -> Message {
+/// Describes the end of a job, with the held-out values of its line in a list.
+pub(super) fn about_job(job: &JobView, listed: &JobSummary) -> Message {
     let end = match job.phase {
         JobPhase::Succeeded => {
-            let summary = job.summary.as_ref();
-            let eval = summary.and_then(|it| it.eval_loss_last);
-            let loss = eval.map(|loss| format!(": held-out loss {loss:.4}"));
-            let measured = job.rewards.map(rewards).or(loss);
+            let loss = listed.eval_loss.map(|loss| format!(": held-out loss {loss:.4}"));
+            let measured = listed.rewards.or(job.rewards).map(rewards).or(loss);
             let stopped = job.stop.as_ref().zip(job.artifact.as_ref()).map(|(stop, result)| {
                 format!(
                     "was {} with the {} weights, of step {}",

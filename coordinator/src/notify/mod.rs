@@ -17,6 +17,7 @@ use std::path::Path;
 
 use fleetune_scheduler::state::{Job, Sweep};
 use fleetune_scheduler::sweep::view;
+use fleetune_shared::view::JobSummary;
 use fleetune_shared::{JobId, NotifyTarget, NotifyUrl, Work};
 
 use crate::coordinator::Coordinator;
@@ -86,7 +87,12 @@ impl Notifier {
         });
         let Some(own) = own else { return };
         self.notify(own, &format!("job {id}"), || {
-            Some((about_job(&coordinator.job_view(id)?), Some(id)))
+            let job = coordinator.job_view(id)?;
+            let mut listed = JobSummary::from(&job);
+            if let Some(scores) = job.result_scores() {
+                coordinator.journal.add_listed_scores(&mut listed, scores);
+            }
+            Some((about_job(&job, &listed), Some(id)))
         });
     }
 

@@ -105,6 +105,9 @@ impl<'a> Views<'a> {
         let visible = |mut summary: JobSummary| {
             let job = self.state.job(summary.id)?;
             self.coordinator.journal.add_listed_progress(&mut summary);
+            if let Some(scores) = job.result_scores() {
+                self.coordinator.journal.add_listed_scores(&mut summary, scores);
+            }
             summary.expected_end_ms = expected_end_ms(job, summary.steps, now_ms);
             Some(if self.caller.can_read(job) {
                 summary

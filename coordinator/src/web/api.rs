@@ -173,7 +173,7 @@ pub(super) fn require(web: &Web, caller: &Caller, id: JobId, action: &str) -> Re
     web.coordinator.state(|state| caller.require_read(state, id, action))
 }
 
-/// Returns a job with its latest evaluation and its expected end.
+/// Returns a job with the scores of its result, its latest evaluation and its expected end.
 pub(super) fn progress(views: &Views<'_>, id: JobId) -> Value {
     let coordinator = views.coordinator;
     let evaluations = coordinator.journal.evaluations(id);
@@ -183,8 +183,10 @@ pub(super) fn progress(views: &Views<'_>, id: JobId) -> Value {
     let weights = |choice| job.as_ref()?.weights(Some(choice));
     let is_owner = job.as_ref().is_some_and(|job| views.caller.owns(&job.user));
     let earlier = job.as_ref().and_then(|job| job.resumed_from);
+    let scores = job.as_ref().and_then(|job| job.result_scores());
     json!({
         "job": job,
+        "scores": scores.map(|scores| coordinator.journal.complete_scores(id, scores)),
         "evaluation": coordinator.journal.last_evaluation(id),
         "is_owner": is_owner,
         "can_read_resumed": earlier.is_some_and(|id| views.can_read(id)),

@@ -30,7 +30,10 @@ class Job:
     _program: Program = field(repr=False, compare=False)
 
     def show(self) -> Record:
-        """Returns the facts of `fleetune job show`, such as `phase`, `steps`, `eval_loss` and `recipe`."""
+        """Returns the facts of `fleetune job show`, such as `phase`, `steps`, `eval_loss` and `recipe`.
+
+        A training job that has succeeded has `scores`: the `step` and the `metrics` of the weights that it kept.
+        """
         facts: Record = self._run("job", "show")
         return facts
 

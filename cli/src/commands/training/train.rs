@@ -7,7 +7,9 @@ use std::time::Instant;
 
 use clap::Args;
 use fleetune_agent::{TrainerOutcome, train_locally_with};
-use fleetune_shared::{Samples, TrainOrder, TrainSummary, TrainerEvent};
+use fleetune_shared::{
+    BestEvaluation, ResultScores, Samples, StepMetrics, TrainOrder, TrainSummary, TrainerEvent,
+};
 use serde_json::{Value, json};
 
 use crate::Failure;
@@ -68,14 +70,27 @@ impl Train {
         planned.announce(&context.output);
         let order = TrainOrder { resume_from, ..planned.order(out.clone(), device)? };
         let mut watcher = Watcher::new(&context.output, &order.recipe.name);
+        let loads_best = order.recipe.evaluation.best.load_at_end;
         let summary = watcher.follow(order, &disk.folder)?;
         watcher.progress.clear();
         context.output.show(&Trained {
             out: &out,
             summary: &summary,
+            scores: ResultScores::of(&summary, loads_best, None)
+                .with_steps(&evaluated_steps(&out)?),
             samples: watcher.samples.take(),
         })
     }
+}
+
+/// Reads the evaluated steps of a finished run, also those from before it was resumed.
+fn evaluated_steps(out: &Path) -> Result<Vec<StepMetrics>, Failure> {
+    let path = out.join("metrics.jsonl");
+    let text = std::fs::read_to_string(&path)
+        .map_err(|error| Failure::new("io", format!("{}: {error}", path.display())))?;
+    let evaluated = text.lines().filter(|line| line.contains("\"eval_"));
+    // A value that is not finite is written as `null`, and its step gives no scores.
+    Ok(evaluated.filter_map(|line| serde_json::from_str(line).ok()).collect())
 }
 
 /// Shows the progress of a run and stops it on Ctrl-C.
@@ -178,6 +193,7 @@ async fn twice_interrupted() {
 struct Trained<'a> {
     out: &'a Path,
     summary: &'a TrainSummary,
+    scores: ResultScores,
     samples: Option<Samples>,
 }
 
@@ -185,16 +201,15 @@ impl Show for Trained<'_> {
     fn table(&self, _style: Style) -> String {
         let s = self.summary;
         let (name, first, last, evaluated) = match s.rewards {
-            Some(it) => ("reward", it.reward_first, it.reward, it.eval_reward),
-            None => ("loss", s.loss_first, s.loss_last, s.eval_loss_last),
+            Some(it) => ("reward", it.reward_first, it.reward, self.scores.reward()),
+            None => ("loss", s.loss_first, s.loss_last, self.scores.loss()),
         };
-        let held_out = match (evaluated, &s.best) {
-            (Some(last), Some(best)) => format!(
-                ", held-out {last:.4} (best {} {:.4} after step {})",
-                best.metric, best.value, best.step
-            ),
-            _ => String::new(),
-        };
+        let held_out = evaluated.map(|value| format!(", held-out {value:.4}"));
+        let best = s.best.as_ref().map(|BestEvaluation { step, metric, value }| {
+            let kept = if *step == self.scores.step { "kept" } else { "not kept" };
+            format!(" (best {metric} {value:.4} after step {step}, {kept})")
+        });
+        let held_out: String = held_out.into_iter().chain(best).collect();
         format!(
             "{} steps in {}, {name} {first:.4} → {last:.4}{held_out}, {:.0} tokens/s, {} at its peak\n{}",
             s.steps,
@@ -206,7 +221,7 @@ impl Show for Trained<'_> {
     }
 
     fn json(&self) -> Value {
-        let mut value = json!({"path": self.out, "summary": self.summary});
+        let mut value = json!({"path": self.out, "summary": self.summary, "scores": self.scores});
         if let Some(samples) = &self.samples {
             value["samples"] = json!(samples);
         }

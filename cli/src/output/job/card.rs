@@ -1,7 +1,11 @@
 //! Job for people: one fact on each line.
 
+use std::collections::BTreeMap;
+
 use fleetune_shared::view::{JobPhase, JobSummary, JobView};
-use fleetune_shared::{Device, Recipe, RewardProgress, TrainSummary, Weights, job_ranges};
+use fleetune_shared::{
+    Device, Recipe, ResultScores, RewardProgress, TrainSummary, Weights, job_ranges,
+};
 use serde_json::{Value, json};
 
 use super::{JobHistory, json, memory};
@@ -16,6 +20,7 @@ use crate::output::{
 pub(crate) struct JobCard<'a> {
     job: &'a JobView,
     summary: JobSummary,
+    scores: Option<ResultScores>,
     losses: &'a [f64],
     history: Option<&'a JobHistory>,
     /// Curve as a chart in text.
@@ -31,12 +36,17 @@ fn fact(name: &str, text: impl Into<Option<String>>) -> (String, String) {
 
 impl<'a> JobCard<'a> {
     pub(crate) fn new(job: &'a JobView, losses: &'a [f64]) -> Self {
-        Self { job, summary: job.into(), losses, history: None, chart: Vec::new() }
+        let scores = job.result_scores();
+        Self { job, summary: job.into(), scores, losses, history: None, chart: Vec::new() }
     }
 
     pub(crate) fn of(job: &'a JobView, history: &'a JobHistory) -> Self {
         let mut card = Self { history: Some(history), ..Self::new(job, &history.losses) };
         history.complete(&mut card.summary, job.summary.is_some());
+        card.scores = card.scores.map(|scores| scores.with_steps(&history.evaluated));
+        if let Some(scores) = &card.scores {
+            card.summary.set_scores(scores);
+        }
         card
     }
 
@@ -116,19 +126,31 @@ impl<'a> JobCard<'a> {
             let curve = style.paint(Colour::Active, &sparkline(self.losses, 40));
             format!("{first}{loss:.4}  {curve}")
         });
-        let line = |history: &JobHistory, step: u64, name: &str, value: f64| {
-            let best = history.best.filter(|_| name == "eval_loss");
+        let last = self.history.and_then(|history| history.evaluation.as_ref());
+        let lines = |(step, metrics): &(u64, _)| self.evaluation(*step, metrics);
+        let Some(scores) = &self.scores else {
+            let total = self.summary.eval_loss.map(|loss| format!("loss {loss:.4}"));
+            return vec![fact("loss", loss), fact("held-out", last.map(lines).or(total))];
+        };
+        let held_out = match last {
+            Some(_) if scores.metrics.is_empty() => "the result was not evaluated".into(),
+            _ => self.evaluation(scores.step, &scores.metrics),
+        };
+        let other = last.filter(|(step, _)| *step != scores.step).map(lines);
+        vec![fact("loss", loss), fact("held-out", held_out), fact("not kept", other)]
+    }
+
+    /// Returns a line for each metric of the evaluation after `step`.
+    fn evaluation(&self, step: u64, metrics: &BTreeMap<String, f64>) -> String {
+        let kept = self.scores.as_ref().map(|scores| scores.step);
+        let best = self.history.and_then(|it| it.best).filter(|(step, _)| Some(*step) != kept);
+        let line = |(name, value): (&String, &f64)| {
+            let best = best.filter(|_| name == "eval_loss");
             let best = best.map(|(step, best)| format!(", best {best:.4} at step {step}"));
             let name = sanitize_line(name.strip_prefix("eval_").unwrap_or(name));
             format!("{name} {value:.4} at step {step}{}", best.unwrap_or_default())
         };
-        let held_out: Vec<String> = match self.history.map(|it| (it, &it.evaluation)) {
-            Some((history, Some((step, metrics)))) => {
-                metrics.iter().map(|(name, value)| line(history, *step, name, *value)).collect()
-            }
-            _ => self.summary.eval_loss.iter().map(|loss| format!("loss {loss:.4}")).collect(),
-        };
-        vec![fact("loss", loss), fact("held-out", held_out.join("\n"))]
+        metrics.iter().map(line).collect::<Vec<_>>().join("\n")
     }
 
     fn rewards(&self, progress: RewardProgress, style: Style) -> Facts {
@@ -263,6 +285,12 @@ impl Show for JobCard<'_> {
         let mut value = json::details(self.job);
         json::fill(&mut value, jobs::json(&self.summary));
         value["losses"] = json!(self.losses);
+        if let Some(scores) = &self.scores {
+            value["scores"] = json!(scores);
+        }
+        if let Some(rewards) = self.summary.rewards {
+            value["rewards"] = json!(rewards);
+        }
         let evaluation = self.history.and_then(|history| history.evaluation.as_ref());
         value["eval_metrics"] = evaluation.map_or_else(|| json!({}), |(_, metrics)| json!(metrics));
         let samples = self.history.and_then(|history| history.samples.as_ref());

@@ -15,6 +15,8 @@ pub(crate) struct JobHistory {
     pub(super) rewards: Vec<Option<f64>>,
     /// Step and metrics of the last evaluation.
     pub(super) evaluation: Option<(u64, BTreeMap<String, f64>)>,
+    /// Steps that an evaluation followed.
+    pub(super) evaluated: Vec<StepMetrics>,
     /// Step and value of the lowest loss on held-out rows.
     pub(super) best: Option<(u64, f64)>,
     /// Latest sample answers.
@@ -34,6 +36,7 @@ impl JobHistory {
         let metrics = eval_metrics(step);
         if !metrics.is_empty() {
             self.evaluation = Some((step.step, metrics));
+            self.evaluated.push(step.clone());
         }
         if let Some(loss) = Measure::Loss.held_out(step)
             && self.best.is_none_or(|(_, best)| loss < best)

@@ -1,7 +1,7 @@
 //! Output for jobs that were evaluated, stopped, or computed by a CPU.
 
 use fleetune_shared::view::{JobPhase, JobSummary, JobView};
-use fleetune_shared::{Device, JobId, StepMetrics, Stop, Weights};
+use fleetune_shared::{BestEvaluation, Device, JobId, StepMetrics, Stop, Weights};
 use insta::assert_snapshot;
 use serde_json::json;
 
@@ -35,6 +35,22 @@ fn a_stopped_job_says_what_it_kept() {
     };
     let cards: Vec<String> = views::jobs().drain(1..3).map(card).collect();
     assert_snapshot!("job_show_stopped", cards.join("\n\n"));
+}
+
+#[test]
+fn a_result_leads_with_the_scores_of_its_weights() {
+    let mut job = views::jobs().remove(2);
+    let totals = job.summary.as_mut().unwrap();
+    totals.best = Some(BestEvaluation { step: 20, metric: "eval_acc".into(), value: 0.5 });
+    (totals.steps, totals.eval_loss_last) = (40, Some(1.5));
+    job.recipe_json = json!({"load_best_model_at_end": true}).to_string();
+    let history = JobHistory::new(&steps(), None);
+    let card = JobCard::of(&job, &history);
+    let (shown, text) = (card.json(), card.table(Style::PLAIN));
+    let metrics = json!({"eval_acc": 0.5, "eval_loss": 1.25});
+    assert_eq!(shown["scores"], json!({"step": 20, "metrics": metrics}));
+    assert_eq!([&shown["eval_loss"], &shown["eval_metrics"]["eval_loss"]], [1.25, 1.5]);
+    assert!(text.contains("loss 1.2500 at step 20\n  not kept      acc"), "{text}");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::view::{JobPhase, JobView};
-use fleetune_shared::{Recipe, StepMetrics, Weights};
+use fleetune_shared::{Recipe, ResultScores, StepMetrics};
 
 /// Training job with everything that was measured on it.
 #[derive(Clone, Debug)]
@@ -34,13 +34,13 @@ impl Run {
         {
             return Some(saved.step);
         }
-        let keeps_best = match &self.job.stop {
-            Some(stop) => stop.weights == Weights::Best,
-            None => self.recipe.evaluation.best.load_at_end,
-        };
-        let best = self.job.summary.as_ref().and_then(|summary| summary.best.as_ref());
-        let best = best.filter(|_| keeps_best && self.job.phase == JobPhase::Succeeded);
-        best.map(|best| best.step).or(self.steps())
+        self.result_scores().map(|scores| scores.step).or(self.steps())
+    }
+
+    fn result_scores(&self) -> Option<ResultScores> {
+        let totals = self.job.summary.as_ref().filter(|_| self.job.phase == JobPhase::Succeeded)?;
+        let stop = self.job.stop.as_ref().map(|stop| stop.weights);
+        Some(ResultScores::of(totals, self.recipe.evaluation.best.load_at_end, stop))
     }
 
     /// Returns the finite values of every `eval_*` metric, by name and step.
@@ -64,6 +64,11 @@ impl Run {
         if let Some(best) = &summary.best {
             let name = fleetune_shared::recipe::eval_metric_name(&best.metric);
             curves.entry(name).or_default().insert(best.step, best.value);
+        }
+        if let Some(ResultScores { step, metrics, .. }) = self.result_scores() {
+            for (name, value) in metrics.into_iter().filter(|(_, value)| value.is_finite()) {
+                curves.entry(name).or_default().entry(step).or_insert(value);
+            }
         }
         curves
     }

@@ -8,9 +8,15 @@ const ENDED = ["succeeded", "failed", "cancelled", "pruned"];
 const hasRewards = () => Boolean(data.job.recipe_json && JSON.parse(data.job.recipe_json).rewards);
 const series = (key) => steps.filter((s) => s[key] !== null && s[key] !== undefined).map((s) => [s.step, s[key]]);
 
-function rewardFigures({ reward = null, reward_first = null, eval_reward = null, eval_reward_best, kl = null, completion_length = null } = {}) {
+// A job with a result shows the value of its kept weights, and any other job its last value.
+function heldOutFigure(name, last, best) {
+  const { scores } = data, value = scores ? scores.metrics[`eval_${name}`] ?? null : last;
+  const notes = [value === null ? "not evaluated" : scores && `result, step ${number(scores.step)}`, best != null && `best ${loss(best)}`];
+  return html`<div><dt>Held-out ${name}</dt><dd>${loss(value)}<small>${notes.filter(Boolean).join("; ")}</small></dd></div>`;
+}
+function rewardFigures({ reward = null, reward_first = null, eval_reward: last = null, eval_reward_best, kl = null, completion_length = null } = {}) {
   return html`<div><dt>Reward</dt><dd>${loss(reward)}<small>${reward_first !== null && `first step ${loss(reward_first)}`}</small></dd></div>
-    <div><dt>Held-out reward</dt><dd>${loss(eval_reward)}<small>${eval_reward === null ? "not evaluated" : `best ${loss(eval_reward_best)}`}</small></dd></div>
+    ${heldOutFigure("reward", last, eval_reward_best)}
     ${kl !== null && html`<div><dt>KL</dt><dd>${loss(kl)}<small>from the reference</small></dd></div>`}
     ${completion_length !== null && html`<div><dt>Answer length</dt><dd>${number(completion_length)}<small>tokens on average</small></dd></div>`}`;
 }
@@ -26,7 +32,7 @@ function drawSamples() {
   fill("#samples tbody", samples.answers.map(row));
 }
 
-const otherMetrics = () => Object.entries(data.evaluation || {}).filter(([name]) => name.startsWith("eval_") && name !== "eval_loss");
+const otherMetrics = () => Object.entries(data.scores?.metrics ?? data.evaluation ?? {}).filter(([name]) => name.startsWith("eval_") && name !== "eval_loss");
 function figures() {
   const { job } = data, last = steps.at(-1), step = job.latest?.step ?? job.summary?.steps ?? last?.step;
   const left = data.expected_end_ms && job.phase === "running" ? data.expected_end_ms - now : null;
@@ -34,10 +40,10 @@ function figures() {
   return html`${hasRewards() && rewardFigures(job.rewards)}
     ${job.phase === "running" ? job.kind !== "serve" && html`<div><dt>Time left</dt><dd>${left === null ? "–" : duration(left)}<small>${left !== null && `ends at ${clock(now + left)}`}</small></dd></div>` : job.ended_ms && job.started_ms && html`<div><dt>Took</dt><dd>${duration(job.ended_ms - job.started_ms)}<small>ended ${ago(job.ended_ms)}</small></dd></div>`}
     ${step !== undefined && html`<div><dt>Step</dt><dd>${number(step)}<small>${job.steps_total && `of ${number(job.steps_total)}, ${percent(step / job.steps_total)}`}${job.checkpoint_step && job.phase === "running" && `; checkpoint ${number(job.checkpoint_step)}`}</small></dd></div>`}
-    ${job.kind !== "serve" && !hasRewards() && html`<div><dt>Held-out loss</dt><dd>${loss(data.eval_loss)}<small>${data.eval_loss === null ? "not evaluated" : `best ${loss(data.eval_loss_best)}`}</small></dd></div>`}
+    ${job.kind !== "serve" && !hasRewards() && heldOutFigure("loss", data.eval_loss, data.eval_loss_best)}
     ${last && !hasRewards() && html`<div><dt>Training loss</dt><dd>${loss(smooth(steps.map((s) => [s.step, s.loss])).at(-1)[1])}<small>mean of the last steps</small></dd></div>`}
     ${last && html`<div><dt>Tokens/s</dt><dd>${number(last.tokens_per_second)}<small>${job.agent && `on ${placement(job)}`}</small></dd></div>`}
-    ${!hasRewards() && otherMetrics().map(([name, value]) => html`<div><dt>Held-out ${name.slice("eval_".length)}</dt><dd>${loss(value)}<small>at step ${number(data.evaluation.step)}</small></dd></div>`)}
+    ${!hasRewards() && otherMetrics().map(([name, value]) => html`<div><dt>Held-out ${name.slice("eval_".length)}</dt><dd>${loss(value)}<small>at step ${number((data.scores ?? data.evaluation).step)}</small></dd></div>`)}
     <div><dt>${peak ? "Measured peak" : "Memory"}</dt><dd>${size(peak || sum(job.estimate))}<small>${peak > 0 && `${size(sum(job.estimate))} `}${estimatedFor(job.device)}</small></dd></div>
     ${job.gpu_ms > 0 && html`<div><dt>GPU-hours</dt><dd>${number(job.gpu_ms / 3.6e6, 3)}<small>${job.device === "cpu" && "on a CPU"}</small></dd></div>`}`;
 }

@@ -94,6 +94,39 @@ fn every_task_measures_its_metrics_and_the_highest_reward_wins() {
 }
 
 #[test]
+fn every_view_has_the_scores_of_the_kept_weights() {
+    let lab = Lab::new();
+    let row = |answer| format!("{}\n", json!({"prompt": "Calm?", "completion": answer}));
+    lab.write("yes.jsonl", &row(" Yes").repeat(8));
+    lab.write("no.jsonl", &row(" Not at all, it is a storm"));
+    // No answer matches, so the held-out loss decides, and it rises.
+    lab.write("questions.csv", "question,answer\nCalm?,Not at all it is a storm\n");
+    let mut keys = json!({
+        "dataset_name": "yes.jsonl", "eval_dataset": "no.jsonl", "eval_tasks": "questions.csv",
+        "eval_max_new_tokens": 2, "max_steps": 12, "eval_steps": 2, "learning_rate": 3e-2,
+        "modules_to_save": ["lm_head"], "metric_for_best_model": "exact_match",
+        "load_best_model_at_end": true,
+    });
+    lab.recipe("kept", &keys);
+    let job = lab.json("submit kept.yaml --wait");
+    let (step, loss) = (&job["scores"]["step"], &job["scores"]["metrics"]["eval_loss"]);
+    assert!(loss.as_f64().unwrap() < job["summary"]["eval_loss_last"].as_f64().unwrap());
+    assert_eq!((step, loss), (&job["summary"]["best"]["step"], &job["eval_loss"]));
+    assert_eq!(lab.json("job show 1")["scores"], job["scores"]);
+    for list in ["job wait 1", "jobs --all", "adapters"] {
+        assert_eq!(&lab.json(list)[0]["eval_loss"], loss, "{list}");
+    }
+    assert_eq!(&lab.json("adapters")[0]["artifact"]["step"], step);
+    assert_eq!(&lab.json("compare 1")["jobs"][0]["metrics"]["eval_loss"]["value"], loss);
+
+    let is_kept = |found: &Value| (found.as_f64().unwrap() - loss.as_f64().unwrap()).abs() < 1e-4;
+    assert!(is_kept(&lab.json("train kept.yaml --out kept")["scores"]["metrics"]["eval_loss"]));
+    keys["sweep"] = json!({"parameters": {"learning_rate": [3e-2]}});
+    lab.recipe("swept", &keys);
+    assert!(is_kept(&lab.json("sweep swept.yaml --wait")["trials"][0]["results"][0]["eval_loss"]));
+}
+
+#[test]
 fn a_sweep_ranks_by_exact_match() {
     let lab = Lab::new();
     let turns = [("user", "Calm?"), ("assistant", "Yes")];

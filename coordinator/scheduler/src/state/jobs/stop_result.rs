@@ -1,9 +1,9 @@
-//! Weights in the checkpoint of a job, and the result that a stop makes of them.
+//! Weights in the checkpoint of a job, the result that a stop makes of them, and its scores.
 
-use fleetune_shared::{Artifact, BlobHash, RewardProgress, TrainSummary, Weights};
+use fleetune_shared::{Artifact, BlobHash, ResultScores, RewardProgress, TrainSummary, Weights};
 use serde::{Deserialize, Serialize};
 
-use crate::state::Job;
+use crate::state::{Job, Phase};
 
 /// Result of a stopped job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -20,6 +20,14 @@ pub struct StopResult {
 }
 
 impl Job {
+    /// Returns the [scores in the totals](ResultScores::of) of a training job that has succeeded.
+    #[must_use]
+    pub fn result_scores(&self) -> Option<ResultScores> {
+        let Phase::Succeeded { summary, .. } = &self.phase else { return None };
+        let loads_best = self.spec.common().recipe()?.evaluation.best.load_at_end;
+        Some(ResultScores::of(summary, loads_best, self.stop.as_ref().and_then(|stop| stop.keep)))
+    }
+
     /// Returns the chosen weights of the stored checkpoint, with their report if they have one.
     #[must_use]
     pub fn checkpoint_weights(&self, choice: Weights) -> Option<Artifact> {
