@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use candle_core::quantized::GgmlDType;
 use fleetune_compute::quant::dequantize_blocks;
-use fleetune_data::TOOL_TEMPLATE;
+use fleetune_data::{FORMAT_FILES, TOOL_TEMPLATE};
 use fleetune_spec::model_spec::object;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -40,7 +40,8 @@ const PROCESSOR_FILES: [&str; 3] =
 
 /// Returns the names of files that are copied with the weights, if they exist.
 pub(crate) fn companions() -> impl Iterator<Item = &'static str> {
-    [GENERATION].into_iter().chain(TOKENIZER_FILES).chain(PROCESSOR_FILES)
+    let others = PROCESSOR_FILES.into_iter().filter(|name| !FORMAT_FILES.contains(name));
+    FORMAT_FILES.iter().copied().chain(others)
 }
 
 /// Copies the companion file `name` from one folder to another, if it exists.
