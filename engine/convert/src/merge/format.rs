@@ -10,6 +10,9 @@ use crate::{EngineError, Result};
 
 /// Gives `folder`, a copy of `base`, the format of the adapter or fine-tuned model `trained`.
 pub(super) fn write(folder: &Path, base: &Path, trained: &Path) -> Result<()> {
+    if trained.is_file() {
+        return Ok(ModelFormat::resolve(trained, None, None)?.files(false)?.write(folder)?);
+    }
     match usable(base)? {
         Some(format) => Ok(format.of_adapter(trained)?.files(false)?.write(folder)?),
         None => copy(trained, folder),
@@ -30,13 +33,30 @@ pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
     join_templates(to)
 }
 
-/// Returns a warning if the adapters or models of a merge have different files for their prompts.
+/// Returns a warning if one of the `models` of a merge is not asked as the model `kept` is.
+pub(super) fn models_warning<'a>(
+    kept: &Path,
+    models: impl Iterator<Item = &'a Path>,
+) -> Result<Option<String>> {
+    let Some(format) = usable(kept)? else { return Ok(None) };
+    for other in models.filter(|other| *other != kept) {
+        if let Some(part) = usable(other)?.and_then(|own| own.difference(&format)) {
+            let (other, kept) = (other.display(), kept.display());
+            return Ok(Some(format!(
+                "warning: {other} has another {part} than {kept}, whose format the result gets"
+            )));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns a warning if adapters, whose base is not at hand, have different files for their prompts.
 ///
 /// # Errors
 /// If a file cannot be read.
 pub fn format_warning(inputs: &[PathBuf]) -> Result<Option<String>> {
     let read = |path: PathBuf| match std::fs::read(&path) {
-        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
         content => content.map(Some).map_err(|error| EngineError::io(&path, error)),
     };
     let Some((first, others)) = inputs.split_first() else { return Ok(None) };

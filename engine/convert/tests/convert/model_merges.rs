@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 
 use candle_core::{Device, Tensor};
 use fleetune_compute::Result;
+use fleetune_convert::export::{FileType, export_model};
 use fleetune_convert::merge::{ModelMergeOrder, ModelMergeSummary, merge_models};
+use fleetune_data::{PROMPTING_FILE, saved_prompting};
 use fleetune_model::Model;
 use fleetune_shared::{ModelMerge, TrainerEvent};
 use fleetune_train::Observer;
@@ -68,6 +70,31 @@ impl Models {
 
 fn difference(a: &Tensor, b: &Tensor) -> f32 {
     (a - b).unwrap().abs().unwrap().max_all().unwrap().to_scalar().unwrap()
+}
+
+#[test]
+fn a_merge_is_asked_as_its_first_model() {
+    let models = Models::new();
+    for name in ["lora", "dora"] {
+        let saved = serde_json::json!({"system_prompt": name, "style": "chat"});
+        std::fs::write(models.path(name).join(PROMPTING_FILE), saved.to_string()).unwrap();
+    }
+    export_model(&models.path("lora"), &models.path("lora.gguf"), FileType::F32).unwrap();
+    for (method, [first, second], parameter, kept) in [
+        ("linear", ["lora", "dora"], "weight", Some("lora")),
+        ("linear", ["base", "dora"], "weight", None),
+        ("slerp\nbase_model: lora", ["lora", "dora"], "t", Some("lora")),
+        ("slerp\nbase_model: base", ["base", "dora"], "t", Some("dora")),
+        ("task_arithmetic\nbase_model: base", ["lora.gguf", "dora"], "weight", Some("lora")),
+        ("task_arithmetic\nbase_model: lora", ["dora", "base"], "weight", Some("dora")),
+    ] {
+        let text = format!(
+            "merge_method: {method}\nmodels: [model: {first}, model: {second}]\n\
+             parameters: {{{parameter}: 0.5}}"
+        );
+        models.merge(&text, 0).unwrap();
+        assert_eq!(saved_prompting(&models.path("out")).unwrap().system(), kept, "{text}");
+    }
 }
 
 #[test]

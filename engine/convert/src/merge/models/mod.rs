@@ -21,14 +21,16 @@ use fleetune_model::{
     WeightFiles, expected_tensors, head_warning, save_config_and_tokenizer, stop_tokens_of,
     write_stop_tokens,
 };
-use fleetune_shared::{ByteSize, MergeDtype, ModelMerge, ModelSpec, TrainerEvent};
+use fleetune_shared::{
+    ByteSize, MergeDtype, ModelMerge, ModelMergeMethod, ModelSpec, TrainerEvent,
+};
 use fleetune_train::{Observer, publish};
 use safetensors::tensor::Dtype;
 use serde::Serialize;
 
 use super::origin::{Origin, Parent};
-use super::verify;
 use super::write::create_model_file;
+use super::{format, verify};
 use crate::{EngineError, Result};
 
 /// Settings of a merge of whole models.
@@ -134,6 +136,18 @@ fn first_of(merge: &ModelMerge) -> &str {
     merge.base.as_ref().unwrap_or(&merge.models[0].path)
 }
 
+/// Returns the model whose format the result gets: the first if it records its prompts, or else the
+/// base, as in mergekit. The base of slerp is one of two equals, and comes first.
+fn format_source(merge: &ModelMerge) -> Result<&str> {
+    let equal = merge.base.iter().filter(|_| merge.method == ModelMergeMethod::Slerp);
+    for path in equal.chain([&merge.models[0].path]) {
+        if format::usable(Path::new(path))?.is_some_and(|it| it.prompting().style.is_some()) {
+            return Ok(path);
+        }
+    }
+    Ok(first_of(merge))
+}
+
 /// Merges whole models.
 ///
 /// # Errors
@@ -160,13 +174,14 @@ pub fn merge_models(
             ));
         }
     }
-    let inputs = Vec::from_iter(merge.models.iter().map(|model| model.path.clone().into()));
-    super::format::format_warning(&inputs)?.map(&mut log);
+    let prompted_as = format_source(merge)?;
+    let models = merge.models.iter().map(|model| Path::new(&model.path));
+    format::models_warning(Path::new(prompted_as), models)?.map(&mut log);
     let tensors = expected_tensors(&sources.spec).len();
     log(format!("merging {tensors} tensors of {} models", merge.models.len()));
     publish(&order.out, |folder| {
         memory::reset_peak();
-        write(folder, order, &sources)?;
+        write(folder, order, &sources, prompted_as)?;
         let mut summary = ModelMergeSummary {
             tensors,
             seconds: begun.elapsed().as_secs_f64(),
@@ -186,7 +201,12 @@ pub fn merge_models(
     })
 }
 
-fn write(folder: &Path, order: &ModelMergeOrder, sources: &Sources) -> Result<()> {
+fn write(
+    folder: &Path,
+    order: &ModelMergeOrder,
+    sources: &Sources,
+    prompted_as: &str,
+) -> Result<()> {
     let Sources { first, spec, .. } = sources;
     let dtype_of = |name: &str| match order.merge.dtype {
         None => first.dtype(name),
@@ -203,12 +223,8 @@ fn write(folder: &Path, order: &ModelMergeOrder, sources: &Sources) -> Result<()
     }
     let dtype = file.finish()?;
     save_config_and_tokenizer(folder, spec, Path::new(first_of(&order.merge)), dtype)?;
-    // mergekit keeps the base's tokenizer. A model that records its prompts brings its own.
-    let trained = Path::new(&order.merge.models[0].path);
-    if let Some(base) = order.merge.base.as_ref().filter(|_| trained.is_dir())
-        && super::format::usable(trained)?.is_some_and(|it| it.prompting().style.is_some())
-    {
-        super::format::write(folder, Path::new(base), trained)?;
+    if prompted_as != first_of(&order.merge) {
+        format::write(folder, Path::new(first_of(&order.merge)), Path::new(prompted_as))?;
     }
     // The stop tokens of all models are stop tokens of the merged model.
     let models = order.merge.models.iter().zip(&sources.models);
