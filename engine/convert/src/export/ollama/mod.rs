@@ -80,7 +80,8 @@ impl Modelfile {
             (Some(layout), Some(system)) => layout.default_system = Some(system.clone()),
             (None, Some(_)) => {
                 return Err(EngineError::input(format!(
-                    "{}: has no chat template, so there is no place for a system message; leave it out",
+                    "{}: has no chat template or was trained without it, so there is no place for a system \
+                     message; leave it out",
                     order.model.display()
                 )));
             }
