@@ -122,6 +122,39 @@ fn a_recipes_template_replaces_that_of_its_adapter_in_a_fleet() {
 }
 
 #[test]
+fn a_stages_template_replaces_that_of_an_earlier_stage() {
+    let mut lab = Lab::new(&chat("qwen3", json!({}), ""));
+    lab.0.start_agent("desk", "2GiB");
+    let own = |keys| with(keys, &json!({"chat_template_path": "own.jinja"}));
+    lab.recipe("a", &json!({}));
+    lab.recipe("b", &own(json!({"init_adapter": "job:a"})));
+    lab.recipe("d", &own(json!({"model_name_or_path": "job:c"})));
+    let stages = "name: p\nstages: {a: {recipe: a.json}, b: {recipe: b.json}, c: {merge: a}, \
+        d: {recipe: d.json}}";
+    fs::write(lab.0.folder().join("p.yaml"), stages).unwrap();
+    lab.run("pipeline p.yaml --wait");
+    for job in [2, 4] {
+        lab.run(&format!("adapters pull {job} --out {job}"));
+        assert_eq!(lab.text(&format!("{job}/chat_template.jinja")), lab.text("own.jinja"), "{job}");
+    }
+}
+
+#[test]
+fn combined_adapters_are_asked_as_the_first() {
+    let lab = Lab::new(&chat("qwen3", json!({}), ""));
+    for name in ["a", "b"] {
+        lab.recipe(name, &json!({"system_prompt": name}));
+        lab.run(&format!("train {name}.json --out {name}"));
+    }
+    lab.run("adapters combine a b --out both");
+    let [a, b, both] = ["a", "b", "both"].map(|name| {
+        let line = format!("generate --model base --adapter {name} --max-new-tokens 1 sky");
+        lab.run(&line)["prompt_token_ids"].take()
+    });
+    assert!(both == a && both != b, "{both}");
+}
+
+#[test]
 fn a_result_keeps_no_tokens_of_the_one_that_it_replaces() {
     let lab = Lab::new(&chat("qwen3", json!({}), ""));
     let tokens = |keys| {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
+use fleetune_data::RECIPE_TEMPLATE;
 use fleetune_proto::Client;
 use fleetune_shared::recipe::{FinetuningTask, Online, Prompting, RecipeFile};
 use fleetune_shared::{
@@ -151,6 +152,7 @@ async fn plan_recipe(
             let base = &planned[index as usize].base;
             disk.file.model_name_or_path = Some(absolute(&base.model.path));
             disk.reward_models.is_policy_provided = true;
+            embed_template(&mut disk, name)?;
             model = Some(index);
         }
     }
@@ -183,6 +185,23 @@ async fn plan_recipe(
     };
     let kind = if makes_adapter { ArtifactKind::Adapter } else { ArtifactKind::Model };
     Ok(PlannedStage { name: name.to_owned(), needs, work, base: own, kind, prompting })
+}
+
+/// Moves the text of `chat_template_path` into the recipe of stage `name`. It cannot travel as a file
+/// of a model that another stage provides.
+fn embed_template(disk: &mut RecipeOnDisk, name: &str) -> Result<(), Failure> {
+    if let (Some(path), None) = (&disk.file.chat_template_path, &disk.file.chat_template) {
+        let path = disk.resolve(path);
+        let text = std::fs::read_to_string(&path).map_err(|error| Failure::io(&path, &error))?;
+        (disk.file.chat_template, disk.file.chat_template_path) = (Some(text), None);
+    }
+    if disk.file.chat_template_path.is_some() || disk.file.swept("chat_template_path").is_some() {
+        return Err(refused(format!(
+            "stage `{name}`: with the model of another stage, `chat_template_path` cannot be swept or \
+             stand beside `chat_template`; give the templates as `chat_template`"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns an error if a run of stage `name` has a reward model from a stage with another base.
@@ -302,10 +321,12 @@ impl PlannedStage {
         refused(format!("stage `{user}`: reward model `{JOB}{}` {why}", self.name))
     }
 
-    /// Whether another stage provides all files of this role. Of several reward models, some may
-    /// be uploaded.
-    fn is_provided(&self, role: InputRole) -> bool {
-        role != InputRole::Reward && self.needs.iter().any(|need| need.role == Some(role))
+    /// Whether another stage provides this file. Of several reward models, some may be uploaded, and
+    /// so is the recipe's template.
+    fn is_provided(&self, role: InputRole, name: &str) -> bool {
+        role != InputRole::Reward
+            && name != RECIPE_TEMPLATE
+            && self.needs.iter().any(|need| need.role == Some(role))
     }
 
     async fn specify(
@@ -316,13 +337,16 @@ impl PlannedStage {
         output: &Output,
     ) -> Result<StageWork, Failure> {
         let own = |files: Vec<InputFile>| -> Vec<InputFile> {
-            files.into_iter().filter(|file| !self.is_provided(file.role)).collect()
+            files
+                .into_iter()
+                .filter(|file| !self.is_provided(file.role, file.name.as_str()))
+                .collect()
         };
         let (work, inputs) = match &self.work {
             PlannedWork::Sweep(disk, written) => {
                 let mut spec = sweep::specify(client, disk, sent, output).await?;
                 for inputs in &mut spec.inputs {
-                    inputs.files.retain(|input| !self.is_provided(input.role));
+                    inputs.files.retain(|it| !self.is_provided(it.role, it.file.name.as_str()));
                 }
                 spec.name = format!("{pipeline}-{}", self.name);
                 spec.recipe.model_name_or_path.clone_from(&written.model_name_or_path);
