@@ -64,10 +64,35 @@ fn remove_replaced_format(out: &Path, new: &[OsString]) -> std::io::Result<()> {
     };
     let weights = Vec::from_iter(old.iter().filter(is_weights));
     let is_result = old.iter().any(|name| name == REPORT) && !weights.is_empty();
-    if !is_result || !weights.iter().all(|name| new.contains(name)) {
+    // A model that stays owns the tokenizer, whatever the names of its weights.
+    let keeps_model = old.iter().any(|name| name == "config.json" && !new.contains(name));
+    if !is_result || keeps_model || !weights.iter().all(|name| new.contains(name)) {
         return Ok(());
     }
     let is_stale =
         |name: &&OsString| !new.contains(name) && FORMAT_FILES.iter().any(|it| name == it);
     old.iter().filter(is_stale).try_for_each(|name| fs::remove_file(out.join(name)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tokenizer_is_removed_only_with_its_weights() {
+        const ADAPTER: &str = "adapter_model.safetensors";
+        for (others, stays) in [
+            ("report.json", false),
+            ("notes.txt", true),
+            ("report.json model.safetensors", true),
+            ("report.json config.json layers-0.safetensors", true),
+        ] {
+            let out = tempfile::tempdir().unwrap();
+            for name in others.split(' ').chain([ADAPTER, "tokenizer.json"]) {
+                fs::write(out.path().join(name), "").unwrap();
+            }
+            remove_replaced_format(out.path(), &[ADAPTER.into(), REPORT.into()]).unwrap();
+            assert_eq!(out.path().join("tokenizer.json").exists(), stays, "{others}");
+        }
+    }
 }
