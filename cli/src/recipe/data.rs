@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use fleetune_data::{
-    DataFolder, LocalFolder, Request, Selection, SplitSpec, Subset, Wanted, is_data_file, joined,
-    released_files, select,
+    DataFolder, LocalFolder, Request, RowFiles, Selection, SplitSpec, Subset, Wanted, is_data_file,
+    joined_with, released_files, select_with,
 };
 use fleetune_hub::{HubError, Kind, Name, Snapshot};
 use fleetune_shared::recipe::HeldOut;
@@ -21,7 +21,7 @@ use crate::output::{Output, sanitize_line};
 /// Number of file names in a note.
 const NAMES_SHOWN: usize = 5;
 
-type Key = (String, Option<String>, Wanted);
+type Key = (String, Option<String>, Wanted, Option<String>);
 
 /// Finder of data files. It looks for each set once, so that all trials of a sweep get the same
 /// commit and one note.
@@ -73,11 +73,12 @@ impl DataSets {
         let released = resumes.then(|| self.released_sets(recipe)).transpose()?.flatten();
         let settings = &recipe.data;
         let config = settings.config.as_deref();
+        let encoding = settings.encoding.as_deref();
         let mut trained = Vec::new();
         for name in &settings.paths {
             let (name, split) = self.own_split(name);
             let split = split.unwrap_or(&settings.split);
-            match (self.find(name, config, Wanted::Split(split.to_owned())), &released) {
+            match (self.find(name, config, Wanted::Split(split.to_owned()), encoding), &released) {
                 (Ok(found), _) => {
                     let set = self.canonical(name);
                     trained.extend(found.chosen.into_iter().map(|file| (set.clone(), file)));
@@ -90,7 +91,8 @@ impl DataSets {
         }
         files.released_sets = released.filter(|released| *released != files.sets);
         let tasks = recipe.evaluation.tasks.as_ref();
-        files.tasks = tasks.map(|tasks| self.held_out(tasks.path.as_ref())).transpose()?;
+        files.tasks =
+            tasks.map(|tasks| self.held_out(tasks.path.as_ref(), encoding)).transpose()?;
         let HeldOut::Sets(names) = &settings.held_out else { return Ok(files) };
         for name in names {
             let (name, split) = self.own_split(name);
@@ -102,7 +104,7 @@ impl DataSets {
                     Wanted::HeldOut { training: own.unwrap_or(&settings.split).to_owned() }
                 }
             };
-            let found = self.find(name, config, wanted)?;
+            let found = self.find(name, config, wanted, encoding)?;
             let set = self.canonical(name);
             let is_trained = |file: &String| trained.contains(&(set.clone(), file.clone()));
             // A run that began so goes on, and its log counts the rows that are on both sides.
@@ -120,13 +122,24 @@ impl DataSets {
 
     /// Returns a file with the rows of one data set for an evaluation: those of `NAME#SPLIT`, or else
     /// of its held-out split.
-    pub(crate) fn held_out(&self, name: &Path) -> Result<PathBuf, Failure> {
+    pub(crate) fn held_out(&self, name: &Path, encoding: Option<&str>) -> Result<PathBuf, Failure> {
         let name = name.to_string_lossy();
         let (name, split) = self.own_split(&name);
         let usual = || Wanted::HeldOut { training: "train".into() };
-        let found =
-            self.find(name, None, split.map_or_else(usual, |it| Wanted::Split(it.into())))?;
-        Ok(joined(&found.files, &slices_folder())?)
+        let found = self.find(
+            name,
+            None,
+            split.map_or_else(usual, |it| Wanted::Split(it.into())),
+            encoding,
+        )?;
+        let mut reader = RowFiles::new(encoding)?;
+        let file = joined_with(&mut reader, &found.files, &slices_folder())?;
+        self.show_notes(reader);
+        Ok(file)
+    }
+
+    fn show_notes(&self, reader: RowFiles) {
+        reader.into_notes().iter().for_each(|note| self.output.note(&sanitize_line(note)));
     }
 
     /// Returns the split for evaluation of a recipe's only data set, if it has one that is not
@@ -136,12 +149,13 @@ impl DataSets {
         let (set, split) = self.own_split(name);
         let training = split.unwrap_or(&recipe.data.split).to_owned();
         let config = recipe.data.config.as_deref();
-        let trained = self.find(set, config, Wanted::Split(training.clone()))?;
+        let encoding = recipe.data.encoding.as_deref();
+        let trained = self.find(set, config, Wanted::Split(training.clone()), encoding)?;
         if trained.left_out.is_empty() {
             return Ok(None);
         }
         let Selection { files, split, chosen, lacks_held_out, .. } =
-            self.find(set, config, Wanted::HeldOut { training })?;
+            self.find(set, config, Wanted::HeldOut { training }, encoding)?;
         let is_apart = !lacks_held_out && chosen.iter().all(|file| !trained.chosen.contains(file));
         Ok(is_apart.then(|| HeldOutSplit { set: set.to_owned(), name: split, files }))
     }
@@ -176,8 +190,14 @@ impl DataSets {
         }
     }
 
-    fn find(&self, name: &str, config: Option<&str>, wanted: Wanted) -> Result<Selection, Failure> {
-        let key = (name.to_owned(), config.map(str::to_owned), wanted);
+    fn find(
+        &self,
+        name: &str,
+        config: Option<&str>,
+        wanted: Wanted,
+        encoding: Option<&str>,
+    ) -> Result<Selection, Failure> {
+        let key = (name.to_owned(), config.map(str::to_owned), wanted, encoding.map(str::to_owned));
         let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(selection) = found.get(&key) {
             return Ok(selection.clone());
@@ -186,12 +206,17 @@ impl DataSets {
             SplitSpec::parse(split)
                 .map_err(|why| Failure::new("input", format!("{name}: {why}")))?;
         }
+        let mut reader = RowFiles::new(encoding)?;
         let slices = slices_folder();
         let request = Request { title: name, config, wanted: &key.2, slices: &slices };
         let (selection, is_named) = match self.place(name) {
             Place::Hub(id, within) => {
                 let read = |snapshot: &mut Snapshot<'_>| {
-                    select(&mut Subset::new(HubFolder(snapshot), &within, name)?, &request)
+                    select_with(
+                        &mut reader,
+                        &mut Subset::new(HubFolder(snapshot), &within, name)?,
+                        &request,
+                    )
                 };
                 (with_hub(&self.output, |hub, shown| hub.read(&id, shown, read))?, false)
             }
@@ -201,13 +226,14 @@ impl DataSets {
                 if is_named {
                     require_file(&path)?;
                 }
-                (select(&mut folder, &request)?, is_named)
+                (select_with(&mut reader, &mut folder, &request)?, is_named)
             }
         };
         selection.files.iter().try_for_each(|path| require_file(path))?;
         if !is_named {
             notes(name, &selection).for_each(|note| self.output.note(&sanitize_line(&note)));
         }
+        self.show_notes(reader);
         found.insert(key, selection.clone());
         Ok(selection)
     }

@@ -46,7 +46,7 @@ pub use format::{
     fold_column_names, format_with_preferences, parse_literal, question_and_answer, split_literal,
 };
 pub use gguf::gguf_header;
-pub use rows::{FileRow, Next, PLACE_KEY, for_each_row};
+pub use rows::{FileRow, Next, PLACE_KEY, RowFiles, decode_text, for_each_row};
 pub use sets::dataset::Dataset;
 pub use sets::datasets::Datasets;
 pub use sets::preview::{
@@ -56,7 +56,7 @@ pub use sets::prompts::{Prompt, PromptSets, Prompts};
 pub use sets::scored::ScoredTexts;
 pub use sources::{
     DataFolder, LocalFolder, Request, Selection, SplitSpec, Subset, Wanted, files_of,
-    files_of_split, is_data_file, joined, released_files, select,
+    files_of_split, is_data_file, joined, joined_with, released_files, select, select_with,
 };
 pub use steps::loader::{Cursor, Loader, epoch_order};
 pub use steps::prefetch::{Prefetcher, Step};

@@ -15,7 +15,7 @@ use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
 use crate::format::Parser;
 use crate::reading::Reading;
-use crate::rows::{self, FileRow, Next, at, bytes_of};
+use crate::rows::{self, FileRow, Next, RowFiles, at, bytes_of};
 use crate::{BasicError, Result};
 
 /// Maximum number of rows that are tokenised together, and maximum size of their text.
@@ -113,6 +113,7 @@ fn tokenise(
     let mut bytes_waiting = 0;
     let mut parser =
         Parser::new(settings, has_template, spec.vocab_size, rules)?.with_specials_of(tokenizer);
+    let mut reader = RowFiles::new(settings.encoding.as_deref())?;
     let mut rows_of_sets = vec![0; sets.len()];
     let files =
         sets.iter().enumerate().flat_map(|(set, paths)| paths.iter().map(move |p| (set, p)));
@@ -120,7 +121,7 @@ fn tokenise(
         let before = collector.stats.rows;
         parser.begin_file();
         let mut unknown_columns = None;
-        let next = rows::read(path, rules, &mut |row| {
+        let next = rows::read(&mut reader, path, rules, &mut |row| {
             read += 1;
             let entry = match row {
                 Err(error) => Some((String::new(), Err(error))),
@@ -188,6 +189,7 @@ fn tokenise(
     let notes = [unread.note(), lost.note(), empty.note()]
         .into_iter()
         .flatten()
+        .chain(reader.into_notes())
         .chain(remarks.notes())
         .chain(std::mem::take(&mut parser.warnings))
         .chain(parser.styles().notes(&settings.prompting()))

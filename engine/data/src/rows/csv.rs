@@ -9,6 +9,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
+use super::charset::ADVICE;
 use super::table::{COLUMNS_MAX, HEAD_RECORDS, Header, Record, header_index};
 use super::{FileRow, Next, ROW_BYTES_MAX, Take, decode, refusal, unreadable};
 use crate::values::is_blank;
@@ -262,10 +263,10 @@ impl<R: BufRead> Splitter<R> {
 }
 
 /// Returns the text of a cell without the quotation marks of CSV.
-fn cell_text(raw: &[u8], delimiter: u8) -> Result<String, &'static str> {
-    let raw = std::str::from_utf8(raw).map_err(|_| "is not UTF-8; save the file as UTF-8")?;
+fn cell_text(raw: &[u8], delimiter: u8) -> Result<String, String> {
+    let raw = std::str::from_utf8(raw).map_err(|_| format!("is not UTF-8; {ADVICE}"))?;
     if raw.contains('\0') {
-        return Err("has a NUL byte; the file is damaged");
+        return Err("has a NUL byte; the file is damaged".into());
     }
     let Some(mut rest) = raw.strip_prefix('"') else { return Ok(raw.to_owned()) };
     let mut text = String::with_capacity(rest.len());
@@ -288,7 +289,8 @@ fn cell_text(raw: &[u8], delimiter: u8) -> Result<String, &'static str> {
             None => {
                 return Err(
                     "opens a quotation mark, and the next one does not end the cell; close \
-                            it, and write a mark within a cell twice",
+                            it, and write a mark within a cell twice"
+                        .into(),
                 );
             }
         }

@@ -1,29 +1,66 @@
-//! Encodings of text files: UTF-8 and UTF-16, each with or without a byte-order mark.
+//! Conversion of text files to UTF-8. The first bytes decide the encoding, or else `charset`.
 
 use std::fmt;
 use std::io::{self, BufRead, Cursor, Read};
 
-use encoding_rs::{Decoder, DecoderResult, UTF_16BE, UTF_16LE};
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
 use super::HEAD_BYTES;
+use super::charset::Survey;
+use crate::{BasicError, Result};
 
 /// The byte-order mark in UTF-8.
 pub(super) const MARK: &[u8] = "\u{FEFF}".as_bytes();
 
-/// Returns the text of `reader` without a byte-order mark. UTF-16 is converted to UTF-8; all other
-/// bytes are passed on unchecked.
-pub(super) fn utf8<'a>(mut reader: impl BufRead + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    let encoding = match reader.fill_buf()? {
-        [0xFF, 0xFE, ..] | [1..=0x7F, 0, 1..=0x7F, 0, ..] => UTF_16LE,
-        [0xFE, 0xFF, ..] | [0, 1..=0x7F, 0, 1..=0x7F, ..] => UTF_16BE,
-        head => {
-            let marked = if head.starts_with(MARK) { MARK.len() } else { 0 };
-            reader.consume(marked);
-            return Ok(Box::new(reader));
-        }
+/// Decodes a whole text in UTF-8, UTF-16 or Windows-1252. The last comes with a note for the user.
+///
+/// # Errors
+/// If the text is damaged or in another encoding. Errors and the note begin with `title`.
+pub fn decode_text(bytes: &[u8], title: &str) -> Result<(String, Option<String>)> {
+    let (mut text, mut note) = (Vec::new(), None);
+    let choose = || {
+        let mut survey = Survey::default();
+        survey.add(bytes);
+        note = survey.western_note().map(|note| format!("{title}: {note}"));
+        Ok(if note.is_some() { WINDOWS_1252 } else { UTF_8 })
     };
-    let decoder = Some(encoding.new_decoder_with_bom_removal());
-    Ok(Box::new(Utf16 { inner: reader, decoder, decoded: Cursor::default(), bytes_read: 0 }))
+    let read = utf8(bytes, None, choose).and_then(|mut reader| reader.read_to_end(&mut text));
+    read.map_err(|why| BasicError::input(format!("{title}: {why}")))?;
+    let text = String::from_utf8(text).map_err(|error| {
+        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+        let line = valid.split(|byte| *byte == b'\n').count();
+        BasicError::input(format!("{title}: line {line} is not UTF-8 text; save the file as UTF-8"))
+    })?;
+    Ok((text, note))
+}
+
+/// Returns the text of `reader` in UTF-8, without a byte-order mark. Unless the first bytes show the
+/// encoding, `choose` is asked once when the text stops being ASCII. UTF-8 is passed on unchecked.
+pub(super) fn utf8(
+    mut reader: impl BufRead,
+    named: Option<&'static Encoding>,
+    choose: impl FnOnce() -> io::Result<&'static Encoding>,
+) -> io::Result<impl Read> {
+    let shown = match reader.fill_buf()? {
+        [0xFF, 0xFE, ..] | [1..=0x7F, 0, 1..=0x7F, 0, ..] => Some(UTF_16LE),
+        [0xFE, 0xFF, ..] | [0, 1..=0x7F, 0, 1..=0x7F, ..] => Some(UTF_16BE),
+        head if head.starts_with(MARK) => {
+            reader.consume(MARK.len());
+            Some(UTF_8)
+        }
+        head => named.filter(|named| !named.is_ascii_compatible() && head.contains(&0)),
+    };
+    Ok(Decoded {
+        inner: reader,
+        choose: shown.is_none().then_some(choose),
+        decoder: shown.and_then(decoder_of),
+        decoded: Cursor::default(),
+        bytes_read: 0,
+    })
+}
+
+fn decoder_of(encoding: &'static Encoding) -> Option<Decoder> {
+    (encoding != UTF_8).then(|| encoding.new_decoder_with_bom_removal())
 }
 
 /// Returns whether an error means that a file is not valid in its encoding.
@@ -33,30 +70,49 @@ pub(super) fn is_malformed(error: &io::Error) -> bool {
 
 #[derive(Debug)]
 struct Malformed {
+    encoding: &'static Encoding,
     byte: usize,
 }
 
 impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "half a character of UTF-16 near byte {}; is the file complete?", self.byte)
+        let (name, byte) = (self.encoding.name(), self.byte);
+        if self.encoding.is_ascii_compatible() {
+            write!(f, "no character of {name} near byte {byte}; is that the file's encoding?")
+        } else {
+            write!(f, "half a character of UTF-16 near byte {byte}; is the file complete?")
+        }
     }
 }
 
 impl std::error::Error for Malformed {}
 
-/// A reader of UTF-16 that fails at a damaged character instead of replacing it.
-struct Utf16<R> {
+/// A reader that fails at a damaged character instead of replacing it.
+struct Decoded<R, C> {
     inner: R,
-    /// `None` after the end of the text.
+    /// `None` once the encoding is known.
+    choose: Option<C>,
+    /// `None` for ASCII and UTF-8, and after the end of the text.
     decoder: Option<Decoder>,
     decoded: Cursor<Vec<u8>>,
     bytes_read: usize,
 }
 
-impl<R: BufRead> Read for Utf16<R> {
+impl<R: BufRead, C: FnOnce() -> io::Result<&'static Encoding>> Read for Decoded<R, C> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if self.choose.is_some()
+            && !self.inner.fill_buf()?.is_ascii()
+            && let Some(choose) = self.choose.take()
+        {
+            self.decoder = decoder_of(choose()?);
+        }
         while self.decoded.fill_buf()?.is_empty() {
-            let Some(decoder) = &mut self.decoder else { break };
+            let Some(decoder) = &mut self.decoder else {
+                let count = self.inner.read(into)?;
+                self.bytes_read += count;
+                return Ok(count);
+            };
+            let encoding = decoder.encoding();
             let source = self.inner.fill_buf()?;
             let last = source.is_empty();
             let mut text = vec![0; HEAD_BYTES];
@@ -68,7 +124,7 @@ impl<R: BufRead> Read for Utf16<R> {
                 self.decoder = None;
             }
             if matches!(result, DecoderResult::Malformed(..)) {
-                return Err(io::Error::other(Malformed { byte: self.bytes_read }));
+                return Err(io::Error::other(Malformed { encoding, byte: self.bytes_read }));
             }
             text.truncate(written);
             self.decoded = Cursor::new(text);

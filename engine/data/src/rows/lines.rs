@@ -5,6 +5,7 @@ use std::path::Path;
 
 use serde_json::Map;
 
+use super::charset::ADVICE;
 use super::{FileRow, Next, ROW_BYTES_MAX, Take, decode, refusal, unreadable};
 use crate::{BasicError, Result};
 
@@ -69,9 +70,8 @@ pub(super) fn rows(
 }
 
 fn text_of(line: &[u8]) -> Result<&str, String> {
-    let text = std::str::from_utf8(line).map_err(|e| {
-        format!("column {}: not UTF-8; save the file as UTF-8", e.valid_up_to() + 1)
-    })?;
+    let text = std::str::from_utf8(line)
+        .map_err(|e| format!("column {}: not UTF-8; {ADVICE}", e.valid_up_to() + 1))?;
     match text.find('\0') {
         Some(at) => Err(format!("column {}: a NUL byte; the file is damaged", at + 1)),
         None => Ok(text),

@@ -13,6 +13,7 @@
 
 mod arrow;
 mod budget;
+mod charset;
 mod csv;
 mod decode;
 mod decompress;
@@ -27,8 +28,11 @@ use std::io::{BufRead, BufReader, Cursor, ErrorKind, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
+use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 use serde_json::{Map, Value};
 
+use self::charset::Survey;
+pub use self::decode::decode_text;
 use self::lines::Lines;
 use crate::compat::RowRules;
 use crate::values::is_blank;
@@ -70,12 +74,87 @@ pub(crate) type Take<'a> = dyn FnMut(Result<FileRow>) -> Result<Next> + 'a;
 ///
 /// # Errors
 /// Those of `take`, and the first place where the file cannot be read.
-pub fn for_each_row(path: &Path, mut take: impl FnMut(FileRow) -> Result<Next>) -> Result<Next> {
-    read(path, RowRules::Current, &mut |row| take(row?))
+pub fn for_each_row(path: &Path, take: impl FnMut(FileRow) -> Result<Next>) -> Result<Next> {
+    RowFiles::default().for_each_row(path, take)
+}
+
+/// Reader of files whose encoding may be named. It notes the files whose encoding it has guessed.
+#[derive(Debug, Default)]
+pub struct RowFiles {
+    named: Option<&'static Encoding>,
+    notes: Vec<String>,
+}
+
+impl RowFiles {
+    /// Returns a reader that applies `encoding` to text files that are not UTF-8 or UTF-16.
+    ///
+    /// # Errors
+    /// If no supported encoding has that name.
+    pub fn new(encoding: Option<&str>) -> Result<Self> {
+        Ok(Self { named: encoding.map(charset::named).transpose()?, notes: Vec::new() })
+    }
+
+    /// Reads a file like [`for_each_row`].
+    ///
+    /// # Errors
+    /// As [`for_each_row`].
+    pub fn for_each_row(
+        &mut self,
+        path: &Path,
+        mut take: impl FnMut(FileRow) -> Result<Next>,
+    ) -> Result<Next> {
+        read(self, path, RowRules::Current, &mut |row| take(row?))
+    }
+
+    /// Returns the notes for the user.
+    #[must_use]
+    pub fn into_notes(self) -> Vec<String> {
+        self.notes
+    }
+
+    /// Returns the encoding of a file that is not ASCII and has no byte-order mark.
+    fn choose(&mut self, path: &Path) -> Result<&'static Encoding> {
+        if let Some(named) = self.named {
+            let applies = named.is_ascii_compatible() && !survey(path)?.is_utf8();
+            return Ok(if applies { named } else { UTF_8 });
+        }
+        // JSON is UTF-8 by its standard.
+        if !matches!(extension(path).as_str(), "csv" | "tsv" | "txt") {
+            return Ok(UTF_8);
+        }
+        let Some(note) = survey(path)?.western_note() else { return Ok(UTF_8) };
+        let note = format!("{}: {note}; if that is wrong, {}", path.display(), charset::ADVICE);
+        if !self.notes.contains(&note) {
+            self.notes.push(note);
+        }
+        Ok(WINDOWS_1252)
+    }
+}
+
+/// Surveys a file ahead of its rows, so that all of them get one encoding.
+fn survey(path: &Path) -> Result<Survey> {
+    let packed = BufReader::with_capacity(HEAD_BYTES, file::open(path)?.0);
+    let mut reader = BufReader::with_capacity(HEAD_BYTES, decompress::reader(packed, path)?);
+    let (mut survey, mut line) = (Survey::default(), Vec::new());
+    while !survey.is_settled() {
+        line.clear();
+        let read = reader.by_ref().take(ROW_BYTES_MAX).read_until(b'\n', &mut line);
+        survey.add(&line);
+        // The reading of rows reports an error when it comes to that place.
+        if !matches!(read, Ok(1..)) {
+            break;
+        }
+    }
+    Ok(survey)
 }
 
 /// Reads a file like [`for_each_row`], by `rules`.
-pub(crate) fn read(path: &Path, rules: RowRules, take: &mut Take<'_>) -> Result<Next> {
+pub(crate) fn read(
+    files: &mut RowFiles,
+    path: &Path,
+    rules: RowRules,
+    take: &mut Take<'_>,
+) -> Result<Next> {
     let take = &mut |row: Result<FileRow>| match row {
         Ok(row) if rules.is_since_third() && row.columns.values().all(is_blank) => Ok(Next::Row),
         row => take(row),
@@ -89,11 +168,12 @@ pub(crate) fn read(path: &Path, rules: RowRules, take: &mut Take<'_>) -> Result<
         }
         [b'P', b'K', 3, 4, ..] => workbook::rows(path, packed, bytes, take),
         head if arrow::begins(head) => arrow::rows(path, packed, bytes, take),
-        _ => text_rows(path, decompress::reader(packed, path)?, rules, take),
+        _ => text_rows(files, path, decompress::reader(packed, path)?, rules, take),
     }
 }
 
 fn text_rows(
+    files: &mut RowFiles,
     path: &Path,
     unpacked: impl Read,
     rules: RowRules,
@@ -103,7 +183,9 @@ fn text_rows(
     if let Some(why) = why_no_text(peek(&mut unpacked, path)?) {
         return Err(refusal(path, why));
     }
-    let mut decoded = decode::utf8(unpacked).map_err(|e| unreadable(path, e))?;
+    let named = files.named;
+    let choose = || files.choose(path).map_err(std::io::Error::other);
+    let mut decoded = decode::utf8(unpacked, named, choose).map_err(|e| unreadable(path, e))?;
     let mut head = Vec::new();
     let read = decoded.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head);
     read.map_err(|e| unreadable(path, e))?;

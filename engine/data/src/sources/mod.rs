@@ -22,11 +22,12 @@ use std::path::{Path, PathBuf};
 pub use folder::{DataFolder, LocalFolder};
 pub use formats::is_data_file;
 pub use released::released_files;
-pub use slice::joined;
+pub use slice::{joined, joined_with};
 pub use split_spec::SplitSpec;
 use splits::Splits;
 pub use subset::Subset;
 
+use crate::rows::RowFiles;
 use crate::{BasicError, Result};
 
 /// Rows of a data set that are asked for.
@@ -72,6 +73,18 @@ pub struct Selection {
 /// # Errors
 /// Those of `folder`; if the configuration or split does not exist; if a slice has no row.
 pub fn select<F: DataFolder>(folder: &mut F, request: &Request<'_>) -> Result<Selection, F::Error> {
+    select_with(&mut RowFiles::default(), folder, request)
+}
+
+/// Chooses files like [`select`], and reads those of a slice with `reader`.
+///
+/// # Errors
+/// As [`select`].
+pub fn select_with<F: DataFolder>(
+    reader: &mut RowFiles,
+    folder: &mut F,
+    request: &Request<'_>,
+) -> Result<Selection, F::Error> {
     let refuse = |why: String| BasicError::input(format!("{}: {why}", request.title));
     let mut selection = Selection::default();
     let splits = if folder.is_one_split() {
@@ -96,7 +109,7 @@ pub fn select<F: DataFolder>(folder: &mut F, request: &Request<'_>) -> Result<Se
     splits.check_sum(&spec).map_err(refuse)?;
     for part in &spec.parts {
         let names = splits.files(&part.split).map_err(refuse)?;
-        for (name, path) in slice::cut(folder, &names, part, request)? {
+        for (name, path) in slice::cut(reader, folder, &names, part, request)? {
             selection.chosen.push(name);
             selection.files.push(path);
         }

@@ -10,12 +10,13 @@ use fleetune_spec::progress;
 use super::split_spec::Part;
 use super::{DataFolder, Request};
 use crate::encoding::cache;
-use crate::rows::{FileRow, Next, PLACE_KEY, for_each_row};
+use crate::rows::{FileRow, Next, PLACE_KEY, RowFiles};
 use crate::{BasicError, Result};
 
 /// Returns the name and the path of each file with rows of the slice. Files beyond a slice with a
 /// fixed end are not fetched.
 pub(super) fn cut<F: DataFolder>(
+    reader: &mut RowFiles,
     folder: &mut F,
     names: &[String],
     part: &Part,
@@ -32,7 +33,7 @@ pub(super) fn cut<F: DataFolder>(
         }
         let path = folder.path(name)?;
         // One row beyond the end tells that the file is cut.
-        let count = count(&path, (end - rows).saturating_add(1))?;
+        let count = count(reader, &path, (end - rows).saturating_add(1))?;
         counted.push((name, path, rows..rows + count));
         rows += count;
     }
@@ -43,15 +44,15 @@ pub(super) fn cut<F: DataFolder>(
             files.push((name.clone(), path));
         } else if !shared.is_empty() {
             let within = shared.start - own.start..shared.end - own.start;
-            files.push((name.clone(), write(&[path], within, request.slices)?));
+            files.push((name.clone(), write(reader, &[path], within, request.slices)?));
         }
     }
     Ok(files)
 }
 
-fn count(path: &Path, rows_max: u64) -> Result<u64> {
+fn count(reader: &mut RowFiles, path: &Path, rows_max: u64) -> Result<u64> {
     let mut count = 0;
-    for_each_row(path, |_| {
+    reader.for_each_row(path, |_| {
         count += 1;
         progress::advance();
         Ok(if count == rows_max { Next::Stop } else { Next::Row })
@@ -64,15 +65,28 @@ fn count(path: &Path, rows_max: u64) -> Result<u64> {
 /// # Errors
 /// If a row cannot be read or written.
 pub fn joined(files: &[PathBuf], folder: &Path) -> Result<PathBuf> {
+    joined_with(&mut RowFiles::default(), files, folder)
+}
+
+/// Joins files like [`joined`], and reads them with `reader`.
+///
+/// # Errors
+/// As [`joined`].
+pub fn joined_with(reader: &mut RowFiles, files: &[PathBuf], folder: &Path) -> Result<PathBuf> {
     match files {
         [file] => Ok(file.clone()),
-        files => write(files, 0..u64::MAX, folder),
+        files => write(reader, files, 0..u64::MAX, folder),
     }
 }
 
 /// Writes a range of the rows of `sources` as JSON Lines, each with its place in its file. The same
 /// rows give the same name.
-fn write(sources: &[PathBuf], range: Range<u64>, folder: &Path) -> Result<PathBuf> {
+fn write(
+    reader: &mut RowFiles,
+    sources: &[PathBuf],
+    range: Range<u64>,
+    folder: &Path,
+) -> Result<PathBuf> {
     let io = |error| BasicError::io(folder, error);
     std::fs::create_dir_all(folder).map_err(io)?;
     let mut file = BufWriter::new(tempfile::NamedTempFile::new_in(folder).map_err(io)?);
@@ -81,7 +95,7 @@ fn write(sources: &[PathBuf], range: Range<u64>, folder: &Path) -> Result<PathBu
         |path: &PathBuf| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     for source in sources {
         let (full, name) = (source.to_string_lossy(), name_of(source));
-        for_each_row(source, |FileRow { place, mut columns }| {
+        reader.for_each_row(source, |FileRow { place, mut columns }| {
             if range.contains(&row) {
                 columns.insert(PLACE_KEY.into(), place.replacen(&*full, &name, 1).into());
                 let line = format!("{}\n", serde_json::Value::Object(columns));

@@ -6,6 +6,7 @@ mod bad_rows;
 mod bad_templates;
 mod bench;
 mod control_tokens;
+mod encodings;
 mod families;
 mod files;
 mod forms;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use fleetune_data::{BasicError, ModelFormat, Next, RowReader, for_each_row};
+use fleetune_data::{BasicError, ModelFormat, Next, RowFiles, RowReader};
 use fleetune_shared::recipe::Prompting;
 
 use super::cells::Row;
@@ -65,7 +65,8 @@ impl TaskSet {
     ) -> Result<Self> {
         let (mut items, mut left_out) = (Vec::new(), BTreeMap::new());
         let limit = options.limit.unwrap_or(usize::MAX);
-        for_each_row(path, |row| {
+        let mut files = RowFiles::new(options.encoding.as_deref())?;
+        files.for_each_row(path, |row| {
             let item = read(&row.columns);
             let item = item.map_err(|why| BasicError::input(format!("{}: {why}", row.place)))?;
             if let Some(why) = item.left_out() {
@@ -78,7 +79,7 @@ impl TaskSet {
         let note = |(why, (count, first))| {
             format!("rows with {why} are left out: {count} (first: {first})")
         };
-        let notes: Vec<String> = left_out.into_iter().map(note).collect();
+        let notes: Vec<String> = left_out.into_iter().map(note).chain(files.into_notes()).collect();
         if items.is_empty() {
             let notes: String = notes.iter().map(|note| format!("; {note}")).collect();
             return Err(EngineError::input(format!("{}: has no rows{notes}", path.display())));

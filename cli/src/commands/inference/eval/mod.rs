@@ -102,12 +102,13 @@ impl Eval {
             return Err(Failure::usage("with --job, --answers needs --wait")
                 .hint("`fleetune adapters pull` fetches the answers of an evaluation later"));
         }
-        let data = DataSets::new(Path::new(""), context.output).held_out(&self.data)?;
         let (mut options, recipe_folder) = match &self.recipe {
             Some(path) => self.read_recipe(context, path)?,
             None => Default::default(),
         };
         options.encoding = self.encoding.clone().or(options.encoding);
+        let data = DataSets::new(Path::new(""), context.output)
+            .held_out(&self.data, options.encoding.as_deref())?;
         (options.prompting, options.limit) = (self.format.prompting(), self.limit);
         let max_new_tokens = self.max_new_tokens.or(options.max_new_tokens());
         let max_new_tokens = max_new_tokens.unwrap_or(MAX_NEW_TOKENS);

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use fleetune_data::{
-    DataCheck, Next, check_data, fold_column_names, for_each_row, format_with_preferences,
+    DataCheck, Next, RowFiles, check_data, fold_column_names, format_with_preferences,
     question_and_answer,
 };
 use fleetune_shared::Device;
@@ -70,7 +70,8 @@ pub(super) fn describe(
     output: &Output,
 ) -> Result<Rows, Failure> {
     let files = planned.data.sets.concat();
-    let (first, count) = count(&files, COUNTED_MAX, output)?;
+    let mut reader = RowFiles::new(planned.recipe.data.encoding.as_deref())?;
+    let (first, count) = count(&mut reader, &files, COUNTED_MAX, output)?;
     if let Some(first) = first {
         describe_columns(draft, first);
     }
@@ -80,7 +81,8 @@ pub(super) fn describe(
     if !draft.is_given(&["test_split_size", "eval_dataset"]) {
         if let Some(split) = disk.data.held_out_split(&recipe)? {
             draft.put("eval_dataset", split.set, "");
-            let is_large = self::count(&split.files, HELD_OUT_MAX + 1, output)?.1 > HELD_OUT_MAX;
+            let is_large =
+                self::count(&mut reader, &split.files, HELD_OUT_MAX + 1, output)?.1 > HELD_OUT_MAX;
             let slice = if is_large { format!("[:{HELD_OUT_MAX}]") } else { String::new() };
             draft.put("eval_dataset_split", split.name + &slice, "rows that are not trained on");
         } else if count > 1 {
@@ -96,6 +98,7 @@ pub(super) fn describe(
             output.note("warning: the data has one row, so none is held out");
         }
     }
+    reader.into_notes().iter().for_each(|note| output.note(note));
     let limit = planned.spec.max_position_embeddings as u64;
     let over_length = Some(OverLength::Truncate);
     disk.file = RecipeFile { max_length: Some(limit), over_length, ..draft.file()? };
@@ -148,11 +151,16 @@ fn measure(disk: &RecipeOnDisk) -> Result<DataCheck, Failure> {
 type Row = Map<String, Value>;
 
 /// Returns the first row of some files, and their number of rows up to `most`.
-fn count(files: &[PathBuf], most: u64, output: &Output) -> Result<(Option<Row>, u64), Failure> {
+fn count(
+    reader: &mut RowFiles,
+    files: &[PathBuf],
+    most: u64,
+    output: &Output,
+) -> Result<(Option<Row>, u64), Failure> {
     let (mut first, mut rows) = (None, 0);
     let mut progress = None;
     for file in files {
-        let next = for_each_row(file, |row| {
+        let next = reader.for_each_row(file, |row| {
             first.get_or_insert(row.columns);
             rows += 1;
             if rows % 20_000 == 0 {
@@ -185,7 +193,7 @@ pub(super) fn describe_columns(draft: &mut Draft, mut row: Row) {
     match format_with_preferences(&row) {
         Some(DataFormat::Preference) => draft.put("task", "dpo", "the rows are preference pairs"),
         Some(DataFormat::Kto) if !names_answer => {
-            draft.put("task", "kto", "the rows are labelled good or bad")
+            draft.put("task", "kto", "the rows are labelled good or bad");
         }
         None if !is_named => {
             if let Some((question, answer)) = question_and_answer(&row) {

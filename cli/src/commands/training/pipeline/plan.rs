@@ -260,7 +260,7 @@ fn plan_other(
     }
     let (work, kind) = match &stage.eval {
         Some(rows) => {
-            let rows = data.held_out(rows.as_ref())?;
+            let rows = data.held_out(rows.as_ref(), None)?;
             // A row that cannot be read is reported before anything is computed.
             let tasks = TaskSet::preview(&rows, &parent.prompting, &EvalOptions::default())?;
             let task_tokens = Some(tasks.tokens_of_longest());

@@ -1,0 +1,92 @@
+//! Text files that are not UTF-8.
+
+use encoding_rs::{GBK, SHIFT_JIS, WINDOWS_1251, WINDOWS_1252};
+use fleetune_data::{Next, RowFiles, decode_text, joined_with};
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use crate::bench::Bench;
+
+/// Returns the last cell of a table of one column, and the notes.
+fn read(cells: &[u8], encoding: Option<&str>) -> fleetune_data::Result<(String, Vec<String>)> {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("a.csv");
+    std::fs::write(&path, [b"text\r\n", cells].concat()).unwrap();
+    let (mut files, mut last) = (RowFiles::new(encoding)?, String::new());
+    files.for_each_row(&path, |row| {
+        last = row.columns["text"].as_str().unwrap().into();
+        Ok(Next::Row)
+    })?;
+    Ok((last, files.into_notes()))
+}
+
+#[test]
+fn windows_1252_is_read_with_a_note() {
+    for text in ["café", "Größe: 5 €", "„groß“", "«\u{a0}été\u{a0}»", "SÃO JOÃO", "it’s"]
+    {
+        for rows_before in [0, 2000] {
+            let all = format!("{}\n", "a".repeat(99)).repeat(rows_before) + text;
+            let (found, notes) = read(&WINDOWS_1252.encode(&all).0, None).unwrap();
+            assert_eq!((found.as_str(), notes.len()), (text, 1));
+        }
+    }
+    assert!(read(b"a caf\xE9", None).unwrap().1[0].contains("Windows-1252, as in `café`"));
+}
+
+#[test]
+fn damaged_utf8_is_refused() {
+    let late = [b"caf\xE9\n", "a\n".repeat(100_000).as_bytes(), "é".as_bytes()].concat();
+    for (cells, encoding) in [
+        (&b"caf\xC3"[..], None),
+        (b"it\xE2\x80s", None),
+        (&late, None),
+        (b"caf\xE9", Some("utf-8")),
+        (b"\xC3\xA9t\xC3\xA9 \xFF", Some("latin-1")),
+    ] {
+        let error = read(cells, encoding).unwrap_err().to_string();
+        assert!(error.contains("line 2: cell 1 is not UTF-8"), "{error}");
+    }
+}
+
+#[test]
+fn other_encodings_need_their_name_which_leaves_utf8_alone() {
+    for (name, encoding, text) in [
+        ("Windows-1251", WINDOWS_1251, "добрый день"),
+        ("cp932", SHIFT_JIS, "こんにちは表"),
+        ("gbk", GBK, "今天天气很好"),
+    ] {
+        let bytes = encoding.encode(text).0;
+        assert!(read(&bytes, None).unwrap_err().to_string().contains("`dataset_encoding`"));
+        for bytes in [&bytes, text.as_bytes()] {
+            assert_eq!(read(bytes, Some(name)).unwrap(), (text.into(), vec![]));
+        }
+    }
+    let error = |name| read(b"\x82", Some(name)).unwrap_err().to_string();
+    assert!(error("shift_jis").contains("no character of Shift_JIS near byte 7"));
+    assert!(error("ansi").contains("`ansi` is not supported"));
+}
+
+#[test]
+fn copied_rows_are_decoded_once() {
+    let (bench, keys) = (Bench::new(), "dataset_encoding: cp1251");
+    let twin = bench.preview_file(bench.file("twin.csv", "prompt,completion\nда,a\nда,a\n"), "");
+    let file = bench.file("a.csv", b"PROMPT,Completion\n\xE4\xE0,a\n");
+    assert_eq!(bench.preview_file(file.clone(), keys), twin[..1]);
+    let (mut reader, folder) = (RowFiles::new(Some("cp1251")).unwrap(), file.with_extension(""));
+    let copy = joined_with(&mut reader, &[file.clone(), file], &folder).unwrap();
+    assert_eq!(bench.preview_file(copy, keys), twin);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn unicode_is_never_taken_for_windows_1252(text in "é\\PC{0,20}", byte in 0x80..=0xFF_u8) {
+        let marked = format!("\u{FEFF}{text}");
+        let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [text.as_bytes(), marked.as_bytes(), &utf16] {
+            prop_assert_eq!(decode_text(bytes, "a").unwrap(), (text.clone(), None));
+        }
+        prop_assert!(decode_text(&[text.as_bytes(), &[byte]].concat(), "a").is_err());
+    }
+}
