@@ -31,7 +31,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use fleetune_shared::compat::rename_recipe_keys;
-use fleetune_shared::recipe::{RecipeFile, read_values};
+use fleetune_shared::recipe::{RecipeFile, read_recipe_values};
 use fleetune_shared::{ModelSpec, Recipe};
 use serde_json::{Map, Value, json};
 
@@ -112,7 +112,7 @@ pub fn import(
     folder: &Path,
     expected: Expected,
 ) -> Result<Option<Imported>, ImportError> {
-    let Ok(Value::Object(mut config)) = read_values(text) else { return Ok(None) };
+    let Ok(Value::Object(mut config)) = read_recipe_values(text) else { return Ok(None) };
     rename_recipe_keys(&mut config);
     if config.keys().all(|key| detect::is_recipe_key(&config, key)) {
         return Ok(None);

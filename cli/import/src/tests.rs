@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::PathBuf;
 
+use fleetune_shared::recipe::read_values;
+
 use super::*;
 
 /// Keys that do not change the weights of the result.

@@ -1,6 +1,6 @@
 //! Translation of W&B's sweep configurations to the `sweep` section of a recipe.
 
-use fleetune_shared::recipe::{RecipeFile, SweepFile, read_values, synonym};
+use fleetune_shared::recipe::{RecipeFile, SweepFile, read_values_with, stands_for_text, synonym};
 use serde_json::{Map, Value, json};
 
 use super::normalize_number;
@@ -26,7 +26,11 @@ const OWN_KEYS: [&str; 5] = ["early_terminate", "method", "program", "project", 
 /// Reads a `sweep` section from a file of its own, in the form of a recipe or of W&B. Returns it with
 /// notes for the user.
 pub fn read_sweep(text: &str) -> Result<(SweepFile, Vec<String>), ImportError> {
-    let Value::Object(mut config) = read_values(text)? else {
+    let is_text = |path: &[&str], value: &Value| {
+        let within = path.strip_prefix(&["sweep"]).unwrap_or(path);
+        stands_for_text(&[&["sweep"], within].concat(), value)
+    };
+    let Value::Object(mut config) = read_values_with(text, &is_text)? else {
         return Err(refused("expected keys and values at the top"));
     };
     if let Some(section) = config.shift_remove("sweep") {
@@ -63,9 +67,9 @@ fn translated(
 ) -> Result<Value, ImportError> {
     let mut sweep = Map::new();
     let method = config.shift_remove("method");
-    let method = method.as_ref().and_then(Value::as_str).unwrap_or("grid");
-    let mut strategy = match method {
-        "grid" | "random" => method,
+    let method = method.as_ref().and_then(Value::as_str).unwrap_or("grid").to_lowercase();
+    let mut strategy = match method.as_str() {
+        "grid" | "random" => method.as_str(),
         "bayes" => {
             notes.push("`method: bayes` becomes `tpe`; W&B's is a Gaussian process".into());
             "tpe"
@@ -134,7 +138,8 @@ fn translate_parameter(name: &str, parameter: Value) -> Result<(String, Value), 
         value.as_ref().and_then(super::number).map_or(Value::Null, |x| json!(x.exp()))
     };
     let distribution = parameter.shift_remove("distribution");
-    let distribution = distribution.as_ref().and_then(Value::as_str).unwrap_or_default().to_owned();
+    let distribution =
+        distribution.as_ref().and_then(Value::as_str).unwrap_or_default().to_lowercase();
     let step = parameter.shift_remove("q").map(normalize_number);
     let [value, values, min, max] =
         ["value", "values", "min", "max"].map(|key| parameter.shift_remove(key));

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_import::{Expected, Imported, import};
 use fleetune_shared::Recipe;
-use fleetune_shared::recipe::{RecipeError, RecipeFile};
+use fleetune_shared::recipe::RecipeFile;
 
 use super::adapter_base::inherit_base;
 use super::folders::path_in;
@@ -24,6 +24,8 @@ pub(crate) struct RecipeOnDisk {
     pub(crate) file: RecipeFile,
     /// Present if the file has keys of another tool.
     imported: Option<Imported>,
+    /// Note on the encoding of the file.
+    note: Option<String>,
     /// Models and adapters that were downloaded, by the names in the recipe.
     fetched: HashMap<String, ModelSource>,
     pub(crate) data: DataSets,
@@ -38,22 +40,20 @@ impl RecipeOnDisk {
     /// Reads a recipe from a file, or from standard input for `-`. Without a name, it gets the name
     /// of its file.
     pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
-        let RecipeText { text, title, folder, stem } = RecipeText::read(path)?;
-        let imported =
-            import(&text, &folder, Expected::Any).map_err(|it| located(&title, it.into()))?;
+        let source = RecipeText::read(path)?;
+        let imported = source.parse(|text| import(text, &source.folder, Expected::Any))?;
         let mut file = match &imported {
             Some(imported) => {
-                imported.require_all().map_err(|it| located(&title, it.into()))?;
+                source.parse(|_| imported.require_all())?;
                 imported.recipe.clone()
             }
-            None => {
-                RecipeFile::read(&text).map_err(|error| located(&title, explained(error, &text)))?
-            }
+            None => source.parse(RecipeFile::read)?,
         };
+        let RecipeText { note, folder, stem, .. } = source;
         if file.name.is_none() {
             file.name = stem.map(|it| it.chars().filter(|c| !c.is_control()).take(100).collect());
         }
-        Ok(Self::new(folder, file, imported))
+        Ok(Self { note, ..Self::new(folder, file, imported) })
     }
 
     fn new(folder: PathBuf, file: RecipeFile, imported: Option<Imported>) -> Self {
@@ -63,6 +63,7 @@ impl RecipeOnDisk {
             folder,
             file,
             imported,
+            note: None,
             fetched: HashMap::new(),
             data,
             reward_models,
@@ -99,6 +100,7 @@ impl RecipeOnDisk {
         context: &Context,
         files: ModelFiles,
     ) -> Result<(), Failure> {
+        self.note.iter().for_each(|note| context.output.note(note));
         if let Some(imported) = &self.imported {
             imported.notes().iter().for_each(|note| context.output.note(note));
         }
@@ -147,28 +149,6 @@ impl RecipeOnDisk {
     }
 }
 
-/// Points to a no-break space, which text copied from a web page has and no editor shows.
-fn explained(error: RecipeError, text: &str) -> Failure {
-    let line = text.lines().position(|line| line.contains('\u{a0}'));
-    match line.filter(|_| matches!(error, RecipeError::Syntax(_))) {
-        Some(index) => Failure::from(error)
-            .hint(format!("line {} has a no-break space; replace it by a space", index + 1)),
-        None => error.into(),
-    }
-}
-
-/// Starts the error message with the origin of the recipe.
-fn located(title: &str, failure: Failure) -> Failure {
-    match failure {
-        Failure::Error(mut report) => {
-            let rest = report.message.strip_prefix("recipe").unwrap_or(&report.message);
-            report.message = format!("{title}{rest}");
-            Failure::Error(report)
-        }
-        other => other,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -196,6 +176,14 @@ mod tests {
         let (_folder, path) = written("tone.yaml", &format!("r:\u{a0}4\n{MINIMAL}"));
         let Failure::Error(report) = RecipeOnDisk::read(&path).unwrap_err() else { panic!() };
         assert!(report.hint.unwrap().starts_with("line 1 has a no-break space"));
+    }
+
+    #[test]
+    fn refusal_of_a_config_follows_the_name_of_its_file() {
+        let keys = "reward_funcs: [accuracy_reward]\ngeneration_kwargs: {a: 1}";
+        let (_folder, path) = written("trl.yaml", &format!("{MINIMAL}{keys}"));
+        let Failure::Error(report) = RecipeOnDisk::read(&path).unwrap_err() else { panic!() };
+        assert!(report.message.contains("trl.yaml: this config of TRL"), "{}", report.message);
     }
 
     #[test]

@@ -23,7 +23,7 @@ mod stored;
 mod text;
 
 pub(crate) use adapter_base::{BaseModel, base_path};
-pub(crate) use changes::{Changes, SetArgs, keys_of};
+pub(crate) use changes::{Changes, SetArgs, keys_of, sets_text};
 pub(crate) use data::DataSets;
 pub(crate) use disk::RecipeOnDisk;
 pub(crate) use folders::absolute_name;

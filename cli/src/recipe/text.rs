@@ -1,8 +1,11 @@
-//! Text of a recipe or a pipeline, from a file or from standard input.
+//! Text of a recipe, sweep, pipeline, merge or another tool's config, from a file or standard input.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
+
+use fleetune_data::decode_text;
+use fleetune_shared::recipe::read_values;
 
 use crate::Failure;
 
@@ -11,9 +14,11 @@ const BYTES_MAX: u64 = 1 << 20;
 
 /// Text with its origin.
 pub(crate) struct RecipeText {
-    pub(crate) text: String,
+    text: String,
+    /// Note for the user if the encoding was guessed.
+    pub(crate) note: Option<String>,
     /// Origin, for messages.
-    pub(crate) title: String,
+    title: String,
     /// Folder that paths in the text are relative to.
     pub(crate) folder: PathBuf,
     /// Name of the file without its extension; `None` for standard input.
@@ -28,12 +33,44 @@ impl RecipeText {
         }
         let title = path.display().to_string();
         let file = File::open(path).map_err(|error| Failure::io(path, &error))?;
+        let (text, note) = read_limited(file, &title)?;
         Ok(Self {
-            text: read_limited(file, &title)?,
+            text,
+            note,
             title,
             folder: path.parent().unwrap_or(Path::new("")).to_owned(),
             stem: path.file_stem().map(|stem| stem.to_string_lossy().into_owned()),
         })
+    }
+
+    /// Parses the text with `parse`, whose errors then begin with the origin.
+    pub(crate) fn parse<T, E: Into<Failure>>(
+        &self,
+        parse: impl FnOnce(&str) -> Result<T, E>,
+    ) -> Result<T, Failure> {
+        parse(&self.text).map_err(|error| {
+            let mut failure = self.explained(error.into());
+            if let Failure::Error(report) = &mut failure {
+                let rest = report.message.strip_prefix("recipe: ").unwrap_or(&report.message);
+                report.message = format!("{}: {rest}", self.title);
+            }
+            failure
+        })
+    }
+
+    /// Points to a no-break space, which text copied from a web page has and no editor shows.
+    fn explained(&self, failure: Failure) -> Failure {
+        let is_unreadable = read_values(&self.text).is_err();
+        let is_suspect = |line: &str| {
+            line.split_once('\u{a0}').is_some_and(|(before, _)| {
+                is_unreadable || !(before.contains(": ") || before.contains('#'))
+            })
+        };
+        match self.text.lines().position(is_suspect) {
+            Some(index) => failure
+                .hint(format!("line {} has a no-break space; replace it by a space", index + 1)),
+            None => failure,
+        }
     }
 
     fn from_stdin() -> Result<Self, Failure> {
@@ -43,23 +80,22 @@ impl RecipeText {
             return Err(Failure::usage("`-` reads standard input, which is a terminal").hint(HINT));
         }
         let title = "standard input".to_owned();
-        let text = read_limited(io::stdin().lock(), &title)?;
+        let (text, note) = read_limited(io::stdin().lock(), &title)?;
         if text.trim().is_empty() {
             return Err(Failure::new("recipe", "standard input: is empty").hint(HINT));
         }
-        Ok(Self { text, title, folder: PathBuf::new(), stem: None })
+        Ok(Self { text, note, title, folder: PathBuf::new(), stem: None })
     }
 }
 
-fn read_limited(source: impl Read, title: &str) -> Result<String, Failure> {
+fn read_limited(source: impl Read, title: &str) -> Result<(String, Option<String>), Failure> {
     let mut bytes = Vec::new();
     let read = source.take(BYTES_MAX + 1).read_to_end(&mut bytes);
     if read.map_err(|error| Failure::io(Path::new(title), &error))? as u64 > BYTES_MAX {
         let message = format!("{title}: is too long for a recipe, expected at most 1024 KiB");
         return Err(Failure::new("recipe", message));
     }
-    String::from_utf8(bytes)
-        .map_err(|_| Failure::new("recipe", format!("{title}: is not UTF-8 text")))
+    decode_text(&bytes, title).map_err(|error| Failure::new("recipe", error.to_string()))
 }
 
 #[cfg(test)]
@@ -67,10 +103,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn files_of_windows_are_read() {
+        let utf16: Vec<u8> = "\u{FEFF}name: é".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(read_limited(&utf16[..], "a").unwrap(), ("name: é".into(), None));
+        let (text, note) = read_limited(&b"name: \xE9"[..], "a").unwrap();
+        assert!(text == "name: é" && note.unwrap().contains("Windows-1252"));
+        let mixed = format!("{:?}", read_limited(&b"# \xC3\xA9\nname: \xE9"[..], "a"));
+        assert!(mixed.contains("a: line 2 is not UTF-8"), "{mixed}");
+    }
+
+    #[test]
     fn an_endless_input_is_refused() {
         let refused = format!("{:?}", read_limited(io::repeat(b'#'), "input"));
         assert!(refused.contains("input: is too long"), "{refused}");
         let longest = read_limited(io::repeat(b'#').take(BYTES_MAX), "input");
-        assert_eq!(longest.unwrap().len() as u64, BYTES_MAX);
+        assert_eq!(longest.unwrap().0.len() as u64, BYTES_MAX);
     }
 }

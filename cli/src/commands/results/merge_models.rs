@@ -12,7 +12,7 @@ use crate::Failure;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::{Show, Style, seconds};
-use crate::recipe::named_path;
+use crate::recipe::{RecipeText, named_path};
 
 /// Merges whole models as described in a merge file: linear, slerp, task_arithmetic, ties,
 /// dare_linear or dare_ties.
@@ -37,10 +37,10 @@ pub(crate) struct MergeModels {
 
 impl MergeModels {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
-        let text = std::fs::read_to_string(&self.config)
-            .map_err(|error| Failure::io(&self.config, &error))?;
-        let mut merge = ModelMerge::read(&text).map_err(|error| {
-            Failure::new("input", format!("{}: {error}", self.config.display()))
+        let source = RecipeText::read(&self.config)?;
+        source.note.iter().for_each(|note| context.output.note(note));
+        let mut merge = source.parse(|text| {
+            ModelMerge::read(text).map_err(|error| Failure::new("input", error.to_string()))
         })?;
         let folder = self.config.parent().unwrap_or(Path::new(""));
         for path in merge.models.iter_mut().map(|model| &mut model.path).chain(&mut merge.base) {

@@ -15,7 +15,7 @@ use crate::commands::options::overwrite;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::{Show, Style};
-use crate::recipe::named_path;
+use crate::recipe::{RecipeText, named_path};
 
 /// Translates a config of Axolotl, LLaMA-Factory, TRL or torchtune to a valid recipe, or says what
 /// has no counterpart. `train`, `submit` and `sweep` also accept such files directly.
@@ -36,18 +36,19 @@ pub(crate) struct Import {
 
 impl Import {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
-        let io = |error| Failure::io(&self.config, &error);
-        let text = fs::read_to_string(&self.config).map_err(io)?;
-        let folder = self.config.parent().unwrap_or(Path::new(""));
+        let source = RecipeText::read(&self.config)?;
+        source.note.iter().for_each(|note| context.output.note(note));
+        let folder = source.folder.as_path();
         // A text that cannot be read is not one without keys of other tools.
-        read_values(&text)?;
+        source.parse(read_values)?;
         let task = TRL_TASKS.into_iter().find(|task| Some(*task) == self.task.as_deref());
         let expected = task.map_or(Expected::Config, Expected::Trl);
-        let mut imported = import(&text, folder, expected)?.ok_or_else(|| {
-            let tools = "Axolotl, LLaMA-Factory, TRL or torchtune";
-            let message = format!("{}: has no key of {tools}", self.config.display());
-            Failure::new("recipe", message).hint("is it a recipe of Fleetune already?")
-        })?;
+        let mut imported =
+            source.parse(|text| import(text, folder, expected))?.ok_or_else(|| {
+                let tools = "Axolotl, LLaMA-Factory, TRL or torchtune";
+                let message = format!("{}: has no key of {tools}", self.config.display());
+                Failure::new("recipe", message).hint("is it a recipe of Fleetune already?")
+            })?;
         let checked = self.check(context, folder, &mut imported);
         imported.notes().iter().for_each(|note| context.output.note(note));
         if self.allow_differences {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use fleetune_import::{RENAMED_KEYS, normalize_number};
 use fleetune_shared::recipe::{
-    RENAMED_KEY, RecipeError, RecipeFile, nearest_key, read_values, synonym,
+    RENAMED_KEY, RecipeError, RecipeFile, nearest_key, read_values_with, stands_for_text, synonym,
 };
 use serde_json::{Map, Value, json};
 
@@ -49,7 +49,7 @@ impl Change {
             let failure = Failure::usage(&format!("{origin}: the value is missing"));
             return Err(failure.hint("the value `null` removes a key"));
         }
-        Self::new(origin, key.trim(), text.to_owned(), readings(text))
+        Self::new(origin, key.trim(), text.to_owned(), readings(key.trim(), text))
     }
 
     pub(super) fn of_value(origin: &str, key: &str, value: Value) -> Result<Self, Failure> {
@@ -145,10 +145,22 @@ fn own_key(key: &str) -> Option<String> {
     }
 }
 
+/// Returns whether a number or truth value stands for text, at the keys `within` a changed value.
+pub(crate) fn sets_text(dotted: &str, within: &[&str], value: &Value) -> bool {
+    let mut parts = dotted.split('.').filter(|part| part.parse::<usize>().is_err());
+    let Some(key) = parts.next().and_then(own_key) else { return false };
+    stands_for_text(
+        &[&[key.as_str()], parts.collect::<Vec<_>>().as_slice(), within].concat(),
+        value,
+    )
+}
+
 /// Returns the meanings that a value on a command line can have: YAML, or else the text itself.
-fn readings(text: &str) -> Vec<Value> {
+fn readings(key: &str, text: &str) -> Vec<Value> {
     let literal = Value::from(text);
-    let parsed = match read_values(&format!("value: {text}")) {
+    let is_text =
+        |path: &[&str], value: &Value| sets_text(key, path.get(1..).unwrap_or_default(), value);
+    let parsed = match read_values_with(&format!("value: {text}"), &is_text) {
         Ok(Value::Object(mut keys)) if keys.len() == 1 => keys.shift_remove("value"),
         _ => None,
     };

@@ -17,6 +17,7 @@ use fleetune_shared::recipe::RecipeFile;
 use serde_json::{Map, Value};
 
 use self::change::Change;
+pub(crate) use self::change::sets_text;
 use crate::Failure;
 use crate::output::Output;
 

@@ -32,7 +32,7 @@ impl OneOrMany {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(
     untagged,
-    expecting = "expected a list of names, or codes with their names as in `0: cards`; put names such as `no` or `1` in quotation marks"
+    expecting = "expected a list of names, or codes with their names as in `0: cards`"
 )]
 pub enum LabelNames {
     /// Names of the labels 0, 1, 2 and so on.

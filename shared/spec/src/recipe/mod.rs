@@ -19,8 +19,10 @@ mod read;
 mod received;
 mod renamed;
 mod settings;
+mod spelling;
 mod sweep;
 mod validate;
+mod verbatim;
 pub mod wording;
 
 pub use enums::{
@@ -32,7 +34,10 @@ pub use enums::{
 pub use file::RecipeFile;
 pub use metric::{Ranking, TASK_METRICS, eval_metric_name, is_task_metric, reward_of_metric};
 pub use policy_enums::{ImportanceSampling, KlEstimator, RewardAggregation};
-pub use read::{RecipeError, advice, nearest_key, read_values, schema, synonym};
+pub use read::{
+    RecipeError, advice, nearest_key, read_recipe_values, read_values, read_values_with, schema,
+    synonym,
+};
 pub use renamed::{RENAMED_KEY, rename_recipe_keys};
 pub use settings::reward;
 pub use settings::{
@@ -46,6 +51,7 @@ pub use settings::{
     Reporting, RewardScaling, Rloo,
 };
 pub use settings::{PromptStyle, Prompting, RowLayout};
+pub use spelling::stands_for_text;
 pub use sweep::{
     SweepBudget, SweepDistribution, SweepFile, SweepGoal, SweepOptions, SweepRange, SweepSampler,
     SweepStrategy, SweepValues,

@@ -2,13 +2,13 @@
 
 use std::sync::LazyLock;
 
-use schemars::schema_for;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use thiserror::Error;
 
+use super::spelling::{SCHEMA, fold_words, stands_for_text};
 use super::wording::{self, YamlWording};
-use super::{Recipe, RecipeFile};
+use super::{Recipe, RecipeFile, verbatim};
 
 /// Error for an invalid recipe.
 #[derive(Debug, Error, PartialEq)]
@@ -73,6 +73,31 @@ pub fn read_values(text: &str) -> Result<Value, RecipeError> {
     }
 }
 
+/// Reads like [`read_values`], but keeps a number or truth value as it is written if `is_text` says
+/// so. `is_text` gets the keys that lead to the value, without positions in lists.
+///
+/// # Errors
+/// [`RecipeError::Syntax`].
+pub fn read_values_with(
+    text: &str,
+    is_text: &dyn Fn(&[&str], &Value) -> bool,
+) -> Result<Value, RecipeError> {
+    let mut values = read_values(text)?;
+    verbatim::restore(&mut values, text.trim_start_matches('\u{FEFF}'), is_text)
+        .map_err(|e| RecipeError::Syntax(e.render_with_formatter(&YamlWording)))?;
+    Ok(values)
+}
+
+/// Reads like [`read_values`], and spells the values of recipe keys as a stored recipe does.
+///
+/// # Errors
+/// [`RecipeError::Syntax`].
+pub fn read_recipe_values(text: &str) -> Result<Value, RecipeError> {
+    let mut values = read_values_with(text, &stands_for_text)?;
+    fold_words(&mut values, &[]);
+    Ok(values)
+}
+
 impl RecipeFile {
     /// Returns whether the recipe adds tokens to the model's vocabulary.
     #[must_use]
@@ -92,7 +117,7 @@ impl RecipeFile {
     /// # Errors
     /// [`RecipeError::Syntax`], [`RecipeError::UnknownKeys`] or [`RecipeError::Type`].
     pub fn read(text: &str) -> Result<Self, RecipeError> {
-        Self::from_value(read_values(text)?)
+        Self::from_value(read_values_with(text, &stands_for_text)?)
     }
 
     /// Reads a recipe from a JSON value.
@@ -100,6 +125,7 @@ impl RecipeFile {
     /// # Errors
     /// [`RecipeError::UnknownKeys`] or [`RecipeError::Type`].
     pub fn from_value(mut value: Value) -> Result<Self, RecipeError> {
+        fold_words(&mut value, &[]);
         if let Value::Object(keys) = &mut value {
             super::rename_recipe_keys(keys);
             read_warmup_fraction(keys);
@@ -159,12 +185,12 @@ impl Recipe {
 /// Returns the JSON Schema of [`RecipeFile`], for editors.
 #[must_use]
 pub fn schema() -> Value {
-    schema_for!(RecipeFile).to_value()
+    SCHEMA.clone()
 }
 
 /// All recipe keys. Cached, because a coordinator reads a thousand recipes per second.
 static KEYS: LazyLock<Vec<String>> = LazyLock::new(|| {
-    schema()["properties"].as_object().map(|p| p.keys().cloned().collect()).unwrap_or_default()
+    SCHEMA["properties"].as_object().map(|p| p.keys().cloned().collect()).unwrap_or_default()
 });
 
 /// Keys of other tools, each with its counterpart.

@@ -2,12 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_shared::recipe::{OneOrMany, read_values};
+use fleetune_shared::recipe::{OneOrMany, read_values_with};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use crate::Failure;
-use crate::recipe::{Changes, RecipeText};
+use crate::output::Output;
+use crate::recipe::{Changes, RecipeText, sets_text};
 
 /// Pipeline as written by a user.
 #[derive(Debug)]
@@ -87,10 +88,21 @@ fn split_stage(pair: &str) -> (Option<&str>, &str) {
     key.rfind(':').map_or((None, pair), |at| (Some(&pair[..at]), &pair[at + 1..]))
 }
 
+/// Returns whether a number or truth value stands for text at these keys of a pipeline.
+fn is_text(path: &[&str], value: &Value) -> bool {
+    match path {
+        ["name"] | ["stages", _, "recipe" | "sweep" | "merge" | "eval" | "of" | "needs"] => true,
+        ["stages", _, "set", key, within @ ..] => sets_text(key, within, value),
+        _ => false,
+    }
+}
+
 impl PipelineFile {
-    pub(super) fn read(path: &Path) -> Result<Self, Failure> {
-        let RecipeText { text, folder, stem, .. } = RecipeText::read(path)?;
-        Self::parse(&text, stem.unwrap_or_else(|| "pipeline".into()), folder)
+    pub(super) fn read(path: &Path, output: &Output) -> Result<Self, Failure> {
+        let source = RecipeText::read(path)?;
+        source.note.iter().for_each(|note| output.note(note));
+        let name = source.stem.clone().unwrap_or_else(|| "pipeline".into());
+        source.parse(|text| Self::parse(text, name, source.folder.clone()))
     }
 
     /// Gives the stages their values of `--set`: `KEY=VALUE` for all that have a recipe, and
@@ -113,18 +125,16 @@ impl PipelineFile {
     }
 
     fn parse(text: &str, named: String, folder: PathBuf) -> Result<Self, Failure> {
-        let Value::Object(mut file) = read_values(text)? else {
-            return Err(refused("pipeline: expected `name` and `stages`".into()));
+        let Value::Object(mut file) = read_values_with(text, &is_text)? else {
+            return Err(refused("expected `name` and `stages`".into()));
         };
         let name = file.shift_remove("name");
         let name = name.as_ref().and_then(Value::as_str).map_or(named, str::to_owned);
         let Some(Value::Object(stages)) = file.shift_remove("stages") else {
-            return Err(refused("pipeline: `stages` is missing".into()));
+            return Err(refused("`stages` is missing".into()));
         };
         if let Some(key) = file.keys().next() {
-            return Err(refused(format!(
-                "pipeline: unknown key `{key}`, expected `name` or `stages`"
-            )));
+            return Err(refused(format!("unknown key `{key}`, expected `name` or `stages`")));
         }
         let mut read = Vec::new();
         for (name, stage) in stages {
@@ -134,7 +144,7 @@ impl PipelineFile {
             read.push((name, stage));
         }
         if read.is_empty() {
-            return Err(refused("pipeline: `stages` is empty".into()));
+            return Err(refused("`stages` is empty".into()));
         }
         Ok(Self { folder, name, stages: read })
     }
@@ -181,6 +191,24 @@ mod tests {
             Failure::Error(report) => report.message,
             other => panic!("{other:?}"),
         }
+    }
+
+    #[test]
+    fn names_can_be_numbers() {
+        let stages = "  01: {recipe: x, set: {name: 1.10, r: 4}}\n  2: {merge: 01}\nname: 2024";
+        let PipelineFile { name, stages, .. } = read(stages).unwrap();
+        assert_eq!((name.as_str(), stages[1].1.merge.as_ref()), ("2024", Some(&stages[0].0)));
+        assert!(stages[0].1.set["name"] == "1.10" && stages[0].1.set["r"] == 4);
+    }
+
+    #[test]
+    fn a_syntax_error_names_the_file_and_a_no_break_space() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "name:\u{a0}a\nstages: {}").unwrap();
+        let read = PipelineFile::read(file.path(), &Output::new(crate::output::Mode::Quiet));
+        let Err(Failure::Error(report)) = read else { panic!() };
+        assert!(report.message.starts_with(&format!("{}: not readable", file.path().display())));
+        assert!(report.hint.unwrap().starts_with("line 1 has a no-break space"));
     }
 
     #[test]

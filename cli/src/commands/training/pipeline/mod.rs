@@ -82,7 +82,7 @@ impl Pipeline {
                 None => Err(Failure::usage("a pipeline's file is missing")),
             };
         };
-        let mut file = PipelineFile::read(&path)?;
+        let mut file = PipelineFile::read(&path, &context.output)?;
         file.change(&self.set)?;
         let planned = Box::pin(plan::plan(context, &file)).await?;
         let client = context.client()?;

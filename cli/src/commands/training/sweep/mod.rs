@@ -26,7 +26,7 @@ use crate::output::{
     sanitize_line, sweep_keys,
 };
 use crate::plot::{self, TrialCurve};
-use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs};
+use crate::recipe::{RecipeOnDisk, RecipeText, ResolvedRecipe, SetArgs};
 use best::best;
 pub(crate) use name::{pipeline_name, sweep_name};
 use submission::refused;
@@ -121,11 +121,10 @@ impl Sweep {
                 let output = &context.output;
                 let mut disk = RecipeOnDisk::read(&recipe)?;
                 if let Some(path) = sweep_file {
-                    let text = std::fs::read_to_string(&path);
-                    let text = text.map_err(|error| Failure::io(&path, &error))?;
-                    let (sweep, notes) = read_sweep(&text)?;
+                    let source = RecipeText::read(&path)?;
+                    let (sweep, notes) = source.parse(read_sweep)?;
                     disk.file.sweep = Some(sweep);
-                    notes.iter().for_each(|note| output.note(note));
+                    source.note.iter().chain(&notes).for_each(|note| output.note(note));
                 }
                 let changes = set.changes()?;
                 disk.change(&changes, output)?;

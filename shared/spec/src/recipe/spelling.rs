@@ -1,0 +1,210 @@
+//! Values as people write them: words in any letter case, and text that looks like a number.
+//!
+//! A *path* is the keys that lead to a value, without positions in lists. The recipe's schema says
+//! what is expected there.
+
+use std::sync::LazyLock;
+
+use schemars::schema_for;
+use serde_json::Value;
+
+use super::file::RecipeFile;
+
+pub(super) static SCHEMA: LazyLock<Value> = LazyLock::new(|| schema_for!(RecipeFile).to_value());
+
+/// Keys under which `no` or `true` is a name. Elsewhere it is more likely meant as a switch.
+const NAMING_KEYS: [&str; 8] = [
+    "add_tokens",
+    "dataset_columns",
+    "dataset_config",
+    "dataset_text_field",
+    "id2label",
+    "labels",
+    "message_roles",
+    "name",
+];
+
+/// Keys in an entry of `rewards` that take text. The schema does not describe entries.
+const REWARD_TEXTS: [&str; 11] = [
+    "accuracy_reward",
+    "column",
+    "exact_match",
+    "extract",
+    "model",
+    "name",
+    "numeric",
+    "pattern",
+    "reasoning_accuracy_reward",
+    "reasoning_delimiters",
+    "regex",
+];
+
+/// Returns whether a number or a truth value stands for text in a recipe. `path` has the keys that
+/// lead to it, without positions in lists.
+#[must_use]
+pub fn stands_for_text(path: &[&str], value: &Value) -> bool {
+    match unswept(path).as_slice() {
+        ["rewards", "json" | "schema", ..] => false,
+        ["rewards", .., "command" | "args"] => true,
+        ["rewards", .., key] => value.is_number() && REWARD_TEXTS.contains(key),
+        // `gpu: 1` is meant as a count or an index, and would match many names.
+        ["gpu" | "card"] => value.as_u64().is_some_and(|number| number >= 100),
+        [key, ..] if value.is_boolean() && !NAMING_KEYS.contains(key) => false,
+        path => forms_at(path).into_iter().any(|form| {
+            listed(&form["type"]).iter().any(|name| name == "string")
+                && words(form).next().is_none()
+        }),
+    }
+}
+
+/// Gives each word in a recipe its documented letter case.
+pub(super) fn fold_words(value: &mut Value, path: &[&str]) {
+    match value {
+        Value::String(text) => {
+            if let Some(word) = folded(&unswept(path), text) {
+                *text = word;
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| fold_words(item, path)),
+        // The `extract` of this reward is always a regular expression.
+        Value::Object(keys) if keys.contains_key("exact_match") => {}
+        Value::Object(keys) => {
+            for (key, value) in keys {
+                fold_words(value, &[path, &[key.as_str()]].concat());
+            }
+        }
+        _ => {}
+    }
+}
+
+fn folded(path: &[&str], text: &str) -> Option<String> {
+    let lower = text.to_ascii_lowercase();
+    match path {
+        ["init_lora_weights" | "loss_type" | "rewards" | "scale_rewards"] => Some(lower),
+        ["rewards", "extract"] | ["rewards", _, "extract"] => {
+            matches!(lower.as_str(), "boxed" | "last_number").then_some(lower)
+        }
+        // Stored recipes have Python's `False` as it was written.
+        ["optim_args"] => {
+            Some(lower.match_indices("false").fold(lower.clone(), |mut all, (at, word)| {
+                all.replace_range(at..at + word.len(), &text[at..at + word.len()]);
+                all
+            }))
+        }
+        // The name in `rewards/NAME/mean` is the user's.
+        ["metric_for_best_model"] | ["sweep", "metric"] => {
+            Some(match text.find('/').zip(text.rfind('/')) {
+                Some((from, to)) => [&lower[..from], &text[from..to], &lower[to..]].concat(),
+                None => lower,
+            })
+        }
+        _ => {
+            let known: Vec<&str> = forms_at(path).into_iter().flat_map(words).collect();
+            let word = known.iter().find(|word| word.eq_ignore_ascii_case(text));
+            // Aliases are not in the schema, and have the letter case of the other words.
+            let is_lower = !known.first()?.contains(char::is_uppercase);
+            word.map(|word| (*word).to_owned()).or(is_lower.then_some(lower))
+        }
+    }
+}
+
+/// Returns the path that a value of a sweep has in a trial, and any other path as the schema has it.
+fn unswept<'a>(path: &[&'a str]) -> Vec<&'a str> {
+    match path {
+        ["sweep", "method"] => vec!["sweep", "strategy"],
+        ["sweep", "parameters", _, "distribution"] => path.to_vec(),
+        ["sweep", "parameters", _, "when", rest @ ..] => rest.to_vec(),
+        ["sweep", "parameters", key, "values" | "value", rest @ ..]
+        | ["sweep", "parameters", key, rest @ ..] => [&[*key], rest].concat(),
+        _ => path.to_vec(),
+    }
+}
+
+/// Returns the schemas of all forms that a value can have at a path.
+fn forms_at(path: &[&str]) -> Vec<&'static Value> {
+    path.iter().fold(vec![&*SCHEMA], |outer, key| {
+        let inner = |form: &'static Value| {
+            form["properties"].get(key).or_else(|| form.get("additionalProperties"))
+        };
+        outer.into_iter().filter_map(inner).flat_map(forms).collect()
+    })
+}
+
+fn forms(schema: &'static Value) -> Vec<&'static Value> {
+    let referred = schema["$ref"].as_str().and_then(|it| SCHEMA.pointer(it.strip_prefix('#')?));
+    let inner = ["anyOf", "oneOf", "items"].into_iter().filter_map(|key| schema.get(key));
+    inner.flat_map(listed).chain(referred).flat_map(forms).chain([schema]).collect()
+}
+
+fn words(form: &Value) -> impl Iterator<Item = &str> {
+    listed(&form["enum"]).iter().chain([&form["const"]]).filter_map(Value::as_str)
+}
+
+fn listed(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &str) -> RecipeFile {
+        RecipeFile::read(text).unwrap_or_else(|error| panic!("{text}: {error}"))
+    }
+
+    #[test]
+    fn every_word_of_the_schema_is_read_in_any_case() {
+        let mut count = 0;
+        for key in SCHEMA["properties"].as_object().unwrap().keys() {
+            for word in forms_at(&[key]).into_iter().flat_map(words) {
+                for other in [word.to_uppercase(), word.to_lowercase()] {
+                    assert_eq!(read(&format!("{key}: {other}")), read(&format!("{key}: {word}")));
+                }
+                count += 1;
+            }
+        }
+        assert!(count > 60, "{count}");
+    }
+
+    #[test]
+    fn other_words_are_folded_and_names_are_not() {
+        for text in [
+            "loss_type: [IPO, Hinge]\ninit_lora_weights: PiSSA\noptim: Lion\nscale_rewards: Batch",
+            "rewards: [JSON, {numeric: {extract: Boxed}}]\nmetric_for_best_model: Loss",
+            "lr_scheduler_kwargs: {decay_type: Linear}\noptim_args: momentum_dtype=BFloat16",
+            "sweep: {method: ASHA, parameters: {optim: {values: [SGD], when: {task: DPO}}}}",
+            "sweep: {parameters: {task: [DPO], r: {min: 1, max: 2, distribution: Uniform}}}",
+        ] {
+            assert_eq!(read(text), read(&text.to_lowercase()));
+        }
+        let kept = serde_json::json!({
+            "name": "GRPO",
+            "chat_template_kwargs": {"task": "GRPO", "name": 1},
+            "optim_args": "use_kahan_summation=False",
+            "metric_for_best_model": "rewards/Mine/mean",
+            "rewards": [{"exact_match": "A", "extract": "Boxed", "weight": 2}, {"length": 9}],
+        });
+        assert_eq!(serde_json::json!(read(&kept.to_string())), kept);
+    }
+
+    #[test]
+    fn text_that_looks_like_a_number_keeps_its_spelling() {
+        for text in ["2024", "007", "1.10", "1e-4", "0x1F", "1_000", "+1", "2024-03-01", "12:30"] {
+            for form in [
+                "name: @\nr: 4\nseed:",
+                "labels: [a, @]\nid2label: {0: @, 01: b}\ndataset_name: @",
+                "name: &a @\n<<: {dataset_columns: {prompt: *a}}",
+                "rewards: [{command: [a, @], name: @, timeout: 5}]",
+                "sweep: {parameters: {dataset_config: [@], r: [4]}}",
+            ] {
+                let quoted = form.replace('@', &format!("'{text}'"));
+                assert_eq!(read(&form.replace('@', text)), read(&quoted));
+            }
+        }
+        assert_eq!(read("{\"name\":1.10,\"gpu\":3090}"), read("name: '1.10'\ngpu: '3090'"));
+        assert_eq!(read("id2label: [No, yes]"), read("id2label: ['No', 'yes']"));
+        for text in ["system_prompt: false", "gpu: 1"] {
+            assert!(RecipeFile::read(text).unwrap_err().to_string().contains("expected text"));
+        }
+    }
+}
