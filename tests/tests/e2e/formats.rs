@@ -183,6 +183,19 @@ fn a_run_that_began_without_the_template_of_its_adapter_resumes_so() {
     assert_eq!(lab.text("resumed/chat_template.jinja"), lab.text("base/chat_template.jinja"));
 }
 
+#[test]
+fn exports_warn_of_a_chat_template_that_was_not_trained() {
+    let lab = Lab::new(&Shape { row: plain, ..chat("qwen3", json!({}), "") });
+    lab.recipe("run", &json!({"chat_template": "zephyr"}));
+    lab.run("train run.json --out adapter");
+    lab.run("merge --adapter adapter --out merged");
+    for what in ["adapter", "merged", "merged --modelfile Modelfile --system Ahoy"] {
+        let summary = lab.run(&format!("export {what} --gguf out.gguf")).to_string();
+        assert!(summary.contains("trained without its chat template"), "{summary}");
+    }
+    assert!(lab.text("Modelfile").contains("Ahoy"));
+}
+
 /// Trains in a fleet and checks every consumer. Returns the prompt of the first row.
 fn check(shape: &Shape) -> String {
     let mut lab = Lab::new(shape);

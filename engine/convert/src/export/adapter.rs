@@ -85,6 +85,11 @@ pub fn export_adapter(
 fn format_warning(folder: &Path, base: &Path) -> Result<Option<String>> {
     let Some(of_base) = ModelFormat::resolve_if_any(base, None, None)? else { return Ok(None) };
     let own = of_base.of_adapter(folder)?;
+    if own.tokenizer().has_tokens_of(of_base.tokenizer())
+        && let Some(warning) = super::tokenizer::style_warning(&own)
+    {
+        return Ok(Some(warning));
+    }
     let template = folder.join("chat_template.jinja");
     let remedy = match template.is_file() && own.tokenizer().has_tokens_of(of_base.tokenizer()) {
         true => format!("start llama.cpp with `--chat-template-file {}`", template.display()),

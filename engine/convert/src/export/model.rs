@@ -71,7 +71,10 @@ pub fn export_model(model: &Path, out: &Path, kind: FileType) -> Result<ExportSu
         architecture: spec.gguf_architecture().into(),
         tensors: count,
         bytes,
-        warnings: llama_cpp::differences(spec, &json, &name),
+        warnings: llama_cpp::differences(spec, &json, &name)
+            .into_iter()
+            .chain(tokenizer::style_warning(&format))
+            .collect(),
     })
 }
 

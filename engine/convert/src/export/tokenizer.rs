@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use fleetune_data::{Boundaries, GGUF_PROMPTING, ModelFormat, Tokenizer};
 use fleetune_shared::ModelSpec;
+use fleetune_shared::recipe::PromptStyle;
 use serde_json::Value as Json;
 
 use super::file::Value;
@@ -78,6 +79,13 @@ pub(super) fn for_model(tokenizer: &Tokenizer, json: &Json, spec: &ModelSpec) ->
         keys.push((key.into(), as_trained(template, tokenizer, bos)));
     }
     Ok(keys)
+}
+
+/// Returns a warning if a model was trained without the chat template that other programs apply.
+pub(super) fn style_warning(format: &ModelFormat) -> Option<String> {
+    format.tokenizer().chat_template()?;
+    format.prompting().style.filter(|style| *style != PromptStyle::Chat)?;
+    Some("it was trained without its chat template; ask it for a completion of plain text, not in a chat".into())
 }
 
 /// Returns the key from which Fleetune reads how the model is asked, if it has such settings.

@@ -18,12 +18,12 @@ use fleetune_data::{
     Boundaries, ChatTemplate, Conversation, Message, ModelFormat, Tokenizer, gguf_header,
 };
 use fleetune_model::spec_of;
-use fleetune_shared::recipe::PromptStyle;
 use fleetune_shared::{GgufValue, ModelSpec};
 
 use self::layout::{PromptLayout, Turn};
 use super::layout::parts;
 use super::model::stored_modules;
+use super::tokenizer::style_warning;
 use crate::{EngineError, Result};
 
 /// Inputs of a Modelfile.
@@ -74,14 +74,14 @@ impl Modelfile {
             check_base(&order, &spec)?;
             begin = Tokenizer::load(&order.model_gguf)?.prefix_ids().to_vec();
         }
-        let is_chat = format.prompting().style.is_none_or(|style| style == PromptStyle::Chat);
+        // A system message has its place only in the chat template.
+        let is_chat = style_warning(&format).is_none() || order.system.is_some();
         let mut layout = if is_chat { layout_of(&tokenizer)? } else { None };
         match (&mut layout, &order.system) {
             (Some(layout), Some(system)) => layout.default_system = Some(system.clone()),
             (None, Some(_)) => {
                 return Err(EngineError::input(format!(
-                    "{}: has no chat template or was trained without it, so there is no place for a system \
-                     message; leave it out",
+                    "{}: has no chat template, so there is no place for a system message; leave it out",
                     order.model.display()
                 )));
             }
