@@ -41,6 +41,8 @@ pub(super) fn named(name: &str) -> Result<&'static Encoding> {
 pub(super) struct Survey {
     /// Characters of UTF-8, without those that Western text forms by chance.
     valid: usize,
+    /// Characters of three or four bytes, which encodings of two bytes rarely form by chance.
+    wide: usize,
     /// Sequences that are not UTF-8.
     invalid: usize,
     /// Whether one of them is unlikely in Windows-1252.
@@ -62,6 +64,7 @@ impl Survey {
         for chunk in line.utf8_chunks() {
             let (valid, invalid) = (chunk.valid(), chunk.invalid());
             self.valid += valid.chars().filter(|c| !c.is_ascii() && !is_by_chance(*c)).count();
+            self.wide += valid.chars().filter(|c| c.len_utf8() > 2).count();
             end += valid.len() + invalid.len();
             if !invalid.is_empty() {
                 if self.invalid == 0 {
@@ -81,9 +84,10 @@ impl Survey {
         self.valid > 64 * (self.invalid + 1)
     }
 
-    /// Returns whether the text is UTF-8, whole or damaged, whichever encoding was named.
-    pub(super) fn is_utf8(&self) -> bool {
-        self.invalid == 0 || self.valid > self.invalid
+    /// Returns whether the text is UTF-8, whole or damaged, although the user has `named` another encoding.
+    pub(super) fn is_utf8(&self, named: &'static Encoding) -> bool {
+        let evidence = if named.is_single_byte() { self.valid } else { self.wide };
+        self.invalid == 0 || evidence > self.invalid
     }
 
     /// Returns a note if the text is to be read as Windows-1252. A single character of UTF-8 rules
@@ -100,7 +104,7 @@ fn is_by_chance(character: char) -> bool {
     let is_mark = |byte: &u8| matches!(byte, 0x85 | 0x91..=0x94 | 0xA0 | 0xAB | 0xBB);
     matches!(
         character.encode_utf8(&mut [0; 4]).as_bytes(),
-        [0xC9 | 0xDF | 0xE0 | 0xE9, marks @ ..] if marks.iter().all(is_mark)
+        [0xC9 | 0xCD | 0xDF | 0xE0 | 0xE1 | 0xE9, marks @ ..] if marks.iter().all(is_mark)
     )
 }
 
@@ -120,4 +124,22 @@ fn word_at(line: &[u8], at: usize) -> String {
     let before = line[..at].iter().rev().take(20).take_while(is_letter).count();
     let after = line[at..].iter().take(20).take_while(is_letter).count();
     WINDOWS_1252.decode_without_bom_handling(&line[at - before..at + after]).0.into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use encoding_rs::GBK;
+
+    use super::*;
+
+    #[test]
+    fn bytes_that_are_utf8_by_chance_do_not_decide() {
+        let survey = |encoding: &'static Encoding, text| {
+            let mut survey = Survey::default();
+            survey.add(&encoding.encode(text).0);
+            survey
+        };
+        assert!(!survey(GBK, "男,女,女,女").is_utf8(GBK));
+        assert!(survey(WINDOWS_1252, "“SÍ”, dijo él; “no está…”").western_note().is_some());
+    }
 }

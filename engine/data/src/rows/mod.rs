@@ -115,7 +115,10 @@ impl RowFiles {
     /// Returns the encoding of a file that is not ASCII and has no byte-order mark.
     fn choose(&mut self, path: &Path) -> Result<&'static Encoding> {
         if let Some(named) = self.named {
-            let applies = named.is_ascii_compatible() && !survey(path)?.is_utf8();
+            let applies = named.is_ascii_compatible() && !survey(path)?.is_utf8(named);
+            if !applies && named != UTF_8 {
+                self.note(format!("{}: is read as UTF-8, not as {}", path.display(), named.name()));
+            }
             return Ok(if applies { named } else { UTF_8 });
         }
         // JSON is UTF-8 by its standard.
@@ -123,11 +126,14 @@ impl RowFiles {
             return Ok(UTF_8);
         }
         let Some(note) = survey(path)?.western_note() else { return Ok(UTF_8) };
-        let note = format!("{}: {note}; if that is wrong, {}", path.display(), charset::ADVICE);
+        self.note(format!("{}: {note}; if that is wrong, {}", path.display(), charset::ADVICE));
+        Ok(WINDOWS_1252)
+    }
+
+    fn note(&mut self, note: String) {
         if !self.notes.contains(&note) {
             self.notes.push(note);
         }
-        Ok(WINDOWS_1252)
     }
 }
 

@@ -49,6 +49,8 @@ pub fn stands_for_text(path: &[&str], value: &Value) -> bool {
         ["rewards", .., key] => value.is_number() && REWARD_TEXTS.contains(key),
         // `gpu: 1` is meant as a count or an index, and would match many names.
         ["gpu" | "card"] => value.as_u64().is_some_and(|number| number >= 100),
+        // A share is meant for `test_split_size`.
+        ["eval_dataset"] => value.is_u64(),
         [key, ..] if value.is_boolean() && !NAMING_KEYS.contains(key) => false,
         path => forms_at(path).into_iter().any(|form| {
             listed(&form["type"]).iter().any(|name| name == "string")
@@ -59,6 +61,12 @@ pub fn stands_for_text(path: &[&str], value: &Value) -> bool {
 
 /// Gives each word in a recipe its documented letter case.
 pub(super) fn fold_words(value: &mut Value, path: &[&str]) {
+    // The kind of a reward with options is a key.
+    if let (Value::Object(keys), ["rewards"]) = (&mut *value, unswept(path).as_slice())
+        && keys.len() == 1
+    {
+        *keys = keys.iter().map(|(key, value)| (key.to_ascii_lowercase(), value.clone())).collect();
+    }
     match value {
         Value::String(text) => {
             if let Some(word) = folded(&unswept(path), text) {
