@@ -57,9 +57,9 @@ fn other_encodings_need_their_name_which_leaves_utf8_alone() {
     ] {
         let bytes = encoding.encode(text).0;
         assert!(read(&bytes, None).unwrap_err().to_string().contains("`dataset_encoding`"));
-        for bytes in [&bytes, text.as_bytes()] {
-            assert_eq!(read(bytes, Some(name)).unwrap(), (text.into(), vec![]));
-        }
+        assert_eq!(read(&bytes, Some(name)).unwrap(), (text.into(), vec![]));
+        let (found, notes) = read(text.as_bytes(), Some(name)).unwrap();
+        assert!(found == text && notes[0].contains("is read as UTF-8"), "{notes:?}");
     }
     let error = |name| read(b"\x82", Some(name)).unwrap_err().to_string();
     assert!(error("shift_jis").contains("no character of Shift_JIS near byte 7"));
