@@ -88,9 +88,9 @@ impl Generate {
             }
         }
         let reader = RowReader::of(format)?;
-        let question = reader.question(&row);
-        let question = question.map_err(|why| Failure::usage(&format!("--column: {why}")))?;
-        for name in reader.read(&row).into_iter().flat_map(|asked| asked.unread) {
+        let refused = |why| Failure::usage(&format!("--column: {why}"));
+        let question = reader.question(&row).map_err(refused)?;
+        for name in reader.unasked_columns(&row).map_err(refused)? {
             output.note(&sanitize(&format!("warning: the column `{name}` is not in the prompt")));
         }
         Ok(question)

@@ -95,15 +95,23 @@ impl RowReader {
     /// # Errors
     /// A message with the column that is missing or invalid.
     pub fn question(&self, row: &Map<String, Value>) -> Result<Question, String> {
-        let is_asked = self.warning(row).is_none();
+        let is_asked = self.parser.template_warning(row, false).is_none();
         let question = if is_asked { self.read_as(row, false)?.question } else { None };
         question.ok_or_else(|| format!("the columns make no question{}", self.layout_hint(row)))
+    }
+
+    /// Returns the columns that [`Self::question`] leaves out.
+    ///
+    /// # Errors
+    /// A message with the column that is missing or invalid.
+    pub fn unasked_columns(&self, row: &Map<String, Value>) -> Result<Vec<String>, String> {
+        Ok(self.read_as(row, false)?.unread)
     }
 
     /// Returns a warning if a row is read without the `prompt_template` of training.
     #[must_use]
     pub fn warning(&self, row: &Map<String, Value>) -> Option<String> {
-        self.parser.template_warning(row)
+        self.parser.template_warning(row, !self.parser.is_for_rewards)
     }
 
     /// Says which column of the training's prompt a row lacks, if it lacks one.

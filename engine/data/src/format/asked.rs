@@ -115,14 +115,23 @@ impl Parser {
         Ok(Asked { prompt, line, answer, by_layout, unread })
     }
 
-    /// Returns a warning if a row lacks a column of the inherited `prompt_template`.
-    pub(crate) fn template_warning(&self, row: &Map<String, Value>) -> Option<String> {
-        self.given.inherited.as_ref()?.prompt_template.as_ref().filter(|it| !it.is_empty())?;
-        let name = self.missing_column(row)?;
-        Some(format!(
-            "warning: rows without the column `{name}` are read without the model's `prompt_template` \
-             and names of labels; rename their columns to ask as in training"
-        ))
+    /// Returns a warning if a row is read without the inherited `prompt_template`.
+    pub(crate) fn template_warning(
+        &self,
+        row: &Map<String, Value>,
+        reads_text: bool,
+    ) -> Option<String> {
+        let layout = self.given.inherited.as_ref()?;
+        layout.prompt_template.as_ref().filter(|it| !it.is_empty())?;
+        let fitted = inherited::fitted(row, &self.given, layout, &self.templates, reads_text);
+        fitted.prompt_template.is_none().then(|| {
+            let name = self.missing_column(row).map(|name| format!("`{name}`"));
+            format!(
+                "warning: rows without the column {} are read without the model's `prompt_template` \
+                 and names of labels; rename their columns to ask as in training",
+                name.as_deref().unwrap_or("of the label or answer")
+            )
+        })
     }
 
     /// Returns a column of the inherited prompt that a row lacks.

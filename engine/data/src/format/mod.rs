@@ -165,7 +165,7 @@ impl Parser {
         if let Some(layout) = self.settings.inherited.take() {
             self.settings =
                 inherited::fitted(row, &self.settings, &layout, &self.templates, reads_text);
-            self.warnings.extend(self.template_warning(row));
+            self.warnings.extend(self.template_warning(row, reads_text));
         }
         let filled = Filled::of(row, &self.settings, &self.templates)?;
         self.warnings.extend(filled.leak_warning());

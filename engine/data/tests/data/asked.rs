@@ -140,6 +140,13 @@ fn a_dropped_template_and_a_label_in_the_prompt_get_a_warning() {
     let renamed = renamed.as_object().unwrap();
     assert!(reader.warning(renamed).unwrap().contains("without the column `text`"));
     assert!(reader.question(renamed).unwrap_err().contains("needs the column `text`"));
+    let unlabelled = json!({"text": "x", "class": 1});
+    assert!(reader.warning(unlabelled.as_object().unwrap()).unwrap().contains("of the label"));
+
+    let both = settings("prompt_template: '{{ topic }}: {{ text }}'\nid2label: [a, b]").prompting();
+    let row = json!({"topic": "t", "text": "x", "other": "o"});
+    let unasked = RowReader::new(&both, true).unwrap().unasked_columns(row.as_object().unwrap());
+    assert_eq!(unasked.unwrap(), ["other"]);
 
     let leaking = "prompt_template: '{{ text }} {{ label }}'\nid2label: [bad, good]";
     let notes = Bench::with_template(TURNS).load(fitting.to_string(), leaking).unwrap().notes;

@@ -116,6 +116,12 @@ impl TaskSet {
         self.items.iter().any(|item| item.expected.is_some() && !item.is_training_row)
     }
 
+    /// Returns the notes for the user about its rows.
+    #[must_use]
+    pub fn notes(&self) -> &[String] {
+        &self.notes
+    }
+
     /// Returns the metrics that are by-products: the exact match of training rows, or the loss of
     /// graded questions.
     #[must_use]

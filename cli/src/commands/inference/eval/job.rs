@@ -33,6 +33,9 @@ impl Eval {
         let scratch = tempfile::tempdir().map_err(|it| Failure::io(&std::env::temp_dir(), &it))?;
         let (trained, format) = prompting_of(&client, &weights, scratch.path()).await?;
         let tasks = TaskSet::preview(&plan.data, &trained, &plan.options)?;
+        for note in tasks.notes() {
+            output.note(&crate::output::sanitize_line(note));
+        }
         let files = Vec::from_iter(format.into_iter().chain(data_files(&plan, scratch.path())?));
 
         let (job, checkpoint) = (&weights.job, weights.of_checkpoint());
