@@ -163,7 +163,7 @@ impl Parser {
                 .any(|it| self.settings.names.columns.contains_key(*it));
         let format = match detect::with_verdict(shown, row) {
             _ if placed.is_none() && detect::fits(preferred, row, text_field) => preferred,
-            // Beside an answer that the recipe names, `label` is no verdict.
+            // `label` is no KTO label if the recipe names the answer.
             Some(DataFormat::Kto) if names_answer && preferred != DataFormat::Kto => shown?,
             Some(DataFormat::Text) if placed.is_some() => return None,
             format => format?,

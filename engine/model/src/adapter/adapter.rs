@@ -117,7 +117,7 @@ impl Adapter {
         !self.token_rows.is_empty()
     }
 
-    /// Turns trained rows of tokens into whole tables of `modules_to_save`. `read` returns the embedding
+    /// Expands trained rows of tokens into whole tables of `modules_to_save`. `read` returns the embedding
     /// or the head of `base` by the name of its weight, in f32.
     ///
     /// # Errors

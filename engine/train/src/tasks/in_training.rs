@@ -120,7 +120,7 @@ impl TrainingTasks {
 
 /// Checks that a task fits `max_length` tokens, for which the run's memory is estimated.
 fn check_length(task: &Encoded, max_length: usize, max_new_tokens: usize) -> Result<()> {
-    // The right answer of a training row has room if the row has.
+    // The right answer of a training row fits `max_length` if the row does.
     let prompt = task.prompt.as_ref().filter(|_| !task.item.is_training_row);
     let why = match (prompt.map(Vec::len), task.longest_row()) {
         (Some(prompt), _) if prompt + max_new_tokens > max_length => format!(

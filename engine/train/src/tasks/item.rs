@@ -18,7 +18,7 @@ pub(super) enum Texts {
     Choices { context: String, choices: Vec<String>, answer: usize },
 }
 
-/// What a reply is compared with.
+/// Reference that a reply is compared with.
 #[derive(Debug)]
 pub(super) enum Expected {
     /// A message of the assistant, in OpenAI's form.

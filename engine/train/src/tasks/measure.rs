@@ -28,7 +28,7 @@ pub(super) struct Measurement<'a> {
     pub(super) codec: &'a TextCodec,
     pub(super) settings: &'a Settings,
     pub(super) limits: DecodeLimits,
-    /// Whether the KV cache is allocated at once, so that it needs no room to grow.
+    /// Whether the KV cache is allocated at once, so that it needs no free memory later.
     pub(super) allocates_cache: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What a user chooses for an evaluation beyond its order. A job gets it as an input file.
+//! Options of an evaluation beyond its order. A job gets them as an input file.
 
 use std::path::{Path, PathBuf};
 

@@ -78,7 +78,7 @@ pub(crate) struct Eval {
     device: DeviceArg,
 }
 
-/// What the flags say, wherever the evaluation runs.
+/// Settings from the flags, for a local evaluation or a job.
 struct Plan {
     data: PathBuf,
     options: EvalOptions,

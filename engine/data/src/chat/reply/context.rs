@@ -1,4 +1,4 @@
-//! What the reader of an answer needs to know of the question.
+//! Context from a question that the parser of its answer needs.
 
 use serde_json::{Map, Value, json};
 

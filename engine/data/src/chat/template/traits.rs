@@ -38,7 +38,7 @@ pub(super) struct TemplateTraits {
     pub(super) is_released: bool,
 }
 
-/// What a template does with tools; see [`super::tools`].
+/// A template's support for tools; see [`super::tools`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ToolTraits {
     pub(super) reads_tools: bool,
