@@ -15,329 +15,238 @@ use super::policy_enums::{ImportanceSampling, KlEstimator, RewardAggregation};
 use super::sweep::SweepFile;
 
 /// Recipe file with one field per key. Unknown keys are refused.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schemars(title = "Fleetune recipe")]
 pub struct RecipeFile {
     // ── general ──────────────────────────────────────────────────────────────────────────────────
     /// Name for display. Default: the name of the recipe file.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// Jobs with a higher priority start first. Default 0.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub priority: Option<i32>,
     /// Run only on a GPU whose name contains this text, such as `RTX 4000`.
-    #[serde(skip_serializing_if = "Option::is_none", alias = "card")]
+    #[serde(alias = "card")]
     pub gpu: Option<String>,
     /// Run only on a GPU with at least this compute capability, such as 8.6.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub min_compute_capability: Option<f64>,
     /// Run only on an agent with all these labels.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub labels: Option<Vec<String>>,
     /// Never share a GPU with another job that has the same value here.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub anti_affinity: Option<String>,
     /// Where to send a message when the job has ended: a webhook (Slack, Mattermost, Discord) or an
     /// ntfy topic, such as `https://ntfy.sh/our-lab` or `ntfy:https://ntfy.example.org/our-lab`. A
     /// sweep sends one message.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub notify: Option<String>,
     /// Training method. Default `sft`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub task: Option<FinetuningTask>,
     /// Base model: a folder with `config.json`, safetensors and tokenizer, or a GGUF file, relative
     /// to the recipe. Also a model of the Hugging Face hub, such as `Qwen/Qwen2.5-0.5B`, or the
     /// result of a job, such as `job:12`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub model_name_or_path: Option<String>,
     /// PEFT adapter folder to start from, instead of a new adapter. Relative to the recipe. Also the
     /// result of a job, such as `job:last`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub init_adapter: Option<String>,
 
     // ── data ─────────────────────────────────────────────────────────────────────────────────────
     /// Data set: a file, a folder, a pattern or a name on the Hugging Face hub, or a list of them.
     /// Relative to the recipe. `NAME#SPLIT` gives one of them a split of its own.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub dataset_name: Option<OneOrMany>,
     /// Split to train on, with slices and sums as in `datasets`: `train[:10%]`, `train+test`.
     /// Default `train`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub dataset_split: Option<String>,
     /// Configuration of a data set, if its card has several.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub dataset_config: Option<String>,
     /// Weights for mixing the data sets of `dataset_name`. Without them the data sets are
     /// concatenated.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub dataset_probabilities: Option<Vec<f64>>,
     /// Condition that ends the mixing. Default `first_exhausted`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub stopping_strategy: Option<StoppingStrategy>,
     /// Evaluation data set, in the form of `dataset_name`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub eval_dataset: Option<OneOrMany>,
     /// Split of `eval_dataset`, in the form of `dataset_split`. Default `validation`, or else `test`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub eval_dataset_split: Option<String>,
     /// Training rows to use for evaluation instead: a fraction below 1, or their number.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub test_split_size: Option<f64>,
     /// Character encoding of text files, such as `shift_jis` or `windows-1251`. Default: detected.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub dataset_encoding: Option<String>,
     /// Format of the rows. Default `auto`: detected from the columns of the first row.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub dataset_format: Option<DataFormat>,
     /// Column with plain text. Default `text`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub dataset_text_field: Option<String>,
     /// Columns with other names than the expected ones: `{messages: dialogue}` reads the column
     /// `dialogue` as `messages`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub dataset_columns: Option<IndexMap<String, String>>,
     /// Keys of messages with other names than the expected ones: `{role: speaker, content: text}`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub message_property_mappings: Option<IndexMap<String, String>>,
     /// Names of the roles in the data: `{user: customer, assistant: [agent, bot]}`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub message_roles: Option<IndexMap<String, OneOrMany>>,
     /// System message of every prompt that has none. It is saved with the result. Default: that of
     /// the earlier stage; `""` for none.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub system_prompt: Option<String>,
     /// Jinja template that makes the user's message of a row's columns, such as
     /// `"Classify: {{ text }}"`. With `dataset_format: prompt_completion` it makes plain text.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub prompt_template: Option<String>,
     /// Jinja template that makes the answer of a row's columns, such as `"{{ category }}"`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub completion_template: Option<String>,
     /// Names that the model learns in place of labels: `[negative, positive]` for 0 and 1, or
     /// `{N: negative, P: positive}`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub id2label: Option<LabelNames>,
     /// Maximum number of rows, from the first. Default: all.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_samples: Option<u64>,
     /// Maximum row length in tokens. Default 1024, or the model's limit if that is smaller.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_length: Option<u64>,
     /// Handling of longer rows. Default `error` (TRL truncates silently).
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub over_length: Option<OverLength>,
     /// End of a row that `over_length: truncate` keeps. Default `keep_start`; `keep_end` for the
     /// prompts of tasks with `rewards`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub truncation_mode: Option<TruncationMode>,
     /// Pack rows into sequences of up to `max_length` tokens. Rows do not attend to each other.
     /// Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub packing: Option<bool>,
     /// Packing method. Default `bfd`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub packing_strategy: Option<PackingStrategy>,
     /// Train only on messages of the assistant. Default true for conversations (TRL: false).
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub assistant_only_loss: Option<bool>,
     /// Train only on the completion of prompt/completion and alpaca rows. Default true.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub completion_only_loss: Option<bool>,
     /// Chat template instead of the model's own: the name of a built-in one (`chatml`, `llama-3`,
     /// `mistral`, …), or Jinja text.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub chat_template: Option<String>,
     /// Jinja file that replaces the model's chat template. Relative to the recipe.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub chat_template_path: Option<String>,
     /// Tokens to add to the model's vocabulary, such as words of a domain. Embedding and head get a
     /// row for each, and are trained in full. The adapter is saved with the tokenizer.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub add_tokens: Option<Vec<String>>,
     /// As `add_tokens`, but for tokens that the text of messages cannot contain, such as
     /// `<|tool|>` of a chat template.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub add_special_tokens: Option<Vec<String>>,
     /// Variables of the chat template for all rows, such as `{enable_thinking: false}`. A row's
     /// column `chat_template_kwargs` takes precedence.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub chat_template_kwargs: Option<Map<String, Value>>,
     /// Order of rows. Default `random`, with a new order in each epoch.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub train_sampling_strategy: Option<Sampling>,
 
     // ── method ───────────────────────────────────────────────────────────────────────────────────
     /// Train an adapter (true, the default) or the whole model (false).
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub use_peft: Option<bool>,
     /// Without an adapter: train only this number of the last blocks, or of the first blocks if
     /// negative.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub freeze_trainable_layers: Option<i64>,
     /// Without an adapter: train only tensors whose names match one of these regular expressions.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub unfrozen_parameters: Option<Vec<String>>,
     /// Type of the adapter. Default `LORA`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub peft_type: Option<PeftType>,
     /// Rank. Default 8.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub r: Option<u64>,
     /// Numerator of the scaling `lora_alpha / r`. Default 8.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub lora_alpha: Option<f64>,
     /// Dropout probability of the adapter's input. Default 0.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub lora_dropout: Option<f64>,
     /// Use the scaling `lora_alpha / √r` instead. Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub use_rslora: Option<bool>,
     /// Train magnitude and direction separately (DoRA), arXiv 2402.09353. Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub use_dora: Option<bool>,
     /// Initialisation of A and B: `true` (B is zero), `gaussian`, `orthogonal`, `pissa`,
     /// `pissa_niter_16` or `olora`. Default true.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub init_lora_weights: Option<SwitchOrWord>,
     /// Layers that get an adapter: a list of names, a regular expression in Python's syntax that
     /// matches full module names, or `all-linear`. Default `all-linear` (PEFT: q and v).
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub target_modules: Option<TargetModules>,
     /// Layers of `target_modules` that get no adapter.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub exclude_modules: Option<TargetModules>,
     /// Weights of experts and routers that get an adapter, such as `mlp.experts.down_proj`, beside
     /// `target_modules`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub target_parameters: Option<Vec<String>>,
     /// Blocks that get an adapter. Default: all.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub layers_to_transform: Option<OneOrManyLayers>,
     /// Ranks that differ from `r`, by module name or regular expression. The first match counts.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub rank_pattern: Option<IndexMap<String, u64>>,
     /// Alphas that differ from `lora_alpha`, by module name or regular expression. The first match
     /// counts.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub alpha_pattern: Option<IndexMap<String, f64>>,
     /// Modules trained and stored in full, such as `embed_tokens` and `lm_head`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub modules_to_save: Option<Vec<String>>,
     /// Biases that are trained too. Default `none`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub bias: Option<LoraBias>,
     /// Add a bias to B. Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub lora_bias: Option<bool>,
     /// IA³: layers of `target_modules` whose input is scaled instead of the output. Default
     /// `down_proj`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub feedforward_modules: Option<TargetModules>,
     /// Data type of the base's weights and of activations; sums are f32. Default `bfloat16` on a
     /// GPU and `float32` on the CPU. A quantised file stays quantised if an adapter is trained and
     /// this key is absent.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub dtype: Option<Dtype>,
     /// Data type of activations for a quantised file that stays as it is stored. Default `bfloat16`
     /// on a GPU and `float32` on the CPU.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub compute_dtype: Option<Dtype>,
     /// Quantise the base's linear layers to 4 bits. Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub load_in_4bit: Option<bool>,
     /// Quantise the base's linear layers to 8 bits. Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub load_in_8bit: Option<bool>,
     /// 4-bit format of `load_in_4bit`. Default `nf4` (bitsandbytes: `fp4`).
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub bnb_4bit_quant_type: Option<FourBitType>,
     /// Quantise the scales too. Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub bnb_4bit_use_double_quant: Option<bool>,
 
     // ── training ─────────────────────────────────────────────────────────────────────────────────
     /// Peak learning rate. Default 2e-5 for `sft`, 1e-5 for `reward`, 3e-6 for `ppo`, 5e-7 for
     /// `online_dpo` and 1e-6 for other tasks; ten times as much for adapters.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub learning_rate: Option<f64>,
     /// Rows per micro-batch; answers for `grpo`, `rloo` and `ppo`. Default 8.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub per_device_train_batch_size: Option<u64>,
     /// Micro-batches per optimizer step. Default 1.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub gradient_accumulation_steps: Option<u64>,
     /// Passes over the data. Default 3.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub num_train_epochs: Option<f64>,
     /// Total optimizer steps, instead of `num_train_epochs`. Default −1: use epochs.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_steps: Option<i64>,
     /// Learning rate schedule. Default `linear`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub lr_scheduler_type: Option<ScheduleName>,
     /// Arguments of the schedule, named as in transformers.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub lr_scheduler_kwargs: Option<ScheduleArgs>,
     /// Steps of linear warm-up; a number below 1 is a fraction of all steps. Default 0.
     #[schemars(with = "Option<f64>")]
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub warmup_steps: Option<u64>,
     /// Fraction of the steps used for warm-up; ignored if `warmup_steps` is set.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub warmup_ratio: Option<f64>,
     /// Optimizer. Default `adamw_torch`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub optim: Option<OptimName>,
     /// Data types of the moments of `adamw_anyprecision`: `momentum_dtype=…,variance_dtype=…`, each
     /// `float32` (default) or `bfloat16`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub optim_args: Option<String>,
     /// Momentum of `sgd`. Default 0.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub sgd_momentum: Option<f64>,
     /// Full fine-tuning: update each tensor as soon as its gradient is ready, and free the
     /// gradient. Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub optimizer_in_backward: Option<bool>,
     /// Ratio of the learning rates of B and A (LoRA+), arXiv 2402.12354.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub loraplus_lr_ratio: Option<f64>,
     /// Learning rate of embeddings, if they are trained.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub embedding_lr: Option<f64>,
     /// Decoupled weight decay, applied to all but biases, norms and the magnitudes of DoRA. Default 0.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub weight_decay: Option<f64>,
     /// Decay rate of the first moment. Default 0.9.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub adam_beta1: Option<f64>,
     /// Decay rate of the second moment. Default 0.999.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub adam_beta2: Option<f64>,
     /// Term added to the square root of the second moment. Default 1e-8.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub adam_epsilon: Option<f64>,
     /// Maximum global gradient norm; larger gradients are scaled down. Default 1; 0 disables
     /// clipping.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_grad_norm: Option<f64>,
     /// Recompute activations in the backward pass: `none`, `selective`, `block`, `auto`; `true` is
     /// `block`, `false` is `none`. Default `auto`: as few as the memory limit allows.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub gradient_checkpointing: Option<CheckpointingChoice>,
     /// Noise on embeddings during training, arXiv 2310.05914.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub neftune_noise_alpha: Option<f64>,
     /// Fraction of each label that is spread over the vocabulary. Default 0.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub label_smoothing_factor: Option<f64>,
     /// Weight of the load-balancing loss of a mixture of experts in `sft`; 0 switches it off. Default:
     /// that of the model's `config.json`, as in TRL.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub router_aux_loss_coef: Option<f64>,
     /// Random seed. Default 42.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub seed: Option<u64>,
 
     // ── preferences ──────────────────────────────────────────────────────────────────────────────
@@ -345,317 +254,224 @@ pub struct RecipeFile {
     /// of them. KTO: `kto` (default). CPO: `sigmoid` (default), `hinge`, `ipo`, `simpo`. GRPO:
     /// `dapo` (default), `grpo`, `bnpo`, `dr_grpo`, `luspo`, `cispo`, `sapo`, `vespo`. Online DPO:
     /// `sigmoid` (default), `ipo`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub loss_type: Option<OneOrMany>,
     /// Weights of several DPO losses. Default 1 each.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub loss_weights: Option<Vec<f64>>,
     /// Strength of the regularisation towards the reference model. Default 0.1; SimPO 2; RLOO 0.05;
     /// GRPO 0, which needs no reference.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub beta: Option<f64>,
     /// DPO, CPO: expected fraction of wrong labels. Default 0.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub label_smoothing: Option<f64>,
     /// DPO: divergence between model and reference. Default `reverse_kl`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub f_divergence_type: Option<FDivergence>,
     /// DPO: the α of `alpha_divergence`. Default 0.5.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub f_alpha_divergence_coef: Option<f64>,
     /// DPO: weight of the tokens by which one completion is longer than the other,
     /// arXiv 2409.06411.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub ld_alpha: Option<f64>,
     /// DPO: weight pairs by the model's confidence, arXiv 2406.11827. Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub use_weighting: Option<bool>,
     /// DPO: temperature of `discopop`. Default 0.05.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub discopop_tau: Option<f64>,
     /// DPO: weight of the chosen completion's likelihood, arXiv 2404.19733.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub rpo_alpha: Option<f64>,
     /// DPO, KTO: compute the reference once, before training. Default false; full fine-tuning
     /// always does.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub precompute_ref_log_probs: Option<bool>,
     /// KTO: weight of desirable completions. Default 1.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub desirable_weight: Option<f64>,
     /// KTO: weight of undesirable completions. Default 1.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub undesirable_weight: Option<f64>,
     /// CPO: weight of the chosen completion's likelihood. Default 1; SimPO 0.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub cpo_alpha: Option<f64>,
     /// SimPO: target margin. Default 0.5.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub simpo_gamma: Option<f64>,
     /// Reward: weight of the term that moves the mean reward towards zero, arXiv 2312.09244.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub center_rewards_coefficient: Option<f64>,
     /// Disable dropout. Default true for all tasks but `sft`, `grpo` and `rloo`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub disable_dropout: Option<bool>,
 
     // ── generation ────────────────────────────────────────────────────────────────────────────────
     /// Functions that score answers, for `grpo`, `rloo`, `online_dpo` and `ppo`. See
     /// [rewards](rewards.md).
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub rewards: Option<Vec<Value>>,
     /// Weight of each of `rewards`, instead of its `weight`. Default 1 each.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub reward_weights: Option<Vec<f64>>,
     /// GRPO, RLOO: answers to each prompt. Default 8; RLOO 2.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub num_generations: Option<u64>,
     /// Answers to each held-out prompt. Default: as many as in training.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub num_generations_eval: Option<u64>,
     /// Maximum tokens of an answer. Default 512; online DPO 64; PPO 53.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_completion_length: Option<u64>,
     /// Online DPO: TRL's name of `max_completion_length`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_new_tokens: Option<u64>,
     /// PPO: TRL's name of `max_completion_length`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub response_length: Option<u64>,
     /// Maximum tokens of a prompt, instead of `max_length` for prompt and answer together. Default
     /// 512.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_prompt_length: Option<u64>,
     /// GRPO, RLOO: answers that are sampled together, a multiple of the answers of an optimizer
     /// step. Default: those of one step.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub generation_batch_size: Option<u64>,
     /// GRPO, RLOO: `generation_batch_size` in micro-batches. Default `gradient_accumulation_steps`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub steps_per_generation: Option<u64>,
     /// GRPO, RLOO: passes over the same answers. Default 1.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub num_iterations: Option<u64>,
     /// Answers that are decoded at a time, named as in vLLM. It changes memory and speed only.
     /// Default 64.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_num_seqs: Option<u64>,
     /// Divisor of the logits in sampling and in the loss. Default 1; online DPO 0.9; PPO 0.7.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub temperature: Option<f64>,
     /// Sample from the most likely tokens that have this probability together. Default 1.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub top_p: Option<f64>,
     /// Sample from this many of the most likely tokens. Default 0: all.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub top_k: Option<u64>,
     /// Sample from tokens with at least this share of the largest probability.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub min_p: Option<f64>,
     /// Penalty in sampling for tokens of the prompt and the answer so far. Default 1: none.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub repetition_penalty: Option<f64>,
     /// Shuffle the prompts in each epoch. Default true.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub shuffle_dataset: Option<bool>,
     /// GRPO, RLOO: replace groups whose answers all have the same reward by answers to further
     /// prompts, arXiv 2503.14476. Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub dynamic_sampling: Option<bool>,
     /// Rounds of replacements for one generation under `dynamic_sampling`. Default 3.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_resample_times: Option<u64>,
     /// Online DPO, PPO: subtracted from the reward of an answer that does not end.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub missing_eos_penalty: Option<f64>,
     /// Write all answers with their rewards to `completions.jsonl`. Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub log_completions: Option<bool>,
     /// Sample answers that each generation reports. Default 4.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub num_completions_to_print: Option<u64>,
     /// Report sample answers to different prompts, instead of one group. Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub log_unique_prompts: Option<bool>,
 
     // ── GRPO ──────────────────────────────────────────────────────────────────────────────────────
     /// GRPO, RLOO: the probability ratio is clipped below `1 − epsilon`. Default 0.2.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub epsilon: Option<f64>,
     /// GRPO, RLOO: the ratio is clipped above `1 + epsilon_high`. Default `epsilon`. For `cispo` it
     /// is the largest ratio; default 5.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub epsilon_high: Option<f64>,
     /// Largest ratio of answers with a negative advantage, arXiv 2505.07291.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub delta: Option<f64>,
     /// Unit that has a ratio. Default `token`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub importance_sampling_level: Option<ImportanceSampling>,
     /// Divide advantages by the deviation of the `group` (default, `true`), of the `batch`, or by
     /// `none` (`false`).
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub scale_rewards: Option<SwitchOrWord>,
     /// Combination of several rewards. Default `sum_then_normalize`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub multi_objective_aggregation: Option<RewardAggregation>,
     /// GRPO, RLOO: do not train on answers that reach `max_completion_length` without an end.
     /// Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub mask_truncated_completions: Option<bool>,
     /// Train on this share of tokens with the highest entropy, arXiv 2506.01939. Default 1.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub top_entropy_quantile: Option<f64>,
     /// Weight of the entropy bonus. Default 0.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub entropy_coef: Option<f64>,
     /// Raise `entropy_coef` while the entropy is at most `entropy_target`, and lower it otherwise,
     /// arXiv 2505.22312. Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub use_adaptive_entropy: Option<bool>,
     /// Smallest adaptive `entropy_coef`. Default 0.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub entropy_coef_min: Option<f64>,
     /// Largest adaptive `entropy_coef`. Default 1.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub entropy_coef_max: Option<f64>,
     /// Change of the adaptive `entropy_coef` in a step. Default 0.005.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub entropy_coef_delta: Option<f64>,
     /// Entropy that the adaptive bonus keeps up, in nats. Default 0.2.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub entropy_target: Option<f64>,
     /// Ignore answers with a negative advantage whose mean log-probability has fallen by more than
     /// this since they were sampled.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub off_policy_mask_threshold: Option<f64>,
     /// Multiply the KL term by the probability ratio. Default true.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub use_bias_correction_kl: Option<bool>,
     /// GRPO, RLOO, without an adapter: move the reference towards the model, arXiv 2404.09656.
     /// Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub sync_ref_model: Option<bool>,
     /// Share of the model in the new reference. Default 0.6.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub ref_model_mixup_alpha: Option<f64>,
     /// Optimizer steps between two moves of the reference. Default 512.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub ref_model_sync_steps: Option<u64>,
     /// `sapo`: temperature of the gate for positive advantages. Default 1.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub sapo_temperature_pos: Option<f64>,
     /// `sapo`: temperature of the gate for other advantages. Default 1.05.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub sapo_temperature_neg: Option<f64>,
     /// `vespo`: exponent of the weight for advantages from 0 up. Default 2.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub vespo_k_pos: Option<f64>,
     /// `vespo`: decay of the weight for advantages from 0 up. Default 3.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub vespo_lambda_pos: Option<f64>,
     /// `vespo`: exponent of the weight for negative advantages. Default 3.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub vespo_k_neg: Option<f64>,
     /// `vespo`: decay of the weight for negative advantages. Default 2.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub vespo_lambda_neg: Option<f64>,
     /// RLOO: standardise the advantages of a generation. Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub normalize_advantages: Option<bool>,
     /// RLOO: smallest and largest reward.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub reward_clip_range: Option<Vec<f64>>,
 
     // ── PPO ───────────────────────────────────────────────────────────────────────────────────────
     /// Passes over the same answers. Default 4.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub num_ppo_epochs: Option<u64>,
     /// Optimizer steps of one pass; a generation has answers for so many steps. Default 1.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub num_mini_batches: Option<u64>,
     /// Answers of the whole run, instead of `max_steps` or `num_train_epochs`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub total_episodes: Option<u64>,
     /// Weight of the KL penalty in the reward. Default 0.05.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub kl_coef: Option<f64>,
     /// Estimator of the KL divergence. Default `k1`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub kl_estimator: Option<KlEstimator>,
     /// The probability ratio is clipped to `1 ± cliprange`. Default 0.2.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub cliprange: Option<f64>,
     /// Values are clipped to this distance from those of the generation. Default 0.2.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub cliprange_value: Option<f64>,
     /// Weight of the value loss. Default 0.1.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub vf_coef: Option<f64>,
     /// Discount of later rewards. Default 1.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub gamma: Option<f64>,
     /// The λ of generalised advantage estimation, arXiv 1506.02438. Default 0.95.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub lam: Option<f64>,
     /// Scale the rewards of a generation to a deviation of 1. Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub whiten_rewards: Option<bool>,
 
     // ── checkpoints ──────────────────────────────────────────────────────────────────────────────
     /// Optimizer steps between checkpoints. Default 500; 0 disables them.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub save_steps: Option<u64>,
     /// Minutes after which a checkpoint is written, if `save_steps` has not caused one. The next
     /// checkpoint replaces it, and it does not count for `save_total_limit`. Default 10, or 0 with
     /// `save_steps: 0`; 0 disables them.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub save_minutes: Option<f64>,
     /// Maximum number of checkpoints in the output folder. Default 2.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub save_total_limit: Option<u64>,
 
     // ── evaluation ───────────────────────────────────────────────────────────────────────────────
     /// Frequency of evaluations. Default `epoch`, `steps` if `eval_steps` is set, or `no` without
     /// evaluation rows.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "eval_strategy")]
+    #[serde(deserialize_with = "eval_strategy")]
     pub eval_strategy: Option<EvalStrategy>,
     /// Optimizer steps between two evaluations with `eval_strategy: steps`. Default 500.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub eval_steps: Option<u64>,
     /// Evaluate before the first step too. Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub eval_on_start: Option<bool>,
     /// Rows that each evaluation also measures as `fleetune eval` does, such as questions with answers.
     /// They give `eval_acc`, `eval_acc_norm`, `eval_exact_match` and `eval_tasks_loss`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub eval_tasks: Option<String>,
     /// Maximum number of tokens in an answer to a row of `eval_tasks`. Default 64.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub eval_max_new_tokens: Option<u64>,
     /// Rows per micro-batch of an evaluation. Default 8.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub per_device_eval_batch_size: Option<u64>,
     /// Return the best checkpoint instead of the last step. Default false.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub load_best_model_at_end: Option<bool>,
     /// Metric that selects the best checkpoint. Default `eval_loss`, or `eval_reward` for tasks
     /// with `rewards`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub metric_for_best_model: Option<String>,
     /// Whether a higher metric is better. Default false for losses.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub greater_is_better: Option<bool>,
     /// Stop the run after this number of evaluations without an improvement.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub early_stopping_patience: Option<u64>,
     /// Minimum improvement that counts. Default 0.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub early_stopping_threshold: Option<f64>,
 
     // ── sweep ────────────────────────────────────────────────────────────────────────────────────
     /// Keys and values that `fleetune sweep` combines.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub sweep: Option<SweepFile>,
 }
 

@@ -167,7 +167,7 @@ impl Walk<'_> {
                 self.variant(it, &Declaration::read(variant), file, place);
             }
         } else {
-            self.fields(it.name, it.body, file, place);
+            self.fields(it.name, it, file, place);
         }
     }
 
@@ -188,10 +188,11 @@ impl Walk<'_> {
             self.add(format!("{}::{name}", of.name), &it.options, place_of(name));
         }
         let inner = of.option("tag").map_or(place_of(&name), |tag| place.tagged(tag, &name));
-        self.fields(&format!("{}::{name}", of.name), it.body, file, &inner);
+        self.fields(&format!("{}::{name}", of.name), it, file, &inner);
     }
 
-    fn fields(&mut self, owner: &str, body: &str, file: &str, place: &Place) {
+    fn fields(&mut self, owner: &str, of: &Declaration<'_>, file: &str, place: &Place) {
+        let body = of.body;
         if body.starts_with('(') {
             for (at, text) in list(body).0.into_iter().map(without_visibility).enumerate() {
                 self.add(format!("{owner}.{at}: {text}"), &[], place.clone());
@@ -199,7 +200,10 @@ impl Walk<'_> {
             }
         } else if body.starts_with('{') {
             let fields = list(body).0.into_iter().map(Declaration::read);
-            for field in fields.filter(|field| field.option("skip").is_none()) {
+            for mut field in fields.filter(|field| field.option("skip").is_none()) {
+                if of.skips_none && field.body.starts_with(": Option<") {
+                    field.options.insert(0, "skip_serializing_if");
+                }
                 self.field(owner, &field, file, place);
             }
         }

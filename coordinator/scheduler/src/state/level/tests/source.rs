@@ -57,6 +57,8 @@ pub(super) struct Declaration<'a> {
     pub(super) derives: Vec<&'a str>,
     /// Options in its `serde` attributes.
     pub(super) options: Vec<&'a str>,
+    /// Whether it has `skip_serializing_none`, which applies to each field with an `Option`.
+    pub(super) skips_none: bool,
     /// `struct`, `enum`, `type` or nothing.
     pub(super) keyword: &'a str,
     pub(super) name: &'a str,
@@ -72,7 +74,8 @@ impl<'a> Declaration<'a> {
             match attribute[0].split('(').next() {
                 Some("serde") => it.options.extend(list(attribute[0]).0),
                 Some("derive") => it.derives.extend(list(attribute[0]).0),
-                _ => {}
+                Some(other) => it.skips_none |= other.ends_with("skip_serializing_none"),
+                None => {}
             }
             text = rest;
         }
