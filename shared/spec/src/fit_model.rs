@@ -1,7 +1,7 @@
 //! Checks of a recipe that depend on its model.
 
 use crate::peft::{AdapterConfig, TargetError};
-use crate::recipe::{Method, Objective, Recipe, RecipeError, TargetModules, refuse};
+use crate::recipe::{Method, Objective, Quantization, Recipe, RecipeError, TargetModules, refuse};
 use crate::{ModelSpec, Recent};
 
 /// Maximum number of activation elements of a micro-batch in all blocks.
@@ -79,6 +79,21 @@ impl Recipe {
         let width = graph.values.iter().map(|it| it.rows * it.width).fold(usual, usize::max);
         self.check_activation_size(model.num_hidden_layers as u64, width as u64)?;
         Ok(self)
+    }
+
+    /// Returns an accepted recipe with all defaults that depend on its model, for comparisons of
+    /// [effective values](Self::effective). Checks nothing.
+    #[must_use]
+    pub fn as_run_on(mut self, model: &ModelSpec) -> Self {
+        if self.file().max_length.is_none() {
+            self.data.max_length = self.data.max_length.min(model.max_position_embeddings);
+        }
+        self.router_aux_loss_coef = Some(self.balancing_weight(model).unwrap_or(0.0));
+        if let (Quantization::AsStored { bfloat16 }, None) = (self.quantization, &model.stored) {
+            self.quantization =
+                if bfloat16 { Quantization::Bfloat16 } else { Quantization::Float32 };
+        }
+        self
     }
 
     /// Returns whether the recipe fits `model` although its `target_modules` has layers that the model

@@ -101,12 +101,7 @@ impl AdapterConfig {
             modules.push(module);
         }
         if modules.is_empty() && saved == 0 {
-            let found = match &self.target_modules {
-                TargetModules::Word(word) => word.clone(),
-                TargetModules::Names(names) => names.join(", "),
-            };
-            let expected = format!("{}, of which some are left", self.known_modules(model));
-            return Err(TargetError::new("target_modules", found, expected));
+            return Err(self.nothing_selected(model));
         }
         let biases = self.biases(model, &modules)?;
         Ok(AdapterLayout {
@@ -115,6 +110,34 @@ impl AdapterConfig {
             copied: saved + biases,
             saved_per_token,
         })
+    }
+
+    /// Returns the error for a configuration without modules. It names the key that removed the last.
+    fn nothing_selected(&self, model: &ModelSpec) -> TargetError {
+        let shown = |modules: &TargetModules| match modules {
+            TargetModules::Word(word) => word.clone(),
+            TargetModules::Names(names) => names.join(", "),
+        };
+        let selects = |config: Self| config.resolved_layout(model).is_ok();
+        if let Some(blocks) = &self.layers_to_transform
+            && selects(Self { layers_to_transform: None, ..self.clone() })
+        {
+            let last = model.num_hidden_layers - 1;
+            let expected = format!("blocks from 0 to {last} that have a layer to adapt");
+            return TargetError::new(
+                "layers_to_transform",
+                format!("{:?}", blocks.to_vec()),
+                expected,
+            );
+        }
+        if let Some(excluded) = &self.exclude_modules
+            && selects(Self { exclude_modules: None, ..self.clone() })
+        {
+            let expected = "only some of `target_modules`, so that others are left";
+            return TargetError::new("exclude_modules", shown(excluded), expected);
+        }
+        let expected = format!("{}, of which some are left", self.known_modules(model));
+        TargetError::new("target_modules", shown(&self.target_modules), expected)
     }
 
     /// Returns `module` with its adapter, if it gets one.

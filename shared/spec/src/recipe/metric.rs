@@ -4,6 +4,7 @@ use serde::Deserialize;
 
 use super::enums::FinetuningTask;
 use super::file::RecipeFile;
+use super::settings::{BestModel, Evaluation};
 use super::sweep::{SweepGoal, SweepValues};
 
 const EVAL_LOSS: &str = "eval_loss";
@@ -25,6 +26,22 @@ pub const TASK_METRICS: [(&str, &str); 4] = [
 #[must_use]
 pub fn is_task_metric(metric: &str) -> bool {
     TASK_METRICS.iter().any(|(name, _)| *name == metric)
+}
+
+impl BestModel {
+    /// Returns whether its metric is one of [`TASK_METRICS`].
+    #[must_use]
+    pub fn is_task_metric(&self) -> bool {
+        is_task_metric(&eval_metric_name(&self.metric))
+    }
+}
+
+impl Evaluation {
+    /// Returns whether evaluations decide which step's weights are the result.
+    #[must_use]
+    pub fn selects_result(&self) -> bool {
+        self.best.load_at_end || self.early_stopping.is_some()
+    }
 }
 
 impl FinetuningTask {

@@ -12,14 +12,18 @@
 //! say so.
 
 mod enums;
+mod error;
 mod file;
+pub mod keys;
 mod metric;
 mod policy_enums;
 mod read;
 mod received;
 mod renamed;
 mod settings;
+pub(crate) mod slots;
 mod spelling;
+mod supported;
 mod sweep;
 mod validate;
 mod verbatim;
@@ -31,13 +35,11 @@ pub use enums::{
     OverLength, PackingStrategy, PeftType, RampType, Sampling, ScheduleArgs, ScheduleName,
     StoppingStrategy, SwitchOrWord, TargetModules, TruncationMode,
 };
+pub use error::{RecipeError, advice};
 pub use file::RecipeFile;
 pub use metric::{Ranking, TASK_METRICS, eval_metric_name, is_task_metric, reward_of_metric};
 pub use policy_enums::{ImportanceSampling, KlEstimator, RewardAggregation};
-pub use read::{
-    RecipeError, advice, nearest_key, read_recipe_values, read_values, read_values_with, schema,
-    synonym,
-};
+pub use read::{nearest_key, read_recipe_values, read_values, read_values_with, schema, synonym};
 pub use renamed::{RENAMED_KEY, rename_recipe_keys};
 pub use settings::reward;
 pub use settings::{
@@ -51,11 +53,13 @@ pub use settings::{
     Reporting, RewardScaling, Rloo,
 };
 pub use settings::{PromptStyle, Prompting, RowLayout};
+pub use slots::InputSlot;
 pub use spelling::stands_for_text;
 pub use sweep::{
     SweepBudget, SweepDistribution, SweepFile, SweepGoal, SweepOptions, SweepRange, SweepSampler,
     SweepStrategy, SweepValues,
 };
+pub use validate::SurplusKey;
 pub(crate) use validate::refuse;
 
 // Names of release 7ebb097.

@@ -1,55 +1,13 @@
 //! Parser of recipes in YAML or JSON. An unknown key is refused with the most similar known key.
 
-use std::sync::LazyLock;
-
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use thiserror::Error;
 
+use super::error::{RecipeError, advice};
+use super::keys::Key;
 use super::spelling::{SCHEMA, fold_words, stands_for_text};
 use super::wording::{self, YamlWording};
 use super::{Recipe, RecipeFile, verbatim};
-
-/// Error for an invalid recipe.
-#[derive(Debug, Error, PartialEq)]
-pub enum RecipeError {
-    /// The text is neither YAML nor JSON, or exceeds the parser's limits (depth, aliases, size).
-    #[error("recipe: not readable as YAML or JSON: {0}")]
-    Syntax(String),
-    /// Unknown keys, each with the known key that is probably meant.
-    #[error("recipe: {}", unknown(.0))]
-    UnknownKeys(Vec<(String, Option<String>)>),
-    /// A value has the wrong type.
-    #[error("recipe: {0}")]
-    Type(String),
-    /// A value is out of range or contradicts another one.
-    #[error("recipe: `{key}` is {found}, expected {expected}")]
-    Value {
-        /// Name of the key.
-        key: String,
-        /// Value found.
-        found: String,
-        /// Values allowed.
-        expected: String,
-    },
-    /// A required key is missing.
-    #[error("recipe: `{key}` is missing, expected {expected}")]
-    Missing {
-        /// Name of the key.
-        key: &'static str,
-        /// Values allowed.
-        expected: &'static str,
-    },
-}
-
-fn unknown(keys: &[(String, Option<String>)]) -> String {
-    let one = |(key, nearest): &(String, Option<String>)| match (nearest, advice(key)) {
-        (_, Some(advice)) => format!("unknown key `{key}`: {advice}"),
-        (Some(nearest), None) => format!("unknown key `{key}`, did you mean `{nearest}`?"),
-        (None, None) => format!("unknown key `{key}`"),
-    };
-    keys.iter().map(one).collect::<Vec<_>>().join("\n")
-}
 
 /// Maximum size of a recipe.
 const BYTES_MAX: usize = 1 << 20;
@@ -109,7 +67,7 @@ impl RecipeFile {
     /// Returns whether recipes have a key of this name.
     #[must_use]
     pub fn is_key(key: &str) -> bool {
-        KEYS.iter().any(|known| known == key)
+        Key::named(key).is_some()
     }
 
     /// Reads a recipe from YAML or JSON.
@@ -125,6 +83,11 @@ impl RecipeFile {
     /// # Errors
     /// [`RecipeError::UnknownKeys`] or [`RecipeError::Type`].
     pub fn from_value(mut value: Value) -> Result<Self, RecipeError> {
+        if let Some(Value::Object(parameters)) = value.pointer_mut("/sweep/parameters") {
+            replace_aliases(parameters)?;
+            let conditions = parameters.values_mut().filter_map(|values| values.get_mut("when"));
+            conditions.filter_map(Value::as_object_mut).try_for_each(replace_aliases)?;
+        }
         fold_words(&mut value, &[]);
         if let Value::Object(keys) = &mut value {
             super::rename_recipe_keys(keys);
@@ -140,6 +103,19 @@ impl RecipeFile {
         }
         Self::deserialize(&value).map_err(|error| mistyped(map, &error))
     }
+}
+
+/// Gives the keys that a sweep sets or tests their own names.
+fn replace_aliases(keys: &mut Map<String, Value>) -> Result<(), RecipeError> {
+    for (name, value) in std::mem::take(keys) {
+        let own = Key::aliased(&name).map_or(name.as_str(), |key| key.name());
+        if keys.insert(own.to_owned(), value).is_some() {
+            return Err(RecipeError::Type(format!(
+                "`sweep` has `{own}` under two names; remove one"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Reads `warmup_steps` as transformers 5 does: a number below 1 is a fraction of all steps.
@@ -188,31 +164,15 @@ pub fn schema() -> Value {
     SCHEMA.clone()
 }
 
-/// All recipe keys. Cached, because a coordinator reads a thousand recipes per second.
-static KEYS: LazyLock<Vec<String>> = LazyLock::new(|| {
-    SCHEMA["properties"].as_object().map(|p| p.keys().cloned().collect()).unwrap_or_default()
-});
-
-/// Keys of other tools, each with its counterpart.
+/// Keys of other tools, each with its counterpart, which may take other values.
 const SYNONYMS: &str = include_str!("synonyms.tsv");
 
 /// Returns the counterpart of another tool's key.
 #[must_use]
 pub fn synonym(key: &str) -> Option<String> {
     let mut synonyms = SYNONYMS.lines().filter_map(|line| line.split_once('\t'));
-    synonyms.find(|(theirs, _)| *theirs == key).map(|(_, ours)| ours.to_owned())
-}
-
-/// Keys of other tools without a counterpart, each with what to do. A final `*` matches any end.
-const ADVICE: &str = include_str!("advice.tsv");
-
-/// Returns what to do instead of using a key of another tool that has no counterpart.
-#[must_use]
-pub fn advice(key: &str) -> Option<&'static str> {
-    let matches =
-        |theirs: &str| theirs.strip_suffix('*').map_or(theirs == key, |it| key.starts_with(it));
-    let mut lines = ADVICE.lines().filter_map(|line| line.split_once('\t'));
-    lines.find(|(theirs, _)| matches(theirs)).map(|(_, advice)| advice)
+    let listed = || synonyms.find(|(theirs, _)| *theirs == key).map(|(_, ours)| ours);
+    Key::aliased(key).map(Key::name).or_else(listed).map(str::to_owned)
 }
 
 /// Returns the known key that is probably meant by `key`: the counterpart of another tool's key, or
@@ -225,11 +185,11 @@ pub fn nearest_key(key: &str) -> Option<String> {
     if advice(key).is_some() {
         return None;
     }
-    KEYS.iter()
-        .map(|known| (strsim::jaro_winkler(key, known), known))
+    Key::all()
+        .map(|known| (strsim::jaro_winkler(key, known.name()), known.name()))
         .max_by(|a, b| a.0.total_cmp(&b.0))
         .filter(|(similarity, _)| *similarity > 0.75)
-        .map(|(_, known)| known.clone())
+        .map(|(_, known)| known.to_owned())
 }
 
 fn abridged(value: &Value) -> String {
@@ -258,6 +218,18 @@ mod tests {
     }
 
     #[test]
+    fn a_sweep_takes_the_aliases_of_keys() {
+        let sweep = |[rate, optim, rank]: [&str; 3]| {
+            let rank = format!("{rank}: {{values: [4], when: {{{optim}: SGD}}}}");
+            read(&format!("sweep: {{parameters: {{{rate}: [0.1], {optim}: [SGD], {rank}}}}}"))
+        };
+        let own = sweep(["learning_rate", "optim", "r"]).unwrap();
+        assert_eq!(sweep(["lr", "optimizer", "lora_r"]), Ok(own));
+        let twice = sweep(["r", "optim", "rank"]).unwrap_err().to_string();
+        assert!(twice.contains("`r` under two names"), "{twice}");
+    }
+
+    #[test]
     fn a_byte_order_mark_is_no_part_of_the_recipe() {
         for text in ["r: 4", "{\"r\": 4}"] {
             assert_eq!(read_values(&format!("\u{FEFF}{text}")), read_values(text));
@@ -278,6 +250,14 @@ mod tests {
             ("optim: adam", "unknown value `adam`, expected one of"),
             ("vllm_mode: server", "unknown key `vllm_mode`: answers are sampled from the trained"),
             ("reward_funcs: [a]", "unknown key `reward_funcs`: list functions under `rewards`"),
+            (
+                "rewards: [json]",
+                "where `task` is sft, its default; set `task` to one of grpo, rloo",
+            ),
+            ("rpo_alpha: 1", "set `task` to dpo"),
+            ("task: grpo\nrewards: [{command: python3 a.py}]", "such as [python3, score.py]"),
+            ("task: grpo\nrewards: ['a.py:f']", "`command: [python3, reward.py, a.py:f]`"),
+            ("task: grpo\nrewards: [is_polite]", "reward.py, FILE.py:FUNCTION]`"),
             ("group_size: 8", "did you mean `num_generations`?"),
             ("r: 4\nr: 8", "the key `r` is set twice"),
             ("---\nr: 4", "begins a second document"),

@@ -3,12 +3,9 @@
 
 use serde_json::Value;
 
+use super::keys::Fact;
 use super::{Recipe, RecipeError, RecipeFile};
 use crate::ModelSpec;
-
-/// Keys with a path that the trainer opens as written. They are allowed only if the run is on the
-/// sender's own machine. The tests below list all other keys with free text.
-const OPENED_KEYS: [&str; 1] = ["chat_template_path"];
 
 impl Recipe {
     /// Refuses values that are unsafe in a received recipe: programs, paths of files on the machine
@@ -25,8 +22,7 @@ impl Recipe {
     pub fn is_estimable(&self, model: &ModelSpec) -> bool {
         let heads = model.num_attention_heads + model.num_key_value_heads;
         let width = model.hidden_size + model.intermediate_size + heads * model.head_dim;
-        let tokens = (self.batching.micro_batch * self.data.max_length) as u128;
-        tokens * width as u128 * model.num_hidden_layers as u128 <= 1 << 56
+        self.check_activation_size(model.num_hidden_layers as u64, width as u64).is_ok()
     }
 }
 
@@ -43,7 +39,7 @@ impl RecipeFile {
         self.notify_url()?;
         let Ok(Value::Object(keys)) = serde_json::to_value(self) else { return Ok(()) };
         for (key, value) in &keys {
-            if OPENED_KEYS.contains(&key.as_str()) {
+            if Fact::Opened.holds_for(key) {
                 let expected = "absent in a job: the template is uploaded with the model folder";
                 return refuse(key, value, expected);
             }
@@ -68,59 +64,9 @@ fn has_control(value: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::super::keys::Key;
     use super::super::schema;
     use super::*;
-
-    /// Keys with the names of files that are uploaded as a job's inputs. A trainer uses its own
-    /// copies and never opens these paths. The programs and URLs among `rewards` are used only by an
-    /// agent whose owner allows them.
-    const INPUT_KEYS: [&str; 6] = [
-        "dataset_name",
-        "eval_dataset",
-        "eval_tasks",
-        "init_adapter",
-        "model_name_or_path",
-        "rewards",
-    ];
-
-    /// Keys with free text that is never used as a path.
-    const WORD_KEYS: [&str; 35] = [
-        "add_special_tokens",
-        "add_tokens",
-        "alpha_pattern",
-        "anti_affinity",
-        "notify",
-        "gpu",
-        "chat_template",
-        "chat_template_kwargs",
-        "completion_template",
-        "dataset_columns",
-        "dataset_config",
-        "dataset_encoding",
-        "dataset_split",
-        "dataset_text_field",
-        "eval_dataset_split",
-        "exclude_modules",
-        "feedforward_modules",
-        "id2label",
-        "init_lora_weights",
-        "labels",
-        "loss_type",
-        "message_property_mappings",
-        "message_roles",
-        "metric_for_best_model",
-        "modules_to_save",
-        "name",
-        "optim_args",
-        "prompt_template",
-        "rank_pattern",
-        "scale_rewards",
-        "sweep",
-        "system_prompt",
-        "target_modules",
-        "target_parameters",
-        "unfrozen_parameters",
-    ];
 
     fn received(extra: &str) -> Result<(), RecipeError> {
         let recipe = format!("model_name_or_path: base\ndataset_name: rows.jsonl\n{extra}");
@@ -170,7 +116,7 @@ mod tests {
         is_text || is_map || parts.into_iter().any(|part| holds_text(part, root))
     }
 
-    /// A new key with free text must be added to one of the lists above.
+    /// A new key with free text needs `Path` or `Text` in its row.
     #[test]
     fn every_key_with_free_text_is_known_to_be_opened_or_not() {
         let schema = schema();
@@ -179,7 +125,8 @@ mod tests {
             .filter(|(_, key)| holds_text(key, &schema))
             .map(|(name, _)| name.as_str())
             .collect();
-        let mut known = [&OPENED_KEYS[..], &INPUT_KEYS, &WORD_KEYS].concat();
+        let mut known: Vec<_> =
+            Key::with(Fact::Path).chain(Key::with(Fact::Text)).map(Key::name).collect();
         found.sort_unstable();
         known.sort_unstable();
         assert_eq!(found, known);

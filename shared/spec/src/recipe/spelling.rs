@@ -9,35 +9,10 @@ use schemars::schema_for;
 use serde_json::Value;
 
 use super::file::RecipeFile;
+use super::keys::Fact;
+use super::validate::{is_extract_word, is_reward_text};
 
 pub(super) static SCHEMA: LazyLock<Value> = LazyLock::new(|| schema_for!(RecipeFile).to_value());
-
-/// Keys under which `no` or `true` is a name. Elsewhere it is more likely meant as a switch.
-const NAMING_KEYS: [&str; 8] = [
-    "add_tokens",
-    "dataset_columns",
-    "dataset_config",
-    "dataset_text_field",
-    "id2label",
-    "labels",
-    "message_roles",
-    "name",
-];
-
-/// Keys in an entry of `rewards` that take text. The schema does not describe entries.
-const REWARD_TEXTS: [&str; 11] = [
-    "accuracy_reward",
-    "column",
-    "exact_match",
-    "extract",
-    "model",
-    "name",
-    "numeric",
-    "pattern",
-    "reasoning_accuracy_reward",
-    "reasoning_delimiters",
-    "regex",
-];
 
 /// Returns whether a number or a truth value stands for text in a recipe. `path` has the keys that
 /// lead to it, without positions in lists.
@@ -46,12 +21,13 @@ pub fn stands_for_text(path: &[&str], value: &Value) -> bool {
     match unswept(path).as_slice() {
         ["rewards", "json" | "schema", ..] => false,
         ["rewards", .., "command" | "args"] => true,
-        ["rewards", .., key] => value.is_number() && REWARD_TEXTS.contains(key),
+        ["rewards", .., key] => value.is_number() && is_reward_text(key),
         // `gpu: 1` is meant as a count or an index, and would match many names.
         ["gpu" | "card"] => value.as_u64().is_some_and(|number| number >= 100),
         // A share is meant for `test_split_size`.
         ["eval_dataset"] => value.is_u64(),
-        [key, ..] if value.is_boolean() && !NAMING_KEYS.contains(key) => false,
+        // Where no name is expected, it is more likely meant as a switch.
+        [key, ..] if value.is_boolean() && !Fact::Names.holds_for(key) => false,
         path => forms_at(path).into_iter().any(|form| {
             listed(&form["type"]).iter().any(|name| name == "string")
                 && words(form).next().is_none()
@@ -88,9 +64,9 @@ pub(super) fn fold_words(value: &mut Value, path: &[&str]) {
 fn folded(path: &[&str], text: &str) -> Option<String> {
     let lower = text.to_ascii_lowercase();
     match path {
-        ["init_lora_weights" | "loss_type" | "rewards" | "scale_rewards"] => Some(lower),
+        [key] if Fact::Words.holds_for(key) => Some(lower),
         ["rewards", "extract"] | ["rewards", _, "extract"] => {
-            matches!(lower.as_str(), "boxed" | "last_number").then_some(lower)
+            is_extract_word(&lower).then_some(lower)
         }
         // Stored recipes have Python's `False` as it was written.
         ["optim_args"] => {
@@ -129,7 +105,7 @@ fn unswept<'a>(path: &[&'a str]) -> Vec<&'a str> {
 }
 
 /// Returns the schemas of all forms that a value can have at a path.
-fn forms_at(path: &[&str]) -> Vec<&'static Value> {
+pub(super) fn forms_at(path: &[&str]) -> Vec<&'static Value> {
     path.iter().fold(vec![&*SCHEMA], |outer, key| {
         let inner = |form: &'static Value| {
             form["properties"].get(key).or_else(|| form.get("additionalProperties"))
@@ -144,7 +120,7 @@ fn forms(schema: &'static Value) -> Vec<&'static Value> {
     inner.flat_map(listed).chain(referred).flat_map(forms).chain([schema]).collect()
 }
 
-fn words(form: &Value) -> impl Iterator<Item = &str> {
+pub(super) fn words(form: &Value) -> impl Iterator<Item = &str> {
     listed(&form["enum"]).iter().chain([&form["const"]]).filter_map(Value::as_str)
 }
 

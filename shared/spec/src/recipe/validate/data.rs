@@ -16,9 +16,8 @@ pub(super) fn data(rules: Rules, file: &RecipeFile) -> Result<DataSettings, Reci
             expected: "a JSON or JSONL file, or a list of them",
         });
     }
-    if file.chat_template.is_some() && file.chat_template_path.is_some() {
-        rules.refuse("chat_template", "set", "absent where `chat_template_path` is set")?;
-    }
+    let has_both = file.chat_template.is_some() && file.chat_template_path.is_some();
+    rules.absent(&[("chat_template", has_both)], "where `chat_template_path` is set")?;
     check_row_templates(rules, file)?;
     let is_plain = is_written(file.prompt_template.as_ref())
         && file.dataset_format == Some(DataFormat::PromptCompletion);
@@ -165,13 +164,8 @@ fn known_names<'a>(
 
 fn mixing(rules: Rules, file: &RecipeFile, sets: usize) -> Result<Option<Mixing>, RecipeError> {
     let Some(weights) = &file.dataset_probabilities else {
-        if file.stopping_strategy.is_some() {
-            rules.refuse(
-                "stopping_strategy",
-                "set",
-                "absent where `dataset_probabilities` is absent",
-            )?;
-        }
+        let key = [("stopping_strategy", file.stopping_strategy.is_some())];
+        rules.absent(&key, "where `dataset_probabilities` is absent")?;
         return Ok(None);
     };
     if weights.len() != sets {
@@ -197,7 +191,7 @@ fn held_out(rules: Rules, file: &RecipeFile) -> Result<HeldOut, RecipeError> {
         None if sets.is_empty() => Ok(HeldOut::None),
         None => Ok(HeldOut::Sets(sets)),
         Some(_) if !sets.is_empty() => {
-            rules.refuse("test_split_size", "set", "absent where `eval_dataset` is set")?;
+            rules.absent(&[("test_split_size", true)], "where `eval_dataset` is set")?;
             Ok(HeldOut::Sets(sets))
         }
         Some(part) if part > 0.0 && part < 1.0 => Ok(HeldOut::Part(part)),

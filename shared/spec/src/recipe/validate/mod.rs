@@ -13,6 +13,7 @@ mod training;
 
 use range::Rules;
 pub(crate) use range::refuse;
+pub(super) use rewards::{is_extract_word, is_reward_text};
 use serde::{Deserialize, Deserializer, de};
 
 use super::enums::{CheckpointingChoice, CheckpointingLevel};
@@ -78,7 +79,31 @@ fn validate(rules: Rules, file: RecipeFile) -> Result<Recipe, RecipeError> {
     Ok(recipe)
 }
 
+/// Key that a recipe must leave out, because it has no meaning beside the others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SurplusKey {
+    /// Name, which may continue with a dot and a part of the value.
+    pub key: String,
+    /// Rule for messages, such as "absent unless `packing` is true".
+    pub expected: String,
+}
+
 impl RecipeFile {
+    /// Returns the first fault of the recipe, if that is a key which it must leave out.
+    #[must_use]
+    pub fn surplus_key(&self) -> Option<SurplusKey> {
+        let fault = |rules| validate(rules, self.clone()).err();
+        let first = fault(Rules::Enforced)?;
+        let is_surplus = fault(Rules::SurplusAllowed).as_ref() != Some(&first);
+        match first {
+            RecipeError::Value { key, expected, .. } if is_surplus => {
+                Some(SurplusKey { key, expected })
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the receiver of notifications.
     ///
     /// # Errors
@@ -246,6 +271,22 @@ mod tests {
     }
 
     #[test]
+    fn only_a_key_that_must_go_is_surplus() {
+        for (keys, expected) in [
+            ("r: 4", None),
+            ("r: 0", None),
+            ("r: 0\nbeta: 1", None),
+            ("task: grpo\nrewards: [{regex: '('}]", None),
+            ("beta: 1\nlearning_rate: 0", Some("beta")),
+            ("use_peft: false\nr: 4", Some("r")),
+            ("optim_args: momentum_dtype=bfloat16", Some("optim_args")),
+        ] {
+            let file = RecipeFile::read(&format!("model_name_or_path: m\ndataset_name: d\n{keys}"));
+            assert_eq!(file.unwrap().surplus_key().map(|it| it.key).as_deref(), expected, "{keys}");
+        }
+    }
+
+    #[test]
     fn a_bare_no_means_no() {
         let recipe = read("test_split_size: 5\neval_strategy: no").unwrap();
         assert_eq!(recipe.evaluation.strategy, EvalStrategy::No);
@@ -278,6 +319,10 @@ mod tests {
         let model = ModelSpec::from_hf_config(config).unwrap();
         assert_eq!(read("").unwrap().fit_model(&model).unwrap().data.max_length, 512);
         let refused = |extra: &str| read(extra).unwrap().fit_model(&model).unwrap_err().to_string();
+        let blocks = refused("layers_to_transform: [9]");
+        assert!(blocks.contains("`layers_to_transform` is [9], expected blocks from 0 to 1"));
+        let excluded = refused("target_modules: [q_proj]\nexclude_modules: [q_proj]");
+        assert!(excluded.contains("`exclude_modules` is q_proj"), "{excluded}");
         assert!(refused("r: 65").contains("hidden_size, 64"));
         assert!(refused("max_length: 513").contains("max_position_embeddings, 512"));
         assert!(

@@ -1,6 +1,7 @@
 //! Validation of keys about the objective.
 
 use super::super::enums::{FinetuningTask as Task, OneOrMany};
+use super::super::keys::Key;
 use super::super::{
     Batching, Cpo, CpoLoss, Dpo, DpoLoss, Kto, KtoLoss, Objective, RecipeError, RecipeFile,
     RewardModelling, SupervisedFineTuning,
@@ -9,36 +10,25 @@ use super::losses::{loss, one_loss};
 use super::online;
 use super::range::{Rules, SMALLEST};
 
-/// Returns keys that only some tasks have: name, whether it is set, and these tasks.
-fn only_some(file: &RecipeFile) -> [(&'static str, bool, &'static [Task]); 21] {
-    use Task::{Cpo, Dpo, Grpo, Kto, OnlineDpo, Orpo, Ppo, Reward, Rloo, Sft, Simpo};
-    [
-        ("assistant_only_loss", file.assistant_only_loss.is_some(), &[Sft]),
-        ("completion_only_loss", file.completion_only_loss.is_some(), &[Sft]),
-        ("loss_type", file.loss_type.is_some(), &[Dpo, Kto, Cpo, Grpo, OnlineDpo]),
-        ("loss_weights", file.loss_weights.is_some(), &[Dpo]),
-        ("beta", file.beta.is_some(), &[Dpo, Kto, Orpo, Cpo, Simpo, Grpo, Rloo, OnlineDpo]),
-        ("label_smoothing", file.label_smoothing.is_some(), &[Dpo, Cpo, Simpo]),
-        ("f_divergence_type", file.f_divergence_type.is_some(), &[Dpo]),
-        ("f_alpha_divergence_coef", file.f_alpha_divergence_coef.is_some(), &[Dpo]),
-        ("ld_alpha", file.ld_alpha.is_some(), &[Dpo]),
-        ("use_weighting", file.use_weighting.is_some(), &[Dpo]),
-        ("discopop_tau", file.discopop_tau.is_some(), &[Dpo]),
-        ("rpo_alpha", file.rpo_alpha.is_some(), &[Dpo]),
-        ("precompute_ref_log_probs", file.precompute_ref_log_probs.is_some(), &[Dpo, Kto]),
-        ("desirable_weight", file.desirable_weight.is_some(), &[Kto]),
-        ("undesirable_weight", file.undesirable_weight.is_some(), &[Kto]),
-        ("cpo_alpha", file.cpo_alpha.is_some(), &[Cpo, Simpo]),
-        ("simpo_gamma", file.simpo_gamma.is_some(), &[Cpo, Simpo]),
-        ("center_rewards_coefficient", file.center_rewards_coefficient.is_some(), &[Reward]),
-        (
-            "disable_dropout",
-            file.disable_dropout.is_some(),
-            &[Dpo, Kto, Orpo, Cpo, Simpo, Reward, Grpo, Rloo, OnlineDpo, Ppo],
-        ),
-        ("label_smoothing_factor", file.label_smoothing_factor.is_some(), &[Sft]),
-        ("router_aux_loss_coef", file.router_aux_loss_coef.is_some_and(|it| it != 0.0), &[Sft]),
-    ]
+/// Refuses the first key that only other tasks have.
+fn check_keys_of_task(rules: Rules, file: &RecipeFile) -> Result<(), RecipeError> {
+    let task = file.task.unwrap_or_default();
+    let foreign = Key::all().find(|key| !key.belongs_to(task) && key.written(file).is_some());
+    // Every task may switch this loss off.
+    let balances = task != Task::Sft && file.router_aux_loss_coef.is_some_and(|it| it != 0.0);
+    let Some(name) = foreign.map(Key::name).or(balances.then_some("router_aux_loss_coef")) else {
+        return Ok(());
+    };
+    let word = |task: &Task| serde_json::json!(task).as_str().unwrap_or_default().to_owned();
+    let mut when = format!("where `task` is {}", word(&task));
+    if let Some(key) = foreign.filter(|_| file.task.is_none()) {
+        // `rewards` says most about the task that is meant.
+        let key = Key::named("rewards").filter(|_| file.rewards.is_some()).unwrap_or(key);
+        let tasks: Vec<String> = key.tasks.iter().map(word).collect();
+        let choice = if tasks.len() > 1 { "one of " } else { "" };
+        when += &format!(", its default; set `task` to {choice}{}", tasks.join(", "));
+    }
+    rules.absent(&[(name, true)], &when)
 }
 
 pub(super) fn objective(
@@ -47,15 +37,7 @@ pub(super) fn objective(
     batching: Batching,
 ) -> Result<Objective, RecipeError> {
     let task = file.task.unwrap_or_default();
-    let word = serde_json::to_value(task).unwrap_or_default();
-    let word = word.as_str().unwrap_or_default();
-    let offline =
-        only_some(file).into_iter().find(|(_, set, tasks)| *set && !tasks.contains(&task));
-    if let Some(key) =
-        offline.map(|(key, ..)| key).or_else(|| online::key_of_other_tasks(file, task))
-    {
-        rules.refuse(key, "set", format!("absent where `task` is {word}"))?;
-    }
+    check_keys_of_task(rules, file)?;
     let beta = |default| rules.number("beta", file.beta, default, SMALLEST, 1e3);
     let disable_dropout = file.disable_dropout.unwrap_or(true);
     Ok(match task {

@@ -10,39 +10,6 @@ use super::losses::one_loss;
 use super::range::{Rules, SMALLEST, refuse};
 use super::rewards::rewards;
 
-/// Returns the first key of reinforcement learning that is set, although `task` does not have it.
-pub(super) fn key_of_other_tasks(file: &RecipeFile, task: Task) -> Option<&'static str> {
-    macro_rules! keys {
-        ($([$($task:ident),+]: $($key:ident)+;)+) => {{
-            $(if !matches!(task, $(Task::$task)|+) {
-                $(if file.$key.is_some() {
-                    return Some(stringify!($key));
-                })+
-            })+
-            None
-        }};
-    }
-    keys! {
-        [Grpo, Rloo, OnlineDpo, Ppo]: rewards reward_weights num_generations_eval
-            max_completion_length max_prompt_length max_num_seqs temperature
-            top_p top_k min_p repetition_penalty shuffle_dataset
-            log_completions num_completions_to_print log_unique_prompts;
-        [Grpo, Rloo]: num_generations generation_batch_size steps_per_generation num_iterations
-            dynamic_sampling max_resample_times epsilon epsilon_high mask_truncated_completions
-            sync_ref_model ref_model_mixup_alpha ref_model_sync_steps;
-        [Grpo]: delta importance_sampling_level scale_rewards multi_objective_aggregation
-            top_entropy_quantile entropy_coef use_adaptive_entropy entropy_coef_min
-            entropy_coef_max entropy_coef_delta entropy_target off_policy_mask_threshold
-            use_bias_correction_kl sapo_temperature_pos sapo_temperature_neg vespo_k_pos
-            vespo_lambda_pos vespo_k_neg vespo_lambda_neg;
-        [Rloo]: normalize_advantages reward_clip_range;
-        [OnlineDpo]: max_new_tokens;
-        [OnlineDpo, Ppo]: missing_eos_penalty;
-        [Ppo]: response_length num_ppo_epochs num_mini_batches total_episodes kl_coef kl_estimator
-            cliprange cliprange_value vf_coef gamma lam whiten_rewards;
-    }
-}
-
 pub(super) fn online(
     rules: Rules,
     file: &RecipeFile,

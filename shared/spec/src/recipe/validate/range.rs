@@ -30,6 +30,8 @@ fn short(bound: f64) -> String {
 pub(super) enum Rules {
     /// For a new recipe.
     Enforced,
+    /// For a new recipe, but without the rules of [`Self::absent`].
+    SurplusAllowed,
     /// For a stored recipe, which has passed the rules of the version that accepted it.
     Waived,
 }
@@ -41,7 +43,7 @@ impl Rules {
         checked: Result<T, RecipeError>,
     ) -> Result<T, RecipeError> {
         match self {
-            Self::Enforced => checked,
+            Self::Enforced | Self::SurplusAllowed => checked,
             Self::Waived => Ok(checked.unwrap_or_default()),
         }
     }
@@ -56,9 +58,9 @@ impl Rules {
         self.waive(refuse(key, found, expected))
     }
 
-    /// Refuses the first key that is set.
+    /// Refuses the first key that is set. All rules that only a removal satisfies pass through here.
     pub(super) fn absent(self, keys: &[(&str, bool)], when: &str) -> Result<(), RecipeError> {
-        match keys.iter().find(|(_, set)| *set) {
+        match keys.iter().find(|(_, set)| *set && self != Self::SurplusAllowed) {
             Some((key, _)) => self.refuse(key, "set", format!("absent {when}")),
             None => Ok(()),
         }

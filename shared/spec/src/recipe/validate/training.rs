@@ -109,7 +109,7 @@ fn check_args(rules: Rules, name: ScheduleName, args: &ScheduleArgs) -> Result<(
     ];
     if let Some((key, ..)) = keys.iter().find(|(_, set, names)| *set && !names.contains(&name)) {
         let key = format!("lr_scheduler_kwargs.{key}");
-        rules.refuse(&key, "set", "absent for this `lr_scheduler_type`")?;
+        rules.absent(&[(&key, true)], "for this `lr_scheduler_type`")?;
     }
     let numbers = [
         ("lr_scheduler_kwargs.num_cycles", args.num_cycles, 0.0, 1e6),
@@ -161,7 +161,7 @@ pub(super) fn optim(rules: Rules, file: &RecipeFile) -> Result<Optim, RecipeErro
     };
     Ok(Optim {
         name,
-        moments: moments(file.optim_args.as_deref(), name)?,
+        moments: moments(rules, file.optim_args.as_deref(), name)?,
         adam: AdamW {
             beta1: rules.number("adam_beta1", file.adam_beta1, 0.9, 0.0, 0.999_999)?,
             beta2: rules.number("adam_beta2", file.adam_beta2, 0.999, 0.0, 0.999_999_9)?,
@@ -176,13 +176,18 @@ pub(super) fn optim(rules: Rules, file: &RecipeFile) -> Result<Optim, RecipeErro
 }
 
 /// Reads the dtypes of both moments from `optim_args`.
-fn moments(args: Option<&str>, name: OptimName) -> Result<[MomentDtype; 2], RecipeError> {
+fn moments(
+    rules: Rules,
+    args: Option<&str>,
+    name: OptimName,
+) -> Result<[MomentDtype; 2], RecipeError> {
     const KEY: &str = "optim_args";
     let mut moments = [MomentDtype::default(); 2];
     let args = args.unwrap_or_default().split(',').map(str::trim).filter(|arg| !arg.is_empty());
     for arg in args {
         if name != OptimName::AdamwAnyprecision {
-            return refuse(KEY, arg, "absent for this `optim`; `adamw_anyprecision` takes some");
+            rules.absent(&[(KEY, true)], "for this `optim`; `adamw_anyprecision` takes some")?;
+            break;
         }
         let (key, value) = arg.split_once('=').map_or((arg, ""), |(k, v)| (k.trim(), v.trim()));
         let dtype = match value {

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::super::range::{Rules, refuse};
-use super::options::{Options, describe, nearest, one_of};
+use super::options::{Options, TEXTS, describe, nearest, one_of};
 use crate::recipe::RecipeError;
 use crate::recipe::reward::{Builtin, External, Extract, Numeric, RewardKind, Target};
 
@@ -68,6 +68,26 @@ static KINDS: [Kind; 16] = [
     }),
 ];
 
+/// Returns whether a key in an entry of `rewards` takes text. The schema does not describe entries.
+pub(in crate::recipe) fn is_reward_text(key: &str) -> bool {
+    let kind = KINDS.iter().find(|kind| kind.names.contains(&key));
+    // A number after a reward without options is more likely meant as its weight than as its name.
+    TEXTS.contains(&kind.map(|kind| kind.main).filter(|main| *main != "name").unwrap_or(key))
+}
+
+fn extract_of(text: &str) -> Extract {
+    match text {
+        "last_number" => Extract::LastNumber,
+        "boxed" => Extract::Boxed,
+        pattern => Extract::Regex(pattern.into()),
+    }
+}
+
+/// Returns whether a value of `extract` is a word, and no regular expression.
+pub(in crate::recipe) fn is_extract_word(text: &str) -> bool {
+    !matches!(extract_of(text), Extract::Regex(_))
+}
+
 /// Splits an entry of `rewards` into its kind and its options.
 pub(super) fn split<'a>(
     rules: Rules,
@@ -104,14 +124,22 @@ fn unknown_kind<T>(place: &str, keys: &[(&str, &Value)]) -> Result<T, RecipeErro
     let mut words =
         keys.iter().map(|(key, _)| *key).filter(|key| !matches!(*key, "name" | "weight"));
     let similar = words.clone().find(|word| nearest(word, known.iter().copied()).is_some());
-    match similar.or_else(|| words.next()) {
-        Some(word) => refuse(
-            place,
-            format!("`{:.60}`", word.escape_debug().to_string()),
-            one_of(word, &known),
-        ),
-        None => refuse(place, "without a kind", one_of("", &known)),
-    }
+    let Some(word) = similar.or_else(|| words.next()) else {
+        return refuse(place, "without a kind", one_of("", &known));
+    };
+    let shown = format!("{:.60}", word.escape_debug().to_string());
+    let in_python = |function: &str| {
+        format!(
+            "`command: [python3, reward.py, {function}]` for a Python function; `fleetune \
+             reward-script` prints reward.py"
+        )
+    };
+    let expected = match similar {
+        _ if word.contains(".py:") => in_python(&shown),
+        Some(_) => one_of(word, &known),
+        None => format!("{}, or {}", one_of(word, &known), in_python("FILE.py:FUNCTION")),
+    };
+    refuse(place, format!("`{shown}`"), expected)
 }
 
 /// Returns the function of a command whose last argument is `file.py:function`.
@@ -141,20 +169,15 @@ fn numeric(
     extract: Extract,
     delimiters: &[&str],
 ) -> Result<Numeric, RecipeError> {
-    let extract = match options.pattern("extract")?.as_deref() {
-        None => extract,
-        Some("last_number") => Extract::LastNumber,
-        Some("boxed") => Extract::Boxed,
-        Some(pattern) => {
-            // As a regular expression, a misspelt word would never find a number.
-            if pattern.chars().all(|c| c.is_ascii_alphabetic() || c == '_') {
-                let expected = "last_number, boxed or a regular expression";
-                options.break_rule("extract", format!("`{pattern}`"), expected)?;
-            }
-            Extract::Regex(pattern.into())
-        }
-    };
-    let written = options.texts("reasoning_delimiters")?;
+    let extract = options.pattern("extract")?.as_deref().map_or(extract, extract_of);
+    // As a regular expression, a misspelt word would never find a number.
+    if let Extract::Regex(pattern) = &extract
+        && pattern.chars().all(|c| c.is_ascii_alphabetic() || c == '_')
+    {
+        let expected = "last_number, boxed or a regular expression";
+        options.break_rule("extract", format!("`{pattern}`"), expected)?;
+    }
+    let written = options.texts("reasoning_delimiters", "['</think>']")?;
     if written.iter().flatten().any(String::is_empty) {
         options.break_rule("reasoning_delimiters", "a list with an empty text", "none")?;
     }
@@ -228,7 +251,8 @@ fn is_url(text: &str) -> bool {
 }
 
 fn command(options: &mut Options<'_>) -> Read {
-    let args = options.texts("args")?.filter(|args| args.first().is_some_and(|p| !p.is_empty()));
+    let args = options.texts("args", "[python3, score.py]; no shell splits a command")?;
+    let args = args.filter(|args| args.first().is_some_and(|p| !p.is_empty()));
     let expected = "a program and its arguments, such as [python3, score.py]";
     let args = options.required("args", args, expected)?;
     if args.iter().any(|word| word.contains(char::is_control)) {

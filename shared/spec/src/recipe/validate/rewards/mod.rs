@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use self::kinds::MAGNITUDE_MAX;
+pub(in crate::recipe) use self::kinds::{is_extract_word, is_reward_text};
 use super::range::Rules;
 use crate::recipe::reward::Reward;
 use crate::recipe::{RecipeError, RecipeFile};

@@ -12,6 +12,10 @@ use crate::recipe::RecipeError;
 /// Maximum length of a regular expression or a Jinja expression.
 const SOURCE_BYTES_MAX: usize = 4096;
 
+/// Options of any reward that take text, so a number in them keeps its spelling.
+pub(super) const TEXTS: [&str; 8] =
+    ["column", "extract", "model", "name", "pattern", "reasoning_delimiters", "source", "url"];
+
 /// Options inside the entry's key and beside it.
 pub(super) struct Options<'a> {
     rules: Rules,
@@ -79,11 +83,16 @@ impl<'a> Options<'a> {
     }
 
     pub(super) fn text(&mut self, key: &'static str) -> Result<Option<String>, RecipeError> {
+        debug_assert!(TEXTS.contains(&key), "add `{key}` to TEXTS");
         self.typed(key, "text", |value| value.as_str().map(str::to_owned))
     }
 
-    pub(super) fn texts(&mut self, key: &'static str) -> Result<Option<Vec<String>>, RecipeError> {
-        self.typed(key, "a list of texts; put numbers in quotation marks", |value| {
+    pub(super) fn texts(
+        &mut self,
+        key: &'static str,
+        example: &str,
+    ) -> Result<Option<Vec<String>>, RecipeError> {
+        self.typed(key, &format!("a list of texts, such as {example}"), |value| {
             value.as_array()?.iter().map(|item| item.as_str().map(str::to_owned)).collect()
         })
     }
@@ -102,7 +111,8 @@ impl<'a> Options<'a> {
     /// Returns a regular expression. That of a stored recipe is not compiled.
     pub(super) fn pattern(&mut self, key: &'static str) -> Result<Option<String>, RecipeError> {
         let pattern = self.source(key)?;
-        if let (Some(pattern), Rules::Enforced) = (&pattern, self.rules)
+        if let Some(pattern) = &pattern
+            && self.rules != Rules::Waived
             && let Err(error) = Expression::new(key, pattern)
         {
             return refuse(&self.path(key), error.found, error.expected);

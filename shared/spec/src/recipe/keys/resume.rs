@@ -1,0 +1,90 @@
+//! Rule by which a recipe may continue from the checkpoint of another one.
+
+use serde_json::Value;
+use thiserror::Error;
+
+use super::key::{Fact, Key, Topic};
+use crate::ModelSpec;
+use crate::recipe::reward::{Builtin, Reward, RewardKind};
+use crate::recipe::{Recipe, RecipeFile, SweepStrategy};
+
+/// Key that a resumed run must not change, with its values as JSON or `absent`.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[error(
+    "`{key}` was {then}, now it is {now}; resume with what the run began with, or begin a new run"
+)]
+#[non_exhaustive]
+pub struct ChangedKey {
+    /// Name in the recipe.
+    pub key: &'static str,
+    /// Value in the checkpoint.
+    pub then: String,
+    /// Value of the new run.
+    pub now: String,
+}
+
+impl RecipeFile {
+    /// Checks that this recipe may continue from a checkpoint of `earlier`. Files may have moved;
+    /// the trainer compares their contents. With `model`, its defaults may be written out too.
+    ///
+    /// # Errors
+    /// The first key whose new value would change the result.
+    pub fn check_resumes(
+        &self,
+        earlier: &Self,
+        model: Option<&ModelSpec>,
+    ) -> Result<(), ChangedKey> {
+        let run = |file: &Self| {
+            let recipe = Recipe::try_from(file.clone()).ok()?;
+            Some(model.into_iter().fold(recipe, Recipe::as_run_on))
+        };
+        // A recipe that today's rules refuse is compared as it is written.
+        let runs = run(earlier).zip(run(self));
+        // The trials of a population continue from each other with changed values.
+        let is_population =
+            self.sweep.as_ref().is_some_and(|sweep| sweep.strategy == Some(SweepStrategy::Pbt));
+        let has_moved = |key: &Key| {
+            let is_in_both = || key.written(earlier).and(key.written(self)).is_some();
+            key.has(Fact::Path) && (key.topic != Topic::Evaluation || is_in_both())
+        };
+        let is_free = |key: &Key| {
+            !key.changes_weights()
+                || !key.is_rewritten(earlier, self)
+                || has_moved(key)
+                || (is_population && self.swept(key.name).is_some())
+                || runs.as_ref().is_some_and(|(then, now)| has_same_effect(key, then, now))
+        };
+        let Some(key) = Key::all().find(|key| !is_free(key)) else { return Ok(()) };
+        let show = |file: &Self, run: Option<&Recipe>| {
+            let value = key.written(file).or_else(|| key.effective(run?));
+            value.as_ref().map_or("absent".into(), Value::to_string)
+        };
+        let (then, now) = runs.as_ref().map(|(then, now)| (then, now)).unzip();
+        Err(ChangedKey { key: key.name, then: show(earlier, then), now: show(self, now) })
+    }
+}
+
+fn has_same_effect(key: &Key, then: &Recipe, now: &Recipe) -> bool {
+    match key.name {
+        "rewards" => comparable_rewards(then) == comparable_rewards(now),
+        _ => !key.differs(then, now) || (key.has(Fact::Batch) && step_rows(then) == step_rows(now)),
+    }
+}
+
+/// Returns the number of rows of an optimizer step, and of answers of a generation.
+fn step_rows(Recipe { batching, objective, .. }: &Recipe) -> (usize, Option<usize>) {
+    let answers = objective.online().map(|online| online.generation.batch);
+    (batching.micro_batch * batching.accumulation, answers)
+}
+
+/// Returns the names and weights of the rewards. Where a reward model, program or server is, and how
+/// long it may take, can change, so that a run can go on after one has failed.
+fn comparable_rewards(recipe: &Recipe) -> Vec<(&str, f64, Option<&Builtin>)> {
+    let rewards = recipe.objective.online().into_iter().flat_map(|online| &online.rewards);
+    rewards
+        .map(|Reward { name, weight, kind }| match kind {
+            RewardKind::Builtin(builtin) => (name.as_str(), *weight, Some(builtin)),
+            RewardKind::Model(_) | RewardKind::External(_) => (name.as_str(), *weight, None),
+        })
+        .collect()
+}

@@ -1,0 +1,315 @@
+//! The table of keys.
+//!
+//! ```text
+//!   [tasks that have these keys; none for all] {
+//!       key: Topic Fact Fact, option = value => value in effect;
+//!   }
+//! ```
+//!
+//! The value in effect is read from the validated recipe `it`, so no default stands here. A row
+//! without one has the written value.
+
+use super::in_effect::{Run, filled, one_or_many, value};
+use super::key::SlotKind::{Adapter, HeldOut, Model, RewardModel, Tasks, Template, Training};
+use super::key::{Fact, Key, Options, Topic};
+use crate::recipe::{
+    CpoLoss, DpoLoss, EvalStrategy, FDivergence, FinetuningTask, GrpoLoss, OptimName, Quantization,
+    Sampling, eval_metric_name,
+};
+
+macro_rules! rows {
+    (@tasks [$($task:ident)*]) => { &[$(FinetuningTask::$task),*] };
+    (@in_effect $it:ident) => { None };
+    (@in_effect $it:ident $setting:expr) => {
+        Some(|recipe| {
+            let $it = Run(recipe);
+            value(&$setting)
+        })
+    };
+    (|$it:ident| $($tasks:tt {$(
+        $name:ident: $topic:ident $($fact:ident)* $(, $option:ident = $given:expr)*
+        $(=> $setting:expr)?;
+    )+})+) => {
+        &[$($(Key {
+            name: stringify!($name),
+            topic: Topic::$topic,
+            facts: &[$(Fact::$fact),*],
+            tasks: rows!(@tasks $tasks),
+            options: Options { $($option: $given,)* ..Options::NONE },
+            written: |file| value(file.$name.as_ref()?),
+            remove: |file| file.$name = None,
+            in_effect: rows!(@in_effect $it $($setting)?),
+        },)+)+]
+    };
+}
+
+pub(super) static KEYS: &[Key] = rows! { |it|
+    [] {
+        name: Queue Text Names => it.name;
+        priority: Queue => it.priority;
+        notify: Queue Text Secret;
+        gpu: Placement Text;
+        min_compute_capability: Placement;
+        labels: Placement Text Names;
+        anti_affinity: Placement Text;
+        task: Training Rows Loss => it.file().task.unwrap_or_default();
+        model_name_or_path: Training Rows Path, slots = &[Model], aliases = &["base_model"];
+        init_adapter: Training Rows Path Kept, slots = &[Adapter];
+
+        dataset_name: Training Rows Path Split, slots = &[Training] => one_or_many(&it.data.paths);
+        dataset_split: Training Rows Text Split, slots = &[Training],
+            aliases = &["dataset_train_split"] => it.data.split;
+        dataset_config: Training Rows Text Names Split, slots = &[Training, HeldOut];
+        dataset_probabilities: Training Rows Split;
+        stopping_strategy: Training Rows Split => it.data.mixing.as_ref()?.stopping;
+        eval_dataset: Evaluation Rows Path HoldsOut, slots = &[HeldOut],
+            rivals = &["test_split_size"];
+        eval_dataset_split: Evaluation Rows Text HoldsOut, slots = &[HeldOut];
+        test_split_size: Training Rows HoldsOut, rivals = &["eval_dataset", "eval_dataset_split"],
+            aliases = &["val_set_size", "val_size"];
+        dataset_encoding: Training Rows Text, level = 2;
+        dataset_format: Training Rows Loss => it.data.format;
+        dataset_text_field: Training Rows Loss Text Names => it.data.text_field;
+        dataset_columns: Training Rows Loss Text Names => filled(&it.data.names.columns);
+        message_property_mappings: Training Rows Loss Text => filled(&it.data.names.message_keys);
+        message_roles: Training Rows Loss Text Names => filled(&it.data.names.roles);
+        system_prompt: Training Rows Text, level = 2;
+        prompt_template: Training Rows Text, level = 2;
+        completion_template: Training Rows Loss Text, level = 2;
+        id2label: Training Rows Loss Text Names, level = 2 => it.data.id2label;
+        max_samples: Training Rows Split;
+        max_length: Training Rows Loss, rivals = &["max_prompt_length"],
+            aliases = &["cutoff_len", "max_seq_length", "sequence_len"] => it.data.max_length;
+        over_length: Training Rows Loss => it.data.over_length;
+        truncation_mode: Training Rows Loss => it.truncation();
+        packing: Training Rows, aliases = &["sample_packing"] => it.data.packing.0.is_some();
+        packing_strategy: Training Rows => it.data.packing.0;
+        chat_template: Training Rows Loss Text, rivals = &["chat_template_path"];
+        chat_template_path: Training Rows Loss Path Opened, slots = &[Template],
+            rivals = &["chat_template"];
+        add_tokens: Training Rows Loss Text Names, slots = &[Model] => filled(&it.file().add_tokens);
+        add_special_tokens: Training Rows Loss Text, slots = &[Model]
+            => filled(&it.file().add_special_tokens);
+        chat_template_kwargs: Training Rows Loss Text => filled(&it.data.template_arguments);
+        train_sampling_strategy: Training Rows, rivals = &["shuffle_dataset"] => it.data.sampling;
+
+        use_peft: Training Rows => it.method.makes_adapter();
+        freeze_trainable_layers: Training;
+        unfrozen_parameters: Training Text;
+        peft_type: Training Inherited
+            => it.method.makes_adapter().then(|| it.file().peft_type.unwrap_or_default());
+        r: Training Inherited, aliases = &["lora_r", "lora_rank", "rank"] => it.lora()?.r;
+        lora_alpha: Training Inherited => it.lora()?.lora_alpha;
+        lora_dropout: Training Inherited Live
+            => it.lora().filter(|_| !it.objective.disables_dropout())?.dropout;
+        use_rslora: Training Inherited => it.lora()?.use_rslora;
+        use_dora: Training Inherited => it.lora()?.use_dora;
+        init_lora_weights: Training Text Words => it.lora_init();
+        target_modules: Training Inherited Text, aliases = &["lora_target_modules"]
+            => it.target_modules();
+        exclude_modules: Training Inherited Text;
+        target_parameters: Training Inherited Text => filled(&it.lora()?.target_parameters);
+        layers_to_transform: Training Inherited => it.lora()?.layers_to_transform;
+        rank_pattern: Training Inherited Text Patterns => filled(&it.lora()?.rank_pattern);
+        alpha_pattern: Training Inherited Text Patterns => filled(&it.lora()?.alpha_pattern);
+        modules_to_save: Training Inherited Text, aliases = &["lora_modules_to_save"]
+            => filled(&it.file().modules_to_save);
+        bias: Training Inherited => it.lora()?.bias;
+        lora_bias: Training Inherited => it.lora()?.lora_bias;
+        feedforward_modules: Training Inherited Text;
+        dtype: Training, aliases = &["torch_dtype"] => it.dtype();
+        compute_dtype: Training, rivals = &["dtype"] => it.quantization.activations();
+        load_in_4bit: Training, rivals = &["load_in_8bit"] => it.four_bit().is_some();
+        load_in_8bit: Training, rivals = &["load_in_4bit"]
+            => matches!(it.quantization, Quantization::EightBit { .. });
+        bnb_4bit_quant_type: Training => it.four_bit()?.kind;
+        bnb_4bit_use_double_quant: Training, aliases = &["use_bnb_nested_quant"]
+            => it.four_bit()?.double;
+
+        learning_rate: Training Unchecked Live, aliases = &["lr"] => it.schedule.learning_rate;
+        per_device_train_batch_size: Training Batch, aliases = &["micro_batch_size"]
+            => it.batching.micro_batch;
+        gradient_accumulation_steps: Training Batch Kept => it.batching.accumulation;
+        num_train_epochs: Training, rivals = &["max_steps", "total_episodes"],
+            aliases = &["epochs", "num_epochs"] => it.epochs();
+        max_steps: Training, rivals = &["total_episodes"] => it.steps();
+        lr_scheduler_type: Training Unchecked, aliases = &["lr_scheduler"] => it.schedule.name;
+        lr_scheduler_kwargs: Training Unchecked => filled(&it.schedule.args);
+        warmup_steps: Training Unchecked Live => it.warmup().0;
+        warmup_ratio: Training Unchecked, rivals = &["warmup_steps"],
+            aliases = &["warmup_proportion"] => it.warmup().1;
+        optim: Training, aliases = &["optimizer"] => it.optim.name;
+        optim_args: Training Text => it.optim_args();
+        sgd_momentum: Training Unchecked Live
+            => (it.optim.name == OptimName::Sgd).then_some(it.optim.sgd_momentum);
+        optimizer_in_backward: Training => it.optim.in_backward;
+        loraplus_lr_ratio: Training Unchecked;
+        embedding_lr: Training Unchecked => it.embedding_lr();
+        weight_decay: Training Unchecked Live => it.optim.adam.weight_decay;
+        adam_beta1: Training Unchecked Live => it.betas()?.beta1;
+        adam_beta2: Training Unchecked Live => it.betas()?.beta2;
+        adam_epsilon: Training Unchecked Live => it.adam()?.epsilon;
+        max_grad_norm: Training Unchecked Live => it.clip.0.unwrap_or(0.0);
+        gradient_checkpointing: Training Speed => it.gradient_checkpointing;
+        neftune_noise_alpha: Training Unchecked Live => it.neftune_noise_alpha.unwrap_or(0.0);
+        router_aux_loss_coef: Training => it.router_aux_loss_coef;
+        seed: Training Rows Split => it.seed;
+
+        save_steps: Checkpoints => it.checkpointing.save_steps.unwrap_or(0);
+        save_minutes: Checkpoints
+            => it.checkpointing.save_after.unwrap_or_default().as_secs_f64() / 60.0;
+        save_total_limit: Checkpoints => it.checkpointing.save_total_limit;
+
+        eval_strategy: Evaluation, aliases = &["evaluation_strategy"] => it.evaluation.strategy;
+        eval_steps: Evaluation
+            => (it.evaluation.strategy == EvalStrategy::Steps).then_some(it.evaluation.steps);
+        eval_on_start: Evaluation => it.evaluation.on_start;
+        eval_tasks: Evaluation Rows Path TaskScores, slots = &[Tasks];
+        eval_max_new_tokens: Evaluation Rows TaskScores
+            => it.evaluation.tasks.as_ref()?.max_new_tokens;
+        per_device_eval_batch_size: Evaluation Speed, aliases = &["eval_batch_size"]
+            => it.evaluated()?.micro_batch;
+        load_best_model_at_end: Evaluation => it.evaluation.best.load_at_end;
+        metric_for_best_model: Evaluation Text Ranks => eval_metric_name(&it.evaluation.best.metric);
+        greater_is_better: Evaluation Unchecked Ranks => it.evaluation.best.greater_is_better;
+        early_stopping_patience: Evaluation;
+        early_stopping_threshold: Evaluation Unchecked => it.evaluation.early_stopping?.threshold;
+
+        sweep: Sweep Text Ranks;
+    }
+    [Sft] {
+        assistant_only_loss: Training Rows Loss => it.data.assistant_only_loss;
+        completion_only_loss: Training Rows Loss => it.data.completion_only_loss;
+        label_smoothing_factor: Training Unchecked Loss => it.smoothing_of_tokens();
+    }
+    [Dpo Kto Cpo Grpo OnlineDpo] {
+        loss_type: Training Loss Text Words => it.loss_type();
+    }
+    [Dpo Kto Orpo Cpo Simpo Grpo Rloo OnlineDpo] {
+        beta: Training Loss => it.beta();
+    }
+    [Dpo Kto Orpo Cpo Simpo Reward Grpo Rloo OnlineDpo Ppo] {
+        disable_dropout: Training => it.objective.disables_dropout();
+    }
+    [Dpo Cpo Simpo] {
+        label_smoothing: Training Loss => it.smoothing_of_pairs();
+    }
+    [Dpo Kto] {
+        precompute_ref_log_probs: Training => it.precomputes_reference();
+    }
+    [Dpo] {
+        loss_weights: Training Unchecked Loss
+            => Vec::from_iter(it.dpo()?.losses.iter().map(|(_, weight)| weight));
+        f_divergence_type: Training Loss => it.dpo()?.f_divergence;
+        f_alpha_divergence_coef: Training Loss
+            => it.dpo().filter(|dpo| dpo.f_divergence == FDivergence::AlphaDivergence)?.f_alpha;
+        ld_alpha: Training Unchecked Loss;
+        use_weighting: Training Loss => it.dpo()?.use_weighting;
+        discopop_tau: Training Unchecked Loss => it.dpo_with(&[DpoLoss::Discopop])?.discopop_tau;
+        rpo_alpha: Training Unchecked Loss;
+    }
+    [Kto] {
+        desirable_weight: Training Loss => it.kto()?.desirable_weight;
+        undesirable_weight: Training Loss => it.kto()?.undesirable_weight;
+    }
+    [Cpo Simpo] {
+        cpo_alpha: Training Unchecked Loss => it.cpo()?.alpha;
+        simpo_gamma: Training Unchecked Loss
+            => it.cpo().filter(|cpo| cpo.loss == CpoLoss::Simpo)?.simpo_gamma;
+    }
+    [Reward] {
+        center_rewards_coefficient: Training Unchecked Loss;
+    }
+    [Grpo Rloo OnlineDpo Ppo] {
+        // An agent uses the programs and URLs among them only if its owner allows it.
+        rewards: Training Rows RewardSum Text Words, slots = &[RewardModel];
+        reward_weights: Training RewardSum
+            => Vec::from_iter(it.online()?.rewards.iter().map(|reward| reward.weight));
+        num_generations_eval: Evaluation => it.generation()?.group_eval;
+        max_completion_length: Training Rows Sampling,
+            rivals = &["max_new_tokens", "response_length"]
+            => it.generation()?.max_completion_length;
+        max_prompt_length: Training Rows, rivals = &["max_length"]
+            => it.data.max_length.checked_sub(it.generation()?.max_completion_length);
+        max_num_seqs: Training Speed => it.generation()?.wave;
+        temperature: Training Unchecked Sampling => it.generation()?.temperature;
+        top_p: Training Unchecked Sampling => it.generation()?.top_p.unwrap_or(1.0);
+        top_k: Training Sampling => it.generation()?.top_k.unwrap_or(0);
+        min_p: Training Unchecked Sampling => it.generation()?.min_p.unwrap_or(0.0);
+        repetition_penalty: Training Unchecked Sampling => it.generation()?.repetition_penalty;
+        shuffle_dataset: Training Rows, rivals = &["train_sampling_strategy"]
+            => it.data.sampling != Sampling::Sequential;
+        log_completions: Reports => it.online()?.reporting.log_completions;
+        num_completions_to_print: Reports => it.online()?.reporting.samples;
+        log_unique_prompts: Reports => it.online()?.reporting.unique_prompts;
+    }
+    [Grpo Rloo] {
+        num_generations: Training => it.generation()?.group;
+        generation_batch_size: Training Batch, rivals = &["steps_per_generation"]
+            => it.generation()?.batch;
+        steps_per_generation: Training Batch, rivals = &["generation_batch_size"]
+            => it.generation()?.batch.checked_div(it.batching.micro_batch);
+        num_iterations: Training => it.generation()?.iterations;
+        dynamic_sampling: Training => it.generation()?.resample_rounds > 0;
+        max_resample_times: Training
+            => Some(it.generation()?.resample_rounds).filter(|rounds| *rounds > 0);
+        epsilon: Training Unchecked => it.epsilon();
+        epsilon_high: Training Unchecked => it.epsilon_high();
+        mask_truncated_completions: Training => it.online()?.mask_truncated_completions;
+        sync_ref_model: Training => it.online()?.reference_sync.is_some();
+        ref_model_mixup_alpha: Training Unchecked => it.online()?.reference_sync?.alpha;
+        ref_model_sync_steps: Training Unchecked => it.online()?.reference_sync?.steps;
+    }
+    [Grpo] {
+        delta: Training Unchecked => it.clipped_grpo()?.delta;
+        importance_sampling_level: Training => it.grpo()?.level;
+        scale_rewards: Training Text Words => it.scale_rewards();
+        multi_objective_aggregation: Training => it.grpo()?.aggregation;
+        top_entropy_quantile: Training Unchecked => it.grpo()?.top_entropy_quantile;
+        entropy_coef: Training Unchecked => it.grpo()?.entropy_coef;
+        use_adaptive_entropy: Training => it.grpo()?.adaptive_entropy.is_some();
+        entropy_coef_min: Training Unchecked => it.grpo()?.adaptive_entropy?.range[0];
+        entropy_coef_max: Training Unchecked => it.grpo()?.adaptive_entropy?.range[1];
+        entropy_coef_delta: Training Unchecked => it.grpo()?.adaptive_entropy?.delta;
+        entropy_target: Training Unchecked => it.grpo()?.adaptive_entropy?.target;
+        off_policy_mask_threshold: Training Unchecked;
+        use_bias_correction_kl: Training
+            => it.grpo().filter(|grpo| grpo.beta != 0.0)?.use_bias_correction_kl;
+        sapo_temperature_pos: Training Unchecked
+            => it.grpo_with(GrpoLoss::Sapo)?.sapo_temperatures[0];
+        sapo_temperature_neg: Training Unchecked
+            => it.grpo_with(GrpoLoss::Sapo)?.sapo_temperatures[1];
+        vespo_k_pos: Training Unchecked => it.grpo_with(GrpoLoss::Vespo)?.vespo[0].0;
+        vespo_lambda_pos: Training Unchecked => it.grpo_with(GrpoLoss::Vespo)?.vespo[0].1;
+        vespo_k_neg: Training Unchecked => it.grpo_with(GrpoLoss::Vespo)?.vespo[1].0;
+        vespo_lambda_neg: Training Unchecked => it.grpo_with(GrpoLoss::Vespo)?.vespo[1].1;
+    }
+    [Rloo] {
+        normalize_advantages: Training => it.rloo()?.normalize_advantages;
+        reward_clip_range: Training Unchecked;
+    }
+    [OnlineDpo] {
+        max_new_tokens: Training Rows Sampling,
+            rivals = &["max_completion_length", "response_length"]
+            => it.generation()?.max_completion_length;
+    }
+    [OnlineDpo Ppo] {
+        missing_eos_penalty: Training Unchecked RewardSum => it.online()?.missing_eos_penalty;
+    }
+    [Ppo] {
+        response_length: Training Rows Sampling,
+            rivals = &["max_completion_length", "max_new_tokens"]
+            => it.generation()?.max_completion_length;
+        num_ppo_epochs: Training => it.generation()?.iterations;
+        num_mini_batches: Training => it.generation()?.steps_per_pass();
+        total_episodes: Training, rivals = &["max_steps", "num_train_epochs"];
+        kl_coef: Training Unchecked => it.ppo()?.kl_coef;
+        kl_estimator: Training => it.ppo()?.kl_estimator;
+        cliprange: Training Unchecked => it.ppo()?.cliprange;
+        cliprange_value: Training Unchecked => it.ppo()?.cliprange_value;
+        vf_coef: Training Unchecked => it.ppo()?.vf_coef;
+        gamma: Training Unchecked => it.ppo()?.gamma;
+        lam: Training Unchecked => it.ppo()?.lam;
+        whiten_rewards: Training => it.ppo()?.whiten_rewards;
+    }
+};
