@@ -1,10 +1,11 @@
 //! Decisions of the leader about pipelines, and views of them.
 
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::keys::{Fact, Key, Topic};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
-    ArtifactFile, EvalSpec, Input, InputRole, JobId, JobSpec, MergeSpec, PipelinePhase,
-    PipelineView, RewardModelName, StagePhase, StageView, StageWork, SweepPhase, SweepSpec, Work,
+    ArtifactFile, EvalSpec, Input, InputRole, JobId, JobSpec, MergeSpec, ModelSpec, PipelinePhase,
+    PipelineView, Recipe, RewardModelName, StagePhase, StageView, StageWork, SweepInputs,
+    SweepPhase, SweepSpec, Work,
 };
 
 use crate::state::{Command, Job, Phase, Pipeline, Stage, StageStart, State};
@@ -119,10 +120,11 @@ fn start(state: &State, pipeline: &Pipeline, index: usize) -> StageStart {
                 *adapter_of = adapter_of.or(merged);
             }
             if let Work::Eval(eval) = spec.work {
-                let eval = EvalSpec { result_of: merged.or(first), ..eval };
-                let (eval, model) = state.as_trained(eval, spec.model);
-                (spec.work, spec.model) = (Work::Eval(eval), model);
-                spec.estimates = fleetune_estimate::estimate_work(&spec.work, &spec.model);
+                spec.work = Work::Eval(EvalSpec { result_of: merged.or(first), ..eval });
+                spec = match state.with_defaults(spec) {
+                    Ok(spec) => spec,
+                    Err(error) => return StageStart::Skip { message: error.to_string() },
+                };
             }
             spec.inputs.extend(inputs);
             match known_job(state, &spec) {
@@ -152,9 +154,21 @@ fn result_of(job: &Job) -> impl Iterator<Item = &ArtifactFile> {
     artifact.into_iter().flat_map(|artifact| &artifact.files)
 }
 
-/// Returns a recipe without the keys that do not change its result.
-fn normalized(recipe: &RecipeFile) -> RecipeFile {
-    RecipeFile { name: None, priority: None, ..recipe.clone() }
+/// Returns the keys that can change the weights, scores or files of a stage's result.
+fn keys_of_result() -> impl Iterator<Item = &'static Key> {
+    Key::all().filter(|key| {
+        !key.schedules() && key.topic() != Topic::Checkpoints && !key.has(Fact::Speed)
+    })
+}
+
+fn has_same_result(a: &Recipe, b: &Recipe, model: &ModelSpec) -> bool {
+    let [a, b] = [a, b].map(|recipe| recipe.clone().as_run_on(model));
+    !keys_of_result().any(|key| key.differs(&a, &b))
+}
+
+/// Returns the inputs that a trainer reads. Jobs of earlier versions have no others.
+fn read_files(inputs: &[Input]) -> impl Iterator<Item = &Input> {
+    inputs.iter().filter(|input| !input.is_template_record())
 }
 
 /// Returns a job of the same user with the same work and inputs, whose complete result is stored.
@@ -162,10 +176,10 @@ fn known_job(state: &State, spec: &JobSpec) -> Option<JobId> {
     let is_same = |job: &&Job| {
         job.stop.is_none()
             && job.spec.user == spec.user
-            && job.spec.common().inputs == spec.inputs
+            && read_files(job.spec.inputs()).eq(read_files(&spec.inputs))
             && match (&job.spec.to_work(), &spec.work) {
                 (Work::Train { recipe: a }, Work::Train { recipe: b }) => {
-                    normalized(a.file()) == normalized(b.file())
+                    has_same_result(a, b, &spec.model)
                 }
                 // The inputs say what is evaluated.
                 (Work::Eval(a), Work::Eval(b)) => EvalSpec { result_of: b.result_of, ..*a } == *b,
@@ -182,12 +196,17 @@ fn known_job(state: &State, spec: &JobSpec) -> Option<JobId> {
 fn known_sweep(state: &State, spec: &SweepSpec) -> Option<String> {
     let was_stopped =
         |id: Option<JobId>| id.and_then(|id| state.job(id)).is_some_and(|job| job.stop.is_some());
+    let read = |it: &SweepInputs| SweepInputs {
+        files: read_files(&it.files).cloned().collect(),
+        ..it.clone()
+    };
     let is_same = |known: &&crate::state::Sweep| {
         known.phase == SweepPhase::Ended
             && known.spec.user == spec.user
-            && known.spec.inputs == spec.inputs
+            && known.spec.inputs.iter().map(read).eq(spec.inputs.iter().map(read))
             && known.spec.dtype_for == spec.dtype_for
-            && normalized(&known.spec.recipe) == normalized(&spec.recipe)
+            // A key without an effect in the recipe may have one in a trial.
+            && !keys_of_result().any(|key| key.is_rewritten(&known.spec.recipe, &spec.recipe))
             && !known.trials.iter().any(|trial| was_stopped(trial.job))
             && state.best_trial(known).and_then(|job| state.job(job)).is_some_and(Job::has_result)
     };
@@ -225,5 +244,27 @@ pub fn view(state: &State, pipeline: &Pipeline, _now_ms: u64) -> PipelineView {
         submitted_ms: pipeline.submitted_ms,
         ended_ms: pipeline.ended_ms,
         stages: stages.collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stage_is_reused_unless_a_key_changes_its_result() {
+        let config = r#"{"model_type":"llama","hidden_size":64,"intermediate_size":160,
+            "num_hidden_layers":2,"num_attention_heads":4,"vocab_size":512,
+            "max_position_embeddings":512,"rms_norm_eps":1e-5}"#;
+        let model = ModelSpec::from_hf_config(config).unwrap();
+        let recipe = |keys: &str| {
+            let data = "model_name_or_path: m\ndataset_name: d\neval_dataset: e";
+            Recipe::read(&format!("{data}\n{keys}")).unwrap()
+        };
+        let is_reused = |keys| has_same_result(&recipe(""), &recipe(keys), &model);
+        let same = ["save_total_limit: 5", "anti_affinity: a", "seed: 42", "max_length: 512"];
+        assert_eq!(same.map(is_reused), [true; 4]);
+        let other = ["seed: 1", "max_length: 64", "eval_steps: 5", "add_tokens: [a]"];
+        assert_eq!(other.map(is_reused), [false; 4]);
     }
 }

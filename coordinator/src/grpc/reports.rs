@@ -8,7 +8,6 @@ use std::time::Duration;
 use fleetune_proto::peak;
 use fleetune_proto::v1::{self, coordinator_message::Message, report::Change};
 use fleetune_scheduler::state::{Command, Job, Report};
-use fleetune_shared::recipe::{eval_metric_name, is_task_metric};
 use fleetune_shared::{
     AgentName, Artifact, ArtifactFile, Attempt, FailureKind, JobId, ResultScores,
 };
@@ -172,8 +171,8 @@ impl Handler {
 
 /// Returns whether a job is a trial whose value is a metric of `eval_tasks` for its best weights.
 fn is_ranked_by_best_tasks(job: &Job) -> bool {
-    let best = job.trial.and(job.spec.common().recipe()).map(|recipe| &recipe.evaluation.best);
-    best.is_some_and(|best| best.load_at_end && is_task_metric(&eval_metric_name(&best.metric)))
+    let best = job.trial.and_then(|_| job.spec.to_recipe()).map(|recipe| recipe.evaluation.best);
+    best.is_some_and(|best| best.load_at_end && best.is_task_metric())
 }
 
 /// Converts the error of a refused report to a code that tells the agent what to do.

@@ -1,5 +1,6 @@
 //! Texts of notifications.
 
+use fleetune_shared::recipe::keys::Fact;
 use fleetune_shared::view::{JobPhase, JobSummary, JobView};
 use fleetune_shared::{Device, RewardProgress, SweepPhase, SweepView};
 use serde::Serialize;
@@ -95,7 +96,7 @@ fn rewards(progress: RewardProgress) -> String {
 pub(super) fn about_sweep(sweep: &SweepView) -> Message {
     let best = sweep.best().and_then(|best| {
         let value = best.results.last()?.value?;
-        let values = best.values.iter().filter(|(key, _)| *key != "notify");
+        let values = best.values.iter().filter(|(key, _)| !Fact::Secret.holds_for(key));
         let values = values.map(|(key, value)| format!("{key} {value}"));
         let values = values.collect::<Vec<_>>().join(", ");
         Some(format!(": best {} {value:.4} with {values}", sweep.metric))

@@ -2,14 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Map, Value, json};
+use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::keys::{Fact, Key, SlotKind};
+use fleetune_shared::{Input, Recipe, written_recipe};
+use serde_json::Value;
 
+use super::files;
 use super::run::Run;
-use super::{defaults, files};
-
-/// Keys that decide when and where a job runs, and not what it learns.
-const SCHEDULING: [&str; 7] =
-    ["name", "priority", "notify", "gpu", "min_compute_capability", "labels", "anti_affinity"];
 
 /// Value of one key in one run.
 #[derive(Clone, Debug)]
@@ -23,57 +22,46 @@ pub(super) struct Setting {
 /// Values of the keys that differ, in their order.
 pub(super) type Settings = Vec<Setting>;
 
-/// Returns the keys that differ, and the values of each run.
+/// Run in the form in which its keys are compared.
+struct Side {
+    written: RecipeFile,
+    recipe: Recipe,
+    inputs: Vec<Input>,
+}
+
+/// Returns the keys that some run writes and that differ in effect, and the values of each run.
 pub(super) fn differences(runs: &[Run]) -> (Vec<String>, Vec<Settings>) {
-    let written: Vec<_> = runs.iter().map(|run| defaults::written(run.recipe.file())).collect();
-    let names: BTreeSet<&String> = written.iter().flat_map(Map::keys).collect();
+    // A recipe's template is stored in place of the model's, which must not make the models differ.
+    let names_template = runs.iter().flat_map(|run| &run.job.inputs).any(Input::is_template_record);
+    let is_compared = |input: &&Input| !(names_template && input.is_model_template());
+    let side = |Run { recipe, job, .. }: &Run| Side {
+        written: written_recipe(recipe.file(), &job.inputs),
+        recipe: recipe.clone().as_run_on(&job.model),
+        inputs: job.inputs.iter().filter(is_compared).cloned().collect(),
+    };
+    let sides: Vec<Side> = runs.iter().map(side).collect();
+    let is_written = |key: &&Key| sides.iter().any(|side| key.written(&side.written).is_some());
+    let mut compared: Vec<_> =
+        Key::all().filter(|key| !key.schedules()).filter(is_written).collect();
+    compared.sort_by_key(|key| key.name());
     let (mut keys, mut settings) = (Vec::new(), vec![Settings::new(); runs.len()]);
-    for key in names.into_iter().filter(|key| !SCHEDULING.contains(&key.as_str())) {
-        let values = values(runs, &written, key);
-        let mut column: Vec<Setting> =
-            runs.iter().zip(values).map(|(run, value)| setting(run, key, value)).collect();
+    for key in compared {
+        let mut column: Vec<Setting> = sides.iter().map(|side| setting(side, key)).collect();
         if column.iter().any(|setting| setting.identity != column[0].identity) {
             tag_equal_paths(&mut column);
-            keys.push(key.clone());
+            keys.push(key.name().to_owned());
             settings.iter_mut().zip(column).for_each(|(row, setting)| row.push(setting));
         }
     }
     (keys, settings)
 }
 
-/// Returns the value of a key in each run, or its default.
-fn values(runs: &[Run], written: &[Map<String, Value>], key: &str) -> Vec<Value> {
-    let known = |(run, keys): (&Run, &Map<String, Value>)| {
-        defaults::effective(&run.recipe, key).or_else(|| keys.get(key).cloned())
-    };
-    let known: Vec<Option<Value>> = runs.iter().zip(written).map(known).collect();
-    if known.iter().all(Option::is_some) {
-        return known.into_iter().flatten().collect();
-    }
-    // Candidates for the default: values that a run writes out without need, then common ones.
-    let mut candidates: Vec<Value> = Vec::new();
-    for (run, keys) in runs.iter().zip(written) {
-        if let Some(value) = keys.get(key).filter(|value| !candidates.contains(value))
-            && defaults::equivalent(&run.recipe, key, &Value::Null).is_some()
-        {
-            candidates.push(value.clone());
-        }
-    }
-    candidates.extend([json!(false), json!(true), json!(0), json!(1), json!("float32")]);
-    let default = |run: &Run| {
-        let same = candidates.iter().find_map(|it| defaults::equivalent(&run.recipe, key, it))?;
-        defaults::written(same.file()).remove(key)
-    };
-    let value = |(run, known): (&Run, Option<Value>)| known.or_else(|| default(run));
-    runs.iter().zip(known).map(value).map(Option::unwrap_or_default).collect()
-}
-
-fn setting(run: &Run, key: &str, shown: Value) -> Setting {
-    let inputs = &run.job.inputs;
-    let mut plain = shown.clone();
-    plain.sort_all_objects();
-    let contents = match (key, &mut plain) {
-        ("rewards", Value::Array(rewards)) => {
+fn setting(Side { written, recipe, inputs }: &Side, key: &Key) -> Setting {
+    let is_path = key.has(Fact::Path);
+    let mut value = if is_path { key.written(written) } else { key.effective(recipe) };
+    let shown = value.clone().unwrap_or_default();
+    let contents = match (key.slots(), &mut value) {
+        ([SlotKind::RewardModel], Some(Value::Array(rewards))) => {
             for model in rewards.iter_mut().filter_map(|reward| reward.get_mut("model")) {
                 if let Some(hash) = model.as_str().and_then(|it| files::reward_model(inputs, it)) {
                     *model = hash.into();
@@ -81,11 +69,10 @@ fn setting(run: &Run, key: &str, shown: Value) -> Setting {
             }
             None
         }
-        // The first pattern that matches a module counts, so their order matters.
-        ("rank_pattern" | "alpha_pattern", _) => Some(shown.to_string()),
-        _ => files::contents(inputs, key),
+        ([kind], _) if is_path => files::contents(inputs, *kind),
+        _ => None,
     };
-    Setting { identity: contents.unwrap_or_else(|| plain.to_string()), shown }
+    Setting { identity: contents.unwrap_or_else(|| key.identity(value)), shown }
 }
 
 /// Appends a hash to values that read alike and name files with different contents.

@@ -7,7 +7,6 @@
 //! ```
 
 mod csv;
-mod defaults;
 mod files;
 mod keys;
 mod metrics;
@@ -56,7 +55,7 @@ pub fn compare(runs: &[Run], order: &Order) -> Result<Comparison, UnknownColumn>
         rows.map(|((run, settings), metrics)| row(run, &keys, settings, metrics)).collect();
     let mut comparison = Comparison {
         groups: seeds::groups(runs, &keys, &settings, &jobs),
-        warnings: warnings::warnings(runs, &ranking),
+        warnings: warnings::warnings(runs, &keys, &settings, &ranking),
         metric: ranking.name,
         goal: ranking.goal,
         keys,

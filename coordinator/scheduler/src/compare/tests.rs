@@ -73,6 +73,38 @@ fn other_prompts_are_comparable_and_other_answers_are_not() {
 }
 
 #[test]
+fn a_default_that_depends_on_the_model_is_shown_as_it_was_used() {
+    let with = |keys| compared(&[run(1, json!({}), &[]), run(2, keys, &[])]);
+    assert_eq!(with(json!({"max_length": 512, "dtype": "float32"})).keys, [""; 0]);
+    let found = with(json!({"max_length": 128}));
+    assert_eq!(json!([found.jobs[0].values, found.warnings]), json!([{"max_length": 512}, []]));
+}
+
+#[test]
+fn keys_that_change_the_meaning_of_the_loss_get_a_warning() {
+    for key in ["beta", "rpo_alpha"] {
+        let runs = [1, 2].map(|id| run(id, json!({"task": "dpo", key: id}), &[1.0]));
+        let expected =
+            format!("the values of `{key}` differ (job 1; job 2), so losses are not comparable");
+        assert_eq!(compared(&runs).warnings, [expected]);
+    }
+}
+
+#[test]
+fn a_template_is_not_taken_for_another_model() {
+    let of_model = |name, contents| Input { role: InputRole::Model, ..data(name, contents) };
+    let [mut plain, mut other] = [1, 2].map(|id| run(id, json!({}), &[]));
+    let model = ["config.json", "model.safetensors", "chat_template.jinja"];
+    plain.job.inputs.extend(model.map(|name| of_model(name, 3)));
+    let mut written = other.recipe.file().clone();
+    written.chat_template_path = Some("own.jinja".into());
+    let uploaded = [plain.job.inputs.clone(), vec![of_model("recipe_template.jinja", 4)]].concat();
+    other.job.inputs = fleetune_shared::stored_form(written, uploaded).unwrap().1;
+    let found = compared(&[plain, other]);
+    assert_eq!(json!(found.jobs[1].values), json!({"chat_template_path": "own.jinja"}));
+}
+
+#[test]
 fn files_differ_by_their_contents() {
     let moved = run(2, json!({"dataset_name": "copy", "eval_dataset": "copy"}), &[]);
     let same = compared(&[run(1, json!({}), &[]), moved]);

@@ -2,17 +2,25 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::recipe::HeldOut;
+use fleetune_shared::recipe::keys::{Fact, SlotKind};
+use fleetune_shared::recipe::{HeldOut, OverLength};
 use fleetune_shared::{InputRole, JobId};
 
 use super::files::contents;
+use super::keys::Settings;
 use super::report::{Metric, MetricSource};
 use super::run::Run;
 
 /// Maximum number of jobs, and of sets of jobs, that a message names.
 const NAMED_MAX: usize = 4;
 
-pub(super) fn warnings(runs: &[Run], ranking: &Metric) -> Vec<String> {
+/// `keys` are those that differ, and `settings` their values in each run.
+pub(super) fn warnings(
+    runs: &[Run],
+    keys: &[String],
+    settings: &[Settings],
+    ranking: &Metric,
+) -> Vec<String> {
     let mut warnings = Vec::new();
     if ranking.source == MetricSource::Training && runs.iter().all(|run| held_out(run).is_none()) {
         warnings.push(
@@ -35,18 +43,13 @@ pub(super) fn warnings(runs: &[Run], ranking: &Metric) -> Vec<String> {
                 .to_owned(),
         );
     }
-    let tasks = |run: &Run| Some(format!("{:?}", run.recipe.file().task.unwrap_or_default()));
-    if let Some(sets) = split(runs, tasks) {
-        warnings.push(format!("the tasks differ ({sets}), so losses are not comparable"));
-    }
-    let answers = |run: &Run| {
-        let data = &run.recipe.data;
-        Some(format!("{:?}", (&data.completion_template, &data.id2label)))
-    };
-    if let Some(sets) = split(runs, answers) {
-        warnings.push(format!(
-            "`completion_template` or `id2label` differ ({sets}), so losses are not comparable"
-        ));
+    let tasks =
+        split(runs, |run| Some(format!("{:?}", run.recipe.file().task.unwrap_or_default())));
+    match tasks {
+        Some(sets) => {
+            warnings.push(format!("the tasks differ ({sets}), so losses are not comparable"))
+        }
+        None => warnings.extend(of_keys(runs, keys, settings)),
     }
     let tokenizer = |run: &Run| {
         let mut model = run.job.inputs.iter().filter(|input| input.role == InputRole::Model);
@@ -57,10 +60,41 @@ pub(super) fn warnings(runs: &[Run], ranking: &Metric) -> Vec<String> {
             "the tokenizers differ ({sets}), so losses per token are not comparable"
         ));
     }
-    if let Some(sets) = split(runs, |run| contents(&run.job.inputs, "eval_tasks")) {
+    if let Some(sets) = split(runs, |run| contents(&run.job.inputs, SlotKind::Tasks)) {
         warnings.push(format!("`eval_tasks` differ ({sets}), so their scores are not comparable"));
     }
     warnings
+}
+
+/// Returns a warning for each kind of metric whose meaning differs between runs of one task.
+fn of_keys(runs: &[Run], keys: &[String], settings: &[Settings]) -> Vec<String> {
+    let has_rewards = runs.iter().any(|run| run.recipe.objective.online().is_some());
+    let ranked: (&[Fact], _) = match has_rewards {
+        true => (&[Fact::RewardSum, Fact::Sampling], "rewards"),
+        false => (&[Fact::Loss], "losses"),
+    };
+    let cuts_rows = |run: &Run| {
+        run.recipe.data.over_length != OverLength::Error || run.recipe.data.packing.splits()
+    };
+    let matters = |key: &str| match key {
+        "max_length" => runs.iter().any(cuts_rows),
+        // Its files have a warning of their own.
+        "eval_tasks" => false,
+        _ if Fact::TaskScores.holds_for(key) => {
+            runs.iter().all(|run| run.recipe.evaluation.tasks.is_some())
+        }
+        _ => true,
+    };
+    let warning = |(facts, metrics): (&[Fact], &str)| {
+        let is_cause = |key: &str| facts.iter().any(|fact| fact.holds_for(key)) && matters(key);
+        let causes: Vec<usize> = (0..keys.len()).filter(|at| is_cause(&keys[*at])).collect();
+        let values =
+            settings.iter().map(|row| Vec::from_iter(causes.iter().map(|at| &row[*at].identity)));
+        let sets = name_sets(values.zip(runs))?;
+        let names = Vec::from_iter(causes.iter().map(|at| keys[*at].as_str())).join("`, `");
+        Some(format!("the values of `{names}` differ ({sets}), so {metrics} are not comparable"))
+    };
+    [ranked, (&[Fact::TaskScores], "scores of tasks")].into_iter().filter_map(warning).collect()
 }
 
 /// Describes the held-out rows of a run, apart from the seed that draws them.
@@ -70,10 +104,13 @@ fn held_out(run: &Run) -> Option<String> {
         HeldOut::None => return None,
         HeldOut::Sets(_) => {
             let split = &run.recipe.file().eval_dataset_split;
-            format!("{:?}", (contents(inputs, "eval_dataset"), split))
+            format!("{:?}", (contents(inputs, SlotKind::HeldOut), split))
         }
         size => {
-            format!("{:?}", (contents(inputs, "dataset_name"), &data.split, data.rows_max, size))
+            format!(
+                "{:?}",
+                (contents(inputs, SlotKind::Training), &data.split, data.rows_max, size)
+            )
         }
     })
 }
@@ -83,11 +120,13 @@ fn split<'a, T: Ord>(
     runs: impl IntoIterator<Item = &'a Run>,
     property: impl Fn(&Run) -> Option<T>,
 ) -> Option<String> {
+    name_sets(runs.into_iter().filter_map(|run| Some((property(run)?, run))))
+}
+
+fn name_sets<'a, T: Ord>(runs: impl Iterator<Item = (T, &'a Run)>) -> Option<String> {
     let mut sets: BTreeMap<T, Vec<JobId>> = BTreeMap::new();
-    for run in runs {
-        if let Some(value) = property(run) {
-            sets.entry(value).or_default().push(run.job.id);
-        }
+    for (value, run) in runs {
+        sets.entry(value).or_default().push(run.job.id);
     }
     let mut sets: Vec<_> = sets.into_values().collect();
     sets.sort();

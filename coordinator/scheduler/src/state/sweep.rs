@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::recipe::{eval_metric_name, is_task_metric};
 use fleetune_shared::{
     FailureKind, JobId, JobSpec, RequestId, RungResult, SweepChange, SweepPhase, SweepSpec,
     TrainSummary,
@@ -15,7 +14,7 @@ use serde_json::Value;
 
 use super::effect::{Outcome, done};
 use super::pipeline::free_name;
-use super::{Effect, Job, Phase, Refusal, Reply, State, TrialOf, TrialRung};
+use super::{Command, Effect, Job, Phase, Refusal, Reply, State, TrialOf, TrialRung};
 
 /// Values of recipe keys.
 pub type Values = BTreeMap<String, Value>;
@@ -120,9 +119,7 @@ impl TrialUpdate {
             let message = message.to_owned();
             Some(Update::Excluded(Exclusion { kind, message }))
         };
-        let metric =
-            job.spec.common().recipe().map(|it| eval_metric_name(&it.evaluation.best.metric));
-        let is_of_tasks = metric.is_some_and(|metric| is_task_metric(&metric));
+        let is_of_tasks = job.spec.training().is_some_and(|it| it.best().is_task_metric());
         let result = |summary: &TrainSummary, value| RungResult {
             rung: until.rung,
             step: summary.steps,
@@ -304,7 +301,18 @@ impl State {
         done(effects)
     }
 
-    pub(super) fn change_sweep(&mut self, name: &str, change: SweepChange, now_ms: u64) -> Outcome {
+    pub(super) fn extends_paused_sweep(&self, command: &Command) -> bool {
+        matches!(command, Command::ChangeSweep { sweep, change: SweepChange::Extend { .. }, .. }
+            if self.sweep(sweep).is_some_and(|it| it.phase == SweepPhase::Paused))
+    }
+
+    pub(super) fn change_sweep(
+        &mut self,
+        name: &str,
+        change: SweepChange,
+        keeps_pause: bool,
+        now_ms: u64,
+    ) -> Outcome {
         let unknown = || Refusal::UnknownSweep(name.to_owned());
         let sweep = self.sweeps.get_mut(name).ok_or_else(unknown)?;
         let phase = sweep.phase;
@@ -318,7 +326,9 @@ impl State {
                     return Err(ended());
                 }
                 sweep.trials_added = sweep.trials_added.saturating_add(trials);
-                (sweep.phase, sweep.note, sweep.ended_ms) = (SweepPhase::Running, None, None);
+                if !(keeps_pause && phase == SweepPhase::Paused) {
+                    (sweep.phase, sweep.note, sweep.ended_ms) = (SweepPhase::Running, None, None);
+                }
             }
             SweepChange::Cancel => {
                 if phase.is_final() {

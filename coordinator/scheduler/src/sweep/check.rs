@@ -1,48 +1,17 @@
 //! Checks of a new sweep, by the client and again by the coordinator. Stored sweeps need only pass
 //! [`Search::of_recipe`].
 
+use fleetune_shared::Recipe;
+use fleetune_shared::recipe::keys::{Fact, Key};
 use fleetune_shared::recipe::{
     EvalStrategy, Ranking, RecipeError, RecipeFile, SweepFile, SweepStrategy, SweepValues,
 };
-use fleetune_shared::{JobSpec, Recipe, SweepSpec};
 use serde_json::Value;
 
+use super::effect::idle_keys;
 use super::search::Search;
-use super::{SweepError, expand, overlay, trial_job};
+use super::{SweepError, overlay};
 use crate::state::Values;
-
-/// Keys that change the definition of `eval_loss`.
-const LOSS_KEYS: [&str; 11] = [
-    "beta",
-    "chat_template",
-    "chat_template_path",
-    "completion_template",
-    "cpo_alpha",
-    "id2label",
-    "label_smoothing",
-    "label_smoothing_factor",
-    "loss_type",
-    "max_length",
-    "simpo_gamma",
-];
-
-/// Keys that change the definition of `eval_reward`.
-const REWARD_KEYS: [&str; 3] = ["missing_eos_penalty", "reward_weights", "rewards"];
-
-/// Keys that change how the answers to held-out prompts are sampled.
-const SAMPLING_KEYS: [&str; 8] = [
-    "max_completion_length",
-    "max_new_tokens",
-    "min_p",
-    "repetition_penalty",
-    "response_length",
-    "temperature",
-    "top_k",
-    "top_p",
-];
-
-/// Keys that all trials must share to be ranked.
-const RANKING_KEYS: [&str; 3] = ["greater_is_better", "metric_for_best_model", "sweep"];
 
 /// Checks the metric, the limits and every listed value of a sweep.
 ///
@@ -61,28 +30,12 @@ pub fn check(file: &RecipeFile) -> Result<(), SweepError> {
     check_conditions(sweep)
 }
 
-/// Checks a submitted sweep, and its trials as far as they do not depend on results. Returns the
-/// job of the first trial.
-///
-/// # Errors
-/// A message with the first invalid key or trial.
-pub fn check_spec(spec: &SweepSpec) -> Result<JobSpec, String> {
-    let trials = check(&spec.recipe).and_then(|()| expand(&spec.recipe));
-    let trials = trials.map_err(|error| error.to_string())?;
-    for (number, trial) in (0..).zip(&trials) {
-        trial_job::fitted(spec, number, &trial.values)
-            .map_err(|why| format!("trial {}: {why}", number + 1))?;
-    }
-    trial_job::spec(spec, 0, &trials.first().ok_or("it has no trial")?.values)
-}
-
 fn check_received(file: RecipeFile) -> Result<(), RecipeError> {
-    // The template is uploaded with the model, and no trial gets its path.
-    RecipeFile { chat_template_path: None, ..file }.check_received()
+    file.into_stored().check_received()
 }
 
 fn check_ranking(file: &RecipeFile, sweep: &SweepFile, search: &Search) -> Result<(), SweepError> {
-    if let Some(key) = first_swept(file, &RANKING_KEYS) {
+    if let Some(key) = first_swept(file, Fact::Ranks) {
         let (found, expected) = ("changes how trials are ranked".into(), "it outside `parameters`");
         return Err(SweepError::Values { key: key.into(), found, expected });
     }
@@ -150,11 +103,12 @@ fn check_values(file: &RecipeFile, sweep: &SweepFile, search: &Search) -> Result
             set.insert(key.clone(), value.clone());
             let trial = overlay(&base, &set)?;
             check_received(trial.clone())?;
-            let trial = Recipe::try_from(trial);
-            check_metric(&trial)?;
+            let validated = Recipe::try_from(trial.clone());
+            check_metric(&validated)?;
             // Other errors may come from a combination that no trial has.
-            if let Err(error) = trial
-                && matches!(&error, RecipeError::Value { key: bad, found, .. } if bad == key && found != "set")
+            if let Err(error) = validated
+                && matches!(&error, RecipeError::Value { key: bad, .. } if bad == key)
+                && trial.surplus_key().is_none()
             {
                 return Err(error);
             }
@@ -183,18 +137,18 @@ fn check_conditions(sweep: &SweepFile) -> Result<(), SweepError> {
     Ok(())
 }
 
-fn first_swept(file: &RecipeFile, keys: &[&'static str]) -> Option<&'static str> {
-    keys.iter().copied().find(|key| file.swept(key).is_some())
+fn first_swept(file: &RecipeFile, fact: Fact) -> Option<&'static str> {
+    Key::with(fact).map(Key::name).find(|key| file.swept(key).is_some())
 }
 
 /// Returns a swept key that changes the loss by which the trials are ranked.
 fn loss_key(file: &RecipeFile) -> Option<&'static str> {
-    first_swept(file, &LOSS_KEYS).filter(|_| Ranking::requested(file).metric == "eval_loss")
+    first_swept(file, Fact::Loss).filter(|_| Ranking::requested(file).metric == "eval_loss")
 }
 
 /// Returns a swept key that changes the sum of rewards by which the trials are ranked.
 fn reward_key(file: &RecipeFile) -> Option<&'static str> {
-    first_swept(file, &REWARD_KEYS).filter(|_| Ranking::requested(file).metric == "eval_reward")
+    first_swept(file, Fact::RewardSum).filter(|_| Ranking::requested(file).metric == "eval_reward")
 }
 
 /// Returns the likely mistakes of a valid sweep.
@@ -231,22 +185,27 @@ pub fn warnings(file: &RecipeFile) -> Vec<String> {
             "`{key}` changes what `eval_reward` measures, so the ranking may mislead"
         ));
     }
-    if let Some(key) = first_swept(file, &SAMPLING_KEYS) {
+    if let Some(key) = first_swept(file, Fact::Sampling) {
         warnings.push(format!(
             "`{key}` also changes the answers to held-out prompts, so a trial can win without learning more"
         ));
     }
-    let splits = first_swept(file, &["seed", "dataset_name", "max_samples"]);
+    let splits = first_swept(file, Fact::Split);
     let splits = splits.filter(|_| file.test_split_size.is_some());
-    let held_out = ["test_split_size", "eval_dataset", "eval_dataset_split"];
-    if let Some(key) = splits.or(first_swept(file, &held_out)) {
+    if let Some(key) = splits.or(first_swept(file, Fact::HoldsOut)) {
         warnings.push(format!(
             "`{key}` changes the held-out rows; one `eval_dataset` compares all trials on the same"
         ));
     }
-    if let Some(key) = first_swept(file, &["eval_tasks", "eval_max_new_tokens"]) {
+    if let Some(key) = first_swept(file, Fact::TaskScores) {
         warnings
             .push(format!("`{key}` changes what the tasks measure, so the ranking may mislead"));
+    }
+    for key in idle_keys(file) {
+        warnings.push(format!(
+            "`{key}` does not change what this recipe learns, so none of its values is the best; \
+             remove it from `parameters`, or set the key that it depends on"
+        ));
     }
     if file.swept("notify").is_some() {
         warnings.push("trials send no notifications; set `notify` outside `parameters`".into());

@@ -11,6 +11,7 @@
 
 mod check;
 mod decide;
+mod effect;
 mod extension;
 pub mod halving;
 pub mod importance;
@@ -18,10 +19,13 @@ mod limits;
 mod normal;
 mod population;
 pub mod random;
+mod ranks;
 mod search;
 pub mod space;
+mod stratified;
 #[cfg(test)]
 mod tests;
+mod to_check;
 pub mod tpe;
 mod trial_job;
 pub mod view;
@@ -29,14 +33,17 @@ pub mod view;
 use std::collections::BTreeMap;
 
 use fleetune_shared::Recipe;
-use fleetune_shared::recipe::{EvalStrategy, RecipeError, RecipeFile, SweepFile, SweepStrategy};
+use fleetune_shared::recipe::{
+    EvalStrategy, RecipeError, RecipeFile, SweepFile, SweepStrategy, SweepValues,
+};
 use serde_json::Value;
 use thiserror::Error;
 
-pub use check::{check, check_spec, warnings};
+pub use check::{check, warnings};
 pub use decide::decide;
 pub use extension::check_extension;
 pub use search::Search;
+pub use to_check::{check_spec, jobs_to_check, trials_to_check};
 
 pub use crate::state::Values;
 
@@ -147,7 +154,16 @@ pub fn prepare(file: &mut RecipeFile) -> Result<bool, SweepError> {
         file.test_split_size = Some(HELD_OUT);
     }
     check(file)?;
+    // By default, each trial would be measured on as many answers as it trains on.
+    file.num_generations_eval = file.num_generations_eval.or(largest_swept_group(file));
     Ok(holds_out)
+}
+
+fn largest_swept_group(file: &RecipeFile) -> Option<u64> {
+    match file.swept("num_generations")? {
+        SweepValues::Range(range) => Some(range.max as u64),
+        listed => listed.choices()?.iter().filter_map(Value::as_u64).max(),
+    }
 }
 
 /// Returns the trials of a sweep, as far as they do not depend on results.
@@ -156,13 +172,8 @@ pub fn prepare(file: &mut RecipeFile) -> Result<bool, SweepError> {
 /// [`SweepError`]; the first invalid trial is named with its values.
 pub fn expand(file: &RecipeFile) -> Result<Vec<Trial>, SweepError> {
     let search = Search::of_recipe(file)?;
-    let mut trials: Vec<Trial> = Vec::new();
-    for number in 0..search.trials_max {
-        let taken: Vec<&Values> = trials.iter().map(|trial| &trial.values).collect();
-        let Some(values) = search.values(number, &taken, Vec::new) else { break };
-        trials.push(trial(file, number, values)?);
-    }
-    Ok(trials)
+    let values = search.next_values(&[], search.trials_max);
+    (0..).zip(values).map(|(number, values)| trial(file, number, values)).collect()
 }
 
 /// Returns the recipe with some values of its sweep, and otherwise those of the first trial.
@@ -181,7 +192,7 @@ fn trial(file: &RecipeFile, number: u64, values: Values) -> Result<Trial, SweepE
     let keys = display_values(&values);
     let recipe = recipe(file, number, &values).map_err(|source| SweepError::Trial {
         trial: number + 1,
-        keys: keys.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(", "),
+        keys: listed(&values),
         source,
     })?;
     Ok(Trial { recipe, keys, values })
@@ -193,7 +204,8 @@ fn recipe(file: &RecipeFile, number: u64, values: &Values) -> Result<Recipe, Rec
     let is_population = |sweep: &&SweepFile| sweep.strategy == Some(SweepStrategy::Pbt);
     let base = RecipeFile {
         // Tells the trainer which keys may change when the trial resumes.
-        sweep: sweep.filter(is_population).cloned(),
+        // Older agents cannot read `stratified`, and no trainer needs it.
+        sweep: sweep.filter(is_population).map(|it| SweepFile { stratified: None, ..it.clone() }),
         name: Some(name),
         ..file.for_trials()
     };
@@ -224,4 +236,10 @@ fn display_values(values: &Values) -> BTreeMap<String, String> {
         _ => value.to_string(),
     };
     values.iter().map(|(key, value)| (key.clone(), plain(value))).collect()
+}
+
+/// Returns values as `key=value, key=value`.
+fn listed(values: &Values) -> String {
+    let pairs = display_values(values).into_iter().map(|(key, value)| format!("{key}={value}"));
+    pairs.collect::<Vec<_>>().join(", ")
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use fleetune_shared::recipe::keys::Fact;
 use fleetune_shared::recipe::{
     Ranking, RecipeFile, SweepBudget, SweepFile, SweepGoal, SweepSampler, SweepStrategy,
     SweepValues,
@@ -12,30 +13,18 @@ use super::halving::fractions;
 use super::random::RandomStream;
 use super::space::{Domain, Point};
 use super::tpe::{self, Observation};
-use super::{SweepError, TRIALS_MAX};
+use super::{SweepError, TRIALS_MAX, stratified};
 use crate::state::Values;
 
 /// Number of trials unless the recipe sets it.
 const TRIALS: u64 = 24;
 /// Number of random draws after which a space without new values counts as exhausted.
 const DRAWS_MAX: usize = 100;
+/// Number of trials in which a value is tried until one of them stays valid with it.
+const CANDIDATES_MAX: usize = 8;
 
 /// Default number of trials of a population.
 const POPULATION: u64 = 8;
-/// Keys that may change between two generations of a population, because the optimizer's state and
-/// the adapter stay valid.
-const LIVE_KEYS: [&str; 10] = [
-    "adam_beta1",
-    "adam_beta2",
-    "adam_epsilon",
-    "learning_rate",
-    "lora_dropout",
-    "max_grad_norm",
-    "neftune_noise_alpha",
-    "sgd_momentum",
-    "warmup_steps",
-    "weight_decay",
-];
 
 /// Validated `sweep` section of a recipe, with its defaults.
 #[derive(Clone, Debug, PartialEq)]
@@ -45,6 +34,7 @@ pub struct Search {
     grid: Vec<Values>,
     seed: u64,
     sampler: SweepSampler,
+    is_stratified: bool,
     /// Strategy.
     pub strategy: SweepStrategy,
     /// Maximum number of trials.
@@ -112,7 +102,7 @@ impl Search {
             sweep.parameters.iter().map(parameter).collect::<Result<Vec<_>, SweepError>>()?;
         let halves = matches!(strategy, SweepStrategy::Asha | SweepStrategy::Hyperband);
         let is_population = strategy == SweepStrategy::Pbt;
-        let fixed = |key: &&String| is_population && !LIVE_KEYS.contains(&key.as_str());
+        let fixed = |key: &&String| is_population && !Fact::Live.holds_for(key);
         if let Some(key) = sweep.parameters.keys().find(fixed) {
             return Err(SweepError::Values {
                 key: key.clone(),
@@ -156,6 +146,7 @@ impl Search {
                 SweepStrategy::Tpe => SweepSampler::Tpe,
                 _ => sweep.sampler.unwrap_or_default(),
             },
+            is_stratified: sweep.stratified.unwrap_or(false),
             strategy,
             trials_max: sweep.max_trials.unwrap_or(if is_population { POPULATION } else { TRIALS }),
             concurrent_max: sweep.max_concurrent,
@@ -200,11 +191,13 @@ impl Search {
             let (earlier, later) = self.grid.split_at(taken.len().min(self.grid.len()));
             return later.iter().chain(earlier).find(|values| !taken.contains(values)).cloned();
         }
+        let mut point = self.is_stratified.then(|| self.stratified_point(taken));
         if self.sampler == SweepSampler::Tpe {
-            let proposed = self.proposed(number, &observations());
-            if !taken.contains(&&proposed) {
-                return Some(proposed);
-            }
+            let point = point.get_or_insert_with(|| vec![0.0; self.parameters.len()]);
+            self.propose(number, &observations(), point);
+        }
+        if let Some(values) = point.map(|it| self.at(&it)).filter(|it| !taken.contains(&it)) {
+            return Some(values);
         }
         let draws = self.parameters.iter().map(|it| RandomStream::new(self.seed, number, &it.key));
         let mut draws: Vec<_> = draws.collect();
@@ -213,6 +206,61 @@ impl Search {
             self.at(&drawn.map(|(it, draws)| it.domain.sample(draws)).collect::<Vec<_>>())
         };
         (0..DRAWS_MAX).map(|_| draw()).find(|values| !taken.contains(&values))
+    }
+
+    /// Returns the values of up to `count` trials after those `taken`, as if none had a result.
+    pub(super) fn next_values(&self, taken: &[&Values], count: u64) -> Vec<Values> {
+        let mut drawn: Vec<Values> = Vec::new();
+        for _ in 0..count {
+            let taken: Vec<&Values> = taken.iter().copied().chain(&drawn).collect();
+            let Some(values) = self.values(taken.len() as u64, &taken, Vec::new) else { break };
+            drawn.push(values);
+        }
+        drawn
+    }
+
+    /// Returns the next point of stratified draws. A key counts only the trials that have it.
+    fn stratified_point(&self, taken: &[&Values]) -> Vec<f64> {
+        let coordinate = |Parameter { key, domain, .. }: &Parameter| {
+            let strata = match domain {
+                Domain::Choice { count } => *count as u64,
+                _ if self.is_adaptive() => self.trials_max.min(tpe::STARTUP_TRIALS as u64),
+                Domain::Number { .. } => self.trials_max,
+            };
+            let index = taken.iter().filter(|values| values.contains_key(key)).count() as u64;
+            domain.quantile(stratified::quantile(self.seed, key, strata.max(1), index))
+        };
+        self.parameters.iter().map(coordinate).collect()
+    }
+
+    /// Iterates over the choices and ends of ranges that no `known` trial has. Each is given as
+    /// the first known trials, changed to have it.
+    pub(super) fn missing_extremes<'a>(
+        &'a self,
+        known: &'a [Values],
+    ) -> impl Iterator<Item = impl Iterator<Item = Values>> {
+        self.parameters.iter().flat_map(move |parameter| {
+            let key = &parameter.key;
+            let extremes = parameter.domain.extremes().into_iter().map(|x| parameter.value(x));
+            let missing = extremes.filter(move |x| known.iter().all(|it| it.get(key) != Some(x)));
+            missing.map(move |x| {
+                known.iter().take(CANDIDATES_MAX).map(move |it| self.with_value(it, key, &x))
+            })
+        })
+    }
+
+    /// Returns the values of a trial with one key set, and with the conditions of that key met.
+    fn with_value(&self, values: &Values, key: &str, value: &Value) -> Values {
+        let mut set = Values::from([(key.to_owned(), value.clone())]);
+        let mut open: Vec<&Parameter> = self.parameters.iter().collect();
+        while let Some(index) = open.iter().position(|it| set.contains_key(&it.key)) {
+            set.extend(open.swap_remove(index).when.clone());
+        }
+        let coordinate = |it: &Parameter| {
+            let given = it.coordinate(&set).or_else(|| it.coordinate(values));
+            given.unwrap_or_else(|| it.domain.quantile(0.5))
+        };
+        self.at(&self.parameters.iter().map(coordinate).collect::<Vec<_>>())
     }
 
     /// Returns changed values for a trial that continues from a better one: each is drawn again with
@@ -246,10 +294,9 @@ impl Search {
         RandomStream::new(self.seed, number, purpose).next()
     }
 
-    /// Returns the values with the best expected improvement. Keys under the same condition are
+    /// Moves a point to the best expected improvement. Keys under the same condition are
     /// chosen together, from the trials that have them.
-    fn proposed(&self, number: u64, trials: &[(u64, Values, tpe::Outcome)]) -> Values {
-        let mut point = vec![0.0; self.parameters.len()];
+    fn propose(&self, number: u64, trials: &[(u64, Values, tpe::Outcome)], point: &mut [f64]) {
         let mut groups: Vec<&Values> = Vec::new();
         for parameter in &self.parameters {
             if !groups.contains(&&parameter.when) {
@@ -266,6 +313,9 @@ impl Search {
                 Some(Observation { number: *number, point: point?, outcome: *outcome })
             };
             let observations: Vec<_> = trials.iter().filter_map(observation).collect();
+            if self.is_stratified && tpe::count_ended(&observations) < tpe::STARTUP_TRIALS {
+                continue;
+            }
             let purpose = format!("tpe {}", members[0].1.key);
             let draws = &mut RandomStream::new(self.seed, number, &purpose);
             let found = tpe::propose(&space, &observations, draws);
@@ -273,7 +323,6 @@ impl Search {
                 point[*index] = value.unwrap_or_default();
             }
         }
-        self.at(&point)
     }
 
     /// Returns the values at a point of the search space, without keys whose condition is not met.

@@ -1,5 +1,7 @@
 //! Sweeps: expansion into trials, and whole sweeps on a simulated fleet.
 
+mod draws;
+
 use crate::scenario::{Fleet, artifact, checkpoint_with, model, name};
 use fleetune_scheduler::state::{Command, Refusal, Reply, Report, State, SweepTrial};
 use fleetune_scheduler::sweep::{
@@ -72,7 +74,7 @@ fn bad_sweeps_are_refused_by_name() {
     assert!(message("{parameters: {r: []}}").contains("`r` is an empty list"));
     let range = "{strategy: grid, parameters: {r: {min: 1, max: 2}}}";
     assert!(message(range).contains("`r` is a range"));
-    assert!(message("{parameters: {rank: [1]}}").contains("unknown key `rank`"));
+    assert!(message("{parameters: {ranks: [1]}}").contains("unknown key `ranks`"));
     assert!(message("{parameters: {r: [8, 0]}}").contains("trial 2 (r=0): recipe: `r` is 0"));
     assert!(message("{method: random, parameters: {r: {min: 2, max: 1}}}").contains("from 2 to 1"));
     assert!(message("{min_resource: 0.1, parameters: {r: [1]}}").contains("`sweep.min_resource`"));
@@ -547,6 +549,49 @@ fn extension_adds_its_trials_or_is_refused() {
     simulation.fleet.apply(Command::ChangeSweep { sweep: name.clone(), change, now_ms });
     assert!(simulation.extension(&name, 1).is_err(), "planned trials count");
     assert_eq!(simulation.finish(&name, false).trials.len(), 3);
+}
+
+#[test]
+fn extension_keeps_a_pause_unless_an_earlier_leader_decided_it() {
+    let mut simulation = Simulation::new(1);
+    let name =
+        simulation.begin(&format!("{{strategy: random, max_trials: 3, parameters: {{{RATES}}}}}"));
+    let now_ms = simulation.fleet.now_ms;
+    let command = |change| Command::ChangeSweep { sweep: name.clone(), change, now_ms };
+    let extend = || command(SweepChange::Extend { trials: 1 });
+    let released = simulation.fleet.state.decide(extend());
+    simulation.fleet.apply(command(SweepChange::Pause));
+    assert_eq!((released.level(), simulation.fleet.state.decide(extend()).level()), (1, 2));
+
+    let mut replayed = simulation.fleet.state.clone();
+    replayed.apply_entry(released);
+    assert_eq!(replayed.sweep(&name).unwrap().phase, SweepPhase::Running);
+
+    simulation.fleet.apply(extend()).reply.unwrap();
+    assert_eq!((simulation.next(), simulation.view(&name).phase), (None, SweepPhase::Paused));
+    simulation.fleet.apply(command(SweepChange::Resume));
+    for results in [4, 5] {
+        let trials = simulation.finish(&name, false).trials;
+        assert_eq!(trials.iter().filter(|trial| !trial.results.is_empty()).count(), results);
+        simulation.fleet.apply(extend()).reply.unwrap();
+    }
+}
+
+#[test]
+fn trials_with_different_groups_are_measured_on_equally_many_answers() {
+    for (keys, values, expected) in [
+        ("", "[2, 8, 4]", 8),
+        ("", "{min: 2, max: 4, step: 2}", 4),
+        ("num_generations_eval: 3", "[2, 4]", 3),
+    ] {
+        let mut recipe = file(&format!(
+            "{{parameters: {{num_generations: {values}}}}}\ntask: grpo\nrewards: [{{expression: '1'}}]\n{keys}"
+        ));
+        prepare(&mut recipe).unwrap();
+        for trial in expand(&recipe).unwrap() {
+            assert_eq!(trial.recipe.objective.online().unwrap().generation.group_eval, expected);
+        }
+    }
 }
 
 #[test]

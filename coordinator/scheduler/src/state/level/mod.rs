@@ -19,7 +19,7 @@ use std::fmt;
 use fleetune_shared::JobSpec;
 use serde_json::{Map, Value};
 
-use table::{AgentRule, FOR_AGENTS, LEVELS, Level};
+use table::{AgentRule, FOR_AGENTS, LEVELS};
 
 /// Highest level of entries that this version reads.
 pub const LEVEL: u32 = LEVELS.len() as u32;
@@ -86,8 +86,9 @@ impl Addition {
         let levels = LEVELS;
         #[cfg(test)]
         let levels = tests::TABLE.get();
-        levels.iter().enumerate().rev().flat_map(|(at, &Level { version, additions })| {
-            additions.iter().map(move |pattern| Self { level: at as u32 + 1, version, pattern })
+        levels.iter().enumerate().rev().flat_map(|(at, level)| {
+            let version = level.version;
+            level.patterns().map(move |pattern| Self { level: at as u32 + 1, version, pattern })
         })
     }
 }

@@ -1,13 +1,31 @@
 //! The levels, and what each adds. `docs/contributing/levels.md` says how to extend them.
 
-use fleetune_shared::JobSpec;
+use std::sync::LazyLock;
+
+use fleetune_shared::model_files::PROMPTING;
+use fleetune_shared::recipe::keys::Key;
+use fleetune_shared::{Input, InputRole, InputSlot, JobSpec};
 
 /// Everything that a version reads beyond the previous level.
 pub(super) struct Level {
     /// First version of Fleetune that reads it.
     pub(super) version: &'static str,
-    /// Patterns, such as `recipe.KEY` or `recipe.KEY=WORD`; see [`super::pattern`].
+    /// Patterns, such as `recipe.KEY=WORD`; see [`super::pattern`]. The level of a recipe key itself
+    /// stands in its row.
     pub(super) additions: &'static [&'static str],
+}
+
+impl Level {
+    /// Returns its additions, and the patterns of its recipe keys.
+    pub(super) fn patterns(&'static self) -> impl Iterator<Item = &'static str> {
+        static OF_KEYS: LazyLock<Vec<(&str, String)>> = LazyLock::new(|| {
+            let version = |key: &Key| LEVELS[key.level() as usize - 1].version;
+            let added = Key::all().filter(|key| key.level() > 1);
+            added.map(|key| (version(key), format!("recipe.{}", key.name()))).collect()
+        });
+        let keys = OF_KEYS.iter().filter(move |(version, _)| *version == self.version);
+        keys.map(|(_, pattern)| pattern.as_str()).chain(self.additions.iter().copied())
+    }
 }
 
 /// All levels, from level 1.
@@ -16,18 +34,12 @@ pub(super) const LEVELS: &[Level] = &[
     Level { version: "0.1.0", additions: &[] },
     Level {
         version: "0.4.0",
-        additions: &[
-            "recipe.completion_template",
-            "recipe.dataset_encoding",
-            "recipe.id2label",
-            "recipe.prompt_template",
-            "recipe.system_prompt",
-            "spec.inputs=eval_options.json",
-        ],
+        additions: &["entry.keeps_pause", "spec.inputs=eval_options.json", "sweep.stratified"],
     },
 ];
 
-/// Jobs that every coordinator reads, but that agents below a level refuse. No pattern describes them.
+/// Jobs that every coordinator reads, but that agents below a level refuse or run wrongly. No
+/// pattern describes them.
 pub(super) struct AgentRule {
     pub(super) level: u32,
     /// Name in messages, in the form of a pattern.
@@ -35,8 +47,20 @@ pub(super) struct AgentRule {
     pub(super) applies: fn(&JobSpec) -> bool,
 }
 
-pub(super) const FOR_AGENTS: &[AgentRule] = &[AgentRule {
-    level: 2,
-    name: "recipe.target_modules=layers that the model lacks",
-    applies: |job| job.recipe().is_some_and(|recipe| recipe.has_absent_targets(&job.model)),
-}];
+pub(super) const FOR_AGENTS: &[AgentRule] = &[
+    AgentRule {
+        level: 2,
+        name: "recipe.target_modules=layers that the model lacks",
+        applies: |job| job.recipe().is_some_and(|recipe| recipe.has_absent_targets(&job.model)),
+    },
+    AgentRule {
+        level: 2,
+        name: "recipe.inputs=a model or adapter with a prompt format",
+        applies: |job| job.inputs.iter().any(passes_on_format),
+    },
+];
+
+fn passes_on_format(input: &Input) -> bool {
+    input.role != InputRole::Data
+        && matches!(input.file.name.as_str(), PROMPTING | InputSlot::TEMPLATE_FILE)
+}

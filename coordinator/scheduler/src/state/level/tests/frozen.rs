@@ -80,7 +80,8 @@ fn the_schema_of_each_level_is_frozen() {
     assert!(
         faults.is_empty(),
         "older coordinators and agents would misread this version:\n{faults}\nThe levels are in \
-         state/level/table.rs of the scheduler; see docs/contributing/levels.md."
+         state/level/table.rs of the scheduler, and those of recipe keys in their rows; see \
+         docs/contributing/levels.md."
     );
     if let Some(open) = open {
         let lines = levels(&schema).into_iter().filter(|(_, level)| *level == open);
