@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_shared::recipe::RecipeFile;
-use fleetune_shared::{TrainOrder, TrainerEvent};
+use fleetune_shared::{Artifact, TrainOrder, TrainerEvent};
 
 use super::Observer;
 use crate::checkpoint;
@@ -24,14 +24,10 @@ pub(super) fn checkpoint_of(
             ))),
         };
     };
-    if checkpoint::exists(folder) {
-        checkpoint::verify(folder)?;
-        return Ok(Some(folder.clone()));
-    }
     let mut pass_over = |torn: &EngineError| {
         observer.event(TrainerEvent::Log { message: format!("passed over: {torn}") });
     };
-    match checkpoint::latest(folder, &mut pass_over)? {
+    match find(folder, checkpoint::verify, &mut pass_over)? {
         None if *folder != order.out => Err(EngineError::input(format!(
             "resume_from {}: no complete checkpoint there, expected a checkpoint folder or one that holds some",
             folder.display()
@@ -40,18 +36,25 @@ pub(super) fn checkpoint_of(
     }
 }
 
-/// Returns the recipe with which a run began, if `from` is a checkpoint or holds one.
+/// Returns `folder` if it is a checkpoint, or else its newest one that passes `verify`.
+fn find(
+    folder: &Path,
+    verify: fn(&Path) -> Result<Artifact>,
+    torn: &mut dyn FnMut(&EngineError),
+) -> Result<Option<PathBuf>> {
+    match checkpoint::exists(folder) {
+        true => verify(folder).map(|_| Some(folder.to_owned())),
+        false => checkpoint::latest_by(folder, verify, torn),
+    }
+}
+
+/// Returns the recipe with which a run began, if `from` is a checkpoint or holds one. The weights
+/// are hashed only when the run resumes.
 ///
 /// # Errors
 /// As [`train`](crate::train), for a checkpoint that cannot be read.
 pub fn resumed_recipe(from: Option<&Path>) -> Result<Option<RecipeFile>> {
-    let folder = match from {
-        Some(folder) if checkpoint::exists(folder) => {
-            checkpoint::verify(folder)?;
-            Some(folder.to_owned())
-        }
-        Some(folder) if folder.exists() => checkpoint::latest(folder, &mut |_| ())?,
-        _ => None,
-    };
+    let Some(from) = from else { return Ok(None) };
+    let folder = find(from, checkpoint::verify_state, &mut |_| ())?;
     folder.map(|folder| Ok(checkpoint::State::read(&folder)?.recipe)).transpose()
 }

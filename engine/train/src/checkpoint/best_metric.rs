@@ -1,9 +1,7 @@
 //! Evaluation history of a run: the best evaluation, and the evaluations since the last
 //! improvement.
 
-use fleetune_shared::recipe::{
-    BestModel, EarlyStopping, Evaluation, eval_metric_name, is_task_metric,
-};
+use fleetune_shared::recipe::{BestModel, EarlyStopping, Evaluation};
 use serde::{Deserialize, Serialize};
 
 /// Best evaluation and early-stopping counter. Checkpoints store both, so that a resumed run stops
@@ -56,8 +54,7 @@ impl BestMetric {
             self.evaluations_without_improvement + 1
         };
         self.step_last = Some(step);
-        let is_of_tasks = is_task_metric(&eval_metric_name(&settings.best.metric));
-        let eval_loss = self.eval_loss_last.filter(|_| is_of_tasks);
+        let eval_loss = self.eval_loss_last.filter(|_| settings.best.is_task_metric());
         let losses = eval_loss.zip(self.best.and_then(|best| best.eval_loss));
         let is_best = gain > 0.0 || gain == 0.0 && losses.is_some_and(|(new, best)| new < best);
         if is_best {

@@ -3,6 +3,9 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
+use fleetune_shared::Artifact;
+
+use super::evaluated::EvaluatedFiles;
 use super::manifest::{self, verify};
 use super::state::State;
 use crate::{EngineError, Result};
@@ -23,6 +26,16 @@ pub fn name_of(step: u64) -> String {
 /// # Errors
 /// [`EngineError::io`], or the error of `fill`. Older checkpoints stay unchanged in both cases.
 pub fn write(out: &Path, state: &State, fill: impl FnOnce(&Path) -> Result<()>) -> Result<String> {
+    write_with(out, state, EvaluatedFiles::default(), fill)
+}
+
+/// Writes like [`write()`], and records the files of evaluations in the state.
+pub(crate) fn write_with(
+    out: &Path,
+    state: &State,
+    evaluated: EvaluatedFiles,
+    fill: impl FnOnce(&Path) -> Result<()>,
+) -> Result<String> {
     let name = name_of(state.step);
     let (unfinished, old) = (out.join(format!(".{name}.tmp")), out.join(format!(".{name}.old")));
     for left_over in [&unfinished, &old] {
@@ -32,7 +45,7 @@ pub fn write(out: &Path, state: &State, fill: impl FnOnce(&Path) -> Result<()>) 
     }
     fs::create_dir_all(&unfinished).map_err(|e| EngineError::io(&unfinished, e))?;
     fill(&unfinished)?;
-    state.write(&unfinished)?;
+    state.write(&unfinished, evaluated)?;
     manifest::write(&unfinished, state.step)?;
     let folder = out.join(&name);
     let publish = || {
@@ -71,6 +84,15 @@ fn list(out: &Path) -> Result<Vec<(u64, PathBuf)>> {
 /// # Errors
 /// [`EngineError::io`] when `out` cannot be read.
 pub fn latest(out: &Path, torn: &mut dyn FnMut(&EngineError)) -> Result<Option<PathBuf>> {
+    latest_by(out, verify, torn)
+}
+
+/// Returns the newest checkpoint in `out` that passes `verify`.
+pub(crate) fn latest_by(
+    out: &Path,
+    verify: fn(&Path) -> Result<Artifact>,
+    torn: &mut dyn FnMut(&EngineError),
+) -> Result<Option<PathBuf>> {
     for (_, folder) in list(out)? {
         match verify(&folder) {
             Ok(_) => return Ok(Some(folder)),

@@ -51,6 +51,15 @@ pub fn exists(folder: &Path) -> bool {
 /// # Errors
 /// [`EngineError::machine`] naming the first file that is missing, cut or changed.
 pub fn verify(folder: &Path) -> Result<Artifact> {
+    verify_where(folder, |_| true)
+}
+
+/// Compares the state with its hash, and the other files only with their sizes.
+pub(crate) fn verify_state(folder: &Path) -> Result<Artifact> {
+    verify_where(folder, |name| name == super::state::STATE)
+}
+
+fn verify_where(folder: &Path, is_hashed: fn(&str) -> bool) -> Result<Artifact> {
     let torn = |why: String| {
         EngineError::machine(format!(
             "checkpoint {} is incomplete: {why}; resume from an older one",
@@ -66,14 +75,14 @@ pub fn verify(folder: &Path) -> Result<Artifact> {
         if size != bytes.0 {
             return Err(torn(format!("{name} has {size} bytes, expected {}", bytes.0)));
         }
-        if hash(&path)?.0 != *blob {
+        if is_hashed(name.as_str()) && hash(&path)?.0 != *blob {
             return Err(torn(format!("{name} does not match its hash")));
         }
     }
     Ok(artifact)
 }
 
-fn hash(path: &Path) -> Result<(BlobHash, ByteSize)> {
+pub(super) fn hash(path: &Path) -> Result<(BlobHash, ByteSize)> {
     let mut hasher = blake3::Hasher::new();
     let read = File::open(path).and_then(|file| {
         hasher.update_reader(ProgressReader(file))?;

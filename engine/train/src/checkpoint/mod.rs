@@ -15,13 +15,16 @@
 
 mod best_metric;
 mod due;
+mod evaluated;
 mod folder;
 mod manifest;
 mod state;
 
 pub use best_metric::{BestEval, BestMetric};
 pub(crate) use due::{Occasion, occasion};
+pub(crate) use evaluated::EvaluatedFiles;
 pub use folder::{latest, name_of, prune, write};
-pub(crate) use folder::{remove, remove_after};
+pub(crate) use folder::{latest_by, remove, remove_after, write_with};
+pub(crate) use manifest::verify_state;
 pub use manifest::{exists, verify};
 pub use state::{State, Totals};

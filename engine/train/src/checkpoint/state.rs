@@ -3,54 +3,19 @@
 use std::path::Path;
 
 use fleetune_data::Cursor;
-use fleetune_shared::recipe::reward::{Builtin, Reward, RewardKind};
-use fleetune_shared::recipe::{RecipeFile, SweepStrategy};
-use fleetune_shared::{BlobHash, Recipe, RewardProgress, StepMetrics};
+use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::{BlobHash, ModelSpec, RewardProgress, StepMetrics, TrainOrder};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::best_metric::BestMetric;
+use super::evaluated::EvaluatedFiles;
 use crate::{EngineError, Result};
 
 pub(super) const STATE: &str = "state.json";
 
 /// Format version. It changes when older checkpoints cannot be resumed exactly.
 const FORMAT: u32 = 1;
-
-/// Recipe keys that may change when a run resumes, because they do not change its result. The model
-/// and the data are compared by hash.
-const FREE_KEYS: [&str; 21] = [
-    "name",
-    "priority",
-    "gpu",
-    "min_compute_capability",
-    "labels",
-    "anti_affinity",
-    "notify",
-    "model_name_or_path",
-    "init_adapter",
-    "dataset_name",
-    "chat_template_path",
-    "gradient_checkpointing",
-    "per_device_eval_batch_size",
-    "max_num_seqs",
-    "log_completions",
-    "num_completions_to_print",
-    "log_unique_prompts",
-    "save_steps",
-    "save_minutes",
-    "save_total_limit",
-    "sweep",
-];
-
-/// Recipe keys that split a step into micro-batches. They may change if the rows per step and the
-/// answers per generation stay the same.
-const BATCH_KEYS: [&str; 4] = [
-    "per_device_train_batch_size",
-    "gradient_accumulation_steps",
-    "generation_batch_size",
-    "steps_per_generation",
-];
 
 /// Content of `state.json`. It has no random number state, because all random numbers depend only
 /// on seed and cursor.
@@ -104,7 +69,7 @@ impl State {
     /// Returns the state of a run before its first step.
     #[must_use]
     pub fn new(recipe: &RecipeFile, steps_total: u64, model: BlobHash, data: BlobHash) -> Self {
-        let recipe = without_secrets(recipe.clone());
+        let recipe = recipe.clone().without_secrets();
         Self {
             format: FORMAT,
             engine: env!("CARGO_PKG_VERSION").into(),
@@ -120,9 +85,17 @@ impl State {
         }
     }
 
-    pub(super) fn write(&self, folder: &Path) -> Result<()> {
+    pub(super) fn write(&self, folder: &Path, evaluated: EvaluatedFiles) -> Result<()> {
+        #[derive(Serialize)]
+        struct Content<'a> {
+            #[serde(flatten)]
+            state: &'a State,
+            #[serde(flatten)]
+            evaluated: EvaluatedFiles,
+        }
         let path = folder.join(STATE);
-        let text = serde_json::to_vec_pretty(self).map_err(std::io::Error::other);
+        let text = serde_json::to_vec_pretty(&Content { state: self, evaluated });
+        let text = text.map_err(std::io::Error::other);
         text.and_then(|text| std::fs::write(&path, text)).map_err(|e| EngineError::io(&path, e))
     }
 
@@ -143,7 +116,7 @@ impl State {
         }
         let state: Self = serde_json::from_value(value).map_err(|e| bad(e.to_string()))?;
         // The releases stored them.
-        Ok(Self { recipe: without_secrets(state.recipe), ..state })
+        Ok(Self { recipe: state.recipe.without_secrets(), ..state })
     }
 
     /// Checks that the run `self` can continue from the state `earlier`, read from `folder`.
@@ -151,77 +124,47 @@ impl State {
     /// # Errors
     /// [`EngineError::input`] naming the first difference, with both values.
     pub fn check_resumable(&self, earlier: &Self, folder: &Path) -> Result<()> {
-        let differs = |what: &str, then: &str, now: &str| {
-            Err(EngineError::input(format!(
-                "checkpoint {} cannot be resumed: {what} was {then}, now it is {now}; resume with what the run \
-                 began with, or begin a new run",
-                folder.display()
-            )))
+        self.check_state(earlier, folder, None)
+    }
+
+    /// Checks like [`Self::check_resumable`], with the defaults of the model, and compares the files
+    /// of evaluations if they have moved.
+    pub(crate) fn check_resumes(
+        &self,
+        earlier: &Self,
+        folder: &Path,
+        order: &TrainOrder,
+        model: &ModelSpec,
+    ) -> Result<()> {
+        self.check_state(earlier, folder, Some(model))?;
+        EvaluatedFiles::check_moved(order, &earlier.recipe, folder)
+    }
+
+    fn check_state(&self, earlier: &Self, folder: &Path, model: Option<&ModelSpec>) -> Result<()> {
+        self.recipe
+            .check_resumes(&earlier.recipe, model)
+            .map_err(|key| not_resumable(folder, key))?;
+        let models = if self.recipe.rewards.is_some() {
+            "the base or a reward model"
+        } else {
+            "the base model"
         };
-        let (then, now) = (keys(&earlier.recipe), keys(&self.recipe));
-        let can_split_batches =
-            step_rows(&earlier.recipe).is_some_and(|rows| Some(rows) == step_rows(&self.recipe));
-        // The trials of a population continue from each other with changed values.
-        let sweep = self.recipe.sweep.as_ref();
-        let population = sweep.filter(|sweep| sweep.strategy == Some(SweepStrategy::Pbt));
-        let rewards = [&earlier.recipe, &self.recipe].map(comparable_rewards);
-        let free = |key: &str| {
-            FREE_KEYS.contains(&key)
-                || (key == "rewards" && rewards[0].is_some() && rewards[0] == rewards[1])
-                || (can_split_batches && BATCH_KEYS.contains(&key))
-                || population.is_some_and(|sweep| sweep.parameters.contains_key(key))
-        };
-        let all = then.keys().chain(now.keys().filter(|key| !then.contains_key(*key)));
-        for key in all.filter(|key| !free(key)) {
-            // Compared as text: the order of `rank_pattern` counts, and maps are equal in any order.
-            let show = |value: Option<&Value>| value.map_or("absent".into(), Value::to_string);
-            let (then, now) = (show(then.get(key)), show(now.get(key)));
-            if then != now {
-                return differs(&format!("`{key}`"), &then, &now);
-            }
-        }
-        if earlier.model != self.model {
-            let what =
-                if rewards[1].is_some() { "the base or a reward model" } else { "the base model" };
-            return differs(what, &earlier.model.short(), &self.model.short());
-        }
-        if earlier.data != self.data {
-            return differs("the data", &earlier.data.short(), &self.data.short());
-        }
-        Ok(())
+        require_same(folder, models, earlier.model, self.model)?;
+        require_same(folder, "the data", earlier.data, self.data)
     }
 }
 
-fn without_secrets(mut recipe: RecipeFile) -> RecipeFile {
-    if let Some(sweep) = &mut recipe.sweep {
-        sweep.parameters.remove("notify");
+pub(super) fn not_resumable(folder: &Path, why: impl std::fmt::Display) -> EngineError {
+    EngineError::input(format!("checkpoint {} cannot be resumed: {why}", folder.display()))
+}
+
+pub(super) fn require_same(folder: &Path, what: &str, then: BlobHash, now: BlobHash) -> Result<()> {
+    if then == now {
+        return Ok(());
     }
-    RecipeFile { notify: None, ..recipe }
-}
-
-/// Returns the number of rows of an optimizer step, and of answers of a generation.
-fn step_rows(recipe: &RecipeFile) -> Option<(usize, Option<usize>)> {
-    let Recipe { batching, objective, .. } = Recipe::try_from(recipe.clone()).ok()?;
-    let answers = objective.online().map(|online| online.generation.batch);
-    Some((batching.micro_batch * batching.accumulation, answers))
-}
-
-/// Returns the names and weights of the rewards. Where a reward model, program or server is, and how
-/// long it may take, can change, so that a run can go on after one has failed.
-fn comparable_rewards(recipe: &RecipeFile) -> Option<Vec<(String, f64, Option<Builtin>)>> {
-    let comparable = |Reward { name, weight, kind }: &Reward| match kind {
-        RewardKind::Builtin(builtin) => (name.clone(), *weight, Some(builtin.clone())),
-        RewardKind::Model(_) | RewardKind::External(_) => (name.clone(), *weight, None),
-    };
-    let recipe = Recipe::try_from(recipe.clone()).ok()?;
-    Some(recipe.objective.online()?.rewards.iter().map(comparable).collect())
-}
-
-fn keys(recipe: &RecipeFile) -> Map<String, Value> {
-    match serde_json::to_value(recipe) {
-        Ok(Value::Object(map)) => map,
-        _ => Map::new(),
-    }
+    let (then, now) = (then.short(), now.short());
+    let remedy = "resume with what the run began with, or begin a new run";
+    Err(not_resumable(folder, format!("{what} was {then}, now it is {now}; {remedy}")))
 }
 
 /// Returns a state at `step` for tests of this module.
@@ -246,7 +189,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let recipe = RecipeFile::read("notify: https://chat.example/secret").unwrap();
         let state = State::new(&recipe, 9, BlobHash([1; 32]), BlobHash([2; 32]));
-        State { recipe, ..state }.write(folder.path()).unwrap();
+        State { recipe, ..state }.write(folder.path(), EvaluatedFiles::default()).unwrap();
         assert_eq!(State::read(folder.path()).unwrap().recipe.notify, None);
     }
 
@@ -261,7 +204,7 @@ mod tests {
             rewards: None,
         };
         let state = State { totals, ..test_state(3) };
-        state.write(folder.path()).unwrap();
+        state.write(folder.path(), EvaluatedFiles::default()).unwrap();
         assert_eq!(State::read(folder.path()).unwrap(), state);
     }
 
@@ -280,9 +223,7 @@ mod tests {
             refused(|now| now.recipe.learning_rate = Some(1e-4))
                 .contains("`learning_rate` was 0.001, now it is 0.0001")
         );
-        assert!(
-            refused(|now| now.recipe.seed = Some(1)).contains("`seed` was absent, now it is 1")
-        );
+        assert!(refused(|now| now.recipe.seed = Some(1)).contains("`seed` was 42, now it is 1"));
         assert!(
             refused(|now| now.recipe.per_device_train_batch_size = Some(4))
                 .contains("`per_device_train_batch_size` was 8, now it is 4")

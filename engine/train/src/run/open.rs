@@ -33,7 +33,7 @@ pub(super) fn open<'a>(
     let mut state = State::new(recipe.file(), steps_total, setup.model_hash, setup.data.hash());
     let folder = resume.as_ref().map(|(folder, _)| *folder);
     if let Some((folder, earlier)) = resume {
-        state.check_resumable(&earlier, folder)?;
+        state.check_resumes(&earlier, folder, order, model.spec())?;
         state = earlier;
         match setup.adapter {
             Some(_) => trained_values::read_adapter(folder, model.trainables_mut())?,
@@ -67,6 +67,7 @@ pub(super) fn open<'a>(
         optimizer,
         log: StepLog::open(&order.out.join(METRICS), logged)?,
         state,
+        evaluated: checkpoint::EvaluatedFiles::of(order)?,
         pause_step: order.pause_at.map(|part| pause_step(part, steps_total)),
         saved_at: Instant::now(),
         timed_step: None,

@@ -139,6 +139,28 @@ fn migrated_run_ends_with_its_best_model() {
     assert_eq!(last(&uninterrupted), last(&elsewhere));
 }
 
+#[test]
+fn a_run_resumes_with_moved_rows_and_with_defaults_written_out() {
+    let begun = scenario(json!({"max_steps": 4, "seed": null, "max_length": null}));
+    begun.steps();
+    let limit = fleetune_model::spec_of(&begun.order.model).unwrap().max_position_embeddings;
+    let resumed = || {
+        let keys =
+            json!({"max_steps": 4, "seed": 42, "max_length": limit, "eval_dataset": "moved"});
+        let mut scenario = scenario(keys);
+        scenario.order.resume_from = Some(begun.order.out.join("checkpoint-3"));
+        scenario
+    };
+    let moved = resumed();
+    assert_eq!(moved.steps().len(), 1);
+    assert!(moved.bytes(FILE) == begun.bytes(FILE));
+
+    let other = resumed();
+    fs::write(&other.order.data.held_out[0], r#"{"input_ids": [5, 6], "labels": [5, 6]}"#).unwrap();
+    let refusal = other.refusal();
+    assert!(refusal.contains("the content of `eval_dataset` was"), "{refusal}");
+}
+
 /// Observer that requests a stop at the `left`-th query.
 struct Impatient {
     left: Cell<u32>,
