@@ -1,6 +1,5 @@
 //! A repository at one commit, whose files come from the cache or else from the hub.
 
-use std::cell::Cell;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -13,6 +12,14 @@ use crate::{
 };
 
 type Reader<'a, T> = dyn FnMut(&mut Snapshot<'_>) -> Result<T> + 'a;
+
+/// Current commit of a repository, with its files.
+struct Listing {
+    commit: String,
+    tree: Tree,
+    /// Whether the cache lacks the tree.
+    is_new: bool,
+}
 
 /// A hub and a user's cache.
 #[derive(Debug)]
@@ -53,17 +60,18 @@ impl Hub {
                 result => result,
             };
         };
-        let is_listed = Cell::new(false);
-        let current = |policy, observer: &mut dyn Observer, read: &mut Reader<'_, T>| {
+        let list = |policy, observer: &mut dyn Observer| {
             let commit = match &known {
                 Some(commit) if is_commit(revision) => commit.clone(),
                 _ => remote.commit(repo, revision, policy, observer)?,
             };
-            let (tree, is_new) = match cache.tree(&commit)? {
-                Some(tree) => (tree, false),
-                None => (remote.tree(repo, &commit, policy, observer)?, true),
-            };
-            is_listed.set(true);
+            let cached = cache.tree(&commit)?;
+            let is_new = cached.is_none();
+            let tree = cached.map_or_else(|| remote.tree(repo, &commit, policy, observer), Ok)?;
+            Result::Ok(Listing { commit, tree, is_new })
+        };
+        let read_listed = |listing, observer: &mut dyn Observer, read: &mut Reader<'_, T>| {
+            let Listing { commit, tree, is_new } = listing;
             let names = tree.files.keys().cloned().collect();
             let (cache, tree, remote) = (cache.clone(), Some(tree), Some(remote));
             let mut snapshot =
@@ -75,19 +83,23 @@ impl Hub {
                 recorded => recorded.map(|()| value),
             }
         };
-        if known.is_none() {
-            return current(RetryPolicy::Full, observer, &mut read);
+        if known.is_some() {
+            let listing = list(RetryPolicy::Short, observer);
+            let is_listed = listing.is_ok();
+            let error = match listing.and_then(|it| read_listed(it, observer, &mut read)) {
+                Err(error) if is_transient(&error) => error,
+                result => return result,
+            };
+            if let Ok(value) = self.read_cached(repo, known.as_deref(), observer, &mut read) {
+                observer.note(&format!("{error}; using the downloaded files"));
+                return Ok(value);
+            }
+            // Downloads have had all their tries, the listing has not.
+            if is_listed {
+                return Err(error);
+            }
         }
-        let error = match current(RetryPolicy::Short, observer, &mut read) {
-            Err(error) if is_transient(&error) => error,
-            result => return result,
-        };
-        if let Ok(value) = self.read_cached(repo, known.as_deref(), observer, &mut read) {
-            observer.note(&format!("{error}; using the downloaded files"));
-            return Ok(value);
-        }
-        // Downloads have had all their tries, the listing has not.
-        if is_listed.get() { Err(error) } else { current(RetryPolicy::Full, observer, &mut read) }
+        read_listed(list(RetryPolicy::Full, observer)?, observer, &mut read)
     }
 
     fn read_cached<T>(
