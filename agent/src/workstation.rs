@@ -34,7 +34,6 @@ pub async fn run(
     let key = root.key()?;
     let coordinator = settings.coordinator_dir.as_deref();
     let cache = Arc::new(Cache::new(root.blobs()?, coordinator, settings.cache_bytes_max));
-    cache.shrink().await;
     let has_joined = has_joined(&root.agent_folders()?, &settings.join)?;
     let Some(selection) = &settings.workstation else {
         let probe = Probe::open(&settings.gpu, &settings.program)?;

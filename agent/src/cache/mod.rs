@@ -66,8 +66,9 @@ const BORROWED_BYTES_MIN: u64 = 512 << 20;
 const LARGE_COUNT_MAX: usize = 32;
 
 impl Cache {
-    /// Opens the cache in `root`. Without a `limit`, the cache may use half of the disk space that
-    /// is free or already used by it. `coordinator` is the data folder of one on this machine.
+    /// Opens the cache in `root`, and removes unused blobs beyond its limit. Without a `limit`, it may
+    /// use half of the disk space that is free or already used by it. `coordinator` is the data
+    /// folder of one on this machine.
     pub(crate) fn new(root: PathBuf, coordinator: Option<&Path>, limit: Option<ByteSize>) -> Self {
         let folder = BlobFolder::new(root);
         remove_abandoned(&folder);
@@ -78,14 +79,19 @@ impl Cache {
         let large = blobs.iter().filter(|blob| blob.bytes >= LARGE_BYTES_MIN);
         let large = large.map(|blob| blob.hash).take(LARGE_COUNT_MAX).collect();
         info!("the cache contains {} of at most {limit}", ByteSize(held));
-        Self {
+        let cache = Self {
             folder,
             coordinator: coordinator.map(|folder| BlobFolder::new(folder.join("blobs"))),
             known: Mutex::default(),
             limit,
             pending_bytes: Mutex::new(0),
             large: Mutex::new(large),
+        };
+        for blob in fleetune_blobs::blobs_to_evict(blobs, 0, limit.0) {
+            info!("{} removed from the full cache: {}", blob.hash, ByteSize(blob.bytes));
+            let _ = StoredBlob::remove(&cache.unlist(blob.hash));
         }
+        cache
     }
 
     /// Returns the folder in which trainers share tokenised rows.
@@ -210,11 +216,6 @@ impl Cache {
     fn unlist(&self, blob: BlobHash) -> PathBuf {
         self.large.lock().remove(&blob);
         self.path(blob)
-    }
-
-    /// Removes unused blobs until the cache is within its limit.
-    pub(crate) async fn shrink(&self) {
-        drop(self.make_space(0).await);
     }
 
     /// Removes unused blobs until `bytes` more fit into the cache, as far as possible. These bytes
@@ -440,12 +441,11 @@ mod tests {
         assert_eq!(here(), [false, false, false]);
     }
 
-    #[tokio::test]
-    async fn a_cache_shrinks_to_a_lower_limit() {
+    #[test]
+    fn a_cache_shrinks_to_a_lower_limit() {
         let folder = tempfile::tempdir().unwrap();
         let files = [("aaaa", 20), ("bbbb", 10)].map(|(text, age)| put(folder.path(), text, age));
         let cache = cache(folder.path(), 5);
-        cache.shrink().await;
         assert_eq!(files.map(|file| cache.bytes_of(file.blob)), [None, Some(4)]);
     }
 
