@@ -4,7 +4,7 @@
 
 use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use std::path::Path;
-use std::{env, fs};
+use std::{env, fs, io};
 
 use crate::{ANSWERS, Answers, GpuAnswer, ProcessAnswer};
 
@@ -78,7 +78,7 @@ fn instance(gpu: usize, number: usize) -> Result<GpuAnswer, c_uint> {
 /// Returns the state of a GPU, for functions that do not support MIG instances.
 pub(crate) fn gpu(handle: Handle) -> Result<GpuAnswer, c_uint> {
     match parts(handle)? {
-        (index, None) => whole(index).map(with_children),
+        (index, None) => whole(index).and_then(with_children),
         (_, Some(_)) => Err(NOT_SUPPORTED),
     }
 }
@@ -86,7 +86,7 @@ pub(crate) fn gpu(handle: Handle) -> Result<GpuAnswer, c_uint> {
 /// Returns the state of a GPU or a MIG instance.
 fn device(handle: Handle) -> Result<GpuAnswer, c_uint> {
     match parts(handle)? {
-        (gpu, Some(number)) => instance(gpu, number).map(with_children),
+        (gpu, Some(number)) => instance(gpu, number).and_then(with_children),
         (_, None) => gpu(handle),
     }
 }
@@ -97,24 +97,29 @@ fn undivided(handle: Handle) -> Result<GpuAnswer, c_uint> {
     if gpu.instances.is_none() { Ok(gpu) } else { Err(NOT_SUPPORTED) }
 }
 
-fn with_children(mut gpu: GpuAnswer) -> GpuAnswer {
+fn with_children(mut gpu: GpuAnswer) -> Result<GpuAnswer, c_uint> {
     gpu.processes = gpu.processes.into_iter().flat_map(resolved).collect();
-    let allocating = gpu.usage_dir.as_deref().map(allocating).unwrap_or_default();
-    allocating.into_iter().fold(gpu, |gpu, (pid, bytes)| gpu.with("fleetune", pid, bytes))
+    let Some(folder) = &gpu.usage_dir else { return Ok(gpu) };
+    let allocating = allocating(folder).map_err(|_| UNKNOWN)?;
+    Ok(allocating.into_iter().fold(gpu, |gpu, (pid, bytes)| gpu.with("fleetune", pid, bytes)))
 }
 
 /// Returns the running processes behind the stand-in with their memory, context included.
-fn allocating(folder: &Path) -> Vec<(u32, u64)> {
+fn allocating(folder: &Path) -> io::Result<Vec<(u32, u64)>> {
     /// Context of a process on an RTX 3090.
     const CONTEXT_BYTES: u64 = 256 << 20;
-    let usage = |entry: fs::DirEntry| {
-        let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
+    let mut usage = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        let Ok(pid) = entry.file_name().to_string_lossy().parse::<u32>() else { continue };
         // A process that has ended has no program, also before its parent has waited for it.
-        fs::read_link(format!("/proc/{pid}/exe")).ok()?;
-        let bytes: u64 = fs::read_to_string(entry.path()).ok()?.parse().ok()?;
-        Some((pid, bytes + CONTEXT_BYTES))
-    };
-    fs::read_dir(folder).into_iter().flatten().flatten().filter_map(usage).collect()
+        if fs::read_link(format!("/proc/{pid}/exe")).is_ok() {
+            // The file is empty between its creation and the first write.
+            let digits = format!("0{}", fs::read_to_string(entry.path())?);
+            usage.push((pid, digits.parse::<u64>().map_err(io::Error::other)? + CONTEXT_BYTES));
+        }
+    }
+    Ok(usage)
 }
 
 /// Returns the process itself, or one entry for each child of the calling process.
