@@ -7,6 +7,7 @@ use std::path::Path;
 use candle_core::{DType, Device, Tensor};
 use candle_nn::VarBuilder;
 use candle_transformers::models::{gemma, gemma2, gemma3, llama, mistral, phi3, qwen2, qwen3};
+use fleetune_spec::ModelSpec;
 use fleetune_spec::phase::Phase;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -14,6 +15,13 @@ use serde_json::{Value, json};
 use crate::weights::files::{Layout, invalid_file, read_json};
 use crate::weights::source::{EMBEDDING, HEAD, spec_of};
 use crate::{EngineError, Result};
+
+/// Returns `count` fixed tokens for a comparison of logits. They are spread over the vocabulary,
+/// because the lowest ids are often control tokens.
+#[must_use]
+pub fn prompt(spec: &ModelSpec, count: usize) -> Vec<u32> {
+    (1..=count).map(|i| (i * 7919 % spec.vocab_size) as u32).collect()
+}
 
 /// Returns the logits of the token after `tokens`, `[V]`, computed in f32 on the CPU. Holds the
 /// whole model in f32.

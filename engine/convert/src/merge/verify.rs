@@ -6,9 +6,9 @@ use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
 use fleetune_data::{MicroBatch, Row};
 use fleetune_model::adapter::Adapter;
-use fleetune_model::{Model, WeightFiles};
+use fleetune_model::{Model, WeightFiles, reference};
 use fleetune_shared::phase::Phase;
-use fleetune_shared::{MERGE_PROMPT_TOKENS, MergeOnto, MergeOrder, ModelSpec};
+use fleetune_shared::{MERGE_PROMPT_TOKENS, MergeOnto, MergeOrder};
 use safetensors::tensor::Dtype;
 
 use crate::{EngineError, Result};
@@ -40,7 +40,7 @@ pub(super) fn difference(
         if score.is_some() {
             model.add_score_head(score, 0)?;
         }
-        let prompt = prompt(model.spec());
+        let prompt = reference::prompt(model.spec(), MERGE_PROMPT_TOKENS);
         let expected = outputs(&model, &prompt)?;
         (prompt, expected)
     };
@@ -71,7 +71,7 @@ pub(super) fn difference(
 pub(super) fn logit_differences(merged: &Path, others: &[&Path]) -> Result<Vec<f64>> {
     let logits = |path: &Path| {
         let model = Model::open_unread(path)?;
-        model.logits(&prompt(model.spec()))
+        model.logits(&reference::prompt(model.spec(), MERGE_PROMPT_TOKENS))
     };
     let found = logits(merged)?;
     if slices::view(&found)?.iter().any(|x| !x.is_finite()) {
@@ -100,13 +100,6 @@ fn median_difference(found: &Tensor, expected: &Tensor) -> Result<f64> {
     let mut differences = (0..found.dim(0)?).map(of_token).collect::<Result<Vec<_>>>()?;
     differences.sort_by(f64::total_cmp);
     Ok(differences[differences.len() / 2])
-}
-
-/// Returns the fixed prompt. Its tokens are spread over the vocabulary, because the lowest ids are
-/// often control tokens.
-fn prompt(spec: &ModelSpec) -> Vec<u32> {
-    let vocabulary = spec.vocab_size as u64;
-    (1..=MERGE_PROMPT_TOKENS as u64).map(|i| (i * 7919 % vocabulary) as u32).collect()
 }
 
 /// Returns the largest absolute difference, or NaN if any is, and the largest absolute value of

@@ -13,7 +13,7 @@ use crate::Failure;
 use crate::output::{Show, Style, Table};
 
 /// Tokens of the prompt.
-const TOKENS: u64 = 24;
+const TOKENS: usize = 24;
 
 /// Bytes per parameter that the reference needs: f32, and the file's values while it is read.
 const REFERENCE_BYTES: u64 = 6;
@@ -51,9 +51,8 @@ impl ModelReport {
             );
         }
         // The sliding windows of candle-transformers differ from those of transformers.
-        let count = TOKENS.min(spec.sliding_window.unwrap_or(spec.max_position_embeddings) as u64);
-        let tokens: Vec<_> =
-            (1..=count).map(|i| (i * 7919 % spec.vocab_size as u64) as u32).collect();
+        let count = TOKENS.min(spec.sliding_window.unwrap_or(spec.max_position_embeddings));
+        let tokens = reference::prompt(&spec, count);
         let expected = reference::next_logits(path, &tokens)?;
         let mut report = Self {
             device: String::new(),
